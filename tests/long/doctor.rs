@@ -1,7 +1,9 @@
 //! Tests `rowen doctor --cluster` with real jobs.
 
 use std::path::Path;
-use std::process::{Command, Stdio};
+use std::process::{Child, Command, Stdio};
+use std::thread::sleep;
+use std::time::Duration;
 
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
@@ -82,6 +84,12 @@ fn a_failed_or_interrupted_test_leaves_only_other_jobs() {
     assert!(messages(&report, "failed")[0].ends_with("exit code 7)"), "{report:#}");
     assert!(messages(&report, "warning")[0].starts_with("not tested (in use)"), "{report:#}");
 
+    let file = dir.path().join("missing.json");
+    doctor(&dev, &file, &["--command", "srun no-such-program"]).output().unwrap();
+    let report = read(&file);
+    assert!(messages(&report, "failed")[0].starts_with("the command was not found"), "{report:#}");
+    assert_eq!(report["runs"].as_array().unwrap().len(), 1);
+
     for signal in [Signal::SIGINT, Signal::SIGTERM] {
         let (file, started) =
             (dir.path().join(signal.as_str()), dir.path().join(format!("{signal}.started")));
@@ -95,5 +103,66 @@ fn a_failed_or_interrupted_test_leaves_only_other_jobs() {
         let active = active_jobs(&dev);
         assert!(active.len() == 1 && active[0]["state"] == "running", "{active:#?}");
     }
+    dev.stop();
+}
+
+#[test]
+fn an_unusable_queue_is_a_usage_error() {
+    let _slot = shared();
+    let dir = tempfile::tempdir().unwrap();
+    let (dev, file) = (Dev::start(&dir.path().join("data"), 2), dir.path().join("report.json"));
+    dev.done(&["queue", "set", "small", "--limit", "8"]);
+    for (queue, expected) in [("nope", "no queue nope"), ("small", "could never start")] {
+        let output = doctor(&dev, &file, &["--queue", queue, "--wait", "5s"]).output().unwrap();
+        let error = text(&output.stderr);
+        assert!(output.status.code() == Some(2) && error.contains(expected), "{error}");
+        assert!(!file.exists());
+    }
+    dev.stop();
+}
+
+#[test]
+fn the_test_outlasts_an_unavailable_log_and_an_outage() {
+    let _slot = shared();
+    let dir = tempfile::tempdir().unwrap();
+    let dev = Dev::start(&dir.path().join("data"), 2);
+    let pid = |number: &Value| Pid::from_raw(number.as_i64().unwrap() as i32);
+    // Starts the test, and suspends it until its only all-reduce has finished.
+    let suspended = |name: &str| {
+        let (file, gate) = (dir.path().join(name), dir.path().join(format!("{name}.gate")));
+        let command = format!(
+            "touch {0}; while [ -e {0} ]; do sleep 0.1; done; echo '# Avg bus bandwidth : 9'",
+            gate.display()
+        );
+        let mut doctor = doctor(&dev, &file, &["--command", &command]);
+        let child = doctor.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
+        wait("the all-reduce to start", 30, || gate.exists().then_some(()));
+        kill(pid(&child.id().into()), Signal::SIGSTOP).unwrap();
+        std::fs::remove_file(gate).unwrap();
+        wait("the all-reduce to finish", 30, || active_jobs(&dev).is_empty().then_some(()));
+        (child, file)
+    };
+    let passes = |child: Child, file: &Path| {
+        let output = child.wait_with_output().unwrap();
+        let (report, notes) = (read(file), text(&output.stderr));
+        assert!(output.status.success(), "{notes}\n{report:#}");
+        assert_eq!(report["runs"].as_array().unwrap().len(), 1, "{notes}");
+    };
+
+    let (child, file) = suspended("log");
+    // `rowen dev` restarts only agents that have run for two seconds.
+    sleep(Duration::from_secs(2));
+    for agent in dev.ready["agent_pids"].as_object().unwrap().values() {
+        kill(pid(agent), Signal::SIGKILL).unwrap();
+    }
+    kill(pid(&child.id().into()), Signal::SIGCONT).unwrap();
+    passes(child, &file);
+
+    let (child, file) = suspended("outage");
+    kill(pid(&dev.ready["server_pid"]), Signal::SIGSTOP).unwrap();
+    kill(pid(&child.id().into()), Signal::SIGCONT).unwrap();
+    sleep(Duration::from_secs(17)); // The client itself retries for 15 seconds.
+    kill(pid(&dev.ready["server_pid"]), Signal::SIGCONT).unwrap();
+    passes(child, &file);
     dev.stop();
 }

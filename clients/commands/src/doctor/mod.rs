@@ -2,6 +2,7 @@
 //!
 //! This module changes nothing, prints nothing and never contacts a cluster. `verbs/doctor` runs the jobs.
 
+pub(crate) mod fabric;
 pub(crate) mod finding;
 pub(crate) mod fuzz;
 pub(crate) mod isolation;

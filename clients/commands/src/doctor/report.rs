@@ -88,7 +88,7 @@ impl ClusterReport {
         for node in &found.slow_nodes {
             problems.push(ALL_REDUCE.failed(
                 format!(
-                    "{node} is slow or fails with every partner{}",
+                    "{node} is slow or fails with healthy partners{}",
                     self.evidence(|nodes| nodes.contains(node))
                 ),
                 format!("Run `rowen node drain {node}`, and then `rowen doctor` on that node."),
@@ -98,14 +98,14 @@ impl ClusterReport {
             let (both, one, other) = (one | other, host_list(one), host_list(other));
             problems.push(ALL_REDUCE.failed(
                 format!("the link between {one} and {other} is slow{}", self.evidence(|nodes| *nodes == both)),
-                format!("Check the cables and switches between {one} and {other}, for example with `ibdiagnet`."),
+                format!("Check the cables and switches between {one} and {other}, with `ibdiagnet`, or with `nvidia-smi nvlink --status` inside an NVLink domain."),
             ));
         }
         if !found.unresolved.is_empty() {
             let evidence = self.evidence(|nodes| nodes.is_subset(&found.unresolved));
             problems.push(ALL_REDUCE.failed(
                 format!("no pair of {} passes{evidence}", host_list(&found.unresolved)),
-                "Read that job's output with `rowen logs`. Check --command and --min-bandwidth, and run `rowen doctor` on a node.",
+                "Read that job's output with `rowen logs`. Check --command and --min-bandwidth, and run `rowen doctor` on a node. If the nodes are one rack, check its switches.",
             ));
         }
         // The search forgives one failure, but wrong values or a crash deserve attention even if they do not recur.
@@ -127,12 +127,31 @@ impl ClusterReport {
         }
         self.findings.extend(problems);
         if !found.unpaired.is_empty() {
-            let message =
-                format!("no similar node is available for {}", host_list(&found.unpaired));
-            self.findings.push(ALL_REDUCE.skipped(message));
+            self.findings.push(ALL_REDUCE.warning(
+                format!(
+                    "not tested (no other node has the same GPUs): {}",
+                    host_list(&found.unpaired)
+                ),
+                "Test at least two nodes with the same GPUs together.",
+            ));
+        }
+        if !found.nvlink_only.is_empty() {
+            let nodes = host_list(&found.nvlink_only);
+            self.findings.push(ALL_REDUCE.skipped(format!("the network adapters of {nodes} are not tested, because NVLink connects these nodes")));
         }
         (self.slow_nodes, self.slow_links) =
             (found.slow_nodes, found.slow_links.into_iter().collect());
+    }
+
+    /// A finding if the shell has not found the command in any run so far. Further runs would be pointless.
+    pub(crate) fn missing_command(&self) -> Option<Finding> {
+        let is_missing = |run: &Run| run.failure.as_deref() == Some("exit code 127");
+        (!self.runs.is_empty() && self.runs.iter().all(is_missing)).then(|| {
+            ALL_REDUCE.failed(
+                format!("the command was not found{}", self.evidence(|_| true)),
+                "Install nccl-tests in the agent's PATH on every node, or use --command with a full path. The jobs do not inherit your environment.",
+            )
+        })
     }
 
     /// Describes the last run whose nodes match, in parentheses.

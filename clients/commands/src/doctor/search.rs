@@ -3,9 +3,12 @@
 //! [`search`] is a pure function of the measurements so far. It starts from the beginning each time, and stops at the
 //! first measurements that it lacks. It therefore keeps no state, and still works after a node has been removed.
 //!
-//! 1. Each node is paired with both of its neighbors in a ring through its block. A node in any fast pair is healthy.
+//! NVLink is tested first, inside each domain. The network is tested next, inside each block, and only by pairs that
+//! NVLink does not connect. A fast run on one of the two says nothing about the other. Both passes have the same steps:
+//!
+//! 1. Each node runs with its neighbors. A node in any fast pair is healthy.
 //! 2. Each remaining node is paired with a healthy node, because it may merely lie between two slow nodes.
-//! 3. The healthy nodes of each block run together. A slow block is bisected.
+//! 3. The healthy nodes of each domain or block run together. A slow group is bisected.
 
 #[cfg(test)]
 mod tests;
@@ -51,6 +54,8 @@ pub(crate) struct Diagnosis {
     pub(crate) unresolved: Group,
     /// Nodes that no other node could be paired with.
     pub(crate) unpaired: Group,
+    /// Nodes whose network was not tested, because NVLink connects them to all possible partners.
+    pub(crate) nvlink_only: Group,
 }
 
 /// Returns the diagnosis, or the groups that must be measured next. Neighbors are adjacent in `members`.
@@ -61,9 +66,7 @@ pub(crate) fn search(
 ) -> Result<Diagnosis, Vec<Group>> {
     let mut search =
         Search { measurements, limits, needed: Vec::new(), found: Diagnosis::default() };
-    let blocks = blocks(members);
-    let complete =
-        search.pairs(&blocks).and_then(|(healthy, pairs)| search.blocks(&blocks, &healthy, &pairs));
+    let complete = search.nvlink(members).and_then(|()| search.network(members));
     complete.map(|()| search.found).ok_or(search.needed)
 }
 
@@ -99,6 +102,15 @@ pub(crate) fn blocks(members: &[Member]) -> Vec<Vec<&Member>> {
     blocks.into_iter().chain(alone.into_values()).collect()
 }
 
+/// The members of each NVLink domain that has at least two.
+fn nvlink_domains(members: &[Member]) -> Vec<Vec<&Member>> {
+    let mut domains: BTreeMap<(&str, &str), Vec<&Member>> = BTreeMap::new();
+    for member in members.iter().filter(|member| !member.nvlink_domain.is_empty()) {
+        domains.entry((&member.hardware, &member.nvlink_domain)).or_default().push(member);
+    }
+    domains.into_values().filter(|domain| domain.len() > 1).collect()
+}
+
 pub(crate) fn names(members: &[&Member]) -> Group {
     members.iter().map(|member| member.name.clone()).collect()
 }
@@ -132,12 +144,42 @@ struct Search<'a> {
 }
 
 impl Search<'_> {
-    /// Returns the healthy nodes and the thresholds for pairs.
-    fn pairs(&mut self, blocks: &[Vec<&Member>]) -> Option<(Group, Thresholds)> {
-        let pairs: Vec<Vec<&Member>> = blocks.iter().flat_map(|block| ring(block)).collect();
-        let thresholds = self.thresholds(&pairs)?;
+    fn nvlink(&mut self, members: &[Member]) -> Option<()> {
+        let domains = nvlink_domains(members);
+        let pairs: Vec<Vec<&Member>> = domains.iter().flat_map(|domain| ring(domain)).collect();
+        let (healthy, thresholds) = self.pairs(&domains.concat(), &pairs, true)?;
+        self.large_groups(&domains, &healthy, &thresholds)
+    }
+
+    fn network(&mut self, members: &[Member]) -> Option<()> {
+        let blamed = &self.found.slow_nodes | &self.found.unresolved;
+        let members: Vec<Member> =
+            members.iter().filter(|member| !blamed.contains(&member.name)).cloned().collect();
+        let (racks, blocks): (Vec<_>, Vec<_>) =
+            blocks(&members).into_iter().partition(|block| block.len() > 1 && class(block).1);
+        // The nodes of a block that is one NVLink domain can use their adapters only with other blocks.
+        let racks = racks.concat();
+        let merged = racks.chunk_by(|one, other| one.hardware == other.hardware);
+        let pairs: Vec<_> =
+            blocks.iter().map(Vec::as_slice).chain(merged).flat_map(network_pairs).collect();
+        let (healthy, thresholds) =
+            self.pairs(&[blocks.concat(), racks].concat(), &pairs, false)?;
+        let in_domains = names(&nvlink_domains(&members).concat());
+        self.found.nvlink_only = &self.found.unpaired & &in_domains;
+        self.found.unpaired = &self.found.unpaired - &in_domains;
+        self.large_groups(&blocks, &healthy, &thresholds)
+    }
+
+    /// Returns the healthy nodes and the thresholds for pairs. `is_nvlink` selects the kind of further pairs.
+    fn pairs(
+        &mut self,
+        members: &[&Member],
+        pairs: &[Vec<&Member>],
+        is_nvlink: bool,
+    ) -> Option<(Group, Thresholds)> {
+        let thresholds = self.thresholds(pairs)?;
         let (mut healthy, mut slow_pairs) = (Group::new(), Vec::new());
-        for pair in &pairs {
+        for pair in pairs {
             match self.is_slow(pair, thresholds.of(pair)) {
                 Some(true) => slow_pairs.push(pair),
                 Some(false) => healthy.extend(names(pair)),
@@ -147,14 +189,14 @@ impl Search<'_> {
         self.needed.is_empty().then_some(())?;
 
         let (partners, suspects): (Vec<&Member>, Vec<&Member>) =
-            blocks.iter().flatten().partition(|member| healthy.contains(&member.name));
+            members.iter().partition(|member| healthy.contains(&member.name));
         for (turn, suspect) in suspects.into_iter().enumerate() {
             let own_pairs = slow_pairs
                 .iter()
                 .map(|pair| names(pair))
                 .filter(|pair| pair.contains(&suspect.name));
             let neighbors: Group = own_pairs.flatten().collect();
-            let verdict = match partner(suspect, &partners, &neighbors, turn) {
+            let verdict = match partner(suspect, &partners, &neighbors, turn, is_nvlink) {
                 Some(partner) => {
                     let pair = [suspect, partner];
                     match self.is_slow(&pair, thresholds.of(&pair)) {
@@ -176,7 +218,8 @@ impl Search<'_> {
         Some((healthy, thresholds))
     }
 
-    fn blocks(
+    /// Tests the healthy nodes of each block, or of each NVLink domain.
+    fn large_groups(
         &mut self,
         blocks: &[Vec<&Member>],
         healthy: &Group,
@@ -281,21 +324,40 @@ fn ring<'a>(block: &[&'a Member]) -> Vec<Vec<&'a Member>> {
     (0..pairs).map(|at| vec![block[at], block[(at + 1) % block.len()]]).collect()
 }
 
+/// Pairs each node with a node that NVLink does not connect it to.
+fn network_pairs<'a>(block: &[&'a Member]) -> Vec<Vec<&'a Member>> {
+    let mut pairs = ring(block);
+    if pairs.iter().all(|pair| !class(pair).1) {
+        return pairs;
+    }
+    let mut sorted = block.to_vec();
+    sorted.sort_by_key(|member| member.nvlink_domain.clone());
+    pairs.clear();
+    let mut seen = BTreeSet::new();
+    for (at, member) in sorted.iter().enumerate() {
+        // Opposite nodes choose each other, so that most pairs can run at the same time.
+        let others = sorted.iter().cycle().skip(at + sorted.len() / 2).take(sorted.len());
+        let pair = others
+            .map(|other| vec![*member, *other])
+            .find(|pair| pair[0].name != pair[1].name && !class(pair).1);
+        pairs.extend(pair.filter(|pair| seen.insert(names(pair))));
+    }
+    pairs
+}
+
 /// Chooses a nearby healthy node that is not a neighbor, if possible. `turn` spreads the suspects over the candidates.
 fn partner<'a>(
     suspect: &Member,
     healthy: &[&'a Member],
     neighbors: &Group,
     turn: usize,
+    is_nvlink: bool,
 ) -> Option<&'a Member> {
-    let distance = |one: &Member| {
-        (
-            neighbors.contains(&one.name),
-            one.block != suspect.block,
-            one.nvlink_domain != suspect.nvlink_domain,
-        )
-    };
-    let candidates = healthy.iter().copied().filter(|one| one.hardware == suspect.hardware);
+    let distance = |one: &Member| (neighbors.contains(&one.name), one.block != suspect.block);
+    let candidates = healthy
+        .iter()
+        .copied()
+        .filter(|one| one.hardware == suspect.hardware && class(&[suspect, one]).1 == is_nvlink);
     let least = candidates.clone().map(distance).min()?;
     let nearest: Vec<&Member> = candidates.filter(|one| distance(one) == least).collect();
     Some(nearest[turn % nearest.len()])

@@ -44,6 +44,7 @@ fn diagnose(
         ("node", &found.slow_nodes),
         ("unresolved", &found.unresolved),
         ("unpaired", &found.unpaired),
+        ("nvlink-only", &found.nvlink_only),
     ];
     let nodes = nodes
         .iter()
@@ -166,6 +167,42 @@ fn only_similar_groups_are_compared() {
         Some(if group.contains('f') { gbs / 2.0 } else { gbs })
     };
     assert_eq!(diagnose(&members, LIMITS, model).0, "node f");
+}
+
+/// Each run of four letters is an NVLink domain. The faults slow down only NVLink, or only the network.
+fn diagnose_racks(blocks: &str, nvlink: &str, network: &str) -> (String, usize) {
+    let rack = |node: u8| (node - b'a') / 4;
+    let mut members = cluster(blocks);
+    for member in &mut members {
+        member.nvlink_domain = rack(member.name.as_bytes()[0]).to_string();
+    }
+    diagnose(&members, LIMITS, |group, _| {
+        if group.bytes().all(|node| rack(node) == rack(group.as_bytes()[0])) {
+            speed(group, nvlink)
+        } else {
+            speed(group, network).map(|gbs| gbs / 10.0)
+        }
+    })
+}
+
+#[test]
+fn nvlink_and_the_network_are_tested_separately() {
+    for blocks in ["abcdefghijkl", "aeibfjcgkdhl", "abcd efgh ijkl"] {
+        let check = |nvlink: &str, network: &str, expected: &str| {
+            assert_eq!(diagnose_racks(blocks, nvlink, network).0, expected, "{blocks}");
+        };
+        check("", "", "");
+        for node in ('a'..='l').map(String::from) {
+            check(&node, "", &format!("node {node}"));
+            check("", &node, &format!("node {node}"));
+        }
+        check("eg", "", "link e-g");
+        check("e f g h", "", "unresolved efgh");
+        check("e f g h", "e f g h", "unresolved efgh");
+    }
+    assert_eq!(diagnose_racks("abcdefgh", "", ""), (String::new(), 8 + 2 + 4 + 1));
+    assert_eq!(diagnose_racks("abcde", "", "b").0, "node b");
+    assert_eq!(diagnose_racks("abcd", "", ""), ("nvlink-only abcd".into(), 4 + 1));
 }
 
 #[test]

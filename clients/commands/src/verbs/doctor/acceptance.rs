@@ -8,18 +8,19 @@ use std::{
 use anyhow::{Context as _, bail, ensure};
 use clap::{Args, value_parser};
 use rowen_api::v1::{
-    GetFabricRequest, GpuSlot, HealthCheck, Job, JobSpec, JobState, ListNodesRequest, Node,
-    OwnerKind, Resources,
+    Fabric, GetFabricRequest, GetStatusRequest, GpuSlot, HealthCheck, Job, JobSpec, JobState,
+    ListNodesRequest, Node, OwnerKind, Resources,
 };
 use rowen_client::Client;
 use rowen_terminal::{Printable, note};
 use rowen_views::{
     has_ended,
-    words::{count, host_list},
+    words::{count, host_list, shortened},
 };
 
 use super::jobs::{Interrupted, Jobs};
 use crate::doctor::{
+    fabric,
     finding::{Check, Finding, passed},
     isolation::{self, Neighbors, Reach},
     report::{ClusterReport, Run},
@@ -31,6 +32,8 @@ use crate::verbs::session::Session;
 
 const NCCL_TESTS: &str = "srun --mpi=pmix --kill-on-bad-exit --ntasks-per-node=$GPUS_PER_NODE all_reduce_perf -b 1G -e 4G -f 2 -g 1";
 const NODES: Check = Check("nodes");
+/// How much of a failed job's output is printed.
+const DETAIL_CHARS: usize = 160;
 /// The exit code of a shell command that Ctrl-C has interrupted.
 const INTERRUPTED: u8 = 130;
 
@@ -88,23 +91,35 @@ pub(super) async fn run(session: &mut Session, args: AcceptanceArgs) -> Outcome 
         let reasons: String = left_out.iter().map(|one| format!("; {}", one.message)).collect();
         bail!("no node is available for the test{reasons}; see `rowen node list`");
     }
-    let members = members(&mut session.client, &nodes).await?;
+    let fabric = session.client.get_fabric(GetFabricRequest {}).await?.fabric.unwrap_or_default();
+    let members = members(&fabric, &nodes);
     let time_limit_ms = args.time.as_millis().try_into()?;
     let template = JobSpec { queue: args.queue, time_limit_ms, ..Default::default() };
+    let mut report = ClusterReport::new(&nodes, limits, rowen_client::now_ms());
+    let nodes: BTreeMap<_, _> = nodes.into_iter().map(|node| (node.name.clone(), node)).collect();
+    let tested: Group = nodes.keys().cloned().collect();
+    let domains = fabric.nodes.iter().map(|node| (node.name.as_str(), node.nvlink_domain.as_str()));
+    report.findings = left_out;
+    report.findings.extend(fabric::lone_nodes(domains, &tested));
+
     let jobs = Jobs::new(&mut session.client, template, args.wait)?;
-    let path = args.report.unwrap_or_else(|| format!("{}.json", jobs.name).into());
+    let mut test = Test { jobs, nodes, members, report };
+    Box::pin(test.check_queue(&args.command)).await?;
+    let path = args.report.unwrap_or_else(|| format!("{}.json", test.jobs.name).into());
     let cannot_write =
         || format!("cannot write {}; choose another file with --report", path.display());
     let mut file = File::create_new(&path).with_context(cannot_write)?;
-    note(&format!("Testing {} with jobs named {}.", count(nodes.len() as u64, "node"), jobs.name));
+    note(&format!(
+        "Testing {} with jobs named {}.",
+        count(tested.len() as u64, "node"),
+        test.jobs.name
+    ));
 
-    let mut report = ClusterReport::new(&nodes, limits, rowen_client::now_ms());
-    report.findings = left_out;
-    let nodes = nodes.into_iter().map(|node| (node.name.clone(), node)).collect();
-    let mut test = Test { jobs, nodes, members, report };
     let result = async {
         test.isolation().await?;
-        test.all_reduces(&args.command, limits).await
+        test.all_reduces(&args.command, limits).await?;
+        // This comes last, because the load of the test can make a port fail.
+        test.known_problems(&tested).await
     };
     let result = Box::pin(result).await;
     let Test { mut jobs, mut report, .. } = test;
@@ -158,7 +173,9 @@ fn available(nodes: Vec<Node>) -> (Vec<Node>, Vec<Finding>) {
             "out of service"
         } else if node.gpus.iter().any(|gpu| gpu.state == "down") {
             "a GPU is down"
-        } else if node.lease != 0 || node.spare_of != 0 || node.gpus.iter().any(is_taken) {
+        } else if node.lease != 0 {
+            "leased"
+        } else if node.spare_of != 0 || node.gpus.iter().any(is_taken) {
             "in use"
         } else {
             usable.push(node);
@@ -170,28 +187,29 @@ fn available(nodes: Vec<Node>) -> (Vec<Node>, Vec<Finding>) {
         let names = host_list(names);
         NODES.warning(
             format!("not tested ({why}): {names}"),
-            format!("When they are available, test {names} with --nodes."),
+            format!(
+                "When they are available, test {names} and at least one other node with --nodes."
+            ),
         )
     };
     (usable, left_out.into_iter().map(finding).collect())
 }
 
 /// Describes the nodes in the order of the fabric, which defines their neighbors.
-async fn members(client: &mut Client, nodes: &[Node]) -> anyhow::Result<Vec<Member>> {
-    let fabric = client.get_fabric(GetFabricRequest {}).await?.fabric.unwrap_or_default();
+fn members(fabric: &Fabric, nodes: &[Node]) -> Vec<Member> {
     let nodes: BTreeMap<&str, &Node> =
         nodes.iter().map(|node| (node.name.as_str(), node)).collect();
-    let members = fabric.nodes.into_iter().filter_map(|record| {
+    let members = fabric.nodes.iter().filter_map(|record| {
         let node = nodes.get(record.name.as_str())?;
         let hardware = format!("{} x {}", node.gpus.len(), node.gpu_model);
         Some(Member {
-            name: record.name,
+            name: record.name.clone(),
             block: node.block.clone(),
             hardware,
-            nvlink_domain: record.nvlink_domain,
+            nvlink_domain: record.nvlink_domain.clone(),
         })
     });
-    Ok(members.collect())
+    members.collect()
 }
 
 struct Test<'a> {
@@ -202,6 +220,28 @@ struct Test<'a> {
 }
 
 impl Test<'_> {
+    /// Fails if the queue does not exist, or is too small for the all-reduce of the largest block.
+    async fn check_queue(&mut self, command: &str) -> anyhow::Result<()> {
+        let blocks = search::blocks(&self.members).into_iter().map(|block| search::names(&block));
+        let gpus =
+            |group: &Group| group.iter().map(|name| self.nodes[name].gpus.len()).sum::<usize>();
+        let spec = self.all_reduce_job(&blocks.max_by_key(gpus).unwrap_or_default(), command)?;
+        self.jobs.check(spec).await
+    }
+
+    async fn known_problems(&mut self, tested: &Group) -> anyhow::Result<()> {
+        let request =
+            GetStatusRequest { list_problems: true, skip_invariants: true, ..Default::default() };
+        self.report.findings.extend(
+            match self.jobs.call(|client| client.get_status(request)).await {
+                Ok(status) => fabric::problems(&status.problem_details, tested),
+                Err(error) if error.is::<Interrupted>() => return Err(error),
+                Err(_) => vec![fabric::CHECK.skipped("cannot read the problems of `rowen status`")],
+            },
+        );
+        Ok(())
+    }
+
     /// Runs two jobs at once on all nodes of each block.
     async fn isolation(&mut self) -> anyhow::Result<()> {
         let mut groups: Vec<Group> =
@@ -241,7 +281,7 @@ impl Test<'_> {
     async fn reach(&mut self, id: u64, group: &Group) -> anyhow::Result<BTreeMap<String, Reach>> {
         loop {
             let job = self.jobs.get(id).await?;
-            let lines = self.jobs.output(id, None).await.into_iter();
+            let lines = self.jobs.log(id, None).await.lines.into_iter();
             let found: BTreeMap<_, _> =
                 lines.filter_map(|(node, line)| Some((node, Reach::parse(&line)?))).collect();
             if job.state() != JobState::Running {
@@ -269,38 +309,50 @@ impl Test<'_> {
                 Err(needed) => needed,
             };
             for round in search::rounds(needed) {
-                if let Some(job) = self.round(round, command).await? {
-                    self.drop_unavailable_nodes(&job).await?;
+                if let Some(reason) = self.round(round, command).await? {
+                    self.drop_unavailable_nodes(reason).await?;
                     break;
+                }
+                if let Some(finding) = self.report.missing_command() {
+                    self.report.findings.push(finding);
+                    return Ok(());
                 }
             }
         }
     }
 
-    /// Measures groups that share no node. Returns a job that did not get to run, if there is one.
-    async fn round(&mut self, groups: Vec<Group>, command: &str) -> anyhow::Result<Option<Job>> {
+    fn all_reduce_job(&self, group: &Group, command: &str) -> anyhow::Result<JobSpec> {
+        let gpus = group.first().map_or(0, |name| self.nodes[name].gpus.len());
+        let spec =
+            shell_job(group, Resources { gpus: gpus.try_into()?, ..Default::default() }, command);
+        let env = [("GPUS_PER_NODE".to_owned(), gpus.to_string())].into();
+        Ok(JobSpec { kind: "batch".into(), env, ..spec })
+    }
+
+    /// Measures groups that share no node. If a group has no result, returns the reason.
+    async fn round(&mut self, groups: Vec<Group>, command: &str) -> anyhow::Result<Option<String>> {
         let mut ids = Vec::new();
         for group in &groups {
-            let gpus = group.first().map_or(0, |name| self.nodes[name].gpus.len());
-            let spec = shell_job(
-                group,
-                Resources { gpus: gpus.try_into()?, ..Default::default() },
-                command,
-            );
-            let env = [("GPUS_PER_NODE".to_owned(), gpus.to_string())].into();
-            ids.push(self.jobs.submit(JobSpec { kind: "batch".into(), env, ..spec }).await?);
+            let spec = self.all_reduce_job(group, command)?;
+            ids.push(self.jobs.submit(spec).await?);
         }
         self.jobs.settle(|_| false).await?;
         let mut stalled = None;
         for (nodes, id) in groups.into_iter().zip(ids) {
             let job = self.jobs.get(id).await?;
             if !has_ended(job.state()) {
-                stalled = Some(job);
+                stalled = Some(format!(
+                    "job {id} did not run in time: {}; use another --queue or a longer --wait",
+                    job.reason
+                ));
                 continue;
             }
             ensure!(job.state() != JobState::Cancelled, "job {id} of the test was canceled");
-            let lines = self.jobs.output(id, Some(0)).await;
-            let output: String = lines.into_iter().map(|(_, line)| line + "\n").collect();
+            let Some(output) = self.jobs.output(&job).await? else {
+                stalled =
+                    Some(format!("the output of job {id} is unavailable; see `rowen logs {id}`"));
+                continue;
+            };
             let (run, detail) = evaluate(&job, nodes, &output);
             note(&format!("job {id} on {}: {detail}", host_list(&run.nodes)));
             self.report.runs.push(run);
@@ -310,16 +362,13 @@ impl Test<'_> {
     }
 
     /// Continues without the nodes that have failed or were taken by other jobs since the test began.
-    async fn drop_unavailable_nodes(&mut self, stalled: &Job) -> anyhow::Result<()> {
-        let mut nodes = selected_nodes(self.jobs.client, None).await?;
+    /// Fails with `reason` if there is no such node.
+    async fn drop_unavailable_nodes(&mut self, reason: String) -> anyhow::Result<()> {
+        let mut nodes =
+            self.jobs.call(|client| client.list_nodes(ListNodesRequest {})).await?.nodes;
         nodes.retain(|node| self.members.iter().any(|member| member.name == node.name));
         let (nodes, left_out) = available(nodes);
-        ensure!(
-            nodes.len() < self.members.len(),
-            "job {} did not run in time: {}; use another --queue or a longer --wait",
-            stalled.id,
-            stalled.reason
-        );
+        ensure!(nodes.len() < self.members.len(), reason);
         self.members.retain(|member| nodes.iter().any(|node| node.name == member.name));
         // The test's own load may have crashed a node, so the test must not pass.
         let lost = |one: Finding| {
@@ -355,6 +404,12 @@ fn evaluate(job: &Job, nodes: Group, output: &str) -> (Run, String) {
         "time_limit" => ("time limit exceeded".to_owned(), job.reason.clone()),
         _ if job.exit_code == 0 => ("the job was stopped".to_owned(), job.reason.clone()),
         _ if output.is_empty() => (format!("exit code {}", job.exit_code), job.reason.clone()),
+        // The health check assumes that a program without the header of nccl-tests has not started.
+        _ if result.status == "unknown" => {
+            let failure = format!("exit code {}", job.exit_code);
+            let detail = format!("{failure}: {}", shortened(output, DETAIL_CHARS));
+            (failure, detail)
+        }
         _ => (format!("exit code {}", job.exit_code), result.message),
     };
     (

@@ -9,14 +9,16 @@ use futures::{FutureExt as _, future::BoxFuture};
 use nix::sys::signal::Signal;
 use rowen_api::v1::{
     CancelJobRequest, GetJobRequest, Job, JobChoice, JobSpec, JobState, ListJobsRequest,
-    ReadLogsRequest, SubmitJobRequest,
+    PlanJobRequest, ReadLogsRequest, SubmitJobRequest,
 };
-use rowen_client::{CallError, Client, random_id};
+use rowen_client::{Call, CallError, Client, may_pass, random_id};
+use rowen_terminal::note;
 use tokio::{
     signal::unix::{SignalKind, signal},
     time::{Instant, sleep, timeout},
 };
 
+use crate::exit::UsageError;
 use crate::verbs::{runtime::interrupted, start::never_starts};
 
 const POLL_PERIOD: Duration = Duration::from_millis(250);
@@ -32,15 +34,27 @@ const LOG_LINES: u32 = 10_000;
 #[error("interrupted")]
 pub(super) struct Interrupted;
 
+/// The last lines that a job has printed.
+pub(super) struct Log {
+    /// The node and the text of each line.
+    pub(super) lines: Vec<(String, String)>,
+    /// False if lines may be missing, for example because an agent is not connected.
+    pub(super) is_complete: bool,
+}
+
 /// The jobs of one test.
 pub(super) struct Jobs<'a> {
-    pub(super) client: &'a mut Client,
+    client: &'a mut Client,
     pub(super) name: String,
     /// The queue and the time limit of every job.
     template: JobSpec,
     /// How long a job may wait for its nodes.
     wait: Duration,
     interrupt: BoxFuture<'static, ()>,
+    /// Set after a signal or a long outage. The cleanup then tries each call only once.
+    is_aborted: bool,
+    /// The total time that calls have waited for the control plane.
+    outages: Duration,
 }
 
 impl<'a> Jobs<'a> {
@@ -57,36 +71,93 @@ impl<'a> Jobs<'a> {
             interrupt = futures::future::select(interrupt, hangup).map(drop).boxed();
         }
         let name = format!("doctor-{:.8}", random_id());
-        Ok(Jobs { client, name, template, wait, interrupt })
+        Ok(Jobs {
+            client,
+            name,
+            template,
+            wait,
+            interrupt,
+            is_aborted: false,
+            outages: Duration::ZERO,
+        })
+    }
+
+    /// Repeats a call during an outage of the control plane.
+    pub(super) async fn call<T>(
+        &mut self,
+        send: impl Fn(&mut Client) -> Call<'_, T>,
+    ) -> anyhow::Result<T> {
+        let (start, before) = (Instant::now(), self.outages);
+        loop {
+            let error = match send(self.client).await {
+                Err(error) if is_outage(&error) => error,
+                result => return Ok(result?),
+            };
+            self.is_aborted |= start.elapsed() > self.patience();
+            if self.is_aborted {
+                return Err(error.into());
+            }
+            if self.outages == before {
+                note("The control plane is unavailable. Waiting for it to return.");
+            }
+            self.outages = before + start.elapsed();
+            self.pause().await?;
+        }
+    }
+
+    /// How long the control plane or a log may be unavailable.
+    fn patience(&self) -> Duration {
+        self.wait.max(PATIENCE)
+    }
+
+    /// Fails if the cluster would reject the job, or could never start it.
+    pub(super) async fn check(&mut self, spec: JobSpec) -> anyhow::Result<()> {
+        let request = PlanJobRequest { spec: Some(self.complete(spec)) };
+        let plan = self.call(|client| client.plan_job(request.clone())).await?;
+        anyhow::ensure!(
+            !never_starts(&Job { why: plan.why, ..Default::default() }),
+            UsageError(format!(
+                "the largest job of the test could never start: {}; use another --queue or fewer --nodes",
+                plan.reason
+            ))
+        );
+        Ok(())
     }
 
     pub(super) async fn submit(&mut self, spec: JobSpec) -> anyhow::Result<u64> {
         if (&mut self.interrupt).now_or_never().is_some() {
+            self.is_aborted = true;
             return Err(Interrupted.into());
         }
-        let spec = JobSpec {
+        // All attempts have the same request ID, so that they create only one job.
+        let request =
+            SubmitJobRequest { request: self.client.request_id(), spec: Some(self.complete(spec)) };
+        Ok(self.call(|client| client.submit_job(request.clone())).await?.id)
+    }
+
+    fn complete(&self, spec: JobSpec) -> JobSpec {
+        JobSpec {
             name: self.name.clone(),
             queue: self.template.queue.clone(),
             time_limit_ms: self.template.time_limit_ms,
             notice_ms: Some(GRACE_MS),
             no_requeue: true,
             ..spec
-        };
-        Ok(self.client.submit_job(SubmitJobRequest { request: None, spec: Some(spec) }).await?.id)
+        }
     }
 
     /// Waits until every job is finished or `is_ready`. Gives up on a job that does not start or stop in time.
     pub(super) async fn settle(&mut self, is_ready: fn(&Job) -> bool) -> anyhow::Result<()> {
-        let (start, wait) = (Instant::now(), self.wait);
+        let (start, wait, before) = (Instant::now(), self.wait, self.outages);
         let longest = wait + Duration::from_millis(self.template.time_limit_ms) + PATIENCE;
         loop {
+            let active = self.active().await?;
+            let waited = (start.elapsed() + before).saturating_sub(self.outages);
             let is_pending = |job: &Job| match job.state() {
-                JobState::Queued | JobState::Holding => {
-                    !never_starts(job) && start.elapsed() < wait
-                }
-                _ => !is_ready(job) && start.elapsed() < longest,
+                JobState::Queued | JobState::Holding => !never_starts(job) && waited < wait,
+                _ => !is_ready(job) && waited < longest,
             };
-            if !self.active().await?.iter().any(is_pending) {
+            if !active.iter().any(is_pending) {
                 return Ok(());
             }
             self.pause().await?;
@@ -94,41 +165,62 @@ impl<'a> Jobs<'a> {
     }
 
     pub(super) async fn pause(&mut self) -> Result<(), Interrupted> {
-        timeout(POLL_PERIOD, &mut self.interrupt).await.map_or(Ok(()), |()| Err(Interrupted))
+        self.is_aborted =
+            self.is_aborted || timeout(POLL_PERIOD, &mut self.interrupt).await.is_ok();
+        if self.is_aborted { Err(Interrupted) } else { Ok(()) }
     }
 
-    pub(super) async fn get(&mut self, id: u64) -> Result<Job, CallError> {
-        self.client.get_job(GetJobRequest { id: id.to_string(), ..Default::default() }).await
+    pub(super) async fn get(&mut self, id: u64) -> anyhow::Result<Job> {
+        let request = GetJobRequest { id: id.to_string(), ..Default::default() };
+        self.call(|client| client.get_job(request.clone())).await
     }
 
-    /// The node and the text of the last lines that a job has printed. Lines on unreachable nodes are missing.
-    pub(super) async fn output(&mut self, id: u64, rank: Option<u32>) -> Vec<(String, String)> {
+    /// The output of a finished batch job. Returns `None` if the job has succeeded, but its log stays unavailable.
+    pub(super) async fn output(&mut self, job: &Job) -> anyhow::Result<Option<String>> {
+        let start = Instant::now();
+        loop {
+            let log = self.log(job.id, Some(0)).await;
+            if log.is_complete || job.state() != JobState::Completed {
+                return Ok(Some(log.lines.into_iter().map(|(_, line)| line + "\n").collect()));
+            }
+            if start.elapsed() > self.patience() {
+                return Ok(None);
+            }
+            self.pause().await?;
+        }
+    }
+
+    pub(super) async fn log(&mut self, id: u64, rank: Option<u32>) -> Log {
         let request = ReadLogsRequest {
             id: id.to_string(),
             rank,
             tail_lines: LOG_LINES,
             ..Default::default()
         };
-        let mut lines = Vec::new();
-        if let Ok(mut stream) = self.client.read_logs(request).await {
-            while let Ok(Ok(Some(line))) = timeout(PATIENCE, stream.message()).await {
-                lines.push((line.node, String::from_utf8_lossy(&line.text).into_owned()));
-            }
+        let mut log = Log { lines: Vec::new(), is_complete: false };
+        let Ok(mut stream) = self.client.read_logs(request).await else { return log };
+        let mut has_error = false;
+        while let Ok(Ok(message)) = timeout(PATIENCE, stream.message()).await {
+            let Some(line) = message else { return Log { is_complete: !has_error, ..log } };
+            // The leader explains in this stream why it cannot read a log.
+            has_error |= line.stream == "rowen";
+            log.lines.push((line.node, String::from_utf8_lossy(&line.text).into_owned()));
         }
-        lines
+        log
     }
 
     /// Cancels all jobs that are still active, and waits for them to stop.
     pub(super) async fn cancel_all(&mut self) -> anyhow::Result<()> {
-        let (start, mut active) = (Instant::now(), self.active().await?);
+        let mut active = self.active().await?;
         for job in &active {
             let request = CancelJobRequest { id: job.id.to_string(), ..Default::default() };
-            match self.client.cancel_job(request).await {
+            match self.call(|client| client.cancel_job(request.clone())).await {
                 // The job may have finished in the meantime. Otherwise, it is reported below.
-                Err(CallError::Refused { .. }) => {}
+                Err(error) if matches!(error.downcast_ref(), Some(CallError::Refused { .. })) => {}
                 result => _ = result?,
             }
         }
+        let start = Instant::now();
         while !active.is_empty() && start.elapsed() < PATIENCE {
             sleep(POLL_PERIOD).await;
             active = self.active().await?;
@@ -139,12 +231,20 @@ impl<'a> Jobs<'a> {
         }
     }
 
-    async fn active(&mut self) -> Result<Vec<Job>, CallError> {
+    async fn active(&mut self) -> anyhow::Result<Vec<Job>> {
         let choice = JobChoice { mine: true, name: self.name.clone(), ..Default::default() };
         let request = ListJobsRequest { choice: Some(choice), brief: true, ..Default::default() };
-        let mut jobs = self.client.list_jobs(request).await?.jobs;
+        let mut jobs = self.call(|client| client.list_jobs(request.clone())).await?.jobs;
         // The first release ignores the filter, and other jobs must never be canceled.
         jobs.retain(|job| job.spec.as_ref().is_some_and(|spec| spec.name == self.name));
         Ok(jobs)
+    }
+}
+
+fn is_outage(error: &CallError) -> bool {
+    match error {
+        CallError::Unreachable { .. } | CallError::Silent { .. } | CallError::Unanswered(_) => true,
+        CallError::Refused { status } => may_pass(status),
+        _ => false,
     }
 }

@@ -1,0 +1,87 @@
+//! Reports the faults of ports and NVLink domains that the cluster already knows.
+//!
+//! An all-reduce can miss these faults. For example, it uses no InfiniBand port inside an NVLink domain.
+
+use std::collections::BTreeMap;
+
+use rowen_api::v1::Problem;
+use rowen_topology::hostlist;
+use rowen_views::words::host_list;
+
+use super::{
+    finding::{Check, Finding, split_advice},
+    search::Group,
+};
+
+pub(crate) const CHECK: Check = Check("fabric");
+
+/// Repeats the problems of `rowen status` that concern the tested nodes.
+pub(crate) fn problems(all: &[Problem], tested: &Group) -> Vec<Finding> {
+    let finding = |problem: &Problem| {
+        let is_fault = match problem.kind.as_str() {
+            "port_faulty" | "nvlink_domains_differ" => true,
+            "ports_unmatched" => false,
+            _ => return None,
+        };
+        let (message, fix) = split_advice(&problem.message, "See `rowen status`.");
+        // A problem names its nodes only in its message, which may be shortened.
+        let words = message.split(' ').map(|word| word.trim_end_matches([':', ';', ',']));
+        let is_named =
+            words.flat_map(hostlist::expand).flatten().any(|name| tested.contains(&name));
+        let report = if is_fault && is_named { Check::failed } else { Check::warning };
+        (is_named || message.contains('…')).then(|| report(CHECK, message, fix))
+    };
+    CHECK.or_ok(all.iter().filter_map(finding).collect(), "no port or NVLink problem is reported")
+}
+
+/// Warns about tested nodes that are alone in their NVLink domain, while other domains have several nodes. `domains`
+/// has the name and the domain of every node in the fabric.
+pub(crate) fn lone_nodes<'a>(
+    domains: impl Iterator<Item = (&'a str, &'a str)>,
+    tested: &Group,
+) -> Option<Finding> {
+    let mut members = BTreeMap::<&str, Vec<&str>>::new();
+    for (node, domain) in domains.filter(|(_, domain)| !domain.is_empty()) {
+        members.entry(domain).or_default().push(node);
+    }
+    let (alone, shared): (Vec<_>, Vec<_>) = members.into_values().partition(|all| all.len() == 1);
+    let alone: Vec<&str> =
+        alone.into_iter().flatten().filter(|node| tested.contains(*node)).collect();
+    (!alone.is_empty() && !shared.is_empty()).then(|| {
+        CHECK.warning(
+            format!("no other node shares an NVLink domain with {}, so a low bandwidth can go unnoticed", host_list(alone)),
+            "Compare the cliques in `nvidia-smi -q` on the rack's nodes. Correct the NVLink partition, and then `nvlink_domain` with `rowen fabric set`.",
+        )
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::doctor::finding::Status::{self, Failed, Warning};
+
+    #[test]
+    fn only_problems_of_tested_nodes_are_repeated() {
+        let status = |kind: &str, message: &str| {
+            let problem =
+                Problem { kind: kind.into(), message: message.into(), ..Problem::default() };
+            problems(&[problem], &["n6".to_owned()].into())[0].status
+        };
+        assert_eq!(status("port_faulty", "ports: n1: a is DOWN; n6: b is DOWN; check"), Failed);
+        assert_eq!(status("port_faulty", "ports: n60: a is DOWN; check"), Status::Ok);
+        assert_eq!(status("port_faulty", "ports: n1: a is DOWN; n2…; check"), Warning);
+        assert_eq!(status("ports_unmatched", "the rails of m1,n[5-7] are not; list"), Warning);
+        assert_eq!(status("nvlink_domains_differ", "a on n[1-5] and b on n6; correct"), Failed);
+        assert_eq!(status("node_disk_full", "n6"), Status::Ok);
+    }
+
+    #[test]
+    fn a_node_without_nvlink_peers_is_suspicious_only_next_to_a_rack() {
+        let warns = |domains: [&str; 3]| {
+            lone_nodes(["n1", "n2", "n3"].into_iter().zip(domains), &["n3".to_owned()].into())
+                .is_some()
+        };
+        assert!(warns(["a", "a", "b"]));
+        assert!(!warns(["b", "a", "a"]) && !warns(["a", "b", "c"]) && !warns(["a", "a", ""]));
+    }
+}
