@@ -9,11 +9,12 @@
 use std::{
     collections::BTreeMap,
     fs, io,
-    os::unix::fs::{DirBuilderExt as _, MetadataExt as _},
+    os::unix::fs::{DirBuilderExt as _, MetadataExt as _, OpenOptionsExt as _, fchown},
     path::{Path, PathBuf},
+    sync::Mutex,
 };
 
-use nix::unistd::geteuid;
+use nix::{libc, unistd::geteuid};
 use sha2::{Digest as _, Sha256};
 
 use crate::{
@@ -63,18 +64,40 @@ fn choose(spec: &Spec, parent: &Path, task_dir: &Path) -> io::Result<PathBuf> {
         return Ok(parent.to_owned());
     }
     let claim = |own: &Path| {
-        let _ = create(&shared);
+        let error = create(&shared).err().map(|error| error.to_string());
         // Any user of the node can create a file or a link with this name first.
         if shared.symlink_metadata().is_ok_and(|dir| dir.is_dir() && dir.uid() == uid) {
             return Ok(shared.clone());
         }
+        tracing::warn!(
+            dir = %shared.display(),
+            uid,
+            error,
+            "cannot use a scratch directory, so the task gets a TMPDIR of its own; check the agent's TMPDIR"
+        );
         let fallback = own.join("tmp");
         create(&fallback).map(|()| fallback)
     };
     match &spec.user {
-        Some(user) => user.sees(|| claim(&user::folder(task_dir)))?,
+        Some(user) => {
+            // Another task of the job must not find the directory before it belongs to the user.
+            static ONE_AT_A_TIME: Mutex<()> = Mutex::new(());
+            let _turn = ONE_AT_A_TIME.lock();
+            // The user may be able to enter the parent but not to write to it, as on a new file system.
+            if user.sees(|| create(&shared).is_err() && matches!(shared.try_exists(), Ok(false)))? {
+                let _ = create_for(&shared, user.uid, user.gid);
+            }
+            user.sees(|| claim(&user::folder(task_dir)))?
+        }
         None => claim(task_dir),
     }
+}
+
+/// Creates a directory with the agent's permissions, and gives it to a user. It never changes an existing file.
+fn create_for(dir: &Path, uid: u32, gid: u32) -> io::Result<()> {
+    create(dir)?;
+    let flags = libc::O_DIRECTORY | libc::O_NOFOLLOW;
+    fchown(fs::File::options().read(true).custom_flags(flags).open(dir)?, Some(uid), Some(gid))
 }
 
 /// The name is the same on every node, because a batch script expands `$TMPDIR` for the steps on its other nodes.
@@ -163,6 +186,9 @@ mod tests {
             assert_eq!(dir.metadata().unwrap().uid(), nobody.uid().as_raw());
             dir
         };
+        fs::remove_dir(check(parent.path())).unwrap();
+        // Only root can write to the parent.
+        fs::set_permissions(parent.path(), fs::Permissions::from_mode(0o755)).unwrap();
         chown(check(parent.path()), Some(0), None).unwrap();
         check(&user::folder(task.path()));
     }
