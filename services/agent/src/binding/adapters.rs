@@ -9,10 +9,10 @@ use std::{
 
 use rowen_api::v1::Gpu;
 
-use crate::links::{Links, nearest_ports};
+use crate::links::{Links, nearest_ports, survey};
 
 /// Ports become active some time after a boot, and can fail later.
-const REFRESH: Duration = Duration::from_secs(60);
+const REFRESH: Duration = Duration::from_secs(2);
 /// The agent starts without the list after this time, because a read blocks if an adapter's firmware hangs.
 const FIRST_LIMIT: Duration = Duration::from_secs(2);
 
@@ -23,12 +23,13 @@ pub(crate) struct Adapters(Arc<Mutex<BTreeMap<u32, Vec<String>>>>);
 impl Adapters {
     pub(crate) fn watch(links: Option<&Links>, gpus: &[Gpu]) -> Adapters {
         let adapters = Adapters::default();
-        let Some(links) = links.cloned() else { return adapters };
+        let Some(links) = links.filter(|_| !gpus.is_empty()).cloned() else { return adapters };
         let (shared, gpus) = (Arc::downgrade(&adapters.0), gpus.to_vec());
         let (done, first) = mpsc::sync_channel(1);
         thread::spawn(move || {
             loop {
-                let ports = |gpu: &Gpu| nearest_ports(&links.sysfs, &links.ports, &gpu.pci_bus_id);
+                let all = survey(&links.sysfs, &links.ports);
+                let ports = |gpu: &Gpu| nearest_ports(&links.sysfs, &all, &gpu.pci_bus_id);
                 let found = gpus.iter().map(|gpu| (gpu.ordinal, ports(gpu))).collect();
                 match shared.upgrade() {
                     Some(shared) => *shared.lock().unwrap_or_else(PoisonError::into_inner) = found,

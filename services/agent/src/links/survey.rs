@@ -52,16 +52,15 @@ pub fn survey(sysfs: &Path, ports: &Ports) -> Vec<PortInfo> {
     found
 }
 
-/// Returns the names of the active compute ports that are closest to the GPU with this PCI address, in rail order.
-pub fn nearest_ports(sysfs: &Path, ports: &Ports, gpu_address: &str) -> Vec<String> {
+/// Returns the names of the active compute ports in a [`survey`] that are closest to the GPU with this PCI address, in rail order.
+pub fn nearest_ports(sysfs: &Path, ports: &[PortInfo], gpu_address: &str) -> Vec<String> {
     let Some(gpu) = Location::at(sysfs, gpu_address) else { return Vec::new() };
     let distance = |port: &PortInfo| {
         port.location.as_ref().map_or(Distance::System, |location| location.distance(&gpu))
     };
-    let mut ports = survey(sysfs, ports);
-    ports.retain(|port| port.is_compute && port.outage.is_none());
-    let least = ports.iter().map(distance).min();
-    ports.into_iter().filter(|port| Some(distance(port)) == least).map(|port| port.name).collect()
+    let active = || ports.iter().filter(|port| port.is_compute && port.outage.is_none());
+    let least = active().map(distance).min();
+    active().filter(|port| Some(distance(port)) == least).map(|port| port.name.clone()).collect()
 }
 
 impl PortInfo {

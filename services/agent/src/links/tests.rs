@@ -177,7 +177,9 @@ fn roce_is_selected_only_if_infiniband_is_not_in_use() {
 #[test]
 fn each_gpu_gets_the_nearest_active_compute_ports() {
     let node = Node::dgx("InfiniBand");
-    let nearest = |gpu| nearest_ports(node.root.path(), &Ports::Auto, gpu).join(",");
+    let nearest = |gpu| {
+        nearest_ports(node.root.path(), &survey(node.root.path(), &Ports::Auto), gpu).join(",")
+    };
     assert_eq!(nearest("00000000:4B:00.0"), "mlx5_3:1");
     assert_eq!(nearest("0000:ff:00.0"), "");
     node.set("mlx5_3", "state", "1: DOWN");
