@@ -30,6 +30,8 @@ const SIGHT: Duration = Duration::from_secs(3);
 pub(crate) struct Gpus {
     /// With the trouble that the driver last told of each.
     driver: Vec<v1::Gpu>,
+    /// The result of the discovery. Empty if the GPUs are simulated.
+    pub(crate) discovered: Vec<Gpu>,
     uuids: BTreeMap<u32, String>,
     pub(crate) isolator: Isolator,
     /// What is known of them between two owners.
@@ -63,12 +65,21 @@ impl Gpus {
         })?;
         let handover = handover(&config.gpu_services, &gpus);
         let isolator = Isolator::new(&gpus);
-        Ok(Gpus::new(gpus.into_iter().map(discover::wire).collect(), isolator, handover))
+        let driver = gpus.iter().cloned().map(discover::wire).collect();
+        Ok(Gpus { discovered: gpus, ..Gpus::new(driver, isolator, handover) })
     }
 
     fn new(driver: Vec<v1::Gpu>, isolator: Isolator, handover: Handover) -> Self {
         let uuids = driver.iter().map(|gpu| (gpu.ordinal, gpu.uuid.clone())).collect();
-        Gpus { driver, uuids, isolator, handover }
+        Gpus { driver, discovered: Vec::new(), uuids, isolator, handover }
+    }
+
+    /// The ordinals of all GPUs, except those that were missing at the discovery.
+    pub(crate) fn present(&self) -> Vec<u32> {
+        let is_missing = |ordinal: &u32| {
+            self.discovered.iter().any(|gpu| gpu.ordinal == *ordinal && gpu.is_missing())
+        };
+        self.uuids.keys().copied().filter(|ordinal| !is_missing(ordinal)).collect()
     }
 
     /// The device files of all GPUs that are not among `own`. `None`: they cannot be hidden from a task here.

@@ -62,7 +62,7 @@ async fn run_until(config: Config, shutdown: BoxFuture<'static, ()>) -> anyhow::
     tokio::pin!(shutdown);
     let mut seen = None;
     while let Some(gpus) = serve(config.clone(), seen, shutdown.as_mut()).await? {
-        tracing::info!("more GPUs are available; restarting the agent to use them");
+        tracing::info!("the GPUs or their driver have changed; restarting the agent to use them");
         seen = Some(gpus);
     }
     Ok(())
@@ -81,8 +81,9 @@ async fn serve(
     let is_busy = shell.core.tasks().values().any(Task::lives);
     let test = NvmlTest { exe: &shim, dir: &shell.dir.path, is_busy };
     shell.gpus.isolator.choose_method(&shell.tasks.cgroups.folders, test).await;
-    let simulated = simulate.is_some().then(|| shell.dir.path.clone());
-    let gpus = shell.gpus.by_driver().to_vec();
+    let simulated =
+        simulate.is_some().then(|| (shell.dir.path.clone(), shell.gpus.by_driver().to_vec()));
+    let gpus = shell.gpus.discovered.clone();
     let watch = discover::watch(shim, simulated, xids, gpus, events.clone(), shell.monitor.clone());
     if let Some(links) = shell.config.links.clone() {
         links.watch(&shell.dir.path, shell.dir.boot_id.clone(), events.clone())?;
@@ -463,6 +464,7 @@ impl Shell {
             );
         }
         self.tasks.checks.turn(&self.core);
+        self.core.hold_gpus(self.monitor.is_unverified());
         let actions = self.fence.decide(&mut self.core, now);
         self.act(actions);
         for (key, cause) in self.fence.take_failed() {

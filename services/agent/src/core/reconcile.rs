@@ -38,6 +38,8 @@ pub struct Observed {
     pub overdue: BTreeMap<u64, String>,
     /// GPUs that may still have processes or memory of a previous owner. No task starts on them.
     pub unclean: BTreeSet<Ordinal>,
+    /// Whether the device files of the GPUs are uncertain. No task that can open a GPU starts.
+    pub holds_gpus: bool,
 }
 
 impl Observed {
@@ -204,7 +206,8 @@ fn start(
         wanted.is_ssh && observed.unclean.iter().any(|gpu| !users.contains_key(gpu));
     let until_ms =
         if planted(Bug::VouchLaunches) { observed.expires_ms() } else { observed.lease_expires_ms };
-    if now >= until_ms || !observed.has_room(users, wanted) || shows_leftovers {
+    let is_held = observed.holds_gpus && (wanted.is_ssh || !wanted.gpus.is_empty());
+    if now >= until_ms || !observed.has_room(users, wanted) || shows_leftovers || is_held {
         return None;
     }
     let milli = used_milli(wanted.share_milli);

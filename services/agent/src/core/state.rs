@@ -308,6 +308,11 @@ impl Core {
         self.observed.unclean.extend(gpus);
     }
 
+    /// Delays or allows the launch of every task that can open a GPU.
+    pub fn hold_gpus(&mut self, is_held: bool) {
+        self.observed.holds_gpus = is_held;
+    }
+
     /// Records that the driver reports no leftovers on this GPU.
     pub fn clean(&mut self, gpu: Ordinal) {
         self.observed.unclean.remove(&gpu);

@@ -17,6 +17,8 @@ const UNREGISTERED: &str = "not registered with the NVLink fabric";
 const ADVICE: &str = "check the fabric manager";
 /// `NVML_GPU_FABRIC_HEALTH_SUMMARY_UNHEALTHY`.
 const UNHEALTHY: u8 = 2;
+/// `NVML_GPU_FABRIC_HEALTH_SUMMARY_LIMITED_CAPACITY`.
+const LIMITED_CAPACITY: u8 = 3;
 
 /// Returns `None` if the GPU has no fabric, or if the driver is too old to report it.
 pub(super) fn query(device: &Device<'_>) -> Option<Fabric> {
@@ -55,10 +57,14 @@ fn interpret(info: &Info) -> Option<Fabric> {
                 .then(|| format!("{}.{}", format_uuid(info.clusterUuid), info.cliqueId));
             let problem = health_problem(info)
                 .map(|problem| format!("the NVLink fabric reports {problem}; {ADVICE}"));
-            return Some(Fabric { domain, problem });
+            let is_degraded = info.healthMask & 0x3 == 1 || info.healthSummary == LIMITED_CAPACITY;
+            return Some(Fabric { domain, problem, is_degraded });
         }
     };
-    Some(Fabric { domain: None, problem: Some(format!("{UNREGISTERED}: {progress}; {ADVICE}")) })
+    Some(Fabric {
+        problem: Some(format!("{UNREGISTERED}: {progress}; {ADVICE}")),
+        ..Fabric::default()
+    })
 }
 
 /// Degraded bandwidth is not a problem here, because one failed switch would take a whole rack out of service.
@@ -109,8 +115,10 @@ mod tests {
                 let fabric = match *word {
                     "none" => None,
                     "hgx" => Some(Fabric::default()),
-                    "waits" => Some(Fabric { domain: None, problem: Some(UNREGISTERED.into()) }),
-                    domain => Some(Fabric { domain: Some(domain.into()), problem: None }),
+                    "waits" => {
+                        Some(Fabric { problem: Some(UNREGISTERED.into()), ..Fabric::default() })
+                    }
+                    domain => Some(Fabric { domain: Some(domain.into()), ..Fabric::default() }),
                 };
                 Gpu { fabric, ..Gpu::default() }
             };

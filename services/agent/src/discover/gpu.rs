@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 /// The prefix of the fault of a GPU that NVML considers healthy but CUDA cannot use. Only a new discovery clears this
 /// fault, because the monitor does not query CUDA.
 pub(super) const UNSEEN: &str = "not visible to CUDA";
-/// The fault of a GPU that has disappeared since the machine was booted.
+/// The prefix of the fault of a GPU that has disappeared.
 pub(super) const GONE: &str = "no longer listed by the driver";
 
 /// The result of GPU discovery.
@@ -26,7 +26,7 @@ pub struct Discovery {
 /// One GPU.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Gpu {
-    /// The GPU's position in PCI bus order at the first discovery after the machine was booted.
+    /// The GPU's position in PCI bus order. On an agent, it stays the same if another GPU is missing.
     pub ordinal: u32,
     /// `GPU-…`.
     pub uuid: String,
@@ -56,6 +56,26 @@ pub struct Gpu {
     /// Whether the driver stays initialized without clients. `None` if NVML does not report it.
     #[serde(default)]
     pub persistence_mode: Option<bool>,
+    /// The version of the driver that described the GPU. `None` if NVML is unavailable.
+    #[serde(default)]
+    pub driver_version: Option<String>,
+}
+
+impl Gpu {
+    /// Whether this is only the record of a GPU that an earlier discovery found.
+    pub(crate) fn is_missing(&self) -> bool {
+        self.trouble.starts_with(GONE)
+    }
+
+    /// The fault to report when the GPU has disappeared.
+    pub(super) fn missing_fault(&self) -> String {
+        format!("{GONE} (PCI address {})", self.pci_bus_id)
+    }
+}
+
+/// Whether two values are both known, and differ.
+pub(super) fn has_changed<T: PartialEq>(before: &Option<T>, now: &Option<T>) -> bool {
+    before.is_some() && now.is_some() && before != now
 }
 
 /// A GPU's registration with the NVLink fabric.
@@ -66,6 +86,9 @@ pub struct Fabric {
     pub domain: Option<String>,
     /// What is wrong and how to fix it. `None` if the GPU is registered and its fabric is healthy.
     pub problem: Option<String>,
+    /// Whether the GPU's NVLink bandwidth is reduced. Such a GPU stays in service.
+    #[serde(default)]
+    pub is_degraded: bool,
 }
 
 /// The memory usage and the processes of a GPU.
@@ -111,6 +134,15 @@ pub(super) struct Seen {
     /// See [`Fabric::domain`].
     #[serde(default)]
     pub(super) nvlink_domain: Option<String>,
+    /// See [`Fabric::is_degraded`].
+    #[serde(default)]
+    pub(super) is_degraded: bool,
+    /// See [`Gpu::minor`].
+    #[serde(default)]
+    pub(super) minor: Option<u32>,
+    /// See [`Gpu::driver_version`].
+    #[serde(default)]
+    pub(super) driver_version: Option<String>,
 }
 
 /// How busy a GPU is.

@@ -60,6 +60,7 @@ fn describe(device: &Device<'_>) -> Result<(Gpu, Vec<String>), NvmlError> {
         cordon: cordon(action, fabric.as_ref()),
         fabric,
         persistence_mode: device.is_in_persistent_mode().ok(),
+        driver_version: device.nvml().sys_driver_version().ok(),
         usage: used_for(device).ok(),
         ..Gpu::default()
     };
@@ -140,7 +141,9 @@ pub(super) struct Health {
     pub(super) trouble: String,
     /// See [`Gpu::cordon`].
     pub(super) cordon: String,
-    pub(super) nvlink_domain: Option<String>,
+    pub(super) fabric: Fabric,
+    pub(super) minor: Option<u32>,
+    pub(super) driver_version: Option<String>,
     /// `None` for drivers before R570, which request no recovery actions.
     pub(super) action: Option<Action>,
     /// Whether a process uses the GPU.
@@ -210,7 +213,9 @@ fn health(device: &Device<'_>) -> Option<Health> {
         uuid: device.uuid().ok()?,
         trouble: trouble(device, action).unwrap_or_default(),
         cordon: cordon(action, fabric.as_ref()),
-        nvlink_domain: fabric.and_then(|fabric| fabric.domain),
+        fabric: fabric.unwrap_or_default(),
+        minor: device.minor_number().ok(),
+        driver_version: device.nvml().sys_driver_version().ok(),
         action,
         load: device.utilization_rates().ok().map(|rates| Load {
             percent: rates.gpu,

@@ -4,8 +4,10 @@
 //! kills only the child, not the agent. This module does not decide how to respond to a fault.
 
 use std::{
+    collections::BTreeSet,
     future::pending,
     path::{Path, PathBuf},
+    pin::pin,
     process::Stdio,
     sync::{
         Arc,
@@ -24,8 +26,8 @@ use tokio::{
 };
 
 use super::{
-    ask::discover,
-    gpu::{Discovery, GONE, Gpu, Seen, UNSEEN, fault},
+    ask::{PROBE_LIMIT, discover},
+    gpu::{Discovery, Gpu, Seen, UNSEEN, fault, has_changed},
     simulated::{self, FAULTS_FILE},
 };
 use crate::events::Event;
@@ -38,6 +40,7 @@ const AGAIN: Duration = Duration::from_secs(60);
 pub(crate) struct Monitor {
     is_paused: watch::Sender<bool>,
     is_attached: Arc<AtomicBool>,
+    is_unverified: Arc<AtomicBool>,
 }
 
 impl Monitor {
@@ -56,39 +59,47 @@ impl Monitor {
         self.is_attached.load(Relaxed)
     }
 
+    /// Whether the GPUs may have other device files than at their discovery. The driver can be reloaded whenever the
+    /// child process is not attached, and then assigns its minor numbers again.
+    pub(crate) fn is_unverified(&self) -> bool {
+        self.is_unverified.load(Relaxed)
+    }
+
     async fn until_paused_is(&self, wanted: bool) {
         // This cannot fail, because `self` is a sender.
         let _ = self.is_paused.subscribe().wait_for(|is_paused| *is_paused == wanted).await;
     }
 }
 
-/// Reports the health of `gpus` after each poll of the driver. `simulated` is the agent's directory if the GPUs are
-/// simulated, and `xids` is an XID catalog. If the driver was not ready when the agent started, this returns the node's
-/// GPUs as soon as more of them are usable.
+/// Reports the health of `gpus` after each poll of the driver. `simulated` has the agent's directory and the GPUs if
+/// they are simulated, and `xids` is an XID catalog. Returns the node's GPUs when their discovery is outdated, for
+/// example because the driver was not ready then, or has been reloaded.
 pub(crate) async fn run(
     exe: PathBuf,
-    simulated: Option<PathBuf>,
+    simulated: Option<(PathBuf, Vec<v1::Gpu>)>,
     xids: Option<PathBuf>,
-    gpus: Vec<v1::Gpu>,
+    gpus: Vec<Gpu>,
     events: mpsc::Sender<Event>,
     monitor: Monitor,
 ) -> Vec<Gpu> {
-    if let Some(dir) = simulated {
+    if let Some((dir, gpus)) = simulated {
         simulated::watch(&dir.join(FAULTS_FILE), &gpus, &events).await;
         return pending().await;
     }
     let mut look = None;
     loop {
+        monitor.is_unverified.store(!gpus.is_empty(), Relaxed);
         monitor.until_paused_is(false).await;
         let mut child = spawn(&exe, xids.as_deref());
         monitor.is_attached.store(child.is_some(), Relaxed);
         let until_restart = async {
             if let Some(child) = &mut child
-                && let Some(found) = listen(child, &exe, &gpus, &events, &mut look).await
+                && let Some(found) = listen(child, &exe, &gpus, &events, &monitor, &mut look).await
             {
                 return Some(found);
             }
             monitor.is_attached.store(false, Relaxed);
+            monitor.is_unverified.store(false, Relaxed); // Without NVML, there is no answer to wait for.
             sleep(AGAIN).await;
             None
         };
@@ -121,21 +132,28 @@ async fn looked(look: &mut Look) -> Vec<Gpu> {
     found.gpus
 }
 
-/// Forwards the child's reports until it exits. Returns the node's GPUs if more of them have become usable.
+/// Forwards the child's reports until it exits. Returns the node's GPUs if they have changed.
 async fn listen(
     child: &mut Child,
     exe: &Path,
-    gpus: &[v1::Gpu],
+    gpus: &[Gpu],
     events: &mpsc::Sender<Event>,
+    monitor: &Monitor,
     look: &mut Look,
 ) -> Option<Vec<Gpu>> {
     let mut lines = BufReader::new(child.stdout.take()?).lines();
-    let known = |uuid: &str| gpus.iter().find(|gpu| gpu.uuid.eq_ignore_ascii_case(uuid));
-    let is_unseen = |gpu: &v1::Gpu| gpu.health.starts_with(UNSEEN);
-    let is_new = |found: &Gpu| {
-        let of_use = found.trouble.is_empty();
-        known(&found.uuid).is_none_or(|known| is_unseen(known) && of_use)
+    let known = |uuid: &str| {
+        gpus.iter().find(|gpu| gpu.uuid.eq_ignore_ascii_case(uuid) && !gpu.is_missing())
     };
+    let is_unseen = |gpu: &Gpu| gpu.trouble.starts_with(UNSEEN);
+    let is_new = |found: &Gpu| {
+        known(&found.uuid).is_none_or(|known| {
+            (is_unseen(known) && found.trouble.is_empty())
+                || is_outdated(known, found.minor, &found.driver_version)
+        })
+    };
+    let (mut patience, mut is_waiting) = (pin!(sleep(PROBE_LIMIT)), true);
+    let mut degraded = BTreeSet::new();
     loop {
         let line = tokio::select! {
             line = lines.next_line() => line.ok()??,
@@ -143,30 +161,69 @@ async fn listen(
                 true => return Some(found),
                 false => continue,
             },
+            // If the driver hangs, tasks must fail visibly instead of waiting forever.
+            () = &mut patience, if is_waiting => {
+                is_waiting = false;
+                monitor.is_unverified.store(false, Relaxed);
+                continue;
+            }
         };
         let Ok(seen) = serde_json::from_str::<Vec<Seen>>(&line) else { continue };
+        let pairs = || seen.iter().filter_map(|seen| Some((known(&seen.uuid)?, seen)));
+        let has_moved = pairs().any(|(gpu, seen)| has_changed(&gpu.minor, &seen.minor));
+        if has_moved {
+            tracing::warn!(
+                "the GPUs have new device files; no task starts on them until they are discovered again"
+            );
+        }
+        is_waiting = false;
+        monitor.is_unverified.store(has_moved, Relaxed);
+        let now =
+            pairs().filter(|(_, seen)| seen.is_degraded).map(|(gpu, _)| gpu.ordinal).collect();
+        log_bandwidth(&mut degraded, now);
         events.send(Event::GpuHealth(health(gpus, &seen))).await.ok()?;
-        let loads =
-            seen.iter().filter_map(|seen| Some((known(&seen.uuid)?.ordinal, seen.load.clone()?)));
+        let loads = pairs().filter_map(|(gpu, seen)| Some((gpu.ordinal, seen.load.clone()?)));
         events.send(Event::GpuLoad(loads.collect())).await.ok()?;
         // NVML may list a GPU that CUDA cannot use yet, so a full discovery must confirm it.
-        let may_be_more =
-            gpus.iter().any(is_unseen) || seen.iter().any(|seen| known(&seen.uuid).is_none());
-        if may_be_more && look.is_none() {
+        let may_differ = gpus.iter().any(is_unseen)
+            || pairs().count() < seen.len()
+            || pairs().any(|(gpu, seen)| is_outdated(gpu, seen.minor, &seen.driver_version));
+        if may_differ && look.is_none() {
             let exe = exe.to_path_buf();
             *look = Some(tokio::spawn(async move { discover(&exe).await }));
         }
     }
 }
 
-/// The health of each GPU. A GPU that the driver no longer lists has fallen off the bus.
-fn health(gpus: &[v1::Gpu], seen: &[Seen]) -> v1::GpuHealth {
-    let of = |gpu: &v1::Gpu| {
+/// Whether the driver has been loaded or reloaded since `gpu` was discovered, judging by its current answers.
+fn is_outdated(gpu: &Gpu, minor: Option<u32>, driver_version: &Option<String>) -> bool {
+    (minor.is_some() && minor != gpu.minor) || has_changed(&gpu.driver_version, driver_version)
+}
+
+/// Logs the changes in the set of GPUs whose NVLink bandwidth is degraded.
+fn log_bandwidth(degraded: &mut BTreeSet<u32>, now: BTreeSet<u32>) {
+    for gpu in now.difference(degraded) {
+        tracing::warn!(
+            gpu,
+            "NVLink bandwidth is degraded, but the GPU stays in service; check the NVLink switches"
+        );
+    }
+    for gpu in degraded.difference(&now) {
+        tracing::info!(gpu, "the driver no longer reports degraded NVLink bandwidth");
+    }
+    *degraded = now;
+}
+
+/// The health of each GPU. A GPU that the driver no longer lists has fallen off the bus. If it was already missing at
+/// the discovery, its device file is unknown, so only a new discovery returns it to service.
+fn health(gpus: &[Gpu], seen: &[Seen]) -> v1::GpuHealth {
+    let of = |gpu: &Gpu| {
         let found = seen.iter().find(|seen| seen.uuid.eq_ignore_ascii_case(&gpu.uuid));
+        let found = found.filter(|_| !gpu.is_missing());
         let (trouble, lets_tasks_finish) = match found {
-            None => (GONE.to_owned(), false),
-            Some(seen) if seen.trouble.is_empty() && gpu.health.starts_with(UNSEEN) => {
-                (gpu.health.clone(), false)
+            None => (gpu.missing_fault(), false),
+            Some(seen) if seen.trouble.is_empty() && gpu.trouble.starts_with(UNSEEN) => {
+                fault(&gpu.trouble, &seen.cordon)
             }
             Some(seen) => fault(&seen.trouble, &seen.cordon),
         };
@@ -182,16 +239,23 @@ mod tests {
 
     #[test]
     fn a_gpu_that_is_no_longer_listed_is_in_trouble() {
-        let gpu =
-            |ordinal| v1::Gpu { ordinal, uuid: format!("GPU-{ordinal}"), ..v1::Gpu::default() };
-        let gpus: Vec<v1::Gpu> = (0..3).map(gpu).collect();
+        let gpu = |ordinal| Gpu {
+            ordinal,
+            uuid: format!("GPU-{ordinal}"),
+            pci_bus_id: format!("0{ordinal}"),
+            ..Gpu::default()
+        };
+        let mut gpus: Vec<Gpu> = (0..4).map(gpu).collect();
+        gpus[3].trouble = gpus[3].missing_fault();
         let seen = |uuid: &str, trouble: &str| Seen {
             uuid: uuid.into(),
             trouble: trouble.into(),
             ..Seen::default()
         };
-        let health = health(&gpus, &[seen("gpu-2", "XID 79"), seen("GPU-0", "")]);
+        let health =
+            health(&gpus, &[seen("gpu-2", "XID 79"), seen("GPU-0", ""), seen("GPU-3", "")]);
         let said: Vec<_> = health.gpus.iter().map(|gpu| gpu.trouble.as_str()).collect();
-        assert_eq!(said, ["", "no longer listed by the driver", "XID 79"]);
+        let missing = |address| format!("no longer listed by the driver (PCI address {address})");
+        assert_eq!(said, ["", &missing("01"), "XID 79", &missing("03")]);
     }
 }

@@ -74,7 +74,17 @@ impl XidFaults {
     }
 
     fn describe(&self, gpu: Health) -> Seen {
-        let Health { uuid, mut trouble, mut cordon, nvlink_domain, action, load, .. } = gpu;
+        let Health {
+            uuid,
+            mut trouble,
+            mut cordon,
+            fabric,
+            action,
+            load,
+            minor,
+            driver_version,
+            ..
+        } = gpu;
         if let Some(fault) = self.faults.get(&uuid).filter(|_| trouble.is_empty()) {
             let reason = self.catalogue.trouble(fault.xid);
             match fault.awaits_action || action == Some(Action::DRAIN_AND_RESET) {
@@ -83,7 +93,8 @@ impl XidFaults {
                 false => trouble = reason,
             }
         }
-        Seen { uuid, trouble, load, cordon, nvlink_domain }
+        let (nvlink_domain, is_degraded) = (fabric.domain, fabric.is_degraded);
+        Seen { uuid, trouble, load, cordon, nvlink_domain, is_degraded, minor, driver_version }
     }
 }
 

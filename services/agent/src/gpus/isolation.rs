@@ -25,14 +25,15 @@ pub(crate) struct Isolator {
     minors: Result<BTreeMap<u32, u32>, String>,
     /// The parent of the cgroups that block GPUs. `None`: mounts block them.
     device_cgroups: Option<PathBuf>,
-    /// The major number of IMEX channels, if the driver has them and the agent can create them.
-    imex_major: Option<u32>,
+    /// The file that lists the major number of IMEX channels. It is read for each task, because a reload of the driver
+    /// can change the number. `None` if the agent cannot create channels.
+    majors: Option<PathBuf>,
 }
 
 impl Isolator {
     /// For a node whose GPUs are simulated or absent.
     pub(super) fn none() -> Self {
-        Isolator { minors: Err(String::new()), device_cgroups: None, imex_major: None }
+        Isolator { minors: Err(String::new()), device_cgroups: None, majors: None }
     }
 
     /// Uses mounts until [`Isolator::choose_method`] is called.
@@ -43,8 +44,11 @@ impl Isolator {
         if let Some(why) = shim::obstacle() {
             return Isolator { minors: Err(why), ..Isolator::none() };
         }
-        let imex_major = imex_major(&fs::read_to_string("/proc/devices").unwrap_or_default());
-        Isolator { minors: minors(gpus), device_cgroups: None, imex_major }
+        Isolator {
+            minors: minors(gpus),
+            device_cgroups: None,
+            majors: Some("/proc/devices".into()),
+        }
     }
 
     /// Prefers the device controller. `parents` are the parents of the tasks' cgroups. Mounts are used only if they pass
@@ -78,15 +82,16 @@ impl Isolator {
     /// The device files of all GPUs other than `own`, or `None` if this node cannot block them.
     pub(super) fn others(&self, own: &[u32]) -> Option<Vec<PathBuf>> {
         let minors = self.minors.as_ref().ok()?;
-        let own: Option<Vec<u32>> = own.iter().map(|gpu| minors.get(gpu).copied()).collect();
-        Some(device_files(Path::new(DEVICES), &own?))
+        let own: Vec<u32> = own.iter().filter_map(|gpu| minors.get(gpu).copied()).collect();
+        Some(device_files(Path::new(DEVICES), &own))
     }
 
     /// The isolation of the task whose cgroups are called `name`, and which can open the GPUs in `open`. If the leader has
     /// assigned no `channel` (0), a task with GPUs keeps the channels that the operator has created.
     pub(crate) fn of_task(&self, name: &OsStr, open: &[u32], channel: u32) -> Isolation {
         let channel = (channel != 0).then_some(channel);
-        let major = self.imex_major.filter(|_| channel.is_some() || open.is_empty());
+        let majors = self.majors.as_ref().filter(|_| channel.is_some() || open.is_empty());
+        let major = majors.and_then(|file| imex_major(&fs::read_to_string(file).ok()?));
         Isolation {
             device_cgroup: self.device_cgroups.as_ref().map(|parent| parent.join(name)),
             imex: major.map(|major| Imex { major, channel }),
@@ -95,8 +100,10 @@ impl Isolator {
     }
 }
 
+/// A missing GPU has no minor number, because the driver may have given its last one to another GPU.
 fn minors(gpus: &[Gpu]) -> Result<BTreeMap<u32, u32>, String> {
-    let minors: Option<_> = gpus.iter().map(|gpu| Some((gpu.ordinal, gpu.minor?))).collect();
+    let present = gpus.iter().filter(|gpu| !gpu.is_missing());
+    let minors: Option<_> = present.map(|gpu| Some((gpu.ordinal, gpu.minor?))).collect();
     minors.ok_or_else(|| "NVML does not report the device file of each GPU".to_owned())
 }
 
@@ -145,6 +152,8 @@ mod tests {
     fn a_gpu_without_a_known_file_leaves_all_open() {
         let gpu = |ordinal, minor| Gpu { ordinal, minor, ..Gpu::default() };
         assert!(minors(&[gpu(0, Some(1)), gpu(1, None)]).unwrap_err().contains("NVML"));
+        let missing = Gpu { trouble: "no longer listed by the driver".into(), ..gpu(0, Some(0)) };
+        assert_eq!(minors(&[missing, gpu(1, Some(0))]), Ok([(1, 0)].into()));
         assert_eq!(Isolator::new(&[]).obstacle(), None);
     }
 
@@ -152,10 +161,14 @@ mod tests {
     fn only_a_task_with_gpus_and_no_assigned_channel_keeps_the_channels_of_the_node() {
         let devices = "Character devices:\n195 nvidia\n234 nvidia-caps-imex-channels\n";
         assert_eq!(imex_major("235 nvidia-caps\n"), None);
-        let isolator = Isolator { imex_major: imex_major(devices), ..Isolator::none() };
+        let file = tempfile::NamedTempFile::new().unwrap();
+        fs::write(&file, devices).unwrap();
+        let isolator = Isolator { majors: Some(file.path().into()), ..Isolator::none() };
         let imex = |open: &[u32], channel| isolator.of_task("task".as_ref(), open, channel).imex;
         assert_eq!(imex(&[0], 7), Some(Imex { major: 234, channel: Some(7) }));
         assert_eq!(imex(&[], 0), Some(Imex { major: 234, channel: None }));
         assert_eq!(imex(&[0], 0), None);
+        fs::write(&file, devices.replace("234", "241")).unwrap();
+        assert_eq!(imex(&[0], 7).unwrap().major, 241, "the driver was reloaded");
     }
 }

@@ -48,10 +48,7 @@ impl Tasks {
         // The SSH server of a lease owns no GPUs, so that the buyer's jobs can be placed on them. It can access all of
         // them.
         let is_ssh = owner.kind == OwnerKind::Lease;
-        let seeing = is_ssh.then(|| v1::DesiredTask {
-            gpus: gpus.uuids().keys().copied().collect(),
-            ..task.clone()
-        });
+        let seeing = is_ssh.then(|| v1::DesiredTask { gpus: gpus.present(), ..task.clone() });
         let seeing = seeing.as_ref().unwrap_or(task);
         let (script, args) = match is_ssh {
             true => (Some(include_str!("../ssh.sh")), vec![dir.display().to_string()]),

@@ -89,9 +89,10 @@ fn the_fabric_determines_the_domain_and_can_cordon_a_gpu() {
         let gpus = [gpu(1, json!({ "fabric": fabric }))];
         let output = probe(&folder, &json!({ "gpus": gpus }), &[]).output().unwrap();
         let gpu = serde_json::from_slice::<Discovery>(&output.stdout).unwrap().gpus.remove(0);
-        assert_eq!(gpu.fabric.and_then(|fabric| fabric.domain).as_deref(), domain);
+        assert_eq!(gpu.fabric.as_ref().and_then(|fabric| fabric.domain.as_deref()), domain);
         assert_eq!((gpu.cordon.is_empty(), &*gpu.trouble), (cordon.is_empty(), ""));
         assert!(gpu.cordon.contains(cordon), "{}", gpu.cordon);
+        gpu.fabric.is_some_and(|fabric| fabric.is_degraded)
     };
     let (uuid, rack) = ([0xab_u8; 16], Some("abababab-abab-abab-abab-abababababab.7"));
     let registered = |mask: u32, summary: Option<u8>| json!({ "cluster_uuid": uuid, "clique": 7, "state": 3, "health_mask": mask, "health_summary": summary });
@@ -99,8 +100,9 @@ fn the_fabric_determines_the_domain_and_can_cordon_a_gpu() {
     check(json!({ "state": 3 }), None, ""); // An HGX board has a zero UUID.
     check(json!({ "state": 2, "cluster_uuid": uuid }), None, "registration is in progress");
     check(json!({ "state": 3, "cluster_uuid": uuid, "status": 10 }), None, "registration failed");
-    check(registered(0x1aa, Some(1)), rack, "");
-    check(registered(0x1a9, Some(3)), rack, ""); // The bandwidth is degraded.
+    assert!(!check(registered(0x1aa, Some(1)), rack, ""));
+    assert!(check(registered(0x1a9, None), rack, ""), "the bandwidth is degraded");
+    assert!(check(registered(0, Some(3)), rack, ""), "the capacity is limited");
     check(registered(0x19a, None), rack, "an unhealthy route");
     check(registered(0, Some(2)), rack, "unhealthy");
 }

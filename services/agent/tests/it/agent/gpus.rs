@@ -6,8 +6,10 @@ use std::{
     time::{Duration, Instant},
 };
 
-use rowen_agent::{Config, discover};
-use rowen_api::v1::{self, DesiredTask, TaskPhase, server_message::Kind};
+use rowen_agent::{Config, discover, json_file};
+use rowen_api::v1::{
+    self, DesiredTask, TaskPhase, agent_message::Kind as Said, server_message::Kind,
+};
 use tempfile::TempDir;
 
 use super::{
@@ -225,6 +227,44 @@ async fn the_workers_of_a_job_get_each_others_gpus() {
         false => ["GPU-0,GPU-2 1\n", "GPU-0,GPU-2 0\n", "GPU-1 0\n"],
     };
     assert_eq!(printed, expect);
+}
+
+/// The driver is reloaded during a pause of the monitor, and the next task arrives before the monitor has reported.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn no_task_starts_with_the_device_files_from_before_a_driver_reload() {
+    let mut server = Server::start().await;
+    let mut agent = Agent { dir: TempDir::new().unwrap(), running: None };
+    let machine = Machine::start(&mut agent, &server);
+    let _first = server.welcomed().await;
+    let load = |minor| {
+        let gpu = discover::Gpu { uuid: "GPU-0".into(), minor: Some(minor), ..Default::default() };
+        let found = discover::Discovery { gpus: vec![gpu], ..Default::default() };
+        machine.say("found", serde_json::to_string(&found).unwrap());
+        machine.say("seen", format!("{}\n", serde_json::to_string(&found.gpus).unwrap()));
+    };
+    load(0);
+    let (mut leader, _) = server.welcomed().await;
+    let mut pause = async |pauses_gpu_monitor: bool| {
+        leader.say(Kind::Checks(v1::NodeChecks { pauses_gpu_monitor, ..Default::default() })).await;
+        while !matches!(leader.hear().await, Said::Heartbeat(beat) if beat.monitors_gpus != pauses_gpu_monitor)
+        {
+        }
+    };
+    pause(true).await;
+    fs::remove_file(machine.0.path().join("seen")).unwrap();
+    pause(false).await;
+    leader.want(1, vec![job(1, "true")]).await;
+    for _ in 0..4 {
+        leader.beat().await;
+    }
+    assert!(!agent.task("j1-a1-r0").exists(), "the task waits for the monitor");
+    load(5);
+    let (mut leader, hello) = server.welcomed().await;
+    assert_eq!(hello.running, []);
+    let saved: Vec<discover::Gpu> = json_file::read(&agent.dir.path().join("gpus")).unwrap();
+    assert_eq!(saved[0].minor, Some(5));
+    leader.want(1, vec![job(1, "true")]).await;
+    assert_eq!(leader.phase(TaskPhase::Exited).await.exit_code, 0);
 }
 
 async fn look(program: &Path) -> discover::Discovery {
