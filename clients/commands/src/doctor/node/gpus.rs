@@ -106,6 +106,11 @@ pub(super) fn fabric_manager(machine: &Machine) -> Finding {
             format!("the GPUs are in different NVLink domains: {}", Vec::from_iter(domains).join(", ")),
             "Put all GPUs of this node in one NVLink partition. `nvidia-smi -q` must show the same cluster UUID and clique for each.",
         )
+    } else if gpus.iter().filter_map(|gpu| gpu.fabric.as_ref()).any(|fabric| fabric.is_degraded) {
+        check.warning(
+            "the driver reports degraded NVLink bandwidth",
+            "Run `nvidia-smi nvlink --status` to find the inactive links, and check the NVLink switches.",
+        )
     } else if gpus.iter().any(|gpu| gpu.fabric.is_some()) {
         check.ok("all GPUs are registered with the NVLink fabric")
     } else if has_switches {

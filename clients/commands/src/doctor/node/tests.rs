@@ -179,6 +179,15 @@ fn a_gpu_that_the_agent_would_cordon_fails_one_check() {
 }
 
 #[test]
+fn degraded_nvlink_bandwidth_is_a_warning() {
+    healthy()
+        .changed(|machine| {
+            machine.discovery.gpus[0].fabric.get_or_insert_default().is_degraded = true
+        })
+        .finds(&[("fabric-manager", Warning, "NVLink switches")]);
+}
+
+#[test]
 fn a_multi_node_domain_needs_imex_and_all_gpus() {
     healthy()
         .changed(|machine| machine.discovery.gpus[0].model = "NVIDIA GB300".into())
