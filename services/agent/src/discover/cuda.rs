@@ -5,7 +5,7 @@
 
 use cudarc::driver::{result, sys};
 
-use super::gpu::{Gpu, bus_id, format_uuid, ordered};
+use super::gpu::{Gpu, bus_id, ordered};
 
 /// This is not a fault, because tasks can bring their own libcuda.
 pub(super) const MISSING: &str = "libcuda is not installed";
@@ -75,4 +75,21 @@ fn linked(from: sys::CUdevice, to: sys::CUdevice) -> bool {
     #[expect(unsafe_code, reason = "the driver's own interface")]
     let asked = unsafe { sys::cuDeviceGetP2PAttribute(&mut value, attribute, from, to) };
     asked.result().is_ok() && value != 0
+}
+
+/// Formats a UUID as NVIDIA's tools do.
+pub(super) fn format_uuid(bytes: [u8; 16]) -> String {
+    let hex = hex::encode(bytes);
+    [&hex[..8], &hex[8..12], &hex[12..16], &hex[16..20], &hex[20..]].join("-")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn uuids_are_formatted_as_in_nvml() {
+        let bytes = std::array::from_fn(|at| u8::try_from(at * 16 + at).unwrap());
+        assert_eq!(format_uuid(bytes), "00112233-4455-6677-8899-aabbccddeeff");
+    }
 }

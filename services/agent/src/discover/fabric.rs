@@ -11,7 +11,10 @@ use nvml_wrapper_sys::bindings::{
     nvmlGpuFabricInfo_v3_t as Info, nvmlReturn_enum_NVML_ERROR_NOT_SUPPORTED as NOT_SUPPORTED,
 };
 
-use super::gpu::{Fabric, Gpu, format_uuid};
+use super::{
+    cuda::format_uuid,
+    gpu::{Fabric, Gpu},
+};
 
 const UNREGISTERED: &str = "not registered with the NVLink fabric";
 const ADVICE: &str = "check the fabric manager";

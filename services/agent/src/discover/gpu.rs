@@ -217,21 +217,9 @@ pub(super) fn bus_id(text: &str) -> String {
     format!("{domain:08x}:{rest}")
 }
 
-/// Formats a UUID as NVIDIA's tools do.
-pub(super) fn format_uuid(bytes: [u8; 16]) -> String {
-    let hex = hex::encode(bytes);
-    [&hex[..8], &hex[8..12], &hex[12..16], &hex[16..20], &hex[20..]].join("-")
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn uuids_are_formatted_as_in_nvml() {
-        let bytes = std::array::from_fn(|at| u8::try_from(at * 16 + at).unwrap());
-        assert_eq!(format_uuid(bytes), "00112233-4455-6677-8899-aabbccddeeff");
-    }
 
     #[test]
     fn bus_ids_of_all_widths_are_one() {
