@@ -22,6 +22,9 @@ for name in infiniband/uverbs0 nvidia-caps-imex-channels/channel0; do cp -a /dev
 # These have no driver, so opening an accessible one fails with ENXIO.
 for gpu in 0 1; do mknod -m 666 dev/nvidia$gpu c 195 $gpu; done
 sed '/^Character devices:/a 240 nvidia-caps-imex-channels' /proc/devices >devices
+mount --bind devices /proc/devices
+# A user namespace can mount a new /proc only if one without covered files exists.
+mount --mkdir -t proc none proc
 mount --bind dev /dev
 mount -t devpts -o ptmxmode=666 none /dev/pts
 mount -t tmpfs none /dev/shm
@@ -90,15 +93,12 @@ cd "$project"
 # start_agent USER: replaces the agent.
 start_agent() {
   [[ -z ${agent:-} ]] || { kill "$agent"; wait "$agent"; }
-  mount --bind $work/devices /proc/devices
   NVML_ANSWERS=$work/answers LD_LIBRARY_PATH=$work/bin rowen agent --server "$ROWEN_ADDR" --node n1 --tls $work/n1 \
     --dir $work/agent --addr 127.0.0.1 --ib-ports none --cpusets --container-runtime "$runtime" --task-user "$1" --private-shm \
     >>$work/agent.log 2>&1 &
   agent=$!
   await '"up"' rowen node show n1 -o json
   await "^$((++starts))\$" grep -c 'isolating GPUs' $work/agent.log
-  # A user namespace cannot mount a new /proc while a part of the old one is covered.
-  umount /proc/devices
 }
 submit() { rowen submit --gpus 1 --container "$image" --set notice=30s "$@"; }
 # run SCRIPT [FLAG]...: prints the job's standard output on one line.
