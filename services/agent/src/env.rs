@@ -14,7 +14,7 @@ pub use rowen_api::NOTICE_URL;
 use rowen_api::v1::{DesiredTask, Owner, OwnerKind, Rendezvous};
 
 pub(crate) use self::{
-    batch::{hosts_by_rank, resolves},
+    batch::{add_identity, hosts_by_rank, resolves},
     hosts::{JOB_LISTS, List},
     step::{inherit, of_step, step_lists},
 };

@@ -86,6 +86,11 @@ pub(crate) fn login(name: Option<Name>) -> String {
     name.map(|name| name.name).or_else(own).unwrap_or_default()
 }
 
+/// The UID and GID of a task that runs as `user`. `None` means the agent's own user.
+pub(crate) fn ids(user: Option<&TaskUser>) -> (u32, u32) {
+    user.map_or((Uid::effective().as_raw(), Gid::effective().as_raw()), |user| (user.uid, user.gid))
+}
+
 /// The agent's variables that its tasks and health checks inherit.
 pub(crate) fn inherited_env() -> BTreeMap<String, String> {
     let own = INHERITED.map(|name| Some((name.to_owned(), std::env::var(name).ok()?)));

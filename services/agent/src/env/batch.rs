@@ -17,6 +17,9 @@ const COMPONENTS_BYTES: usize = 2 * MAX_VALUE_BYTES;
 /// A component's list of this size never needs a file.
 const SMALL_LIST_BYTES: usize = 1 << 10;
 
+/// Only the processes of a job that was described with Slurm's options have this variable.
+const CLUSTER_NAME: &str = "SLURM_CLUSTER_NAME";
+
 /// The variables that count tasks. In a gang of several processes, they must count those processes.
 const TASK_COUNTS: [&str; 3] = ["SLURM_NPROCS", "SLURM_NTASKS", "SLURM_NTASKS_PER_NODE"];
 
@@ -64,7 +67,8 @@ pub(super) fn describe(env: &mut Env, task: &DesiredTask, node: &Node<'_>) {
     let is_exported =
         |name: &str| name.starts_with("SLURM_") && (is_alone || !TASK_COUNTS.contains(&name));
     env.extend(task.slurm.clone().into_iter().filter(|(name, _)| is_exported(name)));
-    set(env, "SLURM_CLUSTER_NAME", "rowen");
+    set(env, CLUSTER_NAME, "rowen");
+    default(env, "SLURM_JOB_QOS", "normal");
     if !task.gpus.is_empty() {
         set(env, "SLURM_JOB_GPUS", join(task.gpus.iter()));
     }
@@ -80,6 +84,18 @@ pub(super) fn describe(env: &mut Env, task: &DesiredTask, node: &Node<'_>) {
             default(env, name, value);
         }
         allocation(env, task, hosts(task, node));
+    }
+}
+
+/// Adds the account and the machine of the processes. The account is looked up only after the environment is built.
+///
+/// `host` is the machine's host name, not the node's name in the fabric, because Bash would otherwise set `HOSTNAME` to
+/// the host name, and scripts connect to it.
+pub(crate) fn add_identity(processes: &mut [Env], (uid, gid): (u32, u32), host: &str) {
+    for env in processes.iter_mut().filter(|env| env.contains_key(CLUSTER_NAME)) {
+        set(env, "SLURM_JOB_UID", uid);
+        set(env, "SLURM_JOB_GID", gid);
+        default(env, "HOSTNAME", host);
     }
 }
 

@@ -17,14 +17,16 @@ use crate::spec::Spec;
 const JAX_DEVICES: &str = "JAX_LOCAL_DEVICE_IDS";
 
 /// The variables that describe a worker or its node, in addition to [`FENCING`].
-const OF_WORKER: [&str; 7] = [
+const OF_WORKER: [&str; 9] = [
     ADAPTERS,
     "HOSTNAME",
     "ROWEN_GPUS",
     "ROWEN_NODE",
     "ROWEN_RANK",
     "SLURMD_NODENAME",
+    "SLURM_JOB_GID",
     "SLURM_JOB_GPUS",
+    "SLURM_JOB_UID",
 ];
 /// The variables that are the same in all tasks. A batch script does not receive them, and can set its own values.
 const OF_RENDEZVOUS: [&str; 8] = [

@@ -278,6 +278,8 @@ async fn start(
             }
             spec.processes.iter_mut().for_each(|env| env.extend(account_env.clone()));
         }
+        let (ids, host) = (user::ids(spec.user.as_ref()), nix::unistd::gethostname()?);
+        crate::env::add_identity(&mut spec.processes, ids, &host.to_string_lossy());
         job_dirs.prepare(&mut spec, &dir)?;
         let stream = start_shim(&shim, &dir, &spec, &secrets, scope, &lease)
             .context("cannot start the shim")?;
