@@ -1,0 +1,205 @@
+"""Starts Slurm with four slurmd daemons and its accounting database, and Rowen with four agents.
+
+Both clusters have the same nodes. This module must run in the namespaces that `isolate` creates.
+"""
+
+import json
+import os
+import subprocess
+import sys
+import time
+from collections.abc import Callable
+from pathlib import Path
+
+from clusters import ROWEN, Cluster
+
+TOOLS = Path(os.environ.get("ROWEN_CI_CACHE", "/tmp/rowen-ci-cache"), "tools/slurm")
+PACKAGES = ["slurmd", "slurmdbd", "slurm-wlm-mysql-plugin", "mariadb-server-core", "mariadb-client-core"]
+PACKAGES += ["libmariadb3", "libaio1", "liburing2"]
+# Rowen lists nodes by name only if their addresses are outside 127.0.0.0/8, so the loopback interface gets these too.
+NODES = {f"n{number}": f"192.0.2.{number}" for number in range(1, 5)}
+CPUS, GPUS, MEMORY_MIB = 64, 4, 256_000
+# Job IDs start here in both clusters, and stay below 1000, so that compare.py can tell them from other numbers.
+FIRST_JOB = 301
+ENV = {"PATH": "/usr/bin:/bin", "HOME": "/root", "USER": "root", "LOGNAME": "root", "SHELL": "/bin/bash", "TZ": "UTC"}
+# Rowen's default queue is named `default`, which Slurm reserves.
+PARTITION = dict.fromkeys(("SBATCH_PARTITION", "SALLOC_PARTITION", "SLURM_PARTITION"), "gpu")
+
+# The scheduling intervals are short, and cred_expire is also the delay before a requeued job can start.
+SLURM_CONF = """
+ClusterName=rowen
+SlurmctldHost=login(127.0.0.1)
+SlurmctldPort=27001
+SlurmUser=root
+AuthType=auth/none
+CredType=cred/none
+AuthInfo=cred_expire=15
+StateSaveLocation={dir}
+SlurmctldPidFile={dir}/slurmctld.pid
+SlurmdPidFile={dir}/%n.pid
+SlurmdSpoolDir={dir}/%n
+SlurmdParameters=config_overrides
+SelectType=select/cons_tres
+SelectTypeParameters=CR_Core_Memory
+SchedulerParameters=batch_sched_delay=0,sched_interval=1,sched_min_interval=0,bf_interval=3
+PriorityType=priority/multifactor
+DefMemPerCPU=1
+GresTypes=gpu
+ProctrackType=proctrack/pgid
+TaskPlugin=task/none
+MpiDefault=none
+MailProg=/bin/true
+MessageTimeout=60
+EnforcePartLimits=ALL
+FirstJobId={first_job}
+PropagateResourceLimitsExcept=MEMLOCK
+JobAcctGatherType=jobacct_gather/linux
+AccountingStorageType=accounting_storage/slurmdbd
+AccountingStorageHost=127.0.0.1
+AccountingStoragePort=27002
+AccountingStorageTRES=gres/gpu
+AccountingStoreFlags=job_comment
+PartitionName=gpu Nodes=n[1-4] Default=YES
+PartitionName=other Nodes=n[1-4]
+"""
+SLURMDBD_CONF = """
+AuthType=auth/none
+DbdHost=localhost
+DbdPort=27002
+SlurmUser=root
+PidFile={dir}/slurmdbd.pid
+PluginDir=/usr/lib/{arch}/slurm-wlm:{tools}/usr/lib/{arch}/slurm-wlm
+StorageType=accounting_storage/mysql
+StorageHost=127.0.0.1
+StoragePort=27003
+StorageUser=root
+"""
+
+
+def install() -> None:
+    """Unpacks Debian's packages, because installing them would start services."""
+    if not (TOOLS / "usr/sbin/slurmstepd").exists():
+        TOOLS.mkdir(parents=True, exist_ok=True)
+        subprocess.run(["apt-get", "download", "--quiet", *PACKAGES], cwd=TOOLS, check=True)
+        for package in sorted(TOOLS.glob("*.deb")):
+            subprocess.run(["dpkg-deb", "--extract", package, TOOLS], check=True)
+            package.unlink()
+        # Slurm's libraries check the name of the program. Under Debian's name, slurmd finds no GPUs.
+        for daemon in ("slurmd", "slurmstepd"):
+            (TOOLS / f"usr/sbin/{daemon}-wlm").rename(TOOLS / f"usr/sbin/{daemon}")
+
+
+def isolate() -> None:
+    """Runs this program again in private namespaces. When it exits, the kernel terminates every daemon and job."""
+    if os.environ.get("ROWEN_ISOLATED") != "1":
+        namespaces = ["--net", "--uts", "--ipc", "--pid", "--kill-child", "--mount-proc"]
+        # The shell is process 1, and reaps the orphans.
+        words = ["unshare", *namespaces, "bash", "-c", '"$@"; exit', "init", sys.executable, "-B", *sys.argv]
+        os.execvpe("unshare", words, os.environ | {"ROWEN_ISOLATED": "1"})
+
+
+def prepare() -> Path:
+    """Sets up the network, and returns a private directory that disappears with the namespaces."""
+    directory = TOOLS / "run"
+    directory.mkdir(exist_ok=True)
+    subprocess.run(["mount", "-t", "tmpfs", "tmpfs", directory], check=True)
+    hosts = directory / "hosts"
+    hosts.write_text("127.0.0.1 localhost login\n" + "".join(f"{addr} {name}\n" for name, addr in NODES.items()))
+    commands = [["hostname", "login"], ["mount", "--bind", str(hosts), "/etc/hosts"], ["ip", "link", "set", "lo", "up"]]
+    for words in commands + [["ip", "address", "add", f"{addr}/32", "dev", "lo"] for addr in NODES.values()]:
+        subprocess.run(words, check=True)
+    return directory
+
+
+def start(cluster: Cluster, name: str, *words: str | Path, **env: str) -> None:
+    """Starts a daemon. If `name` is a node, the daemon has that host name."""
+    host = ["unshare", "--uts", "sh", "-c", 'hostname "$0" && exec "$@"', name] if name in NODES else []
+    with open(cluster.directory / f"{name}.log", "w") as log:
+        subprocess.Popen([*host, *words], env=cluster.env | env, stdin=subprocess.DEVNULL, stdout=log, stderr=log)
+
+
+def wait(cluster: Cluster, subject: str, is_ready: Callable[[], bool]) -> None:
+    deadline = time.monotonic() + 120
+    while not is_ready():
+        if time.monotonic() > deadline:
+            logs = [f"{log.name}:\n{log.read_text()[-1000:]}" for log in cluster.directory.glob("*.log")]
+            raise SystemExit("\n".join([*logs, f"{subject} did not start"]))
+        time.sleep(0.5)
+
+
+def wait_for_nodes(cluster: Cluster) -> None:
+    idle = ["sinfo", "-h", "-p", "gpu", "-t", "idle", "-o", "%D"]
+    wait(cluster, "a node", lambda: cluster.run(*idle).stdout.strip() == str(len(NODES)))
+
+
+def accounting(cluster: Cluster) -> None:
+    directory, arch = cluster.directory, f"{os.uname().machine}-linux-gnu"
+    options = ["--no-defaults", f"--basedir={TOOLS}/usr", f"--datadir={directory}/db", "--innodb-log-file-size=8M"]
+    options += ["--innodb-flush-log-at-trx-commit=0", "--debug-no-sync"]
+    env = {"LD_LIBRARY_PATH": f"{TOOLS}/usr/lib/{arch}"}
+    create = [str(TOOLS / "usr/bin/mariadb-install-db"), *options, "--skip-test-db"]
+    if (created := subprocess.run(create, env=ENV | env, capture_output=True, text=True)).returncode != 0:
+        raise SystemExit(created.stdout + created.stderr)
+    options += ["--user=root", "--skip-grant-tables", "--bind-address=127.0.0.1", "--port=27003"]
+    start(cluster, "mariadb", TOOLS / "usr/sbin/mariadbd", *options, f"--socket={directory}/db.sock", **env)
+    wait(cluster, "MariaDB", (directory / "db.sock").exists)
+    (directory / "slurmdbd.conf").write_text(SLURMDBD_CONF.format(dir=directory, tools=TOOLS, arch=arch))
+    (directory / "slurmdbd.conf").chmod(0o600)
+    start(cluster, "slurmdbd", TOOLS / "usr/sbin/slurmdbd", "-D", **env)
+    wait(cluster, "slurmdbd", lambda: cluster.run("sacctmgr", "-i", "add", "cluster", "rowen").returncode == 0)
+    for words in ("account default", "user root account=default defaultaccount=default", "qos high"):
+        cluster.output("sacctmgr", "-i", "add", *words.split())
+    cluster.output("sacctmgr", "-i", "modify", "user", "root", "set", "defaultaccount=default", "qos+=high")
+
+
+def slurm(directory: Path) -> Cluster:
+    directory.mkdir()
+    cluster = Cluster(Path("/usr/bin"), directory, ENV | {"SLURM_CONF": f"{directory}/slurm.conf"})
+    conf = SLURM_CONF.format(dir=directory, first_job=FIRST_JOB)
+    for port, (name, addr) in enumerate(NODES.items(), 27011):
+        conf += f"NodeName={name} NodeAddr={addr} Port={port} Sockets=1 CoresPerSocket={CPUS} ThreadsPerCore=1"
+        conf += f" RealMemory={MEMORY_MIB} Gres=gpu:h100:{GPUS} Features={features(name)}\n"
+        (directory / name).mkdir()
+    (directory / "slurm.conf").write_text(conf)
+    for gpu in range(GPUS):
+        os.mknod(directory / f"gpu{gpu}", 0o20600, os.makedev(1, 3))
+    gres = f"Name=gpu Type=h100 File={directory}/gpu[0-{GPUS - 1}] Flags=nvidia_gpu_env\n"
+    (directory / "gres.conf").write_text(gres)
+    accounting(cluster)
+    start(cluster, "slurmctld", "/usr/sbin/slurmctld", "-D", "-c")
+    for name in NODES:
+        start(cluster, name, TOOLS / "usr/sbin/slurmd", "-D", "-N", name, "-d", TOOLS / "usr/sbin/slurmstepd")
+    wait_for_nodes(cluster)
+    return cluster
+
+
+def features(node: str) -> str:
+    return "fast" if node in ("n3", "n4") else "slow"
+
+
+def rowen(directory: Path) -> Cluster:
+    directory.mkdir()
+    addr, commands = "127.0.0.1:27021", directory / "bin"
+    subprocess.run([ROWEN, "slurm", "install", commands], check=True, capture_output=True)
+    (commands / "rowen").symlink_to(ROWEN)
+    cluster = Cluster(commands, directory, ENV | {"ROWEN_ADDR": addr, "PATH": f"{commands}:{ENV['PATH']}"})
+    node = {"rack": "rack", "leafs": "leaf", "cpus": CPUS, "memory_mib": MEMORY_MIB}
+    node["gpu"] = {"model": "h100", "count": GPUS, "memory_mib": 81_920}
+    nodes = [node | {"names": name, "labels": {features(name): "true"}} for name in NODES]
+    (directory / "fabric.json").write_text(json.dumps({"site": "site", "leafs": [{"names": "leaf"}], "nodes": nodes}))
+    config = f'data = "{directory}/data"\nlisten = "{addr}"\n[timing]\nnode_lease_ms = 60000\n'
+    (directory / "serve.toml").write_text(config)
+    cluster.output("rowen", "cluster", "init", "--config", "serve.toml")
+    start(cluster, "serve", ROWEN, "serve", "--config", directory / "serve.toml")
+    wait(cluster, "rowen serve", lambda: cluster.run("rowen", "fabric", "set", "fabric.json").returncode == 0)
+    for queue in ("gpu", "other"):
+        cluster.output("rowen", "queue", "set", queue)
+    # Rowen has no setting like FirstJobId.
+    for _ in range(1, FIRST_JOB):
+        cluster.output("sbatch", "--hold", "--wrap=true")
+    cluster.output("scancel", "--me")
+    for name, own in NODES.items():
+        options = ["--server", addr, "--node", name, "--addr", own, "--dir", str(directory / name), "--no-cgroup"]
+        start(cluster, name, ROWEN, "agent", *options, "--simulate-gpus", str(GPUS), "--simulate-model", "h100")
+    wait_for_nodes(cluster)
+    return cluster
