@@ -207,6 +207,8 @@ features! {
         NodeHistoryDigest,
         /// A faulty GPU can let its tasks finish, and an agent can change the reason and the severity of its fault.
         GpuCordons,
+        /// A singleton compares the names that were given to Slurm's commands, which the cluster's names can conflate.
+        OriginalNames,
         /// Closed token records move from the state to the billing store.
         BillingStore,
         /// The leader marks a replica whose shared settings are all defaults. Apply does not depend on this.

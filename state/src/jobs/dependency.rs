@@ -142,9 +142,13 @@ impl Cluster {
 
     /// The dependencies of a singleton: the active jobs of the same user with the same name.
     pub(crate) fn namesakes(&self, spec: &JobSpec) -> Vec<Dependency> {
+        fn original(spec: &JobSpec) -> &String {
+            spec.run.slurm.get("SLURM_JOB_NAME").unwrap_or(&spec.name)
+        }
         let is_namesake = |job: &&Job| {
             let other = &job.spec;
             (&other.name, &other.user, &other.tenant) == (&spec.name, &spec.user, &spec.tenant)
+                && (!self.has(Feature::OriginalNames) || original(other) == original(spec))
                 && job.task_of.is_none()
                 && !job.state.ended()
         };
