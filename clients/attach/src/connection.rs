@@ -29,6 +29,10 @@ const LEAVE_LIMIT: Duration = Duration::from_secs(2);
 pub(crate) enum Control {
     Signal(Signal),
     Resize(Terminal),
+    /// Prints the state of the tasks in response to Ctrl-C. Before they have started, the client leaves instead.
+    Report,
+    /// Cancels the step if it is waiting for resources.
+    CancelIfQueued,
     /// Terminates the processes for this reason, and waits for them.
     Terminate(&'static str),
     /// Terminates the processes without waiting for them. The signal determines the client's exit code.
@@ -206,6 +210,10 @@ impl Session {
             }
             Control::Signal(signal) => self.exchange.broadcast(&Body::Signal(signal as u32)),
             Control::Resize(size) => self.exchange.broadcast(&Body::Resize(size)),
+            Control::Report if self.exchange.is_launched() => self.exchange.report(),
+            Control::Report => self.control(Control::Leave(SIGINT)),
+            Control::CancelIfQueued if self.exchange.is_queued() => self.exchange.terminate(),
+            Control::CancelIfQueued => {}
             Control::Terminate(why) => {
                 self.exchange.notify(why.into());
                 self.exchange.terminate();

@@ -307,6 +307,22 @@ impl Exchange {
         self.stop(true);
     }
 
+    /// Tells the user on which nodes tasks are still running. The first line has the words of Slurm's `srun`.
+    pub(crate) fn report(&mut self) {
+        let Some(opened) = &self.opened else { return };
+        let step = opened.step.as_ref().map_or(0, |step| step.number);
+        let mut lines = vec!["interrupt (one more within 1 sec to abort)".to_owned()];
+        for (is_finished, state) in [(false, "running"), (true, "exited")] {
+            let workers = self.workers.iter().filter(|worker| worker.is_finished == is_finished);
+            let nodes: Vec<String> = workers.map(|worker| worker.about.node.clone()).collect();
+            if !nodes.is_empty() {
+                let nodes = hostlist::compress(&nodes);
+                lines.push(format!("StepId={}.{step} tasks on {nodes}: {state}", opened.job));
+            }
+        }
+        self.events.extend(lines.into_iter().map(Event::Notice));
+    }
+
     /// Tells the user, unless another worker has just said the same.
     pub(crate) fn notify(&mut self, text: String) {
         if text != self.last_notice {

@@ -16,6 +16,6 @@ mod stdio;
 pub use hold::{HOLDER, hold};
 pub use mpi::Mpi;
 pub use port::{check_access, forward};
-pub use request::{Ending, Request, current_umask, inherit};
+pub use request::{Ending, Request, current_limits, current_umask, inherit};
 pub use ssh::ssh_server;
-pub use stdio::{Files, Stdio, attach, attach_files, is_ignored};
+pub use stdio::{Files, Interrupt, Stdio, attach, attach_files, is_ignored};

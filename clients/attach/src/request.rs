@@ -2,8 +2,12 @@
 
 use std::{env, io};
 
-use nix::sys::stat::{Mode, umask};
+use nix::sys::{
+    resource::getrlimit,
+    stat::{Mode, umask},
+};
 use rowen_api::v1::{Launch, StepRequest, open_session::Start};
+use rowen_session::limits::{self, Limits};
 
 /// A session to start.
 #[derive(Clone, Debug)]
@@ -76,6 +80,12 @@ impl Request {
         }
     }
 
+    /// The programs of all groups of a step.
+    pub(crate) fn launches_mut(&mut self) -> impl Iterator<Item = &mut Launch> {
+        let later = self.later_launches.iter_mut().map(|(_, launch)| launch);
+        std::iter::once(&mut self.launch).chain(later)
+    }
+
     pub(crate) fn is_step(&self) -> bool {
         matches!(self.start, Start::Step(_))
     }
@@ -86,7 +96,8 @@ impl Request {
     }
 }
 
-/// Gives a step this process's environment, umask and working directory. The step must be in this process's own job.
+/// Gives a step this process's environment, umask, soft limits and working directory. The step must be in this process's
+/// own job.
 pub fn inherit(launch: &mut Launch) -> io::Result<()> {
     let variables = env::vars_os().map(|(name, value)| (name.into_string(), value.into_string()));
     launch.inherited = variables.filter_map(|(name, value)| name.ok().zip(value.ok())).collect();
@@ -96,7 +107,15 @@ pub fn inherit(launch: &mut Launch) -> io::Result<()> {
     }
     launch.inherited.insert("PWD".into(), launch.working_dir.clone());
     launch.inherited.insert("SLURM_UMASK".into(), current_umask());
+    launch.inherited.extend(current_limits(None));
     Ok(())
+}
+
+/// The name and the value of the variable that gives a task this process's soft limits. `list` selects them as Slurm's
+/// `--propagate` does.
+pub fn current_limits(list: Option<&str>) -> Result<(String, String), String> {
+    let limits = Limits::select(list, |resource| getrlimit(resource).ok().map(|(soft, _)| soft))?;
+    Ok((limits::VARIABLE.to_owned(), limits.to_string()))
 }
 
 /// This process's umask, as the value of `SLURM_UMASK`.

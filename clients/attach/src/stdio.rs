@@ -49,6 +49,24 @@ pub struct Stdio {
     pub time_limit: Option<Duration>,
     /// Terminates the processes this long after a task has failed, or after all tasks of a worker have exited.
     pub straggler_limit: Option<Duration>,
+    /// Cancels a step that is still waiting for resources after this time.
+    pub queue_limit: Option<Duration>,
+    /// The effect of Ctrl-C if there is no remote terminal.
+    pub interrupt: Interrupt,
+    /// Passes incomplete lines on at once, and makes the tasks write each line at once.
+    pub unbuffered: bool,
+}
+
+/// The effect of the first Ctrl-C. A second one within a second sends SIGINT and terminates the processes.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Interrupt {
+    /// Sends SIGINT to the processes.
+    #[default]
+    Forward,
+    /// Only prints the state of the tasks.
+    Report,
+    /// Acts like a second Ctrl-C.
+    Quit,
 }
 
 /// The files that receive the output of tasks instead of the standard streams, by task and by whether the output is
@@ -73,8 +91,21 @@ pub async fn attach_files(
 ) -> Result<Ending, CallError> {
     request.reports_first_exit = stdio.straggler_limit.is_some();
     request.launch_mut().terminal = stdio.pty.then(window);
+    if stdio.unbuffered {
+        request.launches_mut().for_each(rowen_session::unbuffered::request);
+    }
     let (session, streams) = Session::new(request);
-    let _signals = forward_signals(&streams.control, stdio);
+    let mut listeners = forward_signals(&streams.control, stdio);
+    if let Some(limit) = stdio.queue_limit {
+        let control = streams.control.clone();
+        // The check is repeated, because the cluster may not have answered yet.
+        listeners.spawn(async move {
+            loop {
+                tokio::time::sleep(limit).await;
+                let _ = control.send(Control::CancelIfQueued);
+            }
+        });
+    }
     let (done, printed) = oneshot::channel();
     thread::spawn(move || done.send(print(streams, stdio, open)));
     let ending = session.run(client).await;
@@ -112,6 +143,7 @@ fn print(
     };
     let (mut printer, mut input) =
         (Printer::new(stdio.label), Some(input).filter(|_| !stdio.no_input));
+    printer.is_unbuffered = stdio.unbuffered;
     while let Some(event) = events.blocking_recv() {
         if event == Event::Exited {
             terminate_after(stdio.straggler_limit, "terminating the tasks that are still running");
@@ -161,7 +193,11 @@ fn forward_signals(control: &mpsc::UnboundedSender<Control>, stdio: Stdio) -> Jo
                     SIGHUP if stdio.ignores_hangup => continue,
                     SIGHUP => Control::Leave(number),
                     SIGINT | SIGTERM if has_terminal => Control::Leave(number),
-                    SIGINT if is_repeated => Control::Leave(number),
+                    SIGINT if is_repeated || stdio.interrupt == Interrupt::Quit => {
+                        let _ = control.send(Control::Signal(number));
+                        Control::Leave(number)
+                    }
+                    SIGINT if stdio.interrupt == Interrupt::Report => Control::Report,
                     _ => Control::Signal(number),
                 });
             }

@@ -1,16 +1,16 @@
 //! Obtains and releases the interactive job behind `salloc`, or behind an `srun` outside of any job.
 
-use std::time::Duration;
+use std::{fmt, time::Duration};
 
-use anyhow::bail;
+use anyhow::{anyhow, bail};
 use rowen_api::v1::{CancelJobRequest, JobState};
-use rowen_spec::sbatch::Options;
+use rowen_spec::{Problem, sbatch::Options};
 use tokio::{
     signal::unix::{Signal, SignalKind, signal},
     time::{sleep, timeout},
 };
 
-use crate::{Command, submission::Submission};
+use crate::{Command, submission::Submission, variable};
 
 /// The user is told about a wait that lasts this long.
 const NOTICE_AFTER: Duration = Duration::from_secs(1);
@@ -32,6 +32,35 @@ pub(crate) async fn describe(
     (spec.kind, spec.command) = ("interactive".into(), words);
     (spec.script, spec.output) = Default::default();
     Ok(job)
+}
+
+/// The error of `--immediate`.
+#[derive(Debug)]
+pub(crate) struct Busy;
+
+impl fmt::Display for Busy {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("Requested nodes are busy")
+    }
+}
+
+impl std::error::Error for Busy {}
+
+/// The exit code for an error of the command itself. Scripts choose one to tell such errors from those of their tasks.
+pub(crate) fn error_code(command: &str, error: &anyhow::Error) -> u8 {
+    let name = if error.is::<Busy>() { "SLURM_EXIT_IMMEDIATE" } else { "SLURM_EXIT_ERROR" };
+    let chosen = variable(name).filter(|_| ["salloc", "sbatch", "srun"].contains(&command));
+    chosen.and_then(|code| code.parse().ok()).filter(|code| *code > 0).unwrap_or(1)
+}
+
+/// How long `--immediate` waits for resources.
+pub(crate) fn patience(options: &Options) -> Result<Option<Duration>, Problem> {
+    let seconds = |text: &str| match text {
+        "" => Ok(1),
+        text => text.parse().map_err(|_| format!("{text:?} is not a number of seconds")),
+    };
+    let seconds: Option<u32> = options.read("immediate", seconds)?;
+    Ok(seconds.map(|seconds| Duration::from_secs(seconds.max(1).into())))
 }
 
 /// The signals that end a wait.
@@ -63,14 +92,7 @@ impl Signals {
 /// Submits a job and waits until it runs. If the wait is interrupted, the job is canceled.
 pub(crate) async fn obtain(command: &mut Command, job: Submission) -> anyhow::Result<String> {
     let (name, is_quiet) = (command.name, job.options.has("quiet"));
-    let seconds = |text: &str| match text {
-        "" => Ok(1),
-        text => text.parse().map_err(|_| format!("{text:?} is not a number of seconds")),
-    };
-    let patience = job
-        .options
-        .read("immediate", seconds)?
-        .map_or(Duration::MAX, |seconds: u64| Duration::from_secs(seconds.max(1)));
+    let patience = patience(&job.options)?.unwrap_or(Duration::MAX);
     let mut signals = Signals::listen()?;
     let id = job.submit(command).await?.to_string();
     let mut has_waited = false;
@@ -88,14 +110,14 @@ pub(crate) async fn obtain(command: &mut Command, job: Submission) -> anyhow::Re
         job = timeout(patience, started) => match job {
             Ok(Ok(job)) if job.ended_ms == 0 => None,
             Ok(Ok(job)) => bail!("Job allocation {id} has been revoked: {}", job.reason),
-            Ok(Err(error)) => Some(error.to_string()),
-            Err(_) => Some("Unable to allocate resources: Requested nodes are busy".to_owned()),
+            Ok(Err(error)) => Some(anyhow!("{error}")),
+            Err(_) => Some(anyhow!(Busy).context("Unable to allocate resources")),
         },
-        () = notice => Some(format!("Job allocation {id} has been revoked")),
+        () = notice => Some(anyhow!("Job allocation {id} has been revoked")),
     };
     if let Some(failure) = failure {
         cancel(command, &id).await;
-        bail!(failure);
+        return Err(failure);
     }
     if has_waited {
         command.say(&format!("job {id} has been allocated resources"));

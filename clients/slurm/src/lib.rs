@@ -20,6 +20,7 @@ mod scontrol;
 mod sinfo;
 mod squeue;
 mod srun;
+mod step_defaults;
 mod submission;
 mod value;
 
@@ -72,7 +73,7 @@ pub fn main() -> Option<ExitCode> {
             return usage.use_stderr().into();
         }
         format!("{error:#}").lines().for_each(|line| note(&format!("{name}: error: {line}")));
-        1
+        allocation::error_code(name, &error)
     });
     Some(ExitCode::from(code))
 }

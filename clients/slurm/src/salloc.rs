@@ -1,6 +1,12 @@
 //! `salloc`: obtains an allocation, runs a command on this machine, and releases the allocation when the command exits.
 
-use std::{collections::BTreeMap, os::unix::process::ExitStatusExt as _, process::ExitStatus};
+use std::{
+    collections::BTreeMap,
+    io::IsTerminal as _,
+    os::unix::process::ExitStatusExt as _,
+    process::ExitStatus,
+    time::{Duration, Instant},
+};
 
 use anyhow::Context as _;
 use nix::{
@@ -29,14 +35,16 @@ const OF_NODE: [&str; 7] = [
     "SLURM_PROCID",
 ];
 
+/// By default, the terminal's bell rings if the job has waited this long.
+const BELL_AFTER: Duration = Duration::from_secs(10);
+
 pub(crate) async fn run(command: &mut Command) -> Outcome {
     let Some(components) = submission::parse(command, Program::Salloc)? else { return Ok(0) };
     let mut words = components.last().map(|last| last.command.clone()).unwrap_or_default();
     let has_shell = !components[0].options.has("no-shell");
     let usual_name = if has_shell { "interactive" } else { "no-shell" };
     let name = words.first().map_or(usual_name, |program| base_name(program)).to_owned();
-    let options =
-        components.into_iter().map(|one| with_variables(Program::Salloc, "SALLOC_", one.options));
+    let options = components.into_iter().map(|one| with_variables(Program::Salloc, one.options));
     let holder = if has_shell { &HOLDER[..] } else { &["sleep", "infinity"] };
     let holder = holder.iter().map(ToString::to_string).collect();
     let mut job = allocation::describe(command, &name, options.collect(), holder).await?;
@@ -45,7 +53,18 @@ pub(crate) async fn run(command: &mut Command) -> Outcome {
     }
     let is_quiet = job.options.has("quiet");
     let say = |command: &Command, text: String| (!is_quiet).then(|| command.say(&text));
+    let (options, since) = (job.options.clone(), Instant::now());
+    let kill_signal = options.read("kill-command", |name| match name {
+        "" if std::io::stdin().is_terminal() => Ok(Signal::SIGHUP),
+        "" => Ok(Signal::SIGTERM),
+        name => Signal::try_from(rowen_spec::signal_number(name)? as i32)
+            .map_err(|error| error.to_string()),
+    })?;
     let id = allocation::obtain(command, job).await?;
+    let rings = options.has("bell") || (since.elapsed() >= BELL_AFTER && !options.has("no-bell"));
+    if rings && std::io::stdout().is_terminal() {
+        let _ = crate::print("\x07");
+    }
     say(command, format!("Granted job allocation {id}"));
     if !has_shell {
         return Ok(0);
@@ -54,7 +73,8 @@ pub(crate) async fn run(command: &mut Command) -> Outcome {
         words.push(variable("SHELL").unwrap_or_else(|| "/bin/sh".to_owned()));
     }
     let (mut signals, mut child) = (Signals::listen()?, None);
-    let work = async |variables| match child.insert(spawn(&words, variables)) {
+    let work = async |variables| match child.insert(spawn(&words, options.text("chdir"), variables))
+    {
         Ok(child) => finish(child, &mut signals).await,
         Err(_) => 1,
     };
@@ -64,16 +84,27 @@ pub(crate) async fn run(command: &mut Command) -> Outcome {
     }
     let mut child = child.with_context(|| format!("Job allocation {id} has been revoked"))??;
     match child.id() {
-        Some(_) => command.say(&format!("Job allocation {id} has been revoked.")),
+        Some(pid) => {
+            command.say(&format!("Job allocation {id} has been revoked."));
+            let _ = kill_signal.map(|signal| kill(Pid::from_raw(pid as i32), signal));
+        }
         None => drop(say(command, format!("Relinquishing job allocation {id}"))),
     }
     Ok(finish(&mut child, &mut signals).await)
 }
 
-fn spawn(words: &[String], mut variables: BTreeMap<String, String>) -> anyhow::Result<Child> {
+fn spawn(
+    words: &[String],
+    dir: Option<&str>,
+    mut variables: BTreeMap<String, String>,
+) -> anyhow::Result<Child> {
     variables.retain(|name, _| name.starts_with("SLURM_") && !OF_NODE.contains(&name.as_str()));
-    let child = tokio::process::Command::new(&words[0]).args(&words[1..]).envs(variables).spawn();
-    child.with_context(|| format!("Unable to exec command \"{}\"", words[0]))
+    let mut child = tokio::process::Command::new(&words[0]);
+    child.args(&words[1..]).envs(variables);
+    if let Some(dir) = dir {
+        child.current_dir(dir);
+    }
+    child.spawn().with_context(|| format!("Unable to exec command \"{}\"", words[0]))
 }
 
 /// Waits for the command. It receives Ctrl-C from the terminal itself.

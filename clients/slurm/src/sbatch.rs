@@ -33,9 +33,8 @@ pub(crate) async fn run(command: &mut Command) -> Outcome {
         (None, None) => ("sbatch", read("-")?),
     };
     ensure!(!name.is_empty(), "the script's path is empty");
-    let arguments = components
-        .iter()
-        .map(|one| with_variables(Program::Sbatch, "SBATCH_", one.options.clone()));
+    let arguments =
+        components.iter().map(|one| with_variables(Program::Sbatch, one.options.clone()));
     let mut job = Submission::new(command, (name, name), script, arguments.collect()).await?;
     job.spec.command = words.collect();
     if let Some(path) = &file {

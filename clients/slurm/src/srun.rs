@@ -4,16 +4,23 @@ mod files;
 mod launch;
 mod layout;
 
-use std::{fs::File, time::Duration};
+use std::{
+    fs::File,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
+    time::Duration,
+};
 
 use anyhow::{Context as _, ensure};
 use rowen_api::v1::Launch;
-use rowen_attach::{Ending, Request, Stdio};
+use rowen_attach::{Ending, Interrupt, Request, Stdio};
 use rowen_spec::sbatch::{Component, Options, Program, values};
 
 use self::layout::Group;
 use crate::{
-    Command, Outcome, allocation,
+    Command, Outcome, allocation, step_defaults,
     submission::{self, base_name, with_variables},
     variable,
 };
@@ -24,24 +31,21 @@ const OF_ALLOCATION: &str = "account begin comment constraint cpus-per-gpu cpus-
     nodelist nodes ntasks ntasks-per-gpu ntasks-per-node overcommit partition qos quiet reservation segment signal \
     sockets-per-node spread-job time tres-per-task use-min-nodes wckey";
 /// The options of the first component that also apply to the others.
-const OF_ALL_COMPONENTS: [&str; 7] =
-    ["chdir", "error", "export", "input", "mpi", "open-mode", "output"];
-/// The variables that provide defaults for a step. Later entries take precedence.
-const DEFAULTS: [(&str, &str); 14] = [
-    ("SLURM_CPU_BIND", "cpu-bind"),
-    ("SLURM_EXACT", "exact"),
-    ("SLURM_EXPORT_ENV", "export"),
-    ("SRUN_EXPORT_ENV", "export"),
-    ("SLURM_GPU_BIND", "gpu-bind"),
-    ("SLURM_KILL_BAD_EXIT", "kill-on-bad-exit"),
-    ("SLURM_LABELIO", "label"),
-    ("SLURM_MPI_TYPE", "mpi"),
-    ("SLURM_OPEN_MODE", "open-mode"),
-    ("SLURM_OVERCOMMIT", "overcommit"),
-    ("SLURM_OVERLAP", "overlap"),
-    ("SLURM_WAIT", "wait"),
-    ("SRUN_ERROR", "error"),
-    ("SRUN_OUTPUT", "output"),
+const OF_ALL_COMPONENTS: [&str; 8] =
+    ["chdir", "error", "export", "input", "mpi", "open-mode", "output", "propagate"];
+const OPEN_MODE: &str = "SLURM_OPEN_MODE";
+/// The options that restrict a step in Slurm, but in Rowen only a job.
+const ONLY_OF_JOBS: [&str; 10] = [
+    "constraint",
+    "cores-per-socket",
+    "cpus-per-gpu",
+    "gpus-per-socket",
+    "mem",
+    "mem-per-cpu",
+    "mem-per-gpu",
+    "segment",
+    "sockets-per-node",
+    "threads-per-core",
 ];
 
 pub(crate) async fn run(command: &mut Command) -> Outcome {
@@ -72,11 +76,20 @@ pub(crate) async fn run(command: &mut Command) -> Outcome {
 
 async fn allocate(command: &mut Command, components: Vec<Component>) -> Outcome {
     let first = &components[0];
-    launch::mpi(&first.options)?;
-    let names: Vec<&str> = OF_ALLOCATION.split(' ').collect();
-    let options = components
-        .iter()
-        .map(|one| with_variables(Program::Srun, "SLURM_", one.options.clone()).only(&names));
+    let all: Vec<Options> =
+        components.iter().map(|one| with_variables(Program::Srun, one.options.clone())).collect();
+    launch::mpi(&all[0])?;
+    for options in &all {
+        check(command, options, &[])?;
+    }
+    let mut names: Vec<&str> = OF_ALLOCATION.split(' ').collect();
+    names.extend(["cores-per-socket", "propagate", "threads-per-core"]);
+    // The current directory may not exist on the nodes. It is needed only to resolve relative paths.
+    let is_absolute = |option| all[0].text(option).map(|path| path.starts_with('/'));
+    if is_absolute("chdir") == Some(true) && is_absolute("input") != Some(false) {
+        names.push("chdir");
+    }
+    let options = all.iter().map(|options| options.only(&names));
     let name = first.command.first().map_or("srun", |program| base_name(program));
     let words = std::iter::once("srun".to_owned()).chain(command.arguments.clone()).collect();
     let mut job = allocation::describe(command, name, options.collect(), words).await?;
@@ -84,8 +97,13 @@ async fn allocate(command: &mut Command, components: Vec<Component>) -> Outcome 
         return job.test(command).await;
     }
     job.spec.slurm.insert("command".into(), first.command[0].clone());
+    job.spec.environment.insert(launch::OWN_JOB.into(), "1".into());
+    job.spec.environment.extend(variable(OPEN_MODE).map(|mode| (OPEN_MODE.into(), mode)));
     let id = allocation::obtain(command, job).await?;
-    let stdio = Stdio { pty: first.options.has("pty"), ..Stdio::default() };
+    // The `srun` in the job responds to a forwarded Ctrl-C, because only it knows the state of the tasks.
+    let quits = first.options.has("quit-on-interrupt");
+    let interrupt = if quits { Interrupt::Quit } else { Interrupt::Forward };
+    let stdio = Stdio { pty: first.options.has("pty"), interrupt, ..Stdio::default() };
     let ending = rowen_attach::attach(&mut command.client, Request::main(&id), stdio).await;
     if matches!(ending, Ok(Ending::Left(_)) | Err(_)) {
         allocation::cancel(command, &id).await;
@@ -93,14 +111,27 @@ async fn allocate(command: &mut Command, components: Vec<Component>) -> Outcome 
     Ok(ending?.code())
 }
 
-async fn step(command: &mut Command, job: &str, mut components: Vec<Component>) -> Outcome {
-    let mut defaults = Options::default();
-    for (name, option) in DEFAULTS {
-        variable(name).iter().for_each(|value| defaults.set(Program::Srun, option, value));
+/// Rejects the options that are not supported, and warns about those without an effect, which include `unused`.
+fn check(command: &Command, options: &Options, unused: &[&str]) -> anyhow::Result<()> {
+    options.refusals().next().map_or(Ok(()), Err)?;
+    let warnings =
+        options.warnings().map(|warning| warning.to_string()).chain(options.ignored(unused));
+    for warning in warnings.filter(|_| !options.has("quiet")) {
+        command.say(&format!("warning: {warning}"));
     }
-    let defaults = defaults.overlay(components[0].options.only(&OF_ALL_COMPONENTS));
+    Ok(())
+}
+
+async fn step(command: &mut Command, job: &str, mut components: Vec<Component>) -> Outcome {
+    let defaults = step_defaults::options().overlay(components[0].options.only(&OF_ALL_COMPONENTS));
     for Component { options, .. } in &mut components {
         *options = defaults.clone().overlay(std::mem::take(options));
+        if variable(launch::OWN_JOB).is_none() {
+            // Every step can use all of the job's memory, which is what `--mem=0` requests.
+            let is_met = |name: &&str| *name == "mem" && options.text("mem") == Some("0");
+            let unused: Vec<&str> = ONLY_OF_JOBS.into_iter().filter(|name| !is_met(name)).collect();
+            check(command, options, &unused)?;
+        }
     }
     let groups = layout::groups(job, &components)?;
     let options = &groups[0].options;
@@ -120,8 +151,20 @@ async fn step(command: &mut Command, job: &str, mut components: Vec<Component>) 
         request.add_group(group.ranks.start, launch(group)?);
     }
     let (stdio, patterns) = (stdio(options)?, files::Patterns::new(job, &groups)?);
-    let open = move |opened: &_| patterns.open(opened);
-    let ending = rowen_attach::attach_files(&mut command.client, request, stdio, open).await;
+    let has_started = Arc::new(AtomicBool::new(false));
+    let started = has_started.clone();
+    let open = move |opened: &_| {
+        started.store(true, Ordering::Relaxed);
+        patterns.open(opened)
+    };
+    let ending = match rowen_attach::attach_files(&mut command.client, request, stdio, open).await {
+        Ok(Ending::Interrupted)
+            if stdio.queue_limit.is_some() && !has_started.load(Ordering::Relaxed) =>
+        {
+            Err(anyhow::Error::new(allocation::Busy))
+        }
+        ending => ending.map_err(anyhow::Error::new),
+    };
     Ok(ending.with_context(|| format!("Unable to create step for job {job}"))?.code())
 }
 
@@ -142,6 +185,13 @@ fn stdio(options: &Options) -> anyhow::Result<Stdio> {
         label: options.has("label") && !options.has("pty"),
         time_limit: limit.map(|seconds| Duration::from_secs(seconds.next_multiple_of(60))),
         straggler_limit: wait.map(|seconds| Duration::from_secs(seconds.into())),
+        queue_limit: allocation::patience(options)?,
+        interrupt: match (options.has("quit-on-interrupt"), options.has("disable-status")) {
+            (true, _) => Interrupt::Quit,
+            (false, true) => Interrupt::Forward,
+            (false, false) => Interrupt::Report,
+        },
+        unbuffered: options.has("unbuffered"),
         ..Stdio::default()
     })
 }

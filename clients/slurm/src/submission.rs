@@ -1,19 +1,25 @@
 //! The part of `sbatch`, `srun` and `salloc` that parses their options and turns them into a job.
 
-use std::{collections::BTreeMap, env, fs};
+use std::{collections::BTreeMap, env, fs, time::Duration};
 
 use anyhow::{Context as _, ensure};
 use rowen_api::v1::{JobSpec, PlanJobRequest, SubmitJobRequest};
 use rowen_spec::{
-    JobFile, Source,
+    JobFile, Problem, Source,
     sbatch::{Component, Options, Program, command_line, job_name, values::Export},
 };
 use rowen_topology::hostlist;
+use tokio::time::timeout;
 
-use crate::{Command, Outcome, host_file, print, print_version, unix_user, value::Value};
+use crate::{
+    Command, Outcome, host_file, print, print_version, step_defaults, unix_user, value::Value,
+    variable,
+};
 
 /// The first cluster version that stores Slurm's attributes.
 const SLURM_VERSION: u32 = 4;
+/// How long a submission waits for the scheduler to check whether the job can ever start.
+const PLAN_LIMIT: Duration = Duration::from_secs(2);
 
 /// Parses the command line. Returns `None` after printing the help or the version.
 pub(crate) fn parse(command: &Command, program: Program) -> anyhow::Result<Option<Vec<Component>>> {
@@ -55,34 +61,38 @@ fn help(program: Program) -> String {
 }
 
 /// Adds the options that input variables such as `SBATCH_PARTITION` set.
-pub(crate) fn with_variables(program: Program, prefix: &str, options: Options) -> Options {
-    Options::from_variables(program, prefix, own_variables()).overlay(options)
+pub(crate) fn with_variables(program: Program, options: Options) -> Options {
+    Options::from_variables(program, |name| env::var(name).ok()).overlay(options)
 }
 
 /// The variables that `export` selects, and warnings. Slurm also exports some that `rowen submit` omits.
 pub(crate) fn exported(export: &Export) -> (BTreeMap<String, String>, Vec<String>) {
-    const SETTINGS: [&str; 10] = [
-        "HOME",
-        "SALLOC_",
-        "SBATCH_",
-        "SRUN_",
-        "SLURM_EXACT",
-        "SLURM_KILL_BAD_EXIT",
-        "SLURM_LABELIO",
-        "SLURM_MPI_TYPE",
-        "SLURM_OVERLAP",
-        "SLURM_WAIT",
-    ];
+    const SETTINGS: [&str; 5] = ["HOME", "SALLOC_", "SBATCH_", "SRUN_", "SLURM_EXIT_"];
     const RENDEZVOUS: [&str; 3] = ["MASTER_ADDR", "MASTER_PORT", "WORLD_SIZE"];
     let (mut variables, warnings) = rowen_spec::exported(export);
     // In a gang, Rowen has set the rendezvous, which is of no use to another job.
     let is_in_gang = env::var_os("PET_NODE_RANK").is_some();
+    let of_steps = step_defaults::exported_names();
     let is_added = |(name, _): &(String, String)| {
         SETTINGS.iter().any(|start| name.starts_with(start))
+            || of_steps.contains(name)
             || (!is_in_gang && RENDEZVOUS.contains(&name.as_str()))
     };
     variables.extend(own_variables().filter(|variable| export.all && is_added(variable)));
     (variables, warnings)
+}
+
+/// The variable that gives a job or step the soft limits of this process.
+pub(crate) fn limits(options: &Options) -> Result<(String, String), Problem> {
+    let list = options.has("propagate").then(|| options.text("propagate").unwrap_or_default());
+    rowen_attach::current_limits(list).map_err(|text| options.problem("propagate", text))
+}
+
+/// The umask for a job or step. Inside a job, `SLURM_UMASK` is not the user's setting but that of the job.
+pub(crate) fn umask() -> String {
+    let is_valid = |mask: &String| u32::from_str_radix(mask, 8).is_ok_and(|mask| mask <= 0o777);
+    let chosen = variable("SLURM_UMASK").filter(|_| variable("SLURM_JOB_ID").is_none());
+    chosen.filter(is_valid).unwrap_or_else(rowen_attach::current_umask)
 }
 
 fn own_variables() -> impl Iterator<Item = (String, String)> {
@@ -127,6 +137,7 @@ impl Submission {
             command.say(&format!("warning: {}", warning.strip_prefix(&prefix).unwrap_or(&warning)));
         }
         spec.environment = environment;
+        spec.environment.extend([limits(script.options())?]);
         if !spec.slurm.contains_key("SLURM_JOB_NAME") {
             spec.name = job_name(name);
             spec.slurm.insert("SLURM_JOB_NAME".into(), name.into());
@@ -135,12 +146,26 @@ impl Submission {
         spec.slurm.extend([
             ("SLURM_JOB_USER".into(), unix_user()),
             ("SLURM_SUBMIT_HOST".into(), host),
-            ("SLURM_UMASK".into(), rowen_attach::current_umask()),
+            ("SLURM_UMASK".into(), umask()),
         ]);
         Ok(Submission { spec, options: script.options().clone() })
     }
 
+    /// Why the job can never start although its partition has enough nodes, for example because they are in different
+    /// sites. Only the scheduler knows that, and asking it is too expensive for the many jobs that have one node.
+    async fn obstacle(&self, command: &mut Command) -> Option<String> {
+        if self.spec.workers < 2 {
+            return None;
+        }
+        let request = PlanJobRequest { spec: Some(rowen_spec::plan_spec(self.spec.clone())) };
+        let plan = timeout(PLAN_LIMIT, command.client.plan_job(request)).await.ok()?.ok()?;
+        (plan.why?.code == "too_large").then_some(plan.reason)
+    }
+
     pub(crate) async fn submit(self, command: &mut Command) -> anyhow::Result<u64> {
+        if let Some(obstacle) = self.obstacle(command).await {
+            command.say(&format!("warning: the job {obstacle}"));
+        }
         let request = SubmitJobRequest { request: None, spec: Some(self.spec) };
         let failure = if command.name == "sbatch" {
             "Batch job submission failed"

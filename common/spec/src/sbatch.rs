@@ -16,11 +16,12 @@ mod table;
 #[cfg(test)]
 mod tests;
 pub mod values;
+mod variables;
 mod words;
 
 use std::path::Path;
 
-use rowen_api::v1::{DescribeQueuesRequest, DescribeQueuesResponse, JobSpec};
+use rowen_api::v1::{DescribeQueuesRequest, DescribeQueuesResponse, JobSpec, Signal};
 use rowen_text::{TextError, is_fence};
 use serde_json::{Map, Value};
 
@@ -137,13 +138,12 @@ impl Script {
         notes.extend(
             words::unread(&self.text).iter().map(|(line, why)| format!("line {line}: {why}")),
         );
-        let options = self.options();
-        let of_sbatch = ["parsable", "wait"].into_iter().filter(|option| options.has(option));
-        let ignored: Vec<String> =
-            options.ignored().chain(of_sbatch).map(|name| format!("--{name}")).collect();
-        if !ignored.is_empty() && !self.is_from_slurm {
-            notes.push(format!("these options are ignored: {}", ignored.join(", ")));
-        }
+        let unused: &[&str] = match (self.is_from_slurm, self.is_batch) {
+            (true, _) => &[],
+            (false, true) => &["parsable", "propagate", "wait"],
+            (false, false) => &["nice", "no-requeue", "parsable", "propagate", "wait"],
+        };
+        notes.extend(self.components.iter().filter_map(|options| options.ignored(unused)));
         notes
     }
 
@@ -157,6 +157,14 @@ impl Script {
         spec.script.clone_from(&self.text);
         spec.no_requeue = self.is_batch && self.options().has("no-requeue");
         spec.begin_ms = spec.begin_ms.max(self.not_before_ms);
+        // The time limit can come from a flag, so it is known only now.
+        if let Some(term) =
+            self.asked.term.filter(|_| spec.time_limit_ms > 0 && spec.signal.is_none())
+        {
+            spec.signal = Some(Signal { number: term.number, to_children: !term.to_script });
+            let before_ms = Some(term.seconds * 1_000).filter(|ms| *ms < spec.time_limit_ms);
+            spec.signal_before_ms = before_ms.unwrap_or(spec.time_limit_ms / 2);
+        }
         spec.slurm.clone_from(&self.asked.attributes);
         spec.slurm.insert("SLURM_SUBMIT_DIR".into(), cwd.to_string_lossy().into_owned());
         let derived = [

@@ -20,6 +20,8 @@ use crate::exchange::Event;
 pub(super) struct Printer {
     /// Whether the terminal is in raw mode, where a new line needs a carriage return.
     pub(super) is_raw: bool,
+    /// Whether incomplete lines are printed at once, unless they need labels.
+    pub(super) is_unbuffered: bool,
     pub(super) files: Files,
     has_labels: bool,
     is_shared: bool,
@@ -31,6 +33,7 @@ impl Printer {
     pub(super) fn new(has_labels: bool) -> Printer {
         Printer {
             is_raw: false,
+            is_unbuffered: false,
             files: Files::new(),
             has_labels,
             is_shared: false,
@@ -40,7 +43,7 @@ impl Printer {
 
     pub(super) fn print(&mut self, event: Event) -> io::Result<()> {
         match event {
-            Event::Started { tasks, .. } => self.is_shared = tasks > 1,
+            Event::Started { tasks, .. } => self.is_shared = tasks > 1 && !self.is_unbuffered,
             Event::Exited => {}
             Event::Output { task, stderr, bytes }
                 if self.is_raw || !(self.is_shared || self.has_labels) =>

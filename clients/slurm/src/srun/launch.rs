@@ -19,6 +19,11 @@ const ALWAYS_EXPORTED: [&str; 9] =
     ["SLURM", "ROWEN_", "CUDA_", "PATH", "PWD", "HOME", "USER", "LOGNAME", "SHELL"];
 /// An image has its own values of these variables, unless `--container-env` names them.
 const OF_IMAGE: [&str; 3] = ["PATH", "LD_LIBRARY_PATH", "LANG"];
+/// The variable that tells `srun` that another `srun` has submitted the job for it, with the same options.
+pub(super) const OWN_JOB: &str = "ROWEN_SRUN_JOB";
+/// The variables that `--preserve-env` passes on unchanged.
+const PRESERVED: [&str; 4] =
+    ["SLURM_JOB_NUM_NODES", "SLURM_NNODES", "SLURM_NPROCS", "SLURM_NTASKS"];
 /// The output of `--mpi=list`, in Slurm's format.
 pub(super) const MPI_TYPES: &str = "MPI plugin types are...\n\tnone\n\tpmi2\n\tpmix\n\
     specific pmix plugin versions available: pmix_v3,pmix_v4,pmix_v5,pmix_v6\n";
@@ -39,6 +44,7 @@ pub(super) fn of(job: &str, Group { options, command, .. }: &Group) -> anyhow::R
     let export = export.unwrap_or(values::Export { all: true, ..Default::default() });
     if variable("ROWEN_JOB_ID").is_some_and(|own| own == job) {
         rowen_attach::inherit(&mut launch)?;
+        launch.inherited.remove(OWN_JOB);
         launch.inherited.retain(|name, _| {
             export.all
                 || export.names.contains(name)
@@ -46,7 +52,7 @@ pub(super) fn of(job: &str, Group { options, command, .. }: &Group) -> anyhow::R
         });
     } else {
         launch.env = crate::submission::exported(&export).0;
-        launch.env.insert("SLURM_UMASK".into(), rowen_attach::current_umask());
+        launch.env.insert("SLURM_UMASK".into(), crate::submission::umask());
         launch.working_dir = env::current_dir()?
             .join(&launch.working_dir)
             .components()
@@ -60,6 +66,9 @@ pub(super) fn of(job: &str, Group { options, command, .. }: &Group) -> anyhow::R
         .into_iter()
         .filter_map(|(name, value)| Some((name, value.as_str()?.to_owned())));
     launch.env.extend(values);
+    launch.env.extend([crate::submission::limits(options)?]);
+    let preserved = PRESERVED.into_iter().filter(|_| options.has("preserve-env"));
+    launch.env.extend(preserved.filter_map(|name| Some((name.to_owned(), variable(name)?))));
     launch.env.extend(
         options.text("ntasks-per-node").map(|each| ("SLURM_NTASKS_PER_NODE".into(), each.into())),
     );

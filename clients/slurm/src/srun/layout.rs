@@ -215,7 +215,7 @@ impl Group {
 
     pub(super) fn warnings(&self) -> Vec<Problem> {
         let options = &self.options;
-        let mut warnings: Vec<Problem> = options.warnings().collect();
+        let mut warnings = Vec::new();
         warnings.extend(self.binding::<CpuBind>("cpu-bind").err());
         warnings.extend(self.binding::<GpuBind>("gpu-bind").err());
         if options.text("ntasks-per-gpu").is_some_and(|tasks| tasks != "1")

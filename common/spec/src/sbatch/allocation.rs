@@ -206,10 +206,10 @@ impl Request<'_> {
 
     /// In Slurm, a job runs on all listed nodes, unless it requests fewer.
     fn apply_node_list(&self, options: &Options, wanted: &mut Wanted) -> Result<(), Problem> {
-        let names = options.text("nodelist").and_then(expand_names).filter(|_| self.is_batch);
+        let names = options.text("nodelist").and_then(expand_names);
         let Some(names) = names.filter(|_| self.components.len() == 1) else { return Ok(()) };
         let count = names.into_iter().collect::<std::collections::BTreeSet<_>>().len() as u32;
-        if wanted.nodes.get_or_insert((count, count)).0 > count {
+        if wanted.nodes.get_or_insert((count, count)).0 > count && self.is_batch {
             let text = "must list all nodes of the job; add nodes, or use --exclude";
             return Err(options.problem("nodelist", text));
         }

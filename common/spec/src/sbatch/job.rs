@@ -35,6 +35,8 @@ pub(super) struct Asked {
     pub(super) attributes: Attributes,
     pub(super) export: Export,
     pub(super) notes: Vec<Problem>,
+    /// The SIGTERM of a script that runs on every node. It sets the grace period, and precedes any time limit.
+    pub(super) term: Option<values::Warning>,
 }
 
 pub(super) fn asked(
@@ -262,11 +264,14 @@ impl Reader<'_> {
             self.put("time_limit", "time", format!("{seconds}s"));
         }
         let Some(mut warning) = self.options.read("signal", values::signal)? else { return Ok(()) };
-        if warning.number == Signal::SIGTERM as u32 && !is_batch {
+        let is_term = warning.number == Signal::SIGTERM as u32 && !is_batch;
+        if is_term {
             self.put("notice", "signal", format!("{}s", warning.seconds));
-            return Ok(());
+            self.asked.term = Some(warning);
         }
-        if let Some(limit) = limit.filter(|limit| is_batch && warning.seconds >= *limit) {
+        if let Some(limit) =
+            limit.filter(|limit| (is_batch || is_term) && warning.seconds >= *limit)
+        {
             warning.seconds = limit / 2;
             self.note(
                 "signal",
@@ -275,6 +280,9 @@ impl Reader<'_> {
                     warning.seconds
                 ),
             );
+        }
+        if is_term {
+            return Ok(());
         }
         let reach = if warning.to_script { "" } else { "children:" };
         self.put("signal", "signal", format!("{reach}{}@{}s", warning.number, warning.seconds));

@@ -5,7 +5,7 @@ use std::{collections::BTreeMap, iter::Peekable};
 
 use rowen_text::lookalike;
 
-use super::table::{ALIASES, Known, Program, Takes, Use, option_of_variable};
+use super::table::{ALIASES, Known, Program, Takes, Use};
 use super::words::Word;
 use crate::explain::nearest;
 use crate::{MAX_PROBLEMS, Problem};
@@ -21,6 +21,12 @@ const ALTERNATIVES: [&[&str]; 4] = [
     &["nodelist", "nodefile"],
 ];
 
+/// The options with an optional value that a variable turns on and off like a flag.
+const FLAGS_WITH_MODES: [&str; 5] =
+    ["exclusive", "external-launcher", "no-kill", "overlap", "requeue"];
+/// The options that have no effect without `--container-image`.
+const OF_CONTAINER: [&str; 3] = ["container-env", "container-mount-home", "container-mounts"];
+
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct Given {
     known: &'static Known,
@@ -28,6 +34,8 @@ struct Given {
     value: String,
     /// 0 if the option is not from a script.
     line: u64,
+    /// The input variable that has set the option.
+    variable: Option<String>,
 }
 
 /// The options of a job or step, or of one component of a heterogeneous job or step.
@@ -92,28 +100,36 @@ pub(super) fn directives(words: Vec<Word>) -> Result<Vec<Options>, Vec<Problem>>
 }
 
 impl Options {
-    /// The options that variables set, such as `SBATCH_PARTITION` if `prefix` is `SBATCH_`.
-    pub fn from_variables(
-        program: Program,
-        prefix: &str,
-        variables: impl IntoIterator<Item = (String, String)>,
-    ) -> Options {
+    /// The options that a program's input variables set, such as `SBATCH_PARTITION`. `lookup` returns a variable's value.
+    pub fn from_variables(program: Program, lookup: impl Fn(&str) -> Option<String>) -> Options {
         let mut options = Options::default();
-        for (name, value) in variables {
-            if let Some(option) = name.strip_prefix(prefix).and_then(option_of_variable) {
-                options.set(program, option, &value);
-            }
+        for (name, option) in program.variables() {
+            let Some(value) = lookup(&name) else { continue };
+            let Some(known) = program.options().find(|known| known.name == option) else {
+                continue;
+            };
+            let is_on = ["", "yes"].contains(&value.to_ascii_lowercase().as_str())
+                || value.parse().is_ok_and(|number: i64| number != 0);
+            let is_flag = known.takes == Takes::Nothing || FLAGS_WITH_MODES.contains(&option);
+            let value = match value.as_str() {
+                _ if is_flag && is_on => String::new(),
+                "exclusive" if option == "exclusive" => String::new(),
+                "0" | "no" | "off" | "false" if is_flag => continue,
+                _ if known.takes == Takes::Nothing => continue,
+                // Only `sbatch` has a weaker source, which an empty value overrides.
+                "" if known.takes == Takes::Value && program != Program::Sbatch => continue,
+                _ => value,
+            };
+            options.0.insert(known.name, Given { known, value, line: 0, variable: Some(name) });
         }
         options
     }
 
-    /// Sets an option, if the program has it. As in Slurm, a flag is on unless its value is 0 or `no`.
+    /// Sets an option, if the program has it.
     pub fn set(&mut self, program: Program, option: &str, value: &str) {
-        let Some(known) = program.options().find(|known| known.name == option) else { return };
-        let is_flag = known.takes == Takes::Nothing;
-        if !(is_flag && ["0", "no"].contains(&value)) {
-            let value = if is_flag { String::new() } else { value.to_owned() };
-            self.0.insert(known.name, Given { known, value, line: 0 });
+        if let Some(known) = program.options().find(|known| known.name == option) {
+            let given = Given { known, value: value.to_owned(), line: 0, variable: None };
+            self.0.insert(known.name, given);
         }
     }
 
@@ -151,8 +167,12 @@ impl Options {
         parsed.transpose().map_err(|text| self.problem(option, text))
     }
 
-    /// A problem that names an option and its line.
+    /// A problem that names an option and its line or variable.
     pub fn problem(&self, option: &str, text: impl Into<String>) -> Problem {
+        let mut text: String = text.into();
+        if let Some(name) = self.0.get(option).and_then(|given| given.variable.as_ref()) {
+            text += &format!(" (set by {name})");
+        }
         problem(option, self.line(option), text)
     }
 
@@ -174,13 +194,24 @@ impl Options {
             Use::Warned(text) if !given.value.eq_ignore_ascii_case("none") => {
                 Some(self.problem(name, format!("ignored: {text}")))
             }
+            _ if OF_CONTAINER.contains(name) && !self.has("container-image") => {
+                Some(self.problem(name, "ignored: requires --container-image"))
+            }
             _ => None,
         })
     }
 
-    /// The names of the options that are silently ignored.
-    pub(super) fn ignored(&self) -> impl Iterator<Item = &'static str> {
-        self.0.values().filter(|given| given.known.then == Use::Ignored).map(|one| one.known.name)
+    /// One warning that lists the options without an effect, including the given ones among `others`.
+    pub fn ignored(&self, others: &[&str]) -> Option<String> {
+        let is_ignored = |given: &&Given| match given.known.then {
+            Use::Ignored => !given.value.eq_ignore_ascii_case("none"),
+            _ => others.contains(&given.known.name),
+        };
+        let spelling = |given: &Given| {
+            given.variable.clone().unwrap_or_else(|| format!("--{}", given.known.name))
+        };
+        let names: Vec<String> = self.0.values().filter(is_ignored).map(spelling).collect();
+        (!names.is_empty()).then(|| format!("these options are ignored: {}", names.join(", ")))
     }
 
     /// Parses one option, whose value can be the next word.
@@ -203,7 +234,7 @@ impl Options {
             }
         };
         let mut insert = |known: &'static Known, value: String| {
-            self.0.insert(known.name, Given { known, value, line: *line });
+            self.0.insert(known.name, Given { known, value, line: *line, variable: None });
         };
         if let Some(long) = text.strip_prefix("--") {
             let (name, value) = long.split_once('=').map_or((long, None), |(a, b)| (a, Some(b)));
@@ -313,13 +344,16 @@ mod tests {
         assert_eq!(commands(Program::Sbatch, "-n 2 : -N1 job.sh a : b"), ["", "job.sh a : b"]);
     }
 
+    fn from_variables(program: Program, text: &str) -> Options {
+        let pairs = || text.split(' ').filter_map(|pair| pair.split_once('='));
+        Options::from_variables(program, |name| Some(pairs().find(|pair| pair.0 == name)?.1.into()))
+    }
+
     #[test]
     fn a_stronger_source_replaces_the_alternatives_of_an_option() {
-        let variables =
-            [("SBATCH_MEM_PER_NODE", "1G"), ("SBATCH_REQUEUE", ""), ("SBATCH_WAIT", "0")];
-        let variables = variables.map(|(name, value)| (name.to_owned(), value.to_owned()));
+        let variables = "SBATCH_MEM_PER_NODE=1G SBATCH_REQUEUE= SBATCH_WAIT=0";
         let script = read("--mem-per-cpu=2G --no-requeue -p a").unwrap().remove(0);
-        let both = script.overlay(Options::from_variables(Program::Sbatch, "SBATCH_", variables));
+        let both = script.overlay(from_variables(Program::Sbatch, variables));
         assert_eq!(both.0.into_keys().collect::<Vec<_>>(), ["mem", "partition", "requeue"]);
     }
 }

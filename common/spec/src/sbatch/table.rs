@@ -34,7 +34,9 @@ impl Program {
                 Value => "=VALUE",
                 Perhaps => "[=VALUE]",
             };
-            format!("{short}--{}{value}", known.name)
+            // SkyPilot and dstack search for this marker to find out whether they can use containers.
+            let plugin = if known.name.starts_with("container-") { "  [pyxis]" } else { "" };
+            format!("{short}--{}{value}{plugin}", known.name)
         })
     }
 }
@@ -53,7 +55,9 @@ pub(super) enum Takes {
 pub(super) enum Use {
     /// It has an effect.
     Read,
-    /// It has no effect, and the job cannot notice that.
+    /// Rowen always behaves in a way that the option allows.
+    Implied,
+    /// It has no effect, and the job cannot notice that. One warning lists all such options.
     Ignored,
     /// It has no effect, which most jobs do not notice. The user receives this warning.
     Warned(&'static str),
@@ -75,7 +79,7 @@ const fn known(name: &'static str, short: char, takes: Takes, programs: u8, then
 }
 
 use Takes::{Nothing, Perhaps, Value};
-use Use::{Ignored, Read, Refused, Warned};
+use Use::{Ignored, Implied, Read, Refused, Warned};
 
 const SBATCH: u8 = Program::Sbatch as u8;
 const SRUN: u8 = Program::Srun as u8;
@@ -101,7 +105,7 @@ const OPTIONS: &[Known] = &[
     known("bcast", ' ', Perhaps, SRUN, Refused("not supported; put the program on a shared file system")),
     known("bcast-exclude", ' ', Value, SRUN, Ignored),
     known("begin", 'b', Value, ALL, Read),
-    known("bell", ' ', Nothing, SALLOC, Ignored),
+    known("bell", ' ', Nothing, SALLOC, Read),
     known("chdir", 'D', Value, ALL, Read),
     known("cluster-constraint", ' ', Value, ALL, Ignored),
     known("clusters", 'M', Value, ALL, Warned("ROWEN_ADDR or the current context selects the cluster")),
@@ -117,7 +121,7 @@ const OPTIONS: &[Known] = &[
     known("container-mount-home", ' ', Nothing, ALL, Read),
     known("container-mounts", ' ', Value, ALL, Read),
     known("container-name", ' ', Value, ALL, Read),
-    known("container-readonly", ' ', Nothing, ALL, Ignored),
+    known("container-readonly", ' ', Nothing, ALL, Warned(RUNTIME)),
     known("container-remap-root", ' ', Nothing, ALL, Warned(RUNTIME)),
     known("container-save", ' ', Value, ALL, Refused("not supported; build the image with the runtime's own tools")),
     known("container-unshare", ' ', Value, ALL, Warned(RUNTIME)),
@@ -134,7 +138,7 @@ const OPTIONS: &[Known] = &[
     known("deadline", ' ', Value, ALL, Refused("deadlines are not supported; use --time")),
     known("delay-boot", ' ', Value, ALL, Ignored),
     known("dependency", 'd', Value, ALL, Read),
-    known("disable-status", 'X', Nothing, SRUN, Ignored),
+    known("disable-status", 'X', Nothing, SRUN, Read),
     known("distribution", 'm', Value, ALL, Read),
     known("epilog", ' ', Value, SRUN, Refused(HOOK)),
     known("error", 'e', Value, SBATCH | SRUN, Read),
@@ -160,12 +164,12 @@ const OPTIONS: &[Known] = &[
     known("het-group", ' ', Value, SRUN, Read),
     known("hint", ' ', Value, ALL, Ignored),
     known("hold", 'H', Nothing, ALL, Read),
-    known("ignore-pbs", ' ', Nothing, SBATCH, Ignored),
+    known("ignore-pbs", ' ', Nothing, SBATCH, Implied),
     known("immediate", 'I', Perhaps, SALLOC | SRUN, Read),
     known("input", 'i', Value, SBATCH | SRUN, Read),
     known("job-name", 'J', Value, ALL, Read),
     known("jobid", ' ', Value, SRUN, Read),
-    known("kill-command", 'K', Perhaps, SALLOC, Ignored),
+    known("kill-command", 'K', Perhaps, SALLOC, Read),
     known("kill-on-bad-exit", 'K', Perhaps, SRUN, Read),
     known("kill-on-invalid-dep", ' ', Value, SBATCH, Read),
     known("label", 'l', Nothing, SRUN, Read),
@@ -184,10 +188,10 @@ const OPTIONS: &[Known] = &[
     known("network", ' ', Value, ALL, Ignored),
     known("nice", ' ', Perhaps, ALL, Read),
     known("no-allocate", 'Z', Nothing, SRUN, Refused("running outside an allocation is not supported; remove the option")),
-    known("no-bell", ' ', Nothing, SALLOC, Ignored),
-    known("no-container-entrypoint", ' ', Nothing, ALL, Ignored),
-    known("no-container-mount-home", ' ', Nothing, ALL, Ignored),
-    known("no-container-remap-root", ' ', Nothing, ALL, Ignored),
+    known("no-bell", ' ', Nothing, SALLOC, Read),
+    known("no-container-entrypoint", ' ', Nothing, ALL, Implied),
+    known("no-container-mount-home", ' ', Nothing, ALL, Warned(RUNTIME)),
+    known("no-container-remap-root", ' ', Nothing, ALL, Warned(RUNTIME)),
     known("no-kill", 'k', Perhaps, ALL, Warned("a job that loses a node is always restarted or stopped")),
     known("no-requeue", ' ', Nothing, SBATCH, Read),
     known("no-shell", ' ', Nothing, SALLOC, Read),
@@ -204,20 +208,20 @@ const OPTIONS: &[Known] = &[
     known("output", 'o', Value, SBATCH | SRUN, Read),
     known("overcommit", 'O', Nothing, ALL, Read),
     known("overlap", ' ', Perhaps, SRUN, Read),
-    known("oversubscribe", 's', Nothing, ALL, Ignored),
+    known("oversubscribe", 's', Nothing, ALL, Implied),
     known("parsable", ' ', Nothing, SBATCH, Read),
     known("partition", 'p', Value, ALL, Read),
     known("power", ' ', Value, ALL, Ignored),
     known("prefer", ' ', Value, ALL, Ignored),
-    known("preserve-env", 'E', Nothing, SRUN, Ignored),
+    known("preserve-env", 'E', Nothing, SRUN, Read),
     known("priority", ' ', Value, ALL, Refused("not supported; use --nice, or `rowen job set --priority`")),
     known("profile", ' ', Value, ALL, Ignored),
     known("prolog", ' ', Value, SRUN, Refused(HOOK)),
-    known("propagate", ' ', Perhaps, SBATCH | SRUN, Warned("the job keeps the node's resource limits")),
+    known("propagate", ' ', Perhaps, SBATCH | SRUN, Read),
     known("pty", ' ', Perhaps, SRUN, Read),
     known("qos", 'q', Value, ALL, Read),
     known("quiet", 'Q', Nothing, ALL, Read),
-    known("quit-on-interrupt", ' ', Nothing, SRUN, Ignored),
+    known("quit-on-interrupt", ' ', Nothing, SRUN, Read),
     known("reboot", ' ', Nothing, ALL, Refused("rebooting nodes is not supported; remove the option")),
     known("relative", 'r', Value, SRUN, Read),
     known("requeue", ' ', Perhaps, SBATCH, Read),
@@ -243,14 +247,14 @@ const OPTIONS: &[Known] = &[
     known("tres-bind", ' ', Value, ALL, Warned("use --gpu-bind")),
     known("tres-per-task", ' ', Value, ALL, Read),
     known("uid", ' ', Value, SBATCH, Refused(OWN_USER)),
-    known("unbuffered", 'u', Nothing, SRUN, Ignored),
+    known("unbuffered", 'u', Nothing, SRUN, Read),
     known("usage", ' ', Nothing, ALL, Read),
     known("use-min-nodes", ' ', Nothing, ALL, Read),
     known("verbose", 'v', Nothing, ALL, Ignored),
     known("version", 'V', Nothing, ALL, Read),
     known("wait", 'W', Nothing, SBATCH, Read),
     known("wait", 'W', Value, SRUN, Read),
-    known("wait-all-nodes", ' ', Value, SALLOC | SBATCH, Ignored),
+    known("wait-all-nodes", ' ', Value, SALLOC | SBATCH, Implied),
     known("wckey", ' ', Value, ALL, Read),
     known("whole", ' ', Nothing, SRUN, Read),
     known("wrap", ' ', Value, SBATCH, Read),
@@ -267,28 +271,6 @@ pub(super) const ALIASES: [(&str, &str); 7] = [
     ("tasks-per-node", "ntasks-per-node"),
     ("workdir", "chdir"),
 ];
-
-/// The options that a variable such as `SBATCH_GPUS_PER_NODE` can set, for which the name follows from the option.
-const VARIABLES: &str = "account batch constraint container container-id cpus-per-gpu distribution error exclusive export \
-    gpu-bind gpus gpus-per-node gpus-per-socket gpus-per-task gres input job-name mem-per-cpu mem-per-gpu no-kill \
-    no-requeue open-mode output overcommit partition qos requeue reservation signal spread-job threads-per-core \
-    tres-per-task use-min-nodes wait wckey";
-/// The ends of the other variables' names, and their options.
-const IRREGULAR_VARIABLES: [(&str, &str); 4] = [
-    ("ARRAY_INX", "array"),
-    ("BURST_BUFFER", "bb"),
-    ("MEM_PER_NODE", "mem"),
-    ("TIMELIMIT", "time"),
-];
-
-/// The option that an input variable sets. `name` has no prefix.
-pub(super) fn option_of_variable(name: &str) -> Option<&'static str> {
-    let irregular = IRREGULAR_VARIABLES.iter().find(|(variable, _)| *variable == name);
-    let spelled = name.to_ascii_lowercase().replace('_', "-");
-    irregular
-        .map(|(_, option)| *option)
-        .or_else(|| VARIABLES.split(' ').find(|one| *one == spelled))
-}
 
 #[cfg(test)]
 mod tests {

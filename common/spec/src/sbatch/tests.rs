@@ -103,7 +103,12 @@ fn a_difference_from_slurm_produces_a_note() {
     let notes = |lines, by_sbatch| {
         convert(lines, Flags::default(), by_sbatch).unwrap().1.notes().join("\n")
     };
-    assert_eq!(notes("--gres=gpu:1 --wckey=a --hint=nomultithread", true), "");
+    assert_eq!(notes("--gres=gpu:1 --wckey=a --oversubscribe", true), "");
+    assert_eq!(notes("--hint=nomultithread", true), "these options are ignored: --hint");
+    assert_eq!(
+        notes("--nice=5 --propagate", false),
+        "these options are ignored: --nice, --propagate"
+    );
     assert!(notes("-N 2 -G 3", true).contains("receives 4"));
     assert!(notes("-c 1;hetjob;-c 2", true).contains("largest request"));
     assert!(notes("-o $USER.out", true).contains("used as written"));

@@ -1,8 +1,15 @@
 //! The resource limits that tasks inherit.
 //!
-//! Only locked memory and the stack are changed. Every other limit is inherited from the agent.
+//! The shim changes only locked memory and the stack, and inherits every other limit from the agent. Each process then
+//! receives the soft limits and the umask of its submitter, if the submitter has sent them.
 
-use nix::sys::resource::{RLIM_INFINITY, Resource, getrlimit, setrlimit};
+use std::{collections::BTreeMap, os::unix::process::CommandExt as _, process::Command};
+
+use nix::{
+    libc,
+    sys::resource::{RLIM_INFINITY, Resource, getrlimit, setrlimit},
+};
+use rowen_session::limits::Limits;
 
 /// The default soft stack limit of Linux.
 const STACK_BYTES: u64 = 8 << 20;
@@ -17,6 +24,57 @@ pub(crate) fn set_for_tasks() {
         Resource::RLIMIT_STACK,
         |soft| if soft == RLIM_INFINITY { STACK_BYTES } else { soft },
     );
+}
+
+/// The submitter's settings that a process receives.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Propagated {
+    limits: Limits,
+    umask: Option<u32>,
+}
+
+impl Propagated {
+    /// Reads the settings from a process's environment, and removes the variable that carries the limits.
+    pub(crate) fn take(env: &mut BTreeMap<String, String>) -> Propagated {
+        let text = env.remove(rowen_session::limits::VARIABLE).unwrap_or_default();
+        Propagated { limits: Limits::parse(&text), umask: umask(env) }
+    }
+
+    /// Applies the settings just before `command` starts. Hard limits never change.
+    ///
+    /// Call this after selecting the user, because `exec` fails if `setuid` has exceeded the limit on processes.
+    pub(crate) fn apply(&self, command: &mut Command) {
+        let (mut limits, mut warnings, umask) = (Vec::new(), String::new(), self.umask);
+        for &(name, resource, soft) in &self.limits.soft {
+            let Ok((_, hard)) = getrlimit(resource) else { continue };
+            if soft > hard && self.limits.is_requested {
+                warnings += &format!(
+                    "rowen: warning: --propagate: {name} is reduced to this node's hard limit of {hard}\n"
+                );
+            }
+            limits.push((resource, soft.min(hard), hard));
+        }
+        #[expect(unsafe_code, reason = "only system calls, between fork and exec")]
+        unsafe {
+            command.pre_exec(move || {
+                if !warnings.is_empty() {
+                    libc::write(libc::STDERR_FILENO, warnings.as_ptr().cast(), warnings.len());
+                }
+                if let Some(mask) = umask {
+                    libc::umask(mask);
+                }
+                for &(resource, soft, hard) in &limits {
+                    setrlimit(resource, soft, hard)?;
+                }
+                Ok(())
+            });
+        }
+    }
+}
+
+/// The submitter's umask, if a process's environment has it.
+pub(crate) fn umask(env: &BTreeMap<String, String>) -> Option<u32> {
+    u32::from_str_radix(env.get("SLURM_UMASK")?, 8).ok()
 }
 
 /// Removes the hard limit if this process is allowed to, and derives the new soft limit from the current one.

@@ -374,6 +374,7 @@ pub(super) fn command_for(spec: &Spec, program: &Program) -> Result<Command, Str
         Some(user) => user.runs(&mut command, &program.dir).map_err(program::task_user_error)?,
         None => drop(command.current_dir(&program.dir)),
     }
+    program.propagated.apply(&mut command);
     end_with_shim(&mut command);
     crate::signals::reset_for(&mut command);
     Ok(command)

@@ -15,6 +15,7 @@ use std::{
 use nix::libc::{O_NOCTTY, O_NONBLOCK};
 
 use crate::{
+    launch::limits,
     spec::{Role, Spec},
     user,
 };
@@ -83,7 +84,7 @@ fn open_file(
             fs::create_dir_all(folder)?;
         }
         let mut options = File::options();
-        options.append(true).create(true);
+        options.append(true).create(true).mode(0o666 & !limits::umask(env).unwrap_or(0));
         // A named pipe without a reader must not block the task's start.
         let file = options.custom_flags(O_NONBLOCK | O_NOCTTY).open(&path)?;
         if truncates && file.metadata()?.is_file() {

@@ -18,7 +18,7 @@ use nix::{
 use crate::{
     container::{Container, Place},
     env::DEFAULT_TMPDIR,
-    launch::tmp_dir,
+    launch::{limits::Propagated, tmp_dir},
     spec::{SECRET_PREFIX, Spec, expand_home},
     user,
 };
@@ -44,6 +44,7 @@ pub(super) struct Program {
     pub(super) words: Vec<String>,
     pub(super) env: BTreeMap<String, String>,
     pub(super) dir: PathBuf,
+    pub(super) propagated: Propagated,
 }
 
 /// Writes the script that the container runtime needs into the task's directory. Call this before starting any process.
@@ -67,6 +68,7 @@ pub(super) fn find(spec: &Spec, local: usize) -> Result<Program, String> {
     {
         *dir = format!("{home}{rest}");
     }
+    let propagated = Propagated::take(&mut env);
     let env = &env;
     let here = std::env::current_dir().map_err(|error| format!("task directory: {error}"))?;
     let dir = match spec.working_dir.as_str() {
@@ -76,7 +78,7 @@ pub(super) fn find(spec: &Spec, local: usize) -> Result<Program, String> {
             .ok_or("working_dir: cannot expand ~ because HOME is not set; use an absolute path")?,
     };
     let look = || match &spec.container {
-        Some(container) => contained(spec, container, env, here, dir),
+        Some(container) => contained(spec, container, env, here, dir, propagated),
         None if !dir.is_dir() => {
             Err(format!("working_dir: {} does not exist on this node", dir.display()))
         }
@@ -89,7 +91,7 @@ pub(super) fn find(spec: &Spec, local: usize) -> Result<Program, String> {
             if let Some(tmp) = env.get("TMPDIR") {
                 let _ = tmp_dir::create(&dir.join(tmp));
             }
-            Ok(Program { file, words: spec.command.clone(), env, dir })
+            Ok(Program { file, words: spec.command.clone(), env, dir, propagated })
         }
     };
     match &spec.user {
@@ -109,6 +111,7 @@ fn contained(
     env: &BTreeMap<String, String>,
     here: PathBuf,
     dir: PathBuf,
+    propagated: Propagated,
 ) -> Result<Program, String> {
     if spec.command.is_empty() {
         return Err("command: empty; specify a program".to_owned());
@@ -161,7 +164,7 @@ fn contained(
     let file = resolve(name, path, &outer).map_err(|_| {
         format!("container: {name} is not installed on this node; the agent's PATH is {path:?}")
     })?;
-    Ok(Program { file, words, env, dir: outer })
+    Ok(Program { file, words, env, dir: outer, propagated })
 }
 
 /// Looks up the program `name` in the task's own PATH, as a shell would. An explicit lookup lets the error name the

@@ -100,7 +100,8 @@ impl Pmix {
         let (ours, theirs) = UnixStream::pair()?;
         let log = tempfile::tempfile_in(".")?;
         let words = vec!["rowen".into(), "shim-pmix".into()];
-        let program = Program { file: "/proc/self/exe".into(), words, env, dir: dir.path.clone() };
+        let (file, propagated) = ("/proc/self/exe".into(), Default::default());
+        let program = Program { file, words, env, dir: dir.path.clone(), propagated };
         let mut command = command_for(spec, &program).map_err(io::Error::other)?;
         command.stdin(OwnedFd::from(theirs)).stdout(log.try_clone()?).stderr(log.try_clone()?);
         Ok(Pmix {

@@ -19,7 +19,7 @@ use nix::{
     pty::{Winsize, openpty},
     sys::{
         socket::{Shutdown, shutdown},
-        termios::{InputFlags, SetArg, tcgetattr, tcsetattr},
+        termios::{InputFlags, OutputFlags, SetArg, tcgetattr, tcsetattr},
     },
     unistd::{Uid, fchown, setsid, write},
 };
@@ -73,7 +73,7 @@ impl Task {
         if let Some(terminal) = terminal {
             env.entry("TERM".into()).or_insert_with(|| terminal.name.clone());
         }
-        let umask = env.get("SLURM_UMASK").and_then(|mask| u32::from_str_radix(mask, 8).ok());
+        let is_unbuffered = env.remove(rowen_session::unbuffered::VARIABLE).is_some();
         if let Some(container) = &mut spec.container {
             container.has_terminal = terminal.is_some();
         }
@@ -81,10 +81,10 @@ impl Task {
         let mut command = command_for(spec, &program)?;
         match terminal {
             Some(terminal) => task.open_terminal(&mut command, spec, terminal),
-            None => task.open_pipes(&mut command, spec),
+            None => task.open_pipes(&mut command, spec, is_unbuffered),
         }
         .map_err(failed)?;
-        lead_session(&mut command, terminal.is_some(), umask);
+        lead_session(&mut command, terminal.is_some());
         affinity::apply(&mut command, spec, local);
         let child = command.spawn().map_err(|error| {
             program::cannot_start(spec, &program.words[0], &program.file, &error)
@@ -148,9 +148,20 @@ impl Task {
         Ok(theirs)
     }
 
-    fn open_pipes(&mut self, command: &mut Command, spec: &Spec) -> io::Result<()> {
-        let (stdin, stdout, stderr) = (io::pipe()?, io::pipe()?, io::pipe()?);
-        [&stdin, &stdout, &stderr].into_iter().try_for_each(|pipe| give(pipe.0.as_fd(), spec))?;
+    fn open_pipes(
+        &mut self,
+        command: &mut Command,
+        spec: &Spec,
+        is_unbuffered: bool,
+    ) -> io::Result<()> {
+        let (stdin, stderr) = (io::pipe()?, io::pipe()?);
+        let stdout = match is_unbuffered {
+            true => output_terminal()?,
+            false => io::pipe().map(|(reader, writer)| (reader.into(), writer.into()))?,
+        };
+        for fd in [stdin.0.as_fd(), stdout.1.as_fd(), stderr.1.as_fd()] {
+            give(fd, spec)?;
+        }
         command.stdin(stdin.0).stdout(stdout.1).stderr(stderr.1);
         self.input = Some(Pipe::new(stdin.1)?);
         self.outputs = [Some(Pipe::new(stdout.0)?), Some(Pipe::new(stderr.0)?)];
@@ -178,6 +189,18 @@ impl Task {
     }
 }
 
+/// The reading and the writing end of a terminal that passes bytes unchanged. C libraries and Python buffer the output to
+/// a pipe, but not the lines to a terminal.
+fn output_terminal() -> io::Result<(OwnedFd, OwnedFd)> {
+    let pty = openpty(None, None)?;
+    inherit(pty.master.as_fd(), false)?;
+    inherit(pty.slave.as_fd(), false)?;
+    let mut modes = tcgetattr(&pty.slave)?;
+    modes.output_flags.remove(OutputFlags::OPOST);
+    tcsetattr(&pty.slave, SetArg::TCSANOW, &modes)?;
+    Ok((pty.master, pty.slave))
+}
+
 /// Lets the job's user reopen a stream, for example as `/dev/stderr`.
 fn give(fd: BorrowedFd<'_>, spec: &Spec) -> io::Result<()> {
     Ok(fchown(fd, spec.user.as_ref().map(|user| Uid::from_raw(user.uid)), None)?)
@@ -193,14 +216,11 @@ fn window(size: &Terminal) -> Winsize {
 }
 
 /// Makes the command the leader of a new session, which owns the terminal if there is one.
-fn lead_session(command: &mut Command, has_terminal: bool, umask: Option<u32>) {
+fn lead_session(command: &mut Command, has_terminal: bool) {
     #[expect(unsafe_code, reason = "only system calls, between fork and exec")]
     unsafe {
         command.pre_exec(move || {
             setsid()?;
-            if let Some(mask) = umask {
-                libc::umask(mask);
-            }
             if has_terminal {
                 Errno::result(libc::ioctl(0, libc::TIOCSCTTY, 0))?;
             }
