@@ -123,7 +123,7 @@ impl Command {
         let matches = parser.try_get_matches_from_mut(words)?;
         rowen_terminal::reject_empty(&parser, &matches, |_, arg| {
             let presentation = ["clusters", "delimiter", "format", "named_format", "sort"];
-            presentation.contains(&arg.get_id().as_str())
+            presentation.contains(&arg.get_id().as_str()) || arg.get_id() == squeue::JOBS
         })?;
         T::from_arg_matches(&matches)
     }

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use anyhow::Context as _;
 use rowen_api::v1::{
     DescribeQueuesRequest, FabricNode, JobChoice, JobState, LabelRule, Node, NodeClass, OwnerKind,
     Queue,
@@ -104,16 +105,8 @@ impl Cluster {
             .queues;
         let mut machines = Vec::new();
         for queue in &queues {
-            for NodeClass { nodes, gpu_model, gpus, cpus, memory_mib, .. } in
-                queue.classes.iter().cloned()
-            {
-                let record = FabricNode {
-                    gpu_model,
-                    gpu_count: gpus,
-                    cpus,
-                    memory_mib,
-                    ..FabricNode::default()
-                };
+            for class in queue.classes.iter().cloned() {
+                let (nodes, record) = (class.nodes, hardware(class));
                 let machine =
                     Machine { record, partitions: vec![queue.queue.clone()], ..Machine::default() };
                 machines.extend(std::iter::repeat_n(machine, nodes as usize));
@@ -123,6 +116,10 @@ impl Cluster {
     }
 }
 
+fn hardware(NodeClass { gpu_model, gpus, cpus, memory_mib, .. }: NodeClass) -> FabricNode {
+    FabricNode { gpu_model, gpu_count: gpus, cpus, memory_mib, ..FabricNode::default() }
+}
+
 async fn host_usage(client: &mut Client) -> Result<BTreeMap<String, Used>, CallError> {
     let states = [JobState::Starting, JobState::Running, JobState::Stopping].map(i32::from).into();
     let mut all: BTreeMap<String, Used> = BTreeMap::new();
@@ -130,6 +127,7 @@ async fn host_usage(client: &mut Client) -> Result<BTreeMap<String, Used>, CallE
         let each = job.spec.and_then(|spec| spec.resources).unwrap_or_default();
         for task in job.tasks {
             let used = all.entry(task.node).or_default();
+            used.gpus += task.gpus.len();
             used.cpus += u64::from(each.cpus.max(1));
             used.memory_mib += each.memory_mib;
         }
@@ -157,6 +155,35 @@ fn admits(rule: &LabelRule, labels: &BTreeMap<String, String>) -> bool {
 }
 
 impl Machine {
+    /// The named nodes, for a caller who cannot list nodes. Each must run a job that the caller can see, and only such
+    /// jobs count as its allocations.
+    pub(crate) async fn of_own_jobs(
+        client: &mut Client,
+        names: &[String],
+    ) -> anyhow::Result<Vec<Machine>> {
+        let (usage, mut machines) = (host_usage(client).await?, Vec::new());
+        for name in names {
+            let missing = || {
+                format!(
+                    "Node {name} not found among the nodes of your jobs; other nodes require the read-cluster permission"
+                )
+            };
+            let used = *usage.get(name).with_context(missing)?;
+            let request = DescribeQueuesRequest { only_nodes: name.clone(), ..Default::default() };
+            let mut queues = client.describe_queues(request).await?.unwrap_or_default().queues;
+            queues.retain(|queue| !queue.classes.is_empty());
+            let class = queues.first().with_context(missing)?.classes[0].clone();
+            machines.push(Machine {
+                record: FabricNode { name: name.clone(), ..hardware(class) },
+                partitions: queues.into_iter().map(|queue| queue.queue).collect(),
+                used,
+                liveness: "up".to_owned(),
+                ..Machine::default()
+            });
+        }
+        Ok(machines)
+    }
+
     /// A node whose size the fabric does not specify counts as having one CPU.
     pub(crate) fn cpus(&self) -> u64 {
         u64::from(self.record.cpus.max(1))

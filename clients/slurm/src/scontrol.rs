@@ -2,6 +2,8 @@
 
 mod change;
 mod show;
+mod steps;
+mod topology;
 
 use anyhow::{Context as _, bail};
 use clap::Parser;
@@ -13,7 +15,7 @@ use crate::{Command, Outcome, host_file, print, print_version, variable};
 /// Show and change jobs, nodes and partitions.
 #[derive(Debug, Parser)]
 #[command(after_help = "Commands:
-  show job|node|partition|reservation [NAME]
+  show job|step|node|partition|reservation|topology [NAME]
   show config
   show hostnames|hostlist|hostlistsorted [LIST]
   hold|release|requeue|requeuehold JOBS
@@ -106,6 +108,8 @@ async fn show(command: &mut Command, args: &Args, words: &[String]) -> Outcome {
         () if is("jobs") || is("jobid") => return show::jobs(command, name, args).await,
         () if args.json => bail!("--json is supported only for `show job`"),
         () if is("config") => return print(&show::config()),
+        () if is("steps") => return steps::show(command, name, args.oneliner).await,
+        () if is("topology") => return topology::show(command, name).await,
         () if is("nodes") => show::nodes(command, name).await?,
         () if is("partitions") => show::partitions(command, name).await?,
         () if is("reservations") => show::reservations(command, name).await?,

@@ -25,6 +25,8 @@ const START: &str = "%.18i %.9P %.8j %.8u %.2t %.19S %.6D %20Y %R";
 const STEPS: &str = "%.15i %.8j %.9P %.8u %.9M %N";
 /// The fields that a brief listing cannot provide.
 const DETAILED: [&str; 4] = ["Command", "WorkDir", "StdOut", "StdErr"];
+/// The ID of the option `--jobs`, which may be empty.
+pub(crate) const JOBS: &str = "listed_jobs";
 
 /// List jobs.
 #[derive(Debug, Parser)]
@@ -33,7 +35,7 @@ struct Args {
     #[arg(short = 'A', long, alias = "accounts", value_delimiter = ',', env = "SQUEUE_ACCOUNT")]
     account: Vec<String>,
     /// Select these jobs.
-    #[arg(short, long, num_args = 0..=1)]
+    #[arg(id = JOBS, short = 'j', long = "jobs", value_name = "JOBS", num_args = 0..=1)]
     jobs: Vec<String>,
     /// Select your own jobs.
     #[arg(long)]
@@ -86,15 +88,28 @@ struct Args {
     /// Print JSON.
     #[arg(long)]
     json: bool,
+    /// Print nothing for an unknown job, instead of failing.
+    #[arg(long)]
+    only_job_state: bool,
     #[arg(short = 'M', long, alias = "cluster", hide = true)]
     clusters: Option<String>,
-    #[arg(short = 'a', long, short_aliases = ['v', 'P'], aliases = ["hide", "local", "noconvert", "only-job-state", "priority", "verbose"], hide = true, action = clap::ArgAction::Count)]
+    #[arg(short = 'a', long, short_aliases = ['v', 'P'], aliases = ["hide", "local", "noconvert", "priority", "verbose"], hide = true, action = clap::ArgAction::Count)]
     all: u8,
 }
 
 pub(crate) async fn run(command: &mut Command) -> Outcome {
     let args: Args = command.parse()?;
-    let (filter, layout, order) = (filter(&args)?, layout(&args)?, order(&args)?);
+    let (layout, order) = (layout(&args)?, order(&args)?);
+    // As in Slurm, `-j "$job"` with an empty variable selects no job.
+    if !args.jobs.is_empty() && args.jobs.iter().all(|list| list.trim().is_empty()) {
+        command.say("warning: --jobs is empty, so no job is listed");
+        return print(&if args.json {
+            json::queue(&[])
+        } else {
+            table(&args, &layout, Vec::new())
+        });
+    }
+    let filter = filter(&args)?;
     let is_brief =
         !args.json && layout.columns.iter().all(|column| !DETAILED.contains(&column.field.name));
     let is_recent =
@@ -104,7 +119,7 @@ pub(crate) async fn run(command: &mut Command) -> Outcome {
             true => jobs::recent(&mut command.client, filter.choice(), is_brief).await?,
             false => jobs::active(&mut command.client, filter.choice(), is_brief).await?,
         };
-        if jobs.is_empty() && filter.ids.len() == 1 && !filter.is_mine {
+        if jobs.is_empty() && filter.ids.len() == 1 && !filter.is_mine && !args.only_job_state {
             note(&format!("slurm_load_jobs error: {INVALID_ID}"));
             return Ok(1);
         }

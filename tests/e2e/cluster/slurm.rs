@@ -115,8 +115,8 @@ fn arrays_and_dependencies_follow_slurm() {
         rejects() { "$@" 2>&1 | grep -qi empty || echo "accepted: $*"; }
         rejects scancel --me ''; rejects scancel -t PD ,; rejects scancel 6 ''; rejects scancel --me -n ''
         rejects scontrol release 6,; rejects scontrol show job=; rejects srun --jobid= true
-        rejects squeue -j ''; rejects squeue --steps=; rejects squeue -u ''; rejects sacct -j ' '
-        squeue -h -s; squeue -h -j 6, -o %t
+        rejects squeue -j ,6; rejects squeue --steps=; rejects squeue -u ''; rejects sacct -j ' '
+        squeue -h -j '' || echo failed; squeue -h -s; squeue -h -j 6, -o %t
         scancel 6_2 4 99; echo $?
         squeue -h -o '%i %r'
         scontrol release 6

@@ -1,13 +1,13 @@
 //! The `Key=Value` records of `scontrol show`.
 
-use anyhow::ensure;
+use anyhow::{Context as _, ensure};
 use rowen_spec::sbatch::site_name;
 use rowen_terminal::note;
 use rowen_topology::hostlist;
 
 use super::Args;
 use crate::{
-    CLUSTER, Command, Outcome, VERSION,
+    CLUSTER, Command, Outcome, VERSION, host_file,
     jobs::{self, Filter, INVALID_ID, MIN_JOB_AGE_S, Selector},
     json,
     nodes::{Cluster, DEFAULT_PARTITION, Machine, tres},
@@ -21,7 +21,7 @@ const NULL: &str = "(null)";
 const UNKNOWN: &str = "Unknown";
 
 /// The lines of one record.
-type Lines = Vec<String>;
+pub(super) type Lines = Vec<String>;
 
 /// Builds a line of pairs. Each value is anything that converts to a [`Value`].
 macro_rules! pairs {
@@ -29,6 +29,7 @@ macro_rules! pairs {
         [$(format!("{}={}", $key, Value::from($value))),+].join(" ")
     };
 }
+pub(super) use pairs;
 
 pub(super) fn text(records: &[Lines], is_one_line: bool) -> String {
     let (between, after) = if is_one_line { (" ", "\n") } else { ("\n   ", "\n\n") };
@@ -47,6 +48,7 @@ pub(super) fn config() -> String {
         ("MpiDefault", "none"),
         ("ProctrackType", "proctrack/cgroup"),
         ("SelectType", "select/cons_tres"),
+        ("SelectTypeParameters", "CR_CORE_MEMORY"),
         ("SLURM_VERSION", VERSION),
     ];
     let lines: String =
@@ -187,10 +189,13 @@ fn job(job: &Record<'_>, has_details: bool) -> Lines {
 
 pub(super) async fn nodes(command: &mut Command, list: Option<&str>) -> anyhow::Result<Vec<Lines>> {
     let machines = Cluster::fetch(&mut command.client).await?.machines;
-    ensure!(
-        machines.iter().all(|machine| !machine.record.name.is_empty()),
-        "listing nodes requires the read-cluster permission; run `sinfo` for a summary"
-    );
+    if machines.iter().any(|machine| machine.record.name.is_empty()) {
+        let list = list.context(
+            "listing all nodes requires the read-cluster permission; name the nodes of your job, or run `sinfo` for a summary",
+        )?;
+        let own = Machine::of_own_jobs(&mut command.client, &host_list(list)?).await?;
+        return Ok(own.iter().map(node).collect());
+    }
     let Some(list) = list else { return Ok(machines.iter().map(node).collect()) };
     let find = |name: &String| {
         let found = machines
@@ -198,7 +203,11 @@ pub(super) async fn nodes(command: &mut Command, list: Option<&str>) -> anyhow::
             .find(|machine| [&machine.record.name, &machine.record.addr].contains(&name));
         found.map(node).ok_or_else(|| anyhow::anyhow!("Node {name} not found"))
     };
-    hostlist::expand(list)?.iter().map(find).collect()
+    host_list(list)?.iter().map(find).collect()
+}
+
+fn host_list(list: &str) -> anyhow::Result<Vec<String>> {
+    Ok(hostlist::expand(&host_file::resolve(list)?)?)
 }
 
 fn node(node: &Machine) -> Lines {
