@@ -54,6 +54,12 @@ const OF_TASK: [&str; 8] = [
 /// Adapts the environment of a caller in the same job to the worker whose environment is `own`. `caller` may be empty.
 pub(crate) fn inherit(own: &Env, caller: Env) -> Env {
     let mut env = if caller.is_empty() { own.clone() } else { caller };
+    // A caller that has cleared Slurm's variables, as SkyPilot does before `srun --jobid`, still starts a step of this job.
+    if !env.contains_key("SLURM_JOB_ID") {
+        for (name, value) in own.iter().filter(|(name, _)| name.starts_with("SLURM_")) {
+            env.entry(name.clone()).or_insert_with(|| value.clone());
+        }
+    }
     // The caller's default directory may not exist on this worker.
     if env.get("TMPDIR") == env.get(DEFAULT_TMPDIR) {
         env.remove("TMPDIR");
