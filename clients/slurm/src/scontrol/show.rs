@@ -1,6 +1,9 @@
 //! The `Key=Value` records of `scontrol show`.
 
+use std::collections::BTreeMap;
+
 use anyhow::{Context as _, ensure};
+use rowen_api::v1::GetJobRequest;
 use rowen_spec::sbatch::site_name;
 use rowen_terminal::note;
 use rowen_topology::hostlist;
@@ -15,6 +18,7 @@ use crate::{
     record::{Record, records_since, uid},
     sinfo::node_list,
     value::{Value, ranges},
+    variable,
 };
 
 const NULL: &str = "(null)";
@@ -193,7 +197,8 @@ pub(super) async fn nodes(command: &mut Command, list: Option<&str>) -> anyhow::
         let list = list.context(
             "listing all nodes requires the read-cluster permission; name the nodes of your job, or run `sinfo` for a summary",
         )?;
-        let own = Machine::of_own_jobs(&mut command.client, &host_list(list)?).await?;
+        let names = node_names(command, host_list(list)?).await?;
+        let own = Machine::of_own_jobs(&mut command.client, &names).await?;
         return Ok(own.iter().map(node).collect());
     }
     let Some(list) = list else { return Ok(machines.iter().map(node).collect()) };
@@ -204,6 +209,19 @@ pub(super) async fn nodes(command: &mut Command, list: Option<&str>) -> anyhow::
         found.map(node).ok_or_else(|| anyhow::anyhow!("Node {name} not found"))
     };
     host_list(list)?.iter().map(find).collect()
+}
+
+/// Replaces the addresses that a job's variables can list with the names of their nodes.
+async fn node_names(command: &mut Command, hosts: Vec<String>) -> anyhow::Result<Vec<String>> {
+    let Some((id, list)) = variable("SLURM_JOB_ID").zip(variable("SLURM_JOB_NODELIST")) else {
+        return Ok(hosts);
+    };
+    let job = command.client.get_job(GetJobRequest { id, at_leader: false }).await?;
+    let nodes = job.tasks.into_iter().map(|task| task.node);
+    let mut names: BTreeMap<String, String> = host_list(&list)?.into_iter().zip(nodes).collect();
+    // The list of a heterogeneous job has only the first component.
+    names.extend(variable("SLURMD_NODENAME").zip(variable("ROWEN_NODE")));
+    Ok(hosts.into_iter().map(|host| names.get(&host).cloned().unwrap_or(host)).collect())
 }
 
 fn host_list(list: &str) -> anyhow::Result<Vec<String>> {
