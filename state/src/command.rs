@@ -288,6 +288,7 @@ impl Command {
             Command::SubmitJobs(_) => Feature::BatchedSubmissions,
             Command::SubmitJob(spec) if *spec.control.tolerance_ms > 0 => Feature::Tolerance,
             Command::SetQueue(spec) if *spec.max_tolerance_ms > 0 => Feature::Tolerance,
+            Command::SetQueue(spec) if spec.policy != Default::default() => Feature::QueuePolicies,
             Command::SubmitJob(spec) if spec.uses_slurm_features() => Feature::SlurmJobs,
             Command::Step(_) => Feature::Steps,
             Command::SubmitJob(spec) if spec.runs_once() => Feature::Steps,

@@ -121,6 +121,7 @@ pub use nodes::witnesses::{Vouching, Witness, WitnessChange, WitnessSet, Witness
 pub use plan::{Decision, Place, Plan};
 pub use queues::cell::{Cell, GuaranteedShape};
 pub use queues::guarantee::GivenBack;
+pub use queues::policy::{Policies, QueuePolicy};
 pub use queues::queue::{HALF_LIFE_MS, JobOrder, ModelGpus, Queue, QueueSpec, Quota, of_model};
 pub use queues::reservation::{Phase, Reservation, ReservationSpec};
 pub use queues::windows::Windows;

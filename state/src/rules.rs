@@ -123,7 +123,7 @@ impl fmt::Display for Wrong {
 
 impl Unit {
     /// A number with this unit, as people write it.
-    fn words(self, count: u64) -> String {
+    pub(crate) fn words(self, count: u64) -> String {
         messages::assert_outside_apply();
         let times = [(86_400_000, "d"), (3_600_000, "h"), (60_000, "m"), (1_000, "s")];
         let sizes = [(1 << 20, "TiB"), (1 << 10, "GiB")];

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use anyhow::Context as _;
 use rowen_api::v1::{
     DescribeQueuesRequest, FabricNode, JobChoice, JobState, LabelRule, Node, NodeClass, OwnerKind,
-    Queue,
+    Queue, QueuePolicy,
 };
 use rowen_client::{CallError, Client};
 use tonic::Code;
@@ -37,6 +37,8 @@ pub(crate) struct Used {
 pub(crate) struct Cluster {
     pub(crate) partitions: Vec<String>,
     pub(crate) machines: Vec<Machine>,
+    /// The limits and defaults of each partition.
+    pub(crate) policies: BTreeMap<String, QueuePolicy>,
 }
 
 /// GPUs as a generic resource, such as `gpu:h100:8`.
@@ -93,7 +95,13 @@ impl Cluster {
             })
         };
         let machines = fabric.nodes.into_iter().filter_map(machine).collect();
-        Ok(Cluster { partitions: pools.into_iter().map(|(name, _)| name).collect(), machines })
+        let partitions = pools.into_iter().map(|(name, _)| name).collect();
+        let policy = |queue: Queue| Some((queue.spec?.name, queue.effective_policy?));
+        Ok(Cluster {
+            partitions,
+            machines,
+            policies: queues.into_iter().filter_map(policy).collect(),
+        })
     }
 
     /// The partitions with nameless nodes, for a caller who cannot list nodes.
@@ -112,7 +120,9 @@ impl Cluster {
                 machines.extend(std::iter::repeat_n(machine, nodes as usize));
             }
         }
-        Ok(Cluster { partitions: queues.into_iter().map(|queue| queue.queue).collect(), machines })
+        let partitions = queues.iter().map(|queue| queue.queue.clone()).collect();
+        let policies = queues.into_iter().filter_map(|queue| Some((queue.queue, queue.policy?)));
+        Ok(Cluster { partitions, machines, policies: policies.collect() })
     }
 }
 

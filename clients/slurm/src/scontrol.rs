@@ -1,6 +1,7 @@
 //! `scontrol`: shows and changes jobs, nodes and partitions, and expands host lists.
 
 mod change;
+mod policy;
 mod show;
 mod steps;
 mod topology;

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use clap::Parser;
+use rowen_api::v1::QueuePolicy;
 use rowen_spec::sbatch::site_name;
 use rowen_topology::hostlist;
 
@@ -66,6 +67,8 @@ struct Args {
 enum Get {
     /// From the partition. Nodes share a line only if the value is equal.
     Partition(fn(&str) -> Value),
+    /// A time limit of the partition in milliseconds, and the word for none. The same rule applies.
+    Limit(fn(&QueuePolicy) -> u64, &'static str),
     /// From a node, with the same rule.
     Node(fn(&Machine) -> Value),
     /// The smallest value of the nodes, followed by `+` if they differ.
@@ -95,8 +98,8 @@ const FIELDS: &[Field<Get>] = &[
     field('G', "Gres", "GRES", Get::Node(|node| node.gres(node.record.gpu_count as usize).into())),
     field('h', "OverSubscribe", "OVERSUBSCRIBE", Get::Partition(|_| "NO".into())),
     field('H', "TimeStamp", "TIMESTAMP", Get::Node(|_| "Unknown".into())),
-    field('l', "Time", "TIMELIMIT", Get::Partition(|_| "infinite".into())),
-    field('L', "DefaultTime", "DEFAULTTIME", Get::Partition(|_| "n/a".into())),
+    field('l', "Time", "TIMELIMIT", Get::Limit(|policy| policy.max_time_ms, "infinite")),
+    field('L', "DefaultTime", "DEFAULTTIME", Get::Limit(|policy| policy.default_time_ms, "n/a")),
     field('m', "Memory", "MEMORY", Get::Size(|node| node.record.memory_mib)),
     field('n', "NodeHost", "HOSTNAMES", Get::Node(|node| node.record.name.as_str().into())),
     field('N', "NodeList", "NODELIST", Get::Total(node_list)),
@@ -127,7 +130,7 @@ pub(crate) async fn run(command: &mut Command) -> Outcome {
     let cluster = Cluster::fetch(&mut command.client).await?;
     let lines = lines(&args, &layout, &cluster)?;
     for column in layout.columns.iter_mut().filter(|column| column.is_fitted) {
-        let widths = lines.iter().map(|line| value(column.field, line).to_string().len());
+        let widths = lines.iter().map(|line| value(column.field, line, &cluster).to_string().len());
         column.width = widths.fold(column.field.title.len(), usize::max);
     }
     let mut out = String::new();
@@ -135,7 +138,7 @@ pub(crate) async fn run(command: &mut Command) -> Outcome {
         out.extend(args.long.then(timestamp_line));
         layout.header(&mut out);
     }
-    lines.iter().for_each(|line| layout.row(&mut out, |field| value(field, line)));
+    lines.iter().for_each(|line| layout.row(&mut out, |field| value(field, line, &cluster)));
     print(&out)
 }
 
@@ -198,6 +201,7 @@ fn lines<'a>(
         {
             let key = layout.columns.iter().filter_map(|column| match column.field.get {
                 Get::Partition(get) => Some(get(partition)),
+                Get::Limit(get, absent) => Some(limit(cluster, partition, get, absent)),
                 Get::Node(get) => Some(get(node)),
                 Get::Size(get) if args.exact => Some(Value::Number(get(node))),
                 _ => None,
@@ -219,9 +223,10 @@ fn lines<'a>(
     Ok(lines)
 }
 
-fn value(field: &Field<Get>, (partition, nodes): &Line<'_>) -> Value {
+fn value(field: &Field<Get>, (partition, nodes): &Line<'_>, cluster: &Cluster) -> Value {
     match field.get {
         Get::Partition(get) => get(partition),
+        Get::Limit(get, absent) => limit(cluster, partition, get, absent),
         Get::Node(get) => get(nodes[0]),
         Get::Total(get) => get(nodes),
         Get::Size(get) => {
@@ -229,6 +234,13 @@ fn value(field: &Field<Get>, (partition, nodes): &Line<'_>) -> Value {
             format!("{least}{}", if nodes.iter().all(|node| get(node) == least) { "" } else { "+" })
                 .into()
         }
+    }
+}
+
+fn limit(cluster: &Cluster, partition: &str, get: fn(&QueuePolicy) -> u64, absent: &str) -> Value {
+    match cluster.policies.get(partition).map_or(0, get) {
+        0 => absent.into(),
+        ms => Value::Short(ms.div_ceil(1_000)),
     }
 }
 

@@ -50,7 +50,8 @@ pub fn script(bytes: &[u8]) {
     check(source.and_then(|source| job_notes(&source)));
     let class =
         NodeClass { nodes: 4, gpus: 8, gpu_model: "H100".into(), cpus: 32, ..NodeClass::default() };
-    let queues = vec![QueueNodes { queue: "default".into(), classes: vec![class] }];
+    let queues =
+        vec![QueueNodes { queue: "default".into(), classes: vec![class], ..Default::default() }];
     let cluster = DescribeQueuesResponse { queues, ..Default::default() };
     let source = Source::of_slurm("script", String::from_utf8_lossy(bytes).into(), Vec::new());
     check(

@@ -11,6 +11,7 @@ mod job;
 mod moment;
 mod names;
 mod options;
+mod policy;
 mod size;
 mod table;
 #[cfg(test)]
@@ -26,6 +27,7 @@ use rowen_text::{TextError, is_fence};
 use serde_json::{Map, Value};
 
 pub use self::allocation::Flags;
+pub(crate) use self::features::UNKNOWN_GPU_MEMORY_MIB;
 use self::{allocation::Request, job::Asked, values::Export};
 pub use self::{
     moment::moment,

@@ -2,11 +2,13 @@
 
 use std::collections::BTreeMap;
 
-use rowen_api::v1::{Cell, GuaranteedShape, LabelRule, ListQueuesResponse, Queue, Quota};
+use rowen_api::v1::{
+    Cell, GuaranteedShape, LabelRule, ListQueuesResponse, Queue, QueuePolicy, Quota,
+};
 use schemars::JsonSchema;
 use serde::Serialize;
 
-use crate::some_text;
+use crate::{some, some_text};
 
 /// A list of queues.
 #[derive(Debug, Serialize, JsonSchema)]
@@ -76,6 +78,10 @@ pub struct QueueView {
     pub user_limit_gpus: Option<u64>,
     /// The longest tolerance that a job may have.
     pub max_tolerance_ms: u64,
+    /// The limits and defaults for jobs that are set on this queue.
+    pub policy: QueuePolicyView,
+    /// The limits and defaults that apply to the queue's jobs, including those that are inherited.
+    pub effective_policy: QueuePolicyView,
     /// The users who use the queue's GPUs now or used them recently.
     pub users: Vec<QueueUserView>,
 }
@@ -114,6 +120,10 @@ impl QueueView {
             max_priority: spec.max_priority,
             user_limit_gpus: spec.user_limit_gpus,
             max_tolerance_ms: spec.max_tolerance_ms.unwrap_or(0),
+            policy: QueuePolicyView::new(spec.policy.unwrap_or_default()),
+            effective_policy: QueuePolicyView::new(
+                queue.effective_policy.clone().unwrap_or_default(),
+            ),
             users: queue
                 .users
                 .iter()
@@ -123,6 +133,42 @@ impl QueueView {
                     spent_gpu_ms: user.spent_gpu_ms,
                 })
                 .collect(),
+        }
+    }
+}
+
+/// The limits and defaults for a queue's jobs. A setting that is absent is null or empty.
+#[derive(Debug, Serialize, JsonSchema)]
+pub struct QueuePolicyView {
+    /// The longest time limit that a job may request.
+    pub max_time_ms: Option<u64>,
+    /// The time limit of a job that has none. If null, the job receives the maximum.
+    pub default_time_ms: Option<u64>,
+    /// The CPUs per GPU for a job that requests no CPUs.
+    pub default_cpus_per_gpu: Option<u32>,
+    /// The memory per GPU for a job that requests GPUs but no memory.
+    pub default_memory_per_gpu_mib: Option<u64>,
+    /// The memory per worker for a job that requests none, unless the default per GPU applies.
+    pub default_memory_per_node_mib: Option<u64>,
+    /// The memory per CPU for a job that requests none, unless another memory default applies.
+    pub default_memory_per_cpu_mib: Option<u64>,
+    /// The only tenants that may submit jobs.
+    pub allow_accounts: Vec<String>,
+    /// The tenants and accounting labels whose jobs are rejected.
+    pub deny_accounts: Vec<String>,
+}
+
+impl QueuePolicyView {
+    fn new(policy: QueuePolicy) -> QueuePolicyView {
+        QueuePolicyView {
+            max_time_ms: some(policy.max_time_ms),
+            default_time_ms: some(policy.default_time_ms),
+            default_cpus_per_gpu: Some(policy.default_cpus_per_gpu).filter(|cpus| *cpus > 0),
+            default_memory_per_gpu_mib: some(policy.default_memory_per_gpu_mib),
+            default_memory_per_node_mib: some(policy.default_memory_per_node_mib),
+            default_memory_per_cpu_mib: some(policy.default_memory_per_cpu_mib),
+            allow_accounts: policy.allow_accounts,
+            deny_accounts: policy.deny_accounts,
         }
     }
 }

@@ -125,6 +125,7 @@ impl Cluster {
             self.check_queue(&spec.queue, &spec.tenant)?;
             self.check_tolerance(&spec)?;
         }
+        self.check_policy_change((&job.spec, &spec), settings.time_limit.is_some(), by)?;
         if moves || spec.priority > job.spec.priority {
             self.check_priority(&spec, by)?;
         }
@@ -217,6 +218,9 @@ impl Cluster {
     fn set(&mut self, id: JobId, settings: &Settings, outcome: &mut Outcome) {
         let job = self.jobs.get(id).expect("it was checked");
         let (old, mut spec) = (job.spec.clone(), with(job, settings));
+        if spec.queue != old.queue && settings.time_limit.is_none() {
+            self.limit_moved_job(&mut spec);
+        }
         let own_rules = spec.shape.nodes.labels.len();
         match spec.queue == old.queue {
             true => spec.shape.nodes.labels.clone_from(&old.shape.nodes.labels),

@@ -21,6 +21,7 @@ impl Cluster {
     ) -> Answer {
         spec.validate_in(self.meta.version)?;
         self.check_queue(&spec.queue, &spec.tenant)?;
+        let spec = &*self.admit(spec)?;
         self.check_hours(spec)?;
         self.check_tolerance(spec)?;
         self.check_job_count()?;

@@ -33,6 +33,7 @@ impl Cluster {
         let old = self.jobs.get(id).ok_or(FieldError::invalid("id", Problem::InputsDropped))?;
         let spec = rerun_spec(old, part)?;
         self.check_queue(&spec.queue, &spec.tenant)?;
+        let spec = self.admit(&spec)?;
         self.check_hours(&spec)?;
         self.check_tolerance(&spec)?;
         self.check_job_count()?;

@@ -229,6 +229,8 @@ features! {
         SafeRestores,
         /// A job can keep running for a limited time on a node whose heartbeat timeout has expired.
         Tolerance,
+        /// A queue can limit its jobs' time and accounts, and provide a default time limit and default resources.
+        QueuePolicies,
         /// The exit codes that an agent reports after a reboot count.
         ResultsSurviveReboots,
         /// Each allocation with GPUs has an IMEX channel.

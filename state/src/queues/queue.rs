@@ -121,6 +121,8 @@ pub struct QueueSpec {
     pub user_limit_gpus: Option<u64>,
     /// The longest tolerance of its jobs. The queues below it do not inherit this limit.
     pub max_tolerance_ms: crate::Since<5, u64>,
+    /// The limits and defaults for its jobs.
+    pub policy: crate::Since<5, crate::QueuePolicy>,
 }
 
 impl QueueSpec {
@@ -142,6 +144,7 @@ impl QueueSpec {
             max_priority: None,
             user_limit_gpus: None,
             max_tolerance_ms: 0.into(),
+            policy: Default::default(),
         }
     }
 
@@ -180,6 +183,7 @@ impl QueueSpec {
             MAX_PRIORITY.into(),
         )?;
         rules::range("user_limit_gpus", self.user_limit_gpus.unwrap_or(0), 0, MAX_GPUS)?;
+        self.policy.validate()?;
         GuaranteedShape::validate_all(&self.shapes)
     }
 

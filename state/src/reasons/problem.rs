@@ -155,4 +155,6 @@ pub enum Problem {
     NoticeAboveLimit { most_ms: u64 },
     ToleranceOverLimit { queue: String, limit_ms: u64 },
     ToleranceForBuyer,
+    TimeOverLimit { queue: String, limit_ms: u64 },
+    AccountNotAllowed { queue: String, account: String },
 }

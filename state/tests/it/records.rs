@@ -237,6 +237,7 @@ fn queue() -> QueueSpec {
         max_priority: None,
         user_limit_gpus: None,
         max_tolerance_ms: 0.into(),
+        policy: Default::default(),
         name: "main".into(),
         parent: None,
         tenant: Some("research".into()),

@@ -1,11 +1,11 @@
-//! Formats queues as a list.
+//! Formats queues as a list, and one queue as a page.
 
 use rowen_spec::duration_text;
 use rowen_terminal::Printable;
-use rowen_views::{CellView, QueueListView, QueueView, QuotaView};
+use rowen_views::{CellView, QueueListView, QueuePolicyView, QueueView, QuotaView};
 
 use super::style::Style;
-use super::table::{columns, number, word};
+use super::table::{columns, number, page, word};
 use super::words;
 
 /// `64+2xnvlink`.
@@ -51,6 +51,7 @@ pub(crate) fn list(view: &QueueListView, Style { wide, colour }: Style) -> Print
             "PREEMPTS",
             "MIN-RUN",
             "MAX-TOLERANCE",
+            "MAX-TIME",
             "TENANT",
             "NODES",
             "BY MODEL",
@@ -76,6 +77,7 @@ pub(crate) fn list(view: &QueueListView, Style { wide, colour }: Style) -> Print
                 word(if queue.preempts { "yes" } else { "no" }),
                 number(duration_text(queue.min_run_ms)),
                 number(duration_text(queue.max_tolerance_ms)),
+                number(queue.effective_policy.max_time_ms.map_or("-".into(), duration_text)),
                 word(queue.tenant.as_deref().unwrap_or("-")),
                 word(if queue.nodes.is_empty() { "any".into() } else { queue.nodes.join(",") }),
                 word(models(queue)),
@@ -85,4 +87,51 @@ pub(crate) fn list(view: &QueueListView, Style { wide, colour }: Style) -> Print
         row
     };
     columns(&header, view.queues.iter().map(row).collect(), colour)
+}
+
+/// `queue show`. Settings that the queue does not have are omitted.
+pub(crate) fn show(queue: &QueueView, colour: bool) -> Printable {
+    let count = |value: Option<u64>| value.map(|value| value.to_string()).unwrap_or_default();
+    let time = |ms: u64| if ms > 0 { duration_text(ms) } else { String::new() };
+    let mut pairs = vec![
+        ("Parent", queue.parent.clone().unwrap_or_default()),
+        ("Tenant", queue.tenant.clone().unwrap_or_default()),
+        ("Nodes", queue.nodes.join(",")),
+        ("Jobs", format!("{} running, {} waiting", queue.jobs_running, queue.jobs_queued)),
+        ("GPUs in use", queue.used_gpus.to_string()),
+        ("Recent usage", words::gpu_time(queue.spent_gpu_ms)),
+        ("Guarantee", guarantee(queue)),
+        ("Guaranteed domains", cells(queue)),
+        ("Limit", count(queue.limit_gpus)),
+        ("By model", models(queue)),
+        ("User limit", count(queue.user_limit_gpus)),
+        ("Lends", count(queue.lend_gpus)),
+        ("Weight", queue.weight.to_string()),
+        ("Order", queue.order.clone()),
+        ("Preempts", if queue.preempts { "yes" } else { "no" }.to_owned()),
+        ("Minimum run time", time(queue.min_run_ms)),
+        ("Maximum priority", count(queue.max_priority.map(u64::from))),
+        ("Maximum tolerance", time(queue.max_tolerance_ms)),
+    ];
+    let settings = policy(&queue.effective_policy).into_iter().zip(policy(&queue.policy));
+    pairs.extend(settings.map(|((key, value), (_, own))| {
+        (key, if value == own { value } else { format!("{value} (inherited)") })
+    }));
+    page(&format!("Queue {}", queue.name), &pairs, colour)
+}
+
+fn policy(policy: &QueuePolicyView) -> [(&'static str, String); 8] {
+    let time = |ms: Option<u64>| ms.map(duration_text).unwrap_or_default();
+    let memory = |mib: Option<u64>| mib.map(words::memory).unwrap_or_default();
+    let cpus = policy.default_cpus_per_gpu.map(|cpus| cpus.to_string());
+    [
+        ("Maximum time", time(policy.max_time_ms)),
+        ("Default time", time(policy.default_time_ms)),
+        ("Default CPUs per GPU", cpus.unwrap_or_default()),
+        ("Default memory per GPU", memory(policy.default_memory_per_gpu_mib)),
+        ("Default memory per node", memory(policy.default_memory_per_node_mib)),
+        ("Default memory per CPU", memory(policy.default_memory_per_cpu_mib)),
+        ("Allowed accounts", policy.allow_accounts.join(", ")),
+        ("Denied accounts", policy.deny_accounts.join(", ")),
+    ]
 }

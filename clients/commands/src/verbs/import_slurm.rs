@@ -18,6 +18,7 @@ use rowen_topology::{FabricRecord, Inventory, import::MAX_BYTES};
 use rowen_views::{FoundView, ImportedQueueView, ImportedTenantView, SlurmImportView};
 
 use super::queue::{QueueSetArgs, changed};
+use super::queue_policy::check_support;
 use super::session::client;
 use crate::exit::{DONE, Outcome};
 use crate::global::GlobalArgs;
@@ -38,7 +39,7 @@ pub(crate) enum ImportVerb {
 /// `import slurm`.
 #[derive(Debug, Args)]
 pub(crate) struct SlurmArgs {
-    /// Path of slurm.conf; a topology.conf or topology.yaml in its directory is also read.
+    /// Path of slurm.conf; the topology file in its directory is also read if Slurm uses it.
     #[arg(value_name = "SLURM_CONF")]
     conf: PathBuf,
     /// File written by `sacctmgr dump`, for accounts, shares and GPU limits.
@@ -94,6 +95,7 @@ async fn apply(client: &mut Client, site: &Site) -> Result<()> {
     let existing = client.list_queues(ListQueuesRequest {}).await?.queues.into_iter();
     let existing = existing.filter_map(|queue| queue.spec).map(|spec| (spec.name.clone(), spec));
     let specs = queue_specs(&site.queues, existing.collect())?;
+    check_support(client, &specs).await?;
     let fabric = merge_fabric(current.clone(), &site.fabric);
     if fabric != current {
         let fabric = Some(fabric_to_proto(&fabric));

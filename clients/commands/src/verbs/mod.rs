@@ -50,6 +50,7 @@ mod one_by_one;
 pub(crate) mod port_forward;
 pub(crate) mod price;
 pub(crate) mod queue;
+mod queue_policy;
 pub(crate) mod quote;
 mod renew;
 pub(crate) mod replay;

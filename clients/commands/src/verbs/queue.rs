@@ -1,7 +1,8 @@
-//! `queue set`, `list` and `remove`: manage queues. Without a subcommand, `queue` lists jobs.
+//! `queue set`, `list`, `show` and `remove`: manage queues. Without a subcommand, `queue` lists jobs.
 
 use std::time::Duration;
 
+use anyhow::Context as _;
 use clap::{Args, FromArgMatches as _, Subcommand};
 use rowen_api::v1::{
     GuaranteedShape, ListQueuesRequest, Queue, QueueSpec, Quota, RemoveQueueRequest,
@@ -12,6 +13,7 @@ use rowen_state::JobOrder;
 use rowen_views::{QueueChangedView, QueueListView};
 
 use super::job::JobListArgs;
+use super::queue_policy::{PolicyArgs, check_support};
 use super::session::{Session, WatchArgs};
 use crate::exit::Outcome;
 use crate::output::queue;
@@ -32,6 +34,9 @@ pub(crate) enum QueueVerb {
     /// List queues with their GPU quotas, current allocation and past usage.
     #[command(visible_alias = "ls", after_help = "Example:\n  rowen queue list")]
     List(WatchArgs),
+    /// Show a queue's settings, including the limits and defaults that it inherits.
+    #[command(after_help = "Example:\n  rowen queue show research")]
+    Show(QueueNameArgs),
     /// Create a queue, or change an existing queue.
     ///
     /// The defaults apply to new queues. For an existing queue, settings that you omit keep their current values.
@@ -118,6 +123,8 @@ pub(crate) struct QueueSetArgs {
     /// A tolerance delays the release of a job's GPUs on an unreachable node, and therefore other queues' guarantees.
     #[arg(long, value_name = "TIME", value_parser = rowen_spec::duration)]
     max_tolerance: Option<Duration>,
+    #[command(flatten)]
+    policy: PolicyArgs,
 }
 
 impl QueueSetArgs {
@@ -189,6 +196,7 @@ impl std::str::FromStr for ModelQuota {
 pub(super) async fn run(session: &mut Session, verb: QueueVerb) -> Outcome {
     match verb {
         QueueVerb::List(args) => list(session, args).await,
+        QueueVerb::Show(args) => show(session, args).await,
         QueueVerb::Set(args) => set(session, *args).await,
         QueueVerb::Remove(args) => remove(session, args).await,
     }
@@ -202,6 +210,15 @@ async fn list(session: &mut Session, args: WatchArgs) -> Outcome {
     session.list(args.watch, fetch, |view| queue::list(view, style)).await
 }
 
+async fn show(session: &mut Session, QueueNameArgs { name }: QueueNameArgs) -> Outcome {
+    let all = QueueListView::new(&session.client.list_queues(ListQueuesRequest {}).await?);
+    let found = all.queues.into_iter().find(|queue| queue.name == name).with_context(|| {
+        format!("there is no queue {name}; run `rowen queue list` to list the queues")
+    })?;
+    let colour = session.out.colour;
+    session.print(&found, |view| queue::show(view, colour))
+}
+
 /// What is not said stays as it is.
 async fn set(session: &mut Session, args: QueueSetArgs) -> Outcome {
     let known = session.client.list_queues(ListQueuesRequest {}).await?.queues;
@@ -209,6 +226,7 @@ async fn set(session: &mut Session, args: QueueSetArgs) -> Outcome {
     let before = specs.into_iter().find(|spec| spec.name == args.name);
     let new = before.is_none();
     let spec = changed(before.unwrap_or_default(), &args);
+    check_support(&mut session.client, std::slice::from_ref(&spec)).await?;
     let name = args.name.as_str();
     let request = SetQueueRequest { request: None, spec: Some(spec) };
     let index = session.client.set_queue(request).await?.index;
@@ -273,6 +291,7 @@ pub(super) fn changed(mut spec: QueueSpec, args: &QueueSetArgs) -> QueueSpec {
     if let Some(min_run) = args.min_run {
         spec.min_run_ms = min_run.as_millis() as u64;
     }
+    spec.policy = Some(args.policy.apply(spec.policy.take().unwrap_or_default()));
     spec
 }
 

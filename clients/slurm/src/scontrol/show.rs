@@ -8,7 +8,7 @@ use rowen_spec::sbatch::site_name;
 use rowen_terminal::note;
 use rowen_topology::hostlist;
 
-use super::Args;
+use super::{Args, policy};
 use crate::{
     CLUSTER, Command, Outcome, VERSION, host_file,
     jobs::{self, Filter, INVALID_ID, MIN_JOB_AGE_S, Selector},
@@ -275,7 +275,8 @@ pub(super) async fn partitions(
     command: &mut Command,
     wanted: Option<&str>,
 ) -> anyhow::Result<Vec<Lines>> {
-    let Cluster { mut partitions, machines } = Cluster::fetch(&mut command.client).await?;
+    let Cluster { mut partitions, machines, policies } =
+        Cluster::fetch(&mut command.client).await?;
     partitions.retain(|name| wanted.is_none_or(|wanted| site_name(wanted) == *name));
     ensure!(!partitions.is_empty(), "Partition {} not found", wanted.unwrap_or(DEFAULT_PARTITION));
     let partition = |name: &String| {
@@ -283,16 +284,17 @@ pub(super) async fn partitions(
             machines.iter().filter(|node| node.partitions.contains(name)).collect();
         let sum = |value: fn(&Machine) -> u64| nodes.iter().map(|node| value(node)).sum::<u64>();
         let (cpus, gpus) = (sum(Machine::cpus), sum(|node| node.record.gpu_count.into()));
+        let own = policies.get(name).cloned().unwrap_or_default();
         vec![
             pairs!("PartitionName" = name),
-            pairs!("AllowGroups" = "ALL", "AllowAccounts" = "ALL", "AllowQos" = "ALL"),
+            format!("AllowGroups=ALL {} AllowQos=ALL", policy::accounts(&own)),
             pairs!(
                 "AllocNodes" = "ALL",
                 "Default" = if name == DEFAULT_PARTITION { "YES" } else { "NO" },
                 "QoS" = "N/A"
             ),
             pairs!(
-                "DefaultTime" = "NONE",
+                "DefaultTime" = policy::time(own.default_time_ms, "NONE"),
                 "DisableRootJobs" = "NO",
                 "ExclusiveUser" = "NO",
                 "GraceTime" = "0",
@@ -300,7 +302,7 @@ pub(super) async fn partitions(
             ),
             pairs!(
                 "MaxNodes" = "UNLIMITED",
-                "MaxTime" = "UNLIMITED",
+                "MaxTime" = policy::time(own.max_time_ms, "UNLIMITED"),
                 "MinNodes" = "0",
                 "LLN" = "NO",
                 "MaxCPUsPerNode" = "UNLIMITED"
@@ -311,7 +313,8 @@ pub(super) async fn partitions(
                 "TotalCPUs" = Value::Number(cpus),
                 "TotalNodes" = Value::Number(nodes.len() as u64)
             ),
-            pairs!("DefMemPerNode" = "UNLIMITED", "MaxMemPerNode" = "UNLIMITED"),
+            pairs!("JobDefaults" = policy::gpu_defaults(&own)),
+            format!("{} MaxMemPerNode=UNLIMITED", policy::memory(&own)),
             pairs!(
                 "TRES" = tres(cpus, sum(|node| node.record.memory_mib), nodes.len(), gpus as usize)
             ),

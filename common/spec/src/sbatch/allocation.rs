@@ -7,6 +7,7 @@ use super::{
     features::{self, Selection},
     names::site_name,
     options::Options,
+    policy,
     size::{Memory, Size, Wanted},
     values,
 };
@@ -37,6 +38,8 @@ pub(super) struct Allocation<'a> {
     pub(super) components: Vec<(Wanted, Size)>,
     /// The fewest nodes that the job can start with.
     pub(super) min_nodes: u32,
+    /// The time limit in seconds that stands for an unlimited time in this queue.
+    pub(super) unlimited_s: Option<u64>,
 }
 
 impl Allocation<'_> {
@@ -114,7 +117,9 @@ impl Request<'_> {
         let wanted = self.wanted(notes)?;
         let (constraint, options) = (self.constraint()?, self.first());
         let mut first_error = None;
-        for queue in cluster.iter().flat_map(|cluster| &cluster.queues) {
+        let mut queues = Vec::from_iter(cluster.iter().flat_map(|cluster| &cluster.queues));
+        queues.sort_by_key(|queue| policy::check(options, queue).is_err());
+        for queue in queues {
             match self.fit(&wanted, &constraint, queue, notes) {
                 Ok(allocation) => return Ok(allocation),
                 Err(error) => first_error = first_error.or(Some(error)),
@@ -152,6 +157,7 @@ impl Request<'_> {
             queue: existing.or_else(|| self.partitions().into_iter().next()),
             selection: Selection::default(),
             min_nodes: self.min_nodes(&components),
+            unlimited_s: None,
             components,
         })
     }
@@ -242,6 +248,17 @@ impl Request<'_> {
         notes: &mut Vec<Problem>,
     ) -> Result<Allocation<'c>, Problem> {
         let options = self.first();
+        // The flags of `rowen submit` can still replace the time limit and the account.
+        if self.must_fit {
+            policy::check(options, queue)?;
+        }
+        // The server applies the defaults to a fraction of a GPU, whose size is not known here.
+        let limits = queue.policy.clone().unwrap_or_default();
+        let with_defaults = |(wanted, options): (&Wanted, &Options)| match self.flags.gpus {
+            Some(0) => wanted.clone(),
+            _ => policy::with_defaults(wanted, options, &limits),
+        };
+        let wanted = &Vec::from_iter(wanted.iter().zip(self.components).map(with_defaults));
         let model = wanted.iter().find_map(|one| one.model.as_ref());
         let mut selection =
             features::select(&queue.classes, model.map(|(_, name)| name.as_str()), constraint);
@@ -266,7 +283,9 @@ impl Request<'_> {
             notes.push(options.problem("constraint", text));
         }
         let min_nodes = self.min_nodes(&components);
-        Ok(Allocation { queue: Some(queue.queue.clone()), selection, components, min_nodes })
+        let (queue, unlimited_s) =
+            (Some(queue.queue.clone()), policy::unlimited_s(options, &limits));
+        Ok(Allocation { queue, selection, components, min_nodes, unlimited_s })
     }
 
     fn no_nodes(

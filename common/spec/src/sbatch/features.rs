@@ -4,6 +4,8 @@ use std::collections::BTreeSet;
 
 use rowen_api::v1::NodeClass;
 
+/// The memory of an imported GPU whose size is not known. A fabric must state a size, and this one matches no constraint.
+pub(crate) const UNKNOWN_GPU_MEMORY_MIB: u64 = 1;
 const OPERATORS: [char; 7] = ['&', ',', '|', '(', ')', '[', ']'];
 
 /// The nodes that satisfy a job's GPU type and constraint, and the rules that select them.
@@ -123,7 +125,8 @@ fn describes(word: &str, class: &NodeClass) -> bool {
     let size = class.gpu_memory_mib.div_ceil(1_024).to_string();
     let is_size = |part: &str| {
         let number = part.trim_end_matches('b').trim_end_matches('g');
-        (class.gpu_memory_mib > 0 && number == size) || model.contains(&format!("{number}gb"))
+        (class.gpu_memory_mib > UNKNOWN_GPU_MEMORY_MIB && number == size)
+            || model.contains(&format!("{number}gb"))
     };
     let is_pair = |part: &String| model.windows(2).any(|pair| pair.concat() == *part);
     !wanted.is_empty()

@@ -138,6 +138,9 @@ impl Reader<'_> {
         if let Some(queue) = &allocation.queue {
             self.put("queue", "partition", queue.clone());
         }
+        if let Some(seconds) = allocation.unlimited_s {
+            self.put("time_limit", "time", format!("{seconds}s"));
+        }
         self.put("workers", "nodes", size.nodes);
         if allocation.min_nodes < size.nodes {
             // Slurm decides once, when the job starts.

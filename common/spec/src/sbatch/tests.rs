@@ -1,6 +1,6 @@
 //! Tests the conversion of directives to job file keys.
 
-use rowen_api::v1::{NodeClass, QueueNodes};
+use rowen_api::v1::{NodeClass, QueueNodes, QueuePolicy};
 use serde_json::json;
 
 use super::*;
@@ -16,7 +16,7 @@ fn cluster() -> DescribeQueuesResponse {
             memory_mib: 256_000,
             ..NodeClass::default()
         };
-        QueueNodes { queue: queue.into(), classes: vec![class] }
+        QueueNodes { queue: queue.into(), classes: vec![class], ..Default::default() }
     };
     DescribeQueuesResponse {
         queues: vec![queue("short", 1), queue("long", 4)],
@@ -64,6 +64,31 @@ fn sizes_are_those_of_slurm() {
     check("-N 2 -c 2 --mem=1G", [2, 0, 0, 0]);
     check("--tres-per-task=cpu=3,gres/gpu=2 -n 2", [1, 4, 6, 0]);
     check("-N 1 -c 2;hetjob;-N 1 --gres=gpu:1", [2, 1, 2, 0]);
+}
+
+#[test]
+fn a_queues_policy_selects_the_partition_and_the_size() {
+    let mut cluster = cluster();
+    cluster.queues[0].policy = Some(QueuePolicy { max_time_ms: 600_000, ..Default::default() });
+    cluster.queues[1].policy = Some(QueuePolicy {
+        default_time_ms: 60_000,
+        default_cpus_per_gpu: 8,
+        default_memory_per_gpu_mib: 1_000,
+        default_memory_per_cpu_mib: 10,
+        ..Default::default()
+    });
+    let check = |options: &str, expect: Value| {
+        let text = format!("#!/bin/sh\n#SBATCH {options}\n");
+        let mut script = Script::parse(text, Flags::default(), Some(Vec::new())).unwrap();
+        let keys = Value::Object(script.resolve("job.sh", Some(&cluster)).unwrap());
+        let (each, limit) = (&keys["resources"], &keys["time_limit"]);
+        let found = json!([keys["queue"], keys["workers"], each["cpus"], each["memory"], limit]);
+        assert_eq!(found, expect, "{options}");
+    };
+    check("-G 8 -t 10", json!(["short", 1, 1, null, "600s"]));
+    check("-G 8 -t 11", json!(["long", 2, 32, 4_000, "660s"]));
+    check("-G 2 -c 3 --mem=5 -t 11", json!(["long", 1, 3, 5, "660s"]));
+    check("-n 3 -t 0", json!(["long", 1, 3, 30, "31536000s"]));
 }
 
 #[test]

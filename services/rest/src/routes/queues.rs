@@ -10,7 +10,7 @@ use crate::{
     api::Api,
     call::Call,
     error::{Error, Result},
-    input::{Empty, Json, duration_ms, present, without_defaults},
+    input::{Empty, Json, duration_ms, parsed, present, without_defaults},
     page::{Linked, Page, Paged, page},
 };
 
@@ -92,6 +92,30 @@ struct QueueRequest {
     /// The longest tolerance that a job may request, for example `60s`.
     #[serde(deserialize_with = "present")]
     max_tolerance: Option<Option<String>>,
+    /// The longest time limit that a job may request, for example `2d`.
+    #[serde(deserialize_with = "present")]
+    max_time: Option<Option<String>>,
+    /// The time limit of a job that has none. The default is `max_time`.
+    #[serde(deserialize_with = "present")]
+    default_time: Option<Option<String>>,
+    /// The CPUs per GPU for a job that requests no CPUs.
+    #[serde(deserialize_with = "present")]
+    default_cpus_per_gpu: Option<Option<u32>>,
+    /// The memory per GPU for a job that requests GPUs but no memory, for example `64GiB`.
+    #[serde(deserialize_with = "present")]
+    default_mem_per_gpu: Option<Option<String>>,
+    /// The memory per worker for a job that requests none, unless the default per GPU applies.
+    #[serde(deserialize_with = "present")]
+    default_mem_per_node: Option<Option<String>>,
+    /// The memory per CPU for a job that requests none, unless another memory default applies.
+    #[serde(deserialize_with = "present")]
+    default_mem_per_cpu: Option<Option<String>>,
+    /// Accept only the jobs of these tenants. The list replaces the previous one.
+    #[serde(deserialize_with = "present")]
+    allow_accounts: Option<Option<Vec<String>>>,
+    /// Reject the jobs with these tenants or accounting labels. The list replaces the previous one.
+    #[serde(deserialize_with = "present")]
+    deny_accounts: Option<Option<Vec<String>>>,
 }
 
 #[derive(Deserialize, JsonSchema)]
@@ -147,6 +171,37 @@ impl QueueRequest {
         }
         if let Some(min_run) = self.min_run {
             spec.min_run_ms = duration_ms("min_run", min_run.as_deref())?;
+        }
+        let policy = spec.policy.get_or_insert_default();
+        set(&mut policy.default_cpus_per_gpu, self.default_cpus_per_gpu);
+        set(&mut policy.allow_accounts, self.allow_accounts);
+        set(&mut policy.deny_accounts, self.deny_accounts);
+        for (field, ms, text) in [
+            ("max_time", &mut policy.max_time_ms, self.max_time),
+            ("default_time", &mut policy.default_time_ms, self.default_time),
+        ] {
+            let Some(text) = text else { continue };
+            *ms = duration_ms(field, text.as_deref())?;
+        }
+        for (field, mib, text) in [
+            (
+                "default_mem_per_gpu",
+                &mut policy.default_memory_per_gpu_mib,
+                self.default_mem_per_gpu,
+            ),
+            (
+                "default_mem_per_node",
+                &mut policy.default_memory_per_node_mib,
+                self.default_mem_per_node,
+            ),
+            (
+                "default_mem_per_cpu",
+                &mut policy.default_memory_per_cpu_mib,
+                self.default_mem_per_cpu,
+            ),
+        ] {
+            let Some(text) = text else { continue };
+            *mib = parsed(field, text.as_deref(), rowen_spec::size_bytes)?.unwrap_or(0) >> 20;
         }
         Ok(())
     }

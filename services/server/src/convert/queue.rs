@@ -3,7 +3,9 @@
 use std::collections::BTreeMap;
 
 use rowen_api::v1;
-use rowen_state::{Cell, Cluster, FieldError, GuaranteedShape, JobOrder, Queue, QueueSpec, Quota};
+use rowen_state::{
+    Cell, Cluster, FieldError, GuaranteedShape, JobOrder, Queue, QueuePolicy, QueueSpec, Quota,
+};
 use rowen_topology::hostlist;
 
 use super::{
@@ -42,7 +44,34 @@ pub fn queue_spec_from_proto(spec: v1::QueueSpec) -> Result<QueueSpec, FieldErro
         max_priority: spec.max_priority,
         user_limit_gpus: spec.user_limit_gpus,
         max_tolerance_ms: spec.max_tolerance_ms.unwrap_or(0).into(),
+        policy: policy_from_proto(spec.policy.unwrap_or_default()).into(),
     })
+}
+
+fn policy_from_proto(policy: v1::QueuePolicy) -> QueuePolicy {
+    QueuePolicy {
+        max_time_ms: policy.max_time_ms,
+        default_time_ms: policy.default_time_ms,
+        default_cpus_per_gpu: policy.default_cpus_per_gpu,
+        default_memory_per_gpu_mib: policy.default_memory_per_gpu_mib,
+        default_memory_per_node_mib: policy.default_memory_per_node_mib,
+        default_memory_per_cpu_mib: policy.default_memory_per_cpu_mib,
+        allow_accounts: policy.allow_accounts.into_iter().collect(),
+        deny_accounts: policy.deny_accounts.into_iter().collect(),
+    }
+}
+
+pub(crate) fn queue_policy_to_proto(policy: &QueuePolicy) -> v1::QueuePolicy {
+    v1::QueuePolicy {
+        max_time_ms: policy.max_time_ms,
+        default_time_ms: policy.default_time_ms,
+        default_cpus_per_gpu: policy.default_cpus_per_gpu,
+        default_memory_per_gpu_mib: policy.default_memory_per_gpu_mib,
+        default_memory_per_node_mib: policy.default_memory_per_node_mib,
+        default_memory_per_cpu_mib: policy.default_memory_per_cpu_mib,
+        allow_accounts: policy.allow_accounts.iter().cloned().collect(),
+        deny_accounts: policy.deny_accounts.iter().cloned().collect(),
+    }
 }
 
 fn order_from_proto(word: &str) -> Result<JobOrder, FieldError> {
@@ -126,6 +155,7 @@ fn queue_to_proto(
             })
             .collect(),
         spec: Some(queue_spec_to_proto(spec)),
+        effective_policy: Some(queue_policy_to_proto(&view.policies(&spec.name).effective())),
     }
 }
 
@@ -148,5 +178,6 @@ pub fn queue_spec_to_proto(spec: &QueueSpec) -> v1::QueueSpec {
         max_priority: spec.max_priority,
         user_limit_gpus: spec.user_limit_gpus,
         max_tolerance_ms: Some(*spec.max_tolerance_ms),
+        policy: Some(queue_policy_to_proto(&spec.policy)),
     }
 }

@@ -101,6 +101,7 @@ impl v1::job_service_server::JobService for JobApi {
         let view = self.0.read_for(&request).await?;
         let spec = checked(&self.0, &principal, request.into_inner().spec)?;
         view.check_queue(&spec.queue, &spec.tenant).map_err(invalid)?;
+        let spec = view.admit(&spec).map_err(invalid)?.into_owned();
         view.check_tolerance(&spec).map_err(invalid)?;
         view.check_node_names(&spec).map_err(invalid)?;
         let spec = Arc::new(view.in_its_pool(&spec));

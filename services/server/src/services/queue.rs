@@ -26,9 +26,11 @@ impl v1::queue_service_server::QueueService for QueueApi {
         let mut spec = sent("spec", request.spec)?;
         let models = spec.by_model.iter_mut().map(|quota| &mut quota.gpu_model);
         convert::spell_models(&self.0.view(), None, models);
-        // An older client omits the field when it changes another setting.
-        let known_ms = self.0.view().queue_named(&spec.name).map(|old| *old.spec.max_tolerance_ms);
-        spec.max_tolerance_ms = spec.max_tolerance_ms.or(known_ms);
+        // An older client omits these fields when it changes another setting.
+        if let Some(old) = self.0.view().queue_named(&spec.name) {
+            spec.max_tolerance_ms.get_or_insert(*old.spec.max_tolerance_ms);
+            spec.policy.get_or_insert_with(|| convert::queue_policy_to_proto(&old.spec.policy));
+        }
         let spec = convert::queue_spec_from_proto(spec).map_err(invalid)?;
         spec.validate().map_err(invalid)?;
         let done = self.0.propose(&principal, id, Command::SetQueue(spec)).await?;

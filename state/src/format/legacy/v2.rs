@@ -395,7 +395,10 @@ frozen! {
         name: String, parent: String, tenant: String, labels: Vec<LabelRule>, quota: Quota,
         by_model: BTreeMap<String, Quota>, lend_gpus: Option<u64>, weight: u32, order: JobOrder,
         preempts: bool, min_run_ms: u64, shapes: Vec<GuaranteedShape>,
-    } later { max_priority: None, user_limit_gpus: None, max_tolerance_ms: now::Since(0) }
+    } later {
+        max_priority: None, user_limit_gpus: None, max_tolerance_ms: now::Since(0),
+        policy: Default::default()
+    }
     struct Quota { guarantee_gpus: u64, limit_gpus: Option<u64> }
     enum JobOrder { Fifo, Shortest }
     struct GuaranteedShape { count: u32, level: Level, nodes: u32 }

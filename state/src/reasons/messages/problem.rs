@@ -470,6 +470,14 @@ pub(crate) fn describe(problem: &Problem, words: Option<&Words<'_>>) -> (String,
                 "request less, or ask an operator to run `rowen queue set {queue} --max-tolerance TIME`"
             ),
         ),
+        Problem::TimeOverLimit { queue, limit_ms } => pair(
+            format!("queue {queue} allows at most {}", crate::rules::Unit::Ms.words(*limit_ms)),
+            "request a shorter time limit, or use another queue",
+        ),
+        Problem::AccountNotAllowed { queue, account } => pair(
+            format!("queue {queue} does not accept jobs of account {account}"),
+            "use another queue, or submit as a tenant that the queue allows",
+        ),
         Problem::ToleranceForBuyer => pair("a buyer's job cannot have a tolerance", "remove it"),
         Problem::NoTrigger => pair("the check would never run", "list a trigger such as periodic"),
         Problem::RepositoriesOnly => pair("applies only to an hf:// repository", "remove it"),

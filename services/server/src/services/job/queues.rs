@@ -9,6 +9,7 @@ use tonic::Status;
 
 use crate::{
     auth::{account, principal::Principal},
+    convert,
     services::shared::invalid,
 };
 
@@ -49,7 +50,19 @@ pub(super) fn describe(
     let describe = |queue: String| {
         let known = by_rules.entry(view.labels_of_queue(&queue));
         let known = known.or_insert_with_key(|rules| classes(view, rules, &filter, &features));
-        v1::QueueNodes { classes: known.clone(), queue }
+        let policies = view.policies(&queue);
+        let mut policy = policies.effective();
+        if let Some(own) = principal.tenant() {
+            // A tenant must not learn the names of other tenants.
+            policy.allow_accounts.retain(|account| account == own);
+            policy.deny_accounts.retain(|account| account == own);
+        }
+        v1::QueueNodes {
+            classes: known.clone(),
+            policy: Some(convert::queue_policy_to_proto(&policy)),
+            rejects_account: policies.rejected(tenant, named).is_some(),
+            queue,
+        }
     };
     Ok(v1::DescribeQueuesResponse {
         reserved_from_ms: upcoming.map_or(0, |one| one.start_ms),

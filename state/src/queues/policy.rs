@@ -1,0 +1,223 @@
+//! A queue's policy for its jobs: the maximum time limit, the default time limit and resources, and the accounts that
+//! may submit.
+//!
+//! The policy applies when a job is submitted or changed. Changing the policy never changes an existing job.
+
+use std::{borrow::Cow, collections::BTreeSet};
+
+use serde::{Deserialize, Serialize};
+
+use crate::{
+    Cluster, FieldError, JobSpec, Principal, Problem, Resources, Standing, WHOLE_MILLI,
+    jobs::spec::MAX_DURATION_MS,
+    rules::{self, Unit},
+};
+
+const MAX_ACCOUNTS: u64 = 1_024;
+/// These bounds keep a default within the limits of a job, even for a worker with 64 GPUs or 65,536 CPUs.
+const MAX_CPUS_PER_GPU: u64 = 1_024;
+const MAX_MEMORY_PER_CPU_MIB: u64 = 1 << 24;
+const MAX_MEMORY_MIB: u64 = 1 << 30;
+
+/// The limits and defaults for a queue's jobs. 0 or an empty set means that the setting is inherited.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct QueuePolicy {
+    /// The longest time limit.
+    pub max_time_ms: u64,
+    /// The time limit of a job that has none.
+    pub default_time_ms: u64,
+    /// The CPUs per GPU of a job that requests no CPUs.
+    pub default_cpus_per_gpu: u32,
+    /// The memory per GPU of a job that requests GPUs but no memory.
+    pub default_memory_per_gpu_mib: u64,
+    /// The memory per worker of a job that requests none, unless the default per GPU applies.
+    pub default_memory_per_node_mib: u64,
+    /// The memory per CPU of a job to which neither of the other memory defaults applies.
+    pub default_memory_per_cpu_mib: u64,
+    /// The only tenants that may submit jobs. An accounting label does not count, because any user can choose one.
+    pub allow_accounts: BTreeSet<String>,
+    /// The tenants and accounting labels whose jobs are rejected.
+    pub deny_accounts: BTreeSet<String>,
+}
+
+impl QueuePolicy {
+    pub(crate) fn validate(&self) -> Result<(), FieldError> {
+        rules::time("max_time", self.max_time_ms, 0, MAX_DURATION_MS)?;
+        let longest_ms = least(self.max_time_ms, MAX_DURATION_MS);
+        rules::time("default_time", self.default_time_ms, 0, longest_ms)?;
+        let cpus = self.default_cpus_per_gpu.into();
+        rules::range("default_cpus_per_gpu", cpus, 0, MAX_CPUS_PER_GPU)?;
+        for (field, mib, most_mib) in [
+            ("default_mem_per_gpu", self.default_memory_per_gpu_mib, MAX_MEMORY_MIB),
+            ("default_mem_per_node", self.default_memory_per_node_mib, MAX_MEMORY_MIB),
+            ("default_mem_per_cpu", self.default_memory_per_cpu_mib, MAX_MEMORY_PER_CPU_MIB),
+        ] {
+            rules::bounds(field, Unit::Mib, mib, 0, most_mib)?;
+        }
+        for (field, accounts) in
+            [("allow_accounts", &self.allow_accounts), ("deny_accounts", &self.deny_accounts)]
+        {
+            rules::range(field, accounts.len() as u64, 0, MAX_ACCOUNTS)?;
+            accounts.iter().try_for_each(|account| rules::name(field, account))?;
+        }
+        Ok(())
+    }
+
+    fn has_memory(&self) -> bool {
+        self.default_memory_per_gpu_mib > 0
+            || self.default_memory_per_node_mib > 0
+            || self.default_memory_per_cpu_mib > 0
+    }
+}
+
+/// The policies of a queue and its ancestors, starting with the queue's own.
+#[derive(Debug)]
+pub struct Policies<'a>(Vec<&'a QueuePolicy>);
+
+impl Policies<'_> {
+    /// The settings that apply to the queue's jobs.
+    pub fn effective(&self) -> QueuePolicy {
+        QueuePolicy {
+            allow_accounts: self.accounts(|one| &one.allow_accounts).cloned().unwrap_or_default(),
+            deny_accounts: self.accounts(|one| &one.deny_accounts).cloned().unwrap_or_default(),
+            ..self.without_accounts()
+        }
+    }
+
+    /// The effective time limits and defaults. The shortest maximum applies, and otherwise the nearest setting.
+    pub fn without_accounts(&self) -> QueuePolicy {
+        let all = || self.0.iter();
+        let max_time_ms = all().map(|one| one.max_time_ms).fold(0, least);
+        let default_time_ms = all().map(|one| one.default_time_ms).find(|ms| *ms > 0);
+        let cpus = all().map(|one| one.default_cpus_per_gpu).find(|cpus| *cpus > 0);
+        // The memory defaults are inherited together, so that an ancestor's never takes precedence over the queue's.
+        let memory = all().find(|one| one.has_memory());
+        QueuePolicy {
+            max_time_ms,
+            default_time_ms: default_time_ms.map_or(0, |ms| least(ms, max_time_ms)),
+            default_cpus_per_gpu: cpus.unwrap_or(0),
+            default_memory_per_gpu_mib: memory.map_or(0, |one| one.default_memory_per_gpu_mib),
+            default_memory_per_node_mib: memory.map_or(0, |one| one.default_memory_per_node_mib),
+            default_memory_per_cpu_mib: memory.map_or(0, |one| one.default_memory_per_cpu_mib),
+            ..QueuePolicy::default()
+        }
+    }
+
+    /// The name for which the queue rejects a job with this tenant and accounting label, if it does.
+    pub fn rejected<'n>(&self, tenant: &'n str, label: Option<&'n str>) -> Option<&'n str> {
+        if self.accounts(|one| &one.allow_accounts).is_some_and(|all| !all.contains(tenant)) {
+            return Some(tenant);
+        }
+        let denied = self.accounts(|one| &one.deny_accounts)?;
+        [tenant].into_iter().chain(label).find(|name| denied.contains(*name))
+    }
+
+    fn accounts(&self, list: fn(&QueuePolicy) -> &BTreeSet<String>) -> Option<&BTreeSet<String>> {
+        self.0.iter().map(|one| list(one)).find(|accounts| !accounts.is_empty())
+    }
+}
+
+impl Cluster {
+    /// The policies that apply to the jobs of a queue.
+    pub fn policies(&self, queue: &str) -> Policies<'_> {
+        Policies(self.queue_line(queue).into_iter().map(|queue| &*queue.spec.policy).collect())
+    }
+
+    /// Checks a new job against its queue's policy, and returns the job with the queue's defaults.
+    pub fn admit<'s>(&self, spec: &'s JobSpec) -> Result<Cow<'s, JobSpec>, FieldError> {
+        let policies = self.policies(&spec.queue);
+        check_account(&policies, spec)?;
+        let policy = policies.without_accounts();
+        if policy == QueuePolicy::default() {
+            return Ok(Cow::Borrowed(spec));
+        }
+        let mut spec = spec.clone();
+        default_time(&policy, &mut spec);
+        check_time(&policy, &spec)?;
+        spec.resources = default_resources(&policy, &spec);
+        Ok(Cow::Owned(spec))
+    }
+
+    /// Checks a change of a job's queue or time limit. `names_limit` is whether the change specifies a limit.
+    ///
+    /// As in Slurm, an operator can give an existing job more than the maximum time.
+    pub(crate) fn check_policy_change(
+        &self,
+        (old, new): (&JobSpec, &JobSpec),
+        names_limit: bool,
+        by: &Principal,
+    ) -> Result<(), FieldError> {
+        let (policies, moves) = (self.policies(&new.queue), new.queue != old.queue);
+        if moves {
+            check_account(&policies, new)?;
+        }
+        let limit_ms = |spec: &JobSpec| spec.time_limit_ms.unwrap_or(u64::MAX);
+        let is_checked = match names_limit {
+            true => by.standing != Standing::RunsIt && (moves || limit_ms(new) > limit_ms(old)),
+            false => moves && new.time_limit_ms.is_some(), // otherwise `limit_moved_job` sets it
+        };
+        if is_checked { check_time(&policies.without_accounts(), new) } else { Ok(()) }
+    }
+
+    /// Gives a job without a time limit the default of the queue to which it moves.
+    pub(crate) fn limit_moved_job(&self, spec: &mut JobSpec) {
+        default_time(&self.policies(&spec.queue).without_accounts(), spec);
+    }
+}
+
+fn check_account(policies: &Policies<'_>, spec: &JobSpec) -> Result<(), FieldError> {
+    let Some(account) = policies.rejected(&spec.tenant, spec.account.as_deref()) else {
+        return Ok(());
+    };
+    let problem =
+        Problem::AccountNotAllowed { queue: spec.queue.clone(), account: account.to_owned() };
+    Err(FieldError::invalid("queue", problem))
+}
+
+fn check_time(policy: &QueuePolicy, spec: &JobSpec) -> Result<(), FieldError> {
+    let limit_ms = policy.max_time_ms;
+    if limit_ms == 0 || spec.time_limit_ms.is_some_and(|ms| ms <= limit_ms) {
+        return Ok(());
+    }
+    let problem = Problem::TimeOverLimit { queue: spec.queue.clone(), limit_ms };
+    Err(FieldError::invalid("time_limit", problem))
+}
+
+fn default_time(policy: &QueuePolicy, spec: &mut JobSpec) {
+    let limit_ms = least(policy.default_time_ms, policy.max_time_ms);
+    if limit_ms == 0 || spec.time_limit_ms.is_some() {
+        return;
+    }
+    spec.time_limit_ms = Some(limit_ms);
+    // A warning signal must not precede the start of the job.
+    if let Some(warning) = spec.control.warning.as_mut().filter(|one| one.before_ms >= limit_ms) {
+        warning.before_ms = limit_ms / 2;
+    }
+}
+
+fn default_resources(policy: &QueuePolicy, spec: &JobSpec) -> Resources {
+    let mut own = spec.resources.clone();
+    // Only a single worker can borrow the cores and memory of idle GPUs, so a claim could keep this job waiting forever.
+    if own.is_cpu_only() && own.cpus == 0 && spec.workers > 1 {
+        return own;
+    }
+    let milli = u64::from(own.place_gpus() * own.taken_milli());
+    let for_gpus = |each: u64| (each * milli).div_ceil(WHOLE_MILLI.into());
+    if own.cpus == 0 {
+        own.cpus = for_gpus(policy.default_cpus_per_gpu.into()) as u32;
+    }
+    let cpus = if own.cpus > 0 { own.cpus } else { spec.processes_per_worker };
+    let choices = [
+        own.memory_mib,
+        for_gpus(policy.default_memory_per_gpu_mib),
+        policy.default_memory_per_node_mib,
+        policy.default_memory_per_cpu_mib * u64::from(cpus),
+    ];
+    own.memory_mib = choices.into_iter().find(|mib| *mib > 0).unwrap_or(0);
+    own
+}
+
+/// The smaller of two limits, where 0 means no limit.
+fn least(a: u64, b: u64) -> u64 {
+    if a == 0 || b == 0 { a.max(b) } else { a.min(b) }
+}
