@@ -29,7 +29,7 @@ fn imported_partitions_run_jobs_on_their_own_nodes() {
     let import = ["import", "slurm", &conf, &dump];
 
     let preview = dev.json(&[&import[..], &["--dry-run"]].concat());
-    assert!(preview["unsupported"].to_string().contains("MaxTime (GPU)"), "{preview:#}");
+    assert!(preview["queues"][0]["options"].to_string().contains("--max-time"), "{preview:#}");
     assert!(names("queue", "queues").is_empty());
 
     dev.done(&["import", "slurm", &conf, "--partition", "GPU"]);
@@ -43,6 +43,9 @@ fn imported_partitions_run_jobs_on_their_own_nodes() {
     };
     assert_eq!(queue("gpu")["weight"], 7, "the operator's setting is kept");
     assert_eq!(queue("vision")["parent"], "research");
+    assert_eq!(queue("default")["effective_policy"]["max_time_ms"], 3_600_000);
+    let long = dev.rowen(&["submit", "--time-limit", "2h", "--", "true"]);
+    assert!(text(&long.stderr).contains("allows at most 1h"), "{}", text(&long.stderr));
 
     let run = |options: &[&str]| {
         let job = dev.submit(0, &[options, &["-g", "1", "--", "sleep", "600"]].concat());

@@ -12,6 +12,7 @@ mod findings;
 mod names;
 mod nodes;
 mod partitions;
+mod policy;
 mod queue;
 #[cfg(test)]
 mod tests;
@@ -58,12 +59,22 @@ pub struct Site {
 /// Reads and converts a site's files.
 pub fn convert_site(files: SiteFiles<'_>, read: ReadFile<'_>) -> Result<Site, FileError> {
     let mut findings = Findings::default();
-    let conf = conf::read(files.conf, read, &mut findings)?;
+    let mut conf = conf::read(files.conf, read, &mut findings)?;
     let mut dump = match files.dump {
         Some(path) => dump::read(path, read)?,
         None => Dump::default(),
     };
+    let defaults = policy::Defaults::take(&mut conf.cluster, &mut findings)?;
     let mut nodes = nodes::convert(conf.nodes, &mut findings)?;
+    let gres_types = conf.cluster.get("GresTypes").unwrap_or_default().to_lowercase();
+    if nodes.iter().any(|node| node.gpu_count > 0)
+        && !gres_types.split(',').any(|name| name == "gpu")
+    {
+        findings.note(
+            "",
+            "imported the GPUs in Gres, although Slurm does not use them without GresTypes=gpu",
+        );
+    }
     let partitions = partitions::select(conf.partitions, files.partitions, files.conf)?;
     partitions::label(&partitions, &conf.node_sets, files.dump.is_some(), &mut nodes)?;
     if !files.partitions.is_empty() {
@@ -73,10 +84,11 @@ pub fn convert_site(files: SiteFiles<'_>, read: ReadFile<'_>) -> Result<Site, Fi
         let text = "no nodes to import; the file needs NodeName lines, and each selected partition needs Nodes";
         return Err(file_error(files.conf, text));
     }
-    let fabric = topology::connect(nodes, files.conf, read, &mut findings)?;
+    let plugin = conf.cluster.get("TopologyPlugin").unwrap_or_default();
+    let fabric = topology::connect(nodes, (files.conf, plugin), read, &mut findings)?;
     fabric.check_limits().map_err(|error| file_error(files.conf, error))?;
-    let mut queues = partitions::queues(partitions, &mut dump, &mut findings)?;
-    let tenants = accounts::convert(dump, &mut queues, &mut findings)?;
+    let mut queues = partitions::queues(partitions, defaults, &mut dump, &mut findings)?;
+    let tenants = accounts::convert(dump, defaults.policy(), &mut queues, &mut findings)?;
     let (notes, unsupported) = findings.into_lines();
     Ok(Site { fabric, queues, tenants, notes, unsupported })
 }

@@ -146,6 +146,12 @@ pub(crate) const RELEASES: [Release; 3] = [
                 r#"ask(&first, "chat").error()"#,
                 r#"ask_until(&first, "chat", 429).error()"#,
             ),
+            // The import converts MaxTime, instead of reporting it as unsupported.
+            (
+                "slurm_import.rs",
+                r#"["unsupported"].to_string().contains("MaxTime (GPU)")"#,
+                r#"["queues"].to_string().contains("--max-time")"#,
+            ),
         ],
         reworded: &[],
         // These tests have races, and sometimes fail with 0.3.0 itself. The current suite has corrected versions.

@@ -6,7 +6,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use rowen_state::LEASED_QUEUE;
+use rowen_state::{LEASED_QUEUE, QueuePolicy};
 
 use super::{
     dump::{Dump, ROOT},
@@ -37,9 +37,10 @@ pub struct Tenant {
     pub users: BTreeSet<String>,
 }
 
-/// Appends the accounts' queues, and returns their tenants.
+/// Appends the accounts' queues, and returns their tenants. `policy` has the cluster's default resources.
 pub(super) fn convert(
     mut dump: Dump,
+    policy: QueuePolicy,
     queues: &mut Vec<SiteQueue>,
     findings: &mut Findings,
 ) -> Result<Vec<Tenant>, FileError> {
@@ -53,6 +54,7 @@ pub(super) fn convert(
         name: ROOT_QUEUE.to_owned(),
         source: "account root".to_owned(),
         label: Some(OPEN_LABEL.to_owned()),
+        policy,
         ..SiteQueue::default()
     };
     let root = tree.add(root, "cluster", cluster, 1, None)?;

@@ -12,6 +12,7 @@ use rowen_text::TextError;
 use super::{
     entry::{Entry, file_error},
     findings::Findings,
+    policy::{CLUSTER_KEYS, Defaults},
 };
 use crate::FileError;
 
@@ -24,8 +25,10 @@ const MAX_INCLUDES: usize = 4_096;
 const MAX_KEYS: usize = 128;
 
 /// The objects of a configuration, with their defaults applied.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(super) struct Conf {
+    /// The global settings that the conversion uses. The last value of a setting applies to the whole file.
+    pub(super) cluster: Entry,
     pub(super) nodes: Vec<Entry>,
     pub(super) node_sets: Vec<Entry>,
     pub(super) partitions: Vec<Entry>,
@@ -41,7 +44,12 @@ pub(super) fn read(
         read,
         findings,
         directory: path.parent().unwrap_or(Path::new("")),
-        conf: Conf::default(),
+        conf: Conf {
+            cluster: Entry::new(&path.into(), 1),
+            nodes: Vec::new(),
+            node_sets: Vec::new(),
+            partitions: Vec::new(),
+        },
         defaults: [None, None],
         cluster: String::new(),
         includes: 0,
@@ -125,8 +133,7 @@ impl Parser<'_> {
                 return Ok(());
             }
             _ => {
-                pairs.iter().for_each(|(key, value)| self.global(key, value));
-                return Ok(());
+                return pairs.iter().try_for_each(|(key, value)| self.global(&entry, key, value));
             }
         };
         if name.contains('=') {
@@ -145,12 +152,23 @@ impl Parser<'_> {
         Ok(())
     }
 
-    fn global(&mut self, key: &str, value: &str) {
+    fn global(&mut self, at: &Entry, key: &str, value: &str) -> Result<(), FileError> {
         match key.to_ascii_lowercase().as_str() {
             "clustername" => self.cluster = value.to_lowercase(),
-            "grestypes" | "topologyplugin" => {}
+            "grestypes" | "topologyplugin" => self.conf.cluster.set(key, value),
+            "selecttype" if value.to_lowercase().ends_with("linear") => {
+                self.findings.global("SelectType=select/linear");
+            }
+            _ if CLUSTER_KEYS.iter().any(|known| known.eq_ignore_ascii_case(key)) => {
+                // The value is checked here, where an error can name its line.
+                let mut own = at.clone();
+                own.set(key, value);
+                Defaults::take(&mut own, &mut Findings::default())?;
+                self.conf.cluster.set(key, value);
+            }
             _ => self.findings.global(key),
         }
+        Ok(())
     }
 }
 

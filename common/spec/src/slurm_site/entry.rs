@@ -27,6 +27,7 @@ impl Entry {
         let key = match key.to_ascii_lowercase().as_str() {
             "feature" => "Features",
             "procs" => "CPUs",
+            "shared" => "OverSubscribe",
             "maxtrespu" => "MaxTRESPerUser",
             _ => key,
         };

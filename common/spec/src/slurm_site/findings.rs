@@ -9,22 +9,26 @@ use super::entry::Entry;
 const NAMED: usize = 6;
 
 /// Advice for unsupported settings, by the start of the lowercase key. The first match applies.
-const ADVICE: [(&[&str], &str); 11] = [
+const ADVICE: [(&[&str], &str); 15] = [
+    (&["maxtime=0"], "the queue accepts jobs until you run `rowen queue set --limit 0`"),
+    (&["defaulttime=0"], "the queue also accepts jobs without a time limit"),
+    (&["maxwall"], "limit the time of a queue's jobs with `rowen queue set --max-time`"),
     (
-        &["maxtime", "defaulttime", "maxwall"],
-        "queues have no time limits, so set a time limit on each job",
-    ),
-    (
-        &["allowgroups", "allowaccounts", "denyaccounts", "allowqos", "denyqos", "rootonly"],
-        "the queue is open to ALL users until you restrict it with `rowen queue set --tenant`",
+        &["allowgroups", "allowqos", "denyqos", "rootonly"],
+        "not enforced, so restrict the queue with `rowen queue set --allow-accounts`",
     ),
     (
         &["preempt", "prioritytier"],
         "configure preemption with `rowen queue set --guarantee` or `--preempts`",
     ),
     (&["priority"], "jobs are ordered by guarantee, fair share, job priority and age"),
-    (&["oversubscribe", "shared"], "to share a GPU, request a fraction of it"),
-    (&["defmem", "defcpu"], "queues have no default resources"),
+    (
+        &["oversubscribe=exclusive", "exclusive", "selecttype=select/linear"],
+        "jobs share nodes unless they are submitted with --exclusive",
+    ),
+    (&["oversubscribe"], "to share a GPU, request a fraction of it"),
+    (&["maxmem", "maxcpus", "maxnodes", "minnodes"], "queues do not limit the size of a job"),
+    (&["enforcepartlimits"], "a job that exceeds its queue's maximum time is always rejected"),
     (&["state", "downnodes"], "use `rowen node cordon` to keep jobs off a node"),
     (
         &["prologslurmctld", "epilogslurmctld", "taskprolog", "taskepilog", "jobsubmitplugins"],

@@ -5,12 +5,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use rowen_topology::{NodeRecord, hostlist::MAX_NAMES};
 
 use super::{entry::Entry, findings::Findings};
-use crate::FileError;
+use crate::{FileError, sbatch::UNKNOWN_GPU_MEMORY_MIB};
 
 /// These values match the assumptions of `rowen fabric import`.
 const SITE: &str = "default";
 const UNKNOWN_MODEL: &str = "unknown";
-const GPU_MEMORY_MIB: u64 = 80 << 10;
 /// Slurm's default for `RealMemory` is 1 MiB, which would prevent every job that requests memory from running.
 const MEMORY_PER_CPU_MIB: u64 = 4 << 10;
 const MAX_GPUS: u16 = 64;
@@ -56,9 +55,12 @@ fn addresses(entry: &mut Entry, nodes: usize) -> Result<Vec<String>, FileError> 
 }
 
 fn hardware(entry: &mut Entry, findings: &mut Findings) -> Result<NodeRecord, FileError> {
-    let cpus = cpus(entry)?;
+    let cpus = cpus(entry, findings)?;
     let memory_mib = match entry.take_number::<u64>("RealMemory")? {
-        Some(mib) => mib.saturating_sub(entry.take_number("MemSpecLimit")?.unwrap_or(0)),
+        // Slurm ignores a reservation of all memory.
+        Some(mib) => {
+            mib - entry.take_number("MemSpecLimit")?.filter(|kept| *kept < mib).unwrap_or(0)
+        }
         None => {
             let note = format!("assumed {MEMORY_PER_CPU_MIB} MiB per CPU without RealMemory");
             findings.note(&entry.name, note);
@@ -66,8 +68,12 @@ fn hardware(entry: &mut Entry, findings: &mut Findings) -> Result<NodeRecord, Fi
         }
     };
     let (gpu_model, gpu_count) = gpus(entry, findings)?.unwrap_or_default();
-    if gpu_count > 0 {
-        let note = format!("assumed {GPU_MEMORY_MIB} MiB per GPU, which slurm.conf does not state");
+    let gpu_memory_mib = if gpu_count > 0 { memory_in_name(&gpu_model) } else { Some(0) };
+    if gpu_memory_mib.is_none() {
+        let note = format!(
+            "the Gres type does not state the GPU's memory, so the fabric has {UNKNOWN_GPU_MEMORY_MIB} MiB, which \
+             matches no constraint"
+        );
         findings.note(&gpu_model, note);
     }
     let features = entry.take("Features").unwrap_or_default();
@@ -85,7 +91,7 @@ fn hardware(entry: &mut Entry, findings: &mut Findings) -> Result<NodeRecord, Fi
         leafs: Vec::new(),
         gpu_model,
         gpu_count,
-        gpu_memory_mib: if gpu_count > 0 { GPU_MEMORY_MIB } else { 0 },
+        gpu_memory_mib: gpu_memory_mib.unwrap_or(UNKNOWN_GPU_MEMORY_MIB),
         nic_model: String::new(),
         cpus,
         memory_mib,
@@ -95,14 +101,43 @@ fn hardware(entry: &mut Entry, findings: &mut Findings) -> Result<NodeRecord, Fi
     })
 }
 
-fn cpus(entry: &mut Entry) -> Result<u32, FileError> {
-    let boards: u32 = entry.take_number("Boards")?.unwrap_or(1);
-    let per_board: Option<u32> = entry.take_number("SocketsPerBoard")?;
-    let sockets = entry.take_number("Sockets")?;
-    let sockets = per_board.map(|count| count.saturating_mul(boards)).or(sockets).unwrap_or(boards);
-    let cores = sockets.saturating_mul(entry.take_number("CoresPerSocket")?.unwrap_or(1));
-    let threads = cores.saturating_mul(entry.take_number("ThreadsPerCore")?.unwrap_or(1));
-    Ok(entry.take_number("CPUs")?.unwrap_or(threads))
+/// The size in a GPU type such as `v100-sxm2-32gb`, `a100_80g` or the MIG profile `3g.40gb`.
+fn memory_in_name(model: &str) -> Option<u64> {
+    let model = model.to_lowercase();
+    let parts = || model.split(|c: char| !c.is_ascii_alphanumeric());
+    let size = |unit: &str| parts().find_map(|part| part.strip_suffix(unit)?.parse::<u16>().ok());
+    // In a MIG profile, a number up to 7 before `g` counts compute slices.
+    let gib = size("gb").or(size("gib")).or(size("g").filter(|gib| *gib > 7));
+    gib.filter(|gib| (1..=1_024).contains(gib)).map(|gib| u64::from(gib) << 10)
+}
+
+/// The CPUs that Slurm offers to jobs.
+fn cpus(entry: &mut Entry, findings: &mut Findings) -> Result<u32, FileError> {
+    let mut count = |key| entry.take_number::<u32>(key).map(|count| count.filter(|n| *n > 0));
+    let (boards, stated) = (count("Boards")?.unwrap_or(1), count("CPUs")?);
+    let (per_board, sockets) = (count("SocketsPerBoard")?, count("Sockets")?);
+    let (per_socket, per_core) =
+        (count("CoresPerSocket")?.unwrap_or(1), count("ThreadsPerCore")?.unwrap_or(1));
+    let reserved_cores = count("CoreSpecCount")?.unwrap_or(0);
+    if boards > 1 && per_board.is_none() && sockets.is_some() {
+        let note = "read Sockets as the total of all Boards, as slurmctld does despite its manual";
+        findings.note(&entry.name, note);
+    }
+    let socket_threads = per_socket.saturating_mul(per_core);
+    let inferred =
+        stated.filter(|cpus| cpus % socket_threads == 0).map(|cpus| cpus / socket_threads);
+    let sockets = per_board.map(|count| count.saturating_mul(boards)).or(sockets);
+    let sockets = sockets.or(inferred).unwrap_or(boards);
+    let cores = sockets.saturating_mul(per_socket);
+    let threads = cores.saturating_mul(per_core);
+    let cpus = stated.filter(|cpus| [sockets, cores, threads].contains(cpus)).unwrap_or(threads);
+    if stated.is_some_and(|stated| stated != cpus) {
+        let note = "ignored a CPUs value that is not the number of sockets, cores or threads, as Slurm does";
+        findings.note(&entry.name, note);
+    }
+    // Slurm reserves one core if CoreSpecCount would leave none.
+    let reserved_cores = if reserved_cores < cores { reserved_cores } else { 1 };
+    Ok((cpus - reserved_cores * (cpus / cores)).max(1))
 }
 
 /// The GPU model and count from a list of `name[:type][:no_consume][:count]`.

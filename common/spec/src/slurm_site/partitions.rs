@@ -14,6 +14,7 @@ use super::{
     entry::{Entry, file_error},
     findings::Findings,
     names::{self, OPEN_LABEL, partition_label},
+    policy::{self, Defaults},
     queue::SiteQueue,
 };
 use crate::FileError;
@@ -24,6 +25,9 @@ pub(super) const DEFAULT_QUEUE: &str = "default";
 /// The maximum number of queues in a cluster.
 pub(super) const MAX_QUEUES: usize = 1_024;
 const MAX_LABELS: usize = 64;
+/// The spellings of Slurm's Boolean values.
+const YES: &[&str] = &["yes", "up", "true", "1"];
+const NO: &[&str] = &["no", "down", "false", "0"];
 
 /// Settings that restrict access, with the values that do not.
 const RESTRICTIONS: [(&str, &[&str]); 6] = [
@@ -32,14 +36,16 @@ const RESTRICTIONS: [(&str, &[&str]); 6] = [
     ("AllowQos", &["all", ""]),
     ("DenyAccounts", &[""]),
     ("DenyQos", &[""]),
-    ("RootOnly", &["no"]),
+    ("RootOnly", NO),
 ];
 /// Other settings, with the values that describe how every queue behaves.
-const NEUTRAL: [(&str, &[&str]); 7] = [
-    ("Default", &["no", "false", "0"]),
-    ("Hidden", &["no"]),
+const NEUTRAL: [(&str, &[&str]); 9] = [
+    ("Default", NO),
+    ("Exclusive", NO),
+    ("ExclusiveUser", NO),
+    ("Hidden", NO),
     ("MaxNodes", &["unlimited", "infinite"]),
-    ("MaxTime", &["unlimited", "infinite"]),
+    ("MinNodes", &["0", "1"]),
     ("OverSubscribe", &["no"]),
     ("PreemptMode", &["off"]),
     ("State", &["up"]),
@@ -68,7 +74,7 @@ pub(super) fn select(
     // If several partitions are marked as the default, Slurm uses the last one.
     let mut has_default = false;
     for entry in all.iter_mut().rev() {
-        if entry.take_if("Default", &["yes", "true", "1"]) && !has_default {
+        if entry.take_if("Default", YES) && !has_default {
             entry.set("Default", "yes");
             has_default = true;
         }
@@ -127,7 +133,10 @@ fn members(
     if let Some(feature) = entry.get("Features").map(str::to_lowercase) {
         found.extend((0..nodes.len()).filter(|index| nodes[*index].labels.contains_key(&feature)));
     }
-    let names = if list.is_empty() { Vec::new() } else { entry.hosts("Nodes", list)? };
+    // Spaces also separate the names in a quoted list.
+    let parts = list.split_whitespace().map(|part| part.trim_matches(','));
+    let list = parts.filter(|part| !part.is_empty()).collect::<Vec<_>>().join(",");
+    let names = if list.is_empty() { Vec::new() } else { entry.hosts("Nodes", &list)? };
     for name in BTreeSet::from_iter(names) {
         match (by_name.get(&name), sets.get(name.as_str())) {
             (Some(index), _) => drop(found.insert(*index)),
@@ -144,20 +153,28 @@ fn members(
 /// One queue per partition, and the default queue. Removes the limits that were converted from the dump.
 pub(super) fn queues(
     partitions: Vec<Entry>,
+    defaults: Defaults,
     dump: &mut Dump,
     findings: &mut Findings,
 ) -> Result<Vec<SiteQueue>, FileError> {
     let (mut queues, mut used_qos) = (Vec::new(), BTreeSet::new());
+    let mut children: BTreeMap<String, Vec<String>> = BTreeMap::new();
+    for (parent, account) in &dump.accounts {
+        children.entry(parent.clone()).or_default().push(account.name.clone());
+    }
     for mut entry in partitions {
         let mut queue = SiteQueue {
             name: site_name(&entry.name),
             source: format!("partition {}", entry.name),
             label: Some(partition_label(&entry.name)),
+            policy: policy::convert(&mut entry, defaults, &children, findings)?,
             ..SiteQueue::default()
         };
-        if let Some(account) = entry.get("AllowAccounts").filter(|list| !list.contains(',')) {
-            queue.tenant = Some(names::checked(&entry, "AllowAccounts", account)?);
-            entry.take("AllowAccounts");
+        if queue.policy.allow_accounts.len() == 1 {
+            queue.tenant = queue.policy.allow_accounts.first().cloned();
+        }
+        if entry.take_if("OverSubscribe", &["exclusive"]) {
+            findings.unsupported("partition", &entry.name, "OverSubscribe=EXCLUSIVE");
         }
         let qos = entry.take("QOS").map(|name| name.to_lowercase());
         match qos.map(|name| dump.qos.get(&name)) {
@@ -179,7 +196,7 @@ pub(super) fn queues(
         if let Some(qos) = dump.cluster.as_ref().and_then(|cluster| dump.default_qos(cluster)) {
             queue.limit_users_by(qos, findings)?;
         }
-        // As a child, the default queue has the partition's nodes and counts toward its limits.
+        // As a child, the default queue has the partition's nodes and policy, and counts toward its limits.
         let default = entry.take_if("Default", &["yes"]).then(|| SiteQueue {
             name: DEFAULT_QUEUE.to_owned(),
             source: format!("default partition {}", entry.name),

@@ -2,7 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use super::{entry::Entry, findings::Findings};
+use rowen_state::QueuePolicy;
+
+use super::{entry::Entry, findings::Findings, policy};
 use crate::FileError;
 
 /// A queue that replaces a partition or an account. A setting is `None` if Slurm's files do not determine it.
@@ -26,6 +28,8 @@ pub struct SiteQueue {
     pub user_limit_gpus: Option<u64>,
     /// The fair-share weight.
     pub weight: Option<u32>,
+    /// The limits and defaults for jobs.
+    pub policy: QueuePolicy,
 }
 
 impl SiteQueue {
@@ -41,7 +45,7 @@ impl SiteQueue {
         ];
         let models = self.model_limits.iter();
         let models = models.map(|(model, gpus)| ("--model", Some(format!("{model}=0:{gpus}"))));
-        let options = single.into_iter().chain(models);
+        let options = single.into_iter().chain(models).chain(policy::options(&self.policy));
         options.filter_map(|(flag, value)| Some([flag.to_owned(), value?])).flatten().collect()
     }
 

@@ -55,10 +55,10 @@ fn the_example_is_converted() {
             h02 10.0.1.2 128 1024000 8xh100 ["leaf2"] ib,nvlink,open-partition,partition.gpu,partition.vision-h100
             cpu1 - 128 256000 0x ["leaf1"] open-partition,partition.debug
             cpu2 - 128 256000 0x ["leaf1"] open-partition,partition.debug
-            gpu --nodes partition.gpu --limit 24 --user-limit 16
+            gpu --nodes partition.gpu --limit 24 --user-limit 16 --max-time 2d
             default --parent gpu --user-limit 16
-            debug --nodes partition.debug
-            vision-h100 --tenant vision --nodes partition.vision-h100
+            debug --nodes partition.debug --max-time 30m
+            vision-h100 --tenant vision --nodes partition.vision-h100 --max-time 2d --allow-accounts vision
             accounts --nodes open-partition
             research --parent accounts --tenant research --weight 60 --limit 24
             teaching --parent accounts --tenant teaching --weight 10
@@ -67,10 +67,9 @@ fn the_example_is_converted() {
             tenant teaching {"eve"}
             tenant vision {"ann", "bob"}
             an account's share and limits apply only to jobs in the account's queue, and a partition's limits only to jobs in the partition's queue
-            assumed 81920 MiB per GPU, which slurm.conf does not state (a100, h100)
+            the Gres type does not state the GPU's memory, so the fabric has 1 MiB, which matches no constraint (a100, h100)
             QOS MaxTRESPerUser=cpu (gpu): only GPU limits per queue and per user are converted
             account MaxJobs (teaching)
-            partition MaxTime (GPU, debug, vision@h100): queues have no time limits, so set a time limit on each job
             slurm.conf Epilog: define these as checks with `rowen health set`
             slurm.conf PriorityType: jobs are ordered by guarantee, fair share, job priority and age
             user AdminLevel (root): grant roles with `rowen token create --role`
@@ -101,33 +100,99 @@ fn unusual_syntax_is_accepted() {
     check(
         &[("slurm.conf", conf), ("lab.conf", included), ("dump", dump)],
         &expect![[r#"
-        c - 12 10 0x [] partition.all
-        a - 4 800 2xunknown [] a#1,partition.all
-        b host-b 4 16384 3x2080ti [] old,partition.all
-        empty --nodes partition.empty --user-limit 2
-        all --nodes partition.all --user-limit 2
-        default --parent all --user-limit 2
-        accounts --nodes open-partition --user-limit 2
-        account-all --parent accounts --tenant all --user-limit 2
-        tenant all {}
-        Fairshare=parent became the default weight of 1 (all)
-        a node has one GPU model, so only the most numerous Gres type was imported (b)
-        an account's queue has the prefix `account-`, because its name is in use (all)
-        an account's share and limits apply only to jobs in the account's queue, and a partition's limits only to jobs in the partition's queue
-        assumed 4096 MiB per CPU without RealMemory (b)
-        assumed 81920 MiB per GPU, which slurm.conf does not state (2080ti, unknown)
-        found no topology.conf next to slurm.conf, so the fabric has no switches
-        read a missing included file from the directory of slurm.conf instead (/etc/slurm/lab.conf)
-        the GPU model is `unknown`, because Gres has no type (a)
-        the MaxTRESPerUser of a default QOS applies to each queue separately (low)
-        the limits of a partition's QOS were not imported, because no dump has its QOS line (All)
-        QOS MaxWall (low): queues have no time limits, so set a time limit on each job
-        QOS Priority (low): jobs are ordered by guarantee, fair share, job priority and age
-        account GrpTRES=cpu (all): only GPU limits per queue and per user are converted
-        node Gres=shard (a)
-        node State (b): use `rowen node cordon` to keep jobs off a node
-        partition AllowGroups (All): the queue is open to ALL users until you restrict it with `rowen queue set --tenant`"#]],
+            c - 12 10 0x [] partition.all
+            a - 4 800 2xunknown [] a#1,partition.all
+            b host-b 4 16384 3x2080ti [] old,partition.all
+            empty --nodes partition.empty --user-limit 2
+            all --nodes partition.all --user-limit 2
+            default --parent all --user-limit 2
+            accounts --nodes open-partition --user-limit 2
+            account-all --parent accounts --tenant all --user-limit 2
+            tenant all {}
+            Fairshare=parent became the default weight of 1 (all)
+            a node has one GPU model, so only the most numerous Gres type was imported (b)
+            an account's queue has the prefix `account-`, because its name is in use (all)
+            an account's share and limits apply only to jobs in the account's queue, and a partition's limits only to jobs in the partition's queue
+            assumed 4096 MiB per CPU without RealMemory (b)
+            found no topology.conf next to slurm.conf, so the fabric has no switches
+            imported the GPUs in Gres, although Slurm does not use them without GresTypes=gpu
+            read a missing included file from the directory of slurm.conf instead (/etc/slurm/lab.conf)
+            the GPU model is `unknown`, because Gres has no type (a)
+            the Gres type does not state the GPU's memory, so the fabric has 1 MiB, which matches no constraint (2080ti, unknown)
+            the MaxTRESPerUser of a default QOS applies to each queue separately (low)
+            the limits of a partition's QOS were not imported, because no dump has its QOS line (All)
+            QOS MaxWall (low): limit the time of a queue's jobs with `rowen queue set --max-time`
+            QOS Priority (low): jobs are ordered by guarantee, fair share, job priority and age
+            account GrpTRES=cpu (all): only GPU limits per queue and per user are converted
+            node Gres=shard (a)
+            node State (b): use `rowen node cordon` to keep jobs off a node
+            partition AllowGroups (All): not enforced, so restrict the queue with `rowen queue set --allow-accounts`"#]],
     );
+}
+
+#[test]
+fn partition_settings_follow_slurms_precedence() {
+    let conf = "NodeName=a RealMemory=1\n\
+        PartitionName=plain\n\
+        PartitionName=gpu DefMemPerGPU=2K DefCpuPerGPU=0 DefaultTime=1:30 AllowAccounts=Top DenyAccounts=sub\n\
+        PartitionName=cpu DefMemPerCPU=7 MaxTime=10 DefaultTime=20 AllowAccounts=ALL DenyAccounts=sub,x\n\
+        PartitionName=DEFAULT DefMemPerNode=500 MaxTime=1-0\n\
+        PartitionName=node DefMemPerCPU=7 Shared=EXCLUSIVE DefaultTime=0 Nodes=\"a, a\"\n\
+        PartitionName=open MaxTime=INFINITE DefMemPerNode=0 Default=UP\n\
+        DefMemPerCPU=1 DefMemPerCPU=100 DefMemPerGPU=900 DefCpuPerGPU=2 SelectType=select/linear";
+    let dump = "Cluster - c\nAccount - top\nParent - top\nAccount - sub\n";
+    check(
+        &[("slurm.conf", conf), ("dump", dump)],
+        &expect![[r#"
+        a - 1 1 0x [] open-partition,partition.node
+        plain --nodes partition.plain --default-cpus-per-gpu 2 --default-mem-per-gpu 900MiB --default-mem-per-cpu 100MiB
+        gpu --nodes partition.gpu --default-time 2m --default-mem-per-gpu 2048MiB --default-mem-per-cpu 100MiB --allow-accounts sub,top
+        cpu --nodes partition.cpu --max-time 10m --default-cpus-per-gpu 2 --default-mem-per-cpu 7MiB --deny-accounts sub,x
+        node --nodes partition.node --max-time 1d --default-cpus-per-gpu 2 --default-mem-per-node 500MiB
+        open --nodes partition.open --default-cpus-per-gpu 2 --default-mem-per-gpu 900MiB --default-mem-per-cpu 100MiB
+        default --parent open
+        accounts --nodes open-partition --default-cpus-per-gpu 2 --default-mem-per-gpu 900MiB --default-mem-per-cpu 100MiB
+        top --parent accounts --tenant top
+        sub --parent top --tenant sub
+        tenant sub {}
+        tenant top {}
+        an account's share and limits apply only to jobs in the account's queue, and a partition's limits only to jobs in the partition's queue
+        found no topology.conf next to slurm.conf, so the fabric has no switches
+        ignored DefMemPerCPU where DefMemPerNode is also set, as Slurm does (node)
+        ignored DenyAccounts where AllowAccounts is also set, as Slurm does (gpu)
+        ignored a DefaultTime that exceeds MaxTime, as Slurm does (cpu)
+        partition DefaultTime=0 (node): the queue also accepts jobs without a time limit
+        partition OverSubscribe=EXCLUSIVE (node): jobs share nodes unless they are submitted with --exclusive
+        slurm.conf SelectType=select/linear: jobs share nodes unless they are submitted with --exclusive"#]],
+    );
+}
+
+#[test]
+fn topology_conf_needs_its_plugin() {
+    let switches = |plugin: &str| {
+        let conf = format!("NodeName=a\n{plugin}");
+        let files = [("slurm.conf", conf.as_str()), ("topology.conf", "SwitchName=s Nodes=a")];
+        let site = convert(&files, &[]).unwrap();
+        (site.fabric.leafs.len(), site.notes.concat().contains("TopologyPlugin"))
+    };
+    assert_eq!(switches(""), (0, true));
+    assert_eq!(switches("TopologyPlugin=topology/none"), (0, true));
+    assert_eq!(switches("topologyplugin=topology/Tree"), (1, false));
+}
+
+#[test]
+fn gpu_memory_comes_from_the_type_name() {
+    let types = [
+        ("tesla_p100-pcie-16gb", 16 << 10),
+        ("A100_80G", 80 << 10),
+        ("a100_3g.40gb", 40 << 10),
+        ("a10g", 1),
+        ("geforce_gtx_1080_ti", 1),
+    ];
+    for (model, mib) in types {
+        let site = convert(&[("slurm.conf", &format!("NodeName=a Gres=gpu:{model}:1"))], &[]);
+        assert_eq!(site.unwrap().fabric.nodes[0].gpu_memory_mib, mib, "{model}");
+    }
 }
 
 #[test]
@@ -143,6 +208,12 @@ fn an_error_names_the_file_the_line_and_the_cause() {
         ("NodeName=a\nNodeName=a", CLUSTER, "line 2: NodeName: node a is defined twice"),
         ("NodeName=a\nPartitionName=p Nodes=b", CLUSTER, "line 2: Nodes: unknown node b"),
         ("PartitionName=P\nPartitionName=p", CLUSTER, "the queue name p is already in use"),
+        ("NodeName=a\nDefMemPerCPU=4G", CLUSTER, "line 2: DefMemPerCPU: \"4G\" is not a valid"),
+        (
+            "NodeName=a\nPartitionName=p MaxTime=soon",
+            CLUSTER,
+            "line 2: MaxTime: \"soon\" is not a time",
+        ),
         ("NodeName=a", "Account|User", "dump: line 1: expected a Cluster, Parent"),
         (
             "NodeName=a",

@@ -23,13 +23,11 @@ const FILES: [&str; 2] = ["topology.yaml", "topology.conf"];
 
 pub(super) fn connect(
     mut nodes: Vec<NodeRecord>,
-    conf: &Path,
+    (conf, plugin): (&Path, &str),
     read: ReadFile<'_>,
     findings: &mut Findings,
 ) -> Result<FabricRecord, FileError> {
-    let Some(topology) = topology(conf, read, findings)? else {
-        findings
-            .note("", "found no topology.conf next to slurm.conf, so the fabric has no switches");
+    let Some(topology) = topology(conf, plugin, read, findings)? else {
         return Ok(FabricRecord { nodes, ..FabricRecord::default() });
     };
     let placed: BTreeMap<&str, &NodeRecord> =
@@ -54,6 +52,7 @@ pub(super) fn connect(
 
 fn topology(
     conf: &Path,
+    plugin: &str,
     read: ReadFile<'_>,
     findings: &mut Findings,
 ) -> Result<Option<FabricRecord>, FileError> {
@@ -66,6 +65,14 @@ fn topology(
         if text.lines().map(str::trim).all(|line| line.is_empty() || line.starts_with('#')) {
             continue;
         }
+        // Only topology.yaml selects its own plugins.
+        let is_used = ["tree", "block"].iter().any(|name| plugin.to_lowercase().ends_with(name));
+        if !is_used && path.ends_with("topology.conf") {
+            let note = "ignored topology.conf, as Slurm does unless TopologyPlugin is topology/tree or \
+                        topology/block, so the fabric has no switches";
+            findings.note("", note);
+            return Ok(None);
+        }
         let imported = import(Format::Slurm, &text, &Options::default())
             .map_err(|error| file_error(&path, error))?;
         for remark in &imported.remarks {
@@ -73,6 +80,7 @@ fn topology(
         }
         return imported.inventory.expand().map(Some).map_err(|error| file_error(&path, error));
     }
+    findings.note("", "found no topology.conf next to slurm.conf, so the fabric has no switches");
     Ok(None)
 }
 
