@@ -285,6 +285,12 @@ impl Command {
     fn needs(&self) -> Option<Feature> {
         Some(match self {
             Command::Nodes(_) => Feature::NodeBatches,
+            Command::Step(crate::StepCommand::EndMeasured(..)) => Feature::StepUsage,
+            Command::Report(tasks) | Command::NodeUp(NodeReport { tasks, .. })
+                if tasks.iter().any(has_step_usage) =>
+            {
+                Feature::StepUsage
+            }
             Command::SubmitJobs(_) => Feature::BatchedSubmissions,
             Command::SubmitJob(spec) if *spec.control.tolerance_ms > 0 => Feature::Tolerance,
             Command::SetQueue(spec) if *spec.max_tolerance_ms > 0 => Feature::Tolerance,
@@ -381,6 +387,10 @@ impl Command {
     }
 }
 
+fn has_step_usage(task: &TaskReport) -> bool {
+    !task.steps.is_empty() || task.usage.as_ref().is_some_and(|usage| usage.script.is_some())
+}
+
 fn has_late_end(tasks: &[TaskReport]) -> bool {
     tasks.iter().any(|task| task.ended_ms.is_some())
 }
@@ -437,6 +447,8 @@ pub struct TaskReport {
     pub instance: Option<Box<InstanceReport>>,
     /// When the task ended, if that was long before the report.
     pub ended_ms: Since<4, Option<u64>>,
+    /// The usage of the task's active steps, by session.
+    pub steps: Since<5, std::collections::BTreeMap<u128, crate::StepUsage>>,
 }
 
 /// What an agent reports of an instance beside its phase.

@@ -136,6 +136,7 @@ pub use reasons::why::{
 };
 pub use replica::Replica;
 pub use rules::{FieldError, Unit, Wrong};
+pub use steps::usage::{Extreme, ProcessUsage, StepUsage};
 pub use steps::{
     JobKind, JobStep, LIVE_STEPS, STEP_TASKS_PER_WORKER, StepCommand, StepId, StepPart, StepSpec,
 };

@@ -4,10 +4,12 @@
 //! The client sends a step's command and environment directly to its nodes.
 
 pub(crate) mod fit;
+pub(crate) mod usage;
 
 use serde::{Deserialize, Serialize};
 
-use crate::{Allocation, Cluster, GpuMask, JobId, NodeId};
+use self::usage::StepUsage;
+use crate::{Allocation, Cluster, GpuMask, JobId, NodeId, Since};
 
 /// The most steps of one job that can wait or run at once.
 pub const LIVE_STEPS: usize = 1_000;
@@ -62,6 +64,8 @@ pub enum StepCommand {
     Signal(StepId, u32),
     /// Records that all tasks have exited, with the highest exit code.
     End(StepId, i32),
+    /// Like `End`, with the usage of the tasks.
+    EndMeasured(StepId, i32, Box<StepUsage>),
 }
 
 /// The resources that a step requests.
@@ -106,6 +110,8 @@ pub struct JobStep {
     pub exit_code: Option<i32>,
     /// The latest signals, each after its sequence number.
     pub signals: Vec<(u32, u32)>,
+    /// The usage of the step's tasks. While the step is running, it covers only the workers that have ended.
+    pub usage: Since<5, StepUsage>,
 }
 
 /// A step's resources on one worker.

@@ -467,6 +467,7 @@ impl World {
                 usage: None,
                 instance: None,
                 ended_ms: Default::default(),
+                steps: Default::default(),
             })
             .collect()
     }

@@ -21,7 +21,11 @@ pub(crate) struct Part {
 
 impl World {
     pub(crate) fn check_step_end(&mut self, before: &Cluster, command: &Command) {
-        let Command::Step(StepCommand::End(id, code)) = *command else { return };
+        let Command::Step(StepCommand::End(id, code) | StepCommand::EndMeasured(id, code, _)) =
+            *command
+        else {
+            return;
+        };
         let Some(step) = before.step(id) else { return };
         let Some(allocation) = before.allocation_of(id.job, step.attempt) else { return };
         let epoch =

@@ -318,6 +318,7 @@ fn report(task: TaskReport) -> v1::TaskReport {
         port: task.port.into(),
         usage: None,
         ended_ms: Default::default(),
+        steps: Default::default(),
     }
 }
 

@@ -215,6 +215,7 @@ impl Simulation {
                     usage: None,
                     instance: None,
                     ended_ms: Default::default(),
+                    steps: Default::default(),
                 });
             }
         }

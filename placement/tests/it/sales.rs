@@ -57,6 +57,7 @@ impl World {
             usage: None,
             instance: None,
             ended_ms: Default::default(),
+            steps: Default::default(),
         };
         self.apply(Command::Report(vec![report]));
     }

@@ -184,6 +184,7 @@ impl World {
                         usage: None,
                         instance: None,
                         ended_ms: Default::default(),
+                        steps: Default::default(),
                     });
                 }
             }

@@ -46,6 +46,8 @@ pub(crate) enum Event {
     GpuLoad(BTreeMap<u32, Load>),
     /// The CPU time (ms) and the memory (MiB) that the processes of each task have used.
     Processes(Vec<(TaskKey, (u64, u64))>),
+    /// A measurement of a task's script and steps.
+    StepUsage(TaskKey, crate::rusage::Sample),
     /// Health checks have finished. The sender fires when the leader acknowledges their results.
     Checked(v1::CheckReport, oneshot::Sender<()>),
     /// Another node asks this agent to vouch for it.

@@ -39,6 +39,7 @@ pub mod user;
 // The process that supervises each task, and the files that it shares with the agent.
 mod process;
 mod progress_file;
+pub mod rusage;
 mod session_dir;
 pub mod shim;
 pub mod spec;

@@ -2,8 +2,9 @@
 //!
 //! Callers decide when to kill. The shim also uses this module, so it must not depend on tokio.
 
+pub(crate) mod tree;
+
 use std::{
-    cell::LazyCell,
     collections::{BTreeMap, BTreeSet},
     fs,
     os::unix::ffi::OsStrExt,
@@ -38,8 +39,9 @@ pub(crate) struct Stat {
     exiting: bool,
     threads: i64,
     start_ticks: u64,
-    /// The CPU time of the process and of the children that it has reaped.
-    cpu_ticks: u64,
+    /// The CPU times of the process and of the children that it has reaped.
+    user_ticks: u64,
+    system_ticks: u64,
     resident_pages: u64,
 }
 
@@ -48,7 +50,6 @@ pub(crate) fn stat(pid: i32) -> Option<Stat> {
     // `procfs::process::Process` would also open the process's directory, which slows down scans of all processes.
     let stat = procfs::process::Stat::from_file(format!("/proc/{pid}/stat")).ok()?;
     let zombie = matches!(stat.state, 'Z' | 'X') && stat.num_threads <= 1;
-    let children_ticks = u64::try_from(stat.cutime + stat.cstime).unwrap_or(0);
     Some(Stat {
         parent: stat.ppid,
         group: stat.pgrp,
@@ -57,7 +58,8 @@ pub(crate) fn stat(pid: i32) -> Option<Stat> {
         exiting: stat.flags & StatFlags::PF_EXITING.bits() != 0 && !zombie,
         threads: stat.num_threads,
         start_ticks: stat.starttime,
-        cpu_ticks: stat.utime + stat.stime + children_ticks,
+        user_ticks: stat.utime.saturating_add_signed(stat.cutime),
+        system_ticks: stat.stime.saturating_add_signed(stat.cstime),
         resident_pages: stat.rss,
     })
 }
@@ -92,34 +94,6 @@ pub(crate) fn is_stopped(pid: i32) -> bool {
 /// All descendants of `root` except zombies. If `root` is a subreaper, this includes daemons whose parents have exited.
 pub(crate) fn descendants(root: i32) -> Vec<i32> {
     descendants_in(&stats(), root)
-}
-
-/// The CPU time so far (ms) and the current memory usage (MiB) of each task, which is identified by its directory and
-/// its shim. All of /proc is scanned only for tasks without a cgroup, and for containers, which may have their own
-/// cgroups.
-pub(crate) fn used_below<'a>(
-    tasks: impl Iterator<Item = (&'a Path, ProcessId)>,
-) -> Vec<(u64, u64)> {
-    let (ticks_per_s, page_bytes) = (procfs::ticks_per_second(), procfs::page_size());
-    let all = LazyCell::new(stats);
-    let used = |(dir, shim): (&Path, ProcessId)| {
-        let own = stat(shim.pid).filter(|own| own.start_ticks == shim.start_ticks)?;
-        let spec = json_file::read::<Spec>(&dir.join(spec::SPEC_FILE)).ok();
-        let plain = spec.iter().filter(|spec| spec.container.is_none());
-        let mut below = in_cgroups(plain.flat_map(Spec::cgroups));
-        if below.is_empty() {
-            below = descendants_in(&all, shim.pid);
-        }
-        let below: Vec<Stat> =
-            below.into_iter().filter(|pid| *pid != shim.pid).filter_map(stat).collect();
-        let sum = |of: fn(&Stat) -> u64| below.iter().map(of).sum::<u64>();
-        let ticks = own.cpu_ticks + sum(|stat| stat.cpu_ticks);
-        Some((
-            ticks * 1_000 / ticks_per_s,
-            (sum(|stat| stat.resident_pages) * page_bytes).div_ceil(1 << 20),
-        ))
-    };
-    tasks.map(|task| used(task).unwrap_or_default()).collect()
 }
 
 /// The parent of a process.

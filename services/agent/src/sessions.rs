@@ -20,7 +20,7 @@ use crate::{
     disk::Writer,
     events::{Entrance, Event},
     session_dir::{self, ONLINE, WATCHER},
-    tasks::{Tasks, task_dir},
+    tasks::{Tasks, step_usage, task_dir},
     wire,
 };
 
@@ -63,11 +63,14 @@ impl Sessions {
         for key in self.steps.start(core, now) {
             let Some(entrance) = tasks.entrance(&key.task) else { continue };
             let (step, events) = (self.wanted[&key].subscribe(), self.events.clone());
+            let dir = session_dir::path(&entrance.dir, &key.session);
             self.running.spawn(async move {
                 let code = follow(entrance, &key.session, step).await.unwrap_or_else(|error| {
                     tracing::warn!(task = ?key.task, "cannot start a step: {error:#}");
                     LAUNCH_FAILED
                 });
+                let usage = step_usage::at_exit(dir, &key.session).await;
+                let _ = events.send(Event::StepUsage(key.task, usage)).await;
                 let _ = events.send(Event::StepExited(key, code)).await;
             });
         }

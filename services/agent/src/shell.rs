@@ -285,6 +285,7 @@ impl Shell {
                 clean.into_iter().for_each(|gpu| self.core.clean(gpu));
             }
             Event::GpuLoad(loads) => self.tasks.meters.saw_gpus(&loads, clock::boottime_ms()),
+            Event::StepUsage(key, sample) => self.tasks.meters.saw_steps(key, sample),
             Event::Processes(used) => self.tasks.meters.saw_processes(used),
             Event::Fence(file, result) => self.fence.written(file, result),
             Event::Exited(key, status) => self.tasks.meters.saw_exit(key, &status),
@@ -536,7 +537,9 @@ impl Shell {
             return;
         }
         for (key, code) in self.sessions.steps.reports(now) {
-            self.leader.send(agent_message::Kind::StepExit(wire::step_exit(key, code)));
+            let usage = self.tasks.meters.of_step(&key);
+            let exit = v1::StepExit { usage, ..wire::step_exit(key, code) };
+            self.leader.send(agent_message::Kind::StepExit(exit));
         }
         if let Some((seq, keys)) = self.core.report(now, RESEND_MS) {
             let task = |key: &TaskKey| Some(self.task_report(key, self.core.task(key)?));

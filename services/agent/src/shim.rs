@@ -405,6 +405,7 @@ impl Shim {
             guard,
             cpu_ms,
             peak_memory_mib,
+            command_usage: self.children.command_usage,
         }
     }
 

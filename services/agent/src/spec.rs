@@ -282,6 +282,9 @@ pub struct Status {
     /// The largest peak memory usage among the task's processes, once the task has exited.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub peak_memory_mib: u64,
+    /// The usage of the task's command without its steps, once the command has exited.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub command_usage: crate::rusage::ProcessUsage,
     /// When the task exited, on CLOCK_BOOTTIME. 0 while it is running, and in files of older builds.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub ended_ms: u64,
@@ -427,6 +430,7 @@ mod tests {
             guard: None,
             cpu_ms: 0,
             peak_memory_mib: 0,
+            command_usage: Default::default(),
             ended_ms: Default::default(),
         };
         check("status", &Status { guard: Some(process(9)), ..first.clone() }, &first);

@@ -4,6 +4,7 @@
 //! which tasks run.
 
 pub(crate) mod readiness;
+pub(crate) mod step_usage;
 pub(crate) mod usage;
 
 mod binder;
@@ -232,7 +233,7 @@ impl Tasks {
         if let (Some(stops), Some(url)) = (&stops, notice_url(&found.spec)) {
             self.notices.serve(url, key, &found.dir, stops);
         }
-        self.meters.begin(key, &found.dir, &found.spec.gpus, clock::boottime_ms());
+        self.meters.begin(key, &found.dir, &found.spec, clock::boottime_ms());
         let mut handle = Handle { stops, ..Handle::new(found.dir.clone(), &found.spec, ports) };
         if handle.stops.is_none() {
             let is_this_boot = found.spec.boot_id == self.dir.boot_id;
@@ -312,7 +313,7 @@ impl Tasks {
         };
         ports.iter().for_each(|port| self.ports.release(*port));
         let url = notice_url(&spec).unwrap_or_default().to_owned();
-        self.meters.begin(key, &dir, &spec.gpus, clock::boottime_ms());
+        self.meters.begin(key, &dir, &spec, clock::boottime_ms());
         let (port, handle) = (spec.port, Handle::new(dir.clone(), &spec, ports));
         let (shim, needs) = (self.config.shim.clone(), self.needs(key, core));
         let (failures, events) = (self.failures.clone(), self.events.clone());
@@ -395,7 +396,7 @@ impl Tasks {
     /// The report of a task for the leader.
     pub(crate) fn report(&self, key: &TaskKey, task: &Task) -> v1::TaskReport {
         let mut report = wire::report(key, task);
-        report.usage = self.meters.of(key);
+        (report.usage, report.steps) = (self.meters.of(key), self.meters.steps_of(key));
         if let (Phase::Running | Phase::Ready, Some(handle)) = (&task.phase, self.handles.get(key))
         {
             report.message.clone_from(&handle.found);
@@ -474,6 +475,7 @@ impl Tasks {
 
     /// Periodically samples the tasks, reclaims ports and deletes old directories.
     pub(crate) fn tidy(&mut self, now: u64) {
+        self.meters.follow(|key| Some(&self.wanted.get(key)?.steps[..]), now);
         self.meters.look(now, &self.events);
         let lives = |key: &TaskKey| self.handles.get(key).is_some_and(|task| task.stops.is_some());
         self.privacy.enforce(&self.cache, |key| self.wanted.contains_key(key) || lives(key));

@@ -53,7 +53,7 @@ pub fn steps(tasks: &[v1::DesiredTask]) -> impl Iterator<Item = (StepKey, &v1::D
 
 /// The report that a step's part has exited.
 pub fn step_exit(StepKey { task, session }: StepKey, exit_code: i32) -> v1::StepExit {
-    v1::StepExit { allocation: task.allocation, rank: task.rank, session, exit_code }
+    v1::StepExit { allocation: task.allocation, rank: task.rank, session, exit_code, usage: None }
 }
 
 pub(crate) fn target(target: &v1::BridgeTarget) -> TaskKey {

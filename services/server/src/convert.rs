@@ -21,6 +21,7 @@ mod queue;
 mod quote;
 mod reason;
 mod step;
+mod step_usage;
 mod unix_user;
 
 pub use job::job_state_to_proto;
@@ -63,6 +64,7 @@ pub(crate) use quote::{inquiry_from_proto, offers_to_proto, order_from_proto, qu
 pub(crate) use reason::reason_to_proto;
 pub(crate) use rowen_convert::given;
 pub(crate) use step::{session_from_proto, session_to_proto, step_spec, step_to_proto};
+pub(crate) use step_usage::{step_usage_from_proto, step_usage_to_proto};
 
 use rowen_api::v1;
 use rowen_state::{

@@ -145,6 +145,15 @@ impl Server {
                 // Older versions have no place for these.
                 tasks.iter_mut().for_each(|task| (task.usage, task.instance) = (None, None));
             }
+            if !Feature::StepUsage.is_in(version)
+                && let Command::Report(tasks) | Command::NodeUp(NodeReport { tasks, .. }) =
+                    &mut command
+            {
+                for task in tasks {
+                    task.steps.clear();
+                    task.usage.iter_mut().for_each(|usage| *usage.script = None);
+                }
+            }
             if !Feature::Witnesses.is_in(version) {
                 if let Command::NodeUp(report) = &mut command {
                     *report.witness = None;

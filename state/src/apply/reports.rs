@@ -63,6 +63,13 @@ impl Cluster {
             if was_bound && report.phase.up() && !report.message.is_empty() {
                 self.changed_hands(report, outcome);
             }
+            if !report.phase.live()
+                && !report.steps.is_empty()
+                && let Some(Owner::Gang { job, .. }) =
+                    self.allocations.get(report.allocation).map(|own| own.owner)
+            {
+                self.add_step_usage(job, report);
+            }
             self.catch_up_on_limit(report, outcome);
             self.task_changed(
                 report.allocation,

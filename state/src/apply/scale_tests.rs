@@ -254,6 +254,7 @@ impl World {
             usage: None,
             instance: None,
             ended_ms: Default::default(),
+            steps: Default::default(),
         }
     }
 }

@@ -5,7 +5,7 @@ use rowen_planted::{Bug, planted};
 use super::Answer;
 use crate::{
     Allocation, Cluster, Counted, Effect, JobId, JobStep, LIVE_STEPS, Outcome, Refusal, Reply,
-    STEP_TASKS_PER_WORKER, Signal, StepCommand, StepId, StepPart, StepSpec,
+    STEP_TASKS_PER_WORKER, Signal, StepCommand, StepId, StepPart, StepSpec, TaskReport,
     rules::{length, range},
     steps::fit::Unused,
 };
@@ -35,6 +35,15 @@ impl Cluster {
             StepCommand::End(id, code) => {
                 self.end_step(id, Some(code), outcome);
                 self.advance_steps(id.job, outcome);
+            }
+            StepCommand::EndMeasured(id, code, ref usage) => {
+                // Both summaries can cover the same worker, so they cannot be added.
+                if let Some(step) = self.steps.get_mut(id)
+                    && usage.tasks >= step.usage.tasks
+                {
+                    *step.usage = **usage;
+                }
+                return self.step_command(&StepCommand::End(id, code), outcome);
             }
         }
         Ok(Reply::Done)
@@ -79,6 +88,7 @@ impl Cluster {
             ended_ms: None,
             exit_code: None,
             signals: Vec::new(),
+            usage: Default::default(),
         };
         self.steps.insert(step.id, step);
         self.advance_steps(job, outcome);
@@ -88,6 +98,18 @@ impl Cluster {
     /// A job can start steps until SIGTERM is due, for example to save a checkpoint after its warning signal.
     fn accepts_steps(&self, allocation: &Allocation) -> bool {
         allocation.stop.is_none_or(|stop| self.meta.now_ms < stop.since_ms + stop.withdraw_ms)
+    }
+
+    /// Adds the usage in a worker's last report to its steps, which may end together with their workers.
+    pub(super) fn add_step_usage(&mut self, job: JobId, report: &TaskReport) {
+        let measured = self.steps_of(job).filter_map(|step| {
+            step.part(report.rank)?;
+            Some((step.id, *report.steps.get(&step.spec.session)?))
+        });
+        for (id, usage) in measured.collect::<Vec<_>>() {
+            let step = self.steps.get_mut(id).expect("listed above");
+            *step.usage = step.usage.and(usage);
+        }
     }
 
     /// Updates a job's steps after the phase of one worker has changed. Unless a step is waiting, the cost does not

@@ -94,7 +94,9 @@ impl Command {
             Command::Step(StepCommand::Signal(id, signal)) => {
                 format!("send signal {signal} to step {}.{}", id.job, id.number)
             }
-            Command::Step(StepCommand::End(id, _)) => format!("end step {}.{}", id.job, id.number),
+            Command::Step(StepCommand::End(id, _) | StepCommand::EndMeasured(id, ..)) => {
+                format!("end step {}.{}", id.job, id.number)
+            }
             Command::Witness(all) => format!("witness {} requests", all.len()),
         }
     }

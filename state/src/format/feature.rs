@@ -235,6 +235,8 @@ features! {
         ResultsSurviveReboots,
         /// Each allocation with GPUs has an IMEX channel.
         ImexChannels,
+        /// The CPU time and memory of each step and of a batch script are recorded.
+        StepUsage,
     }
 }
 

@@ -3,7 +3,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::GpuMask;
+use crate::{GpuMask, ProcessUsage, Since};
 
 /// What one task has used, or several together.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -20,6 +20,8 @@ pub struct Usage {
     pub peak_gpu_memory_mib: u64,
     /// The GPUs of a running task that have done nothing for an hour.
     pub idle_gpus: GpuMask,
+    /// The share of a Slurm job's script, without its steps. Only a single task has it.
+    pub script: Since<5, Option<ProcessUsage>>,
 }
 
 impl Usage {
@@ -33,6 +35,7 @@ impl Usage {
             gpu_load_sum: self.gpu_load_sum.saturating_add(other.gpu_load_sum),
             peak_gpu_memory_mib: self.peak_gpu_memory_mib.max(other.peak_gpu_memory_mib),
             idle_gpus: GpuMask::NONE,
+            script: Since(None),
         }
     }
 }

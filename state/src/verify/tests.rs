@@ -408,6 +408,7 @@ fn scene() -> Cluster {
         usage: None,
         instance: None,
         ended_ms: Default::default(),
+        steps: Default::default(),
     };
     let reports = vec![report(1, 0), report(2, 1)];
     run(&mut c, Command::Report(reports));

@@ -176,6 +176,7 @@ fn task_report(phase: TaskPhase) -> TaskReport {
         usage: None,
         instance: None,
         ended_ms: Default::default(),
+        steps: Default::default(),
     }
 }
 

@@ -22,6 +22,7 @@ pub(crate) fn tasks_of(cluster: &Cluster, id: AllocationId) -> Vec<TaskReport> {
         usage: None,
         instance: None,
         ended_ms: Default::default(),
+        steps: Default::default(),
     })
     .collect()
 }

@@ -60,5 +60,6 @@ pub(super) fn report(node: NodeId, key: TaskKey, task: &Task) -> TaskReport {
         usage: None,
         instance: None,
         ended_ms: Default::default(),
+        steps: Default::default(),
     }
 }

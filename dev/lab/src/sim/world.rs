@@ -618,6 +618,7 @@ fn report((allocation, rank): TaskKey, task: &Task, phase: TaskPhase) -> TaskRep
         usage: None,
         instance: None,
         ended_ms: Default::default(),
+        steps: Default::default(),
     }
 }
 

@@ -18,7 +18,7 @@ use nix::{
         resource::{UsageWho, getrusage},
         signal::{Signal, kill, killpg},
         time::TimeValLike,
-        wait::{WaitPidFlag, WaitStatus, waitpid},
+        wait::WaitStatus,
     },
     unistd::{self, Pid},
 };
@@ -36,7 +36,9 @@ use super::{
 use crate::{
     clock, json_file,
     launch::limits,
-    process, session_dir,
+    process,
+    rusage::{self, ProcessUsage},
+    session_dir,
     spec::{ProcessId, Role, STATUS_FILE, Spec, Status},
 };
 
@@ -103,6 +105,8 @@ pub(super) struct Children {
     /// Whether the only launched process is the supervisor of the main session.
     is_attached: bool,
     signals_main_only: bool,
+    /// The usage of the launched processes that have exited, which excludes steps.
+    pub(super) command_usage: ProcessUsage,
 }
 
 /// When SIGTERM was sent, and the processes and the process group that received it.
@@ -200,7 +204,8 @@ impl Children {
         let mut exits = Vec::new();
         let lives_on = self.supervisors.is_starting() || self.is_holding;
         loop {
-            let (pid, code, signal) = match waitpid(None::<Pid>, Some(WaitPidFlag::WNOHANG)) {
+            let (status, usage) = rusage::reap();
+            let (pid, code, signal) = match status {
                 Ok(WaitStatus::Exited(pid, code)) => (pid, code, None),
                 Ok(WaitStatus::Signaled(pid, signal, _)) => {
                     (pid, 128 + signal as i32, Some(signal))
@@ -217,6 +222,7 @@ impl Children {
             };
             if let Some(local) = self.mains.remove(&pid.as_raw()) {
                 exits.push(Exit { local, code, signal });
+                self.command_usage.add(usage);
                 if self.mains.is_empty() {
                     self.supervisors.close();
                 }

@@ -7,6 +7,7 @@ mod affinity;
 mod client;
 mod diagnostic;
 mod group;
+mod meter;
 mod pipe;
 mod pmix;
 mod task;

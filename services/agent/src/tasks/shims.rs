@@ -517,6 +517,7 @@ mod tests {
             guard: None,
             cpu_ms: 0,
             peak_memory_mib: 0,
+            command_usage: Default::default(),
             ended_ms: Default::default(),
         };
         let mut say = async |status: &Status| {

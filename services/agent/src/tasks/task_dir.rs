@@ -75,6 +75,7 @@ pub(crate) fn record_end(dir: &Path, exit_code: i32, message: &str, lost: bool) 
         guard: None,
         cpu_ms: 0,
         peak_memory_mib: 0,
+        command_usage: Default::default(),
         ended_ms: Default::default(),
     };
     if let Err(error) = json_file::write(&dir.join(spec::STATUS_FILE), &status) {

@@ -8,19 +8,24 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use rowen_api::v1::{TaskUsage, ThrottledGpu};
+use rowen_api::v1::{DesiredStep, StepPartUsage, TaskUsage, ThrottledGpu};
 use tokio::sync::mpsc;
 
+use super::step_usage::StepMeters;
 use crate::{
-    core::TaskKey,
+    core::{StepKey, TaskKey},
     discover::Load,
     events::Event,
-    json_file, process,
-    spec::{self, Status},
+    json_file,
+    process::tree::Tree,
+    rusage::Sample,
+    spec::{self, Role, Spec, Status},
 };
 
 /// The sampling interval for processes. Sampling begins once a task has run for this long.
 const LOOK_MS: u64 = 10_000;
+/// Scripts and steps are sampled after this time, and then at growing intervals, so that short steps have figures too.
+const FIRST_LOOK_MS: u64 = 1_000;
 /// A GPU is idle if its load has been 0 in every sample for this long.
 const IDLE_MS: u64 = 3_600_000;
 /// Throttling is no longer reported if the driver has not confirmed it for this long.
@@ -31,6 +36,8 @@ const THROTTLED_MS: u64 = 90_000;
 pub(crate) struct Meters {
     tasks: BTreeMap<TaskKey, Meter>,
     looked_ms: u64,
+    /// When the steps were last compared with the desired state.
+    followed_ms: u64,
     /// Whether processes were sampled since the last heartbeat.
     has_news: bool,
     throttled: Vec<ThrottledGpu>,
@@ -46,6 +53,7 @@ struct Meter {
     /// When the task ended, if its shim recorded that.
     ended_ms: Option<u64>,
     usage: TaskUsage,
+    parts: StepMeters,
     /// When each of the task's GPUs was last seen busy, by ordinal.
     busy_ms: BTreeMap<u32, u64>,
 }
@@ -59,7 +67,14 @@ impl Meter {
 
 impl Meters {
     /// Starts measuring a task.
-    pub(crate) fn begin(&mut self, key: TaskKey, dir: &Path, gpus: &[u32], now: u64) {
+    pub(crate) fn begin(&mut self, key: TaskKey, dir: &Path, spec: &Spec, now: u64) {
+        let is_first_of_slurm_job = key.rank == 0 && !spec.hosts.is_empty();
+        let has_script =
+            is_first_of_slurm_job && !matches!(spec.role, Role::Holder | Role::Attached);
+        self.insert(key, dir, &spec.gpus, StepMeters::new(has_script, now), now);
+    }
+
+    fn insert(&mut self, key: TaskKey, dir: &Path, gpus: &[u32], parts: StepMeters, now: u64) {
         let busy_ms = gpus.iter().map(|gpu| (*gpu, now)).collect();
         self.tasks.insert(
             key,
@@ -68,6 +83,7 @@ impl Meters {
                 since_ms: now,
                 ended_ms: None,
                 usage: TaskUsage::default(),
+                parts,
                 busy_ms,
             },
         );
@@ -86,6 +102,7 @@ impl Meters {
         let Some(meter) = self.tasks.get_mut(&key) else { return };
         meter.ended_ms = Some(status.ended_ms).filter(|ms| *ms > 0);
         meter.raise((status.cpu_ms, status.peak_memory_mib));
+        meter.parts.raise(Sample { script: status.command_usage, ..Sample::default() });
     }
 
     /// When a task ended, on the boot clock.
@@ -98,25 +115,66 @@ impl Meters {
         self.tasks.retain(|key, _| is_known(key));
     }
 
+    /// Follows the steps in the desired state. A task that has left it keeps its steps for its last report.
+    pub(crate) fn follow<'a>(
+        &mut self,
+        steps_of: impl Fn(&TaskKey) -> Option<&'a [DesiredStep]>,
+        now: u64,
+    ) {
+        if now < self.followed_ms + FIRST_LOOK_MS / 4 {
+            return;
+        }
+        self.followed_ms = now;
+        for (key, meter) in &mut self.tasks {
+            steps_of(key).into_iter().for_each(|steps| meter.parts.want(steps, now));
+        }
+    }
+
     /// Samples the processes on another thread, if a sample is due.
     pub(crate) fn look(&mut self, now: u64, events: &mpsc::Sender<Event>) {
-        let is_old = |meter: &Meter| meter.dir.is_some() && now >= meter.since_ms + LOOK_MS;
-        if now < self.looked_ms + LOOK_MS || !self.tasks.values().any(is_old) {
+        let waited_ms = now.saturating_sub(self.looked_ms);
+        let is_due = |meter: &Meter| match meter.parts.age_ms(now) {
+            _ if meter.dir.is_none() => false,
+            Some(age_ms @ FIRST_LOOK_MS..) => waited_ms >= (age_ms / 2).min(LOOK_MS),
+            _ => waited_ms >= LOOK_MS && now >= meter.since_ms + LOOK_MS,
+        };
+        if waited_ms < FIRST_LOOK_MS || !self.tasks.values().any(is_due) {
             return;
         }
         self.looked_ms = now;
-        let dirs = self.tasks.iter().filter_map(|(key, meter)| Some((*key, meter.dir.clone()?)));
+        let dirs = self.tasks.iter().filter_map(|(key, meter)| {
+            Some((*key, meter.dir.clone()?, meter.parts.age_ms(now).is_some()))
+        });
         let (dirs, events) = (dirs.collect::<Vec<_>>(), events.clone());
         tokio::task::spawn_blocking(move || {
-            let shims: Vec<_> = dirs
-                .iter()
-                .filter_map(|(key, dir)| Some((*key, (&**dir, status(dir)?.shim))))
-                .collect();
-            let used = process::used_below(shims.iter().map(|(_, task)| *task));
-            let _ = events.blocking_send(Event::Processes(
-                shims.iter().map(|(key, _)| *key).zip(used).collect(),
-            ));
+            let shims: Vec<_> =
+                dirs.iter().filter_map(|task| Some((task, status(&task.1)?.shim))).collect();
+            let trees = Tree::read(shims.iter().map(|((_, dir, _), shim)| (dir.as_path(), *shim)));
+            let mut totals = Vec::new();
+            for (((key, dir, has_parts), _), tree) in shims.into_iter().zip(trees) {
+                let Some(tree) = tree else { continue };
+                totals.push((*key, tree.total()));
+                if *has_parts {
+                    let _ = events.blocking_send(Event::StepUsage(*key, tree.divide(dir)));
+                }
+            }
+            let _ = events.blocking_send(Event::Processes(totals));
         });
+    }
+
+    /// Records a measurement of a task's script and steps.
+    pub(crate) fn saw_steps(&mut self, key: TaskKey, sample: Sample) {
+        self.tasks.entry(key).and_modify(|meter| meter.parts.raise(sample));
+    }
+
+    /// The usage of a step's part, or `None` if nothing has been measured.
+    pub(crate) fn of_step(&self, key: &StepKey) -> Option<StepPartUsage> {
+        self.tasks.get(&key.task)?.parts.step(&key.session)
+    }
+
+    /// The usage of a task's active steps, by session.
+    pub(crate) fn steps_of(&self, key: &TaskKey) -> BTreeMap<String, StepPartUsage> {
+        self.tasks.get(key).map(|meter| meter.parts.steps()).unwrap_or_default()
     }
 
     /// Records a sample of the processes.
@@ -165,7 +223,7 @@ impl Meters {
     pub(crate) fn of(&self, key: &TaskKey) -> Option<TaskUsage> {
         self.tasks
             .get(key)
-            .map(|meter| meter.usage.clone())
+            .map(|meter| TaskUsage { script: meter.parts.script(), ..meter.usage.clone() })
             .filter(|usage| *usage != TaskUsage::default())
     }
 
@@ -200,7 +258,7 @@ mod tests {
     fn a_gpu_is_idle_after_an_hour_without_load() {
         let (mut meters, key) =
             (Meters::default(), TaskKey { allocation: 1, rank: 0, epoch: Epoch::default() });
-        meters.begin(key, Path::new("task"), &[0, 1, 2], 0);
+        meters.insert(key, Path::new("task"), &[0, 1, 2], StepMeters::default(), 0);
         // The driver reports no load for GPU 2, and GPU 3 belongs to another task.
         let mut look = |now, second| {
             let loads = [(0, 90), (1, second), (3, 100)].map(|(gpu, percent)| {

@@ -374,6 +374,10 @@ pub(crate) fn checkpoint(node: NodeId, said: v1::WorkSaved) -> Command {
 
 /// What an agent reports of a task. An unknown phase becomes `Bound`, which changes nothing.
 pub(crate) fn task_report(node: NodeId, report: &v1::TaskReport) -> TaskReport {
+    let steps = report.steps.iter().take(rowen_state::LIVE_STEPS).filter_map(|(session, part)| {
+        let usage = super::step_usage::step_usage_from_proto(report.rank, part);
+        Some((super::step::session_from_proto(session)?, usage))
+    });
     TaskReport {
         node,
         allocation: rowen_state::AllocationId(report.allocation),
@@ -389,6 +393,7 @@ pub(crate) fn task_report(node: NodeId, report: &v1::TaskReport) -> TaskReport {
         port: u16::try_from(report.port).unwrap_or(0),
         message: report.message.chars().take(500).collect(),
         ended_ms: given(report.ended_ms).into(),
+        steps: rowen_state::Since(steps.collect()),
         usage: report.usage.as_ref().map(|usage| Box::new(usage_from_proto(usage))),
         instance: (!report.probe_got.is_empty() || report.cached.is_some()).then(|| {
             let keys = |cached: &v1::CachedKeys| {

@@ -6,7 +6,10 @@ use rowen_state::{
     Dependency, JobChange, NewLimit, ProgressDeadline, Settings, Signal, Usage, Words,
 };
 
-use super::{given, ordinals};
+use super::{
+    given, ordinals,
+    step_usage::{process_from_proto, process_to_proto},
+};
 
 pub(super) fn dependency_to_proto(one: &Dependency, words: Words<'_>) -> v1::Dependency {
     let job = match (words.parent_number(&one.parent), one.parent.index) {
@@ -56,6 +59,7 @@ pub(super) fn usage_from_proto(usage: &v1::TaskUsage) -> Usage {
         gpu_load_sum: usage.gpu_load_sum,
         peak_gpu_memory_mib: usage.peak_gpu_memory_mib,
         idle_gpus: usage.idle_gpus.iter().copied().filter(|gpu| *gpu < 64).collect(),
+        script: usage.script.as_ref().map(process_from_proto).into(),
     }
 }
 
@@ -68,5 +72,6 @@ pub(crate) fn usage_to_proto(usage: Usage) -> Option<v1::TaskUsage> {
         gpu_load_sum: usage.gpu_load_sum,
         peak_gpu_memory_mib: usage.peak_gpu_memory_mib,
         idle_gpus: ordinals(usage.idle_gpus),
+        script: usage.script.map(process_to_proto),
     })
 }

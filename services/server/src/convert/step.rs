@@ -126,6 +126,9 @@ pub(crate) fn step_to_proto(view: &Cluster, step: &JobStep) -> v1::Step {
         started_ms: on_wire(step.started_ms),
         ended_ms: on_wire(step.ended_ms),
         exit_code: step.exit_code,
+        usage: step
+            .ended_ms
+            .and_then(|_| super::step_usage::step_usage_to_proto(view, step, *step.usage)),
     }
 }
 

@@ -128,6 +128,7 @@ mod tests {
             usage: None,
             instance: None,
             ended_ms: Default::default(),
+            steps: Default::default(),
         };
         apply(core, Command::Report(vec![report]));
     }

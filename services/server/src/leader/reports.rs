@@ -121,6 +121,7 @@ mod tests {
             usage: None,
             instance: None,
             ended_ms: Default::default(),
+            steps: Default::default(),
         };
         let permit = Arc::new(Semaphore::new(1)).try_acquire_owned().unwrap();
         Report {

@@ -6,7 +6,10 @@ use std::collections::BTreeMap;
 
 use rowen_api::v1;
 use rowen_planted::{Bug, planted};
-use rowen_state::{AllocationId, Cluster, Command, NodeId, Owner, StepCommand, StepId, StepPart};
+use rowen_state::{
+    AllocationId, Cluster, Command, Feature, NodeId, Owner, StepCommand, StepId, StepPart,
+    StepUsage,
+};
 
 use crate::convert;
 
@@ -24,6 +27,8 @@ pub(crate) struct StepExits {
 #[derive(Debug, Default)]
 struct Exits {
     by_rank: BTreeMap<u32, i32>,
+    /// The usage of the workers in `by_rank`.
+    usage: StepUsage,
     /// The number of leading parts of the step that are known to have ended.
     ended: usize,
     retry_at_ms: u64,
@@ -48,7 +53,11 @@ impl StepExits {
         let step = view.steps_of(job).find(|step| step.spec.session == session)?;
         step.part(exit.rank).filter(|part| part.node == node)?;
         let exits = self.steps.entry(step.id).or_default();
-        exits.by_rank.insert(exit.rank, exit.exit_code);
+        if exits.by_rank.insert(exit.rank, exit.exit_code).is_none()
+            && let Some(part) = &exit.usage
+        {
+            exits.usage = exits.usage.and(convert::step_usage_from_proto(exit.rank, part));
+        }
         let code_of = |part: &StepPart| {
             let is_gone =
                 !allocation.tasks[part.rank as usize].phase.live() || planted(Bug::StepEndsEarly);
@@ -58,7 +67,11 @@ impl StepExits {
         (exits.ended == step.parts.len() && now_ms >= exits.retry_at_ms).then(|| {
             let code = step.parts.iter().filter_map(code_of).fold(0, i32::max);
             exits.retry_at_ms = now_ms + RETRY_MS;
-            Command::Step(StepCommand::End(step.id, code))
+            Command::Step(if exits.usage.tasks > 0 && view.has(Feature::StepUsage) {
+                StepCommand::EndMeasured(step.id, code, Box::new(exits.usage))
+            } else {
+                StepCommand::End(step.id, code)
+            })
         })
     }
 }

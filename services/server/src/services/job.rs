@@ -191,6 +191,9 @@ impl v1::job_service_server::JobService for JobApi {
                 Some(crate::goodput::job::describe(&view, &meter, &rows, principal.tenant()));
         }
         answer.steps = lookup::steps(self.0.replica.archive(), &view, &job, SHOWN_STEPS)?;
+        if let Some(leading) = self.0.leading() {
+            leading.add_step_usage(&view, &job, &mut answer.steps);
+        }
         let story = lookup::story(self.0.replica.archive(), job.id)?;
         answer.events = story.iter().map(|event| seen.event(&job, event)).collect();
         Ok(view.answer(answer))

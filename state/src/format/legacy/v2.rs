@@ -70,7 +70,7 @@ frozen! {
     struct TaskReport {
         node: NodeId, allocation: AllocationId, rank: u32, epoch: Epoch, phase: TaskPhase,
         port: u16, message: String,
-    } later { usage: None, instance: None, ended_ms: Default::default() }
+    } later { usage: None, instance: None, ended_ms: Default::default(), steps: Default::default() }
     struct PartReport { part: Part, left_milli: u16, mended: bool, seer: Seer, reason: String }
     struct Witnessed { who: String, what: String, outcome: String, times: u64 }
 

@@ -165,6 +165,7 @@ impl Traffic {
                     usage: None,
                     instance: None,
                     ended_ms: Default::default(),
+                    steps: Default::default(),
                 });
             }
         }

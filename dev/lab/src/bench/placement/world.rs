@@ -144,6 +144,7 @@ impl World {
             usage: None,
             instance: None,
             ended_ms: Default::default(),
+            steps: Default::default(),
         };
         let reports = (0..).zip(&allocation.tasks).map(report).collect();
         self.apply(Command::Report(reports)).map(drop)

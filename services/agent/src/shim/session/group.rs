@@ -6,7 +6,7 @@ use nix::{
     poll::PollFd,
     sys::{
         signal::{Signal, kill, killpg},
-        wait::{WaitPidFlag, WaitStatus, waitpid},
+        wait::WaitStatus,
     },
     unistd::Pid,
 };
@@ -15,6 +15,7 @@ use rowen_session::pmi;
 
 use super::{
     client::Client,
+    meter::Meter,
     pipe::Pipe,
     pmix::{self, Pmix},
     task::Task,
@@ -42,6 +43,7 @@ pub(super) struct Group {
     /// Open only if the session does the job's work, so that `rowen exec` cannot hide a hang.
     progress: ProgressFile,
     lists: HostLists,
+    meter: Meter,
 }
 
 /// A job can run many steps, and each can have a large host file.
@@ -87,6 +89,7 @@ impl Group {
             }
             self.tasks.push(task);
         }
+        self.meter.start(log_dir, self.tasks.iter().filter_map(|task| task.pid));
         Ok(())
     }
 
@@ -192,7 +195,7 @@ impl Group {
     pub(super) fn reap(&mut self) -> (Vec<Exit>, bool) {
         let mut exits = Vec::new();
         loop {
-            let (pid, code, message) = match waitpid(None::<Pid>, Some(WaitPidFlag::WNOHANG)) {
+            let (pid, code, message) = match self.meter.reap() {
                 Ok(WaitStatus::Exited(pid, code)) => {
                     (pid, code, format!("exited with code {code}"))
                 }

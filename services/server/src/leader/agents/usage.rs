@@ -1,11 +1,14 @@
 //! The resource usage, progress and throttling of running tasks. These arrive with heartbeats and, like them, are kept
 //! only in the leader's memory.
 
+use std::collections::BTreeMap;
+
 use rowen_api::v1;
-use rowen_state::{Allocation, NodeId, TaskReport, Usage};
+use rowen_state::{Allocation, Cluster, Job, NodeId, StepId, StepUsage, TaskReport, Usage};
 
 use super::{Connection, Sessions};
 use crate::{
+    convert,
     leader::{clock::boot_ms, leading::Leading},
     lock,
 };
@@ -22,6 +25,34 @@ impl Leading {
                 task.throttled_gpus.clone_from(&lock(&connection.observed).throttled_gpus);
                 task.throttled_gpus.retain(|one| task.gpus.contains(&one.gpu));
             }
+        }
+    }
+
+    /// Adds the latest measurements to the running steps among `steps`.
+    pub(crate) fn add_step_usage(&self, view: &Cluster, job: &Job, steps: &mut [v1::Step]) {
+        let allocation = view.allocation_of(job.id, job.attempt);
+        let Some(allocation) = allocation.filter(|_| view.steps_of(job.id).next().is_some()) else {
+            return;
+        };
+        let mut by_session: BTreeMap<u128, StepUsage> = BTreeMap::new();
+        for (rank, task) in (0..).zip(&allocation.tasks).filter(|(_, task)| task.phase.live()) {
+            let Some(connection) = self.sessions.get(task.node) else { continue };
+            let observed = lock(&connection.observed);
+            let own = observed
+                .measured
+                .iter()
+                .find(|one| (one.allocation, one.rank) == (allocation.id, rank));
+            for (session, usage) in own.iter().flat_map(|own| own.steps.iter()) {
+                let sum = by_session.entry(*session).or_default();
+                *sum = sum.and(*usage);
+            }
+        }
+        for answer in steps {
+            let Some(step) = view.step(StepId { job: job.id, number: answer.number }) else {
+                continue;
+            };
+            let live = by_session.get(&step.spec.session).copied().unwrap_or_default();
+            answer.usage = convert::step_usage_to_proto(view, step, step.usage.and(live));
         }
     }
 }
