@@ -60,6 +60,13 @@ pub const SLURM_COMMANDS: [&str; 10] = [
     "sshare",
 ];
 
+/// The less common Slurm commands, which `rowen` also provides. They give way to a site's own programs of these names.
+#[rustfmt::skip]
+pub const EXTRA_SLURM_COMMANDS: [&str; 13] = [
+    "sattach", "sbcast", "scrontab", "sdiag", "seff", "sgather", "sjobexitmod", "sjstat", "sprio",
+    "sreport", "sstat", "strigger", "sview",
+];
+
 /// The start of the tokens that the console creates for itself, and revokes when the user signs out.
 pub const CONSOLE_TOKEN_PREFIX: &str = "rowen_console_";
 /// The server gives each request to the console a `watch::Receiver` of this type as an extension. Its value changes

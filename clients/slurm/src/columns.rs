@@ -166,6 +166,10 @@ impl<G> Report<G> {
         Ok(Report(parts.map(column).collect::<anyhow::Result<_>>()?))
     }
 
+    pub(crate) fn has(&self, name: &str) -> bool {
+        self.0.iter().any(|(field, _)| field.0 == name)
+    }
+
     pub(crate) fn text<R>(
         &self,
         style: &Style,

@@ -3,30 +3,53 @@
 use std::{fs, os::unix::fs::symlink, path::Path};
 
 use anyhow::{Context as _, ensure};
-use rowen_api::SLURM_COMMANDS;
+use rowen_api::{EXTRA_SLURM_COMMANDS, SLURM_COMMANDS};
+use rowen_terminal::note;
 
-/// Creates a link to `program` in `dir` for each command. Without `force`, it replaces only links to a `rowen` binary.
-pub fn install(program: &Path, dir: &Path, force: bool) -> anyhow::Result<()> {
-    let is_own =
-        |target: &Path| target == program || target.file_name().is_some_and(|name| name == "rowen");
-    let links = SLURM_COMMANDS.map(|name| dir.join(name));
-    for link in &links {
-        let is_free = link.symlink_metadata().is_err()
-            || link.read_link().is_ok_and(|target| is_own(&target));
+/// Creates a link to `program` in `dir` for each command, and returns their names. Without `force`, it replaces only
+/// links to a `rowen` binary. A site may have written its own `seff` or `sbcast`, so such a file is never deleted.
+pub fn install(program: &Path, dir: &Path, force: bool) -> anyhow::Result<Vec<&'static str>> {
+    let is_free = |link: &Path| link.symlink_metadata().is_err() || is_link_to(program, link);
+    for link in SLURM_COMMANDS.map(|name| dir.join(name)) {
         ensure!(
-            is_free || force,
+            is_free(&link) || force,
             "{} already exists; choose another directory, or add --force to replace it",
             link.display()
         );
     }
     fs::create_dir_all(dir).with_context(|| format!("cannot create {}", dir.display()))?;
-    for link in &links {
+    let mut names = SLURM_COMMANDS.to_vec();
+    for name in EXTRA_SLURM_COMMANDS {
+        let link = dir.join(name);
+        if !is_free(&link) {
+            if !force {
+                note(&format!("Kept the existing {}; add --force to replace it.", link.display()));
+                continue;
+            }
+            let saved = link.with_extension("before-rowen");
+            fs::rename(&link, &saved)
+                .with_context(|| format!("cannot rename {}", link.display()))?;
+            note(&format!("Renamed the existing {} to {}.", link.display(), saved.display()));
+        }
+        names.push(name);
+    }
+    names.sort_unstable();
+    for link in names.iter().map(|name| dir.join(name)) {
         // Renaming replaces a command without a moment in which it is missing.
         let temporary = link.with_extension("new-link");
         let _ = fs::remove_file(&temporary);
         symlink(program, &temporary)
-            .and_then(|()| fs::rename(&temporary, link))
+            .and_then(|()| fs::rename(&temporary, &link))
             .with_context(|| format!("cannot create {}", link.display()))?;
     }
-    Ok(())
+    Ok(names)
+}
+
+/// Whether a file is a link to `program`, or to another `rowen` binary.
+pub(crate) fn is_link_to(program: &Path, file: &Path) -> bool {
+    let is_rowen =
+        |target: &Path| target == program || target.file_name().is_some_and(|name| name == "rowen");
+    file.read_link().is_ok_and(|target| {
+        is_rowen(&target) || file.canonicalize().is_ok_and(|end| is_rowen(&end))
+    })
 }

@@ -279,6 +279,17 @@ pub(crate) async fn add_steps(client: &mut Client, jobs: &mut [Job]) -> Result<(
     Ok(())
 }
 
+/// Replaces the running jobs with the leader's records, which include their steps and their usage so far.
+pub(crate) async fn add_usage(client: &mut Client, jobs: &mut [Job]) -> Result<(), CallError> {
+    for job in jobs
+        .iter_mut()
+        .filter(|job| job.ended_ms == 0 && job.array.is_none() && !job.tasks.is_empty())
+    {
+        *job = client.get_job(GetJobRequest { id: job.id.to_string(), at_leader: true }).await?;
+    }
+    Ok(())
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

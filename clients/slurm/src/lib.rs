@@ -6,6 +6,7 @@
 mod accounts;
 mod allocation;
 mod columns;
+mod extras;
 mod host_file;
 mod install;
 mod jobs;
@@ -17,9 +18,13 @@ mod salloc;
 mod sbatch;
 mod scancel;
 mod scontrol;
+mod seff;
 mod sinfo;
+mod sprio;
 mod squeue;
+mod sreport;
 mod srun;
+mod sstat;
 mod step_defaults;
 mod submission;
 mod value;
@@ -32,7 +37,7 @@ use std::{
 };
 
 use clap::Parser;
-use rowen_api::SLURM_COMMANDS;
+use rowen_api::{EXTRA_SLURM_COMMANDS, SLURM_COMMANDS};
 use rowen_client::Client;
 use rowen_terminal::{ClusterArgs, note};
 
@@ -60,7 +65,8 @@ pub fn main() -> Option<ExitCode> {
     let mut words = std::env::args_os();
     let program = words.next()?;
     let program = Path::new(&program).file_name()?;
-    let name = SLURM_COMMANDS.into_iter().find(|name| program == *name)?;
+    let name =
+        SLURM_COMMANDS.into_iter().chain(EXTRA_SLURM_COMMANDS).find(|name| program == *name)?;
     let code = run(name, words).unwrap_or_else(|error| {
         if error
             .downcast_ref::<io::Error>()
@@ -79,6 +85,7 @@ pub fn main() -> Option<ExitCode> {
 }
 
 fn run(name: &'static str, words: impl Iterator<Item = OsString>) -> Outcome {
+    extras::pass_on(name)?;
     let arguments = words
         .map(|word| {
             word.into_string().map_err(|word| anyhow::anyhow!("{word:?} is not valid UTF-8"))
@@ -101,10 +108,15 @@ fn run(name: &'static str, words: impl Iterator<Item = OsString>) -> Outcome {
             "sbatch" => Box::pin(sbatch::run(command)).await,
             "scancel" => Box::pin(scancel::run(command)).await,
             "scontrol" => Box::pin(scontrol::run(command)).await,
+            "seff" => Box::pin(seff::run(command)).await,
             "sinfo" => Box::pin(sinfo::run(command)).await,
+            "sprio" => Box::pin(sprio::run(command)).await,
             "squeue" => Box::pin(squeue::run(command)).await,
+            "sreport" => Box::pin(sreport::run(command)).await,
             "srun" => Box::pin(srun::run(command)).await,
-            _ => Box::pin(accounts::sshare(command)).await,
+            "sshare" => Box::pin(accounts::sshare(command)).await,
+            "sstat" => Box::pin(sstat::run(command)).await,
+            _ => extras::name_equivalent(name),
         }
     })
 }

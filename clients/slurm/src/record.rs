@@ -3,6 +3,7 @@
 
 mod state;
 mod tres;
+mod usage;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -348,7 +349,7 @@ impl<'a> Record<'a> {
         let end_ms = Some(self.end_ms()).filter(|ms| *ms > 0).unwrap_or_else(rowen_client::now_ms);
         Some(self.start_ms())
             .filter(|ms| *ms > 0)
-            .map_or(0, |start_ms| end_ms.saturating_sub(start_ms) / 1_000)
+            .map_or(0, |start_ms| (end_ms / 1_000).saturating_sub(start_ms / 1_000))
     }
 
     pub(crate) fn limit_s(&self) -> Option<u64> {

@@ -1,6 +1,7 @@
 //! `sacct`: lists active and finished jobs with their steps.
 
-mod fields;
+pub(crate) mod fields;
+mod usage;
 
 use std::collections::BTreeMap;
 
@@ -15,6 +16,7 @@ use crate::{
     jobs::{self, Filter, Selector},
     json, print,
     record::{Record, State, records_since},
+    value::Value,
     variable,
 };
 
@@ -76,6 +78,9 @@ struct Args {
     /// List the names of all columns.
     #[arg(short = 'e', long)]
     helpformat: bool,
+    /// Unit for amounts of memory.
+    #[arg(long, ignore_case = true, value_parser = ["K", "M", "G", "T", "P"])]
+    units: Option<String>,
     /// Print JSON.
     #[arg(long)]
     json: bool,
@@ -90,7 +95,7 @@ struct Args {
 pub(crate) async fn run(command: &mut Command) -> Outcome {
     let args: Args = command.parse()?;
     if args.helpformat {
-        return print(&FIELDS.iter().map(|field| format!("{}\n", field.0)).collect::<String>());
+        return print(&(field_names().join("\n") + "\n"));
     }
     let (report, filter) = (Report::new(&format(&args), FIELDS)?, filter(&args)?);
     let now = jiff::ZonedDateTime::now();
@@ -100,7 +105,9 @@ pub(crate) async fn run(command: &mut Command) -> Outcome {
     let end_ms =
         args.endtime.as_deref().filter(|text| *text != "now").map(|text| moment(text, &now, true));
     let end_ms = end_ms.transpose().map_err(anyhow::Error::msg)?.unwrap_or(u64::MAX);
-    let jobs = fetch(command, &filter, start_ms, !args.allocations).await?;
+    // A job's CPU time in the kernel is the sum over its steps.
+    let needs_steps = report.has("SystemCPU") || report.has("UserCPU");
+    let jobs = fetch(command, &filter, start_ms, !args.allocations || needs_steps).await?;
     let mut all = records_since(&jobs, start_ms);
     all.retain(|record| record.job.submitted_ms <= end_ms);
     let mut all = filter.apply(all, Record::accounted_state);
@@ -123,7 +130,25 @@ pub(crate) async fn run(command: &mut Command) -> Outcome {
         let shows_job = filter.ids.is_empty() || filter.ids.iter().any(is_whole);
         rows.extend(shows_job.then_some(record).into_iter().chain(steps));
     }
-    print(&report.text(&args.style, rows, |get, row| get(row)))
+    print(&report.text(&args.style, rows, |get, row| in_units(get(row), args.units.as_deref())))
+}
+
+fn field_names() -> Vec<&'static str> {
+    let mut names: Vec<_> = FIELDS.iter().map(|field| field.0).collect();
+    names.sort_by_cached_key(|name| name.to_ascii_lowercase());
+    names
+}
+
+/// Converts an amount of memory for `--units`, and leaves other values unchanged.
+fn in_units(value: Value, unit: Option<&str>) -> Value {
+    let (kib, unit) = match (&value, unit) {
+        (Value::Kib(kib @ 1..), Some(unit)) => (*kib, unit.to_ascii_uppercase()),
+        (Value::Memory(mib @ 1..), Some(unit)) => (mib * 1_024, unit.to_ascii_uppercase()),
+        _ => return value,
+    };
+    let size = 1_u64 << (10 * "KMGTP".find(&unit).unwrap_or(0));
+    let decimals = if kib.is_multiple_of(size) { 0 } else { 2 };
+    format!("{:.decimals$}{unit}", kib as f64 / size as f64).into()
 }
 
 fn format(args: &Args) -> String {
@@ -133,9 +158,7 @@ fn format(args: &Args) -> String {
         presets.map(|(_, format)| format).chain(args.format.iter().map(String::as_str)).collect();
     match &parts[..] {
         [] => variable("SACCT_FORMAT").unwrap_or_else(|| USUAL.to_owned()),
-        [all] if all.eq_ignore_ascii_case("all") => {
-            FIELDS.iter().map(|field| field.0).collect::<Vec<_>>().join(",")
-        }
+        [all] if all.eq_ignore_ascii_case("all") => field_names().join(","),
         parts => parts.join(","),
     }
 }
@@ -162,7 +185,7 @@ fn filter(args: &Args) -> anyhow::Result<Filter> {
 }
 
 /// Lists the active jobs first, so that a job that finishes in between is not missed.
-async fn fetch(
+pub(crate) async fn fetch(
     command: &mut Command,
     filter: &Filter,
     start_ms: u64,

@@ -18,6 +18,8 @@ pub(crate) enum Value {
     Clock(u64),
     /// MiB, in the largest unit that keeps the number whole.
     Memory(u64),
+    /// A measured amount of memory in KiB.
+    Kib(u64),
 }
 
 impl<T: Into<String>> From<T> for Value {
@@ -71,6 +73,7 @@ impl fmt::Display for Value {
                     _ => write!(f, "{minutes}:{seconds:02}"),
                 }
             }
+            Value::Kib(kib) => write!(f, "{kib}K"),
             Value::Memory(0) => f.write_str("0"),
             Value::Memory(mib) => {
                 // Slurm also changes the unit for half of the next unit.

@@ -11,7 +11,7 @@
 # NAME...          Runs only these clients.
 set -euo pipefail
 
-quick=(submitit torchx parsl dask snakemake)
+quick=(submitit torchx parsl dask snakemake reportseff)
 slow=(torchx-nightly ray launchers)
 
 here=$(cd "$(dirname "$0")" && pwd)

@@ -3,7 +3,6 @@
 use std::{path::PathBuf, process::ExitCode};
 
 use clap::Subcommand;
-use rowen_api::SLURM_COMMANDS;
 use rowen_terminal::note;
 
 use crate::exit::{DONE, Outcome};
@@ -23,10 +22,10 @@ pub(crate) enum SlurmVerb {
 }
 
 pub(super) fn run(SlurmVerb::Install { dir, force }: SlurmVerb) -> Outcome {
-    rowen_slurm::install(&std::env::current_exe()?, &dir, force)?;
+    let names = rowen_slurm::install(&std::env::current_exe()?, &dir, force)?;
     note(&format!(
         "Linked {} in {}. To use them, put that directory first in PATH.",
-        SLURM_COMMANDS.join(", "),
+        names.join(", "),
         dir.display()
     ));
     Ok(ExitCode::from(DONE))

@@ -74,6 +74,7 @@ impl Record<'_> {
     pub(crate) fn state(&self) -> State {
         let Part::Step(step) = self.part else { return self.job_state() };
         match step.state.as_str() {
+            "failed" if self.stop_signal().is_some() => self.job_state(),
             "waiting" => State::Pending,
             "running" => State::Running,
             "completed" => State::Completed,
@@ -155,8 +156,27 @@ impl Record<'_> {
         }
     }
 
+    /// The signal that ended a step or script when its job was canceled or reached its time limit.
+    fn stop_signal(&self) -> Option<i32> {
+        let code = match (self.part, self.job_state()) {
+            (Part::Script, State::Cancelled | State::Timeout) => self.workers().first()?.exit_code,
+            (Part::Step(step), State::Cancelled) => step.exit_code?,
+            (Part::Step(step), State::Timeout)
+                if step.ended_ms >= self.job.bound_ms + self.spec.time_limit_ms =>
+            {
+                step.exit_code?
+            }
+            _ => return None,
+        };
+        // SIGKILL and SIGTERM.
+        Some(code - 128).filter(|signal| [9, 15].contains(signal))
+    }
+
     /// The exit code and the signal.
     pub(crate) fn exit(&self) -> (i32, i32) {
+        if let Some(signal) = self.stop_signal() {
+            return (0, signal);
+        }
         let code = match self.part {
             Part::Step(step) => return step.exit_code.map_or((0, 0), |code| (code, 0)),
             _ if matches!(self.job_state(), State::Failed | State::OutOfMemory) => {

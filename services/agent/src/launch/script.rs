@@ -7,7 +7,7 @@ use std::{
     path::Path,
 };
 
-use rowen_api::{SLURM_COMMANDS, v1::DesiredTask};
+use rowen_api::{EXTRA_SLURM_COMMANDS, SLURM_COMMANDS, v1::DesiredTask};
 
 /// The name of the script in the task's directory.
 const FILE: &str = "script";
@@ -25,7 +25,7 @@ pub(crate) fn link_commands(program: &Path, dir: &Path) -> io::Result<()> {
     let bin = dir.join(BIN);
     fs::create_dir(&bin)?;
     fs::set_permissions(&bin, Permissions::from_mode(0o755))?;
-    let mut names = SLURM_COMMANDS.into_iter().chain(["rowen"]);
+    let mut names = SLURM_COMMANDS.into_iter().chain(EXTRA_SLURM_COMMANDS).chain(["rowen"]);
     names.try_for_each(|name| std::os::unix::fs::symlink(program, bin.join(name)))
 }
 
