@@ -88,7 +88,7 @@ impl Control {
 
     /// Whether the job's queue accepts it, and no restore can have lost one of its parents.
     fn is_welcome(&self, spec: &JobSpec) -> bool {
-        let (cluster, backup) = (self.core.cluster(), self.began.cluster().meta());
+        let cluster = self.core.cluster();
         let line = cluster.queue_line(&spec.queue).into_iter();
         let most = line.filter_map(|queue| queue.spec.max_priority).min();
         let mut parents = spec.control.after.iter().map(|one| one.parent.job);
@@ -96,7 +96,8 @@ impl Control {
             && most.is_none_or(|most| spec.priority <= most)
             && *spec.control.tolerance_ms
                 <= crate::workload::tolerance::limit_ms(cluster, &spec.queue)
-            && (cluster.meta().incarnation == 1 || parents.all(|job| job.0 <= backup.last_job))
+            && (cluster.meta().incarnation == 1
+                || parents.all(|job| cluster.jobs().get(job).is_some()))
     }
 
     /// Returns a job's status after the entry at `index`.
