@@ -47,18 +47,66 @@ const START_BYTES: usize = 64 << 10;
 
 /// The text of a file; `-` is standard input. A file that is too large is refused before it is read.
 pub fn read(path: &str, most_bytes: u64) -> Result<String, TextError> {
+    read_from(&mut open(path, most_bytes)?, most_bytes)
+}
+
+/// Opens a file unless it is too large. `-` is standard input.
+pub fn open(path: &str, most_bytes: u64) -> Result<Box<dyn Read>, TextError> {
     if path == "-" {
-        return read_from(&mut io::stdin(), most_bytes);
+        return Ok(Box::new(io::stdin()));
     }
-    let mut file = File::open(path).map_err(TextError::Io)?;
+    let file = File::open(path).map_err(TextError::Io)?;
     if file.metadata().map_err(TextError::Io)?.len() > most_bytes {
         return Err(TextError::TooLarge { most_bytes });
     }
-    read_from(&mut file, most_bytes)
+    Ok(Box::new(file))
 }
 
 /// The text of a stream. If its start is not text, the rest is not read.
 pub fn read_from(input: &mut dyn Read, most_bytes: u64) -> Result<String, TextError> {
+    read_with(input, most_bytes, decode)
+}
+
+/// Text in which `?` replaces each byte that is not UTF-8, so that fixed-width columns stay aligned.
+#[derive(Debug)]
+pub struct Lossy {
+    /// The text.
+    pub text: String,
+    /// The error that [`read_from`] would have returned, if a byte was replaced.
+    pub error: Option<TextError>,
+}
+
+/// Like [`read_from`], for files that mix encodings because a program copied its users' bytes into them.
+pub fn read_lossy(input: &mut dyn Read, most_bytes: u64) -> Result<Lossy, TextError> {
+    read_with(input, most_bytes, decode_lossy)
+}
+
+fn decode_lossy(mut bytes: Vec<u8>) -> Result<Lossy, TextError> {
+    if str::from_utf8(&bytes).is_ok() {
+        return decode(bytes).map(|text| Lossy { text, error: None });
+    }
+    let error = match decode(bytes.clone()) {
+        Err(error @ TextError::Encoding { .. }) => error,
+        other => return other.map(|text| Lossy { text, error: None }),
+    };
+    let (mut at, mut replaced) = (0, 0);
+    while let Err(invalid) = str::from_utf8(&bytes[at..]) {
+        at += invalid.valid_up_to();
+        bytes[at] = b'?';
+        replaced += 1;
+    }
+    // Binary data and damaged UTF-16 are not repaired.
+    if replaced > bytes.len() / 2 || bytes.contains(&0) {
+        return Err(error);
+    }
+    Ok(Lossy { text: decode(bytes)?, error: Some(error) })
+}
+
+fn read_with<T>(
+    input: &mut dyn Read,
+    most_bytes: u64,
+    decode: fn(Vec<u8>) -> Result<T, TextError>,
+) -> Result<T, TextError> {
     let (mut input, mut bytes) = (input.take(most_bytes + 1), Vec::new());
     (&mut input).take(START_BYTES as u64).read_to_end(&mut bytes).map_err(TextError::Io)?;
     if bytes.len() == START_BYTES {
@@ -149,6 +197,17 @@ mod tests {
         assert!(error(b"PK\x03\x04...").contains("Excel workbook"));
         assert!(error(b"\x1f\x8b\x08").contains("decompress it first"));
         assert_eq!(error(b"\0\0\0"), "it is not a text file; save it as text");
+    }
+
+    #[test]
+    fn lossy_text_keeps_valid_characters_and_its_length() {
+        let lossy = read_lossy(&mut &b"caf\xc3\xa9\r\nmod\xe8le \xe6\x97+\r\n"[..], 100).unwrap();
+        assert_eq!(lossy.text, "café\nmod?le ??+\n");
+        assert!(matches!(lossy.error, Some(TextError::Encoding { line: 2 })));
+        let utf16 = read_lossy(&mut &b"\xff\xfe\xe9\0"[..], 100).unwrap();
+        assert!(utf16.text == "é" && utf16.error.is_none());
+        assert!(read_lossy(&mut &b"\x1f\x8b\x08"[..], 100).is_err());
+        assert!(read_lossy(&mut &[0x80; 9][..], 100).is_err());
     }
 
     #[test]

@@ -13,7 +13,7 @@ pub mod pattern;
 mod quotes;
 mod table;
 
-pub use decode::{TextError, decode, read, read_from};
+pub use decode::{Lossy, TextError, decode, open, read, read_from, read_lossy};
 pub use fence::{is_fence, without_fences};
 pub use lookalike::{about_line, lookalike, stray_lookalike};
 pub use table::{Row, Table, TableError};

@@ -5,9 +5,9 @@ use std::path::Path;
 use anyhow::{Context as _, Result, bail};
 use lzma_rust2::XzReader;
 use rowen_terminal::note;
-use rowen_text::{Table, TextError};
+use rowen_text::{Lossy, Table, TextError};
 
-use super::trace::{accounted_jobs, assumed_unit};
+use super::trace::{accounted_jobs, assumed_unit, is_accounting};
 use crate::sim::{Published, TraceJob, Unit, read_jobs, read_published};
 
 /// A file's name without its endings.
@@ -65,18 +65,23 @@ pub(super) fn text(path: &Path) -> Result<String> {
 }
 
 /// The text of a file, unpacked where its name ends in `.xz`.
+///
+/// An accounting export need not be UTF-8, because Slurm stores job names and comments as the bytes that users gave.
 pub(super) fn unpacked(path: &Path) -> Result<String> {
-    let cannot = || path.display().to_string();
-    if path.extension().is_none_or(|extension| extension != "xz") {
-        return rowen_text::read(&path.to_string_lossy(), MOST_BYTES).with_context(cannot);
+    let name = || path.display().to_string();
+    let mut input = rowen_text::open(&path.to_string_lossy(), MOST_BYTES).with_context(name)?;
+    let is_packed = path.extension().is_some_and(|extension| extension == "xz");
+    if is_packed {
+        input = Box::new(XzReader::new(input, true));
     }
-    let packed = std::fs::File::open(path).with_context(cannot)?;
-    match rowen_text::read_from(&mut XzReader::new(packed, true), MOST_BYTES) {
-        Err(TextError::TooLarge { .. }) => {
+    match rowen_text::read_lossy(&mut input, MOST_BYTES) {
+        Err(TextError::TooLarge { .. }) if is_packed => {
             bail!("{}: the file is larger than 4 GiB when decompressed; split it", path.display())
         }
-        text => text.with_context(cannot),
+        Ok(Lossy { text, error: Some(error) }) if !is_accounting(&text) => Err(error),
+        lossy => lossy.map(|lossy| lossy.text),
     }
+    .with_context(name)
 }
 
 /// Published results for a trace, which they name as its file is called.

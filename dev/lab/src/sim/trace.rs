@@ -14,8 +14,8 @@ use std::str::FromStr;
 use rowen_text::{Row, Table, TableError};
 
 pub use self::job::{TraceError, TraceJob};
-pub(crate) use self::sacct::EXPORT_COMMAND;
 pub use self::sacct::{Accounting, AccountingError, Run, Skipped, read_accounting};
+pub(crate) use self::sacct::{EXPORT_COMMAND, is_accounting};
 
 const IN_SECONDS: [&str; 4] = ["job_id", "submission_time", "duration", "num_gpu"];
 const UNSURE: [&str; 4] = ["job_id", "submit_time", "duration", "num_gpu"];
@@ -66,7 +66,7 @@ pub fn read_jobs(text: &str, unit: Option<Unit>) -> Result<Vec<TraceJob>, TraceE
 pub(super) fn accounted_jobs(
     text: &str,
 ) -> Result<Option<(Vec<TraceJob>, Skipped)>, AccountingError> {
-    if header(text).is_ok_and(|table| table.has("num_gpu")) || !sacct::is_accounting(text) {
+    if header(text).is_ok_and(|table| table.has("num_gpu")) || !is_accounting(text) {
         return Ok(None);
     }
     let Accounting { runs, skipped, .. } = read_accounting(text)?;

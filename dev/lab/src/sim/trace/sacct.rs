@@ -2,6 +2,7 @@
 //!
 //! Every row is either returned as a run of a GPU job, counted as skipped, or reported as an error.
 
+mod layout;
 mod record;
 mod rows;
 #[cfg(test)]
@@ -66,7 +67,7 @@ impl std::fmt::Display for Skipped {
 }
 
 /// Whether the text has the header of an accounting export, as opposed to another kind of job trace.
-pub(super) fn is_accounting(text: &str) -> bool {
+pub(crate) fn is_accounting(text: &str) -> bool {
     Rows::find(text).is_some_and(|rows| {
         rows.is_from_sacct() || rows.has(Column::Submit) || rows.has(Column::AllocTres)
     })

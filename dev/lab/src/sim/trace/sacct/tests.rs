@@ -38,6 +38,49 @@ fn every_row_is_a_run_or_is_counted() {
 }
 
 #[test]
+fn cells_can_contain_the_delimiter_and_line_breaks() {
+    let header =
+        "JobID|JobName|Submit|Constraints|ElapsedRaw|ReqTRES|AllocTRES|NodeList|SubmitLine";
+    let row = "1|NAME|1772438400|CHOICE|5|cpu=1,gres/gpu=1|cpu=2,gres/gpu=4,node=2|n[1,3]|COMMAND";
+    for delimiter in ["|", "|;", "||", "^|^", " | ", "@", "<sep>", ",", ";", "\t"] {
+        let divided = format!("a{delimiter}b");
+        let cells = [
+            ["a", "a", "a"],
+            [&*divided, "a", "a"],
+            ["a", &*divided, "a"],
+            ["a", "a", &*divided],
+            ["a\nb", "a", "sbatch --wrap cd\n\nls"],
+        ];
+        // In a CSV file, a line break needs quotes.
+        let count = if [";", "\t"].contains(&delimiter) { 4 } else { 5 };
+        for [name, choice, command] in &cells[..count] {
+            for end in ["", delimiter] {
+                let line = |line: &str| line.replace('|', delimiter) + end + "\n";
+                let row = line(row).replace("NAME", name).replace("CHOICE", choice);
+                let row = row.replace("COMMAND", command);
+                let text = format!("{}{row}2{}", line(header), &row[1..]);
+                check(&text, &[("1", 4, 0, 5), ("2", 4, 0, 5)], [0; 4]);
+                assert_eq!(read_accounting(&text).unwrap().runs[1].node_list, "n[1,3]", "{text}");
+            }
+        }
+    }
+    let truncated = format!("{header}\n1|a\n{row}\n");
+    assert!(read_accounting(&truncated).unwrap_err().to_string().contains("line 2: row:"));
+}
+
+#[test]
+fn unambiguous_time_formats_are_read() {
+    let formats = [
+        "2026/03/02 08:00:00",
+        "02.03.2026 08:00:00",
+        "2 Mar 2026 08:00:00",
+        "Mon Mar  2 08:00:00 2026",
+    ];
+    assert_eq!(formats.map(values::time_ms), [Some(1_772_438_400_000); 4]);
+    assert_eq!(["02/03/2026 08:00:00", "26/03/02 08:00:00"].map(values::time_ms), [None; 2]);
+}
+
+#[test]
 fn an_error_names_the_cause() {
     let cases = [
         ("1|2026-03-02T08:00:00|00:01:00".to_owned(), "without --noheader"),
@@ -57,11 +100,12 @@ fn an_error_names_the_cause() {
 
 #[test]
 fn all_formats_and_column_orders_give_the_same_runs() {
-    let formats: [fn(&str) -> String; 4] = [
+    let formats: [fn(&str) -> String; 5] = [
         |cell| format!("{cell}|"),
         |cell| format!("{cell:>40} "),
         |cell| format!("\"{cell}\";"),
         |cell| format!("{cell}\t"),
+        |cell| format!("{cell}|~"),
     ];
     for seed in 0..100 {
         let mut random = SplitMix64::seed_from_u64(seed);

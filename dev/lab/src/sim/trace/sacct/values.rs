@@ -4,6 +4,9 @@ use jiff::{Timestamp, civil::DateTime, tz::Offset};
 
 /// The words that `sacct` prints instead of a time or a duration.
 const ABSENT: [&str; 6] = ["", "None", "Unknown", "INVALID", "UNLIMITED", "Partition_Limit"];
+/// Other unambiguous formats, from `SLURM_TIME_FORMAT` or a spreadsheet. `03/04/2026` is ambiguous, and is rejected.
+const TIME_FORMATS: [&str; 4] =
+    ["%Y/%m/%d %H:%M:%S", "%d.%m.%Y %H:%M:%S", "%d %b %Y %H:%M:%S", "%a %b %e %H:%M:%S %Y"];
 /// No job runs for a century. The bound keeps sums of times far from overflowing.
 const MAX_DURATION_MS: u64 = 36_500 * 86_400_000;
 
@@ -11,13 +14,16 @@ pub(super) fn is_absent(text: &str) -> bool {
     ABSENT.iter().any(|word| word.eq_ignore_ascii_case(text))
 }
 
-/// Parses Unix seconds or an ISO 8601 time. A time without an offset is read as UTC.
+/// Parses Unix seconds, an ISO 8601 time, or one of [`TIME_FORMATS`]. A time without an offset is read as UTC.
 pub(super) fn time_ms(text: &str) -> Option<u64> {
     let timestamp = match text.parse::<i64>() {
         // Smaller numbers are spreadsheet dates or dates without separators.
         Ok(seconds) => Timestamp::from_second(seconds).ok().filter(|_| seconds >= 100_000_000)?,
         Err(_) if text.get(11..)?.contains(['Z', 'z', '+', '-']) => text.parse().ok()?,
-        Err(_) => Offset::UTC.to_timestamp(text.parse::<DateTime>().ok()?).ok()?,
+        Err(_) => {
+            let other = || TIME_FORMATS.iter().find_map(|one| DateTime::strptime(one, text).ok());
+            Offset::UTC.to_timestamp(text.parse().ok().or_else(other)?).ok()?
+        }
     };
     timestamp.as_millisecond().try_into().ok()
 }
