@@ -10,6 +10,7 @@ pub struct Planner {
     waiting: Waiting,
     idle: Option<Idle>,
     cycles: u64,
+    plans_every_tick: bool,
 }
 
 /// A state for which a full cycle found nothing to do.
@@ -23,6 +24,12 @@ struct Idle {
 }
 
 impl Planner {
+    /// A planner that never skips a tick, for callers whose ticks are more than [`crate::MAX_IDLE_MS`] apart. It makes
+    /// the same plans, but does not hash the state after each cycle that finds nothing to do.
+    pub fn for_rare_ticks() -> Planner {
+        Planner { plans_every_tick: true, ..Planner::default() }
+    }
+
     /// The next plan, or `None` if there is nothing to do. `replan` summarizes the entries since the previous call.
     pub fn plan(&mut self, view: &Cluster, replan: Replan) -> Option<Command> {
         if replan == Replan::Tick && self.is_idle(view) {
@@ -35,7 +42,8 @@ impl Planner {
         let plan;
         (plan, self.waiting) = plan_new(view, &self.waiting);
         self.cycles += 1;
-        self.idle = (is_full_cycle && plan.decisions.is_empty()).then(|| Idle {
+        let is_idle = is_full_cycle && plan.decisions.is_empty() && !self.plans_every_tick;
+        self.idle = is_idle.then(|| Idle {
             digest: view.planning_digest(),
             planned_ms: view.now_ms(),
             deadline_ms: None,

@@ -6,6 +6,7 @@
 
 mod back_test;
 mod buyer;
+mod cadence;
 mod curve;
 mod draws;
 pub mod engine;
@@ -17,6 +18,7 @@ mod jobs;
 mod openb;
 mod page;
 mod peers;
+mod progress;
 mod queueing;
 mod read;
 mod sacct;

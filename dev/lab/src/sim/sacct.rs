@@ -103,6 +103,11 @@ impl Input {
         Ok(Input { accounting, period, cluster })
     }
 
+    /// The number of steps that a replay reports as its progress: one for each run in each scenario.
+    pub(super) fn progress_steps(&self) -> usize {
+        3 * self.accounting.runs.len()
+    }
+
     /// Runs the simulations and writes the page. Returns the report and its summary for a terminal.
     pub(super) fn run(&self, args: &SacctArgs, progress: Progress<'_>) -> Result<(Report, String)> {
         let settings = Settings {
@@ -123,6 +128,3 @@ impl Input {
         Ok((summary::report(&study), text))
     }
 }
-
-/// The number of steps that a replay reports to its progress bar.
-pub(super) const PROGRESS_STEPS: usize = 3 * period::SLICES;

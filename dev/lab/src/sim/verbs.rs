@@ -7,7 +7,6 @@ use std::time::Instant;
 use anyhow::{Context as _, Result};
 use clap::{Args, Subcommand};
 use futures::future::LocalBoxFuture;
-use indicatif::{ProgressBar, ProgressStyle};
 use rowen_api::usual_settle_ms;
 use rowen_experiment::{Figure, Report};
 use rowen_terminal::{Printable, line, note};
@@ -15,6 +14,7 @@ use rowen_topology::FabricRecord;
 
 use super::engine;
 use super::goodput::{Setup, faults::read_faults};
+use super::progress::{with_bar, with_percent};
 use super::read::{jobs_in, published, stem, text, trace, unpacked};
 use super::sacct::{self, SacctArgs};
 use crate::bench::{self, KueueArgs};
@@ -314,15 +314,6 @@ async fn simulate(verb: Verb, readers: Readers) -> Result<ExitCode> {
     Ok(if report.ok { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
 
-/// Shows a progress bar on standard error while `run` runs, if that is a terminal.
-fn with_bar<T>(parts: usize, run: impl FnOnce(Progress<'_>) -> T) -> T {
-    let style = ProgressStyle::with_template("{wide_bar} {pos} of {len}, {eta} left");
-    let bar = ProgressBar::new(parts as u64).with_style(style.expect("a valid template"));
-    let outcome = run(&|more| bar.inc(more));
-    bar.finish_and_clear();
-    outcome
-}
-
 fn jobs(args: &JobsArgs, readers: Readers) -> Result<Report> {
     let trace = trace(&args.trace, args.read.times)?;
     if !args.policies.is_empty() {
@@ -343,7 +334,8 @@ fn jobs(args: &JobsArgs, readers: Readers) -> Result<Report> {
 
 fn accounting(args: &SacctArgs, readers: Readers) -> Result<ExitCode> {
     let input = sacct::Input::read(args, readers.fabric)?;
-    let (report, summary) = with_bar(sacct::PROGRESS_STEPS, |progress| input.run(args, progress))?;
+    let (report, summary) =
+        with_percent(input.progress_steps(), |progress| input.run(args, progress))?;
     line(&Printable::document(&if args.json { report.json() } else { summary }))?;
     Ok(if report.ok { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }

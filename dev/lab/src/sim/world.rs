@@ -13,7 +13,11 @@ use rowen_state::{
 };
 use rowen_topology::FabricRecord;
 
-use crate::sim::{Progress, curve::Curve};
+use crate::sim::{
+    Progress,
+    cadence::{Cadence, Limits},
+    curve::Curve,
+};
 
 /// The unix time at which every world begins. It is not 0, which would often mean "not yet".
 pub const START_MS: u64 = 1_600_000_000_000;
@@ -73,8 +77,7 @@ pub struct World {
     to_submit: usize,
     live: usize,
     planner: Planner,
-    /// What has changed since the last plan, so that the next one need not look at everything.
-    replan: Replan,
+    cadence: Cadence,
     stuck_ticks: u32,
     /// Whether an [`Event::Hand`] is to come.
     hands: bool,
@@ -188,7 +191,7 @@ impl World {
             to_submit: 0,
             live: 0,
             planner: Planner::default(),
-            replan: Replan::No,
+            cadence: Cadence::default(),
             stuck_ticks: 0,
             hands: false,
             violations: Vec::new(),
@@ -407,6 +410,29 @@ impl World {
         next_ms.map(|next_ms| next_ms - self.start_ms)
     }
 
+    /// Limits how often the planner runs. Call it before the first job is submitted.
+    pub(super) fn limit_planning(&mut self, limits: Limits) {
+        (self.cadence.limits, self.planner) = (limits, Planner::for_rare_ticks());
+    }
+
+    /// Sets the minimum time between two planning cycles.
+    pub(super) fn set_planning_interval(&mut self, interval_ms: u64) {
+        self.cadence.limits.interval_ms = interval_ms;
+    }
+
+    /// Runs the next planning cycle without waiting for the minimum interval.
+    pub(super) fn hasten_planner(&mut self) {
+        let due_ms = self.now_ms + self.pace.plan_ms;
+        if self.cadence.hasten(due_ms) {
+            self.events.add(due_ms, Event::Plan);
+        }
+    }
+
+    /// The number of planning cycles so far.
+    pub(super) fn cycles(&self) -> u64 {
+        self.planner.cycles()
+    }
+
     /// Gives a command at once.
     pub(crate) fn ask_now(&mut self, command: Command) {
         let heard = |node: NodeId| {
@@ -489,12 +515,13 @@ impl World {
     }
 
     fn plan(&mut self) {
-        let replan = std::mem::take(&mut self.replan);
+        let Some(replan) = self.cadence.start(self.now_ms) else { return };
         let Some(command) = self.planner.plan(self.core.cluster(), replan) else { return };
         let full =
             matches!(&command, Command::CommitPlan(plan) if plan.decisions.len() >= MAX_DECISIONS);
         if !self.answer("planner", command).is_ok_and(|reply| reply.rejected().is_empty()) {
             self.planner.forget();
+            self.cadence.retry();
         }
         if full {
             self.wake_planner(Replan::All);
@@ -502,10 +529,9 @@ impl World {
     }
 
     fn wake_planner(&mut self, replan: Replan) {
-        if replan > Replan::No && self.replan == Replan::No {
-            self.events.add(self.now_ms + self.pace.plan_ms, Event::Plan);
+        if let Some(due_ms) = self.cadence.request(replan, self.now_ms, self.pace.plan_ms) {
+            self.events.add(due_ms, Event::Plan);
         }
-        self.replan = self.replan.max(replan);
     }
 
     fn apply(&mut self, principal: &str, command: Command) {

@@ -2,6 +2,14 @@
 
 use jiff::Timestamp;
 
+/// The units of durations: the seconds from which each is used, its length, its name, and whether it has a decimal.
+const UNITS: [(f64, f64, &str, bool); 4] = [
+    (0.0, 1.0, "s", false),
+    (90.0, 60.0, "min", false),
+    (5_400.0, 3_600.0, "h", true),
+    (172_800.0, 86_400.0, "days", true),
+];
+
 /// A rounded number with thousands separators.
 pub(super) fn grouped(number: f64) -> String {
     let digits = format!("{:.0}", number.max(0.0));
@@ -25,12 +33,24 @@ pub(super) fn dollars(amount: f64) -> String {
 }
 
 pub(super) fn duration(seconds: f64) -> String {
-    match seconds {
-        ..90.0 => format!("{seconds:.0} s"),
-        ..5_400.0 => format!("{:.0} min", seconds / 60.0),
-        ..172_800.0 => format!("{:.1} h", seconds / 3_600.0),
-        _ => format!("{:.1} days", seconds / 86_400.0),
+    let [text] = durations([seconds]);
+    text
+}
+
+/// Durations that a reader compares, with one unit and one precision. The unit suits the longest duration, or is one
+/// step smaller if another duration is too short for that unit.
+pub(super) fn durations<const N: usize>(seconds: [f64; N]) -> [String; N] {
+    let longest = seconds.into_iter().fold(0.0, f64::max);
+    let shortest = seconds.into_iter().filter(|one| *one > 0.0).fold(longest, f64::min);
+    let mut unit = UNITS.iter().rposition(|(from_s, ..)| longest >= *from_s).unwrap_or(0);
+    if unit > 0 && shortest < UNITS[unit].0 {
+        unit -= 1;
     }
+    let (_, unit_s, name, has_decimal) = UNITS[unit];
+    seconds.map(|seconds| match has_decimal {
+        true => format!("{:.1} {name}", seconds / unit_s),
+        false => format!("{} {name}", grouped(seconds / unit_s)),
+    })
 }
 
 /// A Unix time in the given `strftime` format.

@@ -5,12 +5,12 @@ use std::cmp::Reverse;
 use rowen_experiment::escape;
 
 use super::{
-    backlog::VISIBLE_JOBS,
+    backlog::{MAX_INTERVAL_MS, MAX_VISIBLE_JOBS, MIN_VISIBLE_JOBS},
     charts,
     cluster::{Source, UNTYPED},
-    numbers::{counted, dollars, duration, grouped},
+    numbers::{counted, dollars, duration, durations, grouped},
     replay::{LEASE_NOTICE_MS, NOTICE_MS},
-    study::{Comparison, Study},
+    study::{Comparison, Study, Waits},
     summary,
 };
 
@@ -47,15 +47,13 @@ fn cards(study: &Study<'_>, waits: &Comparison) -> String {
         format!("<div>{title}<b>{value}</b>{detail}</div>")
     };
     let idle = study.idle_gpu_hours();
-    let mut cards = card(
-        "Mean wait with Rowen",
-        duration(waits.simulated.mean_s()),
-        format!("Recorded: {}", duration(waits.recorded.mean_s())),
-    ) + &card(
-        "Idle GPU time",
-        format!("{:.0}%", study.percent_of_capacity(idle)),
-        format!("{} GPU-hours", grouped(idle)),
-    );
+    let [simulated, recorded] = durations([waits.simulated.mean_s(), waits.recorded.mean_s()]);
+    let mut cards = card("Mean wait with Rowen", simulated, format!("Recorded: {recorded}"))
+        + &card(
+            "Idle GPU time",
+            format!("{:.0}%", study.percent_of_capacity(idle)),
+            format!("{} GPU-hours", grouped(idle)),
+        );
     for (title, harvest) in
         ["Fillers could earn", "Or spot leases could earn"].iter().zip(study.harvests())
     {
@@ -91,9 +89,9 @@ fn wait_section(study: &Study<'_>, all: &Comparison) -> String {
 fn wait_table<'a>(title: &str, groups: impl Iterator<Item = (&'a str, &'a Comparison)>) -> String {
     let rows = groups.map(|(name, Comparison { recorded, simulated })| {
         let mut cells = vec![name.to_owned(), grouped(recorded.0.len() as f64)];
-        cells.extend([recorded, simulated].map(|waits| duration(waits.mean_s())));
+        cells.extend(durations([recorded, simulated].map(Waits::mean_s)));
         for percent in [50, 95] {
-            cells.extend([recorded, simulated].map(|waits| duration(waits.percentile_s(percent))));
+            cells.extend(durations([recorded, simulated].map(|waits| waits.percentile_s(percent))));
         }
         cells
     });
@@ -111,16 +109,18 @@ fn wait_table<'a>(title: &str, groups: impl Iterator<Item = (&'a str, &'a Compar
 }
 
 fn idle_section(study: &Study<'_>, waits: &Comparison) -> String {
-    let rows = study.harvests().into_iter().map(|harvest| {
+    let harvests = study.harvests();
+    let added_s = harvests.each_ref().map(|one| one.waits.mean_s() - waits.simulated.mean_s());
+    let changes = added_s.into_iter().zip(durations(added_s.map(f64::abs)));
+    let rows = harvests.into_iter().zip(changes).map(|(harvest, (added_s, change))| {
         let of_idle = 100.0 * harvest.gpu_hours / study.idle_gpu_hours().max(f64::MIN_POSITIVE);
-        let added_s = harvest.waits.mean_s() - waits.simulated.mean_s();
         vec![
             harvest.name.to_owned(),
             grouped(harvest.gpu_hours),
             format!("{:.0}%", of_idle.min(100.0)),
             dollars(harvest.price_dollars),
             dollars(harvest.revenue_dollars),
-            format!("{}{}", if added_s < 0.0 { "−" } else { "+" }, duration(added_s.abs())),
+            format!("{}{change}", if added_s < 0.0 { "−" } else { "+" }),
         ]
     });
     let header = ["Use", "GPU-hours", "Of idle time", "Price", "Revenue", "Change in mean wait"];
@@ -179,8 +179,10 @@ fn assumptions(study: &Study<'_>) -> String {
         )),
         ("Scheduling", format!(
             "Each partition is a queue with equal weight, and its users have equal shares. {limits} Jobs have equal \
-             priority and never preempt each other. The scheduler considers up to {VISIBLE_JOBS} waiting jobs \
-             of each user and size at a time. No node fails."
+             priority and never preempt each other. No node fails. During a backlog, the scheduler considers \
+             the first {MIN_VISIBLE_JOBS} to {MAX_VISIBLE_JOBS} waiting jobs of each user and size, and runs up to \
+             {} after a change, which lengthens waits slightly.",
+            seconds(MAX_INTERVAL_MS)
         )),
         ("Fillers", format!(
             "Each instance uses one GPU, earns nothing during a warm-up of {} (<code>--warm-up</code>), and has a \

@@ -12,6 +12,7 @@ use super::{
 };
 use crate::sim::{
     Pace, Progress, START_MS, World, buyer,
+    cadence::Limits,
     jobs::{filler, plain},
     trace::Run,
 };
@@ -21,6 +22,8 @@ pub(super) const NOTICE_MS: u64 = 30_000;
 /// The default grace period of a spot lease.
 pub(super) const LEASE_NOTICE_MS: u64 = 120_000;
 const HOUR_MS: u64 = 3_600_000;
+/// While no job arrives or ends, only the gradual change of fair shares can affect a plan.
+const QUIET_INTERVAL_MS: u64 = HOUR_MS;
 const MAX_LIMIT_MS: u64 = 366 * 24 * HOUR_MS;
 /// Runs that timed out exceed their limits slightly. A simulated limit is raised so that the run completes.
 const LIMIT_MARGIN_MS: u64 = 60_000;
@@ -98,12 +101,27 @@ impl<'a> Replay<'a> {
         progress: Progress<'_>,
     ) -> Outcome {
         let mut world = World::new(self.cluster.fabric.clone(), Pace::default());
-        let mut backlog = Backlog::new(self.arrivals(&mut world));
+        let settle_ms = match scenario {
+            Scenario::Fillers => usual_settle_ms(settings.warm_up_ms),
+            Scenario::JobsOnly | Scenario::Leases => 0,
+        };
+        world.limit_planning(Limits {
+            interval_ms: 0,
+            quiet_interval_ms: QUIET_INTERVAL_MS,
+            settle_ms,
+        });
+        let mut backlog = Backlog::new(self.arrivals(&mut world), self.cluster.gpus() as usize);
+        let mut reported = 0;
+        let mut report = |world: &World| {
+            let ended = world.ended().len();
+            if ended > reported {
+                progress((ended - std::mem::replace(&mut reported, ended)) as u64);
+            }
+        };
         match scenario {
             Scenario::JobsOnly => {}
             Scenario::Fillers => {
                 let warm_up_ms = settings.warm_up_ms;
-                let settle_ms = usual_settle_ms(warm_up_ms);
                 let spec = FillerSpec { warm_up_ms, settle_ms, ..filler(NOTICE_MS) };
                 world.deploy(2 * WAITING_DELAY_MS, spec);
             }
@@ -117,19 +135,20 @@ impl<'a> Replay<'a> {
         let mut purchases_ms = purchases_ms.filter(|_| scenario == Scenario::Leases).peekable();
         for end_ms in self.period.slice_ends_ms() {
             while let Some(at_ms) = purchases_ms.next_if(|at_ms| *at_ms <= end_ms) {
-                advance(&mut world, &mut backlog, at_ms);
+                advance(&mut world, &mut backlog, at_ms, &mut report);
                 // No lease outlasts the period, so all billed time lies within it.
                 let longest_ms = buyer::LONGEST_MS.min(length_ms - at_ms);
                 buyer::buy_all(&mut world, buyer::Terms { longest_ms, shrinks: true });
             }
-            advance(&mut world, &mut backlog, end_ms);
+            advance(&mut world, &mut backlog, end_ms, &mut report);
             let [_, jobs_gpu_ms, ..] = world.cluster().gpu_time_ms();
             outcome.usage_gpu_ms.push([jobs_gpu_ms, world.served_gpu_ms()]);
-            progress(1);
         }
         outcome.preemptions = world.cluster().meta().evictions;
-        backlog.submit_until(&mut world, u64::MAX);
-        world.run(&|_| {});
+        backlog.submit_until(&mut world, u64::MAX, &mut report);
+        report(&world);
+        world.run(progress);
+        progress((self.runs.len() - world.ended().len()) as u64);
         self.finish(&world, outcome)
     }
 
@@ -203,8 +222,13 @@ impl<'a> Replay<'a> {
 }
 
 /// Advances the simulation, and brings the cluster's clock and meters to the same instant.
-fn advance(world: &mut World, backlog: &mut Backlog<impl Iterator<Item = Arrival>>, to_ms: u64) {
-    backlog.submit_until(world, to_ms);
+fn advance(
+    world: &mut World,
+    backlog: &mut Backlog<impl Iterator<Item = Arrival>>,
+    to_ms: u64,
+    after_step: &mut dyn FnMut(&World),
+) {
+    backlog.submit_until(world, to_ms, after_step);
     world.advance_to(to_ms);
     world.ask_now(Command::Tick);
 }

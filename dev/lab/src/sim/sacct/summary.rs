@@ -4,7 +4,7 @@ use rowen_experiment::Report;
 
 use super::{
     cluster::Source,
-    numbers::{counted, date, dollars, duration, grouped},
+    numbers::{counted, date, dollars, duration, durations, grouped},
     study::{Comparison, Study, Waits},
 };
 
@@ -41,9 +41,12 @@ pub(super) fn text(study: &Study<'_>) -> String {
     let row = |name: &str, cells: [String; 3]| {
         format!("{name:<24}{:>12}{:>12}{:>17}", cells[0], cells[1], cells[2])
     };
-    let waits = |name: &str, waits: &Waits| {
-        row(name, [waits.mean_s(), waits.percentile_s(50), waits.percentile_s(95)].map(duration))
-    };
+    let harvests = study.harvests();
+    let waits = [&recorded, &simulated, &harvests[0].waits, &harvests[1].waits];
+    let percentiles = |percent| waits.map(|waits| waits.percentile_s(percent));
+    let columns = [waits.map(Waits::mean_s), percentiles(50), percentiles(95)].map(durations);
+    let waits =
+        |name: &str, at: usize| row(name, columns.each_ref().map(|cells| cells[at].clone()));
     let mut lines = vec![
         format!("Replayed {}", scope(study)),
         format!("Skipped {}.", study.accounting.skipped),
@@ -52,12 +55,11 @@ pub(super) fn text(study: &Study<'_>) -> String {
     lines.extend([
         String::new(),
         row("WAIT TIME", ["MEAN", "MEDIAN", "95TH PERCENTILE"].map(str::to_owned)),
-        waits("Recorded", &recorded),
-        waits("Rowen", &simulated),
+        waits("Recorded", 0),
+        waits("Rowen", 1),
     ]);
-    let harvests = study.harvests();
-    for harvest in &harvests {
-        lines.push(waits(&format!("Rowen with {}", harvest.name.to_lowercase()), &harvest.waits));
+    for (at, harvest) in (2..).zip(&harvests) {
+        lines.push(waits(&format!("Rowen with {}", harvest.name.to_lowercase()), at));
     }
     let hours = |name: &str, gpu_hours: f64, revenue: String| {
         let percent = format!("{:.1}%", study.percent_of_capacity(gpu_hours));

@@ -1,6 +1,16 @@
 //! Tests replays of exports that are small enough to calculate by hand.
 
-use super::*;
+use rowen_state::Resources;
+
+use super::{
+    backlog::{Arrival, Backlog, MAX_VISIBLE_JOBS},
+    *,
+};
+use crate::sim::{
+    Pace, World,
+    cadence::Limits,
+    jobs::{plain, uniform_fabric},
+};
 
 const HOUR_S: u64 = 3_600;
 const SETTINGS: Settings =
@@ -17,7 +27,10 @@ fn replay(jobs: &[(&str, &str, u32, [u64; 3])]) -> (Report, String) {
     let accounting = read_accounting(&text).unwrap();
     let period = Period::of(&accounting.runs).unwrap();
     let cluster = Cluster::infer(&accounting.runs).unwrap();
-    let study = Study::run(&accounting, period, &cluster, SETTINGS, &|_| {}).unwrap();
+    let steps = std::sync::Mutex::new(0);
+    let progress = |more| *steps.lock().unwrap() += more;
+    let study = Study::run(&accounting, period, &cluster, SETTINGS, &progress).unwrap();
+    assert_eq!(*steps.lock().unwrap(), 3 * jobs.len() as u64);
     (summary::report(&study), page::page(&study, "<script>.txt"))
 }
 
@@ -70,4 +83,40 @@ fn held_jobs_start_as_soon_as_gpus_are_free() {
     check(&report, "", "jobs_compared", 80.0);
     check(&report, "", "wait_mean", 1_800.0);
     check(&report, "", "used_by_jobs", 80.0);
+}
+
+/// Runs one-GPU jobs that all arrive at once on eight GPUs. Returns the planning cycles and the seconds until the end.
+fn drain(jobs: usize, duration_ms: impl Fn(usize) -> u64) -> (u64, u64) {
+    let mut world = World::new(uniform_fabric(1, 8), Pace::default());
+    world.limit_planning(Limits { quiet_interval_ms: 1_000 * HOUR_S, ..Limits::default() });
+    let arrivals = (0..jobs).map(|job| Arrival {
+        after_ms: 0,
+        group: (0, 0),
+        spec: plain(1, Resources { gpus: 1, ..Resources::default() }),
+        duration_ms: duration_ms(job),
+    });
+    Backlog::new(arrivals, 8).submit_until(&mut world, u64::MAX, &mut |world| {
+        assert!(world.cluster().queue_len() <= MAX_VISIBLE_JOBS);
+    });
+    world.run(&|_| {});
+    assert_eq!((world.failures(), world.ended().len()), (Vec::new(), jobs));
+    (world.cycles(), world.elapsed_ms() / 1_000)
+}
+
+#[test]
+fn a_backlog_shares_cycles_but_does_not_delay_short_jobs() {
+    // Jobs that end within seconds of each other need one cycle, and one more for the jobs that were held.
+    let (cycles, _) = drain(40, |job| 1_800_000 + 500 * job as u64);
+    assert!(cycles < 30, "{cycles}");
+    // Five rounds take 11 s each. An interval of one second for each waiting job would triple that.
+    let (_, seconds) = drain(40, |_| 10_000);
+    assert_eq!(seconds, 55);
+}
+
+#[test]
+fn compared_durations_share_a_unit() {
+    assert_eq!(numbers::durations([64.0, 125.0]), ["64 s", "125 s"]);
+    assert_eq!(numbers::durations([0.0, 600.0]), ["0 min", "10 min"]);
+    assert_eq!(numbers::durations([7_200.0, 9_000.0]), ["2.0 h", "2.5 h"]);
+    assert_eq!(numbers::durations([300.0, 90_000.0]), ["5 min", "1,500 min"]);
 }
