@@ -86,3 +86,36 @@ impl fmt::Display for Limits {
         f.write_str(&entries.collect::<Vec<_>>().join(","))
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use proptest::{prelude::*, test_runner::RngSeed};
+
+    use super::*;
+
+    #[test]
+    fn locked_memory_is_propagated_only_on_request() {
+        let check = |list: Option<&str>, expect: &str| {
+            let limits = Limits::select(list, |_| Some(1)).unwrap();
+            assert_eq!(limits.to_string().replace("=1", ""), expect, "{list:?}");
+        };
+        check(None, "AS,CORE,CPU,DATA,FSIZE,NOFILE,NPROC,RSS,STACK");
+        check(Some(""), "AS,CORE,CPU,DATA,FSIZE,MEMLOCK,NOFILE,NPROC,RSS,STACK,requested");
+        check(Some("all"), "AS,CORE,CPU,DATA,FSIZE,MEMLOCK,NOFILE,NPROC,RSS,STACK,requested");
+        check(Some("stack,RLIMIT_MEMLOCK"), "MEMLOCK,STACK,requested");
+        check(Some("NONE"), "requested");
+        for wrong in ["STAK", "NONE,STACK"] {
+            assert!(Limits::select(Some(wrong), |_| Some(1)).is_err(), "{wrong}");
+        }
+    }
+
+    proptest! {
+        #![proptest_config(ProptestConfig { rng_seed: RngSeed::Fixed(1), cases: 64, ..ProptestConfig::default() })]
+
+        #[test]
+        fn limits_survive_their_text(list in "((AS|CORE|CPU|RSS|MEMLOCK),){0,4}", value: u64, is_listed: bool) {
+            let limits = Limits::select(is_listed.then_some(list.as_str()), |_| Some(value)).unwrap();
+            prop_assert_eq!(Limits::parse(&format!("NEW=1,{limits}")), limits);
+        }
+    }
+}

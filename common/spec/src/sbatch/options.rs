@@ -350,6 +350,23 @@ mod tests {
     }
 
     #[test]
+    fn variables_set_options_as_in_slurm() {
+        let check = |variables: &str, expect: &str| {
+            let options = from_variables(Program::Srun, variables).0;
+            let found: Vec<_> =
+                options.iter().map(|(name, one)| format!("{name}={}", one.value)).collect();
+            assert_eq!(found.join(" "), expect, "{variables}");
+        };
+        check("SLURM_LABELIO= SLURM_UNBUFFEREDIO=2 SLURM_EXACT=off", "label= unbuffered=");
+        check("SLURM_OVERLAP=0 SLURM_EXCLUSIVE=1 SLURM_GRES=", "exclusive=");
+        check("SLURM_NTASKS=2 SLURM_NPROCS=3 SLURM_KILL_BAD_EXIT=0", "kill-on-bad-exit=0 ntasks=2");
+        check("SRUN_EXPORT_ENV=ALL SLURM_EXPORT_ENV=NONE", "export=ALL");
+        let ignored =
+            from_variables(Program::Salloc, "SLURM_HINT=a SALLOC_PROFILE=none").ignored(&[]);
+        assert_eq!(ignored.unwrap(), "these options are ignored: SLURM_HINT");
+    }
+
+    #[test]
     fn a_stronger_source_replaces_the_alternatives_of_an_option() {
         let variables = "SBATCH_MEM_PER_NODE=1G SBATCH_REQUEUE= SBATCH_WAIT=0";
         let script = read("--mem-per-cpu=2G --no-requeue -p a").unwrap().remove(0);

@@ -141,6 +141,17 @@ fn a_difference_from_slurm_produces_a_note() {
 }
 
 #[test]
+fn a_gang_has_all_listed_nodes_and_receives_sigterm_early() {
+    let (keys, script) = convert("-w n[1-3] --signal=B:TERM@8", Flags::default(), false).unwrap();
+    assert_eq!(keys["workers"], 3);
+    for (time_limit_ms, expect) in [(0, None), (10_000, Some(8_000)), (6_000, Some(3_000))] {
+        let mut spec = JobSpec { time_limit_ms, ..JobSpec::default() };
+        script.complete(&mut spec, Path::new("/"), |_| false);
+        assert_eq!(spec.signal.map(|_| spec.signal_before_ms), expect);
+    }
+}
+
+#[test]
 fn a_script_without_srun_stays_a_gang() {
     let flags = Flags { workers: Some(4), ..Flags::default() };
     let (keys, _) = convert("-N 2 --gpus=32 --signal=B:TERM@300 --mem=0", flags, false).unwrap();

@@ -38,3 +38,17 @@ impl Program {
         })
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_variable_sets_an_option_of_its_program() {
+        for program in [Program::Sbatch, Program::Srun, Program::Salloc] {
+            for (name, option) in program.variables() {
+                assert!(program.options().any(|known| known.name == option), "{name}");
+            }
+        }
+    }
+}
