@@ -46,6 +46,8 @@
 
 #[path = "scripts/goodput.rs"]
 mod goodput;
+#[path = "scripts/policy.rs"]
+mod policy;
 
 use std::{collections::BTreeMap, fs, path::Path};
 
@@ -94,6 +96,10 @@ impl World {
             }
             if let Some(lines) = goodput::query(&self.cluster, line) {
                 lines.into_iter().for_each(&mut put);
+                continue;
+            }
+            if let Some(jobs) = line.strip_prefix("needs ") {
+                jobs.split(' ').for_each(|job| put(policy::needs(&self.cluster, job)));
                 continue;
             }
             if let Some(job) = line.strip_prefix("thousand-steps ") {
@@ -174,7 +180,8 @@ impl World {
             "cordon" => Command::CordonNode { node: node(self), reason },
             "drain" => Command::DrainNode { node: node(self), reason },
             "undrain" => Command::UndrainNode(node(self)),
-            "submit" => Command::SubmitJob(job_spec(words[0], &options)),
+            "submit" => Command::SubmitJob(policy::job(job_spec(words[0], &options), &options)),
+            "policy" | "set-job" | "rerun" => policy::command(verb, words[0], &options),
             "filler" => Command::DeployFiller(filler_spec(words[0], &options)),
             "hung" => {
                 Command::Hang(AllocationId(number(words[0])), rowen_state::HangStage::Detected)
