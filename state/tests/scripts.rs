@@ -16,6 +16,7 @@
 //! report ALLOCATION[/RANK] running|ready|exit=N|lost [epoch=INDEX said=WORD ago=SECONDS]
 //! step JOB SESSION [nodes=N tasks=PER_NODE gpus=PER_TASK overlap=1]     (submit … batch=1 makes a batch job)
 //! end-step JOB STEP [exit=N]  signal-step JOB STEP SIGNAL
+//! report … and end-step … with cpu=MS    (measures one task of each step on each worker)
 //! thousand-steps JOB                     (starts and ends 1,000 steps)
 //! checkpoint ALLOCATION       goodput JOB     months     (submit … interval=S min=WORKERS array=0-1)
 //! hold-job|release-job JOB    preempting-queue NAME     guarantee QUEUE GPUS
@@ -368,6 +369,11 @@ impl World {
                 attempt: self.cluster.jobs().get(job).expect("a job").attempt,
                 spec,
             },
+            "end-step" if options.text("cpu").is_some() => StepCommand::EndMeasured(
+                id,
+                0,
+                Box::new(step_usage(0, options).and(step_usage(1, options))),
+            ),
             "end-step" => StepCommand::End(id, options.number("exit", 0) as i32),
             _ => StepCommand::Signal(id, number(words[2]) as u32),
         }
@@ -493,6 +499,10 @@ impl World {
             *report.ended_ms =
                 options.text("ago").map(|seconds| self.now_ms - number(seconds) * 1000);
             report.message = options.text("said").unwrap_or_default().into();
+            if options.text("cpu").is_some() {
+                *report.steps =
+                    (0..10).map(|session| (session, step_usage(report.rank, options))).collect();
+            }
         }
         Command::Report(reports)
     }
@@ -664,6 +674,12 @@ fn resources(options: &Options<'_>) -> Resources {
     }
 }
 
+fn step_usage(rank: u32, options: &Options<'_>) -> rowen_state::StepUsage {
+    let task =
+        rowen_state::ProcessUsage { user_ms: options.number("cpu", 0), ..Default::default() };
+    rowen_state::StepUsage::of_worker(rank, [task].into_iter())
+}
+
 /// What an outcome says: the answer unless it is a plain yes, the records, the effects.
 fn told(cluster: &Cluster, outcome: &Outcome) -> Vec<String> {
     let mut lines = Vec::new();
@@ -691,6 +707,12 @@ fn told(cluster: &Cluster, outcome: &Outcome) -> Vec<String> {
             lines.push(format!("story of {}: {}", number(key), told.sentence));
         } else if let Some(key) = record.key.strip_prefix(b"job/") {
             lines.push(format!("archived: job {}", number(key)));
+        } else if record.key.starts_with(b"step/") {
+            let step: rowen_state::JobStep = codec::decode(&record.value).expect("a step");
+            let (number, tasks, ms) = (step.id.number, step.usage.tasks, step.usage.total.user_ms);
+            lines.extend(
+                (tasks > 0).then(|| format!("archived: step {number}, {ms} ms in {tasks} tasks")),
+            );
         } else if record.key.starts_with(b"audit/") {
             let line: String = codec::decode(&record.value).expect("a line");
             let line: AuditLine = serde_json::from_str(&line).expect("JSON");

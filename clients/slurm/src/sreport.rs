@@ -241,3 +241,31 @@ impl Row {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use rowen_api::v1::{JobSpec, JobState, Resources, Task};
+
+    use super::*;
+
+    #[test]
+    fn all_attempts_count_within_the_period() {
+        // Two GPUs and four CPUs from second 10 to second 30, and again from 50 to 60.
+        let resources = Some(Resources { gpus: 2, cpus: 4, ..Resources::default() });
+        let job = Job {
+            spec: Some(JobSpec { workers: 1, resources, ..JobSpec::default() }),
+            state: JobState::Completed.into(),
+            tasks: vec![Task::default()],
+            queued_ms: 30_000,
+            bound_ms: 50_000,
+            ended_ms: 60_000,
+            gpu_ms: 60_000,
+            ..Job::default()
+        };
+        let check = |tres, period, expect| assert_eq!(allocated_ms(&job, tres, &period), expect);
+        check(Tres::Gpu, 0..100_000, 60_000);
+        check(Tres::Cpu, 0..100_000, 120_000);
+        check(Tres::Gpu, 25_000..51_000, 12_000);
+        check(Tres::Gpu, 30_000..50_000, 0);
+    }
+}

@@ -68,3 +68,29 @@ impl StepUsage {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_summary_names_the_extreme_tasks_in_any_order_of_reports() {
+        let worker = |rank, tasks: &[(u64, u64)]| {
+            let task = |&(user_ms, peak_memory_kib)| ProcessUsage {
+                user_ms,
+                system_ms: 1,
+                peak_memory_kib,
+            };
+            StepUsage::of_worker(rank, tasks.iter().map(task))
+        };
+        let (a, b, none) = (worker(0, &[(5, 70), (9, 10)]), worker(3, &[(2, 40)]), worker(4, &[]));
+        let at = |value, rank, local| Extreme { value, rank, local };
+        let expect = StepUsage {
+            tasks: 3,
+            total: ProcessUsage { user_ms: 16, system_ms: 3, peak_memory_kib: 120 },
+            cpu_ms: [at(3, 3, 0), at(10, 0, 1)],
+            memory_kib: [at(10, 0, 1), at(70, 0, 0)],
+        };
+        assert_eq!([a.and(b).and(none), none.and(b).and(a)], [expect; 2]);
+    }
+}
