@@ -100,3 +100,51 @@ fn list(names: &BTreeSet<&str>) -> String {
     });
     hostlist::compress(&names)
 }
+
+#[cfg(test)]
+mod tests {
+    use rowen_api::v1::{FabricLeaf, FabricNode};
+
+    use super::*;
+
+    /// Nodes `n8` to `n11`, two in each NVLink domain and on each leaf switch.
+    fn fabric(has_switches: bool) -> Fabric {
+        let node = |number: u32| FabricNode {
+            name: format!("n{number}"),
+            nvlink_domain: format!("rack{}", number / 2),
+            leafs: Vec::from_iter(has_switches.then(|| format!("leaf{}", number / 2))),
+            ..FabricNode::default()
+        };
+        let leaf =
+            |name: &str| FabricLeaf { name: name.into(), rail: None, spines: vec!["top".into()] };
+        Fabric {
+            nodes: (8..12).map(node).collect(),
+            leafs: vec![leaf("leaf4"), leaf("leaf5"), leaf("unused")],
+            spines: vec!["top".into()],
+        }
+    }
+
+    #[test]
+    fn a_name_or_a_host_list_selects_switches() {
+        let first = "SwitchName=leaf4 Level=0 LinkSpeed=1 Nodes=n[8-9]\n";
+        let second = "SwitchName=leaf5 Level=0 LinkSpeed=1 Nodes=n[10-11]\n";
+        let top = "SwitchName=top Level=1 LinkSpeed=1 Nodes=n[8-11] Switches=leaf[4-5]\n";
+        let check = |wanted, expect: &[&str]| {
+            assert_eq!(describe(&fabric(true), wanted).unwrap(), expect.concat());
+        };
+        check(None, &[first, second, top]);
+        check(Some("leaf5"), &[second]);
+        check(Some("n8"), &[first, top]);
+        check(Some("n[9-10]"), &[top]);
+        for unknown in ["n7", "n[7-8]", ""] {
+            assert!(describe(&fabric(true), Some(unknown)).is_err(), "{unknown}");
+        }
+    }
+
+    #[test]
+    fn a_fabric_without_switches_has_blocks() {
+        let block = "BlockName=rack5 BlockIndex=1 Nodes=n[10-11] BlockSize=2\n";
+        assert_eq!(describe(&fabric(false), Some("n11")).unwrap(), block);
+        assert!(describe(&Fabric::default(), None).is_err());
+    }
+}
