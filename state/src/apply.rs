@@ -10,6 +10,7 @@ mod blocked;
 mod calendar;
 mod care;
 mod changes;
+mod conditions;
 mod fabric;
 mod fillers;
 mod gangs;
@@ -24,6 +25,7 @@ mod jobs;
 mod join;
 mod late_ends;
 mod liveness;
+mod mail;
 mod market;
 mod nodes;
 mod old_rollout;
@@ -163,6 +165,7 @@ impl Cluster {
             | Command::RemoveToken(_)
             | Command::RevokeCertificates { .. }
             | Command::EndsTold(_)
+            | Command::MailSent(_)
             | Command::Step(_)
             | Command::SetSecret { .. }
             | Command::RemoveSecret(_)
@@ -195,6 +198,7 @@ impl Cluster {
             Command::Step(command) => self.step_command(command, outcome),
             Command::Hang(allocation, stage) => self.hang(*allocation, *stage, outcome),
             Command::EndsTold(number) => self.ends_told(*number),
+            Command::MailSent(number) => self.mail_sent(*number),
             Command::DeployFiller(spec) => self.deploy_filler(spec, &entry.principal, outcome),
             Command::ChangeFiller { filler, edit } => {
                 self.change_filler(*filler, edit, &entry.principal, outcome)

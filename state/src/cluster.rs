@@ -119,6 +119,7 @@ impl Cluster {
                 last_key: Default::default(),
                 witnesses_are_off: Default::default(),
                 restores: Default::default(),
+                mail: Default::default(),
             },
             nodes: Table::new(1),
             jobs: Table::new(2),

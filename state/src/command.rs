@@ -233,6 +233,8 @@ pub enum Command {
     Nodes(Vec<crate::NodeChange>),
     /// Adds several jobs. Each is deduplicated, answered and audited as if it were an entry of its own.
     SubmitJobs(Vec<Submission>),
+    /// The leader has sent all mail up to this number.
+    MailSent(u64),
 }
 
 /// One job of [`Command::SubmitJobs`].
@@ -292,6 +294,10 @@ impl Command {
                 Feature::StepUsage
             }
             Command::SubmitJobs(_) => Feature::BatchedSubmissions,
+            Command::MailSent(_) => Feature::Mail,
+            Command::ChangeJob { change: JobChange::Set(new), .. } if new.changes_conditions() => {
+                Feature::ConditionChanges
+            }
             Command::SubmitJob(spec) if *spec.control.tolerance_ms > 0 => Feature::Tolerance,
             Command::SetQueue(spec) if *spec.max_tolerance_ms > 0 => Feature::Tolerance,
             Command::SetQueue(spec) if spec.policy != Default::default() => Feature::QueuePolicies,

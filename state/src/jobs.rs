@@ -6,6 +6,7 @@ pub(crate) mod dependency;
 pub(crate) mod inputs;
 pub(crate) mod job;
 pub(crate) mod job_control;
+pub(crate) mod mail;
 pub(crate) mod progress;
 pub(crate) mod retry;
 pub(crate) mod shape;

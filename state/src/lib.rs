@@ -93,8 +93,10 @@ pub use jobs::dependency::{Condition, Dependency, Parent, ParentEnd};
 pub use jobs::inputs::Inputs;
 pub use jobs::job::{AttemptNodes, Hold, Job, JobEvent, JobState};
 pub use jobs::job_control::{
-    Control, HeldBy, JobChange, MAX_PARENTS, NewLimit, Settings, Signal, Signals, Warning,
+    Control, HeldBy, JobChange, MAX_COMMENT_BYTES, MAX_PARENTS, NewDependencies, NewLimit,
+    Settings, Signal, Signals, Warning, nice_penalty,
 };
+pub use jobs::mail::{MAIL_USER, Mail, MailEvent, MailTypes, is_recipient_list};
 pub use jobs::progress::{Hang, HangStage, ProgressDeadline};
 pub use jobs::retry::{Blame, Retry};
 pub use jobs::shape::{Group, LabelRule, LabelTest, NodeFilter, Packing, Shape, Spread};

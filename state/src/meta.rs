@@ -59,6 +59,8 @@ pub struct Meta {
     pub(crate) last_key: Since<4, u64>,
     pub(crate) witnesses_are_off: Since<4, bool>,
     pub(crate) restores: Since<5, Arc<Restores>>,
+    /// The numbers of the newest [`crate::Mail`], and of the last one that the leader has sent.
+    pub mail: Since<5, Ends>,
 }
 
 /// The ends of jobs are numbered from 1, so that a new leader knows for which it still has to run the operator's program.

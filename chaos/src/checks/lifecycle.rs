@@ -172,6 +172,9 @@ impl Course<'_> {
                 let limit_ms = match new.time_limit {
                     None => old.spec.time_limit_ms,
                     Some(NewLimit::To(limit_ms)) => limit_ms,
+                    Some(NewLimit::Less(ms)) => {
+                        old.spec.time_limit_ms.map(|limit_ms| limit_ms - ms)
+                    }
                     Some(NewLimit::More(ms)) => {
                         old.spec.time_limit_ms.map(|limit_ms| limit_ms + ms)
                     }

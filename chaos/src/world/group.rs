@@ -354,6 +354,7 @@ pub(crate) fn server_config(id: u64, addr: &str, timing: &Timing) -> Config {
         on_lease_event: None,
         public_offers: false,
         on_job_end: None,
+        mail_program: None,
         secret_key: None,
         public_endpoints: false,
     }

@@ -2,6 +2,7 @@
 
 mod change;
 mod policy;
+mod settings;
 mod show;
 mod steps;
 mod topology;
@@ -19,8 +20,11 @@ use crate::{Command, Outcome, host_file, print, print_version, variable};
   show job|step|node|partition|reservation|topology [NAME]
   show config
   show hostnames|hostlist|hostlistsorted [LIST]
-  hold|release|requeue|requeuehold JOBS
-  update JobId=ID TimeLimit=|JobName=|Partition=|Priority=|ArrayTaskThrottle=VALUE...
+  hold|release JOBS|Name=NAME
+  requeue|requeuehold JOBS
+  update JobId=ID KEY=VALUE...
+      ArrayTaskThrottle, Comment, Dependency, ExcNodeList, JobName, Nice, Partition,
+      Priority, StartTime, TimeLimit (also with += and -=)
   update NodeName=LIST State=DRAIN|DOWN|RESUME [Reason=TEXT]
   write batch_script ID [FILE]
   ping")]
@@ -60,6 +64,12 @@ pub(crate) async fn run(command: &mut Command) -> Outcome {
             command.client.who_am_i(Default::default()).await?;
             print("Slurmctld(primary) at rowen is UP\n")
         }
+        "top" => bail!(
+            "top is not supported; run `scontrol update JobId=ID Nice=100` for the jobs that should start later"
+        ),
+        "listpids" => bail!(
+            "listpids is not supported; run `rowen exec ID --all -- ps -ef` to list the processes on a job's nodes"
+        ),
         "version" => print_version(),
         _ => bail!(
             "invalid or unsupported keyword: {verb}; run `scontrol --help` for the supported commands"

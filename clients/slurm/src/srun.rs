@@ -27,7 +27,7 @@ use crate::{
 
 /// The options that describe a job's allocation.
 const OF_ALLOCATION: &str = "account begin comment constraint cpus-per-gpu cpus-per-task dependency exclude exclusive gpu-bind gpus \
-    gpus-per-node gpus-per-socket gpus-per-task gres hold immediate job-name mem mem-per-cpu mem-per-gpu mincpus nice \
+    gpus-per-node gpus-per-socket gpus-per-task gres hold immediate job-name mail-type mail-user mem mem-per-cpu mem-per-gpu mincpus nice \
     nodelist nodes ntasks ntasks-per-gpu ntasks-per-node overcommit partition qos quiet reservation segment signal \
     sockets-per-node spread-job time tres-per-task use-min-nodes wckey";
 /// The options of the first component that also apply to the others.

@@ -8,19 +8,22 @@ use crate::given;
 /// The condition of a dependency on all of the user's earlier jobs with the same name.
 pub const SINGLETON: &str = "singleton";
 
+/// Rejects the conditions that cannot be combined with `any`, which makes one satisfied dependency enough.
+pub fn check_alternatives(after: &[v1::Dependency], any: bool) -> Result<(), FieldError> {
+    if any && after.iter().any(|one| [SINGLETON, "same", "aftercorr"].contains(&&*one.condition)) {
+        let problem = "singleton and aftercorr cannot be alternatives";
+        return Err(FieldError::new("after", problem, "separate the dependencies with commas"));
+    }
+    Ok(())
+}
+
 /// Omits dependencies, because the caller must look up their jobs.
 pub(super) fn control_from_proto(spec: &v1::JobSpec) -> Result<Control, FieldError> {
     let warning =
         |signal| Warning { signal: signal_from_proto(signal), before_ms: spec.signal_before_ms };
-    let has = |conditions: &[&str]| {
-        spec.after.iter().any(|one| conditions.contains(&one.condition.as_str()))
-    };
-    if spec.any_dependency && has(&[SINGLETON, "same", "aftercorr"]) {
-        let problem = "singleton and aftercorr cannot be alternatives";
-        return Err(FieldError::new("after", problem, "separate the dependencies with commas"));
-    }
+    check_alternatives(&spec.after, spec.any_dependency)?;
     Ok(Control {
-        singleton: has(&[SINGLETON]).into(),
+        singleton: spec.after.iter().any(|one| one.condition == SINGLETON).into(),
         any_dependency: spec.any_dependency.into(),
         no_requeue: spec.no_requeue.into(),
         tolerance_ms: spec.tolerance_ms.into(),

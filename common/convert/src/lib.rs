@@ -13,7 +13,7 @@ use std::collections::BTreeMap;
 use rowen_api::v1;
 use rowen_state::{FieldError, Resources};
 
-pub use control::{SINGLETON, condition_from_proto, signal_from_proto};
+pub use control::{SINGLETON, check_alternatives, condition_from_proto, signal_from_proto};
 pub use fabric::{fabric_from_proto, fabric_to_proto, narrow};
 pub use filler::filler_spec_from_proto;
 pub use health::{named, policy_from_proto};

@@ -123,6 +123,12 @@ pub fn slurm_dependency(text: &str) -> Result<String, String> {
     Ok(parts.collect::<Vec<_>>().join(if text.contains('?') { "?" } else { "," }))
 }
 
+/// Parses the `Dependency=` of `scontrol update`. An empty value or 0 removes all dependencies.
+pub fn new_dependencies(text: &str) -> Result<v1::NewDependencies, String> {
+    let all = if ["", "0"].contains(&text) { Vec::new() } else { dependencies(text, "any")? };
+    Ok(v1::NewDependencies { all, any: text.contains('?') })
+}
+
 /// The number of `USR1`, `SIGUSR1` or `10`.
 pub fn signal_number(name: &str) -> Result<u32, String> {
     let signal = match name.parse::<i32>() {

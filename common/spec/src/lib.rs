@@ -46,7 +46,7 @@ pub use arguments::{
     dollars, duration, duration_text, expand_tasks, job_state, label_rule, millionths, moment,
     price, shape, size_bytes, time_limit,
 };
-pub use control::{signal_number, slurm_dependency};
+pub use control::{new_dependencies, signal_number, slurm_dependency};
 pub use document::{Source, plain_text, read_text};
 pub use environment::{Brought, brought, exported, variable};
 pub use fabric::{bare_range_notes, read_fabric, read_inventory};

@@ -8,6 +8,7 @@ mod attributes;
 mod calls;
 mod features;
 mod job;
+mod mail;
 mod moment;
 mod names;
 mod options;

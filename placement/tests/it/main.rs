@@ -11,6 +11,7 @@ mod care;
 mod cells;
 mod changes;
 mod coming;
+mod conditions;
 mod cpu_jobs;
 mod dependencies;
 mod explains;

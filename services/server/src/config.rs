@@ -36,6 +36,8 @@ pub struct Config {
     /// A command that the leader runs in `sh` when a job has ended, with the job as JSON on standard input. It should be
     /// the same on all replicas.
     pub on_job_end: Option<String>,
+    /// The program that sends the mail of `--mail-type`. The leader runs it without a shell, as Slurm runs its `MailProg`.
+    pub mail_program: Option<String>,
     /// A command that the leader runs in `sh` before a buyer gets nodes, with the lease and the nodes as JSON on standard
     /// input. It should be the same on all replicas.
     pub hand_over: Option<String>,

@@ -36,9 +36,19 @@ pub(crate) async fn notify(
     health: &Mutex<HookHealth>,
     failed: impl Fn(u32, anyhow::Error),
 ) {
+    notify_with(|| shell(program), input, health, failed).await;
+}
+
+/// Like [`notify`], for a process that the caller describes.
+pub(crate) async fn notify_with(
+    process: impl Fn() -> Command,
+    input: &str,
+    health: &Mutex<HookHealth>,
+    failed: impl Fn(u32, anyhow::Error),
+) {
     lock(health).started(boot_ms());
     for attempt in 1..=HOOK_TRIES {
-        let Err(error) = run(program, input, HOOK_LIMIT, None).await else {
+        let Err(error) = run_shell(process(), input, HOOK_LIMIT, None).await else {
             return lock(health).succeeded();
         };
         lock(health).failed(format!("{error:#}"));

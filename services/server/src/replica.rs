@@ -57,6 +57,7 @@ impl RunningReplica {
             disagreements: AtomicU64::new(0),
             failed_commands: AtomicU64::new(0),
             job_end_hook: Mutex::default(),
+            mail_hook: Mutex::default(),
             lease_event_hook: Mutex::default(),
             unready: watch::channel(Some("this replica is starting".into())).0,
             changing_timing: tokio::sync::Mutex::default(),

@@ -103,6 +103,7 @@ async fn run(
     replica.within_cluster().set_incarnation(server.view().meta().incarnation);
     beside.spawn(delivery::run(server.clone()));
     beside.spawn(services::job::ends::run(server.clone()));
+    beside.spawn(services::job::mail::run(server.clone()));
     beside.spawn(provisioning::run(server.clone()));
     beside.spawn(crate::repairs::run(server.clone()));
     beside.spawn(events::run(server.clone()));

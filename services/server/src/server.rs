@@ -80,6 +80,7 @@ pub(crate) struct Parts {
     /// How many hand-overs and hand-backs of leased nodes have failed on this replica.
     pub(crate) failed_commands: AtomicU64,
     pub(crate) job_end_hook: Mutex<HookHealth>,
+    pub(crate) mail_hook: Mutex<HookHealth>,
     pub(crate) lease_event_hook: Mutex<HookHealth>,
     /// When the newest hourly backup was written, in Unix time, or since when there is none. 0: none is to be written.
     pub(crate) backup_s: AtomicU64,

@@ -95,6 +95,7 @@ async fn group_with_peers<M: StateMachine>(
             on_lease_event: None,
             public_offers: false,
             on_job_end: None,
+            mail_program: None,
             secret_key: None,
             public_endpoints: false,
         };

@@ -3,7 +3,7 @@
 
 use rowen_planted::{Bug, planted};
 
-use crate::{Cluster, Job, JobId, JobState, Note, Outcome, Replan, Start, Wait, Why};
+use crate::{Cluster, Job, JobId, JobState, MailEvent, Note, Outcome, Replan, Start, Wait, Why};
 
 impl Cluster {
     /// Looks at every job that the entry may have blocked or unblocked. One that is cancelled here adds its own children
@@ -36,6 +36,9 @@ impl Cluster {
     /// Keeps a waiting job from the planner for a reason, or lets the planner see it if there is none. A job that waits
     /// for what can never come is cancelled.
     pub(super) fn block(&mut self, id: JobId, why: Option<Why>, outcome: &mut Outcome) {
+        if matches!(why, Some(Why::NeverSatisfied(_))) {
+            self.mail(id, MailEvent::InvalidDependency, outcome);
+        }
         let job = self.jobs.get(id).expect("the caller looked it up");
         match why {
             None if !job.blocked => return,

@@ -63,6 +63,9 @@ impl Cluster {
         {
             return Err(FieldError::invalid("id", Problem::ArrayOnHold));
         }
+        if matches!(change, JobChange::Set(new) if new.after.is_some() || new.begin_ms.is_some()) {
+            return Err(FieldError::invalid("id", Problem::OnlyWholeArray));
+        }
         let adds_row =
             *change != JobChange::Cancel && self.task_of(task.array, task.index).is_none();
         if adds_row
@@ -107,11 +110,18 @@ impl Cluster {
         {
             return Err(FieldError::invalid("time_limit", Problem::NoTimeLimitToExtend).into());
         }
+        if let Some(NewLimit::Less(ms)) = settings.time_limit
+            && job.spec.time_limit_ms.is_none_or(|limit_ms| limit_ms <= ms)
+        {
+            return Err(FieldError::invalid("time_limit", Problem::ReductionExceedsLimit).into());
+        }
         if settings.throttle.is_some() && job.array.is_none() {
             return Err(FieldError::invalid("throttle", Problem::NotAnArray).into());
         }
-        let spec = with(job, settings);
+        let mut spec = with(job, settings);
+        self.write_conditions(job, settings, &mut spec);
         spec.validate()?;
+        self.check_conditions(job, settings, &spec)?;
         let moves = spec.queue != job.spec.queue;
         if moves {
             if !job.state.waits() {
@@ -221,14 +231,21 @@ impl Cluster {
         if spec.queue != old.queue && settings.time_limit.is_none() {
             self.limit_moved_job(&mut spec);
         }
+        self.write_conditions(job, settings, &mut spec);
         let own_rules = spec.shape.nodes.labels.len();
         match spec.queue == old.queue {
             true => spec.shape.nodes.labels.clone_from(&old.shape.nodes.labels),
             false => spec = self.in_its_pool(&spec),
         }
-        // The GPUs that are held for it were chosen for its old queue and time limit.
-        if spec.queue != old.queue || spec.time_limit_ms != old.time_limit_ms {
+        // The GPUs that are held for it were chosen for its old queue, time limit and nodes.
+        if spec.queue != old.queue
+            || spec.time_limit_ms != old.time_limit_ms
+            || spec.shape.nodes.exclude != old.shape.nodes.exclude
+        {
             self.let_go(id, &Why::Changed, outcome);
+        }
+        if settings.after.is_some() || settings.begin_ms.is_some() {
+            self.unlist_conditions(id);
         }
         self.unqueue(id);
         self.count_change(&old, &spec);
@@ -236,6 +253,9 @@ impl Cluster {
         job.pool_rules = (spec.shape.nodes.labels.len() - own_rules) as u32;
         if let Some((array, new)) = job.array.as_mut().zip(spec.control.array.as_ref()) {
             array.spec.at_once = new.at_once;
+        }
+        if settings.after.is_some() {
+            job.mailed.remove(crate::MailEvent::InvalidDependency);
         }
         job.spec = Arc::new(spec);
         self.withdraw_warning(id);
@@ -296,8 +316,11 @@ fn for_task(change: &JobChange, task: &Job) -> Option<JobChange> {
         JobChange::Release => task.on_hold.map(|_| change.clone()),
         JobChange::Signal(_) => task.state.has_gpus().then(|| change.clone()),
         JobChange::Set(settings) => {
-            let queue = settings.queue.clone().filter(|_| task.state.waits());
-            let own = Settings { queue, throttle: None.into(), ..settings.clone() };
+            let mut own =
+                Settings { throttle: None.into(), after: None.into(), ..settings.clone() };
+            if !task.state.waits() {
+                (own.queue, own.begin_ms, own.exclude) = Default::default();
+            }
             (own != Settings::default() && !is_last(task)).then_some(JobChange::Set(own))
         }
     }
@@ -321,6 +344,7 @@ fn with(job: &Job, settings: &Settings) -> JobSpec {
         None => spec.time_limit_ms,
         Some(NewLimit::To(limit_ms)) => limit_ms,
         Some(NewLimit::More(ms)) => spec.time_limit_ms.map(|limit_ms| limit_ms.saturating_add(ms)),
+        Some(NewLimit::Less(ms)) => spec.time_limit_ms.map(|limit_ms| limit_ms.saturating_sub(ms)),
     };
     spec
 }

@@ -4,7 +4,7 @@ use rowen_planted::{Bug, planted};
 
 use crate::{
     Allocation, AllocationId, Asker, AttemptNodes, Cluster, Feature, JobId, JobKind, JobState,
-    Loss, Moment, NodeId, Note, Outcome, Owner, Place, StopReason, Task, TaskPhase, Why,
+    Loss, MailEvent, Moment, NodeId, Note, Outcome, Owner, Place, StopReason, Task, TaskPhase, Why,
     queues::queue::Charge,
 };
 
@@ -32,6 +32,7 @@ impl Cluster {
         job.held_ms = job.hold.take().map(|hold| hold.since_ms);
         (job.bound_ms, job.running_ms) = (Some(now_ms), None);
         (job.exit_code, job.stopping, job.signals) = (0, None, None);
+        job.mailed = Default::default();
         let spec = job.spec.clone();
         let attempt = job.attempt;
         // A buyer's job must have ended when his notice is over.
@@ -73,6 +74,7 @@ impl Cluster {
         self.bind(bound, outcome);
         self.set_job_state(id, JobState::Starting);
         self.say(id, Note::Bound { attempt, why: why.clone() }, outcome);
+        self.mail(id, MailEvent::Begin, outcome);
         if let Some(at_ms) = self.jobs.get(id).and_then(|job| self.preempted_for_lease_ms(job)) {
             self.tell(id, Note::LeavesForLease { at_ms }, outcome);
         }
@@ -118,6 +120,9 @@ impl Cluster {
             self.say(id, Note::Stops(why.clone()), outcome);
             self.stop(allocation, reason, outcome);
             self.warn_of_stop(id, reason, outcome);
+            if reason == StopReason::TimeLimit {
+                self.mail(id, MailEvent::Limit, outcome);
+            }
         }
         if reason.is_loss() {
             self.keep_rest(id, outcome);
@@ -299,6 +304,9 @@ impl Cluster {
                 self.end_job(job_id, JobState::Failed, why, outcome);
             }
             Some(_) => nodes.extend(self.next_attempt(job_id, why, outcome)),
+        }
+        if self.jobs.get(job_id).is_some_and(|job| job.state.waits()) {
+            self.mail(job_id, MailEvent::Requeue, outcome);
         }
         self.advance_holds(&nodes, outcome);
     }

@@ -164,11 +164,29 @@ impl Cluster {
                 let why = Why::Requeued(self.asker(principal));
                 for id in self.tasks_of(id).map(|task| task.id).chain([id]).collect::<Vec<_>>() {
                     self.stop_gang(id, StopReason::Requeued, &why, outcome);
+                    self.requeue_at_limit(id, &why, outcome);
                 }
+                Ok(Reply::Done)
+            }
+            JobState::Stopping if self.can_requeue_at_limit(job) => {
+                self.requeue_at_limit(id, &Why::Requeued(self.asker(principal)), outcome);
                 Ok(Reply::Done)
             }
             JobState::Queued | JobState::Holding => Err(Refusal::JobWaits(id)),
             _ => Err(Refusal::JobStops(id)),
+        }
+    }
+
+    fn can_requeue_at_limit(&self, job: &Job) -> bool {
+        job.stopping == Some(StopReason::TimeLimit) && self.has(Feature::RequeueAtLimit)
+    }
+
+    /// Lets a job that is stopping at its time limit run again, as scripts request in their SIGTERM handlers. The
+    /// attempt keeps its deadline.
+    fn requeue_at_limit(&mut self, id: JobId, why: &Why, outcome: &mut Outcome) {
+        if self.jobs.get(id).is_some_and(|job| self.can_requeue_at_limit(job)) {
+            self.jobs.get_mut(id).expect("looked up above").stopping = Some(StopReason::Requeued);
+            self.say(id, Note::Stops(why.clone()), outcome);
         }
     }
 
@@ -213,6 +231,7 @@ impl Cluster {
         let inputs = self.take_inputs(id);
         self.forget_texts(id);
         self.set_job_state(id, state);
+        self.mail_end(id, outcome);
         let job = self.jobs.get(id).expect("it was just changed").clone();
         if job.number > 0 {
             let key = Cluster::number_key(&job.spec.tenant, job.number);

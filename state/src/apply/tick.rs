@@ -1,6 +1,6 @@
 //! Handles a tick, the log entry that drives time-based work. A tick:
 //!
-//! - Warns and stops jobs at their time limits, and unblocks jobs whose start time has arrived.
+//! - Warns, mails and stops jobs at their time limits, and unblocks jobs whose start time has arrived.
 //! - Releases pending placements whose victims have not stopped in time.
 //! - Returns recovered GPUs and links to service, and moves cells off nodes that are out of service.
 //! - Advances the repairs and probations of nodes, and starts idle checks.
@@ -41,6 +41,7 @@ impl Cluster {
         }
         for id in timed {
             self.warn_of_limit(id, outcome);
+            self.mail_time_used(id, outcome);
             let job = self.jobs.get(id).expect("a job with a deadline is live");
             match job.state {
                 JobState::Running if job.limit_ms().is_some_and(|limit_ms| now_ms >= limit_ms) => {

@@ -80,6 +80,7 @@ impl Command {
             Command::Trade(trade) => self::trade(trade),
             Command::Hosting(command) => hosting(command),
             Command::EndsTold(number) => format!("ends of jobs are told up to {number}"),
+            Command::MailSent(number) => format!("mail is sent up to {number}"),
             Command::Vouching(Vouching::SetEnabled(true)) => "turn witnesses on".into(),
             Command::Vouching(Vouching::SetEnabled(false)) => "turn witnesses off".into(),
             Command::Vouching(Vouching::Update(all)) => {
@@ -119,7 +120,18 @@ fn care(command: &Care) -> String {
 }
 
 fn job_change(change: &JobChange) -> String {
-    let Settings { name, queue, priority, time_limit, throttle } = match change {
+    let Settings {
+        name,
+        queue,
+        priority,
+        time_limit,
+        throttle,
+        after,
+        begin_ms,
+        exclude,
+        nice,
+        comment,
+    } = match change {
         JobChange::Cancel => return "cancel".into(),
         JobChange::Requeue => return "requeue".into(),
         JobChange::Hold => return "hold".into(),
@@ -131,6 +143,7 @@ fn job_change(change: &JobChange) -> String {
         NewLimit::To(None) => "no time limit".to_owned(),
         NewLimit::To(Some(ms)) => format!("time limit {} s", ms / 1_000),
         NewLimit::More(ms) => format!("time limit +{} s", ms / 1_000),
+        NewLimit::Less(ms) => format!("time limit -{} s", ms / 1_000),
     });
     let parts = [
         name.as_ref().map(|name| format!("name {name}")),
@@ -138,6 +151,11 @@ fn job_change(change: &JobChange) -> String {
         priority.map(|priority| format!("priority {priority}")),
         limit,
         throttle.map(|tasks| format!("throttle {tasks}")),
+        after.as_ref().map(|new| format!("dependencies ({})", new.parents.len())),
+        begin_ms.map(|ms| format!("start time {ms}")),
+        exclude.as_ref().map(|names| format!("excluded nodes ({})", names.len())),
+        nice.map(|nice| format!("nice {nice}")),
+        comment.as_ref().map(|_| "comment".to_owned()),
     ];
     format!("set {}", parts.into_iter().flatten().collect::<Vec<_>>().join(", "))
 }

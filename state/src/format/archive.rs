@@ -57,6 +57,11 @@ impl Cluster {
         [b"end/", &number.to_be_bytes()[..]].concat()
     }
 
+    /// The archive's key of the [`crate::Mail`] with this number.
+    pub fn mail_key(number: u64) -> Vec<u8> {
+        [b"mail/", &number.to_be_bytes()[..]].concat()
+    }
+
     /// The archive's key of a line of the audit.
     pub fn audit_key(number: u64) -> Vec<u8> {
         [b"audit/", &number.to_be_bytes()[..]].concat()

@@ -237,6 +237,13 @@ features! {
         ImexChannels,
         /// The CPU time and memory of each step and of a batch script are recorded.
         StepUsage,
+        /// A job that is stopping at its time limit can be requeued.
+        RequeueAtLimit,
+        /// A job's dependencies, start time, excluded nodes, nice value and comment can change, and its time limit can
+        /// be reduced by an amount.
+        ConditionChanges,
+        /// Jobs can request mail.
+        Mail,
     }
 }
 

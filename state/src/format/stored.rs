@@ -211,5 +211,5 @@ macro_rules! unchanged {
 }
 
 // A line of the audit is stored as text, because the next line contains its hash.
-unchanged! { AttemptNodes, FillerEvent, JobId, JobStep, String }
-lines! { AttemptNodes, FillerEvent, Job, JobEvent, JobId, JobStep, String }
+unchanged! { AttemptNodes, FillerEvent, JobId, JobStep, String, crate::Mail }
+lines! { AttemptNodes, FillerEvent, Job, JobEvent, JobId, JobStep, String, crate::Mail }

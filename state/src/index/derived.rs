@@ -234,6 +234,19 @@ impl Cluster {
         }
     }
 
+    /// Removes the entries for a job's start time and dependencies, before these change.
+    pub(crate) fn unlist_conditions(&mut self, id: JobId) {
+        let spec = self.jobs.get(id).expect("the job exists").spec.clone();
+        if let Some(at_ms) = spec.control.begin_ms {
+            self.derived.begins.remove(&(at_ms, id));
+        }
+        for parent in spec.control.after.iter().map(|one| one.parent.job) {
+            if self.derived.children.remove(&(parent, id)).is_some() {
+                self.list_ended(parent);
+            }
+        }
+    }
+
     /// Takes a job out of the queue before its priority changes.
     pub(crate) fn unqueue(&mut self, id: JobId) {
         let turn = turn(self.jobs.get(id).expect("the job exists"));

@@ -100,7 +100,8 @@ pub struct Job {
     /// What is held for the next attempt. A job has a hold while it is [`JobState::Holding`]. It may also have one
     /// while its present attempt is [`JobState::Stopping`].
     pub hold: Option<Hold>,
-    /// Why its attempt is being ended. The first reason stays if others follow, except that a cancel replaces it.
+    /// Why its attempt is being ended. The first reason stays if others follow, except that a cancel replaces it, and
+    /// a requeue replaces the time limit.
     pub stopping: Option<StopReason>,
     /// When it was submitted.
     pub submitted_ms: u64,
@@ -156,6 +157,8 @@ pub struct Job {
     pub steps: crate::Since<4, u32>,
     /// How its GPU time was spent, from its first attempt on. Read it with [`crate::Cluster::goodput_of`].
     pub goodput: crate::Since<4, Option<Box<crate::JobGoodput>>>,
+    /// The events of the current attempt, or of the whole array, for which mail has been requested.
+    pub mailed: crate::Since<5, crate::MailTypes>,
 }
 
 /// The nodes on which the workers of an earlier attempt ran, by rank. Their logs are still there.
@@ -203,7 +206,8 @@ impl Job {
             JobState::Holding => Some(self.hold.as_ref().map_or(0, |hold| hold.deadline_ms)),
             JobState::Running => {
                 let warning_ms = self.spec.control.warning.map_or(0, |warning| warning.before_ms);
-                Some(self.limit_ms()?.saturating_sub(warning_ms))
+                let mail_ms = self.next_limit_mail().map_or(u64::MAX, |(_, at_ms)| at_ms);
+                Some(self.limit_ms()?.saturating_sub(warning_ms).min(mail_ms))
             }
             _ => None,
         }
@@ -239,6 +243,7 @@ impl Job {
             inputs: None.into(),
             steps: 0.into(),
             goodput: None.into(),
+            mailed: Default::default(),
             spec,
             state: JobState::Queued,
             reason: Note::Submitted,

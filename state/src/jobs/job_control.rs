@@ -1,6 +1,8 @@
 //! Job control settings: when a job may start, what happens at its time limit, and changes after submission. Requires
 //! cluster version 3.
 
+use std::{collections::BTreeSet, sync::Arc};
+
 use serde::{Deserialize, Serialize};
 
 use crate::{
@@ -13,6 +15,13 @@ use crate::{
 pub const MAX_PARENTS: usize = 1_000;
 /// The most of them that are looked at for each task of an array.
 const MAX_PAIRED: usize = 8;
+/// The longest comment that a change can set.
+pub const MAX_COMMENT_BYTES: usize = 1_024;
+
+/// How much Slurm's nice value lowers a job's priority: by 1 for each 100, and at most by the default priority.
+pub fn nice_penalty(nice: u64) -> u32 {
+    nice.div_ceil(100).min(50) as u32
+}
 
 /// When a job may start, how many tasks it stands for, and what happens at its time limit.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -121,6 +130,39 @@ pub struct Settings {
     pub time_limit: Option<NewLimit>,
     /// How many tasks of an array may run at once. 0 removes the limit.
     pub throttle: Since<4, Option<u32>>,
+    /// Its dependencies, which can change until its first attempt starts.
+    pub after: Since<5, Option<Arc<NewDependencies>>>,
+    /// Its earliest start, as a Unix time. 0 removes the start time.
+    pub begin_ms: Since<5, Option<u64>>,
+    /// The nodes that it must not use. The set is shared, because a change to many jobs copies the settings.
+    pub exclude: Since<5, Option<Arc<BTreeSet<String>>>>,
+    /// Its Slurm nice value. Unless `priority` is set, the priority changes by the difference in [`nice_penalty`].
+    pub nice: Since<5, Option<u32>>,
+    /// Its Slurm comment. An empty string removes the comment.
+    pub comment: Since<5, Option<String>>,
+}
+
+impl Settings {
+    /// Whether the change needs [`crate::Feature::ConditionChanges`].
+    pub(crate) fn changes_conditions(&self) -> bool {
+        self.after.is_some()
+            || self.begin_ms.is_some()
+            || self.exclude.is_some()
+            || self.nice.is_some()
+            || self.comment.is_some()
+            || matches!(self.time_limit, Some(NewLimit::Less(_)))
+    }
+}
+
+/// The dependencies that replace those of a job. The default removes them all.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct NewDependencies {
+    /// See [`Control::after`].
+    pub parents: Vec<Dependency>,
+    /// See [`Control::any_dependency`].
+    pub any: bool,
+    /// See [`Control::singleton`].
+    pub singleton: bool,
 }
 
 /// A new time limit.
@@ -130,6 +172,8 @@ pub enum NewLimit {
     To(Option<u64>),
     /// So many milliseconds more than it has.
     More(u64),
+    /// The current limit minus this many milliseconds.
+    Less(u64),
 }
 
 impl Control {

@@ -157,4 +157,8 @@ pub enum Problem {
     ToleranceForBuyer,
     TimeOverLimit { queue: String, limit_ms: u64 },
     AccountNotAllowed { queue: String, account: String },
+    DependencyCycle,
+    OnlyWholeArray,
+    NotSlurmJob,
+    ReductionExceedsLimit,
 }

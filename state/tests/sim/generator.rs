@@ -1,5 +1,6 @@
 //! Generates the next random command from the seed and the current state, so that sequences reach deep states.
 
+mod changes;
 mod nodes;
 
 use rowen_state::{
@@ -250,6 +251,9 @@ impl Generator {
             15..=20 => self.draw_filler_command(cluster)?,
             21..=29 => self.draw_node_command(cluster)?,
             30..=35 => ("tick", Command::Tick, Expect::Any),
+            36..=43 if cluster.has(rowen_state::Feature::ConditionChanges) => {
+                self.draw_change(cluster)?
+            }
             36..=64 => self.draw_reports(cluster)?,
             65..=70 => self.draw_stale_report(cluster)?,
             71..=90 => self.draw_plan(cluster),

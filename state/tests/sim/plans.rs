@@ -277,6 +277,7 @@ impl Draft<'_> {
         let model = job.spec.resources.gpu_model.as_ref();
         model.is_none_or(|model| *model == node.gpu_model)
             && (models.is_empty() || models.contains(&node.gpu_model))
+            && !job.spec.shape.nodes.exclude.contains(&node.name)
             && self.cluster.spare_of(node.id).is_none_or(|other| other == job.id)
     }
 

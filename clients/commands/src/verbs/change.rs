@@ -71,7 +71,14 @@ pub(super) async fn release(session: &mut Session, args: JobIdsArgs) -> Outcome 
 /// `job set`.
 pub(super) async fn set(session: &mut Session, args: SetArgs) -> Outcome {
     let SetArgs { ids, priority, time_limit, queue, name, throttle, choice } = args;
-    let settings = Change::Set(JobSettings { name, queue, priority, time_limit, throttle });
+    let settings = Change::Set(JobSettings {
+        name,
+        queue,
+        priority,
+        time_limit,
+        throttle,
+        ..Default::default()
+    });
     bulk::apply(session, JobIdsArgs { ids, choice: choice.into() }, Action::new(settings)).await
 }
 

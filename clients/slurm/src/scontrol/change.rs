@@ -1,19 +1,26 @@
 //! The `scontrol` commands that change jobs and nodes.
 
+use std::collections::BTreeSet;
+
 use anyhow::{Context as _, bail, ensure};
 use rowen_api::v1::{
-    CordonNodeRequest, DrainNodeRequest, GetJobRequest, JobSettings, JobState, RequeueJobRequest,
-    UndrainNodeRequest, change_jobs_request::Change, job_settings::TimeLimit,
+    ChangeJobRequest, CordonNodeRequest, DescribeQueuesRequest, DrainNodeRequest, GetJobRequest,
+    JobSettings, JobState, RequeueJobRequest, UndrainNodeRequest, change_job_request,
+    change_jobs_request::Change,
 };
-use rowen_spec::sbatch::{job_name, site_name, values};
 use rowen_topology::hostlist;
 use tokio::signal::unix::{SignalKind, signal};
 
+use super::settings;
 use crate::{
     Command, Outcome,
-    jobs::{INVALID_ID, Selector},
+    jobs::{self, Filter, INVALID_ID, Selector},
+    record::{Record, State, records},
     scancel,
 };
+
+/// The first cluster version that can change a job's dependencies, start time and Slurm attributes.
+const CONDITIONS_VERSION: u32 = 5;
 
 fn targets(words: &[String]) -> anyhow::Result<Vec<String>> {
     let without_key = |word: &String| {
@@ -41,7 +48,35 @@ async fn apply(command: &mut Command, ids: &[String], change: Change) -> Outcome
 }
 
 pub(super) async fn hold(command: &mut Command, words: &[String], is_held: bool) -> Outcome {
-    apply(command, &targets(words)?, Change::Hold(is_held)).await
+    let (mut ids, mut others) = (Vec::new(), Vec::new());
+    for word in words {
+        match word.split_once('=') {
+            Some((key, name)) if ["name", "jobname"].contains(&&*key.to_ascii_lowercase()) => {
+                ids.extend(pending_named(command, name).await?)
+            }
+            _ => others.push(word.clone()),
+        }
+    }
+    if ids.is_empty() || !others.is_empty() {
+        ids.extend(targets(&others)?);
+    }
+    apply(command, &ids, Change::Hold(is_held)).await
+}
+
+/// The pending jobs and arrays with a name. As in `scancel`, only an operator selects the jobs of other users.
+async fn pending_named(command: &mut Command, name: &str) -> anyhow::Result<Vec<String>> {
+    let rights = command.client.who_am_i(Default::default()).await?.rights;
+    let filter = Filter {
+        is_mine: !rights.iter().any(|right| right == "operate"),
+        names: vec![name.to_owned()],
+        states: Some(vec![State::Pending]),
+        ..Filter::default()
+    };
+    let jobs = jobs::active(&mut command.client, filter.choice(), true).await?;
+    let selected = filter.apply(records(&jobs), Record::state);
+    let ids: BTreeSet<u64> = selected.iter().map(Record::array_id).collect();
+    ensure!(!ids.is_empty(), "no pending job is named {name:?}");
+    Ok(ids.iter().map(u64::to_string).collect())
 }
 
 pub(super) async fn requeue(command: &mut Command, words: &[String], holds: bool) -> Outcome {
@@ -61,14 +96,12 @@ pub(super) async fn requeue(command: &mut Command, words: &[String], holds: bool
                     .client
                     .get_job(GetJobRequest { id: id.clone(), at_leader: true })
                     .await?;
-                let is_final = job
-                    .why
-                    .as_ref()
-                    .is_some_and(|why| ["cancelled", "time_limit"].contains(&why.code.as_str()));
-                let restarts = job
-                    .spec
-                    .as_ref()
-                    .is_some_and(|spec| !spec.no_requeue && spec.kind != "interactive");
+                let code = job.why.as_ref().map_or("", |why| &why.code);
+                let is_final =
+                    ["cancelled", "completed", "time_limit", "worker_failed"].contains(&code);
+                let restarts = job.spec.as_ref().is_some_and(|spec| {
+                    (!spec.no_requeue || code == "requeued") && spec.kind != "interactive"
+                });
                 let is_denied = matches!(&error, rowen_client::CallError::Refused { status } if status.code() == tonic::Code::PermissionDenied);
                 if job.state() != JobState::Stopping || is_final || !restarts || is_denied {
                     return Err(error.into());
@@ -101,7 +134,7 @@ pub(super) async fn update(command: &mut Command, words: &[String]) -> Outcome {
         pairs.iter().position(|(key, _)| keys.contains(&key.as_str())).map(|at| pairs.remove(at).1)
     };
     if let Some(ids) = take(&["jobid", "job"]) {
-        return apply(command, &targets(&[ids])?, Change::Set(settings(&pairs)?)).await;
+        return update_jobs(command, &targets(&[ids])?, settings::parse(&pairs)?).await;
     }
     let list = take(&["nodename", "node"])
         .context("only jobs and nodes can be updated; use JobId=ID or NodeName=LIST")?;
@@ -130,27 +163,27 @@ pub(super) async fn update(command: &mut Command, words: &[String]) -> Outcome {
     Ok(0)
 }
 
-fn settings(pairs: &[(String, String)]) -> anyhow::Result<JobSettings> {
-    ensure!(!pairs.is_empty(), "No changes specified");
-    let mut settings = JobSettings::default();
-    for (key, value) in pairs {
-        let number = || value.parse().with_context(|| format!("Invalid {key} value: {value}"));
-        let ms = |text: &str| {
-            let seconds = values::seconds(text).map_err(anyhow::Error::msg)?;
-            anyhow::Ok(seconds.unwrap_or(0).next_multiple_of(60) * 1_000)
-        };
-        match (key.as_str(), value.strip_prefix('+')) {
-            ("jobname" | "name", _) => settings.name = Some(job_name(value)),
-            ("partition", _) => settings.queue = Some(site_name(value)),
-            ("priority", _) => settings.priority = Some(number()?),
-            ("arraytaskthrottle", _) => settings.throttle = Some(number()?),
-            ("timelimit", Some(more)) => {
-                settings.time_limit = Some(TimeLimit::MoreTimeMs(ms(more)?))
-            }
-            ("timelimit+", _) => settings.time_limit = Some(TimeLimit::MoreTimeMs(ms(value)?)),
-            ("timelimit", None) => settings.time_limit = Some(TimeLimit::TimeLimitMs(ms(value)?)),
-            _ => bail!("Update of this parameter is not supported: {key}"),
+async fn update_jobs(command: &mut Command, ids: &[String], new: JobSettings) -> Outcome {
+    if settings::are_recent(&new) {
+        let request =
+            DescribeQueuesRequest { queues: vec!["default".into()], ..Default::default() };
+        let cluster = command.client.describe_queues(request).await?;
+        ensure!(
+            cluster.is_some_and(|cluster| cluster.cluster_version >= CONDITIONS_VERSION),
+            "the cluster runs an older build, which does not support this change; upgrade it first"
+        );
+    }
+    if new.after.is_none() {
+        return apply(command, ids, Change::Set(new)).await;
+    }
+    let mut code = 0;
+    for id in ids {
+        let change = Some(change_job_request::Change::Set(new.clone()));
+        let request = ChangeJobRequest { request: None, id: id.clone(), change };
+        if let Err(error) = command.client.change_job(request).await {
+            command.say(&format!("error: cannot update job {id}: {error}"));
+            code = 1;
         }
     }
-    Ok(settings)
+    Ok(code)
 }

@@ -179,6 +179,9 @@ fn job(job: &Record<'_>, has_details: bool) -> Lines {
         pairs!("WorkDir" = &spec.working_dir),
     ]);
     lines.extend(job.attribute("comment").map(|comment| pairs!("Comment" = comment)));
+    lines.extend(job.attribute("mail-type").map(|types| {
+        pairs!("MailUser" = job.attribute("mail-user").unwrap_or(job.user()), "MailType" = types)
+    }));
     lines.extend(job.attribute("SLURM_JOB_RESERVATION").map(|name| pairs!("Reservation" = name)));
     if !spec.output.is_empty() {
         lines.extend([

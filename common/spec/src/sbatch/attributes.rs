@@ -10,14 +10,13 @@ use super::{
 };
 
 /// The options whose values are stored as written, and their attributes.
-const OF_JOB: [(&str, &str); 10] = [
+const OF_JOB: [(&str, &str); 9] = [
     ("account", "SLURM_JOB_ACCOUNT"),
     ("comment", "comment"),
     ("constraint", "SLURM_JOB_CONSTRAINTS"),
     ("container-mounts", "container-mounts"),
     ("container-workdir", "container-workdir"),
     ("dependency", "SLURM_JOB_DEPENDENCY"),
-    ("nice", "nice"),
     ("qos", "SLURM_JOB_QOS"),
     ("reservation", "SLURM_JOB_RESERVATION"),
     ("wckey", "wckey"),

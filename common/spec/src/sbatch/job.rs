@@ -21,9 +21,9 @@ use crate::{Problem, control::slurm_dependency};
 /// which would make them harder to place.
 const USUAL_GPUS: u32 = 8;
 const MAX_PROCESSES: u32 = 64;
-/// The priority of a job without `--nice`, and how much of `--nice` lowers the priority by one.
-const PRIORITY: u64 = 50;
-const NICE_PER_PRIORITY: u64 = 100;
+/// The priority of a job without `--nice`, and the value of a bare `--nice`.
+const PRIORITY: u32 = 50;
+const DEFAULT_NICE: u64 = 100;
 
 /// The job that the options request.
 #[derive(Debug, Default)]
@@ -53,6 +53,8 @@ pub(super) fn asked(
         Ok(allocation) => reader.resources(&allocation),
         Err(problem) => problems.push(problem),
     }
+    let mail = super::mail::attributes(options, cluster, &mut reader.asked.notes);
+    reader.asked.attributes.extend(mail);
     let parts =
         [Reader::times, Reader::start, Reader::streams, Reader::placement, Reader::container];
     problems.extend(parts.into_iter().filter_map(|part| part(&mut reader).err()));
@@ -307,7 +309,7 @@ impl Reader<'_> {
             self.put("hold", "hold", true);
         }
         let nice = |text: &str| match text {
-            "" => Ok(NICE_PER_PRIORITY),
+            "" => Ok(DEFAULT_NICE),
             text => text
                 .parse()
                 .map_err(|_| format!("{text:?} is not supported; use 0 or a positive number")),
@@ -315,7 +317,8 @@ impl Reader<'_> {
         if self.request.is_batch
             && let Some(nice) = self.options.read("nice", nice)?
         {
-            self.put("priority", "nice", PRIORITY.saturating_sub(nice.div_ceil(NICE_PER_PRIORITY)));
+            self.put("priority", "nice", PRIORITY - rowen_state::nice_penalty(nice));
+            self.asked.attributes.insert("nice".into(), nice.to_string());
         }
         Ok(())
     }

@@ -138,8 +138,17 @@ impl Options {
         for group in ALTERNATIVES.iter().filter(|group| group.iter().any(|one| stronger.has(one))) {
             self.0.retain(|name, _| !group.contains(name));
         }
-        self.0.extend(stronger.0);
+        stronger.0.into_values().for_each(|given| self.insert(given));
         self
+    }
+
+    /// Replaces an option's earlier value, except that the values of `--mail-type` add up, as in Slurm.
+    fn insert(&mut self, mut given: Given) {
+        let name = given.known.name;
+        if let Some(earlier) = self.0.remove(name).filter(|_| name == "mail-type") {
+            given.value = earlier.value + "," + &given.value;
+        }
+        self.0.insert(name, given);
     }
 
     /// A copy that has only the named options.
@@ -234,7 +243,7 @@ impl Options {
             }
         };
         let mut insert = |known: &'static Known, value: String| {
-            self.0.insert(known.name, Given { known, value, line: *line, variable: None });
+            self.insert(Given { known, value, line: *line, variable: None });
         };
         if let Some(long) = text.strip_prefix("--") {
             let (name, value) = long.split_once('=').map_or((long, None), |(a, b)| (a, Some(b)));

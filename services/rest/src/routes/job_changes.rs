@@ -57,7 +57,8 @@ impl JobSettingsRequest {
     fn message(self) -> Result<v1::JobSettings> {
         let JobSettingsRequest { name, queue, priority, time_limit, throttle } = self;
         let time_limit = parsed("time_limit", time_limit.as_deref(), rowen_spec::time_limit)?;
-        let settings = v1::JobSettings { name, queue, priority, time_limit, throttle };
+        let settings =
+            v1::JobSettings { name, queue, priority, time_limit, throttle, ..Default::default() };
         if settings == v1::JobSettings::default() {
             return Err(Error::invalid("body", "specify at least one setting"));
         }

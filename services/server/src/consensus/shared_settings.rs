@@ -30,6 +30,7 @@ pub(crate) fn digests(config: &Config) -> BTreeMap<String, u64> {
         ("hand_over", text(&config.hand_over)),
         ("join_tokens", config.join_tokens.then(Vec::new)),
         ("login", text(&config.login.as_ref().map(|login| format!("{login:?}")))),
+        (Cluster::MAIL_SETTING, text(&config.mail_program)),
         ("on_job_end", text(&config.on_job_end)),
         ("on_lease_event", text(&config.on_lease_event)),
         ("repair", text(&config.repair)),

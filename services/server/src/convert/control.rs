@@ -1,9 +1,11 @@
 //! Converts job control options and task resource usage.
 
+use std::sync::Arc;
+
 use rowen_api::v1::{self, change_job_request::Change, job_settings::TimeLimit};
-use rowen_convert::signal_from_proto;
+use rowen_convert::{hosts, signal_from_proto};
 use rowen_state::{
-    Dependency, JobChange, NewLimit, ProgressDeadline, Settings, Signal, Usage, Words,
+    Dependency, FieldError, JobChange, NewLimit, ProgressDeadline, Settings, Signal, Usage, Words,
 };
 
 use super::{
@@ -20,25 +22,34 @@ pub(super) fn dependency_to_proto(one: &Dependency, words: Words<'_>) -> v1::Dep
     v1::Dependency { condition: one.parent.condition.as_str().to_owned(), job }
 }
 
-pub(crate) fn change_from_proto(change: Change) -> JobChange {
-    match change {
+/// Omits new dependencies, because the caller must look up their jobs.
+pub(crate) fn change_from_proto(change: Change) -> Result<JobChange, FieldError> {
+    Ok(match change {
         Change::Hold(true) => JobChange::Hold,
         Change::Hold(false) => JobChange::Release,
         Change::Signal(signal) => JobChange::Signal(signal_from_proto(signal)),
-        Change::Set(v1::JobSettings { name, queue, priority, time_limit, throttle }) => {
-            let time_limit = time_limit.map(|limit| match limit {
+        Change::Set(new) => {
+            let time_limit = new.time_limit.map(|limit| match limit {
                 TimeLimit::TimeLimitMs(ms) => NewLimit::To(given(ms)),
                 TimeLimit::MoreTimeMs(ms) => NewLimit::More(ms),
+                TimeLimit::LessTimeMs(ms) => NewLimit::Less(ms),
             });
+            let exclude =
+                new.exclude_nodes.map(|list| hosts("nodes.exclude", &list)).transpose()?;
             JobChange::Set(Settings {
-                name,
-                queue,
-                priority,
+                name: new.name,
+                queue: new.queue,
+                priority: new.priority,
                 time_limit,
-                throttle: throttle.into(),
+                throttle: new.throttle.into(),
+                after: None.into(),
+                begin_ms: new.begin_ms.into(),
+                exclude: exclude.map(Arc::new).into(),
+                nice: new.nice.into(),
+                comment: new.comment.into(),
             })
         }
-    }
+    })
 }
 
 pub(super) fn signal_to_proto(Signal { number, to_children }: Signal) -> v1::Signal {

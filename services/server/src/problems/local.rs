@@ -108,7 +108,12 @@ pub(crate) fn hooks(server: &Server, view: &Cluster) -> Vec<HookStatus> {
             health: lock(&server.lease_event_hook).clone(),
         }
     });
-    jobs.into_iter().chain(leases).collect()
+    let mail = server.config.mail_program.as_ref().map(|_| HookStatus {
+        name: Cluster::MAIL_SETTING,
+        backlog: view.meta().mail.last - view.meta().mail.told,
+        health: lock(&server.mail_hook).clone(),
+    });
+    jobs.into_iter().chain(leases).chain(mail).collect()
 }
 
 /// Samples the free space of the data directory, and never returns. A stalled file system can block `statvfs`, so

@@ -8,7 +8,8 @@ use rowen_placement::{self as placement, Basis};
 use rowen_planted::{Bug, planted};
 use rowen_raft::task;
 use rowen_state::{
-    Cluster, Dependency, Job, JobChange, JobId, JobSpec, LEASED_QUEUE, MAX_PARENTS, Text, Usage,
+    Cluster, Dependency, Job, JobChange, JobId, JobSpec, LEASED_QUEUE, MAX_PARENTS,
+    NewDependencies, Text, Usage,
 };
 use tokio::sync::mpsc;
 use tonic::{Code, Request, Response, Status};
@@ -35,6 +36,7 @@ mod filter;
 mod history;
 mod logs;
 pub(super) mod lookup;
+pub(crate) mod mail;
 mod order;
 mod queues;
 mod rerun;
@@ -228,7 +230,7 @@ impl v1::job_service_server::JobService for JobApi {
     ) -> Result<Response<v1::CancelJobResponse>, Status> {
         let principal = principal(&request)?;
         let v1::CancelJobRequest { request, id } = request.into_inner();
-        let index = self.change(&principal, (request, &id), JobChange::Cancel).await?;
+        let index = self.change(&principal, (request, &id), JobChange::Cancel, None).await?;
         Ok(Response::new(v1::CancelJobResponse { index }))
     }
 
@@ -241,8 +243,9 @@ impl v1::job_service_server::JobService for JobApi {
         if let Some(answer) = Box::pin(rerun::if_finished(&self.0, &principal, &request)).await? {
             return Ok(Response::new(answer));
         }
-        let index =
-            self.change(&principal, (request.request, &request.id), JobChange::Requeue).await?;
+        let index = self
+            .change(&principal, (request.request, &request.id), JobChange::Requeue, None)
+            .await?;
         Ok(Response::new(v1::RequeueJobResponse { index, new_id: 0 }))
     }
 
@@ -252,9 +255,14 @@ impl v1::job_service_server::JobService for JobApi {
     ) -> Result<Response<v1::ChangeJobResponse>, Status> {
         let principal = principal(&request)?;
         let v1::ChangeJobRequest { request, id, change } = request.into_inner();
-        let change = convert::change_from_proto(sent("change", change)?);
+        let mut change = sent("change", change)?;
+        let after = match &mut change {
+            v1::change_job_request::Change::Set(settings) => settings.after.take(),
+            _ => None,
+        };
+        let change = convert::change_from_proto(change).map_err(invalid)?;
         change::check(&self.0.view(), &principal, &change)?;
-        let index = self.change(&principal, (request, &id), change).await?;
+        let index = self.change(&principal, (request, &id), change, after).await?;
         Ok(Response::new(v1::ChangeJobResponse { index }))
     }
 
@@ -465,12 +473,26 @@ impl JobApi {
         after.iter().take(MAX_PARENTS + 1).map(parent).collect() // apply refuses one too many
     }
 
-    /// Proposes a command for a job, if the caller may end it.
+    /// Looks up the parents that replace those of `job`.
+    fn new_dependencies(
+        &self,
+        seen: &Seen<'_>,
+        job: &Job,
+        v1::NewDependencies { mut all, any }: v1::NewDependencies,
+    ) -> Result<NewDependencies, Status> {
+        rowen_convert::check_alternatives(&all, any).map_err(invalid)?;
+        let singleton = all.iter().any(|one| one.condition == rowen_convert::SINGLETON);
+        all.retain(|one| one.condition != rowen_convert::SINGLETON); // apply resolves it
+        Ok(NewDependencies { parents: self.parents(seen, &job.spec.tenant, &all)?, any, singleton })
+    }
+
+    /// Proposes a command for a job, if the caller may end it. `after` becomes one of the change's settings.
     async fn change(
         &self,
         principal: &Principal,
         (request, text): (Option<v1::RequestId>, &str),
-        change: JobChange,
+        mut change: JobChange,
+        after: Option<v1::NewDependencies>,
     ) -> Result<u64, Status> {
         let id = convert::request_id(request).map_err(invalid)?;
         let view = self.0.read().await?;
@@ -479,6 +501,9 @@ impl JobApi {
             return Ok(seen.index(done.index));
         }
         let job = change::find(&self.0, &seen, text)?;
+        if let (JobChange::Set(settings), Some(after)) = (&mut change, after) {
+            *settings.after = Some(Arc::new(self.new_dependencies(&seen, &job, after)?));
+        }
         let index = job.task_of.map(|task| task.index);
         let command = change::command(&self.0, &seen, &job, index, change)?;
         Ok(seen.index(self.0.propose(principal, id, command).await?.index))

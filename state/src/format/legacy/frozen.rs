@@ -121,7 +121,7 @@ pub(crate) use {bind, frozen, same};
 same! {
     bool, u8, u16, u32, u64, u128, i32, String, [u8; 32], [u16; 4], [u64; 4], [u128; 4],
     AllocationId, AttemptNodes, FillerEvent, FillerId, GpuMask, JobId, JobStep,
-    NodeId, QueueId, ReplicaId, ReservationId,
+    NodeId, QueueId, ReplicaId, ReservationId, crate::Mail,
 }
 
 impl<Next, Old: Frozen<Next>> Frozen<Option<Next>> for Option<Old> {

@@ -62,7 +62,8 @@ frozen! {
         RevokeCertificates { identity: String, until_s: u64 },
         Witness(Vec<Witnessed>),
     } later { ChangeJob, EndsTold, ChangeFiller, SetSecret, RemoveSecret, Trade, BindUser, ReleaseUser,
-        SetReplicaSettings, RerunJob, Hosting, Vouching, Step, Care, Joining, ExtendFabric, Hang, Nodes, SubmitJobs }
+        SetReplicaSettings, RerunJob, Hosting, Vouching, Step, Care, Joining, ExtendFabric, Hang, Nodes, SubmitJobs,
+        MailSent }
     struct NodeReport {
         node: NodeId, boot_id: String, addr: String, ports: Vec<u16>, healthy: GpuMask,
         simulated: bool, version: String, folder: String, said_ms: u64, tasks: Vec<TaskReport>,
@@ -113,7 +114,7 @@ frozen! {
     } later { blames: Vec::new(), ends: None, last_lease: 0, last_billing: 0, launch_failures: Default::default(),
         failures: Default::default(),
         events_delivered: Default::default(), last_key: Default::default(), witnesses_are_off: Default::default(),
-        restores: Default::default() }
+        restores: Default::default(), mail: Default::default() }
     struct Timing { node_lease_ms: u64, heartbeat_ms: u64, kill_ms: u64, drift_ppm: u64 }
     struct InForce { timing: Timing, since: u64, earlier: Option<Timing> }
     struct AuditHead { number: u64, hash: [u8; 32] }
@@ -344,7 +345,7 @@ frozen! {
         hang: Default::default(),
         retry: None, array: None, task_of: None, blocked: false, on_hold: None, pool_rules: 0,
         signals: None, used: now::Usage::default(), inputs: Default::default(), steps: Default::default(),
-        goodput: Default::default()
+        goodput: Default::default(), mailed: Default::default()
     }
     enum JobState { Queued, Holding, Starting, Running, Stopping, Completed, Failed, Cancelled }
     struct Hold {

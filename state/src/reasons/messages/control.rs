@@ -143,7 +143,18 @@ pub(super) fn no_cores(lack: Lack, asks: Asks<'_>) -> Told {
 
 /// A change to a job, for its event history.
 pub(super) fn change(change: &JobChange) -> String {
-    let Settings { name, queue, priority, time_limit, throttle } = match change {
+    let Settings {
+        name,
+        queue,
+        priority,
+        time_limit,
+        throttle,
+        after,
+        begin_ms,
+        exclude,
+        nice,
+        comment,
+    } = match change {
         JobChange::Cancel => return "cancel".into(),
         JobChange::Requeue => return "requeue".into(),
         JobChange::Hold => return "hold".into(),
@@ -155,6 +166,7 @@ pub(super) fn change(change: &JobChange) -> String {
         NewLimit::To(None) => "no time limit".to_owned(),
         NewLimit::To(Some(ms)) => format!("time limit {} s", ms / 1_000),
         NewLimit::More(ms) => format!("time limit +{} s", ms / 1_000),
+        NewLimit::Less(ms) => format!("time limit -{} s", ms / 1_000),
     });
     let parts = [
         name.as_ref().map(|name| format!("name {name}")),
@@ -162,6 +174,14 @@ pub(super) fn change(change: &JobChange) -> String {
         priority.map(|priority| format!("priority {priority}")),
         limit,
         throttle.map(|tasks| format!("throttle {tasks}")),
+        after.as_ref().map(|_| "dependencies".to_owned()),
+        begin_ms.map(|ms| match ms {
+            0 => "no start time".to_owned(),
+            ms => format!("start time {}", super::why::time(ms)),
+        }),
+        exclude.as_ref().map(|_| "excluded nodes".to_owned()),
+        nice.map(|nice| format!("nice {nice}")),
+        comment.as_ref().map(|_| "comment".to_owned()),
     ];
     format!("set {}", parts.into_iter().flatten().collect::<Vec<_>>().join(", "))
 }

@@ -72,6 +72,22 @@ pub(crate) fn describe(problem: &Problem, words: Option<&Words<'_>>) -> (String,
         Problem::NoTimeLimitToExtend => {
             pair("the job has no time limit to extend", "omit the + to set one")
         }
+        Problem::ReductionExceedsLimit => pair(
+            "the job has no time limit that is longer than the reduction",
+            "set the new limit instead",
+        ),
+        Problem::DependencyCycle => pair(
+            "the job would wait for itself (circular job dependency)",
+            "depend only on jobs that do not wait for this job",
+        ),
+        Problem::OnlyWholeArray => pair(
+            "all tasks of an array have the same dependencies and start time",
+            "omit the task index",
+        ),
+        Problem::NotSlurmJob => pair(
+            "applies only to jobs that were submitted with Slurm's options",
+            "change the job's priority or name instead",
+        ),
         Problem::PaidQueueChange => pair(
             "cannot move a job to or from a paid queue",
             "submit the job again in the other queue",

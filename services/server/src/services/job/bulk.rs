@@ -1,13 +1,16 @@
 //! Applies one change to many jobs. Each job gets its own log entry and result, and the entries share disk writes.
 
-use std::{cmp::Reverse, collections::BTreeMap, sync::Arc};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
 
 use futures::{StreamExt as _, stream};
 use rowen_api::v1::{
     self, change_job_request, change_jobs_request::Change, job_settings::TimeLimit,
 };
 use rowen_raft::task;
-use rowen_state::{Command, Job, JobChange, JobId, RequestId};
+use rowen_state::{Cluster, Command, Job, JobChange, JobId, RequestId};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::UnboundedReceiverStream;
 use tonic::{Code, Status};
@@ -39,7 +42,7 @@ struct Target {
     label: String,
     /// The job's ID as the caller sees it. A job that is named twice has one `key`, so it is changed once.
     key: String,
-    /// Set for a job that may depend on another one. A dependent job always has a higher ID than its parents.
+    /// Set for a job that may depend on another one.
     child: Option<JobId>,
     command: Result<Command, Status>,
 }
@@ -61,7 +64,7 @@ pub(super) async fn start(
     ids.iter().try_for_each(|id| super::lookup::check_id(id))?;
     let (change, is_filtered) = (sent("change", change)?, filter.is_some());
     let request = convert::request_id(request).map_err(invalid)?;
-    let (is_idempotent, change) = (is_idempotent(&change), change_from_proto(change));
+    let (is_idempotent, change) = (is_idempotent(&change), change_from_proto(change)?);
     let view = server.read().await?;
     server.replayed(&view, &principal, request.as_ref())?; // rejects a reused idempotency key
     change::check(&view, &principal, &change)?;
@@ -76,7 +79,8 @@ pub(super) async fn start(
         };
         // Children go first, so that the end of a parent neither starts nor cancels them.
         if matches!(change, JobChange::Cancel) {
-            targets.sort_by_key(|target| Reverse(target.child));
+            let order = children_first(&view, targets.iter().filter_map(|one| one.child).collect());
+            targets.sort_by_key(|target| target.child.map_or(usize::MAX, |id| order[&id]));
         }
         targets
     })
@@ -237,17 +241,41 @@ fn parts(
 fn is_idempotent(change: &Change) -> bool {
     match change {
         Change::Cancel(_) | Change::Hold(_) => true,
-        Change::Set(settings) => !matches!(settings.time_limit, Some(TimeLimit::MoreTimeMs(_))),
+        Change::Set(settings) => {
+            matches!(settings.time_limit, None | Some(TimeLimit::TimeLimitMs(_)))
+        }
         Change::Requeue(_) | Change::Signal(_) => false,
     }
 }
 
-fn change_from_proto(change: Change) -> JobChange {
-    convert::change_from_proto(match change {
-        Change::Cancel(_) => return JobChange::Cancel,
-        Change::Requeue(_) => return JobChange::Requeue,
+fn change_from_proto(change: Change) -> Result<JobChange, Status> {
+    let change = match change {
+        Change::Cancel(_) => return Ok(JobChange::Cancel),
+        Change::Requeue(_) => return Ok(JobChange::Requeue),
         Change::Hold(hold) => change_job_request::Change::Hold(hold),
+        Change::Set(v1::JobSettings { after: Some(_), .. }) => {
+            let message =
+                "after: cannot be changed for several jobs at once; call ChangeJob for each";
+            return Err(Status::invalid_argument(message));
+        }
         Change::Set(settings) => change_job_request::Change::Set(settings),
         Change::Signal(signal) => change_job_request::Change::Signal(signal),
-    })
+    };
+    convert::change_from_proto(change).map_err(invalid)
+}
+
+/// Numbers the jobs so that each comes after all jobs that wait for it, and otherwise the newest first. IDs alone do not
+/// give this order, because a job can be changed to depend on a newer one.
+fn children_first(view: &Cluster, jobs: BTreeSet<JobId>) -> BTreeMap<JobId, usize> {
+    let (mut order, mut visited) = (BTreeMap::new(), BTreeSet::new());
+    let mut open: Vec<(JobId, bool)> = jobs.into_iter().map(|id| (id, false)).collect();
+    while let Some((id, has_children_done)) = open.pop() {
+        if has_children_done {
+            order.insert(id, order.len());
+        } else if visited.insert(id) {
+            open.push((id, true));
+            open.extend(view.children(id).map(|child| (child, false)));
+        }
+    }
+    order
 }

@@ -1,6 +1,6 @@
 //! Authorizes a change to an existing job, and builds its command.
 
-use rowen_state::{Cluster, Command, Job, JobChange, JobSpec, Settings};
+use rowen_state::{Cluster, Command, Job, JobChange, JobSpec, MAX_COMMENT_BYTES, Settings};
 use tonic::{Code, Status};
 
 use super::{
@@ -25,7 +25,11 @@ pub(super) fn check(
     principal: &Principal,
     change: &JobChange,
 ) -> Result<(), Status> {
-    let JobChange::Set(Settings { name, queue, .. }) = change else { return Ok(()) };
+    let JobChange::Set(Settings { name, queue, comment, .. }) = change else { return Ok(()) };
+    if comment.as_ref().is_some_and(|comment| comment.len() > MAX_COMMENT_BYTES) {
+        let message = format!("comment: is too long; use at most {MAX_COMMENT_BYTES} bytes");
+        return Err(Status::invalid_argument(message));
+    }
     for (field, value) in [("name", name), ("queue", queue)] {
         if value.as_ref().is_some_and(|value| value.len() > MAX_TEXT_BYTES) {
             return Err(Status::invalid_argument(format!(

@@ -68,6 +68,7 @@ pub(super) fn describe(
         reserved_from_ms: upcoming.map_or(0, |one| one.start_ms),
         queues: names.into_iter().map(describe).collect(),
         cluster_version: view.meta().version,
+        sends_mail: view.sends_mail(),
     })
 }
 

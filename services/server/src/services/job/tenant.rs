@@ -76,6 +76,9 @@ impl Seen<'_> {
             && !self.principal.may(self.view, Deed::SeeEnv, job)
         {
             spec.env.values_mut().for_each(|value| HIDDEN.clone_into(value));
+            if let Some(address) = spec.slurm.get_mut(rowen_state::MAIL_USER) {
+                HIDDEN.clone_into(address);
+            }
         }
         answer
     }

@@ -1,0 +1,77 @@
+//! Runs the operator's mail program for each message that a job has requested, in order. Only the leader runs it.
+//!
+//! Progress is recorded in the log, so a new leader resumes from that point, and may repeat the latest messages.
+
+mod message;
+
+use std::{sync::Arc, time::Duration};
+
+use rowen_state::{Cluster, Command, Ends, Mail};
+use tokio::time::{Instant, sleep};
+use tonic::Status;
+
+use self::message::Message;
+use super::lookup;
+use crate::{auth::principal::Principal, hooks, server::Server, services::shared::archive_status};
+
+/// The time between two log entries that record the leader's progress.
+const PAUSE: Duration = Duration::from_secs(1);
+/// A message that could not be sent for this long is skipped.
+const OLDEST_MS: u64 = 86_400_000;
+
+/// Runs as long as the replica does.
+pub(crate) async fn run(server: Arc<Server>) {
+    let Some(program) = &server.config.mail_program else { return };
+    let mut views = server.feed.views.clone();
+    loop {
+        let view = views.borrow_and_update().clone();
+        let Ends { last, told } = *view.meta().mail;
+        if told == last || server.leading().is_none() {
+            drop(view);
+            let Ok(()) = views.changed().await else { return };
+        } else if let Err(status) = send_some(&server, &view, program).await {
+            tracing::warn!(why = status.message(), "mail is delayed");
+            sleep(PAUSE).await;
+        }
+    }
+}
+
+async fn send_some(server: &Server, view: &Cluster, program: &str) -> Result<(), Status> {
+    let (Ends { last, mut told }, began) = (*view.meta().mail, Instant::now());
+    while told < last && began.elapsed() < PAUSE {
+        told += 1;
+        let Some(message) = message(server, view, told)? else { continue };
+        let process = || {
+            let mut process = tokio::process::Command::new(program);
+            process.args(["-s", &message.subject, &message.recipients]);
+            process.envs(message.variables.iter().map(|(name, value)| (name, value)));
+            process
+        };
+        hooks::notify_with(process, "", &server.mail_hook, |attempt, error| {
+            let (job, of) = (message.job.0, hooks::HOOK_TRIES);
+            tracing::warn!(job, attempt, of, "mail_program failed: {error:#}");
+        })
+        .await;
+    }
+    let sent = server.propose(&Principal::own("leader"), None, Command::MailSent(told)).await?;
+    server.caught_up(sent.index).await // an older view would list the messages as unsent
+}
+
+/// The message with this number, unless it has expired or has no valid recipient.
+fn message(server: &Server, view: &Cluster, number: u64) -> Result<Option<Message>, Status> {
+    let archive = server.replica.archive();
+    let mail = lookup::archived::<Mail>(archive, &Cluster::mail_key(number))?;
+    if mail.is_none() && archive.has_gap().map_err(archive_status)? {
+        return Err(Status::unavailable("this replica is still fetching a part of its archive"));
+    }
+    let Some(mail) = mail.filter(|mail| mail.at_ms + OLDEST_MS > view.now_ms()) else {
+        return Ok(None);
+    };
+    let Some(job) = lookup::known(archive, view, mail.job)? else { return Ok(None) };
+    let array = job.task_of.map(|task| lookup::known(archive, view, task.array)).transpose()?;
+    let message = Message::new(view, &mail, &job, array.flatten().as_ref());
+    if message.is_none() {
+        tracing::warn!(job = job.id.0, "no mail is sent, because the recipient is not valid");
+    }
+    Ok(message)
+}
