@@ -57,6 +57,8 @@ pub(crate) struct Session {
     control: mpsc::UnboundedReceiver<Control>,
     events: mpsc::Sender<Event>,
     is_connected: bool,
+    /// Whether to omit the notice that a step is waiting for resources.
+    pub(crate) is_quiet: bool,
     /// When to tell the user that the session is waiting.
     notice_at: Option<Instant>,
     /// The deadline and the cause, once the client is leaving.
@@ -80,6 +82,7 @@ impl Session {
             control: control.1,
             events: events.0,
             is_connected: false,
+            is_quiet: false,
             notice_at: None,
             leaving: None,
         };
@@ -230,7 +233,7 @@ impl Session {
         let text = match (self.is_connected, self.exchange.is_open()) {
             (false, true) => "the connection to the cluster was lost; reconnecting",
             (false, false) => "waiting for the cluster",
-            _ if self.exchange.is_queued() => {
+            _ if self.exchange.is_queued() && !self.is_quiet => {
                 "the step is waiting for other steps to release their resources; use --overlap to share them"
             }
             _ => return,

@@ -55,6 +55,8 @@ pub struct Stdio {
     pub interrupt: Interrupt,
     /// Passes incomplete lines on at once, and makes the tasks write each line at once.
     pub unbuffered: bool,
+    /// Omits the notice that a step is waiting for resources.
+    pub quiet: bool,
 }
 
 /// The effect of the first Ctrl-C. A second one within a second sends SIGINT and terminates the processes.
@@ -94,7 +96,8 @@ pub async fn attach_files(
     if stdio.unbuffered {
         request.launches_mut().for_each(rowen_session::unbuffered::request);
     }
-    let (session, streams) = Session::new(request);
+    let (mut session, streams) = Session::new(request);
+    session.is_quiet = stdio.quiet;
     let mut listeners = forward_signals(&streams.control, stdio);
     if let Some(limit) = stdio.queue_limit {
         let control = streams.control.clone();

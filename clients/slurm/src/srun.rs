@@ -192,6 +192,7 @@ fn stdio(options: &Options) -> anyhow::Result<Stdio> {
             (false, false) => Interrupt::Report,
         },
         unbuffered: options.has("unbuffered"),
+        quiet: options.has("quiet"),
         ..Stdio::default()
     })
 }

@@ -61,7 +61,7 @@ pub(crate) struct JobSource {
     /// Place all workers in one domain of this level: site, pod, block, nvlink or node.
     #[arg(long, value_name = "LEVEL")]
     required: Option<String>,
-    /// Maximum run time, for example 2h, 90s or 02:30:00 [default: the queue's default time, or no limit]
+    /// Maximum run time, for example 2h, 90s or 02:30:00; a queue can set another default [default: no limit]
     #[arg(short = 't', long, value_name = "TIME")]
     time_limit: Option<String>,
     /// Send SIGNAL this long before the time limit, for example USR1@120s.

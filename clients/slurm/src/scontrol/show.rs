@@ -86,7 +86,9 @@ fn job(job: &Record<'_>, has_details: bool) -> Lines {
     let attribute = |name| Value::or(job.attribute(name), NULL);
     let identity = match (job.index(), &job.component) {
         (Some(index), _) => {
-            format!(" {}", pairs!("ArrayJobId" = number(job.array_id()), "ArrayTaskId" = index))
+            let ids = pairs!("ArrayJobId" = number(job.array_id()), "ArrayTaskId" = index);
+            let throttle = job.throttle().map(|tasks| format!(" ArrayTaskThrottle={tasks}"));
+            format!(" {ids}{}", throttle.unwrap_or_default())
         }
         (_, Some((group, _))) => format!(" HetJobId={} HetJobOffset={group}", job.job.id),
         _ => String::new(),
