@@ -46,6 +46,7 @@ serve() {
 cat >mail <<END
 #!/bin/sh
 echo "\$#\$1|\$3|\$2|\$SLURM_JOB_STATE" >>"$work/mail.log"
+[ "\$3" != nobody ]
 END
 chmod +x mail && touch mail.log
 echo 'nodes: [{ names: "n[1-2]", gpu: { model: H100, count: 8, memory_mib: 81920 }, cpus: 64, memory_mib: 65536 }]' >fabric.yaml
@@ -114,9 +115,50 @@ whole=$(submit -J all -a 1-3 --mail-type=BEGIN,FAIL --mail-user=whole --wrap 'ex
 submit -a 1-3 --mail-type=END,ARRAY_TASKS --mail-user=each --wrap true >/dev/null
 title="3-s|whole|Slurm Array Summary Job_id=${whole}_* ($whole) Name=all"
 is "$title Began|RUNNING
-$title Failed, FAILED, MaxExitCode [1]|FAILED" mail_for whole
+$title Failed, Mixed, ExitCode [0-1]|FAILED" mail_for whole
 is 3 grep -c '|each|Slurm Array Task' mail.log
 says "is not valid, so no mail" submit --test-only --mail-type=END --mail-user=-oQ/tmp --wrap true
+
+# A failing address does not delay other mail: one at a time, these messages would take 60 seconds.
+failing=$(submit -a 1-20 --mail-type=END,ARRAY_TASKS --mail-user=nobody --wrap true)
+is "" squeue -h -j "$failing"
+submit --mail-type=BEGIN --mail-user=next --wrap true >/dev/null
+is 1 grep -c '|next|' mail.log
+
+# A requeued job that is canceled while it waits has no run time, and its earlier attempt has a record of its own.
+again=$(submit -J again --mail-type=END --mail-user=again --wrap 'sleep 100')
+is RUNNING field "$again" %T
+ok scontrol requeuehold "$again"
+is JobHeldUser field "$again" %r
+ok scancel "$again"
+is "CANCELLED|None|00:00:00" sacct -nXP -j "$again" -o State,Start,Elapsed
+is $'REQUEUED|0\nCANCELLED|1' sacct -DnXP -j "$again" -o State,Restarts
+is 1 grep -c 'Name=again Ended, Run time 00:00:00, CANCELLED' mail.log
+says "$(date +%s | cut -c1-5)" env SLURM_TIME_FORMAT=%s sacct -nXP -j "$again" -o End
+
+# A changed array task is shown and selected on its own. Satisfied dependencies are not listed.
+array=$(submit -J old -a 0-2 -t 20 -d "afterany:$again,afterany:$(submit --hold --wrap true)" --wrap true)
+is 1 eval "field $array %E | tr , '\n' | wc -l"
+ok scontrol update "job=${array}_1" JobName=keep TimeLimit=7
+ok scancel -n old
+is "${array}_1 keep 7:00" squeue -h -j "$array" -o '%i %j %l'
+says "node zz" scontrol update "job=$array" ExcNodeList=zz
+
+# The default columns come from outlines of the jobs, and a comment needs the whole jobs.
+running=$(submit -J 'two words' -A lab --qos=high -t 5 --wrap 'sleep 100')
+is RUNNING field "$running" %T
+columns='%a %A %D %F %i %j %K %l %N %p %P %q %Q %r %R %S %t %T %u %V'
+is "$(squeue -o "$columns|%k" | cut -d'|' -f1)" squeue -o "$columns"
+
+# A buyer's jobs go to its leased nodes, to which the default partition's settings do not apply.
+ok "$rowen" queue set default --max-time 1h --default-cpus-per-gpu 8 >/dev/null
+ok "$rowen" buyer set acme --credit 10 >/dev/null
+token=$("$rowen" token create acme --role buyer --tenant acme 2>/dev/null)
+as_buyer() { ROWEN_TOKEN=$token "$@"; }
+ok as_buyer submit -t 600 --wrap true >/dev/null
+ok as_buyer submit -t 600 -p @leased --wrap true >/dev/null
+is $'@leased 10:00:00 1\n@leased 10:00:00 1' as_buyer squeue -h -o '%P %l %C'
+is @leased as_buyer sinfo -h -o %R
 
 says "Nice=" scontrol top "$long"
 says "rowen exec" scontrol listpids "$long"

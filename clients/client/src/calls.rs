@@ -179,6 +179,11 @@ impl Client {
         self.call(request, services::list_jobs)
     }
 
+    /// Like [`Client::list_jobs`], but returns the pages as they arrive.
+    pub fn list_job_pages(&mut self, request: ListJobsRequest) -> Call<'_, Streaming<ListJobsResponse>> {
+        self.call(request, |channel, request| async move { services::jobs(channel).list_jobs(request).await })
+    }
+
     /// Advances the cluster clock, with retries. The request is idempotent, so it has no ID.
     pub fn set_clock(&mut self, request: SetClockRequest) -> Call<'_, SetClockResponse> {
         let send =

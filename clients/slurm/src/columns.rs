@@ -1,7 +1,7 @@
 //! Parses output formats, and lays out rows: `%.9P` and `Partition:.9` in `squeue` and `sinfo`, and `State%20` in the
 //! accounting commands.
 
-use std::fmt::Write as _;
+use std::{fmt::Write as _, sync::LazyLock};
 
 use anyhow::{Context as _, ensure};
 
@@ -9,6 +9,7 @@ use crate::value::Value;
 
 /// The widest column. A wider one would only use memory.
 const MAX_WIDTH: usize = 4_096;
+static SPACES: LazyLock<String> = LazyLock::new(|| " ".repeat(MAX_WIDTH));
 /// The width of a column of `--Format` that specifies none.
 const NAMED_WIDTH: usize = 20;
 
@@ -96,12 +97,15 @@ impl<G> Layout<G> {
     pub(crate) fn row(&self, out: &mut String, mut value: impl FnMut(&Field<G>) -> Value) {
         out.push_str(&self.prefix);
         for Column { field, width, is_right, suffix, .. } in &self.columns {
-            let text = value(field).to_string();
-            let _ = match (width, is_right) {
-                (0, _) => write!(out, "{text}{suffix}"),
-                (_, true) => write!(out, "{text:>width$.width$}{suffix}"),
-                (_, false) => write!(out, "{text:width$.width$}{suffix}"),
-            };
+            let start = out.len();
+            let _ = write!(out, "{}", value(field));
+            let length = out[start..].chars().count();
+            if length < *width {
+                out.insert_str(if *is_right { start } else { out.len() }, &SPACES[..(width - length).min(MAX_WIDTH)]);
+            } else if length > *width && *width > 0 {
+                out.truncate(start + out[start..].chars().take(*width).map(char::len_utf8).sum::<usize>());
+            }
+            out.push_str(suffix);
         }
         out.push('\n');
     }

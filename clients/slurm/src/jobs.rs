@@ -209,14 +209,11 @@ pub(crate) async fn active(
     choice: JobChoice,
     is_brief: bool,
 ) -> Result<Vec<Job>, CallError> {
-    let request = ListJobsRequest {
-        choice: Some(choice),
-        brief: is_brief,
-        tasks: true,
-        queued_indexes: true,
-        ..Default::default()
-    };
-    Ok(client.list_jobs(request).await?.jobs)
+    Ok(client.list_jobs(active_request(choice, is_brief)).await?.jobs)
+}
+
+pub(crate) fn active_request(choice: JobChoice, brief: bool) -> ListJobsRequest {
+    ListJobsRequest { choice: Some(choice), brief, tasks: true, queued_indexes: true, ..Default::default() }
 }
 
 /// A request for the jobs and array tasks that have finished since a time.
@@ -245,14 +242,7 @@ pub(crate) async fn recent(
     choice: JobChoice,
     is_brief: bool,
 ) -> Result<Vec<Job>, CallError> {
-    let request = ListJobsRequest {
-        choice: Some(choice.clone()),
-        brief: is_brief,
-        all: true,
-        tasks: true,
-        queued_indexes: true,
-        ..Default::default()
-    };
+    let request = ListJobsRequest { all: true, ..active_request(choice.clone(), is_brief) };
     let since_ms = recent_since_ms();
     let mut jobs = client.list_jobs(request).await?.jobs;
     jobs.retain(|job| job.ended_ms == 0 || job.ended_ms >= since_ms);

@@ -53,7 +53,8 @@ pub(crate) fn records(jobs: &[Job]) -> Vec<Record<'_>> {
     // A waiting task has its own record only if something has happened to it alone.
     let is_merged = |job: &Job| {
         let is_held = job.why.as_ref().is_some_and(|why| why.code.starts_with("held"));
-        job.task_of.is_some_and(|task| arrays.contains_key(&task.array))
+        let array = job.task_of.and_then(|task| arrays.get(&task.array));
+        array.is_some_and(|array| settings(array) == settings(job))
             && waits(job)
             && job.attempt == 0
             && !is_held
@@ -83,6 +84,12 @@ pub(crate) fn records(jobs: &[Job]) -> Vec<Record<'_>> {
         record.push_components(&mut all);
     }
     all
+}
+
+/// The settings that `scontrol update` can change for a single array task.
+fn settings(job: &Job) -> Option<impl PartialEq> {
+    let JobSpec { name, queue, priority, time_limit_ms, exclude_nodes, slurm, .. } = job.spec.as_ref()?;
+    Some((name, queue, priority, time_limit_ms, exclude_nodes, slurm))
 }
 
 /// The records of a listing that includes the jobs that have finished since `start_ms`.
@@ -263,9 +270,8 @@ impl<'a> Record<'a> {
             ("started", "after"),
             ("same", "aftercorr"),
         ];
-        let all = self.spec.after.iter().filter(|_| {
-            self.reason().starts_with("Dependency") || self.reason().starts_with("JobHeld")
-        });
+        let is_blocked = self.is_blocked();
+        let all = self.spec.after.iter().filter(|one| is_blocked && !one.satisfied);
         let all = all.map(|one| {
             let name = names
                 .iter()
@@ -281,7 +287,9 @@ impl<'a> Record<'a> {
 
     /// The workers that the record covers. Empty unless the job has started.
     pub(crate) fn workers(&self) -> &'a [Task] {
-        let all = if self.tasks.is_some() || self.job_state() == State::Pending {
+        // A requeued job keeps the tasks of its last attempt, even if it is canceled before the next one.
+        let is_requeued = self.job.ended_ms > 0 && self.job.queued_ms > self.job.bound_ms;
+        let all = if self.tasks.is_some() || self.job_state() == State::Pending || is_requeued {
             &[]
         } else {
             &self.job.tasks[..]
@@ -296,6 +304,7 @@ impl<'a> Record<'a> {
     pub(crate) fn node_names(&self) -> Vec<String> {
         let mut names: Vec<String> = self.workers().iter().map(|task| task.node.clone()).collect();
         names.dedup();
+        names.retain(|name| !name.is_empty());
         names
     }
 
@@ -306,10 +315,12 @@ impl<'a> Record<'a> {
         }
     }
 
+    fn is_blocked(&self) -> bool {
+        self.reason().starts_with("Dependency") || self.reason().starts_with("JobHeld")
+    }
+
     pub(crate) fn eligible_ms(&self) -> u64 {
-        let is_blocked =
-            self.reason().starts_with("Dependency") || self.reason().starts_with("JobHeld");
-        if is_blocked { 0 } else { self.job.queued_ms.max(self.spec.begin_ms) }
+        if self.is_blocked() { 0 } else { self.job.queued_ms.max(self.spec.begin_ms) }
     }
 
     /// 0 unless the job has started.
@@ -357,7 +368,7 @@ impl<'a> Record<'a> {
     }
 
     pub(crate) fn restarts(&self) -> u32 {
-        self.job.attempt.saturating_sub(u32::from(self.job_state() != State::Pending))
+        self.job.attempt.saturating_sub(u32::from(!self.workers().is_empty()))
     }
 
     /// The absolute path of the job's output or error file, with the patterns replaced that are known.

@@ -1,5 +1,6 @@
 //! `sacct`: lists active and finished jobs with their steps.
 
+mod attempts;
 pub(crate) mod fields;
 mod usage;
 
@@ -60,6 +61,9 @@ struct Args {
     /// Select the jobs that were active before this time [default: now]
     #[arg(short = 'E', long)]
     endtime: Option<String>,
+    /// Also list the earlier attempts of requeued jobs.
+    #[arg(short = 'D', long)]
+    duplicates: bool,
     /// Omit steps.
     #[arg(short = 'X', long)]
     allocations: bool,
@@ -88,7 +92,7 @@ struct Args {
     style: Style,
     #[arg(short = 'M', long, alias = "cluster", hide = true)]
     clusters: Option<String>,
-    #[arg(short = 'L', long, short_aliases = ['D', 'v'], aliases = ["duplicates", "local", "noconvert", "verbose"], hide = true, action = clap::ArgAction::Count)]
+    #[arg(short = 'L', long, short_alias = 'v', aliases = ["local", "noconvert", "verbose"], hide = true, action = clap::ArgAction::Count)]
     allclusters: u8,
 }
 
@@ -108,7 +112,9 @@ pub(crate) async fn run(command: &mut Command) -> Outcome {
     // A job's CPU time in the kernel is the sum over its steps.
     let needs_steps = report.has("SystemCPU") || report.has("UserCPU");
     let jobs = fetch(command, &filter, start_ms, !args.allocations || needs_steps).await?;
-    let mut all = records_since(&jobs, start_ms);
+    let earlier = if args.duplicates { attempts::earlier(command, &jobs, start_ms).await? } else { Vec::new() };
+    let mut all: Vec<_> = earlier.iter().filter_map(Record::new).collect();
+    all.extend(records_since(&jobs, start_ms));
     all.retain(|record| record.job.submitted_ms <= end_ms);
     let mut all = filter.apply(all, Record::accounted_state);
     all.sort_by_key(|record| {

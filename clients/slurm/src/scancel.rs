@@ -1,5 +1,7 @@
 //! `scancel`: cancels or signals jobs and steps.
 
+use std::collections::BTreeMap;
+
 use anyhow::ensure;
 use clap::Parser;
 use rowen_api::v1::{
@@ -204,7 +206,12 @@ async fn targets(
     filter.set_users(args.user.clone());
     filter.set_nodes(args.nodelist.as_deref())?;
     let jobs = jobs::active(client, filter.choice(), true).await?;
-    let mut selected = filter.apply(records(&jobs), Record::state);
+    let all = records(&jobs);
+    // A task that was changed on its own may not match, although the rest of its array does.
+    let mut unselected: BTreeMap<u64, usize> = BTreeMap::new();
+    all.iter().for_each(|record| *unselected.entry(record.array_id()).or_default() += 1);
+    let mut selected = filter.apply(all, Record::state);
+    selected.iter().for_each(|record| *unselected.entry(record.array_id()).or_default() -= 1);
     selected.retain(|record| {
         args.signal.is_none_or(|number| number == SIGKILL) || record.state() != State::Pending
     });
@@ -214,7 +221,7 @@ async fn targets(
     let mut targets: Vec<String> = Vec::new();
     for record in selected {
         match &record.tasks {
-            Some((indexes, _)) if !takes_arrays => {
+            Some((indexes, _)) if !takes_arrays || unselected[&record.job.id] > 0 => {
                 targets.extend(indexes.iter().map(|index| format!("{}_{index}", record.job.id)))
             }
             _ => targets.push(record.job.id.to_string()),

@@ -97,7 +97,10 @@ fn memory(job: &Record<'_>) -> [String; 2] {
             size(used_kib),
             if tasks > 1 { " (estimated maximum)" } else { "" }
         ),
-        format!("Memory Efficiency: {} of {}{share}", percent(used_kib, all_kib), size(all_kib)),
+        match all_kib {
+            0 => "Memory Efficiency: not available, because the job requested no memory".to_owned(),
+            _ => format!("Memory Efficiency: {} of {}{share}", percent(used_kib, all_kib), size(all_kib)),
+        },
     ]
 }
 

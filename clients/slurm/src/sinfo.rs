@@ -118,8 +118,19 @@ const FIELDS: &[Field<Get>] = &[
     field('z', "SocketCoreThread", "S:C:T", Get::Node(|node| format!("1:{}:1", node.cpus()).into())),
     field('Z', "Threads", "THREADS", Get::Size(|_| 1)),
     field(' ', "AllocMem", "ALLOCMEM", Get::Node(|node| Value::Number(node.used.memory_mib))),
+    field(' ', "Cluster", "CLUSTER", Get::Partition(|_| crate::CLUSTER.into())),
+    field(' ', "Comment", "COMMENT", Get::Node(|_| "(null)".into())),
+    field(' ', "MaxCPUsPerNode", "MAX_CPUS_PER_NODE", Get::Partition(|_| "UNLIMITED".into())),
+    field(' ', "StateComplete", "STATECOMPLETE", Get::Node(complete_state)),
+    field(' ', "Version", "VERSION", Get::Node(|_| crate::VERSION.into())),
     field(' ', "GresUsed", "GRES_USED", Get::Node(|node| if node.used.gpus == 0 { "gpu:0".into() } else { node.gres(node.used.gpus).into() })),
 ];
+
+fn complete_state(node: &Machine) -> Value {
+    let flags = [(node.is_drained(), "+drain"), (!node.is_responding(), "+not_responding")];
+    let flags = flags.into_iter().filter_map(|(is_set, flag)| is_set.then_some(flag));
+    flags.fold(node.base_state().1.to_owned(), |state, flag| state + flag).into()
+}
 
 /// A partition and some of its nodes.
 type Line<'a> = (&'a str, Vec<&'a Machine>);

@@ -1,21 +1,23 @@
 //! `squeue`: lists the jobs that are active or have just finished.
 
 mod fields;
+mod table;
 
-use std::{cmp::Ordering, time::Duration};
+use std::time::Duration;
 
 use anyhow::Context as _;
 use clap::Parser;
+use rowen_api::v1::{Job, ListJobsRequest, ListJobsResponse};
 use rowen_terminal::note;
 
-use self::fields::{FIELDS, Get};
+use self::{fields::{FIELDS, Get}, table::Table};
 use crate::{
     Command, Outcome,
     columns::{Field, Layout},
     jobs::{self, Filter, INVALID_ID, Selector},
     json, print,
-    record::{Record, State, records_since},
-    value::{Value, timestamp_line},
+    record::{Record, State, records, records_since},
+    value::timestamp_line,
     variable,
 };
 
@@ -25,6 +27,8 @@ const START: &str = "%.18i %.9P %.8j %.8u %.2t %.19S %.6D %20Y %R";
 const STEPS: &str = "%.15i %.8j %.9P %.8u %.9M %N";
 /// The fields that a brief listing cannot provide.
 const DETAILED: [&str; 4] = ["Command", "WorkDir", "StdOut", "StdErr"];
+/// The letters of the fields that the outline of a job provides.
+const OUTLINED: &str = "aADFijKlLMNpPqQrRStTuV";
 /// The ID of the option `--jobs`, which may be empty.
 pub(crate) const JOBS: &str = "listed_jobs";
 
@@ -99,25 +103,23 @@ struct Args {
 
 pub(crate) async fn run(command: &mut Command) -> Outcome {
     let args: Args = command.parse()?;
-    let (layout, order) = (layout(&args)?, order(&args)?);
+    let mut table = Table::new(layout(&args)?, order(&args)?, args.array);
     // As in Slurm, `-j "$job"` with an empty variable selects no job.
     if !args.jobs.is_empty() && args.jobs.iter().all(|list| list.trim().is_empty()) {
         command.say("warning: --jobs is empty, so no job is listed");
-        return print(&if args.json {
-            json::queue(&[])
-        } else {
-            table(&args, &layout, Vec::new())
-        });
+        return print(&if args.json { json::queue(&[]) } else { text(&args, &mut table) });
     }
     let filter = filter(&args)?;
-    let is_brief =
-        !args.json && layout.columns.iter().all(|column| !DETAILED.contains(&column.field.name));
+    let is_brief = !args.json && table.fields().all(|field| !DETAILED.contains(&field.name));
     let is_recent =
         !filter.ids.is_empty() || filter.states.iter().flatten().any(|state| !state.is_active());
+    let is_streamed = is_brief && !is_recent && args.steps.is_none();
     loop {
-        let mut jobs = match is_recent {
-            true => jobs::recent(&mut command.client, filter.choice(), is_brief).await?,
-            false => jobs::active(&mut command.client, filter.choice(), is_brief).await?,
+        let streamed = if is_streamed { add_pages(command, &args, &filter, &mut table).await? } else { None };
+        let mut jobs = match streamed {
+            Some(arrays) => arrays,
+            None if is_recent => jobs::recent(&mut command.client, filter.choice(), is_brief).await?,
+            None => jobs::active(&mut command.client, filter.choice(), is_brief).await?,
         };
         if jobs.is_empty() && filter.ids.len() == 1 && !filter.is_mine && !args.only_job_state {
             note(&format!("slurm_load_jobs error: {INVALID_ID}"));
@@ -127,25 +129,58 @@ pub(crate) async fn run(command: &mut Command) -> Outcome {
             jobs::add_steps(&mut command.client, &mut jobs).await?;
         }
         let since_ms = if is_recent { jobs::recent_since_ms() } else { u64::MAX };
-        let mut rows = filter.apply(records_since(&jobs, since_ms), Record::state);
-        if args.steps.is_some() {
-            rows = rows
-                .iter()
-                .flat_map(Record::steps)
-                .filter(|step| step.state().is_active() && filter.has_step(step))
-                .collect();
-        } else if args.array {
-            rows = rows.into_iter().flat_map(Record::split).collect();
-        }
-        print(&if args.json {
-            json::queue(&rows)
+        let rows = rows(&args, &filter, records_since(&jobs, since_ms));
+        if args.json {
+            print(&json::queue(&rows))?;
         } else {
-            table(&args, &layout, sorted(rows, &order))
-        })?;
+            table.add(&rows);
+            print(&text(&args, &mut table))?;
+        }
         let Some(seconds) = args.iterate else { return Ok(0) };
         print("\n")?;
         tokio::time::sleep(Duration::from_secs(seconds.max(1))).await;
     }
+}
+
+/// Adds the active jobs to the table as they arrive, which takes much less memory than the whole list. Returns the
+/// arrays and their tasks, whose records depend on each other. Returns `None`, and adds nothing, if the stream breaks.
+async fn add_pages(command: &mut Command, args: &Args, filter: &Filter, table: &mut Table) -> anyhow::Result<Option<Vec<Job>>> {
+    let outline = table.fields().all(|field| OUTLINED.contains(field.letter));
+    let request = ListJobsRequest { outline, ..jobs::active_request(filter.choice(), true) };
+    let (mut pages, mut arrays) = (command.client.list_job_pages(request).await?, Vec::new());
+    loop {
+        match pages.message().await {
+            Ok(Some(ListJobsResponse { mut jobs, .. })) => {
+                arrays.extend(jobs.extract_if(.., |job| job.array.is_some() || job.task_of.is_some()));
+                table.add(&rows(args, filter, records(&jobs)));
+            }
+            Ok(None) => return Ok(Some(arrays)),
+            Err(_) => {
+                table.clear();
+                return Ok(None);
+            }
+        }
+    }
+}
+
+fn rows<'a>(args: &Args, filter: &Filter, records: Vec<Record<'a>>) -> Vec<Record<'a>> {
+    let rows = filter.apply(records, Record::state);
+    if args.steps.is_some() {
+        let steps = rows.iter().flat_map(Record::steps);
+        steps.filter(|step| step.state().is_active() && filter.has_step(step)).collect()
+    } else if args.array {
+        rows.into_iter().flat_map(Record::split).collect()
+    } else {
+        rows
+    }
+}
+
+/// Empties the table, and returns its text.
+fn text(args: &Args, table: &mut Table) -> String {
+    let is_dated = !args.noheader && (args.long || args.iterate.is_some());
+    let mut out = is_dated.then(timestamp_line).unwrap_or_default();
+    table.drain_into(&mut out, !args.noheader);
+    out
 }
 
 fn filter(args: &Args) -> anyhow::Result<Filter> {
@@ -216,40 +251,4 @@ fn order(args: &Args) -> anyhow::Result<Vec<(&'static Field<Get>, bool)>> {
         ))
     };
     args.sort.as_deref().unwrap_or(usual).split(',').map(key).collect()
-}
-
-fn sorted<'a>(rows: Vec<Record<'a>>, order: &[(&Field<Get>, bool)]) -> Vec<Record<'a>> {
-    let keys =
-        |row: &Record<'_>| order.iter().map(|(field, _)| (field.get)(row)).collect::<Vec<Value>>();
-    let mut rows: Vec<_> = rows.into_iter().map(|row| (keys(&row), row)).collect();
-    rows.sort_by(|(a, _), (b, _)| {
-        let results = a
-            .iter()
-            .zip(b)
-            .zip(order)
-            .map(|((a, b), (_, is_reversed))| if *is_reversed { b.cmp(a) } else { a.cmp(b) });
-        results.fold(Ordering::Equal, Ordering::then)
-    });
-    rows.into_iter().map(|(_, row)| row).collect()
-}
-
-fn table(args: &Args, layout: &Layout<Get>, rows: Vec<Record<'_>>) -> String {
-    let mut out = String::new();
-    if !args.noheader {
-        out.extend((args.long || args.iterate.is_some()).then(timestamp_line));
-        layout.header(&mut out);
-    }
-    for row in rows {
-        layout.row(&mut out, |field| match field.letter {
-            'i' | 'K' if args.array => (field.get)(&row)
-                .to_string()
-                .split('%')
-                .next()
-                .unwrap_or_default()
-                .replace(['[', ']'], "")
-                .into(),
-            _ => (field.get)(&row),
-        });
-    }
-    out
 }

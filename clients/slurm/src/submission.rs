@@ -104,6 +104,7 @@ pub(crate) struct Submission {
     pub(crate) spec: JobSpec,
     /// The options from all sources.
     pub(crate) options: Options,
+    has_one_site: bool,
 }
 
 impl Submission {
@@ -148,13 +149,15 @@ impl Submission {
             ("SLURM_SUBMIT_HOST".into(), host),
             ("SLURM_UMASK".into(), umask()),
         ]);
-        Ok(Submission { spec, options: script.options().clone() })
+        let has_one_site = cluster.is_some_and(|cluster| cluster.has_one_site);
+        Ok(Submission { spec, options: script.options().clone(), has_one_site })
     }
 
     /// Why the job can never start although its partition has enough nodes, for example because they are in different
-    /// sites. Only the scheduler knows that, and asking it is too expensive for the many jobs that have one node.
+    /// sites. Only the scheduler knows that, and asking it is too expensive for jobs that can use any nodes.
     async fn obstacle(&self, command: &mut Command) -> Option<String> {
-        if self.spec.workers < 2 {
+        let is_unconstrained = self.has_one_site && self.spec.groups.is_empty() && self.spec.required_level.is_empty();
+        if self.spec.workers < 2 || is_unconstrained {
             return None;
         }
         let request = PlanJobRequest { spec: Some(rowen_spec::plan_spec(self.spec.clone())) };

@@ -1,8 +1,8 @@
 //! The values of output fields, which sort by their meaning and print in Slurm's formats.
 
-use std::fmt;
+use std::{fmt, sync::LazyLock};
 
-use jiff::{Timestamp, tz::TimeZone};
+use jiff::{Timestamp, ZonedDateTime, fmt::strtime, tz::TimeZone};
 use rowen_terminal::ToPrintable as _;
 
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -56,11 +56,11 @@ impl fmt::Display for Value {
             }
             Value::Time(0, absent) => f.write_str(absent),
             Value::Time(unix_ms, absent) => match Timestamp::from_millisecond(unix_ms as i64) {
-                Ok(time) => write!(
-                    f,
-                    "{}",
-                    time.to_zoned_datetime(TimeZone::system()).strftime("%Y-%m-%dT%H:%M:%S")
-                ),
+                Ok(time) => {
+                    static FORMAT: LazyLock<Option<String>> = LazyLock::new(|| crate::variable("SLURM_TIME_FORMAT"));
+                    let time = time.to_zoned_datetime(TimeZone::system());
+                    f.write_str(&format_time(&time, FORMAT.as_deref(), ZonedDateTime::now))
+                }
                 Err(_) => f.write_str(absent),
             },
             Value::Short(all) | Value::Clock(all) => {
@@ -93,6 +93,23 @@ impl fmt::Display for Value {
     }
 }
 
+/// Formats a time as `SLURM_TIME_FORMAT` specifies. As in Slurm, an invalid format means the standard one.
+fn format_time(time: &ZonedDateTime, format: Option<&str>, now: impl Fn() -> ZonedDateTime) -> String {
+    let format = match format {
+        Some("relative") => Some(match time.date().duration_since(now().date()).as_hours() / 24 {
+            0 => "%H:%M:%S",
+            -1 => "Ystday %H:%M",
+            1 => "Tomorr %H:%M",
+            2..=6 => "%a %H:%M",
+            -365..=365 => "%-d %b %H:%M",
+            _ => "%-d %b %Y",
+        }),
+        format => format.filter(|format| format.contains('%')),
+    };
+    let chosen = format.and_then(|format| strtime::format(format, time).ok());
+    chosen.unwrap_or_else(|| time.strftime("%Y-%m-%dT%H:%M:%S").to_string())
+}
+
 /// Writes increasing indexes as ranges, such as `1-3,7`.
 pub(crate) fn ranges(indexes: &[u32]) -> String {
     let runs = indexes.chunk_by(|a, b| a + 1 == *b).map(|run| match run {
@@ -104,12 +121,25 @@ pub(crate) fn ranges(indexes: &[u32]) -> String {
 
 /// The line with the current time that precedes long listings.
 pub(crate) fn timestamp_line() -> String {
-    format!("{}\n", jiff::ZonedDateTime::now().strftime("%a %b %d %H:%M:%S %Y"))
+    format!("{}\n", ZonedDateTime::now().strftime("%a %b %d %H:%M:%S %Y"))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn times_follow_the_time_format() {
+        let at = |day: i64| Timestamp::from_second(day * 86_400 + 61).unwrap().to_zoned_datetime(TimeZone::UTC);
+        let check = |format, day, expect| assert_eq!(format_time(&at(day), Some(format), || at(10)), expect);
+        check("%s", 1, "86461");
+        check("standard", 1, "1970-01-02T00:01:01");
+        check("%", 1, "1970-01-02T00:01:01");
+        check("relative", 10, "00:01:01");
+        check("relative", 9, "Ystday 00:01");
+        check("relative", 1, "2 Jan 00:01");
+        check("relative", 400, "5 Feb 1971");
+    }
 
     #[test]
     fn values_print_as_in_slurm() {

@@ -60,7 +60,7 @@ pub(super) fn dependencies(text: &str, usual: &str) -> Result<Vec<v1::Dependency
     let mut all = Vec::new();
     for part in split_outside_brackets(text, separator).map(str::trim) {
         if part == SINGLETON {
-            all.push(v1::Dependency { condition: SINGLETON.to_owned(), job: String::new() });
+            all.push(v1::Dependency { condition: SINGLETON.to_owned(), job: String::new(), satisfied: false });
             continue;
         }
         if part.contains(',') && !part.contains('[') {
@@ -98,7 +98,7 @@ pub(super) fn dependencies(text: &str, usual: &str) -> Result<Vec<v1::Dependency
             all.extend(
                 names
                     .into_iter()
-                    .map(|job| v1::Dependency { condition: condition.as_str().to_owned(), job }),
+                    .map(|job| v1::Dependency { condition: condition.as_str().to_owned(), job, satisfied: false }),
             );
         }
     }

@@ -319,7 +319,7 @@ async fn the_jobs_of_a_request_share_entries_and_keep_their_own_results() {
     assert_eq!(large.chunk_by(|a, b| a.index == b.index).count(), 2);
 
     let mut child = job("child", 1, 1);
-    let parent = v1::Dependency { condition: "ok".into(), job: "prepare".into() };
+    let parent = v1::Dependency { condition: "ok".into(), job: "prepare".into(), satisfied: false };
     child.spec.as_mut().unwrap().after.push(parent);
     let mut parent = job("parent", 1, 1);
     parent.spec.as_mut().unwrap().name = "prepare".into();

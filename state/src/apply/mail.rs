@@ -24,8 +24,9 @@ impl Cluster {
             return;
         }
         let job = self.jobs.get(subject).expect("it was just changed");
-        let (attempt, bound_ms) = (job.attempt, job.bound_ms);
-        let mail = Mail { job: subject, event, at_ms: self.meta.now_ms, attempt, bound_ms };
+        let (attempt, queued_ms) = (job.attempt, job.queued_ms);
+        let bound_ms = job.bound_ms.filter(|bound_ms| !job.state.ended() || *bound_ms >= queued_ms);
+        let mail = Mail { job: subject, event, at_ms: self.meta.now_ms, attempt, bound_ms, queued_ms };
         self.meta.mail.last += 1;
         outcome.records.push(self.record(Cluster::mail_key(self.meta.mail.last), mail));
     }

@@ -164,8 +164,8 @@ impl Cluster {
         }))
     }
 
-    /// Whether the parent has done what it has to. `None`: that is still open.
-    fn is_met(&self, one: &Dependency) -> Option<bool> {
+    /// Whether a dependency is satisfied, or `None` if that is not decided yet.
+    pub fn is_met(&self, one: &Dependency) -> Option<bool> {
         let Parent { condition, job, index, .. } = one.parent;
         let (has_started, completed) = match (&one.ended, self.jobs.get(job), index) {
             (Some(end), ..) => (false, Some(*end == ParentEnd::Whole(true))),

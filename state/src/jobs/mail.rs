@@ -43,8 +43,10 @@ pub struct Mail {
     pub at_ms: u64,
     /// The job's attempt at that time, or 0.
     pub attempt: u32,
-    /// When that attempt received its nodes.
+    /// When that attempt received its nodes. `None` if the job has finished while it was waiting.
     pub bound_ms: Option<u64>,
+    /// When the job last entered the queue.
+    pub queued_ms: u64,
 }
 
 /// A set of the words of `--mail-type`.

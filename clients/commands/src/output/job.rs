@@ -193,6 +193,7 @@ fn state_line(job: &JobView, now_ms: u64, colour: bool) -> Printable {
             format!(" with exit code {code}, before all its tasks had started")
         }
         (_, Some(_), Some(_)) => format!(", ran {time}"),
+        (_, Some(_), None) if job.gpu_ms > 0 && job.attempt > 0 => ", while waiting to start".to_owned(),
         (_, Some(_), None) => ", never ran".to_owned(),
         _ => format!(" for {time}"),
     }

@@ -17,10 +17,12 @@ pub(crate) enum State {
     NodeFail,
     Preempted,
     OutOfMemory,
+    /// Only an earlier attempt has this state.
+    Requeued,
 }
 
 /// The long and the short name of each state, in the order of the variants.
-const NAMES: [(State, &str, &str); 10] = [
+const NAMES: [(State, &str, &str); 11] = [
     (State::Pending, "PENDING", "PD"),
     (State::Running, "RUNNING", "R"),
     (State::Completing, "COMPLETING", "CG"),
@@ -31,9 +33,10 @@ const NAMES: [(State, &str, &str); 10] = [
     (State::NodeFail, "NODE_FAIL", "NF"),
     (State::Preempted, "PREEMPTED", "PR"),
     (State::OutOfMemory, "OUT_OF_MEMORY", "OOM"),
+    (State::Requeued, "REQUEUED", "RQ"),
 ];
 /// Slurm's other states, which filters accept but no job has.
-const UNUSED: &str = "BF BOOT_FAIL CF CONFIGURING DL DEADLINE RD RESV_DEL_HOLD RF REQUEUE_FED RH REQUEUE_HOLD RQ REQUEUED \
+const UNUSED: &str = "BF BOOT_FAIL CF CONFIGURING DL DEADLINE RD RESV_DEL_HOLD RF REQUEUE_FED RH REQUEUE_HOLD \
     RS RESIZING RV REVOKED SI SIGNALING SE SPECIAL_EXIT SO STAGE_OUT ST STOPPED S SUSPENDED";
 
 impl State {
@@ -94,6 +97,7 @@ impl Record<'_> {
             (JobState::Stopping, _) => State::Completing,
             (JobState::Completed, _) => State::Completed,
             (JobState::Cancelled, _) => State::Cancelled,
+            (JobState::Failed, "requeued") => State::Requeued,
             (JobState::Failed, "time_limit") => State::Timeout,
             (JobState::Failed, "evicted" | "window_begins" | "lease_ends" | "moves") => {
                 State::Preempted

@@ -37,12 +37,13 @@ fn targets(words: &[String]) -> anyhow::Result<Vec<String>> {
 async fn apply(command: &mut Command, ids: &[String], change: Change) -> Outcome {
     let failures = scancel::apply(&mut command.client, ids, change).await?;
     for failure in &failures {
-        let why = if failure.code == tonic::Code::NotFound as i32 {
-            INVALID_ID
-        } else {
-            &failure.message
-        };
-        command.say(&format!("error: {why} for job {}", failure.id));
+        let (id, why) = (&failure.id, &failure.message);
+        // A change can also name a node or a partition that does not exist.
+        let is_unknown = failure.code == tonic::Code::NotFound as i32 && why.contains("job");
+        command.say(&match is_unknown {
+            true => format!("error: {INVALID_ID} for job {id}"),
+            false => format!("error: cannot update job {id}: {why}"),
+        });
     }
     Ok((!failures.is_empty()).into())
 }

@@ -13,7 +13,7 @@ pub(super) fn parse(pairs: &[(String, String)]) -> anyhow::Result<JobSettings> {
     for (key, value) in pairs {
         let invalid = |why: String| anyhow::anyhow!("Invalid {key} value: {why}");
         let number = || {
-            let number = value.parse::<u32>();
+            let number = value.parse::<u32>().ok();
             number.with_context(|| {
                 format!("Invalid {key} value: {value}; use 0 or a positive number")
             })

@@ -62,11 +62,15 @@ pub(super) const FIELDS: &[Field<Get>] = &[
     field('y', "Nice", "NICE", |job| Value::or(job.attribute("nice"), "0")),
     field('Y', "SchedNodes", "SCHEDNODES", |_| NULL.into()),
     field('Z', "WorkDir", "WORK_DIR", |job| job.spec.working_dir.as_str().into()),
+    field(' ', "BatchFlag", "BATCH_FLAG", |job| Value::count(job.spec.kind != "interactive")),
     field(' ', "Cluster", "CLUSTER", |_| CLUSTER.into()),
     field(' ', "cpus-per-task", "CPUS_PER_TASK", |job| Value::Number(job.cpus_per_task())),
     field(' ', "EligibleTime", "ELIGIBLE_TIME", |job| Value::Time(job.eligible_ms(), NOT_APPLICABLE)),
     field(' ', "exit_code", "EXIT_CODE", |job| Value::Number((job.exit().0 << 8 | job.exit().1) as u64)),
     field(' ', "gres", "TRES_PER_NODE", |job| Value::or(job.tres_per_node().as_deref(), NOT_APPLICABLE)),
+    field(' ', "MaxNodes", "MAX_NODES", |job| Value::count(job.spec.workers)),
+    field(' ', "Nodes", "NODELIST", |job| job.node_list().into()),
+    field(' ', "PendingTime", "PENDING_TIME", pending_time),
     field(' ', "NumTasks", "TASKS", |job| Value::Number(job.task_count())),
     field(' ', "Requeue", "REQUEUE", |job| Value::count(!job.spec.no_requeue)),
     field(' ', "RestartCnt", "RESTART_COUNT", |job| Value::count(job.restarts())),
@@ -77,7 +81,33 @@ pub(super) const FIELDS: &[Field<Get>] = &[
     field(' ', "tres", "TRES_ALLOC", |job| job.tres(false).into()),
     field(' ', "tres-alloc", "TRES_ALLOC", |job| job.tres(false).into()),
     field(' ', "tres-per-job", "TRES_PER_JOB", |job| Value::or(job.own("SLURM_GPUS").map(|gpus| format!("gres/gpu:{gpus}")).as_deref(), NOT_APPLICABLE)),
+    field(' ', "tres-per-task", "TRES_PER_TASK", |job| Value::or(job.own("SLURM_TRES_PER_TASK"), NOT_APPLICABLE)),
+    absent("admin_comment", "ADMIN_COMMENT"),
+    absent("AllocNodes", "ALLOC_NODES"),
+    absent("Cores", "CORES"),
+    absent("cpus-per-tres", "CPUS_PER_TRES"),
+    absent("Deadline", "DEADLINE"),
+    absent("GroupID", "GROUP_ID"),
+    absent("HetJobID", "HET_JOB_ID"),
+    absent("HetJobOffset", "HET_JOB_OFFSET"),
+    absent("mem-per-tres", "MEM_PER_TRES"),
+    absent("MinTime", "TIME_MIN"),
+    absent("PreemptTime", "PREEMPT_TIME"),
+    absent("Sockets", "SOCKETS"),
+    absent("Threads", "THREADS"),
+    absent("tres-per-socket", "TRES_PER_SOCKET"),
+    absent("tres-per-step", "TRES_PER_STEP"),
 ];
+
+/// A field for which Rowen has no value.
+const fn absent(name: &'static str, title: &'static str) -> Field<Get> {
+    field(' ', name, title, |_| NOT_APPLICABLE.into())
+}
+
+fn pending_time(job: &Record<'_>) -> Value {
+    let until_ms = [job.start_ms(), job.end_ms()].into_iter().find(|ms| *ms > 0);
+    Value::Number(until_ms.unwrap_or_else(rowen_client::now_ms).saturating_sub(job.job.submitted_ms) / 1_000)
+}
 
 fn time_left(job: &Record<'_>) -> Value {
     Value::limit(job.limit_s().map(|limit| limit.saturating_sub(job.elapsed_s())), Value::Short)

@@ -4,7 +4,10 @@ const MAX_NAME_CHARS: usize = 63;
 
 /// The name of the queue, tenant or reservation that stands for a Slurm name. For example, `abc@H100` becomes `abc-h100`.
 pub fn site_name(name: &str) -> String {
-    replace_others(&name.to_ascii_lowercase(), "._-")
+    match name {
+        rowen_state::LEASED_QUEUE => name.to_owned(),
+        _ => replace_others(&name.to_ascii_lowercase(), "._-"),
+    }
 }
 
 /// The name of a job in Rowen. Slurm's commands show the original name.

@@ -31,8 +31,9 @@ pub(super) fn check(options: &Options, queue: &QueueNodes) -> Result<(), Problem
         return Ok(());
     }
     let text = format!(
-        "Requested time limit is invalid (missing or exceeds some limit): partition {name} allows at most {}",
-        duration_text(max_ms)
+        "Requested time limit is invalid (missing or exceeds some limit): partition {name} allows at most {}{}",
+        duration_text(max_ms),
+        if options.has("time-min") { ", and --time-min does not lower the limit" } else { "" }
     );
     Err(options.problem("time", text))
 }

@@ -9,7 +9,7 @@ use super::entry::Entry;
 const NAMED: usize = 6;
 
 /// Advice for unsupported settings, by the start of the lowercase key. The first match applies.
-const ADVICE: [(&[&str], &str); 15] = [
+const ADVICE: [(&[&str], &str); 21] = [
     (&["maxtime=0"], "the queue accepts jobs until you run `rowen queue set --limit 0`"),
     (&["defaulttime=0"], "the queue also accepts jobs without a time limit"),
     (&["maxwall"], "limit the time of a queue's jobs with `rowen queue set --max-time`"),
@@ -36,6 +36,12 @@ const ADVICE: [(&[&str], &str); 15] = [
     ),
     (&["prolog", "epilog", "healthcheck"], "define these as checks with `rowen health set`"),
     (&["grptres", "maxtresperuser"], "only GPU limits per queue and per user are converted"),
+    (&["mailprog", "maildomain"], "set `mail_program` in each replica's configuration"),
+    (&["jobrequeue"], "a job is requeued after a preemption or a node failure unless it has --no-requeue"),
+    (&["requeueexit"], "no exit code requeues a job, so call `scontrol requeue` in the script"),
+    (&["propagateresourcelimits"], "jobs receive all of the submitter's limits except locked memory, unless they have --propagate"),
+    (&["killwait"], "a job has 120 seconds between SIGTERM and SIGKILL"),
+    (&["overtimelimit"], "a job receives SIGTERM at its time limit"),
     (&["adminlevel", "coordinator"], "grant roles with `rowen token create --role`"),
 ];
 

@@ -13,13 +13,13 @@ use super::{
     step_usage::{process_from_proto, process_to_proto},
 };
 
-pub(super) fn dependency_to_proto(one: &Dependency, words: Words<'_>) -> v1::Dependency {
+pub(super) fn dependency_to_proto(one: &Dependency, satisfied: bool, words: Words<'_>) -> v1::Dependency {
     let job = match (words.parent_number(&one.parent), one.parent.index) {
         (None, _) => String::new(),
         (Some(number), None) => number.to_string(),
         (Some(number), Some(index)) => format!("{number}_{index}"),
     };
-    v1::Dependency { condition: one.parent.condition.as_str().to_owned(), job }
+    v1::Dependency { condition: one.parent.condition.as_str().to_owned(), job, satisfied }
 }
 
 /// Omits new dependencies, because the caller must look up their jobs.

@@ -15,7 +15,7 @@ use super::{
     node_name, on_wire, ordinals, reason_to_proto, resources_to_proto,
 };
 
-fn job_spec_to_proto(spec: &JobSpec, words: Words<'_>) -> v1::JobSpec {
+fn job_spec_to_proto(cluster: &Cluster, spec: &JobSpec, words: Words<'_>) -> v1::JobSpec {
     let control = &spec.control;
     let list =
         |names: &BTreeSet<String>| hostlist::compress(&names.iter().cloned().collect::<Vec<_>>());
@@ -64,7 +64,7 @@ fn job_spec_to_proto(spec: &JobSpec, words: Words<'_>) -> v1::JobSpec {
         script: String::new(),
         environment: BTreeMap::new(),
         array: on_wire(control.array.as_ref().map(ToString::to_string)),
-        after: control.after.iter().map(|one| dependency_to_proto(one, words)).collect(),
+        after: control.after.iter().map(|one| dependency_to_proto(one, cluster.is_met(one) == Some(true), words)).collect(),
         keep_waiting: control.keep_waiting,
         begin_ms: on_wire(control.begin_ms),
         held: control.held,
@@ -96,7 +96,7 @@ pub(crate) fn job_to_proto(cluster: &Cluster, job: &Job, words: Words<'_>) -> v1
     );
     v1::Job {
         id: job.id.0,
-        spec: Some(job_spec_to_proto(&job.spec, words)),
+        spec: Some(job_spec_to_proto(cluster, &job.spec, words)),
         state: job_state_to_proto(cluster.shown_state(job)).into(),
         why: reason_to_proto(&reason),
         reason: reason.sentence,
@@ -125,6 +125,43 @@ pub(crate) fn job_to_proto(cluster: &Cluster, job: &Job, words: Words<'_>) -> v1
         queued_indexes: Vec::new(),
         account: on_wire((*job.spec.account).clone()),
     }
+}
+
+/// The fields that `ListJobsRequest.outline` promises. `None` for a job whose record needs more of them.
+pub(crate) fn job_outline(cluster: &Cluster, job: &Job, words: Words<'_>) -> Option<v1::Job> {
+    let (spec, attributes) = (&job.spec, &*job.spec.run.slurm);
+    if job.state.ended() || job.array.is_some() || job.task_of.is_some() || attributes.contains_key("SLURM_HET_SIZE") {
+        return None;
+    }
+    let is_shown = |(key, value): &(&String, &String)| match key.as_str() {
+        "SLURM_JOB_NAME" => **value != spec.name,
+        "SLURM_JOB_USER" | "SLURM_JOB_ACCOUNT" | "SLURM_JOB_QOS" => true,
+        _ => false,
+    };
+    let mut slurm = BTreeMap::new();
+    slurm.extend(attributes.iter().filter(is_shown).map(|(key, value)| (key.clone(), value.clone())));
+    let tasks = job.allocation.and_then(|id| cluster.allocations().get(id)).into_iter().flat_map(|own| &own.tasks);
+    Some(v1::Job {
+        id: job.id.0,
+        spec: Some(v1::JobSpec {
+            name: spec.name.clone(),
+            tenant: spec.accounted_to().to_owned(),
+            queue: spec.queue.clone(),
+            priority: spec.priority,
+            workers: spec.workers,
+            time_limit_ms: on_wire(spec.time_limit_ms),
+            slurm,
+            ..Default::default()
+        }),
+        state: job_state_to_proto(job.state).into(),
+        why: reason_to_proto(&words.reason(job)),
+        attempt: job.attempt,
+        tasks: (0..).zip(tasks).map(|(rank, task)| task_to_proto(cluster, rank, task)).collect(),
+        submitted_ms: job.submitted_ms,
+        bound_ms: on_wire(job.bound_ms),
+        running_ms: on_wire(job.running_ms),
+        ..Default::default()
+    })
 }
 
 /// The GPU time of all attempts of a job until now.

@@ -44,7 +44,7 @@ mod submit;
 pub(super) mod tenant;
 
 use choice::Choice;
-use tenant::{Seen, is_buyer};
+use tenant::{Seen, is_closed_to_buyer};
 
 pub(crate) struct JobApi(pub(crate) Arc<Server>);
 
@@ -56,6 +56,8 @@ const SHOWN_STEPS: u32 = 100;
 const CONFIRM_PERIOD: Duration = Duration::from_secs(5);
 /// Size of the messages in which a list of jobs is sent, about.
 const PAGE_BYTES: usize = 256 << 10;
+/// The most jobs in one of them. A client can process a page while the server converts the next.
+const PAGE_JOBS: usize = 256;
 /// How long a client may take to read one of them.
 const PAGE_PATIENCE: Duration = Duration::from_secs(30);
 
@@ -347,7 +349,7 @@ async fn list(
     let (index, cluster_version) = (seen.index(view.applied()), view.meta().version);
     let (mut jobs, mut bytes) = (Vec::new(), 0);
     let tell = |job: &Job| {
-        let mut told = seen.job(job);
+        let mut told = if asked.outline { seen.outline(job) } else { seen.job(job) };
         if asked.usage {
             add_usage(server, view, job, &mut told);
         }
@@ -364,7 +366,7 @@ async fn list(
         }
         bytes += job.encoded_len();
         jobs.push(job);
-        if bytes >= PAGE_BYTES {
+        if bytes >= PAGE_BYTES || jobs.len() >= PAGE_JOBS {
             bytes = 0;
             let page = v1::ListJobsResponse { jobs: mem::take(&mut jobs), index, cluster_version };
             pages.send_timeout(Ok(page), PAGE_PATIENCE).await.ok()?;
@@ -540,12 +542,7 @@ fn checked(
             server.audit.denied(principal.to_string(), "submit for another tenant".into());
         })?;
     }
-    // A buyer gets no GPUs that he does not pay for, unless his tenant has a queue.
-    let is_paid = spec.is_leased() || view.pays_by_the_hour(&spec).is_some();
-    if is_buyer(&view, principal)
-        && !is_paid
-        && view.tenant_of_queue(&spec.queue) != Some(&spec.tenant)
-    {
+    if is_closed_to_buyer(&view, principal, &spec.tenant, &spec.queue) {
         if spec.queue != "default" {
             let hours = view
                 .market()

@@ -91,7 +91,7 @@ async fn a_dry_run_has_the_effects_and_errors_of_its_requests_and_changes_nothin
     assert!(leader.leading().unwrap().clock.now_ms() < tomorrow_ms && view.now_ms() < tomorrow_ms);
     assert_eq!((view.queue_len(), view.nodes().len()), (2, 2));
 
-    let after = vec![v1::Dependency { condition: "ok".into(), job: "1".into() }];
+    let after = vec![v1::Dependency { condition: "ok".into(), job: "1".into(), satisfied: false }];
     let resources = Some(v1::Resources { gpus: 1, ..Default::default() });
     let (name, command) = ("test".into(), vec!["true".into()]);
     let spec = v1::JobSpec { name, workers: 1, resources, command, after, ..Default::default() };

@@ -41,7 +41,7 @@ pub(super) fn check(
     let is_foreign = |queue: &str| view.tenant_of_queue(queue) != principal.tenant();
     if queue.as_deref().is_some_and(is_foreign) && is_buyer(view, principal) {
         return Err(Status::permission_denied(
-            "queue: does not belong to your tenant; submit the job again instead",
+            "queue: does not belong to your tenant, so a buyer cannot move a job there; submit the job again instead",
         ));
     }
     Ok(())

@@ -1,12 +1,13 @@
-//! Runs the operator's mail program for each message that a job has requested, in order. Only the leader runs it.
+//! Runs the operator's mail program for each message that a job has requested. Only the leader runs it.
 //!
 //! Progress is recorded in the log, so a new leader resumes from that point, and may repeat the latest messages.
 
 mod message;
 
-use std::{sync::Arc, time::Duration};
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
-use rowen_state::{Cluster, Command, Ends, Mail};
+use futures::future::join_all;
+use rowen_state::{Cluster, Command, Ends, JobId, Mail};
 use tokio::time::{Instant, sleep};
 use tonic::Status;
 
@@ -16,6 +17,8 @@ use crate::{auth::principal::Principal, hooks, server::Server, services::shared:
 
 /// The time between two log entries that record the leader's progress.
 const PAUSE: Duration = Duration::from_secs(1);
+/// The most programs that run at once, as in Slurm. A slow or failing message then delays few others.
+const AT_ONCE: u64 = 64;
 /// A message that could not be sent for this long is skipped.
 const OLDEST_MS: u64 = 86_400_000;
 
@@ -39,8 +42,22 @@ pub(crate) async fn run(server: Arc<Server>) {
 async fn send_some(server: &Server, view: &Cluster, program: &str) -> Result<(), Status> {
     let (Ends { last, mut told }, began) = (*view.meta().mail, Instant::now());
     while told < last && began.elapsed() < PAUSE {
-        told += 1;
-        let Some(message) = message(server, view, told)? else { continue };
+        let until = last.min(told + AT_ONCE);
+        let mut by_job: BTreeMap<JobId, Vec<Message>> = BTreeMap::new();
+        for number in told + 1..=until {
+            if let Some(message) = message(server, view, number)? {
+                by_job.entry(message.job).or_default().push(message);
+            }
+        }
+        join_all(by_job.values().map(|messages| send_in_order(server, program, messages))).await;
+        told = until;
+    }
+    let sent = server.propose(&Principal::own("leader"), None, Command::MailSent(told)).await?;
+    server.caught_up(sent.index).await // an older view would list the messages as unsent
+}
+
+async fn send_in_order(server: &Server, program: &str, messages: &[Message]) {
+    for message in messages {
         let process = || {
             let mut process = tokio::process::Command::new(program);
             process.args(["-s", &message.subject, &message.recipients]);
@@ -53,8 +70,6 @@ async fn send_some(server: &Server, view: &Cluster, program: &str) -> Result<(),
         })
         .await;
     }
-    let sent = server.propose(&Principal::own("leader"), None, Command::MailSent(told)).await?;
-    server.caught_up(sent.index).await // an older view would list the messages as unsent
 }
 
 /// The message with this number, unless it has expired or has no valid recipient.

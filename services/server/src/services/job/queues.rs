@@ -4,9 +4,11 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use rowen_api::v1;
 use rowen_convert::hosts;
-use rowen_state::{Cluster, JobSpec, LabelRule, NodeFilter};
+use rowen_state::{Cluster, JobSpec, LEASED_QUEUE, LabelRule, NodeFilter};
+use rowen_topology::Level;
 use tonic::Status;
 
+use super::tenant::is_closed_to_buyer;
 use crate::{
     auth::{account, principal::Principal},
     convert,
@@ -37,6 +39,12 @@ pub(super) fn describe(
         _ if request.reservation.is_empty() => request.queues.clone(),
         found => Vec::from_iter(found.and_then(|one| one.spec.queue.clone())),
     };
+    let is_closed = |name: &str| is_closed_to_buyer(view, principal, tenant, name);
+    if let Some(name) = names.iter_mut().find(|name| *name == "default" && is_closed(name)) {
+        LEASED_QUEUE.clone_into(name);
+    }
+    // If the caller has named such a queue, the submission explains which queues a buyer can use.
+    names.retain(|name| !request.queues.is_empty() || !is_closed(name));
     names.retain(|name| view.check_queue(name, tenant).is_ok());
     let filter = NodeFilter {
         only: hosts("nodes.only", &request.only_nodes).map_err(invalid)?,
@@ -55,7 +63,7 @@ pub(super) fn describe(
         if let Some(own) = principal.tenant() {
             // A tenant must not learn the names of other tenants.
             policy.allow_accounts.retain(|account| account == own);
-            policy.deny_accounts.retain(|account| account == own);
+            policy.deny_accounts = policies.rejected(own, None).map(|_| own.to_owned()).into_iter().collect();
         }
         v1::QueueNodes {
             classes: known.clone(),
@@ -69,6 +77,7 @@ pub(super) fn describe(
         queues: names.into_iter().map(describe).collect(),
         cluster_version: view.meta().version,
         sends_mail: view.sends_mail(),
+        has_one_site: view.index().domains(Level::Site).len() == 1,
     })
 }
 

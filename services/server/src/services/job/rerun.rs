@@ -6,7 +6,7 @@ use tonic::Status;
 
 use super::{
     lookup,
-    tenant::{Seen, is_buyer},
+    tenant::{Seen, is_closed_to_buyer},
 };
 use crate::{
     auth::{
@@ -88,9 +88,5 @@ fn may_submit(view: &Cluster, principal: &Principal, job: &Job) -> bool {
     let has_tenant = principal.kind() == Kind::Operator
         || spec.tenant == JobSpec::NO_TENANT
         || principal.tenant().or(principal.granted_tenant.as_deref()) == Some(&spec.tenant);
-    let is_paid = spec.is_leased() || view.pays_by_the_hour(spec).is_some();
-    has_tenant
-        && (!is_buyer(view, principal)
-            || is_paid
-            || view.tenant_of_queue(&spec.queue) == Some(&spec.tenant))
+    has_tenant && !is_closed_to_buyer(view, principal, &spec.tenant, &spec.queue)
 }

@@ -3,7 +3,7 @@
 //! activity.
 
 use rowen_api::v1;
-use rowen_state::{Cluster, Job, JobEvent, JobId, Words, speaks_for};
+use rowen_state::{Cluster, Job, JobEvent, JobId, LEASED_QUEUE, Words, speaks_for};
 
 use crate::{
     auth::{
@@ -83,6 +83,13 @@ impl Seen<'_> {
         answer
     }
 
+    /// The job's outline if it has one, and otherwise the whole job.
+    pub(super) fn outline(&self, job: &Job) -> v1::Job {
+        let Some(mut answer) = convert::job_outline(self.view, job, self.words()) else { return self.job(job) };
+        (answer.id, answer.person) = (self.number(job), self.view.user_of_job(job).name);
+        answer
+    }
+
     pub(super) fn event(&self, job: &Job, event: &JobEvent) -> v1::JobEvent {
         let told = self.words().event(Some(job), &event.what);
         v1::JobEvent {
@@ -114,6 +121,12 @@ impl Seen<'_> {
         }
         why
     }
+}
+
+/// Whether the caller is a buyer who would not pay for a job in the queue. A buyer can still use its tenant's queues.
+pub(super) fn is_closed_to_buyer(view: &Cluster, principal: &Principal, tenant: &str, queue: &str) -> bool {
+    let is_hourly = view.market().rules.queue.as_deref() == Some(queue) && view.buyer_named(tenant).is_some();
+    is_buyer(view, principal) && queue != LEASED_QUEUE && !is_hourly && view.tenant_of_queue(queue).is_none_or(|owner| owner != tenant)
 }
 
 /// A token with the role `buyer` counts even before its tenant may buy anything.

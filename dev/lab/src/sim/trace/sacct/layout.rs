@@ -104,7 +104,7 @@ impl<'t> Layout<'t> {
                 // A line that ends in free text continues on the following lines that are not rows themselves.
                 while (parts.len() < self.header.len() || ends_with_text)
                     && free_text.iter().any(|column| *column < parts.len())
-                    && let Some((_, next)) = lines.next_if(|(_, next)| !self.starts_row(next))
+                    && let Some((_, next)) = lines.next_if(|(_, next)| self.continues_row(parts.len(), next))
                 {
                     parts.extend(self.parts(next).into_iter().skip(1));
                 }
@@ -117,7 +117,7 @@ impl<'t> Layout<'t> {
                 column: "row".to_owned(),
                 value: text.chars().take(80).collect(),
                 wanted: "a row with one cell per column of the header; \
-                         export without JobName, or with a --delimiter that no cell contains",
+                         export without columns of free text, or with a --delimiter that no cell contains",
             })?;
             visit(line, &cells)?;
         }
@@ -141,15 +141,14 @@ impl<'t> Layout<'t> {
         parts
     }
 
-    /// Whether a line is a row, a truncated row or a repeated header, as opposed to the rest of a cell.
-    fn starts_row(&self, line: &str) -> bool {
-        let parts = self.parts(line);
+    /// Whether a line is the rest of a row that has `before` parts so far, as opposed to a row, a truncated row or a
+    /// repeated header.
+    fn continues_row(&self, before: usize, line: &str) -> bool {
+        let (parts, width) = (self.parts(line), self.header.len());
         let id = self.position("JobID").or(self.position("JobIDRaw")).and_then(|at| parts.get(at));
-        let is_id = |id: &&str| {
-            id.starts_with("JobID")
-                || id.split(['_', '.', '+']).next().and_then(values::count).is_some()
-        };
-        parts.len() > 1 && id.is_none_or(is_id)
+        let has_id = parts.len() > 1 && id.is_none_or(|id| is_id(id));
+        // A delimiter in free text can move the ID of a complete row.
+        parts.len() < width && (!has_id || before + parts.len() <= width + 1)
     }
 
     /// One cell per column. Surplus parts belong to the first `divisible` column that leaves the other cells valid.
@@ -169,15 +168,43 @@ impl<'t> Layout<'t> {
         }
         // The header's end is a candidate as well, for a row of `-p` below a header of `-P`.
         let end = (surplus == 1 && parts[width].is_empty()).then_some(width - 1);
-        divisible.iter().copied().chain(end).find_map(|column| {
+        let in_one = divisible.iter().copied().chain(end).find_map(|column| {
             let mut cells = [&parts[..=column], &parts[column + surplus + 1..]].concat();
             // The first part of a host list would understate the nodes, so the list counts as unknown.
             if self.delimiter == "," && self.header[column].eq_ignore_ascii_case("NodeList") {
                 cells[column] = "";
             }
             self.header.iter().zip(&cells).all(|(name, cell)| suits(name, cell)).then_some(cells)
-        })
+        });
+        in_one.or_else(|| self.spread(&parts, divisible))
     }
+
+    /// Divides the surplus parts among several columns, because `SubmitLine` repeats the text of others.
+    fn spread<'l>(&self, parts: &[&'l str], divisible: &[usize]) -> Option<Vec<&'l str>> {
+        let (width, surplus) = (self.header.len(), parts.len() - self.header.len());
+        // Whether the columns from this one on can take the remaining parts, for each number of surplus parts so far.
+        let mut fits = vec![vec![false; surplus + 1]; width + 1];
+        fits[width][surplus] = true;
+        for column in (0..width).rev() {
+            let (name, mut rest_fits) = (self.header[column], false);
+            let is_divisible = divisible.contains(&column) && !name.eq_ignore_ascii_case("NodeList");
+            for used in (0..=surplus).rev() {
+                rest_fits = fits[column + 1][used] || (is_divisible && rest_fits);
+                fits[column][used] = rest_fits && suits(name, parts[column + used]);
+            }
+        }
+        let mut used = fits[0][0].then_some(0)?;
+        let cell = |column: usize| {
+            let first = parts[column + used];
+            used = (used..=surplus).find(|used| fits[column + 1][*used])?;
+            Some(first)
+        };
+        (0..width).map(cell).collect()
+    }
+}
+
+fn is_id(cell: &str) -> bool {
+    cell.starts_with("JobID") || cell.split(['_', '.', '+']).next().and_then(values::count).is_some()
 }
 
 /// The text between the first two names of a header. All of `sacct`'s names start with a capital letter.
@@ -205,8 +232,9 @@ fn suits(column: &str, cell: &str) -> bool {
     let is_valid = match column {
         "Submit" | "Eligible" | "Start" | "End" => values::time_ms(cell).is_some(),
         "Elapsed" | "Timelimit" => values::duration_ms(cell).is_some(),
-        "ElapsedRaw" | "TimelimitRaw" | "NNodes" => values::count(cell).is_some(),
+        "ElapsedRaw" | "TimelimitRaw" | "NNodes" | "UID" => values::count(cell).is_some(),
         "AllocTRES" | "ReqTRES" => cell.contains('='),
+        "JobID" | "JobIDRaw" => return is_id(cell),
         _ => true,
     };
     is_valid || values::is_absent(cell)

@@ -49,10 +49,11 @@ fn cells_can_contain_the_delimiter_and_line_breaks() {
             [&*divided, "a", "a"],
             ["a", &*divided, "a"],
             ["a", "a", &*divided],
+            [&*divided, &*divided, &*divided],
             ["a\nb", "a", "sbatch --wrap cd\n\nls"],
         ];
         // In a CSV file, a line break needs quotes.
-        let count = if [";", "\t"].contains(&delimiter) { 4 } else { 5 };
+        let count = if [";", "\t"].contains(&delimiter) { 5 } else { 6 };
         for [name, choice, command] in &cells[..count] {
             for end in ["", delimiter] {
                 let line = |line: &str| line.replace('|', delimiter) + end + "\n";
@@ -64,6 +65,11 @@ fn cells_can_contain_the_delimiter_and_line_breaks() {
             }
         }
     }
+    // As in `sacct -o ALL`, free text precedes the ID and ends the row.
+    let line = |id: u32, choice: &str| format!("{choice}|gres/gpu=1|{id}|5|1772438400|-C {choice}|/home\n");
+    let rows = [line(1, "a"), line(2, "a|b"), line(3, "a|b|c")].concat();
+    let text = format!("Constraints|AllocTRES|JobID|ElapsedRaw|Submit|SubmitLine|WorkDir\n{rows}");
+    check(&text, &[("1", 1, 0, 5), ("2", 1, 0, 5), ("3", 1, 0, 5)], [0; 4]);
     let truncated = format!("{header}\n1|a\n{row}\n");
     assert!(read_accounting(&truncated).unwrap_err().to_string().contains("line 2: row:"));
 }

@@ -23,8 +23,9 @@ impl Message {
     pub(super) fn new(view: &Cluster, mail: &Mail, job: &Job, array: Option<&Job>) -> Option<Self> {
         let attribute = |name: &str| job.spec.run.slurm.get(name).cloned();
         let user = view.user_of_job(job);
-        // The name of a token or certificate is not that of a mailbox.
-        let submitter = attribute("SLURM_JOB_USER").filter(|_| user.kind != UserKind::Person);
+        // The name of a token or certificate is not that of a mailbox, but a tenant's Unix users are not the site's.
+        let is_local = user.kind != UserKind::Person && user.tenant.is_none();
+        let submitter = attribute("SLURM_JOB_USER").filter(|_| is_local);
         let recipients = attribute(MAIL_USER).or(submitter).unwrap_or_else(|| user.name.clone());
         if !is_recipient_list(&recipients) {
             return None;
@@ -74,6 +75,9 @@ impl Message {
         if matches!(mail.event, MailEvent::End | MailEvent::Fail) {
             let code = job.exit_code;
             subject += &match &job.array {
+                Some(_) if view.task_counts(job).is_some_and(|counts| counts.completed > 0) => {
+                    format!(", {}, ExitCode [0-{code}]", if code == 0 { state } else { "Mixed" })
+                }
                 Some(_) => format!(", {state}, MaxExitCode [{code}]"),
                 None => format!(", {state}, ExitCode {code}"),
             };
@@ -119,11 +123,12 @@ fn state(mail: &Mail, job: &Job) -> &'static str {
 
 /// The period that the event ends: its label, its variable and its start. The summary of an array has none.
 fn period(mail: &Mail, job: &Job) -> Option<(&'static str, &'static str, u64)> {
-    let bound_ms = mail.bound_ms?;
-    Some(match mail.event {
-        MailEvent::Begin => ("Queued", "SLURM_JOB_QUEUED_TIME", job.submitted_ms),
-        _ => ("Run", "SLURM_JOB_RUN_TIME", bound_ms),
-    })
+    match mail.event {
+        _ if job.array.is_some() => None,
+        MailEvent::InvalidDependency => None,
+        MailEvent::Begin => Some(("Queued", "SLURM_JOB_QUEUED_TIME", mail.queued_ms)),
+        _ => Some(("Run", "SLURM_JOB_RUN_TIME", mail.bound_ms.unwrap_or(mail.at_ms))),
+    }
 }
 
 fn nodes(view: &Cluster, job: &Job) -> String {
