@@ -1,6 +1,6 @@
 //! The part of `sbatch`, `srun` and `salloc` that parses their options and turns them into a job.
 
-use std::{collections::BTreeMap, env, fs, time::Duration};
+use std::{cell::LazyCell, collections::BTreeMap, env, fs, time::Duration};
 
 use anyhow::{Context as _, ensure};
 use rowen_api::v1::{JobSpec, PlanJobRequest, SubmitJobRequest};
@@ -72,10 +72,10 @@ pub(crate) fn exported(export: &Export) -> (BTreeMap<String, String>, Vec<String
     let (mut variables, warnings) = rowen_spec::exported(export);
     // In a gang, Rowen has set the rendezvous, which is of no use to another job.
     let is_in_gang = env::var_os("PET_NODE_RANK").is_some();
-    let of_steps = step_defaults::exported_names();
+    let of_steps = LazyCell::new(step_defaults::exported_names);
     let is_added = |(name, _): &(String, String)| {
         SETTINGS.iter().any(|start| name.starts_with(start))
-            || of_steps.contains(name)
+            || (name.starts_with("SLURM") && of_steps.contains(name))
             || (!is_in_gang && RENDEZVOUS.contains(&name.as_str()))
     };
     variables.extend(own_variables().filter(|variable| export.all && is_added(variable)));

@@ -2,6 +2,7 @@
 //!
 //! All formats produce the same tree, so they share the same types and error messages.
 
+use std::cell::LazyCell;
 use std::{io, path::Path};
 
 use rowen_api::v1::DescribeQueuesResponse;
@@ -202,8 +203,10 @@ impl Source {
         &self,
         kind: Kind,
     ) -> Result<T, FileError> {
-        let schema = Schema::of::<T>(kind);
-        if let Some(path) = schema.list_for_table(&self.tree) {
+        // Building the schema would double the work of `sbatch`, whose tree Rowen has generated itself.
+        let schema = LazyCell::new(|| Schema::of::<T>(kind));
+        let is_generated = self.script.is_some() && self.set.is_empty();
+        if !is_generated && let Some(path) = schema.list_for_table(&self.tree) {
             return Err(
                 self.error(vec![Problem::new(path, "expected a table of keys, found a list")])
             );
@@ -233,9 +236,9 @@ impl Source {
     }
 
     /// The warnings for a valid job, one line each.
-    pub(crate) fn job_notes(&self, schema: &Schema) -> Vec<String> {
+    pub(crate) fn job_notes(&self, schema: impl FnOnce() -> Schema) -> Vec<String> {
         let Some(script) = &self.script else {
-            return self.file_notes(schema, &["working_dir", "output", "error"]);
+            return self.file_notes(&schema(), &["working_dir", "output", "error"]);
         };
         let mut found = Vec::new();
         lints::lookalikes(&self.tree, "", &mut found);

@@ -8,7 +8,7 @@ use crate::{FillerFile, JobFile, Kind, Source, schema::Schema};
 /// The warnings for a valid job, one line each.
 pub fn review(source: &Source, spec: &JobSpec) -> Vec<String> {
     let file = source.name();
-    let mut notes = source.job_notes(&Schema::of::<JobFile>(Kind::Job));
+    let mut notes = source.job_notes(|| Schema::of::<JobFile>(Kind::Job));
     for (field, pattern) in [("output", &spec.output), ("error", &spec.error)] {
         notes.extend(unfilled_letters(pattern).into_iter().map(|letter| {
             format!(

@@ -78,6 +78,11 @@ pub(crate) fn run(args: &[String]) -> anyhow::Result<ExitCode> {
     let _ = fs::remove_dir_all(&stage); // A failed run may have left it.
     let usr = stage.join("usr");
     install(&binary, &usr.join("bin/rowen"), 0o755)?;
+    // This binary is optional, so `--binary` can name a `rowen` without it.
+    let slurm = binary.with_file_name("rowen-slurm");
+    if slurm.is_file() {
+        install(&slurm, &usr.join("bin/rowen-slurm"), 0o755)?;
+    }
     for (source, destination) in FILES {
         let file = if destination.ends_with('/') { source.rsplit('/').next() } else { None };
         let destination = format!("{destination}{}", file.unwrap_or_default());
