@@ -27,8 +27,9 @@ pub(crate) fn options() -> Options {
 /// job's own output file.
 pub(crate) fn exported_names() -> Vec<String> {
     let is_in_job = variable("SLURM_JOB_ID").is_some();
+    let names: Vec<&str> = OPTIONS.split(' ').collect();
     let is_exported = |option: &str| {
-        OPTIONS.split(' ').any(|one| one == option)
+        names.contains(&option)
             && option != "open-mode"
             && !(is_in_job && OF_CURRENT_JOB.contains(&option))
     };

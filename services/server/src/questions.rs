@@ -1,7 +1,7 @@
 //! The state that a replica shares between expensive read-only requests, which are called questions: the threads that
 //! answer them, and the results that later questions reuse. Nothing here changes the cluster state.
 
-mod ask;
+pub(crate) mod ask;
 pub(crate) mod job_index;
 mod last_plan;
 pub(crate) mod pool;

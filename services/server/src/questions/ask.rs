@@ -12,7 +12,7 @@ use crate::{auth::principal::Principal, server::Server};
 /// The caller of the work that all questions share. No principal has this name.
 const SHARED: &str = "";
 /// Visiting this many rows takes about as long as handing the work to another thread.
-const FEW_ROWS: usize = 1_000;
+pub(crate) const FEW_ROWS: usize = 1_000;
 
 impl Server {
     /// Runs `work` in the pool. All callers of a tenant share their lanes.

@@ -23,7 +23,7 @@ use crate::{
         rights::Deed,
     },
     convert,
-    questions::pool::Cost,
+    questions::{ask::FEW_ROWS, pool::Cost},
     server::Server,
     what_if::what_if_for,
 };
@@ -124,6 +124,10 @@ impl v1::job_service_server::JobService for JobApi {
         let view = self.0.read_for(&request).await?;
         let (caller, asked) = (principal.clone(), request.into_inner());
         let describe = move |view: &_| queues::describe(view, &caller, &asked);
+        // Every `sbatch` waits for this call, which visits no jobs.
+        if view.nodes().len() * view.queues().len().max(1) <= FEW_ROWS {
+            return Ok(view.answer(describe(&view)?));
+        }
         Ok(view.answer(self.0.scan(&principal, &view, describe).await??))
     }
 
