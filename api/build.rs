@@ -50,6 +50,8 @@ const PUBLIC: &[&str] = &[
     "LoginResponse",
     "LogoutResponse",
     "MarketRules",
+    "Replica",
+    "ReplicaOf",
     "Sale",
     "Serve",
     "Timing",

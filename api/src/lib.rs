@@ -4,6 +4,7 @@
 //! and `agent` convert these types to domain types.
 
 pub mod host_list;
+mod job;
 mod rpc;
 
 pub use rpc::{Reply, Transport};

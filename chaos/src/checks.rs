@@ -19,6 +19,7 @@ pub(crate) mod ordering;
 pub(crate) mod preemption;
 pub(crate) mod reference_log;
 pub(crate) mod resources;
+mod roles;
 pub(crate) mod serving;
 pub(crate) mod steps;
 pub(crate) mod tenants;
@@ -59,6 +60,7 @@ pub(crate) fn recovery(world: &mut World, before: &Cluster, entry: &Entry, is_do
     world.check_clock(before);
     world.check_identifiers(before);
     world.check_tolerance();
+    world.check_roles(before);
     if is_done {
         world.check_health(before, &entry.command);
         world.check_hang(before, &entry.command);
@@ -137,8 +139,7 @@ pub(crate) fn diverging(world: &World) -> Vec<String> {
 
 /// Checks that a job fails only because of its own program or its time limit.
 fn jobs_are_as_they_should_be(world: &World, findings: &mut Vec<Finding>) {
-    for (id, job) in
-        world.control.core.cluster().jobs().iter().filter(|(_, job)| job.array.is_none())
+    for (id, job) in world.control.core.cluster().jobs().iter().filter(|(_, job)| !job.has_parts())
     {
         let own_fault = setup::fails(id.0) || job.spec.time_limit_ms.is_some();
         if job.state == JobState::Failed && !own_fault {
@@ -336,8 +337,16 @@ fn asked_again(log: &[(u64, Entry)], mut whole: Core, mut restored: Core) -> Opt
 fn will_start(cluster: &Cluster, job: &Job) -> bool {
     // The fabric never empties while a guarantee covers a filler's minimum instances.
     let gets_empty = cluster.allocations().values().all(|one| one.service.guaranteed.is_none());
+    // Generated roles certainly fit if all their workers would fit with the largest size.
+    let gang = job
+        .spec
+        .roles()
+        .map(|roles| JobSpec { workers: roles.workers(), ..JobSpec::clone(&job.spec) });
     matches!(job.reason.why(), Some(Why::Begins { .. }))
-        || gets_empty && !job.blocked && job.array.is_none() && fits(cluster, &job.spec)
+        || gets_empty
+            && !job.blocked
+            && job.array.is_none()
+            && fits(cluster, gang.as_ref().unwrap_or(&job.spec))
 }
 
 /// Whether the gang would fit if the fabric were empty and all nodes in service, and whether its queues allow it.

@@ -13,6 +13,7 @@ pub(crate) mod market;
 pub(crate) mod operators;
 pub(crate) mod outages;
 pub(crate) mod queues;
+pub(crate) mod roles;
 pub(crate) mod scenarios;
 pub(crate) mod steps;
 pub(crate) mod tolerance;

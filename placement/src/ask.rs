@@ -234,6 +234,11 @@ pub(crate) struct Candidate<'j> {
 }
 
 impl<'j> Candidate<'j> {
+    /// The fewest GPUs with which the job starts. For a job with roles, `ask` describes only its largest member.
+    pub(crate) fn least_gpus(&self) -> u64 {
+        if self.spec.roles().is_some() { self.spec.gpus() } else { self.ask.least_gpus() }
+    }
+
     /// A gang that has GPUs, or had some until a node was lost.
     pub(crate) fn placed_before(job: &'j Job, ask: Ask) -> Candidate<'j> {
         Candidate { id: job.id, spec: &job.spec, ask, retry: None }
@@ -352,7 +357,14 @@ impl Catalog {
     }
 
     fn filter(&mut self, nodes: &NodeFilter, labels: Vec<LabelRule>, index: &FlatIndex) -> u32 {
-        if nodes.gpu_models.is_empty() && labels.is_empty() && nodes.names().next().is_none() {
+        let is_confined = nodes.within.as_ref().is_some_and(|domain| {
+            index.domains(domain.level).iter().any(|other| other.name != domain.name)
+        });
+        if nodes.gpu_models.is_empty()
+            && labels.is_empty()
+            && nodes.names().next().is_none()
+            && !is_confined
+        {
             return 0;
         }
         let asked = NodeFilter { labels, preferred: Vec::new(), exclusive: None, ..nodes.clone() };
@@ -396,6 +408,11 @@ fn admitted(asked: &NodeFilter, index: &FlatIndex) -> Vec<bool> {
     if asked.names().next().is_some() {
         let nodes = admits.iter_mut().zip(index.domains(Level::Node));
         nodes.for_each(|(admits, node)| *admits &= asked.admits_name(&node.name));
+    }
+    if let Some(domain) = &*asked.within {
+        (0..)
+            .zip(&mut admits)
+            .for_each(|(pos, admits)| *admits &= domain.contains(index, NodePos(pos)));
     }
     for rule in &asked.labels {
         let (values, inside): (&[String], bool) = match &rule.test {

@@ -7,6 +7,7 @@ mod decisions;
 mod fillers;
 mod guarantees;
 mod record;
+mod roles;
 mod running;
 mod verdict;
 mod walk;
@@ -130,7 +131,10 @@ impl<'a> Cycle<'a> {
             return self.finish(false);
         }
 
-        // 7. Start filler instances on the remaining GPUs.
+        // 7. Keep the extra replicas within the limits of their queues.
+        self.enforce_limits_on_extras();
+
+        // 8. Start filler instances and extra replicas on the remaining GPUs.
         if is_full_cycle {
             self.place_fillers();
         }
@@ -168,6 +172,14 @@ impl<'a> Cycle<'a> {
     /// Runs the passes for one gang, from the least to the most disruptive, until one succeeds. An error means that
     /// nothing was granted to the gang or set aside for it.
     fn place(&mut self, candidate: &Candidate<'_>) -> Result<Verdict, Why> {
+        if candidate.spec.roles().is_some() {
+            return self.place_members(candidate);
+        }
+        if candidate.spec.is_member()
+            && let Some(verdict) = self.promote(candidate)
+        {
+            return Ok(verdict);
+        }
         let (ledger, ask) = (&self.ledger, &candidate.ask);
         let smallest = ask.with(ask.least);
 
@@ -273,8 +285,7 @@ impl<'a> Cycle<'a> {
         candidate: &Candidate<'_>,
         step: impl FnOnce(&mut Self, &Candidate<'_>) -> T,
     ) -> T {
-        let (queues, spec, gpus) =
-            (&self.ledger.queues, candidate.spec, candidate.ask.least_gpus());
+        let (queues, spec, gpus) = (&self.ledger.queues, candidate.spec, candidate.least_gpus());
         let guaranteed =
             self.guarantees.is_active.then(|| queues.on_guaranteed_model(spec, gpus)).flatten();
         if let Some(spec) = guaranteed.or_else(|| queues.without_full_models(spec, gpus)) {

@@ -90,6 +90,8 @@ impl EvictedGangs {
 #[derive(Default)]
 pub(crate) struct Bookings {
     pub(crate) all: Vec<Booking>,
+    /// The number of bookings at the start of `all` that are for the calendar or for leases.
+    pub(crate) of_calendar: usize,
     /// The number of waiting gangs with a booking.
     pub(crate) planned: usize,
     /// The number of backfill reservations by queue, for whole GPUs and for shares. They are counted separately, so

@@ -13,6 +13,7 @@ pub(crate) mod fill;
 pub(crate) mod grow;
 mod preempt;
 pub(crate) mod reclaim;
+pub(crate) mod roles;
 mod share;
 pub(crate) mod shift;
 pub(crate) mod spare;

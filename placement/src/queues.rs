@@ -1,5 +1,6 @@
 //! Tracks each queue's usage, remaining guarantee and remaining limits during one planning cycle.
 
+pub(crate) mod extras;
 mod limits;
 pub(crate) mod order;
 mod reservations;

@@ -96,7 +96,10 @@ fn ran_ms(view: &Cluster, job: &Job) -> u64 {
 /// Thousandths of GPUs of a whole gang.
 fn milli(spec: &JobSpec) -> u128 {
     let a_worker = spec.resources.place_gpus() * spec.resources.taken_milli();
-    u128::from(spec.workers) * u128::from(a_worker)
+    match spec.roles() {
+        Some(_) => u128::from(spec.gpus()) * 1_000,
+        None => u128::from(spec.workers) * u128::from(a_worker),
+    }
 }
 
 /// A gang's size class. The GPU counts in one class differ by less than a factor of two.

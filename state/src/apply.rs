@@ -38,6 +38,7 @@ mod reports;
 mod rerun;
 mod resume;
 mod revisions;
+mod roles;
 mod rollout;
 #[cfg(test)]
 mod scale_tests;

@@ -253,7 +253,7 @@ impl Cluster {
 
     /// False if it is certain that no filler's instance and no preemptible job runs.
     pub fn may_have_evictables(&self) -> bool {
-        !self.fillers.is_empty() || self.has_cpu_tasks()
+        !self.fillers.is_empty() || self.has_cpu_tasks() || self.has_running_extras()
     }
 
     /// Whether a job without GPUs is on any node.
@@ -569,7 +569,9 @@ impl Cluster {
             gpus.iter().map(|gpu| slots[gpu as usize].meter.since_ms).fold(ended_ms, u64::max);
         let gpu_us = allocation.task_us(&allocation.tasks[rank], ended_ms);
         let billed_to = allocation.service.billed_to;
-        let gang_left = matches!(owner, Owner::Gang { .. }) && self.has(Feature::FillerSettling);
+        let is_extra = allocation.resources.is_extra();
+        let gang_left =
+            matches!(owner, Owner::Gang { .. }) && !is_extra && self.has(Feature::FillerSettling);
         let node = self.nodes.get_mut(node_id).expect("a node with an owner stays");
         if let Some(at) = node.cpu_tasks.iter().position(|owner| *owner == id) {
             node.cpu_tasks.remove(at);
@@ -608,7 +610,9 @@ impl Cluster {
         match owner {
             Owner::Gang { job: job_id, .. } => {
                 let milli = u64::from(milli) * u64::from(gpus.count());
-                self.write_load([(model.clone(), milli)], Charge::GivenBack);
+                if !is_extra {
+                    self.write_load([(model.clone(), milli)], Charge::GivenBack);
+                }
                 let job = self.jobs.get_mut(job_id).expect("its job exists");
                 job.gpu_us += gpu_us;
                 if !self.queues.is_empty() {

@@ -295,6 +295,11 @@ impl Command {
             }
             Command::SubmitJobs(_) => Feature::BatchedSubmissions,
             Command::MailSent(_) => Feature::Mail,
+            Command::SubmitJob(spec) if spec.roles().is_some() => Feature::Roles,
+            Command::SetQueue(spec) if spec.replica_value_micros.is_some() => Feature::Roles,
+            Command::ChangeJob { change: JobChange::Set(new), .. } if new.replicas.is_some() => {
+                Feature::Roles
+            }
             Command::ChangeJob { change: JobChange::Set(new), .. } if new.changes_conditions() => {
                 Feature::ConditionChanges
             }

@@ -34,6 +34,7 @@ mod queues;
 mod reasons;
 mod replica;
 mod requests;
+mod roles;
 mod rules;
 mod steps;
 mod timing;
@@ -94,12 +95,12 @@ pub use jobs::inputs::Inputs;
 pub use jobs::job::{AttemptNodes, Hold, Job, JobEvent, JobState};
 pub use jobs::job_control::{
     Control, HeldBy, JobChange, MAX_COMMENT_BYTES, MAX_PARENTS, NewDependencies, NewLimit,
-    Settings, Signal, Signals, Warning, nice_penalty,
+    ReplicaRange, Settings, Signal, Signals, Warning, nice_penalty,
 };
 pub use jobs::mail::{MAIL_USER, Mail, MailEvent, MailTypes, is_recipient_list};
 pub use jobs::progress::{Hang, HangStage, ProgressDeadline};
 pub use jobs::retry::{Blame, Retry};
-pub use jobs::shape::{Group, LabelRule, LabelTest, NodeFilter, Packing, Shape, Spread};
+pub use jobs::shape::{Group, LabelRule, LabelTest, NodeFilter, Packing, Shape, Spread, Within};
 pub use jobs::spec::{FillerSpec, JobSpec, Probe, Resources, RunOptions};
 pub use jobs::usage::Usage;
 pub use market::{
@@ -120,7 +121,7 @@ pub use nodes::launch::LaunchFailure;
 pub use nodes::node::{Duty, GpuSlot, Liveness, Node, Share};
 pub use nodes::tasks::{TaskIter, Tasks};
 pub use nodes::witnesses::{Vouching, Witness, WitnessChange, WitnessSet, Witnessing};
-pub use plan::{Decision, Place, Plan};
+pub use plan::{Decision, Place, Plan, ReplicaDecision};
 pub use queues::cell::{Cell, GuaranteedShape};
 pub use queues::guarantee::GivenBack;
 pub use queues::policy::{Policies, QueuePolicy};
@@ -133,12 +134,19 @@ pub use reasons::messages::{Asks, Field, Reader, Told, Words, level_word};
 pub use reasons::plan_rejection::{Misfit, Rejected};
 pub use reasons::problem::Problem;
 pub use reasons::refusal::{Absent, Code, Counted, NoSale, Refusal};
+pub use reasons::roles::{RoleProblem, RoleWhy};
 pub use reasons::why::{
     Asker, Choice, DomainOf, Lack, Loss, Moment, Note, Out, PlannedStart, Start, Taken, Wait, Why,
 };
 pub use replica::Replica;
+pub use roles::{
+    DEFAULT_REPLICA_VALUE_MICROS,
+    members::{Member, MemberIndex, Members, MembersPhase},
+    spec::{JobRole, MAX_MEMBERS, MAX_ROLES, Roles},
+};
 pub use rules::{FieldError, Unit, Wrong};
 pub use steps::usage::{Extreme, ProcessUsage, StepUsage};
+pub use steps::workers::{Worker, Workers};
 pub use steps::{
     JobKind, JobStep, LIVE_STEPS, STEP_TASKS_PER_WORKER, StepCommand, StepId, StepPart, StepSpec,
 };

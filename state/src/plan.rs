@@ -14,7 +14,7 @@ pub struct Place {
     pub gpus: GpuMask,
 }
 
-/// One decision of a plan.
+/// One decision of a plan. For a job with roles, `places` has the workers of all required members.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Decision {
     /// Start a gang on free GPUs.
@@ -136,6 +136,32 @@ pub enum Decision {
         /// Filler instances, and from version 4 on gangs, that have to leave its other nodes.
         victims: Vec<AllocationId>,
     },
+    /// A decision about an extra replica, other than starting it.
+    Replica(ReplicaDecision),
+}
+
+/// A decision about an extra replica.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum ReplicaDecision {
+    /// Exchange the standing of two replicas of a role, so that the role regains its minimum without a restart.
+    Promote {
+        /// The required replica that waits, and becomes an extra one.
+        waiting: JobId,
+        /// The extra replica that runs, and becomes a required one.
+        extra: JobId,
+    },
+    /// Preempt instances of fillers that have a lower value. Nothing is set aside for the replica in the state.
+    MakeRoom {
+        /// The extra replica that waits.
+        extra: JobId,
+        /// The instances.
+        victims: Vec<AllocationId>,
+    },
+    /// Preempt an extra replica, because its queue or its user is above a limit.
+    OverLimit {
+        /// The replica.
+        extra: JobId,
+    },
 }
 
 impl Decision {
@@ -149,6 +175,7 @@ impl Decision {
             | Decision::Yield { .. } => Some(Feature::JobShapes),
             Decision::StartFallback { .. } | Decision::MakeRoom { .. } => Some(Feature::Rollouts),
             Decision::Recall { .. } => Some(Feature::Market),
+            Decision::Replica(_) => Some(Feature::Roles),
             _ => None,
         }
     }

@@ -6,4 +6,5 @@ pub(crate) mod messages;
 pub(crate) mod plan_rejection;
 pub(crate) mod problem;
 pub(crate) mod refusal;
+pub(crate) mod roles;
 pub(crate) mod why;

@@ -154,6 +154,10 @@ impl Problems {
         self.0.extend(rule.err());
     }
 
+    pub(crate) fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
     pub(crate) fn all(self) -> Vec<FieldError> {
         self.0
     }

@@ -5,6 +5,7 @@
 
 pub(crate) mod fit;
 pub(crate) mod usage;
+pub(crate) mod workers;
 
 use serde::{Deserialize, Serialize};
 

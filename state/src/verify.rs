@@ -16,6 +16,7 @@ mod check;
 mod control;
 mod hosting;
 mod market;
+mod roles;
 mod steps;
 #[cfg(test)]
 pub(crate) mod tests;
@@ -216,9 +217,11 @@ impl Cluster {
                 format!("job {id}")
             });
             let most = job.spec.restarts + u32::from(job.state == JobState::Failed);
-            findings.check(job.failures <= most, Check::RestartsAsked, || {
-                format!("job {id} is {:?} after {} failures", job.state, job.failures)
-            });
+            findings.check(
+                job.failures <= most || job.members.is_some(),
+                Check::RestartsAsked,
+                || format!("job {id} is {:?} after {} failures", job.state, job.failures),
+            );
         }
     }
 
@@ -276,9 +279,15 @@ impl Cluster {
             }
             // A hold that waits for nothing should have been bound already, and nothing would ever bind it.
             let lacks = job.hold.as_ref().is_some_and(|hold| hold.lacks > 0);
-            findings.check(waits || lacks || job.hold.is_none(), Check::HoldWaits, || {
-                format!("job {id}")
-            });
+            // The members of a job with roles also wait for each other.
+            findings.check(
+                waits
+                    || lacks
+                    || job.hold.is_none()
+                    || self.derived.pending_members.contains(&job.turn()),
+                Check::HoldWaits,
+                || format!("job {id}"),
+            );
         }
         for node in self.nodes.values() {
             for (ordinal, slot) in (0u32..).zip(&node.gpus) {

@@ -243,6 +243,7 @@ impl Invariant {
             | Check::AttemptAllocated
             | Check::AttemptOwns
             | Check::RunsWhole
+            | Check::MembersTogether
             | Check::LiveTask => Invariant::AllOrNone,
             Check::EndedTimed | Check::RemovedGoes => Invariant::EndedStays,
             Check::StoppingReasoned | Check::StoppingNoticed => Invariant::Notice,

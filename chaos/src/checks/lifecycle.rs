@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 
 use rowen_state::{
     Allocation, Cluster, Command, Condition, Dependency, Feature, Job, JobChange, JobId, JobState,
-    NewLimit, Owner, Parent, ParentEnd, Why, codec,
+    MembersPhase, NewLimit, Owner, Parent, ParentEnd, Why, codec,
 };
 
 /// The state before and after an entry, and the archive after the entry.
@@ -99,7 +99,7 @@ impl Course<'_> {
 
     fn waits(&self, job: &Job, is_tick: bool) -> Option<&'static str> {
         let control = &job.spec.control;
-        if !job.blocked && job.array.is_none() {
+        if (!job.blocked && job.array.is_none()) || job.spec.is_member() {
             return None;
         }
         let tasks = || self.after.tasks_of(job.id);
@@ -164,10 +164,12 @@ impl Course<'_> {
             index.map_or(self.after.jobs().get(*job), |index| self.after.task_of(*job, index))?;
         let old = self.before.jobs().get(job.id)?;
         let is_done = match change {
-            JobChange::Cancel | JobChange::Requeue => job.state == JobState::Stopping,
+            JobChange::Cancel | JobChange::Requeue => {
+                job.state == JobState::Stopping || job.phase() == Some(MembersPhase::Stopping)
+            }
             JobChange::Hold => job.on_hold.is_some(),
             JobChange::Release => job.on_hold.is_none(),
-            JobChange::Signal(_) => job.array.is_some() || job.signals != old.signals,
+            JobChange::Signal(_) => job.has_parts() || job.signals != old.signals,
             JobChange::Set(new) => {
                 let limit_ms = match new.time_limit {
                     None => old.spec.time_limit_ms,

@@ -421,7 +421,7 @@ impl World {
                     true => ran == 1,
                     false => job.spec.shape.admits_size(job.spec.workers, ran),
                 };
-                if job.state == JobState::Completed && !whole && job.array.is_none() {
+                if job.state == JobState::Completed && !whole && !job.has_parts() {
                     let what = format!(
                         "job {id} completed, but only {ran} of {} workers finished",
                         job.spec.workers

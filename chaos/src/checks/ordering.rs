@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use rowen_state::{
     Allocation, AllocationId, Cluster, Decision, Filler, FillerId, FillerState, Job, JobId,
-    JobOrder, JobState, Node, Owner, Place, Plan, Queue, Resources, Shape, Why,
+    JobOrder, JobState, Node, Owner, Place, Plan, Queue, ReplicaDecision, Resources, Shape, Why,
 };
 use rowen_topology::Level;
 
@@ -27,7 +27,9 @@ pub(crate) fn check(cluster: &Cluster, plan: &Plan, now_ms: u64) -> (u64, Vec<St
     for decision in &plan.decisions {
         match decision {
             Decision::Start { job, places, .. } => {
-                let Some(job) = cluster.jobs().get(*job) else { continue };
+                let Some(job) = cluster.jobs().get(*job).filter(|job| job.members.is_none()) else {
+                    continue;
+                };
                 checked += 1;
                 let passed = turns.waiting.iter().find(|other| turns.passes(job, places, other));
                 found.extend(passed.map(|other| {
@@ -86,6 +88,7 @@ fn wrong_waits(cluster: &Cluster, plan: &Plan) -> Option<String> {
 fn fits_without_preemptible(cluster: &Cluster, job: &Job) -> bool {
     let (spec, claim) = (&job.spec, &job.spec.resources);
     let is_plain = claim.gpus > 0
+        && job.members.is_none()
         && claim.cpus > 0
         && spec.required.is_none_or(|level| level == Level::Site)
         && spec.shape.nodes == Default::default()
@@ -199,6 +202,7 @@ impl<'a> Turns<'a> {
         let asks_little = |job: &&Job| {
             let (shape, claim) = (&job.spec.shape, &job.spec.resources);
             !got.contains(&job.id)
+                && job.members.is_none()
                 && !cluster.is_unsure_of(job.id)
                 && job.retry.is_none()
                 && job.hold.is_none()
@@ -289,6 +293,7 @@ impl<'a> Turns<'a> {
             let rest = queue.used_of("").saturating_sub(cluster.gpus_of_allocation(one.id));
             let may_leave = matches!(theirs.state, JobState::Starting | JobState::Running)
                 && !one.resources.is_share()
+                && !one.resources.is_extra()
                 && queue.spec.name != job.spec.queue
                 && queue.spec.parent.is_none()
                 && one.stop.is_none()
@@ -323,7 +328,8 @@ fn fillers(cluster: &Cluster, plan: &Plan) -> (u64, Vec<String>) {
         .decisions
         .iter()
         .flat_map(|one| match one {
-            Decision::MakeRoom { victims, .. } => victims,
+            Decision::MakeRoom { victims, .. }
+            | Decision::Replica(ReplicaDecision::MakeRoom { victims, .. }) => victims,
             one => victims(one),
         })
         .copied()

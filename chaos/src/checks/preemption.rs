@@ -69,7 +69,8 @@ fn carry_out(cluster: &mut Cluster, decision: Decision) {
 /// Whether the gang can use any GPUs within one domain, and no free GPU is withheld from it.
 fn is_plain(cluster: &Cluster, job: &Job, places: &[Place]) -> bool {
     let (spec, shape) = (&job.spec, &job.spec.shape);
-    let any = shape.groups.is_empty()
+    let any = spec.roles().is_none()
+        && shape.groups.is_empty()
         && shape.spread.is_empty()
         && shape.nodes == Default::default()
         && shape.min_workers.is_none();

@@ -5,7 +5,7 @@
 use std::collections::BTreeMap;
 
 use rowen_agent::core::{Epoch, StepKey, TaskKey};
-use rowen_state::{Cluster, Command, StepCommand};
+use rowen_state::{Cluster, Command, StepCommand, Worker};
 
 use crate::{checks::invariant::Invariant, world::World};
 
@@ -27,19 +27,22 @@ impl World {
             return;
         };
         let Some(step) = before.step(id) else { return };
-        let Some(allocation) = before.allocation_of(id.job, step.attempt) else { return };
-        let epoch =
-            Epoch { incarnation: allocation.epoch.incarnation, index: allocation.epoch.index };
-        let mut live =
-            step.parts.iter().filter(|part| allocation.tasks[part.rank as usize].phase.live());
-        let wrong = live.find(|part| {
-            let task = TaskKey { allocation: allocation.id.0, rank: part.rank, epoch };
-            let ran = self
-                .context
-                .steps
-                .get(&StepKey { task, session: format!("{:032x}", step.spec.session) });
-            !ran.is_some_and(|ran| ran.ends_ms <= self.context.now_ms && ran.code <= code)
-        });
+        let Some(workers) = before.workers_of(id.job, step.attempt) else { return };
+        let live = step.parts.iter().filter_map(|part| workers.of_step(step, part));
+        let wrong = live.filter(|worker| worker.task.phase.live()).find(
+            |&Worker { allocation, rank, .. }| {
+                let epoch = Epoch {
+                    incarnation: allocation.epoch.incarnation,
+                    index: allocation.epoch.index,
+                };
+                let task = TaskKey { allocation: allocation.id.0, rank, epoch };
+                let ran = self
+                    .context
+                    .steps
+                    .get(&StepKey { task, session: format!("{:032x}", step.spec.session) });
+                !ran.is_some_and(|ran| ran.ends_ms <= self.context.now_ms && ran.code <= code)
+            },
+        );
         let what = wrong.map(|part| {
             format!("{id:?} ended with {code} before its part on worker {} did", part.rank)
         });

@@ -163,6 +163,11 @@ impl World {
         {
             self.begin(change);
         }
+        if rng.chance(8)
+            && let Some(change) = super::roles::change(self.control.core.cluster(), &mut rng)
+        {
+            self.begin(change);
+        }
         if rng.chance(30) {
             self.run_steps(&mut rng);
         }
@@ -359,7 +364,9 @@ impl World {
             {
                 self.begin(Command::UndrainNode(node));
             }
-            (Command::SubmitJob(spec), Ok(Reply::Job(job))) if spec.control.array.is_none() => {
+            (Command::SubmitJob(spec), Ok(Reply::Job(job)))
+                if spec.control.array.is_none() && spec.roles().is_none() =>
+            {
                 self.may_watch(job)
             }
             (Command::CancelJob(job), Ok(_)) if !self.healed => self.submit_again(job),
@@ -406,10 +413,10 @@ impl World {
         rng.pick(&self.single_jobs())
     }
 
-    /// Returns the jobs that are neither arrays nor array tasks. The linearizability model covers only these.
+    /// Returns the jobs that have no parts, and are no part of another. The linearizability model covers only these.
     fn single_jobs(&self) -> Vec<JobId> {
         let jobs = self.control.core.cluster().jobs().values();
-        jobs.filter(|job| job.array.is_none() && job.task_of.is_none()).map(|job| job.id).collect()
+        jobs.filter(|job| !job.has_parts() && job.task_of.is_none()).map(|job| job.id).collect()
     }
 
     fn draw_command(&mut self, rng: &mut Rng) -> Option<Command> {
@@ -427,7 +434,11 @@ impl World {
                 let spec = setup::job(self.jobs, rng, cluster.meta().version);
                 let spec = steps::job(job_control::job(spec, cluster, rng), cluster, rng);
                 let spec = JobSpec { queue: queues::of_job(cluster, rng), ..spec };
-                Command::SubmitJob(tolerance::job(spec, cluster, rng))
+                Command::SubmitJob(tolerance::job(
+                    super::roles::job(spec, cluster, rng),
+                    cluster,
+                    rng,
+                ))
             }
             50..=57 => Command::CancelJob(rng.pick(&live)?),
             58..=60 => Command::RequeueJob(rng.pick(&live)?),

@@ -1,6 +1,8 @@
 //! Turns some jobs into batch jobs, and starts and signals steps in running jobs.
 
-use rowen_state::{Cluster, Command, Feature, JobKind, JobSpec, StepCommand, StepId, StepSpec};
+use rowen_state::{
+    Cluster, Command, Feature, JobKind, JobSpec, Roles, StepCommand, StepId, StepSpec,
+};
 
 use crate::world::{World, rng::Rng};
 
@@ -19,7 +21,12 @@ impl World {
     pub(crate) fn run_steps(&mut self, rng: &mut Rng) {
         let cluster = self.control.core.cluster();
         let jobs = cluster.jobs().values().filter(|job| job.allocation.is_some());
-        let jobs: Vec<_> = jobs.map(|job| (job.id, job.attempt, job.spec.workers)).collect();
+        let jobs: Vec<_> = jobs
+            .filter_map(|row| cluster.jobs().get(row.whole()))
+            .map(|job| {
+                (job.id, job.attempt, job.spec.roles().map_or(job.spec.workers, Roles::workers))
+            })
+            .collect();
         let Some((job, attempt, workers)) = rng.pick(&jobs).filter(|_| cluster.has(Feature::Steps))
         else {
             return;

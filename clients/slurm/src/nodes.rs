@@ -134,9 +134,10 @@ async fn host_usage(client: &mut Client) -> Result<BTreeMap<String, Used>, CallE
     let states = [JobState::Starting, JobState::Running, JobState::Stopping].map(i32::from).into();
     let mut all: BTreeMap<String, Used> = BTreeMap::new();
     for job in jobs::active(client, JobChoice { states, ..JobChoice::default() }, true).await? {
-        let each = job.spec.and_then(|spec| spec.resources).unwrap_or_default();
-        for task in job.tasks {
-            let used = all.entry(task.node).or_default();
+        for task in &job.tasks {
+            let each =
+                job.gang_of(task.rank).and_then(|gang| gang.resources.clone()).unwrap_or_default();
+            let used = all.entry(task.node.clone()).or_default();
             used.gpus += task.gpus.len();
             used.cpus += u64::from(each.cpus.max(1));
             used.memory_mib += each.memory_mib;

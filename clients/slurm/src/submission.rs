@@ -156,7 +156,8 @@ impl Submission {
     /// Why the job can never start although its partition has enough nodes, for example because they are in different
     /// sites. Only the scheduler knows that, and asking it is too expensive for jobs that can use any nodes.
     async fn obstacle(&self, command: &mut Command) -> Option<String> {
-        let is_unconstrained = self.has_one_site && self.spec.groups.is_empty() && self.spec.required_level.is_empty();
+        let is_unconstrained =
+            self.has_one_site && self.spec.groups.is_empty() && self.spec.required_level.is_empty();
         if self.spec.workers < 2 || is_unconstrained {
             return None;
         }
@@ -181,10 +182,7 @@ impl Submission {
     /// Prints when the job would start, for `--test-only`.
     pub(crate) async fn test(self, command: &mut Command) -> Outcome {
         let spec = rowen_spec::plan_spec(self.spec);
-        let cpus = spec
-            .resources
-            .as_ref()
-            .map_or(0, |each| u64::from(each.cpus) * u64::from(spec.workers));
+        let cpus = spec.total(|each| each.cpus.into());
         let (queue, begin_ms) = (spec.queue.clone(), spec.begin_ms);
         let plan = command.client.plan_job(PlanJobRequest { spec: Some(spec) }).await?;
         let fits = plan.fits_now || plan.fits_by_eviction;

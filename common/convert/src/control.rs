@@ -30,6 +30,8 @@ pub(super) fn control_from_proto(spec: &v1::JobSpec) -> Result<Control, FieldErr
         progress: spec.progress.as_ref().map(progress_from_proto).into(),
         array: given(spec.array.as_str()).map(array_from_proto).transpose()?,
         whole_array: None.into(),
+        roles: None.into(),
+        member_of_role: None.into(),
         after: Vec::new(),
         keep_waiting: spec.keep_waiting,
         begin_ms: given(spec.begin_ms),

@@ -75,7 +75,7 @@ fn serve_from_proto(serve: v1::Serve) -> Result<Serve, FieldError> {
     })
 }
 
-fn probe_from_proto(probe: v1::Probe) -> Result<Probe, FieldError> {
+pub(crate) fn probe_from_proto(probe: v1::Probe) -> Result<Probe, FieldError> {
     let port = u16::try_from(probe.port).map_err(|_| {
         FieldError::new(
             "readiness.port",

@@ -1,5 +1,7 @@
 //! Converts a job spec, including its placement constraints.
 
+mod roles;
+
 use std::collections::BTreeSet;
 
 use rowen_api::v1;
@@ -15,7 +17,25 @@ use crate::{check_values, control::control_from_proto, given, or_default, resour
 pub const DEFAULT_NOTICE_MS: u64 = 120_000;
 
 /// Fills in the defaults. The caller still has to check the limits, with [`JobSpec::validate`].
-pub fn job_spec_from_proto(spec: v1::JobSpec) -> Result<JobSpec, FieldError> {
+pub fn job_spec_from_proto(mut spec: v1::JobSpec) -> Result<JobSpec, FieldError> {
+    let roles = roles::from_proto(std::mem::take(&mut spec.roles), spec.below_min_ms)?;
+    let mut spec = gang_from_proto(spec)?;
+    if roles.is_some() {
+        if spec.resources.preemptible {
+            return Err(FieldError::new(
+                "preemptible",
+                "is not supported for a job with roles",
+                "remove it",
+            ));
+        }
+        (*spec.control.roles, spec.workers) = (roles, 1);
+        spec.take_size_from_roles();
+    }
+    Ok(spec)
+}
+
+/// Converts everything but the roles.
+fn gang_from_proto(spec: v1::JobSpec) -> Result<JobSpec, FieldError> {
     check_values("env", &spec.env)?;
     check_values("environment", &spec.environment)?;
     let kind = kind(&spec)?;
@@ -73,6 +93,7 @@ pub fn job_spec_from_proto(spec: v1::JobSpec) -> Result<JobSpec, FieldError> {
                 exclusive: level("nodes.exclusive", &spec.exclusive)?,
                 only: hosts("nodes.only", &spec.only_nodes)?,
                 exclude: hosts("nodes.exclude", &spec.exclude_nodes)?,
+                within: None.into(),
             },
             min_workers: given(spec.min_workers),
             grow_after_ms: given(spec.grow_after_ms),

@@ -116,6 +116,28 @@ pub fn label_rule(rule: &str) -> LabelRule {
     }
 }
 
+/// Parses the value of an extra replica's GPU-hour in dollars. With `none`, the parent queue's value applies.
+pub fn replica_value(text: &str) -> Result<rowen_api::v1::ReplicaValue, String> {
+    Ok(rowen_api::v1::ReplicaValue { micros: (text != "none").then(|| dollars(text)).transpose()? })
+}
+
+/// Parses the replicas of a role, as in `train=2-8` or `train=4`.
+pub fn replica_range(text: &str) -> Result<rowen_api::v1::ReplicaRange, String> {
+    let parsed = text.split_once('=').and_then(|(role, range)| {
+        let (min, max) = range.split_once('-').unwrap_or((range, range));
+        let (min, max) = (min.trim().parse().ok()?, max.trim().parse().ok()?);
+        (min <= max && max > 0).then(|| rowen_api::v1::ReplicaRange {
+            role: role.trim().to_owned(),
+            min,
+            max,
+        })
+    });
+    parsed.ok_or_else(|| {
+        "expected a role and a number or an increasing range, such as train=4 or train=2-8"
+            .to_owned()
+    })
+}
+
 /// Expands job names such as `sweep_[1-3]` as a host list. Any other string is returned unchanged.
 ///
 /// For the tasks of an array, use [`crate::TaskRange`].

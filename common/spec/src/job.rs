@@ -13,15 +13,16 @@ use super::control::{self, Commas, OnTimeLimit};
 use super::moment::Moment;
 use super::progress::ProgressFile;
 use super::resources::ResourcesFile;
+use super::roles::{self, RoleFile};
 use super::shape::{NodesFile, TopologyFile, fill_in};
 use super::values::{Command, LABEL_PATTERN, Millis, NAME_PATTERN};
 use super::variables::{self, EnvValue};
 use super::{FileError, Kind, Problem, Source, empty, now_ms, zeros};
 
-/// A job: a gang of identical workers that start together or not at all.
+/// A job: workers that start together or not at all.
 #[derive(Debug, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
-#[schemars(rename = "Job")]
+#[schemars(rename = "Job", extend("anyOf" = [{"required": ["command"]}, {"required": ["roles"]}]))]
 pub struct JobFile {
     /// Name of the job. It does not have to be unique.
     #[schemars(regex(pattern = LABEL_PATTERN))]
@@ -70,8 +71,19 @@ pub struct JobFile {
     /// Constraints on the nodes that run the workers.
     #[serde(default)]
     nodes: NodesFile,
-    /// Command for each worker: a list of arguments, or a string to run with `sh -c`.
-    command: Command,
+    /// Command for each worker: a list of arguments, or a string to run with `sh -c`. Required unless each role has one.
+    #[serde(default)]
+    command: Option<Command>,
+    /// Parts of the job that have their own sizes and commands. They replace `workers` and `resources`.
+    #[serde(default)]
+    #[schemars(length(max = 16))]
+    roles: Vec<RoleFile>,
+    /// Roles that must finish for the job to complete. The others are then stopped. Default: all roles.
+    #[serde(default)]
+    until: Option<Commas>,
+    /// Requeue the whole job if a role has fewer replicas than it needs for this long. Default: 10m.
+    #[serde(default)]
+    below_min: Option<Millis>,
     /// Container image to run the tasks in, in the syntax of the node's container runtime. Default: no container.
     #[serde(default)]
     container: Option<String>,
@@ -175,6 +187,9 @@ impl JobFile {
     /// The job that `source` describes, every limit checked. Relative folders start at `cwd`.
     pub fn spec(source: &Source, cwd: &Path) -> Result<JobSpec, FileError> {
         let file: JobFile = source.decode_as(Kind::Job)?;
+        if file.command.is_none() && file.roles.is_empty() {
+            return Err(source.error(vec![Problem::new("command", crate::explain::MISSING)]));
+        }
         let own = file.problems();
         let mut spec = file.message(source, cwd).map_err(|problem| source.error(vec![problem]))?;
         if let Some(script) = source.script() {
@@ -216,7 +231,33 @@ impl JobFile {
             ("nodes.only", &self.nodes.only.as_ref().map(Commas::text)),
         ]));
         problems.extend(self.nodes.problems());
+        problems.extend(self.role_problems());
         problems
+    }
+
+    fn role_problems(&self) -> Vec<Problem> {
+        let (keys, text): (&[(&str, bool)], _) = match self.roles.is_empty() {
+            true => (
+                &[("until", self.until.is_some()), ("below_min", self.below_min.is_some())],
+                "requires roles; remove this key",
+            ),
+            false => (
+                &[
+                    ("workers", self.workers != 1),
+                    ("processes_per_worker", self.processes_per_worker != 1),
+                    ("resources", self.resources != ResourcesFile::default()),
+                ],
+                "cannot apply to a whole job with roles; set it for each role",
+            ),
+        };
+        let misplaced =
+            keys.iter().filter(|(_, is_set)| *is_set).map(|(key, _)| Problem::new(*key, text));
+        misplaced
+            .chain(roles::problems(
+                &self.roles,
+                self.until.as_ref().filter(|_| !self.roles.is_empty()),
+            ))
+            .collect()
     }
 
     fn message(self, source: &Source, cwd: &Path) -> Result<JobSpec, Problem> {
@@ -235,9 +276,12 @@ impl JobFile {
             tenant: self.tenant,
             queue: self.queue,
             priority: self.priority,
-            workers: self.workers,
+            // A cluster that does not know roles then rejects the job, instead of running a single gang.
+            workers: if self.roles.is_empty() { self.workers } else { 0 },
+            roles: roles::messages(self.roles, self.until.as_ref()),
+            below_min_ms: self.below_min.map(|limit| limit.0),
             processes_per_worker: self.processes_per_worker,
-            command: self.command.0,
+            command: self.command.map(|command| command.0).unwrap_or_default(),
             env,
             secrets,
             working_dir: absolute(self.working_dir.as_deref(), cwd)?,

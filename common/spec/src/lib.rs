@@ -25,6 +25,7 @@ mod origin;
 mod progress;
 mod resources;
 mod review;
+mod roles;
 pub mod sbatch;
 mod schema;
 mod schemas;
@@ -44,7 +45,7 @@ use rowen_state::FieldError;
 
 pub use arguments::{
     dollars, duration, duration_text, expand_tasks, job_state, label_rule, millionths, moment,
-    price, shape, size_bytes, time_limit,
+    price, replica_range, replica_value, shape, size_bytes, time_limit,
 };
 pub use control::{new_dependencies, signal_number, slurm_dependency};
 pub use document::{Source, plain_text, read_text};

@@ -7,7 +7,7 @@ use serde::Deserialize;
 use super::values::Mib;
 
 /// The resources that one worker or filler instance needs on its node.
-#[derive(Debug, Default, Deserialize, JsonSchema)]
+#[derive(Debug, Default, PartialEq, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, default)]
 #[schemars(rename = "Resources")]
 pub(crate) struct ResourcesFile {

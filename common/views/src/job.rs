@@ -1,8 +1,8 @@
 //! Jobs: their state, tasks, usage and event history.
 
 use rowen_api::v1::{
-    ArrayCounts, Job, JobEvent, JobSpec, JobState, ListJobsResponse, SubmitJobResponse, Task,
-    TaskUsage,
+    ArrayCounts, Job, JobEvent, JobSpec, JobState, ListJobsResponse, Replica, ReplicaOf,
+    SubmitJobResponse, Task, TaskUsage,
 };
 use schemars::JsonSchema;
 use serde::Serialize;
@@ -39,7 +39,7 @@ pub struct JobView {
     pub why: Option<ReasonView>,
     /// The job as it was requested.
     pub spec: JobSpecView,
-    /// The number of whole GPUs that all workers request together.
+    /// The number of whole GPUs that all workers request together, without those of extra replicas.
     pub gpus: u64,
     /// The number of times that the job has been started.
     pub attempt: u32,
@@ -90,6 +90,16 @@ pub struct JobView {
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(with = "TaskOfView")]
     pub task_of: Option<TaskOfView>,
+    /// The replicas of all roles. Omitted if the job has no roles or has never started.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub replicas: Vec<Replica>,
+    /// The job and role that this replica belongs to. Present only for a replica.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schemars(with = "ReplicaOf")]
+    pub replica_of: Option<ReplicaOf>,
+    /// The ID as users write it.
+    #[serde(skip)]
+    pub label: String,
     /// The event history, oldest first. Omitted in lists.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub events: Vec<JobEventView>,
@@ -112,7 +122,10 @@ impl JobView {
             state: job_state(job.state()),
             reason: some_text(&job.reason),
             why: ReasonView::new(job.why.as_ref()),
-            gpus: u64::from(spec.workers) * u64::from(spec.resources.gpus),
+            gpus: job.spec.as_ref().map_or(0, |spec| spec.total(|each| each.gpus.into())),
+            replicas: job.replicas.clone(),
+            replica_of: job.replica_of.clone(),
+            label: job.label(),
             spec,
             attempt: job.attempt,
             failures: job.failures,

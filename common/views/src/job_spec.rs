@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use nix::sys::signal::Signal;
-use rowen_api::v1::{Group, JobSpec, LabelRule, Resources, Spread};
+use rowen_api::v1::{Group, JobSpec, LabelRule, Resources, RoleSpec, Spread};
 use schemars::JsonSchema;
 use serde::Serialize;
 
@@ -81,6 +81,13 @@ pub struct JobSpecView {
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(with = "ShapeView")]
     pub shape: Option<ShapeView>,
+    /// The job's roles. If there are any, `workers` is their required total, and `resources` are those of the largest role.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub roles: Vec<RoleView>,
+    /// How long a role may have too few replicas before the job is requeued. Omitted if the job has no roles.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schemars(with = "u64")]
+    pub below_min_ms: Option<u64>,
     /// The lifecycle settings. Their keys are omitted if all of them have the default value.
     #[serde(flatten)]
     pub control: Option<ControlView>,
@@ -116,6 +123,8 @@ impl JobSpecView {
             ranks,
             kind,
             progress,
+            roles,
+            below_min_ms,
             // `ShapeView` shows these fields.
             groups: _,
             balanced: _,
@@ -154,7 +163,14 @@ impl JobSpecView {
             tenant: tenant.clone(),
             queue: queue.clone(),
             priority: *priority,
-            workers: *workers,
+            workers: spec
+                .total(|_| 1)
+                .try_into()
+                .ok()
+                .filter(|_| !roles.is_empty())
+                .unwrap_or(*workers),
+            roles: roles.iter().map(RoleView::new).collect(),
+            below_min_ms: *below_min_ms,
             processes_per_worker: (*processes_per_worker).max(1),
             resources: ResourcesView::new(resources.as_ref()),
             required_level: some_text(required_level),
@@ -182,6 +198,83 @@ impl JobSpecView {
             }),
             shape: ShapeView::new(spec),
             control: ControlView::new(spec),
+        }
+    }
+}
+
+impl JobSpecView {
+    /// The GPUs with which the job starts, in thousandths.
+    pub fn milli(&self) -> u64 {
+        match self.roles.is_empty() {
+            true => u64::from(self.workers) * self.resources.milli(),
+            false => self
+                .roles
+                .iter()
+                .map(|role| {
+                    u64::from(role.min_replicas) * u64::from(role.workers) * role.resources.milli()
+                })
+                .sum(),
+        }
+    }
+}
+
+/// A part of a job that has its own size and command. Each of its replicas is a gang.
+#[derive(Debug, Serialize, JsonSchema)]
+pub struct RoleView {
+    /// The role's name.
+    pub name: String,
+    /// The number of replicas that the job needs.
+    pub min_replicas: u32,
+    /// The maximum number of replicas. Those above the minimum run only on idle GPUs.
+    pub max_replicas: u32,
+    /// What restarts if a replica stops: `job` or `replica`.
+    pub restart: &'static str,
+    /// How many times one replica restarts alone after it fails.
+    pub restarts: u32,
+    /// Whether the job is complete only after this role has finished.
+    pub must_finish: bool,
+    /// The roles that must be ready before this role's tasks are launched.
+    pub after: Vec<String>,
+    /// The number of workers in each replica.
+    pub workers: u32,
+    /// The number of processes that each worker starts.
+    pub processes_per_worker: u32,
+    /// The resources of each worker.
+    pub resources: ResourcesView,
+    /// Each replica must be in one domain of this topology level.
+    pub required_level: Option<String>,
+    /// Each replica is placed in one domain of this topology level if possible.
+    pub preferred_level: Option<String>,
+    /// Additional placement constraints. Null if there are none.
+    pub shape: Option<ShapeView>,
+    /// The program and its arguments. Empty if the role runs the job's command.
+    pub command: Vec<String>,
+    /// The environment variables that the role adds to the job's.
+    pub env: BTreeMap<String, String>,
+    /// The container image. Null if the job's image applies.
+    pub container: Option<String>,
+}
+
+impl RoleView {
+    fn new(role: &RoleSpec) -> RoleView {
+        let replica = JobSpecView::new(role.replica.as_ref().unwrap_or(&JobSpec::default()));
+        RoleView {
+            name: role.name.clone(),
+            min_replicas: role.min_replicas,
+            max_replicas: role.max_replicas.max(role.min_replicas),
+            restart: if role.restarts_alone { "replica" } else { "job" },
+            restarts: replica.restarts,
+            must_finish: role.must_finish,
+            after: role.after.clone(),
+            workers: replica.workers,
+            processes_per_worker: replica.processes_per_worker,
+            resources: replica.resources,
+            required_level: replica.required_level,
+            preferred_level: replica.preferred_level,
+            shape: replica.shape,
+            command: replica.command,
+            env: replica.env,
+            container: replica.container,
         }
     }
 }

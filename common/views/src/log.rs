@@ -11,6 +11,9 @@ use crate::some;
 pub struct LogLineView {
     /// The rank of the worker that wrote the line.
     pub rank: u32,
+    /// The role and number of the worker's replica, such as `train_3`. Present only in the log of a job with roles.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub replica: String,
     /// The node that the task ran on.
     pub node: String,
     /// `stdout` or `stderr`, with a suffix such as `.3` if the worker has several processes. `rowen` for a truncation
@@ -36,7 +39,14 @@ impl LogLineView {
             lines: some(gap.lines),
             bytes: gap.bytes,
         });
-        LogLineView { rank: line.rank, node: line.node.clone(), stream, text, gone }
+        LogLineView {
+            rank: line.rank,
+            replica: line.replica.clone(),
+            node: line.node.clone(),
+            stream,
+            text,
+            gone,
+        }
     }
 }
 

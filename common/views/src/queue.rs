@@ -78,6 +78,10 @@ pub struct QueueView {
     pub user_limit_gpus: Option<u64>,
     /// The longest tolerance that a job may have.
     pub max_tolerance_ms: u64,
+    /// The GPUs of extra replicas. `used_gpus` does not include them.
+    pub extra_gpus: u64,
+    /// The value of a GPU-hour of the queue's extra replicas, in micro-dollars. They compete with fillers by this value.
+    pub replica_value_micros: u64,
     /// The limits and defaults for jobs that are set on this queue.
     pub policy: QueuePolicyView,
     /// The limits and defaults that apply to the queue's jobs, including those that are inherited.
@@ -102,6 +106,8 @@ impl QueueView {
             tenant: some_text(&spec.tenant),
             nodes: spec.labels.iter().map(label).collect(),
             used_gpus: queue.used_gpus,
+            extra_gpus: queue.extra_gpus,
+            replica_value_micros: queue.replica_value_micros,
             used_by_model: queue.used_by_model.clone(),
             guarantee_gpus,
             limit_gpus,

@@ -3,8 +3,8 @@
 use std::cmp::Reverse;
 
 use rowen_state::{
-    AllocationId, Cluster, Command, Decision, End, Entry, JobId, JobSpec, NodeId, Place, Principal,
-    Reply, Standing, Start, Wait, Why,
+    AllocationId, Cluster, Command, Control, Decision, End, Entry, JobId, JobSpec, NodeId, Place,
+    Principal, Reply, Standing, Start, Wait, Why,
 };
 
 use super::leases::{LeaseChange, lease_changes};
@@ -103,8 +103,8 @@ fn recalling(mut basis: Basis<'_>, spec: &JobSpec) -> Option<DryRun> {
         let entry = Entry { at_ms: view.now_ms(), principal, request: None, command };
         cluster.apply(cluster.applied() + 1, &entry).answer?.ok()
     };
-    let (mut copy, spec) =
-        (view.clone(), JobSpec { run: Box::default(), control: Box::default(), ..spec.clone() });
+    let control = Box::new(Control { roles: spec.control.roles.clone(), ..Control::default() });
+    let (mut copy, spec) = (view.clone(), JobSpec { run: Box::default(), control, ..spec.clone() });
     let Reply::Job(id) = apply(&mut copy, Command::SubmitJob(spec))? else { return None };
     // A plan reclaims leases for at most one job, and earlier jobs take precedence.
     for _ in 0..MAX_RECALLS {
@@ -112,7 +112,7 @@ fn recalling(mut basis: Basis<'_>, spec: &JobSpec) -> Option<DryRun> {
         let [Decision::Recall { job, .. }] = plan.decisions[..] else { return None };
         apply(&mut copy, Command::CommitPlan(plan))?;
         if job == id {
-            let hold = copy.jobs().get(id)?.hold.as_ref()?;
+            let hold = copy.pending_placement(copy.jobs().get(id)?)?;
             let within_ms = hold.deadline_ms - hold.since_ms;
             let runs = |id: &AllocationId| {
                 view.allocations().get(*id).is_some_and(|one| one.stop.is_none())
@@ -157,6 +157,7 @@ fn without_leases(basis: &Basis<'_>, spec: &JobSpec) -> DryRun {
             );
             if !matches!(reason.start, Start::By(_))
                 && !spec.resources.is_cpu_only()
+                && spec.roles().is_none()
                 && !is_limited
                 && let Some(start) = backfill::estimate(&cycle.ledger, &mut cycle.trial, &candidate)
             {

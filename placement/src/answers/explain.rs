@@ -67,7 +67,13 @@ fn explain_on(basis: &Basis<'_>, job: &Job) -> Explanation {
     }
     let base = Explanation { queue_length: view.queue_len() as u32, ..Explanation::default() };
     match job.state {
-        JobState::Queued if !job.is_eligible() || job.spec.resources.is_cpu_only() => {
+        JobState::Queued if view.shown_state(job) == JobState::Holding => {
+            let known = view.pending_placement(job).map(|hold| hold.deadline_ms.max(view.now_ms()));
+            Explanation { constraint: Some(Constraint::Notice), start_estimate_ms: known, ..base }
+        }
+        JobState::Queued
+            if !job.is_eligible() || job.spec.resources.is_cpu_only() || job.spec.is_extra() =>
+        {
             let start_estimate_ms = match job.reason {
                 Note::Waits(Wait { why: Why::Begins { at_ms }, .. }) => Some(at_ms),
                 Note::Waits(Wait { why: Why::Failed { until_ms, .. }, .. }) => Some(until_ms),
@@ -133,6 +139,22 @@ fn queued(basis: &Basis<'_>, job: &Job, base: Explanation) -> Explanation {
             if let Some(until_ms) = job.pauses_until_ms(view.now_ms()) {
                 let (constraint, start) = (Some(Constraint::Pause), Some(until_ms));
                 return Explanation { summary, constraint, start_estimate_ms: start, ..base };
+            }
+            // The alternatives below are those of a single gang.
+            if job.members.is_some() {
+                let is_refused = queues.refuse(&job.spec, job.spec.gpus()).is_some();
+                let constraint = if is_refused {
+                    Constraint::Queue
+                } else {
+                    binding_constraint(&mut cycle.trial.draft, &ask)
+                };
+                return Explanation {
+                    summary,
+                    constraint: Some(constraint),
+                    start_estimate_ms: planned.map(|start| start.by_ms),
+                    levels: Vec::new(),
+                    ..base
+                };
             }
             let wait_end_ms = wait_end_ms(&mut cycle.trial.draft, job, &ask);
             cycle.ledger.queues = queues; // Neither is its own reservation under a limit.

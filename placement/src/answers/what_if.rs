@@ -268,7 +268,7 @@ impl Simulation {
                 .bound_ms
                 .filter(|_| starts)
                 .map_or(0, |ms| ms.saturating_sub(self.began_ms)),
-            gpus: u64::from(is.spec.workers) * u64::from(is.spec.resources.place_gpus()),
+            gpus: is.spec.gpus(),
         })
     }
 }

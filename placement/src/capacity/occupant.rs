@@ -11,13 +11,15 @@ use rowen_topology::{Level, NodePos};
 /// [`super::cost_bounds`] is exact if all fillers are alike.
 pub(crate) const EVICTION_MICROS: u128 = 1_680;
 pub(crate) const HOUR_MS: u128 = 3_600_000;
+/// The assumed time until a new replica contributes to its job.
+const REJOIN_MS: u64 = 300_000;
 /// An allocation that should have ended this long ago may never end, so no gang waits for it.
 const OVERDUE_MS: u64 = 30_000;
 
 /// Whether an allocation's resources can become available.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Fate {
-    /// An instance of a filler, or a preemptible job without GPUs. It can be evicted.
+    /// An instance of a filler, an extra replica, or a preemptible job without GPUs. It can be evicted.
     Evictable,
     /// The allocation is already stopping.
     Leaving,
@@ -72,7 +74,10 @@ pub(super) fn occupant(view: &Cluster, node: &Node, allocation: &Allocation) -> 
         Some(Share { gpu: on, milli })
     });
     let tasks = u64::from(view.frees_on(node, allocation));
-    let loss_micros = loss_micros(view, allocation);
+    let loss_micros = match view.extra_replica(allocation) {
+        Some(job) => replica_loss_micros(view, job, allocation, gpus),
+        None => loss_micros(view, allocation),
+    };
     Occupant {
         allocation: allocation.id,
         fate: fate(view, allocation),
@@ -98,17 +103,18 @@ pub(crate) fn exclusive_level(view: &Cluster, allocation: &Allocation) -> Option
     view.jobs().get(job)?.spec.shape.nodes.exclusive
 }
 
-/// The jobs that have an allocation, in no particular order. It scans the smaller table, because either filler instances
+/// The jobs other than extra replicas that have an allocation, in no particular order. It scans the smaller table, because either filler instances
 /// or waiting jobs can outnumber them by far.
 pub(crate) fn allocated_jobs(view: &Cluster) -> Vec<(&Job, &Allocation)> {
     let (jobs, allocations) = (view.jobs(), view.allocations());
     if jobs.len() < allocations.len() {
-        let with_allocation = |job: &Job| allocations.get(job.allocation?);
+        let with_allocation =
+            |job: &Job| allocations.get(job.allocation?).filter(|one| !one.resources.is_extra());
         return jobs.values().filter_map(|job| Some((job, with_allocation(job)?))).collect();
     }
     let with_job = allocations.values().filter_map(|one| match one.owner {
-        Owner::Gang { job, .. } => Some((jobs.get(job)?, one)),
-        Owner::Instance { .. } => None,
+        Owner::Gang { job, .. } if !one.resources.is_extra() => Some((jobs.get(job)?, one)),
+        _ => None,
     });
     with_job.collect()
 }
@@ -141,6 +147,16 @@ fn loss_micros(view: &Cluster, allocation: &Allocation) -> u128 {
     let gpus = u128::from(allocation.resources.place_gpus());
     let value_micros = allocation.resources.earned_micros(filler.value_micros());
     EVICTION_MICROS + gpus * (u128::from(value_micros) * lost_ms / HOUR_MS)
+}
+
+/// The cost of preempting an extra replica, for its GPUs on one node.
+fn replica_loss_micros(view: &Cluster, job: &Job, allocation: &Allocation, gpus: GpuMask) -> u128 {
+    let lost_ms = u128::from(
+        REJOIN_MS.min(view.now_ms().saturating_sub(allocation.bound_ms)) + allocation.notice_ms,
+    );
+    EVICTION_MICROS
+        + u128::from(gpus.count())
+            * (u128::from(view.replica_value_micros(&job.spec.queue)) * lost_ms / HOUR_MS)
 }
 
 /// The resources that stopping allocations release on a node.

@@ -22,11 +22,12 @@ impl Cycle<'_> {
         for (booking, until_ms) in window::bookings(self.ledger.view) {
             self.book(booking, JobId::default(), until_ms, &Claim::ONE_GPU);
         }
+        self.ledger.bookings.of_calendar = self.ledger.bookings.all.len();
     }
 
     /// Makes a backfill reservation for a gang that waits for the reason `why`, if it is one of its queue's first.
     pub(super) fn reserve_start(&mut self, candidate: &Candidate<'_>, why: &Why) -> Start {
-        let (ledger, spec, gpus) = (&self.ledger, candidate.spec, candidate.ask.least_gpus());
+        let (ledger, spec, gpus) = (&self.ledger, candidate.spec, candidate.least_gpus());
         // A user who is at the limit gets one reservation, so that the user's other jobs do not use up the queue's.
         let waits_for_user = matches!(why, Why::OverUserLimit { .. } | Why::LimitReserved(_))
             && ledger.queues.waits_for_user(spec, gpus);
@@ -38,6 +39,9 @@ impl Cycle<'_> {
             return Start::Unknown;
         }
         let from_ms = ledger.queues.allowed_from_ms(spec, gpus);
+        if from_ms < UNKNOWN && spec.roles().is_some() {
+            return self.reserve_members(candidate, from_ms, !waits_for_user);
+        }
         let planned = if from_ms < UNKNOWN {
             let opens_ms = cells::opens_ms(&self.trial.draft, &mut self.searches.cells, candidate);
             let among = self.searches.cells.kept_for(candidate.id);
@@ -72,19 +76,28 @@ impl Cycle<'_> {
     }
 
     /// Records a gang's backfill reservation. If `counts` is set, it counts against the number that its queue may have.
-    fn record_reservation(
+    fn record_reservation(&mut self, candidate: &Candidate<'_>, planned: Planned, counts: bool) {
+        self.count_reservation(candidate, &planned, counts);
+        if let Some((booking, until_ms)) = planned.booking {
+            self.book(booking, candidate.id, until_ms, &candidate.ask.claim.whole());
+        }
+    }
+
+    /// Like [`Cycle::record_reservation`], but sets no GPUs aside.
+    pub(super) fn count_reservation(
         &mut self,
         candidate: &Candidate<'_>,
-        Planned { start, booking }: Planned,
+        planned: &Planned,
         counts: bool,
     ) {
+        let (start, booking) = (planned.start, &planned.booking);
         let (queue, Ledger { bookings, queues, .. }) = (&candidate.spec.queue, &mut self.ledger);
         let start_ms = match (&booking, start) {
             (Some((booking, _)), _) => booking.start_ms,
             (None, Start::By(start)) => start.by_ms,
             (None, _) => UNKNOWN,
         };
-        queues.reserve(candidate.id, candidate.spec, candidate.ask.least_gpus(), start_ms);
+        queues.reserve(candidate.id, candidate.spec, candidate.least_gpus(), start_ms);
         if counts {
             queues.serve(queue);
             *bookings.of_queue[backfill::kind(&candidate.ask)].entry(queue.clone()).or_default() +=
@@ -95,14 +108,11 @@ impl Cycle<'_> {
         }
         let on = booking.as_ref().map(|(booking, _)| booking.on.clone());
         self.kept_for.insert(candidate.id, on.unwrap_or_default());
-        if let Some((booking, until_ms)) = booking {
-            bookings.planned += 1;
-            self.book(booking, candidate.id, until_ms, &candidate.ask.claim.whole());
-        }
+        bookings.planned += usize::from(booking.is_some());
     }
 
     /// Sets GPUs aside for a job from the booking's start until `until_ms`.
-    fn book(&mut self, booking: Booking, job: JobId, until_ms: u64, claim: &Claim) {
+    pub(super) fn book(&mut self, booking: Booking, job: JobId, until_ms: u64, claim: &Claim) {
         self.ledger.bookings.all.push(booking.clone());
         self.trial.book(&self.ledger, Booked { booking, job, until_ms, claim: *claim });
     }

@@ -40,8 +40,20 @@ impl Cycle<'_> {
                 .iter()
                 .filter(|(id, _)| is_exclusive(id))
                 .flat_map(|(_, on)| on.iter());
-            CpuRooms::new(draft, &given.chain(kept.map(|grant| grant.pos)).collect())
+            // The pending placement of a member without GPUs sets no cores aside.
+            let members = view.pending_jobs_with_roles().flat_map(|job| view.tasks_of(job.id));
+            let pending = members
+                .filter(|row| row.spec.resources.is_cpu_only())
+                .flat_map(|row| &row.hold)
+                .flat_map(|hold| &hold.places);
+            let closed = given
+                .chain(kept.map(|grant| grant.pos))
+                .chain(pending.filter_map(|place| view.pos_of(place.node)));
+            CpuRooms::new(draft, &closed.collect())
         });
+        if candidate.spec.roles().is_some() {
+            return self.place_members(candidate).unwrap_or_else(Verdict::wait);
+        }
         match rooms.place(draft, candidate) {
             Ok(placement) => {
                 self.ledger.given.push(Given::of(candidate, &placement, view.now_ms()));

@@ -11,7 +11,9 @@ impl<'a> Cycle<'a> {
     /// Starts instances on the remaining GPUs. These include booked GPUs and spare nodes, because fillers stop within
     /// their grace period.
     pub(super) fn place_fillers(&mut self) {
-        if self.ledger.view.fillers().is_empty() {
+        if self.ledger.view.fillers().is_empty()
+            && self.ledger.view.waiting_extras().next().is_none()
+        {
             return;
         }
         if let Some(draft) = self.unbooked() {

@@ -6,7 +6,13 @@ use rowen_state::JobId;
 use rowen_topology::NodePos;
 
 use super::{Cycle, Selector, Verdict, obstacle};
-use crate::{ask::Candidate, passes::cells, queues::order::Order, reason, waiting::MAX_DECISIONS};
+use crate::{
+    ask::Candidate,
+    passes::{cells, roles},
+    queues::order::Order,
+    reason,
+    waiting::MAX_DECISIONS,
+};
 
 impl<'a> Cycle<'a> {
     /// Runs the phase, except for the gangs that `is_behind` selects. Returns the queues whose first waiting gang has
@@ -29,7 +35,10 @@ impl<'a> Cycle<'a> {
         let mut order = Order::new(self.ledger.view, &self.ledger.remaining, |_| true);
         while let Some(job) = order.next(&self.ledger.queues) {
             let view = self.ledger.view;
-            if view.is_unsure_of(job.id) || job.pauses_until_ms(view.now_ms()).is_some() {
+            if job.members.is_some()
+                || view.is_unsure_of(job.id)
+                || job.pauses_until_ms(view.now_ms()).is_some()
+            {
                 continue;
             }
             let (ledger, trial, cells) = (&self.ledger, &mut self.trial, &mut self.searches.cells);
@@ -91,16 +100,18 @@ impl<'a> Cycle<'a> {
     /// Tries a gang if a guarantee covers it. Returns `None` if nothing was granted to it or set aside for it.
     pub(super) fn by_guarantee(&mut self, candidate: &Candidate<'_>) -> Option<Verdict> {
         self.on_allowed_models(candidate, |cycle, candidate| {
-            let guarantees =
-                cycle.ledger.queues.guarantees(candidate.spec, candidate.ask.least_gpus());
+            let guarantees = cycle.ledger.queues.guarantees(candidate.spec, candidate.least_gpus());
             if guarantees.is_empty() { None } else { cycle.place(candidate).ok() }
         })
     }
 
     /// Whether a gang is too large for the cluster or for a limit, so that it does not count as its queue's first job.
     fn can_never_start(&mut self, candidate: &Candidate<'_>) -> bool {
-        self.ledger.queues.can_never_allow(candidate.spec, candidate.ask.least_gpus())
-            || reason::never(&mut self.trial.draft, &candidate.ask).is_some()
+        self.ledger.queues.can_never_allow(candidate.spec, candidate.least_gpus())
+            || match candidate.spec.roles() {
+                Some(_) => roles::never(&mut self.trial.draft, candidate.spec).is_some(),
+                None => reason::never(&mut self.trial.draft, &candidate.ask).is_some(),
+            }
     }
 
     fn record_guaranteed(&mut self, job: JobId, verdict: Verdict) {

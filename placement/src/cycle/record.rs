@@ -1,6 +1,6 @@
 //! Records the placements that passes find in the ledger and the timeline.
 
-use rowen_state::{Decision, JobId, Why};
+use rowen_state::{AllocationId, Decision, JobId, Why};
 use rowen_topology::NodePos;
 
 use super::{Cycle, Placed, Verdict};
@@ -37,11 +37,7 @@ impl<'a> Cycle<'a> {
             let why = Why::MovesFor(candidate.id);
             before.push(Decision::Move { job: job.id, places, victims, why });
         }
-        for victim in &placement.victims {
-            if let Some(job) = self.ledger.evicted.leaves(self.ledger.view, *victim) {
-                self.trial.timeline.periods.evict(job);
-            }
-        }
+        self.record_victims(&placement.victims);
         // A gang cannot be shifted away from its spare nodes or out of a guaranteed shape. A shift to another GPU model
         // would change what counts toward its queue's quotas.
         if placement.victims.is_empty()
@@ -62,6 +58,17 @@ impl<'a> Cycle<'a> {
             spares = self.keep_spares(candidate, &on, &[]);
         }
         Verdict::Placed(Placed { placement, spares, before })
+    }
+
+    pub(super) fn record_victims(&mut self, victims: &[AllocationId]) {
+        let view = self.ledger.view;
+        for victim in victims {
+            let Some(job) = self.ledger.evicted.leaves(view, *victim) else { continue };
+            self.trial.timeline.periods.evict(job);
+            if view.jobs().get(job).is_some_and(|job| job.spec.is_extra()) {
+                self.trial.draft.evict(*victim); // It also leaves its other nodes.
+            }
+        }
     }
 
     /// Records the GPUs that the earmark pass has set aside for a gang.

@@ -18,7 +18,7 @@ use crate::{
     capacity::draft::Draft,
     grant::{COMMIT_MS, Given, NEVER, Placement},
     ledger::Ledger,
-    passes::allocate,
+    passes::{allocate, coming},
     reuse::Search,
     timeline::{
         is_occupied,
@@ -57,6 +57,19 @@ pub(crate) fn gap<'a>(
     let lifted = trial.lifted.at(at);
     let ask = lifted.ask(candidate);
     (!lifted.unplaceable.contains(&ask)).then_some(Gap { lifted: at, ask })
+}
+
+/// The draft without the bookings that begin after a job's time limit, if there are any.
+pub(crate) fn lifted_for<'a>(
+    ledger: &Ledger<'a>,
+    trial: &mut Trial<'a>,
+    spec: &JobSpec,
+) -> Option<usize> {
+    trial.lifted.find(
+        ledger,
+        &trial.timeline.periods,
+        End::of_new(spec, ledger.view.now_ms() + COMMIT_MS)?,
+    )
 }
 
 /// Tries `pass` in the gap.
@@ -272,8 +285,8 @@ pub(crate) fn expected_start(ledger: &Ledger<'_>, booking: &Booking) -> Option<P
     if booking.start_ms == UNKNOWN {
         return None;
     }
-    let notices = ledger.view.fillers().values().map(|filler| filler.spec.notice_ms);
-    let by_ms = booking.start_ms + notices.max().unwrap_or(0).max(reclaim_ms(ledger, booking));
+    let by_ms =
+        booking.start_ms + coming::longest_notice_ms(ledger.view).max(reclaim_ms(ledger, booking));
     Some(PlannedStart { by_ms, after: booking.after })
 }
 

@@ -258,6 +258,7 @@ impl LaidOut {
             return None; // The gang fits on free GPUs, which another pass handles.
         }
         victims.sort_unstable();
+        victims.dedup(); // An extra replica can be on several nodes.
         let mut by_rank = Vec::with_capacity(ask.workers as usize);
         let mut on = Vec::with_capacity(self.on.len());
         for (pos, workers) in &self.on {

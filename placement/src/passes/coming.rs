@@ -96,9 +96,10 @@ fn evict(draft: &mut Draft<'_>, ask: &Ask) -> Option<Placement> {
     }
 }
 
-/// The longest grace period of any filler.
+/// The longest grace period of any filler or extra replica.
 pub(crate) fn longest_notice_ms(view: &Cluster) -> u64 {
-    view.fillers().values().map(|filler| filler.spec.notice_ms).max().unwrap_or(0)
+    let of_extras = view.running_extras().next_back().map(|job| job.spec.notice_ms);
+    view.fillers().values().map(|filler| filler.spec.notice_ms).chain(of_extras).max().unwrap_or(0)
 }
 
 /// All stopping allocations, including the draft's victims, sorted by ID. With a claim, only those on nodes where it
@@ -123,11 +124,11 @@ pub(crate) fn leavers(draft: &Overlay<'_>, waits: Waits, claim: Option<&Claim>) 
         there.for_each(|one| *found.entry(one).or_default() |= of_use);
     }
     let leaver = |((id, in_ms), of_use): ((AllocationId, u64), bool)| {
-        let owner = draft.view.allocations().get(id)?.owner;
-        let Owner::Gang { .. } = owner else {
+        let own = draft.view.allocations().get(id)?;
+        if matches!(own.owner, Owner::Instance { .. }) || own.resources.is_extra() {
             let around = BTreeSet::new();
             return of_use.then_some(Leaver { id, in_ms, exclusive: None, around });
-        };
+        }
         let exclusive = draft.exclusive_of(id);
         let around = exclusive.map_or_else(BTreeSet::new, |level| draft.around(id, level));
         // On exclusive nodes, the GPUs of other jobs' pending placements cannot be distinguished from the rest.

@@ -23,6 +23,7 @@ use crate::{
 };
 
 /// The nodes' capacity for jobs without GPUs, including the starts in this plan.
+#[derive(Clone)]
 pub(crate) struct CpuRooms {
     /// By position. `None` if the node takes no such job now.
     rooms: Vec<Option<CpuRoom>>,
@@ -36,6 +37,7 @@ pub(crate) struct CpuRooms {
 }
 
 /// A part of a node that is reserved for a waiting job.
+#[derive(Clone)]
 struct Reserved {
     job: JobId,
     start_ms: u64,
@@ -66,6 +68,11 @@ impl CpuRooms {
             served: BTreeSet::new(),
             unplaceable: BTreeMap::new(),
         }
+    }
+
+    /// Closes nodes on which the members of a job were placed. Only the next plan sees their remaining capacity.
+    pub(crate) fn close(&mut self, nodes: impl Iterator<Item = NodePos>) {
+        nodes.for_each(|pos| self.rooms[pos.0 as usize] = None);
     }
 
     /// Places a job on the draft, or returns the reason for waiting.
@@ -257,6 +264,12 @@ fn find(
             && !node.gpus.is_empty()
             && room.tasks == CpuRoom::at_best(node).tasks
             && node.gpus.iter().all(|slot| slot.meter.split_milli[Class::Gang as usize] == 0);
+        // A member does not leave for a gang, so it prefers the nodes whose GPUs are all taken.
+        let is_unused = if job.spec.is_member() {
+            draft.free_at(pos) + draft.evictable(pos).gpus.count() > 0
+        } else {
+            is_unused
+        };
         let workers = room.holds(claim).min(most);
         (workers > 0).then_some((
             failed,

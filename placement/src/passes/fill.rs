@@ -8,6 +8,7 @@
 //! nodes and empty blocks are therefore filled last.
 
 mod census;
+mod extras;
 mod nodes;
 mod room;
 mod shares;
@@ -24,6 +25,7 @@ use rowen_topology::{Level, NodePos};
 
 use self::{
     census::Census,
+    extras::Extras,
     nodes::{InstanceRequest, Residency, Tier, Victims, candidates},
     spread::Spread,
 };
@@ -38,7 +40,8 @@ use crate::{
 /// Starts instances, and records why each filler has no more. Returns at most `most` decisions.
 pub(crate) fn fill<'a>(ledger: &Ledger<'a>, trial: &mut Trial<'a>, most: usize) -> Vec<Decision> {
     let view = ledger.view;
-    if view.fillers().is_empty() {
+    let mut extras = Extras::new(ledger);
+    if view.fillers().is_empty() && extras.is_none() {
         return Vec::new();
     }
     let mut filling = Filling::new(ledger, &mut trial.draft, most);
@@ -55,8 +58,12 @@ pub(crate) fn fill<'a>(ledger: &Ledger<'a>, trial: &mut Trial<'a>, most: usize) 
         filling.grow(filler, main(filler), Tier::Minimum, filler.min_instances());
     }
     for filler in &order {
+        extras
+            .iter_mut()
+            .for_each(|extras| filling.start_extras(ledger, extras, Some(filler.value_micros())));
         filling.beyond_minimum(filler);
     }
+    extras.iter_mut().for_each(|extras| filling.start_extras(ledger, extras, None));
     filling.give_reasons();
     filling.decisions
 }
@@ -125,7 +132,10 @@ impl<'f, 'a> Filling<'f, 'a> {
             return;
         }
         let takes = tier != Tier::Owed && may_outbid(filler, revision);
-        let takes = takes && self.census.has_cheaper(filler) && !planted(Bug::DearWaits);
+        let takes = takes
+            && (self.census.has_cheaper(filler)
+                || self.census.outbids_extras(filler, tier == Tier::Minimum))
+            && !planted(Bug::DearWaits);
         let has_lost = |census: &Census<'_>| {
             tier == Tier::Minimum && filler.has_lost_minimum(census.has(filler))
         };

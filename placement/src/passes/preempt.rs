@@ -183,6 +183,7 @@ fn try_on(
     }
     let mut victims: Vec<_> = choice.victims.iter().map(|victim| victim.allocation).collect();
     victims.sort_unstable();
+    victims.dedup(); // An extra replica can be on several nodes.
     let notice_ms = choice.notice_ms();
     let why = Why::FillersLeave {
         at: reason::at(draft, *domain),

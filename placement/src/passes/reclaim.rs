@@ -8,6 +8,7 @@
 //! defines which gangs are eligible victims, and apply repeats that check.
 
 mod gang;
+mod members;
 mod victims;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -18,7 +19,7 @@ use rowen_state::{
 };
 use rowen_topology::NodePos;
 
-pub(crate) use self::gang::Gang;
+pub(crate) use self::{gang::Gang, members::for_members};
 use crate::{
     ask::{Ask, Candidate, Model},
     capacity::{

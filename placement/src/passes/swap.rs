@@ -186,6 +186,8 @@ impl Gang<'_> {
             victims.extend(leaving);
             replaced.push((new, node));
         }
+        let mut named = BTreeSet::new();
+        victims.retain(|victim| named.insert(*victim)); // An extra replica can be on several nodes.
         let (places, why) = (Vec::new(), Why::Replaced(replaced));
         Some(Placement { places, on, victims, notice_ms: 0, why })
     }

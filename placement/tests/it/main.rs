@@ -33,6 +33,7 @@ mod restore_bills;
 mod restores;
 mod retries;
 mod revisions;
+mod roles;
 mod rollouts;
 mod sales;
 mod sample;

@@ -435,6 +435,7 @@ fn some_shaped((a, b, c): (u32, u32, u32)) -> Option<JobSpec> {
             exclusive: [None, Some(Level::Node), Some(Level::Nvlink), None][c as usize >> 16 & 3],
             exclude: Default::default(),
             only: Default::default(),
+            within: Default::default(),
         },
         min_workers: (c >> 18 & 3 == 0).then_some(outer),
         grow_after_ms: None,

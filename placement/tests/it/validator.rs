@@ -13,6 +13,10 @@ use crate::shapes::{near, taken_whole};
 
 /// Panics, and says why, where a plan does what it must not.
 pub(crate) fn check(cluster: &Cluster, plan: &Plan) {
+    // Jobs with roles have their own checker, in `tests/sim/roles.rs`.
+    if cluster.jobs().values().any(|job| job.members.is_some()) {
+        return;
+    }
     let mut seen = Seen::new(cluster);
     for decision in &plan.decisions {
         seen.decision(decision);
@@ -81,6 +85,7 @@ impl<'a> Seen<'a> {
             Decision::MakeRoom { filler, victims, .. } => self.room(*filler, victims),
             Decision::Swap { job, places, victims, .. } => self.swap(*job, places, victims),
             Decision::Recall { job, .. } => self.once(*job),
+            Decision::Replica(decision) => panic!("{decision:?} concerns no job with roles"),
             Decision::Spare { job, nodes } => nodes.iter().for_each(|node| self.spare(*job, *node)),
             Decision::Wait { job, .. } => {
                 let known = self.cluster.jobs().get(*job).unwrap();

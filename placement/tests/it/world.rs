@@ -16,6 +16,8 @@ pub(crate) struct World {
     pub(crate) now_ms: u64,
     /// Who gives the commands.
     pub(crate) principal: &'static str,
+    /// The number of rendezvous ports that agents offer.
+    pub(crate) ports: u16,
 }
 
 impl World {
@@ -37,7 +39,7 @@ impl World {
     }
 
     pub(crate) fn of(cluster: Cluster, now_ms: u64, text: &str) -> World {
-        let mut world = World { cluster, index: 0, now_ms, principal: "operator" };
+        let mut world = World { cluster, index: 0, now_ms, principal: "operator", ports: 2 };
         world.apply(Command::SetFabric(drawing::parse(text).unwrap()));
         let nodes: Vec<NodeId> = world.cluster.nodes().iter().map(|(id, _)| id).collect();
         for node in nodes {
@@ -75,7 +77,7 @@ impl World {
             node,
             boot_id: "boot".into(),
             addr: "127.0.0.1".into(),
-            ports: vec![29_500, 29_501],
+            ports: (29_500..29_500 + self.ports).collect(),
             healthy,
             simulated: true,
             version: "test".into(),
@@ -328,6 +330,7 @@ fn line(cluster: &Cluster, decision: &Decision) -> String {
             let victims: Vec<u64> = victims.iter().map(|id| id.0).collect();
             format!("move {job} to {}, evicting {victims:?} ({})", on(places), said(job, why))
         }
+        Decision::Replica(decision) => format!("{decision:?}"),
         Decision::Recall { job, .. } => format!("recall for {job}"),
         Decision::Yield { job, to, why } => format!("yield {job} to {to} ({})", said(job, why)),
         Decision::Wait { job, reason } => {

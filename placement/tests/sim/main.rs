@@ -8,6 +8,7 @@
 mod model;
 mod pools;
 mod repairs;
+mod roles;
 mod rules;
 mod sales;
 mod settings;
@@ -34,6 +35,7 @@ fn random_workloads_follow_the_rules() {
         let mut checker = World::run(seed);
         sales::run(seed, &mut checker);
         pools::run(seed, &mut checker);
+        roles::run(seed, &mut checker);
         repairs::run(seed, rowen_state::Cluster::newest(), &mut checker);
         let report = checker.report;
         report
@@ -60,6 +62,7 @@ fn random_workloads_follow_the_rules() {
             .into_iter()
             .chain(sales::RULES)
             .chain(pools::RULES)
+            .chain(roles::RULES)
             .chain(repairs::rules())
             .chain(flags)
             .filter(|name| !counts.contains_key(name))

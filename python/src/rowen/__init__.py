@@ -3,10 +3,20 @@
 The callbacks in `rowen.lightning` and `rowen.huggingface` import their frameworks, so they are not imported here.
 """
 
-from . import preemption, types
+from . import preemption, replicas, types
 from ._client import Client
 from ._errors import RowenError, RowenWarning, WaitTimeout
 from .preemption import checkpointed, heartbeat
 
 __version__ = "0.4.0"
-__all__ = ["Client", "RowenError", "RowenWarning", "WaitTimeout", "checkpointed", "heartbeat", "preemption", "types"]
+__all__ = [
+    "Client",
+    "RowenError",
+    "RowenWarning",
+    "WaitTimeout",
+    "checkpointed",
+    "heartbeat",
+    "preemption",
+    "replicas",
+    "types",
+]

@@ -116,6 +116,11 @@ class Client:
         attempt = attempt or max(current["attempt"], 1)
         return _streams.read_log(self._transport, logs, {**query, "attempt": attempt, "follow": follow})
 
+    def set_replicas(self, job: int | str, role: str, minimum: int, maximum: int | None = None) -> None:
+        """Changes the number of a role's replicas. Those above `minimum` run only on idle GPUs."""
+        replicas = f"{role}={minimum}-{minimum if maximum is None else maximum}"
+        self._transport.write("PATCH", path("jobs", job), Body.of({"replicas": replicas}), None)
+
     def cancel(self, job: int | str, *, idempotency_key: str | None = None) -> None:
         """Cancels a job. Its tasks still have their grace period, so use `wait` to wait until they have exited."""
         self._transport.write("POST", path("jobs", job, "cancel"), Body.of({}), idempotency_key)

@@ -34,6 +34,21 @@ class ArrayTask(TypedDict):
     index: int
 
 
+class Replica(TypedDict):
+    """One replica of a role. `addr` is empty, and `port` is 0, unless the replica has an allocation."""
+
+    addr: str
+    attempt: int
+    extra: bool
+    first_rank: int
+    number: int
+    port: int
+    ready: bool
+    reason: str
+    role: str
+    state: str
+
+
 class _OptionalTaskFields(TypedDict, total=False):
     no_progress_ms: int
     throttled_gpus: list[dict[str, Any]]
@@ -55,6 +70,8 @@ class _OptionalJobFields(TypedDict, total=False):
     array: dict[str, Any]
     events: list[dict[str, Any]]
     goodput: dict[str, Any]
+    replica_of: dict[str, Any]
+    replicas: list[Replica]
     spare_nodes: list[str]
     steps: list[dict[str, Any]]
     task_of: ArrayTask
@@ -122,6 +139,7 @@ class LogGap(_OptionalLogGapFields):
 
 class _OptionalLogLineFields(TypedDict, total=False):
     gone: LogGap
+    replica: str
 
 
 class LogLine(_OptionalLogLineFields):

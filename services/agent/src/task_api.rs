@@ -1,5 +1,6 @@
-//! The local HTTP API for tasks: preemption notices and relayed requests.
+//! The local HTTP API for tasks: preemption notices, lists of replicas and relayed requests.
 
 pub(crate) mod auth;
 pub(crate) mod notice;
 pub(crate) mod relay;
+mod replicas;

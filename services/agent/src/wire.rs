@@ -63,7 +63,7 @@ pub(crate) fn target(target: &v1::BridgeTarget) -> TaskKey {
 
 /// The part that a task plays in its job.
 pub fn role(task: &v1::DesiredTask) -> Role {
-    match (task.kind.as_str(), task.rank) {
+    match (task.kind.as_str(), task.first_rank + task.rank) {
         ("", _) | ("batch", 0) => Role::Command,
         (_, 0) => Role::Attached,
         _ => Role::Holder,

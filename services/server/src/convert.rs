@@ -20,12 +20,14 @@ mod ports;
 mod queue;
 mod quote;
 mod reason;
+mod roles;
 mod step;
 mod step_usage;
 mod unix_user;
 
 pub use job::job_state_to_proto;
 pub use queue::{queue_spec_from_proto, queue_spec_to_proto};
+pub(crate) use roles::{replica_states, role_variables};
 pub use rowen_convert::{
     condition_from_proto, fabric_from_proto, fabric_to_proto, filler_spec_from_proto,
     job_spec_from_proto,
@@ -118,6 +120,14 @@ pub(crate) fn spell_models<'a>(
         if let Some(spelled) = cluster.index().model_spelled(model) {
             *model = spelled.to_owned();
         }
+    }
+}
+
+/// Applies [`spell_models`] to a job and its roles.
+pub(crate) fn spell_job_models(cluster: &Cluster, spec: &mut v1::JobSpec) {
+    spell_models(cluster, spec.resources.as_mut(), &mut spec.gpu_models);
+    for replica in spec.roles.iter_mut().flat_map(|role| &mut role.replica) {
+        spell_models(cluster, replica.resources.as_mut(), &mut replica.gpu_models);
     }
 }
 

@@ -79,6 +79,8 @@ pub fn desired_tasks(cluster: &Cluster, node: NodeId) -> Vec<(&Allocation, usize
     let Some(row) = cluster.nodes().get(node) else { return Vec::new() };
     let allocations = row.owners().into_iter().filter_map(|id| cluster.allocations().get(id));
     allocations
+        // A member that waits for another role is not launched. If it must stop first, its agents report that it has ended.
+        .filter(|allocation| !*allocation.service.is_deferred || allocation.stop.is_some())
         .flat_map(|allocation| {
             let ranks = cluster.ranks_on(allocation, node);
             ranks

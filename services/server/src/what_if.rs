@@ -79,7 +79,7 @@ fn read(
                 let invalid = |error: rowen_state::FieldError| {
                     Status::invalid_argument(format!("changes[{at}]: {error}"))
                 };
-                convert::spell_models(view, spec.resources.as_mut(), &mut spec.gpu_models);
+                convert::spell_job_models(view, &mut spec);
                 let mut spec = convert::job_spec_from_proto(spec).map_err(invalid)?;
                 if let Some(caller) = caller {
                     account::assign(caller, &mut spec);

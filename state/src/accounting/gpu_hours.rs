@@ -67,7 +67,9 @@ impl Cluster {
         allocations: impl IntoIterator<Item = &'a Allocation>,
     ) -> BTreeMap<String, u64> {
         let mut had_milli: BTreeMap<String, u64> = BTreeMap::new();
-        let gangs = allocations.into_iter().filter(|one| matches!(one.owner, Owner::Gang { .. }));
+        let gangs = allocations
+            .into_iter()
+            .filter(|one| matches!(one.owner, Owner::Gang { .. }) && !one.resources.is_extra());
         for gang in gangs {
             for task in gang.tasks.iter().filter(|task| !task.released && !task.gpus.is_empty()) {
                 let Some(node) = self.nodes.get(task.node) else { continue };

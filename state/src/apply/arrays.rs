@@ -143,14 +143,19 @@ impl Cluster {
         let Some(of) = task.task_of else { return };
         let state =
             if planted(Bug::TaskFailureForgotten) { JobState::Completed } else { task.state };
-        self.array_mut(of.array).end(of.index, state);
+        match task.member_index() {
+            Some(_) => self.count_member(task),
+            None => self.array_mut(of.array).end(of.index, state),
+        }
         let head = self.jobs.get_mut(of.array).expect("an array outlives its tasks");
         head.gpu_us += task.gpu_us;
         if let Some(goodput) = task.goodput.as_deref() {
             head.goodput.get_or_insert_default().add_task(goodput);
         }
-        head.exit_code = head.exit_code.max(task.exit_code);
-        head.running_ms = head.running_ms.into_iter().chain(task.running_ms).min();
+        if head.array.is_some() {
+            head.exit_code = head.exit_code.max(task.exit_code);
+            head.running_ms = head.running_ms.into_iter().chain(task.running_ms).min();
+        }
         head.used = head.used.and(task.used);
         outcome.records.push(self.record(Cluster::task_key(of.array, of.index), task.id));
         self.derived.ended_tasks.push(task.id);

@@ -11,12 +11,15 @@ impl Cluster {
     pub(super) fn review_due(&mut self, outcome: &mut Outcome) {
         while let Some(id) = self.derived.due.pop_first() {
             let Some(job) = self.jobs.get(id).filter(|job| job.state.waits()) else { continue };
-            let is_array = job.array.is_some();
-            if job.array.as_ref().is_none_or(|array| array.cancelled.is_none()) {
+            let (is_array, has_roles) = (job.array.is_some(), job.members.is_some());
+            let has_started = has_roles && !self.shown_state(job).waits();
+            if !has_started && job.array.as_ref().is_none_or(|array| array.cancelled.is_none()) {
                 self.block(id, self.obstacle(job), outcome);
             }
             if is_array {
                 self.advance_array(id, outcome);
+            } else if has_roles && self.jobs.get(id).is_some_and(|job| !job.state.ended()) {
+                self.advance_members(id, outcome);
             }
         }
     }
@@ -52,6 +55,7 @@ impl Cluster {
                 if !job.spec.control.keep_waiting && !planted(Bug::OrphanWaits) =>
             {
                 return match job.array {
+                    _ if job.members.is_some() => self.end_members(id, JobState::Cancelled, why),
                     Some(_) => self.give_up_array(id, why, outcome),
                     None => self.end_job(id, JobState::Cancelled, why, outcome),
                 };

@@ -36,11 +36,20 @@ impl Cluster {
             }
         };
         self.check_change(&job, change, by)?;
-        let tasks = job.array.iter().flat_map(|_| self.tasks_of(id));
+        let tasks = job.has_parts().then(|| self.tasks_of(id)).into_iter().flatten();
         let mut changes = Vec::new();
         for (task, change) in tasks.filter_map(|task| Some((task, for_task(change, task)?))) {
             self.check_change(task, &change, by)?;
             changes.push((task.id, change));
+        }
+        if job.member_index().is_some()
+            && !matches!(change, JobChange::Requeue | JobChange::Signal(_))
+        {
+            return Err(FieldError::invalid(
+                "id",
+                Problem::Roles(crate::RoleProblem::OnlyWholeJob),
+            )
+            .into());
         }
         if let Some(task) = job.task_of {
             self.check_single(task, change)?;
@@ -84,7 +93,10 @@ impl Cluster {
             }
             JobChange::Requeue if self.shown_state(job).waits() => Err(Refusal::JobWaits(job.id)),
             // A job that stops can be held, so that it does not start again after a requeue.
-            JobChange::Hold if matches!(job.state, JobState::Starting | JobState::Running) => {
+            JobChange::Hold
+                if job.array.is_none()
+                    && matches!(self.shown_state(job), JobState::Starting | JobState::Running) =>
+            {
                 Err(Refusal::JobStarted(job.id))
             }
             JobChange::Release if job.on_hold == Some(HeldBy::Operator) && !is_operator => {
@@ -120,11 +132,15 @@ impl Cluster {
         }
         let mut spec = with(job, settings);
         self.write_conditions(job, settings, &mut spec);
-        spec.validate()?;
+        settings.replicas.iter().try_for_each(|range| Cluster::write_range(&mut spec, range))?;
+        // The limits for users' specs do not apply to a member, and its job has been checked.
+        if job.member_index().is_none() {
+            spec.validate()?;
+        }
         self.check_conditions(job, settings, &spec)?;
         let moves = spec.queue != job.spec.queue;
         if moves {
-            if !job.state.waits() {
+            if !job.state.waits() || (job.members.is_some() && !self.shown_state(job).waits()) {
                 return Err(Refusal::JobStarted(job.id));
             }
             let is_sold =
@@ -144,7 +160,9 @@ impl Cluster {
             _ if limit_ms(&spec) <= limit_ms(&job.spec) => Ok(()),
             // It is too late for a job that ends at its limit. Any other that stops has the time in its next attempt.
             JobState::Stopping if is_last(job) => Err(Refusal::JobStops(job.id)),
-            JobState::Starting | JobState::Running => self.check_more_time(job, &spec, by),
+            JobState::Starting | JobState::Running if !spec.is_extra() => {
+                self.check_more_time(job, &spec, by)
+            }
             _ => Ok(()),
         }
     }
@@ -152,7 +170,7 @@ impl Cluster {
     /// A job that runs gets no time that the calendar has given away. And only an operator lets it run past the planned
     /// start of a waiting job: users could otherwise jump the queue with a short limit, and lengthen it afterwards.
     fn check_more_time(&self, job: &Job, spec: &JobSpec, by: &Principal) -> Result<(), Refusal> {
-        let end_ms = |spec: &JobSpec| match job.running_ms {
+        let end_ms = |spec: &JobSpec| match job.limit_from_ms() {
             Some(up_ms) => spec.time_limit_ms.map(|limit_ms| up_ms + limit_ms + spec.notice_ms),
             None => End::of_new(spec, self.meta.now_ms),
         };
@@ -232,6 +250,10 @@ impl Cluster {
             self.limit_moved_job(&mut spec);
         }
         self.write_conditions(job, settings, &mut spec);
+        if let Some(range) = &*settings.replicas {
+            Cluster::write_range(&mut spec, range).expect("it was checked");
+            self.release_members(id, outcome);
+        }
         let own_rules = spec.shape.nodes.labels.len();
         match spec.queue == old.queue {
             true => spec.shape.nodes.labels.clone_from(&old.shape.nodes.labels),
@@ -316,8 +338,15 @@ fn for_task(change: &JobChange, task: &Job) -> Option<JobChange> {
         JobChange::Release => task.on_hold.map(|_| change.clone()),
         JobChange::Signal(_) => task.state.has_gpus().then(|| change.clone()),
         JobChange::Set(settings) => {
-            let mut own =
-                Settings { throttle: None.into(), after: None.into(), ..settings.clone() };
+            let mut own = Settings {
+                throttle: None.into(),
+                after: None.into(),
+                replicas: None.into(),
+                ..settings.clone()
+            };
+            if task.member_index().is_some() {
+                own.begin_ms = None.into();
+            }
             if !task.state.waits() {
                 (own.queue, own.begin_ms, own.exclude) = Default::default();
             }

@@ -43,7 +43,11 @@ impl Cluster {
             .filter_map(|node| self.lease_on(node))
             .fold(spec.notice_ms, |least_ms, lease| least_ms.min(lease.notice_ms));
         let task = |place: &Place| new_task(*place, now_ms);
-        let borrowed = self.borrowing_claim(&spec).filter(|_| matches!(why, Why::BorrowedCores(_)));
+        let borrowed = self
+            .borrowing_claim(&spec)
+            .filter(|_| matches!(why, Why::BorrowedCores(_)) && !spec.is_member());
+        let role = self.jobs.get(id).and_then(|job| self.role_of(job));
+        let is_deferred = role.is_some_and(|(_, role)| !role.after.is_empty());
         let bound = Allocation {
             id: allocation,
             owner: Owner::Gang { job: id, attempt },
@@ -63,6 +67,7 @@ impl Cluster {
             service: crate::Service {
                 billed_to: self.pays_by_the_hour(&spec).map(|buyer| buyer.id),
                 tolerance_ms: self.granted_tolerance_ms(&spec).into(),
+                is_deferred: is_deferred.into(),
                 ..Default::default()
             },
         };
@@ -183,7 +188,12 @@ impl Cluster {
         if let Some(rank) = lost {
             self.task_lost(job_id, id, rank, outcome);
         }
-        self.worker_changed(job_id, changed as u32, outcome);
+        self.worker_changed(id, changed as u32, outcome);
+        if let Some(member) =
+            self.jobs.get(job_id).filter(|job| changed == 0 && job.member_index().is_some())
+        {
+            self.derived.due.insert(member.turn()); // Its probe may have passed.
+        }
         if !live {
             self.finish_attempt(job_id, id, outcome);
         }
@@ -195,6 +205,7 @@ impl Cluster {
         job.running_ms = Some(now_ms);
         job.retry.iter_mut().for_each(|retry| *retry.prolog_failures = 0);
         let limited = job.allocation.filter(|_| job.spec.time_limit_ms.is_some());
+        self.member_is_up(id, outcome);
         self.set_job_state(id, JobState::Running);
         if let Some(allocation) = limited {
             self.refresh_rooms_of(allocation); // its limit counts from now on
@@ -258,6 +269,8 @@ impl Cluster {
         let used = allocation.tasks.iter().filter_map(|task| task.usage.as_deref());
         job.used = used.fold(job.used, |sum, one| sum.and(*one));
         job.last_tasks = allocation.tasks;
+        self.keep_last_tasks(job_id);
+        let job = self.jobs.get_mut(job_id).expect("an allocation's owner exists");
         let why = job.reason.cause();
         let goes_on = job.spec.control.requeue_at_limit && !planted(Bug::ChainBreaks);
         match job.stopping.take().filter(|reason| *reason != StopReason::Finished) {

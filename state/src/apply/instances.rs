@@ -122,6 +122,9 @@ impl Cluster {
                 Some(theirs) if filler.outbids(theirs) && one.is_evictable() => {
                     StopReason::Outbid { by: id }
                 }
+                None if one.resources.is_extra() && one.stop.is_none() => {
+                    StopReason::Outbid { by: id }
+                }
                 _ => return Err(Misfit::MayNotLeave(*victim)),
             });
         }
@@ -133,7 +136,15 @@ impl Cluster {
             rollout.owed = 0; // or the next trial would come before the minimum
         }
         for (victim, reason) in victims.iter().zip(reasons) {
-            self.stop(*victim, reason, outcome);
+            match self.allocations.get(*victim).map(|one| one.owner) {
+                Some(Owner::Gang { job, .. }) => self.stop_gang(
+                    job,
+                    reason,
+                    &crate::Why::Roles(crate::RoleWhy::Outbid(id)),
+                    outcome,
+                ),
+                _ => self.stop(*victim, reason, outcome),
+            }
         }
         let mut shortfall = self.shortfall(self.fillers.get(id).expect("looked up above"));
         (0..starts).for_each(|_| self.serve_on(id, &mut shortfall));

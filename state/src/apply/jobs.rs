@@ -22,7 +22,7 @@ impl Cluster {
         spec.validate_in(self.meta.version)?;
         self.check_queue(&spec.queue, &spec.tenant)?;
         let spec = &*self.admit(spec)?;
-        self.check_hours(spec)?;
+        spec.gangs().try_for_each(|gang| self.check_hours(&gang))?;
         self.check_tolerance(spec)?;
         self.check_job_count()?;
         self.check_parents(spec)?;
@@ -31,6 +31,8 @@ impl Cluster {
         }
         self.check_priority(spec, principal)?;
         let mut pooled = self.in_its_pool(spec);
+        pooled.take_size_from_roles();
+        (*pooled.control.member_of_role, *pooled.shape.nodes.within) = (None, None);
         pooled.run.secrets = self.own_secrets(&spec.run.secrets, principal)?;
         pooled.user = if self.has(Feature::DistinctUsers) {
             let tenant = principal.tenant();
@@ -84,7 +86,12 @@ impl Cluster {
     }
 
     fn unknown_node<'a>(&self, spec: &'a JobSpec) -> Option<&'a String> {
-        spec.shape.nodes.names().find(|name| self.node_named(name).is_none())
+        let of_roles = spec
+            .roles()
+            .into_iter()
+            .flat_map(|roles| &roles.all)
+            .flat_map(|role| role.shape.nodes.names());
+        spec.shape.nodes.names().chain(of_roles).find(|name| self.node_named(name).is_none())
     }
 
     pub(super) fn check_job_count(&self) -> Result<(), Refusal> {
@@ -111,6 +118,7 @@ impl Cluster {
         let cancelled = |when| Why::Cancelled { by: by.clone(), when };
         let job = self.live_job(id)?;
         match job.state {
+            _ if job.members.is_some() => self.cancel_members(id, by.clone(), outcome),
             _ if job.array.is_some() => {
                 self.give_up_array(id, cancelled(Moment::Running), outcome);
                 let tasks = self.tasks_of(id).filter(|_| !planted(Bug::CancelMissesTasks));
@@ -162,14 +170,25 @@ impl Cluster {
             }
             JobState::Starting | JobState::Running => {
                 let why = Why::Requeued(self.asker(principal));
+                if job.members.is_some() {
+                    self.stop_members(id, why.clone(), outcome);
+                }
                 for id in self.tasks_of(id).map(|task| task.id).chain([id]).collect::<Vec<_>>() {
                     self.stop_gang(id, StopReason::Requeued, &why, outcome);
                     self.requeue_at_limit(id, &why, outcome);
                 }
                 Ok(Reply::Done)
             }
-            JobState::Stopping if self.can_requeue_at_limit(job) => {
-                self.requeue_at_limit(id, &Why::Requeued(self.asker(principal)), outcome);
+            JobState::Stopping
+                if self.can_requeue_at_limit(job) || self.members_can_requeue(job) =>
+            {
+                let why = Why::Requeued(self.asker(principal));
+                if job.members.is_some() {
+                    self.say(id, Note::Stops(why.clone()), outcome);
+                }
+                for id in self.tasks_of(id).map(|task| task.id).chain([id]).collect::<Vec<_>>() {
+                    self.requeue_at_limit(id, &why, outcome);
+                }
                 Ok(Reply::Done)
             }
             JobState::Queued | JobState::Holding => Err(Refusal::JobWaits(id)),
@@ -179,6 +198,11 @@ impl Cluster {
 
     fn can_requeue_at_limit(&self, job: &Job) -> bool {
         job.stopping == Some(StopReason::TimeLimit) && self.has(Feature::RequeueAtLimit)
+    }
+
+    fn members_can_requeue(&self, job: &Job) -> bool {
+        job.members.as_ref().is_some_and(|members| members.ending.is_none())
+            && self.tasks_of(job.id).any(|member| self.can_requeue_at_limit(member))
     }
 
     /// Lets a job that is stopping at its time limit run again, as scripts request in their SIGTERM handlers. The
@@ -237,11 +261,15 @@ impl Cluster {
             let key = Cluster::number_key(&job.spec.tenant, job.number);
             outcome.records.push(self.record(key, id));
         }
-        if state == JobState::Failed && job.array.is_none() && self.has(Feature::FailureCounts) {
+        if state == JobState::Failed
+            && job.array.is_none()
+            && job.member_index().is_none()
+            && self.has(Feature::FailureCounts)
+        {
             self.meta.failures.jobs += 1;
         }
         self.count_task(&job, outcome);
-        if let Some(ends) = self.meta.ends.as_mut() {
+        if let Some(ends) = self.meta.ends.as_mut().filter(|_| !job.spec.is_member()) {
             ends.last += 1;
             let key = Cluster::end_key(ends.last);
             outcome.records.push(self.record(key, id));

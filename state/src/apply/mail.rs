@@ -15,7 +15,7 @@ impl Cluster {
         if !wanted.has(event) || job.mailed.has(event) || !self.sends_mail() {
             return;
         }
-        let subject = if wanted.is_for_each_task() { id } else { job.turn() };
+        let subject = if wanted.is_for_each_task() { job.whole() } else { job.turn() };
         let is_repeated = self.jobs.get(subject).is_some_and(|job| job.mailed.has(event));
         for id in [id, subject] {
             self.jobs.get_mut(id).expect("an array outlives its tasks").mailed.insert(event);
@@ -26,7 +26,8 @@ impl Cluster {
         let job = self.jobs.get(subject).expect("it was just changed");
         let (attempt, queued_ms) = (job.attempt, job.queued_ms);
         let bound_ms = job.bound_ms.filter(|bound_ms| !job.state.ended() || *bound_ms >= queued_ms);
-        let mail = Mail { job: subject, event, at_ms: self.meta.now_ms, attempt, bound_ms, queued_ms };
+        let mail =
+            Mail { job: subject, event, at_ms: self.meta.now_ms, attempt, bound_ms, queued_ms };
         self.meta.mail.last += 1;
         outcome.records.push(self.record(Cluster::mail_key(self.meta.mail.last), mail));
     }
@@ -38,7 +39,7 @@ impl Cluster {
         let is_covered =
             if wanted.is_for_each_task() { job.array.is_some() } else { job.task_of.is_some() };
         let has_failed = job.state == JobState::Failed && wanted.has(MailEvent::Fail);
-        if !is_covered {
+        if !is_covered && !job.spec.is_member() {
             self.mail(id, if has_failed { MailEvent::Fail } else { MailEvent::End }, outcome);
         }
     }

@@ -7,9 +7,12 @@ use rowen_planted::{Bug, hash_order, planted};
 use rowen_topology::Level;
 
 use crate::{
-    AllocationId, Cluster, End, Feature, GpuMask, GpuSlot, JobId, JobState, Misfit, NodeId, Out,
-    Outcome, Owner, Place, Resources, WHOLE_MILLI, Why,
+    AllocationId, Cluster, End, Feature, GpuMask, GpuSlot, Hold, Job, JobId, JobState, Misfit,
+    NodeId, Out, Outcome, Owner, Place, Resources, WHOLE_MILLI, Why,
 };
+
+/// An extra replica yields to a calendar reservation, and starts on its nodes only if it can run for this long.
+const EXTRA_STAY_MS: u64 = 600_000;
 
 impl Cluster {
     /// Whether a gang may have `places`, once `victims` are gone.
@@ -46,7 +49,7 @@ impl Cluster {
     }
 
     /// Whether the gang can leave before a lease takes one of these nodes.
-    fn check_sold(&self, id: JobId, places: &[Place]) -> Result<(), Misfit> {
+    pub(super) fn check_sold(&self, id: JobId, places: &[Place]) -> Result<(), Misfit> {
         let spec = &self.jobs.get(id).expect("checked by the caller").spec;
         if !self.has_promises() || spec.is_leased() {
             return Ok(());
@@ -62,7 +65,7 @@ impl Cluster {
 
     /// Whether the gang ends before a window opens on one of these nodes that is not for its queue. On nodes that the
     /// gang has already it may stay until it is told to leave.
-    fn check_reserved(&self, id: JobId, places: &[Place]) -> Result<(), Misfit> {
+    pub(super) fn check_reserved(&self, id: JobId, places: &[Place]) -> Result<(), Misfit> {
         if self.derived.reserved.is_empty()
             || self.jobs.get(id).is_some_and(|job| job.spec.is_leased())
         {
@@ -71,7 +74,10 @@ impl Cluster {
         let job = self.jobs.get(id).expect("checked by the caller");
         let (spec, own) = (&job.spec, job.allocation.and_then(|own| self.allocations.get(own)));
         let own = own.map(|own| self.reach(own)).unwrap_or_default();
-        let until_ms = End::of_new(spec, self.meta.now_ms).unwrap_or(u64::MAX);
+        let until_ms = match spec.is_extra() {
+            true => self.meta.now_ms + EXTRA_STAY_MS + spec.notice_ms,
+            false => End::of_new(spec, self.meta.now_ms).unwrap_or(u64::MAX),
+        };
         for node in self.wanted(id, places).into_iter().filter(|node| !own.contains(node)) {
             if let Some(one) = self.kept_from_gang(&spec.queue, node, until_ms) {
                 return Err(Misfit::Reserved { node, by: one.id });
@@ -184,6 +190,8 @@ impl Cluster {
     /// Starts every gang whose held GPUs are all clear, if some of them are on `nodes`. This is called while the entry
     /// is applied that frees the GPUs, so no other job can take them and no second plan is needed.
     pub(super) fn advance_holds(&mut self, nodes: &[NodeId], outcome: &mut Outcome) {
+        // These jobs are bound as a whole, at the end of the entry.
+        self.derived.due.extend(self.derived.pending_members.iter().copied());
         let nodes = nodes.iter().filter_map(|id| self.nodes.get(*id));
         let on = |node: &crate::Node| node.holders().into_iter().chain(self.shut_by(node).1);
         let mut holders: Vec<_> = nodes.flat_map(on).collect();
@@ -202,20 +210,23 @@ impl Cluster {
             if gone > known {
                 self.derived.gone_victims.insert(id, gone);
             }
-            let claim = &job.spec.resources;
-            let is_back =
-                |node: &NodeId| self.nodes.get(*node).is_some_and(|node| node.sold.is_none());
-            let are_back =
-                || self.leases.is_empty() || self.wanted(id, &hold.places).iter().all(is_back);
-            let clear = hold.lacks == 0
-                && gone == hold.victims.len()
-                && (job.spec.is_leased() || are_back())
-                && hold.places.iter().all(|place| self.has_room(claim, place));
-            if clear {
+            if !self.derived.pending_members.contains(&job.turn()) && self.is_clear(job, hold, gone)
+            {
                 self.bind_hold(id, outcome);
                 outcome.replan = crate::Replan::All;
             }
         }
+    }
+
+    /// Whether all resources of a pending placement are free. The first `gone` victims are known to have stopped.
+    pub(super) fn is_clear(&self, job: &Job, hold: &Hold, gone: usize) -> bool {
+        let is_back = |node: &NodeId| self.nodes.get(*node).is_some_and(|node| node.sold.is_none());
+        let are_back =
+            || self.leases.is_empty() || self.wanted(job.id, &hold.places).iter().all(is_back);
+        hold.lacks == 0
+            && hold.victims[gone..].iter().all(|victim| !self.allocations.contains(*victim))
+            && (job.spec.is_leased() || are_back())
+            && hold.places.iter().all(|place| self.has_room(&job.spec.resources, place))
     }
 
     /// Whether the allocations on the GPUs of a place leave room for a claim. If that is a share of a GPU, other
@@ -230,6 +241,18 @@ impl Cluster {
         let job = self.jobs.get(id).expect("checked by the caller");
         debug_assert_eq!(job.state, JobState::Holding);
         let hold = job.hold.clone().expect("checked by the caller");
+        if let Some(why) = self.hold_obstacle(job, &hold) {
+            self.release_hold(id, &why, outcome);
+            return;
+        }
+        let after_ms = self.meta.now_ms - hold.since_ms;
+        let why = Why::Clear { after_ms, plan: hold.index };
+        self.bind_gang(id, &hold.places, &why, outcome);
+    }
+
+    /// Why a pending placement that is clear cannot be bound.
+    pub(super) fn hold_obstacle(&self, job: &Job, hold: &Hold) -> Option<Why> {
+        let id = job.id;
         let unfit = hold.places.iter().find_map(|place| {
             let node = self.nodes.get(place.node)?;
             let sick = place.gpus.without(node.mask(|slot| slot.healthy));
@@ -246,13 +269,7 @@ impl Cluster {
             Some(Err(Misfit::Leased(node))) => Some(Why::NodeOut { node, how: Out::Leased }),
             _ => None,
         };
-        if let Some(why) = unfit.or_else(unsure).or(held).or_else(sold) {
-            self.release_hold(id, &why, outcome);
-            return;
-        }
-        let after_ms = self.meta.now_ms - hold.since_ms;
-        let why = Why::Clear { after_ms, plan: hold.index };
-        self.bind_gang(id, &hold.places, &why, outcome);
+        unfit.or_else(unsure).or(held).or_else(sold)
     }
 
     /// Whether an allocation may be named as a victim for places on the `wanted` nodes: it must be on one of them. It

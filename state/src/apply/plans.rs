@@ -41,6 +41,10 @@ impl Cluster {
             }
         };
         match decision {
+            Decision::Start { job, places, why } if self.has_roles(*job) => {
+                self.start_members(*job, places, why, outcome)?;
+            }
+            Decision::Replica(decision) => self.decide_replica(decision, outcome)?,
             Decision::Start { job, places, why } => {
                 self.queued(*job)?;
                 self.may_begin(*job)?;
@@ -104,6 +108,10 @@ impl Cluster {
         Ok(())
     }
 
+    pub(super) fn has_roles(&self, id: JobId) -> bool {
+        self.jobs.get(id).is_some_and(|job| job.members.is_some())
+    }
+
     pub(super) fn queued(&self, id: JobId) -> Result<(), Misfit> {
         match self.jobs.get(id) {
             Some(job) if job.state == JobState::Queued && job.is_eligible() => Ok(()),
@@ -129,9 +137,12 @@ impl Cluster {
     ) -> Result<(), Misfit> {
         self.queued(id)?;
         self.may_begin(id)?;
-        // A job without GPUs evicts nothing.
+        // A job without GPUs evicts nothing, and an extra replica sets nothing aside.
         if victims.is_empty()
-            || self.jobs.get(id).is_some_and(|job| job.spec.resources.is_cpu_only())
+            || self
+                .jobs
+                .get(id)
+                .is_some_and(|job| job.spec.resources.is_cpu_only() || job.spec.is_extra())
         {
             return Err(Misfit::NobodyLeaves);
         }
@@ -140,29 +151,40 @@ impl Cluster {
         if victims.windows(2).any(|pair| pair[0] == pair[1]) {
             return Err(Misfit::NamedTwice);
         }
-        let wanted = self.wanted(id, places);
-        for victim in &victims {
-            self.check_victim(*victim, &wanted)?;
+        if self.has_roles(id) {
+            self.check_members(id, places, &victims)?;
+        } else {
+            let wanted = self.wanted(id, places);
+            victims.iter().try_for_each(|victim| self.check_victim(*victim, &wanted))?;
+            self.check_gang(id, places, &victims)?;
+            self.check_preemption(id, places, &victims)?;
         }
-        self.check_gang(id, places, &victims)?;
-        self.check_preemption(id, places, &victims)?;
 
-        let deadline_ms = self.evict_for(id, &victims, outcome);
+        let (deadline_ms, others) = (self.evict_for(id, &victims, outcome), victims.len() as u32);
+        self.begin_hold(id, places, victims, deadline_ms, outcome);
+        self.may_be_over(id); // Its queue may exceed a limit until the victims have stopped.
+        self.say(id, Note::Holds { others, why: why.clone() }, outcome);
+        Ok(())
+    }
+
+    /// Gives a queued job a pending placement on places that were checked.
+    pub(super) fn begin_hold(
+        &mut self,
+        id: JobId,
+        places: &[Place],
+        victims: Vec<AllocationId>,
+        deadline_ms: u64,
+        outcome: &mut Outcome,
+    ) {
+        if self.has_roles(id) {
+            return self.hold_members(id, places, &victims, deadline_ms, outcome);
+        }
+        let (since_ms, index) = (self.meta.now_ms, self.meta.applied);
         self.hold(
             id,
-            Hold {
-                places: places.to_vec(),
-                victims: victims.to_vec(),
-                since_ms: self.meta.now_ms,
-                deadline_ms,
-                index: self.meta.applied,
-                lacks: 0,
-            },
+            Hold { places: places.to_vec(), victims, since_ms, deadline_ms, index, lacks: 0 },
         );
-        self.may_be_over(id); // its queue may have too much until the victims have gone
         self.set_job_state(id, JobState::Holding);
-        self.say(id, Note::Holds { others: victims.len() as u32, why: why.clone() }, outcome);
-        Ok(())
     }
 
     /// Checks the limits of a job's queue, and that the job may preempt the running gangs among `victims`.

@@ -63,12 +63,8 @@ impl Cluster {
             if was_bound && report.phase.up() && !report.message.is_empty() {
                 self.changed_hands(report, outcome);
             }
-            if !report.phase.live()
-                && !report.steps.is_empty()
-                && let Some(Owner::Gang { job, .. }) =
-                    self.allocations.get(report.allocation).map(|own| own.owner)
-            {
-                self.add_step_usage(job, report);
+            if !report.phase.live() && !report.steps.is_empty() {
+                self.add_step_usage(report);
             }
             self.catch_up_on_limit(report, outcome);
             self.task_changed(

@@ -96,7 +96,9 @@ impl Cluster {
     pub(super) fn admits(&self, shape: &Shape, node: &Node) -> bool {
         let Some(pos) = self.pos_of(node.id) else { return false };
         let record = &self.fabric.nodes[self.derived.index.node_record(pos)];
-        shape.nodes.admits(&node.gpu_model, &record.labels) && shape.nodes.admits_name(&node.name)
+        shape.nodes.admits(&node.gpu_model, &record.labels)
+            && shape.nodes.admits_name(&node.name)
+            && shape.nodes.within.as_ref().is_none_or(|domain| domain.contains(self.index(), pos))
     }
 
     /// Whether the labels of a node keep a rule.

@@ -4,8 +4,8 @@ use rowen_planted::{Bug, planted};
 
 use super::Answer;
 use crate::{
-    Allocation, Cluster, Counted, Effect, JobId, JobStep, LIVE_STEPS, Outcome, Refusal, Reply,
-    STEP_TASKS_PER_WORKER, Signal, StepCommand, StepId, StepPart, StepSpec, TaskReport,
+    AllocationId, Cluster, Counted, Effect, JobId, JobStep, LIVE_STEPS, Outcome, Refusal, Reply,
+    STEP_TASKS_PER_WORKER, Signal, StepCommand, StepId, StepPart, StepSpec, TaskReport, Workers,
     rules::{length, range},
     steps::fit::Unused,
 };
@@ -60,16 +60,20 @@ impl Cluster {
         if let Some(step) = self.steps_of(job).find(|step| step.spec.session == spec.session) {
             return Ok(step.id.number);
         }
-        let allocation = self.allocation_of(job, attempt).filter(|own| self.accepts_steps(own));
-        let allocation = allocation.ok_or(Refusal::JobStops(job))?;
-        let workers = allocation.tasks.len() as u64;
+        let all = self.workers_of(job, attempt).filter(|all| self.accepts_steps(*all));
+        let all = all.ok_or(Refusal::JobStops(job))?;
+        let workers = u64::from(all.ranks());
         length("name", spec.name.len(), NAME_BYTES)?;
         range("nodes", spec.tasks.len() as u64, 1, workers)?;
         range("nodes", spec.among.len() as u64, 0, workers)?;
         for tasks in &spec.tasks {
             range("tasks_per_node", (*tasks).into(), 1, STEP_TASKS_PER_WORKER.into())?;
         }
-        if Unused::all(allocation).fit(spec).is_none() {
+        if Unused::all(all).fit(spec).is_none() {
+            let first = all
+                .get(spec.among.first().copied().unwrap_or(0))
+                .or_else(|| Some(all.all().next()?.1));
+            let allocation = first.ok_or(Refusal::JobStops(job))?.allocation;
             let (gpus, cpus) = (allocation.resources.place_gpus(), allocation.resources.cpus);
             let gpus = if allocation.resources.is_cpu_only() { 0 } else { gpus };
             return Err(Refusal::StepTooLarge { tasks: spec.tasks[0], gpus, cpus });
@@ -96,15 +100,17 @@ impl Cluster {
     }
 
     /// A job can start steps until SIGTERM is due, for example to save a checkpoint after its warning signal.
-    fn accepts_steps(&self, allocation: &Allocation) -> bool {
-        allocation.stop.is_none_or(|stop| self.meta.now_ms < stop.since_ms + stop.withdraw_ms)
+    fn accepts_steps(&self, workers: Workers<'_>) -> bool {
+        workers.gangs().any(|(_, own)| {
+            own.stop.is_none_or(|stop| self.meta.now_ms < stop.since_ms + stop.withdraw_ms)
+        })
     }
 
     /// Adds the usage in a worker's last report to its steps, which may end together with their workers.
-    pub(super) fn add_step_usage(&mut self, job: JobId, report: &TaskReport) {
-        let measured = self.steps_of(job).filter_map(|step| {
-            step.part(report.rank)?;
-            Some((step.id, *report.steps.get(&step.spec.session)?))
+    pub(super) fn add_step_usage(&mut self, report: &TaskReport) {
+        let Some(allocation) = self.allocations.get(report.allocation) else { return };
+        let measured = self.steps_on(allocation, report.rank).filter_map(|(step, part)| {
+            Some((step.id, report.steps.get(&step.spec.session)?.on_worker(part.rank)))
         });
         for (id, usage) in measured.collect::<Vec<_>>() {
             let step = self.steps.get_mut(id).expect("listed above");
@@ -114,15 +120,22 @@ impl Cluster {
 
     /// Updates a job's steps after the phase of one worker has changed. Unless a step is waiting, the cost does not
     /// depend on the size of the job.
-    pub(super) fn worker_changed(&mut self, job: JobId, rank: u32, outcome: &mut Outcome) {
+    pub(super) fn worker_changed(
+        &mut self,
+        allocation: AllocationId,
+        rank: u32,
+        outcome: &mut Outcome,
+    ) {
+        let own = self.allocations.get(allocation).filter(|_| !self.steps.is_empty());
+        let Some((job, first)) = own.and_then(|own| self.job_of_gang(own)) else { return };
+        let (job, rank) = (job.id, first + rank);
         let is_affected = |step: &JobStep| {
             let Ok(at) = step.parts.binary_search_by_key(&rank, |part| part.rank) else {
                 return step.started_ms.is_none();
             };
-            let Some(allocation) = self.allocation_of(job, step.attempt) else { return false };
-            let is_live = |part: Option<&StepPart>| {
-                part.is_some_and(|part| allocation.tasks[part.rank as usize].phase.live())
-            };
+            let Some(workers) = self.workers_of(job, step.attempt) else { return false };
+            let is_live =
+                |part: Option<&StepPart>| part.is_some_and(|part| workers.is_live(step, part));
             // A search from one end would pass over the same ended workers for every report.
             let (before, after) = step.parts.split_at(at);
             !(0..step.parts.len()).any(|distance| {
@@ -137,15 +150,14 @@ impl Cluster {
     /// Starts the waiting steps that fit, oldest first, and ends the steps that cannot continue.
     pub(super) fn advance_steps(&mut self, job: JobId, outcome: &mut Outcome) {
         let Some(attempt) = self.steps_of(job).next().map(|step| step.attempt) else { return };
-        let Some(allocation) = self.allocation_of(job, attempt) else { return };
-        let all = Unused::all(allocation);
+        let Some(workers) = self.workers_of(job, attempt) else { return };
+        let all = Unused::all(workers);
         let (mut unused, mut started, mut ended) = (all.clone(), Vec::new(), Vec::new());
         let (running, waiting): (Vec<_>, Vec<_>) =
             self.steps_of(job).partition(|step| step.started_ms.is_some());
         for step in running {
             unused.take(step);
-            let is_live =
-                step.parts.iter().any(|part| allocation.tasks[part.rank as usize].phase.live());
+            let is_live = step.parts.iter().any(|part| workers.is_live(step, part));
             if !is_live && !planted(Bug::StepOutlivesJob) {
                 ended.push(step.id);
             }
@@ -153,7 +165,7 @@ impl Cluster {
         for step in waiting {
             let available =
                 if step.spec.overlap || planted(Bug::StepNeverWaits) { &all } else { &unused };
-            if !self.accepts_steps(allocation) || all.fit(&step.spec).is_none() {
+            if !self.accepts_steps(workers) || all.fit(&step.spec).is_none() {
                 ended.push(step.id);
             } else if let Some(parts) = available.fit(&step.spec) {
                 let step = JobStep { parts, started_ms: Some(self.meta.now_ms), ..step.clone() };
@@ -168,11 +180,21 @@ impl Cluster {
         ended.into_iter().for_each(|id| self.end_step(id, None, outcome));
     }
 
-    /// Signals all running steps of a job, and returns whether there were any.
-    pub(super) fn signal_steps(&mut self, job: JobId, number: u32, outcome: &mut Outcome) -> bool {
-        let running = self.steps_of(job).filter(|step| step.started_ms.is_some());
-        let running: Vec<StepId> = running.map(|step| step.id).collect();
-        running.iter().for_each(|id| self.signal_step(*id, number, outcome));
+    /// Signals the running steps whose first worker is in this gang, so that a step across several members receives a
+    /// signal for all of them only once. Returns whether the whole job has running steps.
+    pub(super) fn signal_steps(&mut self, gang: JobId, number: u32, outcome: &mut Outcome) -> bool {
+        let Some(own) = self.jobs.get(gang).and_then(|row| self.allocations.get(row.allocation?))
+        else {
+            return false;
+        };
+        let Some((job, first)) = self.job_of_gang(own) else { return false };
+        let ranks = first..first + own.tasks.len() as u32;
+        let running =
+            self.steps_of(job.id).filter_map(|step| Some((step.id, step.parts.first()?.rank)));
+        let running: Vec<(StepId, u32)> = running.collect();
+        for (id, _) in running.iter().filter(|(_, rank)| ranks.contains(rank)) {
+            self.signal_step(*id, number, outcome);
+        }
         !running.is_empty()
     }
 

@@ -18,7 +18,11 @@ impl Cluster {
     /// Holds the sound places of an attempt that lost the others, for the next attempt. So no other gang can take them
     /// before a plan has looked at the job.
     pub(crate) fn keep_rest(&mut self, id: JobId, outcome: &mut Outcome) {
-        let Some(job) = self.jobs.get(id).filter(|job| job.hold.is_none()) else { return };
+        let Some(job) =
+            self.jobs.get(id).filter(|job| job.hold.is_none() && self.may_keep_places(job))
+        else {
+            return;
+        };
         let goes_on = job.stopping.is_some_and(StopReason::may_keep_places);
         let own = job.allocation.and_then(|own| self.allocations.get(own));
         let Some(own) = own.filter(|own| goes_on && own.resources.gpus > 0) else { return };

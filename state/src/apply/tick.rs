@@ -44,6 +44,7 @@ impl Cluster {
             self.mail_time_used(id, outcome);
             let job = self.jobs.get(id).expect("a job with a deadline is live");
             match job.state {
+                _ if job.members.is_some() => _ = self.derived.due.insert(id),
                 JobState::Running if job.limit_ms().is_some_and(|limit_ms| now_ms >= limit_ms) => {
                     let limit_ms = job.spec.time_limit_ms.unwrap_or(0);
                     if planted(Bug::LimitTooLate)

@@ -131,6 +131,7 @@ fn job_change(change: &JobChange) -> String {
         exclude,
         nice,
         comment,
+        replicas,
     } = match change {
         JobChange::Cancel => return "cancel".into(),
         JobChange::Requeue => return "requeue".into(),
@@ -156,6 +157,9 @@ fn job_change(change: &JobChange) -> String {
         exclude.as_ref().map(|names| format!("excluded nodes ({})", names.len())),
         nice.map(|nice| format!("nice {nice}")),
         comment.as_ref().map(|_| "comment".to_owned()),
+        replicas
+            .as_ref()
+            .map(|range| format!("replicas {}={}-{}", range.role, range.min, range.max)),
     ];
     format!("set {}", parts.into_iter().flatten().collect::<Vec<_>>().join(", "))
 }

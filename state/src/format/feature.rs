@@ -244,6 +244,8 @@ features! {
         ConditionChanges,
         /// Jobs can request mail.
         Mail,
+        /// A job can have roles and replicas, and a queue can set the value of extra replicas.
+        Roles,
     }
 }
 

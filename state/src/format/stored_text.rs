@@ -110,6 +110,7 @@ impl Cluster {
             | Decision::StartFallback { .. }
             | Decision::MakeRoom { .. }
             | Decision::Recall { .. }
+            | Decision::Replica(_)
             | Decision::StartInstance { .. }
             | Decision::Spare { .. } => {}
         }

@@ -21,7 +21,7 @@ impl Cluster {
         if let (Some(meter), Some(period)) = (&mut meter, self.current_period(job)) {
             meter.add(&period.sums());
         }
-        let tasks = job.array.iter().flat_map(|_| self.tasks_of(job.id));
+        let tasks = job.has_parts().then(|| self.tasks_of(job.id)).into_iter().flatten();
         for task in tasks.filter_map(|task| self.goodput_of(task)) {
             meter.get_or_insert_default().add_task(&task);
         }
@@ -37,7 +37,8 @@ impl Cluster {
         let now_ms = self.meta.now_ms;
         let job = self.jobs.get_mut(id).expect("the job is starting");
         job.goodput.get_or_insert_default().begin(attempt, now_ms, job.gpu_us);
-        if let Some(job) = self.jobs.get(id).filter(|job| job.attempt == 1) {
+        if let Some(job) = self.jobs.get(id).filter(|job| job.attempt == 1 && !job.spec.is_extra())
+        {
             let queued_ms = now_ms.saturating_sub(self.eligible_ms(job));
             let sums = Goodput {
                 started_jobs: 1,
@@ -65,7 +66,7 @@ impl Cluster {
                 (interruption.culprit, interruption.node) = (Culprit::Outage, None);
             }
             let waits = !self.needs_new_lease(job);
-            period.interrupt(job, &interruption);
+            period.interrupt(job, &interruption, self.has_surviving_peer(job));
             let mut sums = Goodput::default();
             // Failed prologs and launches must not inflate the failure rate of nodes.
             let counts = job.running_ms.is_some() || interruption.culprit != Culprit::Node;

@@ -42,11 +42,12 @@ impl Period {
         Period { marks_ms, milli, nodes, culprit: Culprit::Job, is_estimate: false }
     }
 
-    /// Marks the work since the last checkpoint as lost.
-    pub(super) fn interrupt(&mut self, job: &Job, interruption: &Interruption) {
+    /// Marks the work since the last checkpoint as lost. If other replicas have kept it, only the time to stop is lost.
+    pub(super) fn interrupt(&mut self, job: &Job, interruption: &Interruption, is_kept: bool) {
         let running_ms = job.running_ms.unwrap_or(0);
         let interval_ms = job.spec.checkpoint_interval_ms.filter(|ms| *ms > 0);
-        let saved_ms = job.checkpoint_ms.unwrap_or_else(|| {
+        let known_ms = is_kept.then_some(interruption.at_ms).or(job.checkpoint_ms);
+        let saved_ms = known_ms.unwrap_or_else(|| {
             let ran_ms = interruption.at_ms.saturating_sub(running_ms);
             running_ms + interval_ms.map_or(0, |interval_ms| ran_ms - ran_ms % interval_ms)
         });
@@ -59,7 +60,7 @@ impl Period {
             saved_ms.min(hang.at_ms.saturating_sub(deadline.timeout_ms))
         });
         self.marks_ms[2] = saved_ms.clamp(self.marks_ms[1], self.marks_ms[3]);
-        (self.culprit, self.is_estimate) = (interruption.culprit, job.checkpoint_ms.is_none());
+        (self.culprit, self.is_estimate) = (interruption.culprit, known_ms.is_none());
     }
 
     pub(super) fn end_ms(&self) -> u64 {

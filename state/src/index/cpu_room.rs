@@ -76,7 +76,10 @@ impl CpuRoom {
 impl JobSpec {
     /// Whether it gets a rendezvous port. A CPU job of one process does without, because a node has few.
     pub fn needs_port(&self) -> bool {
-        !self.resources.is_cpu_only() || self.workers > 1 || self.processes_per_worker > 1
+        !self.resources.is_cpu_only()
+            || self.workers > 1
+            || self.processes_per_worker > 1
+            || self.is_member()
     }
 }
 
@@ -93,13 +96,13 @@ impl Resources {
 }
 
 impl Cluster {
-    /// The claim with which a CPU job borrows the cores of idle GPUs. `None`: the job may not borrow.
+    /// The claim with which a CPU job borrows the cores of idle GPUs. `None`: the job may not borrow. A member of a
+    /// job with roles fits by the same claim, but does not become preemptible.
     pub fn borrowing_claim(&self, spec: &JobSpec) -> Option<Resources> {
         let may = self.has(Feature::BorrowedCores)
             && spec.resources.is_cpu_only()
-            && spec.workers == 1
             && !spec.resources.preemptible
-            && !*spec.control.never_preemptible;
+            && (spec.is_member() || (spec.workers == 1 && !*spec.control.never_preemptible));
         may.then(|| Resources { preemptible: true, ..spec.resources.clone() })
     }
 

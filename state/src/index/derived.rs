@@ -66,6 +66,12 @@ pub(crate) struct Derived {
     pub(crate) queue: OrdSet<Turn>,
     /// Queued jobs without GPUs that wait for nothing but cores and memory.
     pub(crate) cpu_queue: OrdSet<Turn>,
+    /// The extra replicas that wait, in the same order.
+    pub(crate) waiting_extras: OrdSet<Turn>,
+    /// The extra replicas that have GPUs, by grace period.
+    pub(crate) running_extras: OrdSet<(u64, JobId)>,
+    /// The jobs whose members have pending placements together.
+    pub(crate) pending_members: OrdSet<JobId>,
     /// The rows of the live tasks of arrays, by array and index.
     pub(crate) tasks: OrdMap<(JobId, u32), JobId>,
     /// Each parent with each child that has neither started nor ended.
@@ -180,12 +186,21 @@ impl Cluster {
         if job.inputs.is_some() {
             lists.with_inputs.insert((job.ended_ms.unwrap_or(0), id));
         }
+        if job.members.is_some() {
+            put(&mut lists.pending_members, id, job.phase() == Some(crate::MembersPhase::Pending));
+        }
+        if spec.is_extra() {
+            put(&mut lists.running_extras, (spec.notice_ms, id), job.state.has_gpus());
+        }
         if let Some(buyer) = buyer {
             put(&mut lists.market.jobs, (buyer, id), !ended);
             put(&mut lists.market.waiting, (buyer, id), waits || is_small);
         } else {
-            let queue =
-                if spec.resources.is_cpu_only() { &mut lists.cpu_queue } else { &mut lists.queue };
+            let queue = match spec.resources.is_cpu_only() {
+                true => &mut lists.cpu_queue,
+                false if spec.is_extra() => &mut lists.waiting_extras,
+                false => &mut lists.queue,
+            };
             put(queue, turn(job), waits);
             put(&mut lists.growing, id, is_small);
             put(&mut lists.movable, id, runs && spec.shape.move_after_ms.is_some());
@@ -247,9 +262,12 @@ impl Cluster {
         }
     }
 
-    /// Takes a job out of the queue before its priority changes.
+    /// Removes a job from the lists that depend on its spec, before the spec changes.
     pub(crate) fn unqueue(&mut self, id: JobId) {
-        let turn = turn(self.jobs.get(id).expect("the job exists"));
+        let job = self.jobs.get(id).expect("the job exists");
+        let turn = turn(job);
+        self.derived.running_extras.remove(&(job.spec.notice_ms, id));
+        self.derived.waiting_extras.remove(&turn);
         self.derived.queue.remove(&turn);
         self.derived.cpu_queue.remove(&turn);
     }
@@ -350,6 +368,9 @@ impl Derived {
             reserved: OrdSet::new(),
             queue: OrdSet::new(),
             cpu_queue: OrdSet::new(),
+            waiting_extras: OrdSet::new(),
+            running_extras: OrdSet::new(),
+            pending_members: OrdSet::new(),
             tasks: OrdMap::new(),
             children: OrdSet::new(),
             begins: OrdSet::new(),

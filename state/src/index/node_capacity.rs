@@ -141,9 +141,12 @@ impl Cluster {
         let job = match (allocation.stop, allocation.owner) {
             (Some(stop), _) => return Some(stop.deadline_ms),
             (None, Owner::Instance { .. }) => return Some(self.now_ms() + allocation.notice_ms),
+            (None, _) if allocation.resources.is_extra() => {
+                return Some(self.now_ms() + allocation.notice_ms);
+            }
             (None, Owner::Gang { job, .. }) => self.jobs().get(job)?,
         };
-        let from_ms = job.running_ms.unwrap_or(allocation.bound_ms + START_MS);
+        let from_ms = job.limit_from_ms().unwrap_or(allocation.bound_ms + START_MS);
         Some(from_ms + length_ms(&job.spec)?)
     }
 }
@@ -363,7 +366,7 @@ fn evictable_on(cluster: &Cluster, node: &Node) -> Evictable {
         sum.only = (sum.largest == 0 && filler.is_some()).then_some(id);
         sum.cpus += allocation.resources.cpus * tasks;
         sum.memory_mib += allocation.resources.memory_mib * u64::from(tasks);
-        sum.largest = sum.largest.max(allocation.resources.place_gpus()).max(1);
+        sum.largest = sum.largest.max(allocation.resources.place_gpus() * tasks).max(1);
         sum.bound_ms = sum.bound_ms.max(allocation.bound_ms);
         notice_ms = notice_ms.min(allocation.notice_ms);
         let value = filler.map_or(0, |one| allocation.resources.earned_micros(one.value_micros()));
@@ -394,8 +397,8 @@ fn ends_on(cluster: &Cluster, node: &Node) -> Vec<End> {
 
 fn end_of(cluster: &Cluster, node: &Node, allocation: &Allocation) -> Option<End> {
     let Owner::Gang { job, .. } = allocation.owner else { return None };
-    if allocation.resources.gpus == 0 {
-        return None; // its end frees no whole GPU
+    if allocation.resources.gpus == 0 || allocation.resources.is_extra() {
+        return None; // Its end frees no whole GPU, or its GPUs already count as free.
     }
     let job = cluster.jobs().get(job).filter(|_| allocation.stop.is_none())?;
     let usable = |slot: &crate::GpuSlot| slot.healthy && slot.held.is_none();
@@ -405,7 +408,7 @@ fn end_of(cluster: &Cluster, node: &Node, allocation: &Allocation) -> Option<End
         |slot: &crate::GpuSlot| slot.owner == Some(allocation.id) || (alone && slot.is_unowned());
     let gpus = node.mask(|slot| theirs(slot) && usable(slot));
     let claims = node.mask(|slot| slot.owner == Some(allocation.id)).count();
-    let from_ms = job.running_ms.unwrap_or(allocation.bound_ms);
+    let from_ms = job.limit_from_ms().unwrap_or(allocation.bound_ms);
     end(&job.spec, job.id, gpus, claims, from_ms, job.running_ms.is_some())
 }
 

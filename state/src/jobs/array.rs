@@ -8,7 +8,10 @@ use std::{fmt, str::FromStr, sync::Arc};
 
 use serde::{Deserialize, Serialize};
 
-use crate::{Cluster, FieldError, Job, JobId, JobSpec, JobState, Note, Problem, Start, Wait, Why};
+use crate::{
+    Cluster, FieldError, Job, JobId, JobSpec, JobState, MembersPhase, Note, Problem, Start, Wait,
+    Why,
+};
 
 /// The most tasks of one array.
 const MAX_TASKS: u32 = 100_000;
@@ -329,7 +332,13 @@ impl Cluster {
         match job.array.as_ref().filter(|_| !job.state.ended()) {
             Some(array) if array.cancelled.is_some() => JobState::Stopping,
             Some(_) if self.tasks_of(job.id).any(|task| task.state.has_gpus()) => JobState::Running,
-            _ => job.state,
+            _ => match job.phase().filter(|_| !job.state.ended()) {
+                None | Some(MembersPhase::Waiting) => job.state,
+                Some(MembersPhase::Pending) => JobState::Holding,
+                Some(MembersPhase::Active) if job.running_ms.is_none() => JobState::Starting,
+                Some(MembersPhase::Active) => JobState::Running,
+                Some(MembersPhase::Stopping) => JobState::Stopping,
+            },
         }
     }
 

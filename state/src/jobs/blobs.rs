@@ -140,6 +140,7 @@ impl Cluster {
         let spec = Arc::make_mut(&mut job.spec);
         if !planted(Bug::ValuesArchived) {
             spec.env.values_mut().for_each(String::clear);
+            spec.roles_mut().flat_map(|role| role.env.values_mut()).for_each(String::clear);
         }
         let texts = [spec.run.script.take(), spec.run.environment.take()];
         texts.iter().flatten().for_each(|text| self.release_text(text));

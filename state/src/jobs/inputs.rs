@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use crate::{Cluster, Feature, JobId, JobSpec, Text, jobs::spec::DAY_MS};
+use crate::{Cluster, Feature, JobId, JobSpec, Since, Text, jobs::spec::DAY_MS};
 
 /// Inputs are kept only while all texts of the tenant together are within this size.
 pub(crate) const KEPT_TEXT_BYTES: u64 = 32 << 20;
@@ -18,6 +18,7 @@ pub struct Inputs {
     env: BTreeMap<String, String>,
     script: Option<Text>,
     environment: Option<Text>,
+    env_of_roles: Since<5, Vec<BTreeMap<String, String>>>,
 }
 
 impl Inputs {
@@ -27,6 +28,7 @@ impl Inputs {
 
     pub(crate) fn put_back(&self, spec: &mut JobSpec) {
         spec.env.clone_from(&self.env);
+        spec.roles_mut().zip(&*self.env_of_roles).for_each(|(role, env)| role.env.clone_from(env));
         (spec.run.script, spec.run.environment) = (self.script.clone(), self.environment.clone());
     }
 }
@@ -38,7 +40,10 @@ impl Cluster {
             self.jobs.get(id).filter(|job| job.task_of.is_none() && self.has(Feature::Reruns))?;
         let spec = job.spec.clone();
         let text_bytes = self.tenants.get(&spec.tenant).map_or(0, |tenant| tenant.text_bytes);
-        let env_bytes: usize = spec.env.values().map(String::len).sum();
+        let of_roles =
+            || spec.roles().into_iter().flat_map(|roles| &roles.all).map(|role| &role.env);
+        let env_bytes: usize =
+            of_roles().chain([&spec.env]).flat_map(BTreeMap::values).map(String::len).sum();
         if env_bytes > KEPT_ENV_BYTES
             || (text_bytes > KEPT_TEXT_BYTES && spec.texts().next().is_some())
         {
@@ -46,7 +51,12 @@ impl Cluster {
         }
         self.share_texts(&spec);
         let (script, environment) = (spec.run.script.clone(), spec.run.environment.clone());
-        Some(Box::new(Inputs { env: spec.env.clone(), script, environment }))
+        Some(Box::new(Inputs {
+            env: spec.env.clone(),
+            script,
+            environment,
+            env_of_roles: Since(of_roles().cloned().collect()),
+        }))
     }
 
     /// Drops the inputs of a finished job, if they were kept.

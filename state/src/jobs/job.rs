@@ -159,6 +159,10 @@ pub struct Job {
     pub goodput: crate::Since<4, Option<Box<crate::JobGoodput>>>,
     /// The events of the current attempt, or of the whole array, for which mail has been requested.
     pub mailed: crate::Since<5, crate::MailTypes>,
+    /// The progress of a job with roles.
+    pub members: crate::Since<5, Option<Box<crate::Members>>>,
+    /// For a member: the part of its job's time limit that had passed when its latest attempt was running.
+    pub spent_ms: crate::Since<5, u64>,
 }
 
 /// The nodes on which the workers of an earlier attempt ran, by rank. Their logs are still there.
@@ -168,7 +172,10 @@ pub struct AttemptNodes(pub Vec<NodeId>);
 impl Job {
     /// Whether it waits for nothing but room.
     pub fn is_eligible(&self) -> bool {
-        self.state.waits() && !self.blocked && self.array.is_none()
+        self.state.waits()
+            && !self.blocked
+            && self.array.is_none()
+            && self.phase().is_none_or(|phase| phase == crate::MembersPhase::Waiting)
     }
 
     /// Whether its present attempt was sent the signal that comes before its time limit.
@@ -196,7 +203,12 @@ impl Job {
 
     /// When its running attempt reaches the time limit. `None`: it does not run, or has no limit.
     pub fn limit_ms(&self) -> Option<u64> {
-        Some(self.running_ms? + self.spec.time_limit_ms?)
+        Some(self.limit_from_ms()? + self.spec.time_limit_ms?)
+    }
+
+    /// The time from which the time limit of the running attempt counts.
+    pub fn limit_from_ms(&self) -> Option<u64> {
+        Some(self.running_ms? - *self.spent_ms)
     }
 
     /// From when a tick may have to act on the job. `None` if it has neither a running time limit nor a pending
@@ -209,7 +221,7 @@ impl Job {
                 let mail_ms = self.next_limit_mail().map_or(u64::MAX, |(_, at_ms)| at_ms);
                 Some(self.limit_ms()?.saturating_sub(warning_ms).min(mail_ms))
             }
-            _ => None,
+            _ => Some(self.members.as_ref()?.below_min_since_ms? + self.spec.roles()?.below_min_ms),
         }
     }
 
@@ -244,6 +256,8 @@ impl Job {
             steps: 0.into(),
             goodput: None.into(),
             mailed: Default::default(),
+            members: spec.roles().map(|_| Box::default()).into(),
+            spent_ms: 0.into(),
             spec,
             state: JobState::Queued,
             reason: Note::Submitted,

@@ -54,6 +54,10 @@ pub struct Control {
     pub progress: Since<4, Option<Box<crate::ProgressDeadline>>>,
     /// How long its tasks keep running on a node whose heartbeat timeout has expired.
     pub tolerance_ms: Since<5, u64>,
+    /// The job's roles. The size and the resources of such a job are those of its largest member.
+    pub roles: Since<5, Option<Arc<crate::Roles>>>,
+    /// For a member of a job with roles, the name of its role. Only apply sets this.
+    pub member_of_role: Since<5, Option<Box<str>>>,
 }
 
 /// A signal for the tasks of a job.
@@ -140,6 +144,19 @@ pub struct Settings {
     pub nice: Since<5, Option<u32>>,
     /// Its Slurm comment. An empty string removes the comment.
     pub comment: Since<5, Option<String>>,
+    /// The number of replicas of one of its roles.
+    pub replicas: Since<5, Option<Box<ReplicaRange>>>,
+}
+
+/// A new number of replicas.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ReplicaRange {
+    /// The name of the role.
+    pub role: String,
+    /// See [`crate::JobRole::min`].
+    pub min: u32,
+    /// See [`crate::JobRole::max`].
+    pub max: u32,
 }
 
 impl Settings {
@@ -211,6 +228,7 @@ impl Control {
             _ => 32,
         };
         self.array.as_ref().map_or(0, bits)
+            + self.roles.as_ref().map_or(0, |roles| roles.len_bytes())
             + self.after.iter().map(parent).sum::<usize>()
             + self.progress.as_ref().map_or(0, |deadline| deadline.len_bytes())
     }

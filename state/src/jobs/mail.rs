@@ -139,7 +139,7 @@ pub fn is_recipient_list(list: &str) -> bool {
 impl Job {
     /// The next requested event before the time limit of the running attempt, and its time.
     pub(crate) fn next_limit_mail(&self) -> Option<(MailEvent, u64)> {
-        let (running_ms, limit_ms) = self.running_ms.zip(self.spec.time_limit_ms)?;
+        let (running_ms, limit_ms) = self.limit_from_ms().zip(self.spec.time_limit_ms)?;
         let wanted = MailTypes::of(&self.spec);
         let (event, percent) =
             SHARES.into_iter().find(|(event, _)| wanted.has(*event) && !self.mailed.has(*event))?;

@@ -12,7 +12,9 @@ use crate::{Cluster, Feature, Job, JobId, NodeId, Outcome, Why};
 
 /// A job waits this long after its first failure.
 const PAUSE_MS: u64 = 2_000;
-/// Neither a job nor a filler pauses longer than this.
+/// A replica that has run for this long waits only [`PAUSE_MS`].
+const STABLE_MS: u64 = 600_000;
+/// The longest backoff of a job or a filler.
 const LONGEST_PAUSE_MS: u64 = 300_000;
 /// So many nodes are remembered of a job.
 const NODES: usize = 8;
@@ -96,8 +98,11 @@ impl Cluster {
         self.release_hold(id, why, outcome);
         let now_ms = self.meta.now_ms;
         let job = self.jobs.get_mut(id).expect("its attempt has just ended");
+        // The failures of a replica add up over the whole job, so its backoff grows only while it fails quickly.
+        let is_stable =
+            job.spec.is_member() && job.running_ms.is_some_and(|ms| ms + STABLE_MS <= now_ms);
         let retry = job.retry.get_or_insert_default();
-        retry.from_ms = now_ms + pause_ms(PAUSE_MS, job.failures);
+        retry.from_ms = now_ms + pause_ms(PAUSE_MS, if is_stable { 1 } else { job.failures });
         if let Why::WorkerFailed { node, .. } = why {
             retry.avoid(*node);
         }

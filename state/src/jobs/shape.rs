@@ -7,7 +7,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use rowen_planted::{Bug, planted};
-use rowen_topology::Level;
+use rowen_topology::{FlatIndex, Level, NodePos};
 use serde::{Deserialize, Serialize};
 
 use crate::{
@@ -96,6 +96,29 @@ pub struct NodeFilter {
     pub only: BTreeSet<String>,
     /// The nodes with these names will not do. From version 3 on.
     pub exclude: BTreeSet<String>,
+    /// The domain of a member's job.
+    pub within: crate::Since<5, Option<Box<Within>>>,
+}
+
+/// One domain of the fabric.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct Within {
+    /// Its level.
+    pub level: Level,
+    /// Its name.
+    pub name: String,
+}
+
+impl Within {
+    /// The domain that contains a node.
+    pub fn of(index: &FlatIndex, pos: NodePos, level: Level) -> Within {
+        Within { level, name: index.domain(index.domain_of(pos, level)).name.clone() }
+    }
+
+    /// Whether the domain contains a node.
+    pub fn contains(&self, index: &FlatIndex, pos: NodePos) -> bool {
+        index.domain(index.domain_of(pos, self.level)).name == self.name
+    }
 }
 
 /// A rule for one label of a node.
@@ -138,6 +161,12 @@ impl NodeFilter {
     pub fn admits_name(&self, name: &str) -> bool {
         let is_excluded = self.exclude.contains(name) && !planted(Bug::ExcludeIgnored);
         (self.only.is_empty() || self.only.contains(name)) && !is_excluded
+    }
+
+    /// The approximate size of its rules and names.
+    pub(crate) fn len_bytes(&self) -> usize {
+        let rules = self.labels.iter().chain(&self.preferred).map(LabelRule::len_bytes);
+        rules.chain(self.names().map(String::len)).sum()
     }
 
     /// All nodes that it names.

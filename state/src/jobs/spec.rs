@@ -6,13 +6,12 @@ use rowen_topology::Level;
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    Control, Feature, FieldError, LabelRule, NodeFilter, Problem, SecretRefs, Serve, Serving,
-    Shape, Text, WHOLE_MILLI,
+    Control, Feature, FieldError, Problem, SecretRefs, Serve, Serving, Shape, Text, WHOLE_MILLI,
     jobs::blobs::TEXT_BYTES,
     rules::{Problems, Unit, bounds, first, label, length, name, process, range, text_bytes, time},
 };
 
-const MAX_WORKERS: u32 = 16_384;
+pub(crate) const MAX_WORKERS: u32 = 16_384;
 pub(crate) const MAX_GPUS: u32 = 64;
 const MAX_PROCESSES: u32 = 64;
 pub(crate) const MAX_PRIORITY: u32 = 1_000;
@@ -42,6 +41,7 @@ pub struct Resources {
     /// A share of one GPU in thousandths, 1 to 999. `None`: whole GPUs, as always in version 1.
     pub gpu_milli: Option<u32>,
     /// A job without GPUs may use cores and memory that are kept for GPUs, and is evicted when a gang needs them.
+    /// With GPUs, only an extra replica has this flag.
     pub preemptible: bool,
 }
 
@@ -246,7 +246,7 @@ impl JobSpec {
         first(self.problems_in(version))
     }
 
-    fn problems_in(&self, version: u32) -> Vec<FieldError> {
+    pub(crate) fn problems_in(&self, version: u32) -> Vec<FieldError> {
         let mut found = Problems::default();
         found.check(label("name", &self.name, version));
         found.check(name("tenant", &self.tenant));
@@ -262,12 +262,15 @@ impl JobSpec {
         found.check(range("workers", self.workers.into(), 1, MAX_WORKERS.into()));
         let processes = self.processes_per_worker.into();
         found.check(range("processes_per_worker", processes, 1, MAX_PROCESSES.into()));
-        self.resources.check((!Feature::CpuJobs.is_in(version)).into(), &mut found);
-        self.check_cpu_only(&mut found);
+        if self.roles().is_none() {
+            self.resources.check((!Feature::CpuJobs.is_in(version)).into(), &mut found);
+            self.check_cpu_only(&mut found);
+        }
         self.control.check(self, &mut found);
         found.check(self.check_share());
         found.check(self.check_levels());
-        let program = self.run.script.is_none().then_some(&self.command[..]);
+        let program =
+            (self.run.script.is_none() && self.roles().is_none()).then_some(&self.command[..]);
         process(program, &self.env, self.working_dir.as_deref(), version, &mut found);
         self.run.check(&mut found);
         self.run.secrets.check(&self.env, &mut found);
@@ -277,6 +280,7 @@ impl JobSpec {
         let interval_ms = self.checkpoint_interval_ms.unwrap_or(0);
         found.check(time("checkpoint_interval", interval_ms, 0, MAX_DURATION_MS));
         self.shape.check(self, &mut found);
+        self.check_roles(version, &mut found);
         found.all()
     }
 
@@ -302,11 +306,8 @@ impl JobSpec {
     /// For how many jobs this one counts where the number of jobs is limited. A job with long texts counts for several,
     /// because the state keeps all of them.
     pub(crate) fn weight(&self) -> u64 {
-        let NodeFilter { labels, preferred, only, exclude, .. } = &self.shape.nodes;
-        let rules = labels.iter().chain(preferred).map(LabelRule::len_bytes).sum::<usize>();
-        let names = only.iter().chain(exclude).map(String::len).sum::<usize>();
         let texts = text_bytes(&self.command, &self.env) + self.run.slurm_bytes();
-        1 + ((texts + rules + names + self.control.len_bytes()) / USUAL_BYTES) as u64
+        1 + ((texts + self.shape.nodes.len_bytes() + self.control.len_bytes()) / USUAL_BYTES) as u64
     }
 
     /// Whether it has fields that version 2 cannot store.
@@ -400,6 +401,20 @@ pub struct Probe {
     pub period_ms: u64,
     /// A command that has to end with 0. If there is one, it takes the place of the request to a port.
     pub exec: Vec<String>,
+}
+
+impl Probe {
+    pub(crate) fn check(&self, field: &str, found: &mut Problems) {
+        found.check(time(&format!("{field}.period"), self.period_ms, 10, 600_000));
+        if !self.http_path.as_deref().unwrap_or("/").starts_with('/') {
+            found.check(Err(FieldError::invalid(
+                &format!("{field}.http"),
+                Problem::RelativeProbePath,
+            )));
+        }
+        let words = self.exec.iter().chain(&self.http_path);
+        found.check(length(field, words.map(String::len).sum(), MAX_PATH_BYTES));
+    }
 }
 
 /// A preemptible inference deployment.
@@ -510,14 +525,7 @@ impl FillerSpec {
         let evictions = self.evictions_per_h.unwrap_or(0);
         found.check(range("evictions_per_hour", evictions.into(), 0, 1_000));
         if let Some(probe) = &self.readiness {
-            found.check(time("readiness.period", probe.period_ms, 10, 600_000));
-            let path = probe.http_path.as_deref().unwrap_or("/");
-            if !path.starts_with('/') {
-                let error = FieldError::invalid("readiness.http", Problem::RelativeProbePath);
-                found.check(Err(error));
-            }
-            let words = probe.exec.iter().chain(&probe.http_path);
-            found.check(length("readiness", words.map(String::len).sum(), MAX_PATH_BYTES));
+            probe.check("readiness", &mut found);
         }
         self.serving.check(version, &mut found);
         if let Some(serve) = &*self.serving.serve {

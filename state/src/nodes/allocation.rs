@@ -248,6 +248,8 @@ pub struct Service {
     pub tolerance_ms: crate::Since<5, u64>,
     /// The IMEX channel of all its tasks. No other allocation in its NVLink domains had the channel when it was bound.
     pub imex_channel: crate::Since<5, Option<u16>>,
+    /// The tasks are not launched yet, because their role waits for another role.
+    pub is_deferred: crate::Since<5, bool>,
 }
 
 /// A readiness probe that fails.
@@ -260,9 +262,10 @@ pub struct Failing {
 }
 
 impl Allocation {
-    /// Whether it is an instance of a filler that leaves for any gang.
+    /// Whether it has GPUs that it leaves to any gang, as a filler instance or an extra replica does.
     pub fn is_evictable(&self) -> bool {
-        matches!(self.owner, Owner::Instance { .. }) && self.service.guaranteed.is_none()
+        (matches!(self.owner, Owner::Instance { .. }) || self.resources.is_extra())
+            && self.service.guaranteed.is_none()
     }
 
     /// Whether any process of it may live.

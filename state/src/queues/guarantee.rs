@@ -174,7 +174,7 @@ impl Cluster {
         let mut back = GivenBack::new();
         for one in gangs.into_iter().filter_map(|id| self.allocations.get(id)) {
             let Owner::Gang { job, .. } = one.owner else { continue };
-            let Some(job) = self.jobs.get(job) else { continue };
+            let Some(job) = self.jobs.get(job).filter(|job| !job.spec.is_extra()) else { continue };
             give_back(&mut back, &self.queue_line(&job.spec.queue), &self.gpus_of_gang(one));
         }
         back

@@ -3,6 +3,7 @@
 //!
 //! The policy applies when a job is submitted or changed. Changing the policy never changes an existing job.
 
+use std::sync::Arc;
 use std::{borrow::Cow, collections::BTreeSet};
 
 use serde::{Deserialize, Serialize};
@@ -134,7 +135,15 @@ impl Cluster {
         let mut spec = spec.clone();
         default_time(&policy, &mut spec);
         check_time(&policy, &spec)?;
-        spec.resources = default_resources(&policy, &spec);
+        let of_roles: Vec<Resources> =
+            spec.gangs().map(|gang| default_resources(&policy, &gang)).collect();
+        match spec.control.roles.as_mut().map(Arc::make_mut) {
+            Some(roles) => {
+                roles.all.iter_mut().zip(of_roles).for_each(|(role, own)| role.resources = own)
+            }
+            None => spec.resources = default_resources(&policy, &spec),
+        }
+        spec.take_size_from_roles();
         Ok(Cow::Owned(spec))
     }
 

@@ -123,6 +123,9 @@ pub struct QueueSpec {
     pub max_tolerance_ms: crate::Since<5, u64>,
     /// The limits and defaults for its jobs.
     pub policy: crate::Since<5, crate::QueuePolicy>,
+    /// The value of a GPU-hour of its extra replicas in micro-dollars, by which they compete with fillers. If absent,
+    /// the parent's value applies.
+    pub replica_value_micros: crate::Since<5, Option<u64>>,
 }
 
 impl QueueSpec {
@@ -145,6 +148,7 @@ impl QueueSpec {
             user_limit_gpus: None,
             max_tolerance_ms: 0.into(),
             policy: Default::default(),
+            replica_value_micros: None.into(),
         }
     }
 
@@ -184,6 +188,12 @@ impl QueueSpec {
         )?;
         rules::range("user_limit_gpus", self.user_limit_gpus.unwrap_or(0), 0, MAX_GPUS)?;
         self.policy.validate()?;
+        rules::range(
+            "replica_value",
+            self.replica_value_micros.unwrap_or(0),
+            0,
+            crate::jobs::spec::MAX_VALUE_MICROS,
+        )?;
         GuaranteedShape::validate_all(&self.shapes)
     }
 
@@ -238,6 +248,8 @@ pub struct Queue {
     pub(crate) spent_ms: u64,
     /// What each of its users has, and has used. From version 3 on; empty before.
     pub(crate) users: BTreeMap<String, UserShare>,
+    /// The GPUs of the extra replicas in the queue and in the queues below it. `used` does not include them.
+    pub extra: crate::Since<5, ModelGpus>,
 }
 
 /// What one user has of a queue, and has used of it.
@@ -247,13 +259,16 @@ pub struct UserShare {
     pub gpus: u64,
     pub(crate) spent_gpu_ms: u64,
     pub(crate) spent_ms: u64,
+    /// The GPUs of the user's extra replicas. `gpus` does not include them.
+    pub extra_gpus: crate::Since<5, u64>,
 }
 
 impl UserShare {
     /// GPU-milliseconds that the user has used, without what is forgotten by now.
     pub fn spent_at(&self, now_ms: u64) -> u64 {
         let since_ms = now_ms.saturating_sub(self.spent_ms);
-        decayed(self.spent_gpu_ms, since_ms).saturating_add(self.gpus.saturating_mul(since_ms))
+        decayed(self.spent_gpu_ms, since_ms)
+            .saturating_add((self.gpus + *self.extra_gpus).saturating_mul(since_ms))
     }
 }
 
@@ -270,6 +285,7 @@ impl Queue {
             spent_gpu_ms: 0,
             spent_ms: now_ms,
             users: BTreeMap::new(),
+            extra: Default::default(),
         }
     }
 
@@ -282,7 +298,7 @@ impl Queue {
     pub fn spent_at(&self, now_ms: u64) -> u64 {
         let since_ms = now_ms.saturating_sub(self.spent_ms);
         decayed(self.spent_gpu_ms, since_ms)
-            .saturating_add(self.used_of("").saturating_mul(since_ms))
+            .saturating_add((self.used_of("") + of_model(&self.extra, "")).saturating_mul(since_ms))
     }
 
     /// What a user has of the queue, and has used of it.
@@ -312,14 +328,17 @@ impl Queue {
     }
 
     fn forget_users(&mut self, now_ms: u64) {
-        self.users.retain(|_, share| share.gpus > 0 || share.spent_at(now_ms) >= FORGOTTEN_GPU_MS);
+        self.users.retain(|_, share| {
+            share.gpus + *share.extra_gpus > 0 || share.spent_at(now_ms) >= FORGOTTEN_GPU_MS
+        });
     }
 
     /// Charges GPUs to a user, or gives them back.
-    fn user_uses(&mut self, user: &str, gpus: u64, charge: Charge, now_ms: u64) {
-        let share = self.users.entry(user.to_owned()).or_default();
+    fn user_uses(&mut self, spec: &JobSpec, gpus: u64, charge: Charge, now_ms: u64) {
+        let share = self.users.entry(spec.user.clone()).or_default();
         (share.spent_gpu_ms, share.spent_ms) = (share.spent_at(now_ms), now_ms);
-        share.gpus = charge.of(share.gpus, gpus);
+        let count = if spec.is_extra() { &mut *share.extra_gpus } else { &mut share.gpus };
+        *count = charge.of(*count, gpus);
         if share.gpus == 0 {
             self.forget_users(now_ms);
         }
@@ -342,17 +361,27 @@ impl Queue {
     }
 
     /// Charges GPUs to the queue, or gives them back. What it has used until now is booked first.
-    fn change(&mut self, gpus: &ModelGpus, charge: Charge, now_ms: u64) {
+    fn change(&mut self, gpus: &ModelGpus, is_extra: bool, charge: Charge, now_ms: u64) {
         (self.spent_gpu_ms, self.spent_ms) = (self.spent_at(now_ms), now_ms);
+        let all = if is_extra { &mut *self.extra } else { &mut self.used };
         for (model, gpus) in gpus.iter().filter(|(_, gpus)| **gpus > 0) {
-            let used = self.used.entry(model.clone()).or_default();
+            let used = all.entry(model.clone()).or_default();
             *used = charge.of(*used, *gpus);
             if *used == 0 {
-                self.used.remove(model);
+                all.remove(model);
             }
         }
         if charge == Charge::GivenBack {
             self.over &= self.is_over();
+        }
+    }
+
+    /// Gives back the GPUs of all extra replicas.
+    pub(crate) fn forget_extras(&mut self, now_ms: u64) {
+        self.change(&self.extra.0.clone(), true, Charge::GivenBack, now_ms);
+        for share in self.users.values_mut() {
+            (share.spent_gpu_ms, share.spent_ms, *share.extra_gpus) =
+                (share.spent_at(now_ms), now_ms, 0);
         }
     }
 
@@ -565,7 +594,10 @@ impl Cluster {
     /// Checks whether a job may have so many more GPUs. It may not if that would pass a limit of its queue or of a
     /// queue above it, or the limit for its user there.
     pub fn check_limits(&self, spec: &JobSpec, more: &ModelGpus) -> Result<(), Misfit> {
-        self.check_limits_after(spec, more, &BTreeMap::new())
+        match spec.is_extra() {
+            true => self.check_extra_limits(spec, more),
+            false => self.check_limits_after(spec, more, &BTreeMap::new()),
+        }
     }
 
     /// Checks what [`Cluster::check_limits`] checks, for queues that give back the GPUs in `back` first.
@@ -598,9 +630,9 @@ impl Cluster {
         let line: Vec<QueueId> = line.iter().map(|queue| queue.id).collect();
         for id in line {
             let queue = self.queues.get_mut(id).expect("the job is queued");
-            queue.change(gpus, charge, now_ms);
+            queue.change(gpus, spec.is_extra(), charge, now_ms);
             if Feature::Users.is_in(self.meta.version) {
-                queue.user_uses(&spec.user, gpus.values().sum(), charge, now_ms);
+                queue.user_uses(spec, gpus.values().sum(), charge, now_ms);
             }
         }
     }
@@ -612,7 +644,7 @@ impl Cluster {
         let line: Vec<QueueId> = line.iter().flatten().map(|queue| queue.id).collect();
         for id in line {
             let queue = self.queues.get_mut(id).expect("the job is queued");
-            queue.change(gpus, charge, self.meta.now_ms);
+            queue.change(gpus, false, charge, self.meta.now_ms);
             queue.over |= charge == Charge::Taken && queue.is_over();
         }
     }
@@ -645,7 +677,7 @@ impl Cluster {
         };
         for allocation in self.allocations.values() {
             let Owner::Gang { job, .. } = allocation.owner else { continue };
-            let Some(job) = self.jobs.get(job) else { continue };
+            let Some(job) = self.jobs.get(job).filter(|job| !job.spec.is_extra()) else { continue };
             let kept = allocation.tasks.iter().filter(|task| !task.released);
             let places: Vec<Place> =
                 kept.map(|task| Place { node: task.node, gpus: task.gpus }).collect();
@@ -685,11 +717,12 @@ impl Cluster {
                     (share.spent_at(now_ms), now_ms, 0);
             }
             for (user, gpus) in users {
-                let new = UserShare { gpus: 0, spent_gpu_ms: 0, spent_ms: now_ms };
+                let new = UserShare { spent_ms: now_ms, ..UserShare::default() };
                 queue.users.entry(user).or_insert(new).gpus = gpus;
             }
             queue.over = queue.is_over();
         }
+        self.recount_extras();
     }
 
     /// GPUs that an allocation still has.

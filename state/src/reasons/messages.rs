@@ -14,6 +14,7 @@ mod needs;
 pub(crate) mod problem;
 mod refusal;
 mod reservation;
+mod roles;
 mod why;
 
 pub(crate) use guard::{NoMessages, assert_outside_apply};
@@ -374,9 +375,15 @@ impl<'a> Words<'a> {
 
     /// A job by its number, or a task of an array as `job 12_3`.
     fn numbered(&self, number: u64, task: Option<crate::TaskOf>) -> String {
+        let part = |task: crate::TaskOf| {
+            let crate::MemberIndex { role, replica } = crate::MemberIndex::of(task.index);
+            let role =
+                self.view.jobs().get(task.array).and_then(|job| job.spec.roles()?.all.get(role));
+            role.map_or(task.index.to_string(), |role| format!("{}_{replica}", role.name))
+        };
         match (task, self.reader) {
-            (Some(task), Reader::Everything) => format!("job {}_{}", task.array, task.index),
-            (Some(task), Reader::Tenant(_)) => format!("job {}_{}", task.number, task.index),
+            (Some(task), Reader::Everything) => format!("job {}_{}", task.array, part(task)),
+            (Some(task), Reader::Tenant(_)) => format!("job {}_{}", task.number, part(task)),
             (None, _) => format!("job {number}"),
         }
     }

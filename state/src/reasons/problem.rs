@@ -161,4 +161,5 @@ pub enum Problem {
     OnlyWholeArray,
     NotSlurmJob,
     ReductionExceedsLimit,
+    Roles(crate::RoleProblem),
 }

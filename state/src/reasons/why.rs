@@ -444,6 +444,8 @@ pub enum Why {
     },
     /// The node may have been leased after the backup from which the cluster was restored.
     Restored(NodeId),
+    /// A reason that concerns roles or replicas.
+    Roles(crate::RoleWhy),
 }
 
 /// Why a job without GPUs finds no cores or memory.

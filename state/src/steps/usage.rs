@@ -48,6 +48,13 @@ impl StepUsage {
         (0..).zip(tasks).map(of_task).fold(StepUsage::default(), StepUsage::and)
     }
 
+    /// The summary of one worker, under another rank.
+    #[must_use]
+    pub fn on_worker(mut self, rank: u32) -> StepUsage {
+        self.cpu_ms.iter_mut().chain(&mut self.memory_kib).for_each(|extreme| extreme.rank = rank);
+        self
+    }
+
     /// The usage of two disjoint sets of tasks together.
     #[must_use]
     pub fn and(self, other: StepUsage) -> StepUsage {

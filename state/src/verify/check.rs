@@ -111,6 +111,7 @@ checks! {
     RepairOutOfService "a node in repair is out of service, and is empty while its repair command runs",
     BlockedWaits "a blocked job does not run",
     TasksOfArray "an array has one row for each live task, and ends with its last task",
+    MembersTogether "the members of a job with roles start and stop with it, and queues count its extra replicas",
     ParentKept "a job is kept until its dependents have started",
     AttemptOwns "an attempt owns its allocation",
     AllOrNothing "a gang has a number of workers that its job allows",

@@ -10,6 +10,7 @@ impl Cluster {
             findings.check(!job.blocked || !job.state.has_gpus(), Check::BlockedWaits, name);
             findings.check(self.fits_array(job), Check::TasksOfArray, name);
         }
+        self.verify_roles(findings);
         for (parent, child) in &self.derived.children {
             let may_go = |job: &Job| self.derived.ended.contains(&(job.reason_index, job.id));
             let is_kept = self.jobs.get(*parent).is_some_and(|job| !may_go(job));
@@ -35,7 +36,7 @@ impl Cluster {
         if let Some(array) = &job.array {
             return job.allocation.is_none() && job.state.ended() == (array.counts(0).queued == 0);
         }
-        job.task_of.is_none_or(|task| {
+        job.task_of.filter(|_| self.role_of(job).is_none()).is_none_or(|task| {
             let array = self.jobs.get(task.array).and_then(|head| head.array.as_ref());
             let is_only = self.task_of(task.array, task.index).is_some_and(|row| row.id == job.id);
             is_only && array.is_some_and(|array| array.outcome(task.index).is_none())

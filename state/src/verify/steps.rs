@@ -9,8 +9,8 @@ impl Cluster {
     pub(super) fn verify_steps(&self, findings: &mut Findings) {
         let mut unused = BTreeMap::new();
         for step in self.steps.values() {
-            let fits = self.allocation_of(step.id.job, step.attempt).is_some_and(|allocation| {
-                unused.entry(step.id.job).or_insert_with(|| Unused::all(allocation)).take(step)
+            let fits = self.workers_of(step.id.job, step.attempt).is_some_and(|workers| {
+                unused.entry(step.id.job).or_insert_with(|| Unused::all(workers)).take(step)
             });
             findings.check(fits, Check::StepInside, || {
                 format!("step {}.{}", step.id.job, step.id.number)

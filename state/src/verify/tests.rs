@@ -37,6 +37,7 @@ const FAULTS: &[(Check, Fault)] = &[
     (Check::TasksOfArray, |c| {
         job(c, 1).task_of = Some(crate::TaskOf { array: JobId(9), number: 9, index: 0 })
     }),
+    (Check::MembersTogether, |c| *job(c, 1).members = Some(Box::default())),
     (Check::ParentKept, |c| c.derived.children.extend([(JobId(9), JobId(1))])),
     (Check::OneOwner, |c| instance(c).tasks[0].gpus = GpuMask::first(2)),
     (Check::SlotsAgree, |c| slot(c, 1, 0).owner = None),

@@ -6,7 +6,8 @@ use rowen_state::{
     Entry, FieldError, FillerId, FillerSpec, GpuMask, GuaranteedShape, HeldBy, JobChange, JobId,
     JobSpec, KeyId, Lack, LeaseId, LeaseKind, Loss, Missing, Moment, NoSale, NodeId, NodeReport,
     Note, Out, Parent, PlannedStart, QueueId, QueueSpec, Reader, Refusal, ReplicaId, Reply,
-    ReservationId, ReservationSpec, Resources, Start, Taken, TaskCounts, Told, Wait, Why, Words,
+    ReservationId, ReservationSpec, Resources, RoleWhy, Start, Taken, TaskCounts, Told, Wait, Why,
+    Words,
 };
 use rowen_topology::{Level, drawing};
 
@@ -25,7 +26,19 @@ const N1: NodeId = NodeId(1);
 fn causes() -> Vec<Why> {
     let at = DomainOf { level: Level::Block, node: N1 };
     let by = || Asker("tenant/fab-1/eve".into());
-    every! { Why:
+    let of_roles = every! { RoleWhy:
+        Member { role: "train".into(), replica: Some(3), why: Box::new(Why::EvictedFor(OTHERS)) };
+        Placed { at, members: 3, victims: 1 };
+        AwaitsJob;
+        AwaitsIdleGpus;
+        NotTogether { role: "train".into(), is_never: false };
+        BelowMinimum { role: "train".into() };
+        NotNeeded;
+        OthersFinished;
+        OverLimit;
+        Outbid(FillerId(1));
+    };
+    let all = every! { Why:
         Said("needs 8 GPUs".into());
         MayStillRun;
         OverLimit {
@@ -101,7 +114,9 @@ fn causes() -> Vec<Why> {
         CoresReserved(JobId(1));
         NoProgress { timeout_s: 600, hangs: 1, restarts: 3 };
         Restored(N1);
-    }
+        Roles(RoleWhy::NotTogether { role: "train".into(), is_never: true });
+    };
+    all.into_iter().chain(of_roles.into_iter().map(Why::Roles)).collect()
 }
 
 fn notes() -> Vec<Note> {

@@ -24,6 +24,7 @@ mod reads;
 mod released;
 mod rest;
 mod rest_access;
+mod roles;
 mod root_buyers;
 mod security;
 mod sessions;

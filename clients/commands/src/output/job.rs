@@ -7,7 +7,7 @@ use rowen_views::{JobEventView, JobSpecView, JobView, ResourcesView, TaskView};
 use super::job_control::{USAGE_HEADER, control_pairs, usage_cells};
 use super::table::{Tint, columns, number, page, paragraphs, state, with_state, word};
 use super::words::{self, count, span};
-use super::{goodput, shape, steps};
+use super::{goodput, roles, shape, steps};
 
 /// A page lists this many tasks; more are summed up.
 const MAX_TASK_LINES: usize = 64;
@@ -29,6 +29,16 @@ fn script_lines(spec: &JobSpecView, job: u64) -> String {
 
 /// `8 workers × 8 GPUs = 64 GPUs (H100, 32 CPUs per worker), inside one block`.
 pub(crate) fn gang(spec: &JobSpecView) -> String {
+    if !spec.roles.is_empty() {
+        let inside = spec.required_level.as_ref().map(|level| format!(", inside one {level}"));
+        let (roles, workers) =
+            (count(spec.roles.len() as u64, "role"), count(spec.workers.into(), "worker"));
+        return format!(
+            "{roles} with {workers} and {}{}",
+            words::gpu_count(spec.milli()),
+            inside.unwrap_or_default()
+        );
+    }
     let gpus = words::gpu_count(spec.resources.milli());
     let mut text = format!("{} × {gpus}", count(spec.workers.into(), "worker"));
     if spec.workers > 1 {
@@ -53,11 +63,9 @@ pub(crate) fn gang(spec: &JobSpecView) -> String {
     text + &spec.shape.as_ref().map_or_else(String::new, shape::text)
 }
 
-/// `12`, or `12_3` for a task of an array.
+/// `12`, `12_3` for an array task, or `12_train_3` for a replica.
 pub(super) fn label(job: &JobView) -> String {
-    job.task_of
-        .as_ref()
-        .map_or_else(|| job.id.to_string(), |task| format!("{}_{}", task.array, task.index))
+    job.label.clone()
 }
 
 /// A warning about the job's idle GPUs.
@@ -170,6 +178,8 @@ pub(crate) fn show(job: &JobView, now_ms: u64, colour: bool) -> Printable {
     let goodput = goodput::of_job(job.goodput.as_ref(), colour);
     paragraphs([
         page(&title, &pairs, colour),
+        roles::table(spec, colour),
+        roles::replicas(job, MAX_TASK_LINES, colour),
         goodput,
         tasks(&job.tasks, colour),
         steps,
@@ -193,7 +203,9 @@ fn state_line(job: &JobView, now_ms: u64, colour: bool) -> Printable {
             format!(" with exit code {code}, before all its tasks had started")
         }
         (_, Some(_), Some(_)) => format!(", ran {time}"),
-        (_, Some(_), None) if job.gpu_ms > 0 && job.attempt > 0 => ", while waiting to start".to_owned(),
+        (_, Some(_), None) if job.gpu_ms > 0 && job.attempt > 0 => {
+            ", while waiting to start".to_owned()
+        }
         (_, Some(_), None) => ", never ran".to_owned(),
         _ => format!(" for {time}"),
     }

@@ -37,6 +37,7 @@ pub(crate) mod plan;
 mod progress;
 pub(crate) mod queue;
 pub(crate) mod quote;
+pub(crate) mod roles;
 #[cfg(test)]
 pub(crate) mod samples;
 mod shape;

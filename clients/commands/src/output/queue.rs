@@ -99,6 +99,10 @@ pub(crate) fn show(queue: &QueueView, colour: bool) -> Printable {
         ("Nodes", queue.nodes.join(",")),
         ("Jobs", format!("{} running, {} waiting", queue.jobs_running, queue.jobs_queued)),
         ("GPUs in use", queue.used_gpus.to_string()),
+        (
+            "GPUs of extra replicas",
+            rowen_views::some(queue.extra_gpus).map(|gpus| gpus.to_string()).unwrap_or_default(),
+        ),
         ("Recent usage", words::gpu_time(queue.spent_gpu_ms)),
         ("Guarantee", guarantee(queue)),
         ("Guaranteed domains", cells(queue)),
@@ -112,6 +116,10 @@ pub(crate) fn show(queue: &QueueView, colour: bool) -> Printable {
         ("Minimum run time", time(queue.min_run_ms)),
         ("Maximum priority", count(queue.max_priority.map(u64::from))),
         ("Maximum tolerance", time(queue.max_tolerance_ms)),
+        (
+            "Replica value",
+            format!("{} per GPU-hour", rowen_views::words::dollars(queue.replica_value_micros)),
+        ),
     ];
     let settings = policy(&queue.effective_policy).into_iter().zip(policy(&queue.policy));
     pairs.extend(settings.map(|((key, value), (_, own))| {

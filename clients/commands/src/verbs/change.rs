@@ -2,7 +2,8 @@
 
 use clap::{ArgGroup, Args};
 use rowen_api::v1::{
-    JobSettings, Signal, SignalStepRequest, change_jobs_request::Change, job_settings::TimeLimit,
+    JobSettings, ReplicaRange, Signal, SignalStepRequest, change_jobs_request::Change,
+    job_settings::TimeLimit,
 };
 
 use super::action::Action;
@@ -38,6 +39,9 @@ pub(crate) struct SetArgs {
     /// Tasks that are already running continue.
     #[arg(long, value_name = "N", group = "settings")]
     throttle: Option<u32>,
+    /// New number or range of replicas for a role, such as train=4 or train=2-8.
+    #[arg(long, value_name = "ROLE=MIN[-MAX]", value_parser = rowen_spec::replica_range, group = "settings")]
+    replicas: Option<ReplicaRange>,
     /// Filters that select active jobs instead of IDs. Without --user, they match only the caller's jobs.
     #[command(flatten)]
     choice: SetChoiceArgs,
@@ -70,13 +74,14 @@ pub(super) async fn release(session: &mut Session, args: JobIdsArgs) -> Outcome 
 
 /// `job set`.
 pub(super) async fn set(session: &mut Session, args: SetArgs) -> Outcome {
-    let SetArgs { ids, priority, time_limit, queue, name, throttle, choice } = args;
+    let SetArgs { ids, priority, time_limit, queue, name, throttle, replicas, choice } = args;
     let settings = Change::Set(JobSettings {
         name,
         queue,
         priority,
         time_limit,
         throttle,
+        replicas,
         ..Default::default()
     });
     bulk::apply(session, JobIdsArgs { ids, choice: choice.into() }, Action::new(settings)).await

@@ -145,7 +145,7 @@ async fn turn_to_attempt(
     let unseen = tail.as_ref().map_or(0, LogTail::attempt) + 1..job.attempt;
     drain(session, tail).await?;
     let workers =
-        job.spec.as_ref().filter(|spec| spec.kind.is_empty()).map_or(1, |spec| spec.workers);
+        job.spec.as_ref().filter(|spec| spec.kind.is_empty()).map_or(1, super::logs::most_workers);
     // A short attempt may begin and end between two messages of the watch.
     for attempt in unseen {
         let sink = Sink::new(session.out, workers > 1);

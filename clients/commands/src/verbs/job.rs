@@ -56,6 +56,9 @@ pub(crate) enum JobVerb {
     /// Show a job, its tasks and its event history.
     #[command(after_help = "Example:\n  rowen job show 42")]
     Show(JobIdArgs),
+    /// List the replicas of a job with roles.
+    #[command(after_help = "Example:\n  rowen job replicas 42 --watch")]
+    Replicas(ReplicasArgs),
     /// Print the script of a waiting or running job, as it was submitted.
     #[command(after_help = "Example:\n  rowen job script 42")]
     Script(JobIdArgs),
@@ -82,7 +85,7 @@ pub(crate) enum JobVerb {
     /// Allow held jobs to start.
     #[command(after_help = "Example:\n  rowen job release 42")]
     Release(JobIdsArgs),
-    /// Change the priority, time limit, queue, name or array throttle of jobs.
+    /// Change the priority, time limit, queue, name, array throttle or replicas of jobs.
     ///
     /// Settings that you omit keep their current values.
     #[command(after_help = "Example:\n  rowen job set 42 --time-limit +2h")]
@@ -158,9 +161,19 @@ struct ShownArgs {
 /// One job.
 #[derive(Debug, Args)]
 pub(crate) struct JobIdArgs {
-    /// Job ID, array task such as 12_3, or a name that identifies one active job.
+    /// Job ID, array task such as 12_3, replica such as 12_train_3, or a name that identifies one active job.
     #[arg(value_name = "JOB")]
     id: String,
+}
+
+/// `job replicas`.
+#[derive(Debug, Args)]
+pub(crate) struct ReplicasArgs {
+    #[command(flatten)]
+    job: JobIdArgs,
+    /// Whether to refresh the list.
+    #[command(flatten)]
+    watch: WatchArgs,
 }
 
 /// `job …`.
@@ -172,6 +185,7 @@ pub(super) fn run(global: &GlobalArgs, verb: JobVerb) -> Outcome {
         JobVerb::Plan(args) => client(global, async |s| submit::plan(s, args).await),
         JobVerb::List(args) => client(global, async |s| list(s, args).await),
         JobVerb::Show(args) => client(global, async |s| show(s, args).await),
+        JobVerb::Replicas(args) => client(global, async |s| replicas(s, args).await),
         JobVerb::Script(args) => client(global, async |s| script(s, args).await),
         JobVerb::History(args) => client(global, async |s| history(s, args).await),
         JobVerb::Why(args) => client(global, async |s| why(s, args).await),
@@ -281,6 +295,33 @@ pub(super) async fn show(session: &mut Session, args: JobIdArgs) -> Outcome {
     }
     let view = JobView::new(&job);
     session.print(&view, |view| job::show(view, now_ms(), session.out.colour))
+}
+
+/// `job replicas`.
+async fn replicas(session: &mut Session, args: ReplicasArgs) -> Outcome {
+    /// Serializes as the list of replicas.
+    struct Listed(JobView);
+    impl serde::Serialize for Listed {
+        fn serialize<S: serde::Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+            self.0.replicas.serialize(serializer)
+        }
+    }
+    let (job, colour) = (get(session, &args.job, false).await?, session.out.colour);
+    let has_roles = job.spec.as_ref().is_some_and(|spec| !spec.roles.is_empty());
+    anyhow::ensure!(
+        has_roles,
+        "job {} has no roles; run `rowen job show` to see its tasks",
+        job.label()
+    );
+    let request = GetJobRequest { id: job.label(), at_leader: false };
+    let fetch = async |client: &mut Client| {
+        Ok(Listed(JobView::new(&client.get_job(request.clone()).await?)))
+    };
+    let text = |Listed(job): &Listed| match job.replicas.is_empty() {
+        true => format!("Job {} has no replicas, because it has not started.", job.label).into(),
+        false => crate::output::roles::replicas(job, usize::MAX, colour),
+    };
+    session.list(args.watch.watch, fetch, text).await
 }
 
 /// `job script`.

@@ -106,7 +106,8 @@ impl Sink {
             } else {
                 anstyle::Style::new()
             };
-            write!(bytes, "{faint}{}:{faint:#} ", line.rank)?;
+            let space = if line.replica.is_empty() { "" } else { " " };
+            write!(bytes, "{faint}{}{space}{}:{faint:#} ", line.replica, line.rank)?;
         }
         bytes.extend_from_slice(&line.text);
         if !line.goes_on {

@@ -6,7 +6,9 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use clap::Args;
-use rowen_api::v1::{GetJobRequest, LogGap, LogLine, ReadInstanceLogsRequest, ReadLogsRequest};
+use rowen_api::v1::{
+    GetJobRequest, JobSpec, LogGap, LogLine, ReadInstanceLogsRequest, ReadLogsRequest, RoleSpec,
+};
 use rowen_client::{CallError, Client, may_pass};
 use tonic::Streaming;
 
@@ -18,7 +20,7 @@ use crate::exit::{DONE, FAILED, Outcome};
 /// `job logs`.
 #[derive(Debug, Args)]
 pub(crate) struct LogsArgs {
-    /// Job ID, or a name that identifies one active job.
+    /// Job ID, replica such as 12_train_3, or a name that identifies one active job.
     #[arg(value_name = "JOB")]
     id: String,
     /// Print only the log of the worker with this rank.
@@ -73,7 +75,7 @@ const REMARK: &str = "rowen";
 pub(super) async fn logs(session: &mut Session, args: LogsArgs) -> Outcome {
     let request = GetJobRequest { id: args.id.clone(), at_leader: false };
     let job = session.client.get_job(request).await?;
-    let workers = job.spec.as_ref().map_or(1, |spec| spec.workers);
+    let workers = job.spec.as_ref().map_or(1, most_workers);
     let runs_once =
         job.spec.as_ref().is_some_and(|spec| !spec.kind.is_empty()) && args.step.is_none();
     let sink = Sink::new(session.out, workers > 1 && args.rank.is_none() && !runs_once);
@@ -93,6 +95,14 @@ pub(super) async fn logs(session: &mut Session, args: LogsArgs) -> Outcome {
         step: args.step,
     };
     read(session, Log::Job(request), sink).await
+}
+
+/// The number of workers, including those of all possible extra replicas.
+pub(super) fn most_workers(spec: &JobSpec) -> u32 {
+    let of_role = |role: &RoleSpec| {
+        role.max_replicas * role.replica.as_ref().map_or(0, |replica| replica.workers)
+    };
+    spec.roles.iter().map(of_role).sum::<u32>().max(spec.workers)
 }
 
 /// Prints a log until it ends.

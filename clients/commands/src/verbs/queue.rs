@@ -123,6 +123,11 @@ pub(crate) struct QueueSetArgs {
     /// A tolerance delays the release of a job's GPUs on an unreachable node, and therefore other queues' guarantees.
     #[arg(long, value_name = "TIME", value_parser = rowen_spec::duration)]
     max_tolerance: Option<Duration>,
+    /// Value of a GPU-hour of the queue's extra replicas in dollars, or `none` [default: the parent's value, or 2]
+    ///
+    /// An extra replica takes idle GPUs from fillers with a lower value, and yields them to fillers with a higher one.
+    #[arg(long, value_name = "DOLLARS", value_parser = rowen_spec::replica_value)]
+    replica_value: Option<rowen_api::v1::ReplicaValue>,
     #[command(flatten)]
     policy: PolicyArgs,
 }
@@ -285,6 +290,7 @@ pub(super) fn changed(mut spec: QueueSpec, args: &QueueSetArgs) -> QueueSpec {
     if let Some(limit) = args.user_limit {
         spec.user_limit_gpus = limit.0;
     }
+    spec.replica_value = args.replica_value.or(spec.replica_value);
     if let Some(limit) = args.max_tolerance {
         spec.max_tolerance_ms = Some(limit.as_millis() as u64);
     }

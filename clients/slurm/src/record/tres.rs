@@ -1,13 +1,31 @@
 //! The resources of a record, in Slurm's terms.
 
-use rowen_api::v1::Resources;
+use rowen_api::v1::{Resources, Task};
 
 use super::{Part, Record};
 use crate::value::Value;
 
 impl Record<'_> {
+    /// The resources of the record's first worker.
+    fn resources(&self) -> Option<&Resources> {
+        let rank = self.component.as_ref().map_or(0, |(_, ranks)| ranks.start as u32);
+        self.job.gang_of(rank)?.resources.as_ref()
+    }
+
     fn each(&self, value: impl Fn(&Resources) -> u64) -> u64 {
-        self.spec.resources.as_ref().map_or(0, value)
+        self.resources().map_or(0, value)
+    }
+
+    /// The sum of a resource, if the record covers workers of different sizes.
+    fn total_of_roles(&self, value: impl Fn(&Resources) -> u64) -> Option<u64> {
+        let is_whole = matches!(self.part, Part::Job)
+            && self.component.is_none()
+            && !self.spec.roles.is_empty();
+        let of_task = |task: &Task| self.job.gang_of(task.rank)?.resources.as_ref().map(&value);
+        is_whole.then(|| match self.workers() {
+            [] => self.spec.total(&value),
+            tasks => tasks.iter().filter_map(of_task).sum(),
+        })
     }
 
     fn own_number(&self, name: &str) -> Option<u64> {
@@ -50,13 +68,16 @@ impl Record<'_> {
     }
 
     pub(crate) fn cpus(&self) -> u64 {
-        self.cpus_per_node() * self.nodes()
+        self.total_of_roles(|each| each.cpus.max(1).into())
+            .unwrap_or(self.cpus_per_node() * self.nodes())
     }
 
     pub(crate) fn gpus(&self) -> u64 {
         match self.part {
             Part::Step(step) => step.gpus.into(),
-            _ => self.each(|each| each.gpus.into()) * self.nodes(),
+            _ => self
+                .total_of_roles(|each| each.gpus.into())
+                .unwrap_or(self.each(|each| each.gpus.into()) * self.nodes()),
         }
     }
 
@@ -75,13 +96,15 @@ impl Record<'_> {
 
     /// The GPUs of each node, such as `gres/gpu:h100:4`.
     pub(crate) fn tres_per_node(&self) -> Option<String> {
-        let each = self.spec.resources.as_ref().filter(|each| each.gpus > 0)?;
+        let each = self.resources().filter(|each| each.gpus > 0)?;
         Some(format!("gres/{}", crate::nodes::gres(&each.gpu_model, each.gpus as usize)))
     }
 
     /// The totals, such as `cpu=8,mem=16G,node=1,billing=8,gres/gpu=2`. Accounting records sort them by name.
     pub(crate) fn tres(&self, is_sorted: bool) -> String {
-        let memory = self.memory_per_node_mib() * self.nodes();
+        let memory = self
+            .total_of_roles(|each| each.memory_mib)
+            .unwrap_or(self.memory_per_node_mib() * self.nodes());
         let all = [
             Some(format!("cpu={}", self.cpus())),
             (memory > 0).then(|| format!("mem={}", Value::Memory(memory))),

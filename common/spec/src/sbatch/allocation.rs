@@ -2,6 +2,7 @@
 
 use rowen_api::v1::{DescribeQueuesRequest, DescribeQueuesResponse, NodeClass, QueueNodes};
 use rowen_convert::expand_names;
+use rowen_state::{Feature, MAX_ROLES};
 
 use super::{
     features::{self, Selection},
@@ -30,11 +31,16 @@ pub struct Flags {
 const NO_CONFIGURATION: &str = "Requested node configuration is not available";
 const NO_FEATURE: &str = "Invalid feature specification";
 
-/// The resources of a job. A heterogeneous job is one gang, whose workers suffice for each of its components.
+/// The resources of a job. Only a heterogeneous job has several components.
 #[derive(Debug)]
 pub(super) struct Allocation<'a> {
     pub(super) queue: Option<String>,
+    /// The nodes that suit the whole job, unless it has roles.
     pub(super) selection: Selection<'a>,
+    /// The nodes that suit each component. Empty unless the components can become roles and the cluster is described.
+    pub(super) selections: Vec<Selection<'a>>,
+    /// Whether the components can become roles.
+    pub(super) may_have_roles: bool,
     pub(super) components: Vec<(Wanted, Size)>,
     /// The fewest nodes that the job can start with.
     pub(super) min_nodes: u32,
@@ -81,19 +87,38 @@ impl Request<'_> {
 
     /// The constraint, together with the generic resources other than GPUs, which count as features.
     fn constraint(&self) -> Result<String, Problem> {
-        self.first().read("constraint", features::check)?;
-        let others = self.first().read("gres", values::gres)?.unwrap_or_default().others;
-        let written = self.first().text("constraint").map(|text| format!("({text})"));
+        self.constraint_of(self.first())
+    }
+
+    /// A component without a constraint has that of the first component.
+    fn constraint_of<'o>(&'o self, options: &'o Options) -> Result<String, Problem> {
+        let options = if options.has("constraint") { options } else { self.first() };
+        options.read("constraint", features::check)?;
+        let others = options.read("gres", values::gres)?.unwrap_or_default().others;
+        let written = options.text("constraint").map(|text| format!("({text})"));
         Ok(written.into_iter().chain(others).collect::<Vec<_>>().join("&"))
+    }
+
+    /// Whether the job has several components, and nothing that only a single gang supports.
+    fn may_have_roles(&self, cluster: Option<&DescribeQueuesResponse>) -> bool {
+        self.components.len() > 1
+            && self.is_batch
+            && self.flags.workers.or(self.flags.gpus).is_none()
+            && !(self.first().has("array") || self.first().has("segment"))
+            && cluster.is_none_or(|cluster| Feature::Roles.is_in(cluster.cluster_version))
     }
 
     pub(super) fn question(&self) -> DescribeQueuesRequest {
         let text = |option| self.first().text(option).unwrap_or_default();
-        let (partitions, constraint) = (self.partitions(), self.constraint().unwrap_or_default());
+        let partitions = self.partitions();
+        let constraints: Vec<String> =
+            self.components.iter().flat_map(|options| self.constraint_of(options)).collect();
+        let features: std::collections::BTreeSet<&str> =
+            constraints.iter().flat_map(|one| features::features(one)).collect();
         DescribeQueuesRequest {
             queues: if partitions.is_empty() { vec!["default".to_owned()] } else { partitions },
             reservation: site_name(text("reservation")),
-            features: features::features(&constraint).map(str::to_owned).collect(),
+            features: features.into_iter().map(str::to_owned).collect(),
             only_nodes: text("nodelist").to_owned(),
             exclude_nodes: text("exclude").to_owned(),
             tenant: site_name(text("account")),
@@ -114,13 +139,17 @@ impl Request<'_> {
         cluster: Option<&'c DescribeQueuesResponse>,
         notes: &mut Vec<Problem>,
     ) -> Result<Allocation<'c>, Problem> {
-        let wanted = self.wanted(notes)?;
+        // A job with too many different components for roles remains a single gang.
+        let kinds = |all: Vec<Wanted>| all.chunk_by(|a, b| a == b).count();
+        let may_have_roles =
+            self.may_have_roles(cluster) && kinds(self.wanted(true, &mut Vec::new())?) <= MAX_ROLES;
+        let wanted = self.wanted(may_have_roles, notes)?;
         let (constraint, options) = (self.constraint()?, self.first());
         let mut first_error = None;
         let mut queues = Vec::from_iter(cluster.iter().flat_map(|cluster| &cluster.queues));
         queues.sort_by_key(|queue| policy::check(options, queue).is_err());
         for queue in queues {
-            match self.fit(&wanted, &constraint, queue, notes) {
+            match self.fit(&wanted, (&constraint, may_have_roles), queue, notes) {
                 Ok(allocation) => return Ok(allocation),
                 Err(error) => first_error = first_error.or(Some(error)),
             }
@@ -156,13 +185,19 @@ impl Request<'_> {
         Ok(Allocation {
             queue: existing.or_else(|| self.partitions().into_iter().next()),
             selection: Selection::default(),
+            selections: Vec::new(),
+            may_have_roles,
             min_nodes: self.min_nodes(&components),
             unlimited_s: None,
             components,
         })
     }
 
-    fn wanted(&self, notes: &mut Vec<Problem>) -> Result<Vec<Wanted>, Problem> {
+    fn wanted(
+        &self,
+        may_have_roles: bool,
+        notes: &mut Vec<Problem>,
+    ) -> Result<Vec<Wanted>, Problem> {
         let mut all: Vec<Wanted> = Vec::new();
         for options in self.components {
             let mut wanted = Wanted::read(options, self.is_batch, notes)?;
@@ -181,7 +216,11 @@ impl Request<'_> {
                 all.iter().filter_map(|one| one.model.as_ref().zip(wanted.model.as_ref()));
             let other_model =
                 other_model.filter(|(a, b)| a.1 != b.1).map(|(_, (option, _))| *option).next();
-            if let Some(option) = shared.into_iter().find(differs).or(other_model) {
+            let shared = shared
+                .into_iter()
+                .filter(|option| !(may_have_roles && *option == "constraint"))
+                .find(differs);
+            if let Some(option) = shared.or(other_model.filter(|_| !may_have_roles)) {
                 let text = "must be the same in all components of a heterogeneous job";
                 return Err(options.problem(option, text));
             }
@@ -243,7 +282,7 @@ impl Request<'_> {
     fn fit<'c>(
         &self,
         wanted: &[Wanted],
-        constraint: &str,
+        (constraint, may_have_roles): (&str, bool),
         queue: &'c QueueNodes,
         notes: &mut Vec<Problem>,
     ) -> Result<Allocation<'c>, Problem> {
@@ -259,14 +298,24 @@ impl Request<'_> {
             _ => policy::with_defaults(wanted, options, &limits),
         };
         let wanted = &Vec::from_iter(wanted.iter().zip(self.components).map(with_defaults));
+        let select = |model: Option<&(&'static str, String)>, constraint: &str| {
+            let selection =
+                features::select(&queue.classes, model.map(|(_, name)| name.as_str()), constraint);
+            if selection.classes.is_empty() {
+                Err(self.no_nodes(queue, model, constraint))
+            } else {
+                Ok(selection)
+            }
+        };
         let model = wanted.iter().find_map(|one| one.model.as_ref());
-        let mut selection =
-            features::select(&queue.classes, model.map(|(_, name)| name.as_str()), constraint);
-        if selection.classes.is_empty() {
-            return Err(self.no_nodes(queue, model, constraint));
-        }
+        let (mut selection, mut selections) =
+            (select(model.filter(|_| !may_have_roles), constraint)?, Vec::new());
         let mut components = Vec::new();
-        for wanted in wanted {
+        for (wanted, options) in wanted.iter().zip(self.components) {
+            if may_have_roles {
+                selections.push(select(wanted.model.as_ref(), &self.constraint_of(options)?)?);
+            }
+            let selection = selections.last_mut().unwrap_or(&mut selection);
             let found = wanted.fit(&selection.classes, self.prefers_more(wanted));
             let (size, class) =
                 found.ok_or_else(|| too_large(wanted, queue, &selection.classes))?;
@@ -277,7 +326,7 @@ impl Request<'_> {
             }
             components.push((wanted.clone(), size));
         }
-        if selection.is_narrowed {
+        if selections.iter().chain([&selection]).any(|one| one.is_narrowed) {
             let text =
                 "the job waits for the most common kind of node that satisfies the constraint";
             notes.push(options.problem("constraint", text));
@@ -285,7 +334,15 @@ impl Request<'_> {
         let min_nodes = self.min_nodes(&components);
         let (queue, unlimited_s) =
             (Some(queue.queue.clone()), policy::unlimited_s(options, &limits));
-        Ok(Allocation { queue, selection, components, min_nodes, unlimited_s })
+        Ok(Allocation {
+            queue,
+            selection,
+            selections,
+            may_have_roles,
+            components,
+            min_nodes,
+            unlimited_s,
+        })
     }
 
     fn no_nodes(

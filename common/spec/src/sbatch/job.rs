@@ -10,6 +10,7 @@ use serde_json::{Map, Value, json};
 use super::{
     allocation::{Allocation, Request},
     attributes::{self, Attributes},
+    features::Selection,
     names::{job_name, site_name},
     options::Options,
     size::Size,
@@ -62,6 +63,40 @@ pub(super) fn asked(
     if problems.is_empty() { Ok(reader.asked) } else { Err(problems) }
 }
 
+/// Sets a key, which can be in a table, as in `resources.gpus`.
+fn insert(keys: &mut Map<String, Value>, path: &str, value: Value) {
+    match path.split_once('.') {
+        Some((table, key)) => keys.entry(table).or_insert_with(|| json!({}))[key] = value,
+        None => drop(keys.insert(path.to_owned(), value)),
+    }
+}
+
+/// Whether two workers could be placed on one node. In Slurm, the nodes of a component are different machines.
+fn can_share_a_node(size: Size, selection: &Selection<'_>) -> bool {
+    size.gpus < USUAL_GPUS || selection.classes.iter().any(|class| class.gpus / 2 >= size.gpus)
+}
+
+/// The keys that select nodes, each with the option behind it. `written` is the GPU model that an option names.
+fn node_keys(
+    selection: &Selection<'_>,
+    written: Option<&(&'static str, String)>,
+) -> Vec<(&'static str, &'static str, Value)> {
+    let models = match (Vec::from_iter(selection.models.iter().copied()), written) {
+        (models, Some((option, model))) if models.len() <= 1 => {
+            Some(("resources.gpu_model", *option, json!(models.first().copied().unwrap_or(model))))
+        }
+        (models, _) => {
+            (!models.is_empty()).then(|| ("nodes.gpu_models", "constraint", json!(models)))
+        }
+    };
+    let rules: Vec<Value> =
+        selection.labels.iter().map(|(key, values)| json!({ "key": key, "in": values })).collect();
+    models
+        .into_iter()
+        .chain((!rules.is_empty()).then(|| ("nodes.labels", "constraint", rules.into())))
+        .collect()
+}
+
 struct Reader<'a> {
     request: &'a Request<'a>,
     /// The options of the first component, which apply to the whole job.
@@ -70,15 +105,8 @@ struct Reader<'a> {
 }
 
 impl Reader<'_> {
-    /// Sets a key, which can be in a table, as in `resources.gpus`.
     fn put(&mut self, path: &'static str, option: &'static str, value: impl Into<Value>) {
-        let keys = &mut self.asked.keys;
-        match path.split_once('.') {
-            Some((table, key)) => {
-                keys.entry(table).or_insert_with(|| json!({}))[key] = value.into()
-            }
-            None => drop(keys.insert(path.to_owned(), value.into())),
-        }
+        insert(&mut self.asked.keys, path, value.into());
         if self.options.has(option) {
             self.asked.places.insert(path, option);
         }
@@ -143,6 +171,10 @@ impl Reader<'_> {
         if let Some(seconds) = allocation.unlimited_s {
             self.put("time_limit", "time", format!("{seconds}s"));
         }
+        self.asked.attributes = attributes::of_job(components, &allocation.components, is_batch);
+        if allocation.may_have_roles {
+            return self.roles(allocation);
+        }
         self.put("workers", "nodes", size.nodes);
         if allocation.min_nodes < size.nodes {
             // Slurm decides once, when the job starts.
@@ -177,10 +209,7 @@ impl Reader<'_> {
         if claims && size.memory_mib > 0 {
             self.put("resources.memory", "mem", size.memory_mib);
         }
-        // Slurm's nodes are different machines, but the components of a heterogeneous job can share one.
-        let can_share = size.gpus < USUAL_GPUS
-            || allocation.selection.classes.iter().any(|class| class.gpus / 2 >= size.gpus);
-        if can_share && sizes().any(|size| size.nodes > 1) {
+        if can_share_a_node(size, &allocation.selection) && sizes().any(|size| size.nodes > 1) {
             self.put("topology.spread", "nodes", json!([{ "workers": 1, "level": "node" }]));
         }
         if self.options.has("exclusive") && (size.gpus > 0 || flags.gpus.is_some()) {
@@ -188,7 +217,6 @@ impl Reader<'_> {
         }
         self.select_nodes(allocation);
         self.compare(allocation, size);
-        self.asked.attributes = attributes::of_job(components, &allocation.components, is_batch);
         if !claims {
             let sizes = [("cpus-per-node", size.cpus.into()), ("memory-per-node", size.memory_mib)];
             self.asked
@@ -198,20 +226,63 @@ impl Reader<'_> {
     }
 
     fn select_nodes(&mut self, allocation: &Allocation<'_>) {
-        let selection = &allocation.selection;
-        let written = allocation.components.iter().find_map(|(wanted, _)| wanted.model.clone());
-        match (Vec::from_iter(selection.models.iter().copied()), written) {
-            (models, Some((option, model))) if models.len() <= 1 => {
-                self.put("resources.gpu_model", option, models.first().copied().unwrap_or(&model));
+        let written = allocation.components.iter().find_map(|(wanted, _)| wanted.model.as_ref());
+        node_keys(&allocation.selection, written)
+            .into_iter()
+            .for_each(|(path, option, value)| self.put(path, option, value));
+    }
+
+    /// Gives each component of a heterogeneous job its own role. Consecutive equal components are replicas of one role.
+    fn roles(&mut self, allocation: &Allocation<'_>) {
+        let (mut roles, any_node): (Vec<(usize, Map<String, Value>)>, _) =
+            (Vec::new(), Selection::default());
+        for (group, ((wanted, size), options)) in
+            allocation.components.iter().zip(self.request.components).enumerate()
+        {
+            let selection = allocation.selections.get(group).unwrap_or(&any_node);
+            let mut keys = vec![
+                ("workers", json!(size.nodes)),
+                ("resources.gpus", json!(size.gpus)),
+                ("resources.cpus", json!(size.cpus)),
+            ];
+            keys.extend(
+                (size.memory_mib > 0).then(|| ("resources.memory", json!(size.memory_mib))),
+            );
+            keys.extend(
+                (size.nodes > 1 && can_share_a_node(*size, selection))
+                    .then(|| ("topology.spread", json!([{ "workers": 1, "level": "node" }]))),
+            );
+            keys.extend(
+                (size.gpus > 0 && (options.has("exclusive") || self.options.has("exclusive")))
+                    .then_some(("nodes.exclusive", Value::Bool(true))),
+            );
+            let nodes = node_keys(selection, wanted.model.as_ref())
+                .into_iter()
+                .map(|(path, _, value)| (path, value));
+            keys.extend(nodes.filter(|(path, _)| size.gpus > 0 || *path == "nodes.labels"));
+            let mut role = Map::new();
+            keys.into_iter().for_each(|(path, value)| insert(&mut role, path, value));
+            self.asked
+                .attributes
+                .insert(format!("cpus-per-node_HET_GROUP_{group}"), size.cpus.to_string());
+            if roles.last().is_none_or(|(_, last)| *last != role) {
+                roles.push((group, role));
             }
-            (models, _) if !models.is_empty() => self.put("nodes.gpu_models", "constraint", models),
-            _ => {}
         }
-        if !selection.labels.is_empty() {
-            let rules =
-                selection.labels.iter().map(|(key, values)| json!({ "key": key, "in": values }));
-            self.put("nodes.labels", "constraint", rules.collect::<Vec<_>>());
-        }
+        let ends: Vec<usize> = roles
+            .iter()
+            .skip(1)
+            .map(|(group, _)| *group)
+            .chain([allocation.components.len()])
+            .collect();
+        let roles = roles.into_iter().zip(ends).map(|((group, mut role), end)| {
+            role.extend([
+                ("name".to_owned(), json!(format!("component-{group}"))),
+                ("replicas".to_owned(), json!(end - group)),
+            ]);
+            Value::Object(role)
+        });
+        self.put("roles", "hetjob", roles.collect::<Vec<_>>());
     }
 
     /// Warns if the job differs from Slurm's in a way that it could notice.

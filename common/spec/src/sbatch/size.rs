@@ -11,7 +11,7 @@ use crate::Problem;
 const MAX_NODES: u32 = 16_384;
 
 /// The options that determine the size of a job.
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug, Default, PartialEq)]
 pub(super) struct Wanted {
     /// The least and the most.
     pub(super) nodes: Option<(u32, u32)>,

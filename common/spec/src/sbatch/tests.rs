@@ -67,6 +67,24 @@ fn sizes_are_those_of_slurm() {
 }
 
 #[test]
+fn components_become_roles() {
+    let roles = |lines: &str| {
+        let (_, mut script) = sbatch(lines).unwrap();
+        let cluster = DescribeQueuesResponse { cluster_version: 5, ..cluster() };
+        script.resolve("job.sh", Some(&cluster)).unwrap().remove("roles")
+    };
+    let role = |name: &str, replicas: u32, gpus: u32, cpus: u32| serde_json::json!({"name": name, "replicas": replicas, "workers": 1, "resources": {"gpus": gpus, "cpus": cpus}});
+    let expect = vec![
+        role("component-0", 1, 8, 1),
+        role("component-1", 2, 1, 1),
+        role("component-3", 1, 0, 4),
+    ];
+    assert_eq!(roles("-G 8;hetjob;-G 1;hetjob;-G 1;hetjob;-c 4"), Some(expect.into()));
+    let many: Vec<String> = (1..=17).map(|cpus| format!("-c {cpus}")).collect();
+    assert_eq!(roles(&many.join(";hetjob;")), None);
+}
+
+#[test]
 fn a_queues_policy_selects_the_partition_and_the_size() {
     let mut cluster = cluster();
     cluster.queues[0].policy = Some(QueuePolicy { max_time_ms: 600_000, ..Default::default() });

@@ -16,7 +16,7 @@ use self::faults::Faults;
 use crate::sim::{
     Pace, Progress, World,
     draws::Draws,
-    jobs::{plain, uniform_fabric},
+    jobs::{plain, replicated, uniform_fabric},
     world::hello,
 };
 
@@ -49,6 +49,12 @@ pub(super) struct Setup {
     /// Numbers of spare nodes to compare.
     #[arg(long, value_name = "N,…", value_delimiter = ',', default_value = "0,2")]
     spares: Vec<u32>,
+    /// Also simulate the run as this many replicas that restart alone.
+    #[arg(long, value_name = "N", value_parser = value_parser!(u32).range(2..=1_024))]
+    replicas: Option<u32>,
+    /// Time for which all other replicas pause when one fails and rejoins, in addition to its own startup.
+    #[arg(long, value_name = "DURATION", default_value = "1m", value_parser = duration_ms, requires = "replicas")]
+    rejoin: u64,
     /// Fill the other nodes with 32-GPU jobs that run for one to three days and cannot be preempted.
     #[arg(long)]
     busy: bool,
@@ -62,6 +68,7 @@ struct Case {
     probation_ms: u64,
     repeat_faults: u32,
     spares: u32,
+    replicas: Option<u32>,
 }
 
 impl Setup {
@@ -78,6 +85,10 @@ impl Setup {
             faults.nodes
         );
         ensure!(workers <= nodes, "the run needs {workers} of {nodes} nodes; lower --workers");
+        ensure!(
+            workers.is_multiple_of(self.replicas.unwrap_or(1)),
+            "--replicas must divide the {workers} workers"
+        );
         let (cases, mut played) = (self.cases(), Vec::new());
         let cores = thread::available_parallelism().map_or(1, NonZeroUsize::get);
         let play = |at: u64| {
@@ -92,25 +103,33 @@ impl Setup {
         let mut report = Report::begin("sim goodput", &title, 0, Vec::new())
             .played(faults.length_ms() * played.len() as u64)
             .figure("outages", outages as f64, "times");
-        for (Case { probation_ms, repeat_faults, spares }, runs) in
+        for (&Case { probation_ms, repeat_faults, spares, replicas }, runs) in
             cases.iter().zip(played.chunks(seeds as usize))
         {
-            let probation = rowen_spec::duration_text(*probation_ms);
-            let case =
-                format!("probation={probation} repeat_faults={repeat_faults} spares={spares}");
-            report = figures(report.case(&case), runs);
+            let probation = rowen_spec::duration_text(probation_ms);
+            let last = replicas
+                .map_or(format!("spares={spares}"), |replicas| format!("replicas={replicas}"));
+            let others = replicas.map_or(0, |replicas| workers - workers / replicas) * NODE_GPUS;
+            let pause_us = u128::from(others) * u128::from(self.rejoin) * 1_000;
+            report = figures(
+                report.case(&format!("probation={probation} repeat_faults={repeat_faults} {last}")),
+                runs,
+                pause_us,
+            );
         }
         Ok(report.finish())
     }
 
     fn cases(&self) -> Vec<Case> {
         let mut cases = Vec::new();
-        for &spares in &self.spares {
+        let layouts = self.spares.iter().map(|spares| (*spares, None));
+        for (spares, replicas) in layouts.chain(self.replicas.map(|replicas| (0, Some(replicas)))) {
             for &repeat_faults in &self.repeat_faults {
                 cases.extend(self.probation.iter().map(|&probation_ms| Case {
                     probation_ms,
                     repeat_faults,
                     spares,
+                    replicas,
                 }));
             }
         }
@@ -118,7 +137,7 @@ impl Setup {
     }
 
     fn play(&self, faults: &Faults, case: Case, seed: u64) -> Result<Goodput> {
-        let Case { probation_ms, repeat_faults, spares } = case;
+        let Case { probation_ms, repeat_faults, spares, replicas } = case;
         let pace = Pace { launch_ms: self.startup, tick_ms: HOUR_MS, ..Pace::default() };
         let mut world = World::new(uniform_fabric(self.nodes, NODE_GPUS), pace);
         world.ask_now(Command::Care(Care::SetPolicy(Policy {
@@ -132,6 +151,10 @@ impl Setup {
             ..gang(self.workers)
         };
         spec.shape.spares = spares;
+        if let Some(replicas) = replicas {
+            spec.workers /= replicas;
+            spec = replicated(spec, replicas..=replicas);
+        }
         let run = world.submit_now(spec, 2 * faults.length_ms());
         checked(&world)?;
 
@@ -151,7 +174,7 @@ impl Setup {
             world.next_event_ms().filter(|ms| self.busy && *ms < faults.length_ms())
         {
             world.advance_to(next_ms);
-            if world.cluster().queue().all(|job| Some(job.id) == run) {
+            if world.cluster().queue().all(|job| Some(job.whole()) == run) {
                 let hours = draws.one_of(&OTHER_HOURS).expect("the list is not empty");
                 world.submit_now(gang(OTHER_WORKERS), hours * HOUR_MS);
             }
@@ -182,10 +205,13 @@ fn duration_ms(text: &str) -> Result<u64, String> {
     if ms > 365 * 24 * HOUR_MS { Err("must be at most 365d".into()) } else { Ok(ms) }
 }
 
-fn figures(report: ReportMaker, runs: &[Goodput]) -> ReportMaker {
+/// `pause_us` is the GPU time that the other replicas lose in each interruption, which the state counts as productive.
+fn figures(report: ReportMaker, runs: &[Goodput], pause_us: u128) -> ReportMaker {
     let mut sums = Goodput::default();
     runs.iter().for_each(|run| sums.add(run));
     let cost = sums.setback(Culprit::Node);
+    let paused_us = (pause_us * u128::from(cost.count)).min(sums.productive_us);
+    let wasted_us = sums.starting_us + cost.lost_us + cost.waiting_us + paused_us;
     let percent =
         |gpu_us: u128| 100.0 * gpu_us as f64 / (sums.used_us() + cost.waiting_us).max(1) as f64;
     let counts = || runs.iter().map(|run| run.setback(Culprit::Node).count);
@@ -193,10 +219,11 @@ fn figures(report: ReportMaker, runs: &[Goodput]) -> ReportMaker {
         .figure("interruptions_mean", cost.count as f64 / runs.len() as f64, "times")
         .figure("interruptions_min", counts().min().unwrap_or(0) as f64, "times")
         .figure("interruptions_max", counts().max().unwrap_or(0) as f64, "times")
-        .figure("goodput", percent(sums.productive_us), "%")
+        .figure("goodput", percent(sums.productive_us - paused_us), "%")
         .figure("starting", percent(sums.starting_us), "%")
-        .figure("lost", percent(cost.lost_us), "%")
+        .figure("lost", percent(cost.lost_us + paused_us), "%")
         .figure("waiting", percent(cost.waiting_us), "%")
+        .figure("unproductive", wasted_us as f64 / 3.6e9 / runs.len() as f64, "GPU-h")
 }
 
 #[cfg(test)]
@@ -215,11 +242,18 @@ mod tests {
             probation: vec![0],
             repeat_faults: vec![0],
             spares: vec![0],
+            replicas: None,
+            rejoin: 0,
             busy: false,
             seeds: 2,
         };
         let report = setup.run(&faults, &|_| ()).unwrap();
         let names = ["interruptions_mean", "starting", "goodput", "lost", "waiting"];
         assert_eq!(names.map(|name| report.value(name).unwrap().round() as u32), [1, 1, 70, 9, 20]);
+
+        // One of two replicas waits for 20 hours, and the other pauses for 2. No checkpoint is needed.
+        let setup = Setup { spares: Vec::new(), replicas: Some(2), rejoin: 2 * HOUR_MS, ..setup };
+        let report = setup.run(&faults, &|_| ()).unwrap();
+        assert_eq!(names.map(|name| report.value(name).unwrap().round() as u32), [1, 1, 88, 1, 10]);
     }
 }

@@ -270,3 +270,22 @@ fn percent(part: u64, whole: u64) -> f64 {
     let hundredths = u128::from(part) * 10_000 / u128::from(whole.max(1));
     u32::try_from(hundredths).map_or(0.0, |hundredths| f64::from(hundredths) / 100.0)
 }
+
+/// A job with one role, whose replicas are like `gang` and restart alone. It waits for a missing replica indefinitely.
+pub(crate) fn replicated(mut gang: JobSpec, replicas: std::ops::RangeInclusive<u32>) -> JobSpec {
+    const YEAR_MS: u64 = 365 * 86_400_000;
+    let role = rowen_state::JobRole {
+        name: "train".into(),
+        min: *replicas.start(),
+        max: *replicas.end(),
+        restarts_alone: true,
+        must_finish: true,
+        workers: gang.workers,
+        processes_per_worker: 1,
+        resources: gang.resources.clone(),
+        ..Default::default()
+    };
+    *gang.control.roles =
+        Some(rowen_state::Roles { all: vec![role], below_min_ms: YEAR_MS }.into());
+    gang
+}

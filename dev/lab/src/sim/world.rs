@@ -548,6 +548,9 @@ impl World {
         }
         for record in step.records.iter().filter(|record| record.key.starts_with(b"job/")) {
             let job: Job = codec::decode(&record.value).expect("this build wrote the record");
+            if job.spec.is_member() {
+                continue;
+            }
             self.work.remove(&job.id);
             self.live -= 1;
             self.ended.push(job);
@@ -582,10 +585,7 @@ impl World {
             let key = (allocation.id, rank as u32);
             let task = self.tasks.entry(key).or_insert_with(|| {
                 self.events.add(self.now_ms + self.pace.launch_ms, Event::Up(key));
-                let job = match allocation.owner {
-                    Owner::Gang { job, .. } => Some(job),
-                    Owner::Instance { .. } => None,
-                };
+                let job = self.core.cluster().job_of_gang(allocation).map(|(job, _)| job.id);
                 Task { node, epoch: allocation.epoch, job, up_ms: 0, ends_ms: None }
             });
             let Some(stop) = allocation.stop else { continue };

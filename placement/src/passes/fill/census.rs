@@ -14,6 +14,8 @@ pub(super) struct Census<'a> {
     evicted: BTreeSet<AllocationId>,
     /// The filler with the lowest value among those with instances.
     cheapest: Option<&'a Filler>,
+    /// The lowest value of a running extra replica.
+    least_replica_value_micros: Option<u64>,
 }
 
 #[derive(Default)]
@@ -40,7 +42,12 @@ impl<'a> Census<'a> {
         let with_instances = view.fillers().values().filter(|filler| !filler.instances.is_empty());
         let cheapest =
             with_instances.reduce(|one, other| if one.outbids(other) { other } else { one });
-        let mut census = Census { view, rows, evicted: BTreeSet::new(), cheapest };
+        let queues: BTreeSet<&str> =
+            view.running_extras().map(|job| job.spec.queue.as_str()).collect();
+        let least_replica_value_micros =
+            queues.into_iter().map(|queue| view.replica_value_micros(queue)).min();
+        let mut census =
+            Census { view, rows, evicted: BTreeSet::new(), cheapest, least_replica_value_micros };
         for victim in evicted.into_iter().filter_map(|id| view.allocations().get(id)) {
             if let Some(filler) = victim.owner.filler().filter(|_| victim.stays()) {
                 census.leaves(victim);
@@ -84,6 +91,17 @@ impl<'a> Census<'a> {
     /// Whether a filler that earns less has instances.
     pub(super) fn has_cheaper(&self, filler: &Filler) -> bool {
         self.cheapest.is_some_and(|cheapest| filler.outbids(cheapest))
+    }
+
+    /// Whether a filler may preempt any running extra replica. Its minimum outranks all of them.
+    pub(super) fn outbids_extras(&self, filler: &Filler, is_for_minimum: bool) -> bool {
+        self.least_replica_value_micros
+            .is_some_and(|least| is_for_minimum || filler.value_micros() > least)
+    }
+
+    /// Whether an instance neither is stopping nor has been evicted by this plan.
+    pub(super) fn stays(&self, instance: &Allocation) -> bool {
+        instance.stop.is_none() && !self.evicted.contains(&instance.id)
     }
 
     /// Whether instances that were evicted for a filler are still stopping.
@@ -138,8 +156,8 @@ impl<'a> Census<'a> {
     /// Stops counting an instance that this plan stops.
     pub(super) fn leaves(&mut self, instance: &Allocation) {
         let filler = instance.owner.filler().and_then(|id| self.view.fillers().get(id));
-        let filler = filler.expect("the caller checked that it is an instance");
         self.evicted.insert(instance.id);
+        let Some(filler) = filler else { return }; // It is an extra replica.
         let row = self.row_mut(filler.id);
         row.has.remove(filler, instance);
         row.ready = row.ready.map(|ready| ready - u32::from(filler.is_ready(instance)));

@@ -8,7 +8,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use rowen_planted::{Bug, planted};
-use rowen_state::{AllocationId, Decision, Filler, GpuMask, Revision, Stage};
+use rowen_state::{Allocation, AllocationId, Decision, Filler, GpuMask, Job, Revision, Stage};
 use rowen_topology::NodePos;
 
 use super::{
@@ -24,9 +24,9 @@ impl<'a> Filling<'_, 'a> {
     /// Sets aside GPUs of stopping instances for up to `wanted` instances. Returns the number of instances.
     pub(super) fn await_leavers(&mut self, request: &InstanceRequest<'a>, wanted: u32) -> u32 {
         let view = self.draft.view;
-        let leavers = view.stopping().filter(|one| one.owner.filler().is_some());
+        let leavers = view.stopping().filter(|one| yields(one));
         let nodes: BTreeSet<NodePos> =
-            leavers.filter_map(|one| view.pos_of(one.tasks[0].node)).collect();
+            leavers.flat_map(|one| &one.tasks).filter_map(|task| view.pos_of(task.node)).collect();
         let mut kept = 0;
         for pos in nodes {
             while kept < wanted && self.draft.admits(&request.claim, pos) {
@@ -81,8 +81,9 @@ impl<'a> Filling<'_, 'a> {
             Victims::Cheaper => {
                 let rows = draft.rooms().evictables().flatten().zip(draft.positions());
                 let may_do = rows.filter(|(row, pos)| {
-                    let is_cheaper =
-                        row.value_micros < filler.value_micros() || planted(Bug::CheapOutbids);
+                    let is_cheaper = row.value_micros < filler.value_micros()
+                        || planted(Bug::CheapOutbids)
+                        || draft.view.has_running_extras();
                     let gpus = || {
                         row.gpus.count() + draft.free_at(*pos) + draft.leaving_at(*pos).gpus.count()
                     };
@@ -143,6 +144,14 @@ impl<'a> Filling<'_, 'a> {
                 }
                 may
             });
+            let is_outbid = |job: &Job| {
+                request.tier == Tier::Minimum
+                    || view.replica_value_micros(&job.spec.queue) < request.filler.value_micros()
+            };
+            let may_leave = may_leave
+                || (who == Victims::Cheaper
+                    && is_open
+                    && view.extra_replica(one).is_some_and(is_outbid));
             occupant.fate = if may_leave { Fate::Evictable } else { Fate::Staying };
         }
         let offer = node.offers(&request.claim, 1..=1).pop()?;
@@ -157,9 +166,8 @@ impl<'a> Filling<'_, 'a> {
     ) -> (DraftNode, Vec<AllocationId>) {
         let mut node = self.draft.node(pos).clone();
         node.promise(GpuMask(u64::MAX).without(request.gpus(self.draft, pos)));
-        let is_instance = |id: &AllocationId| {
-            self.draft.view.allocations().get(*id).is_some_and(|one| one.owner.filler().is_some())
-        };
+        let is_instance =
+            |id: &AllocationId| self.draft.view.allocations().get(*id).is_some_and(yields);
         let leavers = node.leavers().map(|(id, _)| id).filter(is_instance).collect();
         (node, leavers)
     }
@@ -187,4 +195,9 @@ impl<'a> Filling<'_, 'a> {
         let gpus = pick(claim.gpus, node.gpus_of_these(&gone), node.free)?;
         self.draft.take(pos, gpus, claim, 1, &gone).then_some(1)
     }
+}
+
+/// Whether an allocation is a filler instance or an extra replica.
+fn yields(allocation: &Allocation) -> bool {
+    allocation.owner.filler().is_some() || allocation.resources.is_extra()
 }

@@ -108,6 +108,7 @@ fn count(task: &DesiredTask, suffix: &str, workers: u32) -> Env {
     let unclaimed = task.slurm.get("cpus-per-node").and_then(|cpus| cpus.parse().ok());
     let cpus =
         Some(task.cpus).filter(|cpus| *cpus > 0).or(unclaimed).unwrap_or(tasks.div_ceil(workers));
+    let cpus = number("cpus-per-node").filter(|_| !suffix.is_empty()).unwrap_or(cpus);
     // Without a task count, `mpirun` reads the number of slots from these shares.
     let slots = match requested.is_none() && !task.kind.is_empty() {
         true => (cpus / number("SLURM_CPUS_PER_TASK").unwrap_or(1).max(1)).max(1) * workers,

@@ -17,13 +17,20 @@ use crate::spec::Spec;
 const JAX_DEVICES: &str = "JAX_LOCAL_DEVICE_IDS";
 
 /// The variables that describe a worker or its node, in addition to [`FENCING`].
-const OF_WORKER: [&str; 9] = [
+const OF_WORKER: [&str; 16] = [
     ADAPTERS,
     "HOSTNAME",
     "ROWEN_GPUS",
+    "ROWEN_JOB_RANK",
+    "ROWEN_MAX_REPLICAS",
+    "ROWEN_MIN_REPLICAS",
     "ROWEN_NODE",
     "ROWEN_RANK",
+    "ROWEN_REPLICA",
+    "ROWEN_ROLE",
+    "ROWEN_ROLE_RANK",
     "SLURMD_NODENAME",
+    "SLURM_CPUS_ON_NODE",
     "SLURM_JOB_GID",
     "SLURM_JOB_GPUS",
     "SLURM_JOB_UID",

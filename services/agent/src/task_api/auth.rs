@@ -46,6 +46,13 @@ pub(crate) struct Asker {
     saved: Option<Instant>,
 }
 
+impl Asker {
+    /// The value that identifies the task to the leader.
+    pub(crate) fn identity(&self) -> String {
+        format!("{}.{}.{}", self.key.allocation, self.key.epoch.incarnation, self.key.epoch.index)
+    }
+}
+
 /// The status and body of an error response.
 pub(crate) type Refused = (StatusCode, &'static str);
 

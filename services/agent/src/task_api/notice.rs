@@ -7,6 +7,7 @@
 //! - `POST` reports that the task is ready to stop, which releases its GPUs before the grace period ends.
 //! - `POST …/checkpoint` reports that the task has saved a checkpoint. A task can send it at any time.
 //! - `POST …/heartbeat` reports progress, for the job's progress deadline.
+//! - `GET …/replicas/JOB` streams the replicas of a job with roles.
 //!
 //! The `rowen` CLI connects to the same port over HTTP/2, and [`relay`] forwards its requests. This module never
 //! decides to stop a task.
@@ -95,6 +96,9 @@ impl Notices {
         let routes = Router::new().route("/notice/{secret}", get(notice).post(done));
         let routes = routes.route("/notice/{secret}/heartbeat", post(heartbeat));
         let routes = routes.with_state(askers.clone());
+        let replicas =
+            Router::new().route("/notice/{secret}/replicas/{job}", get(super::replicas::watch));
+        let routes = routes.merge(replicas.with_state((askers.clone(), upstream.clone())));
         let relayed = Router::new().fallback(relay).with_state((askers.clone(), upstream.clone()));
         let routes = routes.merge(checkpoints.with_state((askers.clone(), events)));
         let opened = Arc::new(Notify::new());

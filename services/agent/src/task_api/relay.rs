@@ -44,7 +44,7 @@ impl Upstream {
     }
 
     /// A session gets its own connection, because a suspended client would use up the window of a shared one.
-    fn channel(&self, is_session: bool) -> Option<Channel> {
+    pub(super) fn channel(&self, is_session: bool) -> Option<Channel> {
         let upstream = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let (shared, endpoint, connector) = upstream.as_ref()?;
         Some(if is_session { connector.connect_lazy(endpoint) } else { shared.clone() })
@@ -80,11 +80,7 @@ async fn ask(
             "this task has too many requests in progress; wait for one to finish",
         )
     })?;
-    let task = format!(
-        "{}.{}.{}",
-        asker.key.allocation, asker.key.epoch.incarnation, asker.key.epoch.index
-    );
-    headers.insert(TASK_KEY, HeaderValue::from_str(&task).expect("numbers are ASCII"));
+    headers.insert(TASK_KEY, HeaderValue::from_str(&asker.identity()).expect("numbers are ASCII"));
     let away = || Status::unavailable("this node is not connected to the cluster; try again");
     let channel = upstream.channel(is_session).ok_or_else(away)?;
     let answer = channel.oneshot(request).await.map_err(|_| away())?;

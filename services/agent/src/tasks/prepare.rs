@@ -49,7 +49,10 @@ impl Tasks {
         // them.
         let is_ssh = owner.kind == OwnerKind::Lease;
         let seeing = is_ssh.then(|| v1::DesiredTask { gpus: gpus.present(), ..task.clone() });
-        let seeing = seeing.as_ref().unwrap_or(task);
+        // The processes of a batch job with roles see their ranks in the whole job.
+        let ranked = (task.first_rank > 0)
+            .then(|| v1::DesiredTask { rank: task.first_rank + task.rank, ..task.clone() });
+        let seeing = seeing.as_ref().or(ranked.as_ref()).unwrap_or(task);
         let (script, args) = match is_ssh {
             true => (Some(include_str!("../ssh.sh")), vec![dir.display().to_string()]),
             false => (self.texts.get(&task.script)?, task.command.clone()),
@@ -73,7 +76,7 @@ impl Tasks {
             base: &self.inherited,
             brought: &self.texts.environment(&task.environment)?,
         };
-        let lists = env::host_lists(task, &node, &dir);
+        let lists = env::host_lists(seeing, &node, &dir);
         let locals = 0..wire::processes(task);
         let name = dir.file_name().unwrap_or_default();
         let mut cgroups = self.cgroups.folders.iter().map(|parent| parent.join(name));
@@ -121,7 +124,7 @@ impl Tasks {
             },
             hidden: hidden.unwrap_or_default(),
             isolation: gpus.isolator.of_task(name, &open, task.imex_channel),
-            outputs: outputs::of(task, &self.config.node),
+            outputs: outputs::of(seeing, &self.config.node),
             log_max_bytes: LOG_MAX_BYTES,
             log_keep: LOG_KEEP,
             role: wire::role(task),

@@ -49,6 +49,7 @@ pub(super) async fn show(visit: &Visit, id: &str) -> Result<Page> {
     let body = html! {
         div #state .heading data-live { h1 { "Job " (id) " " (job.spec.name) " " (badge(job.state)) } (actions(visit, &job)) }
         (card("about", "Summary", about(&message, &job)))
+        @if !job.spec.roles.is_empty() { (card("roles", "Roles", roles(&job))) }
         @if job.array.is_some() { (card("tasks", "Running and failed tasks", tasks)) } @else {
             section.card {
                 (log_heading(visit, &job, rank))
@@ -127,6 +128,32 @@ async fn array_tasks(visit: &Visit, job: &JobView) -> Result<Markup> {
     })
 }
 
+fn roles(job: &JobView) -> Markup {
+    let roles = job.spec.roles.iter().map(|role| {
+        let ready = job.replicas.iter().filter(|replica| replica.role == role.name && replica.ready).count();
+        html! {
+            td { (role.name) }
+            td.number { (ready) }
+            td.number { (role.min_replicas) @if role.max_replicas > role.min_replicas { "–" (role.max_replicas) } }
+            td.number { (role.workers) " × " (words::gpu_count(role.resources.milli())) }
+            td.wrap { (words::shortened(&words::command(&role.command), 120)) }
+        }
+    });
+    let replicas = job.replicas.iter().take(SHOWN_WORKERS).map(|replica| {
+        html! {
+            td { (job_link(&format!("{}_{}_{}", job.id, replica.role, replica.number), "")) }
+            td { (badge(&replica.state)) @if replica.extra { span.muted { " extra" } } }
+            td.number { (replica.attempt) }
+            td.wrap { (words::shortened(&replica.reason, 240)) }
+        }
+    });
+    html! {
+        (table("Roles", &["Role", ">Ready", ">Replicas", ">Each replica", "Command"], roles, ""))
+        (table("Replicas", &["Replica", "State", ">Attempt", "Reason"], replicas, "The job has not started."))
+        (more(SHOWN_WORKERS, job.replicas.len(), &format!("rowen job replicas {}", job.id)))
+    }
+}
+
 fn actions(visit: &Visit, job: &JobView) -> Markup {
     let is_held = job.why.as_ref().is_some_and(|why| why.code.starts_with("held_by"));
     let (other, text) = match job.state {
@@ -140,7 +167,9 @@ fn actions(visit: &Visit, job: &JobView) -> Markup {
                 (hidden("job", &label(job)))
                 (hidden("back", &visit.target))
                 button name="action" value=(other) data-confirm=[(other == "requeue").then_some("Stop the job and queue it again?")] { (text) }
-                button.danger name="action" value="cancel" data-confirm=(if job.array.is_some() { "Cancel all tasks of this array?" } else { "Cancel this job?" }) { "Cancel" }
+                @if job.replica_of.is_none() {
+                    button.danger name="action" value="cancel" data-confirm=(if job.array.is_some() { "Cancel all tasks of this array?" } else { "Cancel this job?" }) { "Cancel" }
+                }
             }
         }
     }
@@ -155,6 +184,7 @@ fn about(message: &v1::Job, job: &JobView) -> Markup {
         }
         (facts(&[
             ("User", html! { (job.person.as_deref().unwrap_or_default()) }),
+            ("Part of", html! { @if let Some(of) = &job.replica_of { (job_link(&of.job.to_string(), &job.spec.name)) } }),
             ("Tenant", html! { (job.spec.tenant) }),
             ("Queue", html! { (job.spec.queue) ", priority " (job.spec.priority) }),
             ("GPUs", html! { (gpus(message)) " on " (words::count(job.spec.workers.into(), "worker")) }),

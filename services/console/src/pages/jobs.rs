@@ -34,7 +34,7 @@ pub(super) async fn list(visit: &Visit, request: v1::ListJobsRequest) -> Result<
 
 /// The ID as users write it, such as `12` or `12_3`.
 pub(super) fn label(job: &JobView) -> String {
-    job.task_of.as_ref().map_or(job.id.to_string(), |task| format!("{}_{}", task.array, task.index))
+    job.label.clone()
 }
 
 pub(super) fn is_task_id(text: &str) -> bool {
@@ -43,11 +43,11 @@ pub(super) fn is_task_id(text: &str) -> bool {
 }
 
 pub(super) fn gpus(job: &v1::Job) -> String {
-    let spec = job.spec.as_ref();
-    let each = spec
-        .and_then(|spec| spec.resources.as_ref())
-        .map_or(0, |each| each.gpus * 1_000 + each.gpu_milli);
-    words::gpus(u64::from(each) * u64::from(spec.map_or(0, |spec| spec.workers)))
+    words::gpus(
+        job.spec
+            .as_ref()
+            .map_or(0, |spec| spec.total(|each| (each.gpus * 1_000 + each.gpu_milli).into())),
+    )
 }
 
 fn request(visit: &Visit) -> Result<v1::ListJobsRequest> {

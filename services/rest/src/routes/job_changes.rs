@@ -51,14 +51,24 @@ struct JobSettingsRequest {
     time_limit: Option<String>,
     /// The maximum number of array tasks that run at once, or 0 for no limit.
     throttle: Option<u32>,
+    /// The new number or range of replicas for a role, such as `train=4` or `train=2-8`.
+    replicas: Option<String>,
 }
 
 impl JobSettingsRequest {
     fn message(self) -> Result<v1::JobSettings> {
-        let JobSettingsRequest { name, queue, priority, time_limit, throttle } = self;
+        let JobSettingsRequest { name, queue, priority, time_limit, throttle, replicas } = self;
+        let replicas = parsed("replicas", replicas.as_deref(), rowen_spec::replica_range)?;
         let time_limit = parsed("time_limit", time_limit.as_deref(), rowen_spec::time_limit)?;
-        let settings =
-            v1::JobSettings { name, queue, priority, time_limit, throttle, ..Default::default() };
+        let settings = v1::JobSettings {
+            name,
+            queue,
+            priority,
+            time_limit,
+            throttle,
+            replicas,
+            ..Default::default()
+        };
         if settings == v1::JobSettings::default() {
             return Err(Error::invalid("body", "specify at least one setting"));
         }

@@ -185,8 +185,3 @@ async fn explain_job(call: Call, (): (), (): ()) -> Result<Json<WhyView>> {
 pub(super) async fn fetch(call: &Call, id: &str, at_leader: bool) -> Result<v1::Job> {
     Ok(call.jobs().get_job(v1::GetJobRequest { id: id.to_owned(), at_leader }).await?.into_inner())
 }
-
-/// An ID that keeps its meaning when jobs are submitted or renamed.
-pub(super) fn id_of(job: &v1::Job) -> String {
-    job.task_of.map_or(job.id.to_string(), |task| format!("{}_{}", task.array, task.index))
-}

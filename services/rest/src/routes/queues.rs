@@ -92,6 +92,9 @@ struct QueueRequest {
     /// The longest tolerance that a job may request, for example `60s`.
     #[serde(deserialize_with = "present")]
     max_tolerance: Option<Option<String>>,
+    /// The value of a GPU-hour of the queue's extra replicas in dollars, for example `2.50`. Null selects the parent's.
+    #[serde(deserialize_with = "present")]
+    replica_value: Option<Option<String>>,
     /// The longest time limit that a job may request, for example `2d`.
     #[serde(deserialize_with = "present")]
     max_time: Option<Option<String>>,
@@ -165,6 +168,11 @@ impl QueueRequest {
                 limit_gpus,
             };
             spec.by_model = quotas.into_iter().flatten().map(quota).collect();
+        }
+        if let Some(value) = self.replica_value {
+            let micros =
+                crate::input::parsed("replica_value", value.as_deref(), rowen_spec::dollars)?;
+            spec.replica_value = Some(v1::ReplicaValue { micros });
         }
         if let Some(limit) = self.max_tolerance {
             spec.max_tolerance_ms = Some(duration_ms("max_tolerance", limit.as_deref())?);

@@ -10,7 +10,7 @@ use schemars::JsonSchema;
 use serde::Deserialize;
 use tonic::Streaming;
 
-use super::jobs::{fetch, id_of};
+use super::jobs::fetch;
 use crate::{
     api::Api,
     call::Call,
@@ -93,7 +93,7 @@ async fn stream_job_logs(
 ) -> Result<Lines<LogLineView>> {
     let job = fetch(&call, &call.name, false).await?;
     let request = v1::ReadLogsRequest {
-        id: id_of(&job),
+        id: job.label(),
         rank: options.rank,
         follow: options.follow,
         attempt: options.attempt.unwrap_or(0),
@@ -173,7 +173,7 @@ async fn stream_job_events(
     if !options.follow || has_ended(job.state()) {
         return Ok(Lines::new(first));
     }
-    let states = watch(&call, id_of(&job)).await?;
+    let states = watch(&call, job.label()).await?;
     let later = stream::try_unfold((call, states, job), |(call, mut states, before)| async move {
         if has_ended(before.state()) {
             return Ok(None);
@@ -181,7 +181,7 @@ async fn stream_job_events(
         if let Ok(changed) = tokio::time::timeout(EVENT_POLL, states.message()).await {
             changed?;
         }
-        let job = fetch(&call, &id_of(&before), false).await?;
+        let job = fetch(&call, &before.label(), false).await?;
         let events = stream::iter(events_after(&job, before.events.last()));
         Ok::<_, Error>(Some((events, (call, states, job))))
     });

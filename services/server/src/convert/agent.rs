@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 use rowen_api::v1;
 use rowen_state::{
     Allocation, AllocationId, Cluster, Command, FieldError, GpuMask, Group, InstanceReport, Job,
-    Node, NodeId, NodeReport, Owner, Probe, Reader, RunOptions, SecretRefs, Serving, TaskPhase,
-    TaskReport, Text, TextId, User, Words,
+    Node, NodeId, NodeReport, Owner, Probe, Reader, Roles, RunOptions, SecretRefs, Serving,
+    TaskPhase, TaskReport, Text, TextId, User, Words,
 };
 
 use super::{
@@ -49,7 +49,7 @@ fn desired_task(
         task.progress = job.spec.control.progress.as_deref().map(super::control::progress_to_proto);
         task.diagnose = job.current_hang().is_some();
         task.kind = super::step::kind_to_proto(&job.spec);
-        task.steps = super::step::desired_steps(cluster, job.id, task.rank);
+        task.steps = super::step::desired_steps(cluster, allocation, task.rank);
         let sent = job.signals.iter().flat_map(|signals| &signals.sent);
         task.signals = sent.map(|(seq, signal)| (*seq, signal_to_proto(*signal))).collect();
         let port = on_wire(allocation.port).into();
@@ -59,8 +59,33 @@ fn desired_task(
             task.hints.insert("ROWEN_TENANT".into(), job.spec.accounted_to().into());
         }
         unix_user::set(cluster, &cluster.user_of_job(job), &mut task);
+        if job.spec.is_member() {
+            describe_member(cluster, (job, allocation), &mut task);
+        }
     }
     task
+}
+
+fn describe_member(
+    cluster: &Cluster,
+    (member, allocation): (&Job, &Allocation),
+    task: &mut v1::DesiredTask,
+) {
+    let Some((job, first_rank)) = cluster.job_of_gang(allocation) else { return };
+    if job.spec.runs_once() {
+        (task.first_rank, task.workers) = (first_rank, job.spec.roles().map_or(0, Roles::workers));
+        if first_rank > 0 {
+            // An agent that ignores `first_rank` must not run the script again.
+            task.kind = "holder".into();
+        }
+        return;
+    }
+    let is_file = |pattern: &&mut String| !pattern.is_empty() && !pattern.starts_with("/dev/");
+    for pattern in [&mut task.output, &mut task.error].into_iter().filter(is_file) {
+        *pattern = format!("{pattern}.{}", on_wire(member.part_name()));
+    }
+    task.probe_port = given(task.probe_port).unwrap_or(on_wire(allocation.port).into());
+    task.has_probe &= task.rank == 0;
 }
 
 /// Whether a node is being leased or runs a buyer's task.
@@ -109,7 +134,7 @@ fn program<'a>(cluster: &'a Cluster, allocation: &Allocation) -> Option<Program<
             env: &job.spec.env,
             working_dir: job.spec.working_dir.as_deref(),
             processes: job.spec.processes_per_worker,
-            probe: None,
+            probe: cluster.role_of(job).and_then(|(_, role)| role.readiness.as_ref()),
             serving: None,
             job_number: job.own_id,
             run: RunOptions {
@@ -151,6 +176,7 @@ fn task(cluster: &Cluster, allocation: &Allocation, rank: usize, now_ms: u64) ->
     };
     v1::DesiredTask {
         lease_access: None,
+        first_rank: 0,
         allocation: allocation.id.0,
         rank: rank as u32,
         epoch: Some(epoch_to_proto(allocation.epoch)),
@@ -277,8 +303,16 @@ fn key(text: Option<Text>) -> Vec<u8> {
 /// The addresses and node names of a gang's workers.
 pub(crate) fn rendezvous(cluster: &Cluster, allocation: &Allocation) -> v1::Rendezvous {
     let is_slurm = program(cluster, allocation).is_some_and(|one| !one.run.slurm.is_empty());
+    // The script of a batch job with roles sees the workers of all its members.
+    let whole = cluster
+        .job_of_gang(allocation)
+        .filter(|(job, _)| job.members.is_some() && job.spec.runs_once());
+    let tasks: Vec<_> = match whole {
+        Some((job, _)) => super::roles::tasks(cluster, job).map(|(_, task)| task).collect(),
+        None => allocation.tasks.iter().collect(),
+    };
     let nodes: Vec<_> =
-        allocation.tasks.iter().filter_map(|task| cluster.nodes().get(task.node)).collect();
+        tasks.into_iter().filter_map(|task| cluster.nodes().get(task.node)).collect();
     v1::Rendezvous {
         hosts: nodes.iter().map(|node| node.addr.clone()).collect(),
         port: on_wire(allocation.port).into(),

@@ -46,7 +46,12 @@ pub(crate) fn deadlines(view: &Cluster, node: &Node) -> Vec<v1::Deadline> {
         let Some(job) = view.jobs().get(job) else { continue };
         if let Some(limit_ms) = job.spec.time_limit_ms {
             // A gang that is still starting may not hear from a leader again.
-            let at_ms = job.limit_ms().unwrap_or(allocation.bound_ms + limit_ms);
+            let at_ms = job
+                .limit_ms()
+                .or_else(|| {
+                    view.jobs().get(job.whole())?.limit_ms().filter(|_| job.spec.is_member())
+                })
+                .unwrap_or(allocation.bound_ms + limit_ms);
             add(allocation.id.0, at_ms, "the job reached its time limit");
         }
         if let Some(lease) = lease {

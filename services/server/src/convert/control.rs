@@ -5,7 +5,8 @@ use std::sync::Arc;
 use rowen_api::v1::{self, change_job_request::Change, job_settings::TimeLimit};
 use rowen_convert::{hosts, signal_from_proto};
 use rowen_state::{
-    Dependency, FieldError, JobChange, NewLimit, ProgressDeadline, Settings, Signal, Usage, Words,
+    Dependency, FieldError, JobChange, NewLimit, ProgressDeadline, ReplicaRange, Settings, Signal,
+    Usage, Words,
 };
 
 use super::{
@@ -13,7 +14,11 @@ use super::{
     step_usage::{process_from_proto, process_to_proto},
 };
 
-pub(super) fn dependency_to_proto(one: &Dependency, satisfied: bool, words: Words<'_>) -> v1::Dependency {
+pub(super) fn dependency_to_proto(
+    one: &Dependency,
+    satisfied: bool,
+    words: Words<'_>,
+) -> v1::Dependency {
     let job = match (words.parent_number(&one.parent), one.parent.index) {
         (None, _) => String::new(),
         (Some(number), None) => number.to_string(),
@@ -47,6 +52,12 @@ pub(crate) fn change_from_proto(change: Change) -> Result<JobChange, FieldError>
                 exclude: exclude.map(Arc::new).into(),
                 nice: new.nice.into(),
                 comment: new.comment.into(),
+                replicas: new
+                    .replicas
+                    .map(|v1::ReplicaRange { role, min, max }| {
+                        Box::new(ReplicaRange { role, min, max })
+                    })
+                    .into(),
             })
         }
     })

@@ -5,31 +5,26 @@ use std::collections::{BTreeMap, BTreeSet};
 use rowen_api::v1;
 pub(super) use rowen_convert::{needed_level, rules_from_proto};
 use rowen_state::{
-    Cluster, Group, Job, JobSpec, JobState, LabelRule, LabelTest, Packing, Spread, Task,
-    TaskCounts, TaskPhase, Words, gpu_ms,
+    Cluster, Group, Job, JobRole, JobSpec, JobState, LabelRule, LabelTest, Packing, Probe, Roles,
+    Shape, Spread, Task, TaskCounts, TaskPhase, Words, gpu_ms,
 };
 use rowen_topology::{Level, hostlist};
 
 use super::{
     control::{dependency_to_proto, signal_to_proto, usage_to_proto},
-    node_name, on_wire, ordinals, reason_to_proto, resources_to_proto,
+    node_name, on_wire, ordinals, reason_to_proto, resources_to_proto, roles,
 };
 
 fn job_spec_to_proto(cluster: &Cluster, spec: &JobSpec, words: Words<'_>) -> v1::JobSpec {
     let control = &spec.control;
-    let list =
-        |names: &BTreeSet<String>| hostlist::compress(&names.iter().cloned().collect::<Vec<_>>());
-    let word = |level: Option<Level>| level.map(|level| level.to_string()).unwrap_or_default();
     v1::JobSpec {
         name: spec.name.clone(),
         tenant: spec.accounted_to().to_owned(),
         queue: spec.queue.clone(),
         priority: spec.priority,
-        workers: spec.workers,
+        workers: spec.roles().map_or(spec.workers, Roles::workers),
         processes_per_worker: spec.processes_per_worker,
         resources: Some(resources_to_proto(&spec.resources)),
-        required_level: word(spec.required),
-        preferred_level: word(spec.preferred),
         command: spec.command.clone(),
         env: spec.env.clone(),
         working_dir: on_wire(spec.working_dir.clone()),
@@ -37,18 +32,6 @@ fn job_spec_to_proto(cluster: &Cluster, spec: &JobSpec, words: Words<'_>) -> v1:
         notice_ms: Some(spec.notice_ms),
         restarts: spec.restarts,
         checkpoint_interval_ms: on_wire(spec.checkpoint_interval_ms),
-        groups: spec.shape.groups.iter().map(group_to_proto).collect(),
-        balanced: spec.shape.packing == Packing::Balanced,
-        spread: spec.shape.spread.iter().map(spread_to_proto).collect(),
-        locality_wait_ms: on_wire(spec.shape.locality_wait_ms),
-        gpu_models: spec.shape.nodes.gpu_models.clone(),
-        node_labels: spec.shape.nodes.labels.iter().map(rule_to_proto).collect(),
-        preferred_labels: spec.shape.nodes.preferred.iter().map(rule_to_proto).collect(),
-        exclusive: word(spec.shape.nodes.exclusive),
-        min_workers: on_wire(spec.shape.min_workers),
-        grow_after_ms: on_wire(spec.shape.grow_after_ms),
-        spare_nodes: spec.shape.spares,
-        move_after_ms: on_wire(spec.shape.move_after_ms),
         ranks: spec.run.ranks,
         kind: super::step::kind_to_proto(spec),
         slurm: (*spec.run.slurm).clone(),
@@ -60,21 +43,84 @@ fn job_spec_to_proto(cluster: &Cluster, spec: &JobSpec, words: Words<'_>) -> v1:
         container: on_wire(spec.run.container.clone()),
         output: on_wire(spec.run.output.clone()),
         error: on_wire(spec.run.error.clone()),
-        // They may be long, and hold secrets. `GetJob` adds the script.
+        // These can be long, and can contain secrets. `GetJob` adds the script.
         script: String::new(),
         environment: BTreeMap::new(),
         array: on_wire(control.array.as_ref().map(ToString::to_string)),
-        after: control.after.iter().map(|one| dependency_to_proto(one, cluster.is_met(one) == Some(true), words)).collect(),
+        after: control
+            .after
+            .iter()
+            .map(|one| dependency_to_proto(one, cluster.is_met(one) == Some(true), words))
+            .collect(),
         keep_waiting: control.keep_waiting,
         begin_ms: on_wire(control.begin_ms),
         held: control.held,
         requeue_at_limit: control.requeue_at_limit,
         signal: control.warning.map(|warning| signal_to_proto(warning.signal)),
         signal_before_ms: control.warning.map_or(0, |warning| warning.before_ms),
-        only_nodes: list(&spec.shape.nodes.only),
-        exclude_nodes: list(&spec.shape.nodes.exclude),
         preemptible: spec.resources.preemptible,
         never_preemptible: *spec.control.never_preemptible,
+        roles: spec.roles().into_iter().flat_map(|roles| &roles.all).map(role_to_proto).collect(),
+        below_min_ms: spec.roles().map(|roles| roles.below_min_ms),
+        ..constraints_to_proto(&spec.shape, spec.required, spec.preferred)
+    }
+}
+
+fn role_to_proto(role: &JobRole) -> v1::RoleSpec {
+    let probe = |probe: Probe| v1::RoleProbe {
+        http_path: on_wire(probe.http_path),
+        port: on_wire(probe.port).into(),
+        period_ms: probe.period_ms,
+        exec: probe.exec,
+    };
+    v1::RoleSpec {
+        name: role.name.clone(),
+        min_replicas: role.min,
+        max_replicas: role.max,
+        restarts_alone: role.restarts_alone,
+        must_finish: role.must_finish,
+        after: role.after.clone(),
+        readiness: role.readiness.clone().map(probe),
+        replica: Some(v1::JobSpec {
+            workers: role.workers,
+            processes_per_worker: role.processes_per_worker,
+            resources: Some(resources_to_proto(&role.resources)),
+            command: role.command.clone(),
+            env: role.env.clone(),
+            container: on_wire(role.container.clone()),
+            restarts: role.restarts,
+            ..constraints_to_proto(&role.shape, role.required, role.preferred)
+        }),
+    }
+}
+
+/// A spec that has only these placement constraints.
+fn constraints_to_proto(
+    shape: &Shape,
+    required: Option<Level>,
+    preferred: Option<Level>,
+) -> v1::JobSpec {
+    let list =
+        |names: &BTreeSet<String>| hostlist::compress(&names.iter().cloned().collect::<Vec<_>>());
+    let word = |level: Option<Level>| level.map(|level| level.to_string()).unwrap_or_default();
+    v1::JobSpec {
+        required_level: word(required),
+        preferred_level: word(preferred),
+        groups: shape.groups.iter().map(group_to_proto).collect(),
+        balanced: shape.packing == Packing::Balanced,
+        spread: shape.spread.iter().map(spread_to_proto).collect(),
+        locality_wait_ms: on_wire(shape.locality_wait_ms),
+        gpu_models: shape.nodes.gpu_models.clone(),
+        node_labels: shape.nodes.labels.iter().map(rule_to_proto).collect(),
+        preferred_labels: shape.nodes.preferred.iter().map(rule_to_proto).collect(),
+        exclusive: word(shape.nodes.exclusive),
+        min_workers: on_wire(shape.min_workers),
+        grow_after_ms: on_wire(shape.grow_after_ms),
+        spare_nodes: shape.spares,
+        move_after_ms: on_wire(shape.move_after_ms),
+        only_nodes: list(&shape.nodes.only),
+        exclude_nodes: list(&shape.nodes.exclude),
+        ..Default::default()
     }
 }
 
@@ -83,8 +129,15 @@ pub(crate) fn job_to_proto(cluster: &Cluster, job: &Job, words: Words<'_>) -> v1
     let reason = words.reason(job);
     let allocation = job.allocation.and_then(|id| cluster.allocations().get(id));
     let tasks = allocation.map_or(&job.last_tasks, |allocation| &allocation.tasks);
-    // An array stands for its tasks.
-    let rows = || job.array.iter().flat_map(|_| cluster.tasks_of(job.id)).chain([job]);
+    let tasks = (0..).zip(tasks).chain(roles::tasks(cluster, job));
+    // A job stands for its array tasks or members.
+    let rows =
+        || job.has_parts().then(|| cluster.tasks_of(job.id)).into_iter().flatten().chain([job]);
+    let running_ms = if job.array.is_some() {
+        rows().filter_map(|row| row.running_ms).min()
+    } else {
+        job.running_ms
+    };
     let counts = cluster.task_counts(job).map(
         |TaskCounts { queued, running, completed, failed, cancelled }| v1::ArrayCounts {
             queued,
@@ -101,12 +154,21 @@ pub(crate) fn job_to_proto(cluster: &Cluster, job: &Job, words: Words<'_>) -> v1
         why: reason_to_proto(&reason),
         reason: reason.sentence,
         attempt: job.attempt,
-        tasks: (0..).zip(tasks).map(|(rank, task)| task_to_proto(cluster, rank, task)).collect(),
+        tasks: tasks.map(|(rank, task)| task_to_proto(cluster, rank, task)).collect(),
+        replicas: roles::replicas_to_proto(cluster, job, words),
+        replica_of: roles::replica_of(job),
         submitted_ms: job.submitted_ms,
-        held_ms: on_wire(job.hold.as_ref().map(|hold| hold.since_ms).or(job.held_ms)),
+        held_ms: on_wire(
+            rows()
+                .filter(|_| job.array.is_none())
+                .find_map(|row| Some(row.hold.as_ref()?.since_ms))
+                .or(job.held_ms),
+        ),
         bound_ms: on_wire(job.bound_ms),
-        running_ms: on_wire(rows().filter_map(|row| row.running_ms).min()),
-        checkpoint_ms: on_wire(job.checkpoint_ms),
+        running_ms: on_wire(running_ms),
+        checkpoint_ms: on_wire(
+            rows().filter(|_| job.array.is_none()).filter_map(|row| row.checkpoint_ms).max(),
+        ),
         ended_ms: on_wire(job.ended_ms),
         exit_code: job.exit_code,
         failures: job.failures,
@@ -120,7 +182,10 @@ pub(crate) fn job_to_proto(cluster: &Cluster, job: &Job, words: Words<'_>) -> v1
         person: String::new(), // filled in by the service, which knows who asks
         queued_ms: job.queued_ms,
         array: counts,
-        task_of: job.task_of.map(|task| v1::ArrayTask { array: task.array.0, index: task.index }),
+        task_of: job
+            .task_of
+            .filter(|_| !job.spec.is_member())
+            .map(|task| v1::ArrayTask { array: task.array.0, index: task.index }),
         usage: usage_to_proto(job.used),
         queued_indexes: Vec::new(),
         account: on_wire((*job.spec.account).clone()),
@@ -130,7 +195,11 @@ pub(crate) fn job_to_proto(cluster: &Cluster, job: &Job, words: Words<'_>) -> v1
 /// The fields that `ListJobsRequest.outline` promises. `None` for a job whose record needs more of them.
 pub(crate) fn job_outline(cluster: &Cluster, job: &Job, words: Words<'_>) -> Option<v1::Job> {
     let (spec, attributes) = (&job.spec, &*job.spec.run.slurm);
-    if job.state.ended() || job.array.is_some() || job.task_of.is_some() || attributes.contains_key("SLURM_HET_SIZE") {
+    if job.state.ended()
+        || job.has_parts()
+        || job.task_of.is_some()
+        || attributes.contains_key("SLURM_HET_SIZE")
+    {
         return None;
     }
     let is_shown = |(key, value): &(&String, &String)| match key.as_str() {
@@ -139,8 +208,14 @@ pub(crate) fn job_outline(cluster: &Cluster, job: &Job, words: Words<'_>) -> Opt
         _ => false,
     };
     let mut slurm = BTreeMap::new();
-    slurm.extend(attributes.iter().filter(is_shown).map(|(key, value)| (key.clone(), value.clone())));
-    let tasks = job.allocation.and_then(|id| cluster.allocations().get(id)).into_iter().flat_map(|own| &own.tasks);
+    slurm.extend(
+        attributes.iter().filter(is_shown).map(|(key, value)| (key.clone(), value.clone())),
+    );
+    let tasks = job
+        .allocation
+        .and_then(|id| cluster.allocations().get(id))
+        .into_iter()
+        .flat_map(|own| &own.tasks);
     Some(v1::Job {
         id: job.id.0,
         spec: Some(v1::JobSpec {

@@ -44,6 +44,7 @@ pub fn queue_spec_from_proto(spec: v1::QueueSpec) -> Result<QueueSpec, FieldErro
         max_priority: spec.max_priority,
         user_limit_gpus: spec.user_limit_gpus,
         max_tolerance_ms: spec.max_tolerance_ms.unwrap_or(0).into(),
+        replica_value_micros: spec.replica_value.and_then(|value| value.micros).into(),
         policy: policy_from_proto(spec.policy.unwrap_or_default()).into(),
     })
 }
@@ -141,6 +142,8 @@ fn queue_to_proto(
             .map(|cell| cell_to_proto(view, cell, view.is_used(queue.id, cell)))
             .collect(),
         used_gpus: queue.used_of(""),
+        extra_gpus: queue.extra.values().sum(),
+        replica_value_micros: view.replica_value_micros(&queue.spec.name),
         used_by_model: queue.used.clone(),
         over: queue.over,
         spent_gpu_ms: queue.spent_at(view.now_ms()),
@@ -178,6 +181,7 @@ pub fn queue_spec_to_proto(spec: &QueueSpec) -> v1::QueueSpec {
         max_priority: spec.max_priority,
         user_limit_gpus: spec.user_limit_gpus,
         max_tolerance_ms: Some(*spec.max_tolerance_ms),
+        replica_value: Some(v1::ReplicaValue { micros: *spec.replica_value_micros }),
         policy: Some(queue_policy_to_proto(&spec.policy)),
     }
 }

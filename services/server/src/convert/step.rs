@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use rowen_api::v1;
 use rowen_convert::hosts;
-use rowen_state::{Allocation, Cluster, FieldError, Job, JobId, JobStep, StepSpec};
+use rowen_state::{Allocation, Cluster, FieldError, Job, JobStep, StepPart, StepSpec, Workers};
 use rowen_topology::hostlist;
 
 use super::{given, node::distinct_host, node_name, on_wire, ordinals};
@@ -13,19 +13,23 @@ use super::{given, node::distinct_host, node_name, on_wire, ordinals};
 pub(crate) fn step_spec(
     view: &Cluster,
     job: &Job,
-    allocation: &Allocation,
+    workers: Workers<'_>,
     session: u128,
     request: &v1::StepRequest,
 ) -> Result<StepSpec, FieldError> {
-    let only = ranks_on(view, allocation, &request.only_nodes, true)?;
-    let excluded = ranks_on(view, allocation, &request.exclude_nodes, false)?;
+    let only = ranks_on(view, workers, &request.only_nodes, true)?;
+    let excluded = ranks_on(view, workers, &request.exclude_nodes, false)?;
     let is_usable = |rank: &u32| {
-        allocation.tasks[*rank as usize].phase.live()
-            && (only.is_empty() || only.contains(rank))
+        (only.is_empty() || only.contains(rank))
             && !excluded.contains(rank)
             && (request.ranks.is_empty() || request.ranks.binary_search(rank).is_ok())
     };
-    let among: Vec<u32> = (0..allocation.tasks.len() as u32).filter(is_usable).collect();
+    let among: Vec<u32> = workers
+        .all()
+        .filter(|(_, worker)| worker.task.phase.live())
+        .map(|(rank, _)| rank)
+        .filter(is_usable)
+        .collect();
     let is_restricted = !(only.is_empty() && excluded.is_empty() && request.ranks.is_empty());
     Ok(StepSpec {
         session,
@@ -42,14 +46,14 @@ pub(crate) fn step_spec(
 /// The ranks of the workers on the nodes of a host list, which can contain names and addresses.
 fn ranks_on(
     view: &Cluster,
-    allocation: &Allocation,
+    workers: Workers<'_>,
     list: &str,
     must_match: bool,
 ) -> Result<BTreeSet<u32>, FieldError> {
     let names = hosts("nodes", list)?;
     let (mut ranks, mut unmatched) = (BTreeSet::new(), names.clone());
-    for (rank, task) in (0..).zip(&allocation.tasks) {
-        let Some(node) = view.nodes().get(task.node) else { continue };
+    for (rank, worker) in workers.all() {
+        let Some(node) = view.nodes().get(worker.task.node) else { continue };
         let known_as = [&node.name, &node.addr, &distinct_host(node)];
         for name in known_as.into_iter().filter(|name| names.contains(*name)) {
             ranks.insert(rank);
@@ -133,20 +137,22 @@ pub(crate) fn step_to_proto(view: &Cluster, step: &JobStep) -> v1::Step {
 }
 
 /// The parts of steps that should run on one worker.
-pub(super) fn desired_steps(view: &Cluster, job: JobId, rank: u32) -> Vec<v1::DesiredStep> {
-    let desired = |step: &JobStep| {
-        step.part(rank).map(|part| v1::DesiredStep {
-            number: step.id.number,
-            session: session_to_proto(step.spec.session),
-            tasks: part.tasks,
-            gpus: ordinals(part.gpus),
-            gpus_per_task: on_wire(step.spec.gpus_per_task),
-            cpus_per_task: on_wire(step.spec.cpus_per_task),
-            signals: step.signals.iter().copied().collect(),
-            workers: step.parts.len() as u32,
-        })
+pub(super) fn desired_steps(
+    view: &Cluster,
+    allocation: &Allocation,
+    rank: u32,
+) -> Vec<v1::DesiredStep> {
+    let desired = |(step, part): (&JobStep, &StepPart)| v1::DesiredStep {
+        number: step.id.number,
+        session: session_to_proto(step.spec.session),
+        tasks: part.tasks,
+        gpus: ordinals(part.gpus),
+        gpus_per_task: on_wire(step.spec.gpus_per_task),
+        cpus_per_task: on_wire(step.spec.cpus_per_task),
+        signals: step.signals.iter().copied().collect(),
+        workers: step.parts.len() as u32,
     };
-    view.steps_of(job).filter_map(desired).collect()
+    view.steps_on(allocation, rank).map(desired).collect()
 }
 
 pub(crate) fn session_to_proto(session: u128) -> String {

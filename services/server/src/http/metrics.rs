@@ -139,7 +139,8 @@ impl Metrics {
 
     fn queues(&mut self, view: &Cluster) {
         let queue = |name: &str| vec![("queue", name.to_owned())];
-        let pending = || view.jobs().values().filter(|job| job.is_eligible());
+        let pending =
+            || view.jobs().values().filter(|job| job.is_eligible() && !job.spec.is_extra());
         // A cluster without queues reports the default queue, so that an idle cluster exports zeros.
         let implicit = view.queues().is_empty().then_some("default");
         let names = || view.queues().values().map(|one| one.spec.name.as_str()).chain(implicit);
@@ -148,9 +149,8 @@ impl Metrics {
             .chain(pending().map(|job| (queue(&job.spec.queue), 1.0)));
         self.gauge("pending_jobs", "Number of jobs waiting for GPUs", rows);
         let gpus = pending().map(|job| {
-            let each = &job.spec.resources;
-            let milli = f64::from(each.place_gpus()) * f64::from(each.taken_milli());
-            (queue(&job.spec.queue), f64::from(job.spec.workers) * milli / 1e3)
+            let milli = job.spec.gpus() * u64::from(job.spec.resources.taken_milli());
+            (queue(&job.spec.queue), milli as f64 / 1e3)
         });
         self.gauge("pending_gpus", "Number of GPUs requested by pending jobs", gpus);
         let now_ms = view.now_ms();
@@ -167,7 +167,10 @@ impl Metrics {
             "Wait time of the queue's longest-pending job",
             longest,
         );
-        let admitted = view.jobs().values().filter(|job| job.state.has_gpus());
+        let admitted = view
+            .jobs()
+            .values()
+            .filter(|job| !job.spec.is_member() && view.workers_of(job.id, job.attempt).is_some());
         let rows = admitted.map(|job| (queue(&job.spec.queue), 1.0));
         self.gauge("admitted_active_jobs", "Number of jobs with allocated GPUs", rows);
         let idle = view.jobs().values().filter_map(|job| {
@@ -175,6 +178,13 @@ impl Metrics {
             let gpus: u32 = own.tasks.iter().map(|task| task.idle_gpus().count()).sum();
             Some((queue(&job.spec.queue), f64::from(gpus * own.resources.taken_milli()) / 1e3))
         });
+        let extras =
+            view.running_extras().map(|job| (queue(&job.spec.queue), job.spec.gpus() as f64));
+        self.gauge(
+            "extra_replica_gpus",
+            "Number of GPUs allocated to extra replicas",
+            names().map(|name| (queue(name), 0.0)).chain(extras),
+        );
         self.gauge("unused_gpus", "Number of GPUs allocated to jobs but unused for an hour", idle);
         let used =
             view.queues().values().map(|one| (queue(&one.spec.name), one.used_of("") as f64));

@@ -38,7 +38,11 @@ impl Gangs {
             let bytes = prost::Message::encoded_len(&rendezvous);
             Arc::new(Gang { rendezvous, bytes, host_list, hints: convert::hints(view, allocation) })
         };
-        if allocation.tasks.len() <= SMALL_WORKERS {
+        let whole = view
+            .job_of_gang(allocation)
+            .filter(|(job, _)| job.spec.runs_once())
+            .and_then(|(job, _)| job.spec.roles());
+        if whole.map_or(allocation.tasks.len(), |roles| roles.workers() as usize) <= SMALL_WORKERS {
             return build(false);
         }
         lock(&self.0).entry(allocation.id).or_insert_with(|| build(true)).clone()

@@ -7,7 +7,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use rowen_state::{AllocationId, Cluster, NodeId, Owner};
+use rowen_state::{AllocationId, Cluster, NodeId};
 
 use crate::core::desired_tasks;
 
@@ -36,15 +36,8 @@ impl PushFilter {
             let acts = desired_tasks(view, node).into_iter();
             let acts: Vec<Act> = acts
                 .flat_map(|(allocation, rank)| {
-                    let job = match allocation.owner {
-                        Owner::Gang { job, .. } => Some(job),
-                        Owner::Instance { .. } => None,
-                    };
-                    let steps = job
-                        .into_iter()
-                        .flat_map(|job| view.steps_of(job))
-                        .filter(move |step| step.part(rank as u32).is_some());
-                    let steps = steps.map(|step| Some(step.id.number)).chain([None]);
+                    let steps = view.steps_on(allocation, rank as u32);
+                    let steps = steps.map(|(step, _)| Some(step.id.number)).chain([None]);
                     steps.map(move |step| (allocation.id, rank, allocation.stop.is_some(), step))
                 })
                 .chain(ssh(view, node))

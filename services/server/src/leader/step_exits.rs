@@ -7,8 +7,7 @@ use std::collections::BTreeMap;
 use rowen_api::v1;
 use rowen_planted::{Bug, planted};
 use rowen_state::{
-    AllocationId, Cluster, Command, Feature, NodeId, Owner, StepCommand, StepId, StepPart,
-    StepUsage,
+    AllocationId, Cluster, Command, Feature, NodeId, StepCommand, StepId, StepPart, StepUsage,
 };
 
 use crate::convert;
@@ -48,19 +47,19 @@ impl StepExits {
             self.steps.retain(|id, _| view.step(*id).is_some());
         }
         let allocation = view.allocations().get(AllocationId(exit.allocation))?;
-        let Owner::Gang { job, .. } = allocation.owner else { return None };
         let session = convert::session_from_proto(&exit.session)?;
-        let step = view.steps_of(job).find(|step| step.spec.session == session)?;
-        step.part(exit.rank).filter(|part| part.node == node)?;
+        let (step, own) = view
+            .steps_on(allocation, exit.rank)
+            .find(|(step, part)| step.spec.session == session && part.node == node)?;
+        let workers = view.workers_of(step.id.job, step.attempt)?;
         let exits = self.steps.entry(step.id).or_default();
-        if exits.by_rank.insert(exit.rank, exit.exit_code).is_none()
+        if exits.by_rank.insert(own.rank, exit.exit_code).is_none()
             && let Some(part) = &exit.usage
         {
-            exits.usage = exits.usage.and(convert::step_usage_from_proto(exit.rank, part));
+            exits.usage = exits.usage.and(convert::step_usage_from_proto(own.rank, part));
         }
         let code_of = |part: &StepPart| {
-            let is_gone =
-                !allocation.tasks[part.rank as usize].phase.live() || planted(Bug::StepEndsEarly);
+            let is_gone = !workers.is_live(step, part) || planted(Bug::StepEndsEarly);
             exits.by_rank.get(&part.rank).copied().or(is_gone.then_some(KILLED))
         };
         exits.ended += step.parts[exits.ended..].iter().map_while(code_of).count();

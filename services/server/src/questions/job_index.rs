@@ -128,9 +128,9 @@ impl JobIndex {
 
 /// The keys depend only on the job's row and the cluster version.
 fn keys(view: &Cluster, job: &Job) -> Vec<Key> {
-    let state = match job.array {
-        Some(_) => Key::Array,
-        None => Key::State(convert::job_state_to_proto(job.state)),
+    let state = match job.has_parts() {
+        true => Key::Array,
+        false => Key::State(convert::job_state_to_proto(job.state)),
     };
     let mut keys =
         vec![state, Key::Queue(job.spec.queue.clone()), Key::Tenant(job.spec.tenant.clone())];

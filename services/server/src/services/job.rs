@@ -9,7 +9,7 @@ use rowen_planted::{Bug, planted};
 use rowen_raft::task;
 use rowen_state::{
     Cluster, Dependency, Job, JobChange, JobId, JobSpec, LEASED_QUEUE, MAX_PARENTS,
-    NewDependencies, Text, Usage,
+    NewDependencies, Text, Usage, Workers,
 };
 use tokio::sync::mpsc;
 use tonic::{Code, Request, Response, Status};
@@ -23,6 +23,7 @@ use crate::{
         rights::Deed,
     },
     convert,
+    leader::agents::usage::usage_of,
     questions::{ask::FEW_ROWS, pool::Cost},
     server::Server,
     what_if::what_if_for,
@@ -37,6 +38,7 @@ mod history;
 mod logs;
 pub(super) mod lookup;
 pub(crate) mod mail;
+mod member_logs;
 mod order;
 mod queues;
 mod rerun;
@@ -333,6 +335,9 @@ impl v1::job_service_server::JobService for JobApi {
         let request = request.into_inner();
         let seen = Seen { view: &view, principal: &principal };
         let job = self.find(&seen, &request.id)?;
+        if job.members.is_some() || (job.spec.is_member() && request.step.is_some()) {
+            return Ok(Response::new(member_logs::read(&self.0, &seen, job.whole(), request)?));
+        }
         let sources = logs::sources(&self.0, &seen, &job, &request)?;
         Ok(Response::new(super::logs::read(&self.0, &principal, sources)?))
     }
@@ -367,6 +372,9 @@ async fn list(
     for mut job in remaining.filter(wanted).take(limit).map(tell) {
         if let Some(spec) = job.spec.as_mut().filter(|_| asked.brief) {
             (spec.command, spec.env, spec.working_dir) = Default::default();
+            for replica in spec.roles.iter_mut().flat_map(|role| &mut role.replica) {
+                (replica.command, replica.env) = Default::default();
+            }
         }
         bytes += job.encoded_len();
         jobs.push(job);
@@ -385,23 +393,20 @@ async fn list(
 /// Adds what running tasks have used so far, which only the leader has heard. An array stands for its tasks.
 fn add_usage(server: &Server, view: &Cluster, job: &Job, told: &mut v1::Job) {
     let leading = server.leading();
-    let measured = |job: &Job| {
-        let own = job.allocation.and_then(|own| view.allocations().get(own));
-        own.map(|own| crate::leader::agents::usage::usage_of(leading.as_deref(), own))
-            .unwrap_or_default()
-    };
-    if let Some(own) = job.allocation.and_then(|own| view.allocations().get(own))
-        && let Some(leading) = &leading
-    {
-        leading.add_condition(own, &mut told.tasks);
+    let mut used = Vec::new();
+    for (first, own) in view.workers_of(job.id, job.attempt).into_iter().flat_map(Workers::gangs) {
+        let start = told.tasks.partition_point(|task| task.rank < first);
+        let tasks = &mut told.tasks[start..];
+        leading.iter().for_each(|leading| leading.add_condition(own, tasks));
+        for (task, one) in tasks.iter_mut().zip(usage_of(leading.as_deref(), own)) {
+            task.usage = convert::usage_to_proto(one);
+            used.push(one);
+        }
     }
-    let mut used = measured(job);
-    for (task, one) in told.tasks.iter_mut().zip(&used) {
-        task.usage = convert::usage_to_proto(*one);
-    }
-    for task in job.array.iter().flat_map(|_| view.tasks_of(job.id)) {
-        used.push(task.used);
-        used.extend(measured(task));
+    for part in job.has_parts().then(|| view.tasks_of(job.id)).into_iter().flatten() {
+        used.push(part.used);
+        let own = view.allocation_of(part.id, part.attempt).filter(|_| job.array.is_some());
+        used.extend(own.into_iter().flat_map(|own| usage_of(leading.as_deref(), own)));
     }
     told.usage = convert::usage_to_proto(used.into_iter().fold(job.used, Usage::and));
 }
@@ -446,7 +451,9 @@ async fn watch(
         if planted(Bug::WatchSkips) && job.reason_index.is_multiple_of(3) && !job.state.ended() {
             continue;
         }
-        let key = (job.state, job.attempt, seen.words().reason(&job));
+        let state = if job.members.is_some() { view.shown_state(&job) } else { job.state };
+        let key =
+            (state, job.attempt, seen.words().reason(&job), convert::replica_states(&view, &job));
         if last.as_ref() != Some(&key) {
             last = Some(key);
             if sender.send(Ok(seen.job(&job))).await.is_err() {
@@ -538,7 +545,7 @@ fn checked(
 ) -> Result<JobSpec, Status> {
     let mut spec = sent("spec", spec)?;
     let view = server.view();
-    convert::spell_models(&view, spec.resources.as_mut(), &mut spec.gpu_models);
+    convert::spell_job_models(&view, &mut spec);
     let mut spec = convert::job_spec_from_proto(spec).map_err(invalid)?;
     account::assign(principal, &mut spec);
     if let Some(label) = spec.account.as_deref() {

@@ -45,13 +45,7 @@ pub(super) fn read(
     principal: &Principal,
     sources: Vec<Source>,
 ) -> Result<Answers<v1::LogLine>, Status> {
-    if sources.len() > TOGETHER {
-        let count = sources.len();
-        let why = format!(
-            "cannot read {count} logs at once: the limit is {TOGETHER}; select a single log"
-        );
-        return Err(Status::invalid_argument(why));
-    }
+    check_count(sources.len())?;
     let permits = sources.iter().map(|one| server.limits.take(Limited::Logs(one.node), principal));
     let permits = permits.collect::<Result<Vec<Permit>, Status>>()?;
     let (sender, receiver) = mpsc::channel(QUEUE);
@@ -63,6 +57,13 @@ pub(super) fn read(
         });
     }
     Ok(answers(receiver))
+}
+
+pub(super) fn check_count(count: usize) -> Result<(), Status> {
+    let why = || {
+        format!("cannot read {count} logs at once: the limit is {TOGETHER}; select a single log")
+    };
+    if count > TOGETHER { Err(Status::invalid_argument(why())) } else { Ok(()) }
 }
 
 pub(super) fn check_stream(stream: &str) -> Result<(), Status> {
@@ -100,6 +101,7 @@ async fn follow(
             text: text.into(),
             goes_on: false,
             gap: None,
+            replica: String::new(),
         })
     };
     let leading = server.leading();

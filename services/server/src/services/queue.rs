@@ -29,6 +29,8 @@ impl v1::queue_service_server::QueueService for QueueApi {
         // An older client omits these fields when it changes another setting.
         if let Some(old) = self.0.view().queue_named(&spec.name) {
             spec.max_tolerance_ms.get_or_insert(*old.spec.max_tolerance_ms);
+            spec.replica_value
+                .get_or_insert(v1::ReplicaValue { micros: *old.spec.replica_value_micros });
             spec.policy.get_or_insert_with(|| convert::queue_policy_to_proto(&old.spec.policy));
         }
         let spec = convert::queue_spec_from_proto(spec).map_err(invalid)?;

@@ -67,7 +67,7 @@ impl v1::session_service_server::SessionService for SessionApi {
             Deed::End,
         )?;
         let signal =
-            StepCommand::Signal(StepId { job: job.id, number: request.step }, request.signal);
+            StepCommand::Signal(StepId { job: job.whole(), number: request.step }, request.signal);
         self.0.propose(&principal, id, Command::Step(signal)).await?;
         Ok(Response::new(v1::SignalStepResponse {}))
     }

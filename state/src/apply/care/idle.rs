@@ -46,7 +46,11 @@ impl Cluster {
 
     fn due_idle_run(&self, node: &Node) -> Option<CheckRun> {
         let now_ms = self.meta.now_ms;
-        let is_evictable = |id| self.allocations.get(id).is_some_and(|one| one.is_evictable());
+        let is_evictable = |id| {
+            self.allocations
+                .get(id)
+                .is_some_and(|one| one.is_evictable() && one.owner.filler().is_some())
+        };
         let is_idle = node.schedulable()
             && node.cpu_tasks.is_empty()
             && node.gpus.iter().all(|slot| slot.held.is_none() && slot.owners().all(is_evictable));

@@ -4,8 +4,8 @@
 use std::collections::BTreeSet;
 
 use crate::{
-    AllocationId, Cluster, Fact, Feature, Hold, JobId, JobState, LeaseId, LeaseKind, LeasePhase,
-    Misfit, NodeId, Note, Outcome, Place, Replan, Why,
+    AllocationId, Cluster, Fact, Feature, JobId, LeaseId, LeaseKind, LeasePhase, Misfit, NodeId,
+    Note, Outcome, Place, Replan, Why,
 };
 
 impl Cluster {
@@ -35,7 +35,11 @@ impl Cluster {
                 .filter_map(|node| node.sold.as_deref())
         };
         let spec = &self.jobs.get(id).expect("queued").spec;
-        if sold().next().is_none() || spec.is_leased() || spec.resources.is_cpu_only() {
+        if sold().next().is_none()
+            || spec.is_leased()
+            || spec.resources.is_cpu_only()
+            || spec.is_extra()
+        {
             return Err(Misfit::NobodyLeaves);
         }
         if self.has(Feature::SafeSales)
@@ -63,10 +67,14 @@ impl Cluster {
                 return Err(Misfit::MayNotLeave(*victim));
             }
         }
-        then.check_gang(id, places, &victims)?;
-        match self.has(Feature::NestedGuarantees) {
-            true => then.check_preemption(id, places, &victims)?,
-            false => self.check_limits(spec, &self.gpus_of(places))?,
+        if self.has_roles(id) {
+            then.check_members(id, places, &victims)?;
+        } else {
+            then.check_gang(id, places, &victims)?;
+            match self.has(Feature::NestedGuarantees) {
+                true => then.check_preemption(id, places, &victims)?,
+                false => self.check_limits(spec, &self.gpus_of(places))?,
+            }
         }
 
         leases
@@ -81,21 +89,10 @@ impl Cluster {
         });
         let deadline_ms = back_ms.max().unwrap_or(0).max(self.evict_for(id, &victims, outcome));
         let (since_ms, others) = (self.meta.now_ms, (victims.len() + leases.len()) as u32);
-        self.hold(
-            id,
-            Hold {
-                places: places.to_vec(),
-                victims,
-                since_ms,
-                deadline_ms,
-                index: self.meta.applied,
-                lacks: 0,
-            },
-        );
+        self.begin_hold(id, places, victims, deadline_ms, outcome);
         if self.has(Feature::NestedGuarantees) {
             self.may_be_over(id);
         }
-        self.set_job_state(id, JobState::Holding);
         self.say(
             id,
             Note::Holds { others, why: Why::LeasesReturn { within_ms: deadline_ms - since_ms } },

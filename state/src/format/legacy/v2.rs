@@ -87,7 +87,7 @@ frozen! {
         Spare { job: JobId, nodes: Vec<NodeId> },
         Move { job: JobId, places: Vec<Place>, victims: Vec<AllocationId>, why: String },
         Yield { job: JobId, to: JobId, why: String },
-    } later { StartFallback, MakeRoom, Recall }
+    } later { StartFallback, MakeRoom, Recall, Replica }
     struct Place { node: NodeId, gpus: GpuMask }
 }
 
@@ -330,7 +330,7 @@ frozen! {
     struct NodeFilter {
         gpu_models: Vec<String>, labels: Vec<LabelRule>, preferred: Vec<LabelRule>,
         exclusive: Option<Level>,
-    } later { only: BTreeSet::new(), exclude: BTreeSet::new() }
+    } later { only: BTreeSet::new(), exclude: BTreeSet::new(), within: Default::default() }
     struct LabelRule { key: String, test: LabelTest }
     enum LabelTest { In(Vec<String>), NotIn(Vec<String>), Exists, Missing }
 
@@ -342,7 +342,7 @@ frozen! {
         queued_ms: u64, spares: Vec<NodeId>, checkpoint_ms: u64, number: u64, own_id: u64,
         user: String,
     } later {
-        hang: Default::default(),
+        hang: Default::default(), members: Default::default(), spent_ms: Default::default(),
         retry: None, array: None, task_of: None, blocked: false, on_hold: None, pool_rules: 0,
         signals: None, used: now::Usage::default(), inputs: Default::default(), steps: Default::default(),
         goodput: Default::default(), mailed: Default::default()
@@ -398,7 +398,7 @@ frozen! {
         preempts: bool, min_run_ms: u64, shapes: Vec<GuaranteedShape>,
     } later {
         max_priority: None, user_limit_gpus: None, max_tolerance_ms: now::Since(0),
-        policy: Default::default()
+        policy: Default::default(), replica_value_micros: Default::default()
     }
     struct Quota { guarantee_gpus: u64, limit_gpus: Option<u64> }
     enum JobOrder { Fifo, Shortest }
@@ -406,7 +406,7 @@ frozen! {
     struct Queue {
         id: QueueId, spec: QueueSpec, used: BTreeMap<String, u64>, over: bool, cells: Vec<Cell>,
         spent_gpu_ms: u64, spent_ms: u64,
-    } later { users: BTreeMap::new() }
+    } later { users: BTreeMap::new(), extra: Default::default() }
     struct Cell { level: Level, size: u32, nodes: Vec<NodeId> }
     struct Load { hour: u64, used: BTreeMap<String, Used> }
     struct Used { last_milli: u64, most_milli: u64 }

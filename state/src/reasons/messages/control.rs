@@ -154,6 +154,7 @@ pub(super) fn change(change: &JobChange) -> String {
         exclude,
         nice,
         comment,
+        replicas,
     } = match change {
         JobChange::Cancel => return "cancel".into(),
         JobChange::Requeue => return "requeue".into(),
@@ -182,6 +183,9 @@ pub(super) fn change(change: &JobChange) -> String {
         exclude.as_ref().map(|_| "excluded nodes".to_owned()),
         nice.map(|nice| format!("nice {nice}")),
         comment.as_ref().map(|_| "comment".to_owned()),
+        replicas
+            .as_ref()
+            .map(|range| format!("replicas {}={}-{}", range.role, range.min, range.max)),
     ];
     format!("set {}", parts.into_iter().flatten().collect::<Vec<_>>().join(", "))
 }

@@ -80,6 +80,7 @@ pub(crate) fn describe(problem: &Problem, words: Option<&Words<'_>>) -> (String,
             "the job would wait for itself (circular job dependency)",
             "depend only on jobs that do not wait for this job",
         ),
+        Problem::Roles(problem) => super::roles::problem(*problem),
         Problem::OnlyWholeArray => pair(
             "all tasks of an array have the same dependencies and start time",
             "omit the task index",

@@ -106,6 +106,7 @@ impl Words<'_> {
             }
             Why::Awaits(parent) => self.parent(parent, false),
             Why::NeverSatisfied(parent) => self.parent(parent, true),
+            Why::Roles(why) => self.role_why(why, asks),
             Why::ArrayTurn => say!("array_turn", "waiting for earlier tasks of its array"),
             Why::Tasks(counts) => control::tasks(*counts),
             Why::Skipped => say!("skipped", "the array task it depends on did not complete"),

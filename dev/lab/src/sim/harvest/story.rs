@@ -4,6 +4,8 @@
 //! runs, gangs of all sizes use 30% to 50% of the fleet and finish before the next run starts. The remaining GPUs are
 //! used by fillers, or by a buyer that leases every whole node on offer. No nodes fail.
 
+mod elastic;
+
 use rand_xoshiro::{
     SplitMix64,
     rand_core::{RngCore, SeedableRng},
@@ -93,6 +95,7 @@ pub fn run_story(story: Story, progress: Progress<'_>) -> Report {
     let report = story.in_use(report, without, with);
     let report = story.sold(report, without, with);
     let report = story.leased(report, without, leased);
+    let report = elastic::compare(story, report);
     report.plots(story.plots(without, with)).finish()
 }
 
@@ -101,7 +104,8 @@ impl Story {
         self.nodes * NODE_GPUS
     }
 
-    fn play(self, rest: Rest, progress: Progress<'_>) -> Played {
+    /// The fleet with its calendar, and the gangs between the runs.
+    fn world(self, rest: Rest) -> World {
         let mut world = World::new(uniform_fabric(self.nodes, NODE_GPUS), PACE);
         for queue in ["main", "pretraining"] {
             world.ask(0, Command::SetQueue(QueueSpec::named(queue)));
@@ -117,6 +121,11 @@ impl Story {
             let limit_ms = length_ms + MARGIN_MS / 2;
             world.submit(at_ms, JobSpec { time_limit_ms: Some(limit_ms), ..job(gpus) }, length_ms);
         }
+        world
+    }
+
+    fn play(self, rest: Rest, progress: Progress<'_>) -> Played {
+        let mut world = self.world(rest);
         let run = JobSpec { queue: "pretraining".into(), ..job(self.gpus()) };
         let run_ms = (WEEK_DAYS - FREE_DAYS) * DAY_MS - SPARE_MS;
         for week in 0..self.weeks {

@@ -67,8 +67,12 @@ impl<'a> Draft<'a> {
             let gang: &Arc<Gang> =
                 gangs.entry(own.id).or_insert_with(|| leading.gangs.get(view, own));
             task.hints.extend(gang.hints.clone());
-            // Agents use the lists only to launch a task.
-            if gang.host_list.is_none() || own.tasks[task.rank as usize].phase == TaskPhase::Bound {
+            // Agents use these variables and the lists only to launch a task.
+            let is_new = own.tasks[task.rank as usize].phase == TaskPhase::Bound;
+            if is_new {
+                task.hints.extend(convert::role_variables(view, own, task.rank));
+            }
+            if gang.host_list.is_none() || is_new {
                 launches.push((at, gang.clone()));
             }
         }

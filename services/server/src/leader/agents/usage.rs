@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 
 use rowen_api::v1;
-use rowen_state::{Allocation, Cluster, Job, NodeId, StepId, StepUsage, TaskReport, Usage};
+use rowen_state::{Allocation, Cluster, Job, NodeId, StepId, StepUsage, TaskReport, Usage, Worker};
 
 use super::{Connection, Sessions};
 use crate::{
@@ -17,10 +17,12 @@ impl Leading {
     /// Adds the progress and the throttled GPUs of an allocation's live tasks to a response.
     pub(crate) fn add_condition(&self, allocation: &Allocation, tasks: &mut [v1::Task]) {
         let now_ms = boot_ms();
-        for (task, own) in
-            tasks.iter_mut().zip(&allocation.tasks).filter(|(_, own)| own.phase.live())
+        for (task, (rank, own)) in tasks
+            .iter_mut()
+            .zip((0..).zip(&allocation.tasks))
+            .filter(|(_, (_, own))| own.phase.live())
         {
-            task.no_progress_ms = lock(&self.progress).quiet_ms(allocation.id, task.rank, now_ms);
+            task.no_progress_ms = lock(&self.progress).quiet_ms(allocation.id, rank, now_ms);
             if let Some(connection) = self.sessions.get(own.node) {
                 task.throttled_gpus.clone_from(&lock(&connection.observed).throttled_gpus);
                 task.throttled_gpus.retain(|one| task.gpus.contains(&one.gpu));
@@ -30,12 +32,14 @@ impl Leading {
 
     /// Adds the latest measurements to the running steps among `steps`.
     pub(crate) fn add_step_usage(&self, view: &Cluster, job: &Job, steps: &mut [v1::Step]) {
-        let allocation = view.allocation_of(job.id, job.attempt);
-        let Some(allocation) = allocation.filter(|_| view.steps_of(job.id).next().is_some()) else {
+        let workers = view.workers_of(job.id, job.attempt);
+        let Some(workers) = workers.filter(|_| view.steps_of(job.id).next().is_some()) else {
             return;
         };
         let mut by_session: BTreeMap<u128, StepUsage> = BTreeMap::new();
-        for (rank, task) in (0..).zip(&allocation.tasks).filter(|(_, task)| task.phase.live()) {
+        for (in_job, Worker { allocation, rank, task }) in
+            workers.all().filter(|(_, worker)| worker.task.phase.live())
+        {
             let Some(connection) = self.sessions.get(task.node) else { continue };
             let observed = lock(&connection.observed);
             let own = observed
@@ -44,7 +48,7 @@ impl Leading {
                 .find(|one| (one.allocation, one.rank) == (allocation.id, rank));
             for (session, usage) in own.iter().flat_map(|own| own.steps.iter()) {
                 let sum = by_session.entry(*session).or_default();
-                *sum = sum.and(*usage);
+                *sum = sum.and(usage.on_worker(in_job));
             }
         }
         for answer in steps {

@@ -112,7 +112,11 @@ impl History {
 
     fn wants(&self, job: &Job) -> bool {
         job.state.ended()
-            && if self.asked.tasks { job.array.is_none() } else { job.task_of.is_none() }
+            && if self.asked.tasks {
+                job.array.is_none() && !job.spec.is_member()
+            } else {
+                job.task_of.is_none()
+            }
             && job.ended_ms.unwrap_or(0) >= self.asked.since_ms
             && (self.asked.tenant.is_empty() || job.spec.is_listed_under(&self.asked.tenant))
             && is(&self.asked.queue, &job.spec.queue)

@@ -1,7 +1,7 @@
 //! Locates a job's logs. Each worker has one log, on the node where it runs or ran.
 
 use rowen_api::v1;
-use rowen_state::{AttemptNodes, Cluster, Job, NodeId, StepId, codec};
+use rowen_state::{AttemptNodes, Cluster, Job, JobStep, NodeId, StepId, codec};
 use tonic::Status;
 
 use super::tenant::Seen;
@@ -20,6 +20,32 @@ pub(super) fn sources(
     job: &Job,
     request: &v1::ReadLogsRequest,
 ) -> Result<Vec<Source>, Status> {
+    let (attempt, step) = attempt_and_step(server, seen, job, request)?;
+    let nodes = nodes(server, seen, job, attempt)?;
+    if request.rank.is_some_and(|rank| rank as usize >= nodes.len()) {
+        return Err(no_such_rank(seen, job, attempt, nodes.len()));
+    }
+    let wanted = (0..).zip(nodes).filter(|(rank, _)| request.rank.is_none_or(|only| only == *rank));
+    let wanted = wanted.filter(|(rank, _)| has_log(job, step.as_ref(), *rank));
+    Ok(wanted
+        .map(|(rank, node)| {
+            Source::new(
+                seen.view,
+                rank,
+                node,
+                read_log(job, (attempt, rank), step.as_ref(), request),
+            )
+        })
+        .collect())
+}
+
+/// Checks a request, and returns the attempt and the step that it selects.
+pub(super) fn attempt_and_step(
+    server: &Server,
+    seen: &Seen<'_>,
+    job: &Job,
+    request: &v1::ReadLogsRequest,
+) -> Result<(u32, Option<JobStep>), Status> {
     let view = seen.view;
     check_stream(&request.stream)?;
     if let Some(index) = job.array.as_ref().and_then(|array| array.spec.indexes().next()) {
@@ -49,51 +75,61 @@ pub(super) fn sources(
     });
     let step = step.transpose()?;
     let attempt = step.as_ref().map_or(attempt, |step| step.attempt);
-    let nodes = nodes(server, seen, job, attempt)?;
-    if request.rank.is_some_and(|rank| rank as usize >= nodes.len()) {
-        let workers = nodes.len();
-        return Err(Status::not_found(format!(
-            "rank: attempt {attempt} of job {} had {workers} workers; ranks start at 0",
-            seen.label(job)
-        )));
-    }
-    let wanted = (0..).zip(nodes).filter(|(rank, _)| request.rank.is_none_or(|only| only == *rank));
-    let has_log = |rank: u32| {
-        step.as_ref().map_or(rank == 0 || !job.spec.runs_once(), |step| step.part(rank).is_some())
-    };
-    let wanted = wanted.filter(|(rank, _)| has_log(*rank));
-    let source = |(rank, node): (u32, NodeId)| {
-        let log = v1::ReadLog {
-            read: 0, // set when the agent is asked
-            owner: Some(v1::Owner {
-                kind: v1::OwnerKind::Job.into(),
-                id: job.id.0,
-                name: job.spec.name.clone(),
-                part: attempt.into(),
-            }),
-            rank,
-            tenant: job.spec.tenant.clone(),
-            stream: request.stream.clone(),
-            follow: request.follow && !job.state.ended(),
-            tail_lines: request.tail_lines,
-            pieces: request.pieces,
-            gaps: request.gaps,
-            session: step
-                .iter()
-                .map(|step| crate::convert::session_to_proto(step.spec.session))
-                .collect(),
-        };
-        Source::new(view, rank, node, log)
-    };
-    Ok(wanted.map(source).collect())
-}
-
-/// The node on which each worker of an attempt runs or ran, by rank.
-fn nodes(server: &Server, seen: &Seen<'_>, job: &Job, attempt: u32) -> Result<Vec<NodeId>, Status> {
     if attempt > job.attempt {
         let what = format!("attempt: job {} has had {} attempts", seen.label(job), job.attempt);
         return Err(Status::not_found(what));
     }
+    Ok((attempt, step))
+}
+
+pub(super) fn no_such_rank(seen: &Seen<'_>, job: &Job, attempt: u32, workers: usize) -> Status {
+    Status::not_found(format!(
+        "rank: attempt {attempt} of job {} had {workers} workers; ranks start at 0",
+        seen.label(job)
+    ))
+}
+
+/// Whether the worker with this rank in the job runs the job's command or the step.
+pub(super) fn has_log(job: &Job, step: Option<&JobStep>, rank: u32) -> bool {
+    step.map_or(rank == 0 || !job.spec.runs_once(), |step| step.part(rank).is_some())
+}
+
+/// The request to the agent of one worker of a gang.
+pub(super) fn read_log(
+    gang: &Job,
+    (attempt, rank): (u32, u32),
+    step: Option<&JobStep>,
+    request: &v1::ReadLogsRequest,
+) -> v1::ReadLog {
+    v1::ReadLog {
+        read: 0, // It is set when the request is sent.
+        owner: Some(v1::Owner {
+            kind: v1::OwnerKind::Job.into(),
+            id: gang.id.0,
+            name: gang.spec.name.clone(),
+            part: attempt.into(),
+        }),
+        rank,
+        tenant: gang.spec.tenant.clone(),
+        stream: request.stream.clone(),
+        follow: request.follow && !gang.state.ended(),
+        tail_lines: request.tail_lines,
+        pieces: request.pieces,
+        gaps: request.gaps,
+        session: step
+            .iter()
+            .map(|step| crate::convert::session_to_proto(step.spec.session))
+            .collect(),
+    }
+}
+
+/// The node on which each worker of an attempt runs or ran, by rank.
+pub(super) fn nodes(
+    server: &Server,
+    seen: &Seen<'_>,
+    job: &Job,
+    attempt: u32,
+) -> Result<Vec<NodeId>, Status> {
     if attempt < job.attempt {
         let key = Cluster::attempt_key(job.id, attempt);
         let found = server.replica.archive().get(&key).map_err(archive_status)?;

@@ -4,7 +4,7 @@
 use rowen_api::v1;
 use rowen_raft::Archive;
 use rowen_state::{
-    Cluster, Job, JobEvent, JobId, JobStep, StepId,
+    Cluster, Job, JobEvent, JobId, JobStep, MemberIndex, StepId,
     codec::{self, Stored},
 };
 use tonic::Status;
@@ -15,7 +15,7 @@ use crate::{auth::rights::Kind, convert, services::shared::archive_status};
 /// How many lines of a job's story `GetJob` sends. They are the newest.
 const STORY_LINES: usize = 100;
 
-/// The job that a caller asks for. `text` is its number, `ARRAY_INDEX`, or a name that only one live job has. Tenants have numbers of
+/// The job that a caller asks for. `text` is its number, `ARRAY_INDEX`, `JOB_ROLE_REPLICA`, or a name that only one live job has. Tenants have numbers of
 /// their own for their jobs.
 pub(crate) fn find(archive: &Archive, seen: &Seen<'_>, text: &str) -> Result<Job, Status> {
     check_id(text)?;
@@ -34,6 +34,12 @@ pub(crate) fn find(archive: &Archive, seen: &Seen<'_>, text: &str) -> Result<Job
         && let Some(array) = find(archive, seen, number).ok().filter(|job| job.array.is_some())
     {
         return task(archive, view, &array, index)?.ok_or_else(|| no_job(text));
+    }
+    if let Some((number, replica)) = text.split_once('_')
+        && number.parse::<u64>().is_ok()
+        && let Some(job) = find(archive, seen, number).ok().filter(|job| job.members.is_some())
+    {
+        return member(archive, seen, &job, replica);
     }
     let named = view
         .jobs()
@@ -55,6 +61,23 @@ pub(crate) fn find(archive: &Archive, seen: &Seen<'_>, text: &str) -> Result<Job
         }
         _ => only(text, &named),
     }
+}
+
+/// The member that `name` identifies as `ROLE_NUMBER`, or as `ROLE` for the first replica.
+fn member(archive: &Archive, seen: &Seen<'_>, job: &Job, name: &str) -> Result<Job, Status> {
+    let (role, replica) = name.split_once('_').unwrap_or((name, "0"));
+    let role = job.spec.roles().and_then(|roles| roles.position(role));
+    let index = role
+        .zip(replica.parse().ok())
+        .and_then(|(role, replica)| MemberIndex { role, replica }.index());
+    let member = index.and_then(|index| job.members.as_ref()?.all.get(&index));
+    let row = member.map(|member| known(archive, seen.view, member.id)).transpose()?.flatten();
+    row.ok_or_else(|| {
+        let number = seen.number(job);
+        Status::not_found(format!(
+            "job {number} has no replica {name:.64}; run `rowen job replicas {number}` to list them"
+        ))
+    })
 }
 
 /// Rejects an empty ID, which usually comes from an unset variable.

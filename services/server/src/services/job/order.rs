@@ -1,9 +1,9 @@
 //! The orders in which `ListJobs` can return jobs.
 
-use std::cmp::Reverse;
+use std::{cmp::Reverse, collections::BTreeMap};
 
 use rowen_api::v1::JobOrder;
-use rowen_state::{Cluster, Job, JobId, Owner};
+use rowen_state::{Cluster, Job, JobId};
 
 /// The jobs in an order. The orders by ID continue after `cursor`, unless it is 0. Jobs that are not among the sorted
 /// `candidates` may be omitted.
@@ -41,13 +41,13 @@ fn all_jobs(
         JobOrder::Newest => Box::new(view.jobs().values_before(cursor).rev()),
         JobOrder::Queue => Box::new(view.queue()),
         JobOrder::Largest => {
-            let gangs = view.allocations().values().filter_map(|one| match one.owner {
-                Owner::Gang { job, .. } => {
-                    Some((Reverse(one.tasks.len() * one.resources.gpus as usize), job))
-                }
-                Owner::Instance { .. } => None,
-            });
-            let mut gangs: Vec<_> = gangs.collect();
+            let mut gpus: BTreeMap<JobId, usize> = BTreeMap::new();
+            for one in view.allocations().values() {
+                let Some((job, _)) = view.job_of_gang(one) else { continue };
+                *gpus.entry(job.id).or_default() += one.tasks.len() * one.resources.gpus as usize;
+            }
+            let mut gangs: Vec<_> =
+                gpus.into_iter().map(|(job, gpus)| (Reverse(gpus), job)).collect();
             gangs.sort_unstable();
             Box::new(gangs.into_iter().filter_map(|(_, job)| view.jobs().get(job)))
         }

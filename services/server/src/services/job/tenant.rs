@@ -35,13 +35,13 @@ impl Seen<'_> {
         if self.principal.tenant().is_some() { job.number } else { job.id.0 }
     }
 
-    /// What the caller calls a job: its number, or `12_3` for a task of an array.
+    /// What the caller calls a job: its number, `12_3` for an array task, or `12_train_3` for a replica.
     pub(crate) fn label(&self, job: &Job) -> String {
-        match job.task_of {
-            Some(task) if self.principal.tenant().is_some() => {
-                format!("{}_{}", task.number, task.index)
+        match job.task_of.zip(job.part_name()) {
+            Some((task, part)) if self.principal.tenant().is_some() => {
+                format!("{}_{part}", task.number)
             }
-            Some(task) => format!("{}_{}", task.array.0, task.index),
+            Some((task, part)) => format!("{}_{part}", task.array.0),
             None => self.number(job).to_string(),
         }
     }
@@ -66,16 +66,23 @@ impl Seen<'_> {
         let mut answer = convert::job_to_proto(self.view, job, self.words());
         (answer.id, answer.index) = (self.number(job), self.index(answer.index));
         answer.user = self.submitter(job).to_owned();
-        if let (Some(told), Some(task), Some(_)) =
-            (answer.task_of.as_mut(), job.task_of, self.principal.tenant())
-        {
-            told.array = task.number;
+        if let Some(task) = job.task_of.filter(|_| self.principal.tenant().is_some()) {
+            answer.task_of.iter_mut().for_each(|of| of.array = task.number);
+            answer.replica_of.iter_mut().for_each(|of| of.job = task.number);
         }
         answer.person = self.view.user_of_job(job).name;
         if let Some(spec) = answer.spec.as_mut()
             && !self.principal.may(self.view, Deed::SeeEnv, job)
         {
-            spec.env.values_mut().for_each(|value| HIDDEN.clone_into(value));
+            let of_roles = spec
+                .roles
+                .iter_mut()
+                .flat_map(|role| &mut role.replica)
+                .map(|replica| &mut replica.env);
+            of_roles
+                .chain([&mut spec.env])
+                .flat_map(|env| env.values_mut())
+                .for_each(|value| HIDDEN.clone_into(value));
             if let Some(address) = spec.slurm.get_mut(rowen_state::MAIL_USER) {
                 HIDDEN.clone_into(address);
             }
@@ -85,7 +92,9 @@ impl Seen<'_> {
 
     /// The job's outline if it has one, and otherwise the whole job.
     pub(super) fn outline(&self, job: &Job) -> v1::Job {
-        let Some(mut answer) = convert::job_outline(self.view, job, self.words()) else { return self.job(job) };
+        let Some(mut answer) = convert::job_outline(self.view, job, self.words()) else {
+            return self.job(job);
+        };
         (answer.id, answer.person) = (self.number(job), self.view.user_of_job(job).name);
         answer
     }
@@ -124,9 +133,18 @@ impl Seen<'_> {
 }
 
 /// Whether the caller is a buyer who would not pay for a job in the queue. A buyer can still use its tenant's queues.
-pub(super) fn is_closed_to_buyer(view: &Cluster, principal: &Principal, tenant: &str, queue: &str) -> bool {
-    let is_hourly = view.market().rules.queue.as_deref() == Some(queue) && view.buyer_named(tenant).is_some();
-    is_buyer(view, principal) && queue != LEASED_QUEUE && !is_hourly && view.tenant_of_queue(queue).is_none_or(|owner| owner != tenant)
+pub(super) fn is_closed_to_buyer(
+    view: &Cluster,
+    principal: &Principal,
+    tenant: &str,
+    queue: &str,
+) -> bool {
+    let is_hourly =
+        view.market().rules.queue.as_deref() == Some(queue) && view.buyer_named(tenant).is_some();
+    is_buyer(view, principal)
+        && queue != LEASED_QUEUE
+        && !is_hourly
+        && view.tenant_of_queue(queue).is_none_or(|owner| owner != tenant)
 }
 
 /// A token with the role `buyer` counts even before its tenant may buy anything.

@@ -4,8 +4,8 @@ use std::sync::Arc;
 
 use rowen_api::v1::{self, open_session::Start, session_spec::Kind};
 use rowen_state::{
-    Allocation, Cluster, Command, Job, JobId, JobKind, Liveness, Reply, StepCommand, StepId,
-    Witnessed,
+    Cluster, Command, Job, JobId, JobKind, Liveness, Reply, StepCommand, StepId, Witnessed, Worker,
+    Workers,
 };
 use tonic::Status;
 
@@ -62,18 +62,34 @@ pub(super) fn find(
 pub(super) async fn admit(
     server: Arc<Server>,
     principal: Principal,
-    open: v1::OpenSession,
+    mut open: v1::OpenSession,
 ) -> Result<Entry, Status> {
     let session = convert::session_from_proto(&open.session)
         .ok_or_else(|| Status::invalid_argument("session: must have 32 hexadecimal digits"))?;
     let view = server.read().await?;
     let seen = Seen { view: &view, principal: &principal };
-    let job = find(
+    let mut job = find(
         &server,
         &seen,
         open.resume.as_ref().map_or(&open.job, |opened| &opened.job),
         Deed::Enter,
     )?;
+    // All steps belong to the whole job, so that they can divide its resources.
+    if let Some(Start::Step(request)) = open.start.as_mut().filter(|_| job.spec.is_member()) {
+        let own =
+            view.allocation_of(job.id, job.attempt).ok_or_else(|| not_running(&seen, &job))?;
+        let (whole, first) = view.job_of_gang(own).ok_or_else(|| not_running(&seen, &job))?;
+        let is_selected = |rank: &u32| request.ranks.is_empty() || request.ranks.contains(rank);
+        request.ranks =
+            (0..own.tasks.len() as u32).filter(is_selected).map(|rank| first + rank).collect();
+        if request.ranks.is_empty() {
+            return Err(Status::invalid_argument(format!(
+                "rank: the replica has ranks 0 to {}",
+                own.tasks.len() - 1
+            )));
+        }
+        job = whole.clone();
+    }
     let is_new = open.resume.is_none();
     let mut opened = open.resume.unwrap_or_else(|| v1::SessionOpened {
         job: seen.label(&job),
@@ -81,20 +97,11 @@ pub(super) async fn admit(
         ..Default::default()
     });
     let mut step = opened.step.take().map(|step| step.number);
-    let allocation = || {
-        let why = || {
-            format!(
-                "job {} is not running: {}",
-                seen.label(&job),
-                seen.words().reason(&job).sentence
-            )
-        };
-        view.allocation_of(job.id, job.attempt).ok_or_else(|| Status::failed_precondition(why()))
-    };
+    let all = || view.workers_of(job.id, job.attempt).ok_or_else(|| not_running(&seen, &job));
     let start = match open.start {
         Some(Start::Step(request)) if is_new => {
-            let spec = convert::step_spec(&view, &job, allocation()?, session, &request)
-                .map_err(invalid)?;
+            let spec =
+                convert::step_spec(&view, &job, all()?, session, &request).map_err(invalid)?;
             let start = StepCommand::Start { job: job.id, attempt: job.attempt, spec };
             let done = server.propose(&principal, None, Command::Step(start)).await?;
             let Reply::Count(number) = done.reply else {
@@ -122,7 +129,7 @@ pub(super) async fn admit(
     };
     if let Some((what, _)) = &start {
         if is_new {
-            opened.workers = workers(&view, allocation()?, &open.ranks)?;
+            opened.workers = workers(&view, all()?, &open.ranks)?;
         }
         let purpose = if open.purpose.is_empty() {
             String::new()
@@ -133,7 +140,9 @@ pub(super) async fn admit(
         let line = Witnessed { who: principal.to_string(), what, outcome: "done".into(), times: 1 };
         server.propose(&Principal::own("leader"), None, Command::Witness(vec![line])).await?;
     }
-    if opened.workers.len() > job.spec.workers as usize {
+    if opened.workers.len() > all().map_or(0, Workers::ranks).max(job.spec.workers) as usize
+        && (job.members.is_none() || all().is_ok())
+    {
         return Err(Status::invalid_argument("resume: has more workers than the job"));
     }
     let workers = opened.workers.len() as u32;
@@ -143,20 +152,31 @@ pub(super) async fn admit(
     Ok(Entry { server, principal, session, job: job.id, step, start, opened })
 }
 
+fn not_running(seen: &Seen<'_>, job: &Job) -> Status {
+    let (label, reason) = (seen.label(job), seen.words().reason(job).sentence);
+    Status::failed_precondition(format!("job {label} is not running: {reason}"))
+}
+
 /// The workers with these ranks, or all live workers.
 fn workers(
     view: &Cluster,
-    allocation: &Allocation,
+    all: Workers<'_>,
     ranks: &[u32],
 ) -> Result<Vec<v1::SessionWorker>, Status> {
-    let live =
-        (0..).zip(&allocation.tasks).filter(|(_, task)| task.phase.live()).map(|(rank, _)| rank);
+    let live = all.all().filter(|(_, worker)| worker.task.phase.live()).map(|(rank, _)| rank);
     let ranks: std::collections::BTreeSet<u32> =
         if ranks.is_empty() { live.collect() } else { ranks.iter().copied().collect() };
     let worker = |rank: u32| {
-        let last = allocation.tasks.len() - 1;
-        let task = allocation.tasks.get(rank as usize).ok_or_else(|| {
-            Status::invalid_argument(format!("rank: the job has ranks 0 to {last}"))
+        if rank >= all.ranks() {
+            return Err(Status::invalid_argument(format!(
+                "rank: the job has ranks 0 to {}",
+                all.ranks().saturating_sub(1)
+            )));
+        }
+        let Worker { task, .. } = all.get(rank).ok_or_else(|| {
+            Status::failed_precondition(format!(
+                "the replica of worker {rank} is not running; see `rowen job replicas`"
+            ))
         })?;
         let node = view.nodes().get(task.node).filter(|_| task.phase.live());
         let node = node.ok_or_else(|| {

@@ -5,7 +5,7 @@ use std::{sync::Mutex, time::Duration};
 use rowen_api::v1::{
     self, BridgeMessage, Frame, bridge_message::Kind, enter_response, frame::Body, server_message,
 };
-use rowen_state::{NodeId, Words};
+use rowen_state::{AllocationId, NodeId, Words};
 use tokio::{
     sync::mpsc,
     time::{Instant, sleep, timeout},
@@ -40,9 +40,9 @@ impl Worker {
                 kind: Some(enter_response::Kind::Frame(Frame { rank, ..frame })),
             }))
         };
-        let (mut is_over, mut since) = (false, Instant::now());
+        let (mut is_over, mut since, mut first) = (false, Instant::now(), None);
         while !is_over {
-            let (node, target) = match target(entry, rank) {
+            let (node, target) = match target(entry, rank, &mut first) {
                 Ok(found) => found,
                 Err(why) => {
                     return drop(
@@ -66,13 +66,20 @@ impl Worker {
     }
 }
 
-/// The worker's node and task, or why the session cannot continue there.
-fn target(entry: &Entry, rank: u32) -> Result<(NodeId, v1::BridgeTarget), String> {
+/// The worker's node and task, or why the session cannot continue there. `first` is the result of the first call.
+fn target(
+    entry: &Entry,
+    rank: u32,
+    first: &mut Option<AllocationId>,
+) -> Result<(NodeId, v1::BridgeTarget), String> {
     let view = entry.server.view();
-    let allocation = view.allocation_of(entry.job, entry.opened.attempt);
-    let task =
-        allocation.and_then(|own| own.tasks.get(rank as usize)).filter(|task| task.phase.live());
-    let Some((allocation, task)) = allocation.zip(task) else {
+    let worker = view.workers_of(entry.job, entry.opened.attempt).and_then(|all| all.get(rank));
+    // A replica can restart within the attempt of its job.
+    let worker = worker.filter(|worker| {
+        worker.task.phase.live()
+            && *first.get_or_insert(worker.allocation.id) == worker.allocation.id
+    });
+    let Some(rowen_state::Worker { allocation, rank, task }) = worker else {
         let job = lookup::known(entry.server.replica.archive(), &view, entry.job).ok().flatten();
         // The reason of a job that restarts already describes its next attempt.
         let job = job.filter(|job| job.state.ended());

@@ -42,7 +42,10 @@ impl Message {
             ("SLURM_JOB_MAIL_TYPE", kind.to_owned()),
             ("SLURM_JOB_NAME", name.clone()),
             ("SLURM_JOB_NODELIST", nodes(view, job)),
-            ("SLURM_JOB_NUM_NODES", job.spec.workers.to_string()),
+            (
+                "SLURM_JOB_NUM_NODES",
+                job.spec.roles().map_or(job.spec.workers, rowen_state::Roles::workers).to_string(),
+            ),
             ("SLURM_JOB_PARTITION", job.spec.queue.clone()),
             ("SLURM_JOB_RESTART_COUNT", mail.attempt.saturating_sub(1).to_string()),
             ("SLURM_JOB_STATE", state.to_owned()),

@@ -1,0 +1,25 @@
+# A Ray cluster whose head has no GPU. The job ends with the program on the head.
+name: ray
+until: head
+notice: 10s
+env:
+  PYTHON: python3
+  RAY_USAGE_STATS_ENABLED: 0
+roles:
+  - name: head
+    resources: {gpus: 0}
+    readiness: {tcp: true}
+    command: |
+      "$PYTHON" -m ray.scripts.scripts start --head --node-ip-address "$MASTER_ADDR" --port "$ROWEN_PORT" \
+        --num-cpus 0 --num-gpus 0 --include-dashboard false --object-store-memory 100000000 \
+        --min-worker-port 0 --max-worker-port 0 &&
+      exec "$PYTHON" examples/roles/ray_tasks.py
+  - name: worker
+    after: head
+    replicas: 2
+    max_replicas: 3
+    resources: {gpus: 1}
+    command: |
+      exec "$PYTHON" -m ray.scripts.scripts start --block --node-ip-address "$MASTER_ADDR" \
+        --address "$ROWEN_ROLE_HEAD_ADDR:$ROWEN_ROLE_HEAD_PORT" --num-cpus 1 --num-gpus 1 --object-store-memory 100000000 \
+        --min-worker-port 0 --max-worker-port 0

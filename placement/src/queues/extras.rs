@@ -1,0 +1,58 @@
+//! Applies the queues' limits to extra replicas, whose GPUs count only here and in fair share.
+
+use std::collections::BTreeMap;
+
+use rowen_state::{Cluster, JobSpec, ModelGpus, QueueId, of_model};
+
+use super::Queues;
+
+/// The GPUs of the extra replicas that are stopping, for each queue and for each of its users.
+#[derive(Default)]
+pub(crate) struct Leaving(BTreeMap<QueueId, (ModelGpus, BTreeMap<String, u64>)>);
+
+impl Leaving {
+    pub(crate) fn add(&mut self, view: &Cluster, spec: &JobSpec, gpus: &ModelGpus) {
+        for queue in view.queue_line(&spec.queue) {
+            let (all, users) = self.0.entry(queue.id).or_default();
+            gpus.iter().for_each(|(model, count)| *all.entry(model.clone()).or_default() += count);
+            *users.entry(spec.user.clone()).or_default() += of_model(gpus, "");
+        }
+    }
+}
+
+impl Queues<'_> {
+    /// Whether an extra replica that has `gpus` counts toward a limit that is exceeded even without `leaving`.
+    pub(crate) fn has_too_many_extras(
+        &self,
+        spec: &JobSpec,
+        gpus: &ModelGpus,
+        leaving: &Leaving,
+    ) -> bool {
+        self.exceeds(spec, gpus, &ModelGpus::new(), leaving)
+    }
+
+    /// Whether the limits allow one more extra replica with these GPUs.
+    pub(crate) fn allows_extra(&self, spec: &JobSpec, gpus: &ModelGpus) -> bool {
+        !self.exceeds(spec, gpus, gpus, &Leaving::default())
+    }
+
+    fn exceeds(
+        &self,
+        spec: &JobSpec,
+        gpus: &ModelGpus,
+        new: &ModelGpus,
+        leaving: &Leaving,
+    ) -> bool {
+        self.view.queue_line(&spec.queue).into_iter().any(|queue| {
+            let gone = leaving.0.get(&queue.id);
+            let more = |model: &str| {
+                (self.given(queue, model) + of_model(new, model)) as i64
+                    - gone.map_or(0, |(all, _)| of_model(all, model)) as i64
+            };
+            let of_user = gone.and_then(|(_, users)| users.get(&spec.user)).copied().unwrap_or(0);
+            let of_user =
+                (self.given_to(queue, &spec.user) + of_model(new, "")) as i64 - of_user as i64;
+            queue.limit_with_extras(&spec.user, gpus, more, of_user).is_some()
+        })
+    }
+}

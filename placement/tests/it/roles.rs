@@ -1,0 +1,355 @@
+//! Tests jobs with roles: how they start, finish and restart, and how their extra replicas yield.
+
+use rowen_state::{
+    Cluster, Command, FillerSpec, Job, JobChange, JobId, JobRole, JobSpec, JobState, MemberIndex,
+    QueueSpec, Quota, ReplicaRange, ReservationSpec, Resources, Roles, Settings, StepCommand,
+    StepSpec,
+};
+use rowen_topology::Level;
+
+use crate::world::{World, filler, gang};
+
+const HOUR_MS: u64 = 3_600_000;
+
+fn role(name: &str, workers: u32, gpus: u32) -> JobRole {
+    let resources = Resources { gpus, ..Resources::default() };
+    JobRole {
+        name: name.into(),
+        min: 1,
+        max: 1,
+        must_finish: true,
+        workers,
+        processes_per_worker: 1,
+        resources,
+        ..JobRole::default()
+    }
+}
+
+fn replicas(min: u32, max: u32, gpus: u32) -> JobRole {
+    JobRole { min, max, restarts_alone: true, restarts: 2, ..role("train", 1, gpus) }
+}
+
+fn job(all: impl IntoIterator<Item = JobRole>) -> JobSpec {
+    let mut spec = gang(1, 1, None);
+    *spec.control.roles =
+        Some(Roles { all: all.into_iter().collect(), below_min_ms: 600_000 }.into());
+    spec
+}
+
+impl World {
+    /// A replica without GPUs needs a port in addition to those that are kept for the node's GPUs.
+    fn with_ports(drawing: &str) -> World {
+        let mut world = World { ports: 16, ..World::new(drawing) };
+        for node in world.cluster.nodes().iter().map(|(id, _)| id).collect::<Vec<_>>() {
+            world.node_up(node, rowen_state::GpuMask::first(64));
+        }
+        world
+    }
+
+    fn member(&self, job: JobId, role: usize, replica: u32) -> &Job {
+        self.cluster.task_of(job, MemberIndex { role, replica }.index().unwrap()).unwrap()
+    }
+
+    fn shown(&self, id: JobId) -> JobState {
+        self.cluster.shown_state(self.job(id))
+    }
+
+    /// The GPUs of the members that are not stopping.
+    fn gpus_of(&self, job: JobId) -> u64 {
+        self.cluster
+            .tasks_of(job)
+            .filter(|row| row.allocation.is_some() && row.stopping.is_none())
+            .map(|row| row.spec.gpus())
+            .sum()
+    }
+
+    fn after(&mut self, ms: u64) {
+        self.now_ms += ms;
+        self.apply(Command::Tick);
+        (0..3).for_each(|_| self.run());
+    }
+
+    fn set_replicas(&mut self, job: JobId, min: u32, max: u32) {
+        let replicas = Some(Box::new(ReplicaRange { role: "train".into(), min, max })).into();
+        self.change(job, None, JobChange::Set(Settings { replicas, ..Settings::default() }))
+            .unwrap();
+        self.after(0);
+    }
+}
+
+#[test]
+fn roles_receive_exactly_their_gpus_together_or_not_at_all() {
+    let mut world = World::with_ports("block a: n[1-2] x8");
+    let other = world.submit(gang(1, 7, None));
+    world.run();
+    let id =
+        world.submit(job([role("a", 1, 8), role("b", 1, 1), role("c", 1, 1), role("d", 1, 0)]));
+    world.run();
+    assert_eq!(
+        (world.shown(id), world.cluster.allocations().len()),
+        (JobState::Queued, 1),
+        "{}",
+        world.said(id)
+    );
+    world.finish(other, 0);
+    world.run();
+    assert_eq!(
+        (world.shown(id), world.gpus_of(id), world.cluster.allocations().len()),
+        (JobState::Running, 10, 4)
+    );
+}
+
+#[test]
+fn the_job_waits_for_its_slowest_victim() {
+    let mut world = World::with_ports("block a: n[1-2] x8");
+    world.deploy(filler("chat", 8, 1));
+    world.run();
+    let id = world.submit(job([role("head", 1, 0), role("a", 1, 8), role("b", 1, 4)]));
+    world.settle();
+    assert_eq!((world.shown(id), world.gpus_of(id)), (JobState::Holding, 0));
+    world.agents();
+    assert_eq!((world.shown(id), world.gpus_of(id)), (JobState::Starting, 12));
+}
+
+#[test]
+fn the_constraint_of_the_job_covers_all_roles_and_later_replicas() {
+    let mut world = World::with_ports("block a: a[1-2] x8\nblock b: b[1-3] x8");
+    let id = world.submit(JobSpec {
+        required: Some(Level::Block),
+        ..job([role("head", 1, 8), replicas(2, 4, 4)])
+    });
+    world.after(0);
+    assert_eq!(world.gpus_of(id), 16, "{}", world.picture());
+    let never = world.submit(JobSpec {
+        required: Some(Level::Block),
+        ..job([role("a", 2, 8), role("b", 2, 8)])
+    });
+    world.run();
+    assert_eq!(world.code(never), "too_large");
+}
+
+#[test]
+fn a_role_is_launched_when_the_one_before_it_is_ready() {
+    let mut world = World::with_ports("block a: n1 x8");
+    let id = world.submit(job([
+        role("head", 1, 0),
+        JobRole { after: vec!["head".into()], ..role("train", 1, 8) },
+    ]));
+    world.settle();
+    let is_deferred = |world: &World| {
+        *world.cluster.allocation_of(world.member(id, 1, 0).id, 1).unwrap().service.is_deferred
+    };
+    assert!(is_deferred(&world) && world.gpus_of(id) == 8);
+    let head = world.member(id, 0, 0).allocation.unwrap();
+    let reports =
+        world.task_reports(|own, _| (own.id == head).then_some(rowen_state::TaskPhase::Running));
+    world.apply(Command::Report(reports));
+    assert!(!is_deferred(&world));
+}
+
+#[test]
+fn the_job_completes_with_the_roles_that_must_finish() {
+    let mut world = World::with_ports("block a: n1 x8");
+    let id = world
+        .submit(job([JobRole { must_finish: false, ..role("head", 1, 0) }, role("train", 2, 2)]));
+    world.run();
+    world.finish(world.member(id, 1, 0).id, 0);
+    assert_eq!(world.shown(id), JobState::Stopping);
+    world.run();
+    assert_eq!(
+        (world.shown(id), world.job(id).exit_code, world.cluster.jobs().len()),
+        (JobState::Completed, 0, 1)
+    );
+}
+
+#[test]
+fn a_failure_restarts_the_replica_or_the_job() {
+    let mut world = World::with_ports("block a: n1 x8");
+    let id = world.submit(JobSpec { restarts: 1, ..job([role("head", 1, 0), replicas(2, 2, 4)]) });
+    world.run();
+    let attempts = |world: &World| {
+        [world.job(id), world.member(id, 0, 0), world.member(id, 1, 0), world.member(id, 1, 1)]
+            .map(|row| row.attempt)
+    };
+    world.finish(world.member(id, 1, 1).id, 1);
+    world.after(5_000);
+    assert_eq!(attempts(&world), [1, 1, 1, 2]);
+    world.finish(world.member(id, 0, 0).id, 1);
+    world.after(5_000);
+    assert_eq!(attempts(&world), [2, 2, 2, 3]);
+    world.finish(world.member(id, 0, 0).id, 9);
+    world.after(5_000);
+    assert_eq!((world.shown(id), world.job(id).exit_code), (JobState::Failed, 9));
+    assert!(world.said(id).starts_with("role head: "), "{}", world.said(id));
+}
+
+#[test]
+fn a_job_that_stays_below_its_minimum_is_requeued() {
+    let mut world = World::with_ports("block a: n[1-2] x8");
+    let id = world.submit(job([replicas(2, 2, 8)]));
+    world.run();
+    world.apply(Command::DrainNode { node: world.node("n1"), reason: String::new() });
+    world.after(0);
+    world.after(599_000);
+    assert_eq!((world.shown(id), world.gpus_of(id)), (JobState::Running, 8));
+    world.after(1_000);
+    assert_eq!((world.shown(id), world.gpus_of(id)), (JobState::Queued, 0));
+}
+
+#[test]
+fn extra_replicas_yield_to_any_job_and_return() {
+    let mut world = World::with_ports("block a: n[1-4] x8");
+    let id = world.submit(JobSpec { priority: 9, ..job([replicas(1, 8, 8)]) });
+    world.after(0);
+    assert_eq!(world.gpus_of(id), 32);
+    let other = world.submit(gang(2, 8, None));
+    world.after(0);
+    assert_eq!((world.job(other).state, world.gpus_of(id)), (JobState::Running, 16));
+    world.finish(other, 0);
+    world.after(0);
+    assert_eq!((world.gpus_of(id), world.member(id, 0, 0).attempt), (32, 1));
+    world.set_replicas(id, 2, 3);
+    assert_eq!(world.gpus_of(id), 24);
+    assert!(
+        world
+            .cluster
+            .tasks_of(id)
+            .filter(|row| !row.spec.is_extra())
+            .all(|row| row.state == JobState::Running)
+    );
+    assert_eq!(world.cluster.running_extras().count(), 1);
+}
+
+#[test]
+fn extra_replicas_compete_with_fillers_by_value() {
+    let mut world = World::with_ports("block a: n[1-3] x8");
+    world.deploy(FillerSpec { value_micros: 3_000_000, ..filler("chat", 8, 3) });
+    world.run();
+    let id = world.submit(job([replicas(1, 3, 8)]));
+    for (value_micros, gpus) in [(2_000_000, 8), (9_000_000, 24), (1_000_000, 8)] {
+        world.apply(Command::SetQueue(QueueSpec {
+            replica_value_micros: Some(value_micros).into(),
+            ..QueueSpec::named("default")
+        }));
+        world.after(HOUR_MS);
+        world.after(HOUR_MS);
+        assert_eq!(world.gpus_of(id), gpus, "{value_micros}\n{}", world.picture());
+    }
+}
+
+#[test]
+fn extra_replicas_stay_within_a_limit_and_leave_it_to_other_jobs() {
+    let mut world = World::with_ports("block a: n[1-4] x8");
+    world.apply(Command::SetQueue(QueueSpec {
+        quota: Quota { guarantee_gpus: 0, limit_gpus: Some(16) },
+        ..QueueSpec::named("default")
+    }));
+    let id = world.submit(job([replicas(1, 4, 8)]));
+    world.after(0);
+    assert_eq!(world.gpus_of(id), 16);
+    let other = world.submit(gang(1, 8, None));
+    world.after(0);
+    assert_eq!((world.job(other).state, world.gpus_of(id)), (JobState::Running, 8));
+}
+
+#[test]
+fn replicas_start_until_shortly_before_a_reservation() {
+    let mut world = World::with_ports("block a: n[1-3] x8");
+    world.apply(Command::Reserve(ReservationSpec {
+        name: "work".into(),
+        queue: None,
+        shape: None,
+        nodes: world.cluster.nodes().iter().map(|(id, _)| id).collect(),
+        start_ms: Some(world.now_ms + 10 * HOUR_MS),
+        duration_ms: HOUR_MS,
+        every_ms: None,
+        keep_empty_ms: 0,
+        evicts: false,
+    }));
+    let id = world.submit(JobSpec { time_limit_ms: Some(9 * HOUR_MS), ..job([replicas(2, 2, 8)]) });
+    world.run();
+    world.after(8 * HOUR_MS);
+    world.finish(world.member(id, 0, 0).id, 1);
+    world.after(5_000);
+    assert_eq!(world.gpus_of(id), 16);
+    world.set_replicas(id, 2, 3);
+    assert_eq!(world.gpus_of(id), 24);
+    world.after(HOUR_MS);
+    assert_eq!((world.shown(id), world.code(id)), (JobState::Failed, "time_limit"));
+}
+
+#[test]
+fn a_waiting_job_with_roles_is_not_starved_by_later_ones() {
+    let mut world = World::with_ports("block a: n[1-2] x8");
+    let limited = |spec, hours| JobSpec { time_limit_ms: Some(hours * HOUR_MS), ..spec };
+    world.submit(limited(gang(1, 8, None), 2));
+    world.run();
+    let id = world.submit(job([role("a", 1, 8), role("b", 2, 4)]));
+    let [long, short] = [3, 1].map(|hours| world.submit(limited(gang(1, 8, None), hours)));
+    world.run();
+    assert_eq!([long, short].map(|id| world.job(id).state), [JobState::Queued, JobState::Running]);
+    world.after(2 * HOUR_MS);
+    assert_eq!(world.shown(id), JobState::Running);
+}
+
+#[test]
+fn a_guarantee_covers_all_roles() {
+    let mut world = World::with_ports("block a: n[1-2] x8");
+    world.apply(Command::SetQueue(QueueSpec {
+        quota: Quota { guarantee_gpus: 10, limit_gpus: None },
+        ..QueueSpec::named("team")
+    }));
+    let borrowers = [(); 2].map(|()| world.submit(gang(1, 8, None)));
+    world.run();
+    let id =
+        world.submit(JobSpec { queue: "team".into(), ..job([role("a", 1, 8), role("b", 2, 1)]) });
+    world.after(0);
+    assert_eq!(
+        (world.gpus_of(id), borrowers.map(|id| world.job(id).state)),
+        (10, [JobState::Queued; 2])
+    );
+}
+
+#[test]
+fn a_step_spans_members_and_outlives_one_of_them() {
+    let mut world = World::with_ports("block a: n1 x8");
+    let id = world.submit(job([role("head", 1, 1), replicas(2, 2, 2)]));
+    world.run();
+    let spec = StepSpec { session: 1, tasks: vec![1; 3], ..StepSpec::default() };
+    world.apply(Command::Step(StepCommand::Start { job: id, attempt: 1, spec }));
+    let gpus = |world: &World| -> Vec<u32> {
+        let gangs = world.cluster.workers_of(id, 1).unwrap().gangs();
+        gangs
+            .map(|(_, own)| world.cluster.steps_on(own, 0).map(|(_, part)| part.gpus.count()).sum())
+            .collect()
+    };
+    assert_eq!(gpus(&world), [1, 2, 2]);
+    world.finish(world.member(id, 1, 0).id, 1);
+    world.after(5_000);
+    assert_eq!(gpus(&world), [1, 0, 2]);
+}
+
+#[test]
+fn a_finished_job_keeps_no_variables_and_survives_a_snapshot() {
+    let mut world = World::with_ports("block a: n1 x8");
+    let id = world.submit(job([JobRole {
+        env: [("KEY".into(), "value".into())].into(),
+        ..replicas(1, 3, 4)
+    }]));
+    world.after(0);
+    let restored = Cluster::from_snapshot(&world.cluster.to_snapshot().unwrap()).unwrap();
+    assert_eq!(
+        (restored.state_hash(), restored.verify()),
+        (world.cluster.state_hash(), Vec::new())
+    );
+    world.apply(Command::CancelJob(id));
+    world.run();
+    let value = |world: &World, id| world.job(id).spec.roles().unwrap().all[0].env["KEY"].clone();
+    assert_eq!((world.shown(id), value(&world, id)), (JobState::Cancelled, String::new()));
+    let rowen_state::Reply::Job(again) =
+        world.apply(Command::RerunJob { job: id, part: rowen_state::Rerun::Whole })
+    else {
+        panic!()
+    };
+    assert_eq!(value(&world, again), "value");
+}

@@ -1,0 +1,316 @@
+//! Runs a job with roles. After any member has changed, [`Cluster::advance_members`] derives what follows for the whole
+//! job, within the same log entry.
+
+mod replicas;
+mod start;
+
+use std::collections::BTreeSet;
+
+use crate::{
+    Asker, Cluster, Effect, Job, JobId, JobState, Members, MembersPhase, Moment, Note, Outcome,
+    Replan, RoleWhy, Roles, StopReason, Why,
+};
+
+impl Cluster {
+    pub(super) fn advance_members(&mut self, id: JobId, outcome: &mut Outcome) {
+        match self.members(id).phase {
+            MembersPhase::Waiting => {}
+            MembersPhase::Pending => self.review_pending(id, outcome),
+            MembersPhase::Active => self.review_active(id, outcome),
+            MembersPhase::Stopping => self.review_stopping(id, outcome),
+        }
+        let members = self.members(id);
+        if let Some((state, why)) =
+            members.ending.clone().filter(|_| members.phase == MembersPhase::Waiting)
+        {
+            for member in self.member_ids(id) {
+                self.end_job(member, JobState::Cancelled, why.clone(), outcome);
+            }
+            self.end_job(id, state, why, outcome);
+        }
+    }
+
+    fn review_active(&mut self, id: JobId, outcome: &mut Outcome) {
+        let job = self.jobs.get(id).expect("the job is active");
+        let (spec, members) = (job.spec.clone(), self.members(id));
+        let roles = spec.roles().expect("the job has roles");
+        let is_finished =
+            |role: usize| members.ended(role, JobState::Completed) >= roles.all[role].min;
+        let cause = members
+            .ending
+            .as_ref()
+            .map(|(_, why)| why.clone())
+            .or_else(|| self.interruption(job))
+            .or(job.on_hold.map(Why::OnHold));
+        if let Some(why) = cause {
+            return self.stop_members(id, why, outcome);
+        }
+        let is_complete = match spec.runs_once() {
+            true => members
+                .all
+                .values()
+                .next()
+                .is_some_and(|first| first.end == Some(JobState::Completed)),
+            false => {
+                (0..roles.all.len()).filter(|role| roles.all[*role].must_finish).all(is_finished)
+            }
+        };
+        if is_complete {
+            self.end_members(id, JobState::Completed, Why::Completed);
+            return self.stop_members(id, Why::Completed, outcome);
+        }
+        (0..roles.all.len()).for_each(|role| self.resize_role(id, role, outcome));
+        self.launch_waiting_members(id, roles, outcome);
+        self.watch_minimum(id, roles, outcome);
+    }
+
+    /// Why the whole job must stop, if a member has stopped that cannot restart alone.
+    fn interruption(&self, job: &Job) -> Option<Why> {
+        self.tasks_of(job.id).find_map(|member| {
+            let (Note::Stops(why) | Note::QueuedAgain(why)) = &member.reason else { return None };
+            let restarts_alone = self.role_of(member)?.1.restarts_alone;
+            match why {
+                Why::TimeLimit { .. } => Some(why.clone()),
+                _ if restarts_alone || member.stopping == Some(StopReason::Finished) => None,
+                _ => Some(self.about_member(member, why.clone())),
+            }
+        })
+    }
+
+    /// Names the member that a cause concerns.
+    fn about_member(&self, member: &Job, why: Why) -> Why {
+        match self.role_of(member).zip(member.member_index()) {
+            Some(((_, role), index))
+                if !matches!(why, Why::TimeLimit { .. } | Why::Cancelled { .. }) =>
+            {
+                let replica = (role.max > 1).then_some(index.replica);
+                Why::Roles(RoleWhy::Member { role: role.name.clone(), replica, why: Box::new(why) })
+            }
+            _ => why,
+        }
+    }
+
+    /// Launches the members whose awaited roles have become ready.
+    fn launch_waiting_members(&mut self, id: JobId, roles: &Roles, outcome: &mut Outcome) {
+        for (at, role) in roles.all.iter().enumerate().filter(|(_, role)| !role.after.is_empty()) {
+            let job = self.jobs.get(id).expect("the job is active");
+            let is_ready = |other: usize| {
+                let ready =
+                    self.replicas_of(job, other).filter(|member| self.is_ready(member)).count()
+                        as u32;
+                ready + self.members(id).ended(other, JobState::Completed) >= roles.all[other].min
+            };
+            let own = self
+                .replicas_of(job, at)
+                .filter_map(|member| self.allocations.get(member.allocation?));
+            let deferred: Vec<_> =
+                own.filter(|own| *own.service.is_deferred).map(|own| own.id).collect();
+            if deferred.is_empty()
+                || !role.after.iter().filter_map(|name| roles.position(name)).all(is_ready)
+            {
+                continue;
+            }
+            for allocation in deferred {
+                let own = self.allocations.get_mut(allocation).expect("it was just listed");
+                *own.service.is_deferred = false;
+                outcome.effects.extend(own.tasks.iter().map(|task| Effect::Push(task.node)));
+            }
+        }
+    }
+
+    /// Requeues the job if a role has had too few replicas for too long.
+    fn watch_minimum(&mut self, id: JobId, roles: &Roles, outcome: &mut Outcome) {
+        let (job, members) = (self.jobs.get(id).expect("the job is active"), self.members(id));
+        let lacks = |role: &usize| {
+            let placed = self
+                .replicas_of(job, *role)
+                .filter(|member| matches!(member.state, JobState::Starting | JobState::Running));
+            roles.all[*role].restarts_alone
+                && placed.count() as u32 + members.ended(*role, JobState::Completed)
+                    < roles.all[*role].min
+        };
+        let lacking = (0..roles.all.len()).find(lacks);
+        let since_ms = lacking.map(|_| members.below_min_since_ms.unwrap_or(self.meta.now_ms));
+        if let Some((role, since_ms)) = lacking.zip(since_ms)
+            && self.meta.now_ms >= since_ms + roles.below_min_ms
+        {
+            let why = RoleWhy::BelowMinimum { role: roles.all[role].name.clone() };
+            self.stop_members(id, Why::Roles(why), outcome);
+        } else if since_ms != members.below_min_since_ms {
+            self.members_mut(id).below_min_since_ms = since_ms;
+            self.list_job(id);
+        }
+    }
+
+    /// Ends the job's current attempt. The job is requeued unless its final state is decided.
+    pub(super) fn stop_members(&mut self, id: JobId, why: Why, outcome: &mut Outcome) {
+        self.members_mut(id).below_min_since_ms = None;
+        self.say(id, Note::Stops(why), outcome);
+        self.set_phase(id, MembersPhase::Stopping);
+        self.review_stopping(id, outcome);
+    }
+
+    fn review_stopping(&mut self, id: JobId, outcome: &mut Outcome) {
+        let why = self.jobs.get(id).expect("the job is active").reason.cause();
+        let ending = self.members(id).ending.as_ref().map(|(state, _)| *state);
+        let must_finish = |member: &Job| {
+            !member.spec.runs_once()
+                && self.role_of(member).is_some_and(|(_, role)| role.must_finish)
+        };
+        let finishing: BTreeSet<JobId> = self
+            .tasks_of(id)
+            .filter(|member| member.state.has_gpus() && must_finish(member))
+            .map(|member| member.id)
+            .collect();
+        for member in self.member_ids(id) {
+            self.let_go(member, &why, outcome);
+            match ending {
+                _ if self.jobs.get(member).is_some_and(|row| row.state.waits()) => {
+                    self.park(member, outcome)
+                }
+                Some(JobState::Completed) if finishing.contains(&member) => {
+                    self.let_finish(member, outcome)
+                }
+                // The last replicas may still need the roles that serve them.
+                Some(JobState::Completed) if !finishing.is_empty() => {}
+                Some(JobState::Completed) => self.stop_gang(
+                    member,
+                    StopReason::Finished,
+                    &Why::Roles(RoleWhy::OthersFinished),
+                    outcome,
+                ),
+                Some(_) => self.stop_gang(member, StopReason::Cancelled, &why, outcome),
+                None => self.stop_gang(member, StopReason::Requeued, &why, outcome),
+            }
+        }
+        if self.tasks_of(id).any(|member| member.state.has_gpus()) {
+            return;
+        }
+        // The job waits for the backoff of the member that has failed.
+        let failed =
+            self.tasks_of(id).filter_map(|member| Some((member.retry.clone()?, member.failures)));
+        let failed = failed.max_by_key(|(retry, _)| retry.from_ms);
+        let now_ms = self.meta.now_ms;
+        let job = self.jobs.get_mut(id).expect("the job is active");
+        if let Some((retry, failures)) = failed {
+            (job.retry, job.failures) = (Some(retry), job.failures.max(failures));
+        }
+        if ending.is_none() {
+            job.queued_ms = now_ms;
+            self.say(id, Note::QueuedAgain(why), outcome);
+            self.derived.due.insert(id); // it may be on hold
+            outcome.replan = Replan::All;
+        }
+        self.set_phase(id, MembersPhase::Waiting);
+    }
+
+    /// Stops a replica of a role that has finished. The replica has probably reached the same step as those that have
+    /// completed, so it receives SIGTERM only after half of its grace period.
+    fn let_finish(&mut self, member: JobId, outcome: &mut Outcome) {
+        let Some(own) = self
+            .jobs
+            .get(member)
+            .filter(|row| row.stopping.is_none())
+            .and_then(|row| row.allocation)
+        else {
+            return;
+        };
+        self.stop_gang(member, StopReason::Finished, &Why::Roles(RoleWhy::OthersFinished), outcome);
+        let own = self.allocations.get_mut(own).expect("the member is stopping");
+        if let Some(stop) = own.stop.as_mut() {
+            stop.withdraw_ms = own.notice_ms / 2;
+        }
+    }
+
+    /// Hides a waiting member from the planner until its job starts.
+    fn park(&mut self, member: JobId, outcome: &mut Outcome) {
+        self.block(member, Some(Why::Roles(RoleWhy::AwaitsJob)), outcome);
+    }
+
+    pub(super) fn cancel_members(&mut self, id: JobId, by: Asker, outcome: &mut Outcome) {
+        let phase = self.members(id).phase;
+        let when = if phase == MembersPhase::Waiting { Moment::Waiting } else { Moment::Running };
+        let why = Why::Cancelled { by, when };
+        if phase == MembersPhase::Stopping {
+            self.say(id, Note::Stops(why.clone()), outcome);
+        }
+        self.end_members(id, JobState::Cancelled, why);
+        self.derived.due.insert(id);
+    }
+
+    /// Decides the job's final state. The next call of [`Cluster::advance_members`] stops the members.
+    pub(super) fn end_members(&mut self, id: JobId, state: JobState, why: Why) {
+        self.members_mut(id).ending = Some((state, why));
+    }
+
+    /// Keeps the tasks of a member's attempt that has just ended, because the member's row may not last as long as its job.
+    pub(super) fn keep_last_tasks(&mut self, member: JobId) {
+        let Some(row) = self.jobs.get(member).filter(|row| row.spec.is_member()) else { return };
+        let (task, last) =
+            (row.task_of.expect("it is a member"), (row.attempt, row.last_tasks.clone()));
+        let member =
+            self.members_mut(task.array).all.get_mut(&task.index).expect("each member is listed");
+        (member.last_attempt, member.last_tasks) = last;
+    }
+
+    /// Records that a member has finished. If a required member fails or is canceled, so does its job.
+    pub(super) fn count_member(&mut self, member: &Job) {
+        let Some(task) = member.task_of else { return };
+        let why = self.about_member(member, member.reason.cause());
+        let job = self.jobs.get_mut(task.array).expect("a job outlives its members");
+        let members = job.members.as_mut().expect("the job has roles");
+        members.all.get_mut(&task.index).expect("each member is listed").end = Some(member.state);
+        if member.state != JobState::Completed
+            && !member.spec.is_extra()
+            && members.ending.is_none()
+        {
+            members.ending = Some((member.state, why));
+            (job.exit_code, job.failures) = (member.exit_code, job.failures.max(member.failures));
+        }
+    }
+
+    /// Starts the job's time limit with its first running member. Later members have only the remaining time.
+    pub(super) fn member_is_up(&mut self, member: JobId, outcome: &mut Outcome) {
+        let now_ms = self.meta.now_ms;
+        let Some(id) =
+            self.jobs.get(member).filter(|row| row.member_index().is_some()).map(Job::turn)
+        else {
+            return;
+        };
+        let job = self.jobs.get(id).expect("a job outlives its members");
+        let (since_ms, limit_ms) = (job.running_ms.unwrap_or(now_ms), job.spec.time_limit_ms);
+        if job.running_ms.is_none() && job.phase() == Some(MembersPhase::Active) {
+            self.jobs.get_mut(id).expect("looked up above").running_ms = Some(now_ms);
+            self.say(id, Note::Runs, outcome);
+        }
+        *self.jobs.get_mut(member).expect("looked up above").spent_ms =
+            now_ms.saturating_sub(since_ms);
+        self.set_member_limit(member, limit_ms);
+    }
+
+    /// Whether a member that has lost a node keeps its other GPUs for its next attempt.
+    pub(super) fn may_keep_places(&self, job: &Job) -> bool {
+        self.role_of(job).is_none_or(|(whole, role)| {
+            role.restarts_alone
+                && !job.spec.is_extra()
+                && whole.phase() == Some(MembersPhase::Active)
+        })
+    }
+
+    fn set_phase(&mut self, id: JobId, phase: MembersPhase) {
+        self.members_mut(id).phase = phase;
+        self.list_job(id);
+    }
+
+    fn member_ids(&self, id: JobId) -> Vec<JobId> {
+        self.tasks_of(id).map(|member| member.id).collect()
+    }
+
+    fn members(&self, id: JobId) -> &Members {
+        self.jobs.get(id).and_then(|job| job.members.as_deref()).expect("the job has roles")
+    }
+
+    fn members_mut(&mut self, id: JobId) -> &mut Members {
+        self.jobs.get_mut(id).and_then(|job| job.members.as_deref_mut()).expect("the job has roles")
+    }
+}

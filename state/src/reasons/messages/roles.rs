@@ -1,0 +1,139 @@
+//! The messages that concern roles and replicas.
+
+use super::{Asks, Field, Reader, Told, Words, say};
+use crate::{MAX_MEMBERS, MAX_ROLES, RoleProblem, RoleWhy, jobs::spec::MAX_WORKERS};
+
+impl Words<'_> {
+    pub(super) fn role_why(&self, why: &RoleWhy, asks: Asks<'_>) -> Told {
+        match why {
+            RoleWhy::Member { role, replica, why } => {
+                let member = match asks {
+                    Asks::Job(spec) => spec
+                        .roles()
+                        .and_then(|roles| roles.position(role))
+                        .map(|role| spec.member(role, None)),
+                    _ => None,
+                };
+                let mut told = self.why(why, member.as_ref().map_or(asks, Asks::Job));
+                told.fields.push(("role", Field::Text(role.clone())));
+                told.fields
+                    .extend(replica.map(|replica| ("replica", Field::Number(replica.into()))));
+                match replica {
+                    Some(replica) => {
+                        told.with(|why| format!("replica {replica} of role {role}: {why}"))
+                    }
+                    None => told.with(|why| format!("role {role}: {why}")),
+                }
+            }
+            RoleWhy::Placed { at, members, victims: 0 } => {
+                say!(
+                    "roles_fit",
+                    "all {members} required replicas fit in {domain}",
+                    members = *members,
+                    domain = self.domain(*at)
+                )
+            }
+            RoleWhy::Placed { at, members, victims } => say!(
+                "roles_fit_after_preemption",
+                "all {members} required replicas fit in {domain} once other workloads have stopped ({victims})",
+                members = *members,
+                victims = *victims,
+                domain = self.domain(*at)
+            ),
+            RoleWhy::AwaitsJob => say!("awaits_job", "starts together with the job's other roles"),
+            RoleWhy::AwaitsIdleGpus => {
+                say!("awaits_idle_gpus", "an extra replica starts when no other job needs the GPUs")
+            }
+            RoleWhy::NotTogether { role, is_never: true } => {
+                say!(
+                    "too_large",
+                    "can never start: role {role} does not fit beside the job's other replicas",
+                    role
+                )
+            }
+            RoleWhy::NotTogether { role, is_never: false } => {
+                say!(
+                    "roles_not_together",
+                    "role {role} does not fit beside the job's other replicas yet",
+                    role
+                )
+            }
+            RoleWhy::BelowMinimum { role } => {
+                say!("below_minimum", "role {role} has had too few replicas for too long", role)
+            }
+            RoleWhy::NotNeeded => say!("replica_not_needed", "the role does not need this replica"),
+            RoleWhy::OthersFinished => {
+                say!("roles_finished", "the roles that the job waits for have finished")
+            }
+            RoleWhy::OverLimit => say!(
+                "extra_over_limit",
+                "preempted, because the queue needs its GPU limit for other jobs"
+            ),
+            RoleWhy::Outbid(filler) => {
+                let filler =
+                    self.view.fillers().get(*filler).filter(|_| self.reader == Reader::Everything);
+                let name = filler
+                    .map_or("a filler".to_owned(), |filler| format!("filler {}", filler.spec.name));
+                say!("extra_outbid", "preempted")
+                    .with(|_| format!("preempted for {name}, which has a higher value"))
+            }
+        }
+    }
+}
+
+/// What is wrong, and how to fix it.
+pub(super) fn problem(problem: RoleProblem) -> (String, String) {
+    let (what, fix) = match problem {
+        RoleProblem::Count => {
+            return ("has an invalid length".into(), format!("list 1 to {MAX_ROLES} roles"));
+        }
+        RoleProblem::TooLarge => {
+            return (
+                "is too large".into(),
+                format!("use at most {MAX_MEMBERS} replicas and {MAX_WORKERS} workers in total"),
+            );
+        }
+        RoleProblem::InvalidName => (
+            "is not a valid role name",
+            "use up to 32 lowercase letters, digits and '-', starting with a letter",
+        ),
+        RoleProblem::RepeatedName => {
+            ("is also the name of an earlier role", "give each role its own name")
+        }
+        RoleProblem::NotAnEarlierRole => (
+            "must name earlier roles that have at least one required replica",
+            "check the names, and the order of the roles",
+        ),
+        RoleProblem::NothingFinishes => ("names no role", "name the roles that must finish"),
+        RoleProblem::FinishesWithoutMinimum => {
+            ("is 0 for a role that must finish", "raise it, or omit the role from `until`")
+        }
+        RoleProblem::ExtrasNeedGpus => {
+            ("can exceed the minimum only for a role with GPUs", "use a fixed number of replicas")
+        }
+        RoleProblem::ExtrasRestartAlone => {
+            ("must be `replica` for a range of replicas", "remove it")
+        }
+        RoleProblem::Fraction => ("cannot be a fraction in a role", "request whole GPUs"),
+        RoleProblem::Unsupported => ("is not supported for such a role or its job", "remove it"),
+        RoleProblem::NotInBatchJob => (
+            "is not supported in a batch job, whose command runs only once",
+            "remove it, or use `kind: gang`",
+        ),
+        RoleProblem::BelongsToRole => {
+            ("cannot apply to a whole job with roles", "move it into a role")
+        }
+        RoleProblem::NoSuchRole => {
+            ("is not a role of this job", "run `rowen job show` to list its roles")
+        }
+        RoleProblem::FixedReplicas => (
+            "restarts with the whole job, so its replicas cannot change",
+            "submit it with `restart: replica`",
+        ),
+        RoleProblem::OnlyWholeJob => (
+            "names a replica, which can only be requeued or signaled on its own",
+            "name the whole job, or change its replicas with `rowen job set --replicas`",
+        ),
+    };
+    (what.into(), fix.into())
+}

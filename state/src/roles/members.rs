@@ -1,0 +1,194 @@
+//! The stored progress of a job with roles, and queries about its members.
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+
+use crate::{
+    Allocation, Cluster, Hold, Job, JobId, JobRole, JobState, TaskPhase, Tasks, Why, Within,
+};
+
+/// The index of a member, as in [`crate::TaskOf`], is its role's position times this number plus its replica number.
+const ROLE_STRIDE: u32 = 10_000;
+
+/// A role's position and a replica number.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct MemberIndex {
+    /// The position in [`crate::Roles::all`].
+    pub role: usize,
+    /// The number of the replica, from 0.
+    pub replica: u32,
+}
+
+impl MemberIndex {
+    /// Splits the index of a member.
+    pub fn of(index: u32) -> MemberIndex {
+        MemberIndex { role: (index / ROLE_STRIDE) as usize, replica: index % ROLE_STRIDE }
+    }
+
+    /// The index of the member, or `None` if no member can have these numbers.
+    pub fn index(self) -> Option<u32> {
+        let first = u32::try_from(self.role).ok()?.checked_mul(ROLE_STRIDE)?;
+        first.checked_add(self.replica).filter(|_| self.replica < ROLE_STRIDE)
+    }
+}
+
+/// The stage of a job's current attempt. The job's own row stays queued until the job has finished.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub enum MembersPhase {
+    /// The job waits for a placement of all required members.
+    #[default]
+    Waiting,
+    /// Each required member has a pending placement. They are bound or released together.
+    Pending,
+    /// The required members have started.
+    Active,
+    /// The members are being stopped. The job then finishes or is requeued.
+    Stopping,
+}
+
+/// What a job remembers of a member, also after the member's row has gone.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Member {
+    /// The member's row.
+    pub id: JobId,
+    /// The rank in the job of the member's first worker. It never changes.
+    pub first_rank: u32,
+    /// How the member has finished in the job's current attempt.
+    pub end: Option<JobState>,
+    /// The member's first attempt within the job's current attempt.
+    pub first_attempt: u32,
+    /// The member's latest attempt that has ended.
+    pub last_attempt: u32,
+    /// The tasks of that attempt.
+    pub last_tasks: Tasks,
+}
+
+/// The progress of a job with roles.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Members {
+    /// The stage of the current attempt.
+    pub phase: MembersPhase,
+    /// By index.
+    pub all: BTreeMap<u32, Member>,
+    /// The domain of the current attempt.
+    pub within: Option<Within>,
+    /// Since when a role has had fewer replicas than its minimum.
+    pub below_min_since_ms: Option<u64>,
+    /// The job's final state, once it is decided.
+    pub(crate) ending: Option<(JobState, Why)>,
+    /// The index of each member, by its first rank.
+    pub(crate) by_rank: BTreeMap<u32, u32>,
+    pub(crate) next_rank: u32,
+}
+
+impl Members {
+    /// The members of a role, each with its index.
+    pub fn of_role(&self, role: usize) -> impl Iterator<Item = (u32, &Member)> {
+        let first = role as u32 * ROLE_STRIDE;
+        self.all.range(first..first + ROLE_STRIDE).map(|(index, member)| (*index, member))
+    }
+
+    /// The members with their indexes, by rank.
+    pub fn ranked(&self) -> impl Iterator<Item = (u32, &Member)> {
+        self.by_rank.values().map(|index| (*index, &self.all[index]))
+    }
+
+    /// The number of a role's replicas that have finished in this state.
+    pub(crate) fn ended(&self, role: usize, state: JobState) -> u32 {
+        self.of_role(role).filter(|(_, member)| member.end == Some(state)).count() as u32
+    }
+}
+
+impl Job {
+    /// Whether the row stands for other rows: the tasks of an array, or the members of a job with roles.
+    pub fn has_parts(&self) -> bool {
+        self.array.is_some() || self.members.is_some()
+    }
+
+    /// The role and replica of a member. `None` for any other job.
+    pub fn member_index(&self) -> Option<MemberIndex> {
+        self.task_of.filter(|_| self.spec.is_member()).map(|task| MemberIndex::of(task.index))
+    }
+
+    /// What follows the job's ID and `_` in the name of an array task or a member, such as `3` or `train_3`.
+    pub fn part_name(&self) -> Option<String> {
+        let index = self.task_of?.index;
+        Some(match self.spec.control.member_of_role.as_deref() {
+            Some(role) => format!("{role}_{}", MemberIndex::of(index).replica),
+            None => index.to_string(),
+        })
+    }
+
+    /// The ID of the job that users see. It differs from the row's own ID only for a member.
+    pub fn whole(&self) -> JobId {
+        if self.spec.is_member() { self.turn() } else { self.id }
+    }
+
+    /// The stage of a job with roles.
+    pub fn phase(&self) -> Option<MembersPhase> {
+        self.members.as_ref().map(|members| members.phase)
+    }
+}
+
+impl Cluster {
+    /// The job of an active member, and the member's role.
+    pub fn role_of(&self, member: &Job) -> Option<(&Job, &JobRole)> {
+        let role = member.member_index()?.role;
+        let job = self.jobs.get(member.turn())?;
+        Some((job, job.spec.roles()?.all.get(role)?))
+    }
+
+    /// The active replicas of a role, by number.
+    pub fn replicas_of(&self, job: &Job, role: usize) -> impl Iterator<Item = &Job> {
+        let members = job.members.iter().flat_map(move |members| members.of_role(role));
+        members.filter_map(|(_, member)| self.jobs.get(member.id)).filter(|row| !row.state.ended())
+    }
+
+    /// Whether a member restarts alone while another replica of its role continues, and so keeps the results of its work.
+    pub(crate) fn has_surviving_peer(&self, member: &Job) -> bool {
+        let Some(((job, role), index)) = self.role_of(member).zip(member.member_index()) else {
+            return false;
+        };
+        role.restarts_alone
+            && self
+                .replicas_of(job, index.role)
+                .any(|peer| peer.id != member.id && peer.state == JobState::Running)
+    }
+
+    /// Whether a member is running, and has passed its role's probe if there is one.
+    pub fn is_ready(&self, member: &Job) -> bool {
+        let has_probe = self.role_of(member).is_some_and(|(_, role)| role.readiness.is_some());
+        let has_passed = |own: &Allocation| own.tasks[0].phase == TaskPhase::Ready;
+        member.state == JobState::Running
+            && (!has_probe
+                || member
+                    .allocation
+                    .and_then(|id| self.allocations.get(id))
+                    .is_some_and(has_passed))
+    }
+
+    /// The pending placement of a job. For a job with roles, it combines those of all required members.
+    pub fn pending_placement(&self, job: &Job) -> Option<Hold> {
+        let is_pending = job.phase() == Some(MembersPhase::Pending);
+        let mut holds = is_pending
+            .then(|| self.tasks_of(job.id))
+            .into_iter()
+            .flatten()
+            .chain([job])
+            .filter_map(|row| row.hold.as_ref());
+        let mut all = holds.next()?.clone();
+        for hold in holds {
+            all.places.extend(&hold.places);
+            all.victims.extend(&hold.victims);
+        }
+        all.victims.sort_unstable();
+        all.victims.dedup();
+        Some(all)
+    }
+
+    /// The jobs whose members have pending placements together.
+    pub fn pending_jobs_with_roles(&self) -> impl Iterator<Item = &Job> {
+        self.derived.pending_members.iter().filter_map(|id| self.jobs.get(*id))
+    }
+}

@@ -1,0 +1,61 @@
+//! The invariants of jobs with roles.
+
+use super::{Check, Findings};
+use crate::{Cluster, Job, JobState, Members, MembersPhase};
+
+impl Cluster {
+    pub(super) fn verify_roles(&self, findings: &mut Findings) {
+        for (job, members) in
+            self.jobs.values().filter_map(|job| Some((job, job.members.as_deref()?)))
+        {
+            findings.check(self.members_agree(job, members), Check::MembersTogether, || {
+                format!("job {}: {members:?}", job.id)
+            });
+        }
+        if self.has_running_extras() || self.queues.values().any(|queue| !queue.extra.is_empty()) {
+            let mut counted = self.clone();
+            counted.recount_extras();
+            for (queue, again) in self.queues.values().zip(counted.queues.values()) {
+                let users = |queue: &crate::Queue| {
+                    queue.users().map(|(_, share)| *share.extra_gpus).sum::<u64>()
+                };
+                let agrees = queue.extra == again.extra && users(queue) == users(again);
+                findings.check(agrees, Check::MembersTogether, || {
+                    format!("extra replicas of queue {}", queue.spec.name)
+                });
+            }
+        }
+    }
+
+    /// Whether the members are in the stage that their job is in.
+    fn members_agree(&self, job: &Job, members: &Members) -> bool {
+        let rows = || self.tasks_of(job.id);
+        let is_parked = |row: &Job| row.state == JobState::Queued && row.blocked;
+        let required = job.spec.roles().map_or(0, |roles| roles.required().count());
+        let listed =
+            members.all.values().filter(|member| member.end.is_none()).map(|member| member.id);
+        let agrees = match members.phase {
+            _ if job.state.ended() => rows().next().is_none(),
+            MembersPhase::Waiting => rows().all(is_parked),
+            MembersPhase::Pending => {
+                let mut victims = rows().flat_map(|row| &row.hold).flat_map(|hold| &hold.victims);
+                let holding = rows().filter(|row| row.state == JobState::Holding).count();
+                holding == required
+                    && (victims.any(|id| self.allocations.contains(*id)) || !self.leases.is_empty())
+                    && rows().all(|row| row.state == JobState::Holding || is_parked(row))
+            }
+            MembersPhase::Active => rows().all(|row| {
+                let restarts_alone = self.role_of(row).is_some_and(|(_, role)| role.restarts_alone);
+                !row.blocked && (restarts_alone || row.state.has_gpus())
+            }),
+            MembersPhase::Stopping => {
+                rows().any(|row| row.state.has_gpus())
+                    && rows().all(|row| row.state.has_gpus() || is_parked(row))
+            }
+        };
+        agrees
+            && job.allocation.is_none()
+            && job.hold.is_none()
+            && listed.eq(rows().map(|row| row.id))
+    }
+}
