@@ -52,9 +52,9 @@ pub(crate) struct Restore {
 }
 
 impl Cluster {
-    /// Whether an attempt of the job may run that this state does not know. That is so after a restore from a backup:
-    /// the attempt may have started after the backup was made, and its nodes may still have a lease. No new attempt of
-    /// the job starts before all those leases have run out, because two attempts at once would corrupt its checkpoints.
+    /// Whether the job may have a running attempt that is missing from this state. After a restore, an attempt that
+    /// started after the backup may still be running under its node leases. The job cannot start again until those
+    /// leases have expired, because two concurrent attempts would corrupt its checkpoints.
     pub fn is_unsure_of(&self, job: JobId) -> bool {
         // A task of an array may have run although the backup has no row of it.
         let oldest = || self.jobs.get(job).map_or(job, Job::turn);

@@ -61,8 +61,8 @@ use crate::{
     Reply, Standing, Vouching, cluster::ENDED_JOBS, reasons::messages::NoMessages, requests::Seen,
 };
 
-/// The most by which one entry may move the clock. Otherwise a single leader whose clock is far in the future would end
-/// every time limit at once.
+/// The furthest that one entry can advance the clock. Without this limit, a leader whose clock is far ahead would
+/// expire every time limit.
 const MAX_JUMP_MS: u64 = 7 * 86_400_000;
 
 type Answer = Result<Reply, Refusal>;
@@ -132,7 +132,7 @@ impl Cluster {
         answer
     }
 
-    /// Refuses an entry without looking at its command. The audit gets its line all the same.
+    /// Rejects an entry without examining its command. The rejection is still audited.
     fn turned_away(&mut self, entry: &Entry, why: Refusal, outcome: &mut Outcome) -> Answer {
         let answer = Err(why);
         self.audit(entry, &answer, outcome);
@@ -252,8 +252,8 @@ impl Cluster {
         }
     }
 
-    /// Removes the oldest ended jobs from the state when there are too many. From version 2 on a job with a long
-    /// specification counts as several. Tasks of arrays go at once. The archive has all of them.
+    /// Removes the oldest finished jobs when there are too many. From version 2, a job with a large spec counts as
+    /// several. Array tasks are removed immediately. All of them remain in the archive.
     fn forget_ended(&mut self) {
         for id in std::mem::take(&mut self.derived.ended_tasks) {
             self.jobs.remove(id);

@@ -37,11 +37,11 @@ pub struct AuditLine {
     pub index: u64,
     /// When the entry was applied, by the state's clock.
     pub at_ms: u64,
-    /// Who asked: ROLE/NAME.
+    /// The caller, as `ROLE/NAME`.
     pub who: String,
-    /// The address from which it was asked.
+    /// The caller's address.
     pub from: String,
-    /// What was asked.
+    /// The request.
     pub what: String,
     /// `done`, or `refused: ` followed by the error code and its fields as JSON. Lines written before cluster version 4
     /// have a message instead of the code.
@@ -58,7 +58,7 @@ pub enum AuditError {
     NoLine {
         /// The position of the line in what was read, from 1.
         at: usize,
-        /// What is wrong.
+        /// The cause of the failure.
         why: String,
     },
     /// A line does not follow the one before it.
@@ -155,7 +155,7 @@ impl Cluster {
         self.meta.audit
     }
 
-    /// Writes a line about an entry that came from outside. Only the principal of such an entry has an address.
+    /// Audits an external entry. Only the principal of such an entry has an address.
     pub(crate) fn audit(
         &mut self,
         entry: &Entry,

@@ -28,7 +28,7 @@ use crate::{
 
 /// How many ended jobs the state keeps. Older ones are only in the archive.
 pub(crate) const ENDED_JOBS: usize = 10_000;
-/// How many jobs may wait or run at once.
+/// The most active jobs.
 pub(crate) const LIVE_JOBS: usize = 100_000;
 /// The most bytes that are kept of a text that an agent, an operator or a client has sent. One row must not outgrow the
 /// limit of the archive.
@@ -36,7 +36,7 @@ const TEXT_BYTES: usize = 512;
 /// The cluster version of an empty state. It stays 1 because logs of the first release begin with it. In a new log the
 /// first entry raises the cluster to the newest version.
 const FIRST_VERSION: u32 = 1;
-/// How many fillers there may be at once.
+/// The most fillers.
 pub(crate) const FILLERS: usize = 4_096;
 
 /// The state of the whole cluster. A clone is cheap: maps are persistent and share what does not change, and the flat
@@ -60,9 +60,9 @@ pub struct Cluster {
     pub(crate) health: Parts,
     /// Tokens, and revoked certificates. From version 2 on; empty before.
     pub(crate) access: Arc<Access>,
-    /// What is counted of each tenant, by its name. From version 2 on; empty before.
+    /// Each tenant's counters, by name. Empty before version 2.
     pub(crate) tenants: OrdMap<String, Tenant>,
-    /// What jobs that wait or run have in common. From version 3 on; empty before.
+    /// The scripts and environments that active jobs share. Empty before version 3.
     pub(crate) texts: Table<TextId, SharedText>,
     /// From version 3 on; empty before.
     pub(crate) secrets: OrdMap<SecretId, Secret>,
@@ -204,12 +204,12 @@ impl Cluster {
         self.nodes.get(self.derived.rooms.node(pos)).expect("every position has its node")
     }
 
-    /// What each node can give to new work, by its position in the index.
+    /// Each node's available capacity, by position in the index.
     pub fn rooms(&self) -> &Rooms {
         &self.derived.rooms
     }
 
-    /// What jobs of one worker take of nodes, all together.
+    /// The total resources of the single-worker jobs.
     pub fn mix(&self) -> &Mix {
         &self.derived.mix
     }
@@ -239,7 +239,7 @@ impl Cluster {
         self.queue_of(|_| true)
     }
 
-    /// Queued jobs whose id is `wanted`, in the order of [`Cluster::queue`]. The other jobs are not even looked up.
+    /// The queued jobs whose IDs are `wanted`, in the order of [`Cluster::queue`]. The rows of other jobs are not read.
     pub fn queue_of(&self, wanted: impl Fn(JobId) -> bool) -> impl Iterator<Item = &Job> {
         let ids = self.derived.queue.iter().map(|(.., id)| *id).filter(move |id| wanted(*id));
         ids.map(|id| self.jobs.get(id).expect("a queued job is in the table"))
@@ -261,7 +261,7 @@ impl Cluster {
         self.derived.mix.cpu_jobs > 0
     }
 
-    /// Running jobs that have fewer workers than they asked for and may grow, by id.
+    /// The running jobs that have fewer workers than requested and can grow, by ID.
     pub fn growing(&self) -> impl Iterator<Item = &Job> {
         let ids = self.derived.growing.iter();
         ids.map(|id| self.jobs.get(*id).expect("a job that runs is in the table"))
@@ -274,7 +274,7 @@ impl Cluster {
         ids.map(|id| self.jobs.get(*id).expect("a job that holds is in the table"))
     }
 
-    /// Gangs that have all their places, but fewer spare nodes than they asked for, by id.
+    /// The gangs that have all their places, but fewer spare nodes than requested, by ID.
     pub fn sparing(&self) -> impl Iterator<Item = &Job> {
         let ids = self.derived.sparing.iter().filter(|id| !self.derived.lacking.contains(*id));
         ids.map(|id| self.jobs.get(*id).expect("a gang's job is in the table"))
@@ -315,7 +315,7 @@ impl Cluster {
         &self.allocations
     }
 
-    /// Allocations that were told to end, by id.
+    /// The stopping allocations, by ID.
     pub fn stopping(&self) -> impl Iterator<Item = &Allocation> {
         let ids = self.derived.stopping.iter();
         ids.map(|id| self.allocations.get(*id).expect("an allocation that stops is in the table"))
@@ -360,7 +360,7 @@ impl Cluster {
         self.health.rows().iter()
     }
 
-    /// How a GPU or a link is. `None`: nothing is wrong with it.
+    /// The health of a GPU or a link, or `None` if it has no fault.
     pub fn health_of(&self, part: &Part) -> Option<&Health> {
         self.health.rows().get(part)
     }
@@ -370,14 +370,14 @@ impl Cluster {
         &self.derived.impaired
     }
 
-    /// What each domain can offer while its links are as they are now.
+    /// Each domain's capacity with the current state of its links.
     pub fn offers(&self) -> Offers {
         let faults = health::link_faults(self.health.rows().iter());
         rowen_topology::offers(&self.fabric, &self.derived.index, &faults)
     }
 
-    /// GPUs that a node could give to a gang if fillers were evicted. They are healthy and not held, and only filler
-    /// instances that were not told to end yet have them or share them.
+    /// The GPUs that preempting fillers would free for a gang. They are healthy, have no pending placement, and are
+    /// used only by instances that are not stopping yet.
     pub fn reclaimable(&self, node: &Node) -> GpuMask {
         if !node.schedulable() {
             return GpuMask::NONE;
@@ -390,7 +390,7 @@ impl Cluster {
         })
     }
 
-    /// Whether an allocation is a filler instance that can be evicted, and was not told to end yet.
+    /// Whether an allocation is preemptible and not stopping yet.
     fn may_go(&self, id: AllocationId) -> bool {
         self.allocations
             .get(id)
@@ -485,7 +485,7 @@ impl Cluster {
         self.wake_children(turn);
     }
 
-    /// Has the jobs that depend on this one looked at before the entry ends.
+    /// Schedules a review of this job's dependents before the entry ends.
     pub(crate) fn wake_children(&mut self, id: JobId) {
         if !self.derived.children.is_empty() {
             let children: Vec<JobId> = self.children(id).collect();
@@ -493,7 +493,7 @@ impl Cluster {
         }
     }
 
-    /// Whether a job may grow and runs with fewer workers than it asked for.
+    /// Whether a job can grow, and is running with fewer workers than requested.
     pub(crate) fn is_small(&self, job: &Job) -> bool {
         let own = job.allocation.and_then(|own| self.allocations.get(own));
         job.spec.shape.grow_after_ms.is_some()
@@ -645,7 +645,7 @@ impl Cluster {
         self.usage.insert(key, new);
     }
 
-    /// Tells an allocation to end, with the notice that it was promised when it was bound.
+    /// Stops an allocation, with the grace period that it received when it was bound.
     pub(crate) fn stop(&mut self, id: AllocationId, reason: StopReason, outcome: &mut Outcome) {
         let now_ms = self.meta.now_ms;
         let Some(allocation) = self.allocations.get(id) else { return };
@@ -673,15 +673,14 @@ impl Cluster {
         self.change_allocation(id, |allocation| allocation.stop = stop);
         outcome.effects.extend(nodes.iter().copied().map(Effect::Push));
         match owner {
-            // What the planner expects to come free there has changed.
+            // The resources that the planner expects to be released there have changed.
             Owner::Gang { job, .. } => self.touch_around(job, nodes),
             Owner::Instance { filler, .. } => self.tend_soon(filler),
         }
     }
 
-    /// How long an allocation stays without SIGTERM after it was told to end, in milliseconds. In version 2 an instance
-    /// that leaves for a drained node or a new deployment may serve on first: no gang waits for its GPUs, and another instance
-    /// replaces it.
+    /// The delay in milliseconds between a stop and SIGTERM. In version 2, an instance that stops for a drain or a new
+    /// deployment can serve for longer, because no gang waits for its GPUs and another instance replaces it.
     fn withdraw_ms(&self, allocation: &Allocation, reason: StopReason) -> u64 {
         let Owner::Instance { filler, .. } = allocation.owner else { return 0 };
         let Some(filler) = self.fillers.get(filler) else { return 0 };
@@ -706,7 +705,7 @@ impl Cluster {
         Some(allocation)
     }
 
-    /// Makes `note` the reason of a job, and adds it to the job's story in the archive.
+    /// Sets a job's reason to `note`, and adds it to the job's event history in the archive.
     pub(crate) fn say(&mut self, id: JobId, note: Note, outcome: &mut Outcome) {
         let (index, reason) = (self.meta.applied, self.worded(id, note.clone(), false));
         let job = self.jobs.get_mut(id).expect("the job exists");
@@ -719,7 +718,7 @@ impl Cluster {
     }
 }
 
-/// Cuts a text that came from outside after [`TEXT_BYTES`].
+/// Truncates external text to [`TEXT_BYTES`].
 pub(crate) fn clip(mut text: String) -> String {
     if text.len() > TEXT_BYTES {
         text.truncate(text.floor_char_boundary(TEXT_BYTES));

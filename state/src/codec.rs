@@ -103,7 +103,7 @@ pub enum CodecError {
     Kind {
         /// The kind of the record.
         found: u8,
-        /// The kind that was asked for.
+        /// The expected kind.
         expected: u8,
     },
     /// The record was written by a newer build.
@@ -215,8 +215,7 @@ pub(crate) fn hash(version: u32, head: &[u8], rows: &[&dyn Row]) -> u128 {
     xxh3_128(&bytes)
 }
 
-/// A value that goes into the state hash. Its bytes depend on the cluster version: when that rises, everything is
-/// hashed anew.
+/// A value that is part of the state hash. Its bytes depend on the cluster version, so an upgrade rehashes everything.
 pub trait Row {
     /// Adds its bytes in a cluster of this version.
     fn canonical(&self, version: u32, into: &mut Vec<u8>);

@@ -13,14 +13,14 @@ use crate::{
 /// One entry of the log. Variants are only ever appended to the enums in it, because the encoding numbers them.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Entry {
-    /// When the leader proposed the entry, unix time. The state knows no other clock.
+    /// The Unix time at which the leader proposed the entry. The state has no other clock.
     pub at_ms: u64,
-    /// Who asks.
+    /// The caller.
     pub principal: Principal,
-    /// The client's number for this request, with which a retry is recognised and not carried out twice. `None`:
-    /// retries are not recognised.
+    /// The client's ID for this request, which keeps a retry from being applied twice. Without it, retries are not
+    /// detected.
     pub request: Option<RequestId>,
-    /// What is asked.
+    /// The command.
     pub command: Command,
 }
 
@@ -33,7 +33,7 @@ pub struct RequestId {
     pub seq: u64,
 }
 
-/// A command: what an entry of the log asks of the state.
+/// The change that a log entry requests.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[expect(clippy::large_enum_variant, reason = "commands are short-lived, and most submit a job")]
 pub enum Command {
@@ -71,12 +71,11 @@ pub enum Command {
     UndrainNode(NodeId),
     /// An agent has connected, for the first time or again.
     NodeUp(NodeReport),
-    /// The leader has not heard the agent of a node for a while. The command is refused if the agent has connected
-    /// again since then.
+    /// The leader has missed a node's heartbeats. The command is rejected if the agent has reconnected since.
     NodeSilent {
         /// The node.
         node: NodeId,
-        /// [`crate::Node::came`] at the time of the leader's decision.
+        /// The value of [`crate::Node::came`] when the leader decided.
         came: u64,
     },
     /// A node was silent for longer than its margin, so no task that was started there can still run. The command is
@@ -84,7 +83,7 @@ pub enum Command {
     NodeLost {
         /// The node.
         node: NodeId,
-        /// [`crate::Node::came`] at the time of the leader's decision.
+        /// The value of [`crate::Node::came`] when the leader decided.
         came: u64,
     },
     /// Agents report what has become of their tasks.
@@ -93,22 +92,22 @@ pub enum Command {
     CommitPlan(Plan),
     /// Adds a replica to the Raft group.
     AdmitReplica {
-        /// The id of a member of the Raft group that the state does not list yet. `None`: the replica is new and gets
-        /// the next id.
+        /// The ID of a Raft member that the state does not list yet. If absent, the replica is new and receives the
+        /// next ID.
         id: Option<ReplicaId>,
         /// Where the other replicas reach it: host:port.
         addr: String,
     },
-    /// Removes a replica from the Raft group for good.
+    /// Permanently removes a replica from the Raft group.
     RemoveReplica(ReplicaId),
-    /// An operator declares that a node is switched off. It counts as lost at once, without waiting for its margin.
+    /// An operator declares that a node is powered off. It is lost immediately, without the safety margin.
     ForgetNode(NodeId),
-    /// Raises the cluster version, after every replica of `asked` has said that it can read the new one.
+    /// Raises the cluster version, after every replica in `asked` has confirmed that it supports the new one.
     RaiseVersion {
         /// The new version: the one after the present version. Only a cluster that has no replicas yet may skip
         /// versions.
         to: u32,
-        /// The replicas that were asked. The command is refused if another one has joined since then.
+        /// The replicas that confirmed. The command is rejected if another replica has joined since.
         asked: Vec<ReplicaId>,
     },
     /// Sets the timing that every replica uses from now on.
@@ -141,14 +140,14 @@ pub enum Command {
         node: NodeId,
         /// The allocation of the gang.
         allocation: AllocationId,
-        /// The epoch that the agent knows for the allocation. The report is dropped if the allocation has another one.
+        /// The allocation's epoch according to the agent. The report is ignored if the epoch differs.
         epoch: Epoch,
     },
     /// Adds an access token.
     AddToken {
         /// The SHA-256 of the token's secret.
         secret: SecretHash,
-        /// What the token allows.
+        /// The token's permissions.
         token: Token,
     },
     /// Removes the token with this name.
@@ -169,7 +168,7 @@ pub enum Command {
         job: JobId,
         /// The index, if one task of an array is meant.
         index: Option<u32>,
-        /// What changes.
+        /// The change.
         change: JobChange,
     },
     /// The operator's program has been run for the ends of jobs up to this number: see [`crate::Ends`].
@@ -190,7 +189,7 @@ pub enum Command {
     },
     /// Removes the principal's secret with this name.
     RemoveSecret(String),
-    /// Asks something of the market.
+    /// A market operation.
     Trade(Box<Trade>),
     /// Binds a user name to an identity at the login provider, or updates the binding of that identity.
     BindUser(Binding),
@@ -253,10 +252,10 @@ impl Submission {
     }
 }
 
-/// A request that only the audit has to know about.
+/// A request that is only audited.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Witnessed {
-    /// Who asked: ROLE/NAME@ADDRESS.
+    /// The caller, as `ROLE/NAME@ADDRESS`.
     pub who: String,
     /// What was asked.
     pub what: String,
@@ -406,7 +405,7 @@ fn has_late_end(tasks: &[TaskReport]) -> bool {
     tasks.iter().any(|task| task.ended_ms.is_some())
 }
 
-/// What an agent reports when it connects.
+/// An agent's report when it connects.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NodeReport {
     /// The agent's node.
@@ -423,19 +422,19 @@ pub struct NodeReport {
     pub simulated: bool,
     /// The version of the agent.
     pub version: String,
-    /// The name of the folder in which the agent keeps its tasks. An agent with another folder does not know which
-    /// tasks the first one has started.
+    /// Identifies the directory in which the agent keeps its tasks. An agent with another directory cannot find the
+    /// tasks that an earlier agent started.
     pub folder: Option<String>,
     /// When the agent made this report, on the boot clock of the machine. A report that is not newer than the last one
     /// of the same boot is refused.
     pub said_ms: Option<u64>,
-    /// Every task that the agent knows.
+    /// All of the agent's tasks.
     pub tasks: Vec<TaskReport>,
     /// The agent as a witness, if it supports that.
     pub witness: Since<4, Option<Witness>>,
 }
 
-/// What an agent reports of a task.
+/// An agent's report about a task.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TaskReport {
     /// The agent's node.
@@ -444,17 +443,18 @@ pub struct TaskReport {
     pub allocation: AllocationId,
     /// The rank of the task.
     pub rank: u32,
-    /// The epoch that the agent knows for the allocation. The report is dropped if the allocation has another one.
+    /// The allocation's epoch according to the agent. The report is ignored if the epoch differs.
     pub epoch: Epoch,
     /// How far the task is.
     pub phase: TaskPhase,
     /// The port on which an instance serves. 0: there is none.
     pub port: u16,
-    /// What the agent says about the end of the task. When the task starts, this is what it found on the GPUs before.
+    /// The agent's message about the task's exit. For a starting task, it describes any leftovers that were found on
+    /// the GPUs.
     pub message: String,
-    /// What the task has used. From version 3 on.
+    /// The task's usage, from version 3.
     pub usage: Option<Box<Usage>>,
-    /// What else there is to say of an instance. From version 3 on.
+    /// Additional details of an instance, from version 3.
     pub instance: Option<Box<InstanceReport>>,
     /// When the task ended, if that was long before the report.
     pub ended_ms: Since<4, Option<u64>>,
@@ -462,16 +462,16 @@ pub struct TaskReport {
     pub steps: Since<5, std::collections::BTreeMap<u128, crate::StepUsage>>,
 }
 
-/// What an agent reports of an instance beside its phase.
+/// The details that an agent reports about an instance, in addition to its phase.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct InstanceReport {
-    /// What its readiness probe got, if that fails.
+    /// The error of its readiness probe, while the probe is failing.
     pub probe_got: Option<String>,
     /// The keys of all files that the node keeps, if the instance needs any: see [`crate::CachedFile::key`].
     pub cached: Option<Vec<u128>>,
 }
 
-/// What applying an entry gives.
+/// The result of applying an entry.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Outcome {
     /// The answer to the proposer of the entry.
@@ -480,19 +480,19 @@ pub struct Outcome {
     pub records: Vec<Record>,
     /// A file that every replica adds to its billing store. It must be on disk before the entry is discarded.
     pub segment: Option<crate::SegmentFile>,
-    /// What the leader has to do. Followers ignore it, and a new leader can derive it from the state.
+    /// Actions for the leader. Followers ignore them, and a new leader can derive them from the state.
     pub effects: Vec<Effect>,
     /// Which waiting jobs the entry may let start.
     pub replan: Replan,
 }
 
-/// Which waiting jobs a change of the state may let start. The planner does not look at the others again.
+/// The waiting jobs that a state change may allow to start. The planner skips the others.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Replan {
     /// No job.
     #[default]
     No,
-    /// Only jobs that were submitted since the planner last looked.
+    /// Only the jobs that were submitted since the last planning cycle.
     New,
     /// Time has passed. Any job may start if a deadline of the planner has passed, or if the state has changed in any
     /// way since the planner last considered all jobs.
@@ -504,13 +504,13 @@ pub enum Replan {
 /// The answer to a command that was carried out.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Reply {
-    /// The command was carried out, and there is nothing more to say.
+    /// The command succeeded, and has no result.
     Done,
     /// The id of the new job.
     Job(JobId),
     /// The id of the filler.
     Filler(FillerId),
-    /// What has become of the decisions of a plan.
+    /// The results of a plan's decisions.
     Planned {
         /// How many were carried out.
         accepted: u32,
@@ -548,7 +548,7 @@ pub struct Record {
     pub value: Vec<u8>,
 }
 
-/// What the leader has to do because of a change.
+/// An action that a change requires of the leader.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Effect {
     /// Send a node its whole desired state.

@@ -12,7 +12,7 @@ use crate::{
     codec::{self, Stored},
 };
 
-/// To read an input may take at most so many times its length in memory, and [`MOST_BYTES`] more.
+/// Reading an input may use at most this many times its length in memory, plus [`MOST_BYTES`].
 pub const MOST_TIMES: usize = 64;
 /// This is for an empty state, and for what serde reserves for a list before it has seen the elements: 1 MiB for each
 /// list, also for lists inside lists.

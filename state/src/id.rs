@@ -65,8 +65,8 @@ id! {
     ReservationId(u64)
 }
 
-/// What fences an allocation: the incarnation of the cluster (it rises at every
-/// restore from backup) and the log index that bound the allocation.
+/// An allocation's fencing token: the cluster's incarnation, which increases with every restore, and the log index that
+/// bound the allocation.
 #[derive(
     Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize,
 )]

@@ -47,12 +47,12 @@ use crate::{
 
 /// The queue of jobs that run on the nodes which their tenant has leased. No queue of an operator can have this name.
 pub const LEASED_QUEUE: &str = "@leased";
-/// For so long the price of a quote holds.
+/// How long a quoted price is valid.
 pub const QUOTE_MS: u64 = 15 * 60_000;
 /// The largest amount of money: a million million dollars.
 pub(crate) const MAX_MICROS: u64 = 1_000_000_000_000_000_000;
 
-/// What a command asks of the market.
+/// A market operation.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Trade {
     /// Adds a price to the price book.
@@ -78,7 +78,7 @@ pub enum Trade {
     End {
         /// The lease.
         lease: LeaseId,
-        /// The rest of a reserved term is not billed. Only operators may ask for that.
+        /// Waives the rest of a reserved term. Only operators can request this.
         waive: bool,
     },
     /// The leader has run the operator's command for nodes of a lease.
@@ -143,7 +143,7 @@ impl Trade {
     }
 }
 
-/// What an operator sets for all sales. A lease keeps the times that held when it was bought.
+/// The operator's settings for all sales. A lease keeps the times that applied when it was bought.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MarketRules {
     /// The name of the seller on invoices.
@@ -152,17 +152,17 @@ pub struct MarketRules {
     pub hand_over_ms: u64,
     /// The time limit of a hand-back.
     pub hand_back_ms: u64,
-    /// The hand-over removes the agent, so a leased node that is not heard has not failed.
+    /// Provisioning removes the agent, so an unreachable leased node has not failed.
     pub removes_agent: bool,
-    /// A node that the buyer has is replaced when it has failed for so long. A restart must fit into this time.
+    /// A buyer's node is replaced after it has failed for this long. The time must allow for a reboot.
     pub replace_after_ms: u64,
     /// No GPU-hour is sold for less, whatever the discounts.
     pub floor_micros: u64,
     /// The most GPUs that all leases which are not over may have together.
     pub max_gpus: Option<u64>,
-    /// For so long billing records are kept.
+    /// The retention period of billing records.
     pub keep_ms: u64,
-    /// The queue in which jobs of buyers are billed by the GPU-hour. `None`: only whole nodes are sold.
+    /// The queue in which buyers' jobs are billed by the GPU-hour. If absent, only whole nodes are sold.
     pub queue: Option<String>,
     /// Restrictions on what is sold.
     pub sales: Since<4, SaleRules>,
@@ -258,7 +258,7 @@ impl Market {
     }
 }
 
-/// What an operator sets of a buyer.
+/// The operator's settings for a buyer.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BuyerSpec {
     /// The tenant that buys.
@@ -309,7 +309,7 @@ pub struct Buyer {
     pub owed_micros: i128,
     /// The sums of all its billing records.
     pub ledger: Ledger,
-    /// What its jobs have used since the last record.
+    /// The usage of its jobs since the last record.
     pub job_time: JobTime,
     /// The operator has approved one purchase of up to this amount.
     pub approved_micros: Since<4, u64>,
@@ -328,7 +328,7 @@ pub struct Buyer {
 pub struct Adjustment {
     /// The buyer.
     pub tenant: String,
-    /// What was paid, or what a correction adds to the invoice. Either may be negative.
+    /// The amount of a payment or a correction, which can be negative.
     pub micros: i64,
     /// A payment frees credit, and is on no invoice.
     pub is_payment: bool,

@@ -33,19 +33,18 @@ pub struct Meta {
     pub(crate) last_node: u32,
     /// The highest replica id given so far.
     pub last_replica: u64,
-    /// The timing that all replicas use. `None`: it was not set yet, and each replica uses its own configuration, as
-    /// always in version 1.
+    /// The timing for all replicas. Until it is set, and always in version 1, each replica uses its own configuration.
     pub timing: Option<InForce>,
     pub(crate) last_queue: u64,
     pub(crate) last_reservation: u64,
-    /// After a restore from a backup: jobs with ids up to this one may have a running attempt that the backup does not
-    /// know. 0: no such attempt can run, because every lease that was granted before the restore has run out.
+    /// After a restore, jobs up to this ID may have a running attempt that is missing from the backup. It is 0 once all
+    /// node leases from before the restore have expired.
     pub(crate) unsure_jobs: u64,
     /// The number and the hash of the last line of the audit. From version 2 on.
     pub audit: AuditHead,
     /// Jobs that failed on a node and then ran elsewhere, the last one at the end. From version 3 on.
     pub blames: Vec<Blame>,
-    /// `None`: no replica ever had a program for the ends of jobs. From version 3 on.
+    /// The progress of the job end hook, from version 3. Absent if no replica has ever had one.
     pub ends: Option<Ends>,
     pub(crate) last_lease: u64,
     /// The highest number of a billing record so far.
@@ -63,7 +62,7 @@ pub struct Meta {
     pub mail: Since<5, Ends>,
 }
 
-/// The ends of jobs are numbered from 1, so that a new leader knows for which it still has to run the operator's program.
+/// Job completions are numbered from 1, so that a new leader can tell for which of them the hook must still run.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Ends {
     /// The number of the newest end.

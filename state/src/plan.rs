@@ -23,7 +23,7 @@ pub enum Decision {
         job: JobId,
         /// The places of its workers, by rank.
         places: Vec<Place>,
-        /// Why it gets these GPUs.
+        /// Why these GPUs were chosen.
         why: Why,
     },
     /// Hold GPUs for a gang, and start it when all of them are clear.
@@ -32,10 +32,10 @@ pub enum Decision {
         job: JobId,
         /// The places of its workers, by rank.
         places: Vec<Place>,
-        /// The allocations that have to leave first. Each is on a node of `places`, and has GPUs, cores or memory there
-        /// that the gang needs. Those that were not told to end yet are evicted.
+        /// The allocations that must stop first. Each has GPUs, cores or memory that the gang needs on a node of
+        /// `places`. Those that are not stopping yet are preempted.
         victims: Vec<AllocationId>,
-        /// Why the gang gets these GPUs, and why these allocations leave.
+        /// Why these GPUs and these victims were chosen.
         why: Why,
     },
     /// Start one instance of a filler on free GPUs.
@@ -45,22 +45,22 @@ pub enum Decision {
         /// The place of the instance.
         place: Place,
     },
-    /// A gang still waits, but for another reason than the state says.
+    /// Updates the reason of a waiting gang.
     Wait {
         /// The job of the gang.
         job: JobId,
         /// Why it waits now.
         reason: Wait,
     },
-    /// A filler has fewer instances than it asks for, and for another reason than the state says.
+    /// Updates the reason why a filler has fewer instances than requested.
     Unfilled {
         /// The filler.
         filler: FillerId,
-        /// The reason. `None`: it has all that it may have.
+        /// The reason, or `None` if it has all that it may have.
         reason: Option<Why>,
     },
-    /// Replace the running attempt of a gang by one with more workers, because it has fewer than it asked for. GPUs are
-    /// held for the next attempt, and the present one gets its notice. From version 2 on.
+    /// Replaces a gang's attempt that has fewer workers than requested with a larger one, from version 2. The next
+    /// attempt receives a pending placement, and the current one stops with its grace period.
     Grow {
         /// The job of the gang.
         job: JobId,
@@ -68,7 +68,7 @@ pub enum Decision {
         places: Vec<Place>,
         /// Instances of fillers that have to leave first.
         victims: Vec<AllocationId>,
-        /// Why the gang grows now, and why it gets these GPUs.
+        /// Why the gang grows now, and why these GPUs were chosen.
         why: Why,
     },
     /// Complete the places for the next attempt of a gang that has lost some and kept the others. From version 2 on.
@@ -89,8 +89,8 @@ pub enum Decision {
         /// The nodes that are added to its spare nodes.
         nodes: Vec<NodeId>,
     },
-    /// Replace the running attempt of a gang by one of equal size elsewhere, to make room for another gang. GPUs are
-    /// held for the next attempt, and the present one gets its notice. From version 2 on.
+    /// Moves a gang to make room for another, from version 2. The next attempt receives a pending placement of the same
+    /// size, and the current one stops with its grace period.
     Move {
         /// The job of the gang.
         job: JobId,
@@ -98,14 +98,14 @@ pub enum Decision {
         places: Vec<Place>,
         /// Instances of fillers that have to leave first.
         victims: Vec<AllocationId>,
-        /// For which job the gang moves, and why it gets these GPUs.
+        /// The job for which the gang moves, and why these GPUs were chosen.
         why: Why,
     },
     /// Release the hold of a gang, because the queue of another gang is guaranteed what is held. From version 2 on.
     Yield {
         /// The job whose hold is released.
         job: JobId,
-        /// The job that gets these GPUs. The decision to hold them for it comes next in the plan.
+        /// The job that receives these GPUs. Its pending placement is the plan's next decision.
         to: JobId,
         /// Why the hold is released.
         why: Why,
@@ -117,11 +117,12 @@ pub enum Decision {
         /// The place of the instance.
         place: Place,
     },
-    /// Tell instances to end, so that a filler gets their GPUs. From version 3 on.
+    /// Stops instances, so that a filler can use their GPUs. From version 3.
     MakeRoom {
         /// The filler.
         filler: FillerId,
-        /// Instances of fillers that earn less, or its own that run an earlier specification or give way to its minimum.
+        /// Instances of fillers with a lower value, or instances of this filler that run an earlier spec or yield to
+        /// its minimum.
         victims: Vec<AllocationId>,
         /// How many of its instances will have room then.
         starts: u32,

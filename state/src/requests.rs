@@ -18,9 +18,10 @@ const CLIENTS: usize = 65_536;
 const RETRYING_CLIENTS: usize = 262_144;
 /// How many of them may belong to one tenant.
 const OF_TENANT: usize = 32_768;
-/// So many more are remembered for operators and the cluster itself, so that other clients cannot keep them out.
+/// The additional clients that are remembered for operators and the cluster itself, so that other clients cannot lock
+/// them out.
 const RESERVE: usize = 16_384;
-/// How many answers are remembered of each client. It may have as many requests under way at once.
+/// The number of responses that are remembered for each client, which limits its concurrent requests.
 const ANSWERS: usize = 64;
 
 /// Answers are kept in blocks of this size. When one is added, only the last block is copied, and the others are
@@ -36,7 +37,7 @@ pub(crate) struct ClientRow {
     pub(crate) answers: Vec<Kept>,
 }
 
-/// What is remembered of a client.
+/// A client's remembered responses.
 #[derive(Clone, Debug, Default)]
 struct Client {
     /// The log index of its newest request.
@@ -137,7 +138,7 @@ pub(crate) struct Requests {
     digest: u128, // a chain over every answer; it is part of the state
 }
 
-/// What is known of a request before it is carried out.
+/// The status of a request before it is applied.
 pub(crate) enum Seen {
     /// It is new, and has to be carried out.
     New,
@@ -166,8 +167,8 @@ impl Cluster {
 }
 
 impl Requests {
-    /// Looks a request up before it is carried out. `is_first`: it comes from an operator or the cluster itself, for
-    /// whom some room is kept.
+    /// Looks up a request before it is applied. `is_first` means that it comes from an operator or the cluster itself,
+    /// for which room is reserved.
     pub(crate) fn look_up(&self, request: &RequestId, now_ms: u64, is_first: bool) -> Seen {
         if planted(Bug::DedupForgets) {
             return Seen::New;
@@ -252,12 +253,12 @@ impl Requests {
         self.clients.insert(name, Arc::new(client));
     }
 
-    /// This digest goes into the state hash.
+    /// The digest for the state hash.
     pub(crate) fn digest(&self) -> u128 {
         self.digest
     }
 
-    /// What a snapshot contains of the answers.
+    /// The responses in the form that a snapshot stores.
     pub(crate) fn to_parts(&self) -> (u128, Vec<(String, ClientRow)>) {
         if planted(Bug::SnapshotMissesRequests) {
             return (self.digest, Vec::new());

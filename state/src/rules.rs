@@ -21,11 +21,11 @@ const MAX_PATH_BYTES: usize = 4_096;
 pub struct FieldError {
     /// Path of the field, as people write it: `topology.groups[1].workers`.
     pub field: String,
-    /// What is wrong with it.
+    /// The problem.
     pub wrong: Wrong,
 }
 
-/// What is wrong with a value, and what to write instead.
+/// The problem with a value, and its fix.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Wrong {
     /// A number is not between its bounds.
@@ -36,21 +36,21 @@ pub enum Wrong {
         low: u64,
         /// The most that it may be.
         high: u64,
-        /// What the number counts.
+        /// The number's unit.
         unit: Unit,
     },
     /// Free text, for errors that are found outside apply. Cluster version 3 also stores every [`Problem`] this way.
     Said {
         /// What is wrong.
         problem: String,
-        /// What to do about it.
+        /// The fix.
         fix: String,
     },
     /// The value breaks a rule of the state.
     Invalid(Box<Problem>),
 }
 
-/// What a number counts.
+/// The unit of a number.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Unit {
     /// It counts things.
@@ -76,7 +76,7 @@ impl FieldError {
         FieldError { field: field.into(), wrong }
     }
 
-    /// The error for a field that is inside `outer`: it gets the longer path.
+    /// Prefixes the error's field with the path `outer`.
     pub(crate) fn inside(mut self, outer: &str) -> Self {
         let dot = if self.field.is_empty() { "" } else { "." };
         self.field = format!("{outer}{dot}{}", self.field);
@@ -91,7 +91,7 @@ impl fmt::Display for FieldError {
 }
 
 impl Wrong {
-    /// What is wrong, without what to do.
+    /// The problem, without its fix.
     pub fn problem(&self) -> String {
         match self {
             Wrong::Range { value, unit, .. } => format!("{} is out of range", unit.words(*value)),
@@ -100,7 +100,7 @@ impl Wrong {
         }
     }
 
-    /// What to do.
+    /// The fix.
     pub fn fix(&self) -> String {
         match self {
             Wrong::Range { low: 0, high, unit, .. } => {
@@ -253,7 +253,7 @@ pub(crate) fn text_bytes(command: &[String], env: &BTreeMap<String, String>) -> 
         + env.iter().map(|(key, value)| key.len() + value.len()).sum::<usize>()
 }
 
-/// Checks what a task runs: its command, its environment and its folder. `None`: it runs a script, which needs no command.
+/// Validates a task's command, environment and working directory. The command is `None` for a script, which needs none.
 pub(crate) fn process(
     command: Option<&[String]>,
     env: &BTreeMap<String, String>,

@@ -34,8 +34,8 @@ pub struct InForce {
     pub timing: Timing,
     /// Log index of the entry that set it.
     pub since: u64,
-    /// The longest times of all earlier timings under which a lease may still be held. A leader does not know when the
-    /// last of these leases was granted, so it has to wait for their full time. `None`: all of them have run out.
+    /// The longest times of all earlier timings under which a node lease may still be held. A leader cannot know when
+    /// the last such lease was granted, so it waits for their full duration. `None` once all have expired.
     pub earlier: Option<Timing>,
 }
 

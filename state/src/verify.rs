@@ -153,7 +153,7 @@ impl Cluster {
         findings.check(versioned, Check::SharesVersioned, at);
     }
 
-    /// Every allocation has a live task, and its owner knows it.
+    /// Checks that every allocation has a live task, and that its owner refers to it.
     fn verify_allocations(&self, findings: &mut Findings) {
         let mut ports: BTreeMap<(NodeId, u16), AllocationId> = BTreeMap::new();
         for (id, allocation) in self.allocations.iter() {
@@ -419,7 +419,7 @@ impl Cluster {
         findings.check(versioned, Check::ReservationsVersioned, String::new);
     }
 
-    /// Counters stand at or above every id given out, so that none is given out twice.
+    /// Checks that no counter is below an issued ID, so that no ID is issued twice.
     fn verify_counters(&self, findings: &mut Findings) {
         let last = [
             ("job", self.meta.last_job, self.jobs.iter().next_back().map(|(id, _)| id.0)),
@@ -460,7 +460,8 @@ impl Cluster {
         });
     }
 
-    /// Each text is kept for the jobs that need it, and for no others. What may be secret goes with the job's end.
+    /// Checks that each text is kept only for the jobs that need it, and that possible secrets are removed when a job
+    /// finishes.
     fn verify_texts(&self, findings: &mut Findings) {
         let mut needed: BTreeMap<TextId, u32> = BTreeMap::new();
         for job in self.jobs.values() {
@@ -497,7 +498,7 @@ impl Cluster {
         findings.check(read, Check::VersionRead, || version.to_string());
     }
 
-    /// The timing is valid, and the cluster has a version that knows it.
+    /// Checks that the timing is valid, and that the cluster version supports it.
     fn verify_timing(&self, findings: &mut Findings) {
         let waits = self.meta.timing.is_some_and(|in_force| in_force.earlier.is_some());
         let unsure = self.meta.unsure_jobs;

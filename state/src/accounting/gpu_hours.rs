@@ -18,14 +18,14 @@ const HOURS: u64 = 6 * 7 * 24;
 pub(crate) struct Load {
     /// The hour, counted from 1970.
     pub(crate) hour: u64,
-    /// What gangs had, by GPU model.
+    /// The GPUs that gangs used, by GPU model.
     pub(crate) used: BTreeMap<String, Used>,
 }
 
-/// What gangs had of one GPU model, in thousandths of GPUs.
+/// The GPUs of one model that gangs used, in thousandths.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Used {
-    /// What they had at the end of the hour. In the present hour this is what they have now.
+    /// The usage at the end of the hour, or the current usage in the current hour.
     pub(crate) last_milli: u64,
     /// The most that they had at one time.
     pub(crate) most_milli: u64,
@@ -61,7 +61,7 @@ impl Cluster {
         (first.max((present + 1).saturating_sub(HOURS))..=present).map(most_milli).collect()
     }
 
-    /// What the gangs among these allocations have, by GPU model, in thousandths of GPUs.
+    /// The GPUs of the gangs among these allocations, by GPU model, in thousandths.
     pub(crate) fn had_milli<'a>(
         &self,
         allocations: impl IntoIterator<Item = &'a Allocation>,
@@ -83,7 +83,7 @@ impl Cluster {
         had_milli
     }
 
-    /// Writes down that gangs got GPUs or gave them back. The amounts are by GPU model, in thousandths of GPUs.
+    /// Records that gangs received or released GPUs. The amounts are by GPU model, in thousandths.
     pub(crate) fn write_load(
         &mut self,
         by_model: impl IntoIterator<Item = (String, u64)>,
@@ -106,8 +106,8 @@ impl Cluster {
         }
     }
 
-    /// Removes hours that are too old. The newest of them stays, because it says what gangs had at the beginning of the
-    /// first hour that is kept.
+    /// Removes expired hours. The newest of them is kept, because it has the usage at the start of the first retained
+    /// hour.
     fn forget_loads(&mut self, present: u64) {
         let hours = self.loads.iter().map(|(hour, _)| hour);
         let old: Vec<u64> = hours.take_while(|hour| hour + HOURS <= present).collect();
@@ -116,7 +116,7 @@ impl Cluster {
         }
     }
 
-    /// What gangs have now, according to the record.
+    /// The current usage of gangs, as recorded.
     pub(crate) fn last_load_milli(&self) -> BTreeMap<String, u64> {
         let last = Load::after(self.loads.values().next_back(), 0);
         last.used.into_iter().map(|(model, used)| (model, used.last_milli)).collect()

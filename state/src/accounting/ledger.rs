@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::WHOLE_MILLI;
 
-/// What the time of a GPU is used for.
+/// The usage class of a GPU's time.
 #[derive(
     Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize,
 )]
@@ -21,7 +21,7 @@ pub enum Class {
     Gang,
     /// A filler instance has it.
     Filler,
-    /// No allocation has it, and none could get it: its node is not heard, or the GPU is faulty.
+    /// The GPU is unallocated and unusable, because its node is unreachable or the GPU is faulty.
     Down,
 }
 
@@ -40,7 +40,7 @@ impl Class {
     }
 }
 
-/// What the time of a GPU was used for since it was added to the fabric.
+/// A GPU's time by usage class, since the GPU was added to the fabric.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Meter {
     /// When the GPU was added to the fabric.
@@ -65,7 +65,7 @@ impl Meter {
         Meter { added_ms: now_ms, since_ms: now_ms, split_milli, booked_us, gang_left_ms: 0 }
     }
 
-    /// An allocation of `class` gets so much of what no allocation has.
+    /// Assigns part of the unallocated capacity to an allocation of `class`.
     pub(crate) fn give(&mut self, now_ms: u64, class: Class, milli: u16) {
         let mut split = self.split_milli;
         let unowned = if split[Class::Idle as usize] > 0 { Class::Idle } else { Class::Down };
@@ -74,7 +74,7 @@ impl Meter {
         self.go_on(now_ms, split);
     }
 
-    /// An allocation of `class` gives so much back. [`Meter::unowned`] then says whether that is idle or down.
+    /// Releases capacity from an allocation of `class`. [`Meter::unowned`] then classifies it as idle or down.
     pub(crate) fn take_back(&mut self, now_ms: u64, class: Class, milli: u16) {
         let mut split = self.split_milli;
         let unowned = if split[Class::Down as usize] > 0 { Class::Down } else { Class::Idle };
@@ -83,7 +83,7 @@ impl Meter {
         self.go_on(now_ms, split);
     }
 
-    /// From now on, what no allocation has belongs to `class`: idle or down.
+    /// Counts the unallocated capacity as `class`, which is idle or down, from now on.
     pub(crate) fn unowned(&mut self, now_ms: u64, class: Class) {
         let mut split = self.split_milli;
         let unowned = split[Class::Idle as usize] + split[Class::Down as usize];

@@ -12,7 +12,7 @@ use crate::{Allocation, Cluster, Feature, JobSpec, Owner, Refusal, codec};
 /// How many jobs of a tenant may wait or run, if it submits them itself. A job with long texts counts for several.
 const LIVE_JOBS: u64 = 25_000;
 
-/// What the state counts of a tenant.
+/// A tenant's counters.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Tenant {
     /// The number of its last job. They begin with 1.
@@ -24,7 +24,7 @@ pub struct Tenant {
 }
 
 impl Tenant {
-    /// What it adds to the digest of all tenants.
+    /// The tenant's contribution to the digest of all tenants.
     pub(crate) fn hash(self, version: u32, name: &str) -> u128 {
         codec::hash(version, &[10], &[&name, &self])
     }
@@ -37,7 +37,7 @@ pub fn speaks_for(user: &str, tenant: &str) -> bool {
 }
 
 impl Cluster {
-    /// What the state counts of each tenant that ever had a job.
+    /// The counters of each tenant that has ever had a job.
     pub fn tenants(&self) -> impl Iterator<Item = (&str, Tenant)> {
         self.tenants.iter().map(|(name, tenant)| (name.as_str(), *tenant))
     }
@@ -101,8 +101,8 @@ impl Cluster {
         *digest = digest.wrapping_sub(old).wrapping_add(hash(tenant));
     }
 
-    /// At the rise to version 2: jobs that wait or run get their numbers. Jobs that have ended need none, because no
-    /// tenant has asked for them yet.
+    /// Numbers the active jobs during the upgrade to version 2. Finished jobs need no number, because no tenant can
+    /// have looked them up.
     pub(crate) fn number_jobs(&mut self) {
         let live = self.jobs.values().filter(|job| !job.state.ended());
         let live: Vec<_> = live.map(|job| (job.id, job.spec.clone())).collect();

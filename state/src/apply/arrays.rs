@@ -5,8 +5,8 @@ use rowen_planted::{Bug, planted};
 
 use crate::{Array, Cluster, Feature, Job, JobId, JobState, Note, Outcome, Refusal, Replan, Why};
 
-/// An array has as many queued rows as it has running tasks, but one at least and so many at most. So an array that
-/// waits costs two rows, and one that finds room fills it within a few plans.
+/// An array has as many queued rows as running tasks, but at least one and at most this number. A waiting array
+/// therefore costs two rows, and an array that finds room fills it within a few plans.
 const QUEUED_ROWS: usize = 64;
 /// An array starts no new tasks while this many are in backoff, because each of them has a row.
 const BACKOFF_ROWS: usize = 1_000;
@@ -110,8 +110,8 @@ impl Cluster {
         }
     }
 
-    /// Gives a task its row. `on_request`: a user wants to change the task before its turn. Then the row counts against
-    /// the limits on the number of jobs, and the task is blocked until its array has been looked at.
+    /// Creates the row of an array task. `on_request` means that a user is changing the task before it is due. The row
+    /// then counts toward the job limits, and the task is blocked until its array is reviewed.
     pub(super) fn add_task(
         &mut self,
         array: JobId,
@@ -138,7 +138,7 @@ impl Cluster {
         Ok(id)
     }
 
-    /// Adds an ended task to its array. The task's row goes at the end of the entry.
+    /// Adds a finished task to its array's totals. The task's row is removed at the end of the entry.
     pub(super) fn count_task(&mut self, task: &Job, outcome: &mut Outcome) {
         let Some(of) = task.task_of else { return };
         let state =

@@ -6,8 +6,8 @@ use rowen_planted::{Bug, planted};
 use crate::{Cluster, Job, JobId, JobState, MailEvent, Note, Outcome, Replan, Start, Wait, Why};
 
 impl Cluster {
-    /// Looks at every job that the entry may have blocked or unblocked. One that is cancelled here adds its own children
-    /// to the list, so a long chain of jobs needs no deep stack.
+    /// Reviews every job that the entry may have blocked or unblocked. A job that is canceled here appends its
+    /// dependents to the list, so a long chain needs no recursion.
     pub(super) fn review_due(&mut self, outcome: &mut Outcome) {
         while let Some(id) = self.derived.due.pop_first() {
             let Some(job) = self.jobs.get(id).filter(|job| job.state.waits()) else { continue };
@@ -36,8 +36,8 @@ impl Cluster {
         held.map(Why::OnHold).or(awaited).or(begins)
     }
 
-    /// Keeps a waiting job from the planner for a reason, or lets the planner see it if there is none. A job that waits
-    /// for what can never come is cancelled.
+    /// Hides a waiting job from the planner, or unblocks it if there is no reason. Cancels a job whose dependency can
+    /// never be satisfied.
     pub(super) fn block(&mut self, id: JobId, why: Option<Why>, outcome: &mut Outcome) {
         if matches!(why, Some(Why::NeverSatisfied(_))) {
             self.mail(id, MailEvent::InvalidDependency, outcome);

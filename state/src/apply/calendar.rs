@@ -87,7 +87,7 @@ impl Cluster {
     pub(super) fn advance_calendar(&mut self, outcome: &mut Outcome) {
         let ids: Vec<ReservationId> = self.reservations.iter().map(|(id, _)| id).collect();
         if self.has(Feature::OrderedWindows) {
-            // A window may begin at the moment when another one ends. That one has to give back its nodes first.
+            // A window can open at the moment when another closes. The closing window must release its nodes first.
             let ends = |one: &Reservation| one.is_open() && self.meta.now_ms >= one.end_ms();
             let ended: Vec<ReservationId> =
                 self.reservations.values().filter(|one| ends(one)).map(|one| one.id).collect();
@@ -110,7 +110,7 @@ impl Cluster {
         }
     }
 
-    /// If a node of a coming window has gone out of service, looks for another one, or writes down what is missing.
+    /// Replaces an out-of-service node of an upcoming window, or records what the window lacks.
     fn mend_window(&mut self, id: ReservationId) {
         let one = self.reservations.get(id).expect("listed");
         let out = one.nodes().find(|node| !self.will_be_whole(*node));
@@ -191,7 +191,7 @@ impl Cluster {
         self.drop_foreign_spares();
     }
 
-    /// The first thing that is not as it was promised when a window opens. `None`: everything is.
+    /// The first broken promise when a window opens, if there is any.
     fn breach(&self, one: &Reservation) -> Option<Missing> {
         if planted(Bug::WindowForgotten) {
             return None;
@@ -265,8 +265,8 @@ impl Cluster {
         }
     }
 
-    /// What a node that a window takes out of service gets as its `reason` and its `set_aside`. Version 2 has only the
-    /// reason, a text.
+    /// The `reason` and `set_aside` of a node that a window takes out of service. Version 2 stores only the reason, as
+    /// text.
     fn aside(&self, window: ReservationId) -> (String, Option<ReservationId>) {
         match self.reservations.get(window) {
             Some(one) if !self.has(Feature::StructuredReasons) => {

@@ -12,9 +12,10 @@ use crate::{
     Standing, Start, StopReason, TaskOf, Wait, Why, reasons::why::MOVED_MS,
 };
 
-/// So many signals of an attempt are kept for nodes that have not heard of them yet.
+/// The number of an attempt's signals that are kept for nodes that have not received them yet.
 const SIGNALS: usize = 16;
-/// So many waiting tasks of an array may have rows because they were changed alone. Each change of the array looks at all.
+/// The most waiting array tasks that have rows because they were changed individually. Each change of the array visits
+/// all of them.
 const SINGLE_TASKS: usize = 1_000;
 
 impl Cluster {
@@ -167,8 +168,8 @@ impl Cluster {
         }
     }
 
-    /// A job that runs gets no time that the calendar has given away. And only an operator lets it run past the planned
-    /// start of a waiting job: users could otherwise jump the queue with a short limit, and lengthen it afterwards.
+    /// Rejects an extension that overlaps a calendar reservation. Only an operator can extend a job past the expected
+    /// start of a waiting job. Otherwise, users could jump the queue with a short limit and extend it later.
     fn check_more_time(&self, job: &Job, spec: &JobSpec, by: &Principal) -> Result<(), Refusal> {
         let end_ms = |spec: &JobSpec| match job.limit_from_ms() {
             Some(up_ms) => spec.time_limit_ms.map(|limit_ms| up_ms + limit_ms + spec.notice_ms),
@@ -326,12 +327,12 @@ impl Cluster {
     }
 }
 
-/// Whether a job is being ended for good by its time limit.
+/// Whether a job is stopping at its time limit and will not be requeued.
 fn is_last(job: &Job) -> bool {
     job.stopping == Some(StopReason::TimeLimit) && !job.spec.control.requeue_at_limit
 }
 
-/// What a change of an array means for the row of one of its tasks. `None`: the row needs no change.
+/// The change that an array's change implies for one task's row, or `None` if the row is unaffected.
 fn for_task(change: &JobChange, task: &Job) -> Option<JobChange> {
     match change {
         JobChange::Cancel | JobChange::Requeue | JobChange::Hold => None,

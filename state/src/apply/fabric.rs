@@ -45,7 +45,7 @@ impl Cluster {
             }
             self.nodes.touch(id);
         }
-        // New nodes get their ids in the order in which the operator has listed them.
+        // New nodes receive their IDs in the order in which the operator listed them.
         for record in record.nodes.iter().filter(|node| wanted.contains_key(node.name.as_str())) {
             self.meta.last_node += 1;
             let id = NodeId(self.meta.last_node);

@@ -207,7 +207,7 @@ impl Cluster {
         };
         let has_worked =
             before == Stage::Proven || (before == Stage::Fresh && stage == Stage::Trial);
-        // The instance that tried a specification which is given up leaves at once, if another one serves.
+        // The canary of an abandoned spec stops immediately if another instance is serving.
         let staying = || self.instances_of(filler).filter(|one| one.stop.is_none());
         let gives_up = is_new && filler.is_on_trial();
         let is_relieved =
@@ -270,8 +270,8 @@ impl Cluster {
         nodes.into_iter().for_each(|node| self.refresh_index(node));
     }
 
-    /// Forgets earlier specifications that no instance runs any more. Otherwise one instance that serves for a long
-    /// time would keep all the specifications that came after its own.
+    /// Drops the earlier specs that no instance runs. Otherwise, one long-lived instance would retain all specs after
+    /// its own.
     pub(super) fn forget_unused_files(&mut self, id: FillerId) {
         let filler = self.fillers.get(id).expect("the index of names is derived");
         let numbers: Vec<u64> =

@@ -108,8 +108,8 @@ impl Cluster {
         node.ports.iter().copied().find(|port| !used.contains(port) || planted(Bug::PortTwice))
     }
 
-    /// Tells a running attempt to end. If it was told already, the first reason stays. If a part of the gang was lost,
-    /// the next attempt keeps the sound places.
+    /// Stops a running attempt. If it is already stopping, the first reason is kept. If part of the gang was lost, the
+    /// next attempt keeps the healthy places.
     pub(super) fn stop_gang(
         &mut self,
         id: JobId,
@@ -134,8 +134,8 @@ impl Cluster {
         }
     }
 
-    /// A job that has to make room gets its warning signal at once, and SIGTERM later. Both lie within its notice, so
-    /// the job that waits for the GPUs waits no longer.
+    /// Sends the warning signal of a preempted job immediately, and SIGTERM later. Both fall within the grace period,
+    /// so the preempting job waits no longer.
     fn warn_of_stop(&mut self, id: JobId, reason: StopReason, outcome: &mut Outcome) {
         use StopReason::{Cancelled, Finished, NoProgress, TaskFailed, TimeLimit};
         let job = self.jobs.get(id).expect("the allocation was just marked as stopping");
@@ -243,8 +243,7 @@ impl Cluster {
         self.stop_gang(job, reason, &why, outcome);
     }
 
-    /// Called when the last task of an attempt has ended: its GPUs are given back, and the job ends or waits for its
-    /// next attempt.
+    /// Releases an attempt's GPUs after its last task has exited. The job then finishes or waits for its next attempt.
     fn finish_attempt(&mut self, job_id: JobId, id: AllocationId, outcome: &mut Outcome) {
         let ranks = self.allocations.get(id).map_or(0, |allocation| allocation.tasks.len());
         let ended_ms = self.ended_ms(id);
@@ -343,7 +342,7 @@ impl Cluster {
     }
 }
 
-/// The attempt may have been told to end for another reason first. The job is over because it was cancelled.
+/// The attempt may have been stopping for another reason, but the cancellation is what ends the job.
 fn cancelled(why: Why) -> Why {
     match why {
         Why::Cancelled { .. } => why,

@@ -64,7 +64,7 @@ impl Cluster {
             || reservations.next().is_some_and(|(reserved, _)| *reserved == node)
     }
 
-    /// Protects as many instances of a filler as its minimum says, those first that are ready.
+    /// Protects as many instances as the filler's minimum, preferring those that are ready.
     pub(super) fn review_guarantee(&mut self, id: FillerId, outcome: &mut Outcome) {
         let filler = self.fillers.get(id).expect("the caller looked it up");
         let queue =

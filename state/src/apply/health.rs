@@ -200,7 +200,7 @@ impl Cluster {
 }
 
 impl Cluster {
-    /// At the rise to version 2: the GPUs that agents had found unfit are written down as faulty parts.
+    /// Records the GPUs that agents had reported as unhealthy as faulty parts, during the upgrade to version 2.
     pub(crate) fn adopt_sick_gpus(&mut self) {
         let sick = |node: &crate::Node| {
             let gpus = (0u16..).zip(&node.gpus).filter(|(_, slot)| !slot.healthy);

@@ -9,7 +9,7 @@ use crate::{
     fillers::rollout::FIRST_PAUSE_MS, jobs::retry::pause_ms,
 };
 
-/// The end of an instance that ran at least so long does not count towards the back-off of its filler.
+/// The exit of an instance that ran for at least this long does not count toward its filler's backoff.
 const HEALTHY_RUN_MS: u64 = 60_000;
 /// The measured warm-up of a filler changes at most this often, because the rooms of all its nodes change with it.
 const MEASURE_MS: u64 = 60_000;
@@ -40,7 +40,7 @@ impl Cluster {
         let startable = filler.startable(revision, now_ms);
         let startable = startable.filter(|(_, backoff)| !backoff.pauses(place.node, now_ms));
         let spec = startable.ok_or(Misfit::FillerRests(id))?.0.clone();
-        // In version 1 instances count until they have gone.
+        // In version 1, instances count until they have exited.
         let counted = Headcount { present: filler.instances.len() as u32, earlier: 0 };
         let counted = if !Feature::InstanceReplacement.is_in(version) { counted } else { *has };
         if filler.room_for(revision, counted, filler.may_have(now_ms), now_ms) == 0 {
@@ -98,8 +98,8 @@ impl Cluster {
         Ok(())
     }
 
-    /// Tells instances to end so that `starts` instances of a filler get their GPUs. They must earn less, or be the
-    /// filler's own and run an earlier specification or give way to its minimum.
+    /// Stops instances so that `starts` instances of a filler can use their GPUs. The victims must have a lower value,
+    /// or belong to the same filler and either run an earlier spec or yield to its minimum.
     pub(super) fn make_room(
         &mut self,
         id: FillerId,
@@ -187,7 +187,7 @@ impl Cluster {
         }
     }
 
-    /// Takes an instance off the ready list that was told to end and has served on.
+    /// Removes a stopping instance that has continued to serve from the ready list.
     pub(super) fn withdraw(&mut self, id: AllocationId, outcome: &mut Outcome) {
         let now_ms = self.meta.now_ms;
         let Some(instance) = self.allocations.get(id) else { return };
@@ -205,8 +205,8 @@ impl Cluster {
         });
     }
 
-    /// Updates a filler after the phase of one of its instances has changed. Of the phase before, `served` says whether
-    /// the instance served in it, and `since_ms` when it began.
+    /// Updates a filler after an instance has changed its phase. `served` is whether the instance served in its
+    /// previous phase, which began at `since_ms`.
     pub(super) fn instance_changed(
         &mut self,
         id: AllocationId,
@@ -246,7 +246,7 @@ impl Cluster {
         }
     }
 
-    /// Writes down that an instance has passed its probe for the first time, `after_ms` after its processes came up.
+    /// Records that an instance first passed its probe, `after_ms` after its processes started.
     fn got_ready(
         &mut self,
         id: FillerId,
@@ -275,7 +275,7 @@ impl Cluster {
         }
     }
 
-    /// Removes an instance of which no process lives. `served`: it had served until then.
+    /// Removes an instance whose processes have all exited. `served` is whether it was serving until then.
     fn instance_ended(&mut self, id: AllocationId, served: bool, outcome: &mut Outcome) {
         let allocation = self.allocations.get(id).expect("the caller looked it up");
         let Owner::Instance { filler: filler_id, number } = allocation.owner else { return };
@@ -318,7 +318,7 @@ impl Cluster {
         self.advance_holds(&[node], outcome);
     }
 
-    /// Gives a specification on trial another chance, after its instance has ended through no fault of its own.
+    /// Retries a canary spec whose instance was stopped for an external reason.
     fn try_again(&mut self, id: AllocationId) {
         let instance = self.allocations.get(id).expect("the caller looked it up");
         let filler = instance.owner.filler().and_then(|id| self.fillers.get_mut(id));

@@ -101,7 +101,7 @@ impl Cluster {
         }
     }
 
-    /// Whether the processes of a job are told its number among the jobs of its tenant: see [`Job::own_id`].
+    /// Whether the job's processes see its tenant-specific number. See [`Job::own_id`].
     pub(super) fn is_known_by_number(&self, job: &Job) -> bool {
         let spec = &job.spec;
         speaks_for(&job.user, &spec.tenant)
@@ -214,8 +214,8 @@ impl Cluster {
         }
     }
 
-    /// The user who asked for a change of a job. It is empty if a part of the cluster asked, and in version 2, which
-    /// does not store it.
+    /// The user who requested a job change. Empty for a component of the cluster, and in version 2, which does not
+    /// store it.
     pub(super) fn asker(&self, principal: &Principal) -> Asker {
         let is_said = principal.from.is_some() && self.has(Feature::StructuredReasons);
         Asker(if is_said { clip(principal.name.clone()) } else { String::new() })
@@ -246,7 +246,7 @@ impl Cluster {
         ))
     }
 
-    /// Ends a job for good, and adds it to the archive.
+    /// Gives a job its final state, and adds it to the archive.
     pub(super) fn end_job(&mut self, id: JobId, state: JobState, why: Why, outcome: &mut Outcome) {
         self.meter_wait(id, false);
         self.say(id, Note::Ended(why), outcome);

@@ -53,7 +53,7 @@ impl Cluster {
         }
     }
 
-    /// An agent has connected, for the first time or again. What it knows of its tasks is reconciled with the state.
+    /// Handles an agent's connection or reconnection, and reconciles its reported tasks with the state.
     pub(super) fn node_up(&mut self, report: &NodeReport, outcome: &mut Outcome) -> Answer {
         self.may_come(report)?;
         let (now_ms, index, version) = (self.meta.now_ms, self.meta.applied, self.meta.version);
@@ -286,7 +286,7 @@ impl Cluster {
         self.lose_tasks(id, |_, _, _| true, &Loss::NodeLost, outcome);
     }
 
-    /// An operator says that the machine is switched off. That is refused if its agent is heard.
+    /// Handles an operator's declaration that a machine is powered off. It is rejected if the agent is connected.
     pub(super) fn forget_node(&mut self, id: NodeId, outcome: &mut Outcome) -> Answer {
         let node = self.nodes.get(id).ok_or(Absent::Node(id))?;
         if node.liveness == Liveness::Up {

@@ -29,7 +29,7 @@ const BUYERS: usize = 65_536;
 const LEASES: usize = 262_144;
 /// How often the price of one lease may change by extensions.
 const TARIFFS: u64 = 256;
-/// The notice before the end of a lease that is not spot. A short lease gets a tenth of its window.
+/// The notice before a non-spot lease ends. For a short lease, it is a tenth of the window.
 const FIRM_NOTICE_MS: u64 = 120_000;
 
 /// The tariffs of a lease, each with the time from which it applies; its cost; and its highest price per GPU-hour.
@@ -170,7 +170,7 @@ impl Cluster {
         Ok(id)
     }
 
-    /// The lease that an order would buy now. It looks at the nodes of the order alone.
+    /// The lease that an order would buy now. Only the order's nodes are examined.
     fn lease_for(&self, order: &Order, by: &Principal) -> Result<Lease, Refusal> {
         order.validate()?;
         let (now_ms, rules) = (self.meta.now_ms, &self.market.rules);
@@ -409,7 +409,7 @@ impl Cluster {
             true => false,
             false => self.live_lease(id, by)?.kind == LeaseKind::Reserved && !waive,
         };
-        // The buyer's jobs get their notice, and that time is billed.
+        // The buyer's jobs receive their grace period, which is billed.
         let lease = self.leases.get(id).expect("looked up above");
         let nodes = lease.nodes.iter().filter_map(|node| self.nodes.get(*node));
         let jobs = nodes.flat_map(|node| node.owners()).filter_map(|one| self.allocations.get(one));

@@ -7,7 +7,7 @@ use crate::{
 };
 
 impl Cluster {
-    /// Gives a filler another specification, and a quarter of its instances their notice at once.
+    /// Replaces a filler's spec, and immediately stops a quarter of its instances.
     pub(super) fn redeploy_as_before(
         &mut self,
         id: FillerId,
@@ -17,8 +17,8 @@ impl Cluster {
         self.forget_unused_files(id);
         let filler = self.fillers.get_mut(id).expect("the index of names is derived");
         let redeployed = filler.spec.runs_differently(spec);
-        // If instances leave one by one, their GPUs may never make room for an instance that needs more. So all leave
-        // at once when the resources change.
+        // Instances that stop one by one may never make room for a larger instance, so all stop together when the
+        // resources change.
         let rolls = redeployed
             && Feature::InstanceReplacement.is_in(self.meta.version)
             && filler.spec.resources == spec.resources;

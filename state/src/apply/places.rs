@@ -63,8 +63,8 @@ impl Cluster {
             .map_or(Ok(()), |node| Err(Misfit::Leased(node)))
     }
 
-    /// Whether the gang ends before a window opens on one of these nodes that is not for its queue. On nodes that the
-    /// gang has already it may stay until it is told to leave.
+    /// Checks that the gang finishes before another queue's window opens on any of these nodes. It may keep its current
+    /// nodes until it is preempted.
     pub(super) fn check_reserved(&self, id: JobId, places: &[Place]) -> Result<(), Misfit> {
         if self.derived.reserved.is_empty()
             || self.jobs.get(id).is_some_and(|job| job.spec.is_leased())
@@ -86,9 +86,9 @@ impl Cluster {
         Ok(())
     }
 
-    /// Whether all places are different, have the right size and GPU model, and are free once `victims` have gone.
-    /// `victims` is sorted. `gang`: the job that gets the places; `None`: they are for a filler. A spare node of
-    /// another gang is closed to gangs, but not to fillers.
+    /// Checks that all places are distinct, have the right size and GPU model, and are free once the sorted `victims`
+    /// have stopped. `gang` is the job that receives them, or `None` for a filler. Another gang's spare node is closed
+    /// to gangs, but not to fillers.
     pub(super) fn check_places(
         &self,
         claim: &Resources,
@@ -272,10 +272,9 @@ impl Cluster {
         unfit.or_else(unsure).or(held).or_else(sold)
     }
 
-    /// Whether an allocation may be named as a victim for places on the `wanted` nodes: it must be on one of them. It
-    /// need not have GPUs that the gang wants, because the gang may only lack cores or memory. If it was told to end
-    /// already, the gang just waits for it. Whether it may be evicted if it is a gang is checked by
-    /// [`Cluster::check_takes`].
+    /// Checks that a victim is on one of the `wanted` nodes. It need not have GPUs that the gang wants, because the
+    /// gang may lack only cores or memory. If it is already stopping, the gang only waits for it.
+    /// [`Cluster::check_takes`] decides whether a gang may be preempted.
     pub(super) fn check_victim(
         &self,
         id: AllocationId,

@@ -228,7 +228,7 @@ impl Cluster {
         Ok(())
     }
 
-    /// Tells the victims to end that were not told yet. Returns when the last of all victims is killed at the latest.
+    /// Stops the victims that are not stopping yet. Returns the latest deadline of all victims.
     pub(super) fn evict_for(
         &mut self,
         by: JobId,
@@ -258,7 +258,7 @@ impl Cluster {
         }
     }
 
-    /// Writes down a hold whose places were checked, and charges its GPUs to the job's queue.
+    /// Records a validated pending placement, and charges its GPUs to the job's queue.
     pub(super) fn hold(&mut self, id: JobId, hold: Hold) {
         self.hold_gpus(&hold.places, id);
         for place in &hold.places {
@@ -278,7 +278,7 @@ impl Cluster {
         stays.is_some_and(|one| matches!(one.owner, Owner::Gang { .. }))
     }
 
-    /// Tells an allocation to end for a gang. If it is a gang itself, all of it ends and is queued again.
+    /// Preempts an allocation for a gang. A preempted gang stops as a whole and is requeued.
     fn evict(&mut self, id: AllocationId, by: JobId, outcome: &mut Outcome) {
         let reason = StopReason::Evicted { by };
         match self.allocations.get(id).map(|allocation| allocation.owner) {

@@ -8,14 +8,14 @@ use crate::{
     TaskReport, cluster::clip,
 };
 
-/// The state knows of so many cached files of a node.
+/// The most cached files that the state records for a node.
 pub const CACHED_FILES: usize = 1_024;
 /// An instance that is given up is recorded with the exit code that `timeout` has.
 const TIMED_OUT: i32 = 124;
 
 impl Cluster {
-    /// Takes in a report of a live task that fits its allocation. A task that is only said to run has not been asked yet,
-    /// after a restart of its agent for example, and stays as it is.
+    /// Applies a live task's report that matches its allocation. A task that is reported only as running has not been
+    /// probed yet, for example after an agent restart, and keeps its state.
     pub(super) fn instance_report(&mut self, report: &TaskReport, outcome: &mut Outcome) {
         let instance = self.allocations.get(report.allocation).expect("the caller looked it up");
         let Some(filler) = instance.owner.filler() else { return };
@@ -53,7 +53,7 @@ impl Cluster {
         self.tend_soon(filler);
     }
 
-    /// Tells instances to end whose probes have failed for too long.
+    /// Stops the instances whose probes have failed for too long.
     pub(super) fn give_up_instances(&mut self, outcome: &mut Outcome) {
         let failing = self.derived.failing.iter().filter_map(|id| self.allocations.get(*id));
         let overdue: Vec<(AllocationId, StopReason)> =

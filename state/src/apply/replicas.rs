@@ -40,7 +40,7 @@ impl Cluster {
             if id == Some(known.id) {
                 return Ok(Reply::Replica(known.id)); // the leader records it again
             }
-            // Giving the same id out again would let an empty folder vote in the name of a full one.
+            // Reusing the ID would let an empty data directory vote in place of a full one.
             return Err(Refusal::AddressExists { replica: known.id, addr: addr.to_owned() });
         }
         if self.replicas.len() >= REPLICAS {

@@ -21,7 +21,7 @@ impl Cluster {
         Ok(Reply::Done)
     }
 
-    /// A task of a gang says that the gang's work is saved.
+    /// Records a task's report that its gang has saved a checkpoint.
     pub(super) fn checkpoint(&mut self, node: NodeId, id: AllocationId, epoch: Epoch) -> Answer {
         let says = |allocation: &&Allocation| {
             allocation.epoch == epoch
@@ -35,8 +35,8 @@ impl Cluster {
         Ok(Reply::Done)
     }
 
-    /// Applies a report, or drops it. It must carry the allocation's epoch and come from the task's own node, and its
-    /// phase must be a later one than the task has.
+    /// Applies or ignores a report. It must have the allocation's epoch, come from the task's own node, and advance the
+    /// task's phase.
     pub(super) fn task_report(&mut self, report: &TaskReport, outcome: &mut Outcome) {
         let Some(allocation) = self.allocations.get(report.allocation) else {
             return self.ssh_report(report, outcome);
@@ -78,7 +78,7 @@ impl Cluster {
         }
     }
 
-    /// Keeps what a task has used. The story of its job says when the first of its GPUs is found idle.
+    /// Records a task's usage. The job's history receives an event when the first of its GPUs is found idle.
     fn measured(&mut self, report: &TaskReport, outcome: &mut Outcome) {
         let mut is_new = false;
         self.change_task(report.allocation, report.rank as usize, |task| {
@@ -150,7 +150,7 @@ impl Cluster {
     }
 }
 
-/// Phases in the order a task goes through them.
+/// Orders the phases of a task.
 fn rank_of(phase: TaskPhase) -> u8 {
     match phase {
         TaskPhase::Bound => 0,

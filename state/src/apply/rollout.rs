@@ -12,14 +12,14 @@ use crate::{
 };
 
 impl Cluster {
-    /// Has a filler looked at before the entry ends, unless nothing can be left to do for it.
+    /// Schedules a review of a filler before the entry ends, unless there can be nothing to do.
     pub(crate) fn tend_soon(&mut self, id: FillerId) {
         if self.has(Feature::Rollouts) && self.fillers.get(id).is_some_and(needs_tending) {
             self.derived.due_fillers.insert(id);
         }
     }
 
-    /// Has all fillers looked at for which the time, the queues or the calendar may matter.
+    /// Schedules a review of all fillers that can depend on the time, the queues or the calendar.
     pub(super) fn tend_all_soon(&mut self) {
         if !self.has(Feature::Rollouts) {
             return;
@@ -28,7 +28,7 @@ impl Cluster {
         self.derived.due_fillers.extend(due.map(|filler| filler.id));
     }
 
-    /// Lets an instance on a drained node wait for its successor. One that is not ready ends at once.
+    /// Lets an instance on a drained node wait for its replacement. An instance that is not ready stops immediately.
     pub(super) fn drain_instance(&mut self, id: AllocationId, outcome: &mut Outcome) {
         let instance = self.allocations.get(id).expect("it is on its node");
         let filler = instance.owner.filler().expect("the caller checked that it is an instance");
@@ -39,7 +39,7 @@ impl Cluster {
             let service = &mut self.allocations.get_mut(id).expect("looked up above").service;
             service.drained_ms = Some(self.meta.now_ms);
             let row = self.fillers.get_mut(filler).expect("an allocation's owner exists");
-            // The next plan says anew whether there is room for a successor.
+            // The next plan decides again whether there is room for a replacement.
             (row.rollout.drains, row.reason) = (true, None);
             self.tend_soon(filler);
         }
@@ -57,7 +57,7 @@ impl Cluster {
         }
     }
 
-    /// Looks at the fillers that the entry has changed.
+    /// Reviews the fillers that the entry has changed.
     pub(super) fn tend_fillers(&mut self, outcome: &mut Outcome) {
         while let Some(id) = self.derived.due_fillers.first().copied() {
             if self.fillers.get(id).is_some_and(|filler| filler.state == FillerState::Active) {
@@ -105,7 +105,7 @@ impl Cluster {
         self.review_guarantee(id, outcome);
     }
 
-    /// The instances that have to be told to end now, each with the reason.
+    /// The instances that must stop now, each with its reason.
     fn superfluous(&self, filler: &Filler) -> Vec<(AllocationId, StopReason)> {
         let (now_ms, most) = (self.meta.now_ms, filler.max_instances() as usize);
         let mut go = Vec::new();
@@ -125,7 +125,7 @@ impl Cluster {
                 (None, _) => earlier.push(one),
             }
         }
-        // Of too many, those leave that are not ready, and then the newest.
+        // If there are too many instances, the unready ones stop first, and then the newest.
         let mut keep = |all: &mut Vec<&Allocation>, count: usize, reason| {
             all.sort_by_key(|one| filler.is_ready(one) == planted(Bug::ScaleKeepsUnready));
             go.extend(all.drain(count.min(all.len())..).map(|one| (one.id, reason)));

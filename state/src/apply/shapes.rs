@@ -12,8 +12,8 @@ use crate::{
 };
 
 impl Cluster {
-    /// Whether places have the shape that a gang asks for. That they are free is checked by the caller, and what the
-    /// gang only prefers is not checked at all.
+    /// Checks that places satisfy a gang's required shape. The caller checks that they are free, and preferences are
+    /// not checked.
     pub(super) fn check_shape(
         &self,
         id: JobId,
@@ -150,8 +150,8 @@ impl Cluster {
         nodes.map(|pos| self.node_at(NodePos(pos)))
     }
 
-    /// Whether a gang wants the node or its NVLink domain for itself, and is there or has GPUs held there. Then no
-    /// other job or filler gets anything of the node. Gangs among `leaving`, which is sorted, do not count.
+    /// Whether a gang that is exclusive on the node or its NVLink domain runs there or has a pending placement there.
+    /// No other workload can then use the node. Gangs in the sorted list `leaving` are ignored.
     pub fn is_taken_whole(&self, node: &Node, leaving: &[AllocationId]) -> bool {
         let exclusive = self.derived.exclusive.get_min();
         let Some((widest, _)) = exclusive.filter(|_| !planted(Bug::ExclusiveShared)) else {
@@ -186,8 +186,8 @@ impl Cluster {
         (owners, holders)
     }
 
-    /// Marks all nodes of the NVLink domains that a gang wants for itself as changed: when the gang comes or goes, they
-    /// have less or more room for others.
+    /// Marks all nodes of a gang's exclusive NVLink domains as changed, because the gang's start and end change their
+    /// capacity.
     pub(crate) fn touch_around(&mut self, id: JobId, nodes: impl IntoIterator<Item = NodeId>) {
         let level = self.jobs.get(id).and_then(|job| job.spec.shape.nodes.exclusive);
         let Some(level) = level.filter(|level| *level < Level::Node) else { return };

@@ -15,8 +15,8 @@ use crate::{
 };
 
 impl Cluster {
-    /// Holds the sound places of an attempt that lost the others, for the next attempt. So no other gang can take them
-    /// before a plan has looked at the job.
+    /// Keeps the healthy places of an attempt that lost the others, so that no other gang takes them before the job is
+    /// planned again.
     pub(crate) fn keep_rest(&mut self, id: JobId, outcome: &mut Outcome) {
         let Some(job) =
             self.jobs.get(id).filter(|job| job.hold.is_none() && self.may_keep_places(job))
@@ -83,8 +83,8 @@ impl Cluster {
         })
     }
 
-    /// Whether apply would carry out [`crate::Decision::Swap`] now. It may refuse places that look free to the planner:
-    /// while others still leave a node that the gang keeps, more may be promised of the node than it has.
+    /// Whether apply would accept [`crate::Decision::Swap`] now. It can reject places that the planner sees as free,
+    /// because a node that the gang keeps can be overcommitted while other workloads are stopping there.
     pub fn admits_swap(&self, id: JobId, places: &[Place], victims: &[AllocationId]) -> bool {
         self.clone().check_swap(id, places, victims).is_ok()
     }
@@ -234,8 +234,8 @@ impl Cluster {
     pub(crate) fn set_spares(&mut self, id: JobId, nodes: Vec<NodeId>) {
         let Some(job) = self.jobs.get(id).filter(|job| job.spares != nodes) else { return };
         let (old, spec) = (job.spares.clone(), job.spec.clone());
-        // The new nodes are charged first. If the old ones were given back first, a queue that is over its limit would
-        // lose its `over` mark in between.
+        // The new nodes are charged first. Releasing the old ones first would briefly clear the `over` flag of a queue
+        // that exceeds its limit.
         self.queue_uses(&spec, &self.gpus_on(&nodes), Charge::Taken);
         self.queue_uses(&spec, &self.gpus_on(&old), Charge::GivenBack);
         for node in &old {

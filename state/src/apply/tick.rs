@@ -14,8 +14,8 @@ use rowen_planted::{Bug, hash_order, planted};
 use super::Answer;
 use crate::{Cluster, JobId, JobState, Outcome, Reply, StopReason, Why};
 
-/// An agent kills a victim at its deadline. If the GPUs of a hold are not clear so long after that, they may never be:
-/// the hold is released, and the job is planned anew.
+/// An agent kills a victim at its deadline. If a pending placement is still not clear this long afterward, it is
+/// released, and the job is planned again.
 const OVERDUE_MS: u64 = 30_000;
 
 impl Cluster {

@@ -5,9 +5,9 @@ use super::Answer;
 use crate::{Cluster, InForce, Refusal, Reply, Timing};
 
 impl Cluster {
-    /// Sets the timing that all replicas use. `granted`: the longest times under which replicas may have granted leases
-    /// by their own configurations, while the state had no timing. Only the leader gives it, and so only the leader can
-    /// set the first timing. Otherwise those leases would be forgotten.
+    /// Sets the timing for all replicas. `granted` has the longest times with which replicas may have granted node
+    /// leases from their own configurations, before the state had a timing. Only the leader supplies it, so only the
+    /// leader can set the first timing without ignoring those leases.
     pub(super) fn set_timing(&mut self, timing: Timing, granted: Option<Timing>) -> Answer {
         timing.validate()?;
         let (timing, earlier) = match (self.meta.timing, granted) {

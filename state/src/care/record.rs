@@ -127,7 +127,7 @@ pub struct CheckRun {
 pub struct NodeEvent {
     /// When it happened.
     pub at_ms: u64,
-    /// What happened.
+    /// The kind of event.
     pub kind: NodeEventKind,
     /// Whether it counted as a fault.
     pub is_fault: bool,

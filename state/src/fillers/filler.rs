@@ -13,7 +13,7 @@ use crate::{
 
 const HOUR_MS: u64 = 3_600_000;
 
-/// What is wanted of a filler.
+/// A filler's desired state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum FillerState {
     /// Instances are started on idle GPUs.
@@ -29,9 +29,9 @@ pub enum FillerState {
 pub struct Filler {
     /// Its id.
     pub id: FillerId,
-    /// What was asked for when it was last deployed.
+    /// The spec of the latest deployment.
     pub spec: Arc<FillerSpec>,
-    /// What is wanted of it.
+    /// The desired state.
     pub state: FillerState,
     /// Live instances, oldest first.
     #[serde(deserialize_with = "read_instances")]
@@ -46,8 +46,7 @@ pub struct Filler {
     pub failures: u32,
     /// No instance of the present specification starts before this time, on any node.
     pub backoff_until_ms: u64,
-    /// Why there are fewer instances than were asked for. `None`: it has all that it may have, or was not looked at
-    /// yet.
+    /// Why it has fewer instances than requested. `None` if it has all that it may have, or has not been planned yet.
     pub reason: Option<Why>,
     /// Each eviction moves this time on by an hour divided by `evictions_per_h`. If it is almost an hour ahead, there
     /// were too many evictions: see [`Filler::is_worn`].
@@ -56,7 +55,7 @@ pub struct Filler {
     pub former: Vec<Former>,
     /// The last instance that ended by itself since it was deployed.
     pub failure: Option<Failure>,
-    /// What is known of its specifications. From version 3 on.
+    /// The progress of its revisions, from version 3.
     pub rollout: Box<Rollout>,
     /// The logged decisions of autoscaling.
     pub autoscaled: Since<4, Autoscaled>,
@@ -80,7 +79,7 @@ pub enum FillerEdit {
     Scale {
         /// The new maximum.
         max: u32,
-        /// The new minimum. `None`: it stays, as far as the maximum allows.
+        /// The new minimum. If absent, the current one is kept, as far as the maximum allows.
         min: Option<u32>,
     },
     /// Replaces every instance with a rolling update. From version 4 on.
@@ -96,7 +95,7 @@ pub struct Failure {
     pub node: NodeId,
     /// The exit code that its agent reported. It is 128 + signal if the instance was killed.
     pub exit_code: i32,
-    /// What its agent said about its end.
+    /// The agent's message about its exit.
     pub message: String,
     /// When it ended.
     pub at_ms: u64,
@@ -105,7 +104,7 @@ pub struct Failure {
 /// An earlier specification of a filler that was deployed again since.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Former {
-    /// What was asked for then.
+    /// The spec of that deployment.
     pub spec: Arc<FillerSpec>,
     /// The number of the last instance that was started with it. The first one follows the last of the specification
     /// before.
@@ -133,7 +132,7 @@ impl Filler {
         }
     }
 
-    /// Writes down that the newest instances, of which `former` says nothing yet, run `spec`.
+    /// Records that the newest instances, which `former` does not cover yet, run `spec`.
     pub(crate) fn close_range(&mut self, spec: Arc<FillerSpec>) {
         let last_number = self.last_number;
         match self.former.last_mut() {
@@ -172,7 +171,7 @@ impl Filler {
         (3 * self.warm_up_ms()).max(600_000)
     }
 
-    /// When an instance is replaced if its probe goes on failing. `None`: its probe does not fail.
+    /// When an instance is replaced if its probe keeps failing. `None` if the probe passes.
     pub fn gives_up_at_ms(&self, instance: &Allocation) -> Option<u64> {
         let (failing, task) = (instance.service.failing.as_ref()?, &instance.tasks[0]);
         let patience = self.spec.serving.patience;
@@ -190,19 +189,19 @@ impl Filler {
         }
     }
 
-    /// What [`Filler::calm_ms`] would be after so many more evictions.
+    /// The value of [`Filler::calm_ms`] after this many more evictions.
     fn calm_after(&self, evictions: u64, per_h: u32, now_ms: u64) -> u64 {
         let each_ms = HOUR_MS / u64::from(per_h);
         (self.calm_ms.max(now_ms) + evictions * each_ms).min(now_ms + HOUR_MS)
     }
 
-    /// Whether the filler was evicted as often within an hour as it may be. Then it only gets its minimum of instances.
-    /// This is a leaky bucket that counts in time (ITU-T I.371, GCRA).
+    /// Whether the filler has reached its limit of evictions per hour, so that it receives only its minimum. The limit
+    /// is a leaky bucket (ITU-T I.371, GCRA).
     pub fn is_worn(&self, now_ms: u64) -> bool {
         self.is_worn_after(0, now_ms)
     }
 
-    /// Whether the filler would be [worn](Filler::is_worn) after so many more evictions.
+    /// Whether the filler would be [worn](Filler::is_worn) after this many more evictions.
     pub fn is_worn_after(&self, evictions: u64, now_ms: u64) -> bool {
         self.spec.evictions_per_h.is_some_and(|per_h| {
             let each_ms = HOUR_MS / u64::from(per_h);
@@ -215,14 +214,14 @@ impl Filler {
         if self.is_worn(now_ms) { self.min_instances() } else { self.max_instances() }
     }
 
-    /// The earlier specification with which an instance was started. `None`: it was started with the present one.
+    /// The earlier spec with which an instance was started, or `None` for the current spec.
     fn former_of(&self, instance: &Allocation) -> Option<&Former> {
         let Owner::Instance { number, .. } = instance.owner else { return None };
         self.former.iter().find(|former| number <= former.last_number)
     }
 
-    /// Whether an instance runs something else than what is asked for now. An older instance may run the right thing,
-    /// too, if an earlier specification was deployed again.
+    /// Whether an instance runs another spec than the current one. An older instance is current if its spec was
+    /// deployed again.
     pub fn is_former(&self, instance: &Allocation) -> bool {
         self.former_of(instance).is_some_and(|former| former.spec.runs_differently(&self.spec))
     }
@@ -240,16 +239,16 @@ impl Filler {
         }
     }
 
-    /// Whether clients may call an instance. It has to be ready. One that was told to end may still be called while it
-    /// serves on, until its withdraw time begins.
+    /// Whether clients may call an instance. It must be ready. A stopping instance stays listed until its withdrawal
+    /// begins.
     pub fn lists(&self, instance: &Allocation, now_ms: u64) -> bool {
         let withdraw_ms = self.spec_of(instance).withdraw_ms;
         let left = |stop: crate::Stop| stop.since_ms + stop.withdraw_ms <= now_ms + withdraw_ms;
         self.is_ready(instance) && !instance.stop.is_some_and(left)
     }
 
-    /// How long an instance that was told to end may serve on, in milliseconds. This is half of its notice without the
-    /// withdraw time; the other half is for its end. 0: it is not ready, or no other instance could be warm by then.
+    /// How long a stopping instance can keep serving, in milliseconds: half of its grace period, excluding the
+    /// withdrawal. It is 0 if the instance is not ready, or no replacement could warm up in time.
     pub(crate) fn serves_on_ms(&self, instance: &Allocation) -> u64 {
         let half_ms = instance.notice_ms.saturating_sub(self.spec_of(instance).withdraw_ms) / 2;
         let pays = self.is_ready(instance) && self.warm_up_ms() < half_ms;

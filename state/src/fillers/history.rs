@@ -4,18 +4,18 @@ use serde::{Deserialize, Serialize};
 
 use crate::{Allocation, Cluster, Feature, FillerId, NodeId, Outcome, Owner, StopReason};
 
-/// A line of a filler's story.
+/// An event in a filler's history.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FillerEvent {
     /// When it happened, unix time.
     pub at_ms: u64,
-    /// The number and the node of the instance. `None`: it happened to the whole filler.
+    /// The instance's number and node, or `None` for an event of the whole filler.
     pub instance: Option<(u64, NodeId)>,
     /// What happened.
     pub what: Happened,
 }
 
-/// What happened to a filler or to one of its instances. `by` is the user who asked for it.
+/// An event of a filler or an instance. `by` is the user who requested it.
 #[expect(missing_docs, reason = "each variant has its sentence in `reasons/messages/filler.rs`")]
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Happened {
@@ -38,8 +38,8 @@ pub enum Happened {
 }
 
 impl Cluster {
-    /// How the archive's keys of a filler's story begin. The newest line has the first key, because a story has no end,
-    /// and is read from there.
+    /// The archive key prefix of a filler's history. The newest event has the first key, because the history is
+    /// unbounded and is read from its end.
     pub fn filler_story_prefix(id: FillerId) -> Vec<u8> {
         [b"filler/", &id.0.to_be_bytes()[..]].concat()
     }
@@ -49,12 +49,12 @@ impl Cluster {
         [b"instance/", &id.0.to_be_bytes()[..], &number.to_be_bytes()].concat()
     }
 
-    /// Adds a line about the whole filler to its story.
+    /// Adds an event of the whole filler to its history.
     pub(crate) fn tell_filler(&self, id: FillerId, what: Happened, outcome: &mut Outcome) {
         self.add_to_story(id, None, what, outcome);
     }
 
-    /// Adds a line about an instance to the story of its filler. Other allocations get none.
+    /// Adds an instance's event to its filler's history. Other allocations are ignored.
     pub(crate) fn tell_instance(
         &self,
         instance: &Allocation,

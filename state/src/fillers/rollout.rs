@@ -15,26 +15,25 @@ use crate::{
     jobs::retry::pause_ms,
 };
 
-/// After a new deployment one of so many instances is replaced at a time, so a quarter of them. This is the default of
-/// Kubernetes, too.
+/// A rolling update replaces one in this many instances at a time. A quarter is also the default of Kubernetes.
 pub(crate) const ROLLED_OF: u32 = 4;
 /// The pause after a first failure.
 pub(crate) const FIRST_PAUSE_MS: u64 = 1_000;
-/// An instance without a probe counts as serving when it has run for its warm-up, and at least for so long. A mistyped
-/// command runs for a moment, too.
+/// An instance without a probe counts as serving after its warm-up, but not before this time, because a mistyped
+/// command also runs briefly.
 const UNPROBED_MS: u64 = 5_000;
-/// After failures on so many nodes in a row, the cause is taken to be the specification, and no node is tried for a while.
+/// After failures on this many nodes in a row, the spec is blamed, and no node is tried for a while.
 const NODES_IN_A_ROW: u32 = 3;
-/// Failures are remembered of so many nodes, for so long.
+/// The number of nodes whose failures are remembered, and for how long.
 const FAILED_NODES: (usize, u64) = (256, 3_600_000);
-/// After an instance that served has failed, no other instance leaves for its specification for so long.
+/// After a serving instance has failed, the update to its spec stops no other instance for this long.
 const HALT_MS: u64 = 600_000;
 /// Crashes within this time after a revision was proven can roll it back.
 pub(crate) const PROBATION_MS: u64 = 600_000;
 /// The shortest and the longest time for which the first instance of a revision must stay ready.
 const SOAK_MS: (u64, u64) = (5_000, 60_000);
 
-/// What is known of the specifications of a filler.
+/// The progress of a filler's revisions.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Rollout {
     /// How far the present specification is trusted.
@@ -45,9 +44,10 @@ pub struct Rollout {
     pub backoff: Backoff,
     /// An instance of the present specification was started, or an old one has left for it.
     pub tried: bool,
-    /// So many earlier instances ran beside the one that tries the present specification, at most.
+    /// The most earlier instances that ran beside the canary.
     pub tried_beside: u32,
-    /// So many instances may start before those of other fillers, because instances of this one left for them.
+    /// The number of instances that start before those of other fillers, because instances of this filler stopped for
+    /// them.
     pub owed: u32,
     /// When an instance of the present specification last failed after it had served.
     pub crashed_ms: Option<u64>,
@@ -147,7 +147,7 @@ impl Backoff {
     }
 }
 
-/// How many instances of a filler stay: they were not told to end, and their nodes are not drained.
+/// The number of a filler's instances that are not stopping and not on drained nodes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Headcount {
     /// Those that run the present specification.
@@ -180,7 +180,7 @@ impl Headcount {
 }
 
 impl Allocation {
-    /// Whether an instance was not told to end, and does not wait for a successor on a drained node either.
+    /// Whether an instance is neither stopping nor waiting for its replacement on a drained node.
     pub fn stays(&self) -> bool {
         self.stop.is_none() && self.service.drained_ms.is_none()
     }
@@ -197,7 +197,7 @@ impl Filler {
         self.former.is_empty() && !self.is_on_trial() && !self.rollout.drains
     }
 
-    /// A specification, and where it has failed. `None`: no instance of it may start now.
+    /// A spec and the nodes on which it has failed, or `None` if no instance of it may start now.
     pub fn startable(
         &self,
         revision: Revision,
@@ -213,7 +213,7 @@ impl Filler {
         (self.state == FillerState::Active && until_ms <= now_ms).then_some((spec, backoff))
     }
 
-    /// The specification that an instance runs. `None`: no more instances start with that one.
+    /// The revision that an instance runs, or `None` if no more instances start with it.
     pub fn revision_of(&self, instance: &Allocation) -> Option<Revision> {
         if !self.is_former(instance) {
             return Some(Revision::Present);
@@ -250,7 +250,7 @@ impl Filler {
         self.is_on_trial() && beside > 0 && beside >= self.min_instances().min(has.earlier)
     }
 
-    /// Whether the present specification has had a chance, even if it is to get another one.
+    /// Whether the current spec has been tried, even if it is due for another try.
     pub fn was_ever_tried(&self) -> bool {
         self.rollout.tried || self.rollout.tried_beside > 0
     }
@@ -289,7 +289,7 @@ impl Filler {
         self.serves(instance, now_ms) && instance.tasks[0].since_ms + soak_ms <= now_ms
     }
 
-    /// How long an instance takes until it is ready: as measured, or else as the specification says.
+    /// How long an instance takes to become ready: the measured time, or else the spec's.
     pub fn warm_up_ms(&self) -> u64 {
         self.rollout.measured.map_or(self.spec.warm_up_ms, |(warm_up_ms, _)| warm_up_ms)
     }
@@ -301,7 +301,7 @@ impl Cluster {
         filler.instances.iter().filter_map(|id: &AllocationId| self.allocations.get(*id))
     }
 
-    /// Counts the instances of a filler that stay. A steady filler may have 100,000, and they are not looked at.
+    /// Counts the instances that stay. It does not visit those of a steady filler, which can have 100,000.
     pub fn headcount(&self, filler: &Filler) -> Headcount {
         if filler.is_steady() || !self.has(Feature::Rollouts) {
             let leaving = self.count_leavers(filler.id);

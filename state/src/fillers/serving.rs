@@ -10,22 +10,22 @@ use crate::{
     rules::{Problems, length, name, range, time},
 };
 
-/// A filler may name so many files. A large model has a few hundred.
+/// The most cached files of a filler. A large model has a few hundred.
 const MAX_FILES: u64 = 512;
 /// The most patterns that select the files of one repository.
 const MAX_PATTERNS: u64 = 64;
 
-/// The settings of a filler that version 2 does not know.
+/// The filler settings that were added after version 2.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Serving {
     /// Rules for the labels of the nodes on which instances run.
     pub labels: Vec<LabelRule>,
-    /// The instances of the minimum stand in as many domains of this kind as possible: a level of the fabric, `rack`, or a
-    /// kind of failure domain.
+    /// Spreads the minimum instances across as many domains of this kind as possible: a fabric level, `rack`, or a kind
+    /// of failure domain.
     pub spread: Option<String>,
     /// The instances of the minimum count against the guarantee of this queue, and no gang evicts them.
     pub queue: Option<String>,
-    /// What follows when the readiness probe fails.
+    /// How failures of the readiness probe are handled.
     pub patience: Patience,
     /// Files that the agent fetches before an instance starts.
     pub cache: Vec<CachedFile>,
@@ -44,13 +44,13 @@ pub struct Serving {
 /// How long a readiness probe may fail. What is `None` has its default.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Patience {
-    /// An instance leaves the ready list after so many failed tries in a row.
+    /// The number of consecutive failures that remove an instance from the ready list.
     pub failures: Option<u32>,
     /// A try has failed if it takes longer than this.
     pub timeout_ms: Option<u64>,
-    /// An instance that was ready is replaced when it has been off the list for so long.
+    /// An instance that was ready is replaced after it has been unready for this long.
     pub replace_after_ms: Option<u64>,
-    /// An instance is replaced if it is not ready so long after its start.
+    /// An instance is replaced if it is not ready this long after its start.
     pub start_limit_ms: Option<u64>,
 }
 
@@ -59,7 +59,7 @@ pub struct Patience {
 pub struct CachedFile {
     /// A URL, a path that all nodes have, or a Hugging Face repository as `hf://OWNER/NAME[@REVISION]`.
     pub from: String,
-    /// Its name in the folder of the instance.
+    /// Its name in the instance's directory.
     pub name: String,
     /// How many bytes it must have.
     pub size_bytes: Option<u64>,

@@ -6,7 +6,7 @@ use crate::{
 };
 
 impl Cluster {
-    /// Adds a line to a job's story in the archive.
+    /// Adds an event to a job's history in the archive.
     pub(crate) fn tell(&self, id: JobId, what: Note, outcome: &mut Outcome) {
         let what = self.worded(id, what, true);
         let event = crate::JobEvent { index: self.meta.applied, at_ms: self.meta.now_ms, what };
@@ -22,7 +22,7 @@ impl Cluster {
         Record { key, value }
     }
 
-    /// How the archive's keys of a job's story begin. The log index and the number of the line follow.
+    /// The archive key prefix of a job's history. The log index and the event's number follow it.
     pub fn story_prefix(id: JobId) -> Vec<u8> {
         let mut key = b"story/".to_vec();
         key.extend_from_slice(&id.0.to_be_bytes());

@@ -17,9 +17,9 @@ use crate::{
     reasons::messages::{Asks, Reader, Words},
 };
 
-/// This stands before the cause in the reason of a job whose attempt is being ended.
+/// The prefix of the reason of a job whose attempt is stopping.
 const STOPPING: &str = "stopping: ";
-/// This stands between the cause why a gang waits and its planned start.
+/// The separator between the reason why a gang waits and its expected start time.
 const STARTS: &str = "; starts by ";
 const TIME: &str = "%Y-%m-%d %H:%M:%S UTC";
 const TIME_BYTES: usize = "2026-11-22 14:05:00 UTC".len();
@@ -28,8 +28,8 @@ const TIME_BYTES: usize = "2026-11-22 14:05:00 UTC".len();
 const REASON_BYTES: usize = 480;
 
 impl Cluster {
-    /// A note as the cluster's version stores it. `in_story`: it is for a line of the job's story, and not for its
-    /// reason.
+    /// A note in the form that the cluster version stores. `in_story` selects the form for the event history instead of
+    /// the job's reason.
     pub(crate) fn worded(&self, id: JobId, note: Note, in_story: bool) -> Note {
         if self.has(Feature::StructuredReasons) {
             return note;
@@ -38,7 +38,7 @@ impl Cluster {
         Note::Said(clip(text::note(self, job, &note, in_story)))
     }
 
-    /// Whether the job's reason already says what `wait` says.
+    /// Whether the job's reason already expresses `wait`.
     pub fn is_told(&self, job: &Job, wait: &Wait) -> bool {
         match &job.reason {
             Note::Waits(before) => wait.is_known(before, self.meta.now_ms),
@@ -49,7 +49,7 @@ impl Cluster {
         }
     }
 
-    /// Whether the filler's reason already says that `why` is why it has no more instances.
+    /// Whether the filler's reason for having no more instances is already `why`.
     pub fn is_told_of(&self, filler: &Filler, why: Option<&Why>) -> bool {
         match &filler.reason {
             Some(Why::Said(before)) if !self.has(Feature::StructuredReasons) => {
@@ -59,7 +59,7 @@ impl Cluster {
         }
     }
 
-    /// What a reservation lacks, as the cluster's version stores it.
+    /// A reservation's shortfall, in the form that the cluster version stores.
     pub(crate) fn missing_in_words(&self, missing: Missing) -> Missing {
         if self.has(Feature::StructuredReasons) {
             return missing;
@@ -129,8 +129,8 @@ impl Cluster {
         bounded(words.why(why, Asks::Filler(&filler.spec)).sentence, REASON_BYTES)
     }
 
-    /// At the rise to version 3: each job gets the user who submitted it. So users still find their jobs after they
-    /// have logged in again.
+    /// Assigns each job to the user who submitted it, during the upgrade to version 3, so that users find their jobs
+    /// after they log in again.
     pub(crate) fn name_users(&mut self) {
         let jobs: Vec<(JobId, String)> =
             self.jobs.iter().map(|(id, job)| (id, user_of(&job.user).to_owned())).collect();
@@ -141,8 +141,8 @@ impl Cluster {
         self.recount_queues();
     }
 
-    /// At the rise to version 3: a node that a window of the calendar has taken out of service gets its `set_aside`.
-    /// Before, only the text of its reason told that.
+    /// Sets `set_aside` for the nodes that a calendar window has taken out of service, during the upgrade to version 3.
+    /// Version 2 records this only in the reason's text.
     pub(crate) fn adopt_set_aside(&mut self) {
         let open =
             self.reservations.values().filter(|one| one.is_open() && one.spec.queue.is_none());
@@ -157,7 +157,7 @@ impl Cluster {
     }
 }
 
-/// The message of a lost task. It is empty from version 3 on, because the phase of the task says enough.
+/// The message of a lost task. It is empty from version 3, because the task's phase is enough.
 pub(crate) fn lost(version: u32, how: &Loss) -> &str {
     if Feature::StructuredReasons.is_in(version) { "" } else { text::loss(how) }
 }
@@ -172,7 +172,7 @@ pub(crate) fn set_aside(reservation: &str) -> String {
     format!("reservation {reservation}")
 }
 
-/// Why a gang gets another attempt. In a plan of version 2 this is a text without its verb, which is `how`.
+/// Why a gang receives another attempt. In a plan of version 2, this is a text without its verb, which is `how`.
 pub(crate) fn begins_again(how: &str, why: &Why) -> Why {
     match why {
         Why::Said(text) => Why::Said(format!("{how} {text}")),
@@ -194,7 +194,7 @@ fn bounded(mut reason: String, most_bytes: usize) -> String {
     reason
 }
 
-/// Whether a reason says nothing new after the one before it. A planned start that has hardly moved is nothing new.
+/// Whether a reason repeats the previous one. A small change of the expected start time does not count.
 fn says_nothing_new(old: &str, new: &str, now_ms: u64) -> bool {
     if old == new {
         return true;
@@ -205,7 +205,7 @@ fn says_nothing_new(old: &str, new: &str, now_ms: u64) -> bool {
     old_why == new_why && !old.moves_to(new.by_ms, now_ms)
 }
 
-/// Splits a reason into the cause and the planned start. `None`: it has no planned start.
+/// Splits a reason into its cause and its expected start time, if it has one.
 fn split(reason: &str) -> Option<(&str, PlannedStart)> {
     let (why, when) = reason.rsplit_once(STARTS)?;
     let time = DateTime::strptime(TIME, when.get(..TIME_BYTES)?).ok()?;
@@ -214,9 +214,9 @@ fn split(reason: &str) -> Option<(&str, PlannedStart)> {
     Some((why, PlannedStart { by_ms, after: None }))
 }
 
-/// An old text as a reader may see it. `about`: the job that it is about, if there is one. For a tenant, ids of its own
-/// jobs become its own numbers for them. If the text names a job, a queue or a reservation of another tenant, a general
-/// sentence takes its place.
+/// Redacts a stored text for a reader. `about` is the job that it concerns, if any. For a tenant, the IDs of its own
+/// jobs become its job numbers. A text that names another tenant's job, queue or reservation is replaced by a general
+/// sentence.
 pub(crate) fn for_reader(
     view: &Cluster,
     reader: Reader<'_>,

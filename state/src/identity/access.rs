@@ -19,16 +19,16 @@ pub(crate) const MAX_TOKEN_MS: u64 = 366 * 86_400_000;
 /// SHA-256 of a token's secret.
 pub type SecretHash = [u8; 32];
 
-/// What a user or a program outside of the cluster may do.
+/// The permissions of a user or an external program.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum Role {
-    /// It may look, but change nothing.
+    /// Read-only access.
     Viewer,
     /// It may also submit jobs and end them.
     Submitter,
     /// It may run the cluster.
     Operator,
-    /// It may look, and read the audit.
+    /// Read-only access, including the audit log.
     Auditor,
     /// It may see what was used and by whom, but no jobs.
     Billing,
@@ -64,19 +64,19 @@ impl FromStr for Role {
     }
 }
 
-/// What a user or a program may do that knows a certain secret.
+/// The permissions of whoever presents a certain secret.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Token {
     /// Its name, which no other valid token has.
     pub name: String,
-    /// What it allows.
+    /// The token's role.
     pub role: Role,
-    /// The tenant whose jobs it is for. `None`: it is for the jobs of all tenants.
+    /// The tenant whose jobs it can access, or `None` for all tenants.
     pub tenant: Option<String>,
     /// When it ceases to be valid, unix time.
     pub expires_ms: u64,
-    /// The user that it belongs to. `None`: the token is a user of its own. Then it may end all jobs that its role and
-    /// its tenant allow, as all tokens could before there were users.
+    /// The user who owns the token. If absent, the token is its own user, and can cancel all jobs that its role and its
+    /// tenant allow.
     pub user: Option<String>,
 }
 
@@ -142,15 +142,14 @@ impl Cluster {
         self.access.tokens.get(secret).filter(|token| self.meta.now_ms < token.expires_ms)
     }
 
-    /// By `replica/NAME`: certificates that were issued up to this time are void. In seconds of unix time.
+    /// For each `replica/NAME`, the Unix time in seconds up to which its certificates are revoked.
     pub fn revoked_replicas(&self) -> BTreeMap<String, u64> {
         let from_first = self.access.revoked.range("replica/".to_owned()..);
         let replicas = from_first.take_while(|(identity, _)| identity.starts_with("replica/"));
         replicas.map(|(identity, until_s)| (identity.clone(), *until_s)).collect()
     }
 
-    /// Certificates of `identity` (`ROLE/NAME`) that were issued up to this time are void. In seconds of unix time.
-    /// `None`: none was revoked.
+    /// The Unix time in seconds up to which the certificates of `identity` (`ROLE/NAME`) are revoked, if any are.
     pub fn revoked_until_s(&self, identity: &str) -> Option<u64> {
         self.access.revoked.get(identity).copied()
     }

@@ -4,20 +4,20 @@ use std::{fmt, net::IpAddr};
 
 use serde::{Deserialize, Serialize};
 
-/// The user, the program or the part of the cluster that asks for an entry.
+/// The user, program or cluster component that requests an entry.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Principal {
     /// ROLE/NAME, as in the audit. A part of the cluster only has a name.
     pub name: String,
-    /// What it may speak for.
+    /// The scope of its authority.
     pub standing: Standing,
     /// The user, as [`crate::User::text`] writes it for the tenant in `standing`. One person can have several tokens.
     pub user: String,
-    /// The address from which the request came. `None`: it came from inside the cluster, and is not audited.
+    /// The request's source address. `None` for an internal request, which is not audited.
     pub from: Option<String>,
 }
 
-/// What a principal may speak for.
+/// The scope of a principal's authority.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Standing {
     /// It runs the cluster: it is an operator, a replica, or the leader itself.

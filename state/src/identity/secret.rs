@@ -37,7 +37,7 @@ pub struct Secret {
     pub set_ms: u64,
 }
 
-/// The variables of a job or a filler that get secrets as their values.
+/// The variables of a job or a filler whose values are secrets.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SecretRefs {
     /// The owner of these secrets. Apply takes it from the principal, and ignores what is given here.
@@ -107,7 +107,7 @@ impl Cluster {
 }
 
 impl Secret {
-    /// What it adds to the state hash.
+    /// Its contribution to the state hash.
     pub(crate) fn hash(&self, version: u32) -> u128 {
         crate::codec::hash(version, b"secret", &[self])
     }

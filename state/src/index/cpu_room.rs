@@ -19,12 +19,12 @@ const MAX_TASKS: u32 = 256;
 const GPU_CORES: u64 = 32;
 const GPU_MEMORY_MIB: u64 = 256 << 10;
 
-/// What a node has for CPU jobs.
+/// A node's capacity for CPU jobs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct CpuRoom {
-    /// What no task has claimed.
+    /// The unclaimed cores and memory.
     pub unclaimed: Host,
-    /// What is left beside the shares of the GPUs.
+    /// The cores and memory that remain after the shares of the GPUs.
     pub beside_shares: Host,
     /// How many more tasks it takes. There is one for each core, also if they claim nothing.
     pub tasks: u32,
@@ -74,7 +74,7 @@ impl CpuRoom {
 }
 
 impl JobSpec {
-    /// Whether it gets a rendezvous port. A CPU job of one process does without, because a node has few.
+    /// Whether the job receives a rendezvous port. A CPU job with one process does not, because a node has few ports.
     pub fn needs_port(&self) -> bool {
         !self.resources.is_cpu_only()
             || self.workers > 1
@@ -125,7 +125,7 @@ impl Cluster {
         }
     }
 
-    /// What a node has for CPU jobs now.
+    /// A node's current capacity for CPU jobs.
     pub fn cpu_room(&self, node: &Node) -> CpuRoom {
         let mut room = CpuRoom::at_best(node);
         let all_milli = node.gpus.len() as u64 * u64::from(WHOLE_MILLI);

@@ -23,7 +23,7 @@ use crate::{
     market::Listed,
 };
 
-/// The place of a job in the queue: its priority, [`Job::turn`] and its id.
+/// A job's position in the queue: its priority, [`Job::turn`] and its ID.
 type Turn = (Reverse<u32>, JobId, JobId);
 
 fn turn(job: &Job) -> Turn {
@@ -52,7 +52,7 @@ pub(crate) struct Batch {
 #[derive(Clone, Debug)]
 pub(crate) struct Derived {
     pub(crate) index: FlatIndex,
-    /// What each node can give to new work, by its position in the index.
+    /// Each node's available capacity, by position in the index.
     pub(crate) rooms: Rooms,
     pub(crate) pos_of: OrdMap<NodeId, NodePos>,
     pub(crate) by_name: OrdMap<String, NodeId>,
@@ -93,7 +93,7 @@ pub(crate) struct Derived {
     pub(crate) timed: OrdMap<JobId, u64>,
     /// The same jobs, by that time.
     pub(crate) deadlines: OrdSet<(u64, JobId)>,
-    /// Running jobs that have fewer workers than they asked for, and may grow.
+    /// The running jobs that have fewer workers than requested, and can grow.
     pub(crate) growing: OrdSet<JobId>,
     /// Running jobs that may be moved.
     pub(crate) movable: OrdSet<JobId>,
@@ -101,17 +101,17 @@ pub(crate) struct Derived {
     pub(crate) lacking: OrdSet<JobId>,
     /// The job that each spare node is kept for.
     pub(crate) spares: OrdMap<NodeId, JobId>,
-    /// Gangs with fewer spare nodes than they asked for.
+    /// The gangs with fewer spare nodes than requested.
     pub(crate) sparing: OrdSet<JobId>,
     /// Live jobs that want their nodes, or the NVLink domains of these, for themselves.
     pub(crate) exclusive: OrdSet<(Level, JobId)>,
-    /// Allocations that were told to end.
+    /// The stopping allocations.
     pub(crate) stopping: OrdSet<AllocationId>,
     /// Instances whose readiness probes fail.
     pub(crate) failing: OrdSet<AllocationId>,
     /// Fillers of which the present entry may have made instances superfluous. It is empty between entries.
     pub(crate) due_fillers: BTreeSet<FillerId>,
-    /// What jobs of one worker take of nodes, all together.
+    /// The total resources of the single-worker jobs.
     pub(crate) mix: Mix,
     pub(crate) gangs: Gangs,
     pub(crate) instances: Instances,
@@ -272,8 +272,8 @@ impl Cluster {
         self.derived.cpu_queue.remove(&turn);
     }
 
-    /// Computes the derived parts of the state hash anew. They come first, because a restored state is checked against
-    /// its hash before anything else is derived from it.
+    /// Recomputes the derived parts of the state hash. This comes first, because a restored state is checked against
+    /// its hash before anything else is derived.
     pub(crate) fn rehash_derived(&mut self) {
         let version = self.meta.version;
         self.derived.fabric_hash = fabric_hash(&self.fabric, version);
@@ -346,7 +346,7 @@ impl Cluster {
 
 impl Derived {
     pub(crate) fn empty(fabric: &FabricRecord, version: u32) -> Self {
-        // The default fabric stands for none: an operator cannot set it.
+        // The default fabric means that none is set. An operator cannot set it.
         let index = if *fabric == FabricRecord::default() {
             FlatIndex::default()
         } else {
@@ -410,7 +410,7 @@ fn fabric_hash(fabric: &FabricRecord, version: u32) -> u128 {
     codec::hash(version, &[], &[fabric])
 }
 
-/// What a line of the usage ledger adds to the digest of all lines.
+/// The contribution of one line of the usage ledger to the ledger's digest.
 pub(crate) fn usage_hash(version: u32, key: &UsageKey, gpu_us: u128) -> u128 {
     match Feature::SharedGpus.is_in(version) {
         false => codec::hash(version, &[5], &[key, &gpu_ms(gpu_us)]),

@@ -5,15 +5,15 @@
 
 use crate::{Allocation, Owner, WHOLE_MILLI};
 
-/// How many sizes of shares are told apart.
+/// The number of distinct share sizes.
 const SIZES: usize = 100;
 
-/// What jobs of one worker take of nodes, all together.
+/// The total resources of the single-worker jobs.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Mix {
     /// How many shares there are of each size. Sizes are in hundredths of a GPU, rounded up.
     pub shares: [u32; SIZES + 1],
-    /// What these jobs have of GPUs, in thousandths. Whole GPUs count too.
+    /// The GPUs of these jobs in thousandths, including whole GPUs.
     pub gpu_milli: u64,
     /// Cores that these jobs claim.
     pub cpus: u64,
@@ -37,7 +37,7 @@ impl Mix {
         mix
     }
 
-    /// Counts an allocation that comes (`by` is 1) or goes (`by` is -1).
+    /// Adds an allocation if `by` is 1, or removes it if `by` is -1.
     pub(crate) fn count(&mut self, allocation: &Allocation, by: i32) {
         if allocation.resources.is_cpu_only() {
             self.cpu_jobs = self.cpu_jobs.strict_add_signed(by);

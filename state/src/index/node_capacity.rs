@@ -19,7 +19,7 @@ use crate::{
     },
 };
 
-/// Cores and memory. What the fabric does not say is [`Host::UNCOUNTED`].
+/// Cores and memory. An amount that the fabric does not specify is [`Host::UNCOUNTED`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Host {
     /// Cores. They are negative while more is claimed than there is: on a node with held GPUs, the claims of the
@@ -30,7 +30,7 @@ pub struct Host {
 }
 
 impl Host {
-    /// The fabric does not say how much there is, so claims are not limited.
+    /// The fabric does not specify the amount, so claims are not limited.
     pub const UNCOUNTED: i64 = i64::MAX;
 
     /// Adds cores and memory, or takes them away if the numbers are negative. What is uncounted stays so.
@@ -47,7 +47,7 @@ impl Default for Host {
     }
 }
 
-/// What a node can give to new work at once.
+/// A node's immediately available capacity.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Room {
     /// GPUs that may be given now.
@@ -56,16 +56,16 @@ pub struct Room {
     pub host: Host,
 }
 
-/// What is left of a GPU that has sharers.
+/// The remaining capacity of a shared GPU.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Beside {
     /// The ordinal of the GPU.
     pub gpu: u32,
-    /// What is left of it, in thousandths. It may be 0.
+    /// The remainder in thousandths, which can be 0.
     pub room_milli: u32,
 }
 
-/// What a node could give if its fillers were evicted, and bounds on what that would cost.
+/// The capacity that preempting a node's fillers would free, and bounds on its cost.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Evictable {
     /// GPUs of these instances.
@@ -88,7 +88,7 @@ pub struct Evictable {
     pub only: Option<AllocationId>,
 }
 
-/// It is assumed that all tasks of a gang are up so long after it was bound.
+/// The assumed time from binding a gang until all its tasks are running.
 const START_MS: u64 = 60_000;
 
 /// What comes free on a node when a gang reaches its time limit, or when a lease ends.
@@ -96,11 +96,11 @@ const START_MS: u64 = 60_000;
 pub struct End {
     /// The job of the gang. The default id for a lease.
     pub job: JobId,
-    /// GPUs that come free.
+    /// The GPUs that are released.
     pub gpus: GpuMask,
-    /// Cores that come free.
+    /// The cores that are released.
     pub cpus: u64,
-    /// Memory that comes free.
+    /// The memory that is released.
     pub memory_mib: u64,
     /// The time limit and the notice after it, together.
     length_ms: u64,
@@ -113,8 +113,8 @@ pub struct End {
 }
 
 impl End {
-    /// When this comes free at the latest, unix time. If the gang is not up yet, that is an estimate, and it is put off
-    /// in ever longer steps: if it moved with the clock, it would change at every tick.
+    /// The latest Unix time of the release. For a gang that is still starting, this is an estimate that is postponed in
+    /// growing steps, because following the clock would change it at every tick.
     pub fn at_ms(&self, now_ms: u64) -> u64 {
         let mut start_ms = if self.up { 0 } else { START_MS };
         while !self.up && self.from_ms + start_ms < now_ms {
@@ -128,15 +128,15 @@ impl End {
         (self.reclaim_ms < u64::MAX).then_some(self.reclaim_ms)
     }
 
-    /// When a gang that is bound now has given its GPUs back at the latest. `None`: it has no time limit.
+    /// The latest time at which a gang that is bound now releases its GPUs, or `None` if it has no time limit.
     pub fn of_new(job: &JobSpec, now_ms: u64) -> Option<u64> {
         length_ms(job).map(|length_ms| now_ms + START_MS + length_ms)
     }
 }
 
 impl Cluster {
-    /// When an allocation has given its GPUs back at the latest. An instance could be told to end now. `None`: it is a
-    /// gang without a time limit.
+    /// The latest time at which an allocation releases its GPUs, if a preemptible one is stopped now. `None` for a gang
+    /// without a time limit.
     pub fn gone_by(&self, allocation: &Allocation) -> Option<u64> {
         let job = match (allocation.stop, allocation.owner) {
             (Some(stop), _) => return Some(stop.deadline_ms),
@@ -151,12 +151,12 @@ impl Cluster {
     }
 }
 
-/// The time limit and the notice after it, together. `None`: the job has no time limit.
+/// The time limit plus the grace period, or `None` if the job has no time limit.
 fn length_ms(job: &JobSpec) -> Option<u64> {
     job.time_limit_ms.map(|limit_ms| limit_ms + job.notice_ms)
 }
 
-/// What every node can give to new work, by position in the flat index.
+/// The available capacity of every node, by position in the flat index.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Rooms {
     counts: Counts,
@@ -209,17 +209,17 @@ impl Rooms {
         self.counts.of(nodes)
     }
 
-    /// What each node can give at once, a page at a time.
+    /// Each node's immediately available capacity, in pages.
     pub fn rooms(&self) -> impl Iterator<Item = &[Room]> {
         self.rooms.runs()
     }
 
-    /// What evictions would give on each node, a page at a time.
+    /// The capacity that preemption would free on each node, in pages.
     pub fn evictables(&self) -> impl Iterator<Item = &[Evictable]> {
         self.evictable.runs()
     }
 
-    /// What evictions would give on some nodes.
+    /// The capacity that preemption would free on some nodes.
     pub fn evictables_of(
         &self,
         nodes: impl Iterator<Item = NodePos>,
@@ -232,17 +232,17 @@ impl Rooms {
         self.counts.get(pos)
     }
 
-    /// What one node can give at once.
+    /// One node's immediately available capacity.
     pub fn room(&self, pos: NodePos) -> Room {
         *self.rooms.get(pos)
     }
 
-    /// What evictions on one node would give.
+    /// The capacity that preemption would free on one node.
     pub fn evictable(&self, pos: NodePos) -> Evictable {
         *self.evictable.get(pos)
     }
 
-    /// What comes free on one node by time limits.
+    /// The resources that time limits release on one node.
     pub fn ends(&self, pos: NodePos) -> &[End] {
         self.ends.get(pos)
     }
@@ -257,7 +257,7 @@ impl Rooms {
         self.shared.iter().map(|(pos, gpus)| (NodePos(*pos), gpus.as_ref()))
     }
 
-    /// What comes free on each node by time limits, by position.
+    /// The resources that time limits release on each node, by position.
     pub fn all_ends(&self) -> impl Iterator<Item = &[End]> {
         self.ends.iter()
     }
@@ -306,8 +306,8 @@ impl Rows {
                 let shared = node.shared().map(|(gpu, room_milli)| Beside { gpu, room_milli });
                 (room_of(cluster, node), evictable_on(cluster, node), shared.collect())
             }
-            // The node is closed to others: a gang has it for itself, or it is a spare node. Its cores still count, for
-            // gangs that can come when it is open again.
+            // The node is closed to others, because it is exclusive to a gang or is a spare node. Its cores still
+            // count, for gangs that can start when it opens again.
             true => {
                 let closed = Room { free: GpuMask::NONE, ..room_of(cluster, node) };
                 (closed, Evictable::default(), Vec::new())
@@ -333,8 +333,8 @@ pub(crate) fn whole(node: &Node) -> Host {
 }
 
 impl Cluster {
-    /// What a node can give to those that may use it although it is closed to others: fillers on a spare node, and the
-    /// gang for which it is kept.
+    /// A closed node's capacity for the workloads that may still use it: fillers on a spare node, and the gang for
+    /// which it is kept.
     pub fn room_beside(&self, node: &Node) -> Room {
         room_of(self, node)
     }
@@ -379,8 +379,8 @@ fn evictable_on(cluster: &Cluster, node: &Node) -> Evictable {
     sum
 }
 
-/// What comes free on a node by the time limits of gangs. They may be on the node, have GPUs held there, or keep others
-/// from its NVLink domain.
+/// The resources that the time limits of gangs release on a node. Such a gang runs on the node, has a pending placement
+/// there, or is exclusive in its NVLink domain.
 fn ends_on(cluster: &Cluster, node: &Node) -> Vec<End> {
     let (around, _) = cluster.shut_by(node);
     let owners = node.owners().into_iter().chain(around);
@@ -402,7 +402,7 @@ fn end_of(cluster: &Cluster, node: &Node, allocation: &Allocation) -> Option<End
     }
     let job = cluster.jobs().get(job).filter(|_| allocation.stop.is_none())?;
     let usable = |slot: &crate::GpuSlot| slot.healthy && slot.held.is_none();
-    // If the gang has the node for itself, all of the node comes free with it.
+    // An exclusive gang releases the whole node.
     let alone = job.spec.shape.nodes.exclusive.is_some();
     let theirs =
         |slot: &crate::GpuSlot| slot.owner == Some(allocation.id) || (alone && slot.is_unowned());

@@ -13,7 +13,7 @@ const ROWS: usize = 256;
 pub(crate) struct Pages<T>(Vec<Arc<[T]>>);
 
 impl<T: Clone + PartialEq> Pages<T> {
-    /// A table for so many nodes, in which all rows equal `row`.
+    /// A table for this many nodes, in which all rows equal `row`.
     pub(crate) fn new(nodes: usize, row: T) -> Pages<T> {
         let pages = (0..nodes).step_by(ROWS).map(|from| vec![row.clone(); ROWS.min(nodes - from)]);
         Pages(pages.map(Arc::from).collect())
@@ -54,7 +54,7 @@ impl<T> Default for Lists<T> {
 }
 
 impl<T: Clone + PartialEq> Lists<T> {
-    /// Empty lists for so many nodes.
+    /// Empty lists for this many nodes.
     pub(crate) fn new(nodes: usize) -> Lists<T> {
         let pages = (0..nodes).step_by(ROWS).map(|from| ROWS.min(nodes - from));
         let page = |rows| ListPage { ends: vec![0; rows], items: Vec::new() };

@@ -75,7 +75,7 @@ impl<K: Ord + Debug, V: Debug> Debug for Table<K, V> {
 }
 
 impl<K: Ord + Copy + Debug + Serialize, V: Clone + codec::Row> Table<K, V> {
-    /// An empty table. `tag` goes into the hashes, so that equal rows of two tables have different ones.
+    /// An empty table. `tag` is part of the hashes, so that equal rows of two tables hash differently.
     pub(crate) fn new(tag: u8) -> Self {
         Table {
             rows: OrdMap::new(),

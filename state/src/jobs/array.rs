@@ -20,12 +20,12 @@ const MAX_RANGES: usize = 1_000;
 /// The highest index, which is also the highest that Slurm can have.
 const MAX_INDEX: u32 = 4_000_000;
 
-/// The indexes of an array, and how many of its tasks may run at once: `1-200%10`.
+/// An array's indexes and its concurrency limit, as in `1-200%10`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ArraySpec {
     /// They rise and do not overlap.
     ranges: Vec<Range>,
-    /// `None`: as many as there is room for.
+    /// The concurrency limit, if there is one.
     pub at_once: Option<u32>,
 }
 
@@ -68,14 +68,14 @@ impl ArraySpec {
         if let [only] = self.ranges[..] { only.step } else { 1 }
     }
 
-    /// How many indexes come before this one. `None`: the array has no such index.
+    /// The position of an index, or `None` if the array does not have it.
     pub fn position(&self, index: u32) -> Option<u32> {
         let range = self.ranges.get(self.ranges.partition_point(|one| one.last < index))?;
         let offset = index.checked_sub(range.first)?;
         offset.is_multiple_of(range.step).then(|| range.before + offset / range.step)
     }
 
-    /// The index at a position. `None`: the array has not so many.
+    /// The index at a position, or `None` if the array is shorter.
     pub(crate) fn index_at(&self, at: u32) -> Option<u32> {
         let range = self.ranges[..self.ranges.partition_point(|one| one.before <= at)].last()?;
         (at < self.count()).then(|| range.first + (at - range.before) * range.step)
@@ -204,7 +204,7 @@ impl Array {
         Array { spec, ended, succeeded, next: 0, highest_ended: None, failed: 0, cancelled: None }
     }
 
-    /// Whether a task has succeeded. `None`: it has not ended.
+    /// Whether a task has succeeded, or `None` if it has not finished.
     pub fn outcome(&self, index: u32) -> Option<bool> {
         let at = self.spec.position(index)?;
         let has = |bits: &[u64]| {
@@ -238,7 +238,7 @@ impl Array {
         self.highest_ended = self.highest_ended.max(Some(index));
     }
 
-    /// The counts of its tasks, if so many of them run.
+    /// The task counts, given the number of running tasks.
     pub(crate) fn counts(&self, running: u32) -> TaskCounts {
         let ones = |bits: &[u64]| bits.iter().map(|word| word.count_ones()).sum::<u32>();
         let (ended, completed, failed) = (ones(&self.ended), ones(&self.succeeded), self.failed);
@@ -274,12 +274,12 @@ pub struct TaskOf {
 }
 
 impl Job {
-    /// The id by which the job takes its turn among jobs of equal priority. All tasks of an array have the array's.
+    /// The ID that orders the job among jobs of equal priority. An array task or a member uses that of its job.
     pub fn turn(&self) -> JobId {
         self.task_of.map_or(self.id, |task| task.array)
     }
 
-    /// A task of this array that has no row. It has the array's id. `None`: there is no such task.
+    /// An array task that has no row, with the array's ID. `None` if there is no such task.
     pub fn task(&self, index: u32) -> Option<Job> {
         let array = self.array.as_ref().filter(|array| array.spec.position(index).is_some())?;
         let mut spec = JobSpec::clone(&self.spec);
@@ -321,7 +321,7 @@ impl Cluster {
         self.jobs.get(*self.derived.tasks.get(&(array, index))?)
     }
 
-    /// How many tasks of an array are in each state. `None`: the job is no array.
+    /// The number of an array's tasks in each state, or `None` if the job is not an array.
     pub fn task_counts(&self, job: &Job) -> Option<TaskCounts> {
         let running = || self.tasks_of(job.id).filter(|task| task.state.has_gpus()).count();
         job.array.as_ref().map(|array| array.counts(running() as u32))
@@ -342,7 +342,7 @@ impl Cluster {
         }
     }
 
-    /// The task of an array that is next to start. It knows why the array's other tasks wait.
+    /// The array task that starts next. Its reason also explains why the other tasks wait.
     pub fn next_task(&self, job: &Job) -> Option<&Job> {
         job.array.as_ref()?;
         self.tasks_of(job.id).find(|task| task.state.waits() && !task.blocked)

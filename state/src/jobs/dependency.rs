@@ -11,7 +11,7 @@ use crate::{
     Array, Cluster, Feature, FieldError, Job, JobId, JobSpec, JobState, Note, Problem, Refusal, Why,
 };
 
-/// What a parent has to do. An array has to do it with all of its tasks, but one failed task is enough for `NotOk`.
+/// A condition on a parent job. All tasks of an array must satisfy it, except that one failed task satisfies `NotOk`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Condition {
     /// It completes.
@@ -45,11 +45,11 @@ impl Condition {
 /// A job that another one waits for, and what it has to do.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Parent {
-    /// What it has to do.
+    /// The condition.
     pub condition: Condition,
     /// The job, or the array of the task that is meant.
     pub job: JobId,
-    /// The number of that job among those of the child's tenant. `None`: it is another tenant's.
+    /// The parent's number in the dependent's tenant, or `None` if the parent belongs to another tenant.
     pub number: Option<u64>,
     /// The index, if one task of an array is meant.
     pub index: Option<u32>,
@@ -58,9 +58,9 @@ pub struct Parent {
 /// One dependency of a job.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Dependency {
-    /// What the job waits for.
+    /// The job and the condition.
     pub parent: Parent,
-    /// How the parent had ended when the job was submitted. `None`: it had not.
+    /// The parent's outcome, if it had finished when the dependent was submitted.
     pub ended: Option<ParentEnd>,
 }
 
@@ -81,7 +81,7 @@ impl Job {
 }
 
 impl Dependency {
-    /// A dependency of a job of `tenant` on `parent`, which may come from the archive.
+    /// A dependency of a job of `tenant` on `parent`, which may be an archived job.
     pub fn on(condition: Condition, parent: &Job, tenant: &str) -> Dependency {
         let ended = parent.state.ended().then(|| match &parent.array {
             Some(array) if condition == Condition::Same => ParentEnd::Tasks(array.clone()),

@@ -42,13 +42,13 @@ impl JobState {
         matches!(self, JobState::Starting | JobState::Running | JobState::Stopping)
     }
 
-    /// Whether it is over for good.
+    /// Whether the state is final.
     pub fn ended(self) -> bool {
         matches!(self, JobState::Completed | JobState::Failed | JobState::Cancelled)
     }
 }
 
-/// GPUs that are being cleared for a gang. No other job can get them meanwhile.
+/// A pending placement: GPUs that are being vacated for a gang. No other job can receive them.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Hold {
     /// The places that the gang is to have, by rank.
@@ -67,14 +67,14 @@ pub struct Hold {
     pub lacks: u32,
 }
 
-/// One line of a job's story; kept in the archive.
+/// An event in a job's history, which is stored in the archive.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct JobEvent {
     /// Log index of the entry that caused it.
     pub index: u64,
     /// When it happened, by the state's clock.
     pub at_ms: u64,
-    /// What happened, and why.
+    /// The event and its cause.
     pub what: Note,
 }
 
@@ -83,7 +83,7 @@ pub struct JobEvent {
 pub struct Job {
     /// Its id.
     pub id: JobId,
-    /// What was asked for.
+    /// The request.
     pub spec: Arc<JobSpec>,
     /// Where it is in its life.
     pub state: JobState,
@@ -97,15 +97,15 @@ pub struct Job {
     pub failures: u32,
     /// The allocation of the present attempt.
     pub allocation: Option<AllocationId>,
-    /// What is held for the next attempt. A job has a hold while it is [`JobState::Holding`]. It may also have one
-    /// while its present attempt is [`JobState::Stopping`].
+    /// The pending placement of the next attempt. A job has one while it is [`JobState::Holding`], and can have one
+    /// while its current attempt is [`JobState::Stopping`].
     pub hold: Option<Hold>,
     /// Why its attempt is being ended. The first reason stays if others follow, except that a cancel replaces it, and
     /// a requeue replaces the time limit.
     pub stopping: Option<StopReason>,
     /// When it was submitted.
     pub submitted_ms: u64,
-    /// When the hold for the last attempt began. `None`: that attempt needed no hold.
+    /// When the latest attempt's pending placement was created, if it had one.
     pub held_ms: Option<u64>,
     /// When the last attempt was bound.
     pub bound_ms: Option<u64>,
@@ -122,32 +122,32 @@ pub struct Job {
     /// When it began to wait: when it was submitted, or when it was queued again after its last attempt. In version 1
     /// this is always the time when it was submitted.
     pub queued_ms: u64,
-    /// Its spare nodes. No other gang gets them, so that the job can go on if it loses a node. Fillers may run there.
+    /// The spare nodes, which replace failed nodes. Fillers can use them, but other gangs cannot.
     pub spares: Vec<NodeId>,
     /// When a task last reported that the gang has saved its work.
     pub checkpoint_ms: Option<u64>,
     /// Its number among the jobs of its tenant, from 1. In version 1 it is 0.
     pub number: u64,
-    /// The id that its own processes are told. It is `number` if its tenant submitted it or owns its queue, because
-    /// that tenant knows no other number. Otherwise it is `id`.
+    /// The ID that the job's processes see. It is `number` if the job's tenant submitted it or owns its queue, because
+    /// that tenant sees no other number. Otherwise, it is `id`.
     pub own_id: u64,
-    /// Who submitted it: ROLE/NAME. In version 1 it is empty.
+    /// The submitter, as `ROLE/NAME`. Empty in version 1.
     pub user: String,
-    /// How it is started again after it has failed by itself. `None`: it has not.
+    /// The backoff and the nodes to avoid, if the job has failed on its own.
     pub retry: Option<Retry>,
     /// How far its tasks are, if it is an array.
     pub array: Option<Box<Array>>,
     /// Which task of which array it is.
     pub task_of: Option<TaskOf>,
-    /// It is queued but may not start, whatever is free. `reason` says why.
+    /// The job is queued but cannot start, regardless of capacity. `reason` explains why.
     pub blocked: bool,
-    /// Who has put it on hold, as `scontrol hold` does.
+    /// Whether a user or an operator has held the job, as with `scontrol hold`.
     pub on_hold: Option<HeldBy>,
-    /// How many of its rules for labels, at the end of the list, come from its queue.
+    /// The number of label rules at the end of the list that its queue has added.
     pub pool_rules: u32,
     /// The signals that its present attempt was sent.
     pub signals: Option<Box<Signals>>,
-    /// What the attempts that are over have used.
+    /// The usage of the finished attempts.
     pub used: Usage,
     /// The inputs of a finished job, while it can be requeued.
     pub inputs: crate::Since<4, Option<Box<crate::Inputs>>>,
@@ -178,7 +178,7 @@ impl Job {
             && self.phase().is_none_or(|phase| phase == crate::MembersPhase::Waiting)
     }
 
-    /// Whether its present attempt was sent the signal that comes before its time limit.
+    /// Whether the current attempt has received the signal that precedes its time limit.
     pub(crate) fn is_warned(&self) -> bool {
         self.signals.as_ref().is_some_and(|signals| signals.warned_of_ms.is_some())
     }
@@ -194,14 +194,14 @@ impl Job {
         both.is_some_and(|(hang, deadline)| hang.number > deadline.restarts)
     }
 
-    /// Whether it is a gang with fewer spare nodes than it asked for.
+    /// Whether the gang has fewer spare nodes than requested.
     pub(crate) fn lacks_spares(&self) -> bool {
         let stands =
             matches!(self.state, JobState::Holding | JobState::Starting | JobState::Running);
         stands && self.spares.len() < self.spec.shape.spares as usize
     }
 
-    /// When its running attempt reaches the time limit. `None`: it does not run, or has no limit.
+    /// When the running attempt reaches its time limit. `None` if the job is not running or has no limit.
     pub fn limit_ms(&self) -> Option<u64> {
         Some(self.limit_from_ms()? + self.spec.time_limit_ms?)
     }
@@ -235,7 +235,7 @@ impl Job {
         self.ran(self.spec.shape.move_after_ms?)
     }
 
-    /// When its running attempt has run for so long.
+    /// The time at which the current attempt has run for this long.
     fn ran(&self, ms: u64) -> Option<u64> {
         let ms = if planted(Bug::ReplacedAtOnce) { 0 } else { ms };
         Some(self.running_ms?.saturating_add(ms))

@@ -13,7 +13,7 @@ use crate::{
 
 /// The most dependencies of one job.
 pub const MAX_PARENTS: usize = 1_000;
-/// The most of them that are looked at for each task of an array.
+/// The most dependencies that are evaluated for each array task.
 const MAX_PAIRED: usize = 8;
 /// The longest comment that a change can set.
 pub const MAX_COMMENT_BYTES: usize = 1_024;
@@ -23,7 +23,7 @@ pub fn nice_penalty(nice: u64) -> u32 {
     nice.div_ceil(100).min(50) as u32
 }
 
-/// When a job may start, how many tasks it stands for, and what happens at its time limit.
+/// A job's start conditions, array indexes and behavior at its time limit.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Control {
     /// The job is an array with these indexes.
@@ -38,7 +38,7 @@ pub struct Control {
     pub held: bool,
     /// At its time limit it is queued again, and does not fail.
     pub requeue_at_limit: bool,
-    /// The signal that tells it to save its work.
+    /// The signal that asks the job to save its work.
     pub warning: Option<Warning>,
     /// A CPU job waits for cores of its own instead of borrowing those of idle GPUs.
     pub never_preemptible: Since<4, bool>,
@@ -65,7 +65,7 @@ pub struct Control {
 pub struct Signal {
     /// Its number on Linux.
     pub number: u32,
-    /// It goes to the processes that the job's command has started, and not to the command itself.
+    /// Sends the signal to the command's child processes instead of the command.
     pub to_children: bool,
 }
 
@@ -75,12 +75,12 @@ impl Signal {
     }
 }
 
-/// A signal that comes before SIGTERM.
+/// A signal that precedes SIGTERM.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Warning {
     /// The signal.
     pub signal: Signal,
-    /// It comes so long before the time limit.
+    /// How long before the time limit the signal is sent.
     pub before_ms: u64,
 }
 
@@ -93,7 +93,7 @@ pub struct Signals {
     pub warned_of_ms: Option<u64>,
 }
 
-/// Who put a job on hold.
+/// The source of a hold.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum HeldBy {
     /// Its user, who can release it.
@@ -115,9 +115,9 @@ pub enum JobChange {
     Hold,
     /// It may start again.
     Release,
-    /// It gets other settings.
+    /// Changes its settings.
     Set(Settings),
-    /// Its tasks get a signal.
+    /// Signals its tasks.
     Signal(Signal),
 }
 
@@ -185,9 +185,9 @@ pub struct NewDependencies {
 /// A new time limit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum NewLimit {
-    /// So many milliseconds. `None`: no limit.
+    /// A new limit in milliseconds, or `None` for no limit.
     To(Option<u64>),
-    /// So many milliseconds more than it has.
+    /// An extension in milliseconds.
     More(u64),
     /// The current limit minus this many milliseconds.
     Less(u64),

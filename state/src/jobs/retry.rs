@@ -16,13 +16,13 @@ const PAUSE_MS: u64 = 2_000;
 const STABLE_MS: u64 = 600_000;
 /// The longest backoff of a job or a filler.
 const LONGEST_PAUSE_MS: u64 = 300_000;
-/// So many nodes are remembered of a job.
+/// The most nodes that are remembered for a job.
 const NODES: usize = 8;
-/// Failures of so many users make a node suspect.
+/// The number of users whose failures make a node suspect.
 const USERS: usize = 2;
 /// A failure counts against a node for a day.
 const BLAME_MS: u64 = 86_400_000;
-/// So many failures are remembered of all nodes together.
+/// The most failures that are remembered for all nodes together.
 const BLAMES: usize = 256;
 
 /// How a job is started again.
@@ -58,13 +58,13 @@ pub struct Blame {
     pub at_ms: u64,
 }
 
-/// How long a job or a filler pauses after so many failures: twice as long after each as after the one before.
+/// The backoff of a job or a filler, which doubles with each failure.
 pub(crate) fn pause_ms(first_ms: u64, failures: u32) -> u64 {
     (first_ms << failures.saturating_sub(1).min(16)).min(LONGEST_PAUSE_MS)
 }
 
 impl Job {
-    /// Until when it pauses because it has failed. `None`: it may start.
+    /// The end of the job's backoff, or `None` if it can start.
     pub fn pauses_until_ms(&self, now_ms: u64) -> Option<u64> {
         self.retry.as_ref().map(|retry| retry.from_ms).filter(|from_ms| now_ms < *from_ms)
     }
@@ -81,7 +81,7 @@ impl Cluster {
         if users.len() < USERS { 0 } else { users.len() }
     }
 
-    /// The nodes that get gangs last.
+    /// The suspect nodes, which gangs use last.
     pub fn suspects(&self) -> BTreeSet<NodeId> {
         let blamed: BTreeSet<NodeId> = self.meta.blames.iter().map(|blame| blame.node).collect();
         let failing = self.meta.launch_failures.iter().map(|one| one.node);
@@ -127,7 +127,7 @@ impl Cluster {
         blames.drain(..surplus);
     }
 
-    /// The node was restarted, or an operator says that it is in order.
+    /// Clears a node's failures, because it has restarted or an operator has declared it healthy.
     pub(crate) fn clear_of_blame(&mut self, node: NodeId) {
         self.meta.blames.retain(|blame| blame.node != node);
         self.meta.launch_failures.retain(|one| one.node != node);

@@ -16,14 +16,14 @@ use crate::{
     rules::{Problems, length, range, time},
 };
 
-/// The longest key or value of a label, in bytes. The number comes from Kubernetes.
+/// The longest label key or value in bytes, as in Kubernetes.
 const LABEL_BYTES: usize = 253;
 const MAX_RULES: usize = 16;
 const MAX_VALUES: usize = 64;
 const MAX_MODELS: usize = 16;
 const MAX_SPARES: u64 = 1_024;
 
-/// What a gang asks of the fabric. The default asks nothing.
+/// A gang's placement constraints. The default has none.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Shape {
     /// Groups of consecutive ranks, the outer ones first. If there is only one level of them, they are segments.
@@ -36,15 +36,14 @@ pub struct Shape {
     pub locality_wait_ms: Option<u64>,
     /// The nodes on which it may run.
     pub nodes: NodeFilter,
-    /// The least number of workers with which it may start. `None`: it needs all of them.
+    /// The fewest workers with which the gang can start. If absent, it needs all of them.
     pub min_workers: Option<u32>,
-    /// An attempt with fewer than all workers may be replaced by a larger one after it has run for so long. `None`: it
-    /// never is.
+    /// How long an attempt with fewer than all workers runs before a larger one can replace it. If absent, it never
+    /// grows.
     pub grow_after_ms: Option<u64>,
     /// How many spare nodes are kept for the gang, in case it loses a node.
     pub spares: u32,
-    /// An attempt may be replaced by one elsewhere after it has run for so long, to make room for another gang. `None`:
-    /// it never is.
+    /// How long an attempt runs before it can be moved for another gang. If absent, it is never moved.
     pub move_after_ms: Option<u64>,
 }
 
@@ -89,10 +88,9 @@ pub struct NodeFilter {
     /// Rules that the nodes fulfil if possible. Such nodes are used if they are free and keep the gang as close
     /// together as others would.
     pub preferred: Vec<LabelRule>,
-    /// The gang wants its nodes, or their NVLink domains, for itself: no other gang and no filler may be there. `None`:
-    /// others may be there.
+    /// Keeps all other workloads off the gang's nodes or out of their NVLink domains.
     pub exclusive: Option<Level>,
-    /// Only the nodes with these names will do. Empty: any will. From version 3 on.
+    /// The names of the nodes that the gang can use, from version 3. If empty, it can use any node.
     pub only: BTreeSet<String>,
     /// The nodes with these names will not do. From version 3 on.
     pub exclude: BTreeSet<String>,
@@ -126,16 +124,16 @@ impl Within {
 pub struct LabelRule {
     /// The key of the label.
     pub key: String,
-    /// What the label must be.
+    /// The condition.
     pub test: LabelTest,
 }
 
-/// What a rule asks of a label.
+/// A condition on a label.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum LabelTest {
     /// The label has one of these values.
     In(Vec<String>),
-    /// The label has none of these values. A node without the label will do too.
+    /// The label has none of these values. A node without the label also matches.
     NotIn(Vec<String>),
     /// The node has the label.
     Exists,
@@ -157,7 +155,7 @@ impl LabelRule {
 }
 
 impl NodeFilter {
-    /// Whether a node with this name will do.
+    /// Whether a node with this name is acceptable.
     pub fn admits_name(&self, name: &str) -> bool {
         let is_excluded = self.exclude.contains(name) && !planted(Bug::ExcludeIgnored);
         (self.only.is_empty() || self.only.contains(name)) && !is_excluded
@@ -242,7 +240,7 @@ impl LabelRule {
 }
 
 impl Shape {
-    /// Whether it asks for nothing. Then the gang only has a number of workers, and perhaps levels.
+    /// Whether there are no constraints, so that the gang has only a size and possibly levels.
     pub fn is_plain(&self) -> bool {
         *self == Shape::default()
     }
@@ -252,13 +250,13 @@ impl Shape {
         self.groups.first().map_or(1, |group| group.workers.max(1))
     }
 
-    /// Whether a gang that asks for `all` workers may run with so many.
+    /// Whether a gang that requests `all` workers can run with this many.
     pub fn admits_size(&self, all: u32, workers: u32) -> bool {
         let least = self.min_workers.unwrap_or(all);
         (least..=all).contains(&workers) && workers.is_multiple_of(self.step())
     }
 
-    /// Checks every rule about what a gang asks of the fabric. `spec` is the job that asks for it.
+    /// Validates the placement constraints of the job `spec`.
     pub(crate) fn check(&self, spec: &JobSpec, found: &mut Problems) {
         self.check_groups(spec, found);
         self.check_spread(spec, found);
@@ -330,7 +328,7 @@ impl Group {
 }
 
 impl Spread {
-    /// Checks a limit against the groups of the gang, and against the limits that stand before it.
+    /// Checks a spread limit against the gang's groups and the preceding limits.
     fn check(&self, spec: &JobSpec, groups: &[Group], others: &[Spread]) -> Result<(), FieldError> {
         let Spread { workers, level } = *self;
         range("workers", workers.into(), 1, spec.workers.into())?;

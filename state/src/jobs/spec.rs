@@ -27,18 +27,18 @@ pub(crate) const MAX_MODEL_BYTES: usize = 128;
 pub(crate) const MAX_PATH_BYTES: usize = 4_096;
 const MAX_SLURM_BYTES: usize = 64 << 10;
 
-/// What a worker of a gang, or an instance of a filler, needs.
+/// The resources of one worker or filler instance.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Resources {
     /// Whole GPUs of one node, up to 64. It is 0 if `gpu_milli` is given, and for a job without GPUs.
     pub gpus: u32,
-    /// The GPU model that the node must have. `None`: any model.
+    /// The required GPU model. If absent, any model is acceptable.
     pub gpu_model: Option<String>,
     /// Cores that are claimed. 0: none.
     pub cpus: u32,
     /// Memory that is claimed. 0: none.
     pub memory_mib: u64,
-    /// A share of one GPU in thousandths, 1 to 999. `None`: whole GPUs, as always in version 1.
+    /// A fraction of one GPU in thousandths, from 1 to 999. Absent for whole GPUs, and always in version 1.
     pub gpu_milli: Option<u32>,
     /// A job without GPUs may use cores and memory that are kept for GPUs, and is evicted when a gang needs them.
     /// With GPUs, only an extra replica has this flag.
@@ -46,12 +46,12 @@ pub struct Resources {
 }
 
 impl Resources {
-    /// Whether a share of one GPU is asked for, and not whole GPUs.
+    /// Whether a fraction of one GPU is requested.
     pub fn is_share(&self) -> bool {
         self.gpu_milli.is_some()
     }
 
-    /// Whether no GPU is asked for.
+    /// Whether no GPU is requested.
     pub fn is_cpu_only(&self) -> bool {
         self.place_gpus() == 0
     }
@@ -66,7 +66,7 @@ impl Resources {
         self.gpu_milli.unwrap_or(WHOLE_MILLI.into())
     }
 
-    /// What a place earns with each of its GPUs, if a whole GPU earns `micros`.
+    /// The value of each GPU of a place, if a whole GPU is worth `micros`.
     pub fn earned_micros(&self, micros: u64) -> u64 {
         let of = |milli| (u128::from(micros) * u128::from(milli) / u128::from(WHOLE_MILLI)) as u64;
         self.gpu_milli.map_or(micros, of)
@@ -104,15 +104,15 @@ impl Resources {
 /// How the program of a job is run. From version 3 on.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RunOptions {
-    /// A single process with several GPUs also gets the variables that say which one of several it is.
+    /// Sets the rank variables even for a single process with several GPUs.
     pub ranks: bool,
     /// The image of the container in which it runs.
     pub container: Option<String>,
     /// The file on the node into which it writes, with the patterns that Slurm has for such names.
     pub output: Option<String>,
-    /// The same for its errors. `None`: they go where its output goes.
+    /// The file for standard error. If absent, the output file is used.
     pub error: Option<String>,
-    /// A script, which gets the command as its arguments.
+    /// A script, which receives the command as its arguments.
     pub script: Option<Text>,
     /// The environment from which the job was submitted: NAME=VALUE, each ended by a NUL byte.
     pub environment: Option<Text>,
@@ -173,7 +173,7 @@ pub struct JobSpec {
     pub workers: u32,
     /// How many processes each task has. WORLD_SIZE is `workers` times this.
     pub processes_per_worker: u32,
-    /// What each worker needs.
+    /// The resources of each worker.
     pub resources: Resources,
     /// All workers must be inside one domain of this level.
     pub required: Option<Level>,
@@ -183,17 +183,17 @@ pub struct JobSpec {
     pub command: Vec<String>,
     /// Variables that are added to the environment of the tasks.
     pub env: BTreeMap<String, String>,
-    /// The folder in which the program starts. `None`: the task's own folder.
+    /// The working directory. If absent, it is the task's own directory.
     pub working_dir: Option<String>,
-    /// How long the job may run, from when all of its tasks are up. `None`: it has no time limit.
+    /// The time limit, which counts from when all tasks are running.
     pub time_limit_ms: Option<u64>,
-    /// The time from SIGTERM to SIGKILL, when the job is told to end.
+    /// The grace period between SIGTERM and SIGKILL.
     pub notice_ms: u64,
     /// How often the job is started again after it has failed by itself.
     pub restarts: u32,
-    /// How often the program writes a checkpoint. `None`: it writes none.
+    /// The interval between the program's checkpoints, if it writes any.
     pub checkpoint_interval_ms: Option<u64>,
-    /// What else the gang asks of the fabric. In version 1 it can ask nothing more: see [`Shape::is_plain`].
+    /// Additional placement constraints. Version 1 supports none: see [`Shape::is_plain`].
     pub shape: Shape,
     /// The job's user: read it with [`crate::Cluster::user_of_job`]. Apply takes this from the principal, and ignores what
     /// is given here. It is empty before version 3.
@@ -343,7 +343,7 @@ impl JobSpec {
         self.queue == crate::LEASED_QUEUE
     }
 
-    /// Jobs without GPUs are placed by a simple rule, which knows a required level and a limit for each node.
+    /// The placement of jobs without GPUs supports only a required level and a limit for each node.
     fn check_cpu_only(&self, found: &mut Problems) {
         if !self.resources.is_cpu_only() {
             return;
@@ -368,8 +368,8 @@ impl JobSpec {
         }
     }
 
-    /// Only a job of one worker may ask for a share. The workers of a gang wait for each other, and on shared GPUs they
-    /// would also wait for other jobs.
+    /// Only a single-worker job can request a fraction. The workers of a gang wait for each other, so on shared GPUs
+    /// they would also wait for other jobs.
     fn check_share(&self) -> Result<(), FieldError> {
         if !self.resources.is_share() {
             return Ok(());
@@ -393,9 +393,9 @@ impl JobSpec {
 /// How to find out whether an instance is ready.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Probe {
-    /// A GET of this path has to answer 2xx. `None`: it is enough that a TCP connection can be made.
+    /// The path for which a GET request must return a 2xx status. If absent, a TCP connection is enough.
     pub http_path: Option<String>,
-    /// The port that is asked. `None`: the port that the instance was given.
+    /// The port to probe. If absent, it is the task's own port.
     pub port: Option<u16>,
     /// The time between two tries.
     pub period_ms: u64,
@@ -426,13 +426,13 @@ pub struct FillerSpec {
     pub tenant: String,
     /// The model that it serves. This is only a label.
     pub model: String,
-    /// What each instance needs.
+    /// The resources of each instance.
     pub resources: Resources,
-    /// So many instances are started before any filler gets more than its minimum.
+    /// These instances start before any filler exceeds its minimum.
     pub min_instances: u32,
     /// There are never more instances than this.
     pub max_instances: u32,
-    /// What an instance earns with each GPU in an hour, in micro-dollars.
+    /// The value of an instance's GPU-hour, in micro-dollars.
     pub value_micros: u64,
     /// The time from the start of an instance until it earns.
     pub warm_up_ms: u64,
@@ -440,30 +440,30 @@ pub struct FillerSpec {
     pub notice_ms: u64,
     /// The first part of the notice, before SIGTERM: the instance is off the ready list, but still answers.
     pub withdraw_ms: u64,
-    /// How to find out whether an instance is ready. `None`: it is ready as soon as it runs.
+    /// The readiness probe. Without it, an instance is ready as soon as it is running.
     pub readiness: Option<Probe>,
     /// The program and its arguments.
     pub command: Vec<String>,
     /// Variables that are added to the environment of the instances.
     pub env: BTreeMap<String, String>,
-    /// The folder in which the program starts. `None`: the task's own folder.
+    /// The working directory. If absent, it is the task's own directory.
     pub working_dir: Option<String>,
-    /// Instances beyond the minimum only start on GPUs that no gang has had for so long. That means fewer evictions,
-    /// but more idle time. From version 2 on.
+    /// Instances beyond the minimum start only on GPUs that no gang has used for this long, which trades idle time for
+    /// fewer evictions. From version 2.
     pub settle_ms: u64,
-    /// If so many instances are evicted within an hour, only the minimum is started for some time. `None`: evictions do
-    /// not matter. From version 2 on.
+    /// After this many evictions within an hour, only the minimum is started for a while. If absent, there is no limit.
+    /// From version 2.
     pub evictions_per_h: Option<u32>,
-    /// An instance also gets the variables that say which one of several processes it is. From version 3 on.
+    /// Sets the rank variables for an instance, from version 3.
     pub ranks: bool,
     /// The image of the container in which the instances run. From version 3 on.
     pub container: Option<String>,
-    /// Where its instances stand, and what else they need. From version 3 on.
+    /// The placement and serving settings, from version 3.
     pub serving: Box<Serving>,
 }
 
 impl FillerSpec {
-    /// Whether it asks for something that version 1 does not know.
+    /// Whether the spec uses a setting that version 1 does not support.
     pub(crate) fn is_new(&self) -> bool {
         self.resources.is_share() || self.settle_ms > 0 || self.evictions_per_h.is_some()
     }

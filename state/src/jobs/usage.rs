@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::{GpuMask, ProcessUsage, Since};
 
-/// What one task has used, or several together.
+/// The resource usage of one or more tasks.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Usage {
     /// The time that its processes have run on cores.
@@ -25,7 +25,7 @@ pub struct Usage {
 }
 
 impl Usage {
-    /// What two tasks have used together.
+    /// The combined usage.
     #[must_use]
     pub fn and(self, other: Usage) -> Usage {
         Usage {

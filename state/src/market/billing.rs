@@ -13,7 +13,7 @@ use super::{
 };
 use crate::{BuyerId, Cluster, LeaseId, Since};
 
-/// What GPU time is billed as.
+/// The billing category of GPU time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum Billed {
     /// Time in a window of a lease.
@@ -56,7 +56,7 @@ impl Ledger {
     }
 }
 
-/// What a billing record says.
+/// The content of a billing record.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Fact {
     /// A lease was bought, or made longer.
@@ -67,7 +67,7 @@ pub enum Fact {
         model: String,
         /// How many GPUs.
         gpus: u32,
-        /// What the time that was bought costs.
+        /// The price of the purchased time.
         amount_micros: u64,
         /// The buyer's texts.
         labels: Box<Labels>,
@@ -76,11 +76,11 @@ pub enum Fact {
     Start,
     /// A window has closed, or the lease was ended.
     End,
-    /// From now on so many GPUs are promised and not in service. 0: the breach is over.
+    /// The number of promised GPUs that are out of service from now on. 0 ends the breach.
     Breach(u32),
-    /// GPU time is billed. All of it lies in one month.
+    /// Billed GPU time, all within one month.
     Time {
-        /// What it is billed as.
+        /// The billing category.
         billed: Billed,
         /// When it begins. It ends at the time of the record.
         from_ms: u64,
@@ -91,7 +91,7 @@ pub enum Fact {
         /// The price after the discount.
         price_micros: u64,
     },
-    /// Jobs that are billed by the GPU-hour have had GPUs. All of the time lies in one day.
+    /// The GPU time of jobs that are billed by the GPU-hour, all within one day.
     JobTime {
         /// The GPU model.
         model: String,
@@ -102,9 +102,9 @@ pub enum Fact {
         /// The price of a GPU-hour.
         price_micros: u64,
     },
-    /// An operator has changed the invoice by so much, for this reason.
+    /// An operator's correction of the invoice, with its reason.
     Correction(i64, String),
-    /// The buyer has paid so much.
+    /// A payment from the buyer.
     Payment(i64, String),
     /// A job has reclaimed nodes of a spot lease.
     Reclaim {
@@ -153,7 +153,7 @@ pub struct BillingRecord {
     pub buyer: BuyerId,
     /// The lease. `None` for corrections, payments, tokens and the time of jobs.
     pub lease: Option<LeaseId>,
-    /// What it says.
+    /// The content.
     pub fact: Fact,
 }
 

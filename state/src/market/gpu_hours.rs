@@ -160,7 +160,8 @@ impl Cluster {
         Ok(())
     }
 
-    /// A task of a buyer has got so many thousandths of GPUs, or has given them back if the number is negative.
+    /// Records that a buyer's task has received this many thousandths of GPUs, or has released them if the number is
+    /// negative.
     pub(crate) fn meter_hours(&mut self, id: BuyerId, model: String, milli: i64) {
         self.count_hours(id);
         let in_use =

@@ -8,7 +8,7 @@ use super::{
 };
 use crate::{BuyerId, Cluster, LeaseId};
 
-/// What a buyer is billed for a month.
+/// A buyer's bill for one month.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Invoice {
     /// The seller's name.
@@ -69,7 +69,7 @@ pub struct InvoiceRow {
     pub list_micros: u64,
     /// The price after the discount.
     pub price_micros: u64,
-    /// What the row adds to the invoice. It is rounded towards zero, once.
+    /// The row's amount. It is rounded once, toward zero.
     pub amount_micros: i128,
     /// The numbers of its billing records. Time that is not in a record yet has none.
     pub records: Vec<u64>,

@@ -26,7 +26,7 @@ pub struct Labels {
     pub tags: BTreeMap<String, String>,
 }
 
-/// What a purchase asks for. A quote has all of it but the labels and the keys.
+/// A purchase request. A quote contains all of it except the labels and the keys.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Order {
     /// The buyer.
@@ -43,7 +43,7 @@ pub struct Order {
     pub windows: Windows,
     /// When it was quoted. The price book counts as it was then.
     pub quoted_ms: u64,
-    /// What the quote said that it costs.
+    /// The quoted price.
     pub amount_micros: u64,
     /// Whether a node that fails is replaced. Its time is credited in either case.
     pub replaces: bool,
@@ -113,7 +113,7 @@ fn check_key(key: &str) -> Result<(), FieldError> {
 /// How far a lease is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum LeasePhase {
-    /// A window is to come. Others use the nodes.
+    /// The next window has not opened yet, and other workloads use the nodes.
     Planned,
     /// The nodes are being cleared and handed over.
     Preparing,
@@ -185,17 +185,17 @@ pub struct Lease {
     pub keys: Vec<String>,
     /// When the buyer has the nodes.
     pub windows: Windows,
-    /// So long before a window the nodes are closed to others.
+    /// How long before a window the nodes are closed to others.
     pub lead_ms: u64,
-    /// So long before the end of a window the buyer is told.
+    /// How long before the end of a window the buyer is notified.
     pub notice_ms: u64,
     /// The time limit of a hand-back.
     pub hand_back_ms: u64,
     /// See [`super::MarketRules::removes_agent`].
     pub removes_agent: bool,
-    /// Its prices, each with the time from which it counts. An extension has a tariff of its own.
+    /// The prices, each with the time from which it applies. An extension has its own tariff.
     pub tariffs: Vec<(u64, Tariff)>,
-    /// What the whole term costs.
+    /// The price of the whole term.
     pub amount_micros: u64,
     /// How far it is.
     pub phase: LeasePhase,
@@ -262,7 +262,7 @@ impl Lease {
         self.windows.padded(self.lead_ms, self.hand_back_ms)
     }
 
-    /// What it earns in the hour that has this moment.
+    /// The revenue in the hour that contains this time.
     pub fn micros_an_hour(&self, at_ms: u64) -> u64 {
         let tariff = self.tariffs.iter().rev().find(|(since_ms, _)| *since_ms <= at_ms);
         let hour = (at_ms % DAY_MS / crate::HOUR_MS) as usize;
@@ -327,20 +327,20 @@ pub enum TenureStage {
     HandingBack,
 }
 
-/// What a node has of a lease, from the moment at which it is closed to others until its hand-back is in the log.
+/// A node's part in a lease, from when the node is closed to others until its deprovisioning is recorded.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Tenure {
     /// The lease.
     pub lease: LeaseId,
     /// How far the node is.
     pub stage: TenureStage,
-    /// Its tasks do not end with the node lease, because the node goes to no other owner before its hand-back.
+    /// Its tasks outlive the node lease, because the node receives no other owner before it is deprovisioned.
     pub is_firm: bool,
     /// Whether it counts in [`Lease::sound_gpus`].
     pub is_sound: bool,
     /// Since when a node does not work that the buyer has, or that is being handed over.
     pub failed_ms: Option<u64>,
-    /// When the buyer's tasks have ended at the latest, once they were told to leave. The limit of the hand-back counts from then.
+    /// The latest deadline of the buyer's stopping tasks. The time limit of deprovisioning counts from then.
     pub left_ms: u64,
     /// The hand-back has taken longer than its limit. No gang and no lease waits for the node any more.
     pub is_late: bool,
@@ -379,10 +379,10 @@ impl Tenure {
     }
 }
 
-/// The task that runs OpenSSH's server on a leased node. It has no GPUs of its own, and sees all.
+/// The task that runs the OpenSSH server on a leased node. It owns no GPUs, but can access all of them.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Ssh {
-    /// The number by which the agent knows the task. No row of the allocations has it.
+    /// The ID by which the agent identifies the task. The allocation table has no row for it.
     pub allocation: AllocationId,
     /// The epoch of the task.
     pub epoch: Epoch,

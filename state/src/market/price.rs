@@ -56,7 +56,7 @@ impl FromStr for LeaseKind {
 /// A discount for long leases.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Discount {
-    /// The windows of a lease must have so much time together.
+    /// The minimum total duration of a lease's windows.
     pub term_ms: u64,
     /// The discount, in hundredths of a percent.
     pub bp: u16,
@@ -71,11 +71,12 @@ pub struct Price {
     pub kind: LeaseKind,
     /// The notice of a spot lease. 0 for other kinds.
     pub notice_ms: u64,
-    /// It holds from the first of these hours of the day until the second begins, and goes before a price without hours.
+    /// The price applies from the first of these hours of the day until the second, and overrides a price without
+    /// hours.
     pub hours: Option<(u8, u8)>,
     /// It applies to leased time from then on, unix time.
     pub from_ms: u64,
-    /// What a GPU-hour costs. 0: this is no longer sold.
+    /// The price of a GPU-hour. 0 withdraws the offer.
     pub micros: u64,
     /// Discounts by term. The largest one counts that a lease qualifies for.
     pub discounts: Vec<Discount>,
@@ -177,7 +178,7 @@ impl Market {
     }
 }
 
-/// What a GPU-hour of a lease costs in each hour of the day.
+/// A lease's price per GPU-hour, for each hour of the day.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Tariff {
     /// The price in the price book, and the price after the discount. Both are 0 in hours that have no price.
@@ -223,7 +224,7 @@ impl Tariff {
         split
     }
 
-    /// What so many GPUs cost for these spans, and the lowest and the highest price of a GPU-hour in them.
+    /// The price of this many GPUs for these spans, and the lowest and highest price of a GPU-hour within them.
     pub fn cost(&self, gpus: u32, spans: impl Iterator<Item = (u64, u64)>) -> (u128, (u64, u64)) {
         let split = self.split(spans);
         let each = split.iter().map(|((_, price), ms)| {

@@ -34,7 +34,7 @@ pub struct Wish {
     pub is_punctual: bool,
 }
 
-/// What is derived from the rows of the market.
+/// The indexes that are derived from the market's rows.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Listed {
     pub(crate) buyers: OrdMap<String, BuyerId>,
@@ -46,7 +46,7 @@ pub(crate) struct Listed {
     pub(crate) sold_gpus: [u64; 3],
     /// Leases by [`Lease::due_ms`].
     pub(crate) due: OrdSet<(u64, LeaseId)>,
-    /// Leases by the time from which every tick looks at their nodes: a window is near, or GPUs are missing.
+    /// Leases by the time from which every tick reviews their nodes, because a window is near or GPUs are missing.
     pub(crate) watched: OrdSet<(u64, LeaseId)>,
     /// Nodes that are on the way to a buyer or back.
     pub(crate) moving: OrdSet<NodeId>,
@@ -179,7 +179,7 @@ impl Cluster {
         }
     }
 
-    /// Whether a tenant has a node now, and was not told to leave.
+    /// Whether a tenant currently leases a node, and has not been asked to vacate it.
     pub(crate) fn is_buyers(&self, node: &Node, tenant: &str) -> bool {
         node.sold.as_ref().is_some_and(|tenure| tenure.stage == TenureStage::Held)
             && self
@@ -193,7 +193,7 @@ impl Cluster {
         self.jobs.get(job).is_some_and(|job| job.spec.is_leased())
     }
 
-    /// Whether a node can be promised to a lease. It looks at nothing but this node and what is on it.
+    /// Whether a node can be promised to a lease. Only this node and its workloads are examined.
     pub fn is_for_sale(&self, node: &Node, wish: &Wish) -> bool {
         let meets = |promise: &Promise| promise.span.meets(&wish.span);
         let is_promised = self.promises_of(node.id).iter().any(meets) && !planted(Bug::SoldTwice);
@@ -231,7 +231,7 @@ impl Cluster {
             && shut_by_holders.iter().all(is_leased)
     }
 
-    /// How long it takes until the fillers and preemptible jobs on these nodes have left, if they are told now.
+    /// How long the fillers and preemptible jobs on these nodes take to stop, from now.
     pub fn clear_ms(&self, nodes: &[NodeId]) -> u64 {
         let owners = nodes.iter().filter_map(|id| self.nodes.get(*id)).flat_map(Node::owners);
         let guests =
@@ -253,7 +253,7 @@ impl Cluster {
             .unwrap_or(0)
     }
 
-    /// Changes a lease, and keeps the lists in step. Its nodes are looked at again if its phase or its times have changed.
+    /// Changes a lease, and updates the indexes. Its nodes are reviewed again if its phase or its times have changed.
     pub(crate) fn change_lease(&mut self, id: LeaseId, change: impl FnOnce(&mut Cluster)) {
         let key = |lease: &Lease| (lease.phase, lease.span(), lease.take_ms());
         let lease = self.leases.get(id).expect("the caller looked it up");
@@ -274,7 +274,7 @@ impl Cluster {
         lease.nodes.clone().into_iter().for_each(|node| self.promise(id, node, true));
     }
 
-    /// Brings a node's promise to a lease up to date. `is_its`: the node is among those of the lease.
+    /// Updates a node's promise to a lease. `is_its` is whether the node belongs to the lease.
     pub(crate) fn promise(&mut self, id: LeaseId, node: NodeId, is_its: bool) {
         self.set_promise(id, node, is_its);
         self.nodes.touch(node);

@@ -27,7 +27,7 @@ pub enum Owner {
 }
 
 impl Owner {
-    /// The number of an instance among those of its filler, from 1. `None`: it is a gang.
+    /// An instance's number within its filler, from 1. `None` for a gang.
     pub fn number(self) -> Option<u64> {
         match self {
             Owner::Instance { number, .. } => Some(number),
@@ -35,7 +35,7 @@ impl Owner {
         }
     }
 
-    /// The filler of an instance. `None`: it is a gang.
+    /// An instance's filler. `None` for a gang.
     pub fn filler(self) -> Option<FillerId> {
         match self {
             Owner::Instance { filler, .. } => Some(filler),
@@ -43,7 +43,7 @@ impl Owner {
         }
     }
 
-    /// What the time of its GPUs is booked as.
+    /// The usage class of its GPU time.
     pub fn class(self) -> Class {
         match self {
             Owner::Gang { .. } => Class::Gang,
@@ -66,7 +66,7 @@ pub enum TaskPhase {
         /// 128 + signal when killed, 125 when it could not be launched.
         code: i32,
     },
-    /// It ended through no fault of its own: its node was lost or restarted, or its agent lost it or could not launch
+    /// The task ended for an external reason: its node was lost or rebooted, or its agent lost it or could not launch
     /// it.
     Lost,
 }
@@ -96,11 +96,11 @@ pub struct Task {
     pub since_ms: u64,
     /// The port on which an instance serves.
     pub port: Option<u16>,
-    /// Whether its GPUs were given back to the node.
+    /// Whether its GPUs have been released.
     pub released: bool,
-    /// What its agent said about its end.
+    /// The agent's message about its exit.
     pub message: String,
-    /// What it had used when it ended, or when its idle GPUs last changed.
+    /// Its usage when it ended, or when its idle GPUs last changed.
     pub usage: Option<Box<Usage>>,
 }
 
@@ -112,7 +112,7 @@ impl Task {
     }
 }
 
-/// Why an allocation was told to end.
+/// Why an allocation is stopping.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum StopReason {
     /// A gang needs the GPUs.
@@ -122,7 +122,7 @@ pub enum StopReason {
     },
     /// The job was cancelled.
     Cancelled,
-    /// A user or an operator asked for a new start of the job.
+    /// A user or an operator requeued the job.
     Requeued,
     /// A task of the gang failed.
     TaskFailed,
@@ -136,7 +136,7 @@ pub enum StopReason {
     Withdrawn,
     /// The filler was deployed again, and its instances have to run something else.
     Redeployed,
-    /// The job gets another attempt, with more workers or elsewhere.
+    /// The job receives another attempt, with more workers or on other nodes.
     Resized,
     /// One of its GPUs is down.
     GpuDown,
@@ -149,7 +149,7 @@ pub enum StopReason {
     },
     /// The instance had been ready, and its probe has failed for too long since.
     Hung,
-    /// The instance did not get ready within its limit.
+    /// The instance did not become ready within its limit.
     NeverReady,
     /// The instance tries a specification and is not ready, and the minimum of its filler needs the GPUs.
     GivesWay,
@@ -173,7 +173,7 @@ impl StopReason {
         matches!(self, StopReason::Hung | StopReason::NeverReady)
     }
 
-    /// Whether the job goes on, so that its next attempt may keep places of this one.
+    /// Whether the job continues, so that its next attempt can keep some of these places.
     pub(crate) fn may_keep_places(self) -> bool {
         use StopReason::{GpuDown, NodeDrained, NodeLost, Resized, TaskFailed};
         matches!(self, NodeLost | NodeDrained | GpuDown | Resized | TaskFailed)
@@ -184,29 +184,27 @@ impl StopReason {
         matches!(self, StopReason::TaskFailed | StopReason::GpuDown | StopReason::NoProgress)
     }
 
-    /// Whether a part of a gang was lost through no fault of its own.
+    /// Whether part of a gang was lost for an external reason.
     pub(crate) fn is_loss(self) -> bool {
         matches!(self, StopReason::NodeLost | StopReason::NodeDrained | StopReason::GpuDown)
     }
 }
 
-/// Says that an allocation was told to end, and when it has to.
+/// The reason and the deadlines of a stopping allocation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Stop {
-    /// Why it was told to end.
+    /// The reason.
     pub reason: StopReason,
-    /// When it was told.
+    /// When the stop began.
     pub since_ms: u64,
-    /// When SIGKILL comes.
+    /// When SIGKILL is sent.
     pub deadline_ms: u64,
-    /// How long SIGTERM comes after `since_ms`, in milliseconds.
+    /// The delay in milliseconds from `since_ms` until SIGTERM.
     pub withdraw_ms: u64,
 }
 
-/// GPUs that were given to one owner.
-///
-/// All GPUs of a gang come back when its last task has ended, so that a gang which is queued again finds its nodes.
-/// Only those of a lost node come back earlier, when its margin has passed.
+/// The GPUs of one owner. A gang releases all its GPUs when its last task has exited, so that a requeued gang finds its
+/// nodes again. Only the GPUs of a lost node are released earlier, after the safety margin.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Allocation {
     /// Its id.
@@ -215,19 +213,19 @@ pub struct Allocation {
     pub owner: Owner,
     /// The tenant that pays.
     pub tenant: String,
-    /// Fences it on its nodes: what was said of another epoch is dropped.
+    /// The fencing token. Reports with another epoch are ignored.
     pub epoch: Epoch,
     /// When it was bound.
     pub bound_ms: u64,
-    /// What each task claims.
+    /// The resources of each task.
     pub resources: Resources,
-    /// The time from being told to end to SIGKILL, as it was promised when the allocation was bound.
+    /// The grace period, as it was when the allocation was bound.
     pub notice_ms: u64,
     /// Its tasks, by rank.
     pub tasks: Tasks,
-    /// A port for rendezvous on the node of rank 0. `None`: the node had none left.
+    /// A rendezvous port on the node of rank 0. Absent if the node had no free port.
     pub port: Option<u16>,
-    /// This is set when it was told to end.
+    /// Present while the allocation is stopping.
     pub stop: Option<Stop>,
     /// How an instance serves, or who pays for a gang. From version 3 on.
     pub service: Service,
@@ -240,7 +238,7 @@ pub struct Service {
     pub failing: Option<Box<Failing>>,
     /// Since then its node is drained, and it waits for its successor.
     pub drained_ms: Option<u64>,
-    /// It stands on the guarantee of this queue, and no gang evicts it.
+    /// The queue whose guarantee protects this instance from preemption.
     pub guaranteed: Option<QueueId>,
     /// It is a gang for which this buyer pays by the GPU-hour.
     pub billed_to: Option<crate::BuyerId>,
@@ -255,9 +253,9 @@ pub struct Service {
 /// A readiness probe that fails.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Failing {
-    /// When its agent first said so.
+    /// When the agent first reported the failure.
     pub since_ms: u64,
-    /// What the probe got.
+    /// The probe's error.
     pub got: String,
 }
 

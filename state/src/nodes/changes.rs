@@ -19,7 +19,7 @@ pub enum NodeChange {
     Fenced {
         /// The node.
         node: NodeId,
-        /// [`crate::Node::came`] at the time of the leader's decision.
+        /// The value of [`crate::Node::came`] when the leader decided.
         came: u64,
         /// The gangs whose tolerance has expired, so that the node is stopping their tasks.
         stopped: Vec<AllocationId>,

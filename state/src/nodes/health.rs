@@ -12,7 +12,7 @@ use crate::{Feature, FieldError, Problem, codec};
 
 /// All of a GPU or a link, in thousandths.
 pub const WHOLE_MILLI: u16 = 1_000;
-/// How many faulty parts may be known at once.
+/// The most faulty parts that are recorded.
 pub(crate) const FAULTS: usize = 16_384;
 /// How many parts one command may report.
 const REPORTS: usize = 1_024;
@@ -62,11 +62,10 @@ impl std::fmt::Display for Part {
     }
 }
 
-/// Who reports how a part is.
+/// The source of a health report.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Seer {
-    /// An operator, or a monitor of the network. If it has reported a fault, an agent cannot say that the part is
-    /// better.
+    /// An operator, or a network monitor. An agent cannot clear a fault that it has reported.
     Operator,
     /// The agent of the node.
     Agent,
@@ -79,13 +78,13 @@ pub enum Seer {
 pub struct PartReport {
     /// The part.
     pub part: Part,
-    /// What is left of it, in thousandths: 0 is down, 1000 as good as new.
+    /// The remaining capacity in thousandths: 0 is down, and 1000 is healthy.
     pub left_milli: u16,
-    /// Whether the part was mended. Then it is trusted at once, and its earlier faults are forgotten.
+    /// Whether the part was repaired. It is then trusted immediately, and its earlier faults are forgotten.
     pub mended: bool,
-    /// Who reports it.
+    /// The source.
     pub seer: Seer,
-    /// What is wrong, in the reporter's own words.
+    /// The reporter's description of the fault.
     pub reason: String,
 }
 
@@ -103,9 +102,9 @@ impl PartReport {
 /// How a faulty part is.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Health {
-    /// What counts as left of it, in thousandths: the least that was reported since it was last trusted.
+    /// The effective capacity in thousandths: the lowest that was reported since the part was last trusted.
     pub left_milli: u16,
-    /// What was last reported as left of it, in thousandths.
+    /// The latest reported capacity, in thousandths.
     pub said_milli: u16,
     /// When that was first reported.
     pub said_ms: u64,
@@ -113,14 +112,14 @@ pub struct Health {
     pub since_ms: u64,
     /// How often it relapsed while it was getting better.
     pub relapses: u32,
-    /// Who reported the last change for the worse.
+    /// The source of the latest degradation.
     pub seer: Seer,
-    /// What was wrong then, in the reporter's own words.
+    /// The reporter's description of that degradation.
     pub reason: String,
 }
 
 impl Health {
-    /// What is wrong, in the reporter's own words.
+    /// The reporter's description of the fault.
     pub fn words(&self) -> &str {
         match self.reason.as_str() {
             "" if self.seer == Seer::Agent => "reported unhealthy when the agent connected",
@@ -140,12 +139,12 @@ impl Health {
         }
     }
 
-    /// Whether it gets better and worse in turn.
+    /// Whether the part is flapping.
     pub fn flaps(&self) -> bool {
         self.relapses > 0
     }
 
-    /// When the improvement that was last reported will be trusted, if it lasts. `None`: there is none.
+    /// When the latest reported improvement will be trusted, if there is one and it lasts.
     pub fn trusted_ms(&self) -> Option<u64> {
         let quiet_ms = QUIET_MS << self.relapses.min(DOUBLINGS);
         (self.said_milli > self.left_milli).then(|| self.said_ms.saturating_add(quiet_ms))
@@ -163,7 +162,7 @@ impl Health {
         }
     }
 
-    /// Takes over a report. If the part is worse, that counts at once. If it is better, that is only noted.
+    /// Applies a report. A degradation takes effect immediately, whereas an improvement is only recorded.
     fn hear(&mut self, report: &PartReport, reason: String, now_ms: u64) {
         let left_milli = report.left_milli;
         let contradicts = self.seer == Seer::Operator && report.seer != Seer::Operator;
@@ -207,7 +206,7 @@ impl Parts {
         self.digest
     }
 
-    /// What counts as left of a part, in thousandths.
+    /// A part's effective capacity, in thousandths.
     pub(crate) fn counts_milli(&self, part: &Part) -> u16 {
         self.rows.get(part).map_or(WHOLE_MILLI, |health| health.left_milli)
     }

@@ -30,7 +30,7 @@ impl Cluster {
         self.touch_around(id, places.iter().map(|place| place.node));
     }
 
-    /// Takes the hold of a job out of the state and gives it to the caller. `None`: the job has no hold.
+    /// Removes and returns a job's pending placement, if it has one.
     pub(crate) fn unhold(&mut self, id: JobId) -> Option<Hold> {
         let job = self.jobs.get_mut(id)?;
         let hold = job.hold.take()?;

@@ -11,27 +11,28 @@ use crate::{
     accounting::ledger::{Class, Meter},
 };
 
-/// Whether the agent of a node is heard. The state only has the changes: single heartbeats stay in the leader's memory.
+/// Whether a node's agent is reachable. The state records only the changes, and single heartbeats stay in the leader's
+/// memory.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Liveness {
     /// Its agent has never connected.
     #[default]
     Unknown,
-    /// Its agent is heard.
+    /// The agent is reachable.
     Up,
-    /// Its agent was not heard for a while. Nothing new is placed on the node, but what it ran may still run.
+    /// The agent has missed its heartbeats. The node receives no new work, but its tasks may still be running.
     Silent,
     /// The node was silent for longer than its margin. No task that was started there can still run.
     Lost,
 }
 
-/// What the operator wants of the node.
+/// The node's administrative state.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Duty {
     /// New work may be placed on it.
     #[default]
     InService,
-    /// Nothing new is placed on it, but what runs there goes on.
+    /// The node receives no new work, but its tasks continue.
     Cordoned,
     /// Nothing new is placed on it, and what runs there is ended with its notice.
     Draining,
@@ -53,13 +54,12 @@ pub struct GpuSlot {
     pub owner: Option<AllocationId>,
     /// The job for which the GPU is being cleared.
     pub held: Option<JobId>,
-    /// Whether the GPU may be used. From version 2 on this follows from what counts of its faults ([`crate::Health`]).
-    /// In version 1 it is what the agent said when it last connected.
+    /// Whether the GPU can be used. From version 2, this follows from its faults ([`crate::Health`]). In version 1, it
+    /// is the agent's report from its latest connection.
     pub healthy: bool,
-    /// What its time was used for.
+    /// Its time by usage class.
     pub meter: Meter,
-    /// The allocations that have shares of the GPU, in the order in which they came. It is empty while one has the
-    /// whole GPU. From version 2 on.
+    /// The allocations that share the GPU, oldest first, from version 2. Empty while one allocation owns the whole GPU.
     pub sharers: Vec<Share>,
 }
 
@@ -97,13 +97,13 @@ pub struct Node {
     pub name: String,
     /// GPU model.
     pub gpu_model: String,
-    /// Its cores. `None`: the fabric does not say how many there are, and claims on them are not limited.
+    /// The number of cores. If the fabric does not specify it, claims are not limited.
     pub cpus: Option<u32>,
-    /// Its memory. `None`: the fabric does not say how much there is, and claims on it are not limited.
+    /// The amount of memory. If the fabric does not specify it, claims are not limited.
     pub memory_mib: Option<u64>,
-    /// Whether its agent is heard.
+    /// Whether its agent is reachable.
     pub liveness: Liveness,
-    /// What the operator wants of it.
+    /// Its administrative state.
     pub duty: Duty,
     /// The operator's reason for `duty`.
     pub reason: String,
@@ -119,7 +119,7 @@ pub struct Node {
     pub simulated: bool,
     /// Its agent's version.
     pub version: String,
-    /// The name of the folder in which the agent keeps its tasks, if it has said so: see [`crate::NodeReport::folder`].
+    /// Identifies the agent's task directory, if the agent has reported it. See [`crate::NodeReport::folder`].
     pub folder: Option<String>,
     /// When the agent made the report with which it last connected, on the boot clock of the machine.
     pub said_ms: Option<u64>,
@@ -139,7 +139,7 @@ pub struct Node {
     pub witnessing: Since<4, Arc<Witnessing>>,
 }
 
-/// Cores and memory (MiB) of a node in the fabric. `None`: the fabric does not say, and has a 0 there.
+/// A node's cores and memory (MiB) in the fabric. An unspecified amount is 0 there, and `None` here.
 pub(crate) fn declared(record: &NodeRecord) -> (Option<u32>, Option<u64>) {
     let (cpus, memory_mib) = (record.cpus, record.memory_mib);
     ((cpus > 0).then_some(cpus), (memory_mib > 0).then_some(memory_mib))
@@ -187,7 +187,7 @@ impl Node {
         self.in_service() && self.sold.is_none()
     }
 
-    /// Whether its agent is heard, and the operator has not taken it out of service.
+    /// Whether its agent is reachable, and the operator has not taken it out of service.
     pub fn in_service(&self) -> bool {
         self.liveness == Liveness::Up && self.duty == Duty::InService
     }
@@ -197,13 +197,13 @@ impl Node {
         self.sold.is_none() && self.owners().is_empty()
     }
 
-    /// Whether it is in service with all its GPUs. `without_agent`: it need not be heard.
+    /// Whether it is in service with all its GPUs. With `without_agent`, it need not be reachable.
     pub fn works(&self, without_agent: bool) -> bool {
         let serves = self.in_service() || (without_agent && self.duty == Duty::InService);
         serves && self.gpus.iter().all(|slot| slot.healthy)
     }
 
-    /// Whether the tasks here go on when the node lease runs out: see [`Tenure::is_firm`].
+    /// Whether its tasks continue after the node lease expires. See [`Tenure::is_firm`].
     pub fn is_firm(&self) -> bool {
         let is_buyers = |tenure: &Tenure| tenure.stage != crate::TenureStage::Clearing;
         self.sold.as_deref().is_some_and(|tenure| tenure.is_firm && is_buyers(tenure))
@@ -255,8 +255,7 @@ impl Node {
         slots.filter(move |(_, slot)| open(slot)).map(move |(gpu, slot)| (gpu, room(slot)))
     }
 
-    /// From now on, counts the time of what no allocation has as idle, or as down if the GPU is faulty or the node is
-    /// not heard.
+    /// Counts the unallocated time as idle from now on, or as down if the GPU is faulty or the node is unreachable.
     pub(crate) fn meter_unowned(&mut self, now_ms: u64) {
         let up = self.liveness == Liveness::Up;
         for slot in self.gpus.iter_mut().filter(|slot| slot.owner.is_none()) {

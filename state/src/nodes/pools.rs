@@ -31,8 +31,8 @@ impl Cluster {
         self.queue_line(name).into_iter().flat_map(|queue| &queue.spec.labels).collect()
     }
 
-    /// A job with the rules of its queue, and of those above it, added to its own. This happens when it is submitted,
-    /// so a later change of the queue does not move it.
+    /// Adds the label rules of a job's queue and its ancestors to the job. This happens on submission, so a later
+    /// change of the queue does not move the job.
     pub fn in_its_pool(&self, spec: &JobSpec) -> JobSpec {
         let mut spec = spec.clone();
         if planted(Bug::PoolForgotten) {
@@ -46,7 +46,7 @@ impl Cluster {
         spec
     }
 
-    /// At the rise to version 3: finds out which rules of live jobs come from their queues.
+    /// Determines which rules of the active jobs come from their queues, during the upgrade to version 3.
     pub(crate) fn count_pool_rules(&mut self) {
         let live = self.jobs.values().filter(|job| !job.state.ended());
         let counts = live.map(|job| {
@@ -63,7 +63,7 @@ impl Cluster {
         self.admitted(&self.labels_of_queue(queue), node)
     }
 
-    /// For each position in the index, whether the node is closed to a queue. `None`: no node is.
+    /// For each position in the index, whether the node is closed to a queue. `None` if no node is.
     pub(crate) fn closed_to(&self, queue: QueueId) -> Option<Vec<bool>> {
         let rules = self.labels_of_queue(&self.queues.get(queue)?.spec.name);
         let is_closed = |pos| !self.admitted(&rules, self.node_at(pos).id);

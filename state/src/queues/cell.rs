@@ -33,16 +33,16 @@ pub struct GuaranteedShape {
     pub count: u32,
     /// The level of these domains.
     pub level: Level,
-    /// How many nodes of each domain. `None`: all.
+    /// The number of nodes in each domain. If absent, the whole domain is included.
     pub nodes: Option<u32>,
 }
 
-/// The nodes that stand for one guaranteed or reserved domain now.
+/// The nodes that are currently assigned to one guaranteed or reserved domain.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Cell {
     /// All nodes are inside one domain of this level.
     pub level: Level,
-    /// How many nodes were asked for. `None`: the whole domain.
+    /// The requested number of nodes, or `None` for the whole domain.
     pub size: Option<u32>,
     /// The nodes, in the order of the flat index.
     pub nodes: Vec<NodeId>,
@@ -115,8 +115,8 @@ impl Cluster {
         }
     }
 
-    /// Whether a gang of `queue` must not be evicted for the job of `spec`: it runs where its own queue is guaranteed
-    /// the nodes, and the job's queue is not.
+    /// Whether a gang of `queue` is protected from the job of `spec`, because it runs on nodes that are guaranteed to
+    /// its own queue and not to the job's.
     pub(crate) fn is_kept_from(&self, spec: &JobSpec, gang: &Allocation, queue: &str) -> bool {
         self.has_cells()
             && gang
@@ -147,8 +147,8 @@ impl Cluster {
         Ok(())
     }
 
-    /// Finds cells for all queues, if one queue gets the settings `spec`. Queues keep the cells that they have, as long
-    /// as that leaves room for all shapes.
+    /// Finds cells for all queues, if one queue's settings become `spec`. Queues keep their cells as long as that
+    /// leaves room for all shapes.
     pub(crate) fn cells_with(
         &self,
         id: QueueId,
@@ -162,7 +162,7 @@ impl Cluster {
                 before.unwrap_or_default().iter().find(|old| new.is_of(old.level, old.nodes));
             alike.map_or(0, |old| old.count)
         };
-        // After nodes were removed, some guarantees may no longer fit. An operator must still be able to ask for less.
+        // After nodes were removed, some guarantees may no longer fit. An operator must still be able to reduce them.
         let elsewhere = self.queues.get(id).is_some_and(|old| {
             (&old.spec.labels, &old.spec.parent) != (&spec.labels, &spec.parent)
         });
@@ -260,9 +260,9 @@ impl Cluster {
         self.queues.iter().map(|(id, queue)| (id, queue.spec.shapes.as_slice())).collect()
     }
 
-    /// Finds a cell for each guaranteed shape, and returns the first shape for which there is none. `keep`: queues keep
-    /// those of their cells that are still good. The other cells are given out by level, coarse ones first, so that
-    /// small cells do not break up large domains.
+    /// Finds a cell for each guaranteed shape, and returns the first shape that has none. With `keep`, queues keep
+    /// their valid cells. The others are assigned from the coarsest level, so that small cells do not fragment large
+    /// domains.
     fn seat(
         &self,
         guaranteed: &Guaranteed<'_>,
@@ -300,7 +300,7 @@ impl Cluster {
             }
             own.iter().flat_map(|cell| self.positions(cell)).for_each(|pos| taken[pos] = true);
         }
-        // A whole domain goes before a part of one.
+        // A whole domain takes precedence over part of one.
         wanted.sort_by_key(|(level, Reverse(nodes), id)| {
             (*level, nodes.is_some(), Reverse(*nodes), *id)
         });
@@ -340,7 +340,7 @@ impl Cluster {
         (cells, missing)
     }
 
-    /// The best cell that is left for a shape. `None`: there is none, or not all of its nodes will be in service.
+    /// The best remaining cell for a shape. `None` if there is none, or if some of its nodes will be out of service.
     pub(crate) fn whole_cell(
         &self,
         had: &[Cell],
@@ -361,7 +361,7 @@ impl Cluster {
             && (cell.nodes.iter().all(|node| self.is_whole(*node)) || self.is_used(id, cell))
     }
 
-    /// Whether the nodes of a cell are in one domain of its level, and as many as were asked for.
+    /// Whether a cell has the requested number of nodes, all in one domain of its level.
     pub(crate) fn is_cell(&self, cell: &Cell) -> bool {
         let index = &self.derived.index;
         let domains =

@@ -23,7 +23,7 @@ use crate::{
 
 /// How many queues there may be.
 pub(crate) const QUEUES: usize = 1_024;
-/// How many queues may stand above one another.
+/// The maximum depth of the queue tree.
 const DEPTH: usize = 8;
 const MAX_GPUS: u64 = 1 << 32;
 const MAX_WEIGHT: u64 = 1_000_000;
@@ -39,19 +39,19 @@ pub type ModelGpus = BTreeMap<String, u64>;
 /// Guarantee and limit of a queue.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Quota {
-    /// The queue gets so many GPUs whenever it asks for them. Other queues that use them have to give them back.
+    /// The GPUs that the queue receives whenever its jobs need them. Other queues that borrow them are preempted.
     pub guarantee_gpus: u64,
-    /// The queue never has more GPUs than this. `None`: it has no limit.
+    /// The most GPUs that the queue can use. If absent, there is no limit.
     pub limit_gpus: Option<u64>,
 }
 
-/// Which of a queue's jobs goes first if their priorities are equal.
+/// The order of a queue's jobs with equal priority.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum JobOrder {
     /// The one that was submitted first.
     #[default]
     Fifo,
-    /// The one that needs least GPU time until it ends, as far as planning can tell.
+    /// The job with the least estimated remaining GPU time is first.
     Shortest,
 }
 
@@ -91,8 +91,7 @@ pub struct QueueSpec {
     pub name: String,
     /// The queue above it, if there is one.
     pub parent: Option<String>,
-    /// Only this tenant's jobs may be submitted to the queue. `None`: the tenant of the queue above it counts, and
-    /// without one the queue takes jobs of all tenants.
+    /// The only tenant that can submit jobs. If absent, the parent's tenant applies, or else all tenants are accepted.
     pub tenant: Option<String>,
     /// Jobs that are submitted to the queue only run on nodes that fulfil all these rules, and those of the queues
     /// above it.
@@ -101,23 +100,22 @@ pub struct QueueSpec {
     pub quota: Quota,
     /// Guarantees and limits for GPUs of single models.
     pub by_model: BTreeMap<String, Quota>,
-    /// The most GPUs of its guarantee that it lends to other queues while it does not use them. `None`: all.
+    /// The most unused guaranteed GPUs that other queues can borrow. If absent, they can borrow all.
     pub lend_gpus: Option<u64>,
-    /// How much the queue gets, in proportion to the weights of other queues, of the GPUs that are guaranteed to none.
+    /// The queue's fair-share weight for the GPUs that no guarantee covers.
     pub weight: u32,
-    /// Which of its jobs goes first if their priorities are equal.
+    /// The order of its jobs with equal priority.
     pub order: JobOrder,
     /// Whether its jobs may evict each other: those of higher priority may evict those of lower priority. With
     /// [`JobOrder::Shortest`] a shorter job may also evict a longer one of its priority, if that writes checkpoints.
     pub preempts: bool,
     /// How long a gang of the queue has its GPUs at least before it can be evicted for another gang.
     pub min_run_ms: u64,
-    /// Domains that the queue gets whenever it asks for them.
+    /// The domains that the queue receives whenever its jobs need them.
     pub shapes: Vec<GuaranteedShape>,
-    /// The highest priority with which users may submit jobs; operators may go beyond it. `None`: there is no such
-    /// limit.
+    /// The highest priority that users other than operators can set. If absent, there is no limit.
     pub max_priority: Option<u32>,
-    /// The most GPUs that one user may have of the queue. `None`: only the limits of the queue count.
+    /// The most GPUs for one user. If absent, only the queue's limits apply.
     pub user_limit_gpus: Option<u64>,
     /// The longest tolerance of its jobs. The queues below it do not inherit this limit.
     pub max_tolerance_ms: crate::Since<5, u64>,
@@ -152,12 +150,12 @@ impl QueueSpec {
         }
     }
 
-    /// Whether it has settings that version 2 does not know.
+    /// Whether it has settings that version 2 does not support.
     pub(crate) fn is_new(&self) -> bool {
         self.max_priority.is_some() || self.user_limit_gpus.is_some()
     }
 
-    /// Checks each setting by itself, without a look at other queues, and returns the first error.
+    /// Validates each setting without regard to other queues, and returns the first error.
     pub fn validate(&self) -> Result<(), FieldError> {
         rules::name("name", &self.name)?;
         if let Some(parent) = &self.parent {
@@ -197,8 +195,8 @@ impl QueueSpec {
         GuaranteedShape::validate_all(&self.shapes)
     }
 
-    /// Whether a job of the queue may evict another one of it, as far as the state can tell. Which of two jobs is
-    /// shorter is decided by planning, because the state knows no run times.
+    /// Whether one job of the queue may preempt another, as far as the state can decide. The planner decides which of
+    /// two jobs is shorter, because the state has no run times.
     pub fn may_evict(&self, job: &JobSpec, victim: &JobSpec) -> bool {
         let shorter = self.order == JobOrder::Shortest
             && job.priority == victim.priority
@@ -234,25 +232,25 @@ pub struct Queue {
     pub id: QueueId,
     /// Its settings.
     pub spec: QueueSpec,
-    /// GPUs that its gangs have, that are held for them, or that are on their spare nodes, and those of instances that
-    /// stand on its guarantee. Those of the queues below it are included.
+    /// The GPUs of its gangs, their pending placements and spare nodes, and of the instances that its guarantee
+    /// protects. This includes its child queues.
     pub used: ModelGpus,
-    /// Whether it may have more than its limits for now. That is so after a limit was lowered, and while a gang has the
-    /// GPUs of its next attempt but has not given back the old ones. It ends when the queue is within its limits again.
+    /// Whether the queue may temporarily exceed its limits: after a limit was lowered, or while a gang has the GPUs of
+    /// two attempts. The flag is cleared when the queue is within its limits again.
     pub over: bool,
-    /// The domains that it gets for `shapes` of its settings now, in the order of the flat index. There are too few of
-    /// them only after the fabric has shrunk.
+    /// The domains that are currently assigned to its `shapes`, in the order of the flat index. Some are missing only
+    /// after the fabric has shrunk.
     pub cells: Vec<Cell>,
     /// GPU-milliseconds that it had used at `spent_ms`. What was already forgotten then is left out.
     pub(crate) spent_gpu_ms: u64,
     pub(crate) spent_ms: u64,
-    /// What each of its users has, and has used. From version 3 on; empty before.
+    /// Each user's current and recent usage. Empty before version 3.
     pub(crate) users: BTreeMap<String, UserShare>,
     /// The GPUs of the extra replicas in the queue and in the queues below it. `used` does not include them.
     pub extra: crate::Since<5, ModelGpus>,
 }
 
-/// What one user has of a queue, and has used of it.
+/// One user's current and recent usage of a queue.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct UserShare {
     /// GPUs that the user's gangs have, that are held for them, or that are on their spare nodes.
@@ -289,7 +287,7 @@ impl Queue {
         }
     }
 
-    /// How many GPUs of a model the queue has. An empty model stands for all models together.
+    /// The queue's GPUs of one model. An empty name selects all models.
     pub fn used_of(&self, model: &str) -> u64 {
         of_model(&self.used, model)
     }
@@ -301,7 +299,7 @@ impl Queue {
             .saturating_add((self.used_of("") + of_model(&self.extra, "")).saturating_mul(since_ms))
     }
 
-    /// What a user has of the queue, and has used of it.
+    /// A user's current and recent usage of the queue.
     pub fn user(&self, name: &str) -> UserShare {
         self.users.get(name).copied().unwrap_or_default()
     }
@@ -311,7 +309,7 @@ impl Queue {
         self.users.iter().map(|(name, share)| (name.as_str(), *share))
     }
 
-    /// The limit for one user, if this user would pass it with `more_gpus` more. `None`: the user may have them.
+    /// The per-user limit, if `more_gpus` would take this user above it.
     pub fn user_limit_passed(&self, user: &str, more_gpus: u64) -> Option<u64> {
         let limit_gpus = self.spec.user_limit_gpus?;
         let passed = more_gpus > 0 && self.user(user).gpus + more_gpus > limit_gpus;
@@ -347,8 +345,8 @@ impl Queue {
         }
     }
 
-    /// The first limit that the queue would pass if it first gave back `back` and then got `more`. The limit comes with
-    /// its GPU model, which is empty if it is for all models together.
+    /// The first limit that the queue would exceed if it released `back` and then received `more`, with its GPU model.
+    /// The model is empty for the limit on all models.
     fn limit_passed(&self, more: &ModelGpus, back: &ModelGpus) -> Option<(&str, u64)> {
         if planted(Bug::LimitIgnored) {
             return None;
@@ -394,7 +392,7 @@ impl Queue {
     }
 }
 
-/// GPUs were taken, or given back.
+/// Whether GPUs were allocated or released.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Charge {
     Taken,
@@ -402,7 +400,7 @@ pub(crate) enum Charge {
 }
 
 impl Charge {
-    /// What a count becomes.
+    /// Applies the charge to a count.
     pub(crate) fn of(self, count: u64, by: u64) -> u64 {
         match self {
             Charge::Taken => count + by,
@@ -411,7 +409,7 @@ impl Charge {
     }
 }
 
-/// How many GPUs of a model there are. An empty model stands for all models together.
+/// The number of GPUs of one model. An empty name selects all models.
 pub fn of_model(gpus: &ModelGpus, model: &str) -> u64 {
     match model {
         "" => gpus.values().sum(),
@@ -419,9 +417,8 @@ pub fn of_model(gpus: &ModelGpus, model: &str) -> u64 {
     }
 }
 
-/// What still counts of an amount after so long. It is halved for each full half-life. The rest of the time is taken as
-/// a binary fraction of a half-life: each digit that is 1 multiplies the amount by its own factor, which is 2^-(1/2),
-/// 2^-(1/4) and so on.
+/// Decays an amount, which halves with each half-life. The remaining time is a binary fraction of a half-life, and each
+/// of its 1 digits multiplies the amount by its own factor: 2^-(1/2), 2^-(1/4) and so on.
 fn decayed(amount: u64, after_ms: u64) -> u64 {
     let halvings = after_ms / HALF_LIFE_MS;
     if halvings >= 64 {
@@ -479,8 +476,7 @@ impl Cluster {
         line
     }
 
-    /// The only tenant whose jobs a queue takes, by its own settings or by those of a queue above it. `None`: it takes
-    /// jobs of all tenants.
+    /// The only tenant that a queue accepts, by its own or an ancestor's settings. `None` if it accepts all tenants.
     pub fn tenant_of_queue(&self, name: &str) -> Option<&str> {
         self.queue_line(name).into_iter().find_map(|queue| queue.spec.tenant.as_deref())
     }
@@ -510,8 +506,7 @@ impl Cluster {
         }
     }
 
-    /// Checks that a queue can stand below the parent that its settings name. The parent must exist and must not be
-    /// below the queue, and the hierarchy must not become too deep.
+    /// Checks that a queue's parent exists, is not a descendant of the queue, and does not make the tree too deep.
     pub(crate) fn check_parent(&self, spec: &QueueSpec) -> Result<(), FieldError> {
         let Some(parent) = &spec.parent else { return Ok(()) };
         let line = self.queue_line(parent);
@@ -591,8 +586,8 @@ impl Cluster {
         more
     }
 
-    /// Checks whether a job may have so many more GPUs. It may not if that would pass a limit of its queue or of a
-    /// queue above it, or the limit for its user there.
+    /// Checks that these additional GPUs of a job exceed no limit of its queue or an ancestor, including their per-user
+    /// limits.
     pub fn check_limits(&self, spec: &JobSpec, more: &ModelGpus) -> Result<(), Misfit> {
         match spec.is_extra() {
             true => self.check_extra_limits(spec, more),
@@ -600,7 +595,7 @@ impl Cluster {
         }
     }
 
-    /// Checks what [`Cluster::check_limits`] checks, for queues that give back the GPUs in `back` first.
+    /// Like [`Cluster::check_limits`], after the queues have released the GPUs in `back`.
     pub fn check_limits_after(
         &self,
         spec: &JobSpec,
@@ -649,8 +644,8 @@ impl Cluster {
         }
     }
 
-    /// Allows the queues of a job to have more than their limits for now: the job has the GPUs of its next attempt, but
-    /// has not given back the old ones.
+    /// Lets a job's queues temporarily exceed their limits, because the job has the GPUs of its next attempt before it
+    /// has released the old ones.
     pub(crate) fn may_be_over(&mut self, job: JobId) {
         let Some(job) = self.jobs.get(job).filter(|_| !self.queues.is_empty()) else { return };
         let line = self.queue_line(&job.spec.queue).into_iter();
@@ -659,7 +654,7 @@ impl Cluster {
         }
     }
 
-    /// What each queue and each of its users have, counted from allocations, holds and spare nodes.
+    /// Recounts the usage of each queue and user from the allocations, pending placements and spare nodes.
     pub(crate) fn counted_uses(&self) -> BTreeMap<QueueId, (ModelGpus, BTreeMap<String, u64>)> {
         let mut uses: BTreeMap<QueueId, (ModelGpus, BTreeMap<String, u64>)> =
             self.queues.iter().map(|(id, _)| (id, Default::default())).collect();

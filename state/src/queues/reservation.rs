@@ -18,11 +18,11 @@ use crate::{
 
 /// How many reservations there may be.
 pub(crate) const RESERVATIONS: usize = 1_024;
-/// Jobs and fillers are told to leave for a window so much earlier than their notice needs. This gives the agents time
-/// to report their end.
+/// Workloads stop for a window this much earlier than their grace period requires, so that agents can report their
+/// exit.
 pub(crate) const CLEAR_MS: u64 = 3_000;
-/// In the last hour before a window opens, no gang is placed on its nodes that would still run then, even if it could
-/// be told to leave.
+/// In the last hour before a window opens, its nodes receive no gang that would still be running then, even if it could
+/// be preempted.
 const SOON_MS: u64 = 3_600_000;
 const MINUTE_MS: u64 = 60_000;
 const MAX_WINDOW_MS: u64 = 90 * 86_400_000;
@@ -34,33 +34,31 @@ const MAX_NAMED: usize = 16_384;
 pub struct ReservationSpec {
     /// Its name, which no other reservation has that is not over.
     pub name: String,
-    /// The queue whose gangs get the nodes, and those of the queues below it. `None`: the nodes are taken out of
-    /// service, for maintenance.
+    /// The queue that receives the nodes, together with its child queues. If absent, the nodes are taken out of service
+    /// for maintenance.
     pub queue: Option<String>,
-    /// The domains that are reserved, whole or in part. `None`: `nodes` names the nodes.
+    /// The reserved domains, whole or in part. If absent, `nodes` applies.
     pub shape: Option<GuaranteedShape>,
-    /// The reserved nodes, if no shape is asked for.
+    /// The reserved nodes, if there is no shape.
     pub nodes: Vec<NodeId>,
-    /// When the first window opens, unix time. `None`: as soon as all who have to leave can have had their notice;
-    /// apply then fills in the time.
+    /// The Unix time at which the first window opens. If absent, apply sets the earliest time that gives all workloads
+    /// their grace period.
     pub start_ms: Option<u64>,
     /// How long each window is open.
     pub duration_ms: u64,
-    /// The time from the start of one window to the start of the next. `None`: there is only one window.
+    /// The interval between the starts of two windows. If absent, there is only one window.
     pub every_ms: Option<u64>,
-    /// For so long after a window has opened, nodes that its queue does not use are kept empty. After that fillers may
-    /// use them, and leave with their notice.
+    /// How long after a window opens the unused nodes are kept empty. Afterward, fillers can use them.
     pub keep_empty_ms: u64,
-    /// Whether gangs without a time limit may run on the nodes until a window opens. They are then told to end with
-    /// their notice, and queued again. This is always so for maintenance. Otherwise only gangs run there that end
-    /// before the window opens.
+    /// Whether gangs without a time limit can run on the nodes, to be preempted and requeued when a window opens. This
+    /// always applies to maintenance. Otherwise, only gangs that finish before the window run there.
     pub evicts: bool,
 }
 
 /// How far a reservation is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Phase {
-    /// A window is to come.
+    /// The next window has not opened yet.
     Planned,
     /// A window is open.
     Open,
@@ -85,12 +83,12 @@ pub struct Reservation {
     pub windows: u64,
     /// How many of them were breaches, because something was missing that was promised.
     pub breaches: u64,
-    /// What was missing when the last window opened. While a window is to come, this is what would be missing now.
+    /// The shortfall when the latest window opened. For an upcoming window, it is the current shortfall.
     pub missing: Option<Missing>,
 }
 
 impl ReservationSpec {
-    /// Checks each setting by itself, without a look at other reservations, and returns the first error.
+    /// Validates each setting without regard to other reservations, and returns the first error.
     pub fn validate(&self) -> Result<(), FieldError> {
         rules::name("name", &self.name)?;
         if let Some(queue) = &self.queue {
@@ -162,8 +160,8 @@ impl Reservation {
         }
     }
 
-    /// When a gang must have left the nodes if it is placed there now, unix time. 0: no gang may be placed there.
-    /// `None`: any gang may, because it is told to leave if it has to.
+    /// The Unix time by which a gang that is placed now must have left the nodes. It is 0 if no gang may be placed, and
+    /// `None` if any gang may, because it can be preempted.
     pub fn gone_by_ms(&self, now_ms: u64) -> Option<u64> {
         let told = self.spec.evicts || self.spec.queue.is_none();
         match self.phase {
@@ -192,8 +190,7 @@ impl Cluster {
         self.derived.reserved.range(all).filter_map(|(_, id)| self.reservations.get(*id))
     }
 
-    /// The reservation that keeps a gang of `queue` from a node, if the gang would be there until `until_ms`. `None`:
-    /// it may be placed there.
+    /// The reservation that keeps a gang of `queue` off a node if it would run until `until_ms`, if there is one.
     pub fn kept_from_gang(&self, queue: &str, node: NodeId, until_ms: u64) -> Option<&Reservation> {
         let own = |one: &Reservation| one.is_open() && self.is_for(one, queue);
         let now_ms = self.meta.now_ms;
@@ -201,8 +198,7 @@ impl Cluster {
         self.reserved(node).find(|one| too_long(one) && !own(one))
     }
 
-    /// The reservation that closes a node to fillers, now or before a new instance has been there for `stay_ms`.
-    /// `None`: instances may be placed there.
+    /// The reservation that closes a node to fillers within the next `stay_ms`, if there is one.
     pub fn kept_empty(&self, node: NodeId, stay_ms: u64) -> Option<&Reservation> {
         self.reserved(node).find(|one| one.keeps_empty(self.meta.now_ms, stay_ms))
     }
@@ -275,7 +271,7 @@ impl Cluster {
         Ok(cells)
     }
 
-    /// Why a node cannot be reserved. `None`: it can.
+    /// Why a node cannot be reserved, or `None` if it can.
     fn barred(
         &self,
         id: ReservationId,
@@ -323,12 +319,12 @@ impl Cluster {
         }
     }
 
-    /// Whether an allocation with this notice has to be told now to leave for a window.
+    /// Whether an allocation with this grace period must stop now for a window.
     pub(crate) fn is_due(&self, one: &Reservation, notice_ms: u64) -> bool {
         self.meta.now_ms + notice_ms + CLEAR_MS >= one.start_ms
     }
 
-    /// The earliest time at which a window can open, if all who may have to leave for it were told now.
+    /// The earliest time at which a window can open, if all affected workloads are stopped now.
     pub(crate) fn earliest_window(&self, spec: &ReservationSpec) -> u64 {
         let gangs = spec.evicts || spec.queue.is_none();
         let leaves = |owner: &&crate::Allocation| gangs || !self.is_gang(owner.id);

@@ -12,9 +12,9 @@ pub struct Windows {
     pub first_ms: u64,
     /// How long each is open.
     pub duration_ms: u64,
-    /// The time from the start of one to the start of the next. `None`: there is only one.
+    /// The interval between the starts of two windows. If absent, there is only one.
     pub every_ms: Option<u64>,
-    /// How many there are, if they are repeated. `None`: they never end.
+    /// The number of repeated windows. If absent, they repeat forever.
     pub times: Option<u32>,
 }
 
@@ -35,7 +35,7 @@ impl Windows {
         }
     }
 
-    /// When the first window opens that has not closed at `now_ms`. `None`: all have closed.
+    /// The start of the first window that has not closed at `now_ms`, if there is one.
     pub fn after(&self, now_ms: u64) -> Option<u64> {
         match now_ms.checked_sub(self.first_ms + self.duration_ms) {
             None => Some(self.first_ms),
@@ -62,8 +62,8 @@ impl Windows {
         Windows { first_ms: self.first_ms - before_ms, duration_ms, ..self }
     }
 
-    /// Whether a window of each is open at the same time. Two repeated series that run side by side for a while count as
-    /// if they went on for ever.
+    /// Whether any windows of the two series overlap. Two repeating series that are active at the same time are treated
+    /// as endless.
     pub fn meets(&self, other: &Windows) -> bool {
         if self.end_ms() <= other.first_ms || other.end_ms() <= self.first_ms {
             return false;

@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::{GuaranteedShape, JobId, NodeId, QueueId, ReservationId};
 
-/// What a reservation lacks.
+/// A reservation's shortfall.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Missing {
     /// A sentence that was stored while the cluster had version 1 or 2.

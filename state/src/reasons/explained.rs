@@ -4,13 +4,13 @@ use rowen_topology::Level;
 
 use crate::{JobId, Taken, Wait, Why};
 
-/// What a job does, and what comes next.
+/// A job's current situation, and its next step.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub enum Summary {
-    /// The job's state and reason already tell.
+    /// The job's state and reason are enough.
     #[default]
     AsItIs,
-    /// It runs with fewer workers than it asked for, and may begin again with more.
+    /// The job has fewer workers than requested, and may restart with more.
     MayGrow {
         /// How many workers it has.
         workers: u32,
@@ -19,20 +19,20 @@ pub enum Summary {
         /// How long it has to run before that, in seconds.
         after_s: u64,
     },
-    /// The next plan gives it GPUs for this reason. `None`: the plan before that has no more room for decisions.
+    /// The next plan places the job, for this reason. `None` if the plan has no room for more decisions.
     GoesNext(Option<Why>),
     /// It waits.
     Waits(Wait),
 }
 
-/// What mainly keeps a job from starting.
+/// The main constraint that keeps a job from starting.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Constraint {
     /// The fabric is too small or has no such nodes, so waiting does not help.
     Fabric,
     /// There is no fabric yet.
     NoNodes,
-    /// It lacks GPUs, and this is why it cannot have most of them. `None`: there is no single cause.
+    /// The job lacks GPUs, mostly for this cause. `None` if there is no single cause.
     Gpus(Option<Taken>),
     /// GPUs that it can have are still coming free.
     ComingFree,
@@ -62,7 +62,7 @@ pub enum Change {
         /// The level that it requires now.
         old: Level,
     },
-    /// It has so many workers fewer.
+    /// The job requests this many fewer workers.
     FewerWorkers(u32),
     /// It has a time limit of at most this.
     TimeLimit {

@@ -29,7 +29,7 @@ use crate::{
     Ssh, SshEnd, format::stored_text,
 };
 
-/// Who reads a sentence.
+/// The reader of a message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Reader<'a> {
     /// A reader who may see the whole cluster.
@@ -41,11 +41,11 @@ pub enum Reader<'a> {
 /// A reason for a certain reader: a sentence for people, and a code with fields for programs.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Told {
-    /// A word for the reason, which never changes. Empty: there is nothing to say.
+    /// A stable code for the reason. Empty if there is no reason.
     pub code: &'static str,
     /// A word for what happened to the job, which never changes either. Empty: the reason is not a job's.
     pub event: &'static str,
-    /// The numbers and names in the reason that the reader may know.
+    /// The numbers and names in the reason that the reader may see.
     pub fields: Vec<(&'static str, Field)>,
     /// The sentence.
     pub sentence: String,
@@ -56,7 +56,7 @@ pub struct Told {
 pub enum Field {
     /// A number, whose unit is in the name of the field.
     Number(i64),
-    /// A name, or a text that came from outside.
+    /// A name, or external text.
     Text(String),
     /// Numbers of jobs.
     Numbers(Vec<i64>),
@@ -83,13 +83,13 @@ impl Told {
     }
 }
 
-/// A value that can be a field. `None`: the reader may not know it.
+/// A value that can be a field. It yields `None` if the reader may not see it.
 trait AsField {
     fn field(&self) -> Option<Field>;
 }
 
-/// Makes a [`Told`]: `say!("code", "sentence with {name}", name = value)`. Each value becomes a field, and the sentence
-/// may contain it. If a variable has the name of the field, the value can be left out.
+/// Builds a [`Told`]: `say!("code", "sentence with {name}", name = value)`. Each value becomes a field, and can appear
+/// in the sentence. The value can be omitted if a variable has the field's name.
 macro_rules! say {
     ($code:literal, $sentence:literal $(, $name:ident $(= $value:expr)?)* $(,)?) => {{
         $($(let $name = $value;)?)*
@@ -99,7 +99,7 @@ macro_rules! say {
 }
 use say;
 
-/// A name in a sentence. It is also a field if the reader may know it.
+/// A name in a message. It is also a field if the reader may see it.
 struct Name {
     words: String,
     field: Option<Field>,
@@ -189,8 +189,7 @@ impl<'a> Words<'a> {
         Words { view, reader }
     }
 
-    /// Whether the reader may know of jobs, queues and reservations of a tenant. `None`: they belong to no tenant, and
-    /// all readers may know of them.
+    /// Whether the reader may see a tenant's jobs, queues and reservations. All readers may see those without a tenant.
     fn knows(&self, tenant: Option<&str>) -> bool {
         match self.reader {
             Reader::Everything => true,
@@ -204,12 +203,12 @@ impl<'a> Words<'a> {
         of_array.unwrap_or_else(|| self.note(&job.reason, Some(job), false))
     }
 
-    /// A line of a job's story. `None`: the job itself is no longer known.
+    /// An event in a job's history. The job is `None` if it no longer exists.
     pub fn event(&self, job: Option<&Job>, note: &Note) -> Told {
         self.note(note, job, true)
     }
 
-    /// The words for a note. `in_story`: they also say what happened, and not only why.
+    /// The message for a note. With `in_story`, it names the event as well as its cause.
     pub(crate) fn note(&self, note: &Note, job: Option<&Job>, in_story: bool) -> Told {
         Told { event: note.event(), ..self.told(note, job, in_story) }
     }
@@ -313,7 +312,7 @@ impl<'a> Words<'a> {
         }
     }
 
-    /// Why a node is out of service, or gets gangs last. Empty: no reason is known, or it is in order.
+    /// Why a node is out of service or suspect. Empty if it is healthy, or the reason is unknown.
     pub fn out_of_service(&self, node: &Node) -> String {
         if let Some(tenure) = node.sold.as_ref().filter(|_| node.reason.is_empty()) {
             let state = if tenure.is_late { ", deprovisioning overdue" } else { "" };
@@ -397,7 +396,7 @@ impl<'a> Words<'a> {
         }
     }
 
-    /// The tenant that a reservation belongs to. `None`: all tenants may know of it, as of maintenance.
+    /// The tenant that owns a reservation. `None` if all tenants may see it, as with maintenance.
     fn tenant_of(&self, spec: &ReservationSpec) -> Option<&str> {
         self.view.tenant_of_queue(spec.queue.as_ref()?)
     }

@@ -20,13 +20,13 @@ pub struct Rejected {
 }
 
 impl Rejected {
-    /// What a cluster of version 2 says about so many rejected decisions: only how many there were.
+    /// The report of version 2 about rejected decisions, which has only their number.
     pub(crate) fn unsaid(count: u32) -> Vec<Rejected> {
         let some = (count > 0).then_some(Rejected { decision: 0, why: Misfit::Unsaid { count } });
         some.into_iter().collect()
     }
 
-    /// How many decisions this stands for.
+    /// The number of decisions that this covers.
     pub(crate) fn count(&self) -> u32 {
         if let Misfit::Unsaid { count } = self.why { count } else { 1 }
     }

@@ -15,8 +15,7 @@ pub enum Refusal {
         text: String,
     },
 
-    // Something is wrong with what was asked for.
-    /// A value cannot be accepted.
+    // The request has an invalid value.
     Field(FieldError),
     /// A value in a new fabric cannot be accepted.
     Fabric(FieldError),
@@ -32,7 +31,7 @@ pub enum Refusal {
     // A limit is reached.
     /// There are as many things of a kind as there may be.
     TooMany {
-        /// What there is so much of.
+        /// The kind of object whose limit was reached.
         what: Counted,
         /// The limit.
         limit: u64,
@@ -44,7 +43,7 @@ pub enum Refusal {
         /// The limit.
         limit: u64,
     },
-    /// So many clients have sent requests lately that the answer to a new one could not be remembered.
+    /// Too many clients have sent requests recently to remember the response to another.
     ManyClients,
     /// The request is so old that its answer is forgotten.
     Forgotten,
@@ -97,7 +96,7 @@ pub enum Refusal {
     OtherAgent(String),
     /// The agent of the node has connected again since the leader missed it.
     NodeCameAgain(String),
-    /// The node is heard, so it is not switched off.
+    /// The node is reachable, so it is not powered off.
     NodeHeard(String),
 
     // These are about the cluster itself.
@@ -112,7 +111,7 @@ pub enum Refusal {
     ReplicaIdUsed(ReplicaId),
     /// Without this replica, the cluster would have none.
     LastReplica,
-    /// This replica was not asked which version it reads.
+    /// This replica has not confirmed which versions it supports.
     ReplicaNotAsked(ReplicaId),
     /// The cluster's version does not have the command yet.
     OldVersion {
@@ -125,7 +124,7 @@ pub enum Refusal {
     NotNextVersion {
         /// The version of the cluster.
         version: u32,
-        /// The version that was asked for.
+        /// The requested version.
         to: u32,
     },
     /// The leader has not set the first timing yet.
@@ -163,14 +162,13 @@ pub enum Refusal {
     /// With more time the job would run past the planned start of a waiting job.
     TimePromised(JobId),
 
-    // These are about changes of fillers, given by their names.
-    /// A canary was asked for, but nothing serves beside which it could be tried, or nothing is new.
+    // A canary was requested for the named filler, but no instance is serving, or the spec has not changed.
     NothingToTry(String),
     /// The filler has no canary.
     NoCanary(String),
     /// No earlier specification of the filler has worked.
     NoEarlierFile(String),
-    /// The minimum of a filler stands on the queue.
+    /// The queue's guarantee protects the minimum of a filler.
     QueueHasFiller {
         /// The queue.
         queue: String,
@@ -227,16 +225,16 @@ pub enum NoSale {
     AboveMax,
     /// A spot lease would be no longer than its notice, in which nothing starts.
     AllNotice,
-    /// The nodes could not be handed over until the start that was asked for.
+    /// The nodes cannot be provisioned by the requested start.
     TooSoon {
-        /// In so many seconds they could.
+        /// The seconds that provisioning needs.
         least_s: u64,
     },
     /// The buyer has too little credit.
     Credit {
-        /// What is left of his credit.
+        /// The buyer's remaining credit.
         left_micros: u64,
-        /// What the purchase costs.
+        /// The price of the purchase.
         amount_micros: u64,
     },
     /// The buyer has no credit left for jobs.
@@ -339,7 +337,7 @@ pub enum Absent {
     PricedModel(String),
 }
 
-/// Things of which there may only be so many.
+/// The kinds of objects whose number is limited.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Counted {
     /// Jobs that wait or run.

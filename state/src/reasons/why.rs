@@ -9,12 +9,12 @@ use crate::{
     format::stored_text,
 };
 
-/// What is said of a job. Its newest note is its reason, and each line of its story is one.
+/// A job's status message. The newest note is the job's reason, and each event in its history is a note.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Note {
     /// A sentence that was stored while the cluster had version 1 or 2.
     Said(String),
-    /// It was submitted, and no plan has looked at it yet.
+    /// The job was submitted, and has not been planned yet.
     Submitted,
     /// It waits.
     Waits(Wait),
@@ -22,7 +22,7 @@ pub enum Note {
     Holds {
         /// How many allocations leave.
         others: u32,
-        /// Why the job gets these GPUs.
+        /// Why these GPUs were chosen.
         why: Why,
     },
     /// An attempt was given its GPUs.
@@ -55,15 +55,15 @@ pub enum Note {
     NextHolds(Why),
     /// It was cancelled while its attempt was being ended for another reason.
     CancelledLate(Asker),
-    /// It has ended for good.
+    /// The job has reached its final state.
     Ended(Why),
     /// Nothing blocks it any more.
     MayStart,
     /// A user or an operator has changed it.
     Changed {
-        /// Who did.
+        /// The user who made the change.
         by: Asker,
-        /// What was changed.
+        /// The change.
         change: Box<JobChange>,
     },
     /// It has GPUs on this node that have done nothing for an hour.
@@ -87,27 +87,27 @@ pub enum Note {
 pub struct Wait {
     /// Why it waits.
     pub why: Why,
-    /// What is known about its start.
+    /// The expected start.
     pub start: Start,
 }
 
 /// When a waiting job starts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Start {
-    /// Neither time limits nor the calendar tell.
+    /// Neither time limits nor the calendar determine the start.
     Unknown,
-    /// It starts when enough GPUs have come free. Until then these are kept for it.
+    /// The gang starts when enough GPUs have been released. Until then, they are set aside for it.
     Kept,
     /// It starts at a certain time at the latest.
     By(PlannedStart),
 }
 
-/// The latest time at which a gang starts, as far as time limits tell.
+/// A gang's latest start time, according to the time limits of other jobs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PlannedStart {
     /// That time, unix time.
     pub by_ms: u64,
-    /// The job whose time limit has to end for that. `None`: the gang waits for cores or memory.
+    /// The job whose time limit determines the start. `None` if the gang waits for cores or memory.
     pub after: Option<JobId>,
 }
 
@@ -117,14 +117,14 @@ pub enum Why {
     /// A sentence that was stored while the cluster had version 1 or 2.
     Said(String),
 
-    // These are causes why a job waits.
-    /// The cluster was restored from a backup, and an attempt that the backup does not know may still run.
+    // The causes for waiting begin here. The cluster was restored, and an attempt that is missing from the backup may
+    // still be running.
     MayStillRun,
     /// Its queue, or one above that, would have more than its limit.
     OverLimit {
         /// The queue with the limit.
         queue: QueueId,
-        /// The GPU model that the limit is for. `None`: it is for all models together.
+        /// The GPU model of the limit, or `None` for all models.
         gpu_model: Option<String>,
         /// The limit.
         limit_gpus: u64,
@@ -152,7 +152,7 @@ pub enum Why {
     OwnShapesTaken(QueueId),
     /// There is no fabric yet.
     NoNodes,
-    /// No GPU has room for the share that it asks for.
+    /// No GPU has room for the requested fraction.
     NoShare,
     /// No domain has enough GPUs now.
     NoRoom {
@@ -164,7 +164,7 @@ pub enum Why {
         needs_gpus: u64,
         /// Why the job cannot have the other GPUs there, with a number for each cause.
         taken: Vec<(Taken, u64)>,
-        /// Whether the job still waits for the level that it prefers. A coarser one will do after that.
+        /// Whether the job is still waiting for its preferred level. Afterward, it accepts a coarser one.
         for_level: bool,
     },
     /// This domain has room for it as soon as what is ending there already has ended.
@@ -178,11 +178,11 @@ pub enum Why {
         /// How many workers the job has.
         workers: u32,
     },
-    /// No node has the GPU model that is asked for.
+    /// No node has the requested GPU model.
     NoSuchModel,
-    /// No node has the models and labels that are asked for.
+    /// No node has the requested models and labels.
     NoSuchLabels,
-    /// No node has so many GPUs as one worker needs.
+    /// No node has enough GPUs for one worker.
     TooManyGpus {
         /// How many GPUs the largest node has.
         most_gpus: u32,
@@ -202,7 +202,7 @@ pub enum Why {
         /// How many more such workers still have room there.
         room_left: u64,
     },
-    /// A GPU had room for the share that it asked for.
+    /// A GPU had room for the requested fraction.
     FreeShare {
         /// The node of that GPU.
         node: NodeId,
@@ -215,18 +215,18 @@ pub enum Why {
     FillersLeave {
         /// The domain that they leave.
         at: DomainOf,
-        /// The GPU, if the job only gets a share of one.
+        /// The GPU, if the job receives only a fraction.
         gpu: Option<u32>,
         /// How many instances leave.
         fillers: u32,
-        /// What their eviction costs, in cents.
+        /// The cost of their preemption, in cents.
         loss_cents: u64,
         /// When the last of them has left, from now.
         within_ms: u64,
-        /// How many others there were told to leave before.
+        /// The number of other allocations there that were already stopping.
         others: u32,
     },
-    /// All GPUs that it needs come free anyway.
+    /// All GPUs that the job needs are already being released.
     AllLeave {
         /// The domain that they are in.
         at: DomainOf,
@@ -253,7 +253,7 @@ pub enum Why {
         /// When the last of them has left, from now.
         within_ms: u64,
     },
-    /// Other jobs get an attempt elsewhere, to make room.
+    /// Other jobs are moved to make room.
     JobsMove {
         /// The domain that they leave.
         at: DomainOf,
@@ -273,7 +273,7 @@ pub enum Why {
     },
     /// Other nodes take the place of lost ones. Each pair is a new node and the one that it replaces.
     Replaced(Vec<(NodeId, NodeId)>),
-    /// It goes on with the workers that it has left.
+    /// The job continues with its remaining workers.
     Fewer {
         /// How many workers that are.
         workers: u32,
@@ -290,7 +290,7 @@ pub enum Why {
         node: NodeId,
         /// Its exit code. This is 128 + signal if it was killed.
         exit_code: i32,
-        /// What its agent said about it.
+        /// The agent's message.
         message: String,
     },
     /// A worker was lost through no fault of the job.
@@ -302,7 +302,7 @@ pub enum Why {
         /// How it was lost.
         how: Loss,
     },
-    /// A node of the job is not heard any more.
+    /// A node of the job is unreachable.
     NodeLost(NodeId),
     /// A node of the job takes nothing new.
     NodeOut {
@@ -317,7 +317,7 @@ pub enum Why {
         node: NodeId,
         /// The GPU's ordinal.
         gpu: u32,
-        /// What the agent or an operator said about it.
+        /// The message of the agent or the operator.
         message: String,
     },
     /// It has reached its time limit.
@@ -329,22 +329,22 @@ pub enum Why {
     EvictedFor(JobId),
     /// A window of the calendar begins on its nodes.
     WindowBegins(ReservationId),
-    /// It ran with fewer workers than it had asked for, and begins again with more.
+    /// The job had fewer workers than requested, and restarts with more.
     Grows {
         /// How many workers it had.
         from: u32,
-        /// How many workers it gets.
+        /// The new number of workers.
         to: u32,
     },
     /// It begins again elsewhere, to make room for this job.
     MovesFor(JobId),
-    /// A user or an operator asked for a new start.
+    /// A user or an operator requeued the job.
     Requeued(Asker),
     /// A user or an operator cancelled it.
     Cancelled {
-        /// Who cancelled it.
+        /// The user who canceled the job.
         by: Asker,
-        /// What the job did at that time.
+        /// The job's stage at that time.
         when: Moment,
     },
     /// All of its tasks ended with exit code 0.
@@ -355,7 +355,7 @@ pub enum Why {
     StillThere,
     /// A held node cannot take the job any more.
     NodeUnfit(NodeId),
-    /// After a restore, an attempt of the job may run that the backup does not know.
+    /// After a restore, an attempt that is missing from the backup may be running.
     UnknownAttempt(JobId),
     /// Another queue is guaranteed the GPUs that were held.
     NotGuaranteed,
@@ -386,7 +386,7 @@ pub enum Why {
     },
     /// It was put on hold.
     OnHold(HeldBy),
-    /// Its time to begin has not come.
+    /// The job's earliest start time is in the future.
     Begins {
         /// That time, unix time.
         at_ms: u64,
@@ -395,7 +395,7 @@ pub enum Why {
     Awaits(Parent),
     /// Its parent can no longer do that.
     NeverSatisfied(Parent),
-    /// Other tasks of its array come first.
+    /// Other tasks of its array are ahead of it.
     ArrayTurn,
     /// It has no GPUs, and finds no cores or memory.
     NoCores(Lack),
@@ -409,8 +409,7 @@ pub enum Why {
     /// A task of an array never started, because the task of the parent array did not complete.
     Skipped,
 
-    // These are more causes why a filler has no more instances.
-    /// Instances that were told to end make room for it.
+    // More causes for a filler's missing instances begin here. Instances are stopping to make room for it.
     MakesRoom,
     /// The GPUs that it could use are those of other fillers, which may keep them.
     OtherFillers,
@@ -420,7 +419,7 @@ pub enum Why {
     LeaseEnds(NodeId),
     /// Its buyer has no credit left, or its GPUs have no price any more.
     NoCredit,
-    /// Leased nodes come back for it.
+    /// Leased nodes are being reclaimed for the job.
     LeasesReturn {
         /// The notice of the buyers and the time limit of the hand-back.
         within_ms: u64,
@@ -455,7 +454,7 @@ pub enum Lack {
     Taken,
     /// They are free, but are the shares of GPUs.
     KeptForGpus,
-    /// The nodes that the job may use do not have so many.
+    /// The nodes that the job may use are too small.
     Never,
 }
 
@@ -473,9 +472,9 @@ pub struct DomainOf {
 pub enum Choice {
     /// They are in the tightest domain that holds the gang.
     Tightest,
-    /// What is left there is worth most to later jobs.
+    /// The remaining capacity there is the most useful for later jobs.
     LeavesMost,
-    /// Its queue is at its limit, and other gangs of the queue give back enough GPUs there.
+    /// The job's queue is at its limit, and other gangs of the queue release enough GPUs there.
     QueueGivesUp,
 }
 
@@ -486,11 +485,11 @@ pub enum Taken {
     ByGangs,
     /// Gangs have them whose queues are guaranteed them.
     ByGuaranteed,
-    /// They are kept for a gang that goes before it.
+    /// The GPUs are set aside for an earlier gang.
     Kept,
     /// They are reserved on the calendar.
     Reserved,
-    /// They are faulty, or their node is not heard or out of service.
+    /// The GPUs are faulty, or their node is unreachable or out of service.
     Down,
     /// The node has a few free GPUs, but not enough for one more worker.
     InPieces,
@@ -515,7 +514,7 @@ pub enum Loss {
     NodeLost,
     /// Its node restarted.
     NodeRestarted,
-    /// Its agent connected again and did not know it any more.
+    /// The agent reconnected, and no longer had the task.
     Forgotten,
     /// Its agent reported it as lost, with this message.
     Reported(String),
@@ -526,7 +525,7 @@ pub enum Loss {
 /// Why a node takes nothing new.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Out {
-    /// It is not heard any more.
+    /// The node is unreachable.
     Silent,
     /// An operator cordoned it.
     Cordoned,
@@ -538,7 +537,7 @@ pub enum Out {
     Leased,
 }
 
-/// What a job did when it was cancelled.
+/// A job's stage when it was canceled.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Moment {
     /// It waited.
@@ -549,7 +548,7 @@ pub enum Moment {
     Running,
 }
 
-/// Who asked for something: ROLE/NAME. It is empty if a part of the cluster did.
+/// The user who made a request, as `ROLE/NAME`. Empty for a cluster component.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Asker(pub String);
 
@@ -626,7 +625,7 @@ impl Wait {
         self.start != Start::Unknown || matches!(self.why, Why::ComesFree(_))
     }
 
-    /// Whether it says nothing new after `before`. A planned start that has hardly moved is nothing new.
+    /// Whether this repeats `before`. A small change of the expected start time does not count.
     pub(crate) fn is_known(&self, before: &Wait, now_ms: u64) -> bool {
         let starts = match (before.start, self.start) {
             (Start::By(before), Start::By(new)) => !before.moves_to(new.by_ms, now_ms),

@@ -3,7 +3,7 @@
 use crate::{Allocation, BuyerId, Cluster, HeldBy, Job, JobId, Outcome, Owner, StopReason, Why};
 
 impl Cluster {
-    /// Counts the time of these jobs. Those that can no longer be billed get their notice and are held, until an
+    /// Meters these jobs. Jobs that can no longer be billed are stopped with their grace period, and held until an
     /// operator releases them.
     pub(super) fn tick_hours(&mut self, outcome: &mut Outcome) {
         for id in self.derived.market.metered.iter().copied().collect::<Vec<BuyerId>>() {

@@ -8,8 +8,7 @@ use crate::{
 };
 
 impl Cluster {
-    /// Moves on the leases whose time has come, and the leased nodes that the entry has changed. Then writes down which
-    /// promises are broken.
+    /// Advances the leases that are due, and the leased nodes that the entry has changed. Then records any breaches.
     pub(in crate::apply) fn tend_leases(&mut self, outcome: &mut Outcome) {
         if self.leases.is_empty() {
             return self.note_low_credit();
@@ -36,7 +35,7 @@ impl Cluster {
         self.nodes.dirty().into_iter().for_each(|node| self.tend_node(node, outcome));
     }
 
-    /// What a tick does beside that: it looks at the nodes that are on their way, and at the leases whose window is near.
+    /// The additional work of a tick: reviews the nodes in transition, and the leases whose window is near.
     pub(in crate::apply) fn tick_leases(&mut self, outcome: &mut Outcome) {
         let (listed, now_ms) = (&self.derived.market, self.meta.now_ms);
         let watched: Vec<LeaseId> = listed
@@ -90,7 +89,7 @@ impl Cluster {
         }
     }
 
-    /// Bills a lease until now, and moves it to a phase. At its end the buyer gets back the credit for what was not billed.
+    /// Bills a lease until now, and changes its phase. When the lease ends, the unbilled credit returns to the buyer.
     pub(super) fn enter(&mut self, id: LeaseId, phase: LeasePhase) {
         self.change_lease(id, |this| {
             this.bill(id);

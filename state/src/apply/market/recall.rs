@@ -98,7 +98,7 @@ impl Cluster {
             Note::Holds { others, why: Why::LeasesReturn { within_ms: deadline_ms - since_ms } },
             outcome,
         );
-        // A plan with a recall has no other decision, so the next plan has to follow at once.
+        // A plan with a recall has no other decision, so the next plan must follow immediately.
         outcome.replan = Replan::All;
         Ok(())
     }

@@ -32,8 +32,9 @@ impl Cluster {
         }
     }
 
-    /// A node that the buyer has not got yet is replaced at once. One that may have his data is replaced only after some
-    /// time, and only if the lease says so. A hand-over that fails is repeated instead: it would fail on the next node, too.
+    /// A node that the buyer has not received yet is replaced immediately. A node that may contain the buyer's data is
+    /// replaced only after a delay, and only if the lease allows it. Failed provisioning is retried instead, because it
+    /// would also fail on the next node.
     fn has_failed(&self, lease: &Lease, node: &Node) -> bool {
         let (rules, now_ms) = (&self.market.rules, self.meta.now_ms);
         let has_lasted = |tenure: &Tenure, ms: u64| {

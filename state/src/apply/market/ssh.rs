@@ -161,7 +161,7 @@ impl Cluster {
         }
     }
 
-    /// An agent that has connected does not know the server that ran on its node.
+    /// The agent has connected, and does not report the SSH server that ran on its node.
     pub(in crate::apply) fn check_ssh_known(&mut self, report: &NodeReport, outcome: &mut Outcome) {
         let is_known =
             |ssh: &Ssh| report.tasks.iter().any(|task| task.allocation == ssh.allocation);

@@ -96,7 +96,7 @@ impl Cluster {
             && self.leases.get(tenure.lease).is_some_and(|lease| lease.phase.takes())
     }
 
-    /// Closes a node for the lease whose time has come, if there is one, and tells all that is there to leave.
+    /// Closes a node for the lease that is due, if there is one, and stops all workloads on it.
     fn begin_tenure(&mut self, id: NodeId, outcome: &mut Outcome) {
         let mut leases =
             self.promises_of(id).iter().filter_map(|promise| self.leases.get(promise.lease));
@@ -214,7 +214,7 @@ impl Cluster {
         owners
     }
 
-    /// Tells the buyer's jobs on a node to end. Returns when they have at the latest.
+    /// Stops the buyer's jobs on a node. Returns their latest deadline.
     fn tell_buyer(&mut self, id: NodeId, outcome: &mut Outcome) -> u64 {
         self.release_buyers_holds(id, outcome);
         let owners = self.nodes.get(id).expect("the caller looked it up").owners();
@@ -282,7 +282,7 @@ impl Cluster {
         });
     }
 
-    /// The operator's command has run. What it says of nodes that no longer wait for it is dropped.
+    /// Records the results of the operator's hook. Results for nodes that no longer wait for the hook are ignored.
     pub(super) fn handed(
         &mut self,
         lease: LeaseId,

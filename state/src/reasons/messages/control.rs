@@ -42,8 +42,8 @@ impl Words<'_> {
         told
     }
 
-    /// The reason of an array that has ended without a task that waited in vain for the same task of another array. It
-    /// names the first such task, as long as the state knows that other array.
+    /// The reason of an array that skipped a task, because the same task of another array did not succeed. It names the
+    /// first such task while the other array is in the state.
     pub(super) fn skipped_tasks(&self, job: &Job) -> Option<Told> {
         let Note::Ended(Why::Tasks(counts)) = &job.reason else { return None };
         let is_paired = job.spec.control.after.iter().any(|one| self.view.paired(one).is_some());
@@ -62,7 +62,7 @@ impl Words<'_> {
         Some(Told { event: job.reason.event(), ..told })
     }
 
-    /// The number by which the reader knows a parent. `None`: the reader may not know it.
+    /// The reader's number for a parent, or `None` if the reader may not see the parent.
     pub fn parent_number(&self, parent: &Parent) -> Option<u64> {
         match self.reader {
             Reader::Everything => Some(parent.job.0),
@@ -70,7 +70,7 @@ impl Words<'_> {
         }
     }
 
-    /// What a job waits for, or with `never`, what can no longer come.
+    /// The dependency that a job waits for, or with `never`, that can no longer be satisfied.
     pub(super) fn parent(&self, parent: &Parent, never: bool) -> Told {
         let task = parent.index.map_or_else(String::new, |index| format!("_{index}"));
         let job = match self.parent_number(parent) {

@@ -7,7 +7,7 @@ use crate::{
 };
 
 impl Words<'_> {
-    /// What a job does, and why.
+    /// A job's situation and its cause.
     pub fn summary(&self, job: &Job, summary: &Summary) -> Told {
         let name = self.own(job);
         let said = |told: Told, how: &str| told.with(|why| format!("{name} {how}: {why}"));
@@ -36,7 +36,7 @@ impl Words<'_> {
         }
     }
 
-    /// The name of the job that is asked about. It comes from the job itself, which may have left the state.
+    /// The name of the job in question. It comes from the job itself, which may have left the state.
     fn own(&self, job: &Job) -> String {
         let number = match self.reader {
             Reader::Everything => job.id.0,
@@ -51,7 +51,7 @@ impl Words<'_> {
         why.map_or_else(Told::default, |why| self.why(why, Asks::Filler(&filler.spec)))
     }
 
-    /// What a task is told when it has to end.
+    /// The message in a task's preemption notice.
     pub fn stop(&self, reason: StopReason) -> String {
         let text = match reason {
             StopReason::Evicted { by } => match self.reader {
@@ -90,7 +90,7 @@ impl Words<'_> {
         text.to_owned()
     }
 
-    /// What an instance of a filler is told when it has to end.
+    /// The message in an instance's preemption notice.
     pub fn instance_stop(&self, reason: StopReason) -> String {
         match reason {
             StopReason::NodeLost => "its node is unreachable".to_owned(),
@@ -147,7 +147,7 @@ impl Words<'_> {
         }
     }
 
-    /// `; it has 1 of 2 spare nodes so far: n5`. This is empty for a gang that asked for none.
+    /// For example, `; it has 1 of 2 spare nodes so far: n5`. Empty for a gang that requested none.
     fn spares(&self, job: &Job) -> String {
         let asked = job.spec.shape.spares;
         if asked == 0 || job.state.ended() {

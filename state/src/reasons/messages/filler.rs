@@ -4,7 +4,7 @@ use super::{Told, Words, say};
 use crate::{Happened, User};
 
 impl Words<'_> {
-    /// What happened to a filler or to one of its instances.
+    /// The message for an event of a filler or an instance.
     pub fn happened(&self, what: &Happened) -> Told {
         let after = |said: &str| if said.is_empty() { String::new() } else { format!(": {said}") };
         let name = |by: &str| User::parse(None, by).name;

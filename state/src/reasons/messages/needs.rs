@@ -5,14 +5,14 @@ use rowen_topology::{Level, hostlist};
 use super::{Told, level_word, plural, say};
 use crate::{FillerSpec, Group, JobSpec, LabelRule, LabelTest, NodeFilter, Resources};
 
-/// The job or the filler that a reason is about. Some sentences say what it asks for.
+/// The job or filler that a reason concerns. Some messages describe its request.
 #[derive(Clone, Copy, Debug)]
 pub enum Asks<'a> {
     /// A job.
     Job(&'a JobSpec),
     /// A filler.
     Filler(&'a FillerSpec),
-    /// A job of which only the story is left.
+    /// A job of which only the event history remains.
     Forgotten,
 }
 
@@ -25,7 +25,7 @@ impl Asks<'_> {
         }
     }
 
-    /// Whether it asks for cores or memory, too.
+    /// Whether it also requests cores or memory.
     pub(super) fn for_host(&self) -> bool {
         let Resources { cpus, memory_mib, .. } = self.resources();
         cpus > 0 || memory_mib > 0
@@ -39,7 +39,7 @@ impl Asks<'_> {
         }
     }
 
-    /// What one worker or instance needs: `8 H100 GPUs`.
+    /// The request of one worker or instance, such as `8 H100 GPUs`.
     pub(super) fn for_one(&self) -> String {
         let asked = self.resources();
         let nodes = match self {
@@ -80,8 +80,8 @@ impl Asks<'_> {
         format!("{} {model}{word}{alone}{rules}", asked.gpus)
     }
 
-    /// What the whole job needs: `12 × 8 H100 GPUs inside one pod`. `for_level`: the job still waits for the level that
-    /// it prefers, so that level counts as required.
+    /// The request of the whole job, such as `12 × 8 H100 GPUs inside one pod`. With `for_level`, the job is still
+    /// waiting for its preferred level, which then counts as required.
     pub(super) fn for_all(&self, for_level: bool) -> String {
         let (each, Asks::Job(spec)) = (self.for_one(), self) else { return self.for_one() };
         let shape = &spec.shape;
@@ -125,7 +125,7 @@ fn thousandths(milli: u32) -> String {
     format!("0.{milli:03}").trim_end_matches('0').to_owned()
 }
 
-/// The first line of a job's story.
+/// The first event in a job's history.
 pub(super) fn submitted(asks: Asks<'_>) -> Told {
     let Asks::Job(spec) = asks else { return say!("submitted", "submitted") };
     let (workers, asked) = (spec.workers, &spec.resources);

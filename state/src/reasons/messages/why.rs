@@ -55,7 +55,7 @@ impl Words<'_> {
                 ];
                 told
             }
-            // A tenant is not told what the queues of others may have.
+            // A tenant may not see the limits of other tenants' queues.
             Why::OverLimit { queue, .. } if self.queue(*queue).field.is_none() => {
                 say!("over_limit", "a parent queue is at its GPU limit")
             }
@@ -490,8 +490,7 @@ impl Words<'_> {
         }
     }
 
-    /// Jobs in a sentence, and their numbers as a field. A tenant is only told that there are jobs of others, and not
-    /// which.
+    /// Names jobs in a message, with their numbers as a field. A tenant sees only that other tenants' jobs exist.
     fn jobs(&self, ids: &[JobId], more: u32, with_queue: bool) -> (String, Option<Field>) {
         let is_one = ids.len() == 1 && more == 0;
         let number = |id: &JobId| match self.job(*id).field() {
@@ -513,7 +512,7 @@ impl Words<'_> {
         (format!("{word} {names}{more}"), Some(Field::Numbers(numbers)))
     }
 
-    /// Who asked for something. A tenant is only told the names of its own users. `None`: a part of the cluster asked.
+    /// The user who made a request, or `None` for a cluster component. A tenant sees only the names of its own users.
     pub(super) fn asker(&self, Asker(by): &Asker) -> Option<Name> {
         if by.is_empty() {
             return None;
