@@ -5,6 +5,8 @@ notice: 10s
 env:
   PYTHON: python3
   RAY_USAGE_STATS_ENABLED: 0
+  # Whoever can reach the head can run code as you. On a shared network, use `token`, with RAY_AUTH_TOKEN from a secret.
+  RAY_AUTH_MODE: disabled
 roles:
   - name: head
     resources: {gpus: 0}

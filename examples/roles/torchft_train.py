@@ -58,12 +58,16 @@ def train() -> None:
         replica_id=f"train_{replica}",
         lighthouse_addr=f"http://{os.environ['ROWEN_ROLE_LIGHTHOUSE_ADDR']}:{os.environ['ROWEN_ROLE_LIGHTHOUSE_PORT']}",
     )
-    parallel, stepper = torchft.DistributedDataParallel(manager, model), torchft.Optimizer(manager, optimizer)
+    stepper = torchft.Optimizer(manager, optimizer)
     while manager.current_step() < last_step():
         inputs = torch.randn(64, 16)
         stepper.zero_grad()
-        loss = torch.nn.functional.mse_loss(parallel(inputs), inputs @ target)
+        loss = torch.nn.functional.mse_loss(model(inputs), inputs @ target)
         loss.backward()  # type: ignore[no-untyped-call]
+        # In torchft 0.2.0, DistributedDataParallel raises an error if a peer dies during the all-reduce. This call instead
+        # makes the optimizer skip the step.
+        for parameter in model.parameters():
+            manager.allreduce(parameter.grad).wait()
         stepper.step()
         print(f"step {manager.current_step()} replicas {manager.num_participants()} loss {loss.item():.4f}", flush=True)
         time.sleep(0.1)  # A real step takes longer.

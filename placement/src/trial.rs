@@ -4,7 +4,7 @@
 //! leaves the gang on the draft and returns a [`Proposal`]. Otherwise it leaves the draft unchanged. The cycle records
 //! the consequences of a proposal, so a pass changes nothing else, except that it may cache its own failed searches.
 
-use rowen_state::{Decision, Job, JobId};
+use rowen_state::{AllocationId, Cluster, Decision, Job, JobId, Owner};
 use rowen_topology::NodePos;
 
 use crate::{
@@ -85,6 +85,16 @@ impl<'a> Trial<'a> {
     /// Sets aside the cores and memory that the bookings on a node need, beyond those that are released in time.
     pub(crate) fn charge(&mut self, pos: NodePos) {
         self.timeline.charged.update(&mut self.draft, &self.timeline.periods, pos, NEVER);
+    }
+
+    /// Records that a gang is preempted, so that its time limit no longer matters.
+    pub(crate) fn evict(&mut self, view: &Cluster, victim: AllocationId) {
+        let Some(own) = view.allocations().get(victim) else { return };
+        let Owner::Gang { job, .. } = own.owner else { return };
+        self.timeline.periods.evict(job);
+        if own.resources.is_extra() {
+            self.draft.evict(victim); // It also leaves its other nodes.
+        }
     }
 
     /// Adds the cycle's latest grants to the timeline.

@@ -57,10 +57,10 @@ def torchft():
             return now.keys() == before.keys() and [key for key in now if now[key] != before[key]]
 
         changed = wait_until("a restart", 90, restarted)
-        assert len(changed) == 1 and changed[0][0] == "train", f"{changed} restarted"
+        assert len(changed) == 1 and changed[0][0] == "train", f"{changed} restarted:\n{rowen('job', 'show', job)}\n{rowen('logs', job, '--stderr')[-4000:]}"
         assert number % 2 == 1 or changed[0][1] == victim, f"{changed} restarted instead of replica {victim}"
         later = wait_until("the replica to rejoin", 120, lambda changed=changed: full_step(job, changed[0][1]))
-        assert later > step, f"training went back from step {step} to {later}"
+        assert later > step, f"{changed} went back from step {step} to {later}:\n{rowen('logs', job, '-n', 3)}"
         step = later
     assert sum(attempts(job).values()) == REPLICAS + 1 + DISRUPTIONS
     (harness.WORK / "steps.new").write_text(str(step + 50))

@@ -180,8 +180,13 @@ impl Client {
     }
 
     /// Like [`Client::list_jobs`], but returns the pages as they arrive.
-    pub fn list_job_pages(&mut self, request: ListJobsRequest) -> Call<'_, Streaming<ListJobsResponse>> {
-        self.call(request, |channel, request| async move { services::jobs(channel).list_jobs(request).await })
+    pub fn list_job_pages(
+        &mut self,
+        request: ListJobsRequest,
+    ) -> Call<'_, Streaming<ListJobsResponse>> {
+        self.call(request, |channel, request| async move {
+            services::jobs(channel).list_jobs(request).await
+        })
     }
 
     /// Advances the cluster clock, with retries. The request is idempotent, so it has no ID.

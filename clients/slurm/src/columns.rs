@@ -101,9 +101,14 @@ impl<G> Layout<G> {
             let _ = write!(out, "{}", value(field));
             let length = out[start..].chars().count();
             if length < *width {
-                out.insert_str(if *is_right { start } else { out.len() }, &SPACES[..(width - length).min(MAX_WIDTH)]);
+                out.insert_str(
+                    if *is_right { start } else { out.len() },
+                    &SPACES[..(width - length).min(MAX_WIDTH)],
+                );
             } else if length > *width && *width > 0 {
-                out.truncate(start + out[start..].chars().take(*width).map(char::len_utf8).sum::<usize>());
+                out.truncate(
+                    start + out[start..].chars().take(*width).map(char::len_utf8).sum::<usize>(),
+                );
             }
             out.push_str(suffix);
         }

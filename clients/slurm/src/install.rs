@@ -54,8 +54,10 @@ pub fn install(program: &Path, dir: &Path, force: bool) -> anyhow::Result<Vec<&'
 
 /// Whether a file is a link to `program`, or to another `rowen` binary.
 pub(crate) fn is_link_to(program: &Path, file: &Path) -> bool {
-    let is_rowen =
-        |target: &Path| target == program || target.file_name().is_some_and(|name| name == "rowen" || name == SMALL_BINARY);
+    let is_rowen = |target: &Path| {
+        target == program
+            || target.file_name().is_some_and(|name| name == "rowen" || name == SMALL_BINARY)
+    };
     file.read_link().is_ok_and(|target| {
         is_rowen(&target) || file.canonicalize().is_ok_and(|end| is_rowen(&end))
     })

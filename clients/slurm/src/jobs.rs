@@ -213,7 +213,13 @@ pub(crate) async fn active(
 }
 
 pub(crate) fn active_request(choice: JobChoice, brief: bool) -> ListJobsRequest {
-    ListJobsRequest { choice: Some(choice), brief, tasks: true, queued_indexes: true, ..Default::default() }
+    ListJobsRequest {
+        choice: Some(choice),
+        brief,
+        tasks: true,
+        queued_indexes: true,
+        ..Default::default()
+    }
 }
 
 /// A request for the jobs and array tasks that have finished since a time.

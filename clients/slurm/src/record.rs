@@ -88,7 +88,8 @@ pub(crate) fn records(jobs: &[Job]) -> Vec<Record<'_>> {
 
 /// The settings that `scontrol update` can change for a single array task.
 fn settings(job: &Job) -> Option<impl PartialEq> {
-    let JobSpec { name, queue, priority, time_limit_ms, exclude_nodes, slurm, .. } = job.spec.as_ref()?;
+    let JobSpec { name, queue, priority, time_limit_ms, exclude_nodes, slurm, .. } =
+        job.spec.as_ref()?;
     Some((name, queue, priority, time_limit_ms, exclude_nodes, slurm))
 }
 

@@ -112,7 +112,11 @@ pub(crate) async fn run(command: &mut Command) -> Outcome {
     // A job's CPU time in the kernel is the sum over its steps.
     let needs_steps = report.has("SystemCPU") || report.has("UserCPU");
     let jobs = fetch(command, &filter, start_ms, !args.allocations || needs_steps).await?;
-    let earlier = if args.duplicates { attempts::earlier(command, &jobs, start_ms).await? } else { Vec::new() };
+    let earlier = if args.duplicates {
+        attempts::earlier(command, &jobs, start_ms).await?
+    } else {
+        Vec::new()
+    };
     let mut all: Vec<_> = earlier.iter().filter_map(Record::new).collect();
     all.extend(records_since(&jobs, start_ms));
     all.retain(|record| record.job.submitted_ms <= end_ms);

@@ -99,7 +99,11 @@ fn memory(job: &Record<'_>) -> [String; 2] {
         ),
         match all_kib {
             0 => "Memory Efficiency: not available, because the job requested no memory".to_owned(),
-            _ => format!("Memory Efficiency: {} of {}{share}", percent(used_kib, all_kib), size(all_kib)),
+            _ => format!(
+                "Memory Efficiency: {} of {}{share}",
+                percent(used_kib, all_kib),
+                size(all_kib)
+            ),
         },
     ]
 }

@@ -10,7 +10,10 @@ use clap::Parser;
 use rowen_api::v1::{Job, ListJobsRequest, ListJobsResponse};
 use rowen_terminal::note;
 
-use self::{fields::{FIELDS, Get}, table::Table};
+use self::{
+    fields::{FIELDS, Get},
+    table::Table,
+};
 use crate::{
     Command, Outcome,
     columns::{Field, Layout},
@@ -115,10 +118,13 @@ pub(crate) async fn run(command: &mut Command) -> Outcome {
         !filter.ids.is_empty() || filter.states.iter().flatten().any(|state| !state.is_active());
     let is_streamed = is_brief && !is_recent && args.steps.is_none();
     loop {
-        let streamed = if is_streamed { add_pages(command, &args, &filter, &mut table).await? } else { None };
+        let streamed =
+            if is_streamed { add_pages(command, &args, &filter, &mut table).await? } else { None };
         let mut jobs = match streamed {
             Some(arrays) => arrays,
-            None if is_recent => jobs::recent(&mut command.client, filter.choice(), is_brief).await?,
+            None if is_recent => {
+                jobs::recent(&mut command.client, filter.choice(), is_brief).await?
+            }
             None => jobs::active(&mut command.client, filter.choice(), is_brief).await?,
         };
         if jobs.is_empty() && filter.ids.len() == 1 && !filter.is_mine && !args.only_job_state {
@@ -144,14 +150,21 @@ pub(crate) async fn run(command: &mut Command) -> Outcome {
 
 /// Adds the active jobs to the table as they arrive, which takes much less memory than the whole list. Returns the
 /// arrays and their tasks, whose records depend on each other. Returns `None`, and adds nothing, if the stream breaks.
-async fn add_pages(command: &mut Command, args: &Args, filter: &Filter, table: &mut Table) -> anyhow::Result<Option<Vec<Job>>> {
+async fn add_pages(
+    command: &mut Command,
+    args: &Args,
+    filter: &Filter,
+    table: &mut Table,
+) -> anyhow::Result<Option<Vec<Job>>> {
     let outline = table.fields().all(|field| OUTLINED.contains(field.letter));
     let request = ListJobsRequest { outline, ..jobs::active_request(filter.choice(), true) };
     let (mut pages, mut arrays) = (command.client.list_job_pages(request).await?, Vec::new());
     loop {
         match pages.message().await {
             Ok(Some(ListJobsResponse { mut jobs, .. })) => {
-                arrays.extend(jobs.extract_if(.., |job| job.array.is_some() || job.task_of.is_some()));
+                arrays.extend(
+                    jobs.extract_if(.., |job| job.array.is_some() || job.task_of.is_some()),
+                );
                 table.add(&rows(args, filter, records(&jobs)));
             }
             Ok(None) => return Ok(Some(arrays)),

@@ -57,7 +57,8 @@ impl fmt::Display for Value {
             Value::Time(0, absent) => f.write_str(absent),
             Value::Time(unix_ms, absent) => match Timestamp::from_millisecond(unix_ms as i64) {
                 Ok(time) => {
-                    static FORMAT: LazyLock<Option<String>> = LazyLock::new(|| crate::variable("SLURM_TIME_FORMAT"));
+                    static FORMAT: LazyLock<Option<String>> =
+                        LazyLock::new(|| crate::variable("SLURM_TIME_FORMAT"));
                     let time = time.to_zoned_datetime(TimeZone::system());
                     f.write_str(&format_time(&time, FORMAT.as_deref(), ZonedDateTime::now))
                 }
@@ -94,7 +95,11 @@ impl fmt::Display for Value {
 }
 
 /// Formats a time as `SLURM_TIME_FORMAT` specifies. As in Slurm, an invalid format means the standard one.
-fn format_time(time: &ZonedDateTime, format: Option<&str>, now: impl Fn() -> ZonedDateTime) -> String {
+fn format_time(
+    time: &ZonedDateTime,
+    format: Option<&str>,
+    now: impl Fn() -> ZonedDateTime,
+) -> String {
     let format = match format {
         Some("relative") => Some(match time.date().duration_since(now().date()).as_hours() / 24 {
             0 => "%H:%M:%S",
@@ -130,8 +135,12 @@ mod tests {
 
     #[test]
     fn times_follow_the_time_format() {
-        let at = |day: i64| Timestamp::from_second(day * 86_400 + 61).unwrap().to_zoned_datetime(TimeZone::UTC);
-        let check = |format, day, expect| assert_eq!(format_time(&at(day), Some(format), || at(10)), expect);
+        let at = |day: i64| {
+            Timestamp::from_second(day * 86_400 + 61).unwrap().to_zoned_datetime(TimeZone::UTC)
+        };
+        let check = |format, day, expect| {
+            assert_eq!(format_time(&at(day), Some(format), || at(10)), expect)
+        };
         check("%s", 1, "86461");
         check("standard", 1, "1970-01-02T00:01:01");
         check("%", 1, "1970-01-02T00:01:01");

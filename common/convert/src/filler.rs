@@ -1,14 +1,16 @@
-//! Converts a filler spec, including its readiness probe, its cached files and the settings of its served model.
+//! Converts a filler spec, including its cached files and the settings of its served model.
 
 use rowen_api::{usual_settle_ms, v1};
 use rowen_state::{
-    Autoscale, CachedFile, Engine, FieldError, FillerSpec, Patience, Probe, SecretRefs, Serve,
-    Serving, Since,
+    Autoscale, CachedFile, Engine, FieldError, FillerSpec, Patience, SecretRefs, Serve, Serving,
+    Since,
 };
 
-use crate::{check_values, given, or_default, resources_from_proto, rules_from_proto};
+use crate::{
+    check_values, given, or_default, probe::probe_from_proto, resources_from_proto,
+    rules_from_proto,
+};
 
-const DEFAULT_PERIOD_MS: u64 = 1_000;
 /// All supported engines answer this path without a key, and only after they have loaded their model.
 const ENGINE_HEALTH_PATH: &str = "/health";
 
@@ -73,18 +75,6 @@ fn serve_from_proto(serve: v1::Serve) -> Result<Serve, FieldError> {
         concurrency: given(serve.concurrency).unwrap_or(engine.usual_concurrency()),
         tenant: given(serve.tenant),
     })
-}
-
-pub(crate) fn probe_from_proto(probe: v1::Probe) -> Result<Probe, FieldError> {
-    let port = u16::try_from(probe.port).map_err(|_| {
-        FieldError::new(
-            "readiness.port",
-            format!("is {}", probe.port),
-            "use a port from 0 to 65535",
-        )
-    })?;
-    let period_ms = if probe.period_ms == 0 { DEFAULT_PERIOD_MS } else { probe.period_ms };
-    Ok(Probe { http_path: given(probe.http_path), port: given(port), period_ms, exec: probe.exec })
 }
 
 /// The default name is the last component of the path or URL, or the name of the repository.

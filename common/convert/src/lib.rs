@@ -7,6 +7,7 @@ mod fabric;
 mod filler;
 mod health;
 mod job;
+mod probe;
 
 use std::collections::BTreeMap;
 

@@ -60,7 +60,11 @@ pub(super) fn dependencies(text: &str, usual: &str) -> Result<Vec<v1::Dependency
     let mut all = Vec::new();
     for part in split_outside_brackets(text, separator).map(str::trim) {
         if part == SINGLETON {
-            all.push(v1::Dependency { condition: SINGLETON.to_owned(), job: String::new(), satisfied: false });
+            all.push(v1::Dependency {
+                condition: SINGLETON.to_owned(),
+                job: String::new(),
+                satisfied: false,
+            });
             continue;
         }
         if part.contains(',') && !part.contains('[') {
@@ -95,11 +99,11 @@ pub(super) fn dependencies(text: &str, usual: &str) -> Result<Vec<v1::Dependency
             if all.len() + names.len() > MAX_DEPENDENCIES {
                 return Err("too many dependencies; depend on a whole array instead".to_owned());
             }
-            all.extend(
-                names
-                    .into_iter()
-                    .map(|job| v1::Dependency { condition: condition.as_str().to_owned(), job, satisfied: false }),
-            );
+            all.extend(names.into_iter().map(|job| v1::Dependency {
+                condition: condition.as_str().to_owned(),
+                job,
+                satisfied: false,
+            }));
         }
     }
     Ok(all)

@@ -22,7 +22,7 @@ use super::{FileError, Kind, Problem, Source, empty, now_ms, zeros};
 /// A job: workers that start together or not at all.
 #[derive(Debug, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
-#[schemars(rename = "Job", extend("anyOf" = [{"required": ["command"]}, {"required": ["roles"]}]))]
+#[schemars(rename = "Job", extend("if" = {"required": ["roles"]}, "else" = {"required": ["command"]}))]
 pub struct JobFile {
     /// Name of the job. It does not have to be unique.
     #[schemars(regex(pattern = LABEL_PATTERN))]

@@ -30,6 +30,7 @@ pub(super) struct RoleFile {
     name: String,
     /// Number of replicas that the job needs. They start together with those of the other roles. Default: 1.
     #[schemars(range(max = 1024))]
+    #[serde(alias = "min_replicas")]
     replicas: Option<u32>,
     /// Maximum number of replicas. Those above `replicas` run only on idle GPUs. Default: the value of `replicas`.
     #[schemars(range(min = 1, max = 1024))]
@@ -105,6 +106,7 @@ impl RoleFile {
         let mut problems = zeros(&[
             ("max_replicas", self.max_replicas.map(u64::from)),
             ("replicas", self.replicas.filter(|_| self.max_replicas.is_none()).map(u64::from)),
+            ("workers", self.workers.map(u64::from)),
             ("processes_per_worker", self.processes_per_worker.map(u64::from)),
             ("resources.gpu_milli", self.resources.gpu_milli.map(u64::from)),
             ("readiness.port", probe.and_then(|probe| probe.port).map(u64::from)),

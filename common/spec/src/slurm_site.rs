@@ -80,9 +80,13 @@ pub fn convert_site(files: SiteFiles<'_>, read: ReadFile<'_>) -> Result<Site, Fi
     if files.dump.is_some() {
         for node in nodes.iter().filter(|node| {
             let mut keys = node.labels.keys();
-            keys.any(|key| names::is_partition_label(key)) && !node.labels.contains_key(names::OPEN_LABEL)
+            keys.any(|key| names::is_partition_label(key))
+                && !node.labels.contains_key(names::OPEN_LABEL)
         }) {
-            findings.note(&node.name, "the accounts' queues cannot use nodes that are only in restricted partitions");
+            findings.note(
+                &node.name,
+                "the accounts' queues cannot use nodes that are only in restricted partitions",
+            );
         }
     }
     if !files.partitions.is_empty() {
@@ -97,7 +101,10 @@ pub fn convert_site(files: SiteFiles<'_>, read: ReadFile<'_>) -> Result<Site, Fi
     fabric.check_limits().map_err(|error| file_error(files.conf, error))?;
     let mut queues = partitions::queues(partitions, defaults, &mut dump, &mut findings)?;
     let tenants = accounts::convert(dump, defaults.policy(), &mut queues, &mut findings)?;
-    findings.note("", "users can raise their jobs' priority unless you set `rowen queue set --max-priority 50`");
+    findings.note(
+        "",
+        "users can raise their jobs' priority unless you set `rowen queue set --max-priority 50`",
+    );
     let (notes, unsupported) = findings.into_lines();
     Ok(Site { fabric, queues, tenants, notes, unsupported })
 }

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use rowen_state::{Cluster, Decision, Job, JobId, NodeId};
+use rowen_state::{Cluster, Decision, Job, JobId, NodeId, RoleWhy, Why};
 
 use super::verdict::{Placed, Verdict};
 use crate::{grant::Placement, waiting::MAX_DECISIONS};
@@ -51,6 +51,8 @@ impl Decisions {
                 self.add_spares(id, spares);
                 job.task_of.into_iter().for_each(|task| self.count_array_task(view, task.array));
             }
+            // A promotion has made it an extra replica, which apply gives this reason, or removes.
+            Verdict::Wait(reason) if reason.why == Why::Roles(RoleWhy::AwaitsIdleGpus) => {}
             // An unchanged reason is not logged again.
             Verdict::Wait(reason) if view.is_told(job, &reason) => {}
             Verdict::Wait(reason) => self.list.push(Decision::Wait { job: id, reason }),

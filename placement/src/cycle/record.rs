@@ -61,12 +61,9 @@ impl<'a> Cycle<'a> {
     }
 
     pub(super) fn record_victims(&mut self, victims: &[AllocationId]) {
-        let view = self.ledger.view;
         for victim in victims {
-            let Some(job) = self.ledger.evicted.leaves(view, *victim) else { continue };
-            self.trial.timeline.periods.evict(job);
-            if view.jobs().get(job).is_some_and(|job| job.spec.is_extra()) {
-                self.trial.draft.evict(*victim); // It also leaves its other nodes.
+            if self.ledger.evicted.leaves(self.ledger.view, *victim).is_some() {
+                self.trial.evict(self.ledger.view, *victim);
             }
         }
     }

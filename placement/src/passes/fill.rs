@@ -13,6 +13,7 @@ mod nodes;
 mod room;
 mod shares;
 mod spread;
+mod waiting;
 
 use std::{
     cmp::Reverse,
@@ -25,9 +26,9 @@ use rowen_topology::{Level, NodePos};
 
 use self::{
     census::Census,
-    extras::Extras,
     nodes::{InstanceRequest, Residency, Tier, Victims, candidates},
     spread::Spread,
+    waiting::Extras,
 };
 use crate::{
     ask::Claim,

@@ -283,6 +283,9 @@ fn replace_at_limit<'a>(
     // If another queue is below its guarantee, the gang gets no more GPUs on each node than the victims release. The
     // other queue may be owed the free ones.
     let is_owed = queues.owes_another(spec);
+    if !is_owed {
+        may.splice(..0, victims::extras_beside(ledger, &may));
+    }
     let spot = |draft: &mut Draft<'_>, gangs: &[Gang<'_>]| {
         draft.count(&ask.claim, Pool::Free);
         let free = draft.counted(&ask.claim, Pool::Free);

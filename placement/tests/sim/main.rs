@@ -17,13 +17,37 @@ mod world;
 
 use std::collections::BTreeMap;
 
-use crate::{settings::QUEUE_FLAGS, world::World};
+use crate::{rules::Checker, settings::QUEUE_FLAGS, world::World};
 
 /// The workloads that run by default.
 const SAMPLE: std::ops::Range<u64> = 0..200;
 
 #[test]
 fn random_workloads_follow_the_rules() {
+    let flags =
+        QUEUE_FLAGS.iter().chain(&pools::FLAGS).map(|(flag, _)| *flag).chain(sales::flags());
+    let rules = rules::ALL.into_iter().chain(sales::RULES).chain(pools::RULES);
+    check(rules.chain(repairs::rules()).chain(flags), |seed| {
+        let mut checker = World::run(seed);
+        sales::run(seed, &mut checker);
+        pools::run(seed, &mut checker);
+        repairs::run(seed, rowen_state::Cluster::newest(), &mut checker);
+        checker
+    });
+}
+
+#[test]
+fn random_workloads_with_roles_follow_the_rules() {
+    check(roles::RULES.into_iter(), |seed| {
+        let mut checker = Checker::default();
+        roles::run(seed, &mut checker);
+        checker
+    });
+}
+
+/// Fails if a workload violates a rule, or if a full sample never checks one of `expected`.
+#[expect(clippy::print_stdout, reason = "the counts are the report of a test")]
+fn check(expected: impl Iterator<Item = &'static str>, run: impl Fn(u64) -> Checker) {
     let seeds = std::env::var("ROWEN_WORKLOADS").map_or(SAMPLE, |range| {
         let (first, end) =
             range.split_once("..").expect("ROWEN_WORKLOADS is a range such as 0..2000");
@@ -32,12 +56,7 @@ fn random_workloads_follow_the_rules() {
     let (mut counts, mut violations) =
         (BTreeMap::<&str, u64>::new(), BTreeMap::<&str, Vec<String>>::new());
     for seed in seeds.clone() {
-        let mut checker = World::run(seed);
-        sales::run(seed, &mut checker);
-        pools::run(seed, &mut checker);
-        roles::run(seed, &mut checker);
-        repairs::run(seed, rowen_state::Cluster::newest(), &mut checker);
-        let report = checker.report;
+        let report = run(seed).report;
         report
             .counts
             .into_iter()
@@ -56,17 +75,7 @@ fn random_workloads_follow_the_rules() {
     });
     assert!(violations.is_empty(), "\n{}", summary.collect::<Vec<_>>().join("\n\n"));
     if seeds.end - seeds.start >= SAMPLE.end {
-        let flags =
-            QUEUE_FLAGS.iter().chain(&pools::FLAGS).map(|(flag, _)| *flag).chain(sales::flags());
-        let unused: Vec<_> = rules::ALL
-            .into_iter()
-            .chain(sales::RULES)
-            .chain(pools::RULES)
-            .chain(roles::RULES)
-            .chain(repairs::rules())
-            .chain(flags)
-            .filter(|name| !counts.contains_key(name))
-            .collect();
+        let unused: Vec<_> = expected.filter(|name| !counts.contains_key(name)).collect();
         assert!(unused.is_empty(), "never checked, or never decisive: {unused:?}");
     }
 }

@@ -307,11 +307,15 @@ impl World<'_> {
     }
 
     fn settle(&mut self) {
+        let mut only_waited = false;
         for _ in 0..32 {
             let Plan { based_on, decisions } = plan(&self.cluster);
-            let is_settled = decisions
+            let only_waits = decisions
                 .iter()
                 .all(|one| matches!(one, Decision::Wait { .. } | Decision::Unfilled { .. }));
+            // A decision to wait can release the GPUs that a job has kept, so one more plan follows it.
+            let is_settled = decisions.is_empty() || (only_waits && only_waited);
+            only_waited = only_waits;
             for decision in decisions {
                 let before = self.cluster.clone();
                 let reply = self

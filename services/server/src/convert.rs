@@ -12,6 +12,7 @@ mod filler;
 mod health;
 mod hosting;
 mod job;
+mod job_state;
 mod lease_access;
 mod market;
 mod node;
@@ -25,7 +26,7 @@ mod step;
 mod step_usage;
 mod unix_user;
 
-pub use job::job_state_to_proto;
+pub use job_state::job_state_to_proto;
 pub use queue::{queue_spec_from_proto, queue_spec_to_proto};
 pub(crate) use roles::{replica_states, role_variables};
 pub use rowen_convert::{

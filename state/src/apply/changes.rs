@@ -134,6 +134,7 @@ impl Cluster {
         let mut spec = with(job, settings);
         self.write_conditions(job, settings, &mut spec);
         settings.replicas.iter().try_for_each(|range| Cluster::write_range(&mut spec, range))?;
+        self.check_larger_minimum(&job.spec, &spec)?;
         // The limits for users' specs do not apply to a member, and its job has been checked.
         if job.member_index().is_none() {
             spec.validate()?;

@@ -24,7 +24,7 @@ impl Cluster {
                 // A node whose hand-back never ends may go, since it may be dead.
                 let is_sold = !self.promises_of(node.id).is_empty()
                     || node.sold.as_ref().is_some_and(|tenure| !tenure.is_late);
-                if is_sold || !node.owners().is_empty() || !node.holders().is_empty() {
+                if is_sold || !node.owners().is_empty() || !self.pending_on(node.id).is_empty() {
                     return Err(Refusal::NodeInUse(node.name.clone()));
                 }
                 gone.push(node.id);

@@ -53,9 +53,8 @@ impl Cluster {
     /// A node that can take nothing new cannot be held for a gang, nor be a spare of one.
     pub(crate) fn release_holds_on(&mut self, id: NodeId, how: Out, outcome: &mut Outcome) {
         self.drop_spare(id);
-        let node = self.nodes.get(id).expect("the caller looked it up");
         let why = Why::NodeOut { node: id, how };
-        for job in node.holders() {
+        for job in self.pending_on(id) {
             self.release_hold(job, &why, outcome);
         }
     }

@@ -56,8 +56,13 @@ impl Cluster {
             }
         };
         if is_complete {
-            self.end_members(id, JobState::Completed, Why::Completed);
-            return self.stop_members(id, Why::Completed, outcome);
+            let stops_others = self.tasks_of(id).any(|member| member.state.has_gpus());
+            let why = match stops_others && !spec.runs_once() {
+                true => Why::Roles(RoleWhy::OthersFinished),
+                false => Why::Completed,
+            };
+            self.end_members(id, JobState::Completed, why.clone());
+            return self.stop_members(id, why, outcome);
         }
         (0..roles.all.len()).for_each(|role| self.resize_role(id, role, outcome));
         self.launch_waiting_members(id, roles, outcome);
@@ -92,30 +97,37 @@ impl Cluster {
 
     /// Launches the members whose awaited roles have become ready.
     fn launch_waiting_members(&mut self, id: JobId, roles: &Roles, outcome: &mut Outcome) {
-        for (at, role) in roles.all.iter().enumerate().filter(|(_, role)| !role.after.is_empty()) {
+        for at in (0..roles.all.len()).filter(|at| !roles.all[*at].after.is_empty()) {
             let job = self.jobs.get(id).expect("the job is active");
-            let is_ready = |other: usize| {
-                let ready =
-                    self.replicas_of(job, other).filter(|member| self.is_ready(member)).count()
-                        as u32;
-                ready + self.members(id).ended(other, JobState::Completed) >= roles.all[other].min
-            };
             let own = self
                 .replicas_of(job, at)
                 .filter_map(|member| self.allocations.get(member.allocation?));
             let deferred: Vec<_> =
                 own.filter(|own| *own.service.is_deferred).map(|own| own.id).collect();
-            if deferred.is_empty()
-                || !role.after.iter().filter_map(|name| roles.position(name)).all(is_ready)
-            {
+            if deferred.is_empty() || !self.may_launch(job, at) {
                 continue;
             }
+            let epoch = self.epoch();
             for allocation in deferred {
                 let own = self.allocations.get_mut(allocation).expect("it was just listed");
+                // An agent launches tasks without GPUs only in the order of their epochs. It has not seen this one yet.
+                if own.resources.is_cpu_only() && own.stop.is_none() {
+                    own.epoch = epoch;
+                }
                 *own.service.is_deferred = false;
                 outcome.effects.extend(own.tasks.iter().map(|task| Effect::Push(task.node)));
             }
         }
+    }
+
+    /// Whether all roles that a role waits for are ready, or have completed.
+    fn may_launch(&self, job: &Job, role: usize) -> bool {
+        let roles = job.spec.roles().expect("the job has roles");
+        roles.all[role].after.iter().filter_map(|name| roles.position(name)).all(|other| {
+            let ready = self.replicas_of(job, other).filter(|member| self.is_ready(member)).count();
+            ready as u32 + self.members(job.id).ended(other, JobState::Completed)
+                >= roles.all[other].min
+        })
     }
 
     /// Requeues the job if a role has had too few replicas for too long.

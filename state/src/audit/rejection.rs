@@ -139,6 +139,10 @@ fn field(FieldError { field, wrong }: &FieldError) -> Value {
             name => (name, Value::Object(Map::new())),
         },
     };
+    // A variant with one unnamed field is written as the value of that field.
+    if !values.is_object() {
+        values = json!({ "kind": values });
+    }
     values["field"] = json!(field);
     values["problem"] = problem;
     values

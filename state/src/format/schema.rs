@@ -69,7 +69,10 @@ fn schema(version: u32) -> Registry {
             if Feature::ErrorCodes.is_in(version) {
                 trace!(tracer, crate: SshEnd);
             }
-            trace!(tracer, crate: Admits HangStage Joining NodeChange);
+            if Feature::Roles.is_in(version) {
+                trace!(tracer, crate: MembersPhase);
+            }
+            trace!(tracer, crate: Admits HangStage Joining NodeChange ReplicaDecision RoleProblem RoleWhy);
             tracer.trace_simple_type::<Result<crate::Reply, crate::Refusal>>().expect("answers");
         }
     });

@@ -256,6 +256,9 @@ impl<'a> Words<'a> {
                 return told;
             }
             Note::Runs if !in_story => return Told::default(),
+            Note::Runs if job.is_some_and(|job| job.spec.roles().is_some()) => {
+                return say!("runs", "the first replica is running");
+            }
             Note::Runs => return say!("runs", "all tasks are running"),
             Note::Stops(cause) => return why(cause).with(|why| format!("stopping: {why}")),
             Note::QueuedAgain(cause) => {

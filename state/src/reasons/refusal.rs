@@ -15,7 +15,8 @@ pub enum Refusal {
         text: String,
     },
 
-    // The request has an invalid value.
+    // Invalid requests.
+    /// A value cannot be accepted.
     Field(FieldError),
     /// A value in a new fabric cannot be accepted.
     Fabric(FieldError),
@@ -162,7 +163,8 @@ pub enum Refusal {
     /// With more time the job would run past the planned start of a waiting job.
     TimePromised(JobId),
 
-    // A canary was requested for the named filler, but no instance is serving, or the spec has not changed.
+    // Changes of fillers, which are identified by name.
+    /// A canary was requested, but no instance is serving, or the spec has not changed.
     NothingToTry(String),
     /// The filler has no canary.
     NoCanary(String),

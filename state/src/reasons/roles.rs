@@ -71,4 +71,5 @@ pub enum RoleProblem {
     NoSuchRole,
     FixedReplicas,
     OnlyWholeJob,
+    NeverFits,
 }

@@ -117,8 +117,8 @@ pub enum Why {
     /// A sentence that was stored while the cluster had version 1 or 2.
     Said(String),
 
-    // The causes for waiting begin here. The cluster was restored, and an attempt that is missing from the backup may
-    // still be running.
+    // Why a job waits.
+    /// The cluster was restored, and an attempt that is missing from the backup may still be running.
     MayStillRun,
     /// Its queue, or one above that, would have more than its limit.
     OverLimit {
@@ -409,7 +409,8 @@ pub enum Why {
     /// A task of an array never started, because the task of the parent array did not complete.
     Skipped,
 
-    // More causes for a filler's missing instances begin here. Instances are stopping to make room for it.
+    // More reasons why a filler has no more instances.
+    /// Instances are stopping to make room for it.
     MakesRoom,
     /// The GPUs that it could use are those of other fillers, which may keep them.
     OtherFillers,

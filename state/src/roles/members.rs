@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    Allocation, Cluster, Hold, Job, JobId, JobRole, JobState, TaskPhase, Tasks, Why, Within,
+    Allocation, Cluster, Hold, Job, JobId, JobRole, JobState, NodeId, TaskPhase, Tasks, Why, Within,
 };
 
 /// The index of a member, as in [`crate::TaskOf`], is its role's position times this number plus its replica number.
@@ -185,6 +185,17 @@ impl Cluster {
         all.victims.sort_unstable();
         all.victims.dedup();
         Some(all)
+    }
+
+    /// The jobs with a pending placement on a node, including members without GPUs, which the node does not list.
+    pub(crate) fn pending_on(&self, node: NodeId) -> Vec<JobId> {
+        let members = self.pending_jobs_with_roles().flat_map(|job| self.tasks_of(job.id));
+        let without_gpus = members.filter(|member| {
+            let mut places = member.hold.iter().flat_map(|hold| &hold.places);
+            places.any(|place| place.node == node && place.gpus.is_empty())
+        });
+        let holders = self.nodes.get(node).into_iter().flat_map(|node| node.holders());
+        holders.chain(without_gpus.map(|member| member.id)).collect()
     }
 
     /// The jobs whose members have pending placements together.

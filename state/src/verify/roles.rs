@@ -45,8 +45,9 @@ impl Cluster {
                     && rows().all(|row| row.state == JobState::Holding || is_parked(row))
             }
             MembersPhase::Active => rows().all(|row| {
-                let restarts_alone = self.role_of(row).is_some_and(|(_, role)| role.restarts_alone);
-                !row.blocked && (restarts_alone || row.state.has_gpus())
+                let Some((_, role)) = self.role_of(row) else { return false };
+                let awaits_role = row.spec.is_extra() && !role.after.is_empty() && is_parked(row);
+                awaits_role || (!row.blocked && (role.restarts_alone || row.state.has_gpus()))
             }),
             MembersPhase::Stopping => {
                 rows().any(|row| row.state.has_gpus())

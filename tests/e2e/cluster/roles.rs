@@ -66,6 +66,15 @@ roles:
         ["head", "train", "train"]
     );
 
+    assert_eq!(group.json(&["status"])["jobs_running"], 1);
+    assert!(group.ok(&["why", &job]).contains("is running"));
+    // The state machine rejects these changes, and writes an audit record for each.
+    for range in ["nope=1", "head=1-2", "train=0-2", "train=1-1024", "train=3"] {
+        let code = group.refusal_code(&["job", "set", &job, "--replicas", range]);
+        assert_eq!(code, "field", "{range}");
+    }
+    assert!(!group.rowen(&["job", "cancel", &extra]).status.success());
+
     let other = group.submit(&["-g", "8", "--", "true"]);
     group.wait_state(&other, "completed");
     wait_attempts(&group, &job, &json!([1, 1, 2]));
@@ -88,6 +97,29 @@ roles:
 }
 
 #[test]
+fn a_later_role_without_gpus_starts_after_newer_tasks_on_its_node() {
+    let _slot = shared();
+    let dir = tempfile::tempdir().unwrap();
+    let mut group = Group::start_secure(dir.path(), 1);
+    group.start_agents(1);
+    let file = "
+name: ordered
+until: second
+roles:
+  - {name: first, resources: {gpus: 1}, readiness: {exec: [test, -e, go], period: 50ms}, command: sleep 600}
+  - {name: second, after: first, resources: {gpus: 0}, command: 'true'}
+  - {name: third, after: first, max_replicas: 3, resources: {gpus: 1}, command: sleep 600}
+";
+    let job = submit(&group, "job.yaml", file);
+    wait_attempts(&group, &job, &json!([1, 0, 0]));
+    assert!(group.ok(&["why", &job]).contains("first_0 has not passed its readiness probe"));
+    assert!(group.ok(&["why", &format!("{job}_second")]).contains("launched when first is ready"));
+    group.wait_state(&group.submit(&["-g", "0", "--", "true"]), "completed");
+    fs::write(group.folder.join("go"), "").unwrap();
+    assert_eq!(group.wait_state(&job, "completed")["attempt"], 1);
+}
+
+#[test]
 fn a_heterogeneous_job_holds_what_its_components_request() {
     let _slot = shared();
     let dir = tempfile::tempdir().unwrap();
@@ -96,7 +128,8 @@ fn a_heterogeneous_job_holds_what_its_components_request() {
     let components = ["--gpus=8", "--gpus=1", "--gpus=1", "-n1"]
         .map(|option| format!("#SBATCH {option}\n"))
         .join("#SBATCH hetjob\n");
-    let step = "srun --het-group=0-3 sh -c 'echo $SLURM_PROCID $SLURM_GPUS_ON_NODE'";
+    let step =
+        "srun --het-group=0-3 sh -c 'echo $SLURM_PROCID $SLURM_GPUS_ON_NODE ${SLURM_GPUS-none}'";
     let script = format!(
         "#!/bin/bash -e\n{components}echo once\n{step} >all\nsrun --het-group=2 printenv SLURM_GPUS_ON_NODE\n"
     );
@@ -109,6 +142,6 @@ fn a_heterogeneous_job_holds_what_its_components_request() {
         .collect();
     assert_eq!((&ended["gpus"], gpus), (&json!(10), vec![8, 1, 1, 0]));
     let read = |name: &str| fs::read_to_string(group.folder.join(name)).unwrap();
-    assert_eq!(sorted(&read("all")), ["0 8", "1 1", "2 1", "3 0"]);
+    assert_eq!(sorted(&read("all")), ["0 8 8", "1 1 1", "2 1 1", "3 0 none"]);
     assert_eq!(read(&format!("slurm-{}.out", ended["id"])), "once\n1\n");
 }

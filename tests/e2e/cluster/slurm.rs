@@ -62,7 +62,7 @@ fn a_script_runs_once_and_srun_starts_its_tasks() {
         srun -l -G 1 echo first : -n 2 --gpus-per-task=1 printenv SLURM_NTASKS 2>/dev/null | sort
         sacct -nXP -j 4 -o JobID
         sbatch -N 3 --wrap true 2>&1 | cut -d: -f1-3
-        rowen submit --wait job.sh >/dev/null 2>&1; grep -c unset slurm-5.out"#;
+        rowen submit --wait job.sh >/dev/null 2>&1; grep -c unset slurm-7.out"#;
     let expect = "
         Submitted batch job 1
         3

@@ -5,7 +5,7 @@ use rowen_spec::duration_text;
 use rowen_terminal::Printable;
 use rowen_views::{FailureView, FillerListView, FillerSpecView, FillerView, InstanceView, some};
 
-use super::job::resource_details;
+use super::shape::resource_details;
 use super::style::Style;
 use super::table::{Tint, columns, number, page, paragraphs, state, with_state, word};
 use super::words::{self, span};

@@ -2,7 +2,7 @@
 
 use rowen_spec::duration_text;
 use rowen_terminal::Printable;
-use rowen_views::{JobEventView, JobSpecView, JobView, ResourcesView, TaskView};
+use rowen_views::{JobEventView, JobSpecView, JobView, TaskView};
 
 use super::job_control::{USAGE_HEADER, control_pairs, usage_cells};
 use super::table::{Tint, columns, number, page, paragraphs, state, with_state, word};
@@ -11,13 +11,6 @@ use super::{goodput, roles, shape, steps};
 
 /// A page lists this many tasks; more are summed up.
 const MAX_TASK_LINES: usize = 64;
-
-/// The requested resources other than the number of GPUs: `H100`, `64 CPUs`, `512GiB`.
-pub(super) fn resource_details(resources: &ResourcesView, each: &str) -> Vec<String> {
-    let cpus = (resources.cpus > 0).then(|| count(resources.cpus.into(), "CPU") + each);
-    let memory = (resources.memory_mib > 0).then(|| words::memory(resources.memory_mib) + each);
-    [resources.gpu_model.clone(), cpus, memory].into_iter().flatten().collect()
-}
 
 /// `14 lines, printed by: rowen job script 7`.
 fn script_lines(spec: &JobSpecView, job: u64) -> String {
@@ -45,7 +38,7 @@ pub(crate) fn gang(spec: &JobSpecView) -> String {
         let total = u64::from(spec.workers) * u64::from(spec.resources.gpus);
         text += &format!(" = {}", count(total, "GPU"));
     }
-    let mut details = resource_details(&spec.resources, " per worker");
+    let mut details = shape::resource_details(&spec.resources, " per worker");
     if spec.processes_per_worker > 1 {
         details.push(format!("{} processes per worker", spec.processes_per_worker));
     }

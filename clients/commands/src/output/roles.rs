@@ -5,7 +5,7 @@ use rowen_terminal::Printable;
 use rowen_views::{JobSpecView, JobView, RoleView};
 
 use super::{
-    job::resource_details,
+    shape::resource_details,
     table::{columns_if_any, number, state, word},
     words,
 };

@@ -1,9 +1,16 @@
-//! Formats a job's placement constraints, other than its required and preferred levels.
+//! Formats a job's resources and placement constraints, other than its required and preferred levels.
 
 use rowen_spec::duration_text;
-use rowen_views::{GroupView, LabelView, ShapeView, SpreadView};
+use rowen_views::{GroupView, LabelView, ResourcesView, ShapeView, SpreadView};
 
 use super::words;
+
+/// The requested resources other than the number of GPUs: `H100`, `64 CPUs`, `512GiB`.
+pub(super) fn resource_details(resources: &ResourcesView, each: &str) -> Vec<String> {
+    let cpus = (resources.cpus > 0).then(|| words::count(resources.cpus.into(), "CPU") + each);
+    let memory = (resources.memory_mib > 0).then(|| words::memory(resources.memory_mib) + each);
+    [resources.gpu_model.clone(), cpus, memory].into_iter().flatten().collect()
+}
 
 /// `with tier gold or silver`.
 fn label_text(label: &LabelView) -> String {

@@ -106,7 +106,9 @@ const fn absent(name: &'static str, title: &'static str) -> Field<Get> {
 
 fn pending_time(job: &Record<'_>) -> Value {
     let until_ms = [job.start_ms(), job.end_ms()].into_iter().find(|ms| *ms > 0);
-    Value::Number(until_ms.unwrap_or_else(rowen_client::now_ms).saturating_sub(job.job.submitted_ms) / 1_000)
+    Value::Number(
+        until_ms.unwrap_or_else(rowen_client::now_ms).saturating_sub(job.job.submitted_ms) / 1_000,
+    )
 }
 
 fn time_left(job: &Record<'_>) -> Value {

@@ -37,9 +37,15 @@ const ADVICE: [(&[&str], &str); 21] = [
     (&["prolog", "epilog", "healthcheck"], "define these as checks with `rowen health set`"),
     (&["grptres", "maxtresperuser"], "only GPU limits per queue and per user are converted"),
     (&["mailprog", "maildomain"], "set `mail_program` in each replica's configuration"),
-    (&["jobrequeue"], "a job is requeued after a preemption or a node failure unless it has --no-requeue"),
+    (
+        &["jobrequeue"],
+        "a job is requeued after a preemption or a node failure unless it has --no-requeue",
+    ),
     (&["requeueexit"], "no exit code requeues a job, so call `scontrol requeue` in the script"),
-    (&["propagateresourcelimits"], "jobs receive all of the submitter's limits except locked memory, unless they have --propagate"),
+    (
+        &["propagateresourcelimits"],
+        "jobs receive all of the submitter's limits except locked memory, unless they have --propagate",
+    ),
     (&["killwait"], "a job has 120 seconds between SIGTERM and SIGKILL"),
     (&["overtimelimit"], "a job receives SIGTERM at its time limit"),
     (&["adminlevel", "coordinator"], "grant roles with `rowen token create --role`"),

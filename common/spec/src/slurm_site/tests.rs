@@ -68,6 +68,7 @@ fn the_example_is_converted() {
             tenant vision {"ann", "bob"}
             an account's share and limits apply only to jobs in the account's queue, and a partition's limits only to jobs in the partition's queue
             the Gres type does not state the GPU's memory, so the fabric has 1 MiB, which matches no constraint (a100, h100)
+            users can raise their jobs' priority unless you set `rowen queue set --max-priority 50`
             QOS MaxTRESPerUser=cpu (gpu): only GPU limits per queue and per user are converted
             account MaxJobs (teaching)
             slurm.conf Epilog: define these as checks with `rowen health set`
@@ -120,7 +121,9 @@ fn unusual_syntax_is_accepted() {
             the GPU model is `unknown`, because Gres has no type (a)
             the Gres type does not state the GPU's memory, so the fabric has 1 MiB, which matches no constraint (2080ti, unknown)
             the MaxTRESPerUser of a default QOS applies to each queue separately (low)
+            the accounts' queues cannot use nodes that are only in restricted partitions (a, b, c)
             the limits of a partition's QOS were not imported, because no dump has its QOS line (All)
+            users can raise their jobs' priority unless you set `rowen queue set --max-priority 50`
             QOS MaxWall (low): limit the time of a queue's jobs with `rowen queue set --max-time`
             QOS Priority (low): jobs are ordered by guarantee, fair share, job priority and age
             account GrpTRES=cpu (all): only GPU limits per queue and per user are converted
@@ -144,26 +147,27 @@ fn partition_settings_follow_slurms_precedence() {
     check(
         &[("slurm.conf", conf), ("dump", dump)],
         &expect![[r#"
-        a - 1 1 0x [] open-partition,partition.node
-        plain --nodes partition.plain --default-cpus-per-gpu 2 --default-mem-per-gpu 900MiB --default-mem-per-cpu 100MiB
-        gpu --nodes partition.gpu --default-time 2m --default-mem-per-gpu 2048MiB --default-mem-per-cpu 100MiB --allow-accounts sub,top
-        cpu --nodes partition.cpu --max-time 10m --default-cpus-per-gpu 2 --default-mem-per-cpu 7MiB --deny-accounts sub,x
-        node --nodes partition.node --max-time 1d --default-cpus-per-gpu 2 --default-mem-per-node 500MiB
-        open --nodes partition.open --default-cpus-per-gpu 2 --default-mem-per-gpu 900MiB --default-mem-per-cpu 100MiB
-        default --parent open
-        accounts --nodes open-partition --default-cpus-per-gpu 2 --default-mem-per-gpu 900MiB --default-mem-per-cpu 100MiB
-        top --parent accounts --tenant top
-        sub --parent top --tenant sub
-        tenant sub {}
-        tenant top {}
-        an account's share and limits apply only to jobs in the account's queue, and a partition's limits only to jobs in the partition's queue
-        found no topology.conf next to slurm.conf, so the fabric has no switches
-        ignored DefMemPerCPU where DefMemPerNode is also set, as Slurm does (node)
-        ignored DenyAccounts where AllowAccounts is also set, as Slurm does (gpu)
-        ignored a DefaultTime that exceeds MaxTime, as Slurm does (cpu)
-        partition DefaultTime=0 (node): the queue also accepts jobs without a time limit
-        partition OverSubscribe=EXCLUSIVE (node): jobs share nodes unless they are submitted with --exclusive
-        slurm.conf SelectType=select/linear: jobs share nodes unless they are submitted with --exclusive"#]],
+            a - 1 1 0x [] open-partition,partition.node
+            plain --nodes partition.plain --default-cpus-per-gpu 2 --default-mem-per-gpu 900MiB --default-mem-per-cpu 100MiB
+            gpu --nodes partition.gpu --default-time 2m --default-mem-per-gpu 2048MiB --default-mem-per-cpu 100MiB --allow-accounts sub,top
+            cpu --nodes partition.cpu --max-time 10m --default-cpus-per-gpu 2 --default-mem-per-cpu 7MiB --deny-accounts sub,x
+            node --nodes partition.node --max-time 1d --default-cpus-per-gpu 2 --default-mem-per-node 500MiB
+            open --nodes partition.open --default-cpus-per-gpu 2 --default-mem-per-gpu 900MiB --default-mem-per-cpu 100MiB
+            default --parent open
+            accounts --nodes open-partition --default-cpus-per-gpu 2 --default-mem-per-gpu 900MiB --default-mem-per-cpu 100MiB
+            top --parent accounts --tenant top
+            sub --parent top --tenant sub
+            tenant sub {}
+            tenant top {}
+            an account's share and limits apply only to jobs in the account's queue, and a partition's limits only to jobs in the partition's queue
+            found no topology.conf next to slurm.conf, so the fabric has no switches
+            ignored DefMemPerCPU where DefMemPerNode is also set, as Slurm does (node)
+            ignored DenyAccounts where AllowAccounts is also set, as Slurm does (gpu)
+            ignored a DefaultTime that exceeds MaxTime, as Slurm does (cpu)
+            users can raise their jobs' priority unless you set `rowen queue set --max-priority 50`
+            partition DefaultTime=0 (node): the queue also accepts jobs without a time limit
+            partition OverSubscribe=EXCLUSIVE (node): jobs share nodes unless they are submitted with --exclusive
+            slurm.conf SelectType=select/linear: jobs share nodes unless they are submitted with --exclusive"#]],
     );
 }
 

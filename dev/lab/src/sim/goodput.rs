@@ -155,7 +155,8 @@ impl Setup {
             spec.workers /= replicas;
             spec = replicated(spec, replicas..=replicas);
         }
-        let run = world.submit_now(spec, 2 * faults.length_ms());
+        // The simulator subtracts the running time of every replica from the job's work.
+        let run = world.submit_now(spec, 2 * faults.length_ms() * u64::from(replicas.unwrap_or(1)));
         checked(&world)?;
 
         let mut draws = Draws::new(seed);
@@ -182,7 +183,11 @@ impl Setup {
         world.run_for(faults.length_ms());
         checked(&world)?;
         let cluster = world.cluster();
-        Ok(run.and_then(|id| cluster.goodput_of(cluster.jobs().get(id)?)).unwrap_or_default().sums)
+        let job = run.and_then(|id| cluster.jobs().get(id));
+        let mut members =
+            job.iter().flat_map(|job| job.members.iter()).flat_map(|one| one.all.values());
+        ensure!(members.all(|member| member.end.is_none()), "a replica ended before the trace did");
+        Ok(job.and_then(|job| cluster.goodput_of(job)).unwrap_or_default().sums)
     }
 }
 

@@ -34,7 +34,7 @@ use self::{
 pub use self::{
     demand::{Demand, DemandError, is_demand, read_demand},
     requests::{Requests, RequestsError, read_requests},
-    story::{Story, run_story},
+    story::{Story, elastic::run_story},
 };
 
 /// The GPU time in which one node fails: 419 did in 54 days of 16,384 GPUs (Llama 3, arXiv:2407.21783).

@@ -3,14 +3,11 @@
 //! Unlike fillers, they avoid the GPUs of backfill reservations. A replica that needs the GPUs of cheaper instances
 //! has no pending placement: each cycle withholds these GPUs from the later fillers until all of them are free.
 
-use std::{
-    cmp::Reverse,
-    collections::{BTreeMap, BTreeSet},
-};
+use std::{cmp::Reverse, collections::BTreeSet};
 
 use rowen_state::{AllocationId, Cluster, Decision, Job, ModelGpus, Place, ReplicaDecision};
 
-use super::Filling;
+use super::{Filling, waiting::Extras};
 use crate::{
     ask::Ask,
     grant::{Grant, Placement, put_on},
@@ -21,35 +18,6 @@ use crate::{
     },
     queues::Queues,
 };
-
-/// The extra replicas that have not been considered yet.
-pub(super) struct Extras<'a> {
-    /// By value, and then by the properties that decide which nodes the calendar leaves them: queue and grace period.
-    waiting: BTreeMap<(Reverse<u64>, &'a str, u64), Vec<&'a Job>>,
-    /// The cycle's usage, including the replicas that start.
-    queues: Queues<'a>,
-}
-
-impl<'a> Extras<'a> {
-    /// Returns `None` if no extra replica waits.
-    pub(super) fn new(ledger: &Ledger<'a>) -> Option<Self> {
-        let view = ledger.view;
-        let mut waiting: BTreeMap<_, Vec<_>> = BTreeMap::new();
-        let may_start =
-            |job: &&Job| !view.is_unsure_of(job.id) && job.pauses_until_ms(view.now_ms()).is_none();
-        for job in view.waiting_extras().filter(may_start) {
-            waiting
-                .entry((
-                    Reverse(view.replica_value_micros(&job.spec.queue)),
-                    job.spec.queue.as_str(),
-                    job.spec.notice_ms,
-                ))
-                .or_default()
-                .push(job);
-        }
-        (!waiting.is_empty()).then(|| Extras { waiting, queues: ledger.queues.clone() })
-    }
-}
 
 impl<'a> Filling<'_, 'a> {
     /// Considers the extra replicas whose value is higher than `value_micros`, or all that remain.

@@ -28,6 +28,9 @@ pub(crate) fn reserve<'a>(
 ) -> Option<Vec<(Booking, Claim)>> {
     let mut copy = Trial::new(ledger, Reuse::default());
     ledger.given.iter().for_each(|given| given.put_on(&mut copy.draft));
+    for victim in ledger.given.iter().flat_map(|given| &given.victims) {
+        copy.evict(ledger.view, *victim);
+    }
     copy.update_timeline(ledger);
     trial.reuse.bookings.iter().for_each(|booked| copy.book(ledger, booked.clone()));
     let domains = large_domains(&mut copy.draft, job.spec, job.spec.job_level(), Pool::Empty);

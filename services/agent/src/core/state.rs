@@ -162,7 +162,9 @@ impl Core {
     /// granted the node lease.
     pub fn may_enter(&self, key: &TaskKey, now: u64) -> bool {
         self.desired.as_ref().is_some_and(|desired| desired.tasks.contains_key(key))
-            && self.task(key).is_some_and(|task| task.phase == Phase::Running)
+            && self
+                .task(key)
+                .is_some_and(|task| matches!(task.phase, Phase::Running | Phase::Ready))
             && now < self.observed.lease_expires_ms
     }
 

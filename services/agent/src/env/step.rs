@@ -35,6 +35,17 @@ const OF_WORKER: [&str; 16] = [
     "SLURM_JOB_GPUS",
     "SLURM_JOB_UID",
 ];
+/// The variables that differ between the components of a heterogeneous job.
+const OF_COMPONENT: [&str; 8] = [
+    "SLURM_CPUS_PER_GPU",
+    "SLURM_CPUS_PER_TASK",
+    "SLURM_GPUS",
+    "SLURM_GPUS_PER_NODE",
+    "SLURM_GPUS_PER_TASK",
+    "SLURM_MEM_PER_CPU",
+    "SLURM_MEM_PER_GPU",
+    "SLURM_MEM_PER_NODE",
+];
 /// The variables that are the same in all tasks. A batch script does not receive them, and can set its own values.
 const OF_RENDEZVOUS: [&str; 8] = [
     "JAX_COORDINATOR_ADDRESS",
@@ -76,11 +87,30 @@ pub(crate) fn inherit(own: &Env, caller: Env) -> Env {
         env.extend(own.get(name).map(|value| (name.to_owned(), value.clone())));
     }
     use_own_files(&mut env, own);
+    use_own_component(&mut env, own);
     // Only the tasks of gangs and steps have this variable, and their rendezvous is not that of the new step.
     if env.contains_key("PET_NODE_RANK") {
         env.retain(|name, _| !OF_RENDEZVOUS.iter().chain(&OF_TASK).any(|stale| name == stale));
     }
     env
+}
+
+/// In a heterogeneous job, describes the resources of the worker's own component instead of the first one.
+fn use_own_component(env: &mut Env, own: &Env) {
+    let number = |name: &str| own.get(name)?.parse::<u32>().ok();
+    let Some(mut rank) = number("ROWEN_JOB_RANK") else { return };
+    let sizes = (0..).map_while(|group| number(&format!("SLURM_JOB_NUM_NODES_HET_GROUP_{group}")));
+    for (group, size) in sizes.enumerate() {
+        if rank < size {
+            for name in OF_COMPONENT {
+                env.remove(name);
+                let value = own.get(&format!("{name}_HET_GROUP_{group}"));
+                env.extend(value.map(|value| (name.to_owned(), value.clone())));
+            }
+            return;
+        }
+        rank -= size;
+    }
 }
 
 /// The environment of each task on a `worker` whose binding includes the step's. `lists` is the result of [`step_lists`].

@@ -97,7 +97,7 @@ fn inside_a_task(
     let job = view.jobs().get(job).ok_or("the job that sent this request has ended")?;
     let submitter = rowen_state::Principal::from(job.user.as_str());
     // The task knows the job by the tenant's own number, so its requests have to count as the tenant's.
-    let is_tenants = submitter.is_tenant() || job.own_id != job.id.0;
+    let is_tenants = submitter.is_tenant() || job.own_id != job.whole().0;
     let (name, scope) = match job.spec.tenant.as_str() {
         tenant if is_tenants => {
             (format!("tenant/{tenant}/job-{}", job.own_id), Scope::Tenant(tenant.to_owned()))

@@ -81,7 +81,17 @@ pub(crate) fn timing_from_proto(timing: v1::Timing) -> Timing {
 
 /// The numbers of waiting and of running jobs.
 pub(crate) fn job_counts(view: &Cluster) -> (u32, u32) {
-    view.jobs().values().fold((0, 0), |(waiting, running), job| {
-        (waiting + u32::from(job.state.waits()), running + u32::from(job.state.has_gpus()))
+    let states = view.jobs().values().filter_map(|job| counted_state(view, job));
+    states.fold((0, 0), |(waiting, running), state| {
+        (waiting + u32::from(state.waits()), running + u32::from(state.has_gpus()))
     })
+}
+
+/// The state in which a job counts. A job with roles counts once, and its replicas do not.
+pub(super) fn counted_state(
+    view: &Cluster,
+    job: &rowen_state::Job,
+) -> Option<rowen_state::JobState> {
+    let state = if job.spec.roles().is_some() { view.shown_state(job) } else { job.state };
+    (!job.spec.is_member()).then_some(state)
 }

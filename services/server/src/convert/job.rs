@@ -5,14 +5,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use rowen_api::v1;
 pub(super) use rowen_convert::{needed_level, rules_from_proto};
 use rowen_state::{
-    Cluster, Group, Job, JobRole, JobSpec, JobState, LabelRule, LabelTest, Packing, Probe, Roles,
-    Shape, Spread, Task, TaskCounts, TaskPhase, Words, gpu_ms,
+    Cluster, Group, Job, JobRole, JobSpec, LabelRule, LabelTest, Packing, Probe, Roles, Shape,
+    Spread, Task, TaskCounts, TaskPhase, Words, gpu_ms,
 };
 use rowen_topology::{Level, hostlist};
 
 use super::{
     control::{dependency_to_proto, signal_to_proto, usage_to_proto},
-    node_name, on_wire, ordinals, reason_to_proto, resources_to_proto, roles,
+    job_state_to_proto, node_name, on_wire, ordinals, reason_to_proto, resources_to_proto, roles,
 };
 
 fn job_spec_to_proto(cluster: &Cluster, spec: &JobSpec, words: Words<'_>) -> v1::JobSpec {
@@ -246,20 +246,6 @@ fn gpu_us(cluster: &Cluster, job: &Job) -> u128 {
     };
     let held = own.tasks.iter().filter(|task| !task.released);
     job.gpu_us + held.map(|task| own.task_us(task, cluster.now_ms())).sum::<u128>()
-}
-
-/// The state of a job as the protocol has it.
-pub fn job_state_to_proto(state: JobState) -> v1::JobState {
-    match state {
-        JobState::Queued => v1::JobState::Queued,
-        JobState::Holding => v1::JobState::Holding,
-        JobState::Starting => v1::JobState::Starting,
-        JobState::Running => v1::JobState::Running,
-        JobState::Stopping => v1::JobState::Stopping,
-        JobState::Completed => v1::JobState::Completed,
-        JobState::Failed => v1::JobState::Failed,
-        JobState::Cancelled => v1::JobState::Cancelled,
-    }
 }
 
 fn task_to_proto(cluster: &Cluster, rank: u32, task: &Task) -> v1::Task {

@@ -119,9 +119,11 @@ pub(crate) fn queues_to_proto(view: &Cluster) -> Vec<v1::Queue> {
     let mut counts: BTreeMap<&str, (u32, u32)> =
         queues.map(|queue| (queue.spec.name.as_str(), (0, 0))).collect();
     for job in view.jobs().values().filter(|job| !job.state.ended()) {
-        if let Some((waiting, running)) = counts.get_mut(job.spec.queue.as_str()) {
-            *waiting += u32::from(job.state.waits());
-            *running += u32::from(job.state.has_gpus());
+        if let Some((waiting, running)) = counts.get_mut(job.spec.queue.as_str())
+            && let Some(state) = super::cluster::counted_state(view, job)
+        {
+            *waiting += u32::from(state.waits());
+            *running += u32::from(state.has_gpus());
         }
     }
     view.queues()

@@ -238,7 +238,7 @@ impl Cluster {
 
     pub(crate) fn release_buyers_holds(&mut self, id: NodeId, outcome: &mut Outcome) {
         let is_leased = |job: &JobId| self.jobs.get(*job).is_some_and(|job| job.spec.is_leased());
-        let mut holders = self.nodes.get(id).expect("the caller looked it up").holders();
+        let mut holders = self.pending_on(id);
         holders.retain(is_leased);
         holders.into_iter().for_each(|job| self.release_hold(job, &Why::LeaseEnds(id), outcome));
     }

@@ -16,6 +16,10 @@ impl Cluster {
         let (min, max) = (spec.min as usize, spec.max as usize);
         let [completed, failed] = [JobState::Completed, JobState::Failed]
             .map(|state| members.ended(role, state) as usize);
+        let is_ready = self.may_launch(job, role);
+        // New replicas wait for the numbers of those that are being removed.
+        let may_add =
+            self.replicas_of(job, role).all(|row| row.stopping != Some(StopReason::Cancelled));
         // The last rows are the first to be converted or removed: those that wait, and then the highest numbers.
         let mut rows: Vec<&Job> = self
             .replicas_of(job, role)
@@ -46,6 +50,9 @@ impl Cluster {
         // A running extra replica becomes a required one only if the planner agrees: see `Cluster::promote`.
         while required.len() + completed < min {
             let member = extras.pop_if(|last| waits(self, last));
+            if member.is_none() && !may_add {
+                break;
+            }
             member.into_iter().for_each(|member| self.set_extra(member, false));
             required.push(member.unwrap_or_else(|| self.add_replica(id, role, false, outcome)));
             outcome.replan = Replan::All;
@@ -69,10 +76,11 @@ impl Cluster {
                 _ => self.stop_gang(member, StopReason::Cancelled, &why, outcome),
             }
         }
-        while extras.len() < wanted && completed == 0 {
+        // Extra replicas take no GPUs before they can be launched.
+        while extras.len() < wanted && completed == 0 && may_add && is_ready {
             extras.push(self.add_replica(id, role, true, outcome));
         }
-        for member in required.into_iter().chain(extras) {
+        for member in required.into_iter().chain(extras.into_iter().filter(|_| is_ready)) {
             self.enqueue_replica(member, outcome);
         }
     }
@@ -226,6 +234,25 @@ impl Cluster {
         (role.min, role.max) = (range.min, range.max);
         spec.take_size_from_roles();
         Ok(())
+    }
+
+    /// Rejects a larger minimum that exceeds a limit or the cluster. It would requeue a healthy job forever.
+    pub(in crate::apply) fn check_larger_minimum(
+        &self,
+        old: &JobSpec,
+        new: &JobSpec,
+    ) -> Result<(), FieldError> {
+        if new.gpus() <= old.gpus() {
+            return Ok(());
+        }
+        let queues = self.queue_line(&new.queue).into_iter();
+        let limits =
+            queues.flat_map(|queue| [queue.spec.quota.limit_gpus, queue.spec.user_limit_gpus]);
+        let all = self.nodes.values().map(|node| node.gpus.len() as u64).sum();
+        match new.gpus() <= limits.flatten().fold(all, u64::min) {
+            true => Ok(()),
+            false => Err(FieldError::invalid("replicas", Problem::Roles(RoleProblem::NeverFits))),
+        }
     }
 
     /// Releases the pending placements of a job whose settings change, because they were chosen for the old ones.

@@ -112,7 +112,8 @@ impl Words<'_> {
     }
 
     fn as_it_is(&self, job: &Job) -> Told {
-        let state = match job.state {
+        let state = if job.spec.roles().is_some() { self.view.shown_state(job) } else { job.state };
+        let state = match state {
             JobState::Queued => "waits",
             JobState::Holding => "has a pending placement",
             JobState::Starting => "is starting",
@@ -129,6 +130,7 @@ impl Words<'_> {
             )
         });
         let (name, more) = (self.own(job), self.next_attempt(job) + &self.spares(job) + &lease);
+        let more = more + &self.lagging_replica(job);
         self.stopped(job).with(|why| match why {
             "" => format!("{name} {state}{more}"),
             why => format!("{name} {state}: {why}{more}"),

@@ -128,6 +128,16 @@ fn thousandths(milli: u32) -> String {
 /// The first event in a job's history.
 pub(super) fn submitted(asks: Asks<'_>) -> Told {
     let Asks::Job(spec) = asks else { return say!("submitted", "submitted") };
+    if let Some(roles) = spec.roles() {
+        let (roles, gpus) = (roles.all.len() as u64, spec.gpus());
+        let (s, gpus_s) = (plural(roles), plural(gpus));
+        return say!(
+            "submitted",
+            "submitted: {roles} role{s} with {gpus} GPU{gpus_s}",
+            roles,
+            gpus
+        );
+    }
     let (workers, asked) = (spec.workers, &spec.resources);
     match asked.gpu_milli {
         Some(gpu_milli) => say!(

@@ -1,9 +1,37 @@
 //! The messages that concern roles and replicas.
 
 use super::{Asks, Field, Reader, Told, Words, say};
-use crate::{MAX_MEMBERS, MAX_ROLES, RoleProblem, RoleWhy, jobs::spec::MAX_WORKERS};
+use crate::{
+    Job, JobState, MAX_MEMBERS, MAX_ROLES, MembersPhase, RoleProblem, RoleWhy,
+    jobs::spec::MAX_WORKERS,
+};
 
 impl Words<'_> {
+    /// What a replica waits for, or the first required replica of a running job that waits for anything. May be empty.
+    pub(super) fn lagging_replica(&self, job: &Job) -> String {
+        let view = self.view;
+        let lag = |row: &Job| {
+            let (_, role) = view.role_of(row)?;
+            match row.allocation.and_then(|id| view.allocations().get(id)) {
+                Some(own) if own.stop.is_some() => None,
+                Some(own) if *own.service.is_deferred => {
+                    Some(format!("is launched when {} is ready", role.after.join(", ")))
+                }
+                _ if row.state == JobState::Running && !view.is_ready(row) => {
+                    Some("has not passed its readiness probe".to_owned())
+                }
+                None if row.id != job.id => Some(format!("waits: {}", self.reason(row).sentence)),
+                _ => None,
+            }
+        };
+        if job.phase() != Some(MembersPhase::Active) {
+            return lag(job).map_or(String::new(), |lag| format!("; it {lag}"));
+        }
+        let mut required = view.tasks_of(job.id).filter(|row| !row.spec.is_extra());
+        let first = required.find_map(|row| Some(format!("; {} {}", row.part_name()?, lag(row)?)));
+        first.unwrap_or_default()
+    }
+
     pub(super) fn role_why(&self, why: &RoleWhy, asks: Asks<'_>) -> Told {
         match why {
             RoleWhy::Member { role, replica, why } => {
@@ -28,14 +56,14 @@ impl Words<'_> {
             RoleWhy::Placed { at, members, victims: 0 } => {
                 say!(
                     "roles_fit",
-                    "all {members} required replicas fit in {domain}",
+                    "all {members} required replicas fit inside {domain}",
                     members = *members,
                     domain = self.domain(*at)
                 )
             }
             RoleWhy::Placed { at, members, victims } => say!(
                 "roles_fit_after_preemption",
-                "all {members} required replicas fit in {domain} once other workloads have stopped ({victims})",
+                "all {members} required replicas fit inside {domain} once other workloads have stopped ({victims})",
                 members = *members,
                 victims = *victims,
                 domain = self.domain(*at)
@@ -47,14 +75,14 @@ impl Words<'_> {
             RoleWhy::NotTogether { role, is_never: true } => {
                 say!(
                     "too_large",
-                    "can never start: role {role} does not fit beside the job's other replicas",
+                    "can never start: the required replicas of role {role} do not all fit, beside those of any other roles",
                     role
                 )
             }
             RoleWhy::NotTogether { role, is_never: false } => {
                 say!(
                     "roles_not_together",
-                    "role {role} does not fit beside the job's other replicas yet",
+                    "the required replicas of role {role} do not all fit yet, beside those of any other roles",
                     role
                 )
             }
@@ -129,6 +157,10 @@ pub(super) fn problem(problem: RoleProblem) -> (String, String) {
         RoleProblem::FixedReplicas => (
             "restarts with the whole job, so its replicas cannot change",
             "submit it with `restart: replica`",
+        ),
+        RoleProblem::NeverFits => (
+            "the minimum needs more GPUs than the cluster has or the queue allows",
+            "raise only the maximum, as in `train=2-8`",
         ),
         RoleProblem::OnlyWholeJob => (
             "names a replica, which can only be requeued or signaled on its own",

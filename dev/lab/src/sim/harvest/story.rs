@@ -4,7 +4,7 @@
 //! runs, gangs of all sizes use 30% to 50% of the fleet and finish before the next run starts. The remaining GPUs are
 //! used by fillers, or by a buyer that leases every whole node on offer. No nodes fail.
 
-mod elastic;
+pub(super) mod elastic;
 
 use rand_xoshiro::{
     SplitMix64,
@@ -80,8 +80,8 @@ enum Rest {
     Leases,
 }
 
-/// Plays it in all three ways.
-pub fn run_story(story: Story, progress: Progress<'_>) -> Report {
+/// Simulates the story in all three ways.
+fn compare_uses(story: Story, progress: Progress<'_>) -> ReportMaker {
     let mut played = Vec::new();
     let one =
         |at: u64| story.play([Rest::Leases, Rest::Idle, Rest::Fillers][at as usize], progress);
@@ -95,8 +95,7 @@ pub fn run_story(story: Story, progress: Progress<'_>) -> Report {
     let report = story.in_use(report, without, with);
     let report = story.sold(report, without, with);
     let report = story.leased(report, without, leased);
-    let report = elastic::compare(story, report);
-    report.plots(story.plots(without, with)).finish()
+    report.plots(story.plots(without, with))
 }
 
 impl Story {

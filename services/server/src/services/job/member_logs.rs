@@ -3,6 +3,7 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
+    future::ready,
     ops::RangeInclusive,
     sync::Arc,
     time::Duration,
@@ -111,7 +112,7 @@ impl Reader {
                         || (0..role.workers).any(|rank| self.wants(&job, member.first_rank + rank));
                     if attempts.contains(&attempt) && is_wanted() && busy.insert(index) {
                         *next = attempt + 1;
-                        let (name, stream) = self.open(&view, &job, member, attempt)?;
+                        let (name, stream) = self.open(&view, &job, role, member, attempt)?;
                         reads.push(async move { (index, forward(name, stream, lines).await) });
                     }
                 }
@@ -164,6 +165,7 @@ impl Reader {
         &self,
         view: &Cluster,
         job: &Job,
+        role: &JobRole,
         member: &Member,
         attempt: u32,
     ) -> Result<(String, Answers<v1::LogLine>), Status> {
@@ -181,7 +183,12 @@ impl Reader {
             },
         );
         let stream = crate::services::logs::read(&self.server, &self.principal, sources.collect())?;
-        Ok((row.part_name().unwrap_or_default(), stream))
+        // A replica that was stopped while it waited for another role has no log, which its agent reports as an error.
+        let never_ran = !role.after.is_empty() && row.running_ms.is_none();
+        let stream = stream.filter(move |line| {
+            ready(!(never_ran && line.as_ref().is_ok_and(|line| line.stream == "rowen")))
+        });
+        Ok((row.part_name().unwrap_or_default(), Box::pin(stream)))
     }
 }
 

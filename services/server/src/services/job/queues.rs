@@ -63,7 +63,8 @@ pub(super) fn describe(
         if let Some(own) = principal.tenant() {
             // A tenant must not learn the names of other tenants.
             policy.allow_accounts.retain(|account| account == own);
-            policy.deny_accounts = policies.rejected(own, None).map(|_| own.to_owned()).into_iter().collect();
+            policy.deny_accounts =
+                policies.rejected(own, None).map(|_| own.to_owned()).into_iter().collect();
         }
         v1::QueueNodes {
             classes: known.clone(),

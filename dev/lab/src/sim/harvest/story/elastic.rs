@@ -1,13 +1,17 @@
 //! Adds one training run to the first days of the story, once with a fixed size and once with extra replicas that are
 //! worth more than the fillers. Its speed is proportional to the number of replicas that have joined.
 
-use rowen_experiment::{ReportMaker, percentile, side_by_side};
+use rowen_experiment::{Report, ReportMaker, percentile, side_by_side};
 use rowen_state::{Command, JobSpec, JobState, QueueSpec};
 
 use super::{
-    DAY_MS, FREE_DAYS, HOUR_MS, MINUTE_MS, NODE_GPUS, NOTICE_MS, PRICES, Rest, Story, job,
+    DAY_MS, FREE_DAYS, HOUR_MS, MINUTE_MS, NODE_GPUS, NOTICE_MS, PRICES, Rest, Story, compare_uses,
+    job,
 };
-use crate::sim::jobs::{replicated, seconds, waits_ms};
+use crate::sim::{
+    Progress,
+    jobs::{replicated, seconds, waits_ms},
+};
 
 /// The run needs 4 replicas, each with this fraction of the fleet, and can use 32.
 const REPLICAS: (u32, u32) = (4, 32);
@@ -26,7 +30,12 @@ struct Played {
     failures: Vec<String>,
 }
 
-pub(super) fn compare(story: Story, report: ReportMaker) -> ReportMaker {
+/// Simulates the story, and then its first days with the additional run.
+pub fn run_story(story: Story, progress: Progress<'_>) -> Report {
+    compare(story, compare_uses(story, progress)).finish()
+}
+
+fn compare(story: Story, report: ReportMaker) -> ReportMaker {
     let mut played = Vec::new();
     side_by_side(
         0..2,
@@ -70,7 +79,9 @@ fn play(story: Story, most_replicas: u32) -> Played {
         notice_ms: NOTICE_MS,
         ..job(gpus)
     };
-    let mut run = world.submit_now(replicated(replica, REPLICAS.0..=most_replicas), 2 * WORK_MS);
+    // The loop below decides when the run ends, so the simulator receives more work than all replicas can do.
+    let work_ms = 2 * WORK_MS * u64::from(most_replicas);
+    let mut run = world.submit_now(replicated(replica, REPLICAS.0..=most_replicas), work_ms);
     let (mut served_gpu_ms, mut minutes, mut done_ms) = (vec![0], 0, 0);
     for end_ms in (MINUTE_MS..FREE_DAYS * DAY_MS).step_by(MINUTE_MS as usize) {
         world.advance_to(end_ms);

@@ -104,7 +104,8 @@ impl<'t> Layout<'t> {
                 // A line that ends in free text continues on the following lines that are not rows themselves.
                 while (parts.len() < self.header.len() || ends_with_text)
                     && free_text.iter().any(|column| *column < parts.len())
-                    && let Some((_, next)) = lines.next_if(|(_, next)| self.continues_row(parts.len(), next))
+                    && let Some((_, next)) =
+                        lines.next_if(|(_, next)| self.continues_row(parts.len(), next))
                 {
                     parts.extend(self.parts(next).into_iter().skip(1));
                 }
@@ -187,7 +188,8 @@ impl<'t> Layout<'t> {
         fits[width][surplus] = true;
         for column in (0..width).rev() {
             let (name, mut rest_fits) = (self.header[column], false);
-            let is_divisible = divisible.contains(&column) && !name.eq_ignore_ascii_case("NodeList");
+            let is_divisible =
+                divisible.contains(&column) && !name.eq_ignore_ascii_case("NodeList");
             for used in (0..=surplus).rev() {
                 rest_fits = fits[column + 1][used] || (is_divisible && rest_fits);
                 fits[column][used] = rest_fits && suits(name, parts[column + used]);
@@ -204,7 +206,8 @@ impl<'t> Layout<'t> {
 }
 
 fn is_id(cell: &str) -> bool {
-    cell.starts_with("JobID") || cell.split(['_', '.', '+']).next().and_then(values::count).is_some()
+    cell.starts_with("JobID")
+        || cell.split(['_', '.', '+']).next().and_then(values::count).is_some()
 }
 
 /// The text between the first two names of a header. All of `sacct`'s names start with a capital letter.

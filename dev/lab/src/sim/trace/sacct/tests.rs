@@ -66,7 +66,9 @@ fn cells_can_contain_the_delimiter_and_line_breaks() {
         }
     }
     // As in `sacct -o ALL`, free text precedes the ID and ends the row.
-    let line = |id: u32, choice: &str| format!("{choice}|gres/gpu=1|{id}|5|1772438400|-C {choice}|/home\n");
+    let line = |id: u32, choice: &str| {
+        format!("{choice}|gres/gpu=1|{id}|5|1772438400|-C {choice}|/home\n")
+    };
     let rows = [line(1, "a"), line(2, "a|b"), line(3, "a|b|c")].concat();
     let text = format!("Constraints|AllocTRES|JobID|ElapsedRaw|Submit|SubmitLine|WorkDir\n{rows}");
     check(&text, &[("1", 1, 0, 5), ("2", 1, 0, 5), ("3", 1, 0, 5)], [0; 4]);
