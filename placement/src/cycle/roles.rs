@@ -1,5 +1,7 @@
 //! The part of a planning cycle that handles jobs with roles and their replicas.
 
+use std::collections::BTreeSet;
+
 use rowen_state::{Decision, End, Job, JobId, ReplicaDecision, RoleWhy, Start, Why};
 
 use super::{Cycle, Placed, Verdict};
@@ -132,8 +134,16 @@ impl Cycle<'_> {
         if !view.has_running_extras() || view.queues().is_empty() {
             return;
         }
+        // A replica that this plan promotes has been counted again as a required one.
+        let promoted: BTreeSet<JobId> = (self.decisions.list.iter())
+            .filter_map(|decision| match decision {
+                Decision::Replica(ReplicaDecision::Promote { extra, .. }) => Some(*extra),
+                _ => None,
+            })
+            .collect();
         let is_leaving = |row: &&Job| {
             row.stopping.is_some()
+                || promoted.contains(&row.id)
                 || row.allocation.is_some_and(|own| self.ledger.evicted.contains(own))
         };
         let (stopping, staying): (Vec<_>, Vec<_>) =
