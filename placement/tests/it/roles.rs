@@ -221,6 +221,17 @@ fn extra_replicas_yield_to_any_job_and_return() {
 }
 
 #[test]
+fn a_role_without_gpus_shrinks_without_ending_its_job() {
+    let mut world = World::with_ports("block a: n[1-4] x8");
+    let id = world.submit(job([role("a", 1, 8), replicas(3, 3, 0)]));
+    world.after(0);
+    assert_eq!(world.cluster.tasks_of(id).count(), 4);
+    world.set_replicas(id, 1, 1);
+    world.after(HOUR_MS);
+    assert_eq!((world.shown(id), world.cluster.tasks_of(id).count()), (JobState::Running, 2));
+}
+
+#[test]
 fn extra_replicas_compete_with_fillers_by_value() {
     let mut world = World::with_ports("block a: n[1-3] x8");
     world.deploy(FillerSpec { value_micros: 3_000_000, ..filler("chat", 8, 3) });

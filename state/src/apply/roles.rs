@@ -268,12 +268,16 @@ impl Cluster {
     /// Records that a member has finished. If a required member fails or is canceled, so does its job.
     pub(super) fn count_member(&mut self, member: &Job) {
         let Some(task) = member.task_of else { return };
+        // A replica without GPUs does not become an extra one before a smaller range removes it.
+        let is_removed = member.state == JobState::Cancelled
+            && member.spec.resources.is_cpu_only()
+            && self.role_of(member).is_some_and(|(_, role)| role.restarts_alone);
         let why = self.about_member(member, member.reason.cause());
         let job = self.jobs.get_mut(task.array).expect("a job outlives its members");
         let members = job.members.as_mut().expect("the job has roles");
         members.all.get_mut(&task.index).expect("each member is listed").end = Some(member.state);
         if member.state != JobState::Completed
-            && !member.spec.is_extra()
+            && !(member.spec.is_extra() || is_removed)
             && members.ending.is_none()
         {
             members.ending = Some((member.state, why));
