@@ -179,7 +179,11 @@ fn nothing_acknowledged_is_lost(world: &mut World, findings: &mut Vec<Finding>) 
                     continue;
                 }
                 let job = job_of(answer).and_then(|id| cluster.jobs().get(id));
-                if spec.validate().is_err() && answer.is_err() {
+                let awaits_replica = spec.control.after.iter().any(|one| {
+                    let parent = cluster.jobs().get(one.parent.job);
+                    one.parent.index.is_some() && parent.is_some_and(|job| job.members.is_some())
+                });
+                if (spec.validate().is_err() || awaits_replica) && answer.is_err() {
                     continue;
                 }
                 if job.is_none_or(|job| job.spec.name != spec.name) {

@@ -154,8 +154,12 @@ impl Course<'_> {
 
     fn changed(&self, command: &Command) -> Option<&'static str> {
         if let Command::CancelJob(id) = command {
+            // A waiting member is hidden from the planner, and ends with the last one that stops.
+            let is_active = |task: &Job| {
+                task.state != JobState::Stopping && !(task.spec.is_member() && task.blocked)
+            };
             return first([(
-                self.after.tasks_of(*id).any(|task| task.state != JobState::Stopping),
+                self.after.tasks_of(*id).any(is_active),
                 "its tasks are still active",
             )]);
         }

@@ -98,6 +98,12 @@ impl Dependency {
 impl Cluster {
     /// Checks that the parents of a new job are known, and have the tasks that it waits for.
     pub(crate) fn check_parents(&self, spec: &JobSpec) -> Result<(), Refusal> {
+        let has_roles = |id| self.jobs.get(id).is_some_and(|job| job.members.is_some());
+        let mut parents = spec.control.after.iter().map(|one| &one.parent);
+        if parents.any(|parent| parent.index.is_some() && has_roles(parent.job)) {
+            let problem = crate::Problem::Roles(crate::RoleProblem::OnlyWholeJob);
+            Err(crate::FieldError::invalid("after", problem))?;
+        }
         for one in &spec.control.after {
             if one.ended.is_none()
                 && self.jobs.get(one.parent.job).is_none_or(|job| job.task_of.is_some())
