@@ -129,7 +129,7 @@ impl<'a> Timeline<'a> {
         }
         let holds = |domain: &DomainId| ready.holds(draft, *domain, workers, first_ms);
         let domain = ask.levels().find_map(|level| domains(draft.index(), level).find(holds))?;
-        self.booking(draft, ask, domain, first_ms)
+        Some(self.booking(draft, ask, domain, first_ms))
     }
 
     /// The nodes that come closest to fitting a gang whose start time is unknown. They are in one domain that is large
@@ -216,14 +216,8 @@ impl<'a> Timeline<'a> {
         }
     }
 
-    /// Books the first nodes of a domain that have room by then. `None` if one of them has no GPU left to book.
-    fn booking(
-        &self,
-        draft: &Overlay<'_>,
-        ask: &Ask,
-        domain: DomainId,
-        start_ms: u64,
-    ) -> Option<Booking> {
+    /// Books the first nodes of a domain that have room by then.
+    fn booking(&self, draft: &Overlay<'_>, ask: &Ask, domain: DomainId, start_ms: u64) -> Booking {
         let ready = &self.ready[&ask.claim];
         let mut missing = ask.workers as usize;
         let (mut on, mut after) = (Vec::new(), None);
@@ -233,7 +227,8 @@ impl<'a> Timeline<'a> {
                 continue;
             }
             let prospect = self.prospect(draft, pos);
-            let grant = kept(&ask.claim, pos, prospect.gpus_at(start_ms), here as u32)?;
+            let grant = kept(&ask.claim, pos, prospect.gpus_at(start_ms), here as u32);
+            let grant = grant.expect("enough workers are ready by then");
             after = after.or_else(|| prospect.ends_at(start_ms, grant.gpus));
             on.push(grant);
             missing -= here;
@@ -242,7 +237,7 @@ impl<'a> Timeline<'a> {
             }
         }
         self.keep_near(draft, &ask.claim, start_ms, &mut on);
-        Some(Booking { start_ms, after, on: on.into() })
+        Booking { start_ms, after, on: on.into() }
     }
 
     /// Updates the times at which each node can run workers of a claim.

@@ -221,6 +221,13 @@ impl DraftNode {
 
     /// Sets aside GPUs for a booking, with the cores and memory that are not released in time.
     pub(crate) fn book(&mut self, gpus: GpuMask, cpus: i64, memory_mib: i64) {
+        // A gang can still preempt an occupant for its other GPUs. The booking counts on its cores and memory.
+        for occupant in self.occupants.iter_mut().filter(|one| one.fate == Fate::Evictable) {
+            let others = occupant.gpus.without(gpus);
+            if !others.is_empty() && others != occupant.gpus {
+                (occupant.gpus, occupant.cpus, occupant.memory_mib) = (others, 0, 0);
+            }
+        }
         self.promise(gpus);
         self.host = self.host.plus(-cpus, -memory_mib);
     }

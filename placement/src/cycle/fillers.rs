@@ -47,6 +47,8 @@ impl<'a> Cycle<'a> {
         }
         let mut draft = Draft::new(self.ledger.view);
         self.ledger.given.iter().for_each(|given| given.put_on(&mut draft));
+        // An extra replica that is over a limit is the victim of no grant.
+        self.ledger.evicted.preempted.iter().for_each(|victim| draft.evict(*victim));
         Some(draft)
     }
 }

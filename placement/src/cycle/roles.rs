@@ -159,6 +159,7 @@ impl Cycle<'_> {
                 self.decisions
                     .list
                     .push(Decision::Replica(ReplicaDecision::OverLimit { extra: row.id }));
+                self.record_victims(row.allocation.as_slice());
             }
         }
     }

@@ -45,6 +45,21 @@ fn random_workloads_with_roles_follow_the_rules() {
     });
 }
 
+/// In these workloads, a plan preempts a job that has waiting extra replicas, preempts a replica both for a limit and for
+/// a filler, or reserves some of the GPUs of an extra replica.
+#[test]
+fn rare_conflicts_with_extra_replicas_follow_the_rules() {
+    for seed in [387, 564, 831, 1500] {
+        let mut checker = Checker::default();
+        roles::run(seed, &mut checker);
+        assert!(
+            checker.report.violations.is_empty(),
+            "seed {seed}: {:?}",
+            checker.report.violations
+        );
+    }
+}
+
 /// Fails if a workload violates a rule, or if a full sample never checks one of `expected`.
 #[expect(clippy::print_stdout, reason = "the counts are the report of a test")]
 fn check(expected: impl Iterator<Item = &'static str>, run: impl Fn(u64) -> Checker) {

@@ -1,6 +1,9 @@
 //! Orders the extra replicas that wait for idle GPUs.
 
-use std::{cmp::Reverse, collections::BTreeMap};
+use std::{
+    cmp::Reverse,
+    collections::{BTreeMap, BTreeSet},
+};
 
 use rowen_state::Job;
 
@@ -19,8 +22,16 @@ impl<'a> Extras<'a> {
     pub(super) fn new(ledger: &Ledger<'a>) -> Option<Self> {
         let view = ledger.view;
         let mut waiting: BTreeMap<_, Vec<_>> = BTreeMap::new();
-        let may_start =
-            |job: &&Job| !view.is_unsure_of(job.id) && job.pauses_until_ms(view.now_ms()).is_none();
+        // Preempting a required replica can stop its whole job.
+        let victims = ledger.evicted.iter().filter_map(|id| view.allocations().get(id));
+        let required = victims.filter(|one| !one.resources.is_extra());
+        let preempted: BTreeSet<_> =
+            required.filter_map(|one| Some(view.job_of_gang(one)?.0.id)).collect();
+        let may_start = |job: &&Job| {
+            !view.is_unsure_of(job.id)
+                && job.pauses_until_ms(view.now_ms()).is_none()
+                && !preempted.contains(&job.turn())
+        };
         for job in view.waiting_extras().filter(may_start) {
             waiting
                 .entry((
