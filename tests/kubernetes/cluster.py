@@ -16,8 +16,9 @@ import tarfile
 from contextlib import contextmanager, suppress
 from pathlib import Path
 
-from api import PORT, Api, condition, resource
 from programs import Program, run, wait
+
+from api import PORT, Api, condition, resource
 
 NODE, NODE_IP = "n1", "10.88.0.1"
 BUSYBOX = "localhost/busybox:test"

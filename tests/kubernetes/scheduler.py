@@ -1,0 +1,102 @@
+"""Runs Rowen outside Kubernetes: replicas, an agent with simulated GPUs, and rowen-kube."""
+
+import json
+import os
+import socket
+from contextlib import closing
+from http.client import HTTPConnection
+
+import yaml
+from cluster import CDI_DIR, CRI_SOCKET, KUBELET_DIR, NODE
+from manifests import DRA, DRIVER, GPU
+from programs import Program, run, wait
+
+from api import resource
+
+ROWEN, ROWEN_KUBE = os.environ["ROWEN"], os.environ["ROWEN_KUBE"]
+LEASE = resource("coordination.k8s.io/v1", "Lease", "rowen-kube", "default")
+
+
+class Rowen:
+    def __init__(self, kubernetes, replicas=1, timing=""):
+        self.kubernetes, self.directory = kubernetes, kubernetes.directory
+        self.addresses = [f"127.0.0.1:{22001 + number}" for number in range(replicas)]
+        self.env = {"PATH": os.environ["PATH"], "HOME": str(self.directory), "ROWEN_ADDR": ",".join(self.addresses)}
+        self.replicas = {address: self.start_replica(address, timing) for address in self.addresses}
+        self.agent = self.kube = None
+        self.run("slurm", "install", self.directory / "slurm")
+        spec = {"extendedResourceName": GPU, "selectors": [{"cel": {"expression": f'device.driver == "{DRIVER}"'}}]}
+        kubernetes.api.create(resource(DRA, "DeviceClass", DRIVER, spec=spec))
+
+    def start_replica(self, address, timing):
+        name = f"replica-{self.addresses.index(address)}"
+        text = f'data = "{self.directory / name}"\nlisten = "{address}"\n[timing]\n{timing}\n'
+        config = self.kubernetes.write(f"{name}.toml", text)
+        first = self.addresses[0]
+        self.run("cluster", *(["init"] if address == first else ["join", "--peer", first]), "--config", config)
+        words = [ROWEN, "serve", "--config", config]
+        return Program(self.directory, name, words, self.env, lambda: is_listening(address)).start()
+
+    def set_fabric(self, racks):
+        """Each rack is a host list."""
+        hardware = {"gpu": {"model": "H100", "count": 8, "memory_mib": 81920}, "cpus": 64, "memory_mib": 524288}
+        fabric = {
+            "site": "lab",
+            "spines": "spine",
+            "leafs": [{"names": f"leaf{number}", "spines": "spine"} for number in range(len(racks))],
+            "nodes": [
+                {"names": names, "rack": f"r{n}", "leafs": f"leaf{n}"} | hardware for n, names in enumerate(racks)
+            ],
+        }
+        self.run("fabric", "set", self.kubernetes.write("fabric.yaml", fabric))
+
+    def start_agent(self):
+        self.set_fabric([NODE])
+        words = [ROWEN, "agent", "--server", self.env["ROWEN_ADDR"], "--node", NODE, "--addr", "127.0.0.1"]
+        words += ["--dir", self.directory / "agent", "--simulate-gpus", 8, "--no-cgroup"]
+        words += ["--kubelet-dir", KUBELET_DIR, "--cri-socket", CRI_SOCKET, "--cdi-dir", CDI_DIR]
+        self.agent = Program(self.directory, "agent", words, self.env, lambda: self.node()["state"] == "up").start()
+
+    def start_kube(self, config):
+        words = [ROWEN_KUBE, "--config", self.kubernetes.write("kube.yaml", yaml.safe_dump(config))]
+        words += ["--addr", self.env["ROWEN_ADDR"], "--lease-namespace", "default"]
+        env = self.env | {"KUBECONFIG": str(self.kubernetes.kubeconfig("rowen-kube"))}
+        self.kube = Program(self.directory, "rowen-kube", words, env, lambda: self.kubernetes.api.get(LEASE)).start()
+
+    def run(self, *words):
+        return run(ROWEN, *words, env=self.env)
+
+    def json(self, *words):
+        return json.loads(self.run("-o", "json", *words))
+
+    def get(self, path):
+        """Reads the REST API, which is cheap enough to poll."""
+        with closing(HTTPConnection(self.addresses[0], timeout=60)) as connection:
+            connection.request("GET", f"/v1/{path}")
+            response = connection.getresponse()
+            body = json.load(response)
+        assert response.status == 200, body
+        return body
+
+    def node(self):
+        return self.get(f"nodes/{NODE}")
+
+    def idle_gpus(self):
+        return sum(gpu["state"] == "idle" for gpu in self.node()["gpus"])
+
+    def jobs(self):
+        """Returns the waiting and running jobs."""
+        return self.get("jobs")["jobs"]
+
+    def fillers(self):
+        return self.get("fillers")["fillers"]
+
+    def leader(self):
+        leaders = lambda: [replica["addr"] for replica in self.json("status")["replicas"] if replica["leader"]]
+        return self.replicas[wait("a leader", leaders)[0]]
+
+
+def is_listening(address):
+    host, port = address.split(":")
+    with socket.socket() as probe:
+        return probe.connect_ex((host, int(port))) == 0
