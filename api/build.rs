@@ -21,9 +21,14 @@ const FILES: &[&str] = &[
     "rowen/v1/join.proto",
     "rowen/v1/market.proto",
     "rowen/v1/model.proto",
+    "rowen/v1/pod.proto",
     "rowen/v1/queue.proto",
     "rowen/v1/session.proto",
 ];
+
+/// The interfaces of the kubelet and the container runtime. Each is a package of its own.
+const KUBERNETES: &[&str] =
+    &["kubernetes/cri.proto", "kubernetes/dra.proto", "kubernetes/registration.proto"];
 
 /// The messages that users see as JSON. They and the messages that they contain derive `JsonSchema`, so their comments
 /// become API documentation.
@@ -61,14 +66,15 @@ const PUBLIC: &[&str] = &[
 
 fn main() -> Result<(), Box<dyn Error>> {
     println!("cargo:rerun-if-changed=proto");
+    for file in KUBERNETES {
+        generator().compile_fds(protox::compile([file], ["proto"])?)?;
+    }
     let descriptors = protox::compile(FILES, ["proto"])?;
     let out = PathBuf::from(env::var("OUT_DIR")?);
     // Reflection and the test that enumerates every RPC read this file.
     fs::write(out.join("descriptors.bin"), prost::Message::encode_to_vec(&descriptors))?;
-    let mut builder = prost_build::Config::new();
+    let mut builder = generator();
     builder
-        .service_generator(Box::new(codegen::Generator::default()))
-        .btree_map(["."])
         .type_attribute(".", "#[derive(serde::Serialize)] #[serde(rename_all = \"snake_case\")]");
 
     let messages = descriptors.file.iter().flat_map(|file| &file.message_type);
@@ -87,4 +93,10 @@ fn main() -> Result<(), Box<dyn Error>> {
     }
     builder.compile_fds(descriptors)?;
     Ok(())
+}
+
+fn generator() -> prost_build::Config {
+    let mut config = prost_build::Config::new();
+    config.service_generator(Box::new(codegen::Generator::default())).btree_map(["."]);
+    config
 }

@@ -189,7 +189,7 @@ fn path(service: &Service, method: &Method) -> String {
     format!("/{}.{}/{}", service.package, service.proto_name, method.proto_name)
 }
 
-/// Every service has a name of the form `JobService`.
+/// For example, `job_service` for `JobService`.
 fn module(service: &Service) -> String {
     service.name.replace("Service", "_Service").to_lowercase()
 }

@@ -5,6 +5,7 @@
 
 pub mod host_list;
 mod job;
+pub mod kubernetes;
 mod rpc;
 
 pub use rpc::{Reply, Transport};

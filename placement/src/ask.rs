@@ -7,8 +7,8 @@ use std::collections::BTreeMap;
 
 use rowen_planted::{Bug, planted};
 use rowen_state::{
-    FillerSpec, Group, Job, JobId, JobSpec, LabelRule, LabelTest, NodeFilter, Packing, Resources,
-    Retry, Risk, Spread,
+    Cluster, FillerSpec, Group, Job, JobId, JobSpec, LabelRule, LabelTest, NodeFilter, Packing,
+    Resources, Retry, Risk, Spread,
 };
 use rowen_topology::{FlatIndex, Level, ModelId, NodePos};
 
@@ -299,9 +299,9 @@ struct Filter {
 
 impl Catalog {
     /// A job's request. While `waits` is set, the preferred level counts as required.
-    pub(crate) fn ask(&mut self, spec: &JobSpec, waits: bool, index: &FlatIndex) -> Ask {
+    pub(crate) fn ask(&mut self, spec: &JobSpec, waits: bool, view: &Cluster) -> Ask {
         let mut ask = Ask {
-            claim: Claim::new(&spec.resources, index),
+            claim: Claim::new(&spec.resources, view.index()),
             workers: spec.workers,
             least: spec.workers,
             required: spec.required.unwrap_or(Level::Site),
@@ -328,19 +328,19 @@ impl Catalog {
         }
         ask.claim.exclusive = shape.nodes.exclusive;
         let NodeFilter { labels, preferred, .. } = &shape.nodes;
-        ask.claim.filter = self.filter(&shape.nodes, labels.clone(), index);
+        ask.claim.filter = self.filter(&shape.nodes, labels.clone(), view);
         if !preferred.is_empty() {
-            ask.prefers = self.filter(&shape.nodes, [&labels[..], preferred].concat(), index);
+            ask.prefers = self.filter(&shape.nodes, [&labels[..], preferred].concat(), view);
         }
         ask
     }
 
     /// The claim of one filler instance.
-    pub(crate) fn claim(&mut self, spec: &FillerSpec, index: &FlatIndex) -> Claim {
+    pub(crate) fn claim(&mut self, spec: &FillerSpec, view: &Cluster) -> Claim {
         let labels =
             if planted(Bug::LabelsIgnored) { Vec::new() } else { spec.serving.labels.clone() };
-        let filter = self.filter(&NodeFilter::default(), labels, index);
-        Claim { filter, ..Claim::new(&spec.resources, index) }
+        let filter = self.filter(&spec.serving.node_filter(), labels, view);
+        Claim { filter, ..Claim::new(&spec.resources, view.index()) }
     }
 
     fn form(&mut self, form: Form) -> u32 {
@@ -356,14 +356,15 @@ impl Catalog {
         id
     }
 
-    fn filter(&mut self, nodes: &NodeFilter, labels: Vec<LabelRule>, index: &FlatIndex) -> u32 {
+    fn filter(&mut self, nodes: &NodeFilter, labels: Vec<LabelRule>, view: &Cluster) -> u32 {
         let is_confined = nodes.within.as_ref().is_some_and(|domain| {
-            index.domains(domain.level).iter().any(|other| other.name != domain.name)
+            view.index().domains(domain.level).iter().any(|other| other.name != domain.name)
         });
         if nodes.gpu_models.is_empty()
             && labels.is_empty()
             && nodes.names().next().is_none()
             && !is_confined
+            && nodes.pod_class.is_none()
         {
             return 0;
         }
@@ -371,7 +372,7 @@ impl Catalog {
         if let Some(id) = self.filters.get(&asked) {
             return *id;
         }
-        self.filter_at.push(Filter { admits: admitted(&asked, index) });
+        self.filter_at.push(Filter { admits: admitted(&asked, view) });
         let id = self.filter_at.len() as u32;
         self.filters.insert(asked, id);
         id
@@ -396,8 +397,8 @@ impl Catalog {
 }
 
 /// Whether each node's name, GPU model and labels satisfy a filter, by position.
-fn admitted(asked: &NodeFilter, index: &FlatIndex) -> Vec<bool> {
-    let models = &asked.gpu_models;
+fn admitted(asked: &NodeFilter, view: &Cluster) -> Vec<bool> {
+    let (models, index) = (&asked.gpu_models, view.index());
     let wanted: Vec<bool> = (0..index.model_count())
         .map(|model| {
             models.is_empty() || models.iter().any(|m| m == index.model_name(ModelId(model)))
@@ -413,6 +414,11 @@ fn admitted(asked: &NodeFilter, index: &FlatIndex) -> Vec<bool> {
         (0..)
             .zip(&mut admits)
             .for_each(|(pos, admits)| *admits &= domain.contains(index, NodePos(pos)));
+    }
+    if let Some(class) = &*asked.pod_class {
+        for (admits, node) in admits.iter_mut().zip(view.rooms().pod_nodes().iter()) {
+            *admits &= node.as_ref().is_some_and(|node| node.classes.contains(class));
+        }
     }
     for rule in &asked.labels {
         let (values, inside): (&[String], bool) = match &rule.test {

@@ -31,6 +31,7 @@ mod nodes;
 mod old_rollout;
 mod places;
 mod plans;
+mod pods;
 mod probes;
 mod queues;
 mod replicas;
@@ -199,6 +200,7 @@ impl Cluster {
             Command::Step(command) => self.step_command(command, outcome),
             Command::Hang(allocation, stage) => self.hang(*allocation, *stage, outcome),
             Command::EndsTold(number) => self.ends_told(*number),
+            Command::Pods(command) => self.pod_command(command, &entry.principal, outcome),
             Command::MailSent(number) => self.mail_sent(*number),
             Command::DeployFiller(spec) => self.deploy_filler(spec, &entry.principal, outcome),
             Command::ChangeFiller { filler, edit } => {

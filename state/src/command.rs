@@ -234,6 +234,8 @@ pub enum Command {
     SubmitJobs(Vec<Submission>),
     /// The leader has sent all mail up to this number.
     MailSent(u64),
+    /// Manages the pods of jobs and fillers.
+    Pods(crate::PodCommand),
 }
 
 /// One job of [`Command::SubmitJobs`].
@@ -285,6 +287,9 @@ impl Command {
     /// The newest feature that the command needs, if any. Newer features must come first in the match.
     fn needs(&self) -> Option<Feature> {
         Some(match self {
+            Command::Pods(_) => Feature::Pods,
+            Command::SubmitJob(spec) if spec.run.pods.is_some() => Feature::Pods,
+            Command::DeployFiller(spec) if spec.serving.pods.is_some() => Feature::Pods,
             Command::Nodes(_) => Feature::NodeBatches,
             Command::Step(crate::StepCommand::EndMeasured(..)) => Feature::StepUsage,
             Command::Report(tasks) | Command::NodeUp(NodeReport { tasks, .. })

@@ -220,6 +220,7 @@ fn from_agent(message: ToLeader, machine: MachineAt, gpus: u32, node: String) ->
                 ..v1::Gpu::default()
             };
             agent_message::Kind::Hello(v1::Hello {
+                runs_pods: false,
                 remembers_replicas: false,
                 protocol: rowen_api::AGENT_PROTOCOL,
                 node,

@@ -94,6 +94,11 @@ calls! {
         join_replica(JoinReplicaRequest) -> JoinReplicaResponse;
         renew_certificate(RenewCertificateRequest) -> RenewCertificateResponse;
     }
+    pods {
+        get_pod_state(GetPodStateRequest) -> PodState;
+        await_change(AwaitChangeRequest) -> AwaitChangeResponse;
+        change_pods(ChangePodsRequest, request) -> ChangePodsResponse;
+    }
     queues {
         set_queue(SetQueueRequest, request) -> SetQueueResponse;
         list_queues(ListQueuesRequest) -> ListQueuesResponse;

@@ -13,6 +13,7 @@ use rowen_api::v1::join_service_client::JoinServiceClient;
 use rowen_api::v1::market_service_client::MarketServiceClient;
 use rowen_api::v1::model_service_client::ModelServiceClient;
 use rowen_api::v1::node_service_client::NodeServiceClient;
+use rowen_api::v1::pod_service_client::PodServiceClient;
 use rowen_api::v1::queue_service_client::QueueServiceClient;
 use rowen_api::v1::session_service_client::SessionServiceClient;
 use rowen_api::v1::{ListJobsRequest, ListJobsResponse};
@@ -61,6 +62,11 @@ pub(crate) fn dry_runs(channel: Channel) -> DryRunServiceClient {
 /// Fillers.
 pub fn fillers(channel: Channel) -> FillerServiceClient {
     FillerServiceClient::new(channel).max_decoding_message_size(MAX_ANSWER_BYTES)
+}
+
+/// Kubernetes pods.
+pub(crate) fn pods(channel: Channel) -> PodServiceClient {
+    PodServiceClient::new(channel).max_decoding_message_size(MAX_ANSWER_BYTES)
 }
 
 /// Queues.

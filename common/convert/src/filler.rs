@@ -37,6 +37,8 @@ pub fn filler_spec_from_proto(spec: v1::FillerSpec) -> Result<FillerSpec, FieldE
             working_dir_is_default: Since(spec.working_dir_is_default),
             restarted: Since(0),
             signals_main_only: Since(spec.signals_main_only),
+            pods: Since(None),
+            pod_class: Since(None),
         }),
         name: spec.name,
         tenant: or_default(spec.tenant, "default"),

@@ -134,7 +134,7 @@ impl<'a> Overlay<'a> {
     /// A job's request. `waits` means that its locality wait, if any, has not ended.
     pub(crate) fn ask(&mut self, spec: &JobSpec, waits: bool) -> Ask {
         let waits = waits && spec.shape.locality_wait_ms.is_some();
-        let mut ask = self.catalog.ask(spec, waits, self.view.index());
+        let mut ask = self.catalog.ask(spec, waits, self.view);
         let bound = ask.workers > 1 && (spec.required.is_some() || waits);
         if bound && !self.view.impaired().is_empty() {
             ask.claim.way = Some(MinBandwidth::required(ask.required));
@@ -145,7 +145,7 @@ impl<'a> Overlay<'a> {
 
     /// The claim of one filler instance.
     pub(crate) fn claim_of(&mut self, spec: &rowen_state::FillerSpec) -> Claim {
-        self.catalog.claim(spec, self.view.index())
+        self.catalog.claim(spec, self.view)
     }
 
     /// The nodes that gangs use last.

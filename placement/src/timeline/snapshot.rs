@@ -53,6 +53,7 @@ impl Snapshot {
         let is_comparable = Arc::ptr_eq(&self.fabric, &old.fabric)
             && self.impaired == old.impaired
             && self.risks == old.risks
+            && Arc::ptr_eq(self.rooms.pod_nodes(), old.rooms.pod_nodes())
             && machines == old_machines;
         let positions = (0..machines.len() as u32).map(NodePos);
         is_comparable.then(|| positions.filter_map(|pos| self.change(old, pos)).collect())

@@ -27,6 +27,7 @@ mod month;
 mod moves;
 mod order;
 mod plans;
+mod pods;
 mod properties;
 mod queues;
 mod restore_bills;

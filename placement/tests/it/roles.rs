@@ -11,7 +11,7 @@ use crate::world::{World, filler, gang};
 
 const HOUR_MS: u64 = 3_600_000;
 
-fn role(name: &str, workers: u32, gpus: u32) -> JobRole {
+pub(crate) fn role(name: &str, workers: u32, gpus: u32) -> JobRole {
     let resources = Resources { gpus, ..Resources::default() };
     JobRole {
         name: name.into(),
@@ -29,7 +29,7 @@ fn replicas(min: u32, max: u32, gpus: u32) -> JobRole {
     JobRole { min, max, restarts_alone: true, restarts: 2, ..role("train", 1, gpus) }
 }
 
-fn job(all: impl IntoIterator<Item = JobRole>) -> JobSpec {
+pub(crate) fn job(all: impl IntoIterator<Item = JobRole>) -> JobSpec {
     let mut spec = gang(1, 1, None);
     *spec.control.roles =
         Some(Roles { all: all.into_iter().collect(), below_min_ms: 600_000 }.into());
@@ -38,7 +38,7 @@ fn job(all: impl IntoIterator<Item = JobRole>) -> JobSpec {
 
 impl World {
     /// A replica without GPUs needs a port in addition to those that are kept for the node's GPUs.
-    fn with_ports(drawing: &str) -> World {
+    pub(crate) fn with_ports(drawing: &str) -> World {
         let mut world = World { ports: 16, ..World::new(drawing) };
         for node in world.cluster.nodes().iter().map(|(id, _)| id).collect::<Vec<_>>() {
             world.node_up(node, rowen_state::GpuMask::first(64));

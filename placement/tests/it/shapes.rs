@@ -436,6 +436,7 @@ fn some_shaped((a, b, c): (u32, u32, u32)) -> Option<JobSpec> {
             exclude: Default::default(),
             only: Default::default(),
             within: Default::default(),
+            pod_class: Default::default(),
         },
         min_workers: (c >> 18 & 3 == 0).then_some(outer),
         grow_after_ms: None,

@@ -11,7 +11,7 @@
 
 use std::{collections::BTreeMap, io, path::PathBuf};
 
-use rowen_api::v1;
+use rowen_api::{kubernetes::dra, v1};
 use tokio::sync::{mpsc, oneshot};
 
 use crate::{
@@ -58,6 +58,8 @@ pub(crate) enum Event {
     StepExited(StepKey, i32),
     /// A client wants to enter a task. The answer is `None` unless the task is current.
     Enter(TaskKey, oneshot::Sender<Option<Entrance>>),
+    /// The kubelet wants to start a pod with this claim. The answer is `None` unless the pod owns GPUs here.
+    Claim(dra::Claim, oneshot::Sender<Option<PreparedClaim>>),
     /// The fence has been written to disk, or the write has failed.
     Fence(FenceFile, io::Result<()>),
     /// A shim has reported the end of its task, with the resources that the task used.
@@ -72,6 +74,14 @@ pub(crate) struct Entrance {
     pub(crate) shim: mpsc::UnboundedSender<Order>,
     /// The node's address.
     pub(crate) addr: String,
+}
+
+/// The devices of a claim, which can be used once the slot is open to the pod with this UID.
+#[derive(Debug)]
+pub(crate) struct PreparedClaim {
+    pub(crate) slot: crate::pods::Slot,
+    pub(crate) uid: String,
+    pub(crate) devices: Vec<dra::Device>,
 }
 
 impl From<Link> for Event {

@@ -16,6 +16,10 @@ pub mod wire;
 // Communication with other agents.
 mod witnesses;
 
+// Communication with the kubelet and the container runtime.
+mod dra;
+pub mod pods;
+
 // The node's persistent state and GPUs.
 mod agent_dir;
 mod checks;
@@ -55,6 +59,8 @@ use rowen_tls::Connector;
 
 pub use checks::nccl::bus_bandwidth;
 pub use checks::output::{fuzz_check_output, try_check_output};
+#[doc(hidden)]
+pub use dra::authority::replace_authority;
 pub use process::power_off;
 pub use shell::run;
 
@@ -93,6 +99,8 @@ pub struct Config {
     pub links: Option<links::Links>,
     /// The container runtime. Without one, tasks that name an image fail.
     pub container_runtime: Option<container::Runtime>,
+    /// Set if the node also runs Kubernetes pods.
+    pub kubernetes: Option<pods::Kubernetes>,
     /// Put tasks into cgroups if the agent has permission to create them.
     pub cgroup: bool,
     /// Bind each task to CPUs near its GPUs, with the cpuset controller.

@@ -88,6 +88,8 @@ async fn serve(
     if let Some(links) = shell.config.links.clone() {
         links.watch(&shell.dir.path, shell.dir.boot_id.clone(), events.clone())?;
     }
+    let kubernetes = shell.config.kubernetes.as_ref();
+    let _driver = kubernetes.map(|paths| crate::dra::start(paths, events.clone())).transpose()?;
     let link = stream::run(servers, connector, Some(shell.dir.path.clone()), events);
     tokio::pin!(link, watch);
     let next = loop {
@@ -179,7 +181,13 @@ impl Shell {
         let term = fence.term;
         let found = {
             let (tasks, boot_id) = (dir.tasks.clone(), dir.boot_id.clone());
-            tokio::task::spawn_blocking(move || tasks::find(&tasks, &boot_id, same_boot)).await??
+            let kubernetes = config.kubernetes.clone();
+            let find = move || {
+                let found = tasks::find(&tasks, &boot_id, same_boot)?;
+                kubernetes.iter().try_for_each(|paths| tasks::kill_stray_pods(paths, &found))?;
+                anyhow::Ok(found)
+            };
+            tokio::task::spawn_blocking(find).await??
         };
         let lease = MemoryLease::open(&dir.id, found.iter().filter_map(Found::guard))
             .context("cannot create the node lease in memory")?;
@@ -262,6 +270,9 @@ impl Shell {
             Event::Enter(key, answer) => {
                 let is_current = self.core.may_enter(&key, clock::boottime_ms());
                 let _ = answer.send(self.tasks.entrance(&key).filter(|_| is_current));
+            }
+            Event::Claim(claim, answer) => {
+                drop(answer.send(self.tasks.claim(&claim, &self.core, &self.gpus)))
             }
             Event::Probed(key, got) => {
                 if got.is_ok() {
@@ -561,6 +572,7 @@ impl Shell {
             simulated: self.config.simulate.is_some(),
             highest_term: self.core.term(),
             remembers_replicas: true,
+            runs_pods: self.config.kubernetes.is_some(),
             ports: self.tasks.ports.offered(),
             running: self.core.tasks().iter().map(report).collect(),
             folder: self.dir.id.clone(),

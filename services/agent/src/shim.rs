@@ -1,7 +1,7 @@
 //! The shim: a small supervisor process for each task, which keeps running if the agent exits.
 //!
 //! The shim manages the task from launch until its last process exits: it captures logs, handles stop requests,
-//! enforces the node lease and records the exit code. It does not use tokio and starts in about a millisecond. It stops
+//! enforces the node lease and records the exit code. It uses tokio only to stop a pod, and starts in about a millisecond. It stops
 //! a task only on request, when the node lease expires, or when one of the task's processes fails. It never contacts a
 //! server.
 //!
@@ -18,6 +18,7 @@ mod guard;
 mod inside;
 mod log_file;
 mod output_file;
+mod pod;
 mod program;
 mod pump;
 mod scope;
@@ -54,6 +55,7 @@ use self::{
     clients::Clients,
     files::{File, Files, Ticket},
     guard::Side,
+    pod::PodSupervisor,
 };
 use crate::{
     clock,
@@ -99,7 +101,7 @@ fn run_task(task_dir: &Path) -> io::Result<ExitCode> {
     // Read the lease before launching anything, so that a disk that hangs here cannot make a task outlive its lease.
     let mut lease = LeaseReader::open(&spec.lease_file, spec.tolerance_ms);
     lease.expires_ms();
-    match guard::split(lease, spec.notice_ms)? {
+    match guard::split(lease, &spec)? {
         Side::Guard(code) => Ok(code),
         Side::Shim(guard, lease) => run_shim(spec, guard, lease).map(|()| ExitCode::SUCCESS),
     }
@@ -115,6 +117,7 @@ fn run_shim(spec: Spec, guard: ProcessId, mut lease: LeaseReader) -> io::Result<
     let mut children = Children::default();
     let lost = !held;
     let launched = match held {
+        true if spec.pod_slot.is_some() => Ok(()),
         true => launch(&mut children, &spec),
         false => Err("the node lease expired before the task could start".to_string()),
     };
@@ -122,6 +125,7 @@ fn run_shim(spec: Spec, guard: ProcessId, mut lease: LeaseReader) -> io::Result<
     // the guard kills the task.
     let (lease, files) = (LeaseWatch::start(lease)?, Files::start()?);
     let mut shim = Shim::new(spec, guard, lease, clients, files, children);
+    shim.pod = shim.spec.pod_slot.clone().map(PodSupervisor::start).transpose()?;
     match launched {
         Ok(()) => shim.watch(&signals),
         Err(message) => {
@@ -179,6 +183,7 @@ struct Shim {
     lease: LeaseWatch,
     clients: Clients,
     children: Children,
+    pod: Option<PodSupervisor>,
     files: Files,
     saying: Option<Saying>,
     end: Option<End>,
@@ -207,6 +212,7 @@ impl Shim {
             clients,
             children,
             files,
+            pod: None,
             saying: None,
             end: None,
             failure: None,
@@ -219,7 +225,7 @@ impl Shim {
         self.say(self.status(ShimPhase::Running, 0, String::new()));
         loop {
             self.take_signals(signals);
-            if !self.reap() {
+            if !self.reap() && self.pod.as_ref().is_none_or(PodSupervisor::is_finished) {
                 break;
             }
             self.check_lease();
@@ -227,6 +233,7 @@ impl Shim {
             self.tell();
             for order in self.clients.serve() {
                 match order {
+                    Order::Pod(pod) => self.pod.iter().for_each(|own| own.assign(pod.clone())),
                     Order::Stop(line) => self.stop(line),
                     Order::Session { session } => self.children.supervisors.start(session),
                     Order::Signal { seq, number, to_children } => {
@@ -236,6 +243,8 @@ impl Shim {
             }
             self.wait(Some(signals));
         }
+        // A pod can stop before `advance` has recorded why.
+        self.lost |= self.pod.is_some() && self.losing;
         self.children.drain_logs(DRAIN_LIMIT);
         let (code, message) = self.failure.take().unwrap_or_default();
         let message = children::main_message(&self.spec).unwrap_or(message);
@@ -363,6 +372,7 @@ impl Shim {
         if known.is_some_and(|end| end.line == line) {
             return;
         }
+        self.pod.iter().for_each(|pod| pod.stop(line.kill_at_ms));
         let terminated = known.is_some_and(|end| end.terminated);
         let notice = self.files.write(File::Notice(notice(&line)));
         self.end = Some(End { line, notice, terminated });
@@ -383,7 +393,7 @@ impl Shim {
             self.lost |= (self.losing || doubt) && self.failure.is_none();
             self.children.terminate(end.line.kill_at_ms);
         }
-        if killing {
+        if killing && self.pod.is_none() {
             self.children.kill_all();
         }
     }

@@ -169,6 +169,9 @@ pub struct Spec {
     /// Whether only the main process receives SIGTERM.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub signals_main_only: bool,
+    /// Set if the task holds its resources for Kubernetes pods instead of running the command.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub pod_slot: Option<crate::pods::Slot>,
 }
 
 /// The part that a task plays in its job.
@@ -233,6 +236,7 @@ impl Spec {
             log_keep: 0,
             role: Role::Command,
             signals_main_only: false,
+            pod_slot: None,
             tolerance_ms: 0,
         }
     }
@@ -314,6 +318,8 @@ pub enum Order {
         /// The session's ID.
         session: String,
     },
+    /// Kill the task's current pod unless it is this one, and let this one start.
+    Pod(crate::pods::Pod),
 }
 
 /// An order to stop a task. The times are on CLOCK_BOOTTIME, so a delayed or repeated order has the same effect.
@@ -380,6 +386,7 @@ mod tests {
             ProbeSpec { path: "/health".into(), port: 0, period_ms: 1_000, ..ProbeSpec::default() };
         let first = Spec {
             signals_main_only: false,
+            pod_slot: None,
             tolerance_ms: 0,
             boot_id: "boot".into(),
             allocation: 5,

@@ -8,6 +8,7 @@ pub(crate) mod step_usage;
 pub(crate) mod usage;
 
 mod binder;
+mod claims;
 mod failures;
 mod found;
 mod launch_files;
@@ -38,6 +39,7 @@ use tokio::{
 
 use self::{binder::Binder, failures::Failures, privacy::Privacy};
 pub(crate) use self::{
+    claims::kill_stray_pods,
     found::{Found, find},
     shims::{Stops, at_socket},
 };
@@ -259,7 +261,7 @@ impl Tasks {
         self.privacy.want(&self.cache, &tasks, for_buyer);
         self.texts.forget_others(&tasks);
         self.wanted = tasks.into_iter().map(|task| (wire::key(&task), task)).collect();
-        self.wanted.keys().for_each(|key| self.signal(key));
+        self.wanted.keys().for_each(|key| self.forward_orders(key));
         self.wanted.keys().for_each(|key| self.update_lease_files(key));
     }
 
@@ -284,8 +286,8 @@ impl Tasks {
         self.privacy.want(&self.cache, tasks, true);
     }
 
-    /// Forwards the leader's signals for a task. The shim ignores those that it has already delivered.
-    fn signal(&self, key: &TaskKey) {
+    /// Forwards the leader's signals and pod for a task. The shim ignores those that it already has.
+    fn forward_orders(&self, key: &TaskKey) {
         let Some(stops) = self.handles.get(key).and_then(|handle| handle.stops.as_ref()) else {
             return;
         };
@@ -293,6 +295,9 @@ impl Tasks {
             self.wanted.get(key).into_iter().flat_map(|task| &task.signals)
         {
             let _ = stops.send(Order::Signal { seq, number, to_children });
+        }
+        if let Some(pod) = self.wanted.get(key).and_then(|task| task.pod.as_ref()) {
+            let _ = stops.send(Order::Pod(pod.into()));
         }
     }
 
@@ -350,7 +355,7 @@ impl Tasks {
     /// Handles the start of a task's processes.
     pub(crate) fn is_running(&mut self, key: TaskKey) {
         self.failures.forget();
-        self.signal(&key);
+        self.forward_orders(&key);
         self.update_lease_files(&key);
         self.start_prober(key);
     }

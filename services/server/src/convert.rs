@@ -17,6 +17,7 @@ mod lease_access;
 mod market;
 mod node;
 mod plan;
+pub(crate) mod pods;
 mod ports;
 mod queue;
 mod quote;

@@ -18,6 +18,7 @@ mod logs;
 pub(crate) mod market;
 mod model;
 mod node;
+mod pod;
 mod queue;
 mod replica;
 mod session;
@@ -81,6 +82,7 @@ pub(crate) fn add(routes: Routes, server: &Arc<Server>, agents: AgentApi) -> Rou
         .add_service(MarketServiceServer::new(market::MarketApi(server.clone())))
         .add_service(ModelServiceServer::new(ModelApi(server.clone())))
         .add_service(NodeServiceServer::new(node::NodeApi(server.clone())))
+        .add_service(v1::pod_service_server::PodServiceServer::new(pod::PodApi(server.clone())))
         .add_service(QueueServiceServer::new(queue::QueueApi(server.clone())))
         .add_service(SessionServiceServer::new(session::SessionApi(server.clone())))
         .add_service(tonic::service::interceptor::InterceptedService::new(

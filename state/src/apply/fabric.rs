@@ -5,10 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use rowen_topology::{FabricRecord, NodeRecord};
 
 use super::Answer;
-use crate::{
-    Cluster, FieldError, Node, NodeId, Outcome, Problem, Refusal, Replan, Reply,
-    nodes::node::declared,
-};
+use crate::{Cluster, FieldError, Node, NodeId, Outcome, Problem, Refusal, Replan, Reply};
 
 impl Cluster {
     pub(super) fn set_fabric(&mut self, record: &FabricRecord, outcome: &mut Outcome) -> Answer {
@@ -39,9 +36,9 @@ impl Cluster {
         for id in kept {
             let node = self.nodes.get(id).expect("just listed");
             let record = wanted.remove(node.name.as_str()).expect("the others are gone");
-            if (node.cpus, node.memory_mib) != declared(record) {
+            if (node.cpus, node.memory_mib) != node.capacity(record) {
                 let node = self.nodes.get_mut(id).expect("just listed");
-                (node.cpus, node.memory_mib) = declared(record);
+                (node.cpus, node.memory_mib) = node.capacity(record);
             }
             self.nodes.touch(id);
         }

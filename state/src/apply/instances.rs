@@ -48,7 +48,12 @@ impl Cluster {
         }
         self.check_places(&spec.resources, &[place], &[], None)?;
         let is_labelled = spec.serving.labels.iter().all(|rule| self.has_label(place.node, rule));
-        if (!is_labelled && !planted(Bug::LabelsIgnored)) || self.runs_idle_checks(place.node) {
+        let accepts =
+            self.nodes.get(place.node).is_some_and(|node| node.accepts(*spec.serving.pod_class));
+        if (!is_labelled && !planted(Bug::LabelsIgnored))
+            || !accepts
+            || self.runs_idle_checks(place.node)
+        {
             return Err(Misfit::NodeUnsuitable(place.node));
         }
         if let Some(one) = self.kept_empty(place.node, spec.notice_ms) {

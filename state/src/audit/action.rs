@@ -4,8 +4,8 @@
 //! an existing command needs a [`crate::Feature`].
 
 use crate::{
-    Adjustment, BuyerChange, Care, Command, FillerEdit, Hosting, JobChange, NewLimit, Settings,
-    Step, StepCommand, Trade, Vouching,
+    Adjustment, BuyerChange, Care, Command, FillerEdit, Hosting, JobChange, NewLimit, PodCommand,
+    Settings, Step, StepCommand, Trade, Vouching,
 };
 
 impl Command {
@@ -80,6 +80,12 @@ impl Command {
             Command::Trade(trade) => self::trade(trade),
             Command::Hosting(command) => hosting(command),
             Command::EndsTold(number) => format!("ends of jobs are told up to {number}"),
+            Command::Pods(command) => match command {
+                PodCommand::SetNodes(all) => format!("update {} nodes from Kubernetes", all.len()),
+                PodCommand::Assign(all) => format!("assign {} pods", all.len()),
+                PodCommand::Finish { job, .. } => format!("finish job {job}"),
+                PodCommand::Resize { filler, max, .. } => format!("scale filler {filler} to {max}"),
+            },
             Command::MailSent(number) => format!("mail is sent up to {number}"),
             Command::Vouching(Vouching::SetEnabled(true)) => "turn witnesses on".into(),
             Command::Vouching(Vouching::SetEnabled(false)) => "turn witnesses off".into(),

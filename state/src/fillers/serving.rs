@@ -39,6 +39,10 @@ pub struct Serving {
     pub restarted: Since<4, u64>,
     /// Whether only the main process of an instance receives SIGTERM.
     pub signals_main_only: Since<5, bool>,
+    /// Set if the instances hold resources for Kubernetes pods instead of running the command.
+    pub pods: Since<5, Option<std::sync::Arc<crate::PodGroup>>>,
+    /// The class of pods that the nodes must accept.
+    pub pod_class: Since<5, Option<crate::PodClass>>,
 }
 
 /// How long a readiness probe may fail. What is `None` has its default.
@@ -74,6 +78,15 @@ pub struct CachedFile {
 }
 
 impl Serving {
+    /// The nodes on which instances can run.
+    pub fn node_filter(&self) -> crate::NodeFilter {
+        crate::NodeFilter {
+            labels: self.labels.clone(),
+            pod_class: self.pod_class,
+            ..Default::default()
+        }
+    }
+
     /// The secret that contains the token for one of the cached files.
     pub fn token_of(&self, file: &CachedFile) -> Option<SecretId> {
         Some(SecretId { owner: self.secrets.owner.clone(), name: file.token_secret.0.clone()? })

@@ -246,6 +246,8 @@ features! {
         Mail,
         /// A job can have roles and replicas, and a queue can set the value of extra replicas.
         Roles,
+        /// Jobs and fillers can run Kubernetes pods.
+        Pods,
     }
 }
 

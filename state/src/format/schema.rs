@@ -72,7 +72,7 @@ fn schema(version: u32) -> Registry {
             if Feature::Roles.is_in(version) {
                 trace!(tracer, crate: MembersPhase);
             }
-            trace!(tracer, crate: Admits HangStage Joining NodeChange ReplicaDecision RoleProblem RoleWhy);
+            trace!(tracer, crate: Admits HangStage Joining NodeChange PodCommand ReplicaDecision RoleProblem RoleWhy);
             tracer.trace_simple_type::<Result<crate::Reply, crate::Refusal>>().expect("answers");
         }
     });

@@ -17,7 +17,7 @@ use crate::{
     index::{
         gangs::Gangs,
         instances::{Instances, replace},
-        node_capacity::{self, Rooms, Rows},
+        node_capacity::{Rooms, Rows},
         pages::Lists,
     },
     market::Listed,
@@ -72,6 +72,8 @@ pub(crate) struct Derived {
     pub(crate) running_extras: OrdSet<(u64, JobId)>,
     /// The jobs whose members have pending placements together.
     pub(crate) pending_members: OrdSet<JobId>,
+    /// The active jobs that run pods, without their members.
+    pub(crate) pod_jobs: OrdSet<JobId>,
     /// The rows of the live tasks of arrays, by array and index.
     pub(crate) tasks: OrdMap<(JobId, u32), JobId>,
     /// Each parent with each child that has neither started nor ended.
@@ -142,6 +144,14 @@ impl Cluster {
         index.set_in_service(pos, count.schedulable);
         index.set_node(pos, count.free.into(), count.evictable.into());
         self.derived.rooms.set(pos, rows);
+    }
+
+    /// Updates the rooms after Kubernetes has changed the capacity of nodes, or the pods that they accept.
+    pub(crate) fn refresh_machines(&mut self) {
+        let ids = self.derived.rooms.machines().iter().map(|(id, _)| *id);
+        let nodes: Vec<_> =
+            ids.map(|id| self.nodes.get(id).expect("each position has a node")).collect();
+        self.derived.rooms.set_machines(&nodes);
     }
 
     /// Updates the rooms of an allocation's nodes after its owner has changed: a time limit has begun, or instances
@@ -221,6 +231,9 @@ impl Cluster {
                 put(&mut lists.begins, (retry.from_ms, id), pauses);
             }
             return;
+        }
+        if spec.run.pods.is_some() {
+            put(&mut lists.pod_jobs, id, !ended);
         }
         if let Some(at_ms) = spec.control.begin_ms {
             put(
@@ -310,9 +323,8 @@ impl Cluster {
             })
             .collect();
         derived.pos_of = (0..).map(NodePos).zip(&node_at).map(|(pos, id)| (*id, pos)).collect();
-        let machine =
-            |id: &NodeId| (*id, node_capacity::whole(self.nodes.get(*id).expect("listed")));
-        derived.rooms = Rooms::new(node_at.iter().map(machine).collect());
+        let nodes: Vec<_> = node_at.iter().map(|id| self.nodes.get(*id).expect("listed")).collect();
+        derived.rooms = Rooms::new(&nodes);
         derived.fillers_by_name =
             self.fillers.iter().map(|(id, filler)| (filler.spec.name.clone(), id)).collect();
         derived.queues_by_name =
@@ -359,7 +371,7 @@ impl Derived {
             },
             market_hash: crate::Market::default().hash(version),
             index,
-            rooms: Rooms::new(Vec::new()),
+            rooms: Rooms::new(&[]),
             pos_of: OrdMap::new(),
             by_name: OrdMap::new(),
             fillers_by_name: OrdMap::new(),
@@ -370,6 +382,7 @@ impl Derived {
             cpu_queue: OrdSet::new(),
             waiting_extras: OrdSet::new(),
             running_extras: OrdSet::new(),
+            pod_jobs: OrdSet::new(),
             pending_members: OrdSet::new(),
             tasks: OrdMap::new(),
             children: OrdSet::new(),

@@ -12,7 +12,7 @@ use rowen_topology::NodePos;
 
 use crate::{
     Allocation, AllocationId, Cluster, Columns, Count, GpuMask, JobId, JobSpec, Node, NodeId,
-    Owner,
+    Owner, PodNode,
     index::{
         counts::Counts,
         pages::{Lists, Pages},
@@ -165,23 +165,36 @@ pub struct Rooms {
     ends: Lists<End>,
     /// GPUs with sharers, by the position of their node. Few nodes have any.
     shared: OrdMap<u32, Arc<[Beside]>>,
-    /// Each node with all its cores and memory. Only a change of the fabric changes them.
+    /// Each node with all its cores and memory. Only the fabric and Kubernetes change them.
     machines: Arc<Vec<(NodeId, Host)>>,
     /// Whether all nodes have equal cores and memory.
     alike: bool,
+    pod_nodes: Arc<[Option<Arc<PodNode>>]>,
 }
 
 impl Rooms {
-    pub(crate) fn new(machines: Vec<(NodeId, Host)>) -> Rooms {
-        Rooms {
+    pub(crate) fn new(machines: &[&Node]) -> Rooms {
+        let mut rooms = Rooms {
             counts: Counts::new(machines.len()),
             rooms: Pages::new(machines.len(), Room::default()),
             evictable: Pages::new(machines.len(), Evictable::default()),
             ends: Lists::new(machines.len()),
-            shared: OrdMap::new(),
-            alike: machines.windows(2).all(|pair| pair[0].1 == pair[1].1),
-            machines: Arc::new(machines),
-        }
+            ..Rooms::default()
+        };
+        rooms.set_machines(machines);
+        rooms
+    }
+
+    /// `nodes` has the node at each position.
+    pub(crate) fn set_machines(&mut self, nodes: &[&Node]) {
+        self.machines = Arc::new(nodes.iter().map(|node| (node.id, whole(node))).collect());
+        self.alike = self.machines.windows(2).all(|pair| pair[0].1 == pair[1].1);
+        self.pod_nodes = nodes.iter().map(|node| (*node.pods).clone()).collect();
+    }
+
+    /// The state in Kubernetes of the node at each position.
+    pub fn pod_nodes(&self) -> &Arc<[Option<Arc<PodNode>>]> {
+        &self.pod_nodes
     }
 
     /// The node at a position.

@@ -96,6 +96,8 @@ pub struct NodeFilter {
     pub exclude: BTreeSet<String>,
     /// The domain of a member's job.
     pub within: crate::Since<5, Option<Box<Within>>>,
+    /// The class of pods that the nodes must accept.
+    pub pod_class: crate::Since<5, Option<crate::PodClass>>,
 }
 
 /// One domain of the fabric.

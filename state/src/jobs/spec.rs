@@ -122,6 +122,8 @@ pub struct RunOptions {
     pub kind: crate::Since<4, crate::JobKind>,
     /// The attributes of a job that was described with Slurm's options. Clients and agents interpret them.
     pub slurm: crate::Since<4, BTreeMap<String, String>>,
+    /// Set if the tasks hold resources for Kubernetes pods instead of running the command.
+    pub pods: crate::Since<5, Option<std::sync::Arc<crate::PodGroup>>>,
 }
 
 impl RunOptions {
@@ -482,6 +484,7 @@ impl FillerSpec {
             || self.serving.labels != other.serving.labels
             || self.serving.cache != other.serving.cache
             || self.serving.secrets != other.serving.secrets
+            || self.serving.pods.is_some() != other.serving.pods.is_some()
             || self.serving.restarted != other.serving.restarted
             || self.serving.signals_main_only != other.serving.signals_main_only
             || self.serving.serve.as_ref().map(Serve::identity)

@@ -248,6 +248,8 @@ pub struct Service {
     pub imex_channel: crate::Since<5, Option<u16>>,
     /// The tasks are not launched yet, because their role waits for another role.
     pub is_deferred: crate::Since<5, bool>,
+    /// The Kubernetes pods of its tasks.
+    pub pods: crate::Since<5, Option<std::sync::Arc<crate::AssignedPods>>>,
 }
 
 /// A readiness probe that fails.

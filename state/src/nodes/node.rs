@@ -137,10 +137,12 @@ pub struct Node {
     pub sold: Option<Box<Tenure>>,
     /// Its witnesses, and its own role as one.
     pub witnessing: Since<4, Arc<Witnessing>>,
+    /// Its state in Kubernetes, which also limits `cpus` and `memory_mib`.
+    pub pods: Since<5, Option<Arc<crate::PodNode>>>,
 }
 
 /// A node's cores and memory (MiB) in the fabric. An unspecified amount is 0 there, and `None` here.
-pub(crate) fn declared(record: &NodeRecord) -> (Option<u32>, Option<u64>) {
+fn declared(record: &NodeRecord) -> (Option<u32>, Option<u64>) {
     let (cpus, memory_mib) = (record.cpus, record.memory_mib);
     ((cpus > 0).then_some(cpus), (memory_mib > 0).then_some(memory_mib))
 }
@@ -178,8 +180,19 @@ impl Node {
             cached: Default::default(),
             sold: None,
             witnessing: Default::default(),
+            pods: Default::default(),
             gpus: vec![slot; record.gpu_count.into()],
         }
+    }
+
+    /// The cores and memory that Rowen can assign: those in the fabric, unless Kubernetes leaves fewer.
+    pub(crate) fn capacity(&self, record: &NodeRecord) -> (Option<u32>, Option<u64>) {
+        let (cpus, memory_mib) = declared(record);
+        let Some(left) = &*self.pods else { return (cpus, memory_mib) };
+        (
+            Some(left.cpus.min(cpus.unwrap_or(u32::MAX))),
+            Some(left.memory_mib.min(memory_mib.unwrap_or(u64::MAX))),
+        )
     }
 
     /// Whether anything new may be placed on the node. A leased node is closed to all but its buyer.

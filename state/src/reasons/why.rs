@@ -446,6 +446,11 @@ pub enum Why {
     Restored(NodeId),
     /// A reason that concerns roles or replicas.
     Roles(crate::RoleWhy),
+    /// All pods of the job have exited, and one has failed.
+    PodFailed {
+        /// The exit code of its container.
+        exit_code: i32,
+    },
 }
 
 /// Why a job without GPUs finds no cores or memory.

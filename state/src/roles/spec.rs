@@ -187,7 +187,7 @@ impl JobSpec {
     }
 
     /// The roles, for a change that leaves other copies of the spec as they are.
-    pub(crate) fn roles_mut(&mut self) -> impl Iterator<Item = &mut JobRole> {
+    pub fn roles_mut(&mut self) -> impl Iterator<Item = &mut JobRole> {
         self.control.roles.iter_mut().flat_map(|roles| &mut Arc::make_mut(roles).all)
     }
 

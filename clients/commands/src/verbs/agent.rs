@@ -114,6 +114,20 @@ pub(crate) struct AgentArgs {
     /// The tasks, steps and sessions of a job on this node share it. The agent must run as root.
     #[arg(long, env = "ROWEN_AGENT_PRIVATE_SHM", value_parser = clap::builder::BoolishValueParser::new())]
     private_shm: bool,
+    /// Run Kubernetes pods, as the GPU driver of the kubelet with this root directory, such as /var/lib/kubelet.
+    #[arg(long, value_name = "DIR", env = "ROWEN_AGENT_KUBELET_DIR")]
+    kubelet_dir: Option<PathBuf>,
+    /// Socket of the kubelet's container runtime.
+    #[arg(
+        long,
+        value_name = "PATH",
+        default_value = "/run/containerd/containerd.sock",
+        requires = "kubelet_dir"
+    )]
+    cri_socket: PathBuf,
+    /// Directory from which that runtime reads CDI specs.
+    #[arg(long, value_name = "DIR", default_value = "/var/run/cdi", requires = "kubelet_dir")]
+    cdi_dir: PathBuf,
     /// Take turns starting tasks with the other agents on this machine that use the same directory.
     #[arg(long, env = "ROWEN_AGENT_TURNS", hide = true)]
     turns: Option<PathBuf>,
@@ -185,6 +199,18 @@ fn config(args: AgentArgs) -> anyhow::Result<Config> {
         cpusets: args.cpusets,
         systemd_scope: args.systemd_scope.filter(|name| !name.is_empty()),
         private_shm: args.private_shm,
+        kubernetes: match args.kubelet_dir {
+            // Shims have another working directory. The kubelet's own setting for the socket is a URL.
+            Some(kubelet_dir) => Some(rowen_agent::pods::Kubernetes {
+                kubelet_dir,
+                cri_socket: match args.cri_socket.strip_prefix("unix:") {
+                    Ok(path) => PathBuf::from("/").join(path),
+                    Err(_) => std::path::absolute(args.cri_socket)?,
+                },
+                cdi_dir: std::path::absolute(args.cdi_dir)?,
+            }),
+            None => None,
+        },
         copy_logs: args.copy_logs,
         cache_bytes: args.cache_size,
     })

@@ -29,7 +29,7 @@ use crate::{
     clock,
     fencing::lease::{LeaseReader, LeaseWatch},
     process,
-    spec::ProcessId,
+    spec::{ProcessId, Spec},
 };
 
 /// The guard kills the task this long after the shim should have done so. A shim that is slightly late can then still
@@ -52,7 +52,7 @@ pub(super) enum Side {
 }
 
 /// Forks into a guard and a shim. The caller must be single-threaded, and must have read the lease.
-pub(super) fn split(lease: LeaseReader, notice_ms: u64) -> io::Result<Side> {
+pub(super) fn split(lease: LeaseReader, spec: &Spec) -> io::Result<Side> {
     prctl::set_child_subreaper(true)?;
     let guard = unistd::getpid();
     #[expect(unsafe_code, reason = "one thread: the child may do whatever the parent may")]
@@ -68,14 +68,14 @@ pub(super) fn split(lease: LeaseReader, notice_ms: u64) -> io::Result<Side> {
         ForkResult::Parent { child } => {
             // The guard closes the socket, so that no agent can connect after the shim has exited.
             unistd::dup2_stdin(std::fs::File::open("/dev/null")?)?;
-            Ok(Side::Guard(watch(child, lease, notice_ms)?))
+            Ok(Side::Guard(watch(child, lease, spec)?))
         }
     }
 }
 
 /// Returns when the shim and the task have exited. An error can occur only during setup. The shim then receives
 /// [`GUARD_GONE`], and stops the task.
-fn watch(shim: Pid, lease: LeaseReader, notice_ms: u64) -> io::Result<ExitCode> {
+fn watch(shim: Pid, lease: LeaseReader, spec: &Spec) -> io::Result<ExitCode> {
     let mut signals = SigSet::empty();
     for signal in [Signal::SIGCHLD, Signal::SIGTERM, Signal::SIGINT, Signal::SIGHUP] {
         signals.add(signal);
@@ -90,12 +90,15 @@ fn watch(shim: Pid, lease: LeaseReader, notice_ms: u64) -> io::Result<ExitCode> 
         while let Ok(Some(_)) = ended.read_signal() {}
         let alone = reap(shim, &mut code);
         let now = clock::boottime_ms();
-        let patience_ms = notice_ms + SLACK_MS;
+        let patience_ms = spec.notice_ms + SLACK_MS;
         let overdue = lease.ran_out(now).is_some_and(|expires| now >= expires + patience_ms);
+        let killing = code.is_some() || overdue;
+        if killing && let Some(slot) = &spec.pod_slot {
+            slot.clear();
+        }
         if alone {
             return Ok(code.unwrap_or(ExitCode::FAILURE));
         }
-        let killing = code.is_some() || overdue;
         let left = if killing { kill_below(shim) } else { 0 };
         let timeout_ms = match left {
             0 => {

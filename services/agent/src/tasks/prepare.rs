@@ -32,6 +32,7 @@ impl Tasks {
         if let Some(gpu) = task.gpus.iter().find(|gpu| !gpus.uuids().contains_key(gpu)) {
             anyhow::bail!("gpus: {gpu} is not on this node, which has {}", gpus.uuids().len());
         }
+        let pod_slot = self.pod_slot(task)?;
         let owner = wire::owner(task.owner.as_ref());
         let notice_url =
             self.notices.new_url().context("cannot create the preemption notice URL")?;
@@ -128,6 +129,7 @@ impl Tasks {
             log_max_bytes: LOG_MAX_BYTES,
             log_keep: LOG_KEEP,
             role: wire::role(task),
+            pod_slot,
         };
         env::add_adapters(&mut spec, task);
         self.add_container(&mut spec, task, &open, gpus);
@@ -140,6 +142,15 @@ impl Tasks {
             agent_dir: self.dir.path.clone(),
         };
         Ok((dir, spec, files, ports))
+    }
+
+    fn pod_slot(&self, task: &v1::DesiredTask) -> anyhow::Result<Option<crate::pods::Slot>> {
+        if task.pod_namespace.is_empty() {
+            return Ok(None);
+        }
+        let paths =
+            self.config.kubernetes.as_ref().context("the agent needs --kubelet-dir to run pods")?;
+        Ok(Some(paths.slot(task)))
     }
 
     fn add_container(&self, spec: &mut Spec, task: &v1::DesiredTask, open: &[u32], gpus: &Gpus) {
@@ -160,9 +171,14 @@ impl Tasks {
     /// The other launch inputs of a task that was just prepared.
     pub(super) fn needs(&mut self, key: TaskKey, core: &Core) -> shims::Needs {
         let task = &self.wanted[&key];
+        // Kubernetes decides which user a pod runs as.
+        let has_user = task.pod_namespace.is_empty();
         shims::Needs {
-            user: user::Name::of(&self.config.task_user, &task.tenant, &task.user),
-            refuses_root: root_buyers::is_forbidden(&self.config) && root_buyers::is_buyers(task),
+            user: user::Name::of(&self.config.task_user, &task.tenant, &task.user)
+                .filter(|_| has_user),
+            refuses_root: has_user
+                && root_buyers::is_forbidden(&self.config)
+                && root_buyers::is_buyers(task),
             scope: self.cgroups.scope.clone(),
             is_buyers: root_buyers::is_buyers(task),
             working_dir_is_default: task.working_dir_is_default,

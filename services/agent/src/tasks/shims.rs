@@ -193,9 +193,9 @@ async fn pass_checks(
     }
 }
 
-/// Resolves when a task that has not started is stopped. Signals are dropped, because they are sent again when it runs.
+/// Resolves when a task that has not started is stopped. Other orders are dropped, because they are sent again when it runs.
 async fn stopped(orders: &mut mpsc::UnboundedReceiver<Order>) {
-    while let Some(Order::Signal { .. }) = orders.recv().await {}
+    while let Some(Order::Signal { .. } | Order::Pod(_)) = orders.recv().await {}
 }
 
 /// Links an instance's cached files into its directory. The error is the instance's final phase. An unavailable file
@@ -437,6 +437,9 @@ pub(super) fn bury(dir: &Path, why: &str, by_force: bool) -> Phase {
     let mut ending = process::Ending::default();
     while !process::kill_orphans(dir, &mut ending, ORPHAN_LIMIT) {
         tracing::warn!(task = %dir.display(), "processes of a task survived SIGKILL; their GPUs are unavailable to other tasks");
+    }
+    if let Ok(Spec { pod_slot: Some(slot), .. }) = json_file::read(&dir.join(spec::SPEC_FILE)) {
+        slot.clear();
     }
     process::remove_cgroups(dir);
     if let Some(end) = task_dir::end_of(dir) {

@@ -156,6 +156,7 @@ fn program<'a>(cluster: &'a Cluster, allocation: &Allocation) -> Option<Program<
                 job_number: 0,
                 run: RunOptions {
                     ranks: spec.ranks,
+                    pods: spec.serving.pods.clone(),
                     container: spec.container.clone(),
                     ..RunOptions::default()
                 },
@@ -177,6 +178,8 @@ fn task(cluster: &Cluster, allocation: &Allocation, rank: usize, now_ms: u64) ->
     v1::DesiredTask {
         lease_access: None,
         first_rank: 0,
+        pod_namespace: on_wire(program.run.pods.as_ref().map(|group| group.namespace.clone())),
+        pod: allocation.pod(rank as u32).map(super::pods::pod_to_proto),
         allocation: allocation.id.0,
         rank: rank as u32,
         epoch: Some(epoch_to_proto(allocation.epoch)),

@@ -126,6 +126,7 @@ pub(crate) struct Machine {
     pub(crate) has_sessions: bool,
     pub(crate) remembers_replicas: bool,
     pub(crate) buyer_access: BuyerAccess,
+    pub(crate) runs_pods: bool,
     pub(crate) certificate: Option<Arc<Certificate>>,
 }
 
@@ -336,6 +337,11 @@ impl Sessions {
     /// Whether buyers would be root, for each node whose agent is connected.
     pub(crate) fn buyer_access(&self) -> BTreeMap<NodeId, BuyerAccess> {
         self.table().nodes.iter().map(|(node, one)| (*node, one.machine.buyer_access)).collect()
+    }
+
+    /// Whether each connected agent can run Kubernetes pods.
+    pub(crate) fn runs_pods(&self) -> BTreeMap<NodeId, bool> {
+        self.table().nodes.iter().map(|(node, one)| (*node, one.machine.runs_pods)).collect()
     }
 
     /// Whether an agent with another directory is connected as this node.

@@ -43,7 +43,13 @@ impl PushFilter {
                 .chain(ssh(view, node))
                 .collect();
             let before = self.nodes.entry(node).or_default();
-            if acts.iter().all(|act| before.contains(act)) {
+            // A task's pod can change at any time, and the kubelet then waits for the agent.
+            let has_pods = || {
+                acts.iter().any(|(id, ..)| {
+                    view.allocations().get(*id).is_some_and(|own| own.service.pods.is_some())
+                })
+            };
+            if acts.iter().all(|act| before.contains(act)) && !has_pods() {
                 self.later.insert(node);
             } else {
                 self.later.remove(&node);

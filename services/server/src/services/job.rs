@@ -538,7 +538,7 @@ fn submit_result(result: Result<v1::SubmitJobResponse, Status>) -> v1::SubmitJob
 }
 
 /// The job that a client describes, after all checks that do not need the state.
-fn checked(
+pub(super) fn checked(
     server: &Server,
     principal: &Principal,
     spec: Option<v1::JobSpec>,

@@ -63,7 +63,7 @@ frozen! {
         Witness(Vec<Witnessed>),
     } later { ChangeJob, EndsTold, ChangeFiller, SetSecret, RemoveSecret, Trade, BindUser, ReleaseUser,
         SetReplicaSettings, RerunJob, Hosting, Vouching, Step, Care, Joining, ExtendFabric, Hang, Nodes, SubmitJobs,
-        MailSent }
+        MailSent, Pods }
     struct NodeReport {
         node: NodeId, boot_id: String, addr: String, ports: Vec<u16>, healthy: GpuMask,
         simulated: bool, version: String, folder: String, said_ms: u64, tasks: Vec<TaskReport>,
@@ -277,7 +277,8 @@ frozen! {
         liveness: Liveness, duty: Duty, reason: String, boot_id: String, addr: String,
         ports: Vec<u16>, simulated: bool, version: String, folder: String, said_ms: u64, came: u64,
         generation: u64, gpus: Vec<GpuSlot>,
-    } later { set_aside: None, cpu_tasks: Vec::new(), cached: BTreeSet::new(), sold: None, witnessing: Default::default() }
+    } later { set_aside: None, cpu_tasks: Vec::new(), cached: BTreeSet::new(), sold: None, witnessing: Default::default(),
+        pods: Default::default() }
     enum Liveness { Unknown, Up, Silent, Lost }
     enum Duty { InService, Cordoned, Draining }
     struct GpuSlot {
@@ -330,7 +331,7 @@ frozen! {
     struct NodeFilter {
         gpu_models: Vec<String>, labels: Vec<LabelRule>, preferred: Vec<LabelRule>,
         exclusive: Option<Level>,
-    } later { only: BTreeSet::new(), exclude: BTreeSet::new(), within: Default::default() }
+    } later { only: BTreeSet::new(), exclude: BTreeSet::new(), within: Default::default(), pod_class: Default::default() }
     struct LabelRule { key: String, test: LabelTest }
     enum LabelTest { In(Vec<String>), NotIn(Vec<String>), Exists, Missing }
 

@@ -3,7 +3,7 @@
 use rowen_topology::{Level, hostlist};
 
 use super::{Told, level_word, plural, say};
-use crate::{FillerSpec, Group, JobSpec, LabelRule, LabelTest, NodeFilter, Resources};
+use crate::{FillerSpec, Group, JobSpec, LabelRule, LabelTest, Resources};
 
 /// The job or filler that a reason concerns. Some messages describe its request.
 #[derive(Clone, Copy, Debug)]
@@ -44,9 +44,7 @@ impl Asks<'_> {
         let asked = self.resources();
         let nodes = match self {
             Asks::Job(spec) => &spec.shape.nodes,
-            Asks::Filler(spec) => {
-                &NodeFilter { labels: spec.serving.labels.clone(), ..Default::default() }
-            }
+            Asks::Filler(spec) => &spec.serving.node_filter(),
             Asks::Forgotten => return "the requested resources".into(),
         };
         let model = match &asked.gpu_model {
@@ -63,7 +61,15 @@ impl Asks<'_> {
         let named = named.filter(|(_, names)| !names.is_empty()).map(|(word, names)| {
             format!("{word} {}", hostlist::compress(&names.iter().cloned().collect::<Vec<_>>()))
         });
-        let rules = nodes.labels.iter().map(rule).chain(named).collect::<Vec<_>>().join(" and ");
+        let for_pods = nodes.pod_class.map(|_| "on a node that accepts the pod".to_owned());
+        let rules = nodes
+            .labels
+            .iter()
+            .map(rule)
+            .chain(named)
+            .chain(for_pods)
+            .collect::<Vec<_>>()
+            .join(" and ");
         let rules = if rules.is_empty() { rules } else { format!(" {rules}") };
         if let Some(milli) = asked.gpu_milli {
             return format!("{} of a {model}GPU{rules}", thousandths(milli));

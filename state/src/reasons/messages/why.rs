@@ -107,6 +107,11 @@ impl Words<'_> {
             Why::Awaits(parent) => self.parent(parent, false),
             Why::NeverSatisfied(parent) => self.parent(parent, true),
             Why::Roles(why) => self.role_why(why, asks),
+            Why::PodFailed { exit_code } => say!(
+                "pod_failed",
+                "a pod failed with exit code {exit_code}",
+                exit_code = *exit_code
+            ),
             Why::ArrayTurn => say!("array_turn", "waiting for earlier tasks of its array"),
             Why::Tasks(counts) => control::tasks(*counts),
             Why::Skipped => say!("skipped", "the array task it depends on did not complete"),

@@ -301,6 +301,7 @@ pub(crate) fn config(dir: &Path, server: &str) -> Config {
         cgroup: true,
         turns: None,
         private_shm: false,
+        kubernetes: None,
         copy_logs: None,
         cache_bytes: None,
         witness_port: None,

@@ -80,6 +80,7 @@ pub(super) async fn register(
     };
     let machine = Machine {
         buyer_access: hello.buyer_access(),
+        runs_pods: hello.runs_pods,
         folder: hello.folder,
         hardware: hello.gpus,
         unlimited: hello.unlimited,

@@ -55,6 +55,13 @@ pub(super) fn attempt_and_step(
         );
         return Err(Status::failed_precondition(why));
     }
+    if let Some(group) = &*job.spec.run.pods {
+        return Err(Status::failed_precondition(format!(
+            "job {} runs Kubernetes pods; use `kubectl logs --namespace {}`",
+            seen.label(job),
+            group.namespace
+        )));
+    }
     if job.attempt == 0 {
         return Err(Status::failed_precondition(format!(
             "job {} has not started; run `rowen why` to see the reason",

@@ -56,6 +56,13 @@ pub(super) fn find(
             "job {id} is an array; specify one of its tasks, for example {id}_{index}"
         )));
     }
+    if let Some(group) = &*job.spec.run.pods {
+        return Err(Status::failed_precondition(format!(
+            "job {} runs Kubernetes pods; use `kubectl exec --namespace {}`",
+            seen.label(&job),
+            group.namespace
+        )));
+    }
     Ok(job)
 }
 

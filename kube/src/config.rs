@@ -1,0 +1,158 @@
+//! The operator's rules, which decide what the pods of each namespace may use.
+
+use std::collections::BTreeMap;
+
+use anyhow::{Context as _, ensure};
+use serde::{Deserialize, Serialize};
+use wildmatch::WildMatch;
+
+use crate::pod::HOSTNAME;
+
+const LEVELS: [&str; 5] = ["site", "pod", "block", "nvlink", "node"];
+const NAMESPACE: &str = "{namespace}";
+
+/// The configuration file. See docs/guides/kubernetes.md for its keys.
+#[derive(Debug, Deserialize, Serialize)]
+#[serde(default, deny_unknown_fields)]
+pub struct Config {
+    namespaces: Vec<Rule>,
+    pub(crate) topology_labels: BTreeMap<String, String>,
+    pub(crate) scheduler_names: Vec<String>,
+    pub(crate) resume_kueue_jobs: bool,
+}
+
+impl Default for Config {
+    fn default() -> Self {
+        let (namespaces, topology_labels) = Default::default();
+        Config {
+            namespaces,
+            topology_labels,
+            scheduler_names: vec!["rowen".into()],
+            resume_kueue_jobs: true,
+        }
+    }
+}
+
+#[derive(Debug, Deserialize, Serialize)]
+#[serde(default, deny_unknown_fields)]
+pub(crate) struct Rule {
+    r#match: String,
+    tenant: String,
+    queues: Vec<String>,
+    queue_aliases: BTreeMap<String, String>,
+    priority: u32,
+    priorities: BTreeMap<String, u32>,
+    pub(crate) max_grace_seconds: u64,
+    pub(crate) filler_value: Option<f64>,
+}
+
+impl Default for Rule {
+    fn default() -> Self {
+        Rule {
+            r#match: String::new(),
+            tenant: "default".into(),
+            queues: vec!["default".into()],
+            queue_aliases: BTreeMap::new(),
+            priority: 50,
+            priorities: BTreeMap::new(),
+            max_grace_seconds: 120,
+            filler_value: None,
+        }
+    }
+}
+
+impl Config {
+    /// Parses and validates the text of a configuration file.
+    pub fn parse(text: &str) -> anyhow::Result<Config> {
+        let mut config: Config = serde_saphyr::from_str(text)?;
+        ensure!(
+            !config.namespaces.is_empty(),
+            "namespaces: add a rule, for example `- match: \"*\"`"
+        );
+        for (at, rule) in config.namespaces.iter().enumerate() {
+            rule.check().with_context(|| format!("namespaces[{at}]"))?;
+        }
+        ensure!(!config.scheduler_names.is_empty(), "scheduler_names: list at least one name");
+        config.scheduler_names.iter().try_for_each(|name| check_name("scheduler_names", name))?;
+        for (label, level) in &config.topology_labels {
+            check_name("topology_labels", &label.replace('/', ".").to_lowercase())?;
+            ensure!(
+                LEVELS.contains(&level.as_str()),
+                "topology_labels: unknown level {level:?}; use {}",
+                LEVELS.join(", ")
+            );
+        }
+        for (label, level) in [(HOSTNAME, "node"), ("nvidia.com/gpu.clique", "nvlink")] {
+            config.topology_labels.entry(label.into()).or_insert_with(|| level.into());
+        }
+        Ok(config)
+    }
+
+    pub(crate) fn rule(&self, namespace: &str) -> Result<&Rule, String> {
+        let found =
+            self.namespaces.iter().find(|rule| WildMatch::new(&rule.r#match).matches(namespace));
+        found.ok_or_else(|| {
+            format!("namespace {namespace} may not use Rowen; ask an operator to add a rule for it")
+        })
+    }
+}
+
+impl Rule {
+    fn check(&self) -> anyhow::Result<()> {
+        check_name("match", &self.r#match.replace(['*', '?'], "x"))?;
+        check_name("tenant", &self.tenant)?;
+        ensure!(!self.queues.is_empty(), "queues: list at least one queue");
+        self.queues.iter().try_for_each(|queue| check_name("queues", queue))?;
+        for (alias, queue) in &self.queue_aliases {
+            check_name("queue_aliases", alias)?;
+            ensure!(self.queues.contains(queue), "queue_aliases: {queue:?} is not in `queues`");
+        }
+        self.priorities.keys().try_for_each(|class| check_name("priorities", class))?;
+        ensure!(
+            self.priorities.values().chain([&self.priority]).all(|one| *one <= 1_000),
+            "priority: use 0 to 1000"
+        );
+        ensure!(self.max_grace_seconds <= 3_600, "max_grace_seconds: use 0 to 3600");
+        ensure!(
+            self.filler_value.is_none_or(|value| (0.0..=1e6).contains(&value)),
+            "filler_value: use 0 to 1000000"
+        );
+        Ok(())
+    }
+
+    pub(crate) fn tenant(&self, namespace: &str) -> String {
+        self.tenant.replace(NAMESPACE, namespace)
+    }
+
+    pub(crate) fn queue(&self, namespace: &str, asked: Option<&str>) -> Result<String, String> {
+        let all: Vec<String> =
+            self.queues.iter().map(|queue| queue.replace(NAMESPACE, namespace)).collect();
+        let asked = asked.unwrap_or(&all[0]);
+        let queue = self
+            .queue_aliases
+            .get(asked)
+            .map_or(asked.to_owned(), |queue| queue.replace(NAMESPACE, namespace));
+        match all.contains(&queue) {
+            true => Ok(queue),
+            false => Err(format!(
+                "namespace {namespace} may not use queue {asked:?}; use {}",
+                all.join(" or ")
+            )),
+        }
+    }
+
+    pub(crate) fn priority(&self, class: Option<&str>) -> u32 {
+        class.and_then(|class| self.priorities.get(class)).copied().unwrap_or(self.priority)
+    }
+}
+
+fn check_name(field: &str, name: &str) -> anyhow::Result<()> {
+    ensure!(!name.is_empty(), "{field}: a name is required");
+    let is_allowed = |c: char| c.is_ascii_lowercase() || c.is_ascii_digit() || "-_.".contains(c);
+    match name.replace(NAMESPACE, "").chars().find(|c| !is_allowed(*c)) {
+        Some(wrong) => anyhow::bail!(
+            "{field}: {wrong:?} is not allowed; use lowercase letters, digits, '-', '_' and '.'"
+        ),
+        None => Ok(()),
+    }
+}

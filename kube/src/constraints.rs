@@ -1,0 +1,248 @@
+//! The constraints that decide which nodes accept a pod. Pods with equal constraints form a *class*, and Rowen's planner
+//! knows only which nodes accept each class.
+
+use std::collections::BTreeMap;
+
+use k8s_openapi::api::core::v1::{
+    Node, NodeSelector, NodeSelectorRequirement, NodeSelectorTerm, PodAffinityTerm, Taint,
+    Toleration,
+};
+use kube::{
+    ResourceExt as _,
+    core::{Selector, SelectorExt as _},
+};
+use serde::Serialize;
+
+use crate::{
+    objects::{Objects, VOLUME, VOLUME_CLAIM},
+    pod::{Amounts, HOSTNAME, Pod},
+};
+
+#[derive(Debug, PartialEq, Serialize)]
+pub(crate) struct Constraints {
+    labels: BTreeMap<String, String>,
+    /// The pod's node affinity, and that of each volume.
+    selectors: Vec<NodeSelector>,
+    tolerations: Vec<Toleration>,
+    pub(crate) gpus: u32,
+    /// The requests other than GPUs, cores and memory, which Rowen's planner does not count.
+    pub(crate) others: Amounts,
+    pub(crate) ports: Vec<(i32, String)>,
+    /// The pod's own anti-affinity terms.
+    pub(crate) avoids: Vec<Term>,
+    /// The anti-affinity terms that select the pod.
+    pub(crate) avoided_by: Vec<Term>,
+}
+
+/// A required anti-affinity term whose namespaces are explicit.
+#[derive(Clone, Debug, PartialEq, Serialize)]
+pub(crate) struct Term(pub(crate) PodAffinityTerm);
+
+impl Constraints {
+    /// `terms` are the anti-affinity terms of all pods on nodes.
+    pub(crate) fn of(
+        pod: &Pod,
+        (gpus, others): (u32, Amounts),
+        terms: &[Term],
+        objects: &Objects,
+    ) -> Result<Self, String> {
+        reject_unsupported(pod)?;
+        let affinity = pod.spec.affinity.as_ref().and_then(|all| all.node_affinity.as_ref());
+        let mut selectors = volume_selectors(pod, objects)?;
+        selectors.extend(
+            affinity
+                .and_then(|one| one.required_during_scheduling_ignored_during_execution.clone()),
+        );
+        let avoids = Term::all_of(pod);
+        let foreign = terms.iter().filter(|term| !avoids.contains(term));
+        Ok(Constraints {
+            labels: pod.spec.node_selector.clone().unwrap_or_default(),
+            selectors,
+            tolerations: pod.spec.tolerations.clone().unwrap_or_default(),
+            gpus,
+            others,
+            ports: host_ports(pod).collect(),
+            avoided_by: avoids
+                .iter()
+                .chain(foreign)
+                .filter(|term| term.selects(pod))
+                .cloned()
+                .collect(),
+            avoids,
+        })
+    }
+
+    /// The terms that keep two pods of this class apart.
+    pub(crate) fn mutual_terms(&self) -> impl Iterator<Item = &Term> {
+        self.avoids.iter().filter(|term| self.avoided_by.contains(term))
+    }
+
+    /// Checks the constraints that do not depend on other pods. The error describes the node.
+    pub(crate) fn check(&self, node: &Node) -> Result<(), String> {
+        let mut conditions = node.status.iter().flat_map(|status| &status.conditions).flatten();
+        if !conditions.any(|one| one.type_ == "Ready" && one.status == "True") {
+            return Err("not ready".into());
+        }
+        if is_cordoned(node) {
+            return Err("cordoned".into());
+        }
+        let taints = node.spec.iter().flat_map(|spec| &spec.taints).flatten();
+        let mut binding = taints.filter(|taint| taint.effect != "PreferNoSchedule");
+        if let Some(taint) =
+            binding.find(|taint| !self.tolerations.iter().any(|one| tolerates(one, taint)))
+        {
+            return Err(format!("untolerated taint {}", taint.key));
+        }
+        if !self.labels.iter().all(|(key, value)| node.labels().get(key) == Some(value)) {
+            return Err("no match for nodeSelector".into());
+        }
+        match self
+            .selectors
+            .iter()
+            .all(|one| one.node_selector_terms.iter().any(|term| selects(term, node)))
+        {
+            true => Ok(()),
+            false => Err("no match for the node affinity of the pod or its volumes".into()),
+        }
+    }
+}
+
+impl Term {
+    pub(crate) fn all_of(pod: &Pod) -> Vec<Term> {
+        let affinity = pod.spec.affinity.iter().flat_map(|all| &all.pod_anti_affinity);
+        let terms = affinity
+            .flat_map(|one| &one.required_during_scheduling_ignored_during_execution)
+            .flatten();
+        let explicit = |mut term: PodAffinityTerm| {
+            term.namespaces =
+                term.namespaces.filter(|all| !all.is_empty()).or(Some(vec![pod.namespace.clone()]));
+            Term(term)
+        };
+        terms.cloned().map(explicit).collect()
+    }
+
+    /// A namespace selector is assumed to select all namespaces, which can only exclude more nodes.
+    pub(crate) fn selects(&self, pod: &Pod) -> bool {
+        let Term(term) = self;
+        let is_in_scope = term.namespace_selector.is_some()
+            || term.namespaces.iter().any(|all| all.contains(&pod.namespace));
+        let selector = || Selector::try_from(term.label_selector.clone()?).ok();
+        is_in_scope
+            && selector().is_some_and(|one| {
+                one.matches(pod.meta.labels.as_ref().unwrap_or(&BTreeMap::new()))
+            })
+    }
+
+    pub(crate) fn is_per_node(&self) -> bool {
+        self.0.topology_key == HOSTNAME
+    }
+}
+
+pub(crate) fn is_cordoned(node: &Node) -> bool {
+    node.spec.as_ref().is_some_and(|spec| spec.unschedulable == Some(true))
+}
+
+/// Each host port with its protocol. Ports on different host addresses are treated as equal.
+pub(crate) fn host_ports(pod: &Pod) -> impl Iterator<Item = (i32, String)> {
+    pod.containers().flat_map(|one| &one.ports).flatten().filter_map(|port| {
+        let number =
+            port.host_port.or((pod.spec.host_network == Some(true)).then_some(port.container_port));
+        Some((
+            number.filter(|number| *number > 0)?,
+            port.protocol.clone().unwrap_or_else(|| "TCP".into()),
+        ))
+    })
+}
+
+fn reject_unsupported(pod: &Pod) -> Result<(), String> {
+    let affinity = pod.spec.affinity.iter().flat_map(|all| &all.pod_affinity);
+    if affinity
+        .flat_map(|one| &one.required_during_scheduling_ignored_during_execution)
+        .any(|all| !all.is_empty())
+    {
+        let fix = "use the annotation kueue.x-k8s.io/podset-required-topology instead";
+        return Err(format!("required pod affinity (podAffinity) is not supported; {fix}"));
+    }
+    if pod
+        .spec
+        .topology_spread_constraints
+        .iter()
+        .flatten()
+        .any(|one| one.when_unsatisfiable == "DoNotSchedule")
+    {
+        return Err(
+            "topologySpreadConstraints with DoNotSchedule are not supported; use ScheduleAnyway"
+                .into(),
+        );
+    }
+    Ok(())
+}
+
+fn volume_selectors(pod: &Pod, objects: &Objects) -> Result<Vec<NodeSelector>, String> {
+    let mut all = Vec::new();
+    for volume in pod.spec.volumes.iter().flatten() {
+        // A template has no name, and no ephemeral volumes yet.
+        let generated = (volume.ephemeral.is_some() && !pod.name.is_empty())
+            .then(|| format!("{}-{}", pod.name, volume.name));
+        let Some(name) =
+            volume.persistent_volume_claim.as_ref().map(|one| one.claim_name.clone()).or(generated)
+        else {
+            continue;
+        };
+        let claim = objects.get(VOLUME_CLAIM, &pod.namespace, &name)?;
+        if claim.metadata.deletion_timestamp.is_some() {
+            return Err(format!("PersistentVolumeClaim {name} is being deleted"));
+        }
+        let Some(bound) = claim.data["spec"]["volumeName"]
+            .as_str()
+            .filter(|_| claim.data["status"]["phase"] == "Bound")
+        else {
+            return Err(format!(
+                "PersistentVolumeClaim {name} is not bound to a volume, and WaitForFirstConsumer is not supported"
+            ));
+        };
+        let required = &objects.get(VOLUME, "", bound)?.data["spec"]["nodeAffinity"]["required"];
+        all.extend(serde_json::from_value::<NodeSelector>(required.clone()));
+    }
+    Ok(all)
+}
+
+fn tolerates(toleration: &Toleration, taint: &Taint) -> bool {
+    let covers = |own: &Option<String>, other: &str| {
+        own.as_deref().is_none_or(|own| own.is_empty() || own == other)
+    };
+    let has_value = match toleration.operator.as_deref() {
+        Some("Exists") => true,
+        None | Some("" | "Equal") => {
+            toleration.value.as_deref().unwrap_or("") == taint.value.as_deref().unwrap_or("")
+        }
+        Some(_) => false,
+    };
+    covers(&toleration.key, &taint.key) && covers(&toleration.effect, &taint.effect) && has_value
+}
+
+/// An empty term selects no node. The only field that a term can name is `metadata.name`.
+fn selects(term: &NodeSelectorTerm, node: &Node) -> bool {
+    let labels = term
+        .match_expressions
+        .iter()
+        .flatten()
+        .map(|rule| holds(rule, node.labels().get(&rule.key)));
+    let fields =
+        term.match_fields.iter().flatten().map(|rule| holds(rule, node.metadata.name.as_ref()));
+    labels.chain(fields).min().unwrap_or(false)
+}
+
+fn holds(rule: &NodeSelectorRequirement, value: Option<&String>) -> bool {
+    let values = rule.values.as_deref().unwrap_or_default();
+    let order = || Some(value?.parse::<i64>().ok()?.cmp(&values.first()?.parse().ok()?));
+    match rule.operator.as_str() {
+        "In" => value.is_some_and(|value| values.contains(value)),
+        "NotIn" => value.is_none_or(|value| !values.contains(value)),
+        "Exists" => value.is_some(),
+        "DoesNotExist" => value.is_none(),
+        "Gt" => order().is_some_and(|order| order.is_gt()),
+        "Lt" => order().is_some_and(|order| order.is_lt()),
+        _ => false,
+    }
+}

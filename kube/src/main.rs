@@ -1,0 +1,62 @@
+//! The command line of `rowen-kube`.
+
+use std::{io::IsTerminal as _, path::PathBuf, process::ExitCode};
+
+use anyhow::Context as _;
+use clap::Parser;
+use rowen_kube::Config;
+use tracing_subscriber::EnvFilter;
+
+const MAX_CONFIG_BYTES: u64 = 1 << 20;
+
+/// Schedule Kubernetes pods in Rowen's queues.
+///
+/// It connects to Kubernetes with KUBECONFIG or its pod's service account, and to Rowen with an operator's certificate or
+/// ROWEN_TOKEN. Set ROWEN_LOG to change the log level.
+#[derive(Parser)]
+#[command(version)]
+struct Args {
+    /// YAML file that maps namespaces to tenants and queues.
+    #[arg(long, value_name = "FILE")]
+    config: String,
+    /// Control plane addresses as HOST:PORT, comma-separated.
+    #[arg(long, env = "ROWEN_ADDR", value_delimiter = ',', required_unless_present = "check")]
+    addr: Vec<String>,
+    /// Directory with `ca.crt`, `tls.crt` and `tls.key` [default: no TLS]
+    #[arg(long, env = "ROWEN_TLS", value_name = "DIR")]
+    tls: Option<PathBuf>,
+    /// Namespace of the Lease with which several copies elect one [default: the current namespace]
+    #[arg(long, value_name = "NAME")]
+    lease_namespace: Option<String>,
+    /// Print the configuration as it was read, and exit.
+    #[arg(long)]
+    check: bool,
+}
+
+#[tokio::main(worker_threads = 2)]
+async fn main() -> ExitCode {
+    let filter =
+        EnvFilter::try_from_env("ROWEN_LOG").unwrap_or_else(|_| "warn,rowen_kube=info".into());
+    let log = tracing_subscriber::fmt().with_env_filter(filter).with_writer(std::io::stderr);
+    log.with_ansi(std::io::stderr().is_terminal()).init();
+    let Err(error) = run(Args::parse()).await else { return ExitCode::SUCCESS };
+    eprintln!("error: {error:#}");
+    ExitCode::FAILURE
+}
+
+async fn run(args: Args) -> anyhow::Result<()> {
+    let read = || {
+        Config::parse(&rowen_text::without_fences(rowen_text::read(
+            &args.config,
+            MAX_CONFIG_BYTES,
+        )?))
+    };
+    let config = read().with_context(|| args.config.clone())?;
+    if args.check {
+        return Ok(serde_json::to_writer_pretty(std::io::stdout(), &config)?);
+    }
+    let token = std::env::var("ROWEN_TOKEN").ok().filter(|token| !token.is_empty());
+    let addrs = args.addr.iter().map(|addr| addr.trim().to_owned()).collect();
+    let rowen = rowen_client::Options { addrs, tls: args.tls, token, read: None };
+    rowen_kube::run(config, rowen, args.lease_namespace).await
+}

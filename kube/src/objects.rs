@@ -1,0 +1,103 @@
+//! The cache of Kubernetes objects that a round reads.
+//!
+//! Kinds other than pods and nodes are watched from their first use, so a CRD can be absent or be installed later.
+
+use std::{
+    cell::RefCell,
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
+
+use k8s_openapi::{api::core::v1::Node, apimachinery::pkg::apis::meta::v1::ObjectMeta};
+use kube::api::DynamicObject;
+
+use crate::pod::{Pod, controller};
+
+/// An API version and a kind.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Kind(pub(crate) &'static str, pub(crate) &'static str);
+
+pub(crate) const CLAIM_TEMPLATE: Kind = Kind("resource.k8s.io/v1", "ResourceClaimTemplate");
+pub(crate) const DEVICE_CLASS: Kind = Kind("resource.k8s.io/v1", "DeviceClass");
+pub(crate) const JOB: Kind = Kind("batch/v1", "Job");
+pub(crate) const JOB_SET: Kind = Kind("jobset.x-k8s.io/v1alpha2", "JobSet");
+pub(crate) const LEADER_WORKER_SET: Kind = Kind("leaderworkerset.x-k8s.io/v1", "LeaderWorkerSet");
+pub(crate) const POD_GROUP: Kind = Kind("scheduling.x-k8s.io/v1alpha1", "PodGroup");
+pub(crate) const VOLUME: Kind = Kind("v1", "PersistentVolume");
+pub(crate) const VOLUME_CLAIM: Kind = Kind("v1", "PersistentVolumeClaim");
+
+/// The owners of which only the metadata is needed.
+pub(crate) const OTHER_OWNERS: [Kind; 14] = [
+    Kind("apps/v1", "Deployment"),
+    Kind("apps/v1", "ReplicaSet"),
+    Kind("apps/v1", "StatefulSet"),
+    Kind("batch/v1", "CronJob"),
+    Kind("kubeflow.org/v1", "JAXJob"),
+    Kind("kubeflow.org/v1", "PaddleJob"),
+    Kind("kubeflow.org/v1", "PyTorchJob"),
+    Kind("kubeflow.org/v1", "TFJob"),
+    Kind("kubeflow.org/v1", "XGBoostJob"),
+    Kind("kubeflow.org/v2beta1", "MPIJob"),
+    Kind("ray.io/v1", "RayCluster"),
+    Kind("ray.io/v1", "RayJob"),
+    Kind("ray.io/v1", "RayService"),
+    Kind("trainer.kubeflow.org/v1alpha1", "TrainJob"),
+];
+/// Owner references can form a cycle.
+const MAX_OWNERS: usize = 6;
+
+/// Objects by `NAMESPACE/NAME`. The namespace of a cluster-wide object is empty.
+pub(crate) type Table<T> = BTreeMap<String, Arc<T>>;
+
+#[derive(Default)]
+pub(crate) struct Objects {
+    pub(crate) pods: Table<Pod>,
+    pub(crate) nodes: Table<Node>,
+    /// The error says why a kind cannot be listed.
+    pub(crate) others: BTreeMap<Kind, Result<Table<DynamicObject>, String>>,
+    /// The kinds that were read before they were loaded. A plan that has read any is discarded.
+    pub(crate) missing: RefCell<BTreeSet<Kind>>,
+}
+
+pub(crate) fn key(meta: &ObjectMeta) -> String {
+    format!("{}/{}", meta.namespace.as_deref().unwrap_or(""), meta.name.as_deref().unwrap_or(""))
+}
+
+impl Objects {
+    pub(crate) fn all(&self, kind: Kind) -> Result<&Table<DynamicObject>, String> {
+        let Some(table) = self.others.get(&kind) else {
+            self.missing.borrow_mut().insert(kind);
+            return Err(format!("loading the objects of kind {}", kind.1));
+        };
+        table.as_ref().map_err(|why| format!("cannot list the objects of kind {}: {why}", kind.1))
+    }
+
+    pub(crate) fn get(
+        &self,
+        kind: Kind,
+        namespace: &str,
+        name: &str,
+    ) -> Result<&DynamicObject, String> {
+        let found = self.all(kind)?.get(&format!("{namespace}/{name}"));
+        found.map(Arc::as_ref).ok_or_else(|| format!("{} {name} does not exist", kind.1))
+    }
+
+    /// A pod's controller, that object's controller, and so on, up to the first of an unknown kind.
+    pub(crate) fn owners(&self, pod: &Pod) -> Result<Vec<(Kind, &DynamicObject)>, String> {
+        let (mut all, mut meta) = (Vec::new(), &pod.meta);
+        while let Some(owner) = controller(meta).filter(|_| all.len() < MAX_OWNERS) {
+            let mut known = [JOB, JOB_SET].into_iter().chain(OTHER_OWNERS);
+            let Some(kind) = known.find(|kind| kind.0 == owner.api_version && kind.1 == owner.kind)
+            else {
+                break;
+            };
+            let object = self.get(kind, &pod.namespace, &owner.name)?;
+            if object.metadata.uid.as_ref() != Some(&owner.uid) {
+                return Err(format!("{} {} has been replaced", owner.kind, owner.name));
+            }
+            meta = &object.metadata;
+            all.push((kind, object));
+        }
+        Ok(all)
+    }
+}

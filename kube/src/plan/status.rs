@@ -1,0 +1,123 @@
+//! Shows Rowen's state in Kubernetes: why pods are waiting, which nodes are out of service, and that suspended jobs may
+//! create their pods.
+
+use std::sync::Arc;
+
+use k8s_openapi::jiff::Timestamp;
+use kube::ResourceExt as _;
+use rowen_api::v1;
+
+use super::{Input, Round, Write};
+use crate::{
+    objects::{JOB, JOB_SET},
+    pod::{Pod, controller, unix_ms},
+    request::{KUEUE_QUEUE, Member},
+};
+
+pub(crate) const NODE_CONDITION: &str = "RowenUnavailable";
+/// A pod that starts within this time receives no report, which saves two writes.
+const QUIET_MS: u64 = 3_000;
+/// The shortest time between two reports for one pod.
+const UPDATE_MS: u64 = 10_000;
+/// An unchanged report is repeated after this time, because events expire after an hour.
+const REPEAT_MS: u64 = 30 * 60_000;
+const MESSAGE_BYTES: usize = 1_024;
+
+impl<'a> Round<'a> {
+    pub(super) fn report(&mut self, pod: &Arc<Pod>, message: &str) {
+        let message = &message[..message.floor_char_boundary(MESSAGE_BYTES)];
+        let last = pod.status.conditions.iter().flatten().find(|one| one.type_ == "PodScheduled");
+        let due_ms = match last.and_then(|last| {
+            Some((unix_ms(last.last_probe_time.as_ref()?), last.message.as_deref()))
+        }) {
+            None => pod.created_ms() + QUIET_MS,
+            Some((at_ms, last)) => {
+                at_ms + if last == Some(message) { REPEAT_MS } else { UPDATE_MS }
+            }
+        };
+        if due_ms <= self.input.now_ms {
+            self.plan.writes.push(Write::Report { pod: pod.clone(), message: message.into() });
+        }
+    }
+
+    /// Reports nothing while the group's pods are still being created.
+    pub(super) fn report_all(&mut self, members: &[Member<'a>], message: &str) {
+        if members.iter().all(|one| one.pod.created_ms() + QUIET_MS <= self.input.now_ms) {
+            members.iter().for_each(|one| self.report(one.pod, message));
+        }
+    }
+
+    pub(super) fn report_queued(
+        &mut self,
+        members: &[Member<'a>],
+        subject: &str,
+        workload: &v1::PodWorkload,
+    ) {
+        if workload.reason.is_empty() {
+            return;
+        }
+        let start = Timestamp::from_second(workload.start_ms.div_ceil(1_000) as i64)
+            .ok()
+            .filter(|_| workload.start_ms > 0);
+        for Member { pod, demand, .. } in members {
+            let nodes = self.nodes.fit(demand.class, &demand.constraints).describe();
+            let start = start.map(|at| format!("expected to start by {at}"));
+            let parts: Vec<_> = [Some(format!("{subject}: {}", workload.reason)), start, nodes]
+                .into_iter()
+                .flatten()
+                .collect();
+            self.report(pod, &parts.join("; "));
+        }
+    }
+
+    pub(super) fn report_nodes(&mut self) {
+        for (node, rowen) in self.nodes.shared() {
+            let (status, reason) = if rowen.unavailable.is_empty() {
+                ("False", "InService")
+            } else {
+                ("True", &*rowen.unavailable)
+            };
+            let last = node
+                .status
+                .iter()
+                .flat_map(|status| &status.conditions)
+                .flatten()
+                .find(|one| one.type_ == NODE_CONDITION);
+            let shown = last.map(|last| {
+                (last.reason.as_deref().unwrap_or(""), last.message.as_deref().unwrap_or(""))
+            });
+            // A node that has always been in service needs no condition.
+            if shown.unwrap_or(("InService", "")) != (reason, &rowen.reason) {
+                let (node, reason, message) =
+                    (rowen.name.clone(), reason.into(), rowen.reason.clone());
+                self.plan.writes.push(Write::NodeCondition { node, status, reason, message });
+            }
+        }
+    }
+
+    /// Manifests for Kueue often set `suspend`, and rely on Kueue to clear it. A later suspension is the user's own.
+    pub(super) fn resume_suspended(&mut self) {
+        let Input { config, objects, .. } = self.input;
+        let pointers = [
+            (JOB, "/spec/template/spec/schedulerName"),
+            (JOB_SET, "/spec/replicatedJobs/0/template/spec/template/spec/schedulerName"),
+        ];
+        for (kind, pointer) in pointers.into_iter().filter(|_| config.resume_kueue_jobs) {
+            for object in objects.all(kind).into_iter().flat_map(|all| all.values()) {
+                let is_own =
+                    |name: &String| object.data.pointer(pointer).is_some_and(|own| own == name);
+                if object.data["spec"]["suspend"] == true
+                    && object.metadata.generation == Some(1)
+                    && object.labels().contains_key(KUEUE_QUEUE)
+                    && controller(&object.metadata).is_none_or(|owner| owner.kind == "CronJob")
+                    && config.scheduler_names.iter().any(is_own)
+                    && let Some(namespace) =
+                        object.namespace().filter(|namespace| config.rule(namespace).is_ok())
+                {
+                    let (name, version) = (object.name_any(), object.resource_version());
+                    self.plan.writes.push(Write::Resume { kind, namespace, name, version });
+                }
+            }
+        }
+    }
+}

@@ -1,0 +1,322 @@
+//! Builds the job or filler for a group of pods, within the rule of their namespace.
+
+use std::{rc::Rc, sync::Arc};
+
+use k8s_openapi::api::core::v1 as core;
+use rowen_api::v1::{
+    self,
+    change_pods_request::{Submit, submit::Spec},
+};
+
+use crate::{
+    config::Config,
+    demand::{Demand, hash},
+    groups::{Membership, Set, Source},
+    nodes::Nodes,
+    objects::Objects,
+    pod::Pod,
+};
+
+pub(crate) const KUEUE_QUEUE: &str = "kueue.x-k8s.io/queue-name";
+const REQUIRED_TOPOLOGY: &str = "kueue.x-k8s.io/podset-required-topology";
+const TIME_LIMITS: [&str; 2] =
+    ["rowen.dev/time-limit-seconds", "kueue.x-k8s.io/max-exec-time-seconds"];
+/// Shown as the command of the workload, whose tasks start no process.
+const COMMAND: &str = "kubernetes-pods";
+const NAME_BYTES: usize = 63;
+/// Leaves room for a suffix in the name of a role.
+const SET_BYTES: usize = 28;
+
+/// A pod that waits for a place.
+#[derive(Clone)]
+pub(crate) struct Member<'a> {
+    pub(crate) pod: &'a Arc<Pod>,
+    pub(crate) of: Membership<'a>,
+    pub(crate) demand: Rc<Demand>,
+}
+
+/// The pods of one set that have equal demands.
+struct Role<'a> {
+    set: &'a str,
+    demand: Rc<Demand>,
+    /// Has only the resources and the topology.
+    spec: v1::JobSpec,
+    workers: u64,
+}
+
+pub(crate) struct Builder<'b, 'a> {
+    pub(crate) config: &'a Config,
+    pub(crate) objects: &'a Objects,
+    pub(crate) nodes: &'b mut Nodes<'a>,
+}
+
+impl<'a> Builder<'_, 'a> {
+    /// `members` must not be empty, and must be in the order of their ranks.
+    pub(crate) fn job(
+        &mut self,
+        members: &[Member<'a>],
+        sets: &[Set<'a>],
+    ) -> Result<Submit, String> {
+        let Member { pod, of, .. } = &members[0];
+        let rule = self.config.rule(&pod.namespace)?;
+        let get = |keys: &[&str]| members.iter().find_map(|one| one.of.get(one.pod, keys));
+        let priority_class =
+            get(&["kueue.x-k8s.io/priority-class"]).or(pod.spec.priority_class_name.as_deref());
+        let queue = rule.queue(&pod.namespace, get(&["rowen.dev/queue", KUEUE_QUEUE]))?;
+        let roles = self.roles(members, sets)?;
+        let classes = roles.iter().map(|role| role.demand.class).collect();
+        let spec = v1::JobSpec {
+            name: name(&format!("{}.{}", pod.namespace, of.name), NAME_BYTES),
+            tenant: rule.tenant(&pod.namespace),
+            queue,
+            priority: rule.priority(priority_class),
+            command: vec![COMMAND.into()],
+            time_limit_ms: time_limit_s(get(&TIME_LIMITS), &members[0])?.saturating_mul(1_000),
+            notice_ms: Some(grace_s(members).min(rule.max_grace_seconds) * 1_000),
+            // A replacement for a single pod is another job.
+            no_requeue: matches!(of.source, Source::Single),
+            ..self.layout(roles, get(&["kueue.x-k8s.io/podset-group-name"]).is_some())?
+        };
+        Ok(submission(&members[0], classes, Spec::Job(spec)))
+    }
+
+    pub(crate) fn filler(
+        &self,
+        members: &[Member<'a>],
+        max_instances: u32,
+    ) -> Result<Submit, String> {
+        let Member { pod, of, demand } = &members[0];
+        let (namespace, rule) = (&pod.namespace, self.config.rule(&pod.namespace)?);
+        let forbidden = || {
+            format!(
+                "namespace {namespace} may not run fillers; ask an operator to set filler_value"
+            )
+        };
+        if demand.resources.gpus == 0 {
+            return Err("a filler needs at least one GPU; remove rowen.dev/filler".into());
+        }
+        let spec = v1::FillerSpec {
+            // The suffix keeps a Deployment from replacing another filler.
+            name: format!(
+                "{}-{:08x}",
+                name(&format!("{namespace}.{}", of.name), NAME_BYTES - 9),
+                hash(&of.key) as u32
+            ),
+            tenant: rule.tenant(namespace),
+            resources: Some(demand.resources.clone()),
+            value_micros: (rule.filler_value.ok_or_else(forbidden)? * 1e6).round() as u64,
+            notice_ms: grace_s(members).min(rule.max_grace_seconds) * 1_000,
+            command: vec![COMMAND.into()],
+            ..Default::default()
+        };
+        // The digest leaves out the maximum, which changes with the number of pods.
+        let submit = submission(&members[0], vec![demand.class], Spec::Filler(spec.clone()));
+        Ok(Submit { spec: Some(Spec::Filler(v1::FillerSpec { max_instances, ..spec })), ..submit })
+    }
+
+    fn roles(&self, members: &[Member<'a>], sets: &[Set<'a>]) -> Result<Vec<Role<'a>>, String> {
+        let mut roles: Vec<Role<'a>> = Vec::new();
+        let mut add =
+            |set: &'a str, (of, pod): (&Membership<'a>, &Pod), demand: Rc<Demand>, workers: u64| {
+                let spec = v1::JobSpec {
+                    resources: Some(demand.resources.clone()),
+                    ..self.topology(of, pod, &demand)?
+                };
+                match roles.iter_mut().find(|role| {
+                    role.set == set && role.demand.class == demand.class && role.spec == spec
+                }) {
+                    Some(role) => role.workers += workers,
+                    None => roles.push(Role { set, demand, spec, workers }),
+                }
+                Ok::<_, String>(())
+            };
+        for set in sets {
+            let own: Vec<_> = members
+                .iter()
+                .filter(|one| one.of.set == set.name)
+                .take(set.size as usize)
+                .collect();
+            own.iter()
+                .try_for_each(|one| add(set.name, (&one.of, one.pod), one.demand.clone(), 1))?;
+            match (set.size - own.len() as u64, own.first(), set.template) {
+                (0, ..) => {}
+                (_, _, None) => {
+                    let all: u64 =
+                        sets.iter().filter(|set| set.template.is_none()).map(|set| set.size).sum();
+                    return Err(format!(
+                        "waiting for the other pods of the group: {} of {all} can be scheduled",
+                        members.len()
+                    ));
+                }
+                (absent, Some(one), _) => {
+                    add(set.name, (&one.of, one.pod), one.demand.clone(), absent)?
+                }
+                (absent, None, Some(template)) => {
+                    let about = |why: String| format!("the pod template of {}: {why}", set.name);
+                    let pod = from_template(template, members[0].pod).map_err(about)?;
+                    let demand =
+                        Demand::of(&pod, &self.nodes.terms, self.objects).map_err(about)?;
+                    add(set.name, (&members[0].of, &pod), demand.into(), absent)?;
+                }
+            }
+        }
+        if roles.is_empty() {
+            return Err("the pod's workload needs no further pods".into());
+        }
+        Ok(roles)
+    }
+
+    /// A spec that has only the topology from Kueue's annotations.
+    fn topology(
+        &self,
+        of: &Membership<'a>,
+        pod: &Pod,
+        demand: &Demand,
+    ) -> Result<v1::JobSpec, String> {
+        let levels = &self.config.topology_labels;
+        let level = |key: &str| {
+            let unknown = |label| {
+                format!(
+                    "{key}: {label:?} is not a topology label; ask an operator to add it to topology_labels"
+                )
+            };
+            of.get(pod, &[key])
+                .map(|label| levels.get(label).cloned().ok_or_else(|| unknown(label)))
+                .transpose()
+        };
+        let mut spec = v1::JobSpec {
+            required_level: level(REQUIRED_TOPOLOGY)?.unwrap_or_default(),
+            ..Default::default()
+        };
+        if demand.resources.gpus > 0 {
+            spec.preferred_level = level("kueue.x-k8s.io/podset-preferred-topology")
+                .ok()
+                .flatten()
+                .unwrap_or_default();
+        }
+        if let Some(level) = level("kueue.x-k8s.io/podset-slice-required-topology")? {
+            let size = of
+                .get(pod, &["kueue.x-k8s.io/podset-slice-size"])
+                .and_then(|size| size.trim().parse().ok());
+            let workers =
+                size.ok_or("the annotation kueue.x-k8s.io/podset-slice-size must be a number")?;
+            spec.groups.push(v1::Group { workers, level, preferred: false });
+        }
+        Ok(spec)
+    }
+
+    /// A spec that has the workers or the roles.
+    fn layout(
+        &mut self,
+        roles: Vec<Role<'a>>,
+        shares_topology: bool,
+    ) -> Result<v1::JobSpec, String> {
+        let mut job = v1::JobSpec::default();
+        for Role { set, demand, mut spec, workers } in roles {
+            if workers > 1 && !demand.constraints.mutual_terms().all(|term| term.is_per_node()) {
+                return Err("pod anti-affinity within a group is supported only with kubernetes.io/hostname".into());
+            }
+            spec.workers = workers.try_into().unwrap_or(u32::MAX);
+            let per_node = self
+                .nodes
+                .fit(demand.class, &demand.constraints)
+                .per_node
+                .filter(|most| *most < spec.workers);
+            spec.spread
+                .extend(per_node.map(|workers| v1::Spread { workers, level: "node".into() }));
+            let earlier = job.roles.iter().filter(|role| is_role_of(&role.name, set)).count();
+            // The pods of one template stay together even if they become several roles.
+            if (shares_topology || earlier > 0) && job.required_level.is_empty() {
+                job.required_level.clone_from(&spec.required_level);
+            }
+            let name = if earlier == 0 {
+                role_name(set)
+            } else {
+                format!("{}--{}", role_name(set), earlier + 1)
+            };
+            job.roles.push(v1::RoleSpec {
+                name,
+                min_replicas: 1,
+                must_finish: true,
+                replica: Some(spec),
+                ..Default::default()
+            });
+        }
+        Ok(if job.roles.len() == 1 { job.roles.remove(0).replica.unwrap_or_default() } else { job })
+    }
+}
+
+impl Member<'_> {
+    /// The node label that must have one value for all pods of this pod's set.
+    pub(crate) fn topology_label(&self) -> Option<&str> {
+        self.of.get(self.pod, &[REQUIRED_TOPOLOGY])
+    }
+}
+
+/// Whether a role was created for the pods of a set. A job without roles has the empty role.
+pub(crate) fn is_role_of(role: &str, set: &str) -> bool {
+    role.is_empty()
+        || role
+            .strip_prefix(&role_name(set))
+            .is_some_and(|rest| rest.is_empty() || rest.starts_with("--"))
+}
+
+fn role_name(set: &str) -> String {
+    let prefix = if set.starts_with(|c: char| c.is_ascii_lowercase()) { "" } else { "r" };
+    name(&format!("{prefix}{set}"), SET_BYTES)
+}
+
+/// Shortens a name. A hash keeps long names distinct.
+fn name(whole: &str, most: usize) -> String {
+    match whole.len() <= most {
+        true => whole.to_owned(),
+        false => {
+            format!("{}-{:04x}", &whole[..whole.floor_char_boundary(most - 5)], hash(&whole) as u16)
+        }
+    }
+}
+
+fn submission(first: &Member<'_>, classes: Vec<u64>, spec: Spec) -> Submit {
+    // Protocol Buffers omit default values, so a new field does not change the digest.
+    let mut bytes = Vec::new();
+    spec.encode(&mut bytes);
+    let (namespace, key) = (first.pod.namespace.clone(), first.of.key.clone());
+    Submit {
+        group: Some(v1::PodGroup { namespace, key, digest: hash(&(&classes, bytes)) }),
+        classes,
+        spec: Some(spec),
+    }
+}
+
+/// The pod that a template will produce, without the changes that admission makes.
+fn from_template(template: &serde_json::Value, sibling: &Pod) -> Result<Pod, String> {
+    let template: core::PodTemplateSpec =
+        serde_json::from_value(template.clone()).map_err(|error| error.to_string())?;
+    let mut metadata = template.metadata.unwrap_or_default();
+    (metadata.namespace, metadata.name) = (Some(sibling.namespace.clone()), None);
+    let pod = Pod::from(core::Pod { metadata, spec: template.spec, status: None });
+    match pod.spec.scheduler_name == sibling.spec.scheduler_name {
+        true => Ok(pod),
+        false => Err("it names another scheduler; set schedulerName in every template".into()),
+    }
+}
+
+fn grace_s(members: &[Member<'_>]) -> u64 {
+    let all = members.iter().map(|one| one.pod.spec.termination_grace_period_seconds.unwrap_or(30));
+    all.max().and_then(|seconds| seconds.try_into().ok()).unwrap_or(0)
+}
+
+/// 0 means no limit.
+fn time_limit_s(setting: Option<&str>, first: &Member<'_>) -> Result<u64, String> {
+    Ok(match (setting, first.of.source) {
+        (Some(text), _) => text
+            .trim()
+            .parse()
+            .map_err(|_| format!("the time limit {text:?} is not a number of seconds"))?,
+        (None, Source::Job(job)) => job["spec"]["activeDeadlineSeconds"].as_u64().unwrap_or(0),
+        (None, Source::Single) => {
+            first.pod.spec.active_deadline_seconds.map_or(0, i64::unsigned_abs)
+        }
+        (None, _) => 0,
+    })
+}

@@ -1,0 +1,181 @@
+//! The main loop, which runs rounds while this copy holds the Lease.
+
+mod bind;
+mod election;
+mod watch;
+mod writer;
+mod writes;
+
+use std::{collections::BTreeMap, convert::Infallible, time::Duration};
+
+use anyhow::Context as _;
+use rowen_api::v1::{self, change_pods_request::Change};
+use rowen_client::{CallError, Client, Options};
+use tokio::{
+    signal::unix::{SignalKind, signal},
+    time::{Instant, sleep},
+};
+
+use self::{election::Election, watch::Watches, writer::Writer};
+use crate::{
+    config::Config,
+    plan::{Input, Key, Request, plan},
+};
+
+/// How long a group is left alone after Rowen has rejected it.
+const SUBMIT_RETRY: Duration = Duration::from_secs(10);
+/// How long a group is left alone after Kubernetes has rejected its pods. Each attempt can preempt other work.
+const BIND_RETRY: Duration = Duration::from_secs(60);
+/// The rest of a round's requests are dropped after this time, so that a burst of submissions delays no eviction.
+const ROUND_LIMIT: Duration = Duration::from_secs(1);
+
+/// Schedules pods until the process receives SIGTERM or SIGINT.
+pub async fn run(
+    config: Config,
+    rowen: Options,
+    lease_namespace: Option<String>,
+) -> anyhow::Result<()> {
+    let kube = kube::Client::try_default()
+        .await
+        .context("cannot connect to Kubernetes; set KUBECONFIG")?;
+    let election = Election::new(kube.clone(), lease_namespace);
+    let (mut terminate, mut interrupt) =
+        (signal(SignalKind::terminate())?, signal(SignalKind::interrupt())?);
+    let terms = async {
+        loop {
+            let held = election.acquire().await;
+            tracing::info!("this copy now schedules the pods");
+            // The caches are new in each term, so they contain every pod that an earlier holder has seen.
+            let mut term = Term::new(&config, &kube, &rowen);
+            tokio::select! {
+                biased;
+                () = election.keep(held) => tracing::warn!("lost the Lease; waiting to acquire it again"),
+                never = term.run() => match never {},
+            }
+        }
+    };
+    tokio::select! {
+        _ = terminate.recv() => {}
+        _ = interrupt.recv() => {}
+        () = Box::pin(terms) => {}
+    }
+    election.release().await;
+    Ok(())
+}
+
+struct Term<'a> {
+    config: &'a Config,
+    options: &'a Options,
+    rowen: Client,
+    watches: Watches,
+    writer: Writer,
+    /// The recent rejections, with the times at which they expire.
+    rejections: BTreeMap<Key, (String, Instant)>,
+}
+
+impl<'a> Term<'a> {
+    fn new(config: &'a Config, kube: &kube::Client, options: &'a Options) -> Self {
+        let (watches, writer) = (Watches::start(kube.clone()), Writer::new(kube.clone()));
+        Term {
+            config,
+            options,
+            rowen: Client::new(options.clone()),
+            watches,
+            writer,
+            rejections: BTreeMap::new(),
+        }
+    }
+
+    async fn run(&mut self) -> Infallible {
+        loop {
+            if let Err(error) = self.round().await {
+                tracing::warn!("{error}");
+                sleep(Duration::from_secs(1)).await;
+                self.rowen = Client::new(self.options.clone()); // The certificate may have been renewed.
+            }
+        }
+    }
+
+    /// Runs one round, and waits until another may have work.
+    async fn round(&mut self) -> Result<(), CallError> {
+        self.watches.load().await;
+        let began = Instant::now();
+        let state = self.rowen.get_pod_state(v1::GetPodStateRequest {}).await?;
+        self.watches.catch_up();
+        self.rejections.retain(|_, (_, until)| began < *until);
+        self.rejections.extend(
+            self.writer.collect().into_iter().map(|(key, why)| (key, (why, began + BIND_RETRY))),
+        );
+        let rejections =
+            self.rejections.iter().map(|(key, (why, _))| (key.clone(), why.clone())).collect();
+        let (objects, now_ms) = (&self.watches.objects, rowen_client::now_ms());
+        let plan = plan(Input {
+            config: self.config,
+            objects,
+            rowen: &state,
+            rejections: &rejections,
+            now_ms,
+        });
+        if !objects.missing.borrow().is_empty() {
+            return Ok(());
+        }
+        let (took, mut has_changed) = (began.elapsed(), false);
+        plan.writes.into_iter().for_each(|write| self.writer.start(write));
+        for request in
+            plan.requests.into_iter().take_while(|_| began.elapsed() < took + ROUND_LIMIT)
+        {
+            has_changed |= self.send(request).await?;
+        }
+        // Rounds without a result take a small part of the time, however busy either cluster is.
+        if !has_changed {
+            let share = if self.writer.is_binding() { 20 } else { 2 };
+            sleep((share * took).clamp(Duration::from_millis(20), ROUND_LIMIT)).await;
+        }
+        tokio::select! {
+            changed = self.rowen.await_change(v1::AwaitChangeRequest { after_index: state.index }) => changed.map(drop),
+            () = self.watches.changed() => Ok(()),
+        }
+    }
+
+    /// Returns whether Rowen has accepted the request.
+    async fn send(&mut self, request: Request) -> Result<bool, CallError> {
+        tracing::debug!(?request);
+        let mut group = None;
+        let result = match request {
+            Request::Cancel(id) => self
+                .rowen
+                .cancel_job(v1::CancelJobRequest { request: None, id: id.to_string() })
+                .await
+                .map(drop),
+            Request::Requeue(id) => self
+                .rowen
+                .requeue_job(v1::RequeueJobRequest { id: id.to_string(), ..Default::default() })
+                .await
+                .map(drop),
+            Request::RemoveFiller(name) => self
+                .rowen
+                .remove_filler(v1::RemoveFillerRequest { request: None, name })
+                .await
+                .map(drop),
+            Request::Change(change) => {
+                if let Change::Submit(submit) = &change {
+                    group = submit.group.clone().map(|group| (group.namespace, group.key));
+                }
+                self.rowen
+                    .change_pods(v1::ChangePodsRequest { request: None, change: Some(change) })
+                    .await
+                    .map(drop)
+            }
+        };
+        match result {
+            Ok(()) => Ok(true),
+            Err(CallError::Refused { status }) if !rowen_client::may_pass(&status) => {
+                let why = format!("Rowen has rejected the request: {}", status.message());
+                tracing::warn!(?group, "{why}");
+                self.rejections.extend(group.zip(Some((why, Instant::now() + SUBMIT_RETRY))));
+                Ok(false)
+            }
+            Err(error) => Err(error),
+        }
+    }
+}

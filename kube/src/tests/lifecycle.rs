@@ -1,0 +1,113 @@
+//! Tests how pods enter and leave the slots of a job.
+
+use expect_test::expect;
+
+use super::*;
+
+impl World {
+    /// The Job `j` has one slot on each node, with these pods.
+    fn placed(pods: [&str; 2]) -> World {
+        let mut world = World::with_job();
+        let Submit { group, classes, spec: Some(Spec::Job(job)) } = world.submission() else {
+            panic!("not a job")
+        };
+        let slot = |(node, pod): (&str, &str)| v1::PodSlot {
+            node: node.into(),
+            gpus: vec![3],
+            is_ready: true,
+            pod: pod.into(),
+        };
+        let slots = ["n1", "n2"].into_iter().zip(pods).map(slot).collect();
+        world.rowen.workloads.push(v1::PodWorkload {
+            owner: Some(v1::Owner {
+                kind: v1::OwnerKind::Job.into(),
+                id: 1,
+                part: 1,
+                name: job.name,
+            }),
+            group,
+            allocations: vec![v1::PodAllocation {
+                class: classes[0],
+                resources: job.resources,
+                slots,
+                ..Default::default()
+            }],
+            ..Default::default()
+        });
+        world
+    }
+
+    fn running() -> World {
+        let mut world = World::placed(["p0", "p1"]);
+        (0..2).for_each(|rank| world.change(rank, json!({})));
+        world
+    }
+
+    fn change(&mut self, rank: u32, patch: Value) {
+        let bound = json!({"metadata": {"annotations": {"rowen.dev/job": "1"}}, "spec": {"nodeName": format!("n{}", rank + 1)}});
+        self.pod(&format!("p{rank}"), [owned_by(JOB, "j"), bound, patch]);
+    }
+}
+
+#[test]
+fn pods_are_bound_only_after_the_log_has_their_slots() {
+    World::placed(["", ""]).check(expect!["assign 0=p0 1=p1"]);
+    World::placed(["p0", "p1"]).check(expect!["bind p0@n1[3] p1@n2[3]"]);
+    World::running().check(expect![""]);
+}
+
+#[test]
+fn no_pod_starts_unless_all_can() {
+    let mut world = World::placed(["", ""]);
+    world.node("n2", json!({"spec": {"unschedulable": true}}));
+    world.check(expect![[r"
+        Requeue(1)
+        p0: node n2 does not accept the pod: cordoned
+        p1: node n2 does not accept the pod: cordoned"]]);
+    world.objects.pods.remove("lab/p1");
+    world.check(expect!["Cancel(1)"]);
+}
+
+#[test]
+fn a_replacement_receives_the_slot_when_the_grace_period_is_over() {
+    let mut world = World::running();
+    world.pod("p2", [owned_by(JOB, "j")]);
+    world.check(expect!["submit lab.p2 to a: 1x1"]);
+    world.change(1, json!({"metadata": {"deletionTimestamp": "1970-01-01T00:02:00Z"}}));
+    world.check(expect!["p2: waiting for an earlier pod of job 1 to stop"]);
+    world.rowen.now_ms = 125_000;
+    world.check(expect!["assign 1=p2"]);
+}
+
+#[test]
+fn the_job_ends_with_its_last_pod() {
+    let mut world = World::running();
+    world.change(0, json!({"status": {"phase": "Succeeded"}}));
+    world.check(expect![""]);
+    world.change(1, json!({"status": {"phase": "Failed"}}));
+    world.check(expect!["Change(Finish(Finish { job: 1, attempt: 1, exit_code: 1 }))"]);
+    world.objects.pods.clear();
+    world.check(expect!["Cancel(1)"]);
+}
+
+#[test]
+fn a_preempted_job_loses_its_pods_and_keeps_its_place_for_a_minute() {
+    let mut world = World::running();
+    world.objects.pods.remove("lab/p1");
+    world.rowen.workloads[0].allocations[0].stop =
+        Some(v1::PodStop { deadline_ms: 120_000, ..Default::default() });
+    world.check(expect!["evict p0 in 20 s"]);
+    (world.rowen.workloads[0].allocations, world.rowen.workloads[0].queued_ms) =
+        (Vec::new(), 100_000);
+    world.check(expect!["evict p0 in 1 s"]);
+    world.objects.pods.clear();
+    world.rowen.now_ms = 160_000;
+    world.check(expect!["Cancel(1)"]);
+}
+
+#[test]
+fn the_pods_of_another_rowen_cluster_are_not_evicted() {
+    let mut world = World::running();
+    world.rowen = v1::PodState::default();
+    world.check(expect![""]);
+}

@@ -1,0 +1,108 @@
+//! `PodService`: the state that `rowen-kube` reads, and the changes that it requests.
+
+use std::{sync::Arc, time::Duration};
+
+use rowen_api::v1::{
+    self,
+    change_pods_request::{Change, Finish, Resize, Submit, submit::Spec},
+};
+use rowen_state::{AllocationId, Command, FillerId, JobId, PodCommand};
+use tonic::{Request, Response, Status};
+
+use super::{
+    job,
+    shared::{invalid, sent},
+};
+use crate::{
+    auth::principal::{Principal, principal},
+    convert::{self, pods},
+    server::Server,
+};
+
+/// The longest wait for a change. It is shorter than the time after which a client tries another replica.
+const WAIT: Duration = Duration::from_secs(1);
+
+pub(super) struct PodApi(pub(super) Arc<Server>);
+
+#[tonic::async_trait]
+impl v1::pod_service_server::PodService for PodApi {
+    async fn get_pod_state(
+        &self,
+        request: Request<v1::GetPodStateRequest>,
+    ) -> Result<Response<v1::PodState>, Status> {
+        let principal = principal(&request)?;
+        let view = self.0.read().await?;
+        let agents =
+            self.0.leading().map(|leading| leading.sessions.runs_pods()).unwrap_or_default();
+        Ok(Response::new(
+            self.0.scan(&principal, &view, move |view| pods::state(view, &agents)).await?,
+        ))
+    }
+
+    async fn await_change(
+        &self,
+        request: Request<v1::AwaitChangeRequest>,
+    ) -> Result<Response<v1::AwaitChangeResponse>, Status> {
+        let (mut views, after) = (self.0.feed.views.clone(), request.get_ref().after_index);
+        let changed = async { views.wait_for(|view| view.applied() > after).await.is_ok() };
+        let _ = tokio::time::timeout(WAIT, changed).await;
+        Ok(Response::new(v1::AwaitChangeResponse {}))
+    }
+
+    async fn change_pods(
+        &self,
+        request: Request<v1::ChangePodsRequest>,
+    ) -> Result<Response<v1::ChangePodsResponse>, Status> {
+        let principal = principal(&request)?;
+        let v1::ChangePodsRequest { request, change } = request.into_inner();
+        let id = convert::request_id(request).map_err(invalid)?;
+        let command = match sent("change", change)? {
+            Change::Submit(submit) => self.submission(&principal, submit)?,
+            Change::Nodes(nodes) => Command::Pods(pods::set_nodes(&self.0.view(), nodes)),
+            Change::Assign(assign) => {
+                let all: Result<_, _> =
+                    assign.assignments.into_iter().map(pods::assignment).collect();
+                Command::Pods(PodCommand::Assign(all.map_err(invalid)?))
+            }
+            Change::Finish(Finish { job, attempt, exit_code }) => {
+                Command::Pods(PodCommand::Finish { job: JobId(job), attempt, exit_code })
+            }
+            Change::Resize(Resize { filler, max_instances, stop }) => {
+                let stop = stop.into_iter().map(AllocationId).collect();
+                Command::Pods(PodCommand::Resize {
+                    filler: FillerId(filler),
+                    max: max_instances,
+                    stop,
+                })
+            }
+        };
+        let done = self.0.propose(&principal, id, command).await?;
+        Ok(Response::new(v1::ChangePodsResponse { index: done.index }))
+    }
+}
+
+impl PodApi {
+    fn submission(&self, principal: &Principal, submit: Submit) -> Result<Command, Status> {
+        let group = Some(pods::group_from_proto(sent("group", submit.group)?).map_err(invalid)?);
+        let class = |at: usize| sent("classes", submit.classes.get(at).copied()).map(Some);
+        Ok(match sent("spec", submit.spec)? {
+            Spec::Job(spec) => {
+                let mut spec = job::checked(&self.0, principal, Some(spec))?;
+                if spec.roles().is_none() {
+                    *spec.shape.nodes.pod_class = class(0)?;
+                }
+                for (at, role) in spec.roles_mut().enumerate() {
+                    *role.shape.nodes.pod_class = class(at)?;
+                }
+                *spec.run.pods = group;
+                Command::SubmitJob(spec)
+            }
+            Spec::Filler(spec) => {
+                let mut spec = convert::filler_spec_from_proto(spec).map_err(invalid)?;
+                (*spec.serving.pods, *spec.serving.pod_class) = (group, class(0)?);
+                spec.validate().map_err(invalid)?;
+                Command::DeployFiller(spec)
+            }
+        })
+    }
+}

@@ -1,0 +1,128 @@
+//! The records through which Kubernetes pods run in jobs and fillers.
+//!
+//! The tasks of such a workload start no process. Each holds resources for the one pod that is assigned to it. The pod
+//! scheduler evaluates Kubernetes' constraints, and the state only stores the results.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
+
+use serde::{Deserialize, Serialize};
+
+use crate::{Allocation, AllocationId, Cluster, Epoch, FillerId, Job, JobId, Node, NodeId, Owner};
+
+/// A hash of the constraints that decide which nodes accept a pod.
+pub type PodClass = u64;
+/// The pod of each task that has one, by rank.
+pub type AssignedPods = BTreeMap<u32, Pod>;
+
+/// Identifies the pods that a job or a filler runs.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct PodGroup {
+    /// The namespace of all the pods.
+    pub namespace: String,
+    /// The pod scheduler's name for the group.
+    pub key: String,
+    /// A hash of the request, with which the pod scheduler detects changes.
+    pub digest: u64,
+}
+
+/// A pod that may use a task's GPUs.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Pod {
+    /// The pod's UID.
+    pub uid: String,
+    /// The name of its ResourceClaim. Empty if it has no GPUs.
+    pub claim: String,
+    /// The GPUs of each request of the claim.
+    pub requests: BTreeMap<String, crate::GpuMask>,
+}
+
+/// The state of a node in Kubernetes.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct PodNode {
+    /// The classes of pods that the node accepts.
+    pub classes: BTreeSet<PodClass>,
+    /// The cores that other schedulers' pods leave to Rowen.
+    pub cpus: u32,
+    /// The memory that they leave.
+    pub memory_mib: u64,
+    /// Whether the node is cordoned in Kubernetes.
+    pub is_cordoned: bool,
+}
+
+/// Gives a task to a pod.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct PodAssignment {
+    /// The task's allocation.
+    pub allocation: AllocationId,
+    /// The allocation's epoch.
+    pub epoch: Epoch,
+    /// The task's rank.
+    pub rank: u32,
+    /// The UID of the task's current pod. The assignment is skipped if another scheduler has changed it.
+    pub replaces: Option<String>,
+    /// The new pod.
+    pub pod: Pod,
+}
+
+/// A command of the pod scheduler.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum PodCommand {
+    /// Records the state of nodes. `None` means that a node is not in Kubernetes.
+    SetNodes(Vec<(NodeId, Option<Arc<PodNode>>)>),
+    /// Assigns pods to tasks. Outdated assignments are skipped.
+    Assign(Vec<PodAssignment>),
+    /// Ends a job whose pods have all exited. It is ignored unless the attempt is still running.
+    Finish {
+        /// The job.
+        job: JobId,
+        /// The attempt in which the pods ran.
+        attempt: u32,
+        /// 0 completes the job, and any other code fails it.
+        exit_code: i32,
+    },
+    /// Sets a filler's maximum, and chooses the instances that stop.
+    Resize {
+        /// The filler.
+        filler: FillerId,
+        /// The number of its pods.
+        max: u32,
+        /// Instances that have no pod.
+        stop: Vec<AllocationId>,
+    },
+}
+
+impl Node {
+    /// Whether the node accepts pods of a class. Work without a class is always accepted.
+    pub fn accepts(&self, class: Option<PodClass>) -> bool {
+        class.is_none_or(|class| {
+            self.pods.as_ref().is_some_and(|pods| pods.classes.contains(&class))
+        })
+    }
+}
+
+impl Allocation {
+    /// The pod that is assigned to a task.
+    pub fn pod(&self, rank: u32) -> Option<&Pod> {
+        self.service.pods.as_ref()?.get(&rank)
+    }
+}
+
+impl Cluster {
+    /// The active jobs that run pods, without their members.
+    pub fn pod_jobs(&self) -> impl Iterator<Item = &Job> {
+        self.derived.pod_jobs.iter().filter_map(|id| self.jobs.get(*id))
+    }
+
+    /// The group whose pods run in an allocation. `None` if its tasks run a command.
+    pub fn pod_group(&self, allocation: &Allocation) -> Option<&PodGroup> {
+        match allocation.owner {
+            Owner::Gang { job, .. } => self.jobs.get(job)?.spec.run.pods.as_deref(),
+            Owner::Instance { filler, .. } => {
+                self.fillers.get(filler)?.spec_of(allocation).serving.pods.as_deref()
+            }
+        }
+    }
+}
