@@ -102,7 +102,10 @@ impl Rule {
         check_name("match", &self.r#match.replace(['*', '?'], "x"))?;
         check_name("tenant", &self.tenant)?;
         ensure!(!self.queues.is_empty(), "queues: list at least one queue");
-        self.queues.iter().try_for_each(|queue| check_name("queues", queue))?;
+        self.queues
+            .iter()
+            .filter(|queue| *queue != "@leased")
+            .try_for_each(|queue| check_name("queues", queue))?;
         for (alias, queue) in &self.queue_aliases {
             check_name("queue_aliases", alias)?;
             ensure!(self.queues.contains(queue), "queue_aliases: {queue:?} is not in `queues`");

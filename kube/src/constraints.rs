@@ -25,6 +25,8 @@ pub(crate) struct Constraints {
     selectors: Vec<NodeSelector>,
     tolerations: Vec<Toleration>,
     pub(crate) gpus: u32,
+    /// The extended resource through which the pod requests its GPUs.
+    resource: Option<String>,
     /// The requests other than GPUs, cores and memory, which Rowen's planner does not count.
     pub(crate) others: Amounts,
     pub(crate) ports: Vec<(i32, String)>,
@@ -42,11 +44,14 @@ impl Constraints {
     /// `terms` are the anti-affinity terms of all pods on nodes.
     pub(crate) fn of(
         pod: &Pod,
-        (gpus, others): (u32, Amounts),
+        (gpus, resource): (u32, Option<String>),
         terms: &[Term],
         objects: &Objects,
     ) -> Result<Self, String> {
         reject_unsupported(pod)?;
+        let mut others = pod.requests.clone();
+        others
+            .retain(|name, _| name != "cpu" && name != "memory" && Some(name) != resource.as_ref());
         let affinity = pod.spec.affinity.as_ref().and_then(|all| all.node_affinity.as_ref());
         let mut selectors = volume_selectors(pod, objects)?;
         selectors.extend(
@@ -60,6 +65,7 @@ impl Constraints {
             selectors,
             tolerations: pod.spec.tolerations.clone().unwrap_or_default(),
             gpus,
+            resource,
             others,
             ports: host_ports(pod).collect(),
             avoided_by: avoids
@@ -85,6 +91,10 @@ impl Constraints {
         }
         if is_cordoned(node) {
             return Err("cordoned".into());
+        }
+        if let Some(resource) = self.resource.as_ref().filter(|name| has_device_plugin(node, name))
+        {
+            return Err(format!("a device plugin has added {resource} to the node's status"));
         }
         let taints = node.spec.iter().flat_map(|spec| &spec.taints).flatten();
         let mut binding = taints.filter(|taint| taint.effect != "PreferNoSchedule");
@@ -140,6 +150,19 @@ impl Term {
 
 pub(crate) fn is_cordoned(node: &Node) -> bool {
     node.spec.as_ref().is_some_and(|spec| spec.unschedulable == Some(true))
+}
+
+/// Whether the kubelet would take the resource from a device plugin instead of the claim. A removed plugin leaves an amount
+/// of 0, which the kubelet ignores only from version 1.35.
+fn has_device_plugin(node: &Node, resource: &str) -> bool {
+    let Some(status) = &node.status else { return false };
+    let counts_zero =
+        status.node_info.as_ref().is_some_and(|info| info.kubelet_version.starts_with("v1.34."));
+    status
+        .allocatable
+        .as_ref()
+        .and_then(|all| all.get(resource))
+        .is_some_and(|amount| amount.0 != "0" || counts_zero)
 }
 
 /// Each host port with its protocol. Ports on different host addresses are treated as equal.

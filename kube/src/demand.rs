@@ -11,6 +11,8 @@ use crate::{
     pod::{MIB, Pod, is_sidecar, requested},
 };
 
+/// Followed by the UID of the pod, it names a claim that this scheduler has created.
+pub(crate) const CLAIM_PREFIX: &str = "rowen-";
 const NVIDIA_GPU: &str = "nvidia.com/gpu";
 /// A ResourceClaim can list at most this many devices.
 const MAX_DEVICES: usize = 32;
@@ -29,20 +31,17 @@ pub(crate) struct Claim {
     pub(crate) name: String,
     /// The extended resource for which the scheduler creates the claim. `None` if the claim comes from a template.
     pub(crate) resource: Option<String>,
-    /// The positions among the pod's GPUs that each request receives. With an extended resource, a request has the name
-    /// of its container.
+    /// The positions among the pod's GPUs that each request receives.
     pub(crate) requests: Vec<(String, Range<usize>)>,
+    /// With an extended resource, each container that has GPUs and the name of its request.
+    pub(crate) containers: Vec<(String, String)>,
 }
 
 impl Demand {
     pub(crate) fn of(pod: &Pod, terms: &[Term], objects: &Objects) -> Result<Demand, String> {
         let claim = Claim::of(pod, objects)?;
         let gpus = claim.requests.iter().map(|(_, range)| range.end as u32).max().unwrap_or(0);
-        let mut others = pod.requests.clone();
-        others.retain(|name, _| {
-            name != "cpu" && name != "memory" && Some(name) != claim.resource.as_ref()
-        });
-        let constraints = Constraints::of(pod, (gpus, others), terms, objects)?;
+        let constraints = Constraints::of(pod, (gpus, claim.resource.clone()), terms, objects)?;
         let resources = v1::Resources {
             gpus,
             cpus: pod.request("cpu").div_ceil(1_000).try_into().unwrap_or(u32::MAX),
@@ -108,7 +107,9 @@ fn extended(pod: &Pod, objects: &Objects) -> Result<Option<Claim>, String> {
         format!("DeviceClass {DRIVER} has no extendedResourceName; enable the feature gate DRAExtendedResource, or use a resource claim")
     })?;
     let inits = pod.spec.init_containers.as_ref().map_or(0, Vec::len);
-    let (mut requests, mut used) = (Vec::new(), 0);
+    let name = format!("{CLAIM_PREFIX}{}", pod.uid);
+    let (mut claim, mut used) =
+        (Claim { name, resource: Some(resource.into()), ..Claim::default() }, 0);
     for (at, container) in pod.containers().enumerate() {
         let range = positions(
             used,
@@ -118,13 +119,20 @@ fn extended(pod: &Pod, objects: &Objects) -> Result<Option<Claim>, String> {
         if at >= inits || is_sidecar(container) {
             used = range.end;
         }
-        requests.extend((!range.is_empty()).then(|| (container.name.clone(), range)));
+        if !range.is_empty() {
+            // A quota would count a second request for the same GPUs.
+            let shared = claim
+                .requests
+                .iter()
+                .find(|(_, other)| *other == range)
+                .map(|(name, _)| name.clone());
+            claim.requests.extend(shared.is_none().then(|| (container.name.clone(), range)));
+            claim
+                .containers
+                .push((container.name.clone(), shared.unwrap_or_else(|| container.name.clone())));
+        }
     }
-    Ok(Some(Claim {
-        name: format!("rowen-{}", pod.uid),
-        resource: Some(resource.into()),
-        requests,
-    }))
+    Ok(Some(claim))
 }
 
 fn from_template(pod: &Pod, objects: &Objects) -> Result<Option<Claim>, String> {
@@ -175,5 +183,5 @@ fn from_template(pod: &Pod, objects: &Objects) -> Result<Option<Claim>, String> 
     let name = name.or(pod.uid.is_empty().then(String::new));
     let name = name
         .ok_or_else(|| format!("waiting for Kubernetes to create resource claim {}", own.name))?;
-    Ok(Some(Claim { name, resource: None, requests }))
+    Ok(Some(Claim { name, requests, ..Claim::default() }))
 }

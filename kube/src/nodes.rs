@@ -2,7 +2,6 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    rc::Rc,
     sync::Arc,
 };
 
@@ -12,7 +11,7 @@ use rowen_api::v1::{self, change_pods_request as change};
 
 use crate::{
     constraints::{Constraints, Term, host_ports, is_cordoned},
-    demand::hash,
+    demand::{Demand, hash},
     objects::Objects,
     pod::{Amounts, MIB, Pod, amounts},
 };
@@ -50,7 +49,9 @@ pub(crate) struct Occupant<'a> {
 pub(crate) struct Fit<'a> {
     accepting: BTreeSet<&'a str>,
     rejections: BTreeMap<String, usize>,
-    /// The most pods of the class that every suitable node can run, if GPUs do not limit them more.
+    /// The size of the largest role of the class. The planner may put that many pods on one node.
+    workers: u32,
+    /// The most pods of the class that one node can run, unless GPUs are what limits them.
     pub(crate) per_node: Option<u32>,
 }
 
@@ -118,7 +119,7 @@ impl<'a> Nodes<'a> {
         let machine = self.all.get(node).ok_or("not in Kubernetes")?;
         let pods = || machine.occupants.iter().map(|one| one.pod);
         constraints.check(machine.node)?;
-        machine.check_beside(pods(), constraints, &self.closed_domains(constraints))?;
+        machine.check_beside(pods(), (constraints, 1), &self.closed_domains(constraints))?;
         // These pods may have been added in this round, so that their terms are not in the constraints.
         if pods().flat_map(Term::all_of).any(|term| term.selects(pod)) {
             return Err("pod anti-affinity".into());
@@ -128,28 +129,65 @@ impl<'a> Nodes<'a> {
             .try_for_each(|name| machine.check_room(pods(), name, pod.request(name)))
     }
 
-    /// Evaluates a class on all nodes, and includes it in [`Nodes::changes`].
-    pub(crate) fn fit(&mut self, class: u64, constraints: &Rc<Constraints>) -> &Fit<'a> {
-        if !self.classes.contains_key(&class) {
-            self.classes.insert(class, self.evaluate(class, constraints));
+    /// Evaluates a class on all nodes for a role of this size, and includes it in [`Nodes::changes`].
+    pub(crate) fn fit(&mut self, demand: &Demand, workers: u32) -> &Fit<'a> {
+        if self.classes.get(&demand.class).is_none_or(|fit| fit.workers < workers) {
+            self.classes
+                .insert(demand.class, self.evaluate(demand.class, &demand.constraints, workers));
         }
-        &self.classes[&class]
+        &self.classes[&demand.class]
     }
 
-    fn evaluate(&self, class: u64, constraints: &Constraints) -> Fit<'a> {
+    /// Whether this round tells the planner that a node rejects a class.
+    pub(crate) fn excludes(&self, node: &str, class: u64) -> bool {
+        self.classes.get(&class).is_some_and(|fit| !fit.accepting.contains(node))
+    }
+
+    /// The smallest amount of a resource among the nodes that have it.
+    pub(crate) fn least(&self, resource: &str) -> u64 {
+        let all = self
+            .all
+            .values()
+            .filter(|machine| machine.rowen.is_some())
+            .map(|machine| machine.has(resource));
+        all.filter(|amount| *amount > 0).min().unwrap_or(0)
+    }
+
+    fn evaluate(&self, class: u64, constraints: &Constraints, workers: u32) -> Fit<'a> {
         let is_alone = !constraints.ports.is_empty() || constraints.mutual_terms().next().is_some();
-        let mut fit = Fit { per_node: is_alone.then_some(1), ..Fit::default() };
+        let suitable = self
+            .all
+            .values()
+            .filter(|machine| workers > 1 && constraints.check(machine.node).is_ok());
+        let limit = suitable
+            .filter_map(|machine| Some(machine.limit(constraints, machine.rowen?.gpus)))
+            .max();
+        let per_node =
+            if is_alone { Some(1) } else { limit.filter(|most| (1..u32::MAX).contains(most)) };
+        let mut fit = Fit { workers, per_node, ..Fit::default() };
         let closed = self.closed_domains(constraints);
         for (name, machine) in &self.all {
-            let Some(rowen) = machine.rowen else { continue };
+            let Some(rowen) = machine.rowen else {
+                if constraints.gpus == 0 && constraints.check(machine.node).is_ok() {
+                    *fit.rejections.entry("not in Rowen's fabric".into()).or_default() += 1;
+                }
+                continue;
+            };
             // Rowen preempts or waits for a pod whose GPUs the class needs, so such a pod is no obstacle.
             let stays = |one: &&Occupant<'_>| one.counted.gpus + constraints.gpus <= rowen.gpus;
             let checked = constraints.check(machine.node).and_then(|()| {
-                fit.per_node =
-                    fit.per_node.into_iter().chain(machine.limit(constraints, rowen.gpus)).min();
+                let staying = machine.occupants.iter().filter(stays);
+                let gpus = staying
+                    .clone()
+                    .map(|one| one.counted.gpus)
+                    .fold(rowen.gpus, u32::saturating_sub);
+                let most = [per_node, gpus.checked_div(constraints.gpus)]
+                    .into_iter()
+                    .flatten()
+                    .fold(workers, u32::min);
                 machine.check_beside(
-                    machine.occupants.iter().filter(stays).map(|one| one.pod),
-                    constraints,
+                    staying.map(|one| one.pod),
+                    (constraints, most.max(1)),
                     &closed,
                 )?;
                 match rowen.runs_pods {
@@ -192,7 +230,7 @@ impl<'a> Nodes<'a> {
     /// The nodes whose record in Rowen is outdated.
     pub(crate) fn changes(&self, rowen: &v1::PodState) -> change::Nodes {
         let mut changes = change::Nodes::default();
-        for v1::PodNodeStatus { name, recorded, .. } in &rowen.nodes {
+        for v1::PodNodeStatus { name, recorded, unavailable, .. } in &rowen.nodes {
             let Some(machine) = self.all.get(name.as_str()) else {
                 changes.remove.extend(recorded.as_ref().map(|_| name.clone()));
                 continue;
@@ -220,7 +258,8 @@ impl<'a> Nodes<'a> {
                     * MEMORY_STEP_MIB,
                 is_cordoned: is_cordoned(machine.node),
             };
-            if recorded.as_ref() != Some(&new) {
+            // The cordon returns if the node is put back in service in Rowen alone.
+            if recorded.as_ref() != Some(&new) || (new.is_cordoned && unavailable.is_empty()) {
                 changes.set.insert(name.clone(), new);
             }
         }
@@ -260,16 +299,20 @@ impl Machine<'_> {
         self.occupants.iter().map(uncounted).fold(self.has(resource), u64::saturating_sub) / unit
     }
 
-    /// How many pods of a class fit on the empty node, if that is fewer than its GPUs allow.
-    fn limit(&self, constraints: &Constraints, gpus: u32) -> Option<u32> {
+    /// How many pods of a class fit beside those of other schedulers. `u32::MAX` if the GPUs are used up first.
+    fn limit(&self, constraints: &Constraints, gpus: u32) -> u32 {
+        let foreign = || self.occupants.iter().filter(|one| one.counted == Default::default());
+        let left = |name| {
+            foreign().map(|one| one.pod.request(name)).fold(self.has(name), u64::saturating_sub)
+        };
         let most = constraints
             .others
             .iter()
-            .filter_map(|(name, amount)| self.has(name).checked_div(*amount))
-            .min()?;
-        u32::try_from(most).ok().filter(|most| {
-            (1..gpus.checked_div(constraints.gpus).unwrap_or(u32::MAX)).contains(most)
-        })
+            .filter_map(|(name, amount)| left(name).checked_div(*amount))
+            .min();
+        let by_gpus = gpus.checked_div(constraints.gpus).unwrap_or(u32::MAX);
+        let most = most.and_then(|most| u32::try_from(most).ok()).unwrap_or(u32::MAX);
+        if most < by_gpus || by_gpus == 0 { most.min(by_gpus) } else { u32::MAX }
     }
 
     fn check_room<'p>(
@@ -286,7 +329,7 @@ impl Machine<'_> {
     fn check_beside<'p>(
         &self,
         pods: impl Iterator<Item = &'p Pod> + Clone,
-        constraints: &Constraints,
+        (constraints, count): (&Constraints, u32),
         closed: &Domains,
     ) -> Result<(), String> {
         if !constraints.ports.is_empty()
@@ -300,10 +343,9 @@ impl Machine<'_> {
         {
             return Err("pod anti-affinity".into());
         }
-        constraints
-            .others
-            .iter()
-            .try_for_each(|(name, amount)| self.check_room(pods.clone(), name, *amount))
+        constraints.others.iter().try_for_each(|(name, amount)| {
+            self.check_room(pods.clone(), name, amount.saturating_mul(count.into()))
+        })
     }
 }
 

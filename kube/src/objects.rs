@@ -17,6 +17,7 @@ use crate::pod::{Pod, controller};
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Kind(pub(crate) &'static str, pub(crate) &'static str);
 
+pub(crate) const CLAIM: Kind = Kind("resource.k8s.io/v1", "ResourceClaim");
 pub(crate) const CLAIM_TEMPLATE: Kind = Kind("resource.k8s.io/v1", "ResourceClaimTemplate");
 pub(crate) const DEVICE_CLASS: Kind = Kind("resource.k8s.io/v1", "DeviceClass");
 pub(crate) const JOB: Kind = Kind("batch/v1", "Job");

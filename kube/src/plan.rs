@@ -5,17 +5,19 @@
 
 mod fillers;
 mod jobs;
+mod owners;
 mod slots;
 mod status;
 
 use std::{
+    cmp::Reverse,
     collections::{BTreeMap, BTreeSet},
     sync::Arc,
 };
 
 use rowen_api::v1::{
     self,
-    change_pods_request::{Assign, Assignment, Change, Submit},
+    change_pods_request::{Assign, Assignment, Change, Submit, submit::Spec},
 };
 
 pub(crate) use self::status::NODE_CONDITION;
@@ -62,6 +64,8 @@ pub(crate) enum Write {
         reason: String,
         is_disruption: bool,
     },
+    /// Makes the kubelet try again to start a pod.
+    Nudge(Arc<Pod>),
     /// Says why a pod is waiting.
     Report {
         pod: Arc<Pod>,
@@ -73,11 +77,15 @@ pub(crate) enum Write {
         reason: String,
         message: String,
     },
-    Resume {
+    /// Suspends or resumes a Job or a JobSet.
+    Suspend {
         kind: Kind,
-        namespace: String,
+        object: Box<kube::api::ObjectMeta>,
+        is_suspended: bool,
+    },
+    DeleteClaim {
+        pod: Arc<Pod>,
         name: String,
-        version: Option<String>,
     },
 }
 
@@ -86,6 +94,8 @@ pub(crate) struct Binding {
     pub(crate) node: String,
     pub(crate) gpus: Vec<u32>,
     pub(crate) claim: Claim,
+    /// Whether the claim exists. A quota would reject a second attempt to create it.
+    pub(crate) has_claim: bool,
     pub(crate) annotation: (&'static str, String),
     pub(crate) group: Key,
 }
@@ -143,6 +153,7 @@ pub(crate) fn plan(input: Input<'_>) -> Plan {
     for (key, group) in singles {
         round.advance(&key, group, &mut submissions);
     }
+    round.delete_unused_claims(&assigned);
     round.report_nodes();
     round.resume_suspended();
     round.finish(submissions)
@@ -157,6 +168,24 @@ fn was_bound(pod: &Pod) -> bool {
 
 /// Orders submissions. Creation times have whole seconds, so the resource version breaks ties.
 type Age = (u64, Option<u64>);
+
+/// Sorts by priority and age, but lets the namespaces take turns in a burst that needs many rounds.
+fn order(submissions: &mut [(Age, Submit)]) {
+    const TURN: usize = 64;
+    let priority =
+        |one: &Submit| if let Some(Spec::Job(job)) = &one.spec { job.priority } else { 0 };
+    submissions.sort_by_key(|(age, one)| (Reverse(priority(one)), *age));
+    let (mut counts, mut turns) = (BTreeMap::new(), BTreeMap::new());
+    let key = |one: &Submit| {
+        one.group.clone().map(|group| (group.namespace, group.key)).unwrap_or_default()
+    };
+    for key in submissions.iter().map(|(_, one)| key(one)) {
+        let count: &mut usize = counts.entry(key.0.clone()).or_default();
+        turns.insert(key, *count / TURN);
+        *count += 1;
+    }
+    submissions.sort_by_cached_key(|(_, one)| turns[&key(one)]);
+}
 
 impl<'a> Round<'a> {
     fn new(input: Input<'a>, assigned: &BTreeMap<&str, slots::Slot<'a>>) -> Self {
@@ -267,7 +296,7 @@ impl<'a> Round<'a> {
             Ok(Member { pod, of: Membership::of(pod, objects)?, demand })
         });
         let member = member.map_err(|why| self.report(pod, &why)).ok()?;
-        self.nodes.fit(member.demand.class, &member.demand.constraints);
+        self.nodes.fit(&member.demand, 1);
         Some(member)
     }
 
@@ -342,7 +371,7 @@ impl<'a> Round<'a> {
                 .chunks(BATCH)
                 .map(|some| Change::Assign(Assign { assignments: some.into() })),
         );
-        submissions.sort_by_key(|(age, _)| *age);
+        order(&mut submissions);
         self.plan.requests.splice(..0, changes.into_iter().map(Request::Change));
         self.plan.requests.extend(
             submissions.into_iter().map(|(_, submit)| Request::Change(Change::Submit(submit))),

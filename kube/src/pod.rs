@@ -69,6 +69,10 @@ impl Pod {
         self.requests.get(resource).copied().unwrap_or(0)
     }
 
+    pub(crate) fn condition(&self, name: &str) -> Option<&core::PodCondition> {
+        self.status.conditions.iter().flatten().find(|one| one.type_ == name)
+    }
+
     pub(crate) fn created_ms(&self) -> u64 {
         self.meta.creation_timestamp.as_ref().map_or(0, unix_ms)
     }

@@ -19,10 +19,12 @@ use crate::{
 
 pub(crate) const KUEUE_QUEUE: &str = "kueue.x-k8s.io/queue-name";
 const REQUIRED_TOPOLOGY: &str = "kueue.x-k8s.io/podset-required-topology";
+const NESTED_SLICES: &str = "kueue.x-k8s.io/podset-slice-required-topology-constraints";
 const TIME_LIMITS: [&str; 2] =
     ["rowen.dev/time-limit-seconds", "kueue.x-k8s.io/max-exec-time-seconds"];
 /// Shown as the command of the workload, whose tasks start no process.
 const COMMAND: &str = "kubernetes-pods";
+const MAX_ROLES: usize = 16;
 const NAME_BYTES: usize = 63;
 /// Leaves room for a suffix in the name of a role.
 const SET_BYTES: usize = 28;
@@ -64,6 +66,12 @@ impl<'a> Builder<'_, 'a> {
             get(&["kueue.x-k8s.io/priority-class"]).or(pod.spec.priority_class_name.as_deref());
         let queue = rule.queue(&pod.namespace, get(&["rowen.dev/queue", KUEUE_QUEUE]))?;
         let roles = self.roles(members, sets)?;
+        let separates_roles = self.have_conflict(&roles, members);
+        if separates_roles && roles.len() > self.nodes.shared().count() {
+            return Err(
+                "the pods of the group cannot share a node, and there are too few nodes".into()
+            );
+        }
         let classes = roles.iter().map(|role| role.demand.class).collect();
         let spec = v1::JobSpec {
             name: name(&format!("{}.{}", pod.namespace, of.name), NAME_BYTES),
@@ -73,11 +81,11 @@ impl<'a> Builder<'_, 'a> {
             command: vec![COMMAND.into()],
             time_limit_ms: time_limit_s(get(&TIME_LIMITS), &members[0])?.saturating_mul(1_000),
             notice_ms: Some(grace_s(members).min(rule.max_grace_seconds) * 1_000),
-            // A replacement for a single pod is another job.
-            no_requeue: matches!(of.source, Source::Single),
             ..self.layout(roles, get(&["kueue.x-k8s.io/podset-group-name"]).is_some())?
         };
-        Ok(submission(&members[0], classes, Spec::Job(spec)))
+        let mut submit = submission(&members[0], classes, Spec::Job(spec));
+        submit.group.iter_mut().for_each(|group| group.separates_roles = separates_roles);
+        Ok(submit)
     }
 
     pub(crate) fn filler(
@@ -122,10 +130,16 @@ impl<'a> Builder<'_, 'a> {
                     resources: Some(demand.resources.clone()),
                     ..self.topology(of, pod, &demand)?
                 };
+                let is_full = roles.len() == MAX_ROLES;
                 match roles.iter_mut().find(|role| {
                     role.set == set && role.demand.class == demand.class && role.spec == spec
                 }) {
                     Some(role) => role.workers += workers,
+                    None if is_full => {
+                        return Err(format!(
+                            "a group can have at most {MAX_ROLES} different kinds of pods"
+                        ));
+                    }
                     None => roles.push(Role { set, demand, spec, workers }),
                 }
                 Ok::<_, String>(())
@@ -141,11 +155,11 @@ impl<'a> Builder<'_, 'a> {
             match (set.size - own.len() as u64, own.first(), set.template) {
                 (0, ..) => {}
                 (_, _, None) => {
-                    let all: u64 =
-                        sets.iter().filter(|set| set.template.is_none()).map(|set| set.size).sum();
+                    let of = if sets.len() > 1 { set.name } else { "the group" };
                     return Err(format!(
-                        "waiting for the other pods of the group: {} of {all} can be scheduled",
-                        members.len()
+                        "waiting for the other pods of {of}: {} of {} can be scheduled",
+                        own.len(),
+                        set.size
                     ));
                 }
                 (absent, Some(one), _) => {
@@ -166,6 +180,36 @@ impl<'a> Builder<'_, 'a> {
         Ok(roles)
     }
 
+    /// Whether pods of two roles might not fit on one node because of something that Rowen's planner does not count.
+    fn have_conflict(&self, roles: &[Role<'a>], members: &[Member<'a>]) -> bool {
+        let all = || roles.iter().map(|role| (&*role.demand.constraints, role.workers));
+        let node_gpus = || self.nodes.shared().map(|(_, node)| node.gpus).max().unwrap_or(0);
+        let is_scarce = |name: &String| {
+            let amounts: Vec<u64> = all()
+                .filter_map(|(own, workers)| {
+                    let together = node_gpus()
+                        .checked_div(own.gpus)
+                        .map_or(workers, |most| workers.min(most.into()));
+                    Some(own.others.get(name)?.saturating_mul(together))
+                })
+                .collect();
+            amounts.len() > 1
+                && amounts.into_iter().fold(0, u64::saturating_add) > self.nodes.least(name)
+        };
+        roles.len() > 1
+            && all().any(|(own, _)| {
+                let of_others = || members.iter().filter(|one| *one.demand.constraints != *own);
+                own.ports
+                    .iter()
+                    .any(|port| all().filter(|(other, _)| other.ports.contains(port)).count() > 1)
+                    || own.mutual_terms().any(|term| {
+                        all().filter(|(other, _)| other.avoids.contains(term)).count() > 1
+                    })
+                    || own.avoids.iter().any(|term| of_others().any(|one| term.selects(one.pod)))
+                    || own.others.keys().any(is_scarce)
+            })
+    }
+
     /// A spec that has only the topology from Kueue's annotations.
     fn topology(
         &self,
@@ -173,6 +217,11 @@ impl<'a> Builder<'_, 'a> {
         pod: &Pod,
         demand: &Demand,
     ) -> Result<v1::JobSpec, String> {
+        if of.get(pod, &[NESTED_SLICES]).is_some() {
+            return Err(format!(
+                "{NESTED_SLICES} is not supported; use podset-slice-required-topology"
+            ));
+        }
         let levels = &self.config.topology_labels;
         let level = |key: &str| {
             let unknown = |label| {
@@ -217,11 +266,8 @@ impl<'a> Builder<'_, 'a> {
                 return Err("pod anti-affinity within a group is supported only with kubernetes.io/hostname".into());
             }
             spec.workers = workers.try_into().unwrap_or(u32::MAX);
-            let per_node = self
-                .nodes
-                .fit(demand.class, &demand.constraints)
-                .per_node
-                .filter(|most| *most < spec.workers);
+            let per_node =
+                self.nodes.fit(&demand, spec.workers).per_node.filter(|most| *most < spec.workers);
             spec.spread
                 .extend(per_node.map(|workers| v1::Spread { workers, level: "node".into() }));
             let earlier = job.roles.iter().filter(|role| is_role_of(&role.name, set)).count();
@@ -242,7 +288,15 @@ impl<'a> Builder<'_, 'a> {
                 ..Default::default()
             });
         }
-        Ok(if job.roles.len() == 1 { job.roles.remove(0).replica.unwrap_or_default() } else { job })
+        // Only a role can use the cores of idle GPUs for several workers.
+        let is_plain = |spec: &v1::JobSpec| {
+            spec.workers == 1 || spec.resources.iter().any(|each| each.gpus > 0)
+        };
+        Ok(if job.roles.len() == 1 && job.roles[0].replica.as_ref().is_some_and(is_plain) {
+            job.roles.remove(0).replica.unwrap_or_default()
+        } else {
+            job
+        })
     }
 }
 
@@ -282,7 +336,12 @@ fn submission(first: &Member<'_>, classes: Vec<u64>, spec: Spec) -> Submit {
     spec.encode(&mut bytes);
     let (namespace, key) = (first.pod.namespace.clone(), first.of.key.clone());
     Submit {
-        group: Some(v1::PodGroup { namespace, key, digest: hash(&(&classes, bytes)) }),
+        group: Some(v1::PodGroup {
+            namespace,
+            key,
+            digest: hash(&(&classes, bytes)),
+            separates_roles: false,
+        }),
         classes,
         spec: Some(spec),
     }

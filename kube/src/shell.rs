@@ -2,11 +2,12 @@
 
 mod bind;
 mod election;
+mod rejections;
 mod watch;
 mod writer;
 mod writes;
 
-use std::{collections::BTreeMap, convert::Infallible, time::Duration};
+use std::{convert::Infallible, time::Duration};
 
 use anyhow::Context as _;
 use rowen_api::v1::{self, change_pods_request::Change};
@@ -16,17 +17,13 @@ use tokio::{
     time::{Instant, sleep},
 };
 
-use self::{election::Election, watch::Watches, writer::Writer};
+use self::{election::Election, rejections::Rejections, watch::Watches, writer::Writer};
 use crate::{
     config::Config,
-    plan::{Input, Key, Request, plan},
+    plan::{Input, Request, plan},
 };
 
-/// How long a group is left alone after Rowen has rejected it.
-const SUBMIT_RETRY: Duration = Duration::from_secs(10);
-/// How long a group is left alone after Kubernetes has rejected its pods. Each attempt can preempt other work.
-const BIND_RETRY: Duration = Duration::from_secs(60);
-/// The rest of a round's requests are dropped after this time, so that a burst of submissions delays no eviction.
+/// Submissions that take much longer are left to the next round, so that a burst of them delays no eviction.
 const ROUND_LIMIT: Duration = Duration::from_secs(1);
 
 /// Schedules pods until the process receives SIGTERM or SIGINT.
@@ -69,8 +66,7 @@ struct Term<'a> {
     rowen: Client,
     watches: Watches,
     writer: Writer,
-    /// The recent rejections, with the times at which they expire.
-    rejections: BTreeMap<Key, (String, Instant)>,
+    rejections: Rejections,
 }
 
 impl<'a> Term<'a> {
@@ -82,7 +78,7 @@ impl<'a> Term<'a> {
             rowen: Client::new(options.clone()),
             watches,
             writer,
-            rejections: BTreeMap::new(),
+            rejections: Rejections::default(),
         }
     }
 
@@ -102,12 +98,11 @@ impl<'a> Term<'a> {
         let began = Instant::now();
         let state = self.rowen.get_pod_state(v1::GetPodStateRequest {}).await?;
         self.watches.catch_up();
-        self.rejections.retain(|_, (_, until)| began < *until);
-        self.rejections.extend(
-            self.writer.collect().into_iter().map(|(key, why)| (key, (why, began + BIND_RETRY))),
-        );
-        let rejections =
-            self.rejections.iter().map(|(key, (why, _))| (key.clone(), why.clone())).collect();
+        self.writer
+            .collect()
+            .into_iter()
+            .for_each(|(key, why)| self.rejections.by_kubernetes(key, &why, began));
+        let rejections = self.rejections.current(began);
         let (objects, now_ms) = (&self.watches.objects, rowen_client::now_ms());
         let plan = plan(Input {
             config: self.config,
@@ -121,9 +116,11 @@ impl<'a> Term<'a> {
         }
         let (took, mut has_changed) = (began.elapsed(), false);
         plan.writes.into_iter().for_each(|write| self.writer.start(write));
-        for request in
-            plan.requests.into_iter().take_while(|_| began.elapsed() < took + ROUND_LIMIT)
-        {
+        let is_due = |request: &Request| {
+            !matches!(request, Request::Change(Change::Submit(_)))
+                || began.elapsed() < 3 * took + ROUND_LIMIT
+        };
+        for request in plan.requests.into_iter().filter(is_due) {
             has_changed |= self.send(request).await?;
         }
         // Rounds without a result take a small part of the time, however busy either cluster is.
@@ -172,7 +169,9 @@ impl<'a> Term<'a> {
             Err(CallError::Refused { status }) if !rowen_client::may_pass(&status) => {
                 let why = format!("Rowen has rejected the request: {}", status.message());
                 tracing::warn!(?group, "{why}");
-                self.rejections.extend(group.zip(Some((why, Instant::now() + SUBMIT_RETRY))));
+                if let Some(key) = group {
+                    self.rejections.by_rowen(key, why, Instant::now());
+                }
                 Ok(false)
             }
             Err(error) => Err(error),

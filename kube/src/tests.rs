@@ -182,7 +182,13 @@ fn write(write: &Write) -> String {
         Write::Evict { pod, grace_s, .. } => format!("evict {} in {grace_s} s", pod.name),
         Write::Report { pod, message } => format!("{}: {message}", pod.name),
         Write::NodeCondition { node, reason, .. } => format!("{node} is {reason}"),
-        Write::Resume { name, .. } => format!("resume {name}"),
+        Write::Suspend { object, is_suspended, .. } => format!(
+            "{} {}",
+            if *is_suspended { "suspend" } else { "resume" },
+            object.name.as_ref().unwrap()
+        ),
+        Write::Nudge(pod) => format!("nudge {}", pod.name),
+        Write::DeleteClaim { name, .. } => format!("delete {name}"),
     }
 }
 

@@ -471,7 +471,7 @@ impl Cluster {
         let job = self.jobs.get_mut(id).expect("the job exists");
         job.state = state;
         let turn = job.turn();
-        if job.task_of.is_some() || job.on_hold.is_some() {
+        if job.task_of.is_some() || job.on_hold.is_some() || job.awaits_pods() {
             self.derived.due.insert(turn);
         }
         if state.ended() {

@@ -26,6 +26,11 @@ pub struct PodGroup {
     pub key: String,
     /// A hash of the request, with which the pod scheduler detects changes.
     pub digest: u64,
+    /// Whether two roles must not share a node, for example because their pods use the same host port.
+    pub separates_roles: bool,
+    /// The last attempt after which the pods were complete. Pods do not outlive an attempt, so a requeued job is blocked
+    /// until their controller has replaced them.
+    pub complete_after: u32,
 }
 
 /// A pod that may use a task's GPUs.
@@ -74,6 +79,13 @@ pub enum PodCommand {
     SetNodes(Vec<(NodeId, Option<Arc<PodNode>>)>),
     /// Assigns pods to tasks. Outdated assignments are skipped.
     Assign(Vec<PodAssignment>),
+    /// Reports that a requeued job has all its pods again.
+    Complete {
+        /// The job.
+        job: JobId,
+        /// Its last attempt.
+        attempt: u32,
+    },
     /// Ends a job whose pods have all exited. It is ignored unless the attempt is still running.
     Finish {
         /// The job.
@@ -100,6 +112,13 @@ impl Node {
         class.is_none_or(|class| {
             self.pods.as_ref().is_some_and(|pods| pods.classes.contains(&class))
         })
+    }
+}
+
+impl Job {
+    /// Whether the next attempt must wait for new pods.
+    pub fn awaits_pods(&self) -> bool {
+        self.spec.run.pods.as_ref().is_some_and(|group| group.complete_after < self.attempt)
     }
 }
 

@@ -1,20 +1,17 @@
 //! Keeps a job in step with its group of pods, from the queue until the last pod has ended.
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, sync::Arc};
 
 use rowen_api::v1::{
     self,
-    change_pods_request::{Change, Finish},
+    change_pods_request::{Change, Complete, Finish},
 };
 
 use super::{
     Key, Request, Round,
     slots::{self, Matching, PATIENCE_MS, Slot},
 };
-use crate::{groups::SINGLE, request::Member};
-
-/// How long a requeued job keeps its place while its controller creates new pods.
-const REPLACEMENT_MS: u64 = 60_000;
+use crate::{groups::SINGLE, pod::Pod, request::Member};
 
 type Job<'a> = (&'a v1::PodWorkload, &'a v1::Owner);
 
@@ -27,6 +24,9 @@ impl<'a> Round<'a> {
         waiting: Vec<Member<'a>>,
     ) -> Vec<Member<'a>> {
         let occupants: Vec<_> = slots::all(job).filter_map(|slot| self.occupant(&slot)).collect();
+        let is_refused = |pod: &&Arc<Pod>| pod.node().is_none() && self.claim(key, pod).is_err();
+        let is_original =
+            |pod: &&Arc<Pod>| job.allocations.iter().all(|own| pod.created_ms() <= own.bound_ms);
         if slots::is_stopping(job) {
             self.report_all(
                 &waiting,
@@ -34,9 +34,11 @@ impl<'a> Round<'a> {
             );
         } else if slots::all(job).all(|slot| slot.task.pod.is_empty()) {
             self.start(key, (job, owner), waiting);
-        } else if occupants.iter().all(|pod| pod.node().is_none() && self.claim(key, pod).is_err())
-        {
+        } else if occupants.iter().all(is_refused) {
             self.end((job, owner));
+        } else if occupants.iter().any(|pod| is_refused(pod) && is_original(pod)) {
+            // Only a part of the group has started.
+            self.plan.requests.push(Request::Requeue(owner.id));
         } else {
             return self.refill((job, owner), waiting);
         }
@@ -46,11 +48,21 @@ impl<'a> Round<'a> {
     /// Handles a job whose current attempt has no pods yet. It assigns all pods or none.
     fn start(&mut self, key: &Key, (job, owner): Job<'a>, waiting: Vec<Member<'a>>) {
         let is_queued = job.allocations.is_empty();
-        let was_requeued =
-            owner.part > 0 && self.input.rowen.now_ms < job.queued_ms + REPLACEMENT_MS;
+        let expects_pods = is_queued
+            && job.awaits_pods
+            && !key.1.starts_with(SINGLE)
+            && self.input.rowen.now_ms < job.queued_ms + self.replacement_ms(key);
         match self.request(key, &waiting, 0) {
-            Ok(submit) if submit.group == job.group => {}
-            Err(why) if is_queued && was_requeued && !key.1.starts_with(SINGLE) => {
+            // A new job would not be held.
+            _ if is_queued && job.is_held && !waiting.is_empty() => {}
+            Ok(submit) if submit.group == job.group => {
+                let complete =
+                    Change::Complete(Complete { job: owner.id, attempt: owner.part as u32 });
+                self.plan
+                    .requests
+                    .extend((is_queued && job.awaits_pods).then_some(Request::Change(complete)));
+            }
+            Err(why) if expects_pods => {
                 return self.report_all(&waiting, &why);
             }
             // If the group has changed, the next round submits it again.
@@ -75,7 +87,12 @@ impl<'a> Round<'a> {
             return self.assign(&pairs);
         };
         self.report_all(&waiting, &why);
-        self.plan.requests.extend(self.has_waited(job).then_some(Request::Requeue(owner.id)));
+        // The planner does not choose such a node again, so there is nothing to wait for.
+        let is_excluded =
+            slots::all(job).any(|slot| self.nodes.excludes(&slot.task.node, slot.allocation.class));
+        self.plan
+            .requests
+            .extend((is_excluded || self.has_waited(job)).then_some(Request::Requeue(owner.id)));
     }
 
     fn has_waited(&self, job: &v1::PodWorkload) -> bool {

@@ -1,19 +1,27 @@
 //! Matches waiting pods with vacant slots, binds the assigned pods, and evicts those whose slots are stopping.
 
-use std::{collections::VecDeque, sync::Arc};
+use std::{
+    collections::{BTreeMap, VecDeque},
+    sync::Arc,
+};
 
 use rowen_api::v1::{self, change_pods_request::Assignment};
 
 use super::{Binding, Key, Round, Write};
 use crate::{
-    demand::Claim,
+    demand::{CLAIM_PREFIX, Claim},
     nodes::Occupant,
-    pod::{FILLER_ANNOTATION, JOB_ANNOTATION, Pod},
+    objects::CLAIM,
+    pod::{FILLER_ANNOTATION, JOB_ANNOTATION, MIB, Pod, unix_ms},
     request::{Member, is_role_of},
 };
 
 /// How long a slot is kept although its node rejects the pod. The kubelet needs a moment to release a preempted pod.
 pub(super) const PATIENCE_MS: u64 = 15_000;
+
+/// A pod can exceed its slot by this many cores and MiB, because a webhook may add a sidecar that its template lacks. The
+/// excess is subtracted from the node like another scheduler's pod.
+const EXCESS: (u64, u64) = (2, 4_096);
 
 /// A task that holds resources for one pod at a time.
 #[derive(Clone, Copy)]
@@ -44,18 +52,29 @@ pub(super) fn is_stopping(workload: &v1::PodWorkload) -> bool {
     workload.allocations.iter().any(|allocation| allocation.stop.is_some())
 }
 
+/// Whether the kubelet has seen the pod, but has not created its sandbox. After a restart of the agent or the kubelet, the
+/// driver is briefly not registered, and the kubelet would try again only after more than a minute.
+fn is_stalled(pod: &Pod, now_ms: u64) -> bool {
+    let condition = pod.condition("PodReadyToStartContainers").filter(|one| one.status == "False");
+    let since_ms = condition.and_then(|one| one.last_transition_time.as_ref()).map(unix_ms);
+    since_ms.is_some_and(|since_ms| (5_000..120_000).contains(&now_ms.saturating_sub(since_ms)))
+}
+
 impl Slot<'_> {
     pub(super) fn resources(&self) -> v1::Resources {
         self.allocation.resources.clone().unwrap_or_default()
     }
 
-    /// The first pod of a slot may be larger than the template that the slot was sized by, for example because a webhook
-    /// has added a sidecar. The excess is subtracted from the node like another scheduler's pod.
+    /// Whether a pod's cores and memory exceed the slot's by at most [`EXCESS`].
+    fn holds(&self, pod: &Pod) -> bool {
+        let (has, (cpus, memory_mib)) = (self.resources(), EXCESS);
+        pod.request("cpu").div_ceil(1_000) <= u64::from(has.cpus) + cpus
+            && pod.request("memory").div_ceil(MIB) <= has.memory_mib + memory_mib
+    }
+
     pub(super) fn suits(&self, member: &Member<'_>) -> bool {
-        let (has, needs) = (self.resources(), &member.demand.resources);
-        has.gpus == needs.gpus
-            && (self.task.pod.is_empty()
-                || (has.cpus >= needs.cpus && has.memory_mib >= needs.memory_mib))
+        self.resources().gpus == member.demand.resources.gpus
+            && self.holds(member.pod)
             && is_role_of(&self.allocation.role, member.of.set)
     }
 
@@ -138,6 +157,9 @@ impl<'a> Round<'a> {
             let Some(pod) = self.occupant(&slot).filter(|pod| pod.is_active()) else { continue };
             match (pod.node(), &slot.allocation.stop) {
                 (Some(_), Some(stop)) => {
+                    if !stop.is_disruption {
+                        self.suspend_owner(key, pod);
+                    }
                     // A grace period of 0 would remove the pod while it is running.
                     let left_s = stop
                         .deadline_ms
@@ -152,13 +174,33 @@ impl<'a> Round<'a> {
                         is_disruption,
                     });
                 }
+                (Some(_), None) if !slot.holds(pod) => {
+                    let (grace_s, reason) =
+                        (30, "it was resized beyond the resources of its job".into());
+                    self.plan.writes.push(Write::Evict {
+                        pod: pod.clone(),
+                        grace_s,
+                        reason,
+                        is_disruption: false,
+                    });
+                }
                 (Some(node), None) if node != slot.task.node => self.evict_stray(pod),
+                (Some(_), None)
+                    if !slot.task.gpus.is_empty() && is_stalled(pod, self.input.now_ms) =>
+                {
+                    self.plan.writes.push(Write::Nudge(pod.clone()))
+                }
                 (Some(_), None) | (None, Some(_)) => {}
                 (None, None) => match self.claim(key, pod) {
                     Ok(claim) => bindings.push(Binding {
                         pod: pod.clone(),
                         node: slot.task.node.clone(),
                         gpus: slot.task.gpus.clone(),
+                        has_claim: self
+                            .input
+                            .objects
+                            .get(CLAIM, &pod.namespace, &claim.name)
+                            .is_ok(),
                         claim,
                         annotation: match owner.kind() {
                             v1::OwnerKind::Job => (JOB_ANNOTATION, owner.id.to_string()),
@@ -185,6 +227,22 @@ impl<'a> Round<'a> {
             .get(key)
             .cloned()
             .map_or_else(|| Claim::of(pod, self.input.objects), Err)
+    }
+
+    /// Kubernetes would keep these claims, and count them toward quotas, for as long as their pods exist.
+    pub(super) fn delete_unused_claims(&mut self, assigned: &BTreeMap<&str, Slot<'_>>) {
+        let claims = self.input.objects.all(CLAIM).into_iter().flat_map(|all| all.values());
+        for name in claims
+            .filter(|one| one.metadata.deletion_timestamp.is_none())
+            .filter_map(|one| one.metadata.name.as_ref())
+        {
+            if let Some(&pod) = name.strip_prefix(CLAIM_PREFIX).and_then(|uid| self.pods.get(uid))
+                && (pod.has_exited()
+                    || (pod.node().is_none() && !assigned.contains_key(pod.uid.as_str())))
+            {
+                self.plan.writes.push(Write::DeleteClaim { pod: pod.clone(), name: name.clone() });
+            }
+        }
     }
 
     /// Evicts a pod that has no slot on its node, for example because the node was lost.

@@ -1,17 +1,15 @@
-//! Shows Rowen's state in Kubernetes: why pods are waiting, which nodes are out of service, and that suspended jobs may
-//! create their pods.
+//! Shows Rowen's state in Kubernetes: why pods are waiting, and which nodes are out of service.
 
 use std::sync::Arc;
 
 use k8s_openapi::jiff::Timestamp;
-use kube::ResourceExt as _;
+
 use rowen_api::v1;
 
-use super::{Input, Round, Write};
+use super::{Round, Write};
 use crate::{
-    objects::{JOB, JOB_SET},
-    pod::{Pod, controller, unix_ms},
-    request::{KUEUE_QUEUE, Member},
+    pod::{Pod, unix_ms},
+    request::Member,
 };
 
 pub(crate) const NODE_CONDITION: &str = "RowenUnavailable";
@@ -26,7 +24,7 @@ const MESSAGE_BYTES: usize = 1_024;
 impl<'a> Round<'a> {
     pub(super) fn report(&mut self, pod: &Arc<Pod>, message: &str) {
         let message = &message[..message.floor_char_boundary(MESSAGE_BYTES)];
-        let last = pod.status.conditions.iter().flatten().find(|one| one.type_ == "PodScheduled");
+        let last = pod.condition("PodScheduled");
         let due_ms = match last.and_then(|last| {
             Some((unix_ms(last.last_probe_time.as_ref()?), last.message.as_deref()))
         }) {
@@ -60,7 +58,7 @@ impl<'a> Round<'a> {
             .ok()
             .filter(|_| workload.start_ms > 0);
         for Member { pod, demand, .. } in members {
-            let nodes = self.nodes.fit(demand.class, &demand.constraints).describe();
+            let nodes = self.nodes.fit(demand, 1).describe();
             let start = start.map(|at| format!("expected to start by {at}"));
             let parts: Vec<_> = [Some(format!("{subject}: {}", workload.reason)), start, nodes]
                 .into_iter()
@@ -91,32 +89,6 @@ impl<'a> Round<'a> {
                 let (node, reason, message) =
                     (rowen.name.clone(), reason.into(), rowen.reason.clone());
                 self.plan.writes.push(Write::NodeCondition { node, status, reason, message });
-            }
-        }
-    }
-
-    /// Manifests for Kueue often set `suspend`, and rely on Kueue to clear it. A later suspension is the user's own.
-    pub(super) fn resume_suspended(&mut self) {
-        let Input { config, objects, .. } = self.input;
-        let pointers = [
-            (JOB, "/spec/template/spec/schedulerName"),
-            (JOB_SET, "/spec/replicatedJobs/0/template/spec/template/spec/schedulerName"),
-        ];
-        for (kind, pointer) in pointers.into_iter().filter(|_| config.resume_kueue_jobs) {
-            for object in objects.all(kind).into_iter().flat_map(|all| all.values()) {
-                let is_own =
-                    |name: &String| object.data.pointer(pointer).is_some_and(|own| own == name);
-                if object.data["spec"]["suspend"] == true
-                    && object.metadata.generation == Some(1)
-                    && object.labels().contains_key(KUEUE_QUEUE)
-                    && controller(&object.metadata).is_none_or(|owner| owner.kind == "CronJob")
-                    && config.scheduler_names.iter().any(is_own)
-                    && let Some(namespace) =
-                        object.namespace().filter(|namespace| config.rule(namespace).is_ok())
-                {
-                    let (name, version) = (object.name_any(), object.resource_version());
-                    self.plan.writes.push(Write::Resume { kind, namespace, name, version });
-                }
             }
         }
     }

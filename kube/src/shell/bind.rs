@@ -1,24 +1,29 @@
 //! Writes the claims of a group's pods, and then binds the pods. Every step can be repeated.
 
+use std::time::Duration;
+
 use anyhow::{Result, ensure};
 use futures::future::join_all;
 use kube::api::Patch;
 use rowen_api::kubernetes::{DRIVER, device_name, gpus_of};
 use serde_json::{Value, json};
+use tokio::time::{Instant, sleep};
 
 use super::{
     watch::POD,
     writes::{Calls, requests, status},
 };
-use crate::{objects::Kind, plan::Binding};
+use crate::{objects::CLAIM, plan::Binding};
 
-const CLAIM: Kind = Kind("resource.k8s.io/v1", "ResourceClaim");
+/// A quota keeps counting the claim of an earlier pod for a moment after its deletion.
+const QUOTA_DELAY: Duration = Duration::from_secs(10);
 const CLAIM_STATUS: &str = "extendedResourceClaimStatus";
 
 /// The binding comes last, because the kubelet would start a pod without a claim, and give it no GPUs.
 pub(super) async fn bind(calls: &Calls, all: &[Binding]) -> Result<()> {
+    let retry_until = Instant::now() + QUOTA_DELAY;
     let with_gpus = all.iter().filter(|one| !one.claim.requests.is_empty());
-    join_all(with_gpus.map(|one| calls.run(prepare(calls, one))))
+    join_all(with_gpus.map(|one| calls.run(prepare(calls, one, retry_until))))
         .await
         .into_iter()
         .collect::<Result<()>>()?;
@@ -32,16 +37,23 @@ pub(super) async fn bind(calls: &Calls, all: &[Binding]) -> Result<()> {
     Ok(())
 }
 
-async fn prepare(calls: &Calls, one: &Binding) -> Result<()> {
+async fn prepare(calls: &Calls, one: &Binding, retry_until: Instant) -> Result<()> {
     let Binding { pod, claim, .. } = one;
     let Some(resource) = &claim.resource else { return allocate(calls, one).await };
-    calls
-        .create(CLAIM, &pod.namespace, new_claim(one))
-        .await
-        .or_else(|error| unless(409, error))?;
+    while !one.has_claim
+        && let Err(error) = calls.create(CLAIM, &pod.namespace, new_claim(one)).await
+    {
+        match status(&error).map(|status| status.code) {
+            Some(409) => break,
+            Some(403) if Instant::now() < retry_until => sleep(Duration::from_secs(1)).await,
+            _ => return Err(error),
+        }
+    }
     allocate(calls, one).await?;
-    let mapping = |(name, _): &(String, _)| json!({"containerName": name, "resourceName": resource, "requestName": name});
-    let mappings: Value = claim.requests.iter().map(mapping).collect();
+    let mappings = claim.containers.iter().map(|(name, request)| {
+        json!({"containerName": name, "resourceName": resource, "requestName": request})
+    });
+    let mappings: Value = mappings.collect();
     let patch = json!({
         "metadata": {"uid": pod.uid},
         "status": {CLAIM_STATUS: {"resourceClaimName": claim.name, "requestMappings": mappings}},
@@ -90,7 +102,9 @@ async fn allocate(calls: &Calls, Binding { pod, claim, node, gpus, .. }: &Bindin
     };
     if let Err(error) = set(&allocated).await {
         // An allocation from an earlier attempt cannot be changed, only removed.
-        unless(422, error)?;
+        if status(&error).is_none_or(|status| status.code != 422) {
+            return Err(error);
+        }
         set(&json!({"allocation": null, "reservedFor": null})).await?;
         set(&allocated).await?;
     }
@@ -117,9 +131,4 @@ async fn post_binding(
     )?;
     calls.client.request_text(request).await?;
     Ok(())
-}
-
-/// Fails with `error` unless it has this HTTP status.
-fn unless(code: u16, error: anyhow::Error) -> Result<()> {
-    if status(&error).is_some_and(|status| status.code == code) { Ok(()) } else { Err(error) }
 }

@@ -11,7 +11,11 @@ use k8s_openapi::{
     jiff::Timestamp,
 };
 use kube::{Api, api::PostParams};
-use tokio::time::{Instant, sleep, sleep_until, timeout};
+use tokio::{
+    sync::watch,
+    task::JoinSet,
+    time::{Instant, sleep, sleep_until, timeout},
+};
 
 const NAME: &str = "rowen-kube";
 const DURATION: Duration = Duration::from_secs(15);
@@ -19,6 +23,7 @@ const DURATION: Duration = Duration::from_secs(15);
 const HOLD: Duration = Duration::from_secs(10);
 const PERIOD: Duration = Duration::from_secs(2);
 
+#[derive(Clone)]
 pub(super) struct Election {
     api: Api<Lease>,
     identity: String,
@@ -53,18 +58,22 @@ impl Election {
     }
 
     /// Renews the Lease, and returns when it may have been lost.
-    pub(super) async fn keep(&self, mut renewed: Instant) {
-        loop {
-            let renew = async {
+    pub(super) async fn keep(&self, acquired: Instant) {
+        let ((sender, renewed), own) = (watch::channel(acquired), self.clone());
+        // A long round must not delay a renewal, so this is a task of its own. It stops when the set is dropped.
+        let mut renewals = JoinSet::new();
+        renewals.spawn(async move {
+            loop {
                 sleep(PERIOD).await;
                 let began = Instant::now();
-                self.write(Some(&self.identity), |_| false).await.then_some(began)
-            };
-            tokio::select! {
-                biased;
-                () = sleep_until(renewed + HOLD) => return,
-                began = renew => renewed = began.unwrap_or(renewed),
+                if own.write(Some(&own.identity), |_| false).await {
+                    sender.send_replace(began);
+                }
             }
+        });
+        let deadline = || *renewed.borrow() + HOLD;
+        while Instant::now() < deadline() {
+            sleep_until(deadline()).await;
         }
     }
 

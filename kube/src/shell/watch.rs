@@ -12,7 +12,7 @@ use kube::{
 use serde::de::DeserializeOwned;
 use tokio::{sync::mpsc, task::JoinSet, time::sleep};
 
-use crate::objects::{Kind, OTHER_OWNERS, Objects, Table, key};
+use crate::objects::{CLAIM, Kind, OTHER_OWNERS, Objects, Table, key};
 
 pub(super) const POD: Kind = Kind("v1", "Pod");
 pub(super) const NODE: Kind = Kind("v1", "Node");
@@ -62,8 +62,11 @@ impl Watches {
     pub(super) async fn load(&mut self) {
         for kind in self.objects.missing.take() {
             let only_metadata = |object| DynamicObject { data: Default::default(), ..object };
-            let convert =
-                if OTHER_OWNERS.contains(&kind) { only_metadata } else { std::convert::identity };
+            let convert = if OTHER_OWNERS.contains(&kind) || kind == CLAIM {
+                only_metadata
+            } else {
+                std::convert::identity
+            };
             self.watch(
                 kind,
                 Api::all_with(self.client.clone(), &resource(kind)),

@@ -69,14 +69,23 @@ impl Writer {
                 (Lane::Bind, all.iter().map(|one| one.pod.uid.clone()).collect())
             }
             Write::Evict { pod, .. } => (Lane::Evict, vec![pod.uid.clone()]),
-            Write::Resume { namespace, name, version, .. } => {
-                (Lane::Evict, vec![format!("{namespace}/{name}/{version:?}")])
+            Write::Suspend { object, .. } => {
+                (Lane::Evict, vec![format!("{:?}/{:?}", object.uid, object.generation)])
             }
+            // The pod must not be bound while its claim is being deleted.
+            Write::DeleteClaim { pod, .. } if pod.is_active() => {
+                (Lane::Bind, vec![pod.uid.clone()])
+            }
+            Write::DeleteClaim { name, .. } => (Lane::Evict, vec![name.clone()]),
             Write::NodeCondition { node, reason, message, .. } => {
                 (Lane::Report, vec![format!("{node}/{reason}/{message}")])
             }
-            Write::Report { .. } if self.running[Lane::Report as usize] >= REPORT_BACKLOG => return,
-            Write::Report { pod, .. } => (Lane::Report, vec![pod.uid.clone()]),
+            Write::Report { .. } | Write::Nudge(_)
+                if self.running[Lane::Report as usize] >= REPORT_BACKLOG =>
+            {
+                return;
+            }
+            Write::Report { pod, .. } | Write::Nudge(pod) => (Lane::Report, vec![pod.uid.clone()]),
         };
         let targets: Vec<Target> = objects.into_iter().map(|object| (lane, object)).collect();
         if targets.iter().all(|target| self.busy.contains_key(target)) {
@@ -122,12 +131,16 @@ async fn perform(calls: &Calls, write: Write) -> anyhow::Result<()> {
         Write::Evict { pod, grace_s, reason, is_disruption } => {
             calls.run(calls.evict(&pod, grace_s, &reason, is_disruption)).await
         }
+        Write::Nudge(pod) => calls.run(calls.nudge(&pod)).await,
         Write::Report { pod, message } => calls.run(calls.report(&pod, &message)).await,
         Write::NodeCondition { node, status, reason, message } => {
             calls.run(calls.set_node_condition(&node, status, &reason, &message)).await
         }
-        Write::Resume { kind, namespace, name, version } => {
-            calls.run(calls.resume(kind, &namespace, &name, version)).await
+        Write::Suspend { kind, object, is_suspended } => {
+            calls.run(calls.suspend(kind, &object, is_suspended)).await
+        }
+        Write::DeleteClaim { pod, name } => {
+            calls.run(calls.delete_claim(&pod.namespace, &name)).await
         }
     }
 }

@@ -5,14 +5,18 @@ use std::{sync::Arc, time::Duration};
 use anyhow::{Context as _, Result};
 use k8s_openapi::{apimachinery::pkg::apis::meta::v1::Time, jiff::Timestamp};
 use kube::{
-    api::{DeleteParams, DynamicObject, Patch, Preconditions},
+    api::{DeleteParams, DynamicObject, ObjectMeta, Patch, Preconditions},
     core::{Request, Resource as _, Status},
 };
 use serde_json::{Value, json};
 use tokio::{sync::Semaphore, time::timeout};
 
 use super::watch::{NODE, POD, resource};
-use crate::{objects::Kind, plan::NODE_CONDITION, pod::Pod};
+use crate::{
+    objects::{CLAIM, Kind},
+    plan::NODE_CONDITION,
+    pod::Pod,
+};
 
 const LIMIT: Duration = Duration::from_secs(30);
 
@@ -111,6 +115,13 @@ impl Calls {
         self.event(pod, "Warning", "FailedScheduling", message).await
     }
 
+    /// The kubelet processes a pod at once when its annotations change.
+    pub(super) async fn nudge(&self, pod: &Pod) -> Result<()> {
+        let patch =
+            json!({"metadata": {"uid": pod.uid, "annotations": {"rowen.dev/retried-at": now()}}});
+        self.patch_status(POD, &pod.namespace, &pod.name, Patch::Merge(patch)).await.map(drop)
+    }
+
     async fn event(&self, pod: &Pod, severity: &str, reason: &str, message: &str) -> Result<()> {
         let event = json!({
             "metadata": {"generateName": format!("rowen-{}-", pod.uid)},
@@ -142,15 +153,23 @@ impl Calls {
         .map(drop)
     }
 
-    pub(super) async fn resume(
+    pub(super) async fn delete_claim(&self, namespace: &str, name: &str) -> Result<()> {
+        self.client
+            .request_text(requests(CLAIM, namespace).delete(name, &Default::default())?)
+            .await?;
+        Ok(())
+    }
+
+    pub(super) async fn suspend(
         &self,
         kind: Kind,
-        namespace: &str,
-        name: &str,
-        version: Option<String>,
+        object: &ObjectMeta,
+        is_suspended: bool,
     ) -> Result<()> {
+        let [namespace, name] =
+            [&object.namespace, &object.name].map(|one| one.as_deref().unwrap_or_default());
         let patch = Patch::Merge(
-            json!({"metadata": {"resourceVersion": version}, "spec": {"suspend": false}}),
+            json!({"metadata": {"uid": object.uid}, "spec": {"suspend": is_suspended}}),
         );
         self.client
             .request_text(requests(kind, namespace).patch(name, &Default::default(), &patch)?)

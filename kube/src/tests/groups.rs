@@ -107,3 +107,17 @@ fn a_job_for_kueue_is_resumed_only_once() {
     }
     world.check(expect!["resume new"]);
 }
+
+#[test]
+fn a_burst_does_not_keep_urgent_pods_or_other_namespaces_out_of_the_queue() {
+    let config = Config::parse("namespaces: [{match: '*', priorities: {high: 80}}]").unwrap();
+    let mut world = World { config, ..World::new() };
+    (0..200).for_each(|number| world.pod(&format!("p{number}"), []));
+    world.pod("urgent", [json!({"spec": {"priorityClassName": "high"}})]);
+    world.pod("z", [json!({"metadata": {"namespace": "other"}})]);
+    let lines: Vec<_> = world.plan().requests.iter().filter_map(request).collect();
+    assert_eq!(
+        [&lines[0], &lines[64]],
+        ["submit lab.urgent to default: 1x1", "submit other.z to default: 1x1"]
+    );
+}

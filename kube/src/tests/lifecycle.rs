@@ -91,17 +91,25 @@ fn the_job_ends_with_its_last_pod() {
 }
 
 #[test]
-fn a_preempted_job_loses_its_pods_and_keeps_its_place_for_a_minute() {
+fn a_preempted_job_loses_its_pods_and_keeps_its_place_for_new_ones() {
     let mut world = World::running();
     world.objects.pods.remove("lab/p1");
     world.rowen.workloads[0].allocations[0].stop =
         Some(v1::PodStop { deadline_ms: 120_000, ..Default::default() });
+    world.check(expect!["suspend j\nevict p0 in 20 s"]);
+    world.rowen.workloads[0].allocations[0].stop.as_mut().unwrap().is_disruption = true;
     world.check(expect!["evict p0 in 20 s"]);
+    world.rowen.workloads[0].awaits_pods = true;
     (world.rowen.workloads[0].allocations, world.rowen.workloads[0].queued_ms) =
         (Vec::new(), 100_000);
     world.check(expect!["evict p0 in 1 s"]);
     world.objects.pods.clear();
-    world.rowen.now_ms = 160_000;
+    world.rowen.now_ms = 700_000;
+    world.check(expect![""]);
+    world.objects.pods = World::with_job().objects.pods;
+    world.check(expect!["Change(Complete(Complete { job: 1, attempt: 1 }))"]);
+    world.objects.pods.clear();
+    world.object(JOB, "lab/j", json!({"spec": {"suspend": true}}));
     world.check(expect!["Cancel(1)"]);
 }
 
@@ -110,4 +118,12 @@ fn the_pods_of_another_rowen_cluster_are_not_evicted() {
     let mut world = World::running();
     world.rowen = v1::PodState::default();
     world.check(expect![""]);
+}
+
+#[test]
+fn a_pod_cannot_outgrow_its_slot() {
+    let mut world = World::running();
+    world.change(0, limits(json!({"nvidia.com/gpu": "1", "memory": "1Gi"})));
+    world.change(1, limits(json!({"nvidia.com/gpu": "1", "memory": "20Gi"})));
+    world.check(expect!["evict p1 in 30 s"]);
 }

@@ -152,12 +152,18 @@ fn in_domain(
     rooms: Option<&CpuRooms>,
 ) -> Option<Vec<Part>> {
     let (mut parts, mut rooms): (Vec<Part>, _) = (Vec::new(), rooms.cloned());
+    let separates = job.spec.run.pods.as_ref().is_some_and(|group| group.separates_roles);
+    let before = draft.checkpoint();
     for (role, replicas, spec) in by_constraint(job.spec, Some(within)) {
+        let closed: BTreeSet<NodePos> =
+            parts.iter().filter(|_| separates).flat_map(|part| part.placement.nodes()).collect();
+        closed.iter().for_each(|pos| draft.close(*pos));
         let member = Candidate { spec: &spec, ask: draft.ask(&spec, false), ..*job };
         for _ in 0..replicas {
             let placement = if spec.resources.is_cpu_only() {
                 let rooms = rooms
                     .get_or_insert_with(|| CpuRooms::new(draft, &exclusive_nodes(ledger, &parts)));
+                rooms.close(closed.iter().copied());
                 rooms.place(draft, &member).ok()?
             } else {
                 let avoiding = if evicts {
@@ -173,6 +179,10 @@ fn in_domain(
             placement.victims.iter().for_each(|victim| draft.evict(*victim));
             parts.push(Part { role, spec: spec.clone(), placement });
         }
+    }
+    if separates {
+        draft.rollback(before); // The nodes stay open to other jobs.
+        parts.iter().for_each(|part| part.put_on(draft, job));
     }
     Some(parts)
 }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use proptest::prelude::*;
 use rowen_state::{
     Allocation, Command, Duty, FillerSpec, GpuMask, JobId, JobSpec, JobState, Pod, PodAssignment,
-    PodCommand, PodNode,
+    PodCommand, PodGroup, PodNode,
 };
 
 use crate::{
@@ -163,6 +163,39 @@ fn a_smaller_filler_loses_the_instance_that_has_no_pod() {
         world.run();
         assert_eq!(ids(&world), expected);
     }
+}
+
+#[test]
+fn a_requeued_job_takes_no_gpus_until_it_has_new_pods() {
+    for spec in [gang(2, 4, None), job([role("head", 1, 0), role("worker", 2, 4)])] {
+        let mut world = World::with_ports("block a: n[1-3] x4");
+        ["n1", "n2", "n3"].into_iter().for_each(|name| world.set_node(name, accepting()));
+        let job = world.submit(of_pods(spec));
+        world.run();
+        world.apply(Command::DrainNode { node: world.node("n1"), reason: String::new() });
+        (0..3).for_each(|_| world.run());
+        world.apply(Command::Pods(PodCommand::Complete { job, attempt: 0 }));
+        assert_eq!((world.code(job), world.cluster.allocations().len()), ("awaits_pods", 0));
+        world.apply(Command::Pods(PodCommand::Complete { job, attempt: 1 }));
+        world.run();
+        assert_eq!(world.job(job).attempt, 2);
+    }
+}
+
+#[test]
+fn conflicting_roles_share_nodes_only_with_other_jobs() {
+    let mut world = World::with_ports("block a: n[1-3] x4");
+    ["n1", "n2", "n3"].into_iter().for_each(|name| world.set_node(name, accepting()));
+    let mut spec = of_pods(job([role("a", 1, 0), role("b", 1, 1), role("c", 1, 1)]));
+    *spec.run.pods = Some(Arc::new(PodGroup { separates_roles: true, ..Default::default() }));
+    world.submit(spec);
+    world.submit(gang(3, 3, None));
+    world.cycle();
+    assert!(
+        world.cluster.nodes().values().all(|node| node.owners().len() == 2),
+        "{}",
+        world.picture()
+    );
 }
 
 proptest! {

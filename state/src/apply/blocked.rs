@@ -33,7 +33,10 @@ impl Cluster {
         let is_ahead = |at_ms: &u64| *at_ms > self.meta.now_ms && !planted(Bug::BeginsEarly);
         let begins = job.spec.control.begin_ms.filter(is_ahead).map(|at_ms| Why::Begins { at_ms });
         let held = job.on_hold.filter(|_| !planted(Bug::HeldJobStarts));
-        held.map(Why::OnHold).or(awaited).or(begins)
+        held.map(Why::OnHold)
+            .or(awaited)
+            .or(begins)
+            .or(job.awaits_pods().then_some(Why::AwaitsPods))
     }
 
     /// Hides a waiting job from the planner, or unblocks it if there is no reason. Cancels a job whose dependency can

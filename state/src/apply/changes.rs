@@ -106,6 +106,9 @@ impl Cluster {
             JobChange::Signal(_) if !self.shown_state(job).has_gpus() => {
                 Err(Refusal::JobWaits(job.id))
             }
+            JobChange::Signal(_) if job.spec.run.pods.is_some() => {
+                Err(FieldError::invalid("id", Problem::RunsPods).into())
+            }
             JobChange::Signal(signal) => Ok(signal.check()?),
             JobChange::Set(settings) => self.check_settings(job, settings, by),
             _ => Ok(()),

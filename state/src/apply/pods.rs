@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use super::Answer;
 use crate::{
-    AllocationId, Cluster, Duty, Effect, FillerEdit, FillerId, JobId, JobState, MembersPhase,
+    AllocationId, Cluster, Duty, Effect, FillerEdit, FillerId, Job, JobId, JobState, MembersPhase,
     NodeId, Outcome, PodAssignment, PodCommand, PodNode, Principal, Replan, Reply, StopReason, Why,
 };
 
@@ -27,6 +27,7 @@ impl Cluster {
                 outcome.replan = Replan::No;
                 all.iter().for_each(|one| self.assign_pod(one, outcome));
             }
+            PodCommand::Complete { job, attempt } => self.complete_pods(*job, *attempt),
             PodCommand::Finish { job, attempt, exit_code } => {
                 self.finish_pods((*job, *attempt), *exit_code, outcome);
             }
@@ -49,7 +50,7 @@ impl Cluster {
             node.capacity(&self.fabric.nodes[self.derived.index.node_record(pos)]);
         // Kubernetes never overrides a cordon, a drain or a repair that began in Rowen.
         let changed = match (change, node.duty) {
-            ((false, true), Duty::InService) => self.cordon_node(id, CORDONED, outcome),
+            ((_, true), Duty::InService) => self.cordon_node(id, CORDONED, outcome),
             ((true, false), Duty::Cordoned) if node.reason == CORDONED && !is_in_repair => {
                 self.undrain_node(id)
             }
@@ -71,6 +72,18 @@ impl Cluster {
             let own = self.allocations.get_mut(one.allocation).expect("looked up above");
             Arc::make_mut(own.service.pods.get_or_insert_default())
                 .insert(one.rank, one.pod.clone());
+        }
+    }
+
+    fn complete_pods(&mut self, id: JobId, attempt: u32) {
+        let is_current = |job: &Job| job.attempt == attempt && self.shown_state(job).waits();
+        if self.derived.pod_jobs.contains(&id) && self.jobs.get(id).is_some_and(is_current) {
+            let spec = Arc::make_mut(&mut self.jobs.get_mut(id).expect("looked up above").spec);
+            spec.run
+                .pods
+                .iter_mut()
+                .for_each(|group| Arc::make_mut(group).complete_after = attempt);
+            self.derived.due.insert(id);
         }
     }
 

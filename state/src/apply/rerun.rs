@@ -66,6 +66,9 @@ fn rerun_spec(old: &Job, part: Rerun) -> Result<JobSpec, Refusal> {
     if *old.spec.run.kind == crate::JobKind::Interactive {
         return Err(Refusal::JobInteractive(old.id));
     }
+    if old.spec.run.pods.is_some() {
+        return Err(invalid(Problem::RunsPods).into());
+    }
     let mut spec = JobSpec::clone(&old.spec);
     if old.state.ended() {
         old.inputs.as_deref().ok_or(invalid(Problem::InputsDropped))?.put_back(&mut spec);

@@ -304,13 +304,14 @@ impl Cluster {
         self.set_member_limit(member, limit_ms);
     }
 
-    /// Whether a member that has lost a node keeps its other GPUs for its next attempt.
+    /// Whether a gang that has lost a node keeps its other GPUs for its next attempt. New pods can take minutes to appear.
     pub(super) fn may_keep_places(&self, job: &Job) -> bool {
-        self.role_of(job).is_none_or(|(whole, role)| {
-            role.restarts_alone
-                && !job.spec.is_extra()
-                && whole.phase() == Some(MembersPhase::Active)
-        })
+        job.spec.run.pods.is_none()
+            && self.role_of(job).is_none_or(|(whole, role)| {
+                role.restarts_alone
+                    && !job.spec.is_extra()
+                    && whole.phase() == Some(MembersPhase::Active)
+            })
     }
 
     fn set_phase(&mut self, id: JobId, phase: MembersPhase) {

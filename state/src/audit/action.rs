@@ -83,6 +83,7 @@ impl Command {
             Command::Pods(command) => match command {
                 PodCommand::SetNodes(all) => format!("update {} nodes from Kubernetes", all.len()),
                 PodCommand::Assign(all) => format!("assign {} pods", all.len()),
+                PodCommand::Complete { job, .. } => format!("job {job} has new pods"),
                 PodCommand::Finish { job, .. } => format!("finish job {job}"),
                 PodCommand::Resize { filler, max, .. } => format!("scale filler {filler} to {max}"),
             },

@@ -162,4 +162,5 @@ pub enum Problem {
     NotSlurmJob,
     ReductionExceedsLimit,
     Roles(crate::RoleProblem),
+    RunsPods,
 }

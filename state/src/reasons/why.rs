@@ -446,6 +446,8 @@ pub enum Why {
     Restored(NodeId),
     /// A reason that concerns roles or replicas.
     Roles(crate::RoleWhy),
+    /// The job was requeued, and its pods have not been replaced yet.
+    AwaitsPods,
     /// All pods of the job have exited, and one has failed.
     PodFailed {
         /// The exit code of its container.

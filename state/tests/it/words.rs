@@ -115,6 +115,7 @@ fn causes() -> Vec<Why> {
         NoProgress { timeout_s: 600, hangs: 1, restarts: 3 };
         Restored(N1);
         Roles(RoleWhy::NotTogether { role: "train".into(), is_never: true });
+        AwaitsPods;
         PodFailed { exit_code: 3 };
     };
     all.into_iter().chain(of_roles.into_iter().map(Why::Roles)).collect()

@@ -37,6 +37,7 @@ pub(crate) fn start(script: &str, lease_ms: u64, change: impl FnOnce(&mut Spec))
     let folder = TempDir::new().unwrap();
     let path = std::env::var("PATH").unwrap();
     let mut spec = Spec {
+        pod_slot: None,
         container_template: None,
         hosts: String::new(),
         addresses: String::new(),

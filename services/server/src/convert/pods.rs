@@ -38,6 +38,7 @@ fn node(cluster: &Cluster, node: &Node, runs_pods: Option<bool>) -> v1::PodNodeS
     let unavailable = match (node.duty, node.liveness) {
         (Duty::Cordoned, _) => "Cordoned",
         (Duty::Draining, _) => "Draining",
+        (Duty::InService, _) if node.sold.is_some() => "Leased",
         (Duty::InService, Liveness::Up) => "",
         (Duty::InService, _) => "Unreachable",
     };
@@ -80,6 +81,8 @@ fn job(cluster: &Cluster, job: &Job) -> v1::PodWorkload {
         },
         queued_ms: job.queued_ms,
         max_instances: 0,
+        awaits_pods: job.awaits_pods(),
+        is_held: job.on_hold.is_some(),
         allocations: cluster.tasks_of(job.id).chain([job]).filter_map(of_row).collect(),
     }
 }
@@ -123,15 +126,15 @@ fn allocation(cluster: &Cluster, own: &Allocation, class: Option<PodClass>) -> v
 }
 
 fn group_to_proto(group: &PodGroup) -> v1::PodGroup {
-    let PodGroup { namespace, key, digest } = group.clone();
-    v1::PodGroup { namespace, key, digest }
+    let PodGroup { namespace, key, digest, separates_roles, .. } = group.clone();
+    v1::PodGroup { namespace, key, digest, separates_roles }
 }
 
 pub(crate) fn group_from_proto(group: v1::PodGroup) -> Result<Arc<PodGroup>, FieldError> {
-    let v1::PodGroup { namespace, key, digest } = group;
+    let v1::PodGroup { namespace, key, digest, separates_roles } = group;
     check_name("group.namespace", &namespace)?;
     check_name("group.key", &key)?;
-    Ok(Arc::new(PodGroup { namespace, key, digest }))
+    Ok(Arc::new(PodGroup { namespace, key, digest, separates_roles, complete_after: 0 }))
 }
 
 pub(super) fn pod_to_proto(pod: &Pod) -> v1::Pod {

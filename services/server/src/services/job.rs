@@ -46,6 +46,7 @@ mod submit;
 pub(super) mod tenant;
 
 use choice::Choice;
+pub(super) use tenant::is_open_to_buyer;
 use tenant::{Seen, is_closed_to_buyer};
 
 pub(crate) struct JobApi(pub(crate) Arc<Server>);

@@ -4,7 +4,7 @@ use std::{sync::Arc, time::Duration};
 
 use rowen_api::v1::{
     self,
-    change_pods_request::{Change, Finish, Resize, Submit, submit::Spec},
+    change_pods_request::{Change, Complete, Finish, Resize, Submit, submit::Spec},
 };
 use rowen_state::{AllocationId, Command, FillerId, JobId, PodCommand};
 use tonic::{Request, Response, Status};
@@ -64,6 +64,9 @@ impl v1::pod_service_server::PodService for PodApi {
                     assign.assignments.into_iter().map(pods::assignment).collect();
                 Command::Pods(PodCommand::Assign(all.map_err(invalid)?))
             }
+            Change::Complete(Complete { job, attempt }) => {
+                Command::Pods(PodCommand::Complete { job: JobId(job), attempt })
+            }
             Change::Finish(Finish { job, attempt, exit_code }) => {
                 Command::Pods(PodCommand::Finish { job: JobId(job), attempt, exit_code })
             }
@@ -82,12 +85,27 @@ impl v1::pod_service_server::PodService for PodApi {
 }
 
 impl PodApi {
+    /// The caller is an operator, but acts for a tenant. A buyer's pods are limited like the buyer's own jobs.
+    fn check_billed(&self, tenant: &str, queue: Option<&str>) -> Result<(), Status> {
+        let view = self.0.view();
+        if view.buyer_named(tenant).is_none()
+            || queue.is_some_and(|queue| job::is_open_to_buyer(&view, tenant, queue))
+        {
+            return Ok(());
+        }
+        let what = queue.map_or("fillers".into(), |queue| format!("queue {queue}"));
+        Err(Status::permission_denied(format!(
+            "tenant {tenant} is a buyer, and would not be billed for {what}; use a queue for buyers"
+        )))
+    }
+
     fn submission(&self, principal: &Principal, submit: Submit) -> Result<Command, Status> {
         let group = Some(pods::group_from_proto(sent("group", submit.group)?).map_err(invalid)?);
         let class = |at: usize| sent("classes", submit.classes.get(at).copied()).map(Some);
         Ok(match sent("spec", submit.spec)? {
             Spec::Job(spec) => {
                 let mut spec = job::checked(&self.0, principal, Some(spec))?;
+                self.check_billed(&spec.tenant, Some(&spec.queue))?;
                 if spec.roles().is_none() {
                     *spec.shape.nodes.pod_class = class(0)?;
                 }
@@ -100,6 +118,7 @@ impl PodApi {
             Spec::Filler(spec) => {
                 let mut spec = convert::filler_spec_from_proto(spec).map_err(invalid)?;
                 (*spec.serving.pods, *spec.serving.pod_class) = (group, class(0)?);
+                self.check_billed(&spec.tenant, None)?;
                 spec.validate().map_err(invalid)?;
                 Command::DeployFiller(spec)
             }

@@ -72,6 +72,7 @@ pub(crate) fn describe(problem: &Problem, words: Option<&Words<'_>>) -> (String,
         Problem::NoTimeLimitToExtend => {
             pair("the job has no time limit to extend", "omit the + to set one")
         }
+        Problem::RunsPods => pair("the job runs Kubernetes pods", "use kubectl instead"),
         Problem::ReductionExceedsLimit => pair(
             "the job has no time limit that is longer than the reduction",
             "set the new limit instead",

@@ -112,6 +112,7 @@ impl Words<'_> {
                 "a pod failed with exit code {exit_code}",
                 exit_code = *exit_code
             ),
+            Why::AwaitsPods => say!("awaits_pods", "waiting for Kubernetes to replace its pods"),
             Why::ArrayTurn => say!("array_turn", "waiting for earlier tasks of its array"),
             Why::Tasks(counts) => control::tasks(*counts),
             Why::Skipped => say!("skipped", "the array task it depends on did not complete"),

@@ -139,12 +139,16 @@ pub(super) fn is_closed_to_buyer(
     tenant: &str,
     queue: &str,
 ) -> bool {
+    is_buyer(view, principal) && !is_open_to_buyer(view, tenant, queue)
+}
+
+/// Whether a buyer pays for the jobs in a queue, or owns the queue.
+pub(crate) fn is_open_to_buyer(view: &Cluster, tenant: &str, queue: &str) -> bool {
     let is_hourly =
         view.market().rules.queue.as_deref() == Some(queue) && view.buyer_named(tenant).is_some();
-    is_buyer(view, principal)
-        && queue != LEASED_QUEUE
-        && !is_hourly
-        && view.tenant_of_queue(queue).is_none_or(|owner| owner != tenant)
+    queue == LEASED_QUEUE
+        || is_hourly
+        || view.tenant_of_queue(queue).is_some_and(|owner| owner == tenant)
 }
 
 /// A token with the role `buyer` counts even before its tenant may buy anything.
