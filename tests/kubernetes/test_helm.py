@@ -83,10 +83,10 @@ def test_only_the_join_token_reaches_an_agents_node_by_default():
         assert affinity["nodeSelectorTerms"] == elsewhere
 
 
-@pytest.mark.parametrize("resumes", [True, False])
-def test_jobs_can_be_patched_only_to_resume_them(resumes):
-    [role] = [item for item in render(f"kube.config.resume_kueue_jobs={resumes}") if item["kind"] == "ClusterRole"]
-    assert any("jobs" in rule["resources"] and "patch" in rule["verbs"] for rule in role["rules"]) == resumes
+def test_only_the_workloads_that_can_be_suspended_can_be_changed():
+    [role] = [item for item in render() if item["kind"] == "ClusterRole"]
+    patched = {name for rule in role["rules"] if "patch" in rule["verbs"] for name in rule["resources"]}
+    assert {name for name in patched if "/" not in name} == {"jobs", "jobsets"}
 
 
 def test_install_creates_a_cluster(site):
