@@ -40,14 +40,15 @@ if "KUBERNETES_TEST_DIR" not in os.environ:
 def start_kubernetes(directory, node=True, flags=None):
     """Yields a ready cluster, and afterward kills every process that was started in the meantime, including pods.
 
-    `flags` maps the name of a program to further flags. With `node=False`, only the control plane runs.
+    `flags` maps the name of a program to further flags. With `node=False`, only the control plane runs, and it never
+    taints a Node or changes its conditions.
     """
     earlier = process_ids()
     for path in STATE_DIRS:
         run("mount", "-t", "tmpfs", "-o", "mode=755", "tmpfs", path)
     try:
         cluster = Kubernetes(Path(directory), flags or {})
-        cluster.start_control_plane()
+        cluster.start_control_plane(monitors_nodes=node)
         if node:
             cluster.start_node()
         wait("the controller manager", lambda: cluster.api.list("v1", "ServiceAccount", "default"))
@@ -106,7 +107,7 @@ class Kubernetes:
         self.programs[name] = Program(self.directory, name, [name, *words, *self.flags.get(name, [])], **options)
         self.programs[name].start()
 
-    def start_control_plane(self):
+    def start_control_plane(self, monitors_nodes=True):
         urls = (f"--listen-client-urls={ETCD}", f"--advertise-client-urls={ETCD}")
         self.start("etcd", "--data-dir=/var/lib/etcd", "--listen-peer-urls=http://127.0.0.1:22380", *urls)
         tokens = "".join(f"{token},{user},{user},system:masters\n" for user, token in self.tokens.items())
@@ -128,6 +129,7 @@ class Kubernetes:
             f"--service-account-key-file={self.certificate}",
             f"--service-account-signing-key-file={self.key}",
             "--service-account-issuer=https://kubernetes.default.svc",
+            *([] if monitors_nodes else ["--disable-admission-plugins=TaintNodesByCondition"]),
             is_ready=self.api.is_ready,
         )
         common = (GATES, "--secure-port=0", "--leader-elect=false")
@@ -137,6 +139,7 @@ class Kubernetes:
             f"--kubeconfig={self.kubeconfig('controller-manager')}",
             f"--root-ca-file={self.certificate}",
             "--flex-volume-plugin-dir=/var/lib/volume-plugins",
+            *([] if monitors_nodes else ["--controllers=*,-node-lifecycle-controller,-ttl-controller"]),
         )
         self.start("kube-scheduler", *common, f"--kubeconfig={self.kubeconfig('scheduler')}")
 

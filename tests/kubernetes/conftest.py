@@ -43,14 +43,14 @@ def api(kubernetes):
 
 @pytest.fixture(scope="module")
 def rowen(kubernetes, request):
-    """Has one replica, unless the file sets REPLICAS."""
+    """A file can set REPLICAS [default: 1], and add rules with NAMESPACES."""
     operators.install_definitions(kubernetes.api)
     kubernetes.api.create(resource("scheduling.k8s.io/v1", "PriorityClass", "high", value=1000))
     rowen = Rowen(kubernetes, getattr(request.module, "REPLICAS", 1))
     rowen.start_agent()
     rowen.run("queue", "set", "default", "--preempts", "true")
     rowen.run("queue", "set", "research")
-    rowen.start_kube(CONFIG)
+    rowen.start_kube(CONFIG | {"namespaces": getattr(request.module, "NAMESPACES", []) + CONFIG["namespaces"]})
     return rowen
 
 

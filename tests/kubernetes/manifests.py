@@ -5,6 +5,7 @@ from cluster import BUSYBOX
 from api import resource
 
 GPU, DRIVER, DRA = "nvidia.com/gpu", "gpu.rowen.dev", "resource.k8s.io/v1"
+HOSTNAME = "kubernetes.io/hostname"
 KUEUE = "kueue.x-k8s.io"
 # Other pods, and Slurm jobs, have a priority between these.
 LOW, HIGH = {f"{KUEUE}/priority-class": "low"}, {f"{KUEUE}/priority-class": "high"}
@@ -65,6 +66,21 @@ def claim_spec(request, count, device_class=DRIVER):
 def claiming_pod(name, source):
     claims = [{"name": "gpus", "resourceClaimTemplateName": source}]
     return pod(name, containers=[container(resources={"claims": [{"name": "gpus"}]})], resourceClaims=claims)
+
+
+def node(name, extended):
+    """A ready Node without a kubelet."""
+    resources = {"cpu": "64", "memory": "512Gi", "pods": "110"} | extended
+    status = {"capacity": resources, "allocatable": resources, "conditions": [{"type": "Ready", "status": "True"}]}
+    return resource("v1", "Node", name, metadata={"labels": {HOSTNAME: name}}, status=status)
+
+
+def kueue_group(name, pods):
+    return {"labels": {f"{KUEUE}/pod-group-name": name}, "annotations": {f"{KUEUE}/pod-group-total-count": str(pods)}}
+
+
+def required(terms):
+    return {"requiredDuringSchedulingIgnoredDuringExecution": terms}
 
 
 def labeled(item, labels, annotations=None):

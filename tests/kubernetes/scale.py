@@ -7,7 +7,7 @@ The Nodes have no kubelets, and their agents are simulated. Each pod needs a who
   kube-scheduler   Independent pods with a device plugin's resource, which need no claims. Its rate limit is lifted.
 
 The API server's audit log provides the times and the number of writes. More than four writes for a pod are an error.
-Writes that explain why an incomplete gang waits are reported separately.
+All writes of rowen-kube since the gang's first pod count, except those to its Lease.
 """
 
 import argparse
@@ -26,15 +26,14 @@ from statistics import median
 import binding
 from cluster import start_kubernetes
 from harness import figure, print_report
-from manifests import DRA, KUEUE, pod
-from programs import Program, wait
+from manifests import DRA, kueue_group, node, pod
+from programs import wait
 from scheduler import LEASE, Rowen
 
-from api import collection, resource
+from api import collection
 
 # The number of pods that rowen-kube writes at a time.
 CONCURRENCY = 32
-NODES_PER_RACK = 32
 AUDIT_LOG = Path("/var/log/audit.log")
 PLUGIN_GPU = "example.com/gpu"
 
@@ -61,7 +60,6 @@ def main():
         figure("four writes alone", case, result["alone_s"], "s"),
         figure("binding a gang / writes alone", case, result["rowen_s"] / result["alone_s"], "x"),
         figure("writes to bind a pod", case, result["writes"] / args.pods, "writes"),
-        figure("writes for a waiting pod", case, result["waiting_writes"] / args.pods, "writes"),
     ]
     print_report(figures)
 
@@ -75,10 +73,9 @@ def flags(directory):
     (directory / "audit.json").write_text(json.dumps(policy))
     audit = [f"--audit-policy-file={directory}/audit.json", f"--audit-log-path={AUDIT_LOG}", "--audit-log-maxsize=4000"]
     unlimited = ["--kube-api-qps=5000", "--kube-api-burst=5000"]
-    # Nodes without kubelets must stay ready and untainted.
     return {
-        "kube-apiserver": [*audit, "--disable-admission-plugins=TaintNodesByCondition"],
-        "kube-controller-manager": [*unlimited, "--controllers=*,-node-lifecycle-controller,-ttl-controller"],
+        "kube-apiserver": audit,
+        "kube-controller-manager": unlimited,
         "kube-scheduler": unlimited,
     }
 
@@ -86,26 +83,26 @@ def flags(directory):
 class Bench:
     def __init__(self, kubernetes, nodes, pods):
         self.kubernetes, self.api, self.count, self.batches = kubernetes, kubernetes.api, pods, 0
-        self.in_parallel(self.api.create, [node(f"n{number + 1}") for number in range(nodes)])
+        self.in_parallel(self.api.create, [node(f"n{number + 1}", {PLUGIN_GPU: "8"}) for number in range(nodes)])
         # Frequent heartbeats would measure the simulated agents, which share the cores with the API server.
         self.rowen = Rowen(kubernetes, timing="node_lease_ms = 600000\nheartbeat_ms = 60000")
-        firsts = range(0, nodes, NODES_PER_RACK)
-        self.rowen.set_fabric([f"n[{first + 1}-{min(first + NODES_PER_RACK, nodes)}]" for first in firsts])
-        words = [sys.executable, Path(__file__).with_name("agents.py"), self.rowen.addresses[0], nodes]
-        are_up = lambda: all(found["state"] == "up" for found in self.rowen.json("node", "list")["nodes"])
-        self.agents = Program(kubernetes.directory, "agents", words, is_ready=are_up).start()
+        self.rowen.start_simulated_agents(nodes)
 
     def gang(self):
         self.rowen.start_kube({"namespaces": [{"match": "default"}]})
-        labels = {f"{KUEUE}/pod-group-name": f"gang-{self.batches}"}
-        *others, last = self.pods(8, labels=labels, annotations={f"{KUEUE}/pod-group-total-count": str(self.count)})
+        *others, last = self.pods(8, **kueue_group(f"gang-{self.batches}", self.count))
+        # A first pod shows that rowen-kube has finished starting.
+        probe = self.api.create(self.pods(8)[0])
+        wait("the first pod", lambda: self.api.get(probe)["spec"].get("nodeName"), 120)
+        self.delete_pods()
+        wait("the first job to end", lambda: not self.rowen.jobs())
+        wait_for_quiet(2)
+
         audit = Audit()
         self.in_parallel(self.api.create, others)
-        # rowen-kube updates the message of a waiting pod at most every 10 seconds.
-        wait_for_quiet(12)
-        waiting_writes = [write for write in audit.writes("rowen-kube") if not write.target.startswith("nodes")]
-
-        audit, start_s = Audit(), time.time()
+        # After a longer pause, rowen-kube would write to each pod that its group is incomplete.
+        time.sleep(1)
+        start_s = time.time()
         self.api.create(last)
         end_s = audit.last_binding_s("rowen-kube", self.count)
         wait_for_quiet(4)
@@ -115,11 +112,11 @@ class Bench:
         self.check_claims()
         self.delete_pods()
         wait("the job to end", lambda: not self.rowen.jobs(), 120)
-        self.agents.assert_running()
+        self.rowen.agent.assert_running()
         self.rowen.kube.kill()
         self.api.delete(LEASE)
         times = {"rowen_s": end_s - start_s, "first_write_s": writes[0].unix_s - start_s}
-        return times | {"writes": len(writes), "waiting_writes": len(waiting_writes)}
+        return times | {"writes": len(writes)}
 
     def writes_alone(self):
         pods = self.in_parallel(self.api.create, self.pods(8, schedulerName="manual"))
@@ -214,12 +211,6 @@ class Audit:
 
 def wait_for_quiet(seconds):
     wait("the writes to stop", lambda: time.time() - AUDIT_LOG.stat().st_mtime > seconds, 300)
-
-
-def node(name):
-    resources = {"cpu": "64", "memory": "512Gi", "pods": "110", PLUGIN_GPU: "8"}
-    status = {"capacity": resources, "allocatable": resources, "conditions": [{"type": "Ready", "status": "True"}]}
-    return resource("v1", "Node", name, metadata={"labels": {"kubernetes.io/hostname": name}}, status=status)
 
 
 if __name__ == "__main__":

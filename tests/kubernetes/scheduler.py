@@ -3,8 +3,10 @@
 import json
 import os
 import socket
+import sys
 from contextlib import closing
 from http.client import HTTPConnection
+from pathlib import Path
 
 import yaml
 from cluster import CDI_DIR, CRI_SOCKET, KUBELET_DIR, NODE
@@ -14,6 +16,7 @@ from programs import Program, run, wait
 from api import resource
 
 ROWEN, ROWEN_KUBE = os.environ["ROWEN"], os.environ["ROWEN_KUBE"]
+NODES_PER_RACK = 32
 LEASE = resource("coordination.k8s.io/v1", "Lease", "rowen-kube", "default")
 
 
@@ -56,6 +59,13 @@ class Rowen:
         words += ["--dir", self.directory / "agent", "--simulate-gpus", 8, "--no-cgroup"]
         words += ["--kubelet-dir", KUBELET_DIR, "--cri-socket", CRI_SOCKET, "--cdi-dir", CDI_DIR]
         self.agent = Program(self.directory, "agent", words, self.env, lambda: self.node()["state"] == "up").start()
+
+    def start_simulated_agents(self, nodes):
+        firsts = range(0, nodes, NODES_PER_RACK)
+        self.set_fabric([f"n[{first + 1}-{min(first + NODES_PER_RACK, nodes)}]" for first in firsts])
+        words = [sys.executable, Path(__file__).with_name("agents.py"), self.addresses[0], nodes]
+        are_up = lambda: all(node["state"] == "up" for node in self.json("node", "list")["nodes"])
+        self.agent = Program(self.directory, "agents", words, is_ready=are_up).start()
 
     def start_kube(self, config):
         words = [ROWEN_KUBE, "--config", self.kubernetes.write("kube.yaml", yaml.safe_dump(config))]

@@ -4,7 +4,7 @@ import shlex
 from pathlib import Path
 
 from journal import Journal
-from manifests import DRA, JOURNALS
+from manifests import DRA, DRIVER, JOURNALS
 from programs import run, wait
 
 from api import collection, condition, resource
@@ -37,6 +37,12 @@ class Team:
         words = ["--parsable", f"--job-name={name}", f"--gres=gpu:{gpus}", f"--chdir={self.rowen.directory}", *options]
         self.slurm_jobs.append(run(self.rowen.directory / "slurm/sbatch", *words, env=self.rowen.env, stdin=script))
         return self.slurm_jobs[-1]
+
+    def limit_devices(self, count):
+        hard = {f"{DRIVER}.deviceclass.resource.k8s.io/devices": str(count)}
+        quota = self.create(resource("v1", "ResourceQuota", "devices", spec={"hard": hard}))
+        wait("the quota to apply", lambda: self.api.get(quota)["status"].get("used"))
+        return quota
 
     def pods(self, prefix=""):
         return [pod for pod in self.api.list("v1", "Pod", self.name) if pod["metadata"]["name"].startswith(prefix)]

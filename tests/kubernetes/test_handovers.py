@@ -115,7 +115,7 @@ def play_round(team, number, plan, rng):
                 time.sleep(FAULT_S)
         team.journal.started(successor)
     remove_victim()
-    wait("the victim's job to end", lambda: len(team.rowen.jobs()) == 1)
+    wait("the victim's pods to disappear", lambda: not team.pods(victim))
     finished_s = now_s()
     team.journal.finish(successor)
     team.journal.started("filler", since_s=finished_s)

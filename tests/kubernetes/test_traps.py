@@ -12,6 +12,7 @@ from manifests import (
     DRA,
     GPU,
     HIGH,
+    HOSTNAME,
     IGNORE_DISRUPTIONS,
     KUEUE,
     LOW,
@@ -20,14 +21,13 @@ from manifests import (
     container,
     job,
     pod,
+    required,
     template,
 )
 from programs import Program, wait
 from scheduler import LEASE
 
 from api import condition, resource
-
-HOSTNAME = "kubernetes.io/hostname"
 
 
 def start_victim(team, **options):
@@ -159,9 +159,7 @@ def test_preemption_does_not_count_toward_the_retry_limit(team):
 
 def test_no_pod_of_a_gang_is_bound_while_a_claim_is_missing(team, api):
     """A bound pod without a claim would run without GPUs."""
-    hard = {"count/resourceclaims.resource.k8s.io": "1"}
-    quota = team.create(resource("v1", "ResourceQuota", "claims", spec={"hard": hard}))
-    wait("the quota to apply", lambda: api.get(quota)["status"].get("used"))
+    quota = team.limit_devices(1)
     team.create(job("train", 2, template()))
     team.waiting("train", "quota")
     api.delete(quota)
@@ -225,7 +223,7 @@ def test_unsupported_constraints_give_events(team, rowen, api):
         "claim": claiming_pod("d", "nic"),
         "example.com/row": pod("e", annotations={f"{KUEUE}/podset-required-topology": "example.com/row"}),
         "example.com/fpga": pod("f", limits={"example.com/fpga": 1}),
-        "time-limit-seconds": pod("g", labels={"rowen.dev/time-limit-seconds": "soon"}),
+        "time limit": pod("g", labels={"rowen.dev/time-limit-seconds": "soon"}),
     }
     for case in cases.values():
         team.create(case)
@@ -292,6 +290,9 @@ def test_second_copy_takes_over_from_a_frozen_rowen_kube(team, rowen, api):
 
 
 def test_unreachable_node_stops_its_pods_before_the_job_is_requeued(team, rowen, kubernetes):
+    # With witnesses, the jobs of a cluster's only node would wait for an operator.
+    rowen.run("cluster", "set-timing", "--witnesses", "off")
+    wait("the agent to receive the setting", lambda: not rowen.node().get("outlasts_outage"))
     team.start(job("train", 1, template(8, ticks=IGNORE_SIGTERM), podFailurePolicy=IGNORE_DISRUPTIONS))
     path = f"jobs/{team.job()['id']}"
     with kubernetes.programs["kubelet"].frozen(), rowen.agent.frozen():
@@ -299,7 +300,3 @@ def test_unreachable_node_stops_its_pods_before_the_job_is_requeued(team, rowen,
         assert not team.journal.alive()
         wait("the condition", lambda: condition(kubernetes.node(), "RowenUnavailable").get("status") == "True")
     team.journal.started("train", 2)
-
-
-def required(terms):
-    return {"requiredDuringSchedulingIgnoredDuringExecution": terms}

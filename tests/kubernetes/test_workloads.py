@@ -17,6 +17,7 @@ from manifests import (
     container,
     deployment,
     job,
+    kueue_group,
     labeled,
     owned,
     pod,
@@ -265,7 +266,7 @@ def test_kueue_job_is_resumed_with_its_settings(team, rowen, api):
 
 
 def test_kueue_pod_group(team):
-    group = {"labels": {f"{KUEUE}/pod-group-name": "train"}, "annotations": {f"{KUEUE}/pod-group-total-count": "2"}}
+    group = kueue_group("train", 2)
     team.create(pod("train-a", **group))
     team.waiting("train")
     team.create(pod("train-b", **group))
