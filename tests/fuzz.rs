@@ -34,6 +34,7 @@ macro_rules! targets {
 }
 
 targets! {
+    agent_authority "../services/agent/fuzz/fuzz_targets/authority.rs"
     agent_binding "../services/agent/fuzz/fuzz_targets/binding.rs"
     agent_check_output "../services/agent/fuzz/fuzz_targets/check_output.rs"
     agent_host_list "../services/agent/fuzz/fuzz_targets/host_list.rs"
@@ -48,6 +49,7 @@ targets! {
     raft_snapshot "../raft/fuzz/fuzz_targets/snapshot.rs"
     raft_wal_record "../raft/fuzz/fuzz_targets/wal_record.rs"
     raft_wal_segment "../raft/fuzz/fuzz_targets/wal_segment.rs"
+    session_limits "../common/session/fuzz/fuzz_targets/limits.rs"
     session_pmi "../common/session/fuzz/fuzz_targets/pmi.rs"
     spec_filler "../common/spec/fuzz/fuzz_targets/filler.rs"
     spec_health "../common/spec/fuzz/fuzz_targets/health.rs"
@@ -83,14 +85,15 @@ fn every_target_takes_its_corpus() {
 fn no_target_is_left_out() {
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("../..");
     let mut found = 0;
-    let parents = [root.join("common"), root.join("dev"), root.join("services"), root];
+    let parents = ["clients", "common", "dev", "services", ""].map(|dir| root.join(dir));
     for member in parents.iter().flat_map(|dir| fs::read_dir(dir).unwrap()) {
         let fuzz = member.unwrap().path().join("fuzz");
         let Ok(package) = fs::read_to_string(fuzz.join("Cargo.toml")) else { continue };
         for target in fs::read_dir(fuzz.join("fuzz_targets")).unwrap() {
             let name = target.unwrap().file_name().into_string().unwrap();
             assert!(package.contains(&format!("path = \"fuzz_targets/{name}\"")), "{name}");
-            found += 1;
+            // `kube` is a separate workspace, which this test cannot link.
+            found += usize::from(!fuzz.ends_with("kube/fuzz"));
         }
     }
     assert_eq!(found, TARGETS.len(), "name every target in this file");
