@@ -2,16 +2,16 @@
 
 from manifests import DRA, DRIVER, GPU, claim_spec, identity, labeled, owned
 
-from api import path_of, resource
+from api import collection, path_of, resource
 
 REQUEST = "container-0-request-0"
 
 
 def allocate(api, pod, node, gpus, connection=None):
     name, namespace = pod["metadata"]["name"], pod["metadata"]["namespace"]
-    finalizers = {"finalizers": ["resource.kubernetes.io/delete-protection"]}
-    claim = resource(DRA, "ResourceClaim", name, namespace, finalizers, spec=claim_spec(REQUEST, len(gpus)))
-    api.create(labeled(owned(claim, pod), {}, {"resource.kubernetes.io/extended-resource-claim": "true"}), connection)
+    claim = resource(DRA, "ResourceClaim", name, namespace, spec=claim_spec(REQUEST, len(gpus)))
+    claim = labeled(owned(claim, pod), {}, {"resource.kubernetes.io/extended-resource-claim": "true"})
+    api.request("POST", collection(DRA, "ResourceClaim", namespace), claim, connection)
 
     results = [{"request": REQUEST, "driver": DRIVER, "pool": node, "device": f"gpu-{gpu}"} for gpu in gpus]
     selector = {"nodeSelectorTerms": [{"matchFields": [{"key": "metadata.name", "operator": "In", "values": [node]}]}]}
