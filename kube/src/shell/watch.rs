@@ -6,7 +6,7 @@ use futures::StreamExt as _;
 use k8s_openapi::api::core::v1 as core;
 use kube::{
     Api, Client, Resource,
-    api::{ApiResource, DynamicObject, GroupVersionKind},
+    api::{ApiResource, DynamicObject, GroupVersionKind, PartialObjectMeta},
     runtime::watcher::{self, Event},
 };
 use serde::de::DeserializeOwned;
@@ -37,6 +37,12 @@ pub(super) fn resource(Kind(api_version, kind): Kind) -> ApiResource {
     ApiResource::from_gvk(&GroupVersionKind::gvk(group, version, kind))
 }
 
+/// The table of a kind, which replaces an earlier error.
+fn table_of(objects: &mut Objects, kind: Kind) -> &mut Table<DynamicObject> {
+    let table = objects.others.remove(&kind).and_then(Result::ok).unwrap_or_default();
+    objects.others.entry(kind).or_insert(Ok(table)).as_mut().expect("it was just inserted")
+}
+
 impl Watches {
     pub(super) fn start(client: Client) -> Self {
         let (objects, loading, tasks) = Default::default();
@@ -61,27 +67,22 @@ impl Watches {
     /// Waits until every kind that a round has needed is loaded.
     pub(super) async fn load(&mut self) {
         for kind in self.objects.missing.take() {
-            let only_metadata = |object| DynamicObject { data: Default::default(), ..object };
-            let convert = if OTHER_OWNERS.contains(&kind) || kind == CLAIM {
-                only_metadata
+            let (client, resource) = (self.client.clone(), resource(kind));
+            if OTHER_OWNERS.contains(&kind) || kind == CLAIM {
+                let convert = |object: PartialObjectMeta| DynamicObject {
+                    types: None,
+                    metadata: object.metadata,
+                    data: Default::default(),
+                };
+                self.watch(kind, Api::all_with(client, &resource), convert, table_of);
             } else {
-                std::convert::identity
-            };
-            self.watch(
-                kind,
-                Api::all_with(self.client.clone(), &resource(kind)),
-                convert,
-                |objects, kind| {
-                    let table =
-                        objects.others.remove(&kind).and_then(Result::ok).unwrap_or_default();
-                    objects
-                        .others
-                        .entry(kind)
-                        .or_insert(Ok(table))
-                        .as_mut()
-                        .expect("it was just inserted")
-                },
-            );
+                self.watch(
+                    kind,
+                    Api::all_with(client, &resource),
+                    std::convert::identity,
+                    table_of,
+                );
+            }
         }
         while !self.loading.is_empty() {
             self.changed().await;
