@@ -109,6 +109,8 @@ pub(crate) const RELEASES: [Release; 3] = [
         commit: "2a14606005d7a9ac8707470ec433a6c6a983d6e3",
         cluster_version: 4,
         test_edits: &[
+            // The test guesses a job ID, but each component of an earlier heterogeneous job now uses one.
+            ("cluster/slurm.rs", "slurm-5.out", "slurm-7.out"),
             // New clusters start at a newer cluster version.
             (
                 "cluster/backup.rs",
