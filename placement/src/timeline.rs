@@ -313,7 +313,8 @@ impl<'a> Timeline<'a> {
             return ready;
         }
         // Without bookings, the available resources only increase.
-        let (mut gpus, mut host) = (prospect.open, prospect.host);
+        // A grant can cover GPUs that the draft still shows as open, such as those of fillers on an exclusive node.
+        let (mut gpus, mut host) = (prospect.gpus_at(0), prospect.host);
         slots_at(0, workers(claim, least, gpus.count(), host));
         for freed in prospect.freed() {
             gpus = gpus.or(freed.gpus);

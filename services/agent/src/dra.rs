@@ -34,7 +34,7 @@ use tokio_stream::wrappers::UnixListenerStream;
 use tonic::{Request, Response, Status, service::Routes, transport::Server};
 
 use crate::{
-    events::{Event, PreparedClaim},
+    events::{ClaimState, Event},
     pods::Kubernetes,
 };
 
@@ -99,8 +99,15 @@ fn adapt(mut kubelet: UnixStream, events: mpsc::Sender<Event>) -> DuplexStream {
 impl Driver {
     async fn prepare(&self, claim: &dra::Claim, deadline: Instant) -> dra::Prepared {
         while Instant::now() < deadline {
-            if let Some(devices) = self.devices(claim).await {
-                return dra::Prepared { devices, error: String::new() };
+            match self.state(claim).await {
+                Some(ClaimState::Assigned { slot, uid, devices }) => {
+                    if spawn_blocking(move || slot.is_open_to(&uid)).await.unwrap_or(false) {
+                        return dra::Prepared { devices, error: String::new() };
+                    }
+                }
+                // The kubelet cannot remove the pod during this call.
+                Some(ClaimState::Revoked) | None => break,
+                Some(ClaimState::Unknown) => {}
             }
             sleep(POLL).await;
         }
@@ -112,11 +119,10 @@ impl Driver {
         dra::Prepared { devices: Vec::new(), error }
     }
 
-    async fn devices(&self, claim: &dra::Claim) -> Option<Vec<dra::Device>> {
+    async fn state(&self, claim: &dra::Claim) -> Option<ClaimState> {
         let (answer, answered) = oneshot::channel();
         self.0.send(Event::Claim(claim.clone(), answer)).await.ok()?;
-        let PreparedClaim { slot, uid, devices } = answered.await.ok()??;
-        spawn_blocking(move || slot.is_open_to(&uid)).await.ok()?.then_some(devices)
+        answered.await.ok()
     }
 }
 

@@ -58,8 +58,8 @@ pub(crate) enum Event {
     StepExited(StepKey, i32),
     /// A client wants to enter a task. The answer is `None` unless the task is current.
     Enter(TaskKey, oneshot::Sender<Option<Entrance>>),
-    /// The kubelet wants to start a pod with this claim. The answer is `None` unless the pod owns GPUs here.
-    Claim(dra::Claim, oneshot::Sender<Option<PreparedClaim>>),
+    /// The kubelet wants to start a pod with this claim.
+    Claim(dra::Claim, oneshot::Sender<ClaimState>),
     /// The fence has been written to disk, or the write has failed.
     Fence(FenceFile, io::Result<()>),
     /// A shim has reported the end of its task, with the resources that the task used.
@@ -76,12 +76,15 @@ pub(crate) struct Entrance {
     pub(crate) addr: String,
 }
 
-/// The devices of a claim, which can be used once the slot is open to the pod with this UID.
+/// Whether a claim's pod owns GPUs on this node.
 #[derive(Debug)]
-pub(crate) struct PreparedClaim {
-    pub(crate) slot: crate::pods::Slot,
-    pub(crate) uid: String,
-    pub(crate) devices: Vec<dra::Device>,
+pub(crate) enum ClaimState {
+    /// The devices can be used once the slot is open to the pod with this UID.
+    Assigned { slot: crate::pods::Slot, uid: String, devices: Vec<dra::Device> },
+    /// The assignment may not have arrived yet.
+    Unknown,
+    /// The pod has lost its GPUs.
+    Revoked,
 }
 
 impl From<Link> for Event {

@@ -95,6 +95,8 @@ pub(crate) struct Tasks {
     pub(crate) meters: Meters,
     /// The leader's full description of each desired task. `core` keeps only the fields that decisions need.
     wanted: BTreeMap<TaskKey, v1::DesiredTask>,
+    /// The namespaces and names of the claims whose pods have recently lost their GPUs, oldest first.
+    revoked_claims: Vec<(String, String)>,
     /// The scripts and exported environments of the desired tasks.
     texts: Texts,
     pub(crate) cache: Cache,
@@ -210,6 +212,7 @@ impl Tasks {
             notices,
             meters: Meters::default(),
             wanted: BTreeMap::new(),
+            revoked_claims: Vec::new(),
             texts: Texts::default(),
             handles: BTreeMap::new(),
             failures: Failures::default(),
@@ -260,6 +263,7 @@ impl Tasks {
     pub(crate) fn want(&mut self, tasks: Vec<v1::DesiredTask>, for_buyer: bool) {
         self.privacy.want(&self.cache, &tasks, for_buyer);
         self.texts.forget_others(&tasks);
+        self.revoke_claims(&tasks);
         self.wanted = tasks.into_iter().map(|task| (wire::key(&task), task)).collect();
         self.wanted.keys().for_each(|key| self.forward_orders(key));
         self.wanted.keys().for_each(|key| self.update_lease_files(key));

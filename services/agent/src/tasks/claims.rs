@@ -1,26 +1,50 @@
 //! Finds the task that a kubelet's claim belongs to, and stops the pods of tasks that the agent has lost.
 
 use anyhow::Context as _;
-use rowen_api::kubernetes::{device_name, dra, gpus_of};
+use rowen_api::{
+    kubernetes::{device_name, dra, gpus_of},
+    v1,
+};
 
 use super::{Found, Tasks};
 use crate::{
     clock,
     core::Core,
-    events::PreparedClaim,
+    events::ClaimState,
     gpus::Gpus,
     pods::{Kubernetes, check_runtime},
 };
 
+/// The number of revoked claims that are remembered.
+const REVOKED: usize = 256;
+
+/// The namespace and the name of a task's claim.
+fn claim_of(task: &v1::DesiredTask) -> Option<(String, String)> {
+    Some((task.pod_namespace.clone(), task.pod.as_ref()?.claim.clone()))
+}
+
 impl Tasks {
+    /// Records the claims that the next desired state takes away.
+    pub(super) fn revoke_claims(&mut self, next: &[v1::DesiredTask]) {
+        let kept: Vec<_> =
+            next.iter().filter(|task| task.stop.is_none()).filter_map(claim_of).collect();
+        for claim in self.wanted.values().chain(next).filter_map(claim_of) {
+            self.revoked_claims.retain(|other| *other != claim);
+            self.revoked_claims.extend((!kept.contains(&claim)).then_some(claim));
+        }
+        self.revoked_claims.drain(..self.revoked_claims.len().saturating_sub(REVOKED));
+    }
+
+    pub(crate) fn claim(&self, claim: &dra::Claim, core: &Core, gpus: &Gpus) -> ClaimState {
+        match self.revoked_claims.contains(&(claim.namespace.clone(), claim.name.clone())) {
+            true => ClaimState::Revoked,
+            false => self.assignment(claim, core, gpus).unwrap_or(ClaimState::Unknown),
+        }
+    }
+
     /// Returns `None` unless the claim's pod is assigned to a running task. A task runs only after its epoch is on disk
     /// and its GPUs are clean.
-    pub(crate) fn claim(
-        &self,
-        claim: &dra::Claim,
-        core: &Core,
-        gpus: &Gpus,
-    ) -> Option<PreparedClaim> {
+    fn assignment(&self, claim: &dra::Claim, core: &Core, gpus: &Gpus) -> Option<ClaimState> {
         let (_, task) = self.wanted.iter().find(|(key, task)| {
             task.pod_namespace == claim.namespace
                 && task.pod.as_ref().is_some_and(|pod| pod.claim == claim.name)
@@ -43,7 +67,7 @@ impl Tasks {
                 });
             }
         }
-        Some(PreparedClaim { slot, uid: pod.uid.clone(), devices })
+        Some(ClaimState::Assigned { slot, uid: pod.uid.clone(), devices })
     }
 }
 
