@@ -16,6 +16,7 @@ pub(crate) mod lifecycle;
 pub(crate) mod linear;
 pub(crate) mod log;
 pub(crate) mod ordering;
+pub(crate) mod panics;
 pub(crate) mod preemption;
 pub(crate) mod reference_log;
 pub(crate) mod resources;

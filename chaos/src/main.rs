@@ -287,12 +287,19 @@ fn run(seed: u64) -> Outcome {
 /// Runs a seed. A panic in the code under test is reported as a violation, so that the remaining seeds still run.
 fn run_options(options: &Options) -> Outcome {
     let seed = options.seed;
-    std::panic::catch_unwind(|| world::run(options)).unwrap_or_else(|panic| {
-        let text = panic.downcast_ref::<String>().map(String::as_str);
-        let what = text.or_else(|| panic.downcast_ref::<&str>().copied()).unwrap_or("no message");
-        let finding = Finding::new(Invariant::of_panic(what), format!("panicked: {what}"));
-        Outcome { seed, minutes: options.minutes, findings: vec![finding], ..Outcome::default() }
-    })
+    let (outcome, panic) =
+        checks::panics::watch(|| std::panic::catch_unwind(|| world::run(options)));
+    let mut outcome = outcome.unwrap_or_else(|_| Outcome {
+        seed,
+        minutes: options.minutes,
+        ..Outcome::default()
+    });
+    if let Some(what) = panic.filter(|_| outcome.findings.is_empty()) {
+        outcome
+            .findings
+            .push(Finding::new(Invariant::of_panic(&what), format!("panicked: {what}")));
+    }
+    outcome
 }
 
 /// Runs a seed twice, and reports a violation if the runs differ, because a run must depend only on its seed.
@@ -323,7 +330,8 @@ mod tests {
     #[cfg(rowen_chaos)]
     #[test]
     fn seeds_pass_and_are_reproducible() {
-        for seed in 0..6 {
+        // Seed 59 computes a backfill reservation for a job with roles.
+        for seed in (0..6).chain([59]) {
             let outcome = run_twice(&Options { seed, ..Options::default() });
             assert_eq!(outcome.findings, [], "seed {seed}: {:#?}", outcome.tail);
             assert!(outcome.entries > 50 && outcome.launches > 0, "{outcome:?}");
