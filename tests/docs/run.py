@@ -22,7 +22,9 @@ from pathlib import Path
 from urllib.parse import unquote
 
 ROOT = Path(__file__).resolve().parents[2]
-PAGES = [ROOT / "README.md", *sorted(ROOT.glob("docs/getting-started/*.md"))]
+# This page needs a Kubernetes cluster, so only its links are checked. `tests/kubernetes` tests the chart.
+KUBERNETES = ROOT / "docs/getting-started/kubernetes.md"
+PAGES = [ROOT / "README.md", *sorted(set(ROOT.glob("docs/getting-started/*.md")) - {KUBERNETES})]
 TIMEOUT_S = 60
 FENCE = re.compile(r"^ *```(\w*)\n(.*?)^ *```$", re.M | re.S)
 # A command with a here-document, or a line with its continuation lines.
