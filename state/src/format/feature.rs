@@ -248,6 +248,12 @@ features! {
         Roles,
         /// Jobs and fillers can run Kubernetes pods.
         Pods,
+        /// An instance of a filler can have workers on several nodes.
+        InstanceGangs,
+        /// Jobs can use the nodes' file cache.
+        JobFiles,
+        /// Buyers can submit batches of inference requests.
+        Batches,
     }
 }
 
