@@ -18,7 +18,7 @@ use rowen_topology::NodePos;
 use crate::{
     ask::{Ask, Candidate},
     capacity::draft::Draft,
-    grant::{COMMIT_MS, Grant, NEVER, Placement},
+    grant::{COMMIT_MS, Given, Grant, NEVER, Placement},
     timeline::periods::UNKNOWN,
 };
 
@@ -68,6 +68,20 @@ impl CpuRooms {
             served: BTreeSet::new(),
             unplaceable: BTreeMap::new(),
         }
+    }
+
+    /// Counts the members without GPUs that this plan has already placed. The draft has their cores, but not their task
+    /// slots and ports.
+    pub(crate) fn after(mut self, given: &[Given]) -> CpuRooms {
+        for member in given.iter().filter(|given| given.claim.gpus == 0) {
+            for (at, grant) in member.on.iter().enumerate() {
+                if let Some(room) = &mut self.rooms[grant.pos.0 as usize] {
+                    room.tasks = room.tasks.saturating_sub(grant.workers);
+                    room.ports = room.ports.saturating_sub((at == 0).into());
+                }
+            }
+        }
+        self
     }
 
     /// Closes nodes on which the members of a job were placed. Only the next plan sees their remaining capacity.

@@ -161,8 +161,9 @@ fn in_domain(
         let member = Candidate { spec: &spec, ask: draft.ask(&spec, false), ..*job };
         for _ in 0..replicas {
             let placement = if spec.resources.is_cpu_only() {
-                let rooms = rooms
-                    .get_or_insert_with(|| CpuRooms::new(draft, &exclusive_nodes(ledger, &parts)));
+                let rooms = rooms.get_or_insert_with(|| {
+                    CpuRooms::new(draft, &exclusive_nodes(ledger, &parts)).after(&ledger.given)
+                });
                 rooms.close(closed.iter().copied());
                 rooms.place(draft, &member).ok()?
             } else {

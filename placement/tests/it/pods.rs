@@ -198,6 +198,15 @@ fn conflicting_roles_share_nodes_only_with_other_jobs() {
     );
 }
 
+#[test]
+fn members_without_gpus_that_start_in_one_plan_share_the_task_slots() {
+    let mut world = World::with_ports("block a: n1 x4");
+    world.set_node("n1", PodNode { cpus: 1, ..accepting() });
+    let jobs = [(); 2].map(|()| world.submit(of_pods(job([role("a", 1, 0), role("b", 2, 1)]))));
+    world.settle();
+    assert_eq!(jobs.map(|job| world.job(job).attempt), [1, 0]);
+}
+
 proptest! {
     #![proptest_config(crate::sample::sample(256))]
 
