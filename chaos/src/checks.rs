@@ -435,7 +435,7 @@ fn unfilled(cluster: &Cluster) -> Option<String> {
     });
     let beside_free_gpus = lacking.find_map(|filler| {
         let wanted = &filler.spec.resources;
-        let node = cluster.nodes().values().find(|node| {
+        let mut nodes = cluster.nodes().values().filter(|node| {
             let has_room = |milli| node.shared().any(|(_, room_milli)| room_milli >= milli);
             let beside = wanted.gpu_milli.is_some_and(has_room);
             let labels = cluster
@@ -449,7 +449,8 @@ fn unfilled(cluster: &Cluster) -> Option<String> {
             }) && !filler.rollout.backoff.pauses(node.id, now_ms)
                 && (node.free().count() >= wanted.place_gpus() || beside)
                 && wanted.gpu_model.as_ref().is_none_or(|model| *model == node.gpu_model)
-        })?;
+        });
+        let node = nodes.nth(filler.spec.workers() as usize - 1)?;
         Some(format!("{} could have an instance on {}", filler.spec.name, node.name))
     });
     beside_free_gpus.or_else(|| crate::checks::serving::outbid_in_vain(cluster))

@@ -67,6 +67,7 @@ impl Considered {
                     | Decision::Wait { .. }
                     | Decision::StartInstance { .. }
                     | Decision::StartFallback { .. }
+                    | Decision::StartWorkers { .. }
                     | Decision::Unfilled { .. }
             )
         };

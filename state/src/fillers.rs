@@ -6,3 +6,4 @@ pub(crate) mod history;
 pub(crate) mod rollout;
 pub(crate) mod serve;
 pub(crate) mod serving;
+pub(crate) mod workers;

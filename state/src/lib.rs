@@ -64,6 +64,7 @@ pub use fillers::history::{FillerEvent, Happened};
 pub use fillers::rollout::{Backoff, Headcount, Revision, Rollout, Stage, Watch, Worked};
 pub use fillers::serve::{Autoscale, Autoscaled, Engine, Serve};
 pub use fillers::serving::{CachedFile, Patience, Serving};
+pub use fillers::workers::InstanceGang;
 pub use format::feature::Feature;
 pub use format::since::Since;
 pub use format::snapshot::SnapshotError;

@@ -139,6 +139,15 @@ pub enum Decision {
     },
     /// A decision about an extra replica, other than starting it.
     Replica(ReplicaDecision),
+    /// Start one instance with several workers on free GPUs. From version 5.
+    StartWorkers {
+        /// The filler.
+        filler: FillerId,
+        /// The revision that the instance runs.
+        revision: crate::Revision,
+        /// The places of its workers, by rank.
+        places: Vec<Place>,
+    },
 }
 
 /// A decision about an extra replica.
@@ -176,6 +185,7 @@ impl Decision {
             | Decision::Yield { .. } => Some(Feature::JobShapes),
             Decision::StartFallback { .. } | Decision::MakeRoom { .. } => Some(Feature::Rollouts),
             Decision::Recall { .. } => Some(Feature::Market),
+            Decision::StartWorkers { .. } => Some(Feature::InstanceGangs),
             Decision::Replica(_) => Some(Feature::Roles),
             _ => None,
         }

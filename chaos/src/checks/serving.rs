@@ -94,8 +94,10 @@ impl<'a> Served<'a> {
             .fillers()
             .values()
             .filter(|one| one.settings().serving.queue.as_ref() == name);
-        let needs: u32 = all.map(|one| one.min_instances() * one.spec.resources.place_gpus()).sum();
-        let could = self.staying(filler).filter(|one| !self.after.is_promised(one.tasks[0].node));
+        let needs: u32 = all.map(|one| one.min_instances() * one.spec.instance_gpus()).sum();
+        let could = self
+            .staying(filler)
+            .filter(|one| !one.nodes().any(|node| self.after.is_promised(node)));
         let has = could.clone().filter(|one| one.service.guaranteed.is_some()).count();
         u64::from(needs) <= queue.spec.quota.guarantee_gpus
             && has < could.count().min(filler.min_instances() as usize)
@@ -157,6 +159,7 @@ impl<'a> Served<'a> {
             && filler.rollout.backoff.nodes.is_empty()
             && filler.spec.serving.labels.is_empty()
             && !claim.is_share()
+            && filler.spec.workers() == 1
             && cluster.reservations().is_empty()
             && !crate::workload::market::is_on(cluster)
             && !keeps(self.before)
@@ -242,16 +245,18 @@ impl<'a> Served<'a> {
             (self.after.now_ms(), &one.tasks[0], filler.spec.serving.patience);
         let is_listed = filler.lists(one, now_ms);
         let is_up = |cluster: &Cluster| {
-            let node = cluster.nodes().get(task.node);
-            node.is_some_and(|node| node.liveness == Liveness::Up || node.witnessing.is_awaited)
+            let mut nodes = one.nodes().filter_map(|node| cluster.nodes().get(node));
+            nodes.all(|node| node.liveness == Liveness::Up || node.witnessing.is_awaited)
         };
         let reports = if let Command::Report(reports) = self.done { &reports[..] } else { &[] };
-        let said =
-            reports.iter().rfind(|report| (report.allocation, report.epoch) == (one.id, one.epoch));
+        let said = reports.iter().rfind(|report| {
+            (report.allocation, report.epoch, report.rank) == (one.id, one.epoch, 0)
+        });
         let fails = said.is_some_and(|said| {
             said.instance.as_ref().is_some_and(|more| more.probe_got.is_some())
         });
-        let passes = !fails && said.is_some_and(|said| said.phase == TaskPhase::Ready);
+        let is_whole = one.tasks.iter().all(|task| task.phase.up());
+        let passes = is_whole && !fails && said.is_some_and(|said| said.phase == TaskPhase::Ready);
         let limit_ms = match (&old.service.failing, task.phase) {
             (Some(failing), TaskPhase::Ready) => {
                 patience.replace_after_ms.map(|ms| failing.since_ms + ms)
@@ -262,6 +267,11 @@ impl<'a> Served<'a> {
         let is_overdue =
             *self.done == Command::Tick && limit_ms.is_some_and(|at_ms| at_ms <= now_ms);
         first([
+            (is_listed && !is_whole, "is an endpoint although a worker is not running"),
+            (
+                one.stop.is_none() && !one.tasks.iter().all(|task| task.phase.live()),
+                "continues without one of its workers",
+            ),
             (fails && is_listed, "is an endpoint although its probe fails"),
             (
                 passes && !is_listed && one.stop.is_none(),
@@ -292,6 +302,7 @@ pub(crate) fn outbid_in_vain(cluster: &Cluster) -> Option<String> {
         filler.state == FillerState::Active
             && filler.instances.len() < spec.min_instances as usize
             && has_not_failed
+            && spec.workers() == 1
             && is_plain
     };
     cluster.fillers().values().filter(may_take).find_map(|dear| {

@@ -268,7 +268,7 @@ pub(crate) fn filler(rng: &mut Rng, version: u32) -> FillerSpec {
     let notice_ms = rng.between(0, 10) * 1_000;
     let resources = resources(rng, 2);
     let resources = share_or(resources, 50, rng, version);
-    let spec = FillerSpec {
+    let mut spec = FillerSpec {
         name: format!("filler-{}", rng.between(1, 3)),
         tenant: "serving".into(),
         model: String::new(),
@@ -294,6 +294,14 @@ pub(crate) fn filler(rng: &mut Rng, version: u32) -> FillerSpec {
         container: None,
         serving: Box::default(),
     };
+    if Feature::InstanceGangs.is_in(version)
+        && !spec.resources.is_share()
+        && spec.max_instances.is_multiple_of(2)
+    {
+        let workers = 2 + spec.max_instances / 16;
+        *spec.serving.gang =
+            Some(rowen_state::InstanceGang { workers, required: rowen_topology::Level::Site });
+    }
     spec.validate().expect("a generated filler is valid");
     spec
 }

@@ -2,9 +2,10 @@
 
 use rowen_api::{usual_settle_ms, v1};
 use rowen_state::{
-    Autoscale, CachedFile, Engine, FieldError, FillerSpec, Patience, SecretRefs, Serve, Serving,
-    Since,
+    Autoscale, CachedFile, Engine, FieldError, FillerSpec, InstanceGang, Patience, SecretRefs,
+    Serve, Serving, Since,
 };
+use rowen_topology::Level;
 
 use crate::{
     check_values, given, or_default, probe::probe_from_proto, resources_from_proto,
@@ -39,6 +40,7 @@ pub fn filler_spec_from_proto(spec: v1::FillerSpec) -> Result<FillerSpec, FieldE
             signals_main_only: Since(spec.signals_main_only),
             pods: Since(None),
             pod_class: Since(None),
+            gang: Since(gang_from_proto(spec.workers, &spec.required_level)?),
         }),
         name: spec.name,
         tenant: or_default(spec.tenant, "default"),
@@ -59,6 +61,19 @@ pub fn filler_spec_from_proto(spec: v1::FillerSpec) -> Result<FillerSpec, FieldE
         env: spec.env,
         working_dir: given(spec.working_dir),
     })
+}
+
+fn gang_from_proto(workers: u32, required: &str) -> Result<Option<InstanceGang>, FieldError> {
+    let required = crate::job::level("topology.required", required)?.unwrap_or(Level::Site);
+    if workers > 1 && required == Level::Node {
+        let problem = "each worker of an instance runs on a different node";
+        return Err(FieldError::new(
+            "topology.required",
+            problem,
+            "use site, pod, block or nvlink",
+        ));
+    }
+    Ok((workers > 1).then_some(InstanceGang { workers, required }))
 }
 
 fn serve_from_proto(serve: v1::Serve) -> Result<Serve, FieldError> {
@@ -143,6 +158,8 @@ mod tests {
         let check = |change: fn(&mut v1::FillerSpec), field: &str| {
             assert_eq!(convert(change).unwrap_err().field, field);
         };
+        check(|spec| spec.workers = 129, "workers");
+        check(|spec| (spec.workers, spec.required_level) = (2, "node".into()), "topology.required");
         check(|spec| serve(spec).engine = "tgi".into(), "serve.engine");
         check(|spec| serve(spec).model = "a\r\nb".into(), "serve.model");
         check(|spec| spec.env = [("VLLM_API_KEY".into(), "x".into())].into(), "env.VLLM_API_KEY");

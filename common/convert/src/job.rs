@@ -247,7 +247,7 @@ pub fn needed_level(field: &str, word: &str) -> Result<Level, FieldError> {
     level(field, word)?.ok_or_else(missing)
 }
 
-fn level(field: &str, word: &str) -> Result<Option<Level>, FieldError> {
+pub(crate) fn level(field: &str, word: &str) -> Result<Option<Level>, FieldError> {
     if word.is_empty() {
         return Ok(None);
     }

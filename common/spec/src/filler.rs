@@ -36,7 +36,15 @@ pub struct FillerFile {
     /// Serve the filler's model through gateways. By default, gateways do not expose or scale the filler.
     #[serde(default, deserialize_with = "ServeFile::if_present")]
     serve: Option<ServeFile>,
-    /// Resources for each instance.
+    /// Number of workers in each instance. Each runs `command` on a different node, and worker 0 has the endpoint.
+    /// Default: 1.
+    #[serde(default)]
+    #[schemars(range(min = 1, max = 128))]
+    workers: Option<u32>,
+    /// Topology constraint for the workers of an instance.
+    #[serde(default)]
+    topology: TopologyFile,
+    /// Resources for each worker of an instance.
     #[serde(default)]
     resources: ResourcesFile,
     /// Minimum and maximum number of instances.
@@ -101,6 +109,15 @@ pub struct FillerFile {
     /// filler deploy`, which is also the default. A change of the default alone replaces no instances.
     #[serde(default)]
     working_dir: Option<String>,
+}
+
+/// The topology constraint for the workers of an instance.
+#[derive(Debug, Default, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields, default)]
+#[schemars(rename = "FillerTopology")]
+struct TopologyFile {
+    /// Place the workers in one domain of this level. Smaller domains are always preferred. Default: site.
+    required: Option<rowen_topology::Level>,
 }
 
 /// The processes that receive SIGTERM.
@@ -193,6 +210,7 @@ impl FillerFile {
         let port = self.readiness.as_ref().and_then(|probe| probe.port);
         let mut problems = zeros(&[
             ("resources.gpu_milli", self.resources.gpu_milli.map(u64::from)),
+            ("workers", self.workers.map(u64::from)),
             ("evictions_per_hour", self.evictions_per_hour.map(u64::from)),
             ("readiness.port", port.map(u64::from)),
         ]);
@@ -235,6 +253,12 @@ impl FillerFile {
             serve: self.serve.map(ServeFile::message),
             container: self.container.unwrap_or_default(),
             ranks: self.ranks,
+            workers: self.workers.unwrap_or(0),
+            required_level: self
+                .topology
+                .required
+                .map(|level| level.to_string())
+                .unwrap_or_default(),
             signals_main_only: self.sigterm == Sigterm::Main,
         })
     }

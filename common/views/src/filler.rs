@@ -126,7 +126,15 @@ pub struct FillerSpecView {
     pub tenant: String,
     /// The name of the model that the filler serves. It is only a label.
     pub model: Option<String>,
-    /// The resources of each instance.
+    /// The number of workers of each instance. Omitted if there is one.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schemars(with = "u32")]
+    pub workers: Option<u32>,
+    /// The workers of an instance are inside one domain of this level. Omitted if there is one worker.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schemars(with = "String")]
+    pub required_level: Option<String>,
+    /// The resources of each worker of an instance.
     pub resources: ResourcesView,
     /// The minimum number of instances.
     pub min_instances: u32,
@@ -213,6 +221,8 @@ impl FillerSpecView {
             working_dir: some_text(&spec.working_dir),
             container: some_text(&spec.container),
             ranks: spec.ranks,
+            workers: (spec.workers > 1).then_some(spec.workers),
+            required_level: some_text(&spec.required_level).filter(|_| spec.workers > 1),
             queue: some_text(&spec.queue),
             spread: some_text(&spec.spread),
             node_labels: spec.node_labels.clone(),
@@ -257,7 +267,10 @@ pub struct ProbeView {
 pub struct InstanceView {
     /// The instance number.
     pub id: u64,
-    /// The node that the instance runs on.
+    /// The node of each worker, by rank. Omitted if the instance has one worker.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub worker_nodes: Vec<String>,
+    /// The node of worker 0, which has the instance's endpoint.
     pub node: Option<String>,
     /// The indexes of the instance's GPUs on that node.
     pub gpus: Vec<u32>,
@@ -279,6 +292,7 @@ impl InstanceView {
     fn new(instance: &Instance) -> InstanceView {
         InstanceView {
             id: instance.id,
+            worker_nodes: instance.worker_nodes.clone(),
             node: some_text(&instance.node),
             gpus: instance.gpus.clone(),
             state: instance.state.clone(),

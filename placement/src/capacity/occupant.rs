@@ -40,7 +40,9 @@ pub(crate) struct Occupant {
     pub(crate) share: Option<Share>,
     pub(super) cpus: u64,
     pub(super) memory_mib: u64,
-    /// The cost of evicting it, in micro-dollars.
+    /// It is an instance that also has workers on other nodes.
+    pub(crate) is_gang: bool,
+    /// The cost of evicting it, in micro-dollars. For an instance, this covers all its nodes.
     pub(crate) loss_micros: u128,
     pub(super) loss_per_gpu: u128,
     /// Its remaining grace period, or the whole grace period if it is not stopping yet.
@@ -85,6 +87,7 @@ pub(super) fn occupant(view: &Cluster, node: &Node, allocation: &Allocation) -> 
         share: share.flatten(),
         cpus: u64::from(allocation.resources.cpus) * tasks,
         memory_mib: allocation.resources.memory_mib * tasks,
+        is_gang: allocation.is_instance_gang(),
         loss_micros,
         loss_per_gpu: loss_micros / u128::from(gpus.count().max(1)),
         notice_ms: leaves_in_ms(view, allocation),
@@ -146,7 +149,8 @@ fn loss_micros(view: &Cluster, allocation: &Allocation) -> u128 {
     let lost_ms = u128::from(filler.warm_up_ms().min(age_ms) + allocation.notice_ms);
     let gpus = u128::from(allocation.resources.place_gpus());
     let value_micros = allocation.resources.earned_micros(filler.value_micros());
-    EVICTION_MICROS + gpus * (u128::from(value_micros) * lost_ms / HOUR_MS)
+    let workers = allocation.tasks.len() as u128;
+    workers * (EVICTION_MICROS + gpus * (u128::from(value_micros) * lost_ms / HOUR_MS))
 }
 
 /// The cost of preempting an extra replica, for its GPUs on one node.

@@ -95,6 +95,9 @@ impl<'a> Cycle<'a> {
 
     /// Records a grant, so that the timeline and the other drafts include it.
     pub(super) fn give(&mut self, given: Given) {
+        // An instance also leaves its other nodes.
+        let victims = given.victims.iter().filter_map(|id| self.ledger.view.allocations().get(*id));
+        victims.filter(|one| one.is_instance_gang()).for_each(|one| self.trial.draft.evict(one.id));
         if self.ledger.bookings.all.is_empty() {
             return self.ledger.given.push(given);
         }

@@ -175,14 +175,16 @@ impl Search<'_, '_> {
         on: Vec<(NodePos, u32)>,
         leave: impl Fn(NodePos, u32) -> Option<Vec<AllocationId>>,
     ) -> Option<LaidOut> {
-        let mut victims = BTreeMap::new();
+        let (mut victims, mut gangs) = (BTreeMap::new(), BTreeSet::new());
         let (mut loss_micros, mut notice_ms) = (0, 0);
         let beside = self.beside(&on);
         for (pos, workers) in on.iter().chain(&beside) {
             let here = leave(*pos, *workers)?;
             let there = self.draft.node(*pos).occupants.iter();
             for occupant in there.filter(|occupant| here.contains(&occupant.allocation)) {
-                loss_micros += occupant.loss_micros;
+                if !occupant.is_gang || gangs.insert(occupant.allocation) {
+                    loss_micros += occupant.loss_micros;
+                }
                 notice_ms = notice_ms.max(occupant.notice_ms);
             }
             victims.insert(*pos, here);
@@ -258,7 +260,7 @@ impl LaidOut {
             return None; // The gang fits on free GPUs, which another pass handles.
         }
         victims.sort_unstable();
-        victims.dedup(); // An extra replica can be on several nodes.
+        victims.dedup(); // A victim can be on several nodes.
         let mut by_rank = Vec::with_capacity(ask.workers as usize);
         let mut on = Vec::with_capacity(self.on.len());
         for (pos, workers) in &self.on {

@@ -5,10 +5,11 @@
 //! filler, demand sets the limit and the measured earnings of its tokens set the value.
 //!
 //! An instance is placed on the node with the fewest free GPUs that fits it, and ties favor the fullest block. Empty
-//! nodes and empty blocks are therefore filled last.
+//! nodes and empty blocks are therefore filled last. [`gangs`] places instances that have several workers.
 
 mod census;
 mod extras;
+mod gangs;
 mod nodes;
 mod room;
 mod shares;
@@ -174,20 +175,21 @@ impl<'f, 'a> Filling<'f, 'a> {
         }
         let (filler, wanted) =
             (request.filler.id, (count as usize).min(self.most - self.decisions.len()));
-        let mut places = Vec::new();
+        let (mut places, workers) = (Vec::new(), request.workers());
         let mut spread =
             Spread::of(self.draft.view, request, &self.census, self.spread_on.get(&filler));
         if let Some(spread) = &mut spread {
-            while spread.widen(wanted - places.len()) {
+            while spread.widen(wanted - places.len() / workers) {
                 let mut admits = |pos| spread.admits(pos);
-                places.extend(self.places(request, wanted - places.len(), &mut admits));
+                places.extend(self.places(request, wanted - places.len() / workers, &mut admits));
             }
         }
-        if places.len() < wanted {
-            places.extend(self.places(request, wanted - places.len(), &mut |_| true));
+        if places.len() / workers < wanted {
+            places.extend(self.places(request, wanted - places.len() / workers, &mut |_| true));
         }
-        let started = places.len() as u32;
-        for place in places {
+        let started = (places.len() / workers) as u32;
+        for places in places.chunks(workers) {
+            let place = places[0];
             self.census.starts(request.filler, request.revision);
             if request.filler.spec.serving.spread.is_some() {
                 self.spread_on
@@ -196,23 +198,33 @@ impl<'f, 'a> Filling<'f, 'a> {
                     .extend(self.draft.view.pos_of(place.node));
             }
             self.decisions.push(match request.revision {
+                revision if workers > 1 => {
+                    Decision::StartWorkers { filler, revision, places: places.to_vec() }
+                }
                 Revision::Present => Decision::StartInstance { filler, place },
                 Revision::Fallback => Decision::StartFallback { filler, place },
             });
         }
-        if started < count && !self.is_full() && request.paused(self.draft.view).next().is_none() {
+        if started < count
+            && workers == 1
+            && !self.is_full()
+            && request.paused(self.draft.view).next().is_none()
+        {
             self.used_up.insert((request.claim, request.stay));
         }
         started
     }
 
-    /// Places up to `wanted` instances. `admits` must accept the node of each one.
+    /// Places the workers of up to `wanted` instances. `admits` must accept the first node of each instance.
     fn places(
         &mut self,
-        request: &InstanceRequest<'_>,
+        request: &InstanceRequest<'a>,
         wanted: usize,
         admits: &mut dyn FnMut(NodePos) -> bool,
     ) -> Vec<Place> {
+        if request.gang.is_some() {
+            return self.place_gangs(request, wanted, admits);
+        }
         let claim = &request.claim;
         if claim.is_share() {
             return shares::fill(self.draft, request, &self.block_free, wanted, admits);
@@ -330,6 +342,9 @@ impl<'f, 'a> Filling<'f, 'a> {
         }
         if has < request.filler.min_instances().max(1) && view.has(Feature::Rollouts) {
             let mut fit = |pool| {
+                if let Some(gang) = request.gang {
+                    return gangs::capacity(self.draft, &request.claim, gang, pool);
+                }
                 self.draft
                     .count(&request.claim, pool)
                     .nodes()

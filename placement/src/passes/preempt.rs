@@ -6,6 +6,7 @@
 //! domain. [`choose`] selects the fillers to evict in that domain.
 
 mod choose;
+mod gangs;
 mod search;
 
 use rowen_state::{AllocationId, GpuMask, Why};
@@ -183,7 +184,7 @@ fn try_on(
     }
     let mut victims: Vec<_> = choice.victims.iter().map(|victim| victim.allocation).collect();
     victims.sort_unstable();
-    victims.dedup(); // An extra replica can be on several nodes.
+    victims.dedup(); // A victim can be on several nodes.
     let notice_ms = choice.notice_ms();
     let why = Why::FillersLeave {
         at: reason::at(draft, *domain),

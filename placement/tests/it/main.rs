@@ -18,6 +18,7 @@ mod explains;
 mod fillers;
 mod fractions;
 mod incremental;
+mod instance_gangs;
 mod inventories;
 mod lease_agents;
 mod leases;

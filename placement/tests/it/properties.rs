@@ -166,6 +166,10 @@ fn some_filler(a: u32, b: u32, c: u32) -> rowen_state::FillerSpec {
     spec.resources = resources(a, b);
     if a >> 16 & 1 == 0 {
         spec.resources = share(a, b);
+    } else if a >> 17 & 1 == 0 {
+        let required = if a >> 19 & 1 == 0 { Level::Site } else { Level::Block };
+        *spec.serving.gang =
+            Some(rowen_state::InstanceGang { workers: 2 + (a >> 18 & 1), required });
     }
     spec.min_instances = (c >> 9) % (spec.max_instances + 1);
     spec.value_micros = u64::from(c >> 14) % 4 * 1_000_000;
@@ -404,12 +408,16 @@ fn nothing_is_left_idle(cluster: &Cluster) {
             && filler.backoff_until_ms <= cluster.now_ms()
             && !filler.is_on_trial()
             && filler.instances.len() < filler.spec.max_instances as usize;
+        let has_room = |node: &&Node| {
+            !filler.rollout.backoff.pauses(node.id, cluster.now_ms())
+                && workers_on(cluster, node, &filler.spec.resources, Gone::Nobody) > 0
+        };
+        let level = filler.spec.serving.gang.map_or(Level::Site, |gang| gang.required);
         let fits = may
-            && cluster
-                .nodes()
-                .values()
-                .filter(|node| !filler.rollout.backoff.pauses(node.id, cluster.now_ms()))
-                .any(|node| workers_on(cluster, node, &filler.spec.resources, Gone::Nobody) > 0);
+            && cluster.index().domains(level).iter().any(|domain| {
+                let nodes = domain.nodes.clone().map(|pos| cluster.node_at(NodePos(pos)));
+                nodes.filter(has_room).count() >= filler.spec.workers() as usize
+            });
         assert!(!fits, "{} could start: {:?}", filler.spec.name, filler.reason);
     }
 }

@@ -77,10 +77,13 @@ impl<'a> Seen<'a> {
             Decision::Move { job, places, victims, .. } => self.moves(*job, places, victims),
             Decision::Yield { job, to, .. } => self.yields(*job, *to),
             Decision::StartInstance { filler, place } => {
-                self.instance(*filler, Revision::Present, *place)
+                self.instance(*filler, Revision::Present, &[*place])
             }
             Decision::StartFallback { filler, place } => {
-                self.instance(*filler, Revision::Fallback, *place)
+                self.instance(*filler, Revision::Fallback, &[*place])
+            }
+            Decision::StartWorkers { filler, revision, places } => {
+                self.instance(*filler, *revision, places)
             }
             Decision::MakeRoom { filler, victims, .. } => self.room(*filler, victims),
             Decision::Swap { job, places, victims, .. } => self.swap(*job, places, victims),
@@ -292,12 +295,13 @@ impl<'a> Seen<'a> {
         }
     }
 
-    fn instance(&mut self, filler: FillerId, revision: Revision, place: Place) {
+    fn instance(&mut self, filler: FillerId, revision: Revision, places: &[Place]) {
         let known = self.cluster.fillers().get(filler).expect("the filler exists");
         assert_eq!(known.state, FillerState::Active, "{filler} may not start");
         let (spec, backoff) =
             known.startable(revision, self.cluster.now_ms()).expect("it does not pause");
-        assert!(!backoff.pauses(place.node, self.cluster.now_ms()), "{filler} pauses there");
+        let nodes: BTreeSet<NodeId> = places.iter().map(|place| place.node).collect();
+        assert_eq!(nodes.len(), spec.workers() as usize, "{filler} needs a node for each worker");
         let staying = self
             .cluster
             .instances_of(known)
@@ -308,9 +312,12 @@ impl<'a> Seen<'a> {
         let beside = if known.is_steady() { 0 } else { most.div_ceil(4).max(1) };
         assert!(instances <= most + beside, "{filler} has {instances} instances");
         let resources = spec.resources.clone();
-        let alone = self.alone.get(&place.node).is_some_and(|(_, whole)| *whole);
-        assert!(!alone, "{filler} beside a gang that wants to be alone");
-        self.place(place, &resources, &[], None);
+        for place in places {
+            assert!(!backoff.pauses(place.node, self.cluster.now_ms()), "{filler} pauses there");
+            let alone = self.alone.get(&place.node).is_some_and(|(_, whole)| *whole);
+            assert!(!alone, "{filler} beside a gang that wants to be alone");
+            self.place(*place, &resources, &[], None);
+        }
     }
 
     fn is_swapped(&self, id: AllocationId) -> bool {

@@ -319,6 +319,9 @@ fn line(cluster: &Cluster, decision: &Decision) -> String {
         Decision::StartInstance { filler, place } => {
             format!("instance of {filler} on {}", on(&[*place]))
         }
+        Decision::StartWorkers { filler, places, .. } => {
+            format!("instance of {filler} on {}", on(places))
+        }
         Decision::StartFallback { filler, place } => {
             format!("fallback of {filler} on {}", on(&[*place]))
         }

@@ -169,7 +169,7 @@ impl<'a> Place<'a> {
         let host = addresses(task).first().map_or(node.addr, String::as_str);
         let is_instance =
             task.owner.as_ref().is_some_and(|owner| owner.kind() == OwnerKind::Filler);
-        let is_alone = workers * per_worker == 1 && (is_instance || task.gpus.len() != 1);
+        let is_alone = is_instance || (workers * per_worker == 1 && task.gpus.len() != 1);
         Place {
             worker: task.rank,
             workers,

@@ -266,7 +266,8 @@ impl Cluster {
     /// Updates the rooms of all nodes with instances of a filler, after the value of their GPUs may have changed.
     pub(super) fn refresh_rooms_of_filler(&mut self, id: FillerId) {
         let filler = self.fillers.get(id).expect("the caller looked it up");
-        let nodes: BTreeSet<_> = self.instances_of(filler).map(|one| one.tasks[0].node).collect();
+        let nodes: BTreeSet<_> =
+            self.instances_of(filler).flat_map(crate::Allocation::nodes).collect();
         nodes.into_iter().for_each(|node| self.refresh_index(node));
     }
 

@@ -96,7 +96,7 @@ impl Cluster {
     }
 
     /// A port that the node of rank 0 has reserved for rendezvous and that no other gang uses there.
-    fn unused_port(&self, places: &[Place]) -> Option<u16> {
+    pub(super) fn unused_port(&self, places: &[Place]) -> Option<u16> {
         let node = self.nodes.get(places.first()?.node)?;
         let used: Vec<u16> = node
             .owners()

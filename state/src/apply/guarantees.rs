@@ -85,9 +85,10 @@ impl Cluster {
         all.sort_by_key(|one| (!filler.is_ready(one), one.service.guaranteed.is_none()));
         let mut changes = Vec::new();
         for one in all {
-            let gpus = u64::from(one.resources.place_gpus());
+            let gpus = u64::from(one.resources.place_gpus()) * one.tasks.len() as u64;
             let fits = places > 0 && gpus <= left && !planted(Bug::MinimumEvicted);
-            let gets = fits && one.stop.is_none() && !self.is_promised(one.tasks[0].node);
+            let gets =
+                fits && one.stop.is_none() && !one.nodes().any(|node| self.is_promised(node));
             if gets {
                 (places, left) = (places - 1, left - gpus);
             }
@@ -111,9 +112,12 @@ impl Cluster {
     fn is_guarantee_settled(&self, filler: &Filler, queue: Option<QueueId>, gpus: u64) -> bool {
         let protected: Vec<&Allocation> = self.guaranteed_instances(filler.id).collect();
         let wanted = if queue.is_some() { filler.min_instances() as usize } else { 0 };
-        let used: u64 = protected.iter().map(|one| u64::from(one.resources.place_gpus())).sum();
+        let used: u64 = protected
+            .iter()
+            .map(|one| u64::from(one.resources.place_gpus()) * one.tasks.len() as u64)
+            .sum();
         let is_valid = |one: &&Allocation| {
-            one.service.guaranteed == queue && !self.is_promised(one.tasks[0].node)
+            one.service.guaranteed == queue && !one.nodes().any(|node| self.is_promised(node))
         };
         let none_is_ready =
             || filler.former.is_empty() && self.longest_ready(filler).next().is_none();
@@ -140,11 +144,12 @@ impl Cluster {
 
     /// The GPUs of an instance, by model.
     pub(crate) fn instance_gpus(&self, instance: &Allocation) -> ModelGpus {
-        self.gpus_of(&[Place { node: instance.tasks[0].node, gpus: instance.tasks[0].gpus }])
+        let places = instance.tasks.iter().map(|task| Place { node: task.node, gpus: task.gpus });
+        self.gpus_of(&places.collect::<Vec<_>>())
     }
 }
 
 /// The GPUs of a filler's minimum. A part of a GPU counts as a whole one, as it does for jobs.
 fn least_gpus(spec: &FillerSpec) -> u64 {
-    u64::from(spec.min_instances) * u64::from(spec.resources.place_gpus())
+    u64::from(spec.min_instances) * u64::from(spec.instance_gpus())
 }

@@ -1,12 +1,14 @@
 //! The lifecycle of a filler instance: start, readiness, eviction for another filler, and termination.
 
+use std::collections::{BTreeMap, BTreeSet};
+
 use rowen_planted::{Bug, planted};
 
 use super::gangs::new_task;
 use crate::{
     Allocation, AllocationId, AttemptNodes, Cluster, Effect, Failure, Feature, Filler, FillerId,
-    Happened, Headcount, Misfit, Outcome, Owner, Place, Revision, StopReason, TaskPhase,
-    fillers::rollout::FIRST_PAUSE_MS, jobs::retry::pause_ms,
+    FillerSpec, Happened, Headcount, Misfit, NodeId, Outcome, Owner, Place, Revision, StopReason,
+    TaskPhase, fillers::rollout::FIRST_PAUSE_MS, jobs::retry::pause_ms,
 };
 
 /// The exit of an instance that ran for at least this long does not count toward its filler's backoff.
@@ -27,18 +29,22 @@ pub(super) struct Shortfall {
 }
 
 impl Cluster {
-    /// `has` and `shortfall` describe the filler, and are kept up to date.
+    /// `headcounts` caches the counts of fillers between consecutive starts.
     pub(super) fn start_instance(
         &mut self,
         (id, revision): (FillerId, Revision),
-        place: Place,
-        (has, shortfall): &mut (Headcount, Shortfall),
+        places: &[Place],
+        headcounts: &mut BTreeMap<FillerId, (Headcount, Shortfall)>,
         outcome: &mut Outcome,
     ) -> Result<(), Misfit> {
         let (now_ms, version) = (self.meta.now_ms, self.meta.version);
         let filler = self.fillers.get(id).ok_or(Misfit::FillerGone(id))?;
+        let (has, shortfall) = headcounts
+            .entry(id)
+            .or_insert_with(|| (self.headcount(filler), self.shortfall(filler)));
         let startable = filler.startable(revision, now_ms);
-        let startable = startable.filter(|(_, backoff)| !backoff.pauses(place.node, now_ms));
+        let startable = startable
+            .filter(|(_, backoff)| !places.iter().any(|place| backoff.pauses(place.node, now_ms)));
         let spec = startable.ok_or(Misfit::FillerRests(id))?.0.clone();
         // In version 1, instances count until they have exited.
         let counted = Headcount { present: filler.instances.len() as u32, earlier: 0 };
@@ -46,23 +52,9 @@ impl Cluster {
         if filler.room_for(revision, counted, filler.may_have(now_ms), now_ms) == 0 {
             return Err(Misfit::FillerFull(id));
         }
-        self.check_places(&spec.resources, &[place], &[], None)?;
-        let is_labelled = spec.serving.labels.iter().all(|rule| self.has_label(place.node, rule));
-        let accepts =
-            self.nodes.get(place.node).is_some_and(|node| node.accepts(*spec.serving.pod_class));
-        if (!is_labelled && !planted(Bug::LabelsIgnored))
-            || !accepts
-            || self.runs_idle_checks(place.node)
-        {
-            return Err(Misfit::NodeUnsuitable(place.node));
-        }
-        if let Some(one) = self.kept_empty(place.node, spec.notice_ms) {
-            return Err(Misfit::Reserved { node: place.node, by: one.id });
-        }
-        if self.is_sold_within(place.node, spec.notice_ms) {
-            return Err(Misfit::Leased(place.node));
-        }
+        self.check_instance(id, &spec, places)?;
         has.add(revision);
+        let port = spec.serving.gang.and_then(|_| self.unused_port(places));
         let epoch = self.epoch();
         self.meta.last_allocation += 1;
         let allocation = AllocationId(self.meta.last_allocation);
@@ -91,8 +83,8 @@ impl Cluster {
             bound_ms: now_ms,
             resources: spec.resources.clone(),
             notice_ms: spec.notice_ms,
-            tasks: vec![new_task(place, now_ms)].into(),
-            port: None,
+            tasks: places.iter().map(|place| new_task(*place, now_ms)).collect::<Vec<_>>().into(),
+            port,
             stop: None,
             service: Default::default(),
         };
@@ -101,6 +93,37 @@ impl Cluster {
         self.serve_on(id, shortfall);
         self.tend_soon(id);
         Ok(())
+    }
+
+    fn check_instance(
+        &self,
+        id: FillerId,
+        spec: &FillerSpec,
+        places: &[Place],
+    ) -> Result<(), Misfit> {
+        let nodes: BTreeSet<NodeId> = places.iter().map(|place| place.node).collect();
+        if [nodes.len(), places.len()] != [spec.workers() as usize; 2] {
+            return Err(Misfit::WrongWorkers(id));
+        }
+        self.check_places(&spec.resources, places, &[], None)?;
+        for node in nodes {
+            let is_labelled = spec.serving.labels.iter().all(|rule| self.has_label(node, rule));
+            let accepts =
+                self.nodes.get(node).is_some_and(|row| row.accepts(*spec.serving.pod_class));
+            if (!is_labelled && !planted(Bug::LabelsIgnored))
+                || !accepts
+                || self.runs_idle_checks(node)
+            {
+                return Err(Misfit::NodeUnsuitable(node));
+            }
+            if let Some(one) = self.kept_empty(node, spec.notice_ms) {
+                return Err(Misfit::Reserved { node, by: one.id });
+            }
+            if self.is_sold_within(node, spec.notice_ms) {
+                return Err(Misfit::Leased(node));
+            }
+        }
+        spec.serving.gang.map_or(Ok(()), |gang| self.check_level(gang.required, places))
     }
 
     /// Stops instances so that `starts` instances of a filler can use their GPUs. The victims must have a lower value,
@@ -210,11 +233,12 @@ impl Cluster {
         });
     }
 
-    /// Updates a filler after an instance has changed its phase. `served` is whether the instance served in its
+    /// Updates a filler after a worker has changed its phase. `served` is whether the instance served in the worker's
     /// previous phase, which began at `since_ms`.
     pub(super) fn instance_changed(
         &mut self,
         id: AllocationId,
+        rank: usize,
         (served, since_ms): (bool, u64),
         outcome: &mut Outcome,
     ) {
@@ -222,9 +246,12 @@ impl Cluster {
             self.allocations.get(id).expect("the report was matched to this allocation");
         let Some(filler_id) = allocation.owner.filler() else { return };
         let filler = self.fillers.get(filler_id).expect("an allocation's owner exists");
-        if !allocation.tasks[0].phase.live() {
-            self.instance_ended(id, served, outcome);
-        } else if self.has(Feature::InstanceReplacement) && filler.is_ready(allocation) {
+        if !allocation.tasks[rank].phase.live() {
+            self.worker_ended(id, rank, served, outcome);
+        } else if self.has(Feature::InstanceReplacement)
+            && filler.is_ready(allocation)
+            && (rank == 0 || !served)
+        {
             self.succeed(filler_id, id, outcome);
             self.got_ready(filler_id, id, self.meta.now_ms - since_ms, outcome);
         }
@@ -280,11 +307,38 @@ impl Cluster {
         }
     }
 
-    /// Removes an instance whose processes have all exited. `served` is whether it was serving until then.
-    fn instance_ended(&mut self, id: AllocationId, served: bool, outcome: &mut Outcome) {
+    /// Releases the GPUs of a worker that has exited. The first exit stops the other workers, and the last one removes the
+    /// instance.
+    fn worker_ended(&mut self, id: AllocationId, rank: usize, served: bool, outcome: &mut Outcome) {
+        let instance = self.allocations.get(id).expect("the caller looked it up");
+        let nodes: Vec<NodeId> = instance.nodes().collect();
+        let (live, phase) = (self.tally(instance).live as usize, instance.tasks[rank].phase);
+        if live + 1 == nodes.len() {
+            self.record_exit(id, rank, served, outcome);
+            if live > 0 {
+                let reason = if phase == TaskPhase::Lost {
+                    StopReason::NodeLost
+                } else {
+                    StopReason::TaskFailed
+                };
+                self.stop(id, reason, outcome);
+                // If the instance was already stopping, the other workers' SIGTERM is now due.
+                outcome.effects.extend(nodes.iter().copied().map(Effect::Push));
+            }
+        }
+        self.end_guarantee(id);
+        self.release_task(id, rank, outcome);
+        if live == 0 {
+            self.remove_instance(id);
+        }
+        self.advance_holds(&nodes, outcome);
+    }
+
+    /// Records the result of an instance, which its first exit decides. `served` is whether it was serving until then.
+    fn record_exit(&mut self, id: AllocationId, rank: usize, served: bool, outcome: &mut Outcome) {
         let allocation = self.allocations.get(id).expect("the caller looked it up");
         let Owner::Instance { filler: filler_id, number } = allocation.owner else { return };
-        let task = allocation.tasks[0].clone();
+        let task = allocation.tasks[rank].clone();
         let (now_ms, node, message) = (self.meta.now_ms, task.node, task.message.clone());
         let code = if let TaskPhase::Exited { code } = task.phase { Some(code) } else { None };
         let failure = code.filter(|_| allocation.stop.is_none());
@@ -295,9 +349,9 @@ impl Cluster {
                 Some(code) => Happened::Ended { code, message: task.message },
                 None => Happened::Lost(task.message),
             };
-            self.tell_instance(allocation, what, outcome);
+            self.add_to_story(filler_id, Some((number, node)), what, outcome);
             let key = Cluster::instance_key(filler_id, number);
-            outcome.records.push(self.record(key, AttemptNodes(vec![node])));
+            outcome.records.push(self.record(key, AttemptNodes(allocation.nodes().collect())));
         }
         let is_given_up = allocation.stop.is_some_and(|stop| stop.reason.is_failed_probe());
         let has_run_well = now_ms - allocation.bound_ms >= HEALTHY_RUN_MS && !is_given_up;
@@ -311,16 +365,18 @@ impl Cluster {
         if let Some(failure) = failure {
             self.instance_failed(id, failure, served);
         }
-        self.end_guarantee(id);
-        self.release_task(id, 0, outcome);
-        self.forget_allocation(id);
+    }
+
+    fn remove_instance(&mut self, id: AllocationId) {
+        let Some(filler_id) = self.forget_allocation(id).and_then(|one| one.owner.filler()) else {
+            return;
+        };
         let filler = self.fillers.get_mut(filler_id).expect("an allocation's owner exists");
         filler.instances.remove(&id);
         let oldest = filler.instances.get_min().and_then(|id| self.allocations.get(*id));
         let oldest = oldest.and_then(|oldest| oldest.owner.number()).unwrap_or(u64::MAX);
         filler.former.retain(|former| oldest <= former.last_number);
         self.forget_if_gone(filler_id);
-        self.advance_holds(&[node], outcome);
     }
 
     /// Retries a canary spec whose instance was stopped for an external reason.
@@ -343,7 +399,7 @@ impl Cluster {
             filler.failures = 0;
         }
         if let Some((backoff, _)) = filler.backoff_mut(revision) {
-            backoff.nodes.remove(&instance.tasks[0].node);
+            instance.nodes().for_each(|node| _ = backoff.nodes.remove(&node));
             backoff.streak = 0;
         }
     }

@@ -224,9 +224,24 @@ impl Cluster {
         let are_back =
             || self.leases.is_empty() || self.wanted(job.id, &hold.places).iter().all(is_back);
         hold.lacks == 0
-            && hold.victims[gone..].iter().all(|victim| !self.allocations.contains(*victim))
+            && hold.victims[gone..].iter().all(|victim| self.has_left(*victim, job))
             && (job.spec.is_leased() || are_back())
             && hold.places.iter().all(|place| self.has_room(&job.spec.resources, place))
+    }
+
+    /// Whether a victim has released everything that a job waits for. An instance can still have workers on other nodes,
+    /// which may be unreachable for much longer than its grace period.
+    fn has_left(&self, victim: AllocationId, job: &Job) -> bool {
+        let Some(victim) = self.allocations.get(victim) else { return true };
+        let is_wanted = |node: &crate::Node| {
+            node.holders().into_iter().chain(self.shut_by(node).1).any(|id| id == job.id)
+        };
+        victim.is_instance_gang()
+            && !job.spec.resources.is_cpu_only()
+            && victim
+                .tasks
+                .iter()
+                .all(|task| task.released || !self.nodes.get(task.node).is_some_and(is_wanted))
     }
 
     /// Whether the allocations on the GPUs of a place leave room for a claim. If that is a share of a GPU, other

@@ -35,6 +35,7 @@ impl Cluster {
         let revision = match decision {
             Decision::StartInstance { .. } => Revision::Present,
             Decision::StartFallback { .. } => Revision::Fallback,
+            Decision::StartWorkers { revision, .. } => *revision,
             _ => {
                 headcounts.clear();
                 Revision::Present
@@ -66,11 +67,10 @@ impl Cluster {
             }
             Decision::StartInstance { filler, place }
             | Decision::StartFallback { filler, place } => {
-                let row = self.fillers.get(*filler).ok_or(Misfit::FillerGone(*filler))?;
-                let has = headcounts
-                    .entry(*filler)
-                    .or_insert_with(|| (self.headcount(row), self.shortfall(row)));
-                self.start_instance((*filler, revision), *place, has, outcome)?;
+                self.start_instance((*filler, revision), &[*place], headcounts, outcome)?;
+            }
+            Decision::StartWorkers { filler, places, .. } => {
+                self.start_instance((*filler, revision), places, headcounts, outcome)?;
             }
             Decision::MakeRoom { filler, victims, starts } => {
                 self.make_room(*filler, victims, *starts, outcome)?;

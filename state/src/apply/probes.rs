@@ -26,6 +26,9 @@ impl Cluster {
                 self.nodes.get_mut(report.node).expect("just looked up").cached = cached;
             }
         }
+        if report.rank > 0 {
+            return; // Only worker 0 is probed.
+        }
         let (before, was_ready) =
             (instance.service.failing.as_deref(), instance.tasks[0].phase == TaskPhase::Ready);
         let failing = match said.and_then(|said| said.probe_got.clone()).map(clip) {

@@ -145,7 +145,7 @@ impl Cluster {
         });
         match owner {
             Owner::Gang { .. } => self.gang_changed(id, rank, outcome),
-            Owner::Instance { .. } => self.instance_changed(id, before, outcome),
+            Owner::Instance { .. } => self.instance_changed(id, rank, before, outcome),
         }
     }
 }

@@ -48,6 +48,13 @@ impl Cluster {
         Some((instance, self.fillers().get(instance.owner.filler()?)?))
     }
 
+    /// Whether all nodes of an instance are sending heartbeats.
+    pub fn reaches_all(&self, instance: &Allocation) -> bool {
+        instance
+            .nodes()
+            .all(|id| self.nodes().get(id).is_some_and(|node| node.liveness == Liveness::Up))
+    }
+
     fn site_of(&self, node: &Node) -> Option<&str> {
         Some(&self.fabric().nodes[self.index().node_record(self.pos_of(node.id)?)].site)
     }

@@ -234,6 +234,7 @@ impl Filler {
     /// Whether an instance of it is up, and passes its probe where it has one.
     pub fn is_ready(&self, instance: &Allocation) -> bool {
         match instance.tasks[0].phase {
+            _ if !instance.are_peers_up() => false,
             TaskPhase::Running => self.spec_of(instance).readiness.is_none(),
             phase => phase == TaskPhase::Ready && instance.service.failing.is_none(),
         }

@@ -66,7 +66,7 @@ impl Cluster {
         }
     }
 
-    fn add_to_story(
+    pub(crate) fn add_to_story(
         &self,
         id: FillerId,
         instance: Option<(u64, NodeId)>,

@@ -98,7 +98,7 @@ pub struct Worked {
 }
 
 /// One of the two specifications with which an instance can start.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Revision {
     /// The one that was deployed last.
     Present,

@@ -43,6 +43,8 @@ pub struct Serving {
     pub pods: Since<5, Option<std::sync::Arc<crate::PodGroup>>>,
     /// The class of pods that the nodes must accept.
     pub pod_class: Since<5, Option<crate::PodClass>>,
+    /// Set if each instance has several workers.
+    pub gang: Since<5, Option<crate::InstanceGang>>,
 }
 
 /// How long a readiness probe may fail. What is `None` has its default.

@@ -108,6 +108,7 @@ impl Cluster {
             }
             Decision::Unfilled { reason: None, .. }
             | Decision::StartFallback { .. }
+            | Decision::StartWorkers { .. }
             | Decision::MakeRoom { .. }
             | Decision::Recall { .. }
             | Decision::Replica(_)

@@ -252,8 +252,8 @@ impl Meter {
     /// The earnings per GPU-hour of a fully loaded instance. Actual earnings would fall to zero with the demand, and an
     /// idle model could then never win a GPU back.
     fn value_micros(self, member: &Member<'_>) -> u64 {
-        let resources = &member.filler.settings().resources;
-        let gpu_milli = u128::from(resources.place_gpus() * resources.taken_milli());
+        let spec = member.filler.settings();
+        let gpu_milli = u128::from(spec.instance_gpus() * spec.resources.taken_milli());
         let hour_ms = u128::from(HOUR_MS) * u128::from(member.serve.concurrency);
         let picos = self.picos.saturating_mul(hour_ms * u128::from(WHOLE_MILLI));
         let micros = picos / self.request_ms / gpu_milli / PICOS_PER_MICRO;
@@ -314,8 +314,8 @@ fn members_by_model<'a>(view: &'a Cluster, census: &Census) -> BTreeMap<&'a str,
     }
     for members in models.values_mut() {
         members.sort_by_key(|member| {
-            let resources = &member.filler.settings().resources;
-            let gpu_milli = u64::from(resources.place_gpus() * resources.taken_milli());
+            let spec = member.filler.settings();
+            let gpu_milli = u64::from(spec.instance_gpus() * spec.resources.taken_milli());
             Reverse(u64::from(member.serve.concurrency) * 1_000_000 / gpu_milli)
         });
     }

@@ -101,6 +101,7 @@ impl Listing {
             (Some(stop), _) => {
                 Some((Status::Stopping, stop.since_ms.saturating_add(stop.withdraw_ms)))
             }
+            (None, _) if !allocation.are_peers_up() => None,
             (None, TaskPhase::Running) => Some((Status::Running, task.since_ms)),
             (None, TaskPhase::Ready) => Some((Status::Ready, task.since_ms)),
             (None, _) => None,

@@ -376,7 +376,8 @@ fn evictable_on(cluster: &Cluster, node: &Node) -> Evictable {
             continue;
         }
         let tasks = cluster.tasks_on(node, allocation);
-        sum.only = (sum.largest == 0 && filler.is_some()).then_some(id);
+        sum.only =
+            (sum.largest == 0 && filler.is_some() && !allocation.is_instance_gang()).then_some(id);
         sum.cpus += allocation.resources.cpus * tasks;
         sum.memory_mib += allocation.resources.memory_mib * u64::from(tasks);
         sum.largest = sum.largest.max(allocation.resources.place_gpus() * tasks).max(1);

@@ -428,7 +428,7 @@ pub struct FillerSpec {
     pub tenant: String,
     /// The model that it serves. This is only a label.
     pub model: String,
-    /// The resources of each instance.
+    /// The resources of each worker of an instance.
     pub resources: Resources,
     /// These instances start before any filler exceeds its minimum.
     pub min_instances: u32,
@@ -482,6 +482,7 @@ impl FillerSpec {
             || self.ranks != other.ranks
             || self.container != other.container
             || self.serving.labels != other.serving.labels
+            || self.serving.gang != other.serving.gang
             || self.serving.cache != other.serving.cache
             || self.serving.secrets != other.serving.secrets
             || self.serving.pods.is_some() != other.serving.pods.is_some()
@@ -531,6 +532,7 @@ impl FillerSpec {
             probe.check("readiness", &mut found);
         }
         self.serving.check(version, &mut found);
+        self.serving.gang.iter().for_each(|gang| gang.check(self, &mut found));
         if let Some(serve) = &*self.serving.serve {
             serve.check(self, &mut found);
         }

@@ -76,6 +76,7 @@ pub enum Misfit {
     FillerRests(FillerId),
     FillerFull(FillerId),
     Leased(NodeId),
+    WrongWorkers(FillerId),
 }
 
 impl fmt::Display for Misfit {
@@ -120,6 +121,9 @@ impl fmt::Display for Misfit {
             }
             Misfit::GpusTaken(Place { node, gpus }) => {
                 write!(f, "GPUs {gpus:?} of node {node} are not free")
+            }
+            Misfit::WrongWorkers(filler) => {
+                write!(f, "the nodes do not match the workers of filler {filler}")
             }
             Misfit::LacksCores(node) => write!(f, "node {node} does not have enough free cores"),
             Misfit::LacksMemory(node) => write!(f, "node {node} does not have enough free memory"),

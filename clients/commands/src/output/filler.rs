@@ -16,8 +16,11 @@ pub(crate) fn shape(spec: &FillerSpecView) -> String {
         0 => format!("up to {}", words::count(spec.max_instances.into(), "instance")),
         min => format!("{min} to {}", words::count(spec.max_instances.into(), "instance")),
     };
-    let mut text = format!("{many} × {}", words::gpu_count(spec.resources.milli()));
-    let details = resource_details(&spec.resources, " per instance");
+    let workers = spec.workers.map_or(String::new(), |workers| format!("{workers} workers × "));
+    let mut text = format!("{many} × {workers}{}", words::gpu_count(spec.resources.milli()));
+    spec.required_level.iter().for_each(|level| text += &format!(" inside one {level}"));
+    let each = if spec.workers.is_some() { " per worker" } else { " per instance" };
+    let details = resource_details(&spec.resources, each);
     if !details.is_empty() {
         text += &format!(" ({})", details.join(", "));
     }
@@ -67,7 +70,8 @@ fn in_state(filler: &FillerView, state: &str) -> usize {
 
 /// The GPUs of all instances, in thousandths.
 fn gpus_milli(filler: &FillerView) -> u64 {
-    let gpus: usize = filler.instances.iter().map(|instance| instance.gpus.len()).sum();
+    let gpus: usize =
+        filler.instances.iter().map(|one| one.gpus.len() * one.worker_nodes.len().max(1)).sum();
     gpus as u64 * filler.spec.resources.each_milli()
 }
 
@@ -249,7 +253,10 @@ fn instances(filler: &FillerView, now_ms: u64, colour: bool) -> Printable {
         };
         vec![
             number(instance.id),
-            word(instance.node.as_deref().unwrap_or("-")),
+            match &instance.worker_nodes[..] {
+                [] => word(instance.node.as_deref().unwrap_or("-")),
+                nodes => word(rowen_topology::hostlist::compress(nodes)),
+            },
             word(words::ordinals(&instance.gpus)),
             state(&instance.state),
             number(span(now_ms.saturating_sub(instance.since_unix_ms))),

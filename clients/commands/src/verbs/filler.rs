@@ -135,6 +135,9 @@ pub(crate) struct InstanceLogsArgs {
     /// Print only the log of this instance.
     #[arg(short = 'i', long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..))]
     instance: Option<u64>,
+    /// Print the log of this worker [default: the worker that failed, or 0]
+    #[arg(long, value_name = "N")]
+    worker: Option<u32>,
     /// Stream the logs until the instances stop.
     #[arg(short = 'f', long)]
     follow: bool,
@@ -315,6 +318,7 @@ async fn read_logs(session: &mut Session, args: InstanceLogsArgs) -> Outcome {
         tail_lines: args.part.tail.unwrap_or(0),
         pieces: sink.takes_pieces(),
         gaps: true,
+        worker: args.worker,
     };
     logs::read(session, Log::Filler(request), sink).await
 }

@@ -19,7 +19,8 @@ mod traffic;
 use std::{collections::BTreeSet, num::NonZeroUsize, thread};
 
 use rowen_experiment::{Line, Plot, Report, ReportMaker, percentile, side_by_side};
-use rowen_state::{Command, FillerSpec, JobSpec, NodeId, Resources};
+use rowen_state::{Command, FillerSpec, InstanceGang, JobSpec, NodeId, Resources};
+use rowen_topology::Level;
 
 use crate::sim::{
     Progress, World,
@@ -47,6 +48,8 @@ const CHECKPOINT_MS: u64 = 600_000;
 /// best.
 const HARVESTED_BAR: f64 = 97.0;
 const BELOW_BEST_BAR: f64 = 2.0;
+/// The aim for larger instances, each eviction of which stops more GPUs than the job needs.
+const MIXED_BAR: f64 = 95.0;
 
 /// How many GPUs fillers without a planner may have, in percent of those that are idle on average. `None`: all.
 const QUOTAS: [Option<u64>; 4] = [None, Some(200), Some(150), Some(100)];
@@ -54,7 +57,7 @@ const QUOTAS: [Option<u64>; 4] = [None, Some(200), Some(150), Some(100)];
 /// One cluster with one kind of filler, or with none.
 struct Play<'d> {
     demand: &'d Demand,
-    kind: Option<Kind>,
+    kind: Option<Kind<'d>>,
 }
 
 /// What came out of one simulation.
@@ -64,12 +67,16 @@ struct Outcome {
     served_by_minute: Vec<u64>,
     /// From the submission of each job to its start, sorted.
     delays_ms: Vec<u64>,
+    /// The part of the fillers' GPU time that instances on several nodes had, in percent.
+    gangs_percent: f64,
     failures: Vec<String>,
 }
 
 /// A kind of filler.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Kind {
+pub struct Kind<'a> {
+    /// The GPUs of an instance, for each of the fillers that run together.
+    pub sizes: &'a [u32],
     /// From an instance's start until it serves.
     pub warm_up_ms: u64,
     /// Instances start only on GPUs that have been idle for so long.
@@ -82,7 +89,7 @@ pub struct Kind {
 /// together.
 pub fn run_harvest(
     demands: &[Demand],
-    kinds: &[Kind],
+    kinds: &[Kind<'_>],
     requests: &[Requests],
     progress: Progress<'_>,
 ) -> Report {
@@ -141,10 +148,10 @@ pub fn run_harvest(
 impl Play<'_> {
     fn run(&self, hosts: bool) -> Outcome {
         let gpus = self.demand.gpus;
-        let each = (1..=NODE_GPUS).rev().find(|each| gpus.is_multiple_of(*each)).unwrap_or(1);
+        let each = largest_divisor(gpus, NODE_GPUS);
         let mut world = World::new(uniform_fabric(gpus / each, each), PACE);
         if let Some(kind) = self.kind {
-            world.deploy(0, kind.filler());
+            kind.sizes.iter().for_each(|size| world.deploy(0, kind.sized(*size, each)));
         }
         if hosts {
             world.note_served();
@@ -157,6 +164,7 @@ impl Play<'_> {
         }
         world.run_for(self.demand.end_ms());
         Outcome {
+            gangs_percent: gangs_percent(world.cluster()),
             served: Served::until_now(&world),
             served_by_minute: world.served_by_tick().to_vec(),
             // Jobs that a failed node has stopped are left out: they ran before their last start.
@@ -177,16 +185,52 @@ impl Play<'_> {
     }
 }
 
+fn gangs_percent(cluster: &rowen_state::Cluster) -> f64 {
+    let used_ms = |least_workers| {
+        let fillers = cluster.fillers().values().filter(|one| one.spec.workers() >= least_workers);
+        let running_us = |one: &rowen_state::Allocation| -> u128 {
+            one.tasks
+                .iter()
+                .filter(|task| !task.released)
+                .map(|task| one.task_us(task, cluster.now_ms()))
+                .sum()
+        };
+        rowen_state::gpu_ms(
+            fillers
+                .map(|one| one.gpu_us + cluster.instances_of(one).map(running_us).sum::<u128>())
+                .sum(),
+        )
+    };
+    share(used_ms(2), used_ms(1).max(1))
+}
+
 impl Outcome {
+    /// The most that fillers add to any quantile of the jobs' waits.
+    fn most_added_ms(&self, alone: &Outcome) -> u64 {
+        let pairs = self.delays_ms.iter().rev().zip(alone.delays_ms.iter().rev());
+        pairs.map(|(with, without)| with.saturating_sub(*without)).max().unwrap_or(0)
+    }
+
     fn waited(&self, alone: &Outcome) -> Waited {
         let sum = |outcome: &Outcome| outcome.delays_ms.iter().sum::<u64>();
         Waited { jobs: self.delays_ms.len() as u64, ms: sum(self).saturating_sub(sum(alone)) }
     }
 }
 
-impl Kind {
+impl Kind<'_> {
+    /// The filler whose instances have `size` GPUs, on as few nodes as possible.
+    fn sized(self, size: u32, node_gpus: u32) -> FillerSpec {
+        let (mut spec, gpus) = (self.filler(), largest_divisor(size, node_gpus));
+        spec.name = format!("gpus-{size}");
+        spec.resources.gpus = gpus;
+        spec.value_micros += u64::from(size - 1) * 10_000;
+        *spec.serving.gang =
+            (size > gpus).then_some(InstanceGang { workers: size / gpus, required: Level::Site });
+        spec
+    }
+
     fn filler(self) -> FillerSpec {
-        let Kind { warm_up_ms, settle_ms, notice_ms } = self;
+        let Kind { warm_up_ms, settle_ms, notice_ms, .. } = self;
         FillerSpec { warm_up_ms, settle_ms, ..filler(notice_ms) }
     }
 
@@ -197,10 +241,14 @@ impl Kind {
     }
 }
 
+fn largest_divisor(number: u32, most: u32) -> u32 {
+    (1..=most).rev().find(|divisor| number.is_multiple_of(*divisor)).unwrap_or(1)
+}
+
 fn of_cluster(
     report: ReportMaker,
     demand: &Demand,
-    kind: Kind,
+    kind: Kind<'_>,
     outcome: &Outcome,
     alone: &Outcome,
 ) -> ReportMaker {
@@ -209,15 +257,27 @@ fn of_cluster(
     let best = share(demand.best_gpu_ms(kind.warm_up_ms), idle_gpu_ms);
     let enough = harvested >= HARVESTED_BAR || best < HARVESTED_BAR;
     let p99 = |outcome: &Outcome| seconds(percentile(&outcome.delays_ms, 99));
-    report
+    let is_mixed = kind.sizes != [1];
+    let report = report
         .case(&kind.case(&demand.name))
         .failures(outcome.failures.clone())
         .figure("harvested", harvested, "%")
-        .within_bar(enough && harvested >= best - BELOW_BEST_BAR)
+        .within_bar(match is_mixed {
+            true => harvested >= MIXED_BAR.min(best - BELOW_BEST_BAR),
+            false => enough && harvested >= best - BELOW_BEST_BAR,
+        })
         .beside("knows the future", best)
         .figure("evictions", outcome.served.an_hour(), "/GPU-h")
         .figure("start_delay_p99", p99(outcome), "s")
-        .beside("no fillers", p99(alone))
+        .beside("no fillers", p99(alone));
+    if !is_mixed {
+        return report;
+    }
+    let added_ms = outcome.most_added_ms(alone);
+    report
+        .figure("on_several_nodes", outcome.gangs_percent, "%")
+        .figure("start_delay_added_max", seconds(added_ms), "s")
+        .within_bar(added_ms <= kind.notice_ms)
 }
 
 /// Plays fillers without a planner. `quota` is one of [`QUOTAS`].
@@ -251,7 +311,7 @@ fn hosted(
     report: ReportMaker,
     requests: &Requests,
     demands: &[Demand],
-    kind: Kind,
+    kind: Kind<'_>,
     served_gpu_ms: &[u64],
 ) -> ReportMaker {
     let load = traffic::sustainable_percent(requests, served_gpu_ms);

@@ -238,6 +238,11 @@ pub struct HarvestArgs {
     /// Cluster sizes for job traces, as a percentage of 95th-percentile GPU demand; each value is simulated.
     #[arg(long, value_name = "PERCENT,…", value_delimiter = ',', default_values_t = [80, 100, 120], value_parser = clap::value_parser!(u32).range(10..=1_000))]
     size: Vec<u32>,
+    /// Run one filler for each of these instance sizes, all at once.
+    ///
+    /// Larger instances have a higher value. An instance that exceeds a node has several workers.
+    #[arg(long, value_name = "GPUS,…", value_delimiter = ',', default_value = "1", conflicts_with_all = ["story", "requests"], value_parser = clap::value_parser!(u32).range(1..=128))]
+    instance_gpus: Vec<u32>,
     /// Grace period of an instance.
     #[arg(long, value_name = "SECONDS", default_value_t = 30, value_parser = clap::value_parser!(u64).range(0..=3_600))]
     notice: u64,
@@ -399,7 +404,7 @@ fn harvest(args: &HarvestArgs) -> Result<Report> {
         read_requests(&stem(path), &text(path)?).with_context(|| path.display().to_string())
     };
     let requests = args.requests.iter().map(requests).collect::<Result<Vec<_>>>()?;
-    let notice_ms = args.notice * 1_000;
+    let (notice_ms, sizes) = (args.notice * 1_000, &args.instance_gpus[..]);
     let of_warm_up = |warm_up_s: &u64| {
         let warm_up_ms = warm_up_s * 1_000;
         let settles_ms = if args.settle.is_empty() {
@@ -407,10 +412,10 @@ fn harvest(args: &HarvestArgs) -> Result<Report> {
         } else {
             args.settle.iter().map(|settle_s| settle_s * 1_000).collect()
         };
-        let kind = move |settle_ms| FillerKind { warm_up_ms, settle_ms, notice_ms };
+        let kind = move |settle_ms| FillerKind { warm_up_ms, settle_ms, notice_ms, sizes };
         settles_ms.into_iter().map(kind)
     };
-    let kinds: Vec<FillerKind> = args.warm_up.iter().flat_map(of_warm_up).collect();
+    let kinds: Vec<FillerKind<'_>> = args.warm_up.iter().flat_map(of_warm_up).collect();
     let plays = demands.len() * (kinds.len() + 1);
     Ok(with_bar(plays, |progress| run_harvest(&demands, &kinds, &requests, progress)))
 }

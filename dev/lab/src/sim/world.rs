@@ -589,7 +589,14 @@ impl World {
                 Task { node, epoch: allocation.epoch, job, up_ms: 0, ends_ms: None }
             });
             let Some(stop) = allocation.stop else { continue };
-            let end_ms = stop.since_ms + stop.withdraw_ms + self.pace.stop_ms;
+            let sigterm_ms = allocation.sigterm_ms(rank).unwrap_or(stop.since_ms);
+            // The other workers of an instance learn of their SIGTERM only when worker 0 has exited.
+            let sigterm_ms = if allocation.is_instance_gang() {
+                sigterm_ms.max(self.now_ms)
+            } else {
+                sigterm_ms
+            };
+            let end_ms = sigterm_ms + self.pace.stop_ms;
             let end_ms = end_ms.min(stop.deadline_ms).max(self.now_ms);
             // An instance that serves on until another is ready may be told to end sooner.
             if task.ends_ms.is_none_or(|known_ms| end_ms < known_ms) {

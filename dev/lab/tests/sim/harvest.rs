@@ -6,7 +6,7 @@ use rowen_lab::sim::{Demand, Kind, Requests, Story, run_harvest, run_story};
 fn play(gpus: u32, busy: Vec<u32>, warm_up_s: u64, settle_s: u64) -> Report {
     let demand = Demand { name: "vc".into(), gpus, busy };
     let (warm_up_ms, settle_ms) = (warm_up_s * 1_000, settle_s * 1_000);
-    let kind = Kind { warm_up_ms, settle_ms, notice_ms: 30_000 };
+    let kind = Kind { warm_up_ms, settle_ms, notice_ms: 30_000, sizes: &[1] };
     let report = run_harvest(&[demand], &[kind], &[], &|_| {});
     assert_eq!(report.failures, Some(Vec::new()));
     report
@@ -81,7 +81,7 @@ fn autoscaling_follows_the_requests() {
     let busy = (0..720).map(|minute| if minute < 480 { 0 } else { 8 }).collect();
     let demand = Demand { name: "vc".into(), gpus: 16, busy };
     // Capacity is sampled once a minute, so a warm-up of a full minute would count as two.
-    let kind = Kind { warm_up_ms: 59_000, settle_ms: 0, notice_ms: 30_000 };
+    let kind = Kind { warm_up_ms: 59_000, settle_ms: 0, notice_ms: 30_000, sizes: &[1] };
     let tokens = (0..240).map(|minute| u64::from((60..120).contains(&minute))).collect();
     let requests = Requests { name: "r".into(), tokens };
     let report = run_harvest(&[demand], &[kind], &[requests], &|_| {});

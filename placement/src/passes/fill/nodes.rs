@@ -1,7 +1,9 @@
 //! Lists the nodes and GPUs that are eligible for a filler's instances, in fill order.
 
 use rowen_planted::{Bug, planted};
-use rowen_state::{Allocation, Backoff, CachedFile, Cluster, Filler, GpuMask, Revision};
+use rowen_state::{
+    Allocation, Backoff, CachedFile, Cluster, Filler, GpuMask, InstanceGang, Revision,
+};
 use rowen_topology::{Level, NodePos};
 
 use crate::{
@@ -61,7 +63,9 @@ pub(super) struct InstanceRequest<'a> {
     pub(super) filler: &'a Filler,
     pub(super) revision: Revision,
     pub(super) tier: Tier,
+    /// The claim of each worker.
     pub(super) claim: Claim,
+    pub(super) gang: Option<InstanceGang>,
     pub(super) stay: Residency,
     /// The nodes on which the revision has failed.
     pub(super) backoff: &'a Backoff,
@@ -91,10 +95,15 @@ impl<'a> InstanceRequest<'a> {
             revision,
             tier,
             claim: draft.claim_of(spec),
+            gang: *spec.serving.gang,
             stay,
             backoff,
             files,
         })
+    }
+
+    pub(super) fn workers(&self) -> usize {
+        self.gang.map_or(1, |gang| gang.workers as usize)
     }
 
     /// The nodes that are in back-off after failed instances.

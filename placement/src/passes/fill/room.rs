@@ -23,10 +23,10 @@ use crate::capacity::{
 impl<'a> Filling<'_, 'a> {
     /// Sets aside GPUs of stopping instances for up to `wanted` instances. Returns the number of instances.
     pub(super) fn await_leavers(&mut self, request: &InstanceRequest<'a>, wanted: u32) -> u32 {
-        let view = self.draft.view;
-        let leavers = view.stopping().filter(|one| yields(one));
-        let nodes: BTreeSet<NodePos> =
-            leavers.flat_map(|one| &one.tasks).filter_map(|task| view.pos_of(task.node)).collect();
+        if request.gang.is_some() {
+            return self.make_room_for_gangs(request, wanted, None);
+        }
+        let nodes = self.releasing_nodes();
         let mut kept = 0;
         for pos in nodes {
             while kept < wanted && self.draft.admits(&request.claim, pos) {
@@ -38,24 +38,43 @@ impl<'a> Filling<'_, 'a> {
         kept
     }
 
+    /// The nodes of the instances and extra replicas that are stopping.
+    pub(super) fn releasing_nodes(&self) -> BTreeSet<NodePos> {
+        let view = self.draft.view;
+        let leavers = view.stopping().filter(|one| yields(one));
+        leavers.flat_map(Allocation::nodes).filter_map(|node| view.pos_of(node)).collect()
+    }
+
     /// Evicts instances until `wanted` more fit, starting with the cheapest nodes.
     pub(super) fn evict(&mut self, request: &InstanceRequest<'a>, mut wanted: u32, who: Victims) {
         if wanted == 0 || self.is_full() {
             return;
         }
-        let nodes = self.nodes_with(request, who).into_iter();
-        let offers = nodes.filter_map(|pos| Some((self.offer(request, pos, who)?.0, pos)));
+        if request.gang.is_some() {
+            self.make_room_for_gangs(request, wanted, Some(who));
+            return;
+        }
+        let (view, nodes) = (self.draft.view, self.nodes_with(request, who));
+        let offers =
+            nodes.iter().copied().filter_map(|pos| Some((self.offer(request, pos, who)?.0, pos)));
         let mut offers: Vec<(u128, NodePos)> = offers.collect();
         offers.sort_by_cached_key(|(loss_micros, pos)| {
             (request.penalty(self.draft.view, *pos), *loss_micros, *pos)
         });
-        for (_, pos) in offers {
+        let mut stack: Vec<NodePos> = offers.into_iter().rev().map(|(_, pos)| pos).collect();
+        while let Some(pos) = stack.pop() {
             while wanted > 0 && !self.is_full() {
                 let Some((_, victims)) = self.offer(request, pos, who) else { break };
                 let Some(starts) = self.keep(request, pos, &victims) else { break };
                 let starts = starts.min(wanted);
                 wanted -= starts;
                 self.census.will_start(request.filler, request.revision, starts);
+                // The other nodes of these victims come next, because they now cost nothing.
+                let gangs = victims.iter().filter_map(|id| view.allocations().get(*id));
+                let others = gangs.filter(|one| one.is_instance_gang()).flat_map(Allocation::nodes);
+                stack.extend(
+                    others.filter_map(|node| view.pos_of(node)).filter(|pos| nodes.contains(pos)),
+                );
                 self.make_room(request.filler, victims, starts);
             }
         }
@@ -75,7 +94,11 @@ impl<'a> Filling<'_, 'a> {
     }
 
     /// The nodes that may have such victims. For other fillers' instances, the view's rows exclude most nodes.
-    fn nodes_with(&self, request: &InstanceRequest<'a>, who: Victims) -> BTreeSet<NodePos> {
+    pub(super) fn nodes_with(
+        &self,
+        request: &InstanceRequest<'a>,
+        who: Victims,
+    ) -> BTreeSet<NodePos> {
         let (draft, filler) = (&*self.draft, request.filler);
         let mut nodes: BTreeSet<NodePos> = match who {
             Victims::Cheaper => {
@@ -95,7 +118,7 @@ impl<'a> Filling<'_, 'a> {
             }
             _ => {
                 let own = self.census.staying(filler).filter(|one| who.has_own(filler, one));
-                own.filter_map(|one| draft.view.pos_of(one.tasks[0].node)).collect()
+                own.flat_map(Allocation::nodes).filter_map(|node| draft.view.pos_of(node)).collect()
             }
         };
         // Nothing is evicted on a node where the revision has failed. A revision that has served is allowed one crash.
@@ -110,7 +133,7 @@ impl<'a> Filling<'_, 'a> {
     }
 
     /// The cheapest victims on a node that make room for one instance, and their cost.
-    fn offer(
+    pub(super) fn offer(
         &mut self,
         request: &InstanceRequest<'a>,
         pos: NodePos,
@@ -159,7 +182,7 @@ impl<'a> Filling<'_, 'a> {
     }
 
     /// A node without its ineligible GPUs, and its stopping instances.
-    fn usable(
+    pub(super) fn usable(
         &self,
         request: &InstanceRequest<'_>,
         pos: NodePos,
@@ -174,7 +197,7 @@ impl<'a> Filling<'_, 'a> {
 
     /// Sets aside capacity for one instance, which is available after `victims` and the stopping instances have ended.
     /// Returns the number of instances that fit in it, which can be several for shares.
-    fn keep(
+    pub(super) fn keep(
         &mut self,
         request: &InstanceRequest<'_>,
         pos: NodePos,

@@ -6,13 +6,13 @@
 
 use std::{
     cmp::{Ordering, Reverse},
-    collections::BinaryHeap,
+    collections::{BTreeMap, BTreeSet, BinaryHeap, btree_map::Entry},
 };
 
 use rowen_state::AllocationId;
 use rowen_topology::{DomainId, NodePos};
 
-use super::search::Search;
+use super::{gangs::GangVictims, search::Search};
 use crate::capacity::{
     cost_bounds::loss_of_only,
     node::{DraftNode, Offer},
@@ -34,6 +34,8 @@ pub(super) struct Victim {
     notice_ms: u64,
     /// It is the node's only instance, so the rows describe it completely.
     pub(super) only: bool,
+    /// It has workers on several nodes, and can be listed for each with its whole loss.
+    is_gang: bool,
     /// It was spared as unnecessary.
     stays: bool,
 }
@@ -51,11 +53,20 @@ pub(super) fn choose(search: &Search<'_, '_>, domain: DomainId) -> Option<Choice
     let workers = u64::from(search.ask.workers);
     let mut missing = workers.saturating_sub(search.free.within(domain)) as u32;
     let mut bids = first_bids(search, domain, missing);
-    let mut loaded: Vec<LoadedNode<'_>> = Vec::new();
+    let mut loaded: BTreeMap<NodePos, LoadedNode<'_>> = BTreeMap::new();
+    let mut gangs = GangVictims::new(search, domain);
     let mut victims = Vec::with_capacity(missing as usize);
     while missing > 0 {
         let Reverse(bid) = bids.pop()?;
-        let taken = bid.of != Of::Bound && bid.more <= missing;
+        // The price of a victim on several nodes depends on the offers that were accepted since the bid.
+        let is_current =
+            |node: &LoadedNode<'_>| !node.has_gangs || node.best(&gangs, missing) == Some(bid);
+        let taken = bid.more <= missing
+            && match bid.of {
+                Of::Only => true,
+                Of::Bound => false,
+                Of::Offer(_) => is_current(&loaded[&bid.pos]),
+            };
         if taken {
             missing -= bid.more;
         }
@@ -70,20 +81,34 @@ pub(super) fn choose(search: &Search<'_, '_>, domain: DomainId) -> Option<Choice
             }
             Of::Only => bids.push(Reverse(Bid { more: missing, ..bid })),
             Of::Bound => {
-                let node = LoadedNode::new(search, bid.pos, missing);
-                bids.extend(node.best(loaded.len() as u32, missing).map(Reverse));
-                loaded.push(node);
+                if let Entry::Vacant(entry) = loaded.entry(bid.pos) {
+                    let node = entry.insert(LoadedNode::new(search, bid.pos, missing));
+                    bids.extend(node.best(&gangs, missing).map(Reverse));
+                }
             }
-            Of::Offer { loaded: at, offer } => {
-                let node = &mut loaded[at as usize];
+            Of::Offer(offer) => {
+                let node = loaded.get_mut(&bid.pos).expect("only a loaded node makes offers");
+                let mut cheaper = Vec::new();
                 if taken {
                     node.taken = Some(offer as usize);
+                    cheaper = gangs.accept(&node.offers[offer as usize]);
                 }
-                bids.extend(node.best(at, missing).map(Reverse));
+                bids.extend(node.best(&gangs, missing).map(Reverse));
+                for pos in cheaper.into_iter().filter(|pos| *pos != bid.pos && missing > 0) {
+                    let node =
+                        loaded.entry(pos).or_insert_with(|| LoadedNode::new(search, pos, missing));
+                    bids.extend(node.best(&gangs, missing).map(Reverse));
+                }
             }
         }
     }
-    victims.extend(loaded.iter().flat_map(LoadedNode::victims));
+    victims.extend(loaded.values().flat_map(LoadedNode::victims));
+    // An instance frees all its nodes, also those whose offers were not accepted.
+    let whole: BTreeMap<_, _> =
+        victims.extract_if(.., |one| one.is_gang).map(|one| (one.allocation, one)).collect();
+    for (id, victim) in whole {
+        victims.extend(gangs.useful_nodes(id).map(|pos| Victim { pos, ..victim }));
+    }
     victims.sort_unstable_by_key(|victim| (victim.pos, victim.allocation));
     let mut choice = Choice { victims, loss_micros: 0 };
     choice.drop_superfluous(search, domain);
@@ -130,6 +155,7 @@ impl Search<'_, '_> {
             loss_micros: bounded(loss_of_only(&evictable, self.draft.view.now_ms())),
             notice_ms: evictable.notice_ms,
             only: true,
+            is_gang: false,
             stays: false,
         }
     }
@@ -169,6 +195,8 @@ struct LoadedNode<'d> {
     free: u32,
     offers: Vec<Offer<'d>>,
     taken: Option<usize>,
+    /// An instance on this node also has workers on other nodes.
+    has_gangs: bool,
 }
 
 impl<'d> LoadedNode<'d> {
@@ -177,22 +205,27 @@ impl<'d> LoadedNode<'d> {
         let most = search.all.at(pos).min(free + missing);
         let node = search.draft.node(pos);
         let offers = node.offers(&search.ask.claim, free + 1..=most);
-        LoadedNode { pos, free, offers, taken: None }
+        let has_gangs = node.occupants.iter().any(|one| one.is_gang);
+        LoadedNode { pos, free, offers, taken: None, has_gangs }
     }
 
     /// The offer that costs least for each worker that it adds to the offer taken so far.
-    fn best(&self, at: u32, missing: u32) -> Option<Bid> {
+    fn best(&self, gangs: &GangVictims<'_, '_>, missing: u32) -> Option<Bid> {
         let now = self.taken.map(|offer| &self.offers[offer]);
         let (workers, loss_micros) =
-            now.map_or((self.free, 0), |now| (now.workers, now.loss_micros));
+            now.map_or((self.free, 0), |now| (now.workers, gangs.price_micros(now, 1)));
         let offers = (0..).zip(&self.offers);
         let further = offers
             .filter(|(_, offer)| offer.workers > workers && offer.workers - workers <= missing);
         let bids = further.map(|(number, offer)| Bid {
-            micros: bounded(offer.loss_micros.saturating_sub(loss_micros)),
+            micros: bounded(
+                gangs
+                    .price_micros(offer, missing / (offer.workers - workers))
+                    .saturating_sub(loss_micros),
+            ),
             more: offer.workers - workers,
             pos: self.pos,
-            of: Of::Offer { loaded: at, offer: number },
+            of: Of::Offer(number),
         });
         bids.min()
     }
@@ -205,6 +238,7 @@ impl<'d> LoadedNode<'d> {
             loss_micros: bounded(occupant.loss_micros),
             notice_ms: occupant.notice_ms,
             only: false,
+            is_gang: occupant.is_gang,
             stays: false,
         })
     }
@@ -227,7 +261,7 @@ enum Of {
     /// A lower bound, because the node's allocations are not loaded.
     Bound,
     /// An offer of a loaded node.
-    Offer { loaded: u32, offer: u32 },
+    Offer(u32),
 }
 
 /// Orders bids by cost per worker. Ties go to an exact bid, then to more workers, then to the first node.
@@ -262,30 +296,38 @@ impl Choice {
         let room = search.free.within(domain) + freed.sum::<u64>();
         let mut spare = room - u64::from(search.ask.workers);
         // Sparing one victim can make another superfluous that was needed before, because workers are whole. Where no worker fits
-        // beyond the gang, every victim is needed.
-        while spare > 0 && self.drop_costliest(search, &mut spare) {}
+        // beyond the gang, every victim is needed, unless an instance frees several nodes.
+        let has_gangs = self.victims.iter().any(|one| one.is_gang);
+        while (spare > 0 || has_gangs) && self.drop_costliest(search, &mut spare) {}
         self.victims.retain(|victim| !victim.stays);
-        self.loss_micros = self.victims.iter().map(|victim| u128::from(victim.loss_micros)).sum();
+        let mut gangs = BTreeSet::new();
+        let distinct =
+            self.victims.iter().filter(|one| !one.is_gang || gangs.insert(one.allocation));
+        self.loss_micros = distinct.map(|victim| u128::from(victim.loss_micros)).sum();
     }
 
     /// Considers each victim once. Returns whether any was spared.
     fn drop_costliest(&mut self, search: &Search<'_, '_>, spare: &mut u64) -> bool {
         let costliest = |at: &usize| {
-            let Victim { loss_micros, pos, allocation, .. } = self.victims[*at];
-            Reverse((loss_micros, pos, allocation))
+            let Victim { loss_micros, pos, allocation, is_gang, .. } = self.victims[*at];
+            Reverse((loss_micros, (!is_gang).then_some(pos), allocation))
         };
         let mut order: Vec<usize> = (0..self.victims.len()).collect();
         order.retain(|at| !self.victims[*at].stays);
         order.sort_unstable_by_key(costliest);
         let mut dropped = false;
-        for at in order {
-            let Victim { pos, allocation, .. } = self.victims[at];
-            let here = self.on_node(pos);
-            let given =
-                search.room_at(pos, here, None) - search.room_at(pos, here, Some(allocation));
+        let order: Vec<_> = order.into_iter().map(|at| (at, self.victims[at])).collect();
+        for parts in
+            order.chunk_by(|(_, one), (_, next)| one.is_gang && one.allocation == next.allocation)
+        {
+            let given = |&(_, Victim { pos, allocation, .. }): &(usize, Victim)| {
+                let here = self.on_node(pos);
+                search.room_at(pos, here, None) - search.room_at(pos, here, Some(allocation))
+            };
+            let given: u32 = parts.iter().map(given).sum();
             if u64::from(given) <= *spare {
                 *spare -= u64::from(given);
-                self.victims[at].stays = true;
+                parts.iter().for_each(|(at, _)| self.victims[*at].stays = true);
                 dropped = true;
             }
         }

@@ -41,7 +41,8 @@ impl Tasks {
         if owner.kind != OwnerKind::Job {
             port = self.ports.lend().context("port")?;
             ports.push(port);
-        } else if let (0, Some(rendezvous)) = (task.rank, &task.rendezvous) {
+        }
+        if let (0, Some(rendezvous)) = (task.rank, &task.rendezvous) {
             ports.extend(u16::try_from(rendezvous.port));
         }
         let dir =

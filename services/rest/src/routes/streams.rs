@@ -64,6 +64,8 @@ struct FillerLogOptions {
     follow: bool,
     /// Return only the log of this instance.
     instance: Option<u64>,
+    /// Return the log of this worker. The default is the worker that failed, or else worker 0.
+    worker: Option<u32>,
     /// Return only `stdout` or only `stderr`.
     stream: Option<String>,
     /// Return only this many lines from the end of each log.
@@ -123,6 +125,7 @@ async fn stream_filler_logs(
     let request = v1::ReadInstanceLogsRequest {
         name: call.name.clone(),
         instance: options.instance.unwrap_or(0),
+        worker: options.worker,
         follow: options.follow,
         stream: options.stream.unwrap_or_default(),
         tail_lines: tail_lines(options.tail)?,

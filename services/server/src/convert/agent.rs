@@ -35,6 +35,11 @@ fn desired_task(
     now_ms: u64,
 ) -> v1::DesiredTask {
     let mut task = task(cluster, allocation, rank, now_ms);
+    if allocation.is_instance_gang() {
+        let port = on_wire(allocation.port).into();
+        task.rendezvous = Some(v1::Rendezvous { port, ..Default::default() });
+        task.has_probe &= rank == 0;
+    }
     if let Owner::Gang { job, .. } = allocation.owner {
         let job = cluster.jobs().get(job).expect("an owner outlives its allocation");
         task.env.extend(array_variables(cluster, job).into_iter().flatten());
@@ -202,7 +207,7 @@ fn task(cluster: &Cluster, allocation: &Allocation, rank: usize, now_ms: u64) ->
         imex_channel: on_wire(*allocation.service.imex_channel).into(),
         stop: allocation.stop.map(|stop| v1::Stop {
             remaining_ms: stop.deadline_ms.saturating_sub(now_ms),
-            withdraw_ms: (stop.since_ms + stop.withdraw_ms).saturating_sub(now_ms),
+            withdraw_ms: on_wire(allocation.sigterm_ms(rank)).saturating_sub(now_ms),
             deadline_ms: stop.deadline_ms,
             reason: match allocation.owner {
                 Owner::Gang { .. } => {

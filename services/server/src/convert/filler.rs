@@ -61,6 +61,8 @@ fn filler_spec_to_proto(spec: &FillerSpec) -> v1::FillerSpec {
         serve: serving.serve.as_ref().map(serve_to_proto),
         working_dir_is_default: *serving.working_dir_is_default,
         signals_main_only: *serving.signals_main_only,
+        workers: on_wire(serving.gang.map(|gang| gang.workers)),
+        required_level: on_wire(serving.gang.map(|gang| gang.required.to_string())),
         name: spec.name.clone(),
         tenant: spec.tenant.clone(),
         model: spec.model.clone(),
@@ -97,7 +99,8 @@ pub(crate) fn filler_to_proto(cluster: &Cluster, filler: &Filler, brief: bool) -
     let reason = words.unfilled(filler);
     let (mut gpu_us, mut instances, mut counts) = (filler.gpu_us, Vec::new(), BTreeMap::new());
     for one in cluster.instances_of(filler) {
-        gpu_us += one.task_us(&one.tasks[0], cluster.now_ms());
+        let tasks = one.tasks.iter().filter(|task| !task.released);
+        gpu_us += tasks.map(|task| one.task_us(task, cluster.now_ms())).sum::<u128>();
         match brief {
             true => *counts.entry(instance_state(cluster, filler, one)).or_insert(0) += 1,
             false => instances.push(instance_to_proto(cluster, filler, one)),
@@ -151,7 +154,9 @@ fn instance_to_proto(cluster: &Cluster, filler: &Filler, allocation: &Allocation
         (Some(node), Some(port)) if state == "ready" => format!("{}:{port}", node.addr),
         _ => String::new(),
     };
+    let workers = allocation.nodes().filter(|_| allocation.is_instance_gang());
     v1::Instance {
+        worker_nodes: workers.map(|node| node_name(cluster, node)).collect(),
         id: on_wire(allocation.owner.number()),
         node: node_name(cluster, task.node),
         gpus: ordinals(task.gpus),
@@ -174,14 +179,12 @@ pub(crate) fn routable<'a>(
     view: &'a Cluster,
     filler: &'a Filler,
 ) -> impl Fn(&Allocation) -> bool + 'a {
-    let is_reached = |one: &Allocation| {
-        view.nodes().get(one.tasks[0].node).is_some_and(|node| node.liveness == Liveness::Up)
-    };
+    let is_reached = |one: &Allocation| view.reaches_all(one);
     let any = view.instances_of(filler).any(|one| filler.is_ready(one) && is_reached(one));
     move |one| filler.is_ready(one) && (!any || is_reached(one))
 }
 
-/// The address and preemption times of an instance. `None` unless its node is up or may still be running its tasks.
+/// The address and preemption times of an instance. `None` unless its nodes are up or may still run their tasks.
 pub(crate) fn endpoint(
     view: &Cluster,
     filler: &Filler,
@@ -189,7 +192,8 @@ pub(crate) fn endpoint(
 ) -> Option<v1::Endpoint> {
     let (task, stop) = (&instance.tasks[0], instance.stop);
     let node = view.nodes().get(task.node)?;
-    (node.liveness == Liveness::Up || node.witnessing.is_awaited).then_some(())?;
+    let mut nodes = instance.nodes().filter_map(|node| view.nodes().get(node));
+    nodes.all(|node| node.liveness == Liveness::Up || node.witnessing.is_awaited).then_some(())?;
     let sigterm_ms = stop.map(|stop| stop.since_ms + stop.withdraw_ms);
     let withdraw_ms = filler.spec_of(instance).withdraw_ms;
     let drained_ms = instance.service.drained_ms.map(|since_ms| since_ms + filler.drain_limit_ms());
@@ -219,6 +223,7 @@ pub(crate) fn instance_state(
         _ if filler.lists(instance, cluster.now_ms()) => "ready",
         (true, _) => "draining",
         (false, TaskPhase::Bound) => "pending",
+        _ if !instance.are_peers_up() => "pending",
         (false, TaskPhase::Ready) => "unready",
         (false, _) => "warming",
     }
@@ -238,7 +243,7 @@ fn instance_note(cluster: &Cluster, filler: &Filler, instance: &Allocation) -> S
             failing.got
         );
     }
-    let is_bound = instance.tasks[0].phase == TaskPhase::Bound;
+    let is_bound = instance.tasks.iter().any(|task| task.phase == TaskPhase::Bound);
     let note = match () {
         () if !instance.stays() => "its node is drained; serving until its replacement is ready",
         () if is_bound && !filler.spec_of(instance).serving.cache.is_empty() => {

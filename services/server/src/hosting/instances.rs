@@ -8,7 +8,7 @@ use std::{
 };
 
 use rowen_api::v1;
-use rowen_state::{AllocationId, Cluster, FillerId, FillerSpec, Liveness, Serve, TaskPhase};
+use rowen_state::{AllocationId, Cluster, FillerId, FillerSpec, Serve, TaskPhase};
 use xxhash_rust::xxh3::xxh3_64;
 
 use crate::{convert, market::keys};
@@ -131,8 +131,7 @@ impl Instances {
         if let Some((instance, owner)) = view.instance_with_filler(id)
             && owner.is_ready(instance)
         {
-            let node = view.nodes().get(instance.tasks[0].node);
-            self.ready.insert((filler, node.is_some_and(|node| node.liveness == Liveness::Up), id));
+            self.ready.insert((filler, view.reaches_all(instance), id));
         }
     }
 
@@ -151,7 +150,7 @@ impl Instances {
         let known = self.groups.get_key_value(&group).map(|(known, _)| known.clone());
         let is_starting = !filler.is_ready(instance)
             && instance.stop.is_none()
-            && matches!(task.phase, TaskPhase::Bound | TaskPhase::Running);
+            && (task.phase != TaskPhase::Ready || !instance.are_peers_up());
         let is_routable = self.ready.contains(&(filler.id, self.is_reached(filler.id), id));
         let row = || {
             let node = view.index().node_record(view.pos_of(task.node)?);

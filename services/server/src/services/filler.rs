@@ -199,22 +199,22 @@ fn sources(
     let live = view.instances_of(filler);
     // The filler may have had another tenant when an instance was started.
     let is_own = |one: &&Allocation| principal.tenant().is_none_or(|own| own == one.tenant);
-    let mut known: Vec<(u64, NodeId)> = live
+    let mut known: Vec<(u64, Vec<NodeId>)> = live
         .filter(is_own)
-        .filter_map(|one| Some((one.owner.number()?, one.tasks[0].node)))
+        .filter_map(|one| Some((one.owner.number()?, one.nodes().collect())))
         .collect();
     known.retain(|(number, _)| [0, *number].contains(&asked.instance));
     let have_ended = known.is_empty();
+    let failure = filler.failure.as_ref();
     if have_ended {
-        let failed = filler.failure.as_ref().map(|failure| (failure.number, failure.node));
-        known.extend(failed.filter(|(number, _)| [0, *number].contains(&asked.instance)));
-    }
-    if known.is_empty() {
-        let number = if asked.instance > 0 { asked.instance } else { filler.last_number };
+        let last = failure.map_or(filler.last_number, |failure| failure.number);
+        let number = if asked.instance > 0 { asked.instance } else { last };
         let key = Cluster::instance_key(filler.id, number);
         if let Some(bytes) = server.replica.archive().get(&key).map_err(archive_status)? {
             let AttemptNodes(nodes) = codec::decode(&bytes).map_err(archive_status)?;
-            known.extend(nodes.into_iter().map(|node| (number, node)));
+            known.push((number, nodes));
+        } else if let Some(failure) = failure.filter(|failure| failure.number == number) {
+            known.push((number, vec![failure.node]));
         }
     }
     if known.is_empty() {
@@ -227,7 +227,17 @@ fn sources(
             ),
         }));
     }
-    let source = |(number, node): (u64, NodeId)| {
+    known.retain(|(_, nodes)| asked.worker.is_none_or(|worker| (worker as usize) < nodes.len()));
+    if let Some(worker) = asked.worker.filter(|_| known.is_empty()) {
+        return Err(Status::not_found(format!(
+            "worker: the instance has no worker {worker}; workers are numbered from 0"
+        )));
+    }
+    let source = |(number, nodes): (u64, Vec<NodeId>)| {
+        let is_failed =
+            |node: &NodeId| failure.is_some_and(|one| (one.number, one.node) == (number, *node));
+        let rank = asked.worker.unwrap_or(nodes.iter().position(is_failed).unwrap_or(0) as u32);
+        let node = nodes[rank as usize];
         let log = v1::ReadLog {
             read: 0, // set when the agent is asked
             owner: Some(v1::Owner {
@@ -236,7 +246,7 @@ fn sources(
                 name: filler.spec.name.clone(),
                 part: number,
             }),
-            rank: 0,
+            rank,
             tenant: principal.tenant().unwrap_or_default().to_owned(),
             stream: asked.stream.clone(),
             follow: asked.follow && !have_ended,

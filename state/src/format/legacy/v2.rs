@@ -87,7 +87,7 @@ frozen! {
         Spare { job: JobId, nodes: Vec<NodeId> },
         Move { job: JobId, places: Vec<Place>, victims: Vec<AllocationId>, why: String },
         Yield { job: JobId, to: JobId, why: String },
-    } later { StartFallback, MakeRoom, Recall, Replica }
+    } later { StartFallback, MakeRoom, Recall, Replica, StartWorkers }
     struct Place { node: NodeId, gpus: GpuMask }
 }
 

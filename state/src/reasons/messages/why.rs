@@ -487,9 +487,16 @@ impl Words<'_> {
                     true => ", except nodes kept empty for a reservation, a lease or a check",
                     false => "",
                 };
+                let nodes = match asks {
+                    Asks::Filler(spec) => *spec.serving.gang,
+                    _ => None,
+                };
+                let nodes = nodes.map_or("node has".to_owned(), |gang| {
+                    format!("{} has {} nodes with", super::level_word(gang.required), gang.workers)
+                });
                 say!(
                     "no_node_free",
-                    "no node has {needs}{host} free{settled}{aside}",
+                    "no {nodes} {needs}{host} free{settled}{aside}",
                     needs = asks.for_one(),
                 )
             }
