@@ -6,6 +6,7 @@
 pub mod host_list;
 mod job;
 pub mod kubernetes;
+pub mod peers;
 mod rpc;
 
 pub use rpc::{Reply, Transport};

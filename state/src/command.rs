@@ -299,6 +299,7 @@ impl Command {
             }
             Command::SubmitJobs(_) => Feature::BatchedSubmissions,
             Command::MailSent(_) => Feature::Mail,
+            Command::SubmitJob(spec) if !spec.run.cache.is_empty() => Feature::JobFiles,
             Command::SubmitJob(spec) if spec.roles().is_some() => Feature::Roles,
             Command::SetQueue(spec) if spec.replica_value_micros.is_some() => Feature::Roles,
             Command::ChangeJob { change: JobChange::Set(new), .. } if new.replicas.is_some() => {

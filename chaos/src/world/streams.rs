@@ -354,6 +354,8 @@ fn to_agent(message: v1::ServerMessage, addr: &str) -> Option<ToAgent> {
         // Simulated agents run no programs, so they need no scripts and relay no sessions.
         server_message::Kind::Text(_)
         | server_message::Kind::HostList(_)
+        | server_message::Kind::CachePlan(_)
+        | server_message::Kind::PeerAnswer(_)
         | server_message::Kind::Bridge(_) => return None,
         server_message::Kind::Replicas(_) => return None,
     })

@@ -95,7 +95,7 @@ fn serve_from_proto(serve: v1::Serve) -> Result<Serve, FieldError> {
 }
 
 /// The default name is the last component of the path or URL, or the name of the repository.
-fn file_from_proto(file: v1::CachedFile) -> CachedFile {
+pub(crate) fn file_from_proto(file: v1::CachedFile) -> CachedFile {
     let is_path = file.from.starts_with('/');
     let ends: &[char] = if file.from.starts_with("hf://") { &['@'] } else { &['?', '#'] };
     let path = file.from.split(|c| !is_path && ends.contains(&c)).next().unwrap_or_default();

@@ -10,8 +10,8 @@ use rowen_state::{
 use rowen_topology::{Level, hostlist};
 
 use crate::{
-    check_values, control::control_from_proto, given, or_default, probe::probe_from_proto,
-    resources_from_proto,
+    check_values, control::control_from_proto, filler::file_from_proto, given, or_default,
+    probe::probe_from_proto, resources_from_proto,
 };
 
 /// The default grace period, which is long enough to write a checkpoint.
@@ -55,6 +55,9 @@ fn role_from_proto(role: v1::RoleSpec) -> Result<JobRole, FieldError> {
     let replica = role.replica.unwrap_or_default();
     if !replica.secrets.is_empty() {
         return Err(FieldError::new("env", "cannot contain secrets", "move them to the job's env"));
+    }
+    if !replica.cache.is_empty() {
+        return Err(FieldError::new("cache", "cannot be set for a role", "set it for the job"));
     }
     let replica = gang_from_proto(replica)?;
     let probe = |v1::RoleProbe { http_path, port, period_ms, exec }| {
@@ -103,6 +106,7 @@ fn gang_from_proto(spec: v1::JobSpec) -> Result<JobSpec, FieldError> {
             kind: kind.into(),
             slurm: spec.slurm.into(),
             pods: None.into(),
+            cache: rowen_state::Since(spec.cache.into_iter().map(file_from_proto).collect()),
             container: given(spec.container),
             output: given(spec.output),
             error: given(spec.error),

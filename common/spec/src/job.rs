@@ -9,6 +9,7 @@ use rowen_convert::{DEFAULT_NOTICE_MS, job_spec_from_proto};
 use schemars::JsonSchema;
 use serde::Deserialize;
 
+use super::cache::CacheFiles;
 use super::control::{self, Commas, OnTimeLimit};
 use super::moment::Moment;
 use super::progress::ProgressFile;
@@ -116,6 +117,9 @@ pub struct JobFile {
     /// a node failure takes that much longer. The queue must allow it. Default: 0s.
     #[serde(default)]
     tolerance: Option<Millis>,
+    /// Files to cache on each node before the tasks start, such as data or a checkpoint. They appear in $ROWEN_CACHE.
+    #[serde(default)]
+    cache: CacheFiles,
     /// Number of times to restart the job after it fails. Preemptions do not count.
     #[serde(default)]
     #[schemars(range(max = 1000))]
@@ -289,6 +293,7 @@ impl JobFile {
             notice_ms: Some(self.notice.0),
             tolerance_ms: self.tolerance.map_or(0, |tolerance| tolerance.0),
             restarts: self.restarts,
+            cache: self.cache.message(cwd, source.origin())?,
             progress: self.progress.map(ProgressFile::message),
             checkpoint_interval_ms: self.checkpoint_interval.map_or(0, |interval| interval.0),
             move_after_ms: self.move_after.map_or(0, |after| after.0),

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use nix::sys::signal::Signal;
-use rowen_api::v1::{Group, JobSpec, LabelRule, Resources, RoleSpec, Spread};
+use rowen_api::v1::{CachedFile, Group, JobSpec, LabelRule, Resources, RoleSpec, Spread};
 use schemars::JsonSchema;
 use serde::Serialize;
 
@@ -51,6 +51,9 @@ pub struct JobSpecView {
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(with = "u64")]
     pub tolerance_ms: Option<u64>,
+    /// The files that each node caches for the job. Omitted if there are none.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub cache: Vec<CachedFile>,
     /// How many times the job is restarted after one of its tasks fails.
     pub restarts: u32,
     /// How often the job expects to save a checkpoint.
@@ -115,6 +118,7 @@ impl JobSpecView {
             time_limit_ms,
             notice_ms,
             tolerance_ms,
+            cache,
             restarts,
             checkpoint_interval_ms,
             container,
@@ -183,6 +187,7 @@ impl JobSpecView {
             time_limit_ms: some(*time_limit_ms),
             notice_ms: *notice_ms,
             tolerance_ms: some(*tolerance_ms),
+            cache: cache.clone(),
             restarts: *restarts,
             checkpoint_interval_ms: some(*checkpoint_interval_ms),
             container: some_text(container),

@@ -160,11 +160,15 @@ impl Container {
         }
     }
 
+    /// Whether the runtime mounts the task's directories.
+    pub(crate) fn mounts_folders(&self) -> bool {
+        let lines = self.runtime.iter().flat_map(|runtime| &runtime.lines);
+        lines.flat_map(|line| syntax::placeholders(line)).any(|name| name == "folder")
+    }
+
     /// Gives the program a `TMPDIR` unless the job sets one. Returns whether the node's directory `dir` must be mounted.
     pub(crate) fn use_tmp_dir(&mut self, dir: &Path) -> bool {
-        let lines = self.runtime.iter().flat_map(|runtime| &runtime.lines);
-        let can_mount =
-            lines.flat_map(|line| syntax::placeholders(line)).any(|name| name == "folder");
+        let can_mount = self.mounts_folders();
         let is_covered = self.mounts.iter().any(|mount| dir.starts_with(target(mount)));
         let value = self.own.entry("TMPDIR".to_owned()).or_default();
         if value.is_empty() {

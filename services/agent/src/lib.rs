@@ -61,6 +61,7 @@ pub use checks::nccl::bus_bandwidth;
 pub use checks::output::{fuzz_check_output, try_check_output};
 #[doc(hidden)]
 pub use dra::authority::replace_authority;
+pub use launch::cache::Peers;
 pub use process::power_off;
 pub use shell::run;
 
@@ -111,8 +112,10 @@ pub struct Config {
     pub private_shm: bool,
     /// The directory to which the logs of finished tasks are copied.
     pub copy_logs: Option<PathBuf>,
-    /// The size limit of the cache for filler files. Defaults to half of the disk.
+    /// The size limit of the cache for files and compiled kernels. Defaults to half of the disk.
     pub cache_bytes: Option<u64>,
+    /// If absent, the agent exchanges no cached files with other agents.
+    pub peers: Option<Peers>,
     /// A directory through which the agents of one machine take turns to start tasks.
     pub turns: Option<PathBuf>,
 }

@@ -241,6 +241,7 @@ impl Shell {
         match event {
             Event::Link(Link::Up(outbox)) => {
                 self.tasks.notices.upstream.lead_to(&outbox.server, &self.config.connector);
+                self.tasks.warm.set_stream(Some(outbox.control.clone()));
                 self.leader.connected(outbox);
                 let hello = self.hello();
                 self.leader.send(agent_message::Kind::Hello(hello));
@@ -249,6 +250,7 @@ impl Shell {
             Event::Asked(answer) => drop(answer.send(self.core.outage.vouch(clock::boottime_ms()))),
             Event::Vouched { request, witness } => self.on_vouch(request, Some(witness))?,
             Event::Link(Link::Down) => {
+                self.tasks.warm.set_stream(None);
                 self.leader.disconnected();
                 self.reads.disconnected();
             }
@@ -321,6 +323,7 @@ impl Shell {
                     self.renew(expires_ms)?;
                 }
                 self.core.outage.answered(ack.leader_ms, ack.cluster_ms, clock::boottime_ms());
+                self.tasks.cache.offers().set_time(ack.cluster_ms);
                 self.is_extended = false;
                 if self.leader.welcome().is_some_and(|welcome| welcome.tells_revoked) {
                     self.distrust(&ack.revoked);
@@ -370,6 +373,10 @@ impl Shell {
                     self.witnesses.follow(self.core.outage.set());
                 }
             }
+            // A deposed leader's welcome is rejected, and its plan must not lift the seal.
+            Some(Kind::CachePlan(_)) if self.leader.welcome().is_none() => {}
+            Some(Kind::CachePlan(plan)) => self.tasks.plan_cache(plan),
+            Some(Kind::PeerAnswer(answer)) => self.tasks.cache.offers().answered(answer),
             Some(Kind::Text(text)) => self.tasks.keep(text),
             Some(Kind::Refused(_) | Kind::Replicas(_)) | None => {}
         }
@@ -512,7 +519,8 @@ impl Shell {
                 lacks_witnesses: self.witnesses.lacks_majority(),
                 testimony,
                 monitors_gpus: self.monitor.is_attached(),
-                has_private_files: self.tasks.cache.has_private_files(),
+                has_private_files: self.tasks.warm.has_private_files(),
+                cache_plan: self.tasks.warm.plan_seq,
             }));
         }
         if self.leader.is_health_due(now) {
@@ -572,6 +580,8 @@ impl Shell {
             simulated: self.config.simulate.is_some(),
             highest_term: self.core.term(),
             remembers_replicas: true,
+            takes_cache_plans: true,
+            peer_access: self.tasks.warm.peer_access(),
             runs_pods: self.config.kubernetes.is_some(),
             ports: self.tasks.ports.offered(),
             running: self.core.tasks().iter().map(report).collect(),

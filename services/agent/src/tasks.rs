@@ -21,6 +21,7 @@ mod retention;
 mod shims;
 pub(crate) mod task_dir;
 mod turns;
+mod warm;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -100,6 +101,7 @@ pub(crate) struct Tasks {
     /// The scripts and exported environments of the desired tasks.
     texts: Texts,
     pub(crate) cache: Cache,
+    pub(crate) warm: warm::Warm,
     pub(crate) checks: Checks,
     privacy: Privacy,
     job_dirs: JobDirs,
@@ -188,14 +190,16 @@ impl Tasks {
             "--private-shm: tasks could not see a --dir in /dev/shm; choose another directory"
         );
         let mut cgroups = cgroups(&config, &dir);
+        let mut cache = Cache::open(&dir.path, &dir.tasks, &dir.boot_id, config.cache_bytes)
+            .context("dir: cannot read the cache directory")?;
         let mut tasks = Tasks {
             binder: Binder::new(&config, gpus, &mut cgroups),
             turns: turns.context("turns: cannot open the directory")?,
             ports: ports.context("addr: cannot reserve ports")?,
             inherited: user::inherited_env(),
             name_resolves: look_up_name(&config),
-            cache: Cache::open(&dir.path, &dir.tasks, &dir.boot_id, config.cache_bytes)
-                .context("dir: cannot read the cache directory")?,
+            warm: warm::Warm::open(&config, &mut cache, &dir.path)?,
+            cache,
             privacy: Privacy::default(),
             job_dirs: JobDirs::new(config.private_shm, &dir.id),
             checks: Checks::open(&config, &dir.path, &cgroups, events.clone())
@@ -223,6 +227,7 @@ impl Tasks {
         found.into_iter().for_each(|found| tasks.adopt(found));
         tasks.cached = Arc::new(Mutex::new(tasks.cache.keys()));
         tasks.notices.open();
+        tasks.warm.start();
         Ok(tasks)
     }
 
@@ -230,6 +235,13 @@ impl Tasks {
         let key = wire::key_of(&found.spec);
         let stops = found.follow(self.events.clone());
         self.job_dirs.adopt(&found.spec, stops.is_some());
+        let kernels =
+            found.spec.processes.first().and_then(|env| env.get(cache::kernels::VARIABLE));
+        if let Some(path) =
+            kernels.filter(|_| stops.is_some() && found.spec.owner.kind == spec::OwnerKind::Filler)
+        {
+            self.warm.kernels.adopt(key, path);
+        }
         let mut ports = Vec::new();
         if stops.is_some() && found.spec.port != 0 {
             self.ports.adopt(found.spec.port);
@@ -267,6 +279,12 @@ impl Tasks {
         self.wanted = tasks.into_iter().map(|task| (wire::key(&task), task)).collect();
         self.wanted.keys().for_each(|key| self.forward_orders(key));
         self.wanted.keys().for_each(|key| self.update_lease_files(key));
+    }
+
+    /// Applies the leader's plan for the cache.
+    pub(crate) fn plan_cache(&mut self, plan: v1::CachePlan) {
+        self.privacy.plan(&self.cache, plan.for_buyer);
+        self.warm.follow(plan);
     }
 
     /// Passes the current keys and nodes of a lease to its SSH server.
@@ -366,6 +384,7 @@ impl Tasks {
 
     /// Releases the resources of a task whose processes have all exited.
     pub(crate) fn has_ended(&mut self, key: TaskKey) {
+        self.warm.kernels.release(key);
         self.meters.end(key);
         let Some(handle) = self.handles.get_mut(&key) else { return };
         (handle.stops, handle.prober) = (None, None);
@@ -378,7 +397,7 @@ impl Tasks {
     /// Starts an instance's readiness probe, if it has one.
     fn start_prober(&mut self, key: TaskKey) {
         let Some(handle) = self.handles.get_mut(&key).filter(|handle| handle.has_probe) else {
-            return;
+            return self.warm.kernels.ready(key);
         };
         let (dir, host, events) =
             (handle.dir.clone(), self.config.addr.clone(), self.events.clone());
@@ -397,6 +416,9 @@ impl Tasks {
 
     /// Records a probe's error, or `None` if the probe passes.
     pub(crate) fn probed(&mut self, key: TaskKey, got: Option<String>) {
+        if got.is_none() {
+            self.warm.kernels.ready(key);
+        }
         if let Some(handle) = self.handles.get_mut(&key) {
             handle.probe_got = got;
         }
@@ -410,7 +432,10 @@ impl Tasks {
         {
             report.message.clone_from(&handle.found);
             report.probe_got = handle.probe_got.clone().unwrap_or_default();
-            if self.wanted.get(key).is_some_and(|task| !task.cache.is_empty()) {
+            if self.wanted.get(key).is_some_and(|task| {
+                !task.cache.is_empty()
+                    && wire::owner(task.owner.as_ref()).kind != spec::OwnerKind::Job
+            }) {
                 let keys = self.cached.lock().unwrap_or_else(PoisonError::into_inner).clone();
                 report.cached = Some(v1::CachedKeys { keys });
             }

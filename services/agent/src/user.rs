@@ -124,6 +124,11 @@ pub struct Account {
 }
 
 impl Account {
+    pub(crate) fn ids(&self) -> TaskUser {
+        let groups = self.groups.iter().map(|group| group.as_raw()).collect();
+        TaskUser { uid: self.user.uid.as_raw(), gid: self.user.gid.as_raw(), groups }
+    }
+
     pub(crate) fn uid(&self) -> Uid {
         self.user.uid
     }
@@ -166,7 +171,7 @@ pub(crate) fn folder(task: &Path) -> PathBuf {
 /// Creates the user's subdirectory of the task's directory, and sets the user's variables in each process's
 /// environment.
 pub fn prepare(
-    Account { user, groups, is_person }: &Account,
+    account @ Account { user, is_person, .. }: &Account,
     task: &Path,
     processes: &mut [BTreeMap<String, String>],
 ) -> anyhow::Result<TaskUser> {
@@ -189,8 +194,7 @@ pub fn prepare(
             env.insert(variable.to_owned(), name.clone());
         }
     }
-    let groups = groups.iter().map(|group| group.as_raw()).collect();
-    Ok(TaskUser { uid: user.uid.as_raw(), gid: user.gid.as_raw(), groups })
+    Ok(account.ids())
 }
 
 impl TaskUser {

@@ -4,6 +4,7 @@
 mod access;
 mod agent;
 mod briefing;
+pub(crate) mod cache;
 mod calendar;
 pub(crate) mod care;
 mod cluster;

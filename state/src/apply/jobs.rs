@@ -34,6 +34,7 @@ impl Cluster {
         pooled.take_size_from_roles();
         (*pooled.control.member_of_role, *pooled.shape.nodes.within) = (None, None);
         pooled.run.secrets = self.own_secrets(&spec.run.secrets, principal)?;
+        self.own_tokens(&spec.run.cache, &mut pooled.run.secrets, principal)?;
         pooled.user = if self.has(Feature::DistinctUsers) {
             let tenant = principal.tenant();
             clip(User::parse(tenant, &principal.user).in_job(tenant))

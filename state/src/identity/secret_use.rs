@@ -18,7 +18,7 @@ impl Cluster {
     /// The unfinished jobs that refer to this secret. An array stands for all of its tasks.
     pub fn jobs_using(&self, id: &SecretId) -> impl Iterator<Item = &Job> {
         let live = self.jobs.values().filter(|job| !job.state.ended() && job.task_of.is_none());
-        live.filter(move |job| job.spec.run.secrets.ids().any(|(_, own)| own == *id))
+        live.filter(move |job| job.spec.run.secret_ids().any(|own| own == *id))
     }
 
     /// The names of the secrets that were set again after an instance of the filler started.
@@ -47,9 +47,7 @@ impl Cluster {
     pub(crate) fn removed_secret(&self, allocation: &Allocation) -> Option<String> {
         let is_removed = |id: &SecretId| self.secret(id).is_none();
         let removed = match allocation.owner {
-            Owner::Gang { job, .. } => {
-                self.jobs.get(job)?.spec.run.secrets.ids().map(|(_, id)| id).find(is_removed)
-            }
+            Owner::Gang { job, .. } => self.jobs.get(job)?.spec.run.secret_ids().find(is_removed),
             Owner::Instance { filler, .. } => {
                 self.fillers.get(filler)?.spec_of(allocation).serving.secret_ids().find(is_removed)
             }

@@ -124,6 +124,8 @@ pub struct RunOptions {
     pub slurm: crate::Since<4, BTreeMap<String, String>>,
     /// Set if the tasks hold resources for Kubernetes pods instead of running the command.
     pub pods: crate::Since<5, Option<std::sync::Arc<crate::PodGroup>>>,
+    /// Files that the agent fetches before a task starts.
+    pub cache: crate::Since<5, Vec<crate::CachedFile>>,
 }
 
 impl RunOptions {
@@ -275,6 +277,7 @@ impl JobSpec {
             (self.run.script.is_none() && self.roles().is_none()).then_some(&self.command[..]);
         process(program, &self.env, self.working_dir.as_deref(), version, &mut found);
         self.run.check(&mut found);
+        self.run.check_files(version, &mut found);
         self.run.secrets.check(&self.env, &mut found);
         found.check(time("time_limit", self.time_limit_ms.unwrap_or(0), 0, MAX_DURATION_MS));
         found.check(time("notice", self.notice_ms, 0, MAX_NOTICE_MS));
@@ -308,7 +311,8 @@ impl JobSpec {
     /// For how many jobs this one counts where the number of jobs is limited. A job with long texts counts for several,
     /// because the state keeps all of them.
     pub(crate) fn weight(&self) -> u64 {
-        let texts = text_bytes(&self.command, &self.env) + self.run.slurm_bytes();
+        let texts =
+            text_bytes(&self.command, &self.env) + self.run.slurm_bytes() + self.run.cache_bytes();
         1 + ((texts + self.shape.nodes.len_bytes() + self.control.len_bytes()) / USUAL_BYTES) as u64
     }
 

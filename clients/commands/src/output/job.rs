@@ -138,6 +138,7 @@ pub(crate) fn show(job: &JobView, now_ms: u64, colour: bool) -> Printable {
             },
         ),
         ("Notice", optional(spec.notice_ms)),
+        ("Cache", spec.cache.iter().map(|file| &*file.from).collect::<Vec<_>>().join(", ")),
         ("Tolerance", spec.tolerance_ms.map(duration_text).unwrap_or_default()),
         ("Time limit", optional(spec.time_limit_ms)),
         (

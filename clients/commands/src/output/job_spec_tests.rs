@@ -49,6 +49,7 @@ const CASES: &str = r#"
 "time_limit": "2h" | /time_limit_ms | 7200000
 "notice": "30s" | /notice_ms | 30000
 "tolerance": "60s" | /tolerance_ms | 60000
+"cache": "/data/a" | /cache/0/from | "/data/a"
 "restarts": 5 | /restarts | 5
 "checkpoint_interval": "10m" | /checkpoint_interval_ms | 600000
 "progress": {"timeout": "10m"} | /progress/timeout_ms | 600000

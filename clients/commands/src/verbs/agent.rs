@@ -137,9 +137,20 @@ pub(crate) struct AgentArgs {
     /// ran the job's tasks can read them.
     #[arg(long, value_name = "DIR")]
     copy_logs: Option<PathBuf>,
-    /// Maximum size of the filler file cache in `--dir`, for example 500GiB [default: half of the disk]
+    /// Maximum size of the cached files and compiled kernels in `--dir`, for example 500GiB [default: half of the disk]
     #[arg(long, value_name = "SIZE", value_parser = rowen_spec::size_bytes)]
     cache_size: Option<u64>,
+    /// TCP port on which other agents fetch cached files from this one [default: a free port]
+    ///
+    /// Set it if a firewall separates the nodes. Without this traffic, every node downloads from the origin.
+    #[arg(long, value_name = "PORT", value_parser = clap::value_parser!(u16).range(1..))]
+    peer_port: Option<u16>,
+    /// Maximum data per second that the agent sends to other agents, and that it receives from them.
+    #[arg(long, value_name = "SIZE", default_value = "2GiB", value_parser = rowen_spec::size_bytes)]
+    peer_bandwidth: u64,
+    /// Do not exchange cached files or compiled kernels with other agents.
+    #[arg(long)]
+    no_peers: bool,
 }
 
 /// Runs the agent.
@@ -155,6 +166,9 @@ pub(super) fn run(args: AgentArgs, tls: Option<&Path>) -> Outcome {
 }
 
 fn config(args: AgentArgs) -> anyhow::Result<Config> {
+    if args.peer_bandwidth == 0 {
+        bail!("--peer-bandwidth: must be at least 1MiB; to turn transfers off, use --no-peers");
+    }
     let simulate = args.simulate_gpus.map(|gpus| Simulate {
         gpus,
         model: args.simulate_model,
@@ -213,6 +227,10 @@ fn config(args: AgentArgs) -> anyhow::Result<Config> {
         },
         copy_logs: args.copy_logs,
         cache_bytes: args.cache_size,
+        peers: (!args.no_peers).then_some(rowen_agent::Peers {
+            port: args.peer_port.unwrap_or(0),
+            bytes_per_s: args.peer_bandwidth,
+        }),
     })
 }
 

@@ -1,17 +1,25 @@
-//! The node's disk cache for filler files and repositories. Each is downloaded once, and the least recently used ones
+//! The node's disk cache for files and repositories. Each is downloaded once, and the least recently used ones
 //! are evicted first.
 //!
 //! An instance receives hard links to its files in its own directory. This hides the rest of the cache from the
 //! instance's container and user, and the link count shows which files are in use.
 
+mod chunks;
 mod content;
 mod download;
 mod http;
 mod hub;
+mod job_files;
+pub(crate) mod kernels;
+mod offers;
+mod peers;
+mod prefetch;
 mod room;
 mod store;
+mod user_files;
 
 use std::{
+    collections::BTreeMap,
     fs, io,
     path::{Path, PathBuf},
     pin::pin,
@@ -26,10 +34,24 @@ use self::{
     content::Checksum,
     download::{Download, Source},
     http::{Network, Session},
+    offers::Offers,
+    peers::{route::Route, throttle::Throttle},
     room::NoRoom,
     store::{Claim, Sealed, Store},
 };
-pub(crate) use self::{http::cause, store::FOLDER};
+pub(crate) use self::{http::cause, peers::server::PeerServer, store::FOLDER};
+
+/// The name of the file in the partial download of an entry that is not a repository.
+const SINGLE_FILE: &str = "file";
+
+/// How an agent exchanges cached files with other agents.
+#[derive(Clone, Copy, Debug)]
+pub struct Peers {
+    /// The TCP port. If it is 0, a free port is used.
+    pub port: u16,
+    /// The bandwidth limit in each direction.
+    pub bytes_per_s: u64,
+}
 
 /// The cache of one agent.
 #[derive(Clone)]
@@ -38,6 +60,10 @@ pub(crate) struct Cache {
     network: Network,
     /// The base URL of the Hugging Face Hub, or of a mirror.
     hub: String,
+    /// Limits the data that is received from peers.
+    throttle: Arc<Throttle>,
+    /// The sources that a job's user has opened, by key.
+    opened: Arc<BTreeMap<String, fs::File>>,
 }
 
 impl Cache {
@@ -49,7 +75,27 @@ impl Cache {
         limit_bytes: Option<u64>,
     ) -> io::Result<Cache> {
         let store = Arc::new(Store::open(agent_dir, tasks, boot_id, limit_bytes)?);
-        Ok(Cache { store, network: Network::default(), hub: hub::endpoint() })
+        Ok(Cache {
+            store,
+            network: Network::default(),
+            hub: hub::endpoint(),
+            throttle: Arc::new(Throttle::new(u64::MAX)),
+            opened: Arc::default(),
+        })
+    }
+
+    /// Starts to serve peers. Call this before the cache is cloned.
+    pub(crate) fn serve_peers(&mut self, host: &str, peers: Peers) -> anyhow::Result<PeerServer> {
+        self.throttle = Arc::new(Throttle::new(peers.bytes_per_s));
+        PeerServer::start(self.store.clone(), host, peers.port, peers.bytes_per_s)
+    }
+
+    pub(crate) fn offers(&self) -> &Offers {
+        &self.store.offers
+    }
+
+    fn route<'a>(&'a self, key: &'a str, topic: String) -> Route<'a> {
+        Route::join(self.offers(), &self.throttle, key, topic)
     }
 
     /// The keys of all complete files and repositories.
@@ -141,24 +187,29 @@ impl Cache {
         if let Some(name) = file.from.strip_prefix(hub::SCHEME) {
             let repository = hub::Repository::new(&self.hub, name)?;
             let session = Session::new(&self.network, &repository.endpoint, token)?;
-            let tree = repository.download(&session, claim, &file.include).await?;
+            let route = |commit: &str| self.route(&claim.key, format!("{}@{commit}", claim.key));
+            let tree = repository.download(&session, claim, &file.include, route).await?;
             return Ok(claim.run(move |claim| claim.publish(&tree)).await?);
         }
         let (url, session);
         let source = if file.from.starts_with('/') {
-            Source::Path(&file.from)
+            Source::Path(&file.from, self.opened.get(&claim.key))
         } else {
             url = file.from.parse().context("the source is not a valid URL")?;
             session = Session::new(&self.network, &url, token)?;
             Source::Url(&session, &url)
         };
+        // Without a checksum, nothing shows that a filler's path has the same content on all nodes.
+        let is_local = matches!(source, Source::Path(_, None)) && file.sha256.is_empty();
+        let route = (!is_local).then(|| self.route(&claim.key, claim.key.clone()));
         let download = Download {
+            route: route.as_ref(),
             source,
             name: &file.name,
             size_bytes: file.size_bytes,
             checksum: (!file.sha256.is_empty()).then(|| Checksum::Sha256(file.sha256.clone())),
             stated_by: ("`size`", "`sha256`"),
-            target: claim.partial().join("file"),
+            target: claim.partial().join(SINGLE_FILE),
         };
         download.run(claim).await?;
         let target = download.target;
@@ -185,9 +236,14 @@ impl Cache {
         !self.store.private_keys().is_empty()
     }
 
-    /// While the cache is sealed, private files are neither downloaded nor linked.
+    /// While the cache is sealed, private files are neither downloaded nor linked, and peers are not used.
     pub(crate) fn seal(&self, is_sealed: bool) {
-        self.store.seal(is_sealed);
+        if self.store.seal(is_sealed) {
+            // A buyer may have changed the files, so they are never offered again.
+            self.offers().seal(is_sealed);
+            let store = self.store.clone();
+            spawn_blocking(move || store.delete_unoffered_indexes());
+        }
     }
 
     /// Deletes the private files of a sealed cache, including partial downloads and the links of all tasks.

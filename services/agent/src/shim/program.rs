@@ -125,6 +125,13 @@ fn contained(
     if on_node && !dir.starts_with(&here) && dir != Path::new("/") {
         folders.push(dir.clone());
     }
+    // A job could set this variable to any path, but only operators deploy fillers.
+    if spec.owner.kind == crate::spec::OwnerKind::Filler {
+        let kernels = env.get(crate::launch::cache::kernels::VARIABLE).map(PathBuf::from);
+        folders.extend(
+            kernels.filter(|kernels| kernels.is_absolute() && kernels.is_dir() && *kernels != dir),
+        );
+    }
     let mut container = container.clone();
     if let Some(tmp) = env.get(DEFAULT_TMPDIR).map(PathBuf::from)
         && container.use_tmp_dir(&tmp)

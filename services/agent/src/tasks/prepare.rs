@@ -134,6 +134,7 @@ impl Tasks {
         };
         env::add_adapters(&mut spec, task);
         self.add_container(&mut spec, task, &open, gpus);
+        self.warm.add_kernel_cache(&mut spec, task, &gpus.discovered);
         let files = LaunchFiles {
             task: task.clone(),
             is_ssh,
@@ -187,6 +188,7 @@ impl Tasks {
             secrets: task.secrets.clone(),
             files: task.cache.clone(),
             cache: self.cache.clone(),
+            kernels: self.warm.kernels.clone(),
             cached: self.cached.clone(),
             lease: self.lease.clone(),
             job_dirs: self.job_dirs.clone(),

@@ -32,6 +32,11 @@ impl Privacy {
         tasks.iter().for_each(|task| cache.protect(&task.cache));
     }
 
+    /// Applies a cache plan, which also arrives when a lease takes or returns an idle node.
+    pub(super) fn plan(&mut self, cache: &Cache, for_buyer: bool) {
+        self.want(cache, &[], for_buyer);
+    }
+
     /// Starts a deletion if one is needed, and lifts the seal when the last buyer has left.
     pub(super) fn enforce(&mut self, cache: &Cache, is_present: impl Fn(&TaskKey) -> bool) {
         self.buyers.retain(is_present);

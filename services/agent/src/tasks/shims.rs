@@ -38,7 +38,11 @@ use crate::{
     events::Event,
     fencing::lease::MemoryLease,
     json_file,
-    launch::{cache::Cache, job_dirs::JobDirs, root_buyers},
+    launch::{
+        cache::{Cache, kernels::Kernels},
+        job_dirs::JobDirs,
+        root_buyers,
+    },
     process,
     shim::{SHIM_CGROUP, Scope},
     spec::{self, Order, Spec, Status},
@@ -83,6 +87,7 @@ pub(super) struct Needs {
     /// The files that the task needs from the cache.
     pub(super) files: Vec<rowen_api::v1::KeyedFile>,
     pub(super) cache: Cache,
+    pub(super) kernels: Kernels,
     /// The keys in the cache, which are updated after the task's files have been fetched.
     pub(super) cached: Arc<Mutex<Vec<String>>>,
     pub(super) lease: Arc<MemoryLease>,
@@ -117,7 +122,8 @@ pub(super) fn launch(
         }
         let ready = async {
             pass_checks(needs.checks.clone(), &mut orders).await?;
-            fetch(&needs, &dir, &mut orders).await?;
+            fetch(&needs, spec.owner.kind, &dir, &mut orders).await?;
+            fetch_kernels(&needs.kernels, key, &mut orders).await?;
             turn(needs.turns.clone(), &mut orders).await
         };
         let turn = match ready.await {
@@ -198,23 +204,49 @@ async fn stopped(orders: &mut mpsc::UnboundedReceiver<Order>) {
     while let Some(Order::Signal { .. } | Order::Pod(_)) = orders.recv().await {}
 }
 
-/// Links an instance's cached files into its directory. The error is the instance's final phase. An unavailable file
-/// counts as a failure of the instance, so that the instance is retried on another node.
+/// Links a task's cached files into its directory. The error is the task's final phase. An unavailable file counts as
+/// a failure of the task, so that an instance is retried on another node.
 async fn fetch(
     needs: &Needs,
+    owner: spec::OwnerKind,
     dir: &Path,
     orders: &mut mpsc::UnboundedReceiver<Order>,
 ) -> Result<(), Phase> {
     if needs.files.is_empty() {
         return Ok(());
     }
-    let stop = async { drop(orders.recv().await) };
-    let provided = needs.cache.provide(&needs.files, dir, stop).await;
+    let (files, stop) = (&needs.files, stopped(orders));
+    let provided = match owner {
+        // Downloads use the agent's network access and proxy, which a buyer may not have.
+        _ if needs.is_buyers => Err(anyhow::anyhow!(
+            "cache: a buyer's job cannot use the cache; download the files in the job"
+        )),
+        spec::OwnerKind::Job => {
+            needs.cache.provide_to_job(files.clone(), needs.user.clone(), dir, stop).await
+        }
+        _ => needs.cache.provide(files, dir, stop).await,
+    };
     let cache = needs.cache.clone();
     if let Ok(keys) = spawn_blocking(move || cache.keys()).await {
         *needs.cached.lock().unwrap_or_else(PoisonError::into_inner) = keys;
     }
     provided.map_err(|error| Phase::Exited { code: LAUNCH_FAILED, message: format!("{error:#}") })
+}
+
+/// Copies an instance's compiled kernels from a peer. As in [`create`], only a slow copy is interrupted by a stop.
+async fn fetch_kernels(
+    kernels: &Kernels,
+    key: TaskKey,
+    orders: &mut mpsc::UnboundedReceiver<Order>,
+) -> Result<(), Phase> {
+    let stop = async {
+        sleep(LOOK).await;
+        stopped(orders).await;
+    };
+    tokio::select! {
+        () = kernels.fetch(key) => Ok(()),
+        () = stop => Err(Phase::Lost { message: NOT_STARTED.to_owned() }),
+    }
 }
 
 /// Waits for a launch slot, for at most [`START_LIMIT`]. A task that is stopped in the meantime never starts.
@@ -241,6 +273,7 @@ async fn start(
         working_dir_is_default,
         account_env,
         secrets,
+        kernels,
         cache,
         scope,
         lease,
@@ -265,6 +298,8 @@ async fn start(
     if is_buyers {
         cache.delete_private_files().await?;
     }
+    let ids = found.as_ref().map(user::Account::ids);
+    kernels.restore(wire::key_of(&spec), ids).await.context("cannot create the kernel cache")?;
     anyhow::ensure!(!events.is_closed(), "the agent has shut down");
     let start = move || {
         if working_dir_is_default && is_missing(&spec) {

@@ -37,7 +37,7 @@ fn serve_to_proto(serve: &Serve) -> v1::Serve {
 }
 
 /// A file as users see it. Only agents get the password or the signature of its URL.
-fn shown_file(file: &CachedFile) -> v1::CachedFile {
+pub(super) fn shown_file(file: &CachedFile) -> v1::CachedFile {
     v1::CachedFile { from: without_credentials(&file.from), ..file_to_proto(file) }
 }
 

@@ -2,11 +2,14 @@
 //!
 //! Heartbeats use only their own [`Connection`], so they never wait for the table.
 
+mod cache_keys;
+mod cache_plan;
 mod checks;
 mod desired;
 mod logs;
 pub(crate) mod outgoing;
 pub(crate) mod pacer;
+pub(crate) mod peers;
 mod private_files;
 #[cfg(test)]
 mod tests;
@@ -21,8 +24,8 @@ use std::{
 };
 
 use rowen_api::v1::{
-    BuyerAccess, Deadline, DiskStatus, Gpu, Heartbeat, HeartbeatAck, LogChunk, ThrottledGpu,
-    server_message::Kind,
+    BuyerAccess, Deadline, DiskStatus, Gpu, Heartbeat, HeartbeatAck, LogChunk, PeerAccess,
+    ThrottledGpu, server_message::Kind,
 };
 use rowen_state::{Cluster, JobId, Node, NodeId, NodeReport, TaskReport, Timing};
 use rowen_tls::Certificate;
@@ -100,6 +103,7 @@ struct Observed {
     measured: Vec<TaskReport>,
     throttled_gpus: Vec<ThrottledGpu>,
     private_files: PrivateFiles,
+    cache_keys: cache_keys::CacheKeys,
     lacks_witnesses: bool,
     monitors_gpus: bool,
     /// The distinct NVLink domains that the GPUs report.
@@ -127,6 +131,8 @@ pub(crate) struct Machine {
     pub(crate) remembers_replicas: bool,
     pub(crate) buyer_access: BuyerAccess,
     pub(crate) runs_pods: bool,
+    pub(crate) takes_cache_plans: bool,
+    pub(crate) peer_access: Option<PeerAccess>,
     pub(crate) certificate: Option<Arc<Certificate>>,
 }
 

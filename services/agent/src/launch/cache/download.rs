@@ -3,6 +3,9 @@
 //! The bytes are written to `TARGET.data`, and `TARGET.json` records which version of the file they belong to. The
 //! target itself appears only after it has been verified and synced.
 
+mod from_peers;
+mod from_url;
+
 use std::{
     fs::{self, File},
     io::{self, Read, Seek, SeekFrom, Write},
@@ -12,19 +15,18 @@ use std::{
 
 use anyhow::{Context, anyhow, bail, ensure};
 use axum::body::Bytes;
-use reqwest::{
-    Response, StatusCode, Url,
-    header::{self, HeaderMap},
-};
+use reqwest::Url;
 use serde::{Deserialize, Serialize};
 use tokio::{
-    io::AsyncReadExt,
+    io::{AsyncReadExt, AsyncSeekExt},
     time::{Instant, timeout},
 };
 
 use super::{
-    content::{self, Checksum},
-    http::{self, IDLE_TIMEOUT, Session, Transient},
+    chunks::Chunks,
+    content::Checksum,
+    http::{IDLE_TIMEOUT, Session, Transient},
+    peers::route::Route,
     room,
     store::{self, Claim},
 };
@@ -40,12 +42,16 @@ const RESERVE_STEP_BYTES: u64 = 64 << 20;
 
 #[derive(Clone, Copy)]
 pub(super) enum Source<'a> {
-    Path(&'a str),
+    /// A path, and the open file if the agent must not open the path itself.
+    Path(&'a str, Option<&'a File>),
+    PeersOnly,
     Url(&'a Session, &'a Url),
 }
 
 pub(super) struct Download<'a> {
     pub(super) source: Source<'a>,
+    /// The peers to try before the source.
+    pub(super) route: Option<&'a Route<'a>>,
     /// The name under which the instance sees the file.
     pub(super) name: &'a str,
     pub(super) size_bytes: Option<u64>,
@@ -71,8 +77,24 @@ struct Progress {
     received_bytes: u64,
     /// The greatest length that the partial download has had.
     furthest_bytes: u64,
-    /// Whether the partial download consists of more than one response.
+    /// Whether the partial download was continued after an interruption.
     is_resumed: bool,
+    /// Whether the source rejects a request for the whole file.
+    uses_ranges: bool,
+    is_between_ranges: bool,
+}
+
+impl Progress {
+    fn new() -> Progress {
+        Progress {
+            started: Instant::now(),
+            received_bytes: 0,
+            furthest_bytes: 0,
+            is_resumed: false,
+            uses_ranges: false,
+            is_between_ranges: false,
+        }
+    }
 }
 
 /// The open partial download.
@@ -85,12 +107,18 @@ impl Download<'_> {
     /// Creates the target, unless an earlier task has done so.
     pub(super) async fn run(&self, claim: &Arc<Claim>) -> anyhow::Result<()> {
         let target = self.target.clone();
-        if claim.run(move |_| target.try_exists()).await? {
-            return Ok(());
+        if let Ok(done) = claim.run(move |_| fs::metadata(target)).await {
+            self.chunks(claim).describe(self.name, "", Some(done.len()), None);
+            return Ok(self.chunks(claim).finish(self.target.clone(), done.len()).await?);
         }
-        let started = Instant::now();
-        let mut progress =
-            Progress { started, received_bytes: 0, furthest_bytes: 0, is_resumed: false };
+        while let Some(route) = self.route {
+            match Box::pin(self.run_with_peers(claim, route)).await {
+                Ok(false) => break,
+                Err(error) if room::is_disk_full(&error) && claim.run(room::evict_one).await? => {}
+                done => return done.map(drop),
+            }
+        }
+        let mut progress = Progress::new();
         let mut failures = 0;
         loop {
             let before = progress.furthest_bytes;
@@ -101,7 +129,7 @@ impl Download<'_> {
             failures = if progress.furthest_bytes > before { 1 } else { failures + 1 };
             let retried = match self.source {
                 Source::Url(session, _) => session.retry(error, failures).await,
-                Source::Path(_) => Err(error),
+                Source::Path(..) | Source::PeersOnly => Err(error),
             };
             if retried.is_err() {
                 if !matches!(self.resumable(claim).await, Ok(Some(_))) {
@@ -114,15 +142,26 @@ impl Download<'_> {
 
     async fn attempt(&self, claim: &Arc<Claim>, progress: &mut Progress) -> anyhow::Result<()> {
         let output = match self.source {
-            Source::Path(path) => self.copy(claim, path, progress).await?,
-            Source::Url(session, url) => self.receive(claim, session, url, progress).await?,
+            Source::Path(path, opened) => self.copy(claim, path, opened, progress).await?,
+            Source::PeersOnly => bail!("no peer can supply the file"),
+            Source::Url(session, url) => loop {
+                if let Some(output) = self.receive(claim, session, url, progress).await? {
+                    break output;
+                }
+            },
         };
+        // Peers verify the file at the same time as this node.
+        self.chunks(claim).finish(self.data(), output.bytes).await?;
         if let Err(error) = self.verify(claim, output.bytes).await {
             self.discard(claim).await?;
             // The earlier part may be corrupt, so retry the download from the start.
             let is_resumed = progress.is_resumed;
             return Err(if is_resumed { Transient(format!("{error:#}")).into() } else { error });
         }
+        self.commit(claim, output).await
+    }
+
+    async fn commit(&self, claim: &Arc<Claim>, output: Output) -> anyhow::Result<()> {
         let (data, target) = (self.data(), self.target.clone());
         let finish =
             move |_: &Claim| output.file.sync_all().and_then(|()| fs::rename(data, target));
@@ -133,12 +172,24 @@ impl Download<'_> {
         &self,
         claim: &Arc<Claim>,
         path: &str,
+        opened: Option<&File>,
         progress: &mut Progress,
     ) -> anyhow::Result<Output> {
-        let metadata = read_in_time(path, tokio::fs::metadata(path)).await?;
-        ensure!(metadata.is_file(), "{path} is not a file; for a directory, list each file");
-        let mut file = read_in_time(path, tokio::fs::File::open(path)).await?;
+        let mut file = match opened {
+            Some(file) => tokio::fs::File::from_std(file.try_clone()?),
+            None => {
+                let metadata = read_in_time(path, tokio::fs::metadata(path)).await?;
+                ensure!(
+                    metadata.is_file(),
+                    "{path} is not a file; for a directory, list each file"
+                );
+                read_in_time(path, tokio::fs::File::open(path)).await?
+            }
+        };
+        file.rewind().await?;
+        let metadata = read_in_time(path, file.metadata()).await?;
         let mut output = self.open(claim, 0, Some(metadata.len())).await?;
+        self.chunks(claim).describe(self.name, "", Some(metadata.len()), None);
         loop {
             let mut chunk = Vec::with_capacity(CHUNK_BYTES);
             if read_in_time(path, file.read_buf(&mut chunk)).await? == 0 {
@@ -146,99 +197,6 @@ impl Download<'_> {
             }
             self.append(claim, &mut output, chunk.into(), progress).await?;
         }
-    }
-
-    async fn receive(
-        &self,
-        claim: &Arc<Claim>,
-        session: &Session,
-        url: &Url,
-        progress: &mut Progress,
-    ) -> anyhow::Result<Output> {
-        let (offset, known) = self.resumable(claim).await?.unwrap_or_default();
-        progress.is_resumed = offset > 0;
-        if offset > 0 && known.size_bytes == Some(offset) {
-            return self.open(claim, offset, known.size_bytes).await;
-        }
-        let mut headers = HeaderMap::new();
-        if offset > 0 {
-            headers.insert(header::RANGE, format!("bytes={offset}-").parse()?);
-            // A checksum identifies the content even across mirrors, whose validators differ.
-            if self.checksum.is_none() {
-                headers.insert(header::IF_RANGE, known.validator.parse()?);
-            }
-        }
-        let mut response = session.get(url, headers).await?;
-        let (mut output, size_bytes);
-        if response.status() == StatusCode::OK {
-            progress.is_resumed = false;
-            size_bytes = response.content_length();
-            // The response is checked first, so that an error page does not replace a large partial download.
-            let risks_nothing = offset == 0 || size_bytes == known.size_bytes;
-            let head = self.head(session, &mut response, risks_nothing).await?;
-            output = self.open(claim, 0, size_bytes).await?;
-            let validator = validator(response.headers()).to_owned();
-            let version = Version { validator, size_bytes, boot_id: claim.store.boot_id.clone() };
-            let path = self.version();
-            claim.run(move |_| json_file::write(&path, &version)).await?;
-            self.append(claim, &mut output, head.into(), progress).await?;
-        } else if let Some(total) = self.continues(&response, offset, &known) {
-            size_bytes = Some(total);
-            output = self.open(claim, offset, size_bytes).await?;
-        } else {
-            self.discard(claim).await?;
-            bail!(Transient("the source did not return the requested range of the file".into()));
-        }
-        while let Some(chunk) = session.chunk(&mut response).await? {
-            self.append(claim, &mut output, chunk, progress).await?;
-        }
-        match size_bytes.or(self.size_bytes) {
-            Some(size_bytes) if output.bytes < size_bytes => bail!(Transient(format!(
-                "the download ended after {} of {size_bytes} bytes",
-                output.bytes
-            ))),
-            Some(size_bytes) if output.bytes > size_bytes => {
-                self.discard(claim).await?;
-                bail!(Transient("the source sent more bytes than the file has".into()))
-            }
-            _ => Ok(output),
-        }
-    }
-
-    /// Reads the start of the body, and rejects a response that is not the file. If `trusts_checksum` is set, a
-    /// checksum makes that decision later.
-    async fn head(
-        &self,
-        session: &Session,
-        response: &mut Response,
-        trusts_checksum: bool,
-    ) -> anyhow::Result<Vec<u8>> {
-        let mut head = Vec::new();
-        while head.len() < content::HEAD_BYTES
-            && let Some(chunk) = session.chunk(response).await?
-        {
-            head.extend_from_slice(&chunk);
-        }
-        let is_vouched = self.checksum.is_some() && trusts_checksum || self.size_bytes == Some(0);
-        let content_type = http::text(response.headers(), header::CONTENT_TYPE);
-        match content::substitute(self.name, content_type, &head).filter(|_| !is_vouched) {
-            None => Ok(head),
-            Some(substitute) => bail!(
-                "{} returned {substitute} instead of the file; check that `from` is a direct \
-                 download link, or set `sha256` if this content is intended",
-                response.url().host_str().unwrap_or_default()
-            ),
-        }
-    }
-
-    /// Returns the size of the whole file if the response continues the partial download. The validator is compared
-    /// here too, because some servers ignore `If-Range`.
-    fn continues(&self, response: &Response, offset: u64, known: &Version) -> Option<u64> {
-        let (start, total) = content_range(http::text(response.headers(), header::CONTENT_RANGE))?;
-        let found = validator(response.headers());
-        let is_same = self.checksum.is_some() || found.is_empty() || found == known.validator;
-        let fits = start == offset && known.size_bytes.is_none_or(|known| known == total);
-        (response.status() == StatusCode::PARTIAL_CONTENT && is_same && fits).then_some(total)
     }
 
     /// The length and version of the partial download, if it can be resumed safely.
@@ -263,6 +221,9 @@ impl Download<'_> {
         announced_bytes: Option<u64>,
     ) -> anyhow::Result<Output> {
         announced_bytes.map_or(Ok(()), |bytes| self.check_size(bytes))?;
+        if offset == 0 {
+            self.chunks(claim).clear();
+        }
         let (data, size_bytes) = (self.data(), self.size_bytes.or(announced_bytes).unwrap_or(0));
         let open = move |claim: &Claim| {
             if size_bytes > room::reserved(claim) {
@@ -276,6 +237,21 @@ impl Download<'_> {
         claim.run(open).await
     }
 
+    /// Records which version of the file the partial download contains.
+    async fn set_version(
+        &self,
+        claim: &Arc<Claim>,
+        validator: &str,
+        size_bytes: Option<u64>,
+        copy: Option<u64>,
+    ) -> io::Result<()> {
+        self.chunks(claim).describe(self.name, validator, size_bytes, copy);
+        let (path, boot_id) = (self.version(), claim.store.boot_id.clone());
+        let version = Version { validator: validator.to_owned(), size_bytes, boot_id };
+        claim.run(move |_| json_file::write(&path, &version)).await
+    }
+
+    /// Writes bytes from the origin, and offers them to peers.
     async fn append(
         &self,
         claim: &Arc<Claim>,
@@ -289,6 +265,17 @@ impl Download<'_> {
             took_s < SLOW_AFTER_S || progress.received_bytes / took_s >= SLOWEST,
             "the download is slower than {SLOWEST} bytes per second"
         );
+        self.write(claim, output, chunk).await?;
+        progress.furthest_bytes = progress.furthest_bytes.max(output.bytes);
+        Ok(self.chunks(claim).extend(self.data(), output.bytes).await?)
+    }
+
+    async fn write(
+        &self,
+        claim: &Arc<Claim>,
+        output: &mut Output,
+        chunk: Bytes,
+    ) -> anyhow::Result<()> {
         let (file, bytes) = (output.file.clone(), output.bytes + chunk.len() as u64);
         if self.size_bytes.is_some_and(|size_bytes| bytes > size_bytes) {
             self.discard(claim).await?;
@@ -302,7 +289,6 @@ impl Download<'_> {
         };
         claim.run(write).await?;
         output.bytes = bytes;
-        progress.furthest_bytes = progress.furthest_bytes.max(bytes);
         Ok(())
     }
 
@@ -342,8 +328,16 @@ impl Download<'_> {
     }
 
     async fn discard(&self, claim: &Arc<Claim>) -> io::Result<()> {
+        self.chunks(claim).clear();
         let paths = [self.version(), self.data()];
         claim.run(move |_| paths.iter().try_for_each(|path| store::remove(path))).await
+    }
+
+    fn chunks<'c>(&'c self, claim: &'c Arc<Claim>) -> Chunks<'c> {
+        Chunks {
+            claim,
+            name: self.target.file_name().and_then(|name| name.to_str()).unwrap_or_default(),
+        }
     }
 
     fn data(&self) -> PathBuf {
@@ -363,15 +357,6 @@ async fn read_in_time<T>(
     let stalled = |_| anyhow!("{path} returned no data for {} s", IDLE_TIMEOUT.as_secs());
     let read = timeout(IDLE_TIMEOUT, work).await.map_err(stalled)?;
     read.with_context(|| format!("cannot read {path}"))
-}
-
-/// The value for `If-Range`, which must not be a weak entity tag.
-fn validator(headers: &HeaderMap) -> &str {
-    match http::text(headers, header::ETAG) {
-        "" => http::text(headers, header::LAST_MODIFIED),
-        tag if tag.starts_with("W/") => "",
-        tag => tag,
-    }
 }
 
 /// Parses `bytes FIRST-LAST/TOTAL` into the first position and the total.

@@ -36,6 +36,11 @@ const MAX_RETRY_AFTER: Duration = Duration::from_secs(3600);
 #[error("{0}")]
 pub(super) struct Transient(pub(super) String);
 
+/// Status 400, with which the Hugging Face Hub's CDN rejects a request for a whole file that is too large.
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
+pub(super) struct BadRequest(String);
+
 /// The state that all downloads of an agent share.
 #[derive(Clone)]
 pub(super) struct Network {
@@ -169,6 +174,9 @@ impl Session {
             }
             return Transient(message).into();
         }
+        if status == StatusCode::BAD_REQUEST {
+            return BadRequest(message).into();
+        }
         let has_token = self.authorization.is_some();
         let hint = match (text(headers, "x-error-code"), status.as_u16()) {
             ("RevisionNotFound", _) => "; the repository has no such branch, tag or commit",
@@ -197,6 +205,7 @@ impl Session {
 /// Plain HTTP works on a node without CA certificates.
 fn new_client(url: &Url) -> anyhow::Result<Client> {
     let builder = || {
+        // HTTP/2 would put the concurrent downloads of a repository on one TCP connection.
         let builder = Client::builder().user_agent("rowen").redirect(Policy::none()).http1_only();
         // The default would drop a stalled connection before `IDLE_TIMEOUT`.
         let builder = builder.tcp_user_timeout(IDLE_TIMEOUT);

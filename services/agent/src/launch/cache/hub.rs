@@ -19,6 +19,7 @@ use super::{
     content::Checksum,
     download::{Download, Source},
     http::{self, Session},
+    peers::route::Route,
     room,
     store::{self, Claim},
 };
@@ -83,11 +84,12 @@ impl<'a> Repository<'a> {
     }
 
     /// Downloads the files that match `include`, and returns the directory that contains them.
-    pub(super) async fn download(
+    pub(super) async fn download<'r>(
         &self,
         session: &Session,
         claim: &Arc<Claim>,
         include: &[String],
+        route: impl FnOnce(&str) -> Route<'r>,
     ) -> anyhow::Result<PathBuf> {
         let commit = self.commit(session).await.context("cannot resolve the revision")?;
         let files = self.list(session, &commit, include).await.context("cannot list the files")?;
@@ -97,9 +99,10 @@ impl<'a> Repository<'a> {
         let wanted: BTreeSet<String> = files.iter().map(Listed::partial_name).collect();
         claim.run(move |claim| delete_others(claim, &wanted)).await?;
         claim.run(move |claim| room::reserve(claim, bytes, 0)).await?;
+        let route = route(&commit);
         let mut downloads = Vec::new();
         for file in &files {
-            downloads.push(self.download_file(session, claim, &commit, file));
+            downloads.push(self.download_file(session, claim, &route, &commit, file));
         }
         stream::iter(downloads).buffer_unordered(CONCURRENT_FILES).try_collect::<()>().await?;
         Ok(claim.run(move |claim| assemble(claim, &files)).await?)
@@ -109,6 +112,7 @@ impl<'a> Repository<'a> {
         &self,
         session: &Session,
         claim: &Arc<Claim>,
+        route: &Route<'_>,
         commit: &str,
         file: &Listed,
     ) -> anyhow::Result<()> {
@@ -117,6 +121,7 @@ impl<'a> Repository<'a> {
         );
         let download = Download {
             source: Source::Url(session, &url),
+            route: Some(route),
             name: &file.path,
             size_bytes: Some(file.size),
             checksum: Some(file.checksum()),

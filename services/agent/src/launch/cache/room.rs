@@ -1,6 +1,9 @@
 //! Reserves disk space for downloads, and evicts the least recently used entries to provide it.
 
-use std::{collections::BTreeMap, io, os::unix::fs::MetadataExt, time::SystemTime};
+use std::{
+    collections::BTreeMap, io, os::unix::fs::MetadataExt, sync::atomic::Ordering::Relaxed,
+    time::SystemTime,
+};
 
 use nix::sys::statvfs::statvfs;
 
@@ -95,7 +98,7 @@ pub(super) fn is_disk_full(error: &anyhow::Error) -> bool {
 fn measure(store: &Store, own_key: &str) -> io::Result<Space> {
     let claims: BTreeMap<String, u64> = store.claims.borrow().clone();
     let mut written: BTreeMap<&str, u64> = BTreeMap::new();
-    let (mut in_use, mut unused) = (0, Vec::new());
+    let (mut in_use, mut unused) = (store.kernel_bytes.load(Relaxed), Vec::new());
     let names = store::names(&store.dir)?;
     for name in &names {
         let key = name.strip_suffix(PARTIAL).unwrap_or(name);

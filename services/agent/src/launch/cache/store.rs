@@ -4,6 +4,7 @@
 //! |---|---|
 //! | `KEY` | A complete file, or the directory of a complete repository. |
 //! | `KEY.part/` | An unfinished download. |
+//! | `KEY.index` | The hashes of the chunks of an entry that is offered to peers. |
 //! | `KEY.private` | A marker. It is durable before the first private byte is written, and is deleted after the last. |
 //! | `KEY.trash` | An entry that is being deleted. |
 
@@ -13,17 +14,22 @@ use std::{
     io,
     os::unix::fs::{DirBuilderExt, MetadataExt, PermissionsExt},
     path::{Path, PathBuf},
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::{Arc, Mutex, MutexGuard, PoisonError, atomic::AtomicU64},
     time::SystemTime,
 };
 
 use anyhow::ensure;
+use prost::Message;
+use rowen_api::peers::COMPLETE;
 use tokio::{sync::watch, task::spawn_blocking};
+
+use super::offers::{Index, Offers};
 
 /// The name of the cache in the agent's directory, and of the directory of links in a task's directory.
 pub(crate) const FOLDER: &str = "cache";
 pub(super) const PARTIAL: &str = ".part";
 const PRIVATE: &str = ".private";
+const INDEX: &str = ".index";
 const TRASH: &str = ".trash";
 /// The unfinished download of an earlier release.
 const OLD_PARTIAL: &str = "part";
@@ -45,6 +51,9 @@ pub(super) struct Store {
     /// The claimed keys, and the number of bytes that is reserved for each.
     pub(super) claims: watch::Sender<BTreeMap<String, u64>>,
     privacy: watch::Sender<Privacy>,
+    pub(super) offers: Offers,
+    /// The size of the kernel caches that running instances use.
+    pub(super) kernel_bytes: AtomicU64,
 }
 
 struct Privacy {
@@ -73,7 +82,14 @@ impl Store {
     ) -> io::Result<Store> {
         let dir = agent_dir.join(FOLDER);
         let mut keys = BTreeSet::new();
+        let offers = Offers::default();
         for name in names(&dir)? {
+            if let Some(key) = name.strip_suffix(INDEX).filter(|key| dir.join(key).exists())
+                && let Ok(bytes) = fs::read(dir.join(&name))
+                && let Ok(index) = Index::decode(&bytes[..])
+            {
+                offers.insert(key, index);
+            }
             keys.extend(name.strip_suffix(PRIVATE).map(str::to_owned));
             if name == OLD_PARTIAL || name.ends_with(TRASH) {
                 let _ = remove(&dir.join(name));
@@ -84,6 +100,8 @@ impl Store {
             tasks: tasks.to_owned(),
             boot_id: boot_id.to_owned(),
             limit_bytes,
+            offers,
+            kernel_bytes: AtomicU64::new(0),
             disk: Mutex::default(),
             claims: watch::Sender::default(),
             privacy: watch::Sender::new(Privacy { keys, is_sealed: false }),
@@ -104,7 +122,7 @@ impl Store {
 
     pub(super) fn keys(&self) -> Vec<String> {
         let mut keys = names(&self.dir).unwrap_or_default();
-        keys.retain(|name| !name.contains('.'));
+        keys.retain(|name| !name.contains(['.', '-']));
         keys.sort_unstable();
         keys
     }
@@ -147,6 +165,8 @@ impl Store {
 
     /// Deletes an entry or a partial download. It is renamed first, so that a crash cannot leave half a repository.
     pub(super) fn delete_locked(&self, name: &str, _disk: &MutexGuard<'_, ()>) -> io::Result<()> {
+        self.offers.withdraw(name);
+        remove(&self.with_suffix(name, INDEX))?;
         let (entry, trash) = (self.path(name), self.with_suffix(name, TRASH));
         if name.ends_with(PARTIAL) || !entry.is_dir() {
             return remove(&entry);
@@ -180,10 +200,18 @@ impl Store {
         self.privacy.borrow().keys.iter().cloned().collect()
     }
 
-    pub(super) fn seal(&self, is_sealed: bool) {
+    /// Returns whether the seal has changed.
+    pub(super) fn seal(&self, is_sealed: bool) -> bool {
         self.privacy.send_if_modified(|privacy| {
             std::mem::replace(&mut privacy.is_sealed, is_sealed) != is_sealed
-        });
+        })
+    }
+
+    pub(super) fn delete_unoffered_indexes(&self) -> io::Result<()> {
+        let (_disk, names) = (self.lock(), names(&self.dir)?);
+        let keys = names.iter().filter_map(|name| name.strip_suffix(INDEX));
+        keys.filter(|key| self.offers.with(key, |_| ()).is_none())
+            .try_for_each(|key| remove(&self.with_suffix(key, INDEX)))
     }
 
     /// Resolves when the entry is private and the cache is sealed.
@@ -249,12 +277,19 @@ impl Claim {
         }
         let _disk = self.store.lock();
         fs::rename(finished, self.store.path(&self.key))?;
+        if let Some(index) = self.store.offers.complete(&self.key) {
+            // Without this file, the entry is merely not offered after a restart.
+            let _ = fs::write(self.store.with_suffix(&self.key, INDEX), index.encode_to_vec());
+        }
         remove(&self.partial())
     }
 }
 
 impl Drop for Claim {
     fn drop(&mut self) {
+        if self.store.offers.with(&self.key, |index| index.sequence != COMPLETE) == Some(true) {
+            self.store.offers.withdraw(&self.key);
+        }
         self.store.claims.send_if_modified(|claims| claims.remove(&self.key).is_some());
     }
 }

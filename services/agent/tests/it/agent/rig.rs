@@ -304,6 +304,7 @@ pub(crate) fn config(dir: &Path, server: &str) -> Config {
         kubernetes: None,
         copy_logs: None,
         cache_bytes: None,
+        peers: None,
         witness_port: None,
     }
 }

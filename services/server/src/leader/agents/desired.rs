@@ -7,7 +7,9 @@ use std::{
 };
 
 use rowen_api::v1::{Desired, DesiredTask, Rendezvous, Text, server_message::Kind};
-use rowen_state::{Allocation, AllocationId, Cluster, Engine, Owner, Serving, TaskPhase, TextId};
+use rowen_state::{
+    Allocation, AllocationId, Cluster, Engine, Owner, SecretId, Serving, TaskPhase, TextId,
+};
 
 use super::{Connection, Machine, pacer};
 use crate::{
@@ -50,6 +52,12 @@ impl<'a> Draft<'a> {
         Connection { node, machine, .. }: &'a Connection,
     ) -> Self {
         let mut desired = convert::desired(view, *node, leading.fence, leading.clock.now_ms());
+        for task in &mut desired.tasks {
+            // An older agent would read a job's files with its own permissions.
+            if convert::cache::add_keys(view, task) && !machine.takes_cache_plans {
+                fail(task, "the agent of this node does not cache files for jobs; upgrade it");
+            }
+        }
         desired.tasks.retain_mut(|task| add_secrets(config, view, task));
         let (mut launches, mut gangs) = (Vec::new(), BTreeMap::new());
         for (at, task) in desired.tasks.iter_mut().enumerate() {
@@ -149,12 +157,12 @@ fn fill_secrets(
     if let Some(refs) = convert::secrets_of(view, own) {
         task.secrets = secrets::values(config, view, refs)?;
     }
-    let Some(serving) = serving_of(view, own) else { return Ok(()) };
-    for (keyed, file) in task.cache.iter_mut().zip(&serving.cache) {
-        if let Some(id) = serving.token_of(file) {
+    for (keyed, token) in task.cache.iter_mut().zip(tokens_of(view, own).unwrap_or_default()) {
+        if let Some(id) = token {
             keyed.token = secrets::Key::read(config)?.value(view, &id)?;
         }
     }
+    let Some(serving) = serving_of(view, own) else { return Ok(()) };
     if let Some(serve) = &*serving.serve {
         let key = keys::engine_key(view, own)
             .ok_or("the cluster has no secret for engine keys; deploy the filler again")?;
@@ -165,6 +173,16 @@ fn fill_secrets(
         }
     }
     Ok(())
+}
+
+/// The secret of each cached file.
+fn tokens_of(view: &Cluster, own: &Allocation) -> Option<Vec<Option<SecretId>>> {
+    if let Owner::Gang { job, .. } = own.owner {
+        let run = &view.jobs().get(job)?.spec.run;
+        return Some(run.cache.iter().map(|file| run.token_of(file)).collect());
+    }
+    let serving = serving_of(view, own)?;
+    Some(serving.cache.iter().map(|file| serving.token_of(file)).collect())
 }
 
 fn serving_of<'a>(view: &'a Cluster, own: &Allocation) -> Option<&'a Serving> {

@@ -18,6 +18,7 @@ use tonic::Status;
 
 use super::{
     Connection, Item, QUEUE,
+    cache_plan::SentPlan,
     checks::SentChecks,
     desired::{Draft, SentData},
 };
@@ -79,6 +80,7 @@ struct Updater {
     generation: Option<u64>,
     checks: SentChecks,
     data: SentData,
+    cache_plan: SentPlan,
     check_acks: Vec<u64>,
     pace: Pace,
 }
@@ -98,6 +100,7 @@ impl Updater {
             generation: None,
             checks: SentChecks::default(),
             data: SentData::default(),
+            cache_plan: SentPlan::default(),
             check_acks: Vec::new(),
             pace: Pace::Unreserved,
         }
@@ -119,6 +122,7 @@ impl Updater {
         // A lease that takes an idle node changes no task, so the generation stays the same.
         let must_delete = lock(&connection.observed).private_files.take_reported()
             && convert::is_for_buyer(&view, node);
+        let mut next = None;
         if must_delete || self.generation != Some(row.map_or(0, |row| row.generation)) {
             let draft = Draft::new(&server.config, &self.leading, &view, &connection);
             if !is_permitted && let Some(at) = self.leading.pacer.reserve(draft.cost(&self.data)) {
@@ -133,8 +137,19 @@ impl Updater {
             let desired = draft.finish(&mut self.data, messages);
             self.generation = Some(desired.generation);
             lock(&connection.observed).private_files.desire(&desired);
-            messages.push_back(Kind::Desired(desired));
+            lock(&connection.observed).cache_keys.desire(&desired);
+            next = Some(Kind::Desired(desired));
         }
+        // The first plan permits queries for peers, so it is sent only when the keys of the node's tasks are known.
+        if let Some(row) = row.filter(|_| connection.machine.takes_cache_plans)
+            && let Some(plan) = self.cache_plan.update(&server.config, &self.leading, &view, row)
+        {
+            let mut observed = lock(&connection.observed);
+            observed.private_files.plan(&plan);
+            observed.cache_keys.plan(&plan);
+            messages.push_back(Kind::CachePlan(plan));
+        }
+        messages.extend(next);
         messages.extend(self.check_acks.drain(..).map(Kind::CheckAck));
     }
 }

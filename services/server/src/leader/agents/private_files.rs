@@ -1,7 +1,7 @@
 //! Tracks whether each node's cache contains private files, so that a node is not provisioned for a buyer before its
 //! agent has deleted them. Agents also delete the files before they start any task of a buyer.
 
-use rowen_api::v1::{Desired, Heartbeat};
+use rowen_api::v1::{CachePlan, Desired, Heartbeat};
 use rowen_state::{Cluster, Filler, Liveness, Node};
 
 /// What one agent's stream has shown about its private files.
@@ -11,6 +11,8 @@ pub(super) struct PrivateFiles {
     are_present: Option<bool>,
     /// The generation of the last desired state that contained a private file.
     desired_generation: Option<u64>,
+    /// The number of the last cache plan that contained a private file.
+    plan: Option<u64>,
     /// Whether a heartbeat has reported private files since the last update of the desired state.
     is_reported: bool,
 }
@@ -24,9 +26,17 @@ impl PrivateFiles {
         }
     }
 
+    /// Records a cache plan that is sent to the agent.
+    pub(super) fn plan(&mut self, plan: &CachePlan) {
+        if plan.prefetch.iter().filter_map(|keyed| keyed.file.as_ref()).any(|file| file.private) {
+            (self.are_present, self.plan) = (Some(true), Some(plan.seq));
+        }
+    }
+
     /// An agent can start a download until it has received a later desired state, whatever its heartbeat says.
     pub(super) fn observe(&mut self, heartbeat: &Heartbeat) {
-        let may_download = self.desired_generation.is_some_and(|last| heartbeat.generation <= last);
+        let may_download = self.desired_generation.is_some_and(|last| heartbeat.generation <= last)
+            || self.plan.is_some_and(|last| heartbeat.cache_plan <= last);
         self.are_present = Some(heartbeat.has_private_files || may_download);
         self.is_reported = heartbeat.has_private_files;
     }
@@ -59,6 +69,18 @@ mod tests {
     use rowen_api::v1::{CachedFile, DesiredTask, KeyedFile};
 
     use super::*;
+
+    #[test]
+    fn a_private_prefetch_counts_until_the_agent_has_a_later_plan() {
+        let file = Some(CachedFile { private: true, ..Default::default() });
+        let prefetch = vec![KeyedFile { file, ..Default::default() }];
+        let mut files = PrivateFiles::default();
+        files.plan(&CachePlan { seq: 2, for_buyer: false, prefetch });
+        for (cache_plan, expect) in [(1, true), (2, true), (3, false)] {
+            files.observe(&Heartbeat { cache_plan, ..Default::default() });
+            assert_eq!(files.are_present, Some(expect));
+        }
+    }
 
     #[test]
     fn only_a_heartbeat_after_the_last_private_task_shows_that_the_files_are_gone() {

@@ -81,6 +81,10 @@ pub(super) async fn register(
     let machine = Machine {
         buyer_access: hello.buyer_access(),
         runs_pods: hello.runs_pods,
+        takes_cache_plans: hello.takes_cache_plans,
+        peer_access: hello
+            .peer_access
+            .filter(|access| access.certificate.len() + access.secret.len() <= 4_096),
         folder: hello.folder,
         hardware: hello.gpus,
         unlimited: hello.unlimited,

@@ -19,7 +19,7 @@ use crate::{
     auth::principal::Principal,
     convert,
     leader::{
-        agents::{Connection, Item},
+        agents::{Connection, Item, peers},
         clock::boot_ms,
         leading::Leading,
         progress::Reporter,
@@ -96,6 +96,7 @@ impl Session {
             () = connection.closed.notified() => true,
         };
         connection.close();
+        lock(&self.leading.swarms).disconnect(self.node, connection.number);
         self.leading.sessions.detach(&connection);
         tracing::info!(node = self.name, "agent detached");
         is_closed_here.then(|| come_again(&self.server))
@@ -126,6 +127,12 @@ impl Session {
                     {
                         self.connection.send(new);
                     }
+                }
+                Kind::CacheOffers(offers) => {
+                    peers::record(&self.leading, &self.server.view(), &self.connection, &offers)
+                }
+                Kind::PeerQuery(query) => {
+                    peers::answer(&self.leading, &self.server.view(), &self.connection, &query)
                 }
                 Kind::Report(report) => self.report(report),
                 Kind::Log(chunk) => self.connection.log_chunk(chunk, &mut patience).await,

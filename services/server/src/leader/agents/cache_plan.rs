@@ -1,0 +1,74 @@
+//! Tells an agent which files to prefetch, and whether its node may exchange files with peers.
+
+use std::sync::Arc;
+
+use rowen_api::v1::{CachePlan, KeyedFile};
+use rowen_state::{CachedFile, Cluster, FillerId, Node, Serving};
+
+use crate::{
+    auth::secrets,
+    config::Config,
+    convert,
+    leader::{leading::Leading, prefetch},
+    lock,
+};
+
+/// The interval at which a node's prefetch is reconsidered.
+const REVIEW_MS: u64 = 5_000;
+
+/// The last plan that an agent was sent.
+#[derive(Default)]
+pub(super) struct SentPlan {
+    seq: u64,
+    for_buyer: bool,
+    files: Vec<CachedFile>,
+    filler: Option<Arc<FillerId>>,
+    review_at_ms: u64,
+}
+
+impl SentPlan {
+    /// Returns the node's plan if it is the first, or if it has changed.
+    pub(super) fn update(
+        &mut self,
+        config: &Config,
+        leading: &Leading,
+        view: &Cluster,
+        node: &Node,
+    ) -> Option<CachePlan> {
+        let for_buyer = convert::is_for_buyer(view, node.id);
+        let is_current = self.seq > 0 && for_buyer == self.for_buyer;
+        if is_current && view.now_ms() < self.review_at_ms {
+            return None;
+        }
+        self.review_at_ms = view.now_ms() + REVIEW_MS;
+        let former = self.filler.take();
+        if !for_buyer && !view.fillers().is_empty() && prefetch::becomes_free(view, node) {
+            // The lock keeps other nodes from taking this node's assignment.
+            let mut prefetches = lock(&leading.prefetches);
+            drop(former);
+            self.filler = prefetches.assign(view, node);
+        }
+        let filler = self.filler.as_ref().and_then(|id| view.fillers().get(**id));
+        let serving = filler.map(|filler| &filler.settings().serving);
+        let files = serving.map_or(&[][..], |serving| &serving.cache);
+        if is_current && files == self.files {
+            return None;
+        }
+        (self.seq, self.for_buyer, self.files) = (self.seq + 1, for_buyer, files.to_vec());
+        let prefetch = files.iter().filter_map(|file| with_token(config, view, serving?, file));
+        Some(CachePlan { seq: self.seq, for_buyer, prefetch: prefetch.collect() })
+    }
+}
+
+fn with_token(
+    config: &Config,
+    view: &Cluster,
+    serving: &Serving,
+    file: &CachedFile,
+) -> Option<KeyedFile> {
+    let mut keyed = convert::cache::keyed_file(file.key(), file);
+    if let Some(id) = serving.token_of(file) {
+        keyed.token = secrets::Key::read(config).ok()?.value(view, &id).ok()?;
+    }
+    Some(keyed)
+}
