@@ -182,6 +182,7 @@ fn task(cluster: &Cluster, allocation: &Allocation, rank: usize, now_ms: u64) ->
     };
     v1::DesiredTask {
         lease_access: None,
+        kernel_key: String::new(), // filled in when it is sent
         first_rank: 0,
         pod_namespace: on_wire(program.run.pods.as_ref().map(|group| group.namespace.clone())),
         pod: allocation.pod(rank as u32).map(super::pods::pod_to_proto),

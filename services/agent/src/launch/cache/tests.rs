@@ -2,7 +2,10 @@
 
 mod downloads;
 mod formats;
+mod kernels;
+mod peers;
 mod private;
+mod ranges;
 mod repositories;
 mod server;
 

@@ -11,7 +11,7 @@ use crate::launch::cache::{
 };
 
 /// The origin is used after this many copies from peers have failed the file's own checksum.
-const MAX_COPIES: u32 = 2;
+const MAX_COPIES: u32 = 3;
 
 impl Download<'_> {
     /// Returns whether the peers supplied the whole file.
@@ -21,10 +21,12 @@ impl Download<'_> {
         route: &Route<'_>,
     ) -> anyhow::Result<bool> {
         let mut link = Link::default();
-        for _ in 0..MAX_COPIES {
+        for copy in 0..MAX_COPIES {
             let Some(output) = self.pull(claim, route, &mut link).await? else { break };
             match self.verify(claim, output.bytes).await {
                 Ok(()) => return self.commit(claim, output).await.map(|()| true),
+                // The fault may be on this node's disk, or in a peer that has been replaced meanwhile.
+                Err(error) if copy == 0 => tracing::warn!(%error, "fetching a file again"),
                 Err(error) => route.reject(&mut link, &error).await,
             }
             self.discard(claim).await?;

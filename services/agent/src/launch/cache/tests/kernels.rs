@@ -2,8 +2,14 @@
 
 use std::{fs, os::unix::fs::symlink, path::PathBuf};
 
-use super::{peers::Member, server::{Node, entry, until}};
-use crate::{core::{Epoch, TaskKey}, launch::cache::kernels::Kernels};
+use super::{
+    peers::Member,
+    server::{Node, entry, until},
+};
+use crate::{
+    core::{Epoch, TaskKey},
+    launch::cache::kernels::Kernels,
+};
 
 fn task(rank: u32) -> TaskKey {
     TaskKey { allocation: 1, rank, epoch: Epoch::default() }
@@ -39,7 +45,10 @@ async fn kernels_of_a_ready_instance_reach_its_successors_but_no_buyer() {
     kernels.release(task(1));
     until(|| !dir.exists()).await;
     for (node, kernels) in [(&first.node, kernels), (&second.node, open(&second.node))] {
-        assert_eq!(node.files(start(&kernels, 2, "a").await), [(name.clone(), b"code".to_vec())].into());
+        assert_eq!(
+            node.files(start(&kernels, 2, "a").await),
+            [(name.clone(), b"code".to_vec())].into()
+        );
         assert!(node.files(start(&kernels, 3, "b").await).is_empty());
     }
     second.node.cache.seal(true);

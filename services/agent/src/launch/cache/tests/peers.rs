@@ -1,14 +1,24 @@
 //! Tests transfers between caches over real connections. `tests/warm/run.py` repeats them with a real leader.
 
-use std::{fs, sync::Arc, time::{Duration, Instant}};
+use std::{
+    fs,
+    sync::Arc,
+    time::{Duration, Instant},
+};
 
 use aws_lc_rs::hmac;
 use proptest::prelude::*;
-use rowen_api::{peers::signed_text, v1::{AgentMessage, Peer, PeerAnswer, PeerTicket, agent_message::Kind}};
+use rowen_api::{
+    peers::signed_text,
+    v1::{AgentMessage, Peer, PeerAnswer, PeerTicket, agent_message::Kind},
+};
 use tokio::sync::mpsc;
 
 use super::server::{Node, Reply, Server, entry, sha256, until, weights};
-use crate::launch::cache::{PeerServer, Peers, chunks, peers::{route::Link, wire}};
+use crate::launch::cache::{
+    PeerServer, Peers, chunks,
+    peers::{route::Link, wire},
+};
 
 pub(super) struct Member {
     pub(super) node: Node,
@@ -29,7 +39,11 @@ impl Member {
             while let Some(AgentMessage { kind }) = messages.recv().await {
                 let Some(Kind::PeerQuery(query)) = kind else { continue };
                 let has_topic = |peer: &&Peer| peer.ticket.as_ref().unwrap().topic == query.topic;
-                let peer = peers.iter().filter(has_topic).find(|peer| !query.avoided.contains(&peer.id)).cloned();
+                let peer = peers
+                    .iter()
+                    .filter(has_topic)
+                    .find(|peer| !query.avoided.contains(&peer.id))
+                    .cloned();
                 cache.offers().answered(PeerAnswer { id: query.id, sequence: 1, peer });
             }
         });
@@ -75,7 +89,11 @@ async fn files_of_any_size_pass_through_a_restarted_peer() {
 async fn a_corrupt_peer_is_replaced_even_if_its_hashes_match_its_data() {
     for has_wrong_hashes in [false, true] {
         let origin = origin().await;
-        let file = entry("k", &origin.url, |file| if has_wrong_hashes { file.sha256 = sha256(&weights(1)) });
+        let file = entry("k", &origin.url, |file| {
+            if has_wrong_hashes {
+                file.sha256 = sha256(&weights(1))
+            }
+        });
         let good = Member::new(vec![]);
         let bad = Member::new(vec![good.peer("k")]);
         good.node.read(&file).await;
@@ -84,9 +102,14 @@ async fn a_corrupt_peer_is_replaced_even_if_its_hashes_match_its_data() {
         wrong[1_200] ^= 1;
         bad.overwrite(&wrong);
         if has_wrong_hashes {
-            bad.node.cache.offers().with("k", |index| index.files.get_mut("file").unwrap().hashes[2] = chunks::hash(&wrong[1_000..1_500]));
+            bad.node.cache.offers().with("k", |index| {
+                index.files.get_mut("file").unwrap().hashes[2] = chunks::hash(&wrong[1_000..1_500])
+            });
         }
-        assert_eq!(Member::new(vec![bad.peer("k"), good.peer("k")]).node.read(&file).await, weights(1));
+        assert_eq!(
+            Member::new(vec![bad.peer("k"), good.peer("k")]).node.read(&file).await,
+            weights(1)
+        );
         assert_eq!(origin.offsets(), [0]);
     }
 }
@@ -97,14 +120,18 @@ async fn the_origin_continues_where_a_stopped_peer_ended_unless_the_file_has_cha
         let origin = Server::start(move |earlier, request| match earlier {
             0 => Reply::new(200, weights(1)).with("etag", "1").stall(2_200),
             _ => Reply::range(request, &weights(version)).with("etag", &version.to_string()),
-        }).await;
+        })
+        .await;
         let (file, first) = (entry("k", &origin.url, |_| ()), Member::new(vec![]));
         let second = Member::new(vec![first.peer("k")]);
         let follow = async {
             first.node.has_received("k", 2_200).await;
             second.node.read(&file).await
         };
-        let (stopped, read) = tokio::join!(first.node.start_until(&file, second.node.has_received("k", 2_000)), follow);
+        let (stopped, read) = tokio::join!(
+            first.node.start_until(&file, second.node.has_received("k", 2_000)),
+            follow
+        );
         assert!(stopped.is_err() && read == weights(version));
         assert_eq!(origin.offsets(), offsets);
     }
@@ -117,7 +144,10 @@ async fn a_chunk_requires_a_valid_ticket_the_right_certificate_and_no_buyer() {
     holder.node.read(&file).await;
     let check = async |peer: Peer, file: &str, expect: &str| {
         let result = Link::default().request(&Arc::new(peer), file, 0).await;
-        let text = result.map_or_else(|error| error.to_string(), |chunk| format!("{} bytes", chunk.unwrap().data.len()));
+        let text = result.map_or_else(
+            |error| error.to_string(),
+            |chunk| format!("{} bytes", chunk.unwrap().data.len()),
+        );
         assert!(text.contains(expect), "{text}");
     };
     let valid = || holder.peer("k");
@@ -127,7 +157,8 @@ async fn a_chunk_requires_a_valid_ticket_the_right_certificate_and_no_buyer() {
     for ticket in [None, renamed, other.peer("k").ticket] {
         check(Peer { ticket, ..valid() }, "file", "ticket is invalid").await;
     }
-    check(Peer { certificate: other.peer("k").certificate, ..valid() }, "file", "certificate").await;
+    check(Peer { certificate: other.peer("k").certificate, ..valid() }, "file", "certificate")
+        .await;
     holder.node.cache.offers().set_time(101);
     check(valid(), "file", "expired").await;
     holder.node.cache.offers().set_time(100);
@@ -150,7 +181,8 @@ async fn senders_and_receivers_limit_their_bandwidth() {
     for (sending, receiving) in [(10_000, u64::MAX), (u64::MAX, 10_000)] {
         let holder = Member::limited(Node::new(None), vec![], sending);
         holder.node.read(&file).await;
-        let (reader, started) = (Member::limited(Node::new(None), vec![holder.peer("k")], receiving), Instant::now());
+        let (reader, started) =
+            (Member::limited(Node::new(None), vec![holder.peer("k")], receiving), Instant::now());
         reader.node.read(&file).await;
         assert!(started.elapsed() >= Duration::from_millis(399));
     }
