@@ -1,5 +1,6 @@
 """Runs one replica and real agents with TLS on loopback. Each node has one simulated GPU, and blocks have 8 nodes."""
 
+import base64
 import json
 import os
 import re
@@ -44,7 +45,10 @@ class Cluster:
 
     def start(self, count: int, *flags: str) -> None:
         self.nodes = [f"n{number}" for number in range(count)]
-        config = f'data = "data"\nlisten = "{self.address}"\ntls = "tls"\n[timing]\nnode_lease_ms = 30000\n'
+        config = f'data = "data"\nlisten = "{self.address}"\ntls = "tls"\nsecret_key = "key"\n'
+        config += "[timing]\nnode_lease_ms = 30000\n"
+        (self.directory / "key").touch(0o600)
+        (self.directory / "key").write_bytes(base64.b64encode(os.urandom(32)))
         (self.directory / "server.toml").write_text(config)
         self.run("cluster", "init", "--config", "server.toml")
         self.serve()

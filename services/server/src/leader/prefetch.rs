@@ -16,13 +16,14 @@ pub(crate) struct Prefetches(BTreeMap<FillerId, Weak<FillerId>>);
 
 impl Prefetches {
     /// Chooses the most valuable filler that could start on the node and lacks instances. The node counts as one of
-    /// those instances until the result is dropped.
+    /// their workers until the result is dropped.
     pub(crate) fn assign(&mut self, view: &Cluster, node: &Node) -> Option<Arc<FillerId>> {
         self.0.retain(|_, nodes| nodes.strong_count() > 0);
         let needs_node = |filler: &&Filler| {
             let missing =
                 (filler.may_have(view.now_ms()) as usize).saturating_sub(filler.instances.len());
-            self.0.get(&filler.id).map_or(0, Weak::strong_count) < missing
+            self.0.get(&filler.id).map_or(0, Weak::strong_count)
+                < missing * filler.settings().workers() as usize
         };
         let fillers =
             view.fillers().values().filter(needs_node).filter(|one| fits(view, one, node));
