@@ -40,6 +40,7 @@ targets! {
     agent_host_list "../services/agent/fuzz/fuzz_targets/host_list.rs"
     agent_links "../services/agent/fuzz/fuzz_targets/links.rs"
     commands_doctor "../clients/commands/fuzz/fuzz_targets/doctor.rs"
+    gateway_batch "../services/gateway/fuzz/fuzz_targets/batch.rs"
     gateway_events "../services/gateway/fuzz/fuzz_targets/events.rs"
     gateway_json "../services/gateway/fuzz/fuzz_targets/json.rs"
     gateway_request "../services/gateway/fuzz/fuzz_targets/request.rs"

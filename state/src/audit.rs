@@ -14,7 +14,7 @@ use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 
 use crate::{
-    Cluster, Command, Entry, Feature, Hosting, Outcome, Refusal, Reply, Witnessed, cluster::clip,
+    Cluster, Command, Entry, Feature, Outcome, Refusal, Reply, Witnessed, cluster::clip,
     format::legacy::text,
 };
 
@@ -175,8 +175,7 @@ impl Cluster {
         }
         let Some(from) = &entry.principal.from else { return };
         // Each gateway sends a report every second, and the billing records already account for them.
-        if matches!(&entry.command, Command::Hosting(command) if matches!(**command, Hosting::Report(_)))
-        {
+        if matches!(&entry.command, Command::Hosting(command) if command.is_routine()) {
             return;
         }
         let became = match answer {

@@ -83,6 +83,9 @@ impl Cluster {
         if self.has(Feature::HostedModels) {
             codec::canonical(&self.hosted.digests(), &mut bytes);
         }
+        if self.has(Feature::Batches) {
+            codec::canonical(&self.batches().digests(), &mut bytes);
+        }
         if self.has(Feature::NodeCare) {
             codec::canonical(&self.care.digests(), &mut bytes);
         }

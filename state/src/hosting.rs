@@ -16,7 +16,8 @@ pub(crate) use usage::{Gateway, OpenSum, SumId, name_hash};
 pub use usage::{REPORT_LINES, TokenReport, TokenUse};
 
 use crate::{
-    BuyerId, Cluster, Feature, KeyId, RateLimits, SecretHash, Table, Throughput, TokenPrice,
+    BatchCommand, Batches, BuyerId, Cluster, Feature, KeyId, RateLimits, SecretHash, Since, Table,
+    Throughput, TokenPrice, batches::BatchRows,
 };
 
 /// A command about hosted models.
@@ -61,12 +62,26 @@ pub enum Hosting {
     Scale(Vec<Scaling>),
     /// Sells throughput. It replaces the tenant's reservation of the same model, and 0 tokens per minute end that.
     Reserve(Throughput),
+    /// Manages batches and their files.
+    Batch(BatchCommand),
 }
 
 impl Hosting {
+    /// Whether gateways send the command by themselves, so that it is not audited.
+    pub(crate) fn is_routine(&self) -> bool {
+        match self {
+            Hosting::Batch(command) => command.is_routine(),
+            command => matches!(command, Hosting::Report(_)),
+        }
+    }
+
     /// The feature that a cluster needs to store this command.
     pub(crate) fn needs(&self) -> Feature {
         match self {
+            Hosting::Batch(_) => Feature::Batches,
+            Hosting::Scale(all) if all.iter().any(|one| one.spare != Since::default()) => {
+                Feature::Batches
+            }
             Hosting::Reserve(_) => Feature::FairTokens,
             Hosting::Report(report) if report.lines.iter().any(|line| *line.priced_ms > 0) => {
                 Feature::AdmissionPrices
@@ -83,6 +98,7 @@ pub(crate) struct Hosted {
     /// Keyed by [`name_hash`].
     pub(crate) gateways: Table<u128, Gateway>,
     pub(crate) sums: Table<SumId, OpenSum>,
+    pub(crate) batches: Batches,
 }
 
 /// The rows of [`Hosted`] in a snapshot.
@@ -91,6 +107,7 @@ pub(crate) struct HostedRows {
     pub(crate) keys: Vec<ApiKey>,
     pub(crate) gateways: Vec<Gateway>,
     pub(crate) sums: Vec<OpenSum>,
+    pub(crate) batches: Since<5, BatchRows>,
 }
 
 /// The indexes of the API keys.
@@ -104,11 +121,16 @@ pub(crate) struct KeyIndex {
 
 impl Hosted {
     pub(crate) fn new() -> Self {
-        Hosted { keys: Table::new(15), gateways: Table::new(16), sums: Table::new(17) }
+        Hosted {
+            keys: Table::new(15),
+            gateways: Table::new(16),
+            sums: Table::new(17),
+            batches: Batches::from_rows(BatchRows::default()),
+        }
     }
 
     pub(crate) fn from_rows(rows: HostedRows, version: u32) -> Self {
-        let mut hosted = Hosted::new();
+        let mut hosted = Hosted { batches: Batches::from_rows(rows.batches.0), ..Hosted::new() };
         rows.keys.into_iter().for_each(|key| hosted.keys.insert(key.id, key));
         rows.gateways.into_iter().for_each(|one| hosted.gateways.insert(one.id, one));
         rows.sums.into_iter().for_each(|sum| hosted.sums.insert(sum.id, sum));
@@ -121,6 +143,7 @@ impl Hosted {
             keys: self.keys.values().cloned().collect(),
             gateways: self.gateways.values().cloned().collect(),
             sums: self.sums.values().cloned().collect(),
+            batches: Since(self.batches.rows()),
         }
     }
 
@@ -128,12 +151,14 @@ impl Hosted {
         self.keys.settle(version);
         self.gateways.settle(version);
         self.sums.settle(version);
+        self.batches.settle(version);
     }
 
     pub(crate) fn rise(&mut self) {
         self.keys.rise();
         self.gateways.rise();
         self.sums.rise();
+        self.batches.rise();
     }
 
     pub(crate) fn digests(&self) -> [u128; 3] {

@@ -11,6 +11,7 @@ mod accounting;
 mod after_restore;
 mod apply;
 mod audit;
+mod batches;
 mod care;
 mod cluster;
 pub mod codec;
@@ -49,6 +50,10 @@ pub use accounting::tenant::{Tenant, speaks_for};
 pub use apply::CACHED_FILES;
 pub use apply::Rerun;
 pub use audit::{AuditError, AuditHead, AuditLine, check_audit};
+pub use batches::{
+    Batch, BatchCommand, BatchCommit, BatchFile, BatchForecast, BatchInput, BatchStop, Batches,
+    NewBatch, Spare,
+};
 pub use care::{
     Care, CheckFormat, CheckReport, CheckRun, CheckStatus, Finding, HealthCheck, NodeCare,
     NodeEvent, NodeEventKind, NodeHistory, NodeLimit, OnFailure, Policy, Repair, RepairPolicy,

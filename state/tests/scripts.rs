@@ -530,7 +530,7 @@ fn invoice(cluster: &Cluster, arguments: &str) -> Vec<String> {
             continue;
         }
         let one = row.tokens.as_ref().expect("scripts buy no leases");
-        let (tier, kind) = (tier_name(one.is_flex), one.token_type.as_str());
+        let (tier, kind) = (tier_name(one.is_flex, one.is_batch), one.token_type.as_str());
         lines.push(format!(
             "  {} {:?} {tier} {kind}: {} x {} (list {}) = {}, records {:?}",
             one.model,

@@ -21,7 +21,8 @@ const FIGURES: [&str; 12] = [
     "tokens_invoiced",
 ];
 
-const CHECKS: [&str; 3] = [
+const CHECKS: [&str; 4] = [
+    "each batch line is answered and billed once",
     "no text is missing or repeated",
     "the output tokens billed equal the tokens received",
     "no GPU had two owners, no job two attempts",

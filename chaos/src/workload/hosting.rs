@@ -131,6 +131,7 @@ fn operate(cluster: &Cluster, rng: &mut Rng) -> Option<Command> {
         6..=11 => Hosting::Scale(vec![Scaling {
             filler: rng.pick(&scaled)?,
             wanted: rng.between(0, 5) as u32,
+            spare: Default::default(),
             value_micros: rng.chance(30).then(|| rng.between(1, 4) * 1_000_000),
         }]),
         12 if cluster.has(Feature::FairTokens) => {

@@ -153,6 +153,15 @@ calls! {
         set_key(SetKeyRequest, request) -> ApiKey;
         revoke_key(RevokeKeyRequest, request) -> ApiKey;
         confirm_keys(ConfirmKeysRequest, request) -> ConfirmKeysResponse;
+        list_batches(ListBatchesRequest) -> ListBatchesResponse;
+        cancel_batch(CancelBatchRequest, request) -> Batch;
+        export_batch_files(ListBatchFilesRequest) -> ListBatchFilesResponse;
+    }
+    batches {
+        poll_batches(PollBatchesRequest) -> PollBatchesResponse;
+        change_batches(ChangeBatchesRequest) -> ChangeBatchesResponse;
+        read_batches(ListBatchesRequest) -> ListBatchesResponse;
+        read_batch_files(ListBatchFilesRequest) -> ListBatchFilesResponse;
     }
     dry_runs {
         dry_run(DryRunRequest) -> DryRunResponse;

@@ -1,6 +1,7 @@
 //! Creates clients for the control plane's services on one channel, with size limits that allow large responses.
 
 use rowen_api::v1::access_service_client::AccessServiceClient;
+use rowen_api::v1::batch_service_client::BatchServiceClient;
 use rowen_api::v1::calendar_service_client::CalendarServiceClient;
 use rowen_api::v1::cluster_service_client::ClusterServiceClient;
 use rowen_api::v1::console_service_client::ConsoleServiceClient;
@@ -121,4 +122,9 @@ pub async fn whole(mut pages: Streaming<ListJobsResponse>) -> Result<ListJobsRes
         all.jobs.extend(page.jobs);
     }
     Ok(all)
+}
+
+/// The batch calls of gateways.
+pub(crate) fn batches(channel: Channel) -> BatchServiceClient {
+    BatchServiceClient::new(channel).max_decoding_message_size(MAX_ANSWER_BYTES)
 }

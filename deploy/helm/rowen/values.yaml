@@ -47,6 +47,13 @@ gateway:
   httpsSecret: ""
   service: {type: ClusterIP, port: 8080, annotations: {}}
   extraArgs: []
+  # To serve batches, set `url` or `claim`. See docs/guides/batches.md.
+  batches:
+    # s3://BUCKET/PREFIX, and a Secret with the AWS_* environment variables.
+    url: ""
+    secret: ""
+    # An existing PersistentVolumeClaim that all gateways can write to.
+    claim: ""
   # For usage reports that have not been sent yet.
   storage: {size: 1Gi, className: ""}
   resources:

@@ -65,6 +65,13 @@ impl Gateway {
         self
     }
 
+    /// Serves batches from the directory `batches`, next to the data directories of the cluster's gateways.
+    #[must_use]
+    pub fn with_batches(self) -> Gateway {
+        let store = self.data_dir.with_file_name("batches");
+        self.args(&["--batch-store", &store.to_string_lossy()])
+    }
+
     /// Sets an environment variable.
     #[must_use]
     pub fn env(mut self, name: &str, value: &str) -> Gateway {

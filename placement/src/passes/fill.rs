@@ -66,6 +66,7 @@ pub(crate) fn fill<'a>(ledger: &Ledger<'a>, trial: &mut Trial<'a>, most: usize) 
         filling.beyond_minimum(filler);
     }
     extras.iter_mut().for_each(|extras| filling.start_extras(ledger, extras, None));
+    order.iter().for_each(|filler| filling.start_spares(filler));
     filling.give_reasons();
     filling.decisions
 }
@@ -106,14 +107,30 @@ impl<'f, 'a> Filling<'f, 'a> {
     /// Scales a filler up to its maximum. A revision on trial gets its one instance as soon as the previous revision
     /// has one. After a failure, it gets the instance last.
     fn beyond_minimum(&mut self, filler: &'a Filler) {
-        let most = self.census.may_have(filler);
+        let with_spares = self.census.may_have(filler);
+        let most = with_spares.min(self.draft.view.demanded_instances(filler));
         if filler.is_on_trial() {
             let first = if filler.rollout.backoff.streak == 0 { most.min(1) } else { most };
             self.grow(filler, Revision::Fallback, Tier::Beyond, first);
             self.grow(filler, Revision::Present, Tier::Beyond, most);
         }
         self.grow(filler, main(filler), Tier::Beyond, most);
-        self.replace_in_place(filler, most);
+        self.replace_in_place(filler, with_spares);
+    }
+
+    /// Starts the instances that only batches need, on the GPUs that are still free.
+    fn start_spares(&mut self, filler: &'a Filler) {
+        let (view, revision) = (self.draft.view, main(filler));
+        if view.spare_instances(filler).instances == 0 || self.is_full() {
+            return;
+        }
+        let (has, most) = (self.census.has(filler), self.census.may_have(filler));
+        let count = filler.room_for(revision, has, most, view.now_ms());
+        if count > 0
+            && let Some(request) = InstanceRequest::of(self.draft, filler, revision, Tier::Beyond)
+        {
+            self.start(&request, count);
+        }
     }
 
     /// Starts instances until the filler has `wanted`, no GPU is free, or the plan is full. Then evicts instances to

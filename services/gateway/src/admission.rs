@@ -9,8 +9,8 @@ use sha2::{Digest as _, Sha256};
 use crate::{
     catalog::{Catalog, Model},
     failure::Failure,
-    funds::{Funds, Room},
-    ledger::{Account, period_start_ms},
+    funds::{Funds, Payer, Room},
+    ledger::period_start_ms,
     limits::Reading,
     route::Route,
     shared::Shared,
@@ -103,18 +103,18 @@ pub(crate) fn room(
     catalog: &Catalog,
     funds: &Funds,
     caller: &Caller,
-    account: &Account,
+    [by_key, by_tenant]: &[Payer; 2],
 ) -> (Room, bool) {
     // The amounts and the ledger change together, and the caller's copy is as old as the start of its upload.
     let key = catalog.keys.get(&caller.key.sha256).unwrap_or(&caller.key);
     let tenant = catalog.tenants.get(&key.tenant).unwrap_or(&caller.tenant);
-    let ([by_key, by_tenant], has_leader) = (account.payers(), shared.has_leader());
+    let has_leader = shared.has_leader();
     let credit =
-        funds.room(&by_tenant, tenant.credit_left_micros.try_into().unwrap_or(0), has_leader);
+        funds.room(by_tenant, tenant.credit_left_micros.try_into().unwrap_or(0), has_leader);
     let Some(budget) = &key.budget else { return (credit, false) };
     let is_current = period_start_ms(&budget.period, shared.unix_ms()) <= key.period_unix_ms;
     let spent_micros = if is_current { key.spent_micros } else { 0 };
-    let budget = funds.room(&by_key, budget.amount_micros.saturating_sub(spent_micros), has_leader);
+    let budget = funds.room(by_key, budget.amount_micros.saturating_sub(spent_micros), has_leader);
     let room =
         Room { now: credit.now.min(budget.now), at_most: credit.at_most.min(budget.at_most) };
     (room, budget.at_most <= credit.at_most)

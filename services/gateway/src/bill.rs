@@ -181,8 +181,13 @@ impl Bill {
         while self.rates != [0; 3] {
             {
                 let (catalog, mut ledger) = (self.shared.catalog(), lock(&self.shared.ledger));
-                let (room, is_budget) =
-                    room(&self.shared, &catalog, &ledger.funds, &self.caller, &self.account);
+                let (room, is_budget) = room(
+                    &self.shared,
+                    &catalog,
+                    &ledger.funds,
+                    &self.caller,
+                    &self.account.payers(),
+                );
                 // Waiting does not release this request's own reservation.
                 let at_most = room.at_most.saturating_sub(self.reserved);
                 if at_most < least.max(1) {

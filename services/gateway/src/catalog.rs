@@ -14,6 +14,7 @@ use crate::{
     metrics::Metrics,
     route::Engine,
     routing::{AnswerTimes, PrefixCache},
+    spare::SpareSlots,
     turns::Turns,
 };
 
@@ -47,6 +48,7 @@ pub(crate) struct Traffic {
     pub(crate) prefixes: PrefixCache,
     pub(crate) times: AnswerTimes,
     pub(crate) turns: Turns,
+    pub(crate) spare: SpareSlots,
     /// The demand of each tenant that has its own filler, and under the empty name that of all other tenants.
     pub(crate) demand: BTreeMap<Arc<str>, Demand>,
     /// The response times since the last exchange with the leader. See `ModelDemand::latencies`.
@@ -81,11 +83,12 @@ impl Catalog {
             .map_or((Engine::LlamaCpp, None), |it| (it.engine, it.context_tokens.get().copied()))
     }
 
+    pub(crate) fn key(&self, id: u64) -> Option<&Arc<CatalogKey>> {
+        self.keys.get(self.hashes.get(&id)?)
+    }
+
     pub(crate) fn has_budget(&self, key: u64) -> bool {
-        self.hashes
-            .get(&key)
-            .and_then(|hash| self.keys.get(hash))
-            .is_some_and(|key| key.budget.is_some())
+        self.key(key).is_some_and(|key| key.budget.is_some())
     }
 
     /// An update that restores this catalog, at a version that precedes all others. `None` unless a replica sent it.

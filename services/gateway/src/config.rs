@@ -45,6 +45,10 @@ pub struct Config {
     pub sync_interval: Duration,
     /// How often use is written to a report.
     pub report_interval: Duration,
+    /// The directory or `s3://` URL for the files of batches. Without it, the gateway neither serves nor runs batches.
+    pub batch_store: Option<String>,
+    /// How full batches may keep an instance while its model has interactive requests.
+    pub batch_fill_percent: u32,
     /// The number of threads that serve clients.
     pub threads: usize,
 }
@@ -73,6 +77,8 @@ impl Config {
             flush_interval: Duration::from_millis(20),
             sync_interval: Duration::from_millis(200),
             report_interval: Duration::from_secs(1),
+            batch_store: None,
+            batch_fill_percent: 75,
             threads: std::thread::available_parallelism().map_or(1, NonZeroUsize::get).min(8),
         }
     }
@@ -96,6 +102,9 @@ pub enum StartError {
     /// The credentials for the control plane cannot be used.
     #[error("{0}")]
     Credentials(String),
+    /// The batch store cannot be opened.
+    #[error("--batch-store: {0}")]
+    BatchStore(String),
     /// A thread cannot be started.
     #[error("cannot start a worker thread: {0}; reduce --threads")]
     Thread(io::Error),

@@ -35,7 +35,10 @@ pub(crate) fn allow(origins: &[String], request: &HeaderMap, response: &mut Head
 
 /// Adds the headers that answer a preflight request.
 pub(crate) fn preflight(request: &HeaderMap, response: &mut HeaderMap) {
-    response.insert(header::ACCESS_CONTROL_ALLOW_METHODS, HeaderValue::from_static("GET, POST"));
+    response.insert(
+        header::ACCESS_CONTROL_ALLOW_METHODS,
+        HeaderValue::from_static("GET, POST, DELETE"),
+    );
     response.insert(header::ACCESS_CONTROL_MAX_AGE, HeaderValue::from_static("7200"));
     // A wildcard would not cover `Authorization`.
     if let Some(names) = request.get(header::ACCESS_CONTROL_REQUEST_HEADERS) {

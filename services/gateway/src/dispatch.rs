@@ -18,7 +18,7 @@ use crate::{
     failure::Failure,
     instance::{Instance, Reply},
     request::{Request, Target, with_limit},
-    routing::{self, Choice, Pass, QUEUE_FACTOR},
+    routing::{self, Candidate, Choice, Pass, QUEUE_FACTOR},
     shared::Shared,
     survey::Survey,
     sync::lock,
@@ -30,7 +30,7 @@ const HOLD_POLL: Duration = Duration::from_millis(250);
 /// How long the catalog may take to show that an instance is starting, after a failure or a decision to scale up.
 const CATALOG_DELAY: Duration = Duration::from_secs(2);
 /// How long other instances are preferred after a failed connection.
-const AVOID_MS: u64 = 1_000;
+pub(crate) const AVOID_MS: u64 = 1_000;
 /// How long an answer that is not streamed may take.
 pub(crate) const ANSWER_TIMEOUT: Duration = Duration::from_secs(3_600);
 /// The number of instances that may accept and then fail a request in a row.
@@ -254,6 +254,12 @@ impl Call {
                     traffic.turns.record(&tenant, slots as i64, tokens as i64);
                 }
                 self.slots = if pass == Pass::Alone { 1 } else { slots.min(capacity) as u32 };
+                if let Some(chosen) =
+                    survey.preferred.iter().chain(&survey.avoided).find(|it| it.id == id)
+                {
+                    let load = chosen.load.saturating_add(slots.min(capacity) as u32);
+                    traffic.spare.reclaim(&Candidate { load, ..*chosen }, uptime_ms);
+                }
                 let listing = catalog.instances.get(id).expect("candidates are in the catalog");
                 Ok(listing.instance.clone())
             }

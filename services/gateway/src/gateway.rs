@@ -18,6 +18,7 @@ use tokio::{
 };
 
 use crate::{
+    batches::{api::Api, store::Store, supervisor},
     config::{Config, StartError},
     control::{sync_limits, watch_catalog},
     https::Https,
@@ -55,15 +56,18 @@ impl Gateway {
         let connector = Connector::open(config.cluster.tls.as_deref())
             .map_err(|error| StartError::Credentials(format!("{error:#}")))?;
         let https = config.https.clone().map(Https::open).transpose()?;
+        let store = config.batch_store.as_deref().map(Store::open).transpose();
+        let store = store.map_err(|error| StartError::BatchStore(error.to_string()))?;
         let (spool, backlog) = Spool::open(&config.data_dir)?;
         let (socket, address) = listen(&config.listen).await?;
         let url = format!("{}://{address}", if https.is_some() { "https" } else { "http" });
-        let paths = Paths { api: true, metrics: config.metrics_listen.is_none() };
+        let paths = Paths { api: true, metrics: config.metrics_listen.is_none(), batches: None };
         let max_connections = allowed_connections(config.max_connections);
         config.max_connections = max_connections;
         let mut listeners = vec![Listener { socket, https, paths, max_connections }];
         if let Some(address) = &config.metrics_listen {
-            let (socket, paths) = (listen(address).await?.0, Paths { api: false, metrics: true });
+            let (socket, paths) =
+                (listen(address).await?.0, Paths { api: false, metrics: true, batches: None });
             listeners.push(Listener { socket, https: None, paths, max_connections: 32 });
         }
         let workers = Workers::start(config.threads).map_err(StartError::Thread)?;
@@ -73,6 +77,10 @@ impl Gateway {
         tracing::info!(id, url, "the gateway is listening");
         let reports = Reports::new(shared.clone(), spool, backlog);
         let (mut tasks, stopping) = (JoinSet::new(), watch::Sender::new(()));
+        if let Some(store) = store {
+            listeners[0].paths.batches = Some(Arc::new(Api::new(&shared, store.clone())));
+            tasks.spawn(supervisor::run(shared.clone(), store));
+        }
         for listener in listeners {
             tasks.spawn(listener.run(
                 shared.clone(),

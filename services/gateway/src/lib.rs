@@ -5,7 +5,9 @@
 //!
 //! A request passes through `server`, `proxy`, `admission`, `bill`, `dispatch` and `forward`. A streamed answer continues in
 //! `relay`. `control` and `reports` talk to the control plane in the background.
+//! Only `batches` stores prompts and answers, in a store that all gateways share.
 
+pub mod batches;
 pub mod json;
 pub mod preview;
 pub mod routing;
@@ -49,6 +51,7 @@ mod server;
 mod shared;
 mod size;
 mod source;
+mod spare;
 mod spool;
 mod strangers;
 mod survey;

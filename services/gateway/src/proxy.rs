@@ -7,6 +7,7 @@ use std::{
 };
 
 use bytes::Bytes;
+use futures::{StreamExt as _, stream::BoxStream};
 use http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode, header, request::Parts};
 use http_body_util::{BodyExt as _, Either, Full, StreamBody, combinators::UnsyncBoxBody};
 use hyper::body::{Frame, Incoming};
@@ -15,6 +16,7 @@ use xxhash_rust::xxh3::xxh3_64;
 use crate::{
     activity::Activity,
     admission::{Caller, authenticate},
+    batches::api::{Api, Reply},
     bill::Bill,
     buffers::process,
     config::Config,
@@ -37,10 +39,11 @@ const OPEN_METRICS: &str = "application/openmetrics-text; version=1.0.0; charset
 pub(crate) type Response = http::Response<Either<Full<Bytes>, UnsyncBoxBody<Bytes, Infallible>>>;
 
 /// The paths that a listener serves, in addition to `/healthz`.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone)]
 pub(crate) struct Paths {
     pub(crate) api: bool,
     pub(crate) metrics: bool,
+    pub(crate) batches: Option<Arc<Api>>,
 }
 
 /// What the phases learn about a request, for its response and its metrics.
@@ -77,6 +80,7 @@ pub(crate) async fn handle(
         Exchange { shared: &shared, activity: &activity, head, body, number, id, headers, model };
     let is_cors = paths.api
         && cors::allow(&shared.config.cors_origins, &exchange.head.headers, &mut exchange.headers);
+    let mut download = None;
     let result = match route {
         _ if is_cors && exchange.head.method == Method::OPTIONS => {
             cors::preflight(&exchange.head.headers, &mut exchange.headers);
@@ -87,7 +91,10 @@ pub(crate) async fn handle(
             })
         }
         Some(route) => exchange.infer(route).await,
-        None => exchange.page(paths),
+        None if paths.api && Api::has_path(exchange.head.uri.path()) => {
+            Box::pin(exchange.batches(&paths, &mut download)).await
+        }
+        None => exchange.page(&paths),
     };
     let Exchange { body, id, mut headers, model, .. } = exchange;
     let answer = result.unwrap_or_else(|failure| {
@@ -101,7 +108,8 @@ pub(crate) async fn handle(
     });
     let (status, content_type, body) = match answer {
         Answer::Whole { status, content_type, body } => {
-            (status, content_type, Either::Left(Full::new(body)))
+            let file = download.map(|segments| Either::Right(file(segments, activity.clone())));
+            (status, content_type, file.unwrap_or(Either::Left(Full::new(body))))
         }
         Answer::Stream(relay) => {
             headers.insert(header::CACHE_CONTROL, HeaderValue::from_static("no-cache"));
@@ -194,7 +202,28 @@ impl Exchange<'_> {
         headers
     }
 
-    fn page(&mut self, paths: Paths) -> Result<Answer, Failure> {
+    /// If the response is a file, its contents are put in `download`.
+    async fn batches(
+        &mut self,
+        paths: &Paths,
+        download: &mut Option<BoxStream<'static, Bytes>>,
+    ) -> Result<Answer, Failure> {
+        let key = self.caller()?.key;
+        let message = "this gateway does not serve batches; the operator can set --batch-store";
+        let api =
+            paths.batches.as_ref().ok_or_else(|| Failure::new(404, "unknown_url", message))?;
+        let (content_type, body) = match api.serve(&key, &self.head, &mut self.body).await? {
+            Reply::Json(object) => (None, object.to_string().into()),
+            Reply::Content(bytes, segments) => {
+                self.headers.insert(header::CONTENT_LENGTH, bytes.into());
+                *download = Some(segments);
+                (Some(HeaderValue::from_static("application/octet-stream")), Bytes::new())
+            }
+        };
+        Ok(Answer::Whole { status: StatusCode::OK, content_type, body })
+    }
+
+    fn page(&mut self, paths: &Paths) -> Result<Answer, Failure> {
         let (shared, uri) = (self.shared, self.head.uri.clone());
         let (content_type, body) = match (uri.path(), uri.path().strip_prefix("/v1/models/")) {
             ("/healthz", _) => ("text/plain", pages::health(shared).map(|()| "ok\n".to_owned())?),
@@ -251,6 +280,15 @@ fn reject(failure: &Failure, is_anthropic: bool, headers: &mut HeaderMap) -> Ans
     Answer::Whole { status, content_type: None, body: failure.body(is_anthropic).into() }
 }
 
+/// Each segment counts as progress, so that a long download is not closed as idle.
+fn file(
+    segments: BoxStream<'static, Bytes>,
+    activity: Arc<Activity>,
+) -> UnsyncBoxBody<Bytes, Infallible> {
+    let segments = segments.inspect(move |_| drop(activity.work()));
+    StreamBody::new(segments.map(|bytes| Ok(Frame::data(bytes)))).boxed_unsync()
+}
+
 /// Ends a relay when its response is dropped, whether or not the client has read all of it.
 struct Ending(Option<Box<Relay>>);
 
@@ -274,5 +312,5 @@ fn stream(
     });
     let frames = pace::combined(Box::pin(frames), config.flush_interval);
     let frames = keep_alive::with_comments(frames, config.keep_alive);
-    StreamBody::new(futures::StreamExt::map(frames, |bytes| Ok(Frame::data(bytes)))).boxed_unsync()
+    StreamBody::new(frames.map(|bytes| Ok(Frame::data(bytes)))).boxed_unsync()
 }

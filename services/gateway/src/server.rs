@@ -73,7 +73,7 @@ impl Listener {
                 _ = socket.write(if self.https.is_none() { FULL } else { b"" });
                 continue;
             }
-            let (shared, stopping, paths) = (shared.clone(), stopping.clone(), self.paths);
+            let (shared, stopping, paths) = (shared.clone(), stopping.clone(), self.paths.clone());
             let (tls, open) = (self.https.as_mut().map(Https::acceptor), open.clone());
             worker.spawn(async move {
                 shared.metrics.connections.inc();
@@ -109,7 +109,7 @@ impl Client<'_> {
     ) {
         let activity = Activity::new(peer);
         let service = service_fn(|request| {
-            Box::pin(handle(self.shared.clone(), activity.clone(), self.paths, request))
+            Box::pin(handle(self.shared.clone(), activity.clone(), self.paths.clone(), request))
         });
         let mut builder = auto::Builder::new(TokioExecutor::new());
         builder.http1().max_buf_size(BUFFER_BYTES);

@@ -46,7 +46,7 @@ pub(crate) async fn read(
                 tokio::task::yield_now().await;
             }
         }
-        Ok(())
+        Ok::<_, Failure>(())
     };
     let late = |_| Failure::new(408, "request_timeout", "the request body did not arrive in time");
     timeout(shared.config.client_timeout, receive).await.map_err(late)??;

@@ -1,6 +1,7 @@
 //! The control plane's side of hosted models: the catalog that gateways watch, the rate limits and demand that the
 //! leader keeps in memory, and the secrets of new API keys.
 
+pub(crate) mod batches;
 pub(crate) mod buckets;
 pub(crate) mod catalog;
 pub(crate) mod gateways;

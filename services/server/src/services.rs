@@ -4,6 +4,7 @@
 mod access;
 mod agent;
 mod backup;
+mod batches;
 mod calendar;
 mod cluster;
 mod console;
@@ -47,7 +48,7 @@ const GATEWAY_BYTES: usize = 16 << 20;
 pub(crate) fn add(routes: Routes, server: &Arc<Server>, agents: AgentApi) -> Routes {
     use v1::{
         access_service_server::AccessServiceServer, agent_service_server::AgentServiceServer,
-        calendar_service_server::CalendarServiceServer,
+        batch_service_server::BatchServiceServer, calendar_service_server::CalendarServiceServer,
         cluster_service_server::ClusterServiceServer, console_service_server::ConsoleServiceServer,
         fabric_service_server::FabricServiceServer, filler_service_server::FillerServiceServer,
         gateway_service_server::GatewayServiceServer, job_service_server::JobServiceServer,
@@ -77,6 +78,7 @@ pub(crate) fn add(routes: Routes, server: &Arc<Server>, agents: AgentApi) -> Rou
         .add_service(fabric)
         .add_service(FillerServiceServer::new(filler::FillerApi(server.clone())))
         .add_service(gateways)
+        .add_service(BatchServiceServer::new(batches::BatchApi(server.clone())))
         .add_service(JobServiceServer::new(job::JobApi(server.clone())))
         .add_service(join)
         .add_service(MarketServiceServer::new(market::MarketApi(server.clone())))

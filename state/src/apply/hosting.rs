@@ -37,6 +37,11 @@ impl Cluster {
                 self.store_token_records(outcome);
                 Ok(Reply::Count(reported))
             }
+            Hosting::Batch(command) => {
+                self.batch_command(command)?;
+                self.store_token_records(outcome);
+                Ok(Reply::Done)
+            }
             Hosting::Reserve(throughput) => {
                 self.reserve_throughput(throughput).map(|()| Reply::Done)
             }
@@ -52,6 +57,7 @@ impl Cluster {
         self.bill_throughput(self.meta.now_ms - self.meta.now_ms % DAY_MS, |_| true);
         self.forget_revoked_keys();
         self.forget_idle_gateways();
+        self.tick_batches();
     }
 
     fn set_token_price(&mut self, price: &TokenPrice) -> Answer {
@@ -113,18 +119,17 @@ impl Cluster {
     fn autoscale(&mut self, scaling: &Scaling, outcome: &mut Outcome) {
         let id = scaling.filler;
         let Some(before) = self.fillers.get(id).and_then(Filler::wanted_instances) else { return };
+        let known = self.fillers.get(id).and_then(Filler::measured_value_micros);
+        let measured = scaling.value_micros.map(|micros| micros.min(MAX_VALUE_MICROS));
+        let value_micros = self.set_spare(scaling, measured.or(known));
         let filler = self.fillers.get_mut(id).expect("looked up above");
-        let value_micros = scaling.value_micros.map(|micros| micros.min(MAX_VALUE_MICROS));
-        *filler.autoscaled = Autoscaled {
-            wanted: Some(scaling.wanted),
-            value_micros: value_micros.or(filler.autoscaled.value_micros),
-        };
+        *filler.autoscaled = Autoscaled { wanted: Some(scaling.wanted), value_micros };
         let wanted = filler.max_instances();
         if wanted != before {
             self.tell_filler(id, Happened::Autoscaled { wanted }, outcome);
             self.derived.due_fillers.insert(id);
         }
-        if value_micros.is_some() {
+        if value_micros != known {
             self.refresh_rooms_of_filler(id);
         }
         outcome.replan = Replan::All;

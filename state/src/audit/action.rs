@@ -244,6 +244,7 @@ fn hosting(command: &Hosting) -> String {
             "reserve {} tokens per minute of model {} for {} at {} micro-dollars per hour",
             one.tokens_per_minute, one.model, one.tenant, one.hour_micros
         ),
+        Hosting::Batch(command) => command.summary(),
         Hosting::Scale(all) => format!("autoscale {} fillers", all.len()),
     }
 }

@@ -12,7 +12,7 @@ use std::{
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    Cluster, Filler, FillerId, FillerState, HOUR_MS, Serve, WHOLE_MILLI, Why,
+    Cluster, Filler, FillerId, FillerState, HOUR_MS, Serve, Since, Spare, WHOLE_MILLI, Why,
     jobs::spec::MAX_VALUE_MICROS, market::PICOS_PER_MICRO,
 };
 
@@ -22,6 +22,8 @@ const STALE_MS: u64 = 2_000;
 const MEASURE_MS: u64 = 30_000;
 /// A new value is logged only if it differs from the logged value by more than this fraction.
 const CHANGE_DIVISOR: u64 = 5;
+/// A batch asks for one slot for this many lines, so that an instance is not started for a single round of answers.
+const LINES_PER_SLOT: u32 = 16;
 
 /// The demand for a model at one gateway, since the gateway's previous report.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -47,6 +49,8 @@ pub struct Scaling {
     pub wanted: u32,
     /// A newly measured value per GPU-hour. `None` keeps the logged value.
     pub value_micros: Option<u64>,
+    /// The part of `wanted` that only batches need.
+    pub spare: Since<5, Spare>,
 }
 
 /// The recent demand for all models. A new leader starts with an empty one, and keeps each logged count for at least
@@ -58,7 +62,8 @@ pub struct Autoscaler {
     /// The highest load and the total earnings of each pool since the last decision.
     recent: BTreeMap<Pool, (Load, u128)>,
     meters: BTreeMap<String, Meter>,
-    fillers: BTreeMap<FillerId, History>,
+    /// The needs of each filler without and with batches.
+    fillers: BTreeMap<FillerId, [History; 2]>,
     decided_ms: Option<u64>,
     census: Census,
 }
@@ -106,6 +111,8 @@ struct Member<'a> {
     has: Counts,
     /// The number of instances that have been assigned so far.
     count: u32,
+    /// The part of `count` that interactive requests need.
+    interactive: u32,
     /// The number of instances that can be assigned.
     most: u32,
     /// The number of instances that the filler has or is expected to get.
@@ -150,6 +157,7 @@ impl Autoscaler {
                 };
             }
             assign(&mut members, None, shared);
+            assign_batches(&mut members, view, model);
 
             let active: u64 = pools.iter().map(|(_, (load, _))| load.active).sum();
             let busy = active.min(members.iter().map(Member::ready_slots).sum());
@@ -158,7 +166,7 @@ impl Autoscaler {
             let meter = self.meters.entry(model.to_owned()).or_insert(new);
             let measured = meter.add(picos, busy * elapsed_ms.min(STALE_MS), now_ms);
             let scaled = members.iter().filter(|member| is_autoscaled(member.filler));
-            decisions.extend(scaled.filter_map(|one| self.scaling(one, measured, now_ms)));
+            decisions.extend(scaled.filter_map(|one| self.scaling(view, one, measured, now_ms)));
         }
         decisions
     }
@@ -181,28 +189,44 @@ impl Autoscaler {
 
     fn scaling(
         &mut self,
+        view: &Cluster,
         member: &Member<'_>,
         measured: Option<Meter>,
         now_ms: u64,
     ) -> Option<Scaling> {
         let (filler, idle_ms) = (member.filler, member.serve.autoscale?.idle_ms);
-        let (logged, settings) = (filler.max_instances(), filler.settings());
-        let history = self.fillers.entry(filler.id).or_default();
+        let (logged, settings) = (view.demanded_instances(filler), filler.settings());
+        let [history, with_batches] = self.fillers.entry(filler.id).or_default();
         // A warm-up that is longer than the idle time must not stop the first instance before it has served anyone.
         let is_waking = member.has.staying > 0 && member.has.ready == 0;
         if history.needs.is_empty() || is_waking {
             history.need(if history.needs.is_empty() { logged } else { logged.min(1) }, now_ms);
         }
-        history.need(member.count, now_ms);
+        history.need(member.interactive, now_ms);
         let wanted = history.highest(idle_ms, now_ms);
         let wanted = wanted.clamp(settings.min_instances, settings.max_instances);
+        if with_batches.needs.is_empty() && view.spare_instances(filler).instances > 0 {
+            with_batches.need(filler.max_instances(), now_ms);
+        }
+        with_batches.need(if member.count > member.interactive { member.count } else { 0 }, now_ms);
+        let total = with_batches.highest(idle_ms, now_ms).clamp(wanted, settings.max_instances);
+        let spare =
+            Spare { instances: total - wanted, is_running: member.has.staying.min(total) > wanted };
         let differs = |value: &u64| {
             let known = filler.measured_value_micros();
             known.is_none_or(|known| known.abs_diff(*value) > known / CHANGE_DIVISOR)
         };
         let value_micros = measured.map(|meter| meter.value_micros(member)).filter(differs);
-        let is_news = wanted != logged || value_micros.is_some();
-        is_news.then_some(Scaling { filler: filler.id, wanted, value_micros })
+        let is_news = wanted != logged
+            || value_micros.is_some()
+            || spare != view.spare_instances(filler)
+            || (spare.is_running && filler.value_micros() > 0);
+        is_news.then_some(Scaling {
+            filler: filler.id,
+            wanted: total,
+            value_micros,
+            spare: Since(spare),
+        })
     }
 }
 
@@ -277,7 +301,7 @@ impl History {
 }
 
 impl<'a> Member<'a> {
-    fn of(filler: &'a Filler, census: &Census) -> Option<Self> {
+    fn of(view: &Cluster, filler: &'a Filler, census: &Census) -> Option<Self> {
         let serve = filler.serve().filter(|_| filler.state == FillerState::Active)?;
         let has = census.fillers.get(&filler.id).copied().unwrap_or_default();
         let settings = filler.settings();
@@ -285,10 +309,10 @@ impl<'a> Member<'a> {
             Some(_) => (settings.min_instances, settings.max_instances),
             None => (has.staying, has.staying),
         };
-        let is_stuck = has.staying < filler.max_instances()
+        let is_stuck = has.staying < view.demanded_instances(filler)
             && !matches!(filler.reason, None | Some(Why::MakesRoom));
         let available = if is_stuck { has.staying } else { most };
-        Some(Member { filler, serve, has, count, most, available, requests: 0 })
+        Some(Member { filler, serve, has, count, interactive: 0, most, available, requests: 0 })
     }
 
     /// The number of requests that the ready instances serve at once.
@@ -308,7 +332,7 @@ impl<'a> Member<'a> {
 /// The served fillers of each model, starting with the filler that serves the most requests per GPU.
 fn members_by_model<'a>(view: &'a Cluster, census: &Census) -> BTreeMap<&'a str, Vec<Member<'a>>> {
     let mut models: BTreeMap<&str, Vec<Member<'_>>> = BTreeMap::new();
-    for member in view.fillers().values().filter_map(|filler| Member::of(filler, census)) {
+    for member in view.fillers().values().filter_map(|filler| Member::of(view, filler, census)) {
         let serve = member.serve;
         models.entry(&serve.model).or_default().push(member);
     }
@@ -337,6 +361,23 @@ fn assign(members: &mut [Member<'_>], tenant: Option<&String>, mut requests: u64
         requests = member.take(requests);
     }
     requests
+}
+
+/// Adds the demand of a model's batches. An instance with interactive requests may have no slots left for them.
+fn assign_batches(members: &mut [Member<'_>], view: &Cluster, model: &str) {
+    for member in members.iter_mut() {
+        member.interactive = member.count;
+        member.requests = member.requests.next_multiple_of(member.serve.concurrency.into());
+        if !matches!(member.filler.reason, None | Some(Why::MakesRoom)) {
+            let busy = (member.requests / u64::from(member.serve.concurrency)) as u32;
+            member.available = member.has.staying.max(busy);
+        }
+    }
+    for batch in view.runnable_batches().filter(|batch| batch.input.model == model) {
+        let slots = batch.remaining().div_ceil(LINES_PER_SLOT).into();
+        let shared = assign(members, Some(&batch.tenant), slots);
+        assign(members, None, shared);
+    }
 }
 
 fn is_autoscaled(filler: &Filler) -> bool {

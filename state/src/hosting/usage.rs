@@ -61,6 +61,7 @@ pub(crate) struct SumId {
     /// A hash of the model's name, and the position of the price among the model's prices.
     pub(crate) price: (u128, u32),
     pub(crate) is_flex: bool,
+    pub(crate) is_batch: Since<5, bool>,
 }
 
 /// Tokens that are billed, but are not in a billing record yet.
@@ -90,7 +91,15 @@ impl SumId {
         let last_hour = (now_ms.saturating_sub(LATE_MS) / HOUR_MS).max(from_ms / HOUR_MS);
         let closes_ms = ((last_hour + 1) * HOUR_MS + LATE_MS).min(month_end_ms(now_ms));
         let price = (name_hash(&line.model), price as u32);
-        SumId { closes_ms, from_ms, buyer, key: line.key, price, is_flex: line.is_flex }
+        SumId {
+            closes_ms,
+            from_ms,
+            buyer,
+            key: line.key,
+            price,
+            is_flex: line.is_flex,
+            is_batch: Since(false),
+        }
     }
 }
 

@@ -203,11 +203,21 @@ impl BillingRecord {
                 (Billed::Usage.as_str(), data)
             }
             Fact::Tokens(sum) => {
-                let TokenSum { from_ms, model, key, key_name, is_flex, counts, list, price } =
-                    &**sum;
+                let TokenSum {
+                    from_ms,
+                    model,
+                    key,
+                    key_name,
+                    is_flex,
+                    counts,
+                    list,
+                    price,
+                    is_batch,
+                } = &**sum;
                 let data = json!({
                     "from": time(*from_ms).to_string(), "to": time(self.at_ms).to_string(), "model": model,
-                    "key": key, "key_name": key_name, "tier": tier_name(*is_flex), "requests": counts.requests,
+                    "key": key, "key_name": key_name, "tier": tier_name(*is_flex, **is_batch),
+                    "requests": counts.requests,
                     "input_tokens": counts.input_tokens, "cached_tokens": counts.cached_tokens,
                     "output_tokens": counts.output_tokens, "list_input_micros": list.input_micros,
                     "list_cached_micros": list.cached_micros, "list_output_micros": list.output_micros,

@@ -6,7 +6,7 @@
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    FieldError, KeyId, Market,
+    FieldError, KeyId, Market, Since,
     rules::{self, Unit},
 };
 
@@ -23,7 +23,7 @@ pub struct TokenPrice {
     pub model: String,
     /// The prices of the default tier.
     pub rates: TokenRates,
-    /// The discount of the flex tier. 100 basis points are 1%.
+    /// The discount of the flex tier and of batches. 100 basis points are 1%.
     pub flex_discount_basis_points: u32,
     /// When the price takes effect. Apply replaces a time in the past with the current time.
     pub from_ms: u64,
@@ -85,6 +85,8 @@ pub struct TokenSum {
     pub list: TokenRates,
     /// The prices after the tier's discount.
     pub price: TokenRates,
+    /// Whether the requests were lines of batches.
+    pub is_batch: Since<5, bool>,
 }
 
 /// The tokens of one type that one key used at one price.
@@ -96,6 +98,8 @@ pub struct TokenCharge {
     pub key: KeyId,
     /// Whether the requests used the flex tier.
     pub is_flex: bool,
+    /// Whether the requests were lines of batches.
+    pub is_batch: bool,
     /// The type of the tokens.
     pub token_type: TokenType,
     /// The price per million tokens before the tier's discount.
@@ -141,14 +145,18 @@ impl TokenLimits {
 }
 
 /// The name of a service tier on invoices and in exports.
-pub fn tier_name(is_flex: bool) -> &'static str {
-    if is_flex { "flex" } else { "default" }
+pub fn tier_name(is_flex: bool, is_batch: bool) -> &'static str {
+    match (is_flex, is_batch) {
+        (_, true) => "batch",
+        (true, _) => "flex",
+        _ => "default",
+    }
 }
 
 impl TokenPrice {
     /// The prices of a tier. A discounted price is rounded down.
-    pub fn rates_of(&self, is_flex: bool) -> TokenRates {
-        let discount = if is_flex { self.flex_discount_basis_points } else { 0 };
+    pub fn rates_of(&self, is_discounted: bool) -> TokenRates {
+        let discount = if is_discounted { self.flex_discount_basis_points } else { 0 };
         let paid = u64::from(WHOLE_BASIS_POINTS - discount);
         let [input_micros, cached_micros, output_micros] =
             self.rates.by_type().map(|micros| micros * paid / u64::from(WHOLE_BASIS_POINTS));
@@ -217,6 +225,7 @@ impl TokenSum {
             model: self.model.clone(),
             key: self.key,
             is_flex: self.is_flex,
+            is_batch: *self.is_batch,
             token_type,
             list_million_micros: self.list.by_type()[token_type as usize],
             million_micros: self.price.by_type()[token_type as usize],

@@ -99,7 +99,7 @@ pub(crate) async fn run(args: Args) -> Result<ExitCode> {
 
 async fn start(args: &Args, data: PathBuf) -> Result<(Cluster, Gateway)> {
     let cluster = Cluster::start(options(args, data)?).await?;
-    let mut gateway = cluster.gateway("dev")?;
+    let mut gateway = cluster.gateway("dev")?.with_batches();
     if let Some(listen) = args.gateway_listen {
         gateway = gateway.listen(listen);
     }

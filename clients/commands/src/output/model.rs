@@ -1,6 +1,6 @@
-//! Formats hosted models and their token prices.
+//! Formats hosted models, their token prices and their batches.
 
-use rowen_api::v1::{HostedModel, ListPricesResponse, RateLimits, TokenPrice};
+use rowen_api::v1::{Batch, HostedModel, ListPricesResponse, RateLimits, TokenPrice};
 use rowen_terminal::Printable;
 use rowen_views::some;
 
@@ -56,6 +56,28 @@ pub(crate) fn list(models: &[HostedModel], Style { wide, colour }: Style) -> Pri
     let more: &[&str] = if wide { &["FILLERS", "SITES", "RATION"] } else { &["RATION"] };
     let header = [&["MODEL", "STATE", "READY"][..], &PRICE_HEADER, more].concat();
     columns(&header, models.iter().map(row).collect(), colour)
+}
+
+/// `model batch list`.
+pub(crate) fn batches(batches: &[Batch], colour: bool) -> Printable {
+    if batches.is_empty() {
+        return "No batches. Use --all to include those that have ended.".into();
+    }
+    let row = |batch: &Batch| {
+        let end = batch.ended_unix_ms.or(batch.expected_unix_ms);
+        vec![
+            word(&batch.id),
+            word(&batch.tenant),
+            word(&batch.model),
+            state(&batch.status),
+            number(format!("{}/{}", batch.completed, batch.total)),
+            number(batch.failed.to_string()),
+            number(money(batch.amount_micros)),
+            word(end.map_or("-".into(), moment::both)),
+        ]
+    };
+    let header = ["BATCH", "TENANT", "MODEL", "STATUS", "ANSWERED", "FAILED", "COST", "END"];
+    columns(&header, batches.iter().map(row).collect(), colour)
 }
 
 /// `price list`: the prices of leases, followed by those of hosted models.

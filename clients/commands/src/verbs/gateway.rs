@@ -76,6 +76,16 @@ pub(crate) struct GatewayArgs {
     /// Host from which engines may fetch images, audio and video, or `*` (repeatable) [default: only `data:` URLs]
     #[arg(long, value_name = "HOST")]
     media_host: Vec<String>,
+    /// Directory or `s3://BUCKET/PREFIX` for the encrypted files of batches [default: batches are off]
+    ///
+    /// All gateways must use the same store. The `AWS_*` environment variables set the endpoint and credentials of S3.
+    #[arg(long, value_name = "LOCATION")]
+    batch_store: Option<String>,
+    /// How full batches may keep an instance while its model has interactive requests, in percent of its concurrency.
+    ///
+    /// With 0, batches run only while the model has no interactive requests.
+    #[arg(long, value_name = "PERCENT", default_value_t = 75, value_parser = clap::value_parser!(u32).range(..=100))]
+    batch_fill: u32,
     /// Number of threads that serve clients [default: one for each core, up to 8]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u16).range(1..=256))]
     threads: Option<u16>,
@@ -118,6 +128,8 @@ fn config(args: GatewayArgs, cluster: Options) -> anyhow::Result<Config> {
         max_connections: args.max_connections.try_into()?,
         cors_origins: args.cors_origin,
         media_hosts: args.media_host.into(),
+        batch_store: args.batch_store,
+        batch_fill_percent: args.batch_fill,
         hold: args.hold,
         stall_timeout: args.stall_timeout,
         flush_interval: args.flush_interval,

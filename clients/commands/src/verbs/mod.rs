@@ -8,6 +8,7 @@ mod action;
 pub(crate) mod agent;
 pub(crate) mod audit;
 mod backup;
+mod batch;
 mod bulk;
 pub(crate) mod buyer;
 pub(crate) mod calendar;

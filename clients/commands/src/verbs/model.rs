@@ -10,6 +10,7 @@ use rowen_spec::Moment;
 use rowen_terminal::note;
 use rowen_views::ModelChangedView;
 
+use super::batch::{self, BatchVerb};
 use super::limits::{self, RateArgs};
 use super::session::{Session, WatchArgs};
 use crate::exit::{Outcome, UsageError};
@@ -41,6 +42,9 @@ pub(crate) enum ModelVerb {
         after_help = "Example:\n  rowen model reserve smollm2 --tenant acme --tpm 100k --per-hour 4"
     )]
     Reserve(ReserveArgs),
+    /// List and cancel batches of inference requests.
+    #[command(subcommand, arg_required_else_help = true)]
+    Batch(BatchVerb),
 }
 
 /// `model reserve`.
@@ -84,7 +88,7 @@ pub(crate) struct TokenPriceArgs {
     /// Price of a million input tokens that are served from a prompt cache [default: the input price]
     #[arg(long, value_name = "DOLLARS", value_parser = limits::token_price)]
     cached: Option<u64>,
-    /// Discount for requests in the `flex` service tier, in percent [default: 50]
+    /// Discount for batches and the `flex` service tier, in percent [default: 50]
     #[arg(long, value_name = "PERCENT", value_parser = limits::percentage)]
     flex_discount: Option<u32>,
     /// Apply the change from this point on, such as 2027-01-01 00:00 (UTC) or +7d [default: now].
@@ -120,6 +124,7 @@ pub(super) async fn run(session: &mut Session, verb: ModelVerb) -> Outcome {
             let fetch = async |client: &mut Client| client.list_models(ListModelsRequest {}).await;
             session.list(args.watch, fetch, |listed| output::list(&listed.models, style)).await
         }
+        ModelVerb::Batch(verb) => batch::run(session, verb).await,
         ModelVerb::Price(args) => price(session, args).await,
         ModelVerb::Ration(args) => ration(session, args).await,
         ModelVerb::Reserve(args) => reserve(session, args).await,

@@ -2,6 +2,7 @@
 //!
 //! The export uses the ordinary RPCs with the caller's own permissions, so it can never read more than the caller can.
 
+mod batch_files;
 mod parts;
 mod sink;
 
@@ -13,11 +14,12 @@ use anyhow::Context as _;
 use clap::{Subcommand, builder::NonEmptyStringValueParser};
 use rowen_api::v1::{WhoAmIRequest, WhoAmIResponse};
 use rowen_client::{CallError, Client, now_ms};
+use rowen_gateway::batches::store::Store;
 use rowen_terminal::{Printable, note};
 use rowen_views::{ExportPartView, TenantExportView};
 use tonic::{Code, Status};
 
-use self::parts::{NOT_INCLUDED, PARTS, Part, Reader};
+use self::parts::{Kind, NOT_INCLUDED, PARTS, Part, Reader};
 use self::sink::Sink;
 use super::session::Session;
 use crate::exit::{Outcome, UsageError};
@@ -39,21 +41,26 @@ pub(crate) enum TenantVerb {
         /// Directory to write to; it must be empty or not exist yet.
         #[arg(long, value_name = "DIR")]
         to: PathBuf,
+        /// The gateways' batch store, from which an operator exports the tenant's batch files [default: omit the files]
+        #[arg(long, value_name = "LOCATION")]
+        batch_store: Option<String>,
     },
 }
 
 /// `tenant …`.
 pub(super) async fn run(
     session: &mut Session,
-    TenantVerb::Export { tenant, to }: TenantVerb,
+    TenantVerb::Export { tenant, to, batch_store }: TenantVerb,
 ) -> Outcome {
     let caller = session.client.who_am_i(WhoAmIRequest {}).await?;
     let tenant = tenant_of(&caller, tenant)?;
+    let store = batch_store.as_deref().map(Store::open).transpose()?;
     create_empty(&to)?;
     let started_unix_ms = now_ms();
     let mut parts = Vec::new();
     for part in &PARTS {
-        let exported = export(&mut session.client, &caller, &tenant, part, &to).await;
+        let exported =
+            export(&mut session.client, &caller, &tenant, part, &to, store.as_ref()).await;
         parts.push(exported.with_context(|| {
             format!("cannot export the {}, so {} is incomplete", part.name, to.display())
         })?);
@@ -112,17 +119,29 @@ async fn export(
     tenant: &str,
     part: &Part,
     dir: &Path,
+    store: Option<&Store>,
 ) -> anyhow::Result<ExportPartView> {
     // A call that is known to be denied is not made, because the audit log would record it as an attempt.
     if let Some(reason) = part.denial(caller) {
         return Ok(omitted(part.name, "not-permitted", &reason));
     }
+    if part.kind == Kind::BatchFiles && store.is_none() {
+        return Ok(omitted(
+            part.name,
+            "not-exported",
+            "add --batch-store, or use a gateway's /v1/files",
+        ));
+    }
+    let files = store.map(|store| (store, dir));
     let mut sink = Sink::new(dir)?;
-    if let Err(error) = (Reader { client, tenant, sink: &mut sink }).read(part.kind).await {
+    if let Err(error) = (Reader { client, tenant, sink: &mut sink, files }).read(part.kind).await {
         return match error.downcast_ref() {
             Some(CallError::Refused { status }) if status.code() == Code::PermissionDenied => {
                 Ok(omitted(part.name, "not-permitted", status.message()))
             }
+            Some(CallError::Refused { status }) if status.code() == Code::Unimplemented => Ok(
+                omitted(part.name, "not-stored", "the cluster's version does not have this data"),
+            ),
             _ => Err(error),
         };
     }

@@ -1,6 +1,7 @@
 {{- if and (not .Values.external.addresses) (int .Values.gateway.count) }}
 {{- $self := list . "gateway" }}
 {{- $https := .Values.gateway.httpsSecret }}
+{{- $batches := .Values.gateway.batches | default dict }}
 # A Deployment would lose a gateway's ID and its unsent usage reports with each pod.
 apiVersion: apps/v1
 kind: StatefulSet
@@ -27,6 +28,9 @@ spec:
             - --listen=0.0.0.0:8080
             - --metrics-listen=0.0.0.0:9464
             - --data-dir=/var/lib/rowen-gateway/data
+            {{- if or $batches.url $batches.claim }}
+            - --batch-store={{ $batches.url | default "/var/lib/rowen-batches" }}
+            {{- end }}
             {{- if $https }}
             - --https-cert=/etc/rowen/public/tls.crt
             - --https-key=/etc/rowen/public/tls.key
@@ -35,6 +39,9 @@ spec:
           env:
             - {name: ROWEN_ADDR, value: {{ include "rowen.addresses" . }}}
             - {name: ROWEN_TLS, value: /etc/rowen/tls}
+          {{- with $batches.secret }}
+          envFrom: [{secretRef: {name: {{ quote . }}}}]
+          {{- end }}
           ports:
             - {name: api, containerPort: 8080}
             - {name: metrics, containerPort: 9464}
@@ -51,7 +58,13 @@ spec:
             {{- if $https }}
             - {name: public, mountPath: /etc/rowen/public}
             {{- end }}
+            {{- if $batches.claim }}
+            - {name: batches, mountPath: /var/lib/rowen-batches}
+            {{- end }}
       volumes:
+        {{- with $batches.claim }}
+        - {name: batches, persistentVolumeClaim: {claimName: {{ quote . }}}}
+        {{- end }}
         - name: tls
           {{- include "rowen.secretVolume" (list "rowen-gateway-tls" "ca.crt" "tls.crt" "tls.key") | nindent 10 }}
         {{- if $https }}

@@ -128,7 +128,12 @@ impl<'a> Census<'a> {
 
     /// How many of a filler's instances, and how many of its ready instances, exceed its minimum.
     pub(super) fn beyond_minimum(&mut self, filler: &'a Filler) -> (u32, u32) {
-        let (all, least) = (self.has(filler).all(), filler.min_instances());
+        let all = self.has(filler).all();
+        // The value of 0 applies only to the spare instances.
+        let least = match self.view.spare_instances(filler).is_running {
+            true => self.view.demanded_instances(filler),
+            false => filler.min_instances(),
+        };
         if least == 0 {
             return (all, all);
         }

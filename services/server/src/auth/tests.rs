@@ -20,7 +20,7 @@ use crate::{
 const POLICY: &[(&str, &[&str])] = &[
     ("replica/r1", &["ReplicaService/*", "RaftTransport/*", "ClusterService/AdmitReplica"]),
     ("agent/n1", &["AgentService/*", "JoinService/RenewCertificate"]),
-    ("gateway/g1", &["GatewayService/*"]),
+    ("gateway/g1", &["BatchService/*", "GatewayService/*"]),
     ("tenant/lab", &["see jobs", "submit jobs"]),
     ("operator/ann", &["operate"]),
     ("token viewer", &["see jobs", "see all"]),
@@ -101,6 +101,7 @@ const SEE_MARKET: &[&str] = &[
     "MarketService/ListPrices",
     "MarketService/ReadBilling",
     "ModelService/GetKey",
+    "ModelService/ListBatches",
     "ModelService/ListKeys",
     "ModelService/ListModels",
 ];
@@ -111,6 +112,7 @@ const BUY: &[&str] = &[
     "MarketService/ExtendLease",
     "MarketService/GetQuote",
     "MarketService/PreviewLease",
+    "ModelService/CancelBatch",
     "ModelService/CreateKey",
     "ModelService/RevokeKey",
     "ModelService/SetKey",
@@ -132,6 +134,7 @@ const MACHINES: &[&str] = &[
     "ReplicaService/*",
     "RaftTransport/*",
     "AgentService/*",
+    "BatchService/*",
     "GatewayService/*",
     "JoinService/RenewCertificate",
 ];

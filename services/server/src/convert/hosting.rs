@@ -112,7 +112,7 @@ pub(super) fn charge_to_proto(charge: TokenCharge) -> v1::TokenCharge {
         model: charge.model,
         key: charge.key.0,
         token_type: charge.token_type.as_str().into(),
-        tier: tier_name(charge.is_flex).into(),
+        tier: tier_name(charge.is_flex, charge.is_batch).into(),
         count: charge.count,
         list_million_micros: charge.list_million_micros,
         million_micros: charge.million_micros,

@@ -8,6 +8,7 @@ use rowen_state::{Autoscaler, Cluster, Demand, KeyId, Scaling};
 use tonic::Status;
 
 use super::{
+    batches::Runners,
     buckets::{Buckets, Member},
     traffic::Traffic,
 };
@@ -28,6 +29,7 @@ pub(crate) struct Gateways {
     swept_ms: u64,
     autoscaler: Autoscaler,
     traffic: Traffic,
+    pub(crate) runners: Runners,
 }
 
 /// A gateway process that has made exchanges without interruption.

@@ -137,9 +137,9 @@ impl Models {
             let Some(serve) = filler.serve() else { continue };
             // A filler that lacks GPUs for the instances that it already wants cannot start more.
             let can_scale_up = filler.state == FillerState::Active
-                && filler.instances.len() >= filler.max_instances() as usize
+                && filler.instances.len() >= view.demanded_instances(filler) as usize
                 && serve.autoscale.is_some()
-                && filler.max_instances() < filler.settings().max_instances;
+                && view.demanded_instances(filler) < filler.settings().max_instances;
             groups.insert(Group::new(filler.id, serve), can_scale_up);
         }
         let mut models: BTreeMap<String, Vec<v1::CatalogFiller>> = BTreeMap::new();

@@ -1,9 +1,9 @@
-//! `ModelService`: hosted models, their prices and rations, and API keys.
+//! `ModelService`: hosted models, their prices and rations, API keys and batches.
 
 use std::sync::Arc;
 
 use rowen_api::v1;
-use rowen_state::{ApiKey, Cluster, Hosting, KeyId, KeyState, Reply, TokenPrice};
+use rowen_state::{ApiKey, BatchCommand, Cluster, Hosting, KeyId, KeyState, Reply, TokenPrice};
 use tonic::{Request, Response, Status};
 
 use super::{
@@ -13,7 +13,7 @@ use super::{
 use crate::{
     auth::principal::{Principal, principal},
     convert,
-    hosting::price_warnings,
+    hosting::{batches, price_warnings},
     leader::clock::boot_ms,
     lock,
     market::secret,
@@ -282,6 +282,39 @@ impl v1::model_service_server::ModelService for ModelApi {
         let (key, now_ms) =
             self.change_key(&principal, request.request, Hosting::RevokeKey(key)).await?;
         Ok(Response::new(convert::key_to_proto(&key, now_ms)))
+    }
+
+    async fn list_batches(
+        &self,
+        request: Request<v1::ListBatchesRequest>,
+    ) -> Answer<v1::ListBatchesResponse> {
+        let (principal, view) = (principal(&request)?, self.0.read_for(&request).await?);
+        let (mut request, state) = (request.into_inner(), Arc::clone(&view));
+        request.tenant = tenant_of(&principal, &request.tenant)?.unwrap_or_default();
+        let list = move || batches::list(&state, &request);
+        Ok(view.answer(limited(&self.0, &principal, Cost::Short, list).await??))
+    }
+
+    async fn cancel_batch(&self, request: Request<v1::CancelBatchRequest>) -> Answer<v1::Batch> {
+        let (principal, request) = (principal(&request)?, request.into_inner());
+        let tenant = principal.tenant().unwrap_or_default();
+        let id = batches::find(&*self.0.read().await?, tenant, &request.id)?.id;
+        let command = Hosting::Batch(BatchCommand::Cancel(id));
+        self.0.caught_up(self.propose(&principal, request.request, command).await?.index).await?;
+        let view = self.0.view();
+        let batch = batches::find(&view, tenant, &request.id)?;
+        Ok(Response::new(batches::convert::batch_to_proto(&view, batch)))
+    }
+
+    async fn export_batch_files(
+        &self,
+        request: Request<v1::ListBatchFilesRequest>,
+    ) -> Answer<v1::ListBatchFilesResponse> {
+        let (principal, view) = (principal(&request)?, self.0.read().await?);
+        let mut request = request.into_inner();
+        request.tenant = one_tenant(&principal, &request.tenant)?;
+        let list = move || batches::files(&view, &request);
+        limited(&self.0, &principal, Cost::Short, list).await?.map(Response::new)
     }
 
     async fn confirm_keys(

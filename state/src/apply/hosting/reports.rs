@@ -42,20 +42,32 @@ impl Cluster {
         if now_ms < used_ms + REPORT_AGE_MS {
             // The invoice of an earlier month is final, so its late tokens are billed in the first hour of this month.
             let billed_ms = used_ms.max(month_start_ms(now_ms));
-            report.lines.iter().for_each(|line| self.bill_line(line, used_ms, billed_ms));
+            report.lines.iter().for_each(|line| self.bill_line(line, used_ms, billed_ms, None));
         }
         Ok(report.number)
     }
 
-    fn bill_line(&mut self, line: &TokenUse, used_ms: u64, billed_ms: u64) {
+    /// For the use of a batch, `batch_price` is the position of its price among the model's prices.
+    pub(crate) fn bill_line(
+        &mut self,
+        line: &TokenUse,
+        used_ms: u64,
+        billed_ms: u64,
+        batch_price: Option<usize>,
+    ) {
         let counts = &line.counts;
         let highest = counts.by_type().into_iter().fold(counts.requests, u64::max);
         let buyer = self.buyer_named(&line.tenant).map(|buyer| buyer.id);
         let Some(buyer) = buyer.filter(|_| (1..=MAX_COUNT).contains(&highest)) else { return };
         let priced_ms = if *line.priced_ms > 0 { *line.priced_ms } else { used_ms };
-        let Some((at, price)) = self.market.billed_price(&line.model, priced_ms) else { return };
+        let billed = || Some(self.market.billed_price(&line.model, priced_ms)?.0);
+        let Some(at) = batch_price.or_else(billed) else { return };
+        let (price, is_batch) = (&self.market.token_prices[&line.model][at], batch_price.is_some());
         let key = self.hosted.keys.get(line.key).filter(|key| key.buyer == buyer);
-        let id = SumId::of((buyer, line), at, billed_ms, self.meta.now_ms);
+        let id = SumId {
+            is_batch: is_batch.into(),
+            ..SumId::of((buyer, line), at, billed_ms, self.meta.now_ms)
+        };
         if !self.hosted.sums.contains(id) {
             let sum = TokenSum {
                 from_ms: id.from_ms,
@@ -65,7 +77,8 @@ impl Cluster {
                 is_flex: line.is_flex,
                 counts: TokenCounts::default(),
                 list: price.rates,
-                price: price.rates_of(line.is_flex),
+                price: price.rates_of(line.is_flex || is_batch),
+                is_batch: id.is_batch,
             };
             self.hosted.sums.insert(id, OpenSum { id, sum });
         }

@@ -1,5 +1,6 @@
 //! The demo's steps, in execution order.
 
+mod batch;
 pub(super) mod books;
 mod control_plane_dies;
 mod fill;
@@ -27,6 +28,8 @@ pub(super) async fn all(demo: &mut Demo<'_>) -> Result<()> {
     }
     node_dies::play(demo, &gangs).await?;
     fill::again(demo, "fillers return to the idle GPUs again").await?;
+    let batch = batch::submit(demo, traffic.gateway.url()).await?;
     sell::play(demo).await?;
+    batch.finish(demo).await?;
     tokens::finish(demo, traffic).await
 }

@@ -21,7 +21,7 @@ const ANSWER_TOKENS: u64 = 30;
 
 /// A gateway and the clients that use it.
 pub(super) struct Traffic {
-    gateway: Gateway,
+    pub(super) gateway: Gateway,
     load: Load,
     /// The output tokens that were received before the load started.
     first_tokens: u64,
@@ -50,12 +50,13 @@ pub(super) async fn start(demo: &mut Demo<'_>) -> Result<Traffic> {
         input_micros: 3_000_000,
         cached_micros: 300_000,
         output_micros: 15_000_000,
+        flex_discount_basis_points: 5_000,
         ..Default::default()
     };
     demo.rpc.set_token_price(price).await?;
     demo.rpc.set_buyer(BUYER, 100_000_000).await?;
     let secret = demo.rpc.create_key(BUYER, "app", KeySettings::default()).await?.secret;
-    let mut gateway = demo.cluster.gateway("demo")?;
+    let mut gateway = demo.cluster.gateway("demo")?.with_batches();
     gateway.start().await?;
 
     let mut client = Client::new(gateway.url(), &secret);
@@ -121,7 +122,7 @@ fn check_answers(demo: &mut Demo<'_>, tally: &Tally, outage_failures: u64) {
     demo.check("no text is missing or repeated", tally.wrong_text == 0, detail);
 }
 
-fn output_tokens(invoice: &Invoice) -> u64 {
+pub(super) fn output_tokens(invoice: &Invoice) -> u64 {
     let charges = invoice.rows.iter().filter_map(|row| row.tokens.as_ref());
     charges.filter(|charge| charge.token_type == "output").map(|charge| charge.count).sum()
 }

@@ -4,16 +4,19 @@
 //! for jobs also selects other tenants' jobs that merely use the name as an accounting label.
 
 use std::collections::BTreeSet;
+use std::path::Path;
 
 use anyhow::{Context as _, Result};
 use jiff::{ToSpan as _, civil::Date};
 use rowen_api::v1::{self, WhoAmIResponse};
 use rowen_client::{CallError, Client};
+use rowen_gateway::batches::store::Store;
 use rowen_state::{AuditLine, speaks_for};
 use rowen_views::{CalendarView, FillerView, JobView, QueueListView, StatusView};
 use serde_json::{Value, json};
 
-use super::sink::Sink;
+use super::{batch_files, sink::Sink};
+use crate::verbs::batch;
 
 /// One kind of data.
 pub(super) struct Part {
@@ -35,6 +38,8 @@ pub(super) enum Kind {
     Account,
     Leases,
     Keys,
+    Batches,
+    BatchFiles,
     Billing,
     Invoices,
     Secrets,
@@ -49,7 +54,7 @@ const fn part(kind: Kind, name: &'static str, right: &'static str, contents: &'s
 
 /// The parts that the cluster can export.
 #[rustfmt::skip]
-pub(super) const PARTS: [Part; 15] = [
+pub(super) const PARTS: [Part; 17] = [
     part(Kind::Jobs, "jobs", "read-jobs", "active and archived jobs and array tasks, with their recent events; only an operator sees other users' scripts and environment values"),
     part(Kind::Fillers, "fillers", "read-cluster", "the fillers whose earnings are credited to the tenant"),
     part(Kind::FillerEvents, "filler-events", "read-cluster", "the last 10,000 events of each filler"),
@@ -59,6 +64,8 @@ pub(super) const PARTS: [Part; 15] = [
     part(Kind::Account, "account", "read-market", "the buyer's credit limit, balance and address"),
     part(Kind::Leases, "leases", "read-market", "current and recent leases; earlier leases appear only in the billing records"),
     part(Kind::Keys, "keys", "read-market", "API keys with their usage, including revoked keys"),
+    part(Kind::Batches, "batches", "read-market", "active and recent batches, with their usage"),
+    part(Kind::BatchFiles, "batch-files", "operate", "the list of batch files; each is decrypted to file-ID.jsonl"),
     part(Kind::Billing, "billing-records", "read-market", "all retained billing records, as CloudEvents; the most recent usage is only on the current invoice"),
     part(Kind::Invoices, "invoices", "read-market", "the invoice of every month whose billing records are completely retained"),
     part(Kind::Secrets, "secrets", "submit-jobs", "the names of the exporting user's secrets; each user can list only their own"),
@@ -73,7 +80,7 @@ pub(super) const NOT_INCLUDED: [(&str, &str, &str); 4] = [
     ("task-logs", "not-exported", "logs are stored on the nodes; read them with `rowen logs JOB`"),
     ("secret-values", "not-exported", "only tasks can read the values of secrets"),
     ("key-and-token-secrets", "not-stored", "the cluster stores only their hashes"),
-    ("prompts-and-answers", "not-stored", "gateways store only the numbers of tokens"),
+    ("prompts-and-answers", "not-stored", "except for batch files, gateways store only the numbers of tokens"),
 ];
 
 impl Part {
@@ -93,6 +100,8 @@ pub(super) struct Reader<'a> {
     pub(super) client: &'a mut Client,
     pub(super) tenant: &'a str,
     pub(super) sink: &'a mut Sink,
+    /// The batch store, and the directory for its files.
+    pub(super) files: Option<(&'a Store, &'a Path)>,
 }
 
 impl Reader<'_> {
@@ -124,6 +133,14 @@ impl Reader<'_> {
                 let request = v1::ListKeysRequest { tenant: tenant.to_owned(), all: true };
                 let keys = found(self.client.list_keys(request).await)?.unwrap_or_default().keys;
                 self.sink.records(keys.iter().filter(|key| key.tenant == tenant))?;
+            }
+            Kind::Batches => {
+                let batches = batch::list(self.client, tenant, true).await?.batches;
+                self.sink.records(batches.iter().filter(|batch| batch.tenant == tenant))?;
+            }
+            Kind::BatchFiles => {
+                let files = self.files.context("--batch-store is missing")?;
+                batch_files::export(self.client, tenant, files, self.sink).await?;
             }
             Kind::Billing => self.billing().await?,
             Kind::Invoices => self.invoices().await?,

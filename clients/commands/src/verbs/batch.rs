@@ -1,0 +1,69 @@
+//! `model batch list` and `cancel`: manage the batches that buyers have submitted to gateways.
+
+use clap::Subcommand;
+use rowen_api::v1::{CancelBatchRequest, ListBatchesRequest, ListBatchesResponse};
+use rowen_client::{CallError, Client};
+
+use super::session::{Session, WatchArgs};
+use crate::exit::Outcome;
+use crate::output::model as output;
+
+/// Subcommands of `rowen model batch`.
+#[derive(Debug, Subcommand)]
+pub(crate) enum BatchVerb {
+    /// List batches with their progress, cost and expected completion time.
+    #[command(visible_alias = "ls", after_help = "Example:\n  rowen model batch list --all")]
+    List {
+        /// List only this buyer's batches [default: all that you can view]
+        #[arg(long, value_name = "TENANT")]
+        tenant: Option<String>,
+        /// Include the batches that have ended.
+        #[arg(long, short)]
+        all: bool,
+        #[command(flatten)]
+        watch: WatchArgs,
+    },
+    /// Cancel a batch. Its finished requests are returned and billed.
+    #[command(
+        after_help = "Example:\n  rowen model batch cancel batch_5f0c1e7a9b3d4c268e41a7d09c6b2f13"
+    )]
+    Cancel {
+        /// ID of the batch.
+        #[arg(value_name = "BATCH")]
+        id: String,
+    },
+}
+
+/// `model batch …`.
+pub(super) async fn run(session: &mut Session, verb: BatchVerb) -> Outcome {
+    match verb {
+        BatchVerb::List { tenant, all, watch } => {
+            let (tenant, colour) = (tenant.unwrap_or_default(), session.out.colour);
+            let fetch = async |client: &mut Client| list(client, &tenant, all).await;
+            session.list(watch.watch, fetch, |all| output::batches(&all.batches, colour)).await
+        }
+        BatchVerb::Cancel { id } => {
+            let batch =
+                session.client.cancel_batch(CancelBatchRequest { request: None, id }).await?;
+            session.done(&batch, &format!("The status of {} is {}.", batch.id, batch.status))
+        }
+    }
+}
+
+/// Reads all pages.
+pub(super) async fn list(
+    client: &mut Client,
+    tenant: &str,
+    all: bool,
+) -> Result<ListBatchesResponse, CallError> {
+    let mut listed = ListBatchesResponse { batches: Vec::new(), has_more: true };
+    while listed.has_more {
+        let after = listed.batches.last().map(|batch| batch.id.clone()).unwrap_or_default();
+        let request =
+            ListBatchesRequest { tenant: tenant.into(), all, after, ..Default::default() };
+        let page = client.list_batches(request).await?;
+        listed.batches.extend(page.batches);
+        listed.has_more = page.has_more;
+    }
+    Ok(listed)
+}

@@ -1,0 +1,251 @@
+//! Serves `/v1/files` and `/v1/batches`. Every lookup names the caller's tenant, so other tenants' IDs are not found.
+
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
+
+use bytes::Bytes;
+use futures::{StreamExt as _, TryStreamExt as _, future::ready, stream::BoxStream};
+use http::request::Parts;
+use hyper::body::Incoming;
+use rowen_api::v1::{
+    Batch, BatchFile, CatalogKey, ListBatchFilesRequest, ListBatchesRequest,
+    change_batches_request::{Change, Create},
+};
+use serde::Deserialize;
+use serde_json::{Value, json};
+use tokio::{
+    sync::{Mutex, MutexGuard},
+    time::timeout,
+};
+use xxhash_rust::xxh3::xxh3_64;
+
+use super::{
+    link::{Link, unavailable},
+    objects,
+    store::{SEGMENT_BYTES, Store, random},
+    upload::{Upload, kept_ms},
+};
+use crate::{
+    failure::{Failure, excerpt},
+    shared::Shared,
+};
+
+/// The most calls to the leader at once. A tenant always uses the same link, so it cannot occupy all of them.
+const LINKS: usize = 8;
+const LINK_TIMEOUT: Duration = Duration::from_secs(10);
+const READ_AHEAD: usize = 4;
+const MAX_CREATE_BYTES: usize = 64 << 10;
+
+/// The Files and Batches APIs of a gateway that has a store.
+pub(crate) struct Api {
+    shared: Arc<Shared>,
+    store: Store,
+    links: [Mutex<Link>; LINKS],
+}
+
+pub(crate) enum Reply {
+    Json(Value),
+    /// The size and the contents of a file. If the store fails, the contents end early.
+    Content(u64, BoxStream<'static, Bytes>),
+}
+
+#[derive(Deserialize)]
+struct NewBatch {
+    input_file_id: String,
+    endpoint: String,
+    completion_window: String,
+    metadata: Option<BTreeMap<String, String>>,
+    output_expires_after: Option<Expiry>,
+}
+
+#[derive(Deserialize)]
+struct Expiry {
+    seconds: u64,
+}
+
+impl Api {
+    pub(crate) fn new(shared: &Arc<Shared>, store: Store) -> Api {
+        Api { shared: shared.clone(), store, links: [(); LINKS].map(|()| Link::new(shared).into()) }
+    }
+
+    pub(crate) fn has_path(path: &str) -> bool {
+        matches!(
+            path.strip_prefix("/v1/").and_then(|it| it.split('/').next()),
+            Some("files" | "batches")
+        )
+    }
+
+    pub(crate) async fn serve(
+        &self,
+        key: &CatalogKey,
+        head: &Parts,
+        body: &mut Incoming,
+    ) -> Result<Reply, Failure> {
+        let path: Vec<_> = head.uri.path().split('/').filter(|it| !it.is_empty()).skip(1).collect();
+        Ok(Reply::Json(match (head.method.as_str(), &path[..]) {
+            ("POST", ["files"]) => self.upload(key, head, body).await?,
+            ("GET", ["files"]) => self.list_files(key, head).await?,
+            ("GET", ["files", id]) => objects::file(&self.file(key, id).await?),
+            ("GET", ["files", id, "content"]) => {
+                return self.content(self.file(key, id).await?).await;
+            }
+            ("DELETE", ["files", id]) => {
+                let id = self.file(key, id).await?.id;
+                self.change(key, Change::DeleteFile(id.clone())).await?;
+                json!({"id": id, "object": "file", "deleted": true})
+            }
+            ("POST", ["batches"]) => self.create(key, body).await?,
+            ("GET", ["batches"]) => self.list_batches(key, head).await?,
+            ("GET", ["batches", id]) => objects::batch(&self.batch(key, id).await?),
+            ("POST", ["batches", id, "cancel"]) => {
+                self.change(key, Change::Cancel(self.batch(key, id).await?.id)).await?;
+                objects::batch(&self.batch(key, id).await?)
+            }
+            (method, _) => {
+                let message = format!("{method:.16} {} does not exist", excerpt(head.uri.path()));
+                return Err(Failure::new(404, "unknown_url", message));
+            }
+        }))
+    }
+
+    async fn upload(
+        &self,
+        key: &CatalogKey,
+        head: &Parts,
+        body: &mut Incoming,
+    ) -> Result<Value, Failure> {
+        let mut upload = Upload::new(&self.shared, &self.store, &key.tenant);
+        upload.receive(&self.shared, &head.headers, body).await?;
+        // A call that is interrupted or times out may still be applied.
+        upload.is_kept = true;
+        let added = self.change(key, Change::AddFile(upload.file.clone())).await;
+        added.inspect_err(|failure| upload.is_kept = failure.status >= 500)?;
+        Ok(objects::file(&self.file(key, &upload.file.id).await?))
+    }
+
+    async fn list_files(&self, key: &CatalogKey, head: &Parts) -> Result<Value, Failure> {
+        let (limit, mut files) = (limit(head, 10_000, 10_000)?, self.files(key, "").await?);
+        if parameter(head, "order").is_some_and(|order| order == "asc") {
+            files.reverse();
+        }
+        if let Some(after) = parameter(head, "after") {
+            let at = files.iter().position(|file| file.id == after);
+            files.drain(
+                ..=at.ok_or_else(|| Failure::invalid("after", "after must be the ID of a file"))?,
+            );
+        }
+        if let Some(purpose) = parameter(head, "purpose") {
+            files.retain(|file| objects::purpose(file) == purpose);
+        }
+        let page: Vec<_> = files.iter().take(limit as usize).map(objects::file).collect();
+        Ok(objects::list(&page, files.len() > page.len()))
+    }
+
+    async fn content(&self, file: BatchFile) -> Result<Reply, Failure> {
+        let (bytes, mut memory) = (file.bytes, self.shared.buffers.reserve(&file.tenant));
+        memory.resize((bytes as usize).min(READ_AHEAD * SEGMENT_BYTES))?;
+        let mut segments = self.store.read(file, READ_AHEAD);
+        let first = segments.try_next().await?;
+        let rest = segments.scan(memory, |_, segment| ready(segment.map_err(unavailable).ok()));
+        Ok(Reply::Content(bytes, futures::stream::iter(first).chain(rest).boxed()))
+    }
+
+    async fn create(&self, key: &CatalogKey, body: &mut Incoming) -> Result<Value, Failure> {
+        let (body, _memory) = crate::upload::read(&self.shared, &key.tenant, body).await?;
+        let new = NewBatch::read(&body)?;
+        let seconds = new.output_expires_after.map(|expiry| expiry.seconds);
+        let input = self.file(key, &new.input_file_id).await?.input;
+        let input = input.ok_or_else(|| {
+            Failure::invalid("input_file_id", "the file's purpose must be \"batch\"")
+        })?;
+        if input.endpoint != new.endpoint {
+            let message = format!("endpoint must be {}, like the url in the file", input.endpoint);
+            return Err(Failure::invalid("endpoint", message));
+        }
+        if !self.shared.catalog().models.get(&input.model).is_some_and(|it| it.is_offered_to(key)) {
+            return Err(Failure::unknown_model(&input.model));
+        }
+        let id = format!("batch_{}", rowen_client::random_id());
+        let create = Create {
+            id: id.clone(),
+            key: key.id,
+            input_file: new.input_file_id,
+            metadata: new.metadata.unwrap_or_default(),
+            secret: random::<32>().into(),
+            kept_ms: kept_ms("output_expires_after", seconds)?,
+        };
+        self.change(key, Change::Create(create)).await?;
+        Ok(objects::batch(&self.batch(key, &id).await?))
+    }
+
+    async fn list_batches(&self, key: &CatalogKey, head: &Parts) -> Result<Value, Failure> {
+        let request = ListBatchesRequest {
+            tenant: key.tenant.clone(),
+            id: String::new(),
+            all: true,
+            after: parameter(head, "after").unwrap_or_default(),
+            limit: limit(head, 20, 100)?,
+        };
+        let page = self.link(key).await?.client().read_batches(request).await?;
+        Ok(objects::list(&Vec::from_iter(page.batches.iter().map(objects::batch)), page.has_more))
+    }
+
+    async fn batch(&self, key: &CatalogKey, id: &str) -> Result<Batch, Failure> {
+        let request =
+            ListBatchesRequest { tenant: key.tenant.clone(), id: id.into(), ..Default::default() };
+        let mut found = self.link(key).await?.client().read_batches(request).await?;
+        found
+            .batches
+            .pop()
+            .ok_or_else(|| Failure::new(404, "not_found", "the batch does not exist"))
+    }
+
+    async fn file(&self, key: &CatalogKey, id: &str) -> Result<BatchFile, Failure> {
+        let found = self.files(key, id).await?.pop().filter(|file| file.id == id);
+        found.ok_or_else(|| Failure::new(404, "not_found", "the file does not exist"))
+    }
+
+    async fn files(&self, key: &CatalogKey, id: &str) -> Result<Vec<BatchFile>, Failure> {
+        let request = ListBatchFilesRequest { tenant: key.tenant.clone(), id: id.into() };
+        Ok(self.link(key).await?.client().read_batch_files(request).await?.files)
+    }
+
+    async fn change(&self, key: &CatalogKey, change: Change) -> Result<(), Failure> {
+        self.link(key).await?.change(change).await?;
+        Ok(())
+    }
+
+    async fn link(&self, key: &CatalogKey) -> Result<MutexGuard<'_, Link>, Failure> {
+        let link = &self.links[xxh3_64(key.tenant.as_bytes()) as usize % LINKS];
+        timeout(LINK_TIMEOUT, link.lock())
+            .await
+            .map_err(|_| unavailable("too many requests are waiting for the leader"))
+    }
+}
+
+impl NewBatch {
+    fn read(body: &[u8]) -> Result<NewBatch, Failure> {
+        if body.len() > MAX_CREATE_BYTES {
+            let message = "the body is too large; upload the requests to /v1/files";
+            return Err(Failure::new(413, "request_too_large", message));
+        }
+        let body = body.strip_prefix("\u{feff}".as_bytes()).unwrap_or(body);
+        let new: NewBatch = serde_json::from_slice(body).map_err(|error| {
+            Failure::new(400, "invalid_json", format!("the body is invalid: {error}"))
+        })?;
+        if new.completion_window != "24h" {
+            return Err(Failure::invalid("completion_window", "completion_window must be \"24h\""));
+        }
+        Ok(new)
+    }
+}
+
+fn parameter(head: &Parts, name: &str) -> Option<String> {
+    let mut pairs = form_urlencoded::parse(head.uri.query()?.as_bytes());
+    pairs.find(|(key, _)| key == name).map(|(_, value)| value.into_owned())
+}
+
+fn limit(head: &Parts, default: u32, most: u32) -> Result<u32, Failure> {
+    let limit = parameter(head, "limit").map_or(Some(default), |text| text.parse().ok());
+    let invalid = || Failure::invalid("limit", format!("limit must be from 1 to {most}"));
+    limit.filter(|limit| (1..=most).contains(limit)).ok_or_else(invalid)
+}

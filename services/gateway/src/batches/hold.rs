@@ -1,0 +1,57 @@
+//! Reserves the cost of a line from its key's budget and its tenant's credit, until the line's commit is in the catalog.
+
+use std::sync::Arc;
+
+use crate::{
+    admission::{Caller, room, unaffordable},
+    failure::Failure,
+    funds::Payer,
+    shared::Shared,
+    sync::lock,
+};
+
+/// An amount in trillionths of a dollar, which is released when the hold is dropped.
+pub(super) struct Hold {
+    shared: Arc<Shared>,
+    payers: [Payer; 2],
+    picos: u128,
+}
+
+impl Hold {
+    /// Returns `None` if the amount may become available later.
+    pub(super) fn take(
+        shared: &Arc<Shared>,
+        caller: &Caller,
+        picos: u128,
+    ) -> Result<Option<Hold>, Failure> {
+        let payers = [Payer::Key(caller.key.id), Payer::Tenant(caller.key.tenant.as_str().into())];
+        let has_leader = shared.has_leader();
+        let (catalog, mut ledger) = (shared.catalog(), lock(&shared.ledger));
+        let (room, is_budget) = room(shared, &catalog, &ledger.funds, caller, &payers);
+        if picos > room.at_most && has_leader {
+            return Err(unaffordable(is_budget));
+        }
+        // Beyond a first line, half of the funds stay available to the buyer's interactive requests.
+        let kept = if room.now == room.at_most { 0 } else { room.at_most / 2 };
+        if picos > room.now.saturating_sub(kept) {
+            return Ok(None);
+        }
+        payers.iter().for_each(|payer| ledger.funds.held(payer).reserved += picos);
+        Ok(Some(Hold { shared: shared.clone(), payers, picos }))
+    }
+
+    pub(super) fn resize(&mut self, picos: u128) {
+        let funds = &mut lock(&self.shared.ledger).funds;
+        for payer in &self.payers {
+            let held = funds.held(payer);
+            held.reserved = held.reserved - self.picos + picos;
+        }
+        self.picos = picos;
+    }
+}
+
+impl Drop for Hold {
+    fn drop(&mut self) {
+        self.resize(0);
+    }
+}

@@ -1,0 +1,195 @@
+//! Runs one line until it has an answer or a final error. An interrupted attempt starts again, and is never billed.
+
+use std::{
+    io,
+    sync::{Arc, atomic::Ordering::Relaxed},
+    time::Duration,
+};
+
+use bytes::Bytes;
+use http::{HeaderMap, HeaderValue};
+use rowen_api::v1::TokenCounts;
+use tokio::{
+    sync::{Mutex, OwnedMutexGuard},
+    time::{Instant, sleep},
+};
+
+use super::{
+    hold::Hold,
+    results::Outcome,
+    slot::{POLL, Slot},
+};
+use crate::{
+    buffers::{Reservation, process},
+    dispatch::{ANSWER_TIMEOUT, AVOID_MS},
+    failure::Failure,
+    instance::Instance,
+    json::{self, Object},
+    ledger::cost,
+    request::{Request, Target},
+    route::Route,
+    shared::Shared,
+    transcript::{is_aborted, label},
+    usage::Usage,
+};
+
+/// A line fails after this many failures of instances that were not preempted, because it may be their cause.
+const MAX_FAILURES: u32 = 6;
+/// The pause after a failure. It doubles each time.
+const BACKOFF: Duration = Duration::from_millis(250);
+
+/// The settings that the lines of a batch share.
+pub(super) struct Lines {
+    pub(super) shared: Arc<Shared>,
+    pub(super) key: u64,
+    pub(super) route: Route,
+    pub(super) rates: [u128; 3],
+    /// Only the line that holds this lock looks for a slot.
+    pub(super) turn: Arc<Mutex<()>>,
+    pub(super) answers: Reservation,
+}
+
+impl Lines {
+    pub(super) async fn run(
+        &self,
+        body: Bytes,
+        id: &str,
+        mut turn: OwnedMutexGuard<()>,
+    ) -> Result<Outcome, Failure> {
+        let (route, hosts) = (self.route, self.shared.config.media_hosts.clone());
+        let request =
+            Arc::new(process(body.len(), move || Request::read(route, &body, 0, &hosts)).await?);
+        if request.is_stream {
+            return Err(Failure::invalid("stream", "a batch cannot stream; remove stream"));
+        }
+        let mut failures = 0;
+        while failures < MAX_FAILURES {
+            let (slot, hold) = self.admit(&request).await?;
+            drop(turn);
+            let failure = tokio::select! {
+                result = Box::pin(self.attempt(&request, id, &slot, hold)) => match result {
+                    Ok(outcome) => return Ok(outcome),
+                    Err(why) => Some(why).filter(|why| self.may_be_own_fault(&slot.instance, why)),
+                },
+                () = slot.loan.notified() => None,
+            };
+            let instance = slot.instance.id;
+            drop(slot);
+            self.shared.metrics.batch_restarts.inc();
+            if let Some(why) = failure {
+                tracing::info!(request = id, instance, "an instance failed a batch line: {why}");
+                sleep(BACKOFF * (1 << failures)).await;
+                failures += 1;
+            }
+            turn = self.turn.clone().lock_owned().await;
+        }
+        Err(Failure::new(502, "engine_failed", "the model's instances repeatedly failed to answer"))
+    }
+
+    /// Waits for a slot, and for funds that cover the longest answer. An answer is never shortened to fit the funds.
+    async fn admit(&self, request: &Request) -> Result<(Slot, Hold), Failure> {
+        loop {
+            let slot = Slot::wait(&self.shared, self.key, request).await;
+            if request.size.lacks_total_on(slot.instance.engine) {
+                let message =
+                    "this model supports only one prompt and choice on each line of a batch";
+                return Err(Failure::invalid("n", message));
+            }
+            let (most, [input, cached, output]) = (bound(request, &slot.instance), self.rates);
+            let picos =
+                u128::from(most.prompt) * input.max(cached) + u128::from(most.output) * output;
+            if let Some(hold) = Hold::take(&self.shared, &slot.caller, picos)? {
+                return Ok((slot, hold));
+            }
+            drop(slot);
+            sleep(POLL).await;
+        }
+    }
+
+    async fn attempt(
+        &self,
+        request: &Arc<Request>,
+        id: &str,
+        slot: &Slot,
+        mut hold: Hold,
+    ) -> io::Result<Outcome> {
+        let (started, mut memory) = (Instant::now(), self.answers.another());
+        let body = match self.post(request, id, slot, &mut memory).await? {
+            (200, body) => body,
+            (status @ (400 | 404..=428), body) => return Ok(rejection(status, &body)),
+            (status, _) => return Err(io::Error::other(format!("it returned status {status}"))),
+        };
+        let own = request.clone();
+        let (body, usage) = process(body.len(), move || inspect(&body, &own)).await?;
+        let usage = usage.filter(|usage| usage.prompt > 0).unwrap_or_else(|| {
+            self.shared.metrics.unmetered.inc();
+            let most = bound(request, &slot.instance);
+            Usage { output: most.output.min(body.len() as u64), ..most }
+        });
+        let cached_tokens = usage.cached.unwrap_or(0).min(usage.prompt);
+        let input_tokens = usage.prompt - cached_tokens;
+        let used =
+            TokenCounts { requests: 1, input_tokens, cached_tokens, output_tokens: usage.output };
+        hold.resize(cost(&used, self.rates));
+        let busy_ms = started.elapsed().as_millis() as u64 * slot.weight_milli / 1_000;
+        Ok(Outcome::Answered { body: memory.attach(body.into()), used, busy_ms, hold })
+    }
+
+    async fn post(
+        &self,
+        request: &Request,
+        id: &str,
+        slot: &Slot,
+        memory: &mut Reservation,
+    ) -> io::Result<(u16, Vec<u8>)> {
+        let instance = &slot.instance;
+        let body = request.body_for(&Target {
+            engine: instance.engine,
+            model: instance.model_name(&request.model),
+            cache_salt: &slot.caller.tenant.cache_salt,
+            has_one_tenant: instance.has_one_tenant,
+        });
+        // An engine may still be running an earlier attempt, and can reject a second request with the same ID.
+        let id = format!("{id}-{:.8}", rowen_client::random_id());
+        let mut headers = HeaderMap::new();
+        headers.insert("x-request-id", HeaderValue::try_from(id).map_err(io::Error::other)?);
+        let stall = self.shared.config.stall_timeout.max(ANSWER_TIMEOUT);
+        let mut reply = instance
+            .post((&self.shared.in_use, 0), self.route.path(), &headers, &body, stall)
+            .await?;
+        Ok((reply.status.as_u16(), reply.read_all(memory).await?))
+    }
+
+    fn may_be_own_fault(&self, instance: &Instance, why: &io::Error) -> bool {
+        if why.kind() == io::ErrorKind::ConnectionRefused {
+            instance.avoided_until_ms.store(self.shared.uptime_ms() + AVOID_MS, Relaxed);
+            return false;
+        }
+        self.shared.catalog().instances.get(instance.id).is_some_and(|it| !it.row.is_leaving)
+    }
+}
+
+/// The most tokens that a request can use.
+fn bound(request: &Request, instance: &Instance) -> Usage {
+    let (size, context) = (request.size, instance.context_tokens.get().copied());
+    let output = size.output_bound(instance.engine, context) * size.sequences();
+    Usage { prompt: size.prompt_bound(context), cached: None, output }
+}
+
+/// Checks that an answer is complete. Returns the client's version of it, and its counts.
+fn inspect(body: &[u8], request: &Request) -> io::Result<(String, Option<Usage>)> {
+    let text = json::decode_utf8(body);
+    let complete =
+        Object::parse(&text).ok().filter(|it| !it.objects("choices").iter().any(is_aborted));
+    let mut answer = complete.ok_or_else(|| io::Error::other("the answer is incomplete"))?;
+    label(&mut answer, request);
+    Ok((answer.text(), Usage::of(&answer, request.route)))
+}
+
+fn rejection(status: u16, body: &[u8]) -> Outcome {
+    let text = json::decode_utf8(body);
+    match Object::parse(&text) {
+        Ok(error) => Outcome::Rejected { status, body: error.text() },
+        Err(_) => Failure::new(status, "invalid_value", text.as_ref()).into(),
+    }
+}

@@ -1,0 +1,181 @@
+//! Keeps the segments of batch files in a directory or an S3 bucket. No other module writes prompts or answers anywhere.
+//!
+//! A segment is a random nonce followed by AES-256-GCM ciphertext. Its path is authenticated too, so segments cannot be
+//! exchanged. The keys and the list of a file's segments are only in the control plane.
+
+use std::{sync::Arc, time::Duration};
+
+use aws_lc_rs::aead::{AES_256_GCM, Aad, NONCE_LEN, Nonce, RandomizedNonceKey};
+use bytes::Bytes;
+use futures::{StreamExt as _, TryStreamExt as _, future::ready, stream::BoxStream};
+use object_store::{
+    ObjectStore, ObjectStoreExt as _, PutPayload, RetryConfig, aws::AmazonS3Builder,
+    local::LocalFileSystem, path::Path, prefix::PrefixStore,
+};
+use rowen_api::v1::BatchFile;
+
+use crate::buffers::process;
+
+/// A segment is closed at the first line end after this size.
+pub(super) const SEGMENT_BYTES: usize = 1 << 20;
+/// All objects are below this prefix, so that a sweep cannot delete other data in the same location.
+const PREFIX: &str = "rowen-batches";
+/// No file uses a segment for this long: a batch runs for a day, and a file is kept for 30 days.
+const ORPHAN_MS: u64 = 33 * 86_400_000;
+
+/// The location of batch files.
+#[derive(Clone, Debug)]
+pub struct Store(Arc<dyn ObjectStore>);
+
+/// Why the store cannot be used.
+#[derive(Debug, thiserror::Error)]
+pub enum StoreError {
+    /// The location has an unknown scheme.
+    #[error("the batch store must be a directory or s3://BUCKET/PREFIX")]
+    Location,
+    /// The directory cannot be created.
+    #[error("cannot create the directory of the batch store: {0}")]
+    Directory(std::io::Error),
+    /// A segment does not exist, or fails authentication.
+    #[error("{0} is damaged or missing from the batch store; all gateways must use the same store")]
+    Lost(String),
+    /// A request to the store failed.
+    #[error("the batch store failed: {0}")]
+    Request(#[from] object_store::Error),
+}
+
+impl Store {
+    /// Opens a directory, or `s3://BUCKET/PREFIX` with the settings in the `AWS_*` environment variables.
+    pub fn open(location: &str) -> Result<Store, StoreError> {
+        let (store, prefix): (Box<dyn ObjectStore>, _) = match location.split_once("://") {
+            Some(("s3", rest)) if !rest.is_empty() => {
+                let (bucket, prefix) = rest.split_once('/').unwrap_or((rest, ""));
+                let retry =
+                    RetryConfig { retry_timeout: Duration::from_secs(20), ..Default::default() };
+                let builder = AmazonS3Builder::from_env().with_bucket_name(bucket);
+                (Box::new(builder.with_retry(retry).build()?), prefix)
+            }
+            Some(_) => return Err(StoreError::Location),
+            None => {
+                std::fs::create_dir_all(location).map_err(StoreError::Directory)?;
+                let store = LocalFileSystem::new_with_prefix(location)?;
+                (Box::new(store.with_fsync(true).with_automatic_cleanup(true)), "")
+            }
+        };
+        Ok(Store(Arc::new(PrefixStore::new(store, format!("{prefix}/{PREFIX}")))))
+    }
+
+    /// The decrypted segments of a file, in order. Up to `ahead` segments are fetched at once.
+    pub fn read(
+        &self,
+        file: BatchFile,
+        ahead: usize,
+    ) -> BoxStream<'static, Result<Bytes, StoreError>> {
+        let (store, BatchFile { id, secret, runs, .. }) = (self.clone(), file);
+        let names =
+            runs.into_iter().flat_map(|run| (0..run.segments).map(move |at| (run.writer, at)));
+        let fetch = move |name| store.clone().fetch(path(&id, name), secret.clone());
+        futures::stream::iter(names).map(fetch).buffered(ahead).boxed()
+    }
+
+    async fn fetch(self, path: Path, secret: Vec<u8>) -> Result<Bytes, StoreError> {
+        let lost = StoreError::Lost(path.to_string());
+        let mut sealed: Vec<u8> = match self.0.get(&path).await {
+            Err(object_store::Error::NotFound { .. }) => return Err(lost),
+            found => found?.bytes().await?.into(),
+        };
+        let opened = process(sealed.len(), move || {
+            let (nonce, text) = sealed.split_first_chunk_mut::<NONCE_LEN>()?;
+            let (nonce, aad) = (Nonce::from(&*nonce), Aad::from(path.to_string()));
+            let length = key(&secret).open_in_place(nonce, aad, text).ok()?.len();
+            Some(Bytes::from(sealed).slice(NONCE_LEN..NONCE_LEN + length))
+        });
+        opened.await.ok_or(lost)
+    }
+
+    /// Durably writes the next segment of the file's last run, and counts it in `file`.
+    pub(super) async fn append(
+        &self,
+        file: &mut BatchFile,
+        mut text: Vec<u8>,
+    ) -> Result<(), StoreError> {
+        let run = file.runs.last_mut().expect("a writer adds its run first");
+        let (path, bytes) = (path(&file.id, (run.writer, run.segments)), text.len());
+        let (key, aad) = (key(&file.secret), Aad::from(path.to_string()));
+        let seal = move || {
+            let nonce = key.seal_in_place_append_tag(aad, &mut text).expect("a segment is small");
+            PutPayload::from_iter([Bytes::copy_from_slice(nonce.as_ref()), text.into()])
+        };
+        self.0.put(&path, process(bytes, seal).await).await?;
+        run.segments += 1;
+        file.bytes += bytes as u64;
+        Ok(())
+    }
+
+    /// Deletes all segments of a file, including those that were never committed.
+    pub(super) async fn delete(&self, id: &str) -> Result<(), StoreError> {
+        self.delete_before(Some(&id.into()), i64::MAX).await
+    }
+
+    /// Deletes the segments that a killed upload or a restore has left behind.
+    pub(super) async fn delete_orphans(&self, now_ms: u64) -> Result<(), StoreError> {
+        self.delete_before(None, now_ms.saturating_sub(ORPHAN_MS) as i64).await
+    }
+
+    async fn delete_before(&self, prefix: Option<&Path>, unix_ms: i64) -> Result<(), StoreError> {
+        let old = (self.0.list(prefix))
+            .try_filter(move |object| ready(object.last_modified.timestamp_millis() < unix_ms));
+        let mut deleted = self.0.delete_stream(old.map_ok(|object| object.location).boxed());
+        while let Some(result) = deleted.next().await {
+            // Another gateway may be deleting the same file.
+            if !matches!(result, Err(object_store::Error::NotFound { .. })) {
+                result?;
+            }
+        }
+        Ok(())
+    }
+}
+
+pub(super) fn random<const N: usize>() -> [u8; N] {
+    let mut bytes = [0; N];
+    aws_lc_rs::rand::fill(&mut bytes).expect("random numbers are always available on Linux");
+    bytes
+}
+
+fn key(secret: &[u8]) -> RandomizedNonceKey {
+    RandomizedNonceKey::new(&AES_256_GCM, secret).expect("the cluster stores keys of 32 bytes")
+}
+
+fn path(file: &str, (writer, number): (u64, u32)) -> Path {
+    format!("{file}/{writer:016x}-{number}").into()
+}
+
+#[cfg(test)]
+mod tests {
+    use std::fs;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn damage_is_detected_and_only_old_segments_are_swept() {
+        let dir = tempfile::tempdir().unwrap();
+        let store = Store::open(dir.path().to_str().unwrap()).unwrap();
+        let (secret, runs) = (random::<32>().into(), vec![Default::default()]);
+        let mut file = BatchFile { id: "f".into(), secret, runs, ..Default::default() };
+        for text in ["a\n", "b\n"] {
+            store.append(&mut file, text.into()).await.unwrap();
+        }
+        let read = || store.read(file.clone(), 2).try_collect::<Vec<_>>();
+        store.delete_orphans(rowen_client::now_ms() + 32 * 86_400_000).await.unwrap();
+        assert_eq!(read().await.unwrap(), ["a\n", "b\n"]);
+
+        let on_disk = |at| dir.path().join(format!("{PREFIX}/{}", path("f", (0, at))));
+        for damaged in [fs::read(on_disk(1)).unwrap(), vec![0; 13], Vec::new()] {
+            fs::write(on_disk(0), damaged).unwrap();
+            assert!(matches!(read().await, Err(StoreError::Lost(_))));
+        }
+        fs::write(dir.path().join("other"), "").unwrap();
+        store.delete_orphans(rowen_client::now_ms() + 2 * ORPHAN_MS).await.unwrap();
+        assert!(!on_disk(1).exists() && dir.path().join("other").exists());
+    }
+}

@@ -1,0 +1,115 @@
+//! Keeps a runner for each batch that the leader assigns to this gateway, and deletes expired files.
+
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
+
+use rowen_api::v1::change_batches_request::{Change, Files};
+use tokio::{
+    sync::watch,
+    task::{AbortHandle, JoinSet},
+    time::sleep,
+};
+
+use super::{
+    link::Link,
+    runner::{RunError, Runner},
+    slot,
+    store::Store,
+};
+use crate::{buffers::Buffers, shared::Shared, trouble::Trouble};
+
+const POLL: Duration = Duration::from_millis(500);
+/// How long a gateway whose store fails stops polling. The leader meanwhile assigns its batches to another gateway.
+const RETREAT: Duration = Duration::from_secs(5);
+const GARBAGE_INTERVAL: Duration = Duration::from_secs(5);
+const ORPHAN_INTERVAL: Duration = Duration::from_secs(6 * 3_600);
+/// The memory for the requests and answers of all running lines.
+const BUFFER_BYTES: usize = 256 << 20;
+
+/// Never returns.
+pub(crate) async fn run(shared: Arc<Shared>, store: Store) {
+    tokio::join!(
+        keep_running(&shared, &store),
+        slot::keep_reclaiming(&shared),
+        keep_deleting(&shared, &store),
+        keep_sweeping(&shared, &store),
+    );
+}
+
+async fn keep_running(shared: &Arc<Shared>, store: &Store) {
+    let (mut link, mut trouble) = (Link::new(shared), Trouble::default());
+    let (mut tasks, buffers) = (JoinSet::new(), Arc::new(Buffers::new(BUFFER_BYTES)));
+    let mut runners: BTreeMap<String, (AbortHandle, watch::Sender<String>)> = BTreeMap::new();
+    loop {
+        sleep(POLL).await;
+        if has_store_failed(&mut tasks) || shared.rejection().is_some() {
+            tasks.shutdown().await;
+            sleep(RETREAT).await;
+            continue;
+        }
+        runners.retain(|_, (task, _)| !task.is_finished());
+        shared.metrics.batches.set(runners.len() as i64);
+        let polled = link.poll(false).await.map_err(|why| trouble.warn("poll for batches", why));
+        let Ok(assigned) = polled.map(|response| response.batches) else { continue };
+        trouble.clear();
+        let lost = runners.iter().filter(|(batch, _)| !assigned.contains_key(*batch));
+        lost.for_each(|(_, (task, _))| task.abort());
+        for (batch, reason) in assigned {
+            let (_, stop) = runners.entry(batch.clone()).or_insert_with(|| {
+                let (sender, stop) = watch::channel(reason.clone());
+                let (shared, store, buffers) = (shared.clone(), store.clone(), buffers.clone());
+                (
+                    tasks.spawn(Arc::new(Runner { shared, store, buffers, batch, stop }).run()),
+                    sender,
+                )
+            });
+            if *stop.borrow() != reason {
+                stop.send_replace(reason);
+            }
+        }
+    }
+}
+
+/// Logs the errors of the runners that have ended.
+fn has_store_failed(tasks: &mut JoinSet<Result<(), RunError>>) -> bool {
+    let errors = std::iter::from_fn(|| tasks.try_join_next()).filter_map(|ended| ended.ok()?.err());
+    errors
+        .inspect(|error| tracing::warn!("a batch will resume from its last commit: {error}"))
+        .any(|error| matches!(error, RunError::Store(_)))
+}
+
+async fn keep_deleting(shared: &Arc<Shared>, store: &Store) {
+    let (mut link, mut trouble) = (Link::new(shared), Trouble::default());
+    loop {
+        sleep(GARBAGE_INTERVAL).await;
+        match delete_garbage(&mut link, store).await {
+            Ok(()) => trouble.clear(),
+            Err(error) => trouble.warn("delete expired batch files", error),
+        }
+    }
+}
+
+async fn delete_garbage(link: &mut Link, store: &Store) -> Result<(), RunError> {
+    let ids = link.poll(true).await?.garbage;
+    for id in &ids {
+        store.delete(id).await?;
+    }
+    if !ids.is_empty() {
+        link.change(Change::ForgetFiles(Files { ids })).await?;
+    }
+    Ok(())
+}
+
+/// The first sweep also reveals wrong settings of the store.
+async fn keep_sweeping(shared: &Shared, store: &Store) {
+    loop {
+        while !shared.has_leader() {
+            sleep(POLL).await;
+        }
+        // One wrong clock must not delete files that are in use.
+        if let Err(error) = store.delete_orphans(shared.unix_ms().min(rowen_client::now_ms())).await
+        {
+            tracing::warn!("cannot delete orphaned batch files: {error}");
+        }
+        sleep(ORPHAN_INTERVAL).await;
+    }
+}

@@ -1,0 +1,126 @@
+//! Lends a model's unused slots to the lines of batches, and takes them back. This module reads no clock.
+//!
+//! Lines do not count in an instance's load, so interactive requests are routed as if there were none. An engine needs
+//! time to notice a cancelled line, and other gateways report their requests late, so some slots stay empty while the
+//! model has interactive requests.
+
+use std::{collections::HashMap, sync::Arc};
+
+use tokio::sync::Notify;
+
+use crate::routing::Candidate;
+
+/// How long the slots of interactive requests stay empty after those requests have ended.
+const MEMORY_MS: u64 = 10_000;
+
+/// A running line, which is notified when it must stop.
+pub(crate) type Loan = Arc<Notify>;
+
+/// The lines on the instances of one model.
+#[derive(Debug, Default)]
+pub(crate) struct SpareSlots {
+    instances: HashMap<u64, Lender>,
+    /// The share of an instance's slots that may be in use until `busy_until_ms`.
+    pub(crate) percent: u32,
+    busy_until_ms: u64,
+    /// Wakes the batch that has waited longest for a slot.
+    pub(crate) returned: Arc<Notify>,
+}
+
+#[derive(Debug, Default)]
+struct Lender {
+    /// The lines and their slots, oldest first.
+    lines: Vec<(Loan, u32)>,
+    lent: u32,
+    /// The highest recent interactive load, and the time until which it counts.
+    peak: (u32, u64),
+}
+
+impl SpareSlots {
+    /// Notes that the model has interactive requests.
+    pub(crate) fn note_busy(&mut self, now_ms: u64) {
+        self.busy_until_ms = now_ms + MEMORY_MS;
+    }
+
+    /// Notes an instance's interactive load, and stops its newest lines until the others fit.
+    pub(crate) fn reclaim(&mut self, instance: &Candidate, now_ms: u64) {
+        if instance.load > 0 {
+            self.note_busy(now_ms);
+        }
+        let allowed = self.allowed(instance, now_ms);
+        let Some(lender) = self.instances.get_mut(&instance.id) else { return };
+        if instance.load >= lender.peak.0 || now_ms >= lender.peak.1 {
+            lender.peak = (instance.load, now_ms + MEMORY_MS);
+        }
+        while lender.lent > allowed
+            && let Some((line, slots)) = lender.lines.pop()
+        {
+            lender.lent -= slots;
+            line.notify_one();
+        }
+    }
+
+    /// The number of an instance's slots that lines may use.
+    pub(crate) fn allowed(&self, instance: &Candidate, now_ms: u64) -> u32 {
+        let percent = if now_ms < self.busy_until_ms { self.percent } else { 100 };
+        let peak = self.instances.get(&instance.id).map(|lender| lender.peak);
+        let peak = peak.filter(|(_, until_ms)| now_ms < *until_ms).map_or(0, |(load, _)| load);
+        (instance.concurrency * percent).div_ceil(100).saturating_sub(peak.max(instance.load))
+    }
+
+    /// Takes slots on the instance that has the most left.
+    pub(crate) fn lend<'a>(
+        &mut self,
+        instances: impl Iterator<Item = &'a Candidate>,
+        slots: u32,
+        now_ms: u64,
+    ) -> Option<(Candidate, Loan)> {
+        let left = instances.filter_map(|one| {
+            let lent = self.instances.get(&one.id).map_or(0, |lender| lender.lent);
+            Some((self.allowed(one, now_ms).checked_sub(lent + slots.min(one.concurrency))?, *one))
+        });
+        let (_, instance) = left.max_by_key(|(left, _)| *left)?;
+        let (line, slots) = (Loan::default(), slots.min(instance.concurrency));
+        let lender = self.instances.entry(instance.id).or_default();
+        lender.lines.push((line.clone(), slots));
+        lender.lent += slots;
+        Some((instance, line))
+    }
+
+    pub(crate) fn give_back(&mut self, instance: u64, line: &Loan) {
+        if let Some(lender) = self.instances.get_mut(&instance)
+            && let Some(at) = lender.lines.iter().position(|(one, _)| Arc::ptr_eq(one, line))
+        {
+            lender.lent -= lender.lines.remove(at).1;
+            self.returned.notify_one();
+        }
+    }
+
+    /// Forgets the instances without lines or recent load, and returns the IDs of the others.
+    pub(crate) fn sweep(&mut self, now_ms: u64) -> Vec<u64> {
+        self.instances.retain(|_, one| one.lent > 0 || (one.peak.0 > 0 && now_ms < one.peak.1));
+        self.instances.keys().copied().collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use futures::FutureExt as _;
+
+    use super::*;
+
+    #[test]
+    fn the_newest_lines_yield_and_their_slots_stay_empty_for_a_while() {
+        let idle = Candidate { concurrency: 8, ..Candidate::default() };
+        let fill = |spare: &mut SpareSlots, now_ms| {
+            Vec::from_iter(std::iter::from_fn(|| spare.lend([&idle].into_iter(), 1, now_ms)))
+        };
+        let mut spare = SpareSlots { percent: 75, ..SpareSlots::default() };
+        let lines = fill(&mut spare, 0);
+        spare.reclaim(&Candidate { load: 2, ..idle }, 0);
+        let stopped = lines.iter().map(|(_, line)| line.notified().now_or_never().is_some());
+        assert!(stopped.eq((0..8).map(|at| at >= 4)));
+        lines[3..].iter().for_each(|(_, line)| spare.give_back(0, line));
+        assert_eq!([MEMORY_MS - 1, MEMORY_MS].map(|at| fill(&mut spare, at).len()), [1, 4]);
+    }
+}

@@ -1,0 +1,114 @@
+//! Assigns batches to gateways, and answers questions about batches. This module performs no I/O.
+//!
+//! One gateway runs all batches of a model, so that it alone divides the model's spare slots. The assignment is not
+//! logged and only avoids wasted work: the state fences a gateway that has been replaced.
+
+pub(crate) mod convert;
+
+use std::{cmp::Reverse, collections::BTreeMap};
+
+use rowen_api::v1;
+use rowen_state::{Batch, BatchFile, BatchForecast, Cluster};
+use tonic::Status;
+
+use self::convert::{batch_id, batch_to_proto, file_id, file_name, file_to_proto, not_found};
+
+/// A gateway loses its models when it has not polled for this long.
+const LIVE_MS: u64 = 3_000;
+/// The most batches that one gateway runs at once. It bounds the gateway's memory.
+const RUNNERS: usize = 32;
+/// The most expired files in one response.
+const GARBAGE: usize = 256;
+/// The most batches in a page, which keeps it below the limit on messages.
+const PAGE: usize = 200;
+
+/// The process that runs the batches of each model, and the time of its last poll.
+#[derive(Debug, Default)]
+pub(crate) struct Runners(BTreeMap<String, (u64, u64)>);
+
+impl Runners {
+    pub(crate) fn poll(
+        &mut self,
+        view: &Cluster,
+        process: u64,
+        now_ms: u64,
+    ) -> BTreeMap<String, String> {
+        self.0.retain(|_, (_, seen_ms)| now_ms < *seen_ms + LIVE_MS);
+        let mut batches: Vec<&Batch> = view.batches().active.values().collect();
+        batches.sort_by_key(|batch| batch.created_ms);
+        // Every tenant's oldest batch of a model comes before any second batch.
+        let mut counts = BTreeMap::new();
+        let ranked = batches.into_iter().map(|batch| {
+            let count = counts.entry((&batch.tenant, &batch.input.model)).or_insert(0);
+            *count += 1;
+            ((batch.stop.is_none(), *count, batch.created_ms, batch.id), batch)
+        });
+        let own = ranked.collect::<BTreeMap<_, _>>().into_values().filter(|batch| {
+            let owner = self.0.entry(batch.input.model.clone()).or_insert((process, now_ms));
+            if owner.0 == process {
+                owner.1 = now_ms;
+            }
+            owner.0 == process
+        });
+        let rows = own.take(RUNNERS).map(|batch| batch_to_proto(view, batch));
+        rows.map(|row| (row.id, row.stop_reason.unwrap_or_default())).collect()
+    }
+}
+
+/// The IDs of files whose objects can be deleted.
+pub(crate) fn garbage(view: &Cluster) -> Vec<String> {
+    let all = view.batches();
+    let files = all.files.values().filter(|file| all.is_garbage(file, view.now_ms()));
+    files.take(GARBAGE).map(|file| file_name(file.id)).collect()
+}
+
+/// Another tenant's batch is reported as not found. An empty `tenant` matches all.
+pub(crate) fn find<'v>(view: &'v Cluster, tenant: &str, id: &str) -> Result<&'v Batch, Status> {
+    let batch = view.batches().get(batch_id(id)?);
+    batch.filter(|batch| tenant.is_empty() || batch.tenant == tenant).ok_or_else(|| not_found(id))
+}
+
+pub(crate) fn list(
+    view: &Cluster,
+    request: &v1::ListBatchesRequest,
+) -> Result<v1::ListBatchesResponse, Status> {
+    let v1::ListBatchesRequest { tenant, id, all, after, limit } = request;
+    let order = |batch: &Batch| Reverse((batch.created_ms, batch.id));
+    let after = (!after.is_empty()).then(|| find(view, tenant, after)).transpose()?.map(order);
+    let mut batches: Vec<&Batch> = match id.is_empty() {
+        false => vec![find(view, tenant, id)?],
+        true => (view.batches().all())
+            .filter(|batch| tenant.is_empty() || batch.tenant == *tenant)
+            .filter(|batch| (*all || batch.ended_ms.is_none()) && Some(order(batch)) > after)
+            .collect(),
+    };
+    batches.sort_by_key(|batch| order(batch));
+    let limit = if *limit == 0 { PAGE } else { PAGE.min(*limit as usize) };
+    let mut forecasts = BTreeMap::new();
+    let rows = batches.iter().take(limit).map(|batch| {
+        let (model, tenant) = (&batch.input.model, &batch.tenant);
+        let mut row = batch_to_proto(view, batch);
+        if batch.ended_ms.is_none() {
+            row.expected_unix_ms = (forecasts.entry((model, tenant)))
+                .or_insert_with(|| BatchForecast::new(view, model, tenant))
+                .completion_ms(view, batch);
+        }
+        row
+    });
+    Ok(v1::ListBatchesResponse { batches: rows.collect(), has_more: batches.len() > limit })
+}
+
+/// The files of a tenant that have not expired, newest first.
+pub(crate) fn files(
+    view: &Cluster,
+    v1::ListBatchFilesRequest { tenant, id }: &v1::ListBatchFilesRequest,
+) -> Result<v1::ListBatchFilesResponse, Status> {
+    let all = &view.batches().files;
+    let is_listed = |file: &&BatchFile| file.tenant == *tenant && view.now_ms() < file.expires_ms();
+    let mut files: Vec<_> = match id.is_empty() {
+        true => all.values().filter(is_listed).collect(),
+        false => vec![all.get(file_id(id)?).filter(is_listed).ok_or_else(|| not_found(id))?],
+    };
+    files.sort_by_key(|file| Reverse(file.created_ms));
+    Ok(v1::ListBatchFilesResponse { files: files.into_iter().map(file_to_proto).collect() })
+}

@@ -1,0 +1,99 @@
+//! `BatchService`: the calls with which gateways store and run batches.
+
+use std::sync::Arc;
+
+use rowen_api::v1;
+use rowen_raft::task;
+use rowen_state::{BatchCommand, BatchCommit, Cluster, Hosting};
+use tonic::{Request, Response, Status};
+
+use super::shared::sent;
+use crate::{
+    auth::principal::principal,
+    hosting::batches::{
+        self,
+        convert::{command_from_proto, work_to_proto},
+    },
+    leader::clock::boot_ms,
+    lock,
+    server::Server,
+};
+
+pub(super) struct BatchApi(pub(super) Arc<Server>);
+
+type Answer<T> = Result<Response<T>, Status>;
+
+impl BatchApi {
+    async fn read<T: Send + 'static>(
+        &self,
+        work: impl FnOnce(&Cluster) -> Result<T, Status> + Send + 'static,
+    ) -> Answer<T> {
+        let view = self.0.read().await?;
+        let result = task::blocking(move || work(&view)).await;
+        result.map_err(|error| Status::internal(error.to_string()))?.map(Response::new)
+    }
+
+    /// A cluster from before a restore must neither accept results nor have files deleted.
+    fn check_incarnation(&self, seen: u64) -> Result<(), Status> {
+        match seen > self.0.view().meta().incarnation {
+            true => Err(Status::unavailable("this replica is from before a restore")),
+            false => Ok(()),
+        }
+    }
+}
+
+#[tonic::async_trait]
+impl v1::batch_service_server::BatchService for BatchApi {
+    async fn poll_batches(
+        &self,
+        request: Request<v1::PollBatchesRequest>,
+    ) -> Answer<v1::PollBatchesResponse> {
+        let v1::PollBatchesRequest { process, wants_garbage, incarnation } = request.into_inner();
+        self.check_incarnation(incarnation)?;
+        let leading = self.0.require_leading()?;
+        let poll = move |view: &Cluster| {
+            let mut response = v1::PollBatchesResponse::default();
+            if wants_garbage {
+                response.garbage = batches::garbage(view);
+            } else {
+                response.batches = lock(&leading.gateways).runners.poll(view, process, boot_ms());
+            }
+            Ok(response)
+        };
+        self.read(poll).await
+    }
+
+    async fn change_batches(
+        &self,
+        request: Request<v1::ChangeBatchesRequest>,
+    ) -> Answer<v1::ChangeBatchesResponse> {
+        let (principal, request) = (principal(&request)?, request.into_inner());
+        self.check_incarnation(request.incarnation)?;
+        let command = command_from_proto(sent("change", request.change)?)?;
+        let id = match command {
+            BatchCommand::Claim { batch, .. } | BatchCommand::Commit(BatchCommit { batch, .. }) => {
+                Some(batch)
+            }
+            _ => None,
+        };
+        let index = self.0.propose(&principal, None, Hosting::Batch(command).into()).await?.index;
+        self.0.caught_up(index).await?;
+        let view = self.0.view();
+        let work = id.and_then(|id| view.batches().get(id)).map(|one| work_to_proto(&view, one));
+        Ok(Response::new(v1::ChangeBatchesResponse { index, work }))
+    }
+
+    async fn read_batches(
+        &self,
+        request: Request<v1::ListBatchesRequest>,
+    ) -> Answer<v1::ListBatchesResponse> {
+        self.read(move |view| batches::list(view, request.get_ref())).await
+    }
+
+    async fn read_batch_files(
+        &self,
+        request: Request<v1::ListBatchFilesRequest>,
+    ) -> Answer<v1::ListBatchFilesResponse> {
+        self.read(move |view| batches::files(view, request.get_ref())).await
+    }
+}

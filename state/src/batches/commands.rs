@@ -1,0 +1,204 @@
+//! Executes the commands about batches, and stops the batches that can no longer run.
+
+use super::{Batch, BatchCommand, BatchCommit, BatchFile, BatchStop, NewBatch, file::KEPT_MS};
+use crate::{
+    Absent, Cluster, FieldError, KeyState, Refusal, TokenRates, TokenUse, cluster::clip, rules,
+};
+
+/// The most rows of one tenant, and of the cluster.
+const FILES: [usize; 2] = [10_000, 65_536];
+const ACTIVE: [usize; 2] = [100, 4_096];
+const ENDED: [usize; 2] = [1_000, 16_384];
+const TENANT_GIB: u64 = 100;
+/// How long a stopped batch waits for a gateway to list its unfinished lines in the error file.
+const STOP_MS: u64 = 600_000;
+
+impl Cluster {
+    /// The prices of a batch's tokens, which were fixed when it was created.
+    pub fn batch_rates(&self, batch: &Batch) -> TokenRates {
+        self.market.token_prices[&batch.input.model][batch.price as usize].rates_of(true)
+    }
+
+    /// The batches whose lines may start. A key that a restore has suspended pauses its batches.
+    pub(crate) fn runnable_batches(&self) -> impl Iterator<Item = &Batch> {
+        self.batches().active.values().filter(|batch| {
+            batch.stop.is_none() && self.keys().get(batch.key).is_some_and(|key| !key.is_suspended)
+        })
+    }
+
+    pub(crate) fn batch_command(&mut self, command: &BatchCommand) -> Result<(), Refusal> {
+        let (now_ms, all) = (self.meta.now_ms, &mut self.hosted.batches);
+        match command {
+            BatchCommand::AddFile(file) => self.add_batch_file(file)?,
+            BatchCommand::DeleteFile(id) => {
+                if let Some(file) = all.files.get_mut(*id) {
+                    file.kept_ms = 0;
+                }
+            }
+            BatchCommand::ForgetFiles(ids) => {
+                for id in ids {
+                    if all.files.get(*id).is_some_and(|file| all.is_garbage(file, now_ms)) {
+                        all.files.remove(*id);
+                    }
+                }
+            }
+            BatchCommand::Create(new) => self.create_batch(new)?,
+            BatchCommand::Cancel(id) => self.stop_batch(*id, BatchStop::Cancelled),
+            BatchCommand::Abandon(id) => {
+                self.stop_batch(*id, BatchStop::InputLost);
+                self.end_batch(*id);
+            }
+            BatchCommand::Claim { batch, runner } => {
+                if let Some(batch) = all.active.get_mut(*batch) {
+                    batch.runner = *runner;
+                }
+            }
+            BatchCommand::Commit(commit) => self.commit_results(commit),
+        }
+        Ok(())
+    }
+
+    pub(crate) fn tick_batches(&mut self) {
+        let (now_ms, before) = (self.meta.now_ms, self.batches().clone());
+        for batch in before.active.values() {
+            match (batch.stop, self.cause_to_stop(batch)) {
+                (None, Some(stop)) => self.stop_batch(batch.id, stop),
+                (Some((_, since_ms)), _) if since_ms + STOP_MS <= now_ms => {
+                    self.end_batch(batch.id)
+                }
+                _ => {}
+            }
+        }
+        for old in before.ended.values().filter(|one| one.ended_ms <= now_ms.checked_sub(KEPT_MS)) {
+            self.hosted.batches.ended.remove(old.id);
+        }
+        self.forget_spares();
+    }
+
+    fn cause_to_stop(&self, batch: &Batch) -> Option<BatchStop> {
+        let (now_ms, model) = (self.meta.now_ms, &batch.input.model);
+        let has_key = self.keys().get(batch.key).is_some_and(|key| {
+            matches!(key.state(now_ms), KeyState::Active | KeyState::Suspended)
+                && (key.models.is_empty() || key.models.contains(model))
+        });
+        if !has_key {
+            Some(BatchStop::KeyInvalid)
+        } else if self.market.token_price(model, now_ms).is_none() {
+            Some(BatchStop::ModelWithdrawn)
+        } else {
+            (batch.expires_ms() <= now_ms).then_some(BatchStop::Expired)
+        }
+    }
+
+    fn add_batch_file(&mut self, file: &BatchFile) -> Result<(), Refusal> {
+        file.validate()?;
+        self.buyer_named(&file.tenant).ok_or_else(|| Absent::Buyer(clip(file.tenant.clone())))?;
+        if !self.batches().files.contains(file.id) {
+            self.check_storage(&file.tenant, file.bytes)?;
+            let file = BatchFile { created_ms: self.meta.now_ms, ..file.clone() };
+            self.hosted.batches.files.insert(file.id, file);
+        }
+        Ok(())
+    }
+
+    fn check_storage(&self, tenant: &str, more_bytes: u64) -> Result<(), FieldError> {
+        let files = &self.batches().files;
+        let own = || files.values().filter(|file| file.tenant == tenant);
+        let bytes = own().map(|file| file.bytes).sum::<u64>() + more_bytes;
+        rules::range("GiB in the account's files", bytes.div_ceil(1 << 30), 0, TENANT_GIB)?;
+        check_room("files", [own().count(), files.len()], FILES)
+    }
+
+    fn create_batch(&mut self, new: &NewBatch) -> Result<(), Refusal> {
+        new.validate()?;
+        let (now_ms, all) = (self.meta.now_ms, self.batches());
+        let tenant = self.keys().get(new.key).ok_or(Absent::Key(new.key))?.tenant.clone();
+        let file = all.files.get(new.input_file);
+        let file = file.filter(|file| file.tenant == tenant && now_ms < file.expires_ms());
+        let (Some(input), None) = (file.and_then(|file| file.input.clone()), all.get(new.id))
+        else {
+            return Ok(());
+        };
+        let price = self.market.billed_price(&input.model, now_ms);
+        let (price, _) = price.ok_or_else(|| Absent::PricedModel(input.model.clone()))?;
+        let own = all.active.values().filter(|batch| batch.tenant == tenant).count();
+        check_room("active batches", [own, all.active.len()], ACTIVE)?;
+        self.check_storage(&tenant, 0)?;
+        let results = [(1, "output"), (2, "error")].map(|(offset, kind)| BatchFile {
+            id: new.id.wrapping_add(offset),
+            tenant: tenant.clone(),
+            name: format!("batch_{:032x}_{kind}.jsonl", new.id),
+            secret: new.secret,
+            kept_ms: new.kept_ms,
+            ..BatchFile::default()
+        });
+        let batch = Batch {
+            id: new.id,
+            tenant,
+            key: new.key,
+            input_file: new.input_file,
+            done: vec![0; input.lines.div_ceil(8) as usize],
+            input,
+            metadata: new.metadata.clone(),
+            price: price as u32,
+            created_ms: now_ms,
+            results,
+            ..Batch::default()
+        };
+        self.hosted.batches.active.insert(new.id, batch);
+        Ok(())
+    }
+
+    fn commit_results(&mut self, commit: &BatchCommit) {
+        let Some(batch) = self.hosted.batches.active.get_mut(commit.batch) else { return };
+        if !batch.append(commit) {
+            return;
+        }
+        let line = TokenUse {
+            key: batch.key,
+            tenant: batch.tenant.clone(),
+            model: batch.input.model.clone(),
+            is_flex: false,
+            counts: commit.used,
+            priced_ms: Default::default(),
+        };
+        let (price, is_complete) = (batch.price as usize, batch.remaining() == 0);
+        self.bill_line(&line, self.meta.now_ms, self.meta.now_ms, Some(price));
+        if is_complete {
+            self.end_batch(commit.batch);
+        }
+    }
+
+    fn stop_batch(&mut self, id: u128, stop: BatchStop) {
+        if let Some(batch) = self.hosted.batches.active.get_mut(id) {
+            batch.stop.get_or_insert((stop, self.meta.now_ms));
+        }
+    }
+
+    /// Publishes the result files. An empty file expires at once, so that uncommitted segments are deleted.
+    fn end_batch(&mut self, id: u128) {
+        let (now_ms, all) = (self.meta.now_ms, &mut self.hosted.batches);
+        let Some(mut batch) = all.active.remove(id) else { return };
+        for result in &mut batch.results {
+            let file = std::mem::take(result);
+            let kept_ms = if file.runs.is_empty() { 0 } else { file.kept_ms };
+            result.id = file.id;
+            all.files.insert(file.id, BatchFile { created_ms: now_ms, kept_ms, ..file });
+        }
+        for (tenant, limit) in [Some(&batch.tenant), None].into_iter().zip(ENDED) {
+            let kept =
+                || all.ended.values().filter(|one| tenant.is_none_or(|it| *it == one.tenant));
+            let oldest = kept().min_by_key(|one| one.ended_ms).map(|one| one.id);
+            if let Some(oldest) = oldest.filter(|_| kept().count() >= limit) {
+                all.ended.remove(oldest);
+            }
+        }
+        all.ended.insert(id, Batch { ended_ms: Some(now_ms), done: Vec::new(), ..batch });
+    }
+}
+
+fn check_room(what: &str, counts: [usize; 2], limits: [usize; 2]) -> Result<(), FieldError> {
+    ["account", "cluster"].into_iter().enumerate().try_for_each(|(at, owner)| {
+        rules::range(&format!("{what} of the {owner}"), counts[at] as u64 + 1, 0, limits[at] as u64)
+    })
+}

@@ -1,0 +1,47 @@
+"""An engine with a fixed number of slots, which queues further requests. `rowen sim engine` never queues.
+
+Unlike a real engine, it does not slow down as its slots fill. `run.py latency --llama` measures that effect.
+"""
+
+import asyncio
+import json
+import os
+import re
+import sys
+from contextlib import closing, suppress
+
+TOKEN_SECONDS = 0.05
+SLOTS = asyncio.Semaphore(int(sys.argv[1]))
+
+
+async def answer(head, body, writer):
+    status, reply = 200, {}
+    if head.startswith("POST") and os.environ["ROWEN_API_KEY"] not in head:
+        status = 401
+    elif head.startswith("POST"):
+        tokens = json.loads(body)["max_tokens"]
+        async with SLOTS:
+            await asyncio.sleep(tokens * TOKEN_SECONDS)
+        reply = {"choices": [], "usage": {"prompt_tokens": 1, "completion_tokens": tokens}}
+    text = json.dumps(reply)
+    headers = f"content-type: application/json\r\ncontent-length: {len(text)}\r\nconnection: close"
+    writer.write(f"HTTP/1.1 {status} OK\r\n{headers}\r\n\r\n{text}".encode())
+    writer.write_eof()
+
+
+async def serve(reader, writer):
+    with closing(writer), suppress(EOFError, ConnectionError):
+        head = (await reader.readuntil(b"\r\n\r\n")).decode()
+        length = re.search(r"content-length: (\d+)", head, re.IGNORECASE)
+        task = asyncio.create_task(answer(head, await reader.readexactly(int(length[1]) if length else 0), writer))
+        try:
+            await reader.read()
+        finally:
+            task.cancel()
+
+
+async def main():
+    await (await asyncio.start_server(serve, "127.0.0.1", int(os.environ["ROWEN_PORT"]))).serve_forever()
+
+
+asyncio.run(main())
