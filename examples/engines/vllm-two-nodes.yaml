@@ -38,5 +38,6 @@ command: |
   if [ "$ROWEN_RANK" != 0 ]; then set -- --headless; fi
   exec vllm serve "$ROWEN_CACHE/model" --served-model-name deepseek-r1 --host 0.0.0.0 --port "$ROWEN_PORT" \
     --max-num-seqs 32 --shutdown-timeout 30 --enable-prompt-tokens-details --middleware require_key.RequireKey \
-    --reasoning-parser deepseek_r1 --tensor-parallel-size 8 --pipeline-parallel-size "$ROWEN_WORKERS" \
+    --middleware rowen.vllm.Continuation --reasoning-parser deepseek_r1 \
+    --tensor-parallel-size 8 --pipeline-parallel-size "$ROWEN_WORKERS" \
     --nnodes "$ROWEN_WORKERS" --node-rank "$ROWEN_RANK" --master-addr "$MASTER_ADDR" --master-port "$MASTER_PORT" "$@"

@@ -24,6 +24,7 @@ readiness: {http: /health}
 # so a middleware requires it everywhere except on /health and /metrics.
 # Without --shutdown-timeout, SIGTERM aborts all requests.
 # Without --enable-prompt-tokens-details, cached tokens are billed as input tokens.
+# rowen.vllm lets streams with reasoning and tools move to another instance. Install Rowen's Python package beside vLLM.
 command: |
   cat >"$ROWEN_TASK_DIR/require_key.py" <<'END'
   import hmac, os
@@ -40,4 +41,5 @@ command: |
   END
   export PYTHONPATH="$ROWEN_TASK_DIR${PYTHONPATH:+:$PYTHONPATH}"
   exec vllm serve "$ROWEN_CACHE/model" --served-model-name qwen3-8b --host 0.0.0.0 --port "$ROWEN_PORT" \
-    --max-num-seqs 32 --shutdown-timeout 30 --enable-prompt-tokens-details --middleware require_key.RequireKey
+    --max-num-seqs 32 --shutdown-timeout 30 --enable-prompt-tokens-details --middleware require_key.RequireKey \
+    --middleware rowen.vllm.Continuation --reasoning-parser qwen3 --enable-auto-tool-choice --tool-call-parser hermes
