@@ -18,6 +18,7 @@ PYTHON = PREFIX / "bin/python"
 MODEL = PREFIX / "model"
 SGLANG_SOURCE = PREFIX / "sglang"
 PLUGIN = Path(__file__).resolve().parent / "vllm_cpu"
+PACKAGE = Path(__file__).resolve().parents[2] / "python/src"
 CONTEXT_TOKENS = 2048
 
 
@@ -26,14 +27,14 @@ def vllm_command(port: str) -> str:
 
     More flags can be appended. vLLM reads its key from `VLLM_API_KEY`, and serves the model as `smollm`.
     """
-    vllm, model, plugin = (shlex.quote(str(path)) for path in (PREFIX / "bin/vllm", MODEL, PLUGIN))
+    vllm, model, plugin, package = (shlex.quote(str(path)) for path in (PREFIX / "bin/vllm", MODEL, PLUGIN, PACKAGE))
     return (
-        f'export PYTHONPATH={plugin}"${{PYTHONPATH:+:$PYTHONPATH}}"'
+        f'export PYTHONPATH={plugin}:{package}"${{PYTHONPATH:+:$PYTHONPATH}}"'
         " VLLM_NO_USAGE_STATS=1 DO_NOT_TRACK=1 HF_HUB_OFFLINE=1 VLLM_HOST_IP=127.0.0.1"
         " OMP_NUM_THREADS=1 MKL_NUM_THREADS=1\n"
         f'exec {vllm} serve {model} --served-model-name smollm --host 127.0.0.1 --port "{port}"'
         f" --dtype float32 --enforce-eager --max-model-len {CONTEXT_TOKENS} --block-size 16 --max-num-seqs 32"
-        " --enable-prompt-tokens-details --shutdown-timeout 2"
+        " --enable-prompt-tokens-details --shutdown-timeout 2 --middleware rowen.vllm.Continuation"
         f" --enable-auto-tool-choice --tool-call-parser hermes --chat-template {plugin}/chat.jinja"
     )
 

@@ -11,7 +11,7 @@ use tokio::{runtime::Handle, time::timeout};
 use crate::{
     buffers::process,
     dispatch::{Call, MAX_ATTEMPTS},
-    instance::Instance,
+    instance::{Instance, Reply},
     json::{Object, quote},
     route::{Engine, Route},
     source::Source,
@@ -82,19 +82,12 @@ async fn recount(call: &mut Call, mut missing: Missing, bound: &mut Usage) {
 }
 
 /// Returns 0 if the engine rejects the request, and has not started to answer it before.
-async fn count_prompts(call: &Call, instance: &Arc<Instance>) -> io::Result<u64> {
+pub(crate) async fn count_prompts(call: &Call, instance: &Arc<Instance>) -> io::Result<u64> {
     let route = call.request.route;
     let mut reply = call.post_with_limit(instance, 1, &OUTPUT_FIELDS).await?;
     let usage = match reply.status.as_u16() {
         400 | 422 if call.bill.usage.is_none() => return Ok(0),
-        200 if call.request.is_stream => {
-            let mut transcript = Transcript::new(call.request.clone(), instance.engine);
-            let mut source = Source::new(call, instance.clone(), reply);
-            while !source.is_done() {
-                source.read(&mut transcript).await?;
-            }
-            Some(transcript.usage)
-        }
+        200 if call.request.is_stream => Some(read_stream(call, instance, reply).await?.usage),
         200 => {
             let answer = reply.read_all(&mut call.memory.another()).await?;
             process(answer.len(), move || Usage::of(&serde_json::from_slice(&answer).ok()?, route))
@@ -104,6 +97,20 @@ async fn count_prompts(call: &Call, instance: &Arc<Instance>) -> io::Result<u64>
     };
     let prompt = usage.map(|usage| usage.prompt).filter(|prompt| *prompt > 0);
     prompt.ok_or_else(|| io::Error::other("it did not count the prompt"))
+}
+
+/// Reads a stream that no client receives.
+pub(crate) async fn read_stream(
+    call: &Call,
+    instance: &Arc<Instance>,
+    reply: Reply,
+) -> io::Result<Transcript> {
+    let mut transcript = Transcript::new(call.request.clone(), instance.engine);
+    let mut source = Source::new(call, instance.clone(), reply);
+    while !source.is_done() {
+        source.read(&mut transcript).await?;
+    }
+    Ok(transcript)
 }
 
 /// Counts the tokens of the inside of a JSON string.

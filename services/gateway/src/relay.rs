@@ -61,7 +61,18 @@ impl Relay {
 
     /// The next bytes for the client, which are billed as delivered.
     pub(crate) async fn next(&mut self) -> Option<Bytes> {
-        let before = self.transcript.usage.output;
+        loop {
+            let bytes = self.advance().await?;
+            if !bytes.is_empty() {
+                return Some(bytes);
+            }
+        }
+    }
+
+    /// Reads and pays for the next events. Events that are held back are only reserved.
+    async fn advance(&mut self) -> Option<Bytes> {
+        let (before, events) =
+            (self.transcript.delivered().usage.output, self.transcript.delivered().events);
         let out = loop {
             let source = self.source.as_mut()?;
             let read = match self.first.take() {
@@ -78,7 +89,7 @@ impl Relay {
                 }
             }
         };
-        if self.transcript.usage.output > before {
+        if self.transcript.delivered().usage.output > before {
             self.call.forget_failures();
         }
         let (produced, bound) = (self.transcript.produced(), self.transcript.upper_bound());
@@ -86,12 +97,12 @@ impl Relay {
             self.is_cut_off = true;
             if let Err(failure) = Box::pin(self.cover()).await {
                 self.source = None;
-                return Some(failure.event(self.call.request.route, self.transcript.events).into());
+                return Some(failure.event(self.call.request.route, events).into());
             }
             self.is_cut_off = false;
         }
-        self.delivered_bytes = self.transcript.uncounted.len();
-        self.call.bill.deliver(self.transcript.usage);
+        self.delivered_bytes = self.transcript.delivered().uncounted.len();
+        self.call.bill.deliver(self.transcript.delivered().usage);
         if let Some(mut source) = self.source.take_if(|source| source.is_done()) {
             (self.call.bill.is_over, self.is_complete) = (true, true);
             self.call.bill.record_duration(self.started.elapsed().as_millis() as u64);
@@ -118,7 +129,7 @@ impl Relay {
     }
 
     pub(crate) fn has_output(&self) -> bool {
-        self.transcript.usage.output > 0
+        self.transcript.delivered().usage.output > 0
     }
 
     /// Closes the engine's connection and settles the bill.
@@ -150,22 +161,25 @@ impl Relay {
         let failed = self.source.take()?.instance;
         self.call.give_up_on(&failed, &why);
         self.call.bill.forgive();
+        self.transcript.take_back();
         let mut out = Vec::new();
         if self.transcript.complete(&mut out) {
             return Some(out);
         }
         let route = self.call.request.route;
-        let can_move = self.transcript.trace.is_some() || self.transcript.is_blank();
+        let can_move = self.transcript.trace.is_some()
+            || self.transcript.journal.is_some()
+            || self.transcript.is_blank();
         while can_move && self.call.attempts < MAX_ATTEMPTS {
             let Ok(instance) = self.call.find(Some(&failed)).await else { break };
             match resume(&self.call, &instance, &self.transcript).await {
-                Ok(Some(reply)) if reply.status.is_success() => {
+                Ok(Some((reply, start))) if reply.status.is_success() => {
                     self.call.shared.metrics.continuations.inc();
-                    self.transcript.moved();
+                    self.transcript.moved(start);
                     self.source = Some(Source::new(&self.call, instance, reply));
                     return None;
                 }
-                Ok(Some(reply)) => {
+                Ok(Some((reply, _))) => {
                     self.call.give_up_on(&instance, &io::Error::other(reply.status.to_string()));
                 }
                 Ok(None) => break,

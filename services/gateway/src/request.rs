@@ -46,10 +46,11 @@ const RESERVED: &[&str] = &[
     "custom_labels",
 ];
 
-/// The fields that make an answer more than plain text, or that a second engine cannot apply to half an answer.
-const NOT_PLAIN: &[&str] = &[
-    "tools",
-    "functions",
+/// The field with which a client asks for tool calls and structured output as they are generated.
+const HOLD_BACK: &str = "rowen_hold_back";
+
+/// The engines' own fields for structured output.
+const GRAMMARS: &[&str] = &[
     "grammar",
     "json_schema",
     "regex",
@@ -60,18 +61,22 @@ const NOT_PLAIN: &[&str] = &[
     "guided_regex",
     "guided_choice",
     "guided_grammar",
+];
+
+/// The fields that add output which a second engine cannot provide for half an answer.
+const NOT_CONTINUED: &[&str] = &[
     "top_logprobs",
     "n_probs",
     "prompt_logprobs",
     "return_token_ids",
     "echo",
-    "suffix",
     "use_beam_search",
-    "min_tokens",
-    "stop_regex",
     "prompt_embeds",
-    "truncate_prompt_tokens",
 ];
+
+/// The other fields that a completion of an answer's tokens would not apply.
+const NOT_PLAIN: &[&str] =
+    &["tools", "functions", "suffix", "min_tokens", "stop_regex", "truncate_prompt_tokens"];
 
 /// A valid request.
 #[derive(Debug)]
@@ -88,6 +93,12 @@ pub(crate) struct Request {
     pub(crate) wants_timings: bool,
     pub(crate) prefix: Vec<u64>,
     pub(crate) size: Size,
+    /// Whether the stream of another instance on the same route can be joined to the answer.
+    pub(crate) can_be_spliced: bool,
+    /// Whether a grammar constrains everything after the reasoning.
+    pub(crate) has_grammar: bool,
+    /// Whether tool calls and constrained text wait for the end of the answer.
+    pub(crate) holds_back: bool,
     is_plain_text: bool,
     has_stop: bool,
     /// The client's other members, with their original values.
@@ -141,6 +152,8 @@ impl Request {
         let size = Size::read(route, &fields, body.len())?;
         let has_one_choice =
             size.sequences() == 1 && fields.get("best_of").is_none_or(|n| n == "1");
+        let can_move = is_stream && has_one_choice && has_only_content(&fields);
+        let has_grammar = can_move && has_grammar(&fields);
         let mut request = Request {
             route,
             model,
@@ -153,7 +166,10 @@ impl Request {
             wants_running_usage: wants_usage && options.is_set("continuous_usage_stats"),
             wants_timings: fields.is_set("timings_per_token"),
             prefix: prefix(&fields, route, seed),
-            is_plain_text: is_stream && has_one_choice && is_plain_text(&fields, route),
+            can_be_spliced: can_move && route != Route::Completions,
+            has_grammar,
+            holds_back: holds_back(&fields)?,
+            is_plain_text: can_move && !has_grammar && is_plain_text(&fields, route),
             has_stop: fields.is_set("stop"),
             members: Vec::new(),
             stream_options: (is_stream && route.has_choices()).then(|| with_totals(options)),
@@ -167,7 +183,7 @@ impl Request {
         }
         size.normalize(&mut fields);
         fields.remove(RESERVED);
-        fields.remove(&["model"]);
+        fields.remove(&["model", HOLD_BACK]);
         if request.stream_options.is_some() {
             fields.remove(&["stream_options", "timings_per_token"]);
         }
@@ -213,6 +229,9 @@ impl Request {
                 own.set("extra_key", salt.clone());
             }
             own.set("cache_salt", salt);
+            if target.engine == Engine::Vllm && self.can_be_spliced {
+                set_earlier_tokens(&mut own, "");
+            }
             if is_traced {
                 own.set("return_token_ids", "true");
             }
@@ -224,6 +243,13 @@ impl Request {
         }
         std::iter::once(start.into()).chain(self.members.iter().cloned()).collect()
     }
+}
+
+/// Asks the middleware `rowen.vllm` to start the answer with these tokens, and to report the others.
+///
+/// Without the middleware, vLLM ignores the field.
+pub(crate) fn set_earlier_tokens(request: &mut Object<'_>, ids: &str) {
+    request.set("vllm_xargs", format!(r#"{{"rowen_tokens":{}}}"#, quote(ids)));
 }
 
 /// Replaces the output limit in a body from [`Request::body_for`], and removes the fields `without`.
@@ -305,15 +331,39 @@ fn with_totals(mut options: Object<'_>) -> String {
     options.text()
 }
 
+fn holds_back(fields: &Object<'_>) -> Result<bool, Failure> {
+    let value = fields.get(HOLD_BACK).unwrap_or("true").parse();
+    value.map_err(|_| Failure::invalid(HOLD_BACK, format!("{HOLD_BACK} must be true or false")))
+}
+
+/// Whether the answer has no data for each token, such as log probabilities.
+fn has_only_content(fields: &Object<'_>) -> bool {
+    !NOT_CONTINUED.iter().any(|key| fields.is_set(key))
+        && fields.get("logprobs").is_none_or(|wanted| wanted == "false")
+        && !fields.get("include").is_some_and(|list| list.contains("logprobs"))
+}
+
+fn has_grammar(fields: &Object<'_>) -> bool {
+    let is_structured = |format: Object<'_>| format.get("type") != Some("\"text\"");
+    let has_format =
+        |key| fields.object(key).is_some_and(|it| it.object("format").is_some_and(is_structured));
+    let choice = fields.object("tool_choice").unwrap_or_default();
+    let mode = choice.get("mode").or(choice.get("type")).or(fields.get("tool_choice"));
+    GRAMMARS.iter().any(|key| fields.is_set(key))
+        || ["response_format", "output_format"]
+            .iter()
+            .filter_map(|key| fields.object(key))
+            .any(is_structured)
+        || ["text", "output_config"].into_iter().any(has_format)
+        || !matches!(mode, None | Some("\"auto\"" | "\"none\""))
+}
+
 fn is_plain_text(fields: &Object<'_>, route: Route) -> bool {
-    let is_text = |format: Object<'_>| format.get("type") == Some("\"text\"");
     // Engines also accept a limit such as 50.0 or "50", which a continuation would lose.
     let is_integer = |key: &&str| fields.get(key).is_none() || fields.decode::<i64>(key).is_some();
     route.has_choices()
         && OUTPUT_LIMITS.iter().all(is_integer)
         && !NOT_PLAIN.iter().any(|key| fields.is_set(key))
-        && fields.get("logprobs").is_none_or(|wanted| wanted == "false")
-        && fields.object("response_format").is_none_or(is_text)
 }
 
 /// Engines put the system prompt and the tools before the conversation, so a change in them invalidates the cache.

@@ -1,4 +1,10 @@
-//! Asks another instance for the rest of an interrupted answer, starting from the tokens that the client has received.
+//! Asks another instance for the rest of an interrupted answer.
+//!
+//! The methods are, in order of preference: a replay of the tokens that the middleware `rowen.vllm` reported, a
+//! completion of the tokens of plain text, a prefill on llama.cpp, and the original request. The last succeeds only if
+//! the engine generates the delivered content again.
+
+mod prefill;
 
 use std::{io, sync::Arc};
 
@@ -11,13 +17,59 @@ use crate::{
     dispatch::Call,
     instance::{Instance, Reply},
     json::Object,
+    request::set_earlier_tokens,
     route::{Engine, Route},
     trace::{Trace, continuation, has_only_text},
-    transcript::Transcript,
+    transcript::{Journal, Start, Transcript},
 };
 
-/// Starts the rest of the answer. Returns `None` if it cannot be continued exactly on any instance.
+/// Starts the rest of the answer, and tells how to splice it. Returns `None` if no instance can continue it.
 pub(crate) async fn resume(
+    call: &Call,
+    instance: &Arc<Instance>,
+    transcript: &Transcript,
+) -> io::Result<Option<(Reply, Option<Start>)>> {
+    let journal = transcript.journal.as_ref().filter(|_| transcript.events > 0);
+    let mut body = call.body_for(instance);
+    if let Some(ids) = journal.and_then(Journal::tokens).map(str::to_owned) {
+        let change = move |request: &mut Object<'_>| {
+            set_earlier_tokens(request, &ids);
+            Some(())
+        };
+        let Some(changed) = edit(body, change).await else { return Ok(None) };
+        body = vec![changed];
+    } else if (journal.is_none() || transcript.trace.is_some())
+        && let Some(reply) = continue_text(call, instance, transcript).await?
+    {
+        return Ok(Some((reply, None)));
+    }
+    let Some(journal) = journal else { return Ok(None) };
+    if instance.engine == Engine::LlamaCpp
+        && journal.has_content()
+        && let Some((reply, start)) = prefill::start(call, instance, transcript, journal).await?
+    {
+        return Ok(Some((reply, Some(start))));
+    }
+    let reply = call.post(instance, call.request.route.path(), &body).await?;
+    Ok(Some((reply, Some(Start::Replay))))
+}
+
+/// Changes the members of a request body.
+async fn edit(
+    body: Vec<Bytes>,
+    change: impl FnOnce(&mut Object<'_>) -> Option<()> + Send + 'static,
+) -> Option<Bytes> {
+    let bytes = body.iter().map(Bytes::len).sum();
+    let work = move || {
+        let body = body.concat();
+        let mut request = serde_json::from_slice(&body).ok()?;
+        change(&mut request).map(|()| request.text().into())
+    };
+    process(bytes, work).await
+}
+
+/// Restarts a blank answer, or continues plain text as a completion of its tokens.
+async fn continue_text(
     call: &Call,
     instance: &Arc<Instance>,
     transcript: &Transcript,
@@ -28,11 +80,11 @@ pub(crate) async fn resume(
     }
     let Some(trace) = &transcript.trace else { return Ok(None) };
     let bytes = body.iter().map(Bytes::len).sum();
-    let join = move || {
-        let body = String::from_utf8(body.concat()).ok()?;
-        Object::parse(&body).is_ok_and(|it| has_only_text(&it)).then(|| Bytes::from(body))
+    let check = |request: &mut Object<'_>| {
+        request.remove(&["vllm_xargs"]);
+        has_only_text(request).then_some(())
     };
-    let Some(body) = process(bytes, join).await else { return Ok(None) };
+    let Some(body) = edit(body, check).await else { return Ok(None) };
     let ids = match instance.engine {
         Engine::LlamaCpp => tokenize(call, instance, &body, trace).await?,
         Engine::Vllm | Engine::Sglang => trace.ids(transcript.usage.output),

@@ -13,6 +13,8 @@ use crate::{
 };
 
 const MAX_EVENT_BYTES: usize = 16 << 20;
+/// A transcript reserves memory in these units, so that most events do not touch the shared counters.
+const KEPT_UNIT_BYTES: usize = 16 << 10;
 
 /// The events of one instance.
 pub(crate) struct Source {
@@ -20,19 +22,21 @@ pub(crate) struct Source {
     pub(crate) reply: Reply,
     splitter: Splitter,
     memory: Reservation,
+    /// Covers the transcript's journal and held events.
+    kept: Reservation,
     /// The result of the last event.
     step: Step,
 }
 
 impl Source {
     pub(crate) fn new(call: &Call, instance: Arc<Instance>, reply: Reply) -> Source {
-        let memory = call.memory.another();
-        Source { instance, reply, splitter: Splitter::default(), memory, step: Step::More }
+        let (memory, kept) = (call.memory.another(), call.memory.another());
+        Source { instance, reply, splitter: Splitter::default(), memory, kept, step: Step::More }
     }
 
-    /// Returns the client's version of the next events. It is empty only at the end of the answer.
+    /// Returns the client's version of the next events. It is empty if they are held back, or at the end of the answer.
     pub(crate) async fn read(&mut self, transcript: &mut Transcript) -> io::Result<Vec<u8>> {
-        let mut out = Vec::new();
+        let (mut out, held_bytes) = (Vec::new(), transcript.held_bytes());
         loop {
             while self.step == Step::More
                 && let Some(event) = self.splitter.next_event()
@@ -44,11 +48,17 @@ impl Source {
                     Box::pin(relay_large(transcript, event, &mut out)).await
                 };
             }
-            if !out.is_empty() || self.step == Step::Done {
+            let kept_bytes = transcript.kept_bytes() / KEPT_UNIT_BYTES * KEPT_UNIT_BYTES;
+            if self.step == Step::More && self.kept.resize(kept_bytes).is_err() {
+                transcript.pin(&mut out);
+            }
+            if !out.is_empty() || self.step == Step::Done || transcript.held_bytes() > held_bytes {
                 return Ok(out);
             }
             if self.step == Step::Broken {
-                return Err(io::Error::other("the engine abandoned the answer"));
+                return Err(io::Error::other(
+                    "the engine abandoned the answer, or did not repeat its start",
+                ));
             }
             let bytes = self.splitter.buffered_bytes();
             if bytes > MAX_EVENT_BYTES || self.memory.resize(bytes).is_err() {

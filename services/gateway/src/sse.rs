@@ -58,9 +58,18 @@ pub fn data(event: &str) -> Option<Cow<'_, str>> {
     Some(lines.fold(first, |joined, line| (joined.into_owned() + " " + line).into()))
 }
 
-/// Appends an event that has the other fields of `event`, and `data` as its data.
+/// An event that has the other fields of `event`, and `data` as its data.
+pub(crate) fn with_data(event: &str, data: &str) -> String {
+    other_fields(event).flat_map(|line| [line, "\n"]).chain(["data: ", data, "\n\n"]).collect()
+}
+
+fn other_fields(event: &str) -> impl Iterator<Item = &str> {
+    event.lines().filter(|line| !line.is_empty() && !line.starts_with("data:"))
+}
+
+/// Like [`with_data`], but appends the event to `out`.
 pub(crate) fn write(out: &mut Vec<u8>, event: &str, data: &crate::json::Object<'_>) {
-    for line in event.lines().filter(|line| !line.is_empty() && !line.starts_with("data:")) {
+    for line in other_fields(event) {
         out.extend_from_slice(line.as_bytes());
         out.push(b'\n');
     }

@@ -1,12 +1,25 @@
 //! Follows an answer from the client's side: what each event delivers, and whether the answer is complete.
 //!
 //! This module does no I/O. It removes the fields that the gateway requested for itself, and makes the chunks of a
-//! continuation look like those of the original answer. Deltas are never decoded and rebuilt, except for plain text.
+//! continuation look like those of the original answer.
+
+mod hold;
+mod journal;
+mod splice;
+#[cfg(test)]
+mod tests;
+mod typed;
 
 use std::sync::Arc;
 
 use serde::de::IgnoredAny;
 
+use self::{
+    hold::{Hold, MAX_KEPT_BYTES},
+    journal::{Effect, REASONING_KEYS},
+    splice::{Diverged, Splice},
+};
+pub(crate) use self::{journal::Journal, splice::Start};
 use crate::{
     json::{self, Object, Text, quote},
     meter::Meter,
@@ -48,12 +61,16 @@ pub(crate) struct Transcript {
     meter: Meter,
     /// The index of the latest choice.
     last_index: u64,
-    /// `None` if the answer cannot be continued.
+    /// `None` if the answer cannot be continued as a completion of its tokens.
     pub(crate) trace: Option<Trace>,
+    /// `None` if the answer cannot be continued on its own route.
+    pub(crate) journal: Option<Journal>,
+    hold: Option<Box<Hold>>,
+    splice: Option<Box<Splice>>,
     pub(crate) events: u64,
     /// The `id` and `created` of the first chunk, as JSON.
     identity: Option<(String, String)>,
-    /// The output tokens of earlier instances, if the answer has moved.
+    /// The output tokens of earlier instances, if the answer has moved to a completion of its tokens.
     moved_after: Option<u64>,
     has_finish_reason: bool,
     has_totals: bool,
@@ -71,6 +88,9 @@ impl Transcript {
             meter: Meter::new(request.size.prompts, request.size.choices_on(engine)),
             last_index: 0,
             trace: request.is_traced_on(engine).then(Trace::default),
+            journal: request.can_be_spliced.then(Journal::default),
+            hold: None,
+            splice: None,
             events: 0,
             identity: None,
             moved_after: None,
@@ -81,14 +101,52 @@ impl Transcript {
         }
     }
 
-    /// Appends the client's version of `event` to `out`.
+    /// Appends the client's version of `event` to `out`, unless it is held back.
     pub(crate) fn relay(&mut self, event: &[u8], out: &mut Vec<u8>) -> Step {
         let text = json::decode_utf8(event);
         let Some(data) = sse::data(&text) else {
-            out.extend_from_slice(event);
+            match text.strip_prefix(": rowen-tokens ") {
+                Some(ids) => self.note_tokens(ids.trim_end()),
+                None => out.extend_from_slice(event),
+            }
             return Step::More;
         };
-        let step = match Object::parse(&data) {
+        let start = out.len();
+        let step = self.join(&text, &data, out);
+        if let Some(hold) = &mut self.hold {
+            hold.events.extend(out.drain(start..));
+        }
+        match step {
+            Step::Broken => {}
+            Step::More if self.can_write_end() => self.release(out),
+            Step::Done => self.release(out),
+            Step::More if self.kept_bytes() > MAX_KEPT_BYTES => self.pin(out),
+            Step::More => {}
+        }
+        step
+    }
+
+    /// Passes an event through the splice, if the answer has moved.
+    fn join(&mut self, event: &str, data: &str, out: &mut Vec<u8>) -> Step {
+        let Some(splice) = &mut self.splice else { return self.translate(event, data, out) };
+        let Some(object) = Object::parse(data).ok().filter(|it| !splice::is_failure(it)) else {
+            return self.translate(event, data, out);
+        };
+        match splice.rewrite(object, self.request.route, self.events) {
+            Ok(Some(data)) => self.translate(&sse::with_data(event, &data), &data, out),
+            Ok(None) => Step::More,
+            Err(Diverged) => {
+                // Further attempts would cost as much, and are unlikely to do better.
+                self.take_back();
+                self.journal = None;
+                Step::Broken
+            }
+        }
+    }
+
+    fn translate(&mut self, text: &str, data: &str, out: &mut Vec<u8>) -> Step {
+        let event = text.as_bytes();
+        let step = match Object::parse(data) {
             _ if data == "[DONE]" && self.has_finish_reason => {
                 out.extend_from_slice(event);
                 Step::Done
@@ -100,7 +158,7 @@ impl Transcript {
                 Step::Done
             }
             Ok(object) if self.request.route.has_choices() => self.chunk(object, out),
-            Ok(object) => self.typed_event(object, &text, out),
+            Ok(object) => self.typed_event(object, text, out),
         };
         self.events += u64::from(step != Step::Broken);
         step
@@ -111,10 +169,16 @@ impl Transcript {
         self.events == 0 || (self.request.route.has_choices() && !self.has_output)
     }
 
-    /// Prepares for the chunks of another instance.
-    pub(crate) fn moved(&mut self) {
+    /// Prepares for the events of another instance. Without `start`, they need no splice.
+    pub(crate) fn moved(&mut self, start: Option<Start>) {
+        self.journal.iter_mut().for_each(Journal::rewind);
+        self.splice = self.journal.as_ref().zip(start).map(|(journal, start)| {
+            Box::new(Splice::new(journal, start, self.identity.clone(), self.usage))
+        });
+        self.trace.take_if(|_| start.is_some());
         // If the client has received only comments, the answer starts again.
-        self.moved_after = self.identity.is_some().then_some(self.usage.output);
+        self.moved_after =
+            (start.is_none() && self.identity.is_some()).then_some(self.usage.output);
         self.meter.reset();
         self.trace.iter_mut().for_each(Trace::rewind);
     }
@@ -144,7 +208,8 @@ impl Transcript {
     /// Ends a stream whose engine failed after the last token. Returns false if any of the answer may be missing.
     pub(crate) fn complete(&mut self, out: &mut Vec<u8>) -> bool {
         let is_at_limit = self.trace.is_some() && self.tokens_left() == Some(0);
-        if !self.request.has_one_choice || !(self.has_finish_reason || is_at_limit) {
+        let has_one_choice = self.request.route.has_choices() && self.request.has_one_choice;
+        if !has_one_choice || !(self.has_finish_reason || is_at_limit) {
             return false;
         }
         let mut write = |choices: &str, usage: Option<Usage>| {
@@ -174,9 +239,12 @@ impl Transcript {
         }
         let reported = Usage::of(&chunk, self.request.route);
         let is_last = choices.iter().any(|choice| choice.is_set("finish_reason"));
+        if is_last && self.can_repeat_end() {
+            self.start_hold(true);
+        }
+        let has_output = self.count(&chunk, &choices, reported, is_last, out);
         self.has_finish_reason |= is_last;
         self.has_totals |= self.has_finish_reason && has_usage && choices.is_empty();
-        let has_output = self.count(&chunk, &choices, reported, is_last);
         self.has_output |= has_output || is_last;
         let is_moved = self.moved_after.is_some();
         if is_moved && !has_output && !self.has_finish_reason {
@@ -228,20 +296,25 @@ impl Transcript {
         Step::More
     }
 
-    /// Updates the usage and the trace. Returns whether the chunk contains any output.
+    /// Updates the usage, the trace and the journal. Returns whether the chunk contains any output.
     fn count(
         &mut self,
         chunk: &Object<'_>,
         choices: &[Object<'_>],
         reported: Option<Usage>,
         is_last: bool,
+        out: &mut Vec<u8>,
     ) -> bool {
         let (before, none) = (self.usage.output, Object::default());
         let choice = choices.first().unwrap_or(&none);
         let delta = choice.object("delta").unwrap_or_default();
         let text = delta.decode::<Text>("content").or_else(|| choice.decode("text"));
         let text = text.as_ref().map_or("", |text| &text.0);
-        // Reasoning and tool calls come from a parser whose state a second engine does not have.
+        let is_space =
+            |key: &&str| delta.decode::<Text>(key).is_some_and(|it| it.0.trim().is_empty());
+        self.prepare(Effect::of_delta(&delta), REASONING_KEYS.iter().any(is_space), out);
+        self.journal.iter_mut().for_each(|journal| journal.add_delta(&delta, text));
+        // Reasoning and tool calls come from a parser that a completion does not have.
         let is_plain =
             delta.members().all(|(key, _)| matches!(key, "role" | "content") || !delta.is_set(key));
         // Log probabilities and token IDs reveal tokens whose text the engine withholds.
@@ -303,68 +376,6 @@ impl Transcript {
             self.usage.output += tokens.max(1) as u64;
         } else {
             self.usage.output += tokens.max(text.len()) as u64;
-        }
-    }
-
-    /// Handles an event of Responses or Messages. Neither has running counts.
-    fn typed_event(&mut self, original: Object<'_>, event: &str, out: &mut Vec<u8>) -> Step {
-        let kind = original.get("type").unwrap_or_default().trim_matches('"');
-        let key = if self.request.route == Route::Messages { "message" } else { "response" };
-        let inner = original.object(key);
-        let is_abandoned = match kind {
-            "message_delta" => !original.object("delta").is_some_and(|it| it.is_set("stop_reason")),
-            "response.completed" => {
-                inner.as_ref().and_then(|it| it.get("status")) == Some("\"cancelled\"")
-            }
-            _ => false,
-        };
-        if is_abandoned || (kind == "message_stop" && !self.has_finish_reason) {
-            return Step::Broken;
-        }
-        self.has_finish_reason |= kind == "message_delta";
-        if kind == "content_block_delta" {
-            let delta = original.object("delta").unwrap_or_default();
-            if delta.get("signature").is_none() {
-                let text =
-                    ["text", "thinking", "partial_json"].iter().find_map(|key| delta.get(key));
-                self.add_uncounted(text.unwrap_or(""), &delta);
-            }
-        } else if kind.ends_with(".delta") {
-            self.add_uncounted(original.get("delta").unwrap_or(""), &original);
-        } else if matches!(kind, "content_block_start" | "response.output_item.added") {
-            // The model generates the name of a tool, but no delta contains it.
-            let part = original.object("content_block").or_else(|| original.object("item"));
-            let name = part.as_ref().and_then(|part| part.get("name")).map_or("", unquoted);
-            if self.uncounted.len() < MAX_UNCOUNTED_BYTES {
-                self.uncounted.push_str(name);
-            } else {
-                self.usage.output += name.len() as u64;
-            }
-        }
-        if let Some(reported) = Usage::of(inner.as_ref().unwrap_or(&original), self.request.route) {
-            let output = if kind == "message_start" { 0 } else { reported.output };
-            self.meter.record(None, Usage { output, ..reported });
-            self.note_prompt();
-            if output > 0 {
-                self.usage.output = output;
-                (self.uncounted, self.tokenized) = Default::default();
-            }
-        }
-        if let Some(mut inner) = inner {
-            label(&mut inner, &self.request);
-            let mut object = original.clone();
-            object.set(key, inner.text());
-            sse::write(out, event, &object);
-        } else {
-            out.extend_from_slice(event.as_bytes());
-        }
-        match kind {
-            "message_stop"
-            | "response.completed"
-            | "response.incomplete"
-            | "response.failed"
-            | "error" => Step::Done,
-            _ => Step::More,
         }
     }
 

@@ -1,6 +1,7 @@
 //! Reads token counts from the usage objects of the three APIs, and from llama.cpp's timings.
 
 use serde::Deserialize;
+use serde_json::Value;
 
 use crate::{json::Object, route::Route};
 
@@ -79,5 +80,39 @@ impl Usage {
             "prompt_tokens_details": {"cached_tokens": self.cached.unwrap_or(0)},
         })
         .to_string()
+    }
+}
+
+/// Turns the counts of a continuation into those of the whole answer, and keeps all other members.
+///
+/// The last `prefilled` tokens of its prompt are output. `cached` is the first instance's count, if it reported one.
+pub(crate) fn restate(object: &mut Object<'_>, route: Route, prefilled: u64, cached: Option<u64>) {
+    let Some(reported) = Usage::of(object, route) else { return };
+    let (prompt, output) = (reported.prompt.saturating_sub(prefilled), reported.output + prefilled);
+    let cached = cached.or(reported.cached).unwrap_or(0).min(prompt);
+    for key in ["usage", "timings"] {
+        let Some(mut counts) = object.decode::<Value>(key) else { continue };
+        let created =
+            counts["cache_creation_input_tokens"].as_u64().unwrap_or(0).min(prompt - cached);
+        let has_split = counts["cache_read_input_tokens"].is_number();
+        let values = [
+            ("/prompt_tokens", prompt),
+            ("/prompt_tokens_details/cached_tokens", cached),
+            ("/completion_tokens", output),
+            ("/input_tokens", prompt - created - if has_split { cached } else { 0 }),
+            ("/input_tokens_details/cached_tokens", cached),
+            ("/cache_read_input_tokens", cached),
+            ("/cache_creation_input_tokens", created),
+            ("/output_tokens", output),
+            ("/prompt_n", prompt - cached),
+            ("/cache_n", cached),
+            ("/predicted_n", output),
+        ];
+        for (pointer, value) in values {
+            if let Some(count) = counts.pointer_mut(pointer).filter(|count| count.is_number()) {
+                *count = value.into();
+            }
+        }
+        object.set(key, counts.to_string());
     }
 }

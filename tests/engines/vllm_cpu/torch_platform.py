@@ -14,7 +14,8 @@ def __getattr__(name):
     class TorchPlatform(CpuPlatform):
         @classmethod
         def check_and_update_config(cls, config):
-            config.parallel_config.worker_cls = "torch_worker.Worker"
+            if config.parallel_config.worker_cls == "auto":
+                config.parallel_config.worker_cls = "torch_worker.Worker"
             config.scheduler_config.async_scheduling = False
 
         @classmethod

@@ -2,6 +2,7 @@
 
 use std::{sync::Arc, time::Duration};
 
+use http_body_util::BodyExt as _;
 use serde_json::{Value, json};
 use tokio::sync::Notify;
 
@@ -55,34 +56,36 @@ async fn plain_text_continues_and_is_billed_once() {
 #[tokio::test]
 async fn a_continuation_has_the_limit_that_the_engine_applied() {
     let rig = Rig::start().await;
-    let check = async |path, mut request: Value, expect: Option<u64>| {
+    let check = async |path, mut request: Value, expect: u64| {
         request["stream"] = true.into();
         request["model"] = "m".into();
         // Both routes deliver two tokens. A chat starts with the role.
         rig.engines[0].after(if path == CHAT { 3 } else { 2 }, [Act::Die]);
         let story = rig.post(path, &request).await.story();
-        let sent = rig.engines[1].state().seen.pop().map(|seen| seen.body);
-        assert_eq!(sent.as_ref().and_then(|it| it["max_tokens"].as_u64()), expect, "{request}");
-        assert_eq!(story.ends_with("stream_interrupted"), expect.is_none(), "{request}: {story}");
-        assert!(sent.is_none_or(|it| it.get("n").is_none()));
+        let sent = rig.engines[1].state().seen.pop().unwrap().body;
+        assert_eq!(sent["max_tokens"], expect, "{request}");
+        assert!(story.ends_with("[DONE]"), "{request}: {story}");
+        assert!(sent.get("n").is_none());
     };
     // Five of the context's eight tokens are used.
-    check(CHAT, chat(json!({})), Some(3)).await;
-    check(CHAT, chat(json!({"max_tokens": null, "n": null})), Some(3)).await;
-    check(CHAT, chat(json!({"n_predict": 2, "max_output_tokens": 2})), Some(3)).await;
-    check(CHAT, chat(json!({"max_tokens": 5, "max_completion_tokens": 4})), Some(2)).await;
-    check("/v1/completions", json!({"prompt": "hi", "max_completion_tokens": 3}), Some(14)).await;
-    check(CHAT, chat(json!({"max_tokens": 4.0})), None).await;
+    check(CHAT, chat(json!({})), 3).await;
+    check(CHAT, chat(json!({"max_tokens": null, "n": null})), 3).await;
+    check(CHAT, chat(json!({"n_predict": 2, "max_output_tokens": 2})), 3).await;
+    check(CHAT, chat(json!({"max_tokens": 5, "max_completion_tokens": 4})), 2).await;
+    check("/v1/completions", json!({"prompt": "hi", "max_completion_tokens": 3}), 14).await;
+    // This answer is generated again from its start.
+    check(CHAT, chat(json!({"max_tokens": 4.0})), 4).await;
 }
 
 #[tokio::test]
-async fn a_chat_without_a_limit_is_not_continued_if_the_context_length_is_unknown() {
+async fn a_chat_without_a_limit_is_replayed_if_the_context_length_is_unknown() {
     let mut rig = Rig::start().await;
     rig.engines[1].state().hides_context = true;
     rig.restart().await;
     rig.engines[0].after(3, [Act::Die]);
     let reply = rig.post(CHAT, chat(json!({"stream": true}))).await;
-    assert_eq!(reply.story(), "3 4 stream_interrupted");
+    assert_eq!(reply.story(), "3 4 5 6 7 [DONE]");
+    assert!(rig.engines[1].state().seen[0].body["messages"].is_array());
 }
 
 #[tokio::test]
@@ -115,35 +118,102 @@ async fn a_stream_that_fails_after_a_comment_keeps_its_role() {
 }
 
 #[tokio::test]
-async fn other_streams_end_with_an_error_and_are_billed_for_what_arrived() {
+async fn other_streams_are_replayed_and_billed_once() {
     let mut rig = Rig::start().await;
     let image = json!([{"content": [{"type": "image_url"}]}]);
     let fields = [
         ("tools", json!([{}])),
         ("response_format", json!({"type": "json_object"})),
         ("stop", json!(["x"])),
-        ("logprobs", json!(true)),
+        ("min_tokens", json!(2)),
         ("messages", image),
-        ("n", json!(2)),
+        ("tool_choice", json!("required")),
         ("structured_outputs", json!({"regex": "a"})),
     ];
     for (ending, (key, value)) in endings().into_iter().zip(fields) {
         rig.engines[0].after(3, ending);
         let reply = rig.post(CHAT, chat(json!({"stream": true, key: value}))).await;
-        assert_eq!(reply.story(), "3 4 stream_interrupted", "{key}");
-        assert!(reply.events().iter().all(|it| it["choices"][0]["finish_reason"].is_null()));
+        assert_eq!(reply.story(), "3 4 5 6 7 [DONE]", "{key}");
+        assert!(reply.events().iter().all(|it| it["created"] == rig.engines[0].port));
     }
-    assert!(rig.engines[1].state().seen.is_empty());
-    // The last ending also delivers the ID of a token.
-    assert_eq!(rig.billed().await, [7, 21, 0, 15]);
+    assert_eq!(rig.billed().await, [7, 21, 0, 35]);
 }
 
 #[tokio::test]
-async fn reasoning_and_other_tokenizers_prevent_a_continuation() {
+async fn streams_that_cannot_move_end_with_an_error_and_are_billed_for_what_arrived() {
+    let mut rig = Rig::start().await;
+    let eager = json!({"tool_choice": "required", "rowen_hold_back": false});
+    for mut request in [json!({"logprobs": true}), json!({"n": 2}), eager] {
+        request["stream"] = true.into();
+        rig.engines[0].after(3, [Act::Die]);
+        assert_eq!(rig.post(CHAT, chat(request)).await.story(), "3 4 stream_interrupted");
+    }
+    assert!(rig.engines[1].state().seen.is_empty());
+    assert_eq!(rig.billed().await, [3, 9, 0, 6]);
+}
+
+/// A token of a chat, as vLLM sends it with the middleware `rowen.vllm`.
+fn reported(count: u32, delta: Value) -> Act {
+    let usage = json!({"prompt_tokens": 3, "completion_tokens": count});
+    let chunk = json!({"choices": [{"delta": delta}], "usage": usage});
+    Act::Send(format!(": rowen-tokens {count}\n\ndata: {chunk}\n\n"))
+}
+
+#[tokio::test]
+async fn an_unfinished_call_is_neither_delivered_nor_billed() {
+    let thought = |text| reported(1, json!({"reasoning": text}));
+    let call = |count, name| reported(count, json!({"tool_calls": [{"function": {"name": name}}]}));
+    let finish = event(json!({"choices": [{"finish_reason": "tool_calls"}]}));
+    for (replayed, ending, output) in [("hm", "[DONE]", 2), ("oh", "stream_interrupted", 1)] {
+        let mut rig = Rig::start().await;
+        rig.engines[0].after(1, [thought("hm"), reported(2, json!({})), call(3, "lost"), Act::Die]);
+        rig.engines[1].after(1, [thought(replayed), call(2, "kept"), finish.clone(), done()]);
+        let reply = rig.post(CHAT, chat(json!({"stream": true, "tools": [{}]}))).await;
+        assert_eq!(reply.story(), ending);
+        let counts = ["hm", "oh", "lost", "rowen", "kept"].map(|it| reply.text.matches(it).count());
+        assert_eq!(counts, [1, 0, 0, 0, usize::from(replayed == "hm")]);
+        assert_eq!(rig.engines[1].state().seen[0].body["vllm_xargs"]["rowen_tokens"], "1");
+        assert_eq!(rig.billed().await, [1, 3, 0, output]);
+    }
+}
+
+#[tokio::test]
+async fn a_client_receives_comments_while_a_call_is_held_back() {
+    let rig = Rig::with("vllm", |config| config.keep_alive = Duration::from_millis(20)).await;
+    rig.engines[0].after(1, [reported(1, json!({"tool_calls": [{}]})), Act::Hang]);
+    let mut body = rig.send("POST", CHAT, &[KEY], chat(json!({"stream": true}))).await.into_body();
+    until(async || rig.engines[0].state().hanging == 1).await;
+    let mut text = String::new();
+    while !(text.contains("role") && text.ends_with(&": keep-alive\n\n".repeat(3))) {
+        let bytes = body.frame().await.unwrap().unwrap().into_data().unwrap();
+        text.push_str(str::from_utf8(&bytes).unwrap());
+    }
+    assert!(!text.contains("tool_calls"));
+}
+
+#[tokio::test]
+async fn llama_cpp_continues_reasoning_from_a_prefill() {
+    let mut rig = Rig::with("llama.cpp", |_| {}).await;
+    let chunk = |delta: Value, finish: Option<&str>, prompt_n: u32, predicted_n: u32| {
+        let timings = json!({"prompt_n": prompt_n, "predicted_n": predicted_n});
+        event(json!({"choices": [{"delta": delta, "finish_reason": finish}], "timings": timings}))
+    };
+    let thought = |text, count| chunk(json!({"reasoning_content": text}), None, 10, count);
+    rig.engines[0].then([thought("hm", 2), thought("\n", 3), Act::Die]);
+    rig.engines[1].then([Act::Json(200, json!({"prompt": "<think>unfinished"}).to_string())]);
+    rig.engines[1].then([chunk(json!({}), Some("length"), 12, 1), done()]);
+    rig.engines[1].then([chunk(json!({"content": "yes"}), Some("stop"), 12, 4), done()]);
+    let reply = rig.post(CHAT, chat(json!({"stream": true, "max_tokens": 9}))).await;
+    assert_eq!(reply.story(), "yes[DONE]");
+    let sent = rig.engines[1].state().seen.pop().unwrap().body;
+    assert_eq!(sent["messages"][1]["reasoning_content"], "hm");
+    assert_eq!(sent["max_tokens"], 7);
+    assert_eq!(rig.billed().await, [1, 10, 0, 6]);
+}
+
+#[tokio::test]
+async fn another_tokenizer_prevents_a_continuation() {
     let rig = Rig::with("vllm", |config| config.hold = Duration::from_millis(100)).await;
-    let thought = json!({"choices": [{"delta": {"reasoning": "hm"}, "token_ids": [3]}], "usage": {"completion_tokens": 1}});
-    rig.engines[0].after(1, [event(thought), Act::Die]);
-    assert_eq!(rig.post(CHAT, chat(json!({"stream": true}))).await.story(), "stream_interrupted");
     rig.change(|catalog| filler(catalog).instances[1].revision = 9).await;
     // The changed instance counts as new, and has no other load until the next exchange.
     rig.synced().await;
@@ -153,10 +223,10 @@ async fn reasoning_and_other_tokenizers_prevent_a_continuation() {
 }
 
 #[tokio::test]
-async fn sglang_continues_completions_but_not_chats() {
+async fn sglang_continues_completions_and_replays_chats() {
     let rig = Rig::with("sglang", |_| {}).await;
     rig.engines[0].after(2, [Act::Die]);
-    assert_eq!(rig.post(CHAT, chat(json!({"stream": true}))).await.story(), "3 stream_interrupted");
+    assert_eq!(rig.post(CHAT, chat(json!({"stream": true}))).await.story(), "3 4 5 6 7 [DONE]");
     assert!(rig.engines[0].state().seen[0].body["return_token_ids"].is_null());
     rig.engines[0].after(2, [Act::Die]);
     let request = json!({"model": "m", "prompt": "hi", "stream": true, "max_tokens": 3});
@@ -181,6 +251,10 @@ async fn llama_cpp_continues_only_if_the_tokens_spell_the_delivered_text() {
         rig.engines[1].then(json(json!({"prompt": "<p>"})));
         rig.engines[1].then(json(json!({"tokens": [1, 5, 216, 217, 218, 6]})));
         rig.engines[1].then(json(json!({"content": spelled})));
+        if !expect.ends_with("[DONE]") {
+            // The engine allows no prefill either, and then generates another answer.
+            rig.engines[1].then(json(json!({"prompt": "<p>"})));
+        }
         rig.engines[1]
             .then([token(json!({"text": "c", "finish_reason": "stop"}), 7, "c", 14, 1), done()]);
         let reply = rig.post(CHAT, chat(json!({"stream": true, "max_tokens": 9}))).await;

@@ -76,12 +76,14 @@ async fn the_name_of_a_tool_is_output() {
         event(json!({"type": "message_start", "message": usage})),
         event(json!({"type": "content_block_start", "content_block": tool})),
     ];
-    check("/v1/messages", chat(json!({})), events, vec![tokens()], [5, 3]).await;
+    let request = chat(json!({"rowen_hold_back": false}));
+    check("/v1/messages", request, events, vec![tokens()], [5, 3]).await;
     let events = vec![
         event(json!({"type": "response.created", "response": usage})),
         event(json!({"type": "response.output_item.added", "item": tool})),
     ];
-    check("/v1/responses", json!({"input": "hi"}), events, vec![tokens()], [5, 3]).await;
+    let request = json!({"input": "hi", "rowen_hold_back": false});
+    check("/v1/responses", request, events, vec![tokens()], [5, 3]).await;
 }
 
 #[tokio::test]
