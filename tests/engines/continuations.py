@@ -121,20 +121,30 @@ def preempt(market, records, rng, start):
     return streams
 
 
+def difference(case, future, clients, expected):
+    """Describes the problem, unless the answer also occurs without an interruption."""
+    if error := future.exception():
+        return f"failed: {error!r}"
+    answer = future.result()
+    while answer not in expected and len(expected) < (MOST_SAMPLES if case.temperature else 1):
+        expected.append(case.send(clients))
+    if answer not in expected:
+        nearest = max(expected, key=lambda it: len(os.path.commonprefix([it.content, answer.content])))
+        return f"returned\n{answer}\ninstead of\n{nearest}"
+    has_calls = "Lima" in answer.content and "<tool_call>" not in answer.content
+    if "think>" in answer.content or (case.kind in ("tools", "strict", "forced") and not has_calls):
+        return f"was not parsed by the engine: {answer}"
+    return None
+
+
 def compare(streams, clients, known):
-    """Checks that each answer also occurs without an interruption."""
-    for case, cuts, future in streams:
-        if error := future.exception():
-            raise Failure(f"{case} with the cuts {cuts!r} failed: {error!r}")
-        answer, expected = future.result(), known[case]
-        while answer not in expected and len(expected) < (MOST_SAMPLES if case.temperature else 1):
-            expected.append(case.send(clients))
-        if answer not in expected:
-            nearest = max(expected, key=lambda it: len(os.path.commonprefix([it.content, answer.content])))
-            raise Failure(f"{case} with the cuts {cuts!r} returned\n{answer}\ninstead of\n{nearest}")
-        has_calls = "Lima" in answer.content and "<tool_call>" not in answer.content
-        if "think>" in answer.content or (case.kind in ("tools", "strict") and not has_calls):
-            raise Failure(f"the engine has not parsed the script for {case}: {answer}")
+    wrong = 0
+    for case, cuts, future in sorted(streams, key=lambda stream: stream[0].temperature):
+        if problem := difference(case, future, clients, known[case]):
+            print(f"{case} with the cuts {cuts!r} {problem}")
+            wrong += 1
+    if wrong:
+        raise Failure(f"{wrong} of {len(streams)} streams are wrong")
 
 
 def check(market, options):

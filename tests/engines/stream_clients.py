@@ -53,8 +53,9 @@ class Clients:
         assert sum(bool(it.finish_reason) for chunk in chunks for it in chunk.choices) == 1, "not one finish reason"
         choice, usage = final.choices[0], final.usage
         content = [choice.message.to_dict(exclude_none=True, warnings=False), choice.finish_reason]
-        details = usage.completion_tokens_details
-        return answer([*content, details and details.reasoning_tokens], usage.prompt_tokens, usage.completion_tokens)
+        # vLLM's count of reasoning tokens depends on how many tokens each step has, even without an interruption.
+        content.append(bool(usage.completion_tokens_details))
+        return answer(content, usage.prompt_tokens, usage.completion_tokens)
 
     def responses(self, kind, **options):
         function = {"type": "function", "name": "weather", "parameters": SCHEMA, "strict": kind == "strict"}

@@ -310,9 +310,10 @@ impl Transcript {
         let delta = choice.object("delta").unwrap_or_default();
         let text = delta.decode::<Text>("content").or_else(|| choice.decode("text"));
         let text = text.as_ref().map_or("", |text| &text.0);
-        let is_space =
-            |key: &&str| delta.decode::<Text>(key).is_some_and(|it| it.0.trim().is_empty());
-        self.prepare(Effect::of_delta(&delta), REASONING_KEYS.iter().any(is_space), out);
+        let has_words =
+            |key: &&str| delta.decode::<Text>(key).is_some_and(|it| !it.0.trim().is_empty());
+        let is_space = text.trim().is_empty() && !REASONING_KEYS.iter().any(has_words);
+        self.prepare(Effect::of_delta(&delta), is_space, out);
         self.journal.iter_mut().for_each(|journal| journal.add_delta(&delta, text));
         // Reasoning and tool calls come from a parser that a completion does not have.
         let is_plain =

@@ -18,8 +18,10 @@ SLOW_STEP_SECONDS = 0.15
 def answers():
     """Yields each answer with its logit."""
     calls = f"<tool_call>{CALLS[0]}"
+    # vLLM's grammar for required calls allows nothing between them.
+    forced = calls.replace("\n<tool_call>", "<tool_call>")
     for rank, thought in enumerate(THOUGHTS):
-        for logit, endings in ((60, [remark + calls for remark in REMARKS]), (30, [*DOCUMENTS, calls])):
+        for logit, endings in ((60, [remark + calls for remark in REMARKS]), (30, [*DOCUMENTS, forced])):
             for place, ending in enumerate(endings):
                 yield f"<think>{thought}\n</think>{ending}".replace("|", ""), logit - (rank + place) / 10
 

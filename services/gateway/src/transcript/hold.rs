@@ -65,8 +65,8 @@ impl Transcript {
             Effect::Call | Effect::Unknown => self.pin(out),
             Effect::Nothing => {}
             Effect::Boundary => self.start_hold(false),
-            // The space may belong to the tag that ends the reasoning, which a prefill cannot start.
-            Effect::Reasoning if is_space && self.engine == Engine::LlamaCpp => {
+            // The space may be the first part of a token, whose rest is a tag or a stop string.
+            _ if is_space && self.engine == Engine::LlamaCpp && self.trace.is_none() => {
                 self.start_hold(false);
             }
             Effect::Reasoning | Effect::Text => {

@@ -8,7 +8,7 @@ use serde_json::json;
 
 use super::{
     is_aborted,
-    journal::{Effect, Journal, REASONING_KEYS, identity, kind, mark},
+    journal::{Effect, Journal, REASONING_KEYS, identity, kind, mark, part},
 };
 use crate::{
     json::{self, Object, quote},
@@ -42,9 +42,11 @@ pub(super) struct Splice {
     ids: BTreeMap<String, String>,
     /// The members that identify the answer.
     identity: Vec<(&'static str, String)>,
-    /// The finished reasoning before a prefill. The chat template may change the space at its end.
+    /// The reasoning before prefilled text. The chat template may change the space at its end.
     prefilled_reasoning: Option<String>,
     prefilled_tokens: u64,
+    /// The number of tool calls that a message has started after prefilled text.
+    calls: u64,
     cached: Option<u64>,
 }
 
@@ -92,6 +94,7 @@ impl Splice {
             prefilled_reasoning: (!is_replay && !journal.text.is_empty())
                 .then(|| journal.reasoning.clone()),
             prefilled_tokens: if let Start::Prefill { tokens } = start { tokens } else { 0 },
+            calls: 0,
             cached: usage.cached,
         }
     }
@@ -145,6 +148,7 @@ impl Splice {
             self.restore_item(&mut item);
             event.set("item", item.text());
         }
+        self.restore_prefilled_text(event);
         if let Some(id) = event.get("item_id").and_then(|id| self.ids.get(id)) {
             event.set("item_id", id.clone());
         }
@@ -165,6 +169,20 @@ impl Splice {
         Ok(is_new)
     }
 
+    /// If llama.cpp adds nothing to prefilled text, it neither announces that text nor counts it in the index of a call.
+    fn restore_prefilled_text(&mut self, event: &mut Object<'_>) {
+        let Some(reasoning) = &self.prefilled_reasoning else { return };
+        let text_index = u64::from(!reasoning.is_empty());
+        let starts_call = kind(&part(event)) == "tool_use";
+        self.calls += u64::from(starts_call);
+        if starts_call || event.object("delta").is_some_and(|it| kind(&it) == "input_json_delta") {
+            event.set("index", (text_index + self.calls).to_string());
+        } else if let ("response.output_text.done", Some(id)) = (kind(event), event.get("item_id"))
+        {
+            self.match_item("\"message\"", id);
+        }
+    }
+
     fn restore_response(&mut self, response: &mut Object<'_>) {
         self.identify(response);
         usage::restate(response, Route::Responses, self.prefilled_tokens, self.cached);
@@ -176,13 +194,17 @@ impl Splice {
     }
 
     /// Items of the same type correspond in the order of their first mention.
-    fn restore_item(&mut self, item: &mut Object<'_>) {
-        let Some((item_type, id)) = identity(item) else { return };
-        if !self.ids.contains_key(&id)
+    fn match_item(&mut self, item_type: &str, id: &str) {
+        if !self.ids.contains_key(id)
             && let Some(at) = self.items.iter().position(|it| it.0 == item_type)
         {
-            self.ids.insert(id.clone(), self.items.remove(at).1);
+            self.ids.insert(id.to_owned(), self.items.remove(at).1);
         }
+    }
+
+    fn restore_item(&mut self, item: &mut Object<'_>) {
+        let Some((item_type, id)) = identity(item) else { return };
+        self.match_item(&item_type, &id);
         let Some(original) = self.ids.get(&id) else { return };
         item.set("id", original.clone());
         if let Some(text) = self.prefilled_reasoning.as_ref().filter(|_| kind(item) == "reasoning")

@@ -152,3 +152,20 @@ fn a_call_above_the_memory_limit_is_delivered_early() {
     assert_eq!(content(&feed(&mut transcript, &events[7..8])), "cd");
     assert_eq!(transcript.kept_bytes(), 0);
 }
+
+#[test]
+fn prefilled_text_keeps_its_place_if_the_engine_adds_none() {
+    let check = |route, event: Value, key: &str, expected: Value| {
+        let mut transcript = transcript(route, json!({"rowen_hold_back": false}));
+        let events = stream(route, "a", ["a", "b", "c"], 1);
+        feed(&mut transcript, &events[..5]);
+        transcript.moved(Some(Start::Prefill { tokens: 2 }));
+        let received = feed(&mut transcript, &[event, events[events.len() - 1].clone()]);
+        assert_eq!(received[0][key], expected);
+    };
+    let call =
+        json!({"type": "content_block_start", "index": 1, "content_block": {"type": "tool_use"}});
+    check(Route::Messages, call, "index", json!(2));
+    let done = json!({"type": "response.output_text.done", "item_id": "new"});
+    check(Route::Responses, done, "item_id", json!("a-1"));
+}
