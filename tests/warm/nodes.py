@@ -1,9 +1,11 @@
 """Runs one replica and real agents with TLS on loopback. Each node has one simulated GPU, and blocks have 8 nodes."""
 
 import base64
+import contextlib
 import json
 import os
 import re
+import signal
 import subprocess
 import time
 from collections.abc import Callable
@@ -124,6 +126,10 @@ class Cluster:
         self.processes.pop(name).wait()
 
     def stop(self) -> None:
-        """The remaining tasks stop at the heartbeat timeout."""
         for name in list(self.processes):
             self.kill(name)
+        for path in self.directory.glob("n*/tasks/*/status.json"):
+            status = json.loads(path.read_text())
+            for process in status["processes"] if status["phase"] == "running" else []:
+                with contextlib.suppress(ProcessLookupError):
+                    os.kill(process["pid"], signal.SIGKILL)

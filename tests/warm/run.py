@@ -100,8 +100,8 @@ def leases(cluster: Cluster, origin: Origin) -> None:
     cluster.run("market", "set", "--nodes", leased)
     cluster.run("price", "set", "H100", "--kind", "on-demand", "--per-gpu-hour", "1")
     cluster.run("buyer", "set", "acme", "--credit", "100")
-    quote = json.loads(cluster.run("quote", "--gpus", "1", "--for", "1h", "--tenant", "acme", "-o", "json"))
-    cluster.run("lease", "buy", quote["quote"], "--tenant", "acme", "--yes")
+    quote = json.loads(cluster.run("quote", "--gpus", "1", "--for", "1h", "-o", "json"))
+    cluster.run("lease", "buy", quote["quote"]["body"]["quote"], "--tenant", "acme", "--yes")
     until("the lease is active", lambda: '"active"' in cluster.run("lease", "show", "1", "-o", "json"))
     disk = cluster.directory / leased
     assert list(disk.glob("cache/*/shard0")) and not [*disk.glob("kernels/*"), *disk.glob("cache/*-*")]
@@ -114,19 +114,19 @@ def jobs(cluster: Cluster, origin: Origin) -> None:
 
     def run(command: str, cache: object, state: str, **keys: object) -> str:
         job = cluster.submit(command, cache=cache, workers=4, **keys)
-        until(f"job {job} has {state}", lambda: json.loads(cluster.run("show", job, "-o", "json"))["state"] == state)
-        return cluster.run("logs" if state == "succeeded" else "show", job)
+        until(f"job {job} has {state}", lambda: json.loads(cluster.run("job", "show", job, "-o", "json"))["state"] == state)
+        return cluster.run("logs", job) if state == "completed" else cluster.run("job", "show", job)
 
     start(cluster, 4, "--task-user", "nobody")
     for _ in range(2):
-        assert run(HASH, MODEL, "succeeded").count(origin.hashes["shard1"]) == 4 and origin.copies() == 1
+        assert run(HASH, MODEL, "completed").count(origin.hashes["shard1"]) == 4 and origin.copies() == 1
     public = {"from": f"{origin.url}/shard0", "sha256": origin.hashes["shard0"]}
-    run("true", public | {"token_secret": "hub"}, "succeeded")
+    run("true", public | {"token_secret": "hub"}, "completed")
     assert "401" in run("true", public, "failed", tenant="other")
     checkpoint = cluster.directory / "latest.pt"
     for step in ("step-1", "step-2"):
         checkpoint.write_text(step + "\n")
-        assert run("cat $ROWEN_CACHE/latest.pt", str(checkpoint), "succeeded").count(step) == 4
+        assert run("cat $ROWEN_CACHE/latest.pt", str(checkpoint), "completed").count(step) == 4
     checkpoint.chmod(0o600)
     assert "Permission denied" in run("true", str(checkpoint), "failed")
 
