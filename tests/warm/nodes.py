@@ -119,7 +119,7 @@ class Cluster:
         return (self.directory / f"{name}.log").read_text()
 
     def peers_of(self, node: str) -> list[str]:
-        return re.findall(r'fetching from a peer.*peer\W+(n\d+)', self.log(node))
+        return re.findall(r"fetching from a peer.*peer\W+(n\d+)", self.log(node))
 
     def kill(self, name: str) -> None:
         self.processes[name].kill()

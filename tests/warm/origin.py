@@ -41,7 +41,10 @@ class Handler(BaseHTTPRequestHandler):
             self.send_json({"sha": "a" * 40})
         elif "/tree/" in self.path:
             self.send_json(
-                [{"type": "file", "path": name, "size": len(files[name]), "lfs": {"oid": hashes[name]}} for name in files]
+                [
+                    {"type": "file", "path": name, "size": len(files[name]), "lfs": {"oid": hashes[name]}}
+                    for name in files
+                ]
             )
         else:
             with contextlib.suppress(ConnectionError):
