@@ -164,6 +164,7 @@ impl Leader {
         match self.hear().await {
             Said::Hello(_) => panic!("a second hello"),
             Said::CheckReport(_) => panic!("these tests define no checks"),
+            Said::CacheOffers(_) | Said::PeerQuery(_) => panic!("this leader names no peers"),
             Said::StepExit(_) => panic!("these tests start no steps"),
             Said::Heartbeat(beat) if self.lease => {
                 self.say(Kind::HeartbeatAck(v1::HeartbeatAck {
@@ -304,7 +305,7 @@ pub(crate) fn config(dir: &Path, server: &str) -> Config {
         kubernetes: None,
         copy_logs: None,
         cache_bytes: None,
-        peers: None,
+        peers: Some(rowen_agent::Peers { port: 0, bytes_per_s: 1 << 30 }),
         witness_port: None,
     }
 }
