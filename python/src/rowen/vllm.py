@@ -6,7 +6,7 @@ It reports the generated token IDs in comments, which the gateway removes. If th
 request to another instance with those IDs. There, the model reads them as part of its prompt, but vLLM's reasoning and
 tool parsers receive them as output. The stream therefore starts again with the same content, which the gateway skips.
 
-The module uses internal interfaces of vLLM 0.36. It does not affect requests from other clients.
+The module uses internal interfaces of vLLM 0.36.
 """
 
 from __future__ import annotations
@@ -25,6 +25,7 @@ __all__ = ["Continuation"]
 
 # The comments that precede the next event of the current response.
 _COMMENTS: ContextVar[list[str]] = ContextVar("comments")
+_PATH: ContextVar[str] = ContextVar("path", default="")
 
 
 class Continuation:
@@ -39,6 +40,7 @@ class Continuation:
             engine.generate, self._is_attached = _Generator(engine), True
         comments: list[str] = []
         _COMMENTS.set(comments)
+        _PATH.set(scope.get("path", ""))
 
         async def send_with_comments(message: Any) -> None:
             if comments and message.get("more_body"):
@@ -56,7 +58,10 @@ class _Generator:
         self._engine, self._generate = engine, engine.generate
 
     def __call__(self, prompt: Any, sampling_params: Any, request_id: str, **options: Any) -> Any:
-        params = sampling_params
+        outputs = self._start(prompt, sampling_params, request_id, options)
+        return _failing_on_abort(outputs) if _PATH.get() == "/v1/responses" else outputs
+
+    def _start(self, prompt: Any, params: Any, request_id: str, options: dict[str, Any]) -> Any:
         earlier = (params.extra_args or {}).pop("rowen_tokens", None)
         if earlier is None or not self._can_continue(prompt, params, options):
             return self._generate(prompt, params, request_id, **options)
@@ -131,6 +136,18 @@ def _with_choice(output: Any, choice: Any, prompt_ids: list[int]) -> Any:
         uncached = len(prompt_ids) - output.num_cached_tokens
         output.num_cache_creation_tokens = min(output.num_cache_creation_tokens, uncached)
     return output
+
+
+async def _failing_on_abort(outputs: Any) -> AsyncGenerator[Any, None]:
+    """vLLM would report a response that it aborts during a shutdown as completed."""
+    try:
+        async for output in outputs:
+            for choice in output.outputs:
+                if choice.finish_reason == "abort":
+                    choice.finish_reason = "error"
+            yield output
+    finally:
+        await outputs.aclose()
 
 
 async def _reported(outputs: Any, replayed: int, comments: list[str]) -> AsyncGenerator[Any, None]:
