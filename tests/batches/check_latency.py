@@ -15,7 +15,7 @@ from pathlib import Path
 from shop import GATEWAYS, chat, submit
 
 SECONDS = 60
-SHORT, LONG = chat("Count to 100.", 10, ignore_eos=True), chat("Count to 100.", 60, ignore_eos=True)
+SHORT, LONG = (chat("Write a long story.", tokens, temperature=0) for tokens in (10, 60))
 
 
 def check(shop, options):

@@ -19,7 +19,7 @@ use crate::{buffers::Buffers, shared::Shared, trouble::Trouble};
 
 const POLL: Duration = Duration::from_millis(500);
 /// How long a gateway whose store fails stops polling. The leader meanwhile assigns its batches to another gateway.
-const RETREAT: Duration = Duration::from_secs(5);
+const RETREAT: Duration = Duration::from_secs(12);
 const GARBAGE_INTERVAL: Duration = Duration::from_secs(5);
 const ORPHAN_INTERVAL: Duration = Duration::from_secs(6 * 3_600);
 /// The memory for the requests and answers of all running lines.

@@ -13,8 +13,9 @@ use tonic::Status;
 
 use self::convert::{batch_id, batch_to_proto, file_id, file_name, file_to_proto, not_found};
 
-/// A gateway loses its models when it has not polled for this long.
-const LIVE_MS: u64 = 3_000;
+/// A gateway loses its models when it has not polled for this long. A shorter time moves batches whenever the
+/// leader is slow, and each move discards the running lines.
+const LIVE_MS: u64 = 10_000;
 /// The most batches that one gateway runs at once. It bounds the gateway's memory.
 const RUNNERS: usize = 32;
 /// The most expired files in one response.
