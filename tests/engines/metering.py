@@ -162,7 +162,9 @@ def check(market, options):
         market.until("the gateway is idle", lambda: is_idle(market, records), 120, 0)
         job = asyncio.run(preempt(market, secrets, streams, records))
         outcomes = [describe(case, read_record(records / case.name)) for case in streams]
-        continued, interrupted = (sum(it[name] for it in outcomes) for name in ("continued", "interrupted"))
+        # The recorder sees a continuation through `rowen.vllm` as the original request.
+        continued = sum(it["complete"] and (it["continued"] or it["sent again"]) for it in outcomes)
+        interrupted = sum(it["interrupted"] for it in outcomes)
         print(f"preemption: {continued} of {len(streams)} streams continued, and {interrupted} were interrupted")
         if not continued:
             raise Failure("no stream continued after the preemption")
