@@ -20,6 +20,8 @@ notice: 45s
 withdraw: 5s
 sigterm: main
 readiness: {http: /health}
+# The timeouts let one worker wait while the other downloads the model.
+env: {VLLM_ENGINE_READY_TIMEOUT_S: "3600"}
 command: |
   cat >"$ROWEN_TASK_DIR/require_key.py" <<'END'
   import hmac, os
@@ -38,6 +40,6 @@ command: |
   if [ "$ROWEN_RANK" != 0 ]; then set -- --headless; fi
   exec vllm serve "$ROWEN_CACHE/model" --served-model-name deepseek-r1 --host 0.0.0.0 --port "$ROWEN_PORT" \
     --max-num-seqs 32 --shutdown-timeout 30 --enable-prompt-tokens-details --middleware require_key.RequireKey \
-    --middleware rowen.vllm.Continuation --reasoning-parser deepseek_r1 \
+    --middleware rowen.vllm.Continuation --reasoning-parser deepseek_r1 --distributed-timeout-seconds 3600 \
     --tensor-parallel-size 8 --pipeline-parallel-size "$ROWEN_WORKERS" \
     --nnodes "$ROWEN_WORKERS" --node-rank "$ROWEN_RANK" --master-addr "$MASTER_ADDR" --master-port "$MASTER_PORT" "$@"

@@ -2,6 +2,7 @@
 """Tests batches with the official `openai` client, three replicas, four agents and two gateways.
 
     api       uses every route, and checks errors, limits, budgets, cancellation and deletion
+    extremes  sends huge lines and answers, and makes the engine fail
     faults    runs a batch through preemptions, killed and frozen gateways, and a leader change
     latency   compares the latency of interactive requests with and without a batch
 
@@ -22,7 +23,7 @@ import install
 
 def main():
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("check", choices=["api", "faults", "latency"])
+    parser.add_argument("check", choices=["api", "extremes", "faults", "latency"])
     parser.add_argument("--store", choices=["directory", "s3"], default="directory")
     parser.add_argument("--seed", type=int, default=1)
     parser.add_argument("--llama", action="store_true", help="api and latency: serve a real model with llama.cpp")

@@ -19,10 +19,15 @@ async def answer(head, body, writer):
     if head.startswith("POST") and os.environ["ROWEN_API_KEY"] not in head:
         status = 401
     elif head.startswith("POST"):
-        tokens = json.loads(body)["max_tokens"]
+        request = json.loads(body)
+        tokens = request["max_tokens"]
         async with SLOTS:
             await asyncio.sleep(tokens * TOKEN_SECONDS)
         reply = {"choices": [], "usage": {"prompt_tokens": 1, "completion_tokens": tokens}}
+        # The request's `user` can script the response.
+        script = json.loads(request.get("user", "{}"))
+        status = script.pop("http_status", status)
+        reply |= {"padding": "x" * script.pop("bytes", 0)} | script
     text = json.dumps(reply)
     headers = f"content-type: application/json\r\ncontent-length: {len(text)}\r\nconnection: close"
     writer.write(f"HTTP/1.1 {status} OK\r\n{headers}\r\n\r\n{text}".encode())

@@ -52,6 +52,8 @@ gateway:
     # s3://BUCKET/PREFIX, and a Secret with the AWS_* environment variables.
     url: ""
     secret: ""
+    # An existing ServiceAccount whose cloud role can use the bucket, instead of the Secret.
+    serviceAccount: ""
     # An existing PersistentVolumeClaim that all gateways can write to.
     claim: ""
   # For usage reports that have not been sent yet.

@@ -201,3 +201,48 @@ fn without_free_gpus_the_more_valuable_tokens_win_also_from_zero() {
     leader.world.apply(Command::from(Hosting::SetPrice(price)));
     assert_eq!(value(&leader, "b"), None);
 }
+
+fn submit_batch(world: &mut World, model: &str) {
+    use rowen_state::{BatchCommand, BatchFile, BatchInput, BuyerSpec, KeyId, NewBatch, Trade};
+    let (tenant, kept_ms) = (|| "acme".to_owned(), rowen_state::HOUR_MS);
+    let buyer = BuyerSpec { tenant: tenant(), credit_micros: 9, kinds: Vec::new() };
+    world.apply(Command::Trade(Box::new(Trade::SetBuyer(buyer))));
+    let (name, hint, settings) = ("app".into(), String::new(), Default::default());
+    let input = Some(BatchInput { model: model.into(), lines: 3_000, ..Default::default() });
+    let file = BatchFile { id: 7, tenant: tenant(), bytes: 1, input, ..Default::default() };
+    let batch = NewBatch { id: 100, key: KeyId(1), input_file: 7, kept_ms, ..Default::default() };
+    for command in [
+        Hosting::SetPrice(TokenPrice {
+            model: model.into(),
+            rates: Default::default(),
+            flex_discount_basis_points: 0,
+            from_ms: 0,
+            is_withdrawn: false,
+        }),
+        Hosting::CreateKey { tenant: tenant(), name, sha256: [1; 32], hint, settings },
+        Hosting::Batch(BatchCommand::AddFile(BatchFile { runs: vec![(0, 1)], kept_ms, ..file })),
+        Hosting::Batch(BatchCommand::Create(batch)),
+    ] {
+        world.apply(command.into());
+    }
+}
+
+#[test]
+fn a_waiting_batch_does_not_disturb_a_rolling_update() {
+    for gpus in [1, 2] {
+        let mut chat = served("web", "m", 1, 2);
+        let cheap = FillerSpec { value_micros: 1, ..crate::world::filler("cheap", 1, 4) };
+        let mut leader = Leader::new("block a: n[1-2] x2\n", [chat.clone(), cheap]);
+        leader.run(3, &[]);
+        submit_batch(&mut leader.world, "m");
+        leader.run(3, &[]);
+        (chat.command, chat.resources.gpus) = (vec!["b".into()], gpus);
+        leader.world.deploy(chat);
+        for _ in 0..60 {
+            leader.run(1, &[]);
+            assert_ne!(crate::fillers::listed(&leader.world), "");
+        }
+        assert_eq!(crate::rollouts::programs(&leader.world), "b");
+        assert!(crate::fillers::deployed(&leader.world).last_number <= 3);
+    }
+}

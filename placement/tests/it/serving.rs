@@ -59,8 +59,10 @@ fn back_off_counts_by_node_until_three_nodes_have_failed() {
     world.settle();
     say(&mut world, &[1], FAILED, None);
     assert_eq!(world.picture(), "n1  .\nn2  w\nn3  .\nn4  .\n");
+    assert_eq!(*deployed(&world).rollout.kernel_resets, 0);
     say(&mut world, &[2], FAILED, None);
     say(&mut world, &[3], FAILED, None);
+    assert_eq!(*deployed(&world).rollout.kernel_resets, 1, "the kernels may cause the failures");
     assert_eq!(unfilled(&world.cluster, deployed(&world)), "backing off after instance failures");
     after(&mut world, 1_000);
     assert_eq!(world.picture(), "n1  .\nn2  .\nn3  .\nn4  w\n");

@@ -85,6 +85,11 @@ impl Reservation {
         Ok(())
     }
 
+    /// Like [`Reservation::resize`], but never releases memory.
+    pub(crate) fn grow_to(&mut self, bytes: usize) -> Result<(), Failure> {
+        self.resize(bytes.max(self.bytes))
+    }
+
     /// Keeps the reservation until the last reference to `body` is dropped.
     pub(crate) fn attach(self, body: Vec<u8>) -> Bytes {
         Bytes::from_owner(Reserved { body, _reservation: self })

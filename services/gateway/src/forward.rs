@@ -21,7 +21,7 @@ use crate::{
     request::Request,
     route::{Engine, Route},
     source::Source,
-    transcript::{Transcript, is_aborted, label},
+    transcript::{Transcript, is_abandoned, label},
     usage::Usage,
 };
 
@@ -220,13 +220,15 @@ fn inspect(
     let text = json::decode_utf8(body);
     let mut answer =
         Object::parse(&text).map_err(|_| io::Error::other("the response is not JSON"))?;
-    let choices = answer.objects("choices");
-    if choices.iter().any(is_aborted) {
+    if is_abandoned(&answer) {
         return Err(io::Error::other("the engine abandoned the answer"));
     }
     let counts = (request.route != Route::CountTokens).then(|| Counts {
         usage: Usage::of(&answer, request.route).unwrap_or_default(),
-        text: request.size.lacks_total_on(engine).then(|| choices.iter().map(output).collect()),
+        text: request
+            .size
+            .lacks_total_on(engine)
+            .then(|| answer.objects("choices").iter().map(output).collect()),
     });
     label(&mut answer, request);
     Ok((answer.text().into(), counts))

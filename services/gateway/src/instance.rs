@@ -344,11 +344,16 @@ impl Reply {
         Ok(bytes)
     }
 
+    /// The length of the body, if the engine has announced it.
+    pub(crate) fn length(&self) -> Option<usize> {
+        hyper::body::Body::size_hint(&self.body).exact()?.try_into().ok()
+    }
+
     /// The whole body. It fails with `OutOfMemory` if `memory` cannot grow to its size.
     pub(crate) async fn read_all(&mut self, memory: &mut Reservation) -> io::Result<Vec<u8>> {
         let mut body = Vec::new();
         while let Some(bytes) = self.read().await? {
-            memory.resize(body.len() + bytes.len()).map_err(|_| io::ErrorKind::OutOfMemory)?;
+            memory.grow_to(body.len() + bytes.len()).map_err(|_| io::ErrorKind::OutOfMemory)?;
             body.extend_from_slice(&bytes);
         }
         Ok(body)

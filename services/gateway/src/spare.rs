@@ -77,10 +77,13 @@ impl SpareSlots {
     ) -> Option<(Candidate, Loan)> {
         let left = instances.filter_map(|one| {
             let lent = self.instances.get(&one.id).map_or(0, |lender| lender.lent);
-            Some((self.allowed(one, now_ms).checked_sub(lent + slots.min(one.concurrency))?, *one))
+            // A line with more sequences than the allowed slots runs alone. Otherwise, it would block its batch.
+            let allowed = self.allowed(one, now_ms);
+            let slots = slots.min(allowed).max(1);
+            Some((allowed.checked_sub(lent + slots)?, slots, *one))
         });
-        let (_, instance) = left.max_by_key(|(left, _)| *left)?;
-        let (line, slots) = (Loan::default(), slots.min(instance.concurrency));
+        let (_, slots, instance) = left.max_by_key(|(left, slots, _)| (*left, *slots))?;
+        let line = Loan::default();
         let lender = self.instances.entry(instance.id).or_default();
         lender.lines.push((line.clone(), slots));
         lender.lent += slots;
@@ -108,6 +111,17 @@ mod tests {
     use futures::FutureExt as _;
 
     use super::*;
+
+    #[test]
+    fn a_wide_line_runs_alone_beside_interactive_requests() {
+        let one = Candidate { concurrency: 8, load: 1, ..Candidate::default() };
+        let mut spare = SpareSlots { percent: 75, ..SpareSlots::default() };
+        spare.note_busy(0);
+        assert_eq!(
+            [7, 1].map(|slots| spare.lend([&one].into_iter(), slots, 0).is_some()),
+            [true, false]
+        );
+    }
 
     #[test]
     fn the_newest_lines_yield_and_their_slots_stay_empty_for_a_while() {

@@ -414,6 +414,12 @@ pub(crate) fn is_aborted(choice: &Object<'_>) -> bool {
     matches!(choice.get("finish_reason"), Some("\"abort\"" | "\"error\""))
 }
 
+/// Whether the engine gave up an answer that is not streamed.
+pub(crate) fn is_abandoned(answer: &Object<'_>) -> bool {
+    matches!(answer.get("status"), Some("\"failed\"" | "\"cancelled\""))
+        || answer.objects("choices").iter().any(is_aborted)
+}
+
 /// Whether an error event blames the request, so that another instance would reject it too.
 fn is_client_error(event: &Object<'_>) -> bool {
     event.object("error").is_some_and(|error| {

@@ -238,8 +238,16 @@ impl Cluster {
         };
         let measured = old.measured.filter(|_| !is_new);
         let (drains, restarts, owed) = (old.drains, old.restarts, old.owed);
-        *filler.rollout =
-            Rollout { stage, worked, measured, drains, restarts, owed, ..Rollout::default() };
+        *filler.rollout = Rollout {
+            stage,
+            worked,
+            measured,
+            drains,
+            restarts,
+            owed,
+            kernel_resets: filler.rollout.kernel_resets,
+            ..Rollout::default()
+        };
         (*filler.rollout.watch, filler.autoscaled.wanted) = (watch, wanted);
         if still_tries {
             (filler.rollout.tried, filler.rollout.tried_beside) = (true, old.tried_beside);

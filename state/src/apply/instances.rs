@@ -414,6 +414,13 @@ impl Cluster {
         let (owner, revision, node) = (filler.id, filler.revision_of(instance), failure.node);
         if revision == Some(Revision::Present) {
             filler.failures += 1;
+            // The intervals double, so that one faulty node does not keep all the others cold.
+            if Feature::KernelResets.is_in(version)
+                && filler.failures > 1
+                && filler.failures.is_power_of_two()
+            {
+                *filler.rollout.kernel_resets += 1;
+            }
             filler.failure = (Feature::FillerSettling.is_in(version)).then_some(failure);
             if !Feature::Rollouts.is_in(version) || planted(Bug::BackoffOfAll) {
                 filler.backoff_until_ms = now_ms + pause_ms(FIRST_PAUSE_MS, filler.failures);

@@ -61,6 +61,8 @@ pub struct Rollout {
     pub watch: Since<4, Option<Watch>>,
     /// Whether the last deployed specification failed and was rolled back automatically.
     pub rolled_back: Since<4, bool>,
+    /// How often the compiled kernels were discarded, because they may have caused repeated failures.
+    pub kernel_resets: Since<5, u64>,
 }
 
 /// The health of an update.

@@ -252,6 +252,8 @@ features! {
         InstanceGangs,
         /// Jobs can use the nodes' file cache.
         JobFiles,
+        /// Repeated failures of a filler discard its compiled kernels.
+        KernelResets,
         /// Buyers can submit batches of inference requests.
         Batches,
     }

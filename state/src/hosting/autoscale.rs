@@ -210,8 +210,10 @@ impl Autoscaler {
         }
         with_batches.need(if member.count > member.interactive { member.count } else { 0 }, now_ms);
         let total = with_batches.highest(idle_ms, now_ms).clamp(wanted, settings.max_instances);
-        let spare =
-            Spare { instances: total - wanted, is_running: member.has.staying.min(total) > wanted };
+        // The additional instances of an update are not spare: the old ones stop as soon as they are ready.
+        let is_running =
+            member.has.staying.min(total) > wanted && view.headcount(filler).earlier == 0;
+        let spare = Spare { instances: total - wanted, is_running };
         let differs = |value: &u64| {
             let known = filler.measured_value_micros();
             known.is_none_or(|known| known.abs_diff(*value) > known / CHANGE_DIVISOR)

@@ -15,6 +15,9 @@ spec:
     metadata: {{- include "rowen.podMetadata" $self | nindent 6 }}
     spec:
       {{- include "rowen.controlPlanePod" $self | nindent 6 }}
+      {{- with .Values.gateway.batches.serviceAccount }}
+      serviceAccountName: {{ . | quote }}
+      {{- end }}
       automountServiceAccountToken: false
       # This must exceed --shutdown-timeout, so that the gateway can save its last usage report.
       terminationGracePeriodSeconds: 60

@@ -19,6 +19,8 @@ use tokio::net::TcpSocket;
 const PORTS_MIN: usize = 8;
 /// The number of ports offered in addition to one per GPU, for multi-process jobs without GPUs.
 const PORTS_WITHOUT_GPU: usize = 2;
+/// The number of ports that stay unused after each offered one, because SGLang also binds those after `MASTER_PORT`.
+const GAP: u16 = 31;
 /// Lower ports are left to other services.
 const LOWEST: u16 = 20_000;
 
@@ -114,7 +116,7 @@ impl Ports {
         for _ in self.range.0..=self.range.1 {
             let port = self.next;
             self.next = if port >= self.range.1 { self.range.0 } else { port + 1 };
-            if self.used.contains(&port) || self.offered.contains_key(&port) {
+            if self.used.contains(&port) || self.offered.range(port - GAP..=port).next().is_some() {
                 continue;
             }
             let both =
@@ -168,6 +170,7 @@ mod tests {
         let other = Ports::reserve("127.0.0.1", 3, 7).unwrap();
         let offered = ports.offered();
         assert_eq!(offered.len(), PORTS_MIN);
+        assert!(offered.windows(2).all(|pair| pair[1] - pair[0] > GAP.into()));
         assert!(other.offered().iter().all(|port| !offered.contains(port)));
         // A port that was assigned to a task is not free either, even before the task binds it.
         let mut other = other;

@@ -128,10 +128,12 @@ impl Api {
             files.reverse();
         }
         if let Some(after) = parameter(head, "after") {
-            let at = files.iter().position(|file| file.id == after);
-            files.drain(
-                ..=at.ok_or_else(|| Failure::invalid("after", "after must be the ID of a file"))?,
-            );
+            match files.iter().position(|file| file.id == after) {
+                Some(at) => drop(files.drain(..=at)),
+                // The client deletes files as it lists them. Starting again skips none.
+                None if after.starts_with("file-") => {}
+                None => return Err(Failure::invalid("after", "after must be the ID of a file")),
+            }
         }
         if let Some(purpose) = parameter(head, "purpose") {
             files.retain(|file| objects::purpose(file) == purpose);

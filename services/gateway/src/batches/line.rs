@@ -29,12 +29,16 @@ use crate::{
     request::{Request, Target},
     route::Route,
     shared::Shared,
-    transcript::{is_aborted, label},
+    transcript::{is_abandoned, label},
     usage::Usage,
 };
 
 /// A line fails after this many failures of instances that were not preempted, because it may be their cause.
 const MAX_FAILURES: u32 = 6;
+/// The memory for the requests of all batches, and the memory for their answers.
+pub(super) const BUFFER_BYTES: usize = 128 << 20;
+/// One tenant's part of that memory.
+const MAX_ANSWER_BYTES: usize = BUFFER_BYTES / 2;
 /// The pause after a failure. It doubles each time.
 const BACKOFF: Duration = Duration::from_millis(250);
 
@@ -62,12 +66,16 @@ impl Lines {
         if request.is_stream {
             return Err(Failure::invalid("stream", "a batch cannot stream; remove stream"));
         }
-        let mut failures = 0;
+        let (mut failures, mut last_error) = (0, None);
         while failures < MAX_FAILURES {
             let (slot, hold) = self.admit(&request).await?;
             drop(turn);
             let failure = tokio::select! {
                 result = Box::pin(self.attempt(&request, id, &slot, hold)) => match result {
+                    Ok(error @ Outcome::Rejected { status: status @ 500.., .. }) => {
+                        last_error = Some(error);
+                        Some(status_error(status)).filter(|why| self.may_be_own_fault(&slot.instance, why))
+                    }
                     Ok(outcome) => return Ok(outcome),
                     Err(why) => Some(why).filter(|why| self.may_be_own_fault(&slot.instance, why)),
                 },
@@ -83,7 +91,9 @@ impl Lines {
             }
             turn = self.turn.clone().lock_owned().await;
         }
-        Err(Failure::new(502, "engine_failed", "the model's instances repeatedly failed to answer"))
+        last_error.ok_or_else(|| {
+            Failure::new(502, "engine_failed", "the model's instances repeatedly failed to answer")
+        })
     }
 
     /// Waits for a slot, and for funds that cover the longest answer. An answer is never shortened to fit the funds.
@@ -115,9 +125,13 @@ impl Lines {
     ) -> io::Result<Outcome> {
         let (started, mut memory) = (Instant::now(), self.answers.another());
         let body = match self.post(request, id, slot, &mut memory).await? {
+            // vLLM reports a response that its shutdown has cut short as completed.
+            (200, _) if self.route == Route::Responses && self.is_terminating(&slot.instance) => {
+                return Err(io::Error::other("the answer may be incomplete"));
+            }
             (200, body) => body,
-            (status @ (400 | 404..=428), body) => return Ok(rejection(status, &body)),
-            (status, _) => return Err(io::Error::other(format!("it returned status {status}"))),
+            (status @ (400 | 404..=428 | 500..), body) => return Ok(rejection(status, &body)),
+            (status, _) => return Err(status_error(status)),
         };
         let own = request.clone();
         let (body, usage) = process(body.len(), move || inspect(&body, &own)).await?;
@@ -157,7 +171,25 @@ impl Lines {
         let mut reply = instance
             .post((&self.shared.in_use, 0), self.route.path(), &headers, &body, stall)
             .await?;
+        let length = reply.length().unwrap_or(0);
+        if length > MAX_ANSWER_BYTES {
+            let message = format!(
+                "the answer exceeds {} MiB; divide the request into several lines",
+                MAX_ANSWER_BYTES >> 20
+            );
+            return Ok((413, message.into()));
+        }
+        while memory.resize(length).is_err() {
+            sleep(POLL).await;
+        }
         Ok((reply.status.as_u16(), reply.read_all(memory).await?))
+    }
+
+    fn is_terminating(&self, instance: &Instance) -> bool {
+        self.shared.catalog().instances.get(instance.id).is_none_or(|it| {
+            let sigterm_ms = it.row.endpoint.as_ref().and_then(|endpoint| endpoint.sigterm_unix_ms);
+            sigterm_ms.is_some_and(|at_ms| at_ms <= self.shared.unix_ms())
+        })
     }
 
     fn may_be_own_fault(&self, instance: &Instance, why: &io::Error) -> bool {
@@ -179,11 +211,14 @@ fn bound(request: &Request, instance: &Instance) -> Usage {
 /// Checks that an answer is complete. Returns the client's version of it, and its counts.
 fn inspect(body: &[u8], request: &Request) -> io::Result<(String, Option<Usage>)> {
     let text = json::decode_utf8(body);
-    let complete =
-        Object::parse(&text).ok().filter(|it| !it.objects("choices").iter().any(is_aborted));
+    let complete = Object::parse(&text).ok().filter(|it| !is_abandoned(it));
     let mut answer = complete.ok_or_else(|| io::Error::other("the answer is incomplete"))?;
     label(&mut answer, request);
     Ok((answer.text(), Usage::of(&answer, request.route)))
+}
+
+fn status_error(status: u16) -> io::Error {
+    io::Error::other(format!("it returned status {status}"))
 }
 
 fn rejection(status: u16, body: &[u8]) -> Outcome {

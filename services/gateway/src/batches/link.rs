@@ -48,6 +48,10 @@ impl From<CallError> for Failure {
 
 impl From<StoreError> for Failure {
     fn from(error: StoreError) -> Failure {
+        if let StoreError::Lost(_) = error {
+            tracing::warn!("cannot serve a file: {error}");
+            return Failure::new(404, "not_found", "the file's contents are missing or damaged");
+        }
         unavailable(error)
     }
 }

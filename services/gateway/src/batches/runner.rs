@@ -52,8 +52,8 @@ pub(super) enum RunError {
 pub(super) struct Runner {
     pub(super) shared: Arc<Shared>,
     pub(super) store: Store,
-    /// The memory for the requests and answers of all batches.
-    pub(super) buffers: Arc<Buffers>,
+    /// The memory for the requests of all batches, and for their answers. Waiting requests must leave room for answers.
+    pub(super) buffers: Arc<[Buffers; 2]>,
     pub(super) batch: String,
     /// The batch's stop reason, or an empty string.
     pub(super) stop: watch::Receiver<String>,
@@ -85,6 +85,7 @@ impl Runner {
     ) -> Result<(), RunError> {
         let file = work.input.clone().unwrap_or_default();
         let lines = Arc::new(self.lines(work, &file)?);
+        let requests = self.buffers[0].reserve(&file.tenant);
         let (room, mut running) = (Arc::new(Semaphore::new(RUNNING_BYTES)), JoinSet::new());
         let (mut segments, mut numbers) = (self.store.read(file, 1), 0_u32..);
         while let Some(segment) = segments.try_next().await? {
@@ -93,8 +94,8 @@ impl Runner {
                 let Some(number) = number.filter(|number| is_open(work, *number)) else { continue };
                 let bytes = line.len().max(MIN_LINE_BYTES);
                 let permit = room.clone().acquire_many_owned(bytes as u32).await;
-                let mut memory = self.buffers.reserve("requests");
-                while memory.resize(bytes).is_err() {
+                let mut memory = requests.another();
+                while memory.resize(bytes).is_err() && self.stop.borrow().is_empty() {
                     sleep(POLL).await;
                 }
                 let turn = lines.turn.clone().lock_owned().await;
@@ -120,7 +121,7 @@ impl Runner {
             route: route.ok_or_else(|| StoreError::Lost(file.id.clone()))?,
             rates: rates(&work.price.clone().unwrap_or_default(), false),
             turn: Arc::default(),
-            answers: self.buffers.reserve("answers"),
+            answers: self.buffers[1].reserve(&file.tenant),
         })
     }
 

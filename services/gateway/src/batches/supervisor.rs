@@ -10,6 +10,7 @@ use tokio::{
 };
 
 use super::{
+    line::BUFFER_BYTES,
     link::Link,
     runner::{RunError, Runner},
     slot,
@@ -22,8 +23,6 @@ const POLL: Duration = Duration::from_millis(500);
 const RETREAT: Duration = Duration::from_secs(12);
 const GARBAGE_INTERVAL: Duration = Duration::from_secs(5);
 const ORPHAN_INTERVAL: Duration = Duration::from_secs(6 * 3_600);
-/// The memory for the requests and answers of all running lines.
-const BUFFER_BYTES: usize = 256 << 20;
 
 /// Never returns.
 pub(crate) async fn run(shared: Arc<Shared>, store: Store) {
@@ -37,7 +36,7 @@ pub(crate) async fn run(shared: Arc<Shared>, store: Store) {
 
 async fn keep_running(shared: &Arc<Shared>, store: &Store) {
     let (mut link, mut trouble) = (Link::new(shared), Trouble::default());
-    let (mut tasks, buffers) = (JoinSet::new(), Arc::new(Buffers::new(BUFFER_BYTES)));
+    let (mut tasks, buffers) = (JoinSet::new(), Arc::new([BUFFER_BYTES; 2].map(Buffers::new)));
     let mut runners: BTreeMap<String, (AbortHandle, watch::Sender<String>)> = BTreeMap::new();
     loop {
         sleep(POLL).await;

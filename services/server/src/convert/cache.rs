@@ -18,7 +18,8 @@ pub(crate) fn add_keys(view: &Cluster, task: &mut DesiredTask) -> bool {
             if let Some(filler) =
                 view.fillers().get(filler).filter(|_| task.pod_namespace.is_empty())
             {
-                task.kernel_key = kernel_key(filler.spec_of(own), task);
+                task.kernel_key =
+                    kernel_key(filler.spec_of(own), *filler.rollout.kernel_resets, task);
             }
             false
         }
@@ -32,11 +33,11 @@ pub(crate) fn keyed_file(key: u128, file: &CachedFile) -> KeyedFile {
 }
 
 /// Kernels are executable code, so only the same rank of the same program of the same tenant shares them.
-fn kernel_key(spec: &FillerSpec, task: &DesiredTask) -> String {
+fn kernel_key(spec: &FillerSpec, resets: u64, task: &DesiredTask) -> String {
     let buyer = spec.serving.serve.as_ref().and_then(|serve| serve.tenant.as_ref());
     let files: Vec<_> = task.cache.iter().map(|file| &file.key).collect();
     let identity = serde_json::json!([
-        [spec.tenant, buyer, spec.name, *spec.serving.restarted],
+        [spec.tenant, buyer, spec.name, *spec.serving.restarted, resets],
         [spec.command, spec.env, spec.container, spec.working_dir, files],
         [task.gpus.len(), task.workers, task.rank],
     ]);

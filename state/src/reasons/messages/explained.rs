@@ -48,6 +48,15 @@ impl Words<'_> {
     /// Why a filler has no more instances.
     pub fn unfilled(&self, filler: &Filler) -> Told {
         let why = filler.reason.as_ref();
+        if why == Some(&Why::OtherFillers)
+            && self.view.spare_instances(filler).instances > 0
+            && self.view.demanded_instances(filler) == 0
+        {
+            return super::say!(
+                "other_fillers",
+                "only batches need an instance, and they wait for GPUs that no other filler wants"
+            );
+        }
         why.map_or_else(Told::default, |why| self.why(why, Asks::Filler(&filler.spec)))
     }
 

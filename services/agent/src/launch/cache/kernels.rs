@@ -31,8 +31,12 @@ use crate::{core::TaskKey, discover::Gpu, user::TaskUser};
 /// The variable that contains the directory.
 pub(crate) const VARIABLE: &str = "ROWEN_KERNEL_CACHE";
 /// The variables of compilers, and the subdirectory for each.
-pub(crate) const COMPILERS: [(&str, &str); 4] = [
+pub(crate) const COMPILERS: [(&str, &str); 8] = [
     ("CUDA_CACHE_PATH", "cuda"),
+    ("FLASHINFER_WORKSPACE_BASE", "flashinfer"),
+    ("SGLANG_CACHE_DIR", "sglang"),
+    ("SGLANG_JIT_CACHE_DIR", "sglang-jit"),
+    ("TILELANG_CACHE_DIR", "tilelang"),
     ("TORCHINDUCTOR_CACHE_DIR", "inductor"),
     ("TRITON_CACHE_DIR", "triton"),
     ("VLLM_CACHE_ROOT", "vllm"),
