@@ -221,6 +221,8 @@ fn from_agent(message: ToLeader, machine: MachineAt, gpus: u32, node: String) ->
             };
             agent_message::Kind::Hello(v1::Hello {
                 runs_pods: false,
+                peer_access: None,
+                takes_cache_plans: false,
                 remembers_replicas: false,
                 protocol: rowen_api::AGENT_PROTOCOL,
                 node,
