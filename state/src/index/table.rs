@@ -246,7 +246,7 @@ fn hash_of<K: Serialize, V: codec::Row>(
 ) -> u128 {
     bytes.clear();
     bytes.push(tag);
-    codec::canonical(key, bytes);
+    codec::canonical_in(version, key, bytes);
     value.canonical(version, bytes);
     xxh3_128(bytes)
 }

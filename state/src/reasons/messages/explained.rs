@@ -48,7 +48,7 @@ impl Words<'_> {
     /// Why a filler has no more instances.
     pub fn unfilled(&self, filler: &Filler) -> Told {
         let why = filler.reason.as_ref();
-        if why == Some(&Why::OtherFillers)
+        if why == Some(&crate::Why::OtherFillers)
             && self.view.spare_instances(filler).instances > 0
             && self.view.demanded_instances(filler) == 0
         {
