@@ -15,6 +15,8 @@ def scripted(**script):
 def check(shop, _options):
     engine = shlex.join([sys.executable, str(Path(__file__).with_name("slot_engine.py")), "32"])
     shop.sell(f"exec {engine}", 1, concurrency=32)
+    never_ready = {"name": "absent", "command": "exec sleep 900", "serve": {"model": "absent", "engine": "vllm"}}
+    shop.rowen("filler", "deploy", shop.cluster.write("absent.json", never_ready | {"instances": {"max": 1}}))
     shop.rowen("model", "price", "absent", "--input", "1", "--output", "1")
     (client, _), (hog, _) = shop.buyer("acme"), shop.buyer("hog")
     shop.cluster.kill("west")
@@ -22,7 +24,7 @@ def check(shop, _options):
     first = submit(hog, [large | {"model": "absent"}] * 2)
     for _ in range(10):
         last = hog.batches.create(input_file_id=first.input_file_id, endpoint=first.endpoint, completion_window="24h")
-    shop.cluster.until("the waiting batches have filled their memory", lambda: shop.metric("east", "running_batches") == 11)
+    shop.cluster.until("all batches wait", lambda: shop.metric("east", "running_batches") == 11)
 
     failing = [scripted(bytes=65 << 20), scripted(http_status=500, error="too long"), scripted(status="cancelled")]
     _, answers, errors = shop.finish(client, submit(client, [*failing, large, *[scripted(bytes=20 << 20)] * 8]))
