@@ -58,6 +58,7 @@ pub(crate) fn guarded(request: &dyn Any) -> Option<GuardedRequest> {
         Adjust(AdjustRequest),
         SetRules(SetRulesRequest),
         RevokeKey(RevokeKeyRequest),
+        CancelBatch(CancelBatchRequest),
         RemoveReplica(RemoveReplicaRequest),
         SetTiming(SetTimingRequest),
         SetClock(SetClockRequest),

@@ -72,6 +72,10 @@ fn schema(version: u32) -> Registry {
             if Feature::Roles.is_in(version) {
                 trace!(tracer, crate: MembersPhase);
             }
+            if Feature::Batches.is_in(version) {
+                trace!(tracer, crate: BatchStop);
+            }
+            trace!(tracer, crate: BatchCommand Revision);
             trace!(tracer, crate: Admits HangStage Joining NodeChange PodCommand ReplicaDecision RoleProblem RoleWhy);
             tracer.trace_simple_type::<Result<crate::Reply, crate::Refusal>>().expect("answers");
         }

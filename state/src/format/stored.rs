@@ -96,10 +96,21 @@ macro_rules! plain_rows {
     )*};
 }
 
-plain_rows! { u64, u128, &str, crate::Secret, crate::Market, crate::Buyer, crate::Lease, crate::BillingRecord }
+plain_rows! { u64, u128, &str, crate::Secret, crate::Market, crate::Buyer, crate::Lease }
 plain_rows! { crate::market::StoredMonth, crate::Policy }
 plain_rows! { crate::Batch, crate::BatchFile, crate::batches::SpareRow }
 plain_rows! { crate::ApiKey, crate::hosting::Gateway, crate::hosting::OpenSum, JobStep, crate::GoodputRow }
+
+/// An upgrade does not rehash the billing records, which can be millions, so a token record keeps its first format.
+impl Row for crate::BillingRecord {
+    fn canonical(&self, version: u32, into: &mut Vec<u8>) {
+        let version = match &self.fact {
+            crate::Fact::Tokens(sum) if !*sum.is_batch => crate::Feature::HostedModels.since(),
+            _ => version,
+        };
+        codec::canonical_in(version, self, into);
+    }
+}
 
 impl Shaped for Result<Reply, Refusal> {
     type V1 = Result<v1::Reply, v1::Refusal>;

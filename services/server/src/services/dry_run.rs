@@ -149,6 +149,7 @@ impl DryRunApi {
             }
             model::ModelApi, model_service_server::ModelService {
                 RevokeKey revoke_key,
+                CancelBatch cancel_batch,
             }
             cluster::ClusterApi, cluster_service_server::ClusterService {
                 RemoveReplica remove_replica,

@@ -65,6 +65,8 @@ fn a_batch_uses_only_gpus_that_nothing_else_wants() {
     assert_eq!(hours(), 5);
 
     scale_cheap(2);
+    assert!(group.ok(&["model", "batch", "cancel", &id, "--dry-run"]).contains(&id));
+    assert_eq!(batch()["status"], "in_progress");
     group.ok(&["model", "batch", "cancel", &id]);
     let ended = wait("the end", 10, || Some(batch()).filter(|it| it["status"] == "cancelled"));
     let [answers, errors] = ["output_file_id", "error_file_id"].map(|file| {

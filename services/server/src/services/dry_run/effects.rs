@@ -233,6 +233,11 @@ fn of_command(seen: &Seen<'_>, after: &Cluster, command: &Command) -> Option<Dry
         }
         Command::RemoveReplica(id) => named("permanently remove", "replica", &id.to_string()),
         Command::Hosting(hosting) => match **hosting {
+            Hosting::Batch(rowen_state::BatchCommand::Cancel(id))
+                if view.batches().active.contains(id) =>
+            {
+                named("cancel", "batch", &format!("batch_{id:032x}"))
+            }
             Hosting::RevokeKey(key) => named("revoke", "key", &view.keys().get(key)?.name),
             _ => None,
         },
