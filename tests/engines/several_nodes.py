@@ -32,7 +32,7 @@ SPEC = {
     "serve": {"model": MODEL, "engine": "vllm"},
     "workers": 2,
     "resources": {"gpus": 2},
-    "instances": {"min": 0, "max": 2},
+    "instances": {"min": 0, "max": 1},
     "notice": f"{GRACE_S}s",
     "withdraw": "0s",
     "settle": "0s",
@@ -85,7 +85,7 @@ def preempt(cluster, node):
     job = cluster.rowen("submit", "--parsable", cluster.write("job.yaml", spec)).strip()
 
     def check():
-        cluster.until("the job has run", lambda: cluster.query("job", "show", job)["state"] == "succeeded")
+        cluster.until("the job has run", lambda: cluster.query("job", "show", job)["state"] == "completed")
 
     return check
 
@@ -112,6 +112,7 @@ def check(cluster):
     key = cluster.rowen("key", "create", "key", "--tenant", "acme").strip()
     is_served = lambda: len(ready_instances(cluster)) == 2 and accepts(cluster.url, key)
     cluster.until("an instance is ready", lambda: ready_instances(cluster), 3)
+    cluster.rowen("filler", "scale", MODEL, "2")
     expected = stream(cluster, key, lambda: None)
     if not expected.startswith(" 5, 6, 7"):
         raise Failure(f"the model cannot count: {expected!r}")
