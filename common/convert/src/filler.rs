@@ -2,14 +2,14 @@
 
 use rowen_api::{usual_settle_ms, v1};
 use rowen_state::{
-    Autoscale, CachedFile, Engine, FieldError, FillerSpec, InstanceGang, Patience, SecretRefs,
-    Serve, Serving, Since,
+    Autoscale, Engine, FieldError, FillerSpec, InstanceGang, Patience, SecretRefs, Serve, Serving,
+    Since,
 };
 use rowen_topology::Level;
 
 use crate::{
-    check_values, given, or_default, probe::probe_from_proto, resources_from_proto,
-    rules_from_proto,
+    cache::file_from_proto, check_values, given, or_default, probe::probe_from_proto,
+    resources_from_proto, rules_from_proto,
 };
 
 /// All supported engines answer this path without a key, and only after they have loaded their model.
@@ -92,24 +92,6 @@ fn serve_from_proto(serve: v1::Serve) -> Result<Serve, FieldError> {
         concurrency: given(serve.concurrency).unwrap_or(engine.usual_concurrency()),
         tenant: given(serve.tenant),
     })
-}
-
-/// The default name is the last component of the path or URL, or the name of the repository.
-pub(crate) fn file_from_proto(file: v1::CachedFile) -> CachedFile {
-    let is_path = file.from.starts_with('/');
-    let ends: &[char] = if file.from.starts_with("hf://") { &['@'] } else { &['?', '#'] };
-    let path = file.from.split(|c| !is_path && ends.contains(&c)).next().unwrap_or_default();
-    let name = or_default(file.name, path.rsplit('/').next().unwrap_or_default());
-    let sha256 = given(file.sha256.to_ascii_lowercase());
-    CachedFile {
-        from: file.from,
-        name,
-        size_bytes: file.size_bytes,
-        sha256,
-        private: Since(file.private),
-        token_secret: Since(given(file.token_secret)),
-        include: Since(file.include),
-    }
 }
 
 #[cfg(test)]

@@ -10,7 +10,7 @@ use rowen_state::{
 use rowen_topology::{Level, hostlist};
 
 use crate::{
-    check_values, control::control_from_proto, filler::file_from_proto, given, or_default,
+    cache::file_from_proto, check_values, control::control_from_proto, given, or_default,
     probe::probe_from_proto, resources_from_proto,
 };
 

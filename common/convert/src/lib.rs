@@ -2,6 +2,7 @@
 //!
 //! The server and the file parsers share these conversions, so a file is validated as the server will read it.
 
+mod cache;
 mod control;
 mod fabric;
 mod filler;

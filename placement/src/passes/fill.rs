@@ -360,7 +360,7 @@ impl<'f, 'a> Filling<'f, 'a> {
         if has < request.filler.min_instances().max(1) && view.has(Feature::Rollouts) {
             let mut fit = |pool| {
                 if let Some(gang) = request.gang {
-                    return gangs::capacity(self.draft, &request.claim, gang, pool);
+                    return nodes::gang_capacity(self.draft, &request.claim, gang, pool);
                 }
                 self.draft
                     .count(&request.claim, pool)

@@ -4,14 +4,15 @@
 //! completion of the tokens of plain text, a prefill on llama.cpp, and the original request. The last succeeds only if
 //! the engine generates the delivered content again.
 
+mod exchange;
 mod prefill;
 
 use std::{io, sync::Arc};
 
 use bytes::Bytes;
-use http::StatusCode;
-use serde_json::{Value, json};
+use serde_json::json;
 
+use self::exchange::{ask, edit, member};
 use crate::{
     buffers::process,
     dispatch::Call,
@@ -52,20 +53,6 @@ pub(crate) async fn resume(
     }
     let reply = call.post(instance, call.request.route.path(), &body).await?;
     Ok(Some((reply, Some(Start::Replay))))
-}
-
-/// Changes the members of a request body.
-async fn edit(
-    body: Vec<Bytes>,
-    change: impl FnOnce(&mut Object<'_>) -> Option<()> + Send + 'static,
-) -> Option<Bytes> {
-    let bytes = body.iter().map(Bytes::len).sum();
-    let work = move || {
-        let body = body.concat();
-        let mut request = serde_json::from_slice(&body).ok()?;
-        change(&mut request).map(|()| request.text().into())
-    };
-    process(bytes, work).await
 }
 
 /// Restarts a blank answer, or continues plain text as a completion of its tokens.
@@ -145,31 +132,4 @@ async fn tokenize(
     let text = ask("/detokenize", json!({"tokens": tokens}).to_string().into(), "content").await?;
     let is_exact = text.as_str().is_some_and(|text| text.ends_with(&trace.text));
     Ok(serde_json::from_value(tokens).ok().filter(|_| is_exact))
-}
-
-/// Returns one member of an engine's response.
-async fn ask(
-    call: &Call,
-    instance: &Arc<Instance>,
-    path: &'static str,
-    body: Bytes,
-    field: &'static str,
-) -> io::Result<Value> {
-    let mut reply = call.post(instance, path, &[body]).await?;
-    if reply.status == StatusCode::NOT_FOUND {
-        return Err(io::Error::new(io::ErrorKind::NotFound, format!("it has no route {path}")));
-    }
-    if !reply.status.is_success() {
-        return Err(io::Error::other(format!("{path} returned {}", reply.status)));
-    }
-    let answer = reply.read_all(&mut call.memory.another()).await?;
-    member(answer.into(), field).await
-}
-
-async fn member(object: Bytes, key: &'static str) -> io::Result<Value> {
-    let bytes = object.len();
-    let decode = move || serde_json::from_slice::<Object>(&object).ok()?.decode(key);
-    process(bytes, decode)
-        .await
-        .ok_or_else(|| io::Error::other(format!("the response has no {key}")))
 }

@@ -14,12 +14,11 @@ use std::sync::Arc;
 
 use serde::de::IgnoredAny;
 
-use self::{
-    hold::{Hold, MAX_KEPT_BYTES},
-    journal::{Effect, REASONING_KEYS},
-    splice::{Diverged, Splice},
-};
 pub(crate) use self::{journal::Journal, splice::Start};
+use self::{
+    journal::{Effect, REASONING_KEYS},
+    splice::{Diverged, Splice, is_aborted},
+};
 use crate::{
     json::{self, Object, Text, quote},
     meter::Meter,
@@ -32,6 +31,18 @@ use crate::{
 
 /// The most text that is kept for counting. Beyond it, each byte counts as a token.
 const MAX_UNCOUNTED_BYTES: usize = 4 << 20;
+
+/// The most memory for the journal and the held events of one stream.
+const MAX_KEPT_BYTES: usize = 16 << 20;
+
+/// Events that the transcript has counted, but that the client has not received.
+#[derive(Clone, Debug)]
+struct Hold {
+    before: Transcript,
+    events: Vec<u8>,
+    /// Whether the events wait for the end of the answer, instead of for the next text.
+    lasts: bool,
+}
 
 /// The state of a stream after an event.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -407,11 +418,6 @@ pub(crate) fn label(response: &mut Object<'_>, request: &Request) {
     if request.names_tier && !request.route.is_anthropic() {
         response.set("service_tier", if request.is_flex { "\"flex\"" } else { "\"default\"" });
     }
-}
-
-/// vLLM and SGLang end their answers in this way when they shut down.
-pub(crate) fn is_aborted(choice: &Object<'_>) -> bool {
-    matches!(choice.get("finish_reason"), Some("\"abort\"" | "\"error\""))
 }
 
 /// Whether the engine gave up an answer that is not streamed.

@@ -93,3 +93,15 @@ fn autoscaling_follows_the_requests() {
     let soon = figure(&report, "autoscaled_served_soon").0;
     assert!(soon >= 99.0, "{soon}");
 }
+
+#[test]
+fn small_instances_use_what_instances_on_two_nodes_leave() {
+    let busy = [3, 20, 9].into_iter().flat_map(|gpus| [gpus; 200]).collect();
+    let kind = Kind { warm_up_ms: 60_000, settle_ms: 0, notice_ms: 30_000, sizes: &[1, 8, 16] };
+    let report =
+        run_harvest(&[Demand { name: "vc".into(), gpus: 48, busy }], &[kind], &[], &|_| {});
+    let [served, wide, delay_s] = ["harvested", "on_several_nodes", "start_delay_added_max"]
+        .map(|name| figure(&report, name).0);
+    assert!(served > 95.0 && wide > 50.0 && delay_s <= 30.0, "{}", report.json());
+    assert_eq!(report.failures, Some(Vec::new()));
+}

@@ -8,17 +8,14 @@ use std::{
     collections::{BTreeMap, BTreeSet, BinaryHeap, VecDeque},
 };
 
-use rowen_state::{AllocationId, FillerId, GpuMask, InstanceGang, Place};
+use rowen_state::{AllocationId, FillerId, GpuMask, Place};
 use rowen_topology::{Level, NodePos};
 
 use super::{
     Filling,
     nodes::{InstanceRequest, Tier, Victims, candidates},
 };
-use crate::{
-    ask::Claim,
-    capacity::{counts::Pool, domains::domains, draft::Draft},
-};
+use crate::capacity::counts::Pool;
 
 /// The GPUs that workers can use. Each variant includes the earlier ones.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -231,17 +228,4 @@ impl<'a> Filling<'_, 'a> {
             }
         }
     }
-}
-
-/// The number of instances that fit in a pool if they share no node.
-pub(super) fn capacity(
-    draft: &mut Draft<'_>,
-    claim: &Claim,
-    gang: InstanceGang,
-    pool: Pool,
-) -> u32 {
-    draft.count(claim, pool);
-    let counts = draft.counted(claim, pool);
-    let nodes = |domain| draft.nodes_of(domain).filter(|pos| counts.at(*pos) > 0).count() as u32;
-    domains(draft.index(), gang.required).map(|domain| nodes(domain) / gang.workers).sum()
 }

@@ -8,7 +8,7 @@ use rowen_topology::{Level, NodePos};
 
 use crate::{
     ask::Claim,
-    capacity::{counts::Pool, draft::Draft, overlay::Overlay},
+    capacity::{counts::Pool, domains::domains, draft::Draft, overlay::Overlay},
 };
 
 /// How long GPUs must have been free, and must stay available, for an instance.
@@ -181,4 +181,17 @@ pub(super) fn candidates(
         (request.penalty(draft.view, *pos), draft.free_at(*pos), block_free[block as usize], *pos)
     });
     nodes
+}
+
+/// The number of instances that fit in a pool if they share no node.
+pub(super) fn gang_capacity(
+    draft: &mut Draft<'_>,
+    claim: &Claim,
+    gang: InstanceGang,
+    pool: Pool,
+) -> u32 {
+    draft.count(claim, pool);
+    let counts = draft.counted(claim, pool);
+    let nodes = |domain| draft.nodes_of(domain).filter(|pos| counts.at(*pos) > 0).count() as u32;
+    domains(draft.index(), gang.required).map(|domain| nodes(domain) / gang.workers).sum()
 }

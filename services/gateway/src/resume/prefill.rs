@@ -7,7 +7,7 @@ use std::{io, sync::Arc};
 use bytes::Bytes;
 use serde_json::{Value, json};
 
-use super::{ask, edit};
+use super::exchange::{ask, edit};
 use crate::{
     buffers::process,
     dispatch::Call,

@@ -2,20 +2,8 @@
 //!
 //! The client's part of an unfinished answer therefore always ends in reasoning or in unconstrained text.
 
-use super::{Transcript, journal::Effect};
+use super::{Hold, Transcript, journal::Effect};
 use crate::route::Engine;
-
-/// The most memory for the journal and the held events of one stream.
-pub(super) const MAX_KEPT_BYTES: usize = 16 << 20;
-
-/// Events that the transcript has counted, but that the client has not received.
-#[derive(Clone, Debug)]
-pub(super) struct Hold {
-    before: Transcript,
-    pub(super) events: Vec<u8>,
-    /// Whether the events wait for the end of the answer, instead of for the next text.
-    lasts: bool,
-}
 
 impl Transcript {
     /// The transcript without the held events.

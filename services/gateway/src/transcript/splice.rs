@@ -6,10 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::json;
 
-use super::{
-    is_aborted,
-    journal::{Effect, Journal, REASONING_KEYS, identity, kind, mark, part},
-};
+use super::journal::{Effect, Journal, REASONING_KEYS, identity, kind, mark, part};
 use crate::{
     json::{self, Object, quote},
     route::Route,
@@ -240,4 +237,9 @@ fn trim(
         }
     }
     Ok(!new.is_empty())
+}
+
+/// vLLM and SGLang end their answers in this way when they shut down.
+pub(super) fn is_aborted(choice: &Object<'_>) -> bool {
+    matches!(choice.get("finish_reason"), Some("\"abort\"" | "\"error\""))
 }

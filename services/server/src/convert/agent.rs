@@ -177,7 +177,7 @@ fn task(cluster: &Cluster, allocation: &Allocation, rank: usize, now_ms: u64) ->
     let files = program.serving.into_iter().flat_map(|serving| &serving.cache);
     let keyed = |file: &rowen_state::CachedFile| v1::KeyedFile {
         key: format!("{:032x}", file.key()),
-        file: Some(super::filler::file_to_proto(file)),
+        file: Some(super::cache::file_to_proto(file)),
         token: String::new(), // filled in when it is sent
     };
     v1::DesiredTask {

@@ -1,8 +1,10 @@
-//! Assigns the cache keys of a job's files and of an instance's compiled kernels.
+//! Converts cached files, and assigns the cache keys of a job's files and of an instance's compiled kernels.
 
-use rowen_api::v1::{DesiredTask, KeyedFile};
+use rowen_api::v1::{self, DesiredTask, KeyedFile};
 use rowen_state::{AllocationId, CachedFile, Cluster, FillerSpec, Owner};
 use sha2::{Digest, Sha256};
+
+use super::on_wire;
 
 /// Adds the files of a job's task, or the kernel key of an instance's task. Returns whether it added files.
 pub(crate) fn add_keys(view: &Cluster, task: &mut DesiredTask) -> bool {
@@ -28,7 +30,7 @@ pub(crate) fn add_keys(view: &Cluster, task: &mut DesiredTask) -> bool {
 
 /// A file without its token.
 pub(crate) fn keyed_file(key: u128, file: &CachedFile) -> KeyedFile {
-    let file = Some(super::filler::file_to_proto(file));
+    let file = Some(file_to_proto(file));
     KeyedFile { key: format!("{key:032x}"), file, token: String::new() }
 }
 
@@ -42,4 +44,42 @@ fn kernel_key(spec: &FillerSpec, resets: u64, task: &DesiredTask) -> String {
         [task.gpus.len(), task.workers, task.rank],
     ]);
     hex::encode(&Sha256::digest(identity.to_string())[..16])
+}
+
+pub(super) fn file_to_proto(file: &CachedFile) -> v1::CachedFile {
+    let CachedFile { from, name, size_bytes, sha256, private, token_secret, include } =
+        file.clone();
+    v1::CachedFile {
+        from,
+        name,
+        size_bytes,
+        sha256: on_wire(sha256),
+        private: private.0,
+        token_secret: on_wire(token_secret.0),
+        include: include.0,
+    }
+}
+
+/// A file as users see it. Only agents get the password or the signature of its URL.
+pub(super) fn shown_file(file: &CachedFile) -> v1::CachedFile {
+    v1::CachedFile { from: without_credentials(&file.from), ..file_to_proto(file) }
+}
+
+fn without_credentials(from: &str) -> String {
+    let Some((scheme, rest)) = from.split_once("://").filter(|_| !from.starts_with('/')) else {
+        return from.to_owned();
+    };
+    let (place, query) = rest.split_once('?').map_or((rest, ""), |(place, _)| (place, "?(hidden)"));
+    let (host, path) = place.split_at(place.find('/').unwrap_or(place.len()));
+    format!("{scheme}://{}{path}{query}", host.rsplit('@').next().unwrap_or(host))
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn users_see_no_signature_of_a_url() {
+        let shown = super::without_credentials("https://ann:pw@hub.example/a@1/m.gguf?sig=1");
+        assert_eq!(shown, "https://hub.example/a@1/m.gguf?(hidden)");
+        assert_eq!(super::without_credentials("/models/what?.gguf"), "/models/what?.gguf");
+    }
 }

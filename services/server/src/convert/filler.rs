@@ -4,27 +4,14 @@ use std::collections::BTreeMap;
 
 use rowen_api::v1;
 use rowen_state::{
-    Allocation, CachedFile, Cluster, Filler, FillerSpec, FillerState, Liveness, Reader, Serve,
-    Stage, TaskPhase, Words, gpu_ms,
+    Allocation, Cluster, Filler, FillerSpec, FillerState, Liveness, Reader, Serve, Stage,
+    TaskPhase, Words, gpu_ms,
 };
 
 use super::{
-    job::rule_to_proto, node_name, on_wire, ordinals, reason_to_proto, resources_to_proto,
+    cache::shown_file, job::rule_to_proto, node_name, on_wire, ordinals, reason_to_proto,
+    resources_to_proto,
 };
-
-pub(super) fn file_to_proto(file: &CachedFile) -> v1::CachedFile {
-    let CachedFile { from, name, size_bytes, sha256, private, token_secret, include } =
-        file.clone();
-    v1::CachedFile {
-        from,
-        name,
-        size_bytes,
-        sha256: on_wire(sha256),
-        private: private.0,
-        token_secret: on_wire(token_secret.0),
-        include: include.0,
-    }
-}
 
 fn serve_to_proto(serve: &Serve) -> v1::Serve {
     v1::Serve {
@@ -34,20 +21,6 @@ fn serve_to_proto(serve: &Serve) -> v1::Serve {
         concurrency: serve.concurrency,
         tenant: on_wire(serve.tenant.clone()),
     }
-}
-
-/// A file as users see it. Only agents get the password or the signature of its URL.
-pub(super) fn shown_file(file: &CachedFile) -> v1::CachedFile {
-    v1::CachedFile { from: without_credentials(&file.from), ..file_to_proto(file) }
-}
-
-fn without_credentials(from: &str) -> String {
-    let Some((scheme, rest)) = from.split_once("://").filter(|_| !from.starts_with('/')) else {
-        return from.to_owned();
-    };
-    let (place, query) = rest.split_once('?').map_or((rest, ""), |(place, _)| (place, "?(hidden)"));
-    let (host, path) = place.split_at(place.find('/').unwrap_or(place.len()));
-    format!("{scheme}://{}{path}{query}", host.rsplit('@').next().unwrap_or(host))
 }
 
 fn filler_spec_to_proto(spec: &FillerSpec) -> v1::FillerSpec {
@@ -254,14 +227,4 @@ fn instance_note(cluster: &Cluster, filler: &Filler, instance: &Allocation) -> S
         () => "",
     };
     note.to_owned()
-}
-
-#[cfg(test)]
-mod tests {
-    #[test]
-    fn users_see_no_signature_of_a_url() {
-        let shown = super::without_credentials("https://ann:pw@hub.example/a@1/m.gguf?sig=1");
-        assert_eq!(shown, "https://hub.example/a@1/m.gguf?(hidden)");
-        assert_eq!(super::without_credentials("/models/what?.gguf"), "/models/what?.gguf");
-    }
 }

@@ -40,7 +40,7 @@ fn job_spec_to_proto(cluster: &Cluster, spec: &JobSpec, words: Words<'_>) -> v1:
         tolerance_ms: *control.tolerance_ms,
         progress: control.progress.as_deref().map(super::control::progress_to_proto),
         secrets: spec.run.secrets.names.clone(),
-        cache: spec.run.cache.iter().map(super::filler::shown_file).collect(),
+        cache: spec.run.cache.iter().map(super::cache::shown_file).collect(),
         container: on_wire(spec.run.container.clone()),
         output: on_wire(spec.run.output.clone()),
         error: on_wire(spec.run.error.clone()),

@@ -39,7 +39,7 @@ const OLD_PARTIAL: &str = "part";
 #[error("the file is private, and a buyer is using this node")]
 pub(super) struct Sealed;
 
-pub(super) struct Store {
+pub(crate) struct Store {
     pub(super) dir: PathBuf,
     /// The parent of the tasks' directories.
     tasks: PathBuf,

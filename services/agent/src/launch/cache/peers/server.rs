@@ -48,7 +48,7 @@ struct Service {
 }
 
 impl PeerServer {
-    pub(in crate::launch::cache) fn start(
+    pub(crate) fn start(
         store: Arc<Store>,
         host: &str,
         port: u16,
