@@ -151,7 +151,11 @@ class LogLine(_OptionalLogLineFields):
     text: str
 
 
-class Instance(TypedDict):
+class _OptionalInstanceFields(TypedDict, total=False):
+    worker_nodes: list[str]
+
+
+class Instance(_OptionalInstanceFields):
     """One instance of a filler."""
 
     address: str | None
