@@ -132,6 +132,9 @@ def replicated(directory):
                 _issue(cluster, "replica", f"tls{number}")
                 cluster.run("cluster", "join", "--config", config, "--peer", cluster.addresses[0])
             cluster.serve(address)
+        # A new replica is a learner at first. If the leader were killed then, no other could be elected.
+        roles = lambda: sorted(replica["role"] for replica in cluster.json("cluster", "status")["replicas"])
+        until(lambda: roles() == ["leader", "voter", "voter"])
         (directory / "fabric.yaml").write_text(FABRIC)
         cluster.run("fabric", "set", "fabric.yaml")
         _issue(cluster, "agent", "node1")
