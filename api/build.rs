@@ -35,15 +35,24 @@ const KUBERNETES: &[&str] =
 const PUBLIC: &[&str] = &[
     "CachedFile",
     "CreatedKey",
+    "Diagnostics",
+    "DryRunResponse",
+    "Earnings",
     "Endpoints",
     "FillerStory",
     "GetQuoteResponse",
+    "HealthChanged",
     "HealthStatus",
+    "IdleJobs",
     "Invoice",
+    "JobGpus",
+    "KeyUsage",
     "LabelRule",
     "Lease",
     "LeaseChange",
+    "ListBatchesResponse",
     "ListBuyersResponse",
+    "ListJoinTokensResponse",
     "ListKeysResponse",
     "ListLeasesResponse",
     "ListModelsResponse",
@@ -80,6 +89,13 @@ fn main() -> Result<(), Box<dyn Error>> {
     let messages = descriptors.file.iter().flat_map(|file| &file.message_type);
     let messages: BTreeMap<_, _> =
         messages.map(|message| (format!(".rowen.v1.{}", message.name()), message)).collect();
+    let guarded = messages[".rowen.v1.GuardedRequest"].field.iter().map(|field| {
+        (
+            field.type_name().trim_start_matches(".rowen.v1.").trim_end_matches("Request"),
+            field.number(),
+        )
+    });
+    fs::write(out.join("guarded.rs"), format!("&{:?}", guarded.collect::<Vec<_>>()))?;
     let mut pending: Vec<_> = PUBLIC.iter().map(|name| format!(".rowen.v1.{name}")).collect();
     let mut seen = BTreeSet::new();
     while let Some(path) = pending.pop() {

@@ -24,6 +24,9 @@ pub mod v1 {
 /// The compiled descriptors, a `FileDescriptorSet`, of every service here.
 pub const DESCRIPTORS: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/descriptors.bin"));
 
+/// The RPCs that support a dry run, each with the number of its field in `GuardedRequest`.
+pub const GUARDED_RPCS: &[(&str, u32)] = include!(concat!(env!("OUT_DIR"), "/guarded.rs"));
+
 /// What agents and replicas speak; each hello says it.
 pub const AGENT_PROTOCOL: u32 = 1;
 /// The variable that contains the URL of a task's preemption notice.
@@ -72,6 +75,14 @@ pub const EXTRA_SLURM_COMMANDS: [&str; 13] = [
 
 /// The start of the tokens that the console creates for itself, and revokes when the user signs out.
 pub const CONSOLE_TOKEN_PREFIX: &str = "rowen_console_";
+/// The start of the code of an invitation, and of the name of the token that stores it.
+pub const INVITATION_PREFIX: &str = "invite-";
+
+/// The text whose hash an invitation stores. No header can contain a line break, so the code is not an access token.
+pub fn invitation_secret(code: &str) -> String {
+    format!("\n{code}")
+}
+
 /// The server gives each request to the console a `watch::Receiver` of this type as an extension. Its value changes
 /// shortly before the server closes the connection because a certificate or token was revoked.
 #[derive(Clone, Copy, Debug, Default)]

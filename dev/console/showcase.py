@@ -5,6 +5,7 @@ import json
 import os
 import subprocess
 import urllib.error
+import urllib.parse
 import urllib.request
 from collections.abc import Iterator
 from pathlib import Path
@@ -79,7 +80,8 @@ def busy(directory: Path) -> Iterator[Cluster]:
         _add_faults(cluster)
         _add_jobs(cluster)
         _add_sales(cluster)
-        _add_fillers(cluster)
+        deploy_model(cluster)
+        _deploy(cluster, "embeddings", 4, ["sleep", "1d"])
         _call_model(cluster)
         yield cluster
 
@@ -87,11 +89,14 @@ def busy(directory: Path) -> Iterator[Cluster]:
 def pages(cluster: Cluster) -> dict[str, str]:
     """Returns a name and a path below /console/ for every page that the cluster's operator can open."""
     names = ("fleet", "health", "jobs", "submit", "queues", "timeline", "models", "market", "sign-in")
-    paths = {name: name for name in names}
+    added = "idle reservations prices earnings tokens playground batches prices/gpu prices/model health/rules".split()
+    forms = [f"new-{kind}" for kind in ("queue", "reservation", "check", "buyer", "token", "key")]
+    paths = {name.replace("/", "-"): name for name in (*names, *added)}
     paths |= {"overview": "", "quote": "quote?gpus=8", "jobs-no-match": "jobs?q=missing", "not-found": "jobs/999"}
     if not cluster.client().jobs():
         return paths
     ids = {job["spec"]["name"]: job["id"] for job in reversed(cluster.json("job", "list", "--all")["jobs"])}
+    paths |= {name: name for name in forms}
     return paths | {
         "fleet-owner": "fleet?color=owner",
         "fleet-health": "fleet?color=health",
@@ -103,7 +108,25 @@ def pages(cluster: Cluster) -> dict[str, str]:
         "job-waiting": f"jobs/{ids['pretrain-8b']}",
         "job-failed": f"jobs/{ids['tokenize']}",
         "job-array": f"jobs/{ids['sweep']}",
+        "job-search": f"jobs/{ids['pretrain-70b']}/search?q=step+1200",
+        "job-terminal": f"jobs/{ids['notebook']}/terminal",
+        "idle": "idle?for=1s",
+        "queue-edit": "queues/product/edit",
+        "queue-remove": "queues/product/remove",
+        "check-edit": "checks/ecc/edit",
+        "node-failing": "nodes/node604",
+        "runbook": "runbooks/a-replica-is-gone",
+        "model": f"model?name={MODEL}",
+        "filler": "fillers/llama",
+        "filler-scale": "fillers/llama/scale",
+        "key": "keys/1",
+        "key-edit": "keys/1/edit",
+        "buyer": "buyers/acme",
+        "buyer-edit": "buyers/acme/edit",
+        "buyer-adjust": "buyers/acme/adjust",
         "lease": "leases/1",
+        "lease-extend": "leases/1/extend",
+        "lease-keys": "leases/1/keys",
         "invoice": "invoice?buyer=acme",
     }
 
@@ -127,7 +150,29 @@ def open_market(cluster: Cluster, *buyers: str) -> None:
         cluster.run("buyer", "set", buyer, "--credit", "50000")
 
 
+def set_load(cluster: Cluster, node: str, percent: int | None) -> None:
+    """Sets the utilization of a node's simulated GPUs, or restores the default."""
+    lines = "" if percent is None else "".join(f"{gpu} {percent}\n" for gpu in range(8))
+    (cluster.directory / "data/nodes" / node / "gpu-loads").write_text(lines)
+
+
+def batch_lines(count: int) -> str:
+    body = {"model": MODEL, "messages": [{"role": "user", "content": "Hello"}], "max_tokens": 5}
+    line = {"method": "POST", "url": "/v1/chat/completions", "body": body}
+    return "".join(json.dumps({"custom_id": f"r{number}", **line}) + "\n" for number in range(count))
+
+
+def deploy_model(cluster: Cluster, token_interval_ms: int = 1) -> None:
+    engine = [os.environ["ROWEN"], "sim", "engine", "--token-interval-ms", str(token_interval_ms)]
+    cluster.run("model", "price", MODEL, "--input", "0.60", "--output", "2.40")
+    _deploy(cluster, "llama", 8, engine, serve={"model": MODEL, "engine": "vllm"})
+
+
 def _add_faults(cluster: Cluster) -> None:
+    set_load(cluster, "node103", 55)
+    set_load(cluster, "node403", 0)
+    script = """[ "$ROWEN_NODE" != node604 ] || { echo "GPU 2 has 3 uncorrectable ECC errors"; exit 2; }"""
+    cluster.client().api.set_health_policy({"checks": [{"name": "ecc", "command": script, "when": "start"}]})
     for part, state, reason in (
         ("gpu:node403/5", "down", "Xid 79: the GPU has fallen off the bus"),
         ("rail:node403/leaf-b2", "50%", "symbol errors"),
@@ -140,7 +185,7 @@ def _add_faults(cluster: Cluster) -> None:
 def _add_jobs(cluster: Cluster) -> None:
     cluster.run("queue", "set", "research", "--guarantee", "48", "--weight", "3")
     cluster.run("queue", "set", "product", "--guarantee", "32", "--limit", "64", "--weight", "2")
-    cluster.run("queue", "set", "students", "--guarantee", "4", "--limit", "8")
+    cluster.run("queue", "set", "students", "--limit", "8", "--parent", "research", "--idle-stop", "2h")
     failure = "echo 'reading shard 17'; echo 'OSError: no space left on device' >&2; exit 1"
     submit(cluster, "tokenize", "--queue product", failure, "failed")
     submit(cluster, "evaluate", "--queue product -g 2", "echo 'accuracy 0.83'", "completed")
@@ -157,6 +202,7 @@ def _add_jobs(cluster: Cluster) -> None:
 
 def _add_sales(cluster: Cluster) -> None:
     open_market(cluster, "acme")
+    cluster.client().api.invite_buyer("acme")
     for model, kind, price in (("H100", "spot", "1.40"), ("H100", "reserved", "2.60"), ("GB200", "on-demand", "7.50")):
         cluster.run("price", "set", model, "--kind", kind, "--per-gpu-hour", price)
     leases = cluster.client().leases
@@ -166,18 +212,15 @@ def _add_sales(cluster: Cluster) -> None:
     cluster.run("calendar", "reserve", *nightly.split())
 
 
-def _add_fillers(cluster: Cluster) -> None:
-    engine = [os.environ["ROWEN"], "sim", "engine", "--token-interval-ms", "1"]
-    served = {"serve": {"model": MODEL, "engine": "vllm"}, "resources": {"gpus": 8}, "command": engine}
-    cluster.run("model", "price", MODEL, "--input", "0.60", "--output", "2.40")
-    for name, spec in (("llama", served), ("embeddings", {"resources": {"gpus": 4}, "command": ["sleep", "1d"]})):
-        common = {"name": name, "instances": {"min": 0, "max": 3}, "value_per_gpu_hour": 1, "warm_up": "1s"}
-        (cluster.directory / "filler.json").write_text(json.dumps(common | spec))
-        cluster.run("filler", "deploy", "filler.json")
+def _deploy(cluster: Cluster, name: str, gpus: int, command: list[str], **more: object) -> None:
+    spec = {"name": name, "instances": {"min": 0, "max": 3}, "value_per_gpu_hour": 1, "warm_up": "1s"}
+    file = cluster.directory / "filler.json"
+    file.write_text(json.dumps({**spec, "resources": {"gpus": gpus}, "command": command, **more}))
+    cluster.run("filler", "deploy", file)
 
 
 def _call_model(cluster: Cluster) -> None:
-    key = cluster.run("key", "create", "production", "--tenant", "acme")
+    key = cluster.run("key", "create", "production", "--tenant", "acme", "--budget", "50/day")
     gateway = (cluster.directory / "data/gateways/dev/address").read_text().strip()
     body = {"model": MODEL, "messages": [{"role": "user", "content": "Hello"}], "max_tokens": 20}
     headers = {"Authorization": f"Bearer {key}", "Content-Type": "application/json"}
@@ -191,3 +234,7 @@ def _call_model(cluster: Cluster) -> None:
     # The key and the first instance take a moment to reach the gateway.
     until(is_answered)
     assert all(is_answered() for _ in range(25)), "the gateway rejected a request"
+    form = urllib.parse.urlencode({"key": key, "requests": batch_lines(20)}).encode()
+    origin = f"http://{cluster.addresses[0]}"
+    batch = urllib.request.Request(f"{origin}/console/batches", form, {"Origin": origin})
+    urllib.request.urlopen(batch, timeout=60).close()

@@ -19,6 +19,7 @@ mod guarantees;
 mod hangs;
 mod health;
 mod hosting;
+mod idle;
 mod imex;
 mod instances;
 mod jobs;
@@ -201,6 +202,7 @@ impl Cluster {
             Command::Hang(allocation, stage) => self.hang(*allocation, *stage, outcome),
             Command::EndsTold(number) => self.ends_told(*number),
             Command::Pods(command) => self.pod_command(command, &entry.principal, outcome),
+            Command::Idle(report) => self.report_idle(report, outcome),
             Command::MailSent(number) => self.mail_sent(*number),
             Command::DeployFiller(spec) => self.deploy_filler(spec, &entry.principal, outcome),
             Command::ChangeFiller { filler, edit } => {

@@ -236,6 +236,8 @@ pub enum Command {
     MailSent(u64),
     /// Manages the pods of jobs and fillers.
     Pods(crate::PodCommand),
+    /// All GPUs of a job have been idle for longer than its queue allows.
+    Idle(crate::IdleReport),
 }
 
 /// One job of [`Command::SubmitJobs`].
@@ -298,6 +300,7 @@ impl Command {
                 Feature::StepUsage
             }
             Command::SubmitJobs(_) => Feature::BatchedSubmissions,
+            Command::Idle(_) => Feature::IdleLimits,
             Command::MailSent(_) => Feature::Mail,
             Command::SubmitJob(spec) if !spec.run.cache.is_empty() => Feature::JobFiles,
             Command::SubmitJob(spec) if spec.roles().is_some() => Feature::Roles,

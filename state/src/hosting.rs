@@ -11,7 +11,7 @@ use imbl::{OrdMap, OrdSet};
 use serde::{Deserialize, Serialize};
 
 pub use autoscale::{Autoscaler, Demand, Scaling};
-pub use key::{ApiKey, Budget, BudgetPeriod, KeyChange, KeyState};
+pub use key::{ApiKey, Budget, BudgetPeriod, KeyChange, KeyDay, KeyState};
 pub(crate) use usage::{Gateway, OpenSum, SumId, name_hash};
 pub use usage::{REPORT_LINES, TokenReport, TokenUse};
 

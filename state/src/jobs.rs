@@ -4,6 +4,7 @@ pub(crate) mod array;
 pub(crate) mod blobs;
 pub(crate) mod dependency;
 mod files;
+pub(crate) mod idle;
 pub(crate) mod inputs;
 pub(crate) mod job;
 pub(crate) mod job_control;

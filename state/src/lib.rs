@@ -74,11 +74,11 @@ pub use format::feature::Feature;
 pub use format::since::Since;
 pub use format::snapshot::SnapshotError;
 pub use goodput::ledger::GoodputRow;
-pub use goodput::sums::{Culprit, Goodput, Interruption, JobGoodput, Setback};
+pub use goodput::sums::{Culprit, Goodput, Interruption, JobGoodput, SalesCost, Setback};
 pub use hash::record_digest;
 pub use hosting::{
-    ApiKey, Autoscaler, Budget, BudgetPeriod, Demand, Hosting, KeyChange, KeyState, REPORT_LINES,
-    Scaling, TokenReport, TokenUse,
+    ApiKey, Autoscaler, Budget, BudgetPeriod, Demand, Hosting, KeyChange, KeyDay, KeyState,
+    REPORT_LINES, Scaling, TokenReport, TokenUse,
 };
 pub use id::{
     AllocationId, BuyerId, Epoch, FillerId, GpuMask, JobId, KeyId, LeaseId, NodeId, QueueId,
@@ -98,6 +98,7 @@ pub use index::table::Table;
 pub use jobs::array::{Array, ArraySpec, TaskCounts, TaskOf};
 pub use jobs::blobs::{SharedText, Text, TextId};
 pub use jobs::dependency::{Condition, Dependency, Parent, ParentEnd};
+pub use jobs::idle::{IdleReport, IdleWarning};
 pub use jobs::inputs::Inputs;
 pub use jobs::job::{AttemptNodes, Hold, Job, JobEvent, JobState};
 pub use jobs::job_control::{
@@ -111,12 +112,12 @@ pub use jobs::shape::{Group, LabelRule, LabelTest, NodeFilter, Packing, Shape, S
 pub use jobs::spec::{FillerSpec, JobSpec, Probe, Resources, RunOptions};
 pub use jobs::usage::Usage;
 pub use market::{
-    Adjustment, Billed, BillingRecord, Buyer, BuyerChange, BuyerSpec, Discount, Fact, Invoice,
-    InvoiceRow, JobTime, LEASED_QUEUE, Labels, Lease, LeaseKind, LeasePhase, Ledger, Market,
-    MarketRules, MissingRecords, Order, Payment, Price, Promise, QUOTE_MS, RateLimits, ReadSegment,
-    SEGMENT_RECORDS, SaleRules, Segment, SegmentFile, Ssh, SshEnd, Step, Tariff, Tenure,
-    TenureStage, Throughput, ThroughputCharge, TokenCharge, TokenCounts, TokenLimits, TokenPrice,
-    TokenRates, TokenSum, TokenType, Trade, Wish, micros, tier_name,
+    Adjustment, Billed, BillingRecord, Buyer, BuyerChange, BuyerSpec, Charges, Discount, Fact,
+    Invoice, InvoiceRow, JobTime, LEASED_QUEUE, Labels, Lease, LeaseKind, LeasePhase, Ledger,
+    Market, MarketRules, MissingRecords, Order, Payment, Price, Promise, QUOTE_MS, RateLimits,
+    ReadSegment, SEGMENT_RECORDS, SaleRules, Segment, SegmentFile, Ssh, SshEnd, Step, Tariff,
+    Tenure, TenureStage, Throughput, ThroughputCharge, TokenCharge, TokenCounts, TokenLimits,
+    TokenPrice, TokenRates, TokenSum, TokenType, Trade, Wish, micros, tier_name,
 };
 pub use meta::{Ends, FailureCounts, Meta};
 pub use nodes::allocation::{

@@ -4,6 +4,7 @@
 
 pub(crate) mod billing;
 mod billing_index;
+mod charges;
 mod gpu_hours;
 mod invoice;
 mod lease;
@@ -22,6 +23,7 @@ use serde::{Deserialize, Serialize};
 
 pub use billing::{Billed, BillingRecord, Fact, Ledger};
 pub(crate) use billing::{month_end_ms, month_start_ms};
+pub use charges::Charges;
 pub use gpu_hours::JobTime;
 pub use invoice::{Invoice, InvoiceRow, Payment};
 pub use lease::{Labels, Lease, LeasePhase, Order, Ssh, SshEnd, Step, Tenure, TenureStage};

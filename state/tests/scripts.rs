@@ -18,7 +18,7 @@
 //! end-step JOB STEP [exit=N]  signal-step JOB STEP SIGNAL
 //! report … and end-step … with cpu=MS    (measures one task of each step on each worker)
 //! thousand-steps JOB                     (starts and ends 1,000 steps)
-//! checkpoint ALLOCATION       goodput JOB     months     (submit … interval=S min=WORKERS array=0-1)
+//! checkpoint ALLOCATION       goodput JOB     months     sales     (submit … interval=S min=WORKERS array=0-1)
 //! hold-job|release-job JOB    preempting-queue NAME     guarantee QUEUE GPUS
 //! hung|diagnosed ALLOCATION              (submit … hangs=RESTARTS [diagnostic=WORD] sets a progress deadline)
 //! rise VERSION
@@ -185,7 +185,7 @@ impl World {
             "drain" => Command::DrainNode { node: node(self), reason },
             "undrain" => Command::UndrainNode(node(self)),
             "submit" => Command::SubmitJob(policy::job(job_spec(words[0], &options), &options)),
-            "policy" | "set-job" | "rerun" => policy::command(verb, words[0], &options),
+            "policy" | "idle" | "set-job" | "rerun" => policy::command(verb, words[0], &options),
             "filler" => Command::DeployFiller(filler_spec(words[0], &options)),
             "hung" => {
                 Command::Hang(AllocationId(number(words[0])), rowen_state::HangStage::Detected)

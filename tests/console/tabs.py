@@ -10,6 +10,8 @@ DESKTOP, PHONE = {"width": 1280, "height": 800}, {"width": 360, "height": 740}
 VIOLATIONS = """async (options) => (await axe.run({ resultTypes: ["violations"], ...options })).violations
   .filter((rule) => ["serious", "critical"].includes(rule.impact))
   .map((rule) => `${rule.id}: ${rule.nodes.slice(0, 3).map((node) => node.html)}`)"""
+CUT_TABLES = """[...document.querySelectorAll(".scroll:has(table)")]
+  .filter((area) => area.scrollWidth > area.clientWidth).map((area) => `${area.ariaLabel} is cut off`)"""
 
 
 class Tab:
@@ -48,6 +50,31 @@ class Tab:
     def fill(self, label, text):
         self.page.get_by_role("textbox", name=label, exact=True).fill(text)
 
+    def follow(self, name):
+        self.page.get_by_role("link", name=name, exact=True).click()
+
+    def choose(self, label, option):
+        self.page.get_by_role("combobox", name=label, exact=True).select_option(option)
+
+    def send(self, button, fields=None):
+        """Fills in a form, sends it, and waits for the next page."""
+        for label, text in (fields or {}).items():
+            self.fill(label, text)
+        with self.page.expect_navigation():
+            self.press(button)
+
+    def download(self, control):
+        with self.page.expect_download() as download:
+            control.click()
+        return download.value.path().read_text()
+
+    def copyable(self):
+        return self.page.locator(".copy code").first.inner_text()
+
+    def start_shell(self):
+        self.press("Start a shell")
+        self.shows("#status", "Connected")
+
     def shows(self, selector, text):
         expect(self.page.locator(selector)).to_contain_text(text)
 
@@ -69,5 +96,6 @@ class Tab:
         self.page.set_viewport_size(PHONE)
         if excess := self.page.evaluate("document.documentElement.scrollWidth - document.documentElement.clientWidth"):
             found.append(f"{excess} pixels wider than a phone")
+        found += self.page.evaluate(CUT_TABLES)
         self.page.set_viewport_size(DESKTOP)
         return found

@@ -24,6 +24,12 @@ def test_commands_logs_and_step_names(tab, dev):
     tab.open(f"jobs/{job}")
     dev.run("step", "--job", job, "--name", MARKUP, "--no-stdin", "--", "true")
     stays_text(tab, "#about", "#log", "#errors", "#steps")
+    tab.open(f"jobs/{job}/search?q={quote_plus(MARKUP)}")
+    stays_text(tab, "#matches")
+    tab.open(f"jobs/{job}/terminal")
+    tab.start_shell()
+    tab.page.keyboard.type(f"echo '{MARKUP}'\n")
+    stays_text(tab, "#screen")
     whole = tab.page.request.get(f"{tab.origin}/console/jobs/{job}/log")
     assert MARKUP in whole.text()
     assert whole.headers["content-type"].startswith("text/plain")
@@ -80,7 +86,7 @@ def test_key_names_cannot_contain_markup(tab, dev):
     open_market(dev, "acme")
     tab.expect_status(400)
     for name, selector, text in ((MARKUP, "[role=alert]", "name"), ("plain", "h1", "Key plain")):
-        tab.open("models")
+        tab.open("new-key")
         tab.fill("Key name", name)
         tab.fill("Buyer", "acme")
         tab.press("Create a key")
@@ -99,13 +105,14 @@ def test_search_terms_and_other_parameters(tab, path, fields):
     stays_text(tab)
 
 
-def test_a_rejected_job_name_and_its_command(tab):
+def test_a_rejected_job_keeps_its_name_and_command(tab):
     tab.expect_status(400)
     tab.open("submit")
     tab.fill("Name", MARKUP)
     tab.fill("Command", MARKUP)
+    tab.fill("Workers", MARKUP)
     tab.press("Submit")
-    tab.shows("[role=alert]", "name")
+    tab.shows("[role=alert]", "workers")
     for field in ("name", "command"):
         expect(tab.page.locator(f"[name={field}]")).to_have_value(MARKUP)
     stays_text(tab)

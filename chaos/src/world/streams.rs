@@ -271,6 +271,7 @@ fn from_agent(message: ToLeader, machine: MachineAt, gpus: u32, node: String) ->
                 error,
                 goes_on: false,
                 gap: None,
+                gpu_samples: Default::default(),
             })
         }
         ToLeader::Checkpoint { key } => {

@@ -168,6 +168,7 @@ calls! {
     }
     console {
         create_link(CreateLinkRequest) -> Link;
+        list_idle_jobs(ListIdleJobsRequest) -> IdleJobs;
     }
     access {
         who_am_i(WhoAmIRequest) -> WhoAmIResponse;

@@ -36,7 +36,6 @@ use crate::verbs::{
     port_forward::PortForwardArgs,
     price::PriceVerb,
     queue::QueueArgs,
-    quote::QuoteArgs,
     replay::ReplayArgs,
     run::RunJobArgs,
     schema::SchemaArgs,
@@ -190,7 +189,7 @@ pub(crate) enum Verb {
     Offers(WatchArgs),
     /// Get the price and start time of a lease of whole nodes.
     #[command(after_help = "Example:\n  rowen quote --shape 4xnode --for 8h")]
-    Quote(QuoteArgs),
+    Quote(rowen_spec::requests::QuoteRequest),
     /// Manage leases: whole nodes that a buyer rents for a period.
     #[command(subcommand, arg_required_else_help = true)]
     Lease(LeaseVerb),

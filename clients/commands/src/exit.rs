@@ -31,6 +31,13 @@ pub(crate) const ROWEN_FAILED: u8 = 125;
 #[error("{0}")]
 pub(crate) struct UsageError(pub(crate) String);
 
+impl UsageError {
+    /// The error for a problem whose field is the name of a flag, or is empty.
+    pub(crate) fn of_flag(problem: rowen_spec::Problem) -> UsageError {
+        UsageError(if problem.field.is_empty() { problem.text } else { format!("--{problem}") })
+    }
+}
+
 /// The exit code of an error.
 pub(crate) fn code_of(error: &anyhow::Error) -> u8 {
     if error.is::<FileError>() || error.is::<UsageError>() {

@@ -7,11 +7,12 @@
 
 use std::{
     borrow::Cow,
-    fmt::{self, Write as _},
+    fmt,
     ops::{Add, Deref},
 };
 
 use anstyle::Style;
+use rowen_text::escape_except;
 
 /// Text whose only control characters are Rowen's own line breaks and colors.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -53,28 +54,6 @@ impl Printable {
     pub fn already_escaped(text: String) -> Printable {
         Printable(text)
     }
-}
-
-fn escape_except<'a>(text: &'a str, kept: &[char]) -> Cow<'a, str> {
-    let is_escaped = |c: char| is_unsafe(c) && !kept.contains(&c);
-    if !text.contains(is_escaped) {
-        return Cow::Borrowed(text);
-    }
-    let mut escaped = String::with_capacity(text.len() + 8);
-    for c in text.chars() {
-        match c {
-            _ if !is_escaped(c) => escaped.push(c),
-            '\n' | '\r' | '\t' => escaped.extend(c.escape_default()),
-            _ => write!(escaped, "\\u{:04x}", u32::from(c)).expect("a String accepts every write"),
-        }
-    }
-    Cow::Owned(escaped)
-}
-
-/// C0, DEL and C1, Unicode's bidirectional controls, and its line and paragraph separators.
-fn is_unsafe(c: char) -> bool {
-    c.is_control()
-        || matches!(c, '\u{61c}' | '\u{200e}' | '\u{200f}' | '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
 }
 
 impl ToPrintable for Printable {

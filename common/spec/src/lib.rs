@@ -23,6 +23,7 @@ mod lints;
 mod moment;
 mod origin;
 mod progress;
+pub mod requests;
 mod resources;
 mod review;
 mod roles;

@@ -7,6 +7,7 @@
 pub mod binding;
 mod decimal;
 mod decode;
+mod escape;
 mod fence;
 mod lookalike;
 pub mod pattern;
@@ -14,6 +15,7 @@ mod quotes;
 mod table;
 
 pub use decode::{Lossy, TextError, decode, open, read, read_from, read_lossy};
+pub use escape::{escape_except, harmless, to_csv};
 pub use fence::{is_fence, without_fences};
 pub use lookalike::{about_line, lookalike, stray_lookalike};
 pub use table::{Row, Table, TableError};

@@ -25,6 +25,17 @@ pub struct TokenCreatedView {
     pub index: u64,
 }
 
+/// A newly created invitation.
+#[derive(Debug, Serialize, JsonSchema)]
+pub struct InvitationView {
+    /// The name by which the invitation is listed and revoked among the tokens.
+    pub name: String,
+    /// The path to open on any replica. It works once, and cannot be retrieved later.
+    pub path: String,
+    /// When the invitation expires.
+    pub expires_unix_ms: u64,
+}
+
 /// A newly created join token.
 #[derive(Debug, Serialize, JsonSchema)]
 pub struct JoinTokenCreatedView {

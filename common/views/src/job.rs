@@ -9,6 +9,9 @@ use serde::Serialize;
 
 use crate::{JobGoodputView, JobSpecView, ReasonView, StepView, some, some_text};
 
+const JOB_STATES: [&str; 8] =
+    ["queued", "holding", "starting", "running", "stopping", "completed", "failed", "cancelled"];
+
 /// A list of jobs.
 #[derive(Debug, Serialize, JsonSchema)]
 pub struct JobListView {
@@ -32,6 +35,7 @@ pub struct JobView {
     /// The job ID. IDs are never reused.
     pub id: u64,
     /// One of `queued`, `holding`, `starting`, `running`, `stopping`, `completed`, `failed` or `cancelled`.
+    #[schemars(extend("enum" = JOB_STATES))]
     pub state: &'static str,
     /// Why the job is waiting, or why it ended.
     pub reason: Option<String>,

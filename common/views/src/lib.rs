@@ -33,6 +33,7 @@ mod filler;
 mod goodput;
 mod health;
 mod inventory;
+pub mod invoice;
 mod job;
 mod job_spec;
 mod local;

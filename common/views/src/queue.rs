@@ -162,6 +162,10 @@ pub struct QueuePolicyView {
     pub allow_accounts: Vec<String>,
     /// The tenants and accounting labels whose jobs are rejected.
     pub deny_accounts: Vec<String>,
+    /// A job is warned when all of its GPUs have been idle for this long.
+    pub idle_warn_ms: Option<u64>,
+    /// A job is canceled when all of its GPUs have been idle for this long.
+    pub idle_stop_ms: Option<u64>,
 }
 
 impl QueuePolicyView {
@@ -175,6 +179,8 @@ impl QueuePolicyView {
             default_memory_per_cpu_mib: some(policy.default_memory_per_cpu_mib),
             allow_accounts: policy.allow_accounts,
             deny_accounts: policy.deny_accounts,
+            idle_warn_ms: some(policy.idle_warn_ms),
+            idle_stop_ms: some(policy.idle_stop_ms),
         }
     }
 }

@@ -7,11 +7,12 @@ The script reports the median time and the size of each page, and the commit lat
 with and without tabs alternate.
 
 The cluster has one replica, without TLS. Every node is up, and running jobs occupy about 90% of the GPUs. One percent
-of the jobs wait for GPUs, and the remaining jobs are held. There are 20 queues, a lease, a reservation and faulty GPUs.
+of the jobs wait for GPUs, and the remaining jobs are held. There are 20 queues, a lease, a reservation, faulty GPUs,
+500 buyers with keys, and a filler on up to a sixteenth of the nodes.
 
 Only one node has a real agent, which runs a job with a log. The other nodes register and report their tasks as running,
-but start no processes and send no heartbeats. No filler or model runs. A tab is an event stream that is read without a
-browser. Each tab has its own URL, so that tabs cannot share a rendered page.
+but start no processes and send no heartbeats. A tab is an event stream that is read without a browser.
+Each tab has its own URL, so that tabs cannot share a rendered page.
 """
 
 import argparse
@@ -57,6 +58,7 @@ BLOCK_NODES = 32
 POD_BLOCKS = 16
 GANG_NODES = 4
 QUEUES = 20
+BUYERS = 500
 COMMIT_PAUSE_S = 0.002
 # A tab's first update follows its connection by one second.
 WARM_UP_S = 2
@@ -126,6 +128,16 @@ def add_sales(cluster: Cluster, nodes: int) -> None:
     with closing(cluster.connect()) as connection:
         offer = request(connection, "/v1/quotes", {"gpus": GPUS, "duration": "4h"})["quote"]
         request(connection, "/v1/leases", offer["body"] | {"tenant": "acme"})
+        for number in range(BUYERS):
+            name = f"buyer{number}"
+            fetch(connection, f"/v1/buyers/{name}", {"credit_micros": 10**9}, "PATCH")
+            request(connection, f"/v1/buyers/{name}/corrections", {"amount_micros": number + 1, "reason": "setup"})
+            request(connection, "/v1/keys", {"name": "app", "tenant": name})
+            request(connection, f"/v1/buyers/{name}/invitations", {})
+        filler = {"name": "chat", "command": ["sleep", "1d"], "resources": {"gpus": GPUS}, "value_per_gpu_hour": 1}
+        served = {"serve": {"model": "chat", "engine": "vllm"}, "instances": {"min": 0, "max": nodes // 16}}
+        request(connection, "/v1/fillers", filler | served)
+    cluster.rowen("model", "price", "chat", "--input", "1", "--output", "2")
     cluster.rowen("calendar", "reserve", "repair", "--nodes", f"n{nodes - 1}", "--start", "+3d", "--for", "4h")
 
 
@@ -144,7 +156,17 @@ def live_pages(ids: dict[str, int]) -> list[str]:
     searches = ["jobs?q=no-such-name", "jobs?user=nobody", "jobs?state=running", "jobs?state=queued"]
     jobs = [f"jobs/{ids[name]}" for name in ("log", "largest", "waiting")]
     others = ["nodes/n1", "health", "queues", "timeline", "models", "market", "leases/1"]
+    others += ["idle", "reservations", "prices", "buyers/acme", "earnings", "tokens", "batches", "keys/1"]
+    others += ["model?name=chat", "fillers/chat"]
     return ["", "fleet", *zoomed, f"{zoomed[-1]}&color=owner", "jobs", *searches, *jobs, *others]
+
+
+def other_pages(ids: dict[str, int]) -> list[str]:
+    forms = [f"new-{kind}" for kind in ("queue", "reservation", "check", "buyer", "token", "key")]
+    edits = [f"{name}/edit" for name in ("queues/team1", "buyers/acme", "keys/1")]
+    jobs = [f"jobs/{ids['log']}/search?q=1", f"jobs/{ids['largest']}/terminal"]
+    sales = ["playground", "prices/gpu", "prices/model", "buyers/acme/adjust", "leases/1/extend", "leases/1/keys"]
+    return [*forms, *edits, *jobs, *sales, "health/rules", "fillers/chat/scale", "runbooks/a-replica-is-gone"]
 
 
 def measure_page(cluster: Cluster, path: str) -> list[Figure]:
@@ -242,7 +264,7 @@ def main() -> None:
         cluster = stack.enter_context(start_cluster("--fabric", str(first_node), *timing, port=args.port))
         ids = populate(cluster, args.gpus // GPUS, args.jobs)
         live = live_pages(ids)
-        paths = [*live, "submit", "nodes/n1/drain", "quote?gpus=8", "invoice?buyer=acme"]
+        paths = [*live, "submit", "nodes/n1/drain", "quote?gpus=8", "invoice?buyer=acme", *other_pages(ids)]
         figures = [result for path in paths for result in measure_page(cluster, path)]
         tabs = [page for page, _ in zip(cycle(live), range(args.tabs))]
         closed: list[float] = []

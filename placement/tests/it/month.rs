@@ -197,6 +197,12 @@ fn every_invoice_equals_the_check_and_the_ledger() {
                     checked(&events, &buyer.spec.tenant, month),
                     "{month} of {buyer:?}"
                 );
+                // The invoice rounds each row.
+                let earned = cluster.charges(Some(&buyer.spec.tenant), from_ms)[0].1.total_micros();
+                assert!(
+                    earned.abs_diff(invoice.total_micros()) <= invoice.rows.len() as u128,
+                    "{month} of {buyer:?}"
+                );
                 for row in invoice.rows {
                     match row.of {
                         Some((.., what)) => {

@@ -60,13 +60,18 @@ impl Reads {
         tasks: &Path,
         request: ReadLog,
         way: Way,
-    ) -> Result<(), LogChunk> {
+    ) -> Result<(), Box<LogChunk>> {
         // The thread holds the other reference, and drops it when it finishes.
         self.0.retain(|_, reading| Arc::strong_count(&reading.stopped) > 1);
         if self.0.len() >= READS_MAX {
             let error =
                 format!("this node is already serving {READS_MAX} log streams; try again later");
-            return Err(LogChunk { read: request.read, end: true, error, ..LogChunk::default() });
+            return Err(Box::new(LogChunk {
+                read: request.read,
+                end: true,
+                error,
+                ..LogChunk::default()
+            }));
         }
         let stopped = Arc::new(AtomicBool::new(false));
         let is_apart = way.apart.is_some();

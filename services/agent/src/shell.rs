@@ -297,6 +297,9 @@ impl Shell {
                 let clean = self.gpus.handover.looked(gpus, &found, clock::boottime_ms());
                 clean.into_iter().for_each(|gpu| self.core.clean(gpu));
             }
+            Event::SimulatedLoad(loads) => {
+                self.tasks.meters.samples.record(&loads, clock::boottime_ms())
+            }
             Event::GpuLoad(loads) => self.tasks.meters.saw_gpus(&loads, clock::boottime_ms()),
             Event::StepUsage(key, sample) => self.tasks.meters.saw_steps(key, sample),
             Event::Processes(used) => self.tasks.meters.saw_processes(used),
@@ -348,11 +351,15 @@ impl Shell {
                 self.tasks.acknowledged(&ended);
                 self.tasks.forget(&self.core);
             }
+            Some(Kind::ReadLog(read)) if read.gpu_span_ms > 0 => {
+                let samples = self.tasks.meters.read_samples(read, clock::boottime_ms());
+                self.leader.send(agent_message::Kind::Log(samples));
+            }
             Some(Kind::ReadLog(read)) => {
                 let way = self.leader.way_of_log(&self.config.connector);
                 let Some(way) = way else { return Ok(()) };
                 if let Err(refusal) = self.reads.start(&self.dir.tasks, read, way) {
-                    self.leader.send(agent_message::Kind::Log(refusal));
+                    self.leader.send(agent_message::Kind::Log(*refusal));
                 }
             }
             Some(Kind::Bridge(ticket)) => {
@@ -521,6 +528,7 @@ impl Shell {
                 monitors_gpus: self.monitor.is_attached(),
                 has_private_files: self.tasks.warm.has_private_files(),
                 cache_plan: self.tasks.warm.plan_seq,
+                gpu_activity: self.tasks.meters.samples.take_news(),
             }));
         }
         if self.leader.is_health_due(now) {

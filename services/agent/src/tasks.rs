@@ -11,6 +11,7 @@ mod binder;
 mod claims;
 mod failures;
 mod found;
+mod gpu_samples;
 mod launch_files;
 mod lease_files;
 mod prepare;

@@ -5,6 +5,7 @@
 const MAX_LOG_LINES = 5000;
 const MAX_LINE_LENGTH = 65536;
 const RECONNECT_MS = 1000;
+const RESUBMIT_MS = 20000;
 
 /** Reads the chosen theme, after storing a new one. A browser can block storage. @param {string} [theme] */
 function storedTheme(theme) {
@@ -25,8 +26,9 @@ const rendered = new Map();
 /** @param {ParentNode} root */
 function localizeTimes(root) {
   for (const time of root.querySelectorAll("time")) {
+    const timeStyle = time.classList.contains("exact") ? "medium" : "short";
     time.title = time.dateTime;
-    time.textContent = new Date(time.dateTime).toLocaleString(undefined, { dateStyle: "medium", timeStyle: "short" });
+    time.textContent = new Date(time.dateTime).toLocaleString(undefined, { dateStyle: "medium", timeStyle });
   }
 }
 
@@ -75,6 +77,7 @@ let postponed;
 
 /** The unfinished line of each stream. @type {Map<string, {node: Text, text: string}>} */
 const openLines = new Map();
+const ERROR = /Traceback|Error\b|ERROR|error:|Exception|FATAL|panicked|out of memory|Segmentation fault/;
 const ESCAPES = /\x1b(\[[0-?]*[ -/]*[@-~]|\][^\x07\x1b]*(\x07|\x1b\\)|[ -/]*[0-~])/g;
 
 /** Logs do not record the order of different streams, so standard error has its own pane.
@@ -96,7 +99,18 @@ function showLog(lines, isStart) {
     }
     while (pane.childNodes.length > MAX_LOG_LINES) pane.firstChild?.remove();
     pane.scrollTop = isAtEnd ? pane.scrollHeight : position;
+    if (document.querySelector("#reason.bad")) showFirstError(pane);
   }
+}
+
+/** Highlights the first line that looks like an error, and scrolls to it. @param {Element} pane */
+function showFirstError(pane) {
+  const line = [...pane.childNodes].find((node) => ERROR.test(node.textContent ?? ""));
+  if (!(line instanceof Text)) return;
+  const mark = document.createElement("mark");
+  line.replaceWith(mark);
+  mark.append(line);
+  pane.scrollTop += mark.getBoundingClientRect().top - pane.getBoundingClientRect().top - 40;
 }
 
 /** Makes the controls for selected jobs reflect the selection. */
@@ -169,6 +183,18 @@ document.addEventListener("click", async (event) => {
     await navigator.clipboard.writeText(control.previousElementSibling?.textContent ?? "");
     control.textContent = "Copied";
   }
+});
+
+// A double click would replace the only page that shows a new secret, or start a second batch.
+document.addEventListener("submit", (event) => {
+  const form = event.target;
+  if (!(form instanceof HTMLFormElement) || form.method !== "post" || event.defaultPrevented) return;
+  if (event.submitter?.hasAttribute("formaction")) return; // A download stays on the page.
+  if (form.ariaBusy) return event.preventDefault();
+  form.ariaBusy = "true";
+  const release = () => (form.ariaBusy = null);
+  setTimeout(release, RESUBMIT_MS);
+  addEventListener("pagehide", release);
 });
 
 document.addEventListener("DOMContentLoaded", () => {

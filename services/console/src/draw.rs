@@ -2,3 +2,4 @@
 
 pub(crate) mod charts;
 pub(crate) mod fabric;
+pub(crate) mod plots;

@@ -10,13 +10,14 @@ use sha2::{Digest as _, Sha256};
 use crate::{
     pages::SECTIONS,
     visit::{Page, Visit, url},
-    widgets::sentence,
+    widgets::{prose, sentence},
 };
 
 /// The name, content type and text of each file.
-pub(crate) const ASSETS: [(&str, &str, &str); 3] = [
+pub(crate) const ASSETS: [(&str, &str, &str); 4] = [
     ("console.css", "text/css; charset=utf-8", include_str!("../assets/console.css")),
     ("console.js", "text/javascript; charset=utf-8", include_str!("../assets/console.js")),
+    ("streams.js", "text/javascript; charset=utf-8", include_str!("../assets/streams.js")),
     ("icon.svg", "image/svg+xml", include_str!("../assets/icon.svg")),
 ];
 
@@ -41,6 +42,7 @@ pub(crate) fn page(visit: Option<&Visit>, page: &Page) -> Response {
                 link rel="icon" href=(asset("icon.svg"));
                 link rel="stylesheet" href=(asset("console.css"));
                 script src=(asset("console.js")) {}
+                script src=(asset("streams.js")) defer {}
             }
             body data-events=[events] {
                 a.skip href="#main" { "Skip to content" }
@@ -89,7 +91,7 @@ pub(crate) fn error(visit: Option<&Visit>, error: &Error) -> Response {
     };
     let body = html! {
         h1 { (title) }
-        p.notice.bad role="alert" { (sentence(error.message().split(", or add --read").next().unwrap_or_default())) }
+        p.notice.bad role="alert" { (prose(&sentence(error.message().split(", or add --read").next().unwrap_or_default()))) }
         div.actions {
             @if let Some(back) = visit.and_then(Visit::referrer) { a.button href=(back) { "Back" } }
             a.button href="/console/" { "Go to the first page" }

@@ -1,13 +1,17 @@
 //! The web console under `/console/`.
 //!
-//! Pages are rendered on the server. Like the REST API, the console only makes gRPC calls on behalf of its caller, so
-//! the server decides what each caller can see and do, and rejects requests from other sites.
+//! Pages are rendered on the server. Like the REST API, the console makes gRPC calls on behalf of its caller, so
+//! the server decides what each caller can see and do, and rejects requests from other sites. Calls to a gateway use
+//! an API key that the caller provides.
 
 mod draw;
+mod form;
+mod gateway;
 mod layout;
 mod live;
 mod pages;
 mod sign_in;
+mod terminal;
 mod visit;
 mod widgets;
 
@@ -16,7 +20,7 @@ use std::sync::Arc;
 use axum::{
     Router,
     extract::{Request, State},
-    http::{HeaderValue, Method, StatusCode, header},
+    http::{HeaderValue, StatusCode, header},
     middleware::map_response,
     response::{IntoResponse as _, Redirect, Response},
     routing::get,
@@ -36,11 +40,17 @@ struct Console {
     connect: Connect,
     renderer: live::Renderer,
     provider: sign_in::ProviderCache,
+    terminals: terminal::Terminals,
 }
 
 /// The routes of the console. `connect` opens a gRPC channel for the caller of each request.
 pub fn router(connect: Connect) -> Router {
-    let console = Console { connect, renderer: Default::default(), provider: Default::default() };
+    let console = Console {
+        connect,
+        renderer: Default::default(),
+        provider: Default::default(),
+        terminals: Default::default(),
+    };
     let home = get(async || Redirect::to("/console/"));
     let mut router = Router::new()
         .route("/", home.clone())
@@ -72,7 +82,7 @@ async fn handle(State(console): State<Arc<Console>>, request: Request) -> Respon
         Err(error) => return layout::error(None, &error),
     };
     let reply = async {
-        if visit.parts.method == Method::POST {
+        if visit.is_post() {
             let limit = if visit.is_signed_in() { MAX_FORM_BYTES } else { MAX_SIGN_IN_BYTES };
             let form = axum::body::to_bytes(body, limit).await.map_err(|_| {
                 Error::new(
@@ -93,14 +103,17 @@ async fn handle(State(console): State<Arc<Console>>, request: Request) -> Respon
 }
 
 async fn route(console: &Arc<Console>, visit: &Visit) -> Result<Reply> {
-    let is_post = visit.parts.method == Method::POST;
+    let is_post = visit.is_post();
     match &visit.segments()[..] {
         ["sign-in"] if is_post => sign_in::submit(console, visit).await,
         ["sign-in"] => Ok(sign_in::form(visit, None).await?.into()),
         ["sign-out"] if is_post => sign_in::sign_out(visit).await,
-        ["events"] => Ok(Reply::Other(live::events(console.clone(), visit).into_response())),
+        ["events"] if !is_post => {
+            Ok(Reply::Other(live::events(console.clone(), visit).into_response()))
+        }
         _ if !visit.is_signed_in() => Ok(sign_in::redirect(visit)),
-        _ if is_post => pages::act(visit).await,
-        _ => pages::show(visit).await,
+        ["jobs", id, "terminal"] if is_post => console.terminals.open(visit, id).await,
+        ["terminals", id] if is_post => console.terminals.send(visit, id).await,
+        _ => pages::serve(visit).await,
     }
 }

@@ -74,7 +74,7 @@ impl Renderer {
 
 async fn render(visit: &Visit, target: &str) -> Result<Update> {
     let visit = visit.revisit(target).await?;
-    Ok(match pages::show(&visit).await? {
+    Ok(match pages::serve(&visit).await? {
         Reply::Page(page) if page.is_live => Update::Page(page.body.into_string().into()),
         _ => Update::Reload,
     })

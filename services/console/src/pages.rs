@@ -1,24 +1,41 @@
 //! Maps paths to pages and actions.
 
+mod batches;
+mod buyers;
+mod checks;
+mod earnings;
+mod filler;
 mod fleet;
 mod goodput;
+mod gpus;
 mod health;
+mod invoice;
 mod job;
 mod jobs;
+mod keys;
 mod lease;
+pub(crate) mod logs;
 mod market;
+mod model;
 mod models;
 mod node;
 mod overview;
+mod playground;
+mod prices;
+mod queue_form;
 mod queues;
+mod quote;
+mod reservations;
+mod runbook;
 mod submit;
 mod timeline;
+mod tokens;
 
 use axum::http::StatusCode;
-use futures::FutureExt as _;
+use futures::{FutureExt as _, future::BoxFuture};
 use rowen_rest::Error;
 
-use crate::visit::{Reply, Result, Visit, url};
+use crate::visit::{Page, Reply, Result, Visit, url};
 
 /// An entry of the navigation.
 pub(crate) struct Section {
@@ -29,28 +46,39 @@ pub(crate) struct Section {
     rights: &'static [&'static str],
 }
 
-pub(crate) const SECTIONS: [Section; 8] = [
-    Section { name: "Overview", paths: &[""], rights: &["read-usage"] },
+pub(crate) const SECTIONS: [Section; 10] = [
+    Section { name: "Overview", paths: &["", "runbooks"], rights: &["read-usage"] },
     Section { name: "Fleet", paths: &["fleet", "nodes"], rights: &["read-cluster"] },
-    Section { name: "Health", paths: &["health"], rights: &["read-cluster"] },
-    Section { name: "Jobs", paths: &["jobs", "submit"], rights: &["read-jobs"] },
-    Section { name: "Queues", paths: &["queues"], rights: &["read-usage"] },
-    Section { name: "Timeline", paths: &["timeline"], rights: &["read-usage", "read-jobs"] },
+    Section {
+        name: "Health",
+        paths: &["health", "checks", "new-check"],
+        rights: &["read-cluster"],
+    },
+    Section { name: "Jobs", paths: &["jobs", "submit", "idle"], rights: &["read-jobs"] },
+    Section { name: "Queues", paths: &["queues", "new-queue"], rights: &["read-usage"] },
+    Section {
+        name: "Timeline",
+        paths: &["timeline", "reservations", "new-reservation"],
+        rights: &["read-usage", "read-jobs"],
+    },
     Section {
         name: "Models",
-        paths: &["models", "keys"],
+        paths: &["models", "model", "fillers", "keys", "new-key", "playground", "batches"],
         rights: &["read-market", "read-cluster"],
     },
     Section {
         name: "Market",
-        paths: &["market", "quote", "leases", "invoice"],
+        paths: &["market", "quote", "leases", "invoice", "prices", "buyers", "new-buyer"],
         rights: &["read-market"],
     },
+    Section { name: "Earnings", paths: &["earnings"], rights: &["read-market"] },
+    Section { name: "Access", paths: &["tokens", "new-token"], rights: &["operate"] },
 ];
 
 impl Section {
     pub(crate) fn is_open_to(&self, visit: &Visit) -> bool {
         self.rights.iter().any(|right| visit.may(right))
+            && (self.name != "Earnings" || visit.who.tenant.is_empty())
     }
 }
 
@@ -58,7 +86,7 @@ fn not_found() -> Error {
     Error::new(StatusCode::NOT_FOUND, "no_such_path", "the console has no such page")
 }
 
-pub(crate) async fn show(visit: &Visit) -> Result<Reply> {
+pub(crate) async fn serve(visit: &Visit) -> Result<Reply> {
     let segments = visit.segments();
     let first = segments.first().copied().unwrap_or_default();
     let section =
@@ -78,43 +106,110 @@ pub(crate) async fn show(visit: &Visit) -> Result<Reply> {
             home.ok_or_else(|| Error::new(StatusCode::FORBIDDEN, "permission_denied", message))?;
         return Ok(Reply::redirect(&url(&home.paths[..1], &[])));
     }
-    let page = match segments[..] {
-        [] => overview::show(visit).boxed(),
-        ["fleet"] => fleet::show(visit).boxed(),
-        ["health"] => health::show(visit).boxed(),
-        ["nodes", name] => node::show(visit, name).boxed(),
-        ["nodes", name, "drain"] => node::preview_drain(visit, name).boxed(),
-        ["jobs"] if jobs::is_task_id(visit.field("q")) => {
-            return Ok(Reply::redirect(&url(&["jobs", visit.field("q")], &[])));
+    // The RPCs check each permission again. This check keeps callers from filling in forms that they cannot send.
+    let handler = form(visit, &segments).or_else(|| {
+        if visit.is_post() { action(visit, &segments) } else { page(visit, &segments) }
+    });
+    match handler.ok_or_else(not_found)? {
+        (right, reply) if right.is_empty() || visit.may(right) => reply.await,
+        (right, _) => {
+            let message =
+                format!("this requires the {right} permission; ask an operator for access");
+            Err(Error::new(StatusCode::FORBIDDEN, "permission_denied", message))
         }
-        ["jobs"] => jobs::show(visit).boxed(),
-        ["jobs", id] => job::show(visit, id).boxed(),
-        ["jobs", id, "log"] => return job::whole_log(visit, id).await,
-        ["submit"] => return Ok(submit::form(visit, None).into()),
-        ["queues"] => queues::show(visit).boxed(),
-        ["timeline"] => timeline::show(visit).boxed(),
-        ["models"] => models::show(visit).boxed(),
-        ["market"] => market::show(visit).boxed(),
-        ["quote"] if visit.may("buy") => market::quote(visit).boxed(),
-        ["invoice"] => lease::invoice(visit).boxed(),
-        ["leases", id] => lease::show(visit, id).boxed(),
-        _ => return Err(not_found()),
-    };
-    Ok(page.await?.into())
+    }
 }
 
-pub(crate) async fn act(visit: &Visit) -> Result<Reply> {
-    let action = match visit.segments()[..] {
-        ["jobs"] => jobs::change(visit).boxed(),
-        ["submit"] => submit::send(visit).boxed(),
-        ["nodes", name, duty] => node::change(visit, name, duty).boxed(),
-        ["health", "reset"] => health::reset(visit).boxed(),
-        ["keys"] => models::create_key(visit).boxed(),
-        ["keys", id, "confirm"] => models::confirm_key(visit, id).boxed(),
-        ["keys", id, "revoke"] => models::revoke_key(visit, id).boxed(),
-        ["leases"] => market::buy(visit).boxed(),
-        ["leases", id, "end"] => lease::end(visit, id).boxed(),
-        _ => return Err(not_found()),
+/// The permission that a handler needs in addition to that of its section, and the handler.
+type Handler<'a> = Option<(&'static str, BoxFuture<'a, Result<Reply>>)>;
+
+fn page<'a>(visit: &'a Visit, segments: &[&'a str]) -> Handler<'a> {
+    let (right, page): (_, BoxFuture<'a, Result<Page>>) = match *segments {
+        ["jobs"] if jobs::is_task_id(visit.field("q")) => {
+            return Some(("", jobs::open_task(visit).boxed()));
+        }
+        ["jobs", id, "log"] => return Some(("", logs::whole(visit, id).boxed())),
+        ["invoice", "file"] => return Some(("", invoice::download(visit).boxed())),
+        [] => ("", overview::show(visit).boxed()),
+        ["runbooks", name] => ("", runbook::show(visit, name).boxed()),
+        ["fleet"] => ("", fleet::show(visit).boxed()),
+        ["health"] => ("", health::show(visit).boxed()),
+        ["nodes", name] => ("", node::show(visit, name).boxed()),
+        ["nodes", name, "drain"] => ("", node::preview_drain(visit, name).boxed()),
+        ["jobs"] => ("", jobs::show(visit).boxed()),
+        ["jobs", id] => ("", job::show(visit, id).boxed()),
+        ["jobs", id, "search"] => ("", logs::search(visit, id).boxed()),
+        ["jobs", id, "terminal"] => ("submit-jobs", job::terminal(visit, id).boxed()),
+        ["idle"] => ("", gpus::idle_jobs(visit).boxed()),
+        ["submit"] => ("submit-jobs", submit::show(visit).boxed()),
+        ["queues"] => ("", queues::show(visit).boxed()),
+        ["timeline"] => ("", timeline::show(visit).boxed()),
+        ["reservations"] => ("", reservations::list(visit).boxed()),
+        ["models"] => ("", models::show(visit).boxed()),
+        ["model"] => ("", model::show(visit).boxed()),
+        ["fillers", name] => ("", filler::show(visit, name).boxed()),
+        ["keys", id] => ("", keys::show(visit, id).boxed()),
+        ["playground"] => ("buy", playground::show(visit).boxed()),
+        ["batches"] => ("", batches::list(visit).boxed()),
+        ["market"] => ("", market::show(visit).boxed()),
+        ["quote"] => ("buy", quote::show(visit).boxed()),
+        ["leases", id] => ("", lease::show(visit, id).boxed()),
+        ["invoice"] => ("", invoice::show(visit).boxed()),
+        ["prices"] => ("", prices::list(visit).boxed()),
+        ["buyers", name] => ("", buyers::show(visit, name).boxed()),
+        ["earnings"] => ("", earnings::show(visit).boxed()),
+        ["tokens"] => ("", tokens::list(visit).boxed()),
+        _ => return None,
     };
-    action.await
+    Some((right, page.map(|page| page.map(Reply::from)).boxed()))
+}
+
+/// The paths that show a form and receive it.
+fn form<'a>(visit: &'a Visit, segments: &[&'a str]) -> Handler<'a> {
+    Some(match *segments {
+        ["new-queue"] => ("operate", queue_form::create(visit).boxed()),
+        ["queues", name, "edit"] => ("operate", queue_form::edit(visit, name).boxed()),
+        ["queues", name, "remove"] => ("operate", queue_form::remove(visit, name).boxed()),
+        ["new-reservation"] => ("operate", reservations::create(visit).boxed()),
+        ["reservations", name, "cancel"] => ("operate", reservations::cancel(visit, name).boxed()),
+        ["new-check"] => ("operate", checks::create(visit).boxed()),
+        ["checks", name, "edit"] => ("operate", checks::edit(visit, name).boxed()),
+        ["checks", name, "remove"] => ("operate", checks::remove(visit, name).boxed()),
+        ["health", "rules"] => ("operate", checks::rules(visit).boxed()),
+        ["prices", "gpu"] => ("operate", prices::of_gpus(visit).boxed()),
+        ["prices", "model"] => ("operate", prices::of_model(visit).boxed()),
+        ["new-buyer"] => ("operate", buyers::create(visit).boxed()),
+        ["buyers", name, "edit"] => ("operate", buyers::edit(visit, name).boxed()),
+        ["buyers", name, "adjust"] => ("operate", buyers::adjust(visit, name).boxed()),
+        ["new-token"] => ("operate", tokens::create(visit).boxed()),
+        ["tokens", name, "revoke"] => ("operate", tokens::revoke(visit, name).boxed()),
+        ["fillers", name, "scale"] => ("operate", filler::scale(visit, name).boxed()),
+        ["new-key"] => ("buy", keys::create(visit).boxed()),
+        ["keys", id, "edit"] => ("buy", keys::edit(visit, id).boxed()),
+        ["leases", id, "extend"] => ("buy", lease::extend(visit, id).boxed()),
+        ["leases", id, "keys"] => ("buy", lease::change_keys(visit, id).boxed()),
+        _ => return None,
+    })
+}
+
+fn action<'a>(visit: &'a Visit, segments: &[&'a str]) -> Handler<'a> {
+    Some(match *segments {
+        ["jobs"] => ("submit-jobs", jobs::change(visit).boxed()),
+        ["jobs", id, "again"] => ("submit-jobs", job::run_again(visit, id).boxed()),
+        ["submit"] => ("submit-jobs", submit::send(visit).boxed()),
+        ["nodes", name, duty] => ("", node::change(visit, name, duty).boxed()),
+        ["health", "reset"] => ("", health::reset(visit).boxed()),
+        ["buyers", name, "invite"] => ("operate", buyers::invite(visit, name).boxed()),
+        ["keys"] => ("buy", keys::create(visit).boxed()),
+        ["keys", id, "confirm"] => ("", keys::reactivate(visit, id).boxed()),
+        ["keys", id, "revoke"] => ("", keys::revoke(visit, id).boxed()),
+        ["playground"] => ("buy", playground::send(visit).boxed()),
+        ["playground", "key"] => ("buy", playground::create_trial_key(visit).boxed()),
+        ["batches"] => ("buy", batches::create(visit).boxed()),
+        ["batches", "file"] => ("buy", batches::download(visit).boxed()),
+        ["batches", id, "cancel"] => ("", batches::cancel(visit, id).boxed()),
+        ["leases"] => ("", quote::buy(visit).boxed()),
+        ["leases", id, "end"] => ("", lease::end(visit, id).boxed()),
+        _ => return None,
+    })
 }

@@ -1,14 +1,14 @@
-//! Signs a browser in with a token, a one-time link or the identity provider, and signs it out.
+//! Signs a browser in with a token, a one-time link, an invitation or the identity provider, and signs it out.
 //!
 //! Each way ends with a Rowen token in a cookie, so every replica accepts the session. The provider is used through the
 //! device flow, as in `rowen login`, and therefore needs no redirect URL for each replica.
 
 use axum::{
     http::{StatusCode, header},
-    response::{IntoResponse as _, Redirect},
+    response::{IntoResponse as _, Redirect, Response},
 };
 use maud::html;
-use rowen_api::{CONSOLE_TOKEN_PREFIX, v1};
+use rowen_api::{CONSOLE_TOKEN_PREFIX, INVITATION_PREFIX, v1};
 use rowen_login::{DeviceCode, LoginError, Poll, Provider, Settings};
 use rowen_rest::Error;
 use sha2::{Digest as _, Sha256};
@@ -17,7 +17,7 @@ use tokio::sync::{Mutex, OnceCell};
 use crate::{
     Console,
     visit::{COOKIE, Page, Reply, Result, Visit, own_target, random_hex, url},
-    widgets::{hidden, sentence},
+    widgets::{action, copyable, hidden, link_button, prose, sentence},
 };
 
 /// The lock lets callers who are not signed in cause only one request to the provider at a time.
@@ -34,10 +34,14 @@ pub(crate) async fn form(visit: &Visit, problem: Option<&str>) -> Result<Page> {
     let body = html! {
         section.card.narrow {
             h1 { "Sign in" }
-            @if let Some(problem) = problem { p.notice.bad role="alert" { (sentence(problem)) } }
+            @if let Some(problem) = problem { p.notice.bad role="alert" { (prose(&sentence(problem))) } }
             // Opening a link must not use it up, because chat programs fetch links to preview them.
             @if problem.is_none() && !visit.field("code").is_empty() {
-                p { "Continue only if you created this link with " code { "rowen console" } "." }
+                @if is_invited(visit) {
+                    p { "You have been invited to rent GPUs and call models on this cluster. This link works once." }
+                } @else {
+                    p { "Continue only if you created this link with " code { "rowen console" } "." }
+                }
                 form method="post" action="/console/sign-in" {
                     (hidden("code", visit.field("code")))
                     button.primary name="with" value="link" autofocus { "Continue" }
@@ -69,6 +73,10 @@ pub(crate) async fn submit(console: &Console, visit: &Visit) -> Result<Reply> {
         }
         reply => reply,
     }
+}
+
+fn is_invited(visit: &Visit) -> bool {
+    visit.field("code").starts_with(INVITATION_PREFIX)
 }
 
 fn denied(message: impl Into<String>) -> Error {
@@ -114,7 +122,32 @@ async fn attempt(console: &Console, visit: &Visit) -> Result<Reply> {
     if !is_plain || !is_known(console, visit, &token).await? {
         return Err(denied("the token is unknown or has expired; ask an operator for a new one"));
     }
-    Ok(with_cookie(visit, own_target(visit.field("next")), &token))
+    if is_invited(visit) {
+        let guest = Visit::with_token(&console.connect, visit.parts.clone(), &token, "").await?;
+        return Ok(with_cookie(
+            visit,
+            crate::layout::page(Some(&guest), &welcome(&guest, &token)),
+            &token,
+        ));
+    }
+    Ok(with_cookie(visit, Redirect::to(own_target(visit.field("next"))).into_response(), &token))
+}
+
+fn welcome(guest: &Visit, token: &str) -> Page {
+    let body = html! {
+        h1 { "Welcome, " (guest.who.tenant) }
+        section.card {
+            h2 { "Save your access token" }
+            p { "You need it to sign in again, and for the command line and the REST API. It is valid for 90 days, and is not shown again." }
+            (copyable(token))
+        }
+        section.card {
+            h2 { "Get started" }
+            p { "Trying a model creates an API key with a budget of $1 a day, which expires in one day." }
+            div.actions { (action("Try a model", &["playground", "key"], None)) (link_button("Rent GPUs", &["market"])) }
+        }
+    };
+    Page::new("Welcome", body)
 }
 
 /// A follower learns of a new token shortly after the leader has created it.
@@ -177,10 +210,10 @@ pub(crate) async fn sign_out(visit: &Visit) -> Result<Reply> {
             .logout(v1::LogoutRequest { request: visit.call.request.clone() })
             .await?;
     }
-    Ok(with_cookie(visit, "/console/sign-in", ""))
+    Ok(with_cookie(visit, Redirect::to("/console/sign-in").into_response(), ""))
 }
 
-fn with_cookie(visit: &Visit, target: &str, token: &str) -> Reply {
+fn with_cookie(visit: &Visit, response: Response, token: &str) -> Reply {
     let origin = visit.parts.headers.get(header::ORIGIN);
     let secure = if origin.is_some_and(|origin| origin.as_bytes().starts_with(b"http://")) {
         ""
@@ -189,5 +222,5 @@ fn with_cookie(visit: &Visit, target: &str, token: &str) -> Reply {
     };
     let age = if token.is_empty() { "; Max-Age=0" } else { "" };
     let cookie = format!("{COOKIE}={token}; Path=/console; HttpOnly; SameSite=Lax{secure}{age}");
-    Reply::Other(([(header::SET_COOKIE, cookie)], Redirect::to(target)).into_response())
+    Reply::Other(([(header::SET_COOKIE, cookie)], response).into_response())
 }

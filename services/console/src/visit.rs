@@ -1,12 +1,17 @@
 //! One request to the console: who makes it, its path and fields, and the reply.
 
+use std::convert::Infallible;
+
 use axum::{
+    body::Body,
     http::{HeaderValue, StatusCode, header, request::Parts},
     response::{IntoResponse as _, Redirect, Response},
 };
+use futures::{Stream, StreamExt as _};
 use maud::Markup;
 use rowen_api::v1;
 use rowen_rest::{Call, Connect, Error};
+use serde_json::Value;
 
 pub(crate) type Result<T> = std::result::Result<T, Error>;
 
@@ -54,6 +59,15 @@ impl From<Page> for Reply {
 }
 
 impl Reply {
+    /// A response that the page's script reads line by line, as it arrives.
+    pub(crate) fn json_lines(values: impl Stream<Item = Value> + Send + 'static) -> Reply {
+        let body = Body::from_stream(values.map(|value| Ok::<_, Infallible>(format!("{value}\n"))));
+        Reply::Other(
+            ([("content-type", "application/x-ndjson"), ("x-accel-buffering", "no")], body)
+                .into_response(),
+        )
+    }
+
     pub(crate) fn redirect(target: &str) -> Reply {
         Reply::Other(Redirect::to(own_target(target)).into_response())
     }
@@ -142,6 +156,19 @@ impl Visit {
         Ok(())
     }
 
+    /// The `once` field for the next form. The cluster remembers rejections, so the value is kept only if the outcome
+    /// of this request is unknown.
+    pub(crate) fn next_once(&self, error: Option<&Error>) -> Result<String> {
+        match error.is_some_and(|error| error.status().is_server_error()) {
+            true => Ok(self.field("once").to_owned()),
+            false => random_hex::<16>(),
+        }
+    }
+
+    pub(crate) fn is_post(&self) -> bool {
+        !self.parts.method.is_safe()
+    }
+
     /// The parts of the path after `/console/`. Names in paths contain no characters that need encoding.
     pub(crate) fn segments(&self) -> Vec<&str> {
         segments(&self.target)
@@ -170,8 +197,8 @@ impl Visit {
     }
 
     /// The value of a field without surrounding space, or an empty string.
-    pub(crate) fn field<'a>(&'a self, name: &'a str) -> &'a str {
-        self.all(name).next().unwrap_or_default().trim()
+    pub(crate) fn field(&self, name: &str) -> &str {
+        self.fields.iter().find(|(own, _)| own == name).map_or("", |(_, value)| value.trim())
     }
 
     /// Parses a field. An empty field is absent.
@@ -182,6 +209,11 @@ impl Visit {
     ) -> Result<Option<T>> {
         let text = Some(self.field(name)).filter(|text| !text.is_empty());
         text.map(parse).transpose().map_err(|problem| Error::invalid(name, problem))
+    }
+
+    /// Parses a whole number. An empty field is absent.
+    pub(crate) fn count(&self, name: &str) -> Result<Option<u32>> {
+        self.parsed(name, |text| text.parse().map_err(|_| "must be a whole number"))
     }
 
     /// This page's URL with one parameter replaced.

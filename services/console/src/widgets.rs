@@ -1,6 +1,6 @@
 //! The pieces of markup that several pages share.
 
-use maud::{Markup, Render, html};
+use maud::{Markup, PreEscaped, Render, html};
 use rowen_api::v1;
 use rowen_views::words;
 
@@ -13,6 +13,21 @@ pub(crate) fn sentence(text: &str) -> String {
     let mut chars = text.chars();
     let first = chars.next().map(|first| if is_field { first } else { first.to_ascii_uppercase() });
     first.into_iter().chain(chars).chain((!text.ends_with('.')).then_some('.')).collect()
+}
+
+/// Shows the parts of a message that are in backticks as code.
+pub(crate) fn prose(text: &str) -> Markup {
+    let is_balanced = text.matches('`').count().is_multiple_of(2);
+    let parts = text.split(|c| c == '`' && is_balanced);
+    html! { @for (at, part) in parts.enumerate() { @if at % 2 == 1 { code { (part) } } @else { (part) } } }
+}
+
+pub(crate) fn figure(value: impl Render) -> Markup {
+    html! { span.figure { (value) } }
+}
+
+pub(crate) fn link_button(label: &str, segments: &[&str]) -> Markup {
+    html! { a.button href=(url(segments, &[])) { (label) } }
 }
 
 pub(crate) fn number(value: impl Into<u64>) -> String {
@@ -44,13 +59,17 @@ pub(crate) fn time(unix_ms: u64) -> Markup {
     html! { time datetime=(words::utc(unix_ms)) { (words::minute(unix_ms)) " UTC" } }
 }
 
+/// Like [`time`], with seconds.
+pub(crate) fn exact_time(unix_ms: u64) -> Markup {
+    html! { time.exact datetime=(words::utc(unix_ms)) { (words::time(unix_ms).strftime("%Y-%m-%d %H:%M:%S UTC")) } }
+}
+
 pub(crate) fn badge(state: &str) -> Markup {
     let tone = match state {
-        "running" | "up" | "ready" | "active" | "in service" | "healthy" | "proven" | "open" => {
-            "good"
-        }
-        "critical" | "fault" | "needs operator" | "failed" | "down" | "lost" | "unreachable"
-        | "unavailable" | "faulty" | "suspended" => "bad",
+        "not tripped" | "current" | "running" | "up" | "ready" | "active" | "in service"
+        | "healthy" | "proven" | "open" => "good",
+        "tripped" | "critical" | "fault" | "needs operator" | "failed" | "down" | "lost"
+        | "unreachable" | "unavailable" | "faulty" | "suspended" => "bad",
         "completed" | "ended" | "exited" | "cancelled" | "revoked" | "expired" | "idle"
         | "returned" => "plain",
         _ => "wait",
@@ -64,6 +83,11 @@ pub(crate) fn hidden(name: &str, value: &str) -> Markup {
 
 pub(crate) fn input(label: &str, name: &str, value: &str, example: &str) -> Markup {
     html! { label { (label) input name=(name) value=(value) placeholder=(example) autocapitalize="off"; } }
+}
+
+/// Filters a list that is too long to show.
+pub(crate) fn name_filter(value: &str) -> Markup {
+    html! { form.fields role="search" { (input("Name contains", "q", value, "")) button { "Filter" } } }
 }
 
 /// `options` are pairs of a value and its label.
@@ -106,11 +130,20 @@ pub(crate) fn table(
                     thead { tr { @for heading in headings {
                         th.number[heading.starts_with('>')] scope="col" { (heading.trim_start_matches('>')) }
                     } } }
-                    tbody { @for row in rows { tr { (row) } } }
+                    tbody { @for row in rows { tr { (labeled(&row, headings)) } } }
                 }
             }
         }
     }
+}
+
+/// Adds its heading to each cell of a row, because a phone shows the cells below each other.
+fn labeled(row: &Markup, headings: &[&str]) -> Markup {
+    let cells = row.0.split("<td").skip(1).zip(headings);
+    let label = |(cell, heading): (&str, &&str)| {
+        format!("<td data-label=\"{}\"{cell}", heading.trim_start_matches('>').render().0)
+    };
+    PreEscaped(cells.map(label).collect())
 }
 
 /// Says that a list was cut to its first `shown` items.
@@ -160,10 +193,15 @@ pub(crate) fn job_link(id: &str, name: &str) -> Markup {
     html! { a href=(url(&["jobs", id], &[])) { (id) " " (name) } }
 }
 
-pub(crate) fn owner_link(owner: &v1::Owner) -> Markup {
+/// The ID that other pages show for a job, such as `12_3` for an array task.
+pub(crate) fn job_label(owner: &v1::Owner, fleet: &v1::Fleet) -> String {
+    fleet.job_labels.get(&owner.id).cloned().unwrap_or_else(|| owner.id.to_string())
+}
+
+pub(crate) fn owner_link(owner: &v1::Owner, fleet: &v1::Fleet) -> Markup {
     match owner.kind() {
-        v1::OwnerKind::Job => job_link(&owner.id.to_string(), &owner.name),
-        _ => html! { a href="/console/models" { "filler " (owner.name) } },
+        v1::OwnerKind::Job => job_link(&job_label(owner, fleet), &owner.name),
+        _ => html! { a href=(url(&["fillers", &owner.name], &[])) { "filler " (owner.name) } },
     }
 }
 

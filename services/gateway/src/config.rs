@@ -47,6 +47,8 @@ pub struct Config {
     pub report_interval: Duration,
     /// The directory or `s3://` URL for the files of batches. Without it, the gateway neither serves nor runs batches.
     pub batch_store: Option<String>,
+    /// The base URL at which buyers and the console reach the gateway, if it is not the listening address.
+    pub public_url: Option<String>,
     /// How full batches may keep an instance while its model has interactive requests.
     pub batch_fill_percent: u32,
     /// The number of threads that serve clients.
@@ -78,6 +80,7 @@ impl Config {
             sync_interval: Duration::from_millis(200),
             report_interval: Duration::from_secs(1),
             batch_store: None,
+            public_url: None,
             batch_fill_percent: 75,
             threads: std::thread::available_parallelism().map_or(1, NonZeroUsize::get).min(8),
         }

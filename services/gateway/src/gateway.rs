@@ -71,6 +71,7 @@ impl Gateway {
             listeners.push(Listener { socket, https: None, paths, max_connections: 32 });
         }
         let workers = Workers::start(config.threads).map_err(StartError::Thread)?;
+        let public_url = config.public_url.clone().unwrap_or_else(|| url.clone());
         replace(&config.data_dir.join("address"), &url)
             .map_err(|error| StartError::DataDir(config.data_dir.clone(), error))?;
         let (shared, id) = (Arc::new(Shared::new(config)), spool.id.clone());
@@ -94,7 +95,7 @@ impl Gateway {
             shared.replicas.clone(),
             shared.config.data_dir.clone(),
         ));
-        tasks.spawn(sync_limits(shared.clone(), id, url.clone()));
+        tasks.spawn(sync_limits(shared.clone(), id, public_url));
         tasks.spawn(reports.clone().keep_writing());
         tasks.spawn(reports.clone().keep_sending());
         if let Some(credentials) = connector.credentials() {

@@ -6,7 +6,7 @@ use axum::{
     Router,
     body::{Body, Bytes},
     extract::{Request, State},
-    http::{Method, StatusCode},
+    http::{Method, StatusCode, request::Parts},
     response::Response,
     routing::{MethodFilter, on},
 };
@@ -30,7 +30,8 @@ const SCHEMAS: &str = "#/components/schemas/";
 /// and responses, and a file's section can have the name of a view.
 const INPUTS: &str = "#/inputs/";
 
-type Serve = Arc<dyn Fn(Connect, Request) -> BoxFuture<'static, Result<Response>> + Send + Sync>;
+type Serve =
+    Arc<dyn Fn(Call, Box<Parts>, Bytes) -> BoxFuture<'static, Result<Response>> + Send + Sync>;
 
 /// The functions that describe an operation's types in OpenAPI.
 struct Types {
@@ -71,12 +72,9 @@ impl Api {
         I: Input,
         O: Output,
     {
-        let serve: Serve = Arc::new(move |connect, request| {
+        let serve: Serve = Arc::new(move |call, parts, body| {
             Box::pin(async move {
-                let (mut parts, body) = request.into_parts();
-                let body = read(body).await?;
                 let params = P::parse(parts.uri.query().unwrap_or_default())?;
-                let call = Call::new(&connect, &mut parts, &body).await?;
                 let input = I::parse(&parts.headers, body)?;
                 Ok(handler(call, params, input).await?.respond(&parts))
             })
@@ -108,10 +106,16 @@ impl Api {
         operation["responses"]["default"] = json!({ "$ref": "#/components/responses/Error" });
         if !method.is_safe() {
             operation["requestBody"] = (types.input)(&mut self.requests);
+            operation["requestBody"]["required"] = (method != Method::DELETE).into();
         }
         self.paths[path][method.as_str().to_lowercase()] = operation;
 
-        let serve = move |State(connect): State<Connect>, request: Request| serve(connect, request);
+        let serve = move |State(connect): State<Connect>, request: Request| async move {
+            let (mut parts, body) = request.into_parts();
+            let body = read(body).await?;
+            let call = Call::new(&connect, &mut parts, &body).await?;
+            serve(call, Box::new(parts), body).await
+        };
         let method = MethodFilter::try_from(method).expect("the method is a standard one");
         self.router = std::mem::take(&mut self.router).route(path, on(method, serve));
     }
@@ -157,6 +161,8 @@ fn common_parameters(method: &Method, path: &str) -> Vec<Value> {
             "job" => "A job ID, an array task such as `12_3`, or a name that identifies one job.",
             "key" => "The ID or the name of the API key.",
             "model" => "The name of the model. Write a slash in the name as `%2F`.",
+            "batch" => "The ID of the batch.",
+            "replica" => "The ID of the replica.",
             "lease" => "The ID of the lease.",
             "month" => "A month in UTC, such as `2026-12`, or `current`.",
             _ => "The name.",

@@ -9,10 +9,12 @@ use axum::{
 use rowen_api::v1::{
     RequestId, access_service_client::AccessServiceClient,
     calendar_service_client::CalendarServiceClient, cluster_service_client::ClusterServiceClient,
-    console_service_client::ConsoleServiceClient, fabric_service_client::FabricServiceClient,
-    filler_service_client::FillerServiceClient, job_service_client::JobServiceClient,
+    console_service_client::ConsoleServiceClient, dryrun_service_client::DryRunServiceClient,
+    fabric_service_client::FabricServiceClient, filler_service_client::FillerServiceClient,
+    job_service_client::JobServiceClient, join_service_client::JoinServiceClient,
     market_service_client::MarketServiceClient, model_service_client::ModelServiceClient,
     node_service_client::NodeServiceClient, queue_service_client::QueueServiceClient,
+    session_service_client::SessionServiceClient,
 };
 use sha2::{Digest as _, Sha256};
 use tonic::body::Body;
@@ -36,7 +38,7 @@ pub struct Call {
     pub(crate) name: String,
     /// The ID for the one change that a write makes. It is `None` for reads.
     pub request: Option<RequestId>,
-    channel: Channel,
+    pub(crate) channel: Channel,
 }
 
 macro_rules! clients {
@@ -59,6 +61,13 @@ impl Call {
         Ok(Call { name, request, channel: connect(parts) })
     }
 
+    /// The ID for a change that stores the hash of a new secret. A repeated request has another secret, so it must be
+    /// rejected instead of receiving the first response.
+    pub(crate) fn request_with(&self, secret: &[u8]) -> Option<RequestId> {
+        let (key, _) = self.request.as_ref()?.client.rsplit_once(':')?;
+        Some(RequestId { client: format!("{key}:{}", digest(secret)), seq: 1 })
+    }
+
     clients! {
         access: AccessServiceClient,
         calendar: CalendarServiceClient,
@@ -70,6 +79,9 @@ impl Call {
         market: MarketServiceClient,
         models: ModelServiceClient,
         nodes: NodeServiceClient,
+        dry_runs: DryRunServiceClient,
+        joins: JoinServiceClient,
+        sessions: SessionServiceClient,
         queues: QueueServiceClient
     }
 }
@@ -82,9 +94,7 @@ fn request_id(parts: &Parts, body: &[u8]) -> Result<RequestId> {
         RequestId { client, seq: 1 }
     };
     let Some(key) = parts.headers.get("idempotency-key") else {
-        let mut random = [0; 16];
-        getrandom::fill(&mut random).map_err(Error::internal)?;
-        return Ok(id(&random, &[]));
+        return Ok(id(&random()?, &[]));
     };
     // The IETF draft quotes the key, and most clients do not.
     let key = key.as_bytes();
@@ -100,7 +110,15 @@ fn request_id(parts: &Parts, body: &[u8]) -> Result<RequestId> {
     });
     let body = json.as_ref().map_or(body, String::as_bytes);
     let target = parts.uri.path_and_query().map_or("", |target| target.as_str());
-    Ok(id(key, &[format!("{} {target}\n", parts.method).as_bytes(), body].concat()))
+    // The log stores the fingerprint. For a secret, it includes the key, so that readers cannot test guesses.
+    let salt = if target.starts_with("/v1/secrets/") { key } else { &[] };
+    Ok(id(key, &[salt, format!("{} {target}\n", parts.method).as_bytes(), body].concat()))
+}
+
+pub(crate) fn random() -> Result<[u8; 32]> {
+    let mut bytes = [0; 32];
+    getrandom::fill(&mut bytes).map_err(Error::internal)?;
+    Ok(bytes)
 }
 
 fn digest(bytes: &[u8]) -> String {

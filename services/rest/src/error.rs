@@ -7,7 +7,7 @@ use axum::{
     http::{HeaderValue, StatusCode, header},
     response::{IntoResponse, Response},
 };
-use rowen_spec::FileError;
+use rowen_spec::{FileError, Problem};
 use rowen_views::ErrorView;
 use tonic::{Code, Status};
 
@@ -79,6 +79,12 @@ impl From<FileError> for Error {
     fn from(error: FileError) -> Error {
         let problems: Vec<String> = error.problems.iter().map(ToString::to_string).collect();
         Error::new(StatusCode::BAD_REQUEST, "invalid_file", problems.join("\n"))
+    }
+}
+
+impl From<Problem> for Error {
+    fn from(problem: Problem) -> Error {
+        Error::new(StatusCode::BAD_REQUEST, "invalid_argument", problem.to_string())
     }
 }
 

@@ -13,9 +13,9 @@ use axum::{
     body::Bytes,
     http::{HeaderMap, StatusCode, header},
 };
-use rowen_spec::{FileError, FillerFile, Flags, Format, JobFile, Source};
+use rowen_spec::{FileError, FillerFile, Flags, Format, HealthFile, JobFile, Source};
 use schemars::{JsonSchema, SchemaGenerator};
-use serde::{Deserialize, Deserializer, de::DeserializeOwned};
+use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 
 use crate::call::Call;
@@ -147,18 +147,20 @@ fn invalid(whole: &str, error: &serde_path_to_error::Error<impl std::fmt::Displa
 
 /// A kind of file that can be uploaded.
 pub(crate) trait FileKind: JsonSchema + 'static {
-    const ACCEPTS_SCRIPTS: bool;
+    const ACCEPTS_SCRIPTS: bool = false;
 }
 
 impl FileKind for JobFile {
     const ACCEPTS_SCRIPTS: bool = true;
 }
 
-impl FileKind for FillerFile {
-    const ACCEPTS_SCRIPTS: bool = false;
-}
+impl FileKind for FillerFile {}
 
-/// A job or filler file, in the format that its content type names.
+impl FileKind for HealthFile {}
+
+impl FileKind for rowen_topology::Inventory {}
+
+/// A file, in the format that its content type names.
 pub(crate) struct Upload<K> {
     bytes: Bytes,
     /// `None` for a batch script.
@@ -252,21 +254,6 @@ impl<K> Upload<K> {
     }
 }
 
-/// Distinguishes a null from an omitted field.
-pub(crate) fn present<'de, D: Deserializer<'de>, T: Deserialize<'de>>(
-    field: D,
-) -> std::result::Result<Option<T>, D::Error> {
-    T::deserialize(field).map(Some)
-}
-
-/// A generated client would send `"default": null`, and so remove every setting that its user did not specify.
-pub(crate) fn without_defaults(schema: &mut schemars::Schema) {
-    let properties = schema.get_mut("properties").and_then(|all| all.as_object_mut());
-    for property in properties.into_iter().flat_map(|all| all.values_mut()) {
-        property.as_object_mut().map(|property| property.remove("default"));
-    }
-}
-
 /// Parses an optional value with one of the parsers that the command line uses.
 pub(crate) fn parsed<T>(
     field: &str,
@@ -288,6 +275,9 @@ pub(crate) fn unix_ms(field: &str, text: Option<&str>) -> Result<u64> {
 
 /// The time that lies the duration `text` in the past, in Unix milliseconds.
 pub(crate) fn ago_unix_ms(field: &str, text: &str) -> Result<u64> {
-    let now = std::time::UNIX_EPOCH.elapsed().unwrap_or_default();
-    Ok((now.as_millis() as u64).saturating_sub(duration_ms(field, Some(text))?))
+    Ok(now_ms().saturating_sub(duration_ms(field, Some(text))?))
+}
+
+pub(crate) fn now_ms() -> u64 {
+    std::time::UNIX_EPOCH.elapsed().unwrap_or_default().as_millis() as u64
 }

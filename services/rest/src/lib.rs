@@ -5,6 +5,9 @@
 
 mod api;
 mod call;
+#[cfg(test)]
+mod coverage;
+mod dry_run;
 mod error;
 mod input;
 mod output;
@@ -22,11 +25,12 @@ use axum::{
 
 pub use call::{Call, Channel, Connect};
 pub use error::Error;
-pub use routes::read_job;
+pub use output::Download;
+pub use routes::{invite, invoice_file, issue_token, read_job};
 
 /// The routes of the API. `connect` opens a gRPC channel for the caller of each request.
 pub fn router(connect: Connect) -> Router {
-    let (router, description) = routes::all().finish();
+    let (router, description) = dry_run::with_all_routes().finish();
     let description = Bytes::from(format!("{description:#}\n"));
     let describe = async move || ([(header::CONTENT_TYPE, "application/json")], description);
     let not_found = async |body: Body| {
@@ -61,7 +65,7 @@ mod tests {
 
     #[test]
     fn the_checked_in_description_is_current() {
-        let (_, description) = super::routes::all().finish();
+        let (_, description) = super::dry_run::with_all_routes().finish();
         expect_file![concat!(env!("CARGO_MANIFEST_DIR"), "/../../api/openapi.json")]
             .assert_eq(&format!("{description:#}\n"));
     }

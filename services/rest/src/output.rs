@@ -6,7 +6,7 @@ use axum::{
     body::Body,
     http::{HeaderValue, StatusCode, header, request::Parts},
     response::{
-        IntoResponse as _, Response,
+        IntoResponse, Response,
         sse::{Event, KeepAlive, Sse},
     },
 };
@@ -94,6 +94,40 @@ impl<O: Output> Output for Warned<O> {
                 describe_header("A warning about the request. The header can be repeated.");
         }
         responses
+    }
+}
+
+/// A file, which a browser saves instead of showing it.
+pub struct Download {
+    /// The name of the file. Unusual characters are replaced.
+    pub name: String,
+    /// The content type.
+    pub kind: &'static str,
+    /// The contents. An error aborts the response, so that the file does not look complete.
+    pub body: Body,
+}
+
+impl IntoResponse for Download {
+    fn into_response(self) -> Response {
+        let name =
+            self.name.replace(|c: char| !c.is_ascii_alphanumeric() && !"._-".contains(c), "_");
+        let disposition = format!("attachment; filename=\"{name}\"");
+        (
+            [(header::CONTENT_TYPE, self.kind), (header::CONTENT_DISPOSITION, &disposition)],
+            self.body,
+        )
+            .into_response()
+    }
+}
+
+impl Output for Download {
+    fn respond(self, _: &Parts) -> Response {
+        self.into_response()
+    }
+
+    fn describe(_: &mut SchemaGenerator) -> Value {
+        let content = json!({ "*/*": { "schema": { "type": "string", "format": "binary" } } });
+        json!({ "200": { "description": "The file.", "content": content } })
     }
 }
 

@@ -24,7 +24,7 @@ pub(crate) struct Position {
     #[schemars(range(min = 1, max = MAX_LIMIT))]
     pub(crate) limit: u32,
     /// Where to continue: the cursor from the previous response.
-    cursor: Option<String>,
+    pub(crate) cursor: Option<String>,
 }
 
 fn default_limit() -> u32 {

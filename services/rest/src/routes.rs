@@ -1,17 +1,28 @@
 //! The operations of the API, with one module per resource.
 
+mod access;
+mod batches;
+mod buyers;
 mod calendar;
 mod cluster;
+mod fabric;
 mod fillers;
+mod gpus;
 mod job_changes;
 mod jobs;
 mod market;
 mod models;
 mod queues;
+mod replicas;
 mod report;
 mod streams;
+mod what_if;
 
-pub use self::jobs::read_job;
+pub use self::{
+    access::issue_token,
+    buyers::{invite, invoice_file},
+    jobs::read_job,
+};
 use crate::api::Api;
 
 pub(crate) fn all() -> Api {
@@ -26,5 +37,12 @@ pub(crate) fn all() -> Api {
     calendar::add(&mut api);
     market::add(&mut api);
     models::add(&mut api);
+    batches::add(&mut api);
+    buyers::add(&mut api);
+    access::add(&mut api);
+    fabric::add(&mut api);
+    replicas::add(&mut api);
+    gpus::add(&mut api);
+    what_if::add(&mut api);
     api
 }

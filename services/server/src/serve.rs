@@ -111,6 +111,7 @@ async fn run(
     beside.spawn(crate::consensus::outage_log::run(server.clone()));
     beside.spawn(crate::console::overview::sample(server.clone()));
     beside.spawn(crate::storage::billing::run(replica.clone(), server.feed.views.clone()));
+    beside.spawn(crate::services::job::idle::enforce(server.clone()));
     beside.spawn(crate::problems::refresh(server.clone()));
     beside.spawn(crate::problems::local::sample_disk(server.clone()));
     beside.spawn(hourly_backups::run(server.clone()));

@@ -345,7 +345,7 @@ impl Cluster {
 /// The attempt may have been stopping for another reason, but the cancellation is what ends the job.
 fn cancelled(why: Why) -> Why {
     match why {
-        Why::Cancelled { .. } => why,
+        Why::Cancelled { .. } | Why::Idle { .. } => why,
         _ => Why::Cancelled { by: Asker::default(), when: Moment::Running },
     }
 }

@@ -260,6 +260,7 @@ impl Cluster {
 
     /// Records a validated pending placement, and charges its GPUs to the job's queue.
     pub(super) fn hold(&mut self, id: JobId, hold: Hold) {
+        self.meter_hold(id, &hold);
         self.hold_gpus(&hold.places, id);
         for place in &hold.places {
             self.drop_spare(place.node); // this can only be a spare node of the job itself: those of other jobs were refused

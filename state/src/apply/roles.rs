@@ -86,7 +86,10 @@ impl Cluster {
     fn about_member(&self, member: &Job, why: Why) -> Why {
         match self.role_of(member).zip(member.member_index()) {
             Some(((_, role), index))
-                if !matches!(why, Why::TimeLimit { .. } | Why::Cancelled { .. }) =>
+                if !matches!(
+                    why,
+                    Why::TimeLimit { .. } | Why::Cancelled { .. } | Why::Idle { .. }
+                ) =>
             {
                 let replica = (role.max > 1).then_some(index.replica);
                 Why::Roles(RoleWhy::Member { role: role.name.clone(), replica, why: Box::new(why) })

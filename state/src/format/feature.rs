@@ -256,6 +256,10 @@ features! {
         KernelResets,
         /// Buyers can submit batches of inference requests.
         Batches,
+        /// A queue can warn and cancel jobs whose GPUs are idle.
+        IdleLimits,
+        /// The daily use of each API key, and the time that jobs lose to fillers and leases, are recorded.
+        SalesStatistics,
     }
 }
 

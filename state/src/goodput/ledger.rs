@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_128;
 
-use super::sums::Goodput;
+use super::sums::{Goodput, SalesCost};
 use crate::{Cluster, Job, JobId, codec};
 
 /// A month is dropped when a month that begins this much later gets a row. This keeps 13 months.
@@ -56,6 +56,14 @@ impl Cluster {
         }
         let newest_ms = rows.keys().next_back().map_or(0, |(month_ms, _)| *month_ms);
         rows.into_values().filter(|row| newest_ms - row.month_ms <= KEPT_MS).collect()
+    }
+
+    /// The time that jobs lost to fillers and leases in the month that starts at `month_ms`.
+    pub fn sales_cost(&self, month_ms: u64) -> SalesCost {
+        let mut total = Goodput::default();
+        let rows = self.goodput.values_from((month_ms, 0));
+        rows.take_while(|row| row.month_ms == month_ms).for_each(|row| total.add(&row.sums));
+        *total.sales
     }
 
     pub(super) fn add_to_month(&mut self, id: JobId, month_ms: u64, sums: &Goodput) {

@@ -7,8 +7,8 @@ use super::{
     sums::{Goodput, JobGoodput},
 };
 use crate::{
-    Allocation, BuyerId, Cluster, Culprit, Feature, Job, JobId, LeaseId, LeasePhase, Why,
-    market::billing::month_start_ms,
+    Allocation, BuyerId, Cluster, Culprit, Feature, Hold, Job, JobId, LeaseId, LeasePhase,
+    StopReason, Why, market::billing::month_start_ms,
 };
 
 /// The number of interruptions that a job lists. Its sums include all of them.
@@ -28,6 +28,27 @@ impl Cluster {
         meter
     }
 
+    /// Records whether a new pending placement waits only for fillers and leases.
+    pub(crate) fn meter_hold(&mut self, id: JobId, hold: &Hold) {
+        let job = self.jobs.get(id).expect("the caller looked it up");
+        let mut victims = hold.victims.iter().filter_map(|victim| self.allocations.get(*victim));
+        let mut nodes = hold.places.iter().filter_map(|place| self.nodes.get(place.node));
+        let is_for_sales = self.counts_sales_cost(job)
+            && job.state.waits()
+            && (!hold.victims.is_empty() || nodes.any(|node| node.sold.is_some()))
+            && victims
+                .all(|victim| self.job_of_gang(victim).is_none_or(|(job, _)| self.is_bought(job)));
+        *self.jobs.get_mut(id).expect("it was just read").is_held_for_sales = is_for_sales;
+    }
+
+    fn counts_sales_cost(&self, job: &Job) -> bool {
+        self.has(Feature::SalesStatistics) && !self.is_bought(job)
+    }
+
+    fn is_bought(&self, job: &Job) -> bool {
+        job.spec.is_leased() || self.pays_by_the_hour(&job.spec).is_some()
+    }
+
     /// Ends a job's wait and begins its attempt.
     pub(crate) fn meter_start(&mut self, id: JobId, attempt: &Allocation) {
         if !self.has(Feature::Goodput) || attempt.resources.place_gpus() == 0 {
@@ -37,6 +58,13 @@ impl Cluster {
         let now_ms = self.meta.now_ms;
         let job = self.jobs.get_mut(id).expect("the job is starting");
         job.goodput.get_or_insert_default().begin(attempt, now_ms, job.gpu_us);
+        if let Some(held_ms) = job.held_ms.filter(|_| *job.is_held_for_sales) {
+            let mut sums = Goodput::default();
+            sums.sales.delayed_starts = 1;
+            sums.sales.delay_gpu_ms =
+                now_ms.saturating_sub(held_ms) * self.meter_mut(id).milli / 1_000;
+            self.book_goodput(id, [(month_start_ms(now_ms), sums)]);
+        }
         if let Some(job) = self.jobs.get(id).filter(|job| job.attempt == 1 && !job.spec.is_extra())
         {
             let queued_ms = now_ms.saturating_sub(self.eligible_ms(job));
@@ -71,6 +99,11 @@ impl Cluster {
             // Failed prologs and launches must not inflate the failure rate of nodes.
             let counts = job.running_ms.is_some() || interruption.culprit != Culprit::Node;
             sums.setback_mut(interruption.culprit).count = counts.into();
+            if job.stopping == Some(StopReason::Leased) && self.counts_sales_cost(job) {
+                sums.sales.preemptions = 1;
+                sums.sales.lost_gpu_ms =
+                    (period.sums().setback(interruption.culprit).lost_us / 1_000) as u64;
+            }
             count = Some((month_start_ms(interruption.at_ms), sums));
             interruption.cost = period.sums().setback(interruption.culprit);
             interruption.cost.count = 1;

@@ -25,6 +25,21 @@ pub struct Goodput {
     pub longest_queued_ms: u64,
     /// The cost of outages.
     pub outages: Since<5, Setback>,
+    /// The part of the waits and preemptions that fillers and leases caused.
+    pub sales: Since<5, SalesCost>,
+}
+
+/// The time that jobs lost to fillers and leases.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SalesCost {
+    /// The attempts that waited for fillers or spot leases to release their GPUs.
+    pub delayed_starts: u64,
+    /// The length of these waits, multiplied by the GPUs of the attempts.
+    pub delay_gpu_ms: u64,
+    /// The attempts that were stopped because a lease started.
+    pub preemptions: u64,
+    /// The work since the last checkpoints of these attempts.
+    pub lost_gpu_ms: u64,
 }
 
 /// What interrupted an attempt.
@@ -104,6 +119,10 @@ impl Goodput {
             own.lost_us += other.lost_us;
             own.waiting_us += other.waiting_us;
         }
+        self.sales.delayed_starts += other.sales.delayed_starts;
+        self.sales.delay_gpu_ms += other.sales.delay_gpu_ms;
+        self.sales.preemptions += other.sales.preemptions;
+        self.sales.lost_gpu_ms += other.sales.lost_gpu_ms;
         self.estimated_us += other.estimated_us;
         self.node_ms = self.node_ms.saturating_add(other.node_ms);
         self.started_jobs += other.started_jobs;

@@ -3,7 +3,7 @@
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    BuyerId, FieldError, KeyId, Problem, RateLimits, SecretHash, TokenCounts,
+    BuyerId, FieldError, KeyId, Problem, RateLimits, SecretHash, Since, TokenCounts,
     jobs::spec::DAY_MS,
     market::{MAX_MICROS, PICOS_PER_MICRO, line, month_start_ms},
     rules::{self, Unit},
@@ -11,6 +11,8 @@ use crate::{
 
 /// The most models, and the most sites, to which a key can be restricted.
 const NAMES: u64 = 64;
+/// The number of days for which a key's use is kept.
+const DAYS: u64 = 31;
 
 /// A credential for the gateway.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -49,6 +51,21 @@ pub struct ApiKey {
     pub used: TokenCounts,
     /// For each [`BudgetPeriod`], the start of the latest period with any use, and the trillionths of a dollar spent in it.
     pub(crate) spent: [(u64, u128); 2],
+    /// The recent days with any use.
+    pub(crate) days: Since<5, Vec<KeyDay>>,
+}
+
+/// The use of a key on one day.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct KeyDay {
+    /// The start of the day in UTC.
+    pub start_ms: u64,
+    /// The number of requests.
+    pub requests: u64,
+    /// The number of tokens of all types.
+    pub tokens: u64,
+    /// The cost, in trillionths of a dollar.
+    pub picos: u128,
 }
 
 /// A spending limit that resets at the start of each period.
@@ -135,6 +152,30 @@ impl ApiKey {
         }
     }
 
+    /// The use on each of the last 31 days, oldest first.
+    pub fn recent_days(&self, now_ms: u64) -> impl Iterator<Item = KeyDay> {
+        let today = now_ms / DAY_MS;
+        (today.saturating_sub(DAYS - 1)..=today).map(|day| {
+            let empty = KeyDay { start_ms: day * DAY_MS, ..KeyDay::default() };
+            self.days.iter().copied().find(|used| used.start_ms == empty.start_ms).unwrap_or(empty)
+        })
+    }
+
+    /// Adds reported use to its day, and forgets the days that are too old.
+    pub(crate) fn add_to_day(&mut self, counts: &TokenCounts, picos: u128, at_ms: u64) {
+        let start_ms = BudgetPeriod::Day.start_ms(at_ms);
+        let known = self.days.iter().rposition(|day| day.start_ms == start_ms);
+        let mut day =
+            known.map_or(KeyDay { start_ms, ..KeyDay::default() }, |at| self.days.remove(at));
+        day.requests = day.requests.saturating_add(counts.requests);
+        day.tokens = [counts.input_tokens, counts.cached_tokens, counts.output_tokens]
+            .into_iter()
+            .fold(day.tokens, u64::saturating_add);
+        day.picos += picos;
+        self.days.retain(|other| other.start_ms + DAYS * DAY_MS > start_ms);
+        self.days.push(day);
+    }
+
     pub(crate) fn change(&mut self, change: &KeyChange) {
         for (names, new) in [(&mut self.models, &change.models), (&mut self.sites, &change.sites)] {
             if let Some(new) = new {
@@ -208,5 +249,19 @@ impl KeyState {
             KeyState::Revoked => "revoked",
             KeyState::Suspended => "suspended",
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_key_keeps_31_days_and_adds_a_late_report_to_its_own_day() {
+        let (mut key, counts) =
+            (ApiKey::default(), TokenCounts { requests: 1, ..Default::default() });
+        (0..99).chain([97]).for_each(|day| key.add_to_day(&counts, 5, day * DAY_MS + 1));
+        let shown: Vec<u128> = key.recent_days(99 * DAY_MS).map(|day| day.picos).collect();
+        assert_eq!((key.days.len(), shown.len(), &shown[27..]), (31, 31, &[5, 10, 5, 0][..]));
     }
 }

@@ -163,6 +163,10 @@ pub struct Job {
     pub members: crate::Since<5, Option<Box<crate::Members>>>,
     /// For a member: the part of its job's time limit that had passed when its latest attempt was running.
     pub spent_ms: crate::Since<5, u64>,
+    /// The latest warning about idle GPUs.
+    pub idle_warning: crate::Since<5, Option<Box<crate::IdleWarning>>>,
+    /// Whether its latest pending placement waited only for fillers and leases.
+    pub is_held_for_sales: crate::Since<5, bool>,
 }
 
 /// The nodes on which the workers of an earlier attempt ran, by rank. Their logs are still there.
@@ -252,6 +256,8 @@ impl Job {
             signals: None,
             used: Usage::default(),
             hang: None.into(),
+            idle_warning: None.into(),
+            is_held_for_sales: false.into(),
             inputs: None.into(),
             steps: 0.into(),
             goodput: None.into(),

@@ -1,7 +1,7 @@
 //! A queue's policy for its jobs: the maximum time limit, the default time limit and resources, and the accounts that
 //! may submit.
 //!
-//! The policy applies when a job is submitted or changed. Changing the policy never changes an existing job.
+//! The policy applies when a job is submitted or changed. Only the idle limits also affect running jobs.
 
 use std::sync::Arc;
 use std::{borrow::Cow, collections::BTreeSet};
@@ -39,6 +39,10 @@ pub struct QueuePolicy {
     pub allow_accounts: BTreeSet<String>,
     /// The tenants and accounting labels whose jobs are rejected.
     pub deny_accounts: BTreeSet<String>,
+    /// A job is warned when all of its GPUs have been idle for this long.
+    pub idle_warn_ms: u64,
+    /// A job is canceled when all of its GPUs have been idle for this long.
+    pub idle_stop_ms: u64,
 }
 
 impl QueuePolicy {
@@ -46,6 +50,8 @@ impl QueuePolicy {
         rules::time("max_time", self.max_time_ms, 0, MAX_DURATION_MS)?;
         let longest_ms = least(self.max_time_ms, MAX_DURATION_MS);
         rules::time("default_time", self.default_time_ms, 0, longest_ms)?;
+        rules::time("idle_stop", self.idle_stop_ms, 0, MAX_DURATION_MS)?;
+        rules::time("idle_warn", self.idle_warn_ms, 0, least(self.idle_stop_ms, MAX_DURATION_MS))?;
         let cpus = self.default_cpus_per_gpu.into();
         rules::range("default_cpus_per_gpu", cpus, 0, MAX_CPUS_PER_GPU)?;
         for (field, mib, most_mib) in [
@@ -78,11 +84,23 @@ pub struct Policies<'a>(Vec<&'a QueuePolicy>);
 impl Policies<'_> {
     /// The settings that apply to the queue's jobs.
     pub fn effective(&self) -> QueuePolicy {
+        let (idle_warn_ms, idle_stop_ms) = self.idle_limits_ms().unwrap_or_default();
         QueuePolicy {
+            idle_warn_ms,
+            idle_stop_ms,
             allow_accounts: self.accounts(|one| &one.allow_accounts).cloned().unwrap_or_default(),
             deny_accounts: self.accounts(|one| &one.deny_accounts).cloned().unwrap_or_default(),
             ..self.without_accounts()
         }
+    }
+
+    /// The idle times after which a job is warned and canceled. The second is 0 if jobs are only warned.
+    pub fn idle_limits_ms(&self) -> Option<(u64, u64)> {
+        self.0.iter().find_map(|one| match (one.idle_warn_ms, one.idle_stop_ms) {
+            (0, 0) => None,
+            (0, stop_ms) => Some((stop_ms / 2, stop_ms)),
+            limits => Some(limits),
+        })
     }
 
     /// The effective time limits and defaults. The shortest maximum applies, and otherwise the nearest setting.

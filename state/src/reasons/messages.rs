@@ -241,6 +241,21 @@ impl<'a> Words<'a> {
                     attempt = *attempt,
                 );
             }
+            Note::IdleWarning { idle_s, deadline_ms: None } => {
+                return say!(
+                    "idle_warning",
+                    "all GPUs have been idle for {idle_s} s",
+                    idle_s = *idle_s
+                );
+            }
+            Note::IdleWarning { idle_s, deadline_ms: Some(deadline_ms) } => {
+                return say!(
+                    "idle_deadline",
+                    "all GPUs have been idle for {idle_s} s; the queue cancels the job at {deadline} unless it uses one",
+                    idle_s = *idle_s,
+                    deadline = why::time(*deadline_ms),
+                );
+            }
             Note::IdleGpus(node) => {
                 let node = self.node(*node);
                 return say!("idle_gpus", "GPUs on {node} have been idle for an hour", node);

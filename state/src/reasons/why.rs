@@ -80,6 +80,13 @@ pub enum Note {
         /// The attempt whose logs receive the output.
         attempt: u32,
     },
+    /// All GPUs of the job are idle.
+    IdleWarning {
+        /// The idle time.
+        idle_s: u64,
+        /// When the queue cancels the job, unless it uses a GPU before then.
+        deadline_ms: Option<u64>,
+    },
 }
 
 /// Why a job waits, and until when.
@@ -453,6 +460,11 @@ pub enum Why {
         /// The exit code of its container.
         exit_code: i32,
     },
+    /// The queue canceled the job, because all of its GPUs were idle.
+    Idle {
+        /// The idle time.
+        idle_s: u64,
+    },
 }
 
 /// Why a job without GPUs finds no cores or memory.
@@ -591,6 +603,7 @@ impl Note {
             Note::MayStart => "may_start",
             Note::Changed { .. } => "changed",
             Note::IdleGpus(_) => "idle_gpus",
+            Note::IdleWarning { .. } => "idle_warning",
             Note::Diagnosing { .. } => "diagnosing",
             Note::LeavesForLease { .. } => "leaves_for_lease",
         }
@@ -616,6 +629,7 @@ impl Note {
             | Note::MayStart
             | Note::Changed { .. }
             | Note::IdleGpus(_)
+            | Note::IdleWarning { .. }
             | Note::Diagnosing { .. }
             | Note::LeavesForLease { .. }
             | Note::CancelledLate(_) => None,

@@ -424,6 +424,7 @@ fn commands() -> Vec<(&'static str, Command)> {
         Command::Witness(_) => "witness",
         Command::ChangeJob { .. } => "change_job",
         Command::EndsTold(_) => "ends_told",
+        Command::Idle(_) => "idle",
         Command::MailSent(_) => "mail-sent",
         Command::Pods(_) => "pods",
         Command::ChangeFiller { .. } => "change-filler",
@@ -521,6 +522,8 @@ fn archive() {
         usage: None,
     };
     let job = Job {
+        idle_warning: Default::default(),
+        is_held_for_sales: Default::default(),
         hang: Default::default(),
         inputs: None.into(),
         steps: 0.into(),

@@ -117,6 +117,7 @@ fn causes() -> Vec<Why> {
         Roles(RoleWhy::NotTogether { role: "train".into(), is_never: true });
         AwaitsPods;
         PodFailed { exit_code: 3 };
+        Idle { idle_s: 600 };
     };
     all.into_iter().chain(of_roles.into_iter().map(Why::Roles)).collect()
 }
@@ -144,6 +145,8 @@ fn notes() -> Vec<Note> {
         Changed { by: Asker("operator/ann".into()), change: Box::new(JobChange::Hold) };
         Diagnosing { timeout_s: 600, attempt: 2 };
         IdleGpus(N1);
+        IdleWarning { idle_s: 300, deadline_ms: None };
+        IdleWarning { idle_s: 300, deadline_ms: Some(1_800_000_000_000) };
         LeavesForLease { at_ms: 1_800_000_000_000 };
     }
 }

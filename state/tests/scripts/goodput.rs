@@ -1,9 +1,13 @@
-//! The `goodput JOB` and `months` queries of the scripts. Times are printed in GPU-seconds.
+//! The `goodput JOB`, `months` and `sales` queries of the scripts. Times are printed in GPU-seconds.
 
 use rowen_state::{Cluster, Culprit, Goodput, JobId};
 
 /// The output of a line, if it is one of these queries.
 pub(crate) fn query(cluster: &Cluster, line: &str) -> Option<Vec<String>> {
+    if line == "sales" {
+        let month_ms = rowen_state::BudgetPeriod::Month.start_ms(cluster.now_ms());
+        return Some(vec![format!("{:?}", cluster.sales_cost(month_ms))]);
+    }
     if line == "months" {
         let rows = cluster.goodput_rows().into_iter();
         return Some(

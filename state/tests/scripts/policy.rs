@@ -2,6 +2,7 @@
 //!
 //! ```text
 //! policy QUEUE [parent=QUEUE max=S default=S cpus-per-gpu=N mem-per-gpu|mem-per-node|mem-per-cpu=MIB allow|deny=A,B]
+//! policy QUEUE [idle-warn=S idle-stop=S]       idle JOB for=S [attempt=N]
 //! set-job JOB [queue=QUEUE limit=S more=S]     rerun JOB     needs JOB…    (prints time limits and resources)
 //! submit … [queue=QUEUE tenant=TENANT label=ACCOUNT cpus=N memory=MIB]
 //! ```
@@ -24,12 +25,19 @@ pub(super) fn command(verb: &str, name: &str, options: &Options<'_>) -> Command 
                 default_memory_per_gpu_mib: options.number("mem-per-gpu", 0),
                 default_memory_per_node_mib: options.number("mem-per-node", 0),
                 default_memory_per_cpu_mib: options.number("mem-per-cpu", 0),
+                idle_warn_ms: ms("idle-warn").unwrap_or(0),
+                idle_stop_ms: ms("idle-stop").unwrap_or(0),
                 allow_accounts: list("allow").collect(),
                 deny_accounts: list("deny").collect(),
             };
             let parent = options.text("parent").map(Into::into);
             Command::SetQueue(QueueSpec { parent, policy: policy.into(), ..QueueSpec::named(name) })
         }
+        "idle" => Command::Idle(rowen_state::IdleReport {
+            job: JobId(number(name)),
+            attempt: options.number("attempt", 1) as u32,
+            idle_ms: ms("for").unwrap_or(0),
+        }),
         "rerun" => Command::RerunJob { job: JobId(number(name)), part: Rerun::Whole },
         _ => {
             let limit = ms("limit").map(|ms| NewLimit::To(Some(ms).filter(|ms| *ms > 0)));

@@ -165,6 +165,11 @@ fn check_invoices(
         let charges = invoice.rows.iter().filter_map(|row| row.tokens.as_ref());
         let exact: u128 = charges.map(|one| u128::from(one.count * one.million_micros)).sum();
         assert_eq!(exact, *picos, "seed {seed}");
+        let earned = cluster.charges(Some(tenant), *from_ms)[0].1.total_micros();
+        assert!(
+            earned.abs_diff(invoice.total_micros()) <= invoice.rows.len() as u128,
+            "seed {seed}"
+        );
         let owed = owed.entry(tenant).or_default();
         *owed += picos;
         assert_eq!(invoice.balance_micros, (*owed / 1_000_000) as i128, "seed {seed}");

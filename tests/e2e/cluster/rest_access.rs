@@ -12,7 +12,27 @@ use crate::rig::{shared, wait};
 
 /// The roles that may use each operation, written independently of the server's table. Operators may use all of them.
 const POLICY: &[(&str, &str)] = &[
-    ("viewer submitter auditor billing buyer", "get_identity get_report"),
+    (
+        "viewer submitter auditor billing buyer",
+        "get_identity get_report create_console_link log_out",
+    ),
+    ("viewer submitter auditor buyer", "get_job_gpus list_idle_jobs"),
+    ("submitter buyer", "list_secrets set_secret remove_secret signal_step dry_run"),
+    ("viewer submitter auditor billing", "get_cluster"),
+    ("viewer submitter auditor", "get_fabric diff_fabric stream_occupancy list_faults what_if"),
+    (
+        "auditor billing buyer",
+        "list_buyers download_invoice export_usage get_earnings get_key_usage list_batches",
+    ),
+    ("buyer", "cancel_batch"),
+    ("auditor", "export_audit_log"),
+    (
+        "",
+        "list_tokens create_token remove_token list_join_tokens create_join_token revoke_join_token list_users release_user \
+         revoke_certificates set_price get_market_rules set_market_rules set_buyer record_payment record_correction \
+         invite_buyer set_fabric report_faults get_health_policy set_health_policy reset_breaker forget_node remove_replica \
+         transfer_leadership set_timing set_clock download_backup stream_diagnostics",
+    ),
     (
         "viewer submitter auditor buyer",
         "list_jobs list_finished_jobs get_job explain_job watch_job stream_job_logs stream_job_events stream_filler_logs",
@@ -58,6 +78,20 @@ fn body(operation: &str) -> Value {
         "reserve_throughput" => json!({"tenant": "acme", "tokens_per_minute": 1, "hour_micros": 1}),
         "create_key" => json!({"name": "k"}),
         "price_model" => json!({"input_micros": 1, "output_micros": 1}),
+        "create_token" => json!({"name": "t", "role": "viewer"}),
+        "set_secret" => json!({"value": "v"}),
+        "revoke_certificates" => json!({"identity": "agent/gone"}),
+        "signal_step" => json!({"step": 0, "signal": "TERM"}),
+        "dry_run" => json!({"method": "POST", "path": "/v1/jobs/999/cancel"}),
+        "what_if" => json!({"drain": ["none"]}),
+        "set_price" => json!({"gpu_model": "H100", "kind": "spot", "gpu_hour_micros": 1}),
+        "record_payment" | "record_correction" => json!({"amount_micros": 1, "reason": "r"}),
+        "report_faults" => json!({"state": "down", "parts": ["gpu:none/0"]}),
+        "set_health_policy" => json!({"checks": []}),
+        "forget_node" => json!({"checked": false}),
+        "transfer_leadership" => json!({"to": 999}),
+        "set_clock" => json!({"unix_ms": 1}),
+        "download_backup" => json!({"passphrase": "short"}),
         _ => json!({}),
     }
 }
@@ -185,8 +219,12 @@ fn certificates_identify_forwarded_requests(
 fn the_role_matrix_holds(anonymous: &Curl, roles: &[(String, Curl)]) {
     let description = anonymous.get("/openapi.json").json();
     let (mut requests, mut rules) = (Vec::new(), Vec::new());
-    for (path, methods) in description["paths"].as_object().unwrap() {
-        let path = ["{job}", "{name}", "{lease}", "{key}", "{model}"]
+    let fabric = roles[5].1.get("/v1/fabric").json();
+    let mut paths: Vec<_> = description["paths"].as_object().unwrap().iter().collect();
+    paths.sort_by_key(|(path, _)| *path == "/v1/logout");
+    for (path, methods) in paths {
+        let path = path.replace("/buyers/{name}", "/buyers/acme");
+        let path = ["{job}", "{name}", "{lease}", "{key}", "{model}", "{batch}", "{replica}"]
             .iter()
             .fold(path.clone(), |path, name| path.replace(name, "999"));
         let path = path.replace("{month}", "current");
@@ -196,7 +234,12 @@ fn the_role_matrix_holds(anonymous: &Curl, roles: &[(String, Curl)]) {
                 .iter()
                 .find(|(_, names)| names.split_whitespace().any(|name| name == operation));
             let (allowed, _) = rule.unwrap_or_else(|| panic!("add {operation} to the policy"));
-            requests.push((method.to_uppercase(), path.clone(), body(operation)));
+            let is_upload = ["set_fabric", "diff_fabric"].contains(&operation);
+            requests.push((
+                method.to_uppercase(),
+                path.clone(),
+                if is_upload { fabric.clone() } else { body(operation) },
+            ));
             rules.push((operation, allowed));
         }
     }

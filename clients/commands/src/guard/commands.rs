@@ -58,7 +58,7 @@ mod tests {
     const HARMLESS: &[&str] = &[
         // They only read.
         "plan, queue, queue list, queue show, why, whatif, logs, job plan, job validate, job list, job show, job script, \
-         job history, job replicas, job why, job logs, job schema, node list, node show, node history, health status, health get, \
+         job history, job replicas, job idle, job why, job logs, job schema, node list, node show, node history, health status, health get, \
          fabric show, fabric check, fabric get, fabric diff, fabric health list, fabric schema, filler endpoints, \
          filler story, filler validate, filler list, filler show, filler logs, filler schema, calendar, inventory, \
          report, offers, quote, lease list, lease show, model list, key list, key show, tenant export, invoice, \

@@ -3,7 +3,8 @@
 
 use std::fmt;
 
-use rowen_terminal::{Printable, escape};
+use rowen_terminal::Printable;
+pub(super) use rowen_text::harmless;
 use serde::de::{Deserialize, Deserializer, MapAccess, SeqAccess, Visitor};
 use serde::ser::Serialize;
 
@@ -40,15 +41,9 @@ pub(super) fn csv(view: &impl Serialize) -> anyhow::Result<Printable> {
     Ok(lines(&columns, rows.iter().map(line)))
 }
 
-/// A header and rows of as many cells.
+/// See [`rowen_text::to_csv`].
 pub(super) fn lines(header: &[String], rows: impl Iterator<Item = Vec<String>>) -> Printable {
-    let mut out = csv::Writer::from_writer(Vec::new());
-    for row in [header.to_vec()].into_iter().chain(rows).filter(|row| !row.is_empty()) {
-        let cells = row.iter().map(|cell| escape(cell).into_owned());
-        out.write_record(cells).expect("all rows have the same length");
-    }
-    let bytes = out.into_inner().expect("writing to memory cannot fail");
-    Printable::lines(String::from_utf8_lossy(&bytes).trim_end().lines())
+    Printable::lines(rowen_text::to_csv(header, rows).trim_end().lines())
 }
 
 /// The things of a list. An answer that is no list is one thing.
@@ -91,11 +86,6 @@ fn cells(name: &str, value: Value, row: &mut Vec<(String, String)>) {
             }
         }
     }
-}
-
-/// A spreadsheet takes a text that begins like this for a formula, and runs it.
-pub(super) fn harmless(text: String) -> String {
-    if text.starts_with(['=', '+', '-', '@', '\t', '\r']) { format!("'{text}") } else { text }
 }
 
 impl<'de> Deserialize<'de> for Value {

@@ -5,9 +5,10 @@ use std::collections::BTreeMap;
 use rowen_api::v1::*;
 use rowen_views::{FillerListView, FillerView};
 
-use super::focus::{self, Version};
+use rowen_views::invoice::{FocusVersion as Version, focus, page};
+
 use super::snapshots::{PLAIN, WIDE, check};
-use super::{csv, filler, invoice, invoice_page, key, market, model, samples};
+use super::{csv, filler, invoice, key, market, model, samples};
 
 const RATES: RateLimits =
     RateLimits { requests_per_minute: Some(60), tokens_per_minute: Some(100_000) };
@@ -148,7 +149,7 @@ fn tokens_are_on_the_invoice_in_every_format() {
     check("invoice-tokens.txt", &invoice::show(&sample, WIDE));
     let table = rows(&csv::csv(&sample).unwrap());
     assert_eq!((&*table[1]["tokens.count"], &*table[1]["name"]), ("12345679", "'=<b>app"));
-    let html = invoice_page::page(&sample);
+    let html = page(&sample);
     for text in ["12,345,679 tokens", "$0.05 per million", "2.000 GPU-hours", "&lt;b&gt;app"] {
         assert!(html.contains(text), "{text}: {html}");
     }
@@ -158,7 +159,7 @@ fn tokens_are_on_the_invoice_in_every_format() {
 fn focus_token_rows_add_up() {
     let sample = token_invoice();
     for (version, x) in [(Version::V1_2, "x_"), (Version::V1_4, "")] {
-        let table = rows(&focus::csv(&sample, version));
+        let table = rows(&focus(&sample, version));
         let micros = |row: &BTreeMap<String, String>, column: &str| {
             rowen_spec::millionths(&row[column]).unwrap()
         };

@@ -15,14 +15,13 @@ pub(crate) mod export;
 pub(crate) mod fabric;
 pub(crate) mod fabric_diff;
 pub(crate) mod filler;
-pub(crate) mod focus;
 pub(crate) mod goodput;
 pub(crate) mod health;
 #[cfg(test)]
 mod hosting_tests;
+pub(crate) mod idle;
 pub(crate) mod inventory;
 pub(crate) mod invoice;
-pub(crate) mod invoice_page;
 pub(crate) mod job;
 pub(crate) mod job_columns;
 mod job_control;

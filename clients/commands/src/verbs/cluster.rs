@@ -8,10 +8,10 @@ use std::time::Duration;
 use clap::{Args, Subcommand};
 use nix::unistd::{Uid, User};
 use rowen_api::v1::{
-    GetStatusRequest, RemoveReplicaRequest, SetClockRequest, SetTimingRequest, TimingChange,
-    TransferLeadershipRequest,
+    GetStatusRequest, RemoveReplicaRequest, SetClockRequest, TransferLeadershipRequest,
 };
 use rowen_client::{Client, now_ms};
+use rowen_spec::requests::TimingRequest;
 use rowen_terminal::note;
 use rowen_views::{ClockView, ClusterView, ReplicaChangedView, SetUpView, TimingChangedView};
 
@@ -50,7 +50,7 @@ pub(crate) enum ClusterVerb {
     ///
     /// Settings that you omit keep their current values.
     #[command(after_help = "Example:\n  rowen cluster set-timing --node-lease 30s --heartbeat 3s")]
-    SetTiming(TimingArgs),
+    SetTiming(TimingRequest),
     /// Advance the cluster's clock to the current time.
     ///
     /// The cluster's clock can lag after a long outage that no agent outlasted. It advances only as far as the system clocks of this machine and of most replicas agree. The skipped time counts against the time limits of running jobs, and the change cannot be undone.
@@ -99,27 +99,6 @@ pub(crate) struct ClockArgs {
     /// Advance the clock by at most this much; required if it is more than 7 days behind [default: no limit]
     #[arg(long, value_name = "TIME", value_parser = rowen_spec::duration)]
     at_most: Option<Duration>,
-}
-
-/// `cluster set-timing`. Omitted settings are unchanged.
-#[derive(Debug, Args)]
-#[group(required = true, multiple = true)]
-pub(crate) struct TimingArgs {
-    /// Heartbeat timeout: how long tasks may run on a node that is cut off from the leader [new clusters: 10s]
-    #[arg(long, value_name = "TIME", value_parser = rowen_spec::duration)]
-    node_lease: Option<Duration>,
-    /// Interval between agent heartbeats; at most a third of --node-lease [new clusters: 1s]
-    #[arg(long, value_name = "TIME", value_parser = rowen_spec::duration)]
-    heartbeat: Option<Duration>,
-    /// Maximum time that a process takes to exit after SIGKILL; at least 500ms [new clusters: 2s]
-    #[arg(long, value_name = "TIME", value_parser = rowen_spec::duration)]
-    kill: Option<Duration>,
-    /// Maximum clock drift between two machines, in parts per million [new clusters: 1000]
-    #[arg(long, value_name = "N")]
-    drift_ppm: Option<u64>,
-    /// Whether nodes vouch for each other, so that tasks keep running during a control plane outage [new clusters: on]
-    #[arg(long, value_name = "on|off", value_parser = clap::builder::BoolishValueParser::new(), hide_possible_values = true)]
-    witnesses: Option<bool>,
 }
 
 /// `cluster …`.
@@ -199,19 +178,8 @@ async fn transfer(session: &mut Session, to: u64) -> Outcome {
     session.done(&ReplicaChangedView { replica: to, index: None }, &text)
 }
 
-async fn set_timing(session: &mut Session, args: TimingArgs) -> Outcome {
-    let ms = |time: Option<Duration>| {
-        time.map(|time| u64::try_from(time.as_millis()).unwrap_or(u64::MAX))
-    };
-    let change = TimingChange {
-        node_lease_ms: ms(args.node_lease),
-        heartbeat_ms: ms(args.heartbeat),
-        kill_ms: ms(args.kill),
-        drift_ppm: args.drift_ppm,
-        witnesses: args.witnesses,
-    };
-    let request = SetTimingRequest { request: None, change: Some(change) };
-    let answer = session.client.set_timing(request).await?;
+async fn set_timing(session: &mut Session, args: TimingRequest) -> Outcome {
+    let answer = session.client.set_timing(args.message(None)).await?;
     let view = TimingChangedView::new(&answer);
     let text = format!(
         "In effect since log index {}: node lease {} ms, heartbeat {} ms, kill time {} ms, drift \

@@ -19,6 +19,9 @@ pub(crate) struct GatewayArgs {
     /// Address to serve clients on, as HOST:PORT. Port 0 selects a free port.
     #[arg(long, value_name = "ADDR")]
     listen: String,
+    /// Base URL that the console shows to buyers, and calls for the playground [default: the address of `--listen`]
+    #[arg(long, value_name = "URL", value_parser = base_url)]
+    public_url: Option<String>,
     /// Directory for this gateway's ID and its unsent usage reports.
     ///
     /// Each gateway needs its own directory. The gateway writes its base URL to the file `address`.
@@ -129,6 +132,7 @@ fn config(args: GatewayArgs, cluster: Options) -> anyhow::Result<Config> {
         cors_origins: args.cors_origin,
         media_hosts: args.media_host.into(),
         batch_store: args.batch_store,
+        public_url: args.public_url,
         batch_fill_percent: args.batch_fill,
         hold: args.hold,
         stall_timeout: args.stall_timeout,
@@ -138,4 +142,13 @@ fn config(args: GatewayArgs, cluster: Options) -> anyhow::Result<Config> {
         threads: args.threads.map_or(defaults.threads, usize::from),
         ..defaults
     })
+}
+
+fn base_url(text: &str) -> Result<String, String> {
+    let url = reqwest::Url::parse(text).ok().filter(|url| {
+        ["http", "https"].contains(&url.scheme())
+            && url.query().or(url.fragment()).or(url.password()).is_none()
+    });
+    let url = url.ok_or("use a URL such as https://api.example.com")?;
+    Ok(url.as_str().trim_end_matches('/').trim_end_matches("/v1").to_owned())
 }

@@ -17,8 +17,7 @@ use rowen_spec::{Site, SiteFiles, SiteQueue, convert_site, merge_fabric};
 use rowen_topology::{FabricRecord, Inventory, import::MAX_BYTES};
 use rowen_views::{FoundView, ImportedQueueView, ImportedTenantView, SlurmImportView};
 
-use super::queue::{QueueSetArgs, changed};
-use super::queue_policy::check_support;
+use super::queue::{QueueSetArgs, changed, check_support};
 use super::session::client;
 use crate::exit::{DONE, Outcome};
 use crate::global::GlobalArgs;

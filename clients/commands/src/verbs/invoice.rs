@@ -2,14 +2,14 @@
 
 use std::process::ExitCode;
 
-use clap::{Args, Subcommand};
+use clap::{Args, Subcommand, ValueEnum};
 use rowen_api::v1::{GetInvoiceRequest, ReadBillingRequest};
 use rowen_terminal::{Exact, Printable, export, line};
+use rowen_views::invoice::{FocusVersion, focus, page};
 
 use super::session::Session;
 use crate::exit::{DONE, Outcome};
-use crate::output::focus::{self, Version};
-use crate::output::{invoice as output, invoice_page};
+use crate::output::invoice as output;
 
 /// `invoice`.
 #[derive(Debug, Args)]
@@ -26,6 +26,16 @@ pub(crate) struct InvoiceArgs {
     /// Print a complete invoice as an HTML page, with amounts in cents, the due date and payments.
     #[arg(long, conflicts_with = "focus")]
     html: bool,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+enum Version {
+    /// The version that most tools can load.
+    #[value(name = "1.2")]
+    V1_2,
+    /// The latest version.
+    #[value(name = "1.4")]
+    V1_4,
 }
 
 /// Subcommands of `rowen usage`.
@@ -51,9 +61,14 @@ pub(super) async fn invoice(session: &mut Session, args: InvoiceArgs) -> Outcome
     };
     let invoice = session.client.get_invoice(request).await?;
     match args.focus {
-        Some(version) => line(&focus::csv(&invoice, version)).map(|()| ExitCode::from(DONE)),
-        None if args.html => export(&invoice_page::page(&invoice), Exact::InFilesAndPipes)
-            .map(|()| ExitCode::from(DONE)),
+        Some(version) => {
+            let version =
+                if version == Version::V1_2 { FocusVersion::V1_2 } else { FocusVersion::V1_4 };
+            line(&Printable::lines(focus(&invoice, version).lines())).map(|()| ExitCode::from(DONE))
+        }
+        None if args.html => {
+            export(&page(&invoice), Exact::InFilesAndPipes).map(|()| ExitCode::from(DONE))
+        }
         None => session.print(&invoice, |invoice| output::show(invoice, session.out.style())),
     }
 }

@@ -18,6 +18,7 @@ use super::bulk;
 use super::change::{self, SetArgs, SignalArgs};
 use super::choice::{ChoiceArgs, JobIdsArgs, check_filters, cluster_version};
 use super::file::ValidateArgs;
+use super::idle::{self, IdleArgs};
 use super::logs::{self, LogsArgs};
 use super::schema;
 use super::session::{Session, WatchArgs, client};
@@ -59,6 +60,9 @@ pub(crate) enum JobVerb {
     /// List the replicas of a job with roles.
     #[command(after_help = "Example:\n  rowen job replicas 42 --watch")]
     Replicas(ReplicasArgs),
+    /// List the running jobs that hold GPUs without using them.
+    #[command(after_help = "Example:\n  rowen job idle --for 30m")]
+    Idle(IdleArgs),
     /// Print the script of a waiting or running job, as it was submitted.
     #[command(after_help = "Example:\n  rowen job script 42")]
     Script(JobIdArgs),
@@ -186,6 +190,7 @@ pub(super) fn run(global: &GlobalArgs, verb: JobVerb) -> Outcome {
         JobVerb::List(args) => client(global, async |s| list(s, args).await),
         JobVerb::Show(args) => client(global, async |s| show(s, args).await),
         JobVerb::Replicas(args) => client(global, async |s| replicas(s, args).await),
+        JobVerb::Idle(args) => client(global, async |s| idle::list(s, args).await),
         JobVerb::Script(args) => client(global, async |s| script(s, args).await),
         JobVerb::History(args) => client(global, async |s| history(s, args).await),
         JobVerb::Why(args) => client(global, async |s| why(s, args).await),

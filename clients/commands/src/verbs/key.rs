@@ -4,15 +4,14 @@ use std::time::Duration;
 
 use clap::{Args, Subcommand};
 use rowen_api::v1::{
-    ConfirmKeysRequest, CreateKeyRequest, GetKeyRequest, KeySelector, KeySettings, Limit,
-    ListKeysRequest, RevokeKeyRequest, SetKeyRequest,
-    key_settings::{Names, OptionalBudget},
+    ConfirmKeysRequest, GetKeyRequest, KeySelector, KeySettings, ListKeysRequest, RevokeKeyRequest,
+    SetKeyRequest,
 };
 use rowen_client::now_ms;
+use rowen_spec::requests::{KeySettingsRequest, NewKeyRequest, limits};
 use rowen_terminal::note;
 use rowen_views::KeysConfirmedView;
 
-use super::limits::{self, NONE, RateArgs};
 use super::session::Session;
 use crate::exit::{Outcome, UsageError};
 use crate::output::{key as output, words};
@@ -27,16 +26,7 @@ pub(crate) enum KeyVerb {
     #[command(
         after_help = "Example:\n  rowen key create app --tenant acme --tpm 100000 --budget 50/day --expires 30d"
     )]
-    Create {
-        /// Name of the key, unique among the tenant's keys.
-        #[arg(value_name = "NAME", value_parser = new_name)]
-        name: String,
-        /// Buyer that pays for the key's requests; buyers can omit this option.
-        #[arg(long, value_name = "TENANT")]
-        tenant: Option<String>,
-        #[command(flatten)]
-        settings: KeySettingsArgs,
-    },
+    Create(NewKeyRequest),
     /// List API keys with their limits and spending.
     #[command(visible_alias = "ls", after_help = "Example:\n  rowen key list --all")]
     List {
@@ -58,7 +48,7 @@ pub(crate) enum KeyVerb {
         #[command(flatten)]
         key: KeyArgs,
         #[command(flatten)]
-        settings: KeySettingsArgs,
+        settings: KeySettingsRequest,
     },
     /// Revoke an API key permanently.
     #[command(after_help = "Example:\n  rowen key revoke app")]
@@ -91,32 +81,13 @@ pub(crate) struct KeyArgs {
     tenant: Option<String>,
 }
 
-/// The settings of a key.
-#[derive(Debug, Args)]
-pub(crate) struct KeySettingsArgs {
-    /// Model that the key can call (repeatable), or `none` for no restriction.
-    #[arg(long, value_name = "MODEL|none", value_delimiter = ',')]
-    model: Vec<String>,
-    /// Site that may process the key's requests (repeatable), or `none` for no restriction.
-    #[arg(long, value_name = "SITE|none", value_delimiter = ',')]
-    site: Vec<String>,
-    #[command(flatten)]
-    rates: RateArgs,
-    /// Spending limit per UTC day or month, such as 50/day or 1000/month, or `none`.
-    #[arg(long, value_name = "DOLLARS/PERIOD|none", value_parser = limits::budget)]
-    budget: Option<OptionalBudget>,
-    /// When the key expires: a period such as 30d, a time such as 2027-01-01 (UTC), or `none`.
-    #[arg(long, value_name = "TIME|none", value_parser = limits::expiry)]
-    expires: Option<Limit>,
-}
-
 /// `key …`.
 pub(super) async fn run(session: &mut Session, verb: KeyVerb) -> Outcome {
     let style = session.out.style();
     match verb {
-        KeyVerb::Create { name, tenant, settings } => {
-            let (tenant, settings) = (tenant.unwrap_or_default(), Some(settings.message()?));
-            let request = CreateKeyRequest { request: None, tenant, name, settings };
+        KeyVerb::Create(new) => {
+            let request = new.message(None).map_err(UsageError::of_flag)?;
+            request.settings.iter().for_each(warn_if_short);
             let created = session.client.create_key(request).await?;
             if let Some(key) = created.key.as_ref().filter(|_| session.out.is_text()) {
                 note(&output::created(key));
@@ -133,7 +104,8 @@ pub(super) async fn run(session: &mut Session, verb: KeyVerb) -> Outcome {
             session.print(&key, |key| output::show(key, style.colour))
         }
         KeyVerb::Set { key, settings } => {
-            let settings = settings.message()?;
+            let settings = settings.settings().map_err(UsageError::of_flag)?;
+            warn_if_short(&settings);
             if settings == KeySettings::default() {
                 let text =
                     "nothing to change; use --model, --site, --rpm, --tpm, --budget or --expires";
@@ -179,48 +151,21 @@ impl KeyArgs {
     }
 }
 
-impl KeySettingsArgs {
-    fn message(self) -> Result<KeySettings, UsageError> {
-        let left_ms = self.expires.and_then(|limit| limit.value?.checked_sub(now_ms()));
-        if let Some(warning) =
-            left_ms.and_then(|ms| limits::short_validity("--expires", Duration::from_millis(ms)))
-        {
-            note(&warning);
-        }
-        Ok(KeySettings {
-            models: names("--model", self.model)?,
-            sites: names("--site", self.site)?,
-            requests_per_minute: self.rates.rpm,
-            tokens_per_minute: self.rates.tpm,
-            budget: self.budget,
-            expires_unix_ms: self.expires,
-        })
-    }
-}
-
-/// Converts a repeatable option. Without values, the setting is unchanged, and `none` removes the restriction.
-fn names(option: &str, names: Vec<String>) -> Result<Option<Names>, UsageError> {
-    let names: Vec<String> = names.iter().map(|name| name.trim().to_owned()).collect();
-    match names.as_slice() {
-        [] => Ok(None),
-        [only] if only == NONE => Ok(Some(Names::default())),
-        _ if names.iter().any(|name| name == NONE || name.is_empty()) => {
-            Err(UsageError(format!("{option}: specify either names or `none`, and no empty name")))
-        }
-        _ => Ok(Some(Names { names })),
-    }
-}
-
-fn new_name(name: &str) -> Result<String, String> {
-    match name.parse::<u64>() {
-        Ok(_) => Err("a number would be read as a key's ID; add a letter".to_owned()),
-        Err(_) => Ok(name.to_owned()),
-    }
+fn warn_if_short(settings: &KeySettings) {
+    let left_ms = settings.expires_unix_ms.and_then(|limit| limit.value?.checked_sub(now_ms()));
+    left_ms
+        .and_then(|ms| limits::short_validity("--expires", Duration::from_millis(ms)))
+        .iter()
+        .for_each(note);
 }
 
 #[cfg(test)]
 mod tests {
     use clap::Parser;
+    use rowen_api::v1::{
+        Limit,
+        key_settings::{Names, OptionalBudget},
+    };
 
     use super::*;
 
@@ -229,7 +174,7 @@ mod tests {
         #[command(flatten)]
         key: KeyArgs,
         #[command(flatten)]
-        settings: KeySettingsArgs,
+        settings: KeySettingsRequest,
     }
 
     fn parse(line: &str) -> Line {
@@ -246,9 +191,9 @@ mod tests {
             budget: Some(OptionalBudget { budget: None }),
             ..KeySettings::default()
         };
-        assert_eq!(line.settings.message().unwrap(), expected);
-        assert!(parse("app --site fra,none").settings.message().is_err());
-        assert!(parse("app --site=").settings.message().is_err());
+        assert_eq!(line.settings.settings().unwrap(), expected);
+        assert!(parse("app --site fra,none").settings.settings().is_err());
+        assert!(parse("app --site=").settings.settings().is_err());
     }
 
     #[test]
@@ -257,6 +202,5 @@ mod tests {
         assert_eq!(selected("12").unwrap(), (12, String::new(), String::new()));
         assert_eq!(selected("12a --tenant acme").unwrap(), (0, "acme".into(), "12a".into()));
         assert!(!selected("sk-rowen-0123abcd").unwrap_err().0.contains("0123"));
-        assert!(new_name("12").is_err());
     }
 }

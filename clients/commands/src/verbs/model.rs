@@ -3,15 +3,14 @@
 use clap::{Args, Subcommand};
 use rowen_api::v1::{
     Limit, ListModelsRequest, RateLimits, RationModelRequest, ReserveThroughputRequest,
-    SetTokenPriceRequest, Throughput, TokenPrice,
+    SetTokenPriceRequest, Throughput,
 };
 use rowen_client::{Client, now_ms};
-use rowen_spec::Moment;
+use rowen_spec::requests::{TokenPriceRequest, limits};
 use rowen_terminal::note;
 use rowen_views::ModelChangedView;
 
 use super::batch::{self, BatchVerb};
-use super::limits::{self, RateArgs};
 use super::session::{Session, WatchArgs};
 use crate::exit::{Outcome, UsageError};
 use crate::output::{OutputFormat, model as output};
@@ -79,24 +78,8 @@ pub(crate) struct TokenPriceArgs {
     /// Name of the model, as in a filler's `serve.model`.
     #[arg(value_name = "MODEL")]
     model: String,
-    /// Price of a million input tokens.
-    #[arg(long, value_name = "DOLLARS", value_parser = limits::token_price, required_unless_present = "withdraw")]
-    input: Option<u64>,
-    /// Price of a million output tokens.
-    #[arg(id = "output_price", long = "output", value_name = "DOLLARS", value_parser = limits::token_price, required_unless_present = "withdraw")]
-    output: Option<u64>,
-    /// Price of a million input tokens that are served from a prompt cache [default: the input price]
-    #[arg(long, value_name = "DOLLARS", value_parser = limits::token_price)]
-    cached: Option<u64>,
-    /// Discount for batches and the `flex` service tier, in percent [default: 50]
-    #[arg(long, value_name = "PERCENT", value_parser = limits::percentage)]
-    flex_discount: Option<u32>,
-    /// Apply the change from this point on, such as 2027-01-01 00:00 (UTC) or +7d [default: now].
-    #[arg(long, value_name = "TIME", value_parser = rowen_spec::moment)]
-    from: Option<Moment>,
-    /// Stop selling the model.
-    #[arg(long, conflicts_with_all = ["input", "output_price", "cached", "flex_discount"])]
-    withdraw: bool,
+    #[command(flatten)]
+    price: TokenPriceRequest,
     /// Output format.
     // This replaces the global option, whose long form is `--output`.
     #[arg(id = "output", short = 'o', value_name = "FORMAT", default_value = "table")]
@@ -109,8 +92,12 @@ pub(crate) struct RationArgs {
     /// Name of the model.
     #[arg(value_name = "MODEL")]
     model: String,
-    #[command(flatten)]
-    rates: RateArgs,
+    /// Maximum number of requests per minute, or `none` for no limit.
+    #[arg(long, value_name = "N|none", value_parser = limits::per_minute)]
+    rpm: Option<Limit>,
+    /// Maximum number of input and output tokens per minute, such as 100k or 1M, or `none` for no limit.
+    #[arg(long, value_name = "N|none", value_parser = limits::per_minute)]
+    tpm: Option<Limit>,
     /// Remove the ration.
     #[arg(long, conflicts_with_all = ["rpm", "tpm"])]
     off: bool,
@@ -132,16 +119,10 @@ pub(super) async fn run(session: &mut Session, verb: ModelVerb) -> Outcome {
 }
 
 async fn price(session: &mut Session, args: TokenPriceArgs) -> Outcome {
-    let price = TokenPrice {
-        model: args.model.clone(),
-        input_micros: args.input.unwrap_or(0),
-        cached_micros: args.cached.or(args.input).unwrap_or(0),
-        output_micros: args.output.unwrap_or(0),
-        flex_discount_basis_points: args.flex_discount.unwrap_or(5_000),
-        from_unix_ms: args.from.map(|from| from.unix_ms).filter(|ms| *ms > now_ms()).unwrap_or(0),
-        is_withdrawn: args.withdraw,
-        state: String::new(),
-    };
+    let mut price = args.price.price(&args.model)?;
+    if price.from_unix_ms <= now_ms() {
+        price.from_unix_ms = 0;
+    }
     let text = output::price_set(&price);
     let request = SetTokenPriceRequest { request: None, price: Some(price) };
     let changed = session.client.set_token_price(request).await?;
@@ -149,13 +130,12 @@ async fn price(session: &mut Session, args: TokenPriceArgs) -> Outcome {
     session.done(&ModelChangedView::new(args.model, changed.index), &text)
 }
 
-async fn ration(session: &mut Session, RationArgs { model, rates, off }: RationArgs) -> Outcome {
-    if !off && rates.rpm.is_none() && rates.tpm.is_none() {
+async fn ration(session: &mut Session, RationArgs { model, rpm, tpm, off }: RationArgs) -> Outcome {
+    if !off && rpm.is_none() && tpm.is_none() {
         return Err(UsageError("nothing to change; use --rpm, --tpm or --off".into()).into());
     }
     let value = |limit: Option<Limit>| limit.and_then(|limit| limit.value);
-    let limits =
-        RateLimits { requests_per_minute: value(rates.rpm), tokens_per_minute: value(rates.tpm) };
+    let limits = RateLimits { requests_per_minute: value(rpm), tokens_per_minute: value(tpm) };
     let limits = Some(limits).filter(|limits| *limits != RateLimits::default());
     let text = match limits {
         Some(_) => format!("Rationed {model}: each tenant gets {}.", output::rates(limits)),

@@ -2,14 +2,14 @@
 
 use std::time::Duration;
 
-use clap::{Args, Subcommand};
-use rowen_api::v1::{AddTokenRequest, ListTokensRequest, RemoveTokenRequest, Token, WhoAmIRequest};
+use clap::Subcommand;
+use rowen_api::v1::{ListTokensRequest, RemoveTokenRequest, Token, WhoAmIRequest};
 use rowen_client::random_id;
+use rowen_spec::requests::{TokenRequest, limits};
 use rowen_terminal::{Printable, note};
 use rowen_views::{TokenChangedView, TokenCreatedView};
-use sha2::{Digest, Sha256};
 
-use super::{limits, session::Session};
+use super::session::Session;
 use crate::exit::Outcome;
 use crate::moment;
 use crate::output::token as output;
@@ -23,7 +23,7 @@ pub(crate) enum TokenVerb {
     #[command(
         after_help = "Example:\n  rowen token create ci --role submitter --tenant lab --for 90d"
     )]
-    Create(TokenArgs),
+    Create(TokenRequest),
     /// List tokens.
     #[command(visible_alias = "ls", after_help = "Example:\n  rowen token list")]
     List,
@@ -34,29 +34,6 @@ pub(crate) enum TokenVerb {
         #[arg(value_name = "NAME")]
         name: String,
     },
-}
-
-/// `token create`.
-#[derive(Debug, Args)]
-pub(crate) struct TokenArgs {
-    /// Name of the token.
-    #[arg(value_name = "NAME")]
-    name: String,
-    /// Role to grant: viewer, submitter, operator, billing, auditor or buyer.
-    #[arg(long, value_name = "ROLE")]
-    role: rowen_state::Role,
-    /// Restrict the token to this tenant's jobs.
-    #[arg(long, value_name = "TENANT")]
-    tenant: Option<String>,
-    /// User to issue the token to [default: none]
-    ///
-    /// A user can cancel only their own jobs, and owns the same jobs across all of their tokens and logins. A token
-    /// without a user is intended for programs, and can access all jobs that its role and tenant allow.
-    #[arg(long, value_name = "USER")]
-    user: Option<String>,
-    /// Validity period, at most one year.
-    #[arg(long = "for", value_name = "TIME", default_value = "30d", value_parser = limits::validity)]
-    good_for: Duration,
 }
 
 /// `token …`.
@@ -73,20 +50,12 @@ pub(super) async fn run(session: &mut Session, verb: TokenVerb) -> Outcome {
 }
 
 /// The secret is made here and never sent.
-async fn create(session: &mut Session, args: TokenArgs) -> Outcome {
-    if let Some(warning) = limits::short_validity("--for", args.good_for) {
-        note(&warning);
-    }
+async fn create(session: &mut Session, args: TokenRequest) -> Outcome {
     let token = format!("rowen_{}{}", random_id(), random_id());
-    let request = AddTokenRequest {
-        request: None,
-        name: args.name,
-        role: args.role.as_str().into(),
-        tenant: args.tenant.unwrap_or_default(),
-        user: args.user.unwrap_or_default(),
-        good_for_ms: args.good_for.as_millis() as u64,
-        secret_sha256: Sha256::digest(&token).to_vec(),
-    };
+    let request = args.message(&token, None);
+    limits::short_validity("--for", Duration::from_millis(request.good_for_ms))
+        .iter()
+        .for_each(note);
     let answer = session.client.add_token(request).await?;
     let view =
         TokenCreatedView { token, expires_unix_ms: answer.expires_unix_ms, index: answer.index };

@@ -2,3 +2,4 @@
 
 mod from_bytes;
 mod properties;
+mod requests;

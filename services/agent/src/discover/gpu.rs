@@ -155,6 +155,9 @@ pub(crate) struct Load {
     pub(crate) percent: u32,
     /// The memory in use, or 0 if the driver does not report it.
     pub(crate) memory_mib: u64,
+    /// The power draw, or 0 if the driver does not report it.
+    #[serde(default)]
+    pub(crate) power_watts: u32,
 }
 
 /// Converts a GPU to its protocol type.

@@ -219,6 +219,7 @@ fn health(device: &Device<'_>) -> Option<Health> {
         action,
         load: device.utilization_rates().ok().map(|rates| Load {
             percent: rates.gpu,
+            power_watts: device.power_usage().map_or(0, |milliwatts| milliwatts / 1_000),
             throttled: super::throttle::reasons(device),
             memory_mib: device.memory_info().map_or(0, |memory| memory.used >> 20),
         }),

@@ -1,14 +1,24 @@
-//! Simulated GPUs for demos and tests, and the file that injects faults into them.
+//! Simulated GPUs for demos and tests, and the files that set their faults and loads.
 
-use std::{collections::BTreeMap, path::Path, time::Duration};
+use std::{
+    collections::BTreeMap,
+    hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher},
+    path::Path,
+    time::Duration,
+};
 
 use rowen_api::v1;
 use tokio::{sync::mpsc, time::sleep};
 
+use super::gpu::Load;
 use crate::{Simulate, events::Event};
 
 /// The file in the agent's directory that injects faults. Each line has the form `ORDINAL REASON`.
 pub const FAULTS_FILE: &str = "gpu-faults";
+/// The file beside it that sets utilizations. Each line has the form `ORDINAL PERCENT`.
+const LOADS_FILE: &str = "gpu-loads";
+/// The loads are reported each time that the faults have been read this often.
+const LOOKS_PER_LOAD: u32 = 4;
 /// The rest of a longer file is ignored.
 const FILE_BYTES: usize = 64 << 10;
 /// The interval at which the file is read.
@@ -30,24 +40,48 @@ pub fn simulated(node: &str, simulate: &Simulate) -> Vec<v1::Gpu> {
     all.clone().map(gpu).collect()
 }
 
-/// Reports the health of `gpus` immediately, and whenever the file changes it.
+/// Reports the health of `gpus` immediately, and whenever the file changes it. Reports their loads periodically.
 pub(super) async fn watch(file: &Path, gpus: &[v1::Gpu], events: &mpsc::Sender<Event>) {
     let mut last = None;
-    loop {
-        let mut text = tokio::fs::read_to_string(file).await.unwrap_or_default();
-        text.truncate(text.floor_char_boundary(FILE_BYTES));
-        let now = health(&text, gpus);
+    for look in (0..=u32::MAX).cycle() {
+        let now = health(&read(file).await, gpus);
         if last.as_ref() != Some(&now) {
             last = Some(now.clone());
             if events.send(Event::GpuHealth(now)).await.is_err() {
                 return;
             }
         }
+        if look % LOOKS_PER_LOAD == 0 {
+            let loads = loads(&read(&file.with_file_name(LOADS_FILE)).await, gpus, look);
+            let _ = events.send(Event::SimulatedLoad(loads)).await;
+        }
         sleep(LOOK).await;
         if events.is_closed() {
             return;
         }
     }
+}
+
+async fn read(file: &Path) -> String {
+    let mut text = tokio::fs::read_to_string(file).await.unwrap_or_default();
+    text.truncate(text.floor_char_boundary(FILE_BYTES));
+    text
+}
+
+/// The loads of a training job, with some noise, except where `text` sets the utilization.
+fn loads(text: &str, gpus: &[v1::Gpu], look: u32) -> BTreeMap<u32, Load> {
+    let line = |line: &str| {
+        let (ordinal, percent) = line.split_once(' ')?;
+        Some((ordinal.parse().ok()?, percent.trim().parse::<u32>().ok()?.min(100)))
+    };
+    let set: BTreeMap<u32, u32> = text.lines().filter_map(line).collect();
+    let load = |gpu: &v1::Gpu| {
+        let noise = BuildHasherDefault::<DefaultHasher>::new().hash_one((&gpu.uuid, look));
+        let percent = set.get(&gpu.ordinal).copied().unwrap_or(88 + (noise % 10) as u32);
+        let (memory_mib, power_watts) = (gpu.memory_mib * 4 / 5, 80 + 6 * percent);
+        (gpu.ordinal, Load { percent, memory_mib, power_watts, throttled: Vec::new() })
+    };
+    gpus.iter().map(load).collect()
 }
 
 fn health(text: &str, gpus: &[v1::Gpu]) -> v1::GpuHealth {

@@ -8,10 +8,10 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use rowen_api::v1::{DesiredStep, StepPartUsage, TaskUsage, ThrottledGpu};
+use rowen_api::v1::{DesiredStep, LogChunk, ReadLog, StepPartUsage, TaskUsage, ThrottledGpu};
 use tokio::sync::mpsc;
 
-use super::step_usage::StepMeters;
+use super::{gpu_samples::GpuSamples, step_usage::StepMeters, task_dir};
 use crate::{
     core::{StepKey, TaskKey},
     discover::Load,
@@ -35,6 +35,7 @@ const THROTTLED_MS: u64 = 90_000;
 #[derive(Default)]
 pub(crate) struct Meters {
     tasks: BTreeMap<TaskKey, Meter>,
+    pub(crate) samples: GpuSamples,
     looked_ms: u64,
     /// When the steps were last compared with the desired state.
     followed_ms: u64,
@@ -71,6 +72,13 @@ impl Meters {
         let is_first_of_slurm_job = key.rank == 0 && !spec.hosts.is_empty();
         let has_script =
             is_first_of_slurm_job && !matches!(spec.role, Role::Holder | Role::Attached);
+        if spec.owner.kind == spec::OwnerKind::Job && !spec.gpus.is_empty() {
+            self.samples.begin(
+                key,
+                (spec.tenant.clone(), task_dir::name(&spec.owner, key.rank)),
+                &spec.gpus,
+            );
+        }
         self.insert(key, dir, &spec.gpus, StepMeters::new(has_script, now), now);
     }
 
@@ -94,6 +102,7 @@ impl Meters {
         let Some(meter) = self.tasks.get_mut(&key) else { return };
         meter.usage.idle_gpus.clear();
         meter.dir = None;
+        self.samples.end(|other| *other == key);
     }
 
     /// Adds the usage that the shim measured at the task's exit, so that even a task that was never sampled has
@@ -113,6 +122,7 @@ impl Meters {
     /// Drops the tasks for which `is_known` returns false.
     pub(crate) fn retain(&mut self, is_known: impl Fn(&TaskKey) -> bool) {
         self.tasks.retain(|key, _| is_known(key));
+        self.samples.end(|key| !is_known(key));
     }
 
     /// Follows the steps in the desired state. A task that has left it keeps its steps for its last report.
@@ -197,6 +207,7 @@ impl Meters {
         self.throttled
             .retain(|one| one.reasons != ["hardware_slowdown"] || earlier.contains(&one.gpu));
         self.throttled_until_ms = now + THROTTLED_MS;
+        self.samples.record(loads, now);
         for Meter { usage, busy_ms, .. } in
             self.tasks.values_mut().filter(|meter| meter.dir.is_some())
         {
@@ -212,6 +223,13 @@ impl Meters {
             let idle = busy_ms.iter().filter(|(_, at_ms)| now >= *at_ms + IDLE_MS);
             usage.idle_gpus = idle.map(|(gpu, _)| *gpu).collect();
         }
+    }
+
+    /// Responds to a request for GPU samples.
+    pub(crate) fn read_samples(&self, request: ReadLog, now: u64) -> LogChunk {
+        let task = task_dir::name(&crate::wire::owner(request.owner.as_ref()), request.rank);
+        let gpu_samples = self.samples.read(&(request.tenant, task), request.gpu_span_ms, now);
+        LogChunk { read: request.read, end: true, gpu_samples, ..LogChunk::default() }
     }
 
     /// The GPUs that were throttled in the latest sample.

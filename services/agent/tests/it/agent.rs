@@ -430,6 +430,7 @@ async fn logs_are_read_from_the_end_and_followed() {
     let read = |read, tail_lines, follow| {
         let stream = "stdout".to_string();
         Kind::ReadLog(ReadLog {
+            gpu_span_ms: Default::default(),
             session: String::new(),
             read,
             owner: task.owner.clone(),

@@ -1,11 +1,7 @@
-//! Bars and charts of GPU use and traffic.
-
-use std::fmt::Write as _;
+//! Bars, legends and small charts without axes.
 
 use maud::{Markup, html};
-use rowen_api::v1::{GpuUse, UseSample};
-
-use crate::widgets::{number, time};
+use rowen_api::v1::GpuUse;
 
 /// The style class and the label of each use, in the order of [`counts`].
 pub(crate) const USES: [(&str, &str); 6] = [
@@ -52,34 +48,6 @@ pub(crate) fn use_bar(gpus: Option<GpuUse>) -> Markup {
     let named =
         parts.iter().filter(|(_, count)| *count > 0).map(|(name, count)| format!("{count} {name}"));
     bar(&named.collect::<Vec<_>>().join(", "), &parts, counts(gpus).iter().sum(), None)
-}
-
-/// A stacked area chart of at least two samples.
-pub(crate) fn history(samples: &[UseSample]) -> Markup {
-    let (first_ms, last_ms) = (samples[0].unix_ms, samples[samples.len() - 1].unix_ms);
-    let most =
-        samples.iter().map(|sample| counts(sample.gpus).iter().sum()).max().unwrap_or(0).max(1);
-    // Each area reaches down to the axis, and the next one covers its lower part.
-    let area = |layers: usize| {
-        let mut path = "M0 200".to_owned();
-        for sample in samples {
-            let x = sample.unix_ms.saturating_sub(first_ms) * 1_000
-                / last_ms.saturating_sub(first_ms).max(1);
-            let _ = write!(
-                path,
-                "L{x} {}",
-                200 - counts(sample.gpus)[..layers].iter().sum::<u64>() * 200 / most
-            );
-        }
-        path + "V200z"
-    };
-    html! {
-        p.axis { span { (number(most)) " GPUs" } }
-        svg.history viewBox="0 0 1000 200" preserveAspectRatio="none" role="img" aria-label="GPUs by use over time" {
-            @for (layer, (class, _)) in USES.iter().enumerate().rev() { path class=(class) d=(area(layer + 1)) {} }
-        }
-        p.axis { (time(first_ms)) span { "Now" } }
-    }
 }
 
 pub(crate) fn columns(label: &str, values: &[u64]) -> Markup {

@@ -3,10 +3,10 @@
 use std::{collections::BTreeMap, fmt::Write as _};
 
 use maud::{Markup, html};
-use rowen_api::v1::{FleetBlock, FleetNode, Node, OwnerKind};
+use rowen_api::v1::{Fleet, FleetBlock, FleetNode, Node, OwnerKind};
 use rowen_views::words;
 
-use crate::visit::url;
+use crate::{visit::url, widgets::job_label};
 
 const CELL: usize = 13;
 const ROW: usize = 18;
@@ -24,9 +24,9 @@ pub(crate) type Paint<'a> = &'a dyn Fn(&FleetNode, &Node, usize) -> String;
 
 type Member<'a> = (&'a FleetNode, &'a Node);
 
-pub(crate) fn blocks(all: &[FleetBlock], paint: Paint<'_>) -> Markup {
+pub(crate) fn blocks(fleet: &Fleet, paint: Paint<'_>) -> Markup {
     html! {
-        div.blocks { @for one in all {
+        div.blocks { @for one in &fleet.blocks {
             @let domain = one.domain.clone().unwrap_or_default();
             figure {
                 figcaption {
@@ -36,13 +36,13 @@ pub(crate) fn blocks(all: &[FleetBlock], paint: Paint<'_>) -> Markup {
                     span.muted { " · " (words::count(domain.nodes.into(), "node")) }
                 }
                 // With many blocks, their switches would exceed the size of a page.
-                div.scroll { (block(one, paint, all.len() <= 16)) }
+                div.scroll { (block(fleet, one, paint, fleet.blocks.len() <= 16)) }
             }
         } }
     }
 }
 
-fn block(block: &FleetBlock, paint: Paint<'_>, has_switches: bool) -> Markup {
+fn block(fleet: &Fleet, block: &FleetBlock, paint: Paint<'_>, has_switches: bool) -> Markup {
     let mut racks: BTreeMap<&str, Vec<Member<'_>>> = BTreeMap::new();
     let members = || block.nodes.iter().filter_map(|one| Some((one, one.node.as_ref()?)));
     members().for_each(|member| racks.entry(&member.1.rack).or_default().push(member));
@@ -109,7 +109,7 @@ fn block(block: &FleetBlock, paint: Paint<'_>, has_switches: bool) -> Markup {
             (switches("Leaf", &leaf_names, leaf_y, hidden[1]))
             @for (position, column) in columns.iter().enumerate() {
                 g transform={ "translate(" (center(position, columns.len()).saturating_sub(rack_width / 2)) " " (rack_y) ")" } {
-                    (rack(column, rack_width, name_width, paint))
+                    (rack(fleet, column, rack_width, name_width, paint))
                 }
             }
         }
@@ -124,7 +124,13 @@ fn ending(name: &str, most: usize) -> String {
     }
 }
 
-fn rack(members: &[Member<'_>], width: usize, name_width: usize, paint: Paint<'_>) -> Markup {
+fn rack(
+    fleet: &Fleet,
+    members: &[Member<'_>],
+    width: usize,
+    name_width: usize,
+    paint: Paint<'_>,
+) -> Markup {
     let domains = members.chunk_by(|a, b| a.0.nvlink_domain == b.0.nvlink_domain);
     let domains =
         domains.scan(0, |row, domain| Some((std::mem::replace(row, *row + domain.len()), domain)));
@@ -143,7 +149,7 @@ fn rack(members: &[Member<'_>], width: usize, name_width: usize, paint: Paint<'_
         @for (row, (member, node)) in members.iter().enumerate() {
             @let y = 26 + row * ROW;
             a href=(url(&["nodes", &node.name], &[])) {
-                title { (summary(node)) }
+                title { (summary(fleet, node)) }
                 text x="12" y=(y + 10) { (ending(&node.name, NAME_CHARS)) }
                 @for (class, path) in cells(member, node, (12 + name_width, y), paint) { path class=(class) d=(path) {} }
             }
@@ -171,13 +177,13 @@ fn cells(
     paths
 }
 
-fn summary(node: &Node) -> String {
+fn summary(fleet: &Fleet, node: &Node) -> String {
     let mut owners: Vec<String> = node
         .gpus
         .iter()
         .filter_map(|gpu| gpu.owner.as_ref())
         .map(|owner| match owner.kind() {
-            OwnerKind::Job => format!("job {} {}", owner.id, owner.name),
+            OwnerKind::Job => format!("job {} {}", job_label(owner, fleet), owner.name),
             _ => format!("filler {}", owner.name),
         })
         .collect();

@@ -9,7 +9,10 @@ use serde_json::json;
 use tokio::{sync::mpsc, time::sleep};
 use tonic::Status;
 
-use crate::visit::{Result, Visit};
+use crate::{
+    pages::logs::shown_rank,
+    visit::{Result, Visit},
+};
 
 const TAIL_LINES: u32 = 500;
 const CHUNK_PAUSE: Duration = Duration::from_millis(200);
@@ -37,14 +40,15 @@ pub(super) async fn send(visit: &Visit, target: &str, sender: &mpsc::Sender<Even
 /// Sends the attempt that the page names, or else each attempt until the job has ended.
 async fn follow(visit: &Visit, id: &str, sender: &mpsc::Sender<Event>) -> Result<()> {
     if let Some(attempt) = visit.parsed("attempt", str::parse)? {
-        return send_attempt(visit, id, attempt, sender).await;
+        return send_attempt(visit, id, (attempt, visit.count("rank")?.unwrap_or(0)), sender).await;
     }
     let mut states =
         visit.call.jobs().watch_job(v1::WatchJobRequest { id: id.to_owned() }).await?.into_inner();
-    let mut sent = 0;
+    let mut sent = (0, 0);
     while let Some(job) = states.message().await? {
-        if job.attempt > sent {
-            sent = job.attempt;
+        let wanted = (job.attempt, shown_rank(visit, &job)?);
+        if job.attempt > 0 && wanted != sent {
+            sent = wanted;
             send_attempt(visit, id, sent, sender).await?;
         }
     }
@@ -54,12 +58,12 @@ async fn follow(visit: &Visit, id: &str, sender: &mpsc::Sender<Event>) -> Result
 async fn send_attempt(
     visit: &Visit,
     id: &str,
-    attempt: u32,
+    (attempt, rank): (u32, u32),
     sender: &mpsc::Sender<Event>,
 ) -> Result<()> {
     let request = v1::ReadLogsRequest {
         id: id.to_owned(),
-        rank: Some(visit.parsed("rank", str::parse)?.unwrap_or(0)),
+        rank: Some(rank),
         attempt,
         follow: true,
         pieces: true,
@@ -83,6 +87,9 @@ async fn send_attempt(
         let _ = sender.send(event(if is_first { "log-start" } else { "log" }, lines)).await;
         is_first = false;
         sleep(CHUNK_PAUSE).await;
+    }
+    if is_first {
+        let _ = sender.send(event("log-start", json!([]))).await;
     }
     Ok(())
 }

@@ -13,8 +13,12 @@ use crate::{
 };
 
 const COLORINGS: [(&str, &str); 3] = [("", "Use"), ("owner", "Owner"), ("health", "Health")];
-const HEALTH: [(&str, &str); 3] =
-    [("fillers", "Healthy"), ("held", "Out of service"), ("down", "Faulty or unreachable")];
+const HEALTH: [(&str, &str); 4] = [
+    ("fillers", "Healthy"),
+    ("leased", "Suspect or on probation"),
+    ("held", "Out of service"),
+    ("down", "Faulty or unreachable"),
+];
 /// Only the largest owners have their own color, because more colors cannot be told apart.
 const OWNER_CLASSES: [&str; 6] = ["training", "held", "fillers", "leased", "sky", "yellow"];
 
@@ -46,9 +50,8 @@ pub(super) async fn show(visit: &Visit) -> Result<Page> {
                 p.empty { "The cluster has no nodes. Describe them with " code { "rowen fabric set FILE" } "." }
             } @else {
                 p.muted { (size(&here)) }
-                (charts::use_bar(here.gpus))
                 @if fleet.parts.is_empty() { (picture(&fleet, color)) } @else {
-                    (charts::legend(&charts::USES))
+                    (charts::use_bar(here.gpus)) (charts::legend(&charts::USES))
                     div.tiles { @for part in &fleet.parts {
                         a.tile href=(link(part)) {
                             strong { (title(part)) }
@@ -87,28 +90,44 @@ pub(super) fn by_use(member: &FleetNode, _: &Node, gpu: usize) -> String {
 
 fn by_health(member: &FleetNode, node: &Node, gpu: usize) -> String {
     let is_faulty = node.state != "up" || member.faulty_gpus.contains(&(gpu as u32));
-    HEALTH[if is_faulty { 2 } else { usize::from(node.duty != "in service") }].0.to_owned()
+    let levels = [true, !node.health.is_empty(), node.duty != "in service", is_faulty];
+    HEALTH[levels.iter().rposition(|applies| *applies).unwrap_or(0)].0.to_owned()
 }
 
-fn owner(slot: &v1::GpuSlot) -> Option<&v1::Owner> {
+pub(super) fn owner(slot: &v1::GpuSlot) -> Option<&v1::Owner> {
     slot.owner.as_ref().or(slot.shares.first().and_then(|share| share.owner.as_ref()))
 }
 
 fn picture(fleet: &v1::Fleet, color: &str) -> Markup {
-    let (legend, picture) = match color {
-        "health" => (charts::legend(&HEALTH), fabric::blocks(&fleet.blocks, &by_health)),
+    let picture = match color {
+        "health" => painted(fleet, charts::legend(&HEALTH), &by_health),
         "owner" => by_owner(fleet),
-        _ => (charts::legend(&charts::USES), fabric::blocks(&fleet.blocks, &by_use)),
+        _ => painted(fleet, charts::legend(&charts::USES), &by_use),
     };
     html! {
-        (legend)
         (picture)
         p.muted { "Each block shows its spine and leaf switches above its racks. A bar joins the nodes of an NVLink domain, \
                    a dashed line is a faulty link, and a cross is a GPU that is down." }
     }
 }
 
-fn by_owner(fleet: &v1::Fleet) -> (Markup, Markup) {
+/// The bar counts the GPUs of the picture, so both have the same legend.
+fn painted(fleet: &v1::Fleet, legend: Markup, paint: fabric::Paint<'_>) -> Markup {
+    let mut counts: BTreeMap<String, u64> = BTreeMap::new();
+    for member in fleet.blocks.iter().flat_map(|block| &block.nodes) {
+        let Some(node) = &member.node else { continue };
+        (0..node.gpus.len())
+            .for_each(|gpu| *counts.entry(paint(member, node, gpu)).or_default() += 1);
+    }
+    let mut parts: Vec<(&str, u64)> =
+        counts.iter().map(|(class, count)| (&**class, *count)).collect();
+    parts.sort_by_key(|(class, _)| {
+        legend.0.find(&format!("class=\"{class}\"")).unwrap_or(usize::MAX)
+    });
+    html! { (charts::bar("The share of each color", &parts, counts.values().sum(), None)) (legend) (fabric::blocks(fleet, paint)) }
+}
+
+fn by_owner(fleet: &v1::Fleet) -> Markup {
     let nodes = fleet
         .blocks
         .iter()
@@ -134,10 +153,11 @@ fn by_owner(fleet: &v1::Fleet) -> (Markup, Markup) {
     };
     let legend = html! {
         ul.legend {
-            @for (owner, class) in colored() { li { (charts::swatch(class)) (owner_link(owner)) } }
+            @for (owner, class) in colored() { li { (charts::swatch(class)) (owner_link(owner, fleet)) } }
             li { (charts::swatch("other")) "Other owners" }
             li { (charts::swatch("idle")) "No owner" }
+            li { (charts::swatch("down")) "Down" }
         }
     };
-    (legend, fabric::blocks(&fleet.blocks, &paint))
+    painted(fleet, legend, &paint)
 }

@@ -1,19 +1,22 @@
-//! One job: why it waits, where it runs, its log, events, steps and usage.
+//! One job: why it waits, where it runs, its events, steps and usage, and its terminal.
 
 use std::collections::BTreeSet;
 
-use axum::{body::Body, http::header, response::IntoResponse as _};
 use futures::{StreamExt as _, TryStreamExt as _};
 use maud::{Markup, html};
 use rowen_api::v1;
-use rowen_views::{JobView, words};
+use rowen_views::JobView;
+use rowen_views::words;
+use tonic::Status;
 
 use super::jobs::{gpus, label, list};
 use crate::{
-    draw::{charts, fabric},
+    draw::charts,
+    draw::fabric,
     visit::{Page, Reply, Result, Visit, url},
     widgets::{
-        badge, card, command, facts, hidden, job_link, more, node_link, sentence, table, time,
+        badge, card, command, exact_time, facts, hidden, input, job_link, link_button, more,
+        node_link, now_ms, prose, sentence, table, time,
     },
 };
 
@@ -31,10 +34,11 @@ pub(super) async fn show(visit: &Visit, id: &str) -> Result<Page> {
         message = get(true).await?.into_inner();
     }
     let job = JobView::new(&message);
-    let (id, rank) = (label(&job), visit.parsed("rank", str::parse::<u32>)?.unwrap_or(0));
+    let (id, rank) = (label(&job), super::logs::shown_rank(visit, &message)?);
+    let samples = super::gpus::of_job(visit, &job, rank).await;
     let (place, tasks) = (place(visit, &job).await?, array_tasks(visit, &job).await?);
     let events = job.events.iter().rev().take(SHOWN_EVENTS);
-    let events = events.map(|event| html! { td { (time(event.unix_ms)) } td.wrap { (words::shortened(&event.what, 400)) } });
+    let events = events.map(|event| html! { td { (exact_time(event.unix_ms)) } td.wrap { (prose(&words::shortened(&event.what, 400))) } });
     let steps = job.steps.iter().rev().take(SHOWN_STEPS).map(|step| {
         html! {
             td { (step.number) " " (step.name) }
@@ -47,16 +51,12 @@ pub(super) async fn show(visit: &Visit, id: &str) -> Result<Page> {
     });
     let headings = ["Step", "State", "Nodes", ">Tasks", ">GPUs", ">Exit code"];
     let body = html! {
-        div #state .heading data-live { h1 { "Job " (id) " " (job.spec.name) " " (badge(job.state)) } (actions(visit, &job)) }
+        div #state .heading data-live { h1 { "Job " (id) " " (job.spec.name) " " (badge(job.state)) } @if visit.may("submit-jobs") && !message.denies_changes { (actions(visit, &job, !message.denies_entry)) } }
         (card("about", "Summary", about(&message, &job)))
         @if !job.spec.roles.is_empty() { (card("roles", "Roles", roles(&job))) }
         @if job.array.is_some() { (card("tasks", "Running and failed tasks", tasks)) } @else {
-            section.card {
-                (log_heading(visit, &job, rank))
-                p #log-note .muted role="status" {}
-                pre #log .log tabindex="0" role="log" aria-live="off" aria-label="Standard output" data-empty="No output yet." {}
-                pre #errors .log tabindex="0" role="log" aria-live="off" aria-label="Standard error" {}
-            }
+            (super::logs::panes(visit, &job, rank))
+            (samples)
             (card("place", "Placement", place))
         }
         (super::goodput::of_job(visit, &job))
@@ -64,26 +64,6 @@ pub(super) async fn show(visit: &Visit, id: &str) -> Result<Page> {
         (card("events", "Events", table("Events", &["Time", "Event"], events, "The job has no events.")))
     };
     Ok(Page::live(format!("Job {id} {}", job.spec.name), body))
-}
-
-fn log_heading(visit: &Visit, job: &JobView, rank: u32) -> Markup {
-    let chosen = visit.field("attempt");
-    html! {
-        div #log-heading .heading data-live {
-            h2 { "Log" @if job.spec.workers > 1 { " of worker " (rank) } }
-            @if job.attempt > 1 {
-                nav.tabs aria-label="Attempt" {
-                    @for attempt in (job.attempt.saturating_sub(4).max(1)..job.attempt).map(|number| number.to_string()) {
-                        a href=(visit.url_with("attempt", &attempt)) aria-current=[(attempt == chosen).then_some("true")] { "Attempt " (attempt) }
-                    }
-                    a href=(visit.url_with("attempt", "")) aria-current=[chosen.is_empty().then_some("true")] { "Latest" }
-                }
-            }
-            @if job.attempt > 0 {
-                a href=(url(&["jobs", &label(job), "log"], &[("attempt", chosen)])) { "Whole log of all workers" }
-            }
-        }
-    }
 }
 
 async fn array_tasks(visit: &Visit, job: &JobView) -> Result<Markup> {
@@ -154,7 +134,7 @@ fn roles(job: &JobView) -> Markup {
     }
 }
 
-fn actions(visit: &Visit, job: &JobView) -> Markup {
+fn actions(visit: &Visit, job: &JobView, may_enter: bool) -> Markup {
     let is_held = job.why.as_ref().is_some_and(|why| why.code.starts_with("held_by"));
     let (other, text) = match job.state {
         _ if is_held => ("release", "Release"),
@@ -162,10 +142,23 @@ fn actions(visit: &Visit, job: &JobView) -> Markup {
         _ => ("requeue", "Requeue"),
     };
     html! {
-        @if visit.may("submit-jobs") && job.ended_unix_ms.is_none() {
+        @if job.ended_unix_ms.is_some() {
+            // The key depends on the job, so that a double click starts one job. A live page cannot have a random key.
+            form.actions method="post" action=(url(&["jobs", &job.label, "again"], &[])) {
+                (hidden("once", &format!("{}-{}", job.label, now_ms() / 10_000)))
+                @match &job.array {
+                    Some(tasks) if tasks.failed + tasks.cancelled > 0 => button.primary name="failed" value="on" { "Run unfinished tasks again" },
+                    None if job.replica_of.is_none() => button.primary { "Run again" },
+                    _ => {},
+                }
+            }
+        } @else {
             form.actions method="post" action="/console/jobs" {
                 (hidden("job", &label(job)))
                 (hidden("back", &visit.target))
+                @if may_enter && job.state == "running" && job.array.is_none() {
+                    a.button href=(url(&["jobs", &job.label, "terminal"], &[("rank", visit.field("rank"))])) { "Terminal" }
+                }
                 button name="action" value=(other) data-confirm=[(other == "requeue").then_some("Stop the job and queue it again?")] { (text) }
                 @if job.replica_of.is_none() {
                     button.danger name="action" value="cancel" data-confirm=(if job.array.is_some() { "Cancel all tasks of this array?" } else { "Cancel this job?" }) { "Cancel" }
@@ -180,7 +173,7 @@ fn about(message: &v1::Job, job: &JobView) -> Markup {
     let usage = job.usage.as_ref();
     html! {
         @if let Some(reason) = &job.reason {
-            p #reason .notice.bad[job.state == "failed"] { (sentence(&words::shortened(reason, 2_000))) }
+            p #reason .notice.bad[job.state == "failed"] { (prose(&sentence(&words::shortened(reason, 2_000)))) }
         }
         (facts(&[
             ("User", html! { (job.person.as_deref().unwrap_or_default()) }),
@@ -211,7 +204,11 @@ fn about(message: &v1::Job, job: &JobView) -> Markup {
 async fn place(visit: &Visit, job: &JobView) -> Result<Markup> {
     let sees_nodes = visit.may("read-cluster");
     let mut fleet = v1::Fleet::default();
-    if sees_nodes && !job.nodes.is_empty() {
+    // Other workloads may now use the GPUs of an earlier attempt.
+    if sees_nodes
+        && !job.nodes.is_empty()
+        && ["starting", "running", "stopping"].contains(&job.state)
+    {
         let request = v1::GetFleetRequest { nodes: job.nodes.clone(), ..Default::default() };
         fleet = visit.call.console().get_fleet(request).await?.into_inner();
     }
@@ -241,7 +238,7 @@ async fn place(visit: &Visit, job: &JobView) -> Result<Markup> {
     Ok(html! {
         @if !fleet.blocks.is_empty() {
             (charts::legend(&[("training", "This job"), ("other", "Other workloads"), ("idle", "Idle")]))
-            (fabric::blocks(&fleet.blocks, &paint))
+            (fabric::blocks(&fleet, &paint))
             @if fleet.next_offset > 0 { p.muted { "The picture shows the first " (fleet.next_offset) " nodes." } }
         }
         (table("Workers", &[">Worker", "Node", "GPUs", "State", ">GPU utilization"], workers, "The job has not been placed."))
@@ -249,14 +246,54 @@ async fn place(visit: &Visit, job: &JobView) -> Result<Markup> {
     })
 }
 
-pub(super) async fn whole_log(visit: &Visit, id: &str) -> Result<Reply> {
-    let attempt = visit.parsed("attempt", str::parse)?.unwrap_or(0);
-    let request = v1::ReadLogsRequest { id: id.to_owned(), attempt, ..Default::default() };
-    let lines = visit.call.jobs().read_logs(request).await?.into_inner();
-    let text =
-        lines.map_ok(|line| [format!("[{}] ", line.rank).as_bytes(), &line.text, b"\n"].concat());
-    Ok(Reply::Other(
-        ([(header::CONTENT_TYPE, "text/plain; charset=utf-8")], Body::from_stream(text))
-            .into_response(),
-    ))
+pub(super) async fn run_again(visit: &Visit, id: &str) -> Result<Reply> {
+    let failed_tasks = !visit.field("failed").is_empty();
+    let request = v1::RequeueJobRequest {
+        request: visit.call.request.clone(),
+        id: id.to_owned(),
+        finished: true,
+        failed_tasks,
+    };
+    let new_id = rowen_views::some(visit.call.jobs().requeue_job(request).await?.get_ref().new_id);
+    Ok(Reply::redirect(&url(&["jobs", &new_id.map_or(id.to_owned(), |id| id.to_string())], &[])))
+}
+
+/// The shell starts only when the user asks for it, because another site can link to this page.
+pub(super) async fn terminal(visit: &Visit, id: &str) -> Result<Page> {
+    let job = visit
+        .call
+        .jobs()
+        .get_job(v1::GetJobRequest { id: id.to_owned(), at_leader: false })
+        .await?
+        .into_inner();
+    if job.denies_entry {
+        return Err(Status::permission_denied(
+            "only the job's user and operators can open a terminal in it",
+        )
+        .into());
+    }
+    let id = job.label();
+    let body = html! {
+        div.heading { h1 { "Terminal in job " (id) } (link_button("Back to the job", &["jobs", &id])) }
+        section.card.stack {
+            form #shell .fields method="post" action=(url(&["jobs", &id, "terminal"], &[])) {
+                (input("Worker", "rank", visit.field("rank"), "0")) button.primary disabled { "Start a shell" }
+                span #status .muted role="status" { noscript { "The terminal needs JavaScript." } }
+            }
+            div.terminal {
+                pre #screen {}
+                textarea #keyboard aria-label="Terminal input" autocapitalize="off" autocomplete="off" autocorrect="off" spellcheck="false" {}
+            }
+            div.actions {
+                @for (label, key) in [("Esc", "Escape"), ("Tab", "Tab"), ("Ctrl+C", "Interrupt"), ("Up", "ArrowUp"), ("Down", "ArrowDown")] {
+                    button type="button" data-key=(key) { (label) }
+                }
+            }
+            p.muted {
+                "The shell ends when you leave this page. Shift+Tab moves the focus out of the terminal. To reach a notebook in the job, run "
+                code { "rowen port-forward " (id) " 8888" } "."
+            }
+        }
+    };
+    Ok(Page::new(format!("Terminal in job {id}"), body))
 }

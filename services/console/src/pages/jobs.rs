@@ -8,7 +8,9 @@ use rowen_views::{JobView, words};
 
 use crate::{
     visit::{Page, Reply, Result, Visit, own_target, url},
-    widgets::{badge, coarse, hidden, input, job_link, now_ms, number, select, sentence, table},
+    widgets::{
+        badge, coarse, hidden, input, job_link, now_ms, number, prose, select, sentence, table,
+    },
 };
 
 const PAGE: usize = 50;
@@ -40,6 +42,10 @@ pub(super) fn label(job: &JobView) -> String {
 pub(super) fn is_task_id(text: &str) -> bool {
     text.split_once('_')
         .is_some_and(|(array, index)| array.parse::<u64>().is_ok() && index.parse::<u32>().is_ok())
+}
+
+pub(super) async fn open_task(visit: &Visit) -> Result<Reply> {
+    Ok(Reply::redirect(&url(&["jobs", visit.field("q")], &[])))
 }
 
 pub(super) fn gpus(job: &v1::Job) -> String {
@@ -91,7 +97,10 @@ pub(super) async fn show(visit: &Visit) -> Result<Page> {
     let headings = ["Job", "State", "User", "Queue", ">GPUs", "Time", "Why pending"];
     let rows = jobs.iter().take(PAGE).map(|job| row(job, may_change));
     let body = html! {
-        div.heading { h1 { "Jobs" } @if may_change { a.button.primary href="/console/submit" { "Submit a job" } } }
+        div.heading { h1 { "Jobs" } div.actions {
+                a.button href="/console/idle" { "Idle jobs" }
+                @if may_change { a.button.primary href="/console/submit" { "Submit a job" } }
+            } }
         form.fields role="search" autocomplete="off" action="/console/jobs" {
             (input("Name or ID", "q", visit.field("q"), "train"))
             (select("State", "state", &visit.field("state").replace("canceled", "cancelled"), &STATES))
@@ -147,7 +156,7 @@ fn row(message: &v1::Job, may_change: bool) -> Markup {
         td { (job.spec.queue) }
         td.number { (gpus(message)) }
         td.muted { (coarse(now_ms().saturating_sub(since_ms))) " " (verb) }
-        td.wrap { @if let Some(reason) = job.reason.as_ref().filter(|_| waits) { (words::shortened(reason, 240)) } }
+        td.wrap { @if let Some(reason) = job.reason.as_ref().filter(|_| waits) { (prose(&words::shortened(reason, 240))) } }
     }
 }
 

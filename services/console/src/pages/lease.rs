@@ -1,14 +1,16 @@
-//! One lease, and a buyer's invoice.
+//! One lease, its extension and its SSH keys.
 
 use maud::html;
 use rowen_api::v1;
 use rowen_rest::Error;
+use rowen_spec::duration_text;
 use rowen_views::words;
 
-use super::market::kind;
+use super::quote::kind;
 use crate::{
+    form::{Field, Form, confirm},
     visit::{Page, Reply, Result, Visit, url},
-    widgets::{action, badge, card, facts, hidden, input, money, more, number, table, time},
+    widgets::{action, badge, card, facts, link_button, money, more, table, time},
 };
 
 const SHOWN: usize = 200;
@@ -17,9 +19,13 @@ fn parse(id: &str) -> Result<u64> {
     id.parse().map_err(|_| Error::invalid("lease", "must be a lease's ID"))
 }
 
+async fn fetch(visit: &Visit, id: &str) -> Result<v1::Lease> {
+    Ok(visit.call.market().get_lease(v1::GetLeaseRequest { id: parse(id)? }).await?.into_inner())
+}
+
 pub(super) async fn show(visit: &Visit, id: &str) -> Result<Page> {
-    let lease =
-        visit.call.market().get_lease(v1::GetLeaseRequest { id: parse(id)? }).await?.into_inner();
+    let lease = fetch(visit, id).await?;
+    let is_open = ["planned", "preparing", "active"].contains(&lease.state.as_str());
     let nodes = lease.nodes.iter().take(SHOWN).map(|node| html! {
         td { (node.name) }
         td { (badge(&node.state)) }
@@ -28,6 +34,7 @@ pub(super) async fn show(visit: &Visit, id: &str) -> Result<Page> {
                 code { (words::command(&["ssh".into(), "-p".into(), node.ssh_port.to_string(), format!("{}@{}", node.ssh_user, node.host)])) }
             }
             (node.ssh_error)
+            @if lease.ssh_key_fingerprints.is_empty() && is_open { "To log in, add an SSH key." }
         }
     });
     let about = facts(&[
@@ -39,12 +46,16 @@ pub(super) async fn show(visit: &Visit, id: &str) -> Result<Page> {
         ),
         ("Start", time(lease.start_unix_ms)),
         ("End", time(lease.end_unix_ms)),
-        ("Price", html! { (money(lease.amount_micros)) }),
+        match &*lease.state {
+            "ended" => ("Billed", html! { (money(lease.billed_micros)) }),
+            _ => ("Price for the whole term", html! { (money(lease.amount_micros)) }),
+        },
         (
             "Invoice",
             html! { a href=(url(&["invoice"], &[("buyer", &lease.tenant)])) { "This month" } },
         ),
         ("Queue for jobs", html! { (lease.queue) }),
+        ("SSH keys", html! { @for key in &lease.ssh_key_fingerprints { div { (key) } } }),
         ("SSH host key", html! { (lease.ssh_host_key_fingerprint) }),
         ("Last failure", html! { (lease.last_failure) }),
     ]);
@@ -57,8 +68,11 @@ pub(super) async fn show(visit: &Visit, id: &str) -> Result<Page> {
     let body = html! {
         div #state .heading data-live {
             h1 { "Lease " (lease.id) " " (lease.name) " " (badge(&lease.state)) }
-            @if visit.may("buy") && ["planned", "preparing", "active"].contains(&lease.state.as_str()) {
-                (action("End the lease", &["leases", id, "end"], Some(question)))
+            @if visit.may("buy") && is_open {
+                div.actions {
+                    (link_button("Extend", &["leases", id, "extend"])) (link_button("SSH keys", &["leases", id, "keys"]))
+                    (action("End the lease", &["leases", id, "end"], Some(question)))
+                }
             }
         }
         (card("about", "Summary", about))
@@ -77,42 +91,78 @@ pub(super) async fn end(visit: &Visit, id: &str) -> Result<Reply> {
     Ok(Reply::redirect(&url(&["leases", id], &[])))
 }
 
-pub(super) async fn invoice(visit: &Visit) -> Result<Page> {
-    let request = v1::GetInvoiceRequest {
-        tenant: visit.field("buyer").to_owned(),
-        month: visit.field("month").to_owned(),
-    };
-    let invoice = visit.call.market().get_invoice(request).await?.into_inner();
-    let rows = invoice.rows.iter().take(SHOWN).map(|row| html! {
-        td { (row.charge) }
-        td.wrap { @if row.lease > 0 { "lease " (row.lease) " " } (words::shortened(&row.name, 128)) }
-        @match (&row.tokens, &row.throughput) {
-            (_, Some(fee)) => { td { (fee.model) ", " (words::reserved_tokens(fee.tokens_per_minute)) } td.number { (words::hours(fee.duration_ms)) " hours at " (money(fee.hour_micros)) } }
-            (Some(tokens), _) => { td { (tokens.model) } td.number { (number(tokens.count)) " " (tokens.token_type) " tokens" } }
-            _ => { td { (row.gpu_model) " " (row.kind) } td.number { @if row.gpu_ms > 0 { (words::hours(row.gpu_ms)) " GPU-hours at " (money(row.gpu_hour_micros)) } } }
-        }
-        td.number { (money(row.amount_micros)) }
-    });
-    let body = html! {
-        div.heading {
-            h1 { "Invoice " (invoice.id) " " (badge(if invoice.is_final { "final" } else { "open" })) }
-            form.fields action="/console/invoice" {
-                (hidden("buyer", &invoice.tenant))
-                (input("Month", "month", visit.field("month"), "YYYY-MM"))
-                button { "Show" }
-            }
-        }
-        section.card {
-            (facts(&[
-                ("Total", html! { span.figure { (money(invoice.total_micros)) } }),
-                ("Paid this month", html! { (money(invoice.payments.iter().map(|one| i128::from(one.amount_micros)).sum::<i128>())) }),
-                ("Balance, with earlier months", html! { (money(invoice.balance_micros)) }),
-                ("Due", html! { (words::time(invoice.due_unix_ms).strftime("%Y-%m-%d")) }),
-                ("Seller", html! { (invoice.seller) }),
-            ]))
-            (table("Charges", &["Charge", "For", "Product", ">Quantity", ">Amount"], rows, "There are no charges in this month."))
-            (more(SHOWN, invoice.rows.len(), "rowen invoice"))
-        }
-    };
-    Ok(Page::new(format!("Invoice {}", invoice.id), body))
+pub(super) async fn extend(visit: &Visit, id: &str) -> Result<Reply> {
+    let lease = fetch(visit, id).await?;
+    let form = Form::new(
+        format!("Extend lease {id}"),
+        &["leases", id],
+        vec![Field::line("Time to add", "for", "Such as 2h")],
+    )
+    .button("Show the price");
+    form.run(
+        visit,
+        Box::pin(async {
+            let more_ms = visit
+                .parsed("for", rowen_spec::duration)?
+                .ok_or_else(|| Error::invalid("for", "is required"))?
+                .as_millis() as u64;
+            let request = v1::ExtendLeaseRequest {
+                request: visit.call.request.clone(),
+                id: lease.id,
+                more_ms,
+                max_gpu_hour_micros: 0,
+            };
+            let change = Some(v1::preview_lease_request::Change::Extend(v1::ExtendLeaseRequest {
+                request: None,
+                ..request.clone()
+            }));
+            let after = visit
+                .call
+                .market()
+                .preview_lease(v1::PreviewLeaseRequest { change })
+                .await?
+                .into_inner();
+            let cost = money(i128::from(after.amount_micros) - i128::from(lease.amount_micros));
+            confirm(
+                visit,
+                vec![format!("add {} to the lease for {cost}", duration_text(more_ms))],
+            )?;
+            form.done(&visit.call.market().extend_lease(request).await?.get_ref().warnings)
+        }),
+    )
+    .await
+}
+
+pub(super) async fn change_keys(visit: &Visit, id: &str) -> Result<Reply> {
+    let lease = fetch(visit, id).await?;
+    let mut fields =
+        vec![Field::lines("Public keys to add, one on each line", "add", "ssh-ed25519 AAAA…")];
+    let known: Vec<&str> =
+        ["None"].into_iter().chain(lease.ssh_key_fingerprints.iter().map(String::as_str)).collect();
+    fields.extend((known.len() > 1).then(|| Field::choice("Key to revoke", "revoke", &known)));
+    let form = Form::new(format!("SSH keys of lease {id}"), &["leases", id], fields)
+        .button("Save")
+        .intro("Paste the contents of a file such as `~/.ssh/id_ed25519.pub`.");
+    form.run(
+        visit,
+        Box::pin(async {
+            let lines = |name| {
+                visit
+                    .field(name)
+                    .lines()
+                    .map(str::trim)
+                    .filter(|line| !["", "None"].contains(line))
+                    .map(str::to_owned)
+                    .collect()
+            };
+            let request = v1::ChangeLeaseKeysRequest {
+                request: visit.call.request.clone(),
+                id: lease.id,
+                add: lines("add"),
+                revoke: lines("revoke"),
+            };
+            form.done(&visit.call.market().change_lease_keys(request).await?.get_ref().warnings)
+        }),
+    )
+    .await
 }

@@ -1,7 +1,7 @@
 //! One node, and the changes to its duty.
 
 use maud::{Markup, html};
-use rowen_api::v1::{self, part::Kind};
+use rowen_api::v1;
 use rowen_views::words;
 use tonic::Status;
 
@@ -9,7 +9,9 @@ use super::fleet::by_use;
 use crate::{
     draw::{charts, fabric},
     visit::{Page, Reply, Result, Visit, url},
-    widgets::{action, badge, card, facts, input, job_link, owner_link, sentence, table, time},
+    widgets::{
+        action, badge, card, facts, input, job_link, owner_link, prose, sentence, table, time,
+    },
 };
 
 pub(super) async fn show(visit: &Visit, name: &str) -> Result<Page> {
@@ -22,7 +24,7 @@ pub(super) async fn show(visit: &Visit, name: &str) -> Result<Page> {
     let request = v1::GetFleetRequest { nodes: vec![name.to_owned()], ..Default::default() };
     let fleet = visit.call.console().get_fleet(request).await?.into_inner();
     let health = visit.call.fabric().list_health(v1::ListHealthRequest {}).await?.into_inner();
-    let history = super::health::of_node(visit, name).await?;
+    let (failures, history) = super::health::of_node(visit, name).await?;
     let is_here =
         |member: &&v1::FleetNode| member.node.as_ref().is_some_and(|one| one.name == name);
     let member = fleet
@@ -38,7 +40,7 @@ pub(super) async fn show(visit: &Visit, name: &str) -> Result<Page> {
         td { (badge(if member.faulty_rails.contains(&leaf.name) { "faulty" } else { "healthy" })) }
     });
     let faults = health.parts.iter().filter_map(|fault| {
-        let part = part_on(fault.part.as_ref()?.kind.as_ref()?, name)?;
+        let (_, part) = super::health::locate(fault).filter(|(node, _)| *node == name)?;
         Some(html! { td { (part) } td.number { (fault.left_milli / 10) "%" } td { (time(fault.since_ms)) } td.wrap { (fault.reason) } })
     });
     let paint = |one: &v1::FleetNode, node: &v1::Node, gpu| {
@@ -46,7 +48,7 @@ pub(super) async fn show(visit: &Visit, name: &str) -> Result<Page> {
     };
     let body = html! {
         div #state .heading data-live {
-            h1 { "Node " (name) " " (badge(if node.state == "silent" { "unreachable" } else { &node.state })) " " (badge(&node.duty)) }
+            h1 { "Node " (name) " " (badge(condition(&node))) " " (badge(&node.duty)) }
             @if visit.may("operate") { div.actions {
                 @if node.duty == "in service" { (action("Cordon", &["nodes", name, "cordon"], (node.lease > 0).then_some("This node is leased, and its buyer is credited while it is out of service. Cordon it?"))) }
                 @else { (action("Return to service", &["nodes", name, "undrain"], None)) }
@@ -55,30 +57,31 @@ pub(super) async fn show(visit: &Visit, name: &str) -> Result<Page> {
                 @if !node.duty.starts_with("drain") { a.button href=(url(&["nodes", name, "drain"], &[])) { "Drain…" } }
             } }
         }
-        (card("about", "Machine", about(&node, &member)))
-        (card("gpus", "GPUs", gpus(&node, &member)))
+        div #failures data-live { (failures) }
+        (card("about", "Machine", about(&node, &member, &fleet)))
+        (card("gpus", "GPUs", gpus(&node, &member, &fleet)))
         div.columns {
             (card("links", "Links", table("Links", &["Leaf switch", "Rail", "Health"], links, "The fabric lists no links.")))
-            (card("faults", "Faults", table("Faults", &["Part", ">Capacity", "Since", "Reason"], faults, "No GPU or link is faulty.")))
+            (card("faults", "Faults", table("Faults", &["Part", ">Capacity", "Since", "Reason"], faults, if node.health.is_empty() { "No GPU or link is faulty." } else { "No single GPU or link is marked as faulty. See the health checks." })))
         }
         (history)
-        (card("place", "Place in the fabric", html! { (charts::legend(&charts::USES)) (fabric::blocks(&fleet.blocks, &paint)) }))
+        (card("place", "Place in the fabric", html! { (charts::legend(&charts::USES)) (fabric::blocks(&fleet, &paint)) }))
     };
     Ok(Page::live(format!("Node {name}"), body))
 }
 
-fn part_on(part: &Kind, node: &str) -> Option<String> {
-    match part {
-        Kind::Gpu(part) if part.node == node => Some(format!("GPU {}", part.gpu)),
-        Kind::Nvlink(part) if part.node == node => Some(format!("NVLink of GPU {}", part.gpu)),
-        Kind::Rail(part) if part.node == node => Some(format!("Link to {}", part.leaf)),
-        _ => None,
+/// A node that responds but is not healthy must not look fine.
+fn condition(node: &v1::Node) -> &str {
+    match (&*node.state, &*node.health) {
+        ("silent", _) => "unreachable",
+        ("up", health) if !health.is_empty() => health,
+        (state, _) => state,
     }
 }
 
-fn about(node: &v1::Node, member: &v1::FleetNode) -> Markup {
+fn about(node: &v1::Node, member: &v1::FleetNode, fleet: &v1::Fleet) -> Markup {
     html! {
-        @if !node.reason.is_empty() { p.notice { (sentence(&node.reason)) } }
+        @if !node.reason.is_empty() { p.notice { (prose(&sentence(&node.reason))) } }
         (facts(&[
             ("GPUs", html! { (node.gpus.len()) " × " (node.gpu_model) @if node.simulated { " (simulated)" } }),
             ("CPUs", html! { @if node.cpus > 0 { (node.cpus) } }),
@@ -88,25 +91,25 @@ fn about(node: &v1::Node, member: &v1::FleetNode) -> Markup {
             ("Agent", html! { (node.agent_version) }),
             ("Lease", html! { @if node.lease > 0 { a href=(url(&["leases", &node.lease.to_string()], &[])) { (node.lease) } } }),
             ("Spare for", html! { @if node.spare_of > 0 { (job_link(&node.spare_of.to_string(), "")) } }),
-            ("Jobs without GPUs", html! { @for owner in node.cpu_tasks.iter().take(200) { (owner_link(owner)) " " } }),
+            ("Jobs without GPUs", html! { @for owner in node.cpu_tasks.iter().take(200) { (owner_link(owner, fleet)) " " } }),
         ]))
     }
 }
 
-fn gpus(node: &v1::Node, member: &v1::FleetNode) -> Markup {
+fn gpus(node: &v1::Node, member: &v1::FleetNode, fleet: &v1::Fleet) -> Markup {
     let row = |(slot, used): (&v1::GpuSlot, &String)| {
         let hardware = node.hardware.iter().find(|gpu| gpu.ordinal == slot.ordinal);
         html! {
             td.number { (slot.ordinal) }
             td { (charts::swatch(used)) @for (_, label) in charts::USES.iter().filter(|(class, _)| class == used) { (label) } }
             td.wrap {
-                @if let Some(owner) = &slot.owner { (owner_link(owner)) }
+                @if let Some(owner) = &slot.owner { (owner_link(owner, fleet)) }
                 @for share in &slot.shares { @if let Some(owner) = &share.owner {
-                    (owner_link(owner)) " (" (words::gpus(share.milli.into())) ") "
+                    (owner_link(owner, fleet)) " (" (words::gpus(share.milli.into())) ") "
                 } }
-                @if let Some(owner) = &slot.held_for { " held for " (owner_link(owner)) }
+                @if let Some(owner) = &slot.held_for { " held for " (owner_link(owner, fleet)) }
             }
-            td { (badge(if member.faulty_gpus.contains(&slot.ordinal) { "faulty" } else { "healthy" })) }
+            td { (badge(if member.faulty_gpus.contains(&slot.ordinal) { "faulty" } else if used == "down" { "out of service" } else { "healthy" })) }
             td.muted { @if let Some(gpu) = hardware { (gpu.uuid) } }
         }
     };

@@ -5,12 +5,22 @@ use rowen_api::v1;
 use rowen_views::words;
 
 use crate::{
-    draw::charts::{self, USES},
-    visit::{Page, Result, Visit},
-    widgets::{card, facts, money, more, number, sentence},
+    draw::charts,
+    draw::plots,
+    visit::{Page, Result, Visit, url},
+    widgets::{card, facts, figure, money, more, node_link, number, prose, sentence},
 };
 
 const SHOWN_PROBLEMS: usize = 20;
+/// The kinds of problems that are listed for each node instead.
+const NODE_KINDS: [&str; 6] = [
+    "node_down",
+    "node_needs_operator",
+    "check_failing",
+    "node_without_agent",
+    "node_cordoned",
+    "node_on_probation",
+];
 /// The page that explains each use, and the permission that it needs.
 const DETAILS: [(&str, &str); 6] = [
     ("/console/jobs?state=running", "read-jobs"),
@@ -24,37 +34,73 @@ const DETAILS: [(&str, &str); 6] = [
 pub(super) async fn show(visit: &Visit) -> Result<Page> {
     let overview = visit.call.console().get_overview(v1::GetOverviewRequest {}).await?.into_inner();
     let goodput = super::goodput::of_cluster(visit).await;
+    let earnings = match overview.revenue {
+        Some(_) => visit.call.console().get_earnings(v1::GetEarningsRequest::default()).await.ok(),
+        None => None,
+    };
     let mut samples = overview.history.clone();
     samples.push(v1::UseSample { unix_ms: overview.now_ms, gpus: overview.gpus });
     let history = html! {
         @if samples.len() < 2 { p.empty { "The chart appears ten seconds after this replica has started." } }
-        @else { (charts::history(&samples)) (charts::legend(&USES)) }
-    };
-    let problems = html! {
-        @if overview.problems.is_empty() { p.empty { "Nothing needs attention." } } @else {
-            ul.problems { @for problem in overview.problems.iter().take(SHOWN_PROBLEMS) {
-                li { (sentence(&words::shortened(problem, 600))) }
-            } }
-            (more(SHOWN_PROBLEMS, overview.problems.len(), "rowen status"))
-        }
+        @else { (plots::history(&samples)) (charts::legend(&charts::USES)) }
     };
     let body = html! {
         h1 { "Overview" }
         (card("now", "GPUs now", now(visit, &overview)))
         div.columns {
-            (card("problems", "Needs attention", problems))
-            @if let Some(revenue) = overview.revenue {
-                (card("revenue", "Revenue", facts(&[
-                    ("Active leases, per hour", html! { span.figure { (money(revenue.lease_hour_micros)) } }),
-                    ("GPU time, up to the last billing", html! { span.figure { (money(revenue.gpu_time_micros)) } }),
-                    ("Tokens, billed to date", html! { span.figure { (money(revenue.token_micros)) } }),
-                ])))
+            (card("problems", "Needs attention", problems(visit, &overview)))
+            @if let Some((revenue, earnings)) = overview.revenue.zip(earnings) {
+                (card("revenue", "Revenue", html! {
+                    (facts(&[
+                        ("This month, until now", figure(money(earnings.get_ref().total_micros))),
+                        ("Active leases, per hour", figure(money(revenue.lease_hour_micros))),
+                    ]))
+                    p { a href="/console/earnings" { "Earnings by product, and their cost to training" } }
+                }))
             }
         }
         (card("history", "GPUs over time", history))
         (goodput)
     };
     Ok(Page::live("Overview", body))
+}
+
+fn problems(visit: &Visit, overview: &v1::Overview) -> Markup {
+    let others: Vec<_> =
+        overview.problem_details.iter().filter(|one| !NODE_KINDS.contains(&&*one.kind)).collect();
+    let fix = |problem: &v1::Problem| html! { " " a href=(url(&["runbooks", problem.runbook.rsplit('#').next().unwrap_or_default()], &[])) { "How to fix" } };
+    html! {
+        @if overview.problems.is_empty() { p.empty { "Nothing needs attention." } } @else {
+            ul.problems {
+                @for problem in others.iter().take(SHOWN_PROBLEMS) {
+                    li {
+                        (prose(&sentence(&words::shortened(&problem.message, 600))))
+                        @if let Some(target) = page_of(&problem.kind).filter(|_| visit.may("read-cluster")) { " " a href=(target) { "Show" } " ·" }
+                        (fix(problem))
+                    }
+                }
+                @for node in &overview.troubled_nodes {
+                    li {
+                        @if visit.may("read-cluster") { (node_link(&node.name)) } @else { (node.name) }
+                        @for (at, problem) in node.problems.iter().enumerate() { @if at > 0 { "," } " " (problem.message) } "."
+                        (node.problems.first().map(fix).unwrap_or_default())
+                    }
+                }
+            }
+            (more(overview.troubled_nodes.len(), overview.troubled_node_count as usize, "rowen node list"))
+            (more(SHOWN_PROBLEMS, others.len(), "rowen status"))
+        }
+    }
+}
+
+/// The page that shows the subjects of a problem.
+fn page_of(kind: &str) -> Option<&'static str> {
+    match kind {
+        "faulty_parts" | "port_faulty" => Some("/console/health#parts"),
+        "breaker_tripped" | "node_suspect" => Some("/console/health"),
+        "filler_not_ready" | "keys_suspended" => Some("/console/models"),
+        _ => None,
+    }
 }
 
 fn now(visit: &Visit, overview: &v1::Overview) -> Markup {
@@ -69,7 +115,7 @@ fn now(visit: &Visit, overview: &v1::Overview) -> Markup {
                 (number(overview.jobs_running)) " running, " (number(overview.jobs_queued)) " waiting."
             }
             (charts::use_bar(overview.gpus))
-            div.tiles { @for (((class, label), count), (target, right)) in USES.iter().zip(counts).zip(DETAILS) {
+            div.tiles { @for (((class, label), count), (target, right)) in charts::USES.iter().zip(counts).zip(DETAILS) {
                 a.tile href=[visit.may(right).then_some(target)] {
                     span { (charts::swatch(class)) (label) }
                     span.figure { (number(count)) }

@@ -8,7 +8,7 @@ use rowen_api::v1;
 use crate::{
     draw::charts,
     visit::{Page, Result, Visit, url},
-    widgets::{more, number, table},
+    widgets::{action, link_button, more, name_filter, number, table},
 };
 
 const SHOWN: usize = 100;
@@ -25,9 +25,13 @@ pub(super) async fn show(visit: &Visit) -> Result<Page> {
         *weight += u64::from(spec.weight.max(1));
         *spent += queue.spent_gpu_ms;
     }
+    let parents: BTreeMap<&str, &str> =
+        queues.iter().map(|(_, spec)| (&*spec.name, &*spec.parent)).collect();
+    queues.retain(|(_, spec)| spec.name.contains(visit.field("q")));
+    let total = queues.len();
     queues.sort_by_key(|(queue, _)| std::cmp::Reverse(queue.used_gpus));
     queues.truncate(SHOWN);
-    queues.sort_by_key(|(_, spec)| (&spec.parent, &spec.name));
+    queues.sort_by_cached_key(|(_, spec)| path(&parents, &spec.name));
     let guarantee =
         |spec: &v1::QueueSpec| spec.quota.as_ref().map_or(0, |quota| quota.guarantee_gpus);
     let scale =
@@ -40,27 +44,44 @@ pub(super) async fn show(visit: &Visit) -> Result<Page> {
         let fair = format!("{share}% of recent use, entitled to {target}%");
         html! {
             td {
-                @if !spec.parent.is_empty() { span.muted { (spec.parent) " / " } }
+                @for _ in path(&parents, &spec.parent) { span.indent {} }
+                @if !spec.parent.is_empty() { span.muted title={ "In " (spec.parent) } { "└ " } }
                 a href=[visit.may("read-jobs").then(|| url(&["jobs"], &[("queue", &spec.name)]))] { (spec.name) }
             }
             td.wide { (charts::bar(&used, &[("training", own), ("held", borrowed), ("idle", unused)], scale, None)) (used) }
             td.number { @if let Some(limit) = spec.quota.as_ref().and_then(|quota| quota.limit_gpus) { (number(limit)) } @else { "None" } }
             td.wide { (charts::bar(&fair, &[("other", share)], 100, Some(target))) (fair) }
             td.number { (number(queue.jobs_running)) }
-            td.number { (number(queue.jobs_queued)) }
+            td.number { (number(queue.tasks_queued)) }
+            td { @if visit.may("operate") {
+                div.actions { (link_button("Edit", &["queues", &spec.name, "edit"])) (action("Remove…", &["queues", &spec.name, "remove"], None)) }
+            } }
         }
     });
-    let empty = html! { "There are no queues, so all jobs share the cluster. Create one with " code { "rowen queue set NAME" } "." };
+    let empty = if all.is_empty() {
+        "There are no queues, so all jobs share the cluster."
+    } else {
+        "No queue matches."
+    };
     let body = html! {
-        h1 { "Queues" }
+        div.heading { h1 { "Queues" } @if visit.may("operate") { (link_button("New queue", &["new-queue"])) } }
+        @if all.len() > SHOWN { (name_filter(visit.field("q"))) }
         section #queues .card data-live {
             @if !all.is_empty() {
                 (charts::legend(&[("training", "Within the guarantee"), ("held", "Borrowed"), ("idle", "Unused guarantee")]))
             }
-            (table("Queues", &["Queue", "GPUs in use", ">Limit", "Fair share", ">Running", ">Waiting"], rows, empty))
-            (more(SHOWN, all.len(), "rowen queue list"))
+            (table("Queues", &["Queue", "GPUs in use", ">Limit", "Fair share", ">Running", ">Waiting", "Action"], rows, empty))
+            (more(SHOWN, total, "rowen queue list"))
         }
         (goodput)
     };
     Ok(Page::live("Queues", body))
+}
+
+/// The names from the top of the tree down to a queue.
+fn path<'a>(parents: &BTreeMap<&str, &'a str>, name: &'a str) -> Vec<&'a str> {
+    let upward = std::iter::successors(Some(name), |name| parents.get(name).copied());
+    let mut names: Vec<&str> = upward.take_while(|name| !name.is_empty()).collect();
+    names.reverse();
+    names
 }

@@ -1,5 +1,7 @@
 //! The form that submits a job, or previews its placement.
 
+use std::collections::BTreeSet;
+
 use maud::{Markup, html};
 use rowen_api::v1;
 use rowen_rest::Error;
@@ -7,26 +9,43 @@ use rowen_views::words;
 use serde_json::json;
 
 use crate::{
-    visit::{Page, Reply, Result, Visit, random_hex, url},
-    widgets::{hidden, input, sentence, time},
+    visit::{Page, Reply, Result, Visit, url},
+    widgets::{hidden, input, prose, select, sentence, time},
 };
 
-pub(super) fn form(visit: &Visit, result: Option<Markup>) -> Page {
+/// The fields that are keys of a job file with the same name.
+const TEXT_FIELDS: [&str; 5] = ["time_limit", "queue", "container", "working_dir", "array"];
+
+pub(super) async fn show(visit: &Visit) -> Result<Page> {
+    form(visit, None, Markup::default()).await
+}
+
+async fn form(visit: &Visit, error: Option<&Error>, result: Markup) -> Result<Page> {
+    // The user's input must survive an unavailable cluster, so the choices are optional.
+    let described = visit.call.jobs().describe_queues(v1::DescribeQueuesRequest::default()).await;
+    let queues = described.map(|all| all.into_inner().queues).unwrap_or_default();
+    let models =
+        queues.iter().flat_map(|queue| &queue.classes).map(|class| &*class.gpu_model).collect();
+    let names = queues.iter().map(|queue| &*queue.queue).collect();
     let field = |label, name, example| input(label, name, visit.field(name), example);
     let body = html! {
         h1 { "Submit a job" }
-        (result.unwrap_or_default())
+        (result)
         form.card.stack method="post" action="/console/submit" {
-            (hidden("once", &random_hex::<16>().unwrap_or_default()))
-            div.fields {
+            (hidden("once", &visit.next_once(error)?))
+            div.grid {
                 (field("Name", "name", "job"))
                 (field("Workers", "workers", "1"))
                 (field("GPUs per worker", "gpus", "1"))
                 (field("Time limit", "time_limit", "None, or such as 2h"))
-                (field("Queue", "queue", "default"))
+                (choice(visit, ("Queue", "queue", "Default"), names))
+                (choice(visit, ("GPU model", "gpu_model", "Any"), models))
+                (field("Working directory", "working_dir", "Your home directory"))
+                (field("Array", "array", "None, or such as 1-100%10"))
                 (field("Container image", "container", "None"))
             }
             label { "Command" textarea name="command" rows="3" placeholder="python train.py" spellcheck="false" { (visit.field("command")) } }
+            label { "Environment, one NAME=VALUE on each line" textarea name="env" rows="2" spellcheck="false" { (visit.field("env")) } }
             details open[!visit.field("file").is_empty()] {
                 summary { "Use a job file or a batch script instead" }
                 label { "YAML, JSON, or a script that starts with #!" textarea name="file" rows="12" spellcheck="false" { (visit.field("file")) } }
@@ -38,7 +57,20 @@ pub(super) fn form(visit: &Visit, result: Option<Markup>) -> Page {
             }
         }
     };
-    Page::new("Submit a job", body)
+    Ok(Page::new("Submit a job", body))
+}
+
+fn choice<'a>(
+    visit: &'a Visit,
+    (label, name, default): (&str, &str, &'a str),
+    mut values: BTreeSet<&'a str>,
+) -> Markup {
+    values.extend(["", visit.field(name)]);
+    let options: Vec<_> = values
+        .into_iter()
+        .map(|value| (value, if value.is_empty() { default } else { value }))
+        .collect();
+    select(label, name, visit.field(name), &options)
 }
 
 /// The text of the job file that the form describes.
@@ -46,8 +78,10 @@ fn file(visit: &Visit) -> Result<String> {
     // Browsers send line breaks as CRLF.
     let text = |name| visit.all(name).next().unwrap_or_default().replace("\r\n", "\n");
     if !visit.field("file").is_empty() {
-        let fields = ["name", "workers", "gpus", "time_limit", "queue", "container", "command"];
-        if let Some(name) = fields.into_iter().find(|name| !visit.field(name).is_empty()) {
+        let fields = ["name", "workers", "gpus", "gpu_model", "env", "command"];
+        if let Some(name) =
+            fields.into_iter().chain(TEXT_FIELDS).find(|name| !visit.field(name).is_empty())
+        {
             return Err(Error::invalid(
                 name,
                 "cannot be combined with a job file; clear either the fields or the file",
@@ -55,19 +89,23 @@ fn file(visit: &Visit) -> Result<String> {
         }
         return Ok(text("file").trim_start_matches('\n').to_owned());
     }
-    let count =
-        |name| visit.parsed(name, |text| text.parse::<u32>().map_err(|_| "must be a whole number"));
     let mut job = json!({
-        "name": Some(visit.field("name")).filter(|name| !name.is_empty()).unwrap_or("job"),
+        "name": rowen_spec::label(&visit.field("name").replace([' ', '/'], "-")),
         "command": text("command"),
-        "workers": count("workers")?.unwrap_or(1),
-        "resources": { "gpus": count("gpus")?.unwrap_or(1) },
+        "workers": visit.count("workers")?.unwrap_or(1),
+        "resources": { "gpus": visit.count("gpus")?.unwrap_or(1) },
     });
-    for name in ["time_limit", "queue", "container"]
-        .into_iter()
-        .filter(|name| !visit.field(name).is_empty())
-    {
+    for name in TEXT_FIELDS.into_iter().filter(|name| !visit.field(name).is_empty()) {
         job[name] = visit.field(name).into();
+    }
+    if !visit.field("gpu_model").is_empty() {
+        job["resources"]["gpu_model"] = visit.field("gpu_model").into();
+    }
+    for line in text("env").lines().filter(|line| !line.trim().is_empty()) {
+        let (name, value) = line
+            .split_once('=')
+            .ok_or_else(|| Error::invalid("env", "each line must be NAME=VALUE"))?;
+        job["env"][name.trim()] = value.into();
     }
     Ok(job.to_string())
 }
@@ -79,8 +117,8 @@ pub(super) async fn send(visit: &Visit) -> Result<Reply> {
             let prefix = if visit.field("file").is_empty() { "line 1: " } else { "" };
             let lines =
                 error.message().lines().map(|line| line.strip_prefix(prefix).unwrap_or(line));
-            let problems = html! { div.notice.bad role="alert" { @for line in lines { p { (sentence(line)) } } } };
-            Ok(Page { status: error.status(), ..form(visit, Some(problems)) }.into())
+            let problems = html! { div.notice.bad role="alert" { @for line in lines { p { (prose(&sentence(line))) } } } };
+            Ok(Page { status: error.status(), ..form(visit, Some(&error), problems).await? }.into())
         }
         reply => reply,
     }
@@ -92,7 +130,7 @@ async fn attempt(visit: &Visit) -> Result<Reply> {
     if visit.field("action") != "submit" {
         let request = v1::PlanJobRequest { spec: Some(rowen_spec::plan_spec(spec)) };
         let plan = visit.call.jobs().plan_job(request).await?.into_inner();
-        return Ok(form(visit, Some(html! { (notes) (outcome(&plan)) })).into());
+        return Ok(form(visit, None, html! { (notes) (outcome(&plan)) }).await?.into());
     }
     let request = v1::SubmitJobRequest { request: visit.call.request.clone(), spec: Some(spec) };
     let id = visit.call.jobs().submit_job(request).await?.get_ref().id.to_string();

@@ -57,6 +57,7 @@ pub(super) async fn show(visit: &Visit) -> Result<Page> {
     let body = html! {
         div.heading {
             h1 { "Timeline" }
+            @if visit.may("read-usage") { a.button.push href="/console/reservations" { "Reservations" } }
             nav.tabs aria-label="Time ahead" { @for (name, _) in SPANS {
                 a href=(visit.url_with("span", name)) aria-current=[(name == chosen).then_some("true")] { (name) }
             } }
@@ -175,7 +176,12 @@ async fn reservations(visit: &Visit, axis: &Axis) -> Result<Vec<Row>> {
             spec.every_ms,
             axis.to_ms + spec.duration_ms,
         );
-        Row { name: spec.name, link: None, gpus: one.gpus.to_string(), windows }
+        Row {
+            name: spec.name,
+            link: Some("/console/reservations".to_owned()),
+            gpus: one.gpus.to_string(),
+            windows,
+        }
     };
     Ok(all.into_iter().filter(|one| one.end_unix_ms > axis.from_ms).map(row).collect())
 }

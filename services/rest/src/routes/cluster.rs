@@ -9,7 +9,7 @@ use crate::{
     api::Api,
     call::Call,
     error::{Error, Result},
-    input::Json,
+    input::{Json, Query},
     page::{Linked, Page, Paged, page},
 };
 
@@ -35,6 +35,7 @@ pub(super) fn add(api: &mut Api) {
         test_node,
     );
     api.add("POST /v1/nodes/{name}/trust", "End a node's probation", trust_node);
+    api.add("POST /v1/nodes/{name}/forget", "Release the GPUs of a node that is off", forget_node);
     api.add("GET /v1/checks", "Show the health checks and the unhealthy nodes", get_checks);
 }
 
@@ -122,11 +123,15 @@ async fn get_checks(call: Call, (): (), (): ()) -> Result<Json<v1::HealthStatus>
     Ok(Json(call.nodes().get_health_status(v1::GetHealthStatusRequest {}).await?.into_inner()))
 }
 
-async fn repair_node(call: Call, (): (), Json(body): Json<NodeReasonRequest>) -> Changed {
+async fn repair_node(
+    call: Call,
+    Query(RepairOptions { planned }): Query<RepairOptions>,
+    Json(body): Json<NodeReasonRequest>,
+) -> Changed {
     let (request, name) = (call.request.clone(), call.name.clone());
     let done = call
         .nodes()
-        .repair_node(v1::RepairNodeRequest { request, name, reason: body.reason, planned: false })
+        .repair_node(v1::RepairNodeRequest { request, name, reason: body.reason, planned })
         .await?;
     Ok(Json(NodeChangedView::new(call.name, done.get_ref().index)))
 }
@@ -140,5 +145,29 @@ async fn test_node(call: Call, (): (), (): ()) -> Changed {
 async fn trust_node(call: Call, (): (), (): ()) -> Changed {
     let (request, name) = (call.request.clone(), call.name.clone());
     let done = call.nodes().trust_node(v1::TrustNodeRequest { request, name }).await?;
+    Ok(Json(NodeChangedView::new(call.name, done.get_ref().index)))
+}
+
+#[derive(Default, Deserialize, JsonSchema)]
+#[serde(default, deny_unknown_fields)]
+struct RepairOptions {
+    /// The repair is planned maintenance, and does not count as a fault.
+    planned: bool,
+}
+
+/// The confirmation that a node is off.
+#[derive(Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+struct ForgetRequest {
+    /// You have verified that the machine is off. Otherwise, its jobs could run twice.
+    checked: bool,
+}
+
+async fn forget_node(call: Call, (): (), Json(body): Json<ForgetRequest>) -> Changed {
+    let (request, name) = (call.request.clone(), call.name.clone());
+    let done = call
+        .nodes()
+        .forget_node(v1::ForgetNodeRequest { request, name, checked: body.checked })
+        .await?;
     Ok(Json(NodeChangedView::new(call.name, done.get_ref().index)))
 }

@@ -34,6 +34,7 @@ pub(super) fn add(api: &mut Api) {
     api.add("POST /v1/jobs/{job}/hold", "Prevent a waiting job from starting", hold_job);
     api.add("POST /v1/jobs/{job}/release", "Allow a held job to start", release_job);
     api.add("POST /v1/jobs/{job}/signal", "Send a signal to a running job", signal_job);
+    api.add("POST /v1/jobs/{job}/signal-step", "Send a signal to a step", signal_step);
     api.add("POST /v1/job-changes", "Apply one change to many jobs", change_jobs);
 }
 
@@ -133,6 +134,32 @@ async fn release_job(call: Call, (): (), (): ()) -> Changed {
 
 async fn signal_job(call: Call, (): (), Json(body): Json<SignalRequest>) -> Changed {
     change(call, Change::Signal(body.message()?)).await
+}
+
+/// A signal for the tasks of a step.
+#[derive(Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+struct StepSignalRequest {
+    /// The number of the step.
+    step: u32,
+    /// The name of the signal, such as `TERM`.
+    signal: String,
+}
+
+async fn signal_step(
+    call: Call,
+    (): (),
+    Json(body): Json<StepSignalRequest>,
+) -> Result<Json<Map<String, Value>>> {
+    let signal = SignalRequest { signal: body.signal, children: false }.message()?.number;
+    let request = v1::SignalStepRequest {
+        request: call.request.clone(),
+        job: call.name.clone(),
+        step: body.step,
+        signal,
+    };
+    call.sessions().signal_step(request).await?;
+    Ok(Json(Map::new()))
 }
 
 async fn change_job(call: Call, (): (), Json(body): Json<JobSettingsRequest>) -> Changed {

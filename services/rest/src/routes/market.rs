@@ -1,8 +1,9 @@
-//! Offers, prices, quotes, leases and invoices.
+//! Offers, prices, quotes and leases.
 
 use std::collections::BTreeMap;
 
 use rowen_api::v1::{self, preview_lease_request::Change};
+use rowen_spec::requests::{QuoteRequest, max_price};
 use schemars::JsonSchema;
 use serde::Deserialize;
 use tonic::Status;
@@ -10,8 +11,8 @@ use tonic::Status;
 use crate::{
     api::Api,
     call::Call,
-    error::{Error, Result},
-    input::{Json, Query, duration_ms, parsed, unix_ms},
+    error::Result,
+    input::{Json, Query, duration_ms},
     output::{Created, Warned},
     page::{Linked, Page, Paged, page},
 };
@@ -32,7 +33,6 @@ pub(super) fn add(api: &mut Api) {
     api.add("POST /v1/leases/{lease}/extend", "Extend a lease", extend_lease);
     api.add("POST /v1/leases/{lease}/keys", "Add or revoke a lease's SSH keys", change_lease_keys);
     api.add("POST /v1/leases/{lease}/end", "End a lease and return its nodes", end_lease);
-    api.add("GET /v1/invoices/{month}", "Show a month's invoice", get_invoice);
 }
 
 async fn list_offers(call: Call, (): (), (): ()) -> Result<Json<v1::ListOffersResponse>> {
@@ -56,75 +56,12 @@ async fn list_prices(
     ))
 }
 
-/// The lease to quote. Specify either `shape` or `gpus`.
-#[derive(Deserialize, JsonSchema)]
-#[serde(deny_unknown_fields)]
-struct QuoteRequest {
-    /// The nodes to lease, for example `4xnode`, `1xblock` or `2xblock:32`.
-    shape: Option<String>,
-    /// The number of GPUs to lease, rounded up to whole nodes.
-    gpus: Option<u32>,
-    /// The duration of the lease, for example `6h`.
-    duration: String,
-    /// `spot`, `on-demand` or `reserved`. The default is `reserved` with a start time, `spot` with a grace period, and
-    /// otherwise `on-demand`.
-    kind: Option<String>,
-    /// The GPU model. The default is the cheapest available.
-    gpu_model: Option<String>,
-    /// The grace period of a spot lease. The default is the longest that has a price.
-    notice: Option<String>,
-    /// The start time, for example `2026-12-24T08:00Z`, `22:00` or `+2h`.
-    start: Option<String>,
-    /// Choose the cheapest start time that is no later than this time.
-    before: Option<String>,
-    /// Repeat at this interval, for example `1d`.
-    every: Option<String>,
-    /// The total number of windows of a repeating lease.
-    times: Option<u32>,
-    /// The maximum price per GPU-hour that you accept, in millionths of a dollar.
-    #[schemars(range(min = 1))]
-    max_gpu_hour_micros: Option<u64>,
-}
-
-/// The RPCs read 0 as any price.
-fn max_price(micros: Option<u64>) -> Result<u64> {
-    match micros {
-        Some(0) => Err(Error::invalid(
-            "max_gpu_hour_micros",
-            "must be at least 1; omit it to accept any price",
-        )),
-        micros => Ok(micros.unwrap_or(0)),
-    }
-}
-
 async fn get_quote(
     call: Call,
     (): (),
     Json(body): Json<QuoteRequest>,
 ) -> Result<Json<v1::GetQuoteResponse>> {
-    if body.shape.is_some() == body.gpus.is_some() {
-        return Err(Error::invalid("body", "specify either `shape` or `gpus`"));
-    }
-    if body.start.is_some() && body.before.is_some() {
-        return Err(Error::invalid("before", "cannot be combined with `start`"));
-    }
-    if body.every.is_some() != body.times.is_some() {
-        return Err(Error::invalid("body", "a repeating lease requires both `every` and `times`"));
-    }
-    let request = v1::GetQuoteRequest {
-        shape: parsed("shape", body.shape.as_deref(), rowen_spec::shape)?.flatten(),
-        gpus: body.gpus.unwrap_or(0),
-        duration_ms: duration_ms("duration", Some(&body.duration))?,
-        kind: body.kind.unwrap_or_default(),
-        gpu_model: body.gpu_model.unwrap_or_default(),
-        notice_ms: duration_ms("notice", body.notice.as_deref())?,
-        start_unix_ms: unix_ms("start", body.start.as_deref())?,
-        before_unix_ms: unix_ms("before", body.before.as_deref())?,
-        every_ms: duration_ms("every", body.every.as_deref())?,
-        times: body.times.unwrap_or(0),
-        max_gpu_hour_micros: max_price(body.max_gpu_hour_micros)?,
-    };
-    Ok(Json(call.market().get_quote(request).await?.into_inner()))
+    Ok(Json(call.market().get_quote(body.message()?).await?.into_inner()))
 }
 
 /// A purchase. The `body` of a quote is a valid request.
@@ -297,21 +234,4 @@ async fn end_lease(call: Call, (): (), Json(body): Json<EndRequest>) -> Result<J
         .end_lease(v1::EndLeaseRequest { request: call.request.clone(), id, waive: body.waive })
         .await?;
     fetch(&call, id).await.map(Json)
-}
-
-#[derive(Default, Deserialize, JsonSchema)]
-#[serde(default, deny_unknown_fields)]
-struct InvoiceOptions {
-    /// The buyer to show the invoice for. Buyers can omit it.
-    tenant: String,
-}
-
-async fn get_invoice(
-    call: Call,
-    Query(options): Query<InvoiceOptions>,
-    (): (),
-) -> Result<Json<v1::Invoice>> {
-    let month = if call.name == "current" { String::new() } else { call.name.clone() };
-    let request = v1::GetInvoiceRequest { tenant: options.tenant, month };
-    Ok(Json(call.market().get_invoice(request).await?.into_inner()))
 }

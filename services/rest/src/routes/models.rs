@@ -1,9 +1,7 @@
 //! Hosted models, their prices, rations and reserved throughput, and the API keys that call them.
 
-use rowen_api::v1::{
-    self,
-    key_settings::{Names, OptionalBudget},
-};
+use rowen_api::v1;
+use rowen_spec::requests::{KeySettingsRequest, NewKeyRequest, TokenPriceRequest};
 use rowen_views::ModelChangedView;
 use schemars::JsonSchema;
 use serde::Deserialize;
@@ -12,7 +10,7 @@ use crate::{
     api::Api,
     call::Call,
     error::Result,
-    input::{Json, Query, present, unix_ms, without_defaults},
+    input::{Json, Query},
     output::{Created, Warned},
     page::{Linked, Page, Paged, page},
 };
@@ -31,6 +29,7 @@ pub(super) fn add(api: &mut Api) {
     api.add("POST /v1/keys", "Create an API key, and return its secret", create_key);
     api.add("GET /v1/keys", "List API keys, oldest first", list_keys);
     api.add("GET /v1/keys/{key}", "Show an API key and its use", get_key);
+    api.add("GET /v1/keys/{key}/usage", "Show an API key's use on each day", get_key_usage);
     api.add("PATCH /v1/keys/{key}", "Change an API key's settings", set_key);
     api.add("POST /v1/keys/{key}/revoke", "Revoke an API key", revoke_key);
     api.add(
@@ -47,31 +46,8 @@ async fn list_models(call: Call, (): (), (): ()) -> Result<Json<v1::ListModelsRe
     Ok(Json(call.models().list_models(v1::ListModelsRequest {}).await?.into_inner()))
 }
 
-/// The prices of a model per million tokens, in millionths of a dollar.
-#[derive(Deserialize, JsonSchema)]
-#[serde(deny_unknown_fields)]
-struct TokenPriceRequest {
-    /// The price of input tokens.
-    input_micros: u64,
-    /// The price of output tokens.
-    output_micros: u64,
-    /// The price of input tokens that are served from a prompt cache. The default is the input price.
-    cached_micros: Option<u64>,
-    /// The discount of the `flex` service tier. 100 basis points are 1%. The default is 5,000.
-    flex_discount_basis_points: Option<u32>,
-    /// When the prices take effect, for example `2026-12-24T08:00Z` or `+2h`. The default is now.
-    from: Option<String>,
-}
-
 async fn price_model(call: Call, (): (), Json(body): Json<TokenPriceRequest>) -> Priced {
-    let price = v1::TokenPrice {
-        input_micros: body.input_micros,
-        cached_micros: body.cached_micros.unwrap_or(body.input_micros),
-        output_micros: body.output_micros,
-        flex_discount_basis_points: body.flex_discount_basis_points.unwrap_or(5_000),
-        from_unix_ms: unix_ms("from", body.from.as_deref())?,
-        ..Default::default()
-    };
+    let price = body.price(&call.name)?;
     set_price(call, price).await
 }
 
@@ -137,102 +113,12 @@ async fn reserve_throughput(call: Call, (): (), Json(body): Json<ThroughputReque
     Ok(Warned(Json(ModelChangedView::new(call.name, done.index)), done.warnings))
 }
 
-/// A spending limit that resets at the start of each UTC day or month.
-#[derive(Deserialize, JsonSchema)]
-#[serde(deny_unknown_fields)]
-struct Budget {
-    /// The limit, in millionths of a dollar.
-    amount_micros: u64,
-    /// `day` or `month`.
-    period: String,
-}
-
-/// Defines a struct that has the settings of a key in addition to its own fields, because `#[serde(flatten)]` does not
-/// support `deny_unknown_fields`.
-macro_rules! with_settings {
-    ($(#[$doc:meta])* $name:ident { $($fields:tt)* }) => {
-        $(#[$doc])*
-        #[derive(Deserialize, JsonSchema)]
-        #[serde(deny_unknown_fields)]
-        #[schemars(transform = without_defaults)]
-        struct $name {
-            $($fields)*
-            /// The models that the key can call. The default is every model.
-            #[serde(default, deserialize_with = "present")]
-            models: Option<Option<Vec<String>>>,
-            /// The sites that may process the key's requests. The default is every site.
-            #[serde(default, deserialize_with = "present")]
-            sites: Option<Option<Vec<String>>>,
-            /// The number of requests per minute.
-            #[serde(default, deserialize_with = "present")]
-            requests_per_minute: Option<Option<u64>>,
-            /// The number of input and output tokens per minute.
-            #[serde(default, deserialize_with = "present")]
-            tokens_per_minute: Option<Option<u64>>,
-            /// The spending limit.
-            #[serde(default, deserialize_with = "present")]
-            budget: Option<Option<Budget>>,
-            /// When the key expires, for example `2027-06-30T00:00Z` or `+30d`.
-            #[serde(default, deserialize_with = "present")]
-            expires: Option<Option<String>>,
-        }
-
-        impl $name {
-            fn settings(&self) -> Result<Option<v1::KeySettings>> {
-                Ok(Some(v1::KeySettings {
-                    models: self.models.clone().map(names),
-                    sites: self.sites.clone().map(names),
-                    requests_per_minute: self.requests_per_minute.map(|value| v1::Limit { value }),
-                    tokens_per_minute: self.tokens_per_minute.map(|value| v1::Limit { value }),
-                    budget: self.budget.as_ref().map(|set| budget(set.as_ref())),
-                    expires_unix_ms: self.expires.as_ref().map(|set| expiry(set.as_deref())).transpose()?,
-                }))
-            }
-        }
-    };
-}
-
-with_settings! {
-    /// A new API key. By default, it has no limits.
-    NewKeyRequest {
-        /// The name of the key, which is unique among the tenant's keys that are not revoked.
-        name: String,
-        /// The buyer that pays for the key's requests. Buyers can omit it.
-        #[serde(default)]
-        tenant: String,
-    }
-}
-
-with_settings! {
-    /// Settings of an API key. Omitted settings keep their values, and null removes a setting.
-    KeySettingsRequest {}
-}
-
-fn names(names: Option<Vec<String>>) -> Names {
-    Names { names: names.unwrap_or_default() }
-}
-
-fn budget(budget: Option<&Budget>) -> OptionalBudget {
-    let message =
-        |one: &Budget| v1::Budget { amount_micros: one.amount_micros, period: one.period.clone() };
-    OptionalBudget { budget: budget.map(message) }
-}
-
-fn expiry(text: Option<&str>) -> Result<v1::Limit> {
-    Ok(v1::Limit { value: text.map(|text| unix_ms("expires", Some(text))).transpose()? })
-}
-
 async fn create_key(
     call: Call,
     (): (),
     Json(body): Json<NewKeyRequest>,
 ) -> Result<Created<v1::CreatedKey>> {
-    let request = v1::CreateKeyRequest {
-        request: call.request.clone(),
-        settings: body.settings()?,
-        tenant: body.tenant,
-        name: body.name,
-    };
+    let request = body.message(call.request.clone())?;
     let created = call.models().create_key(request).await?.into_inner();
     let id = created.key.as_ref().map_or(0, |key| key.id);
     Ok(Created(created, format!("/v1/keys/{id}")))
@@ -277,12 +163,17 @@ async fn get_key(call: Call, owner: Query<KeyOwner>, (): ()) -> Result<Json<v1::
     Ok(Json(call.models().get_key(request).await?.into_inner()))
 }
 
+async fn get_key_usage(call: Call, owner: Query<KeyOwner>, (): ()) -> Result<Json<v1::KeyUsage>> {
+    let request = v1::GetKeyRequest { key: Some(selector(&call, owner)) };
+    Ok(Json(call.models().get_key_usage(request).await?.into_inner()))
+}
+
 async fn set_key(
     call: Call,
     owner: Query<KeyOwner>,
     Json(body): Json<KeySettingsRequest>,
 ) -> Result<Json<v1::ApiKey>> {
-    let (key, settings) = (Some(selector(&call, owner)), body.settings()?);
+    let (key, settings) = (Some(selector(&call, owner)), Some(body.settings()?));
     let request = v1::SetKeyRequest { request: call.request.clone(), key, settings };
     Ok(Json(call.models().set_key(request).await?.into_inner()))
 }

@@ -61,7 +61,8 @@ pub(super) fn check<B>(request: &Request<B>, is_secure: bool) -> Result<(), Stat
     let content_type = header(header::CONTENT_TYPE).unwrap_or_default();
     let content_type = content_type.split([';', ',']).next().unwrap_or_default().trim();
     let is_form = FORM_TYPES.iter().any(|form| content_type.eq_ignore_ascii_case(form));
-    if !request.method().is_safe() && is_form {
+    // A page cannot send DELETE without a preflight, and generated clients send it without a content type.
+    if !request.method().is_safe() && request.method() != "DELETE" && is_form {
         return Err(denied(
             "content_type_required",
             "a write without a token requires the header `Content-Type: application/json`, or the type of the uploaded file",

@@ -9,6 +9,6 @@ use tokio::time::Instant;
 pub(crate) struct Overviews {
     pub(super) history: Mutex<VecDeque<v1::UseSample>>,
     /// Locked while the other replicas are queried, so that all callers share one query.
-    pub(super) problems: tokio::sync::Mutex<Option<(Instant, Vec<String>)>>,
+    pub(super) problems: tokio::sync::Mutex<Option<(Instant, Vec<v1::Problem>)>>,
     pub(super) last: Mutex<Option<(Instant, v1::Overview)>>,
 }

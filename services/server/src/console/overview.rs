@@ -44,12 +44,12 @@ pub(crate) fn get(server: &Server, view: &Cluster) -> v1::Overview {
 }
 
 /// The list that `rowen status` prints.
-pub(crate) async fn problems(server: &Server, view: &Cluster) -> Vec<String> {
+pub(crate) async fn problems(server: &Server, view: &Cluster) -> Vec<v1::Problem> {
     let mut last = server.overviews.problems.lock().await;
     if let Some((_, all)) = last.as_ref().filter(|(made, _)| made.elapsed() < KEPT) {
         return all.clone();
     }
-    let all = problems::kind::messages(&problems::list(server, view).await.all);
+    let all = problems::list(server, view).await.all.iter().map(|one| one.to_proto()).collect();
     last.insert((Instant::now(), all)).1.clone()
 }
 
@@ -59,6 +59,7 @@ fn summarize(server: &Server, view: &Cluster) -> v1::Overview {
         let all = lock(&server.overviews.history);
         all.iter().step_by(all.len().div_ceil(SHOWN_SAMPLES).max(1)).copied().collect()
     };
+    let (troubled_nodes, troubled_node_count) = super::troubled_nodes::list(view);
     v1::Overview {
         now_ms: unix_s() * 1_000,
         gpus: Some(Classifier::new(view).count(view.nodes().values())),
@@ -66,8 +67,10 @@ fn summarize(server: &Server, view: &Cluster) -> v1::Overview {
         nodes: view.nodes().len() as u32,
         jobs_queued,
         jobs_running,
-        problems: Vec::new(), // the caller adds them
         revenue: Some(revenue(view)),
+        troubled_nodes,
+        troubled_node_count,
+        ..Default::default() // The caller adds the problems.
     }
 }
 

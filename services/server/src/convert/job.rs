@@ -149,6 +149,8 @@ pub(crate) fn job_to_proto(cluster: &Cluster, job: &Job, words: Words<'_>) -> v1
         },
     );
     v1::Job {
+        denies_changes: false,
+        denies_entry: false,
         id: job.id.0,
         spec: Some(job_spec_to_proto(cluster, &job.spec, words)),
         state: job_state_to_proto(cluster.shown_state(job)).into(),

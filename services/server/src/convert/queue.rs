@@ -53,6 +53,8 @@ fn policy_from_proto(policy: v1::QueuePolicy) -> QueuePolicy {
     QueuePolicy {
         max_time_ms: policy.max_time_ms,
         default_time_ms: policy.default_time_ms,
+        idle_warn_ms: policy.idle_warn_ms,
+        idle_stop_ms: policy.idle_stop_ms,
         default_cpus_per_gpu: policy.default_cpus_per_gpu,
         default_memory_per_gpu_mib: policy.default_memory_per_gpu_mib,
         default_memory_per_node_mib: policy.default_memory_per_node_mib,
@@ -66,6 +68,8 @@ pub(crate) fn queue_policy_to_proto(policy: &QueuePolicy) -> v1::QueuePolicy {
     v1::QueuePolicy {
         max_time_ms: policy.max_time_ms,
         default_time_ms: policy.default_time_ms,
+        idle_warn_ms: policy.idle_warn_ms,
+        idle_stop_ms: policy.idle_stop_ms,
         default_cpus_per_gpu: policy.default_cpus_per_gpu,
         default_memory_per_gpu_mib: policy.default_memory_per_gpu_mib,
         default_memory_per_node_mib: policy.default_memory_per_node_mib,
@@ -116,13 +120,15 @@ fn quota_to_proto((model, quota): (&str, Quota)) -> v1::Quota {
 /// All queues, with their use.
 pub(crate) fn queues_to_proto(view: &Cluster) -> Vec<v1::Queue> {
     let queues = view.queues().values();
-    let mut counts: BTreeMap<&str, (u32, u32)> =
-        queues.map(|queue| (queue.spec.name.as_str(), (0, 0))).collect();
+    let mut counts: BTreeMap<&str, (u32, u32, u32)> =
+        queues.map(|queue| (queue.spec.name.as_str(), (0, 0, 0))).collect();
     for job in view.jobs().values().filter(|job| !job.state.ended()) {
-        if let Some((waiting, running)) = counts.get_mut(job.spec.queue.as_str())
+        if let Some((waiting, running, tasks)) = counts.get_mut(job.spec.queue.as_str())
             && let Some(state) = super::cluster::counted_state(view, job)
         {
             *waiting += u32::from(state.waits());
+            let own = u32::from(state.waits() && job.task_of.is_none());
+            *tasks += view.task_counts(job).map_or(own, |counts| counts.queued);
             *running += u32::from(state.has_gpus());
         }
     }
@@ -135,7 +141,7 @@ pub(crate) fn queues_to_proto(view: &Cluster) -> Vec<v1::Queue> {
 fn queue_to_proto(
     view: &Cluster,
     queue: &Queue,
-    (jobs_queued, jobs_running): (u32, u32),
+    (jobs_queued, jobs_running, tasks_queued): (u32, u32, u32),
 ) -> v1::Queue {
     let spec = &queue.spec;
     v1::Queue {
@@ -151,6 +157,7 @@ fn queue_to_proto(
         spent_gpu_ms: queue.spent_at(view.now_ms()),
         jobs_queued,
         jobs_running,
+        tasks_queued,
         users: queue
             .users()
             .map(|(name, share)| v1::QueueUser {

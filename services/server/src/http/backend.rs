@@ -75,6 +75,15 @@ pub(crate) fn connect(server: &Arc<Server>, services: Routes, connector: Connect
             async move {
                 let (Parts { uri, mut headers, .. }, body) = request.into_parts();
                 headers.extend(inherited);
+                if uri.path() == rowen_api::ENTER_PATH {
+                    // A session streams its requests, so it cannot be retried. Its service forwards it to the leader.
+                    let call = Call { uri, headers, message: Bytes::new(), caller };
+                    return backend
+                        .services
+                        .clone()
+                        .oneshot(call.local_request().map(|_| body))
+                        .await;
+                }
                 let response = async {
                     let message = body.collect().await?.to_bytes();
                     backend.send(&Call { uri, headers, message, caller }).await
@@ -113,11 +122,7 @@ impl Backend {
     async fn attempt(&self, call: &Call) -> Result<Response<Body>, Status> {
         let mut leadership = self.server.replica.leadership();
         leadership.mark_unchanged();
-        let mut request = call.request();
-        if let Some(caller) = &call.caller {
-            request.extensions_mut().insert(caller.clone());
-        }
-        let Ok(response) = self.services.clone().oneshot(request).await;
+        let Ok(response) = self.services.clone().oneshot(call.local_request()).await;
         let status = match available(response) {
             Ok(response) => return Ok(response),
             Err(status) => status,
@@ -175,7 +180,7 @@ impl Backend {
             Ok(self.connector.connect_lazy(&endpoint))
         };
         // A client that stops reading a log would use up the flow-control window of a shared connection.
-        if call.uri.path().ends_with("Logs") {
+        if ["Logs", "Audit", "Backup"].iter().any(|end| call.uri.path().ends_with(end)) {
             return open();
         }
         match &mut *lock(&self.leader) {
@@ -186,6 +191,14 @@ impl Backend {
 }
 
 impl Call {
+    fn local_request(&self) -> Request<Body> {
+        let mut request = self.request();
+        if let Some(caller) = &self.caller {
+            request.extensions_mut().insert(caller.clone());
+        }
+        request
+    }
+
     fn request(&self) -> Request<Body> {
         let mut request = Request::new(Body::new(Full::new(self.message.clone())));
         *request.method_mut() = Method::POST;

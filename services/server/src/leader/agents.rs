@@ -102,6 +102,8 @@ struct Observed {
     /// The resource usage of the running tasks.
     measured: Vec<TaskReport>,
     throttled_gpus: Vec<ThrottledGpu>,
+    /// When the GPUs of the running jobs were last reported, on the boot clock, and that report.
+    gpu_activity: (u64, Vec<rowen_api::v1::GpuActivity>),
     private_files: PrivateFiles,
     cache_keys: cache_keys::CacheKeys,
     lacks_witnesses: bool,
@@ -193,6 +195,10 @@ impl Connection {
         observed.private_files.observe(heartbeat);
         observed.lacks_witnesses = heartbeat.lacks_witnesses;
         observed.disk = heartbeat.disk;
+        if !heartbeat.gpu_activity.is_empty() {
+            observed.gpu_activity =
+                (crate::leader::clock::boot_ms(), heartbeat.gpu_activity.clone());
+        }
         observed.throttled_gpus.clone_from(&heartbeat.throttled_gpus);
         observed.monitors_gpus = heartbeat.monitors_gpus;
     }

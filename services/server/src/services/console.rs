@@ -1,15 +1,19 @@
-//! `ConsoleService`: summaries of the cluster, and one-time sign-in links.
+//! `ConsoleService`: summaries of the cluster, one-time sign-in links, and invitations.
 
 use std::sync::Arc;
 
-use rowen_api::{CONSOLE_TOKEN_PREFIX, v1};
-use rowen_state::{Command, Role, Token};
+use rowen_api::{CONSOLE_TOKEN_PREFIX, INVITATION_PREFIX, v1};
+use rowen_state::{Cluster, Command, Role, Token};
 use sha2::{Digest as _, Sha256};
 use tonic::{Request, Response, Status};
 
+use super::{
+    job::{gpus, idle, lookup, tenant::Seen},
+    market::retained_month,
+};
 use crate::{
     auth::principal::{Principal, Proof, Right, principal},
-    console::{fleet, links::Grant, overview},
+    console::{earnings, fleet, links::Grant, overview},
     leader::clock::boot_ms,
     lock, random_id,
     server::Server,
@@ -17,11 +21,19 @@ use crate::{
 
 /// The lifetime of the token that stands for a certificate.
 const SESSION_MS: u64 = 12 * 3_600_000;
+/// The lifetime of the token that an invitation creates.
+const INVITED_MS: u64 = 90 * 86_400_000;
 
 pub(super) struct ConsoleApi(pub(super) Arc<Server>);
 
 fn internal(error: impl std::fmt::Display) -> Status {
     Status::internal(error.to_string())
+}
+
+fn new_secret(prefix: &str) -> Result<String, Status> {
+    let mut random = [0; 32];
+    getrandom::fill(&mut random).map_err(internal)?;
+    Ok(format!("{prefix}{}", hex::encode(random)))
 }
 
 #[tonic::async_trait]
@@ -34,7 +46,9 @@ impl v1::console_service_server::ConsoleService for ConsoleApi {
         let server = self.0.clone();
         let summarize = move |view: &_| overview::get(&server, view);
         let mut overview = self.0.scan(&principal, &view, summarize).await?;
-        overview.problems = overview::problems(&self.0, &view).await;
+        overview.problem_details = overview::problems(&self.0, &view).await;
+        overview.problems =
+            overview.problem_details.iter().map(|one| one.message.clone()).collect();
         overview.revenue.take_if(|_| !principal.rights.contains(&Right::ReadMarket));
         Ok(view.answer(overview))
     }
@@ -57,6 +71,42 @@ impl v1::console_service_server::ConsoleService for ConsoleApi {
         let mut traffic = lock(&self.0.require_leading()?.gateways).traffic(boot_ms());
         traffic.models.retain(|_| principal.tenant().is_none());
         Ok(Response::new(traffic))
+    }
+
+    async fn get_job_gpus(
+        &self,
+        request: Request<v1::GetJobGpusRequest>,
+    ) -> Result<Response<v1::JobGpus>, Status> {
+        let (principal, leading, view) =
+            (principal(&request)?, self.0.require_leading()?, self.0.view());
+        let seen = Seen { view: &view, principal: &principal };
+        let job = lookup::find(self.0.replica.archive(), &seen, &request.get_ref().id)?;
+        Ok(Response::new(gpus::read(&view, &leading, &job, request.get_ref()).await))
+    }
+
+    async fn list_idle_jobs(
+        &self,
+        request: Request<v1::ListIdleJobsRequest>,
+    ) -> Result<Response<v1::IdleJobs>, Status> {
+        let (caller, leading) = (principal(&request)?, self.0.require_leading()?);
+        let (principal, min_idle_ms) = (caller.clone(), request.get_ref().min_idle_ms);
+        let list = move |view: &Cluster| {
+            idle::list(&Seen { view, principal: &principal }, &leading, min_idle_ms)
+        };
+        Ok(Response::new(self.0.scan(&caller, &self.0.view(), list).await?))
+    }
+
+    async fn get_earnings(
+        &self,
+        request: Request<v1::GetEarningsRequest>,
+    ) -> Result<Response<v1::Earnings>, Status> {
+        let (principal, view) = (principal(&request)?, self.0.read_for(&request).await?);
+        let (tenant, month) = (
+            principal.tenant().map(str::to_owned),
+            retained_month(&view, &request.get_ref().month)?,
+        );
+        let sum = move |view: &_| earnings::describe(view, tenant.as_deref(), month);
+        Ok(view.answer(self.0.scan(&principal, &view, sum).await?))
     }
 
     async fn create_link(
@@ -97,6 +147,10 @@ impl v1::console_service_server::ConsoleService for ConsoleApi {
     ) -> Result<Response<v1::RedeemLinkResponse>, Status> {
         let (caller, view) = (principal(&request)?, self.0.read().await?);
         let leading = self.0.require_leading()?;
+        if request.get_ref().code.starts_with(INVITATION_PREFIX) {
+            let token = self.accept_invitation(&caller, &view, &request.get_ref().code).await?;
+            return Ok(Response::new(v1::RedeemLinkResponse { token }));
+        }
         let grant = lock(&leading.links).take(&request.get_ref().code, leading.clock.now_ms());
         let Some((grant, end_ms)) = grant.filter(|(grant, _)| grant.principal.proof.holds(&view))
         else {
@@ -116,12 +170,46 @@ impl v1::console_service_server::ConsoleService for ConsoleApi {
 }
 
 impl ConsoleApi {
+    /// Replaces an invitation with an access token. Only one of several callers can remove the invitation.
+    async fn accept_invitation(
+        &self,
+        caller: &Principal,
+        view: &Cluster,
+        code: &str,
+    ) -> Result<String, Status> {
+        let invalid = || {
+            self.0.audit.denied(caller.to_string(), "console: the invitation is not valid".into());
+            Status::unauthenticated(
+                "the invitation was used or has expired; ask the operator for a new one",
+            )
+        };
+        let invitation = view
+            .token(&Sha256::digest(rowen_api::invitation_secret(code)).into())
+            .ok_or_else(invalid)?;
+        let name = invitation.name.strip_prefix(INVITATION_PREFIX).ok_or_else(invalid)?.to_owned();
+        let token = Token { name, expires_ms: view.now_ms() + INVITED_MS, ..invitation.clone() };
+        let (text, guest) = (
+            new_secret("rowen_")?,
+            Principal { from: caller.from, ..Principal::own("invitation") },
+        );
+        match self.0.propose(&guest, None, Command::RemoveToken(invitation.name.clone())).await {
+            Err(status) if status.code() == tonic::Code::NotFound => return Err(invalid()),
+            removed => removed?,
+        };
+        self.0
+            .propose(
+                &guest,
+                None,
+                Command::AddToken { secret: Sha256::digest(&text).into(), token },
+            )
+            .await?;
+        Ok(text)
+    }
+
     /// Creates a token with the permissions of a certificate. It replaces the certificate's previous token, so that a
     /// tenant cannot fill the table of tokens.
     async fn token_for(&self, holder: &Principal, now_ms: u64) -> Result<String, Status> {
-        let mut random = [0; 32];
-        getrandom::fill(&mut random).map_err(internal)?;
-        let text = format!("{CONSOLE_TOKEN_PREFIX}{}", hex::encode(random));
+        let text = new_secret(CONSOLE_TOKEN_PREFIX)?;
         let token = Token {
             name: format!("console-{}", hex::encode(&Sha256::digest(&holder.name)[..6])),
             role: if holder.tenant().is_some() { Role::Submitter } else { Role::Operator },

@@ -240,6 +240,7 @@ fn sources(
         let node = nodes[rank as usize];
         let log = v1::ReadLog {
             read: 0, // set when the agent is asked
+            gpu_span_ms: 0,
             owner: Some(v1::Owner {
                 kind: v1::OwnerKind::Filler.into(),
                 id: filler.id.0,

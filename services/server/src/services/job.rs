@@ -34,7 +34,9 @@ mod change;
 mod choice;
 pub(crate) mod ends;
 mod filter;
+pub(super) mod gpus;
 mod history;
+pub(crate) mod idle;
 mod logs;
 pub(super) mod lookup;
 pub(crate) mod mail;
@@ -196,6 +198,8 @@ impl v1::job_service_server::JobService for JobApi {
             spec.script = view.text(id).map(ToString::to_string).unwrap_or_default();
         }
         add_usage(&self.0, seen.view, &job, &mut answer);
+        answer.denies_changes = !principal.may(&view, Deed::End, &job);
+        answer.denies_entry = !principal.may(&view, Deed::Enter, &job);
         if let Some(meter) = view.goodput_of(&job) {
             let rows = self.0.recent_goodput(&view).await?;
             answer.goodput =

@@ -139,6 +139,20 @@ fn month(view: &Cluster, text: &str) -> Result<(String, u64), Status> {
     })
 }
 
+/// Like [`month`], but fails if some of the billing records have expired.
+pub(super) fn retained_month(view: &Cluster, text: &str) -> Result<(String, u64), Status> {
+    let (month, from_ms) = month(view, text)?;
+    let keep_ms = view.market().rules.keep_ms;
+    if from_ms + keep_ms < view.now_ms() {
+        let days = keep_ms / 86_400_000;
+        return Err(Status::not_found(format!(
+            "month: billing records are kept for {days} days, and {month} started earlier \
+                 than that"
+        )));
+    }
+    Ok((month, from_ms))
+}
+
 #[tonic::async_trait]
 impl v1::market_service_server::MarketService for MarketApi {
     async fn set_price(&self, request: Request<v1::SetPriceRequest>) -> Answer<v1::Traded> {
@@ -452,15 +466,7 @@ impl v1::market_service_server::MarketService for MarketApi {
         let (principal, view) = (principal(&request)?, self.0.read_for(&request).await?);
         let tenant = one_tenant(&principal, &request.get_ref().tenant)?;
         let (buyer, (month, from_ms)) =
-            (buyer(&view, &tenant)?.id, month(&view, &request.get_ref().month)?);
-        let keep_ms = view.market().rules.keep_ms;
-        if from_ms + keep_ms < view.now_ms() {
-            let days = keep_ms / 86_400_000;
-            return Err(Status::not_found(format!(
-                "month: billing records are kept for {days} days, and {month} started earlier \
-                 than that"
-            )));
-        }
+            (buyer(&view, &tenant)?.id, retained_month(&view, &request.get_ref().month)?);
         let (seen, replica) = (view.clone(), self.0.replica.clone());
         let invoice = move || billing::query(&replica, |read| seen.invoice(buyer, from_ms, read));
         let invoice = limited(&self.0, &principal, Cost::Long, invoice).await??;

@@ -266,6 +266,18 @@ impl v1::model_service_server::ModelService for ModelApi {
         Ok(view.answer(convert::key_to_proto(key, view.now_ms())))
     }
 
+    async fn get_key_usage(&self, request: Request<v1::GetKeyRequest>) -> Answer<v1::KeyUsage> {
+        let (principal, view) = (principal(&request)?, self.0.read_for(&request).await?);
+        let key = select(&view, &principal, request.into_inner().key)?;
+        let days = key.recent_days(view.now_ms()).map(|day| v1::KeyDay {
+            unix_ms: day.start_ms,
+            requests: day.requests,
+            tokens: day.tokens,
+            amount_micros: (day.picos / 1_000_000).try_into().unwrap_or(u64::MAX),
+        });
+        Ok(view.answer(v1::KeyUsage { days: days.collect() }))
+    }
+
     async fn set_key(&self, request: Request<v1::SetKeyRequest>) -> Answer<v1::ApiKey> {
         let principal = principal(&request)?;
         let v1::SetKeyRequest { request, key, settings } = request.into_inner();

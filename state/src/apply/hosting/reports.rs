@@ -90,6 +90,9 @@ impl Cluster {
         if key.is_some() {
             let key = self.hosted.keys.get_mut(line.key).expect("looked up above");
             key.spend(counts, picos, used_ms);
+            if crate::Feature::SalesStatistics.is_in(self.meta.version) {
+                key.add_to_day(counts, picos, used_ms);
+            }
         }
     }
 

@@ -107,6 +107,11 @@ impl Words<'_> {
             Why::Awaits(parent) => self.parent(parent, false),
             Why::NeverSatisfied(parent) => self.parent(parent, true),
             Why::Roles(why) => self.role_why(why, asks),
+            Why::Idle { idle_s } => say!(
+                "idle_limit",
+                "cancelled by its queue, because all GPUs were idle for {idle_s} s",
+                idle_s = *idle_s
+            ),
             Why::PodFailed { exit_code } => say!(
                 "pod_failed",
                 "a pod failed with exit code {exit_code}",

@@ -13,6 +13,9 @@ use crate::{
     lock,
 };
 
+/// A report of GPU activity is ignored after this time, in which an agent takes three samples.
+const ACTIVITY_MS: u64 = 90_000;
+
 impl Leading {
     /// Adds the progress and the throttled GPUs of an allocation's live tasks to a response.
     pub(crate) fn add_condition(&self, allocation: &Allocation, tasks: &mut [v1::Task]) {
@@ -69,6 +72,28 @@ impl Connection {
 }
 
 impl Sessions {
+    /// The recent activity of a running worker's GPUs, and whether any of them is throttled.
+    pub(crate) fn gpu_activity(&self, worker: Worker<'_>) -> Option<(v1::GpuActivity, bool)> {
+        let connection = self.get(worker.task.node).filter(|_| worker.task.phase.live())?;
+        let observed = lock(&connection.observed);
+        let (at_ms, all) = &observed.gpu_activity;
+        let own = all
+            .iter()
+            .find(|one| (one.allocation, one.rank) == (worker.allocation.id.0, worker.rank))?;
+        let is_throttled = observed
+            .throttled_gpus
+            .iter()
+            .any(|one| worker.task.gpus.iter().any(|gpu| gpu == one.gpu));
+        (boot_ms() <= at_ms + ACTIVITY_MS).then(|| (own.clone(), is_throttled))
+    }
+
+    /// The nodes on which a job has an idle GPU.
+    pub(crate) fn nodes_with_idle_gpus(&self) -> Vec<NodeId> {
+        self.nodes_with(|observed| {
+            observed.gpu_activity.1.iter().any(|one| !one.idle_ms.is_empty())
+        })
+    }
+
     /// The nodes that have a throttled GPU.
     pub(crate) fn throttled_nodes(&self) -> Vec<NodeId> {
         self.nodes_with(|observed| !observed.throttled_gpus.is_empty())

@@ -123,6 +123,7 @@ pub(super) fn read_log(
         tail_lines: request.tail_lines,
         pieces: request.pieces,
         gaps: request.gaps,
+        gpu_span_ms: 0,
         session: step
             .iter()
             .map(|step| crate::convert::session_to_proto(step.spec.session))

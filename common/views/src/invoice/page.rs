@@ -1,12 +1,11 @@
 //! Formats an invoice as a printable, self-contained HTML page, with amounts in cents.
 
 use rowen_api::v1::{Invoice, InvoiceRow, TokenCharge};
-use rowen_experiment::escape;
-use rowen_views::some;
 
-use rowen_views::words::{grouped, hours, reserved_tokens};
-
-use super::words;
+use crate::{
+    some,
+    words::{self, grouped, hours, reserved_tokens},
+};
 
 const STYLE: &str = "\
 body { font: 10pt/1.4 system-ui, sans-serif; max-width: 50em; margin: 2em auto; }
@@ -19,8 +18,8 @@ td:first-child { overflow-wrap: anywhere; }
 .total td { font-weight: bold; border-top: 1px solid; }
 @page { margin: 2cm; }";
 
-/// `invoice --html`.
-pub(crate) fn page(invoice: &Invoice) -> String {
+/// The invoice as an HTML document.
+pub fn page(invoice: &Invoice) -> String {
     let title = escape(&format!(
         "{} {}",
         if invoice.is_final { "Invoice" } else { "Draft invoice" },
@@ -134,6 +133,10 @@ fn account(invoice: &Invoice) -> String {
 fn row(class: &str, cells: &[String]) -> String {
     let cells: String = cells.iter().map(|cell| format!("<td>{}</td>", escape(cell))).collect();
     format!("<tr class=\"{class}\">{cells}</tr>\n")
+}
+
+fn escape(text: &str) -> String {
+    text.replace('&', "&amp;").replace('<', "&lt;").replace('>', "&gt;")
 }
 
 fn day(unix_ms: u64) -> String {

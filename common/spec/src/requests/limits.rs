@@ -3,28 +3,18 @@
 
 use std::time::Duration;
 
-use clap::Args;
 use rowen_api::v1::{Budget, Limit, key_settings::OptionalBudget};
-use rowen_client::now_ms;
 use rowen_views::words::dollars;
+
+use crate::now_ms;
 
 /// The value that removes a limit.
 pub(super) const NONE: &str = "none";
 /// The longest validity period that a cluster accepts for an access token or a join token.
 const MAX_TOKEN_VALIDITY: Duration = Duration::from_secs(366 * 86_400);
 
-/// The per-minute limits of a key, a buyer or a ration.
-#[derive(Debug, Args)]
-pub(crate) struct RateArgs {
-    /// Maximum number of requests per minute, or `none` for no limit.
-    #[arg(long, value_name = "N|none", value_parser = per_minute)]
-    pub(super) rpm: Option<Limit>,
-    /// Maximum number of input and output tokens per minute, such as 100k or 1M, or `none` for no limit.
-    #[arg(long, value_name = "N|none", value_parser = per_minute)]
-    pub(super) tpm: Option<Limit>,
-}
-
-pub(super) fn per_minute(text: &str) -> Result<Limit, String> {
+/// Parses a limit such as `100k`, or `none`.
+pub fn per_minute(text: &str) -> Result<Limit, String> {
     match count(text.trim()) {
         _ if text == NONE => Ok(Limit { value: None }),
         Some(0) => {
@@ -41,7 +31,7 @@ pub(super) fn per_minute(text: &str) -> Result<Limit, String> {
 /// Parses a whole number, which can be written in thousands (`k`) or millions (`M`).
 fn count(text: &str) -> Option<u64> {
     let millionths =
-        |number: &str| rowen_spec::millionths(number).ok().filter(|_| !number.contains('$'));
+        |number: &str| crate::millionths(number).ok().filter(|_| !number.contains('$'));
     match (text.strip_suffix(['k', 'K']), text.strip_suffix('M')) {
         (Some(thousands), _) => {
             millionths(thousands).filter(|all| all % 1_000 == 0).map(|all| all / 1_000)
@@ -62,7 +52,7 @@ pub(super) fn budget(text: &str) -> Result<OptionalBudget, String> {
         "month" | "mo" => "month",
         _ => return Err("use dollars per day or month, such as 50/day or 1000/month".to_owned()),
     };
-    match rowen_spec::dollars(amount)? {
+    match crate::dollars(amount)? {
         // A shell turns an unquoted $50/day into 0/day.
         0 => Err("a budget of 0 would reject every request; write the amount without $, \
                   or use `none` for no budget"
@@ -75,20 +65,20 @@ pub(super) fn budget(text: &str) -> Result<OptionalBudget, String> {
 
 /// Parses a validity period such as `30d`, a time such as `2027-01-01`, or `none`, into a Unix time.
 pub(super) fn expiry(text: &str) -> Result<Limit, String> {
-    let unix_ms = match rowen_spec::duration(text) {
+    let unix_ms = match crate::duration(text) {
         _ if matches!(text, NONE | "never") => return Ok(Limit { value: None }),
         Ok(period) => now_ms().saturating_add(period.as_millis() as u64),
         Err(_) if text.starts_with(|c: char| c.is_ascii_digit()) && !text.contains(['-', ':']) => {
             return Err(format!("{}, or a date such as 2027-01-01", invalid_period(text)));
         }
-        Err(_) => rowen_spec::moment(text)?.unix_ms,
+        Err(_) => crate::moment(text)?.unix_ms,
     };
     Ok(Limit { value: Some(unix_ms) })
 }
 
 /// Parses the validity period of an access token or a join token.
 pub(super) fn validity(text: &str) -> Result<Duration, String> {
-    match rowen_spec::duration(text).map_err(|_| invalid_period(text))? {
+    match crate::duration(text).map_err(|_| invalid_period(text))? {
         period if period.is_zero() || period > MAX_TOKEN_VALIDITY => {
             Err("the period must be greater than 0 and at most one year; use a period such as 30d or 1y".to_owned())
         }
@@ -109,7 +99,7 @@ fn invalid_period(text: &str) -> String {
 }
 
 /// A warning for a validity of less than an hour, because `12m` is often meant as 12 months.
-pub(super) fn short_validity(option: &str, period: Duration) -> Option<String> {
+pub fn short_validity(option: &str, period: Duration) -> Option<String> {
     // A key's period has already begun when this is called, so `1h` is slightly less than an hour.
     (period <= Duration::from_secs(3_590)).then(|| {
         format!("warning: {option} is less than an hour from now; m means minutes, so write 30d for a month")
@@ -118,7 +108,7 @@ pub(super) fn short_validity(option: &str, period: Duration) -> Option<String> {
 
 /// Parses dollars per million tokens.
 pub(super) fn token_price(text: &str) -> Result<u64, String> {
-    rowen_spec::dollars(text).map_err(|error| match text.trim().trim_start_matches('$').parse::<f64>() {
+    crate::dollars(text).map_err(|error| match text.trim().trim_start_matches('$').parse::<f64>() {
         Ok(per_token) if (1e-12..1e-3).contains(&per_token) => format!(
             "{text} looks like a price per token, but the price is per million tokens; did you mean {}?",
             dollars((per_token * 1e12).round() as u64)
@@ -131,7 +121,7 @@ pub(super) fn token_price(text: &str) -> Result<u64, String> {
 pub(super) fn percentage(text: &str) -> Result<u32, String> {
     let text = text.trim();
     let number = text.strip_suffix('%').unwrap_or(text);
-    let points = rowen_spec::millionths(number).ok().filter(|all| all % 10_000 == 0);
+    let points = crate::millionths(number).ok().filter(|all| all % 10_000 == 0);
     match points.and_then(|all| u32::try_from(all / 10_000).ok()) {
         Some(1..100) if number == text => {
             Err(format!("{text} is ambiguous; write {text}% or, for half the price, 50%"))
@@ -159,7 +149,7 @@ mod tests {
     #[test]
     fn every_amount_reads_back_as_it_is_printed() {
         for micros in (0..50_000u64).map(|n| n * n * 7 + n) {
-            assert_eq!(token_price(&crate::output::market::money(micros)), Ok(micros));
+            assert_eq!(token_price(&rowen_views::words::money(micros)), Ok(micros));
         }
     }
 

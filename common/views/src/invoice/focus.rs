@@ -6,28 +6,23 @@
 //! The columns and properties for tokens and API keys are newer than FOCUS 1.2, so that version gets them with the `x_`
 //! prefix of custom names.
 
-use clap::ValueEnum;
 use rowen_api::v1::{Invoice, InvoiceRow, ThroughputCharge, TokenCharge};
-use rowen_terminal::Printable;
-use rowen_views::some;
+use rowen_text::{harmless, to_csv};
 use serde_json::{Map, json};
 
-use super::csv::{harmless, lines};
-use super::words;
+use crate::{some, words};
 
 /// The supported FOCUS versions. They use different names for the seller.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
-pub(crate) enum Version {
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Version {
     /// The version that most tools can load.
-    #[value(name = "1.2")]
     V1_2,
     /// The latest version.
-    #[value(name = "1.4")]
     V1_4,
 }
 
 /// The invoice. An empty cell is a null.
-pub(crate) fn csv(invoice: &Invoice, version: Version) -> Printable {
+pub fn csv(invoice: &Invoice, version: Version) -> String {
     let is_committed = |row: &InvoiceRow| row.kind == "reserved" && row.charge != "credit";
     let header = cells(invoice, &InvoiceRow::default(), Part::Whole, version)
         .into_iter()
@@ -39,7 +34,7 @@ pub(crate) fn csv(invoice: &Invoice, version: Version) -> Printable {
             cells(invoice, row, *part, version).into_iter().map(|(_, cell)| cell).collect()
         })
     });
-    lines(&header.collect::<Vec<_>>(), rows)
+    to_csv(&header.collect::<Vec<_>>(), rows)
 }
 
 /// Which part of a row of the invoice a row of FOCUS is.

@@ -1,0 +1,29 @@
+//! The requests that the command line, the REST API and the console share.
+//!
+//! Each type defines the flags of a command and the fields of a JSON body at once, and converts them to the protocol
+//! message. A field's comment is therefore both its help and its description in the OpenAPI file.
+
+mod buyer;
+mod cluster;
+mod form;
+mod key;
+pub mod limits;
+mod price;
+mod queue;
+mod quote;
+mod reservation;
+mod rules;
+mod token;
+mod value;
+
+pub use buyer::{AdjustmentRequest, BuyerRequest};
+pub use cluster::{FaultRequest, TimingRequest};
+pub use form::from_form;
+pub use key::{KeySettingsRequest, NewKeyRequest};
+pub use price::{PriceRequest, TokenPriceRequest};
+pub use queue::QueueRequest;
+pub use quote::{QuoteRequest, max_price};
+pub use reservation::ReservationRequest;
+pub use rules::RulesRequest;
+pub use token::{JoinTokenRequest, TokenRequest, invitation};
+pub use value::Time;

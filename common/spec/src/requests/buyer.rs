@@ -1,0 +1,94 @@
+//! The requests that change buyers and their balances.
+
+use clap::Args;
+use rowen_api::v1;
+use schemars::JsonSchema;
+use serde::Deserialize;
+
+use super::value::{Setting, cleared, lease_kind, limit, rate, without_defaults};
+
+/// Settings of a buyer. Omitted settings keep their values. In JSON, amounts are in millionths of a dollar.
+#[derive(Clone, Debug, Default, Args, Deserialize, JsonSchema)]
+#[serde(default, deny_unknown_fields)]
+#[schemars(transform = without_defaults)]
+pub struct BuyerRequest {
+    /// Credit limit: the most that the buyer may owe (required for a new buyer).
+    ///
+    /// Leases that have not been billed yet count against the limit. Use 0 to block further purchases.
+    #[arg(long = "credit", value_name = "DOLLARS", value_parser = crate::dollars)]
+    credit_micros: Option<u64>,
+    /// Kinds of leases that the buyer may buy [default: all]
+    #[arg(long, value_name = "KIND,...", value_delimiter = ',', value_parser = lease_kind)]
+    kinds: Vec<String>,
+    /// Approve one purchase of up to this amount that exceeds `market set --approval-above`.
+    #[arg(long = "approve", value_name = "DOLLARS", value_parser = crate::dollars)]
+    approved_micros: Option<u64>,
+    /// A line of the buyer's address on invoices (repeat for each line).
+    #[arg(long, value_name = "LINE")]
+    address: Option<Vec<String>>,
+    /// Maximum number of requests per minute, or `none` for no limit.
+    #[arg(long = "rpm", value_name = "N|none", value_parser = rate)]
+    #[serde(deserialize_with = "cleared")]
+    requests_per_minute: Option<Setting<u64>>,
+    /// Maximum number of input and output tokens per minute, such as 100k or 1M, or `none` for no limit.
+    #[arg(long = "tpm", value_name = "N|none", value_parser = rate)]
+    #[serde(deserialize_with = "cleared")]
+    tokens_per_minute: Option<Setting<u64>>,
+    /// Maximum number of inference requests in progress, or `none` [default: none]
+    #[arg(long, value_name = "N|none", value_parser = rate)]
+    #[serde(deserialize_with = "cleared")]
+    concurrency: Option<Setting<u64>>,
+    /// Share of an overloaded model, relative to other buyers [default: 1]
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=1_000))]
+    weight: Option<u32>,
+}
+
+impl BuyerRequest {
+    /// Converts the request.
+    pub fn message(self, tenant: &str, request: Option<v1::RequestId>) -> v1::SetBuyerRequest {
+        v1::SetBuyerRequest {
+            request,
+            tenant: tenant.to_owned(),
+            credit_micros: self.credit_micros,
+            kinds: self.kinds,
+            approved_micros: self.approved_micros,
+            address: self.address.map(|lines| lines.join("\n")),
+            requests_per_minute: limit(self.requests_per_minute),
+            tokens_per_minute: limit(self.tokens_per_minute),
+            concurrency: limit(self.concurrency),
+            weight: self.weight,
+        }
+    }
+}
+
+/// A payment or a correction. In JSON, the amount is in millionths of a dollar.
+#[derive(Clone, Debug, Args, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct AdjustmentRequest {
+    /// Amount of the payment or correction.
+    #[arg(value_name = "DOLLARS", allow_negative_numbers = true, value_parser = signed)]
+    amount_micros: i64,
+    /// Reason for the payment or correction, visible to the buyer.
+    #[arg(long, value_name = "TEXT")]
+    reason: String,
+}
+
+impl AdjustmentRequest {
+    /// Converts the request.
+    pub fn message(
+        self,
+        tenant: &str,
+        is_payment: bool,
+        request: Option<v1::RequestId>,
+    ) -> v1::AdjustRequest {
+        let AdjustmentRequest { amount_micros, reason } = self;
+        v1::AdjustRequest { request, tenant: tenant.to_owned(), amount_micros, is_payment, reason }
+    }
+}
+
+fn signed(text: &str) -> Result<i64, String> {
+    let (sign, plain) = text.strip_prefix('-').map_or((1, text), |plain| (-1, plain));
+    i64::try_from(crate::dollars(plain)?)
+        .map(|micros| sign * micros)
+        .map_err(|_| format!("{text} is too large"))
+}

@@ -1,0 +1,267 @@
+//! The request that creates or changes a queue.
+
+use clap::Args;
+use rowen_api::v1;
+use schemars::JsonSchema;
+use serde::Deserialize;
+
+use super::value::{Setting, Shape, Span, cleared, gpus, ms, text_value, without_defaults};
+
+const POLICY: &str = "Limits and defaults for jobs";
+
+text_value!(Size(u64), crate::size_bytes);
+text_value!(Dollars(u64), crate::dollars);
+
+/// Settings of a queue. Omitted settings keep their values. In JSON, write null for `none`.
+#[derive(Clone, Debug, Default, Args, Deserialize, JsonSchema)]
+#[serde(default, deny_unknown_fields)]
+#[schemars(transform = without_defaults)]
+pub struct QueueRequest {
+    /// Parent queue, or `none` [default: none]
+    #[arg(long, value_name = "QUEUE")]
+    #[serde(deserialize_with = "cleared")]
+    parent: Option<Setting<String>>,
+    /// Accept only this tenant's jobs, or `none` for no restriction [default: none]
+    ///
+    /// A queue without a tenant inherits its parent's tenant.
+    #[arg(long, value_name = "TENANT")]
+    #[serde(deserialize_with = "cleared")]
+    tenant: Option<Setting<String>>,
+    /// Run the queue's jobs only on nodes with these labels, or `none` for all nodes [default: none]
+    ///
+    /// For example, site=fra matches one value, zone=a|b matches either value, and ssd matches any value.
+    #[arg(long, value_name = "LABEL[=VALUE|…]", value_delimiter = ',')]
+    #[serde(deserialize_with = "cleared")]
+    nodes: Option<Vec<String>>,
+    /// Number of GPUs guaranteed to the queue's jobs [default: 0]
+    #[arg(long = "guarantee", value_name = "GPUS")]
+    #[serde(deserialize_with = "cleared")]
+    guarantee_gpus: Option<u64>,
+    /// Whole topology domains guaranteed to the queue's jobs, or `none` [default: none]
+    ///
+    /// For example: 2xnvlink, 1xblock, or 1xblock:16 for 16 nodes in one block. The list replaces all previously
+    /// guaranteed shapes.
+    #[arg(
+        long = "guarantee-shape",
+        value_name = "COUNTxLEVEL[:NODES]|none",
+        value_delimiter = ','
+    )]
+    #[serde(deserialize_with = "cleared")]
+    guaranteed_shapes: Option<Vec<Shape>>,
+    /// Maximum number of GPUs that the queue's jobs may use, or `none` [default: none]
+    #[arg(long = "limit", value_name = "GPUS|none", value_parser = gpus)]
+    #[serde(deserialize_with = "cleared")]
+    limit_gpus: Option<Setting<u64>>,
+    /// Guarantee and limit for one GPU model, for example H100=64:128 (repeatable).
+    ///
+    /// Use H100=0:none to remove both.
+    #[arg(long, value_name = "MODEL=GPUS:GPUS")]
+    #[serde(skip)]
+    model: Vec<ModelQuota>,
+    /// Guarantees and limits for GPU models. The list replaces the previous one.
+    #[arg(skip)]
+    #[serde(deserialize_with = "cleared")]
+    by_model: Option<Vec<ModelQuota>>,
+    /// Number of unused guaranteed GPUs that other queues may borrow, or `all` [default: all]
+    #[arg(long = "lend", value_name = "GPUS|all", value_parser = gpus)]
+    #[serde(deserialize_with = "cleared")]
+    lend_gpus: Option<Setting<u64>>,
+    /// Fair-share weight for GPUs that are not guaranteed to any queue [default: 1]
+    #[arg(long, value_name = "N")]
+    #[serde(deserialize_with = "cleared")]
+    weight: Option<u32>,
+    /// Scheduling order of jobs with equal priority [default: fifo]
+    ///
+    /// `fifo` starts the earliest submitted job first. `shortest` starts the job with the least remaining GPU time
+    /// first, estimated from time limits and the run times of earlier jobs.
+    #[arg(long, value_name = "fifo|shortest", value_parser = order)]
+    #[serde(deserialize_with = "cleared")]
+    order: Option<String>,
+    /// Whether jobs may preempt other jobs in this queue [default: false]
+    ///
+    /// A job may preempt jobs of lower priority. With `--order shortest`, it may also preempt longer jobs of equal
+    /// priority that write checkpoints.
+    #[arg(long, value_name = "true|false")]
+    #[serde(deserialize_with = "cleared")]
+    preempts: Option<bool>,
+    /// Highest priority that users may set, or `none`; operators may exceed it [default: none]
+    #[arg(long, value_name = "0-1000|none", value_parser = gpus)]
+    #[serde(deserialize_with = "cleared")]
+    max_priority: Option<Setting<u64>>,
+    /// Maximum number of GPUs per user in this queue, or `none` [default: none]
+    #[arg(long = "user-limit", value_name = "GPUS|none", value_parser = gpus)]
+    #[serde(deserialize_with = "cleared")]
+    user_limit_gpus: Option<Setting<u64>>,
+    /// Minimum time that a job runs before another job may preempt it [default: 0s]
+    #[arg(long, value_name = "TIME")]
+    #[serde(deserialize_with = "cleared")]
+    min_run: Option<Span>,
+    /// Longest `--tolerance` that a job may request [default: 0s]
+    ///
+    /// A tolerance delays the release of a job's GPUs on an unreachable node, and therefore other queues' guarantees.
+    #[arg(long, value_name = "TIME")]
+    #[serde(deserialize_with = "cleared")]
+    max_tolerance: Option<Span>,
+    /// Value of a GPU-hour of the queue's extra replicas in dollars, or `none` [default: the parent's value, or 2]
+    ///
+    /// An extra replica takes idle GPUs from fillers with a lower value, and yields them to fillers with a higher one.
+    #[arg(long, value_name = "DOLLARS")]
+    #[serde(deserialize_with = "cleared")]
+    replica_value: Option<Setting<Dollars>>,
+    /// Longest time limit that a job may request, or `none` [default: none]
+    #[arg(long, help_heading = POLICY, value_name = "TIME|none")]
+    #[serde(deserialize_with = "cleared")]
+    max_time: Option<Setting<Span>>,
+    /// Time limit of a job that has none, or `none` [default: the maximum time]
+    #[arg(long, help_heading = POLICY, value_name = "TIME|none")]
+    #[serde(deserialize_with = "cleared")]
+    default_time: Option<Setting<Span>>,
+    /// CPUs per GPU for a job that requests no CPUs, or `none` [default: none]
+    #[arg(long, help_heading = POLICY, value_name = "CPUS|none", value_parser = cpus)]
+    #[serde(deserialize_with = "cleared")]
+    default_cpus_per_gpu: Option<Setting<u32>>,
+    /// Memory per GPU for a job that requests GPUs but no memory, or `none` [default: none]
+    #[arg(long, help_heading = POLICY, value_name = "SIZE|none")]
+    #[serde(deserialize_with = "cleared")]
+    default_mem_per_gpu: Option<Setting<Size>>,
+    /// Memory per worker for a job that requests none, unless the default per GPU applies [default: none]
+    #[arg(long, help_heading = POLICY, value_name = "SIZE|none")]
+    #[serde(deserialize_with = "cleared")]
+    default_mem_per_node: Option<Setting<Size>>,
+    /// Memory per CPU for a job that requests none, unless another memory default applies [default: none]
+    #[arg(long, help_heading = POLICY, value_name = "SIZE|none")]
+    #[serde(deserialize_with = "cleared")]
+    default_mem_per_cpu: Option<Setting<Size>>,
+    /// Accept only the jobs of these tenants, or `all` [default: all]
+    ///
+    /// The list replaces the previous one. Jobs without a tenant have the account `default`.
+    #[arg(long, help_heading = POLICY, value_name = "ACCOUNT,…|all", value_delimiter = ',')]
+    #[serde(deserialize_with = "cleared")]
+    allow_accounts: Option<Vec<String>>,
+    /// Reject the jobs with these tenants or accounting labels, or `none` [default: none]
+    ///
+    /// The list replaces the previous one.
+    #[arg(long, help_heading = POLICY, value_name = "ACCOUNT,…|none", value_delimiter = ',')]
+    #[serde(deserialize_with = "cleared")]
+    deny_accounts: Option<Vec<String>>,
+    /// Warn a job when all of its GPUs have been idle for this long, or `none` [default: half of the idle limit]
+    #[arg(long, help_heading = POLICY, value_name = "TIME|none")]
+    #[serde(deserialize_with = "cleared")]
+    idle_warn: Option<Setting<Span>>,
+    /// Idle limit: cancel a job when all of its GPUs have been idle for this long, or `none` [default: none]
+    ///
+    /// This also applies to jobs that are already running. They are always warned first.
+    #[arg(long, help_heading = POLICY, value_name = "TIME|none")]
+    #[serde(deserialize_with = "cleared")]
+    idle_stop: Option<Setting<Span>>,
+}
+
+#[derive(Clone, Debug, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+struct ModelQuota {
+    /// The GPU model.
+    gpu_model: String,
+    /// The number of guaranteed GPUs of this model.
+    #[serde(default)]
+    guarantee_gpus: u64,
+    /// The maximum number of GPUs of this model.
+    limit_gpus: Option<u64>,
+}
+
+impl std::str::FromStr for ModelQuota {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<ModelQuota, String> {
+        let wrong = || format!("{text:?} is not MODEL=GUARANTEE:LIMIT, as in H100=64:128");
+        let (model, quota) = text.rsplit_once('=').ok_or_else(wrong)?;
+        let (guarantee, limit) = quota.split_once(':').ok_or_else(wrong)?;
+        let guarantee_gpus = guarantee.parse().map_err(|_| wrong())?;
+        Ok(ModelQuota { gpu_model: model.to_owned(), guarantee_gpus, limit_gpus: gpus(limit)?.0 })
+    }
+}
+
+impl QueueRequest {
+    /// The settings of the queue `name` after this request. `spec` has its previous settings.
+    pub fn apply(self, name: &str, mut spec: v1::QueueSpec) -> v1::QueueSpec {
+        name.clone_into(&mut spec.name);
+        set(&mut spec.parent, self.parent, |new| new.0.unwrap_or_default());
+        set(&mut spec.tenant, self.tenant, |new| new.0.unwrap_or_default());
+        set(&mut spec.labels, self.nodes, |rules| {
+            rules
+                .iter()
+                .filter(|rule| *rule != "none")
+                .map(|rule| crate::label_rule(rule))
+                .collect()
+        });
+        set(&mut spec.shapes, self.guaranteed_shapes, |all| {
+            all.into_iter().filter_map(|shape| shape.0).collect()
+        });
+        set(&mut spec.lend_gpus, self.lend_gpus, |new| new.0);
+        set(&mut spec.weight, self.weight, |new| new);
+        set(&mut spec.order, self.order, |new| new);
+        set(&mut spec.preempts, self.preempts, |new| new);
+        set(&mut spec.max_priority, self.max_priority, |new| {
+            new.0.map(|most| most.try_into().unwrap_or(u32::MAX))
+        });
+        set(&mut spec.user_limit_gpus, self.user_limit_gpus, |new| new.0);
+        set(&mut spec.min_run_ms, self.min_run, |new| new.0);
+        set(&mut spec.max_tolerance_ms, self.max_tolerance, |new| Some(new.0));
+        set(&mut spec.replica_value, self.replica_value, |new| {
+            Some(v1::ReplicaValue { micros: new.0.map(|value| value.0) })
+        });
+
+        let quota = spec.quota.get_or_insert_default();
+        set(&mut quota.guarantee_gpus, self.guarantee_gpus, |new| new);
+        set(&mut quota.limit_gpus, self.limit_gpus, |new| new.0);
+        let of_model = |ModelQuota { gpu_model, guarantee_gpus, limit_gpus }| v1::Quota {
+            gpu_model,
+            guarantee_gpus,
+            limit_gpus,
+        };
+        set(&mut spec.by_model, self.by_model, |all| all.into_iter().map(of_model).collect());
+        for new in self.model.into_iter().map(of_model) {
+            spec.by_model.retain(|old| !old.gpu_model.eq_ignore_ascii_case(&new.gpu_model));
+            spec.by_model
+                .extend((new.guarantee_gpus > 0 || new.limit_gpus.is_some()).then_some(new));
+        }
+
+        let policy = spec.policy.get_or_insert_default();
+        let (time, mib) = (
+            |new: Setting<Span>| ms(new.0),
+            |new: Setting<Size>| new.0.map_or(0, |size| size.0 >> 20),
+        );
+        set(&mut policy.max_time_ms, self.max_time, time);
+        set(&mut policy.default_time_ms, self.default_time, time);
+        set(&mut policy.idle_warn_ms, self.idle_warn, time);
+        set(&mut policy.idle_stop_ms, self.idle_stop, time);
+        set(&mut policy.default_cpus_per_gpu, self.default_cpus_per_gpu, |new| new.0.unwrap_or(0));
+        set(&mut policy.default_memory_per_gpu_mib, self.default_mem_per_gpu, mib);
+        set(&mut policy.default_memory_per_node_mib, self.default_mem_per_node, mib);
+        set(&mut policy.default_memory_per_cpu_mib, self.default_mem_per_cpu, mib);
+        set(&mut policy.allow_accounts, self.allow_accounts, |new| accounts(&new, "all"));
+        set(&mut policy.deny_accounts, self.deny_accounts, |new| accounts(&new, "none"));
+        spec
+    }
+}
+
+fn set<T, N>(field: &mut T, new: Option<N>, convert: impl FnOnce(N) -> T) {
+    if let Some(new) = new {
+        *field = convert(new);
+    }
+}
+
+fn accounts(names: &[String], empty: &str) -> Vec<String> {
+    match names {
+        [word] if word.eq_ignore_ascii_case(empty) => Vec::new(),
+        names => names.iter().map(|name| name.trim().to_lowercase()).collect(),
+    }
+}
+
+fn order(text: &str) -> Result<String, rowen_state::FieldError> {
+    Ok(text.parse::<rowen_state::JobOrder>()?.as_str().to_owned())
+}
+
+fn cpus(text: &str) -> Result<Setting<u32>, String> {
+    text.parse()
+        .map_err(|_| format!("{text:?} is not a number of CPUs; use a number such as 8, or `none`"))
+}

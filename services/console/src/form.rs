@@ -1,0 +1,194 @@
+//! Pages that consist of one form. The same handler shows the form, previews its effects and applies it.
+
+use futures::future::BoxFuture;
+use maud::{Markup, html};
+use rowen_api::v1::{self, guarded_request::Kind};
+use rowen_rest::Error;
+use sha2::{Digest as _, Sha256};
+use tonic::Status;
+
+use crate::{
+    visit::{Page, Reply, Result, Visit, url},
+    widgets::{hidden, prose, sentence},
+};
+
+mod field;
+
+pub(crate) use self::field::Field;
+
+const SHOWN_EFFECTS: usize = 100;
+
+pub(crate) struct Form {
+    title: String,
+    /// The page to return to.
+    back: String,
+    fields: Vec<Field>,
+    intro: &'static str,
+    button: &'static str,
+    has_preview: bool,
+}
+
+/// Why a form is shown again instead of being applied.
+pub(crate) enum Stop {
+    Failed(Error),
+    /// Phrases that continue "This would".
+    Preview(Vec<String>),
+}
+
+impl<E: Into<Error>> From<E> for Stop {
+    fn from(error: E) -> Stop {
+        Stop::Failed(error.into())
+    }
+}
+
+type Step<T> = std::result::Result<T, Stop>;
+
+impl Form {
+    /// A form whose handler calls [`review`] or [`confirm`].
+    pub(crate) fn new(title: impl Into<String>, back: &[&str], fields: Vec<Field>) -> Form {
+        Form {
+            title: title.into(),
+            back: url(back, &[]),
+            fields,
+            intro: "",
+            button: "Save",
+            has_preview: true,
+        }
+    }
+
+    /// Replaces the buttons that preview and save with one button.
+    pub(crate) fn button(self, button: &'static str) -> Form {
+        Form { button, has_preview: false, ..self }
+    }
+
+    pub(crate) fn intro(self, intro: &'static str) -> Form {
+        Form { intro, ..self }
+    }
+
+    /// The new value of a field. It is empty if the user has not changed it, so that concurrent edits are kept.
+    pub(crate) fn change(&self, visit: &Visit, name: &str) -> String {
+        self.fields
+            .iter()
+            .find(|field| field.name == name)
+            .map(|field| field.change(visit))
+            .unwrap_or_default()
+    }
+
+    /// Parses the changes as the flags of a command.
+    pub(crate) fn request<T: clap::Args>(&self, visit: &Visit) -> Result<T> {
+        Ok(rowen_spec::requests::from_form(&|name| self.change(visit, name))?)
+    }
+
+    /// Returns to the previous page, or first shows the server's warnings.
+    pub(crate) fn done(&self, warnings: &[String]) -> Step<Reply> {
+        let body = html! {
+            h1 { "Saved" }
+            @for warning in warnings { p.notice { (prose(&sentence(warning))) } }
+            a.button.primary href=(self.back) { "Continue" }
+        };
+        Ok(if warnings.is_empty() {
+            Reply::redirect(&self.back)
+        } else {
+            Page::new("Saved", body).into()
+        })
+    }
+
+    /// Shows the form, or awaits `apply` if the form was sent.
+    pub(crate) async fn run(
+        &self,
+        visit: &Visit,
+        apply: BoxFuture<'_, Step<Reply>>,
+    ) -> Result<Reply> {
+        if !visit.is_post() {
+            return self.show(visit, None, None);
+        }
+        match apply.await {
+            Ok(reply) => Ok(reply),
+            Err(Stop::Failed(error)) => self.show(visit, Some(&error), None),
+            Err(Stop::Preview(effects)) => self.show(visit, None, Some(&effects)),
+        }
+    }
+
+    fn show(
+        &self,
+        visit: &Visit,
+        error: Option<&Error>,
+        effects: Option<&[String]>,
+    ) -> Result<Reply> {
+        // After an unknown outcome, the same request must be repeated exactly.
+        let is_retry = error.is_some_and(|error| error.status().is_server_error());
+        let confirmed =
+            effects.map(fingerprint).or(is_retry.then(|| visit.field("confirmed").to_owned()));
+        let body = html! {
+            h1 { (self.title) }
+            @if let Some(error) = error {
+                div.notice.bad role="alert" { @for line in error.message().lines() { p { (prose(&self.labeled(line))) } } }
+            }
+            form.card.stack method="post" action=(url(&visit.segments(), &[])) autocomplete="off" {
+                (hidden("once", &visit.next_once(error)?))
+                (hidden("confirmed", &confirmed.unwrap_or_default()))
+                @if let Some(effects) = effects { (preview(effects)) }
+                @if !self.intro.is_empty() { p.muted { (prose(self.intro)) } }
+                @if !self.fields.is_empty() { div.grid { @for field in &self.fields { (field.render(visit)) } } }
+                div.actions {
+                    button.primary { @if effects.is_some() { "Confirm" } @else { (self.button) } }
+                    @if self.has_preview { button name="preview" value="on" { "Preview" } }
+                    a.button href=(self.back) { "Back" }
+                }
+            }
+        };
+        let page = Page::new(&self.title, body);
+        Ok(Page { status: error.map_or(page.status, Error::status), ..page }.into())
+    }
+
+    /// Replaces the name of a field at the start of a message with its label.
+    fn labeled(&self, message: &str) -> String {
+        let named = message.split_once(": ").and_then(|(name, rest)| {
+            let field = self
+                .fields
+                .iter()
+                .find(|field| field.name.replace('_', "-") == name.replace('_', "-"))?;
+            Some(format!("{}: {rest}", field.label))
+        });
+        sentence(named.as_deref().unwrap_or(message))
+    }
+}
+
+fn preview(effects: &[String]) -> Markup {
+    html! {
+        div #preview .notice role="status" {
+            @if effects.is_empty() { "Nothing has changed yet. This would not stop or discard anything now." } @else {
+                "Nothing has changed yet. This would:"
+                ul {
+                    @for effect in effects.iter().take(SHOWN_EFFECTS) { li { (prose(effect)) } }
+                    @if effects.len() > SHOWN_EFFECTS { li { "and at least " (effects.len() - SHOWN_EFFECTS) " more" } }
+                }
+            }
+        }
+    }
+}
+
+fn fingerprint(effects: &[String]) -> String {
+    hex::encode(&Sha256::digest(effects.join("\n"))[..8])
+}
+
+/// Stops at a preview if the user has asked for one, or has not yet seen exactly these effects.
+pub(crate) fn confirm(visit: &Visit, effects: Vec<String>) -> Step<()> {
+    let is_confirmed = effects.is_empty() || visit.field("confirmed") == fingerprint(&effects);
+    if is_confirmed && visit.field("preview").is_empty() {
+        Ok(())
+    } else {
+        Err(Stop::Preview(effects))
+    }
+}
+
+/// Like [`confirm`], but adds the effects that a dry run of `request` finds.
+pub(crate) async fn review(visit: &Visit, request: Kind, mut effects: Vec<String>) -> Step<()> {
+    let request = v1::DryRunRequest { requests: vec![v1::GuardedRequest { kind: Some(request) }] };
+    let result = visit.call.dry_runs().dry_run(request).await?.into_inner();
+    if let Some(rejection) = result.rejections.first() {
+        return Err(Status::new(rejection.code.into(), &rejection.message).into());
+    }
+    effects.extend(result.effects.into_iter().map(|effect| effect.message));
+    confirm(visit, effects)
+}

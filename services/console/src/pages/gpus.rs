@@ -1,0 +1,134 @@
+//! The charts of a job's GPUs, and the list of jobs that do not use theirs.
+
+use maud::{Markup, html};
+use rowen_api::v1;
+use rowen_views::JobView;
+
+use crate::{
+    draw::charts,
+    draw::plots,
+    visit::{Page, Result, Visit},
+    widgets::{
+        badge, card, coarse, exact_time, input, job_link, more, number, sentence, table, time,
+    },
+};
+
+const SPANS: [(&str, u64); 3] = [("10m", 600_000), ("1h", 3_600_000), ("24h", 86_400_000)];
+const CLASSES: [&str; 6] = ["training", "held", "fillers", "leased", "sky", "other"];
+const SHOWN_JOBS: usize = 100;
+
+/// An error stays inside the card, so that the rest of the job's page works.
+pub(super) async fn of_job(visit: &Visit, job: &JobView, rank: u32) -> Markup {
+    let (chosen, span_ms) =
+        SPANS.into_iter().find(|(name, _)| *name == visit.field("span")).unwrap_or(SPANS[1]);
+    if job.tasks.iter().all(|task| task.gpus.is_empty()) {
+        return html! { div #samples data-live {} };
+    }
+    let request = v1::GetJobGpusRequest { id: job.label.clone(), rank: Some(rank), span_ms };
+    let (gpus, problem) = match visit.call.console().get_job_gpus(request).await {
+        Ok(gpus) => (gpus.into_inner(), None),
+        Err(status) => (v1::JobGpus::default(), Some(sentence(status.message()))),
+    };
+    let deadline_ms = idle_deadline_ms(visit, job).await;
+    html! {
+        section #samples .card data-live {
+            div.heading {
+                h2 { "GPUs " @if gpus.workers.iter().any(|worker| worker.simulated) { (badge("simulated")) } }
+                nav.tabs aria-label="Period" {
+                    @for (name, _) in SPANS { a href={ (visit.url_with("span", name)) "#samples" } aria-current=[(name == chosen).then_some("true")] { (name) } }
+                }
+            }
+            @if let Some(unix_ms) = deadline_ms {
+                p.notice.bad { "All GPUs are idle. The queue cancels this job at " (exact_time(unix_ms)) " unless it uses one." }
+            }
+            @for worker in gpus.workers.iter().filter(|worker| !worker.outlier.is_empty()).take(3) { (callout(visit, worker)) }
+            @if gpus.workers.iter().all(|worker| worker.samples.is_empty()) {
+                p.empty { (problem.as_deref().unwrap_or("There are no samples. Agents take one every 30 seconds, and keep those of recent tasks in memory.")) }
+            } @else { (all_plots(&gpus)) }
+        }
+    }
+}
+
+async fn idle_deadline_ms(visit: &Visit, job: &JobView) -> Option<u64> {
+    let mut events = job.events.iter().filter_map(|event| event.why.as_ref());
+    events.find(|why| why.code == "idle_deadline" && job.state == "running")?;
+    let idle = visit
+        .call
+        .console()
+        .list_idle_jobs(v1::ListIdleJobsRequest { min_idle_ms: 1 })
+        .await
+        .ok()?;
+    idle.get_ref().jobs.iter().find(|one| one.id == job.label)?.stops_unix_ms
+}
+
+fn callout(visit: &Visit, worker: &v1::WorkerGpus) -> Markup {
+    html! {
+        p.notice {
+            a href=(visit.url_with("rank", &worker.rank.to_string())) { "Worker " (worker.rank) } " on " (worker.node)
+            @match &*worker.outlier {
+                "idle" => " is idle.",
+                "throttled" => " has a throttled GPU, which can slow down the whole job.",
+                _ => { " is slow: its utilization is " (worker.load_percent()) "%, and the median is " (worker.median_percent()) "%." },
+            }
+        }
+    }
+}
+
+fn all_plots(gpus: &v1::JobGpus) -> Markup {
+    let workers = || CLASSES.into_iter().zip(&gpus.workers);
+    let plot = |title: &str, least, value: fn(&v1::GpuSample) -> u32, unit| {
+        let points = |worker: &v1::WorkerGpus| {
+            worker.samples.iter().map(|one| (one.age_ms, value(one).into())).collect()
+        };
+        let series: Vec<_> = workers().map(|(class, worker)| (class, points(worker))).collect();
+        html! { div { h3 { (title) } (plots::lines(title, &series, least, unit)) } }
+    };
+    let has_power =
+        gpus.workers.iter().flat_map(|worker| &worker.samples).any(|one| one.power_watts > 0);
+    html! {
+        div.columns {
+            (plot("Utilization", 100, |one| one.load_percent, |percent| format!("{percent}%")))
+            (plot("Memory", 0, |one| one.memory_mib.saturating_mul(10) / 1_024, |tenths| format!("{} GiB", tenths as f64 / 10.0)))
+            @if has_power { (plot("Power", 0, |one| one.power_watts, |watts| format!("{watts} W"))) }
+        }
+        ul.legend {
+            @for (class, worker) in workers() {
+                li { (charts::swatch(class)) "Worker " (worker.rank) @if worker.samples.is_empty() { ": no samples" } }
+            }
+        }
+        p.muted {
+            "Each line is the mean of one worker's GPUs."
+            @if gpus.worker_count as usize > gpus.workers.len() {
+                " The charts show " (gpus.workers.len()) " of " (number(gpus.worker_count)) " workers, including the outliers and the worker whose log is open."
+            }
+        }
+    }
+}
+
+pub(super) async fn idle_jobs(visit: &Visit) -> Result<Page> {
+    let min_idle_ms = visit
+        .parsed("for", rowen_spec::duration)?
+        .map_or(0, |span| (span.as_millis() as u64).max(1));
+    let idle = visit
+        .call
+        .console()
+        .list_idle_jobs(v1::ListIdleJobsRequest { min_idle_ms })
+        .await?
+        .into_inner();
+    let rows = idle.jobs.iter().take(SHOWN_JOBS).map(|job| {
+        html! {
+            td { (job_link(&job.id, &job.name)) } td { (job.user) } td { (job.queue) }
+            td.number { (number(job.idle_gpus)) " of " (number(job.gpus)) }
+            td { (coarse(job.idle_ms)) } td { (job.stops_unix_ms.map(time).unwrap_or_default()) }
+        }
+    });
+    let body = html! {
+        h1 { "Idle jobs" }
+        form.fields { (input("Idle for at least", "for", visit.field("for"), "10m")) button { "Filter" } }
+        (card("idle", "Jobs that hold GPUs without using them", html! {
+            (table("Idle jobs", &["Job", "User", "Queue", ">Idle GPUs", "For", "Canceled at"], rows, "No job has idle GPUs."))
+            (more(SHOWN_JOBS, idle.jobs.len() + idle.omitted as usize, "rowen job idle"))
+        }))
+    };
+    Ok(Page::live("Idle jobs", body))
+}

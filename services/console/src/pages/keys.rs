@@ -1,0 +1,236 @@
+//! API keys: their list, their use, and their forms.
+
+use maud::{Markup, html};
+use rowen_api::v1;
+use rowen_rest::Error;
+use rowen_spec::requests::{KeySettingsRequest, NewKeyRequest};
+use rowen_views::words;
+
+use super::model::{catalog, curl};
+use crate::{
+    draw::plots,
+    form::{Field, Form},
+    visit::{Page, Reply, Result, Visit, url},
+    widgets::{
+        action, badge, card, copyable, facts, hidden, link_button, money, more, name_filter,
+        number, table, time,
+    },
+};
+
+const SHOWN: usize = 50;
+const REVOKE: &str = "Revoke this key, and stop its batches?";
+
+pub(super) async fn section(visit: &Visit, curl: String) -> Result<Markup> {
+    let mut keys =
+        visit.call.models().list_keys(v1::ListKeysRequest::default()).await?.into_inner().keys;
+    let is_long = keys.len() > SHOWN;
+    keys.retain(|key| key.name.contains(visit.field("q")));
+    let row = |key: &v1::ApiKey| {
+        let used = key.used.unwrap_or_default();
+        html! {
+            td { a href=(url(&["keys", &key.id.to_string()], &[])) { (key.name) } span.muted { " …" (key.hint) } }
+            td { (key.tenant) }
+            td { (badge(&key.state)) }
+            td.number { (number(used.requests)) }
+            td.number { (number(used.input_tokens + used.cached_tokens + used.output_tokens)) }
+            td.number { (money(key.spent_month_micros)) } td { (budget(key)) }
+            td { (key.last_used_unix_ms.map(time).unwrap_or_default()) }
+            td { @if key.state == "suspended" && visit.may("operate") { (action("Confirm", &["keys", &key.id.to_string(), "confirm"], None)) }
+                @if key.state == "suspended" && !visit.may("operate") { "An operator must confirm it after a restore. " }
+                @if visit.may("buy") { (action("Revoke", &["keys", &key.id.to_string(), "revoke"], Some(REVOKE))) } }
+        }
+    };
+    let headings = [
+        "Key",
+        "Buyer",
+        "State",
+        ">Requests",
+        ">Tokens",
+        ">This month",
+        "Budget",
+        "Last used",
+        "Action",
+    ];
+    Ok(html! {
+        section.card {
+            div.heading { h2 { "API keys" } @if visit.may("buy") { (link_button("New key", &["new-key"])) } }
+            @if is_long { (name_filter(visit.field("q"))) }
+            div #keys data-live {
+                (table("API keys", &headings, keys.iter().rev().take(SHOWN).map(row), "There are no keys. A key lets a program call the models."))
+                (more(SHOWN, keys.len(), "rowen key list"))
+            }
+            (copyable(&curl))
+            @if curl.contains("$OPENAI_BASE_URL") { p.muted { "Set OPENAI_BASE_URL to the gateway's address, followed by /v1. The operator can tell you the address." } }
+        }
+    })
+}
+
+fn selector(id: &str) -> Result<v1::KeySelector> {
+    Ok(v1::KeySelector {
+        id: id.parse().map_err(|_| Error::invalid("key", "must be a key's ID"))?,
+        ..Default::default()
+    })
+}
+
+async fn fetch(visit: &Visit, id: &str) -> Result<v1::ApiKey> {
+    Ok(visit
+        .call
+        .models()
+        .get_key(v1::GetKeyRequest { key: Some(selector(id)?) })
+        .await?
+        .into_inner())
+}
+
+fn budget(key: &v1::ApiKey) -> Markup {
+    let Some(budget) = &key.budget else { return html! { "None" } };
+    let (spent, period) = if budget.period == "day" {
+        (key.spent_today_micros, "today")
+    } else {
+        (key.spent_month_micros, "this month")
+    };
+    html! { (money(spent)) " of " (money(budget.amount_micros)) " " (period) }
+}
+
+pub(super) async fn show(visit: &Visit, id: &str) -> Result<Page> {
+    let key = fetch(visit, id).await?;
+    let days = visit
+        .call
+        .models()
+        .get_key_usage(v1::GetKeyRequest { key: Some(selector(id)?) })
+        .await?
+        .into_inner()
+        .days;
+    let plot = |title: &str, value: fn(&v1::KeyDay) -> u64, unit| {
+        let values: Vec<_> = days
+            .iter()
+            .map(|day| (words::time(day.unix_ms).strftime("%b %-d").to_string(), value(day)))
+            .collect();
+        html! { div { h3 { (title) } (plots::columns(title, &values, unit)) } }
+    };
+    let (limits, limit) = (
+        key.limits.unwrap_or_default(),
+        |value: Option<u64>| html! { (value.map_or("No limit".into(), number)) },
+    );
+    let body = html! {
+        div #state .heading data-live {
+            h1 { "Key " (key.name) " " (badge(&key.state)) }
+            @if visit.may("buy") && key.state != "revoked" {
+                div.actions { (link_button("Edit", &["keys", id, "edit"])) (action("Revoke", &["keys", id, "revoke"], Some(REVOKE))) }
+            }
+        }
+        (card("about", "Summary", facts(&[
+            ("Spent this month", html! { (money(key.spent_month_micros)) }),
+            ("Budget", budget(&key)),
+            ("Expires", key.expires_unix_ms.map(time).unwrap_or(html! { "Never" })),
+            ("Models", html! { @if key.models.is_empty() { "All" } (key.models.join(", ")) }),
+            ("Sites", html! { (key.sites.join(", ")) }),
+            ("Requests per minute", limit(limits.requests_per_minute)),
+            ("Tokens per minute", limit(limits.tokens_per_minute)),
+            ("Buyer", html! { (key.tenant) }),
+            ("Secret", html! { "…" (key.hint) }),
+        ])))
+        (card("usage", "Use on each day, in UTC", html! {
+            @if days.iter().all(|day| day.requests + day.tokens == 0) { p.empty { "No use was recorded in the last 31 days." } } @else {
+                div.columns {
+                    (plot("Cost", |day| day.amount_micros, money)) (plot("Tokens", |day| day.tokens, number)) (plot("Requests", |day| day.requests, number))
+                }
+            }
+        }))
+    };
+    Ok(Page::live(format!("Key {}", key.name), body))
+}
+
+fn fields(key: &v1::ApiKey) -> Vec<Field> {
+    let budget = key
+        .budget
+        .as_ref()
+        .map(|budget| format!("{}/{}", words::dollars(budget.amount_micros), budget.period));
+    let limits = key.limits.unwrap_or_default();
+    vec![
+        Field::line("Budget, in dollars", "budget", "None, or such as 50/day or 900/month")
+            .editing(budget, "none"),
+        Field::line("Expires", "expires", "Never, or such as 30d")
+            .editing(key.expires_unix_ms.map(words::utc), "none"),
+        Field::line("Models", "model", "All").editing(Some(key.models.join(", ")), "none"),
+        Field::line("Sites", "site", "All").editing(Some(key.sites.join(", ")), "none"),
+        Field::line("Requests per minute", "rpm", "No limit")
+            .editing(limits.requests_per_minute, "none"),
+        Field::line("Tokens per minute", "tpm", "No limit, or such as 100k")
+            .editing(limits.tokens_per_minute, "none"),
+    ]
+}
+
+pub(super) async fn create(visit: &Visit) -> Result<Reply> {
+    let buyer = visit.who.tenant.is_empty().then(|| Field::line("Buyer", "tenant", ""));
+    let fields = [Field::line("Key name", "name", "")]
+        .into_iter()
+        .chain(buyer)
+        .chain(fields(&v1::ApiKey::default()));
+    let form = Form::new("New API key", &["models"], fields.collect()).button("Create a key");
+    form.run(visit, Box::pin(async {
+        // The secret is shown only once, so nothing may fail after the key exists.
+        let (mut models, traffic) = catalog(visit).await?;
+        let request = form.request::<NewKeyRequest>(visit)?.message(visit.call.request.clone())?;
+        let v1::CreatedKey { key, secret } = visit.call.models().create_key(request).await?.into_inner();
+        let key = key.unwrap_or_default();
+        models.retain(|model| key.models.is_empty() || key.models.contains(&model.name));
+        let body = html! {
+            h1 { "Key " (key.name) }
+            section.card {
+                p.notice { "Copy the key now. It is not shown again." @if let Some(unix_ms) = key.expires_unix_ms { " It expires on " (time(unix_ms)) "." } }
+                (copyable(&secret)) (hidden("key", &secret))
+                h2 { "Try it" }
+                (copyable(&curl(&models, &traffic, Some(&secret))))
+                div.actions { a.button.primary href="/console/playground" { "Open the playground" } (link_button("Back", &["models"])) }
+            }
+        };
+        Ok(Page::new("New key", body).into())
+    })).await
+}
+
+pub(super) async fn edit(visit: &Visit, id: &str) -> Result<Reply> {
+    let key = fetch(visit, id).await?;
+    let form = Form::new(format!("Key {}", key.name), &["keys", id], fields(&key)).button("Save");
+    form.run(
+        visit,
+        Box::pin(async {
+            let settings = Some(form.request::<KeySettingsRequest>(visit)?.settings()?);
+            visit
+                .call
+                .models()
+                .set_key(v1::SetKeyRequest {
+                    request: visit.call.request.clone(),
+                    key: Some(selector(id)?),
+                    settings,
+                })
+                .await?;
+            form.done(&[])
+        }),
+    )
+    .await
+}
+
+pub(super) async fn revoke(visit: &Visit, id: &str) -> Result<Reply> {
+    visit
+        .call
+        .models()
+        .revoke_key(v1::RevokeKeyRequest {
+            request: visit.call.request.clone(),
+            key: Some(selector(id)?),
+        })
+        .await?;
+    Ok(Reply::redirect("/console/models"))
+}
+
+pub(super) async fn reactivate(visit: &Visit, id: &str) -> Result<Reply> {
+    visit
+        .call
+        .models()
+        .confirm_keys(v1::ConfirmKeysRequest {
+            request: visit.call.request.clone(),
+            keys: vec![selector(id)?],
+            all: false,
+        })
+        .await?;
+    Ok(Reply::redirect("/console/models"))
+}

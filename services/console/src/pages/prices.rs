@@ -1,0 +1,183 @@
+//! The price book, and the forms that add prices to it.
+
+use maud::html;
+use rowen_api::v1;
+use rowen_spec::duration_text;
+use rowen_spec::requests::{PriceRequest, TokenPriceRequest};
+use rowen_views::words;
+
+use super::quote::kind;
+use crate::{
+    form::{Field, Form, confirm},
+    visit::{Page, Reply, Result, Visit, url},
+    widgets::{badge, card, link_button, more, table, time},
+};
+
+const SHOWN: usize = 100;
+
+pub(super) async fn list(visit: &Visit) -> Result<Page> {
+    let book =
+        visit.call.market().list_prices(v1::ListPricesRequest { all: false }).await?.into_inner();
+    let from = |state: &str, unix_ms| {
+        if state == "coming" {
+            time(unix_ms)
+        } else {
+            html! { "Now" }
+        }
+    };
+    let change = |target: String| html! { td { @if visit.may("operate") { a.button href=(target) { "Change" } } } };
+    let gpus = book.prices.iter().take(SHOWN).map(|price| html! {
+        td { (price.gpu_model) } td { (kind(&price.kind, price.notice_ms)) } td.number { (words::money(price.gpu_hour_micros)) }
+        td { (hours(price).as_deref().unwrap_or("All day")) } td { (discounts(price).join(", ")) }
+        td { (from(&price.state, price.from_unix_ms)) } (change(gpu_form_url(price)))
+    });
+    let models = book.token_prices.iter().take(SHOWN).map(|price| html! {
+        td { (price.model) @if price.is_withdrawn { " " (badge("withdrawn")) } }
+        @for micros in [price.input_micros, price.cached_micros, price.output_micros] { td.number { (words::money(micros)) } }
+        td.number { (percent(price.flex_discount_basis_points)) }
+        td { (from(&price.state, price.from_unix_ms)) } (change(model_form_url(&price.model, Some(price))))
+    });
+    let body = html! {
+        div.heading {
+            h1 { "Prices" }
+            @if visit.may("operate") { div.actions { (link_button("New GPU price", &["prices", "gpu"])) (link_button("New model price", &["prices", "model"])) } }
+        }
+        (card("gpu-prices", "Leases", html! {
+            (table("GPU prices", &["GPU model", "Kind", ">Per GPU-hour", "Hours, in UTC", "Discounts", "From", "Action"], gpus, "No GPU has a price."))
+            (more(SHOWN, book.prices.len(), "rowen price list"))
+        }))
+        (card("model-prices", "Models, per million tokens", html! {
+            (table("Model prices", &["Model", ">Input", ">Cached input", ">Output", ">Batch discount", "From", "Action"], models, "No model has a price."))
+            (more(SHOWN, book.token_prices.len(), "rowen price list"))
+        }))
+    };
+    Ok(Page::live("Prices", body))
+}
+
+pub(super) fn percent(basis_points: u32) -> String {
+    format!("{}%", f64::from(basis_points) / 100.0)
+}
+
+fn hours(price: &v1::Price) -> Option<String> {
+    price.hours.map(|hours| format!("{}-{}", hours.from, hours.to))
+}
+
+fn discounts(price: &v1::Price) -> Vec<String> {
+    price
+        .discounts
+        .iter()
+        .map(|one| format!("{}={}", duration_text(one.term_ms), percent(one.basis_points)))
+        .collect()
+}
+
+/// The start of a price that has not taken effect, so that changing it does not make it immediate.
+fn start(state: &str, unix_ms: u64) -> String {
+    if state == "coming" { words::utc(unix_ms) } else { String::new() }
+}
+
+fn gpu_form_url(price: &v1::Price) -> String {
+    url(
+        &["prices", "gpu"],
+        &[
+            ("gpu_model", &price.gpu_model),
+            ("kind", &price.kind),
+            ("per-gpu-hour", &words::dollars(price.gpu_hour_micros)),
+            (
+                "notice",
+                &if price.kind == "spot" { duration_text(price.notice_ms) } else { String::new() },
+            ),
+            ("hours", &hours(price).unwrap_or_default()),
+            ("discount", &discounts(price).join("\n")),
+            ("from", &start(&price.state, price.from_unix_ms)),
+        ],
+    )
+}
+
+pub(super) fn model_form_url(model: &str, price: Option<&v1::TokenPrice>) -> String {
+    let Some(price) = price.filter(|price| !price.is_withdrawn) else {
+        return url(&["prices", "model"], &[("model", model)]);
+    };
+    let cached =
+        (price.cached_micros != price.input_micros).then(|| words::dollars(price.cached_micros));
+    url(
+        &["prices", "model"],
+        &[
+            ("model", model),
+            ("input", &words::dollars(price.input_micros)),
+            ("cached", &cached.unwrap_or_default()),
+            ("output", &words::dollars(price.output_micros)),
+            ("flex-discount", &percent(price.flex_discount_basis_points)),
+            ("from", &start(&price.state, price.from_unix_ms)),
+        ],
+    )
+}
+
+fn starting(visit: &Visit) -> String {
+    format!(
+        "starting {}",
+        Some(visit.field("from")).filter(|from| !from.is_empty()).unwrap_or("now")
+    )
+}
+
+pub(super) async fn of_gpus(visit: &Visit) -> Result<Reply> {
+    let fields = vec![
+        Field::line("GPU model", "gpu_model", "Such as H100"),
+        Field::choice("Kind", "kind", &["on-demand", "spot", "reserved"]),
+        Field::line("Dollars per GPU-hour", "per-gpu-hour", "0 stops the sale"),
+        Field::line("Notice for spot", "notice", "2m"),
+        Field::line("Hours, in UTC", "hours", "All day, or such as 22-6"),
+        Field::line("From, in UTC", "from", "Now, or such as +7d"),
+        Field::lines("Discounts, one on each line", "discount", "Such as 30d=10%"),
+        Field::checkbox("Invalidate earlier quotes", "void-quotes"),
+    ];
+    let form =
+        Form::new("GPU price", &["prices"], fields).intro("Existing leases keep their prices.");
+    form.run(
+        visit,
+        Box::pin(async {
+            let request =
+                form.request::<PriceRequest>(visit)?.message(visit.call.request.clone())?;
+            let price = request.price.clone().unwrap_or_default();
+            let product = format!("{} ({})", price.gpu_model, kind(&price.kind, price.notice_ms));
+            let mut effects = vec![match price.gpu_hour_micros {
+                0 => format!("stop selling {product}, {}", starting(visit)),
+                micros => format!(
+                    "sell {product} for {} per GPU-hour, {}",
+                    words::money(micros),
+                    starting(visit)
+                ),
+            }];
+            effects.extend(request.void_quotes.then(|| "invalidate its earlier quotes".to_owned()));
+            confirm(visit, effects)?;
+            form.done(&visit.call.market().set_price(request).await?.get_ref().warnings)
+        }),
+    )
+    .await
+}
+
+pub(super) async fn of_model(visit: &Visit) -> Result<Reply> {
+    let fields = vec![
+        Field::line("Model", "model", ""),
+        Field::line("Input", "input", "Such as 0.60"),
+        Field::line("Output", "output", "Such as 2.40"),
+        Field::line("Cached input", "cached", "The input price"),
+        Field::line("Batch and flex discount", "flex-discount", "50%"),
+        Field::line("From, in UTC", "from", "Now, or such as +7d"),
+        Field::checkbox("Stop selling the model", "withdraw"),
+    ];
+    let form = Form::new("Model price", &["prices"], fields)
+        .intro("Prices are in dollars per million tokens.");
+    form.run(visit, Box::pin(async {
+        // The form may still contain the prices of a model that is withdrawn.
+        let is_used = |name: &str| visit.field("withdraw").is_empty() || ["withdraw", "from"].contains(&name);
+        let request = rowen_spec::requests::from_form::<TokenPriceRequest>(&|name| if is_used(name) { form.change(visit, name) } else { String::new() });
+        let price = request?.price(visit.field("model"))?;
+        let [input, cached, output] = [price.input_micros, price.cached_micros, price.output_micros].map(words::money);
+        confirm(visit, vec![match price.is_withdrawn {
+            true => format!("reject all requests for {}, {}", price.model, starting(visit)),
+            false => format!("bill all keys {input} per million input, {cached} per million cached and {output} per million output tokens of {}, {}", price.model, starting(visit)),
+        }])?;
+        let request = v1::SetTokenPriceRequest { request: visit.call.request.clone(), price: Some(price) };
+        form.done(&visit.call.models().set_token_price(request).await?.get_ref().warnings)
+    })).await
+}

@@ -1,0 +1,178 @@
+//! The forms that create, change and remove queues.
+
+use rowen_api::v1::{self, guarded_request::Kind};
+use rowen_rest::Error;
+use rowen_spec::duration_text;
+use rowen_spec::requests::QueueRequest;
+use rowen_views::words;
+use rowen_views::{QueueView, some};
+use tonic::Status;
+
+use crate::{
+    form::{Field, Form, review},
+    visit::{Reply, Result, Visit},
+};
+
+async fn all(visit: &Visit) -> Result<Vec<v1::Queue>> {
+    Ok(visit.call.queues().list_queues(v1::ListQueuesRequest {}).await?.into_inner().queues)
+}
+
+fn find<'a>(all: &'a [v1::Queue], name: &str) -> Option<&'a v1::Queue> {
+    all.iter().find(|queue| queue.spec.as_ref().is_some_and(|spec| spec.name == name))
+}
+
+fn fields(queue: &v1::Queue) -> Vec<Field> {
+    let (own, line) = (QueueView::new(queue), Field::line);
+    let (policy, span, list) = (
+        &own.policy,
+        |ms: Option<u64>| ms.map(duration_text),
+        |all: &[String]| Some(all.join(", ")),
+    );
+    let value = queue.spec.as_ref().and_then(|spec| spec.replica_value?.micros);
+    vec![
+        line("Guaranteed GPUs", "guarantee", "0").editing(some(own.guarantee_gpus), "0"),
+        line("GPU limit", "limit", "None").editing(own.limit_gpus, "none"),
+        line("GPU limit for each user", "user-limit", "None").editing(own.user_limit_gpus, "none"),
+        line("GPUs that others may borrow", "lend", "All").editing(own.lend_gpus, "all"),
+        line("Fair-share weight", "weight", "1").editing(some(own.weight.into()), "1"),
+        line("Guaranteed shapes", "guarantee-shape", "None, or such as 1xblock")
+            .editing(list(&own.guaranteed_shapes), "none"),
+        line("Parent queue", "parent", "None").editing(own.parent.as_ref(), "none"),
+        line("Only for tenant", "tenant", "Any").editing(own.tenant.as_ref(), "none"),
+        line("Only on nodes with labels", "nodes", "Any, or such as site=fra")
+            .editing(list(&own.nodes), "none"),
+        Field::choice("Order", "order", &["fifo", "shortest"]).editing(Some(&own.order), "fifo"),
+        Field::choice("Jobs preempt each other", "preempts", &["false", "true"])
+            .editing(Some(own.preempts), "false"),
+        line("Run time before preemption", "min-run", "0s")
+            .editing(span(some(own.min_run_ms)), "0s"),
+        line("Highest priority", "max-priority", "1000").editing(own.max_priority, "none"),
+        line("Maximum time", "max-time", "None, or such as 2d")
+            .editing(span(policy.max_time_ms), "none"),
+        line("Default time", "default-time", "The maximum")
+            .editing(span(policy.default_time_ms), "none"),
+        line("Warn idle jobs after", "idle-warn", "Half of the next value")
+            .editing(span(policy.idle_warn_ms), "none"),
+        line("Cancel idle jobs after", "idle-stop", "Never, or such as 2h")
+            .editing(span(policy.idle_stop_ms), "none"),
+        line("Default CPUs per GPU", "default-cpus-per-gpu", "None")
+            .editing(policy.default_cpus_per_gpu, "none"),
+        line("Default memory per GPU", "default-mem-per-gpu", "None, or such as 64GiB")
+            .editing(policy.default_memory_per_gpu_mib.map(words::memory), "none"),
+        line("Allowed accounts", "allow-accounts", "All")
+            .editing(list(&policy.allow_accounts), "all"),
+        line("Denied accounts", "deny-accounts", "None")
+            .editing(list(&policy.deny_accounts), "none"),
+        line("Value of extra replicas, $/GPU-hour", "replica-value", "2")
+            .editing(value.map(words::dollars), "none"),
+    ]
+}
+
+pub(super) async fn create(visit: &Visit) -> Result<Reply> {
+    let mut fields = fields(&v1::Queue::default());
+    fields.insert(0, Field::line("Name", "name", ""));
+    run(visit, Form::new("New queue", &["queues"], fields), &all(visit).await?, None).await
+}
+
+pub(super) async fn edit(visit: &Visit, name: &str) -> Result<Reply> {
+    let all = all(visit).await?;
+    let queue =
+        find(&all, name).ok_or_else(|| Status::not_found(format!("there is no queue {name}")))?;
+    run(visit, Form::new(format!("Queue {name}"), &["queues"], fields(queue)), &all, Some(name))
+        .await
+}
+
+async fn run(visit: &Visit, form: Form, all: &[v1::Queue], edited: Option<&str>) -> Result<Reply> {
+    let form =
+        form.intro("An empty time, default or account list is inherited from the parent queue.");
+    let name = edited.unwrap_or(visit.field("name"));
+    form.run(
+        visit,
+        Box::pin(async {
+            let old = find(all, name).cloned().unwrap_or_default();
+            if edited.is_none() && old.spec.is_some() {
+                return Err(Error::invalid(
+                    "name",
+                    "a queue with this name exists; edit it instead",
+                )
+                .into());
+            }
+            let spec = form
+                .request::<QueueRequest>(visit)?
+                .apply(name, old.spec.clone().unwrap_or_default());
+            let mut effects = later_effects(visit, &old, &spec).await?;
+            effects.extend(all.is_empty().then(|| {
+                "require every job to use a queue that exists, including `default`".to_owned()
+            }));
+            let request =
+                v1::SetQueueRequest { request: visit.call.request.clone(), spec: Some(spec) };
+            review(visit, Kind::SetQueue(request.clone()), effects).await?;
+            visit.call.queues().set_queue(request).await?;
+            form.done(&[])
+        }),
+    )
+    .await
+}
+
+/// The effects that a dry run does not show, because nothing stops immediately.
+async fn later_effects(visit: &Visit, old: &v1::Queue, new: &v1::QueueSpec) -> Result<Vec<String>> {
+    let limits = |spec: &v1::QueueSpec| {
+        (
+            spec.quota.clone().unwrap_or_default(),
+            spec.policy.as_ref().map_or(0, |policy| policy.idle_stop_ms),
+        )
+    };
+    let ((old_quota, old_stop_ms), (quota, stop_ms)) =
+        (old.spec.as_ref().map(limits).unwrap_or_default(), limits(new));
+    let mut effects = Vec::new();
+    if let Some(limit) = quota
+        .limit_gpus
+        .filter(|limit| *limit < old.used_gpus && Some(*limit) != old_quota.limit_gpus)
+    {
+        effects.push(format!(
+            "start no job in the queue until it uses fewer than {limit} GPUs; running jobs continue"
+        ));
+    }
+    if quota.guarantee_gpus < old.used_gpus.min(old_quota.guarantee_gpus) {
+        effects.push(
+            "let other queues preempt the running jobs that exceed the new guarantee".to_owned(),
+        );
+    }
+    if stop_ms > 0 && stop_ms != old_stop_ms {
+        effects.push(format!(
+            "cancel jobs whose GPUs are all idle for {}, including running jobs",
+            duration_text(stop_ms)
+        ));
+        let idle = visit
+            .call
+            .console()
+            .list_idle_jobs(v1::ListIdleJobsRequest { min_idle_ms: stop_ms / 2 })
+            .await?
+            .into_inner();
+        let own = idle.jobs.iter().filter(|job| job.queue == new.name && job.idle_gpus == job.gpus);
+        effects.extend(own.map(|job| {
+            format!(
+                "warn and then cancel job {} ({}, user {}) if it stays idle",
+                job.id, job.name, job.user
+            )
+        }));
+    }
+    Ok(effects)
+}
+
+pub(super) async fn remove(visit: &Visit, name: &str) -> Result<Reply> {
+    let form = Form::new(format!("Remove queue {name}"), &["queues"], Vec::new()).button("Remove");
+    form.run(
+        visit,
+        Box::pin(async {
+            let request = v1::RemoveQueueRequest {
+                request: visit.call.request.clone(),
+                name: name.to_owned(),
+            };
+            review(visit, Kind::RemoveQueue(request.clone()), Vec::new()).await?;
+            visit.call.queues().remove_queue(request).await?;
+            form.done(&[])
+        }),
+    )
+    .await
+}

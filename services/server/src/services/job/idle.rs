@@ -1,0 +1,97 @@
+//! Finds the jobs that hold GPUs without using them, and reports them to the state if their queue has an idle limit.
+//!
+//! A worker without a recent measurement counts as busy, so a missing report never cancels a job.
+
+use std::{cmp::Reverse, collections::BTreeMap, sync::Arc, time::Duration};
+
+use rowen_api::v1;
+use rowen_state::{Cluster, Command, IdleReport, Job};
+
+use super::tenant::Seen;
+use crate::{auth::principal::Principal, leader::leading::Leading, server::Server};
+
+const PERIOD: Duration = Duration::from_secs(2);
+const DEFAULT_MIN_IDLE_MS: u64 = 600_000;
+const MAX_LISTED: usize = 1_000;
+
+struct Idle<'v> {
+    job: &'v Job,
+    gpus: u32,
+    idle_gpus: u32,
+    /// The shortest idle time among the idle GPUs.
+    idle_ms: u64,
+}
+
+/// Enforces the idle limits while this replica is the leader. It never returns.
+pub(crate) async fn enforce(server: Arc<Server>) {
+    let principal = Principal::own("leader");
+    loop {
+        tokio::time::sleep(PERIOD).await;
+        let view = server.view();
+        let has_limits = view
+            .queues()
+            .values()
+            .any(|queue| queue.spec.policy.idle_warn_ms + queue.spec.policy.idle_stop_ms > 0);
+        let Some(leading) = server.leading().filter(|_| has_limits) else { continue };
+        let reports = server.scan(&principal, &view, move |view: &Cluster| {
+            let idle = find(view, &leading, 1).into_iter().filter(|one| one.idle_gpus == one.gpus);
+            let reports = idle.map(|Idle { job, idle_ms, .. }| IdleReport {
+                job: job.id,
+                attempt: job.attempt,
+                idle_ms,
+            });
+            reports.filter(|report| view.is_idle_news(report)).collect::<Vec<_>>()
+        });
+        for report in reports.await.unwrap_or_default() {
+            if let Err(status) = server.propose(&principal, None, Command::Idle(report)).await {
+                tracing::debug!(why = status.message(), "cannot report an idle job");
+                break;
+            }
+        }
+    }
+}
+
+/// The idle jobs that the caller can see.
+pub(crate) fn list(seen: &Seen<'_>, leading: &Leading, min_idle_ms: u64) -> v1::IdleJobs {
+    let mut all =
+        find(seen.view, leading, if min_idle_ms == 0 { DEFAULT_MIN_IDLE_MS } else { min_idle_ms });
+    all.retain(|one| seen.has(one.job));
+    all.sort_by_key(|one| Reverse(one.idle_ms.saturating_mul(one.idle_gpus.into())));
+    let jobs =
+        all.iter().take(MAX_LISTED).map(|&Idle { job, gpus, idle_gpus, idle_ms }| v1::IdleJob {
+            id: seen.label(job),
+            name: job.spec.name.clone(),
+            user: seen.view.user_of_job(job).name,
+            queue: job.spec.queue.clone(),
+            gpus,
+            idle_gpus,
+            idle_ms,
+            stops_unix_ms: seen.view.idle_deadline_ms(job, idle_ms).filter(|_| idle_gpus == gpus),
+        });
+    v1::IdleJobs { jobs: jobs.collect(), omitted: all.len().saturating_sub(MAX_LISTED) as u32 }
+}
+
+fn find<'v>(view: &'v Cluster, leading: &Leading, min_idle_ms: u64) -> Vec<Idle<'v>> {
+    let nodes =
+        leading.sessions.nodes_with_idle_gpus().into_iter().filter_map(|id| view.nodes().get(id));
+    let gangs = nodes
+        .flat_map(|node| node.owners())
+        .filter_map(|id| view.job_of_gang(view.allocations().get(id)?));
+    let jobs: BTreeMap<_, _> = gangs.map(|(job, _)| (job.id, job)).collect();
+    let measure = |job: &'v Job| {
+        let mut idle = Idle { job, gpus: 0, idle_gpus: 0, idle_ms: u64::MAX };
+        for (_, worker) in
+            view.workers_of(job.id, job.attempt)?.all().filter(|(_, one)| one.task.phase.live())
+        {
+            let gpus = worker.task.gpus.count();
+            let times_ms = leading.sessions.gpu_activity(worker).unwrap_or_default().0.idle_ms;
+            idle.gpus += gpus;
+            for idle_ms in times_ms.into_iter().take(gpus as usize).filter(|ms| *ms >= min_idle_ms)
+            {
+                (idle.idle_gpus, idle.idle_ms) = (idle.idle_gpus + 1, idle.idle_ms.min(idle_ms));
+            }
+        }
+        (idle.idle_gpus > 0).then_some(idle)
+    };
+    jobs.into_values().filter_map(measure).collect()
+}

@@ -1,0 +1,146 @@
+"""A new buyer's path from an invitation to a token, and then keys, batches, leases and invoices."""
+
+import base64
+import csv
+import json
+import re
+from decimal import Decimal
+
+import pytest
+import rowen
+import showcase
+from clusters import until
+from playwright.sync_api import expect
+
+SSH_KEY = "ssh-ed25519 " + base64.b64encode(b"\0\0\0\x0bssh-ed25519\0\0\0\x20" + bytes(range(32))).decode()
+
+
+@pytest.fixture(scope="module")
+def shop(tmp_path_factory):
+    with showcase.development(tmp_path_factory.mktemp("shop"), "--nodes", "2") as cluster:
+        showcase.open_market(cluster)
+        showcase.deploy_model(cluster, token_interval_ms=20)
+        cluster.run("filler", "scale", "llama", "1")
+        until(lambda: cluster.json("model", "list")["models"][0]["state"] == "ready")
+        yield cluster
+
+
+def buyer(new_tab, shop, name, credit="500"):
+    shop.run("buyer", "set", name, "--credit", credit)
+    tab = new_tab(shop)
+    tab.sign_in(shop.run("token", "create", name, "--role", "buyer", "--tenant", name))
+    return tab
+
+
+def test_an_invited_buyer_gets_a_first_token_without_the_command_line(new_tab, shop):
+    operator, guest, late = (new_tab(shop) for _ in range(3))
+    operator.open("market")
+    operator.follow("New buyer")
+    operator.send("Save", {"Name": "newco", "Credit limit, in dollars": "100"})
+    operator.send("Create an invitation")
+    link = operator.copyable()
+    with pytest.raises(rowen.RowenError, match="unknown"):
+        shop.client(token=link.split("=")[1]).whoami()
+
+    for tab in (guest, late):
+        tab.page.goto(link)
+    guest.send("Continue")
+    assert shop.client(token=guest.copyable()).whoami()["tenant"] == "newco"
+    assert guest.audit() == []
+    late.expect_status(401)
+    late.send("Continue")
+    late.shows("[role=alert]", "was used")
+
+    guest.send("Try a model")
+    guest.fill("Maximum output tokens", "10")
+    guest.fill("Message", "Hello")
+    guest.press("Send")
+    guest.shows("#status", "10 output tokens")
+    assert guest.audit() == []
+    tokens = int(guest.page.locator("#status").inner_text().split()[0])
+    cost = (tokens * 600_000 + 10 * 2_400_000) // 10**6
+    until(lambda: shop.json("invoice", "--tenant", "newco")["total_micros"] == cost)
+    operator.open("earnings")
+    operator.shows("#invoices", f"${cost / 10**6:.6f}".rstrip("0"))
+
+
+def test_a_key_has_a_budget_streams_and_shows_its_use(new_tab, shop):
+    tab = buyer(new_tab, shop, "chatty")
+    tab.open("models")
+    tab.follow("New key")
+    tab.send("Create a key", {"Key name": "app", "Budget, in dollars": "5/day", "Expires": "30d"})
+    tab.follow("Open the playground")
+    tab.fill("Maximum output tokens", "4000")
+    tab.fill("Message", "Hello")
+    tab.press("Send")
+    expect(tab.page.locator(".assistant")).not_to_be_empty()
+    tab.press("Stop")
+    tab.shows("#status", "Stopped")
+
+    tab.open("models")
+    tab.follow("app")
+    expect(tab.page.get_by_role("img", name="Cost").locator("rect")).to_have_count(1)
+    tab.shows("#about", "of $5.00 today")
+    tab.follow("Edit")
+    tab.send("Save", {"Budget, in dollars": ""})
+    key = shop.json("key", "show", "app", "--tenant", "chatty")
+    assert key["budget"] is None and key["expires_unix_ms"] and 0 < key["used"]["output_tokens"] < 4000
+    tab.send("Sign out")
+    assert tab.page.evaluate("sessionStorage.getItem('key')") is None
+
+
+def test_a_batch_is_uploaded_and_its_answers_are_downloaded(new_tab, shop, tmp_path):
+    tab, file = buyer(new_tab, shop, "bulk"), tmp_path / "requests.jsonl"
+    key = shop.run("key", "create", "bulk", "--tenant", "bulk")
+    file.write_text(showcase.batch_lines(3), encoding="utf-16", newline="\r\n")
+    tab.open("batches")
+    tab.page.get_by_label("API key").fill(key)
+    tab.page.locator("#upload").set_input_files(file)
+    expect(tab.page.locator("[name=requests]")).to_have_value(showcase.batch_lines(3))
+    tab.send("Start the batch")
+    answers = tab.download(tab.page.get_by_role("button", name="Answers"))
+    assert sorted(json.loads(line)["custom_id"] for line in answers.splitlines()) == ["r0", "r1", "r2"]
+
+
+def test_a_lease_is_retried_extended_given_a_key_and_invoiced(new_tab, shop):
+    tab = buyer(new_tab, shop, "renter", credit="10")
+    tab.shows("#offers", re.compile("Memory per GPU.*80 GiB.*Site"))
+    tab.follow("Quote")
+    tab.expect_status(409)
+    tab.send("Buy for $25.60")
+    tab.shows("[role=alert]", "credit")
+    shop.run("buyer", "set", "renter", "--credit", "500", "--address", "1 Main St")
+    tab.send("Buy for $25.60")
+    tab.open("leases/1")
+    tab.shows("h1", "active")
+    expect(tab.page.locator("#about")).not_to_contain_text("notice")
+
+    tab.shows("#nodes", "add an SSH key")
+    tab.follow("SSH keys")
+    tab.send("Save", {"Public keys to add, one on each line": f"{SSH_KEY} ann@laptop\n"})
+    tab.shows("#about", shop.json("lease", "show", "1")["ssh_key_fingerprints"][0])
+    tab.follow("Extend")
+    tab.send("Show the price", {"Time to add": "2h"})
+    tab.shows("#preview", "add 2h to the lease for $51.20")
+    tab.send("Confirm")
+    tab.open("leases/1")
+    tab.shows("#about", "$76.80")
+
+    tab.send("End the lease")
+    tab.shows("h1", "ended")
+    total = Decimal(shop.json("invoice", "--tenant", "renter")["total_micros"]) / 10**6
+    tab.shows("#about", f"Billed${total}")
+    tab.follow("This month")
+    assert "1 Main St" in tab.download(tab.page.get_by_role("link", name="Download"))
+    rows = csv.DictReader(tab.download(tab.page.get_by_role("link", name="FOCUS 1.2")).splitlines())
+    assert sum(Decimal(row["BilledCost"]) for row in rows) == total > 0
+
+
+def test_the_earnings_count_a_start_that_waited_for_a_filler(new_tab, shop):
+    until(lambda: not any(node["lease"] for node in shop.json("node", "list")["nodes"]))
+    tab = new_tab(shop)
+    tab.open("earnings")
+    waits = tab.page.locator("#lost [data-label=Times]").first
+    expect(waits).to_have_text("0")
+    showcase.submit(shop, "everything", "-n 2 -g 8")
+    expect(waits).to_have_text("1")

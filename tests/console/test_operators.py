@@ -1,0 +1,124 @@
+"""The forms for queues, reservations, prices, tokens and health checks."""
+
+from playwright.sync_api import expect
+from showcase import submit
+
+
+def test_a_queue_is_edited_with_a_preview_and_keeps_a_concurrent_change(tab, dev):
+    borrower = submit(dev, "borrower", "-n 2 -g 8")
+    tab.open("queues")
+    tab.follow("New queue")
+    tab.expect_status(400)
+    tab.send("Save", {"Name": "lab", "GPU limit": "many"})
+    tab.shows("[role=alert]", "GPU limit:")
+    tab.send("Save", {"GPU limit": "16", "Maximum time": "2d"})
+    submit(dev, "owner", "-g 8 --queue lab", state="queued")
+
+    tab.page.get_by_role("row", name="lab").get_by_role("link", name="Edit").click()
+    tab.shows("h1", "Queue lab")
+    dev.run("queue", "set", "lab", "--weight", "5")
+    tab.send("Save", {"Guaranteed GPUs": "8", "Maximum time": ""})
+    tab.shows("#preview", f"preempt running job {borrower}")
+    assert tab.audit() == []
+    assert dev.json("queue", "show", "lab")["guarantee_gpus"] == 0
+    tab.send("Confirm")
+    queue = dev.json("queue", "show", "lab")
+    assert (queue["guarantee_gpus"], queue["weight"], queue["limit_gpus"]) == (8, 5, 16)
+    assert queue["policy"]["max_time_ms"] is None
+
+    dev.cancel_jobs()
+    tab.page.get_by_role("row", name="lab").get_by_role("button", name="Remove…").click()
+    tab.shows("#preview", "remove queue lab")
+    tab.send("Confirm")
+    expect(tab.page.locator("#queues")).not_to_contain_text("lab")
+
+
+def test_the_queues_are_a_tree_that_counts_array_tasks(tab, dev):
+    for line in ("alpha", "beta", "zeta --parent alpha"):
+        dev.run("queue", "set", *line.split())
+    array = submit(dev, "sweep", "-g 8 --array 1-36 --queue zeta")
+    tab.open("queues")
+    rows = tab.page.locator("#queues tbody tr")
+    expect(rows).to_contain_text(["alpha", "zeta", "beta"])
+    expect(rows.nth(1).locator("[data-label=Waiting]")).to_have_text("34")
+    tab.open("nodes/node1")
+    tab.shows("#gpus", f"{array}_")
+
+
+def test_a_reservation_names_the_jobs_on_its_nodes(tab, dev):
+    job = submit(dev, "resident", "-g 8 --nodes node1")
+    tab.open("new-reservation")
+    tab.send("Save", {"Name": "firmware", "Nodes": "node1", "Start, in UTC": "+2h", "Duration": "4h"})
+    tab.shows("#preview", f"job {job} (resident)")
+    tab.send("Confirm")
+    tab.shows("#reservations", "firmware")
+    tab.send("Cancel…")
+    tab.send("Confirm")
+    assert dev.json("calendar")["reservations"] == []
+
+
+def test_a_price_that_changes_after_its_preview_is_previewed_again(tab, dev):
+    tab.open("prices")
+    tab.follow("New GPU price")
+    tab.choose("Kind", "reserved")
+    tab.send("Save", {"GPU model": "H100", "Dollars per GPU-hour": "2.60", "Discounts, one on each line": "30d=12.5%"})
+    tab.send("Confirm")
+    tab.page.get_by_role("row", name="reserved").get_by_role("link", name="Change").click()
+    tab.send("Save", {"Dollars per GPU-hour": "27.55"})
+    tab.send("Confirm", {"Dollars per GPU-hour": "$2.755"})
+    tab.shows("#preview", "$2.755 per GPU-hour")
+    tab.send("Confirm")
+    (price,) = [one for one in dev.json("price", "list")["prices"] if one["kind"] == "reserved"]
+    assert (price["gpu_hour_micros"], price["discounts"][0]["basis_points"]) == (2_755_000, 1_250)
+
+    tab.follow("New model price")
+    tab.send("Save", {"Model": "org/chat", "Input": "0.60", "Output": "2.40"})
+    tab.send("Confirm")
+    tab.open("models")
+    tab.follow("org/chat")
+    tab.shows("#about", "$2.40")
+
+
+def test_a_token_is_created_and_revoked(tab, dev):
+    tab.open("new-token")
+    tab.choose("Role", "billing")
+    tab.send("Create the token", {"Name": "finance"})
+    assert dev.client(token=tab.copyable()).whoami()["name"] == "billing/finance"
+    tab.follow("Back")
+    tab.page.get_by_role("row", name="finance").get_by_role("button").click()
+    tab.shows("#preview", "remove token finance")
+    tab.send("Confirm")
+    assert "finance" not in dev.run("token", "list")
+
+
+def test_a_failing_check_links_to_its_node_and_its_fix(tab, dev):
+    tab.open("new-check")
+    tab.choose("On failure", "warn")
+    script = '[ "$ROWEN_NODE" = node1 ] || { echo fan 3 is slow; exit 1; }'
+    tab.send("Save", {"Name": "fans", "When": "start, periodic", "Command": script})
+    tab.send("Confirm")
+    tab.shows("#breaker", "not tripped")
+    tab.follow("fans")
+    tab.send("Save", {"Retries": "2"})
+    tab.send("Confirm")
+    tab.follow("Repair rules")
+    tab.send("Save", {"Repair attempts": "5"})
+    policy = dev.json("health", "get")
+    assert (policy["checks"][0]["retries"], policy["repair"]["attempts"]) == (2, 5)
+
+    tab.open("")
+    problem = tab.page.locator("#problems li", has_text="node2")
+    expect(problem).to_have_text("node2 fails check fans. How to fix")
+    problem.get_by_role("link", name="How to fix").click()
+    tab.shows(".runbook", "rowen")
+    tab.page.go_back()
+    tab.follow("node2")
+    tab.shows("#failures", "fan 3 is slow")
+    tab.shows("h1", "suspect")
+    tab.open("fleet?color=health")
+    expect(tab.page.locator(".bar .leased")).to_have_attribute("width", "50.00%")
+
+    tab.open("health")
+    tab.send("Remove…")
+    tab.send("Confirm")
+    assert dev.json("health", "get")["checks"] == []

@@ -1,0 +1,83 @@
+"""Who may use each page, form and terminal of a follower."""
+
+import http.client
+import json
+import re
+import ssl
+from pathlib import Path
+
+import pytest
+from clusters import until
+
+SOURCE = Path(__file__).resolve().parents[2] / "services/console/src"
+ROLES = ("viewer", "submitter", "auditor", "billing", "buyer", "operator")
+# The roles besides operators, written independently of the console's table. `<` marks a page, `>` an action, and a
+# path without a mark is a form, which is both.
+POLICY = {
+    "viewer submitter auditor billing buyer": "< <timeline <models",
+    "viewer submitter auditor billing": "<runbooks/* <queues <reservations",
+    "viewer submitter auditor": "<fleet <health <nodes/* <nodes/*/drain <fillers/*",
+    "viewer submitter auditor buyer": "<jobs <jobs/* <jobs/*/log <jobs/*/search <idle",
+    "submitter buyer": "submit >jobs >jobs/*/again jobs/*/terminal",
+    "auditor billing buyer": "<market <prices <leases/* <invoice <invoice/file <buyers/* <model <keys/* <batches",
+    "auditor billing": "<earnings",
+    "buyer": """<quote >leases >leases/*/end leases/*/extend leases/*/keys new-key >keys keys/*/edit >keys/*/revoke
+        playground >playground/key >batches >batches/file >batches/*/cancel""",
+    "": """new-queue queues/*/edit queues/*/remove new-reservation reservations/*/cancel new-check checks/*/edit
+        checks/*/remove health/rules >health/reset prices/gpu prices/model new-buyer buyers/*/edit buyers/*/adjust
+        >buyers/*/invite <tokens new-token tokens/*/revoke fillers/*/scale >nodes/*/* >keys/*/confirm""",
+}
+RULES = [(rule, roles.split()) for roles, rules in POLICY.items() for rule in rules.split()]
+
+
+@pytest.fixture(scope="module")
+def ask(replicated):
+    """Returns a function that sends one request as a role, or as `other`, who is a second submitter."""
+    follower = next(address for address in replicated.addresses if address != replicated.leader())
+    replicated.run("buyer", "set", "acme", "--credit", "1")
+    owners = {"buyer": {"tenant": "acme"}, "submitter": {"user": "ann"}, "other": {"role": "submitter", "user": "bob"}}
+    api = replicated.client().api
+    tokens = {one: api.create_token({"name": one, "role": one, **owners.get(one, {})}) for one in (*ROLES, "other")}
+
+    def send(role, method, path, form=""):
+        connection = http.client.HTTPSConnection(follower, context=ssl._create_unverified_context(), timeout=60)
+        cookie = {"Cookie": f"rowen_console={tokens[role]['token']}"} if role else {}
+        headers = {"Sec-Fetch-Site": "same-origin", "Connection": "close", **cookie}
+        connection.request(method, f"/console/{path}", form, headers)
+        return connection.getresponse()
+
+    until(lambda: send("other", "GET", "jobs").status == 200)
+    return send
+
+
+def test_the_policy_lists_every_route():
+    arms = re.findall(r"^ +\[(.*?)\].* =>", (SOURCE / "pages.rs").read_text(), re.MULTILINE)
+    routes = {"/".join(part.strip('"') if '"' in part else "*" for part in arm.split(", ") if part) for arm in arms}
+    assert routes == {rule.lstrip("<>") for rule, _ in RULES}
+
+
+@pytest.mark.parametrize("role", [*ROLES, None])
+def test_the_role_matrix(ask, role):
+    for rule, allowed in RULES:
+        path = rule.lstrip("<>").replace("*/*", "*/cordon").replace("*", "999")
+        for method in {"<": ["GET"], ">": ["POST"]}.get(rule[0], ["GET", "POST"]):
+            with ask(role, method, path) as response:
+                if role is None:
+                    assert response.headers["Location"].startswith("/console/sign-in"), (method, path)
+                else:
+                    assert (response.status != 403) == (role in (*allowed, "operator")), (method, path)
+                    assert response.status < 500, (method, path)
+
+
+def test_only_the_owner_sees_a_jobs_buttons_and_uses_its_terminal(ask, replicated):
+    page = ask("submitter", "POST", "submit", "action=submit&command=sleep+1d").headers["Location"][len("/console/") :]
+    until(lambda: b">Terminal<" in ask("submitter", "GET", page).read())
+    assert not re.search(b">(Terminal|Cancel|Requeue)<", ask("other", "GET", page).read())
+    for role, status in (("other", 403), ("viewer", 403), ("buyer", 404)):
+        assert [ask(role, method, f"{page}/terminal").status for method in ("GET", "POST")] == [status] * 2, role
+
+    with ask("submitter", "POST", f"{page}/terminal") as screens:
+        terminal = f"terminals/{json.loads(screens.readline())['id']}"
+        allowed = [role for role in (*ROLES, "other", None) if ask(role, "POST", terminal, "keys=+").status == 200]
+        assert allowed == ["submitter"]
+        until(lambda: re.search("submitter/submitter.*console", replicated.run("audit", "export")))
