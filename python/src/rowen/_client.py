@@ -9,6 +9,7 @@ from collections.abc import Iterator, Sequence
 from typing import Literal, cast
 
 from . import _settings, _streams
+from ._api import Api
 from ._errors import RowenError, WaitTimeout
 from ._fillers import Fillers
 from ._http import path
@@ -25,6 +26,7 @@ class Client:
     """A client for the REST API. Threads can share a client, and it needs no cleanup.
 
     Methods identify a job by its ID, by its name, or as an array task such as `"12_3"`.
+    `client.api` has a method for every operation of the REST API.
 
     Args:
         addr: The replicas as `HOST:PORT`, in a list or comma-separated. The default is `$ROWEN_ADDR`.
@@ -48,6 +50,7 @@ class Client:
         if not (0 < timeout < math.inf and retry_for >= 0):
             raise RowenError("invalid_configuration", "timeout must be positive and finite, and retry_for at least 0")
         self._transport = Transport(_settings.resolve(addr, token, tls, public_tls), timeout, retry_for)
+        self.api = Api(self._transport)
         self.fillers = Fillers(self._transport)
         self.leases = Leases(self._transport)
 

@@ -9,14 +9,16 @@ from __future__ import annotations
 import http.client
 import json
 import math
+import os
 import socket
 import ssl
 import time
 from collections.abc import Iterator, Mapping
 from contextlib import ExitStack, closing, contextmanager
 from dataclasses import dataclass, field
+from datetime import datetime, timedelta
 from typing import Any
-from urllib.parse import quote, urlencode
+from urllib.parse import parse_qs, quote, urlencode, urlsplit
 
 from ._errors import RowenError
 from ._settings import REPLICA_NAME, Address, Settings
@@ -37,12 +39,29 @@ class Request:
     headers: Mapping[str, str] = field(default_factory=dict)
 
     def target(self) -> str:
-        query = {
-            name: str(value).lower() if isinstance(value, bool) else value
-            for name, value in self.query.items()
-            if value is not None
-        }
+        query = {name: _parameter(value) for name, value in self.query.items() if value is not None}
         return f"{self.path}?{urlencode(query)}" if query else self.path
+
+
+def plain(value: object) -> object:
+    """Converts a value that JSON lacks to the form that the API accepts."""
+    if isinstance(value, os.PathLike):
+        return os.fsdecode(value)
+    if isinstance(value, timedelta):
+        return f"{value // timedelta(milliseconds=1)}ms"
+    if isinstance(value, datetime):
+        return value.astimezone().isoformat(timespec="seconds")
+    if isinstance(value, Mapping):
+        return dict(value)
+    raise RowenError("invalid_argument", f"cannot send a {type(value).__name__}; convert it to a string or a number")
+
+
+def _parameter(value: object) -> str:
+    if isinstance(value, (list, tuple)):
+        return ",".join(map(_parameter, value))
+    if isinstance(value, (timedelta, datetime)):
+        return str(plain(value))
+    return str(value).lower() if isinstance(value, bool) else str(value)
 
 
 def path(*segments: str | int) -> str:
@@ -62,6 +81,14 @@ class Response:
 
     def json(self) -> Any:
         return _decode(self._raw.read())
+
+    def content(self) -> bytes:
+        return self._raw.read()
+
+    def page(self) -> tuple[Any, str | None]:
+        """Returns the body and the cursor of the next page. If the body is a list, only a header has the cursor."""
+        body, link = self.json(), urlsplit(self._raw.headers.get("Link", "").partition(">")[0])
+        return body, body.get("next_cursor") if isinstance(body, dict) else parse_qs(link.query).get("cursor", [""])[0]
 
     def values(self, idle_s: float) -> Iterator[Any]:
         """Yields the values of server-sent events. Raises `stream_idle` after `idle_s` seconds of only keep-alives."""

@@ -20,9 +20,9 @@ CONTENT_TYPES = {
 }
 
 
-def body_of(spec: Spec) -> Body:
+def body_of(spec: Spec | None) -> Body:
     """Treats a file with any other extension as a batch script."""
-    if isinstance(spec, Mapping):
-        return Body.of(spec)
+    if spec is None or isinstance(spec, Mapping):
+        return Body.of(spec or {})
     file = Path(spec)
     return Body(file.read_bytes(), CONTENT_TYPES.get(file.suffix.lower(), "text/x-shellscript"))

@@ -9,18 +9,20 @@ import re
 import time
 import uuid
 import warnings
-from collections.abc import Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from contextlib import AbstractContextManager
 from dataclasses import replace
 from typing import Any, NamedTuple
 
 from ._errors import RowenError, RowenWarning
-from ._http import EVENT_STREAM, Request, Response, send
+from ._http import EVENT_STREAM, Request, Response, plain, send
 from ._settings import Settings
 
 # `log_unreadable` is temporary after a leader change, until the node's agent has reconnected.
 TEMPORARY_CODES = {"unreachable", "unavailable", "deadline_exceeded", "log_unreadable"}
 TEMPORARY_STATUSES = {408, 502, 503, 504}
+
+Reader = Callable[[Response], Any]
 
 
 def is_temporary(error: RowenError) -> bool:
@@ -33,7 +35,7 @@ class Body(NamedTuple):
 
     @staticmethod
     def of(fields: Mapping[str, object]) -> Body:
-        return Body(json.dumps(dict(fields)).encode(), "application/json")
+        return Body(json.dumps(fields, default=plain).encode(), "application/json")
 
 
 class Transport:
@@ -47,16 +49,43 @@ class Transport:
         return Retries(self, deadline).call(Request("GET", path, query or {}))
 
     def pages(self, path: str, field: str, query: Mapping[str, object]) -> list[Any]:
-        """Returns the items in `field` of all pages."""
-        items, cursor = [], None
+        """Returns the items of all pages, or those of one page if the query has a `limit`.
+
+        The items are in `field`. If that is empty, each page is a list.
+        """
+        items, cursor = [], query.get("cursor")
         while True:
-            page = self.get(path, {**query, "limit": 1000, "cursor": cursor})
-            items += page[field]
-            if not (cursor := page.get("next_cursor")):
+            request = Request("GET", path, {"limit": 1000, **query, "cursor": cursor})
+            page, cursor = Retries(self).call(request, Response.page)
+            items += page[field] if field else page
+            if not cursor or "limit" in query:
                 return items
 
+    def file(self, path: str, query: Mapping[str, object]) -> bytes:
+        return bytes(Retries(self).call(Request("GET", path, query), Response.content))
+
+    def stream(self, path: str, query: Mapping[str, object]) -> Iterator[Any]:
+        """Retries only until the first value, because a new request would repeat the values."""
+        retries, has_started = Retries(self), False
+        while True:
+            try:
+                for value in retries.stream(Request("GET", path, query), math.inf):
+                    has_started = True
+                    yield value
+                return
+            except RowenError as error:
+                if has_started:
+                    raise
+                retries.failed(error)
+
     def write(
-        self, method: str, path: str, body: Body, key: str | None, query: Mapping[str, object] | None = None
+        self,
+        method: str,
+        path: str,
+        body: Body,
+        key: str | None,
+        query: Mapping[str, object] | None = None,
+        read: Reader = Response.json,
     ) -> Any:
         """Sends every retry with the same idempotency key, so that the cluster applies the write only once."""
         key = str(uuid.uuid4()) if key is None else key
@@ -64,7 +93,7 @@ class Transport:
             raise RowenError("invalid_argument", "idempotency_key: must be 1 to 255 ASCII characters without spaces")
         headers = {"Content-Type": body.content_type, "Idempotency-Key": key}
         try:
-            return Retries(self).call(Request(method, path, query or {}, body.data, headers))
+            return Retries(self).call(Request(method, path, query or {}, body.data, headers), read)
         except RowenError as error:
             error.idempotency_key = key
             raise
@@ -79,11 +108,11 @@ class Retries:
         self._failures = 0
         self._give_up_at = math.inf
 
-    def call(self, request: Request) -> Any:
+    def call(self, request: Request, read: Reader = Response.json) -> Any:
         while True:
             try:
                 with self._send(request) as response:
-                    value = response.json()
+                    value = read(response)
             except RowenError as error:
                 self.failed(error)
                 continue
