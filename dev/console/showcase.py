@@ -172,7 +172,8 @@ def _add_faults(cluster: Cluster) -> None:
     set_load(cluster, "node103", 55)
     set_load(cluster, "node403", 0)
     script = """[ "$ROWEN_NODE" != node604 ] || { echo "GPU 2 has 3 uncorrectable ECC errors"; exit 2; }"""
-    cluster.client().api.set_health_policy({"checks": [{"name": "ecc", "command": script, "when": "start"}]})
+    check = {"name": "ecc", "command": script, "when": "periodic", "interval": "20s", "on_failure": "warn"}
+    cluster.client().api.set_health_policy({"checks": [check]})
     for part, state, reason in (
         ("gpu:node403/5", "down", "Xid 79: the GPU has fallen off the bus"),
         ("rail:node403/leaf-b2", "50%", "symbol errors"),

@@ -125,7 +125,7 @@ fn causes() -> Vec<Why> {
 fn notes() -> Vec<Note> {
     let why = || Why::NodeOut { node: N1, how: Out::Drained };
     let start = Start::By(PlannedStart { by_ms: 1_795_356_299_001, after: Some(OTHERS) });
-    every! { Note:
+    let mut all = every! { Note:
         Said("jobs 1 (queue lab), 2 (queue fab-1) evicted".into());
         Submitted;
         Waits(Wait { why: why(), start });
@@ -145,10 +145,11 @@ fn notes() -> Vec<Note> {
         Changed { by: Asker("operator/ann".into()), change: Box::new(JobChange::Hold) };
         Diagnosing { timeout_s: 600, attempt: 2 };
         IdleGpus(N1);
-        IdleWarning { idle_s: 300, deadline_ms: None };
         IdleWarning { idle_s: 300, deadline_ms: Some(1_800_000_000_000) };
         LeavesForLease { at_ms: 1_800_000_000_000 };
-    }
+    };
+    all.push(Note::IdleWarning { idle_s: 300, deadline_ms: None });
+    all
 }
 
 fn refusals() -> Vec<Refusal> {

@@ -70,7 +70,7 @@ pub(super) async fn show(visit: &Visit) -> Result<Page> {
                     @for row in rows.iter().take(ROWS) { (lane(row, class, &axis)) }
                     @if rows.len() > ROWS { p.muted { "Only the first " (ROWS) " are shown." } }
                 }
-                p.muted { "A pale bar has no known end." }
+                p.muted { "A faded bar has no known end." }
             }
         }
     };
