@@ -23,6 +23,7 @@ const FILES: &[&str] = &[
     "rowen/v1/model.proto",
     "rowen/v1/pod.proto",
     "rowen/v1/queue.proto",
+    "rowen/v1/queue_description.proto",
     "rowen/v1/session.proto",
 ];
 

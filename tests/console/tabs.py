@@ -12,6 +12,8 @@ VIOLATIONS = """async (options) => (await axe.run({ resultTypes: ["violations"],
   .map((rule) => `${rule.id}: ${rule.nodes.slice(0, 3).map((node) => node.html)}`)"""
 CUT_TABLES = """[...document.querySelectorAll(".scroll:has(table)")]
   .filter((area) => area.scrollWidth > area.clientWidth).map((area) => `${area.ariaLabel} is cut off`)"""
+SQUEEZED_CELLS = """[...document.querySelectorAll("td")]
+  .filter((cell) => cell.clientWidth < 20 && cell.clientHeight > 60).map((cell) => `${cell.dataset.label} is squeezed`)"""
 
 
 class Tab:
@@ -96,6 +98,6 @@ class Tab:
         self.page.set_viewport_size(PHONE)
         if excess := self.page.evaluate("document.documentElement.scrollWidth - document.documentElement.clientWidth"):
             found.append(f"{excess} pixels wider than a phone")
-        found += self.page.evaluate(CUT_TABLES)
+        found += self.page.evaluate(CUT_TABLES) + self.page.evaluate(SQUEEZED_CELLS)
         self.page.set_viewport_size(DESKTOP)
         return found

@@ -62,6 +62,7 @@ def test_a_price_that_changes_after_its_preview_is_previewed_again(tab, dev):
     tab.follow("New GPU price")
     tab.choose("Kind", "reserved")
     tab.send("Save", {"GPU model": "H100", "Dollars per GPU-hour": "2.60", "Discounts, one on each line": "30d=12.5%"})
+    tab.shows("#preview", "discounts 30d=12.5%")
     tab.send("Confirm")
     tab.page.get_by_role("row", name="reserved").get_by_role("link", name="Change").click()
     tab.send("Save", {"Dollars per GPU-hour": "27.55"})
@@ -73,6 +74,7 @@ def test_a_price_that_changes_after_its_preview_is_previewed_again(tab, dev):
 
     tab.follow("New model price")
     tab.send("Save", {"Model": "org/chat", "Input": "0.60", "Output": "2.40"})
+    tab.shows("#preview", "less 50%")
     tab.send("Confirm")
     tab.open("models")
     tab.follow("org/chat")

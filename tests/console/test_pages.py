@@ -36,7 +36,7 @@ def test_the_audit_finds_planted_faults(new_tab, busy):
 
 def test_a_model_shows_its_traffic_and_gateway(new_tab, busy):
     tab = new_tab(busy)
-    tab.open("models")
+    tab.open("models?q=acme")
     requests = tab.page.locator("#models td").filter(has=tab.page.get_by_label("Requests per minute"))
     expect(requests).not_to_have_text("0")
     tab.shows("#keys", "production")

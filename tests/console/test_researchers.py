@@ -28,7 +28,8 @@ def test_the_form_has_choices_and_converts_the_name(tab, dev, tmp_path):
 
 def test_a_failure_opens_at_its_error_and_the_job_runs_again(tab, dev, tmp_path):
     gate = tmp_path / "gate"
-    fail = f"until rm {gate} 2>&-; do sleep 0.1; done; (seq 99; echo RuntimeError: boom; seq 99) >&2; exit 3"
+    error = r"printf '\033[31mRuntimeError\033[m: boom\n'"
+    fail = f"until rm {gate} 2>&-; do sleep 0.1; done; (seq 99; {error}; seq 99) >&2; exit 3"
     job = submit(dev, "fails", "-n 2 -g 8", f'echo on $ROWEN_NODE; [ $ROWEN_NODE = node2 ] || exec sleep 1d; {fail}')
     tab.open(f"jobs/{job}")
     tab.shows("#log", "on node1")
@@ -43,7 +44,7 @@ def test_a_failure_opens_at_its_error_and_the_job_runs_again(tab, dev, tmp_path)
 
     tab.send("Show", {"Worker": "0"})
     tab.shows("#log", "on node1")
-    tab.send("Search", {"Search all workers": "BOOM"})
+    tab.send("Search", {"Search all workers": "ERROR: BOOM"})
     expect(tab.page.locator("#matches td")).to_have_text(["1", "stderr", "100", "RuntimeError: boom"])
     tab.follow("100")
     expect(tab.page.locator("#matches tbody tr")).to_have_count(101)

@@ -115,13 +115,13 @@ include-path-regex = "^/v1/(fillers|calendar)/"
 parameters = { "path.name" = "known" }
 TOML
 
-# fuzz CONFIG OPTION...
+# fuzz CONFIG OPTION...: omits the operations that could run a random command, or disconnect the agents.
 fuzz() {
   timeout --kill-after 10 600 "$venv/bin/schemathesis" --config-file "$1" run "$url/openapi.json" --no-color \
     --checks not_a_server_error,status_code_conformance,content_type_conformance,response_headers_conformance,response_schema_conformance \
     --workers 1 --seed "$seed" --generation-database none --no-shrink --request-timeout 30 --suppress-health-check all \
     --header 'Content-Type: application/json' --header 'Rowen-Read: linearizable' \
-    --exclude-operation-id undrain_node "${@:2}"
+    --exclude-operation-id undrain_node --exclude-operation-id set_timing --exclude-operation-id set_health_policy "${@:2}"
 }
 # Reads come first and deletions last, so that the known resources still exist.
 fuzz known.toml --phases fuzzing --mode positive --max-examples 5 --include-method GET

@@ -260,6 +260,14 @@ unsafe extern "C" fn nvmlDeviceGetCurrentClocksThrottleReasons(
 }
 
 #[unsafe(no_mangle)]
+unsafe extern "C" fn nvmlDeviceGetPowerUsage(
+    device: nvml::nvmlDevice_t,
+    milliwatts: *mut c_uint,
+) -> c_uint {
+    unsafe { put(milliwatts, gpu(device).map(|_| 350_400)) }
+}
+
+#[unsafe(no_mangle)]
 unsafe extern "C" fn nvmlDeviceGetMigMode(
     device: nvml::nvmlDevice_t,
     current: *mut c_uint,

@@ -192,7 +192,7 @@ function setUpPlayground(form) {
     const earlier = [...turns.querySelectorAll(".user, .assistant")].map((turn) => ({ role: turn.className, content: turn.textContent }));
     const messages = JSON.stringify([...earlier, { role: "user", content: fields.prompt }]);
     setStatus("Waiting for the model…");
-    const response = await post(form.action, { ...fields, messages }, abort.signal);
+    const response = await post(form.action, { ...fields, prompt: "", messages }, abort.signal);
     const [, reasoning, answer] = [add("user", fields.prompt), add("muted", ""), add("assistant", "")];
     let [summary, note] = ["The answer was cut off.", ""];
     prompt.value = "";

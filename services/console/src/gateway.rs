@@ -56,7 +56,7 @@ pub(crate) async fn call(
             Ok(response) => return Err(rejection(response).await),
             Err(error) if error.is_connect() => {
                 problem = format!(
-                    "this replica cannot connect to the gateway at {base}: {}",
+                    "this replica cannot connect to the gateway at {base}; it must be able to reach that URL and trust its certificate: {}",
                     cause(&error)
                 )
             }

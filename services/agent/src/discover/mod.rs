@@ -4,6 +4,7 @@
 //! broken driver may crash. Missing GPUs or drivers are not an error: the node reports no GPUs.
 
 mod ask;
+mod bursts;
 mod cuda;
 mod fabric;
 mod gpu;

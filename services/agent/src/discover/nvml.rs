@@ -17,6 +17,7 @@ use nvml_wrapper::{
 };
 
 use super::{
+    bursts::busy_during,
     fabric,
     gpu::{Discovery, Fabric, Gpu, Load, Program, Usage, bus_id, ordered},
     recovery::Action,
@@ -161,7 +162,11 @@ pub(super) fn watch(
     let mut events = listen(&nvml)?;
     let mut wait_ms = 0;
     loop {
-        let event = match events.wait(wait_ms) {
+        let is_busy =
+            |device: &Device<'_>| device.utilization_rates().is_ok_and(|rates| rates.gpu > 0);
+        let (event, busy) = busy_during(devices(&nvml)?, is_busy, || events.wait(wait_ms));
+        let busy: Vec<String> = busy.iter().filter_map(|device| device.uuid().ok()).collect();
+        let event = match event {
             Ok(event) => event.device.uuid().ok().zip(event.event_data.map(xid)),
             Err(NvmlError::Timeout) => None,
             // A GPU has fallen off the bus, so subscribe to the remaining GPUs again.
@@ -173,7 +178,8 @@ pub(super) fn watch(
             Err(error) => return Err(error),
         };
         wait_ms = if event.is_some() { RECHECK_MS } else { look_ms };
-        if !tell(event, devices(&nvml)?.iter().filter_map(health).collect()) {
+        if !tell(event, devices(&nvml)?.iter().filter_map(|device| health(device, &busy)).collect())
+        {
             return Ok(());
         }
     }
@@ -206,11 +212,13 @@ fn xid(error: XidError) -> u64 {
     }
 }
 
-/// Returns `None` if the UUID cannot be read, because the GPU is falling off the bus.
-fn health(device: &Device<'_>) -> Option<Health> {
+/// Returns `None` if the UUID cannot be read, because the GPU is falling off the bus. The GPUs that were `busy`
+/// since the previous sample have a utilization of at least 1%.
+fn health(device: &Device<'_>, busy: &[String]) -> Option<Health> {
+    let uuid = device.uuid().ok()?;
     let (action, fabric) = (recovery_action(device), fabric::query(device));
     Some(Health {
-        uuid: device.uuid().ok()?,
+        uuid: uuid.clone(),
         trouble: trouble(device, action).unwrap_or_default(),
         cordon: cordon(action, fabric.as_ref()),
         fabric: fabric.unwrap_or_default(),
@@ -218,7 +226,7 @@ fn health(device: &Device<'_>) -> Option<Health> {
         driver_version: device.nvml().sys_driver_version().ok(),
         action,
         load: device.utilization_rates().ok().map(|rates| Load {
-            percent: rates.gpu,
+            percent: rates.gpu.max(busy.contains(&uuid).into()),
             power_watts: device.power_usage().map_or(0, |milliwatts| milliwatts / 1_000),
             throttled: super::throttle::reasons(device),
             memory_mib: device.memory_info().map_or(0, |memory| memory.used >> 20),

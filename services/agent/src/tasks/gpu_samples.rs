@@ -123,8 +123,9 @@ impl Ring {
     }
 }
 
+/// Rounds up, so that 0 means idle throughout.
 fn mean<T>(all: &[T], value: fn(&T) -> u64) -> u32 {
-    (all.iter().map(value).sum::<u64>() / all.len() as u64) as u32
+    all.iter().map(value).sum::<u64>().div_ceil(all.len() as u64) as u32
 }
 
 #[cfg(test)]

@@ -186,6 +186,6 @@ fn throttling_is_reported_but_is_not_a_fault() {
 #[test]
 fn the_load_of_a_gpu_comes_with_its_health() {
     let seen = first_sample(&[gpu(1, json!({ "load_percent": 87 })), gpu(2, json!({}))]);
-    assert_eq!(seen[0]["load"], json!({ "percent": 87, "memory_mib": 4 }));
+    assert_eq!(seen[0]["load"], json!({ "percent": 87, "memory_mib": 4, "power_watts": 350 }));
     assert_eq!(seen[1]["load"], Value::Null);
 }

@@ -24,7 +24,9 @@ pub(super) async fn section(visit: &Visit, curl: String) -> Result<Markup> {
     let mut keys =
         visit.call.models().list_keys(v1::ListKeysRequest::default()).await?.into_inner().keys;
     let is_long = keys.len() > SHOWN;
-    keys.retain(|key| key.name.contains(visit.field("q")));
+    keys.retain(|key| {
+        [&key.name, &key.tenant, &key.hint].iter().any(|text| text.contains(visit.field("q")))
+    });
     let row = |key: &v1::ApiKey| {
         let used = key.used.unwrap_or_default();
         html! {

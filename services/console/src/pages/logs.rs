@@ -163,7 +163,10 @@ async fn scan(
             ));
             break;
         };
-        let Some(line) = next? else { break };
+        let Some(mut line) = next? else { break };
+        if line.text.contains(&0x1b) {
+            line.text = anstream::adapter::strip_bytes(&line.text).into_vec();
+        }
         let number = numbers.entry((line.rank, line.stream.clone())).or_insert(0);
         *number += line.gap.map_or(1, |gap| gap.lines);
         if line.stream == "rowen" {
@@ -176,6 +179,9 @@ async fn scan(
             ));
         } else if is_wanted(*number, &line) {
             found.lines.push((*number, line));
+        } else if line.stream == visit.field("stream") && !found.lines.is_empty() {
+            // The lines around a match have ended.
+            break;
         }
     }
     found.lines.sort_by_key(|(_, line)| (line.rank, line.stream.clone()));

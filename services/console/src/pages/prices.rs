@@ -147,6 +147,21 @@ pub(super) async fn of_gpus(visit: &Visit) -> Result<Reply> {
                     starting(visit)
                 ),
             }];
+            let (hours, discounts) = (visit.field("hours"), visit.field("discount"));
+            if !hours.is_empty() {
+                effects.push(format!(
+                    "apply to the hours {hours} UTC, and keep the prices for other hours"
+                ));
+            }
+            if price.gpu_hour_micros > 0 {
+                effects.push(match discounts {
+                    "" => "give no discount".to_owned(),
+                    _ => format!(
+                        "give the discounts {}",
+                        discounts.lines().collect::<Vec<_>>().join(", ")
+                    ),
+                });
+            }
             effects.extend(request.void_quotes.then(|| "invalidate its earlier quotes".to_owned()));
             confirm(visit, effects)?;
             form.done(&visit.call.market().set_price(request).await?.get_ref().warnings)
@@ -175,7 +190,7 @@ pub(super) async fn of_model(visit: &Visit) -> Result<Reply> {
         let [input, cached, output] = [price.input_micros, price.cached_micros, price.output_micros].map(words::money);
         confirm(visit, vec![match price.is_withdrawn {
             true => format!("reject all requests for {}, {}", price.model, starting(visit)),
-            false => format!("bill all keys {input} per million input, {cached} per million cached and {output} per million output tokens of {}, {}", price.model, starting(visit)),
+            false => format!("bill all keys {input} per million input, {cached} per million cached and {output} per million output tokens of {}, less {} for batch and flex, {}", price.model, percent(price.flex_discount_basis_points), starting(visit)),
         }])?;
         let request = v1::SetTokenPriceRequest { request: visit.call.request.clone(), price: Some(price) };
         form.done(&visit.call.models().set_token_price(request).await?.get_ref().warnings)

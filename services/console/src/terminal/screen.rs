@@ -11,12 +11,16 @@ const SCROLLBACK_ROWS: usize = 1_000;
 const MAX_PENDING_BYTES: usize = 256 << 10;
 /// A short escape sequence can repeat a character 65,535 times, so each step takes only a few bytes.
 const STEP_BYTES: usize = 64;
+/// Line editors such as IPython's wait for the answer.
+const CURSOR_QUERY: [u8; 4] = *b"\x1b[6n";
 
 pub(super) struct Screen {
     terminal: avt::Terminal,
     pending: VecDeque<u8>,
     /// The start of a character whose other bytes have not been processed yet.
     partial: Vec<u8>,
+    /// The last bytes that were processed.
+    recent: [u8; 4],
     /// How many rows the user has scrolled back.
     offset: usize,
 }
@@ -32,6 +36,7 @@ impl Screen {
             terminal: terminal.expect("the size is not 0"),
             pending: VecDeque::new(),
             partial: Vec::new(),
+            recent: [0; 4],
             offset: 0,
         }
     }
@@ -45,13 +50,20 @@ impl Screen {
         self.pending.is_empty()
     }
 
-    /// Processes a small part of the pending output.
-    pub(super) fn step(&mut self) {
+    /// Processes a small part of the pending output. Returns the answer if it ends with a query.
+    pub(super) fn step(&mut self) -> Option<String> {
+        let query_end = self.pending.iter().take(STEP_BYTES).position(|byte| {
+            self.recent = [self.recent[1], self.recent[2], self.recent[3], *byte];
+            self.recent == CURSOR_QUERY
+        });
+        let length = query_end.map_or(self.pending.len().min(STEP_BYTES), |at| at + 1);
         let mut bytes = std::mem::take(&mut self.partial);
-        bytes.extend(self.pending.drain(..self.pending.len().min(STEP_BYTES)));
+        bytes.extend(self.pending.drain(..length));
         let unfinished = bytes.utf8_chunks().last().map_or(0, |chunk| chunk.invalid().len());
         self.partial = bytes.split_off(bytes.len() - unfinished);
         self.terminal.feed(&*String::from_utf8_lossy(&bytes));
+        let cursor = self.terminal.cursor();
+        query_end.map(|_| format!("\x1b[{};{}R", cursor.row + 1, cursor.col + 1))
     }
 
     pub(super) fn resize(&mut self, size: &v1::Terminal) {
@@ -147,6 +159,13 @@ mod tests {
         for size in 1..=output.len() {
             assert_eq!(screen(output.chunks(size)).view()["rows"][0], expected, "{size}");
         }
+    }
+
+    #[test]
+    fn a_split_query_for_the_cursor_is_answered_once() {
+        let mut screen = screen([&b"\r\nab\x1b["[..]]);
+        screen.push(b"6ncd");
+        assert_eq!([screen.step(), screen.step()], [Some("\x1b[2;3R".into()), None]);
     }
 
     #[test]

@@ -207,7 +207,9 @@ impl Session {
     fn work(&mut self) -> Instant {
         let began = Instant::now();
         while !self.screen.is_current() && began.elapsed() < WORK_SLICE {
-            self.screen.step();
+            if let Some(answer) = self.screen.step().filter(|_| self.link.has_room()) {
+                self.link.send(Body::Data(v1::Data { bytes: answer.into(), ..Default::default() }));
+            }
         }
         Instant::now() + began.elapsed() * PAUSE_FACTOR
     }
