@@ -144,3 +144,12 @@ def test_the_earnings_count_a_start_that_waited_for_a_filler(new_tab, shop):
     expect(waits).to_have_text("0")
     showcase.submit(shop, "everything", "-n 2 -g 8")
     expect(waits).to_have_text("1")
+
+
+def test_a_buyer_who_is_invited_again_is_the_same_user(new_tab, shop):
+    shop.json("buyer", "set", "again", "--credit", "1")
+    first, second = new_tab(shop), new_tab(shop)
+    for tab in (first, second):
+        tab.page.goto(tab.origin + shop.client().api.invite_buyer("again")["path"])
+        tab.send("Continue")
+    assert [shop.client(token=tab.copyable()).whoami()["user"] for tab in (first, second)] == ["again"] * 2

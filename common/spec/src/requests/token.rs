@@ -67,7 +67,8 @@ pub fn invitation(tenant: &str, code: &str, request: Option<v1::RequestId>) -> v
         name,
         role: "buyer".into(),
         tenant: tenant.to_owned(),
-        user: String::new(),
+        // A buyer who is invited again must still own the earlier leases and jobs.
+        user: tenant.to_owned(),
         good_for_ms: 7 * DAY_MS,
         secret_sha256: hash.to_vec(),
     }

@@ -147,6 +147,7 @@ fn actions(visit: &Visit, job: &JobView, may_enter: bool) -> Markup {
             form.actions method="post" action=(url(&["jobs", &job.label, "again"], &[])) {
                 (hidden("once", &format!("{}-{}", job.label, now_ms() / 10_000)))
                 @match &job.array {
+                    _ if !may_enter => {},
                     Some(tasks) if tasks.failed + tasks.cancelled > 0 => button.primary name="failed" value="on" { "Run unfinished tasks again" },
                     None if job.replica_of.is_none() => button.primary { "Run again" },
                     _ => {},

@@ -45,7 +45,10 @@ pub(super) async fn show(visit: &Visit, id: &str) -> Result<Page> {
             html! { (lease.gpus) " × " (lease.gpu_model) @if lease.missing_gpus > 0 { ", " (lease.missing_gpus) " out of service" } },
         ),
         ("Start", time(lease.start_unix_ms)),
-        ("End", time(lease.end_unix_ms)),
+        (
+            "End",
+            html! { (time(lease.end_unix_ms)) @if lease.taken_back { ", reclaimed for a job" } },
+        ),
         match &*lease.state {
             "ended" => ("Billed", html! { (money(lease.billed_micros)) }),
             _ => ("Price for the whole term", html! { (money(lease.amount_micros)) }),

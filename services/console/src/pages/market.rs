@@ -82,7 +82,7 @@ fn offer_table(visit: &Visit, list: &v1::ListOffersResponse) -> Markup {
     };
     let empty = html! {
         "Nothing is for sale now."
-        @if visit.may("operate") { " GPUs are offered when they are idle and have a price." }
+        @if visit.may("operate") { " GPUs are offered when they are idle and have a price, and the market is open. A restore closes it." }
     };
     // The offers of one product differ only in their size and shape, so the largest stands for them.
     let mut products: BTreeMap<_, BTreeMap<_, &v1::LeaseOffer>> = BTreeMap::new();

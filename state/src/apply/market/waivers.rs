@@ -64,9 +64,13 @@ impl Cluster {
         self.set_waivers(waivers);
     }
 
-    /// Ends the waiver of a buyer that has received a new token.
+    /// Ends the waiver of a buyer that has received a new token. An invitation counts only when it is accepted.
     pub(in crate::apply) fn end_token_waiver(&mut self, token: &Token) {
-        let Some(buyer) = self.buyer_using(token) else { return };
+        let invitation = format!("invite-{:.40}-", token.tenant.as_deref().unwrap_or_default());
+        let Some(buyer) = self.buyer_using(token).filter(|_| !token.name.starts_with(&invitation))
+        else {
+            return;
+        };
         let mut waivers = self.waivers().clone();
         waivers.tokenless.remove(&buyer);
         self.set_waivers(waivers);
