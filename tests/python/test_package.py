@@ -29,7 +29,7 @@ def test_the_version_is_that_of_the_workspace():
 
 @pytest.mark.parametrize("name", TYPES)
 def test_a_type_has_the_fields_of_its_schema(name):
-    schema = SCHEMAS[RENAMED.get(name) or (f"{name}View" if f"{name}View" in SCHEMAS else name)]
+    schema = SCHEMAS[RENAMED.get(name) or (name if name in SCHEMAS else f"{name}View")]
     declared = getattr(rowen.types, name)
     assert set(declared.__annotations__) == set(schema["properties"])
     assert declared.__required_keys__ == set(schema["required"])

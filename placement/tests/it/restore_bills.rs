@@ -147,6 +147,10 @@ fn an_idle_node_without_ssh_is_free_until_its_buyer_has_a_new_token() {
         world.end_restore_wait();
         world.add_token(Role::Viewer);
         world.pass_minute();
+        let (name, tenant) = ("invite-acme-0".into(), Some("acme".into()));
+        let expires_ms = world.cluster.now_ms() + 86_400_000;
+        let token = Token { name, role: Role::Buyer, tenant, expires_ms, user: None };
+        world.apply(Command::AddToken { secret: [99; 32], token });
         assert!(world.cluster.tenants_without_tokens().eq(["acme"]));
         world.add_token(Role::Buyer);
         world.pass_minute();
