@@ -93,7 +93,7 @@ pub struct TokenPriceRequest {
     /// Price of a million input tokens that are served from a prompt cache [default: the input price]
     #[arg(long = "cached", value_name = "DOLLARS", value_parser = limits::token_price)]
     cached_micros: Option<u64>,
-    /// Discount for batches and the `flex` service tier [default: 50%]
+    /// Discount for batches and the `flex` service tier, in percent [default: 50]
     #[arg(long = "flex-discount", value_name = "PERCENT", value_parser = limits::percentage)]
     flex_discount_basis_points: Option<u32>,
     /// Apply the change from this point on, such as 2027-01-01 00:00 (UTC) or +7d [default: now].

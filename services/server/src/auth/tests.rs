@@ -41,6 +41,8 @@ const POLICY: &[(&str, &[&str])] = &[
 
 const SEE_JOBS: &[&str] = &[
     "QueueService/GetReport",
+    "ConsoleService/GetJobGpus",
+    "ConsoleService/ListIdleJobs",
     "JobService/GetJob",
     "JobService/ListJobs",
     "JobService/ListEndedJobs",
@@ -92,6 +94,7 @@ const SEE_ALL: &[&str] = &[
     "ServerReflection/*",
 ];
 const SEE_MARKET: &[&str] = &[
+    "ConsoleService/GetEarnings",
     "ConsoleService/GetTraffic",
     "MarketService/GetInvoice",
     "MarketService/GetLease",
@@ -101,6 +104,7 @@ const SEE_MARKET: &[&str] = &[
     "MarketService/ListPrices",
     "MarketService/ReadBilling",
     "ModelService/GetKey",
+    "ModelService/GetKeyUsage",
     "ModelService/ListBatches",
     "ModelService/ListKeys",
     "ModelService/ListModels",
