@@ -74,6 +74,9 @@ import schemathesis
 @schemathesis.deserializer("application/x-ndjson")
 def last_line(ctx, response):
     values = [json.loads(line) for line in response.content.splitlines()]
+    # A download is described as a file, not as a stream of values.
+    if "content-disposition" in response.headers:
+        return response.content.decode()
     # An empty stream is valid, so substitute a value that every stream allows.
     return values[-1] if values else {"error": {"code": "empty", "message": ""}}
 PYTHON
