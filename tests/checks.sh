@@ -24,7 +24,7 @@ await() {
 
 # start_replica tls|plain: starts a replica whose fabric is the node n1. Writes to the current directory.
 start_replica() {
-  export ROWEN_ADDR=127.0.0.1:21500
+  export ROWEN_ADDR=127.0.0.1:15500
   local setting='bootstrap = true'
   [[ $1 != tls ]] || setting='tls = "tls"'
   printf 'data = "data"\nlisten = "%s"\n%s\n[timing]\nnode_lease_ms = 60000\n' "$ROWEN_ADDR" "$setting" >serve.toml

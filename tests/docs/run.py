@@ -40,8 +40,8 @@ class Failure(Exception):
 
 
 def free_ports():
-    # Below the ephemeral range, so that an outgoing connection cannot take the port before the replica binds it.
-    for port in range(21300, 21400):
+    # Below the ports that agents and outgoing connections could take before the replica binds one.
+    for port in range(15300, 15400):
         with socket.socket() as probe, contextlib.suppress(OSError):
             probe.bind(("127.0.0.1", port))
             probe.close()

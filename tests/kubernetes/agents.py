@@ -39,7 +39,7 @@ class Agent:
             **dict.fromkeys(("simulated", "takes_texts", "takes_host_lists", "has_sessions", "runs_pods"), True),
             addr="127.0.0.1",
             gpus=[gpu | {"ordinal": index, "uuid": f"GPU-{self.node}-{index}"} for index in range(8)],
-            ports=range(22500, 22532),
+            ports=range(14500, 14532),
             said_ms=int(time.monotonic() * 1000),
         )
 

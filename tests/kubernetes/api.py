@@ -5,7 +5,7 @@ import json
 import ssl
 from contextlib import closing
 
-PORT = 22443
+PORT = 14443
 
 
 class ApiError(Exception):

@@ -26,7 +26,7 @@ KUBELET_DIR = Path("/var/lib/kubelet")
 CRI_SOCKET = Path("/run/containerd/containerd.sock")
 CDI_DIR = Path("/var/run/cdi")
 GATES = "--feature-gates=DRAExtendedResource=true"
-ETCD = "http://127.0.0.1:22379"
+ETCD = "http://127.0.0.1:14379"
 # Each cluster mounts empty file systems here, so that a run can start several clusters in turn.
 STATE_DIRS = ("/run", "/var/lib", "/var/log")
 # All are administrators. Separate names identify their requests in the audit log.
@@ -109,7 +109,7 @@ class Kubernetes:
 
     def start_control_plane(self, monitors_nodes=True):
         urls = (f"--listen-client-urls={ETCD}", f"--advertise-client-urls={ETCD}")
-        self.start("etcd", "--data-dir=/var/lib/etcd", "--listen-peer-urls=http://127.0.0.1:22380", *urls)
+        self.start("etcd", "--data-dir=/var/lib/etcd", "--listen-peer-urls=http://127.0.0.1:14380", *urls)
         tokens = "".join(f"{token},{user},{user},system:masters\n" for user, token in self.tokens.items())
         self.start(
             "kube-apiserver",

@@ -23,7 +23,7 @@ LEASE = resource("coordination.k8s.io/v1", "Lease", "rowen-kube", "default")
 class Rowen:
     def __init__(self, kubernetes, replicas=1, timing=""):
         self.kubernetes, self.directory = kubernetes, kubernetes.directory
-        self.addresses = [f"127.0.0.1:{22001 + number}" for number in range(replicas)]
+        self.addresses = [f"127.0.0.1:{14001 + number}" for number in range(replicas)]
         self.env = {"PATH": os.environ["PATH"], "HOME": str(self.directory), "ROWEN_ADDR": ",".join(self.addresses)}
         self.replicas = {address: self.start_replica(address, timing) for address in self.addresses}
         self.agent = self.kube = None

@@ -227,7 +227,7 @@ def test_an_idle_cluster_is_uninstalled(site):
 
 
 def test_external_replicas(site):
-    directory, address = Path("/var/lib/external"), f"{NODE_IP}:21077"
+    directory, address = Path("/var/lib/external"), f"{NODE_IP}:14077"
     env = os.environ | {"ROWEN_ADDR": address, "ROWEN_TLS": str(directory / "tls/operator")}
     answers = lambda: subprocess.run([ROWEN, "job", "list"], env=env, capture_output=True).returncode == 0
     serve = [ROWEN, "serve", "--bootstrap", "--dir", directory, "--listen", address]

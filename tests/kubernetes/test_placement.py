@@ -13,7 +13,7 @@ from team import Team
 from api import collection
 
 NODES = ["n1", "n2", "n3", "n4"]
-PORTS = [{"containerPort": 80, "hostPort": 22080}]
+PORTS = [{"containerPort": 80, "hostPort": 14080}]
 NUMBERS = itertools.count(1)
 
 

@@ -250,7 +250,7 @@ def test_node_selector_affinity_and_gate_hold_pods_until_they_are_met(team, kube
 def test_conflicting_pods_that_arrive_together_run_in_turn(team, rowen, conflict):
     term = {"topologyKey": HOSTNAME, "labelSelector": {"matchLabels": {"app": "serve"}}}
     options = {
-        "port": {"containers": [container(ports=[{"containerPort": 80, "hostPort": 22080}])]},
+        "port": {"containers": [container(ports=[{"containerPort": 80, "hostPort": 14080}])]},
         "affinity": {"labels": {"app": "serve"}, "affinity": {"podAntiAffinity": required([term])}},
     }
     with rowen.kube.frozen():

@@ -9,7 +9,8 @@ import time
 
 import rowen
 
-FIRST_PORT, LAST_PORT = map(int, os.environ.get("ROWEN_TEST_PORTS", "21400-21439").split("-"))
+# Agents reserve random ports from 20000 up, and `rowen dev` from 16000 up, so fixed ports must be lower.
+FIRST_PORT, LAST_PORT = map(int, os.environ.get("ROWEN_TEST_PORTS", "15400-15439").split("-"))
 PORTS = iter(range(FIRST_PORT, LAST_PORT + 1))
 FABRIC = """
 site: lab

@@ -174,7 +174,7 @@ def main() -> None:
     scenarios = {one.__name__: one for one in (baseline, peers, faults, prefetch, leases, jobs, users, torch)}
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("names", nargs="*", help=f"scenarios to run (default: {' '.join(scenarios)})")
-    parser.add_argument("--port", type=int, default=22100, help="first of two ports to listen on")
+    parser.add_argument("--port", type=int, default=15510, help="first of two ports to listen on")
     args = parser.parse_args()
     origin = Origin(args.port + 1)
     for name in args.names or scenarios:

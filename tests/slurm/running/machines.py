@@ -29,7 +29,7 @@ PARTITION = dict.fromkeys(("SBATCH_PARTITION", "SALLOC_PARTITION", "SLURM_PARTIT
 SLURM_CONF = """
 ClusterName=rowen
 SlurmctldHost=login(127.0.0.1)
-SlurmctldPort=27001
+SlurmctldPort=15001
 SlurmUser=root
 AuthType=auth/none
 CredType=cred/none
@@ -56,7 +56,7 @@ PropagateResourceLimitsExcept=MEMLOCK
 JobAcctGatherType=jobacct_gather/linux
 AccountingStorageType=accounting_storage/slurmdbd
 AccountingStorageHost=127.0.0.1
-AccountingStoragePort=27002
+AccountingStoragePort=15002
 AccountingStorageTRES=gres/gpu
 AccountingStoreFlags=job_comment
 PartitionName=gpu Nodes=n[1-4] Default=YES
@@ -65,13 +65,13 @@ PartitionName=other Nodes=n[1-4]
 SLURMDBD_CONF = """
 AuthType=auth/none
 DbdHost=localhost
-DbdPort=27002
+DbdPort=15002
 SlurmUser=root
 PidFile={dir}/slurmdbd.pid
 PluginDir=/usr/lib/{arch}/slurm-wlm:{tools}/usr/lib/{arch}/slurm-wlm
 StorageType=accounting_storage/mysql
 StorageHost=127.0.0.1
-StoragePort=27003
+StoragePort=15003
 StorageUser=root
 """
 
@@ -140,7 +140,7 @@ def accounting(cluster: Cluster) -> None:
     create = [str(TOOLS / "usr/bin/mariadb-install-db"), *options, "--skip-test-db"]
     if (created := subprocess.run(create, env=ENV | env, capture_output=True, text=True)).returncode != 0:
         raise SystemExit(created.stdout + created.stderr)
-    options += ["--user=root", "--skip-grant-tables", "--bind-address=127.0.0.1", "--port=27003"]
+    options += ["--user=root", "--skip-grant-tables", "--bind-address=127.0.0.1", "--port=15003"]
     start(cluster, "mariadb", TOOLS / "usr/sbin/mariadbd", *options, f"--socket={directory}/db.sock", **env)
     wait(cluster, "MariaDB", (directory / "db.sock").exists)
     (directory / "slurmdbd.conf").write_text(SLURMDBD_CONF.format(dir=directory, tools=TOOLS, arch=arch))
@@ -156,7 +156,7 @@ def slurm(directory: Path) -> Cluster:
     directory.mkdir()
     cluster = Cluster(Path("/usr/bin"), directory, ENV | {"SLURM_CONF": f"{directory}/slurm.conf"})
     conf = SLURM_CONF.format(dir=directory, first_job=FIRST_JOB)
-    for port, (name, addr) in enumerate(NODES.items(), 27011):
+    for port, (name, addr) in enumerate(NODES.items(), 15011):
         conf += f"NodeName={name} NodeAddr={addr} Port={port} Sockets=1 CoresPerSocket={CPUS} ThreadsPerCore=1"
         conf += f" RealMemory={MEMORY_MIB} Gres=gpu:h100:{GPUS} Features={features(name)}\n"
         (directory / name).mkdir()
@@ -179,7 +179,7 @@ def features(node: str) -> str:
 
 def rowen(directory: Path) -> Cluster:
     directory.mkdir()
-    addr, commands = "127.0.0.1:27021", directory / "bin"
+    addr, commands = "127.0.0.1:15021", directory / "bin"
     subprocess.run([ROWEN, "slurm", "install", commands], check=True, capture_output=True)
     (commands / "rowen").symlink_to(ROWEN)
     cluster = Cluster(commands, directory, ENV | {"ROWEN_ADDR": addr, "PATH": f"{commands}:{ENV['PATH']}"})

@@ -166,6 +166,14 @@ mod tests {
 
     #[tokio::test]
     async fn a_port_has_one_owner() {
+        // A child that another test is spawning keeps closed sockets bound until its `exec`, so this test runs alone.
+        if !std::env::args().any(|arg| arg == "--exact") {
+            let output = std::process::Command::new(std::env::current_exe().unwrap())
+                .args(["--exact", "launch::ports::tests::a_port_has_one_owner"])
+                .output();
+            let text = String::from_utf8(output.unwrap().stdout).unwrap();
+            return assert!(text.contains(" 1 passed"), "{text}");
+        }
         let mut ports = Ports::reserve("127.0.0.1", 3, 7).unwrap();
         let other = Ports::reserve("127.0.0.1", 3, 7).unwrap();
         let offered = ports.offered();
