@@ -81,6 +81,11 @@ pub struct Token {
 }
 
 impl Token {
+    /// The start of the name of each token that stores an invitation for this tenant.
+    pub fn invitation_prefix(tenant: &str) -> String {
+        format!("invite-{tenant:.40}-")
+    }
+
     /// Checks a token that is added at `now_ms`, and returns the first error.
     pub fn validate(&self, now_ms: u64) -> Result<(), FieldError> {
         rules::name("name", &self.name)?;

@@ -55,13 +55,8 @@ impl TokenRequest {
 /// The request that invites a buyer for a week. `code` must start with [`rowen_api::INVITATION_PREFIX`].
 pub fn invitation(tenant: &str, code: &str, request: Option<v1::RequestId>) -> v1::AddTokenRequest {
     let hash = Sha256::digest(rowen_api::invitation_secret(code));
-    let name = format!(
-        "{}{tenant:.40}-{:02x}{:02x}{:02x}",
-        rowen_api::INVITATION_PREFIX,
-        hash[0],
-        hash[1],
-        hash[2]
-    );
+    let prefix = rowen_state::Token::invitation_prefix(tenant);
+    let name = format!("{prefix}{:02x}{:02x}{:02x}", hash[0], hash[1], hash[2]);
     v1::AddTokenRequest {
         request,
         name,
