@@ -170,6 +170,11 @@ fn program<'a>(cluster: &'a Cluster, allocation: &Allocation) -> Option<Program<
     }
 }
 
+fn stops_for_idleness(cluster: &Cluster, gang: &Allocation) -> bool {
+    let why = cluster.job_of_gang(gang).and_then(|(job, _)| job.reason.why());
+    matches!(why, Some(rowen_state::Why::Idle { .. }))
+}
+
 fn task(cluster: &Cluster, allocation: &Allocation, rank: usize, now_ms: u64) -> v1::DesiredTask {
     let program = program(cluster, allocation).expect("an owner outlives its allocation");
     let probe = program.probe.cloned().unwrap_or_default();
@@ -211,6 +216,9 @@ fn task(cluster: &Cluster, allocation: &Allocation, rank: usize, now_ms: u64) ->
             withdraw_ms: on_wire(allocation.sigterm_ms(rank)).saturating_sub(now_ms),
             deadline_ms: stop.deadline_ms,
             reason: match allocation.owner {
+                Owner::Gang { .. } if stops_for_idleness(cluster, allocation) => {
+                    "cancelled, because all of its GPUs are idle".to_owned()
+                }
                 Owner::Gang { .. } => {
                     Words::new(cluster, Reader::Tenant(&allocation.tenant)).stop(stop.reason)
                 }

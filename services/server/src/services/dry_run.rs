@@ -61,6 +61,7 @@ impl v1::dryrun_service_server::DryRunService for DryRunApi {
         let before = limited(server, &caller, Cost::Short, before).await?;
         let rehearsal = Rehearsal::new(before.clone());
         let actor = Principal { rehearsal: Some(rehearsal.clone()), ..caller.clone() };
+        let changes_queue = requests.iter().any(|one| matches!(one.kind, Some(Kind::SetQueue(_))));
         let mut rejections = Vec::new();
         for request in requests {
             match self.rehearse(&actor, sent("kind", request.kind)?, &mut rejections).await {
@@ -78,7 +79,13 @@ impl v1::dryrun_service_server::DryRunService for DryRunApi {
         let compare = move || {
             let (after, commands) = rehearsal.finish();
             let after = without_revoked_agents(&before, after, &agents);
-            effects::list(&actor, &before, &settled(after, &actor), &commands)
+            let after = settled(after, &actor);
+            let mut effects = effects::list(&actor, &before, &after, &commands);
+            if changes_queue {
+                let seen = job::tenant::Seen { view: &before, principal: &actor };
+                effects.extend(job::idle::endangered(&seen, &after, &leading));
+            }
+            effects
         };
         let mut effects = limited(server, &caller, Cost::Long, compare).await?;
         let omitted = effects.len().saturating_sub(MAX_LISTED) as u64;

@@ -71,6 +71,35 @@ pub(crate) fn list(seen: &Seen<'_>, leading: &Leading, min_idle_ms: u64) -> v1::
     v1::IdleJobs { jobs: jobs.collect(), omitted: all.len().saturating_sub(MAX_LISTED) as u32 }
 }
 
+/// The idle jobs that the changed limits in `after` would cancel.
+pub(crate) fn endangered(
+    seen: &Seen<'_>,
+    after: &Cluster,
+    leading: &Leading,
+) -> Vec<v1::DryRunEffect> {
+    let effect = |Idle { job, gpus, idle_gpus, idle_ms }| {
+        let [old, new] = [seen.view, after].map(|view| {
+            view.policies(&job.spec.queue)
+                .idle_limits_ms()
+                .map(|(_, stop_ms)| stop_ms)
+                .filter(|ms| *ms > 0)
+        });
+        let is_stricter = new? < old.unwrap_or(u64::MAX);
+        let later = IdleReport { job: job.id, attempt: job.attempt, idle_ms: u64::MAX };
+        (is_stricter && idle_gpus == gpus && seen.has(job) && after.is_idle_news(&later)).then(
+            || {
+                let (name, time) = (seen.label(job), rowen_views::words::span(idle_ms));
+                let message = format!(
+                    "warn and then cancel job {name} ({}), which has been idle for {time}",
+                    job.spec.name
+                );
+                v1::DryRunEffect { kind: "job".into(), name, message }
+            },
+        )
+    };
+    find(seen.view, leading, 1).into_iter().filter_map(effect).collect()
+}
+
 fn find<'v>(view: &'v Cluster, leading: &Leading, min_idle_ms: u64) -> Vec<Idle<'v>> {
     let nodes =
         leading.sessions.nodes_with_idle_gpus().into_iter().filter_map(|id| view.nodes().get(id));
