@@ -72,9 +72,11 @@ def start_cluster(*options: str, port: int = 0) -> Iterator[Cluster]:
 
 
 def fetch(connection: http.client.HTTPConnection, path: str, body: object = None, method: str = "POST") -> bytes:
-    """Sends a GET request, or a `method` request if there is a body, and returns the response's body."""
+    """Sends a GET request, or a `method` request with JSON or the bytes of a form. Returns the response's body."""
     if body is None:
         connection.request("GET", path)
+    elif isinstance(body, bytes):
+        connection.request(method, path, body, {"Sec-Fetch-Site": "same-origin"})
     else:
         connection.request(method, path, json.dumps(body).encode(), {"Content-Type": "application/json"})
     response = connection.getresponse()

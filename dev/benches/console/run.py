@@ -63,6 +63,11 @@ COMMIT_PAUSE_S = 0.002
 # A tab's first update follows its connection by one second.
 WARM_UP_S = 2
 HOUR_MS = 3_600_000
+PREVIEWS = {
+    "queues/team1/edit": b"weight=9&preview=on",
+    "new-reservation": b"name=swap&nodes=n9&start=%2B4d&for=1h&preview=on",
+    "fillers/chat/scale": b"max=1&preview=on",
+}
 
 
 def fabric(nodes: int) -> str:
@@ -169,15 +174,15 @@ def other_pages(ids: dict[str, int]) -> list[str]:
     return [*forms, *edits, *jobs, *sales, "health/rules", "fillers/chat/scale", "runbooks/a-replica-is-gone"]
 
 
-def measure_page(cluster: Cluster, path: str) -> list[Figure]:
+def measure_page(cluster: Cluster, path: str, form: bytes | None = None) -> list[Figure]:
     times_ms: list[float] = []
     size = 0
     with closing(cluster.connect()) as connection:
         while len(times_ms) < PAGE_REQUESTS and sum(times_ms) < PAGE_TIME_MS:
             began = time.monotonic()
-            size = max(size, len(fetch(connection, f"/console/{path}")))
+            size = max(size, len(fetch(connection, f"/console/{path}", form)))
             times_ms.append((time.monotonic() - began) * 1000)
-    case = path or "overview"
+    case = f"{path} preview" if form else path or "overview"
     return [figure("page_time", case, statistics.median(times_ms), "ms"), figure("page_size", case, size / 1000, "KB")]
 
 
@@ -266,6 +271,7 @@ def main() -> None:
         live = live_pages(ids)
         paths = [*live, "submit", "nodes/n1/drain", "quote?gpus=8", "invoice?buyer=acme", *other_pages(ids)]
         figures = [result for path in paths for result in measure_page(cluster, path)]
+        figures += [result for path, form in PREVIEWS.items() for result in measure_page(cluster, path, form)]
         tabs = [page for page, _ in zip(cycle(live), range(args.tabs))]
         closed: list[float] = []
         opened: list[float] = []
