@@ -153,3 +153,34 @@ def test_a_buyer_who_is_invited_again_is_the_same_user(new_tab, shop):
         tab.page.goto(tab.origin + shop.client().api.invite_buyer("again")["path"])
         tab.send("Continue")
     assert [shop.client(token=tab.copyable()).whoami()["user"] for tab in (first, second)] == ["again"] * 2
+    second.page.reload()
+    second.shows("h1", "Market")
+
+
+def test_the_job_form_names_the_hourly_price(new_tab, shop):
+    tab = buyer(new_tab, shop, "hourly")
+    tab.open("submit")
+    expect(tab.page.locator("#price")).to_have_count(0)
+    shop.run("queue", "set", "metered")
+    shop.run("market", "set", "--queue", "metered")
+    tab.open("submit")
+    tab.shows("#price", "metered are billed at the on-demand price: $3.20 per GPU-hour")
+    assert tab.audit() == []
+
+
+def test_an_operator_opens_the_market_and_a_failed_lease_earns_nothing(new_tab, shop):
+    shop.cancel_jobs()
+    shop.run("market", "close")
+    operator = new_tab(shop)
+    operator.open("market")
+    assert operator.audit() == []
+    operator.send("Open the market")
+    expect(operator.page.locator("#closed")).to_have_count(0)
+
+    tab = buyer(new_tab, shop, "unlucky")
+    tab.open("quote?gpus=16&duration=1h&kind=on-demand")
+    tab.send("Buy for $51.20")
+    operator.open("")
+    operator.shows("#revenue", "per hour$51.20")
+    shop.client().api.report_faults({"state": "down", "parts": ["gpu:node1/7"]})
+    operator.shows("#revenue", "per hour$25.60")

@@ -55,6 +55,16 @@ def test_a_failure_opens_at_its_error_and_the_job_runs_again(tab, dev, tmp_path)
     assert len(dev.client().jobs()) == 1
 
 
+def test_a_batch_jobs_log_applies_backspaces_and_is_searched_literally(tab, dev, tmp_path):
+    script = tmp_path / "steps.sh"
+    script.write_text("#!/bin/sh\n" + r"printf 'epoch 10\b\b11\nstep 6 ok\nstep 60 ok\n'; sleep 1d")
+    tab.open(f"jobs/{dev.json('submit', script, 'fast')['id']}")
+    tab.shows("main", "Arguments of the batch script: fast")
+    tab.shows("#log", re.compile("epoch 11.*step 60", re.DOTALL))
+    tab.send("Search", {"Search all workers": "step 6 "})
+    expect(tab.page.locator("#matches code")).to_have_text(["step 6 ok"])
+
+
 def test_the_charts_call_out_the_slow_worker_and_outlive_the_job(tab, dev):
     set_load(dev, "node2", 40)
     job = submit(dev, "uneven", "-n 2 -g 8")
@@ -68,7 +78,7 @@ def test_the_charts_call_out_the_slow_worker_and_outlive_the_job(tab, dev):
     assert (dev.json("job", "show", job)["usage"] or {}).get("gpu_load_percent") is None
 
 
-def test_a_queue_cancels_a_job_only_after_a_warning_and_if_all_its_gpus_are_idle(tab, dev):
+def test_a_queue_cancels_a_job_only_after_a_warning_and_if_all_its_gpus_are_idle(tab, new_tab, dev):
     set_load(dev, "node2", 0)
     dev.run("queue", "set", "strict", "--idle-warn", "1s", "--idle-stop", "1h")
     job = submit(dev, "forgotten", "-n 2 -g 8 --queue strict")
@@ -80,7 +90,13 @@ def test_a_queue_cancels_a_job_only_after_a_warning_and_if_all_its_gpus_are_idle
     tab.shows("#samples", "Worker 1 on node2 is idle")
     set_load(dev, "node1", 0)
     tab.shows("#samples", "The queue cancels this job at")
+    preview = lambda limit: dev.json("queue", "set", "strict", "--idle-stop", limit, "--dry-run")["effects"]
+    assert [one["name"] for one in preview("2s")] == [str(job)] and preview("2h") == []
+    shell = new_tab(dev)
+    shell.open(f"jobs/{job}/terminal")
+    shell.start_shell()
     dev.run("queue", "set", "strict", "--idle-stop", "2s")
+    shell.shows("#screen", "because all of its GPUs are idle")
     tab.shows("h1", "cancelled")
     tab.shows("#reason", "all GPUs were idle")
 

@@ -25,7 +25,7 @@ POLICY = {
         playground >playground/key >batches >batches/file >batches/*/cancel""",
     "": """new-queue queues/*/edit queues/*/remove new-reservation reservations/*/cancel new-check checks/*/edit
         checks/*/remove health/rules >health/reset prices/gpu prices/model new-buyer buyers/*/edit buyers/*/adjust
-        >buyers/*/invite <tokens new-token tokens/*/revoke fillers/*/scale >nodes/*/* >keys/*/confirm""",
+        >buyers/*/invite <tokens new-token tokens/*/revoke fillers/*/scale >nodes/*/* >keys/*/confirm >market/open""",
 }
 RULES = [(rule, roles.split()) for roles, rules in POLICY.items() for rule in rules.split()]
 
@@ -81,3 +81,7 @@ def test_only_the_owner_sees_a_jobs_buttons_and_uses_its_terminal(ask, replicate
         allowed = [role for role in (*ROLES, "other", None) if ask(role, "POST", terminal, "keys=+").status == 200]
         assert allowed == ["submitter"]
         until(lambda: re.search("submitter/submitter.*console", replicated.run("audit", "export")))
+
+    replicated.run("cancel", page.removeprefix("jobs/"))
+    until(lambda: b">Run again<" in ask("submitter", "GET", page).read())
+    assert b">Run again<" not in ask("other", "GET", page).read()

@@ -17,9 +17,9 @@ pub struct HealthFile {
     /// The checks, in the order in which they run.
     checks: Vec<CheckFile>,
     /// The circuit breaker trips if checks would keep more nodes out of service. Default: 10%.
-    max_drained: Option<Limit>,
+    max_drained: Option<NodeLimit>,
     /// How many nodes may run idle checks at once. Default: 5%.
-    max_idle_nodes: Option<Limit>,
+    max_idle_nodes: Option<NodeLimit>,
     /// The rules for the repair command.
     #[serde(default)]
     repair: RepairFile,
@@ -77,7 +77,7 @@ struct RepairFile {
     /// How often a node is repaired without completing its probation, before it needs an operator. Default: 3.
     attempts: Option<u32>,
     /// How many nodes may be in repair at once. Default: 8.
-    max_nodes: Option<Limit>,
+    max_nodes: Option<NodeLimit>,
     /// Wait for the node to reboot before testing it.
     reboots: bool,
     /// Also repair a node that has been down for this long. Default: never.
@@ -95,7 +95,7 @@ enum Triggers {
 /// A number of nodes, or a percentage of all nodes such as `10%`.
 #[derive(Debug, Deserialize, Serialize, JsonSchema)]
 #[serde(untagged, expecting = "expected a number of nodes, or a percentage such as 10%")]
-enum Limit {
+enum NodeLimit {
     Count(u32),
     Text(String),
 }
@@ -120,7 +120,7 @@ impl HealthFile {
         } = source.decode_as(Kind::Health)?;
         let mut problems: Vec<_> =
             checks.iter().enumerate().flat_map(|(at, check)| check.problems(at)).collect();
-        let mut limit = |field, limit: Option<Limit>| {
+        let mut limit = |field, limit: Option<NodeLimit>| {
             let read = limit?.message();
             let text = "use a number of nodes, or a whole percentage such as 10%";
             problems.extend(read.is_none().then(|| Problem::new(field, text)));
@@ -148,8 +148,8 @@ impl HealthFile {
     /// The file that describes a policy.
     pub fn new(policy: v1::HealthPolicy) -> HealthFile {
         let limit = |v1::NodeLimit { value, is_percent }| match is_percent {
-            true => Limit::Text(format!("{value}%")),
-            false => Limit::Count(value),
+            true => NodeLimit::Text(format!("{value}%")),
+            false => NodeLimit::Count(value),
         };
         HealthFile {
             checks: policy.checks.into_iter().map(CheckFile::new).collect(),
@@ -234,11 +234,11 @@ impl Triggers {
     }
 }
 
-impl Limit {
+impl NodeLimit {
     fn message(&self) -> Option<v1::NodeLimit> {
         let (value, is_percent) = match self {
-            Limit::Count(count) => (*count, false),
-            Limit::Text(text) => {
+            NodeLimit::Count(count) => (*count, false),
+            NodeLimit::Text(text) => {
                 let percent = text.trim().strip_suffix('%');
                 (percent.unwrap_or(text).trim().parse().ok()?, percent.is_some())
             }

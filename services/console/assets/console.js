@@ -80,6 +80,11 @@ const openLines = new Map();
 const ERROR = /Traceback|Error\b|ERROR|error:|Exception|FATAL|panicked|out of memory|Segmentation fault/;
 const ESCAPES = /\x1b(\[[0-?]*[ -/]*[@-~]|\][^\x07\x1b]*(\x07|\x1b\\)|[ -/]*[0-~])/g;
 
+/** @param {string} text */
+function applyBackspaces(text) {
+  return text.split("\b").reduce((before, after) => before.slice(-MAX_LINE_LENGTH, -1) + after);
+}
+
 /** Logs do not record the order of different streams, so standard error has its own pane.
  * @param {LogLine[]} lines @param {boolean} isStart */
 function showLog(lines, isStart) {
@@ -91,8 +96,8 @@ function showLog(lines, isStart) {
     if (isStart) pane.replaceChildren();
     for (const line of lines.filter((one) => one.stream.startsWith("stderr") === (pane.id === "errors"))) {
       const open = openLines.get(line.stream) ?? { node: pane.appendChild(new Text()), text: "" };
-      // A progress bar rewrites its line after a carriage return.
-      open.text = (open.text + line.text).replace(/^.*\r(?=[^\r])/s, "").slice(-MAX_LINE_LENGTH);
+      // A progress bar rewrites its line after a carriage return or backspaces.
+      open.text = applyBackspaces((open.text + line.text).replace(/^.*\r(?=[^\r])/s, "")).slice(-MAX_LINE_LENGTH);
       open.node.data = open.text.replace(ESCAPES, "").replaceAll("\r", "") + "\n";
       if (line.goes_on) openLines.set(line.stream, open);
       else openLines.delete(line.stream);
@@ -202,6 +207,8 @@ document.addEventListener("DOMContentLoaded", () => {
   localizeTimes(document);
   syncSelection();
   document.getElementById("theme")?.removeAttribute("hidden");
+  // Reloading the page must not send the used invitation again.
+  if (document.getElementById("welcome")) history.replaceState(null, "", "/console/market");
   if (document.body.dataset.events) follow(document.body.dataset.events);
   for (const form of document.forms) {
     if (!form.dataset.repeatSeconds) continue;

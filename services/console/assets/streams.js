@@ -4,10 +4,13 @@
 
 const MAX_UPLOAD_BYTES = 1 << 20;
 const KEYS_PER_REQUEST = 8192;
+const STALL_MS = 5000;
 
 /** @param {string} text */
 function setStatus(text) {
-  document.getElementById("status")?.replaceChildren(text);
+  const status = document.getElementById("status");
+  // A screen reader would announce the same text again.
+  if (status?.textContent !== text) status?.replaceChildren(text);
 }
 
 /** Sends a form, and throws the message of an error page.
@@ -111,7 +114,11 @@ function setUpTerminal(form) {
   const send = async (fields) => {
     if (!state.id || queue.push(fields) > 1) return;
     try {
-      for (; queue.length; queue.shift()) await post(`/console/terminals/${state.id}`, queue[0]);
+      for (; queue.length; queue.shift()) {
+        const timer = setTimeout(() => state.id && setStatus("The program is not reading its input. Reload the page to end it."), STALL_MS);
+        await post(`/console/terminals/${state.id}`, queue[0]).finally(() => clearTimeout(timer));
+        if (state.id) setStatus("Connected.");
+      }
     } catch (error) {
       // A command with missing characters could do harm, so the terminal closes.
       queue.length = 0;

@@ -200,6 +200,7 @@ fn action<'a>(visit: &'a Visit, segments: &[&'a str]) -> Handler<'a> {
         ["nodes", name, duty] => ("", node::change(visit, name, duty).boxed()),
         ["health", "reset"] => ("", health::reset(visit).boxed()),
         ["buyers", name, "invite"] => ("operate", buyers::invite(visit, name).boxed()),
+        ["market", "open"] => ("operate", market::open(visit).boxed()),
         ["keys"] => ("buy", keys::create(visit).boxed()),
         ["keys", id, "confirm"] => ("", keys::reactivate(visit, id).boxed()),
         ["keys", id, "revoke"] => ("", keys::revoke(visit, id).boxed()),

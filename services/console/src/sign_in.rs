@@ -135,7 +135,7 @@ async fn attempt(console: &Console, visit: &Visit) -> Result<Reply> {
 
 fn welcome(guest: &Visit, token: &str) -> Page {
     let body = html! {
-        h1 { "Welcome, " (guest.who.tenant) }
+        h1 #welcome { "Welcome, " (guest.who.tenant) }
         section.card {
             h2 { "Save your access token" }
             p { "You need it to sign in again, and for the command line and the REST API. It is valid for 90 days, and is not shown again." }

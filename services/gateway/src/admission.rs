@@ -125,7 +125,7 @@ pub(crate) fn unaffordable(is_budget: bool) -> Failure {
     let (code, message) = match is_budget {
         true => (
             "budget_exceeded",
-            "the API key's remaining budget does not cover the request; raise it with `rowen key set --budget`",
+            "the API key's remaining budget does not cover the request; ask for fewer output tokens, or raise it in the console or with `rowen key set --budget`",
         ),
         false => (
             "insufficient_quota",

@@ -118,7 +118,7 @@ fn models_and_prices() {
     let unpriced =
         HostedModel { name: "new".into(), state: "unpriced".into(), ..Default::default() };
     check("model-list.txt", &model::list(&[served, unpriced], PLAIN));
-    let book = ListPricesResponse { prices: Vec::new(), token_prices: vec![price()] };
+    let book = ListPricesResponse { token_prices: vec![price()], ..Default::default() };
     check("price-list-tokens.txt", &model::price_book(&book, false));
     let table = rows(&csv::csv(&market::price_rows(&book)).unwrap());
     assert_eq!(table[0]["cached_micros"], "12500");

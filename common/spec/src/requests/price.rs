@@ -95,6 +95,9 @@ pub struct TokenPriceRequest {
     cached_micros: Option<u64>,
     /// Discount for batches and the `flex` service tier, in percent [default: 50]
     #[arg(long = "flex-discount", value_name = "PERCENT", value_parser = limits::percentage)]
+    #[schemars(
+        description = "Discount for batches and the `flex` service tier [default: 5000, or 50%]"
+    )]
     flex_discount_basis_points: Option<u32>,
     /// Apply the change from this point on, such as 2027-01-01 00:00 (UTC) or +7d [default: now].
     #[arg(long, value_name = "TIME")]

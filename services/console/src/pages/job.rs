@@ -198,7 +198,7 @@ fn about(message: &v1::Job, job: &JobView) -> Markup {
             ("Peak memory", html! { @if let Some(usage) = usage { (words::memory(usage.peak_memory_mib)) } }),
             ("Container", html! { (job.spec.container.as_deref().unwrap_or_default()) }),
         ]))
-        @if !job.spec.command.is_empty() { p { (command(&job.spec.command)) } }
+        @if !job.spec.command.is_empty() { p { @if job.spec.kind == "batch" || job.spec.script.is_some() { "Arguments of the batch script: " } (command(&job.spec.command)) } }
     }
 }
 

@@ -42,7 +42,7 @@ pub(super) async fn show(visit: &Visit, id: &str) -> Result<Page> {
         ("Kind", html! { (kind(&lease.kind, lease.notice_ms)) }),
         (
             "GPUs",
-            html! { (lease.gpus) " × " (lease.gpu_model) @if lease.missing_gpus > 0 { ", " (lease.missing_gpus) " out of service" } },
+            html! { (lease.gpus) " × " (lease.gpu_model) @if lease.missing_gpus > 0 { ", " (lease.missing_gpus) " out of service and not billed" } },
         ),
         ("Start", time(lease.start_unix_ms)),
         (

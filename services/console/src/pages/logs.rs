@@ -107,7 +107,8 @@ struct Found {
 
 /// Lists the lines that contain a text or, with `line`, the lines around one of them.
 pub(super) async fn search(visit: &Visit, id: &str) -> Result<Page> {
-    let (text, around) = (visit.field("q").to_lowercase(), visit.count("line")?.map(u64::from));
+    let query = visit.all("q").next().unwrap_or_default();
+    let (text, around) = (query.to_lowercase(), visit.count("line")?.map(u64::from));
     let found = scan(visit, id, |number, line| match around {
         Some(center) => {
             line.stream == visit.field("stream") && number.abs_diff(center) <= CONTEXT_LINES
@@ -123,7 +124,7 @@ pub(super) async fn search(visit: &Visit, id: &str) -> Result<Page> {
     };
     let rows = found.lines.iter().map(|(number, line)| {
         let (rank, at) = (line.rank.to_string(), number.to_string());
-        let context = [("q", visit.field("q")), ("attempt", visit.field("attempt")), ("rank", &rank), ("stream", &line.stream), ("line", &at)];
+        let context = [("q", query), ("attempt", visit.field("attempt")), ("rank", &rank), ("stream", &line.stream), ("line", &at)];
         html! {
             td.number { (rank) } td { (line.stream) }
             td.number { a id=[(around == Some(*number)).then_some("match")] href={ (url(&["jobs", id, "search"], &context)) "#match" } { (at) } }
@@ -133,7 +134,7 @@ pub(super) async fn search(visit: &Visit, id: &str) -> Result<Page> {
     let body = html! {
         div.heading { h1 { "Search the log of job " (id) } (link_button("Back to the job", &["jobs", id])) }
         form.fields role="search" {
-            (input("Text", "q", visit.field("q"), "error")) (input("Worker", "rank", visit.field("rank"), "All"))
+            (input("Text", "q", query, "error")) (input("Worker", "rank", visit.field("rank"), "All"))
             (input("Attempt", "attempt", visit.field("attempt"), "Latest")) button.primary { "Search" }
         }
         @if let Some(caveat) = &found.caveat { p.notice role="status" { (prose(&sentence(caveat))) } }

@@ -8,8 +8,8 @@ use rowen_views::words;
 
 use super::quote;
 use crate::{
-    visit::{Page, Result, Visit, url},
-    widgets::{badge, card, link_button, money, more, name_filter, number, table, time},
+    visit::{Page, Reply, Result, Visit, url},
+    widgets::{action, badge, card, link_button, money, more, name_filter, number, table, time},
 };
 
 const SHOWN: usize = 50;
@@ -29,10 +29,18 @@ pub(super) async fn show(visit: &Visit) -> Result<Page> {
     buyers.retain(|buyer| buyer.tenant.contains(visit.field("q")));
     let charges =
         visit.call.console().get_earnings(v1::GetEarningsRequest::default()).await?.into_inner();
+    let is_closed =
+        visit.may("operate") && market.get_rules(v1::GetRulesRequest {}).await?.get_ref().closed();
     let body = html! {
         div.heading {
             h1 { "Market" }
             div.actions { (link_button("Prices", &["prices"])) @if visit.may("operate") { (link_button("New buyer", &["new-buyer"])) } }
+        }
+        @if is_closed {
+            div #closed .notice {
+                p { "The market is closed, by an operator or by a restore. Nobody can buy or extend a lease." }
+                (action("Open the market", &["market", "open"], Some("Allow purchases again?")))
+            }
         }
         (card("offers", "For sale", offer_table(visit, &offers)))
         @if visit.may("buy") { section.card { h2 { "Get a quote" } (quote::form(visit)) } }
@@ -41,6 +49,14 @@ pub(super) async fn show(visit: &Visit) -> Result<Page> {
         (card("buyers", if visit.who.tenant.is_empty() { "Buyers" } else { "Your account" }, buyer_table(&buyers, &charges)))
     };
     Ok(Page::live("Market", body))
+}
+
+pub(super) async fn open(visit: &Visit) -> Result<Reply> {
+    let rules = Some(v1::MarketRules { closed: Some(false), ..Default::default() });
+    let request =
+        v1::SetRulesRequest { request: visit.call.request.clone(), rules, ..Default::default() };
+    visit.call.market().set_rules(request).await?;
+    Ok(Reply::redirect("/console/market"))
 }
 
 fn offer_table(visit: &Visit, list: &v1::ListOffersResponse) -> Markup {
@@ -82,7 +98,7 @@ fn offer_table(visit: &Visit, list: &v1::ListOffersResponse) -> Markup {
     };
     let empty = html! {
         "Nothing is for sale now."
-        @if visit.may("operate") { " GPUs are offered when they are idle and have a price, and the market is open. A restore closes it." }
+        @if visit.may("operate") { " GPUs are offered when they are idle and have a price." }
     };
     // The offers of one product differ only in their size and shape, so the largest stands for them.
     let mut products: BTreeMap<_, BTreeMap<_, &v1::LeaseOffer>> = BTreeMap::new();
@@ -112,7 +128,7 @@ fn lease_table(leases: &[v1::Lease]) -> Markup {
     sorted.sort_by_key(|lease| (lease.state == "ended", std::cmp::Reverse(lease.id)));
     let rows = sorted.into_iter().take(SHOWN).map(|lease| html! {
         td { a href=(url(&["leases", &lease.id.to_string()], &[])) { (lease.id) " " (words::shortened(&lease.name, 60)) } }
-        td { (lease.tenant) }
+        td { @if lease.tenant.is_empty() { "Unknown after a restore" } @else { (lease.tenant) } }
         td { (badge(&lease.state)) }
         td { (lease.kind) }
         td.number { (lease.gpus) }

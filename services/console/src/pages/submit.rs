@@ -27,6 +27,7 @@ async fn form(visit: &Visit, error: Option<&Error>, result: Markup) -> Result<Pa
     let models =
         queues.iter().flat_map(|queue| &queue.classes).map(|class| &*class.gpu_model).collect();
     let names = queues.iter().map(|queue| &*queue.queue).collect();
+    let prices = hourly_prices(visit).await.unwrap_or_default();
     let field = |label, name, example| input(label, name, visit.field(name), example);
     let body = html! {
         h1 { "Submit a job" }
@@ -51,6 +52,7 @@ async fn form(visit: &Visit, error: Option<&Error>, result: Markup) -> Result<Pa
                 label { "YAML, JSON, or a script that starts with #!" textarea name="file" rows="12" spellcheck="false" { (visit.field("file")) } }
             }
             p.muted { "Relative paths start in the home directory of the task's user." }
+            (prices)
             div.actions {
                 button name="action" value="plan" { "Dry run" }
                 button.primary name="action" value="submit" { "Submit" }
@@ -58,6 +60,27 @@ async fn form(visit: &Visit, error: Option<&Error>, result: Markup) -> Result<Pa
         }
     };
     Ok(Page::new("Submit a job", body))
+}
+
+/// What a buyer pays for a job outside its leases.
+async fn hourly_prices(visit: &Visit) -> Result<Markup> {
+    if visit.who.tenant.is_empty() || !visit.may("read-market") {
+        return Ok(Markup::default());
+    }
+    let book =
+        visit.call.market().list_prices(v1::ListPricesRequest { all: false }).await?.into_inner();
+    let current =
+        book.prices.iter().filter(|one| one.kind == "on-demand" && one.state == "current");
+    let amounts: BTreeSet<u64> =
+        current.map(|one| one.gpu_hour_micros).filter(|micros| *micros > 0).collect();
+    Ok(html! {
+        @if let Some((low, high)) = amounts.first().zip(amounts.last()).filter(|_| !book.hourly_queue.is_empty()) {
+            p #price .notice {
+                "Jobs in the queue " code { (book.hourly_queue) } " are billed at the " a href="/console/prices" { "on-demand price" } ": "
+                (words::money(*low)) @if high > low { " to " (words::money(*high)) } " per GPU-hour."
+            }
+        }
+    })
 }
 
 fn choice<'a>(

@@ -2,7 +2,7 @@
 
 use std::collections::VecDeque;
 
-use avt::{Cell, Color, Pen};
+use avt::{Cell, Color, Pen, ScreenKind};
 use rowen_api::v1;
 use serde_json::{Value, json};
 
@@ -73,6 +73,13 @@ impl Screen {
     /// Scrolls back by this many rows, or forward if it is negative.
     pub(super) fn scroll(&mut self, rows: isize) {
         self.offset = self.offset.saturating_add_signed(rows).min(self.history());
+    }
+
+    /// The arrow key that stands for the wheel in a full-screen program, which has no history to scroll.
+    pub(super) fn wheel_key(&self, rows: isize) -> Option<Vec<u8>> {
+        let mode = if self.terminal.cursor_key_app_mode() { b'O' } else { b'[' };
+        let key = vec![0x1b, mode, if rows > 0 { b'A' } else { b'B' }];
+        (rows != 0 && self.terminal.active_screen_kind() == ScreenKind::Alternate).then_some(key)
     }
 
     fn history(&self) -> usize {
@@ -166,6 +173,13 @@ mod tests {
         let mut screen = screen([&b"\r\nab\x1b["[..]]);
         screen.push(b"6ncd");
         assert_eq!([screen.step(), screen.step()], [Some("\x1b[2;3R".into()), None]);
+    }
+
+    #[test]
+    fn the_wheel_is_an_arrow_key_only_on_the_alternate_screen() {
+        assert_eq!(screen([]).wheel_key(3), None);
+        let pager = screen([&b"\x1b[?1049h\x1b[?1h"[..]]);
+        assert_eq!([3, -3].map(|rows| pager.wheel_key(rows).unwrap()), [b"\x1bOA", b"\x1bOB"]);
     }
 
     #[test]

@@ -198,7 +198,10 @@ impl Session {
                 self.screen.resize(&size);
                 self.link.send(Body::Resize(size));
             }
-            Input::Scroll(rows) => self.screen.scroll(rows),
+            Input::Scroll(rows) => match self.screen.wheel_key(rows) {
+                Some(key) => return self.input(Input::Keys(key)),
+                None => self.screen.scroll(rows),
+            },
         }
         true
     }

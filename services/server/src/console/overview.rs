@@ -83,8 +83,12 @@ fn revenue(view: &Cluster) -> v1::Revenue {
     }
     let micros = |picos: u128| (picos / 1_000_000) as i128;
     let active = view.leases().values().filter(|lease| lease.phase.serves());
+    let rates = active.map(|lease| {
+        let per_gpu = lease.micros_an_hour(view.now_ms()) / u64::from(lease.gpus.max(1));
+        per_gpu * u64::from(lease.gpus - lease.missing_gpus())
+    });
     v1::Revenue {
-        lease_hour_micros: active.map(|lease| lease.micros_an_hour(view.now_ms())).sum(),
+        lease_hour_micros: rates.sum(),
         gpu_time_micros: money(billed - micros(closed_picos)),
         token_micros: money(micros(closed_picos + open_picos)),
     }

@@ -187,7 +187,12 @@ impl v1::market_service_server::MarketService for MarketApi {
             .filter(|(_, state)| request.get_ref().all || *state != "past")
             .map(|(price, state)| convert::token_price_to_proto(price, state))
             .collect();
-        Ok(view.answer(v1::ListPricesResponse { prices: prices.collect(), token_prices }))
+        let hourly_queue = view.market().rules.queue.clone().unwrap_or_default();
+        Ok(view.answer(v1::ListPricesResponse {
+            prices: prices.collect(),
+            token_prices,
+            hourly_queue,
+        }))
     }
 
     async fn set_rules(&self, request: Request<v1::SetRulesRequest>) -> Answer<v1::Traded> {
