@@ -73,11 +73,11 @@ impl<T: DeserializeOwned + JsonSchema + Send + 'static> Params for Query<T> {
         let parameter = |(name, schema): (&String, &Value)| {
             let mut schema = schema.as_object().cloned().unwrap_or_default();
             let description = schema.remove("description");
-            // A parameter is omitted, not null.
+            // A parameter is omitted, not null or empty. Generated clients send the declared defaults.
             if let Some(Value::Array(types)) = schema.get("type") {
                 schema.insert("type".to_owned(), types[0].clone());
             }
-            schema.retain(|key, value| key != "default" || !value.is_null());
+            schema.retain(|key, value| key != "default" || !(value.is_null() || value == ""));
             json!({ "name": name, "in": "query", "description": description, "schema": schema })
         };
         object["properties"].as_object().into_iter().flatten().map(parameter).collect()

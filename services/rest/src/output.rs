@@ -126,7 +126,9 @@ impl Output for Download {
     }
 
     fn describe(_: &mut SchemaGenerator) -> Value {
-        let content = json!({ "*/*": { "schema": { "type": "string", "format": "binary" } } });
+        // The actual type depends on the file, but client generators ignore a wildcard.
+        let file = json!({ "schema": { "type": "string", "format": "binary" } });
+        let content = json!({ "application/octet-stream": file, "*/*": file });
         json!({ "200": { "description": "The file.", "content": content } })
     }
 }
