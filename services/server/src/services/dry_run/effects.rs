@@ -34,7 +34,8 @@ pub(super) fn list(
     commands: &[Command],
 ) -> Vec<DryRunEffect> {
     let seen = Seen { view: before, principal: caller };
-    let mut of_state = [jobs(&seen, after), market::leases(&seen, after)].concat();
+    let mut of_state =
+        [jobs(&seen, after), market::leases(&seen, after), batches(before, commands)].concat();
     if caller.tenant().is_none() {
         of_state.extend(instances(before, after));
         of_state.extend(disconnected_nodes(before, after));
@@ -151,6 +152,21 @@ fn fate(before: &Cluster, after: &Cluster, old: &Job) -> Option<Fate> {
         _ if is.is_some_and(|is| is.tasks != was.tasks) => Fate::StopWorkers,
         _ => return None,
     })
+}
+
+/// The batches that stop because their key is revoked.
+fn batches(before: &Cluster, commands: &[Command]) -> Vec<DryRunEffect> {
+    let revoked = commands.iter().filter_map(|command| match command {
+        Command::Hosting(hosting) => match **hosting {
+            Hosting::RevokeKey(key) => Some(key),
+            _ => None,
+        },
+        _ => None,
+    });
+    let revoked: BTreeSet<_> = revoked.collect();
+    let stopped = before.batches().active.values().filter(|batch| revoked.contains(&batch.key));
+    let names = stopped.map(|batch| format!("batch_{:032x}", batch.id));
+    names.map(|name| effect("batch", &name, format!("stop batch {name}"))).collect()
 }
 
 fn instances(before: &Cluster, after: &Cluster) -> Vec<DryRunEffect> {

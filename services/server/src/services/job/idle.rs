@@ -77,7 +77,7 @@ pub(crate) fn endangered(
     after: &Cluster,
     leading: &Leading,
 ) -> Vec<v1::DryRunEffect> {
-    let effect = |Idle { job, gpus, idle_gpus, idle_ms }| {
+    let effect = |Idle { job, gpus, idle_gpus, .. }| {
         let [old, new] = [seen.view, after].map(|view| {
             view.policies(&job.spec.queue)
                 .idle_limits_ms()
@@ -88,9 +88,9 @@ pub(crate) fn endangered(
         let later = IdleReport { job: job.id, attempt: job.attempt, idle_ms: u64::MAX };
         (is_stricter && idle_gpus == gpus && seen.has(job) && after.is_idle_news(&later)).then(
             || {
-                let (name, time) = (seen.label(job), rowen_views::words::span(idle_ms));
+                let (name, user) = (seen.label(job), seen.view.user_of_job(job).name);
                 let message = format!(
-                    "warn and then cancel job {name} ({}), which has been idle for {time}",
+                    "warn and then cancel job {name} ({}, user {user}) if it stays idle",
                     job.spec.name
                 );
                 v1::DryRunEffect { kind: "job".into(), name, message }
