@@ -156,8 +156,8 @@ def set_load(cluster: Cluster, node: str, percent: int | None) -> None:
     (cluster.directory / "data/nodes" / node / "gpu-loads").write_text(lines)
 
 
-def batch_lines(count: int) -> str:
-    body = {"model": MODEL, "messages": [{"role": "user", "content": "Hello"}], "max_tokens": 5}
+def batch_lines(count: int, max_tokens: int = 5) -> str:
+    body = {"model": MODEL, "messages": [{"role": "user", "content": "Hello"}], "max_tokens": max_tokens}
     line = {"method": "POST", "url": "/v1/chat/completions", "body": body}
     return "".join(json.dumps({"custom_id": f"r{number}", **line}) + "\n" for number in range(count))
 

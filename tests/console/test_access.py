@@ -169,7 +169,8 @@ def test_a_buyer_buys_a_lease_and_sees_only_their_own_data(new_tab, replicated):
     for path in (f"leases/{lease['id']}", "invoice?buyer=acme", f"jobs/{private}", f"jobs/{private}/log"):
         assert rival.open(path) in (403, 404), path
 
-    buyer.press("End the lease")
+    buyer.send("End the lease…")
+    buyer.send("Confirm")
     buyer.shows("h1", "ended")
 
 

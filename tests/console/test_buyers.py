@@ -85,6 +85,9 @@ def test_a_key_has_a_budget_streams_and_shows_its_use(new_tab, shop):
     tab.send("Save", {"Budget, in dollars": ""})
     key = shop.json("key", "show", "app", "--tenant", "chatty")
     assert key["budget"] is None and key["expires_unix_ms"] and 0 < key["used"]["output_tokens"] < 4000
+    tab.send("Revoke…")
+    tab.send("Confirm")
+    expect(tab.page.locator("#keys tbody")).to_have_text(re.compile(r"app.*revoked.*\$0\.0"))
     tab.send("Sign out")
     assert tab.page.evaluate("sessionStorage.getItem('key')") is None
 
@@ -100,6 +103,13 @@ def test_a_batch_is_uploaded_and_its_answers_are_downloaded(new_tab, shop, tmp_p
     tab.send("Start the batch")
     answers = tab.download(tab.page.get_by_role("button", name="Answers"))
     assert sorted(json.loads(line)["custom_id"] for line in answers.splitlines()) == ["r0", "r1", "r2"]
+
+    tab.page.get_by_label("API key").fill(key)
+    tab.send("Start the batch", {"Requests in OpenAI's batch format, one on each line": showcase.batch_lines(3, 4000)})
+    tab.open("models")
+    tab.send("Revoke…")
+    tab.shows("#preview", re.compile("revoke key bulk.*stop batch batch_"))
+    tab.send("Confirm")
 
 
 def test_a_lease_is_retried_extended_given_a_key_and_invoiced(new_tab, shop):
@@ -117,7 +127,7 @@ def test_a_lease_is_retried_extended_given_a_key_and_invoiced(new_tab, shop):
 
     tab.shows("#nodes", "add an SSH key")
     tab.follow("SSH keys")
-    tab.send("Save", {"Public keys to add, one on each line": f"{SSH_KEY} ann@laptop\n"})
+    tab.send("Save", {"Public keys to add, one on each line": f"# The team\n{SSH_KEY} ann@laptop\n"})
     tab.shows("#about", shop.json("lease", "show", "1")["ssh_key_fingerprints"][0])
     tab.follow("Extend")
     tab.send("Show the price", {"Time to add": "2h"})
@@ -126,7 +136,9 @@ def test_a_lease_is_retried_extended_given_a_key_and_invoiced(new_tab, shop):
     tab.open("leases/1")
     tab.shows("#about", "$76.80")
 
-    tab.send("End the lease")
+    tab.send("End the lease…")
+    tab.shows("#preview", "end on-demand lease 1 of renter")
+    tab.send("Confirm")
     tab.shows("h1", "ended")
     total = Decimal(shop.json("invoice", "--tenant", "renter")["total_micros"]) / 10**6
     tab.shows("#about", f"Billed${total}")

@@ -33,6 +33,33 @@ def test_a_queue_is_edited_with_a_preview_and_keeps_a_concurrent_change(tab, dev
     expect(tab.page.locator("#queues")).not_to_contain_text("lab")
 
 
+def test_a_form_names_a_concurrent_change_before_it_overwrites_it(tab, dev):
+    dev.run("buyer", "set", "raced", "--credit", "5000")
+    credit = lambda: {one["tenant"]: one["credit_micros"] for one in dev.json("buyer", "list")["buyers"]}["raced"]
+    tab.open("buyers/raced/edit")
+    dev.run("buyer", "set", "raced", "--credit", "200", "--rpm", "7")
+    tab.expect_status(409)
+    tab.send("Save", {"Credit limit, in dollars": "5500"})
+    tab.shows("[role=alert]", 'Credit limit, in dollars: was changed to "200.00"')
+    assert credit() == 200 * 10**6
+    tab.send("Save")
+    tab.shows("#about", "Requests per minute7")
+    assert credit() == 5500 * 10**6
+
+
+def test_a_preview_can_be_confirmed_although_its_amounts_keep_changing(tab, dev):
+    dev.run("buyer", "set", "spender", "--credit", "100")
+    api = dev.client().api
+    spend = lambda dollars: api.record_correction("spender", {"amount_micros": dollars * 10**6, "reason": "use"})
+    spend(50)
+    tab.open("buyers/spender/edit")
+    tab.send("Save", {"Credit limit, in dollars": "10"})
+    tab.shows("#preview", "who owes $50.00")
+    spend(1)
+    tab.send("Confirm")
+    tab.shows("#about", "Credit limit$10.00")
+
+
 def test_the_queues_are_a_tree_that_counts_array_tasks(tab, dev):
     for line in ("alpha", "beta", "zeta --parent alpha"):
         dev.run("queue", "set", *line.split())
@@ -117,6 +144,7 @@ def test_a_failing_check_links_to_its_node_and_its_fix(tab, dev):
     tab.follow("node2")
     tab.shows("#failures", "fan 3 is slow")
     tab.shows("h1", "suspect")
+    expect(tab.page.locator("#about")).not_to_contain_text("fan 3 is slow")
     tab.open("fleet?color=health")
     expect(tab.page.locator(".bar .leased")).to_have_attribute("width", "50.00%")
 

@@ -21,11 +21,11 @@ POLICY = {
     "submitter buyer": "submit >jobs >jobs/*/again jobs/*/terminal",
     "auditor billing buyer": "<market <prices <leases/* <invoice <invoice/file <buyers/* <model <keys/* <batches",
     "auditor billing": "<earnings",
-    "buyer": """<quote >leases >leases/*/end leases/*/extend leases/*/keys new-key >keys keys/*/edit >keys/*/revoke
+    "buyer": """<quote >leases leases/*/end leases/*/extend leases/*/keys new-key >keys keys/*/edit keys/*/revoke
         playground >playground/key >batches >batches/file >batches/*/cancel""",
     "": """new-queue queues/*/edit queues/*/remove new-reservation reservations/*/cancel new-check checks/*/edit
-        checks/*/remove health/rules >health/reset prices/gpu prices/model new-buyer buyers/*/edit buyers/*/adjust
-        >buyers/*/invite <tokens new-token tokens/*/revoke fillers/*/scale >nodes/*/* >keys/*/confirm >market/open""",
+        checks/*/remove health/rules health/reset prices/gpu prices/model new-buyer buyers/*/edit buyers/*/adjust
+        >buyers/*/invite <tokens new-token tokens/*/revoke fillers/*/scale >nodes/*/* >keys/*/confirm market/open""",
 }
 RULES = [(rule, roles.split()) for roles, rules in POLICY.items() for rule in rules.split()]
 

@@ -13,6 +13,7 @@ mod queue;
 mod quote;
 mod reservation;
 mod rules;
+mod ssh;
 mod token;
 mod value;
 
@@ -25,5 +26,6 @@ pub use queue::QueueRequest;
 pub use quote::{QuoteRequest, max_price};
 pub use reservation::ReservationRequest;
 pub use rules::RulesRequest;
+pub use ssh::ssh_keys;
 pub use token::{JoinTokenRequest, TokenRequest, invitation};
 pub use value::Time;

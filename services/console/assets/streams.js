@@ -53,7 +53,7 @@ const CURSOR_KEYS = { ArrowUp: "A", ArrowDown: "B", ArrowRight: "C", ArrowLeft: 
 const SPECIAL_KEYS = {
   ...{ Enter: "\r", Backspace: "\x7f", Tab: "\t", Escape: "\x1b", Interrupt: "\x03" },
   ...{ Insert: "\x1b[2~", Delete: "\x1b[3~", PageUp: "\x1b[5~", PageDown: "\x1b[6~" },
-  ...Object.fromEntries("OP OQ OR OS [15~ [17~ [18~ [19~ [20~ [21~".split(" ").map((code, at) => [`F${at + 1}`, `\x1b${code}`])),
+  ...Object.fromEntries("OP OQ OR OS [15~ [17~ [18~ [19~ [20~ [21~ [23~ [24~".split(" ").map((code, at) => [`F${at + 1}`, `\x1b${code}`])),
 };
 
 /** The bytes that xterm sends for a key, or nothing if the browser handles it.
@@ -68,8 +68,9 @@ function encodeKey(event, isApplication) {
   // On other alphabets, the position of the key selects the control character.
   const letter = /^[ -~]$/.test(key) ? key : event.code.replace(/^Key/, "");
   if (ctrlKey && /^[ @-_a-z]$/.test(letter)) return String.fromCharCode(letter.charCodeAt(0) & 31);
+  if (ctrlKey && (key === "6" || key === "/")) return key === "6" ? "\x1e" : "\x1f";
   // On a Mac, Option types symbols such as the vertical bar.
-  if (altKey && /^[a-z.]$/.test(key)) return `\x1b${key}`;
+  if (altKey && (navigator.platform.startsWith("Mac") ? /^[a-z.]$/ : /^[ -~]$/).test(key)) return `\x1b${key}`;
 }
 
 /** @typedef {[string, string | null, string | null, string]} Run */

@@ -1,5 +1,6 @@
 //! Pages that consist of one form. The same handler shows the form, previews its effects and applies it.
 
+use axum::http::StatusCode;
 use futures::future::BoxFuture;
 use maud::{Markup, html};
 use rowen_api::v1::{self, guarded_request::Kind};
@@ -31,8 +32,14 @@ pub(crate) struct Form {
 /// Why a form is shown again instead of being applied.
 pub(crate) enum Stop {
     Failed(Error),
+    Preview(Preview),
+}
+
+pub(crate) struct Preview {
     /// Phrases that continue "This would".
-    Preview(Vec<String>),
+    effects: Vec<String>,
+    /// The value with which the form confirms these effects.
+    fingerprint: String,
 }
 
 impl<E: Into<Error>> From<E> for Stop {
@@ -102,23 +109,41 @@ impl Form {
         if !visit.is_post() {
             return self.show(visit, None, None);
         }
+        if let Some(error) = self.conflicts(visit) {
+            return self.show(visit, Some(&error), None);
+        }
         match apply.await {
             Ok(reply) => Ok(reply),
             Err(Stop::Failed(error)) => self.show(visit, Some(&error), None),
-            Err(Stop::Preview(effects)) => self.show(visit, None, Some(&effects)),
+            Err(Stop::Preview(preview)) => self.show(visit, None, Some(&preview)),
         }
+    }
+
+    /// An error that lists the changed fields whose settings someone else has also changed.
+    fn conflicts(&self, visit: &Visit) -> Option<Error> {
+        let describe = |field: &Field| {
+            let value = match field.conflict(visit)? {
+                "" => "was cleared".to_owned(),
+                value => format!("was changed to \"{value}\""),
+            };
+            Some(format!("{}: {value} after you opened this form\n", field.label))
+        };
+        let lines: String = self.fields.iter().filter_map(describe).collect();
+        let message = format!("{lines}nothing was saved; to overwrite the change, save again");
+        (!lines.is_empty()).then(|| Error::new(StatusCode::CONFLICT, "changed", message))
     }
 
     fn show(
         &self,
         visit: &Visit,
         error: Option<&Error>,
-        effects: Option<&[String]>,
+        preview: Option<&Preview>,
     ) -> Result<Reply> {
         // After an unknown outcome, the same request must be repeated exactly.
         let is_retry = error.is_some_and(|error| error.status().is_server_error());
-        let confirmed =
-            effects.map(fingerprint).or(is_retry.then(|| visit.field("confirmed").to_owned()));
+        let confirmed = preview
+            .map(|one| one.fingerprint.clone())
+            .or(is_retry.then(|| visit.field("confirmed").to_owned()));
         let body = html! {
             h1 { (self.title) }
             @if let Some(error) = error {
@@ -127,11 +152,11 @@ impl Form {
             form.card.stack method="post" action=(url(&visit.segments(), &[])) autocomplete="off" {
                 (hidden("once", &visit.next_once(error)?))
                 (hidden("confirmed", &confirmed.unwrap_or_default()))
-                @if let Some(effects) = effects { (preview(effects)) }
+                @if let Some(preview) = preview { (list(&preview.effects)) }
                 @if !self.intro.is_empty() { p.muted { (prose(self.intro)) } }
                 @if !self.fields.is_empty() { div.grid { @for field in &self.fields { (field.render(visit)) } } }
                 div.actions {
-                    button.primary { @if effects.is_some() { "Confirm" } @else { (self.button) } }
+                    button.primary { @if preview.is_some() { "Confirm" } @else { (self.button) } }
                     @if self.has_preview { button name="preview" value="on" { "Preview" } }
                     a.button href=(self.back) { "Back" }
                 }
@@ -154,7 +179,7 @@ impl Form {
     }
 }
 
-fn preview(effects: &[String]) -> Markup {
+fn list(effects: &[String]) -> Markup {
     html! {
         div #preview .notice role="status" {
             @if effects.is_empty() { "Nothing has changed yet. This would not stop or discard anything now." } @else {
@@ -168,18 +193,9 @@ fn preview(effects: &[String]) -> Markup {
     }
 }
 
-fn fingerprint(effects: &[String]) -> String {
-    hex::encode(&Sha256::digest(effects.join("\n"))[..8])
-}
-
 /// Stops at a preview if the user has asked for one, or has not yet seen exactly these effects.
 pub(crate) fn confirm(visit: &Visit, effects: Vec<String>) -> Step<()> {
-    let is_confirmed = effects.is_empty() || visit.field("confirmed") == fingerprint(&effects);
-    if is_confirmed && visit.field("preview").is_empty() {
-        Ok(())
-    } else {
-        Err(Stop::Preview(effects))
-    }
+    confirm_identified(visit, &effects.join("\n"), effects)
 }
 
 /// Like [`confirm`], but adds the effects that a dry run of `request` finds.
@@ -189,6 +205,22 @@ pub(crate) async fn review(visit: &Visit, request: Kind, mut effects: Vec<String
     if let Some(rejection) = result.rejections.first() {
         return Err(Status::new(rejection.code.into(), &rejection.message).into());
     }
-    effects.extend(result.effects.into_iter().map(|effect| effect.message));
-    confirm(visit, effects)
+    let mut identity = effects.join("\n");
+    for v1::DryRunEffect { kind, name, message } in result.effects {
+        // The amounts in these messages change with time, so a confirmation of them would never be current.
+        let has_amount = ["billing", "buyer"].contains(&&*kind);
+        identity += &format!("\n{kind} {}", if has_amount { &name } else { &message });
+        effects.push(message);
+    }
+    confirm_identified(visit, &identity, effects)
+}
+
+fn confirm_identified(visit: &Visit, identity: &str, effects: Vec<String>) -> Step<()> {
+    let fingerprint = hex::encode(&Sha256::digest(identity)[..8]);
+    let is_confirmed = effects.is_empty() || visit.field("confirmed") == fingerprint;
+    if is_confirmed && visit.field("preview").is_empty() {
+        Ok(())
+    } else {
+        Err(Stop::Preview(Preview { effects, fingerprint }))
+    }
 }

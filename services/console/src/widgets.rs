@@ -12,7 +12,7 @@ pub(crate) fn sentence(text: &str) -> String {
         text.split(' ').next().is_some_and(|word| !word.chars().all(char::is_alphabetic));
     let mut chars = text.chars();
     let first = chars.next().map(|first| if is_field { first } else { first.to_ascii_uppercase() });
-    first.into_iter().chain(chars).chain((!text.ends_with('.')).then_some('.')).collect()
+    first.into_iter().chain(chars).chain((!text.ends_with(['.', '?'])).then_some('.')).collect()
 }
 
 /// Shows the parts of a message that are in backticks as code.

@@ -34,8 +34,11 @@ pub(crate) fn price_set(price: &Price) -> String {
     let discounts = price.discounts.iter().map(|one| {
         let (percent, hours) =
             (f64::from(one.basis_points) / 100.0, one.term_ms as f64 / 3_600_000.0);
-        let term =
-            if hours < 48.0 { format!("{hours} hours") } else { format!("{} days", hours / 24.0) };
+        let term = match hours {
+            1.0 => "1 hour".to_owned(),
+            ..48.0 => format!("{hours} hours"),
+            _ => format!("{} days", hours / 24.0),
+        };
         format!(" Leases of {term} or more get {percent}% off.")
     });
     match price.gpu_hour_micros {

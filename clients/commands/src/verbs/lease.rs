@@ -284,22 +284,7 @@ async fn get(client: &mut Client, id: u64) -> Result<Lease, CallError> {
 fn keys(path: &str) -> anyhow::Result<Vec<String>> {
     let wrong = |why: String| UsageError(format!("key file {path}: {why}"));
     let text = rowen_text::read(path, KEYS_BYTES).map_err(|error| wrong(error.to_string()))?;
-    if text.contains("PRIVATE KEY") || text.starts_with("PuTTY-User-Key") {
-        return Err(wrong(
-            "it is a private key; use the public key, whose file name ends in .pub".into(),
-        )
-        .into());
-    }
-    if text.contains("BEGIN SSH2 PUBLIC KEY") {
-        return Err(wrong(format!(
-            "it is not in OpenSSH format; convert it with `ssh-keygen -i -f {path}`"
-        ))
-        .into());
-    }
-    let lines = text.lines().map(|line| line.split_whitespace().collect::<Vec<_>>().join(" "));
-    let keys: Vec<String> =
-        lines.filter(|line| !line.is_empty() && !line.starts_with('#')).collect();
-    if keys.is_empty() { Err(wrong("it contains no key".into()).into()) } else { Ok(keys) }
+    Ok(rowen_spec::requests::ssh_keys(&text).map_err(|why| wrong(why.into()))?)
 }
 
 fn tag(text: &str) -> Result<(String, String), String> {

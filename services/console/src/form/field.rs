@@ -62,10 +62,14 @@ impl Field {
         format!("was-{}", self.name)
     }
 
-    pub(super) fn change(&self, visit: &Visit) -> String {
+    /// The value that the user has sent, and the value that the form showed when it was opened.
+    fn sent(&self, visit: &Visit) -> [String; 2] {
         // Browsers send line breaks as CRLF.
-        let [new, old] =
-            [self.name, &self.original_name()].map(|name| visit.field(name).replace("\r\n", "\n"));
+        [self.name, &self.original_name()].map(|name| visit.field(name).replace("\r\n", "\n"))
+    }
+
+    pub(super) fn change(&self, visit: &Visit) -> String {
+        let [new, old] = self.sent(visit);
         match &self.current {
             Some(_) if new == old => String::new(),
             Some((_, cleared)) if new.is_empty() => (*cleared).to_owned(),
@@ -73,11 +77,18 @@ impl Field {
         }
     }
 
+    /// The current value, if the user's change would replace it without the user having seen it.
+    pub(super) fn conflict(&self, visit: &Visit) -> Option<&str> {
+        let ([new, old], current) = (self.sent(visit), self.current.as_ref()?.0.trim());
+        let is_known = [&new, &old].contains(&&current.replace("\r\n", "\n"));
+        (new != old && !is_known).then_some(current)
+    }
+
     pub(super) fn render(&self, visit: &Visit) -> Markup {
         let (Field { name, label, .. }, original_name) = (self, self.original_name());
         let (value, original) = match &self.current {
             Some((current, _)) if !visit.is_post() => (&**current, &**current),
-            _ => (visit.field(name), visit.field(&original_name)),
+            _ => (visit.field(name), self.conflict(visit).unwrap_or(visit.field(&original_name))),
         };
         html! {
             @if self.current.is_some() { (hidden(&original_name, original)) }

@@ -47,6 +47,7 @@ pub(super) async fn show(visit: &Visit, name: &str) -> Result<Page> {
             ("Reserved throughput", html! { @for one in &buyer.reserved { div { (one.model) ": " (words::reserved_tokens(one.tokens_per_minute)) } } }),
             ("Address", html! { @for line in buyer.address.lines() { div { (line) } } }),
         ])))
+        (super::market::owed_note(std::slice::from_ref(&buyer)))
     };
     Ok(Page::live(format!("Buyer {name}"), body))
 }

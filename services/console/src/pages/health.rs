@@ -1,9 +1,10 @@
 //! The health checks of the cluster, and the fault history of a node.
 
 use maud::{Markup, html};
-use rowen_api::v1;
+use rowen_api::v1::{self, guarded_request::Kind};
 
 use crate::{
+    form::{Form, review},
     visit::{Page, Reply, Result, Visit, url},
     widgets::{
         action, badge, card, exact_time, facts, link_button, more, node_link, number, prose, table,
@@ -20,7 +21,7 @@ pub(super) async fn show(visit: &Visit) -> Result<Page> {
     let breaker = html! {
         @if let Some(at_ms) = status.breaker_tripped_unix_ms {
             p.notice { "Tripped at " (time(at_ms)) ". Failed checks take no node out of service until it is reset." }
-            @if visit.may("operate") { (action("Reset", &["health", "reset"], Some("Let checks drain nodes again?"))) }
+            @if visit.may("operate") { (action("Reset…", &["health", "reset"], None)) }
         }
         (facts(&[
             ("State", badge(if status.breaker_tripped_unix_ms.is_some() { "tripped" } else { "not tripped" })),
@@ -85,12 +86,19 @@ async fn faulty_parts(visit: &Visit) -> Result<Markup> {
 }
 
 pub(super) async fn reset(visit: &Visit) -> Result<Reply> {
-    visit
-        .call
-        .nodes()
-        .reset_breaker(v1::ResetBreakerRequest { request: visit.call.request.clone() })
+    let form = Form::new("Reset the circuit breaker", &["health"], Vec::new()).button("Reset");
+    let apply = async {
+        let request = v1::ResetBreakerRequest { request: visit.call.request.clone() };
+        review(
+            visit,
+            Kind::ResetBreaker(request.clone()),
+            vec!["let checks drain nodes again".to_owned()],
+        )
         .await?;
-    Ok(Reply::redirect(&url(&["health"], &[])))
+        visit.call.nodes().reset_breaker(request).await?;
+        form.done(&[])
+    };
+    form.run(visit, Box::pin(apply)).await
 }
 
 /// The failures that lead the page of a node, and the cards further down.

@@ -33,7 +33,7 @@ pub(super) async fn show(visit: &Visit) -> Result<Page> {
     let month = words::time(invoice.from_unix_ms).strftime("%Y-%m").to_string();
     let rows = invoice.rows.iter().take(SHOWN).map(|row| html! {
         td { (row.charge) }
-        td.wrap { @if row.lease > 0 { "lease " (row.lease) " " } (words::shortened(&row.name, 128)) }
+        td.wrap { @if row.lease > 0 { "lease " (row.lease) " " } @else if row.gpu_ms > 0 { "jobs " } (words::shortened(&row.name, 128)) }
         @match (&row.tokens, &row.throughput) {
             (_, Some(fee)) => { td { (fee.model) ", " (words::reserved_tokens(fee.tokens_per_minute)) } td.number { (words::hours(fee.duration_ms)) " hours at " (money(fee.hour_micros)) } }
             (Some(tokens), _) => { td { (tokens.model) @if tokens.tier != "default" { ", " (tokens.tier) } } td.number { (number(tokens.count)) " " (tokens.token_type) " tokens at " (words::money(tokens.million_micros)) " per million" } }

@@ -229,12 +229,16 @@ async fn place(visit: &Visit, job: &JobView) -> Result<Markup> {
             "idle" | "down" => member.uses[gpu].clone(),
             _ => "other".to_owned(),
         };
-    let workers = job.tasks.iter().take(SHOWN_WORKERS).map(|task| html! {
+    let loads =
+        job.tasks.iter().take(SHOWN_WORKERS).map(|task| task.usage.as_ref()?.gpu_load_percent);
+    let has_loads = loads.clone().any(|load| load.is_some());
+    let headings = [">Worker", "Node", "GPUs", "State", ">GPU utilization"];
+    let workers = job.tasks.iter().zip(loads).map(|(task, load)| html! {
         td.number { a href=(visit.url_with("rank", &task.rank.to_string())) aria-label={ "Log of worker " (task.rank) } { (task.rank) } }
         td { @if sees_nodes { (node_link(&task.node)) } @else { (task.node) } }
         td { (words::ordinals(&task.gpus)) }
         td { (badge(&task.phase)) @if let Some(code) = task.exit_code { " code " (code) } }
-        td.number { @if let Some(percent) = task.usage.as_ref().and_then(|usage| usage.gpu_load_percent) { (percent) "%" } }
+        @if has_loads { td.number { @if let Some(percent) = load { (percent) "%" } } }
     });
     Ok(html! {
         @if !fleet.blocks.is_empty() {
@@ -242,7 +246,7 @@ async fn place(visit: &Visit, job: &JobView) -> Result<Markup> {
             (fabric::blocks(&fleet, &paint))
             @if fleet.next_offset > 0 { p.muted { "The picture shows the first " (fleet.next_offset) " nodes." } }
         }
-        (table("Workers", &[">Worker", "Node", "GPUs", "State", ">GPU utilization"], workers, "The job has not been placed."))
+        (table("Workers", &headings[..4 + usize::from(has_loads)], workers, "The job has not been placed."))
         (more(SHOWN_WORKERS, job.tasks.len(), &format!("rowen job show {}", label(job))))
     })
 }
@@ -291,7 +295,7 @@ pub(super) async fn terminal(visit: &Visit, id: &str) -> Result<Page> {
                 }
             }
             p.muted {
-                "The shell ends when you leave this page. Shift+Tab moves the focus out of the terminal. To reach a notebook in the job, run "
+                "The shell ends when you leave this page. Ctrl+V pastes, and Shift+Tab moves the focus out of the terminal. To reach a notebook in the job, run "
                 code { "rowen port-forward " (id) " 8888" } "."
             }
         }

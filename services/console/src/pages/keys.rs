@@ -1,7 +1,7 @@
 //! API keys: their list, their use, and their forms.
 
 use maud::{Markup, html};
-use rowen_api::v1;
+use rowen_api::v1::{self, guarded_request::Kind};
 use rowen_rest::Error;
 use rowen_spec::requests::{KeySettingsRequest, NewKeyRequest};
 use rowen_views::words;
@@ -9,7 +9,7 @@ use rowen_views::words;
 use super::model::{catalog, curl};
 use crate::{
     draw::plots,
-    form::{Field, Form},
+    form::{Field, Form, review},
     visit::{Page, Reply, Result, Visit, url},
     widgets::{
         action, badge, card, copyable, facts, hidden, link_button, money, more, name_filter,
@@ -18,11 +18,12 @@ use crate::{
 };
 
 const SHOWN: usize = 50;
-const REVOKE: &str = "Revoke this key, and stop its batches?";
 
 pub(super) async fn section(visit: &Visit, curl: String) -> Result<Markup> {
-    let mut keys =
-        visit.call.models().list_keys(v1::ListKeysRequest::default()).await?.into_inner().keys;
+    let request = v1::ListKeysRequest { all: true, ..Default::default() };
+    let mut keys = visit.call.models().list_keys(request).await?.into_inner().keys;
+    // With these revoked keys, the amounts add up to the month's charges for tokens.
+    keys.retain(|key| key.state != "revoked" || key.spent_month_micros > 0);
     let is_long = keys.len() > SHOWN;
     keys.retain(|key| {
         [&key.name, &key.tenant, &key.hint].iter().any(|text| text.contains(visit.field("q")))
@@ -37,9 +38,7 @@ pub(super) async fn section(visit: &Visit, curl: String) -> Result<Markup> {
             td.number { (number(used.input_tokens + used.cached_tokens + used.output_tokens)) }
             td.number { (money(key.spent_month_micros)) } td { (budget(key)) }
             td { (key.last_used_unix_ms.map(time).unwrap_or_default()) }
-            td { @if key.state == "suspended" && visit.may("operate") { (action("Confirm", &["keys", &key.id.to_string(), "confirm"], None)) }
-                @if key.state == "suspended" && !visit.may("operate") { "An operator must confirm it after a restore. " }
-                @if visit.may("buy") { (action("Revoke", &["keys", &key.id.to_string(), "revoke"], Some(REVOKE))) } }
+            td { div.actions { (actions(visit, key)) } }
         }
     };
     let headings = [
@@ -65,6 +64,17 @@ pub(super) async fn section(visit: &Visit, curl: String) -> Result<Markup> {
             @if curl.contains("$OPENAI_BASE_URL") { p.muted { "Set OPENAI_BASE_URL to the gateway's address, followed by /v1. The operator can tell you the address." } }
         }
     })
+}
+
+fn actions(visit: &Visit, key: &v1::ApiKey) -> Markup {
+    let id = key.id.to_string();
+    html! {
+        @if key.state == "suspended" {
+            @if visit.may("operate") { (action("Confirm", &["keys", &id, "confirm"], None)) }
+            @else { span { "An operator must confirm this key after a restore." } }
+        }
+        @if visit.may("buy") && key.state != "revoked" { (action("Revoke…", &["keys", &id, "revoke"], None)) }
+    }
 }
 
 fn selector(id: &str) -> Result<v1::KeySelector> {
@@ -117,7 +127,7 @@ pub(super) async fn show(visit: &Visit, id: &str) -> Result<Page> {
         div #state .heading data-live {
             h1 { "Key " (key.name) " " (badge(&key.state)) }
             @if visit.may("buy") && key.state != "revoked" {
-                div.actions { (link_button("Edit", &["keys", id, "edit"])) (action("Revoke", &["keys", id, "revoke"], Some(REVOKE))) }
+                div.actions { (link_button("Edit", &["keys", id, "edit"])) (actions(visit, &key)) }
             }
         }
         (card("about", "Summary", facts(&[
@@ -213,15 +223,15 @@ pub(super) async fn edit(visit: &Visit, id: &str) -> Result<Reply> {
 }
 
 pub(super) async fn revoke(visit: &Visit, id: &str) -> Result<Reply> {
-    visit
-        .call
-        .models()
-        .revoke_key(v1::RevokeKeyRequest {
-            request: visit.call.request.clone(),
-            key: Some(selector(id)?),
-        })
-        .await?;
-    Ok(Reply::redirect("/console/models"))
+    let form = Form::new("Revoke an API key", &["models"], Vec::new()).button("Revoke");
+    let apply = async {
+        let request =
+            v1::RevokeKeyRequest { request: visit.call.request.clone(), key: Some(selector(id)?) };
+        review(visit, Kind::RevokeKey(request.clone()), Vec::new()).await?;
+        visit.call.models().revoke_key(request).await?;
+        form.done(&[])
+    };
+    form.run(visit, Box::pin(apply)).await
 }
 
 pub(super) async fn reactivate(visit: &Visit, id: &str) -> Result<Reply> {

@@ -1,14 +1,14 @@
 //! One lease, its extension and its SSH keys.
 
 use maud::html;
-use rowen_api::v1;
+use rowen_api::v1::{self, guarded_request::Kind};
 use rowen_rest::Error;
-use rowen_spec::duration_text;
+use rowen_spec::{duration_text, requests::ssh_keys};
 use rowen_views::words;
 
 use super::quote::kind;
 use crate::{
-    form::{Field, Form, confirm},
+    form::{Field, Form, confirm, review},
     visit::{Page, Reply, Result, Visit, url},
     widgets::{action, badge, card, facts, link_button, money, more, table, time},
 };
@@ -30,7 +30,7 @@ pub(super) async fn show(visit: &Visit, id: &str) -> Result<Page> {
         td { (node.name) }
         td { (badge(&node.state)) }
         td.wrap {
-            @if node.ssh_port > 0 {
+            @if node.ssh_port > 0 && !lease.ssh_key_fingerprints.is_empty() {
                 code { (words::command(&["ssh".into(), "-p".into(), node.ssh_port.to_string(), format!("{}@{}", node.ssh_user, node.host)])) }
             }
             (node.ssh_error)
@@ -42,7 +42,7 @@ pub(super) async fn show(visit: &Visit, id: &str) -> Result<Page> {
         ("Kind", html! { (kind(&lease.kind, lease.notice_ms)) }),
         (
             "GPUs",
-            html! { (lease.gpus) " × " (lease.gpu_model) @if lease.missing_gpus > 0 { ", " (lease.missing_gpus) " out of service and not billed" } },
+            html! { (lease.gpus) @if !lease.gpu_model.is_empty() { " × " (lease.gpu_model) } @if lease.missing_gpus > 0 { ", " (lease.missing_gpus) " out of service and not billed" } },
         ),
         ("Start", time(lease.start_unix_ms)),
         (
@@ -62,19 +62,13 @@ pub(super) async fn show(visit: &Visit, id: &str) -> Result<Page> {
         ("SSH host key", html! { (lease.ssh_host_key_fingerprint) }),
         ("Last failure", html! { (lease.last_failure) }),
     ]);
-    let question = match lease.kind.as_str() {
-        "reserved" => {
-            "End the lease and lose its nodes? The rest of a reserved term is still billed."
-        }
-        _ => "End the lease and lose its nodes?",
-    };
     let body = html! {
         div #state .heading data-live {
             h1 { "Lease " (lease.id) " " (lease.name) " " (badge(&lease.state)) }
             @if visit.may("buy") && is_open {
                 div.actions {
                     (link_button("Extend", &["leases", id, "extend"])) (link_button("SSH keys", &["leases", id, "keys"]))
-                    (action("End the lease", &["leases", id, "end"], Some(question)))
+                    (action("End the lease…", &["leases", id, "end"], None))
                 }
             }
         }
@@ -88,10 +82,19 @@ pub(super) async fn show(visit: &Visit, id: &str) -> Result<Page> {
 }
 
 pub(super) async fn end(visit: &Visit, id: &str) -> Result<Reply> {
-    let request =
-        v1::EndLeaseRequest { request: visit.call.request.clone(), id: parse(id)?, waive: false };
-    visit.call.market().end_lease(request).await?;
-    Ok(Reply::redirect(&url(&["leases", id], &[])))
+    let form =
+        Form::new(format!("End lease {id}"), &["leases", id], Vec::new()).button("End the lease");
+    let apply = async {
+        let request = v1::EndLeaseRequest {
+            request: visit.call.request.clone(),
+            id: parse(id)?,
+            waive: false,
+        };
+        review(visit, Kind::EndLease(request.clone()), Vec::new()).await?;
+        visit.call.market().end_lease(request).await?;
+        form.done(&[])
+    };
+    form.run(visit, Box::pin(apply)).await
 }
 
 pub(super) async fn extend(visit: &Visit, id: &str) -> Result<Reply> {
@@ -149,20 +152,12 @@ pub(super) async fn change_keys(visit: &Visit, id: &str) -> Result<Reply> {
     form.run(
         visit,
         Box::pin(async {
-            let lines = |name| {
-                visit
-                    .field(name)
-                    .lines()
-                    .map(str::trim)
-                    .filter(|line| !["", "None"].contains(line))
-                    .map(str::to_owned)
-                    .collect()
-            };
+            let revoked = Some(visit.field("revoke")).filter(|key| !["", "None"].contains(key));
             let request = v1::ChangeLeaseKeysRequest {
                 request: visit.call.request.clone(),
                 id: lease.id,
-                add: lines("add"),
-                revoke: lines("revoke"),
+                add: visit.parsed("add", ssh_keys)?.unwrap_or_default(),
+                revoke: revoked.into_iter().map(str::to_owned).collect(),
             };
             form.done(&visit.call.market().change_lease_keys(request).await?.get_ref().warnings)
         }),

@@ -3,11 +3,12 @@
 use std::collections::BTreeMap;
 
 use maud::{Markup, html};
-use rowen_api::v1;
+use rowen_api::v1::{self, guarded_request::Kind};
 use rowen_views::words;
 
 use super::quote;
 use crate::{
+    form::{Form, review},
     visit::{Page, Reply, Result, Visit, url},
     widgets::{action, badge, card, link_button, money, more, name_filter, number, table, time},
 };
@@ -39,7 +40,7 @@ pub(super) async fn show(visit: &Visit) -> Result<Page> {
         @if is_closed {
             div #closed .notice {
                 p { "The market is closed, by an operator or by a restore. Nobody can buy or extend a lease." }
-                (action("Open the market", &["market", "open"], Some("Allow purchases again?")))
+                (action("Open the market", &["market", "open"], None))
             }
         }
         (card("offers", "For sale", offer_table(visit, &offers)))
@@ -52,11 +53,19 @@ pub(super) async fn show(visit: &Visit) -> Result<Page> {
 }
 
 pub(super) async fn open(visit: &Visit) -> Result<Reply> {
-    let rules = Some(v1::MarketRules { closed: Some(false), ..Default::default() });
-    let request =
-        v1::SetRulesRequest { request: visit.call.request.clone(), rules, ..Default::default() };
-    visit.call.market().set_rules(request).await?;
-    Ok(Reply::redirect("/console/market"))
+    let form = Form::new("Open the market", &["market"], Vec::new()).button("Open the market");
+    let apply = async {
+        let rules = Some(v1::MarketRules { closed: Some(false), ..Default::default() });
+        let request = v1::SetRulesRequest {
+            request: visit.call.request.clone(),
+            rules,
+            ..Default::default()
+        };
+        review(visit, Kind::SetRules(request.clone()), Vec::new()).await?;
+        visit.call.market().set_rules(request).await?;
+        form.done(&[])
+    };
+    form.run(visit, Box::pin(apply)).await
 }
 
 fn offer_table(visit: &Visit, list: &v1::ListOffersResponse) -> Markup {
@@ -140,6 +149,15 @@ fn lease_table(leases: &[v1::Lease]) -> Markup {
     html! { (table("Leases", &headings, rows, "There are no leases yet.")) (more(SHOWN, leases.len(), "rowen lease list")) }
 }
 
+/// Says what the amount owed omits, if that concerns any of the buyers.
+pub(super) fn owed_note(buyers: &[v1::Buyer]) -> Markup {
+    html! {
+        @if buyers.iter().any(|buyer| !buyer.reserved.is_empty()) {
+            p.muted { "The amount owed omits today's fee for reserved throughput, which is added at midnight UTC." }
+        }
+    }
+}
+
 fn buyer_table(buyers: &[v1::Buyer], charges: &v1::Earnings) -> Markup {
     let rows = buyers.iter().take(SHOWN).map(|buyer| {
         html! {
@@ -160,5 +178,6 @@ fn buyer_table(buyers: &[v1::Buyer], charges: &v1::Earnings) -> Markup {
     html! {
         (table("Buyers", &headings, rows, "There is no buyer account yet. An operator creates it, with a credit limit."))
         (more(SHOWN, buyers.len(), "rowen buyer list"))
+        (owed_note(buyers))
     }
 }

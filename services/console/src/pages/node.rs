@@ -58,7 +58,7 @@ pub(super) async fn show(visit: &Visit, name: &str) -> Result<Page> {
             } }
         }
         div #failures data-live { (failures) }
-        (card("about", "Machine", about(&node, &member, &fleet)))
+        (card("about", "Machine", about(&node, &member, &fleet, failures.0.is_empty())))
         (card("gpus", "GPUs", gpus(&node, &member, &fleet)))
         div.columns {
             (card("links", "Links", table("Links", &["Leaf switch", "Rail", "Health"], links, "The fabric lists no links.")))
@@ -79,9 +79,16 @@ fn condition(node: &v1::Node) -> &str {
     }
 }
 
-fn about(node: &v1::Node, member: &v1::FleetNode, fleet: &v1::Fleet) -> Markup {
+fn about(
+    node: &v1::Node,
+    member: &v1::FleetNode,
+    fleet: &v1::Fleet,
+    passes_checks: bool,
+) -> Markup {
+    // The page starts with the failing checks.
+    let is_repeated = !passes_checks && node.reason.starts_with("check ");
     html! {
-        @if !node.reason.is_empty() { p.notice { (prose(&sentence(&node.reason))) } }
+        @if !node.reason.is_empty() && !is_repeated { p.notice { (prose(&sentence(&node.reason))) } }
         (facts(&[
             ("GPUs", html! { (node.gpus.len()) " × " (node.gpu_model) @if node.simulated { " (simulated)" } }),
             ("CPUs", html! { @if node.cpus > 0 { (node.cpus) } }),
@@ -143,7 +150,7 @@ pub(super) async fn preview_drain(visit: &Visit, name: &str) -> Result<Page> {
             h2 { "Expected effect" }
             (table("Effect", &["Workload", "Result", "Details"], jobs.chain(fillers).chain(leases), "No workload is affected."))
             p.muted {
-                "Idle GPUs go from " (effect.idle_before_gpus) " to " (effect.idle_after_gpus) "."
+                "Idle GPUs: " (effect.idle_before_gpus) " before, " (effect.idle_after_gpus) " after."
                 @if effect.open { " The simulation reached its limit, so more workloads may be affected." }
             }
             form.fields method="post" action=(url(&["nodes", name, "drain"], &[])) {

@@ -100,7 +100,7 @@ async fn run(visit: &Visit, form: Form, all: &[v1::Queue], edited: Option<&str>)
             let spec = form
                 .request::<QueueRequest>(visit)?
                 .apply(name, old.spec.clone().unwrap_or_default());
-            let mut effects = later_effects(visit, &old, &spec).await?;
+            let mut effects = later_effects(&old, &spec);
             effects.extend(all.is_empty().then(|| {
                 "require every job to use a queue that exists, including `default`".to_owned()
             }));
@@ -115,7 +115,7 @@ async fn run(visit: &Visit, form: Form, all: &[v1::Queue], edited: Option<&str>)
 }
 
 /// The effects that a dry run does not show, because nothing stops immediately.
-async fn later_effects(visit: &Visit, old: &v1::Queue, new: &v1::QueueSpec) -> Result<Vec<String>> {
+fn later_effects(old: &v1::Queue, new: &v1::QueueSpec) -> Vec<String> {
     let limits = |spec: &v1::QueueSpec| {
         (
             spec.quota.clone().unwrap_or_default(),
@@ -143,21 +143,8 @@ async fn later_effects(visit: &Visit, old: &v1::Queue, new: &v1::QueueSpec) -> R
             "cancel jobs whose GPUs are all idle for {}, including running jobs",
             duration_text(stop_ms)
         ));
-        let idle = visit
-            .call
-            .console()
-            .list_idle_jobs(v1::ListIdleJobsRequest { min_idle_ms: stop_ms / 2 })
-            .await?
-            .into_inner();
-        let own = idle.jobs.iter().filter(|job| job.queue == new.name && job.idle_gpus == job.gpus);
-        effects.extend(own.map(|job| {
-            format!(
-                "warn and then cancel job {} ({}, user {}) if it stays idle",
-                job.id, job.name, job.user
-            )
-        }));
     }
-    Ok(effects)
+    effects
 }
 
 pub(super) async fn remove(visit: &Visit, name: &str) -> Result<Reply> {

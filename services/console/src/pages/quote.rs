@@ -4,7 +4,7 @@ use maud::{Markup, html};
 use rowen_api::v1;
 use rowen_rest::Error;
 use rowen_spec::duration_text;
-use rowen_spec::requests::{QuoteRequest, from_form};
+use rowen_spec::requests::{QuoteRequest, from_form, ssh_keys};
 use rowen_views::words;
 
 use crate::{
@@ -117,13 +117,16 @@ fn purchase(visit: &Visit, quote: &v1::Quote, once: &str) -> Markup {
 }
 
 pub(super) async fn buy(visit: &Visit) -> Result<Reply> {
-    let keys = visit.field("keys").lines().map(str::trim).filter(|key| !key.is_empty());
+    let ssh_keys = match visit.parsed("keys", ssh_keys) {
+        Ok(keys) => keys.unwrap_or_default(),
+        Err(error) => return Ok(try_again(visit, &error)?.into()),
+    };
     let request = v1::BuyLeaseRequest {
         request: visit.call.request.clone(),
         quote: visit.field("quote").to_owned(),
         tenant: visit.field("tenant").to_owned(),
         name: visit.field("name").to_owned(),
-        ssh_keys: keys.map(str::to_owned).collect(),
+        ssh_keys,
         ..Default::default()
     };
     let bought = match visit.call.market().buy_lease(request).await {
