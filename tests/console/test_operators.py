@@ -1,5 +1,6 @@
 """The forms for queues, reservations, prices, tokens and health checks."""
 
+from clusters import Cluster, free_address, until
 from playwright.sync_api import expect
 from showcase import submit
 
@@ -152,3 +153,26 @@ def test_a_failing_check_links_to_its_node_and_its_fix(tab, dev):
     tab.send("Remove…")
     tab.send("Confirm")
     assert dev.json("health", "get")["checks"] == []
+
+
+def test_opening_the_market_after_a_restore_names_the_nodes_that_it_wipes(new_tab, dev, tmp_path):
+    dev.run("price", "set", "H100", "--kind", "on-demand", "--per-gpu-hour", "3")
+    dev.run("cluster", "backup", tmp_path / "backup")
+    restored, wiped = Cluster(tmp_path, [free_address()]), tmp_path / "wiped"
+    timing = "[timing]\nnode_lease_ms = 30000\n"
+    config = f'data = "data"\nlisten = "{restored.addresses[0]}"\nhand_back = "touch {wiped}"\n{timing}'
+    (tmp_path / "0.toml").write_text(config)
+    restored.run("cluster", "restore", "backup", "--config", "0.toml")
+    try:
+        restored.serve(restored.addresses[0])
+        until(lambda: restored.json("market", "open", "--dry-run")["effects"])
+        tab = new_tab(restored)
+        tab.open("market")
+        tab.send("Open the market")
+        tab.shows("#preview", "wipes the buyers' data, on node")
+        assert not wiped.exists()
+        tab.send("Confirm")
+        until(wiped.exists)
+        tab.page.close()
+    finally:
+        restored.stop()
