@@ -63,11 +63,6 @@ COMMIT_PAUSE_S = 0.002
 # A tab's first update follows its connection by one second.
 WARM_UP_S = 2
 HOUR_MS = 3_600_000
-PREVIEWS = {
-    "queues/team1/edit": b"weight=9&preview=on",
-    "new-reservation": b"name=swap&nodes=n9&start=%2B4d&for=1h&preview=on",
-    "fillers/chat/scale": b"max=1&preview=on",
-}
 
 
 def fabric(nodes: int) -> str:
@@ -174,6 +169,17 @@ def other_pages(ids: dict[str, int]) -> list[str]:
     return [*forms, *edits, *jobs, *sales, "health/rules", "fillers/chat/scale", "runbooks/a-replica-is-gone"]
 
 
+def previews(nodes: int) -> dict[str, str]:
+    """The fields of the forms that run the planner. A changed field also sends its previous value."""
+    return {
+        "queues/team1/edit": "weight=9&was-weight=2",
+        "new-reservation": "name=swap&nodes=n9&start=%2B4d&for=1h",
+        "fillers/chat/scale": f"max=1&was-max={nodes // 16}",
+        "leases/1/end": "",
+        "keys/1/revoke": "",
+    }
+
+
 def measure_page(cluster: Cluster, path: str, form: bytes | None = None) -> list[Figure]:
     times_ms: list[float] = []
     size = 0
@@ -271,7 +277,8 @@ def main() -> None:
         live = live_pages(ids)
         paths = [*live, "submit", "nodes/n1/drain", "quote?gpus=8", "invoice?buyer=acme", *other_pages(ids)]
         figures = [result for path in paths for result in measure_page(cluster, path)]
-        figures += [result for path, form in PREVIEWS.items() for result in measure_page(cluster, path, form)]
+        for path, fields in previews(args.gpus // GPUS).items():
+            figures += measure_page(cluster, path, f"{fields}&preview=on".encode())
         tabs = [page for page, _ in zip(cycle(live), range(args.tabs))]
         closed: list[float] = []
         opened: list[float] = []
