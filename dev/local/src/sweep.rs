@@ -13,7 +13,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Result, bail};
 use nix::sys::signal::{Signal, kill};
-use nix::unistd::Pid;
+use nix::unistd::{Pid, getsid};
 use procfs::process::{Process, all_processes};
 
 /// SIGKILL to every control plane, gateway, agent, shim and task of `dir`, until none is left.
@@ -48,12 +48,18 @@ pub(crate) fn find_under(dir: &Path) -> BTreeSet<i32> {
     let all: Vec<Seen> = others.filter_map(|process| Seen::read(&process, dir)).collect();
     let mut found: BTreeSet<i32> = all.iter().filter(|s| s.belongs).map(|s| s.pid).collect();
     let live: BTreeSet<i32> = all.iter().filter(|s| s.live).map(|s| s.pid).chain([me]).collect();
+    let session = getsid(None).map_or(0, Pid::as_raw);
+    let nearby: BTreeSet<i32> =
+        all.iter().filter(|s| s.session == session).map(|s| s.group).collect();
     // Add the processes that they started, which may have cleared their environment.
     loop {
         let mut groups: BTreeSet<i32> =
             all.iter().filter(|s| found.contains(&s.pid)).map(|s| s.group).collect();
-        // A group whose leader is an outsider belongs to the program that started the cluster.
-        groups.retain(|group| found.contains(group) || !live.contains(group));
+        // A group whose leader is an outsider belongs to the program that started the cluster. So does a group in this
+        // session whose leader has exited, such as a script that left a background job. Tasks have their own sessions.
+        groups.retain(|group| {
+            found.contains(group) || !(live.contains(group) || nearby.contains(group))
+        });
         let started =
             |s: &&Seen| s.live && (found.contains(&s.parent) || groups.contains(&s.group));
         let more: BTreeSet<i32> = all.iter().filter(started).map(|s| s.pid).collect();
@@ -68,6 +74,7 @@ struct Seen {
     pid: i32,
     parent: i32,
     group: i32,
+    session: i32,
     live: bool,
     belongs: bool,
 }
@@ -78,7 +85,14 @@ impl Seen {
         let belongs = belongs(process, dir);
         let stat = process.stat().ok()?;
         let live = !matches!(stat.state, 'Z' | 'X');
-        Some(Seen { pid: stat.pid, parent: stat.ppid, group: stat.pgrp, live, belongs })
+        Some(Seen {
+            pid: stat.pid,
+            parent: stat.ppid,
+            group: stat.pgrp,
+            session: stat.session,
+            live,
+            belongs,
+        })
     }
 }
 
@@ -121,6 +135,10 @@ mod tests {
 
     #[test]
     fn the_group_of_an_outsider_is_spared() {
+        [false, true].into_iter().for_each(check_outsider_is_spared);
+    }
+
+    fn check_outsider_is_spared(has_leader_exited: bool) {
         use std::os::unix::process::CommandExt as _;
         let dir = tempfile::tempdir().unwrap();
         let sleep = |group: u32, task_dir: &Path| {
@@ -128,15 +146,22 @@ mod tests {
             command.arg("60").env("ROWEN_TASK_DIR", task_dir).process_group(group.cast_signed());
             command.spawn().unwrap()
         };
-        let mut outsider = sleep(0, Path::new("/elsewhere"));
-        let mut member = sleep(outsider.id(), dir.path());
+        let mut leader = sleep(0, Path::new("/elsewhere"));
+        let mut outsider = sleep(leader.id(), Path::new("/elsewhere"));
+        let mut member = sleep(leader.id(), dir.path());
+        if has_leader_exited {
+            leader.kill().unwrap();
+            leader.wait().unwrap();
+        }
         // The kernel sets up the environment shortly after `spawn` has returned.
         while find_under(dir.path()).is_empty() {}
         kill_all_under(dir.path()).unwrap();
         assert!(!member.wait().unwrap().success());
         assert!(outsider.try_wait().unwrap().is_none());
-        outsider.kill().unwrap();
-        outsider.wait().unwrap();
+        for mut child in [leader, outsider] {
+            child.kill().unwrap();
+            child.wait().unwrap();
+        }
     }
 
     #[test]
