@@ -127,3 +127,14 @@ def test_a_shell_runs_on_the_chosen_worker_and_ends_with_its_page(tab, dev, tmp_
     tab.shows("#screen", "flood-42")
     tab.open("jobs")
     until(lambda: not Path("/proc", (tmp_path / "pid").read_text().strip()).exists())
+
+
+def test_a_shell_accepts_all_characters_in_a_job_without_a_utf8_locale(tab, dev):
+    tab.open(f"jobs/{submit(dev, 'ascii', '-g 1 --env LANG=C')}/terminal")
+    tab.start_shell()
+    tab.page.keyboard.type("PS1=ready-$LANG:\n")
+    # Bash inserts keys that arrive together without interpreting them, so each key waits for the previous echo.
+    for line, key in [("", "é"), ("é", "日"), ("é日", "x")]:
+        tab.shows("#screen", f"ready-C:{line}")
+        tab.page.keyboard.type(key)
+    tab.shows("#screen", "ready-C:é日x")

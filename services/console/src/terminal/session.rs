@@ -17,7 +17,9 @@ use tonic::Streaming;
 use super::screen::Screen;
 use crate::visit::{Result, random_hex};
 
-const SHELL: &str = "command -v bash >/dev/null && exec bash; exec sh";
+/// The browser always sends UTF-8. In the C locale, the default of most images, Bash reads those bytes as Meta keys.
+const SHELL: &str = "[ \"$(locale charmap 2>/dev/null)\" = UTF-8 ] || export LC_CTYPE=C.UTF-8; \
+                     command -v bash >/dev/null && exec bash; exec sh";
 const FRAME_PERIOD: Duration = Duration::from_millis(30);
 /// An unchanged screen is sent this often, so that proxies keep the response open.
 const KEEP_ALIVE: Duration = Duration::from_secs(15);
