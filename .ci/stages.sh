@@ -55,6 +55,7 @@ fi
 
 logs=$(mktemp -d)
 names=()
+declare -A runners=()
 passed=false
 trap clean_up EXIT
 trap 'exit 130' INT TERM HUP
@@ -104,11 +105,16 @@ beside() {
   echo "FAILED 0 did not finish" >"$log.result"
   : >"$log"
   run_stage "$log" "$@" &
+  runners[$1]=$!
 }
 
-# meet: waits for all background stages.
+# meet [NAME]: waits for one background stage, or for all of them.
 meet() {
-  wait
+  if (($# == 0)); then
+    wait
+  elif [[ -n ${runners[$1]:-} ]]; then
+    wait "${runners[$1]}" || true # `finish` reports the result.
+  fi
 }
 
 # cargo_test ARGUMENT...: runs `cargo test --workspace`, and ends with the total of all test programs, because Cargo
