@@ -61,7 +61,7 @@ impl<'a> Basis<'a> {
     }
 
     /// Plans `view`, which is this basis's view or a modified copy, and keeps the reservations for the next call.
-    pub(crate) fn plan(&mut self, view: &Cluster) -> Plan {
+    pub fn plan(&mut self, view: &Cluster) -> Plan {
         let (plan, waiting) = plan_new(view, &self.waiting.take().unwrap_or_default());
         self.waiting = Some(waiting.for_all_jobs());
         plan

@@ -10,13 +10,14 @@ use std::sync::Arc;
 
 use futures::StreamExt as _;
 use rowen_api::v1::{self, guarded_request::Kind, job_service_server::JobService as _};
+use rowen_placement::Basis;
 use rowen_state::{Cluster, Command, Entry};
 use rowen_tls::Certificate;
 use tonic::{Code, Request, Response, Status};
 
 use super::{
     access, calendar, cluster, fabric, filler, job, join, market, model, node, queue, session,
-    shared::{limited, sent},
+    shared::{limited, planned, sent},
 };
 use crate::{
     auth::{
@@ -24,7 +25,6 @@ use crate::{
         principal::{Principal, principal},
         rights,
     },
-    core::Core,
     questions::pool::Cost,
     rehearsal::Rehearsal,
     server::Server,
@@ -57,7 +57,8 @@ impl v1::dryrun_service_server::DryRunService for DryRunApi {
         }
         let now_ms = leading.clock.now_ms();
         // Whatever is due anyway is not an effect of the requests.
-        let before = move || applied(Cluster::clone(&view), now_ms, Command::Tick);
+        let current = Arc::clone(&view);
+        let before = move || applied(Cluster::clone(&current), now_ms, Command::Tick);
         let before = limited(server, &caller, Cost::Short, before).await?;
         let rehearsal = Rehearsal::new(before.clone());
         let actor = Principal { rehearsal: Some(rehearsal.clone()), ..caller.clone() };
@@ -76,10 +77,10 @@ impl v1::dryrun_service_server::DryRunService for DryRunApi {
             rejections.truncate(MAX_LISTED);
         }
         let agents = leading.sessions.certificates();
-        let compare = move || {
+        let compare = move |basis: Basis<'_>| {
             let (after, commands) = rehearsal.finish();
             let after = without_revoked_agents(&before, after, &agents);
-            let after = settled(after, &actor);
+            let after = settled(after, &actor, basis);
             let mut effects = effects::list(&actor, &before, &after, &commands);
             if changes_queue {
                 let seen = job::tenant::Seen { view: &before, principal: &actor };
@@ -87,7 +88,7 @@ impl v1::dryrun_service_server::DryRunService for DryRunApi {
             }
             effects
         };
-        let mut effects = limited(server, &caller, Cost::Long, compare).await?;
+        let mut effects = planned(server, &caller, (&view, Cost::Long), compare).await?;
         let omitted = effects.len().saturating_sub(MAX_LISTED) as u64;
         effects.truncate(MAX_LISTED);
         Ok(Response::new(v1::DryRunResponse { effects, omitted, rejections }))
@@ -227,11 +228,12 @@ fn without_revoked_agents(
 
 /// The state after the leader's immediate reactions: a tick, which enforces time limits and retention periods, and a
 /// plan, which may preempt work. Planning is expensive, so only operators can cause it.
-fn settled(state: Cluster, caller: &Principal) -> Cluster {
+fn settled(state: Cluster, caller: &Principal, mut basis: Basis<'_>) -> Cluster {
     let now_ms = state.now_ms();
     let state = applied(state, now_ms, Command::Tick);
-    match (caller.kind() == rights::Kind::Operator).then(|| Core::plan(&state)).flatten() {
-        Some(plan) => applied(state, now_ms, plan),
+    let plan = (caller.kind() == rights::Kind::Operator).then(|| basis.plan(&state));
+    match plan.filter(|plan| !plan.decisions.is_empty()) {
+        Some(plan) => applied(state, now_ms, Command::CommitPlan(plan)),
         None => state,
     }
 }

@@ -7,7 +7,7 @@ use rowen_state::{
 use rowen_topology::Level;
 
 use super::*;
-use crate::{auth::principal::Proof, convert};
+use crate::{auth::principal::Proof, convert, core::Core};
 
 const DOLLAR: u64 = 1_000_000;
 const LEASE: LeaseId = LeaseId(1);
@@ -30,7 +30,8 @@ fn operator() -> Principal {
 fn effects_with(before: &Cluster, agents: &[Arc<Certificate>], command: Command) -> Vec<String> {
     let mut after = before.clone();
     run(&mut after, command.clone());
-    let after = settled(without_revoked_agents(before, after, agents), &operator());
+    let basis = Basis::new(before, &rowen_placement::plan_new(before, &Default::default()).1);
+    let after = settled(without_revoked_agents(before, after, agents), &operator(), basis);
     let effects = effects::list(&operator(), before, &after, &[command]);
     effects.into_iter().map(|effect| effect.message).collect()
 }
