@@ -179,7 +179,7 @@ skips() {
 # finish: waits for all stages, prints their failures and a summary, and exits.
 finish() {
   local index outcome seconds reason failed=0
-  meet
+  wait
   for index in "${!names[@]}"; do
     read -r outcome seconds reason <"$logs/$index.result"
     [[ $outcome != ok && $outcome != SKIPPED ]] || continue
