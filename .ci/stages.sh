@@ -55,7 +55,6 @@ fi
 
 logs=$(mktemp -d)
 names=()
-declare -A runners=()
 passed=false
 trap clean_up EXIT
 trap 'exit 130' INT TERM HUP
@@ -105,16 +104,11 @@ beside() {
   echo "FAILED 0 did not finish" >"$log.result"
   : >"$log"
   run_stage "$log" "$@" &
-  runners[$1]=$!
 }
 
-# meet [NAME]: waits for one background stage, or for all of them.
+# meet: waits for all background stages.
 meet() {
-  if (($# == 0)); then
-    wait
-  elif [[ -n ${runners[$1]:-} ]]; then
-    wait "${runners[$1]}" || true # `finish` reports the result.
-  fi
+  wait
 }
 
 # cargo_test ARGUMENT...: runs `cargo test --workspace`, and ends with the total of all test programs, because Cargo
@@ -179,7 +173,7 @@ skips() {
 # finish: waits for all stages, prints their failures and a summary, and exits.
 finish() {
   local index outcome seconds reason failed=0
-  wait
+  meet
   for index in "${!names[@]}"; do
     read -r outcome seconds reason <"$logs/$index.result"
     [[ $outcome != ok && $outcome != SKIPPED ]] || continue

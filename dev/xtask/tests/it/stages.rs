@@ -75,17 +75,6 @@ fn a_failing_background_stage_fails_the_run() {
 }
 
 #[test]
-fn a_script_can_wait_for_one_background_stage_while_others_run() {
-    let script = "beside a 60 sh -c 'sleep 1; touch built'
-beside b 60 sh -c 'until [ -e used ]; do sleep 0.1; done'
-meet a
-stage c 60 mv built used";
-    check(script, 0, &["ok a", "ok b", "ok c"]);
-    let partial = run("beside a 60 false\nmeet a\nstage b 60 true\nfinish", &["b"]);
-    assert_eq!((partial.code, partial.rows()), (0, vec!["ok b".into()]));
-}
-
-#[test]
 fn a_test_stage_fails_if_a_test_fails_or_none_runs() {
     let script = r#"cargo() { echo "test result: done. $4 passed; $5 failed; 0 ignored"; return "$5"; }
 stage a 60 cargo_test 2 0
