@@ -8,7 +8,7 @@ from ._client import Client
 from ._errors import RowenError, RowenWarning, WaitTimeout
 from .preemption import checkpointed, heartbeat
 
-__version__ = "0.4.0"
+__version__ = "0.5.0"
 __all__ = [
     "Client",
     "RowenError",

@@ -9,7 +9,7 @@
 pub const READS_VERSION: u32 = VERSIONS[VERSIONS.len() - 1];
 
 /// The newest cluster version that a release writes. This version and all earlier ones are frozen.
-pub const RELEASED_VERSION: u32 = 4;
+pub const RELEASED_VERSION: u32 = 5;
 
 macro_rules! features {
     ($($version:literal => { $($(#[$doc:meta])+ $name:ident,)* })+) => {
@@ -260,6 +260,8 @@ features! {
         IdleLimits,
         /// The daily use of each API key, and the time that jobs lose to fillers and leases, are recorded.
         SalesStatistics,
+    }
+    6 => {
     }
 }
 
