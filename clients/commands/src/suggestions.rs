@@ -4,6 +4,8 @@
 //! The parser already rejects all of these. This module only replaces the parser's suggestion.
 
 use std::env;
+use std::error::Error as _;
+use std::num::{IntErrorKind, ParseIntError};
 use std::path::Path;
 
 use clap::builder::StyledStr;
@@ -95,6 +97,7 @@ fn hinted(mut error: clap::Error, words: &[String]) -> clap::Error {
     let submits = |word: &String| word == "submit" || word == "plan";
     let verb = words.iter().position(submits).filter(|_| is_unknown);
     let hint = lookalike(wrong)
+        .or_else(|| whole_number(&error))
         .or_else(|| other_command(wrong, words))
         .or_else(|| job_in_list(wrong, words))
         .or_else(|| verb.and_then(|verb| command(words, verb + 1)))
@@ -106,6 +109,13 @@ fn hinted(mut error: clap::Error, words: &[String]) -> clap::Error {
         error.insert(ContextKind::Suggested, hint);
     }
     error
+}
+
+/// Explains the standard library's "invalid digit found in string".
+fn whole_number(error: &clap::Error) -> Option<String> {
+    let kind = error.source()?.downcast_ref::<ParseIntError>()?.kind();
+    (*kind == IntErrorKind::InvalidDigit)
+        .then(|| "use a whole number, without a unit or separators".to_owned())
 }
 
 /// The command to use if `wrong` is in the position of the top-level subcommand.
@@ -180,6 +190,11 @@ mod tests {
     fn a_command_without_dashes_before_it_is_found() {
         let expect = "put -- before the command: rowen submit -n 2 -- python train.py --lr 1";
         check("rowen submit -n 2 python train.py --lr 1", expect);
+    }
+
+    #[test]
+    fn a_number_with_a_unit_is_explained() {
+        check("rowen queue set lab --guarantee 1k", "use a whole number");
     }
 
     #[test]

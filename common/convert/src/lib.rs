@@ -52,3 +52,15 @@ fn check_values(field: &str, variables: &BTreeMap<String, String>) -> Result<(),
 fn or_default(text: String, default: &str) -> String {
     if text.is_empty() { default.to_owned() } else { text }
 }
+
+/// The error message if `name` is not among a job's `roles`.
+pub fn unknown_role(name: &str, roles: &[&str]) -> Option<String> {
+    (!roles.contains(&name)).then(|| {
+        // The roles of a file have not been validated yet.
+        let listed = roles.iter().take(rowen_state::MAX_ROLES).map(|role| format!("{role:.64}"));
+        format!(
+            "{name:.64} is not a role of this job; its roles are {}",
+            Vec::from_iter(listed).join(", ")
+        )
+    })
+}

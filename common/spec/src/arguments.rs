@@ -3,7 +3,7 @@
 use rowen_api::v1::{GuaranteedShape, JobState, LabelRule, job_settings::TimeLimit};
 use rowen_topology::Level;
 
-use crate::{Moment, now_ms, values};
+use crate::{Moment, now_ms, units::is_no_limit, values};
 
 /// The name of each job state.
 const STATES: [(&str, JobState); 8] = [
@@ -79,7 +79,7 @@ pub fn job_state(text: &str) -> Result<JobState, String> {
 
 /// Parses a new time limit: a duration, `+DURATION` to extend the current limit, or `none`.
 pub fn time_limit(text: &str) -> Result<TimeLimit, String> {
-    if text == "none" {
+    if is_no_limit(text) {
         return Ok(TimeLimit::TimeLimitMs(0));
     }
     match values::Millis::parse(text.trim_start_matches('+'))?.0 {

@@ -7,7 +7,7 @@ use std::{io, path::Path};
 
 use rowen_api::v1::DescribeQueuesResponse;
 use rowen_state::FieldError;
-use rowen_text::{TextError, about_line};
+use rowen_text::{TextError, about_line, lookalike};
 use schemars::JsonSchema;
 use serde::de::DeserializeOwned;
 use serde_json::{Map, Value};
@@ -100,7 +100,7 @@ impl Source {
     }
 
     fn of_text(name: &str, text: String, format: Format) -> Result<Source, FileError> {
-        let fail = |problem| FileError::new(name, vec![problem]);
+        let fail = |problem| with_no_break_space(FileError::new(name, vec![problem]), &text);
         let mut tree = syntax::parse(&text, format).map_err(fail)?;
         typed::restore(&text, format, &mut tree).map_err(fail)?;
         Ok(Source { text: Some((text, format)), ..Source::of_tree(name, tree) })
@@ -232,7 +232,7 @@ impl Source {
                 problem.text = about_line(&problem.text, text, problem.line);
             }
         }
-        error
+        with_no_break_space(error, self.text.as_ref().map_or("", |(text, _)| text))
     }
 
     /// The warnings for a valid job, one line each.
@@ -261,6 +261,7 @@ impl Source {
         }
         found.retain(|problem| !self.is_overridden(&problem.field));
         found.extend(self.unexpanded(paths));
+        found.extend(lints::memory_units(&self.tree));
         lints::lookalikes(&self.tree, "", &mut found);
         self.warnings(found)
     }
@@ -309,8 +310,10 @@ impl Source {
             }
             Err(refused) => (None, vec![refused]),
         };
-        let problems: Vec<_> =
-            own.into_iter().chain(theirs.into_iter().map(Problem::from)).collect();
+        let mut theirs = Vec::from_iter(theirs.into_iter().map(Problem::from));
+        // The file's own problem with a field is the more specific one.
+        theirs.retain(|problem| own.iter().all(|known| known.field != problem.field));
+        let problems = [own, theirs].concat();
         described.filter(|_| problems.is_empty()).ok_or_else(|| self.error(problems))
     }
 }
@@ -325,6 +328,22 @@ pub fn read_text(path: &str, max_bytes: u64) -> Result<String, FileError> {
 pub fn plain_text(path: &Path) -> io::Result<String> {
     rowen_text::read(&path.to_string_lossy(), 1 << 40)
         .map_err(|error| io::Error::other(format!("{}: {error}", path.display())))
+}
+
+/// Adds the first no-break space in an indentation or after a colon. Such a space changes the structure of YAML, so the
+/// resulting error is often about another line.
+fn with_no_break_space(mut error: FileError, text: &str) -> FileError {
+    let problem = |(number, line): (u64, &str)| {
+        let code = line.split(['#', '"', '\'']).next()?;
+        let gaps =
+            code.split(':').filter_map(|part| part.trim_start_matches([' ', '-']).chars().next());
+        let hint = lookalike(&String::from_iter(gaps.filter(|c| c.is_whitespace())))?;
+        Some(Problem { line: Some(number), ..Problem::new("", hint) })
+    };
+    if !error.problems.iter().any(|problem| problem.text.contains("no-break space")) {
+        error.problems.extend((1..).zip(text.lines()).find_map(problem));
+    }
+    error
 }
 
 fn remote_text(name: &str, bytes: &[u8]) -> Result<String, FileError> {

@@ -105,6 +105,9 @@ fn unknown_key(path: &str, rest: &str, schema: Option<&Schema>) -> Problem {
         .or_else(|| known.iter().find(deeper).map(String::as_str))
         .or_else(|| ELSEWHERE.iter().find(theirs).map(|&(_, ours)| ours));
     let text = match (suggestion, schema) {
+        (Some(key), Some(Schema { kind, .. })) if key == wrong => {
+            format!("this key belongs to the {kind}; move it to the top level of the file")
+        }
         (Some(key), _) => format!("unknown key; did you mean {key:?}?"),
         (None, Some(Schema { kind, .. })) if siblings.len() > 8 => {
             format!("unknown key; run `rowen schema {kind}` to list the valid keys")

@@ -37,6 +37,7 @@ mod slurm_site;
 mod syntax;
 mod task_range;
 mod typed;
+mod units;
 mod values;
 mod variables;
 
@@ -63,9 +64,11 @@ pub use review::{appends_to_shared_file, review, review_filler};
 pub use sbatch::{Flags, Script, label};
 pub use schemas::schema;
 pub use slurm_site::{
-    ReadFile, Site, SiteFiles, SiteQueue, Tenant, convert_site, merge_fabric, partition_label,
+    ReadFile, Site, SiteFiles, SiteQueue, Tenant, convert_site, is_mig_type, merge_fabric,
+    partition_label,
 };
 pub use task_range::TaskRange;
+pub use units::{Size, percent_in, seconds_up_to};
 
 /// The maximum number of problems reported for one file, which is parsed again to find the line of each.
 const MAX_PROBLEMS: usize = 20;

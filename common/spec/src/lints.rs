@@ -3,7 +3,12 @@
 use rowen_text::{is_fence, stray_lookalike};
 use serde_json::Value;
 
-use super::{Problem, schema::Schema, syntax::FENCE};
+use super::{
+    Problem,
+    schema::Schema,
+    syntax::FENCE,
+    units::{Size, WORKER_MIB},
+};
 
 /// Adds the texts at and below `path` that have curly quotes, long dashes and the like.
 pub(super) fn lookalikes(at: &Value, path: &str, found: &mut Vec<Problem>) {
@@ -55,6 +60,18 @@ pub(super) fn in_env(tree: &Value, schema: &Schema) -> Vec<Problem> {
         Some(Problem::new(format!("env.{name}"), text))
     };
     tree["env"].as_object().into_iter().flatten().filter_map(problem).collect()
+}
+
+/// Finds amounts of memory that probably lack their unit.
+pub(super) fn memory_units(tree: &Value) -> Vec<Problem> {
+    let problem = |(prefix, table): (String, &Value)| {
+        let memory = table["resources"].get("memory")?.to_string();
+        let text = memory.trim_matches('"').parse::<Size>().ok()?.missing_unit(WORKER_MIB)?;
+        Some(Problem::new(format!("{prefix}resources.memory"), text))
+    };
+    let roles = tree["roles"].as_array().into_iter().flatten().enumerate();
+    let roles = roles.map(|(at, role)| (format!("roles[{at}]."), role));
+    roles.chain([(String::new(), tree)]).filter_map(problem).collect()
 }
 
 /// Finds a `command` whose lines YAML joins into one, unless the lines evidently continue each other.

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use rowen_api::v1::{JobSpec, RoleProbe, RoleSpec};
+use rowen_convert::unknown_role;
 use schemars::JsonSchema;
 use serde::Deserialize;
 
@@ -184,20 +185,19 @@ fn names(list: &Commas) -> Vec<String> {
 
 /// The problems that the converted roles would no longer show.
 pub(super) fn problems(roles: &[RoleFile], until: Option<&Commas>) -> Vec<Problem> {
+    let known = Vec::from_iter(roles.iter().map(|role| role.name.as_str()));
+    let unknown = |field, list: Option<&Commas>| {
+        let text = names(list?).iter().find_map(|name| unknown_role(name, &known))?;
+        Some(Problem::new(field, text))
+    };
     let of_role = |(at, role): (usize, &RoleFile)| {
-        role.problems().into_iter().map(move |problem| Problem {
+        let problems = role.problems().into_iter().chain(unknown("after", role.after.as_ref()));
+        problems.map(move |problem| Problem {
             field: format!("roles[{at}].{}", problem.field),
             ..problem
         })
     };
-    let unknown = until
-        .into_iter()
-        .flat_map(names)
-        .filter(|name| roles.iter().all(|role| role.name != *name));
-    let unknown = unknown.map(|name| {
-        Problem::new("until", format!("{name:.64} is not a role of this job; check the name"))
-    });
-    roles.iter().enumerate().flat_map(of_role).chain(unknown).collect()
+    roles.iter().enumerate().flat_map(of_role).chain(unknown("until", until)).collect()
 }
 
 pub(super) fn messages(roles: Vec<RoleFile>, until: Option<&Commas>) -> Vec<RoleSpec> {

@@ -25,6 +25,7 @@ use rowen_topology::FabricRecord;
 pub use self::accounts::Tenant;
 pub use self::conf::ReadFile;
 pub use self::names::partition_label;
+pub use self::nodes::is_mig_type;
 pub use self::queue::SiteQueue;
 pub use self::topology::merge_fabric;
 use self::{dump::Dump, entry::file_error, findings::Findings};

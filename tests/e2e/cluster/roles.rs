@@ -68,7 +68,13 @@ roles:
 
     assert_eq!(group.json(&["status"])["jobs_running"], 1);
     assert!(group.ok(&["why", &job]).contains("is running"));
-    // The state machine rejects these changes, and writes an audit record for each.
+    let unknown = group.rowen(&["job", "set", &job, "--replicas", "nope=1"]).stderr;
+    let unknown = String::from_utf8_lossy(&unknown);
+    assert!(
+        unknown.contains("nope is not a role of this job; its roles are head, train"),
+        "{unknown}"
+    );
+    // For a known role, the state machine rejects the change, and writes an audit record.
     for range in ["nope=1", "head=1-2", "train=0-2", "train=1-1024", "train=3"] {
         let code = group.refusal_code(&["job", "set", &job, "--replicas", range]);
         assert_eq!(code, "field", "{range}");

@@ -8,10 +8,11 @@ use anyhow::{Context as _, bail};
 use clap::Args;
 use rowen_agent::links::{Links, Ports};
 use rowen_agent::{Config, Simulate, container::Runtime, discover::Catalogue};
+use rowen_spec::Size;
 use rowen_tls::Connector;
 
 use super::join;
-use super::runtime::{interrupted, on_all_cores};
+use super::runtime::{interrupted, on_all_cores, size_bytes};
 use crate::exit::{DONE, Outcome};
 use crate::logging;
 
@@ -138,16 +139,16 @@ pub(crate) struct AgentArgs {
     #[arg(long, value_name = "DIR")]
     copy_logs: Option<PathBuf>,
     /// Maximum size of the cached files and compiled kernels in `--dir`, for example 500GiB [default: half of the disk]
-    #[arg(long, value_name = "SIZE", value_parser = rowen_spec::size_bytes)]
-    cache_size: Option<u64>,
+    #[arg(long, value_name = "SIZE")]
+    cache_size: Option<Size>,
     /// TCP port on which other agents fetch cached files from this one [default: a free port]
     ///
     /// Set it if a firewall separates the nodes. Without this traffic, every node downloads from the origin.
     #[arg(long, value_name = "PORT", value_parser = clap::value_parser!(u16).range(1..))]
     peer_port: Option<u16>,
     /// Maximum data per second that the agent sends to other agents, and that it receives from them.
-    #[arg(long, value_name = "SIZE", default_value = "2GiB", value_parser = rowen_spec::size_bytes)]
-    peer_bandwidth: u64,
+    #[arg(long, value_name = "SIZE", default_value = "2GiB")]
+    peer_bandwidth: Size,
     /// Do not exchange cached files or compiled kernels with other agents.
     #[arg(long)]
     no_peers: bool,
@@ -166,7 +167,7 @@ pub(super) fn run(args: AgentArgs, tls: Option<&Path>) -> Outcome {
 }
 
 fn config(args: AgentArgs) -> anyhow::Result<Config> {
-    if args.peer_bandwidth == 0 {
+    if args.peer_bandwidth.bytes == 0 {
         bail!("--peer-bandwidth: must be at least 1MiB; to turn transfers off, use --no-peers");
     }
     let simulate = args.simulate_gpus.map(|gpus| Simulate {
@@ -226,10 +227,10 @@ fn config(args: AgentArgs) -> anyhow::Result<Config> {
             None => None,
         },
         copy_logs: args.copy_logs,
-        cache_bytes: args.cache_size,
+        cache_bytes: args.cache_size.map(|size| size_bytes("--cache-size", size, 1_024..=1 << 28)),
         peers: (!args.no_peers).then_some(rowen_agent::Peers {
             port: args.peer_port.unwrap_or(0),
-            bytes_per_s: args.peer_bandwidth,
+            bytes_per_s: size_bytes("--peer-bandwidth", args.peer_bandwidth, 16..=1 << 19),
         }),
     })
 }

@@ -8,8 +8,9 @@ use anyhow::ensure;
 use clap::Args;
 use rowen_client::Options;
 use rowen_gateway::{Config, Gateway};
+use rowen_spec::Size;
 
-use super::runtime::{interrupted, on_all_cores};
+use super::runtime::{interrupted, on_all_cores, size_bytes};
 use crate::exit::{DONE, Outcome};
 use crate::logging;
 
@@ -44,11 +45,11 @@ pub(crate) struct GatewayArgs {
     #[arg(long, value_name = "ADDR")]
     metrics_listen: Option<String>,
     /// Maximum size of a request body.
-    #[arg(long, value_name = "SIZE", default_value = "32MiB", value_parser = rowen_spec::size_bytes)]
-    max_body_size: u64,
+    #[arg(long, value_name = "SIZE", default_value = "32MiB")]
+    max_body_size: Size,
     /// Maximum total size of the request and response bodies in memory.
-    #[arg(long, value_name = "SIZE", default_value = "512MiB", value_parser = rowen_spec::size_bytes)]
-    max_buffered_size: u64,
+    #[arg(long, value_name = "SIZE", default_value = "512MiB")]
+    max_buffered_size: Size,
     /// Maximum number of client connections.
     #[arg(long, value_name = "N", default_value_t = 20_000, value_parser = clap::value_parser!(u32).range(1..))]
     max_connections: u32,
@@ -87,7 +88,7 @@ pub(crate) struct GatewayArgs {
     /// How full batches may keep an instance while its model has interactive requests, in percent of its concurrency.
     ///
     /// With 0, batches run only while the model has no interactive requests.
-    #[arg(long, value_name = "PERCENT", default_value_t = 75, value_parser = clap::value_parser!(u32).range(..=100))]
+    #[arg(long, value_name = "PERCENT", default_value_t = 75, value_parser = rowen_spec::percent_in(0..=100))]
     batch_fill: u32,
     /// Number of threads that serve clients [default: one for each core, up to 8]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u16).range(1..=256))]
@@ -113,8 +114,10 @@ pub(super) fn run(args: GatewayArgs, cluster: Options) -> Outcome {
 }
 
 fn config(args: GatewayArgs, cluster: Options) -> anyhow::Result<Config> {
+    let body_bytes = size_bytes("--max-body-size", args.max_body_size, 1..=2_048);
+    let buffered_bytes = size_bytes("--max-buffered-size", args.max_buffered_size, 16..=1 << 18);
     ensure!(
-        args.max_body_size <= args.max_buffered_size / 2,
+        body_bytes <= buffered_bytes / 2,
         "--max-buffered-size must be at least twice --max-body-size"
     );
     ensure!(!args.stall_timeout.is_zero(), "--stall-timeout must be longer than 0");
@@ -126,8 +129,8 @@ fn config(args: GatewayArgs, cluster: Options) -> anyhow::Result<Config> {
         ignore_incarnation: args.ignore_incarnation,
         https: args.https_cert.zip(args.https_key),
         metrics_listen: args.metrics_listen,
-        max_body_bytes: args.max_body_size.try_into()?,
-        max_buffered_bytes: args.max_buffered_size.try_into()?,
+        max_body_bytes: body_bytes.try_into()?,
+        max_buffered_bytes: buffered_bytes.try_into()?,
         max_connections: args.max_connections.try_into()?,
         cors_origins: args.cors_origin,
         media_hosts: args.media_host.into(),

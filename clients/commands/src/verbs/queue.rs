@@ -9,6 +9,7 @@ use rowen_api::v1::{
 use rowen_client::Client;
 use rowen_spec::requests::QueueRequest;
 use rowen_state::Feature;
+use rowen_terminal::note;
 use rowen_views::{QueueChangedView, QueueListView};
 
 use super::job::JobListArgs;
@@ -114,6 +115,7 @@ async fn set(session: &mut Session, args: QueueSetArgs) -> Outcome {
     let name = args.name.as_str();
     let request = SetQueueRequest { request: None, spec: Some(spec) };
     let index = session.client.set_queue(request).await?.index;
+    args.settings.warnings().iter().for_each(|warning| note(&format!("warning: {warning}")));
     let done = if new { "Added" } else { "Changed" };
     session.done(&QueueChangedView::new(name, index), &format!("{done} queue {name}."))
 }

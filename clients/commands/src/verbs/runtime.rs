@@ -37,3 +37,15 @@ pub(super) fn interrupted() -> anyhow::Result<BoxFuture<'static, ()>> {
         }
     }))
 }
+
+/// Reads a daemon's size option. An implausible size only causes a warning, so that an existing service still starts.
+pub(super) fn size_bytes(
+    flag: &str,
+    size: rowen_spec::Size,
+    plausible_mib: std::ops::RangeInclusive<u64>,
+) -> u64 {
+    if let Some(problem) = size.missing_unit(plausible_mib) {
+        rowen_terminal::note(&format!("warning: {flag}: {problem}"));
+    }
+    size.bytes
+}

@@ -129,6 +129,9 @@ fn names(field: &str, names: Option<&[String]>) -> Result<Option<Names>, Problem
     let names: Vec<String> = names.iter().map(|name| name.trim().to_owned()).collect();
     match names.as_slice() {
         [only] if only == NONE => Ok(Some(Names::default())),
+        [only] if only == "all" => {
+            Err(Problem::new(field, "`all` is not a keyword; use `none` for no restriction"))
+        }
         _ if names.iter().any(|name| name == NONE || name.is_empty()) => {
             Err(Problem::new(field, "specify either names or `none`, and no empty name"))
         }

@@ -6,7 +6,7 @@ use std::time::Duration;
 use rowen_api::v1::{Budget, Limit, key_settings::OptionalBudget};
 use rowen_views::words::dollars;
 
-use crate::now_ms;
+use crate::{now_ms, units::is_no_limit};
 
 /// The value that removes a limit.
 pub(super) const NONE: &str = "none";
@@ -16,7 +16,7 @@ const MAX_TOKEN_VALIDITY: Duration = Duration::from_secs(366 * 86_400);
 /// Parses a limit such as `100k`, or `none`.
 pub fn per_minute(text: &str) -> Result<Limit, String> {
     match count(text.trim()) {
-        _ if text == NONE => Ok(Limit { value: None }),
+        _ if is_no_limit(text) => Ok(Limit { value: None }),
         Some(0) => {
             Err("a limit of 0 would reject every request; use `none` for no limit".to_owned())
         }
@@ -43,7 +43,7 @@ fn count(text: &str) -> Option<u64> {
 
 /// Parses `50/day`, `1000/month` or `none`.
 pub(super) fn budget(text: &str) -> Result<OptionalBudget, String> {
-    if text == NONE {
+    if is_no_limit(text) {
         return Ok(OptionalBudget { budget: None });
     }
     let (amount, period) = text.split_once('/').unwrap_or((text, ""));

@@ -1,15 +1,20 @@
 //! The request that creates or changes a queue.
 
+use std::ops::RangeInclusive;
+
 use clap::Args;
 use rowen_api::v1;
 use schemars::JsonSchema;
 use serde::Deserialize;
 
 use super::value::{Setting, Shape, Span, cleared, gpus, ms, text_value, without_defaults};
+use crate::units::{Size, WORKER_MIB};
 
 const POLICY: &str = "Limits and defaults for jobs";
 
-text_value!(Size(u64), crate::size_bytes);
+text_value!(Memory(u64), |text| memory_mib(text, WORKER_MIB));
+text_value!(CpuMemory(u64), |text| memory_mib(text, 33..=*WORKER_MIB.end()));
+text_value!(DeniedAccount(String), denied_account);
 text_value!(Dollars(u64), crate::dollars);
 
 /// Settings of a queue. Omitted settings keep their values. In JSON, write null for `none`.
@@ -63,7 +68,7 @@ pub struct QueueRequest {
     #[serde(deserialize_with = "cleared")]
     by_model: Option<Vec<ModelQuota>>,
     /// Number of unused guaranteed GPUs that other queues may borrow, or `all` [default: all]
-    #[arg(long = "lend", value_name = "GPUS|all", value_parser = gpus)]
+    #[arg(long = "lend", value_name = "GPUS|all", value_parser = lent_gpus)]
     #[serde(deserialize_with = "cleared")]
     lend_gpus: Option<Setting<u64>>,
     /// Fair-share weight for GPUs that are not guaranteed to any queue [default: 1]
@@ -123,15 +128,15 @@ pub struct QueueRequest {
     /// Memory per GPU for a job that requests GPUs but no memory, or `none` [default: none]
     #[arg(long, help_heading = POLICY, value_name = "SIZE|none")]
     #[serde(deserialize_with = "cleared")]
-    default_mem_per_gpu: Option<Setting<Size>>,
+    default_mem_per_gpu: Option<Setting<Memory>>,
     /// Memory per worker for a job that requests none, unless the default per GPU applies [default: none]
     #[arg(long, help_heading = POLICY, value_name = "SIZE|none")]
     #[serde(deserialize_with = "cleared")]
-    default_mem_per_node: Option<Setting<Size>>,
+    default_mem_per_node: Option<Setting<Memory>>,
     /// Memory per CPU for a job that requests none, unless another memory default applies [default: none]
     #[arg(long, help_heading = POLICY, value_name = "SIZE|none")]
     #[serde(deserialize_with = "cleared")]
-    default_mem_per_cpu: Option<Setting<Size>>,
+    default_mem_per_cpu: Option<Setting<CpuMemory>>,
     /// Accept only the jobs of these tenants, or `all` [default: all]
     ///
     /// The list replaces the previous one. Jobs without a tenant have the account `default`.
@@ -143,7 +148,7 @@ pub struct QueueRequest {
     /// The list replaces the previous one.
     #[arg(long, help_heading = POLICY, value_name = "ACCOUNT,…|none", value_delimiter = ',')]
     #[serde(deserialize_with = "cleared")]
-    deny_accounts: Option<Vec<String>>,
+    deny_accounts: Option<Vec<DeniedAccount>>,
     /// Warn a job when all of its GPUs have been idle for this long, or `none` [default: half of the idle limit]
     #[arg(long, help_heading = POLICY, value_name = "TIME|none")]
     #[serde(deserialize_with = "cleared")]
@@ -181,6 +186,31 @@ impl std::str::FromStr for ModelQuota {
 }
 
 impl QueueRequest {
+    /// The warnings for values that are valid, but can be mistaken for their opposite.
+    pub fn warnings(&self) -> Vec<&'static str> {
+        let is_zero = |time| matches!(time, Some(Setting(Some(Span(0)))));
+        let is_only = |list: &Option<Vec<String>>, word| matches!(list.as_deref(), Some([only]) if only.eq_ignore_ascii_case(word));
+        let checks = [
+            (
+                is_zero(self.max_time),
+                "--max-time: 0 removes the limit, like `none`; to reject all jobs, use --allow-accounts none",
+            ),
+            (
+                is_zero(self.idle_stop),
+                "--idle-stop: 0 removes the limit, like `none`; to cancel idle jobs, use a time such as 30m",
+            ),
+            (
+                is_only(&self.allow_accounts, "none"),
+                "--allow-accounts: the queue rejects all jobs, unless a tenant is named none; for no restriction, use `all`",
+            ),
+            (
+                is_only(&self.nodes, "all"),
+                "--nodes: the queue uses only nodes with a label named all; for no restriction, use `none`",
+            ),
+        ];
+        checks.into_iter().filter_map(|(applies, text)| applies.then_some(text)).collect()
+    }
+
     /// The settings of the queue `name` after this request. `spec` has its previous settings.
     pub fn apply(self, name: &str, mut spec: v1::QueueSpec) -> v1::QueueSpec {
         name.clone_into(&mut spec.name);
@@ -226,10 +256,8 @@ impl QueueRequest {
         }
 
         let policy = spec.policy.get_or_insert_default();
-        let (time, mib) = (
-            |new: Setting<Span>| ms(new.0),
-            |new: Setting<Size>| new.0.map_or(0, |size| size.0 >> 20),
-        );
+        let (time, mib) =
+            (|new: Setting<Span>| ms(new.0), |new: Setting<Memory>| new.0.map_or(0, |size| size.0));
         set(&mut policy.max_time_ms, self.max_time, time);
         set(&mut policy.default_time_ms, self.default_time, time);
         set(&mut policy.idle_warn_ms, self.idle_warn, time);
@@ -237,9 +265,13 @@ impl QueueRequest {
         set(&mut policy.default_cpus_per_gpu, self.default_cpus_per_gpu, |new| new.0.unwrap_or(0));
         set(&mut policy.default_memory_per_gpu_mib, self.default_mem_per_gpu, mib);
         set(&mut policy.default_memory_per_node_mib, self.default_mem_per_node, mib);
-        set(&mut policy.default_memory_per_cpu_mib, self.default_mem_per_cpu, mib);
+        set(&mut policy.default_memory_per_cpu_mib, self.default_mem_per_cpu, |new| {
+            new.0.map_or(0, |size| size.0)
+        });
         set(&mut policy.allow_accounts, self.allow_accounts, |new| accounts(&new, "all"));
-        set(&mut policy.deny_accounts, self.deny_accounts, |new| accounts(&new, "none"));
+        set(&mut policy.deny_accounts, self.deny_accounts, |new| {
+            accounts(&Vec::from_iter(new.into_iter().map(|name| name.0)), "none")
+        });
         spec
     }
 }
@@ -255,6 +287,28 @@ fn accounts(names: &[String], empty: &str) -> Vec<String> {
         [word] if word.eq_ignore_ascii_case(empty) => Vec::new(),
         names => names.iter().map(|name| name.trim().to_lowercase()).collect(),
     }
+}
+
+fn denied_account(name: &str) -> Result<String, String> {
+    match name.trim().eq_ignore_ascii_case("all") {
+        true => Err(
+            "`all` is not a keyword here; to reject all jobs, set the allowed accounts to `none`"
+                .to_owned(),
+        ),
+        false => Ok(name.to_owned()),
+    }
+}
+
+fn lent_gpus(text: &str) -> Result<Setting<u64>, String> {
+    match text.eq_ignore_ascii_case("none") {
+        true => Err("`none` is ambiguous; use 0 to lend no GPUs, or `all` for no limit".to_owned()),
+        false => gpus(text).map_err(|_| "use a number of GPUs such as 64, or `all`".to_owned()),
+    }
+}
+
+fn memory_mib(text: &str, plausible_mib: RangeInclusive<u64>) -> Result<u64, String> {
+    let size: Size = text.parse()?;
+    size.missing_unit(plausible_mib).map_or(Ok(size.bytes >> 20), Err)
 }
 
 fn order(text: &str) -> Result<String, rowen_state::FieldError> {

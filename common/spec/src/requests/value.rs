@@ -6,7 +6,7 @@ use rowen_api::v1;
 use schemars::JsonSchema;
 use serde::{Deserialize, Deserializer};
 
-use crate::Moment;
+use crate::{Moment, units::is_no_limit};
 
 /// Defines a type that `$parse` reads from text.
 macro_rules! text_value {
@@ -83,8 +83,12 @@ impl<T: FromStr<Err: Display>> FromStr for Setting<T> {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        let value = (text != "none").then(|| text.parse::<T>()).transpose();
-        value.map(Setting).map_err(|error| error.to_string())
+        match text.parse::<T>() {
+            Ok(value) => Ok(Setting((text != "none").then_some(value))),
+            // A queue or a tenant can have the name `unlimited`, so a valid value takes precedence.
+            Err(_) if is_no_limit(text) => Ok(Setting(None)),
+            Err(error) => Err(error.to_string()),
+        }
     }
 }
 

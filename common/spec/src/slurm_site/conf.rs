@@ -139,6 +139,7 @@ impl Parser<'_> {
         if name.contains('=') {
             return Err(entry.error(kind, "the name contains `=`; quote each value separately"));
         }
+        entry.fall_back("Feature", "Features");
         if let Some(defaults) = defaults {
             entry.inherit(defaults);
         }
@@ -147,7 +148,12 @@ impl Parser<'_> {
         }
         match name.eq_ignore_ascii_case("default") {
             true => *defaults = Some(entry),
-            false => list.push(entry),
+            false => {
+                // Slurm prefers even an inherited value to an obsolete key.
+                entry.fall_back("CPUs", "Procs");
+                entry.fall_back("OverSubscribe", "Shared");
+                list.push(entry);
+            }
         }
         Ok(())
     }

@@ -24,14 +24,15 @@ impl Entry {
     }
 
     pub(super) fn set(&mut self, key: &str, value: &str) {
-        let key = match key.to_ascii_lowercase().as_str() {
-            "feature" => "Features",
-            "procs" => "CPUs",
-            "shared" => "OverSubscribe",
-            "maxtrespu" => "MaxTRESPerUser",
-            _ => key,
-        };
+        let key = if key.eq_ignore_ascii_case("MaxTRESPU") { "MaxTRESPerUser" } else { key };
         self.settings.insert(key.to_ascii_lowercase(), (key.to_owned(), value.to_owned()));
+    }
+
+    /// Removes the setting `alias`, and uses its value for `key` if that is absent.
+    pub(super) fn fall_back(&mut self, key: &str, alias: &str) {
+        if let Some(value) = self.take(alias).filter(|_| self.get(key).is_none()) {
+            self.set(key, &value);
+        }
     }
 
     /// Adds the settings of a `DEFAULT` line that this entry does not override.

@@ -76,7 +76,7 @@ fn hardware(entry: &mut Entry, findings: &mut Findings) -> Result<NodeRecord, Fi
         );
         findings.note(&gpu_model, note);
     }
-    let features = entry.take("Features").unwrap_or_default();
+    let features = entry.take("Feature").unwrap_or_default();
     let features = features.split(',').map(str::trim).filter(|feature| !feature.is_empty());
     let labels: BTreeMap<String, String> =
         features.map(|feature| (feature.to_lowercase(), "true".to_owned())).collect();
@@ -101,7 +101,17 @@ fn hardware(entry: &mut Entry, findings: &mut Findings) -> Result<NodeRecord, Fi
     })
 }
 
-/// The size in a GPU type such as `v100-sxm2-32gb`, `a100_80g` or the MIG profile `3g.40gb`.
+/// Whether a Gres type is a slice of a Multi-Instance GPU, such as `nvidia_a100_3g.40gb` or `a100-mig`.
+pub fn is_mig_type(name: &str) -> bool {
+    let name = name.to_ascii_lowercase();
+    let parts = Vec::from_iter(name.split(|c: char| !c.is_ascii_alphanumeric()));
+    let is_profile = |pair: &[&str]| {
+        matches!(pair[0].as_bytes(), [b'1'..=b'7', b'g']) && pair[1].ends_with("gb")
+    };
+    parts.windows(2).any(is_profile) || parts.contains(&"mig") && !parts.contains(&"no")
+}
+
+/// The size in a GPU type such as `v100-sxm2-32gb` or `a100_80g`.
 fn memory_in_name(model: &str) -> Option<u64> {
     let model = model.to_lowercase();
     let parts = || model.split(|c: char| !c.is_ascii_alphanumeric());
@@ -160,6 +170,13 @@ fn gpus(entry: &mut Entry, findings: &mut Findings) -> Result<Option<(String, u1
             [_, model, count] => (model, count),
             _ => return Err(entry.error("Gres", format!("{gres:?} is not gpu[:TYPE]:COUNT"))),
         };
+        if is_mig_type(model) {
+            findings.note(
+                &entry.name,
+                "omitted MIG slices, because Rowen does not use a GPU in MIG mode",
+            );
+            continue;
+        }
         let total = models.entry(model).or_default();
         *total = total.saturating_add(entry.number("Gres", count)?);
     }

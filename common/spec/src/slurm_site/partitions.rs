@@ -130,7 +130,7 @@ fn members(
         return Ok((0..nodes.len()).collect());
     }
     let mut found = BTreeSet::new();
-    if let Some(feature) = entry.get("Features").map(str::to_lowercase) {
+    if let Some(feature) = entry.get("Feature").map(str::to_lowercase) {
         found.extend((0..nodes.len()).filter(|index| nodes[*index].labels.contains_key(&feature)));
     }
     // Spaces also separate the names in a quoted list.

@@ -81,6 +81,9 @@ pub(super) fn convert(
     }
     policy.allow_accounts = take_accounts(entry, "AllowAccounts", children, findings)?;
     policy.deny_accounts = take_accounts(entry, "DenyAccounts", children, findings)?;
+    if policy.deny_accounts.remove("all") {
+        findings.unsupported("partition", &entry.name, "DenyAccounts=ALL");
+    }
     Ok(policy)
 }
 

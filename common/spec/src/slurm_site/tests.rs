@@ -189,7 +189,6 @@ fn gpu_memory_comes_from_the_type_name() {
     let types = [
         ("tesla_p100-pcie-16gb", 16 << 10),
         ("A100_80G", 80 << 10),
-        ("a100_3g.40gb", 40 << 10),
         ("a10g", 1),
         ("geforce_gtx_1080_ti", 1),
     ];
@@ -270,4 +269,27 @@ proptest! {
         }
         crate::fuzz::slurm_site(&bytes);
     }
+}
+
+#[test]
+fn the_order_of_a_key_and_its_alias_is_irrelevant() {
+    let conf = "NodeName=a CPUs=96 Procs=48 Feature=x Features=y\n\
+        NodeName=b Procs=48 CPUs=96 Features=y Feature=x\n\
+        NodeName=DEFAULT CPUs=96 Feature=y\nNodeName=c Procs=48 Features=x\n\
+        PartitionName=p Nodes=ALL OverSubscribe=NO Shared=EXCLUSIVE";
+    let site = convert(&[("slurm.conf", conf)], &[]).unwrap();
+    let nodes = site.fabric.nodes.iter().map(|node| (node.cpus, node.labels.contains_key("x")));
+    assert_eq!(Vec::from_iter(nodes), [(96, true); 3]);
+    assert_eq!(site.unsupported, [""; 0]);
+}
+
+#[test]
+fn mig_slices_and_a_denied_keyword_are_reported_instead_of_imported() {
+    let conf = "NodeName=a Gres=gpu:a100_80gb:3,gpu:nvidia_a100_1g.10gb:7,gpu:a100-mig:4\n\
+        PartitionName=p Nodes=a DenyAccounts=ALL";
+    let site = convert(&[("slurm.conf", conf)], &[]).unwrap();
+    assert_eq!(site.fabric.nodes[0].gpu_count, 3);
+    assert!(site.notes.concat().contains("omitted MIG slices"));
+    assert!(site.queues[0].policy.deny_accounts.is_empty());
+    assert!(site.unsupported.concat().contains("DenyAccounts=ALL"));
 }

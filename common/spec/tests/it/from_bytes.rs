@@ -112,3 +112,37 @@ fn both_spellings_of_canceled_are_accepted() {
         assert_eq!(rowen_spec::job_state(text), Ok(JobState::Cancelled));
     }
 }
+
+#[test]
+fn an_error_about_roles_names_the_fix() {
+    let roles = |key: &str| format!("roles: [{{name: head}}, {{name: train, {key}}}]");
+    check_error(yaml(&roles("time_limit: 1h")), "time_limit: this key belongs to the job");
+    for text in [roles("after: haed"), roles("") + "\nuntil: haed"] {
+        assert_eq!(yaml(&text).unwrap_err().problems.len(), 1);
+        check_error(yaml(&text), "haed is not a role of this job; its roles are head, train");
+    }
+}
+
+#[test]
+fn a_no_break_space_that_changes_the_structure_is_named_once() {
+    for (text, count) in [
+        ("name:~a\ncommand:~x", 1),
+        ("name: a\ncommand: x\nworkers:~2", 1),
+        ("name: a\ncommand: x\nresources:\n~~gpus: 1", 1),
+        ("name: a\nroles:\n~~- name: b", 1),
+        ("name: a # note:~b\ncommand: echo a~b\nworkers: many", 0),
+    ] {
+        let error = job(&text.replace('~', "\u{a0}"), Format::Yaml).unwrap_err().to_string();
+        assert_eq!(error.matches("no-break space").count(), count, "{error}");
+    }
+}
+
+#[test]
+fn implausible_memory_without_a_unit_causes_a_warning() {
+    for (memory, count) in [("64", 1), ("'64'", 1), ("8589934592", 1), ("64MiB", 0), ("8192", 0)] {
+        let own = format!("resources: {{memory: {memory}}}");
+        for text in [format!("roles: [{{name: b, {own}}}]"), own] {
+            assert_eq!(yaml(&text).unwrap().1.concat().matches("no unit").count(), count, "{text}");
+        }
+    }
+}

@@ -52,6 +52,52 @@ fn an_error_names_its_field() {
     assert_eq!(form::<NewKeyRequest>(&[("name", "12")]).unwrap_err().field, "name");
 }
 
+#[test]
+fn a_value_that_cannot_have_its_intended_effect_is_rejected() {
+    for (flag, value, fix) in [
+        ("deny-accounts", "a,ALL", "allowed accounts"),
+        ("lend", "none", "use 0"),
+        ("default-mem-per-gpu", "64", "write 64GiB"),
+        ("default-mem-per-cpu", "4", "write 4GiB"),
+        ("default-mem-per-node", "8589934592", "write 8192MiB"),
+    ] {
+        let error = form::<QueueRequest>(&[(flag, value)]).unwrap_err();
+        assert!(error.field == flag && error.text.contains(fix), "{error}");
+    }
+    assert!(from_value::<QueueRequest>(json!({"deny_accounts": ["all"]})).is_err());
+    assert!(form::<KeySettingsRequest>(&[("model", "all")]).unwrap().settings().is_err());
+}
+
+#[test]
+fn other_values_keep_their_meaning_and_misleading_ones_cause_a_warning() {
+    let request = |flag, value| form::<QueueRequest>(&[(flag, value)]).unwrap();
+    let old = request("max-time", "1h").apply("lab", v1::QueueSpec::default());
+    let spec = |flag, value| request(flag, value).apply("lab", old.clone());
+    for (flag, value, same, warnings) in [
+        ("max-time", "UNLIMITED", "none", 0),
+        ("limit", "infinite", "none", 0),
+        ("default-mem-per-gpu", "65536", "64GiB", 0),
+        ("default-mem-per-gpu", "0", "none", 0),
+        ("default-mem-per-cpu", "100", "100MiB", 0),
+        ("max-time", "0s", "none", 1),
+        ("idle-stop", "0s", "none", 1),
+        ("allow-accounts", "NONE", "none", 1),
+    ] {
+        assert_eq!(spec(flag, value), spec(flag, same));
+        assert_eq!(request(flag, value).warnings().len(), warnings, "{flag} {value}");
+    }
+    assert_eq!(request("nodes", "all").warnings().len(), 1);
+    assert_eq!(spec("parent", "unlimited").parent, "unlimited");
+}
+
+#[test]
+fn the_unit_of_a_percentage_or_of_seconds_is_optional() {
+    let percents = ["20", "20%", "0.2", "100%"].map(rowen_spec::percent_in(1..=99));
+    assert_eq!(percents.map(Result::ok), [Some(20), Some(20), None, None]);
+    let seconds = ["300", "5m", "1500ms", "301"].map(rowen_spec::seconds_up_to(300));
+    assert_eq!(seconds.map(Result::ok), [Some(300), Some(300), None, None]);
+}
+
 proptest! {
     #![proptest_config(ProptestConfig { rng_seed: RngSeed::Fixed(1), cases: 64, ..ProptestConfig::default() })]
 

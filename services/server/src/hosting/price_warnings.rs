@@ -1,10 +1,12 @@
-//! Warns about token prices that are valid, but probably not intended. It never rejects a price.
+//! Warns about token prices and reserved throughput that are valid, but probably not intended. It rejects nothing.
 
 use rowen_state::{Cluster, Filler, TokenPrice, TokenRates};
 use rowen_views::words::{dollars, money};
 
 /// A lower price per million tokens is more likely a price per token, of a model that costs less than $1,000 per million.
 const LEAST_PLAUSIBLE_MICROS: u64 = 1_000;
+/// A million tokens per second, which is far more than a typical instance serves.
+const MAX_PLAUSIBLE_TOKENS_PER_MINUTE: u64 = 60_000_000;
 
 /// The warnings for a new price.
 pub(crate) fn warnings(view: &Cluster, price: &TokenPrice) -> Vec<String> {
@@ -21,6 +23,14 @@ pub(crate) fn warnings(view: &Cluster, price: &TokenPrice) -> Vec<String> {
     let mut all = about_rates(&price.rates);
     all.extend(about_name(&price.model, &served, &priced));
     all
+}
+
+/// The warning for a reservation that its instances are unlikely to serve.
+pub(crate) fn about_throughput(tokens_per_minute: u64, instances: u32) -> Option<String> {
+    let each = tokens_per_minute / u64::from(instances.max(1));
+    (each > MAX_PLAUSIBLE_TOKENS_PER_MINUTE).then(|| {
+        format!("an instance is unlikely to serve {each} tokens per minute; lower --tpm, or raise --instances")
+    })
 }
 
 fn about_rates(rates: &TokenRates) -> Vec<String> {
@@ -82,6 +92,12 @@ mod tests {
             per_token.contains("meant 3.00 dollars") && per_token.contains("meant 15.00 dollars")
         );
         assert!(check(100_000, 5_000_000, 400_000).starts_with("cached tokens cost more ($5.00)"));
+    }
+
+    #[test]
+    fn reserved_throughput_is_judged_per_instance() {
+        assert!(about_throughput(100_000_000, 1).is_some());
+        assert_eq!(about_throughput(100_000_000, 50).or(about_throughput(0, 0)), None);
     }
 
     #[test]

@@ -176,7 +176,8 @@ impl v1::model_service_server::ModelService for ModelApi {
             hour_micros,
             billed_ms: 0,
         };
-        let mut warnings = Vec::new();
+        let mut warnings =
+            Vec::from_iter(price_warnings::about_throughput(tokens_per_minute, instances));
         if tokens_per_minute > 0 {
             let specs = view.fillers().values().map(|filler| filler.settings());
             let is_named = |name: &str| new.filler.is_empty() || new.filler == name;

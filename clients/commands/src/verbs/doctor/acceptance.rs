@@ -6,7 +6,7 @@ use std::{
 };
 
 use anyhow::{Context as _, bail, ensure};
-use clap::{Args, value_parser};
+use clap::Args;
 use rowen_api::v1::{
     Fabric, GetFabricRequest, GetStatusRequest, GpuSlot, HealthCheck, Job, JobSpec, JobState,
     ListNodesRequest, Node, OwnerKind, Resources,
@@ -51,8 +51,8 @@ pub(super) struct AcceptanceArgs {
     #[arg(long, value_name = "SCRIPT", default_value = NCCL_TESTS)]
     command: String,
     /// How much slower than similar groups of nodes a group may be.
-    #[arg(long, value_name = "PERCENT", default_value_t = 20, value_parser = value_parser!(u8).range(1..100))]
-    tolerance: u8,
+    #[arg(long, value_name = "PERCENT", default_value_t = 20, value_parser = rowen_spec::percent_in(1..=99))]
+    tolerance: u32,
     /// Lowest acceptable bus bandwidth in GB/s [default: none]
     #[arg(long, value_name = "GB/S", value_parser = bandwidth)]
     min_bandwidth: Option<f64>,

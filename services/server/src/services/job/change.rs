@@ -1,7 +1,7 @@
 //! Authorizes a change to an existing job, and builds its command.
 
 use rowen_state::{Cluster, Command, Job, JobChange, JobSpec, MAX_COMMENT_BYTES, Settings};
-use tonic::{Code, Status};
+use tonic::{Code, Status, metadata::MetadataValue};
 
 use super::{
     lookup,
@@ -94,9 +94,21 @@ pub(super) fn command(
         account::check_queue(view, principal, queue, &job.spec.tenant)
             .inspect_err(|_| denied("move a job to another tenant's queue"))?;
     }
+    check_role(job, &change)?;
     Ok(match (change, index) {
         (JobChange::Cancel, None) => Command::CancelJob(job.id),
         (JobChange::Requeue, None) => Command::RequeueJob(job.id),
         (change, index) => Command::ChangeJob { job: job.turn(), index, change },
     })
+}
+
+/// Apply rejects an unknown role with the same code, but its error cannot contain the names.
+fn check_role(job: &Job, change: &JobChange) -> Result<(), Status> {
+    let (JobChange::Set(settings), Some(roles)) = (change, job.spec.roles()) else { return Ok(()) };
+    let Some(range) = &*settings.replicas else { return Ok(()) };
+    let names = Vec::from_iter(roles.all.iter().map(|role| role.name.as_str()));
+    let Some(problem) = rowen_convert::unknown_role(&range.role, &names) else { return Ok(()) };
+    let mut status = Status::invalid_argument(format!("role: {problem}"));
+    status.metadata_mut().insert(rowen_api::REASON_KEY, MetadataValue::from_static("field"));
+    Err(status)
 }
