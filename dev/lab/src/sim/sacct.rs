@@ -54,7 +54,7 @@ pub struct SacctArgs {
     #[arg(long, value_name = "DOLLARS", default_value = "1.39", value_parser = price)]
     lease_price: u64,
     /// Time from the start of a filler instance until it serves requests.
-    #[arg(long, value_name = "SECONDS", default_value_t = 300, value_parser = clap::value_parser!(u64).range(0..=3_600))]
+    #[arg(long, value_name = "SECONDS", default_value_t = 300, value_parser = rowen_spec::seconds_up_to(3_600))]
     warm_up: u64,
     /// Print one JSON object instead of a summary.
     #[arg(long)]

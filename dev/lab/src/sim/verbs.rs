@@ -141,12 +141,12 @@ pub struct JobsArgs {
     #[arg(long, value_name = "FILE", conflicts_with_all = ["nodes", "gpus", "policies"])]
     fabric: Option<String>,
     /// Run single-GPU fillers with this grace period on idle GPUs.
-    #[arg(long, value_name = "SECONDS")]
+    #[arg(long, value_name = "SECONDS", value_parser = rowen_spec::seconds_up_to(u32::MAX.into()))]
     filler_notice: Option<u64>,
     /// Set each job's time limit to this percentage of its run time.
     ///
     /// The scheduler computes expected start times from these limits.
-    #[arg(long, value_name = "PERCENT", conflicts_with = "policies", value_parser = clap::value_parser!(u32).range(101..=10_000))]
+    #[arg(long, value_name = "PERCENT", conflicts_with = "policies", value_parser = rowen_spec::percent_in(101..=10_000))]
     time_limits: Option<u32>,
     /// Policies to compare: rowen, rowen-unaware, srtf, srsf, tiresias-l, themis or fifo.
     ///
@@ -154,7 +154,7 @@ pub struct JobsArgs {
     #[arg(long, value_name = "POLICY,…", value_delimiter = ',', conflicts_with = "filler_notice")]
     policies: Vec<Policy>,
     /// Run time that each preemption adds to a gang, for checkpointing and restarting.
-    #[arg(long, value_name = "SECONDS", default_value_t = 0, requires = "policies")]
+    #[arg(long, value_name = "SECONDS", default_value_t = 0, requires = "policies", value_parser = rowen_spec::seconds_up_to(u32::MAX.into()))]
     preemption_cost: u64,
     /// CSV file of published results to compare with, with the columns `policy, metric, TRACE…`.
     #[arg(long, value_name = "FILE", requires = "policies")]
@@ -228,15 +228,15 @@ pub struct HarvestArgs {
     #[arg(long, conflicts_with_all = ["demands", "warm_up", "settle", "notice"])]
     story: bool,
     /// Times from an instance's start until it serves; each value is simulated.
-    #[arg(long, value_name = "SECONDS,…", value_delimiter = ',', default_values_t = [60, 300, 600], value_parser = clap::value_parser!(u64).range(0..=86_400))]
+    #[arg(long, value_name = "SECONDS,…", value_delimiter = ',', default_values_t = [60, 300, 600], value_parser = rowen_spec::seconds_up_to(86_400))]
     warm_up: Vec<u64>,
     /// Start instances only on GPUs that no job has used for this long [default: a fifth of the warm-up]
     ///
     /// Each value is simulated. The default is the same as in a filler file.
-    #[arg(long, value_name = "SECONDS,…", value_delimiter = ',', value_parser = clap::value_parser!(u64).range(0..=86_400))]
+    #[arg(long, value_name = "SECONDS,…", value_delimiter = ',', value_parser = rowen_spec::seconds_up_to(86_400))]
     settle: Vec<u64>,
     /// Cluster sizes for job traces, as a percentage of 95th-percentile GPU demand; each value is simulated.
-    #[arg(long, value_name = "PERCENT,…", value_delimiter = ',', default_values_t = [80, 100, 120], value_parser = clap::value_parser!(u32).range(10..=1_000))]
+    #[arg(long, value_name = "PERCENT,…", value_delimiter = ',', default_values_t = [80, 100, 120], value_parser = rowen_spec::percent_in(10..=1_000))]
     size: Vec<u32>,
     /// Run one filler for each of these instance sizes, all at once.
     ///
@@ -244,7 +244,7 @@ pub struct HarvestArgs {
     #[arg(long, value_name = "GPUS,…", value_delimiter = ',', default_value = "1", conflicts_with_all = ["story", "requests"], value_parser = clap::value_parser!(u32).range(1..=128))]
     instance_gpus: Vec<u32>,
     /// Grace period of an instance.
-    #[arg(long, value_name = "SECONDS", default_value_t = 30, value_parser = clap::value_parser!(u64).range(0..=3_600))]
+    #[arg(long, value_name = "SECONDS", default_value_t = 30, value_parser = rowen_spec::seconds_up_to(3_600))]
     notice: u64,
     /// Request trace for the fillers' models, in Azure's CSV or Mooncake's JSON Lines format (repeatable).
     ///
@@ -280,7 +280,7 @@ pub struct ReplayArgs {
 #[derive(Debug, Args)]
 struct LoadArgs {
     /// Scale job arrival times so that average demand is this percentage of the GPUs.
-    #[arg(long, value_name = "PERCENT", default_value_t = 80, value_parser = clap::value_parser!(u32).range(1..=200))]
+    #[arg(long, value_name = "PERCENT", default_value_t = 80, value_parser = rowen_spec::percent_in(1..=200))]
     load: u32,
 }
 

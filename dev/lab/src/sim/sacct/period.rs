@@ -33,10 +33,21 @@ impl Period {
         );
         let (first_end_ms, last_submit_ms) =
             (first(Run::end_ms), last(|run| run.submitted_ms.min(run.start_ms)));
-        Ok(match last_submit_ms >= first_end_ms + DAY_MS {
+        // Trimming would leave little of a sample whose jobs all ran within one day.
+        Ok(match last_submit_ms > first_end_ms && end_ms - start_ms > DAY_MS {
             true => Period { start_ms: first_end_ms, end_ms: last_submit_ms, is_trimmed: true },
             false => Period { start_ms, end_ms, is_trimmed: false },
         })
+    }
+
+    /// The time for which the export is known to be complete, or 0 if it was not trimmed.
+    pub(super) fn complete_ms(self) -> u64 {
+        if self.is_trimmed { self.length_ms() } else { 0 }
+    }
+
+    /// Whether the export lacks a complete daily cycle of load.
+    pub(super) fn is_too_short(self) -> bool {
+        self.complete_ms() < DAY_MS
     }
 
     pub(super) fn length_ms(self) -> u64 {

@@ -31,9 +31,14 @@ pub(super) fn warnings(study: &Study<'_>) -> Vec<String> {
             counted(study.too_large, "job")
         )
     });
+    let too_short = study.period.is_too_short().then(|| {
+        "The export is complete for less than a day, so its idle time and revenue are unreliable. \
+         Export a longer period, for example with sacct -S now-30days."
+            .to_owned()
+    });
     let failures =
         study.failures().into_iter().map(|text| format!("The simulation failed: {text}"));
-    too_large.into_iter().chain(failures).collect()
+    too_short.into_iter().chain(too_large).chain(failures).collect()
 }
 
 pub(super) fn text(study: &Study<'_>) -> String {
@@ -94,11 +99,13 @@ pub(super) fn report(study: &Study<'_>) -> Report {
         .figure("jobs_too_large", study.too_large as f64, "jobs")
         .figure("skipped_steps", skipped.steps as f64, "rows")
         .figure("skipped_without_gpus", skipped.without_gpus as f64, "rows")
+        .figure("skipped_mig", skipped.on_slices as f64, "rows")
         .figure("skipped_never_ran", skipped.never_ran as f64, "rows")
         .figure("skipped_duplicates", skipped.duplicates as f64, "rows")
         .figure("skipped_arrays", skipped.arrays as f64, "rows")
         .figure("gpus", study.cluster.gpus() as f64, "GPUs")
         .figure("period", study.period.length_ms() as f64 / 1_000.0, "s")
+        .figure("period_complete", study.period.complete_ms() as f64 / 1_000.0, "s")
         .figure("used_by_jobs", study.job_gpu_hours(), "GPU-h")
         .beside("recorded", study.recorded_gpu_hours)
         .figure("idle", study.idle_gpu_hours(), "GPU-h")

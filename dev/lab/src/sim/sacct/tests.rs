@@ -64,7 +64,7 @@ fn jobs_stay_in_their_partitions_and_idle_time_is_sold() {
 
 #[test]
 fn the_incomplete_ends_of_an_export_do_not_count_as_idle() {
-    let (report, _) = replay(&[
+    let (report, page) = replay(&[
         ("p", "a", 4, [0, 0, 130]),
         ("p", "b", 4, [99, 99, 100]),
         ("p", "b", 4, [99, 100, 130]),
@@ -73,6 +73,22 @@ fn the_incomplete_ends_of_an_export_do_not_count_as_idle() {
     check(&report, "", "period", (30 * HOUR_S) as f64);
     check(&report, "", "jobs_compared", 1.0);
     check(&report, "", "used_by_jobs", 240.0);
+    assert!(!page.contains("Export a longer period"));
+}
+
+#[test]
+fn a_short_export_is_trimmed_and_causes_a_warning() {
+    let jobs = [
+        ("p", "a", 4, [0, 0, 54]),
+        ("p", "b", 4, [48, 48, 49]),
+        ("p", "b", 4, [49, 49, 53]),
+        ("p", "b", 4, [53, 53, 54]),
+    ];
+    for (jobs, complete_hours) in [(&jobs[..], 4), (&jobs[..2], 0)] {
+        let (report, page) = replay(jobs);
+        check(&report, "", "period_complete", (complete_hours * HOUR_S) as f64);
+        assert!(page.contains("Export a longer period"));
+    }
 }
 
 #[test]

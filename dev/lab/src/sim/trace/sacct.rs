@@ -43,6 +43,8 @@ pub struct Skipped {
     pub steps: u64,
     /// Jobs without a whole GPU.
     pub without_gpus: u64,
+    /// Jobs whose GPUs were all MIG slices.
+    pub on_slices: u64,
     /// Jobs that were still pending, or were canceled before they started.
     pub never_ran: u64,
     /// Repeated rows, as in overlapping exports that were concatenated.
@@ -53,12 +55,15 @@ pub struct Skipped {
 
 impl std::fmt::Display for Skipped {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        let Skipped { steps, without_gpus, never_ran, duplicates, arrays } = self;
+        let Skipped { steps, without_gpus, on_slices, never_ran, duplicates, arrays } = self;
         write!(
             f,
             "steps: {steps}, jobs without a whole GPU: {without_gpus}, jobs that never ran: {never_ran}, \
              duplicate rows: {duplicates}"
         )?;
+        if *on_slices > 0 {
+            write!(f, ", jobs on MIG slices: {on_slices}")?;
+        }
         match arrays {
             0 => Ok(()),
             _ => write!(f, ", whole arrays: {arrays} (to include them, export with --tasks)"),
@@ -84,12 +89,14 @@ pub fn read_accounting(text: &str) -> Result<Accounting, AccountingError> {
             Parsed::Array => skipped.arrays += 1,
             Parsed::Step => skipped.steps += 1,
             Parsed::WithoutGpus => skipped.without_gpus += 1,
+            Parsed::OnSlices => skipped.on_slices += 1,
             Parsed::NeverRan => skipped.never_ran += 1,
         }
         Ok(())
     })?;
     if runs.is_empty() {
         return Err(match skipped {
+            Skipped { on_slices: 1.., .. } => AccountingError::OnlySlices,
             Skipped { without_gpus: 1.., .. } | Skipped { arrays: 1.., .. } => {
                 AccountingError::NoGpuJobs(skipped.to_string())
             }

@@ -69,6 +69,11 @@ pub enum AccountingError {
         "no job ran on GPUs (skipped {0}); Slurm records GPUs only if AccountingStorageTRES includes gres/gpu"
     )]
     NoGpuJobs(String),
+    /// No job used more than MIG slices.
+    #[error(
+        "every GPU job ran on MIG slices, which are not replayed; export jobs that used whole GPUs"
+    )]
+    OnlySlices,
     /// Every job was pending, or was canceled before it started.
     #[error("no job has run; export a longer period with `sacct -S`")]
     NoRuns,
@@ -87,6 +92,7 @@ pub(super) enum Parsed {
     Run(Run),
     Step,
     WithoutGpus,
+    OnSlices,
     NeverRan,
     Array,
 }
@@ -124,7 +130,7 @@ pub(super) fn parse(row: &Row<'_>, has_start: bool) -> Result<Parsed, TableError
     }
     let resources = resources(row)?;
     if resources.gpus == 0 {
-        return Ok(Parsed::WithoutGpus);
+        return Ok(if resources.slices > 0 { Parsed::OnSlices } else { Parsed::WithoutGpus });
     }
     // In Rowen's history, the time of a job that never started is the time that it waited.
     if row.cell(Column::UsedGpuMillis) == "0" {

@@ -162,3 +162,14 @@ fn damaged_exports_are_read_or_rejected() {
         }
     }
 }
+
+#[test]
+fn mig_slices_are_not_gpus() {
+    let slices = "JobID|Submit|ElapsedRaw|AllocTRES\n1|1772438400|5|gres/gpu:1g.10gb=2,gres/gpu=2";
+    assert_eq!(read_accounting(slices), Err(AccountingError::OnlySlices));
+    let mixed = format!("{slices}\n2|1772438400|5|gres/gpu:a100_3g.40gb=1,gres/gpu:a100=1");
+    check(&mixed, &[("2", 1, 0, 5)], [0; 4]);
+    let accounting = read_accounting(&mixed).unwrap();
+    assert_eq!(accounting.runs[0].model, "a100");
+    assert!(accounting.skipped.to_string().ends_with("jobs on MIG slices: 1"));
+}

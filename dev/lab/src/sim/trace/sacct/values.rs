@@ -60,6 +60,8 @@ pub(super) fn count(text: &str) -> Option<u32> {
 #[derive(Debug, Default)]
 pub(super) struct Resources<'a> {
     pub(super) gpus: u32,
+    /// The MIG slices, which are not included in `gpus`.
+    pub(super) slices: u32,
     /// The GPU model, if the job used exactly one.
     pub(super) model: Option<&'a str>,
     pub(super) nodes: Option<u32>,
@@ -78,9 +80,11 @@ pub(super) fn tres(text: &str) -> Option<Resources<'_>> {
         }
     }
     let sum = typed.iter().try_fold(0_u32, |sum, (_, count)| sum.checked_add(*count))?;
-    let gpus = total.unwrap_or(sum);
+    let slices = typed.extract_if(.., |(model, _)| rowen_spec::is_mig_type(model));
+    let slices = slices.map(|(_, count)| count).sum();
+    let gpus = total.unwrap_or(sum).saturating_sub(slices);
     let model = typed.iter().find(|(_, count)| *count == gpus).map(|(model, _)| *model);
-    Some(Resources { gpus, model, nodes })
+    Some(Resources { gpus, slices, model, nodes })
 }
 
 /// Parses Rowen's `WORKERS×GPUS`. A fraction of a GPU counts as no GPU.
@@ -88,5 +92,10 @@ pub(super) fn gang(text: &str) -> Option<Resources<'_>> {
     let (workers, each) = text.split_once('×')?;
     let workers = count(workers.split('/').next()?)?;
     let each = if each.starts_with("0.") { 0 } else { count(each)? };
-    Some(Resources { gpus: workers.checked_mul(each)?, model: None, nodes: Some(workers) })
+    Some(Resources {
+        gpus: workers.checked_mul(each)?,
+        slices: 0,
+        model: None,
+        nodes: Some(workers),
+    })
 }
