@@ -10,6 +10,7 @@ pub(crate) mod principal;
 pub(crate) mod rights;
 pub(crate) mod root_buyers;
 pub(crate) mod secrets;
+pub(crate) mod session;
 
 use std::{
     sync::Arc,
@@ -31,7 +32,7 @@ use crate::{
     auth::{
         limits::{Limited, Permit},
         principal::{
-            Principal, Proof,
+            Principal,
             Right::{
                 self, Ask, Buy, Join, Operate, PlanJobs, ReadAudit, ReadCluster, ReadJobs,
                 ReadMarket, ReadUsage, Replicate, Report, ServeModels, SubmitJobs,
@@ -255,7 +256,7 @@ fn admit_to_rest(
         status,
     };
     let principal = found.map_err(|why| denied(nobody, Status::unauthenticated(why)))?;
-    if !matches!(principal.proof, Proof::Token(_)) {
+    if principal.proof.secret().is_none() {
         browser::check(request, is_secure).map_err(|status| denied(&principal, status))?;
     }
     Ok(principal)

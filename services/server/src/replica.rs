@@ -60,6 +60,7 @@ impl RunningReplica {
             mail_hook: Mutex::default(),
             lease_event_hook: Mutex::default(),
             unready: watch::channel(Some("this replica is starting".into())).0,
+            opening_session: tokio::sync::Mutex::default(),
             changing_timing: tokio::sync::Mutex::default(),
             questions: Default::default(),
             config,

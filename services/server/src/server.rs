@@ -73,6 +73,8 @@ pub(crate) struct Parts {
     /// Held while an operator changes the timing, from reading it until the new one is in the state. Of two changes at
     /// once, each would undo the other's.
     pub(crate) changing_timing: tokio::sync::Mutex<()>,
+    /// Held while a browser session is counted and created, so that concurrent requests cannot exceed the limit.
+    pub(crate) opening_session: tokio::sync::Mutex<()>,
     pub(crate) questions: crate::questions::Questions,
     /// Counts decisions of this replica's planner that were refused although the state was still the one they were made
     /// for. Each is a bug.

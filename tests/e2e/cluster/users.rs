@@ -244,3 +244,43 @@ fn another_tenant_is_only_an_accounting_label() {
     assert_eq!(program.asks(&to_acme).0, denied);
     group.ok(&to_acme);
 }
+
+/// Opens the link that `rowen console` prints for a certificate, and returns a client with the browser's token.
+fn browser<'g>(group: &'g Group, tls: &str) -> Asker<'g> {
+    let link = text(&group.with(tls, &["console"]).stdout);
+    let link = link.split_whitespace().find(|word| word.contains("code=")).unwrap();
+    let (url, code) = link.split_once('?').unwrap();
+    let mut curl = Command::new("curl");
+    curl.args(["-ski", "--noproxy", "*", "-H", "Sec-Fetch-Site: same-origin"]);
+    let reply = text(&curl.args(["-d", "with=link", "-d", code, url]).output().unwrap().stdout);
+    let token = reply.split_once("rowen_console=").expect(&reply).1.split(';').next().unwrap();
+    Asker { group, trust: group.folder.join("trust"), token: token.to_owned() }
+}
+
+#[test]
+fn a_browser_acts_as_the_certificate_that_created_its_link() {
+    let _slot = shared();
+    let folder = tempfile::tempdir().unwrap();
+    let mut group = Group::start_secure(folder.path(), 1);
+    group.start_agents(1);
+    fs::create_dir(group.folder.join("trust")).unwrap();
+    fs::copy(group.folder.join("tls-1/ca.crt"), group.folder.join("trust/ca.crt")).unwrap();
+    group.submit(&["--name", "strangers", "--hold", "--", "true"]);
+    for (role, name) in [("operator", "Ann.Lee"), ("tenant", "lab")] {
+        let tls = group.issue(role, name, role);
+        let browsers: Vec<_> = (0..8).map(|_| browser(&group, &tls)).collect();
+        group.with(&tls, &["submit", "--name", "typed", "--hold", "--", "true"]);
+        browsers[0].submits("clicked");
+        let mine = ["queue", "--me"];
+        for list in [browsers[7].asks(&mine).1, text(&group.with(&tls, &mine).stdout)] {
+            let listed = ["typed", "clicked", "strangers"].map(|job| list.contains(job));
+            assert_eq!(listed, [true, true, false], "{list}");
+        }
+
+        let ninth = browser(&group, &tls);
+        assert!(browsers[0].asks(&mine).1.contains("the token is unknown"));
+        assert_eq!(browsers[1].asks(&mine).0, 0);
+        group.ok(&["cert", "revoke", &format!("{role}/{name}")]);
+        assert!(ninth.asks(&mine).1.contains("revoked"));
+    }
+}

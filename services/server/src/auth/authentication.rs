@@ -9,6 +9,7 @@ use rowen_state::{
 use sha2::{Digest as _, Sha256};
 use tonic::codegen::http;
 
+use super::session::Session;
 use crate::{
     accept::Caller,
     auth::principal::{
@@ -126,6 +127,23 @@ fn identify(
         proof,
         ..Principal::own(&name)
     };
+    let holder = |identity: &rowen_tls::Identity, proof: Proof| {
+        if !proof.holds(view) {
+            return Err("the certificate was revoked");
+        }
+        let scope = match identity.role {
+            rowen_tls::Role::Agent => Scope::Node(identity.name.clone()),
+            rowen_tls::Role::Tenant => Scope::Tenant(identity.name.clone()),
+            rowen_tls::Role::Replica | rowen_tls::Role::Operator | rowen_tls::Role::Gateway => {
+                Scope::All
+            }
+        };
+        let found =
+            principal(identity.to_string(), rights_of_certificate(identity.role), scope, proof);
+        let is_operator = identity.role == rowen_tls::Role::Operator;
+        let kind = if is_operator { UserKind::Operator } else { UserKind::Certificate };
+        Ok(Principal { user: User::new(found.tenant(), kind, &identity.name), ..found })
+    };
     let is_tenant = |role| role == rowen_tls::Role::Tenant;
     if caller.certificate.as_ref().is_some_and(|certificate| is_tenant(certificate.identity.role))
         && !view.has(Feature::Tenants)
@@ -133,8 +151,12 @@ fn identify(
         // The jobs of tenants have no numbers before version 2.
         return Err("tenant certificates are unavailable until all replicas are upgraded");
     }
-    if let Some(secret) = bearer(headers).filter(|_| is_secure || is_local) {
+    if let Some(text) = bearer(headers).filter(|_| is_secure || is_local) {
+        let secret: SecretHash = Sha256::digest(text).into();
         let token = valid_token(view, &secret).ok_or("the token is unknown, or has expired")?;
+        if let Some(Session { identity, issued_s }) = Session::of(token, text) {
+            return holder(&identity, Proof::Session(secret, identity.to_string(), issued_s));
+        }
         let (name, scope) = match &token.tenant {
             None => (format!("{}/{}", token.role.as_str(), token.name), Scope::All),
             Some(tenant) => {
@@ -158,29 +180,13 @@ fn identify(
         };
     };
     let identity = &certificate.identity;
-    let name = identity.to_string();
-    let proof = Proof::Certificate(name.clone(), certificate.issued_s);
-    if !proof.holds(view) {
-        return Err("the certificate was revoked");
-    }
-    let scope = match identity.role {
-        rowen_tls::Role::Agent => Scope::Node(identity.name.clone()),
-        rowen_tls::Role::Tenant => Scope::Tenant(identity.name.clone()),
-        rowen_tls::Role::Replica | rowen_tls::Role::Operator | rowen_tls::Role::Gateway => {
-            Scope::All
-        }
-    };
-    let found = principal(name, rights_of_certificate(identity.role), scope, proof);
-    let is_operator = identity.role == rowen_tls::Role::Operator;
-    let kind = if is_operator { UserKind::Operator } else { UserKind::Certificate };
-    Ok(Principal { user: User::new(found.tenant(), kind, &identity.name), ..found })
+    holder(identity, Proof::Certificate(identity.to_string(), certificate.issued_s))
 }
 
-/// The token in `authorization: Bearer TOKEN`, hashed as the state keeps it.
-fn bearer(headers: &http::HeaderMap) -> Option<SecretHash> {
+/// The token in `authorization: Bearer TOKEN`.
+fn bearer(headers: &http::HeaderMap) -> Option<&[u8]> {
     let value = headers.get(http::header::AUTHORIZATION)?.as_bytes();
-    let secret = value.strip_prefix(b"Bearer ").unwrap_or(value);
-    Some(Sha256::digest(secret).into())
+    Some(value.strip_prefix(b"Bearer ").unwrap_or(value))
 }
 
 fn rights_of_certificate(role: rowen_tls::Role) -> &'static [Right] {

@@ -12,7 +12,7 @@ mod names;
 
 const HOUR_MS: u64 = 3_600_000;
 /// How many logins one person may have at once. One more replaces the oldest.
-const LOGINS: usize = 8;
+pub(super) const LOGINS: usize = 8;
 
 /// The section `[login]` of the configuration file. It has to be the same on all replicas.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]

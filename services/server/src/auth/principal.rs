@@ -95,6 +95,8 @@ pub(crate) enum Proof {
     Token(SecretHash),
     /// The identity in the certificate, and the unix time at which it was issued, in seconds.
     Certificate(String, u64),
+    /// A browser's token, and the identity and issue time of the certificate that it acts as.
+    Session(SecretHash, String, u64),
 }
 
 impl Proof {
@@ -104,6 +106,17 @@ impl Proof {
             Proof::None => true,
             Proof::Token(secret) => valid_token(view, secret).is_some(),
             Proof::Certificate(identity, issued_s) => !view.is_revoked(identity, *issued_s),
+            Proof::Session(secret, identity, issued_s) => {
+                valid_token(view, secret).is_some() && !view.is_revoked(identity, *issued_s)
+            }
+        }
+    }
+
+    /// The hash of the token that the caller presented, if any.
+    pub(crate) fn secret(&self) -> Option<&SecretHash> {
+        match self {
+            Proof::Token(secret) | Proof::Session(secret, ..) => Some(secret),
+            Proof::None | Proof::Certificate(..) => None,
         }
     }
 }

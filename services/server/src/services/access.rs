@@ -12,7 +12,7 @@ use super::shared::{Answers, answers, archive_status, invalid};
 use crate::{
     auth::{
         login::replaced_by,
-        principal::{Principal, Proof, principal},
+        principal::{Principal, principal},
     },
     convert,
     leader::clock::unix_s,
@@ -238,10 +238,7 @@ impl v1::access_service_server::AccessService for AccessApi {
         let principal = principal(&request)?;
         let id = convert::request_id(request.into_inner().request).map_err(invalid)?;
         let view = self.0.read().await?;
-        let token = match &principal.proof {
-            Proof::Token(secret) => view.token(secret),
-            Proof::None | Proof::Certificate(..) => None,
-        };
+        let token = principal.proof.secret().and_then(|secret| view.token(secret));
         let none = || {
             Status::failed_precondition(
                 "cannot log out: this request was not made with a login token",

@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
-use rowen_api::{CONSOLE_TOKEN_PREFIX, INVITATION_PREFIX, v1};
-use rowen_state::{Cluster, Command, Role, Token};
+use rowen_api::{INVITATION_PREFIX, v1};
+use rowen_state::{Cluster, Command, Token};
 use sha2::{Digest as _, Sha256};
 use tonic::{Request, Response, Status};
 
@@ -12,15 +12,16 @@ use super::{
     market::retained_month,
 };
 use crate::{
-    auth::principal::{Principal, Proof, Right, principal},
+    auth::{
+        principal::{Principal, Proof, Right, principal},
+        session::Session,
+    },
     console::{earnings, fleet, links::Grant, overview},
     leader::clock::boot_ms,
     lock, random_id,
     server::Server,
 };
 
-/// The lifetime of the token that stands for a certificate.
-const SESSION_MS: u64 = 12 * 3_600_000;
 /// The lifetime of the token that an invitation creates.
 const INVITED_MS: u64 = 90 * 86_400_000;
 
@@ -123,7 +124,7 @@ impl v1::console_service_server::ConsoleService for ConsoleApi {
                 ));
             }
             Proof::None if !is_task => return Ok(Response::new(v1::Link::default())),
-            Proof::Token(_) if !is_task => {
+            Proof::Token(_) | Proof::Session(..) if !is_task => {
                 header.map(|text| text.trim_start_matches("Bearer ").to_owned())
             }
             Proof::Certificate(..) if !is_task && principal.rights.contains(&Right::SubmitJobs) => {
@@ -206,27 +207,22 @@ impl ConsoleApi {
         Ok(text)
     }
 
-    /// Creates a token with the permissions of a certificate. It replaces the certificate's previous token, so that a
-    /// tenant cannot fill the table of tokens.
+    /// Creates a token that acts as the holder of a certificate.
     async fn token_for(&self, holder: &Principal, now_ms: u64) -> Result<String, Status> {
-        let text = new_secret(CONSOLE_TOKEN_PREFIX)?;
-        let token = Token {
-            name: format!("console-{}", hex::encode(&Sha256::digest(&holder.name)[..6])),
-            role: if holder.tenant().is_some() { Role::Submitter } else { Role::Operator },
-            tenant: holder.tenant().map(str::to_owned),
-            expires_ms: now_ms + SESSION_MS,
-            user: None,
+        let Proof::Certificate(identity, issued_s) = &holder.proof else {
+            return Err(internal("the link has neither a token nor a certificate"));
         };
-        if self.0.view().access().tokens().any(|other| other.name == token.name) {
-            self.0.propose(holder, None, Command::RemoveToken(token.name.clone())).await?;
+        let session =
+            Session { identity: identity.parse().map_err(internal)?, issued_s: *issued_s };
+        let (text, secret, token) = session.issue(&new_secret("")?, now_ms);
+        let _alone = self.0.opening_session.lock().await;
+        for name in session.surplus(&*self.0.read().await?) {
+            match self.0.propose(holder, None, Command::RemoveToken(name)).await {
+                Err(status) if status.code() != tonic::Code::NotFound => return Err(status),
+                _ => {}
+            }
         }
-        self.0
-            .propose(
-                holder,
-                None,
-                Command::AddToken { secret: Sha256::digest(&text).into(), token },
-            )
-            .await?;
+        self.0.propose(holder, None, Command::AddToken { secret, token }).await?;
         Ok(text)
     }
 }
