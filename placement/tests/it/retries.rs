@@ -1,7 +1,7 @@
 //! Tests retries: a failed gang backs off and then prefers other nodes. A node on which several users' gangs have
 //! failed is used only if no other node fits.
 
-use rowen_state::{Command, Duty, JobId, JobSpec, JobState, NodeId, TaskPhase};
+use rowen_state::{Cluster, Command, Duty, Feature, JobId, JobSpec, JobState, NodeId, TaskPhase};
 
 use crate::world::{World, gang};
 
@@ -130,4 +130,34 @@ fn a_buyer_without_a_unix_user_drains_no_node() {
         fails_with(&mut world, id, "task-user: this node has no user rowen-acme");
     }
     assert_eq!(world.cluster.node_named("n1").unwrap().duty, Duty::InService);
+}
+
+const NO_ACCOUNT: &str = "task-user: this node has no user ann";
+
+#[test]
+fn a_missing_unix_account_is_no_fault_of_the_node() {
+    let check = |cluster, cause, expect| {
+        let mut world = World::of(cluster, 1_000_000, "block b0: n1 x1\n");
+        let id = world.submit(gang(1, 1, None));
+        for _ in 0..7 {
+            world.now_ms += 300_000;
+            fails_with(&mut world, id, cause);
+        }
+        assert_eq!(world.cluster.node_named("n1").unwrap().duty, expect, "{cause}");
+    };
+    check(Cluster::newest(), NO_ACCOUNT, Duty::InService);
+    check(Cluster::newest(), "task-user: daemon has UID 1 on this node", Duty::InService);
+    check(Cluster::newest(), "task-user: cannot create a directory for ann", Duty::Draining);
+    check(Cluster::at_version(Feature::MissingAccounts.since() - 1), NO_ACCOUNT, Duty::Draining);
+}
+
+#[test]
+fn a_job_without_a_unix_account_leaves_its_gpus_to_later_jobs() {
+    let mut world = World::new("block b0: n[1-2] x1\n");
+    let (first, second) = (world.submit(gang(2, 1, None)), world.submit(gang(2, 1, None)));
+    for _ in 0..2 {
+        fails_with(&mut world, first, NO_ACCOUNT);
+    }
+    world.run();
+    assert_eq!((world.code(first), world.job(second).state), ("failed", JobState::Running));
 }

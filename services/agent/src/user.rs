@@ -147,6 +147,8 @@ impl Account {
 }
 
 /// Looks up the account with this name. This can block for a long time, because the name service may be remote.
+///
+/// The state machine recognizes a missing account and a system account by the text of these errors.
 pub fn find(Name { name, is_person, first_uid }: &Name) -> anyhow::Result<Account> {
     let user = User::from_name(name)?;
     let user = user.with_context(|| format!("task-user: this node has no user {name}"))?;

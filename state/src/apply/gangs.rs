@@ -315,7 +315,13 @@ impl Cluster {
                 self.release_hold(job_id, &why, outcome);
                 self.end_job(job_id, JobState::Failed, why, outcome);
             }
-            Some(_) => nodes.extend(self.next_attempt(job_id, why, outcome)),
+            Some(_) => {
+                let backs_off = lost && job.pauses_until_ms(self.meta.now_ms).is_some();
+                if backs_off && self.has(Feature::MissingAccounts) {
+                    self.release_hold(job_id, &why, outcome);
+                }
+                nodes.extend(self.next_attempt(job_id, why, outcome));
+            }
         }
         if self.jobs.get(job_id).is_some_and(|job| job.state.waits()) {
             self.mail(job_id, MailEvent::Requeue, outcome);

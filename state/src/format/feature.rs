@@ -262,6 +262,8 @@ features! {
         SalesStatistics,
     }
     6 => {
+        /// A launch that fails for lack of a usable Unix account never counts against the node, and the job backs off.
+        MissingAccounts,
     }
 }
 

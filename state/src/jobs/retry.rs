@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 use crate::{Cluster, Feature, Job, JobId, NodeId, Outcome, Why};
 
 /// A job waits this long after its first failure.
-const PAUSE_MS: u64 = 2_000;
+pub(crate) const PAUSE_MS: u64 = 2_000;
 /// A replica that has run for this long waits only [`PAUSE_MS`].
 const STABLE_MS: u64 = 600_000;
 /// The longest backoff of a job or a filler.
@@ -37,6 +37,11 @@ pub struct Retry {
 }
 
 impl Retry {
+    /// Whether trying other nodes has not helped: the job is back on a node that it avoids, or can avoid no more nodes.
+    pub(crate) fn is_last_resort(&self, node: NodeId) -> bool {
+        self.failed_on.contains(&node) || self.failed_on.len() >= NODES
+    }
+
     /// Records that an attempt failed on a node.
     pub(crate) fn avoid(&mut self, node: NodeId) {
         self.failed_on.retain(|known| *known != node);

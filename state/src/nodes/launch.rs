@@ -1,14 +1,15 @@
 //! Detects nodes that cannot launch tasks. Such a node is avoided immediately, and taken out of service after repeated
 //! failures.
 //!
-//! A launch can also fail because of the job, for example if its Unix user does not exist on any node. Therefore, if a
-//! user's tasks fail on several nodes, the failures count only after one of the user's tasks has launched successfully.
+//! A launch can also fail because of the job. A missing Unix account therefore never counts. If a user's tasks fail on
+//! several nodes for another reason, the failures count only after one of the user's tasks has launched successfully.
 
 use serde::{Deserialize, Serialize};
 
 use crate::{
     Cluster, Duty, Feature, JobId, NodeId, Out, Outcome, Owner, TaskPhase, TaskReport,
     cluster::clip,
+    jobs::retry::{PAUSE_MS, pause_ms},
 };
 
 /// How agents of all releases begin the message of a task that they could not launch.
@@ -73,7 +74,9 @@ impl Cluster {
 
     fn launch_failed(&mut self, id: JobId, node: NodeId, cause: &str, outcome: &mut Outcome) {
         let job = self.jobs.get_mut(id).expect("an allocation's owner exists");
-        job.retry.get_or_insert_default().avoid(node);
+        let retry = job.retry.get_or_insert_default();
+        let is_last_resort = retry.is_last_resort(node);
+        retry.avoid(node);
         // Another worker of this attempt may have been counted already.
         let is_counted = job.stopping.is_some();
         let (tenant, user, own) = (job.spec.tenant.clone(), job.spec.user.clone(), job.allocation);
@@ -86,6 +89,16 @@ impl Cluster {
             return self.buyer_cannot_launch(node, cause);
         }
         if is_counted {
+            return;
+        }
+        if self.has(Feature::MissingAccounts) && lacks_account(cause) {
+            // The node stays in service, so without a backoff the job would keep its GPUs from all later jobs. The job
+            // does not fail, because an outage of the name service would then empty the queue.
+            if is_last_resort {
+                let job = self.jobs.get_mut(id).expect("an allocation's owner exists");
+                job.retry.get_or_insert_default().from_ms =
+                    self.meta.now_ms + pause_ms(PAUSE_MS, job.attempt);
+            }
             return;
         }
         let all = &mut *self.meta.launch_failures;
@@ -111,4 +124,12 @@ impl Cluster {
             self.release_holds_on(node, how, outcome);
         }
     }
+}
+
+/// Whether an agent found no Unix account for the task, or only a system account. The other `task-user` errors, such as
+/// a full disk, are faults of the node.
+fn lacks_account(cause: &str) -> bool {
+    cause.strip_prefix("task-user: ").is_some_and(|problem| {
+        problem.starts_with("this node has no user ") || problem.contains(" has UID ")
+    })
 }
