@@ -52,6 +52,14 @@ impl Replica {
             .collect()
     }
 
+    /// Returns the IDs of all members, including those whose removal is not committed yet and can still be undone.
+    pub fn possible_members(&self) -> BTreeSet<u64> {
+        let metrics = self.core().raft.metrics();
+        let metrics = metrics.borrow_watched();
+        let committed = metrics.committed_membership_config.nodes();
+        committed.chain(metrics.membership_config.nodes()).map(|(id, _)| *id).collect()
+    }
+
     /// Adds a learner, which receives the log but does not vote. Its ID must never have belonged to another replica.
     pub async fn add_learner(&self, member: Member) -> Result<(), RaftError> {
         let node = BasicNode { addr: member.addr };

@@ -4,8 +4,8 @@ use std::time::{Duration, Instant};
 
 use nix::sys::signal::Signal;
 
-use super::group::Group;
-use crate::rig::{shared, text, wait};
+use super::{curl::Curl, group::Group};
+use crate::rig::{free_addr, shared, text, wait};
 
 /// The longest time that a write may take. It is less than what a client waits before it gives up. A debug build on a
 /// busy machine allows no better measure.
@@ -23,6 +23,27 @@ fn replicas_come_and_go_while_jobs_are_submitted() {
     leadership_is_handed_over(&mut group);
     a_wiped_replica_comes_back_under_a_new_id(&mut group);
     a_replica_that_was_taken_out_says_so(&group);
+}
+
+#[test]
+fn a_replica_is_not_needed_once_its_removal_has_succeeded() {
+    let _slot = shared();
+    let folder = tempfile::tempdir().unwrap();
+    let mut group = Group::start(folder.path(), 2);
+    group.addrs.push(free_addr());
+    group.join(&group.write_config(3, "never-started"));
+    let said = group.refused(5, &["cluster", "remove", "2"]);
+    assert!(said.contains("replica 3 has joined, but does not vote yet"), "{said}");
+    group.ok(&["cluster", "remove", "3"]);
+    assert_eq!(group.status()["replicas"].as_array().unwrap().len(), 2);
+
+    // REST has no client that could wait, and a leader must hand over before it can leave.
+    let leader = group.leader();
+    let curl = Curl::new(format!("http://{}", group.addrs[leader - 1]));
+    let removed = curl.with(&["-X", "DELETE"]).get(&format!("/v1/cluster/replicas/{leader}"));
+    assert_eq!(removed.json()["replica"], leader);
+    group.end(leader, Signal::SIGKILL);
+    check_write(&group.addrs.join(","));
 }
 
 fn refuses_nonsense(group: &Group) {

@@ -163,13 +163,31 @@ async fn status(session: &mut Session, args: WatchArgs) -> Outcome {
 
 async fn remove(session: &mut Session, args: RemoveArgs) -> Outcome {
     let request = RemoveReplicaRequest { request: None, id: args.id };
-    let index = session.client.remove_replica(request).await?.index;
+    let removed = session.client.remove_replica(request).await?;
+    if !removed.has_left {
+        wait_until_left(&mut session.client, args.id).await?;
+    }
     let text = format!(
-        "Removing replica {} from the cluster. Its ID is never reused, and you can delete its data \
+        "Removed replica {} from the cluster. Its ID is never reused, and you can delete its data \
          directory.",
         args.id
     );
-    session.done(&ReplicaChangedView { replica: args.id, index: Some(index) }, &text)
+    session.done(&ReplicaChangedView { replica: args.id, index: Some(removed.index) }, &text)
+}
+
+/// Waits for a removal that a leader older than 0.5.0 has only begun.
+async fn wait_until_left(client: &mut Client, id: u64) -> anyhow::Result<()> {
+    for _ in 0..40 {
+        let request = GetStatusRequest { skip_invariants: true, ..GetStatusRequest::default() };
+        if client.get_status(request).await?.replicas.iter().all(|replica| replica.id != id) {
+            return Ok(());
+        }
+        tokio::time::sleep(Duration::from_millis(250)).await;
+    }
+    anyhow::bail!(
+        "replica {id} is marked for removal, but has not left yet; keep it and its data directory until \
+         `rowen cluster status` no longer lists it"
+    )
 }
 
 async fn transfer(session: &mut Session, to: u64) -> Outcome {

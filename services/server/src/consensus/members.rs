@@ -7,9 +7,11 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use rowen_raft::{Member, MemberStatus, RaftError};
-use rowen_state::{Cluster, Command, ReplicaId};
-use tonic::Status;
+use rowen_state::{Cluster, Command, ReplicaId, RequestId};
+use tokio::time::{Instant, sleep, timeout};
+use tonic::{Code, Status};
 
+use super::membership_check::has_left;
 use crate::{auth::principal::Principal, problems::kind::STALLED, server::Server};
 
 /// A learner (a member without a vote) that lacks at most this many entries gets its vote. The rest reaches it while
@@ -17,6 +19,11 @@ use crate::{auth::principal::Principal, problems::kind::STALLED, server::Server}
 pub(crate) const CAUGHT_UP_ENTRIES: u64 = 1_000;
 /// A replica counts as silent after this many unanswered calls. One alone may be due to a busy machine.
 const ASKED_TIMES: usize = 3;
+/// How long a removal waits for a replica that has just joined to become a voter.
+const PROMOTION_LIMIT: Duration = Duration::from_secs(3);
+/// How long a request waits for its removal to take effect. A client's last attempt lasts longer than this.
+const REMOVAL_LIMIT: Duration = Duration::from_secs(6);
+const POLL: Duration = Duration::from_millis(50);
 
 /// A change that brings the group nearer to the list.
 #[derive(Debug, PartialEq, Eq)]
@@ -56,10 +63,10 @@ fn next_change(
     {
         return Some(Change::Promote(learner.member.id));
     }
-    let gone = members.iter().find(|status| !listed(status.member.id))?;
-    // The replica that takes its place gets its vote first. Otherwise, of three, two would be left, and neither of them
-    // could fail.
-    if gone.voter && members.iter().any(|status| !status.voter && listed(status.member.id)) {
+    // A dead voter lags behind, and must leave first: the group may have no quorum without a healthy voter until then.
+    let leaving = members.iter().filter(|status| !listed(status.member.id));
+    let gone = leaving.min_by_key(|one| (one.voter, one.member.id == own, one.matched))?;
+    if awaited_learner(wanted, members, ReplicaId(gone.member.id.0)).is_some() {
         return None;
     }
     if gone.member.id != own {
@@ -97,22 +104,71 @@ pub(crate) async fn record(server: &Server) -> Result<(), Status> {
     Ok(())
 }
 
-/// Refuses to remove `gone` if too few of the other voters answer. Without a majority the group could decide nothing
-/// any more, not even to add the replica again.
+/// Removes a replica, and returns a log index once it has left the Raft group. Until then, the quorum may depend on the
+/// replica's data, so the entry in the log is not enough to report success.
+pub(crate) async fn remove(
+    server: &Server,
+    principal: &Principal,
+    request: Option<RequestId>,
+    gone: ReplicaId,
+) -> Result<u64, Status> {
+    check_removal(server, gone).await?;
+    let is_member = || server.replica.possible_members().contains(&gone.0);
+    let was_member = is_member();
+    let index = match server.propose(principal, request, Command::RemoveReplica(gone)).await {
+        // An earlier request began the removal.
+        Err(status) if status.code() == Code::NotFound && was_member => server.view().applied(),
+        done => done?.index,
+    };
+    if principal.rehearsal.is_some() {
+        return Ok(index);
+    }
+    let left = async {
+        // A leader that removes itself hands over, and then receives no further entries.
+        while is_member() && (server.leading().is_some() || !has_left(server, gone.0).await) {
+            sleep(POLL).await;
+        }
+    };
+    timeout(REMOVAL_LIMIT, left).await.map(|()| index).map_err(|_| {
+        Status::failed_precondition(format!(
+            "replica {gone} is marked for removal, but has not left yet; keep it and its data directory until \
+             `rowen cluster status` no longer lists it, and start or remove any other replica that is down"
+        ))
+    })
+}
+
+/// Rejects a removal that cannot take effect now, because a new replica has no vote yet or too few voters answer.
+/// Without a majority, the group could not even add the replica again.
 pub(crate) async fn check_removal(server: &Server, gone: ReplicaId) -> Result<(), Status> {
     record(server).await?;
-    let view = server.view();
-    if !view.replicas().contains(gone) {
+    if !server.view().replicas().contains(gone) {
         return Ok(()); // apply refuses it, or knows that it was removed by the same request
     }
-    let (staying, silent) = silent_without(server, &view, gone).await;
+    let deadline = Instant::now() + PROMOTION_LIMIT;
+    while let Some(new) = awaited_learner(&server.view(), &server.replica.members(), gone) {
+        if Instant::now() >= deadline {
+            return Err(Status::failed_precondition(format!(
+                "cannot remove replica {gone}: replica {new} has joined, but does not vote yet; start it and wait \
+                 until `rowen cluster status` shows it as a voter, or run `rowen cluster remove {new}` first"
+            )));
+        }
+        sleep(POLL).await;
+    }
+    let (staying, silent) = silent_without(server, gone).await;
     match keeps_majority(staying, silent.len()) {
-        true => check_billing_store(server, &view, gone).await,
+        true => check_billing_store(server, &server.view(), gone).await,
         false => Err(Status::failed_precondition(format!(
             "cannot remove replica {gone}: {staying} voters would remain, and {silent:?} are \
              unreachable, so there would be no quorum; start or remove those replicas first, and check their disks"
         ))),
     }
+}
+
+/// A new replica that must become a voter before `gone` can leave. Otherwise, replacing one of three voters would leave
+/// two, and neither of them could fail.
+fn awaited_learner(wanted: &Cluster, group: &[MemberStatus], gone: ReplicaId) -> Option<ReplicaId> {
+    let votes = |id: ReplicaId| group.iter().any(|one| one.voter && one.member.id.0 == id.0);
+    wanted.replicas().values().map(|replica| replica.id).find(|id| votes(gone) && !votes(*id))
 }
 
 /// Rejects the removal of a running replica whose billing store is more complete than that of every remaining voter.
@@ -124,8 +180,10 @@ async fn check_billing_store(
     let group = server.replica.members();
     let leaving = group.iter().find(|status| status.member.id.0 == gone.0);
     let Some(leaving) = leaving.filter(|_| view.segments().next().is_some()) else { return Ok(()) };
+    let mut staying = other_voters(&group, gone);
+    staying.retain(|status| view.replicas().contains(ReplicaId(status.member.id.0)));
     let mut missing = Vec::new();
-    for status in [leaving].into_iter().chain(&staying_voters(view, &group, gone)) {
+    for status in [leaving].into_iter().chain(&staying) {
         let answer = crate::problems::replicas::ask(server, status).await;
         missing.push(answer.and_then(|answer| Some(answer.problems?.missing_segments)));
     }
@@ -140,8 +198,8 @@ async fn check_billing_store(
 
 /// The number of voters that there would be without `gone`, and the IDs of those that do not answer or whose disk has
 /// stalled.
-async fn silent_without(server: &Server, view: &Cluster, gone: ReplicaId) -> (usize, Vec<u64>) {
-    let mut silent = staying_voters(view, &server.replica.members(), gone);
+async fn silent_without(server: &Server, gone: ReplicaId) -> (usize, Vec<u64>) {
+    let mut silent = other_voters(&server.replica.members(), gone);
     let staying = silent.len();
     for _ in 0..ASKED_TIMES {
         let delays =
@@ -166,12 +224,9 @@ fn can_write(delay: Option<Duration>) -> bool {
     delay.is_some_and(|delay| delay < STALLED)
 }
 
-fn staying_voters(wanted: &Cluster, group: &[MemberStatus], gone: ReplicaId) -> Vec<MemberStatus> {
-    let stays = |status: &&MemberStatus| {
-        let id = ReplicaId(status.member.id.0);
-        status.voter && id != gone && wanted.replicas().contains(id)
-    };
-    group.iter().filter(stays).cloned().collect()
+/// The voters right after `gone` has left. A voter whose own removal is pending still counts toward the quorum.
+fn other_voters(group: &[MemberStatus], gone: ReplicaId) -> Vec<MemberStatus> {
+    group.iter().filter(|status| status.voter && status.member.id.0 != gone.0).cloned().collect()
 }
 
 fn keeps_majority(staying: usize, silent: usize) -> bool {
@@ -209,7 +264,7 @@ pub(crate) async fn step(server: &Server) {
         Change::AddLearner(member) => replica.add_learner(member).await,
         Change::Promote(id) => replica.promote(id).await,
         // This was checked when the operator asked for it, but another replica may have died since then.
-        Change::Remove(id) => match silent_without(server, &view, ReplicaId(id.0)).await {
+        Change::Remove(id) => match silent_without(server, ReplicaId(id.0)).await {
             (staying, silent) if keeps_majority(staying, silent.len()) => replica.remove(id).await,
             (_, silent) => Err(RaftError::Members(format!("replicas {silent:?} are unreachable"))),
         },
@@ -268,9 +323,7 @@ mod tests {
     fn a_removal_leaves_a_majority_that_answers() {
         let group =
             [member(1, true, 9), member(2, true, 9), member(3, true, 9), member(4, false, 9)];
-        let admitted = (1..=4).map(|id| admit(Some(id), id)).collect();
-        let core = core_after(admitted);
-        let staying = |gone| staying_voters(core.cluster(), &group, ReplicaId(gone)).len();
+        let staying = |gone| other_voters(&group, ReplicaId(gone)).len();
         assert_eq!((staying(2), staying(4)), (2, 3), "a learner has no vote to lose");
         assert!(!keeps_majority(2, 1), "replica 3 is dead, and 2 is to go");
         assert!(keeps_majority(2, 0), "the dead one goes");
@@ -298,6 +351,19 @@ mod tests {
         commands.push(Command::RemoveReplica(ReplicaId(2)));
         let removed = Some(Change::Remove(rowen_raft::ReplicaId(2)));
         assert_eq!(next(&core_after(commands), &both), removed);
+    }
+
+    #[test]
+    fn a_dead_voter_leaves_before_a_healthy_voter_and_a_learner_is_never_blocked() {
+        let check = |group: &[MemberStatus]| {
+            let admitted = (1..=group.len() as u64).map(|id| admit(Some(id), id));
+            let removed = [2, 3].map(|id| Command::RemoveReplica(ReplicaId(id)));
+            let core = core_after(admitted.chain(removed).collect());
+            assert_eq!(next(&core, group), Some(Change::Remove(rowen_raft::ReplicaId(3))));
+        };
+        let healthy = |id| member(id, true, 5_000);
+        check(&[healthy(1), healthy(2), member(3, true, 4_999)]);
+        check(&[healthy(1), healthy(2), member(3, false, 0), member(4, false, 0)]);
     }
 
     /// In chaos seed 2126 a replica was removed before its replacement had a vote. One of the two that stayed had just

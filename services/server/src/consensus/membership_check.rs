@@ -21,7 +21,7 @@ pub(crate) async fn look(server: &Server, is_cut_off: bool) {
         return;
     }
     let why = match founded_anew(server) {
-        None if is_cut_off && taken_out(server).await => Some(format!(
+        None if is_cut_off && has_left(server, server.replica.id().0).await => Some(format!(
             "replica {} was removed from the cluster; stop it. To add this machine again, empty \
              its data directory and run `rowen cluster join`",
             server.replica.id().0
@@ -50,15 +50,15 @@ fn founded_anew(server: &Server) -> Option<String> {
     })
 }
 
-/// Whether there is a leader whose group this replica is not in.
-async fn taken_out(server: &Server) -> bool {
+/// Whether another replica leads a group that does not contain the replica `id`.
+pub(super) async fn has_left(server: &Server, id: u64) -> bool {
     let own = server.replica.id();
     for status in server.replica.members() {
         if status.member.id != own
             && let Ok(about) = server.peers.about(&status.member, 0).await
             && !about.members.is_empty()
         {
-            return !about.members.contains(&own.0);
+            return !about.members.contains(&id);
         }
     }
     false

@@ -71,10 +71,10 @@ pub(crate) async fn ask(server: &Server, status: &MemberStatus) -> Option<v1::Ch
 pub(crate) fn describe(server: &Server, list_problems: bool) -> v1::Checkpoint {
     // A follower may lag behind, and not have a new member yet.
     let leads = server.replica.leadership().borrow().ready;
-    let members = server.replica.members().into_iter().filter(|_| leads);
+    let members = server.replica.possible_members().into_iter().filter(|_| leads);
     let agent_warnings = maintenance::agent_warnings(server, &server.view());
     v1::Checkpoint {
-        members: members.map(|status| status.member.id.0).collect(),
+        members: members.collect(),
         agent_warnings: messages(&agent_warnings),
         system_unix_ms: wall_ms(),
         problems: list_problems.then(|| local::list(server, &agent_warnings)),

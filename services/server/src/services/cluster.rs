@@ -126,10 +126,8 @@ impl v1::cluster_service_server::ClusterService for ClusterApi {
         let principal = principal(&request)?;
         let v1::RemoveReplicaRequest { request, id: replica } = request.into_inner();
         let id = convert::request_id(request).map_err(invalid)?;
-        members::check_removal(&self.0, ReplicaId(replica)).await?;
-        let command = Command::RemoveReplica(ReplicaId(replica));
-        let done = self.0.propose(&principal, id, command).await?;
-        Ok(Response::new(v1::RemoveReplicaResponse { index: done.index }))
+        let index = members::remove(&self.0, &principal, id, ReplicaId(replica)).await?;
+        Ok(Response::new(v1::RemoveReplicaResponse { index, has_left: true }))
     }
 
     async fn transfer_leadership(
