@@ -104,7 +104,7 @@ def node_lost_directory(page: Section) -> None:
     page.run_next()
     cluster.wait_healthy()
     page.run_next()
-    reimage(Path("image.env").read_text())
+    reimage(next(Path().glob("image-*.env")).read_text())
     cluster.wait_healthy()
     Job("after", 1, "--nodes n4")
     cluster.check_works()

@@ -2,9 +2,10 @@
 
 import functools
 import re
+import subprocess
 from collections.abc import Callable
 
-from machines import ROOT, check, shell
+from machines import ROOT, check
 
 PAGE = ROOT / "docs/guides/emergencies.md"
 FENCE = re.compile(r"^ *```(\w*)\n(.*?)^ *```$", re.M | re.S)
@@ -29,6 +30,24 @@ def sections(text: str) -> dict[str, list[str]]:
     return found
 
 
+def paste(block: str, succeeds: bool = True) -> str:
+    """Types a block into an interactive shell with default options, which must stay open. Returns all output."""
+    done = subprocess.run(
+        ["env", "PS1=", "PS2=", "HISTFILE=", "bash", "--norc", "--noediting", "-i"],
+        input=f'{block}echo "status of the block: $?"\n',
+        stdout=subprocess.PIPE,
+        stderr=subprocess.STDOUT,
+        text=True,
+        timeout=150,
+        start_new_session=True,  # The shell must not take over the terminal of the test.
+    )
+    output, is_open, rest = done.stdout.partition("status of the block: ")
+    check(is_open, f"`{block}` closed the shell: {output[-2000:]}")
+    status = int(rest.split()[0])
+    check((status == 0) == succeeds, f"`{block}` exited with {status}: {output[-2000:]}")
+    return output
+
+
 class Section:
     def __init__(self, title: str) -> None:
         self.title, self.blocks = title, sections(PAGE.read_text())[title]
@@ -37,7 +56,7 @@ class Section:
         """Runs the next code block exactly as it is written, and returns its output."""
         check(self.blocks, f"`{self.title}` has no more commands")
         print(f"{self.title}: {self.blocks[0].splitlines()[0]}")
-        return shell(self.blocks.pop(0))
+        return paste(self.blocks.pop(0))
 
 
 def runbook(*titles: str) -> Callable[[Callable[..., None]], Callable[..., None]]:

@@ -6,7 +6,7 @@ import time
 import faults
 from cluster import Cluster, Job, submit
 from machines import NODES, REPLICAS, Machine, address, check, firewall, shell, wait
-from page import Section, runbook
+from page import Section, paste, runbook
 
 
 @runbook("Most replicas are gone", "Finish a restore")
@@ -37,14 +37,37 @@ def most_replicas_gone(page: Section, finish: Section) -> None:
     # The waiting job is held back for the heartbeat timeout plus the longest grace period, which is two minutes.
     cluster.wait_healthy(seconds=180)
     cluster.check_works()
-    shell("mkdir viewer && cp ca/ca.crt viewer && ROWEN_TLS=viewer ROWEN_TOKEN=$(cat prometheus.token) rowen status")
+    shell("mkdir viewer && cp ca/ca.crt viewer && ROWEN_TLS=viewer ROWEN_TOKEN=$(cat prometheus-*.token) rowen status")
+
+
+@runbook()
+def repeated_restore() -> None:
+    """A restore must not use the files that an earlier restore has left, even if it cannot take a new backup."""
+    cluster, restore = Cluster(), Section("Most replicas are gone").blocks[-1]
+    faults.lose_two_replicas(cluster)
+    paste(restore)
+    wait("the restored cluster", lambda: cluster.leader() == "c3")
+    submit("--name newer --hold -- true")
+
+    cluster["c3"].service("stop")
+    files = cluster["c3"].run("ls -i /var/lib/rowen")
+    paste(restore, succeeds=False)
+    check(cluster["c3"].run("ls -i /var/lib/rowen") == files, "the block continued without a backup")
+    cluster["c3"].service("start")
+    wait("the replica", lambda: cluster.leader() == "c3")
+
+    check("s old" in paste(restore), "the restore does not show the age of the backup")
+    wait("the second restored cluster", lambda: cluster.leader() == "c3")
+    shell("rowen job show newer")
+    check(len(list(cluster["c3"].files.glob("lib/rowen/data.*/log"))) == 2, "an old data directory is missing")
+    cluster.check_works()
 
 
 @runbook("Old replicas return")
 def old_replicas(page: Section) -> None:
     cluster = Cluster()
     faults.lose_two_replicas(cluster)
-    shell(Section("Most replicas are gone").blocks[-1])
+    paste(Section("Most replicas are gone").blocks[-1])
     wait("the restored cluster", lambda: cluster.leader() == "c3")
     for name in REPLICAS[:2]:
         cluster[name].power_on()

@@ -37,7 +37,10 @@ fn a_cluster_goes_on_from_its_backup() {
     let restore = ["cluster", "restore", &file, "--config", &config, "--longest-lease"];
     let said = group.refused(1, &[&restore[..], &["2h"]].concat());
     assert!(said.contains("longest-lease: 7200000 ms exceeds"), "{said}");
-    group.ok(&[&restore[..], &["10s"]].concat());
+    let restored = group.rowen(&[&restore[..], &["10s"]].concat());
+    let said = crate::rig::text(&restored.stderr);
+    assert!(restored.status.success(), "{said}");
+    assert!(said.contains(&format!("{file} is from 20")) && said.contains("s old"), "{said}");
     group.serve(1);
     group.wait_up(2);
 

@@ -8,7 +8,7 @@ use std::time::Duration;
 use anyhow::Context as _;
 use clap::Args;
 use rowen_api::v1::BackupRequest;
-use rowen_client::CallError;
+use rowen_client::{CallError, now_ms};
 use rowen_server::{Passphrase, Restore, backup::BackupError};
 use rowen_terminal::note;
 use rowen_views::BackupView;
@@ -19,7 +19,7 @@ use super::serve::ServeArgs;
 use super::session::Session;
 use crate::exit::{Outcome, UsageError};
 use crate::global::GlobalArgs;
-use crate::output::Output;
+use crate::output::{Output, words};
 use crate::{atomic, guard, moment};
 
 /// `cluster backup`.
@@ -75,6 +75,12 @@ pub(super) fn restore(
     let name = || args.file.display().to_string();
     let restore = Restore::check(config, &bytes, args.longest_lease, passphrase.as_ref())
         .with_context(name)?;
+    let taken_ms = restore.state().now_ms();
+    let age = match now_ms().checked_sub(taken_ms) {
+        Some(age_ms) => format!("{} old", words::span(age_ms)),
+        None => "ahead of this machine's clock".to_owned(),
+    };
+    note(&format!("the state in {} is from {}, and is {age}", name(), moment::both(taken_ms)));
     restore.warnings().iter().for_each(note);
     guard::review_local(global.guard, Output::new(global.output), || {
         let state = restore.state();
