@@ -7,8 +7,8 @@
 //! lets one log try many rejected commands on the same state.
 //!
 //! `logs.v2` was written by 0.1.0, from random sequences. `logs.v3` was written by 0.2.0, from the tests of `state` and
-//! `placement` and from commands with randomly changed fields. It covers versions 2 and 3. `logs.v4` has the random
-//! sequences of 0.3.0.
+//! `placement` and from commands with randomly changed fields. It covers versions 2 and 3. `logs.v4` and `logs.v5`
+//! have the random sequences of 0.3.0 and 0.4.0.
 
 use std::{fs, path::PathBuf};
 
