@@ -340,3 +340,65 @@ ask "health reset"
 ask "node test" n3
 ask "node repair" n3 --reason fans
 get /metrics >>metrics
+
+# Settings, queue policies and saved check output, since 0.4.0.
+mkdir 0.4.0
+echo 'a passphrase for the backups' >0.4.0/passphrase
+{
+  echo 'backup_passphrase_file = "passphrase"
+mail_program = "/bin/true"'
+  cat 0.3.0/replica.toml
+} >0.4.0/replica.toml
+(cd 0.4.0 && "$rowen" cluster init --config replica.toml >/dev/null 2>>../errors)
+echo "cluster init with the keys of 0.4.0 -> $?" >>exits
+ask "queue set" policy --max-time 2h --default-time 1h --default-cpus-per-gpu 1 --default-mem-per-gpu 1GiB \
+  --default-mem-per-node 1GiB --default-mem-per-cpu 1GiB --allow-accounts default --deny-accounts acme \
+  --idle-warn 30m --idle-stop 1h --max-tolerance 1m --replica-value 3
+ask "queue show" policy
+ask "queue show" nowhere
+ask "submit" --queue policy -t 3h -- true
+echo fine | ask "health try" --format nagios --exit-code 0 -
+echo broken | ask "health try" --format nagios --exit-code 2 -
+ask "doctor" --cluster --nodes nowhere
+
+# Roles, idle jobs and dry runs, since 0.4.0.
+cat >roles.yaml <<'END'
+name: roles
+roles:
+  - { name: head, resources: { gpus: 0, cpus: 1 }, command: sleep 600 }
+  - { name: train, after: head, max_replicas: 2, resources: { gpus: 1 }, command: sh env.sh environment-of-a-role; sleep 600 }
+END
+"$rowen" submit roles.yaml --queue policy >/dev/null 2>>errors
+has_replicas() { [[ $("$rowen" -o json job replicas roles | grep -c '"state": *"running"') == 3 ]]; }
+wait_until "three replicas" has_replicas
+ask "job show" roles
+ask "job replicas" roles
+ask "job idle"
+get /metrics >>metrics
+ask "job cancel" roles --dry-run
+ask "job set" roles --replicas train=2
+ask "submit" --name tolerant --queue policy --tolerance 30s -g 1 --wait -- true
+ask "job show" tolerant
+
+# Buyers' limits, reserved throughput and batches, since 0.4.0.
+ask "filler deploy" served.yaml --set name=reserved
+wait_until "an answer" chat
+ask "buyer set" acme --rpm 600 --tpm 1M --concurrency 64 --weight 2
+ask "model reserve" tiny --tenant acme --tpm 100k --per-hour 4 --filler reserved
+ask "buyer list"
+# call NAME PATH OPTION...: keeps the gateway's answer, and prints its ID.
+call() {
+  curl --silent --noproxy '*' --header "Authorization: Bearer $key" "http://$gateway/v1/$2" "${@:3}" |
+    tee "answers/$1" | sed -n 's/.*"id": *"\([^"]*\)".*/\1/p'
+}
+echo '{"custom_id": "a", "method": "POST", "url": "/v1/completions", "body": {"model": "tiny", "prompt": "Hi", "max_tokens": 2}}' >batch.jsonl
+file=$(call "POST files" files --form purpose=batch --form file=@batch.jsonl)
+batch=$(call "GET batch" batches --header 'Content-Type: application/json' \
+  --data "{\"input_file_id\": \"$file\", \"endpoint\": \"/v1/completions\", \"completion_window\": \"24h\"}")
+is_complete() { call "GET batch" "batches/$batch" && grep '"status": *"completed"' "answers/GET batch"; }
+wait_until "a completed batch" is_complete
+ask "model batch list" --all --tenant acme
+ask "model batch cancel" nothing
+ask "model reserve" tiny --tenant acme --off
+ask "invoice" --tenant acme
+ROWEN_ADDR=$gateway get /metrics >>metrics

@@ -99,6 +99,7 @@ fn generate(root: &Path, rowen: &Path) -> anyhow::Result<Vec<List>> {
         ("environment-of-a-filler.txt", noted("environment-of-a-filler")?),
         ("environment-of-a-job.txt", noted("environment-of-a-job")?),
         ("environment-of-a-prolog.txt", noted("environment-of-a-prolog")?),
+        ("environment-of-a-role.txt", noted("environment-of-a-role")?),
         ("environment-of-a-step.txt", noted("environment-of-a-step")?),
         ("environment-of-an-array-task.txt", noted("environment-of-an-array-task")?),
         ("exits.txt", noted("exits")?),

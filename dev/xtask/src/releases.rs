@@ -20,11 +20,28 @@ const CARGO_CONFIG: &str = ".cargo/config.toml";
 /// The test of a release that runs older binaries, whose messages cannot change.
 const UPGRADE_TEST: &str = "tests/e2e/cluster/upgrade.rs";
 
+/// A file below `tests/e2e`, the old text and the new text.
+type TestEdit = (&'static str, &'static str, &'static str);
+
 /// Agents have many links to the `rowen` binary, and searching each for secrets would take minutes.
-const SKIP_LINKS: (&str, &str, &str) = (
+const SKIP_LINKS: TestEdit = (
     "cluster/security.rs",
     "true => files_below(&path),",
     "_ if path.is_symlink() => vec![], true => files_below(&path),",
+);
+
+// Restored, reopened and new clusters have a newer cluster version than the release reads.
+const NEWER_BACKUP: TestEdit =
+    ("cluster/backup.rs", "], READS_VERSION", "].as_u64() >= Some(READS_VERSION.into()), true");
+const NEWER_DATA: TestEdit =
+    ("cluster/released.rs", "] == READS_VERSION", "].as_u64() >= Some(READS_VERSION.into())");
+const NEWER_STATUS: TestEdit = ("cluster/version.rs", NEWER_BACKUP.1, NEWER_BACKUP.2);
+
+/// The test needs a rule for every route. The current tests cover the new routes.
+const NEW_ROUTES: TestEdit = (
+    "cluster/rest_access.rs",
+    r#"let (allowed, _) = rule.unwrap_or_else(|| panic!("add {operation} to the policy"));"#,
+    "let Some((allowed, _)) = rule else { continue };",
 );
 
 /// Tests of 0.1.0 and 0.2.0 that expect tasks to stop when the control plane is down, or jobs to restart when the leader
@@ -43,9 +60,8 @@ pub(crate) struct Release {
     pub(crate) commit: &'static str,
     /// The newest cluster version that the release reads.
     pub(crate) cluster_version: u32,
-    /// Expectations of its end-to-end tests that later releases changed on purpose: the file below `tests/e2e`, the old
-    /// text and the new text.
-    pub(crate) test_edits: &'static [(&'static str, &'static str, &'static str)],
+    /// Expectations of its end-to-end tests that later releases changed on purpose.
+    pub(crate) test_edits: &'static [TestEdit],
     /// Messages that its end-to-end tests expect and that later releases reworded.
     pub(crate) reworded: reworded::Reworded,
     /// Its end-to-end tests that are not run against this build.
@@ -53,7 +69,7 @@ pub(crate) struct Release {
 }
 
 /// All releases, oldest first.
-pub(crate) const RELEASES: [Release; 3] = [
+pub(crate) const RELEASES: [Release; 4] = [
     Release {
         version: "0.1.0",
         commit: "c771be8209f4b69d8cb27260c8e0e9049b0651be",
@@ -111,28 +127,10 @@ pub(crate) const RELEASES: [Release; 3] = [
         test_edits: &[
             // The test guesses a job ID, but each component of an earlier heterogeneous job now uses one.
             ("cluster/slurm.rs", "slurm-5.out", "slurm-7.out"),
-            // New clusters start at a newer cluster version.
-            (
-                "cluster/backup.rs",
-                "], READS_VERSION",
-                "].as_u64() >= Some(READS_VERSION.into()), true",
-            ),
-            (
-                "cluster/released.rs",
-                "] == READS_VERSION",
-                "].as_u64() >= Some(READS_VERSION.into())",
-            ),
-            (
-                "cluster/version.rs",
-                "], READS_VERSION",
-                "].as_u64() >= Some(READS_VERSION.into()), true",
-            ),
-            // The test needs a rule for every route. The current tests cover the new routes.
-            (
-                "cluster/rest_access.rs",
-                r#"let (allowed, _) = rule.unwrap_or_else(|| panic!("add {operation} to the policy"));"#,
-                "let Some((allowed, _)) = rule else { continue };",
-            ),
+            NEWER_BACKUP,
+            NEWER_DATA,
+            NEWER_STATUS,
+            NEW_ROUTES,
             // The test expected a request to exceed a budget and a credit limit. Requests now reserve their cost.
             ("cluster/hosting/limits.rs", r#""0.05/day""#, r#""0.40/day""#),
             ("cluster/hosting/limits.rs", r#""0.05"]"#, r#""0.40"]"#),
@@ -159,6 +157,14 @@ pub(crate) const RELEASES: [Release; 3] = [
             "a_filler_that_moves_loses_no_request",
             "a_typo_ends_nothing_and_routers_follow_the_probe",
         ],
+    },
+    Release {
+        version: "0.4.0",
+        commit: "7b56eac042af5e6e2eae7d35c016e52e6fd19ccb",
+        cluster_version: 5,
+        test_edits: &[NEWER_BACKUP, NEWER_DATA, NEWER_STATUS, NEW_ROUTES],
+        reworded: &[],
+        skipped_tests: &[],
     },
 ];
 

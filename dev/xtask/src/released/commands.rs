@@ -11,7 +11,7 @@ pub(super) fn lines(
     while let Some(command) = open.pop() {
         let (mut flags, name) = (BTreeSet::new(), command.join(" "));
         for entry in entries(&help(&command)?) {
-            if entry.section.to_lowercase().ends_with("commands") {
+            if entry.section.to_lowercase().contains("commands") {
                 let below = format!("{name} {}", entry.name).trim().to_owned();
                 for alias in entry.noted("alias").chain(entry.noted("aliases")) {
                     lines.insert(format!("rowen {below}: also {alias}"));
