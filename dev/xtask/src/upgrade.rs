@@ -1,6 +1,6 @@
 //! `cargo xtask upgrade` runs a rolling upgrade from a release to this build.
 //!
-//! The test itself is `tests/e2e/cluster/upgrade.rs`.
+//! The test itself is in `tests/upgrade`.
 
 use std::{fs, io, process::ExitCode};
 
@@ -30,7 +30,7 @@ fn upgrade(release: &Release, format: &str) -> anyhow::Result<String> {
     let report = repo::target().join("upgrade-report").with_extension(format);
     let _ = fs::remove_file(&report); // An earlier run may have left it.
     let status = repo::cargo()
-        .args(["test", "--quiet", "--workspace", "--test", "e2e", "cluster::upgrade::"])
+        .args(["test", "--quiet", "--workspace", "--test", "upgrade"])
         .env("ROWEN_OLD", release.binary()?)
         .env("ROWEN_OLD_CLUSTER_VERSION", release.cluster_version.to_string())
         .env("ROWEN_UPGRADE_REPORT", &report)

@@ -8,7 +8,7 @@ use crate::rig::text;
 
 /// A URL prefix, and the options that identify the caller.
 #[derive(Clone)]
-pub(super) struct Curl {
+pub(crate) struct Curl {
     base: String,
     options: Vec<String>,
 }

@@ -2,6 +2,7 @@
 
 mod backup;
 mod checks;
+mod client;
 mod curl;
 mod cut;
 mod escapes;
@@ -33,6 +34,5 @@ mod slurm;
 mod steps;
 mod swap;
 mod tenants;
-mod upgrade;
 mod users;
 mod version;

@@ -1,29 +1,15 @@
 //! Tests that a batch uses only GPUs that no other filler wants, and that its forecast follows the calendar.
 //! `tests/batches` checks the API and faults.
 
-use std::fs;
-
 use rowen_lab::load::Chat;
 use serde_json::{Value, json};
 
-use super::fixture::{PROMPT, billed, connect, deploy, endpoints, sell_chat, wait_ready};
+use super::fixture::{
+    PROMPT, billed, connect, deploy, endpoints, sell_chat, submit_batch, wait_ready,
+};
 use crate::cluster::curl::Curl;
 use crate::cluster::group::Group;
 use crate::rig::{shared, wait};
-
-fn submit(group: &Group, client: &Curl) -> Value {
-    let (url, path) = ("/v1/chat/completions", group.folder.join("requests.jsonl"));
-    let body: Value =
-        Chat { stream: false, ..Chat::new("chat", PROMPT, 20) }.body().parse().unwrap();
-    let line = |id: u32| {
-        json!({"custom_id": id.to_string(), "method": "POST", "url": url, "body": body}).to_string()
-    };
-    fs::write(&path, (0..600).map(line).collect::<Vec<_>>().join("\n")).unwrap();
-    let form = ["--form", "purpose=batch", "--form", &format!("file=@{}", path.display())];
-    let file = client.with(&form).get("/v1/files").json();
-    let new = json!({"input_file_id": file["id"], "endpoint": url, "completion_window": "24h"});
-    client.post("/v1/batches", &new).json()
-}
 
 #[test]
 fn a_batch_uses_only_gpus_that_nothing_else_wants() {
@@ -46,7 +32,12 @@ fn a_batch_uses_only_gpus_that_nothing_else_wants() {
         wait_ready(&group, "cheap", max)
     };
     scale_cheap(2);
-    let id = submit(&group, &client)["id"].as_str().unwrap().to_owned();
+    let id = submit_batch(
+        &group,
+        &client,
+        &Chat { stream: false, ..Chat::new("chat", PROMPT, 20) },
+        600,
+    );
     let batch = || client.get(&format!("/v1/batches/{id}")).json();
     assert_eq!(batch()["expected_completion_at"], Value::Null);
 

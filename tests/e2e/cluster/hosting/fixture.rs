@@ -51,7 +51,7 @@ pub(super) fn set_price(group: &Group, model: &str) {
 }
 
 /// Deploys and prices the model `chat`, and returns the secret of a key of the new buyer `acme`.
-pub(in crate::cluster) fn sell_chat(group: &Group, changes: &Value) -> String {
+pub(super) fn sell_chat(group: &Group, changes: &Value) -> String {
     deploy(group, "chat", changes);
     set_price(group, "chat");
     group.ok(&["buyer", "set", "acme", "--credit", "1000"]);
@@ -63,7 +63,7 @@ pub(super) fn create_key(group: &Group, tenant: &str, name: &str, flags: &[&str]
 }
 
 /// Returns a client once the gateway accepts the key.
-pub(in crate::cluster) fn connect(gateway: &Curl, secret: &str) -> Curl {
+pub(crate) fn connect(gateway: &Curl, secret: &str) -> Curl {
     let client = gateway.header(&format!("Authorization: Bearer {secret}"));
     wait("the key to reach the gateway", 10, || {
         (client.get("/v1/models").status == 200).then_some(())
@@ -86,12 +86,26 @@ pub(super) fn ask_until(client: &Curl, model: &str, status: u16) -> Reply {
     reply
 }
 
+/// Submits a batch that repeats one request, with the custom IDs `0..lines`. Returns the ID of the batch.
+pub(super) fn submit_batch(group: &Group, client: &Curl, chat: &Chat, lines: u32) -> String {
+    let (url, path) = ("/v1/chat/completions", group.folder.join("requests.jsonl"));
+    let body: Value = chat.body().parse().unwrap();
+    let line = |id: u32| {
+        json!({"custom_id": id.to_string(), "method": "POST", "url": url, "body": body}).to_string()
+    };
+    fs::write(&path, (0..lines).map(line).collect::<Vec<_>>().join("\n")).unwrap();
+    let form = ["--form", "purpose=batch", "--form", &format!("file=@{}", path.display())];
+    let file = client.with(&form).get("/v1/files").json();
+    let new = json!({"input_file_id": file["id"], "endpoint": url, "completion_window": "24h"});
+    client.post("/v1/batches", &new).json()["id"].as_str().unwrap().to_owned()
+}
+
 /// Returns the filler's ready endpoints.
 pub(super) fn endpoints(group: &Group, filler: &str) -> Vec<Value> {
     group.json(&["filler", "endpoints", filler])["ready"].as_array().unwrap().clone()
 }
 
-pub(in crate::cluster) fn wait_ready(group: &Group, filler: &str, count: usize) -> Vec<Value> {
+pub(super) fn wait_ready(group: &Group, filler: &str, count: usize) -> Vec<Value> {
     wait(&format!("{count} ready instances of {filler}"), 20, || {
         Some(endpoints(group, filler)).filter(|ready| ready.len() == count)
     })
@@ -110,7 +124,7 @@ pub(super) fn metric(server: &Curl, name: &str) -> f64 {
 }
 
 /// Returns the input tokens (including cached ones) and the output tokens on the invoice of `acme`.
-pub(in crate::cluster) fn billed(group: &Group) -> (u64, u64) {
+pub(super) fn billed(group: &Group) -> (u64, u64) {
     let invoice = group.json(&["invoice", "--tenant", "acme"]);
     let sum = |types: &[&str]| {
         let charges = invoice["rows"].as_array().unwrap().iter().map(|row| &row["tokens"]);
@@ -121,7 +135,7 @@ pub(in crate::cluster) fn billed(group: &Group) -> (u64, u64) {
 }
 
 #[track_caller]
-pub(in crate::cluster) fn assert_all_served(tally: &Tally) {
+pub(super) fn assert_all_served(tally: &Tally) {
     let problems = (tally.failed, tally.wrong_text);
     assert_eq!(problems, (0, 0), "{} served; {:?}", tally.served, tally.first_failure);
     assert!(tally.served > 0);

@@ -1,10 +1,39 @@
 //! A rolling upgrade: replicas of two builds share a cluster, while clients submit jobs and send commands that are
-//! rejected. If the release has them, a `rowen exec` session and gateway streams also run throughout.
+//! rejected. If the release has them, a job with roles, a `rowen exec` session, gateway streams and a batch also run
+//! throughout.
 //!
 //! `cargo xtask upgrade` runs this test. It sets `ROWEN_OLD` to the release's binary,
 //! `ROWEN_OLD_CLUSTER_VERSION` to the newest cluster version that it reads, and `ROWEN_UPGRADE_REPORT` to the path of
 //! the report.
 
+#![expect(clippy::unwrap_used, reason = "tests, and what only they use")]
+
+#[expect(dead_code, reason = "only `tests/e2e` uses all of the fixture")]
+#[path = "../e2e/cluster/client.rs"]
+mod client;
+#[expect(dead_code, reason = "only `tests/e2e` uses all of the fixture")]
+#[path = "../e2e/cluster/curl.rs"]
+mod curl;
+#[expect(dead_code, reason = "only `tests/e2e` uses all of the fixture")]
+#[path = "../e2e/cluster/group.rs"]
+mod group;
+#[expect(dead_code, reason = "only `tests/e2e` uses all of the fixture")]
+#[path = "../e2e/cluster/hosting/fixture.rs"]
+mod hosting;
+#[expect(dead_code, unused_imports, reason = "only `tests/e2e` uses all of the fixture")]
+#[path = "../e2e/rig.rs"]
+mod rig;
+#[expect(dead_code, reason = "only `tests/e2e` uses all of the fixture")]
+#[path = "../e2e/slots.rs"]
+mod slots;
+
+/// The paths that the fixtures have in `tests/e2e`.
+mod cluster {
+    pub(crate) use crate::{curl, group};
+}
+
+mod batch;
+mod long_job;
 mod streams;
 
 use std::ops::Range;
@@ -18,9 +47,10 @@ use rowen_api::v1::{RemoveQueueRequest, queue_service_client::QueueServiceClient
 use rowen_state::{Feature, codec::READS_VERSION};
 use serde_json::{Value, json};
 
-use self::streams::Streams;
-use super::group::Group;
-use crate::rig::{ROWEN, alone, skip, text, wait};
+use crate::group::Group;
+use crate::long_job::LongJob;
+use crate::rig::{ROWEN, text, wait};
+use crate::streams::Streams;
 
 /// Replicas compare their state hashes at multiples of this log index.
 const HASH_INTERVAL: u64 = 1_024;
@@ -40,11 +70,8 @@ type Figures = Vec<(String, Value)>;
 
 #[test]
 fn replicas_of_two_builds_share_a_cluster() {
-    let Some(old) = std::env::var_os("ROWEN_OLD").map(PathBuf::from) else {
-        return skip("old-releases", "the upgrade test runs only under `cargo xtask upgrade`");
-    };
+    let old = PathBuf::from(std::env::var_os("ROWEN_OLD").expect("`cargo xtask upgrade` sets it"));
     let old_version: u32 = std::env::var("ROWEN_OLD_CLUSTER_VERSION").unwrap().parse().unwrap();
-    let _alone = alone(); // The load saturates the CPU.
     let folder = tempfile::tempdir().unwrap();
     let begun = Instant::now();
     let mut group = Group::start_as(old.clone(), 20_000, folder.path(), 3);
@@ -55,10 +82,8 @@ fn replicas_of_two_builds_share_a_cluster() {
     group.ok(&["queue", "set", "team", "--parent", "lab"]);
     let has_streams = Feature::HostedModels.is_in(old_version);
     let on_n2: &[&str] = if has_streams { &["--nodes", "n2"] } else { &[] };
-    let long =
-        group.submit(&[&["--name", "long", "-g", "1"], on_n2, &["--", "sleep", "600"]].concat());
-    group.wait_state(&long, "running");
-    let streams = has_streams.then(|| Streams::start(&mut group, &long));
+    let mut long = LongJob::start(&group, old_version, on_n2);
+    let streams = has_streams.then(|| Streams::start(&mut group, old_version, &long.id));
     let mut figures = Figures::new();
 
     let stop = AtomicBool::new(false);
@@ -67,7 +92,7 @@ fn replicas_of_two_builds_share_a_cluster() {
         let load = scope.spawn(|| submit_until(&stop, &old, &addrs));
         scope.spawn(|| send_rejected_until(&stop, &old, &addrs));
         let steps = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| {
-            replace_all(&mut group, &old, old_version, &mut figures)
+            replace_all(&mut group, &old, old_version, &mut long, &mut figures)
         }));
         stop.store(true, Ordering::Relaxed);
         (load.join().unwrap(), steps.unwrap_or_else(|panic| std::panic::resume_unwind(panic)))
@@ -86,7 +111,8 @@ fn replicas_of_two_builds_share_a_cluster() {
         let wide = group.submit(&wide);
         group.wait_state(&wide, "completed");
     }
-    assert_eq!(group.wait_state(&long, "running")["attempt"], 1);
+    long.restart_replica(&group);
+    figures.push(("restarts of one replica in a job with roles".to_owned(), json!(long.restarts)));
     for id in &acknowledged {
         group.wait_state(id, "completed");
     }
@@ -102,16 +128,24 @@ fn replicas_of_two_builds_share_a_cluster() {
 
 /// Upgrades one replica after the other. Each build leads once while both followers run the other build. Returns the
 /// log indexes during which the builds were mixed.
-fn replace_all(group: &mut Group, old: &Path, version: u32, figures: &mut Figures) -> Range<u64> {
+fn replace_all(
+    group: &mut Group,
+    old: &Path,
+    version: u32,
+    long: &mut LongJob,
+    figures: &mut Figures,
+) -> Range<u64> {
     group.exe = ROWEN.into();
     restart(group, 1);
     let start = applied(group);
     transfer_leadership(group, 1);
+    long.restart_replica(group);
     compare_hashes(group);
     assert_eq!(group.status()["cluster_version"], version, "two old replicas are left");
 
     restart(group, 2);
     transfer_leadership(group, 3);
+    long.restart_replica(group);
     compare_hashes(group);
     assert_eq!(group.status()["cluster_version"], version, "one old replica is left");
     figures.push(("cluster version while builds were mixed".to_owned(), json!(version)));
@@ -132,6 +166,7 @@ fn replace_all(group: &mut Group, old: &Path, version: u32, figures: &mut Figure
     group.end(leader, Signal::SIGKILL);
     group.serve(leader);
     wait_version(group, READS_VERSION);
+    long.restart_replica(group);
     compare_hashes(group);
     figures.push(("cluster version after the upgrade".to_owned(), json!(READS_VERSION)));
     start..end

@@ -1,6 +1,6 @@
 //! The long-lived connections that must survive an upgrade: a `rowen exec` session, and answers that a gateway streams.
 //!
-//! The release starts the session's client, the gateway and the engines.
+//! The release starts the session's client, the gateway and the engines. A batch shares the gateway and the invoice.
 
 use std::sync::mpsc::{self, RecvTimeoutError, Sender};
 use std::thread::{self, JoinHandle};
@@ -8,22 +8,26 @@ use std::time::Duration;
 
 use nix::sys::signal::Signal;
 use rowen_lab::load::{Chat, Load};
+use rowen_state::Feature;
 use serde_json::json;
 use tokio::runtime::Runtime;
 
 use super::Figures;
-use crate::cluster::curl::Curl;
-use crate::cluster::group::Group;
-use crate::cluster::hosting::fixture::{assert_all_served, billed, connect, sell_chat, wait_ready};
-use crate::cluster::sessions::Client;
+use crate::batch::Batch;
+use crate::client::Client;
+use crate::curl::Curl;
+use crate::group::Group;
+use crate::hosting::{PROMPT, assert_all_served, billed, connect, sell_chat, wait_ready};
 
 const CLIENTS: usize = 4;
-const TOKENS: u64 = 60;
+pub(super) const TOKENS: u64 = 60;
 
 pub(super) struct Streams {
     runtime: Runtime,
     load: Load,
     secret: String,
+    gateway: Curl,
+    batch: Option<Batch>,
     /// Dropping this ends the session.
     stop_session: Sender<()>,
     session: JoinHandle<u64>,
@@ -31,16 +35,21 @@ pub(super) struct Streams {
 
 impl Streams {
     /// Serves a model on every node, starts its clients, and opens a session in `job`.
-    pub(super) fn start(group: &mut Group, job: &str) -> Streams {
-        let url = group.start_gateway("g1", &[]);
+    pub(super) fn start(group: &mut Group, version: u32, job: &str) -> Streams {
+        let has_batches = Feature::Batches.is_in(version);
+        let url = start_gateway(group, has_batches);
         let command = format!("exec '{}' sim engine", group.exe.display());
         // Each engine takes more than half of a node, and the two leave room for the test's jobs.
-        let filler = json!({"command": command, "resources": {"gpus": 5}, "instances": {"min": 2, "max": 2}});
+        let filler = json!({
+            "command": command, "resources": {"gpus": 5}, "instances": {"min": 2, "max": 2},
+            "serve": {"model": "chat", "engine": "vllm", "concurrency": 8},
+        });
         let secret = sell_chat(group, &filler);
         wait_ready(group, "chat", 2);
-        connect(&Curl::new(url.clone()), &secret);
+        let gateway = connect(&Curl::new(url.clone()), &secret);
         let runtime = Runtime::new().unwrap();
         let load = runtime.block_on(async { Load::start(&[url], &secret, &chat(), CLIENTS) });
+        let batch = has_batches.then(|| Batch::start(group, &gateway));
 
         let mut client = Client::start(group, &["exec", job, "--", "cat"]);
         echo(&mut client, 0);
@@ -57,11 +66,14 @@ impl Streams {
             assert_eq!(client.code(), 0);
             lines + 1
         });
-        Streams { runtime, load, secret, stop_session, session }
+        Streams { runtime, load, secret, gateway, batch, stop_session, session }
     }
 
     /// Checks that nothing was lost or repeated, upgrades the gateway, and removes the model.
     pub(super) fn finish(self, group: &mut Group) -> Figures {
+        if let Some(batch) = &self.batch {
+            batch.wait_progress(&self.gateway);
+        }
         drop(self.stop_session);
         let lines = self.session.join().unwrap();
         let old = self.runtime.block_on(self.load.stop());
@@ -69,26 +81,35 @@ impl Streams {
         assert_eq!(old.retried, 0, "the model was unavailable");
 
         group.end_gateway("g1", Signal::SIGTERM);
-        let url = group.start_gateway("g1", &[]);
-        connect(&Curl::new(url.clone()), &self.secret);
+        let url = start_gateway(group, self.batch.is_some());
+        let gateway = connect(&Curl::new(url.clone()), &self.secret);
         let new = self.runtime.block_on(Load::run(&[url], &self.secret, &chat(), CLIENTS, 4));
         assert_all_served(&new);
+        let (batched, batch_input) =
+            self.batch.map_or((0, 0), |batch| batch.finish(group, &gateway));
         group.end_gateway("g1", Signal::SIGTERM);
 
         let answers = old.served + new.served;
         let input = old.usage.prompt_tokens + new.usage.prompt_tokens;
-        assert_eq!(billed(group), (input, answers * TOKENS));
+        assert_eq!(billed(group), (input + batch_input, (answers + batched) * TOKENS));
         group.ok(&["filler", "remove", "chat"]);
         vec![
             ("lines through one exec session, none lost".to_owned(), json!(lines)),
             ("streamed answers, all complete and billed".to_owned(), json!(answers)),
+            ("answers in one batch, each billed once".to_owned(), json!(batched)),
         ]
     }
 }
 
+fn start_gateway(group: &mut Group, has_batches: bool) -> String {
+    let store = group.folder.join("batches");
+    let flags = ["--batch-store", store.to_str().unwrap()];
+    group.start_gateway("g1", if has_batches { &flags } else { &[] })
+}
+
 /// A request whose answer takes three seconds, so that every restart happens during some answers.
-fn chat() -> Chat {
-    let mut chat = Chat::new("chat", "a question", TOKENS);
+pub(super) fn chat() -> Chat {
+    let mut chat = Chat::new("chat", PROMPT, TOKENS);
     chat.extra.insert("sim".into(), json!({"token_interval_ms": 50}));
     chat
 }
