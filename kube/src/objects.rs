@@ -8,8 +8,12 @@ use std::{
     sync::Arc,
 };
 
-use k8s_openapi::{api::core::v1::Node, apimachinery::pkg::apis::meta::v1::ObjectMeta};
+use k8s_openapi::{
+    api::{core::v1::Node, resource::v1::ResourceClaim},
+    apimachinery::pkg::apis::meta::v1::ObjectMeta,
+};
 use kube::api::DynamicObject;
+use rowen_api::kubernetes::DRIVER;
 
 use crate::pod::{Pod, controller};
 
@@ -64,7 +68,24 @@ pub(crate) fn key(meta: &ObjectMeta) -> String {
     format!("{}/{}", meta.namespace.as_deref().unwrap_or(""), meta.name.as_deref().unwrap_or(""))
 }
 
+/// The cached form of a claim. Its data is the UIDs in `reservedFor` if the claim has Rowen's GPUs.
+pub(crate) fn summarize_claim(claim: ResourceClaim) -> DynamicObject {
+    let status = claim.status.unwrap_or_default();
+    let devices = status.allocation.and_then(|allocation| allocation.devices?.results);
+    let has_gpus = devices.iter().flatten().any(|device| device.driver == DRIVER);
+    let pods = status.reserved_for.into_iter().flatten().filter(|_| has_gpus);
+    DynamicObject { types: None, metadata: claim.metadata, data: pods.map(|pod| pod.uid).collect() }
+}
+
 impl Objects {
+    /// Whether a claim has Rowen's GPUs, and lets this pod use them.
+    pub(crate) fn is_reserved_for(&self, claim: &str, pod: &Pod) -> bool {
+        let claim = self.get(CLAIM, &pod.namespace, claim).ok();
+        claim
+            .and_then(|claim| claim.data.as_array())
+            .is_some_and(|uids| uids.iter().any(|uid| *uid == pod.uid))
+    }
+
     pub(crate) fn all(&self, kind: Kind) -> Result<&Table<DynamicObject>, String> {
         let Some(table) = self.others.get(&kind) else {
             self.missing.borrow_mut().insert(kind);

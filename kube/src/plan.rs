@@ -154,6 +154,7 @@ pub(crate) fn plan(input: Input<'_>) -> Plan {
         round.advance(&key, group, &mut submissions);
     }
     round.delete_unused_claims(&assigned);
+    round.evict_claim_sharers();
     round.report_nodes();
     round.resume_suspended();
     round.finish(submissions)

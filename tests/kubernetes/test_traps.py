@@ -4,9 +4,12 @@ Two traps have no test. Rowen installs no webhook that could block its own pods.
 which docs/guides/kubernetes.md lists as a limit.
 """
 
+from collections.abc import Iterator
+from pathlib import Path
+
 import binding
 import pytest
-from cluster import NODE
+from cluster import CDI_DIR, NODE, Kubernetes
 from journal import IGNORE_SIGTERM, now_s
 from manifests import (
     DRA,
@@ -24,10 +27,11 @@ from manifests import (
     required,
     template,
 )
-from programs import Program, wait
-from scheduler import LEASE
+from programs import Program, run, wait
+from scheduler import LEASE, Rowen
+from team import Team
 
-from api import condition, resource
+from api import ApiError, collection, condition, resource
 
 
 def start_victim(team, **options):
@@ -67,6 +71,98 @@ def test_agent_rejects_claims_that_rowen_did_not_allocate(team, api):
     wait("the refusals", lambda: all(team.events(f"second-{gpu}", "FailedPrepareDynamicResources") for gpu in gpus))
     assert not team.journal.runs("second")
     assert len(team.journal.alive("owner")) == 2
+
+
+def share_claim(team: Team, name: str, **options: object) -> None:
+    """Creates a pod of kube-scheduler that names the only claim in the namespace."""
+    (claim,) = team.api.list(DRA, "ResourceClaim", team.name)
+    claims = [{"name": "gpus", "resourceClaimName": claim["metadata"]["name"]}]
+    containers = [container(ticks=IGNORE_SIGTERM, resources={"claims": [{"name": "gpus"}]})]
+    team.create(pod(name, schedulerName="default-scheduler", resourceClaims=claims, containers=containers, **options))
+
+
+def allow_overlap(team: Team, *names: str) -> None:
+    team.journal.read()
+    team.journal.overlaps -= {found for found in team.journal.overlaps if set(found[1:]) <= set(names)}
+
+
+@pytest.fixture
+def admission_policy(kubernetes: Kubernetes) -> Iterator[None]:
+    def is_enforced() -> bool:
+        try:
+            probe = pod("probe", nodeName=NODE)
+            kubernetes.api.request("POST", f"{collection('v1', 'Pod', 'default')}?dryRun=All", probe)
+        except ApiError as error:
+            return "cannot set nodeName" in str(error)
+        return False
+
+    chart = Path(__file__).parents[2] / "deploy/helm/rowen"
+    policy = run("helm", "template", chart, "--set=image.repository=rowen", "-stemplates/admission-policy.yaml")
+    kubernetes.kubectl("create", "--validate=false", "-f-", stdin=policy)
+    wait("the policy to apply", is_enforced)
+    yield
+    kubernetes.kubectl("delete", "-f-", stdin=policy)
+    wait("the policy to be removed", lambda: not is_enforced())
+
+
+def test_agent_stops_every_pod_that_shares_a_claim(team: Team, rowen: Rowen) -> None:
+    start_victim(team)
+    with rowen.kube.frozen():
+        team.create(pod("bystander", 0, schedulerName="default-scheduler"))
+        share_claim(team, "guest", restartPolicy="Always")
+        share_claim(team, "late", initContainers=[container(0, "init")])
+        team.journal.started("", 4)
+        assert len(team.journal.runs("guest")[0].gpus) == 8
+        preempt(team)
+        assert {run.name for run in team.journal.alive()} == {"bystander.main", "late.init", "slurm"}
+        team.journal.finish("late")
+        has_failed = lambda name: any("CDI" in message for message in team.events(name, "Failed"))
+        wait("the restart and the late start to fail", lambda: has_failed("guest") and has_failed("late"))
+    assert len(team.journal.runs()) == 5
+    allow_overlap(team, "victim.main", "guest.main")
+
+
+def test_container_that_has_resolved_a_shared_device_cannot_start_after_its_release(team: Team, rowen: Rowen) -> None:
+    """The restored CDI spec stands for a runtime that read it just before the agent deleted it."""
+    start_victim(team)
+    (path,) = CDI_DIR.glob("*.json")
+    spec = path.read_text()
+    with rowen.kube.frozen():
+        share_claim(team, "late", initContainers=[container(0, "init")])
+        team.journal.started("late")
+        preempt(team)
+        path.write_text(spec)
+        team.journal.finish("late")
+        wait("the start", lambda: team.events("late", "Failed") or team.journal.runs("late.main"))
+        path.unlink()
+    assert not team.journal.runs("late.main")
+    assert ".marker" in team.events("late", "Failed")[0]
+
+
+def test_rowen_kube_deletes_a_pod_that_shares_a_claim(team: Team) -> None:
+    team.start(pod("owner"))
+    share_claim(team, "guest")
+    wait("the pod to disappear", lambda: not team.pods("guest"))
+    assert "cannot be shared" in wait("the event", lambda: team.events("guest", "Stopped"))[0]
+    assert [run.name for run in team.journal.alive()] == ["owner.main"]
+    # The guest can start before it is deleted, in which case each later record of the owner counts as an overlap.
+    team.journal.finish("owner")
+    wait("the owner to exit", lambda: not team.journal.alive())
+    allow_overlap(team, "owner.main", "guest.main")
+
+
+@pytest.mark.parametrize("owner", [pod("owner"), claiming_pod("owner", "one")], ids=["resource", "template"])
+def test_policy_refuses_to_share_a_claim(admission_policy: None, team: Team, rowen: Rowen, owner: dict) -> None:
+    team.create(claim_template("one", 1))
+    team.start(owner)
+    with rowen.kube.frozen():
+        share_claim(team, "guest-direct", nodeName=NODE)
+        share_claim(team, "guest-scheduled")
+        team.waiting("guest-scheduled", "cannot be shared")
+        wait("the kubelet's refusal", lambda: team.events("guest-direct", "FailedPrepareDynamicResources"))
+        assert [run.name for run in team.journal.alive()] == ["owner.main"]
+        (claim,) = team.api.list(DRA, "ResourceClaim", team.name)
+        assert [user["name"] for user in claim["status"]["reservedFor"]] == ["owner"]
 
 
 def test_pod_is_bound_only_after_its_victim_has_stopped(team):
@@ -141,8 +237,8 @@ def test_namespace_caps_the_grace_period(team, api):
     team.sbatch("slurm", 8)
     assert 4 <= wait("the deletion", lambda: api.get(victim)["metadata"].get("deletionGracePeriodSeconds")) <= 6
     assert condition(api.get(victim), "DisruptionTarget")["status"] == "True"
-    run, _ = team.journal.started("", 2)
-    assert run.last_s - run.sigterm_s == pytest.approx(6, abs=2)
+    first, _ = team.journal.started("", 2)
+    assert first.last_s - first.sigterm_s == pytest.approx(6, abs=2)
 
 
 def test_preemption_does_not_count_toward_the_retry_limit(team):

@@ -101,5 +101,5 @@ deviceClass:
   extendedResourceName: nvidia.com/gpu
 
 admissionPolicy:
-  # Rejects pods that name both Rowen's scheduler and a node.
+  # Rejects pods that name both Rowen's scheduler and a node, and keeps pods from sharing a claim for Rowen's GPUs.
   enabled: true

@@ -245,6 +245,28 @@ impl<'a> Round<'a> {
         }
     }
 
+    /// Evicts the pods of any scheduler that have reserved another pod's GPUs. A pod that Rowen has bound never refers to a
+    /// claim by name.
+    pub(super) fn evict_claim_sharers(&mut self) {
+        let objects = self.input.objects;
+        for pod in objects.pods.values() {
+            let claims = pod.spec.resource_claims.iter().flatten();
+            let mut names = claims.filter_map(|one| one.resource_claim_name.as_ref());
+            if let Some(name) = names.find(|name| objects.is_reserved_for(name, pod))
+                && pod.is_active()
+            {
+                self.plan.writes.push(Write::Evict {
+                    pod: pod.clone(),
+                    grace_s: 1,
+                    reason: format!(
+                        "resource claim {name} cannot be shared; request GPUs for each pod instead"
+                    ),
+                    is_disruption: false,
+                });
+            }
+        }
+    }
+
     /// Evicts a pod that has no slot on its node, for example because the node was lost.
     pub(super) fn evict_stray(&mut self, pod: &Arc<Pod>) {
         let reason = "its resources have been released".into();

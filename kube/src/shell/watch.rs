@@ -12,7 +12,7 @@ use kube::{
 use serde::de::DeserializeOwned;
 use tokio::{sync::mpsc, task::JoinSet, time::sleep};
 
-use crate::objects::{CLAIM, Kind, OTHER_OWNERS, Objects, Table, key};
+use crate::objects::{CLAIM, Kind, OTHER_OWNERS, Objects, Table, key, summarize_claim};
 
 pub(super) const POD: Kind = Kind("v1", "Pod");
 pub(super) const NODE: Kind = Kind("v1", "Node");
@@ -68,7 +68,9 @@ impl Watches {
     pub(super) async fn load(&mut self) {
         for kind in self.objects.missing.take() {
             let (client, resource) = (self.client.clone(), resource(kind));
-            if OTHER_OWNERS.contains(&kind) || kind == CLAIM {
+            if kind == CLAIM {
+                self.watch(kind, Api::all(client), summarize_claim, table_of);
+            } else if OTHER_OWNERS.contains(&kind) {
                 let convert = |object: PartialObjectMeta| DynamicObject {
                     types: None,
                     metadata: object.metadata,

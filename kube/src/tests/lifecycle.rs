@@ -3,6 +3,7 @@
 use expect_test::expect;
 
 use super::*;
+use crate::objects::{CLAIM, summarize_claim};
 
 impl World {
     /// The Job `j` has one slot on each node, with these pods.
@@ -126,4 +127,23 @@ fn a_pod_cannot_outgrow_its_slot() {
     world.change(0, limits(json!({"nvidia.com/gpu": "1", "memory": "1Gi"})));
     world.change(1, limits(json!({"nvidia.com/gpu": "1", "memory": "20Gi"})));
     world.check(expect!["evict p1 in 30 s"]);
+}
+
+#[test]
+fn a_pod_is_evicted_if_it_has_reserved_the_gpus_of_another_pod() {
+    let check = |driver: &str, reserved: &[&str], expect| {
+        let mut world = World::running();
+        let claims = json!([{"name": "gpus", "resourceClaimName": "c"}]);
+        world.pod("guest", [json!({"spec": {"schedulerName": "other", "resourceClaims": claims}})]);
+        let pods: Value = reserved.iter().map(|uid| json!({"uid": uid})).collect();
+        let allocation = json!({"devices": {"results": [{"driver": driver}]}});
+        let claim = json!({"status": {"allocation": allocation, "reservedFor": pods}});
+        let claim = summarize_claim(serde_json::from_value(claim).unwrap());
+        world.objects.others.insert(CLAIM, Ok([("lab/c".into(), claim.into())].into()));
+        world.check(expect);
+    };
+    check("gpu.rowen.dev", &["p0", "guest"], expect!["evict guest in 1 s"]);
+    check("gpu.rowen.dev", &["guest"], expect!["evict guest in 1 s"]);
+    check("gpu.rowen.dev", &["p0"], expect![""]);
+    check("nic.example.com", &["p0", "guest"], expect![""]);
 }

@@ -2,6 +2,10 @@
 //!
 //! The kubelet starts the pod's containers. Each container with GPUs needs a CDI device that exists only while the pod
 //! owns them, so the kubelet cannot restart it later. This module never contacts the API server or the kubelet.
+//!
+//! The kubelet prepares a claim once, and passes its devices to every pod that shares the claim without calling the agent.
+//! The device therefore mounts an empty *marker* file, which identifies the containers that use it. Unlike an environment
+//! variable, the mount also keeps a container that was already being created from starting after the file is deleted.
 
 mod runtime;
 
@@ -92,10 +96,15 @@ impl Slot {
     /// Lets a pod start. Any earlier pod must have been cleared.
     pub(crate) fn open(&self, pod: &Pod) -> io::Result<()> {
         json_file::write(&self.record, &pod.uid)?;
+        let marker = self.marker(&pod.uid);
+        fs::write(&marker, "")?;
+        let mounts = json!([
+            {"hostPath": marker.to_string_lossy(), "containerPath": marker_mount(&pod.uid), "options": ["bind", "ro"]}
+        ]);
         let device = |(request, gpus): (&String, &u64)| {
             let gpus: Vec<String> = gpus_of(*gpus).map(|gpu| gpu.to_string()).collect();
             let env = [format!("ROWEN_GPUS={}", gpus.join(","))];
-            json!({"name": self.device(&pod.uid, request), "containerEdits": {"env": env}})
+            json!({"name": self.device(&pod.uid, request), "containerEdits": {"env": env, "mounts": mounts}})
         };
         let devices: Vec<_> = pod.requests.iter().map(device).collect();
         if devices.is_empty() {
@@ -108,12 +117,14 @@ impl Slot {
         )
     }
 
-    /// Keeps the pod from starting further containers with GPUs.
+    /// Keeps every pod from starting further containers with the slot's GPUs.
     pub(crate) fn close(&self) -> io::Result<()> {
-        remove(&self.cdi_spec())
+        remove(&self.cdi_spec())?;
+        self.occupant()?.map_or(Ok(()), |uid| remove(&self.marker(&uid)))
     }
 
-    /// Kills the pod's containers. It blocks until the runtime confirms that none is left, however long that takes.
+    /// Kills the pod, and every other pod that uses its claim. It blocks until the runtime confirms that no container is
+    /// left, however long that takes.
     pub(crate) fn clear(&self) {
         while let Err(error) = self.try_clear() {
             tracing::warn!(slot = %self.record.display(), "cannot stop a pod, so its GPUs are unavailable: {error:#}");
@@ -124,7 +135,12 @@ impl Slot {
     fn try_clear(&self) -> anyhow::Result<()> {
         let Some(uid) = self.occupant()? else { return Ok(()) };
         self.close()?;
-        Runtime::connect(&self.cri_socket, uid)?.kill()?;
+        let runtime = Runtime::connect(&self.cri_socket, uid.clone())?;
+        runtime.kill()?;
+        for other in runtime.pods_with_mount(&marker_mount(&uid))? {
+            tracing::warn!("killing pod {other}, which uses the GPUs of pod {uid}");
+            Runtime::connect(&self.cri_socket, other)?.kill()?;
+        }
         Ok(remove(&self.record)?)
     }
 
@@ -140,6 +156,15 @@ impl Slot {
     fn cdi_spec(&self) -> PathBuf {
         self.record.with_extension("json")
     }
+
+    fn marker(&self, uid: &str) -> PathBuf {
+        self.record.with_extension(format!("{uid}.marker"))
+    }
+}
+
+/// The marker's path in a container. It is in the root directory, which no volume can replace.
+fn marker_mount(uid: &str) -> String {
+    format!("/.rowen-pod-{uid}")
 }
 
 fn remove(file: &Path) -> io::Result<()> {
@@ -166,7 +191,9 @@ mod tests {
         assert!(slot.is_open_to("a") && !slot.is_open_to("b"));
         assert!(fs::read_to_string(slot.cdi_spec()).unwrap().contains("ROWEN_GPUS=1,3"));
 
+        assert!(slot.marker("a").exists());
         assert!(slot.try_clear().is_err());
+        assert!(!slot.marker("a").exists());
         assert!(!slot.is_open_to("a"));
         assert_eq!(paths.occupied_slots().collect::<Vec<_>>(), [slot]);
     }

@@ -1,6 +1,10 @@
-//! A blocking client of the container runtime, which finds and stops the containers of one pod.
+//! A blocking client of the container runtime, which finds and stops the containers of pods.
 
-use std::{collections::BTreeMap, path::Path, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    path::Path,
+    time::Duration,
+};
 
 use anyhow::{Context as _, Result, ensure};
 use futures::future::join_all;
@@ -9,11 +13,13 @@ use rowen_api::kubernetes::cri::{
     self, ContainerState, SandboxState, runtime_service_client::RuntimeServiceClient,
 };
 use tokio::{net::UnixStream, time::timeout};
-use tonic::transport::Endpoint;
+use tonic::{Code, transport::Endpoint};
 
 /// The kubelet puts this label on each sandbox and container.
 const POD_LABEL: &str = "io.kubernetes.pod.uid";
 const CALL_LIMIT: Duration = Duration::from_secs(10);
+/// The same limit as the kubelet's.
+const MAX_RESPONSE_BYTES: usize = 16 << 20;
 
 /// A connection to the runtime, for one pod.
 pub(crate) struct Runtime {
@@ -39,14 +45,39 @@ impl Runtime {
         let channel = executor.block_on(async { endpoint.connect_with_connector_lazy(connect) });
         Ok(Runtime {
             executor,
-            client: RuntimeServiceClient::new(channel),
+            client: RuntimeServiceClient::new(channel)
+                .max_decoding_message_size(MAX_RESPONSE_BYTES),
             labels: [(POD_LABEL.into(), uid)].into(),
         })
     }
 
     /// The pod's containers that have not exited.
     pub(crate) fn containers(&self) -> Result<Vec<cri::Container>> {
-        let filter = Some(cri::ContainerFilter { label_selector: self.labels.clone() });
+        self.list(self.labels.clone())
+    }
+
+    /// The UIDs of all pods on the node in which a container that has not exited has a mount at `path`.
+    pub(super) fn pods_with_mount(&self, path: &str) -> Result<BTreeSet<String>> {
+        let (quoted, mut pods) = (serde_json::to_string(path)?, BTreeSet::new());
+        for cri::Container { id, mut labels, .. } in self.list(BTreeMap::new())? {
+            // Only the verbose status includes the mounts that CDI devices add.
+            let request = cri::ContainerStatusRequest { id, verbose: true };
+            let has_mount = match self.wait(self.client.clone().container_status(request))? {
+                Ok(status) => status.get_ref().info.values().any(|json| json.contains(&quoted)),
+                Err(error) => match error.code() {
+                    Code::NotFound => false,
+                    // A spec that is too large to read must neither hide a container nor block the node's GPUs.
+                    Code::ResourceExhausted | Code::OutOfRange => true,
+                    _ => return Err(error.into()),
+                },
+            };
+            pods.extend(labels.remove(POD_LABEL).filter(|_| has_mount));
+        }
+        Ok(pods)
+    }
+
+    fn list(&self, label_selector: BTreeMap<String, String>) -> Result<Vec<cri::Container>> {
+        let filter = Some(cri::ContainerFilter { label_selector });
         let all =
             self.wait(self.client.clone().list_containers(cri::ListContainersRequest { filter }))??;
         Ok(all
