@@ -1,15 +1,17 @@
 //! The operator's rules, which decide what the pods of each namespace may use.
 
-use std::collections::BTreeMap;
+use std::{borrow::Cow, collections::BTreeMap};
 
-use anyhow::{Context as _, ensure};
+use anyhow::{Context as _, anyhow, bail, ensure};
 use serde::{Deserialize, Serialize};
+use serde_saphyr::{Error, MessageFormatter, UserMessageFormatter};
 use wildmatch::WildMatch;
 
 use crate::pod::HOSTNAME;
 
 const LEVELS: [&str; 5] = ["site", "pod", "block", "nvlink", "node"];
 const NAMESPACE: &str = "{namespace}";
+const MAX_NAMESPACE_BYTES: usize = 63;
 
 /// The configuration file. See docs/guides/kubernetes.md for its keys.
 #[derive(Debug, Deserialize, Serialize)]
@@ -64,7 +66,8 @@ impl Default for Rule {
 impl Config {
     /// Parses and validates the text of a configuration file.
     pub fn parse(text: &str) -> anyhow::Result<Config> {
-        let mut config: Config = serde_saphyr::from_str(text)?;
+        let mut config: Config = serde_saphyr::from_str(text)
+            .map_err(|error| anyhow!(error.render_with_formatter(&YamlMessages)))?;
         ensure!(
             !config.namespaces.is_empty(),
             "namespaces: add a rule, for example `- match: \"*\"`"
@@ -86,6 +89,25 @@ impl Config {
             config.topology_labels.entry(label.into()).or_insert_with(|| level.into());
         }
         Ok(config)
+    }
+
+    /// Fails if a rule can never apply. Such a rule does not keep the others from working, so `parse` accepts it.
+    pub fn check_reachable(&self) -> anyhow::Result<()> {
+        for (at, Rule { r#match: pattern, .. }) in self.namespaces.iter().enumerate() {
+            let problem = format!("namespaces[{at}]: match: {pattern:?} never applies");
+            ensure!(
+                can_match(pattern),
+                "{problem}: a namespace has at most {MAX_NAMESPACE_BYTES} lowercase letters, digits and inner hyphens; \
+                 use * for any text and ? for one character, as in \"team-*\""
+            );
+            let mut earlier = self.namespaces[..at].iter().map(|rule| &rule.r#match);
+            if let Some(wider) = earlier.find(|other| covers(other, pattern)) {
+                bail!(
+                    "{problem}: the earlier rule {wider:?} matches first; reorder or merge the rules"
+                );
+            }
+        }
+        Ok(())
     }
 
     pub(crate) fn rule(&self, namespace: &str) -> Result<&Rule, String> {
@@ -149,11 +171,49 @@ impl Rule {
     }
 }
 
+/// Whether a pattern matches any valid namespace.
+fn can_match(pattern: &str) -> bool {
+    pattern.chars().all(|c| c.is_ascii_alphanumeric() || "-*?".contains(c))
+        && pattern.trim_matches('-') == pattern
+        && pattern.replace('*', "").len() <= MAX_NAMESPACE_BYTES
+}
+
+/// Whether `wider` certainly matches every name that `pattern` matches. A `?` matches the character `*`, but not all the
+/// text for which it stands.
+fn covers(wider: &str, pattern: &str) -> bool {
+    let is_comparable = !wider.contains('?') || !pattern.contains('*');
+    wider == pattern || (is_comparable && WildMatch::new(wider).matches(pattern))
+}
+
+/// Describes values without the names of Rust's types or the parser's events.
+struct YamlMessages;
+
+impl MessageFormatter for YamlMessages {
+    fn format_message<'a>(&self, error: &'a Error) -> Cow<'a, str> {
+        Cow::Borrowed(match error.without_snippet() {
+            Error::AliasError { error, .. } => return self.format_message(error),
+            Error::InvalidScalar { ty: "u32" | "u64", .. } => {
+                "expected a whole number without a sign or a unit, such as 120"
+            }
+            Error::InvalidScalar { ty: "boolean", .. } => "expected true or false",
+            Error::InvalidScalar { ty: "floating point", .. } => "expected a number, such as 1.5",
+            Error::Unexpected { expected: "sequence start", .. } => {
+                "expected a list, such as [a, b]"
+            }
+            Error::Unexpected { expected: "mapping start", .. } => "expected `key: value` pairs",
+            Error::Unexpected { expected: "scalar" | "string scalar", .. } => {
+                "expected a single value; put quotes around text that starts with { or ["
+            }
+            other => return UserMessageFormatter.format_message(other),
+        })
+    }
+}
+
 fn check_name(field: &str, name: &str) -> anyhow::Result<()> {
     ensure!(!name.is_empty(), "{field}: a name is required");
     let is_allowed = |c: char| c.is_ascii_lowercase() || c.is_ascii_digit() || "-_.".contains(c);
     match name.replace(NAMESPACE, "").chars().find(|c| !is_allowed(*c)) {
-        Some(wrong) => anyhow::bail!(
+        Some(wrong) => bail!(
             "{field}: {wrong:?} is not allowed; use lowercase letters, digits, '-', '_' and '.'"
         ),
         None => Ok(()),

@@ -28,7 +28,7 @@ struct Args {
     /// Namespace of the Lease with which several copies elect one [default: the current namespace]
     #[arg(long, value_name = "NAME")]
     lease_namespace: Option<String>,
-    /// Print the configuration as it was read, and exit.
+    /// Validate the configuration, print it as it was read, and exit.
     #[arg(long)]
     check: bool,
 }
@@ -52,8 +52,13 @@ async fn run(args: Args) -> anyhow::Result<()> {
         )?))
     };
     let config = read().with_context(|| args.config.clone())?;
+    let reachable = config.check_reachable().context(args.config);
     if args.check {
+        reachable?;
         return Ok(serde_json::to_writer_pretty(std::io::stdout(), &config)?);
+    }
+    if let Err(error) = reachable {
+        tracing::warn!("{error:#}");
     }
     let token = std::env::var("ROWEN_TOKEN").ok().filter(|token| !token.is_empty());
     let addrs = args.addr.iter().map(|addr| addr.trim().to_owned()).collect();

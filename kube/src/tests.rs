@@ -205,3 +205,40 @@ fn a_wrong_configuration_names_the_key() {
         assert!(format!("{:#}", Config::parse(text).unwrap_err()).contains(key), "{text}");
     }
 }
+
+#[test]
+fn a_value_of_the_wrong_type_is_described_in_plain_words() {
+    for (text, expected) in [
+        ("namespaces: [{max_grace_seconds: 2m}]", "expected a whole number"),
+        ("namespaces: [{priority: -1}]", "expected a whole number"),
+        ("namespaces: [{match: &a x, priority: *a}]", "expected a whole number"),
+        ("namespaces: [{filler_value: $1}]", "expected a number"),
+        ("namespaces: [{queues: a}]", "expected a list"),
+        ("namespaces: [{tenant: {namespace}}]", "put quotes around"),
+        ("namespaces: [{tenant: null}]", "null is not allowed"),
+        ("namespaces: [a]", "expected `key: value`"),
+        ("resume_kueue_jobs: never", "expected true or false"),
+    ] {
+        let error = Config::parse(text).unwrap_err().to_string();
+        assert!(error.contains(expected) && error.contains(text), "{error}");
+    }
+}
+
+#[test]
+fn a_rule_that_can_never_apply_is_found() {
+    let check = |patterns: &[&str], expected: &str| {
+        let rules: Value = patterns.iter().map(|one| json!({"match": one})).collect();
+        let config = Config::parse(&json!({"namespaces": rules}).to_string()).unwrap();
+        let found = config
+            .check_reachable()
+            .map_or_else(|error| error.to_string(), |()| "reachable".into());
+        assert!(found.contains(expected), "{patterns:?}: {found}");
+    };
+    for pattern in ["team-.*", "team_a", "team-", "{namespace}", &"a".repeat(64)] {
+        check(&[pattern], "a namespace has");
+    }
+    for patterns in [["*", "a"], ["a-*", "a-b*"], ["a?", "ab"], ["a*", "a?"], ["a?*", "a?*"]] {
+        check(&patterns, "matches first");
+    }
+    check(&["ab", "a?", "a-*", "a*", "*-a", &"b".repeat(63), "*"], "reachable");
+}

@@ -4,5 +4,5 @@
 
 libfuzzer_sys::fuzz_target!(|text: &str| {
     let _ = rowen_kube::quantity::milli(text);
-    let _ = rowen_kube::Config::parse(text);
+    let _ = rowen_kube::Config::parse(text).map(|config| config.check_reachable());
 });
