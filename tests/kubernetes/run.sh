@@ -9,7 +9,7 @@
 # Each run has its own network, mounts and processes, so several runs can share a machine.
 #
 # ROWEN            The binary [default: target/debug/rowen].
-# ROWEN_KUBE       The pod scheduler [default: kube/target/debug/rowen-kube].
+# ROWEN_KUBE       The pod scheduler [default: target/debug/rowen-kube].
 # ROWEN_CI_CACHE   The directory that keeps installed packages between runs.
 # TMPDIR           The parent of the directory with the logs, which is kept if the run fails.
 set -euo pipefail
@@ -82,7 +82,7 @@ mkdir -p "$cache"
 [[ ${1:-} != --install ]] || exit 0
 
 ROWEN=$(realpath -m "${ROWEN:-$root/target/debug/rowen}")
-ROWEN_KUBE=$(realpath -m "${ROWEN_KUBE:-$root/kube/target/debug/rowen-kube}")
+ROWEN_KUBE=$(realpath -m "${ROWEN_KUBE:-$root/target/debug/rowen-kube}")
 KUBERNETES_TEST_DIR=$(mktemp --directory --tmpdir kube.XXXX)
 export ROWEN ROWEN_KUBE KUBERNETES_TEST_DIR KUBERNETES_TEST_RUNTIME=$cache/runtime
 export PATH=$cache/python/bin:$cache/env/bin:$cache/runtime/usr/bin:$cache/runtime/usr/sbin:$cache/runtime/bin:$PATH

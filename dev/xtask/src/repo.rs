@@ -20,6 +20,8 @@ pub(crate) struct Repo {
     pub(crate) build: Compiled,
     /// The packages that `cargo test --workspace` compiles.
     pub(crate) test: Compiled,
+    /// The packages that `cargo build` and `cargo test` compile in `kube/`.
+    pub(crate) kube: Vec<Compiled>,
 }
 
 /// Packages with their enabled features. A package can appear with several sets of features.
@@ -60,7 +62,10 @@ impl Repo {
     pub(crate) fn load() -> anyhow::Result<Repo> {
         let root = root();
         let (build, test) = (compiled(&[])?, compiled(&["--workspace", "--edges", "dev"])?);
-        Ok(Repo { files: files(&root)?, crates: crates(&root)?, build, test })
+        let kube =
+            |edges| compiled(&["--locked", "--manifest-path", "kube/Cargo.toml", "--edges", edges]);
+        let kube = vec![kube("normal")?, kube("dev")?];
+        Ok(Repo { files: files(&root)?, crates: crates(&root)?, build, test, kube })
     }
 
     /// The text of a file. It is empty if there is no such file, which the check that needs it reports.
