@@ -140,8 +140,15 @@ impl<'f, 'a> Filling<'f, 'a> {
         let room = |census: &Census<'_>, wanted| {
             filler.room_for(revision, census.has(filler), wanted, now_ms)
         };
-        let owed = if tier == Tier::Owed { filler.rollout.owed } else { u32::MAX };
-        let count = room(&self.census, wanted).min(owed);
+        let due = match tier {
+            Tier::Owed => filler.rollout.owed,
+            // The surge of an update can be evicted for a more valuable filler, so it must not start ahead of that filler.
+            Tier::Minimum if !filler.is_on_trial() => {
+                wanted.saturating_sub(self.census.has(filler).all())
+            }
+            _ => u32::MAX,
+        };
+        let count = room(&self.census, wanted).min(due);
         if count == 0 || self.is_full() {
             return;
         }

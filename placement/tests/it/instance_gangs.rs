@@ -172,33 +172,52 @@ proptest! {
     /// The world verifies the state after each plan, and fails if a plan is rejected.
     #[test]
     fn fillers_of_all_sizes_come_to_rest(steps in prop::collection::vec((0..10_u8, 0..6_u32, 0..12_u32), 40)) {
-        let mut world = World::with_ports("block a: n[0-2] x2\nblock b: n[3-5] x2");
-        for (step, small, large) in steps {
-            let name = format!("n{small}");
-            let (node, came) = world.came(&name);
-            match step {
-                0 | 1 => {
-                    let mut spec = earning(100 + u64::from(small % 3), web("a", large / 8, 1 + small));
-                    (spec.name, spec.resources.gpus) = (format!("f{}", small % 3), 1 + large % 2);
-                    world.deploy(wide(1 + large % 3, [Level::Site, Level::Block][step as usize], spec));
-                }
-                2 if large < 6 => _ = world.submit(gang(1 + small / 2, 1 + large % 2, None)),
-                3 => report(&mut world, &name, TaskPhase::Exited { code: 0 }),
-                4 if large < 4 => _ = world.apply(Command::NodeSilent { node, came }),
-                4 if large < 8 => _ = world.apply(Command::NodeLost { node, came }),
-                4 => _ = world.apply(Command::DrainNode { node, reason: String::new() }),
-                5 => world.node_up(node, GpuMask::first(2)),
-                6 => world.settle(),
-                _ => soak(&mut world),
-            }
-        }
-        for _ in 0..30 {
-            world.run();
-            after(&mut world, 600_000);
-        }
-        let started = |world: &World| world.cluster.fillers().values().map(|one| one.last_number).sum::<u64>();
-        let last = started(&world);
-        (0..3).for_each(|_| soak(&mut world));
-        prop_assert_eq!(started(&world), last, "{}", world.picture());
+        check_rest(&steps);
     }
+}
+
+/// Applies the steps, and checks that the fillers stop replacing each other's instances.
+fn check_rest(steps: &[(u8, u32, u32)]) {
+    let mut world = World::with_ports("block a: n[0-2] x2\nblock b: n[3-5] x2");
+    for &(step, small, large) in steps {
+        let name = format!("n{small}");
+        let (node, came) = world.came(&name);
+        match step {
+            0 | 1 => {
+                let mut spec = earning(100 + u64::from(small % 3), web("a", large / 8, 1 + small));
+                (spec.name, spec.resources.gpus) = (format!("f{}", small % 3), 1 + large % 2);
+                world.deploy(wide(1 + large % 3, [Level::Site, Level::Block][step as usize], spec));
+            }
+            2 if large < 6 => _ = world.submit(gang(1 + small / 2, 1 + large % 2, None)),
+            3 => report(&mut world, &name, TaskPhase::Exited { code: 0 }),
+            4 if large < 4 => _ = world.apply(Command::NodeSilent { node, came }),
+            4 if large < 8 => _ = world.apply(Command::NodeLost { node, came }),
+            4 => _ = world.apply(Command::DrainNode { node, reason: String::new() }),
+            5 => world.node_up(node, GpuMask::first(2)),
+            6 => world.settle(),
+            _ => soak(&mut world),
+        }
+    }
+    for _ in 0..30 {
+        world.run();
+        after(&mut world, 600_000);
+    }
+    let started =
+        |world: &World| world.cluster.fillers().values().map(|one| one.last_number).sum::<u64>();
+    let last = started(&world);
+    (0..3).for_each(|_| soak(&mut world));
+    assert_eq!(started(&world), last, "{}", world.picture());
+}
+
+/// The update of a cheaper filler must not take back the GPUs from which a more valuable filler has just evicted it.
+#[test]
+fn an_update_above_the_minimum_does_not_race_a_more_valuable_filler() {
+    #[rustfmt::skip]
+    let steps = [
+        (2, 0, 0), (6, 0, 0), (0, 2, 8), (5, 0, 0), (3, 0, 0), (0, 0, 0), (0, 0, 4), (2, 0, 6), (5, 0, 0), (5, 5, 8),
+        (5, 3, 9), (5, 0, 7), (7, 2, 9), (6, 5, 9), (5, 0, 6), (7, 0, 3), (4, 2, 7), (8, 3, 4), (3, 1, 10), (9, 1, 10),
+        (0, 1, 0), (7, 4, 10), (8, 4, 3), (8, 1, 1), (7, 4, 6), (6, 1, 6), (8, 0, 11), (6, 1, 8), (1, 2, 5), (0, 0, 1),
+        (0, 1, 10), (5, 0, 5), (6, 0, 8), (7, 4, 5), (4, 5, 7), (0, 3, 2), (3, 4, 4), (7, 2, 7), (5, 3, 2), (5, 3, 4),
+    ];
+    check_rest(&steps);
 }
