@@ -34,6 +34,17 @@ pub trait DiskFile: Send + Sync {
 /// A lock on a directory, which is released when this value is dropped.
 pub type DiskLock = Box<dyn Any + Send + Sync>;
 
+/// A locked file, which is unlocked when dropped. Closing it is not enough, because a child process that another thread
+/// is starting shares the lock until it calls `exec`.
+#[derive(Debug)]
+pub(crate) struct FileLock(pub(crate) File);
+
+impl Drop for FileLock {
+    fn drop(&mut self) {
+        let _ = self.0.unlock();
+    }
+}
+
 /// A file system.
 pub trait Disk: Send + Sync + 'static {
     /// Durably creates a directory and any missing parents.
@@ -167,7 +178,7 @@ impl Disk for RealDisk {
         let mut options = OpenOptions::new();
         let file = options.read(true).write(true).create(true).truncate(false).open(path)?;
         match file.try_lock() {
-            Ok(()) => Ok(Some(Box::new(file))),
+            Ok(()) => Ok(Some(Box::new(FileLock(file)))),
             Err(TryLockError::WouldBlock) => Ok(None),
             Err(TryLockError::Error(error)) => Err(error),
         }

@@ -13,7 +13,8 @@ use std::{
 use openraft::EntryPayload;
 
 use crate::{
-    ArchiveError, OfflineArchive, OpenError, archive, codec, disk,
+    ArchiveError, OfflineArchive, OpenError, archive, codec,
+    disk::{self, FileLock},
     snapshots::{self, SnapshotFile},
     wal::{
         WalError,
@@ -30,7 +31,7 @@ pub struct OfflineLog {
     dir: PathBuf,
     /// A shared lock, which allows other readers but prevents a replica from starting. `None` if the directory is a
     /// copy without a lock file.
-    _lock: Option<File>,
+    _lock: Option<FileLock>,
     /// Oldest first.
     snapshots: Vec<SnapshotFile>,
     content: LogContent,
@@ -246,7 +247,7 @@ impl Iterator for OfflineEntries<'_> {
 }
 
 /// Takes a shared lock on the directory. Does not create the lock file, which a copy may lack.
-fn lock(dir: &Path) -> Result<Option<File>, OpenError> {
+fn lock(dir: &Path) -> Result<Option<FileLock>, OpenError> {
     let path = dir.join("LOCK");
     let file = match File::open(&path) {
         Ok(file) => file,
@@ -254,7 +255,7 @@ fn lock(dir: &Path) -> Result<Option<File>, OpenError> {
         Err(error) => return Err(WalError::io("open", &path)(error).into()),
     };
     match file.try_lock_shared() {
-        Ok(()) => Ok(Some(file)),
+        Ok(()) => Ok(Some(FileLock(file))),
         Err(TryLockError::WouldBlock) => Err(OpenError::Locked { dir: dir.display().to_string() }),
         Err(TryLockError::Error(error)) => Err(WalError::io("lock", &path)(error).into()),
     }
