@@ -3,7 +3,7 @@
 use rowen_api::v1::{GuaranteedShape, JobState, LabelRule, job_settings::TimeLimit};
 use rowen_topology::Level;
 
-use crate::{Moment, now_ms, units::is_no_limit, values};
+use crate::{Moment, now_ms, values};
 
 /// The name of each job state.
 const STATES: [(&str, JobState); 8] = [
@@ -144,4 +144,9 @@ pub fn replica_range(text: &str) -> Result<rowen_api::v1::ReplicaRange, String> 
 pub fn expand_tasks(id: String) -> Vec<String> {
     let tasks = if id.contains("_[") { rowen_convert::expand_names(&id) } else { None };
     tasks.unwrap_or_else(|| vec![id])
+}
+
+/// Whether the text is `none`, or one of Slurm's words for the absence of a limit.
+pub(crate) fn is_no_limit(text: &str) -> bool {
+    ["none", "unlimited", "infinite"].iter().any(|word| word.eq_ignore_ascii_case(text))
 }

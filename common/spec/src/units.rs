@@ -55,8 +55,3 @@ pub fn seconds_up_to(max: u64) -> impl Fn(&str) -> Result<u64, String> + Clone {
         }
     }
 }
-
-/// Whether the text is `none`, or one of Slurm's words for the absence of a limit.
-pub(crate) fn is_no_limit(text: &str) -> bool {
-    ["none", "unlimited", "infinite"].iter().any(|word| word.eq_ignore_ascii_case(text))
-}

@@ -6,7 +6,7 @@ use std::time::Duration;
 use rowen_api::v1::{Budget, Limit, key_settings::OptionalBudget};
 use rowen_views::words::dollars;
 
-use crate::{now_ms, units::is_no_limit};
+use crate::{arguments::is_no_limit, now_ms};
 
 /// The value that removes a limit.
 pub(super) const NONE: &str = "none";

@@ -138,5 +138,5 @@ impl RulesRequest {
 }
 
 fn amount_limit(text: &str) -> Result<Setting<u64>, String> {
-    Ok(Setting((!crate::units::is_no_limit(text)).then(|| crate::dollars(text)).transpose()?))
+    Ok(Setting((!crate::arguments::is_no_limit(text)).then(|| crate::dollars(text)).transpose()?))
 }

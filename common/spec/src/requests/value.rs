@@ -6,7 +6,7 @@ use rowen_api::v1;
 use schemars::JsonSchema;
 use serde::{Deserialize, Deserializer};
 
-use crate::{Moment, units::is_no_limit};
+use crate::{Moment, arguments::is_no_limit};
 
 /// Defines a type that `$parse` reads from text.
 macro_rules! text_value {
