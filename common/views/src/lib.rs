@@ -45,8 +45,6 @@ mod reason;
 mod slurm_import;
 mod status;
 mod step;
-#[cfg(test)]
-mod tests;
 mod whatif;
 pub mod words;
 

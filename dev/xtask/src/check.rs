@@ -4,8 +4,8 @@ use std::process::ExitCode;
 
 use crate::{
     checks::{
-        blobs, circles, features, glossary, heads, imports, lengths, lints, promises, purity,
-        versions,
+        blobs, circles, features, glossary, heads, imports, kube, lengths, lints, promises, purity,
+        runbooks, unit_tests, versions,
     },
     repo::Repo,
 };
@@ -13,18 +13,21 @@ use crate::{
 type Check = fn(&Repo) -> Vec<String>;
 
 /// All checks by name. Each returns one line for every mistake, with its place and what to do.
-const CHECKS: [(&str, Check); 11] = [
+const CHECKS: [(&str, Check); 14] = [
     ("imports as in ARCHITECTURE.md", imports::check),
     ("modules without circles", circles::check),
     ("pure crates stay pure", purity::check),
     ("cluster versions are compared by feature", versions::check),
     ("each crate inherits the lints", lints::check),
     ("builds and tests enable the same features", features::check),
+    ("kube/ reuses the main build", kube::check),
     ("each .rs file says what it owns", heads::check),
     ("no file of two ideas", lengths::check),
+    ("every unit test runs", unit_tests::check),
     ("no blobs", blobs::check),
     ("the glossary is in order", glossary::check),
     ("every planted bug breaks a promise", promises::check),
+    ("runbooks stop at their first error", runbooks::check),
 ];
 
 /// Runs all checks. The exit code is 1 if any found a mistake.

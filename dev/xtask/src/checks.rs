@@ -7,10 +7,13 @@ pub(crate) mod features;
 pub(crate) mod glossary;
 pub(crate) mod heads;
 pub(crate) mod imports;
+pub(crate) mod kube;
 pub(crate) mod lengths;
 pub(crate) mod lints;
 pub(crate) mod promises;
 pub(crate) mod purity;
+pub(crate) mod runbooks;
+pub(crate) mod unit_tests;
 pub(crate) mod versions;
 
 use crate::repo::Repo;

@@ -117,3 +117,14 @@ async fn route(console: &Arc<Console>, visit: &Visit) -> Result<Reply> {
         _ => pages::serve(visit).await,
     }
 }
+
+/// Private items that `tests/it` checks.
+#[doc(hidden)]
+pub mod internals {
+    pub use crate::{
+        draw::plots::round_up,
+        terminal::screen::{SCROLLBACK_ROWS, Screen},
+        visit::{own_target, segments, url},
+        widgets::{money, sentence},
+    };
+}

@@ -2,7 +2,7 @@
 //!
 //! A terminal lasts as long as the response that carries its screens.
 
-mod screen;
+pub(crate) mod screen;
 mod session;
 
 use std::{

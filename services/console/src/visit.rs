@@ -74,14 +74,14 @@ impl Reply {
 }
 
 /// Replaces a target outside the console with its first page.
-pub(crate) fn own_target(target: &str) -> &str {
+pub fn own_target(target: &str) -> &str {
     let is_own =
         target.starts_with("/console/") && target.bytes().all(|byte| byte.is_ascii_graphic());
     if is_own { target } else { "/console/" }
 }
 
 /// A URL below `/console/`. Empty parameters are omitted.
-pub(crate) fn url(segments: &[&str], parameters: &[(&str, &str)]) -> String {
+pub fn url(segments: &[&str], parameters: &[(&str, &str)]) -> String {
     let encode = |text: &&str| form_urlencoded::byte_serialize(text.as_bytes()).collect::<String>();
     let path = segments.iter().map(encode).collect::<Vec<_>>().join("/");
     let given = parameters.iter().filter(|(_, value)| !value.is_empty());
@@ -226,37 +226,7 @@ impl Visit {
 }
 
 /// An empty segment inside the path is kept, so that the next segment cannot take the place of an empty ID.
-fn segments(target: &str) -> Vec<&str> {
+pub fn segments(target: &str) -> Vec<&str> {
     let path = target.split('?').next().unwrap_or_default();
     path.trim_end_matches('/').split('/').skip(2).collect()
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn an_empty_id_stays_in_the_path() {
-        assert_eq!(segments("/console/nodes//drain"), ["nodes", "", "drain"]);
-        assert_eq!(segments("/console/jobs/?q=a/b"), ["jobs"]);
-        assert!(segments("/console/").is_empty());
-    }
-
-    #[test]
-    fn a_redirect_stays_in_the_console() {
-        assert_eq!(own_target("/console/jobs?q=a"), "/console/jobs?q=a");
-        for other in
-            ["//example.com/console/", "https://example.com", "/console/\r\nA: b", "/console/é", ""]
-        {
-            assert_eq!(own_target(other), "/console/");
-        }
-    }
-
-    #[test]
-    fn urls_encode_their_parts() {
-        assert_eq!(
-            url(&["jobs", "a/b"], &[("q", "x&y=<z>"), ("user", "")]),
-            "/console/jobs/a%2Fb?q=x%26y%3D%3Cz%3E"
-        );
-    }
 }

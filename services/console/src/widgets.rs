@@ -7,7 +7,7 @@ use rowen_views::words;
 use crate::visit::url;
 
 /// Messages of the server start in lowercase, and have no final period.
-pub(crate) fn sentence(text: &str) -> String {
+pub fn sentence(text: &str) -> String {
     let is_field =
         text.split(' ').next().is_some_and(|word| !word.chars().all(char::is_alphabetic));
     let mut chars = text.chars();
@@ -35,7 +35,7 @@ pub(crate) fn number(value: impl Into<u64>) -> String {
 }
 
 /// An amount rounded to cents, unless it is less than one dollar.
-pub(crate) fn money(micros: impl Into<i128>) -> String {
+pub fn money(micros: impl Into<i128>) -> String {
     let micros: i128 = micros.into();
     if micros.abs() < 1_000_000 {
         return words::money(micros);
@@ -202,24 +202,5 @@ pub(crate) fn owner_link(owner: &v1::Owner, fleet: &v1::Fleet) -> Markup {
     match owner.kind() {
         v1::OwnerKind::Job => job_link(&job_label(owner, fleet), &owner.name),
         _ => html! { a href=(url(&["fillers", &owner.name], &[])) { "filler " (owner.name) } },
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn amounts_keep_small_prices_exact() {
-        assert_eq!(
-            [money(400), money(1_234_567_890), money(-2_995_000)],
-            ["$0.0004", "$1,234.57", "-$3.00"]
-        );
-    }
-
-    #[test]
-    fn a_field_name_keeps_its_case() {
-        assert_eq!(sentence("gpus: too many"), "gpus: too many.");
-        assert_eq!(sentence("there is no job 7"), "There is no job 7.");
     }
 }

@@ -5,8 +5,6 @@
 
 mod api;
 mod call;
-#[cfg(test)]
-mod coverage;
 mod dry_run;
 mod error;
 mod input;
@@ -27,6 +25,11 @@ pub use call::{Call, Channel, Connect};
 pub use error::Error;
 pub use output::Download;
 pub use routes::{invite, invoice_file, issue_token, read_job};
+
+/// The OpenAPI description of the routes.
+pub fn description() -> serde_json::Value {
+    dry_run::with_all_routes().finish().1
+}
 
 /// The routes of the API. `connect` opens a gRPC channel for the caller of each request.
 pub fn router(connect: Connect) -> Router {
@@ -59,24 +62,8 @@ async fn add_headers(mut response: Response) -> Response {
     response
 }
 
-#[cfg(test)]
-mod tests {
-    use expect_test::expect_file;
-
-    #[test]
-    fn the_checked_in_description_is_current() {
-        let (_, description) = super::dry_run::with_all_routes().finish();
-        expect_file![concat!(env!("CARGO_MANIFEST_DIR"), "/../../api/openapi.json")]
-            .assert_eq(&format!("{description:#}\n"));
-    }
-
-    #[test]
-    fn no_parameter_has_an_empty_default_which_the_server_would_reject() {
-        let (_, description) = super::dry_run::with_all_routes().finish();
-        let paths = description["paths"].as_object().unwrap().values();
-        let operations = paths.flat_map(|path| path.as_object().unwrap().values());
-        let parameters = operations.filter_map(|one| one["parameters"].as_array()).flatten();
-        let defaults: Vec<_> = parameters.filter_map(|one| one["schema"].get("default")).collect();
-        assert!(!defaults.is_empty() && defaults.iter().all(|value| *value != ""), "{defaults:?}");
-    }
+/// Private items that `tests/it` checks.
+#[doc(hidden)]
+pub mod internals {
+    pub use crate::output::text;
 }

@@ -179,18 +179,7 @@ impl<T: View> Output for Lines<T> {
 }
 
 /// JSON on one line, also for clients that split at Unicode line separators.
-fn text(value: &impl Serialize) -> String {
+pub fn text(value: &impl Serialize) -> String {
     let json = serde_json::to_string(value).expect("views have only string keys");
     json.replace('\u{85}', r"\u0085").replace('\u{2028}', r"\u2028").replace('\u{2029}', r"\u2029")
-}
-
-#[cfg(test)]
-mod tests {
-    #[test]
-    fn a_line_contains_no_line_separator() {
-        let value = "a\n\u{85}\u{2028}\u{2029}";
-        let line = super::text(&value);
-        assert!(line.chars().all(|c| c.is_ascii_graphic()), "{line}");
-        assert_eq!(serde_json::from_str::<String>(&line).unwrap(), value);
-    }
 }

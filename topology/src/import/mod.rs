@@ -242,3 +242,9 @@ fn keep_wanted(record: &mut FabricRecord, options: &Options) -> Result<(), Impor
 fn site_of(options: &Options) -> String {
     options.site.clone().unwrap_or_else(|| DEFAULT_SITE.to_owned())
 }
+
+/// Private items that `tests/it` checks.
+#[doc(hidden)]
+pub mod internals {
+    pub use super::names::{common_stem, ending, natural};
+}

@@ -4,10 +4,12 @@
 
 mod capacity;
 mod drawings;
+mod hostlist;
 mod ibsim;
 mod import;
 mod inventory;
 mod naive;
+mod names;
 mod scale;
 mod support;
 mod tools;

@@ -31,7 +31,7 @@ fn frame(
 }
 
 /// The smallest maximum of an axis that includes `value`, and has four round steps.
-fn round_up(value: u64) -> u64 {
+pub fn round_up(value: u64) -> u64 {
     let magnitude = 10_u64.pow((value / 4).max(1).ilog10());
     let steps =
         [2, 4, 5, 10, 20].map(|halves| (magnitude.saturating_mul(halves) / 2).saturating_mul(4));
@@ -119,15 +119,4 @@ pub(crate) fn columns(label: &str, values: &[(String, u64)], unit: fn(u64) -> St
         }
     };
     frame(label, (most, unit), &ticks.collect::<Vec<_>>(), plot)
-}
-
-#[cfg(test)]
-mod tests {
-    #[test]
-    fn axes_have_round_steps() {
-        assert_eq!(
-            [0, 5, 64, 100, 101, 662, 3_999].map(super::round_up),
-            [4, 8, 80, 100, 200, 800, 4_000]
-        );
-    }
 }

@@ -6,7 +6,8 @@ use avt::{Cell, Color, Pen, ScreenKind};
 use rowen_api::v1;
 use serde_json::{Value, json};
 
-const SCROLLBACK_ROWS: usize = 1_000;
+/// The length of the history.
+pub const SCROLLBACK_ROWS: usize = 1_000;
 /// Older output is skipped, because it would scroll out of the history anyway.
 const MAX_PENDING_BYTES: usize = 256 << 10;
 /// A short escape sequence can repeat a character 65,535 times, so each step takes only a few bytes.
@@ -14,7 +15,8 @@ const STEP_BYTES: usize = 64;
 /// Line editors such as IPython's wait for the answer.
 const CURSOR_QUERY: [u8; 4] = *b"\x1b[6n";
 
-pub(super) struct Screen {
+/// An emulated terminal.
+pub struct Screen {
     terminal: avt::Terminal,
     pending: VecDeque<u8>,
     /// The start of a character whose other bytes have not been processed yet.
@@ -26,7 +28,8 @@ pub(super) struct Screen {
 }
 
 impl Screen {
-    pub(super) fn new(size: &v1::Terminal) -> Screen {
+    /// An empty screen.
+    pub fn new(size: &v1::Terminal) -> Screen {
         let terminal = avt::Terminal::with_scrollback(
             size.columns as usize,
             size.rows as usize,
@@ -41,17 +44,19 @@ impl Screen {
         }
     }
 
-    pub(super) fn push(&mut self, bytes: &[u8]) {
+    /// Queues output for [`Screen::step`].
+    pub fn push(&mut self, bytes: &[u8]) {
         self.pending.extend(bytes);
         self.pending.drain(..self.pending.len().saturating_sub(MAX_PENDING_BYTES));
     }
 
-    pub(super) fn is_current(&self) -> bool {
+    /// Whether all output has been processed.
+    pub fn is_current(&self) -> bool {
         self.pending.is_empty()
     }
 
     /// Processes a small part of the pending output. Returns the answer if it ends with a query.
-    pub(super) fn step(&mut self) -> Option<String> {
+    pub fn step(&mut self) -> Option<String> {
         let query_end = self.pending.iter().take(STEP_BYTES).position(|byte| {
             self.recent = [self.recent[1], self.recent[2], self.recent[3], *byte];
             self.recent == CURSOR_QUERY
@@ -71,23 +76,24 @@ impl Screen {
     }
 
     /// Scrolls back by this many rows, or forward if it is negative.
-    pub(super) fn scroll(&mut self, rows: isize) {
+    pub fn scroll(&mut self, rows: isize) {
         self.offset = self.offset.saturating_add_signed(rows).min(self.history());
     }
 
     /// The arrow key that stands for the wheel in a full-screen program, which has no history to scroll.
-    pub(super) fn wheel_key(&self, rows: isize) -> Option<Vec<u8>> {
+    pub fn wheel_key(&self, rows: isize) -> Option<Vec<u8>> {
         let mode = if self.terminal.cursor_key_app_mode() { b'O' } else { b'[' };
         let key = vec![0x1b, mode, if rows > 0 { b'A' } else { b'B' }];
         (rows != 0 && self.terminal.active_screen_kind() == ScreenKind::Alternate).then_some(key)
     }
 
-    fn history(&self) -> usize {
+    /// The number of rows above the screen.
+    pub fn history(&self) -> usize {
         self.terminal.screen().all_rows().count() - self.terminal.size().1
     }
 
     /// The visible rows, and the modes that affect input.
-    pub(super) fn view(&self) -> Value {
+    pub fn view(&self) -> Value {
         let (cursor, history) = (self.terminal.cursor(), self.history());
         let rows =
             self.terminal.screen().all_rows().enumerate().skip(history.saturating_sub(self.offset));
@@ -137,57 +143,4 @@ fn css(color: Color) -> String {
         Color::Indexed(index) => [8 + (index - 232) * 10; 3],
     };
     format!("#{red:02x}{green:02x}{blue:02x}")
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    fn screen<'a>(pieces: impl IntoIterator<Item = &'a [u8]>) -> Screen {
-        let mut screen = Screen::new(&v1::Terminal { rows: 2, columns: 8, name: String::new() });
-        for piece in pieces {
-            screen.push(piece);
-            while !screen.is_current() {
-                screen.step();
-            }
-        }
-        screen
-    }
-
-    #[test]
-    fn output_can_be_split_anywhere() {
-        let output = b"\xc3\xa9\xff\x1b[1;38;5;196m\xe6\x97\xa5\x1b[m";
-        let expected = json!([
-            ["é\u{fffd}", null, null, ""],
-            ["日", "#ff0000", null, "bold double"],
-            [" ", null, null, "inverse"],
-            ["   ", null, null, ""]
-        ]);
-        for size in 1..=output.len() {
-            assert_eq!(screen(output.chunks(size)).view()["rows"][0], expected, "{size}");
-        }
-    }
-
-    #[test]
-    fn a_split_query_for_the_cursor_is_answered_once() {
-        let mut screen = screen([&b"\r\nab\x1b["[..]]);
-        screen.push(b"6ncd");
-        assert_eq!([screen.step(), screen.step()], [Some("\x1b[2;3R".into()), None]);
-    }
-
-    #[test]
-    fn the_wheel_is_an_arrow_key_only_on_the_alternate_screen() {
-        assert_eq!(screen([]).wheel_key(3), None);
-        let pager = screen([&b"\x1b[?1049h\x1b[?1h"[..]]);
-        assert_eq!([3, -3].map(|rows| pager.wheel_key(rows).unwrap()), [b"\x1bOA", b"\x1bOB"]);
-    }
-
-    #[test]
-    fn the_history_is_bounded_and_can_be_scrolled() {
-        let output: String = (0..100_000).map(|line| format!("\r\n{line}")).collect();
-        let mut screen = screen([output.as_bytes()]);
-        assert!(screen.history() < 2 * SCROLLBACK_ROWS);
-        screen.scroll(8);
-        assert_eq!(screen.view()["rows"][0][0][0], "99990   ");
-    }
 }

@@ -2,11 +2,10 @@
 
 use expect_test::expect;
 use rowen_api::v1;
+use rowen_views::*;
 use schemars::{JsonSchema, generate::SchemaSettings};
 use serde::Serialize;
 use serde_json::{Value, json};
-
-use crate::*;
 
 fn schema<T: JsonSchema>() -> Value {
     SchemaSettings::draft2020_12().for_serialize().into_generator().root_schema_for::<T>().into()

@@ -1,0 +1,5 @@
+//! Tests of the REST API that need no cluster.
+
+mod coverage;
+mod description;
+mod lines;
