@@ -37,7 +37,7 @@ fn a_filler_that_fails_shows_why() {
     std::fs::write(&file, spec).unwrap();
     dev.done(&["filler", "deploy", file.to_str().unwrap()]);
     let failure = wait("a failure", 30, || {
-        Some(dev.json(&["filler", "show", "web"])["failure"].clone()).filter(|one| !one.is_null())
+        Some(dev.poll().filler("web")["failure"].clone()).filter(|one| !one.is_null())
     });
     assert_eq!((&failure["exit_code"], &failure["node"]), (&3.into(), &"node1".into()));
     let number = failure["instance"].to_string();

@@ -27,7 +27,7 @@ fn a_gang_leaves_a_gpu_that_fell_ill() {
     let faults = dev.data.join("nodes").join(&node).join("gpu-faults");
     std::fs::write(&faults, "3 XID 79\n").unwrap();
     wait("the gang to run on the other node", 30, || {
-        let shown = dev.json(&["job", "show", &id]);
+        let shown = dev.poll().job(&id);
         (shown["state"] == "running" && node_of(&shown) != node).then_some(())
     });
     let health = dev.json(&["fabric", "health", "list"]);

@@ -58,7 +58,7 @@ fn saves(dev: &Dev) {
     let id = dev.submit(0, &["--name", "careful", "-g", "1", "--", "sh", "-c", &script]);
     let running = dev.wait_state(&id, "running");
     wait("its checkpoint", 20, || {
-        let saved_ms = dev.json(&["job", "show", &id])["checkpoint_unix_ms"].as_u64()?;
+        let saved_ms = dev.poll().job(&id)["checkpoint_unix_ms"].as_u64()?;
         (saved_ms >= running["bound_unix_ms"].as_u64()?).then_some(())
     });
     assert!(text(&dev.rowen(&["job", "show", &id]).stdout).contains("last saved "));
@@ -130,7 +130,7 @@ fn a_small_gang_grows() {
     });
     assert!(dev.rowen(&["cancel", &first]).status.success());
     let grown = wait("the gang to grow", 30, || {
-        let job = dev.json(&["job", "show", &id]);
+        let job = dev.poll().job(&id);
         (job["attempt"] == 2 && job["state"] == "running").then_some(job)
     });
     assert_eq!((workers(&grown), &grown["failures"]), (Some(2), &serde_json::json!(0)));

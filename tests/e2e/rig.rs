@@ -1,5 +1,8 @@
 //! Shared test helpers that run `rowen`, start a `rowen dev` cluster and inspect /proc.
 
+#[path = "poll.rs"]
+mod poll;
+
 use std::io::{self, Read as _, Write as _};
 use std::net::TcpStream;
 use std::path::{Path, PathBuf};
@@ -8,8 +11,10 @@ use std::time::{Duration, Instant};
 
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
+use rowen_client::Options;
 use serde_json::Value;
 
+pub(crate) use self::poll::Poll;
 pub(crate) use crate::slots::{alone, shared};
 
 /// The binary under test.
@@ -44,6 +49,13 @@ pub(crate) fn http_get(addr: &str, path: &str) -> io::Result<String> {
 pub(crate) fn skip(name: &str, reason: &str) {
     // libtest would capture the output of `eprintln!`.
     io::stderr().write_all(format!("!!! SKIPPED {name}: {reason}\n").as_bytes()).unwrap();
+}
+
+/// Creates an executable script. If this process wrote it, a child that another test is starting could inherit the open
+/// file, and running the script would fail with `ETXTBSY`.
+pub(crate) fn write_script(path: &Path, text: &str) {
+    let write = r#"printf %s "$0" >"$1" && chmod 755 "$1""#;
+    assert!(Command::new("sh").args(["-c", write, text]).arg(path).status().unwrap().success());
 }
 
 /// A cluster under `rowen dev`.
@@ -96,6 +108,10 @@ impl Dev {
         Command::new(ROWEN).args(args).env("ROWEN_ADDR", &self.addr).output().unwrap()
     }
 
+    pub(crate) fn poll(&self) -> Poll {
+        Poll(Options { addrs: vec![self.addr.clone()], ..Options::default() })
+    }
+
     /// Runs a command that must succeed.
     pub(crate) fn done(&self, args: &[&str]) {
         let output = self.rowen(args);
@@ -124,7 +140,7 @@ impl Dev {
     pub(crate) fn wait_state(&self, job: &str, state: &str) -> Value {
         let mut last = Value::Null;
         let found = wait_for(30, || {
-            last = self.json(&["job", "show", job]);
+            last = self.poll().job(job);
             (last["state"] == state).then(|| last.clone())
         });
         found.unwrap_or_else(|| panic!("job {job} is never {state}: {last:#}"))
@@ -199,7 +215,7 @@ pub(crate) fn wait<T>(what: &str, seconds: u64, look: impl FnMut() -> Option<T>)
 
 /// Like [`wait`], but returns `None` after the timeout.
 ///
-/// Most looks start a process. To leave the CPU to other tests, the pause grows with the duration of a look, which is
+/// To leave the CPU to other tests, the pause grows with the duration of a look, which is
 /// longer on a busy machine, and with the time that has passed.
 pub(crate) fn wait_for<T>(seconds: u64, mut look: impl FnMut() -> Option<T>) -> Option<T> {
     let start = Instant::now();

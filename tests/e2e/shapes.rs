@@ -47,7 +47,7 @@ fn a_job_moves_to_make_room_for_a_gang() {
 
 fn second_attempt(dev: &Dev, id: &str) -> Vec<String> {
     wait("its second attempt", 30, || {
-        let job = dev.json(&["job", "show", id]);
+        let job = dev.poll().job(id);
         (job["attempt"] == 2 && job["state"] == "running").then(|| places(&job))
     })
 }

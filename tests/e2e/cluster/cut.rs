@@ -84,9 +84,7 @@ fn a_launch_that_fails_by_its_node_is_told_in_the_jobs_story() {
     fs::write(&tasks, "").unwrap();
     let id = group.submit(&["--name", "unlucky", "-g", "8", "--", "sleep", "600"]);
     let lost = json!({"code": "worker_lost", "rank": 0, "node": "n1"});
-    wait("the story to tell it", 20, || {
-        has_event(&group.json(&["job", "show", &id]), &lost).then_some(())
-    });
+    wait("the story to tell it", 20, || has_event(&group.poll().job(&id), &lost).then_some(()));
     // The state machine recognizes a failed launch by this prefix, so it must not be reworded.
     let job = group.json(&["job", "show", &id]).to_string();
     assert!(job.contains(": it could not be launched: cannot create the task directory"), "{job}");

@@ -139,7 +139,7 @@ fn hostile_text_is_escaped_in_all_output() {
         plant(&group, index, text);
     }
     wait("the filler to fail", 20, || {
-        group.json(&["filler", "show", "f0"])["failure"].is_object().then_some(())
+        group.poll().filler("f0")["failure"].is_object().then_some(())
     });
 
     let mut showing = Vec::new();

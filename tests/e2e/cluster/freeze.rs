@@ -27,7 +27,7 @@ fn a_frozen_node_wakes_up_and_its_old_tasks_are_gone_at_once() {
     signal_node(&group, &frozen, Signal::SIGSTOP);
     // This takes the margin: a lease of 4 s, no notice, 0.5 s for the kill, and the drift.
     let after = wait("the job to run elsewhere", 30, || {
-        let job = group.json(&["job", "show", &first]);
+        let job = group.poll().job(&first);
         (job["state"] == "running" && job["attempt"] == 2).then_some(job)
     });
     assert_ne!(after["nodes"][0], frozen.as_str());

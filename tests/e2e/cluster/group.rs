@@ -8,10 +8,11 @@ use std::process::{Child, Command, Output, Stdio};
 
 use nix::sys::signal::{SigHandler, Signal, kill, signal};
 use nix::unistd::Pid;
+use rowen_client::Options;
 use serde_json::{Value, json};
 
 pub(super) use crate::rig::show_logs;
-use crate::rig::{ROWEN, error_code, free_addr, text, wait, wait_for};
+use crate::rig::{Poll, ROWEN, error_code, free_addr, text, wait, wait_for};
 
 /// The node lease. It is long enough for agents that share two busy cores.
 pub(super) const NODE_LEASE_MS: u64 = 4_000;
@@ -237,9 +238,8 @@ impl Group {
 
     pub(super) fn wait_up(&self, count: u32) {
         wait("every node to be up", 30, || {
-            let output = self.rowen(&["node", "list", "-o", "json"]);
             // A replica that was just started may not listen yet.
-            let nodes: Value = serde_json::from_slice(&output.stdout).ok()?;
+            let nodes = self.poll().nodes().ok()?;
             let nodes = nodes["nodes"].as_array().unwrap();
             (nodes.iter().filter(|node| node["state"] == "up").count() == count as usize)
                 .then_some(())
@@ -250,7 +250,7 @@ impl Group {
     pub(super) fn wait_witnessed(&self, count: usize) {
         for node in (1..=count).map(|number| format!("n{number}")) {
             wait("the witnesses", 30, || {
-                let shown = self.json(&["node", "show", &node]);
+                let shown = self.poll().node(&node);
                 (shown["witnesses"].as_array()?.len() == count - 1).then_some(())
             });
         }
@@ -265,8 +265,7 @@ impl Group {
         let mut last = Value::Null;
         let settled = wait_for(30, || {
             // A lone replica that was just started may not listen yet.
-            let output = self.rowen(&["cluster", "status", "-o", "json"]);
-            last = serde_json::from_slice(&output.stdout).unwrap_or_default();
+            last = self.poll().replicas().unwrap_or_default();
             let replicas = last["replicas"].as_array()?;
             let voters = replicas.iter().filter(|replica| replica["role"] != "learner");
             let found: Vec<u64> = voters.map(|replica| replica["id"].as_u64().unwrap()).collect();
@@ -284,11 +283,16 @@ impl Group {
     pub(super) fn leader(&self) -> usize {
         // A status that is read during an election lists no leader.
         let leader = wait("a leader", 20, || {
-            let status = self.status();
+            let status = self.poll().replicas().unwrap();
             let replicas = status["replicas"].as_array().unwrap();
             replicas.iter().find(|replica| replica["role"] == "leader").cloned()
         });
         1 + self.addrs.iter().position(|addr| leader["addr"] == **addr).unwrap()
+    }
+
+    pub(super) fn poll(&self) -> Poll {
+        let tls = self.secure.then(|| self.folder.join("tls-1/operator"));
+        Poll(Options { addrs: self.addrs.clone(), tls, ..Options::default() })
     }
 
     pub(super) fn rowen(&self, args: &[&str]) -> Output {
@@ -355,7 +359,7 @@ impl Group {
     pub(super) fn wait_state(&self, job: &str, state: &str) -> Value {
         let mut last = Value::Null;
         let found = wait_for(30, || {
-            last = self.json(&["job", "show", job]);
+            last = self.poll().job(job);
             (last["state"] == state).then(|| last.clone())
         });
         found.unwrap_or_else(|| panic!("job {job} is never {state}: {last:#}"))

@@ -62,7 +62,7 @@ fn only_hung_jobs_are_diagnosed_and_restarted() {
     for job in healthy {
         // The leader reports this field only while its observation is fresh, so one late heartbeat hides it.
         wait("an observation of the job's progress", 30, || {
-            let job = group.json(&["job", "show", &job]);
+            let job = group.poll().job(&job);
             assert_eq!((&job["state"], &job["attempt"]), (&json!("running"), &json!(1)), "{job:#}");
             job["tasks"][0]["no_progress_ms"].is_u64().then_some(())
         });

@@ -292,7 +292,7 @@ fn nothing_of_a_reserved_lease_ends_while_the_control_plane_is_away() {
     group.serve(1);
     group.wait_voters(&[1]);
     wait("the other job's second attempt", 20, || {
-        (group.json(&["job", "show", &other])["attempt"] == 2).then_some(())
+        (group.poll().job(&other)["attempt"] == 2).then_some(())
     });
     let (own, lease) = (group.json(&["job", "show", "own"]), buyer.json(&["lease", "show", "1"]));
     assert_eq!((&own["state"], &own["attempt"]), (&"running".into(), &1.into()));

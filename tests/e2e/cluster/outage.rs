@@ -88,7 +88,7 @@ fn jobs_outlast_an_outage_and_keep_their_time_limits() {
     group.ok(&["cluster", "set-timing", "--witnesses", "off"]);
     for node in ["n1", "n2", "n3", "n4"] {
         wait("the node to give up its witnesses", 20, || {
-            group.json(&["node", "show", node])["outlasts_outage"].is_null().then_some(())
+            group.poll().node(node)["outlasts_outage"].is_null().then_some(())
         });
     }
     group.end(1, Signal::SIGKILL);

@@ -3,71 +3,20 @@
 
 use std::{
     fs,
-    io::{self, BufRead as _, BufReader, Read as _, Write as _},
+    io::{self, Read as _, Write as _},
     net::{TcpListener, TcpStream},
     os::unix::fs::{PermissionsExt as _, symlink},
-    process::{Child, ChildStdout, Command, Stdio},
     thread,
 };
 
 use nix::{
-    sys::{
-        signal::{SigHandler, Signal, kill},
-        stat::Mode,
-    },
-    unistd::{Pid, mkfifo},
+    sys::{signal::Signal, stat::Mode},
+    unistd::mkfifo,
 };
 use serde_json::Value;
 
-use super::{
-    group::{Group, set_signals},
-    users::Asker,
-};
+use super::{client::Client, group::Group, users::Asker};
 use crate::rig::{lives, shared, text, wait};
-
-/// A command with piped standard input and output. It is killed when dropped.
-pub(super) struct Client {
-    pub(super) child: Child,
-    output: BufReader<ChildStdout>,
-}
-
-impl Client {
-    pub(super) fn start(group: &Group, args: &[&str]) -> Client {
-        Client::of(group.command(&group.addrs.join(","), args))
-    }
-
-    fn of(mut command: Command) -> Client {
-        // A client that starts with SIGHUP ignored keeps ignoring it, as `nohup rowen exec` must.
-        set_signals(&mut command, SigHandler::SigDfl);
-        let mut child = command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
-        Client { output: BufReader::new(child.stdout.take().unwrap()), child }
-    }
-
-    pub(super) fn line(&mut self) -> String {
-        let mut line = String::new();
-        assert_ne!(self.output.read_line(&mut line).unwrap(), 0, "the output has ended");
-        line.trim_end().to_owned()
-    }
-
-    pub(super) fn send(&mut self, input: &str) {
-        self.child.stdin.as_mut().unwrap().write_all(input.as_bytes()).unwrap();
-    }
-
-    pub(super) fn signal(&self, signal: Signal) {
-        kill(Pid::from_raw(self.child.id() as i32), signal).unwrap();
-    }
-
-    pub(super) fn code(&mut self) -> i32 {
-        wait("the client to exit", 20, || self.child.try_wait().unwrap()).code().unwrap()
-    }
-}
-
-impl Drop for Client {
-    fn drop(&mut self) {
-        let _ = self.child.kill();
-        let _ = self.child.wait();
-    }
-}
 
 fn running_job(group: &Group, flags: &[&str]) -> String {
     let job = group.submit(&[flags, &["--", "sleep", "600"]].concat());
@@ -201,7 +150,7 @@ fn an_interactive_job_ends_when_its_user_leaves() {
     assert!(leaving.line().starts_with("/dev/pts/"));
     leaving.signal(Signal::SIGHUP);
     assert_eq!(leaving.code(), 129);
-    wait("the job to end", 10, || group.json(&["job", "show", "3"])["ended_unix_ms"].as_u64());
+    wait("the job to end", 10, || group.poll().job("3")["ended_unix_ms"].as_u64());
 }
 
 #[test]

@@ -5,7 +5,7 @@ use std::fs;
 use nix::sys::signal::Signal;
 use serde_json::{Value, json};
 
-use super::{group::Group, sessions::Client};
+use super::{client::Client, group::Group};
 use crate::rig::{lives, shared, text, wait};
 
 /// Submits a batch job on two whole nodes, which runs in the group's directory.
@@ -23,7 +23,7 @@ fn steps(job: &Value, field: &str) -> Value {
 
 fn wait_steps(group: &Group, job: &str, states: &Value) {
     wait(&format!("the steps to be {states}"), 20, || {
-        (steps(&group.json(&["job", "show", job]), "state") == *states).then_some(())
+        (steps(&group.poll().job(job), "state") == *states).then_some(())
     });
 }
 

@@ -31,7 +31,7 @@ fn a_lost_node_is_replaced_alone() {
     let lost = before["nodes"][1].as_str().unwrap();
     proxies[lost[1..].parse::<usize>().unwrap() - 1].cut(true, true);
     let after = wait("the second attempt", 40, || {
-        let job = group.json(&["job", "show", &id]);
+        let job = group.poll().job(&id);
         (job["state"] == "running" && job["attempt"] == 2).then_some(job)
     });
     assert_eq!(after["nodes"], json!([before["nodes"][0], spare]), "{after:#}");

@@ -31,7 +31,7 @@ fn a_rollback_and_a_restart_fail_no_request() {
     let trial = wait_ready(&group, "chat", 2).into_iter().find(|endpoint| *endpoint != first);
     kill_engine(&group, &trial.unwrap());
     wait("the automatic rollback", 10, || {
-        (group.json(&["filler", "show", "chat"])["rolled_back"] == true).then_some(())
+        (group.poll().filler("chat")["rolled_back"] == true).then_some(())
     });
     assert_eq!(endpoints(&group, "chat"), std::slice::from_ref(&first));
 

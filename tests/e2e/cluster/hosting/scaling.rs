@@ -31,7 +31,7 @@ fn requests_wake_a_model_and_the_more_valuable_model_wins() {
     let client = connect(&Curl::new(url.clone()), &secret);
     let wait_asleep = |model: &str| {
         wait(&format!("{model} to scale to zero"), 15, || {
-            let filler = group.json(&["filler", "show", model]);
+            let filler = group.poll().filler(model);
             (filler["wanted_instances"] == 0 && endpoints(&group, model).is_empty()).then_some(())
         });
     };
@@ -53,7 +53,7 @@ fn requests_wake_a_model_and_the_more_valuable_model_wins() {
     assert_eq!(cheap.tally().served, stalled);
     // The rejected client pauses for as long as the idle time, so its demand can lapse between two requests.
     wait("the cheap model to want an instance in vain", 10, || {
-        let is_wanted = group.json(&["filler", "show", "cheap"])["wanted_instances"] == 1;
+        let is_wanted = group.poll().filler("cheap")["wanted_instances"] == 1;
         (is_wanted && group.json(&["model", "list"])["models"][0]["state"] == "unavailable")
             .then_some(())
     });
