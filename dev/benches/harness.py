@@ -2,73 +2,48 @@
 
 import http.client
 import json
-import os
-import socket
-import subprocess
 import sys
 import tempfile
-import time
 from collections.abc import Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing, contextmanager
-from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
-ROWEN = str(Path(os.environ.get("ROWEN", "target/release/rowen")).resolve())
-ENV = {name: value for name, value in os.environ.items() if not name.startswith("ROWEN_")}
+from dev import testbed
+from dev.testbed import ACCEPTED, check
+
 # Concurrent submissions share disk syncs.
 SUBMITTERS = 16
 
 Figure = dict[str, object]
 
 
-@dataclass(frozen=True)
-class Cluster:
+class Cluster(testbed.Cluster):
+    command_s = wait_s = stop_s = 600
+    good = ACCEPTED
     addr: str
     server_pid: int
-    directory: Path
 
     def connect(self) -> http.client.HTTPConnection:
         return http.client.HTTPConnection(self.addr, timeout=60)
 
-    def start(self, *words: str) -> "subprocess.Popen[str]":
-        env = ENV | {"ROWEN_ADDR": self.addr}
-        return subprocess.Popen([ROWEN, *words], env=env, text=True, stdin=subprocess.DEVNULL, stdout=subprocess.PIPE)
-
-    def rowen(self, *words: str) -> str:
-        with self.start(*words) as process:
-            output = process.communicate(timeout=600)[0]
-        if process.returncode not in (0, 3):
-            raise SystemExit(f"rowen {' '.join(words)} exited with code {process.returncode}")
-        return output.strip()
-
     def wait_for(self, job: str, state: str) -> None:
-        deadline = time.monotonic() + 600
-        while (now := json.loads(self.rowen("job", "show", job, "-o", "json"))["state"]) != state:
-            if now in ("failed", "cancelled") or time.monotonic() > deadline:
-                raise SystemExit(f"job {job} is {now} instead of {state}")
-            time.sleep(0.05)
+        def has_state() -> bool:
+            now = self.json("job", "show", job)["state"]
+            check(now == state or now not in ("failed", "cancelled"), f"job {job} is {now} instead of {state}")
+            return bool(now == state)
+
+        self.until(f"job {job} is {state}", has_state, pause_s=0.05)
 
 
 @contextmanager
-def start_cluster(*options: str, port: int = 0) -> Iterator[Cluster]:
-    """Runs `rowen dev` with these options. Port 0 selects a free port."""
-    with socket.create_server(("127.0.0.1", port)) as free:
-        listen = f"127.0.0.1:{free.getsockname()[1]}"
-    with tempfile.TemporaryDirectory() as directory:
-        ready = Path(directory, "ready")
-        words = ["dev", "--listen", listen, "--data", f"{directory}/dev", "--ready-file", str(ready), *options]
-        with subprocess.Popen([ROWEN, *words], env=ENV | {"ROWEN_ADDR": listen}, stdout=subprocess.DEVNULL) as dev:
-            try:
-                while not ready.exists():
-                    if dev.poll() is not None:
-                        raise SystemExit("rowen dev exited before the cluster was ready")
-                    time.sleep(0.1)
-                started = json.loads(ready.read_text())
-                yield Cluster(started["addr"], started["server_pid"], Path(directory))
-            finally:
-                dev.terminate()
+def start_cluster(*options: str) -> Iterator[Cluster]:
+    """Runs `rowen dev` with these options."""
+    with tempfile.TemporaryDirectory() as directory, Cluster(Path(directory)) as cluster:
+        ready = cluster.start_dev(*options)
+        cluster.addr, cluster.server_pid = ready["addr"], ready["server_pid"]
+        yield cluster
 
 
 def fetch(connection: http.client.HTTPConnection, path: str, body: object = None, method: str = "POST") -> bytes:

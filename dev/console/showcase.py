@@ -2,15 +2,15 @@
 
 import contextlib
 import json
-import os
-import subprocess
 import urllib.error
 import urllib.parse
 import urllib.request
 from collections.abc import Iterator
 from pathlib import Path
 
-from clusters import Cluster, free_address, until
+from clusters import Cluster, until
+
+from dev.testbed import ACCEPTED, ROWEN
 
 FABRIC = """
 site: lab
@@ -46,30 +46,20 @@ MODEL = "llama-70b"
 @contextlib.contextmanager
 def development(directory: Path, *options: str) -> Iterator[Cluster]:
     """Runs `rowen dev` with these options."""
-    cluster = Cluster(directory, [free_address()])
-    try:
-        listen = ["--listen", cluster.addresses[0], "--gateway-listen", free_address()]
-        timing = ["--node-lease-ms", "30000", "--heartbeat-ms", "1000"]
-        cluster.start("dev", "dev", "--data", "data", "--ready-file", "ready.json", *listen, *timing, *options)
-        until(lambda: (directory / "ready.json").exists() or cluster.processes["dev"].poll() is not None)
-        assert cluster.processes["dev"].poll() is None, (directory / "dev.log").read_text()
+    with Cluster(directory) as cluster:
+        cluster.start_dev("--node-lease-ms", 30000, "--heartbeat-ms", 1000, *options)
         yield cluster
-    finally:
-        cluster.stop()
 
 
 @contextlib.contextmanager
 def empty(directory: Path, settings: str = "") -> Iterator[Cluster]:
     """One replica without nodes. `settings` are added to its configuration file."""
-    cluster = Cluster(directory, [free_address()])
-    try:
+    with Cluster(directory) as cluster:
         address = cluster.addresses[0]
-        (directory / "0.toml").write_text(f'data = "data"\nlisten = "{address}"\nbootstrap = true\n{settings}')
+        cluster.write("replica0.toml", f'data = "data"\nlisten = "{address}"\nbootstrap = true\n{settings}')
         cluster.serve(address)
         cluster.leader()
         yield cluster
-    finally:
-        cluster.stop()
 
 
 @contextlib.contextmanager
@@ -133,11 +123,8 @@ def pages(cluster: Cluster) -> dict[str, str]:
 
 def submit(cluster: Cluster, name: str, options: str, script: str = TRAIN, state: str = "running") -> int:
     """Submits a shell script, waits until the job is in this state, and returns its ID."""
-    command = [os.environ["ROWEN"], "submit", "--parsable", "--name", name, *options.split(), "--", "sh", "-c", script]
-    done = subprocess.run(command, cwd=cluster.directory, env=cluster.env, capture_output=True, text=True, timeout=90)
-    # Code 3 means that the job was accepted but has to wait.
-    assert done.returncode in (0, 3), done.stderr
-    job = int(done.stdout)
+    words = ["submit", "--parsable", "--name", name, *options.split(), "--", "sh", "-c", script]
+    job = int(cluster.run(*words, good=ACCEPTED))
     until(lambda: cluster.json("job", "show", job)["state"] == state)
     return job
 
@@ -163,7 +150,7 @@ def batch_lines(count: int, max_tokens: int = 5) -> str:
 
 
 def deploy_model(cluster: Cluster, token_interval_ms: int = 1) -> None:
-    engine = [os.environ["ROWEN"], "sim", "engine", "--token-interval-ms", str(token_interval_ms)]
+    engine = [ROWEN, "sim", "engine", "--token-interval-ms", str(token_interval_ms)]
     cluster.run("model", "price", MODEL, "--input", "0.60", "--output", "2.40")
     _deploy(cluster, "llama", 8, engine, serve={"model": MODEL, "engine": "vllm"})
 

@@ -87,7 +87,7 @@ def stops(shop):
         batch = submit(client, [chat("Hello", 8)] * 5000)
         client.files.delete(batch.input_file_id)
         shop.cluster.until(
-            "lines finish", lambda: shop.cluster.query("model", "batch", "list")["batches"][0]["completed"]
+            "lines finish", lambda: shop.cluster.json("model", "batch", "list")["batches"][0]["completed"]
         )
         if tenant == "client":
             assert client.batches.cancel(batch.id).cancelling_at

@@ -35,7 +35,7 @@ def check(shop, options):
     run.inject(random.Random(options.seed))
     left = LINES - run.progress()
     assert left > 0, "the batch ended before the faults"
-    forecast = cluster.query("model", "batch", "list")["batches"][0]["expected_unix_ms"] / 1000 - time.time()
+    forecast = cluster.json("model", "batch", "list")["batches"][0]["expected_unix_ms"] / 1000 - time.time()
     calm = time.time()
     while run.progress() < LINES:
         run.wait_for_progress()
@@ -46,7 +46,7 @@ def check(shop, options):
         text = line["response"]["body"]["choices"][0]["message"]["content"]
         assert text == expected[int(line["custom_id"]) % PROMPTS], line
     micros = shop.check_invoice("acme", answers)
-    assert cluster.query("key", "list", "--tenant", "acme")["keys"][0]["used"]["requests"] == LINES
+    assert cluster.json("key", "list", "--tenant", "acme")["keys"][0]["used"]["requests"] == LINES
     size_mib = len(west.files.content(batch.input_file_id).content) >> 20
     for name in GATEWAYS:
         run.note(name)
@@ -91,10 +91,10 @@ class Run:
         """The gateway wakes up with uncommitted results after the other has taken over."""
         name = self.runner()
         (other,) = set(GATEWAYS) - {name}
-        self.cluster.daemons[name].send_signal(signal.SIGSTOP)
+        self.cluster.processes[name].send_signal(signal.SIGSTOP)
         self.cluster.until("the other gateway takes over", lambda: self.shop.metric(other, "running_batches"))
         self.wait_for_progress()
-        self.cluster.daemons[name].send_signal(signal.SIGCONT)
+        self.cluster.processes[name].send_signal(signal.SIGCONT)
 
     def kill_leader(self):
         leader = self.cluster.leader()
@@ -106,10 +106,10 @@ class Run:
         return max(GATEWAYS, key=lambda name: self.shop.metric(name, "running_batches"))
 
     def preemptions(self):
-        return self.cluster.query("status")["evictions"]
+        return self.cluster.json("status")["evictions"]
 
     def progress(self):
-        (batch,) = self.cluster.query("model", "batch", "list", "--all")["batches"]
+        (batch,) = self.cluster.json("model", "batch", "list", "--all")["batches"]
         return batch["completed"] + batch["failed"]
 
     def wait_for_progress(self):
@@ -117,6 +117,6 @@ class Run:
         self.cluster.until("more lines finish", lambda: self.progress() > before)
 
     def note(self, gateway):
-        status = Path(f"/proc/{self.cluster.daemons[gateway].pid}/status").read_text()
+        status = Path(f"/proc/{self.cluster.processes[gateway].pid}/status").read_text()
         self.peak_mib = max(self.peak_mib, int(re.search(r"VmHWM:\s+(\d+)", status)[1]) >> 10)
         self.restarts += self.shop.metric(gateway, "batch_restarts_total")

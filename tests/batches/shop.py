@@ -9,8 +9,10 @@ from contextlib import contextmanager, suppress
 
 import install
 import openai
-from cluster import ROWEN, free_ports, running, spawn
+from cluster import running
 from settings import NODE_GPUS
+
+from dev.testbed import ROWEN, free_address, free_port
 
 MODEL, CHAT = "chat", "/v1/chat/completions"
 GATEWAYS = ("east", "west")
@@ -21,10 +23,10 @@ PRICES = (2, 8)
 
 class Shop:
     def __init__(self, cluster, options):
-        self.cluster, self.rowen = cluster, cluster.rowen
+        self.cluster, self.rowen = cluster, cluster.run
         self.data = cluster.directory / "store"
         self.store = self.start_s3() if options.store == "s3" else str(self.data)
-        self.addresses = {name: f"127.0.0.1:{port}" for name, port in zip(GATEWAYS, free_ports(2), strict=True)}
+        self.addresses = {name: free_address() for name in GATEWAYS}
         cluster.kill("gateway")
         for name, address in self.addresses.items():
             flags = ["--listen", address, "--data-dir", f"{name}/data", "--threads", "2"]
@@ -39,18 +41,16 @@ class Shop:
                 subprocess.run(["micromamba", "create", "-qy", "-p", prefix, *channel, "seaweedfs"], check=True)
         self.data.mkdir()
         names = [f"{part}.port{kind}" for part in ("master", "volume", "filer", "s3") for kind in ("", ".grpc")]
-        ports = dict(zip(names, free_ports(len(names)), strict=True))
+        ports = {name: free_port() for name in names}
         url = f"http://127.0.0.1:{ports['s3.port']}"
-        for env in (cluster.env, cluster.operator_env):
-            for name in [name for name in env if name.startswith("AWS_")]:
-                del env[name]
-            env.update(AWS_ACCESS_KEY_ID="test", AWS_SECRET_ACCESS_KEY="test", AWS_ENDPOINT=url, AWS_ALLOW_HTTP="true")
-            env.update(NO_PROXY="127.0.0.1")
+        cluster.env = env = {name: value for name, value in cluster.env.items() if not name.startswith("AWS_")}
+        env.update(AWS_ACCESS_KEY_ID="test", AWS_SECRET_ACCESS_KEY="test", AWS_ENDPOINT=url, AWS_ALLOW_HTTP="true")
+        env.update(NO_PROXY="127.0.0.1")
         command = [prefix / "bin/weed", "-logtostderr", "server", "-s3", f"-dir={self.data}", "-s3.port.iceberg=0"]
         command += ["-ip=127.0.0.1", "-ip.bind=127.0.0.1", "-master.telemetry=false"]
         command += ["-master.volumeSizeLimitMB=256", "-volume.max=32"]
         command += [f"-{name}={port}" for name, port in ports.items()]
-        cluster.daemons["s3"] = spawn(command, cluster.env, cluster.directory / "s3.log")
+        cluster.spawn("s3", *command)
         put = ["curl", "-sf", "--noproxy", "*", "--aws-sigv4", "aws:amz:us-east-1:s3", "-u", "test:test", "-XPUT"]
         cluster.until("the bucket exists", lambda: subprocess.run([*put, f"{url}/files"]).returncode == 0)
         self.listing = [*put[:-1], f"{url}/files"]
@@ -76,7 +76,7 @@ class Shop:
         self.sell(f"{command} --embeddings --pooling mean", 1, engine="llama.cpp", concurrency=slots)
 
     def ready(self):
-        return len(self.cluster.query("filler", "endpoints", MODEL)["ready"])
+        return len(self.cluster.json("filler", "endpoints", MODEL)["ready"])
 
     def buyer(self, tenant, *key_flags, credit="1000"):
         """Returns a client for each gateway."""
@@ -117,7 +117,7 @@ class Shop:
             usage = answer["response"]["body"]["usage"]
             received["input"] += usage.get("prompt_tokens", usage.get("input_tokens"))
             received["output"] += usage.get("completion_tokens", usage.get("output_tokens", 0))
-        invoice = self.cluster.query("invoice", "--tenant", tenant)
+        invoice = self.cluster.json("invoice", "--tenant", tenant)
         for charge in (row["tokens"] for row in invoice["rows"]):
             assert charge["tier"] == "batch", charge
             billed[charge["token_type"].replace("cached", "input")] += charge["count"]
@@ -144,4 +144,4 @@ def submit(client, bodies, url=CHAT, **settings):
 def opened(directory, options):
     with running(directory) as cluster:
         yield Shop(cluster, options)
-        assert cluster.query("status")["violations"] == []
+        assert cluster.json("status")["violations"] == []

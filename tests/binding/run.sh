@@ -5,7 +5,10 @@
 # tests/systemd covers cgroup v2, and tests/containers the container runtimes.
 # shellcheck disable=SC2016 # The tasks expand their own variables.
 set -eu
+# shellcheck source=tests/needs.sh
+. "$(dirname "$0")/../needs.sh"
 if (($$ != 1)); then
+  need_namespaces
   ROWEN=$(realpath "${ROWEN:-target/release/rowen}") exec timeout --signal KILL 200 \
     unshare --mount --net --pid --kill-child --mount-proc bash "$(realpath "$0")" </dev/null
 fi

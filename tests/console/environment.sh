@@ -5,7 +5,7 @@
 . "$(dirname "${BASH_SOURCE[0]}")/../frameworks/common.sh"
 trap finish EXIT
 export PYTHONDONTWRITEBYTECODE=1 PYTHONPATH=$root/dev/console:$root/tests/python:$root/python/src
-export CHROMIUM=${CHROMIUM:-/usr/bin/chromium} ROWEN_TEST_PORTS=${ROWEN_TEST_PORTS:-15440-15479}
+export CHROMIUM=${CHROMIUM:-/usr/bin/chromium}
 
 install_playwright() {
   python3 -m venv "$1"

@@ -8,7 +8,6 @@
 # ROWEN              The binary.
 # CHROMIUM           The browser [default: /usr/bin/chromium].
 # ROWEN_CI_CACHE     The directory that keeps installed packages between runs.
-# ROWEN_TEST_PORTS   The ports that the test servers can listen on [default: 15440-15479].
 set -euo pipefail
 
 here=$(cd "$(dirname "$0")" && pwd)

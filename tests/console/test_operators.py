@@ -161,8 +161,8 @@ def test_opening_the_market_after_a_restore_names_the_nodes_that_it_wipes(new_ta
     restored, wiped = Cluster(tmp_path, [free_address()]), tmp_path / "wiped"
     timing = "[timing]\nnode_lease_ms = 30000\n"
     config = f'data = "data"\nlisten = "{restored.addresses[0]}"\nhand_back = "touch {wiped}"\n{timing}'
-    (tmp_path / "0.toml").write_text(config)
-    restored.run("cluster", "restore", "backup", "--config", "0.toml")
+    (tmp_path / "replica0.toml").write_text(config)
+    restored.run("cluster", "restore", "backup", "--config", "replica0.toml")
     try:
         restored.serve(restored.addresses[0])
         until(lambda: restored.json("market", "open", "--dry-run")["effects"])

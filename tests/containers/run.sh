@@ -5,14 +5,15 @@
 # ROWEN names the binary, and NVML the fake driver from `cargo build -p rowen-agent --examples`.
 set -euo pipefail
 here=$(dirname "$(realpath "$0")")
+# shellcheck source=tests/needs.sh
+. "$here/../needs.sh"
+need_namespaces
 runtimes=${ROWEN_CI_CACHE:-/tmp/rowen-ci-cache}/containers
 
 if [[ ! -x $runtimes/bin/podman ]]; then
   micromamba create --yes --quiet --prefix "$runtimes" --channel conda-forge podman=5.8 apptainer=1.4 crun=1.23
 fi
-packages=(busybox-static catatonit iproute2 libopenmpi-dev uidmap)
-dpkg --status "${packages[@]}" &>/dev/null ||
-  DEBIAN_FRONTEND=noninteractive apt-get install --quiet --yes --no-install-recommends "${packages[@]}"
+need_packages busybox-static catatonit iproute2 libopenmpi-dev uidmap
 [[ ${1:-} != --install ]] || exit 0
 
 (($#)) || set -- podman apptainer

@@ -13,13 +13,14 @@ import os
 import re
 import shutil
 import signal
-import socket
 import subprocess
 import sys
 import tempfile
-import time
 from pathlib import Path
 from urllib.parse import unquote
+
+sys.path.append(str(Path(__file__).resolve().parents[2]))
+from dev.testbed import ROWEN, Failure, check, free_port, wait
 
 ROOT = Path(__file__).resolve().parents[2]
 # This page needs a Kubernetes cluster, so only its links are checked. `tests/kubernetes` tests the chart.
@@ -33,20 +34,6 @@ SKIPPED = re.compile(r"(sudo |\w+=\S+ )?(cargo|apt-get) ")
 DAEMON = re.compile(r"(?:\w+=\S+ )*rowen (dev|serve|agent)\b")
 # The ports that the pages use for replicas.
 PORTS = ("7077", "7078", "7079")
-
-
-class Failure(Exception):
-    """A page does not work as written."""
-
-
-def free_ports():
-    # Below the ports that agents and outgoing connections could take before the replica binds one.
-    for port in range(15300, 15400):
-        with socket.socket() as probe, contextlib.suppress(OSError):
-            probe.bind(("127.0.0.1", port))
-            probe.close()
-            yield port
-    raise Failure("no free port")
 
 
 def stop(process):
@@ -63,11 +50,11 @@ class Terminal:
 
     def __init__(self, home, cleanup):
         self.home, self.cleanup = home, cleanup
-        self.ports = dict(zip(PORTS, free_ports(), strict=False))
+        self.ports = {port: free_port() for port in PORTS}
         self.port = self.ports[PORTS[0]]
         shutil.copytree(ROOT / "examples", home / "examples")
         (home / "bin").mkdir()
-        (home / "bin/rowen").symlink_to(Path(os.environ["ROWEN"]).resolve(strict=True))
+        (home / "bin/rowen").symlink_to(Path(ROWEN).resolve(strict=True))
         self.env = {
             "PATH": f"{home}/bin:{os.environ['PATH']}",
             "HOME": str(home),
@@ -102,13 +89,8 @@ class Terminal:
             command += f" --listen 127.0.0.1:{self.port} --ready-file ~/ready"
         process = self.spawn(f"exec env {command}")
         self.cleanup.callback(stop, process)
-        deadline = time.monotonic() + TIMEOUT_S
-        while not self.is_ready(kind, command):
-            if process.poll() is not None:
-                raise Failure(f"exited with {process.returncode} before it was ready")
-            if time.monotonic() > deadline:
-                raise Failure(f"not ready after {TIMEOUT_S} s")
-            time.sleep(0.2)
+        wait(f"`rowen {kind}`", lambda: self.is_ready(kind, command) or process.poll() is not None, TIMEOUT_S)
+        check(process.returncode is None, f"exited with {process.returncode} before it was ready")
 
     def is_ready(self, kind, command):
         if kind == "dev":

@@ -14,8 +14,7 @@ from pathlib import Path
 from conformance_checks import CHECKS
 from conformance_engines import ENGINES, started
 
-sys.path.append(str(Path(__file__).resolve().parents[2] / "dev/benches/serving"))
-from cluster import Failure, free_ports
+from dev.testbed import Failure, free_port
 
 
 def failures(engine):
@@ -41,13 +40,11 @@ def failures(engine):
 def main():
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--only", choices=ENGINES, help="check one engine (default: all)")
-    parser.add_argument("--first-port", type=int, help="listen on ports from this one on (default: free ports)")
     options = parser.parse_args()
     with ExitStack() as stack:
         directory = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="rowen-conformance-")))
         names = [options.only] if options.only else list(ENGINES)
-        ports = range(options.first_port, 1 << 16) if options.first_port else free_ports(len(names))
-        engines = [stack.enter_context(started(name, port, directory)) for name, port in zip(names, ports)]
+        engines = [stack.enter_context(started(name, free_port(), directory)) for name in names]
         with ThreadPoolExecutor(len(engines)) as pool:
             return 1 if sum(pool.map(failures, engines)) else 0
 

@@ -6,20 +6,17 @@ import os
 import re
 import shlex
 import subprocess
-import sys
 import textwrap
-import time
 from contextlib import closing, contextmanager, suppress
 from dataclasses import dataclass
 from pathlib import Path
 
 import environment
+from environment import install
+
+from dev.testbed import ROWEN, Failure, check_running, spawn, wait
 
 ROOT = Path(__file__).resolve().parents[2]
-sys.path.append(str(ROOT / "dev/benches/serving"))
-import install
-from cluster import ROWEN, Failure, spawn
-
 KEY, MODEL = "conformance-key", "smollm"
 START_SECONDS, REQUEST_SECONDS = 600, 120
 
@@ -58,13 +55,15 @@ class Engine:
                     yield "[DONE]" if line.strip() == b"data: [DONE]" else json.loads(line[6:])
 
     def wait_until_ready(self):
-        deadline = time.monotonic() + START_SECONDS
-        while self.process.poll() is None and time.monotonic() < deadline:
+        def is_ready():
+            check_running(self.process, self.log)
             with suppress(OSError):
-                if self.status("/health", key=None) == 200:
-                    return
-            time.sleep(0.5)
-        raise Failure(f"{self.name} did not start:\n{self.log.read_text()[-2000:]}")
+                return self.status("/health", key=None) == 200
+
+        try:
+            wait(self.name, is_ready, START_SECONDS, 0.5)
+        except Failure as failure:
+            raise Failure(f"{self.name} did not start:\n{self.log.read_text()[-2000:]}") from failure
 
 
 def succeeded(response):
@@ -117,7 +116,7 @@ def started(name, port, directory):
     env = dict.fromkeys(("ROWEN_API_KEY", "VLLM_API_KEY", "LLAMA_API_KEY"), KEY) | {"LLAMA_ARG_CACHE_PROMPT": "false"}
     env |= {"ROWEN_PORT": str(port), "PYTHONPATH": str(directory), "OMP_NUM_THREADS": "1", "MKL_NUM_THREADS": "1"}
     (kind, command), log = ENGINES[name], directory / f"{name}.log"
-    process = spawn(["sh", "-c", command(directory)], os.environ | env, log)
+    process = spawn("sh", "-c", command(directory), log=log, env=os.environ | env, cwd=directory)
     try:
         yield Engine(name, kind, port, process, log)
     finally:

@@ -27,8 +27,10 @@ if __name__ == "__main__" and Path(sys.prefix).resolve() != install.CACHE / "cli
         python = install.environment("clients", install.CLIENTS) / "python"
     os.execv(python, [python, "-B", *sys.argv])
 
-from market import Failure, main, tokens_by_key
+from market import main, tokens_by_key
 from stream_clients import MODEL, Clients
+
+from dev.testbed import Failure
 
 SCRIPTED = Path(__file__).resolve().with_name("scripted")
 TENANT, START_SECONDS, CLIENTS = "acme", 600, 6
@@ -84,8 +86,8 @@ def serve(market, options):
     command = shlex.join([sys.executable, f"{SCRIPTED}/cutter.py", ENGINES[options.engine](records, options)])
     # vLLM's worker slows down by itself.
     delay = "0" if options.engine == "vllm" else "0.4"
-    market.rowen("model", "price", MODEL, "--input", "2", "--cached", "1", "--output", "5")
-    market.rowen("buyer", "set", TENANT, "--credit", "1000")
+    market.run("model", "price", MODEL, "--input", "2", "--cached", "1", "--output", "5")
+    market.run("buyer", "set", TENANT, "--credit", "1000")
     market.deploy(
         MODEL,
         f"exec {command}",
@@ -112,12 +114,12 @@ def preempt(market, records, rng, start):
     before = market.metric("continuations_total")
     streams = [start(Case(route, "tools", temperature)) for route, temperature in product(ROUTES, (0, 1))]
     time.sleep(rng.uniform(1, 8))
-    job = market.rowen("submit", "--parsable", "--gpus", "1", "--", "sleep", "3600")
+    job = market.run("submit", "--parsable", "--gpus", "1", "--", "sleep", "3600")
     market.until("a stream has moved", lambda: market.metric("continuations_total") > before)
     (records / "slow").unlink()
     market.until("the streams have ended", lambda: all(future.done() for *_, future in streams))
     print(f"preemption: {market.metric('continuations_total') - before} of {len(streams)} streams moved")
-    market.rowen("cancel", job)
+    market.run("cancel", job)
     return streams
 
 

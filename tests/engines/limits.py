@@ -9,8 +9,10 @@ import asyncio
 import random
 from collections import Counter
 
-from market import ROWEN, Failure, main
+from market import main
 from wire import post
+
+from dev.testbed import ROWEN, Failure
 
 MODEL, GATEWAYS, CLIENTS = "sim", 3, 200
 # Dollars per million tokens.
@@ -68,7 +70,7 @@ def check_spending(market, rng):
         ("credit", LIMIT_DOLLARS, [], "insufficient_quota"),
         ("budget", 100 * LIMIT_DOLLARS, ["--budget", f"{LIMIT_DOLLARS}/month"], "budget_exceeded"),
     ]:
-        market.rowen("buyer", "set", tenant, "--credit", str(credit))
+        market.run("buyer", "set", tenant, "--credit", str(credit))
         [secret] = market.keys(tenant, ["app"], *flags)
         received, outcomes = asyncio.run(spend(market, secret, refusal, rng))
         billed = sum(row["amount_micros"] for row in market.invoice(tenant)) / 1e6
@@ -113,7 +115,7 @@ def check_fairness(market):
     for number, (name, flood_urls, other_urls, flood_length) in enumerate(contests):
         secrets = []
         for tenant in (f"flood{number}", f"other{number}"):
-            market.rowen("buyer", "set", tenant, "--credit", "100000")
+            market.run("buyer", "set", tenant, "--credit", "100000")
             secrets += market.keys(tenant, ["app"])
         flood = (secrets[0], (flood_urls * CLIENTS)[:CLIENTS], flood_length)
         # The other buyer has just enough clients to use all slots.
@@ -131,7 +133,7 @@ def check_fairness(market):
 def check(market, options):
     while len(market.gateways) < GATEWAYS:
         market.add_gateway()
-    market.rowen("model", "price", MODEL, "--input", str(INPUT_PRICE), "--output", str(OUTPUT_PRICE))
+    market.run("model", "price", MODEL, "--input", str(INPUT_PRICE), "--output", str(OUTPUT_PRICE))
     for name in options.only or ["spending", "fairness"]:
         market.deploy(MODEL, [ROWEN, "sim", "engine"], CLIENTS if name == "spending" else SLOTS)
         market.until_served(MODEL)

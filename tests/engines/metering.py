@@ -24,9 +24,11 @@ if __name__ == "__main__" and Path(sys.prefix).resolve() != environment.PREFIX.r
 
 import fields
 from cases import Generator
-from market import GPUS, Failure, main, tokens_by_key
+from market import GPUS, main, tokens_by_key
 from oracle import Oracle, answers, read_record
 from wire import Leave, post
+
+from dev.testbed import Failure
 
 MODEL, TENANT = "smollm", "acme"
 CLIENTS, PREEMPTIONS = 8, 2
@@ -45,8 +47,8 @@ def serve(market):
     env = {"RECORDS": str(records), "PYTHONPATH": str(Path(__file__).resolve().with_name("metering_plugin"))}
     command = environment.vllm_command("$ROWEN_PORT") + " --shutdown-timeout 0 --middleware recorder.Recorder"
     readiness = {"http": "/health", "timeout": "5s", "failures": 10, "start_limit": f"{START_SECONDS}s"}
-    market.rowen("model", "price", MODEL, "--input", "2", "--cached", "1", "--output", "5")
-    market.rowen("buyer", "set", TENANT, "--credit", "1000")
+    market.run("model", "price", MODEL, "--input", "2", "--cached", "1", "--output", "5")
+    market.run("buyer", "set", TENANT, "--credit", "1000")
     market.deploy(MODEL, command, 32, env=env, readiness=readiness)
     market.until("vLLM has listed its fields", (records / "fields.json").exists, START_SECONDS)
     return records
@@ -89,7 +91,7 @@ async def preempt(market, secrets, cases, records):
     for case, stream in zip(cases, streams):
         while not stream.done() and sum(it.output() for it in read_record(records / case.name)) < HEAD_TOKENS:
             await asyncio.sleep(0.05)
-    job = await asyncio.to_thread(market.rowen, "submit", "--parsable", "--gpus", "1", "--", "sleep", "3600")
+    job = await asyncio.to_thread(market.run, "submit", "--parsable", "--gpus", "1", "--", "sleep", "3600")
     await asyncio.gather(*streams)
     return job
 
@@ -157,7 +159,7 @@ def check(market, options):
     job = None
     for streams in preemptions:
         if job:
-            market.rowen("cancel", job)
+            market.run("cancel", job)
             market.until_served(MODEL, START_SECONDS)
         market.until("the gateway is idle", lambda: is_idle(market, records), 120, 0)
         job = asyncio.run(preempt(market, secrets, streams, records))

@@ -16,8 +16,10 @@ from contextlib import suppress
 from pathlib import Path
 
 import environment
-from cluster import Failure, running
+from cluster import running
 from market import accepts, tokens_by_key
+
+from dev.testbed import Failure
 
 MODEL, TOKENS, GRACE_S = "sharded", 60, 10
 COMMAND = (
@@ -44,7 +46,7 @@ SPEC = {
 
 
 def ready_instances(cluster):
-    return [one for one in cluster.query("filler", "show", MODEL)["instances"] if one["state"] == "ready"]
+    return [one for one in cluster.json("filler", "show", MODEL)["instances"] if one["state"] == "ready"]
 
 
 def busy_nodes(cluster):
@@ -82,10 +84,10 @@ def signal_tasks(directory, number):
 def preempt(cluster, node):
     """Starts the fault, and returns the function that ends it."""
     spec = {"name": "train", "resources": {"gpus": 1}, "nodes": {"only": [node]}, "command": ["true"]}
-    job = cluster.rowen("submit", "--parsable", cluster.write("job.yaml", spec)).strip()
+    job = cluster.run("submit", "--parsable", cluster.write("job.yaml", spec))
 
     def check():
-        cluster.until("the job has run", lambda: cluster.query("job", "show", job)["state"] == "completed")
+        cluster.until("the job has run", lambda: cluster.json("job", "show", job)["state"] == "completed")
 
     return check
 
@@ -106,25 +108,25 @@ def lose(cluster, node):
 
 
 def check(cluster):
-    cluster.rowen("filler", "deploy", cluster.write("filler.yaml", SPEC))
-    cluster.rowen("model", "price", MODEL, "--input", "1", "--output", "2")
-    cluster.rowen("buyer", "set", "acme", "--credit", "100")
-    key = cluster.rowen("key", "create", "key", "--tenant", "acme").strip()
+    cluster.run("filler", "deploy", cluster.write("filler.yaml", SPEC))
+    cluster.run("model", "price", MODEL, "--input", "1", "--output", "2")
+    cluster.run("buyer", "set", "acme", "--credit", "100")
+    key = cluster.run("key", "create", "key", "--tenant", "acme")
     is_served = lambda: len(ready_instances(cluster)) == 2 and accepts(cluster.url, key)
-    cluster.until("an instance is ready", lambda: ready_instances(cluster), 3)
-    cluster.rowen("filler", "scale", MODEL, "2")
+    cluster.until("an instance is ready", lambda: ready_instances(cluster), pause_s=3)
+    cluster.run("filler", "scale", MODEL, "2")
     expected = stream(cluster, key, lambda: None)
     if not expected.startswith(" 5, 6, 7"):
         raise Failure(f"the model cannot count: {expected!r}")
     for count, (fault, rank) in enumerate([(preempt, 0), (preempt, 1), (lose, 0), (lose, 1)], 1):
-        cluster.until("two instances are ready", is_served, 3)
+        cluster.until("two instances are ready", is_served, pause_s=3)
         ends = []
         answer = stream(cluster, key, lambda: ends.append(fault(cluster, busy_nodes(cluster)[rank])))  # noqa: B023
         ends[0]()
         if answer != expected or cluster.counter("rowen_gateway_continuations_total") != count:
             raise Failure(f"{fault.__name__} worker {rank}: the answer was not continued exactly: {answer!r}")
         print(f"ok: {fault.__name__} worker {rank}", flush=True)
-    billed = lambda: tokens_by_key(cluster.query("invoice", "--tenant", "acme")["rows"])["key"]["output"]
+    billed = lambda: tokens_by_key(cluster.json("invoice", "--tenant", "acme")["rows"])["key"]["output"]
     cluster.until(f"{5 * TOKENS} output tokens are billed", lambda: billed() == 5 * TOKENS)
 
 

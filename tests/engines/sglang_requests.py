@@ -23,7 +23,9 @@ if __name__ == "__main__" and Path(sys.prefix).resolve() != environment.PREFIX.r
     environment.prepare()
     os.execv(environment.PYTHON, [environment.PYTHON, "-B", *sys.argv])
 
-from market import Failure, main
+from market import main
+
+from dev.testbed import Failure
 
 MODEL, TENANT = "mock", "acme"
 CHAT, COMPLETIONS, RESPONSES, MESSAGES = "/v1/chat/completions", "/v1/completions", "/v1/responses", "/v1/messages"
@@ -111,14 +113,14 @@ def run(market, secret, directory, route, fields, behavior, count):
     with closing(http.client.HTTPConnection(market.gateways[0].removeprefix("http://"), timeout=60)) as connection:
         connection.request("POST", route, json.dumps({"model": MODEL} | BODIES[route] | fields), headers)
         if behavior == "hang":
-            market.until("an instance has the request", received, interval=0.02)
+            market.until("an instance has the request", received, pause_s=0.02)
         else:
             with connection.getresponse() as response:
                 if response.status != 200:
                     raise Failure(f"{route} returned {response.status}: {response.read()}")
                 while (line := response.readline()) and not (behavior == "pause" and b'"word"' in line):
                     pass
-    market.until(f"{route} has caused {count} requests", lambda: len(received()) >= count, interval=0.02)
+    market.until(f"{route} has caused {count} requests", lambda: len(received()) >= count, pause_s=0.02)
     return received()
 
 
@@ -126,8 +128,8 @@ def check(market, _):
     models, directory = request_models(), market.directory
     if not problems(models, COMPLETIONS, {"prompt": "a", "cache_salt": "s", "stream_options": {"unknown": 1}}):
         raise Failure("an ignored field was not noticed")
-    market.rowen("model", "price", MODEL, "--input", "1", "--output", "1")
-    market.rowen("buyer", "set", TENANT, "--credit", "1000")
+    market.run("model", "price", MODEL, "--input", "1", "--output", "1")
+    market.run("buyer", "set", TENANT, "--credit", "1000")
     mock = [sys.executable, "-B", str(Path(__file__).resolve().with_name("sglang_mock.py")), str(directory)]
     command = f"exec {shlex.join(mock)} {environment.SGLANG.partition('==')[2]}"
     market.deploy(MODEL, command, 8, serve={"model": MODEL, "engine": "sglang", "concurrency": 8})

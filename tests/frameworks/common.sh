@@ -3,6 +3,8 @@
 # Source this file, then run `trap finish EXIT` to stop the cluster and remove the work directory.
 
 root=$(cd "$(dirname "${BASH_SOURCE[0]}")/../.." && pwd)
+# shellcheck source=tests/needs.sh
+. "$root/tests/needs.sh"
 cache=${ROWEN_CI_CACHE:-/tmp/rowen-ci-cache}
 export ROWEN=${ROWEN:-$root/target/release/rowen}
 work=$(mktemp -d "${TMPDIR:-/tmp}/rowen-frameworks.XXXXXX")
@@ -12,7 +14,7 @@ dev_pid=
 # Four nodes and the address to reach them by. The one place that knows the flags of `dev`.
 start_dev() {
   local port
-  port=$(python3 -c 'import socket; s = socket.socket(); s.bind(("127.0.0.1", 0)); print(s.getsockname()[1])')
+  port=$("$root/dev/testbed/ports.py" $$)
   export ROWEN_ADDR=127.0.0.1:$port
   "$ROWEN" dev --data "$work/data" --nodes 4 --listen "$ROWEN_ADDR" >"$work/dev.log" 2>&1 &
   dev_pid=$!

@@ -11,8 +11,10 @@ import sys
 import time
 import traceback
 
+sys.path.append(str(pathlib.Path(__file__).resolve().parents[2]))
+from dev.testbed import ACCEPTED, ROWEN, run, wait
+
 ROOT = pathlib.Path(__file__).resolve().parents[2]
-ROWEN = os.environ["ROWEN"]
 PYTHON = os.environ["PYTHON"]  # with the framework under test
 WORK = pathlib.Path(os.environ["ROWEN_TEST_DIR"])
 ENDED = ("completed", "failed", "cancelled")
@@ -42,11 +44,7 @@ def run_cases(title, cases, nodes=4):
 
 def rowen(*words, good=(0,)):
     """Standard output of one call; an exit code not in `good` is a failure of the test."""
-    done = subprocess.run([ROWEN, *map(str, words)], cwd=ROOT, text=True, timeout=60,
-                          stdout=subprocess.PIPE, stderr=subprocess.PIPE)
-    assert done.returncode in good, (
-        f"rowen {' '.join(map(str, words))}: exit code {done.returncode}: {done.stderr.strip()}")
-    return done.stdout
+    return run(ROWEN, *words, cwd=ROOT, timeout_s=60, good=good).stdout
 
 
 def assignments(settings):
@@ -54,8 +52,7 @@ def assignments(settings):
 
 
 def submit(file, settings):
-    # 3: accepted, waits for GPUs, of the case before perhaps.
-    job = rowen("submit", "--parsable", file, *assignments(settings), good=(0, 3)).strip()
+    job = rowen("submit", "--parsable", file, *assignments(settings), good=ACCEPTED).strip()
     assert re.fullmatch(r"\d+", job), f"submit --parsable printed {job!r}, not an id"
     return job
 
@@ -69,17 +66,6 @@ def logs(job, rank, attempt=0):
     return rowen("job", "logs", job, "--rank", rank, *which)
 
 
-def wait_until(what, limit_s, look):
-    """The first true value of `look`, which is called until then."""
-    deadline = time.monotonic() + limit_s
-    while True:
-        found = look()
-        if found:
-            return found
-        assert time.monotonic() < deadline, f"waited {limit_s} s for {what}"
-        time.sleep(0.2)
-
-
 def wait_for_nodes(count):
     def up():
         try:
@@ -88,7 +74,7 @@ def wait_for_nodes(count):
             return False  # the control plane is still starting
         nodes = answer["nodes"] if isinstance(answer, dict) else answer
         return sum(node["state"] == "up" for node in nodes) >= count
-    wait_until(f"{count} nodes to be up", 30, up)
+    wait(f"{count} nodes to be up", up, 30)
 
 
 def wait_for_end(job, limit_s=180):
@@ -97,7 +83,7 @@ def wait_for_end(job, limit_s=180):
         now = show(job)
         return now if now["state"] in ENDED else None
     try:
-        end = wait_until(f"job {job} to end", limit_s, ended)
+        end = wait(f"job {job} to end", ended, limit_s)
     except AssertionError:
         rowen("job", "cancel", job)  # leave the GPUs to the next case
         raise
@@ -153,10 +139,10 @@ class Training:
 
     def preempted(self):
         job = self.submit("preempted", {"env.STEP_PAUSE_MS": 20})
-        wait_until("step 50", 90, lambda: self.reached(job, 50))
+        wait("step 50", lambda: self.reached(job, 50), 90)
         began = time.monotonic()
         rowen("job", "requeue", job)
-        wait_until("attempt 2", 60, lambda: show(job)["attempt"] == 2)
+        wait("attempt 2", lambda: show(job)["attempt"] == 2, 60)
         moved_s = time.monotonic() - began
         end = wait_for_end(job)
         assert end["attempt"] == 2, f"attempt {end['attempt']}, not 2"
@@ -170,10 +156,10 @@ class Training:
 
     def killed(self):
         job = self.submit("killed", {"env.STEP_PAUSE_MS": 20})
-        wait_until("step 50", 90, lambda: self.reached(job, 50))
+        wait("step 50", lambda: self.reached(job, 50), 90)
         os.kill(self.pid_of(job, 2), signal.SIGKILL)
         began = time.monotonic()
-        wait_until("attempt 2", 60, lambda: show(job)["attempt"] == 2)
+        wait("attempt 2", lambda: show(job)["attempt"] == 2, 60)
         moved_s = time.monotonic() - began
         end = wait_for_end(job)
         assert end["attempt"] == 2, f"attempt {end['attempt']}, not 2"

@@ -13,6 +13,7 @@ export PYTHONDONTWRITEBYTECODE=1
 if [[ -z ${ROWEN_ISOLATED:-} ]]; then
   conda roles
   [[ ${1:-} != --install ]] && command -v micromamba >/dev/null || exit 0
+  need_namespaces
   # torchft listens on all interfaces, and Ray looks for cloud metadata services, so they get only a loopback interface.
   ROWEN_ISOLATED=1 unshare --net --uts "$0" "$@"
 else

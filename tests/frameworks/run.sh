@@ -30,9 +30,10 @@ main() {
   conda mpi4
   conda mpi5
   conda steps
-  dpkg --status libopenmpi-dev &>/dev/null ||
-    DEBIAN_FRONTEND=noninteractive apt-get install --quiet --yes --no-install-recommends libopenmpi-dev
+  need_packages libopenmpi-dev
   if [[ -n $all ]]; then
+    # DeepSpeed compiles C++, and Ultralytics loads OpenCV.
+    need_packages g++ libgl1 libglib2.0-0
     venv smollm
     conda launchers
   fi

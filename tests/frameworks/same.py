@@ -12,7 +12,9 @@ import subprocess
 from dataclasses import dataclass, field
 
 import harness
-from harness import rowen, submit, wait_for_end, wait_until
+from harness import rowen, submit, wait_for_end
+
+from dev.testbed import wait
 
 PROGRAMS = pathlib.Path(__file__).resolve().parent / "programs"
 TOOLS = pathlib.Path(harness.PYTHON).parent  # torchrun, mpirun and the like
@@ -61,7 +63,7 @@ class SameInFiller(Same):
             "command": f'exec 2>&1; {self.command}; echo "ended with $?"; exec sleep 600'} | self.job)
         rowen("filler", "deploy", file)
         try:
-            return told(wait_until("the program to end", LIMIT_S, self.heard))
+            return told(wait("the program to end", self.heard, LIMIT_S))
         finally:
             rowen("filler", "remove", "same")
 

@@ -10,7 +10,9 @@ import signal
 import sys
 
 import harness
-from harness import rowen, wait_until
+from harness import rowen
+
+from dev.testbed import wait
 
 DISRUPTIONS = 30
 REPLICAS = 4
@@ -43,8 +45,8 @@ def torchft():
     steps_file, draws = harness.WORK / "steps", random.Random(1)
     settings = {"env.PYTHON": harness.PYTHON, "env.STEPS": 1_000_000, "env.STEPS_FILE": steps_file}
     job = harness.submit("examples/roles/torchft.yaml", settings)
-    wait_until("all replicas", 60, lambda: len(attempts(job)) == REPLICAS + 1)
-    step = wait_until("the first step", 90, lambda: full_step(job, 0))
+    wait("all replicas", lambda: len(attempts(job)) == REPLICAS + 1, 60)
+    step = wait("the first step", lambda: full_step(job, 0), 90)
     for number in range(DISRUPTIONS):
         before, victim = attempts(job), draws.randrange(REPLICAS)
         if number % 2 == 0:
@@ -56,10 +58,10 @@ def torchft():
             now = attempts(job)
             return now.keys() == before.keys() and [key for key in now if now[key] != before[key]]
 
-        changed = wait_until("a restart", 90, restarted)
+        changed = wait("a restart", restarted, 90)
         assert len(changed) == 1 and changed[0][0] == "train", f"{changed} restarted:\n{rowen('job', 'show', job)}\n{rowen('logs', job, '--stderr')[-4000:]}"
         assert number % 2 == 1 or changed[0][1] == victim, f"{changed} restarted instead of replica {victim}"
-        later = wait_until("the replica to rejoin", 120, lambda changed=changed: full_step(job, changed[0][1]))
+        later = wait("the replica to rejoin", lambda changed=changed: full_step(job, changed[0][1]), 120)
         assert later > step, f"{changed} went back from step {step} to {later}:\n{rowen('logs', job, '-n', 3)}"
         step = later
     assert sum(attempts(job).values()) == REPLICAS + 1 + DISRUPTIONS
@@ -87,9 +89,9 @@ def reinforcement_learning():
         counts = re.findall(r"rollout workers: (\d+)", harness.logs(job, 0)) if harness.show(job)["attempt"] else []
         return counts[-1:]
 
-    wait_until("6 rollout workers", 60, lambda: workers() == ["6"])
+    wait("6 rollout workers", lambda: workers() == ["6"], 60)
     other = rowen("submit", "--parsable", "-n", 2, "-g", 8, "--", "sleep", 600, good=(0, 3)).strip()
-    wait_until("2 rollout workers", 60, lambda: workers() == ["2"])
+    wait("2 rollout workers", lambda: workers() == ["2"], 60)
     rowen("job", "cancel", other)
     assert harness.wait_for_end(job)["attempt"] == 1
     rewards = [float(reward) for reward in re.findall(r"reward (\S+)", harness.logs(job, 0))]

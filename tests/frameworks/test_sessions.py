@@ -15,7 +15,9 @@ import termios
 import time
 
 import harness
-from harness import PYTHON, ROWEN, WORK, rowen, show, wait_until
+from harness import PYTHON, ROWEN, WORK, rowen, show
+
+from dev.testbed import wait
 
 PROGRAMS = pathlib.Path(__file__).with_name("programs")
 TORCH_PYTHON = os.environ.get("TORCH_PYTHON")
@@ -61,7 +63,7 @@ def submit(*words):
 def running(*words):
     job = submit(*words)
     try:
-        wait_until("the job to start", 60, lambda: show(job)["state"] == "running")
+        wait("the job to start", lambda: show(job)["state"] == "running", 60)
         yield job
     finally:
         rowen("cancel", job)
@@ -98,7 +100,7 @@ def shows_the_notice_and_leaves():
     rowen("node", "uncordon", node)
     terminal.type("\r~.")
     assert terminal.exit_code() == 129
-    wait_until("the job to end", 30, lambda: show(job)["state"] in harness.ENDED)
+    wait("the job to end", lambda: show(job)["state"] in harness.ENDED, 30)
 
 
 def vim():
@@ -134,7 +136,7 @@ def ssh_and_rsync():
 def jupyter():
     server = f"{PYTHON} -m jupyter_server --allow-root --IdentityProvider.token=secret"
     with running("--env", f"HOME={WORK}", "--", "sh", "-c", server) as job:
-        port = wait_until("Jupyter", 90, lambda: re.search(r"localhost:(\d+)", logs_of(job)))[1]
+        port = wait("Jupyter", lambda: re.search(r"localhost:(\d+)", logs_of(job)), 90)[1]
         with subprocess.Popen([ROWEN, "port-forward", job, f":{port}"], text=True, stdout=subprocess.PIPE) as forward:
             try:
                 address = forward.stdout.readline().split()[1]

@@ -10,10 +10,12 @@ import urllib.request
 from http.client import HTTPResponse
 
 import harness
-from harness import assignments, rowen, wait_until
+from harness import assignments, rowen
 
 sys.path.append(str(harness.ROOT / "dev/benches/serving"))
 import install
+
+from dev.testbed import wait
 
 FILE = "examples/smollm/filler.yaml"
 GATEWAY_DIR = harness.WORK / "smollm-gateway"
@@ -36,7 +38,7 @@ def post(url: str, key: str, body: dict[str, object]) -> HTTPResponse:
 
 def gateway_url(key: str) -> str:
     """Waits until the gateway knows the key and the model."""
-    wait_until("the gateway to start", 30, (GATEWAY_DIR / "address").exists)
+    wait("the gateway to start", (GATEWAY_DIR / "address").exists, 30)
     url = (GATEWAY_DIR / "address").read_text().strip() + "/v1"
     request = urllib.request.Request(f"{url}/models/smollm2", headers={"Authorization": f"Bearer {key}"})
 
@@ -47,7 +49,7 @@ def gateway_url(key: str) -> str:
             return False
         return True
 
-    wait_until("the gateway to offer the model", 30, is_known)
+    wait("the gateway to offer the model", is_known, 30)
     return url
 
 
@@ -59,7 +61,7 @@ def serves() -> str:
     rowen("filler", "deploy", FILE, *assignments(settings))
     rowen("model", "price", "smollm2", "--input", "0.10", "--output", "0.40")
     began = time.monotonic()
-    wait_until("an instance to be ready", 600, ready_addresses)
+    wait("an instance to be ready", ready_addresses, 600)
     ready_s = time.monotonic() - began
     key = new_key("chat")
     body = {"messages": [{"role": "user", "content": "What is the capital of France?"}], "max_tokens": 16}

@@ -5,28 +5,21 @@ import json
 import os
 import pathlib
 import re
-import signal
-import socket
 import subprocess
 import sys
 import time
 
 sys.path.insert(0, str(pathlib.Path(__file__).resolve().parents[1] / "frameworks"))
+import harness
+from harness import ROWEN, WORK, assignments, logs, rowen, show, submit, wait_for_end
+
+from dev.testbed import Cluster, run, wait
+
 HERE = pathlib.Path(__file__).resolve().parent
-WORK = pathlib.Path(os.environ["ROWEN_TEST_DIR"])
 NODE = "gpu-node"
 LEASE_S = 4
-
-
-def free_port():
-    with socket.socket() as one:
-        one.bind(("127.0.0.1", 0))
-        return one.getsockname()[1]
-
-
-os.environ["ROWEN_ADDR"] = f"127.0.0.1:{free_port()}"
-import harness  # reads the environment
-from harness import ROWEN, assignments, logs, rowen, show, submit, wait_for_end, wait_until
+CLUSTER = Cluster(WORK, env=os.environ)
+os.environ["ROWEN_ADDR"] = CLUSTER.addresses[0]
 
 
 def smi(what, fields):
@@ -68,7 +61,7 @@ def node_up():
 def fills():
     rowen("filler", "deploy", HERE / "filler.toml", *assignments({"env.PYTHON": harness.PYTHON}))
     began = time.monotonic()
-    wait_until("a filler on every GPU", 90, lambda: len(ready()) == len(GPUS))
+    wait("a filler on every GPU", lambda: len(ready()) == len(GPUS), 90)
     assert len(on_gpus()) == len(GPUS), f"{on_gpus()} have GPUs"
     used = [int(row[3]) for row in smi("gpu", "uuid,name,memory.total,memory.used")]
     assert min(used) > 8 << 10, f"used {used} MiB; an instance holds 8 GiB"
@@ -96,7 +89,7 @@ def takes_back():
     assert len(before & others) == seen, f"fillers {before}, of them beside it: {others}"
     assert end["attempt"] == 1, end
     loss = re.search(r"loss .*", text)[0]
-    wait_until("the filler to come back", 60, lambda: len(ready()) == len(GPUS))
+    wait("the filler to come back", lambda: len(ready()) == len(GPUS), 60)
     return f"{loss}; done and refilled after {time.monotonic() - began:.1f} s"
 
 
@@ -104,21 +97,20 @@ def too_many():
     job = submit(HERE / "job.toml", {"resources.gpus": 64, "env.PYTHON": harness.PYTHON})
     why = rowen("why", job)
     rowen("cancel", job)
-    wait_until("the cancel", 10, lambda: show(job)["state"] == "cancelled")
+    wait("the cancel", lambda: show(job)["state"] == "cancelled", 10)
     return why.splitlines()[0]
 
 
 def agent_killed():
     """With its agent gone, the task ends by itself within the lease; the GPU is empty then."""
     rowen("filler", "remove", "cuda-serve")
-    wait_until("the GPUs to be empty", 30, lambda: not on_gpus())
+    wait("the GPUs to be empty", lambda: not on_gpus(), 30)
     job = submit(HERE / "job.toml", {"env.PYTHON": harness.PYTHON, "env.STEPS": 10000,
                                      "env.STEP_PAUSE_MS": 50})
-    wait_until("the gang on its GPU", 60, on_gpus)
+    wait("the gang on its GPU", on_gpus, 60)
     began = time.monotonic()
-    os.kill(AGENT.pid, signal.SIGKILL)
-    AGENT.wait()
-    wait_until("the GPU to be empty", 30, lambda: not on_gpus())
+    CLUSTER.kill("agent")
+    wait("the GPU to be empty", lambda: not on_gpus(), 30)
     took_s = time.monotonic() - began
     rowen("cancel", job)
     used = [int(row[3]) for row in smi("gpu", "uuid,name,memory.total,memory.used")]
@@ -144,22 +136,14 @@ kill_ms = 2000
     (WORK / "fabric.yaml").write_text(json.dumps({"site": "here", "nodes": [node]}))
 
 
-def start(*words):
-    log = open(WORK / f"{words[0]}.log", "w")
-    return subprocess.Popen([ROWEN, *map(str, words)], cwd=harness.ROOT, stdout=log, stderr=log)
-
-
 def main():
     write_cluster()
-    serve = start("serve", "--config", WORK / "serve.toml")
-    global AGENT
-    AGENT = None
-    try:
-        wait_until("the control plane", 30, lambda: subprocess.run(
-            [ROWEN, "status"], stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL).returncode == 0)
+    with CLUSTER:
+        CLUSTER.start("serve", "serve", "--config", WORK / "serve.toml")
+        CLUSTER.until("the control plane answers", lambda: run(ROWEN, "status", good=None).returncode == 0, 30)
         rowen("fabric", "set", WORK / "fabric.yaml")
-        AGENT = start("agent", "--server", os.environ["ROWEN_ADDR"], "--node", NODE,
-                      "--dir", WORK / "agent")
+        flags = ["--server", CLUSTER.addresses[0], "--node", NODE, "--dir", WORK / "agent"]
+        CLUSTER.spawn("agent", "env", "--chdir", harness.ROOT, ROWEN, "agent", *flags)
         code = harness.run_cases("gpu", [
             ("the probe finds what nvidia-smi finds", probe),
             ("the node is up with its GPUs", node_up),
@@ -168,11 +152,6 @@ def main():
             ("more than there are waits and says why", too_many),
             ("a killed agent leaves no process on a GPU", agent_killed),
         ], nodes=1)
-    finally:
-        for process in (AGENT, serve):
-            if process and process.poll() is None:
-                process.terminate()
-                process.wait()
     if code:
         for name in ("serve", "agent"):
             print(f"--- the end of {name}.log", (WORK / f"{name}.log").read_text()[-3000:], sep="\n")

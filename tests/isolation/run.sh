@@ -5,6 +5,9 @@
 # root and cc. ROWEN names the binary, and NVML the fake driver from `cargo build -p rowen-agent --examples`.
 set -euo pipefail
 here=$(dirname "$(realpath "$0")")
+# shellcheck source=tests/needs.sh
+. "$here/../needs.sh"
+need_namespaces
 
 (($#)) || set -- v1 v2 mounts
 status=0

@@ -16,9 +16,10 @@ import tarfile
 from contextlib import contextmanager, suppress
 from pathlib import Path
 
-from programs import Program, run, wait
+from programs import Program
 
 from api import PORT, Api, condition, resource
+from dev.testbed import output, run, wait
 
 NODE, NODE_IP = "n1", "10.88.0.1"
 BUSYBOX = "localhost/busybox:test"
@@ -78,7 +79,7 @@ class Kubernetes:
         self.env = os.environ | {"KUBECONFIG": str(self.kubeconfig("admin")), "KUBECACHEDIR": str(directory / "cache")}
 
     def kubectl(self, *words, stdin=""):
-        return run("kubectl", *words, env=self.env, stdin=stdin)
+        return output("kubectl", *words, env=self.env, stdin=stdin)
 
     def load_image(self, archive):
         """Imports an OCI or Docker archive. Pods must not use `imagePullPolicy: Always`."""
@@ -202,10 +203,10 @@ conf_dir = "{network_dir}"
 
 def write_busybox_image(path):
     """The image sleeps by default, so that it is also the sandbox image."""
-    links = {f"bin/{name}": "busybox" for name in run("busybox", "--list").split() if name != "busybox"}
+    links = {f"bin/{name}": "busybox" for name in output("busybox", "--list").split() if name != "busybox"}
     layer = archive({"bin/busybox": Path(shutil.which("busybox")).read_bytes(), "tmp/.keep": b""}, links)
     config = {
-        "architecture": run("uname", "-m").replace("x86_64", "amd64").replace("aarch64", "arm64"),
+        "architecture": output("uname", "-m").replace("x86_64", "amd64").replace("aarch64", "arm64"),
         "os": "linux",
         "config": {"Env": ["PATH=/bin"], "Cmd": ["sleep", "1000000"]},
         "rootfs": {"type": "layers", "diff_ids": [f"sha256:{hashlib.sha256(layer).hexdigest()}"]},

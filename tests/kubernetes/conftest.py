@@ -5,11 +5,11 @@ import itertools
 import operators
 import pytest
 from cluster import start_kubernetes
-from programs import wait
 from scheduler import Rowen
 from team import Team
 
 from api import resource
+from dev.testbed import wait
 
 CONFIG = {
     "namespaces": [

@@ -8,7 +8,7 @@ import time
 from dataclasses import dataclass
 from pathlib import Path
 
-from programs import wait
+from dev.testbed import wait
 
 # A number of ticks with which a workload outlasts every grace period.
 IGNORE_SIGTERM = 1_000_000

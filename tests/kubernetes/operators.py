@@ -8,9 +8,9 @@ Jobs and StatefulSets.
 import hashlib
 
 from manifests import deployment, job, labeled, owned
-from programs import wait
 
 from api import condition, plural, resource
+from dev.testbed import wait
 
 VERSIONS = {
     "JobSet": "jobset.x-k8s.io/v1alpha2",

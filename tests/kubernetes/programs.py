@@ -1,9 +1,9 @@
-"""Runs a server that a test can kill, freeze and restart, and waits for conditions."""
+"""Runs a server that a test can kill, freeze and restart."""
 
 import signal
-import subprocess
-import time
 from contextlib import contextmanager
+
+from dev.testbed import check_running, spawn, wait
 
 
 class Program:
@@ -15,13 +15,12 @@ class Program:
         self.process = None
 
     def start(self):
-        with self.log.open("ab") as log:
-            self.process = subprocess.Popen(self.words, env=self.env, stdin=subprocess.DEVNULL, stdout=log, stderr=log)
+        self.process = spawn(*self.words, log=self.log, env=self.env)
         wait(f"{self.name} to start", lambda: self.assert_running() or self.is_ready(), 120)
         return self
 
     def assert_running(self):
-        assert self.process.poll() is None, f"{self.name} exited:\n{self.log.read_text()[-2000:]}"
+        check_running(self.process, self.log)
 
     def kill(self):
         if self.process:
@@ -49,21 +48,3 @@ class Program:
             yield
         finally:
             self.process.send_signal(signal.SIGCONT)
-
-
-def wait(what, condition, timeout_s=60, pause_s=0.2):
-    """Returns the first true value of `condition()`."""
-    __tracebackhide__ = True
-    deadline = time.monotonic() + timeout_s
-    while not (value := condition()):
-        assert time.monotonic() < deadline, f"timed out after {timeout_s} s waiting for {what}"
-        time.sleep(pause_s)
-    return value
-
-
-def run(*words, env=None, stdin="", timeout_s=300):
-    """Returns the output of a command that must succeed."""
-    words = [str(word) for word in words]
-    result = subprocess.run(words, env=env, input=stdin, text=True, capture_output=True, timeout=timeout_s)
-    assert result.returncode == 0, f"{' '.join(words)} exited with {result.returncode}: {result.stdout}{result.stderr}"
-    return result.stdout.strip()

@@ -15,6 +15,8 @@
 set -euo pipefail
 here=$(dirname "$(realpath "$0")")
 root=$(realpath "$here/../..")
+# shellcheck source=tests/needs.sh
+. "$here/../needs.sh"
 cache=${ROWEN_CI_CACHE:-/tmp/rowen-ci-cache}/kubernetes
 
 # CDI needs containerd 1.7, which is in Debian 13. Unpacking the packages, instead of installing them, starts no service.
@@ -38,9 +40,7 @@ unpack_runtime() (
 install_missing() {
   [[ -x $cache/env/bin/kubelet ]] || micromamba create --yes --quiet --prefix "$cache/env" --channel conda-forge \
     kubernetes-server=1.34 kubernetes-client=1.34 etcd=3.4.16 kubernetes-helm
-  local packages=(iproute2 libseccomp2 openssl)
-  dpkg --status "${packages[@]}" &>/dev/null ||
-    DEBIAN_FRONTEND=noninteractive apt-get install --quiet --yes --no-install-recommends "${packages[@]}"
+  need_packages iproute2 libseccomp2 openssl
   [[ -d $cache/runtime ]] || unpack_runtime
   if ! cmp --silent "$here/requirements.txt" "$cache/python/requirements.txt"; then
     python3 -m venv "$cache/python"
@@ -77,6 +77,7 @@ if [[ $$ == 1 && -n ${KUBERNETES_TEST_DIR:-} ]]; then
   exit
 fi
 
+need_namespaces
 mkdir -p "$cache"
 { flock 9 && install_missing >&2; } 9>"$cache/lock"
 [[ ${1:-} != --install ]] || exit 0
@@ -86,7 +87,7 @@ ROWEN_KUBE=$(realpath -m "${ROWEN_KUBE:-$root/target/debug/rowen-kube}")
 KUBERNETES_TEST_DIR=$(mktemp --directory --tmpdir kube.XXXX)
 export ROWEN ROWEN_KUBE KUBERNETES_TEST_DIR KUBERNETES_TEST_RUNTIME=$cache/runtime
 export PATH=$cache/python/bin:$cache/env/bin:$cache/runtime/usr/bin:$cache/runtime/usr/sbin:$cache/runtime/bin:$PATH
-export PYTHONDONTWRITEBYTECODE=1 PYTHONPATH=$here:$root/dev/benches
+export PYTHONDONTWRITEBYTECODE=1 PYTHONPATH=$here:$root
 unshare --net --mount --pid --uts --ipc --fork --kill-child --mount-proc bash "$here/run.sh" "$@" || {
   status=$?
   echo "the logs are in $KUBERNETES_TEST_DIR" >&2

@@ -25,12 +25,12 @@ from statistics import median
 
 import binding
 from cluster import start_kubernetes
-from harness import figure, print_report
 from manifests import DRA, kueue_group, node, pod
-from programs import wait
 from scheduler import LEASE, Rowen
 
 from api import collection
+from dev.benches.harness import figure, print_report
+from dev.testbed import wait
 
 # The number of pods that rowen-kube writes at a time.
 CONCURRENCY = 32

@@ -11,20 +11,24 @@ from pathlib import Path
 import yaml
 from cluster import CDI_DIR, CRI_SOCKET, KUBELET_DIR, NODE
 from manifests import DRA, DRIVER, GPU
-from programs import Program, run, wait
+from programs import Program
 
 from api import resource
+from dev.testbed import ROWEN, Cluster, wait
 
-ROWEN, ROWEN_KUBE = os.environ["ROWEN"], os.environ["ROWEN_KUBE"]
+ROWEN_KUBE = os.environ["ROWEN_KUBE"]
 NODES_PER_RACK = 32
 LEASE = resource("coordination.k8s.io/v1", "Lease", "rowen-kube", "default")
 
 
-class Rowen:
+class Rowen(Cluster):
+    command_s = 300
+
     def __init__(self, kubernetes, replicas=1, timing=""):
-        self.kubernetes, self.directory = kubernetes, kubernetes.directory
-        self.addresses = [f"127.0.0.1:{14001 + number}" for number in range(replicas)]
-        self.env = {"PATH": os.environ["PATH"], "HOME": str(self.directory), "ROWEN_ADDR": ",".join(self.addresses)}
+        addresses = [f"127.0.0.1:{14001 + number}" for number in range(replicas)]
+        env = {"PATH": os.environ["PATH"], "HOME": str(kubernetes.directory)}
+        super().__init__(kubernetes.directory, addresses, env=env)
+        self.kubernetes = kubernetes
         self.replicas = {address: self.start_replica(address, timing) for address in self.addresses}
         self.agent = self.kube = None
         self.run("slurm", "install", self.directory / "slurm")
@@ -33,11 +37,7 @@ class Rowen:
 
     def start_replica(self, address, timing):
         name = f"replica-{self.addresses.index(address)}"
-        text = f'data = "{self.directory / name}"\nlisten = "{address}"\n[timing]\n{timing}\n'
-        config = self.kubernetes.write(f"{name}.toml", text)
-        first = self.addresses[0]
-        self.run("cluster", *(["init"] if address == first else ["join", "--peer", first]), "--config", config)
-        words = [ROWEN, "serve", "--config", config]
+        words = [ROWEN, *self.prepare_replica(name, address, f"[timing]\n{timing}\n")]
         return Program(self.directory, name, words, self.env, lambda: is_listening(address)).start()
 
     def set_fabric(self, racks):
@@ -55,8 +55,7 @@ class Rowen:
 
     def start_agent(self):
         self.set_fabric([NODE])
-        words = [ROWEN, "agent", "--server", self.env["ROWEN_ADDR"], "--node", NODE, "--addr", "127.0.0.1"]
-        words += ["--dir", self.directory / "agent", "--simulate-gpus", 8, "--no-cgroup"]
+        words = [ROWEN, *self.prepare_agent(NODE, 8)]
         words += ["--kubelet-dir", KUBELET_DIR, "--cri-socket", CRI_SOCKET, "--cdi-dir", CDI_DIR]
         self.agent = Program(self.directory, "agent", words, self.env, lambda: self.node()["state"] == "up").start()
 
@@ -72,12 +71,6 @@ class Rowen:
         words += ["--addr", self.env["ROWEN_ADDR"], "--lease-namespace", "default"]
         env = self.env | {"KUBECONFIG": str(self.kubernetes.kubeconfig("rowen-kube"))}
         self.kube = Program(self.directory, "rowen-kube", words, env, lambda: self.kubernetes.api.get(LEASE)).start()
-
-    def run(self, *words):
-        return run(ROWEN, *words, env=self.env)
-
-    def json(self, *words):
-        return json.loads(self.run("-o", "json", *words))
 
     def get(self, path):
         """Reads the REST API, which is cheap enough to poll."""

@@ -5,9 +5,9 @@ from pathlib import Path
 
 from journal import Journal
 from manifests import DRA, DRIVER, JOURNALS
-from programs import run, wait
 
 from api import collection, condition, resource
+from dev.testbed import output, wait
 
 
 class Team:
@@ -35,7 +35,7 @@ class Team:
     def sbatch(self, name, gpus, *options, ticks=0):
         script = f"#!/bin/sh\nexec {shlex.join(self.journal.command(name, ticks))}\n"
         words = ["--parsable", f"--job-name={name}", f"--gres=gpu:{gpus}", f"--chdir={self.rowen.directory}", *options]
-        self.slurm_jobs.append(run(self.rowen.directory / "slurm/sbatch", *words, env=self.rowen.env, stdin=script))
+        self.slurm_jobs.append(output(self.rowen.directory / "slurm/sbatch", *words, env=self.rowen.env, stdin=script))
         return self.slurm_jobs[-1]
 
     def limit_devices(self, count):

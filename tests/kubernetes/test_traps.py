@@ -27,11 +27,12 @@ from manifests import (
     required,
     template,
 )
-from programs import Program, run, wait
+from programs import Program
 from scheduler import LEASE, Rowen
 from team import Team
 
 from api import ApiError, collection, condition, resource
+from dev.testbed import run, wait
 
 
 def start_victim(team, **options):

@@ -5,7 +5,6 @@ import json
 import os
 import re
 import signal
-import subprocess
 import time
 import urllib.parse
 import urllib.request
@@ -14,6 +13,8 @@ from pathlib import Path
 from typing import Any
 
 from machines import REPLICAS, ROOT, check, shell, wait
+
+from dev.testbed import spawn
 
 PROGRAM = os.environ.get("PROMETHEUS") or f"{os.environ.get('ROWEN_CI_CACHE', '/tmp/rowen-ci-cache')}/tools/prometheus"
 ADDRESS = "127.0.0.1:9090"
@@ -46,9 +47,8 @@ class Prometheus:
             "scrape_configs": [replicas, *[gateway] * has_gateway],
         }
         Path("prometheus.yml").write_text(json.dumps(config))
-        with open(Path(os.environ["LOGS"], "prometheus.log"), "w") as log:
-            flags = ["--config.file=prometheus.yml", "--storage.tsdb.path=series", f"--web.listen-address={ADDRESS}"]
-            process = subprocess.Popen([PROGRAM, *flags], stdout=log, stderr=log)
+        flags = ["--config.file=prometheus.yml", "--storage.tsdb.path=series", f"--web.listen-address={ADDRESS}"]
+        process = spawn(PROGRAM, *flags, log=Path(os.environ["LOGS"], "prometheus.log"), env=None)
         targets = len(REPLICAS) + has_gateway
         wait("Prometheus to scrape its targets", lambda: len(self.query("count_over_time((up == 1)[1m:2s]) > 1")) == targets)
 

@@ -16,8 +16,10 @@ sys.path.append(str(Path(__file__).resolve().parents[1] / "runbooks"))
 import faults
 import runner
 from cluster import SERVERS, Cluster, submit
-from machines import NODES, REPLICAS, ROOT, Failure, Machine, firewall, set_system_clocks, shell, wait
+from machines import NODES, REPLICAS, ROOT, Machine, firewall, set_system_clocks, shell, wait
 from prometheus import GATEWAY_METRICS, Prometheus
+
+from dev.testbed import Failure
 
 
 def watch() -> Prometheus:

@@ -6,6 +6,10 @@ rowen=$(realpath "$ROWEN")
 cd "$(dirname "$0")/../.."
 # shellcheck source=tests/checks.sh
 . tests/checks.sh
+# shellcheck source=tests/needs.sh
+. tests/needs.sh
+need_root
+command -v systemd-sysusers >/dev/null || need_packages systemd-standalone-sysusers
 work=$(mktemp -d)
 trap 'rm -rf "$work"' EXIT
 
@@ -28,9 +32,7 @@ check "only root can read them" 600 "$(stat -c %a "$work/new/etc/rowen/agent.env
 check "all users can read the rest" "" "$(find "$work/new/usr" ! -perm -o=r)"
 check "doctor accepts the unit and the settings" 2 \
   "$("$rowen" doctor --root "$work/new" | grep -cE '^(memlock|agent-settings) +ok')"
-if command -v systemd-sysusers >/dev/null; then
-  check "the users exist" 2 "$(grep -c ^rowen "$work/new/etc/passwd")"
-fi
+check "the users exist" 2 "$(grep -c ^rowen "$work/new/etc/passwd")"
 
 mkdir -p "$work/old/DEBIAN" "$work/manual/etc/rowen"
 chmod 755 "$work/old/DEBIAN"

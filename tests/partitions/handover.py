@@ -7,15 +7,15 @@ The test needs root, a loop device and faketime. It uses the cluster of run.py w
 after the heartbeat timeout stops the job.
 """
 
-import os
 import signal
 import subprocess
-import sys
 import tempfile
 import time
 from pathlib import Path
 
-from run import NODES, Cluster, address, wait
+from run import NODES, Cluster, address, isolate
+
+from dev.testbed import ROWEN, wait
 
 
 class Plain(Cluster):
@@ -35,7 +35,7 @@ class Plain(Cluster):
         (work / "c1").symlink_to(self.disk / "data")
         (work / "c1.log").symlink_to(self.disk / "c1.log")
         super().__init__(work)
-        self.rowen("cluster", "set-timing", "--witnesses", "off")
+        self.run("cluster", "set-timing", "--witnesses", "off")
         time.sleep(3)
 
     def host_model(self) -> None:
@@ -44,8 +44,8 @@ class Plain(Cluster):
     def settle(self) -> None:
         wait(
             "all nodes",
-            60,
             lambda: [node["state"] for node in self.json("node", "list").get("nodes", [])] == ["up"] * len(NODES),
+            60,
         )
 
     def leader(self) -> str | None:
@@ -53,8 +53,8 @@ class Plain(Cluster):
         return next((f"c{replica['id']}" for replica in replicas if replica["role"] == "leader"), None)
 
     def lead(self, host: str) -> None:
-        self.rowen("cluster", "transfer-leader", "--to", host[1:])
-        wait(f"{host} to lead", 30, lambda: self.leader() == host)
+        self.run("cluster", "transfer-leader", "--to", host[1:])
+        wait(f"{host} to lead", lambda: self.leader() == host, 30)
         time.sleep(3)
 
     def problems(self, *flags: str) -> set[str]:
@@ -69,7 +69,7 @@ class Plain(Cluster):
 
 
 def survives(cluster: Plain, begun: float) -> str:
-    wait("another leader", 30, lambda: cluster.leader() not in (None, "c1"))
+    wait("another leader", lambda: cluster.leader() not in (None, "c1"), 30)
     seconds = time.monotonic() - begun
     term = cluster.json("cluster", "status")["term"]
     time.sleep(max(0, begun + 16 - time.monotonic()))
@@ -99,7 +99,7 @@ def stalled(cluster: Plain) -> str:
         assert "\nrowen_ready 0" in cluster.get("c1", "/metrics")
     finally:
         subprocess.run(["fsfreeze", "-u", cluster.disk], check=True)
-    wait("c1 to be ready", 30, lambda: cluster.get("c1", "/readyz") == "ok\n")
+    wait("c1 to be ready", lambda: cluster.get("c1", "/readyz") == "ok\n", 30)
     return result
 
 
@@ -117,28 +117,23 @@ def wrong_clock(cluster: Plain) -> str:
     """Only c2 has the newest entries after the restart, so it must become the leader."""
     cluster.lead("c2")
     cluster.kill("c1")
-    cluster.rowen("node", "cordon", "n1")
+    cluster.run("node", "cordon", "n1")
     cluster.kill("c3")
     cluster.kill("c2")
-    ahead = ["env", "DONT_FAKE_MONOTONIC=1", "faketime", "-f", "+8h", *cluster.processes["c2"].args]
-    with open(cluster.work / "c2.log", "a") as log:
-        subprocess.Popen(ahead, stdout=log, stderr=log)
-    cluster.serve("c1")
-    wait("c2 to lead", 30, lambda: cluster.leader() == "c2")
-    cluster.rowen("node", "uncordon", "n1")
+    cluster.spawn("c2", "faketime", "-f", "+8h", ROWEN, *cluster.commands["c2"], DONT_FAKE_MONOTONIC="1")
+    cluster.start("c1")
+    wait("c2 to lead", lambda: cluster.leader() == "c2", 30)
+    cluster.run("node", "uncordon", "n1")
     messages = [
         problem["message"] for problem in cluster.json("status")["problem_details"] if "clock" in problem["kind"]
     ]
     assert len(messages) == 1 and messages[0].startswith("the system clock of replica 2 is"), messages
-    assert " down " in cluster.rowen("cluster", "status")
+    assert " down " in cluster.run("cluster", "status")
     return messages[0]
 
 
 def main() -> None:
-    if os.getpid() != 1:
-        flags = ["--net", "--mount", "--pid", "--mount-proc", "--kill-child"]
-        os.execvp("unshare", ["unshare", *flags, sys.executable, "-B", *sys.argv])
-    subprocess.run(["mount", "-t", "tmpfs", "none", "/run"], check=True)
+    isolate()
     work = Path(tempfile.mkdtemp(prefix="rowen-handover-"))
     print(f"logs: {work}", flush=True)
     cluster = Plain(work)

@@ -19,7 +19,10 @@ import urllib.request
 from collections.abc import Iterator
 from pathlib import Path
 
-ROWEN = str(Path(os.environ["ROWEN"]).resolve())
+sys.path.append(str(Path(__file__).resolve().parents[2]))
+from dev import testbed
+from dev.testbed import ROWEN, UNSHARE, require_loop_devices, require_namespaces, wait
+
 REPLICAS = ["c1", "c2", "c3"]
 NODES = [f"n{number}" for number in range(1, 10)]
 HOSTS = [*REPLICAS, *NODES, "gw"]
@@ -37,41 +40,40 @@ def ip(line, host=None):
     subprocess.run(["ip", *(["-n", host] if host else []), *line.split()], check=True)
 
 
-def wait(what, seconds, look):
-    deadline = time.monotonic() + seconds
-    while not (found := look()):
-        assert time.monotonic() < deadline, f"timed out waiting for {what}"
-        time.sleep(0.2)
-    return found
+def isolate() -> None:
+    """Runs this program again in private namespaces."""
+    if os.getpid() != 1:
+        require_namespaces()
+        require_loop_devices()
+        os.execvp("unshare", [*UNSHARE, sys.executable, "-B", *sys.argv])
+    subprocess.run(["mount", "-t", "tmpfs", "none", "/run"], check=True)
 
 
-class Cluster:
+class Cluster(testbed.Cluster):
     def __init__(self, work):
-        self.work, self.processes, self.cuts = work, {}, set()
-        self.servers = ",".join(f"{address(host)}:7077" for host in REPLICAS)
-        self.env = {**os.environ, "ROWEN_ADDR": self.servers, "ROWEN_TLS": f"{work}/c1.tls/operator"}
+        super().__init__(work, [f"{address(host)}:7077" for host in REPLICAS], tls=True)
+        self.cuts = set()
         self.connect()
         for host in REPLICAS:
             self.add_replica(host)
         gpu = {"model": "H100", "count": 2, "memory_mib": 81920}
         common = {"leafs": "l1", "gpu": gpu, "cpus": 16, "memory_mib": 65536}
         racks = [{"names": f"n[{3 * at + 1}-{3 * at + 3}]", "rack": f"r{at + 1}", **common} for at in range(3)]
-        self.rowen("fabric", "set", self.write("fabric.json", json.dumps({"leafs": [{"names": "l1"}], "nodes": racks})))
+        self.run("fabric", "set", self.write("fabric.json", {"leafs": [{"names": "l1"}], "nodes": racks}))
         for node in NODES:
-            flags = ["--server", self.servers, "--node", node, "--dir", f"{work}/{node}", "--addr", address(node)]
-            self.spawn(node, "agent", *flags, "--simulate-gpus", "2", "--no-cgroup", "--tls", self.issue("agent", node))
+            self.start(node, *self.prepare_agent(node, 2, address(node)))
         self.host_model()
         self.settle()
 
     def host_model(self):
         filler = {"name": "sim", "serve": {"model": "sim-1", "engine": "vllm"}, "resources": {"gpus": 1}}
         filler |= {"instances": {"min": 2, "max": 2}, "value_per_gpu_hour": 1, "command": [ROWEN, "sim", "engine", "--host", "0.0.0.0"]}
-        self.rowen("model", "price", "sim-1", "--input", "0.10", "--output", "0.40")
-        self.rowen("filler", "deploy", self.write("sim.json", json.dumps(filler)))
-        self.rowen("buyer", "set", "acme", "--credit", "100")
-        self.key = self.rowen("key", "create", "app", "--tenant", "acme")
-        flags = ["--addr", self.servers, "--listen", f"{address('gw')}:8000", "--data-dir", f"{self.work}/gw"]
-        self.spawn("gw", "gateway", *flags, "--tls", self.issue("gateway", "gw"))
+        self.run("model", "price", "sim-1", "--input", "0.10", "--output", "0.40")
+        self.run("filler", "deploy", self.write("sim.json", filler))
+        self.run("buyer", "set", "acme", "--credit", "100")
+        self.key = self.run("key", "create", "app", "--tenant", "acme")
+        flags = ["--listen", f"{address('gw')}:8000", "--data-dir", f"{self.directory}/gw"]
+        self.start("gw", "gateway", *flags, "--tls", self.certificate("gateway", "gw"))
 
     def connect(self):
         ip("link set lo up")
@@ -86,48 +88,19 @@ class Cluster:
                 ip(line, host)
 
     def add_replica(self, host):
-        tls = f"{self.work}/c1.tls" if host == "c1" else self.issue("replica", host)
-        config = f'data = "{self.work}/{host}"\nlisten = "{address(host)}:7077"\ntls = "{tls}"\n'
-        config = self.write(f"{host}.toml", config)
-        how = ["init"] if host == "c1" else ["join", "--peer", f"{address('c1')}:7077"]
-        subprocess.run([ROWEN, "cluster", *how, "--config", config], check=True, stdout=subprocess.DEVNULL)
-        self.serve(host)
+        self.start(host, *self.prepare_replica(host, f"{address(host)}:7077"))
         count = REPLICAS.index(host) + 1
-        wait("the replica to vote", 60, lambda: len(self.voters()) == count)
+        wait("the replica to vote", lambda: len(self.voters()) == count, 60)
 
     def voters(self):
         return [one for one in self.json("cluster", "status").get("replicas", []) if one["role"] != "learner"]
 
-    def serve(self, host):
-        self.spawn(host, "serve", "--config", f"{self.work}/{host}.toml")
+    def spawn(self, name, *words, **variables):
+        super().spawn(name, "nsenter", f"--net=/run/netns/{name}", *words, **variables)
 
-    def kill(self, host):
-        self.processes[host].kill()
-        self.processes[host].wait()
-
-    def write(self, name, text):
-        (self.work / name).write_text(text)
-        return str(self.work / name)
-
-    def issue(self, role, name):
-        out = f"{self.work}/{name}.tls"
-        self.rowen("cert", "issue", "--ca", f"{self.work}/c1.tls", "--role", role, "--name", name, "--out", out)
-        return out
-
-    def spawn(self, host, *args):
-        env = {key: value for key, value in os.environ.items() if not key.startswith("ROWEN_")}
-        with open(self.work / f"{host}.log", "a") as log:
-            command = ["nsenter", f"--net=/run/netns/{host}", ROWEN, *args]
-            self.processes[host] = subprocess.Popen(command, env=env, stdout=log, stderr=log)
-
-    def rowen(self, *args):
-        done = subprocess.run([ROWEN, *args], env=self.env, capture_output=True, text=True, check=False)
-        assert done.returncode == 0, f"{args}: {done.stderr}"
-        return done.stdout.strip()
-
-    def json(self, *args):
-        done = subprocess.run([ROWEN, "-o", "json", *args], env=self.env, capture_output=True, check=False)
-        return json.loads(done.stdout or "{}")
+    def json(self, *words):
+        """Returns an empty object if the command fails without output."""
+        return json.loads(self.run("-o", "json", *words, good=None) or "{}")
 
     def settle(self):
         """Waits until every node is up, has five witnesses in other racks, and has stopped vouching."""
@@ -137,7 +110,7 @@ class Cluster:
             others = set(shown.get("witnesses", [])) - set(rack_of(node))
             return shown.get("state") == "up" and len(others) == 5
 
-        wait("all nodes to have witnesses", 60, lambda: all(map(is_ready, NODES)))
+        wait("all nodes to have witnesses", lambda: all(map(is_ready, NODES)), 60)
         time.sleep(21)
 
     def cut(self, some, others):
@@ -153,23 +126,23 @@ class Cluster:
             ip(f"neigh del {address(other)} dev eth0", one)
 
     def submit(self, name: str, workers: int, *more: str) -> None:
-        base = self.work / name
+        base = self.directory / name
         script = f"exec 9>{base}.$RANK; flock -n 9 || echo clash >>{base}; echo start >>{base}; trap '' TERM; sleep 1d"
         flags = ["--name", name, "-n", str(workers), "-g", "2", "--set", f"notice={NOTICE_S}s"]
-        self.rowen("submit", *flags, *more, "--", "sh", "-c", script)
-        wait(f"{name} to start", 30, lambda: self.starts(name) == workers and self.job(name)["state"] == "running")
+        self.run("submit", *flags, *more, "--", "sh", "-c", script)
+        wait(f"{name} to start", lambda: self.starts(name) == workers and self.job(name)["state"] == "running", 30)
 
     def job(self, name):
         return self.json("job", "show", name)
 
     def starts(self, name):
-        lines = (self.work / name).read_text().split() if (self.work / name).exists() else []
+        lines = (self.directory / name).read_text().split() if (self.directory / name).exists() else []
         assert "clash" not in lines, f"two attempts of {name} ran at once"
         return len(lines)
 
     def cancel(self, name):
-        self.rowen("cancel", name)
-        wait(f"{name} to be canceled", 60, lambda: self.job(name)["state"] == "cancelled")
+        self.run("cancel", name)
+        wait(f"{name} to be canceled", lambda: self.job(name)["state"] == "cancelled", 60)
 
 
 def rack_of(node):
@@ -183,7 +156,7 @@ class Client(threading.Thread):
     def __init__(self, cluster):
         super().__init__(daemon=True)
         self.key = cluster.key
-        wait("the model to answer", 60, lambda: self.ask() is None)
+        wait("the model to answer", lambda: self.ask() is None, 60)
         self.results, self.is_over = [], threading.Event()
         self.start()
 
@@ -216,7 +189,7 @@ def outage(cluster, seconds):
     cluster.cut(REPLICAS, HOSTS)
     time.sleep(seconds / 2)
     cluster.kill(before["nodes"][0])
-    cluster.spawn(before["nodes"][0], *cluster.processes[before["nodes"][0]].args[3:])
+    cluster.start(before["nodes"][0])
     time.sleep(seconds / 2)
     cluster.heal()
     cluster.settle()
@@ -244,7 +217,7 @@ def fenced(cluster, name, victims_of):
     victims = victims_of(cluster.job(name)["nodes"][0])
     cluster.cut(victims, [host for host in HOSTS if host not in victims])
     begun = time.monotonic()
-    wait("the second attempt", FENCING_S + 3, lambda: cluster.starts(name) == 4)
+    wait("the second attempt", lambda: cluster.starts(name) == 4, FENCING_S + 3)
     result = f"restarted after {time.monotonic() - begun:.1f} s, with a fencing delay of {FENCING_S} s"
     cluster.heal()
     cluster.settle()
@@ -264,9 +237,9 @@ def overlap(cluster, name, order):
         time.sleep(pause_s)
     assert cluster.starts(name) == 1
     for host in REPLICAS:
-        cluster.serve(host)
+        cluster.start(host)
     begun = time.monotonic()
-    wait("the second attempt", 60, lambda: cluster.starts(name) == 2)
+    wait("the second attempt", lambda: cluster.starts(name) == 2, 60)
     result = f"restarted {time.monotonic() - begun:.1f} s after the outage, and never ran twice"
     cluster.heal()
     cluster.settle()
@@ -276,18 +249,18 @@ def overlap(cluster, name, order):
 
 def tolerated(cluster: Cluster, name: str, cut_s: int) -> str:
     """Cuts one node of a tolerant gang off from all other hosts."""
-    cluster.rowen("queue", "set", "default", "--max-tolerance", f"{TOLERANCE_S}s")
+    cluster.run("queue", "set", "default", "--max-tolerance", f"{TOLERANCE_S}s")
     cluster.submit(name, 3, "--tolerance", f"{TOLERANCE_S}s")
     victim = cluster.job(name)["nodes"][0]
     cluster.cut([victim], HOSTS)
     begun = time.monotonic()
-    wait("the timeout to expire", 30, lambda: cluster.json("why", name).get("tolerated_nodes") == [victim])
+    wait("the timeout to expire", lambda: cluster.json("why", name).get("tolerated_nodes") == [victim], 30)
     while time.monotonic() < begun + min(cut_s, TOLERANCE_S + 5):
         assert cluster.job(name)["state"] == "running" and cluster.starts(name) == 3
         time.sleep(1)
     attempts, result = 1, f"survived {cut_s} s"
     if cut_s > TOLERANCE_S + FENCING_S:
-        wait("the second attempt", begun + cut_s - time.monotonic(), lambda: cluster.starts(name) == 6)
+        wait("the second attempt", lambda: cluster.starts(name) == 6, begun + cut_s - time.monotonic())
         attempts, result = 2, f"restarted elsewhere after {time.monotonic() - begun:.1f} s, and never ran twice"
         assert victim not in cluster.job(name)["nodes"]
         time.sleep(max(0, begun + cut_s - time.monotonic()))
@@ -312,71 +285,68 @@ def frozen(mount: Path) -> Iterator[None]:
 
 def disk_faults(cluster: Cluster) -> str:
     """Moves the directory and the log of one agent to a new file system, which then stalls and fills up."""
-    node, image = NODES[0], cluster.work / "disk.img"
-    mount, agent = cluster.work / node, cluster.processes[node].args[3:]
-    cluster.rowen("node", "drain", node)
-    wait("the node to be empty", 90, lambda: all((task / "acked").exists() for task in mount.glob("tasks/*")))
+    node, image = NODES[0], cluster.directory / "disk.img"
+    mount = cluster.directory / node
+    cluster.run("node", "drain", node)
+    wait("the node to be empty", lambda: all((task / "acked").exists() for task in mount.glob("tasks/*")), 90)
     cluster.kill(node)
-    before = mount.rename(cluster.work / "before")
+    before = mount.rename(cluster.directory / "before")
     mount.mkdir()
     for command in [["mkfs.ext4", "-q", "-m0", image, "64M"], ["mount", "-o", "loop", image, mount]]:
         subprocess.run(command, check=True, stdout=subprocess.DEVNULL)
     subprocess.run(["cp", "-a", f"{before}/.", mount], check=True)
-    (cluster.work / f"{node}.log").rename(cluster.work / "before.log")
-    (cluster.work / f"{node}.log").symlink_to(mount / "agent.log")
-    cluster.spawn(node, *agent)
-    cluster.rowen("node", "undrain", node)
+    (cluster.directory / f"{node}.log").rename(cluster.directory / "before.log")
+    (cluster.directory / f"{node}.log").symlink_to(mount / "agent.log")
+    cluster.start(node)
+    cluster.run("node", "undrain", node)
 
     def submit(name: str) -> None:
-        script = f"while seq 2000; do echo >>{cluster.work / name}; sleep 0.2; done"
-        cluster.rowen("submit", "--name", name, "-g", "0", "--set", f"nodes.only={node}", "--", "sh", "-c", script)
+        script = f"while seq 2000; do echo >>{cluster.directory / name}; sleep 0.2; done"
+        cluster.run("submit", "--name", name, "-g", "0", "--set", f"nodes.only={node}", "--", "sh", "-c", script)
 
     def has(kind: str) -> bool:
         return any(one["kind"] == kind and node in one["message"] for one in cluster.json("status")["problem_details"])
 
     def is_working() -> bool:
-        ticks = (cluster.work / "survivor").stat().st_size
+        ticks = (cluster.directory / "survivor").stat().st_size
         time.sleep(2)
         job = cluster.job("survivor")
-        return (cluster.work / "survivor").stat().st_size > ticks and (job["state"], job["attempt"]) == ("running", 1)
+        has_ticked = (cluster.directory / "survivor").stat().st_size > ticks
+        return has_ticked and (job["state"], job["attempt"]) == ("running", 1)
 
     def wait_running(name: str) -> None:
-        wait(f"{name} to start", 60, lambda: cluster.job(name)["state"] == "running")
+        wait(f"{name} to start", lambda: cluster.job(name)["state"] == "running", 60)
 
     submit("survivor")
     wait_running("survivor")
     # The next agent must find the lease in memory.
     cluster.kill(node)
-    cluster.spawn(node, *agent)
+    cluster.start(node)
     submit("canceled")
     wait_running("canceled")
     with frozen(mount):
-        wait("the stall to be reported", 20, lambda: has("node_disk_stalled"))
+        wait("the stall to be reported", lambda: has("node_disk_stalled"), 20)
         submit("delayed")
         cluster.cancel("canceled")
-        wait("the launch to fail", 60, lambda: "has stalled" in cluster.rowen("job", "show", "delayed"))
+        wait("the launch to fail", lambda: "has stalled" in cluster.run("job", "show", "delayed"), 60)
         assert is_working()
-    wait("the stall to end", 20, lambda: not has("node_disk_stalled"))
+    wait("the stall to end", lambda: not has("node_disk_stalled"), 20)
     cluster.json("node", "undrain", node)  # The failed launches may have cordoned it.
     wait_running("delayed")
     cluster.cancel("delayed")
 
     subprocess.run(["dd", "if=/dev/zero", f"of={mount}/ballast", "bs=4k"], check=False, capture_output=True)
-    wait("the full disk to be reported", 20, lambda: has("node_disk_full"))
+    wait("the full disk to be reported", lambda: has("node_disk_full"), 20)
     time.sleep(FENCING_S)
     assert is_working()
     (mount / "ballast").unlink()
-    wait("the disk to have room", 20, lambda: not has("node_disk_full"))
+    wait("the disk to have room", lambda: not has("node_disk_full"), 20)
     cluster.cancel("survivor")
     return "both faults were reported, and no task was stopped"
 
 
 def main():
-    if os.getpid() != 1:
-        # As the first process of a PID namespace, the test takes all others with it when it exits.
-        flags = ["--net", "--mount", "--pid", "--mount-proc", "--kill-child"]
-        os.execvp("unshare", ["unshare", *flags, sys.executable, *sys.argv])
-    subprocess.run(["mount", "-t", "tmpfs", "none", "/run"], check=True)
+    isolate()
     work = Path(tempfile.mkdtemp(prefix="rowen-partitions-"))
     print(f"logs: {work}", flush=True)
     cluster = Cluster(work)

@@ -6,7 +6,6 @@
 #
 # ROWEN              The binary.
 # ROWEN_CI_CACHE     The directory that keeps installed tools between runs.
-# ROWEN_TEST_PORTS   The ports that the test clusters can listen on [default: 15400-15439].
 # --all              Also tests the Lightning and Hugging Face callbacks. Requires micromamba.
 # --install          Installs the dependencies and runs nothing.
 # --install-all      Installs the dependencies of --all and runs nothing.

@@ -17,7 +17,7 @@ venv=$(realpath -m "${ROWEN_CI_CACHE:-/tmp/rowen-ci-cache}")/schemathesis
 timeout 300 "$venv/bin/pip" install --quiet --disable-pip-version-check \
   schemathesis==4.32.5 hypothesis==6.179.0 jsonschema-rs==0.60.3
 
-port=$(python3 -c 'import socket; print(socket.create_server(("127.0.0.1", 0)).getsockname()[1])')
+port=$("$here/../../dev/testbed/ports.py" $$)
 work=$(mktemp -d)
 cd "$work"
 unset ROWEN_TLS ROWEN_TOKEN

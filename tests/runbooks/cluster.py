@@ -3,12 +3,13 @@
 import fcntl
 import json
 import os
-import subprocess
 from collections.abc import Sequence
 from pathlib import Path
 from typing import Any
 
 from machines import NODES, REPLICAS, Machine, address, check, set_system_clocks, shell, wait
+
+from dev.testbed import output
 
 SHARED = Path("/run/shared")
 SERVERS = ",".join(f"{host}.example.com:7077" for host in REPLICAS)
@@ -16,8 +17,7 @@ SERVERS = ",".join(f"{host}.example.com:7077" for host in REPLICAS)
 
 def query(*arguments: str) -> Any:
     """Returns the JSON output of a command, which is empty if the command printed nothing."""
-    done = subprocess.run(["rowen", "-o", "json", *arguments], capture_output=True, timeout=60)
-    return json.loads(done.stdout or "{}")
+    return json.loads(output("rowen", "-o", "json", *arguments, timeout_s=60, good=None) or "{}")
 
 
 def submit(arguments: str) -> None:

@@ -8,10 +8,15 @@ import contextlib
 import glob
 import os
 import subprocess
+import sys
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
+from functools import partial
 from pathlib import Path
-from typing import TypeVar
+
+sys.path.append(str(Path(__file__).resolve().parents[2]))
+from dev import testbed
+from dev.testbed import check, output
 
 HERE = Path(__file__).resolve().parent
 ROOT = HERE.parents[1]
@@ -20,32 +25,13 @@ NODES = ["n1", "n2", "n3", "n4"]
 # c4 is a spare machine for a replica.
 HOSTS = [*REPLICAS, "c4", *NODES, "gw1"]
 STORAGE = Path("/run/machines")
-T = TypeVar("T")
-
-
-class Failure(Exception):
-    """The cluster or a page does not behave as documented."""
-
-
-def check(condition: object, message: str) -> None:
-    if not condition:
-        raise Failure(message)
-
-
-def wait(what: str, look: Callable[[], T | None], seconds: float = 60) -> T:
-    deadline = time.monotonic() + seconds
-    while not (found := look()):
-        check(time.monotonic() < deadline, f"timed out after {seconds} s waiting for {what}")
-        time.sleep(1)
-    return found
+# Several clusters share the machine, and most conditions start a process.
+wait = partial(testbed.wait, pause_s=1)
 
 
 def shell(script: str, text: str = "") -> str:
     """Runs a script on the operator's machine with `text` as its input, and returns its output."""
-    command = ["bash", "-euo", "pipefail", "-c", script]
-    done = subprocess.run(command, input=text, capture_output=True, text=True, timeout=150)
-    check(done.returncode == 0, f"`{script}` exited with {done.returncode}: {done.stdout[-1000:]}{done.stderr}")
-    return done.stdout.strip()
+    return output("bash", "-euo", "pipefail", "-c", script, stdin=text, timeout_s=150)
 
 
 def address(host: str) -> str:

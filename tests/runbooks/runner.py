@@ -15,6 +15,8 @@ from pathlib import Path
 
 import machines
 
+from dev.testbed import UNSHARE, Failure, require_loop_devices, require_namespaces
+
 LIMIT_S = 480
 
 
@@ -26,10 +28,12 @@ def main(description: str | None, scenarios: Mapping[str, Callable[[], None]], j
     arguments = parser.parse_args()
     if unknown := set(arguments.names) - set(scenarios):
         parser.error(f"unknown scenario: {', '.join(unknown)}")
-    if "ROWEN" not in os.environ or os.geteuid() != 0:
-        parser.error("set ROWEN to the path of the binary, and run this test as root")
+    if "ROWEN" not in os.environ:
+        parser.error("set ROWEN to the path of the binary")
     if arguments.inside:
         sys.exit(run_inside(scenarios[arguments.names[0]], arguments.inside))
+    require_namespaces()
+    require_loop_devices()
     with ThreadPoolExecutor(arguments.jobs) as pool:
         results = list(pool.map(run_isolated, arguments.names or scenarios))
     print(f"{sum(results)} of {len(results)} scenarios passed")
@@ -38,9 +42,7 @@ def main(description: str | None, scenarios: Mapping[str, Callable[[], None]], j
 
 def run_isolated(name: str) -> bool:
     logs, started = Path(tempfile.mkdtemp(prefix=f"rowen-{name}-")), time.monotonic()
-    # As the first process of a PID namespace, the scenario takes all other processes with it when it exits.
-    unshare = ["unshare", "--net", "--mount", "--pid", "--mount-proc", "--kill-child"]
-    command = [*unshare, sys.executable, "-Bu", sys.argv[0], name, "--inside", str(logs)]
+    command = [*UNSHARE, sys.executable, "-Bu", sys.argv[0], name, "--inside", str(logs)]
     with open(logs / "scenario.log", "w") as output:
         passed = subprocess.run(command, stdin=subprocess.DEVNULL, stdout=output, stderr=output).returncode == 0
     report = f"{'ok' if passed else 'FAILED':6} {time.monotonic() - started:4.0f} s  {name}"
@@ -56,7 +58,7 @@ def run_isolated(name: str) -> bool:
 def run_inside(scenario: Callable[[], None], logs: Path) -> int:
     def interrupt(number: int, _: object) -> None:
         # An exception lets the scenario thaw a frozen file system.
-        raise machines.Failure(f"interrupted by {signal.Signals(number).name}")
+        raise Failure(f"interrupted by {signal.Signals(number).name}")
 
     for number in (signal.SIGALRM, signal.SIGTERM, signal.SIGHUP):
         signal.signal(number, interrupt)
@@ -64,7 +66,7 @@ def run_inside(scenario: Callable[[], None], logs: Path) -> int:
     machines.prepare(Path(os.environ["ROWEN"]).resolve(strict=True), logs)
     try:
         scenario()
-    except (machines.Failure, subprocess.TimeoutExpired) as error:
+    except (Failure, subprocess.TimeoutExpired) as error:
         subprocess.run("rowen status --read stale -o json | grep '\"message\":'; rowen job list --read stale", shell=True)
         for frame in traceback.extract_tb(error.__traceback__)[1:4]:
             print(f"{Path(frame.filename).name}:{frame.lineno}: {frame.line}")

@@ -1,10 +1,8 @@
 """Starts a Slurm controller without nodes, and a Rowen cluster, and runs the same commands against either."""
 
-import json
-import os
 import re
-import socket
 import subprocess
+import sys
 import tempfile
 import time
 from collections.abc import Iterator
@@ -12,9 +10,11 @@ from contextlib import contextmanager
 from dataclasses import dataclass, field
 from pathlib import Path
 
-ROWEN = str(Path(os.environ.get("ROWEN", "target/release/rowen")).resolve())
-PREFIXES = ("ROWEN_", "SLURM_", "SBATCH_", "SQUEUE_", "SINFO_")
-ENV = {name: value for name, value in os.environ.items() if not name.startswith(PREFIXES)}
+sys.path.append(str(Path(__file__).resolve().parents[2]))
+from dev import testbed
+from dev.testbed import ROWEN, check_running, clean_env, free_port, run, spawn, wait
+
+ENV = clean_env("SLURM_", "SBATCH_", "SQUEUE_", "SINFO_")
 
 # Cloud nodes receive real allocations, and then wait forever for a slurmd. No script is ever run.
 SLURM_CONF = """
@@ -72,24 +72,14 @@ class Cluster:
     directory: Path
     env: dict[str, str] = field(repr=False)
 
-    def run(self, command: str, *words: str) -> "subprocess.CompletedProcess[str]":
-        return subprocess.run(
-            [self.commands / command, *words],
-            env=self.env,
-            cwd=self.directory,
-            stdin=subprocess.DEVNULL,
-            capture_output=True,
-            text=True,
-            errors="replace",
-            timeout=120,
-            check=False,
-        )
+    def run(self, command: str, *words: str, good: tuple[int] | None = None) -> subprocess.CompletedProcess[str]:
+        return run(self.commands / command, *words, env=self.env, cwd=self.directory, timeout_s=120, good=good)
 
     def output(self, command: str, *words: str) -> str:
-        done = self.run(command, *words)
-        if done.returncode != 0:
-            raise SystemExit(f"{command} {' '.join(words)}: {done.stderr}")
-        return done.stdout
+        return self.run(command, *words, good=(0,)).stdout
+
+    def is_up(self) -> bool:
+        return self.run("scontrol", "ping").returncode == 0
 
 
 @dataclass(frozen=True)
@@ -101,23 +91,18 @@ class Allocation:
     memory_mib: int
 
 
-def free_port() -> int:
-    with socket.socket() as probe:
-        probe.bind(("127.0.0.1", 0))
-        return int(probe.getsockname()[1])
-
-
 @contextmanager
-def serve(words: list[str], cluster: Cluster) -> Iterator[Cluster]:
-    with subprocess.Popen(words, env=cluster.env, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL) as server:
+def slurmctld(directory: Path) -> Iterator[Cluster]:
+    """Runs Slurm's controller with the slurm.conf in a directory."""
+    cluster = Cluster(Path("/usr/bin"), directory, ENV | {"SLURM_CONF": f"{directory}/slurm.conf"})
+    log = directory / "slurmctld.log"
+    with spawn("/usr/sbin/slurmctld", "-D", "-c", log=log, env=cluster.env) as server:
         try:
-            while cluster.run("scontrol", "ping").returncode != 0:
-                if server.poll() is not None:
-                    raise SystemExit(f"{words[0]} exited with code {server.returncode}")
-                time.sleep(0.1)
+            wait("slurmctld", lambda: cluster.is_up() or server.poll() is not None, 120, 0.1)
+            check_running(server, log)
             yield cluster
         finally:
-            server.kill() if "slurmctld" in words[0] else server.terminate()
+            server.kill()
 
 
 @contextmanager
@@ -134,17 +119,16 @@ def slurm(groups: list[Nodes]) -> Iterator[Cluster]:
             gres += f"NodeName={nodes.names} Name=gpu Type={nodes.model} File=/dev/gpu[0-{nodes.gpus - 1}]\n"
         Path(directory, "slurm.conf").write_text(conf)
         Path(directory, "gres.conf").write_text(gres)
-        cluster = Cluster(Path("/usr/bin"), Path(directory), ENV | {"SLURM_CONF": f"{directory}/slurm.conf"})
-        with serve(["/usr/sbin/slurmctld", "-D", "-c"], cluster):
+        with slurmctld(Path(directory)) as cluster:
             yield cluster
 
 
 @contextmanager
 def rowen(groups: list[Nodes], queues: list[str], has_agents: bool = False) -> Iterator[Cluster]:
     """Without agents, no job starts."""
-    with tempfile.TemporaryDirectory() as directory:
-        addr, commands, fabric = f"127.0.0.1:{free_port()}", Path(directory, "bin"), Path(directory, "fabric.json")
-        subprocess.run([ROWEN, "slurm", "install", commands], check=True, capture_output=True)
+    with tempfile.TemporaryDirectory() as directory, testbed.Cluster(Path(directory), env=ENV) as servers:
+        commands = Path(directory, "bin")
+        servers.run("slurm", "install", commands)
         (commands / "rowen").symlink_to(ROWEN)
         records = [
             {
@@ -158,21 +142,19 @@ def rowen(groups: list[Nodes], queues: list[str], has_agents: bool = False) -> I
             }
             for nodes in groups
         ]
-        fabric.write_text(json.dumps({"site": "site", "leafs": [{"names": "leaf"}], "nodes": records}))
-        config = Path(directory, "serve.toml")
-        config.write_text(f'data = "{directory}/data"\nlisten = "{addr}"\n')
-        dev = ["dev", "--fabric", str(fabric), "--node-lease-ms", "60000", "--data", f"{directory}/data", "--listen", addr]
-        if not has_agents:
-            subprocess.run([ROWEN, "cluster", "init", "--config", config], env=ENV, check=True, capture_output=True)
-        cluster = Cluster(commands, Path(directory), ENV | {"ROWEN_ADDR": addr})
-        with serve([ROWEN, *(dev if has_agents else ["serve", "--config", str(config)])], cluster):
-            if not has_agents:
-                cluster.output("rowen", "fabric", "set", str(fabric))
-            while has_agents and cluster.output("sinfo", "-h", "-t", "idle", "-o", "%D").strip() != str(groups[0].count):
-                time.sleep(0.1)
-            for queue in queues:
-                cluster.output("rowen", "queue", "set", queue)
-            yield cluster
+        fabric = servers.write("fabric.json", {"site": "site", "leafs": [{"names": "leaf"}], "nodes": records})
+        cluster = Cluster(commands, Path(directory), servers.env)
+        if has_agents:
+            servers.start_dev("--fabric", fabric, "--node-lease-ms", 60000)
+            idle = lambda: cluster.output("sinfo", "-h", "-t", "idle", "-o", "%D").strip()
+            servers.until("all nodes are idle", lambda: idle() == str(groups[0].count))
+        else:
+            servers.start("replica", *servers.prepare_replica("replica", servers.addresses[0]))
+            servers.until("the replica answers", cluster.is_up)
+            cluster.output("rowen", "fabric", "set", fabric)
+        for queue in queues:
+            cluster.output("rowen", "queue", "set", queue)
+        yield cluster
 
 
 def records(cluster: Cluster) -> dict[str, str]:

@@ -23,6 +23,8 @@ from clusters import Cluster
 from running import machines, table
 from running.table import Case
 
+from dev.testbed import require_namespaces
+
 HERE = Path(__file__).resolve().parent / "running"
 CASES_AT_ONCE = 5
 LIMIT_S, SLOW_LIMIT_S = 90, 240
@@ -105,6 +107,7 @@ def main() -> None:
     parser.add_argument("--keep", type=Path, metavar="DIR", help="save each output and the daemons' logs here")
     arguments = parser.parse_args()
     table.check_itself()
+    require_namespaces()
     machines.install()
     machines.isolate()
     every = [case for path in sorted(HERE.glob("cases/*.txt")) for case in table.read(path)]

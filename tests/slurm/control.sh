@@ -5,9 +5,9 @@
 # shellcheck disable=SC2016 # the jobs expand their own variables
 set -u
 rowen=$(realpath "${ROWEN:-target/debug/rowen}")
+port=$("$(dirname "$0")/../../dev/testbed/ports.py" $$) || exit
 work=$(mktemp -d) && cd "$work" || exit
 unset "${!ROWEN@}" "${!SLURM@}" "${!SBATCH@}"
-port=$(python3 -c 'import socket; s = socket.socket(); s.bind(("127.0.0.1", 0)); print(s.getsockname()[1])')
 export ROWEN_ADDR=127.0.0.1:$port PATH=$work/bin:$PATH HOME=$work
 
 # The guard ends all processes of the cluster when its input closes.

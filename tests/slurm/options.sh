@@ -7,6 +7,7 @@
 set -uo pipefail
 
 rowen=$(realpath "${ROWEN:-$(dirname "$0")/../../target/release/rowen}")
+port=$("$(dirname "$0")/../../dev/testbed/ports.py" $$) || exit
 work=$(mktemp -d)
 failures=0
 trap 'kill "$dev"; wait "$dev"; rm -rf "$work"' EXIT
@@ -42,7 +43,7 @@ nodes:
   - { names: node3, site: west, leafs: leaf2, gpu: { model: H100, count: 2, memory_mib: 81559 }, cpus: 8, memory_mib: 8192 }
 END
 unset ROWEN_TLS ROWEN_TOKEN PYTHONUNBUFFERED
-ROWEN_ADDR=127.0.0.1:$(python3 -c 'import socket; s = socket.socket(); s.bind(("127.0.0.1", 0)); print(s.getsockname()[1])')
+ROWEN_ADDR=127.0.0.1:$port
 export ROWEN_ADDR PATH=$work/bin:$PATH
 # The agents cannot open more than 2,000 files.
 (ulimit -n 2000 && exec "$rowen" dev --data data --fabric fabric.yaml --listen "$ROWEN_ADDR" --ready-file ready \

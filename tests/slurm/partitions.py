@@ -14,6 +14,8 @@ from pathlib import Path
 import clusters
 from clusters import Cluster, Nodes, value
 
+from dev.testbed import free_port
+
 CLUSTER_DEFAULTS = "DefMemPerCPU=100\nDefCpuPerGPU=2\n"
 PARTITIONS = {
     "plain": "",
@@ -61,12 +63,11 @@ def site() -> str:
 
 @contextmanager
 def controller(directory: Path) -> Iterator[Cluster]:
-    ports = {"port": clusters.free_port(), "unused_port": clusters.free_port()}
+    ports = {"port": free_port(), "unused_port": free_port()}
     conf = clusters.SLURM_CONF.format(user=getuser(), dir=directory, **ports).replace("DefMemPerCPU=1\n", "")
     (directory / "slurm.conf").write_text(conf + site())
     (directory / "gres.conf").write_text(f"NodeName=n[1-{NODES}] Name=gpu Type=h100 File=/dev/gpu[0-7]\n")
-    cluster = Cluster(Path("/usr/bin"), directory, clusters.ENV | {"SLURM_CONF": f"{directory}/slurm.conf"})
-    with clusters.serve(["/usr/sbin/slurmctld", "-D", "-c"], cluster):
+    with clusters.slurmctld(directory) as cluster:
         yield cluster
 
 

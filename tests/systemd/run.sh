@@ -5,11 +5,15 @@
 # is emulated and has no network, so the host needs neither KVM nor cgroup v2.
 set -euo pipefail
 here=$(dirname "$(realpath "$0")")
+# shellcheck source=tests/needs.sh
+. "$here/../needs.sh"
+need_namespaces
+[[ $(uname -m) == x86_64 ]] || skip_suite x86-64 "needs an x86-64 machine"
+need_packages binutils debootstrap e2fsprogs
 suite=${SUITE:-trixie}
 root=${ROWEN_CI_CACHE:-/tmp/rowen-ci-cache}/systemd-$suite
 
 if [[ ! -e $root/installed ]]; then
-  command -v debootstrap >/dev/null || apt-get install --quiet --yes --no-install-recommends debootstrap
   [[ -x $root/usr/bin/apt-get ]] || debootstrap --variant=minbase "$suite" "$root" '' sid
   DEBIAN_FRONTEND=noninteractive unshare --fork --pid --mount-proc --root "$root" sh -ec '
     apt-get update --quiet

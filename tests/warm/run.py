@@ -4,13 +4,16 @@
 import argparse
 import json
 import math
+import os
 import shutil
 import sys
 import tempfile
 from pathlib import Path
 
-from nodes import Cluster, block, until
+from nodes import Cluster, block
 from origin import MIB, TOKEN, Origin
+
+from dev.testbed import free_port, report_skip
 
 HERE = Path(__file__).resolve().parent
 MODEL = {"from": "hf://acme/model", "token_secret": "hub"}
@@ -19,7 +22,7 @@ PROBE = {"exec": ["sh", "-c", "test -e $ROWEN_TASK_DIR/ready"], "period": "500ms
 
 
 def start(cluster: Cluster, nodes: int, *flags: str) -> None:
-    cluster.start(nodes, *flags)
+    cluster.start_all(nodes, *flags)
     cluster.run("secret", "set", "hub", stdin=TOKEN)
 
 
@@ -55,7 +58,7 @@ def faults(cluster: Cluster, origin: Origin) -> None:
 
     def grow(count: int) -> set[str]:
         cluster.deploy(count, HASH, cache=MODEL)
-        until(f"{count} nodes have half of the model", lambda: len(halves("n*")) == 2 * count)
+        cluster.until(f"{count} nodes have half of the model", lambda: len(halves("n*")) == 2 * count)
         return set(filter(halves, cluster.nodes))
 
     start(cluster, 32)
@@ -69,11 +72,11 @@ def faults(cluster: Cluster, origin: Origin) -> None:
     grow(32)
     cluster.kill("server")
     cluster.serve()
-    until("the agents have reconnected", lambda: cluster.log("server").count("agent attached") >= 32)
+    cluster.until("the agents have reconnected", lambda: cluster.logged("server").count("agent attached") >= 32)
     cluster.kill(root)
     origin.pause_at = math.inf
     check_models(cluster, origin, 31)
-    rejections = sum("a chunk is corrupt" in cluster.log(node) for node in cluster.nodes)
+    rejections = sum("a chunk is corrupt" in cluster.logged(node) for node in cluster.nodes)
     print(f"  {rejections} nodes rejected chunks of {corrupt}; all 31 survivors have the right model")
     assert rejections and origin.copies() <= 1.2
 
@@ -85,7 +88,8 @@ def prefetch(cluster: Cluster, origin: Origin) -> None:
     short = cluster.submit("sleep 900", time_limit="10m", nodes={"only": "n1"})
     cluster.submit("sleep 900", time_limit="2h", nodes={"only": "n2"})
     cluster.deploy(3, HASH, cache=MODEL | {"private": True}, warm_up="2m")
-    until("two nodes have prefetched", lambda: all("prefetched a file" in cluster.log(node) for node in ("n0", "n1")))
+    have_prefetched = lambda: all("prefetched a file" in cluster.logged(node) for node in ("n0", "n1"))
+    cluster.until("two nodes have prefetched", have_prefetched)
     assert not list(cluster.results.iterdir()) and not (cluster.directory / "n2/cache").exists()
     cluster.run("cancel", short)
     assert check_models(cluster, origin, 1) == ["n1"] and origin.copies() == 1
@@ -96,13 +100,13 @@ def leases(cluster: Cluster, origin: Origin) -> None:
     start(cluster, 2, "--allow-root-buyers")
     cluster.deploy(1, f"echo code > $ROWEN_KERNEL_CACHE/kernel; {HASH}", cache=MODEL, readiness=PROBE)
     (leased,) = check_models(cluster, origin, 1)
-    until("the kernels are saved", lambda: "saved compiled kernels" in cluster.log(leased))
+    cluster.until("the kernels are saved", lambda: "saved compiled kernels" in cluster.logged(leased))
     cluster.run("market", "set", "--nodes", leased)
     cluster.run("price", "set", "H100", "--kind", "on-demand", "--per-gpu-hour", "1")
     cluster.run("buyer", "set", "acme", "--credit", "100")
     quote = json.loads(cluster.run("quote", "--gpus", "1", "--for", "1h", "-o", "json"))
     cluster.run("lease", "buy", quote["quote"]["body"]["quote"], "--tenant", "acme", "--yes")
-    until("the lease is active", lambda: '"active"' in cluster.run("lease", "show", "1", "-o", "json"))
+    cluster.until("the lease is active", lambda: '"active"' in cluster.run("lease", "show", "1", "-o", "json"))
     disk = cluster.directory / leased
     assert list(disk.glob("cache/*/shard0")) and not [*disk.glob("kernels/*"), *disk.glob("cache/*-*")]
     (other,) = check_models(cluster, origin, 1)
@@ -114,10 +118,7 @@ def jobs(cluster: Cluster, origin: Origin) -> None:
 
     def run(command: str, cache: object, state: str, **keys: object) -> str:
         job = cluster.submit(command, cache=cache, workers=4, **keys)
-        until(
-            f"job {job} has {state}",
-            lambda: json.loads(cluster.run("job", "show", job, "-o", "json"))["state"] == state,
-        )
+        cluster.until(f"job {job} has {state}", lambda: cluster.json("job", "show", job)["state"] == state)
         return cluster.run("logs", job) if state == "completed" else cluster.run("job", "show", job)
 
     start(cluster, 4, "--task-user", "nobody")
@@ -141,9 +142,9 @@ def users(cluster: Cluster, _: Origin) -> None:
     for saves, (tenant, expect) in enumerate([("a", "x /own"), ("b", "x /own"), ("a", "xx /own")]):
         cluster.deploy(1, command, tenant=tenant, env={"TRITON_CACHE_DIR": "/own"}, readiness=PROBE)
         assert cluster.take_results(1) == {"n0": expect}
-        until("the kernels are saved", lambda saves=saves: cluster.log("n0").count("saved compiled") > saves)
+        cluster.until("the kernels are saved", lambda saves=saves: cluster.logged("n0").count("saved compiled") > saves)
         cluster.run("filler", "remove", "model", "--yes")
-        until("the filler is removed", lambda: '"model"' not in cluster.run("filler", "list", "-o", "json"))
+        cluster.until("the filler is removed", lambda: '"model"' not in cluster.run("filler", "list", "-o", "json"))
 
 
 def torch(cluster: Cluster, _: Origin) -> None:
@@ -162,7 +163,7 @@ def torch(cluster: Cluster, _: Origin) -> None:
     cluster.deploy(1, command, readiness=PROBE)
     cold = report("first instance")
     assert cold["misses"] and cold["libraries_built"]
-    until("the kernels are saved", lambda: "saved compiled kernels" in cluster.log(cold["node"]))
+    cluster.until("the kernels are saved", lambda: "saved compiled kernels" in cluster.logged(cold["node"]))
     cluster.deploy(2, command, readiness=PROBE)
     copied = report("second instance")
     cluster.submit("true", nodes={"only": cold["node"]})
@@ -174,11 +175,13 @@ def main() -> None:
     scenarios = {one.__name__: one for one in (baseline, peers, faults, prefetch, leases, jobs, users, torch)}
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("names", nargs="*", help=f"scenarios to run (default: {' '.join(scenarios)})")
-    parser.add_argument("--port", type=int, default=15510, help="first of two ports to listen on")
     args = parser.parse_args()
-    origin = Origin(args.port + 1)
+    origin = Origin(free_port())
     for name in args.names or scenarios:
-        cluster = Cluster(Path(tempfile.mkdtemp(prefix="rowen-warm-")), args.port, origin.url)
+        if name in ("jobs", "users") and os.geteuid() != 0:
+            report_skip("root", f"the scenario `{name}` needs root")
+            continue
+        cluster = Cluster(Path(tempfile.mkdtemp(prefix="rowen-warm-")), origin.url)
         print(f"{name}: {scenarios[name].__doc__} Logs: {cluster.directory}", flush=True)
         origin.sent_bytes = 0
         try:

@@ -92,7 +92,7 @@ def synchronize_all(cluster: Cluster, nodes: int) -> None:
 def start_jobs(cluster: Cluster, nodes: int, jobs: int) -> dict[str, int]:
     """Submits `jobs` jobs, and returns the IDs of some of them."""
     script = "seq 1000; exec sleep 1d"
-    ids = {"log": int(cluster.rowen("submit", "--parsable", "--nodes", "n0", "-g", "8", "--", "sh", "-c", script))}
+    ids = {"log": int(cluster.run("submit", "--parsable", "--nodes", "n0", "-g", "8", "--", "sh", "-c", script))}
     cluster.wait_for(str(ids["log"]), "running")
     gangs, waiting = (nodes * 9 // 10 - nodes // 8) // GANG_NODES, jobs // 100
 
@@ -106,11 +106,7 @@ def start_jobs(cluster: Cluster, nodes: int, jobs: int) -> dict[str, int]:
 
     ids["largest"] = submit(gang("largest", nodes // 8))
     submit_all(cluster, [gang("train", GANG_NODES, number) for number in range(gangs)])
-    deadline = time.monotonic() + 600
-    while call("/v1/jobs?limit=1&state=queued")["jobs"]:
-        if time.monotonic() > deadline:
-            raise SystemExit("some jobs were not placed within 10 minutes")
-        time.sleep(0.2)
+    cluster.until("all jobs are placed", lambda: not call("/v1/jobs?limit=1&state=queued")["jobs"], 600, 0.2)
     synchronize_all(cluster, nodes)
     cluster.wait_for(str(ids["largest"]), "running")
     add_sales(cluster, nodes)
@@ -122,9 +118,9 @@ def start_jobs(cluster: Cluster, nodes: int, jobs: int) -> dict[str, int]:
 
 
 def add_sales(cluster: Cluster, nodes: int) -> None:
-    cluster.rowen("price", "set", "H100", "--kind", "on-demand", "--per-gpu-hour", "3")
-    cluster.rowen("market", "set", "--forecast", "false")
-    cluster.rowen("buyer", "set", "acme", "--credit", "10000")
+    cluster.run("price", "set", "H100", "--kind", "on-demand", "--per-gpu-hour", "3")
+    cluster.run("market", "set", "--forecast", "false")
+    cluster.run("buyer", "set", "acme", "--credit", "10000")
     with closing(cluster.connect()) as connection:
         offer = request(connection, "/v1/quotes", {"gpus": GPUS, "duration": "4h"})["quote"]
         request(connection, "/v1/leases", offer["body"] | {"tenant": "acme"})
@@ -137,17 +133,17 @@ def add_sales(cluster: Cluster, nodes: int) -> None:
         filler = {"name": "chat", "command": ["sleep", "1d"], "resources": {"gpus": GPUS}, "value_per_gpu_hour": 1}
         served = {"serve": {"model": "chat", "engine": "vllm"}, "instances": {"min": 0, "max": nodes // 16}}
         request(connection, "/v1/fillers", filler | served)
-    cluster.rowen("model", "price", "chat", "--input", "1", "--output", "2")
-    cluster.rowen("calendar", "reserve", "repair", "--nodes", f"n{nodes - 1}", "--start", "+3d", "--for", "4h")
+    cluster.run("model", "price", "chat", "--input", "1", "--output", "2")
+    cluster.run("calendar", "reserve", "repair", "--nodes", f"n{nodes - 1}", "--start", "+3d", "--for", "4h")
 
 
 def populate(cluster: Cluster, nodes: int, jobs: int) -> dict[str, int]:
     (cluster.directory / "fabric.json").write_text(fabric(nodes))
-    cluster.rowen("fabric", "set", str(cluster.directory / "fabric.json"))
+    cluster.run("fabric", "set", str(cluster.directory / "fabric.json"))
     synchronize_all(cluster, nodes)
-    cluster.rowen("fabric", "health", "set", "down", *(f"gpu:n{node}/3" for node in range(7, nodes, 256)))
+    cluster.run("fabric", "health", "set", "down", *(f"gpu:n{node}/3" for node in range(7, nodes, 256)))
     for number in range(QUEUES):
-        cluster.rowen("queue", "set", f"team{number}", "--weight", str(1 + number % 4))
+        cluster.run("queue", "set", f"team{number}", "--weight", str(1 + number % 4))
     return start_jobs(cluster, nodes, jobs)
 
 
@@ -255,7 +251,6 @@ def parse_args() -> argparse.Namespace:
     parser.add_argument("--tabs", type=int, default=200, help="number of open tabs [default: 200]")
     parser.add_argument("--rounds", type=int, default=6, help="rounds with tabs, and also without [default: 6]")
     parser.add_argument("--seconds", type=float, default=15, help="duration of a round [default: 15]")
-    parser.add_argument("--port", type=int, default=0, help="port of the control plane [default: a free port]")
     args = parser.parse_args()
     if args.gpus <= 0 or args.gpus % (BLOCK_NODES * GPUS):
         parser.error(f"--gpus must be a positive multiple of {BLOCK_NODES * GPUS}")
@@ -272,7 +267,7 @@ def main() -> None:
         first_node = Path(stack.enter_context(tempfile.TemporaryDirectory()), "fabric.json")
         first_node.write_text(fabric(1))
         timing = ["--node-lease-ms", str(HOUR_MS), "--heartbeat-ms", "1000"]
-        cluster = stack.enter_context(start_cluster("--fabric", str(first_node), *timing, port=args.port))
+        cluster = stack.enter_context(start_cluster("--fabric", str(first_node), *timing))
         ids = populate(cluster, args.gpus // GPUS, args.jobs)
         live = live_pages(ids)
         paths = [*live, "submit", "nodes/n1/drain", "quote?gpus=8", "invoice?buyer=acme", *other_pages(ids)]
@@ -287,7 +282,7 @@ def main() -> None:
             closed += commit_times_ms(cluster, ids["held"], args.seconds)
             with open_tabs(cluster, tabs, updates):
                 opened += commit_times_ms(cluster, ids["held"], args.seconds)
-        status = json.loads(cluster.rowen("status", "-o", "json"))
+        status = cluster.json("status")
 
     if 0 in updates:
         raise SystemExit(f"the tabs received no update in a round; updates by round: {updates}")

@@ -20,7 +20,8 @@ import time
 sys.dont_write_bytecode = True
 sys.path.insert(0, str(pathlib.Path(__file__).resolve().parents[3]))
 
-from dev.benches.harness import ROWEN, Figure, figure, print_report, start_cluster  # noqa: E402
+from dev.benches.harness import Figure, figure, print_report, start_cluster  # noqa: E402
+from dev.testbed import ROWEN  # noqa: E402
 
 SLOW_BYTES_A_SECOND = 125_000
 
@@ -95,7 +96,7 @@ def logs(work: pathlib.Path) -> Figure:
         counts = []
         for lines in (20_000, 200_000):
             name = f"lines-{lines}"
-            cluster.rowen("submit", "--wait", "--name", name, "--", "seq", str(lines))
+            cluster.run("submit", "--wait", "--name", name, "--", "seq", str(lines))
             counts.append(instructions(work, "job", "logs", name))
         slow_link(int(cluster.addr.rpartition(":")[2]), name, lines)
     return growth("log", *counts)

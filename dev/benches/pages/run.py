@@ -87,7 +87,7 @@ def page_ms(cluster: Cluster, idle: float, query: str) -> float:
 def cancel_s(cluster: Cluster) -> float:
     """Returns the wall time of the bulk cancel, and checks that no selected job is still active."""
     began = time.monotonic()
-    cluster.rowen("cancel", "--name", "bulk-*")
+    cluster.run("cancel", "--name", "bulk-*")
     seconds = time.monotonic() - began
     with closing(cluster.connect()) as connection:
         if request(connection, "/v1/jobs?limit=1&name=bulk-*")["jobs"]:
@@ -98,13 +98,12 @@ def cancel_s(cluster: Cluster) -> float:
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--jobs", type=int, default=100_000, help="number of jobs [default: 100000, the maximum]")
-    parser.add_argument("--port", type=int, default=0, help="port of the control plane [default: a free port]")
     args = parser.parse_args()
     if not 2 * PAGE_JOBS <= args.jobs <= 100_000:
         parser.error(f"--jobs must be between {2 * PAGE_JOBS} and 100000")
     bulk = min(BULK_JOBS, args.jobs - PAGE_JOBS)
 
-    with start_cluster("--nodes", "1", port=args.port) as cluster:
+    with start_cluster("--nodes", "1") as cluster:
         for prefix, jobs in (("bulk", bulk), ("other", args.jobs - bulk - PAGE_JOBS), ("late", PAGE_JOBS)):
             submit_held(cluster, prefix, jobs)
         queries = {
@@ -114,7 +113,7 @@ def main() -> None:
         }
         idle = idle_ms_per_s(cluster)
         pages = {name: page_ms(cluster, idle, query) for name, query in queries.items()}
-        full = ("full list", server_ms(cluster, idle, partial(cluster.rowen, "job", "list"), 1))
+        full = ("full list", server_ms(cluster, idle, partial(cluster.run, "job", "list"), 1))
         figures = [figure("page_cpu", name, used_ms, "ms", full) for name, used_ms in pages.items()]
         figures.append(figure("bulk_cancel", f"{bulk} jobs", cancel_s(cluster), "s"))
     print_report(figures)

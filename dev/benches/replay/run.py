@@ -19,7 +19,8 @@ from pathlib import Path
 sys.dont_write_bytecode = True
 sys.path.insert(0, str(Path(__file__).resolve().parents[3]))
 
-from dev.benches.harness import ENV, ROWEN, figure, print_report  # noqa: E402
+from dev.benches.harness import figure, print_report  # noqa: E402
+from dev.testbed import ROWEN, clean_env  # noqa: E402
 
 HOUR_S = 3600
 START_S = 1_772_000_000
@@ -62,7 +63,7 @@ def replay(count: int, nodes: int, load: float) -> tuple[float, dict[str, float]
     text = "\n".join(export(count, nodes, load))
     command = [ROWEN, "sim", "sacct", "-", "--nodes", str(nodes), "--gpus", str(NODE_GPUS), "--json"]
     before_s = sum(resource.getrusage(resource.RUSAGE_CHILDREN)[:2])
-    output = subprocess.run(command, input=text, env=ENV, text=True, stdout=subprocess.PIPE, check=True).stdout
+    output = subprocess.run(command, input=text, env=clean_env(), text=True, stdout=subprocess.PIPE, check=True).stdout
     cpu_s = sum(resource.getrusage(resource.RUSAGE_CHILDREN)[:2]) - before_s
     figures = {one["name"]: one["value"] for one in json.loads(output)["figures"] if not one.get("case")}
     if figures["jobs"] != count:

@@ -7,11 +7,13 @@ import time
 import urllib.error
 from pathlib import Path
 
-from cluster import ROWEN, Cluster, Failure, running
+from cluster import Cluster, running
 from install import Installed, install_clients
 from reference import post
 from service import open_market
 from settings import FILLER, MODEL, PROPAGATION, TENANT, filler_spec
+
+from dev.testbed import ROWEN, Failure
 
 DEPLOY = Path(__file__).resolve().parents[3] / "deploy"
 # A second model, which scales to zero.
@@ -25,13 +27,13 @@ def deploy(cluster: Cluster, installed: Installed) -> None:
     idle["serve"] = spec["serve"] | {"model": IDLE_MODEL, "autoscale": {"idle": "5s"}, "tenant": TENANT}
     open_market(cluster, IDLE_MODEL)
     for filler in (spec, idle):
-        cluster.rowen("filler", "deploy", cluster.write(f"{filler['name']}.yaml", filler))
-    states = lambda: {model["name"]: model["state"] for model in cluster.query("model", "list")["models"]}
+        cluster.run("filler", "deploy", cluster.write(f"{filler['name']}.yaml", filler))
+    states = lambda: {model["name"]: model["state"] for model in cluster.json("model", "list")["models"]}
     cluster.until("one model is ready and one is idle", lambda: states() == {MODEL: "ready", IDLE_MODEL: "idle"})
 
 
 def check_engine_key(cluster: Cluster) -> None:
-    engine = cluster.query("filler", "endpoints", FILLER)["ready"][0]
+    engine = cluster.json("filler", "endpoints", FILLER)["ready"][0]
     try:
         post(f"http://{engine['host']}:{engine['port']}/v1/completions", {"prompt": "1", "max_tokens": 1})
     except urllib.error.HTTPError as error:
@@ -41,7 +43,7 @@ def check_engine_key(cluster: Cluster) -> None:
 
 
 def run_aiperf(cluster: Cluster, aiperf: Path, tokenizer: Path) -> None:
-    key = cluster.rowen("key", "create", "aiperf", "--tenant", TENANT).strip()
+    key = cluster.run("key", "create", "aiperf", "--tenant", TENANT)
     command = [str(aiperf), "profile", "--model", MODEL, "--url", cluster.url, "--api-key", key]
     command += ["--tokenizer", str(tokenizer), "--artifact-dir", "aiperf", "--request-count", str(AIPERF_REQUESTS)]
     command += ["--osl", str(AIPERF_OUTPUT_TOKENS), "--extra-inputs", "ignore_eos:true"]
@@ -52,7 +54,7 @@ def run_aiperf(cluster: Cluster, aiperf: Path, tokenizer: Path) -> None:
             raise Failure("aiperf failed; see aiperf.log")
     summary = json.loads((cluster.directory / "aiperf/profile_export_aiperf.json").read_text())
     time.sleep(PROPAGATION)
-    succeeded, billed = summary["request_count"]["avg"], cluster.query("key", "show", "aiperf")["used"]["output_tokens"]
+    succeeded, billed = summary["request_count"]["avg"], cluster.json("key", "show", "aiperf")["used"]["output_tokens"]
     print(f"aiperf: {succeeded:.0f} of {AIPERF_REQUESTS} requests succeeded, and {billed} output tokens were billed")
     if (succeeded, billed) != (AIPERF_REQUESTS, AIPERF_REQUESTS * AIPERF_OUTPUT_TOKENS):
         raise Failure(f"expected {AIPERF_REQUESTS} answers of {AIPERF_OUTPUT_TOKENS} tokens; see aiperf.log")
@@ -70,7 +72,7 @@ def check_compatibility(directory: Path, installed: Installed) -> None:
     with running(directory) as cluster:
         deploy(cluster, installed)
         check_engine_key(cluster)
-        env = cluster.operator_env | {"ROWEN": ROWEN, "GATEWAY_URL": cluster.url}
+        env = cluster.env | {"ROWEN": ROWEN, "GATEWAY_URL": cluster.url}
         clients = subprocess.run([python, "-B", Path(__file__).with_name("official_clients.py"), "-v"], env=env)
         run_aiperf(cluster, aiperf, tokenizer)
         check_metric_names(cluster)

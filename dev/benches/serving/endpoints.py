@@ -35,7 +35,7 @@ def names(endpoints: list[dict[str, object]]) -> str:
 
 
 def watch(cluster: Cluster, record: Record, stop: threading.Event) -> None:
-    tls = ssl.create_default_context(cafile=cluster.directory / "replica1/tls/ca.crt")
+    tls = ssl.create_default_context(cafile=cluster.directory / "tls/ca.crt")
     replicas = itertools.cycle(cluster.replicas.values())
     address, version = next(replicas), ""
     while not stop.is_set():

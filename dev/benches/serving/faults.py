@@ -4,10 +4,12 @@ import random
 import signal
 import time
 
-from cluster import Failure, Process
+from cluster import Process
 from record import Endpoint, Outage
 from service import Service
 from settings import CRASH_DETECTION, DEAD_NODE_DETECTION, HANG_DETECTION, REPLACE_AFTER, WARM_UP
+
+from dev.testbed import Failure
 
 
 def choose_victim(service: Service, rng: random.Random) -> tuple[Endpoint, Process]:
@@ -26,7 +28,8 @@ def record_outage(service: Service, kind: str, instance: int, detection: float, 
 
 
 def until_removed(service: Service, instance: int) -> None:
-    service.cluster.until(f"instance {instance} has left the endpoints", lambda: instance not in service.ready(), 0.1)
+    is_removed = lambda: instance not in service.ready()
+    service.cluster.until(f"instance {instance} has left the endpoints", is_removed, pause_s=0.1)
 
 
 def crash(service: Service, rng: random.Random) -> None:

@@ -8,16 +8,16 @@ that lead. Any missing or repeated token then changes the text, and nothing else
 import itertools
 import json
 import os
-import time
 import urllib.request
 from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
-from cluster import Failure, free_ports, spawn
 from install import Installed
 from settings import ENGINE_ENV, ENGINE_FLAGS, MODEL, TIMEOUT
+
+from dev.testbed import Failure, check_running, free_port, spawn, wait
 
 # The smallest accepted difference between the log probabilities of the best token and the second best.
 MIN_LEAD = 0.5
@@ -68,16 +68,20 @@ def compute(url: str, path: str, fields: dict[str, Any]) -> Reference:
 
 
 def references(installed: Installed, directory: Path) -> list[Reference]:
-    port = free_ports(1)[0]
+    port = free_port()
     url = f"http://127.0.0.1:{port}"
     command = [str(installed.server), "--model", str(installed.model), "--port", str(port), *ENGINE_FLAGS]
-    engine = spawn(command, dict(os.environ) | ENGINE_ENV, directory / "reference.log")
+    log = directory / "reference.log"
+    engine = spawn(*command, log=log, env=os.environ | ENGINE_ENV, cwd=directory)
+
+    def is_ready() -> bool:
+        check_running(engine, log)
+        with suppress(OSError), urllib.request.urlopen(f"{url}/health", timeout=TIMEOUT):
+            return True
+        return False
+
     try:
-        deadline = time.monotonic() + TIMEOUT
-        while engine.poll() is None and time.monotonic() < deadline:
-            with suppress(OSError), urllib.request.urlopen(f"{url}/health", timeout=TIMEOUT):
-                break
-            time.sleep(0.2)
+        wait("the reference engine", is_ready, TIMEOUT)
         return [compute(url, path, fields) for path, fields in REQUESTS]
     except OSError as error:
         raise Failure(f"the reference engine failed ({error}); see reference.log") from error

@@ -5,9 +5,11 @@ import tempfile
 from pathlib import Path
 
 from checks import OUTCOMES, Result
-from cluster import Cluster, Failure
+from cluster import Cluster
 from record import Record
 from settings import FILLER, MIN
+
+from dev.testbed import Failure
 
 # The number of violations to print, and the number of events to print before each.
 SHOWN, CONTEXT = 8, 10
@@ -49,7 +51,7 @@ def save_views(cluster: Cluster) -> None:
     views = {"show": ["filler", "show", FILLER], "story": ["filler", "story", FILLER], "nodes": ["node", "list"]}
     for name, arguments in views.items():
         try:
-            output = cluster.rowen(*arguments, "-o", "wide")
+            output = cluster.run(*arguments, "-o", "wide")
         except Failure as error:
             output = f"{error}\n"
         (cluster.directory / f"{name}.txt").write_text(output)

@@ -18,10 +18,11 @@ from pathlib import Path
 
 # Keep the imports below from writing files to the repository.
 sys.dont_write_bytecode = True
+sys.path.append(str(Path(__file__).resolve().parents[3]))
 
 import report  # noqa: E402
 from checks import check  # noqa: E402
-from cluster import Failure, running  # noqa: E402
+from cluster import running  # noqa: E402
 from compatibility import check_compatibility  # noqa: E402
 from endpoints import watching  # noqa: E402
 from install import Installed, Missing, install  # noqa: E402
@@ -32,6 +33,8 @@ from service import Service, open_market  # noqa: E402
 from settings import PROPAGATION, TENANT  # noqa: E402
 from streams import streaming  # noqa: E402
 
+from dev.testbed import Failure, report_skip  # noqa: E402
+
 
 def check_streams(directory: Path, installed: Installed, choices: Choices, seed: int, minutes: float) -> None:
     expected, record = references(installed, directory), Record()
@@ -40,7 +43,7 @@ def check_streams(directory: Path, installed: Installed, choices: Choices, seed:
         cluster = stack.enter_context(running(directory))
         stack.callback(report.save_views, cluster)
         open_market(cluster)
-        key = cluster.rowen("key", "create", "streams", "--tenant", TENANT).strip()
+        key = cluster.run("key", "create", "streams", "--tenant", TENANT)
         service = Service(cluster, record, installed)
         service.wanted = service.deploy()
         stack.enter_context(watching(cluster, record))
@@ -51,7 +54,7 @@ def check_streams(directory: Path, installed: Installed, choices: Choices, seed:
         print(f"\nseed {seed}, {(record.now() - start) / 60:.1f} minutes")
         # The gateway reports usage once a second.
         time.sleep(PROPAGATION)
-        invoice = cluster.query("invoice", "--tenant", TENANT)
+        invoice = cluster.json("invoice", "--tenant", TENANT)
         result = check(record, start, invoice, cluster.counter("rowen_gateway_continuations_total"))
         record.events += [(at, f"FAILED: {violation}") for at, violation in result.violations]
     report.print_result(record, result)
@@ -77,7 +80,7 @@ def main() -> int:
                 choices = PREEMPTIONS if args.part == "preemptions" else ALL_FAULTS
                 check_streams(directory, install(), choices, args.seed, args.minutes)
         except Missing as missing:
-            print(f"!!! SKIPPED serving: {missing}")
+            report_skip("serving", str(missing))
             return 0
         except Failure as failure:
             print(f"error: {failure}\nthe logs are in {report.keep(directory)}")

@@ -6,11 +6,12 @@ from collections import Counter
 from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager, contextmanager
 
-from cluster import Failure
 from faults import crash, dead_leader, dead_node, hang, stall
 from record import Gang
 from service import Service
 from settings import DEFECTS, FILLER, GPUS, MAX, MIN, NODE_GPUS, NODES, WARM_UP
+
+from dev.testbed import Failure
 
 Fault = Callable[[Service, random.Random], None]
 Scenario = Callable[[Service, random.Random], AbstractContextManager[None]]
@@ -29,7 +30,7 @@ def gang(service: Service, rng: random.Random, kind: str, workers: int, gpus: in
     service.record.gangs.append(submitted)
     job = service.rowen("submit", "--parsable", "-n", str(workers), "-g", str(gpus), "--", "sleep", "900").strip()
     yield
-    cluster.until(f"job {job} is running", lambda: cluster.query("job", "show", job)["state"] == "running", 1)
+    cluster.until(f"job {job} is running", lambda: cluster.json("job", "show", job)["state"] == "running", pause_s=1)
     time.sleep(rng.uniform(3, WARM_UP))
     service.rowen("cancel", job)
     submitted.recovered_by = service.record.now() + WARM_UP
@@ -55,7 +56,7 @@ def drain(service: Service, rng: random.Random) -> Iterator[None]:
     service.rowen("node", "drain", *nodes)
     yield
     are_empty = lambda: not any(instance["node"] in nodes for instance in service.show()["instances"])
-    service.cluster.until(f"no instance is left on {nodes}", are_empty, 1)
+    service.cluster.until(f"no instance is left on {nodes}", are_empty, pause_s=1)
     service.rowen("node", "undrain", *nodes)
 
 

@@ -3,17 +3,19 @@
 from dataclasses import dataclass
 from typing import Any
 
-from cluster import Cluster, Failure
+from cluster import Cluster
 from install import Installed
 from record import Record, Rollout
 from settings import FILLER, MAX, MODEL, TENANT, filler_spec
 
+from dev.testbed import Failure
+
 
 def open_market(cluster: Cluster, *models: str) -> None:
     """Creates the buyer, and sets a price of $1 per million input tokens and $3 per million output tokens."""
-    cluster.rowen("buyer", "set", TENANT, "--credit", "100")
+    cluster.run("buyer", "set", TENANT, "--credit", "100")
     for model in (MODEL, *models):
-        cluster.rowen("model", "price", model, "--input", "1", "--output", "3")
+        cluster.run("model", "price", model, "--input", "1", "--output", "3")
 
 
 @dataclass
@@ -29,7 +31,7 @@ class Service:
     def rowen(self, *arguments: str) -> str:
         """Runs a command that changes the cluster, and records it."""
         self.record.note(f"rowen {' '.join(arguments)}")
-        return self.cluster.rowen(*arguments)
+        return self.cluster.run(*arguments)
 
     def deploy(self, *flags: str, defect: str | None = None) -> int:
         """Deploys a new spec and returns its revision."""
@@ -40,7 +42,7 @@ class Service:
         return self.revisions
 
     def show(self) -> Any:
-        return self.cluster.query("filler", "show", FILLER)
+        return self.cluster.json("filler", "show", FILLER)
 
     def ready(self) -> set[int]:
         return {endpoint.instance for endpoint in self.record.ready()}
@@ -64,7 +66,7 @@ class Service:
 
     def settle(self) -> None:
         """Waits until the filler has recovered. After that, no earlier fault excuses a missing instance."""
-        self.cluster.until(f"exactly {MAX} instances are running revision {self.wanted} and ready", self.is_settled, 1)
+        self.cluster.until(f"exactly {MAX} ready instances run revision {self.wanted}", self.is_settled, pause_s=1)
         now = self.record.now()
         self.record.note("settled")
         for outage in self.record.outages:

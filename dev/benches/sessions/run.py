@@ -10,6 +10,7 @@ heartbeats of the idle cluster.
 import os
 import statistics
 import struct
+import subprocess
 import sys
 import threading
 import time
@@ -20,6 +21,7 @@ sys.dont_write_bytecode = True
 sys.path.insert(0, str(Path(__file__).resolve().parents[3]))
 
 from dev.benches.harness import Cluster, Figure, figure, print_report, start_cluster  # noqa: E402
+from dev.testbed import ROWEN  # noqa: E402
 
 NODES = 8
 RUNS = 51
@@ -34,7 +36,8 @@ def memory_mib(cluster: Cluster) -> float:
 
 def first_byte_ms(cluster: Cluster, *words: str) -> float:
     began = time.monotonic()
-    with cluster.start(*words) as process:
+    command = [ROWEN, *words]
+    with subprocess.Popen(command, env=cluster.env, stdin=subprocess.DEVNULL, stdout=subprocess.PIPE) as process:
         if process.stdout is None or not process.stdout.read(1):
             raise SystemExit(f"rowen {words[0]} printed nothing")
         took_ms = (time.monotonic() - began) * 1000
@@ -56,7 +59,7 @@ def start_ms(cluster: Cluster, launch: Callable[[list[str]], object]) -> float:
 
 def longest_heartbeat_gap_ms(cluster: Cluster, action: Callable[[], object]) -> float:
     """Returns the longest time between two answered heartbeats of any agent, each of which renews its lease file."""
-    files = list(cluster.directory.glob("dev/nodes/*/lease"))
+    files = list(cluster.directory.glob("data/nodes/*/lease"))
     done, gaps = threading.Event(), []
 
     def watch() -> None:
@@ -81,10 +84,10 @@ def longest_heartbeat_gap_ms(cluster: Cluster, action: Callable[[], object]) -> 
 
 def measure_starts(cluster: Cluster, job: str) -> list[Figure]:
     def gang(command: list[str]) -> None:
-        cluster.wait_for(cluster.rowen("submit", "--parsable", "-n", str(NODES), "-g", "8", *command), "completed")
+        cluster.wait_for(cluster.run("submit", "--parsable", "-n", str(NODES), "-g", "8", *command), "completed")
 
     def step(command: list[str]) -> None:
-        cluster.rowen("step", "--job", job, *command)
+        cluster.run("step", "--job", job, *command)
 
     samples = [
         (
@@ -105,7 +108,7 @@ def measure_starts(cluster: Cluster, job: str) -> list[Figure]:
 def measure_loop(cluster: Cluster) -> list[Figure]:
     loop = f"for n in $(seq {STEPS}); do rowen step -- true; done"
     began, before_mib = time.monotonic(), memory_mib(cluster)
-    cluster.wait_for(cluster.rowen("submit", "--parsable", "--batch", "--", "sh", "-ec", loop), "completed")
+    cluster.wait_for(cluster.run("submit", "--parsable", "--batch", "--", "sh", "-ec", loop), "completed")
     each_ms = (time.monotonic() - began) * 1000 / STEPS
     return [
         figure("step_time", f"{STEPS} steps", each_ms, "ms"),
@@ -121,7 +124,7 @@ def measure_copy(cluster: Cluster, job: str) -> list[Figure]:
     figures = []
     for name, words in (("upload", (str(source), f"{job}:/dev/null")), ("download", (f"{job}:{source}", "/dev/null"))):
         began = time.monotonic()
-        gap_ms = longest_heartbeat_gap_ms(cluster, lambda: cluster.rowen("cp", *words))  # noqa: B023
+        gap_ms = longest_heartbeat_gap_ms(cluster, lambda: cluster.run("cp", *words))  # noqa: B023
         rate = COPY_BYTES / 1e6 / (time.monotonic() - began)
         figures.append(figure("copy_rate", name, rate, "MB/s"))
         figures.append(figure("heartbeat_gap", name, gap_ms, "ms", ("idle", idle_ms)))
@@ -131,7 +134,7 @@ def measure_copy(cluster: Cluster, job: str) -> list[Figure]:
 def main() -> None:
     timing = ["--heartbeat-ms", str(HEARTBEAT_MS), "--node-lease-ms", "10000"]
     with start_cluster("--nodes", str(2 * NODES), *timing) as cluster:
-        job = cluster.rowen("submit", "--parsable", "--batch", "-n", str(NODES), "-g", "8", "--", "sleep", "1d")
+        job = cluster.run("submit", "--parsable", "--batch", "-n", str(NODES), "-g", "8", "--", "sleep", "1d")
         cluster.wait_for(job, "running")
         figures = measure_starts(cluster, job) + measure_copy(cluster, job) + measure_loop(cluster)
     print_report(figures)

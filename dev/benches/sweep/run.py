@@ -6,7 +6,6 @@ whose heartbeat timeout expired. TASK_S is the duration of a task in seconds [de
 measures how fast the machine starts processes for all 64 nodes.
 """
 
-import json
 import os
 import statistics
 import sys
@@ -23,17 +22,15 @@ TASK_S = os.environ.get("TASK_S", "120")
 
 def command_ms(cluster: Cluster, *words: str) -> float:
     began = time.monotonic()
-    cluster.rowen(*words)
+    cluster.run(*words)
     return (time.monotonic() - began) * 1000
 
 
 def seconds_until_running(cluster: Cluster, tasks: int) -> float:
     """Waits until exactly this many tasks of the array are running."""
     began = time.monotonic()
-    while json.loads(cluster.rowen("job", "show", "sweep", "-o", "json"))["array"]["running"] != tasks:
-        if time.monotonic() - began > 300:
-            raise SystemExit(f"the number of running tasks did not reach {tasks} within 5 minutes")
-        time.sleep(0.1)
+    running = lambda: cluster.json("job", "show", "sweep")["array"]["running"]
+    cluster.until(f"{tasks} tasks are running", lambda: running() == tasks, 300, 0.1)
     return time.monotonic() - began
 
 
@@ -47,7 +44,7 @@ def queue_ms(cluster: Cluster, seconds: int) -> list[float]:
 
 
 def timed_out_nodes(cluster: Cluster) -> int:
-    logs = (cluster.directory / "dev/logs").iterdir()
+    logs = (cluster.directory / "data/logs").iterdir()
     return sum("the node lease expired because" in log.read_text() for log in logs)
 
 

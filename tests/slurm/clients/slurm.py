@@ -1,10 +1,11 @@
 """Helpers for the client tests, which call the Slurm commands on the PATH."""
 
 import pathlib
-import socket
-import subprocess
 
-from harness import ROOT, wait_until
+from harness import ROOT
+
+from dev import testbed
+from dev.testbed import wait
 
 PROGRAMS = pathlib.Path(__file__).resolve().with_name("programs")
 FRAMEWORK_PROGRAMS = ROOT / "tests/frameworks/programs"
@@ -13,11 +14,7 @@ LIMIT_S = 240  # On a busy machine, imports alone can take minutes.
 
 def run(*words: object, code: int = 0) -> str:
     """Returns the standard output of a command, which must exit with `code`."""
-    command = [str(word) for word in words]
-    done = subprocess.run(command, text=True, stdin=subprocess.DEVNULL, capture_output=True, timeout=LIMIT_S)
-    assert done.returncode == code, (
-        f"{' '.join(command)}: exit code {done.returncode}: {done.stdout[-1000:]}{done.stderr[-3000:]}")
-    return done.stdout
+    return testbed.run(*words, timeout_s=LIMIT_S, good=(code,)).stdout
 
 
 def field(job: str, name: str) -> str:
@@ -30,7 +27,7 @@ def final_state(job: str) -> str:
     def finished() -> str | None:
         state = field(job, "State").partition(" ")[0]
         return None if state in ("", "PENDING", "RUNNING", "COMPLETING", "REQUEUED") else state
-    return wait_until(f"job {job} to finish", LIMIT_S, finished)
+    return wait(f"job {job} to finish", finished, LIMIT_S)
 
 
 def sbatch(script: str, *arguments: object) -> str:
@@ -49,9 +46,3 @@ def completed_output(job: str) -> str:
     state = final_state(job)
     assert state == "COMPLETED", f"job {job} is {state}: {output(job)[-3000:]}"
     return output(job)
-
-
-def free_port() -> int:
-    with socket.socket() as listener:
-        listener.bind(("127.0.0.1", 0))
-        return listener.getsockname()[1]

@@ -6,12 +6,13 @@ import sys
 
 import harness
 import slurm
-from harness import wait_until
 from same import told
+
+from dev.testbed import free_port, wait
 
 
 def torchrun():
-    job = slurm.sbatch("torchrun.sbatch", slurm.free_port(), slurm.FRAMEWORK_PROGRAMS / "torch_sum.py")
+    job = slurm.sbatch("torchrun.sbatch", free_port(), slurm.FRAMEWORK_PROGRAMS / "torch_sum.py")
     text = slurm.completed_output(job)
     assert re.findall(r"torch (\d+): (\d+)", text) == [("4", "10")] * 4, text
 
@@ -24,7 +25,7 @@ def lightning():
 
 def lightning_requeues():
     job = slurm.sbatch("lightning.sbatch", slurm.PROGRAMS / "lit_requeue.py")
-    wait_until("both ranks to train", slurm.LIMIT_S, lambda: len(told(slurm.output(job))) == 2)
+    wait("both ranks to train", lambda: len(told(slurm.output(job))) == 2, slurm.LIMIT_S)
     slurm.run("scancel", "--signal=USR1", job)
     found = told(slurm.completed_output(job))
     assert {(facts["environment"], facts["processes"]) for facts in found} == {("SLURMEnvironment", 2)}, found

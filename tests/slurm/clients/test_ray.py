@@ -9,6 +9,8 @@ import tempfile
 import harness
 import slurm
 
+from dev.testbed import free_port
+
 
 def two_nodes():
     # Without this file, Ray queries the metadata services of cloud providers, even if usage statistics are disabled.
@@ -16,7 +18,7 @@ def two_nodes():
     slurm.run("ray", "get-auth-token", "--generate")
     # The path must be short, because Ray creates Unix sockets below it.
     with tempfile.TemporaryDirectory(dir="/tmp", ignore_cleanup_errors=True) as directory:
-        job = slurm.sbatch("ray.sbatch", slurm.free_port(), directory, slurm.PROGRAMS / "ray_driver.py")
+        job = slurm.sbatch("ray.sbatch", free_port(), directory, slurm.PROGRAMS / "ray_driver.py")
         text = slurm.completed_output(job)
     squares, nodes = zip(*json.loads(re.search(r"^results (.*)", text, re.M)[1]))
     assert squares == (9, 16) and len(set(nodes)) == 2, (squares, nodes)

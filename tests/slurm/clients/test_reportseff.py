@@ -9,6 +9,8 @@ import sys
 import harness
 import slurm
 
+from dev.testbed import wait
+
 CONSUME = f"{sys.executable} -S {slurm.PROGRAMS / 'consume.py'}"
 INTERPRETER_MIB = 25  # The most that Python itself adds.
 
@@ -67,12 +69,12 @@ def running_and_canceled_job() -> None:
     def measured() -> bool:
         step = rows("sstat", "-j", job, fields="MaxRSS,MinCPU").get("0")
         return step is not None and step["MinCPU"] == "00:00:01" and int(step["MaxRSS"][:-1]) >= 160 << 10
-    harness.wait_until("sstat to add up the processes of each task", slurm.LIMIT_S, measured)
+    wait("sstat to add up the processes of each task", measured, slurm.LIMIT_S)
     inside = rows("srun", "--jobid", job, "--overlap", "-N1", "-n1", "sstat", "-a", "-j", job, fields="MaxRSS")
     assert inside["batch"]["MaxRSS"] and inside["0"]["MaxRSS"], inside
 
     slurm.run("scancel", job)
-    harness.wait_until("the job to end", slurm.LIMIT_S, lambda: slurm.field(job, "End") != "Unknown")
+    wait("the job to end", lambda: slurm.field(job, "End") != "Unknown", slurm.LIMIT_S)
     steps = rows("sacct", "-j", job, fields="MaxRSS,TotalCPU,State,ExitCode")
     step = steps["0"]
     assert step["State"] == "CANCELLED" and steps["batch"]["ExitCode"] == "0:15", steps
@@ -88,7 +90,7 @@ def priorities_and_utilization() -> None:
     assert allocated >= 2 and idle > 0 and abs(allocated + down + idle - reported) <= 2, report
 
     blocker = submit("sleep 600", "--gres=gpu:8", "-w", node)
-    harness.wait_until("the node to be full", slurm.LIMIT_S, lambda: slurm.field(blocker, "State") == "RUNNING")
+    wait("the node to be full", lambda: slurm.field(blocker, "State") == "RUNNING", slurm.LIMIT_S)
     low, usual, held = (submit("true", "-w", node, option) for option in ("--nice=1000", "--nice=0", "--hold"))
     listed = slurm.run("sprio", "-h", "-j", f"{low},{usual},{held}", "-S", "-y", "-o", "%i %Y %N")
     slurm.run("scancel", low, usual, held, blocker)

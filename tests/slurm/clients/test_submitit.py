@@ -8,7 +8,9 @@ import time
 import harness
 import slurm
 import submitit
-from harness import rowen, wait_until
+from harness import rowen
+
+from dev.testbed import wait
 
 
 def executor(**parameters):
@@ -56,9 +58,9 @@ def square_when_released(number):
 
 def array():
     jobs = executor(slurm_array_parallelism=2).map_array(square_when_released, range(3))
-    wait_until("two array tasks to start", slurm.LIMIT_S, lambda: all(os.path.exists(f"started-{n}") for n in (0, 1)))
+    wait("two array tasks to start", lambda: all(os.path.exists(f"started-{n}") for n in (0, 1)), slurm.LIMIT_S)
     states = lambda: [job.watcher.get_state(job.job_id, mode="force") for job in jobs]
-    wait_until("two array tasks to be RUNNING", 30, lambda: states()[:2] == ["RUNNING", "RUNNING"])
+    wait("two array tasks to be RUNNING", lambda: states()[:2] == ["RUNNING", "RUNNING"], 30)
     assert states()[2] == "PENDING" and not os.path.exists("started-2"), states()
     pathlib.Path("released").touch()
     found = [results(job)[0] for job in jobs]
@@ -89,7 +91,7 @@ def evict(job):
 
 def resumes(interrupt, **parameters):
     job = executor(gpus_per_node=1, **parameters).submit(Counter())
-    wait_until("the job to count", slurm.LIMIT_S, lambda: "counting" in (job.stdout() or ""))
+    wait("the job to count", lambda: "counting" in (job.stdout() or ""), slurm.LIMIT_S)
     interrupt(job.job_id)
     [(count, restarts)] = results(job)
     assert count >= 3 and restarts == "1", (count, restarts)

@@ -8,11 +8,12 @@ import sys
 
 import harness
 import slurm
-from harness import wait_until
 from torchx import specs
 from torchx.runner import get_runner
 from torchx.schedulers.api import Stream
 from torchx.specs import AppState
+
+from dev.testbed import wait
 
 NIGHTLY = "torchx-nightly" in importlib.metadata.packages_distributions()["torchx"]
 runner = get_runner()
@@ -35,7 +36,7 @@ def wait_for(app, state):
             assert not status.is_terminal(), f"{status.state} instead of {state}: {slurm.output(job_of(app))}"
             return None
         return status
-    return wait_until(f"{app} to be {state}", slurm.LIMIT_S, reached)
+    return wait(f"{app} to be {state}", reached, slurm.LIMIT_S)
 
 
 def job_of(app):

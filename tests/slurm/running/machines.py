@@ -3,15 +3,16 @@
 Both clusters have the same nodes. This module must run in the namespaces that `isolate` creates.
 """
 
-import json
 import os
 import subprocess
 import sys
-import time
 from collections.abc import Callable
 from pathlib import Path
 
-from clusters import ROWEN, Cluster
+from clusters import Cluster
+
+from dev import testbed
+from dev.testbed import ROWEN, UNSHARE, Failure, run, spawn
 
 TOOLS = Path(os.environ.get("ROWEN_CI_CACHE", "/tmp/rowen-ci-cache"), "tools/slurm")
 PACKAGES = ["slurmd", "slurmdbd", "slurm-wlm-mysql-plugin", "mariadb-server-core", "mariadb-client-core"]
@@ -92,9 +93,8 @@ def install() -> None:
 def isolate() -> None:
     """Runs this program again in private namespaces. When it exits, the kernel terminates every daemon and job."""
     if os.environ.get("ROWEN_ISOLATED") != "1":
-        namespaces = ["--net", "--uts", "--ipc", "--pid", "--kill-child", "--mount-proc"]
         # The shell is process 1, and reaps the orphans.
-        words = ["unshare", *namespaces, "bash", "-c", '"$@"; exit', "init", sys.executable, "-B", *sys.argv]
+        words = [*UNSHARE, "--uts", "--ipc", "bash", "-c", '"$@"; exit', "init", sys.executable, "-B", *sys.argv]
         os.execvpe("unshare", words, os.environ | {"ROWEN_ISOLATED": "1"})
 
 
@@ -114,17 +114,15 @@ def prepare() -> Path:
 def start(cluster: Cluster, name: str, *words: str | Path, **env: str) -> None:
     """Starts a daemon. If `name` is a node, the daemon has that host name."""
     host = ["unshare", "--uts", "sh", "-c", 'hostname "$0" && exec "$@"', name] if name in NODES else []
-    with open(cluster.directory / f"{name}.log", "w") as log:
-        subprocess.Popen([*host, *words], env=cluster.env | env, stdin=subprocess.DEVNULL, stdout=log, stderr=log)
+    spawn(*host, *words, log=cluster.directory / f"{name}.log", env=cluster.env | env)
 
 
 def wait(cluster: Cluster, subject: str, is_ready: Callable[[], bool]) -> None:
-    deadline = time.monotonic() + 120
-    while not is_ready():
-        if time.monotonic() > deadline:
-            logs = [f"{log.name}:\n{log.read_text()[-1000:]}" for log in cluster.directory.glob("*.log")]
-            raise SystemExit("\n".join([*logs, f"{subject} did not start"]))
-        time.sleep(0.5)
+    try:
+        testbed.wait(subject, is_ready, 120, 0.5)
+    except Failure as failure:
+        logs = [f"{log.name}:\n{log.read_text()[-1000:]}" for log in cluster.directory.glob("*.log")]
+        sys.exit("\n".join([*logs, str(failure)]))
 
 
 def wait_for_nodes(cluster: Cluster) -> None:
@@ -137,9 +135,7 @@ def accounting(cluster: Cluster) -> None:
     options = ["--no-defaults", f"--basedir={TOOLS}/usr", f"--datadir={directory}/db", "--innodb-log-file-size=8M"]
     options += ["--innodb-flush-log-at-trx-commit=0", "--debug-no-sync"]
     env = {"LD_LIBRARY_PATH": f"{TOOLS}/usr/lib/{arch}"}
-    create = [str(TOOLS / "usr/bin/mariadb-install-db"), *options, "--skip-test-db"]
-    if (created := subprocess.run(create, env=ENV | env, capture_output=True, text=True)).returncode != 0:
-        raise SystemExit(created.stdout + created.stderr)
+    run(TOOLS / "usr/bin/mariadb-install-db", *options, "--skip-test-db", env=ENV | env)
     options += ["--user=root", "--skip-grant-tables", "--bind-address=127.0.0.1", "--port=15003"]
     start(cluster, "mariadb", TOOLS / "usr/sbin/mariadbd", *options, f"--socket={directory}/db.sock", **env)
     wait(cluster, "MariaDB", (directory / "db.sock").exists)
@@ -179,18 +175,15 @@ def features(node: str) -> str:
 
 def rowen(directory: Path) -> Cluster:
     directory.mkdir()
-    addr, commands = "127.0.0.1:15021", directory / "bin"
-    subprocess.run([ROWEN, "slurm", "install", commands], check=True, capture_output=True)
+    setup, commands = testbed.Cluster(directory, ["127.0.0.1:15021"], env=ENV), directory / "bin"
+    setup.run("slurm", "install", commands)
     (commands / "rowen").symlink_to(ROWEN)
-    cluster = Cluster(commands, directory, ENV | {"ROWEN_ADDR": addr, "PATH": f"{commands}:{ENV['PATH']}"})
+    cluster = Cluster(commands, directory, setup.env | {"PATH": f"{commands}:{ENV['PATH']}"})
     node = {"rack": "rack", "leafs": "leaf", "cpus": CPUS, "memory_mib": MEMORY_MIB}
     node["gpu"] = {"model": "h100", "count": GPUS, "memory_mib": 81_920}
     nodes = [node | {"names": name, "labels": {features(name): "true"}} for name in NODES]
-    (directory / "fabric.json").write_text(json.dumps({"site": "site", "leafs": [{"names": "leaf"}], "nodes": nodes}))
-    config = f'data = "{directory}/data"\nlisten = "{addr}"\n[timing]\nnode_lease_ms = 60000\n'
-    (directory / "serve.toml").write_text(config)
-    cluster.output("rowen", "cluster", "init", "--config", "serve.toml")
-    start(cluster, "serve", ROWEN, "serve", "--config", directory / "serve.toml")
+    setup.write("fabric.json", {"site": "site", "leafs": [{"names": "leaf"}], "nodes": nodes})
+    setup.start("serve", *setup.prepare_replica("serve", setup.addresses[0], "[timing]\nnode_lease_ms = 60000\n"))
     wait(cluster, "rowen serve", lambda: cluster.run("rowen", "fabric", "set", "fabric.json").returncode == 0)
     for queue in ("gpu", "other"):
         cluster.output("rowen", "queue", "set", queue)
@@ -199,7 +192,6 @@ def rowen(directory: Path) -> Cluster:
         cluster.output("sbatch", "--hold", "--wrap=true")
     cluster.output("scancel", "--me")
     for name, own in NODES.items():
-        options = ["--server", addr, "--node", name, "--addr", own, "--dir", str(directory / name), "--no-cgroup"]
-        start(cluster, name, ROWEN, "agent", *options, "--simulate-gpus", str(GPUS), "--simulate-model", "h100")
+        start(cluster, name, ROWEN, *setup.prepare_agent(name, GPUS, own), "--simulate-model", "h100")
     wait_for_nodes(cluster)
     return cluster

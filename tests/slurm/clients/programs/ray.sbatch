@@ -15,7 +15,8 @@ srun sh -c 'ls ~/ray_bootstrap_config.yaml'
 mapfile -t hosts < <(scontrol show hostnames "$SLURM_JOB_NODELIST")
 # All nodes of the test cluster are this machine. Ray would replace 127.0.0.1 with the machine's network address.
 address=127.0.0.2
-options=(--block --node-ip-address "$address" --object-store-memory 80000000
+# Ray rejects a PORT in the range of its workers, which ends at 19999 by default.
+options=(--block --max-worker-port 15999 --node-ip-address "$address" --object-store-memory 80000000
   --num-cpus "$SLURM_CPUS_PER_TASK" --num-gpus "$SLURM_GPUS_PER_TASK")
 
 srun --nodes=1 --ntasks=1 -w "${hosts[0]}" \

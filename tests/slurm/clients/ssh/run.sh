@@ -18,12 +18,10 @@ main() {
   trap finish EXIT
   local tool status=0 tools=("$@")
   [[ -n $* && $* != --install ]] || tools=(skypilot dstack)
-  ((EUID == 0)) || die "the tests create users and namespaces; run them as root"
+  need_namespaces
   [[ $* == --install || -x $ROWEN ]] || die "cannot run $ROWEN; build it, or set ROWEN to another binary"
 
-  local packages=(curl iproute2 openssh-client openssh-server rsync)
-  dpkg --status "${packages[@]}" &>/dev/null ||
-    DEBIAN_FRONTEND=noninteractive apt-get install --quiet --yes --no-install-recommends "${packages[@]}"
+  need_packages curl iproute2 openssh-client openssh-server rsync
   for tool in "${tools[@]}"; do
     case $tool in
       skypilot) once skypilot with_wheels ;;
