@@ -17,10 +17,10 @@ FIRST, LAST = map(int, os.environ.get("ROWEN_TEST_PORTS", "16000-19999").split("
 
 def free_port() -> int:
     """Returns a free port. No other call, in any process, returns it until this process exits."""
-    ports = range(FIRST, LAST + 1)
+    ports = list(range(FIRST, LAST + 1))
     # Each process starts elsewhere, so that the leftover clients of one run rarely reach a server of the next.
     offset = os.getpid() % len(ports)
-    for port in (*ports[offset:], *ports[:offset]):
+    for port in ports[offset:] + ports[:offset]:
         with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as claim, socket.socket() as probe, suppress(OSError):
             # `rowen dev` and the Rust tests claim the same abstract names; see dev/local/src/ports.rs.
             claim.bind(f"\0rowen/port/{port}")

@@ -4,6 +4,9 @@ import signal
 from contextlib import contextmanager
 
 from dev.testbed import check_running, spawn, wait
+from dev.testbed import output as run
+
+__all__ = ["Program", "run", "wait"]
 
 
 class Program:

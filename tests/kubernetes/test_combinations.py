@@ -15,9 +15,9 @@ from manifests import (
     pod,
     template,
 )
+from programs import wait
 
 from api import ApiError, path_of, resource
-from dev.testbed import wait
 
 ADMISSION = "admissionregistration.k8s.io/v1"
 NAMESPACES = [

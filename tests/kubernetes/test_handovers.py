@@ -15,8 +15,7 @@ from dataclasses import dataclass
 import pytest
 from journal import IGNORE_SIGTERM, Journal, now_s
 from manifests import FILLER, HIGH, IGNORE_DISRUPTIONS, LOW, deployment, job, labeled, pod, template
-
-from dev.testbed import wait
+from programs import wait
 
 REPLICAS = 3
 ROUNDS = 34

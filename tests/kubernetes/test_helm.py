@@ -19,11 +19,9 @@ from pathlib import Path
 import pytest
 import yaml
 from cluster import BUSYBOX, NODE, NODE_IP, start_kubernetes
-from programs import Program
+from programs import Program, run, wait
 
 from api import PORT, ApiError, condition, resource
-from dev.testbed import output as run
-from dev.testbed import wait
 
 ROOT = Path(__file__).resolve().parents[2]
 CHART = ROOT / "deploy/helm/rowen"

@@ -6,11 +6,11 @@ import operators
 import pytest
 from cluster import start_kubernetes
 from manifests import HOSTNAME, container, deployment, job, kueue_group, node, pod, required, template
+from programs import wait
 from scheduler import Rowen
 from team import Team
 
 from api import collection
-from dev.testbed import wait
 
 NODES = ["n1", "n2", "n3", "n4"]
 PORTS = [{"containerPort": 80, "hostPort": 14080}]

@@ -24,9 +24,9 @@ from manifests import (
     template,
 )
 from operators import create_jobs, custom, member_of, pod_group, replicated_job
+from programs import wait
 
 from api import condition
-from dev.testbed import wait
 
 
 def sizes(runs):
