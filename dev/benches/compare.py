@@ -8,16 +8,19 @@ Each row of `results.csv` describes one figure:
 
   benchmark, figure   The name of the report, and of the figure in it.
   case                A regular expression for the figure's case. If several figures match, the worst one counts.
-  measure             `value`, `ratio to PEER` or `excess over PEER`. PEER is the start of the name of the figure's peer.
+  measure             `value`, `value of PEER`, `ratio to PEER` or `excess over PEER`. PEER is the start of the name of
+                      the figure's peer.
   better              `lower` or `higher`.
-  recorded            The result that later runs are compared with.
+  recorded            The baseline that later runs are compared with. `figures.py` records the latest result.
   tolerance           The factor by which a result can be worse than the recorded one. With `target`, the result must
                       meet the target instead.
   target              The result that Rowen aims for, if there is one.
+  label               The target's name in the list of missed targets, in Markdown.
 """
 
 import argparse
 import csv
+import io
 import json
 import math
 import re
@@ -30,6 +33,19 @@ Row = dict[str, str]
 
 class Failure(Exception):
     """A report has no usable result."""
+
+
+def read_rows(path: Path) -> list[Row]:
+    with path.open(newline="") as file:
+        return list(csv.DictReader(file))
+
+
+def format_rows(rows: list[Row]) -> str:
+    text = io.StringIO()
+    writer = csv.DictWriter(text, list(rows[0]), lineterminator="\n")
+    writer.writeheader()
+    writer.writerows(rows)
+    return text.getvalue()
 
 
 def read_figures(path: Path) -> list[dict[str, Any]]:
@@ -45,9 +61,17 @@ def read_figures(path: Path) -> list[dict[str, Any]]:
 
 def measure(row: Row, figures: list[dict[str, Any]]) -> float:
     """Returns the worst result of the figures that a row selects."""
-    form = re.fullmatch(r"value|(ratio to|excess over) (.+)", row["measure"])
-    if not form or row["better"] not in ("lower", "higher"):
-        raise Failure(f"{title(row)}: invalid measure or direction")
+    if row["better"] not in ("lower", "higher"):
+        raise Failure(f"{title(row)}: invalid direction")
+    results = select(row, figures)
+    return max(results) if row["better"] == "lower" else min(results)
+
+
+def select(row: Row, figures: list[dict[str, Any]]) -> list[float]:
+    """Returns the results of the figures that a row selects. There is at least one."""
+    form = re.fullmatch(r"value|(value of|ratio to|excess over) (.+)", row["measure"])
+    if not form:
+        raise Failure(f"{title(row)}: invalid measure")
     operation, peer = form.groups(default="")
     results = []
     for figure in figures:
@@ -55,12 +79,18 @@ def measure(row: Row, figures: list[dict[str, Any]]) -> float:
         if is_selected and figure.get("peer", "").startswith(peer):
             # JSON has no infinity or NaN, so a failed measurement is null.
             value, other = figure["value"], figure.get("peer_value")
-            if value is None or (operation and not other):
+            if value is None or (operation and other is None) or (operation == "ratio to" and not other):
                 raise Failure(f"{title(row)}: the result is not a number")
-            results.append(value / other if operation == "ratio to" else value - other if operation else value)
+            if operation == "ratio to":
+                value /= other
+            elif operation == "excess over":
+                value -= other
+            elif operation == "value of":
+                value = other
+            results.append(value)
     if not results:
         raise Failure(f"{title(row)}: the report has no such figure")
-    return float(max(results) if row["better"] == "lower" else min(results))
+    return results
 
 
 def title(row: Row) -> str:
@@ -80,9 +110,9 @@ def limit(row: Row) -> float:
     return recorded * factor if row["better"] == "lower" else recorded / factor
 
 
-def short(number: float) -> str:
-    """Formats a number with four significant digits, and without an exponent."""
-    decimals = max(3 - math.floor(math.log10(abs(number) or 1)), 0)
+def short(number: float, digits: int = 4) -> str:
+    """Formats a number with this many significant digits, and without an exponent."""
+    decimals = max(digits - 1 - math.floor(math.log10(abs(number) or 1)), 0)
     return f"{number:.{decimals}f}".rstrip("0").rstrip(".") if decimals else f"{number:.0f}"
 
 
@@ -102,8 +132,7 @@ def main() -> int:
     parser.add_argument("--record", action="store_true", help="replace the recorded results with those of the reports")
     parser.add_argument("--results", type=Path, default=Path(__file__).with_name("results.csv"), metavar="FILE")
     args = parser.parse_args()
-    with args.results.open(newline="") as file:
-        rows = list(csv.DictReader(file))
+    rows = read_rows(args.results)
 
     passed = True
     for path in args.reports:
@@ -120,10 +149,7 @@ def main() -> int:
             passed = False
 
     if args.record and passed:
-        with args.results.open("w", newline="") as file:
-            writer = csv.DictWriter(file, list(rows[0]), lineterminator="\n")
-            writer.writeheader()
-            writer.writerows(rows)
+        args.results.write_text(format_rows(rows))
     elif args.record:
         print("error: nothing was recorded, because a comparison failed")
     return 0 if passed else 1

@@ -58,6 +58,11 @@ class CompareTest(unittest.TestCase):
         self.check("bench,time,.*,excess over etcd,lower,1,2,", figures, 1, ": 10 ")
         self.check("bench,time,.*,ratio to Slurm,lower,1,2,", figures, 1, "no such figure")
 
+    def test_a_peer_of_zero_has_an_excess_but_no_ratio(self) -> None:
+        figures = report(figure(2, peer="idle", peer_value=0))
+        self.check("bench,time,.*,excess over idle,lower,1,2,", figures, 0, ": 2 ")
+        self.check("bench,time,.*,ratio to idle,lower,1,2,", figures, 1, "not a number")
+
     def test_a_wrong_or_missing_result_fails(self) -> None:
         self.check(LATENCY, report(figure(1), ok=False), 1, "no job is lost")
         self.check(LATENCY, report(figure(None)), 1, "not a number")
