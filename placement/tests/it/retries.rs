@@ -127,8 +127,11 @@ fn a_buyer_without_a_unix_user_drains_no_node() {
     let mut world = World::selling("block b0: n1 x1\n");
     let id = world.submit(rowen_state::JobSpec { tenant: "acme".into(), ..gang(1, 1, None) });
     for _ in 0..10 {
+        world.now_ms += 300_000;
         fails_with(&mut world, id, "task-user: this node has no user rowen-acme");
     }
+    world.run();
+    assert_eq!(world.code(id), "failed", "the job backs off");
     assert_eq!(world.cluster.node_named("n1").unwrap().duty, Duty::InService);
 }
 

@@ -84,21 +84,19 @@ impl Cluster {
         if let Some(attempt) = attempt.cloned() {
             self.refund_hours(&attempt, attempt.bound_ms);
         }
+        let is_missing = self.has(Feature::MissingAccounts) && lacks_account(cause);
+        // The node stays in service, so without a backoff the job would keep its GPUs from all later jobs. The job does not
+        // fail, because an outage of the name service would then empty the queue.
+        if is_missing && is_last_resort && !is_counted {
+            let job = self.jobs.get_mut(id).expect("an allocation's owner exists");
+            job.retry.get_or_insert_default().from_ms =
+                self.meta.now_ms + pause_ms(PAUSE_MS, job.attempt);
+        }
         // A buyer without a Unix user must not take a node from everyone else.
         if self.buyer_named(&tenant).is_some() && cause.starts_with("task-user:") {
             return self.buyer_cannot_launch(node, cause);
         }
-        if is_counted {
-            return;
-        }
-        if self.has(Feature::MissingAccounts) && lacks_account(cause) {
-            // The node stays in service, so without a backoff the job would keep its GPUs from all later jobs. The job
-            // does not fail, because an outage of the name service would then empty the queue.
-            if is_last_resort {
-                let job = self.jobs.get_mut(id).expect("an allocation's owner exists");
-                job.retry.get_or_insert_default().from_ms =
-                    self.meta.now_ms + pause_ms(PAUSE_MS, job.attempt);
-            }
+        if is_counted || is_missing {
             return;
         }
         let all = &mut *self.meta.launch_failures;
