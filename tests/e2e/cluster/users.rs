@@ -283,4 +283,9 @@ fn a_browser_acts_as_the_certificate_that_created_its_link() {
         group.ok(&["cert", "revoke", &format!("{role}/{name}")]);
         assert!(ninth.asks(&mine).1.contains("revoked"));
     }
+
+    let session_of_0_4 = "console-9bec0d983f1b";
+    group.ok(&["token", "create", session_of_0_4, "--role", "operator"]);
+    group.ok(&["cert", "revoke", "operator/olga"]);
+    assert!(!group.ok(&["token", "list"]).contains(session_of_0_4));
 }

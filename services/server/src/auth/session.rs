@@ -73,6 +73,12 @@ impl Session {
     }
 }
 
+/// The name of the token with which a leader older than 0.5.0 signs in a certificate's holder. Nothing else ties that token
+/// to the certificate.
+pub(crate) fn old_session_name(identity: &str) -> String {
+    format!("console-{}", hex::encode(&Sha256::digest(identity)[..6]))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -13,6 +13,7 @@ use crate::{
     auth::{
         login::replaced_by,
         principal::{Principal, principal},
+        session::old_session_name,
     },
     convert,
     leader::clock::unix_s,
@@ -266,6 +267,12 @@ impl v1::access_service_server::AccessService for AccessApi {
         let until_s = until_s.map_err(Status::invalid_argument)?;
         let command = Command::RevokeCertificates { identity: identity.clone(), until_s };
         let done = self.0.propose(&principal, id, command).await?;
+        let old = old_session_name(&identity);
+        if principal.rehearsal.is_none()
+            && self.0.view().access().tokens().any(|token| token.name == old)
+        {
+            self.0.propose(&principal, None, Command::RemoveToken(old)).await?;
+        }
         // An earlier command may have revoked certificates up to a later time.
         let until_s = self.0.read().await?.revoked_until_s(&identity).unwrap_or(until_s);
         let holds_from_unix_ms = (until_s + 1) * 1_000;
