@@ -190,7 +190,25 @@ impl QueueRequest {
     pub fn warnings(&self) -> Vec<&'static str> {
         let is_zero = |time| matches!(time, Some(Setting(Some(Span(0)))));
         let is_only = |list: &Option<Vec<String>>, word| matches!(list.as_deref(), Some([only]) if only.eq_ignore_ascii_case(word));
+        let is_all = |name: &String| name.trim().eq_ignore_ascii_case("all");
         let checks = [
+            (
+                matches!(&self.tenant, Some(Setting(Some(name))) if is_all(name)),
+                "--tenant: the queue belongs to a tenant named all; for no restriction, use `none`",
+            ),
+            (
+                self.allow_accounts
+                    .as_ref()
+                    .is_some_and(|list| list.len() > 1 && list.iter().any(is_all)),
+                "--allow-accounts: in a list, all is the name of a tenant; for no restriction, use `all` alone",
+            ),
+            (
+                self.nodes
+                    .iter()
+                    .flatten()
+                    .any(|rule| rule != "none" && rule.eq_ignore_ascii_case("none")),
+                "--nodes: the queue uses only nodes with that label; for no restriction, use `none` in lowercase",
+            ),
             (
                 is_zero(self.max_time),
                 "--max-time: 0 removes the limit, like `none`; to reject all jobs, use --allow-accounts none",

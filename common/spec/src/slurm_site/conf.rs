@@ -139,17 +139,21 @@ impl Parser<'_> {
         if name.contains('=') {
             return Err(entry.error(kind, "the name contains `=`; quote each value separately"));
         }
-        entry.fall_back("Feature", "Features");
+        let is_default = name.eq_ignore_ascii_case("default");
+        if !is_default {
+            entry.fall_back("Feature", "Features");
+        }
         if let Some(defaults) = defaults {
             entry.inherit(defaults);
         }
         if entry.keys().count() > MAX_KEYS {
             return Err(entry.error(kind, format!("more than {MAX_KEYS} settings")));
         }
-        match name.eq_ignore_ascii_case("default") {
+        match is_default {
             true => *defaults = Some(entry),
             false => {
                 // Slurm prefers even an inherited value to an obsolete key.
+                entry.fall_back("Feature", "Features");
                 entry.fall_back("CPUs", "Procs");
                 entry.fall_back("OverSubscribe", "Shared");
                 list.push(entry);

@@ -57,7 +57,10 @@ impl SiteQueue {
         findings: &mut Findings,
     ) -> Result<(), FileError> {
         for (resource, count) in limits(entry, "GrpTRES")? {
-            match resource.strip_prefix("gres/gpu:") {
+            match resource
+                .strip_prefix("gres/gpu:")
+                .filter(|model| !super::nodes::is_mig_type(model))
+            {
                 Some(model) => drop(
                     self.model_limits.insert(model.to_owned(), entry.number("GrpTRES", count)?),
                 ),

@@ -276,18 +276,21 @@ fn the_order_of_a_key_and_its_alias_is_irrelevant() {
     let conf = "NodeName=a CPUs=96 Procs=48 Feature=x Features=y\n\
         NodeName=b Procs=48 CPUs=96 Features=y Feature=x\n\
         NodeName=DEFAULT CPUs=96 Feature=y\nNodeName=c Procs=48 Features=x\n\
+        NodeName=DEFAULT Feature=x\nNodeName=DEFAULT Features=y\nNodeName=d\n\
         PartitionName=p Nodes=ALL OverSubscribe=NO Shared=EXCLUSIVE";
     let site = convert(&[("slurm.conf", conf)], &[]).unwrap();
     let nodes = site.fabric.nodes.iter().map(|node| (node.cpus, node.labels.contains_key("x")));
-    assert_eq!(Vec::from_iter(nodes), [(96, true); 3]);
+    assert_eq!(Vec::from_iter(nodes), [(96, true); 4]);
     assert_eq!(site.unsupported, [""; 0]);
 }
 
 #[test]
 fn mig_slices_and_a_denied_keyword_are_reported_instead_of_imported() {
     let conf = "NodeName=a Gres=gpu:a100_80gb:3,gpu:nvidia_a100_1g.10gb:7,gpu:a100-mig:4\n\
-        PartitionName=p Nodes=a DenyAccounts=ALL";
-    let site = convert(&[("slurm.conf", conf)], &[]).unwrap();
+        PartitionName=p Nodes=a DenyAccounts=ALL QOS=q";
+    let dump = "Cluster - c\nQOS - q:GrpTRES=gres/gpu:1g.10gb=7\n";
+    let site = convert(&[("slurm.conf", conf), ("dump", dump)], &[]).unwrap();
+    assert!(site.unsupported.concat().contains("GrpTRES=gres/gpu:1g.10gb"));
     assert_eq!(site.fabric.nodes[0].gpu_count, 3);
     assert!(site.notes.concat().contains("omitted MIG slices"));
     assert!(site.queues[0].policy.deny_accounts.is_empty());

@@ -86,7 +86,11 @@ fn other_values_keep_their_meaning_and_misleading_ones_cause_a_warning() {
         assert_eq!(spec(flag, value), spec(flag, same));
         assert_eq!(request(flag, value).warnings().len(), warnings, "{flag} {value}");
     }
-    assert_eq!(request("nodes", "all").warnings().len(), 1);
+    for (flag, value) in
+        [("nodes", "all"), ("nodes", "NONE"), ("tenant", "all"), ("allow-accounts", "a,all")]
+    {
+        assert_eq!(request(flag, value).warnings().len(), 1, "{flag} {value}");
+    }
     assert_eq!(spec("parent", "unlimited").parent, "unlimited");
 }
 
