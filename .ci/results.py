@@ -38,6 +38,10 @@ class Result(NamedTuple):
     machine: str = ""
     note: str = ""
 
+    def needs_repair(self) -> bool:
+        """Whether the stage, or a build or download that it needs, has failed."""
+        return self.result == "failed" or (self.result == "could not run" and not self.note.startswith("skipped"))
+
 
 def git(*args: str) -> subprocess.CompletedProcess[str]:
     return subprocess.run(["git", *args], cwd=CI.parent, capture_output=True, text=True, check=False)
@@ -48,7 +52,7 @@ def excluding(*patterns: str) -> list[str]:
 
 
 def read() -> dict[tuple[str, str], Result]:
-    """Returns the latest row of each stage. A merge of two branches can leave several."""
+    """Returns the row of each stage. If a merge has left several, the newest code counts, and then the latest run."""
     if not FILE.exists():
         return {}
     results = []
@@ -60,7 +64,12 @@ def read() -> dict[tuple[str, str], Result]:
             if len(fields) != len(Result._fields) or fields[2] not in OUTCOMES or not fields[3].isdecimal():
                 sys.exit(f"error: {FILE}:{number}: expected {','.join(Result._fields)}, in UTF-8")
             results.append(Result(*fields))
-    return {(row.suite, row.stage): row for row in sorted(results, key=lambda row: row.time)}
+    latest: dict[tuple[str, str], Result] = {}
+    for result in sorted(results, key=lambda result: result.time):
+        earlier = latest.get((result.suite, result.stage))
+        if not earlier or commits_since(result.commit) <= commits_since(earlier.commit):
+            latest[result.suite, result.stage] = result
+    return latest
 
 
 def stages(suite: str) -> list[Result]:
@@ -90,6 +99,8 @@ def record(suite: str, commit: str, stage: str, result: str, seconds: str, note:
     now = datetime.now(timezone.utc).strftime("%Y-%m-%dT%H:%M:%SZ")
     note = "".join(filter(str.isprintable, note))[:200]
     results = read()
+    if result == "could not run" and seconds == "0" and (suite, stage) in results:
+        seconds = results[suite, stage].seconds  # `--for` needs the duration.
     results[suite, stage] = Result(suite, stage, result, seconds, commit[:12], now, machine(), note)
     partial = FILE.with_suffix(".new")
     with partial.open("w", encoding="utf-8", newline="") as file:
@@ -108,7 +119,7 @@ def is_clean(commit: str, tree: str) -> None:
 
 def oldest(suite: str) -> None:
     """Prints each stage and its last duration: first the failed stages, then those that never ran, then the oldest."""
-    for row in sorted(stages(suite), key=lambda row: (row.result != "failed", -commits_since(row.commit), row.time)):
+    for row in sorted(stages(suite), key=lambda row: (not row.needs_repair(), -commits_since(row.commit), row.time)):
         print(row.stage, row.seconds or 0)
 
 

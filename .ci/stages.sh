@@ -181,17 +181,18 @@ cargo_test() {
     }'
 }
 
-# Runs the failed stages and then the oldest, one at a time, each after the stages that it needs. It never interrupts a
+# With --oldest, runs the failed stages and then the oldest, each after the stages that it needs. It never interrupts a
 # stage, which would waste its work, but it passes over those whose last duration exceeds the remaining time.
 run_oldest() {
   local order name seconds other
+  $oldest || return 0
   oldest=false
   order=$("$ROWEN_CI_CHECKOUT/.ci/results.py" oldest "$suite")
   while read -r -u 3 name seconds; do
     # Builds and downloads run only for the stages that need them.
     [[ -z ${users[$name]:-} ]] || continue
+    ((SECONDS + seconds < ${budget_s:-$limit_s})) || continue
     for other in "${known[@]}"; do
-      ((SECONDS + seconds < ${budget_s:-$limit_s})) || break
       if serves "$other" "$name" && ! contains "$other" "${names[@]}"; then eval "stage ${deferred[$other]}"; fi
     done
   done 3<<<"$order"
@@ -266,7 +267,7 @@ skips() {
 # finish: waits for all stages, prints their failures and a summary, and exits.
 finish() {
   local index outcome seconds reason failed=0
-  if $oldest; then run_oldest; fi
+  run_oldest
   meet
   for index in "${!names[@]}"; do
     read -r outcome seconds reason <"$logs/$index.result"

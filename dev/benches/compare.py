@@ -36,8 +36,12 @@ class Failure(Exception):
 
 
 def read_rows(path: Path) -> list[Row]:
-    with path.open(newline="") as file:
-        return list(csv.DictReader(file))
+    with path.open(encoding="utf-8-sig", errors="replace", newline="") as file:
+        rows = list(csv.DictReader(file))
+    for number, row in enumerate(rows, 1):
+        if not {"benchmark", "measure"} <= row.keys() or None in (*row, *row.values()) or "\ufffd" in str(row):
+            raise SystemExit(f"error: {path}: row {number} does not match the header; use UTF-8 and commas")
+    return rows
 
 
 def format_rows(rows: list[Row]) -> str:

@@ -90,3 +90,17 @@ fn the_failed_and_the_oldest_stages_run_first_if_they_fit() {
     assert_eq!(repo.started("long --oldest --for=40m"), "d");
     assert!(repo.sh("long --oldest --for 40").contains("needs a duration with a unit"));
 }
+
+#[test]
+fn a_stage_whose_build_failed_is_repeated_first() {
+    let repo = Repo::new("needed_by x b\nstage a 60 true\nstage x 60 test -e fix\nstage b 60 true");
+    repo.sh("long b; commit fix");
+    assert_eq!(repo.started("long --oldest"), "xba");
+}
+
+#[test]
+fn after_a_merge_the_result_of_the_newer_code_counts() {
+    let repo = Repo::new("stage a 60 test ! -e bug");
+    let later_pass = "echo long,a,passed,1,$(git rev-parse HEAD~),9999,, >>.ci/results.csv";
+    repo.check(&format!("commit bug; long; {later_pass}"), &["a failed 0"]);
+}
