@@ -73,7 +73,8 @@ impl Rig {
         self.gateway = None;
         let lock = std::fs::File::create(self.config.data_dir.join("lock")).unwrap();
         until(async || lock.try_lock().is_ok()).await;
-        drop(lock);
+        // Closing is not enough: a child that another test is starting shares the lock until it calls `exec`.
+        lock.unlock().unwrap();
         self.gateway = Some(Gateway::start(self.config.clone()).await.unwrap());
     }
 
