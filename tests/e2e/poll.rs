@@ -11,9 +11,9 @@ use serde_json::{Value, json};
 pub(crate) struct Poll(pub(crate) Options);
 
 impl Poll {
-    /// `job show`, without the usage of running tasks, which only the leader has.
+    /// `job show`. Only the leader has the usage and the progress of running tasks.
     pub(crate) fn job(&self, id: &str) -> Value {
-        let request = v1::GetJobRequest { id: id.into(), at_leader: false };
+        let request = v1::GetJobRequest { id: id.into(), at_leader: true };
         json!(JobView::new(&self.call(async |client| client.get_job(request).await).unwrap()))
     }
 
