@@ -32,7 +32,7 @@ from scheduler import LEASE, Rowen
 from team import Team
 
 from api import ApiError, collection, condition, resource
-from dev.testbed import run, wait
+from dev.testbed import output, wait
 
 
 def start_victim(team, **options):
@@ -98,7 +98,7 @@ def admission_policy(kubernetes: Kubernetes) -> Iterator[None]:
         return False
 
     chart = Path(__file__).parents[2] / "deploy/helm/rowen"
-    policy = run("helm", "template", chart, "--set=image.repository=rowen", "-stemplates/admission-policy.yaml")
+    policy = output("helm", "template", chart, "--set=image.repository=rowen", "-stemplates/admission-policy.yaml")
     kubernetes.kubectl("create", "--validate=false", "-f-", stdin=policy)
     wait("the policy to apply", is_enforced)
     yield
