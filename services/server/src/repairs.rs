@@ -92,9 +92,11 @@ async fn repair(server: Arc<Server>, command: RepairCommand, (id, index): Attemp
 
 /// Waits until the node's agent has detached from the GPU driver, so that the command can reset a GPU.
 async fn await_gpu_monitor(server: &Server, id: NodeId) {
+    let stream = || server.leading().and_then(|leading| leading.sessions.get(id));
+    // The last heartbeat may be from an earlier pause.
+    stream().inspect(|stream| stream.doubt_gpu_monitor());
     for _ in 0..DETACH_LIMIT.as_millis() / PERIOD.as_millis() {
-        let stream = server.leading().and_then(|leading| leading.sessions.get(id));
-        let Some(stream) = stream.filter(|stream| stream.monitors_gpus()) else { return };
+        let Some(stream) = stream().filter(|stream| stream.monitors_gpus()) else { return };
         stream.update();
         drop(stream);
         sleep(PERIOD).await;

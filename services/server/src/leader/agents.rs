@@ -108,6 +108,7 @@ struct Observed {
     cache_keys: cache_keys::CacheKeys,
     lacks_witnesses: bool,
     monitors_gpus: bool,
+    has_gpu_monitor: bool,
     /// The distinct NVLink domains that the GPUs report.
     nvlink_domains: BTreeSet<String>,
     disk: Option<DiskStatus>,
@@ -201,6 +202,7 @@ impl Connection {
         }
         observed.throttled_gpus.clone_from(&heartbeat.throttled_gpus);
         observed.monitors_gpus = heartbeat.monitors_gpus;
+        observed.has_gpu_monitor |= heartbeat.monitors_gpus;
     }
 
     /// Records the NVLink domains in a report on the node's GPUs.
@@ -208,6 +210,12 @@ impl Connection {
         let domains = health.gpus.iter().take(64).filter(|gpu| !gpu.nvlink_domain.is_empty());
         lock(&self.observed).nvlink_domains =
             domains.map(|gpu| format!("{:.64}", gpu.nvlink_domain)).collect();
+    }
+
+    /// Assumes until the next heartbeat that a GPU monitor that has ever been attached is attached again.
+    pub(crate) fn doubt_gpu_monitor(&self) {
+        let mut observed = lock(&self.observed);
+        observed.monitors_gpus = observed.has_gpu_monitor;
     }
 
     /// Whether the agent's GPU monitor was attached to the driver at the last heartbeat.
