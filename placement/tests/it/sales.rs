@@ -312,6 +312,12 @@ fn a_buyer_pays_nothing_for_jobs_that_cannot_launch() {
     world.now_ms += 5_000;
     crate::retries::fails_with(&mut world, job, cause);
     assert_eq!(world.cluster.buyer_named("acme").unwrap().owes_micros(), 0);
+
+    let (mut world, job) = hourly();
+    world.now_ms += 5_000;
+    world.apply(Command::CancelJob(job));
+    crate::retries::fails_with(&mut world, job, cause);
+    assert_eq!(world.cluster.buyer_named("acme").unwrap().owes_micros(), 0);
 }
 
 #[test]

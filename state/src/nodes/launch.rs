@@ -7,7 +7,7 @@
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    Cluster, Duty, Feature, JobId, NodeId, Out, Outcome, Owner, TaskPhase, TaskReport,
+    Cluster, Duty, Feature, JobId, NodeId, Out, Outcome, Owner, StopReason, TaskPhase, TaskReport,
     cluster::clip,
     jobs::retry::{PAUSE_MS, pause_ms},
 };
@@ -79,8 +79,14 @@ impl Cluster {
         retry.avoid(node);
         // Another worker of this attempt may have been counted already.
         let is_counted = job.stopping.is_some();
+        let is_canceled = job.stopping == Some(StopReason::Cancelled);
         let (tenant, user, own) = (job.spec.tenant.clone(), job.spec.user.clone(), job.allocation);
-        let attempt = own.filter(|_| !is_counted).and_then(|own| self.allocations.get(own));
+        let attempt = own.and_then(|own| self.allocations.get(own)).filter(|own| {
+            !is_counted
+                || (is_canceled
+                    && self.has(Feature::MissingAccounts)
+                    && self.tally(own).lost.is_none())
+        });
         if let Some(attempt) = attempt.cloned() {
             self.refund_hours(&attempt, attempt.bound_ms);
         }
