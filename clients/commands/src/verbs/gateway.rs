@@ -114,6 +114,10 @@ pub(super) fn run(args: GatewayArgs, cluster: Options) -> Outcome {
 }
 
 fn config(args: GatewayArgs, cluster: Options) -> anyhow::Result<Config> {
+    // A limit of a tebibyte would protect nothing.
+    if let Some(problem) = args.max_body_size.missing_unit(1..=999_999) {
+        anyhow::bail!("--max-body-size: {problem}");
+    }
     let body_bytes = size_bytes("--max-body-size", args.max_body_size, 1..=2_048);
     let buffered_bytes = size_bytes("--max-buffered-size", args.max_buffered_size, 16..=1 << 18);
     ensure!(
