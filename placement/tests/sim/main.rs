@@ -12,6 +12,7 @@ mod roles;
 mod rules;
 mod sales;
 mod settings;
+mod twins;
 mod workload;
 mod world;
 
@@ -60,14 +61,18 @@ fn rare_conflicts_with_extra_replicas_follow_the_rules() {
     }
 }
 
-/// Fails if a workload violates a rule, or if a full sample never checks one of `expected`.
-#[expect(clippy::print_stdout, reason = "the counts are the report of a test")]
-fn check(expected: impl Iterator<Item = &'static str>, run: impl Fn(u64) -> Checker) {
-    let seeds = std::env::var("ROWEN_WORKLOADS").map_or(SAMPLE, |range| {
+fn seeds() -> std::ops::Range<u64> {
+    std::env::var("ROWEN_WORKLOADS").map_or(SAMPLE, |range| {
         let (first, end) =
             range.split_once("..").expect("ROWEN_WORKLOADS is a range such as 0..2000");
         first.parse().unwrap()..end.parse().unwrap()
-    });
+    })
+}
+
+/// Fails if a workload violates a rule, or if a full sample never checks one of `expected`.
+#[expect(clippy::print_stdout, reason = "the counts are the report of a test")]
+fn check(expected: impl Iterator<Item = &'static str>, mut run: impl FnMut(u64) -> Checker) {
+    let seeds = seeds();
     let (mut counts, mut violations) =
         (BTreeMap::<&str, u64>::new(), BTreeMap::<&str, Vec<String>>::new());
     for seed in seeds.clone() {

@@ -6,9 +6,9 @@ use std::collections::BTreeMap;
 
 use rowen_placement::{plan, quote};
 use rowen_state::{
-    AllocationId, Cluster, Command, Decision, Entry, FillerSpec, Job, JobChange, JobId, JobRole,
-    JobSpec, JobState, LeaseKind, MarketRules, Owner, Plan, Price, QueueSpec, Quota, ReplicaRange,
-    Reply, Resources, Roles, Settings, TaskPhase, Trade,
+    AllocationId, Cluster, Command, Decision, Entry, Job, JobChange, JobId, JobRole, JobSpec,
+    JobState, LeaseKind, MarketRules, Owner, Plan, Price, QueueSpec, Quota, ReplicaRange, Reply,
+    Resources, Roles, Settings, TaskPhase, Trade,
 };
 use rowen_topology::{Level, drawing};
 
@@ -173,27 +173,7 @@ impl World<'_> {
             self.apply(Command::Trade(Box::new(trade))).unwrap();
         }
         if self.rng.chance(40) {
-            let filler = FillerSpec {
-                name: "chat".into(),
-                tenant: "lab".into(),
-                model: "chat".into(),
-                resources: Resources { gpus: self.rng.pick(&[1, 4]), ..Resources::default() },
-                min_instances: 0,
-                max_instances: 4,
-                value_micros: self.rng.pick(&[1_000_000, 4_000_000]),
-                warm_up_ms: 0,
-                notice_ms: GRACE_MS,
-                withdraw_ms: 0,
-                settle_ms: 0,
-                evictions_per_h: None,
-                ranks: false,
-                container: None,
-                serving: Box::default(),
-                readiness: None,
-                command: vec!["serve".into()],
-                env: BTreeMap::new(),
-                working_dir: None,
-            };
+            let filler = self.rng.filler();
             self.apply(Command::DeployFiller(filler)).unwrap();
         }
     }

@@ -6,8 +6,8 @@ use rand_xoshiro::{
 };
 use rowen_placement::{Begin, Inquiry};
 use rowen_state::{
-    GuaranteedShape, JobOrder, JobSpec, LeaseKind, QueueSpec, Quota, ReservationSpec, Resources,
-    Windows,
+    FillerSpec, GuaranteedShape, JobOrder, JobSpec, LeaseKind, QueueSpec, Quota, ReservationSpec,
+    Resources, Windows,
 };
 use rowen_topology::{FabricRecord, Level, drawing};
 
@@ -86,7 +86,7 @@ impl Workload {
         drawing::parse(&lines.collect::<String>()).unwrap()
     }
 
-    fn queue(&mut self, number: u64, unguaranteed: &mut u64) -> QueueSpec {
+    pub(crate) fn queue(&mut self, number: u64, unguaranteed: &mut u64) -> QueueSpec {
         let mut spec = QueueSpec::named(&format!("q{number}"));
         spec.weight = self.pick(&[1, 1, 4, 16]);
         if self.is_uniform {
@@ -175,6 +175,31 @@ impl Workload {
             time_limit_ms: None,
             control: Box::default(),
             ..self.job().0
+        }
+    }
+
+    /// A filler without a minimum.
+    pub(crate) fn filler(&mut self) -> FillerSpec {
+        FillerSpec {
+            name: "chat".into(),
+            tenant: "lab".into(),
+            model: "chat".into(),
+            resources: Resources { gpus: self.pick(&[1, 4]), ..Resources::default() },
+            min_instances: 0,
+            max_instances: 4,
+            value_micros: self.pick(&[1_000_000, 4_000_000]),
+            warm_up_ms: 0,
+            notice_ms: GRACE_MS,
+            withdraw_ms: 0,
+            settle_ms: 0,
+            evictions_per_h: None,
+            ranks: false,
+            container: None,
+            serving: Box::default(),
+            readiness: None,
+            command: vec!["serve".into()],
+            env: Default::default(),
+            working_dir: None,
         }
     }
 

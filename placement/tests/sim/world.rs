@@ -84,31 +84,8 @@ impl World {
         if !self.workload.has_market {
             return;
         }
-        let queue = Some("q0".to_owned());
-        let rules = MarketRules {
-            hand_over_ms: HOOK_MS,
-            hand_back_ms: HOOK_MS,
-            queue,
-            ..MarketRules::default()
-        };
-        self.trade(Trade::SetRules(rules)).unwrap();
-        for (model, kind) in self
-            .workload
-            .models()
-            .iter()
-            .flat_map(|model| LeaseKind::ALL.map(|kind| (*model, kind)))
-        {
-            let notice_ms = if kind == LeaseKind::Spot { GRACE_MS } else { 0 };
-            self.trade(Trade::SetPrice(Price::flat(model.into(), kind, notice_ms, 2_000_000)))
-                .unwrap();
-        }
-        for tenant in [HOURLY_BUYER, "beta"] {
-            let buyer = BuyerSpec {
-                tenant: tenant.into(),
-                credit_micros: 1 << 50,
-                kinds: LeaseKind::ALL.to_vec(),
-            };
-            self.trade(Trade::SetBuyer(buyer)).unwrap();
+        for trade in open_market(self.workload.models()) {
+            self.trade(trade).unwrap();
         }
     }
 
@@ -224,6 +201,28 @@ impl World {
         self.checker
             .applied(false, || format!("plans do not converge\n{}", Model::of(&self.cluster)));
     }
+}
+
+/// Sets the rules, the prices and two buyers. Their jobs in the queue `q0` are billed by the GPU-hour.
+pub(crate) fn open_market(models: &[&str]) -> Vec<Trade> {
+    let queue = Some("q0".to_owned());
+    let rules = MarketRules {
+        hand_over_ms: HOOK_MS,
+        hand_back_ms: HOOK_MS,
+        queue,
+        ..MarketRules::default()
+    };
+    let prices = models.iter().flat_map(|&model| {
+        LeaseKind::ALL.map(|kind| {
+            let notice_ms = if kind == LeaseKind::Spot { GRACE_MS } else { 0 };
+            Trade::SetPrice(Price::flat(model.into(), kind, notice_ms, 2_000_000))
+        })
+    });
+    let buyers = [HOURLY_BUYER, "beta"].map(|tenant| {
+        let kinds = LeaseKind::ALL.to_vec();
+        Trade::SetBuyer(BuyerSpec { tenant: tenant.into(), credit_micros: 1 << 50, kinds })
+    });
+    [Trade::SetRules(rules)].into_iter().chain(prices).chain(buyers).collect()
 }
 
 pub(crate) fn node_up(node: NodeId) -> Command {

@@ -1,0 +1,75 @@
+//! Runs workloads that combine all features of the planner, and compares their states with *twins*: copies with one
+//! change that must not matter. This needs no second implementation of the rules, so it cannot share their mistakes.
+
+mod compare;
+mod features;
+mod generate;
+mod picture;
+mod sim;
+
+use std::panic::{AssertUnwindSafe, catch_unwind};
+
+use rowen_state::Cluster;
+
+use self::{features::Pairs, generate::Generator, sim::Sim};
+use crate::{SAMPLE, check, rules::Checker, seeds, workload::GRACE_MS};
+
+// The kinds of violations. Only the first four apply to a cluster at version 5.
+const ACCEPTED: &str = "apply accepts every decision";
+const VERIFIED: &str = "the state passes verify";
+const SETTLES: &str = "planning settles";
+const NO_PANIC: &str = "nothing panics";
+const FILLERS: &str = "fillers and extra replicas block no job";
+const SPOT: &str = "spot leases block no job";
+const ONE_ROLE: &str = "a job with one role is treated as its gang";
+const HEAD: &str = "a head that fits into free cores changes nothing";
+const IMPOSSIBLE: &str = "an impossible job delays no other";
+const REPORTED: &str = "an impossible job is reported";
+const NAMES: &str = "names change nothing for jobs";
+const IDLE_NAMES: &str = "names do not decide who gets idle GPUs";
+const CRASH: &str = "a crashed replica keeps its place";
+const GUARANTEE: &str = "a borrower's head blocks no covered job";
+const TWINS: [&str; 10] =
+    [FILLERS, SPOT, ONE_ROLE, HEAD, IMPOSSIBLE, REPORTED, NAMES, IDLE_NAMES, CRASH, GUARANTEE];
+
+const STEPS: u64 = 5;
+
+#[test]
+fn random_workloads_agree_with_their_twins() {
+    let mut pairs = Pairs::default();
+    let mut all = seeds().map(|seed| run(seed, &mut pairs)).collect::<Vec<_>>().into_iter();
+    println!("{pairs}");
+    check(TWINS.into_iter(), |_| all.next().unwrap());
+    let missing = pairs.missing();
+    assert!(seeds().count() < SAMPLE.count() || missing.is_empty(), "never combined: {missing:?}");
+}
+
+/// Runs one workload. The checker has the first violation of each kind.
+fn run(seed: u64, pairs: &mut Pairs) -> Checker {
+    let mut checker = Checker::default();
+    let result = catch_unwind(AssertUnwindSafe(|| simulate(seed, pairs, &mut checker)));
+    checker.check(NO_PANIC, result.is_ok(), || "see the message above".into());
+
+    checker
+}
+
+fn simulate(seed: u64, pairs: &mut Pairs, checker: &mut Checker) {
+    let has_twins = seed % 8 != 7;
+    let cluster = if has_twins { Cluster::newest() } else { Cluster::at_version(5) };
+    let mut generator = Generator::new(seed);
+    // The renamed twin doubles the cost of every command.
+    let mut sim = Sim::new(cluster, seed.is_multiple_of(2));
+    generator.set_up(&mut sim);
+    for _ in 0..STEPS {
+        generator.act(&mut sim);
+        sim.decide(checker);
+        sim.advance(generator.rng.pick(&[1, 1, 4]) * GRACE_MS);
+        if sim.settle(checker) && has_twins {
+            pairs.record(&sim.cluster);
+            compare::all(&sim, &mut generator, checker);
+        }
+    }
+    let is_silent = (0..4).any(|_| sim.decide(checker).is_empty());
+    checker.check(SETTLES, is_silent, || picture::one("reasons keep changing", &sim.cluster));
+    sim.verify(checker);
+}
