@@ -20,6 +20,12 @@ const STARTS: [u64; 5] = [1, 10_001, 20_001, 30_001, 40_001];
 fn breaks(bug: Bug) -> &'static [Invariant] {
     use Invariant as I;
     match bug {
+        // The planner's twin checks catch these.
+        Bug::FillersKeepCores
+        | Bug::HeadNotCounted
+        | Bug::ReplicaLosesPlace
+        | Bug::CoresBlockGuarantee
+        | Bug::QueuesByName => &[],
         Bug::SkipRecheck | Bug::HoldIgnored => &[I::OneAllocation],
         Bug::LaunchOnBusy => &[I::OneOwner, I::LastOwnerGone],
         Bug::ShareBesideStranger => &[I::LastOwnerGone],
@@ -191,14 +197,15 @@ pub(crate) struct Planted {
 
 /// Looks up bugs by name. Returns all bugs if `names` is empty.
 pub(crate) fn named(names: &[String]) -> Result<Vec<Bug>, String> {
+    let all = || Bug::ALL.iter().copied().filter(|bug| !breaks(*bug).is_empty());
     let find = |name: &String| {
-        let bug = Bug::ALL.iter().copied().find(|bug| bug.name() == name);
+        let bug = all().find(|bug| bug.name() == name);
         bug.ok_or_else(|| {
-            let all: Vec<&str> = Bug::ALL.iter().map(|bug| bug.name()).collect();
+            let all: Vec<&str> = all().map(Bug::name).collect();
             format!("only: unknown planted bug {name:?}; choose from {}", all.join(", "))
         })
     };
-    if names.is_empty() { Ok(Bug::ALL.to_vec()) } else { names.iter().map(find).collect() }
+    if names.is_empty() { Ok(all().collect()) } else { names.iter().map(find).collect() }
 }
 
 /// Searches for each bug from `starts` starting seeds, on `jobs` threads.
@@ -391,7 +398,7 @@ mod tests {
     #[test]
     fn bugs_are_selected_by_name() {
         assert_eq!(named(&["meter_gap".into()]), Ok(vec![Bug::MeterGap]));
-        assert_eq!(named(&[]).unwrap().len(), Bug::ALL.len());
+        assert!(named(&[]).unwrap().starts_with(&[Bug::SkipRecheck, Bug::HoldIgnored]));
         assert!(named(&["nothing".into()]).unwrap_err().starts_with("only: "));
     }
 

@@ -7,8 +7,8 @@ use std::collections::BTreeMap;
 
 use rowen_planted::{Bug, planted};
 use rowen_state::{
-    Cluster, FillerSpec, Group, Job, JobId, JobSpec, LabelRule, LabelTest, NodeFilter, Packing,
-    Resources, Retry, Risk, Spread,
+    Cluster, FillerSpec, Group, Host, Job, JobId, JobSpec, LabelRule, LabelTest, NodeFilter,
+    Packing, Resources, Retry, Risk, Spread,
 };
 use rowen_topology::{FlatIndex, Level, ModelId, NodePos};
 
@@ -96,6 +96,17 @@ impl Claim {
     /// Whether the claim includes cores or memory.
     pub(crate) fn needs_host(&self) -> bool {
         self.cpus > 0 || self.memory_mib > 0
+    }
+
+    /// The number of workers that fit on whole GPUs with these cores and memory.
+    pub(crate) fn times_in(&self, gpus: u32, host: Host) -> u32 {
+        let times = |left: i64, each: u64| match each {
+            0 => u32::MAX,
+            _ if left == Host::UNCOUNTED => u32::MAX,
+            each => u32::try_from(left.max(0) as u64 / each).unwrap_or(u32::MAX),
+        };
+        let by_gpus = gpus.checked_div(self.gpus).unwrap_or(u32::MAX);
+        by_gpus.min(times(host.cpus, self.cpus)).min(times(host.memory_mib, self.memory_mib))
     }
 
     /// Whether the claim is for a fraction of one GPU, which is called a share.
@@ -237,6 +248,16 @@ impl<'j> Candidate<'j> {
     /// The fewest GPUs with which the job starts. For a job with roles, `ask` describes only its largest member.
     pub(crate) fn least_gpus(&self) -> u64 {
         if self.spec.roles().is_some() { self.spec.gpus() } else { self.ask.least_gpus() }
+    }
+
+    /// Whether `ask` describes the whole job, so that the results of searches apply to all jobs with an equal request.
+    pub(crate) fn is_one_gang(&self) -> bool {
+        self.ask.claim.gpus > 0 && self.spec.roles().is_none()
+    }
+
+    /// The same job with its minimum number of workers.
+    pub(crate) fn smallest(&self) -> Candidate<'j> {
+        Candidate { ask: self.ask.with(self.ask.least), ..*self }
     }
 
     /// A gang that has GPUs, or had some until a node was lost.

@@ -7,6 +7,7 @@ mod decisions;
 mod fillers;
 mod guarantees;
 mod record;
+mod restarts;
 mod roles;
 mod running;
 mod verdict;
@@ -14,7 +15,6 @@ mod walk;
 
 use std::{collections::BTreeMap, sync::Arc};
 
-use rowen_planted::{Bug, planted};
 use rowen_state::{Cluster, Decision, End, Feature, Job, Wait, Why};
 use rowen_topology::NodePos;
 
@@ -22,7 +22,7 @@ pub(crate) use self::verdict::{Placed, Verdict};
 use self::{decisions::Decisions, verdict::GuaranteePhase};
 use crate::{
     ask::{Ask, Candidate},
-    capacity::{counts::Pool, draft::Draft},
+    capacity::counts::Pool,
     fit,
     grant::{COMMIT_MS, Grants, NEVER, Placement},
     ledger::Ledger,
@@ -30,17 +30,14 @@ use crate::{
         allocate,
         backfill::{gap, mark_gap_full, try_in_gap},
         cells::{self, Cells},
-        coming::{self, Waits},
-        consolidate,
-        cpu::CpuRooms,
-        earmark, elsewhere,
+        consolidate, elsewhere,
         reclaim::{self, Found},
-        shift, window,
+        request, shift, window,
     },
-    reason,
+    reason::{self, obstacle},
     remaining::Remaining,
     reuse::Reuse,
-    trial::Trial,
+    trial::{Proposal, Trial},
     waiting::{Considered, KeptFor, Waiting},
 };
 
@@ -80,8 +77,12 @@ struct Searches<'a> {
     unplaceable: BTreeMap<Ask, Why>,
     /// The schedulable nodes of future leases, sorted by the time at which the lease takes them. Computed on first use.
     leased: Option<Vec<(u64, NodePos)>>,
-    /// Computed for the first job without GPUs.
-    cpu_rooms: Option<CpuRooms>,
+    /// A job with roles is waiting for resources.
+    has_waiting_roles: bool,
+    /// The number of grants whose nodes are closed in `cells`.
+    closed_grants: usize,
+    /// The jobs without GPUs that did not fit, with the reason.
+    lacking_cores: BTreeMap<cpu_jobs::Kind, Why>,
 }
 
 impl<'a> Cycle<'a> {
@@ -111,7 +112,7 @@ impl<'a> Cycle<'a> {
         // 2. Replace the nodes that running gangs have lost.
         self.swap_lost_nodes();
 
-        // 3. Place the gangs that a guaranteed shape or a GPU guarantee covers.
+        // 3. Place the replicas that restart, and the gangs that a guaranteed shape or a GPU guarantee covers.
         self.place_guaranteed(&|_, _| false);
 
         // 4. Place the other gangs in scheduling order. If the plan ends early, the later phases are skipped, because
@@ -156,11 +157,11 @@ impl<'a> Cycle<'a> {
         if let Some(why) = obstacle(self.ledger.view, candidate) {
             return Verdict::wait(why);
         }
-        if candidate.ask.claim.gpus == 0 {
-            return self.place_cpu_job(candidate);
-        }
         if let Some(verdict) = self.guarantees.verdicts.remove(&candidate.id) {
             return verdict;
+        }
+        if candidate.ask.claim.gpus == 0 {
+            return self.place_cpu_job(candidate);
         }
         self.on_allowed_models(candidate, |cycle, candidate| {
             cycle.place(candidate).unwrap_or_else(|why| {
@@ -169,97 +170,76 @@ impl<'a> Cycle<'a> {
         })
     }
 
-    /// Runs the passes for one gang, from the least to the most disruptive, until one succeeds. An error means that
-    /// nothing was granted to the gang or set aside for it.
+    /// Runs the passes for one job, from the least to the most disruptive, until one succeeds. An error means that
+    /// nothing was granted to the job or set aside for it.
     fn place(&mut self, candidate: &Candidate<'_>) -> Result<Verdict, Why> {
-        if candidate.spec.roles().is_some() {
-            return self.place_members(candidate);
+        let (ledger, ask, is_one_gang) = (&self.ledger, &candidate.ask, candidate.is_one_gang());
+        if !is_one_gang {
+            self.trial.complete_bookings(ledger);
         }
+
+        // 1. Use a guaranteed shape of the job's queue. Its searches do not see the grants of the other passes.
+        if ledger.view.has_cells() {
+            if !is_one_gang {
+                self.close_granted_cells();
+            }
+            let (ledger, cells) = (&self.ledger, &mut self.searches.cells);
+            if let Some(found) = cells::place(ledger, &mut self.trial, cells, candidate) {
+                return Ok(self.commit(candidate, found));
+            }
+        }
+
+        // 2. Enforce the queue's limits. At its limit, a job can only replace other gangs of the queue.
+        if let Some(why) = self.ledger.queues.refuse(candidate.spec, candidate.least_gpus()) {
+            if let Some(why) = request::never(&mut self.trial.draft, candidate) {
+                return Err(why);
+            }
+            let at_limit = matches!(why, Why::OverLimit { .. });
+            return at_limit.then(|| self.reclaim(candidate, &why)).flatten().ok_or(why);
+        }
+        let (ledger, draft, cells) =
+            (&self.ledger, &mut self.trial.draft, &mut self.searches.cells);
+        if let Some(why) = cells::confinement(ledger, draft, cells, candidate) {
+            return Ok(self.promote(candidate).unwrap_or(Verdict::wait(why)));
+        }
+
+        // Passes that ignore the gang's time limit and queue cannot succeed if they failed for an equal request.
+        let failed = self.searches.unplaceable.get(ask).filter(|_| is_one_gang).cloned();
+        let is_untried = failed.is_none();
+        let largest =
+            Candidate { ask: self.largest_request(candidate, Pool::Evicted), ..*candidate };
+
+        // A replica that finds no free GPUs swaps places with an extra one, which it would otherwise preempt.
         if candidate.spec.is_member()
             && let Some(verdict) = self.promote(candidate)
         {
             return Ok(verdict);
         }
-        let (ledger, ask) = (&self.ledger, &candidate.ask);
-        let smallest = ask.with(ask.least);
 
-        // 1. Use a guaranteed shape of the gang's queue.
-        if ledger.view.has_cells()
-            && let Some(found) =
-                cells::place(ledger, &mut self.trial, &mut self.searches.cells, candidate)
-        {
+        // 3. Avoid nodes on which the job has failed, suspect nodes, and the nodes of future leases.
+        if is_untried && let Some(found) = self.elsewhere(&largest) {
+            return Ok(self.commit(candidate, found.into()));
+        }
+
+        // 4. Use free resources, or preempt fillers.
+        if let Some(found) = self.beside_gangs(candidate, is_untried.then_some(&largest)) {
             return Ok(self.commit(candidate, found));
         }
 
-        // 2. Enforce the queue's limits. At its limit, a gang can only replace other gangs of the queue.
-        if let Some(why) = ledger.queues.refuse(candidate.spec, smallest.gpus()) {
-            let at_limit = matches!(why, Why::OverLimit { .. });
-            return at_limit.then(|| self.reclaim(candidate, &why)).flatten().ok_or(why);
-        }
-        if let Some(why) =
-            cells::confinement(ledger, &self.trial.draft, &mut self.searches.cells, candidate)
-        {
-            return Ok(Verdict::wait(why));
-        }
-
-        // Passes that ignore the gang's time limit and queue cannot succeed if they failed for an equal request.
-        let failed = self.searches.unplaceable.get(ask).cloned();
-        let is_untried = failed.is_none();
-        let largest = self.largest_request(candidate, Pool::Evicted);
-
-        // 3. Avoid nodes on which the gang has failed, suspect nodes, and the nodes of future leases.
-        if is_untried && let Some(found) = self.elsewhere(candidate, &largest) {
-            return Ok(self.commit(candidate, found.into()));
-        }
-
-        // 4. Use free GPUs.
-        let (ledger, trial) = (&self.ledger, &mut self.trial);
-        if is_untried && let Some(found) = allocate::allocate(&mut trial.draft, &largest) {
-            return Ok(self.commit(candidate, found.into()));
-        }
-
-        // 5. Relocate a gang that starts in this plan.
-        let starts = &mut self.searches.starts;
-        if is_untried && let Some(found) = shift::shift(ledger, trial, starts, &largest) {
-            return Ok(self.commit(candidate, found));
-        }
-
-        // 6. Backfill: use free GPUs whose reservations begin after the gang's time limit.
-        let gap = gap(ledger, trial, candidate);
-        if let Some(gap) = &gap
-            && let Some(found) = try_in_gap(ledger, trial, candidate, gap, allocate::allocate)
-        {
-            return Ok(self.commit(candidate, found.into()));
-        }
-
-        // 7. Preempt fillers.
-        if is_untried && let Some(found) = preempt_fillers(&mut trial.draft, &largest) {
-            return Ok(self.commit(candidate, found.into()));
-        }
-
-        // 8. Backfill by preempting fillers.
-        if let Some(gap) = gap {
-            if let Some(found) = try_in_gap(ledger, trial, candidate, &gap, preempt_fillers) {
-                return Ok(self.commit(candidate, found.into()));
-            }
-            mark_gap_full(trial, gap);
-        }
-
-        // 9. Start with fewer workers on free GPUs, if the job allows that.
-        if is_untried && ask.least < largest.workers {
+        // 5. Start with fewer workers on free GPUs, if the job allows that.
+        if is_untried && ask.least < largest.ask.workers {
             let fewer = self.largest_request(candidate, Pool::Free);
             if let Some(found) = allocate::allocate(&mut self.trial.draft, &fewer) {
                 return Ok(self.commit(candidate, found.into()));
             }
         }
 
-        // 10. Earmark GPUs that are already being released.
-        if is_untried && let Some((why, on)) = earmark::earmark(&mut self.trial.draft, &smallest) {
-            self.record_earmark(candidate, on);
+        // 6. Earmark resources that are already being released.
+        if is_untried && let Some(why) = self.earmark(candidate) {
             return Ok(Verdict::wait(why));
         }
 
-        // 11. Move running gangs that have opted in.
+        // 7. Move running gangs that have opted in.
         let (ledger, trial) = (&self.ledger, &mut self.trial);
         let searches = &mut self.searches.consolidations;
         if is_untried
@@ -268,15 +248,54 @@ impl<'a> Cycle<'a> {
             return Ok(self.commit(candidate, found));
         }
 
-        // 12. Preempt other gangs.
-        let why = failed.unwrap_or_else(|| reason::why_not(&mut self.trial.draft, ask));
+        // 8. Preempt other gangs.
+        let why = failed
+            .unwrap_or_else(|| request::why_not(&self.ledger, &mut self.trial.draft, candidate));
         if let Some(verdict) = self.reclaim(candidate, &why) {
             return Ok(verdict);
         }
-        if is_untried {
+        if !is_one_gang {
+            self.searches.has_waiting_roles |= !reason::is_never(&why);
+        } else if is_untried {
             self.searches.unplaceable.insert(*ask, why.clone());
         }
         Err(why)
+    }
+
+    /// Runs the passes that disturb no running gang. `untried` is the job's largest request, unless only backfilling can
+    /// succeed.
+    fn beside_gangs(
+        &mut self,
+        job: &Candidate<'_>,
+        untried: Option<&Candidate<'_>>,
+    ) -> Option<Proposal<'a>> {
+        let (ledger, trial) = (&self.ledger, &mut self.trial);
+        let now =
+            |trial: &mut Trial<'_>, pool| request::place(ledger, &mut trial.draft, untried?, pool);
+
+        // Use free resources.
+        if let Some(found) = now(trial, Pool::Free) {
+            return Some(found.into());
+        }
+
+        // Relocate a gang that starts in this plan.
+        if let Some(job) = untried.filter(|job| job.ask.claim.gpus > 0)
+            && let Some(found) = shift::shift(ledger, trial, &mut self.searches.starts, job)
+        {
+            return Some(found);
+        }
+
+        // Backfill resources whose reservations begin after the job's time limit. Then try both ways by preempting fillers.
+        let Some(gap) = gap(ledger, trial, job) else {
+            return now(trial, Pool::Soon).map(Proposal::from);
+        };
+        let found = try_in_gap(ledger, trial, job, &gap, Pool::Free)
+            .or_else(|| now(trial, Pool::Soon))
+            .or_else(|| try_in_gap(ledger, trial, job, &gap, Pool::Soon));
+        if found.is_none() && job.is_one_gang() {
+            mark_gap_full(trial, gap);
+        }
+        found.map(Proposal::from)
     }
 
     /// Runs `step` for the gang, restricted to the GPU models that its queue's limits allow.
@@ -291,8 +310,9 @@ impl<'a> Cycle<'a> {
         if let Some(spec) = guaranteed.or_else(|| queues.without_full_models(spec, gpus)) {
             let ask = self.trial.draft.ask(&spec, candidate.ask.waits);
             // If the other models can never hold the gang, it waits for the limit.
-            if reason::never(&mut self.trial.draft, &ask).is_none() {
-                return step(self, &Candidate { spec: &spec, ask, ..*candidate });
+            let narrowed = Candidate { spec: &spec, ask, ..*candidate };
+            if request::never(&mut self.trial.draft, &narrowed).is_none() {
+                return step(self, &narrowed);
             }
         }
         step(self, candidate)
@@ -308,8 +328,8 @@ impl<'a> Cycle<'a> {
     }
 
     /// Tries a gang without the nodes that it should avoid.
-    fn elsewhere(&mut self, candidate: &Candidate<'_>, ask: &Ask) -> Option<Placement> {
-        let (view, draft) = (self.ledger.view, &mut self.trial.draft);
+    fn elsewhere(&mut self, candidate: &Candidate<'_>) -> Option<Placement> {
+        let (view, draft, ask) = (self.ledger.view, &mut self.trial.draft, &candidate.ask);
         let all = self.searches.leased.get_or_insert_with(|| {
             let promised = window::promised(view);
             let mut all: Vec<_> = promised.filter(|_| view.has(Feature::LeasePreemption)).collect();
@@ -325,7 +345,18 @@ impl<'a> Cycle<'a> {
             }
         }
         self.decisions.avoided_nodes += leased.len();
-        elsewhere::elsewhere(draft, candidate, ask, leased)
+        if candidate.retry.is_none()
+            && ask.claim.max_risk.is_none()
+            && leased.is_empty()
+            && draft.suspects().is_empty()
+        {
+            return None;
+        }
+        request::if_accepted(&self.ledger, draft, candidate, |draft| {
+            request::each_gang(&self.ledger, draft, candidate, Pool::Soon, |draft, gang, _| {
+                elsewhere::elsewhere(draft, gang, &gang.ask, leased)
+            })
+        })
     }
 
     /// Tries to preempt other gangs for a gang that would otherwise wait for the reason `why`.
@@ -336,28 +367,11 @@ impl<'a> Cycle<'a> {
             // Nothing is set aside for a buyer, who pays only while the job runs.
             _ if self.ledger.view.yields_to_training(candidate.spec) => return None,
             Found::QueueWaits => {
-                self.ledger.queues.give(candidate.spec, candidate.ask.least_gpus());
+                self.ledger.queues.give(candidate.spec, candidate.least_gpus());
                 self.kept_for.insert(candidate.id, Grants::default());
                 Verdict::wait(why.clone())
             }
             Found::Later(booking) => self.reserve_after_minimum_run(candidate, booking, why),
         })
     }
-}
-
-fn preempt_fillers(draft: &mut Draft<'_>, ask: &Ask) -> Option<Placement> {
-    coming::evicting(draft, ask, Waits::ForAll)
-}
-
-/// Why a job may not start, regardless of the available resources.
-fn obstacle(view: &Cluster, candidate: &Candidate<'_>) -> Option<Why> {
-    if view.is_unsure_of(candidate.id) {
-        return Some(Why::MayStillRun);
-    }
-    if candidate.retry.is_none() || planted(Bug::RetryAtOnce) {
-        return None;
-    }
-    let job = view.jobs().get(candidate.id)?;
-    let until_ms = job.pauses_until_ms(view.now_ms())?;
-    Some(Why::Failed { times: job.failures, until_ms })
 }

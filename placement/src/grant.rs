@@ -1,8 +1,8 @@
 //! The resources granted to a gang: its placement, the victims to evict, and the resulting changes to a draft.
 
-use std::{collections::BTreeSet, ops::Deref, sync::Arc};
+use std::{collections::BTreeSet, ops::Deref, rc::Rc, sync::Arc};
 
-use rowen_state::{AllocationId, End, GpuMask, JobId, NodeId, Place, Why};
+use rowen_state::{AllocationId, End, GpuMask, JobId, JobSpec, NodeId, Place, Why};
 use rowen_topology::NodePos;
 
 use crate::{
@@ -57,9 +57,36 @@ pub(crate) struct Placement {
     /// The longest grace period of the victims.
     pub(crate) notice_ms: u64,
     pub(crate) why: Why,
+    /// The members of a job with roles. The other fields describe all of them together.
+    pub(crate) parts: Vec<Part>,
+}
+
+/// The placement of one member of a job with roles.
+pub(crate) struct Part {
+    pub(crate) role: usize,
+    pub(crate) spec: Rc<JobSpec>,
+    pub(crate) claim: Claim,
+    pub(crate) placement: Placement,
 }
 
 impl Placement {
+    /// The grants of each gang with their claim. `claim` is that of a job without roles.
+    pub(crate) fn gangs<'p>(
+        &'p self,
+        claim: &'p Claim,
+    ) -> impl Iterator<Item = (&'p Claim, &'p [Grant])> {
+        let parts = self.parts.iter().map(|part| (&part.claim, &part.placement.on[..]));
+        parts.chain(self.parts.is_empty().then_some((claim, &self.on[..])))
+    }
+
+    /// See [`put_on`].
+    pub(crate) fn put_on(&self, draft: &mut Overlay<'_>, claim: &Claim) {
+        let mut victims = &self.victims[..];
+        for (claim, on) in self.gangs(claim) {
+            put_on(draft, claim, on, std::mem::take(&mut victims));
+        }
+    }
+
     pub(crate) fn nodes(&self) -> impl Iterator<Item = NodePos> + Clone {
         self.on.iter().map(|grant| grant.pos)
     }

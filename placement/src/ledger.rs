@@ -2,14 +2,20 @@
 //! it.
 
 use std::{
+    borrow::Cow,
     cell::OnceCell,
     collections::{BTreeMap, BTreeSet},
 };
 
 use rowen_state::{AllocationId, Cluster, JobId, Owner};
+use rowen_topology::NodePos;
 
 use crate::{
-    capacity::open::OpenNodes, grant::Given, queues::Queues, remaining::Remaining,
+    capacity::{open::OpenNodes, overlay::Overlay},
+    cpu_rooms::CpuRooms,
+    grant::Given,
+    queues::Queues,
+    remaining::Remaining,
     timeline::periods::Booking,
 };
 
@@ -24,6 +30,9 @@ pub(crate) struct Ledger<'a> {
     pub(crate) bookings: Bookings,
     /// The cycle only finds the nodes that must not be sold, so every queue's first waiting gang is booked.
     pub(crate) is_for_sales: bool,
+    /// Set in the phase for jobs without GPUs.
+    pub(crate) cpu_rooms: Option<CpuRooms>,
+    cpu_rooms_of_view: OnceCell<CpuRooms>,
     open: OnceCell<OpenNodes>,
 }
 
@@ -37,8 +46,25 @@ impl<'a> Ledger<'a> {
             evicted: EvictedGangs::default(),
             bookings: Bookings::default(),
             is_for_sales: false,
+            cpu_rooms: None,
+            cpu_rooms_of_view: OnceCell::new(),
             open: OnceCell::new(),
         }
+    }
+
+    /// The nodes' capacity for workers without GPUs.
+    pub(crate) fn cpu_rooms(&self, draft: &Overlay<'_>) -> Cow<'_, CpuRooms> {
+        if let Some(rooms) = &self.cpu_rooms {
+            return Cow::Borrowed(rooms);
+        }
+        let mut rooms = self.cpu_rooms_of_view.get_or_init(|| CpuRooms::of(self.view)).clone();
+        for given in &self.given {
+            rooms.note(&given.claim, &given.on);
+            rooms.close(given.kept_clear(draft), 0);
+        }
+        // A stream of workers without GPUs would starve a gang that needs exclusive nodes.
+        self.bookings.exclusive.iter().for_each(|(pos, from_ms)| rooms.close([*pos], *from_ms));
+        Cow::Owned(rooms)
     }
 
     /// The nodes on which a gang can start without preempting or moving another gang.
@@ -92,6 +118,8 @@ pub(crate) struct Bookings {
     pub(crate) all: Vec<Booking>,
     /// The number of bookings at the start of `all` that are for the calendar or for leases.
     pub(crate) of_calendar: usize,
+    /// The nodes that are booked for exclusive use, with the start times.
+    pub(crate) exclusive: Vec<(NodePos, u64)>,
     /// The number of waiting gangs with a booking.
     pub(crate) planned: usize,
     /// The number of backfill reservations by queue, for whole GPUs and for shares. They are counted separately, so

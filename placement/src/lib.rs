@@ -12,8 +12,9 @@
 //! | [`ask`] | A gang's resource request |
 //! | [`capacity`] | Cluster capacity, including a plan's tentative changes |
 //! | [`grant`] | The resources granted to a gang |
-//! | [`timeline`] | The times at which GPUs become free |
 //! | [`fit`], [`reason`] | Where a gang fits, or why it does not |
+//! | [`members`], [`cpu_rooms`] | The gangs of a job with roles, and the capacity for workers without GPUs |
+//! | [`timeline`] | The times at which resources become free |
 //! | [`queues`], [`remaining`] | Scheduling order |
 //! | [`ledger`], [`lifted`], [`reuse`], [`trial`] | The inputs and outputs of a pass |
 //! | [`passes`] | Placement strategies, one per pass |
@@ -48,6 +49,7 @@
 //! - A gang that must wait longer for allocations that are already stopping *earmarks* their GPUs. Later gangs and
 //!   fillers cannot use earmarked GPUs, so a short wait does not turn into a long one.
 //! - A gang that lost a node precedes all waiting gangs, because its remaining GPUs are kept for it until this plan.
+//! - A required replica that restarts alone precedes them too, and its resources are earmarked during its backoff.
 //! - A gang that runs with fewer workers than it requested may restart with more, after all waiting gangs are
 //!   considered.
 //! - Only a few waiting tasks of an array have rows in the job table. A plan ends once it has placed all of them, so
@@ -56,7 +58,7 @@
 //!   reclaims spot leases before it preempts other gangs ([`recall`]).
 //! - A gang that is billed by the GPU-hour has no backfill reservation, and any other gang may preempt it
 //!   ([`passes::reclaim`]).
-//! - Jobs without GPUs are placed after all gangs, and evict nothing ([`passes::cpu`]).
+//! - Jobs without GPUs are placed after all gangs, and evict only fillers and extra replicas ([`passes::cpu`]).
 //! - Fillers are placed last, after gangs have received everything that they can use now, with or without evictions. A
 //!   gang therefore never waits for a filler longer than the filler's grace period, unless the filler's minimum counts
 //!   against a queue's guarantee.
@@ -65,6 +67,7 @@ mod answers;
 mod ask;
 mod basis;
 mod capacity;
+mod cpu_rooms;
 mod cycle;
 mod deadline;
 mod fit;
@@ -72,6 +75,7 @@ mod grant;
 mod ledger;
 mod lifted;
 mod market;
+mod members;
 mod passes;
 mod plan;
 mod planner;

@@ -59,10 +59,12 @@ impl<'a> LiftedDrafts<'a> {
         ledger: &Ledger<'a>,
         periods: &Periods<'_>,
         until_ms: u64,
+        needs_all_nodes: bool,
     ) -> Option<usize> {
         let starts = || ledger.bookings.all.iter().map(|booking| booking.start_ms);
         starts().find(|start_ms| *start_ms >= until_ms)?;
-        self.0.retain(|lifted| !lifted.is_partial || ledger.evicted.is_empty());
+        let is_partial = ledger.evicted.is_empty() && !needs_all_nodes;
+        self.0.retain(|lifted| !lifted.is_partial || is_partial);
         let lifted = &self.0;
         let stricter = (0..lifted.len()).filter(|at| lifted[*at].until_ms >= until_ms);
         let nearest = stricter.min_by_key(|at| lifted[*at].until_ms);
@@ -80,7 +82,7 @@ impl<'a> LiftedDrafts<'a> {
                     given: 0,
                     seen: 0,
                     bookings: 0,
-                    is_partial: ledger.evicted.is_empty(),
+                    is_partial,
                     unplaceable: BTreeSet::new(),
                 });
                 at

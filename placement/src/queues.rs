@@ -319,11 +319,17 @@ impl<'a> Queues<'a> {
         total
     }
 
-    /// GPUs that are free or that fillers have, without those that the cycle has given.
+    /// GPUs that are free or that fillers or spot leases have, without those that the cycle has given.
     fn open(&self) -> u64 {
         let open = self.open.get_or_init(|| {
             let sum = |gpus: &[u8]| gpus.iter().map(|gpus| u64::from(*gpus)).sum::<u64>();
-            self.view.rooms().columns().map(|run| sum(run.free) + sum(run.evictable)).sum()
+            let unsold = self.view.rooms().columns().map(|run| sum(run.free) + sum(run.evictable));
+            let leased = self.view.spot_leases().flat_map(|lease| &lease.nodes);
+            let ends = leased
+                .filter_map(|node| self.view.pos_of(*node))
+                .flat_map(|pos| self.view.rooms().ends(pos));
+            let spot = ends.filter(|end| end.reclaim_ms().is_some());
+            unsold.chain(spot.map(|end| end.gpus.count().into())).sum()
         });
         open.saturating_sub(self.given_to_all)
     }

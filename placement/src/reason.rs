@@ -3,11 +3,12 @@
 //! A reason is written to the log whenever it changes, so it must not contain volatile values. It includes no times,
 //! and it counts GPUs as free if fillers use them or if they are being released.
 
-use rowen_state::{AllocationId, Cluster, DomainOf, JobId, Owner, Why, level_word};
+use rowen_planted::{Bug, planted};
+use rowen_state::{AllocationId, Cluster, DomainOf, JobId, Lack, Owner, RoleWhy, Why, level_word};
 use rowen_topology::{DomainId, FlatIndex, Level, NodePos};
 
 use crate::{
-    ask::{Ask, Claim, Model},
+    ask::{Ask, Candidate, Claim, Model},
     capacity::{
         counts::{self, Pool},
         draft::Draft,
@@ -16,6 +17,19 @@ use crate::{
     },
     fit::Holding,
 };
+
+/// Why a job may not start, regardless of the available resources.
+pub(crate) fn obstacle(view: &Cluster, candidate: &Candidate<'_>) -> Option<Why> {
+    if view.is_unsure_of(candidate.id) {
+        return Some(Why::MayStillRun);
+    }
+    if candidate.retry.is_none() || planted(Bug::RetryAtOnce) {
+        return None;
+    }
+    let job = view.jobs().get(candidate.id)?;
+    let until_ms = job.pauses_until_ms(view.now_ms())?;
+    Some(Why::Failed { times: job.failures, until_ms })
+}
 
 /// The reason for a gang that no pass could place.
 pub(crate) fn why_not(draft: &mut Draft<'_>, ask: &Ask) -> Why {
@@ -58,11 +72,16 @@ pub(crate) fn never(draft: &mut Draft<'_>, ask: &Ask) -> Option<Why> {
     (holds < ask.least.into()).then_some(Why::TooLarge { largest, holds, workers: ask.least })
 }
 
-/// Whether [`never`] gave this reason.
+/// Whether a job with this reason would not fit even if the fabric were empty.
 pub(crate) fn is_never(why: &Why) -> bool {
+    if let Why::Roles(RoleWhy::Member { why, .. }) = why {
+        return is_never(why);
+    }
     matches!(
         why,
-        Why::TooLarge { .. }
+        Why::Roles(RoleWhy::NotTogether { is_never: true, .. })
+            | Why::NoCores(Lack::Never)
+            | Why::TooLarge { .. }
             | Why::TooManyGpus { .. }
             | Why::NoSuchModel
             | Why::NoSuchLabels

@@ -8,6 +8,7 @@
 //! therefore changes neither the reservation's start time nor its GPUs.
 
 mod formed;
+mod members;
 pub(crate) mod periods;
 mod prospect;
 mod ready;
@@ -19,7 +20,7 @@ use std::{
     collections::{BTreeMap, BTreeSet},
 };
 
-use rowen_state::{Cluster, GpuMask};
+use rowen_state::{AllocationId, Cluster, GpuMask, Owner};
 use rowen_topology::{DomainId, Level, NodePos};
 
 use self::{
@@ -33,10 +34,11 @@ use crate::{
         counts::{self, Pool},
         domains::domains,
         draft::Draft,
+        occupant::Fate,
         overlay::Overlay,
     },
     fit,
-    grant::Grant,
+    grant::{Grant, NEVER},
 };
 
 /// When GPUs become free, for one planning cycle.
@@ -202,7 +204,7 @@ impl<'a> Timeline<'a> {
             }
         }
         self.keep_near(draft, &ask.claim, UNKNOWN - 1, &mut on);
-        Some(Booking { start_ms: UNKNOWN, after: None, on: on.into() })
+        Some(Booking { start_ms: UNKNOWN, after: None, on: on.into(), claims: Vec::new() })
     }
 
     /// Adds the other nodes of the gang's exclusive NVLink domains.
@@ -237,7 +239,7 @@ impl<'a> Timeline<'a> {
             }
         }
         self.keep_near(draft, &ask.claim, start_ms, &mut on);
-        Booking { start_ms, after, on: on.into() }
+        Booking { start_ms, after, on: on.into(), claims: Vec::new() }
     }
 
     /// Updates the times at which each node can run workers of a claim.
@@ -268,8 +270,44 @@ impl<'a> Timeline<'a> {
                 ready.not_before(draft, domain, clear_ms.max().unwrap_or(0));
             }
         }
+        if claim.exclusive.is_some() && (self.view.has_cpu_tasks() || !moved.is_empty()) {
+            for pos in if new { draft.positions().collect() } else { moved.to_vec() } {
+                let level = claim.exclusive.unwrap_or(Level::Node);
+                if let at_ms @ 1.. = self.cpu_tasks_end_ms(draft, pos) {
+                    ready.not_before(draft, draft.index().domain_of(pos, level), at_ms);
+                }
+            }
+        }
         ready.moves = moves;
         self.ready.insert(*claim, ready);
+    }
+
+    /// When the last worker without GPUs that cannot be evicted has left a node.
+    fn cpu_tasks_end_ms(&self, draft: &Overlay<'_>, pos: NodePos) -> u64 {
+        let planned = self.periods.of(pos).iter().filter(|period| period.gpus.is_empty());
+        let planned_ms = planned.map(|period| period.until_ms).max().unwrap_or(0);
+        let Some(node) = self.view.has_cpu_tasks().then(|| self.view.node_at(pos)) else {
+            return planned_ms;
+        };
+        let stays = |id: &&AllocationId| {
+            draft
+                .node(pos)
+                .occupants
+                .iter()
+                .any(|one| one.allocation == **id && one.fate == Fate::Staying)
+        };
+        let running = node.cpu_tasks.iter().filter(stays).filter_map(|id| {
+            let Owner::Gang { job, .. } = self.view.allocations().get(*id)?.owner else {
+                return None;
+            };
+            Some(job)
+        });
+        let now_ms = self.view.now_ms();
+        let end_ms = |job| {
+            let end = self.periods.ends(pos).find(|end| end.job == job);
+            end.map_or(NEVER, |end| end.at_ms(now_ms).max(now_ms + 1))
+        };
+        running.chain(node.cpu_holds.iter().copied()).map(end_ms).fold(planned_ms, u64::max)
     }
 
     /// When a node is empty, by time limits.

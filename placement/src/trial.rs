@@ -46,6 +46,7 @@ impl<'a> Trial<'a> {
         let number = self.reuse.bookings.len();
         let defers = self.reuse.is_enabled
             && booked.job != JobId::default()
+            && booked.booking.claims.is_empty()
             && ledger.evicted.is_empty()
             && !ledger.view.has_cells();
         self.reuse.book(booked);
@@ -74,9 +75,10 @@ impl<'a> Trial<'a> {
         let Trial { draft, timeline, reuse, .. } = self;
         let Booked { booking, job, until_ms, claim } = &reuse.bookings[number];
         timeline.periods.note_end(*until_ms);
-        for grant @ Grant { pos, gpus, .. } in booking.on.iter().filter(|one| is_selected(one.pos))
-        {
-            timeline.periods.book(draft, grant, (*job, number), booking.start_ms..*until_ms, claim);
+        let selected = booking.on.iter().enumerate().filter(|(_, one)| is_selected(one.pos));
+        for (at, grant @ Grant { pos, gpus, .. }) in selected {
+            let claim = booking.claims.get(at).unwrap_or(claim);
+            timeline.periods.book(grant, (*job, number), booking.start_ms..*until_ms, claim);
             draft.book(*pos, *gpus, 0, 0);
             timeline.charged.update(draft, &timeline.periods, *pos, NEVER);
         }

@@ -256,9 +256,9 @@ impl Cluster {
         !self.fillers.is_empty() || self.has_cpu_tasks() || self.has_running_extras()
     }
 
-    /// Whether a job without GPUs is on any node.
+    /// Whether a job without GPUs is on any node, or has a pending placement.
     pub fn has_cpu_tasks(&self) -> bool {
-        self.derived.mix.cpu_jobs > 0
+        self.derived.mix.cpu_jobs > 0 || !self.derived.cpu_holders.is_empty()
     }
 
     /// The running jobs that have fewer workers than requested and can grow, by ID.
@@ -415,6 +415,9 @@ impl Cluster {
     /// How many workers of a job's next attempt have GPUs held on a node. GPUs that the present attempt still has do
     /// not count: the new worker claims cores and memory there only when the old one has left.
     pub fn next_on(&self, node: &Node, job: &Job) -> u32 {
+        if job.spec.resources.is_cpu_only() {
+            return node.cpu_holds.iter().filter(|id| **id == job.id).count() as u32;
+        }
         let own = |slot: &GpuSlot| slot.owner.is_some() && slot.owner == job.allocation;
         let held = node.mask(|slot| slot.held == Some(job.id) && !own(slot)).count();
         held / job.spec.resources.place_gpus()
@@ -511,6 +514,9 @@ impl Cluster {
             let node = self.nodes.get_mut(task.node).expect("a place was checked");
             if task.gpus.is_empty() {
                 node.cpu_tasks.push(id);
+                if let Owner::Gang { job, .. } = allocation.owner {
+                    node.cpu_holds.retain(|other| *other != job);
+                }
             }
             for ordinal in task.gpus.iter() {
                 let slot = &mut node.gpus[ordinal as usize];

@@ -290,6 +290,15 @@ impl Cluster {
             );
         }
         for node in self.nodes.values() {
+            for id in node.cpu_holds.iter() {
+                let agrees = self.jobs.get(*id).is_some_and(|job| {
+                    let places = job.hold.iter().flat_map(|hold| &hold.places);
+                    places.filter(|place| place.node == node.id).count() as u32
+                        == self.next_on(node, job)
+                });
+                findings
+                    .check(agrees, Check::HoldsAgree, || format!("cores of {}: {id}", node.name));
+            }
             for (ordinal, slot) in (0u32..).zip(&node.gpus) {
                 let holder = held.get(&(node.id, ordinal)).copied();
                 findings.check(slot.held == holder, Check::HoldsAgree, || {

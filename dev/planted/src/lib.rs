@@ -351,6 +351,16 @@ bugs! {
     RejectedClockKept "rejected_clock_kept",
     /// A step ends when its first worker reports an exit.
     StepEndsEarly "step_ends_early",
+    /// Work without GPUs does not evict fillers for their cores.
+    FillersKeepCores "fillers_keep_cores",
+    /// Roles without GPUs count neither for feasibility nor for backfill reservations.
+    HeadNotCounted "head_not_counted",
+    /// A replica in backoff leaves its GPUs to later jobs.
+    ReplicaLosesPlace "replica_loses_place",
+    /// A guarantee does not preempt work without GPUs.
+    CoresBlockGuarantee "cores_block_guarantee",
+    /// Queues with equal usage are served in alphabetical order.
+    QueuesByName "queues_by_name",
 }
 
 #[cfg(rowen_chaos)]

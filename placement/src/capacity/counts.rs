@@ -349,12 +349,15 @@ fn is_empty(draft: &Overlay<'_>, pool: Pool, pos: NodePos) -> bool {
         gpus = gpus.or(draft.leaving_at(pos).gpus);
     }
     // A booking closes a node by taking its GPUs, which has no effect if all of them are faulty.
-    if gpus.is_empty() && draft.is_reserved(pos) {
+    if (gpus.is_empty() && draft.is_reserved(pos)) || draft.has_new_cpu_task(pos) {
         return false;
     }
     let missing = u32::from(draft.index().gpu_count(pos)) - gpus.count();
     // A faulty GPU cannot be given to a gang, but it may still have an owner.
-    let has_cpu_tasks = draft.view.has_cpu_tasks() && !draft.view.node_at(pos).cpu_tasks.is_empty();
+    let has_cpu_tasks = draft.view.has_cpu_tasks() && {
+        let node = draft.view.node_at(pos);
+        !node.cpu_tasks.is_empty() || !node.cpu_holds.is_empty()
+    };
     (missing == 0 && !has_cpu_tasks)
         || (missing == u32::from(draft.rooms().count(pos).sick)
             && (!has_cpu_tasks || draft.view.node_at(pos).schedulable())

@@ -151,7 +151,7 @@ impl DraftNode {
     }
 
     /// Starts with all occupants in `order` as victims, and spares the unnecessary ones, last first.
-    fn needed<'t>(
+    pub(crate) fn needed<'t>(
         &self,
         claim: &Claim,
         workers: u32,
@@ -195,9 +195,9 @@ impl DraftNode {
         }
     }
 
-    /// The stopping allocations that release GPUs outside pending placements, with their remaining grace periods.
+    /// The stopping allocations that release resources outside pending placements, with their remaining grace periods.
     pub(crate) fn leavers(&self) -> impl Iterator<Item = (AllocationId, u64)> {
-        let gives = |occupant: &&Occupant| !occupant.on().is_empty();
+        let gives = |one: &&Occupant| !one.on().is_empty() || one.cpus > 0 || one.memory_mib > 0;
         let leaving = self.occupants.iter().filter(|occupant| occupant.fate == Fate::Leaving);
         leaving.filter(gives).map(|occupant| (occupant.allocation, occupant.notice_ms))
     }
@@ -219,26 +219,22 @@ impl DraftNode {
         !used.and(gpus).is_empty() || self.shared.iter().any(|shared| gpus.contains(shared.gpu))
     }
 
-    /// Sets aside GPUs for a booking, with the cores and memory that are not released in time.
-    pub(crate) fn book(&mut self, gpus: GpuMask, cpus: i64, memory_mib: i64) {
-        // A gang can still preempt an occupant for its other GPUs. The booking counts on its cores and memory.
-        for occupant in self.occupants.iter_mut().filter(|one| one.fate == Fate::Evictable) {
-            let others = occupant.gpus.without(gpus);
-            if !others.is_empty() && others != occupant.gpus {
-                (occupant.gpus, occupant.cpus, occupant.memory_mib) = (others, 0, 0);
-            }
+    /// Sets aside GPUs for a booking, with the cores and memory that are not released in time. Negative amounts are
+    /// returned. The booking takes them from evictable occupants first, which other jobs can still evict for the rest.
+    pub(crate) fn book(&mut self, gpus: GpuMask, mut cpus: i64, mut memory_mib: i64) {
+        let take = |wanted: &mut i64, has: &mut u64, booked: &mut i64| {
+            let part = (*wanted).clamp(-*booked, *has as i64);
+            (*wanted, *has, *booked) =
+                (*wanted - part, has.strict_sub_signed(part), *booked + part);
+        };
+        for one in self.occupants.iter_mut().filter(|one| one.fate == Fate::Evictable) {
+            one.gpus = one.gpus.without(gpus);
+            one.share = one.share.filter(|share| !gpus.contains(share.gpu));
+            take(&mut cpus, &mut one.cpus, &mut one.booked.0);
+            take(&mut memory_mib, &mut one.memory_mib, &mut one.booked.1);
         }
         self.promise(gpus);
         self.host = self.host.plus(-cpus, -memory_mib);
-    }
-
-    /// Cores and memory of the fillers that a booking of these GPUs evicts.
-    pub(crate) fn preempted_host(&self, gpus: GpuMask) -> (u64, u64) {
-        let fillers = self.occupants.iter().filter(|occupant| occupant.fate == Fate::Evictable);
-        let theirs = fillers.filter(|occupant| !occupant.on().and(gpus).is_empty());
-        theirs.fold((0, 0), |(cpus, memory_mib), occupant| {
-            (cpus + occupant.cpus, memory_mib + occupant.memory_mib)
-        })
     }
 
     /// Removes an allocation. If it had exclusive use of the node, `whole` has the resources that become free.
@@ -366,7 +362,7 @@ impl Remainder {
 
     fn holds(&self, claim: &Claim) -> u32 {
         let by_gpus = match claim.is_share() {
-            false => self.gpus / claim.gpus,
+            false => self.gpus.checked_div(claim.gpus).unwrap_or(u32::MAX),
             true => {
                 let beside = self.shared.iter().filter(|one| one.staying > 0);
                 let beside: u32 = beside.map(|one| claim.shares_in(one.room_milli)).sum();

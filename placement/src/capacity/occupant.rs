@@ -4,7 +4,10 @@
 use std::collections::BTreeMap;
 
 use rowen_planted::{Bug, planted};
-use rowen_state::{Allocation, AllocationId, Cluster, GpuMask, Job, Node, Owner, Stop};
+use rowen_state::{
+    Allocation, AllocationId, Cluster, GpuMask, Job, JobId, JobRole, MembersPhase, Node, Owner,
+    Stop, StopReason,
+};
 use rowen_topology::{Level, NodePos};
 
 /// The fixed cost of every eviction, which favors fewer victims. It is divisible by all common instance sizes, so that
@@ -38,8 +41,10 @@ pub(crate) struct Occupant {
     pub(crate) gpus: GpuMask,
     /// The part of a GPU that becomes free when it stops.
     pub(crate) share: Option<Share>,
-    pub(super) cpus: u64,
-    pub(super) memory_mib: u64,
+    pub(crate) cpus: u64,
+    pub(crate) memory_mib: u64,
+    /// The further cores and memory that it leaves to bookings.
+    pub(super) booked: (i64, i64),
     /// It is an instance that also has workers on other nodes.
     pub(crate) is_gang: bool,
     /// The cost of evicting it, in micro-dollars. For an instance, this covers all its nodes.
@@ -87,6 +92,7 @@ pub(super) fn occupant(view: &Cluster, node: &Node, allocation: &Allocation) -> 
         share: share.flatten(),
         cpus: u64::from(allocation.resources.cpus) * tasks,
         memory_mib: allocation.resources.memory_mib * tasks,
+        booked: (0, 0),
         is_gang: allocation.is_instance_gang(),
         loss_micros,
         loss_per_gpu: loss_micros / u128::from(gpus.count().max(1)),
@@ -125,6 +131,7 @@ pub(crate) fn allocated_jobs(view: &Cluster) -> Vec<(&Job, &Allocation)> {
 pub(crate) fn fate(view: &Cluster, allocation: &Allocation) -> Fate {
     let leaving = allocation.stop.map(|stop| view.now_ms() <= stop.deadline_ms + OVERDUE_MS);
     match allocation.owner {
+        Owner::Gang { job, .. } if restarts_in_place(view, job, allocation) => Fate::Staying,
         _ if leaving == Some(true) => Fate::Leaving,
         _ if leaving == Some(false) => Fate::Staying,
         _ if allocation.service.guaranteed.is_some() => Fate::Staying,
@@ -137,6 +144,24 @@ pub(crate) fn fate(view: &Cluster, allocation: &Allocation) -> Fate {
         }
         Owner::Gang { .. } => Fate::Staying,
     }
+}
+
+/// Whether a job is a required replica that keeps its resources between two attempts. A buyer would not pay for them.
+pub(crate) fn keeps_its_place(view: &Cluster, job: &Job) -> bool {
+    let is_active = |(whole, role): (&Job, &JobRole)| {
+        role.restarts_alone && whole.phase() == Some(MembersPhase::Active)
+    };
+    view.role_of(job).is_some_and(is_active)
+        && !job.spec.is_extra()
+        && view.pays_by_the_hour(&job.spec).is_none()
+        && !planted(Bug::ReplicaLosesPlace)
+}
+
+/// Whether such a replica is stopping in order to restart, and has no pending placement that protects its resources.
+fn restarts_in_place(view: &Cluster, job: JobId, allocation: &Allocation) -> bool {
+    use StopReason::{NoProgress, Requeued, TaskFailed};
+    allocation.stop.is_some_and(|stop| matches!(stop.reason, TaskFailed | Requeued | NoProgress))
+        && view.jobs().get(job).is_some_and(|job| job.hold.is_none() && keeps_its_place(view, job))
 }
 
 /// The cost of evicting an instance: its earnings during the grace period, and during its successor's warm-up.

@@ -60,6 +60,8 @@ struct Moved {
     gone: Option<Gone>,
     /// The number of GPUs that are set aside for waiting gangs and reservations.
     kept: u32,
+    /// A move has placed a worker without GPUs here.
+    has_cpu_task: bool,
 }
 
 /// The only filler of a node was evicted, and a gang was promised these GPUs.
@@ -75,6 +77,7 @@ struct Before {
     room: Room,
     gone: Option<Gone>,
     kept: u32,
+    has_cpu_task: bool,
     /// `None` if its allocations were not loaded.
     node: Option<Box<DraftNode>>,
 }
@@ -235,9 +238,14 @@ impl<'a> Overlay<'a> {
         self.moved(pos).map_or(0, |moved| moved.kept)
     }
 
-    /// The mutable count for [`Overlay::kept`]. The node must have a move.
-    fn kept_mut(&mut self, pos: NodePos) -> &mut u32 {
-        &mut self.rooms[*self.room_of.get_or_init(pos) as usize - 1].kept
+    /// Whether a move has placed a worker without GPUs on a node.
+    pub(crate) fn has_new_cpu_task(&self, pos: NodePos) -> bool {
+        self.moved(pos).is_some_and(|moved| moved.has_cpu_task)
+    }
+
+    /// The node must have a move.
+    fn moved_mut(&mut self, pos: NodePos) -> &mut Moved {
+        &mut self.rooms[*self.room_of.get_or_init(pos) as usize - 1]
     }
 
     fn gone(&self, pos: NodePos) -> Option<Gone> {
@@ -354,7 +362,8 @@ impl<'a> Overlay<'a> {
             }
             let now = self.room(before.pos);
             self.put(before.pos, now, before.room, before.gone);
-            *self.kept_mut(before.pos) = before.kept;
+            let moved = self.moved_mut(before.pos);
+            (moved.kept, moved.has_cpu_task) = (before.kept, before.has_cpu_task);
         }
     }
 
@@ -364,14 +373,15 @@ impl<'a> Overlay<'a> {
         self.evicted || view.stopping().next().is_some() || view.may_have_evictables()
     }
 
-    /// The nodes on which stopping allocations release GPUs, including moves.
+    /// The nodes on which stopping allocations release resources, including moves.
     pub(crate) fn releasing_nodes(&self) -> impl Iterator<Item = NodePos> {
-        let gives = |leaving: &Leaving, pos| !leaving.gpus.is_empty() || self.has_shares(pos);
+        let gives = |leaving: &Leaving, pos| *leaving != Leaving::default() || self.has_shares(pos);
         let seen = self.leaving().iter().filter(move |(pos, leaving)| gives(leaving, **pos));
         let moved = self.moved_nodes.iter().copied().filter(|pos| match self.gone(*pos) {
+            _ if self.loaded(*pos).is_some() => true,
             // GPUs of the only filler that the gang did not take.
             Some(Gone { gpus, .. }) => !self.rooms().evictable(*pos).gpus.without(gpus).is_empty(),
-            None => self.loaded(*pos).is_some(),
+            None => false,
         });
         seen.map(|(pos, _)| *pos).chain(moved)
     }
@@ -455,7 +465,7 @@ impl<'a> Overlay<'a> {
             let moved = &mut self.rooms[*place as usize - 1];
             (moved.room, moved.gone) = (room, gone);
         } else {
-            self.rooms.push(Moved { room, gone, kept: 0 });
+            self.rooms.push(Moved { room, gone, kept: 0, has_cpu_task: false });
             self.moved_nodes.push(pos);
             *place = self.rooms.len() as u32;
         }

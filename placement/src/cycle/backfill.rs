@@ -9,7 +9,7 @@ use crate::{
     ledger::Ledger,
     passes::{
         backfill::{self, Planned},
-        cells, window,
+        cells, request, window,
     },
     reason,
     reuse::Booked,
@@ -39,18 +39,16 @@ impl Cycle<'_> {
             return Start::Unknown;
         }
         let from_ms = ledger.queues.allowed_from_ms(spec, gpus);
-        if from_ms < UNKNOWN && spec.roles().is_some() {
-            return self.reserve_members(candidate, from_ms, !waits_for_user);
-        }
         let planned = if from_ms < UNKNOWN {
-            let opens_ms = cells::opens_ms(&self.trial.draft, &mut self.searches.cells, candidate);
+            let opens_ms =
+                cells::opens_ms(&mut self.trial.draft, &mut self.searches.cells, candidate);
             let among = self.searches.cells.kept_for(candidate.id);
             backfill::plan_start(ledger, &mut self.trial, candidate, (from_ms, opens_ms), among)
         } else {
             // No nodes are booked, because the jobs that return GPUs to the limit also leave their nodes.
             let is_kept = ledger.view.has(Feature::LimitReservations)
                 && (waits_for_user || !ledger.bookings.without_start.contains(&spec.queue))
-                && reason::never(&mut self.trial.draft, &candidate.ask).is_none();
+                && request::never(&mut self.trial.draft, candidate).is_none();
             is_kept.then_some(Planned { start: Start::Kept, booking: None })
         };
         let Some(planned) = planned else { return Start::Unknown };
@@ -77,19 +75,6 @@ impl Cycle<'_> {
 
     /// Records a gang's backfill reservation. If `counts` is set, it counts against the number that its queue may have.
     fn record_reservation(&mut self, candidate: &Candidate<'_>, planned: Planned, counts: bool) {
-        self.count_reservation(candidate, &planned, counts);
-        if let Some((booking, until_ms)) = planned.booking {
-            self.book(booking, candidate.id, until_ms, &candidate.ask.claim.whole());
-        }
-    }
-
-    /// Like [`Cycle::record_reservation`], but sets no GPUs aside.
-    pub(super) fn count_reservation(
-        &mut self,
-        candidate: &Candidate<'_>,
-        planned: &Planned,
-        counts: bool,
-    ) {
         let (start, booking) = (planned.start, &planned.booking);
         let (queue, Ledger { bookings, queues, .. }) = (&candidate.spec.queue, &mut self.ledger);
         let start_ms = match (&booking, start) {
@@ -109,10 +94,19 @@ impl Cycle<'_> {
         let on = booking.as_ref().map(|(booking, _)| booking.on.clone());
         self.kept_for.insert(candidate.id, on.unwrap_or_default());
         bookings.planned += usize::from(booking.is_some());
+        if let Some((booking, until_ms)) = planned.booking {
+            self.book(booking, candidate.id, until_ms, &candidate.ask.claim.whole());
+        }
     }
 
     /// Sets GPUs aside for a job from the booking's start until `until_ms`.
-    pub(super) fn book(&mut self, booking: Booking, job: JobId, until_ms: u64, claim: &Claim) {
+    fn book(&mut self, booking: Booking, job: JobId, until_ms: u64, claim: &Claim) {
+        if claim.exclusive.is_some() || !booking.claims.is_empty() {
+            let is_exclusive =
+                |at: &usize| booking.claims.get(*at).unwrap_or(claim).exclusive.is_some();
+            let nodes = (0..booking.on.len()).filter(is_exclusive).map(|at| booking.on[at].pos);
+            self.ledger.bookings.exclusive.extend(nodes.map(|pos| (pos, booking.start_ms)));
+        }
         self.ledger.bookings.all.push(booking.clone());
         self.trial.book(&self.ledger, Booked { booking, job, until_ms, claim: *claim });
     }

@@ -1,9 +1,18 @@
 //! The phase of a planning cycle that places jobs without GPUs.
 
-use rowen_state::JobId;
+use rowen_state::{Start, Wait};
 
-use super::{Cycle, Placed, Verdict};
-use crate::{ask::Candidate, grant::Given, passes::cpu::CpuRooms, queues::order::Order};
+use super::{Cycle, Verdict};
+use crate::{
+    ask::{Ask, Candidate},
+    passes::{cpu, request},
+    queues::order::Order,
+    reason,
+};
+
+/// All that decides where a job without roles fits: its request, queue, time limit and grace period, whether it is
+/// preemptible or may be, and whether it needs a port.
+pub(super) type Kind = (Ask, String, Option<u64>, u64, [bool; 3]);
 
 impl Cycle<'_> {
     /// Considers every queued job without GPUs. Returns false if the plan ended early.
@@ -13,10 +22,14 @@ impl Cycle<'_> {
             return true;
         }
         self.ledger.queues.charge_running_cpu_jobs();
+        self.ledger.cpu_rooms = Some(self.ledger.cpu_rooms(&self.trial.draft).into_owned());
         let mut order = Order::of(view, &self.ledger.remaining, view.cpu_queue());
         while let Some(job) = order.next(&self.ledger.queues) {
             if self.decisions.is_full() {
                 return false;
+            }
+            if self.guarantees.decided.contains(&job.id) {
+                continue;
             }
             let candidate = self.trial.draft.candidate(job);
             let verdict = self.consider(&candidate);
@@ -25,42 +38,42 @@ impl Cycle<'_> {
         !self.decisions.needs_rows
     }
 
-    /// Runs the only pass for a job without GPUs.
-    pub(super) fn place_cpu_job(&mut self, candidate: &Candidate<'_>) -> Verdict {
+    /// Like [`Cycle::place`], without the passes that concern only GPUs.
+    pub(super) fn place_cpu_job(&mut self, job: &Candidate<'_>) -> Verdict {
+        let (view, spec) = (self.ledger.view, job.spec);
+        let flags =
+            [spec.resources.preemptible, view.borrowing_claim(spec).is_some(), spec.needs_port()];
+        let kind = (job.ask, spec.queue.clone(), spec.time_limit_ms, spec.notice_ms, flags);
+        let kind = spec.roles().is_none().then_some(kind);
+        if let Some(why) = kind.as_ref().and_then(|kind| self.searches.lacking_cores.get(kind)) {
+            return Verdict::wait(why.clone());
+        }
         self.trial.complete_host_bookings(&self.ledger);
-        let (view, draft) = (self.ledger.view, &mut self.trial.draft);
-        let rooms = self.searches.cpu_rooms.get_or_insert_with(|| {
-            let given = self.ledger.given.iter().flat_map(|given| given.reach(draft));
-            // A stream of CPU jobs on its reserved nodes would starve a gang that needs exclusive nodes.
-            let is_exclusive = |id: &JobId| {
-                view.jobs().get(*id).is_some_and(|job| job.spec.shape.nodes.exclusive.is_some())
-            };
-            let kept = self
-                .kept_for
-                .iter()
-                .filter(|(id, _)| is_exclusive(id))
-                .flat_map(|(_, on)| on.iter());
-            // The pending placement of a member without GPUs sets no cores aside.
-            let members = view.pending_jobs_with_roles().flat_map(|job| view.tasks_of(job.id));
-            let pending = members
-                .filter(|row| row.spec.resources.is_cpu_only())
-                .flat_map(|row| &row.hold)
-                .flat_map(|hold| &hold.places);
-            let closed = given
-                .chain(kept.map(|grant| grant.pos))
-                .chain(pending.filter_map(|place| view.pos_of(place.node)));
-            CpuRooms::new(draft, &closed.collect())
-        });
-        if candidate.spec.roles().is_some() {
-            return self.place_members(candidate).unwrap_or_else(Verdict::wait);
+        if let Some(found) = self.beside_gangs(job, Some(job)) {
+            return self.commit(job, found);
         }
-        match rooms.place(draft, candidate) {
-            Ok(placement) => {
-                self.ledger.given.push(Given::of(candidate, &placement, view.now_ms()));
-                self.ledger.queues.give_places(candidate.spec, &placement);
-                Verdict::Placed(Placed { placement, spares: Vec::new(), before: Vec::new() })
+        let why = request::why_not(&self.ledger, &mut self.trial.draft, job);
+        self.searches.lacking_cores.extend(kind.map(|kind| (kind, why.clone())));
+        let required: Vec<usize> = spec.roles().iter().flat_map(|roles| roles.required()).collect();
+        let start = match required[..] {
+            _ if reason::is_never(&why) => Start::Unknown,
+            [] => self.reserve_cores(job),
+            [role] => {
+                let spec = &spec.member(role, None);
+                let ask = self.trial.draft.ask(spec, false);
+                self.reserve_cores(&Candidate { spec, ask, ..*job })
             }
-            Err(wait) => Verdict::Wait(wait),
-        }
+            _ => self.reserve_start(job, &why),
+        };
+        Verdict::Wait(Wait { why, start })
+    }
+
+    fn reserve_cores(&mut self, job: &Candidate<'_>) -> Start {
+        let draft = &self.trial.draft;
+        let rooms = self.ledger.cpu_rooms.take();
+        let mut rooms = rooms.unwrap_or_else(|| self.ledger.cpu_rooms(draft).into_owned());
+        let start = cpu::reserve(&mut rooms, draft, job);
+        self.ledger.cpu_rooms = Some(rooms);
+        start.unwrap_or(Start::Unknown)
     }
 }

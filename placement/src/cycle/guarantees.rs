@@ -3,14 +3,12 @@
 use std::collections::BTreeSet;
 
 use rowen_state::JobId;
-use rowen_topology::NodePos;
 
 use super::{Cycle, Selector, Verdict, obstacle};
 use crate::{
     ask::Candidate,
-    passes::{cells, roles},
+    passes::{cells, request},
     queues::order::Order,
-    reason,
     waiting::MAX_DECISIONS,
 };
 
@@ -19,10 +17,20 @@ impl<'a> Cycle<'a> {
     /// not started.
     pub(super) fn place_guaranteed(&mut self, is_behind: &Selector<'_>) -> BTreeSet<&'a str> {
         self.guarantees.is_active = true;
+        let (protected, borrowers) = self.restarting_replicas();
+        self.restart(&protected);
         self.place_in_shapes();
         let blocked = self.honor_guarantees(is_behind);
+        self.restart(&borrowers);
         self.guarantees.is_active = false;
         blocked
+    }
+
+    /// Closes the nodes of all grants so far to the searches in guaranteed shapes.
+    pub(super) fn close_granted_cells(&mut self) {
+        let from = std::mem::replace(&mut self.searches.closed_grants, self.ledger.given.len());
+        let new = self.ledger.given[from..].iter();
+        self.searches.cells.close(new.flat_map(|given| given.reach(&self.trial.draft)));
     }
 
     /// Places every gang that fits in a guaranteed shape of its queue, before any other gang is placed.
@@ -30,12 +38,11 @@ impl<'a> Cycle<'a> {
         if !self.ledger.view.has_cells() {
             return;
         }
-        let given = self.ledger.given.iter().flat_map(|given| given.reach(&self.trial.draft));
-        self.searches.cells.close(given.collect::<Vec<NodePos>>());
+        self.close_granted_cells();
         let mut order = Order::new(self.ledger.view, &self.ledger.remaining, |_| true);
         while let Some(job) = order.next(&self.ledger.queues) {
             let view = self.ledger.view;
-            if job.members.is_some()
+            if self.guarantees.verdicts.contains_key(&job.id)
                 || view.is_unsure_of(job.id)
                 || job.pauses_until_ms(view.now_ms()).is_some()
             {
@@ -48,7 +55,7 @@ impl<'a> Cycle<'a> {
                     let verdict = self.commit(&candidate, found);
                     self.record_guaranteed(job.id, verdict);
                 }
-                None => cells::keep(ledger, &trial.draft, cells, &candidate),
+                None => cells::keep(ledger, &mut trial.draft, cells, &candidate),
             }
         }
     }
@@ -108,21 +115,17 @@ impl<'a> Cycle<'a> {
     /// Whether a gang is too large for the cluster or for a limit, so that it does not count as its queue's first job.
     fn can_never_start(&mut self, candidate: &Candidate<'_>) -> bool {
         self.ledger.queues.can_never_allow(candidate.spec, candidate.least_gpus())
-            || match candidate.spec.roles() {
-                Some(_) => roles::never(&mut self.trial.draft, candidate.spec).is_some(),
-                None => reason::never(&mut self.trial.draft, &candidate.ask).is_some(),
-            }
+            || request::never(&mut self.trial.draft, candidate).is_some()
     }
 
-    fn record_guaranteed(&mut self, job: JobId, verdict: Verdict) {
+    pub(super) fn record_guaranteed(&mut self, job: JobId, verdict: Verdict) {
         self.guarantees.verdicts.insert(job, verdict);
         self.guarantees.order.push(job);
     }
 
-    /// Adds this phase's decisions to the plan, and returns their jobs. They precede all others, because later
+    /// Adds this phase's decisions to the plan. They precede all others, because later
     /// decisions count them toward the queues' limits.
-    pub(super) fn decide_guaranteed(&mut self) -> BTreeSet<JobId> {
-        let mut written = BTreeSet::new();
+    pub(super) fn decide_guaranteed(&mut self) {
         for id in std::mem::take(&mut self.guarantees.order) {
             if self.decisions.is_full() {
                 break;
@@ -130,9 +133,8 @@ impl<'a> Cycle<'a> {
             if let Some(verdict) = self.guarantees.verdicts.remove(&id) {
                 let job = self.ledger.view.jobs().get(id).expect("the job is queued");
                 self.decisions.add(self.ledger.view, job, verdict);
-                written.insert(id);
+                self.guarantees.decided.insert(id);
             }
         }
-        written
     }
 }

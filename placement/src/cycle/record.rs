@@ -7,6 +7,7 @@ use super::{Cycle, Placed, Verdict};
 use crate::{
     ask::Candidate,
     grant::{Given, Grant},
+    passes::earmark,
     trial::{Proposal, Shifted},
 };
 
@@ -41,6 +42,7 @@ impl<'a> Cycle<'a> {
         // A gang cannot be shifted away from its spare nodes or out of a guaranteed shape. A shift to another GPU model
         // would change what counts toward its queue's quotas.
         if placement.victims.is_empty()
+            && candidate.is_one_gang()
             && !in_own_shape
             && !self.guarantees.is_active
             && !self.ledger.queues.counts_models(candidate.spec)
@@ -50,8 +52,17 @@ impl<'a> Cycle<'a> {
         {
             self.searches.starts.note(&candidate.ask, &placement, self.ledger.given.len());
         }
-        self.give(Given::of(candidate, &placement, now_ms + placement.notice_ms));
-        self.ledger.queues.give_places(candidate.spec, &placement);
+        let mut victims = placement.victims.clone();
+        let parts = placement.parts.iter().map(|part| (&*part.spec, part.claim, &part.placement));
+        let whole = (candidate.spec, candidate.ask.claim, &placement);
+        for (spec, claim, own) in parts.chain(placement.parts.is_empty().then_some(whole)) {
+            let given = Given::kept(candidate, own.on.clone(), now_ms + placement.notice_ms);
+            if let Some(rooms) = &mut self.ledger.cpu_rooms {
+                rooms.take(spec, own, given.until_ms);
+            }
+            self.give(Given { claim, victims: std::mem::take(&mut victims), ..given });
+            self.ledger.queues.give_places(spec, own);
+        }
         let mut spares = Vec::new();
         if candidate.spec.shape.spares > 0 {
             let on = placement.on.iter().map(|grant| (grant.pos, grant.workers)).collect();
@@ -68,12 +79,17 @@ impl<'a> Cycle<'a> {
         }
     }
 
-    /// Records the GPUs that the earmark pass has set aside for a gang.
-    pub(super) fn record_earmark(&mut self, candidate: &Candidate<'_>, on: Vec<Grant>) {
-        let (now_ms, gpus) = (self.ledger.view.now_ms(), candidate.ask.least_gpus());
-        self.kept_for.insert(candidate.id, on.clone().into());
-        self.give(Given::kept(candidate, on, now_ms));
-        self.ledger.queues.reserve(candidate.id, candidate.spec, gpus, now_ms);
+    /// Runs the earmark pass, and records the resources that it sets aside.
+    pub(super) fn earmark(&mut self, job: &Candidate<'_>) -> Option<Why> {
+        let (why, gangs) = earmark::earmark(&self.ledger, &mut self.trial, job)?;
+        let now_ms = self.ledger.view.now_ms();
+        let all: Vec<Grant> = gangs.iter().flat_map(|(_, on)| on).copied().collect();
+        self.kept_for.insert(job.id, all.into());
+        for (claim, on) in gangs {
+            self.give(Given { claim, ..Given::kept(job, on, now_ms) });
+        }
+        self.ledger.queues.reserve(job.id, job.spec, job.least_gpus(), now_ms);
+        Some(why)
     }
 
     /// Replaces the placement of a gang that starts earlier in this plan.

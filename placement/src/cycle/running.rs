@@ -71,7 +71,8 @@ impl Cycle<'_> {
     /// Whether a gang waits for GPUs. Released nodes must not become spares one by one before there are enough for it.
     fn is_gang_waiting_for_gpus(&mut self) -> bool {
         let draft = &mut self.trial.draft;
-        self.searches.unplaceable.keys().any(|ask| reason::never(draft, ask).is_none())
+        self.searches.has_waiting_roles
+            || self.searches.unplaceable.keys().any(|ask| reason::never(draft, ask).is_none())
     }
 
     /// Sets aside spare nodes for a gang. `on` has its number of workers on each node, and `have` its current spares.

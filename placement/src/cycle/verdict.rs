@@ -1,6 +1,6 @@
 //! The results of considering jobs, before they become decisions.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use rowen_state::{Decision, JobId, NodeId, Start, Wait, Why};
 
@@ -35,4 +35,6 @@ pub(super) struct GuaranteePhase {
     pub(super) verdicts: BTreeMap<JobId, Verdict>,
     /// The order of the verdicts. A later gang may use GPUs that a job yielded to an earlier one.
     pub(super) order: Vec<JobId>,
+    /// The jobs whose verdicts are in the plan.
+    pub(super) decided: BTreeSet<JobId>,
 }

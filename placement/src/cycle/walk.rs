@@ -11,16 +11,15 @@ impl<'a> Cycle<'a> {
     /// Considers every queued gang. Returns false if the plan ended early, or if it releases GPUs that only the next
     /// cycle can assign.
     pub(super) fn place_gangs(&mut self) -> bool {
-        let mut decided = None;
+        if !self.decisions.releases_nodes {
+            self.decide_guaranteed();
+        }
         let is_complete = self.walk_rest(|cycle, job| {
             if cycle.decisions.is_full() || cycle.decisions.releases_nodes {
                 return false;
             }
-            if decided.get_or_insert_with(|| cycle.decide_guaranteed()).contains(&job.id) {
+            if cycle.guarantees.decided.contains(&job.id) {
                 return true;
-            }
-            if cycle.decisions.is_full() {
-                return false;
             }
             // The GPUs that preempted guests release may suit this gang, but only the next cycle sees them.
             if cycle.searches.cells.preempts_gangs()

@@ -48,7 +48,7 @@ pub(super) fn take(draft: &mut Draft<'_>, ask: &Ask, spot: Spot, choice: Choice)
     draft.shut(&ask.claim, on.iter().map(|grant| grant.pos));
     let Spot { domain, left, .. } = spot;
     let why = Why::Free { at: reason::at(draft, domain), choice, room_left: left };
-    Placement { places: by_rank, on, victims: Vec::new(), notice_ms: 0, why }
+    Placement { places: by_rank, on, victims: Vec::new(), notice_ms: 0, why, parts: Vec::new() }
 }
 
 /// Whether the tightest fit may not be the best: for a single worker, if nodes differ in cores, memory or GPUs.

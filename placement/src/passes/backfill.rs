@@ -15,10 +15,11 @@ use rowen_topology::NodePos;
 
 use crate::{
     ask::{Ask, Candidate},
-    capacity::draft::Draft,
-    grant::{COMMIT_MS, Given, NEVER, Placement},
+    capacity::counts::Pool,
+    grant::{COMMIT_MS, NEVER, Placement},
     ledger::Ledger,
-    passes::{allocate, coming},
+    members::Members,
+    passes::{coming, request},
     reuse::Search,
     timeline::{
         is_occupied,
@@ -49,41 +50,32 @@ pub(crate) fn gap<'a>(
     let until_ms = End::of_new(candidate.spec, ledger.view.now_ms() + COMMIT_MS)?;
     // Building a draft is expensive, and no draft has more GPUs than the view.
     if ledger.bookings.all.is_empty()
-        || (ledger.evicted.is_empty() && ledger.open().max_gpus < candidate.ask.least_gpus())
+        || (ledger.evicted.is_empty() && ledger.open().max_gpus < candidate.least_gpus())
+        || (candidate.ask.claim.gpus == 0 && !trial.timeline.periods.books_host)
     {
         return None;
     }
-    let at = trial.lifted.find(ledger, &trial.timeline.periods, until_ms)?;
+    let at =
+        trial.lifted.find(ledger, &trial.timeline.periods, until_ms, !candidate.is_one_gang())?;
     let lifted = trial.lifted.at(at);
     let ask = lifted.ask(candidate);
-    (!lifted.unplaceable.contains(&ask)).then_some(Gap { lifted: at, ask })
+    (!candidate.is_one_gang() || !lifted.unplaceable.contains(&ask))
+        .then_some(Gap { lifted: at, ask })
 }
 
-/// The draft without the bookings that begin after a job's time limit, if there are any.
-pub(crate) fn lifted_for<'a>(
-    ledger: &Ledger<'a>,
-    trial: &mut Trial<'a>,
-    spec: &JobSpec,
-) -> Option<usize> {
-    trial.lifted.find(
-        ledger,
-        &trial.timeline.periods,
-        End::of_new(spec, ledger.view.now_ms() + COMMIT_MS)?,
-    )
-}
-
-/// Tries `pass` in the gap.
+/// Tries [`request::place`] in the gap.
 pub(crate) fn try_in_gap(
     ledger: &Ledger<'_>,
     trial: &mut Trial<'_>,
     candidate: &Candidate<'_>,
     gap: &Gap,
-    pass: impl Fn(&mut Draft<'_>, &Ask) -> Option<Placement>,
+    pool: Pool,
 ) -> Option<Placement> {
     let lifted = trial.lifted.at(gap.lifted);
-    let placement = pass(&mut lifted.draft, &gap.ask)?;
-    lifted.given += 1; // This draft already has the grant that the cycle will record.
-    Given::of(candidate, &placement, ledger.view.now_ms()).put_on(&mut trial.draft);
+    let job = Candidate { ask: gap.ask, ..*candidate };
+    let placement = request::place(ledger, &mut lifted.draft, &job, pool)?;
+    lifted.given += placement.parts.len().max(1); // This draft already has the grants that the cycle will record.
+    placement.put_on(&mut trial.draft, &candidate.ask.claim);
     Some(placement)
 }
 
@@ -206,6 +198,10 @@ fn earliest_or_saved(
     if from_ms == 0 && !trial.timeline.has_ends() {
         return None;
     }
+    if let Some(members) = Members::of(&mut trial.draft, spec) {
+        trial.complete_bookings(ledger);
+        return trial.timeline.earliest_for(&mut trial.draft, &members, from_ms);
+    }
     let ask = whole_gpus(ask);
     let key = (Search::Earliest(from_ms), &ask, &spec.shape);
     if let Some(saved) = trial.reuse.get(ledger, &trial.draft, key) {
@@ -231,6 +227,10 @@ fn nearest(
     ask: &Ask,
     among: Option<&BTreeSet<NodePos>>,
 ) -> Option<Booking> {
+    if let Some(members) = Members::of(&mut trial.draft, spec) {
+        trial.complete_bookings(ledger);
+        return trial.timeline.nearest_for(&trial.draft, &members, among);
+    }
     let key = (Search::Nearest, ask, &spec.shape);
     if among.is_none()
         && let Some(Some(saved)) = trial.reuse.get(ledger, &trial.draft, key)
@@ -275,7 +275,7 @@ pub(crate) fn longest_limit_ms<'a>(
         let spec = limited(limit_ms);
         let candidate = Candidate { spec: &spec, ..*candidate };
         let gap = gap(ledger, trial, &candidate)?;
-        try_in_gap(ledger, trial, &candidate, &gap, allocate::allocate).map(|_| limit_ms)
+        try_in_gap(ledger, trial, &candidate, &gap, Pool::Free).map(|_| limit_ms)
     })
 }
 

@@ -24,21 +24,24 @@ use self::node::{CellNode, GuestId};
 use crate::{
     ask::{Ask, Candidate},
     capacity::{
-        counts::{Counts, Fits},
+        counts::{Counts, Fits, Pool},
         domains::fewest,
+        draft::Draft,
         occupant,
         overlay::Overlay,
     },
     fit::{self, Spot},
-    grant::{Given, Grant, NEVER, Placement, places},
+    grant::{Grant, NEVER, Placement, places},
     ledger::Ledger,
+    members::Members,
+    passes::request,
     reason,
     timeline::periods::UNKNOWN,
     trial::{Proposal, Trial},
 };
 
 /// The state of all queues' cells, including the gangs that this pass has placed.
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub(crate) struct Cells {
     nodes: BTreeMap<NodePos, CellNode>,
     /// Requests that do not fit in a queue's cells. The key includes whether the gang may use nodes that are set aside,
@@ -59,6 +62,7 @@ pub(crate) struct Cells {
 }
 
 /// Nodes that are set aside for one gang of a queue.
+#[derive(Clone)]
 struct Kept {
     job: JobId,
     nodes: BTreeSet<NodePos>,
@@ -76,10 +80,47 @@ enum Beside<'c> {
     Kept(&'c BTreeSet<NodePos>),
 }
 
-/// Places the gang on the draft, in the cells of its queue.
+/// Places the job on the draft, with all its GPUs in the cells of its queue.
 pub(crate) fn place<'a>(
     ledger: &Ledger<'a>,
     trial: &mut Trial<'a>,
+    cells: &mut Cells,
+    job: &Candidate<'_>,
+) -> Option<Proposal<'a>> {
+    if job.is_one_gang() {
+        return place_gang(ledger, &mut trial.draft, cells, job);
+    }
+    let view = ledger.view;
+    let line = view.queue_line(&job.spec.queue);
+    let own: Vec<&Cell> = line.iter().flat_map(|queue| view.cells_of(queue)).collect();
+    own.iter().for_each(|cell| cells.load(view, cell));
+    if own.is_empty()
+        || !request::may_displace(view, job)
+        || ledger.queues.over_limit(job.spec, job.least_gpus()).is_some()
+    {
+        return None;
+    }
+    let (mut copy, mut yields) = (Cells::default(), Vec::new());
+    let placement =
+        request::each_gang(ledger, &mut trial.draft, job, Pool::Empty, |draft, gang, is_first| {
+            if is_first {
+                (copy, yields) = (cells.clone(), Vec::new());
+                copy.close(
+                    draft.moved_nodes().iter().copied().filter(|pos| draft.has_new_cpu_task(*pos)),
+                );
+            }
+            let found = place_gang(ledger, draft, &mut copy, gang)?;
+            yields.extend(found.yields);
+            Some(found.placement)
+        })?;
+    *cells = copy;
+    cells.close(placement.on.iter().filter(|grant| grant.gpus.is_empty()).map(|grant| grant.pos));
+    Some(Proposal { yields, in_own_shape: true, ..placement.into() })
+}
+
+fn place_gang<'a>(
+    ledger: &Ledger<'a>,
+    draft: &mut Draft<'_>,
     cells: &mut Cells,
     candidate: &Candidate<'_>,
 ) -> Option<Proposal<'a>> {
@@ -100,7 +141,6 @@ pub(crate) fn place<'a>(
     of_line.sort_by_cached_key(|cell| cells.guests_in(view, cell));
     let kept = cells.kept.get(&own).filter(|kept| !ends_in_time && kept.job != candidate.id);
     let beside = kept.map_or(Beside::Own, |kept| Beside::Kept(&kept.nodes));
-    let draft = &trial.draft;
     let find = |ask: &Ask| cells.find(draft, ask, &of_line, beside, end_ms);
     let Some((ask, spot)) = find(&candidate.ask) else {
         cells.unplaceable.insert(key);
@@ -116,25 +156,23 @@ pub(crate) fn place<'a>(
         find(&least).filter(|(ask, _)| is_within_limit(ask))?
     };
     let proposal = cells.take(draft, &ask, spot);
-    Given::of(candidate, &proposal.placement, view.now_ms()).put_on(&mut trial.draft);
+    proposal.placement.put_on(draft, &ask.claim);
     Some(proposal)
 }
 
 /// Sets aside nodes in the queue's cells for a waiting gang that would fit there after other gangs of the queue end.
 pub(crate) fn keep(
     ledger: &Ledger<'_>,
-    draft: &Overlay<'_>,
+    draft: &mut Draft<'_>,
     cells: &mut Cells,
     candidate: &Candidate<'_>,
 ) {
     let view = ledger.view;
     let line = view.queue_line(&candidate.spec.queue);
-    let ask = candidate.ask.with(candidate.ask.least);
-    let Some(own) = line.first().map(|queue| queue.id) else { return };
-    if ask.claim.is_share()
-        || cells.kept.contains_key(&own)
-        || !cells.fit_when_empty(draft, &line, &ask)
-    {
+    let own = line.first().map(|queue| queue.id).filter(|own| !cells.kept.contains_key(own));
+    let Some(own) = own else { return };
+    let Some(ask) = as_one_request(draft, candidate) else { return };
+    if ask.claim.is_share() || !cells.fit_when_empty(draft, &line, &ask) {
         return;
     }
     let mut nodes = nodes_of(view, &line);
@@ -160,7 +198,7 @@ pub(crate) fn keep(
 /// cells and the gang fits in the empty cells. GPUs elsewhere would use up the limit that the cells need.
 pub(crate) fn confinement(
     ledger: &Ledger<'_>,
-    draft: &Overlay<'_>,
+    draft: &mut Draft<'_>,
     cells: &mut Cells,
     candidate: &Candidate<'_>,
 ) -> Option<Why> {
@@ -171,21 +209,22 @@ pub(crate) fn confinement(
         let gpus: u64 = nodes.map(|pos| u64::from(view.index().gpu_count(pos))).sum();
         gpus > 0 && queue.spec.quota.limit_gpus.is_some_and(|limit| limit <= gpus)
     })?;
-    let ask = candidate.ask.with(candidate.ask.least);
+    let ask = as_one_request(draft, candidate)?;
     let fits = !ask.claim.is_share() && cells.fit_when_empty(draft, &line, &ask);
     fits.then_some(Why::OwnShapesTaken(closed.id))
 }
 
 /// The start of the next calendar reservation of the gang's queue in which the gang fits.
 pub(crate) fn opens_ms(
-    draft: &Overlay<'_>,
+    draft: &mut Draft<'_>,
     cells: &mut Cells,
     candidate: &Candidate<'_>,
 ) -> Option<u64> {
     let (view, queue) = (draft.view, &candidate.spec.queue);
-    let ask = candidate.ask.with(candidate.ask.least);
     let coming = view.reservations().values().filter(|one| one.phase == Phase::Planned);
     let mut coming: Vec<_> = coming.filter(|one| view.is_for(one, queue)).collect();
+    coming.first()?;
+    let ask = as_one_request(draft, candidate)?;
     coming.sort_by_key(|one| (one.start_ms, one.id));
     let holds = |one: &&Reservation| {
         one.cells.iter().for_each(|cell| cells.load(view, cell));
@@ -193,6 +232,17 @@ pub(crate) fn opens_ms(
         fit::fits(draft, &ask, &cells.count(draft, &ask, nodes, Beside::Nothing))
     };
     coming.into_iter().find(holds).map(|one| one.start_ms)
+}
+
+/// The smallest request for all of a job's GPUs. `None` if it has replicas that no single request describes, or
+/// that can never start.
+fn as_one_request(draft: &mut Draft<'_>, job: &Candidate<'_>) -> Option<Ask> {
+    match Members::of(draft, job.spec) {
+        Some(members) => members.as_one_request().filter(|_| {
+            request::may_displace(draft.view, job) && request::never(draft, job).is_none()
+        }),
+        None => Some(job.smallest().ask),
+    }
 }
 
 impl Cells {
@@ -375,7 +425,8 @@ impl Cells {
         self.preempts_running |= victims.iter().any(runs);
         let (at, guests) = (reason::at(draft, spot.domain), victims.len() as u32);
         let why = Why::Guaranteed { at, guests, within_ms: notice_ms };
-        let placement = Placement { places: by_rank, on, victims, notice_ms, why };
+        let placement =
+            Placement { places: by_rank, on, victims, notice_ms, why, parts: Vec::new() };
         Proposal { yields, in_own_shape: true, ..placement.into() }
     }
 

@@ -19,6 +19,7 @@ use crate::{
         node,
         occupant::Fate,
     },
+    fit::Spot,
     grant::{Grant, Placement, places},
     passes::preempt::{WIDER_MS, delay_micros},
     reason,
@@ -41,6 +42,13 @@ pub(crate) fn clear(draft: &mut Draft<'_>, ask: &Ask) -> Option<Placement> {
         draft.rollback(before);
     }
     placement
+}
+
+/// Evicts the fillers that keep a gang from a spot. The draft must have counted [`Pool::Free`], and the caller must roll it
+/// back after a failure.
+pub(super) fn take(draft: &mut Draft<'_>, ask: &Ask, spot: Spot) -> Option<Placement> {
+    let search = Search { draft, ask, form: Form::default() };
+    search.price_cheapest(spot.domain, spot.on)?.apply_to_draft(draft, ask)
 }
 
 struct Search<'d, 'a> {
@@ -162,7 +170,10 @@ impl Search<'_, '_> {
     /// Computes the gang's layout and victims in a domain. Returns `None` if a node's fillers free less than its bound
     /// suggested.
     fn lay_out(&self, units: &Units, domain: DomainId) -> Option<LaidOut> {
-        let on = units.lay_out(self.draft, domain, self.ask.workers);
+        self.price_cheapest(domain, units.lay_out(self.draft, domain, self.ask.workers))
+    }
+
+    fn price_cheapest(&self, domain: DomainId, on: Vec<(NodePos, u32)>) -> Option<LaidOut> {
         self.price(domain, on, |pos, workers| match workers {
             0 => Some(fillers_on(self.draft, pos)),
             _ => victims_on(self.draft, &self.ask.claim, pos, workers),
@@ -283,6 +294,6 @@ impl LaidOut {
             others: 0,
         };
         let why = reason::naming_jobs(draft.view, &victims, why);
-        Some(Placement { places: by_rank, on, victims, notice_ms, why })
+        Some(Placement { places: by_rank, on, victims, notice_ms, why, parts: Vec::new() })
     }
 }

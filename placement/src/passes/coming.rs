@@ -133,7 +133,9 @@ pub(crate) fn leavers(draft: &Overlay<'_>, waits: Waits, claim: Option<&Claim>) 
         let around = exclusive.map_or_else(BTreeSet::new, |level| draft.around(id, level));
         // On exclusive nodes, the GPUs of other jobs' pending placements cannot be distinguished from the rest.
         let is_whole = |pos: &NodePos| draft.view.node_at(*pos).holders().is_empty();
-        let of_use = of_use || exclusive.is_some(); // It releases more than its own GPUs.
+        // An exclusive gang releases more than its own GPUs, unless this plan has promised its nodes.
+        let is_open = |pos: &NodePos| !draft.node(*pos).on(id).is_empty();
+        let of_use = if exclusive.is_some() { around.iter().any(is_open) } else { of_use };
         let counts = of_use && waits == Waits::ForAll && around.iter().all(is_whole);
         counts.then_some(Leaver { id, in_ms, exclusive, around })
     };
@@ -167,11 +169,23 @@ pub(crate) fn is_beside(view: &Cluster, one: &Allocation, leavers: &[&Leaver]) -
 
 /// Completes a placement that was found as if `leavers` had stopped. Those that the gang must wait for become victims.
 pub(crate) fn awaiting(
-    draft: &Overlay<'_>,
+    draft: &mut Overlay<'_>,
     claim: &Claim,
     mut placement: Placement,
     leavers: &[&Leaver],
 ) -> Placement {
+    if !placement.parts.is_empty() {
+        let (before, all) = (draft.checkpoint(), std::mem::take(&mut placement.on));
+        let parts = std::mem::take(&mut placement.parts);
+        for part in &parts {
+            let on = &part.placement.on;
+            placement =
+                awaiting(draft, &part.claim, Placement { on: on.clone(), ..placement }, leavers);
+            put_on(draft, &part.claim, on, &[]);
+        }
+        draft.rollback(before);
+        return Placement { on: all, parts, ..placement };
+    }
     let evicted = placement.victims.len();
     let mut gone: BTreeSet<AllocationId> = placement.victims.iter().copied().collect();
     let mut exclusive: BTreeMap<NodePos, Vec<AllocationId>> = BTreeMap::new();

@@ -12,12 +12,13 @@ use rowen_state::{Cluster, Job, Why};
 use super::{
     coming,
     reclaim::{self, Gang},
+    request,
 };
 use crate::{
     ask::{Ask, Candidate},
     capacity::{counts::Pool, overlay::Overlay},
     fit,
-    grant::{Given, Placement},
+    grant::Placement,
     ledger::Ledger,
     queues::Queues,
     reason,
@@ -36,8 +37,9 @@ pub(crate) fn consolidate<'a>(
     searches: &mut u32,
     candidate: &Candidate<'_>,
 ) -> Option<Proposal<'a>> {
-    let ask = &candidate.ask.with(candidate.ask.least);
+    let ask = &candidate.ask;
     if *searches >= SEARCHES
+        || !request::may_displace(ledger.view, candidate)
         || ask.claim.is_share()
         || ledger.view.yields_to_training(candidate.spec)
     {
@@ -50,11 +52,12 @@ pub(crate) fn consolidate<'a>(
     }
     *searches += 1;
     trial.complete_bookings(ledger);
-    let (mut placement, movers) = reclaim::make_room(&mut trial.draft, ask, &may)?;
+    let (mut placement, movers) =
+        reclaim::make_room(ledger, &mut trial.draft, &candidate.smallest(), &may)?;
     let before = trial.draft.checkpoint();
-    Given::of(candidate, &placement, ledger.view.now_ms()).put_on(&mut trial.draft);
+    placement.put_on(&mut trial.draft, &ask.claim);
     let mut queues = ledger.queues.clone();
-    queues.give(candidate.spec, ask.gpus());
+    queues.give(candidate.spec, candidate.least_gpus());
     let moves = movers.iter().map(|gang| move_of(trial, &mut queues, gang));
     let Some(moves) = moves.collect::<Option<Vec<Move<'a>>>>() else {
         trial.draft.rollback(before);

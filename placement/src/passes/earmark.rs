@@ -6,21 +6,52 @@
 use rowen_state::{GpuMask, Why};
 
 use crate::{
-    ask::Ask,
+    ask::{Ask, Candidate, Claim},
     capacity::{counts::Pool, draft::Draft, node::DraftNode, occupant::Fate},
     fit::{self, Spot},
-    grant::Grant,
+    grant::{Grant, Placement},
+    ledger::Ledger,
+    passes::request,
     reason,
+    trial::Trial,
 };
 
-/// Sets aside GPUs for a gang that fits after all stopping allocations have ended. Returns the reason for waiting and
-/// the GPUs.
-pub(crate) fn earmark(draft: &mut Draft<'_>, ask: &Ask) -> Option<(Why, Vec<Grant>)> {
+/// The earmarked resources of each gang of a job.
+type Earmarks = Vec<(Claim, Vec<Grant>)>;
+
+/// Sets aside resources for a job that fits after all stopping allocations have ended. Also returns the reason for waiting.
+pub(crate) fn earmark(
+    ledger: &Ledger<'_>,
+    trial: &mut Trial<'_>,
+    job: &Candidate<'_>,
+) -> Option<(Why, Earmarks)> {
+    if !trial.draft.may_be_releasing() {
+        return None; // Nothing is being released, and the job does not fit on free resources.
+    }
+    let before = trial.draft.checkpoint();
+    let found = request::each_gang(
+        ledger,
+        &mut trial.draft,
+        &job.smallest(),
+        Pool::Soon,
+        |draft, gang, _| earmark_gang(draft, &gang.ask),
+    )?;
+    let (draft, claim) = (&mut trial.draft, &job.ask.claim);
+    let gangs: Earmarks = found.gangs(claim).map(|(claim, on)| (*claim, on.to_vec())).collect();
+    if job.is_one_gang() {
+        return Some((found.why, gangs));
+    }
+    draft.rollback(before); // The members without GPUs may have chosen victims, which must stay for now.
+    found.nodes().find(|pos| draft.node(*pos).leavers().next().is_some())?;
+    for (claim, on) in &gangs {
+        on.iter().for_each(|grant| draft.earmark(grant.pos, grant.gpus, claim, grant.workers));
+    }
+    Some((Why::ComesFree(reason::span(draft, found.nodes())), gangs))
+}
+
+fn earmark_gang(draft: &mut Draft<'_>, ask: &Ask) -> Option<Placement> {
     if ask.claim.is_share() {
         return None; // A share receives a pending placement, or starts in a later cycle.
-    }
-    if !draft.may_be_releasing() {
-        return None; // Nothing is being released, and the gang does not fit on free GPUs.
     }
     draft.count(&ask.claim, Pool::Soon);
     let counts = draft.counted(&ask.claim, Pool::Soon);
@@ -31,7 +62,9 @@ pub(crate) fn earmark(draft: &mut Draft<'_>, ask: &Ask) -> Option<(Why, Vec<Gran
         draft.earmark(pos, gpus, &ask.claim, workers);
         kept.push(Grant { pos, gpus, workers });
     }
-    Some((Why::ComesFree(reason::at(draft, domain)), kept))
+    let (places, victims, parts) = Default::default();
+    let why = Why::ComesFree(reason::at(draft, domain));
+    Some(Placement { places, on: kept, victims, notice_ms: 0, why, parts })
 }
 
 /// Selects GPUs that are being released first, then free GPUs, and then those of fillers.

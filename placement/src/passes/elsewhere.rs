@@ -33,6 +33,16 @@ pub(crate) fn elsewhere(
     }
     let before = draft.checkpoint();
     avoided.into_iter().for_each(|pos| draft.close(pos));
+    // A replica that preempted an extra replica of its own job would gain nothing.
+    let view = draft.view;
+    let own = view.jobs().get(candidate.id).filter(|row| row.spec.is_member());
+    let extras =
+        own.into_iter().flat_map(|row| view.tasks_of(row.turn())).filter(|row| row.spec.is_extra());
+    for task in
+        extras.filter_map(|row| view.allocations().get(row.allocation?)).flat_map(|one| &one.tasks)
+    {
+        view.pos_of(task.node).into_iter().for_each(|pos| draft.keep(pos, task.gpus));
+    }
     for (_, pos) in leased {
         let all = GpuMask::first(draft.index().gpu_count(*pos).into());
         draft.book(*pos, all, 0, 0);

@@ -195,7 +195,7 @@ fn try_on(
         others: 0,
     };
     let why = reason::naming_jobs(draft.view, &victims, why);
-    Some(Placement { places: by_rank, on, victims, notice_ms, why })
+    Some(Placement { places: by_rank, on, victims, notice_ms, why, parts: Vec::new() })
 }
 
 /// Gives the workers on one node their GPUs. It takes GPUs of victims before free ones, because fillers can use free ones at once.

@@ -8,18 +8,21 @@
 //! defines which gangs are eligible victims, and apply repeats that check.
 
 mod gang;
-mod members;
 mod victims;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::{
+    cmp::Reverse,
+    collections::{BTreeMap, BTreeSet},
+};
 
+use rowen_planted::{Bug, planted};
 use rowen_state::{
-    Allocation, AllocationId, Choice, Cluster, Feature, JobSpec, JobState, Owner, Queue, QueueId,
-    StopReason, Task, Why,
+    Allocation, AllocationId, Choice, Cluster, Feature, JobState, Owner, Queue, QueueId,
+    StopReason, Why,
 };
 use rowen_topology::NodePos;
 
-pub(crate) use self::{gang::Gang, members::for_members};
+pub(crate) use self::gang::Gang;
 use crate::{
     ask::{Ask, Candidate, Model},
     capacity::{
@@ -30,11 +33,13 @@ use crate::{
         overlay::Overlay,
     },
     fit,
-    grant::{Given, Placement},
+    grant::Placement,
     ledger::Ledger,
+    members::Members,
     passes::{
-        allocate,
+        allocate, clear,
         coming::{self, Waits},
+        request,
     },
     reason,
     timeline::periods::Booking,
@@ -86,7 +91,7 @@ pub(crate) fn reclaim<'a>(
     }
     let own = (queue.map(|queue| queue.id), view.yields_to_training(spec));
     let preempts = outranks_hourly || queue.is_some_and(|queue| queue.spec.preempts);
-    let guarantees = ledger.queues.guarantees(candidate.spec, ask.gpus());
+    let guarantees = ledger.queues.guarantees(candidate.spec, candidate.least_gpus());
     let unclaimed = guarantees.iter().all(|(_, model)| model.is_some()).then_some((None, None));
     let claims = guarantees.into_iter().map(|(queue, model)| (Some(queue), model)).chain(unclaimed);
     for (claimant, model) in claims {
@@ -94,7 +99,7 @@ pub(crate) fn reclaim<'a>(
         ask.claim.model = model.map_or(ask.claim.model, Model::Only);
         if searches.count >= SEARCHES
             || (claimant.is_none() && !preempts)
-            || searches.failed.contains(&(own, ask))
+            || (candidate.is_one_gang() && searches.failed.contains(&(own, ask)))
             || searches.no_victims.contains(&(own, claimant))
         {
             continue;
@@ -105,21 +110,41 @@ pub(crate) fn reclaim<'a>(
             searches.no_victims.insert((own, claimant));
             continue;
         }
-        let is_usable = |task: &Task| {
-            ledger.view.pos_of(task.node).is_some_and(|pos| trial.draft.admits(&ask.claim, pos))
-        };
-        outranked.retain(|gang| ask.claim.is_wide() || gang.allocation.tasks.iter().any(is_usable));
         trial.complete_bookings(ledger);
-        match search(ledger, trial, &mut searches.count, (candidate.spec, &ask), &outranked) {
+        // The members of a job with roles inherit its GPU models.
+        let narrowed = model.filter(|_| !candidate.is_one_gang()).map(|model| {
+            let mut spec = spec.clone();
+            spec.shape.nodes.gpu_models = vec![view.index().model_name(model).to_owned()];
+            spec
+        });
+        let job = Candidate { spec: narrowed.as_ref().unwrap_or(spec), ask, ..*candidate };
+        keep_useful(&mut trial.draft, &job, &mut outranked);
+        match search(ledger, trial, &mut searches.count, &job, &outranked) {
             Some(Found::Place(placement)) => {
-                Given::of(candidate, &placement, ledger.view.now_ms()).put_on(&mut trial.draft);
+                placement.put_on(&mut trial.draft, &ask.claim);
                 return Some(Found::Place(placement));
             }
             Some(found) => return Some(found),
-            None => drop(searches.failed.insert((own, ask))),
+            None => searches.failed.extend(candidate.is_one_gang().then_some((own, ask))),
         }
     }
     None
+}
+
+/// Keeps the gangs on nodes that the job can use. Those that could make room only for its roles without GPUs go last.
+fn keep_useful(draft: &mut Overlay<'_>, job: &Candidate<'_>, gangs: &mut Vec<Gang<'_>>) {
+    let claims = match Members::of(draft, job.spec) {
+        Some(members) => members.roles.iter().map(|role| role.ask.claim).collect(),
+        None => vec![job.ask.claim],
+    };
+    let helps = |gang: &Gang<'_>, has_gpus: bool| {
+        claims.iter().filter(|claim| (claim.gpus > 0) == has_gpus).any(|claim| {
+            let mut nodes = gang.allocation.nodes().filter_map(|node| draft.view.pos_of(node));
+            claim.is_wide() || nodes.any(|pos| draft.admits(claim, pos))
+        })
+    };
+    let others: Vec<_> = gangs.extract_if(.., |gang| !helps(gang, true)).collect();
+    gangs.extend(others.into_iter().filter(|gang| helps(gang, false)));
 }
 
 /// Chooses victims among the gangs that the job outranks. The draft is unchanged.
@@ -127,34 +152,44 @@ fn search<'a>(
     ledger: &Ledger<'a>,
     trial: &mut Trial<'a>,
     searches: &mut u32,
-    (spec, ask): (&JobSpec, &Ask),
+    job: &Candidate<'_>,
     outranked: &[Gang<'a>],
 ) -> Option<Found> {
-    let view = ledger.view;
+    let (view, spec) = (ledger.view, job.spec);
     let is_mature =
         |gang: &Gang<'_>| view.now_ms() >= view.protected_until_ms(gang.allocation, &gang.job.spec);
     let mut mature: Vec<Gang<'a>> = outranked.iter().copied().filter(is_mature).collect();
     let may = victims::borrowers(ledger, spec, &mature);
-    if let Some((full, ..)) = ledger.queues.passed(spec, ask.gpus(), &BTreeMap::new()) {
-        if !may.is_empty() && regains_limit_soon(ledger, spec, ask, full, &may) {
+    if let Some((full, ..)) = ledger.queues.passed(spec, job.least_gpus(), &BTreeMap::new()) {
+        if !may.is_empty() && regains_limit_soon(ledger, job, full, &may) {
             return Some(Found::QueueWaits);
         }
-        return replace_at_limit(ledger, trial, searches, spec, ask, full, may).map(Found::Place);
+        return replace_at_limit(ledger, trial, searches, job, full, may).map(Found::Place);
     }
     *searches += u32::from(!outranked.is_empty());
     let mut allowed = |gangs: &[Gang<'a>]| {
-        make_room(&mut trial.draft, ask, gangs)
+        make_room(ledger, &mut trial.draft, job, gangs)
             .filter(|(_, victims)| victims::can_all_leave(ledger, spec, victims))
     };
-    if let Some((placement, _)) = allowed(&may) {
+    let is_accepted =
+        |(placement, _): &(Placement, _)| request::is_accepted(ledger, job, placement);
+    if let Some((placement, _)) = allowed(&may).filter(is_accepted) {
         return Some(Found::Place(placement));
     }
     // Other gangs of the same queues may be on nodes that suit the job better.
     mature.truncate(victims::MOST);
-    if mature.len() > may.len()
-        && let Some((placement, _)) = allowed(&mature)
-    {
-        return Some(Found::Place(placement));
+    if mature.len() > may.len() {
+        let found = allowed(&mature).or_else(|| {
+            // Only the last victim can take its queue below the guarantee, so one large gang may do where small ones do not.
+            mature.sort_by_cached_key(|gang| {
+                let gpus = view.gpus_of_allocation(gang.allocation.id);
+                (gpus > 0, Reverse(gpus))
+            });
+            allowed(&mature)
+        });
+        if let Some((placement, _)) = found.filter(is_accepted) {
+            return Some(Found::Place(placement));
+        }
     }
     let mut later = victims::borrowers(ledger, spec, outranked);
     later.retain(|gang| is_mature(gang) || gang.job.spec.queue != spec.queue);
@@ -167,7 +202,10 @@ fn search<'a>(
         .iter()
         .filter(|gang| !is_mature(gang))
         .max_by_key(|gang| gang.leaves_by_ms(view))?;
+    let claims =
+        placement.parts.iter().flat_map(|part| part.placement.on.iter().map(|_| part.claim));
     Some(Found::Later(Booking {
+        claims: claims.collect(),
         start_ms: last.leaves_by_ms(view),
         after: Some(last.job.id),
         on: placement.on.into(),
@@ -178,9 +216,14 @@ fn search<'a>(
 fn by_queue(view: &Cluster) -> BTreeMap<&str, Vec<Gang<'_>>> {
     let mut gangs: BTreeMap<&str, Vec<Gang<'_>>> = BTreeMap::new();
     for (job, allocation) in occupant::allocated_jobs(view) {
+        // Preemptible jobs without GPUs are evicted like fillers.
+        let may_lose_cores = view.has(Feature::PendingCores)
+            && !allocation.resources.preemptible
+            && (job.spec.is_member() || !*job.spec.control.never_preemptible)
+            && !planted(Bug::CoresBlockGuarantee);
         if allocation.stop.is_none()
             && matches!(job.state, JobState::Starting | JobState::Running)
-            && !allocation.resources.is_cpu_only()
+            && (!allocation.resources.is_cpu_only() || may_lose_cores)
         {
             let gang = Gang { job, allocation, returns_home: false };
             gangs.entry(&job.spec.queue).or_default().push(gang);
@@ -192,40 +235,49 @@ fn by_queue(view: &Cluster) -> BTreeMap<&str, Vec<Gang<'_>>> {
 /// The gang's placement, and the minimal set of victims among `may`. Resources that are released within the victims'
 /// grace period count as free. The draft is unchanged.
 pub(crate) fn make_room<'a>(
+    ledger: &Ledger<'_>,
     draft: &mut Draft<'_>,
-    ask: &Ask,
+    job: &Candidate<'_>,
     may: &[Gang<'a>],
 ) -> Option<(Placement, Vec<Gang<'a>>)> {
     let leavers = coming::leavers(draft, Waits::ForAll, None);
     let notice_ms = may.iter().map(|gang| gang.allocation.notice_ms).max()?;
     let leavers = coming::in_time(&leavers, notice_ms);
     let (placement, victims) = coming::after_release(draft, &leavers, |draft| {
-        let found = needed(draft, ask, may);
+        let found = needed(ledger, draft, job, may);
         // Fewer victims may suffice next to allocations that are already stopping.
         let near = |gang: &Gang<'_>| coming::is_beside(draft.view, gang.allocation, &leavers);
         let mut nearest = if leavers.is_empty() { Vec::new() } else { may.to_vec() };
         nearest.sort_by_cached_key(|gang| (gang.job.spec.priority, !near(gang)));
-        let others = needed(draft, ask, &nearest);
+        let others = needed(ledger, draft, job, &nearest);
         let victims = found.into_iter().chain(others).min_by_key(Vec::len)?;
-        Some((place(draft, ask, &victims)?, victims))
+        let placement = place(ledger, draft, job, &victims)?;
+        // With roles, a victim elsewhere can change the choices of the first members, but apply would reject it.
+        let is_valid =
+            job.is_one_gang() || in_the_way(ledger, draft, job, &victims)?.len() == victims.len();
+        is_valid.then_some((placement, victims))
     })?;
-    Some((coming::awaiting(draft, &ask.claim, placement, &leavers), victims))
+    Some((coming::awaiting(draft, &job.ask.claim, placement, &leavers), victims))
 }
 
 /// The necessary gangs in the shortest prefix of `may` that makes the gang fit.
-fn needed<'a>(draft: &mut Draft<'_>, ask: &Ask, may: &[Gang<'a>]) -> Option<Vec<Gang<'a>>> {
+fn needed<'a>(
+    ledger: &Ledger<'_>,
+    draft: &mut Draft<'_>,
+    job: &Candidate<'_>,
+    may: &[Gang<'a>],
+) -> Option<Vec<Gang<'a>>> {
     let fits = |draft: &mut Draft<'_>, gangs: &[Gang<'_>]| {
         let before = draft.checkpoint();
         gangs.iter().for_each(|gang| vacate(draft, gang));
-        draft.count(&ask.claim, Pool::Evicted);
-        let fits = fit::fits(draft, ask, draft.counted(&ask.claim, Pool::Evicted));
+        let fits = request::fits(ledger, draft, job);
         draft.rollback(before);
         fits
     };
     let mut some = shortest_prefix(draft, may, fits)?;
     if some.len() > 1 {
         // Most of the small gangs in the prefix are on other nodes.
-        let there = in_the_way(draft, ask, &some);
+        let there = in_the_way(ledger, draft, job, &some);
         some = there.filter(|there| fits(draft, there)).unwrap_or(some);
     }
     drop_unneeded(draft, some, fits)
@@ -235,8 +287,7 @@ fn needed<'a>(draft: &mut Draft<'_>, ask: &Ask, may: &[Gang<'a>]) -> Option<Vec<
 /// preempted gangs, so the waiting gang is admitted only after the others have stopped.
 fn regains_limit_soon(
     Ledger { view, queues, .. }: &Ledger<'_>,
-    spec: &JobSpec,
-    ask: &Ask,
+    job: &Candidate<'_>,
     full: &Queue,
     may: &[Gang<'_>],
 ) -> bool {
@@ -253,7 +304,7 @@ fn regains_limit_soon(
     let leavers: Vec<AllocationId> = view.stopping().filter(gives_back).map(|one| one.id).collect();
     let all = may.iter().map(|gang| gang.allocation.id).chain(leavers.iter().copied());
     let back = view.given_back(&all.collect::<Vec<_>>());
-    !leavers.is_empty() && queues.passed(spec, ask.gpus(), &back).is_none()
+    !leavers.is_empty() && queues.passed(job.spec, job.least_gpus(), &back).is_none()
 }
 
 /// A placement on the GPUs of preempted gangs of `full`, which is the gang's queue or an ancestor and is at its limit.
@@ -261,8 +312,7 @@ fn replace_at_limit<'a>(
     ledger: &Ledger<'a>,
     trial: &mut Trial<'a>,
     searches: &mut u32,
-    spec: &JobSpec,
-    ask: &Ask,
+    job: &Candidate<'_>,
     full: &Queue,
     mut may: Vec<Gang<'a>>,
 ) -> Option<Placement> {
@@ -274,34 +324,41 @@ fn replace_at_limit<'a>(
     let is_within_limit = |gangs: &[Gang<'_>]| {
         let others = gangs.iter().map(|gang| gang.allocation.id);
         let leaving: Vec<AllocationId> = evicted.iter().chain(others).collect();
-        queues.passed(spec, ask.gpus(), &view.given_back(&leaving)).is_none()
+        queues.passed(job.spec, job.least_gpus(), &view.given_back(&leaving)).is_none()
     };
-    if ask.claim.is_share() || may.is_empty() || !is_within_limit(&may) {
+    if job.ask.claim.is_share() || may.is_empty() || !is_within_limit(&may) {
         return None;
     }
     *searches += 1;
     // If another queue is below its guarantee, the gang gets no more GPUs on each node than the victims release. The
     // other queue may be owed the free ones.
-    let is_owed = queues.owes_another(spec);
-    if !is_owed {
-        may.splice(..0, victims::extras_beside(ledger, &may));
-    }
-    let spot = |draft: &mut Draft<'_>, gangs: &[Gang<'_>]| {
-        draft.count(&ask.claim, Pool::Free);
-        let free = draft.counted(&ask.claim, Pool::Free);
-        let back = gpus_by_node(draft, gangs);
-        let there = |pos| match back.get(&pos) {
-            Some(gpus) if is_owed => free.at(pos).min(gpus / ask.claim.gpus),
-            Some(_) => free.at(pos),
-            None => 0,
-        };
-        fit::spot(draft, ask, &Counts::count(draft, &ask.claim, there))
-    };
+    let is_owed = queues.owes_another(job.spec);
+    let open = |draft: &Draft<'_>, pos| draft.free_at(pos) + draft.evictable(pos).gpus.count();
     let found = |draft: &mut Draft<'_>, gangs: &[Gang<'_>]| {
         let before = draft.checkpoint();
         gangs.iter().for_each(|gang| vacate(draft, gang));
-        let spot = spot(draft, gangs);
-        let placement = spot.map(|spot| allocate::take(draft, ask, spot, Choice::QueueGivesUp));
+        let mut untouched = gpus_by_node(draft, gangs);
+        for (pos, gpus) in &mut untouched {
+            *gpus = if is_owed { open(draft, *pos).saturating_sub(*gpus) } else { 0 };
+        }
+        let pass = |draft: &mut Draft<'_>, Candidate { ask, .. }: &Candidate<'_>, _| {
+            let mut spot_in = |pool| {
+                draft.count(&ask.claim, pool);
+                let counts = draft.counted(&ask.claim, pool);
+                let there = |pos| match untouched.get(&pos) {
+                    Some(gpus) => {
+                        counts.at(pos).min(open(draft, pos).saturating_sub(*gpus) / ask.claim.gpus)
+                    }
+                    None => 0,
+                };
+                fit::spot(draft, ask, &Counts::count(draft, &ask.claim, there))
+            };
+            match spot_in(Pool::Free) {
+                Some(spot) => Some(allocate::take(draft, ask, spot, Choice::QueueGivesUp)),
+                None => spot_in(Pool::Evicted).and_then(|spot| clear::take(draft, ask, spot)),
+            }
+        };
+        let placement = request::each_gang(ledger, draft, job, Pool::Soon, pass);
         draft.rollback(before);
         placement
     };
@@ -318,6 +375,7 @@ fn replace_at_limit<'a>(
         |gang: &Gang<'_>| gpus_by_node(draft, &[*gang]).keys().any(|pos| on.contains(pos));
     let all = victims.iter().all(is_there) && is_within_limit(&victims);
     all.then(|| evicting_these(draft, placement, &victims))
+        .filter(|placement| request::is_accepted(ledger, job, placement))
 }
 
 /// The shortest prefix of `may` that is sufficient.
@@ -360,10 +418,15 @@ fn gpus_by_node(draft: &Overlay<'_>, gangs: &[Gang<'_>]) -> BTreeMap<NodePos, u3
 }
 
 /// The gangs on the nodes that the waiting gang would use if all of them were preempted.
-fn in_the_way<'a>(draft: &mut Draft<'_>, ask: &Ask, gangs: &[Gang<'a>]) -> Option<Vec<Gang<'a>>> {
-    let placement = place(draft, ask, gangs)?;
+fn in_the_way<'a>(
+    ledger: &Ledger<'_>,
+    draft: &mut Draft<'_>,
+    job: &Candidate<'_>,
+    gangs: &[Gang<'a>],
+) -> Option<Vec<Gang<'a>>> {
+    let placement = place(ledger, draft, job, gangs)?;
     let mut nodes: Vec<NodePos> = placement.nodes().collect();
-    if ask.claim.is_wide() {
+    if job.ask.claim.is_wide() {
         nodes.extend(draft.neighbors(&nodes));
     }
     let nodes: BTreeSet<NodePos> = nodes.into_iter().collect();
@@ -373,11 +436,17 @@ fn in_the_way<'a>(draft: &mut Draft<'_>, ask: &Ask, gangs: &[Gang<'a>]) -> Optio
 }
 
 /// The gang's placement after these victims and any necessary fillers are preempted. The draft is unchanged.
-fn place(draft: &mut Draft<'_>, ask: &Ask, victims: &[Gang<'_>]) -> Option<Placement> {
+fn place(
+    ledger: &Ledger<'_>,
+    draft: &mut Draft<'_>,
+    job: &Candidate<'_>,
+    victims: &[Gang<'_>],
+) -> Option<Placement> {
     let before = draft.checkpoint();
     victims.iter().for_each(|gang| vacate(draft, gang));
-    let found = allocate::allocate(draft, ask);
-    let found = found.or_else(|| coming::evicting(draft, ask, Waits::ForAll));
+    let found = [Pool::Free, Pool::Soon]
+        .into_iter()
+        .find_map(|pool| request::lay_out(ledger, draft, job, pool));
     draft.rollback(before);
     Some(evicting_these(draft, found?, victims))
 }

@@ -35,7 +35,14 @@ fn placement(
 ) -> Placement {
     let gpus = GpuMask::one(gpu);
     let places = vec![Place { node: draft.rooms().node(pos), gpus }];
-    Placement { places, on: vec![Grant { pos, gpus, workers: 1 }], victims, notice_ms, why }
+    Placement {
+        places,
+        on: vec![Grant { pos, gpus, workers: 1 }],
+        victims,
+        notice_ms,
+        why,
+        parts: Vec::new(),
+    }
 }
 
 /// The victims on a node, and their cost.

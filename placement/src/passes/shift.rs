@@ -7,11 +7,11 @@
 use rowen_topology::{Level, NodePos};
 
 use crate::{
-    ask::{Ask, MinBandwidth},
-    capacity::{domains::domains, draft::Draft},
+    ask::{Ask, Candidate, MinBandwidth},
+    capacity::{counts::Pool, domains::domains, draft::Draft},
     grant::{Given, Grant, Placement},
     ledger::Ledger,
-    passes::allocate,
+    passes::{allocate, request},
     trial::{Proposal, Shifted, Trial},
 };
 
@@ -43,13 +43,13 @@ pub(crate) fn shift<'a>(
     ledger: &Ledger<'a>,
     trial: &mut Trial<'a>,
     starts: &mut Starts,
-    ask: &Ask,
+    job: &Candidate<'_>,
 ) -> Option<Proposal<'a>> {
     let draft = &mut trial.draft;
     // An exchange frees nothing, so there must be enough free GPUs.
     let sites = domains(draft.index(), Level::Site);
     let free: u64 = sites.map(|site| u64::from(draft.free_in(site))).sum();
-    if ledger.bookings.planned > 0 || free < ask.gpus() {
+    if ledger.bookings.planned > 0 || free < job.least_gpus() {
         return None;
     }
     for (other, at) in starts.started.iter().rev() {
@@ -58,7 +58,9 @@ pub(crate) fn shift<'a>(
         }
         starts.tries += 1;
         let before = draft.checkpoint();
-        if let Some((placement, elsewhere)) = exchange(draft, ask, other, &ledger.given[*at]) {
+        if let Some((placement, elsewhere)) =
+            exchange(ledger, draft, job, other, &ledger.given[*at])
+        {
             let shifted = Some(Shifted { at: *at, elsewhere });
             return Some(Proposal { shifted, ..placement.into() });
         }
@@ -69,15 +71,16 @@ pub(crate) fn shift<'a>(
 
 /// The place of the gang, and another place for the earlier start. The draft may have changed even if there are none.
 fn exchange(
+    ledger: &Ledger<'_>,
     draft: &mut Draft<'_>,
-    ask: &Ask,
+    job: &Candidate<'_>,
     other: &Ask,
     given: &Given,
 ) -> Option<(Placement, Placement)> {
     for Grant { pos, gpus, workers } in &given.on {
         draft.give_back(*pos, *gpus, &other.claim, *workers);
     }
-    let placement = allocate::allocate(draft, ask)?;
+    let placement = request::place(ledger, draft, job, Pool::Free)?;
     let elsewhere = allocate::allocate(draft, other)?;
     // A tighter placement than the job prefers has no value.
     let near = |on: &[Grant]| {

@@ -189,7 +189,7 @@ impl Gang<'_> {
         let mut named = BTreeSet::new();
         victims.retain(|victim| named.insert(*victim)); // An extra replica can be on several nodes.
         let (places, why) = (Vec::new(), Why::Replaced(replaced));
-        Some(Placement { places, on, victims, notice_ms: 0, why })
+        Some(Placement { places, on, victims, notice_ms: 0, why, parts: Vec::new() })
     }
 
     /// The replacement for a lost node. It prefers the lowest risk, then a spare node, then the nearest node, then a

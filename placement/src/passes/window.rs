@@ -22,7 +22,7 @@ pub(crate) fn bookings(view: &Cluster) -> impl Iterator<Item = (Booking, u64)> {
         let nodes = one.nodes().filter_map(|node| view.pos_of(node));
         let on: Vec<Grant> = nodes.map(|pos| Grant { pos, gpus: whole(pos), workers: 0 }).collect();
         let until_ms = if one.spec.every_ms.is_some() { NEVER } else { one.end_ms() };
-        Some((Booking { start_ms, after: None, on: on.into() }, until_ms))
+        Some((Booking { start_ms, after: None, on: on.into(), claims: Vec::new() }, until_ms))
     });
     reserved.chain(leased(view))
 }
@@ -51,7 +51,7 @@ fn leased(view: &Cluster) -> impl Iterator<Item = (Booking, u64)> {
         }
     }
     by_time.into_iter().map(|(start_ms, (on, until_ms))| {
-        (Booking { start_ms, after: None, on: on.into() }, until_ms)
+        (Booking { start_ms, after: None, on: on.into(), claims: Vec::new() }, until_ms)
     })
 }
 

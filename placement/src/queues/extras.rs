@@ -28,12 +28,12 @@ impl Queues<'_> {
         gpus: &ModelGpus,
         leaving: &Leaving,
     ) -> bool {
-        self.exceeds(spec, gpus, &ModelGpus::new(), leaving)
+        self.exceeds(spec, gpus, &ModelGpus::new(), leaving).is_some()
     }
 
-    /// Whether the limits allow one more extra replica with these GPUs.
-    pub(crate) fn allows_extra(&self, spec: &JobSpec, gpus: &ModelGpus) -> bool {
-        !self.exceeds(spec, gpus, gpus, &Leaving::default())
+    /// The limit that one more extra replica with these GPUs would exceed.
+    pub(crate) fn limit_for_extra(&self, spec: &JobSpec, gpus: &ModelGpus) -> Option<u64> {
+        self.exceeds(spec, gpus, gpus, &Leaving::default())
     }
 
     fn exceeds(
@@ -42,8 +42,8 @@ impl Queues<'_> {
         gpus: &ModelGpus,
         new: &ModelGpus,
         leaving: &Leaving,
-    ) -> bool {
-        self.view.queue_line(&spec.queue).into_iter().any(|queue| {
+    ) -> Option<u64> {
+        self.view.queue_line(&spec.queue).into_iter().find_map(|queue| {
             let gone = leaving.0.get(&queue.id);
             let more = |model: &str| {
                 (self.given(queue, model) + of_model(new, model)) as i64
@@ -52,7 +52,7 @@ impl Queues<'_> {
             let of_user = gone.and_then(|(_, users)| users.get(&spec.user)).copied().unwrap_or(0);
             let of_user =
                 (self.given_to(queue, &spec.user) + of_model(new, "")) as i64 - of_user as i64;
-            queue.limit_with_extras(&spec.user, gpus, more, of_user).is_some()
+            queue.limit_with_extras(&spec.user, gpus, more, of_user)
         })
     }
 }

@@ -116,7 +116,12 @@ impl<'a> Order<'a> {
                 users: users.into_values().collect(),
             }
         });
-        Order::Fair(Fair { lanes: lanes.collect(), turn: None })
+        let mut lanes: Vec<Lane<'a>> = lanes.collect();
+        // Ties go to the oldest queue.
+        if !planted(Bug::QueuesByName) {
+            lanes.sort_by_key(|lane| lane.line.last().map(|own| own.queue.id));
+        }
+        Order::Fair(Fair { lanes, turn: None })
     }
 
     pub(crate) fn next(&mut self, queues: &Queues<'_>) -> Option<&'a Job> {

@@ -42,7 +42,7 @@ impl Timeline<'_> {
             on.push(grant);
         }
         self.keep_near(draft, &ask.claim, start_ms, &mut on);
-        Some(Booking { start_ms, after, on: on.into() })
+        Some(Booking { start_ms, after, on: on.into(), claims: Vec::new() })
     }
 
     /// [`Timeline::nearest`] for a gang with layout constraints: the fewest of these nodes that hold it when empty.
@@ -67,7 +67,7 @@ impl Timeline<'_> {
         });
         let mut on: Vec<_> = on.collect();
         self.keep_near(draft, &ask.claim, UNKNOWN - 1, &mut on);
-        Some(Booking { start_ms: UNKNOWN, after: None, on: on.into() })
+        Some(Booking { start_ms: UNKNOWN, after: None, on: on.into(), claims: Vec::new() })
     }
 }
 

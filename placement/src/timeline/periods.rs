@@ -23,6 +23,8 @@ pub(crate) struct Booking {
     /// The job whose time limit decides that.
     pub(crate) after: Option<JobId>,
     pub(crate) on: Grants,
+    /// For a job with roles, the claim of each grant.
+    pub(crate) claims: Vec<Claim>,
 }
 
 /// The resources of one node that are granted or booked for an interval.
@@ -32,6 +34,8 @@ pub(super) struct Period {
     pub(super) gpus: GpuMask,
     pub(super) cpus: i64,
     pub(super) memory_mib: i64,
+    /// No other job can use the node.
+    pub(super) is_exclusive: bool,
     pub(super) from_ms: u64,
     pub(super) until_ms: u64,
     /// The number of the booking that it is a part of. `None` if it begins now.
@@ -51,7 +55,7 @@ pub(crate) struct Periods<'a> {
     /// How often anything here has changed.
     pub(super) changes: usize,
     /// At least one booking includes cores or memory.
-    books_host: bool,
+    pub(crate) books_host: bool,
 }
 
 impl<'a> Periods<'a> {
@@ -85,8 +89,16 @@ impl<'a> Periods<'a> {
             for (pos, gpus, workers) in own.chain(near) {
                 let (cpus, memory_mib) = host_of(claim, workers);
                 let (job, until_ms, from_ms) = (one.job, one.until_ms, self.view.now_ms());
-                let period =
-                    Period { job, gpus, cpus, memory_mib, from_ms, until_ms, booking: None };
+                let period = Period {
+                    job,
+                    gpus,
+                    cpus,
+                    memory_mib,
+                    from_ms,
+                    until_ms,
+                    is_exclusive: claim.exclusive.is_some(),
+                    booking: None,
+                };
                 self.add(pos, period);
             }
         }
@@ -111,21 +123,19 @@ impl<'a> Periods<'a> {
     /// Records one node's part of the booking with this number.
     pub(crate) fn book(
         &mut self,
-        draft: &Overlay<'_>,
         &Grant { pos, gpus, workers }: &Grant,
         (job, number): (JobId, usize),
         during_ms: Range<u64>,
         claim: &Claim,
     ) {
         let (cpus, memory_mib) = host_of(claim, workers);
-        let preempts = claim.needs_host() && !gpus.without(draft.room(pos).free).is_empty();
-        let preempted = if preempts { draft.node(pos).preempted_host(gpus) } else { (0, 0) };
         self.books_host |= claim.needs_host();
         let period = Period {
             job,
             gpus,
-            cpus: (cpus - preempted.0 as i64).max(0),
-            memory_mib: (memory_mib - preempted.1 as i64).max(0),
+            cpus,
+            memory_mib,
+            is_exclusive: claim.exclusive.is_some() || job == JobId::default(),
             from_ms: during_ms.start,
             until_ms: during_ms.end,
             booking: Some(number),

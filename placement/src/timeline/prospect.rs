@@ -86,7 +86,7 @@ impl Prospect<'_> {
         times.filter(|at_ms| (after_ms + 1..UNKNOWN).contains(at_ms)).min()
     }
 
-    fn gpu_releases(&self) -> impl Iterator<Item = (u64, GpuMask)> {
+    pub(super) fn gpu_releases(&self) -> impl Iterator<Item = (u64, GpuMask)> {
         let periods = self.periods.iter().map(|period| (period.until_ms, period.gpus));
         self.releases().map(|(at_ms, end)| (at_ms, end.gpus)).chain(periods)
     }
@@ -135,7 +135,7 @@ impl Prospect<'_> {
     }
 
     /// Cores and memory that are unclaimed from then on.
-    fn host_at(&self, from_ms: u64) -> Host {
+    pub(super) fn host_at(&self, from_ms: u64) -> Host {
         let booked = self.periods.iter().filter(|period| period.booking.is_some());
         let drops = booked.map(|period| period.from_ms).filter(|at_ms| *at_ms > from_ms);
         let at = |at_ms| self.host_then(at_ms);
@@ -197,12 +197,5 @@ pub(super) fn workers(claim: &Claim, least: u32, gpus: u32, host: Host) -> u32 {
     if gpus < least {
         return 0;
     }
-    let times = |left: i64, each: u64| match each {
-        0 => u32::MAX,
-        _ if left == Host::UNCOUNTED => u32::MAX,
-        each => u32::try_from(left.max(0) as u64 / each).unwrap_or(u32::MAX),
-    };
-    (gpus / claim.gpus)
-        .min(times(host.cpus, claim.cpus))
-        .min(times(host.memory_mib, claim.memory_mib))
+    claim.times_in(gpus, host)
 }

@@ -35,6 +35,7 @@ mod restore_bills;
 mod restores;
 mod retries;
 mod revisions;
+mod rights;
 mod roles;
 mod rollouts;
 mod sales;

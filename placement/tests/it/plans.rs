@@ -494,7 +494,7 @@ fn a_filler_on_a_sick_gpu_leaves_for_its_cores() {
     check(
         world.plan(),
         expect![[r#"
-            wait 1: needs 1 GPU inside one site; waiting for stopping tasks to exit in node a1
+            hold 1 on a1:{3}, evicting [1] (node a1: stopping tasks release the GPUs within 5000 ms)
             unfilled 1: no node has 1 GPU, cores and memory free
         "#]],
     );
@@ -528,7 +528,7 @@ fn a_claim_of_nothing_fits_an_over_claimed_node() {
         world.plan(),
         expect![[r#"
             start 2 on a1:{4, 5} (free GPUs in node a1 (tightest fit), leaving room for 1 more worker)
-            wait 3: needs 1 GPU inside one site; waiting for stopping tasks to exit in node a1
+            hold 3 on a1:{1}, evicting [1, 2, 3, 4] (node a1: stopping tasks release the GPUs within 5000 ms)
         "#]],
     );
     world.settle();

@@ -25,7 +25,7 @@ pub(crate) fn role(name: &str, workers: u32, gpus: u32) -> JobRole {
     }
 }
 
-fn replicas(min: u32, max: u32, gpus: u32) -> JobRole {
+pub(crate) fn replicas(min: u32, max: u32, gpus: u32) -> JobRole {
     JobRole { min, max, restarts_alone: true, restarts: 2, ..role("train", 1, gpus) }
 }
 
@@ -46,16 +46,16 @@ impl World {
         world
     }
 
-    fn member(&self, job: JobId, role: usize, replica: u32) -> &Job {
+    pub(crate) fn member(&self, job: JobId, role: usize, replica: u32) -> &Job {
         self.cluster.task_of(job, MemberIndex { role, replica }.index().unwrap()).unwrap()
     }
 
-    fn shown(&self, id: JobId) -> JobState {
+    pub(crate) fn shown(&self, id: JobId) -> JobState {
         self.cluster.shown_state(self.job(id))
     }
 
     /// The GPUs of the members that are not stopping.
-    fn gpus_of(&self, job: JobId) -> u64 {
+    pub(crate) fn gpus_of(&self, job: JobId) -> u64 {
         self.cluster
             .tasks_of(job)
             .filter(|row| row.allocation.is_some() && row.stopping.is_none())
@@ -63,7 +63,7 @@ impl World {
             .sum()
     }
 
-    fn after(&mut self, ms: u64) {
+    pub(crate) fn after(&mut self, ms: u64) {
         self.now_ms += ms;
         self.apply(Command::Tick);
         (0..3).for_each(|_| self.run());
@@ -116,10 +116,11 @@ fn the_constraint_of_the_job_covers_all_roles_and_later_replicas() {
     let mut world = World::with_ports("block a: a[1-2] x8\nblock b: b[1-3] x8");
     let id = world.submit(JobSpec {
         required: Some(Level::Block),
-        ..job([role("head", 1, 8), replicas(2, 4, 4)])
+        ..job([role("head", 1, 8), replicas(2, 6, 4)])
     });
     world.after(0);
-    assert_eq!(world.gpus_of(id), 16, "{}", world.picture());
+    assert_eq!(world.gpus_of(id), 24, "it fills the larger block\n{}", world.picture());
+    assert_eq!(world.code(world.member(id, 1, 5).id), "extra_domain_full");
     let never = world.submit(JobSpec {
         required: Some(Level::Block),
         ..job([role("a", 2, 8), role("b", 2, 8)])
@@ -257,14 +258,14 @@ fn extra_replicas_stay_within_a_limit_and_leave_it_to_other_jobs() {
     }));
     let id = world.submit(job([replicas(1, 4, 8)]));
     world.after(0);
-    assert_eq!(world.gpus_of(id), 16);
+    assert_eq!((world.gpus_of(id), world.code(world.member(id, 0, 3).id)), (16, "extra_at_limit"));
     let other = world.submit(gang(1, 8, None));
     world.after(0);
     assert_eq!((world.job(other).state, world.gpus_of(id)), (JobState::Running, 8));
 }
 
 #[test]
-fn replicas_start_until_shortly_before_a_reservation() {
+pub(crate) fn replicas_start_until_shortly_before_a_reservation() {
     let mut world = World::with_ports("block a: n[1-3] x8");
     world.apply(Command::Reserve(ReservationSpec {
         name: "work".into(),

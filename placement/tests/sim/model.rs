@@ -266,8 +266,8 @@ impl<'a> Model<'a> {
         self.cluster
             .nodes()
             .values()
-            .filter(|node| node.sold.is_none())
-            .map(|node| self.free(node, |_| true))
+            .filter(|node| node.sold.as_ref().is_none_or(|one| !one.is_firm && !one.returns()))
+            .map(|node| self.free(node, |run| !run.job.spec.is_leased()))
             .sum()
     }
 

@@ -44,6 +44,30 @@ fn random_workloads_agree_with_their_twins() {
     assert!(seeds().count() < SAMPLE.count() || missing.is_empty(), "never combined: {missing:?}");
 }
 
+/// A planted bug applies to the whole process, so the search runs in a process of its own.
+#[cfg(rowen_chaos)]
+#[test]
+fn twins_catch_planted_bugs() {
+    use rowen_planted::Bug;
+    if std::env::var_os("ROWEN_PLANTS_BUGS").is_none() {
+        let mut alone = std::process::Command::new(std::env::current_exe().unwrap());
+        let output = alone.arg("twins_catch_planted_bugs").env("ROWEN_PLANTS_BUGS", "1").output();
+        let text = String::from_utf8(output.unwrap().stdout).unwrap();
+        return assert!(text.contains("ok. 1 passed"), "{text}");
+    }
+    for (bug, kind) in [
+        (Bug::FillersKeepCores, FILLERS),
+        (Bug::HeadNotCounted, REPORTED),
+        (Bug::ReplicaLosesPlace, CRASH),
+        (Bug::CoresBlockGuarantee, GUARANTEE),
+        (Bug::QueuesByName, NAMES),
+    ] {
+        rowen_planted::choose(Some(bug));
+        let catches = |seed| run(seed, &mut Pairs::default()).report.violations.contains_key(kind);
+        assert!(SAMPLE.into_iter().any(catches), "{bug:?} was not caught");
+    }
+}
+
 /// Runs one workload. The checker has the first violation of each kind.
 fn run(seed: u64, pairs: &mut Pairs) -> Checker {
     let mut checker = Checker::default();

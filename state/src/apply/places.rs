@@ -7,8 +7,8 @@ use rowen_planted::{Bug, hash_order, planted};
 use rowen_topology::Level;
 
 use crate::{
-    AllocationId, Cluster, End, Feature, GpuMask, GpuSlot, Hold, Job, JobId, JobState, Misfit,
-    NodeId, Out, Outcome, Owner, Place, Resources, WHOLE_MILLI, Why,
+    AllocationId, Cluster, End, Feature, GpuMask, GpuSlot, Hold, Host, Job, JobId, JobState,
+    Misfit, NodeId, Out, Outcome, Owner, Place, Resources, WHOLE_MILLI, Why,
 };
 
 /// An extra replica yields to a calendar reservation, and starts on its nodes only if it can run for this long.
@@ -24,6 +24,18 @@ impl Cluster {
     ) -> Result<(), Misfit> {
         let spec = &self.jobs.get(id).ok_or(Misfit::JobGone(id))?.spec;
         self.check_gang_with(id, &spec.resources, places, victims)
+    }
+
+    /// Like [`Cluster::check_gang`], but work without GPUs can borrow the cores of idle GPUs if it is allowed to.
+    pub(super) fn check_borrower(
+        &self,
+        id: JobId,
+        places: &[Place],
+        victims: &[AllocationId],
+    ) -> Result<(), Misfit> {
+        let spec = &self.jobs.get(id).ok_or(Misfit::JobGone(id))?.spec;
+        let claim = self.borrowing_claim(spec);
+        self.check_gang_with(id, claim.as_ref().unwrap_or(&spec.resources), places, victims)
     }
 
     /// Like [`Cluster::check_gang`], but each worker claims `claim`.
@@ -116,10 +128,14 @@ impl Cluster {
             }
             let job = gang.and_then(|id| self.jobs.get(id));
             let is_open = job.map_or(node.schedulable(), |job| self.is_open_to(node, &job.spec));
-            if claim.is_cpu_only()
-                && !(is_open && self.cpu_room(node).holds(claim) as usize >= on_node.len())
-            {
-                return Err(Misfit::LacksCores(id));
+            if claim.is_cpu_only() {
+                let mut room = self.cpu_room(node);
+                if !victims.is_empty() {
+                    room.unclaimed = Host::default(); // `check_host` counts what the victims release.
+                }
+                if !is_open || (room.holds(claim) as usize) < on_node.len() {
+                    return Err(Misfit::LacksCores(id));
+                }
             }
             let victims_on_node: Vec<_> =
                 node.owners().into_iter().filter(|o| victims.binary_search(o).is_ok()).collect();
@@ -237,7 +253,7 @@ impl Cluster {
             node.holders().into_iter().chain(self.shut_by(node).1).any(|id| id == job.id)
         };
         victim.is_instance_gang()
-            && !job.spec.resources.is_cpu_only()
+            && (!job.spec.resources.is_cpu_only() || self.has(Feature::PendingCores))
             && victim
                 .tasks
                 .iter()
@@ -261,7 +277,14 @@ impl Cluster {
             return;
         }
         let after_ms = self.meta.now_ms - hold.since_ms;
-        let why = Why::Clear { after_ms, plan: hold.index };
+        let borrows = |place: &&Place| {
+            let (claim, node) = (self.borrowing_claim(&job.spec), self.nodes.get(place.node));
+            claim.zip(node).is_some_and(|(claim, node)| self.cpu_room(node).is_overdrawn(&claim))
+        };
+        let why = match hold.places.first().filter(borrows) {
+            Some(place) => Why::BorrowedCores(place.node),
+            None => Why::Clear { after_ms, plan: hold.index },
+        };
         self.bind_gang(id, &hold.places, &why, outcome);
     }
 

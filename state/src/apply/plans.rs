@@ -137,13 +137,10 @@ impl Cluster {
     ) -> Result<(), Misfit> {
         self.queued(id)?;
         self.may_begin(id)?;
-        // A job without GPUs evicts nothing, and an extra replica sets nothing aside.
-        if victims.is_empty()
-            || self
-                .jobs
-                .get(id)
-                .is_some_and(|job| job.spec.resources.is_cpu_only() || job.spec.is_extra())
-        {
+        let spec = &self.jobs.get(id).expect("queued").spec;
+        let may_hold = !spec.resources.is_cpu_only() || self.has(Feature::PendingCores);
+        // An extra replica sets nothing aside.
+        if victims.is_empty() || spec.is_extra() || !may_hold {
             return Err(Misfit::NobodyLeaves);
         }
         let mut victims = victims.to_vec();
@@ -156,7 +153,7 @@ impl Cluster {
         } else {
             let wanted = self.wanted(id, places);
             victims.iter().try_for_each(|victim| self.check_victim(*victim, &wanted))?;
-            self.check_gang(id, places, &victims)?;
+            self.check_borrower(id, places, &victims)?;
             self.check_preemption(id, places, &victims)?;
         }
 
@@ -199,10 +196,18 @@ impl Cluster {
         let stays = |id: &AllocationId| self.allocations.get(*id).is_some_and(|a| a.stop.is_none());
         let gangs = victims.iter().copied().filter(|victim| self.is_gang(*victim) && stays(victim));
         let gangs: Vec<AllocationId> = gangs.collect();
+        // Limits and guarantees count GPUs, so a job without any is subject to neither.
+        if gpus.is_empty() && self.has(Feature::PendingCores) {
+            return gangs.first().map_or(Ok(()), |gang| Err(Misfit::MayNotLeave(*gang)));
+        }
         // The victims may leave because the job's queue is at its limit, so the GPUs that they return count.
         let back = if gangs.is_empty() { BTreeMap::new() } else { self.given_back(&gangs) };
         self.check_limits_after(&job.spec, &gpus, &back)?;
-        if !gangs.is_empty() && self.check_guests(id, places, &gangs).is_err() {
+        let with_gpus = || match self.has(Feature::PendingCores) {
+            true => places.iter().filter(|place| !place.gpus.is_empty()).copied().collect(),
+            false => places.to_vec(),
+        };
+        if !gangs.is_empty() && self.check_guests(id, &with_gpus(), &gangs).is_err() {
             self.check_takes(&job.spec, &gpus, &gangs)?;
         }
         Ok(())

@@ -262,6 +262,10 @@ features! {
         SalesStatistics,
     }
     6 => {
+        /// Work without GPUs can preempt and be preempted like a gang, and its pending placements set cores aside.
+        PendingCores,
+        /// The planner records why an extra replica waits.
+        ExtraReasons,
         /// A launch that fails for lack of a usable Unix account never counts against the node, and the job backs off.
         MissingAccounts,
     }

@@ -45,6 +45,12 @@ impl CpuRoom {
         allowed.min(within(self.unclaimed)).min(self.tasks.into()) as u32
     }
 
+    /// Whether workers with this claim, which are already counted, use the shares of the GPUs.
+    pub(crate) fn is_overdrawn(&self, claim: &Resources) -> bool {
+        (claim.cpus > 0 && self.beside_shares.cpus < 0)
+            || (claim.memory_mib > 0 && self.beside_shares.memory_mib < 0)
+    }
+
     /// Counts one more worker.
     pub fn take(&mut self, claim: &Resources) {
         let less = |host: Host| host.plus(-i64::from(claim.cpus), -(claim.memory_mib as i64));
@@ -146,6 +152,12 @@ impl Cluster {
             for (keep_milli, _) in keep_milli.iter_mut().zip(claimed).filter(|(_, sum)| *sum > 0) {
                 *keep_milli = keep_milli.saturating_sub(milli);
             }
+        }
+        for same in node.cpu_holds.chunk_by(PartialEq::eq) {
+            let Some(job) = self.jobs.get(same[0]) else { continue };
+            same.iter().for_each(|_| room.take(&job.spec.resources));
+            let is_first = job.hold.as_ref().is_some_and(|hold| hold.places[0].node == node.id);
+            room.ports = room.ports.saturating_sub((is_first && job.spec.needs_port()).into());
         }
         let kept = |all: Option<u64>, milli: u64| {
             let share = all.unwrap_or(0).checked_div(node.gpus.len() as u64).unwrap_or(0);

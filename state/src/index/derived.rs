@@ -72,6 +72,10 @@ pub(crate) struct Derived {
     pub(crate) running_extras: OrdSet<(u64, JobId)>,
     /// The jobs whose members have pending placements together.
     pub(crate) pending_members: OrdSet<JobId>,
+    /// The required replicas that are in `queue` or `cpu_queue`.
+    pub(crate) waiting_members: OrdSet<JobId>,
+    /// The jobs without GPUs that have a pending placement.
+    pub(crate) cpu_holders: OrdSet<JobId>,
     /// The active jobs that run pods, without their members.
     pub(crate) pod_jobs: OrdSet<JobId>,
     /// The rows of the live tasks of arrays, by array and index.
@@ -212,10 +216,16 @@ impl Cluster {
                 false => &mut lists.queue,
             };
             put(queue, turn(job), waits);
+            if spec.is_member() {
+                put(&mut lists.waiting_members, id, waits && !spec.is_extra());
+            }
             put(&mut lists.growing, id, is_small);
             put(&mut lists.movable, id, runs && spec.shape.move_after_ms.is_some());
         }
         put(&mut lists.lacking, id, job.hold.as_ref().is_some_and(|hold| hold.lacks > 0));
+        if spec.resources.is_cpu_only() {
+            put(&mut lists.cpu_holders, id, job.hold.is_some());
+        }
         put(&mut lists.sparing, id, job.lacks_spares());
         if let Some(level) = spec.shape.nodes.exclusive {
             put(&mut lists.exclusive, (level, id), !ended);
@@ -384,6 +394,8 @@ impl Derived {
             running_extras: OrdSet::new(),
             pod_jobs: OrdSet::new(),
             pending_members: OrdSet::new(),
+            waiting_members: OrdSet::new(),
+            cpu_holders: OrdSet::new(),
             tasks: OrdMap::new(),
             children: OrdSet::new(),
             begins: OrdSet::new(),

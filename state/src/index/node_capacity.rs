@@ -404,15 +404,17 @@ fn ends_on(cluster: &Cluster, node: &Node) -> Vec<End> {
     let held = holders.filter_map(|job| {
         let gpus = node.mask(|slot| slot.healthy && slot.held == Some(job.id));
         let from_ms = job.hold.as_ref()?.deadline_ms;
-        end(&job.spec, job.id, gpus, gpus.count(), from_ms, false)
+        let workers = gpus.count().checked_div(job.spec.resources.place_gpus());
+        let workers = workers.unwrap_or_else(|| cluster.next_on(node, job));
+        end(&job.spec, job.id, gpus, workers, from_ms, false)
     });
     running.chain(held).collect()
 }
 
 fn end_of(cluster: &Cluster, node: &Node, allocation: &Allocation) -> Option<End> {
     let Owner::Gang { job, .. } = allocation.owner else { return None };
-    if allocation.resources.gpus == 0 || allocation.resources.is_extra() {
-        return None; // Its end frees no whole GPU, or its GPUs already count as free.
+    if allocation.resources.is_share() || allocation.resources.preemptible {
+        return None; // Its end frees no whole GPU, or its resources already count as free.
     }
     let job = cluster.jobs().get(job).filter(|_| allocation.stop.is_none())?;
     let usable = |slot: &crate::GpuSlot| slot.healthy && slot.held.is_none();
@@ -421,21 +423,21 @@ fn end_of(cluster: &Cluster, node: &Node, allocation: &Allocation) -> Option<End
     let theirs =
         |slot: &crate::GpuSlot| slot.owner == Some(allocation.id) || (alone && slot.is_unowned());
     let gpus = node.mask(|slot| theirs(slot) && usable(slot));
-    let claims = node.mask(|slot| slot.owner == Some(allocation.id)).count();
+    let workers = cluster.tasks_on(node, allocation);
     let from_ms = job.limit_from_ms().unwrap_or(allocation.bound_ms);
-    end(&job.spec, job.id, gpus, claims, from_ms, job.running_ms.is_some())
+    end(&job.spec, job.id, gpus, workers, from_ms, job.running_ms.is_some())
 }
 
 fn end(
     spec: &JobSpec,
     job: JobId,
     gpus: GpuMask,
-    claims: u32,
+    workers: u32,
     from_ms: u64,
     up: bool,
 ) -> Option<End> {
     let length_ms = length_ms(spec)?;
-    let workers = u64::from(claims / spec.resources.place_gpus());
+    let workers = u64::from(workers);
     (!spec.resources.is_share()).then(|| End {
         job,
         gpus,

@@ -38,6 +38,7 @@ impl Cluster {
             let mut copy = crate::Node { sold: None, ..node.clone() };
             if !self.is_buyers(node, tenant) {
                 copy.duty = Duty::Cordoned;
+                copy.cpu_holds.clear();
                 copy.cpu_tasks.retain(|id| own.allocations.contains(*id));
                 for slot in &mut copy.gpus {
                     (slot.owner, slot.held) =

@@ -3,7 +3,8 @@
 use rowen_planted::{Bug, planted};
 
 use crate::{
-    Cluster, Hold, JobId, JobState, Note, Outcome, Place, Replan, Why, queues::queue::Charge,
+    Cluster, Feature, Hold, JobId, JobState, Note, Outcome, Place, Replan, Why,
+    queues::queue::Charge,
 };
 
 impl Cluster {
@@ -21,8 +22,14 @@ impl Cluster {
         if let Some(batch) = &mut self.derived.batch {
             batch.nothing_to_keep.clear();
         }
+        let holds_cores = self.has(Feature::PendingCores);
         for Place { node, gpus } in places {
             let Some(node) = self.nodes.get_mut(*node) else { continue };
+            match holder {
+                Some(_) if holds_cores && gpus.is_empty() => node.cpu_holds.push(id),
+                Some(_) => {}
+                None => node.cpu_holds.retain(|other| *other != id),
+            }
             for ordinal in gpus.iter() {
                 node.gpus[ordinal as usize].held = holder;
             }

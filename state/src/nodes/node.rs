@@ -139,6 +139,8 @@ pub struct Node {
     pub witnessing: Since<4, Arc<Witnessing>>,
     /// Its state in Kubernetes, which also limits `cpus` and `memory_mib`.
     pub pods: Since<5, Option<Arc<crate::PodNode>>>,
+    /// The job of each worker without GPUs that has a pending placement here.
+    pub cpu_holds: Since<6, Vec<JobId>>,
 }
 
 /// A node's cores and memory (MiB) in the fabric. An unspecified amount is 0 there, and `None` here.
@@ -181,6 +183,7 @@ impl Node {
             sold: None,
             witnessing: Default::default(),
             pods: Default::default(),
+            cpu_holds: Default::default(),
             gpus: vec![slot; record.gpu_count.into()],
         }
     }
@@ -253,6 +256,7 @@ impl Node {
     /// The jobs for which GPUs of the node are held, each once, in rising order.
     pub fn holders(&self) -> Vec<JobId> {
         let mut holders: Vec<_> = self.gpus.iter().filter_map(|slot| slot.held).collect();
+        holders.extend(self.cpu_holds.iter());
         holders.sort_unstable();
         holders.dedup();
         holders

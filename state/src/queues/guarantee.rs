@@ -147,6 +147,11 @@ impl Cluster {
             let gone = |model: &str| back.get(&queue.id).map_or(0, |gone| of_model(gone, model));
             let left = |model: &str| queue.used_of(model).saturating_sub(gone(model));
             match self.has(Feature::NestedGuarantees) {
+                // A queue without a guarantee has borrowed its cores, even if it uses no GPU.
+                true if gang.resources.is_cpu_only() && self.has(Feature::PendingCores) => {
+                    let mut quotas = queue.spec.quotas();
+                    quotas.any(|(_, quota)| left("").max(1) <= quota.guarantee_gpus)
+                }
                 true => queue.covers(gpus.keys().map(String::as_str), left),
                 false => {
                     queue.used_of("")

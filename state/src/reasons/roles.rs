@@ -49,6 +49,12 @@ pub enum RoleWhy {
     OverLimit,
     /// A filler with a higher value needs the extra replica's GPUs.
     Outbid(FillerId),
+    /// The extra replica would not start even on idle GPUs.
+    Extra(Box<crate::Why>),
+    /// One more extra replica would exceed a limit of this many GPUs.
+    AtLimit(u64),
+    /// GPUs are idle, but only outside the job's domain of this level.
+    DomainFull(rowen_topology::Level),
 }
 
 /// What is wrong with a role, or with a request about one.

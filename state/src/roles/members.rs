@@ -187,7 +187,7 @@ impl Cluster {
         Some(all)
     }
 
-    /// The jobs with a pending placement on a node, including members without GPUs, which the node does not list.
+    /// The jobs with a pending placement on a node, including those that cluster version 5 does not list there.
     pub(crate) fn pending_on(&self, node: NodeId) -> Vec<JobId> {
         let members = self.pending_jobs_with_roles().flat_map(|job| self.tasks_of(job.id));
         let without_gpus = members.filter(|member| {
@@ -196,6 +196,11 @@ impl Cluster {
         });
         let holders = self.nodes.get(node).into_iter().flat_map(|node| node.holders());
         holders.chain(without_gpus.map(|member| member.id)).collect()
+    }
+
+    /// The required replicas that wait while the rest of their job is running.
+    pub fn waiting_members(&self) -> impl Iterator<Item = &Job> {
+        self.derived.waiting_members.iter().filter_map(|id| self.jobs.get(*id))
     }
 
     /// The jobs whose members have pending placements together.

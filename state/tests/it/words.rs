@@ -37,6 +37,9 @@ fn causes() -> Vec<Why> {
         OthersFinished;
         OverLimit;
         Outbid(FillerId(1));
+        Extra(Box::new(Why::MayStillRun));
+        AtLimit(16);
+        DomainFull(Level::Block);
     };
     let all = every! { Why:
         Said("needs 8 GPUs".into());

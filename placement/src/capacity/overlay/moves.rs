@@ -6,7 +6,7 @@ use std::cell::OnceCell;
 use rowen_state::{AllocationId, Beside, GpuMask, Room};
 use rowen_topology::{Level, NodePos};
 
-use super::{Before, Gone, Overlay};
+use super::{Before, Gone, Moved, Overlay};
 use crate::{ask::Claim, capacity::node::DraftNode};
 
 impl Overlay<'_> {
@@ -15,10 +15,14 @@ impl Overlay<'_> {
         let room = self.room(pos);
         assert!(gpus.without(room.free).is_empty(), "{gpus:?} of {pos:?} are not free");
         if self.loaded(pos).is_some() {
-            return self.change(pos, |node| node.take(gpus, claim, workers));
+            self.change(pos, |node| node.take(gpus, claim, workers));
+        } else {
+            let (_, gone) = self.note(pos, None);
+            self.put(pos, room, less(room, gpus, claim, workers), gone);
         }
-        let (_, gone) = self.note(pos, None);
-        self.put(pos, room, less(room, gpus, claim, workers), gone);
+        if claim.gpus == 0 {
+            self.moved_mut(pos).has_cpu_task = true;
+        }
     }
 
     /// Reverts [`Overlay::take_free`] for a gang that starts in this cycle.
@@ -99,8 +103,9 @@ impl Overlay<'_> {
 
     /// Sets aside GPUs for workers of a gang that has to wait for some of them.
     pub(crate) fn earmark(&mut self, pos: NodePos, gpus: GpuMask, claim: &Claim, workers: u32) {
+        let open = self.node(pos).open();
         self.change(pos, |node| node.take(gpus, claim, workers));
-        *self.kept_mut(pos) += gpus.count();
+        self.moved_mut(pos).kept += open.and(gpus).count();
     }
 
     /// Sets aside GPUs for a booking. Each cycle books the nodes of future leases, so free GPUs are booked without
@@ -124,7 +129,7 @@ impl Overlay<'_> {
             self.change(pos, |node| node.book(gpus, cpus, memory_mib));
             open.and(gpus)
         };
-        *self.kept_mut(pos) += kept.count();
+        self.moved_mut(pos).kept += kept.count();
     }
 
     /// Gives workers GPUs that another draft of the same view found for them.
@@ -158,7 +163,7 @@ impl Overlay<'_> {
         }
         let open = DraftNode::load(self.view, node, self.view.room_beside(node), &beside);
         self.change(pos, |node| *node = open);
-        *self.kept_mut(pos) = 0;
+        self.moved_mut(pos).kept = 0;
     }
 
     /// Closes the other nodes of a gang's exclusive NVLink domains.
@@ -212,8 +217,11 @@ impl Overlay<'_> {
 
     /// Records a node's state in the journal before a move.
     fn note(&mut self, pos: NodePos, node: Option<Box<DraftNode>>) -> (Room, Option<Gone>) {
-        let (room, gone, kept) = (self.room(pos), self.gone(pos), self.kept(pos));
-        self.journal.push(Before { pos, room, gone, kept, node });
+        let unmoved =
+            || Moved { room: self.rooms().room(pos), gone: None, kept: 0, has_cpu_task: false };
+        let Moved { room, gone, kept, has_cpu_task } =
+            self.moved(pos).copied().unwrap_or_else(unmoved);
+        self.journal.push(Before { pos, room, gone, kept, has_cpu_task, node });
         (room, gone)
     }
 

@@ -15,6 +15,7 @@ use crate::{
 };
 
 /// A node of a guaranteed shape.
+#[derive(Clone)]
 pub(super) struct CellNode {
     /// GPUs that the queue's gangs could have if the queue had none.
     pub(super) all: GpuMask,
@@ -30,6 +31,7 @@ pub(super) struct CellNode {
 }
 
 /// An allocation or a pending placement on the node that the guarantee does not cover.
+#[derive(Clone)]
 struct Guest {
     who: GuestId,
     /// The GPUs that it uses, shares or has set aside.

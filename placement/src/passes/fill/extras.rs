@@ -3,21 +3,39 @@
 //! Unlike fillers, they avoid the GPUs of backfill reservations. A replica that needs the GPUs of cheaper instances
 //! has no pending placement: each cycle withholds these GPUs from the later fillers until all of them are free.
 
-use std::{cmp::Reverse, collections::BTreeSet};
+use std::{
+    cmp::Reverse,
+    collections::{BTreeMap, BTreeSet},
+};
 
-use rowen_state::{AllocationId, Cluster, Decision, Job, ModelGpus, Place, ReplicaDecision};
+use rowen_state::{
+    AllocationId, Cluster, Decision, Feature, Job, JobSpec, ModelGpus, Place, ReplicaDecision,
+    RoleWhy, Start, Wait, Why,
+};
 
 use super::{Filling, waiting::Extras};
 use crate::{
     ask::Ask,
-    grant::{Grant, Placement, put_on},
+    capacity::counts::Pool,
+    fit,
+    grant::{Grant, Grants, Placement},
     ledger::Ledger,
     passes::{
         allocate,
         coming::{self, Waits},
     },
-    queues::Queues,
+    queues::{Queues, order::Order},
+    reason,
 };
+
+/// The results for replicas that have the same value and may use the same nodes.
+#[derive(Default)]
+struct Search {
+    found: Vec<(Ask, Placement)>,
+    unplaceable: BTreeMap<Ask, Option<Why>>,
+    /// The instances that the replicas may preempt. Computed on first use.
+    cheaper: Option<BTreeSet<AllocationId>>,
+}
 
 impl<'a> Filling<'_, 'a> {
     /// Considers the extra replicas whose value is higher than `value_micros`, or all that remain.
@@ -28,30 +46,38 @@ impl<'a> Filling<'_, 'a> {
         value_micros: Option<u64>,
     ) {
         while let Some(first) =
-            extras.waiting.first_entry().filter(|first| Some(first.key().0.0) > value_micros)
+            extras.waiting.first_entry().filter(|first| Some(first.key().0) > value_micros)
         {
-            let ((Reverse(value_micros), ..), jobs) = first.remove_entry();
-            let before = self.draft.checkpoint();
-            self.close_reserved(ledger, jobs[0]);
-            let found = self.place_extras(&jobs, value_micros, &mut extras.queues);
-            self.draft.rollback(before);
-            found
-                .iter()
-                .for_each(|(ask, one)| put_on(self.draft, &ask.claim, &one.on, &one.victims));
+            let (Reverse(value_micros), jobs) = first.remove_entry();
+            let mut order = Order::of(ledger.view, &ledger.remaining, jobs.into_iter());
+            let mut imminent = BTreeMap::new();
+            let mut next_in = |queues: &Queues<'a>| {
+                let job = order.next(queues)?;
+                let known = imminent.entry((&job.spec.queue, job.spec.notice_ms));
+                Some((job, known.or_insert_with(|| imminent_for(ledger, job)).clone()))
+            };
+            // Consecutive replicas share a search if the calendar leaves them the same nodes.
+            let mut next = next_in(&extras.queues);
+            while let Some((_, closed)) = next.clone() {
+                let (before, mut search) = (self.draft.checkpoint(), Search::default());
+                self.close_reserved(ledger, &closed);
+                while let Some((job, _)) = next.take_if(|(_, own)| *own == closed) {
+                    if !self.is_full() {
+                        let result =
+                            self.place_extra(job, value_micros, &mut extras.queues, &mut search);
+                        result.unwrap_or_else(|why| self.tell_extra(job, why));
+                    }
+                    next = next_in(&extras.queues);
+                }
+                self.draft.rollback(before);
+                search.found.iter().for_each(|(ask, one)| one.put_on(self.draft, &ask.claim));
+            }
         }
     }
 
     /// Closes the GPUs that fillers may use but gangs may not.
-    fn close_reserved(&mut self, ledger: &Ledger<'a>, job: &Job) {
-        let view = ledger.view;
-        let (of_calendar, of_jobs) = ledger.bookings.all.split_at(ledger.bookings.of_calendar);
-        let is_imminent = |grant: &&Grant| {
-            !view.admits_extra(
-                job.id,
-                &[Place { node: view.node_at(grant.pos).id, gpus: grant.gpus }],
-            )
-        };
-        let imminent = of_calendar.iter().flat_map(|booking| booking.on.iter()).filter(is_imminent);
+    fn close_reserved(&mut self, ledger: &Ledger<'a>, imminent: &[Grant]) {
+        let (view, of_jobs) = (ledger.view, &ledger.bookings.all[ledger.bookings.of_calendar..]);
         for grant in of_jobs.iter().flat_map(|booking| booking.on.iter()).chain(imminent) {
             self.draft.keep(grant.pos, grant.gpus);
         }
@@ -60,47 +86,72 @@ impl<'a> Filling<'_, 'a> {
             .for_each(|pos| self.draft.close(pos));
     }
 
-    fn place_extras(
+    /// An error has the reason for waiting, unless the replica only lacks idle GPUs.
+    fn place_extra(
         &mut self,
-        jobs: &[&'a Job],
+        job: &'a Job,
         value_micros: u64,
         queues: &mut Queues<'a>,
-    ) -> Vec<(Ask, Placement)> {
-        let view = self.draft.view;
-        let (mut found, mut unplaceable, mut cheaper) = (Vec::new(), BTreeSet::new(), None);
-        for job in jobs {
-            let ask = self.draft.candidate(job).ask;
-            let of_any_model = ModelGpus::from([(String::new(), ask.gpus())]);
-            if self.is_full()
-                || unplaceable.contains(&ask)
-                || !queues.allows_extra(&job.spec, &of_any_model)
-            {
-                continue;
-            }
-            let mut before = self.draft.checkpoint();
-            let placement = allocate::allocate(self.draft, &ask).or_else(|| {
-                let cheaper = cheaper.get_or_insert_with(|| self.leave_only_cheaper(value_micros));
-                before = self.draft.checkpoint();
-                let may_leave = |id: &AllocationId| cheaper.contains(id) || is_stopping(view, *id);
-                let is_worthwhile = !cheaper.is_empty() || self.draft.may_be_releasing();
-                is_worthwhile
-                    .then(|| coming::evicting(self.draft, &ask, Waits::ForFillers))?
-                    .filter(|one| one.victims.iter().all(may_leave))
-            });
-            let is_allowed = |one: &Placement| {
-                queues.allows_extra(&job.spec, &view.gpus_of(&one.places))
-                    && view.admits_extra(job.id, &one.places)
-            };
-            let Some(placement) = placement.filter(is_allowed) else {
-                self.draft.rollback(before);
-                unplaceable.insert(ask);
-                continue;
-            };
-            queues.give_places(&job.spec, &placement);
-            self.decide_extra(job, &placement);
-            found.push((ask, placement));
+        search: &mut Search,
+    ) -> Result<(), Option<Why>> {
+        let (view, Search { found, unplaceable, cheaper }) = (self.draft.view, search);
+        let (candidate, gpus) = (self.draft.candidate(job), job.spec.gpus());
+        let at_limit = |gpus: ModelGpus| {
+            queues
+                .limit_for_extra(&job.spec, &gpus)
+                .map(|limit| Why::Roles(RoleWhy::AtLimit(limit)))
+        };
+        if let why @ Some(_) =
+            reason::obstacle(view, &candidate).or_else(|| at_limit([(String::new(), gpus)].into()))
+        {
+            return Err(why);
         }
-        found
+        let ask = candidate.ask;
+        if let Some(why) = unplaceable.get(&ask) {
+            return Err(why.clone());
+        }
+        let mut before = self.draft.checkpoint();
+        let placement = allocate::allocate(self.draft, &ask).or_else(|| {
+            let cheaper = cheaper.get_or_insert_with(|| self.leave_only_cheaper(value_micros));
+            before = self.draft.checkpoint();
+            let may_leave = |id: &AllocationId| cheaper.contains(id) || is_stopping(view, *id);
+            let is_worthwhile = !cheaper.is_empty() || self.draft.may_be_releasing();
+            is_worthwhile
+                .then(|| coming::evicting(self.draft, &ask, Waits::ForFillers))?
+                .filter(|one| one.victims.iter().all(may_leave))
+        });
+        let Some(placement) = placement else {
+            self.draft.rollback(before);
+            return Err(unplaceable.entry(ask).or_insert(self.why_no_room(job)).clone());
+        };
+        let why = at_limit(view.gpus_of(&placement.places));
+        if why.is_some() || !view.admits_extra(job.id, &placement.places) {
+            self.draft.rollback(before);
+            return Err(why);
+        }
+        queues.give_places(&job.spec, &placement);
+        self.decide_extra(job, &placement);
+        found.push((ask, placement));
+        Ok(())
+    }
+
+    fn why_no_room(&mut self, job: &Job) -> Option<Why> {
+        let mut spec = JobSpec::clone(&job.spec);
+        let level = spec.shape.nodes.within.take()?.level;
+        let anywhere = self.draft.ask(&spec, false);
+        self.draft.count(&anywhere.claim, Pool::Free);
+        match fit::fits(self.draft, &anywhere, self.draft.counted(&anywhere.claim, Pool::Free)) {
+            true => Some(Why::Roles(RoleWhy::DomainFull(level))),
+            false => reason::never(self.draft, &anywhere),
+        }
+    }
+
+    fn tell_extra(&mut self, job: &Job, why: Option<Why>) {
+        let why = Why::Roles(why.map_or(RoleWhy::AwaitsIdleGpus, |why| RoleWhy::Extra(why.into())));
+        let (view, reason) = (self.draft.view, Wait { why, start: Start::Unknown });
+        if view.has(Feature::ExtraReasons) && !view.is_told(job, &reason) {
+            self.decisions.push(Decision::Wait { job: job.id, reason });
+        }
     }
 
     fn decide_extra(&mut self, job: &Job, placement: &Placement) {
@@ -147,6 +198,16 @@ impl<'a> Filling<'_, 'a> {
         }
         cheaper
     }
+}
+
+/// The nodes that a calendar reservation or a lease needs too soon for a replica.
+fn imminent_for(ledger: &Ledger<'_>, job: &Job) -> Grants {
+    let (view, of_calendar) = (ledger.view, &ledger.bookings.all[..ledger.bookings.of_calendar]);
+    let is_imminent = |Grant { pos, gpus, .. }: &Grant| {
+        !view.admits_extra(job.id, &[Place { node: view.rooms().node(*pos), gpus: *gpus }])
+    };
+    let all = of_calendar.iter().flat_map(|booking| booking.on.iter()).copied();
+    all.filter(is_imminent).collect::<Vec<_>>().into()
 }
 
 fn is_stopping(view: &Cluster, id: AllocationId) -> bool {

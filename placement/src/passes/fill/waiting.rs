@@ -11,8 +11,8 @@ use crate::{ledger::Ledger, queues::Queues};
 
 /// The extra replicas that have not been considered yet.
 pub(super) struct Extras<'a> {
-    /// By value, and then by the properties that decide which nodes the calendar leaves them: queue and grace period.
-    pub(super) waiting: BTreeMap<(Reverse<u64>, &'a str, u64), Vec<&'a Job>>,
+    /// By value, and then by priority and age.
+    pub(super) waiting: BTreeMap<Reverse<u64>, Vec<&'a Job>>,
     /// The cycle's usage, including the replicas that start.
     pub(super) queues: Queues<'a>,
 }
@@ -27,18 +27,10 @@ impl<'a> Extras<'a> {
         let required = victims.filter(|one| !one.resources.is_extra());
         let preempted: BTreeSet<_> =
             required.filter_map(|one| Some(view.job_of_gang(one)?.0.id)).collect();
-        let may_start = |job: &&Job| {
-            !view.is_unsure_of(job.id)
-                && job.pauses_until_ms(view.now_ms()).is_none()
-                && !preempted.contains(&job.turn())
-        };
+        let may_start = |job: &&Job| !preempted.contains(&job.turn());
         for job in view.waiting_extras().filter(may_start) {
             waiting
-                .entry((
-                    Reverse(view.replica_value_micros(&job.spec.queue)),
-                    job.spec.queue.as_str(),
-                    job.spec.notice_ms,
-                ))
+                .entry(Reverse(view.replica_value_micros(&job.spec.queue)))
                 .or_default()
                 .push(job);
         }

@@ -1,9 +1,6 @@
 //! Lists the running gangs that a waiting job may preempt, in order of preference.
 
-use std::{
-    cmp::Reverse,
-    collections::{BTreeMap, BTreeSet},
-};
+use std::{cmp::Reverse, collections::BTreeMap};
 
 use rowen_state::{GivenBack, Job, JobSpec, QueueId};
 
@@ -85,24 +82,6 @@ pub(super) fn borrowers<'a>(
         ledger.view.take_borrowed(spec, gang.allocation, &gang.job.spec, &mut back).is_ok()
     };
     gangs.iter().filter(borrows).take(MOST).copied().collect()
-}
-
-/// The running extra replicas that share a node with one of `gangs`, and are not among them.
-pub(super) fn extras_beside<'a>(ledger: &Ledger<'a>, gangs: &[Gang<'a>]) -> Vec<Gang<'a>> {
-    let view = ledger.view;
-    if !view.has_running_extras() {
-        return Vec::new();
-    }
-    let ids: BTreeSet<_> = gangs.iter().map(|gang| gang.allocation.id).collect();
-    let nodes: BTreeSet<_> =
-        gangs.iter().flat_map(|gang| &gang.allocation.tasks).map(|task| task.node).collect();
-    let is_beside = |Gang { allocation, .. }: &Gang<'_>| {
-        allocation.stop.is_none()
-            && !ids.contains(&allocation.id)
-            && !ledger.evicted.contains(allocation.id)
-            && allocation.tasks.iter().any(|task| nodes.contains(&task.node))
-    };
-    view.running_extras().filter_map(|job| Gang::of(view, job)).filter(is_beside).collect()
 }
 
 /// Whether apply accepts all of these victims together.

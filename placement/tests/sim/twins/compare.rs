@@ -6,8 +6,8 @@
 use rowen_placement::plan;
 use rowen_state::{
     AllocationId, Cluster, Command, Decision, Job, JobChange, JobId, JobSpec, JobState, Lack,
-    NewLimit, Node, Note, Owner, Place, Queue, QueueSpec, Quota, RoleWhy, Settings, Start, Trade,
-    Wait, Why,
+    Liveness, NewLimit, Node, Note, Owner, Place, Queue, QueueSpec, Quota, RoleWhy, Settings,
+    Start, StopReason, Trade, Wait, Why,
 };
 
 use super::{
@@ -182,6 +182,9 @@ fn without_spot_leases(sim: &Sim, checker: &mut Checker) -> Option<()> {
         twin.trade(Trade::End { lease: lease.id, waive: true })?;
     }
     twin.advance(0);
+    // That tick can also move a guaranteed shape off a drained node.
+    let mut queues = sim.cluster.queues().values().zip(twin.cluster.queues().values());
+    queues.all(|(old, new)| old.cells == new.cells).then_some(())?;
     // Neither a job without GPUs nor a buyer's job ends a lease.
     let blocked = starts_despite(&twin, GRACE_MS + HOOK_MS)
         .filter(|job| job.spec.gpus() > 0 && job.spec.tenant == "lab" && !starts_alone(sim, job));
@@ -241,6 +244,17 @@ fn with_crash(sim: &Sim, choice: usize, checker: &mut Checker) -> Option<()> {
     });
     let replicas: Vec<_> = replicas.collect();
     let row = replicas[choice.checked_rem(replicas.len())?];
+    // A buyer does not pay between attempts, and the minimum of a filler can take a queue above its limit.
+    let is_over = |queue: &&Queue| {
+        queue.spec.quotas().any(|(model, quota)| {
+            quota.limit_gpus.is_some_and(|limit| queue.used_of(model) > limit)
+        })
+    };
+    if cluster.pays_by_the_hour(&row.spec).is_some()
+        || cluster.queue_line(&row.spec.queue).iter().any(is_over)
+    {
+        return None;
+    }
     let (mut healthy, mut twin) = (sim.fork(), sim.fork());
     twin.exit(cluster.allocations().get(row.allocation?)?, 1);
     let crashed = twin.cluster.clone();
@@ -263,8 +277,20 @@ fn with_crash(sim: &Sim, choice: usize, checker: &mut Checker) -> Option<()> {
         twin.cluster.jobs().get(row.id).is_some_and(|new| {
             new.allocation.is_some() || new.hold.is_some() || new.spec.is_extra()
         });
-    let peer = members().find(|one| one.id != row.id && stopped(&twin, one)).map(|one| one.id);
-    checker.check(CRASH, is_back && peer.is_none(), || {
+    // A node that has failed, or that a lease or the calendar needs soon, starts no new attempt.
+    let is_closed = cluster.allocations().get(row.allocation?)?.nodes().any(|id| {
+        let node = cluster.nodes().get(id).unwrap();
+        let is_needed = cluster.reserved(id).next().is_some() || cluster.sold_from_ms(id).is_some();
+        node.liveness != Liveness::Up || (is_needed && !row.spec.is_leased())
+    });
+    // Fillers and other jobs can preempt an extra replica at any time.
+    let yields = |one: &Job| match twin.cluster.jobs().get(one.id).and_then(|new| new.stopping) {
+        Some(StopReason::Evicted { by }) => one.spec.is_extra() && by != row.id,
+        other => matches!(other, Some(StopReason::Outbid { .. })),
+    };
+    let peer = members().find(|one| one.id != row.id && stopped(&twin, one) && !yields(one));
+    let peer = peer.map(|one| one.id);
+    checker.check(CRASH, (is_back || is_closed) && peer.is_none(), || {
         let title = format!(
             "job {} has crashed, stopped peer: {peer:?}; the twin shows the end of the backoff",
             row.id

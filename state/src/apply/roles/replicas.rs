@@ -91,7 +91,11 @@ impl Cluster {
             return;
         };
         let why = Why::Roles(RoleWhy::AwaitsIdleGpus);
-        let (is_extra, is_told) = (row.spec.is_extra(), row.reason.why() == Some(&why));
+        let is_extra = row.spec.is_extra();
+        let is_told = matches!(
+            row.reason.why(),
+            Some(Why::Roles(RoleWhy::AwaitsIdleGpus | RoleWhy::Extra(_)))
+        );
         let whole = self
             .jobs
             .get(row.turn())

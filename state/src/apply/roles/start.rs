@@ -5,8 +5,8 @@
 use std::collections::BTreeSet;
 
 use crate::{
-    AllocationId, Cluster, Job, JobId, JobState, MemberIndex, MembersPhase, Misfit, NodeId, Note,
-    Outcome, Place, Replan, Why, Within,
+    AllocationId, Cluster, Feature, Job, JobId, JobState, MemberIndex, MembersPhase, Misfit,
+    NodeId, Note, Outcome, Place, Replan, Why, Within,
 };
 
 impl Cluster {
@@ -28,36 +28,29 @@ impl Cluster {
         let wanted = self.wanted(id, places);
         victims.iter().try_for_each(|victim| self.check_victim(*victim, &wanted))?;
 
+        let holds_cores = self.has(Feature::PendingCores);
+        if holds_cores {
+            self.check_preemption(id, places, victims)?;
+        }
         let (mut copy, outcome) = (self.clone(), &mut Outcome::default());
         for (member, places) in copy.prepare_members(id, places, outcome) {
             let victims = copy.victims_on(places, victims);
             copy.may_begin(member)?;
-            let has_gpus = !places[0].gpus.is_empty();
-            // The cores that victims release can be checked only when the victims have stopped.
-            if has_gpus || victims.is_empty() {
-                copy.check_member(member, places, &victims)?;
+            let is_held = holds_cores || !places[0].gpus.is_empty();
+            if is_held || victims.is_empty() {
+                copy.check_borrower(member, places, &victims)?;
             }
-            copy.check_preemption(member, places, &victims)?;
+            if !holds_cores {
+                copy.check_preemption(member, places, &victims)?;
+            }
             let deadline_ms = copy.evict_for(id, &victims, outcome);
-            if has_gpus {
+            if is_held {
                 copy.begin_hold(member, places, victims, deadline_ms, outcome);
             } else if victims.is_empty() {
                 copy.bind_gang(member, places, &Why::FreeCores(places[0].node), outcome);
             }
         }
         Ok(())
-    }
-
-    /// A member without GPUs may use any unclaimed cores, because a cluster may have only GPU nodes.
-    fn check_member(
-        &self,
-        member: JobId,
-        places: &[Place],
-        victims: &[AllocationId],
-    ) -> Result<(), Misfit> {
-        let spec = &self.jobs.get(member).ok_or(Misfit::JobGone(member))?.spec;
-        let claim = self.borrowing_claim(spec).unwrap_or_else(|| spec.resources.clone());
-        self.check_gang_with(member, &claim, places, victims)
     }
 
     /// Starts a job with roles on free resources.
@@ -93,10 +86,10 @@ impl Cluster {
     /// The victims that are on the nodes of these places.
     fn victims_on(&self, places: &[Place], victims: &[AllocationId]) -> Vec<AllocationId> {
         let nodes: BTreeSet<NodeId> = places.iter().map(|place| place.node).collect();
-        let owners = nodes
-            .into_iter()
-            .filter_map(|node| self.nodes.get(node))
-            .flat_map(|node| node.owners());
+        let owners = nodes.into_iter().filter_map(|node| self.nodes.get(node)).flat_map(|node| {
+            let around = self.has(Feature::PendingCores).then(|| self.shut_by(node).0);
+            node.owners().into_iter().chain(around.unwrap_or_default())
+        });
         let own: BTreeSet<AllocationId> =
             owners.filter(|owner| victims.binary_search(owner).is_ok()).collect();
         own.into_iter().collect()
@@ -224,15 +217,18 @@ impl Cluster {
         );
     }
 
-    /// Checks the members without GPUs again, because their pending placements set no cores aside.
+    /// Checks the members without GPUs again if their pending placements set no cores aside, as in cluster version 5.
     fn lost_cores(&self, id: JobId) -> Option<Why> {
         let mut copy = None;
-        let mut members =
-            self.required_members(id).filter(|member| member.spec.resources.is_cpu_only());
+        let mut members = self.required_members(id).filter(|member| {
+            let first = member.hold.as_ref().and_then(|hold| self.nodes.get(hold.places[0].node));
+            member.spec.resources.is_cpu_only()
+                && first.is_none_or(|node| !node.cpu_holds.contains(&member.id))
+        });
         members.find_map(|member| {
             let (copy, places) =
                 (copy.get_or_insert_with(|| self.clone()), &member.hold.as_ref()?.places);
-            if copy.check_member(member.id, places, &[]).is_err() {
+            if copy.check_borrower(member.id, places, &[]).is_err() {
                 return Some(self.about_member(member, Why::NodeUnfit(places[0].node)));
             }
             copy.bind_gang(

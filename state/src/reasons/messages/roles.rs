@@ -68,6 +68,17 @@ impl Words<'_> {
                 victims = *victims,
                 domain = self.domain(*at)
             ),
+            RoleWhy::Extra(why) => self.why(why, asks),
+            RoleWhy::AtLimit(gpus) => say!(
+                "extra_at_limit",
+                "another extra replica would exceed the limit of {limit_gpus} GPUs of its queue or user",
+                limit_gpus = *gpus
+            ),
+            RoleWhy::DomainFull(level) => say!(
+                "extra_domain_full",
+                "all replicas must be in one {level}, which has no room for another",
+                level = super::level_word(*level).to_owned()
+            ),
             RoleWhy::AwaitsJob => say!("awaits_job", "starts together with the job's other roles"),
             RoleWhy::AwaitsIdleGpus => {
                 say!("awaits_idle_gpus", "an extra replica starts when no other job needs the GPUs")

@@ -1,0 +1,163 @@
+//! Tracks the limits that apply only to workers without GPUs: task slots, ports and the GPUs' shares of the cores. The
+//! draft has the unclaimed cores and memory, as for all other workers.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use rowen_state::{Cluster, CpuRoom, End, Host, JobId, JobSpec, Node, Resources, Why};
+use rowen_topology::NodePos;
+
+use crate::{
+    ask::Claim,
+    capacity::overlay::Overlay,
+    grant::{COMMIT_MS, Grant, NEVER, Placement},
+};
+
+/// The nodes' capacity for workers without GPUs, including the grants of this plan.
+#[derive(Clone, Default)]
+pub(crate) struct CpuRooms {
+    /// By position. `None` if the node takes no such worker now.
+    rooms: Vec<Option<CpuRoom>>,
+    /// The times from which gangs need nodes exclusively.
+    closes_ms: BTreeMap<NodePos, u64>,
+    /// The nodes whose GPU shares this plan changes. Until the next plan, only apply knows whether a job borrows there.
+    pub(crate) changing: BTreeSet<NodePos>,
+    /// The workers that this plan starts on each node, with their ends.
+    started: BTreeMap<NodePos, Vec<(u64, Resources)>>,
+    pub(crate) reserved: BTreeMap<NodePos, Reserved>,
+    /// The queues whose first waiting job has a reservation.
+    pub(crate) served: BTreeSet<String>,
+}
+
+/// A part of a node that is reserved for a waiting job.
+#[derive(Clone)]
+pub(crate) struct Reserved {
+    pub(crate) job: JobId,
+    pub(crate) start_ms: u64,
+    /// The node's remaining capacity after that job has started.
+    pub(crate) spare: CpuRoom,
+}
+
+impl CpuRooms {
+    pub(crate) fn of(view: &Cluster) -> CpuRooms {
+        let room = |pos| {
+            let node = view.node_at(NodePos(pos));
+            (node.schedulable() && view.spare_of(node.id).is_none()).then(|| view.cpu_room(node))
+        };
+        let mut all = CpuRooms {
+            rooms: (0..view.index().node_count()).map(room).collect(),
+            ..CpuRooms::default()
+        };
+        // In cluster version 5, the pending placement of a member without GPUs sets no cores aside.
+        for row in view.pending_jobs_with_roles().flat_map(|job| view.tasks_of(job.id)) {
+            let places = row.hold.iter().flat_map(|hold| &hold.places);
+            let nodes = places.filter_map(|place| view.pos_of(place.node));
+            all.close(nodes.filter(|pos| !view.node_at(*pos).holders().contains(&row.id)), 0);
+        }
+        all
+    }
+
+    /// Closes nodes to the workers that would still run at `from_ms`.
+    pub(crate) fn close(&mut self, nodes: impl IntoIterator<Item = NodePos>, from_ms: u64) {
+        for pos in nodes {
+            let closes_ms = self.closes_ms.entry(pos).or_insert(from_ms);
+            *closes_ms = from_ms.min(*closes_ms);
+        }
+    }
+
+    /// Counts the grants of a gang or a member.
+    pub(crate) fn note(&mut self, claim: &Claim, on: &[Grant]) {
+        // A spare node has no workers.
+        if claim.exclusive.is_some() || on.iter().all(|grant| grant.workers == 0) {
+            return self.close(on.iter().map(|grant| grant.pos), 0);
+        }
+        for (at, grant) in on.iter().enumerate() {
+            let Some(room) = &mut self.rooms[grant.pos.0 as usize] else { continue };
+            if claim.needs_host() {
+                room.beside_shares = Host { cpus: 0, memory_mib: 0 };
+                self.changing.insert(grant.pos);
+            }
+            if claim.gpus == 0 {
+                room.tasks = room.tasks.saturating_sub(grant.workers);
+                room.ports = room.ports.saturating_sub((at == 0).into());
+            }
+        }
+    }
+
+    /// Counts a job without GPUs that runs until `until_ms`.
+    pub(crate) fn take(&mut self, spec: &JobSpec, placement: &Placement, until_ms: u64) {
+        let borrows = matches!(placement.why, Why::BorrowedCores(_)) && !spec.is_member();
+        let claim = Resources {
+            preemptible: spec.resources.preemptible || borrows,
+            ..spec.resources.clone()
+        };
+        for (at, Grant { pos, workers, .. }) in placement.on.iter().enumerate() {
+            let room = self.rooms[pos.0 as usize].as_mut().expect("the job fits there");
+            room.ports -= u32::from(at == 0 && spec.needs_port());
+            for _ in 0..*workers {
+                room.take(&claim);
+                if let Some(reserved) =
+                    self.reserved.get_mut(pos).filter(|one| one.start_ms < until_ms)
+                {
+                    reserved.spare.take(&claim);
+                }
+                self.started.entry(*pos).or_default().push((until_ms, claim.clone()));
+            }
+        }
+    }
+
+    /// A node's capacity for a job, unless a gang, a reservation or a lease needs the whole node too soon.
+    pub(crate) fn room(
+        &self,
+        draft: &Overlay<'_>,
+        spec: &JobSpec,
+        pos: NodePos,
+        node: &Node,
+    ) -> Option<CpuRoom> {
+        let (view, room) = (draft.view, self.rooms[pos.0 as usize]?);
+        let until_ms = End::of_new(spec, view.now_ms()).unwrap_or(NEVER);
+        let leaves_ms = || view.leaves_for_lease_ms(spec).saturating_add(COMMIT_MS).min(until_ms);
+        let vacated = || {
+            let mut owners = node.owners();
+            owners.retain(|id| draft.node(pos).occupants.iter().all(|one| one.allocation != *id));
+            owners
+        };
+        let is_open = self
+            .closes_ms
+            .get(&pos)
+            .is_none_or(|at_ms| until_ms.saturating_add(COMMIT_MS) <= *at_ms)
+            && !(view.is_taken_whole(node, &[]) && view.is_taken_whole(node, &vacated()))
+            && view.kept_from_gang(&spec.queue, node.id, until_ms).is_none()
+            && view.sold_from_ms(node.id).is_none_or(|take_ms| take_ms >= leaves_ms());
+        is_open.then(|| CpuRoom { unclaimed: draft.room(pos).host, ..room })
+    }
+
+    /// The part of `room` that a job may use until `until_ms` without delaying the node's reservation.
+    pub(crate) fn beside_reservation(&self, pos: NodePos, room: CpuRoom, until_ms: u64) -> CpuRoom {
+        let Some(Reserved { spare, .. }) =
+            self.reserved.get(&pos).filter(|one| one.start_ms < until_ms)
+        else {
+            return room;
+        };
+        let least = |a: Host, b: Host| Host {
+            cpus: a.cpus.min(b.cpus),
+            memory_mib: a.memory_mib.min(b.memory_mib),
+        };
+        CpuRoom {
+            unclaimed: least(room.unclaimed, spare.unclaimed),
+            beside_shares: least(room.beside_shares, spare.beside_shares),
+            tasks: room.tasks.min(spare.tasks),
+            ports: room.ports,
+        }
+    }
+
+    /// The workers of CPU jobs on a node, each with its end and its claim.
+    pub(crate) fn workers_on(&self, draft: &Overlay<'_>, pos: NodePos) -> Vec<(u64, Resources)> {
+        let view = draft.view;
+        let running =
+            view.node_at(pos).cpu_tasks.iter().filter_map(|id| view.allocations().get(*id));
+        let running = running.map(|one| {
+            (view.gone_by(one).unwrap_or(NEVER).max(view.now_ms() + 1), one.resources.clone())
+        });
+        running.chain(self.started.get(&pos).into_iter().flatten().cloned()).collect()
+    }
+}

@@ -1,0 +1,105 @@
+//! Keeps the resources of required replicas between their attempts. A replica that lost them to a later job would stop
+//! its whole job after `below_min`.
+
+use std::{cell::LazyCell, collections::BTreeSet};
+
+use rowen_state::{Cluster, GpuMask, Job, Queue, QueueId};
+
+use super::{Cycle, obstacle};
+use crate::{
+    ask::Candidate,
+    capacity::occupant::keeps_its_place,
+    grant::{Given, Grant},
+};
+
+impl<'a> Cycle<'a> {
+    /// The waiting replicas whose last GPUs no other job has taken: those that precede guarantees, and the borrowers.
+    pub(super) fn restarting_replicas(&self) -> (Vec<&'a Job>, Vec<&'a Job>) {
+        let view = self.ledger.view;
+        let is_untouched = |job: &Job| {
+            job.last_tasks.iter().all(|task| {
+                let taken = view.nodes().get(task.node).map_or(GpuMask::NONE, |node| {
+                    node.mask(|slot| {
+                        slot.held.is_some() || slot.owners().any(|id| view.is_gang(id))
+                    })
+                });
+                task.gpus.and(taken).is_empty()
+            })
+        };
+        let claimants = LazyCell::new(|| {
+            let all = view
+                .queue()
+                .flat_map(|job| self.ledger.queues.guarantees(&job.spec, job.spec.gpus()));
+            all.map(|(queue, _)| queue).collect()
+        });
+        view.waiting_members()
+            .filter(|job| {
+                !job.last_tasks.is_empty() && keeps_its_place(view, job) && is_untouched(job)
+            })
+            .partition(|job| is_protected(view, job, &claimants))
+    }
+
+    /// Places these replicas, or earmarks their resources until their backoff has ended.
+    pub(super) fn restart(&mut self, replicas: &[&'a Job]) {
+        for job in replicas {
+            let replica = self.trial.draft.candidate(job);
+            if obstacle(self.ledger.view, &replica).is_some() {
+                self.keep_last_places(job, &replica);
+            }
+        }
+        for job in replicas {
+            let replica = self.trial.draft.candidate(job);
+            if self.guarantees.verdicts.contains_key(&job.id)
+                || obstacle(self.ledger.view, &replica).is_some()
+                || self.searches.cells.preempts_gangs()
+            {
+                continue;
+            }
+            self.close_granted_cells();
+            let verdict = match replica.ask.claim.gpus {
+                0 => self
+                    .beside_gangs(&replica, Some(&replica))
+                    .map(|found| self.commit(&replica, found)),
+                _ => self.on_allowed_models(&replica, |cycle, replica| cycle.place(replica).ok()),
+            };
+            verdict.into_iter().for_each(|verdict| self.record_guaranteed(job.id, verdict));
+        }
+    }
+
+    fn keep_last_places(&mut self, job: &Job, replica: &Candidate<'_>) {
+        let (view, draft, claim) = (self.ledger.view, &mut self.trial.draft, &replica.ask.claim);
+        let mut on = Vec::new();
+        for task in job.last_tasks.iter() {
+            let Some(pos) = view.pos_of(task.node) else { continue };
+            // The draft also lacks the GPUs that are booked for the calendar, which the replica can use until then.
+            let given = self
+                .ledger
+                .given
+                .iter()
+                .flat_map(|given| &given.on)
+                .filter(|grant| grant.pos == pos);
+            let free =
+                given.fold(view.rooms().room(pos).free, |free, grant| free.without(grant.gpus));
+            if task.gpus.without(free).is_empty() {
+                draft.earmark(pos, task.gpus, claim, 1);
+                on.push(Grant { pos, gpus: task.gpus, workers: 1 });
+            }
+        }
+        self.ledger.queues.give(&job.spec, on.len() as u64 * u64::from(claim.gpus));
+        let from_ms = job.pauses_until_ms(view.now_ms()).unwrap_or(view.now_ms());
+        self.give(Given::kept(replica, on, from_ms));
+    }
+}
+
+/// Whether the replica's last attempt may have been safe from the guarantees of `claimants`, which cover waiting jobs.
+fn is_protected(view: &Cluster, job: &Job, claimants: &BTreeSet<QueueId>) -> bool {
+    let line = view.queue_line(&job.spec.queue);
+    let is_owed = |queue: &&Queue| {
+        queue.spec.quotas().any(|(model, quota)| queue.used_of(model) < quota.guarantee_gpus)
+    };
+    let min_run_ms = line.first().map_or(0, |queue| queue.spec.min_run_ms);
+    claimants.iter().all(|id| line.iter().any(|queue| queue.id == *id))
+        || line.iter().any(is_owed)
+        || job.bound_ms.is_some_and(|bound_ms| view.now_ms() < bound_ms + min_run_ms)
+        || job.last_tasks.iter().any(|task| view.is_home(&job.spec.queue, task.node))
+}

@@ -1,0 +1,119 @@
+//! Applies a pass to a job of any form: one gang, workers without GPUs, or the members of a job with roles. The passes
+//! choose resources and victims through this module, so that a job's form does not change its rights.
+
+use rowen_state::{Cluster, Feature, JobId, Why};
+
+use crate::{
+    ask::Candidate,
+    capacity::{counts::Pool, draft::Draft},
+    fit,
+    grant::Placement,
+    ledger::Ledger,
+    members::Members,
+    passes::{
+        allocate,
+        coming::{self, Waits},
+        cpu, roles,
+    },
+    reason,
+};
+
+/// Leaves the job on the draft if it fits in [`Pool::Free`], or in [`Pool::Soon`] by evicting fillers.
+pub(crate) fn place(
+    ledger: &Ledger<'_>,
+    draft: &mut Draft<'_>,
+    job: &Candidate<'_>,
+    pool: Pool,
+) -> Option<Placement> {
+    if_accepted(ledger, draft, job, |draft| lay_out(ledger, draft, job, pool))
+}
+
+/// Like [`place`], for a caller that adds further victims and then calls [`is_accepted`].
+pub(super) fn lay_out(
+    ledger: &Ledger<'_>,
+    draft: &mut Draft<'_>,
+    job: &Candidate<'_>,
+    pool: Pool,
+) -> Option<Placement> {
+    each_gang(ledger, draft, job, pool, |draft, Candidate { ask, .. }, _| match pool {
+        Pool::Free => allocate::allocate(draft, ask),
+        _ if job.is_one_gang() => coming::evicting(draft, ask, Waits::ForAll),
+        _ => allocate::allocate(draft, ask).or_else(|| coming::evicting(draft, ask, Waits::ForAll)),
+    })
+}
+
+/// Leaves the job on the draft if `pass` places each of its gangs with GPUs, using no more than `pool`. The last argument
+/// of `pass` is true if all its earlier results were discarded.
+pub(crate) fn each_gang(
+    ledger: &Ledger<'_>,
+    draft: &mut Draft<'_>,
+    job: &Candidate<'_>,
+    pool: Pool,
+    mut pass: impl FnMut(&mut Draft<'_>, &Candidate<'_>, bool) -> Option<Placement>,
+) -> Option<Placement> {
+    match job.spec.roles() {
+        Some(_) => roles::place(ledger, draft, job, pool, &mut pass),
+        None if job.is_one_gang() => pass(draft, job, true),
+        None => {
+            cpu::place(&ledger.cpu_rooms(draft), draft, job, cpu::Rights::of(draft.view, job, pool))
+        }
+    }
+}
+
+/// Whether a job with GPUs fits once fillers are evicted. The caller must roll the draft back.
+pub(super) fn fits(ledger: &Ledger<'_>, draft: &mut Draft<'_>, job: &Candidate<'_>) -> bool {
+    if !job.is_one_gang() {
+        return lay_out(ledger, draft, job, Pool::Soon).is_some();
+    }
+    draft.count(&job.ask.claim, Pool::Evicted);
+    fit::fits(draft, &job.ask, draft.counted(&job.ask.claim, Pool::Evicted))
+}
+
+/// Undoes `pass` unless its result [`is_accepted`].
+pub(crate) fn if_accepted(
+    ledger: &Ledger<'_>,
+    draft: &mut Draft<'_>,
+    job: &Candidate<'_>,
+    pass: impl FnOnce(&mut Draft<'_>) -> Option<Placement>,
+) -> Option<Placement> {
+    let before = draft.checkpoint();
+    let placement = pass(draft)?;
+    if is_accepted(ledger, job, &placement) {
+        return Some(placement);
+    }
+    draft.rollback(before);
+    None
+}
+
+/// Asks apply about a job with roles where its rules are stricter: the planner knows the quotas of GPU models only for
+/// the largest role, and cluster version 5 checks the limits and victims of each member separately.
+pub(super) fn is_accepted(ledger: &Ledger<'_>, job: &Candidate<'_>, placement: &Placement) -> bool {
+    placement.parts.is_empty()
+        || job.id == JobId::default()
+        || (ledger.view.has(Feature::PendingCores) && !ledger.queues.counts_models(job.spec))
+        || ledger.view.check_members(job.id, &placement.places, &placement.victims).is_ok()
+}
+
+/// Whether the job can use the passes that move gangs or revoke pending placements, which [`is_accepted`] does not see.
+pub(super) fn may_displace(view: &Cluster, job: &Candidate<'_>) -> bool {
+    job.is_one_gang() || view.has(Feature::PendingCores)
+}
+
+/// Why a job with GPUs or roles would not fit even if the cluster were empty.
+pub(crate) fn never(draft: &mut Draft<'_>, job: &Candidate<'_>) -> Option<Why> {
+    match Members::of(draft, job.spec) {
+        Some(members) => roles::never(draft, members),
+        None => reason::never(draft, &job.ask),
+    }
+}
+
+/// The reason for a job that no pass could place.
+pub(crate) fn why_not(ledger: &Ledger<'_>, draft: &mut Draft<'_>, job: &Candidate<'_>) -> Why {
+    match Members::of(draft, job.spec) {
+        Some(members) => {
+            never(draft, job).unwrap_or_else(|| roles::why_not(ledger, draft, job, &members))
+        }
+        None if job.is_one_gang() => reason::why_not(draft, &job.ask),
+        None => cpu::why_not(&ledger.cpu_rooms(draft), draft, job),
+    }
+}

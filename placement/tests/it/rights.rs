@@ -1,0 +1,154 @@
+//! Tests that jobs with roles and jobs without GPUs have the rights of gangs. A node has 16 cores per GPU.
+
+use rowen_placement::planned_starts;
+use rowen_state::{Command, JobRole, JobSpec, JobState, QueueSpec, Quota, TaskPhase};
+use rowen_topology::Level;
+
+use crate::{
+    roles::{job, replicas, role},
+    world::{World, filler, gang},
+};
+
+const HOUR_MS: u64 = 3_600_000;
+
+fn with_cores(mut role: JobRole, cpus: u32) -> JobRole {
+    role.resources.cpus = cpus;
+    role
+}
+
+fn head() -> JobRole {
+    with_cores(role("head", 1, 0), 4)
+}
+
+fn plain(workers: u32, gpus: u32, cpus: u32) -> JobSpec {
+    let mut spec = gang(workers, gpus, None);
+    spec.resources.cpus = cpus;
+    spec
+}
+
+fn for_hours(hours: u64, spec: JobSpec) -> JobSpec {
+    JobSpec { time_limit_ms: Some(hours * HOUR_MS), ..spec }
+}
+
+fn guarantee(world: &mut World, queue: &str, guarantee_gpus: u64) {
+    let quota = Quota { guarantee_gpus, limit_gpus: None };
+    world.apply(Command::SetQueue(QueueSpec { quota, ..QueueSpec::named(queue) }));
+}
+
+#[test]
+fn work_without_gpus_evicts_one_filler_for_its_cores() {
+    for spec in [plain(1, 0, 4), job([head()]), job([head(), with_cores(role("a", 1, 8), 64)])] {
+        let mut world = World::with_ports("block a: n[1-2] x8");
+        let mut chat = filler("chat", 8, 2);
+        chat.resources.cpus = 128;
+        world.deploy(chat);
+        world.run();
+        let id = world.submit(spec);
+        world.after(0);
+        assert_eq!((world.shown(id), world.cluster.meta().evictions), (JobState::Running, 1));
+
+        // A job without roles has only borrowed the cores.
+        let whole = world.submit(plain(2, 8, 128));
+        world.after(0);
+        assert_eq!(world.shown(whole) == JobState::Running, world.job(id).members.is_none());
+    }
+}
+
+#[test]
+fn a_job_whose_head_never_fits_reserves_nothing() {
+    let mut world = World::with_ports("block a: n[1-2] x8");
+    let never = world.submit(job([head(), with_cores(role("a", 2, 8), 128)]));
+    let later = world.submit(gang(1, 1, None));
+    world.run();
+    assert_eq!((world.code(never), world.shown(later)), ("too_large", JobState::Running));
+    assert!(world.said(never).contains("role head"), "{}", world.said(never));
+}
+
+#[test]
+fn a_reservation_includes_the_cores_of_a_head() {
+    let mut world = World::with_ports("block a: n[1-2] x8");
+    let first = world.submit(for_hours(2, plain(1, 8, 128)));
+    world.run();
+    let id = world.submit(job([head(), with_cores(role("a", 1, 8), 128)]));
+    let long = world.submit(plain(1, 8, 128));
+    let short = world.submit(for_hours(1, plain(1, 0, 128)));
+    world.run();
+    assert_eq!([long, short].map(|id| world.shown(id)), [JobState::Queued, JobState::Running]);
+    assert_eq!(planned_starts(&world.cluster)[&id].after, Some(first));
+}
+
+#[test]
+fn the_time_limit_of_a_head_determines_an_expected_start() {
+    let mut exclusive = gang(1, 1, None);
+    exclusive.shape.nodes.exclusive = Some(Level::Node);
+    for spec in [plain(1, 8, 128), exclusive] {
+        let mut world = World::with_ports("block a: n1 x8");
+        world.submit(for_hours(2, job([head()])));
+        world.run();
+        let id = world.submit(spec);
+        assert_eq!((planned_starts(&world.cluster)[&id].by_ms - world.now_ms) / HOUR_MS, 2);
+    }
+}
+
+#[test]
+fn a_guarantee_preempts_a_head_unless_another_protects_it() {
+    for (theirs, expect) in [(0, JobState::Running), (1, JobState::Queued)] {
+        let mut world = World::with_ports("block a: n1 x8");
+        guarantee(&mut world, "default", theirs);
+        guarantee(&mut world, "prod", 4);
+        world.submit(job([head()]));
+        world.run();
+        let id = world.submit(JobSpec { queue: "prod".into(), ..plain(1, 4, 128) });
+        world.after(0);
+        assert_eq!(world.shown(id), expect);
+    }
+}
+
+#[test]
+fn a_crashed_replica_leaves_its_gpus_only_to_a_job_that_could_preempt_it() {
+    for (guaranteed, expect) in [(0, JobState::Queued), (8, JobState::Running)] {
+        let mut world = World::with_ports("block a: n[1-2] x8");
+        guarantee(&mut world, "other", guaranteed);
+        let id = world.submit(job([JobRole { workers: 2, ..replicas(2, 2, 4) }]));
+        world.run();
+        world.deploy(filler("chat", 1, 8));
+        let own = world.member(id, 0, 1).allocation.unwrap();
+        let crash = TaskPhase::Exited { code: 1 };
+        let reports = world.task_reports(|one, rank| (one.id == own && rank == 0).then_some(crash));
+        world.apply(Command::Report(reports));
+        let later = world.submit(JobSpec { queue: "other".into(), ..gang(1, 8, None) });
+        world.after(0);
+        world.after(5_000);
+        assert_eq!((world.shown(later), world.gpus_of(id)), (expect, 16 - guaranteed));
+        assert_eq!(world.member(id, 0, 0).attempt, 1, "the healthy replica continues");
+    }
+}
+
+#[test]
+fn a_crashed_replica_stays_a_required_one_if_gpus_are_free() {
+    let mut world = World::with_ports("block a: n[1-2] x8");
+    let id = world.submit(job([replicas(1, 2, 8)]));
+    world.after(0);
+    world.finish(world.member(id, 0, 0).id, 1);
+    world.after(5_000);
+    assert_eq!((world.member(id, 0, 0).spec.is_extra(), world.gpus_of(id)), (false, 16));
+}
+
+#[test]
+fn idle_gpus_go_to_extra_replicas_by_fair_share() {
+    let mut world = World::with_ports("block a: n1 x8");
+    let jobs = [("alpha", 1), ("zeta", 2)].map(|(queue, weight)| {
+        world.apply(Command::SetQueue(QueueSpec { weight, ..QueueSpec::named(queue) }));
+        world.submit(JobSpec { queue: queue.into(), ..job([replicas(1, 8, 1)]) })
+    });
+    world.after(0);
+    assert_eq!(jobs.map(|id| world.gpus_of(id)), [3, 5]);
+}
+
+#[test]
+fn a_head_prefers_a_node_that_is_in_use() {
+    let mut world = World::with_ports("block a: n[1-2] x8");
+    world.submit(job([head(), with_cores(role("a", 1, 2), 32)]));
+    world.run();
+    assert_eq!(world.cluster.nodes().values().filter(|node| node.owners().is_empty()).count(), 1);
+}
