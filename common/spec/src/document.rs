@@ -142,7 +142,7 @@ impl Source {
         self.script.as_ref()
     }
 
-    /// Sets the value at a dotted path, making the tables on the way.
+    /// Sets the value at a dotted path, making the tables on the way. A name selects a role, as in `roles.train.workers`.
     pub fn set(&mut self, path: &str, value: Value) -> Result<(), FileError> {
         self.set_at(path, path.split('.'), value)
     }
@@ -158,17 +158,29 @@ impl Source {
         keys: impl Iterator<Item = &'a str>,
         value: Value,
     ) -> Result<(), FileError> {
-        let mut at = &mut self.tree;
-        for key in keys {
-            let table =
-                at.as_object_mut().filter(|_| !key.is_empty()).ok_or_else(|| FileError {
-                    file: self.name.clone(),
-                    problems: vec![Problem::new(path, "cannot set this key, because its parent is not a table or a part of its path is empty")],
-                })?;
-            at = table.entry(key).or_insert_with(|| Value::Object(Map::new()));
+        let fail = |text: &str| FileError::new(&self.name, vec![Problem::new(path, text)]);
+        let (mut at, mut field) = (&mut self.tree, path.to_owned());
+        for (depth, key) in keys.enumerate() {
+            at = match at {
+                Value::Object(table) if !key.is_empty() => {
+                    table.entry(key).or_insert_with(|| Value::Object(Map::new()))
+                }
+                Value::Array(roles) if depth == 1 && path.starts_with("roles.") => {
+                    let found = roles.iter().position(|role| role["name"] == key);
+                    let index =
+                        found.ok_or_else(|| fail("no role has this name; use roles.NAME.KEY"))?;
+                    field = path.replacen(&format!(".{key}"), &format!("[{index}]"), 1);
+                    &mut roles[index]
+                }
+                _ => {
+                    return Err(fail(
+                        "cannot set this key, because its parent is not a table or a part of its path is empty",
+                    ));
+                }
+            };
         }
         *at = value;
-        self.set.push(path.to_owned());
+        self.set.push(field);
         Ok(())
     }
 
@@ -187,7 +199,8 @@ impl Source {
             let problem = format!("--set {assignment}: missing value; use KEY=VALUE");
             return Err(self.error(vec![Problem::new("", problem)]));
         };
-        let is_env = path.trim().starts_with("env.");
+        let keys: Vec<&str> = path.trim().split('.').collect();
+        let is_env = matches!(keys[..], ["env", _, ..] | ["roles", _, "env", _, ..]);
         let json =
             serde_json::from_str(text).ok().filter(|value: &Value| !is_env || value.is_string());
         self.set(path.trim(), json.unwrap_or_else(|| Value::String(text.to_owned())))

@@ -146,3 +146,18 @@ fn implausible_memory_without_a_unit_causes_a_warning() {
         }
     }
 }
+
+#[test]
+fn an_override_selects_a_role_by_its_name() {
+    let set = |assignment: &str| -> Reviewed {
+        let text = b"name: a\ncommand: x\nroles: [{name: head}, {name: train}]";
+        let mut source = Source::from_bytes("job", text, Format::Yaml)?;
+        source.set_text(assignment)?;
+        reviewed(&source)
+    };
+    let train = |assignment| set(assignment).unwrap().0.roles.remove(1).replica.unwrap();
+    assert_eq!(train("roles.train.resources.cpus=4").resources.unwrap().cpus, 4);
+    assert_eq!(train("roles.train.env.RATE=1.10").env["RATE"], "1.10");
+    check_error(set("roles.other.workers=2"), "no role has this name");
+    check_error(set("roles.train.workers=0"), "roles[1].workers");
+}
