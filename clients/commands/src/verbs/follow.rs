@@ -129,7 +129,7 @@ pub(super) async fn to_start(session: &mut Session, id: u64) -> Result<Job, Call
 }
 
 /// Opens a stream with the job at each of its changes.
-pub(super) async fn open(session: &mut Session, id: u64) -> Result<Streaming<Job>, CallError> {
+async fn open(session: &mut Session, id: u64) -> Result<Streaming<Job>, CallError> {
     session.client.watch_job(WatchJobRequest { id: id.to_string() }).await
 }
 

@@ -53,9 +53,9 @@ pub(crate) struct PlanArgs {
     source: JobSource,
 }
 
-/// How long `submit` waits to see whether the job starts. The planner usually decides within two milliseconds. Where
-/// it takes longer the job is submitted all the same.
-const GLANCE: Duration = Duration::from_millis(50);
+/// The longest wait for the planner's decision, on which the exit code depends. It usually takes milliseconds.
+const DECISION_TIMEOUT: Duration = Duration::from_secs(10);
+
 /// `job submit`.
 pub(super) async fn submit(session: &mut Session, args: SubmitArgs) -> Outcome {
     let waits = args.wait || args.follow;
@@ -98,7 +98,7 @@ pub(super) async fn submit(session: &mut Session, args: SubmitArgs) -> Outcome {
             .await
             .or_else(|error| blame(error, session.format));
     }
-    let job = glance(session, accepted.id).await;
+    let job = decision(session, accepted.id).await;
     let is_queued = report(session.out, &accepted, job.as_ref(), args.parsable, &runs)?;
     // A script that builds a pipeline must go on when a job waits as it was told to.
     let is_stuck = job.as_ref().is_some_and(never_starts);
@@ -160,21 +160,13 @@ fn is_put_off(spec: &JobSpec) -> bool {
     spec.held || spec.begin_ms > 0 || !spec.after.is_empty()
 }
 
-/// What the planner decided about the job, if it was quick. An error here does not matter, since the job is submitted.
-async fn glance(session: &mut Session, id: u64) -> Option<Job> {
-    let mut seen = None;
-    let look = async {
-        let mut changes = follow::open(session, id).await.ok()?;
-        while let Some(job) = changes.message().await.ok()? {
-            let decided = !is_undecided(&job);
-            seen = Some(job);
-            if decided {
-                break;
-            }
-        }
-        Some(())
-    };
-    let _ = tokio::time::timeout(GLANCE, look).await;
+/// The job once the planner has considered it. An error must not fail the command, since the job is submitted.
+async fn decision(session: &mut Session, id: u64) -> Option<Job> {
+    let (id, mut seen) = (id.to_string(), None);
+    let watch = session.client.watch_until(&id, |job| !is_undecided(seen.insert(job.clone())));
+    if tokio::time::timeout(DECISION_TIMEOUT, watch).await.is_err() {
+        note(&format!("it is not known yet whether job {id} can start; see `rowen why {id}`"));
+    }
     seen
 }
 
