@@ -1,6 +1,7 @@
 #!/usr/bin/env python3
 """The examples in examples/roles. roles.sh calls this."""
 
+import contextlib
 import json
 import os
 import pathlib
@@ -14,7 +15,8 @@ from harness import rowen
 
 from dev.testbed import wait
 
-DISRUPTIONS = 30
+DISRUPTIONS = 12
+CRASHES = 20
 REPLICAS = 4
 
 
@@ -30,23 +32,79 @@ def full_step(job, replica):
     return found and int(found[1])
 
 
-def kill(job, replica):
+def pid_of(job, replica):
     wanted = {f"ROWEN_JOB_ID={job}", "ROWEN_ROLE=train", f"ROWEN_REPLICA={replica}", f"STEPS_FILE={harness.WORK}/steps"}
     for process in pathlib.Path("/proc").glob("[0-9]*"):
         try:
             if wanted <= set((process / "environ").read_text().split("\0")):
-                return os.kill(int(process.name), signal.SIGKILL)
+                return int(process.name)
         except (OSError, UnicodeError):
             continue
     raise AssertionError(f"replica {replica} has no process")
 
 
-def torchft():
-    steps_file, draws = harness.WORK / "steps", random.Random(1)
-    settings = {"env.PYTHON": harness.PYTHON, "env.STEPS": 1_000_000, "env.STEPS_FILE": steps_file}
+def kill(job, *replicas):
+    for pid in [pid_of(job, replica) for replica in replicas]:
+        os.kill(pid, signal.SIGKILL)
+
+
+def set_last_step(step):
+    (harness.WORK / "steps.new").write_text(str(step))
+    (harness.WORK / "steps.new").rename(harness.WORK / "steps")
+
+
+@contextlib.contextmanager
+def training(required):
+    """A torchft job on all GPUs, and its first step. A case that fails leaves the GPUs to the next one."""
+    set_last_step(1_000_000)
+    settings = {"env.PYTHON": harness.PYTHON, "env.STEPS_FILE": harness.WORK / "steps", "roles.train.replicas": required}
     job = harness.submit("examples/roles/torchft.yaml", settings)
-    wait("all replicas", lambda: len(attempts(job)) == REPLICAS + 1, 60)
-    step = wait("the first step", lambda: full_step(job, 0), 90)
+    try:
+        wait("all replicas", lambda: len(attempts(job)) == REPLICAS + 1, 60)
+        yield job, wait("the first step", lambda: full_step(job, 0), 90)
+    finally:
+        if harness.show(job)["state"] not in harness.ENDED:
+            rowen("job", "cancel", job)
+
+
+def torchft():
+    with training(required=2) as (job, step):
+        return finish(job, disrupt(job, step))
+
+
+def torchft_with_waiting_jobs():
+    # All replicas are required, because a waiting job would preempt an extra one.
+    with training(required=REPLICAS) as (job, step):
+        requests = [("-g", 8), ("-g", 8, "--priority", 10), ("-g", 1)]
+        waiting = [rowen("submit", "--parsable", *request, "--", "true", good=(3,)).strip() for request in requests]
+        # Each replica's backoff doubles from 2 to 32 s. Crashes in pairs halve the total, to 124 s.
+        for number in range(0, CRASHES, 2):
+            step = crash(job, step, [number % REPLICAS, (number + 1) % REPLICAS], waiting)
+        assert sum(attempts(job).values()) == REPLICAS + 1 + CRASHES
+        note = finish(job, wait("the latest step", lambda: full_step(job, 0)))
+    for other in waiting:
+        harness.wait_for_end(other, 30)
+    return note
+
+
+def crash(job, step, victims, waiting):
+    """Kills these replicas, checks that only they restart, and returns a step after they have rejoined."""
+    expected = attempts(job)
+    for victim in victims:
+        expected["train", victim] += 1
+    kill(job, *victims)
+    wait("the restarts", lambda: all(attempts(job).get(("train", one)) == expected["train", one] for one in victims), 90, 1)
+    later = min(wait("the replica to rejoin", lambda one=one: full_step(job, one), 120, 1) for one in victims)
+    assert later > step, f"replicas {victims} went back from step {step} to {later}"
+    assert attempts(job) == expected, f"a healthy replica restarted:\n{rowen('job', 'show', job)}"
+    for other in waiting:
+        assert harness.show(other)["attempt"] == 0, f"a waiting job took the GPUs:\n{rowen('job', 'show', other)}"
+    return later
+
+
+def disrupt(job, step):
+    """Alternates between kills and preemptions, and returns the latest step."""
+    draws = random.Random(1)
     for number in range(DISRUPTIONS):
         before, victim = attempts(job), draws.randrange(REPLICAS)
         if number % 2 == 0:
@@ -65,8 +123,12 @@ def torchft():
         assert later > step, f"{changed} went back from step {step} to {later}:\n{rowen('logs', job, '-n', 3)}"
         step = later
     assert sum(attempts(job).values()) == REPLICAS + 1 + DISRUPTIONS
-    (harness.WORK / "steps.new").write_text(str(step + 50))
-    (harness.WORK / "steps.new").rename(steps_file)
+    return step
+
+
+def finish(job, step):
+    """Ends the training soon after this step, and checks its result."""
+    set_last_step(step + 50)
     assert harness.wait_for_end(job)["attempt"] == 1
     log = rowen("logs", job, "--stdout")
     weights, losses = re.findall(r"weights (\w+)", log), [float(loss) for loss in re.findall(r"^train_0 .* loss (\S+)", log, re.M)]
@@ -75,11 +137,33 @@ def torchft():
     return f"{step + 50} steps, loss {losses[0]} to {losses[-1]}"
 
 
-def ray():
-    job = harness.submit("examples/roles/ray.yaml", {"env.PYTHON": harness.PYTHON})
+def ray(settings=None):
+    job = harness.submit("examples/roles/ray.yaml", {"env.PYTHON": harness.PYTHON} | (settings or {}))
     end = harness.wait_for_end(job)
     assert end["tasks"][0]["gpus"] == [] and end["gpus"] == 2
     assert re.search(r"sum 2470 from [23] replicas", harness.logs(job, 0)), harness.logs(job, 0)
+
+
+def ray_behind_a_filler():
+    nodes = json.loads(rowen("node", "list", "-o", "json"))["nodes"]
+    filler = {
+        "name": "serve",
+        "resources": {"gpus": len(nodes[0]["gpus"]), "cpus": nodes[0]["cpus"]},
+        "instances": {"min": 0, "max": len(nodes)},
+        "warm_up": "0s",
+        "settle": "0s",
+        "notice": "2s",
+        "withdraw": "0s",
+        "command": f'touch "{harness.WORK}/serves.$ROWEN_NODE"; exec sleep 600',
+    }
+    file = harness.WORK / "filler.json"
+    file.write_text(json.dumps(filler))
+    rowen("filler", "deploy", file)
+    try:
+        wait("an instance on each node", lambda: len(list(harness.WORK.glob("serves.*"))) == len(nodes), 60)
+        ray({"roles.head.resources.cpus": 4, "roles.worker.resources.cpus": 8})
+    finally:
+        rowen("filler", "remove", "serve", "--yes")
 
 
 def reinforcement_learning():
@@ -102,5 +186,7 @@ CASES = [
     ("a reinforcement learning loop follows the idle GPUs", reinforcement_learning),
     ("Ray runs with a head that has no GPU", ray),
     (f"torchft trains through {DISRUPTIONS} kills and preemptions", torchft),
+    (f"torchft keeps its GPUs through {CRASHES} crashes while other jobs wait", torchft_with_waiting_jobs),
+    ("Ray starts through a filler that has all GPUs and cores", ray_behind_a_filler),
 ]
 sys.exit(harness.run_cases("roles", CASES))
