@@ -9,7 +9,7 @@ time_limit: 2m
 notice: 5s
 command: |
   echo "rank $RANK of $WORLD_SIZE on $ROWEN_NODE: GPUs $ROWEN_GPUS ($CUDA_VISIBLE_DEVICES)"
-  echo "rank $RANK rendezvous $MASTER_ADDR:$MASTER_PORT, hosts $SLURM_JOB_NODELIST"
+  echo "rank $RANK rendezvous $MASTER_ADDR:$MASTER_PORT"
   # sh has no networking, so the workers communicate through a shared directory.
   seats=${SHARED:-/tmp}/rowen-hello-$ROWEN_TENANT-$ROWEN_JOB_ID-$MASTER_PORT
   mkdir -p "$seats" && : > "$seats/$RANK"

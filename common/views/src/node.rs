@@ -1,5 +1,7 @@
 //! Nodes, their GPUs and the workloads that use them.
 
+use std::collections::BTreeMap;
+
 use rowen_api::v1::{Gpu, GpuShare, GpuSlot, ListNodesResponse, Node, Owner, OwnerKind};
 use schemars::JsonSchema;
 use serde::Serialize;
@@ -42,6 +44,9 @@ pub struct NodeView {
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(with = "u64")]
     pub spare_of: Option<u64>,
+    /// The name of that job if it is an array task. Only text output uses it.
+    #[serde(skip)]
+    pub spare_label: Option<String>,
     /// Why the node is down, cordoned or drained.
     pub reason: Option<String>,
     /// The model of the node's GPUs.
@@ -82,6 +87,7 @@ pub struct NodeView {
 impl NodeView {
     /// Converts the protocol message.
     pub fn new(node: &Node) -> NodeView {
+        let labels = &node.job_labels;
         let hardware =
             |slot: &GpuSlot| node.hardware.iter().find(|gpu| gpu.ordinal == slot.ordinal);
         NodeView {
@@ -92,6 +98,7 @@ impl NodeView {
             duty: node.duty.clone(),
             lease: some(node.lease),
             spare_of: some(node.spare_of),
+            spare_label: labels.get(&node.spare_of).cloned(),
             reason: some_text(&node.reason),
             gpu_model: node.gpu_model.clone(),
             cpus: node.cpus,
@@ -100,11 +107,11 @@ impl NodeView {
             simulated: node.simulated,
             boot_id: some_text(&node.boot_id),
             agent_version: some_text(&node.agent_version),
-            gpus: node.gpus.iter().map(|slot| GpuView::new(slot, hardware(slot))).collect(),
+            gpus: node.gpus.iter().map(|slot| GpuView::new(slot, hardware(slot), labels)).collect(),
             witnesses: node.witnesses.clone(),
             outlasts_outage: node.outlasts_outage,
             health: some_text(&node.health),
-            cpu_tasks: node.cpu_tasks.iter().map(OwnerView::new).collect(),
+            cpu_tasks: node.cpu_tasks.iter().map(|owner| OwnerView::new(owner, labels)).collect(),
         }
     }
 }
@@ -129,13 +136,13 @@ pub struct GpuView {
 }
 
 impl GpuView {
-    fn new(slot: &GpuSlot, gpu: Option<&Gpu>) -> GpuView {
+    fn new(slot: &GpuSlot, gpu: Option<&Gpu>, labels: &BTreeMap<u64, String>) -> GpuView {
         GpuView {
             ordinal: slot.ordinal,
             state: slot.state.clone(),
-            owner: slot.owner.as_ref().map(OwnerView::new),
-            held_for: slot.held_for.as_ref().map(OwnerView::new),
-            shares: slot.shares.iter().map(ShareView::new).collect(),
+            owner: slot.owner.as_ref().map(|owner| OwnerView::new(owner, labels)),
+            held_for: slot.held_for.as_ref().map(|owner| OwnerView::new(owner, labels)),
+            shares: slot.shares.iter().map(|share| ShareView::new(share, labels)).collect(),
             hardware: gpu.map(HardwareView::new),
         }
     }
@@ -153,9 +160,9 @@ pub struct ShareView {
 }
 
 impl ShareView {
-    fn new(share: &GpuShare) -> ShareView {
+    fn new(share: &GpuShare, labels: &BTreeMap<u64, String>) -> ShareView {
         ShareView {
-            owner: share.owner.as_ref().map(OwnerView::new),
+            owner: share.owner.as_ref().map(|owner| OwnerView::new(owner, labels)),
             milli: share.milli,
             draining: share.draining,
         }
@@ -202,6 +209,10 @@ pub struct OwnerView {
     pub kind: &'static str,
     /// The ID of the job, filler or lease.
     pub id: u64,
+    /// The ID of an array task or a replica as users write it, such as `12_3`. Omitted for other workloads.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schemars(with = "String")]
+    pub label: Option<String>,
     /// The workload's name.
     pub name: String,
     /// The attempt number of a job, or the instance number of a filler.
@@ -209,8 +220,8 @@ pub struct OwnerView {
 }
 
 impl OwnerView {
-    /// Converts the protocol message.
-    pub fn new(owner: &Owner) -> OwnerView {
+    /// Converts the protocol message. `labels` has the names of array tasks and replicas.
+    pub fn new(owner: &Owner, labels: &BTreeMap<u64, String>) -> OwnerView {
         OwnerView {
             kind: match owner.kind() {
                 OwnerKind::Unspecified => "unknown",
@@ -219,6 +230,7 @@ impl OwnerView {
                 OwnerKind::Filler => "filler",
             },
             id: owner.id,
+            label: labels.get(&owner.id).filter(|_| owner.kind() == OwnerKind::Job).cloned(),
             name: owner.name.clone(),
             part: owner.part,
         }

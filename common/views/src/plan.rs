@@ -50,7 +50,7 @@ impl PlanView {
         let victim = |victim: &Victim| {
             let owner = victim.owner.clone().unwrap_or_default();
             VictimView {
-                owner: OwnerView::new(&owner),
+                owner: OwnerView::new(&owner, &plan.job_labels),
                 node: victim.node.clone(),
                 gpus: victim.gpus.clone(),
                 // Replicas of release 0.2.0 send only the first worker.

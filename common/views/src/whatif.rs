@@ -49,6 +49,8 @@ impl WhatIfView {
 pub struct WhatIfJobView {
     /// The job ID.
     pub id: u64,
+    /// The ID as users write it, such as `12` or `12_3`, or `new` if the job does not exist yet.
+    pub label: String,
     /// The job's name.
     pub name: String,
     /// Whether one of the changes submits the job.
@@ -73,6 +75,8 @@ impl WhatIfJobView {
     fn new(job: &WhatIfJob) -> WhatIfJobView {
         WhatIfJobView {
             id: job.id,
+            // An older control plane sends no label.
+            label: some_text(&job.label).unwrap_or_else(|| job.id.to_string()),
             name: job.name.clone(),
             new: job.new,
             becomes: job.becomes.clone(),

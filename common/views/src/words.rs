@@ -8,8 +8,13 @@ use crate::OwnerView;
 pub fn owner(owner: &OwnerView) -> String {
     match owner.kind {
         "filler" => format!("filler {}/{}", owner.name, owner.part),
-        _ => format!("job {} {}", owner.id, owner.name),
+        _ => format!("job {} {}", owner.label.clone().unwrap_or(owner.id.to_string()), owner.name),
     }
+}
+
+/// A domain such as `block b1`, without the repeated word in `node node7`.
+pub fn domain(text: &str) -> &str {
+    text.strip_prefix("node ").filter(|name| name.starts_with("node")).unwrap_or(text)
 }
 
 /// A span with two units at most: `250ms`, `12s`, `5m12s`, `3h05m`, `2d07h`.
@@ -129,7 +134,7 @@ pub fn spares(asked: u32, nodes: &[String]) -> String {
     }
 }
 
-/// A command with shell quoting, shortened to fit on a line. It is only for display: `shlex` would also quote common
+/// A command with shell quoting and its own line breaks. It is only for display: `shlex` would also quote common
 /// arguments such as `--lr=0.1`, and it rejects NUL, which printing escapes.
 pub fn command(words: &[String]) -> String {
     let plain = |word: &str| {
@@ -140,7 +145,7 @@ pub fn command(words: &[String]) -> String {
         .iter()
         .map(|w| if plain(w) { w.clone() } else { format!("'{}'", w.replace('\'', r"'\''")) })
         .collect();
-    shortened(&quoted.join(" "), 100)
+    quoted.join(" ")
 }
 
 /// One line of at most `most` characters.

@@ -71,7 +71,7 @@ fn a_short_gang_starts_beside_a_booking_and_a_long_one_does_not() {
     world.submit(limited(1, 4, 3_000));
     expect![[r#"
         wait 2: needs 2 × 4 GPUs inside one site; only 4 of 8 GPUs available in site lab, the best match (4 used by jobs); starts by 1970-01-01 01:16:40 UTC at the latest, when job 1 reaches its time limit
-        wait 3: needs 4 GPUs inside one site; only 0 of 4 GPUs available in site lab, the best match (4 used by jobs, 4 reserved for an earlier job); starts by 1970-01-01 02:17:40 UTC at the latest, when job 2 reaches its time limit
+        wait 3: needs 4 GPUs inside one site; no GPUs available in site lab, the best match (4 used by jobs, 4 reserved for an earlier job); starts by 1970-01-01 02:17:40 UTC at the latest, when job 2 reaches its time limit
         start 4 on a2:{0, 1, 2, 3} (free GPUs in node a2 (tightest fit), leaving room for 0 more workers)
     "#]]
     .assert_eq(&world.plan());

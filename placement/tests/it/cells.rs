@@ -80,7 +80,7 @@ fn a_shape_is_taken_back_whole_from_gangs_that_have_not_had_their_minimum_run() 
     assert_eq!(state(&world, wants), JobState::Starting);
     expect!["its GPUs became free after 0 ms (plan at index 33)"]
         .assert_eq(&reason(&world.cluster, wants));
-    expect!["job 18 waits: needs 2 × 2 GPUs inside one NVLink domain; only 0 of 4 GPUs available in NVLink domain a-left, the best match (4 used by jobs within their guarantee); GPUs are reserved for it as they become free"].assert_eq(&explain(&world.cluster, more).summary);
+    expect!["job 18 waits: needs 2 × 2 GPUs inside one NVLink domain; no GPUs available in NVLink domain a-left, the best match (4 used by jobs within their guarantee); GPUs are reserved for it as they become free"].assert_eq(&explain(&world.cluster, more).summary);
     // No other queue takes the domain back, not even one that has less than it is guaranteed.
     world.agents();
     world.now_ms += 600_000;

@@ -110,7 +110,7 @@ fn why_names_the_constraint_the_change_and_the_time() {
                     bound_by: "cluster size and node types",
                 },
             ],
-            cheapest_change: "1 fewer worker, or the end of job 1 (time limit in 1325 s)",
+            cheapest_change: "1 fewer worker, or the end of job 1 (time limit in 1200 s, plus its grace period)",
             start_estimate_ms: Some(
                 2325000,
             ),

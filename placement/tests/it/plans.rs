@@ -364,7 +364,7 @@ fn what_comes_free_is_kept_for_the_gang_that_is_next() {
         world.plan(),
         expect![[r#"
             hold 1 on a1:{0, 1, 2, 3} a2:{0, 1, 2, 3}, evicting [1] (block a-leaf: stopping tasks release the GPUs within 5000 ms)
-            wait 2: needs 4 GPUs inside one site; only 0 of 4 GPUs available in site lab, the best match (8 used by jobs); GPUs are reserved for it as they become free
+            wait 2: needs 4 GPUs inside one site; no GPUs available in site lab, the best match (8 used by jobs); GPUs are reserved for it as they become free
             unfilled 1: draining
             unfilled 2: no node has 1 GPU free
         "#]],
@@ -399,7 +399,7 @@ fn sick_gpus_are_no_reason_to_evict() {
     check(
         world.plan(),
         expect![[r#"
-            wait 1: needs 2 GPUs inside one site; only 0 of 2 GPUs available in site lab, the best match (1 down or out of service, 1 fragmented)
+            wait 1: needs 2 GPUs inside one site; no GPUs available in site lab, the best match (1 down or out of service, 1 fragmented)
             unfilled 1: no node has 2 GPUs free
         "#]],
     );

@@ -69,7 +69,7 @@ fn a_gang_without_another_place_waits() {
         &world,
         vec![drain(&world, "n1")],
         &expect![[r#"
-            job 1 Requeues after 0 ms on [] in []: n1 is being drained; then needs 4 GPUs inside one site; only 0 of 4 GPUs available in site lab, the best match (12 used by jobs, 4 down or out of service); GPUs are reserved for it as they become free
+            job 1 Requeues after 0 ms on [] in []: n1 is being drained; then needs 4 GPUs inside one site; no GPUs available in site lab, the best match (12 used by jobs, 4 down or out of service); GPUs are reserved for it as they become free
             idle 0 to 0
         "#]],
     );

@@ -142,7 +142,7 @@ fn a_window_opens_on_the_second_and_its_gang_starts_at_once() {
     "#]]
     .assert_eq(&world.picture());
     expect![""].assert_eq(&reason(&world.cluster, launch));
-    expect!["needs 4 × 2 GPUs inside one site; only 0 of 8 GPUs available in site lab, the best match (4 used by jobs, 4 reserved on the calendar); GPUs are reserved for it as they become free"].assert_eq(&reason(&world.cluster, later));
+    expect!["needs 4 × 2 GPUs inside one site; no GPUs available in site lab, the best match (4 used by jobs, 4 reserved on the calendar); GPUs are reserved for it as they become free"].assert_eq(&reason(&world.cluster, later));
     pass(&mut world, 1);
     let launched = reservation(&world, "launch");
     assert_eq!((launched.phase, launched.windows, launched.breaches), (Phase::Open, 1, 0));

@@ -169,14 +169,10 @@ pub(crate) fn quoted(text: &str) -> String {
     format!("'{}'", text.replace('\'', r"'\''"))
 }
 
-/// A command with its line breaks. [`words::command`] cuts a command to fit one line of a terminal.
+/// A command with its line breaks.
 pub(crate) fn command(all: &[String]) -> Markup {
     const SHOWN_CHARS: usize = 4_000;
-    let shown = |word: &String| {
-        let is_plain = words::command(std::slice::from_ref(word)) == *word;
-        if is_plain { word.clone() } else { quoted(word) }
-    };
-    let text = all.iter().map(shown).collect::<Vec<_>>().join(" ");
+    let text = words::command(all);
     let end = text.char_indices().nth(SHOWN_CHARS).map_or(text.len(), |(end, _)| end);
     html! { code.command { (&text[..end]) @if end < text.len() { "…" } } }
 }

@@ -71,9 +71,12 @@ pub(crate) use rowen_convert::given;
 pub(crate) use step::{session_from_proto, session_to_proto, step_spec, step_to_proto};
 pub(crate) use step_usage::{step_usage_from_proto, step_usage_to_proto};
 
+use std::collections::BTreeMap;
+
 use rowen_api::v1;
 use rowen_state::{
-    Allocation, Cluster, Epoch, FieldError, GpuMask, NodeId, Owner, RequestId, Resources,
+    Allocation, AllocationId, Cluster, Epoch, FieldError, GpuMask, JobId, NodeId, Owner, Reader,
+    RequestId, Resources, Words,
 };
 
 /// Longest id of a client, in bytes.
@@ -176,7 +179,7 @@ pub(crate) fn owner_to_proto(cluster: &Cluster, allocation: &Allocation) -> v1::
 }
 
 /// A job for which GPUs are being cleared, as the owner that it will be.
-fn holder_to_proto(cluster: &Cluster, job: rowen_state::JobId) -> v1::Owner {
+fn holder_to_proto(cluster: &Cluster, job: JobId) -> v1::Owner {
     let row = cluster.jobs().get(job);
     v1::Owner {
         kind: v1::OwnerKind::Job.into(),
@@ -184,4 +187,20 @@ fn holder_to_proto(cluster: &Cluster, job: rowen_state::JobId) -> v1::Owner {
         name: row.map(|job| job.spec.name.clone()).unwrap_or_default(),
         part: row.map_or(0, |job| u64::from(job.attempt) + 1),
     }
+}
+
+/// The names of the array tasks and replicas among these jobs and the owners of these allocations, by ID.
+pub(crate) fn job_labels(
+    cluster: &Cluster,
+    allocations: impl IntoIterator<Item = AllocationId>,
+    jobs: impl IntoIterator<Item = JobId>,
+) -> BTreeMap<u64, String> {
+    let owners =
+        allocations.into_iter().filter_map(|id| match cluster.allocations().get(id)?.owner {
+            Owner::Gang { job, .. } => Some(job),
+            Owner::Instance { .. } => None,
+        });
+    let rows = owners.chain(jobs).filter_map(|id| cluster.jobs().get(id));
+    let words = Words::new(cluster, Reader::Everything);
+    rows.filter(|job| job.task_of.is_some()).map(|job| (job.id.0, words.label(job))).collect()
 }

@@ -3,7 +3,7 @@
 
 use rowen_api::v1::{self, change::Kind};
 use rowen_placement::{self as placement, Basis};
-use rowen_state::{Cluster, Command, JobId, NodeId, Reader, Words};
+use rowen_state::{Cluster, Command, Job, JobId, NodeId, Reader, Words};
 use rowen_topology::{Level, NodePos, NodeRecord, hostlist};
 use tonic::Status;
 
@@ -93,15 +93,17 @@ fn read(
     Ok(asked)
 }
 
-/// A job that has not ended, by its number, or by a name that no other live job has.
+/// A job that has not ended, by an ID such as `12` or `12_3`, or by a name that no other live job has.
 fn find(view: &Cluster, text: &str) -> Result<JobId, Status> {
     if let Ok(id) = text.parse() {
         return Ok(JobId(id));
     }
-    let named = view
-        .jobs()
-        .values()
-        .filter(|job| job.spec.name == text && job.task_of.is_none() && !job.state.ended());
+    let words = Words::new(view, Reader::Everything);
+    let is_named = |job: &&Job| match job.task_of {
+        Some(_) => words.label(job) == text,
+        None => job.spec.name == text,
+    };
+    let named = view.jobs().values().filter(|job| !job.state.ended()).filter(is_named);
     match named.collect::<Vec<_>>()[..] {
         [job] => Ok(job.id),
         [] => Err(Status::not_found(format!("no active job matches {text}"))),

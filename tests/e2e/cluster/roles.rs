@@ -39,6 +39,7 @@ fn replicas_come_and_go_while_the_others_keep_running() {
     let dir = tempfile::tempdir().unwrap();
     let mut group = Group::start_secure(dir.path(), 1);
     group.start_agents(2);
+    group.ok(&["queue", "set", "default"]);
     let file = r#"
 name: elastic
 until: train
@@ -68,6 +69,18 @@ roles:
 
     assert_eq!(group.json(&["status"])["jobs_running"], 1);
     assert!(group.ok(&["why", &job]).contains("is running"));
+    let node = group.json(&["job", "show", &extra])["nodes"][0].as_str().unwrap().to_owned();
+    for command in [
+        &["fabric", "show"][..],
+        &["node", "show", &node],
+        &["plan", "-g", "8", "--", "true"],
+        &["whatif", "--drain", &node],
+    ] {
+        let shown = group.ok(command);
+        assert!(shown.contains(&extra) && !shown.contains('…'), "{shown}");
+    }
+    assert!(group.ok(&["queue", "list"]).contains(" 16 "));
+    assert!(group.ok(&["job", "show", &job]).contains("|| exit 1\n         echo $ROWEN_ROLE"));
     let unknown = group.rowen(&["job", "set", &job, "--replicas", "nope=1"]).stderr;
     let unknown = String::from_utf8_lossy(&unknown);
     assert!(
@@ -92,7 +105,11 @@ roles:
     assert_eq!(group.json(&["job", "list", "--tasks"])["jobs"].as_array().unwrap().len(), 1);
 
     fs::write(group.folder.join("done"), "").unwrap();
-    assert_eq!(group.wait_state(&job, "completed")["attempt"], 1);
+    let ended = group.wait_state(&job, "completed");
+    assert_eq!(ended["attempt"], 1);
+    for code in ["evicted", "requeued", "replica_starts", "replica_not_needed"] {
+        assert!(crate::rig::has_event(&ended, &json!({"code": code})), "{code}: {ended:#}");
+    }
     let lines = [
         "train_0 1: train 0 1 1",
         "train_1 2: train 1 2 1",
@@ -120,6 +137,15 @@ roles:
     wait_attempts(&group, &job, &json!([1, 0, 0]));
     assert!(group.ok(&["why", &job]).contains("first_0 has not passed its readiness probe"));
     assert!(group.ok(&["why", &format!("{job}_second")]).contains("launched when first is ready"));
+    let early = group.rowen(&["logs", &format!("{job}_second")]).stderr;
+    assert!(String::from_utf8_lossy(&early).contains("launched when first is ready"));
+
+    let file = group.folder.join("job.yaml");
+    let (file, set) = (file.to_str().unwrap(), "--set=roles.first.workers=9");
+    assert_eq!(group.rowen(&["submit", file, "--name=large", set]).status.code(), Some(3));
+    let why = group.ok(&["why", "large"]);
+    assert!(why.contains("never, unless") && !why.contains("Place in queue"), "{why}");
+
     group.wait_state(&group.submit(&["-g", "0", "--", "true"]), "completed");
     fs::write(group.folder.join("go"), "").unwrap();
     assert_eq!(group.wait_state(&job, "completed")["attempt"], 1);

@@ -9,6 +9,7 @@ use std::fmt::Write as _;
 use anstyle::{Ansi256Color, AnsiColor, Color, Style};
 use rowen_api::v1::{GpuSlot, Node, Occupancy, Owner, OwnerKind};
 use rowen_terminal::{Printable, escape};
+use rowen_views::OwnerView;
 
 use super::words;
 
@@ -39,8 +40,9 @@ pub(crate) fn legend_lines(occupancy: &Occupancy, colour: bool) -> Vec<Printable
             gpus.entry((owner.kind, owner.id)).or_insert((owner, 0)).1 += u64::from(milli);
         }
     }
+    let labels = occupancy.nodes.iter().flat_map(|node| node.job_labels.clone()).collect();
     let mut lines: Vec<Printable> =
-        gpus.values().map(|&(owner, milli)| legend_line(owner, milli, colour)).collect();
+        gpus.values().map(|&(owner, milli)| legend_line(owner, &labels, milli, colour)).collect();
     lines.push(marks_line(&occupancy.nodes, colour).into());
     lines
 }
@@ -185,7 +187,12 @@ fn is_filler(slot: &GpuSlot) -> bool {
     slot.owner.as_ref().is_some_and(|owner| owner.kind() == OwnerKind::Filler)
 }
 
-fn legend_line(owner: &Owner, milli: u64, colour: bool) -> Printable {
+fn legend_line(
+    owner: &Owner,
+    labels: &BTreeMap<u64, String>,
+    milli: u64,
+    colour: bool,
+) -> Printable {
     let filler = owner.kind() == OwnerKind::Filler;
     let style = if colour { owner_style(owner) } else { Style::new() };
     let mark = match (colour, filler) {
@@ -196,7 +203,7 @@ fn legend_line(owner: &Owner, milli: u64, colour: bool) -> Printable {
     let who = if filler {
         format!("filler {}", owner.name)
     } else {
-        format!("job {} {}", owner.id, owner.name)
+        words::owner(&OwnerView::new(owner, labels))
     };
     Printable::styled(&mark.to_string(), style) + format!(" {who}: {}", words::gpu_count(milli))
 }

@@ -28,8 +28,8 @@ pub(crate) fn show(view: &InventoryView, style: Style) -> Printable {
         view.surplus.iter().flat_map(|one| &one.offers).any(|one| one.forecast.is_some());
     let notice = duration_text(view.notice_ms);
     let by = if forecast {
-        "RUNS WANT is the peak GPU demand of jobs at the same hours in recent weeks. \
-         HELD shows how often that forecast was sufficient."
+        "FORECAST is the peak GPU demand of jobs at the same hours in recent weeks. \
+         RELIABILITY shows how often that forecast was sufficient."
     } else {
         "There is no forecast yet because there is less than a day of job history. \
          Only GPUs that are reserved or requested by queued jobs are excluded."
@@ -44,7 +44,7 @@ fn table(offers: &[OfferView], Style { wide, colour }: Style) -> Printable {
         "nvlink" => "NVLINK DOMAINS".to_owned(),
         shape => format!("{}S", shape.to_uppercase()),
     }));
-    header.extend(["RUNS WANT".to_owned(), "HELD".to_owned()]);
+    header.extend(["FORECAST".to_owned(), "RELIABILITY".to_owned()]);
     if wide {
         header.extend(["MISSED BY".to_owned(), "UNCLAIMED".to_owned()]);
     }

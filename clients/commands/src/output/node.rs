@@ -124,10 +124,11 @@ fn each(nodes: &[NodeView], colour: bool) -> Printable {
 /// `node show`.
 pub(crate) fn show(node: &NodeView, colour: bool) -> Printable {
     let simulated = if node.simulated { ", simulated" } else { "" };
+    let spare_of = node.spare_label.clone().or(node.spare_of.map(|id| id.to_string()));
     let pairs = [
         ("Duty", node.duty.clone()),
         ("Health", node.health.clone().unwrap_or_default()),
-        ("Spare of", node.spare_of.map(|job| format!("job {job}")).unwrap_or_default()),
+        ("Spare of", spare_of.map(|job| format!("job {job}")).unwrap_or_default()),
         ("Reason", node.reason.clone().unwrap_or_default()),
         (
             "Place",

@@ -29,6 +29,7 @@ fn by_owner(view: &PlanView) -> Vec<Vec<Value>> {
         vec![
             word(match owner.kind {
                 "filler" => format!("filler {}", owner.name),
+                "job" => words::owner(owner),
                 kind => format!("{kind} {} {}", owner.id, owner.name),
             }),
             number(victims.len()),
@@ -52,7 +53,8 @@ fn headline(view: &PlanView, colour: bool) -> Printable {
 
 fn verdict(view: &PlanView, colour: bool) -> Printable {
     let gang = gang(&view.spec);
-    let place = view.span.as_ref().map(|span| format!(" in {span}")).unwrap_or_default();
+    let place =
+        view.span.as_ref().map(|span| format!(" in {}", words::domain(span))).unwrap_or_default();
     let first = |verdict: Printable| verdict + format!("{place}: {gang}.");
     if view.fits_now {
         let yes = Tint::Good.paint("Fits now", colour);
@@ -116,8 +118,8 @@ pub(crate) fn plan(view: &PlanView, Style { wide, colour }: Style) -> Printable 
     paragraphs([headline(view, colour), tasks, victims])
 }
 
-/// `job why`.
-pub(crate) fn why(view: &WhyView, now_ms: u64, colour: bool) -> Printable {
+/// `job why`. A job that can never start has no place in the queue.
+pub(crate) fn why(view: &WhyView, never_starts: bool, now_ms: u64, colour: bool) -> Printable {
     // The summary is a sentence of its own: `job 8 waits: …`.
     let mut title = view.summary.clone();
     if let Some(first) = title.get_mut(..1) {
@@ -125,12 +127,16 @@ pub(crate) fn why(view: &WhyView, now_ms: u64, colour: bool) -> Printable {
     }
     let queued = view.state == "queued";
     let estimate = match view.start_estimate_unix_ms {
+        _ if queued && never_starts => "never, unless the job or the cluster changes".to_owned(),
         Some(at) if at <= now_ms => "any moment".to_owned(),
         Some(at) => format!("in about {}", span(at - now_ms)),
         None if queued => "unknown".to_owned(),
         None => String::new(),
     };
-    let place = view.queue_position.map(|at| format!("{at} of {}", view.queue_length));
+    let place = view
+        .queue_position
+        .filter(|_| !never_starts)
+        .map(|at| format!("{at} of {}", view.queue_length));
     let pairs = [
         (
             "Waiting for",
@@ -154,13 +160,6 @@ pub(crate) fn why(view: &WhyView, now_ms: u64, colour: bool) -> Printable {
         ("Place in queue", place.unwrap_or_default()),
         ("Starts", estimate),
         ("Would admit it", view.cheapest_change.clone().unwrap_or_default()),
-        (
-            "Decided at",
-            match view.decided_index {
-                0 => String::new(),
-                index => format!("log index {index}"),
-            },
-        ),
     ];
     let rows = view.levels.iter().map(level_row).collect();
     let header = ["LEVEL", "DOMAINS", "LARGE ENOUGH", "NEAREST", "LACKS", "BOUND BY"];

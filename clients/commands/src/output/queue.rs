@@ -62,7 +62,7 @@ pub(crate) fn list(view: &QueueListView, Style { wide, colour }: Style) -> Print
         let mut row = vec![
             word(&queue.name),
             word(queue.parent.as_deref().unwrap_or("-")),
-            number(queue.used_gpus),
+            number(queue.used_gpus + queue.extra_gpus),
             number(guarantee(queue)),
             number(or_dash(queue.limit_gpus)),
             number(queue.weight),
@@ -98,7 +98,7 @@ pub(crate) fn show(queue: &QueueView, colour: bool) -> Printable {
         ("Tenant", queue.tenant.clone().unwrap_or_default()),
         ("Nodes", queue.nodes.join(",")),
         ("Jobs", format!("{} running, {} waiting", queue.jobs_running, queue.jobs_queued)),
-        ("GPUs in use", queue.used_gpus.to_string()),
+        ("GPUs in use", (queue.used_gpus + queue.extra_gpus).to_string()),
         (
             "GPUs of extra replicas",
             rowen_views::some(queue.extra_gpus).map(|gpus| gpus.to_string()).unwrap_or_default(),

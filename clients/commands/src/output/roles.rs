@@ -6,7 +6,7 @@ use rowen_views::{JobSpecView, JobView, RoleView};
 
 use super::{
     shape::resource_details,
-    table::{columns_if_any, number, state, word},
+    table::{columns_if_any, number, page, paragraphs, state, word},
     words,
 };
 
@@ -24,20 +24,18 @@ pub(super) fn table(spec: &JobSpecView, colour: bool) -> Printable {
             word(role.restart),
             word(if role.after.is_empty() { "-".to_owned() } else { role.after.join(",") }),
             word(if role.must_finish { "yes" } else { "no" }),
-            word(words::shortened(&words::command(&role.command), 60)),
         ]
     };
-    let header = [
-        "ROLE",
-        "REPLICAS",
-        "WORKERS",
-        "EACH WORKER",
-        "RESTART",
-        "AFTER",
-        "MUST FINISH",
-        "COMMAND",
-    ];
-    columns_if_any(&header, spec.roles.iter().map(row).collect(), colour)
+    let header = ["ROLE", "REPLICAS", "WORKERS", "EACH WORKER", "RESTART", "AFTER", "MUST FINISH"];
+    let table = columns_if_any(&header, spec.roles.iter().map(row).collect(), colour);
+    let lines = |role: &RoleView| Printable::lines(words::command(&role.command).split('\n'));
+    let own = spec.roles.iter().filter(|role| !role.command.is_empty());
+    let commands: Vec<_> = own.map(|role| (role.name.as_str(), lines(role))).collect();
+    if commands.is_empty() {
+        table
+    } else {
+        paragraphs([table, page("Commands", &commands, colour)])
+    }
 }
 
 /// The first `most` replicas.

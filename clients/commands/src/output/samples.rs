@@ -296,6 +296,7 @@ pub(crate) fn what_if() -> WhatIfResponse {
     };
     let waits = WhatIfJob {
         new: true,
+        label: "new".into(),
         ..job(
             9,
             "big",

@@ -108,7 +108,7 @@ fn plans() {
 #[test]
 fn whys() {
     let view = WhyView::new(&samples::why());
-    check("why.txt", &plan::why(&view, samples::NOW_MS, false));
+    check("why.txt", &plan::why(&view, false, samples::NOW_MS, false));
     check_json("why.json", &view);
 }
 

@@ -8,6 +8,8 @@ use crate::moment;
 
 /// The lines of a page that have times in UTC. Others may have a user's own text, which must stay as it is.
 const WITH_TIMES: [&str; 5] = ["Begin", "Bound by", "Clock", "Reason", "Submitted"];
+/// The values that keep their line breaks. [`page`] indents their further lines, so that none can pass for a key.
+const WITH_LINES: [&str; 3] = ["Arguments", "Command", "Diagnostic"];
 
 /// What the colour of a word says of it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -140,6 +142,8 @@ pub(super) fn page(title: &str, pairs: &[(&str, impl ToPrintable)], colour: bool
     let line = |(key, value): (&str, Printable)| {
         let has_times = WITH_TIMES.contains(&key);
         let value = if has_times { moment::in_sentence(&value, &zone).into() } else { value };
+        let value =
+            Printable::already_escaped(value.replace('\n', &format!("\n  {:width$}  ", "")));
         Printable::from("  ") + Printable::styled(&format!("{key:width$}"), faint) + "  " + value
     };
     Printable::lines([title].into_iter().chain(shown.into_iter().map(line)))
@@ -150,7 +154,10 @@ pub(super) fn with_state<'a>(
     state: Printable,
     pairs: impl IntoIterator<Item = (&'a str, String)>,
 ) -> Vec<(&'a str, Printable)> {
-    let pairs = pairs.into_iter().map(|(key, value)| (key, value.into()));
+    let pairs = pairs.into_iter().map(|(key, value)| match WITH_LINES.contains(&key) {
+        true => (key, Printable::lines(value.split('\n'))),
+        false => (key, value.into()),
+    });
     [("State", state)].into_iter().chain(pairs).collect()
 }
 

@@ -5,23 +5,18 @@ use rowen_views::{WhatIfFillerView, WhatIfJobView, WhatIfView};
 
 use super::style::Style;
 use super::table::{Value, columns, columns_if_any, number, paragraphs, word};
-use super::words::{count, host_list, shortened, span};
+use super::words::{count, domain, host_list, span};
 
-/// Longest reason in a narrow table.
-const REASON: usize = 70;
-
-fn job_row(job: &WhatIfJobView, wide: bool) -> Vec<Value> {
-    let id = if job.new { "new".to_owned() } else { job.id.to_string() };
-    let reason = job.reason.as_deref().unwrap_or_default();
+fn job_row(job: &WhatIfJobView) -> Vec<Value> {
     vec![
-        number(id),
+        number(if job.new { "new" } else { &job.label }),
         word(&job.name),
         number(job.gpus),
         word(&job.becomes),
         number(job.after_ms.map_or_else(|| "-".to_owned(), span)),
         word(host_list(&job.nodes)),
-        word(job.span.as_deref().unwrap_or("-")),
-        word(if wide { reason.to_owned() } else { shortened(reason, REASON) }),
+        word(job.span.as_deref().map_or("-", domain)),
+        word(job.reason.as_deref().unwrap_or_default()),
     ]
 }
 
@@ -31,7 +26,7 @@ pub(crate) fn show(view: &WhatIfView, Style { wide, colour }: Style) -> Printabl
         "No jobs would be affected.".into()
     } else {
         let header = ["ID", "NAME", "GPUS", "BECOMES", "AFTER", "NODES", "IN", "REASON"];
-        columns(&header, view.jobs.iter().map(|job| job_row(job, wide)).collect(), colour)
+        columns(&header, view.jobs.iter().map(job_row).collect(), colour)
     };
     let row = |filler: &WhatIfFillerView| {
         vec![
@@ -43,11 +38,11 @@ pub(crate) fn show(view: &WhatIfView, Style { wide, colour }: Style) -> Printabl
     };
     let rows = view.fillers.iter().map(row).collect();
     let fillers = columns_if_any(&["FILLER", "BEFORE", "AFTER", "EVICTED"], rows, colour);
+    let index = if wide { format!(" at log index {}", view.index) } else { String::new() };
     let idle = format!(
-        "Idle: {} before, {} after. Simulated at log index {}; nothing was changed.",
+        "Idle: {} before, {} after. This is a simulation{index}; nothing was changed.",
         count(view.idle_before_gpus.into(), "GPU"),
         count(view.idle_after_gpus.into(), "GPU"),
-        view.index
     );
     let drained =
         (!view.drained.is_empty()).then(|| format!("Drained: {}.", host_list(&view.drained)));

@@ -22,6 +22,7 @@ use super::idle::{self, IdleArgs};
 use super::logs::{self, LogsArgs};
 use super::schema;
 use super::session::{Session, WatchArgs, client};
+use super::start::never_starts;
 use super::submit::{self, PlanArgs, SubmitArgs};
 use crate::exit::{DONE, Outcome};
 use crate::global::GlobalArgs;
@@ -351,8 +352,10 @@ async fn get(session: &mut Session, args: &JobIdArgs, at_leader: bool) -> Result
 /// `job why`.
 pub(super) async fn why(session: &mut Session, args: JobIdArgs) -> Outcome {
     let request = WhyJobRequest { id: args.id };
-    let view = WhyView::new(&session.client.why_job(request).await?);
-    session.print(&view, |view| plan::why(view, now_ms(), session.out.colour))
+    let answer = session.client.why_job(request).await?;
+    let view = WhyView::new(&answer);
+    let never = never_starts(&Job { why: answer.why, ..Job::default() });
+    session.print(&view, |view| plan::why(view, never, now_ms(), session.out.colour))
 }
 
 /// `job cancel`.

@@ -7,7 +7,8 @@ use std::time::Duration;
 
 use clap::Args;
 use rowen_api::v1::{
-    GetJobRequest, JobSpec, LogGap, LogLine, ReadInstanceLogsRequest, ReadLogsRequest, RoleSpec,
+    GetJobRequest, JobSpec, JobState, LogGap, LogLine, ReadInstanceLogsRequest, ReadLogsRequest,
+    RoleSpec,
 };
 use rowen_client::{CallError, Client, may_pass};
 use tonic::Streaming;
@@ -79,8 +80,16 @@ pub(super) async fn logs(session: &mut Session, args: LogsArgs) -> Outcome {
     let runs_once =
         job.spec.as_ref().is_some_and(|spec| !spec.kind.is_empty()) && args.step.is_none();
     let sink = Sink::new(session.out, workers > 1 && args.rank.is_none() && !runs_once);
-    let id = if job.task_of.is_some() { args.id } else { job.id.to_string() };
-    if args.follow && job.attempt == 0 && job.array.is_none() {
+    let id = if job.task_of.is_some() || job.replica_of.is_some() {
+        args.id
+    } else {
+        job.id.to_string()
+    };
+    // A replica that waits for another role already has an attempt, but no log.
+    let is_deferred = job.replica_of.is_some()
+        && job.state() == JobState::Starting
+        && [0, job.attempt].contains(&args.attempt);
+    if args.follow && (job.attempt == 0 || is_deferred) && job.array.is_none() {
         start::until_started(session, &id).await?;
     }
     let request = ReadLogsRequest {

@@ -133,7 +133,7 @@ pub(super) async fn preview_drain(visit: &Visit, name: &str) -> Result<Page> {
     let changes = vec![v1::Change { kind: Some(v1::change::Kind::Drain(name.to_owned())) }];
     let effect = visit.call.jobs().what_if(v1::WhatIfRequest { changes }).await?.into_inner();
     let jobs = effect.jobs.iter().filter(|job| job.becomes != "waits").take(200).map(|job| html! {
-        td { (job_link(&job.id.to_string(), &job.name)) } td { (job.becomes) } td.wrap { (job.reason) }
+        td { (job_link(&if job.label.contains('_') { job.label.clone() } else { job.id.to_string() }, &job.name)) } td { (job.becomes) } td.wrap { (job.reason) }
     });
     let fillers = effect.fillers.iter().map(|filler| html! {
         td { "filler " (filler.name) }

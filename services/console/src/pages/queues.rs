@@ -29,16 +29,19 @@ pub(super) async fn show(visit: &Visit) -> Result<Page> {
         queues.iter().map(|(_, spec)| (&*spec.name, &*spec.parent)).collect();
     queues.retain(|(_, spec)| spec.name.contains(visit.field("q")));
     let total = queues.len();
-    queues.sort_by_key(|(queue, _)| std::cmp::Reverse(queue.used_gpus));
+    queues.sort_by_key(|(queue, _)| std::cmp::Reverse(queue.used_gpus + queue.extra_gpus));
     queues.truncate(SHOWN);
     queues.sort_by_cached_key(|(_, spec)| path(&parents, &spec.name));
     let guarantee =
         |spec: &v1::QueueSpec| spec.quota.as_ref().map_or(0, |quota| quota.guarantee_gpus);
-    let scale =
-        queues.iter().map(|(queue, spec)| queue.used_gpus.max(guarantee(spec))).max().unwrap_or(0);
+    let scale = queues
+        .iter()
+        .map(|(queue, spec)| (queue.used_gpus + queue.extra_gpus).max(guarantee(spec)))
+        .max()
+        .unwrap_or(0);
     let rows = queues.iter().map(|(queue, spec)| {
         let (own, (weights, spent)) = (queue.used_gpus.min(guarantee(spec)), siblings[spec.parent.as_str()]);
-        let (borrowed, unused) = (queue.used_gpus - own, guarantee(spec) - own);
+        let (borrowed, unused) = (queue.used_gpus + queue.extra_gpus - own, guarantee(spec) - own);
         let used = format!("{} of {} guaranteed, {} borrowed", number(own), number(guarantee(spec)), number(borrowed));
         let (share, target) = (queue.spent_gpu_ms * 100 / spent.max(1), u64::from(spec.weight.max(1)) * 100 / weights);
         let fair = format!("{share}% of recent use, entitled to {target}%");

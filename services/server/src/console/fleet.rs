@@ -3,7 +3,7 @@
 use std::{collections::BTreeSet, ops::Range};
 
 use rowen_api::v1;
-use rowen_state::{Cluster, Owner, Part};
+use rowen_state::{Cluster, Part};
 use rowen_topology::{DomainId, FaultyLink, Level, NodePos};
 use tonic::Status;
 
@@ -130,13 +130,8 @@ fn add_nodes(
     fleet.next_offset = if nodes.clone().nth(end).is_some() { end as u32 } else { 0 };
     let mut classifier = Classifier::new(view);
     let owners = shown.iter().flat_map(|pos| view.node_at(*pos).owners());
-    fleet.job_labels = owners
-        .filter_map(|id| {
-            let Owner::Gang { job, .. } = view.allocations().get(id)?.owner else { return None };
-            let row = view.jobs().get(job)?;
-            Some((job.0, format!("{}_{}", row.task_of?.array.0, row.part_name()?)))
-        })
-        .collect();
+    let holders = shown.iter().flat_map(|pos| view.node_at(*pos).holders());
+    fleet.job_labels = convert::job_labels(view, owners, holders);
     let block_of = |pos: &NodePos| index.domain_of(*pos, Level::Block);
     for members in shown.chunk_by(|a, b| block_of(a) == block_of(b)) {
         let id = block_of(&members[0]);

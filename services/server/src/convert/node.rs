@@ -4,7 +4,7 @@ use rowen_api::v1;
 use rowen_state::{Cluster, Duty, Liveness, Node, Part, Reader, Words};
 use rowen_topology::Level;
 
-use super::{holder_to_proto, on_wire, owner_to_proto};
+use super::{holder_to_proto, job_labels, on_wire, owner_to_proto};
 
 /// A node without what only the leader knows of its machine.
 pub(crate) fn node_to_proto(cluster: &Cluster, node: &Node) -> v1::Node {
@@ -47,6 +47,11 @@ pub(crate) fn node_to_proto(cluster: &Cluster, node: &Node) -> v1::Node {
         memory_mib: on_wire(node.memory_mib),
         lease: node.sold.as_ref().map_or(0, |tenure| tenure.lease.0),
         spare_of: cluster.spare_of(node.id).map_or(0, |job| job.0),
+        job_labels: job_labels(
+            cluster,
+            node.owners(),
+            node.holders().into_iter().chain(cluster.spare_of(node.id)),
+        ),
         cpu_tasks: node
             .cpu_tasks
             .iter()

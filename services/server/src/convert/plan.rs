@@ -2,9 +2,11 @@
 
 use rowen_api::v1;
 use rowen_placement::{Becomes, DryRun, Explanation, LeaseChange, LeaseLoss, WhatIf};
-use rowen_state::{Asks, Cluster, Constraint, Job, JobSpec, Start, Words};
+use rowen_state::{Asks, Cluster, Constraint, Job, JobSpec, Reader, Start, Words};
 
-use super::{job_state_to_proto, node_name, on_wire, ordinals, owner_to_proto, reason_to_proto};
+use super::{
+    job_labels, job_state_to_proto, node_name, on_wire, ordinals, owner_to_proto, reason_to_proto,
+};
 
 /// Where a job would be placed, and which jobs it would evict.
 pub(crate) fn dry_run_to_proto(
@@ -42,6 +44,7 @@ pub(crate) fn dry_run_to_proto(
                 all_gpus: victim.tasks.iter().map(|task| task.gpus.count()).sum(),
             })
             .collect(),
+        job_labels: job_labels(view, planned.victims.iter().copied(), []),
         start_in_ms: planned.start_in_ms.unwrap_or(0),
         why: reason_to_proto(&reason),
         reason: reason.sentence,
@@ -121,8 +124,10 @@ pub(crate) fn what_if_to_proto(
         instances_after: filler.instances[1],
         evicted: filler.evicted,
     });
+    let words = Words::new(view, Reader::Everything);
     let jobs = found.jobs.into_iter().map(|job| v1::WhatIfJob {
         id: job.id.0,
+        label: view.jobs().get(job.id).map_or("new".into(), |row| words.label(row)),
         name: job.name,
         new: job.new,
         becomes: word(job.becomes).into(),

@@ -1,6 +1,6 @@
 //! Messages for the planner's explanation of a job's status.
 
-use super::{Asks, Name, Reader, Told, Words, level_word, say};
+use super::{Asks, Reader, Told, Words, level_word, say};
 use crate::{
     Change, Constraint, Filler, Job, JobState, Note, StopReason, Summary, Taken,
     format::stored_text,
@@ -38,11 +38,7 @@ impl Words<'_> {
 
     /// The name of the job in question. It comes from the job itself, which may have left the state.
     fn own(&self, job: &Job) -> String {
-        let number = match self.reader {
-            Reader::Everything => job.id.0,
-            Reader::Tenant(_) => job.number,
-        };
-        self.numbered(number, job.task_of)
+        format!("job {}", self.label(job))
     }
 
     /// Why a filler has no more instances.
@@ -64,7 +60,7 @@ impl Words<'_> {
     pub fn stop(&self, reason: StopReason) -> String {
         let text = match reason {
             StopReason::Evicted { by } => match self.reader {
-                Reader::Everything => return format!("job {by} needs the GPUs"),
+                Reader::Everything => return format!("{} needs the GPUs", self.job(by)),
                 Reader::Tenant(_) => "another job needs the GPUs",
             },
             StopReason::Cancelled => "cancelled",
@@ -180,8 +176,13 @@ impl Words<'_> {
             Change::FewerWorkers(fewer) => format!("{fewer} fewer workers"),
             Change::TimeLimit { limit_s } => format!("a time limit of {limit_s} s or less"),
             Change::EndOf { job, in_s } => {
-                let job: Name = self.job(job);
-                format!("the end of {job} (time limit in {in_s} s)")
+                // `in_s` includes the grace period, so it can exceed the limit that the user has set.
+                let left_ms = self.view.jobs().get(job).and_then(|job| match job.limit_ms() {
+                    Some(at_ms) => Some(at_ms.saturating_sub(self.view.now_ms())),
+                    None => job.spec.time_limit_ms,
+                });
+                let (job, in_s) = (self.job(job), left_ms.map_or(in_s, |ms| ms.div_ceil(1_000)));
+                format!("the end of {job} (time limit in {in_s} s, plus its grace period)")
             }
         };
         changes.iter().map(words).collect::<Vec<_>>().join(", or ")

@@ -153,9 +153,13 @@ impl Words<'_> {
                 } else {
                     format!(" ({})", parts.join(", "))
                 };
+                let some = match has_gpus {
+                    0 if !self.is_stored() => "no".to_owned(),
+                    _ => format!("only {has_gpus} of {needs_gpus}"),
+                };
                 let mut told = say!(
                     "no_room",
-                    "needs {needs}{wait}; only {has_gpus} of {needs_gpus} GPUs available in {nearest}, the best \
+                    "needs {needs}{wait}; {some} GPUs available in {nearest}, the best \
                      match{rest}",
                     needs = asks.for_all(*for_level),
                     nearest = self.domain(*nearest),
@@ -225,9 +229,10 @@ impl Words<'_> {
             }
             Why::FreeShare { node, gpu, shared } => {
                 let how = if *shared { "shared" } else { "free" };
+                let word = if self.is_stored() { "node " } else { "" };
                 say!(
                     "free_share",
-                    "GPU {gpu} of node {node} ({how}, least fragmentation)",
+                    "GPU {gpu} of {word}{node} ({how}, least fragmentation)",
                     node = self.node(*node),
                     gpu = *gpu,
                 )
@@ -521,8 +526,9 @@ impl Words<'_> {
             return (if is_one { "another job" } else { "other jobs" }.to_owned(), None);
         };
         let name = |(id, number): (&JobId, &i64)| match self.view.jobs().get(*id) {
-            Some(job) if with_queue => format!("{number} (queue {})", job.spec.queue),
-            _ => number.to_string(),
+            Some(job) if with_queue => format!("{} (queue {})", self.label(job), job.spec.queue),
+            Some(job) => self.label(job),
+            None => number.to_string(),
         };
         let names = ids.iter().zip(&numbers).map(name).collect::<Vec<_>>().join(", ");
         let more = if more > 0 { format!(" and {more} more") } else { String::new() };

@@ -21,6 +21,15 @@ pub(super) fn sources(
     request: &v1::ReadLogsRequest,
 ) -> Result<Vec<Source>, Status> {
     let (attempt, step) = attempt_and_step(server, seen, job, request)?;
+    if seen.view.allocation_of(job.id, attempt).is_some_and(|own| *own.service.is_deferred)
+        && let Some((_, role)) = seen.view.role_of(job)
+    {
+        return Err(Status::failed_precondition(format!(
+            "job {} has no log yet, because it is launched when {} is ready; use --follow to wait",
+            seen.label(job),
+            role.after.join(", ")
+        )));
+    }
     let nodes = nodes(server, seen, job, attempt)?;
     if request.rank.is_some_and(|rank| rank as usize >= nodes.len()) {
         return Err(no_such_rank(seen, job, attempt, nodes.len()));
@@ -143,8 +152,8 @@ pub(super) fn nodes(
         let found = server.replica.archive().get(&key).map_err(archive_status)?;
         let bytes = found.ok_or_else(|| {
             Status::failed_precondition(format!(
-                "attempt: this replica's archive has no record of where attempt {attempt} of job {} \
-                 ran; use another replica",
+                "attempt: the archive of the control plane's leader has no record of where attempt \
+                 {attempt} of job {} ran; omit --attempt to read the latest attempt",
                 seen.label(job)
             ))
         })?;

@@ -37,13 +37,7 @@ impl Seen<'_> {
 
     /// What the caller calls a job: its number, `12_3` for an array task, or `12_train_3` for a replica.
     pub(crate) fn label(&self, job: &Job) -> String {
-        match job.task_of.zip(job.part_name()) {
-            Some((task, part)) if self.principal.tenant().is_some() => {
-                format!("{}_{part}", task.number)
-            }
-            Some((task, part)) => format!("{}_{part}", task.array.0),
-            None => self.number(job).to_string(),
-        }
+        self.words().label(job)
     }
 
     /// A log index, or 0 for a tenant.
@@ -113,6 +107,7 @@ impl Seen<'_> {
     pub(super) fn plan(&self, mut plan: v1::PlanJobResponse) -> v1::PlanJobResponse {
         if self.principal.tenant().is_some() {
             plan.victims.iter_mut().for_each(|victim| victim.owner = None);
+            plan.job_labels.clear();
             plan.index = 0;
         }
         plan
