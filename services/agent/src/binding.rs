@@ -68,8 +68,10 @@ impl Binding {
     pub(crate) fn choose(machine: &Machine, request: &Request<'_>, taken: &[u32]) -> Binding {
         let near: Vec<Option<u32>> =
             request.gpus.iter().map(|gpu| machine.gpu_numa.get(gpu).copied()).collect();
+        let has_all = machine.gpu_numa.keys().all(|gpu| request.gpus.contains(gpu));
         let chosen = match request.cpus {
-            0 => cpus::local(&machine.cpus, &near),
+            0 if has_all => machine.cpus.iter().map(|cpu| cpu.id).collect(),
+            0 => cpus::local(&machine.cpus, &near, &machine.gpu_numa),
             count => cpus::pick(&machine.cpus, taken, &near, count),
         };
         let mut gpu_numa = machine.gpu_numa.clone();

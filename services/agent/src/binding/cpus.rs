@@ -17,14 +17,17 @@ pub(crate) struct Cpu {
     pub(super) socket: u32,
 }
 
-/// All CPUs of the GPUs' NUMA nodes. Returns all of `cpus` unless every GPU has local CPUs among them.
-pub(super) fn local(cpus: &[Cpu], near: &[Option<u32>]) -> Ids {
+/// All CPUs of the GPUs' NUMA nodes, and of the NUMA nodes in their sockets that have none of the GPUs in `gpu_numa`.
+/// Returns all of `cpus` unless every GPU has local CPUs among them.
+pub(super) fn local(cpus: &[Cpu], near: &[Option<u32>], gpu_numa: &BTreeMap<u32, u32>) -> Ids {
     let has_cpus = |numa: &Option<u32>| cpus.iter().any(|cpu| Some(cpu.numa) == *numa);
     let is_known = !near.is_empty() && near.iter().all(has_cpus);
-    cpus.iter()
-        .filter(|cpu| !is_known || near.contains(&Some(cpu.numa)))
-        .map(|cpu| cpu.id)
-        .collect()
+    let is_near = |cpu: &&Cpu| near.contains(&Some(cpu.numa));
+    let sockets: Ids = cpus.iter().filter(is_near).map(|cpu| cpu.socket).collect();
+    let is_spare = |cpu: &Cpu| {
+        sockets.contains(&cpu.socket) && gpu_numa.values().all(|numa| *numa != cpu.numa)
+    };
+    cpus.iter().filter(|cpu| !is_known || is_near(cpu) || is_spare(cpu)).map(|cpu| cpu.id).collect()
 }
 
 /// Picks `count` CPUs, divided evenly among the GPUs. `taken` lists a CPU once for each task that uses it.

@@ -161,7 +161,7 @@ impl<'a> Step<'a> {
             .iter()
             .enumerate()
             .map(near)
-            .map(|near| cpus::local(&worker.cpus, &near))
+            .map(|near| cpus::local(&worker.cpus, &near, &worker.gpu_numa))
             .collect();
         for (task, own) in tasks.iter_mut().zip(&local) {
             if own.len() == worker.cpus.len() {

@@ -80,6 +80,18 @@ fn a_task_without_a_request_shares_the_sockets_of_its_gpus() {
 }
 
 #[test]
+fn numa_nodes_without_gpus_are_used() {
+    let epyc = Machine {
+        cpus: (0..128).map(|id| Cpu { id, core: id, numa: id / 16, socket: id / 64 }).collect(),
+        gpu_numa: ALL.map(|gpu| (gpu, gpu | 1)).into(),
+        ..Machine::default()
+    };
+    check(&epyc, &[(&ALL, 0, "0-127"), (&[0], 0, "0-47"), (&[7], 0, "64-79,96-127")]);
+    let one_socket = Machine { gpu_numa: [(0, 1), (1, 1)].into(), ..epyc };
+    check(&one_socket, &[(&[0], 0, "0-63"), (&[0, 1], 0, "0-127")]);
+}
+
+#[test]
 fn a_full_socket_overflows_and_a_full_node_shares() {
     let node = gb200();
     check(
