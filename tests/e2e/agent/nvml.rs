@@ -97,6 +97,8 @@ fn the_fabric_determines_the_domain_and_can_cordon_a_gpu() {
     };
     let (uuid, rack) = ([0xab_u8; 16], Some("abababab-abab-abab-abab-abababababab.7"));
     let registered = |mask: u32, summary: Option<u8>| json!({ "cluster_uuid": uuid, "clique": 7, "state": 3, "health_mask": mask, "health_summary": summary });
+    check(registered(0x11aa, None), rack, "");
+    check(registered(0x21aa, None), rack, "no partition");
     check(json!({ "state": 0 }), None, "");
     check(json!({ "state": 3 }), None, ""); // An HGX board has a zero UUID.
     check(json!({ "state": 2, "cluster_uuid": uuid }), None, "registration is in progress");

@@ -81,6 +81,8 @@ fn health_problem(info: &Info) -> Option<&'static str> {
         6 => "incompatible GPU firmware",
         7 => "an invalid location",
         8.. => "an incorrect configuration",
+        // Newer drivers report "partition assigned: false" instead of configuration 4.
+        _ if (info.healthMask >> 12) & 0x3 == 2 => "that the GPU has no partition",
         _ if is_set(4) => "an unhealthy route",
         _ if is_set(2) => "a route recovery in progress",
         _ if is_set(6) => "a recovery from an access timeout",
