@@ -107,6 +107,37 @@ fn a_failed_or_interrupted_test_leaves_only_other_jobs() {
 }
 
 #[test]
+fn a_queue_may_admit_one_block_at_a_time() {
+    let _slot = shared();
+    let dir = tempfile::tempdir().unwrap();
+    let (dev, file) = (Dev::start(&dir.path().join("data"), 16), dir.path().join("report.json"));
+    dev.done(&["queue", "set", "small", "--limit", "16"]);
+    // This job leaves room for the isolation jobs of only one block.
+    let other = [
+        "--queue",
+        "small",
+        "--workers",
+        "2",
+        "-g",
+        "7",
+        "--nodes",
+        "node[02-03]",
+        "--",
+        "sleep",
+        "600",
+    ];
+    dev.wait_state(&dev.submit(0, &other), "running");
+    let args = ["--queue", "small", "--nodes", "node01,node16", "--time", "20s", "--wait", "40s"];
+    doctor(&dev, &file, &args).output().unwrap();
+    let report = read(&file);
+    assert!(
+        messages(&report, "warning").iter().any(|one| one.ends_with("/dev/shm on node[01,16]")),
+        "{report:#}"
+    );
+    dev.stop();
+}
+
+#[test]
 fn an_unusable_queue_is_a_usage_error() {
     let _slot = shared();
     let dir = tempfile::tempdir().unwrap();

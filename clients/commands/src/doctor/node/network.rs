@@ -19,6 +19,15 @@ pub(super) fn compute_ports(machine: &Machine, settings: &Settings) -> Vec<PortI
 
 pub(super) fn ports(machine: &Machine, ports: &[PortInfo]) -> Vec<Finding> {
     let check = Check("ports");
+    let is_efa = |device: &String| {
+        let uevent = machine.read(&format!("sys/class/infiniband/{device}/device/uevent"));
+        uevent.lines().any(|line| line == "DRIVER=efa")
+    };
+    if ports.is_empty() && machine.list("sys/class/infiniband").iter().any(is_efa) {
+        return vec![
+            check.skipped("EFA adapters are not checked; NCCL needs aws-ofi-nccl to use them"),
+        ];
+    }
     if ports.is_empty() {
         return vec![check.warning(
             "this machine has no InfiniBand or RoCE port, so NCCL uses TCP between nodes",
@@ -56,7 +65,7 @@ pub(super) fn ports(machine: &Machine, ports: &[PortInfo]) -> Vec<Finding> {
 pub(super) fn peer_memory(machine: &Machine, ports: &[PortInfo]) -> Finding {
     let check = Check("peer-memory");
     if machine.discovery.gpus.is_empty() || ports.is_empty() {
-        return check.skipped("this machine lacks GPUs or RDMA adapters");
+        return check.skipped("this machine lacks GPUs, or InfiniBand and RoCE ports");
     }
     let modules = ["nvidia_peermem", "nv_peer_mem"];
     if let Some(module) = modules.iter().find(|name| machine.exists(&format!("sys/module/{name}")))

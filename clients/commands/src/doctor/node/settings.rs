@@ -55,6 +55,10 @@ impl Settings {
         Some(words.next().unwrap_or_default().to_owned())
     }
 
+    pub(super) fn runs_as_root(&self) -> bool {
+        assigned(&self.text, "ROWEN_TASK_USER").is_none_or(|user| ["", "root"].contains(&&*user))
+    }
+
     pub(super) fn findings(&self) -> Vec<Finding> {
         let check = Check("agent-settings");
         match self.error {
@@ -75,8 +79,7 @@ impl Settings {
         let mut problems: Vec<Finding> = off
             .map(|switch| check.warning(switch.without, set(&format!("{}=true", switch.variable))))
             .collect();
-        if assigned(&self.text, "ROWEN_TASK_USER").is_none_or(|user| ["", "root"].contains(&&*user))
-        {
+        if self.runs_as_root() {
             let message = "tasks run as root, so they can undo their isolation";
             problems.push(check.warning(message, set("ROWEN_TASK_USER={user}")));
         }

@@ -148,7 +148,28 @@ pub(super) fn container_runtime(machine: &Machine, settings: &Settings) -> Findi
     } else if let Some(setting) = is_forbidden {
         let fix = format!("Raise {} with sysctl, and in /etc/sysctl.d.", setting.replace('/', "."));
         check.failed(format!("{name} needs user namespaces, which are disabled"), fix)
+    } else if !is_setuid && !settings.runs_as_root() && lacks_apparmor_profile(machine, &name) {
+        let profile = match name.as_str() {
+            "podman" => "/usr/share/rowen/rowen-unshare".to_owned(),
+            _ => format!("the AppArmor profile of {name}"),
+        };
+        check.failed(
+            format!("{name} needs user namespaces, which AppArmor restricts"),
+            format!("Copy {profile} to /etc/apparmor.d, and run `systemctl reload apparmor`."),
+        )
     } else {
         check.ok(format!("{name} is installed"))
     }
+}
+
+/// By default, Ubuntu 24.04 denies mounts in a user namespace unless the program that creates it has a profile.
+fn lacks_apparmor_profile(machine: &Machine, runtime: &str) -> bool {
+    let program = if runtime == "podman" { "bin/unshare" } else { runtime };
+    let permits = |file: &String| {
+        let profile = machine.read(&format!("etc/apparmor.d/{file}"));
+        let is_header = |line: &str| line.contains(program) && line.contains("unconfined");
+        profile.lines().any(is_header) && profile.contains("userns")
+    };
+    machine.read("proc/sys/kernel/apparmor_restrict_unprivileged_userns") == "1"
+        && !machine.list("etc/apparmor.d").iter().any(permits)
 }

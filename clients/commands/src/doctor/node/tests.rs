@@ -343,3 +343,25 @@ fn the_settings_of_an_older_node_get_recommendations() {
             ("agent-settings", Warning, "/usr/share/rowen/agent.env"),
         ]);
 }
+
+#[test]
+fn apparmor_needs_a_profile_for_the_runtime() {
+    let profile = include_str!("../../../../../deploy/apparmor/rowen-unshare");
+    ["usr/bin/podman", "usr/bin/crun", "usr/bin/unshare"]
+        .iter()
+        .fold(healthy(), |node, program| node.with(program, ""))
+        .with("proc/sys/kernel/apparmor_restrict_unprivileged_userns", "1")
+        .finds(&[("container-runtime", Failed, "profile of apptainer")])
+        .setting("ROWEN_AGENT_FLAGS=--container-runtime podman")
+        .finds(&[("container-runtime", Failed, "rowen-unshare")])
+        .with("etc/apparmor.d/rowen-unshare", profile)
+        .finds(&[]);
+}
+
+#[test]
+fn efa_is_not_taken_for_a_missing_driver() {
+    healthy()
+        .without("sys/class/infiniband")
+        .with("sys/class/infiniband/rdmap16s27/device/uevent", "DRIVER=efa\nPCI_CLASS=20000\n")
+        .finds(&[]);
+}

@@ -18,7 +18,7 @@ use rowen_views::{
     words::{count, host_list, shortened},
 };
 
-use super::jobs::{Interrupted, Jobs};
+use super::jobs::{Interrupted, Jobs, States};
 use crate::doctor::{
     fabric,
     finding::{Check, Finding, passed},
@@ -250,8 +250,42 @@ impl Test<'_> {
         if groups.is_empty() {
             self.report.findings.push(isolation::CHECK.skipped("no node has two GPUs"));
         }
+        let (mut all, mut at_once) = (Vec::new(), groups.len());
+        // The queue's limit may admit only some of the blocks at a time.
+        while !groups.is_empty() {
+            let wave: Vec<Group> = groups.drain(..at_once.min(groups.len())).collect();
+            let pairs = self.submit_pairs(&wave).await?;
+            let runs = |states: &States, id: &u64| states.get(id) == Some(&JobState::Running);
+            let waits = |states: &States, pair: &[u64; 2]| {
+                pair.iter().all(|id| states.contains_key(id))
+                    && !pair.iter().all(|id| runs(states, id))
+            };
+            let decided =
+                |states: &States| pairs.iter().filter(|pair| !waits(states, pair)).count();
+            let is_steady =
+                |state: &JobState| matches!(state, JobState::Queued | JobState::Running);
+            let states = self
+                .jobs
+                .settle(|states| decided(states) > 0 && states.values().all(is_steady))
+                .await?;
+            let decided = decided(&states);
+            for (group, pair) in wave.into_iter().zip(&pairs) {
+                match pair.iter().find(|id| !runs(&states, id)) {
+                    None => all.extend(self.neighbors(*pair, &group).await?),
+                    Some(_) if decided > 0 && waits(&states, pair) => groups.push(group),
+                    Some(id) => self.fail_isolation(*id, "did not run", &group).await?,
+                }
+            }
+            self.jobs.cancel_all().await?;
+            at_once = if decided > 0 { 2 * decided } else { groups.len() };
+        }
+        self.report.findings.extend(isolation::findings(&all));
+        Ok(())
+    }
+
+    async fn submit_pairs(&mut self, groups: &[Group]) -> anyhow::Result<Vec<[u64; 2]>> {
         let mut pairs = Vec::new();
-        for group in &groups {
+        for group in groups {
             let cpus = group.iter().all(|name| self.nodes[name].cpus > 1).into();
             let spec = shell_job(
                 group,
@@ -263,40 +297,52 @@ impl Test<'_> {
             let spec = JobSpec { spread, ..spec };
             pairs.push([self.jobs.submit(spec.clone()).await?, self.jobs.submit(spec).await?]);
         }
-        self.jobs.settle(|job| job.state() == JobState::Running).await?;
-        let mut all = Vec::new();
-        for (group, [first, second]) in groups.iter().zip(pairs) {
-            let (first, mut second) =
-                (self.reach(first, group).await?, self.reach(second, group).await?);
-            all.extend(first.into_iter().filter_map(|(node, one)| {
-                let jobs = [one, second.remove(&node)?];
-                Some(Neighbors { is_simulated: self.nodes.get(&node)?.simulated, node, jobs })
-            }));
-        }
-        self.report.findings.extend(isolation::findings(&all));
-        self.jobs.cancel_all().await
+        Ok(pairs)
     }
 
-    /// Waits for the line of each task of an isolation job.
+    async fn neighbors(&mut self, pair: [u64; 2], group: &Group) -> anyhow::Result<Vec<Neighbors>> {
+        let (first, mut second) =
+            (self.reach(pair[0], group).await?, self.reach(pair[1], group).await?);
+        let both = first.into_iter().filter_map(|(node, one)| {
+            let jobs = [one, second.remove(&node)?];
+            Some(Neighbors { is_simulated: self.nodes.get(&node)?.simulated, node, jobs })
+        });
+        Ok(both.collect())
+    }
+
+    /// Waits for the line of each task of an isolation job. It reads one log at a time, so a block can have any size.
     async fn reach(&mut self, id: u64, group: &Group) -> anyhow::Result<BTreeMap<String, Reach>> {
-        loop {
-            let job = self.jobs.get(id).await?;
-            let lines = self.jobs.log(id, None).await.lines.into_iter();
-            let found: BTreeMap<_, _> =
-                lines.filter_map(|(node, line)| Some((node, Reach::parse(&line)?))).collect();
-            if job.state() != JobState::Running {
-                let message = format!("job {id} did not run on {}", host_list(group));
-                note(&format!("{message}: {}", job.reason));
-                self.report
-                    .findings
-                    .push(isolation::CHECK.failed(message, format!("See `rowen job show {id}`.")));
-                return Ok(BTreeMap::new());
+        let mut found = Vec::new();
+        while found.len() < group.len() {
+            let log = self.jobs.log(id, found.len() as u32).await;
+            let mut lines = log.lines.into_iter();
+            if let Some(one) = lines.find_map(|(node, line)| Some((node, Reach::parse(&line)?))) {
+                found.push(one);
+            } else if self.jobs.get(id).await?.state() == JobState::Running {
+                self.jobs.pause().await?;
+            } else {
+                if let Some(error) = log.error {
+                    note(&format!("cannot read the log of job {id}: {error}"));
+                }
+                self.fail_isolation(id, "has incomplete output", group).await?;
+                break;
             }
-            if found.len() == group.len() {
-                return Ok(found);
-            }
-            self.jobs.pause().await?;
         }
+        Ok(found.into_iter().collect())
+    }
+
+    async fn fail_isolation(
+        &mut self,
+        id: u64,
+        problem: &str,
+        group: &Group,
+    ) -> anyhow::Result<()> {
+        let message = format!("job {id} {problem} on {}", host_list(group));
+        let job = self.jobs.get(id).await?;
+        note(&format!("{message}: {}", job.reason));
+        let fix = format!("See `rowen job show {id}`.");
+        self.report.findings.push(isolation::CHECK.failed(message, fix));
+        Ok(())
     }
 
     async fn all_reduces(&mut self, command: &str, limits: Limits) -> anyhow::Result<()> {
@@ -325,7 +371,9 @@ impl Test<'_> {
         let gpus = group.first().map_or(0, |name| self.nodes[name].gpus.len());
         let spec =
             shell_job(group, Resources { gpus: gpus.try_into()?, ..Default::default() }, command);
-        let env = [("GPUS_PER_NODE".to_owned(), gpus.to_string())].into();
+        let mut env = BTreeMap::from([("GPUS_PER_NODE".to_owned(), gpus.to_string())]);
+        // With a tree, the bus bandwidth of two nodes exceeds that of their network, and hides a slow adapter.
+        env.extend((command == NCCL_TESTS).then(|| ("NCCL_ALGO".to_owned(), "Ring".to_owned())));
         Ok(JobSpec { kind: "batch".into(), env, ..spec })
     }
 

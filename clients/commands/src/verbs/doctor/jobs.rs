@@ -3,7 +3,7 @@
 //! All jobs of a test have the same random name, so that even a job whose submission was never acknowledged can be
 //! canceled. Signals are noticed only between calls: a submission that was abandoned could arrive after the cleanup.
 
-use std::time::Duration;
+use std::{collections::BTreeMap, time::Duration};
 
 use futures::{FutureExt as _, future::BoxFuture};
 use nix::sys::signal::Signal;
@@ -29,6 +29,9 @@ const PATIENCE: Duration = Duration::from_secs(60);
 /// nccl-tests prints its summary last, but NCCL's debug output for each rank can follow it.
 const LOG_LINES: u32 = 10_000;
 
+/// The states of jobs, by ID.
+pub(super) type States = BTreeMap<u64, JobState>;
+
 /// A signal has ended the test.
 #[derive(Debug, thiserror::Error)]
 #[error("interrupted")]
@@ -38,8 +41,8 @@ pub(super) struct Interrupted;
 pub(super) struct Log {
     /// The node and the text of each line.
     pub(super) lines: Vec<(String, String)>,
-    /// False if lines may be missing, for example because an agent is not connected.
-    pub(super) is_complete: bool,
+    /// Why lines may be missing, for example because an agent is not connected.
+    pub(super) error: Option<String>,
 }
 
 /// The jobs of one test.
@@ -146,8 +149,12 @@ impl<'a> Jobs<'a> {
         }
     }
 
-    /// Waits until every job is finished or `is_ready`. Gives up on a job that does not start or stop in time.
-    pub(super) async fn settle(&mut self, is_ready: fn(&Job) -> bool) -> anyhow::Result<()> {
+    /// Waits until every job is finished, or the active jobs `are_ready`. Gives up on a job that does not start or stop
+    /// in time. Returns the state of each active job.
+    pub(super) async fn settle(
+        &mut self,
+        are_ready: impl Fn(&States) -> bool,
+    ) -> anyhow::Result<States> {
         let (start, wait, before) = (Instant::now(), self.wait, self.outages);
         let longest = wait + Duration::from_millis(self.template.time_limit_ms) + PATIENCE;
         loop {
@@ -155,10 +162,11 @@ impl<'a> Jobs<'a> {
             let waited = (start.elapsed() + before).saturating_sub(self.outages);
             let is_pending = |job: &Job| match job.state() {
                 JobState::Queued | JobState::Holding => !never_starts(job) && waited < wait,
-                _ => !is_ready(job) && waited < longest,
+                _ => waited < longest,
             };
-            if !active.iter().any(is_pending) {
-                return Ok(());
+            let states = active.iter().map(|job| (job.id, job.state())).collect();
+            if are_ready(&states) || !active.iter().any(is_pending) {
+                return Ok(states);
             }
             self.pause().await?;
         }
@@ -179,8 +187,8 @@ impl<'a> Jobs<'a> {
     pub(super) async fn output(&mut self, job: &Job) -> anyhow::Result<Option<String>> {
         let start = Instant::now();
         loop {
-            let log = self.log(job.id, Some(0)).await;
-            if log.is_complete || job.state() != JobState::Completed {
+            let log = self.log(job.id, 0).await;
+            if log.error.is_none() || job.state() != JobState::Completed {
                 return Ok(Some(log.lines.into_iter().map(|(_, line)| line + "\n").collect()));
             }
             if start.elapsed() > self.patience() {
@@ -190,23 +198,26 @@ impl<'a> Jobs<'a> {
         }
     }
 
-    pub(super) async fn log(&mut self, id: u64, rank: Option<u32>) -> Log {
+    pub(super) async fn log(&mut self, id: u64, rank: u32) -> Log {
         let request = ReadLogsRequest {
             id: id.to_string(),
-            rank,
+            rank: Some(rank),
             tail_lines: LOG_LINES,
             ..Default::default()
         };
-        let mut log = Log { lines: Vec::new(), is_complete: false };
-        let Ok(mut stream) = self.client.read_logs(request).await else { return log };
-        let mut has_error = false;
-        while let Ok(Ok(message)) = timeout(PATIENCE, stream.message()).await {
-            let Some(line) = message else { return Log { is_complete: !has_error, ..log } };
-            // The leader explains in this stream why it cannot read a log.
-            has_error |= line.stream == "rowen";
-            log.lines.push((line.node, String::from_utf8_lossy(&line.text).into_owned()));
-        }
-        log
+        let mut lines = Vec::new();
+        let read = async {
+            let mut stream = self.client.read_logs(request).await?;
+            while let Some(line) = timeout(PATIENCE, stream.message()).await?? {
+                let text = String::from_utf8_lossy(&line.text).into_owned();
+                lines.push((line.node, text.clone()));
+                // The leader explains in this stream why it cannot read a log.
+                anyhow::ensure!(line.stream != "rowen", text);
+            }
+            anyhow::Ok(())
+        };
+        let error = read.await.err().map(|error| error.to_string());
+        Log { lines, error }
     }
 
     /// Cancels all jobs that are still active, and waits for them to stop.
