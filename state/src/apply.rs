@@ -30,6 +30,7 @@ mod mail;
 mod market;
 mod nodes;
 mod old_rollout;
+mod peers;
 mod places;
 mod plans;
 mod pods;

@@ -153,7 +153,7 @@ impl Cluster {
         findings.check(versioned, Check::SharesVersioned, at);
     }
 
-    /// Checks that every allocation has a live task, and that its owner refers to it.
+    /// Checks that every allocation has a live task or peer, and that its owner refers to it.
     fn verify_allocations(&self, findings: &mut Findings) {
         let mut ports: BTreeMap<(NodeId, u16), AllocationId> = BTreeMap::new();
         for (id, allocation) in self.allocations.iter() {
@@ -165,7 +165,8 @@ impl Cluster {
                     format!("{port} of node {}: {id} and {other:?}", first.node)
                 });
             }
-            findings.check(allocation.live(), Check::LiveTask, || format!("{id}"));
+            let is_used = allocation.live() || self.awaits_peers(allocation);
+            findings.check(is_used, Check::LiveTask, || format!("{id}"));
             findings.check(
                 allocation.epoch.index <= self.meta.applied,
                 Check::EpochsFromLog,

@@ -111,6 +111,31 @@ rowen cancel 1 >/dev/null
 await '^0$' leftovers
 check "the node keeps its own shared memory" of-the-node "$(ls /dev/shm)"
 
+cat >roles.yaml <<END
+name: roles
+command: [sh, -c, 'touch /dev/shm/\$ROWEN_ROLE; echo up \$ROWEN_ROLE; [ \$ROWEN_ROLE = a ] || exec sleep 300']
+roles:
+  - {name: a, resources: {gpus: 1}}
+  - {name: b, resources: {gpus: 1}}
+  - {name: alone, restart: replica, resources: {gpus: 1}}
+END
+id=$(rowen submit roles.yaml -o json | python3 -c 'import json, sys; print(json.load(sys.stdin)["id"])')
+await 'keeps its GPUs' rowen job replicas "$id"
+for role in b alone; do await "up $role" rowen logs "${id}_$role"; done
+start_agent n1
+view="$gpus; ls /dev/shm; echo host=\${NCCL_HOSTID%-*}"
+await host inside "${id}_b" "$view"
+check "peers share their GPUs and /dev/shm" "$blocked open open a b host=" "$(inside "${id}_b" "$view")"
+check "a replica that restarts alone is another host" "$blocked $blocked open alone host=rowen-n1" "$(inside "${id}_alone" "$view")"
+check "all replicas have one channel" "$(inside "${id}_b" channels)" "$(inside "${id}_alone" channels)"
+rowen cancel "$id" >/dev/null
+await '^0$' leftovers
+
+mknod -m 666 /dev/nvidia-caps-imex-channels/channel0 c 240 0
+ROWEN_AGENT_KEEP_IMEX_CHANNELS=1 start_agent n1
+check "an agent can keep the node's channels" "./channel0 666 240:0" "$(run channels --gpus 1)"
+start_agent n1
+
 start_agent n2
 run 'channels >/run/test/out/channel$RANK' --workers 2 --gpus 3 >/dev/null
 check "a job has the same channel on all its nodes" 2 "$(cat out/channel{0,1} | uniq -c | awk '{print $1}')"

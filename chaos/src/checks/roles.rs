@@ -1,14 +1,15 @@
 //! Checks that the required replicas of a job start in one log entry, that a role is launched only after those that it
-//! waits for, and that only the replicas that may do so restart alone.
+//! waits for, and that only the replicas that may do so restart alone. A replica keeps the GPUs that its peers can open.
 
 use rowen_server::desired_tasks;
-use rowen_state::{Cluster, Job, JobRole, JobState, Roles};
+use rowen_state::{Cluster, Job, JobRole, JobState, Roles, TaskPhase};
 
 use crate::{checks::invariant::Invariant, report::coverage::Milestone, world::World};
 
 impl World {
     pub(crate) fn check_roles(&mut self, before: &Cluster) {
         let after = self.control.core.cluster();
+        self.context.check(Invariant::NotTooEarly, released_beside_peer(before, after));
         for (job, roles) in after.jobs().values().filter_map(|job| Some((job, job.spec.roles()?))) {
             let Some(old) = before.jobs().get(job.id).filter(|_| !job.state.ended()) else {
                 continue;
@@ -53,6 +54,21 @@ impl World {
             }
         }
     }
+}
+
+fn released_beside_peer(before: &Cluster, after: &Cluster) -> Option<String> {
+    let peers = before.allocations().values().filter(|own| own.service.peer_group.is_some());
+    peers.filter(|own| after.allocations().get(own.id).is_none()).find_map(|own| {
+        // A task that its agent has lost is released at once. The agent then keeps other jobs from its GPUs.
+        let row = before.jobs().values().find(|row| row.allocation == Some(own.id))?;
+        let ended = after.jobs().get(row.id).map_or(&own.tasks, |row| &row.last_tasks);
+        let mut tasks = ended.iter().filter(|task| matches!(task.phase, TaskPhase::Exited { .. }));
+        let is_open = tasks.any(|task| {
+            let live = desired_tasks(after, task.node);
+            live.iter().any(|(peer, _)| peer.service.peer_group == own.service.peer_group)
+        });
+        is_open.then(|| format!("allocation {} is released while a peer can open its GPUs", own.id))
+    })
 }
 
 fn partial_start(cluster: &Cluster, job: &Job, roles: &Roles) -> Option<String> {

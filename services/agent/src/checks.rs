@@ -210,7 +210,10 @@ impl Checks {
         self.requested.take_if(|(run, _)| run.trigger == "idle");
         let (batch, runner) = (self.batch("prolog"), self.runner.clone());
         let has_scripts = !batch.checks.is_empty() || !self.batch("epilog").checks.is_empty();
-        let gpus: Vec<u32> = core.job_gpus(key).into_iter().map(|gpu| gpu.0).collect();
+        // An epilog must not clean the GPUs of another replica, which may still be running.
+        let own = core.tasks().iter().filter(|(other, _)| other.group(None) == key.group(None));
+        let mut gpus: Vec<u32> = core.job_gpus(key).into_iter().map(|gpu| gpu.0).collect();
+        gpus.retain(|gpu| own.clone().flat_map(|(_, one)| &one.gpus).any(|own| own.0 == *gpu));
         let (job, written) =
             has_scripts.then(|| Job::begin(task, &gpus, &runner)).flatten().unzip();
         let (earlier, own) = (self.blockers.clone(), job.clone());

@@ -84,6 +84,8 @@ pub fn build(
     // The agent's directory is only the parent of the task's default.
     env.remove("TMPDIR");
     env.extend(node.brought.clone());
+    // A replica that submits a job exports its host ID, with which NCCL would take all nodes for one.
+    env.retain(|name, value| name != "NCCL_HOSTID" || !value.starts_with("rowen-"));
     slurm(&mut env, task, node, &place);
     if task.kind.is_empty() {
         ranks(&mut env, &place);

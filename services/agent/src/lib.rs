@@ -110,6 +110,8 @@ pub struct Config {
     pub systemd_scope: Option<String>,
     /// Give each job its own `/dev/shm`.
     pub private_shm: bool,
+    /// Give tasks with GPUs the node's IMEX channels instead of their job's channel.
+    pub keep_imex_channels: bool,
     /// The directory to which the logs of finished tasks are copied.
     pub copy_logs: Option<PathBuf>,
     /// The size limit of the cache for files and compiled kernels. Defaults to half of the disk.

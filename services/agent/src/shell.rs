@@ -539,7 +539,7 @@ impl Shell {
                 self.leader.send(agent_message::Kind::PortHealth(v1::PortHealth { ports }));
             }
         }
-        self.tasks.tidy(now);
+        self.tasks.tidy(&self.core, now);
     }
 
     fn act(&mut self, actions: Vec<Action>) {

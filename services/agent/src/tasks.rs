@@ -509,12 +509,12 @@ impl Tasks {
     }
 
     /// Periodically samples the tasks, reclaims ports and deletes old directories.
-    pub(crate) fn tidy(&mut self, now: u64) {
+    pub(crate) fn tidy(&mut self, core: &Core, now: u64) {
         self.meters.follow(|key| Some(&self.wanted.get(key)?.steps[..]), now);
         self.meters.look(now, &self.events);
         let lives = |key: &TaskKey| self.handles.get(key).is_some_and(|task| task.stops.is_some());
         self.privacy.enforce(&self.cache, |key| self.wanted.contains_key(key) || lives(key));
-        self.job_dirs.sweep(|task| self.has_unfinished_peer(task));
+        self.job_dirs.sweep(|task| self.has_unfinished_peer(task) || core.group_lives(*task));
         if now < self.tidy_at_ms {
             return;
         }
@@ -544,7 +544,8 @@ impl Tasks {
         let mut running = self.handles.range(ranks.clone()).filter(|(_, one)| one.stops.is_some());
         let mut waiting =
             self.wanted.range(ranks).filter(|(key, _)| !self.handles.contains_key(key));
-        running.any(|(key, _)| key.is_peer_of(task)) || waiting.any(|(key, _)| key.is_peer_of(task))
+        running.any(|(key, _)| key.epoch == task.epoch)
+            || waiting.any(|(key, _)| key.epoch == task.epoch)
     }
 
     /// The agent ends. Its tasks go on, and their cgroup stays as long as one of them runs.

@@ -89,6 +89,7 @@ fn wanted(task: &v1::DesiredTask, now: u64) -> Wanted {
         tolerance_ms: task.tolerance_ms,
         is_firm: task.firm,
         is_ssh: task.owner.as_ref().is_some_and(|owner| owner.kind() == v1::OwnerKind::Lease),
+        peer_group: (task.peer_group != 0).then_some(task.peer_group),
         stop,
     }
 }

@@ -4,15 +4,20 @@
 //! the allocation's NVLink domains, which are all that its GPUs can reach. The search starts at a position that rotates
 //! with the allocation ID. A released channel is therefore not reused at once, and consecutive allocations have different
 //! channels even if the fabric does not describe their domain.
+//!
+//! The replicas of a job share a channel, and a later replica can enter any domain. Jobs with roles therefore prefer the
+//! upper half of the channels, and a channel that is unused in the whole cluster. Other allocations prefer the lower half.
 
-use std::collections::BTreeSet;
+use std::{collections::BTreeSet, ops::Range};
 
 use rowen_topology::{DomainId, Level};
 
-use crate::{Allocation, AllocationId, Cluster, Feature, Node};
+use crate::{Allocation, AllocationId, Cluster, Feature, JobId, Node};
 
 /// The driver has 2,048 channels by default. Channel 0 is left to the operator.
-const CHANNELS: u16 = 2_047;
+const CHANNELS: Range<u16> = 1..2_048;
+const LOWER: Range<u16> = CHANNELS.start..1_024;
+const UPPER: Range<u16> = LOWER.end..CHANNELS.end;
 /// Agents of these releases ignore the channel.
 const OLD_AGENTS: [&str; 3] = ["0.1.", "0.2.", "0.3."];
 
@@ -33,14 +38,39 @@ impl Cluster {
         let slots =
             domains.into_iter().flat_map(|id| self.nodes_in(id)).flat_map(|node| &node.gpus);
         let neighbors: BTreeSet<AllocationId> = slots.flat_map(|slot| slot.owners()).collect();
-        let channel = |id| *self.allocations.get(id)?.service.imex_channel;
-        first_free(allocation.id, &neighbors.into_iter().filter_map(channel).collect())
+        let job = self.sharing_job(allocation);
+        let others = neighbors.into_iter().filter_map(|id| self.allocations.get(id));
+        let others = others.filter(|other| job.is_none() || self.sharing_job(other) != job);
+        let taken: BTreeSet<u16> = others.filter_map(|other| *other.service.imex_channel).collect();
+        let preferred = match job {
+            // If another job has the channel here, isolation matters more than NVLink between the replicas.
+            Some(job) => self.channel_of(job, allocation.id).filter(|own| !taken.contains(own)),
+            None if self.has(Feature::SharedChannels) => first_free(LOWER, allocation.id, &taken),
+            None => None,
+        };
+        preferred.or_else(|| first_free(CHANNELS, allocation.id, &taken))
+    }
+
+    /// The job with roles whose channel an allocation shares.
+    fn sharing_job(&self, allocation: &Allocation) -> Option<JobId> {
+        let (job, _) = self.job_of_gang(allocation)?;
+        (job.members.is_some() && self.has(Feature::SharedChannels)).then_some(job.id)
+    }
+
+    /// The channel of a job's other replicas, or a new channel for the allocation `id`.
+    fn channel_of(&self, job: JobId, id: AllocationId) -> Option<u16> {
+        let channel = |one: &Allocation| *one.service.imex_channel;
+        let shared =
+            self.tasks_of(job).find_map(|row| channel(self.allocations.get(row.allocation?)?));
+        let used =
+            || self.allocations.values().filter_map(channel).filter(|one| UPPER.contains(one));
+        shared.or_else(|| first_free(UPPER, id, &used().collect()))
     }
 }
 
-fn first_free(id: AllocationId, taken: &BTreeSet<u16>) -> Option<u16> {
-    let start = (id.0 % u64::from(CHANNELS)) as u16;
-    (0..CHANNELS).map(|step| 1 + (start + step) % CHANNELS).find(|channel| !taken.contains(channel))
+fn first_free(range: Range<u16>, id: AllocationId, taken: &BTreeSet<u16>) -> Option<u16> {
+    let start = range.start + (id.0 % range.len() as u64) as u16;
+    (start..range.end).chain(range.start..start).find(|channel| !taken.contains(channel))
 }
 
 #[cfg(test)]
@@ -77,7 +107,7 @@ mod tests {
         let instance =
             |node| Decision::StartInstance { filler: FillerId(1), place: place(node, 1) };
         for (round, decision) in (0..).zip([gang, instance(2), instance(4), instance(5)]) {
-            cluster.meta.last_allocation = round * u64::from(CHANNELS);
+            cluster.meta.last_allocation = round * CHANNELS.len() as u64;
             let plan = Plan { based_on: cluster.applied(), decisions: vec![decision] };
             run(&mut cluster, Command::CommitPlan(plan));
         }
@@ -97,8 +127,8 @@ mod tests {
 
     #[test]
     fn the_search_wraps_around_and_never_returns_channel_0() {
-        assert_eq!(first_free(AllocationId(2_046), &BTreeSet::new()), Some(2_047));
-        assert_eq!(first_free(AllocationId(2_046), &[2_047, 1].into()), Some(2));
-        assert_eq!(first_free(AllocationId(7), &(1..=CHANNELS).collect()), None);
+        assert_eq!(first_free(CHANNELS, AllocationId(2_046), &BTreeSet::new()), Some(2_047));
+        assert_eq!(first_free(CHANNELS, AllocationId(2_046), &[2_047, 1].into()), Some(2));
+        assert_eq!(first_free(CHANNELS, AllocationId(7), &CHANNELS.collect()), None);
     }
 }

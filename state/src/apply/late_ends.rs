@@ -64,9 +64,9 @@ impl Cluster {
         }
     }
 
-    /// When the last task of an allocation ended.
+    /// When the last task ended that could use an allocation's GPUs.
     pub(super) fn ended_ms(&self, id: AllocationId) -> u64 {
-        let tasks = self.allocations.get(id).into_iter().flat_map(|allocation| &allocation.tasks);
-        tasks.map(|task| task.since_ms).max().unwrap_or(self.meta.now_ms)
+        let Some(own) = self.allocations.get(id) else { return self.meta.now_ms };
+        own.tasks.iter().map(|task| task.since_ms).fold(*own.service.peer_ended_ms, u64::max)
     }
 }

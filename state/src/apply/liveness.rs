@@ -312,8 +312,8 @@ impl Cluster {
         let node = self.nodes.get(id).expect("the caller looked it up");
         let message = stored_text::lost(self.meta.version, how);
         for owner in node.owners() {
-            let allocation =
-                self.allocations.get(owner).expect("a GPU's owner is a live allocation");
+            // A replica that had exited has ended with its last peer.
+            let Some(allocation) = self.allocations.get(owner) else { continue };
             let gang = match allocation.owner {
                 Owner::Gang { job, .. } => Some(job),
                 Owner::Instance { .. } => None,

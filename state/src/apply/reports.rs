@@ -143,6 +143,9 @@ impl Cluster {
                 task.port = Some(port);
             }
         });
+        if !phase.live() {
+            self.release_peers(id, rank, outcome);
+        }
         match owner {
             Owner::Gang { .. } => self.gang_changed(id, rank, outcome),
             Owner::Instance { .. } => self.instance_changed(id, rank, before, outcome),

@@ -244,12 +244,16 @@ pub struct Service {
     pub billed_to: Option<crate::BuyerId>,
     /// How long the gang's tasks keep running after their node's heartbeat timeout has expired. It never changes.
     pub tolerance_ms: crate::Since<5, u64>,
-    /// The IMEX channel of all its tasks. No other allocation in its NVLink domains had the channel when it was bound.
+    /// The IMEX channel of all its tasks. No other job or instance in its NVLink domains had the channel when it was bound.
     pub imex_channel: crate::Since<5, Option<u16>>,
     /// The tasks are not launched yet, because their role waits for another role.
     pub is_deferred: crate::Since<5, bool>,
     /// The Kubernetes pods of its tasks.
     pub pods: crate::Since<5, Option<std::sync::Arc<crate::AssignedPods>>>,
+    /// The first allocation of the replicas that can open each other's GPUs, if this is such a replica.
+    pub peer_group: crate::Since<6, Option<AllocationId>>,
+    /// When a task of another replica that could open its GPUs last ended. The GPUs are billed at least until then.
+    pub peer_ended_ms: crate::Since<6, u64>,
 }
 
 /// A readiness probe that fails.

@@ -115,6 +115,11 @@ pub(crate) struct AgentArgs {
     /// The tasks, steps and sessions of a job on this node share it. The agent must run as root.
     #[arg(long, env = "ROWEN_AGENT_PRIVATE_SHM", value_parser = clap::builder::BoolishValueParser::new())]
     private_shm: bool,
+    /// Let all jobs and fillers use the node's own IMEX channels, instead of a separate channel each.
+    ///
+    /// They can then share GPU memory across nodes. Set this on all nodes of an NVLink domain, or on none.
+    #[arg(long, env = "ROWEN_AGENT_KEEP_IMEX_CHANNELS", value_parser = clap::builder::BoolishValueParser::new())]
+    keep_imex_channels: bool,
     /// Run Kubernetes pods, as the GPU driver of the kubelet with this root directory, such as /var/lib/kubelet.
     #[arg(long, value_name = "DIR", env = "ROWEN_AGENT_KUBELET_DIR")]
     kubelet_dir: Option<PathBuf>,
@@ -214,6 +219,7 @@ fn config(args: AgentArgs) -> anyhow::Result<Config> {
         cpusets: args.cpusets,
         systemd_scope: args.systemd_scope.filter(|name| !name.is_empty()),
         private_shm: args.private_shm,
+        keep_imex_channels: args.keep_imex_channels,
         kubernetes: match args.kubelet_dir {
             // Shims have another working directory. The kubelet's own setting for the socket is a URL.
             Some(kubelet_dir) => Some(rowen_agent::pods::Kubernetes {

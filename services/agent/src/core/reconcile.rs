@@ -63,9 +63,16 @@ impl Observed {
         planted(Bug::LaunchOnBusy) || wanted.gpus.iter().all(is_free)
     }
 
-    /// Whether this task, or another worker of its attempt, is alive and can therefore open the task's GPUs.
+    /// The live tasks of a [`TaskKey::group`].
+    pub(super) fn live_peers(&self, group: TaskKey) -> impl Iterator<Item = &Task> {
+        let peers =
+            self.tasks.iter().filter(move |(key, task)| key.group(task.peer_group) == group);
+        peers.map(|(_, task)| task).filter(|task| task.lives())
+    }
+
+    /// Whether this task or a peer is alive, and can therefore open the task's GPUs.
     pub(super) fn has_live_peer(&self, key: &TaskKey) -> bool {
-        self.tasks.iter().any(|(other, task)| other.is_peer_of(key) && task.lives())
+        self.live_peers(key.group(self.tasks[key].peer_group)).next().is_some()
     }
 }
 
@@ -100,7 +107,7 @@ pub fn reconcile(desired: Option<&Desired>, observed: &Observed, now: u64) -> Ve
         if observed.tasks.contains_key(key) {
             continue; // The task is running, or has ended and must not run again.
         }
-        let peer_waits = blocked.iter().any(|other| other.is_peer_of(key));
+        let peer_waits = blocked.contains(&key.group(wanted.peer_group));
         let start = match refusal(&fence, key, wanted) {
             Some(phase) => Some(Action::Refuse(*key, phase)),
             None if peer_waits => None,
@@ -158,7 +165,7 @@ fn superseded(
     gpus.iter().copied().find(newer)
 }
 
-/// The tasks that wait for their GPUs. Their peers wait with them, because a peer could open a GPU that still belongs
+/// The groups in which a task waits for its GPUs. Its peers wait too, because a peer could open a GPU that still belongs
 /// to the previous job.
 fn blocked(
     desired: Option<&Desired>,
@@ -172,7 +179,7 @@ fn blocked(
         .filter(|(key, task)| {
             !observed.has_room(users, task) && refusal(fence, key, task).is_none()
         })
-        .map(|(key, _)| *key)
+        .map(|(key, task)| key.group(task.peer_group))
         .collect()
 }
 

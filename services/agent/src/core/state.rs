@@ -215,7 +215,8 @@ impl Core {
         for key in new.keys().copied().filter(|_| held) {
             let since = *self.waiting.entry(key).or_insert(now);
             let users = self.observed.tasks.values().filter(|task| task.lives());
-            let peers = new.iter().filter(|(other, _)| other.is_peer_of(&key));
+            let group = key.group(new[&key].peer_group);
+            let peers = new.iter().filter(|(other, task)| other.group(task.peer_group) == group);
             let needed: Vec<&Ordinal> = peers.flat_map(|(_, wanted)| &wanted.gpus).collect();
             let users = users.filter(|task| task.gpus.iter().any(|gpu| needed.contains(&gpu)));
             let notice_ms = users.map(|task| task.notice_ms).max().unwrap_or(0);
@@ -265,6 +266,7 @@ impl Core {
             tolerance_ms: wanted.tolerance_ms,
             is_firm: wanted.is_firm,
             is_ssh: wanted.is_ssh,
+            peer_group: wanted.peer_group,
             phase,
             stopping: None,
             port: 0,
@@ -331,11 +333,15 @@ impl Core {
         self.observed.unclean.iter().filter(|gpu| !used.contains(gpu)).copied().collect()
     }
 
-    /// The GPUs that a task may open: its own, and those of the live workers of its attempt on this node.
+    /// The GPUs that a task may open: its own, and those of its live peers on this node.
     pub fn job_gpus(&self, key: &TaskKey) -> BTreeSet<Ordinal> {
-        let tasks = self.observed.tasks.iter();
-        let peers = tasks.filter(|(other, task)| other.is_peer_of(key) && task.lives());
-        peers.flat_map(|(_, task)| task.gpus.iter().copied()).collect()
+        let group = key.group(self.task(key).and_then(|task| task.peer_group));
+        self.observed.live_peers(group).flat_map(|task| task.gpus.iter().copied()).collect()
+    }
+
+    /// Whether any task of a [`TaskKey::group`] is alive.
+    pub fn group_lives(&self, group: TaskKey) -> bool {
+        self.observed.live_peers(group).next().is_some()
     }
 
     /// Records the port on which an instance serves, for the instance's reports.

@@ -29,9 +29,10 @@ pub struct TaskKey {
 }
 
 impl TaskKey {
-    /// Whether both tasks are workers of the same attempt of a job. Such workers can open each other's GPUs.
-    pub fn is_peer_of(&self, other: &TaskKey) -> bool {
-        (self.allocation, self.epoch) == (other.allocation, other.epoch)
+    /// A key that is equal for *peers*, which can open each other's GPUs: the workers of an attempt, and the replicas
+    /// with the same [`Wanted::peer_group`].
+    pub fn group(&self, peer_group: Option<u64>) -> TaskKey {
+        TaskKey { allocation: peer_group.unwrap_or(self.allocation), rank: 0, epoch: self.epoch }
     }
 }
 
@@ -50,6 +51,8 @@ pub struct Wanted {
     pub is_firm: bool,
     /// Whether the task is the SSH server of a lease. It owns no GPU, and its user may use all of them.
     pub is_ssh: bool,
+    /// The first allocation of the replicas that can open each other's GPUs, if the task belongs to such a replica.
+    pub peer_group: Option<u64>,
     /// Set if the task must stop.
     pub stop: Option<StopAt>,
 }
@@ -141,6 +144,8 @@ pub struct Task {
     pub is_firm: bool,
     /// See [`Wanted::is_ssh`].
     pub is_ssh: bool,
+    /// See [`Wanted::peer_group`].
+    pub peer_group: Option<u64>,
     /// The task's current phase.
     pub phase: Phase,
     /// The stop order that was sent to the task's shim, if any.

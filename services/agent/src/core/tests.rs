@@ -26,10 +26,12 @@ fn show(key: &TaskKey) -> String {
 }
 
 /// Parses a desired task such as `a7@5[0,1]`. The suffix `!100-200` orders SIGTERM at 100 and SIGKILL at 200.
-/// `a7@5[0=250]` has a share of 250, and `a7@5[ssh]` is the SSH server of a lease.
+/// `a7@5[0=250]` has a share of 250, `a7@5~6[0]` is in peer group 6, and `a7@5[ssh]` is the SSH server of a lease.
 fn wanted(text: &str) -> (TaskKey, Wanted) {
     let (task, stop) = text.split_once('!').unwrap_or((text, ""));
     let (name, gpus) = task.trim_end_matches(']').split_once('[').unwrap();
+    let (name, group) = name.split_once('~').unwrap_or((name, ""));
+    let peer_group = group.parse().ok();
     let (gpus, share_milli) = gpus.split_once('=').unwrap_or((gpus, "0"));
     let share_milli = share_milli.parse().unwrap();
     let is_ssh = gpus == "ssh";
@@ -42,7 +44,16 @@ fn wanted(text: &str) -> (TaskKey, Wanted) {
     });
     (
         key(name),
-        Wanted { gpus, share_milli, notice_ms: 50, tolerance_ms: 0, is_firm: false, is_ssh, stop },
+        Wanted {
+            gpus,
+            share_milli,
+            notice_ms: 50,
+            tolerance_ms: 0,
+            is_firm: false,
+            is_ssh,
+            peer_group,
+            stop,
+        },
     )
 }
 

@@ -162,6 +162,7 @@ mod tests {
                 tolerance_ms: 0,
                 is_firm: false,
                 is_ssh: false,
+                peer_group: None,
                 stop: None,
             };
             let tasks = gpus.iter().map(|gpu| (key(*gpu), wanted(*gpu))).collect();

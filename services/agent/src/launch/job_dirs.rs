@@ -41,7 +41,7 @@ pub(crate) struct JobDirs {
 }
 
 struct Entry {
-    /// A task of the attempt that uses the directory.
+    /// The [`TaskKey::group`] that uses the directory.
     task: TaskKey,
     kind: Kind,
 }
@@ -66,7 +66,8 @@ impl JobDirs {
         if let Some(prefix) =
             self.shm_prefix.as_ref().filter(|_| spec.owner.kind != OwnerKind::Lease)
         {
-            let name = format!("{prefix}-{}-{}-{}", spec.incarnation, spec.index, spec.allocation);
+            let group = spec.isolation.peer_group.unwrap_or(spec.allocation);
+            let name = format!("{prefix}-{}-{}-{group}", spec.incarnation, spec.index);
             spec.isolation.shm = Some(Path::new(SHM_ROOT).join(name));
         }
         tmp_dir::prepare(spec, task_dir).context("cannot create the directory for TMPDIR")?;
@@ -86,7 +87,8 @@ impl JobDirs {
         for (dir, kind) in shm.chain(scratch) {
             let mut dirs = self.dirs();
             if lives || !dirs.contains_key(dir) {
-                dirs.insert(dir.clone(), Entry { task: wire::key_of(spec), kind });
+                let group = spec.isolation.peer_group.filter(|_| matches!(kind, Kind::Shm));
+                dirs.insert(dir.clone(), Entry { task: wire::key_of(spec).group(group), kind });
             }
         }
     }

@@ -12,6 +12,8 @@ pub struct Isolation {
     pub device_cgroup: Option<PathBuf>,
     /// The replacement for the node's IMEX channels.
     pub imex: Option<Imex>,
+    /// See [`crate::core::Wanted::peer_group`].
+    pub peer_group: Option<u64>,
     /// The job's tmpfs, which the task sees as `/dev/shm`.
     pub shm: Option<PathBuf>,
     /// The job's scratch directory, which the agent removes after the job.

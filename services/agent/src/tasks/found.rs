@@ -76,6 +76,7 @@ pub(crate) fn find(tasks: &Path, boot_id: &str, same_boot: bool) -> io::Result<V
             tolerance_ms: spec.tolerance_ms,
             is_firm: spec.lease_file.ends_with(crate::agent_dir::ENDLESS_LEASE),
             is_ssh: spec.owner.kind == crate::spec::OwnerKind::Lease,
+            peer_group: spec.isolation.peer_group,
             phase,
             stopping: ordered_stop(&dir),
             port: spec.port,

@@ -82,6 +82,7 @@ impl Tasks {
         let locals = 0..wire::processes(task);
         let name = dir.file_name().unwrap_or_default();
         let mut cgroups = self.cgroups.folders.iter().map(|parent| parent.join(name));
+        let channel = if self.config.keep_imex_channels { 0 } else { task.imex_channel };
         let mut spec = Spec {
             boot_id: self.dir.boot_id.clone(),
             allocation: key.allocation,
@@ -125,13 +126,14 @@ impl Tasks {
                 false => self.found(&task.gpus, core, gpus),
             },
             hidden: hidden.unwrap_or_default(),
-            isolation: gpus.isolator.of_task(name, &open, task.imex_channel),
+            isolation: gpus.isolator.of_task(name, &open, channel),
             outputs: outputs::of(seeing, &self.config.node),
             log_max_bytes: LOG_MAX_BYTES,
             log_keep: LOG_KEEP,
             role: wire::role(task),
             pod_slot,
         };
+        spec.isolation.peer_group = core.task(&key).and_then(|task| task.peer_group);
         env::add_adapters(&mut spec, task);
         self.add_container(&mut spec, task, &open, gpus);
         self.warm.add_kernel_cache(&mut spec, task, &gpus.discovered);

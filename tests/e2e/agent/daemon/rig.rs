@@ -302,6 +302,7 @@ pub(crate) fn config(dir: &Path, server: &str) -> Config {
         cgroup: true,
         turns: None,
         private_shm: false,
+        keep_imex_channels: false,
         kubernetes: None,
         copy_logs: None,
         cache_bytes: None,

@@ -64,3 +64,15 @@ fn a_gpu_is_checked_after_the_last_worker_that_could_open_it() {
     assert_eq!(core.suspected(), [Ordinal(1)]);
     assert!(core.tasks().is_empty());
 }
+
+#[test]
+fn replicas_of_a_group_start_together_and_keep_other_jobs_from_their_gpus() {
+    let mut core = after("suspect 1\n want 1 1 a1@1~1[0] a2@1~1[1] a3@1[2]\n at 1");
+    assert!(core.task(&key("a1@1")).is_none(), "GPU 1 has not been checked");
+    go_on(&mut core, "look\n at 2");
+    assert_eq!((opens(&core, "a2@1"), opens(&core, "a3@1")), (vec![0, 1], vec![2]));
+    go_on(&mut core, "suspect 1\n exited a2@1 0\n want 1 2 a1@1~1[0] a4@4[1]\n look\n at 3");
+    assert!(core.task(&key("a4@4")).is_none(), "the first replica can still open GPU 1");
+    go_on(&mut core, "exited a1@1 0\n look\n at 4");
+    assert_eq!(opens(&core, "a4@4"), [1]);
+}

@@ -156,6 +156,7 @@ impl World {
                     tolerance_ms: 0,
                     is_firm: false,
                     is_ssh: false,
+                    peer_group: None,
                     stop,
                 },
             )
