@@ -289,6 +289,10 @@ impl Command {
     /// The newest feature that the command needs, if any. Newer features must come first in the match.
     fn needs(&self) -> Option<Feature> {
         Some(match self {
+            Command::SubmitJob(spec) if spec.has_role_settings() => Feature::RoleSettings,
+            Command::SubmitJobs(all) if all.iter().any(|one| one.spec.has_role_settings()) => {
+                Feature::RoleSettings
+            }
             Command::Pods(_) => Feature::Pods,
             Command::SubmitJob(spec) if spec.run.pods.is_some() => Feature::Pods,
             Command::DeployFiller(spec) if spec.serving.pods.is_some() => Feature::Pods,

@@ -60,7 +60,7 @@ fn role_from_proto(role: v1::RoleSpec) -> Result<JobRole, FieldError> {
         return Err(FieldError::new("cache", "cannot be set for a role", "set it for the job"));
     }
     let replica = gang_from_proto(replica)?;
-    let probe = |v1::RoleProbe { http_path, port, period_ms, exec }| {
+    let probe = |v1::RoleProbe { http_path, port, period_ms, exec, .. }| {
         probe_from_proto(v1::Probe { http_path, port, period_ms, exec, ..Default::default() })
     };
     Ok(JobRole {
@@ -71,6 +71,9 @@ fn role_from_proto(role: v1::RoleSpec) -> Result<JobRole, FieldError> {
         restarts: replica.restarts,
         must_finish: role.must_finish,
         after: role.after,
+        ready_timeout_ms: role.readiness.as_ref().and_then(|probe| given(probe.timeout_ms)).into(),
+        pool: given(role.pool).into(),
+        pool_labels: Vec::new().into(),
         readiness: role.readiness.map(probe).transpose()?,
         workers: replica.workers,
         processes_per_worker: replica.processes_per_worker,

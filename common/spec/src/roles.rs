@@ -60,6 +60,8 @@ pub(super) struct RoleFile {
     /// Constraints on the role's nodes, in addition to the job's.
     #[serde(default)]
     nodes: NodesFile,
+    /// Queue whose nodes a role without GPUs uses. The job's `nodes.labels` then do not apply. Default: the job's queue.
+    pool: Option<String>,
     /// Command for each worker. Default: the job's command.
     command: Option<Command>,
     /// Container image. Default: the job's image.
@@ -95,6 +97,8 @@ struct ProbeFile {
     port: Option<u16>,
     /// Interval between probes. Default: 1s.
     period: Option<Millis>,
+    /// Time after which a running replica fails if it has not passed the probe. Default: no limit.
+    timeout: Option<Millis>,
 }
 
 impl RoleFile {
@@ -112,9 +116,11 @@ impl RoleFile {
             ("resources.gpu_milli", self.resources.gpu_milli.map(u64::from)),
             ("readiness.port", probe.and_then(|probe| probe.port).map(u64::from)),
             ("readiness.period", probe.and_then(|probe| probe.period).map(|period| period.0)),
+            ("readiness.timeout", probe.and_then(|probe| probe.timeout).map(|timeout| timeout.0)),
         ]);
         problems.extend(empty(&[
             ("container", &self.container),
+            ("pool", &self.pool),
             ("nodes.only", &self.nodes.only.as_ref().map(Commas::text)),
         ]));
         problems.extend(self.nodes.problems());
@@ -167,8 +173,10 @@ impl RoleFile {
                 http_path: probe.http.unwrap_or_default(),
                 port: probe.port.unwrap_or(0).into(),
                 period_ms: probe.period.map_or(0, |period| period.0),
+                timeout_ms: probe.timeout.map_or(0, |timeout| timeout.0),
                 exec: probe.exec.map(|exec| exec.0).unwrap_or_default(),
             }),
+            pool: self.pool.unwrap_or_default(),
             replica: Some(replica),
         }
     }

@@ -1,13 +1,17 @@
 //! Tests jobs with roles: how they start, finish and restart, and how their extra replicas yield.
 
 use rowen_state::{
-    Cluster, Command, FillerSpec, Job, JobChange, JobId, JobRole, JobSpec, JobState, MemberIndex,
-    QueueSpec, Quota, ReplicaRange, ReservationSpec, Resources, Roles, Settings, StepCommand,
-    StepSpec,
+    Cluster, Command, FillerSpec, HangStage, IdleReport, Job, JobChange, JobId, JobKind, JobRole,
+    JobSpec, JobState, LabelRule, LabelTest, MemberIndex, Probe, ProgressDeadline, QueueSpec,
+    Quota, ReplicaRange, ReservationSpec, Resources, Roles, Settings, StepCommand, StepSpec,
+    TaskPhase, Timing,
 };
 use rowen_topology::Level;
 
-use crate::world::{World, filler, gang};
+use crate::{
+    told::words,
+    world::{World, filler, gang},
+};
 
 const HOUR_MS: u64 = 3_600_000;
 
@@ -195,6 +199,147 @@ fn a_job_that_stays_below_its_minimum_is_requeued() {
     assert_eq!((world.shown(id), world.gpus_of(id)), (JobState::Running, 8));
     world.after(1_000);
     assert_eq!((world.shown(id), world.gpus_of(id)), (JobState::Queued, 0));
+}
+
+#[test]
+fn the_wait_after_a_restore_does_not_count_toward_below_min() {
+    let mut world = World::with_ports("block a: n[1-2] x8");
+    let id = world.submit(job([replicas(2, 2, 8)]));
+    world.run();
+    let timing =
+        Timing { node_lease_ms: 10_000, heartbeat_ms: 1_000, kill_ms: 2_000, drift_ppm: 1_000 };
+    world.cluster = world.cluster.clone().reincarnate("r1:7077", 1_000, timing, HOUR_MS).0;
+    world.apply(Command::DrainNode { node: world.node("n1"), reason: String::new() });
+    world.after(0);
+    world.after(HOUR_MS);
+    world.apply(Command::SettleTiming { since: world.cluster.meta().timing.unwrap().since });
+    assert_eq!((world.shown(id), world.gpus_of(id)), (JobState::Running, 8));
+    world.now_ms += 600_000;
+    world.apply(Command::Tick);
+    let own = world.cluster.allocations().values().next().unwrap();
+    assert!(
+        words(&world.cluster).gang_stop(own, own.stop.unwrap().reason).contains("too few replicas")
+    );
+}
+
+#[test]
+fn a_required_replica_that_fails_too_often_fails_its_job_despite_extra_ones() {
+    let mut world = World::with_ports("block a: n[1-3] x8");
+    let id = world.submit(job([replicas(1, 2, 8)]));
+    world.after(0);
+    for _ in 0..3 {
+        world.finish(world.member(id, 0, 0).id, 7);
+        world.after(60_000);
+    }
+    assert_eq!((world.shown(id), world.job(id).exit_code), (JobState::Failed, 7));
+}
+
+#[test]
+fn only_a_replica_that_is_not_ready_in_time_fails() {
+    for (phase, expect) in
+        [(TaskPhase::Ready, JobState::Running), (TaskPhase::Running, JobState::Failed)]
+    {
+        let mut world = World::with_ports("block a: n1 x8");
+        let readiness = Some(Probe { period_ms: 1_000, ..Probe::default() });
+        let id = world.submit(job([JobRole {
+            readiness,
+            ready_timeout_ms: Some(60_000).into(),
+            ..role("head", 1, 1)
+        }]));
+        world.settle();
+        world.apply(Command::Report(world.task_reports(|_, _| Some(phase))));
+        world.now_ms += 59_000;
+        world.apply(Command::Tick);
+        assert_eq!(world.shown(id), JobState::Running);
+        world.after(1_000);
+        assert_eq!(world.shown(id), expect);
+    }
+}
+
+#[test]
+fn the_idle_limit_cancels_a_job_that_is_still_starting() {
+    for spec in [gang(1, 8, None), job([role("a", 1, 8)])] {
+        let (mut world, mut queue) =
+            (World::with_ports("block a: n1 x8"), QueueSpec::named("default"));
+        queue.policy.idle_stop_ms = HOUR_MS;
+        world.apply(Command::SetQueue(queue));
+        let id = world.submit(spec);
+        world.settle();
+        for hours in 1..=2 {
+            world.now_ms += HOUR_MS;
+            world.apply(Command::Idle(IdleReport {
+                job: id,
+                attempt: 1,
+                idle_ms: hours * HOUR_MS,
+            }));
+        }
+        world.run();
+        assert_eq!((world.shown(id), world.code(id)), (JobState::Cancelled, "idle_limit"));
+    }
+}
+
+#[test]
+fn replicas_hang_together() {
+    let (mut world, mut spec) = (World::with_ports("block a: n1 x8"), job([replicas(2, 2, 4)]));
+    *spec.control.progress = Some(
+        ProgressDeadline {
+            timeout_ms: 60_000,
+            restarts: 1,
+            diagnostic: Vec::new(),
+            diagnostic_timeout_ms: 1_000,
+        }
+        .into(),
+    );
+    let id = world.submit(spec);
+    world.run();
+    world.apply(Command::Hang(world.member(id, 0, 0).allocation.unwrap(), HangStage::Detected));
+    world.after(0);
+    assert_eq!([0, 1].map(|replica| world.member(id, 0, replica).attempt), [2, 2]);
+}
+
+#[test]
+fn a_canceled_component_releases_its_node_until_the_job_is_requeued() {
+    let (mut world, mut spec) =
+        (World::with_ports("block a: n[1-2] x8"), job([role("a", 1, 1), role("b", 1, 2)]));
+    *spec.run.kind = JobKind::Batch;
+    spec.run.slurm.insert(JobSpec::SEPARATE_NODES.into(), "1".into());
+    let id = world.submit(spec);
+    world.run();
+    assert!(world.cluster.nodes().values().all(|node| node.owners().len() == 1));
+    let cancel = |world: &mut World, role| {
+        world.change(id, MemberIndex { role, replica: 0 }.index(), JobChange::Cancel).unwrap();
+        world.after(0);
+        assert_eq!(world.cluster.verify(), []);
+        (world.shown(id), world.gpus_of(id))
+    };
+    assert_eq!(cancel(&mut world, 1), (JobState::Running, 1));
+    world.apply(Command::RequeueJob(id));
+    world.after(0);
+    assert_eq!(world.gpus_of(id), 3);
+    assert_eq!(cancel(&mut world, 0), (JobState::Cancelled, 0));
+}
+
+#[test]
+fn a_role_without_gpus_uses_the_nodes_of_a_queue_that_accepts_its_job() {
+    let mut world =
+        World::with_ports("block a: n[1-2] x8\nlabel hall=default: n1\nlabel hall=cpu: n2");
+    for (name, tenant) in [("default", None), ("cpu", None), ("private", Some("other".into()))] {
+        let labels = vec![LabelRule { key: "hall".into(), test: LabelTest::In(vec![name.into()]) }];
+        world.apply(Command::SetQueue(QueueSpec { labels, tenant, ..QueueSpec::named(name) }));
+    }
+    let pooled = |pool: &str, gpus| {
+        job([role("a", 1, 1), JobRole { pool: Some(pool.to_owned()).into(), ..role("b", 1, gpus) }])
+    };
+    for (pool, gpus) in [("private", 0), ("unknown", 0), ("leased", 0), ("cpu", 1)] {
+        assert!(world.try_apply(Command::SubmitJob(pooled(pool, gpus))).is_err(), "{pool}");
+    }
+    let id = world.submit(pooled("cpu", 0));
+    world.run();
+    let workers = world.cluster.workers_of(id, 1).unwrap().all();
+    assert_eq!(
+        Vec::from_iter(workers.map(|(_, one)| one.task.node)),
+        ["n1", "n2"].map(|name| world.node(name))
+    );
 }
 
 #[test]

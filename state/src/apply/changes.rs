@@ -43,7 +43,10 @@ impl Cluster {
             self.check_change(task, &change, by)?;
             changes.push((task.id, change));
         }
+        let cancels_component =
+            *change == JobChange::Cancel && self.is_component(&job) && job.state.has_gpus();
         if job.member_index().is_some()
+            && !cancels_component
             && !matches!(change, JobChange::Requeue | JobChange::Signal(_))
         {
             return Err(FieldError::invalid(
@@ -364,7 +367,8 @@ fn for_task(change: &JobChange, task: &Job) -> Option<JobChange> {
 fn with(job: &Job, settings: &Settings) -> JobSpec {
     let mut spec = JobSpec::clone(&job.spec);
     let labels = &mut spec.shape.nodes.labels;
-    labels.truncate(labels.len() - job.pool_rules as usize);
+    // A member with a pool of its own does not have the rules of its job's queue.
+    labels.truncate(labels.len().saturating_sub(job.pool_rules as usize));
     if let Some(name) = &settings.name {
         spec.name.clone_from(name);
         spec.run.slurm.remove("SLURM_JOB_NAME");

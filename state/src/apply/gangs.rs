@@ -9,7 +9,7 @@ use crate::{
 };
 
 /// The exit code of a hung job, whose processes may exit with 0 on SIGTERM.
-const TERMINATED: i32 = 143;
+pub(super) const TERMINATED: i32 = 143;
 
 impl Cluster {
     /// Starts an attempt of a gang on places that were checked.
@@ -48,6 +48,7 @@ impl Cluster {
             .filter(|_| matches!(why, Why::BorrowedCores(_)) && !spec.is_member());
         let role = self.jobs.get(id).and_then(|job| self.role_of(job));
         let is_deferred = role.is_some_and(|(_, role)| !role.after.is_empty());
+        let peer_group = role.and_then(|_| self.peer_group(self.jobs.get(id)?, allocation));
         let bound = Allocation {
             id: allocation,
             owner: Owner::Gang { job: id, attempt },
@@ -68,6 +69,7 @@ impl Cluster {
                 billed_to: self.pays_by_the_hour(&spec).map(|buyer| buyer.id),
                 tolerance_ms: self.granted_tolerance_ms(&spec).into(),
                 is_deferred: is_deferred.into(),
+                peer_group: peer_group.into(),
                 ..Default::default()
             },
         };
@@ -164,7 +166,8 @@ impl Cluster {
         let (failed, lost) = (tally.failed, tally.lost);
         let (all_came, live) = (tally.bound == 0, tally.live > 0);
         let has_succeeded = allocation.tasks[0].phase == TaskPhase::Exited { code: 0 };
-        if !live {
+        let is_over = !live && !self.awaits_peers(allocation);
+        if is_over {
             self.withdraw_stop(job_id, id, outcome);
         }
         let job = self.jobs.get(job_id).expect("an allocation's owner exists");
@@ -189,12 +192,14 @@ impl Cluster {
             self.task_lost(job_id, id, rank, outcome);
         }
         self.worker_changed(id, changed as u32, outcome);
-        if let Some(member) =
-            self.jobs.get(job_id).filter(|job| changed == 0 && job.member_index().is_some())
+        if let Some(member) = self
+            .jobs
+            .get(job_id)
+            .filter(|job| (changed == 0 || (!live && !is_over)) && job.member_index().is_some())
         {
-            self.derived.due.insert(member.turn()); // Its probe may have passed.
+            self.derived.due.insert(member.turn()); // It may have passed its probe, or completed.
         }
-        if !live {
+        if is_over {
             self.finish_attempt(job_id, id, outcome);
         }
     }

@@ -7,8 +7,8 @@ use rowen_planted::{Bug, planted};
 
 use super::Answer;
 use crate::{
-    AllocationId, Cluster, Effect, Hang, HangStage, JobId, JobState, Note, Outcome, Owner, Reply,
-    StopReason, Why,
+    AllocationId, Cluster, Effect, Feature, Hang, HangStage, JobId, JobState, Note, Outcome, Owner,
+    Reply, StopReason, Why,
 };
 
 impl Cluster {
@@ -21,12 +21,28 @@ impl Cluster {
     ) -> Answer {
         if let Some(Owner::Gang { job, .. }) = self.allocations.get(id).map(|own| own.owner) {
             match stage {
-                HangStage::Detected => self.record_hang(job, id, outcome),
+                HangStage::Detected => {
+                    let peers = self.hung_peers(job);
+                    for (job, id) in [(job, id)].into_iter().chain(peers) {
+                        self.record_hang(job, id, outcome);
+                    }
+                }
                 HangStage::Diagnosed if planted(Bug::HangIgnored) => {}
                 HangStage::Diagnosed => self.stop_if_hung(job, outcome),
             }
         }
         Ok(Reply::Done)
+    }
+
+    /// The members that hang together with this one, because the leader has seen no progress in their whole job.
+    fn hung_peers(&self, id: JobId) -> Vec<(JobId, AllocationId)> {
+        let row = self.jobs.get(id).expect("an allocation's owner exists");
+        let is_new = row.state == JobState::Running && row.current_hang().is_none();
+        if !(is_new && row.spec.is_member() && self.has(Feature::ReplicaSupervision)) {
+            return Vec::new();
+        }
+        let live = self.tasks_of(row.turn()).filter(|peer| !self.has_exited(peer));
+        live.filter_map(|peer| Some((peer.id, peer.allocation?))).collect()
     }
 
     fn record_hang(&mut self, id: JobId, allocation: AllocationId, outcome: &mut Outcome) {

@@ -2,7 +2,7 @@
 
 use super::Answer;
 use crate::{
-    Cluster, IdleReport, Job, JobState, Note, Outcome, Reply, StopReason, Why,
+    Cluster, Feature, IdleReport, Job, JobState, Note, Outcome, Reply, StopReason, Why,
     jobs::idle::IdleWarning,
 };
 
@@ -35,7 +35,10 @@ impl Cluster {
         let job = self.jobs.get(report.job).filter(|job| job.attempt == report.attempt)?;
         let limits_ms = self.policies(&job.spec.queue).idle_limits_ms()?;
         let is_exempt = job.spec.is_leased() || job.spec.is_member() || job.array.is_some();
-        if is_exempt || self.shown_state(job) != JobState::Running || report.idle_ms < limits_ms.0 {
+        let state = self.shown_state(job);
+        let holds_gpus = state == JobState::Running
+            || (state == JobState::Starting && self.has(Feature::IdleStarts));
+        if is_exempt || !holds_gpus || report.idle_ms < limits_ms.0 {
             return None;
         }
         match self.current_idle_warning(job, report.idle_ms) {

@@ -7,8 +7,8 @@ mod start;
 use std::collections::BTreeSet;
 
 use crate::{
-    Asker, Cluster, Effect, Job, JobId, JobState, Members, MembersPhase, Moment, Note, Outcome,
-    Replan, RoleWhy, Roles, StopReason, Why,
+    Asker, Cluster, Effect, Feature, Job, JobId, JobState, Members, MembersPhase, Moment, Note,
+    Outcome, Replan, RoleWhy, Roles, StopReason, Why,
 };
 
 impl Cluster {
@@ -34,8 +34,7 @@ impl Cluster {
         let job = self.jobs.get(id).expect("the job is active");
         let (spec, members) = (job.spec.clone(), self.members(id));
         let roles = spec.roles().expect("the job has roles");
-        let is_finished =
-            |role: usize| members.ended(role, JobState::Completed) >= roles.all[role].min;
+        let is_finished = |role: usize| self.completed_replicas(job, role) >= roles.all[role].min;
         let cause = members
             .ending
             .as_ref()
@@ -64,6 +63,10 @@ impl Cluster {
             self.end_members(id, JobState::Completed, why.clone());
             return self.stop_members(id, why, outcome);
         }
+        if spec.runs_once() && self.has(Feature::ComponentCancels) {
+            return; // A canceled component is not replaced.
+        }
+        self.watch_readiness(id, outcome);
         (0..roles.all.len()).for_each(|role| self.resize_role(id, role, outcome));
         self.launch_waiting_members(id, roles, outcome);
         self.watch_minimum(id, roles, outcome);
@@ -76,10 +79,16 @@ impl Cluster {
             let restarts_alone = self.role_of(member)?.1.restarts_alone;
             match why {
                 Why::TimeLimit { .. } => Some(why.clone()),
+                Why::Cancelled { .. } if self.is_later_component(member) => None,
                 _ if restarts_alone || member.stopping == Some(StopReason::Finished) => None,
                 _ => Some(self.about_member(member, why.clone())),
             }
         })
+    }
+
+    /// Whether a member belongs to a batch job, but does not run the job's command.
+    fn is_later_component(&self, member: &Job) -> bool {
+        self.is_component(member) && member.task_of.is_some_and(|task| task.index > 0)
     }
 
     /// Names the member that a cause concerns.
@@ -128,9 +137,32 @@ impl Cluster {
         let roles = job.spec.roles().expect("the job has roles");
         roles.all[role].after.iter().filter_map(|name| roles.position(name)).all(|other| {
             let ready = self.replicas_of(job, other).filter(|member| self.is_ready(member)).count();
-            ready as u32 + self.members(job.id).ended(other, JobState::Completed)
-                >= roles.all[other].min
+            ready as u32 + self.completed_replicas(job, other) >= roles.all[other].min
         })
+    }
+
+    /// Stops the replicas whose readiness timeout has expired. That counts as a failure.
+    fn watch_readiness(&mut self, id: JobId, outcome: &mut Outcome) {
+        let unready = self.tasks_of(id).filter_map(|row| {
+            let timeout_ms = self.role_of(row)?.1.ready_timeout_ms.0?;
+            let is_awaited =
+                row.state == JobState::Running && !self.is_ready(row) && !self.has_exited(row);
+            is_awaited.then_some((row.running_ms? + timeout_ms, row.id, timeout_ms / 1_000))
+        });
+        let (late, waiting): (Vec<_>, Vec<_>) =
+            unready.partition(|(by_ms, ..)| *by_ms <= self.meta.now_ms);
+        for (_, member, timeout_s) in late {
+            self.jobs.get_mut(member).expect("it was just listed").exit_code =
+                super::gangs::TERMINATED;
+            let why = Why::Roles(RoleWhy::NotReady { timeout_s });
+            self.stop_gang(member, StopReason::TaskFailed, &why, outcome);
+            self.derived.due.insert(id);
+        }
+        let by_ms = waiting.iter().map(|(by_ms, ..)| *by_ms).min();
+        if by_ms != *self.members(id).ready_by_ms {
+            *self.members_mut(id).ready_by_ms = by_ms;
+            self.list_job(id);
+        }
     }
 
     /// Requeues the job if a role has had too few replicas for too long.
@@ -144,7 +176,9 @@ impl Cluster {
                 && placed.count() as u32 + members.ended(*role, JobState::Completed)
                     < roles.all[*role].min
         };
-        let lacking = (0..roles.all.len()).find(lacks);
+        // After a restore, the requeued job would have to wait as long as its replica.
+        let is_excused = self.is_unsure_of(id) && self.has(Feature::ReplicaSupervision);
+        let lacking = (0..roles.all.len()).find(lacks).filter(|_| !is_excused);
         let since_ms = lacking.map(|_| members.below_min_since_ms.unwrap_or(self.meta.now_ms));
         if let Some((role, since_ms)) = lacking.zip(since_ms)
             && self.meta.now_ms >= since_ms + roles.below_min_ms
@@ -160,6 +194,7 @@ impl Cluster {
     /// Ends the job's current attempt. The job is requeued unless its final state is decided.
     pub(super) fn stop_members(&mut self, id: JobId, why: Why, outcome: &mut Outcome) {
         self.members_mut(id).below_min_since_ms = None;
+        *self.members_mut(id).ready_by_ms = None;
         self.say(id, Note::Stops(why), outcome);
         self.set_phase(id, MembersPhase::Stopping);
         self.review_stopping(id, outcome);
@@ -174,7 +209,9 @@ impl Cluster {
         };
         let finishing: BTreeSet<JobId> = self
             .tasks_of(id)
-            .filter(|member| member.state.has_gpus() && must_finish(member))
+            .filter(|member| {
+                member.state.has_gpus() && must_finish(member) && !self.has_exited(member)
+            })
             .map(|member| member.id)
             .collect();
         for member in self.member_ids(id) {
@@ -272,15 +309,20 @@ impl Cluster {
     pub(super) fn count_member(&mut self, member: &Job) {
         let Some(task) = member.task_of else { return };
         // A replica without GPUs does not become an extra one before a smaller range removes it.
-        let is_removed = member.state == JobState::Cancelled
-            && member.spec.resources.is_cpu_only()
+        let can_shrink = member.spec.resources.is_cpu_only()
             && self.role_of(member).is_some_and(|(_, role)| role.restarts_alone);
+        let is_removed =
+            member.state == JobState::Cancelled && (can_shrink || self.is_later_component(member));
         let why = self.about_member(member, member.reason.cause());
         let job = self.jobs.get_mut(task.array).expect("a job outlives its members");
         let members = job.members.as_mut().expect("the job has roles");
-        members.all.get_mut(&task.index).expect("each member is listed").end = Some(member.state);
+        let listed = members.all.get_mut(&task.index).expect("each member is listed");
+        listed.end = Some(member.state);
+        let is_required = !member.spec.is_extra()
+            || (*listed.failed_as_required && member.state == JobState::Failed);
         if member.state != JobState::Completed
-            && !(member.spec.is_extra() || is_removed)
+            && is_required
+            && !is_removed
             && members.ending.is_none()
         {
             members.ending = Some((member.state, why));

@@ -34,7 +34,13 @@ impl Cluster {
         match &mut self.meta.timing {
             Some(in_force) if in_force.since == since => {
                 in_force.earlier = None;
-                self.meta.unsure_jobs = 0;
+                if std::mem::take(&mut self.meta.unsure_jobs) > 0
+                    && self.has(crate::Feature::ReplicaSupervision)
+                {
+                    // Their `below_min` counts from now on.
+                    let with_roles = self.jobs.values().filter(|job| job.members.is_some());
+                    self.derived.due.extend(with_roles.map(|job| job.id));
+                }
                 Ok(Reply::Done)
             }
             _ => Err(Refusal::OtherTiming { since }),

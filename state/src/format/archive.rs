@@ -8,6 +8,9 @@ use crate::{
 impl Cluster {
     /// Adds an event to a job's history in the archive.
     pub(crate) fn tell(&self, id: JobId, what: Note, outcome: &mut Outcome) {
+        if let Some((job, event)) = self.event_for_job(id, &what) {
+            self.tell(job, event, outcome);
+        }
         let what = self.worded(id, what, true);
         let event = crate::JobEvent { index: self.meta.applied, at_ms: self.meta.now_ms, what };
         let mut key = Cluster::story_prefix(id);

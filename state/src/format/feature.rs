@@ -268,6 +268,17 @@ features! {
         ExtraReasons,
         /// A launch that fails for lack of a usable Unix account never counts against the node, and the job backs off.
         MissingAccounts,
+        /// All replicas of a job share one IMEX channel, and those that start and restart together share their GPUs.
+        SharedChannels,
+        /// A role can have a readiness timeout, and can use the nodes of another queue.
+        RoleSettings,
+        /// The idle limit also applies to a job that is starting.
+        IdleStarts,
+        /// A job records the starts and stops of its replicas. They hang together, a required replica cannot escape its
+        /// limit on restarts, and the wait after a restore does not count toward `below_min`.
+        ReplicaSupervision,
+        /// One component of a batch job can be canceled.
+        ComponentCancels,
     }
 }
 

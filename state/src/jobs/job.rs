@@ -225,7 +225,11 @@ impl Job {
                 let mail_ms = self.next_limit_mail().map_or(u64::MAX, |(_, at_ms)| at_ms);
                 Some(self.limit_ms()?.saturating_sub(warning_ms).min(mail_ms))
             }
-            _ => Some(self.members.as_ref()?.below_min_since_ms? + self.spec.roles()?.below_min_ms),
+            _ => {
+                let (members, roles) = (self.members.as_ref()?, self.spec.roles()?);
+                let requeue_ms = members.below_min_since_ms.map(|ms| ms + roles.below_min_ms);
+                requeue_ms.into_iter().chain(*members.ready_by_ms).min()
+            }
         }
     }
 

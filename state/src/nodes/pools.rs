@@ -43,6 +43,10 @@ impl Cluster {
                 spec.shape.nodes.labels.push(rule.clone());
             }
         }
+        for role in spec.roles_mut() {
+            let rules = role.pool.iter().flat_map(|pool| self.labels_of_queue(pool));
+            *role.pool_labels = rules.cloned().collect();
+        }
         spec
     }
 

@@ -145,14 +145,18 @@ impl Cluster {
     /// Checks a new job against its queue's policy, and returns the job with the queue's defaults.
     pub fn admit<'s>(&self, spec: &'s JobSpec) -> Result<Cow<'s, JobSpec>, FieldError> {
         let policies = self.policies(&spec.queue);
-        check_account(&policies, spec)?;
+        check_account(&policies, &spec.queue, spec)?;
         let policy = policies.without_accounts();
-        if policy == QueuePolicy::default() {
+        if policy == QueuePolicy::default() && spec.pools().next().is_none() {
             return Ok(Cow::Borrowed(spec));
         }
-        let mut spec = spec.clone();
+        let (pools, mut spec) = (spec.pools(), spec.clone());
         default_time(&policy, &mut spec);
-        check_time(&policy, &spec)?;
+        for pool in pools {
+            self.check_pool(pool, &spec)?;
+            default_time(&self.policies(pool).without_accounts(), &mut spec);
+        }
+        self.check_time(&spec)?;
         let of_roles: Vec<Resources> =
             spec.gangs().map(|gang| default_resources(&policy, &gang)).collect();
         match spec.control.roles.as_mut().map(Arc::make_mut) {
@@ -163,6 +167,31 @@ impl Cluster {
         }
         spec.take_size_from_roles();
         Ok(Cow::Owned(spec))
+    }
+
+    /// A role can use the nodes of a queue that would accept its job. A buyer would not pay for those of a shared queue.
+    fn check_pool(&self, pool: &str, spec: &JobSpec) -> Result<(), FieldError> {
+        self.check_queue(pool, &spec.tenant)?;
+        if self.buyer_named(&spec.tenant).is_some()
+            && (spec.is_leased() || self.tenant_of_queue(pool).is_none())
+        {
+            return Err(FieldError::invalid(
+                "pool",
+                Problem::Roles(crate::RoleProblem::Unsupported),
+            ));
+        }
+        check_account(&self.policies(pool), pool, spec)
+    }
+
+    fn check_time(&self, spec: &JobSpec) -> Result<(), FieldError> {
+        for queue in [spec.queue.as_str()].into_iter().chain(spec.pools()) {
+            let limit_ms = self.policies(queue).without_accounts().max_time_ms;
+            if limit_ms > 0 && spec.time_limit_ms.is_none_or(|ms| ms > limit_ms) {
+                let problem = Problem::TimeOverLimit { queue: queue.to_owned(), limit_ms };
+                return Err(FieldError::invalid("time_limit", problem));
+            }
+        }
+        Ok(())
     }
 
     /// Checks a change of a job's queue or time limit. `names_limit` is whether the change specifies a limit.
@@ -176,14 +205,14 @@ impl Cluster {
     ) -> Result<(), FieldError> {
         let (policies, moves) = (self.policies(&new.queue), new.queue != old.queue);
         if moves {
-            check_account(&policies, new)?;
+            check_account(&policies, &new.queue, new)?;
         }
         let limit_ms = |spec: &JobSpec| spec.time_limit_ms.unwrap_or(u64::MAX);
         let is_checked = match names_limit {
             true => by.standing != Standing::RunsIt && (moves || limit_ms(new) > limit_ms(old)),
             false => moves && new.time_limit_ms.is_some(), // otherwise `limit_moved_job` sets it
         };
-        if is_checked { check_time(&policies.without_accounts(), new) } else { Ok(()) }
+        if is_checked { self.check_time(new) } else { Ok(()) }
     }
 
     /// Gives a job without a time limit the default of the queue to which it moves.
@@ -192,22 +221,13 @@ impl Cluster {
     }
 }
 
-fn check_account(policies: &Policies<'_>, spec: &JobSpec) -> Result<(), FieldError> {
+fn check_account(policies: &Policies<'_>, queue: &str, spec: &JobSpec) -> Result<(), FieldError> {
     let Some(account) = policies.rejected(&spec.tenant, spec.account.as_deref()) else {
         return Ok(());
     };
     let problem =
-        Problem::AccountNotAllowed { queue: spec.queue.clone(), account: account.to_owned() };
+        Problem::AccountNotAllowed { queue: queue.to_owned(), account: account.to_owned() };
     Err(FieldError::invalid("queue", problem))
-}
-
-fn check_time(policy: &QueuePolicy, spec: &JobSpec) -> Result<(), FieldError> {
-    let limit_ms = policy.max_time_ms;
-    if limit_ms == 0 || spec.time_limit_ms.is_some_and(|ms| ms <= limit_ms) {
-        return Ok(());
-    }
-    let problem = Problem::TimeOverLimit { queue: spec.queue.clone(), limit_ms };
-    Err(FieldError::invalid("time_limit", problem))
 }
 
 fn default_time(policy: &QueuePolicy, spec: &mut JobSpec) {

@@ -197,6 +197,11 @@ impl<'a> Words<'a> {
         }
     }
 
+    /// Whether the cluster's version stores the planner's messages, which then keep their wording.
+    fn is_stored(&self) -> bool {
+        !self.view.has(crate::Feature::StructuredReasons)
+    }
+
     /// The job's reason: why it waits, or how it ended.
     pub fn reason(&self, job: &Job) -> Told {
         let of_array = self.array(job).or_else(|| self.skipped_tasks(job));
@@ -255,6 +260,19 @@ impl<'a> Words<'a> {
                     idle_s = *idle_s,
                     deadline = why::time(*deadline_ms),
                 );
+            }
+            Note::ReplicaStarts { replica, attempt } => {
+                return say!(
+                    "replica_starts",
+                    "{name}: attempt {attempt} scheduled",
+                    name = replica,
+                    attempt = *attempt
+                );
+            }
+            Note::ReplicaStops { replica, why: cause } => {
+                let mut told = why(cause);
+                told.fields.push(("name", Field::Text(replica.clone())));
+                (told, format!("{replica}: stopping"))
             }
             Note::IdleGpus(node) => {
                 let node = self.node(*node);
@@ -386,23 +404,16 @@ impl<'a> Words<'a> {
                 }
             }
         };
-        let task = self.view.jobs().get(id).and_then(|job| job.task_of);
-        Name { words: self.numbered(number, task), field: Some(Field::number(number)) }
+        let label = self.view.jobs().get(id).map_or(number.to_string(), |job| self.label(job));
+        Name { words: format!("job {label}"), field: Some(Field::number(number)) }
     }
 
-    /// A job by its number, or a task of an array as `job 12_3`.
-    fn numbered(&self, number: u64, task: Option<crate::TaskOf>) -> String {
-        let part = |task: crate::TaskOf| {
-            let crate::MemberIndex { role, replica } = crate::MemberIndex::of(task.index);
-            let role =
-                self.view.jobs().get(task.array).and_then(|job| job.spec.roles()?.all.get(role));
-            role.map_or(task.index.to_string(), |role| format!("{}_{replica}", role.name))
-        };
-        match (task, self.reader) {
-            (Some(task), Reader::Everything) => format!("job {}_{}", task.array, part(task)),
-            (Some(task), Reader::Tenant(_)) => format!("job {}_{}", task.number, part(task)),
-            (None, _) => format!("job {number}"),
-        }
+    /// What the reader calls a job: its number, `12_3` for an array task, or `12_train_3` for a replica.
+    pub fn label(&self, job: &Job) -> String {
+        let (id, number) =
+            job.task_of.map_or((job.id, job.number), |task| (task.array, task.number));
+        let number = if self.reader == Reader::Everything { id.0 } else { number };
+        job.part_name().map_or_else(|| number.to_string(), |part| format!("{number}_{part}"))
     }
 
     fn queue(&self, id: QueueId) -> Name {
@@ -439,7 +450,10 @@ impl<'a> Words<'a> {
         match self.view.domain_of(node, level) {
             Some(id) => {
                 let name = &self.view.index().domain(id).name;
-                Name::known(format!("{} {name}", level_word(level)), name)
+                match level == Level::Node && name.starts_with("node") && !self.is_stored() {
+                    true => Name::known(name.clone(), name),
+                    false => Name::known(format!("{} {name}", level_word(level)), name),
+                }
             }
             None => Name::hidden("a removed domain"),
         }

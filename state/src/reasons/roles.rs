@@ -49,6 +49,11 @@ pub enum RoleWhy {
     OverLimit,
     /// A filler with a higher value needs the extra replica's GPUs.
     Outbid(FillerId),
+    /// The replica has not passed its readiness probe in time.
+    NotReady {
+        /// The role's readiness timeout.
+        timeout_s: u64,
+    },
     /// The extra replica would not start even on idle GPUs.
     Extra(Box<crate::Why>),
     /// One more extra replica would exceed a limit of this many GPUs.

@@ -87,6 +87,20 @@ pub enum Note {
         /// When the queue cancels the job, unless it uses a GPU before then.
         deadline_ms: Option<u64>,
     },
+    /// One replica of a running job was given its resources.
+    ReplicaStarts {
+        /// Its name, such as `train_3`.
+        replica: String,
+        /// The number of the replica's attempt.
+        attempt: u32,
+    },
+    /// One replica is being stopped without the rest of its job.
+    ReplicaStops {
+        /// Its name, such as `train_3`.
+        replica: String,
+        /// The cause.
+        why: Why,
+    },
 }
 
 /// Why a job waits, and until when.
@@ -606,6 +620,8 @@ impl Note {
             Note::IdleWarning { .. } => "idle_warning",
             Note::Diagnosing { .. } => "diagnosing",
             Note::LeavesForLease { .. } => "leaves_for_lease",
+            Note::ReplicaStarts { .. } => "replica_starts",
+            Note::ReplicaStops { .. } => "replica_stops",
         }
     }
 
@@ -621,6 +637,7 @@ impl Note {
             | Note::NextReleased(why)
             | Note::Complete(why)
             | Note::NextHolds(why)
+            | Note::ReplicaStops { why, .. }
             | Note::Ended(why) => Some(why),
             Note::Said(_)
             | Note::Submitted
@@ -632,6 +649,7 @@ impl Note {
             | Note::IdleWarning { .. }
             | Note::Diagnosing { .. }
             | Note::LeavesForLease { .. }
+            | Note::ReplicaStarts { .. }
             | Note::CancelledLate(_) => None,
         }
     }

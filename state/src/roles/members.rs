@@ -5,7 +5,8 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    Allocation, Cluster, Hold, Job, JobId, JobRole, JobState, NodeId, TaskPhase, Tasks, Why, Within,
+    Allocation, Cluster, Feature, Hold, Job, JobId, JobRole, JobState, NodeId, Note, Since,
+    TaskPhase, Tasks, Why, Within,
 };
 
 /// The index of a member, as in [`crate::TaskOf`], is its role's position times this number plus its replica number.
@@ -62,6 +63,8 @@ pub struct Member {
     pub last_attempt: u32,
     /// The tasks of that attempt.
     pub last_tasks: Tasks,
+    /// Whether the member had failed as a required replica before an extra one took its place.
+    pub(crate) failed_as_required: Since<6, bool>,
 }
 
 /// The progress of a job with roles.
@@ -80,6 +83,8 @@ pub struct Members {
     /// The index of each member, by its first rank.
     pub(crate) by_rank: BTreeMap<u32, u32>,
     pub(crate) next_rank: u32,
+    /// When the next readiness timeout expires.
+    pub(crate) ready_by_ms: Since<6, Option<u64>>,
 }
 
 impl Members {
@@ -156,11 +161,36 @@ impl Cluster {
                 .any(|peer| peer.id != member.id && peer.state == JobState::Running)
     }
 
+    /// Whether a row is a member of a batch job, and can therefore be canceled on its own.
+    pub(crate) fn is_component(&self, row: &Job) -> bool {
+        row.spec.is_member() && row.spec.runs_once() && self.has(Feature::ComponentCancels)
+    }
+
+    /// The job of a member that starts or stops on its own, and the event for that job's history.
+    pub(crate) fn event_for_job(&self, member: JobId, note: &Note) -> Option<(JobId, Note)> {
+        let is_relevant = matches!(note, Note::Bound { .. } | Note::Stops(_));
+        let row = is_relevant.then(|| self.jobs.get(member))??;
+        let (job, role) = self.role_of(row).filter(|_| self.has(Feature::ReplicaSupervision))?;
+        let replica = row.part_name().filter(|_| job.phase() == Some(MembersPhase::Active))?;
+        let event = match note.clone() {
+            Note::Bound { attempt, .. } if job.reason_index != self.meta.applied => {
+                Note::ReplicaStarts { replica, attempt }
+            }
+            Note::Stops(Why::TimeLimit { .. }) => return None,
+            Note::Stops(why) if role.restarts_alone || matches!(why, Why::Cancelled { .. }) => {
+                Note::ReplicaStops { replica, why }
+            }
+            _ => return None,
+        };
+        Some((job.id, event))
+    }
+
     /// Whether a member is running, and has passed its role's probe if there is one.
     pub fn is_ready(&self, member: &Job) -> bool {
         let has_probe = self.role_of(member).is_some_and(|(_, role)| role.readiness.is_some());
         let has_passed = |own: &Allocation| own.tasks[0].phase == TaskPhase::Ready;
         member.state == JobState::Running
+            && !self.has_exited(member)
             && (!has_probe
                 || member
                     .allocation

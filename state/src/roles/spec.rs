@@ -6,10 +6,10 @@ use rowen_topology::Level;
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    Control, FieldError, JobSpec, NodeFilter, Probe, Problem, Resources, RoleProblem, Shape,
-    Within,
+    Control, FieldError, JobSpec, LabelRule, NodeFilter, Probe, Problem, Resources, RoleProblem,
+    Shape, Since, Within,
     jobs::spec::{MAX_DURATION_MS, MAX_WORKERS},
-    rules::{Problems, range, text_bytes, time},
+    rules::{Problems, length, range, text_bytes, time},
 };
 
 /// The most roles of one job.
@@ -17,6 +17,7 @@ pub const MAX_ROLES: usize = 16;
 /// The most replicas of all roles together.
 pub const MAX_MEMBERS: u32 = 1_024;
 const MAX_NAME_BYTES: usize = 32;
+const MAX_POOL_BYTES: usize = 128;
 
 /// The roles of a job.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -64,6 +65,12 @@ pub struct JobRole {
     pub env: BTreeMap<String, String>,
     /// If absent, the job's image.
     pub container: Option<String>,
+    /// A replica fails if it has been running for this long without passing its probe.
+    pub ready_timeout_ms: Since<6, Option<u64>>,
+    /// The queue whose nodes a role without GPUs uses, instead of those of the job's queue.
+    pub pool: Since<6, Option<String>>,
+    /// The label rules of that queue when the job was submitted. They replace the job's rules.
+    pub pool_labels: Since<6, Vec<LabelRule>>,
 }
 
 impl JobRole {
@@ -106,6 +113,11 @@ impl JobRole {
             ),
             ("resources.gpus", RoleProblem::Fraction, self.resources.is_share()),
             ("preemptible", RoleProblem::Unsupported, self.resources.preemptible),
+            (
+                "pool",
+                RoleProblem::Unsupported,
+                self.pool.is_some() && !self.resources.is_cpu_only(),
+            ),
         ] {
             if applies {
                 fail(field, problem);
@@ -116,6 +128,10 @@ impl JobRole {
         found.check(range("replicas", self.min.into(), 0, self.max.into()));
         found.check(range("restarts", self.restarts.into(), 0, 1_000));
         self.readiness.iter().for_each(|probe| probe.check("readiness", found));
+        if let Some(ms) = *self.ready_timeout_ms {
+            found.check(time("readiness.timeout", ms, 1_000, MAX_DURATION_MS));
+        }
+        found.check(length("pool", self.pool.as_deref().map_or(0, str::len), MAX_POOL_BYTES));
     }
 
     fn check_in_batch_job(&self, found: &mut Problems) {
@@ -181,6 +197,9 @@ impl Roles {
 }
 
 impl JobSpec {
+    /// The Slurm attribute of a heterogeneous job whose components must not share nodes.
+    pub const SEPARATE_NODES: &str = "separate-nodes";
+
     /// The job's roles, unless it is a single gang.
     pub fn roles(&self) -> Option<&Roles> {
         self.control.roles.as_deref()
@@ -189,6 +208,26 @@ impl JobSpec {
     /// The roles, for a change that leaves other copies of the spec as they are.
     pub fn roles_mut(&mut self) -> impl Iterator<Item = &mut JobRole> {
         self.control.roles.iter_mut().flat_map(|roles| &mut Arc::make_mut(roles).all)
+    }
+
+    /// Whether no node may have workers of two roles.
+    pub fn separates_roles(&self) -> bool {
+        self.run.pods.as_ref().is_some_and(|group| group.separates_roles)
+            || self.run.slurm.contains_key(JobSpec::SEPARATE_NODES)
+    }
+
+    /// Whether the job needs [`crate::Feature::RoleSettings`].
+    pub(crate) fn has_role_settings(&self) -> bool {
+        let mut all = self.roles().into_iter().flat_map(|roles| &roles.all);
+        all.any(|role| role.ready_timeout_ms.is_some() || role.pool.is_some())
+    }
+
+    /// The other queues whose nodes the job's roles use.
+    pub(crate) fn pools(&self) -> impl Iterator<Item = &str> {
+        self.roles()
+            .into_iter()
+            .flat_map(|roles| &roles.all)
+            .filter_map(|role| role.pool.as_deref())
     }
 
     /// Whether this is the spec of a member.
@@ -236,9 +275,10 @@ impl JobSpec {
         let has_models = !own.gpu_models.is_empty()
             || role.resources.gpu_model.is_some()
             || role.resources.is_cpu_only();
+        let shared = if role.pool.is_some() { &*role.pool_labels } else { &of_job.labels };
         let nodes = NodeFilter {
             gpu_models: if has_models { own } else { of_job }.gpu_models.clone(),
-            labels: [&own.labels[..], &of_job.labels].concat(),
+            labels: [&own.labels[..], shared].concat(),
             only: if own.only.is_empty() { of_job } else { own }.only.clone(),
             exclude: own.exclude.union(&of_job.exclude).cloned().collect(),
             within: within.filter(|_| is_bound).cloned().map(Box::new).into(),

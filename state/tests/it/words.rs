@@ -37,6 +37,7 @@ fn causes() -> Vec<Why> {
         OthersFinished;
         OverLimit;
         Outbid(FillerId(1));
+        NotReady { timeout_s: 300 };
         Extra(Box::new(Why::MayStillRun));
         AtLimit(16);
         DomainFull(Level::Block);
@@ -150,6 +151,8 @@ fn notes() -> Vec<Note> {
         IdleGpus(N1);
         IdleWarning { idle_s: 300, deadline_ms: Some(1_800_000_000_000) };
         LeavesForLease { at_ms: 1_800_000_000_000 };
+        ReplicaStarts { replica: "train_3".into(), attempt: 2 };
+        ReplicaStops { replica: "train_3".into(), why: Why::EvictedFor(OTHERS) };
     };
     all.push(Note::IdleWarning { idle_s: 300, deadline_ms: None });
     all

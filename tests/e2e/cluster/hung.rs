@@ -26,6 +26,15 @@ fn only_hung_jobs_are_diagnosed_and_restarted() {
     };
     // Only one worker of each healthy job makes progress.
     let repeat = |command: &str| format!("while sleep 1; do [ $RANK = 0 ] || {command}; done");
+    let (replicas, command) =
+        (group.folder.join("replicas.json"), repeat("echo").replace("RANK", "ROWEN_REPLICA"));
+    let role = json!({"name": "train", "replicas": 2, "command": command});
+    fs::write(
+        &replicas,
+        json!({"name": "replicas", "roles": [role], "progress": {"timeout": "5s"}}).to_string(),
+    )
+    .unwrap();
+    let with_roles = group.submit(&[replicas.to_str().unwrap()]);
     let healthy = [
         submit(&[], &repeat("printf .")),
         submit(&[], &repeat("\"$0\" heartbeat 2>/dev/null")),
@@ -59,6 +68,7 @@ fn only_hung_jobs_are_diagnosed_and_restarted() {
         assert_eq!(logs.matches(line).count(), 1, "{line} in {logs}");
     }
     assert_eq!(fs::read_to_string(file).unwrap().matches("0 sees sleep").count(), 2);
+    assert_eq!(group.wait_state(&with_roles, "running")["attempt"], 1);
     for job in healthy {
         // The leader reports this field only while its observation is fresh, so one late heartbeat hides it.
         wait("an observation of the job's progress", 30, || {

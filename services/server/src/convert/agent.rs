@@ -51,7 +51,10 @@ fn desired_task(
             };
             task.slurm.extend(times.into_iter().filter_map(known));
         }
-        task.progress = job.spec.control.progress.as_deref().map(super::control::progress_to_proto);
+        // A role that has no deadline of its own still reports progress for its job.
+        let watched = cluster.role_of(job).map_or(job, |(whole, _)| whole);
+        task.progress =
+            watched.spec.control.progress.as_deref().map(super::control::progress_to_proto);
         task.diagnose = job.current_hang().is_some();
         task.kind = super::step::kind_to_proto(&job.spec);
         task.steps = super::step::desired_steps(cluster, allocation, task.rank);
@@ -211,6 +214,7 @@ fn task(cluster: &Cluster, allocation: &Allocation, rank: usize, now_ms: u64) ->
         notice_ms: allocation.notice_ms,
         tolerance_ms: *allocation.service.tolerance_ms,
         imex_channel: on_wire(*allocation.service.imex_channel).into(),
+        peer_group: allocation.service.peer_group.map_or(0, |group| group.0),
         stop: allocation.stop.map(|stop| v1::Stop {
             remaining_ms: stop.deadline_ms.saturating_sub(now_ms),
             withdraw_ms: on_wire(allocation.sigterm_ms(rank)).saturating_sub(now_ms),
@@ -219,9 +223,8 @@ fn task(cluster: &Cluster, allocation: &Allocation, rank: usize, now_ms: u64) ->
                 Owner::Gang { .. } if stops_for_idleness(cluster, allocation) => {
                     "cancelled, because all of its GPUs are idle".to_owned()
                 }
-                Owner::Gang { .. } => {
-                    Words::new(cluster, Reader::Tenant(&allocation.tenant)).stop(stop.reason)
-                }
+                Owner::Gang { .. } => Words::new(cluster, Reader::Tenant(&allocation.tenant))
+                    .gang_stop(allocation, stop.reason),
                 Owner::Instance { .. } => {
                     Words::new(cluster, Reader::Everything).instance_stop(stop.reason)
                 }

@@ -73,6 +73,7 @@ fn role_to_proto(role: &JobRole) -> v1::RoleSpec {
         port: on_wire(probe.port).into(),
         period_ms: probe.period_ms,
         exec: probe.exec,
+        timeout_ms: on_wire(*role.ready_timeout_ms),
     };
     v1::RoleSpec {
         name: role.name.clone(),
@@ -81,6 +82,7 @@ fn role_to_proto(role: &JobRole) -> v1::RoleSpec {
         restarts_alone: role.restarts_alone,
         must_finish: role.must_finish,
         after: role.after.clone(),
+        pool: on_wire(role.pool.0.clone()),
         readiness: role.readiness.clone().map(probe),
         replica: Some(v1::JobSpec {
             workers: role.workers,

@@ -118,7 +118,7 @@ fn allocation(cluster: &Cluster, own: &Allocation, class: Option<PodClass>) -> v
         bound_ms: own.bound_ms,
         stop: own.stop.map(|stop| v1::PodStop {
             deadline_ms: stop.deadline_ms,
-            reason: Words::new(cluster, Reader::Tenant(&own.tenant)).stop(stop.reason),
+            reason: Words::new(cluster, Reader::Tenant(&own.tenant)).gang_stop(own, stop.reason),
             is_disruption: !matches!(stop.reason, StopReason::Cancelled | StopReason::TimeLimit),
         }),
         slots: slots.collect(),

@@ -43,7 +43,7 @@ pub(super) fn replicas_to_proto(
     };
     let is_listed = |(_, member): &(&u32, &Member)| {
         member.end != Some(JobState::Cancelled)
-            || (job.state.ended() && !member.last_tasks.is_empty())
+            || ((job.state.ended() || job.spec.runs_once()) && !member.last_tasks.is_empty())
     };
     let replica = |(index, member): (&u32, &Member)| {
         let (MemberIndex { role, replica }, row) =
@@ -65,6 +65,9 @@ pub(super) fn replicas_to_proto(
             reason: match row {
                 _ if own.is_some_and(|own| *own.service.is_deferred && own.stop.is_none()) => {
                     format!("waiting for {} to be ready", roles.all[role].after.join(", "))
+                }
+                Some(row) if state == JobState::Running && cluster.has_exited(row) => {
+                    "completed; keeps its GPUs while other replicas can open them".into()
                 }
                 Some(row) if !matches!(state, JobState::Starting | JobState::Running) => {
                     words.reason(row).sentence
@@ -116,6 +119,7 @@ pub(crate) fn role_variables(
     all.extend(numbers.map(|(name, value)| (name.to_owned(), value.to_string())));
     all.insert("ROWEN_ROLE".into(), role.name.clone());
     all.extend(own.port.map(|port| ("ROWEN_PORT".into(), port.to_string())));
+    all.extend(host_id(cluster, job, own, rank).map(|id| ("NCCL_HOSTID".into(), id)));
     let lists_hosts = cluster
         .workers_of(job.id, job.attempt)
         .is_some_and(|all| all.ranks() <= MAX_LISTED_WORKERS);
@@ -134,4 +138,18 @@ pub(crate) fn role_variables(
         }
     }
     all
+}
+
+/// NCCL expects that ranks on one host can open each other's GPUs. A worker therefore poses as another host if its node
+/// has an earlier replica that is not its peer. No other worker does, because launchers copy `NCCL_*` between nodes.
+fn host_id(cluster: &Cluster, job: &Job, own: &Allocation, rank: u32) -> Option<String> {
+    let task = own.tasks.get(rank as usize).filter(|task| !task.gpus.is_empty())?;
+    let node = cluster.nodes().get(task.node)?;
+    let group = |one: &Allocation| one.service.peer_group.unwrap_or(one.id).0;
+    let is_earlier = |other: &Allocation| {
+        group(other) < group(own)
+            && cluster.job_of_gang(other).is_some_and(|(its, _)| its.id == job.id)
+    };
+    let mut owners = node.gpus.iter().filter_map(|slot| cluster.allocations().get(slot.owner?));
+    owners.any(is_earlier).then(|| format!("rowen-{}-{}", node.name, group(own)))
 }

@@ -1,6 +1,6 @@
 //! Decides from agents' heartbeats that a gang is hung. This module performs no I/O.
 //!
-//! A hang needs evidence from every live worker for one common interval, so a missing report never causes a restart.
+//! A hang needs evidence from all live workers of a job for one interval, so a missing report never causes a restart.
 //! Only time during which an agent reported without interruption counts, because a job may have been waiting for the
 //! control plane, for example to start a step.
 
@@ -90,7 +90,7 @@ impl Progress {
             return None;
         }
         gang.evaluate_at_ms = now_ms + PERIOD_MS;
-        Some(Command::Hang(own.id, gang.evaluate(view, own, gap_ms)?))
+        Some(Command::Hang(own.id, self.evaluate(view, own, gap_ms)?))
     }
 
     /// How long a worker has made no progress. `None` if it is not being observed.
@@ -98,31 +98,46 @@ impl Progress {
         let worker = self.gangs.get(&id)?.workers.get(&rank)?;
         (now_ms <= worker.expires_ms).then(|| worker.until_ms - worker.from_ms)
     }
-}
 
-impl Gang {
+    /// The latest report of each live worker.
+    fn workers(&self, own: &Allocation) -> impl Iterator<Item = Option<&Worker>> {
+        let gang = self.gangs.get(&own.id);
+        let live = (0..).zip(&own.tasks).filter(|(_, task)| task.phase.live());
+        let live = live.filter(|(rank, _)| *rank > 0 || !planted(Bug::OneWorkerHangs));
+        live.map(move |(rank, _)| gang?.workers.get(&rank))
+    }
+
     fn evaluate(&self, view: &Cluster, own: &Allocation, gap_ms: u64) -> Option<HangStage> {
         let Owner::Gang { job, .. } = own.owner else { return None };
         let job = view.jobs().get(job).filter(|job| job.state == JobState::Running)?;
         let deadline = job.spec.control.progress.as_deref()?;
-        let live = (0..).zip(&own.tasks).filter(|(_, task)| task.phase.live());
-        let live = live.filter(|(rank, _)| *rank > 0 || !planted(Bug::OneWorkerHangs));
-        let mut workers = live.map(|(rank, _)| self.workers.get(&rank));
         if let Some(hang) = job.current_hang() {
             let limit_ms =
                 hang.at_ms + deadline.diagnostic_timeout_ms + DIAGNOSIS_SLACK_MS + gap_ms;
-            let is_done = workers.all(|worker| worker.is_some_and(|one| one.is_diagnosed));
+            let is_done =
+                self.workers(own).all(|worker| worker.is_some_and(|one| one.is_diagnosed));
             return (is_done || view.now_ms() >= limit_ms).then_some(HangStage::Diagnosed);
         }
-        let (from_ms, until_ms) =
-            workers.try_fold((0, u64::MAX), |(from_ms, until_ms), worker| {
-                Some((worker?.from_ms.max(from_ms), worker?.until_ms.min(until_ms)))
-            })?;
+        let members = view.role_of(job).and_then(|(whole, _)| whole.members.as_deref());
+        let members = || members.into_iter().flat_map(|members| members.all.values());
+        let gangs = || {
+            let rows = members().filter_map(|member| view.jobs().get(member.id));
+            let running = rows.filter(|row| row.state == JobState::Running);
+            [own]
+                .into_iter()
+                .chain(running.filter_map(|row| view.allocations().get(row.allocation?)))
+        };
+        let mut workers = gangs().flat_map(|gang| self.workers(gang));
+        workers.try_fold((0, u64::MAX), |(from_ms, until_ms), worker| {
+            let (from_ms, until_ms) =
+                (worker?.from_ms.max(from_ms), worker?.until_ms.min(until_ms));
+            (until_ms >= from_ms + deadline.timeout_ms + MARGIN_MS).then_some((from_ms, until_ms))
+        })?;
         // The start or exit of a worker is progress too. The worker that has exited may have written all the output.
-        let changed_ms = own.tasks.iter().map(|task| task.since_ms).max()?;
-        let is_hung = until_ms >= from_ms + deadline.timeout_ms + MARGIN_MS
-            && view.now_ms() >= changed_ms + deadline.timeout_ms;
-        is_hung.then_some(HangStage::Detected)
+        let tasks =
+            gangs().flat_map(|gang| &gang.tasks).chain(members().flat_map(|one| &one.last_tasks));
+        let changed_ms = tasks.map(|task| task.since_ms).max()?;
+        (view.now_ms() >= changed_ms + deadline.timeout_ms).then_some(HangStage::Detected)
     }
 }
 

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use crate::{
-    AllocationId, Cluster, FieldError, Job, JobId, JobSpec, JobState, Member, MemberIndex,
+    AllocationId, Cluster, Feature, FieldError, Job, JobId, JobSpec, JobState, Member, MemberIndex,
     MembersPhase, Misfit, Note, Outcome, Place, Problem, Replan, ReplicaDecision, ReplicaRange,
     RoleProblem, RoleWhy, Start, StopReason, TaskOf, Wait, Why, queues::queue::Charge,
 };
@@ -185,6 +185,7 @@ impl Cluster {
                 first_attempt: attempt + 1,
                 last_attempt: attempt,
                 last_tasks: Default::default(),
+                failed_as_required: false.into(),
             },
         );
         member
@@ -278,7 +279,15 @@ impl Cluster {
                 self.check_promotion(*waiting, *extra)?;
                 self.set_extra(*extra, false);
                 self.set_extra(*waiting, true);
-                self.derived.due.insert(self.jobs.get(*extra).expect("it was checked").turn());
+                let row = self.jobs.get(*waiting).expect("it was checked");
+                let TaskOf { array: job, index, .. } = row.task_of.expect("it is a member");
+                if row.failures > 0 && self.has(Feature::ReplicaSupervision) {
+                    self.members_mut(job)
+                        .all
+                        .entry(index)
+                        .and_modify(|one| *one.failed_as_required = true);
+                }
+                self.derived.due.insert(job);
             }
             ReplicaDecision::MakeRoom { extra, victims } => {
                 self.queued(*extra)?;

@@ -2,11 +2,22 @@
 
 use super::{Asks, Field, Reader, Told, Words, say};
 use crate::{
-    Job, JobState, MAX_MEMBERS, MAX_ROLES, MembersPhase, RoleProblem, RoleWhy,
-    jobs::spec::MAX_WORKERS,
+    Allocation, Job, JobState, MAX_MEMBERS, MAX_ROLES, MembersPhase, Note, Owner, RoleProblem,
+    RoleWhy, StopReason, Why, jobs::spec::MAX_WORKERS,
 };
 
 impl Words<'_> {
+    /// The message in a gang's preemption notice. A member's [`StopReason`] says only what happens next.
+    pub fn gang_stop(&self, gang: &Allocation, reason: StopReason) -> String {
+        let Owner::Gang { job, .. } = gang.owner else { return self.stop(reason) };
+        match (self.view.jobs().get(job).map(|row| &row.reason), reason) {
+            (Some(Note::Stops(Why::Roles(why))), StopReason::Requeued | StopReason::TaskFailed) => {
+                self.role_why(why, Asks::Forgotten).sentence
+            }
+            _ => self.stop(reason),
+        }
+    }
+
     /// What a replica waits for, or the first required replica of a running job that waits for anything. May be empty.
     pub(super) fn lagging_replica(&self, job: &Job) -> String {
         let view = self.view;
@@ -33,6 +44,10 @@ impl Words<'_> {
     }
 
     pub(super) fn role_why(&self, why: &RoleWhy, asks: Asks<'_>) -> Told {
+        let apart = match asks {
+            Asks::Job(spec) if spec.separates_roles() => ", which need separate nodes",
+            _ => "",
+        };
         match why {
             RoleWhy::Member { role, replica, why } => {
                 let member = match asks {
@@ -86,20 +101,25 @@ impl Words<'_> {
             RoleWhy::NotTogether { role, is_never: true } => {
                 say!(
                     "too_large",
-                    "can never start: the required replicas of role {role} do not all fit, beside those of any other roles",
+                    "can never start: the required replicas of role {role} do not all fit, beside those of any other roles{apart}",
                     role
                 )
             }
             RoleWhy::NotTogether { role, is_never: false } => {
                 say!(
                     "roles_not_together",
-                    "the required replicas of role {role} do not all fit yet, beside those of any other roles",
+                    "the required replicas of role {role} do not all fit yet, beside those of any other roles{apart}",
                     role
                 )
             }
             RoleWhy::BelowMinimum { role } => {
                 say!("below_minimum", "role {role} has had too few replicas for too long", role)
             }
+            RoleWhy::NotReady { timeout_s } => say!(
+                "readiness_timeout",
+                "the readiness probe did not pass within {timeout_s} s",
+                timeout_s = *timeout_s
+            ),
             RoleWhy::NotNeeded => say!("replica_not_needed", "the role does not need this replica"),
             RoleWhy::OthersFinished => {
                 say!("roles_finished", "the roles that the job waits for have finished")

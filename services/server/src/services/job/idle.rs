@@ -1,11 +1,12 @@
 //! Finds the jobs that hold GPUs without using them, and reports them to the state if their queue has an idle limit.
 //!
-//! A worker without a recent measurement counts as busy, so a missing report never cancels a job.
+//! A worker without a recent measurement counts as busy, so a missing report never cancels a job. A worker that has
+//! not been launched counts as idle while its node is connected.
 
 use std::{cmp::Reverse, collections::BTreeMap, sync::Arc, time::Duration};
 
 use rowen_api::v1;
-use rowen_state::{Cluster, Command, IdleReport, Job};
+use rowen_state::{Cluster, Command, IdleReport, Job, JobState, TaskPhase, Worker};
 
 use super::tenant::Seen;
 use crate::{auth::principal::Principal, leader::leading::Leading, server::Server};
@@ -103,17 +104,29 @@ pub(crate) fn endangered(
 fn find<'v>(view: &'v Cluster, leading: &Leading, min_idle_ms: u64) -> Vec<Idle<'v>> {
     let nodes =
         leading.sessions.nodes_with_idle_gpus().into_iter().filter_map(|id| view.nodes().get(id));
+    let starting = view.jobs().values().filter(|row| row.state == JobState::Starting);
     let gangs = nodes
         .flat_map(|node| node.owners())
+        .chain(starting.filter_map(|row| row.allocation))
         .filter_map(|id| view.job_of_gang(view.allocations().get(id)?));
     let jobs: BTreeMap<_, _> = gangs.map(|(job, _)| (job.id, job)).collect();
     let measure = |job: &'v Job| {
         let mut idle = Idle { job, gpus: 0, idle_gpus: 0, idle_ms: u64::MAX };
-        for (_, worker) in
-            view.workers_of(job.id, job.attempt)?.all().filter(|(_, one)| one.task.phase.live())
-        {
-            let gpus = worker.task.gpus.count();
-            let times_ms = leading.sessions.gpu_activity(worker).unwrap_or_default().0.idle_ms;
+        let gangs = view
+            .tasks_of(job.id)
+            .chain([job])
+            .filter_map(|row| view.allocations().get(row.allocation?));
+        let workers = gangs.flat_map(|allocation| {
+            (0..).zip(&allocation.tasks).map(move |(rank, task)| Worker { allocation, rank, task })
+        });
+        for worker in workers.filter(|one| one.task.phase.live()) {
+            let (task, gpus) = (worker.task, worker.task.gpus.count());
+            let times_ms = match task.phase {
+                TaskPhase::Bound if leading.sessions.get(task.node).is_some() => {
+                    vec![view.now_ms().saturating_sub(task.since_ms); gpus as usize]
+                }
+                _ => leading.sessions.gpu_activity(worker).unwrap_or_default().0.idle_ms,
+            };
             idle.gpus += gpus;
             for idle_ms in times_ms.into_iter().take(gpus as usize).filter(|ms| *ms >= min_idle_ms)
             {
