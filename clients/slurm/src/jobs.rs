@@ -6,7 +6,6 @@ use anyhow::{Context as _, ensure};
 use rowen_api::v1::{GetJobRequest, Job, JobChoice, ListEndedJobsRequest, ListJobsRequest};
 use rowen_client::{CallError, Client};
 use rowen_spec::sbatch::site_name;
-use rowen_topology::hostlist;
 
 use crate::{
     record::{Part, Record, State},
@@ -134,7 +133,7 @@ impl Filter {
         // Epilogs ask for the jobs on `localhost` or `$HOSTNAME` before they clean up after a user.
         let host = nix::unistd::gethostname()?.to_string_lossy().into_owned();
         let short = host.split('.').next().unwrap_or_default();
-        let mut names = list.map(hostlist::expand).transpose()?.unwrap_or_default();
+        let mut names = list.map(crate::host_file::expand).transpose()?.unwrap_or_default();
         if names.iter().any(|name| ["localhost", &host, short].contains(&name.as_str())) {
             names.push(std::env::var("ROWEN_NODE").unwrap_or_else(|_| short.to_owned()));
         }
@@ -167,7 +166,7 @@ impl Filter {
             self.states.as_ref().is_none_or(|states| states.contains(&state(record)))
                 && has(&self.users, record.user())
                 && has(&self.names, record.name())
-                && has(&partitions, &record.spec.queue)
+                && has(&partitions, record.partition())
                 && (accounts.is_empty() || has(&accounts, &site_name(record.account())))
                 && has(&self.qos, record.qos())
                 && (self.nodes.is_empty()

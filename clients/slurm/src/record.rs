@@ -151,12 +151,9 @@ impl<'a> Record<'a> {
         }
     }
 
-    /// The records of the job's script and steps, in its latest attempt.
+    /// The records of the job's script and steps, in its latest attempt. A step belongs to the component of its first node.
     pub(crate) fn steps(&self) -> Vec<Record<'a>> {
-        if self.tasks.is_some()
-            || self.start_ms() == 0
-            || self.component.as_ref().is_some_and(|(group, _)| *group > 0)
-        {
+        if self.tasks.is_some() || self.start_ms() == 0 {
             return Vec::new();
         }
         let steps = self
@@ -164,25 +161,48 @@ impl<'a> Record<'a> {
             .steps
             .iter()
             .filter(|step| step.attempt == self.job.attempt && step.started_ms > 0);
-        let script = (self.spec.kind != "interactive").then_some(Part::Script);
+        let is_own = |step: &&Step| {
+            self.component.as_ref().is_none_or(|(_, ranks)| {
+                let nodes = hostlist::expand(&step.nodes).unwrap_or_default();
+                let rank = self.job.tasks.iter().position(|task| Some(&task.node) == nodes.first());
+                ranks.contains(&rank.unwrap_or(0))
+            })
+        };
+        let script =
+            (self.spec.kind != "interactive" && self.first_rank() == 0).then_some(Part::Script);
         script
             .into_iter()
-            .chain(steps.map(Part::Step))
+            .chain(steps.filter(is_own).map(Part::Step))
             .map(|part| Record { part, ..self.clone() })
             .collect()
     }
 
-    /// One of the job's Slurm attributes.
+    fn first_rank(&self) -> u32 {
+        self.component.as_ref().map_or(0, |(_, ranks)| ranks.start as u32)
+    }
+
+    /// A Slurm attribute of the component, or else of the job.
     pub(crate) fn attribute(&self, name: &str) -> Option<&'a str> {
-        self.spec.slurm.get(name).map(String::as_str)
+        self.own(name).or_else(|| self.spec.slurm.get(name).map(String::as_str))
     }
 
     /// An attribute that each component has on its own.
     pub(crate) fn own(&self, name: &str) -> Option<&'a str> {
-        match &self.component {
-            Some((group, _)) => self.attribute(&format!("{name}_HET_GROUP_{group}")),
-            None => self.attribute(name),
-        }
+        let value = match &self.component {
+            Some((group, _)) => self.spec.slurm.get(&format!("{name}_HET_GROUP_{group}")),
+            None => self.spec.slurm.get(name),
+        };
+        value.map(String::as_str)
+    }
+
+    pub(crate) fn partition(&self) -> &'a str {
+        self.own("SLURM_JOB_PARTITION").unwrap_or(&self.spec.queue)
+    }
+
+    /// A host list of the job, or else of the component.
+    pub(crate) fn node_filter(&self, list: fn(&JobSpec) -> &String) -> &'a str {
+        let is_own = self.component.is_some() && list(self.spec).is_empty();
+        list(self.job.gang_of(self.first_rank()).filter(|_| is_own).unwrap_or(self.spec))
     }
 
     /// The ID as users write it, such as `12`, `12_3`, `12_[4-9%2]`, `12+1` or `12.batch`.
@@ -236,10 +256,7 @@ impl<'a> Record<'a> {
 
     pub(crate) fn name(&self) -> &'a str {
         match self.part {
-            Part::Job => self
-                .own("SLURM_JOB_NAME")
-                .or(self.attribute("SLURM_JOB_NAME"))
-                .unwrap_or(&self.spec.name),
+            Part::Job => self.attribute("SLURM_JOB_NAME").unwrap_or(&self.spec.name),
             Part::Script => "batch",
             Part::Step(step) => &step.name,
         }

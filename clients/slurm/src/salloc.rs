@@ -41,7 +41,7 @@ const BELL_AFTER: Duration = Duration::from_secs(10);
 pub(crate) async fn run(command: &mut Command) -> Outcome {
     let Some(components) = submission::parse(command, Program::Salloc)? else { return Ok(0) };
     let mut words = components.last().map(|last| last.command.clone()).unwrap_or_default();
-    let has_shell = !components[0].options.has("no-shell");
+    let has_shell = !components.iter().any(|one| one.options.has("no-shell"));
     let usual_name = if has_shell { "interactive" } else { "no-shell" };
     let name = words.first().map_or(usual_name, |program| base_name(program)).to_owned();
     let options = components.into_iter().map(|one| with_variables(Program::Salloc, one.options));

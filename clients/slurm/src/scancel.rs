@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use anyhow::ensure;
+use anyhow::{Context as _, ensure};
 use clap::Parser;
 use rowen_api::v1::{
     ChangeJobResult, ChangeJobsRequest, GetJobRequest, JobSpec, Signal, SignalStepRequest,
@@ -25,7 +25,7 @@ const BATCH: usize = 1_000;
 /// Cancel or signal jobs and steps.
 #[derive(Debug, Parser)]
 struct Args {
-    /// Jobs, array tasks or steps, such as 12, 12_3 or 12.0.
+    /// Jobs, array tasks, components or steps, such as 12, 12_3, 12+1 or 12.0.
     ids: Vec<String>,
     /// Select these accounts.
     #[arg(short = 'A', long)]
@@ -76,10 +76,6 @@ pub(crate) async fn run(command: &mut Command) -> Outcome {
     let args: Args = command.parse()?;
     let (steps, ids): (Vec<_>, Vec<_>) =
         Selector::parse(&args.ids)?.into_iter().partition(|id| id.step.is_some());
-    ensure!(
-        ids.iter().all(|id| id.component.is_none()),
-        "the components of a heterogeneous job can only be canceled together"
-    );
     let mut code = 0;
     for step in &steps {
         let id = format!("{}.{}", step.job, step.step.as_deref().unwrap_or_default());
@@ -94,7 +90,20 @@ pub(crate) async fn run(command: &mut Command) -> Outcome {
     if !steps.is_empty() && ids.is_empty() {
         return Ok(code);
     }
-    let mut targets = targets(&mut command.client, &args, ids).await?;
+    let (selected, mut targets) = (targets(&mut command.client, &args, ids).await?, Vec::new());
+    for id in &selected {
+        match id.split_once('+') {
+            None => targets.push(id.clone()),
+            Some((job, _)) if selected.iter().any(|whole| whole == job) => {}
+            Some((job, group)) => match component(&mut command.client, job, group.parse()?).await {
+                Ok(replica) => targets.push(replica),
+                Err(error) => {
+                    command.say(&format!("error: Kill job error on job id {id}: {error}"));
+                    code = 1;
+                }
+            },
+        }
+    }
     if args.interactive {
         targets = confirmed(&mut command.client, targets, args.signal.is_some()).await?;
     }
@@ -112,6 +121,18 @@ pub(crate) async fn run(command: &mut Command) -> Outcome {
         }
     }
     Ok(code)
+}
+
+/// The name of a component's replica. For a job that is gone, it is the job's ID, so that the change reports that.
+async fn component(client: &mut Client, id: &str, group: usize) -> anyhow::Result<String> {
+    let job = match client.get_job(GetJobRequest { id: id.to_owned(), at_leader: true }).await {
+        Ok(job) if job.ended_ms == 0 => job,
+        Err(error) if !error.is_not_found() => return Err(error.into()),
+        _ => return Ok(id.to_owned()),
+    };
+    let replica =
+        job.replicas.get(group).context("no such component is running; name the whole job")?;
+    Ok(format!("{id}_{}_{}", replica.role, replica.number))
 }
 
 /// The jobs that the user confirms. A job that does not exist is kept, so that the change reports it.
@@ -189,7 +210,12 @@ async fn targets(
     let lists = [&args.account, &args.name, &args.partition, &args.qos, &args.state, &args.user];
     if lists.iter().all(|list| list.is_empty()) && !args.me && args.nodelist.is_none() {
         ensure!(!ids.is_empty(), "No job identification provided");
-        return Ok(ids.iter().flat_map(Selector::targets).collect());
+        // As in Slurm, the first component stands for the whole job.
+        let names = |id: &Selector| match id.component {
+            Some(group @ 1..) => vec![format!("{}+{group}", id.job)],
+            _ => id.targets(),
+        };
+        return Ok(ids.iter().flat_map(names).collect());
     }
     let rights = client.who_am_i(Default::default()).await?.rights;
     let is_operator = rights.iter().any(|right| right == "operate");
@@ -223,6 +249,9 @@ async fn targets(
         match &record.tasks {
             Some((indexes, _)) if !takes_arrays || unselected[&record.job.id] > 0 => {
                 targets.extend(indexes.iter().map(|index| format!("{}_{index}", record.job.id)))
+            }
+            None if !filter.ids.is_empty() && matches!(record.component, Some((1.., _))) => {
+                targets.push(record.id())
             }
             _ => targets.push(record.job.id.to_string()),
         }

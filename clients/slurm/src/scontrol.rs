@@ -97,8 +97,7 @@ async fn show(command: &mut Command, args: &Args, words: &[String]) -> Outcome {
             .or_else(|| variable("SLURM_JOB_NODELIST"))
             .or_else(|| variable("SLURM_NODELIST"));
         let list = list.context("host list is empty")?;
-        hostlist::expand(&host_file::resolve(&list)?)
-            .with_context(|| format!("Invalid hostlist: {list}"))
+        host_file::expand(&list).with_context(|| format!("Invalid hostlist: {list}"))
     };
     let records = match () {
         () if is("hostnames") => {

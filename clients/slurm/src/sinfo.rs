@@ -181,7 +181,7 @@ fn lines<'a>(
     cluster: &'a Cluster,
 ) -> anyhow::Result<Vec<Line<'a>>> {
     let names: Option<BTreeSet<String>> =
-        args.nodes.as_deref().map(hostlist::expand).transpose()?.map(BTreeSet::from_iter);
+        args.nodes.as_deref().map(crate::host_file::expand).transpose()?.map(BTreeSet::from_iter);
     let has_state = |node: &Machine| {
         let own = [node.state(false), node.state(true), node.base_state().1.to_owned()];
         let is_own = |wanted: String| {

@@ -14,7 +14,7 @@ use std::{
 };
 
 use anyhow::{Context as _, ensure};
-use rowen_api::v1::Launch;
+use rowen_api::v1::GetJobRequest;
 use rowen_attach::{Ending, Interrupt, Request, Stdio};
 use rowen_spec::sbatch::{Component, Options, Program, values};
 
@@ -30,9 +30,11 @@ const OF_ALLOCATION: &str = "account begin comment constraint cpus-per-gpu cpus-
     gpus-per-node gpus-per-socket gpus-per-task gres hold immediate job-name mail-type mail-user mem mem-per-cpu mem-per-gpu mincpus nice \
     nodelist nodes ntasks ntasks-per-gpu ntasks-per-node overcommit partition qos quiet reservation segment signal \
     sockets-per-node spread-job time tres-per-task use-min-nodes wckey";
-/// The options of the first component that also apply to the others.
-const OF_ALL_COMPONENTS: [&str; 8] =
-    ["chdir", "error", "export", "input", "mpi", "open-mode", "output", "propagate"];
+/// The options that a component takes from the previous one, unless it has its own.
+const INHERITED: [&str; 5] = ["chdir", "error", "export", "output", "propagate"];
+/// The options that apply to the whole step, whichever component has them.
+const OF_STEP: &str = "disable-status immediate input jobid kill-on-bad-exit label mpi open-mode overlap pty quiet \
+    quit-on-interrupt test-only time unbuffered wait";
 const OPEN_MODE: &str = "SLURM_OPEN_MODE";
 /// The options that restrict a step in Slurm, but in Rowen only a job.
 const ONLY_OF_JOBS: [&str; 10] = [
@@ -53,10 +55,12 @@ pub(crate) async fn run(command: &mut Command) -> Outcome {
     if components[0].options.text("mpi") == Some("list") {
         return crate::print(launch::MPI_TYPES);
     }
-    let is_test = components[0].options.has("test-only");
+    let shared = Options::shared(components.iter().map(|one| &one.options), OF_STEP)?;
+    let is_test = shared.has("test-only");
     // A component without a command runs the command of the next component.
     let mut next = Vec::new();
     for component in components.iter_mut().rev() {
+        component.options = std::mem::take(&mut component.options).overlay(shared.clone());
         component.options.refusals().next().map_or(Ok(()), Err)?;
         if component.command.is_empty() {
             component.command.clone_from(&next);
@@ -123,9 +127,10 @@ fn check(command: &Command, options: &Options, unused: &[&str]) -> anyhow::Resul
 }
 
 async fn step(command: &mut Command, job: &str, mut components: Vec<Component>) -> Outcome {
-    let defaults = step_defaults::options().overlay(components[0].options.only(&OF_ALL_COMPONENTS));
+    let mut defaults = step_defaults::options();
     for Component { options, .. } in &mut components {
         *options = defaults.clone().overlay(std::mem::take(options));
+        defaults = defaults.overlay(options.only(&INHERITED));
         if variable(launch::OWN_JOB).is_none() {
             // Every step can use all of the job's memory, which is what `--mem=0` requests.
             let is_met = |name: &&str| *name == "mem" && options.text("mem") == Some("0");
@@ -133,7 +138,13 @@ async fn step(command: &mut Command, job: &str, mut components: Vec<Component>) 
             check(command, options, &unused)?;
         }
     }
-    let groups = layout::groups(job, &components)?;
+    let record = match components.len() > 1 || components[0].options.has("het-group") {
+        true => {
+            command.client.get_job(GetJobRequest { id: job.to_owned(), at_leader: true }).await?
+        }
+        false => Default::default(),
+    };
+    let groups = layout::groups(job, &record, &components)?;
     let options = &groups[0].options;
     for warning in groups.iter().flat_map(Group::warnings).filter(|_| !options.has("quiet")) {
         command.say(&format!("warning: {warning}"));
@@ -141,12 +152,24 @@ async fn step(command: &mut Command, job: &str, mut components: Vec<Component>) 
     let keeps_going =
         !options.has("kill-on-bad-exit") || options.text("kill-on-bad-exit") == Some("0");
     let launch = |group: &Group| {
-        // A heterogeneous step has all GPUs of its workers, and each group divides them in its own way.
-        let gpus_per_task = group.request()?.gpus_per_task.filter(|_| groups.len() > 1);
-        anyhow::Ok(Launch { gpus_per_task, ..launch::of(job, group)? })
+        let (mut launch, own) = (launch::of(job, group)?, group.request()?);
+        // A heterogeneous step has all resources of its workers, and each group divides them in its own way.
+        if groups.len() > 1 {
+            let all = record.gang_of(group.ranks.start).and_then(|gang| gang.resources.as_ref());
+            if own.gpus_per_node.zip(all).is_some_and(|(gpus, all)| gpus != all.gpus) {
+                command.say(
+                    "warning: a step in several components has all their GPUs; use --gpus-per-task",
+                );
+            }
+            launch.gpus_per_task = own.gpus_per_task;
+            launch.env.extend(
+                own.cpus_per_task.map(|cpus| ("SLURM_CPUS_PER_TASK".into(), cpus.to_string())),
+            );
+        }
+        anyhow::Ok(launch)
     };
     let mut request =
-        Request::step(job, layout::request(&groups)?, launch(&groups[0])?, keeps_going);
+        Request::step(job, layout::request(&groups, &record)?, launch(&groups[0])?, keeps_going);
     for group in &groups[1..] {
         request.add_group(group.ranks.start, launch(group)?);
     }

@@ -158,7 +158,7 @@ impl Submission {
     async fn obstacle(&self, command: &mut Command) -> Option<String> {
         let is_unconstrained =
             self.has_one_site && self.spec.groups.is_empty() && self.spec.required_level.is_empty();
-        if self.spec.workers < 2 || is_unconstrained {
+        if (self.spec.workers < 2 && self.spec.roles.is_empty()) || is_unconstrained {
             return None;
         }
         let request = PlanJobRequest { spec: Some(rowen_spec::plan_spec(self.spec.clone())) };

@@ -6,6 +6,7 @@
 mod allocation;
 mod attributes;
 mod calls;
+mod components;
 mod features;
 mod job;
 mod mail;
@@ -48,6 +49,8 @@ pub struct Script {
     pub text: String,
     /// The options of each component.
     components: Vec<Options>,
+    /// The warnings about options in later components.
+    component_notes: Vec<Problem>,
     flags: Flags,
     is_batch: bool,
     /// Whether one of Slurm's commands submits the job.
@@ -68,23 +71,35 @@ impl Script {
         check(&text, !words.is_empty()).map_err(|problem| vec![problem])?;
         let mut components = options::directives(words)?;
         let is_from_slurm = arguments.is_some();
-        for (at, stronger) in arguments.into_iter().flatten().enumerate() {
-            components.resize_with(components.len().max(at + 1), Options::default);
-            components[at] = std::mem::take(&mut components[at]).overlay(stronger);
+        let arguments = arguments.unwrap_or_default();
+        components.resize_with(components.len().max(arguments.len()), Options::default);
+        for (at, own) in components.iter_mut().enumerate() {
+            // As in Slurm, the last component of the command line also applies to the script's further components.
+            let stronger = arguments.get(at).or(arguments.last()).cloned().unwrap_or_default();
+            *own = std::mem::take(own).overlay(stronger);
+            let is_directive =
+                |option: &&str| own.line(option) > 0 && !(is_from_slurm && *option == "test-only");
+            if let Some(option) = ["wrap", "test-only", "nodefile"].into_iter().find(is_directive) {
+                return Err(vec![
+                    own.problem(option, "not supported in a script; pass it to sbatch"),
+                ]);
+            }
         }
-        let unusable = ["wrap", "test-only", "nodefile"];
-        let is_directive = |option: &&str| {
-            components[0].line(option) > 0 && !(is_from_slurm && *option == "test-only")
-        };
-        if let Some(option) = unusable.into_iter().find(is_directive) {
-            return Err(vec![
-                components[0].problem(option, "not supported in a script; pass it to sbatch"),
-            ]);
-        }
+        let component_notes =
+            components::complete(&mut components).map_err(|problem| vec![problem])?;
         let needs_steps = || components.len() > 1 || calls::calls_srun(&text);
         let is_batch = is_from_slurm || flags.is_batch.unwrap_or_else(needs_steps);
         let asked = Asked::default();
-        Ok(Script { text, components, flags, is_batch, is_from_slurm, asked, not_before_ms: 0 })
+        Ok(Script {
+            text,
+            components,
+            component_notes,
+            flags,
+            is_batch,
+            is_from_slurm,
+            asked,
+            not_before_ms: 0,
+        })
     }
 
     fn request(&self) -> Request<'_> {
@@ -137,7 +152,8 @@ impl Script {
 
     /// The warnings for the user, one line each.
     pub(super) fn notes(&self) -> Vec<String> {
-        let mut notes: Vec<String> = self.asked.notes.iter().map(Problem::to_string).collect();
+        let mut notes: Vec<String> =
+            self.component_notes.iter().chain(&self.asked.notes).map(Problem::to_string).collect();
         notes.extend(
             words::unread(&self.text).iter().map(|(line, why)| format!("line {line}: {why}")),
         );
@@ -147,6 +163,7 @@ impl Script {
             (false, false) => &["nice", "no-requeue", "parsable", "propagate", "wait"],
         };
         notes.extend(self.components.iter().filter_map(|options| options.ignored(unused)));
+        notes.dedup();
         notes
     }
 

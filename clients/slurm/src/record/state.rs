@@ -91,7 +91,10 @@ impl Record<'_> {
         if let Some((_, state)) = self.tasks {
             return state;
         }
+        let replica = self.component.as_ref().and_then(|(group, _)| self.job.replicas.get(*group));
+        let is_cancelled = replica.is_some_and(|replica| replica.state == "cancelled");
         match (self.job.state(), code(self.job)) {
+            (JobState::Running | JobState::Completed, _) if is_cancelled => State::Cancelled,
             (JobState::Unspecified | JobState::Queued | JobState::Holding, _) => State::Pending,
             (JobState::Starting | JobState::Running, _) => State::Running,
             (JobState::Stopping, _) => State::Completing,

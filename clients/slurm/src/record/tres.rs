@@ -8,8 +8,7 @@ use crate::value::Value;
 impl Record<'_> {
     /// The resources of the record's first worker.
     fn resources(&self) -> Option<&Resources> {
-        let rank = self.component.as_ref().map_or(0, |(_, ranks)| ranks.start as u32);
-        self.job.gang_of(rank)?.resources.as_ref()
+        self.job.gang_of(self.first_rank())?.resources.as_ref()
     }
 
     fn each(&self, value: impl Fn(&Resources) -> u64) -> u64 {

@@ -51,7 +51,7 @@ pub(crate) const FIELDS: &[Named<Get>] = &[
     ("NNodes", 8, |job| Value::Number(job.nodes())),
     ("NodeList", 15, |job| Value::or(Some(&job.node_list()), "None assigned")),
     ("NTasks", 8, |job| if matches!(job.part, Part::Job) { "".into() } else { Value::Number(job.task_count()) }),
-    ("Partition", 10, |job| of_job(job, job.spec.queue.as_str().into())),
+    ("Partition", 10, |job| of_job(job, job.partition().into())),
     ("Planned", 10, |job| of_job(job, Value::Clock(wait_s(job)))),
     ("PlannedCPU", 10, |job| of_job(job, Value::Clock(job.cpus() * wait_s(job)))),
     ("PlannedCPURAW", 13, |job| of_job(job, Value::Number(job.cpus() * wait_s(job)))),

@@ -8,7 +8,6 @@ use rowen_api::v1::{
     JobSettings, JobState, RequeueJobRequest, UndrainNodeRequest, change_job_request,
     change_jobs_request::Change,
 };
-use rowen_topology::hostlist;
 use tokio::signal::unix::{SignalKind, signal};
 
 use super::settings;
@@ -146,7 +145,7 @@ pub(super) async fn update(command: &mut Command, words: &[String]) -> Outcome {
     pairs.first().map_or(Ok(()), |(key, _)| {
         Err(anyhow::anyhow!("Update of this parameter is not supported: {key}"))
     })?;
-    for name in hostlist::expand(&list)? {
+    for name in crate::host_file::expand(&list)? {
         let (client, request, reason) = (&mut command.client, None, reason.clone());
         match state.as_str() {
             "drain" | "down" if reason.is_empty() => {

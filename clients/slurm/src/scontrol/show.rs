@@ -6,7 +6,6 @@ use anyhow::{Context as _, ensure};
 use rowen_api::v1::GetJobRequest;
 use rowen_spec::sbatch::site_name;
 use rowen_terminal::note;
-use rowen_topology::hostlist;
 
 use super::{Args, policy};
 use crate::{
@@ -129,10 +128,10 @@ fn job(job: &Record<'_>, has_details: bool) -> Lines {
             "EndTime" = Value::Time(job.expected_end_ms(), UNKNOWN),
             "Deadline" = "N/A"
         ),
-        pairs!("Partition" = &spec.queue),
+        pairs!("Partition" = job.partition()),
         pairs!(
-            "ReqNodeList" = Value::or(Some(&spec.only_nodes), NULL),
-            "ExcNodeList" = Value::or(Some(&spec.exclude_nodes), NULL)
+            "ReqNodeList" = Value::or(Some(job.node_filter(|spec| &spec.only_nodes)), NULL),
+            "ExcNodeList" = Value::or(Some(job.node_filter(|spec| &spec.exclude_nodes)), NULL)
         ),
         pairs!("NodeList" = job.node_list()),
     ];
@@ -202,7 +201,7 @@ pub(super) async fn nodes(command: &mut Command, list: Option<&str>) -> anyhow::
         let list = list.context(
             "listing all nodes requires the read-cluster permission; name the nodes of your job, or run `sinfo` for a summary",
         )?;
-        let names = node_names(command, host_list(list)?).await?;
+        let names = node_names(command, host_file::expand(list)?).await?;
         let own = Machine::of_own_jobs(&mut command.client, &names).await?;
         return Ok(own.iter().map(node).collect());
     }
@@ -213,24 +212,18 @@ pub(super) async fn nodes(command: &mut Command, list: Option<&str>) -> anyhow::
             .find(|machine| [&machine.record.name, &machine.record.addr].contains(&name));
         found.map(node).ok_or_else(|| anyhow::anyhow!("Node {name} not found"))
     };
-    host_list(list)?.iter().map(find).collect()
+    host_file::expand(list)?.iter().map(find).collect()
 }
 
 /// Replaces the addresses that a job's variables can list with the names of their nodes.
 async fn node_names(command: &mut Command, hosts: Vec<String>) -> anyhow::Result<Vec<String>> {
-    let Some((id, list)) = variable("SLURM_JOB_ID").zip(variable("SLURM_JOB_NODELIST")) else {
+    let Some(id) = variable("SLURM_JOB_ID") else {
         return Ok(hosts);
     };
     let job = command.client.get_job(GetJobRequest { id, at_leader: false }).await?;
     let nodes = job.tasks.into_iter().map(|task| task.node);
-    let mut names: BTreeMap<String, String> = host_list(&list)?.into_iter().zip(nodes).collect();
-    // The list of a heterogeneous job has only the first component.
-    names.extend(variable("SLURMD_NODENAME").zip(variable("ROWEN_NODE")));
+    let names: BTreeMap<String, String> = host_file::of_own_job().into_iter().zip(nodes).collect();
     Ok(hosts.into_iter().map(|host| names.get(&host).cloned().unwrap_or(host)).collect())
-}
-
-fn host_list(list: &str) -> anyhow::Result<Vec<String>> {
-    Ok(hostlist::expand(&host_file::resolve(list)?)?)
 }
 
 fn node(node: &Machine) -> Lines {

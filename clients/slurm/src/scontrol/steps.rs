@@ -38,7 +38,7 @@ fn lines(step: &Record<'_>) -> Lines {
         ),
         pairs!(
             "State" = step.state().long(),
-            "Partition" = &step.spec.queue,
+            "Partition" = step.partition(),
             "NodeList" = step.node_list()
         ),
         pairs!(

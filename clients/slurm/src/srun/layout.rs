@@ -3,7 +3,7 @@
 use std::{collections::BTreeSet, ops::Range, str::FromStr};
 
 use anyhow::{Context as _, ensure};
-use rowen_api::v1::StepRequest;
+use rowen_api::v1::{Job, StepRequest};
 use rowen_spec::{
     Problem,
     sbatch::{Component, Options, values},
@@ -11,7 +11,7 @@ use rowen_spec::{
 use rowen_text::binding::{Bind, CpuBind, GpuBind};
 use rowen_topology::hostlist;
 
-use crate::{submission::base_name, variable};
+use crate::{host_file, submission::base_name, variable};
 
 /// The most characters in the name of a step.
 const NAME_CHARS: usize = 32;
@@ -38,7 +38,7 @@ struct JobSize {
 }
 
 impl JobSize {
-    fn read(suffix: &str) -> JobSize {
+    fn read(variable: impl Fn(&str) -> Option<String>, suffix: &str) -> JobSize {
         let number = |name: &str| values::count(&variable(&format!("{name}{suffix}"))?).ok();
         let per_gpu = number("SLURM_NTASKS_PER_GPU").filter(|tasks| *tasks == 1);
         let nodes = number("SLURM_JOB_NUM_NODES");
@@ -56,18 +56,26 @@ impl JobSize {
 }
 
 /// Assigns the components of the command line to the components of the job, in the order of their ranks.
-pub(super) fn groups(job: &str, components: &[Component]) -> anyhow::Result<Vec<Group>> {
+/// `record` can be empty unless the command line selects components.
+pub(super) fn groups(
+    job: &str,
+    record: &Job,
+    components: &[Component],
+) -> anyhow::Result<Vec<Group>> {
     let is_described = variable("SLURM_JOB_ID").is_some_and(|own| own == job);
-    let count =
-        variable("SLURM_HET_SIZE").and_then(|size| size.parse().ok()).filter(|_| is_described);
+    let lookup = |name: &str| match is_described {
+        true => variable(name),
+        false => record.spec.as_ref()?.slurm.get(name).cloned(),
+    };
+    let count = lookup("SLURM_HET_SIZE").and_then(|size| size.parse().ok());
     let mut parts: Vec<(Range<u32>, JobSize)> = Vec::new();
     for part in 0..count.unwrap_or(0_u8) {
-        let size = JobSize::read(&format!("_HET_GROUP_{part}"));
+        let size = JobSize::read(lookup, &format!("_HET_GROUP_{part}"));
         let start = parts.last().map_or(0, |(ranks, _)| ranks.end);
         parts.push((start..start.saturating_add(size.nodes.unwrap_or(1)), size));
     }
     if parts.is_empty() {
-        parts.push((0..0, if is_described { JobSize::read("") } else { JobSize::default() }));
+        parts.push((0..0, JobSize::read(lookup, "")));
     }
     let mut groups = Vec::new();
     for (position, Component { options, command }) in components.iter().enumerate() {
@@ -89,27 +97,41 @@ pub(super) fn groups(job: &str, components: &[Component]) -> anyhow::Result<Vec<
     Ok(groups)
 }
 
-pub(super) fn request(groups: &[Group]) -> anyhow::Result<StepRequest> {
+pub(super) fn request(groups: &[Group], job: &Job) -> anyhow::Result<StepRequest> {
     let requests = groups.iter().map(Group::request).collect::<Result<Vec<_>, _>>()?;
     let [first, _, ..] = &requests[..] else {
         return Ok(requests.into_iter().next().unwrap_or_default());
     };
     let mut step =
         StepRequest { name: first.name.clone(), overlap: first.overlap, ..StepRequest::default() };
-    for (group, one) in groups.iter().zip(&requests) {
-        let selects = ["nodelist", "exclude"].into_iter().find(|option| group.options.has(option));
-        selects.map_or(Ok(()), |option| {
-            Err(group.options.problem(option, "not supported in a heterogeneous step"))
-        })?;
+    let is_own = variable("SLURM_JOB_ID") == Some(job.id.to_string());
+    let hosts = if is_own { host_file::of_own_job() } else { Vec::new() };
+    let is_in = |list: &BTreeSet<String>, rank: u32| {
+        let node = job.tasks.get(rank as usize).map(|task| &task.node);
+        node.into_iter().chain(hosts.get(rank as usize)).any(|name| list.contains(name))
+    };
+    let names = |list: &str| match list {
+        "" => Ok(BTreeSet::new()),
+        list => hostlist::expand(list).map(BTreeSet::from_iter),
+    };
+    for one in &requests {
+        let (only, excluded, mut ranks) =
+            (names(&one.only_nodes)?, names(&one.exclude_nodes)?, one.ranks.clone());
+        ranks.retain(|rank| (only.is_empty() || is_in(&only, *rank)) && !is_in(&excluded, *rank));
+        let usable = ranks.len() as u32;
+        let nodes = match (one.nodes, one.tasks) {
+            (0, 0) => usable,
+            (0, tasks) => tasks.min(usable),
+            (nodes, _) => nodes,
+        };
         ensure!(
-            one.nodes as usize <= one.ranks.len(),
-            "--nodes: a component of the job has fewer nodes"
+            (1..=usable).contains(&nodes),
+            "--nodes: a component of the job has fewer matching nodes"
         );
-        let tasks = one.tasks.max(one.nodes.saturating_mul(one.tasks_per_node));
-        step.ranks.extend(one.ranks.iter().take(one.nodes as usize));
-        step.tasks_by_rank.extend(
-            (0..one.nodes).map(|node| tasks / one.nodes + u32::from(node < tasks % one.nodes)),
-        );
+        let tasks = one.tasks.max(nodes.saturating_mul(one.tasks_per_node));
+        step.ranks.extend(&ranks[..nodes as usize]);
+        step.tasks_by_rank
+            .extend((0..nodes).map(|node| tasks / nodes + u32::from(node < tasks % nodes)));
     }
     Ok(step)
 }

@@ -7,7 +7,7 @@ use rowen_state::{Feature, MAX_ROLES};
 use super::{
     features::{self, Selection},
     names::site_name,
-    options::Options,
+    options::{NOT_SHARED, Options},
     policy,
     size::{Memory, Size, Wanted},
     values,
@@ -32,15 +32,13 @@ const NO_CONFIGURATION: &str = "Requested node configuration is not available";
 const NO_FEATURE: &str = "Invalid feature specification";
 
 /// The resources of a job. Only a heterogeneous job has several components.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct Allocation<'a> {
     pub(super) queue: Option<String>,
     /// The nodes that suit the whole job, unless it has roles.
     pub(super) selection: Selection<'a>,
-    /// The nodes that suit each component. Empty unless the components can become roles and the cluster is described.
-    pub(super) selections: Vec<Selection<'a>>,
-    /// Whether the components can become roles.
-    pub(super) may_have_roles: bool,
+    /// The allocation of each component. Empty unless the components become roles.
+    pub(super) parts: Vec<Allocation<'a>>,
     pub(super) components: Vec<(Wanted, Size)>,
     /// The fewest nodes that the job can start with.
     pub(super) min_nodes: u32,
@@ -62,7 +60,7 @@ impl Allocation<'_> {
 
 /// The inputs of the choice.
 pub(super) struct Request<'a> {
-    /// The options of each component. The first also has those of the whole job.
+    /// The options of each component. They include those of the whole job.
     pub(super) components: &'a [Options],
     pub(super) flags: &'a Flags,
     pub(super) is_batch: bool,
@@ -87,12 +85,7 @@ impl Request<'_> {
 
     /// The constraint, together with the generic resources other than GPUs, which count as features.
     fn constraint(&self) -> Result<String, Problem> {
-        self.constraint_of(self.first())
-    }
-
-    /// A component without a constraint has that of the first component.
-    fn constraint_of<'o>(&'o self, options: &'o Options) -> Result<String, Problem> {
-        let options = if options.has("constraint") { options } else { self.first() };
+        let options = self.first();
         options.read("constraint", features::check)?;
         let others = options.read("gres", values::gres)?.unwrap_or_default().others;
         let written = options.text("constraint").map(|text| format!("({text})"));
@@ -104,24 +97,39 @@ impl Request<'_> {
         self.components.len() > 1
             && self.is_batch
             && self.flags.workers.or(self.flags.gpus).is_none()
-            && !(self.first().has("array") || self.first().has("segment"))
+            && !self.first().has("array")
             && cluster.is_none_or(|cluster| Feature::Roles.is_in(cluster.cluster_version))
     }
 
+    /// Each component as a job of its own.
+    fn parts(&self) -> impl Iterator<Item = Request<'_>> {
+        self.components.chunks(1).map(|components| Request { components, ..*self })
+    }
+
+    /// Asks about the first component, and about each one that selects other nodes than its predecessor.
     pub(super) fn question(&self) -> DescribeQueuesRequest {
-        let text = |option| self.first().text(option).unwrap_or_default();
-        let partitions = self.partitions();
-        let constraints: Vec<String> =
-            self.components.iter().flat_map(|options| self.constraint_of(options)).collect();
+        let mut parts = Vec::from_iter(self.parts().map(|part| part.own_question()));
+        parts.dedup();
+        let constraints: Vec<String> = self.parts().flat_map(|part| part.constraint()).collect();
         let features: std::collections::BTreeSet<&str> =
             constraints.iter().flat_map(|one| features::features(one)).collect();
+        for part in &mut parts {
+            part.features = features.iter().map(ToString::to_string).collect();
+        }
+        let first = parts.remove(0);
+        DescribeQueuesRequest { parts, ..first }
+    }
+
+    fn own_question(&self) -> DescribeQueuesRequest {
+        let text = |option| self.first().text(option).unwrap_or_default();
+        let partitions = self.partitions();
         DescribeQueuesRequest {
             queues: if partitions.is_empty() { vec!["default".to_owned()] } else { partitions },
             reservation: site_name(text("reservation")),
-            features: features.into_iter().map(str::to_owned).collect(),
             only_nodes: text("nodelist").to_owned(),
             exclude_nodes: text("exclude").to_owned(),
             tenant: site_name(text("account")),
+            ..Default::default()
         }
     }
 
@@ -140,16 +148,60 @@ impl Request<'_> {
         notes: &mut Vec<Problem>,
     ) -> Result<Allocation<'c>, Problem> {
         // A job with too many different components for roles remains a single gang.
-        let kinds = |all: Vec<Wanted>| all.chunk_by(|a, b| a == b).count();
-        let may_have_roles =
-            self.may_have_roles(cluster) && kinds(self.wanted(true, &mut Vec::new())?) <= MAX_ROLES;
-        let wanted = self.wanted(may_have_roles, notes)?;
+        let kind = |part: Request<'_>| (part.wanted(&mut Vec::new()).ok(), part.own_question());
+        let kinds = || Vec::from_iter(self.parts().map(kind)).chunk_by(|a, b| a == b).count();
+        if !self.may_have_roles(cluster) || kinds() > MAX_ROLES {
+            return self.choose_gang(cluster, "", notes);
+        }
+        let answers =
+            || cluster.into_iter().flat_map(|first| [first].into_iter().chain(&first.parts));
+        let queues = answers().flat_map(|answer| &answer.queues).map(|one| one.queue.as_str());
+        let requests = Vec::from_iter(self.parts());
+        for preferred in queues.chain([""]) {
+            let (mut parts, mut own_notes, mut answers) = (Vec::new(), Vec::new(), answers());
+            for alike in requests.chunk_by(|a, b| a.own_question() == b.own_question()) {
+                let answer = answers.next();
+                if answer.is_none() && cluster.is_some() {
+                    return self.choose_gang(cluster, "", notes); // The server runs an older build.
+                }
+                for request in alike {
+                    parts.push(request.choose_gang(answer, preferred, &mut own_notes)?);
+                }
+            }
+            // One queue accounts for all GPUs of a job.
+            let mut with_gpus = parts.iter().filter(|part| part.components[0].1.gpus > 0);
+            let queue = with_gpus.next().unwrap_or(&parts[0]).queue.clone();
+            if cluster.is_none() || with_gpus.all(|part| part.queue == queue) {
+                notes.extend(own_notes);
+                let components = parts.iter().flat_map(|part| part.components.clone()).collect();
+                let unlimited_s = parts.iter().find_map(|part| part.unlimited_s);
+                return Ok(Allocation {
+                    queue,
+                    parts,
+                    components,
+                    unlimited_s,
+                    ..Default::default()
+                });
+            }
+        }
+        Err(self.first().problem("partition", "must be the same in all components that have GPUs"))
+    }
+
+    fn choose_gang<'c>(
+        &self,
+        cluster: Option<&'c DescribeQueuesResponse>,
+        preferred: &str,
+        notes: &mut Vec<Problem>,
+    ) -> Result<Allocation<'c>, Problem> {
+        let wanted = self.wanted(notes)?;
         let (constraint, options) = (self.constraint()?, self.first());
         let mut first_error = None;
         let mut queues = Vec::from_iter(cluster.iter().flat_map(|cluster| &cluster.queues));
-        queues.sort_by_key(|queue| policy::check(options, queue).is_err());
+        queues.sort_by_key(|queue| {
+            (policy::check(options, queue).is_err(), queue.queue != preferred)
+        });
         for queue in queues {
-            match self.fit(&wanted, (&constraint, may_have_roles), queue, notes) {
+            match self.fit(&wanted, &constraint, queue, notes) {
                 Ok(allocation) => return Ok(allocation),
                 Err(error) => first_error = first_error.or(Some(error)),
             }
@@ -185,44 +237,27 @@ impl Request<'_> {
         Ok(Allocation {
             queue: existing.or_else(|| self.partitions().into_iter().next()),
             selection: Selection::default(),
-            selections: Vec::new(),
-            may_have_roles,
+            parts: Vec::new(),
             min_nodes: self.min_nodes(&components),
             unlimited_s: None,
             components,
         })
     }
 
-    fn wanted(
-        &self,
-        may_have_roles: bool,
-        notes: &mut Vec<Problem>,
-    ) -> Result<Vec<Wanted>, Problem> {
+    fn wanted(&self, notes: &mut Vec<Problem>) -> Result<Vec<Wanted>, Problem> {
         let mut all: Vec<Wanted> = Vec::new();
         for options in self.components {
             let mut wanted = Wanted::read(options, self.is_batch, notes)?;
             let differs = |option: &&str| {
                 options.has(option) && options.text(option) != self.first().text(option)
             };
-            let shared = [
-                "partition",
-                "constraint",
-                "nodelist",
-                "exclude",
-                "reservation",
-                "container-image",
-            ];
+            let shared = ["partition", "constraint", "nodelist", "exclude", "segment"];
             let other_model =
                 all.iter().filter_map(|one| one.model.as_ref().zip(wanted.model.as_ref()));
             let other_model =
                 other_model.filter(|(a, b)| a.1 != b.1).map(|(_, (option, _))| *option).next();
-            let shared = shared
-                .into_iter()
-                .filter(|option| !(may_have_roles && *option == "constraint"))
-                .find(differs);
-            if let Some(option) = shared.or(other_model.filter(|_| !may_have_roles)) {
-                let text = "must be the same in all components of a heterogeneous job";
-                return Err(options.problem(option, text));
+            if let Some(option) = shared.into_iter().find(differs).or(other_model) {
+                return Err(options.problem(option, NOT_SHARED));
             }
             self.apply_node_list(options, &mut wanted)?;
             if let Some(workers) = self.flags.workers {
@@ -282,7 +317,7 @@ impl Request<'_> {
     fn fit<'c>(
         &self,
         wanted: &[Wanted],
-        (constraint, may_have_roles): (&str, bool),
+        constraint: &str,
         queue: &'c QueueNodes,
         notes: &mut Vec<Problem>,
     ) -> Result<Allocation<'c>, Problem> {
@@ -298,24 +333,14 @@ impl Request<'_> {
             _ => policy::with_defaults(wanted, options, &limits),
         };
         let wanted = &Vec::from_iter(wanted.iter().zip(self.components).map(with_defaults));
-        let select = |model: Option<&(&'static str, String)>, constraint: &str| {
-            let selection =
-                features::select(&queue.classes, model.map(|(_, name)| name.as_str()), constraint);
-            if selection.classes.is_empty() {
-                Err(self.no_nodes(queue, model, constraint))
-            } else {
-                Ok(selection)
-            }
-        };
         let model = wanted.iter().find_map(|one| one.model.as_ref());
-        let (mut selection, mut selections) =
-            (select(model.filter(|_| !may_have_roles), constraint)?, Vec::new());
+        let mut selection =
+            features::select(&queue.classes, model.map(|(_, name)| name.as_str()), constraint);
+        if selection.classes.is_empty() {
+            return Err(self.no_nodes(queue, model, constraint));
+        }
         let mut components = Vec::new();
-        for (wanted, options) in wanted.iter().zip(self.components) {
-            if may_have_roles {
-                selections.push(select(wanted.model.as_ref(), &self.constraint_of(options)?)?);
-            }
-            let selection = selections.last_mut().unwrap_or(&mut selection);
+        for wanted in wanted {
             let found = wanted.fit(&selection.classes, self.prefers_more(wanted));
             let (size, class) =
                 found.ok_or_else(|| too_large(wanted, queue, &selection.classes))?;
@@ -326,7 +351,7 @@ impl Request<'_> {
             }
             components.push((wanted.clone(), size));
         }
-        if selections.iter().chain([&selection]).any(|one| one.is_narrowed) {
+        if selection.is_narrowed {
             let text =
                 "the job waits for the most common kind of node that satisfies the constraint";
             notes.push(options.problem("constraint", text));
@@ -334,15 +359,7 @@ impl Request<'_> {
         let min_nodes = self.min_nodes(&components);
         let (queue, unlimited_s) =
             (Some(queue.queue.clone()), policy::unlimited_s(options, &limits));
-        Ok(Allocation {
-            queue,
-            selection,
-            selections,
-            may_have_roles,
-            components,
-            min_nodes,
-            unlimited_s,
-        })
+        Ok(Allocation { queue, selection, parts: Vec::new(), components, min_nodes, unlimited_s })
     }
 
     fn no_nodes(

@@ -58,6 +58,11 @@ pub(super) fn of_job(options: &[Options], sizes: &[(Wanted, Size)], is_batch: bo
         for (group, (options, size)) in options.iter().zip(sizes).enumerate() {
             let mut own = of_component(options, size);
             own.insert("SLURM_JOB_NUM_NODES".into(), size.1.nodes.to_string());
+            for (option, name) in
+                OF_JOB.into_iter().filter(|(one, _)| options.text(one) != first.text(one))
+            {
+                own.insert(name.into(), options.text(option).unwrap_or_default().into());
+            }
             all.extend(
                 own.into_iter().map(|(name, value)| (format!("{name}_HET_GROUP_{group}"), value)),
             );

@@ -5,11 +5,14 @@ use std::collections::BTreeMap;
 
 use nix::sys::signal::Signal;
 use rowen_api::v1::DescribeQueuesResponse;
+use rowen_convert::expand_names;
+use rowen_state::{JobSpec, LEASED_QUEUE, MAX_ROLES};
 use serde_json::{Map, Value, json};
 
 use super::{
     allocation::{Allocation, Request},
     attributes::{self, Attributes},
+    components::{Need, can_be_separated},
     features::Selection,
     names::{job_name, site_name},
     options::Options,
@@ -97,6 +100,31 @@ fn node_keys(
         .collect()
 }
 
+/// The keys of a component's role, apart from its name, its pool and its excluded nodes.
+fn role_keys(options: &Options, part: &Allocation<'_>) -> Map<String, Value> {
+    let (wanted, size) = &part.components[0];
+    let spreads = size.nodes > 1 && can_share_a_node(*size, &part.selection);
+    let segment = options.read("segment", values::count).ok().flatten();
+    let keys = [
+        ("workers", Some(json!(size.nodes))),
+        ("resources.gpus", Some(json!(size.gpus))),
+        ("resources.cpus", Some(json!(size.cpus))),
+        ("resources.memory", (size.memory_mib > 0).then(|| json!(size.memory_mib))),
+        ("topology.spread", spreads.then(|| json!([{ "workers": 1, "level": "node" }]))),
+        ("topology.groups", segment.map(|size| json!([{ "workers": size, "level": "nvlink" }]))),
+        ("nodes.exclusive", (size.gpus > 0 && options.has("exclusive")).then_some(true.into())),
+        ("nodes.only", options.text("nodelist").map(Value::from)),
+    ];
+    let nodes = node_keys(&part.selection, wanted.model.as_ref())
+        .into_iter()
+        .map(|(path, _, value)| (path, (size.gpus > 0 || path == "nodes.labels").then_some(value)));
+    let mut role = Map::new();
+    for (path, value) in keys.into_iter().chain(nodes) {
+        value.into_iter().for_each(|value| insert(&mut role, path, value));
+    }
+    role
+}
+
 struct Reader<'a> {
     request: &'a Request<'a>,
     /// The options of the first component, which apply to the whole job.
@@ -172,7 +200,7 @@ impl Reader<'_> {
             self.put("time_limit", "time", format!("{seconds}s"));
         }
         self.asked.attributes = attributes::of_job(components, &allocation.components, is_batch);
-        if allocation.may_have_roles {
+        if !allocation.parts.is_empty() {
             return self.roles(allocation);
         }
         self.put("workers", "nodes", size.nodes);
@@ -212,11 +240,13 @@ impl Reader<'_> {
         if can_share_a_node(size, &allocation.selection) && sizes().any(|size| size.nodes > 1) {
             self.put("topology.spread", "nodes", json!([{ "workers": 1, "level": "node" }]));
         }
-        if self.options.has("exclusive") && (size.gpus > 0 || flags.gpus.is_some()) {
+        if components.iter().any(|one| one.has("exclusive"))
+            && (size.gpus > 0 || flags.gpus.is_some())
+        {
             self.put("nodes.exclusive", "exclusive", true);
         }
         self.select_nodes(allocation);
-        self.compare(allocation, size);
+        self.compare(self.options, allocation, size);
         if !claims {
             let sizes = [("cpus-per-node", size.cpus.into()), ("memory-per-node", size.memory_mib)];
             self.asked
@@ -232,40 +262,77 @@ impl Reader<'_> {
             .for_each(|(path, option, value)| self.put(path, option, value));
     }
 
-    /// Gives each component of a heterogeneous job its own role. Consecutive equal components are replicas of one role.
-    fn roles(&mut self, allocation: &Allocation<'_>) {
-        let (mut roles, any_node): (Vec<(usize, Map<String, Value>)>, _) =
-            (Vec::new(), Selection::default());
-        for (group, ((wanted, size), options)) in
-            allocation.components.iter().zip(self.request.components).enumerate()
+    /// Keeps the components on separate nodes, unless the job might then never start. Returns whether it does.
+    fn separate(&mut self, allocation: &Allocation<'_>, has_own_exclusions: bool) -> bool {
+        let all = self.request.components.iter().zip(&allocation.parts);
+        let needs = Vec::from_iter(all.map(|(options, part)| {
+            let role = role_keys(options, part);
+            Need {
+                size: part.components[0].1,
+                selection: &part.selection,
+                named: options
+                    .text("nodelist")
+                    .and_then(expand_names)
+                    .into_iter()
+                    .flatten()
+                    .collect(),
+                selects: role.contains_key("nodes")
+                    || role["resources"].get("gpu_model").is_some()
+                    || (has_own_exclusions && options.text("exclude").is_some()),
+            }
+        }));
+        if needs.iter().any(|one| one.selection.classes.is_empty())
+            || !needs.iter().any(|one| can_share_a_node(one.size, one.selection))
         {
-            let selection = allocation.selections.get(group).unwrap_or(&any_node);
-            let mut keys = vec![
-                ("workers", json!(size.nodes)),
-                ("resources.gpus", json!(size.gpus)),
-                ("resources.cpus", json!(size.cpus)),
-            ];
-            keys.extend(
-                (size.memory_mib > 0).then(|| ("resources.memory", json!(size.memory_mib))),
-            );
-            keys.extend(
-                (size.nodes > 1 && can_share_a_node(*size, selection))
-                    .then(|| ("topology.spread", json!([{ "workers": 1, "level": "node" }]))),
-            );
-            keys.extend(
-                (size.gpus > 0 && (options.has("exclusive") || self.options.has("exclusive")))
-                    .then_some(("nodes.exclusive", Value::Bool(true))),
-            );
-            let nodes = node_keys(selection, wanted.model.as_ref())
-                .into_iter()
-                .map(|(path, _, value)| (path, value));
-            keys.extend(nodes.filter(|(path, _)| size.gpus > 0 || *path == "nodes.labels"));
-            let mut role = Map::new();
-            keys.into_iter().for_each(|(path, value)| insert(&mut role, path, value));
-            self.asked
-                .attributes
-                .insert(format!("cpus-per-node_HET_GROUP_{group}"), size.cpus.to_string());
-            if roles.last().is_none_or(|(_, last)| *last != role) {
+            return false;
+        }
+        // The description of the cluster does not say how many nodes a buyer has leased.
+        let separates = needs.len() <= MAX_ROLES
+            && allocation.queue.as_deref() != Some(LEASED_QUEUE)
+            && can_be_separated(&needs);
+        match separates {
+            true => _ = self.asked.attributes.insert(JobSpec::SEPARATE_NODES.into(), "1".into()),
+            false => self.note(
+                "",
+                "the components can share nodes, because separate nodes might never be available",
+            ),
+        }
+        separates
+    }
+
+    /// Gives each component of a heterogeneous job a role. Consecutive equal components are replicas of one role, unless
+    /// they have to be kept apart.
+    fn roles(&mut self, allocation: &Allocation<'_>) {
+        let (all, mut roles) = (self.request.components, Vec::<(usize, Map<String, Value>)>::new());
+        let has_own_exclusions =
+            all.iter().any(|one| one.text("exclude") != all[0].text("exclude"));
+        if let Some(Value::Object(nodes)) = self.asked.keys.get_mut("nodes") {
+            nodes.retain(|key, _| key == "exclude" && !has_own_exclusions);
+        }
+        let separates = self.separate(allocation, has_own_exclusions);
+        for (group, (options, part)) in all.iter().zip(&allocation.parts).enumerate() {
+            let (mut role, size) = (role_keys(options, part), part.components[0].1);
+            let avoids_others = separates && options.text("nodelist").is_none();
+            let named = all.iter().filter_map(|one| one.text("nodelist")).filter(|_| avoids_others);
+            let excluded =
+                Vec::from_iter(named.chain(options.text("exclude").filter(|_| has_own_exclusions)));
+            if !excluded.is_empty() {
+                insert(&mut role, "nodes.exclude", excluded.join(",").into());
+            }
+            let pool =
+                part.queue.clone().filter(|_| size.gpus == 0 && part.queue != allocation.queue);
+            role.extend(pool.clone().map(|pool| ("pool".to_owned(), pool.into())));
+            for (name, value) in
+                [("cpus-per-node", Some(size.cpus.to_string())), ("SLURM_JOB_PARTITION", pool)]
+            {
+                self.asked
+                    .attributes
+                    .extend(value.map(|value| (format!("{name}_HET_GROUP_{group}"), value)));
+            }
+            self.compare(options, part, size);
+            if (separates && can_share_a_node(size, &part.selection))
+                || roles.last().is_none_or(|(_, last)| *last != role)
+            {
                 roles.push((group, role));
             }
         }
@@ -286,12 +353,17 @@ impl Reader<'_> {
     }
 
     /// Warns if the job differs from Slurm's in a way that it could notice.
-    fn compare(&mut self, allocation: &Allocation<'_>, size: Size) {
+    fn compare(&mut self, options: &Options, allocation: &Allocation<'_>, size: Size) {
+        let mut note =
+            |option: &str, text: &str| self.asked.notes.push(options.problem(option, text));
         let (wanted, first) = &allocation.components[0];
         let shares = |size: &Size| (size.gpus, size.cpus, size.memory_mib);
         let all_gpus = size.gpus.saturating_mul(size.nodes);
         if allocation.components.iter().any(|(_, own)| shares(own) != shares(&size)) {
-            self.note("", "every node of this heterogeneous job receives the largest request of any component");
+            note(
+                "",
+                "every node of this heterogeneous job receives the largest request of any component",
+            );
         } else if let Some(gpus) = wanted.total_gpus().filter(|gpus| *gpus < all_gpus)
             && first.nodes == size.nodes
             && !wanted.whole_nodes
@@ -300,7 +372,7 @@ impl Reader<'_> {
                 "{gpus} GPUs cannot be divided evenly among {} nodes, so the job receives {all_gpus}",
                 size.nodes
             );
-            self.note("gpus", text);
+            note("gpus", &text);
         }
         if !self.request.is_batch && size.tasks > size.nodes {
             let text = format!(
@@ -309,23 +381,24 @@ impl Reader<'_> {
                 size.tasks,
                 size.tasks.div_ceil(size.nodes),
             );
-            self.note("", text);
+            note("", &text);
         }
         if size.nodes > 1
             && size.tasks > size.nodes
-            && self.options.read("distribution", values::interleaves) == Ok(Some(true))
+            && options.read("distribution", values::interleaves) == Ok(Some(true))
         {
-            self.note("distribution", "ignored: consecutive tasks run on the same node");
+            note("distribution", "ignored: consecutive tasks run on the same node");
         }
-        if self.options.text("exclusive").is_some() && size.gpus == 0 {
-            self.note("exclusive", "ignored: a job without GPUs can share its nodes; remove the value to request whole nodes");
+        if options.text("exclusive").is_some() && size.gpus == 0 {
+            note(
+                "exclusive",
+                "ignored: a job without GPUs can share its nodes; remove the value to request whole nodes",
+            );
         }
-        for name in
-            self.options.read("gres", values::gres).ok().flatten().unwrap_or_default().others
-        {
-            self.note(
+        for name in options.read("gres", values::gres).ok().flatten().unwrap_or_default().others {
+            note(
                 "gres",
-                format!("{name} selects the nodes with that label, but no amount is reserved"),
+                &format!("{name} selects the nodes with that label, but no amount is reserved"),
             );
         }
     }
@@ -408,17 +481,21 @@ impl Reader<'_> {
     }
 
     fn placement(&mut self) -> Result<(), Problem> {
-        self.options.read("distribution", values::interleaves)?;
-        if self
-            .options
-            .text("exclusive")
-            .is_some_and(|scope| !["user", "mcs", "topo"].contains(&scope))
-        {
-            return Err(self
-                .options
-                .problem("exclusive", "unknown value; use --exclusive without a value"));
+        for options in self.request.components {
+            options.read("distribution", values::interleaves)?;
+            options.read("segment", values::count)?;
+            if options
+                .text("exclusive")
+                .is_some_and(|scope| !["user", "mcs", "topo"].contains(&scope))
+            {
+                return Err(
+                    options.problem("exclusive", "unknown value; use --exclusive without a value")
+                );
+            }
         }
-        if let Some(workers) = self.options.read("segment", values::count)? {
+        if let Some(workers) = self.options.read("segment", values::count)?
+            && !self.asked.keys.contains_key("roles")
+        {
             self.put(
                 "topology.groups",
                 "segment",

@@ -12,6 +12,7 @@ use crate::{MAX_PROBLEMS, Problem};
 
 /// The most components of a heterogeneous job, as in Slurm.
 const MAX_COMPONENTS: usize = 128;
+pub(super) const NOT_SHARED: &str = "must be the same in all components of a heterogeneous job";
 
 /// Within each group, an option replaces the others that a source with lower precedence has set.
 const ALTERNATIVES: [&[&str]; 4] = [
@@ -148,7 +149,26 @@ impl Options {
         if let Some(earlier) = self.0.remove(name).filter(|_| name == "mail-type") {
             given.value = earlier.value + "," + &given.value;
         }
+        if ["exclude", "nodelist"].contains(&name) && !given.value.contains('/') {
+            given.value = super::values::host_list(&given.value);
+        }
         self.0.insert(name, given);
+    }
+
+    /// The options that have one value in all components. Spaces separate their `names`.
+    pub fn shared<'o>(
+        components: impl Iterator<Item = &'o Options>,
+        names: &str,
+    ) -> Result<Options, Problem> {
+        let (mut all, names) = (Options::default(), Vec::from_iter(names.split(' ')));
+        for own in components {
+            for (name, given) in own.only(&names).0 {
+                if all.0.entry(name).or_insert_with(|| given.clone()).value != given.value {
+                    return Err(own.problem(name, NOT_SHARED));
+                }
+            }
+        }
+        Ok(all)
     }
 
     /// A copy that has only the named options.

@@ -70,18 +70,37 @@ fn sizes_are_those_of_slurm() {
 fn components_become_roles() {
     let roles = |lines: &str| {
         let (_, mut script) = sbatch(lines).unwrap();
-        let cluster = DescribeQueuesResponse { cluster_version: 5, ..cluster() };
+        let mut cluster = DescribeQueuesResponse { cluster_version: 5, ..cluster() };
+        cluster.queues.remove(0);
         script.resolve("job.sh", Some(&cluster)).unwrap().remove("roles")
     };
     let role = |name: &str, replicas: u32, gpus: u32, cpus: u32| serde_json::json!({"name": name, "replicas": replicas, "workers": 1, "resources": {"gpus": gpus, "cpus": cpus}});
     let expect = vec![
         role("component-0", 1, 8, 1),
         role("component-1", 2, 1, 1),
-        role("component-3", 1, 0, 4),
+        role("component-3", 2, 0, 4),
     ];
-    assert_eq!(roles("-G 8;hetjob;-G 1;hetjob;-G 1;hetjob;-c 4"), Some(expect.into()));
+    assert_eq!(roles("-G 8;hetjob;-G 1;hetjob;-G 1;hetjob;-c 4;hetjob;-c 4"), Some(expect.into()));
+    // The cluster has a node for each of these components.
+    let apart = vec![role("component-0", 1, 1, 1), role("component-1", 1, 1, 1)];
+    assert_eq!(roles("-G 1;hetjob;-G 1"), Some(apart.into()));
     let many: Vec<String> = (1..=17).map(|cpus| format!("-c {cpus}")).collect();
     assert_eq!(roles(&many.join(";hetjob;")), None);
+}
+
+#[test]
+fn the_options_of_a_later_component_apply_or_are_reported() {
+    let (keys, script) = sbatch("-d afterok:1;hetjob;-d afterany:2 -t 5 -H -o b.out").unwrap();
+    assert_eq!(
+        json!([keys["after"], keys["time_limit"], keys["hold"]]),
+        json!(["any:2,ok:1", "300s", true])
+    );
+    assert!(script.notes().concat().contains("line 4: --output: ignored"));
+    for lines in
+        ["-t 9;hetjob;-t 5", "-A a;hetjob;-A b", "-d 1?2;hetjob;-d 3", "-n1;hetjob;--wrap=a"]
+    {
+        assert!(sbatch(lines).unwrap_err().starts_with("line 4: "), "{lines}");
+    }
 }
 
 #[test]

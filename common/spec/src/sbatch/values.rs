@@ -211,6 +211,11 @@ pub fn interleaves(text: &str) -> Result<bool, String> {
     }
 }
 
+/// A host list with single commas as separators. Slurm also accepts spaces, and skips empty names.
+pub fn host_list(text: &str) -> String {
+    text.split(',').flat_map(str::split_whitespace).collect::<Vec<_>>().join(",")
+}
+
 /// Converts a Pyxis image, `[USER@][REGISTRY#]IMAGE[:TAG]`, to a name that podman and Apptainer accept.
 pub fn image(text: &str) -> String {
     match text.trim_start_matches("docker://").split_once('#') {

@@ -165,9 +165,15 @@ fn allocation(env: &mut Env, task: &DesiredTask, hosts: &[String]) {
         if group == 0 {
             describe(env, "", own);
         }
-        for name in ["SLURM_JOB_ID", "SLURM_JOB_PARTITION"] {
-            env.extend(env.get(name).map(|value| (format!("{name}{suffix}"), value.clone())));
+        for name in
+            ["ACCOUNT", "ID", "NAME", "PARTITION", "QOS"].map(|name| format!("SLURM_JOB_{name}"))
+        {
+            let own = format!("{name}{suffix}");
+            env.extend(task.slurm.get(&own).or(env.get(&name)).map(|value| (own, value.clone())));
         }
+    }
+    if let Some(partition) = task.slurm.get("SLURM_JOB_PARTITION_HET_GROUP_0") {
+        set(env, "SLURM_JOB_PARTITION", partition);
     }
 }
 

@@ -8,18 +8,21 @@ use rowen_topology::hostlist;
 
 use super::{
     ADAPTERS, DEFAULT_TMPDIR, FENCING, Place,
-    hosts::{HostLists, List, MAX_VALUE_BYTES, STEP_LIST, use_own_files},
+    hosts::{HostLists, JOB_LISTS, List, MAX_VALUE_BYTES, STEP_LIST, use_own_files},
     jax, ranks, torchrun,
     values::{Env, counts_text, join, node_list, set},
 };
 use crate::spec::Spec;
 
 const JAX_DEVICES: &str = "JAX_LOCAL_DEVICE_IDS";
+/// Only a heterogeneous job has this variable. In its steps, Slurm reports the nodes of the step as those of the job.
+const HET_SIZE: &str = "SLURM_HET_SIZE";
 
 /// The variables that describe a worker or its node, in addition to [`FENCING`].
-const OF_WORKER: [&str; 16] = [
+const OF_WORKER: [&str; 17] = [
     ADAPTERS,
     "HOSTNAME",
+    "NCCL_HOSTID",
     "ROWEN_GPUS",
     "ROWEN_JOB_RANK",
     "ROWEN_MAX_REPLICAS",
@@ -36,15 +39,21 @@ const OF_WORKER: [&str; 16] = [
     "SLURM_JOB_UID",
 ];
 /// The variables that differ between the components of a heterogeneous job.
-const OF_COMPONENT: [&str; 8] = [
+const OF_COMPONENT: [&str; 14] = [
     "SLURM_CPUS_PER_GPU",
     "SLURM_CPUS_PER_TASK",
     "SLURM_GPUS",
     "SLURM_GPUS_PER_NODE",
     "SLURM_GPUS_PER_TASK",
+    "SLURM_JOB_CPUS_PER_NODE",
+    "SLURM_JOB_NAME",
+    "SLURM_JOB_PARTITION",
+    "SLURM_JOB_QOS",
     "SLURM_MEM_PER_CPU",
     "SLURM_MEM_PER_GPU",
     "SLURM_MEM_PER_NODE",
+    "SLURM_NTASKS_PER_GPU",
+    "SLURM_NTASKS_PER_NODE",
 ];
 /// The variables that are the same in all tasks. A batch script does not receive them, and can set its own values.
 const OF_RENDEZVOUS: [&str; 8] = [
@@ -103,8 +112,12 @@ fn use_own_component(env: &mut Env, own: &Env) {
     for (group, size) in sizes.enumerate() {
         if rank < size {
             for name in OF_COMPONENT {
-                env.remove(name);
                 let value = own.get(&format!("{name}_HET_GROUP_{group}"));
+                // Scripts rename their job to turn off Lightning's Slurm mode.
+                if name == "SLURM_JOB_NAME" && (value.is_none() || env.get(name) != own.get(name)) {
+                    continue;
+                }
+                env.remove(name);
                 env.extend(value.map(|value| (name.to_owned(), value.clone())));
             }
             return;
@@ -131,6 +144,9 @@ pub(crate) fn of_step(
     let mut kept = base.clone();
     kept.retain(|name, _| launch.slurm || !name.starts_with("SLURM_NTASKS"));
     lists.export(&mut kept);
+    if base.contains_key(HET_SIZE) {
+        set(&mut kept, "SLURM_JOB_NUM_NODES", counts.len());
+    }
     describe_cpu_binding(&mut kept, worker, launch);
     let has_own_adapters = base.get(ADAPTERS) != worker.binding.adapters_of(&worker.gpus).as_ref();
     if !has_own_adapters {
@@ -228,7 +244,9 @@ pub(crate) fn step_lists(task: &Spec, dir: &Path, number: u32, layout: &StepLayo
     };
     let mut lists = HostLists::default();
     let file = dir.join(format!("nodelist.step{number}"));
-    lists.add(&[STEP_LIST], List { hosts: &hosts, usual, file });
+    let is_heterogeneous = task.processes.iter().any(|env| env.contains_key(HET_SIZE));
+    let names = JOB_LISTS.into_iter().filter(|_| is_heterogeneous).chain([STEP_LIST]);
+    lists.add(&Vec::from_iter(names), List { hosts: &hosts, usual, file });
     lists
 }
 

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use rowen_api::v1;
 use rowen_convert::hosts;
-use rowen_state::{Cluster, JobSpec, LEASED_QUEUE, LabelRule, NodeFilter};
+use rowen_state::{Cluster, JobSpec, LEASED_QUEUE, LabelRule, MAX_ROLES, NodeFilter};
 use rowen_topology::Level;
 use tonic::Status;
 
@@ -19,6 +19,17 @@ use crate::{
 const MAX_NAMES: usize = 64;
 
 pub(super) fn describe(
+    view: &Cluster,
+    principal: &Principal,
+    request: &v1::DescribeQueuesRequest,
+) -> Result<v1::DescribeQueuesResponse, Status> {
+    let parts =
+        request.parts.iter().take(MAX_ROLES).map(|part| describe_part(view, principal, part));
+    let parts = parts.collect::<Result<_, _>>()?;
+    Ok(v1::DescribeQueuesResponse { parts, ..describe_part(view, principal, request)? })
+}
+
+fn describe_part(
     view: &Cluster,
     principal: &Principal,
     request: &v1::DescribeQueuesRequest,
@@ -79,6 +90,7 @@ pub(super) fn describe(
         cluster_version: view.meta().version,
         sends_mail: view.sends_mail(),
         has_one_site: view.index().domains(Level::Site).len() == 1,
+        parts: Vec::new(),
     })
 }
 
