@@ -43,6 +43,7 @@ fn each_runtime_has_a_complete_command_line() {
         expect![[r#"
         NVIDIA_DRIVER_CAPABILITIES=compute,utility
         NVIDIA_VISIBLE_DEVICES=GPU-1,GPU-2
+        SLURM_MPI_TYPE=none
         enroot
         start
         --rc=/tasks/1/enter
@@ -62,6 +63,7 @@ fn each_runtime_has_a_complete_command_line() {
         expect![[r#"
         NVIDIA_DRIVER_CAPABILITIES=compute,utility
         NVIDIA_VISIBLE_DEVICES=void
+        SLURM_MPI_TYPE=none
         enroot
         start
         --rc=/tasks/1/enter
