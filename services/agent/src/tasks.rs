@@ -345,8 +345,10 @@ impl Tasks {
         let (port, handle) = (spec.port, Handle::new(dir.clone(), &spec, ports));
         let (shim, needs) = (self.config.shim.clone(), self.needs(key, core));
         let (failures, events) = (self.failures.clone(), self.events.clone());
-        let stops = shims::launch(shim, dir.clone(), (spec, files), needs, failures, events);
+        let (stops, orders) = mpsc::unbounded_channel();
+        // The task may use its URL before this thread runs again.
         self.notices.serve(&url, key, &dir, &stops);
+        shims::launch(shim, dir, (spec, files), needs, failures, events, orders);
         self.handles.insert(key, Handle { stops: Some(stops), ..handle });
         port
     }

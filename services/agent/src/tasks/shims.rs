@@ -108,8 +108,8 @@ pub(super) fn launch(
     needs: Needs,
     failures: Failures,
     events: mpsc::Sender<Event>,
-) -> Stops {
-    let (stops, mut orders) = mpsc::unbounded_channel();
+    mut orders: mpsc::UnboundedReceiver<Order>,
+) {
     tokio::spawn(async move {
         let key = wire::key_of(&spec);
         match create(files, dir.clone(), &mut orders).await {
@@ -156,7 +156,6 @@ pub(super) fn launch(
             }
         }
     });
-    stops
 }
 
 /// Creates the task's directory. Returns false if the task is stopped while the disk is stalled.
