@@ -187,7 +187,7 @@ impl<'j> Members<'j> {
     ) -> Result<Vec<Packed>, &'r Role> {
         let (nodes, mut packed) = (&draft.index().domain(domain).nodes, Vec::<Packed>::new());
         for role in roles.filter(|role| role.has_gpus() || !planted(Bug::HeadNotCounted)) {
-            if self.separates() {
+            if self.job.separates_roles() {
                 packed.iter().for_each(|(_, pos, _)| spaces[pos.0 as usize] = Space::default());
             }
             let claim = &role.ask.claim;
@@ -221,11 +221,6 @@ impl<'j> Members<'j> {
             }
         }
         Ok(packed)
-    }
-
-    /// Whether each role needs its own nodes.
-    pub(crate) fn separates(&self) -> bool {
-        self.job.run.pods.as_ref().is_some_and(|group| group.separates_roles)
     }
 
     /// Attributes a reason to a role.

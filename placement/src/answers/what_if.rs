@@ -6,8 +6,9 @@
 use std::collections::BTreeMap;
 
 use rowen_state::{
-    AllocationId, Cluster, Command, Decision, Entry, Filler, FillerId, Job, JobId, JobState, Owner,
-    Plan, Reader, Refusal, Reply, Step, TaskPhase, TaskReport, Told, Trade, Words,
+    AllocationId, Cluster, Command, Decision, Entry, Filler, FillerId, Job, JobId, JobState,
+    MembersPhase, Owner, Plan, Reader, Refusal, Reply, Step, TaskPhase, TaskReport, Told, Trade,
+    Words,
 };
 
 use super::leases::{LeaseChange, lease_changes};
@@ -235,8 +236,14 @@ impl Simulation {
 
     fn job_change(&self, was: Option<&Job>, is: &Job, draft: &Draft<'_>) -> Option<JobChange> {
         let new = self.new.contains(&is.id);
-        let had = was.and_then(|job| job.allocation);
-        let becomes = match (had, is.allocation) {
+        let attempt = |job: &Job| {
+            let has_members =
+                matches!(job.phase(), Some(MembersPhase::Active | MembersPhase::Stopping));
+            (has_members || job.allocation.is_some()).then_some(job.attempt)
+        };
+        let becomes = match (was.and_then(attempt), attempt(is)) {
+            // The row of its job has the nodes of a new replica.
+            _ if was.is_none() && is.spec.is_member() => return None,
             _ if was.is_some_and(|was| was.state.ended()) => return None,
             _ if is.state.ended() => Becomes::Ends,
             (None, Some(_)) => Becomes::Starts,
@@ -246,15 +253,17 @@ impl Simulation {
             (None, None) if new || was.is_none_or(|was| was.reason != is.reason) => Becomes::Waits,
             (None, None) => return None,
         };
-        let places = is.allocation.and_then(|id| self.cluster.allocations().get(id));
-        let nodes = places.iter().flat_map(|allocation| &allocation.tasks).map(|task| task.node);
+        let rows = self.cluster.tasks_of(is.id).filter(|row| row.spec.is_member()).chain([is]);
+        let places = rows.filter_map(|row| self.cluster.allocations().get(row.allocation?));
+        let nodes = places.flat_map(|allocation| &allocation.tasks).map(|task| task.node);
         let mut nodes: Vec<_> = nodes.collect();
-        nodes.dedup();
+        let mut seen = std::collections::BTreeSet::new();
+        nodes.retain(|node| seen.insert(*node));
         let span = draft.span(nodes.iter().filter_map(|node| self.cluster.pos_of(*node)));
         let name = |id| self.cluster.nodes().get(id).map(|node| node.name.clone());
         let was_stopped = is.state == JobState::Queued || becomes == Becomes::Moves;
         let stopped = self.stopped.get(&is.id).filter(|_| was_stopped).cloned();
-        let starts = is.allocation.is_some();
+        let starts = attempt(is).is_some();
         Some(JobChange {
             id: is.id,
             name: is.spec.name.clone(),

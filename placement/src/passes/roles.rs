@@ -111,7 +111,7 @@ impl Attempt<'_, '_> {
     ) -> Result<Vec<Part>, &'r Role> {
         let (mut parts, mut is_first) = (Vec::<Part>::new(), true);
         for role in roles {
-            let separate = parts.iter().filter(|_| self.members.separates());
+            let separate = parts.iter().filter(|_| self.job.spec.separates_roles());
             let closed: BTreeSet<NodePos> =
                 separate.flat_map(|part| part.placement.nodes()).collect();
             let mut rooms = (!role.has_gpus()).then(|| self.cpu_rooms(draft, &parts));

@@ -1,6 +1,6 @@
 //! Tests that jobs with roles and jobs without GPUs have the rights of gangs. A node has 16 cores per GPU.
 
-use rowen_placement::planned_starts;
+use rowen_placement::{Becomes, planned_starts, what_if};
 use rowen_state::{Command, JobRole, JobSpec, JobState, QueueSpec, Quota, TaskPhase};
 use rowen_topology::Level;
 
@@ -151,4 +151,15 @@ fn a_head_prefers_a_node_that_is_in_use() {
     world.submit(job([head(), with_cores(role("a", 1, 2), 32)]));
     world.run();
     assert_eq!(world.cluster.nodes().values().filter(|node| node.owners().is_empty()).count(), 1);
+}
+
+#[test]
+fn a_preview_shows_a_job_with_roles_as_one_job() {
+    let world = World::with_ports("block a: n[1-2] x8");
+    let submit = Command::SubmitJob(job([head(), role("a", 2, 8)]));
+    let jobs = what_if(&world.cluster, vec![submit]).unwrap().jobs;
+    assert_eq!(
+        Vec::from_iter(jobs.iter().map(|one| (one.becomes, one.nodes.len()))),
+        [(Becomes::Starts, 2)]
+    );
 }

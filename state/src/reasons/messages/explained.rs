@@ -179,7 +179,7 @@ impl Words<'_> {
                 // `in_s` includes the grace period, so it can exceed the limit that the user has set.
                 let left_ms = self.view.jobs().get(job).and_then(|job| match job.limit_ms() {
                     Some(at_ms) => Some(at_ms.saturating_sub(self.view.now_ms())),
-                    None => job.spec.time_limit_ms,
+                    None => in_s.saturating_mul(1_000).checked_sub(job.spec.notice_ms),
                 });
                 let (job, in_s) = (self.job(job), left_ms.map_or(in_s, |ms| ms.div_ceil(1_000)));
                 format!("the end of {job} (time limit in {in_s} s, plus its grace period)")
