@@ -15,7 +15,7 @@ from harness import rowen
 
 from dev.testbed import wait
 
-DISRUPTIONS = 12
+DISRUPTIONS = 30
 CRASHES = 20
 REPLICAS = 4
 

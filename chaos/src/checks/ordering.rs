@@ -13,7 +13,10 @@ use rowen_state::{
 };
 use rowen_topology::Level;
 
-use crate::checks::{preemption::keeps_gpus, serving::outbid_in_vain};
+use crate::checks::{
+    preemption::{is_restarting, keeps_gpus},
+    serving::outbid_in_vain,
+};
 
 /// Returns the number of checked decisions, and the violations. `now_ms` is the planning time, which can be later than
 /// the state's own time.
@@ -27,7 +30,8 @@ pub(crate) fn check(cluster: &Cluster, plan: &Plan, now_ms: u64) -> (u64, Vec<St
     for decision in &plan.decisions {
         match decision {
             Decision::Start { job, places, .. } => {
-                let Some(job) = cluster.jobs().get(*job).filter(|job| job.members.is_none()) else {
+                let is_new = |job: &&Job| job.members.is_none() && !is_restarting(cluster, job);
+                let Some(job) = cluster.jobs().get(*job).filter(is_new) else {
                     continue;
                 };
                 checked += 1;

@@ -57,6 +57,15 @@ pub(crate) fn keeps_gpus(cluster: &Cluster, but: Option<JobId>) -> bool {
         || cluster.spares().next().is_some()
         || cluster.lacking().next().is_some()
         || cluster.queue().any(|job| Some(job.id) != but && has_gpus_kept(job))
+        || cluster.jobs().values().any(|job| is_restarting(cluster, job))
+}
+
+/// Whether a required replica is between two attempts, in which it keeps its resources.
+pub(crate) fn is_restarting(cluster: &Cluster, job: &Job) -> bool {
+    let is_between = job.stopping.is_some() || (job.attempt > 0 && job.is_eligible());
+    is_between
+        && !job.spec.is_extra()
+        && cluster.role_of(job).is_some_and(|(_, role)| role.restarts_alone)
 }
 
 fn carry_out(cluster: &mut Cluster, decision: Decision) {
