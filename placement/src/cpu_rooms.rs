@@ -56,6 +56,11 @@ impl CpuRooms {
         all
     }
 
+    /// The free rendezvous ports of all nodes.
+    pub(crate) fn ports(&self) -> u32 {
+        self.rooms.iter().flatten().map(|room| room.ports).sum()
+    }
+
     /// Closes nodes to the workers that would still run at `from_ms`.
     pub(crate) fn close(&mut self, nodes: impl IntoIterator<Item = NodePos>, from_ms: u64) {
         for pos in nodes {

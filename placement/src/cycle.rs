@@ -173,20 +173,19 @@ impl<'a> Cycle<'a> {
     /// Runs the passes for one job, from the least to the most disruptive, until one succeeds. An error means that
     /// nothing was granted to the job or set aside for it.
     fn place(&mut self, candidate: &Candidate<'_>) -> Result<Verdict, Why> {
-        let (ledger, ask, is_one_gang) = (&self.ledger, &candidate.ask, candidate.is_one_gang());
+        if candidate.spec.is_member()
+            && let Some(verdict) = self.promote_surplus(candidate)
+        {
+            return Ok(verdict);
+        }
+        let (ask, is_one_gang) = (&candidate.ask, candidate.is_one_gang());
         if !is_one_gang {
-            self.trial.complete_bookings(ledger);
+            self.trial.complete_bookings(&self.ledger);
         }
 
-        // 1. Use a guaranteed shape of the job's queue. Its searches do not see the grants of the other passes.
-        if ledger.view.has_cells() {
-            if !is_one_gang {
-                self.close_granted_cells();
-            }
-            let (ledger, cells) = (&self.ledger, &mut self.searches.cells);
-            if let Some(found) = cells::place(ledger, &mut self.trial, cells, candidate) {
-                return Ok(self.commit(candidate, found));
-            }
+        // 1. Use a guaranteed shape of the job's queue.
+        if let Some(verdict) = self.place_in_shape(candidate) {
+            return Ok(verdict);
         }
 
         // 2. Enforce the queue's limits. At its limit, a job can only replace other gangs of the queue.

@@ -89,7 +89,7 @@ mod trial;
 mod waiting;
 
 pub use answers::{
-    dry_run::{DryRun, dry_run},
+    dry_run::{DryRun, dry_run, never_fits},
     explain::{Explanation, LevelReason, explain},
     inventory::{Available, Offer, Surplus, inventory},
     leases::{LeaseChange, LeaseLoss},

@@ -42,6 +42,8 @@ pub(crate) struct Space {
     pub(crate) host: Host,
     /// The most workers without GPUs.
     pub(crate) tasks: u32,
+    /// The rendezvous ports for replicas without GPUs.
+    pub(crate) ports: u32,
     pub(crate) is_empty: bool,
 }
 
@@ -51,24 +53,31 @@ pub(crate) type Packed = (Claim, NodePos, u32);
 impl Space {
     /// A node on which nothing runs.
     pub(crate) fn whole(draft: &Overlay<'_>, pos: NodePos) -> Space {
-        let room = CpuRoom::at_best(draft.view.node_at(pos));
+        let node = draft.view.node_at(pos);
+        let room = CpuRoom::at_best(node);
         Space {
             gpus: draft.index().gpu_count(pos).into(),
             host: room.unclaimed,
             tasks: room.tasks,
+            // A node reports its ports only when its agent first connects.
+            ports: if node.ports.is_empty() { room.tasks } else { room.ports },
             is_empty: true,
         }
     }
 
-    fn holds(&self, claim: &Claim) -> u32 {
+    fn holds(&self, role: &Role) -> u32 {
+        let claim = &role.ask.claim;
         match claim.times_in(self.gpus, self.host) {
             _ if claim.exclusive.is_some() && !self.is_empty => 0,
-            workers if claim.gpus == 0 => workers.min(self.tasks),
+            workers if claim.gpus == 0 => {
+                workers.min(self.tasks).min(self.ports.saturating_mul(role.ask.workers))
+            }
             workers => workers,
         }
     }
 
-    fn without(self, claim: &Claim, workers: u32) -> Space {
+    fn without(self, role: &Role, workers: u32) -> Space {
+        let (claim, tasks) = (&role.ask.claim, if role.has_gpus() { 0 } else { workers });
         if claim.exclusive.is_some() {
             return Space::default();
         }
@@ -76,7 +85,8 @@ impl Space {
         Space {
             gpus: self.gpus - claim.gpus * workers,
             host: self.host.plus(less(claim.cpus), less(claim.memory_mib)),
-            tasks: self.tasks - if claim.gpus == 0 { workers } else { 0 },
+            tasks: self.tasks - tasks,
+            ports: self.ports - tasks / role.ask.workers,
             is_empty: false,
         }
     }
@@ -147,6 +157,20 @@ impl<'j> Members<'j> {
         role.has_gpus() || self.job.required.is_some()
     }
 
+    /// The cores and memory that the replicas need inside the job's domain.
+    pub(crate) fn host(&self) -> Host {
+        let bound = self.roles.iter().filter(|role| self.is_bound(role));
+        bound.fold(Host { cpus: 0, memory_mib: 0 }, |sum, role| {
+            let all = |each: u64| (each as i64).saturating_mul(role.workers().into());
+            sum.plus(all(role.ask.claim.cpus), all(role.ask.claim.memory_mib))
+        })
+    }
+
+    /// The rendezvous ports that the replicas without GPUs need.
+    pub(crate) fn ports(&self) -> u32 {
+        self.roles.iter().filter(|role| !role.has_gpus()).map(|role| role.replicas).sum()
+    }
+
     /// One request for all GPUs of the job, if there is one.
     pub(crate) fn as_one_request(&self) -> Option<Ask> {
         let [role] = &self.roles[..self.roles.partition_point(Role::has_gpus)] else { return None };
@@ -158,14 +182,17 @@ impl<'j> Members<'j> {
         let mut all: Vec<DomainId> = domains(draft.index(), self.job.job_level()).collect();
         for role in self.roles.iter().filter(|role| self.is_bound(role)) {
             let claim = &role.ask.claim;
-            let counts = Counts::count(draft, claim, |pos| spaces[pos.0 as usize].holds(claim));
+            let counts = Counts::count(draft, claim, |pos| spaces[pos.0 as usize].holds(role));
             all.retain(|domain| counts.within(*domain) >= role.workers().into());
             all.first().ok_or(role)?;
         }
         let gpus = |domain| {
             draft.nodes_of(domain).map(|pos| u64::from(spaces[pos.0 as usize].gpus)).sum::<u64>()
         };
-        let mut failed = None;
+        let (mut failed, host) = (None, self.host());
+        all.sort_by_cached_key(|one| {
+            !covers(draft.nodes_of(*one).map(|pos| spaces[pos.0 as usize].host), host)
+        });
         for domain in all.into_iter().filter(|one| gpus(*one) >= self.job.gpus()).take(MAX_DOMAINS)
         {
             for order in self.orders() {
@@ -196,7 +223,7 @@ impl<'j> Members<'j> {
                     let space = &spaces[pos.0 as usize];
                     let is_open =
                         is_wanted(pos, space) && (nodes.contains(&pos.0) || !self.is_bound(role));
-                    if is_open { space.holds(claim) } else { 0 }
+                    if is_open { space.holds(role) } else { 0 }
                 })
             };
             // Workers without GPUs prefer the nodes without GPUs, and then those that are in use.
@@ -212,9 +239,9 @@ impl<'j> Members<'j> {
                 let on = counts.iter().find_map(|counts| tightest(draft, &ask, counts));
                 for (pos, workers) in on.ok_or(role)? {
                     let space = &mut spaces[pos.0 as usize];
-                    *space = space.without(claim, workers);
+                    *space = space.without(role, workers);
                     counts.iter_mut().for_each(|counts| {
-                        counts.replace(draft.index(), pos, space.holds(claim) as u16)
+                        counts.replace(draft.index(), pos, space.holds(role) as u16)
                     });
                     packed.push((*claim, pos, workers));
                 }
@@ -235,6 +262,15 @@ impl<'j> Members<'j> {
     fn name(&self, role: &Role) -> String {
         self.job.roles().expect("the job has roles").all[role.at].name.clone()
     }
+}
+
+/// Whether nodes have enough cores and memory in total.
+pub(crate) fn covers(mut nodes: impl Iterator<Item = Host>, mut needed: Host) -> bool {
+    nodes.any(|host| {
+        needed.cpus = needed.cpus.saturating_sub(host.cpus.max(0));
+        needed.memory_mib = needed.memory_mib.saturating_sub(host.memory_mib.max(0));
+        needed.cpus <= 0 && needed.memory_mib <= 0
+    })
 }
 
 /// The workers on each node in the best fit. Unlike [`fit::spot`], it does not break ties by the GPUs that are free now,

@@ -1,10 +1,10 @@
 //! Predicts the result of submitting a job to the current queue, without changing the state.
 
-use std::cmp::Reverse;
+use std::{cmp::Reverse, collections::BTreeSet};
 
 use rowen_state::{
-    AllocationId, Cluster, Command, Control, Decision, End, Entry, JobId, JobSpec, NodeId, Place,
-    Principal, Reply, Standing, Start, Wait, Why,
+    AllocationId, Cluster, Command, Control, Decision, End, Entry, JobId, JobSpec, NodeId, Owner,
+    Place, Principal, Reply, Standing, Start, Wait, Why,
 };
 
 use super::leases::{LeaseChange, lease_changes};
@@ -13,7 +13,7 @@ use crate::{
     capacity::draft::Draft,
     cycle::{Cycle, Placed, Verdict},
     grant::Placement,
-    passes::backfill,
+    passes::{backfill, request},
     reason::name,
 };
 
@@ -66,6 +66,14 @@ impl DryRun {
 /// priorities it also does, unless the queue runs short jobs first and the new job is shorter.
 pub fn dry_run<'a>(basis: impl Into<Basis<'a>>, spec: &JobSpec) -> DryRun {
     dry_run_on(&basis.into(), spec)
+}
+
+/// Why a job with GPUs or roles would not fit even if the cluster were empty.
+pub fn never_fits<'a>(basis: impl Into<Basis<'a>>, spec: &JobSpec) -> Option<Why> {
+    let basis = basis.into();
+    let draft = &mut basis.cycle().trial.draft;
+    let candidate = draft.new_candidate(spec);
+    request::never(draft, &candidate)
 }
 
 fn dry_run_on(basis: &Basis<'_>, spec: &JobSpec) -> DryRun {
@@ -173,6 +181,7 @@ fn placed(cycle: &Cycle<'_>, Placed { placement, spares, .. }: Placed) -> DryRun
     let (view, draft) = (cycle.ledger.view, &cycle.trial.draft);
     let Placement { places, mut victims, notice_ms, why, .. } = placement;
     let fits_now = victims.is_empty();
+    victims.extend(other_members(view, &victims));
     victims.retain(|id| view.allocations().get(*id).is_some_and(|one| one.stop.is_none()));
     let span = draft.span(places.iter().filter_map(|place| view.pos_of(place.node)));
     DryRun {
@@ -185,4 +194,16 @@ fn placed(cycle: &Cycle<'_>, Placed { placement, spares, .. }: Placed) -> DryRun
         victims,
         ..DryRun::waiting(Wait { why, start: Start::Unknown })
     }
+}
+
+/// The allocations that stop too, because a victim restarts with its whole job.
+fn other_members(view: &Cluster, victims: &[AllocationId]) -> BTreeSet<AllocationId> {
+    let requeued = |victim: &AllocationId| {
+        let Owner::Gang { job, .. } = view.allocations().get(*victim)?.owner else { return None };
+        let (whole, role) = view.role_of(view.jobs().get(job)?)?;
+        (!role.restarts_alone).then_some(whole.id)
+    };
+    let jobs: BTreeSet<JobId> = victims.iter().filter_map(requeued).collect();
+    let all = jobs.into_iter().flat_map(|job| view.tasks_of(job)).filter_map(|row| row.allocation);
+    &all.collect::<BTreeSet<_>>() - &victims.iter().copied().collect()
 }

@@ -12,7 +12,7 @@ use crate::{
     capacity::{counts::Pool, domains::domains, draft::Draft, overlay::waits_until_ms},
     cycle::{Cycle, Verdict},
     fit::{self, Holding},
-    passes::backfill,
+    passes::{backfill, request},
     queues::{Queues, order::Order},
     reason,
     remaining::Remaining,
@@ -143,14 +143,17 @@ fn queued(basis: &Basis<'_>, job: &Job, base: Explanation) -> Explanation {
             // The alternatives below are those of a single gang.
             if job.members.is_some() {
                 let is_refused = queues.refuse(&job.spec, job.spec.gpus()).is_some();
-                let constraint = if is_refused {
-                    Constraint::Queue
-                } else {
-                    binding_constraint(&mut cycle.trial.draft, &ask)
+                let draft = &mut cycle.trial.draft;
+                let constraint = match binding_constraint(draft, &ask) {
+                    _ if request::never(draft, &candidate).is_some() => Some(Constraint::Fabric),
+                    _ if is_refused => Some(Constraint::Queue),
+                    // The largest role fits, and the summary names the one that does not.
+                    Constraint::ComingFree => None,
+                    other => Some(other),
                 };
                 return Explanation {
                     summary,
-                    constraint: Some(constraint),
+                    constraint,
                     start_estimate_ms: planned.map(|start| start.by_ms),
                     levels: Vec::new(),
                     ..base

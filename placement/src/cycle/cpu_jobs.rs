@@ -1,11 +1,15 @@
 //! The phase of a planning cycle that places jobs without GPUs.
 
-use rowen_state::{Start, Wait};
+use std::collections::BTreeSet;
+
+use rowen_state::{End, Start, Wait};
 
 use super::{Cycle, Verdict};
 use crate::{
     ask::{Ask, Candidate},
-    passes::{cpu, request},
+    capacity::counts::Pool,
+    grant::{NEVER, Placement},
+    passes::{backfill, cpu, request},
     queues::order::Order,
     reason,
 };
@@ -52,6 +56,9 @@ impl Cycle<'_> {
         if let Some(found) = self.beside_gangs(job, Some(job)) {
             return self.commit(job, found);
         }
+        if let Some(found) = self.in_calendar_reservation(job) {
+            return self.commit(job, found.into());
+        }
         let why = request::why_not(&self.ledger, &mut self.trial.draft, job);
         self.searches.lacking_cores.extend(kind.map(|kind| (kind, why.clone())));
         let required: Vec<usize> = spec.roles().iter().flat_map(|roles| roles.required()).collect();
@@ -68,12 +75,40 @@ impl Cycle<'_> {
         Verdict::Wait(Wait { why, start })
     }
 
+    /// Tries the nodes that the calendar reserves for the job's queue now, despite other queues' backfill reservations.
+    fn in_calendar_reservation(&mut self, job: &Candidate<'_>) -> Option<Placement> {
+        let (ledger, trial, view) = (&self.ledger, &mut self.trial, self.ledger.view);
+        let own = view.reservations().values().filter(|one| {
+            one.is_open()
+                && view.is_for(one, &job.spec.queue)
+                && !view.queue().any(|gang| view.is_for(one, &gang.spec.queue))
+        });
+        let own: BTreeSet<_> = own.flat_map(|one| one.nodes()).collect();
+        own.first()?;
+        let mut spec = job.spec.clone();
+        let others = view.nodes().values().filter(|node| !own.contains(&node.id));
+        spec.shape.nodes.exclude.extend(others.map(|node| node.name.clone()));
+        let job = Candidate { spec: &spec, ..*job };
+        let gap = backfill::gap_until(ledger, trial, &job, view.now_ms() + 1)?;
+        backfill::try_in_gap(ledger, trial, &job, &gap, Pool::Soon)
+    }
+
     fn reserve_cores(&mut self, job: &Candidate<'_>) -> Start {
         let draft = &self.trial.draft;
         let rooms = self.ledger.cpu_rooms.take();
         let mut rooms = rooms.unwrap_or_else(|| self.ledger.cpu_rooms(draft).into_owned());
         let start = cpu::reserve(&mut rooms, draft, job);
+        // The cores that backfilled jobs release are not free for a job that outlasts a gang's reservation.
+        let is_booked = |by_ms| {
+            let until_ms = End::of_new(job.spec, by_ms).unwrap_or(NEVER);
+            let mut own = rooms.reserved.iter().filter(|(_, one)| one.job == job.id);
+            own.any(|(pos, _)| self.trial.timeline.periods.books_host_on(*pos, until_ms))
+        };
+        let start = match start {
+            Some(Start::By(start)) if is_booked(start.by_ms) => Start::Kept,
+            start => start.unwrap_or(Start::Unknown),
+        };
         self.ledger.cpu_rooms = Some(rooms);
-        start.unwrap_or(Start::Unknown)
+        start
     }
 }

@@ -33,6 +33,16 @@ impl<'a> Cycle<'a> {
         self.searches.cells.close(new.flat_map(|given| given.reach(&self.trial.draft)));
     }
 
+    /// Tries the guaranteed shapes of a job's queue. Their searches do not see the grants of the other passes.
+    pub(super) fn place_in_shape(&mut self, job: &Candidate<'_>) -> Option<Verdict> {
+        self.ledger.view.has_cells().then_some(())?;
+        if !job.is_one_gang() {
+            self.close_granted_cells();
+        }
+        let found = cells::place(&self.ledger, &mut self.trial, &mut self.searches.cells, job)?;
+        Some(self.commit(job, found))
+    }
+
     /// Places every gang that fits in a guaranteed shape of its queue, before any other gang is placed.
     fn place_in_shapes(&mut self) {
         if !self.ledger.view.has_cells() {

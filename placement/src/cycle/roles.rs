@@ -14,17 +14,44 @@ use crate::{
 };
 
 impl Cycle<'_> {
-    /// Lets a running extra replica take the place of a required one that finds no free GPUs, unless another job needs them.
+    /// Lets a running extra replica take the place of a required one that finds no free GPUs.
     pub(super) fn promote(&mut self, waiting: &Candidate<'_>) -> Option<Verdict> {
-        let view = self.ledger.view;
-        let row = view.jobs().get(waiting.id).filter(|_| view.has_running_extras())?;
-        let (job, role) = (view.jobs().get(row.turn())?, row.member_index()?.role);
+        self.ledger.view.has_running_extras().then_some(())?;
         self.trial.complete_bookings(&self.ledger);
         let draft = &mut self.trial.draft;
         draft.count(&waiting.ask.claim, Pool::Free);
-        if fit::fits(draft, &waiting.ask, draft.counted(&waiting.ask.claim, Pool::Free)) {
-            return None;
+        let fits = fit::fits(draft, &waiting.ask, draft.counted(&waiting.ask.claim, Pool::Free));
+        if fits { None } else { self.swap_with_extra(waiting) }
+    }
+
+    /// A larger minimum adds replicas beyond the maximum while extra ones run. These swap first, so that no healthy
+    /// replica stops and no number is skipped. Returns a verdict if `member` is one of them.
+    pub(super) fn promote_surplus(&mut self, member: &Candidate<'_>) -> Option<Verdict> {
+        let view = self.ledger.view;
+        let row = view.jobs().get(member.id).filter(|_| view.has_running_extras())?;
+        let (job, role) = view.role_of(row)?;
+        for surplus in view.replicas_of(job, row.member_index()?.role).skip(role.max as usize) {
+            if surplus.id >= row.id
+                && surplus.last_tasks.is_empty()
+                && !self.guarantees.verdicts.contains_key(&surplus.id)
+                && !self.guarantees.decided.contains(&surplus.id)
+                && self.ledger.queues.refuse(member.spec, member.least_gpus()).is_none()
+                && let Some(verdict) =
+                    self.swap_with_extra(&Candidate { id: surplus.id, ..*member })
+            {
+                self.guarantees.verdicts.insert(surplus.id, verdict);
+            }
         }
+        self.guarantees.verdicts.remove(&row.id)
+    }
+
+    /// Returns `None` if other jobs need the GPUs of all extra replicas of the role.
+    fn swap_with_extra(&mut self, waiting: &Candidate<'_>) -> Option<Verdict> {
+        let view = self.ledger.view;
+        let row = view.jobs().get(waiting.id)?;
+        let (job, role) = (view.jobs().get(row.turn())?, row.member_index()?.role);
+        self.trial.complete_bookings(&self.ledger);
+        let draft = &mut self.trial.draft;
         let (extra, on) = view.replicas_of(job, role).find_map(|extra| {
             view.check_promotion(waiting.id, extra.id).ok()?;
             let tasks = view.allocations().get(extra.allocation?)?.tasks.iter();

@@ -58,6 +58,13 @@ impl<'a> Cycle<'a> {
     pub(crate) fn consider_new(&mut self, spec: &JobSpec, is_behind: &Selector<'_>) -> Verdict {
         let is_first = !self.begin(is_behind).contains(spec.queue.as_str());
         let candidate = self.trial.draft.new_candidate(spec);
+        // Later reservations would take the cores of its roles without GPUs.
+        if spec.roles().is_some()
+            && spec.gpus() > 0
+            && let Some(verdict) = self.place_in_shape(&candidate)
+        {
+            return verdict;
+        }
         if is_first && !spec.resources.is_cpu_only() && self.may_honor_guarantees() {
             self.guarantees.is_active = true;
             let verdict = self.by_guarantee(&candidate);

@@ -48,6 +48,16 @@ pub(crate) fn gap<'a>(
     candidate: &Candidate<'_>,
 ) -> Option<Gap> {
     let until_ms = End::of_new(candidate.spec, ledger.view.now_ms() + COMMIT_MS)?;
+    gap_until(ledger, trial, candidate, until_ms)
+}
+
+/// Like [`gap`], without the bookings that begin at `until_ms` or later.
+pub(crate) fn gap_until<'a>(
+    ledger: &Ledger<'a>,
+    trial: &mut Trial<'a>,
+    candidate: &Candidate<'_>,
+    until_ms: u64,
+) -> Option<Gap> {
     // Building a draft is expensive, and no draft has more GPUs than the view.
     if ledger.bookings.all.is_empty()
         || (ledger.evicted.is_empty() && ledger.open().max_gpus < candidate.least_gpus())

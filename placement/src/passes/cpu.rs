@@ -206,7 +206,17 @@ pub(super) fn why_not(rooms: &CpuRooms, draft: &Draft<'_>, job: &Candidate<'_>) 
     let fit = |claim: &Resources| {
         find(draft, job, claim, |pos, node| without_fillers(rooms, draft, job, pos, node), |_| 0)
     };
-    match fit(&claim).into_iter().flatten().find_map(|grant| rooms.reserved.get(&grant.pos)) {
+    let fits_with_ports = || {
+        let room = |pos, node: &Node| {
+            Some(CpuRoom { ports: 1, ..without_fillers(rooms, draft, job, pos, node)? })
+        };
+        job.spec.needs_port() && find(draft, job, &claim, room, |_| 0).is_some()
+    };
+    let found = fit(&claim);
+    if found.is_none() && draft.view.has(Feature::ExtraReasons) && fits_with_ports() {
+        return Why::NoCores(Lack::Ports);
+    }
+    match found.into_iter().flatten().find_map(|grant| rooms.reserved.get(&grant.pos)) {
         Some(reserved) if draft.view.has(Feature::BorrowedCores) => {
             Why::CoresReserved(reserved.job)
         }

@@ -5,17 +5,17 @@
 
 use std::{borrow::Cow, cmp::Reverse, collections::BTreeSet, rc::Rc};
 
-use rowen_state::{JobSpec, Lack, RoleWhy, Why, Within};
+use rowen_state::{Feature, JobSpec, Lack, RoleWhy, Why, Within};
 use rowen_topology::{DomainId, Level, NodePos};
 
 use crate::{
     ask::{Candidate, Claim},
-    capacity::{counts::Pool, domains::domains, draft::Draft},
+    capacity::{counts::Pool, domains::domains, draft::Draft, occupant::Fate},
     cpu_rooms::CpuRooms,
     fit,
     grant::{Part, Placement},
     ledger::Ledger,
-    members::{MAX_DOMAINS, Members, Role, Space},
+    members::{MAX_DOMAINS, Members, Role, Space, covers},
     passes::{
         allocate,
         coming::{self, Waits},
@@ -48,7 +48,9 @@ pub(super) fn place(
     draft.count(&Claim::ONE_GPU, pool).of_level(level).least(job.spec.gpus() as u32)?;
     let members = &Members::of(draft, job.spec)?;
     let required = large_domains(draft, members, level, pool);
-    required.first()?;
+    if required.is_empty() || lacks_ports(ledger, draft, members) {
+        return None;
+    }
     let preferred = job.spec.preferred.map(|level| large_domains(draft, members, level, pool));
     let mut all: Vec<_> = preferred.into_iter().flatten().chain(required).map(Some).collect();
     if draft.index().domains(level).len() > 1 || job.spec.preferred.is_some() {
@@ -71,7 +73,7 @@ pub(super) fn place(
     None
 }
 
-/// The domains whose `pool` has enough GPUs for each role and for the job. Those in which the job can grow furthest come
+/// The domains whose `pool` has enough resources for each role and for the job. Those in which the job can grow furthest come
 /// first, and then the fullest.
 fn large_domains(
     draft: &mut Draft<'_>,
@@ -88,8 +90,26 @@ fn large_domains(
     }
     let (soon, most) = (draft.count(&Claim::ONE_GPU, Pool::Soon), most_gpus(members.job));
     all.sort_by_key(|domain| (Reverse(soon.within(*domain).min(most)), soon.within(*domain)));
-    all.truncate(MAX_DOMAINS);
-    all
+    if all.len() <= MAX_DOMAINS {
+        return all;
+    }
+    let host_at = |pos| {
+        let leaving = draft.node(pos).occupants.iter().filter(|one| match pool {
+            Pool::Free => false,
+            Pool::Empty => true,
+            _ => one.fate != Fate::Staying,
+        });
+        leaving.fold(draft.room(pos).host, |host, one| {
+            host.plus(one.cpus as i64, one.memory_mib as i64)
+        })
+    };
+    let host = members.host();
+    let has_cores = |domain: &DomainId| covers(draft.nodes_of(*domain).map(host_at), host);
+    all.into_iter().filter(has_cores).take(MAX_DOMAINS).collect()
+}
+
+fn lacks_ports(ledger: &Ledger<'_>, draft: &Draft<'_>, members: &Members<'_>) -> bool {
+    members.ports() > 1 && ledger.cpu_rooms(draft).ports() < members.ports()
 }
 
 /// The GPUs of a job with all its extra replicas.
@@ -215,6 +235,10 @@ pub(super) fn why_not(
         if !fit::fits(draft, ask, draft.counted(&ask.claim, Pool::Soon)) {
             return members.about(role, reason::why_not(draft, ask));
         }
+    }
+    if draft.view.has(Feature::ExtraReasons) && lacks_ports(ledger, draft, members) {
+        let last = members.roles.last().expect("a role needs ports");
+        return members.about(last, Why::NoCores(Lack::Ports));
     }
     let domain = large_domains(draft, members, job.spec.job_level(), Pool::Soon).first().copied();
     let (before, attempt) =

@@ -46,6 +46,7 @@ impl Timeline<'_> {
             }
         }
         let releases = nodes.iter().flat_map(Prospect::gpu_releases).map(|(at_ms, _)| at_ms);
+        let releases = releases.chain(draft.positions().flat_map(|pos| self.port_releases(pos)));
         let mut moments: Vec<u64> =
             releases.filter(|at_ms| (from_ms..UNKNOWN).contains(at_ms)).collect();
         moments.push(from_ms.max(now_ms));
@@ -89,6 +90,16 @@ impl Timeline<'_> {
         Some(booking(&nodes, &packed, UNKNOWN))
     }
 
+    /// When the workers without GPUs on a node release its rendezvous ports.
+    fn port_releases(&self, pos: NodePos) -> impl Iterator<Item = u64> {
+        let (view, node) = (self.view, self.view.node_at(pos));
+        let owners = node.cpu_tasks.chunk_by(PartialEq::eq);
+        owners
+            .filter_map(|same| view.allocations().get(same[0]))
+            .filter(|one| one.port.is_some() && one.tasks[0].node == node.id)
+            .map(|one| view.gone_by(one).unwrap_or(UNKNOWN).max(view.now_ms() + 1))
+    }
+
     fn prospects(&self, draft: &Overlay<'_>) -> Vec<Prospect<'_>> {
         draft.positions().map(|pos| self.prospect(draft, pos)).collect()
     }
@@ -112,7 +123,8 @@ impl Timeline<'_> {
                 memory_mib: host.memory_mib.min(whole.host.memory_mib),
             };
             let is_empty = gpus >= whole.gpus && self.cpu_tasks_end_ms(draft, pos) <= at_ms;
-            Space { gpus, host, is_empty, ..whole }
+            let kept = self.port_releases(pos).filter(|until_ms| *until_ms > at_ms).count();
+            Space { gpus, host, is_empty, ports: whole.ports.saturating_sub(kept as u32), ..whole }
         };
         draft.positions().zip(nodes).map(space).collect()
     }

@@ -114,6 +114,12 @@ impl<'a> Periods<'a> {
         self.changes += 1;
     }
 
+    /// Whether a booking needs a node's cores or memory before `until_ms`.
+    pub(crate) fn books_host_on(&self, pos: NodePos, until_ms: u64) -> bool {
+        let mut all = self.of(pos).iter().filter(|one| one.cpus > 0 || one.memory_mib > 0);
+        all.any(|one| one.booking.is_some() && one.from_ms < until_ms)
+    }
+
     /// Records that a gang is preempted. Its GPUs count as being released, regardless of its time limit.
     pub(crate) fn evict(&mut self, job: JobId) {
         self.evicted.insert(job);

@@ -1,7 +1,9 @@
 //! Tests that jobs with roles and jobs without GPUs have the rights of gangs. A node has 16 cores per GPU.
 
-use rowen_placement::{Becomes, planned_starts, what_if};
-use rowen_state::{Command, JobRole, JobSpec, JobState, QueueSpec, Quota, TaskPhase};
+use rowen_placement::{Becomes, dry_run, planned_starts, what_if};
+use rowen_state::{
+    Command, JobRole, JobSpec, JobState, QueueSpec, Quota, ReservationSpec, TaskPhase,
+};
 use rowen_topology::Level;
 
 use crate::{
@@ -162,4 +164,74 @@ fn a_preview_shows_a_job_with_roles_as_one_job() {
         Vec::from_iter(jobs.iter().map(|one| (one.becomes, one.nodes.len()))),
         [(Becomes::Starts, 2)]
     );
+}
+
+#[test]
+fn ports_count_for_feasibility_and_reservations() {
+    let mut world = World::with_ports("block a: n1 x8");
+    let actors = |count| JobRole { name: "actor".into(), ..replicas(count, count, 0) };
+    let never = world.submit(job([actors(9), role("a", 1, 8)]));
+    world.submit(for_hours(1, job([actors(8)])));
+    world.after(0);
+    assert!(world.said(never).contains("can never start"), "{}", world.said(never));
+    let next = world.submit(job([head(), role("a", 1, 8)]));
+    let later = world.submit(plain(1, 8, 0));
+    world.after(0);
+    assert!(world.said(next).contains("ports; starts by"), "{}", world.said(next));
+    assert_eq!(world.shown(later), JobState::Queued);
+}
+
+#[test]
+fn many_domains_without_cores_do_not_hide_one_that_fits() {
+    let mut world = World::with_ports("block a: n[1-20] x8");
+    world.submit(plain(19, 4, 120));
+    world.run();
+    for gpus in [4, 0] {
+        let spec = job([head(), with_cores(role("a", 1, gpus), 8)]);
+        let id = world.submit(JobSpec { required: Some(Level::Node), ..spec });
+        world.after(0);
+        assert_eq!(world.shown(id), JobState::Running, "{}", world.said(id));
+    }
+}
+
+#[test]
+fn a_calendar_reservation_serves_every_form_before_other_queues() {
+    for spec in [plain(1, 0, 4), job([head()]), job([head(), with_cores(role("a", 1, 4), 8)])] {
+        let mut world = World::with_ports("block a: n[1-2] x8");
+        guarantee(&mut world, "team", 0);
+        world.apply(Command::Reserve(ReservationSpec {
+            name: "ours".into(),
+            queue: Some("team".into()),
+            shape: None,
+            nodes: [world.node("n2")].into(),
+            start_ms: Some(world.now_ms + 4_000),
+            duration_ms: HOUR_MS,
+            every_ms: None,
+            keep_empty_ms: 0,
+            evicts: false,
+        }));
+        world.after(5_000);
+        world.submit(plain(2, 8, 128));
+        world.after(0);
+        let spec = JobSpec { queue: "team".into(), ..spec };
+        let predicted = dry_run(&world.cluster, &spec);
+        assert!(predicted.fits_now, "{predicted:?}");
+        let id = world.submit(spec);
+        world.after(0);
+        assert_eq!(world.shown(id), JobState::Running, "{}", world.said(id));
+    }
+}
+
+#[test]
+fn cores_that_a_gang_has_reserved_are_not_promised_again() {
+    let mut world = World::with_ports("block a: n1 x8");
+    let all =
+        [(4, plain(1, 1, 16)), (4, plain(1, 8, 128)), (1, plain(1, 0, 32)), (9, plain(1, 0, 32))];
+    let [.., short, long] = all.map(|(hours, spec)| {
+        let id = world.submit(for_hours(hours, spec));
+        world.after(0);
+        id
+    });
+    assert_eq!((world.shown(short), world.shown(long)), (JobState::Running, JobState::Queued));
+    assert!(!world.said(long).contains("starts by"), "{}", world.said(long));
 }

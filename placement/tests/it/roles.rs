@@ -510,3 +510,37 @@ fn a_finished_job_keeps_no_variables_and_survives_a_snapshot() {
     };
     assert_eq!(value(&world, again), "value");
 }
+
+#[test]
+fn a_larger_minimum_keeps_the_running_replicas_and_skips_no_number() {
+    for other_nodes in [1, 5] {
+        let mut world = World::with_ports("block a: n[1-8] x8");
+        let other = world.submit(gang(other_nodes, 8, None));
+        let id = world.submit(job([replicas(1, 3, 8)]));
+        world.after(0);
+        world.set_replicas(id, 4, 4);
+        world.finish(other, 0);
+        world.after(0);
+        let rows = world.cluster.replicas_of(world.job(id), 0);
+        let rows: Vec<_> =
+            rows.map(|row| (row.member_index().unwrap().replica, row.attempt)).collect();
+        assert_eq!(rows, [(0, 1), (1, 1), (2, 1), (3, 1)]);
+    }
+}
+
+#[test]
+fn a_preemption_of_one_role_is_predicted_and_counted_for_the_whole_job() {
+    let mut world = World::with_ports("block a: n[1-2] x8");
+    let quota = Quota { guarantee_gpus: 8, limit_gpus: None };
+    world.apply(Command::SetQueue(QueueSpec { quota, ..QueueSpec::named("owner") }));
+    let id = world.submit(job([role("a", 1, 8), role("b", 1, 8)]));
+    world.after(0);
+    world.after(60_000);
+    let urgent = JobSpec { queue: "owner".into(), ..gang(1, 8, None) };
+    assert_eq!(rowen_placement::dry_run(&world.cluster, &urgent).victims.len(), 2);
+    world.submit(urgent);
+    world.after(0);
+    let sums = world.cluster.goodput_of(world.job(id)).unwrap().sums;
+    assert_eq!(sums.setback(rowen_state::Culprit::Preemption).count, 1);
+    assert_eq!(sums.setback(rowen_state::Culprit::Job), Default::default());
+}

@@ -264,7 +264,7 @@ features! {
     6 => {
         /// Work without GPUs can preempt and be preempted like a gang, and its pending placements set cores aside.
         PendingCores,
-        /// The planner records why an extra replica waits.
+        /// The planner records why an extra replica waits, and that a job lacks ports.
         ExtraReasons,
         /// A launch that fails for lack of a usable Unix account never counts against the node, and the job backs off.
         MissingAccounts,
@@ -274,8 +274,8 @@ features! {
         RoleSettings,
         /// The idle limit also applies to a job that is starting.
         IdleStarts,
-        /// A job records the starts and stops of its replicas. They hang together, a required replica cannot escape its
-        /// limit on restarts, and the wait after a restore does not count toward `below_min`.
+        /// A job records the starts and stops of its replicas. They hang together and share the cause of a restart. A
+        /// required replica cannot escape its limit on restarts, and the wait after a restore does not count toward `below_min`.
         ReplicaSupervision,
         /// One component of a batch job can be canceled.
         ComponentCancels,

@@ -88,6 +88,12 @@ impl Cluster {
         let mut period = Period::attempt(job, meter, job.gpu_us);
         let mut count = None;
         if let Some(mut interruption) = period::interruption(job, attempt) {
+            let shared =
+                period::shared_cause(job).filter(|_| self.has(Feature::ReplicaSupervision));
+            if let Some((_, culprit, node)) = shared {
+                (interruption.culprit, interruption.node) = (culprit, node);
+            }
+            let is_repeated = shared.is_some_and(|(role, ..)| self.is_role_measured(job, role));
             if interruption.culprit == Culprit::Node
                 && self.is_lost_to_outage(job, attempt, interruption.at_ms)
             {
@@ -98,7 +104,7 @@ impl Cluster {
             let mut sums = Goodput::default();
             // Failed prologs and launches must not inflate the failure rate of nodes.
             let counts = job.running_ms.is_some() || interruption.culprit != Culprit::Node;
-            sums.setback_mut(interruption.culprit).count = counts.into();
+            sums.setback_mut(interruption.culprit).count = (counts && !is_repeated).into();
             if job.stopping == Some(StopReason::Leased) && self.counts_sales_cost(job) {
                 sums.sales.preemptions = 1;
                 sums.sales.lost_gpu_ms =
@@ -115,6 +121,12 @@ impl Cluster {
             (meter.from_ms, meter.is_waiting) = (period.end_ms(), waits);
         }
         self.book_goodput(id, period.by_month().chain(count));
+    }
+
+    /// Whether this role of a member's job has GPUs.
+    fn is_role_measured(&self, member: &Job, name: &str) -> bool {
+        let roles = self.role_of(member).and_then(|(job, _)| job.spec.roles());
+        roles.is_some_and(|roles| roles.all.iter().any(|role| role.name == name && role.gpus() > 0))
     }
 
     /// Books the time that an interrupted job has waited, and sets whether the time from now on counts as waiting.

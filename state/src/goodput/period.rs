@@ -2,7 +2,7 @@
 
 use super::sums::{Culprit, Goodput, Interruption, JobGoodput, Setback};
 use crate::{
-    Allocation, Job, JobKind, StopReason, TaskPhase, Why,
+    Allocation, Job, JobKind, NodeId, Out, RoleWhy, StopReason, TaskPhase, Why,
     market::billing::{month_end_ms, month_start_ms},
 };
 
@@ -128,17 +128,33 @@ pub(super) fn interruption(job: &Job, attempt: &Allocation) -> Option<Interrupti
         }
         _ => Culprit::Job,
     };
-    let node = match job.reason.why() {
-        _ if culprit != Culprit::Node => None,
-        Some(
-            Why::NodeLost(node)
-            | Why::WorkerLost { node, .. }
-            | Why::GpuDown { node, .. }
-            | Why::NodeOut { node, .. },
-        ) => Some(*node),
-        _ => lost.map(|task| task.node),
-    };
+    let node = job.reason.why().and_then(faulty_node).or(lost.map(|task| task.node));
+    let node = node.filter(|_| culprit == Culprit::Node);
     let ended_ms = attempt.tasks.iter().map(|task| task.since_ms).max()?;
     let at_ms = attempt.stop.map_or(ended_ms, |stop| stop.since_ms.min(ended_ms));
     Some(Interruption { attempt: job.attempt, at_ms, culprit, node, cost: Setback::default() })
+}
+
+/// For a member that was stopped because another one was: the other's role, and what interrupted it.
+pub(super) fn shared_cause(member: &Job) -> Option<(&str, Culprit, Option<NodeId>)> {
+    let Why::Roles(RoleWhy::Member { role, why, .. }) = member.reason.why()? else { return None };
+    let (culprit, node) = match &**why {
+        Why::EvictedFor(_)
+        | Why::WindowBegins(_)
+        | Why::LeaseEnds(_)
+        | Why::Restored(_)
+        | Why::NodeOut { how: Out::Leased, .. } => (Culprit::Preemption, None),
+        why => faulty_node(why).map_or((Culprit::Job, None), |node| (Culprit::Node, Some(node))),
+    };
+    Some((role, culprit, node))
+}
+
+fn faulty_node(why: &Why) -> Option<NodeId> {
+    match why {
+        Why::NodeLost(node)
+        | Why::WorkerLost { node, .. }
+        | Why::GpuDown { node, .. }
+        | Why::NodeOut { node, .. } => Some(*node),
+        _ => None,
+    }
 }

@@ -490,6 +490,8 @@ pub enum Lack {
     KeptForGpus,
     /// The nodes that the job may use are too small.
     Never,
+    /// The nodes have no free rendezvous port.
+    Ports,
 }
 
 /// A domain, given by its level and one of its nodes. Its name can only be found while that node is in the fabric.

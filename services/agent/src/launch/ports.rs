@@ -15,10 +15,10 @@ use std::{
 
 use tokio::net::TcpSocket;
 
-/// The minimum number of offered ports, regardless of the number of GPUs.
-const PORTS_MIN: usize = 8;
-/// The number of ports offered in addition to one per GPU, for multi-process jobs without GPUs.
-const PORTS_WITHOUT_GPU: usize = 2;
+/// The number of ports offered in addition to one per GPU, for replicas and multi-process jobs without GPUs.
+const SPARE_PORTS: usize = 32;
+/// The same on a loopback address, whose ports hundreds of agents may share.
+const SPARE_LOOPBACK_PORTS: usize = 8;
 /// The number of ports that stay unused after each offered one, because SGLang also binds those after `MASTER_PORT`.
 const GAP: u16 = 31;
 /// Lower ports are left to other services.
@@ -57,11 +57,11 @@ impl Ports {
         }
     }
 
-    /// Reserves one port per GPU plus a few more, and at least [`PORTS_MIN`]. `seed` determines where the search for
-    /// free ports begins.
+    /// Reserves one port per GPU and the spare ones. `seed` determines where the search for free ports begins.
     pub(crate) fn reserve(addr: &str, gpus: usize, seed: u64) -> io::Result<Self> {
         let mut ports = Ports::new(addr, seed);
-        for _ in 0..(gpus + PORTS_WITHOUT_GPU).max(PORTS_MIN) {
+        let spare = if ports.addr.is_loopback() { SPARE_LOOPBACK_PORTS } else { SPARE_PORTS };
+        for _ in 0..gpus + spare {
             let (port, socket) = ports.bind_any()?;
             ports.offered.insert(port, Some(socket));
         }
@@ -177,7 +177,7 @@ mod tests {
         let mut ports = Ports::reserve("127.0.0.1", 3, 7).unwrap();
         let other = Ports::reserve("127.0.0.1", 3, 7).unwrap();
         let offered = ports.offered();
-        assert_eq!(offered.len(), PORTS_MIN);
+        assert_eq!(offered.len(), 3 + SPARE_LOOPBACK_PORTS);
         assert!(offered.windows(2).all(|pair| pair[1] - pair[0] > GAP.into()));
         assert!(other.offered().iter().all(|port| !offered.contains(port)));
         // A port that was assigned to a task is not free either, even before the task binds it.

@@ -226,10 +226,7 @@ impl Cluster {
     }
 
     /// Checks a new range of replicas, and writes it to `spec`.
-    pub(in crate::apply) fn write_range(
-        spec: &mut JobSpec,
-        range: &ReplicaRange,
-    ) -> Result<(), FieldError> {
+    pub fn write_range(spec: &mut JobSpec, range: &ReplicaRange) -> Result<(), FieldError> {
         let invalid = |problem| FieldError::invalid("role", Problem::Roles(problem));
         let role = spec.roles_mut().find(|role| role.name == range.role);
         let role = role.ok_or_else(|| invalid(RoleProblem::NoSuchRole))?;
@@ -242,11 +239,7 @@ impl Cluster {
     }
 
     /// Rejects a larger minimum that exceeds a limit or the cluster. It would requeue a healthy job forever.
-    pub(in crate::apply) fn check_larger_minimum(
-        &self,
-        old: &JobSpec,
-        new: &JobSpec,
-    ) -> Result<(), FieldError> {
+    pub fn check_larger_minimum(&self, old: &JobSpec, new: &JobSpec) -> Result<(), FieldError> {
         if new.gpus() <= old.gpus() {
             return Ok(());
         }

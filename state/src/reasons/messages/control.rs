@@ -131,6 +131,7 @@ pub(super) fn no_cores(lack: Lack, asks: Asks<'_>) -> Told {
              borrow them (see --preemptible)",
             needs
         ),
+        Lack::Ports => say!("no_ports", "the nodes in service have too few free rendezvous ports"),
         Lack::Never => {
             say!(
                 "no_such_host",

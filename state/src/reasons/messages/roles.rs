@@ -28,6 +28,8 @@ impl Words<'_> {
                 Some(own) if *own.service.is_deferred => {
                     Some(format!("is launched when {} is ready", role.after.join(", ")))
                 }
+                _ if view.has_exited(row) => (row.id == job.id)
+                    .then(|| "has completed, and keeps its GPUs for its peers".to_owned()),
                 _ if row.state == JobState::Running && !view.is_ready(row) => {
                     Some("has not passed its readiness probe".to_owned())
                 }
@@ -101,7 +103,8 @@ impl Words<'_> {
             RoleWhy::NotTogether { role, is_never: true } => {
                 say!(
                     "too_large",
-                    "can never start: the required replicas of role {role} do not all fit, beside those of any other roles{apart}",
+                    "can never start: the required replicas of role {role} do not all fit, beside those of any other roles{apart}; \
+                     the nodes have too few GPUs, cores, memory or rendezvous ports",
                     role
                 )
             }

@@ -14,6 +14,9 @@ impl Words<'_> {
         let mut told = self.why(&wait.why, asks);
         match wait.start {
             Start::Unknown => {}
+            Start::Kept if matches!(asks, Asks::Job(job) if job.resources.is_cpu_only()) => {
+                told.sentence += "; cores are reserved for it as they become free"
+            }
             Start::Kept => told.sentence += "; GPUs are reserved for it as they become free",
             Start::By(PlannedStart { by_ms, after }) => {
                 told.sentence += &format!("; starts by {} at the latest", time(by_ms));

@@ -167,8 +167,8 @@ fn lacks_apparmor_profile(machine: &Machine, runtime: &str) -> bool {
     let program = if runtime == "podman" { "bin/unshare" } else { runtime };
     let permits = |file: &String| {
         let profile = machine.read(&format!("etc/apparmor.d/{file}"));
-        let is_header = |line: &str| line.contains(program) && line.contains("unconfined");
-        profile.lines().any(is_header) && profile.contains("userns")
+        let rules = || profile.lines().filter_map(|line| line.split('#').next());
+        [program, "unconfined", "userns"].iter().all(|word| rules().any(|line| line.contains(word)))
     };
     machine.read("proc/sys/kernel/apparmor_restrict_unprivileged_userns") == "1"
         && !machine.list("etc/apparmor.d").iter().any(permits)

@@ -352,6 +352,8 @@ fn apparmor_needs_a_profile_for_the_runtime() {
         .fold(healthy(), |node, program| node.with(program, ""))
         .with("proc/sys/kernel/apparmor_restrict_unprivileged_userns", "1")
         .finds(&[("container-runtime", Failed, "profile of apptainer")])
+        .with("etc/apparmor.d/a", "profile apptainer /bin/starter\n flags=(unconfined) { userns, }")
+        .finds(&[])
         .setting("ROWEN_AGENT_FLAGS=--container-runtime podman")
         .finds(&[("container-runtime", Failed, "rowen-unshare")])
         .with("etc/apparmor.d/rowen-unshare", profile)

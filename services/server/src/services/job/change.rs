@@ -1,6 +1,9 @@
 //! Authorizes a change to an existing job, and builds its command.
 
-use rowen_state::{Cluster, Command, Job, JobChange, JobSpec, MAX_COMMENT_BYTES, Settings};
+use rowen_placement::never_fits;
+use rowen_state::{
+    Cluster, Command, Job, JobChange, JobSpec, MAX_COMMENT_BYTES, ReplicaRange, Settings,
+};
 use tonic::{Code, Status, metadata::MetadataValue};
 
 use super::{
@@ -94,7 +97,7 @@ pub(super) fn command(
         account::check_queue(view, principal, queue, &job.spec.tenant)
             .inspect_err(|_| denied("move a job to another tenant's queue"))?;
     }
-    check_role(job, &change)?;
+    check_range(view, job, &change)?;
     Ok(match (change, index) {
         (JobChange::Cancel, None) => Command::CancelJob(job.id),
         (JobChange::Requeue, None) => Command::RequeueJob(job.id),
@@ -102,13 +105,28 @@ pub(super) fn command(
     })
 }
 
-/// Apply rejects an unknown role with the same code, but its error cannot contain the names.
-fn check_role(job: &Job, change: &JobChange) -> Result<(), Status> {
+/// Apply checks the range too, but its error cannot name the roles, and it compares only totals of GPUs.
+fn check_range(view: &Cluster, job: &Job, change: &JobChange) -> Result<(), Status> {
     let (JobChange::Set(settings), Some(roles)) = (change, job.spec.roles()) else { return Ok(()) };
     let Some(range) = &*settings.replicas else { return Ok(()) };
     let names = Vec::from_iter(roles.all.iter().map(|role| role.name.as_str()));
-    let Some(problem) = rowen_convert::unknown_role(&range.role, &names) else { return Ok(()) };
-    let mut status = Status::invalid_argument(format!("role: {problem}"));
+    let message = match rowen_convert::unknown_role(&range.role, &names) {
+        Some(problem) => format!("role: {problem}"),
+        None if outgrows_cluster(view, &job.spec, range) => {
+            "replicas: the minimum would not fit even in the empty cluster; raise only the maximum, as in `train=2-8`".into()
+        }
+        None => return Ok(()),
+    };
+    let mut status = Status::invalid_argument(message);
     status.metadata_mut().insert(rowen_api::REASON_KEY, MetadataValue::from_static("field"));
     Err(status)
+}
+
+/// Whether apply accepts a range that would requeue a healthy job forever.
+fn outgrows_cluster(view: &Cluster, old: &JobSpec, range: &ReplicaRange) -> bool {
+    let mut new = old.clone();
+    Cluster::write_range(&mut new, range).is_ok()
+        && view.check_larger_minimum(old, &new).and_then(|()| new.validate()).is_ok()
+        && never_fits(view, &new).is_some()
+        && never_fits(view, old).is_none()
 }
