@@ -213,7 +213,8 @@ fn a_calendar_reservation_serves_every_form_before_other_queues() {
         world.after(5_000);
         world.submit(plain(2, 8, 128));
         world.after(0);
-        let spec = JobSpec { queue: "team".into(), ..spec };
+        let mut spec = JobSpec { queue: "team".into(), ..spec };
+        spec.take_size_from_roles();
         let predicted = dry_run(&world.cluster, &spec);
         assert!(predicted.fits_now, "{predicted:?}");
         let id = world.submit(spec);
