@@ -65,6 +65,10 @@ pub(crate) struct Finished {
     pub(crate) waiting: Waiting,
 }
 
+/// All that decides where a job without GPUs or roles fits: its request, queue, time limit and grace period, whether it is
+/// preemptible or may be, and whether it needs a port.
+type CpuRequest = (Ask, String, Option<u64>, u64, [bool; 3]);
+
 /// The state that passes keep between the gangs of one cycle.
 #[derive(Default)]
 struct Searches<'a> {
@@ -82,7 +86,7 @@ struct Searches<'a> {
     /// The number of grants whose nodes are closed in `cells`.
     closed_grants: usize,
     /// The jobs without GPUs that did not fit, with the reason.
-    lacking_cores: BTreeMap<cpu_jobs::Kind, Why>,
+    lacking_cores: BTreeMap<CpuRequest, Why>,
 }
 
 impl<'a> Cycle<'a> {

@@ -144,13 +144,16 @@ mod tests {
         let pos = pos.expect("a third of the nodes have one filler");
         by_owners.node(pos);
         let (before, gpus) = (by_rows.checkpoint(), by_rows.room(pos).free.lowest(2).unwrap());
-        by_rows.book(pos, gpus, 3, 5);
-        by_owners.book(pos, gpus, 3, 5);
+        by_rows.book(pos, gpus, 0, 0);
+        by_owners.book(pos, gpus, 0, 0);
         assert!(by_rows.loaded(pos).is_none());
         assert_eq!((by_rows.kept(pos), by_owners.kept(pos)), (2, 2));
         assert_eq!(by_rows.evictable(pos).gpus, by_owners.evictable(pos).gpus);
         let row = cluster.rooms().evictable(pos);
         assert!(!by_rows.rows_are_exact(pos, &row) && !by_owners.rows_are_exact(pos, &row));
+        let gpu = by_rows.room(pos).free.lowest(1).unwrap();
+        by_rows.book(pos, gpu, 3, 5);
+        by_owners.book(pos, gpu, 3, 5);
         assert_eq!(by_rows.node(pos), by_owners.node(pos));
         by_rows.rollback(before);
         assert_eq!((by_rows.kept(pos), by_rows.room(pos)), (0, cluster.rooms().room(pos)));

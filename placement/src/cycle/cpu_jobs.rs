@@ -6,17 +6,13 @@ use rowen_state::{End, Start, Wait};
 
 use super::{Cycle, Verdict};
 use crate::{
-    ask::{Ask, Candidate},
+    ask::Candidate,
     capacity::counts::Pool,
     grant::{NEVER, Placement},
     passes::{backfill, cpu, request},
     queues::order::Order,
     reason,
 };
-
-/// All that decides where a job without roles fits: its request, queue, time limit and grace period, whether it is
-/// preemptible or may be, and whether it needs a port.
-pub(super) type Kind = (Ask, String, Option<u64>, u64, [bool; 3]);
 
 impl Cycle<'_> {
     /// Considers every queued job without GPUs. Returns false if the plan ended early.

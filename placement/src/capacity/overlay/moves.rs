@@ -119,10 +119,9 @@ impl Overlay<'_> {
             return self.moves.push(pos);
         }
         let are_free = !gpus.is_empty() && gpus.without(self.room(pos).free).is_empty();
-        let kept = if are_free && self.loaded(pos).is_none() {
+        let kept = if are_free && (cpus, memory_mib) == (0, 0) && self.loaded(pos).is_none() {
             let (room, gone) = self.note(pos, None);
-            let (free, host) = (room.free.without(gpus), room.host.plus(-cpus, -memory_mib));
-            self.put(pos, room, Room { free, host }, gone);
+            self.put(pos, room, Room { free: room.free.without(gpus), ..room }, gone);
             gpus
         } else {
             let open = self.node(pos).open();
