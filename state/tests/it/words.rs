@@ -102,7 +102,6 @@ fn causes() -> Vec<Why> {
         NeverSatisfied(Parent { condition: Condition::Same, job: OWN, number: Some(1), index: Some(3) });
         ArrayTurn;
         NoCores(Lack::KeptForGpus);
-        NoCores(Lack::Ports);
         FreeCores(N1);
         Changed;
         Tasks(TaskCounts { completed: 7, failed: 1, ..TaskCounts::default() });
