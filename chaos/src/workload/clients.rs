@@ -38,6 +38,8 @@ use crate::{
 
 /// The interval at which a client retries an unanswered request.
 const RETRY_MS: u64 = 3_000;
+/// Two replicas can name each other as the leader. After this many redirects, a client chooses a replica again.
+const MAX_REDIRECTS: u32 = 64;
 
 /// One client request and its response.
 #[derive(Debug)]
@@ -50,6 +52,8 @@ pub(crate) struct Operation {
     pub(crate) lost: bool,
     /// The replica that this client believes to be the leader.
     leader: Option<ReplicaAt>,
+    /// The redirects since the last retry.
+    redirects: u32,
 }
 
 /// The kinds of client requests.
@@ -188,7 +192,14 @@ impl World {
         };
         let client = self.operations.len() as u64;
         let call = op.map(|op| self.history.called(client, op, self.context.now_ms));
-        self.operations.push(Operation { call, want, answer: None, lost: false, leader: None });
+        self.operations.push(Operation {
+            call,
+            want,
+            answer: None,
+            lost: false,
+            leader: None,
+            redirects: 0,
+        });
         self.ask(self.operations.len() - 1);
     }
 
@@ -201,6 +212,7 @@ impl World {
         let active = self.group.active();
         let drawn = self.context.rng.pick(&active).expect("a group is never empty");
         let replica = known.leader.unwrap_or(drawn);
+        self.operations[operation].redirects = 0;
         self.send_ask(operation, replica);
         if !self.operations[operation].want.is_asked_once() {
             self.context.later(RETRY_MS, Event::Retry { operation });
@@ -329,8 +341,10 @@ impl World {
                     (Some(code), Some(index)) => self.answered(operation, Err(code), index),
                     _ => {
                         let leader = leader.and_then(|addr| self.group.at_addr(&addr));
-                        self.operations[operation].leader = leader;
-                        if let Some(leader) = leader.filter(|leader| *leader != replica) {
+                        let known = &mut self.operations[operation];
+                        known.leader = leader.filter(|_| known.redirects < MAX_REDIRECTS);
+                        if let Some(leader) = known.leader.filter(|leader| *leader != replica) {
+                            known.redirects += 1;
                             self.send_ask(operation, leader);
                         }
                     }
