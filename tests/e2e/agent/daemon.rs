@@ -25,7 +25,7 @@ async fn a_task_from_launch_to_exit() {
     let agent = Agent::start(&server);
     let (mut leader, hello) = server.welcomed().await;
     assert_eq!((hello.node.as_str(), hello.simulated, hello.gpus.len()), ("n1", true, 2));
-    assert_eq!(hello.ports.len(), 8);
+    assert_eq!(hello.ports.len(), 2 + 8);
     leader.beat().await;
     let task = job(17, "echo $SLURM_JOB_ID $CUDA_VISIBLE_DEVICES; sleep 300");
     leader.want(1, vec![task.clone()]).await;

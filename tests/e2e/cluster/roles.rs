@@ -117,6 +117,12 @@ roles:
         "train_1 2: train 1 2 3",
     ];
     assert_eq!(sorted(&group.ok(&["logs", &job, "--stdout"])), lines);
+
+    // Three such replicas need only 15 of the 16 GPUs, but three nodes.
+    let wide = "{name: wide, hold: true, roles: [{name: w, max_replicas: 2, resources: {gpus: 5}, command: 'true'}]}";
+    let wide = submit(&group, "wide.yaml", wide);
+    group.ok(&["job", "set", &wide, "--replicas", "w=2"]);
+    assert_eq!(group.refusal_code(&["job", "set", &wide, "--replicas", "w=3"]), "field");
 }
 
 #[test]
@@ -139,13 +145,6 @@ roles:
     assert!(group.ok(&["why", &format!("{job}_second")]).contains("launched when first is ready"));
     let early = group.rowen(&["logs", &format!("{job}_second")]).stderr;
     assert!(String::from_utf8_lossy(&early).contains("launched when first is ready"));
-
-    // Three such replicas need only 15 of the 16 GPUs, but three nodes.
-    let wide =
-        "{hold: true, roles: [{name: w, max_replicas: 2, resources: {gpus: 5}, command: 'true'}]}";
-    let wide = submit(&group, "wide.yaml", wide);
-    group.ok(&["job", "set", &wide, "--replicas", "w=2"]);
-    assert_eq!(group.refusal_code(&["job", "set", &wide, "--replicas", "w=3"]), "field");
 
     let file = group.folder.join("job.yaml");
     let (file, set) = (file.to_str().unwrap(), "--set=roles.first.workers=9");
