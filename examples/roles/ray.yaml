@@ -21,7 +21,8 @@ roles:
     replicas: 2
     max_replicas: 3
     resources: {gpus: 1}
+    # Replicas that start together on one node would choose the same socket names in a shared directory.
     command: |
       exec "$PYTHON" -m ray.scripts.scripts start --block --node-ip-address "$MASTER_ADDR" \
         --address "$ROWEN_ROLE_HEAD_ADDR:$ROWEN_ROLE_HEAD_PORT" --num-cpus 1 --num-gpus 1 --object-store-memory 100000000 \
-        --min-worker-port 0 --max-worker-port 0
+        --min-worker-port 0 --max-worker-port 0 --temp-dir "${TMPDIR:-/tmp}/ray$ROWEN_REPLICA"
