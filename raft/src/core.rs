@@ -18,8 +18,8 @@ use openraft::{
     async_runtime::watch::WatchReceiver,
     errors::{Fatal, RaftError},
     raft::{
-        AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, StreamAppendResult,
-        TransferLeaderRequest, TransferLeaderResponse, VoteRequest, VoteResponse,
+        AppendEntriesRequest, AppendResult, SnapshotResponse, TransferLeaderRequest,
+        TransferLeaderResponse, VoteRequest, VoteResponse,
     },
 };
 use tokio::{runtime::Handle, sync::watch};
@@ -72,17 +72,22 @@ impl Core {
         while metrics.changed().await.is_ok() {}
     }
 
+    /// The vote that this replica has saved.
+    pub(crate) fn own_vote(&self) -> Vote {
+        self.raft.metrics().borrow_watched().vote
+    }
+
     pub(crate) async fn append_entries(
         &self,
         rpc: AppendEntriesRequest<TypeConfig>,
-    ) -> Result<AppendEntriesResponse<TypeConfig>, RaftError<TypeConfig>> {
+    ) -> Result<AppendResult<TypeConfig>, RaftError<TypeConfig>> {
         self.ask(|raft| async move { raft.append_entries(rpc).await }).await
     }
 
     pub(crate) fn stream_append(
         &self,
         requests: impl Stream<Item = AppendEntriesRequest<TypeConfig>> + Send + 'static,
-    ) -> impl Stream<Item = Result<StreamAppendResult<TypeConfig>, Fatal<TypeConfig>>> + Send + 'static
+    ) -> impl Stream<Item = Result<AppendResult<TypeConfig>, Fatal<TypeConfig>>> + Send + 'static
     {
         let answers = self.raft.stream_append(requests).boxed();
         futures::stream::unfold(Some((self.clone(), answers)), |state| async {

@@ -11,7 +11,10 @@ use std::{
 };
 
 use futures::{StreamExt, stream::BoxStream};
-use openraft::{errors::Fatal, raft::WriteResult};
+use openraft::{
+    errors::Fatal,
+    raft::{WriteOption, WriteResult},
+};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot, watch};
 
 use crate::{
@@ -70,7 +73,9 @@ pub(crate) async fn run(
         batch.retain(|proposal| !proposal.answer.is_closed());
         let entries = batch.iter().map(|proposal| proposal.entry.clone()).collect::<Vec<_>>();
         // An error means that openraft has stopped. The proposers detect this when their channels are dropped.
-        let written = core.ask(|raft| async move { raft.client_write_many(entries).await });
+        let written = core.ask(|raft| async move {
+            raft.client_write_many(entries, WriteOption::default()).await
+        });
         let Ok(answers) = written.await else { return };
         sim::spawn(pass_on(answers, batch, slot));
     }

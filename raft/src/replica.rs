@@ -245,7 +245,7 @@ impl Replica {
         // openraft spawns its tasks on the runtime that creates it.
         let core = Box::pin(Raft::new(config.id.0, raft_config, peers.clone(), log, applier));
         let created = match &config.runtime {
-            Some(runtime) => runtime.spawn(core).await.unwrap_or(Err(Fatal::Panicked)),
+            Some(runtime) => runtime.spawn(core).await.unwrap_or(Err(Fatal::Panicked.into())),
             None => core.await,
         };
         let raft = match created {
@@ -381,6 +381,9 @@ impl Replica {
             CoreError::APIError(InitializeError::NotAllowed(_)) => RaftError::AlreadyInitialized,
             CoreError::APIError(InitializeError::NotInMembers(_)) => {
                 RaftError::Members(format!("{} itself is not listed", self.inner.id))
+            }
+            CoreError::APIError(InitializeError::InvalidMembership(error)) => {
+                RaftError::Members(error.to_string())
             }
             CoreError::Fatal(fatal) => RaftError::Stopped(self.why_stopped(&fatal)),
         })

@@ -16,8 +16,8 @@ use openraft::{
     errors::{NetworkError, RPCError, ReplicationClosed, StreamingError, Timeout, Unreachable},
     network::{Backoff, RPCOption, RaftNetworkV2, stream_append_sequential},
     raft::{
-        AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, StreamAppendResult,
-        TransferLeaderRequest, TransferLeaderResponse, VoteRequest, VoteResponse,
+        AppendEntriesRequest, AppendResult, SnapshotResponse, TransferLeaderRequest,
+        TransferLeaderResponse, VoteRequest, VoteResponse,
     },
 };
 use tokio::{runtime::Handle, time::Instant};
@@ -247,13 +247,13 @@ impl Peer {
     async fn append(
         &self,
         rpc: AppendEntriesRequest<TypeConfig>,
-    ) -> Result<AppendEntriesResponse<TypeConfig>, Status> {
+    ) -> Result<AppendResult<TypeConfig>, Status> {
         let mut client = match &self.way {
             Way::Grpc(client) => client.clone().map_err(Status::unavailable)?,
             Way::Memory(link) => return link.append(rpc).await,
         };
-        let request = convert::append_to(self.target, rpc);
-        convert::appended_from(client.append(request).await?.into_inner())
+        let (prev, request) = (rpc.prev_log_id, convert::append_to(self.target, rpc));
+        convert::appended_from(client.append(request).await?.into_inner(), prev)
     }
 
     async fn snapshot(
@@ -289,7 +289,7 @@ impl Peer {
     }
 }
 
-type StreamAnswer = Result<StreamAppendResult<TypeConfig>, RPCError<TypeConfig>>;
+type StreamAnswer = Result<AppendResult<TypeConfig>, RPCError<TypeConfig>>;
 
 impl RaftNetworkV2<TypeConfig> for Peer {
     type SnapshotData = SnapshotBytes;
@@ -299,7 +299,7 @@ impl RaftNetworkV2<TypeConfig> for Peer {
         &mut self,
         rpc: AppendEntriesRequest<TypeConfig>,
         option: RPCOption,
-    ) -> Result<AppendEntriesResponse<TypeConfig>, RPCError<TypeConfig>> {
+    ) -> Result<AppendResult<TypeConfig>, RPCError<TypeConfig>> {
         if Instant::now() < self.asked_from {
             let why = "the peer was unreachable on a recent attempt";
             return Err(RPCError::Unreachable(Unreachable::from_string(why)));

@@ -6,9 +6,8 @@ use std::collections::BTreeMap;
 use openraft::{
     BasicNode, EntryPayload,
     raft::{
-        AppendEntriesRequest, AppendEntriesResponse, StreamAppendError, StreamAppendResult,
-        TransferLeaderError, TransferLeaderRequest, TransferLeaderResponse, VoteRequest,
-        VoteResponse,
+        AppendEntriesRequest, AppendError, AppendResult, TransferLeaderError,
+        TransferLeaderRequest, TransferLeaderResponse, VoteRequest, VoteResponse,
     },
 };
 use tonic::Status;
@@ -109,53 +108,50 @@ pub(super) fn append_from(
     })
 }
 
-pub(super) fn appended_to(response: AppendEntriesResponse<TypeConfig>) -> proto::AppendResponse {
-    use AppendEntriesResponse::{Conflict, HigherVote, PartialSuccess, Success};
+/// openraft accepts all entries of a request or none, so a success needs no log ID.
+pub(super) fn appended_to(response: AppendResult<TypeConfig>) -> proto::AppendResponse {
     use proto::append_response::Outcome;
     let outcome = match response {
-        Success => Some(Outcome::Success(proto::Blank {})),
-        Conflict => Some(Outcome::Conflict(proto::Blank {})),
-        HigherVote(vote) => Some(Outcome::HigherVote(vote_to(&vote))),
-        // `None` means that the peer accepted none of the entries. It is encoded as a message without an outcome.
-        PartialSuccess(upto) => upto.map(|id| Outcome::Partial(id_to(id))),
+        Ok(_) => Outcome::Success(proto::Blank {}),
+        Err(AppendError::Conflict { .. }) => Outcome::Conflict(proto::Blank {}),
+        Err(AppendError::HigherVote(vote)) => Outcome::HigherVote(vote_to(&vote)),
     };
-    proto::AppendResponse { outcome }
+    proto::AppendResponse { outcome: Some(outcome) }
 }
 
+/// Converts the response to a heartbeat, whose previous log ID was `prev`.
 pub(super) fn appended_from(
     response: proto::AppendResponse,
-) -> Result<AppendEntriesResponse<TypeConfig>, Status> {
-    use AppendEntriesResponse::{Conflict, HigherVote, PartialSuccess, Success};
+    prev: Option<LogId>,
+) -> Result<AppendResult<TypeConfig>, Status> {
     use proto::append_response::Outcome;
-    Ok(match response.outcome {
-        Some(Outcome::Success(_)) => Success,
-        Some(Outcome::Conflict(_)) => Conflict,
-        Some(Outcome::HigherVote(vote)) => HigherVote(vote_from(Some(vote))?),
-        Some(Outcome::Partial(id)) => PartialSuccess(Some(id_from(id))),
-        None => PartialSuccess(None),
+    Ok(match response.outcome.ok_or_else(|| missing("outcome"))? {
+        Outcome::Success(_) | Outcome::Partial(_) => Ok(prev),
+        Outcome::Conflict(_) => {
+            Err(AppendError::Conflict { log_id: prev.ok_or_else(|| missing("prev"))?, hint: None })
+        }
+        Outcome::HigherVote(vote) => Err(AppendError::HigherVote(vote_from(Some(vote))?)),
     })
 }
 
-pub(super) fn answer_to(answer: StreamAppendResult<TypeConfig>) -> proto::AppendAnswer {
+pub(super) fn answer_to(answer: AppendResult<TypeConfig>) -> proto::AppendAnswer {
     use proto::append_answer::Outcome;
     let outcome = match answer {
         Ok(Some(matched)) => Outcome::Matched(id_to(matched)),
         Ok(None) => Outcome::MatchedNothing(proto::Blank {}),
-        Err(StreamAppendError::Conflict(at)) => Outcome::Conflict(id_to(at)),
-        Err(StreamAppendError::HigherVote(vote)) => Outcome::HigherVote(vote_to(&vote)),
+        Err(AppendError::Conflict { log_id, .. }) => Outcome::Conflict(id_to(log_id)),
+        Err(AppendError::HigherVote(vote)) => Outcome::HigherVote(vote_to(&vote)),
     };
     proto::AppendAnswer { outcome: Some(outcome) }
 }
 
-pub(super) fn answer_from(
-    answer: proto::AppendAnswer,
-) -> Result<StreamAppendResult<TypeConfig>, Status> {
+pub(super) fn answer_from(answer: proto::AppendAnswer) -> Result<AppendResult<TypeConfig>, Status> {
     use proto::append_answer::Outcome;
     Ok(match answer.outcome.ok_or_else(|| missing("outcome"))? {
         Outcome::Matched(id) => Ok(Some(id_from(id))),
         Outcome::MatchedNothing(_) => Ok(None),
-        Outcome::Conflict(at) => Err(StreamAppendError::Conflict(id_from(at))),
-        Outcome::HigherVote(vote) => Err(StreamAppendError::HigherVote(vote_from(Some(vote))?)),
+        Outcome::Conflict(at) => Err(AppendError::Conflict { log_id: id_from(at), hint: None }),
+        Outcome::HigherVote(vote) => Err(AppendError::HigherVote(vote_from(Some(vote))?)),
     })
 }
 
@@ -164,15 +160,20 @@ pub(super) fn vote_request_to(to: u64, rpc: &VoteRequest<TypeConfig>) -> proto::
         to,
         vote: Some(vote_to(&rpc.vote)),
         last_log: rpc.last_log_id.map(id_to),
-        leadership_transfer: rpc.leadership_transfer,
+        leadership_transfer: rpc.leadership_transfer_from.is_some(),
     }
 }
 
+/// The message does not name the leader that authorized a transfer. It can only be the leader of the preceding term,
+/// so the transfer counts if this replica's `own` vote is for that leader.
 pub(super) fn vote_request_from(
     rpc: proto::VoteRequest,
+    own: Vote,
 ) -> Result<VoteRequest<TypeConfig>, Status> {
-    let mut request = VoteRequest::new(vote_from(rpc.vote)?, rpc.last_log.map(id_from));
-    request.leadership_transfer = rpc.leadership_transfer;
+    let mut request =
+        VoteRequest::<TypeConfig>::new(vote_from(rpc.vote)?, rpc.last_log.map(id_from));
+    let precedes = own.committed && own.leader_id.term + 1 == request.vote.leader_id.term;
+    request.leadership_transfer_from = (rpc.leadership_transfer && precedes).then_some(own);
     Ok(request)
 }
 

@@ -5,13 +5,14 @@ use std::sync::Arc;
 
 use futures::StreamExt;
 use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, TransferLeaderRequest,
+    AppendEntriesRequest, AppendResult, SnapshotResponse, TransferLeaderRequest,
     TransferLeaderResponse, VoteRequest, VoteResponse,
 };
 use tonic::Status;
 
 use super::{
     TransportService,
+    convert::{answer_from, answer_to},
     pipeline::{Answers, Requests},
     proto,
     server::{archive_parts, stopped},
@@ -35,7 +36,7 @@ impl Link {
     pub(super) async fn append(
         &self,
         rpc: AppendEntriesRequest<TypeConfig>,
-    ) -> Result<AppendEntriesResponse<TypeConfig>, Status> {
+    ) -> Result<AppendResult<TypeConfig>, Status> {
         self.call(rpc, |to, service, rpc| async move {
             service.check(to)?;
             service.raft.append_entries(rpc).await.map_err(stopped)
@@ -50,7 +51,8 @@ impl Link {
             service.within.check(cluster)?;
             service.check(to)?;
             let answers = service.raft.stream_append(requests);
-            Ok(answers.map(|answer| answer.map_err(stopped)).boxed())
+            // The conversion drops openraft's conflict hints, which gRPC does not carry either.
+            Ok(answers.map(|answer| answer_from(answer_to(answer.map_err(stopped)?))).boxed())
         });
         open.await
     }

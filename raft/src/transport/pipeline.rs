@@ -8,7 +8,7 @@ use std::{collections::VecDeque, pin::Pin, time::Duration};
 use futures::{Stream, StreamExt, stream::BoxStream};
 use openraft::{
     errors::{NetworkError, RPCError},
-    raft::{AppendEntriesRequest, StreamAppendResult},
+    raft::{AppendEntriesRequest, AppendResult},
 };
 use rowen_planted::{Bug, planted};
 use tokio::{sync::mpsc, time::Instant};
@@ -21,12 +21,12 @@ use crate::types::TypeConfig;
 /// The maximum number of requests in flight. Each carries up to about 2 MiB.
 const DEPTH: usize = 16;
 
-type Answer = Result<StreamAppendResult<TypeConfig>, RPCError<TypeConfig>>;
+type Answer = Result<AppendResult<TypeConfig>, RPCError<TypeConfig>>;
 
 /// The stream of requests to the peer.
 pub(super) type Requests = ReceiverStream<AppendEntriesRequest<TypeConfig>>;
 /// The stream of responses, in the order of the requests.
-pub(super) type Answers = BoxStream<'static, Result<StreamAppendResult<TypeConfig>, Status>>;
+pub(super) type Answers = BoxStream<'static, Result<AppendResult<TypeConfig>, Status>>;
 
 /// Opens a stream with `open`, sends the requests from `input` on it, and returns the responses. The task that polls
 /// the responses also polls the input, so no further request is consumed after the responses are dropped.
@@ -77,7 +77,7 @@ struct Session<S> {
 
 enum Event {
     Request(Option<AppendEntriesRequest<TypeConfig>>),
-    Answer(Option<Result<StreamAppendResult<TypeConfig>, Status>>),
+    Answer(Option<Result<AppendResult<TypeConfig>, Status>>),
     Late,
 }
 

@@ -128,7 +128,7 @@ impl RaftTransport for TransportService {
     ) -> Result<Response<proto::VoteResponse>, Status> {
         let request = request.into_inner();
         self.check_election(request.to)?;
-        let rpc = convert::vote_request_from(request)?;
+        let rpc = convert::vote_request_from(request, self.raft.own_vote())?;
         let answer = self.raft.vote(rpc).await.map_err(stopped)?;
         Ok(Response::new(convert::voted_to(&answer)))
     }
@@ -139,7 +139,7 @@ impl RaftTransport for TransportService {
     ) -> Result<Response<proto::VoteResponse>, Status> {
         let request = request.into_inner();
         self.check_election(request.to)?;
-        let rpc = convert::vote_request_from(request)?;
+        let rpc = convert::vote_request_from(request, self.raft.own_vote())?;
         let answer = self.raft.pre_vote(rpc).await.map_err(stopped)?;
         Ok(Response::new(convert::voted_to(&answer)))
     }
