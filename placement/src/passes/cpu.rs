@@ -322,6 +322,7 @@ fn find(
             on.push(Grant { pos, gpus: GpuMask::NONE, workers: workers.min(lacks) });
             lacks = lacks.saturating_sub(workers);
         }
+        on.sort_by_key(|grant| grant.pos); // Ranks follow the order of the nodes, as in Slurm.
         Some(on)
     })
 }
