@@ -81,6 +81,9 @@ struct Sim {
     /// Simulated minutes of faults in each run. By default, each seed picks 2 to 10
     #[arg(long, value_parser = clap::value_parser!(u64).range(1..=100_000))]
     minutes: Option<u64>,
+    /// Keep some replicas sick after a short random phase, and check that the cluster still works
+    #[arg(long)]
+    liveness: bool,
     /// Enable the planted bug with this name
     #[arg(long)]
     plant: Option<String>,
@@ -128,7 +131,13 @@ struct PlantedArgs {
 
 impl Sim {
     fn options(&self, seed: u64) -> Options {
-        Options { seed, drop: self.drop.0.clone(), minutes: self.minutes, tail: self.tail }
+        Options {
+            seed,
+            drop: self.drop.0.clone(),
+            minutes: self.minutes,
+            tail: self.tail,
+            liveness: self.liveness,
+        }
     }
 }
 
@@ -182,8 +191,8 @@ fn sim(args: &Sim) -> anyhow::Result<ExitCode> {
     }
     let mut out = std::io::stdout().lock();
     let wall = cpu_time().saturating_sub(began);
-    let minutes = args.minutes.map(|minutes| format!(" --minutes {minutes}")).unwrap_or_default();
-    let command = format!("chaos sim --seeds {}..{}{minutes}", range.start, range.end);
+    let flags = args.options(0).flags();
+    let command = format!("chaos sim --seeds {}..{}{flags}", range.start, range.end);
     if args.json {
         writeln!(std::io::stderr(), "{}", summary.failures())?;
         writeln!(out, "{}", summary.figures(&command, wall).json())?;
@@ -279,21 +288,13 @@ fn exit(good: bool) -> ExitCode {
     if good { ExitCode::SUCCESS } else { ExitCode::FAILURE }
 }
 
-/// Runs a seed with the default options.
-fn run(seed: u64) -> Outcome {
-    run_options(&Options { seed, ..Options::default() })
-}
-
 /// Runs a seed. A panic in the code under test is reported as a violation, so that the remaining seeds still run.
 fn run_options(options: &Options) -> Outcome {
     let seed = options.seed;
     let (outcome, panic) =
         checks::panics::watch(|| std::panic::catch_unwind(|| world::run(options)));
-    let mut outcome = outcome.unwrap_or_else(|_| Outcome {
-        seed,
-        minutes: options.minutes,
-        ..Outcome::default()
-    });
+    let mut outcome =
+        outcome.unwrap_or_else(|_| Outcome { seed, flags: options.flags(), ..Outcome::default() });
     if let Some(what) = panic.filter(|_| outcome.findings.is_empty()) {
         outcome
             .findings
@@ -341,6 +342,7 @@ mod tests {
     #[cfg(rowen_chaos)]
     #[test]
     fn different_seeds_produce_different_traces() {
+        let run = |seed| run_options(&Options { seed, ..Options::default() });
         assert_ne!(run(1).digest, run(2).digest);
     }
 

@@ -9,7 +9,7 @@ use std::{collections::BTreeMap, fmt, time::Duration};
 use rowen_experiment::{Report, percentile, side_by_side};
 use rowen_planted::Bug;
 
-use crate::{checks::invariant::Invariant, cpu_time, run};
+use crate::{checks::invariant::Invariant, cpu_time, run_options, world::Options};
 
 /// The number of seeds within which each search must catch a bug.
 pub(crate) const WITHIN: u64 = 200;
@@ -154,7 +154,10 @@ fn breaks(bug: Bug) -> &'static [Invariant] {
         | Bug::RejoinTakesLiveNode
         | Bug::ReplacementReused
         | Bug::JoinTokenSurvives => &[I::JoinsAdmitted],
-        Bug::IsolatedLeaderStays | Bug::StalledLeaderStays => &[I::HandsOver],
+        Bug::IsolatedLeaderStays
+        | Bug::StalledLeaderStays
+        | Bug::SlowLeaderStays
+        | Bug::WrongClockLeaderStays => &[I::HandsOver],
         Bug::RestoreReusesIds | Bug::OldReplicaContinues | Bug::AgentClaimStops => {
             &[I::RestoreSafe]
         }
@@ -222,7 +225,7 @@ pub(crate) fn hunt(
         choose(bug);
         let began = cpu_time();
         let mut searches = Vec::new();
-        let one = |at| search(starts[at as usize], within, breaks(bug));
+        let one = |at| search(starts[at as usize], within, bug);
         side_by_side(0..starts.len() as u64, jobs, one, |search| searches.push(search));
         let row = Row { bug, searches, took: cpu_time().saturating_sub(began) };
         show(&row);
@@ -231,11 +234,13 @@ pub(crate) fn hunt(
     planted
 }
 
-fn search(start: u64, within: u64, expected: &[Invariant]) -> Search {
+fn search(start: u64, within: u64, bug: Bug) -> Search {
+    let (expected, liveness) =
+        (breaks(bug), matches!(bug, Bug::SlowLeaderStays | Bug::WrongClockLeaderStays));
     let mut search = Search::default();
     for seed in start..start + within {
         search.seeds += 1;
-        let findings = run(seed).findings;
+        let findings = run_options(&Options { seed, liveness, ..Options::default() }).findings;
         let mut names = findings.iter().map(|finding| finding.invariant);
         if let Some(invariant) = names.find(|name| expected.contains(name)) {
             search.caught = Some((seed, invariant));

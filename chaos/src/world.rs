@@ -56,7 +56,7 @@ use crate::{
         net::Net,
         restore::Restores,
         rng::Rng,
-        setup::Timing,
+        setup::{Patients, Timing},
         streams::Streams,
     },
 };
@@ -130,6 +130,20 @@ pub(crate) struct Options {
     pub(crate) minutes: Option<u64>,
     /// The number of lines to keep from the end of the trace.
     pub(crate) tail: usize,
+    /// Whether some replicas stay sick. See `workload/drills/liveness.rs`.
+    pub(crate) liveness: bool,
+}
+
+impl Options {
+    fn patients(&self) -> Option<Patients> {
+        self.liveness.then(|| Patients::of(self.seed))
+    }
+
+    /// The flags of `chaos sim` that a replay needs in addition to the seed.
+    pub(crate) fn flags(&self) -> String {
+        let minutes = self.minutes.map(|minutes| format!(" --minutes {minutes}"));
+        minutes.unwrap_or_default() + if self.liveness { " --liveness" } else { "" }
+    }
 }
 
 /// The number of faults, by name and by the phase of the affected machine or of the cluster.
@@ -139,8 +153,8 @@ pub(crate) type Coverage = BTreeMap<(&'static str, &'static str), u64>;
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Outcome {
     pub(crate) seed: u64,
-    /// `Options::minutes`, for the command that replays the run.
-    pub(crate) minutes: Option<u64>,
+    /// See [`Options::flags`].
+    pub(crate) flags: String,
     pub(crate) simulated_ms: u64,
     pub(crate) digest: u64,
     pub(crate) state_hash: u128,
@@ -161,8 +175,7 @@ pub(crate) struct Outcome {
 impl Outcome {
     /// The arguments of `chaos sim` that replay this run.
     pub(crate) fn arguments(&self) -> String {
-        let minutes = self.minutes.map(|minutes| format!(" --minutes {minutes}"));
-        format!("--seed {}{}", self.seed, minutes.unwrap_or_default())
+        format!("--seed {}{}", self.seed, self.flags)
     }
 }
 
@@ -187,6 +200,13 @@ async fn live(options: &Options) -> Outcome {
             checks::unrest(&mut world);
         }
     }
+    if let Some(patients) = options.patients() {
+        let drawn_ms = world.context.rng.between(10_000, 40_000);
+        let faults_ms = options.minutes.map_or(drawn_ms, |minutes| minutes * 60_000);
+        world.context.later(patients.replicas().map_or(faults_ms, |_| 100), Event::Heal);
+        world.check_liveness(patients).await;
+        return world.outcome(options, began_ms);
+    }
     let drawn_ms = world.context.rng.between(120_000, 600_000);
     let faults_ms = options.minutes.map_or(drawn_ms, |minutes| minutes * 60_000);
     world.context.later(faults_ms, Event::Heal);
@@ -208,7 +228,7 @@ async fn live(options: &Options) -> Outcome {
         checks::at_end(&mut world);
         world.look_at_last();
     }
-    Outcome { minutes: options.minutes, ..world.outcome(options.seed, began_ms) }
+    world.outcome(options, began_ms)
 }
 
 impl World {
@@ -216,8 +236,13 @@ impl World {
         let mut context = Context::new(options.seed, options.tail);
         let drill = Drill::of(options.seed);
         let timing = Timing::draw(drill.needs_repairs(), &mut context.rng);
-        let timing =
-            if drill.needs_fast_elections() { timing.with_fast_elections() } else { timing };
+        let timing = if options.liveness {
+            Timing { raft_heartbeat_ms: rowen_raft::HEARTBEAT_MS, ..timing }
+        } else if drill.needs_fast_elections() {
+            timing.with_fast_elections()
+        } else {
+            timing
+        };
         let inbox = Inbox::default();
         let net = Net::new(Rng::new(context.rng.next()), inbox.clone());
         let truth = Truth::new(inbox.clone());
@@ -257,7 +282,7 @@ impl World {
             looks: 0,
             began: Instant::now(),
         };
-        world.found();
+        world.found(options.patients().and_then(Patients::replicas));
         let is_new = world.group.seats.iter().all(|seat| seat.reads == READS_VERSION);
         let cpu_node = is_new && world.context.rng.chance(40);
         let fabric = setup::fabric(&mut world.context.rng, cpu_node);
@@ -361,14 +386,14 @@ impl World {
         }
     }
 
-    fn outcome(self, seed: u64, began_ms: u64) -> Outcome {
+    fn outcome(self, options: &Options, began_ms: u64) -> Outcome {
         let mut faults = self.faults;
         let (lost, doubled) = self.group.net().counts();
         faults.insert(("message lost", "running"), lost);
         faults.insert(("message doubled", "running"), doubled);
         Outcome {
-            seed,
-            minutes: None,
+            seed: options.seed,
+            flags: options.flags(),
             simulated_ms: self.context.now_ms - began_ms,
             digest: self.context.digest(),
             state_hash: self.control.core.cluster().state_hash(),

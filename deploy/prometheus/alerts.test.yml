@@ -158,6 +158,14 @@ tests:
       - {series: 'rowen_problems{instance="a",kind="sales_unlimited"}', values: 1x190}
       - {series: 'rowen_problems{instance="a",kind="root_buyers"}', values: 1x190}
       - {series: 'rowen_problems{instance="a",kind="nvlink_domains_differ"}', values: 1x190}
+      - {series: 'rowen_problems{instance="a",kind="replica_slow"}', values: 1x190}
+      - {series: 'rowen_problems{instance="a",kind="replica_clock_behind"}', values: 1x190}
+      - {series: 'rowen_problems{instance="a",kind="membership_pending"}', values: 1x190}
+      - {series: 'rowen_problems{instance="a",kind="certificate_untrusted"}', values: 1x190}
+      - {series: 'rowen_problems{instance="a",kind="task_unkillable"}', values: 1x190}
+      - {series: 'rowen_problems{instance="a",kind="wait_overdue"}', values: 1x190}
+      - {series: 'rowen_problems{instance="a",kind="no_gateway"}', values: 1x190}
+      - {series: 'rowen_problems{instance="a",kind="ca_replacement_unfinished"}', values: 1x190}
       - {series: 'rowen_problems{instance="a",kind="unclassified"}', values: 1x190}
     promql_expr_test:
       - expr: *firing
@@ -180,6 +188,14 @@ tests:
           - {labels: '{alertname="RowenJobsAwaitNodes"}', value: 1}
           - {labels: '{alertname="RowenKeysSuspended"}', value: 1}
           - {labels: '{alertname="RowenLeaderIsolated"}', value: 1}
+          - {labels: '{alertname="RowenCaReplacementUnfinished"}', value: 1}
+          - {labels: '{alertname="RowenReplicaSlow"}', value: 1}
+          - {labels: '{alertname="RowenReplicaClockBehind"}', value: 1}
+          - {labels: '{alertname="RowenMembershipPending"}', value: 1}
+          - {labels: '{alertname="RowenCertificateUntrusted"}', value: 1}
+          - {labels: '{alertname="RowenTaskUnkillable"}', value: 1}
+          - {labels: '{alertname="RowenWaitOverdue"}', value: 1}
+          - {labels: '{alertname="RowenGatewayMissing"}', value: 1}
           - {labels: '{alertname="RowenLeaseBreached"}', value: 1}
           - {labels: '{alertname="RowenMarketClosed"}', value: 1}
           - {labels: '{alertname="RowenNewerIncarnation"}', value: 1}

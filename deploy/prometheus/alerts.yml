@@ -17,7 +17,7 @@ groups:
             The cluster has no quorum or no leader, so no job can start. Running tasks continue as long as their nodes
             reach their witnesses.
           fix: Start the replicas that are down; `rowen cluster status --read stale` lists all replicas.
-          runbook: docs/guides/emergencies.md#most-replicas-are-gone
+          runbook: docs/guides/emergencies.md#the-cluster-has-no-leader
       - alert: RowenNoMetrics
         expr: absent(rowen_raft_applied_index)
         for: 1m
@@ -95,7 +95,7 @@ groups:
           or on () max(rowen_problems{kind="backup_overdue"}) > 0
         labels: {severity: warning}
         annotations:
-          summary: At least one replica cannot write its hourly backup, or has not written one for a day.
+          summary: At least one replica cannot write its hourly backup, or has not written one for three hours.
           fix: Check the replicas' logs for the cause. `backups` in `serve.toml` sets the backup directory.
           runbook: docs/guides/emergencies.md#backups-are-failing
       - alert: RowenDiskNearlyFull
@@ -239,6 +239,65 @@ groups:
           summary: Most agents could not reach the leader, although they reached another replica.
           fix: Find the replica with `rowen status`, and check the firewall and the routes between it and the nodes.
           runbook: docs/guides/emergencies.md#the-leader-cannot-reach-the-nodes
+      - alert: RowenReplicaSlow
+        expr: max(rowen_problems{kind="replica_slow"}) > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: A replica's disk or network is too slow for the election timeout.
+          fix: Compare the replicas with `rowen cluster status`, and repair or replace the slow one.
+          runbook: docs/guides/emergencies.md#a-replica-is-sick
+      - alert: RowenReplicaClockBehind
+        expr: max(rowen_problems{kind="replica_clock_behind"}) > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: A replica's system clock is more than a minute behind the others.
+          fix: Find the replica with `rowen status`, and repair NTP on its machine.
+          runbook: docs/guides/emergencies.md#a-replica-is-sick
+      - alert: RowenMembershipPending
+        expr: max(rowen_problems{kind="membership_pending"}) > 0
+        labels: {severity: warning}
+        annotations:
+          summary: A replica has not finished joining or leaving the cluster.
+          fix: Find the replica with `rowen cluster status`, and start or remove it.
+          runbook: docs/guides/emergencies.md#a-wait-is-overdue
+      - alert: RowenCertificateUntrusted
+        expr: max(rowen_problems{kind="certificate_untrusted"}) > 0
+        labels: {severity: critical}
+        annotations:
+          summary: A node or a replica has a certificate from a CA that the cluster no longer trusts.
+          fix: Find the machine with `rowen status`, and give it a new certificate.
+          runbook: docs/guides/emergencies.md#a-node-has-the-old-ca
+      - alert: RowenCaReplacementUnfinished
+        expr: max(rowen_problems{kind="ca_replacement_unfinished"}) > 0
+        for: 3h
+        labels: {severity: warning}
+        annotations:
+          summary: A replica still trusts an old CA.
+          fix: Run `rowen cluster replace-ca status` on the replica's machine, and follow its advice.
+          runbook: docs/guides/emergencies.md#a-node-has-the-old-ca
+      - alert: RowenTaskUnkillable
+        expr: max(rowen_problems{kind="task_unkillable"}) > 0
+        labels: {severity: warning}
+        annotations:
+          summary: A task has survived SIGKILL, so its node is out of service.
+          fix: Find the node with `rowen status`, and repair its hung file system or reboot it.
+          runbook: docs/guides/emergencies.md#a-task-cannot-be-killed
+      - alert: RowenWaitOverdue
+        expr: max(rowen_problems{kind="wait_overdue"}) > 0
+        labels: {severity: warning}
+        annotations:
+          summary: A job, a node or a lease has waited longer than its deadline.
+          fix: Run `rowen status`, which names the cause.
+          runbook: docs/guides/emergencies.md#a-wait-is-overdue
+      - alert: RowenGatewayMissing
+        expr: max(rowen_problems{kind="no_gateway"}) > 0
+        labels: {severity: critical}
+        annotations:
+          summary: Models are for sale or batches are waiting, but no gateway serves them.
+          fix: Start `rowen gateway`, or read its log.
+          runbook: docs/guides/emergencies.md#a-wait-is-overdue
       - alert: RowenSettingsDiffer
         expr: max(rowen_problems{kind="settings_differ"}) > 0
         for: 15m

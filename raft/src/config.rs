@@ -1,6 +1,6 @@
 //! A replica's configuration and its validation. All defaults are defined here.
 
-use std::path::PathBuf;
+use std::{path::PathBuf, time::Duration};
 
 use tokio::runtime::Handle;
 
@@ -14,9 +14,10 @@ pub const ARCHIVE_PERIOD_ENTRIES: u64 = 4_000_000;
 /// The default number of archive periods to keep.
 pub const ARCHIVE_RETAIN: u64 = 12;
 
-/// openraft's time limit for a heartbeat, of which the transport may use three quarters. With the default election
-/// timeout, a vote has the same limit, so followers that are fast enough to elect a leader can also confirm it.
-const HEARTBEAT_LIMIT_MS: u64 = 200;
+/// The default of [`ReplicaConfig::heartbeat_ms`].
+pub const HEARTBEAT_MS: u64 = 100;
+/// The default of [`ReplicaConfig::election_max_ms`].
+pub const ELECTION_TIMEOUT_MS: u64 = 1_000;
 
 /// The configuration of one replica. [`ReplicaConfig::new`] provides the defaults.
 #[derive(Debug, Clone)]
@@ -29,9 +30,9 @@ pub struct ReplicaConfig {
     pub dir: PathBuf,
     /// The interval between the leader's heartbeats.
     pub heartbeat_ms: u64,
-    /// The minimum election timeout: how long a replica waits without a leader before it starts an election.
+    /// The shortest time that a replica waits after the leader's lease has expired, before it starts an election.
     pub election_min_ms: u64,
-    /// The maximum election timeout. Each replica picks a random timeout between the minimum and the maximum.
+    /// The election timeout. It is both the leader's lease and the longest of those random waits.
     pub election_max_ms: u64,
     /// The time limit for sending a snapshot to a peer and installing it there.
     pub snapshot_timeout_ms: u64,
@@ -68,15 +69,15 @@ pub struct ReplicaConfig {
 }
 
 impl ReplicaConfig {
-    /// Returns defaults that suit a replica with a local disk and a local network.
+    /// Returns defaults that tolerate replicas in different regions and a busy machine.
     pub fn new(id: ReplicaId, dir: impl Into<PathBuf>) -> ReplicaConfig {
         ReplicaConfig {
             id,
             cluster: ClusterId::default(),
             dir: dir.into(),
-            heartbeat_ms: 50,
-            election_min_ms: 200,
-            election_max_ms: 400,
+            heartbeat_ms: HEARTBEAT_MS,
+            election_min_ms: ELECTION_TIMEOUT_MS / 2,
+            election_max_ms: ELECTION_TIMEOUT_MS,
             snapshot_timeout_ms: 120_000,
             snapshot_every: 20_000,
             keep_log: 5_000,
@@ -127,24 +128,14 @@ impl ReplicaConfig {
         Retention { period_entries: self.archive_period_entries, periods: self.archive_retain }
     }
 
-    /// openraft uses one setting for both the interval between heartbeats and their time limit, and it ignores a late
-    /// response. If that setting were `heartbeat_ms`, slow followers would keep following a leader that can neither
-    /// read nor write. The setting is therefore the time limit, and `heartbeats.rs` keeps the interval.
-    pub(crate) fn heartbeat_limit_ms(&self) -> u64 {
-        // openraft requires a value below the election timeout.
-        HEARTBEAT_LIMIT_MS.min(self.election_min_ms.saturating_sub(1)).max(self.heartbeat_ms)
-    }
-
-    /// Whether openraft's own timer is too slow for `heartbeat_ms`.
-    pub(crate) fn needs_heartbeat_timer(&self) -> bool {
-        self.heartbeat_limit_ms() > self.heartbeat_ms
+    pub(crate) fn election_timeout(&self) -> Duration {
+        Duration::from_millis(self.election_max_ms)
     }
 
     pub(crate) fn raft(&self) -> Result<openraft::Config, OpenError> {
         openraft::Config {
             cluster_name: "rowen".into(),
-            heartbeat_interval: self.heartbeat_limit_ms(),
-            enable_heartbeat: !self.needs_heartbeat_timer(),
+            heartbeat_interval: self.heartbeat_ms,
             election_timeout_min: self.election_min_ms,
             election_timeout_max: self.election_max_ms,
             install_snapshot_timeout: self.snapshot_timeout_ms,

@@ -9,6 +9,7 @@
 use std::{
     future::Future,
     pin::Pin,
+    sync::Arc,
     task::{Context, Poll},
 };
 
@@ -38,6 +39,10 @@ pub(crate) struct Core {
     pub(crate) raft: OpenRaft,
     /// The reason why the core failed. After a normal shutdown, there is no reason and the channel is closed.
     pub(crate) failed: watch::Receiver<Option<String>>,
+    /// The number of open replication streams from a leader.
+    pub(crate) streams: Arc<watch::Sender<usize>>,
+    /// The latest term in which this replica has resigned as the leader.
+    pub(crate) resigned: Arc<watch::Sender<Option<u64>>>,
 }
 
 impl Core {
@@ -90,13 +95,16 @@ impl Core {
     ) -> impl Stream<Item = Result<AppendResult<TypeConfig>, Fatal<TypeConfig>>> + Send + 'static
     {
         let answers = self.raft.stream_append(requests).boxed();
-        futures::stream::unfold(Some((self.clone(), answers)), |state| async {
-            let (core, answers) = state?;
-            match core.ask(|_| async { Ok(answers.into_future().await) }).await {
-                Ok((answer, answers)) => Some((answer?, Some((core, answers)))),
-                Err(fatal) => Some((Err(fatal), None)),
-            }
-        })
+        futures::stream::unfold(
+            Some((self.clone(), answers, OpenStream::new(&self.streams))),
+            |state| async {
+                let (core, answers, open) = state?;
+                match core.ask(|_| async { Ok(answers.into_future().await) }).await {
+                    Ok((answer, answers)) => Some((answer?, Some((core, answers, open)))),
+                    Err(fatal) => Some((Err(fatal), None)),
+                }
+            },
+        )
     }
 
     pub(crate) async fn vote(
@@ -126,6 +134,22 @@ impl Core {
         rpc: TransferLeaderRequest<TypeConfig>,
     ) -> Result<TransferLeaderResponse<TypeConfig>, Fatal<TypeConfig>> {
         self.ask(|raft| async move { raft.handle_transfer_leader(rpc).await }).await
+    }
+}
+
+/// Counts an incoming replication stream while it is open.
+struct OpenStream(Arc<watch::Sender<usize>>);
+
+impl OpenStream {
+    fn new(count: &Arc<watch::Sender<usize>>) -> OpenStream {
+        count.send_modify(|count| *count += 1);
+        OpenStream(Arc::clone(count))
+    }
+}
+
+impl Drop for OpenStream {
+    fn drop(&mut self) {
+        self.0.send_modify(|count| *count -= 1);
     }
 }
 

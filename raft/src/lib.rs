@@ -16,12 +16,12 @@ mod codec;
 mod config;
 mod core;
 pub mod disk;
+mod elections;
 mod error;
 #[doc(hidden)]
 pub mod fuzz;
 #[cfg(test)]
 mod golden;
-mod heartbeats;
 mod latency;
 mod log_store;
 mod machine;
@@ -51,7 +51,10 @@ pub use archive::{Archive, ArchiveError, ArchiveRecord, OfflineArchive};
 pub use blobs::{Blob, Blobs};
 pub use cluster_id::{ClusterId, FromCluster, WithinCluster, restored_incarnation};
 pub use codec::CodecError;
-pub use config::{ARCHIVE_PERIOD_ENTRIES, ARCHIVE_RETAIN, MAX_ENTRY_BYTES, ReplicaConfig};
+pub use config::{
+    ARCHIVE_PERIOD_ENTRIES, ARCHIVE_RETAIN, ELECTION_TIMEOUT_MS, HEARTBEAT_MS, MAX_ENTRY_BYTES,
+    ReplicaConfig,
+};
 pub use error::{OpenError, ProposeError, RaftError};
 pub use latency::{Histogram, Latencies};
 pub use machine::{Applied, StateMachine};

@@ -68,18 +68,19 @@ impl Replica {
         written.map(drop).map_err(|error| self.membership_error(error))
     }
 
-    /// Promotes a learner to a voter. This is safe at any time, and fast once the learner has caught up.
-    pub async fn promote(&self, id: ReplicaId) -> Result<(), RaftError> {
-        self.change(ChangeMembers::AddVoterIds(BTreeSet::from([id.0]))).await
+    /// Promotes learners to voters. This is safe at any time, and fast once the learners have caught up.
+    pub async fn promote(&self, ids: &[ReplicaId]) -> Result<(), RaftError> {
+        self.change(ChangeMembers::AddVoterIds(ids.iter().map(|id| id.0).collect())).await
     }
 
-    /// Whether the group is in joint consensus, which requires a majority of both the old and the new voters. If
-    /// leadership changes in this state, the new leader does not complete the change automatically. See
-    /// [`Replica::end_change`].
+    /// Whether a change of the voters is not committed yet, or the group is in joint consensus. Releases before 0.5.0
+    /// use joint consensus even for a single voter, and a new leader leaves it only with [`Replica::end_change`].
     pub fn is_between(&self) -> bool {
         let metrics = self.core().raft.metrics();
         let metrics = metrics.borrow_watched();
-        metrics.membership_config.membership().get_joint_config().len() > 1
+        let voters = metrics.membership_config.membership().get_joint_config();
+        voters.len() > 1
+            || voters != metrics.committed_membership_config.membership().get_joint_config()
     }
 
     /// Completes a membership change that a previous leader left in joint consensus.

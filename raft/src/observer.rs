@@ -31,11 +31,12 @@ pub(crate) struct Observer {
     pub(crate) wal: Wal,
     pub(crate) leadership: watch::Sender<Leadership>,
     pub(crate) failed: watch::Sender<Option<String>>,
+    pub(crate) resigned: watch::Receiver<Option<u64>>,
     pub(crate) stopped: Arc<OnceLock<String>>,
 }
 
 impl Observer {
-    pub(crate) async fn run(self) {
+    pub(crate) async fn run(mut self) {
         let mut metrics = self.raft.metrics();
         let mut wal_failed = self.wal.failed();
         loop {
@@ -52,6 +53,7 @@ impl Observer {
                     return self.fail("raft stopped".into());
                 },
                 _ = wal_failed.changed() => {}
+                Ok(()) = self.resigned.changed() => {}
             }
         }
     }
@@ -61,6 +63,10 @@ impl Observer {
         let metrics = metrics.borrow_watched();
         if let Err(fatal) = &metrics.running_state {
             return Err(fatal.to_string());
+        }
+        // openraft remains in the leader state until an election, which a replica that is cut off does not see.
+        if *self.resigned.borrow() == Some(metrics.current_term) {
+            return Ok(Leadership { term: metrics.current_term, ..Leadership::default() });
         }
         let leader = metrics
             .current_leader

@@ -32,6 +32,7 @@ use crate::{
     apply_thread::ApplyThread,
     core::{Core, OpenRaft},
     disk::{Disk, DiskLock, RealDisk},
+    elections,
     log_store::LogStore,
     machine::Applier,
     observer::{Observer, repair_archive},
@@ -109,8 +110,12 @@ pub struct ReplicaMetrics {
     pub sync_count: u64,
     /// How long it took to write and sync each batch of the log.
     pub sync_latencies: crate::Latencies,
+    /// The median of the last three of those times.
+    pub recent_sync: Duration,
     /// How long the log's current write or sync has been waiting for the disk. Zero if there is none.
     pub write_blocked: Duration,
+    /// On a leader, the age of the newest message that a majority has acknowledged. It exceeds the round-trip time.
+    pub quorum_ack_age: Option<Duration>,
     /// Whether the replica discarded an uncertain log tail after a power failure, and cannot vote until the leader has
     /// resent it.
     pub recovering: bool,
@@ -137,6 +142,7 @@ struct Inner {
     snapshots: Arc<Snapshots>,
     peers: Peers,
     quarantine: Quarantine,
+    election_timeout: Duration,
     max_entry_bytes: usize,
     max_pending_bytes: usize,
     /// The remaining capacity for pending proposals, in bytes.
@@ -241,7 +247,7 @@ impl Replica {
         let applier =
             Applier::new(machine, archive.clone(), blobs.clone(), snapshots.clone(), may_block);
         let applier = ApplyThread::new(applier, apply_thread);
-        let peers = Peers::new(config.id.0, config.cluster, network, config.runtime.clone());
+        let peers = Peers::new(&config, network);
         // openraft spawns its tasks on the runtime that creates it.
         let core = Box::pin(Raft::new(config.id.0, raft_config, peers.clone(), log, applier));
         let created = match &config.runtime {
@@ -289,18 +295,20 @@ impl Replica {
         let stopped = Arc::new(OnceLock::new());
         let (leadership_sender, leadership) = watch::channel(Leadership::default());
         let (failed_sender, failed) = watch::channel(None);
+        let core =
+            Core { raft: raft.clone(), failed, streams: Arc::default(), resigned: Arc::default() };
         let observer = Observer {
             id: config.id,
             raft: raft.clone(),
             wal: wal.clone(),
             leadership: leadership_sender,
             failed: failed_sender,
+            resigned: core.resigned.subscribe(),
             stopped: Arc::clone(&stopped),
         };
         let (kept, leads) = (Arc::clone(&archive), leadership.clone());
         let repair = repair_archive(config.id, raft.clone(), leads, kept, peers.clone());
         let (proposals, proposed) = mpsc::unbounded_channel(); // Bounded by `pending`.
-        let core = Core { raft: raft.clone(), failed };
         let proposing = proposals::run(core.clone(), proposed, leadership.clone());
         let spawn_with_core = |task: BoxFuture<'static, ()>| match &config.runtime {
             Some(runtime) => runtime.spawn(task),
@@ -309,14 +317,12 @@ impl Replica {
         let observing = spawn_with_core(Box::pin(observer.run()));
         // Proposals are batched on the proposers' runtime, so that a batch changes threads only once.
         let mut tasks = vec![observing, sim::spawn(repair), sim::spawn(proposing)];
-        if config.needs_heartbeat_timer() {
-            let period = Duration::from_millis(config.heartbeat_ms);
-            let beating = crate::heartbeats::run(core.clone(), leadership.clone(), period);
-            tasks.push(spawn_with_core(Box::pin(beating)));
-        }
+        let election = config.election_timeout();
+        let early = elections::after_disconnects(core.clone(), config.id.0, election);
+        let late = elections::after_resignations(core.clone(), election);
+        tasks.extend([spawn_with_core(Box::pin(early)), spawn_with_core(Box::pin(late))]);
         if !recovering.may_stand() {
             let (recovering, raft, wal) = (Arc::clone(&recovering), raft.clone(), wal.clone());
-            let election = Duration::from_millis(config.election_max_ms);
             tasks.push(sim::spawn(async move { recovering.run(&raft, &wal, election).await }));
         }
         let inner = Inner {
@@ -330,6 +336,7 @@ impl Replica {
             snapshots,
             peers,
             quarantine,
+            election_timeout: election,
             max_entry_bytes: config.max_entry_bytes,
             max_pending_bytes: config.max_pending_bytes,
             pending: Arc::new(Semaphore::new(config.max_pending_bytes)),
@@ -482,7 +489,9 @@ impl Replica {
         match error {
             CoreError::Fatal(fatal) => ProposeError::Stopped(self.why_stopped(&fatal)),
             CoreError::APIError(LinearizableReadError::ForwardToLeader(to)) => {
-                ProposeError::NotLeader { leader: leader_of(to) }
+                // After a resignation, openraft names the suggested successor, which may be down.
+                let is_known = self.inner.leadership.borrow().leader.is_some();
+                ProposeError::NotLeader { leader: leader_of(to).filter(|_| is_known) }
             }
             CoreError::APIError(LinearizableReadError::QuorumNotEnough(_)) => {
                 ProposeError::NoQuorum
@@ -538,6 +547,21 @@ impl Replica {
         let transfer = |raft: OpenRaft| async move { raft.trigger().transfer_leader(to.0).await };
         let asked = self.inner.core.ask(transfer).await;
         asked.map_err(|fatal| RaftError::Stopped(self.why_stopped(&fatal)))
+    }
+
+    /// Stops leading, even if no message reaches the suggested successor `to`. This replica sends no more heartbeats,
+    /// and lets the others hold an election before it becomes a candidate again.
+    pub async fn resign(&self, to: ReplicaId) -> Result<(), RaftError> {
+        assert_ne!(to, self.id(), "a leader cannot succeed itself");
+        let term = self.inner.leadership.borrow().term;
+        self.transfer_leadership(to).await?;
+        self.inner.core.resigned.send_replace(Some(term));
+        Ok(())
+    }
+
+    /// How long a leader can act without an answer from a majority.
+    pub fn election_timeout(&self) -> Duration {
+        self.inner.election_timeout
     }
 
     /// Requests a snapshot, regardless of the snapshot policy. Does not wait for it to be built.
@@ -613,7 +637,11 @@ impl Replica {
             purged: metrics.purged.map(|id| id.index()),
             sync_count: self.inner.wal.sync_count(),
             sync_latencies: self.inner.wal.timer().latencies(),
+            recent_sync: self.inner.wal.timer().recent(),
             write_blocked: self.inner.wal.timer().blocked(),
+            quorum_ack_age: metrics
+                .last_quorum_acked
+                .map(|sent| openraft::Instant::elapsed(&*sent)),
             recovering: self.inner.recovering.is_active(),
             members: members.map(|(id, node)| member(*id, node)).collect(),
             members_since: metrics.membership_config.log_id().as_ref().map(|id| id.index()),

@@ -215,7 +215,7 @@ impl Invariant {
                 "a restored cluster reuses no identifier, and only the old replicas stop"
             }
             Invariant::HandsOver => {
-                "a leader that is isolated from the agents, or whose disk stalls, hands over"
+                "a sick or isolated leader gives way, and a healthy majority serves"
             }
             Invariant::StaysServed => {
                 "an instance stops only when replaced or for a valid reason, and is an endpoint only while ready"

@@ -212,11 +212,16 @@ impl World {
         let active = self.group.active();
         let drawn = self.context.rng.pick(&active).expect("a group is never empty");
         let replica = known.leader.unwrap_or(drawn);
-        self.operations[operation].redirects = 0;
-        self.send_ask(operation, replica);
+        self.ask_via(operation, replica);
         if !self.operations[operation].want.is_asked_once() {
             self.context.later(RETRY_MS, Event::Retry { operation });
         }
+    }
+
+    /// Sends a request to this replica once, and follows its redirects.
+    pub(crate) fn ask_via(&mut self, operation: usize, replica: ReplicaAt) {
+        self.operations[operation].redirects = 0;
+        self.send_ask(operation, replica);
     }
 
     fn send_ask(&mut self, operation: usize, replica: ReplicaAt) {

@@ -6,6 +6,7 @@
 mod clocks;
 mod handover;
 mod health;
+mod liveness;
 mod nodes;
 mod restores;
 
@@ -17,7 +18,10 @@ use rowen_topology::Level;
 use crate::{
     checks::invariant::Invariant,
     workload::{outages::ENDLESS, tolerance},
-    world::{World, message::MachineAt},
+    world::{
+        World,
+        message::{MachineAt, ReplicaAt},
+    },
 };
 
 /// The time for a gang to preempt fillers and start.
@@ -76,7 +80,7 @@ impl Drill {
         matches!(self, Drill::ToleratedCut | Drill::RebootInOutage | Drill::FileServerDown)
     }
 
-    /// Whether the drill's deadline includes a Raft election. By default, a simulation's election timeouts are up to 20
+    /// Whether the drill's deadline includes a Raft election. By default, a simulation's election timeouts are up to 8
     /// times as long as in production, whereas the deadlines of drills are those of production.
     pub(crate) fn needs_fast_elections(self) -> bool {
         self == Drill::StalledLeader
@@ -205,12 +209,15 @@ impl World {
     /// Stops all replicas, without scheduling their restart.
     fn stop_replicas(&mut self) {
         self.count("all replicas stopped", None);
-        for at in self.group.active() {
-            self.group.kill(at, false);
-            self.streams_end(at);
-            self.watches_end(at);
-            self.readers_end(at);
-        }
+        self.group.active().into_iter().for_each(|at| self.stop_replica(at));
+    }
+
+    /// Stops a replica, without scheduling its restart.
+    pub(crate) fn stop_replica(&mut self, at: ReplicaAt) {
+        self.group.kill(at, false);
+        self.streams_end(at);
+        self.watches_end(at);
+        self.readers_end(at);
     }
 
     /// The current attempt of a job, if it is running.

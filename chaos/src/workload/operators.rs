@@ -26,9 +26,9 @@ const SAMPLED: u64 = 8;
 
 impl World {
     /// Bootstraps the first replicas.
-    pub(crate) fn found(&mut self) {
+    pub(crate) fn found(&mut self, replicas: Option<u64>) {
         let mut rng = self.own_rng();
-        let count = rng.pick(&[3, 3, 3, 5, 5, 7]).expect("the list is not empty");
+        let count = replicas.or(rng.pick(&[3, 3, 3, 5, 5, 7])).expect("the list is not empty");
         for id in 1..=count {
             self.group.seat(id, self.context.now_ms, &mut rng);
         }
@@ -245,10 +245,7 @@ impl World {
                 let seat = &self.group.seats[at];
                 if seat.retired && seat.process.is_some() && !self.is_member(at) {
                     self.context.note(format_args!("r{at}: shut down"));
-                    self.group.kill(at, false);
-                    self.streams_end(at);
-                    self.watches_end(at);
-                    self.readers_end(at);
+                    self.stop_replica(at);
                 }
             }
         }

@@ -308,8 +308,8 @@ pub(crate) fn address(at: ReplicaAt) -> String {
 pub(crate) fn raft_config(id: u64, timing: &Timing) -> ReplicaConfig {
     ReplicaConfig {
         heartbeat_ms: timing.raft_heartbeat_ms,
-        election_min_ms: timing.raft_heartbeat_ms * 4,
-        election_max_ms: timing.raft_heartbeat_ms * 8,
+        election_min_ms: timing.election_timeout_ms() / 2,
+        election_max_ms: timing.election_timeout_ms(),
         snapshot_timeout_ms: 20_000,
         snapshot_every: timing.snapshot_every,
         keep_log: timing.keep_log,
@@ -347,6 +347,8 @@ pub(crate) fn server_config(id: u64, addr: &str, timing: &Timing) -> Config {
             kill_ms: timing.kill_ms,
             drift_ppm: timing.drift_ppm,
             tick_ms: timing.tick_ms,
+            raft_heartbeat_ms: timing.raft_heartbeat_ms,
+            election_timeout_ms: timing.election_timeout_ms(),
         },
         hand_over: None,
         hand_back: None,
@@ -476,11 +478,10 @@ impl Phone {
             self.phones.lines.lock().expect("the lock is not poisoned").get(&peer.addr).cloned();
         let line = line.ok_or_else(|| Status::unavailable("connection refused"))?;
         let (here, there) = (Host::Replica(self.from), Host::Replica(line.id));
-        let way = |from, to| {
-            let copies = self.phones.net.fate_us(from, to);
-            copies.first().copied().ok_or_else(|| Status::deadline_exceeded("no answer"))
+        let way = |from, to| self.phones.net.fate_us(from, to).first().copied();
+        let Some((there_us, back_us)) = way(here, there).zip(way(there, here)) else {
+            return std::future::pending().await; // The caller has a time limit.
         };
-        let (there_us, back_us) = (way(here, there)?, way(there, here)?);
         tokio::time::sleep(std::time::Duration::from_micros(there_us)).await;
         let (within, cluster) = (line.shell.replica().within_cluster(), self.cluster);
         let call = call(line.shell);
@@ -488,12 +489,9 @@ impl Phone {
             within.check(cluster)?;
             call.await
         });
-        let answer = tokio::time::timeout(std::time::Duration::from_millis(500), answer).await;
+        let answer = answer.await;
         tokio::time::sleep(std::time::Duration::from_micros(back_us)).await;
-        match answer {
-            Ok(Ok(answer)) => answer,
-            _ => Err(Status::unavailable("the request timed out")),
-        }
+        answer.unwrap_or_else(|_| Err(Status::unavailable("the connection was reset")))
     }
 }
 

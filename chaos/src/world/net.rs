@@ -38,6 +38,8 @@ struct State {
     links: BTreeMap<(Host, Host), Link>,
     /// The links that are cut in one direction. Messages from the first host to the second are lost.
     cuts: BTreeSet<(Host, Host)>,
+    /// The links that stay slow although the network is calm.
+    delays: BTreeMap<(Host, Host), Link>,
     /// The hosts on one side of the current network partition, if there is a partition.
     island: Option<BTreeSet<Host>>,
     lost: u64,
@@ -66,6 +68,7 @@ impl Net {
             calm: false,
             links: BTreeMap::new(),
             cuts: BTreeSet::new(),
+            delays: BTreeMap::new(),
             island: None,
             lost: 0,
             doubled: 0,
@@ -110,6 +113,12 @@ impl Net {
         };
     }
 
+    /// Delays both directions of a link in a calm network.
+    pub(crate) fn delay(&self, one: Host, other: Host, ms: u64) {
+        let link = Link { least_us: ms * 950, most_us: ms * 1_050, ..CALM };
+        self.state().delays.extend([((one, other), link), ((other, one), link)]);
+    }
+
     /// Partitions `island` from the other hosts. Clients can still reach all hosts. `None` removes the partition.
     pub(crate) fn split(&self, island: Option<BTreeSet<Host>>) {
         self.state().island = island;
@@ -125,6 +134,7 @@ impl Net {
         let mut state = self.state();
         state.calm = true;
         state.cuts.clear();
+        state.delays.clear();
         state.island = None;
     }
 
@@ -155,7 +165,7 @@ impl State {
 
     fn link(&mut self, from: Host, to: Host) -> Link {
         if self.calm {
-            return CALM;
+            return self.delays.get(&(from, to)).copied().unwrap_or(CALM);
         }
         let rng = &mut self.rng;
         *self.links.entry((from, to)).or_insert_with(|| Link::draw(rng))

@@ -12,7 +12,7 @@ use rowen_topology::{FabricRecord, Level, drawing};
 
 use crate::{checks::tenants::TENANTS, world::rng::Rng};
 
-/// Production uses 50 ms. Simulations use longer intervals, because heartbeats cost CPU time.
+/// Production uses 100 ms. Simulations use longer intervals, because heartbeats cost CPU time.
 const MIN_RAFT_HEARTBEAT_MS: u64 = 200;
 
 /// The timings and sizes of a cluster. They are small, so that leases expire and snapshots are taken within minutes.
@@ -61,9 +61,46 @@ impl Timing {
         }
     }
 
+    /// It is the default if the heartbeat interval is the default.
+    pub(crate) fn election_timeout_ms(&self) -> u64 {
+        (self.raft_heartbeat_ms * 8).max(rowen_raft::ELECTION_TIMEOUT_MS)
+    }
+
     /// Uses the shortest election timeouts, with which a silent leader is replaced in about 3 seconds.
     pub(crate) fn with_fast_elections(self) -> Timing {
         Timing { raft_heartbeat_ms: MIN_RAFT_HEARTBEAT_MS, ..self }
+    }
+}
+
+/// The replicas that stay sick in the liveness mode.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub(crate) enum Patients {
+    Minority,
+    /// The only replica.
+    Single,
+    /// One of three replicas, while another is dead.
+    OneBesideDead,
+    /// All three replicas.
+    All,
+}
+
+impl Patients {
+    pub(crate) fn of(seed: u64) -> Patients {
+        match seed % 10 {
+            7 => Patients::Single,
+            8 => Patients::OneBesideDead,
+            9 => Patients::All,
+            _ => Patients::Minority,
+        }
+    }
+
+    /// The size of the group, if it is fixed. Such a simulation has no random faults, which also change the group.
+    pub(crate) fn replicas(self) -> Option<u64> {
+        match self {
+            Patients::Minority => None,
+            Patients::Single => Some(1),
+            Patients::OneBesideDead | Patients::All => Some(3),
+        }
     }
 }
 

@@ -74,6 +74,8 @@ pub struct Client {
     review: Option<Review>,
     /// Whether an attempt of the current call may have been executed although it has failed.
     is_uncertain: bool,
+    /// The replicas that have failed the current call since all of them were last tried.
+    tried: Vec<String>,
 }
 
 struct Open {
@@ -97,6 +99,7 @@ impl Client {
             on_index: None,
             review: None,
             is_uncertain: false,
+            tried: Vec::new(),
         }
     }
 
@@ -274,8 +277,9 @@ impl Client {
     async fn retry(&mut self, patience: Duration, mut send: Attempt) -> Result<Answer, CallError> {
         let deadline = Instant::now() + patience;
         let (mut pause, mut longest) = (PAUSES.0, FIRST_TRY.min(patience));
-        let mut before = None;
+        let (mut before, mut rejecting) = (None, Vec::new());
         self.is_uncertain = false;
+        self.tried.clear();
         loop {
             let answered = self.answered;
             let problem = match self.connected().await {
@@ -283,6 +287,7 @@ impl Client {
                 Err(CallError::Unreachable { addrs, why }) if why == TIMED_OUT => {
                     CallError::Unreachable { addrs, why }
                 }
+                Err(error @ CallError::CertificateRefused { .. }) => error,
                 Err(error) if !answered => return Err(error),
                 Err(error) => error,
                 Ok(Open { addr, channel }) => {
@@ -296,11 +301,18 @@ impl Client {
                             return Ok(response.into_inner());
                         }
                         Ok(Err(status)) if may_pass(&status) => {
-                            self.check_tls(&addr, &status)?;
-                            self.answered = true;
-                            self.is_uncertain |= !was_not_proposed(&status);
                             self.turn_away(&status);
-                            status.into()
+                            match self.check_tls(&addr, &status) {
+                                Err(error @ CallError::WantsTls { .. }) => return Err(error),
+                                Err(error) => error,
+                                Ok(()) => {
+                                    // A reset can overtake the alert of a rejection.
+                                    rejecting.retain(|_| status.source().is_some());
+                                    self.answered = true;
+                                    self.is_uncertain |= !was_not_proposed(&status);
+                                    status.into()
+                                }
+                            }
                         }
                         Ok(Err(status)) => {
                             // A rejected request may not have reached the log, which accepts only request 1 from a
@@ -320,6 +332,14 @@ impl Client {
                     }
                 }
             };
+            // A replica with a wrong clock rejects valid certificates. A rejection is therefore final only if no other
+            // replica has accepted the certificate before the same replica is tried again.
+            if let CallError::CertificateRefused { addr, .. } = &problem {
+                if rejecting.contains(addr) || self.addrs.len() == 1 {
+                    return Err(problem);
+                }
+                rejecting.push(addr.clone());
+            }
             // An attempt that the deadline cuts short would leave the outcome of a change unknown.
             if Instant::now() + pause + patience / 20 >= deadline {
                 return Err(problem.after(patience));
@@ -330,7 +350,7 @@ impl Client {
         }
     }
 
-    /// An error where the two sides do not agree on TLS: asking again would not help.
+    /// An error if the two sides do not agree on TLS.
     fn check_tls(&self, addr: &str, status: &Status) -> Result<(), CallError> {
         let connector = self.connector.as_ref().filter(|_| status.source().is_some());
         match connector.and_then(Connector::take_refusal) {
@@ -357,7 +377,7 @@ impl Client {
                     .map_err(|error| CallError::NoCertificate(format!("{error:#}")))?,
             };
             self.connector = Some(connector.clone());
-            let mut why = String::from("no address given");
+            let (mut why, mut rejected) = (String::from("no address given"), None);
             for addr in &self.addrs {
                 match connect(addr, &connector).await? {
                     Ok(channel) => {
@@ -368,7 +388,8 @@ impl Client {
                     }
                     Err(error) => {
                         if let Some(why) = connector.take_refusal() {
-                            return Err(CallError::CertificateRefused { addr: addr.clone(), why });
+                            rejected =
+                                Some(CallError::CertificateRefused { addr: addr.clone(), why });
                         }
                         // A busy replica is worth another try, even if the later ones are down.
                         if why != TIMED_OUT {
@@ -378,7 +399,9 @@ impl Client {
                 }
             }
             if self.open.is_none() {
-                return Err(CallError::Unreachable { addrs: self.addrs.join(","), why });
+                return Err(
+                    rejected.unwrap_or(CallError::Unreachable { addrs: self.addrs.join(","), why })
+                );
             }
         }
         Ok(self.open.as_ref().expect("the connection was opened above"))
@@ -400,16 +423,20 @@ impl Client {
         self.addrs.rotate_left(position.map_or(0, |position| position + 1));
     }
 
-    /// Leaves the replica that gave `status`: for the leader that it names, else for the next.
+    /// Leaves the replica that gave `status` for the leader that it names, unless that leader has just failed too. A
+    /// replica that is cut off names an outdated leader, so the others must get their turn.
     fn turn_away(&mut self, status: &Status) {
-        let Some(left) = &self.open else { return };
-        match rowen_api::leader(status).filter(|addr| !addr.is_empty() && *addr != left.addr) {
-            Some(leader) => {
-                self.addrs.retain(|addr| addr != leader);
-                self.addrs.insert(0, leader.to_owned());
-                self.open = None;
-            }
-            None => self.next_replica(),
+        let Some(Open { addr, .. }) = self.open.take() else { return };
+        if self.tried.contains(&addr) {
+            self.tried.clear();
+        }
+        self.addrs.retain(|other| *other != addr);
+        self.addrs.push(addr.clone());
+        self.tried.push(addr);
+        let is_new = |addr: &&str| !addr.is_empty() && !self.tried.iter().any(|one| one == addr);
+        if let Some(leader) = rowen_api::leader(status).filter(is_new) {
+            self.addrs.retain(|addr| addr != leader);
+            self.addrs.insert(0, leader.to_owned());
         }
     }
 }
@@ -475,6 +502,26 @@ mod tests {
         client.open = Some(Open { addr: "b:1".into(), ..open() });
         client.next_replica();
         assert_eq!(client.addrs, ["a:1", "c:1", "b:1"]);
+    }
+
+    #[tokio::test]
+    async fn replicas_with_an_outdated_leader_do_not_trap_the_client() {
+        // `a` and `b` name each other, or `a` names a replica that is down.
+        for named_by_a in ["b:1", "down:1"] {
+            let mut client = client(&["a:1", "b:1", "leader:1"]);
+            let reached = (0..4).any(|_| {
+                let addr = client.addrs.iter().find(|addr| *addr != "down:1").unwrap().clone();
+                let named = if addr == "a:1" { named_by_a } else { "a:1" };
+                let mut status = Status::unavailable("x");
+                status.metadata_mut().insert(rowen_api::LEADER_KEY, named.parse().unwrap());
+                let channel = Endpoint::from_static("http://a:1").connect_lazy();
+                let channel = InterceptedService::new(channel, Headers::default());
+                client.open = Some(Open { addr: addr.clone(), channel });
+                client.turn_away(&status);
+                addr == "leader:1"
+            });
+            assert!(reached, "{named_by_a}");
+        }
     }
 
     /// A frozen process: its kernel accepts connections, but it never answers.

@@ -3,8 +3,9 @@
 use std::{
     fs::{self, File, Permissions},
     io::Write,
-    os::unix::fs::PermissionsExt,
+    os::unix::fs::{MetadataExt, PermissionsExt, fchown},
     path::Path,
+    sync::Arc,
     time::{Duration, SystemTime},
 };
 
@@ -14,12 +15,18 @@ use rcgen::{
     DistinguishedName, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair, KeyUsagePurpose,
     PublicKey, PublicKeyData, SanType,
 };
+use rustls::{
+    RootCertStore,
+    client::{WebPkiServerVerifier, danger::ServerCertVerifier as _},
+    pki_types::UnixTime,
+};
 use sha2::{Digest, Sha256};
 
 use crate::{
-    Identity, Role,
+    Identity, Role, TrustedCa,
     credentials::{CA_FILE, KEY_FILE, SERVER_NAME},
     identity::CERTIFICATE_FILE,
+    issuers::id_of,
 };
 
 pub(crate) const CA_KEY_FILE: &str = "ca.key";
@@ -32,6 +39,7 @@ pub const DEFAULT_DAYS: u32 = 365;
 /// Signs certificates. Anyone who has its key can issue certificates for every identity.
 pub struct Authority {
     certificate: String,
+    own: TrustedCa,
     issuer: Issuer<'static, KeyPair>,
 }
 
@@ -55,7 +63,7 @@ impl Authority {
         Authority::open(dir)
     }
 
-    /// Opens the authority in a folder.
+    /// Opens the CA in a directory. If `ca.crt` has several certificates, `ca.key` selects the issuer.
     pub fn open(dir: &Path) -> anyhow::Result<Authority> {
         let read = |file: &str| {
             let path = dir.join(file);
@@ -67,8 +75,13 @@ impl Authority {
         let (certificate, key) = (read(CA_FILE)?, read(CA_KEY_FILE)?);
         let damaged = || format!("{}: the CA's files are corrupt", dir.display());
         let key = KeyPair::from_pem(&key).with_context(damaged)?;
-        let issuer = Issuer::from_ca_cert_pem(&certificate, key).with_context(damaged)?;
-        Ok(Authority { certificate, issuer })
+        let all = TrustedCa::parse_all(&certificate).with_context(damaged)?;
+        let own =
+            all.into_iter().find(|ca| ca.id == id_of(key.der_bytes())).with_context(|| {
+                format!("{}: {CA_KEY_FILE} belongs to no certificate in {CA_FILE}", dir.display())
+            })?;
+        let issuer = Issuer::from_ca_cert_pem(&own.pem, key).with_context(damaged)?;
+        Ok(Authority { certificate, own, issuer })
     }
 
     /// Writes credentials for `identity`, valid from now on for so many days: `ca.crt`, `tls.crt`
@@ -94,6 +107,21 @@ impl Authority {
         let serial = Sha256::new().chain_update(request.key_hash()).chain_update(until).finalize();
         params.serial_number = Some(serial[..16].to_vec().into());
         Ok(params.signed_by(&request.0, &self.issuer)?.pem())
+    }
+
+    /// Returns the CA's own certificate, after a trial has shown that clients accept what it issues. Name constraints or
+    /// an unusual subject can prevent that.
+    pub fn verified(&self) -> anyhow::Result<TrustedCa> {
+        let params = params_of(&Identity::new(Role::Replica, "trial")?)?;
+        let trial = params.signed_by(&KeyPair::generate()?, &self.issuer)?;
+        let (mut roots, provider) =
+            (RootCertStore::empty(), rustls::crypto::aws_lc_rs::default_provider());
+        roots.add(self.own.der.clone())?;
+        WebPkiServerVerifier::builder_with_provider(Arc::new(roots), Arc::new(provider))
+            .build()?
+            .verify_server_cert(trial.der(), &[], &SERVER_NAME.try_into()?, &[], UnixTime::now())
+            .context("clients would reject its certificates")?;
+        Ok(self.own.clone())
     }
 
     /// The contents of `ca.crt`.
@@ -180,6 +208,12 @@ fn replace(path: &Path, bytes: &[u8], mode: u32) -> anyhow::Result<()> {
     let write = || -> std::io::Result<()> {
         let permissions = Permissions::from_mode(mode);
         let mut file = tempfile::Builder::new().permissions(permissions).tempfile_in(dir)?;
+        // A service must still be able to read its key after root has replaced it. Other users cannot change owners.
+        if let Ok(old) = fs::metadata(path)
+            && fs::metadata(dir)?.uid() == old.uid()
+        {
+            let _ = fchown(&file, Some(old.uid()), Some(old.gid()));
+        }
         file.write_all(bytes)?;
         file.as_file().sync_all()?;
         file.persist(path)?;

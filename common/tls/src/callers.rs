@@ -1,4 +1,5 @@
-//! Remembers the certificates that callers have presented to a replica, so that their expiry can be reported.
+//! Remembers the certificates that callers have presented to a replica, so that their expiry and issuer can be
+//! reported.
 //!
 //! The record is only for monitoring. It is made before the caller has proved that it has the certificate's key.
 
@@ -7,7 +8,7 @@ use std::{
     sync::{Arc, Mutex, PoisonError},
 };
 
-use crate::{Certificate, Role};
+use crate::{Certificate, IssuerId, Role};
 
 /// More identities than this are not recorded.
 const MAX_CALLERS: usize = 100_000;
@@ -19,6 +20,8 @@ pub struct Presented {
     pub certificate: Arc<Certificate>,
     /// The Unix time of its latest handshake.
     pub at_s: u64,
+    /// The CA that has issued it.
+    pub issuer: IssuerId,
 }
 
 /// The latest certificate of each identity.
@@ -26,25 +29,17 @@ pub struct Presented {
 pub(crate) struct Callers(Mutex<BTreeMap<(Role, String), Presented>>);
 
 impl Callers {
-    /// An accepted certificate of an agent is not kept, because the agent's session has it.
-    pub(crate) fn record(&self, certificate: Certificate, at_s: u64) {
+    pub(crate) fn record(&self, presented: Presented) {
         let mut all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        let key = (certificate.identity.role, certificate.identity.name.clone());
-        let is_kept = match key.0 {
-            Role::Operator | Role::Gateway => true,
-            Role::Agent => certificate.expires_s < at_s,
-            Role::Replica | Role::Tenant => false,
-        };
-        all.remove(&key);
-        if is_kept && all.len() < MAX_CALLERS {
-            all.insert(key, Presented { certificate: Arc::new(certificate), at_s });
+        let identity = &presented.certificate.identity;
+        let key = (identity.role, identity.name.clone());
+        if key.0 != Role::Replica && (all.len() < MAX_CALLERS || all.contains_key(&key)) {
+            all.insert(key, presented);
         }
     }
 
-    /// Returns the certificates that were used at or after `since_s`, and forgets the others.
-    pub(crate) fn since(&self, since_s: u64) -> Vec<Presented> {
-        let mut all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        all.retain(|_, one| one.at_s >= since_s);
-        all.values().cloned().collect()
+    pub(crate) fn matching(&self, is_wanted: &dyn Fn(&Presented) -> bool) -> Vec<Presented> {
+        let all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        all.values().filter(|one| is_wanted(one)).cloned().collect()
     }
 }

@@ -12,7 +12,7 @@ use rustls::{
     server::danger::{ClientCertVerified, ClientCertVerifier},
 };
 
-use crate::{Certificate, callers::Callers};
+use crate::{Certificate, Presented, TrustedCa, callers::Callers, issuers::issuer_of};
 
 /// By how much the clocks of two machines may differ before certificates fail.
 pub const CLOCKS_APART: Duration = Duration::from_secs(300);
@@ -31,7 +31,11 @@ fn check<T>(now: UnixTime, check: impl Fn(UnixTime) -> Result<T, Error>) -> Resu
 
 /// The check of a client's certificate by a replica. It records the certificates that the CA has signed.
 #[derive(Debug)]
-pub(crate) struct OfClients(pub(crate) Arc<dyn ClientCertVerifier>, pub(crate) Arc<Callers>);
+pub(crate) struct OfClients(
+    pub(crate) Arc<dyn ClientCertVerifier>,
+    pub(crate) Arc<Callers>,
+    pub(crate) Vec<TrustedCa>,
+);
 
 impl ClientCertVerifier for OfClients {
     fn verify_client_cert(
@@ -49,7 +53,16 @@ impl ClientCertVerifier for OfClients {
         };
         let certificate = Certificate::read(end_entity).ok();
         if let Some(certificate) = certificate.filter(|one| result.is_ok() || was_valid(one)) {
-            self.1.record(certificate, now.as_secs());
+            let issuer = match &self.2[..] {
+                [only] => only.id,
+                several => issuer_of([end_entity].into_iter().chain(intermediates), several)
+                    .unwrap_or_default(),
+            };
+            self.1.record(Presented {
+                certificate: Arc::new(certificate),
+                at_s: now.as_secs(),
+                issuer,
+            });
         }
         result
     }

@@ -1,7 +1,7 @@
 //! Connections to replicas.
 
 use std::{
-    collections::{BTreeMap, BTreeSet},
+    collections::BTreeMap,
     io,
     net::Ipv4Addr,
     path::Path,
@@ -33,8 +33,7 @@ pub struct Connector {
     own: Option<Arc<Credentials>>,
     refusal: Refusal,
     revoked: Arc<Mutex<Revoked>>,
-    /// The addresses at which the latest attempt found an expired certificate.
-    expired: Arc<Mutex<BTreeSet<String>>>,
+    failures: Failures,
     is_for_raft: bool,
     source: Option<Ipv4Addr>,
 }
@@ -49,6 +48,39 @@ pub type Revoked = BTreeMap<String, u64>;
 
 /// Why a replica last refused a connection.
 type Refusal = Arc<Mutex<Option<String>>>;
+
+/// Why the latest connection to each address has failed.
+type Failures = Arc<Mutex<BTreeMap<String, Failure>>>;
+
+/// Why a connection has failed although the replica is running.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Failure {
+    /// The replica's certificate has expired.
+    Expired,
+    /// The caller's certificate is not valid at the replica's time.
+    RejectsTime,
+    /// One side does not trust the other side's CA.
+    OtherCa,
+}
+
+fn record(failures: &Failures, addr: &str, error: Option<&io::Error>) {
+    use CertificateError::{BadSignature, Expired, ExpiredContext, UnknownIssuer};
+    use rustls::Error::{AlertReceived, InvalidCertificate};
+    let mut all = failures.lock().unwrap_or_else(PoisonError::into_inner);
+    let failure = match error.and_then(|error| error.get_ref()?.downcast_ref()) {
+        Some(InvalidCertificate(Expired | ExpiredContext { .. })) => Failure::Expired,
+        Some(AlertReceived(AlertDescription::CertificateExpired)) => Failure::RejectsTime,
+        Some(
+            InvalidCertificate(BadSignature | UnknownIssuer)
+            | AlertReceived(AlertDescription::DecryptError | AlertDescription::UnknownCA),
+        ) => Failure::OtherCa,
+        _ => {
+            all.remove(addr);
+            return;
+        }
+    };
+    all.insert(addr.to_owned(), failure);
+}
 
 impl Connector {
     /// A connector with the credentials in a folder. `None`: it connects without TLS.
@@ -133,22 +165,20 @@ impl Connector {
     /// is, if the credentials have a certificate. It is an error if the connector has no
     /// credentials.
     pub async fn stream(&self, addr: &str) -> io::Result<Secured> {
-        use CertificateError::{Expired, ExpiredContext};
-        let result = self.handshake(addr).await;
-        let cause = result.as_ref().err().and_then(|error| error.get_ref()?.downcast_ref());
-        let mut expired = self.expired.lock().unwrap_or_else(PoisonError::into_inner);
-        match cause {
-            Some(rustls::Error::InvalidCertificate(Expired | ExpiredContext { .. })) => {
-                expired.insert(addr.to_owned())
+        self.handshake(addr).await.map_err(|error| {
+            record(&self.failures, addr, Some(&error));
+            match self.failure(addr) {
+                Some(Failure::OtherCa) => io::Error::other(format!(
+                    "{error} (ca.crt lacks the replica's CA, which may have been replaced)"
+                )),
+                _ => error,
             }
-            _ => expired.remove(addr),
-        };
-        result
+        })
     }
 
-    /// Whether the latest attempt to connect to `addr` failed because the replica's certificate has expired.
-    pub fn found_expired(&self, addr: &str) -> bool {
-        self.expired.lock().unwrap_or_else(PoisonError::into_inner).contains(addr)
+    /// Why the latest connection to `addr` has failed, if a certificate is the cause.
+    pub fn failure(&self, addr: &str) -> Option<Failure> {
+        self.failures.lock().unwrap_or_else(PoisonError::into_inner).get(addr).copied()
     }
 
     async fn handshake(&self, addr: &str) -> io::Result<Secured> {
@@ -177,7 +207,8 @@ impl Connector {
         let peer = Certificate::read(peer).map_err(io::Error::other)?;
         let (peer, issued_s) = (peer.identity.to_string(), peer.issued_s);
         let (refusal, revoked) = (self.refusal.clone(), self.revoked.clone());
-        let secured = Secured { stream, peer, issued_s, refusal, revoked };
+        let unconfirmed = Some((self.failures.clone(), addr.to_owned()));
+        let secured = Secured { stream, peer, issued_s, refusal, revoked, unconfirmed };
         secured.trusted()?;
         Ok(secured)
     }
@@ -192,6 +223,8 @@ pub struct Secured {
     issued_s: u64,
     refusal: Refusal,
     revoked: Arc<Mutex<Revoked>>,
+    /// Set until the first read shows whether the replica at this address has accepted the caller's certificate.
+    unconfirmed: Option<(Failures, String)>,
 }
 
 impl Secured {
@@ -214,6 +247,11 @@ impl AsyncRead for Secured {
         into: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
         let read = Pin::new(&mut self.stream).poll_read(context, into);
+        if let Poll::Ready(result) = &read
+            && let Some((failures, addr)) = self.unconfirmed.take()
+        {
+            record(&failures, &addr, result.as_ref().err());
+        }
         if let Poll::Ready(Err(error)) = &read
             && let Some(rustls::Error::AlertReceived(alert)) =
                 error.get_ref().and_then(|inner| inner.downcast_ref())
@@ -225,6 +263,10 @@ impl AsyncRead for Secured {
                 AlertDescription::CertificateExpired => format!(
                     "{alert:?}: the certificate is not valid at the replica's current time; \
                      compare the clocks of both machines"
+                ),
+                AlertDescription::DecryptError | AlertDescription::UnknownCA => format!(
+                    "{alert:?}: the replica does not trust the certificate's CA; obtain a certificate from the \
+                     cluster's current CA"
                 ),
                 _ => format!("{alert:?}"),
             });

@@ -23,6 +23,7 @@ use crate::{
     callers::{Callers, Presented},
     clocks::{OfClients, OfReplicas},
     identity::{CERTIFICATE_FILE, Certificate},
+    issuers::{IssuerId, TrustedCa, issuer_of},
 };
 
 pub(crate) const CA_FILE: &str = "ca.crt";
@@ -52,6 +53,20 @@ struct Loaded {
     server: Option<Arc<ServerConfig>>,
     certificate: Option<Arc<Certificate>>,
     public: Option<Arc<CertifiedKey>>,
+    trust: Arc<Trust>,
+}
+
+/// The CAs of a directory.
+#[derive(Clone, Debug)]
+pub struct Trust {
+    /// The CAs in `ca.crt`, in order.
+    pub trusted: Vec<IssuerId>,
+    /// How many of them are root CAs.
+    pub roots: usize,
+    /// The CAs that were removed from `ca.crt` while this process was running.
+    pub dropped: Vec<IssuerId>,
+    /// The issuer of `tls.crt`.
+    pub issuer: Option<IssuerId>,
 }
 
 /// The inode and modification time of each file: the CA, the certificate and key, and the public certificate and key.
@@ -84,10 +99,14 @@ impl Credentials {
         self.current().certificate
     }
 
-    /// The certificates of operators and gateways, and the expired ones of agents, that callers have presented since
-    /// the Unix time `since_s`. Earlier callers are forgotten.
-    pub fn callers(&self, since_s: u64) -> Vec<Presented> {
-        self.callers.since(since_s)
+    /// Selects from the latest certificate that each caller, except for replicas, has presented to this process.
+    pub fn callers(&self, is_wanted: &dyn Fn(&Presented) -> bool) -> Vec<Presented> {
+        self.callers.matching(is_wanted)
+    }
+
+    /// The CAs that are in use now.
+    pub fn trust(&self) -> Arc<Trust> {
+        self.current().trust
     }
 
     /// The directory that contains the files.
@@ -129,7 +148,11 @@ impl Credentials {
                 loaded.public.clone()
             });
             match load(&self.dir, public, stamp, &self.callers) {
-                Ok(new) => {
+                Ok(mut new) => {
+                    let trust = Arc::make_mut(&mut new.trust);
+                    let earlier = loaded.trust.trusted.iter().chain(&loaded.trust.dropped);
+                    trust.dropped =
+                        earlier.filter(|id| !trust.trusted.contains(id)).copied().collect();
                     tracing::info!(dir = %self.dir.display(), "loaded new certificates");
                     *loaded = new;
                 }
@@ -169,6 +192,9 @@ fn load(
     for root in certificates(&dir.join(CA_FILE))? {
         roots.add(root).with_context(|| format!("{CA_FILE} does not contain a CA certificate"))?;
     }
+    // This list is only for reports, so a certificate that only webpki can parse is no error.
+    let cas = TrustedCa::parse_all(&String::from_utf8_lossy(&fs::read(dir.join(CA_FILE))?))
+        .unwrap_or_default();
     let (roots, provider) =
         (Arc::new(roots), Arc::new(rustls::crypto::aws_lc_rs::default_provider()));
     let own = match (stamp[1], stamp[2]) {
@@ -186,13 +212,27 @@ fn load(
         Some((chain, key)) => {
             let cluster = CertifiedKey::from_der(chain.clone(), key.clone_key(), &provider)?;
             let keys = ByServerName { cluster: Arc::new(cluster), public: public.clone() };
-            Some(server(&provider, &roots, keys, callers)?)
+            Some(server(&provider, &roots, keys, callers, &cas)?)
         }
         None => None,
     };
+    let trust = Trust {
+        trusted: cas.iter().map(|ca| ca.id).collect(),
+        roots: cas.iter().filter(|ca| ca.is_root).count(),
+        dropped: Vec::new(),
+        issuer: own.as_ref().and_then(|(chain, _)| issuer_of(chain.iter(), &cas)),
+    };
     let client = client(provider, roots, own)?;
     let certificate = certificate.map(Arc::new);
-    Ok(Loaded { looked: Instant::now(), stamp, client, server, certificate, public })
+    Ok(Loaded {
+        looked: Instant::now(),
+        stamp,
+        client,
+        server,
+        certificate,
+        public,
+        trust: Arc::new(trust),
+    })
 }
 
 fn load_public(dir: &Path) -> anyhow::Result<Arc<CertifiedKey>> {
@@ -248,6 +288,7 @@ fn server(
     roots: &Arc<RootCertStore>,
     keys: ByServerName,
     callers: &Arc<Callers>,
+    cas: &[TrustedCa],
 ) -> anyhow::Result<Arc<ServerConfig>> {
     // Clients without a certificate have a token, or they only ask whether the replica is well.
     let verifier = WebPkiClientVerifier::builder_with_provider(roots.clone(), provider.clone())
@@ -255,7 +296,7 @@ fn server(
         .build()?;
     let mut config = ServerConfig::builder_with_provider(provider.clone())
         .with_protocol_versions(&[&TLS13])?
-        .with_client_cert_verifier(Arc::new(OfClients(verifier, callers.clone())))
+        .with_client_cert_verifier(Arc::new(OfClients(verifier, callers.clone(), cas.to_vec())))
         .with_cert_resolver(Arc::new(keys));
     config.session_storage = Arc::new(NoServerSessionStorage {});
     config.send_tls13_tickets = 0;

@@ -213,16 +213,66 @@ async fn expired_certificates_are_recorded_only_if_the_authority_has_signed_them
     {
         assert_eq!(meet(&replica, &at(name)).await.0.is_ok(), is_accepted, "{name}");
     }
-    let names = replica.callers(0).into_iter().map(|one| one.certificate.identity.to_string());
-    assert_eq!(names.collect::<Vec<_>>(), ["agent/expired", "operator/ann"]);
+    let names =
+        replica.callers(&|_| true).into_iter().map(|one| one.certificate.identity.to_string());
+    assert_eq!(names.collect::<Vec<_>>(), ["agent/expired", "agent/valid", "operator/ann"]);
 
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let addr = listener.local_addr().unwrap().to_string();
     let connector = Connector::open(Some(&at("ann"))).unwrap();
     for (name, is_expired) in [("r2", true), ("r1", false)] {
         let acceptor = TlsAcceptor::from(Credentials::open(&at(name)).unwrap().server().unwrap());
-        let accept = async { acceptor.accept(listener.accept().await.unwrap().0).await };
-        let _ = tokio::join!(accept, connector.stream(&addr));
-        assert_eq!(connector.found_expired(&addr), is_expired);
+        let accept = async { acceptor.accept(listener.accept().await.unwrap().0).await.map(drop) };
+        let _ = tokio::join!(accept, async { connector.stream(&addr).await?.read_u8().await });
+        assert_eq!(connector.failure(&addr), is_expired.then_some(crate::Failure::Expired));
     }
+}
+
+#[test]
+fn the_key_selects_the_issuer_among_several_cas() {
+    let root = tempfile::tempdir().unwrap();
+    let [old, new, out] = ["old", "new", "out"].map(|name| root.path().join(name));
+    let [old_pem, new_pem] =
+        [&old, &new].map(|dir| Authority::create(dir).unwrap().certificate_pem().to_owned());
+    let both = format!("{old_pem}\n# The new CA\n{new_pem}").replace('\n', "\r\n");
+    crate::KeyDir(&new).save_authority(&both).unwrap();
+    Authority::open(&new).unwrap().issue(&identity(Role::Agent, "n1"), 1, &out).unwrap();
+    let trust = Credentials::open(&out).unwrap().trust();
+    assert_eq!(trust.trusted.iter().position(|ca| Some(*ca) == trust.issuer), Some(1));
+
+    crate::KeyDir(&new).save_authority(&old_pem).unwrap();
+    assert!(
+        Authority::open(&new)
+            .is_err_and(|error| error.to_string().contains("belongs to no certificate"))
+    );
+}
+
+#[test]
+fn a_ca_that_would_lock_clients_out_fails_its_checks() {
+    use rcgen::{
+        BasicConstraints, CertificateParams, GeneralSubtree, IsCa, KeyPair, NameConstraints,
+    };
+    let check = |change: fn(&mut CertificateParams), expect: &str| {
+        let (dir, key, mut params) = (
+            tempfile::tempdir().unwrap(),
+            KeyPair::generate().unwrap(),
+            CertificateParams::default(),
+        );
+        params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
+        change(&mut params);
+        let files = crate::KeyDir(dir.path());
+        files.save_authority(&params.self_signed(&key).unwrap().pem()).unwrap();
+        files.save_authority_key(&key.serialize_pem()).unwrap();
+        let result = Authority::open(dir.path()).unwrap().verified().and_then(|ca| ca.check());
+        assert!(format!("{result:?}").contains(expect), "{result:?}");
+    };
+    check(|_| {}, "Ok");
+    check(|ca| ca.is_ca = IsCa::ExplicitNoCa, "CA:TRUE");
+    check(|ca| ca.not_after = rcgen::date_time_ymd(2020, 1, 1), "expired");
+    let constrain = |ca: &mut CertificateParams| {
+        let permitted_subtrees = vec![GeneralSubtree::DnsName("example.com".into())];
+        ca.name_constraints =
+            Some(NameConstraints { permitted_subtrees, excluded_subtrees: vec![] });
+    };
+    check(constrain, "would reject");
 }

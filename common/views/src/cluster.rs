@@ -56,6 +56,10 @@ impl ClusterView {
                     matched_index: replica.matched,
                     lag: newest.zip(replica.matched).map(|(newest, matched)| newest - matched),
                     reads_version: replica.reads_version,
+                    pending: Some(replica.pending.clone()).filter(|change| !change.is_empty()),
+                    round_trip_us: replica.health.map(|health| health.round_trip_us),
+                    sync_us: replica.health.and_then(|health| health.sync_us),
+                    clock_offset_ms: replica.health.and_then(|health| health.clock_offset_ms),
                 })
                 .collect(),
         }
@@ -119,6 +123,14 @@ pub struct ReplicaView {
     pub lag: Option<u64>,
     /// The latest cluster version that the replica can read. Null if it did not respond.
     pub reads_version: Option<u32>,
+    /// The membership change that has not finished: `joining` or `leaving`.
+    pub pending: Option<String>,
+    /// The round-trip time from the replica that responded, which is normally the leader.
+    pub round_trip_us: Option<u64>,
+    /// The median of the replica's last three log syncs, or the age of the current sync if that is longer.
+    pub sync_us: Option<u64>,
+    /// How far the replica's system clock is ahead of the clock of the replica that responded.
+    pub clock_offset_ms: Option<i64>,
 }
 
 /// The result of initializing a replica's data directory.
@@ -139,6 +151,8 @@ pub struct ReplicaChangedView {
     pub replica: u64,
     /// The Raft log index at which the change was committed. Null for a leadership transfer.
     pub index: Option<u64>,
+    /// The replica that has won the election after a transfer. Null for a removal, and while a transfer is pending.
+    pub leader: Option<u64>,
 }
 
 /// The result of changing the timing settings.

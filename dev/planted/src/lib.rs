@@ -44,6 +44,10 @@ bugs! {
     IsolatedLeaderStays "isolated_leader_stays",
     /// A leader whose disk has stalled keeps the leadership.
     StalledLeaderStays "stalled_leader_stays",
+    /// A leader that cannot confirm its leadership keeps sending heartbeats.
+    SlowLeaderStays "slow_leader_stays",
+    /// A leader whose system clock differs from the majority's keeps the leadership.
+    WrongClockLeaderStays "wrong_clock_leader_stays",
     /// A leader that has restarted advances the cluster clock to its own system clock without asking other replicas.
     CatchUpAlone "catch_up_alone",
     /// A silent node counts as lost when its lease is over, without notice, kill time and drift.

@@ -1,5 +1,5 @@
 //! The transport client. It uses one connection per peer and purpose, and gives every request a deadline derived from
-//! openraft's timeout. A timeout is an ordinary error: openraft backs off and retries.
+//! the election timeout. A timeout is an ordinary error: openraft backs off and retries.
 
 use std::{
     collections::BTreeMap,
@@ -32,7 +32,7 @@ use super::{
     proto::{self, raft_transport_client::RaftTransportClient, snapshot_part::Part},
 };
 use crate::{
-    ClusterId, FromCluster, Member,
+    ClusterId, FromCluster, Member, ReplicaConfig,
     archive::{Archive, ArchiveRecord, Indexed, Missing},
     sim::MemoryNetwork,
     types::{Snapshot, SnapshotBytes, TypeConfig, Vote},
@@ -66,7 +66,11 @@ pub type Dial = Arc<dyn Fn(&str) -> io::Result<Channel> + Send + Sync>;
 /// recognize such a connection by its first frame.
 pub const PEER_WINDOW_BYTES: u32 = (2 << 20) + 0x5246;
 
-const CONNECT_TIMEOUT: Duration = Duration::from_millis(500);
+/// The number of election timeouts for a request that waits for the peer's disk. Resending it earlier would only
+/// increase the peer's load.
+const DISK_TIMEOUTS: u32 = 3;
+/// Covers the round trips of TCP and TLS.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 /// How long to wait for a blob or for the next part of an archive. The peer may have to open old periods first.
 const ARCHIVE_PATIENCE: Duration = Duration::from_secs(30);
 const KEEP_ALIVE: Duration = Duration::from_secs(5);
@@ -111,6 +115,7 @@ enum Purpose {
 pub(crate) struct Peers {
     own_id: u64,
     cluster: ClusterId,
+    timeout: Duration,
     network: Network,
     /// The runtime that drives the connections, regardless of which task uses them first.
     runtime: Option<Handle>,
@@ -118,13 +123,15 @@ pub(crate) struct Peers {
 }
 
 impl Peers {
-    pub(crate) fn new(
-        own_id: u64,
-        cluster: ClusterId,
-        network: Network,
-        runtime: Option<Handle>,
-    ) -> Peers {
-        Peers { own_id, cluster, network, runtime, channels: Arc::default() }
+    pub(crate) fn new(config: &ReplicaConfig, network: Network) -> Peers {
+        Peers {
+            own_id: config.id.0,
+            cluster: config.cluster,
+            timeout: config.election_timeout(),
+            network,
+            runtime: config.runtime.clone(),
+            channels: Arc::default(),
+        }
     }
 
     fn peer(&self, target: u64, node: &BasicNode, purpose: Purpose) -> Peer {
@@ -132,7 +139,15 @@ impl Peers {
             Network::Grpc(_) => Way::Grpc(self.client(&node.addr, purpose)),
             Network::Memory(network) => Way::Memory(self.link(network, target, &node.addr)),
         };
-        Peer { own_id: self.own_id, target, purpose, way, refusals: 0, asked_from: Instant::now() }
+        Peer {
+            own_id: self.own_id,
+            timeout: self.timeout,
+            target,
+            purpose,
+            way,
+            refusals: 0,
+            asked_from: Instant::now(),
+        }
     }
 
     fn link(&self, network: &Arc<MemoryNetwork>, to: u64, addr: &str) -> memory::Link {
@@ -184,6 +199,8 @@ pub(crate) struct Peer {
     own_id: u64,
     target: u64,
     purpose: Purpose,
+    /// The election timeout. The limits that openraft suggests are shorter than a round trip between regions.
+    timeout: Duration,
     way: Way,
     /// The number of consecutive failed heartbeats.
     refusals: u32,
@@ -298,13 +315,13 @@ impl RaftNetworkV2<TypeConfig> for Peer {
     async fn append_entries(
         &mut self,
         rpc: AppendEntriesRequest<TypeConfig>,
-        option: RPCOption,
+        _: RPCOption,
     ) -> Result<AppendResult<TypeConfig>, RPCError<TypeConfig>> {
         if Instant::now() < self.asked_from {
             let why = "the peer was unreachable on a recent attempt";
             return Err(RPCError::Unreachable(Unreachable::from_string(why)));
         }
-        let deadline = self.deadline(RPCTypes::AppendEntries, option.soft_ttl());
+        let deadline = self.deadline(RPCTypes::AppendEntries, self.timeout);
         let answer = deadline.run(self.append(rpc)).await;
         match &answer {
             // Do not back off after a timeout, because a slow peer may answer the next heartbeat in time.
@@ -332,17 +349,16 @@ impl RaftNetworkV2<TypeConfig> for Peer {
         if self.purpose == Purpose::Heartbeat {
             return stream_append_sequential(self, input, option);
         }
-        let timeout = pipeline::patience(option.soft_ttl());
-        let deadline = self.deadline(RPCTypes::AppendEntries, timeout);
+        let deadline = self.deadline(RPCTypes::AppendEntries, self.timeout * DISK_TIMEOUTS);
         Box::pin(pipeline::run(|requests| self.open_appends(requests), deadline, input))
     }
 
     async fn vote(
         &mut self,
         rpc: VoteRequest<TypeConfig>,
-        option: RPCOption,
+        _: RPCOption,
     ) -> Result<VoteResponse<TypeConfig>, RPCError<TypeConfig>> {
-        let deadline = self.deadline(RPCTypes::Vote, option.soft_ttl());
+        let deadline = self.deadline(RPCTypes::Vote, self.timeout * DISK_TIMEOUTS);
         if let Way::Memory(link) = &self.way {
             return deadline.run(link.vote(rpc)).await;
         }
@@ -355,9 +371,9 @@ impl RaftNetworkV2<TypeConfig> for Peer {
     async fn pre_vote(
         &mut self,
         rpc: VoteRequest<TypeConfig>,
-        option: RPCOption,
+        _: RPCOption,
     ) -> Result<VoteResponse<TypeConfig>, RPCError<TypeConfig>> {
-        let deadline = self.deadline(RPCTypes::Vote, option.soft_ttl());
+        let deadline = self.deadline(RPCTypes::Vote, self.timeout * DISK_TIMEOUTS);
         if let Way::Memory(link) = &self.way {
             return deadline.run(link.pre_vote(rpc)).await;
         }
@@ -396,9 +412,9 @@ impl RaftNetworkV2<TypeConfig> for Peer {
     async fn transfer_leader(
         &mut self,
         rpc: TransferLeaderRequest<TypeConfig>,
-        option: RPCOption,
+        _: RPCOption,
     ) -> Result<TransferLeaderResponse<TypeConfig>, RPCError<TypeConfig>> {
-        let deadline = self.deadline(RPCTypes::TransferLeader, option.soft_ttl());
+        let deadline = self.deadline(RPCTypes::TransferLeader, self.timeout * DISK_TIMEOUTS);
         if let Way::Memory(link) = &self.way {
             return deadline.run(link.transfer_leader(rpc)).await;
         }

@@ -3,7 +3,7 @@
 //! order. If the stream closes for any reason, the session ends and openraft starts another. After a failure, openraft
 //! backs off by delaying the first request.
 
-use std::{collections::VecDeque, pin::Pin, time::Duration};
+use std::{collections::VecDeque, pin::Pin};
 
 use futures::{Stream, StreamExt, stream::BoxStream};
 use openraft::{
@@ -129,10 +129,4 @@ where
             () = tokio::time::sleep_until(late_at), if waits_since.is_some() => Event::Late,
         }
     }
-}
-
-/// Returns the timeout for appending entries: ten times openraft's timeout, which is that of a heartbeat. Entries
-/// also wait for the peer's disk, and resending them would only increase its load.
-pub(super) fn patience(soft: Duration) -> Duration {
-    soft * 10
 }

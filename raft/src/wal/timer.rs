@@ -16,6 +16,7 @@ use crate::latency::{Histogram, Latencies};
 pub(crate) struct WriteTimer {
     started: Mutex<Option<Instant>>,
     synced: Histogram,
+    recent: Mutex<[Duration; 3]>,
 }
 
 impl WriteTimer {
@@ -26,8 +27,18 @@ impl WriteTimer {
     /// A batch that had nothing to sync is left out of the histogram.
     pub(crate) fn stop(&self, has_synced: bool) {
         if let Some(started) = self.started().take().filter(|_| has_synced) {
-            self.synced.record(started.elapsed());
+            let took = started.elapsed();
+            self.synced.record(took);
+            let mut recent = self.recent.lock().expect("the lock is not poisoned");
+            *recent = [recent[1], recent[2], took];
         }
+    }
+
+    /// The median of the last three batches, which ignores a single slow one.
+    pub(crate) fn recent(&self) -> Duration {
+        let mut recent = *self.recent.lock().expect("the lock is not poisoned");
+        recent.sort();
+        recent[1]
     }
 
     /// How long the current batch has taken so far. Zero if the writer is idle.

@@ -66,6 +66,8 @@ pub(crate) enum Event {
     Fence(FenceFile, io::Result<()>),
     /// A shim has reported the end of its task, with the resources that the task used.
     Exited(TaskKey, Box<Status>),
+    /// A task was sent SIGKILL, and has not exited yet.
+    Killed(TaskKey),
 }
 
 /// Everything that is needed to start a session in a task.

@@ -305,6 +305,7 @@ impl Shell {
             Event::Processes(used) => self.tasks.meters.saw_processes(used),
             Event::Fence(file, result) => self.fence.written(file, result),
             Event::Exited(key, status) => self.tasks.meters.saw_exit(key, &status),
+            Event::Killed(key) => self.tasks.meters.saw_kill(key, clock::boottime_ms()),
         }
         Ok(())
     }
@@ -527,6 +528,9 @@ impl Shell {
                 testimony,
                 monitors_gpus: self.monitor.is_attached(),
                 has_private_files: self.tasks.warm.has_private_files(),
+                // A stalled disk also delays the end of a task, and has its own problem.
+                has_unkillable_task: self.tasks.meters.has_unkillable(now)
+                    && self.disk.blocked_ms(now) < crate::disk::STALLED_MS,
                 cache_plan: self.tasks.warm.plan_seq,
                 gpu_activity: self.tasks.meters.samples.take_news(),
             }));

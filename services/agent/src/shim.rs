@@ -76,6 +76,8 @@ const NOTICE_WAIT_MS: u64 = 200;
 const STATUS_WAIT_MS: u64 = 1000;
 /// The interval between scans of /proc while processes are being killed.
 const KILL_CHECK_MS: u64 = 5;
+/// Processes that outlive SIGKILL by this time are reported to the agent, and are scanned less often.
+const SURVIVAL_MS: u64 = 5_000;
 /// After a process of a task has failed, the grace period of the others is limited to this, because the tenant keeps
 /// paying for the GPUs.
 const FALL_APART_MS: u64 = 5000;
@@ -194,6 +196,7 @@ struct Shim {
     losing: bool,
     /// Whether the task ended for such a reason. It then counts as neither failed nor completed.
     lost: bool,
+    has_survivors: bool,
 }
 
 impl Shim {
@@ -218,6 +221,7 @@ impl Shim {
             failure: None,
             losing: false,
             lost: false,
+            has_survivors: false,
         }
     }
 
@@ -258,6 +262,7 @@ impl Shim {
     fn wait(&mut self, signals: Option<&SignalFd>) {
         let now = clock::boottime_ms();
         let next_ms = match &self.end {
+            _ if self.has_survivors => u64::MAX,
             Some(end) if end.terminated && now >= end.line.kill_at_ms => now + KILL_CHECK_MS,
             Some(end) if end.terminated => end.line.kill_at_ms,
             Some(end) if now >= end.line.term_at_ms => now + KILL_CHECK_MS,
@@ -394,7 +399,11 @@ impl Shim {
             self.children.terminate(end.line.kill_at_ms);
         }
         if killing && self.pod.is_none() {
-            self.children.kill_all();
+            let is_overdue = now >= end.line.kill_at_ms.saturating_add(SURVIVAL_MS);
+            if self.children.kill_all() && is_overdue && !self.has_survivors {
+                self.has_survivors = true;
+                self.say(self.status(ShimPhase::Running, 0, String::new()));
+            }
         }
     }
 
@@ -412,6 +421,7 @@ impl Shim {
             exit_code,
             message,
             lost: self.lost,
+            has_survivors: self.has_survivors,
             guard,
             cpu_ms,
             peak_memory_mib,

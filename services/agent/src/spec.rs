@@ -292,6 +292,9 @@ pub struct Status {
     /// When the task exited, on CLOCK_BOOTTIME. 0 while it is running, and in files of older builds.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub ended_ms: u64,
+    /// Whether processes were still running some time after the shim had sent SIGKILL.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub has_survivors: bool,
 }
 
 fn is_zero<N: Default + PartialEq>(value: &N) -> bool {
@@ -439,6 +442,7 @@ mod tests {
             peak_memory_mib: 0,
             command_usage: Default::default(),
             ended_ms: Default::default(),
+            has_survivors: false,
         };
         check("status", &Status { guard: Some(process(9)), ..first.clone() }, &first);
     }

@@ -201,6 +201,7 @@ const RULES: &[(&str, &str, Right)] = &[
     ("rowen.v1.QueueService", "SetQueue", Operate),
     ("rowen.v1.ReplicaService", "GetCheckpoint", Replicate),
     ("rowen.v1.ReplicaService", "GetDiagnostics", Replicate),
+    ("rowen.v1.ReplicaService", "ListIssuers", Replicate),
     ("rowen.v1.ReplicaService", "Quarantine", Replicate),
     ("rowen.v1.ReplicaService", "Witness", Replicate),
     ("rowen.v1.SessionService", "Enter", SubmitJobs),
@@ -433,7 +434,10 @@ where
             Err(Denied { who, what, status }) => {
                 tracing::debug!(who, what, "denied"); // the audit has it too
                 self.server.audit.denied(who, what);
-                return refuse(status, request);
+                // The token may be valid at the right time, so the client should ask another replica.
+                let is_unknown = status.code() == tonic::Code::Unauthenticated;
+                let doubt = is_unknown.then(|| self.server.wrong_clock()).flatten();
+                return refuse(doubt.map_or(status, Status::unavailable), request);
             }
         };
         if let Some(why) = self.server.outside.get()

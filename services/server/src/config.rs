@@ -83,7 +83,8 @@ fn archive_retain() -> u64 {
 }
 
 /// Leases, heartbeats and so on. From cluster version 2 on, the state has them, and operators change them with `rowen
-/// cluster set-timing`. Then the values here are only those that the cluster began with, except for `tick_ms`.
+/// cluster set-timing`. Then the values here are only those that the cluster began with, except for `tick_ms` and
+/// the settings of Raft.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct Timing {
@@ -97,6 +98,10 @@ pub struct Timing {
     pub drift_ppm: u64,
     /// How often the leader moves the state's clock, if no other entry does.
     pub tick_ms: u64,
+    /// The interval between the leader's heartbeats to the other replicas.
+    pub raft_heartbeat_ms: u64,
+    /// How long the other replicas wait for a silent leader before they vote for another.
+    pub election_timeout_ms: u64,
 }
 
 impl Default for Timing {
@@ -107,6 +112,8 @@ impl Default for Timing {
             kill_ms: 2_000,
             drift_ppm: 1_000,
             tick_ms: 1_000,
+            raft_heartbeat_ms: rowen_raft::HEARTBEAT_MS,
+            election_timeout_ms: rowen_raft::ELECTION_TIMEOUT_MS,
         }
     }
 }
@@ -154,11 +161,16 @@ impl Config {
         if self.archive_retain == 0 {
             return Err("archive_retain: must be at least 1".into());
         }
-        if timing.tick_ms == 0 || timing.tick_ms > 60_000 {
-            return Err(format!(
-                "timing.tick_ms: {} is out of range; use 1 to 60000",
-                timing.tick_ms
-            ));
+        for (key, value, least, most) in [
+            ("tick_ms", timing.tick_ms, 1, 60_000),
+            ("election_timeout_ms", timing.election_timeout_ms, 400, 5_000),
+            ("raft_heartbeat_ms", timing.raft_heartbeat_ms, 10, timing.election_timeout_ms / 4),
+        ] {
+            if !(least..=most).contains(&value) {
+                return Err(format!(
+                    "timing.{key}: {value} is out of range; use {least} to {most}"
+                ));
+            }
         }
         Ok(())
     }

@@ -2,6 +2,7 @@
 
 pub(crate) mod claims;
 pub(crate) mod hash_history;
+pub(crate) mod health;
 pub mod incarnation;
 pub(crate) mod members;
 pub(crate) mod membership_check;

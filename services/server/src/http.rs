@@ -128,5 +128,9 @@ async fn unready(server: &Server) -> Option<String> {
             "this replica is recovering log entries that it lost in a power failure".into(),
         );
     }
-    server.linear().await.err().map(|status| status.message().to_owned())
+    if let Some(why) = server.wrong_clock() {
+        return Some(why.into());
+    }
+    // The advice after the semicolon is meant for the caller of a read.
+    server.linear().await.err()?.message().split("; ").next().map(str::to_owned)
 }

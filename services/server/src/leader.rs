@@ -22,11 +22,14 @@ pub(crate) mod push_filter;
 mod reach;
 mod reports;
 pub(crate) mod requests;
+pub(crate) mod resignation;
 pub(crate) mod set_clock;
 mod start_time;
 pub(crate) mod step_exits;
 mod swarms;
 pub(crate) mod testimony;
+pub(crate) mod transfer;
+pub(crate) mod unkillable;
 mod witness_choice;
 mod witnesses;
 
@@ -262,6 +265,7 @@ impl Term {
         if self.to_update.is_empty() {
             self.to_update.extend(self.push_filter.postponed());
         }
+        self.leading.awaits_plan.store(self.planning.is_some() || !self.sound, Relaxed);
         self.leading.gangs.prune(&view);
         self.check_liveness();
         if self.assigning.as_ref().is_none_or(JoinHandle::is_finished) {

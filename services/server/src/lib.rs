@@ -46,7 +46,7 @@ pub use repairs::RepairCommand;
 pub use replica::{RunningReplica, SimulatedFeed, SimulatedStateMachine};
 pub use serve::serve;
 pub use storage::backup;
-pub use storage::data_dir::{init, is_initialized, join};
+pub use storage::data_dir::{init, is_initialized, issuers, join};
 pub use storage::keys::Passphrase;
 pub use storage::replay::{Recorded, Replay, Story, recorded, replay};
 pub use storage::restore::Restore;

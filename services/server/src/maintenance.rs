@@ -22,7 +22,7 @@ use crate::{
 /// If the clock is less than this behind, that may be due to the machine's own clock.
 const CLOCK_BEHIND_S: u64 = 60;
 /// A backup is written every hour, so one of this age means that none can be written.
-const BACKUP_OLD_H: u64 = 24;
+const BACKUP_OLD_H: u64 = 3;
 /// The number of failed writes of a backup, a minute apart, that are reported.
 const BACKUP_FAILURES: u64 = 3;
 /// So many certificates are named at once.
@@ -57,7 +57,7 @@ impl Upkeep {
         let now_s = unix_s();
         let mut certificates =
             server.leading().map(|own| own.sessions.certificates()).unwrap_or_default();
-        certificates.extend(server.peers.certificate());
+        certificates.extend(server.peers.credentials().and_then(|own| own.certificate()));
         certificates.extend(crate::problems::certificates::in_use(server, view));
         certificates.sort_by_key(|one| one.expires_s);
         let clock_behind_s = match view.now_ms() {
@@ -260,7 +260,7 @@ mod tests {
         let mut certificates: Vec<_> =
             (1..=4).map(|n| certificate(&format!("agent/n{n}"), n)).collect();
         certificates.push(certificate("replica/c1", 100));
-        let backup_s = Some(999 * DAY_S + 1);
+        let backup_s = Some(1_000 * DAY_S - BACKUP_OLD_H * 3_600 + 1);
         let mut upkeep = Upkeep {
             now_s: 1_000 * DAY_S,
             clock_behind_s: 59,

@@ -7,13 +7,15 @@ use std::sync::Mutex;
 
 use rowen_raft::{Histogram, Latencies};
 
-use crate::problems::kind::Kind;
+use crate::problems::kind::{Kind, Problem};
 
 /// Everything here starts empty when the replica starts.
 #[derive(Default)]
 pub(crate) struct Monitoring {
     /// The kind of each current problem. [`crate::problems::refresh`] updates it.
     pub(crate) problems: Mutex<Vec<Kind>>,
+    /// The waits that have exceeded their deadlines. [`crate::problems::waits::run`] updates them.
+    pub(crate) overdue: Mutex<Vec<Problem>>,
     /// The latest sample of [`crate::problems::local::sample_disk`].
     pub(crate) disk: Mutex<Option<Disk>>,
     /// From a proposal until this replica has applied it.

@@ -9,6 +9,7 @@ pub(crate) mod node_disks;
 mod nvlink_domains;
 mod ports;
 pub(crate) mod replicas;
+pub(crate) mod waits;
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
@@ -66,9 +67,36 @@ fn combine(
     (failures, of_replicas): (Vec<Problem>, Vec<Problem>),
     of_state: Vec<Problem>,
 ) -> Problems {
-    let of_cluster = Upkeep::of(server, view).of_cluster();
+    let mut of_cluster = Upkeep::of(server, view).of_cluster();
+    withhold_forget(&failures, &mut of_cluster);
     let upkeep = [of_cluster, of_replicas, of_settings(view)].concat();
     Problems { all: [failures, of_state, upkeep.clone()].concat(), upkeep }
+}
+
+/// Replaces the advice to forget nodes if the control plane may be the reason why they are unreachable.
+fn withhold_forget(failures: &[Problem], tasks: &mut [Problem]) {
+    use Kind::*;
+    let doubts = [
+        NoQuorum,
+        NoLeader,
+        ReplicaNotReady,
+        ReplicaSlow,
+        ReplicaDiskStalled,
+        LeaderIsolated,
+        ReplicaClockBehind,
+        ClockAhead,
+        CertificateExpired,
+        CertificateUntrusted,
+    ];
+    if let Some(cause) = failures.iter().find(|problem| doubts.contains(&problem.kind)) {
+        for task in tasks.iter_mut().filter(|task| task.kind == JobsAwaitNodes) {
+            let fact = task.message.split("; ").next().unwrap_or_default();
+            task.message = format!(
+                "{fact}; the nodes may be healthy, so first fix the problem `{}`",
+                cause.kind.name()
+            );
+        }
+    }
 }
 
 /// The failures that follow from the replicated state. This visits all nodes.
@@ -175,4 +203,24 @@ fn of_buyers(view: &Cluster) -> Vec<Problem> {
         ))
     }));
     all
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn nodes_are_not_blamed_while_the_control_plane_is_sick() {
+        let advises_forget = |failure: Kind| {
+            let mut tasks =
+                [Kind::JobsAwaitNodes.problem("jobs are waiting for n1; run `rowen node forget`")];
+            withhold_forget(&[failure.problem("")], &mut tasks);
+            assert!(tasks[0].message.starts_with("jobs are waiting for n1; "));
+            tasks[0].message.contains("forget")
+        };
+        assert_eq!(
+            [Kind::HookSlow, Kind::NoLeader, Kind::ClockAhead].map(advises_forget),
+            [true, false, false]
+        );
+    }
 }

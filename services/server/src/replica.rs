@@ -24,7 +24,8 @@ use crate::{
     },
     config::Config,
     consensus::{
-        peers::{PeerCalls, Peers},
+        outage_log,
+        peers::{PeerCalls, Peers, Transport},
         state_machine::{ClusterStateMachine, Feed},
     },
     leader,
@@ -37,7 +38,7 @@ use crate::{
 pub struct RunningReplica {
     pub(crate) server: Arc<Server>,
     pub(crate) agents: AgentApi,
-    pub(crate) leading: JoinHandle<()>,
+    pub(crate) tasks: [JoinHandle<()>; 3],
 }
 
 impl RunningReplica {
@@ -45,9 +46,10 @@ impl RunningReplica {
         config: Config,
         replica: Replica,
         feed: Feed,
-        peers: Peers,
+        transport: Transport,
         sign_in: Option<SignIn>,
     ) -> RunningReplica {
+        let peers = Peers::new(transport, replica.election_timeout());
         let server = Arc::new(Server::from(Parts {
             backup_s: AtomicU64::new(0),
             backup_failures: AtomicU64::new(0),
@@ -79,9 +81,13 @@ impl RunningReplica {
             sign_in,
             peers,
         }));
-        let leading = task::spawn(leader::run(server.clone()));
+        let tasks = [
+            task::spawn(leader::run(server.clone())),
+            task::spawn(leader::resignation::run(server.clone())),
+            task::spawn(outage_log::run(server.clone())),
+        ];
         let agents = AgentApi(server.clone());
-        RunningReplica { server, agents, leading }
+        RunningReplica { server, agents, tasks }
     }
 
     /// Starts a replica in a simulated process. `feed` came with the state machine with which `replica` was opened.
@@ -91,7 +97,7 @@ impl RunningReplica {
         feed: SimulatedFeed,
         peers: Arc<dyn PeerCalls>,
     ) -> RunningReplica {
-        RunningReplica::start(config, replica, feed.0, Peers::Simulated(peers), None)
+        RunningReplica::start(config, replica, feed.0, Transport::Simulated(peers), None)
     }
 
     /// Serves an agent's stream. Returns the messages for the agent.

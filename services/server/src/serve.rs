@@ -17,7 +17,7 @@ use crate::{
     consensus::{
         incarnation::{self, Superseded},
         members,
-        peers::{self, Peers},
+        peers::{self, Transport},
         shared_settings, timing,
     },
     http::{
@@ -92,8 +92,8 @@ async fn run(
         );
     }
     let mut failed = replica.failed();
-    let peers = Peers::Grpc(identity.cluster, connector.clone());
-    let RunningReplica { server, agents, leading } =
+    let peers = Transport::Grpc(identity.cluster, connector.clone());
+    let RunningReplica { server, agents, tasks } =
         RunningReplica::start(config, replica.clone(), feed, peers, sign_in);
     let mut stopped = server.stopped.subscribe();
     let (reporter, health) = tonic_health::server::health_reporter();
@@ -108,7 +108,7 @@ async fn run(
     beside.spawn(crate::repairs::run(server.clone()));
     beside.spawn(events::run(server.clone()));
     beside.spawn(shared_settings::run(server.clone()));
-    beside.spawn(crate::consensus::outage_log::run(server.clone()));
+    beside.spawn(crate::problems::waits::run(server.clone()));
     beside.spawn(crate::console::overview::sample(server.clone()));
     beside.spawn(crate::storage::billing::run(replica.clone(), server.feed.views.clone()));
     beside.spawn(crate::services::job::idle::enforce(server.clone()));
@@ -149,7 +149,7 @@ async fn run(
     server.leading().iter().for_each(|leading| leading.sessions.close());
     let _ = close.send(());
     let _ = tokio::time::timeout(Duration::from_millis(500), &mut serving).await;
-    leading.abort();
+    tasks.iter().for_each(|task| task.abort());
     beside.abort_all();
     replica.shutdown().await;
     outcome
@@ -202,6 +202,6 @@ pub(crate) async fn hand_over(replica: &Replica) {
     let Some(to) = members::successor(&replica.members(), replica.id()) else { return };
     if replica.transfer_leadership(to).await.is_ok() {
         let gone = leadership.wait_for(|state| !state.is_leader);
-        let _ = tokio::time::timeout(Duration::from_secs(1), gone).await;
+        let _ = tokio::time::timeout(replica.election_timeout(), gone).await;
     }
 }

@@ -241,6 +241,14 @@ impl Server {
         status
     }
 
+    /// A message for callers, if the system clock is so wrong that this replica misjudges certificates and tokens.
+    pub(crate) fn wrong_clock(&self) -> Option<&'static str> {
+        let survey = self.peers.survey(&self.replica);
+        survey
+            .has_wrong_clock(&survey.own, rowen_tls::CLOCKS_APART.as_millis() as u64)
+            .then_some("this replica's system clock differs from that of most replicas")
+    }
+
     /// Makes this replica stop. The process ends with the error `why`.
     pub(crate) fn stop(&self, why: String) {
         tracing::error!(why, "stopping this replica");

@@ -13,6 +13,7 @@ pub(crate) mod dry_run;
 mod fabric;
 mod filler;
 mod gateway;
+mod issuers;
 pub(crate) mod job;
 mod join;
 mod logs;

@@ -37,7 +37,7 @@ use crate::{
     accept,
     auth::principal::Principal,
     config::{Config, Timing},
-    consensus::{peers::Peers, state_machine::ClusterStateMachine},
+    consensus::{peers::Transport, state_machine::ClusterStateMachine},
     convert, http,
     replica::{RunningReplica, failure},
     serve::{self, hand_over},
@@ -56,14 +56,14 @@ async fn group<M: StateMachine>(
     group_with_peers(configs, machine, grpc_peers).await
 }
 
-fn grpc_peers() -> Peers {
-    Peers::Grpc(ClusterId::default(), Connector::default())
+fn grpc_peers() -> Transport {
+    Transport::Grpc(ClusterId::default(), Connector::default())
 }
 
 async fn group_with_peers<M: StateMachine>(
     configs: [ReplicaConfig; 3],
     machine: impl Fn(u64, ClusterStateMachine) -> M,
-    peers: impl Fn() -> Peers,
+    peers: impl Fn() -> Transport,
 ) -> Vec<Arc<Server>> {
     let (mut servers, mut members) = (Vec::new(), Vec::new());
     for raft in configs {

@@ -34,7 +34,13 @@ fn a_replica_is_not_needed_once_its_removal_has_succeeded() {
     group.join(&group.write_config(3, "never-started"));
     let said = group.refused(5, &["cluster", "remove", "2"]);
     assert!(said.contains("replica 3 has joined, but does not vote yet"), "{said}");
-    group.ok(&["cluster", "remove", "3"]);
+    assert_eq!(group.status()["replicas"][2]["pending"], "joining");
+    let said = group.refused(124, &["cluster", "wait", "--voters", "3", "--timeout", "3s"]);
+    assert!(said.contains("only 2 running voters of 3"), "{said}");
+    // The join can be repeated, as if its response had been lost.
+    group.join(&group.write_config(3, "repeated"));
+    group.ok(&["cluster", "remove", "4"]);
+    group.ok(&["cluster", "wait", "--voters", "2"]);
     assert_eq!(group.status()["replicas"].as_array().unwrap().len(), 2);
 
     // REST has no client that could wait, and a leader must hand over before it can leave.
@@ -62,9 +68,9 @@ fn leadership_is_handed_over(group: &mut Group) {
     let before = group.leader();
     let mut after = before;
     check_writes_during(group, |group| {
-        group.ok(&["cluster", "transfer-leader"]);
-        // The command only starts the transfer.
-        after = wait("another leader", 20, || Some(group.leader()).filter(|now| *now != before));
+        let reported = group.json(&["cluster", "transfer-leader"]);
+        after = group.leader();
+        assert!(after != before && reported["leader"] == after, "{reported}");
     });
     check_writes_during(group, |group| group.end(after, Signal::SIGTERM));
     assert_ne!(group.leader(), after);
@@ -77,6 +83,8 @@ fn a_wiped_replica_comes_back_under_a_new_id(group: &mut Group) {
     let id = wiped.to_string();
     group.end(wiped, Signal::SIGKILL);
     std::fs::remove_dir_all(group.folder.join(format!("replica-{wiped}"))).unwrap();
+    let said = group.refused(5, &["cluster", "transfer-leader", "--to", &id]);
+    assert!(said.contains("it does not answer"), "{said}");
     let healthy = 1 + wiped % 3;
     let said = group.refused(5, &["cluster", "remove", &healthy.to_string()]);
     assert!(

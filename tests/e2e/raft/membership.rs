@@ -97,7 +97,7 @@ impl Grown {
         let last = lead.metrics().last_log;
         let caught_up = || status(lead.members()).is_some_and(|status| status.matched >= last);
         eventually("the learner has the log", caught_up).await;
-        lead.promote(new.id).await.unwrap();
+        lead.promote(&[new.id]).await.unwrap();
         assert!(status(lead.members()).unwrap().voter);
     }
 
@@ -130,9 +130,9 @@ async fn a_group_grows_and_replaces_its_members() {
     group.propose(1, &[1, 2, 3], "three", 50).await;
     assert!(group.node(3).keeper.restored() > 0, "the new one got the snapshot");
     assert_eq!(group.voters(2), [1, 2, 3]);
-    let refused = group.node(2).replica.promote(ReplicaId(3)).await;
+    let refused = group.node(2).replica.promote(&[ReplicaId(3)]).await;
     assert!(matches!(refused, Err(RaftError::NotLeader { leader: Some(_) })), "{refused:?}");
-    let unknown = group.node(1).replica.promote(ReplicaId(9)).await;
+    let unknown = group.node(1).replica.promote(&[ReplicaId(9)]).await;
     assert!(matches!(unknown, Err(RaftError::Members(_))), "{unknown:?}");
 
     // Replica 2 fails permanently, and is replaced by a replica with a new ID and an empty directory.
@@ -197,12 +197,15 @@ async fn a_new_leader_can_complete_an_interrupted_voter_change() {
     let mut group = Grown::start().await;
     group.leader(&[1]).await;
     group.join(1, 2).await;
-    let new = group.open(3).await;
-    group.node(1).replica.add_learner(new.clone()).await.unwrap();
+    // With fewer new voters, the change would need only one step.
+    for id in 3..=5 {
+        let new = group.open(id).await;
+        group.node(1).replica.add_learner(new).await.unwrap();
+    }
     // Without the second voter, the first step stays uncommitted in the leader's log.
     group.stop_one(2).await;
     let lead = group.node(1).replica.clone();
-    let asked = tokio::spawn(async move { lead.promote(new.id).await });
+    let asked = tokio::spawn(async move { lead.promote(&[3, 4, 5].map(ReplicaId)).await });
     eventually("it is begun", || group.node(1).replica.is_between()).await;
     group.stop_one(1).await;
     assert!(asked.await.unwrap().is_err());
@@ -210,12 +213,12 @@ async fn a_new_leader_can_complete_an_interrupted_voter_change() {
     for id in [1, 2] {
         group.open_again(id).await;
     }
-    let leader = group.leader(&[1, 2, 3]).await;
+    let leader = group.leader(&[1, 2, 3, 4, 5]).await;
     let lead = &group.node(leader).replica;
     lead.propose(b"meanwhile".to_vec()).await.unwrap();
     assert!(lead.is_between(), "nobody takes the second step");
     lead.end_change().await.unwrap();
-    assert!(!lead.is_between());
-    assert_eq!(group.voters(leader), [1, 2, 3]);
+    eventually("it has ended", || !lead.is_between()).await;
+    assert_eq!(group.voters(leader), [1, 2, 3, 4, 5]);
     group.stop().await;
 }

@@ -79,7 +79,7 @@ impl World {
     }
 
     /// Sets the system clocks of these replicas ahead of the cluster clock.
-    fn set_clocks(&mut self, replicas: &[usize], ahead_ms: u64) {
+    pub(super) fn set_clocks(&mut self, replicas: &[usize], ahead_ms: u64) {
         let wall_ms = self.control.core.cluster().now_ms() + ahead_ms;
         replicas.iter().for_each(|at| self.group.seats[*at].clock.set_wall_ms(wall_ms));
     }

@@ -19,6 +19,7 @@ const PURGE_AFTER_MS: u64 = 2_500;
 impl World {
     /// A firewall separates the leader from all agents. The other replicas can reach both.
     pub(super) async fn isolated_leader(&mut self) -> Option<()> {
+        self.set_clocks(&self.group.active(), 0);
         let is_protected = self.use_default_timing().await?;
         let gang = self.start_gang(|_| {}).await?;
         let (_, leader) = self.group.leader()?;
@@ -35,6 +36,7 @@ impl World {
     /// If the leader purges its log after a snapshot, its Raft core waits for the disk. The core then sends neither a
     /// transfer request nor heartbeats, so an election must replace the leader within the same time.
     pub(super) async fn stalled_leader(&mut self) -> Option<()> {
+        self.set_clocks(&self.group.active(), 0);
         let is_protected = self.use_default_timing().await?;
         let gang = self.start_gang(|_| {}).await?;
         let (_, leader) = self.group.leader()?;

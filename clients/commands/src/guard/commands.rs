@@ -64,7 +64,7 @@ mod tests {
          report, offers, quote, lease list, lease show, model list, key list, key show, tenant export, invoice, \
          usage export, price list, buyer list, market, status, cluster status, cluster backup, cert show, token list, \
          join-token list, user list, secret list, whoami, audit export, audit verify, debug bundle, replay, schema, \
-         completion, version, model batch list",
+         completion, version, model batch list, cluster wait",
         // They add work. Any preemption follows the scheduling policy, and `rowen plan` shows it.
         "submit, job submit, run, exec, step, cp, port-forward, ssh-proxy, doctor",
         // They add something, or change a setting that stops no work and can be changed back.
@@ -77,6 +77,8 @@ mod tests {
         // They act on this machine, and change no running cluster.
         "slurm install, health try, fabric import, cluster init, cluster join, cert authority, \
          cert issue, cert renew, dev, demo, bench *, sim *",
+        // Its step `status` is the preview, and the other steps refuse to lock anybody out.
+        "cluster replace-ca",
         // They are long-running services or their helpers.
         "serve, agent, gateway, shim, probe-gpus, demo-worker, demo-filler, cluster-guard",
     ];

@@ -19,9 +19,16 @@ pub(crate) fn show(view: &ClusterView, colour: bool) -> Printable {
             if_up(replica.matched_index),
             if_up(replica.lag),
             number(replica.reads_version.map_or_else(none, |version| version.to_string())),
+            number(replica.round_trip_us.map_or_else(none, milliseconds)),
+            number(replica.sync_us.map_or_else(none, milliseconds)),
+            number(
+                replica.clock_offset_ms.map_or_else(none, |ms| format!("{:+.3}s", ms as f64 / 1e3)),
+            ),
+            word(replica.pending.clone().unwrap_or_else(none)),
         ]
     };
-    let head = ["ID", "ADDRESS", "ROLE", "MATCHED", "LAG", "READS"];
+    let head =
+        ["ID", "ADDRESS", "ROLE", "MATCHED", "LAG", "READS", "RTT", "SYNC", "CLOCK", "PENDING"];
     let agreed = match view.checkpoint_index {
         Some(index) => format!("a majority agreed at {index}"),
         None => "not compared yet".to_owned(),
@@ -56,13 +63,22 @@ pub(crate) fn show(view: &ClusterView, colour: bool) -> Printable {
     ];
     let replicas = columns(&head, view.replicas.iter().map(row).collect(), colour);
     let parts =
-        [Some(replicas), even(view).map(Printable::from), Some(page("Log", &pairs, colour))];
+        [Some(replicas), redundancy(view).map(Printable::from), Some(page("Log", &pairs, colour))];
     paragraphs(parts.into_iter().flatten())
 }
 
-/// A remark where the number of replicas is even: one more or one less is better.
-fn even(view: &ClusterView) -> Option<String> {
+fn milliseconds(us: u64) -> String {
+    format!("{:.1}ms", us as f64 / 1e3)
+}
+
+/// A remark if there is only one voter, or an even number of them.
+fn redundancy(view: &ClusterView) -> Option<String> {
     let voters = view.replicas.iter().filter(|replica| replica.role != "learner").count();
+    if voters == 1 {
+        return Some(
+            "The cluster has only one replica that votes, so it tolerates no failure.".into(),
+        );
+    }
     let survives = voters.checked_sub(1)? / 2;
     voters.is_multiple_of(2).then(|| {
         format!(
@@ -76,19 +92,25 @@ fn even(view: &ClusterView) -> Option<String> {
 #[cfg(test)]
 mod tests {
     use expect_test::expect;
-    use rowen_api::v1::{ClusterStatus, ReplicaStatus};
+    use rowen_api::v1::{ClusterStatus, ReplicaHealth, ReplicaStatus};
 
     use super::*;
 
     #[test]
     fn a_learner_that_lags() {
-        let replica = |id: u64, leader, voter, matched, reads_version| ReplicaStatus {
+        let replica = |id: u64, leader, voter, matched, reads_version: Option<u32>| ReplicaStatus {
             reads_version,
             id,
             addr: format!("10.0.0.{id}:7077"),
             leader,
             voter,
             matched,
+            pending: if voter { "" } else { "joining" }.into(),
+            health: reads_version.map(|_| ReplicaHealth {
+                round_trip_us: id * 450,
+                clock_offset_ms: Some(id as i64 - 2),
+                sync_us: Some(1_200),
+            }),
         };
         let status = ClusterStatus {
             version: "0.1.0".into(),
@@ -114,11 +136,11 @@ mod tests {
             ..Default::default()
         };
         expect![[r#"
-            ID  ADDRESS        ROLE     MATCHED   LAG  READS
-             1  10.0.0.1:7077  voter       4998     2      2
-             2  10.0.0.2:7077  leader      5000     0      2
-             4  10.0.0.4:7077  learner       17  4983      1
-             5  10.0.0.5:7077  down           -     -      -
+            ID  ADDRESS        ROLE     MATCHED   LAG  READS    RTT   SYNC    CLOCK  PENDING
+             1  10.0.0.1:7077  voter       4998     2      2  0.5ms  1.2ms  -0.001s  -
+             2  10.0.0.2:7077  leader      5000     0      2  0.9ms  1.2ms  +0.000s  -
+             4  10.0.0.4:7077  learner       17  4983      1  1.8ms  1.2ms  +0.002s  joining
+             5  10.0.0.5:7077  down           -     -      -      -      -        -  joining
 
             2 voters tolerate 0 failures, the same as 1. Add or remove a voter.
 

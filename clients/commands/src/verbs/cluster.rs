@@ -5,10 +5,12 @@
 use std::process::ExitCode;
 use std::time::Duration;
 
+use anyhow::Context as _;
 use clap::{Args, Subcommand};
 use nix::unistd::{Uid, User};
 use rowen_api::v1::{
     GetStatusRequest, RemoveReplicaRequest, SetClockRequest, TransferLeadershipRequest,
+    TransferLeadershipResponse,
 };
 use rowen_client::{Client, now_ms};
 use rowen_spec::requests::TimingRequest;
@@ -16,6 +18,8 @@ use rowen_terminal::note;
 use rowen_views::{ClockView, ClusterView, ReplicaChangedView, SetUpView, TimingChangedView};
 
 use super::backup::{self, BackupArgs, RestoreArgs};
+use super::cluster_wait::{self, WaitArgs};
+use super::replace_ca::{self, ReplaceCaArgs};
 use super::runtime::on_all_cores;
 use super::serve::{self, ServeArgs};
 use super::session::{Session, WatchArgs, client};
@@ -37,13 +41,16 @@ pub(crate) enum ClusterVerb {
     /// Afterward, start the replica with `rowen serve`.
     #[command(after_help = "Example:\n  rowen cluster join --config serve.toml --peer head1:7077")]
     Join(JoinArgs),
-    /// Show the replicas: the leader, the voters, and each replica's log position.
+    /// Show the replicas with their roles, log positions, latencies, clocks and pending changes.
     #[command(after_help = "Example:\n  rowen cluster status")]
     Status(WatchArgs),
+    /// Wait until the cluster has a leader, enough voters and nodes, and no pending membership change.
+    #[command(after_help = "Example:\n  rowen cluster wait --voters 3 --nodes 4")]
+    Wait(WaitArgs),
     /// Remove a replica permanently; its ID is never reused.
     #[command(after_help = "Example:\n  rowen cluster remove 3")]
     Remove(RemoveArgs),
-    /// Transfer leadership to another replica.
+    /// Transfer leadership to another replica, and wait until it leads.
     #[command(after_help = "Example:\n  rowen cluster transfer-leader --to 2")]
     TransferLeader(TransferArgs),
     /// Change the cluster's heartbeat timeout, heartbeat interval, kill time or use of witnesses.
@@ -64,6 +71,13 @@ pub(crate) enum ClusterVerb {
     /// Restore a backup into an empty data directory, as the cluster's first replica.
     #[command(after_help = "Example:\n  rowen cluster restore rowen.backup --config serve.toml")]
     Restore(RestoreArgs),
+    /// Replace the cluster's certificate authority (CA) without stopping jobs.
+    ///
+    /// Run `start`, `switch` and `finish` in this order, each on the machine of every replica. Each step prints what remains to be done, and refuses to run while a certificate still needs the old CA.
+    #[command(
+        after_help = "Example:\n  rowen cluster replace-ca start --ca new-ca --config serve.toml"
+    )]
+    ReplaceCa(ReplaceCaArgs),
 }
 
 /// `cluster join`.
@@ -88,7 +102,7 @@ pub(crate) struct RemoveArgs {
 /// `cluster transfer-leader`.
 #[derive(Debug, Args)]
 pub(crate) struct TransferArgs {
-    /// ID of the new leader [default: the most up-to-date replica]
+    /// ID of the new leader [default: the most up-to-date healthy replica]
     #[arg(long, value_name = "ID", value_parser = clap::value_parser!(u64).range(1..))]
     to: Option<u64>,
 }
@@ -118,6 +132,8 @@ pub(super) fn run(global: &GlobalArgs, verb: ClusterVerb) -> Outcome {
             set_up(out, &config, async { backup::restore(global, &config, &args) })
         }
         ClusterVerb::Status(args) => client(global, async |s| status(s, args).await),
+        ClusterVerb::ReplaceCa(args) => replace_ca::run(out, &args),
+        ClusterVerb::Wait(args) => client(global, async |s| cluster_wait::run(s, args).await),
         ClusterVerb::Remove(args) => client(global, async |s| remove(s, args).await),
         ClusterVerb::TransferLeader(args) => {
             client(global, async |s| transfer(s, args.to.unwrap_or(0)).await)
@@ -172,7 +188,10 @@ async fn remove(session: &mut Session, args: RemoveArgs) -> Outcome {
          directory.",
         args.id
     );
-    session.done(&ReplicaChangedView { replica: args.id, index: Some(removed.index) }, &text)
+    session.done(
+        &ReplicaChangedView { replica: args.id, index: Some(removed.index), leader: None },
+        &text,
+    )
 }
 
 /// Waits for a removal that a leader older than 0.5.0 has only begun.
@@ -191,9 +210,40 @@ async fn wait_until_left(client: &mut Client, id: u64) -> anyhow::Result<()> {
 }
 
 async fn transfer(session: &mut Session, to: u64) -> Outcome {
-    let to = session.client.transfer_leadership(TransferLeadershipRequest { to }).await?.to;
-    let text = format!("Transferring leadership to replica {to}; see `rowen cluster status`.");
-    session.done(&ReplicaChangedView { replica: to, index: None }, &text)
+    let answer = session.client.transfer_leadership(TransferLeadershipRequest { to }).await?;
+    let to = answer.to;
+    let leader = match answer.leader {
+        Some(leader) => leader,
+        None => wait_for_election(&mut session.client, answer).await.with_context(|| {
+            format!("the transfer to replica {to} is still pending; follow it with `rowen cluster status --read stale`")
+        })?,
+    };
+    anyhow::ensure!(
+        leader == to,
+        "replica {to} did not win the election, and replica {leader} is the leader; see `rowen status`"
+    );
+    let view = ReplicaChangedView { replica: to, index: None, leader: Some(leader) };
+    session.done(&view, &format!("Replica {to} is now the leader."))
+}
+
+/// Returns the winner of the election that a transfer has started.
+async fn wait_for_election(
+    client: &mut Client,
+    transfer: TransferLeadershipResponse,
+) -> Option<u64> {
+    for _ in 0..40 {
+        let request = GetStatusRequest { skip_invariants: true, ..GetStatusRequest::default() };
+        let status = client.get_status(request).await.ok()?;
+        // A leader older than 0.5.0 sends no term.
+        let is_later = transfer.term > 0 && status.term > transfer.term;
+        if let Some(leader) =
+            status.replicas.iter().find(|one| one.leader && (is_later || one.id == transfer.to))
+        {
+            return Some(leader.id);
+        }
+        tokio::time::sleep(Duration::from_millis(250)).await;
+    }
+    None
 }
 
 async fn set_timing(session: &mut Session, args: TimingRequest) -> Outcome {

@@ -1,6 +1,7 @@
 //! `cert renew`, which is also the default renewal command of machines in a cluster with join tokens.
 //!
-//! A renewal changes only the expiration time. Revocation applies by the start time, so a revoked certificate stays revoked.
+//! A renewal keeps the start time, by which revocation applies, so a revoked certificate stays revoked. A node also
+//! receives the current `ca.crt`.
 
 use std::path::Path;
 
@@ -22,7 +23,11 @@ pub(super) async fn renew(cluster: &ClusterArgs, dir: &Path) -> Result<()> {
         let addrs = if known.is_empty() { cluster.options().addrs } else { known };
         let mut client =
             Client::new(Options { addrs, tls: Some(dir.to_owned()), ..Options::default() });
-        client.renew_certificate(RenewCertificateRequest { signing_request }).await?.certificate
+        let answer = client.renew_certificate(RenewCertificateRequest { signing_request }).await?;
+        if !answer.authority.is_empty() {
+            keys.save_authority(&answer.authority)?;
+        }
+        answer.certificate
     };
     keys.save_certificate(&new)
 }

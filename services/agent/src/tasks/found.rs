@@ -157,6 +157,7 @@ impl Found {
             }
             Left::Dying(told) => {
                 thread::spawn(move || {
+                    let _ = events.blocking_send(Event::Killed(key));
                     told.recv().map(|phase| events.blocking_send(Event::Task(key, phase)))
                 });
             }

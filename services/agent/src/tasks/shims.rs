@@ -397,8 +397,11 @@ pub(super) async fn follow(
                     let (Ok(places), Some(status)) = (places, unsaid.take()) else { return };
                     let phase = task_dir::phase(&status);
                     let has_ended = phase.ended();
-                    let exit = has_ended.then(|| Event::Exited(key, Box::new(status)));
-                    let news = exit.into_iter().chain([Event::Task(key, phase)]);
+                    let first = match has_ended {
+                        true => Some(Event::Exited(key, Box::new(status))),
+                        false => status.has_survivors.then_some(Event::Killed(key)),
+                    };
+                    let news = first.into_iter().chain([Event::Task(key, phase)]);
                     places.zip(news).for_each(|(place, event)| place.send(event));
                     if has_ended {
                         return;
@@ -424,7 +427,14 @@ pub(super) async fn follow(
     // The shim has exited or is unresponsive. The task may have ended, or may still be running.
     let why = given_up.clone().unwrap_or_else(|| SHIM_DIED.to_string());
     let message = why.clone();
-    let end = spawn_blocking(move || bury(&dir, &message, given_up.is_some())).await;
+    let mut burial = spawn_blocking(move || bury(&dir, &message, given_up.is_some()));
+    let end = match tokio::time::timeout(ORPHAN_LIMIT, &mut burial).await {
+        Ok(end) => end,
+        Err(_) => {
+            let _ = events.send(Event::Killed(key)).await;
+            burial.await
+        }
+    };
     let end = end.unwrap_or(Phase::Lost { message: why });
     // If the shim has reported how the task ended, its report takes precedence.
     let unsaid = unsaid.as_ref().map(task_dir::phase);
@@ -556,6 +566,7 @@ mod tests {
             peak_memory_mib: 0,
             command_usage: Default::default(),
             ended_ms: Default::default(),
+            has_survivors: false,
         };
         let mut say = async |status: &Status| {
             let line = serde_json::to_string(status).unwrap() + "\n";

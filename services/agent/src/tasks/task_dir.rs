@@ -77,6 +77,7 @@ pub(crate) fn record_end(dir: &Path, exit_code: i32, message: &str, lost: bool) 
         peak_memory_mib: 0,
         command_usage: Default::default(),
         ended_ms: Default::default(),
+        has_survivors: false,
     };
     if let Err(error) = json_file::write(&dir.join(spec::STATUS_FILE), &status) {
         tracing::warn!(task = %dir.display(), %error, "cannot save a task's exit status");

@@ -30,6 +30,8 @@ const FIRST_LOOK_MS: u64 = 1_000;
 const IDLE_MS: u64 = 3_600_000;
 /// Throttling is no longer reported if the driver has not confirmed it for this long.
 const THROTTLED_MS: u64 = 90_000;
+/// A process with terabytes of memory can take many seconds to exit. Slurm waits equally long.
+const UNKILLABLE_MS: u64 = 60_000;
 
 /// The resource usage of all tasks.
 #[derive(Default)]
@@ -53,6 +55,8 @@ struct Meter {
     since_ms: u64,
     /// When the task ended, if its shim recorded that.
     ended_ms: Option<u64>,
+    /// When the task was first seen to survive SIGKILL.
+    killed_ms: Option<u64>,
     usage: TaskUsage,
     parts: StepMeters,
     /// When each of the task's GPUs was last seen busy, by ordinal.
@@ -90,6 +94,7 @@ impl Meters {
                 dir: Some(dir.to_owned()),
                 since_ms: now,
                 ended_ms: None,
+                killed_ms: None,
                 usage: TaskUsage::default(),
                 parts,
                 busy_ms,
@@ -112,6 +117,19 @@ impl Meters {
         meter.ended_ms = Some(status.ended_ms).filter(|ms| *ms > 0);
         meter.raise((status.cpu_ms, status.peak_memory_mib));
         meter.parts.raise(Sample { script: status.command_usage, ..Sample::default() });
+    }
+
+    /// Records that a task is still running after SIGKILL.
+    pub(crate) fn saw_kill(&mut self, key: TaskKey, now: u64) {
+        if let Some(meter) = self.tasks.get_mut(&key) {
+            meter.killed_ms.get_or_insert(now);
+        }
+    }
+
+    /// Whether a task has survived SIGKILL for so long that it probably hangs in the kernel.
+    pub(crate) fn has_unkillable(&self, now: u64) -> bool {
+        let running = self.tasks.values().filter(|meter| meter.dir.is_some());
+        running.filter_map(|meter| meter.killed_ms).any(|at_ms| now >= at_ms + UNKILLABLE_MS)
     }
 
     /// When a task ended, on the boot clock.

@@ -51,7 +51,7 @@ async fn remove_replica(call: Call, (): (), (): ()) -> Result<Json<ReplicaChange
         .cluster()
         .remove_replica(v1::RemoveReplicaRequest { request: call.request.clone(), id })
         .await?;
-    Ok(Json(ReplicaChangedView { replica: id, index: Some(removed.get_ref().index) }))
+    Ok(Json(ReplicaChangedView { replica: id, index: Some(removed.get_ref().index), leader: None }))
 }
 
 /// A change of the leader.
@@ -69,7 +69,11 @@ async fn transfer_leadership(
 ) -> Result<Json<ReplicaChangedView>> {
     let done =
         call.cluster().transfer_leadership(v1::TransferLeadershipRequest { to: body.to }).await?;
-    Ok(Json(ReplicaChangedView { replica: done.get_ref().to, index: None }))
+    Ok(Json(ReplicaChangedView {
+        replica: done.get_ref().to,
+        index: None,
+        leader: done.get_ref().leader,
+    }))
 }
 
 async fn set_timing(

@@ -81,6 +81,51 @@ pub(crate) fn settled(wanted: &Cluster, members: &[MemberStatus]) -> bool {
     members.len() == wanted.replicas().len() && members.iter().all(listed)
 }
 
+/// A membership change that has not finished.
+#[derive(Clone, Copy)]
+pub(crate) enum Pending {
+    Joining,
+    Leaving,
+}
+
+impl Pending {
+    pub(crate) fn name(self) -> &'static str {
+        match self {
+            Pending::Joining => "joining",
+            Pending::Leaving => "leaving",
+        }
+    }
+}
+
+/// The change that a member still has to make.
+pub(crate) fn pending(wanted: &Cluster, status: &MemberStatus) -> Option<Pending> {
+    let id = status.member.id.0;
+    match id <= wanted.meta().last_replica && !wanted.replicas().contains(ReplicaId(id)) {
+        true => Some(Pending::Leaving),
+        false => (!status.voter).then_some(Pending::Joining),
+    }
+}
+
+/// Removes a replica at `addr` that was admitted but has never started, so that its join can be repeated. The new join
+/// gets another ID, because the first one may have left a data directory.
+pub(crate) async fn abandon_join(
+    server: &Server,
+    principal: &Principal,
+    addr: &str,
+) -> Result<(), Status> {
+    let listed = server.view().replicas().values().find(|one| one.addr == addr).map(|one| one.id);
+    let Some(id) = listed else { return Ok(()) };
+    let member = Member { id: rowen_raft::ReplicaId(id.0), addr: addr.to_owned() };
+    let has_started =
+        |one: &MemberStatus| one.member == member && (one.voter || one.matched.is_some());
+    if server.peers.about(&member, 0).await.is_err()
+        && !server.replica.members().iter().any(has_started)
+    {
+        server.propose(principal, None, Command::RemoveReplica(id)).await?;
+    }
+    Ok(())
+}
+
 /// Members of the group that were never in the list, by id. Ids come from a counter in the state. An id above the
 /// counter was never listed; an id below it that is not in the list was removed.
 fn unrecorded(wanted: &Cluster, members: &[MemberStatus]) -> impl Iterator<Item = Member> + use<> {
@@ -211,7 +256,7 @@ async fn silent_without(server: &Server, gone: ReplicaId) -> (usize, Vec<u64>) {
 }
 
 /// How long the member's current write has been blocked. `None` if the member does not answer.
-pub(crate) async fn write_delay(server: &Server, member: &Member) -> Option<Duration> {
+async fn write_delay(server: &Server, member: &Member) -> Option<Duration> {
     if member.id == server.replica.id() {
         return Some(server.replica.metrics().write_blocked);
     }
@@ -262,7 +307,7 @@ pub(crate) async fn step(server: &Server) {
             .await
             .map_err(|status| RaftError::Members(status.message().to_owned())),
         Change::AddLearner(member) => replica.add_learner(member).await,
-        Change::Promote(id) => replica.promote(id).await,
+        Change::Promote(id) => replica.promote(&[id]).await,
         // This was checked when the operator asked for it, but another replica may have died since then.
         Change::Remove(id) => match silent_without(server, ReplicaId(id.0)).await {
             (staying, silent) if keeps_majority(staying, silent.len()) => replica.remove(id).await,

@@ -1,5 +1,6 @@
 //! Logs when other replicas stop and resume answering, and when the cluster loses and regains its leader. These lines
 //! replace the messages of the Raft library, which describe each failed call but not the situation.
+//! Its calls also keep the samples in `health.rs` up to date.
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
@@ -57,6 +58,11 @@ pub(crate) async fn run(server: Arc<Server>) {
         let why = server.unready.borrow().clone();
         let (all, up) = (answers.len(), answers.iter().filter(|(_, one)| one.is_some()).count());
         match service.observe(why.is_some(), Instant::now()) {
+            Some(Transition::Began) if members.is_empty() => tracing::warn!(
+                "no leader has contacted this replica since it joined; if `rowen cluster status` does not list it at {}, \
+                 empty its data directory and join again",
+                server.config.address()
+            ),
             Some(Transition::Began) => tracing::warn!(
                 why = why.unwrap_or_default(),
                 "this replica cannot serve requests, and reaches {up} of {all} replicas including itself; see `rowen \

@@ -100,7 +100,10 @@ impl Server {
     /// Returns when this replica has applied everything that was acknowledged before this call.
     pub(crate) fn linear(&self) -> BoxFuture<'_, Result<(), Status>> {
         Box::pin(async move {
-            let read = self.replica.read_index_anywhere(PATIENCE).await;
+            let read = self
+                .replica
+                .read_index_anywhere(PATIENCE.max(self.replica.election_timeout()))
+                .await;
             read.map(drop).map_err(|error| read_status(&error))
         })
     }

@@ -54,7 +54,7 @@ pub(crate) fn replicas_to_proto(replica: &Replica) -> Vec<v1::ReplicaStatus> {
             addr: status.member.addr,
             voter: status.voter,
             matched: status.matched,
-            reads_version: None,
+            ..Default::default()
         })
         .collect()
 }

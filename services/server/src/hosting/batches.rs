@@ -28,6 +28,11 @@ const PAGE: usize = 200;
 pub(crate) struct Runners(BTreeMap<String, (u64, u64)>);
 
 impl Runners {
+    /// Whether any gateway is running batches.
+    pub(crate) fn is_polled(&self, now_ms: u64) -> bool {
+        self.0.values().any(|(_, seen_ms)| now_ms < seen_ms + LIVE_MS)
+    }
+
     pub(crate) fn poll(
         &mut self,
         view: &Cluster,

@@ -107,6 +107,7 @@ struct Observed {
     private_files: PrivateFiles,
     cache_keys: cache_keys::CacheKeys,
     lacks_witnesses: bool,
+    has_unkillable_task: bool,
     monitors_gpus: bool,
     has_gpu_monitor: bool,
     /// The distinct NVLink domains that the GPUs report.
@@ -196,6 +197,7 @@ impl Connection {
         observed.private_files.observe(heartbeat);
         observed.lacks_witnesses = heartbeat.lacks_witnesses;
         observed.disk = heartbeat.disk;
+        observed.has_unkillable_task = heartbeat.has_unkillable_task;
         if !heartbeat.gpu_activity.is_empty() {
             observed.gpu_activity =
                 (crate::leader::clock::boot_ms(), heartbeat.gpu_activity.clone());
@@ -326,6 +328,11 @@ impl Sessions {
     /// The nodes whose agents reach too few of their witnesses.
     pub(crate) fn lacking_witnesses(&self) -> Vec<NodeId> {
         self.nodes_with(|observed| observed.lacks_witnesses)
+    }
+
+    /// The nodes on which a task has survived SIGKILL.
+    pub(crate) fn with_unkillable_tasks(&self) -> Vec<NodeId> {
+        self.nodes_with(|observed| observed.has_unkillable_task)
     }
 
     /// Each connected node with each NVLink domain that its GPUs report.

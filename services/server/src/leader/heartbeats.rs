@@ -37,6 +37,9 @@ pub(super) async fn run(server: Arc<Server>, leading: Arc<Leading>) {
         // This replica may have lost the leadership and regained it in the meantime.
         if is_confirmed && is_current(&server, &leading) {
             answer(&server, &leading, requests);
+        } else {
+            // The nodes are not at fault, and an entry that blames them could still be committed.
+            lock(&leading.watch).restart_timeouts(boot_ms());
         }
     }
 }

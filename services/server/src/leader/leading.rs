@@ -1,6 +1,6 @@
 //! [`Leading`] holds the state that exists only while this replica is the leader.
 
-use std::sync::Mutex;
+use std::sync::{Mutex, atomic::AtomicBool};
 
 use rowen_state::{Cluster, Timing};
 
@@ -28,6 +28,8 @@ pub(crate) struct Leading {
     /// The number by which agents order leaders. See [`crate::server::Server::fence`].
     pub(crate) fence: u64,
     pub(crate) clock: Clock,
+    /// Whether a scheduling cycle is running, or none can start.
+    pub(crate) awaits_plan: AtomicBool,
     /// Read the view after locking this, so that it never sees an older state after a newer one.
     pub(crate) watch: Mutex<Watch>,
     pub(crate) sessions: Sessions,
@@ -52,6 +54,7 @@ impl Leading {
         Leading {
             fence,
             clock,
+            awaits_plan: AtomicBool::new(false),
             watch: Mutex::new(Watch::new(configured, view, boot_ms())),
             sessions: Sessions::new(fence),
             heartbeats: Mailbox::default(),

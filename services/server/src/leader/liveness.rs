@@ -204,15 +204,19 @@ impl Watch {
         })
     }
 
-    /// Call this on every beat. A leader that was frozen has missed heartbeats through its own fault, so it waits for all
-    /// nodes again, as a new leader does.
+    /// Call this on every beat. A leader that was frozen has missed heartbeats through its own fault.
     pub(crate) fn wake(&mut self, now_ms: u64) {
         if now_ms.saturating_sub(std::mem::replace(&mut self.awake_ms, now_ms))
             > self.timing.node_lease_ms / 2
         {
-            for heard in self.nodes.values_mut().filter(|heard| heard.proposed.is_none()) {
-                (heard.at_ms, heard.first_ms) = (now_ms, now_ms);
-            }
+            self.restart_timeouts(now_ms);
+        }
+    }
+
+    /// Waits for all nodes again, as a new leader does.
+    pub(crate) fn restart_timeouts(&mut self, now_ms: u64) {
+        for heard in self.nodes.values_mut().filter(|heard| heard.proposed.is_none()) {
+            (heard.at_ms, heard.first_ms) = (now_ms, now_ms);
         }
     }
 

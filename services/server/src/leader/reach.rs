@@ -81,5 +81,10 @@ async fn followers(server: &Server) -> Vec<Follower> {
         Some(Follower { id: member.id, write_blocked_ms, hellos })
     };
     let answers = server.replica.members().into_iter().filter(can_lead).map(ask);
-    futures::future::join_all(answers).await.into_iter().flatten().collect()
+    let all = futures::future::join_all(answers).await.into_iter().flatten();
+    // A sick follower may resign at once, so it is only the last resort.
+    let survey = server.peers.survey(&server.replica);
+    let (sick, healthy): (Vec<_>, Vec<_>) =
+        all.partition(|one| survey.sickness(&server.peers.sample(one.id)).is_some());
+    if healthy.is_empty() { sick } else { healthy }
 }

@@ -1,4 +1,4 @@
-//! Detects nodes and replicas that are unreachable because their certificates have expired, and finds the certificates
+//! Detects nodes and replicas that are unreachable because of their certificates, and finds the certificates
 //! that operators and gateways use.
 //!
 //! It relies on this replica's own handshakes. A rejected agent keeps trying all replicas, so even a replica that has
@@ -7,12 +7,12 @@
 use std::{collections::BTreeSet, sync::Arc};
 
 use rowen_state::{Cluster, Liveness};
-use rowen_tls::{Certificate, Connector, Presented, Role};
+use rowen_tls::{Certificate, Failure, Presented, Role};
 use rowen_topology::hostlist;
 use rowen_views::words;
 
 use super::kind::{Kind, Problem};
-use crate::{consensus::peers::Peers, leader::clock::unix_s, server::Server};
+use crate::{leader::clock::unix_s, server::Server};
 
 /// A certificate is in use for this long after a connection with it was opened.
 const IN_USE_S: u64 = 86_400;
@@ -25,7 +25,7 @@ pub(crate) fn in_use(server: &Server, view: &Cluster) -> Vec<Arc<Certificate>> {
 }
 
 fn still_used(presented: Vec<Presented>, view: &Cluster, now_s: u64) -> Vec<Arc<Certificate>> {
-    let is_used = |Presented { certificate, at_s }: &Presented| {
+    let is_used = |Presented { certificate, at_s, .. }: &Presented| {
         // A certificate that has not been presented since it expired was probably replaced.
         let is_retired = (*at_s..now_s).contains(&certificate.expires_s);
         certificate.identity.role != Role::Agent
@@ -59,24 +59,62 @@ pub(super) fn of_nodes(names: &BTreeSet<String>, list_chars: usize) -> Option<Pr
 
 /// The problem of a replica that has just failed to answer, if its certificate is the cause.
 pub(super) fn of_replica(server: &Server, name: &str, addr: &str) -> Option<Problem> {
-    connector(server)?.found_expired(addr).then(|| {
-        Kind::CertificateExpired.problem(format!(
+    let own = server.peers.credentials()?.certificate()?;
+    Some(match server.peers.connector()?.failure(addr)? {
+        Failure::Expired => Kind::CertificateExpired.problem(format!(
             "the certificate of {name} has expired; restart the replica if it uses join tokens, or replace the \
              certificate with `rowen cert issue`"
+        )),
+        Failure::RejectsTime if own.expires_s < unix_s() => return None,
+        Failure::RejectsTime => Kind::ClockAhead.problem(format!(
+            "{name} rejects valid certificates, because its system clock is far ahead or behind; correct it, for \
+             example by repairing NTP on that machine"
+        )),
+        Failure::OtherCa => Kind::CertificateUntrusted.problem(format!(
+            "{name} uses another CA; give it the current ca.crt and a new certificate, or replace the replica"
+        )),
+    })
+}
+
+/// The nodes whose certificates are from a CA that was removed from `ca.crt`. Only the leader has seen each node's
+/// latest certificate.
+pub(super) fn untrusted_nodes(server: &Server, view: &Cluster) -> Option<Problem> {
+    let own = server.peers.credentials()?;
+    let trust = Some(own.trust()).filter(|trust| !trust.dropped.is_empty())?;
+    let old = own.callers(&|one| {
+        one.certificate.identity.role == Role::Agent && trust.dropped.contains(&one.issuer)
+    });
+    let names = old.iter().map(|one| one.certificate.identity.name.clone());
+    let names: Vec<String> = names.filter(|name| view.node_named(name).is_some()).collect();
+    (!names.is_empty()).then(|| {
+        Kind::CertificateUntrusted.problem(format!(
+            "{} cannot reconnect, because ca.crt no longer contains the CA of their certificates; delete their ca.crt and \
+             tls.crt, and join them with a new token",
+            words::shortened(&hostlist::compress(&names), 200)
         ))
     })
 }
 
-fn presented(server: &Server) -> Vec<Presented> {
-    let credentials = connector(server).and_then(Connector::credentials);
-    credentials.map(|own| own.callers(unix_s().saturating_sub(IN_USE_S))).unwrap_or_default()
+/// A problem while this replica trusts more than one CA, because the older key may have been stolen.
+pub(super) fn several_cas(server: &Server) -> Option<Problem> {
+    (server.peers.credentials()?.trust().roots > 1).then(|| {
+        Kind::CaReplacementUnfinished.problem(format!(
+            "{} trusts more than one CA; run `rowen cluster replace-ca status` on its machine",
+            server.replica.id()
+        ))
+    })
 }
 
-fn connector(server: &Server) -> Option<&Connector> {
-    match &server.peers {
-        Peers::Grpc(_, connector) => Some(connector),
-        Peers::Simulated(_) => None,
-    }
+/// The recent certificates of operators and gateways, and those of agents that had expired.
+fn presented(server: &Server) -> Vec<Presented> {
+    let since_s = unix_s().saturating_sub(IN_USE_S);
+    let is_wanted = |one: &Presented| match one.certificate.identity.role {
+        _ if one.at_s < since_s => false,
+        Role::Operator | Role::Gateway => true,
+        Role::Agent => one.certificate.expires_s < one.at_s,
+        Role::Replica | Role::Tenant => false,
+    };
+    server.peers.credentials().map(|own| own.callers(&is_wanted)).unwrap_or_default()
 }
 
 #[cfg(test)]
@@ -88,7 +126,9 @@ mod tests {
         let check = |identity: &str, at_s, now_s| {
             let identity = identity.parse().unwrap();
             let certificate = Arc::new(Certificate { identity, issued_s: 0, expires_s: 100 });
-            still_used(vec![Presented { certificate, at_s }], &Cluster::newest(), now_s).len() == 1
+            still_used(vec![Presented { certificate, at_s, issuer: 0 }], &Cluster::newest(), now_s)
+                .len()
+                == 1
         };
         assert!(check("operator/ann", 50, 90) && check("gateway/g1", 110, 120));
         assert!(!check("operator/ann", 50, 120) && !check("agent/n1", 110, 120));

@@ -1,9 +1,7 @@
-//! Detects clocks that are ahead, by comparing the cluster clock with the system clocks of all replicas that answer.
+//! Detects wrong clocks, by comparing the cluster clock with the system clocks of all replicas that answer.
 
 use super::kind::{Kind, Problem};
-
-/// Smaller differences are harmless.
-const TOLERANCE_MS: u64 = 60_000;
+use crate::consensus::health::CLOCK_TOLERANCE_MS;
 
 /// The system clocks of the replicas, by ID.
 pub(super) struct Clocks {
@@ -41,23 +39,35 @@ impl Clocks {
              correct it, for example by repairing NTP on that machine"
         )))
     }
+
+    /// A problem if a replica is behind both the cluster clock and the other replicas.
+    pub(super) fn replica_behind(&self, replica: u64) -> Option<Problem> {
+        let (_, own_ms) = self.system_ms.iter().find(|(id, _)| *id == replica)?;
+        let (_, most_ms) = self.system_ms[self.system_ms.len() / 2];
+        let seconds = seconds_ahead(most_ms.min(self.cluster_ms), *own_ms)?;
+        Some(Kind::ReplicaClockBehind.problem(format!(
+            "the system clock of replica {replica} is {seconds} s behind the cluster clock and the other replicas; \
+             correct it, for example by repairing NTP on that machine"
+        )))
+    }
 }
 
 fn seconds_ahead(clock_ms: u64, reference_ms: u64) -> Option<u64> {
     let ahead_ms = clock_ms.saturating_sub(reference_ms);
-    (ahead_ms > TOLERANCE_MS).then_some(ahead_ms / 1_000)
+    (ahead_ms > CLOCK_TOLERANCE_MS).then_some(ahead_ms / 1_000)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    /// Times are in seconds. `expect` lists the replicas that are ahead, and 0 for the cluster clock.
+    /// Times are in seconds. `expect` lists the replicas with wrong clocks, and 0 for the cluster clock.
     #[track_caller]
     fn check(cluster_s: u64, replicas_s: &[u64], expect: &[u64]) {
         let clocks =
             Clocks::new(cluster_s * 1_000, (1..).zip(replicas_s.iter().map(|s| s * 1_000)));
-        let replicas = (1..=3).filter(|id| clocks.replica_ahead(*id).is_some());
+        let replicas =
+            (1..=3).filter(|id| clocks.replica_ahead(*id).or(clocks.replica_behind(*id)).is_some());
         let found: Vec<u64> =
             clocks.cluster_ahead().map(|_| 0).into_iter().chain(replicas).collect();
         assert_eq!(found, expect);
@@ -73,7 +83,7 @@ mod tests {
         check(900, &[900, 500, 500], &[0]);
         // The cluster clock is behind, or one replica is.
         check(100, &[500, 501, 499], &[]);
-        check(500, &[500, 100, 500], &[]);
+        check(500, &[500, 100, 500], &[2]);
         check(500, &[500, 0, 0], &[]);
     }
 }

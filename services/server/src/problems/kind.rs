@@ -46,10 +46,13 @@ macro_rules! kinds {
 }
 
 kinds! {
-    NoQuorum "no_quorum" "RowenStandsStill" "Most replicas are gone",
-    NoLeader "no_leader" "RowenStandsStill" "Most replicas are gone",
+    NoQuorum "no_quorum" "RowenStandsStill" "The cluster has no leader",
+    NoLeader "no_leader" "RowenStandsStill" "The cluster has no leader",
     ReplicaDown "replica_down" "RowenReplicaMissing" "A replica is gone",
     ReplicaNotReady "replica_not_ready" "RowenReplicaNotReady" "A replica is gone",
+    ReplicaSlow "replica_slow" "RowenReplicaSlow" "A replica is sick",
+    ReplicaClockBehind "replica_clock_behind" "RowenReplicaClockBehind" "A replica is sick",
+    MembershipPending "membership_pending" "RowenMembershipPending" "A wait is overdue",
     ReplicaDiskFull "replica_disk_full" "RowenDiskNearlyFull" "A disk is full",
     ReplicaDiskStalled "replica_disk_stalled" "RowenReplicaDiskStalled" "A disk has stalled",
     LeaderIsolated "leader_isolated" "RowenLeaderIsolated" "The leader cannot reach the nodes",
@@ -61,6 +64,8 @@ kinds! {
     ClockAhead "clock_ahead" "RowenClockAhead" "The clock is ahead",
     CertificateExpiring "certificate_expiring" "RowenCertificateExpires" "A certificate expires",
     CertificateExpired "certificate_expired" "RowenCertificateExpired" "A certificate expires",
+    CertificateUntrusted "certificate_untrusted" "RowenCertificateUntrusted" "A node has the old CA",
+    CaReplacementUnfinished "ca_replacement_unfinished" "RowenCaReplacementUnfinished" "A node has the old CA",
     HookFailing "hook_failing" "RowenHookFails" "A hook is failing",
     HookSlow "hook_slow" "RowenHookBacklog" "A hook is failing",
 
@@ -75,6 +80,7 @@ kinds! {
     NodeDiskFull "node_disk_full" "RowenNodeDiskNearlyFull" "A disk is full",
     NodeDiskStalled "node_disk_stalled" "RowenNodeDiskStalled" "A disk has stalled",
     NodeNeedsOperator "node_needs_operator" "RowenNodeNeedsOperator" "A node needs an operator",
+    TaskUnkillable "task_unkillable" "RowenTaskUnkillable" "A task cannot be killed",
     BreakerTripped "breaker_tripped" "RowenHealthBreakerTripped" "The circuit breaker has tripped",
     CheckFailing "check_failing" "RowenCheckFails" "A node is degraded",
     NodeSuspect "node_suspect" "RowenNodeSuspect" "A node is degraded",
@@ -86,6 +92,8 @@ kinds! {
     PortFaulty "port_faulty" "RowenPortFaulty" "A node is degraded",
     PortsUnmatched "ports_unmatched" "RowenPortsUnmatched" "A node is degraded",
 
+    WaitOverdue "wait_overdue" "RowenWaitOverdue" "A wait is overdue",
+    NoGateway "no_gateway" "RowenGatewayMissing" "A wait is overdue",
     FillerNotReady "filler_not_ready" "RowenFillerServesNothing" "A filler has no ready instance",
     LeaseLacksGpus "lease_lacks_gpus" "RowenLeaseBreached" "A lease lacks GPUs",
     DeprovisioningOverdue "deprovisioning_overdue" "RowenNodesNotHandedBack" "A hook is failing",

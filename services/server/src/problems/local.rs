@@ -8,7 +8,7 @@ use std::{
 use nix::sys::statvfs::statvfs;
 use rowen_api::v1;
 use rowen_raft::task;
-use rowen_state::Cluster;
+use rowen_state::{Cluster, NodeId};
 use rowen_topology::hostlist;
 use rowen_views::words;
 
@@ -30,6 +30,13 @@ pub(crate) fn list(server: &Server, agent_warnings: &[Problem]) -> v1::ReplicaPr
     let is_leader = server.replica.leadership().borrow().ready;
     let mut failures = Vec::from_iter(Disk::of(server).and_then(|disk| disk.problem(id)));
     failures.extend(stalled_disk(id, server.replica.metrics().write_blocked));
+    failures.extend(slow_replica(server));
+    failures.extend(super::certificates::several_cas(server));
+    failures.extend(unkillable_tasks(server, &view));
+    if is_leader {
+        failures.extend(super::certificates::untrusted_nodes(server, &view));
+        failures.extend(lock(&server.monitoring.overdue).iter().cloned());
+    }
     failures.extend(lock(&server.handover).was_isolated(boot_ms()).then(|| isolated(id)));
     failures.extend(
         hooks(server, &view).iter().filter_map(|hook| hook.problem(id, is_leader, boot_ms())),
@@ -72,15 +79,52 @@ fn stalled_disk(replica: u64, blocked: Duration) -> Option<Problem> {
     })
 }
 
+fn slow_replica(server: &Server) -> Option<Problem> {
+    let (id, timeout) = (server.replica.id(), server.replica.election_timeout());
+    let sync = server.replica.metrics().recent_sync;
+    let round_trip = server.peers.survey(&server.replica).quorum_round_trip().unwrap_or_default();
+    let cause = if sync >= timeout {
+        format!("a sync of its log takes {} ms; check its disk", sync.as_millis())
+    } else if round_trip >= timeout / 2 {
+        format!(
+            "a majority answers it only after {} ms; check the network and the machines' load",
+            round_trip.as_millis()
+        )
+    } else {
+        return None;
+    };
+    Some(
+        Kind::ReplicaSlow
+            .problem(format!("{id} is slow: {cause}, or raise `timing.election_timeout_ms`")),
+    )
+}
+
+/// A host list for a message, or `None` without nodes.
+fn names(view: &Cluster, nodes: Vec<NodeId>) -> Option<String> {
+    let names: Vec<String> = nodes.into_iter().map(|node| convert::node_name(view, node)).collect();
+    (!names.is_empty()).then(|| words::shortened(&hostlist::compress(&names), 200))
+}
+
+fn unkillable_tasks(server: &Server, view: &Cluster) -> Option<Problem> {
+    let nodes = server.leading()?.sessions.with_unkillable_tasks();
+    let rows = nodes.iter().filter_map(|id| view.nodes().get(*id));
+    let job = rows.flat_map(|node| crate::leader::unkillable::overdue_jobs(view, node)).next();
+    let (nodes, job) =
+        (names(view, nodes)?, job.map(|id| format!(", so job {} cannot stop", id.0)));
+    Some(Kind::TaskUnkillable.problem(format!(
+        "a task has survived SIGKILL on {nodes}{}; repair the hung file system or container runtime, or reboot the \
+         machine, and then run `rowen node undrain`",
+        job.unwrap_or_default()
+    )))
+}
+
 fn throttled_gpus(server: &Server, view: &Cluster) -> Option<Problem> {
-    let nodes = server.leading()?.sessions.throttled_nodes().into_iter();
-    let names: Vec<String> = nodes.map(|node| convert::node_name(view, node)).collect();
-    (!names.is_empty()).then(|| {
-        let nodes = words::shortened(&hostlist::compress(&names), 200);
+    let nodes = names(view, server.leading()?.sessions.throttled_nodes())?;
+    Some(
         Kind::GpusThrottled.problem(format!(
             "GPUs are throttled on {nodes}; check the cooling and the power supply"
-        ))
-    })
+        )),
+    )
 }
 
 fn large_state(replica: u64, snapshot_bytes: usize) -> Option<Problem> {

@@ -9,13 +9,22 @@ use super::{
     kind::{Kind, Problem, messages},
     local,
 };
-use crate::{leader::clock::wall_ms, maintenance, server::Server};
+use crate::{
+    consensus::{health::Contact, peers},
+    maintenance,
+    server::Server,
+};
 
 /// Returns the failures and the maintenance tasks. This can take a second if a replica is down.
 pub(super) async fn list(server: &Server) -> (Vec<Problem>, Vec<Problem>) {
     let members = server.replica.members();
     let answers = futures::future::join_all(members.iter().map(|member| ask(server, member))).await;
-    let mut failures = Vec::from_iter(outage(&members, &answers));
+    // In a partial partition, the leader reaches a majority although this replica does not.
+    let follows = !server.replica.leadership().borrow().is_leader;
+    let serves =
+        |one: &v1::Checkpoint| !one.members.is_empty() && one.quorum_round_trip_ms.is_some();
+    let is_served = follows && answers.iter().flatten().any(serves);
+    let mut failures = Vec::from_iter(outage(&members, &answers).filter(|_| !is_served));
     let (has_leader, mut upkeep) = (failures.is_empty(), Vec::new());
     let times = members.iter().zip(&answers);
     let times =
@@ -29,8 +38,12 @@ pub(super) async fn list(server: &Server) -> (Vec<Problem>, Vec<Problem>) {
                 if has_leader { ", or remove it with `rowen cluster remove`" } else { "" };
             failures.push(certificates::of_replica(server, &name, &member.addr).unwrap_or_else(
                 || {
+                    let advice = match server.peers.sample(member.id).contact {
+                        Contact::Refused => "start it or allow connections to it",
+                        Contact::Silent | Contact::Answered => "it may be down or slower than `timing.election_timeout_ms`, so check its machine and its network",
+                    };
                     Kind::ReplicaDown
-                        .problem(format!("{name} does not answer; start it{or_remove}"))
+                        .problem(format!("{name} does not answer; {advice}{or_remove}"))
                 },
             ));
             continue;
@@ -54,7 +67,7 @@ pub(super) async fn list(server: &Server) -> (Vec<Problem>, Vec<Problem>) {
         let tasks = tasks.filter(|task| ahead.is_none() || task.kind != Kind::ClockBehind);
         // Several replicas can warn of the same operator's certificate.
         upkeep.extend(tasks.filter(|task| !upkeep.contains(task)).collect::<Vec<_>>());
-        failures.extend(ahead);
+        failures.extend(ahead.or(clocks.replica_behind(member.id.0)));
     }
     (failures, upkeep)
 }
@@ -76,9 +89,13 @@ pub(crate) fn describe(server: &Server, list_problems: bool) -> v1::Checkpoint {
     v1::Checkpoint {
         members: members.collect(),
         agent_warnings: messages(&agent_warnings),
-        system_unix_ms: wall_ms(),
+        quorum_round_trip_ms: server
+            .peers
+            .survey(&server.replica)
+            .quorum_round_trip()
+            .map(|time| time.as_millis() as u64),
         problems: list_problems.then(|| local::list(server, &agent_warnings)),
-        ..Default::default()
+        ..peers::measurements(&server.replica)
     }
 }
 

@@ -13,9 +13,8 @@ use crate::{
     auth::principal::principal,
     consensus::{members, timing, versions},
     convert,
-    leader::set_clock,
+    leader::{set_clock, transfer},
     maintenance,
-    problems::kind::STALLED,
     problems::kind::{Problem, messages},
     server::{Done, Server},
 };
@@ -57,7 +56,11 @@ impl v1::cluster_service_server::ClusterService for ClusterApi {
                 self.0.peers.versions_read(self.0.replica.id(), &self.0.replica.members()).await
             {
                 if let Some(replica) = status.replicas.iter_mut().find(|r| r.id == id.0) {
-                    replica.reads_version = reads;
+                    let own = self.0.peers.survey(&self.0.replica).own;
+                    let id = rowen_raft::ReplicaId(id.0);
+                    let sample =
+                        if id == self.0.replica.id() { own } else { self.0.peers.sample(id) };
+                    (replica.reads_version, replica.health) = (reads, sample.to_proto(&own));
                 }
             }
         }
@@ -106,6 +109,10 @@ impl v1::cluster_service_server::ClusterService for ClusterApi {
         let id = convert::request_id(request).map_err(invalid)?;
         members::record(&self.0).await?;
         versions::admits(&self.0, reads_version)?;
+        // A retry of the same request receives the ID that its first attempt was given.
+        if id.as_ref().is_none_or(|id| self.0.view().response_to(id).is_none()) {
+            members::abandon_join(&self.0, &principal, &addr).await?;
+        }
         let command = Command::AdmitReplica { id: None, addr };
         let Done { index, reply } = self.0.propose(&principal, id, command).await?;
         let Reply::Replica(id) = reply else {
@@ -135,29 +142,7 @@ impl v1::cluster_service_server::ClusterService for ClusterApi {
         request: Request<v1::TransferLeadershipRequest>,
     ) -> Result<Response<v1::TransferLeadershipResponse>, Status> {
         let principal = principal(&request)?;
-        self.0.read().await?; // only the leader can hand over
-        let members = self.0.replica.members();
-        let to = match request.into_inner().to {
-            0 => members::successor(&members, self.0.replica.id()).ok_or_else(|| {
-                Status::failed_precondition("there is no other voter; add a replica first")
-            })?,
-            id => rowen_raft::ReplicaId(id),
-        };
-        let Some(target) = members.iter().find(|status| status.member.id == to && status.voter)
-        else {
-            return Err(Status::not_found(format!(
-                "to: {to} is not a voter; see `rowen cluster status`"
-            )));
-        };
-        if members::write_delay(&self.0, &target.member).await >= Some(STALLED) {
-            return Err(Status::failed_precondition(format!(
-                "to: the disk of {to} has stalled; choose another replica"
-            )));
-        }
-        let asked = self.0.replica.transfer_leadership(to).await;
-        asked.map_err(|error| Status::unavailable(error.to_string()))?;
-        self.0.audit.done(&principal, &format!("transfer the leadership to {to}"));
-        Ok(Response::new(v1::TransferLeadershipResponse { to: to.0 }))
+        transfer::run(&self.0, &principal, request.into_inner().to).await.map(Response::new)
     }
 
     async fn set_timing(
@@ -215,6 +200,10 @@ impl v1::cluster_service_server::ClusterService for ClusterApi {
 fn status(server: &Server, view: &Cluster, of_state: v1::ClusterStatus) -> v1::ClusterStatus {
     let (metrics, id) = (server.replica.metrics(), server.replica.id().0);
     let mut replicas = convert::replicas_to_proto(&server.replica);
+    for (replica, member) in replicas.iter_mut().zip(server.replica.members()) {
+        let pending = members::pending(view, &member).filter(|_| replica.id == member.member.id.0);
+        replica.pending = pending.map_or("", members::Pending::name).to_owned();
+    }
     if server.leading().is_none() {
         // Raft may have elected it a moment ago, but it takes no commands yet.
         replicas.iter_mut().filter(|one| one.id == id).for_each(|one| one.leader = false);

@@ -19,6 +19,7 @@ use super::{
 };
 use crate::{
     auth::principal::{Principal, Proof, Scope, principal},
+    consensus::members,
     convert,
     leader::clock::unix_s,
     server::Server,
@@ -138,6 +139,9 @@ impl v1::join_service_server::JoinService for JoinApi {
         let (caller, request) = (principal(&request)?, request.into_inner());
         let (by, secret) = self.authenticate(&*self.0.read().await?, &caller, &request.secret)?;
         let authority = self.authority()?;
+        if self.0.view().join_token(&secret).is_some_and(|token| token.admits == Admits::Replicas) {
+            members::abandon_join(&self.0, &by, &request.addr).await?;
+        }
         self.0.propose(&by, None, Command::Joining(Joining::Replica(secret, request.addr))).await?;
         let secret_key = self.0.config.secret_key.as_ref().map(std::fs::read).transpose();
         let secret_key = secret_key.map_err(|error| {
@@ -161,9 +165,13 @@ impl v1::join_service_server::JoinService for JoinApi {
             (Scope::Node(node), &Proof::Certificate(_, issued_s))
                 if view.enrollment(node).is_some_and(|one| one.key == key.key_hash()) =>
             {
-                let certificate = sign(&self.authority()?, &key, &agent(node)?, issued_s)?;
+                let authority = self.authority()?;
+                let certificate = sign(&authority, &key, &agent(node)?, issued_s)?;
                 self.0.audit.done(&caller, "renew certificate");
-                Ok(Response::new(v1::RenewCertificateResponse { certificate }))
+                Ok(Response::new(v1::RenewCertificateResponse {
+                    certificate,
+                    authority: authority.certificate_pem().to_owned(),
+                }))
             }
             _ => Err(Status::failed_precondition(
                 "this key did not join with a token; replace the certificate with `rowen cert issue`",

@@ -78,6 +78,15 @@ impl v1::node_service_server::NodeService for NodeApi {
     ) -> Result<Response<v1::UndrainNodeResponse>, Status> {
         let principal = principal(&request)?;
         let v1::UndrainNodeRequest { request, name } = request.into_inner();
+        let view = self.0.view();
+        if view
+            .node_named(&name)
+            .is_some_and(|node| crate::leader::unkillable::persists(&self.0, &view, node))
+        {
+            return Err(Status::failed_precondition(format!(
+                "cannot undrain {name}: a task that survived SIGKILL is still running; reboot the machine first"
+            )));
+        }
         let index = self.change(&principal, request, &name, Command::UndrainNode).await?;
         Ok(Response::new(v1::UndrainNodeResponse { index }))
     }

@@ -28,7 +28,6 @@ impl v1::replica_service_server::ReplicaService for ReplicaApi {
         let hello_ages_ms = lock(&self.0.hellos).recent(&self.0.view(), boot_ms());
         Ok(Response::new(v1::Checkpoint {
             hello_ages_ms,
-            write_blocked_ms: self.0.replica.metrics().write_blocked.as_millis() as u64,
             settings: shared_settings::digests(&self.0.config),
             index,
             state_hash,
@@ -43,6 +42,16 @@ impl v1::replica_service_server::ReplicaService for ReplicaApi {
         _request: Request<v1::DiagnosticsRequest>,
     ) -> Result<Response<v1::Diagnostics>, Status> {
         Ok(Response::new(super::diagnostics::local(&self.0).await))
+    }
+
+    async fn list_issuers(
+        &self,
+        request: Request<v1::ListIssuersRequest>,
+    ) -> Result<Response<v1::Issuers>, Status> {
+        Ok(Response::new(match request.get_ref().ask_replicas {
+            true => super::issuers::of_cluster(&self.0).await?,
+            false => super::issuers::local(&self.0)?,
+        }))
     }
 
     async fn witness(

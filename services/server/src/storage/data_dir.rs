@@ -22,7 +22,10 @@ use tonic::{Code, Response, Status, transport::Endpoint};
 
 use crate::{
     config::Config,
-    consensus::state_machine::{ClusterStateMachine, Feed},
+    consensus::{
+        peers::{Peers, Transport},
+        state_machine::{ClusterStateMachine, Feed},
+    },
     random_id,
 };
 
@@ -127,6 +130,23 @@ pub fn join<'a>(config: &'a Config, peers: &'a [String]) -> BoxFuture<'a, anyhow
     })
 }
 
+/// Asks the running replica of this data directory which CAs the cluster's certificates have.
+pub fn issuers(config: &Config) -> BoxFuture<'_, anyhow::Result<v1::Issuers>> {
+    Box::pin(async move {
+        let identity = Identity::load(&config.data)?;
+        let identity = identity
+            .with_context(|| format!("data: {} contains no replica", config.data.display()))?;
+        let transport = Transport::Grpc(identity.cluster, Connector::open(config.tls.as_deref())?);
+        let addr = config.address();
+        Peers::new(transport, TRY).issuers(&addr, true).await.map_err(|status| {
+            anyhow::anyhow!(
+                "cannot query the replica at {addr}: {}; see `rowen status`",
+                status.message()
+            )
+        })
+    })
+}
+
 /// Opens the folder's replica. The first replica of a new cluster begins the Raft group, unless it has done so already.
 pub(crate) async fn open(
     config: &Config,
@@ -151,6 +171,9 @@ pub(crate) async fn open(
 pub(super) fn raft_config(config: &Config, identity: Identity) -> ReplicaConfig {
     ReplicaConfig {
         cluster: identity.cluster,
+        heartbeat_ms: config.timing.raft_heartbeat_ms,
+        election_min_ms: config.timing.election_timeout_ms / 2,
+        election_max_ms: config.timing.election_timeout_ms,
         archive_retain: config.archive_retain,
         accept_torn_tail: config.accept_torn_tail,
         ..ReplicaConfig::new(ReplicaId(identity.replica), config.data.clone())
@@ -218,7 +241,12 @@ pub(super) fn refuse_used(config: &Config) -> anyhow::Result<()> {
     let used = match fs::read_dir(&config.data) {
         // A new ext4 file system already contains `lost+found`.
         Ok(mut entries) => {
-            entries.any(|entry| !entry.is_ok_and(|entry| entry.file_name() == "lost+found"))
+            // An interrupted join can leave the temporary file of its identity.
+            let is_ignored =
+                |name: &str| name == "lost+found" || (name.starts_with(FILE) && name != FILE);
+            entries.any(|entry| {
+                !entry.is_ok_and(|entry| is_ignored(&entry.file_name().to_string_lossy()))
+            })
         }
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => false,
         Err(error) => return Err(error).with_context(|| config.data.display().to_string()),
@@ -226,6 +254,13 @@ pub(super) fn refuse_used(config: &Config) -> anyhow::Result<()> {
     if config.data.join(rowen_raft::UNFINISHED).exists() {
         bail!(
             "data: {} contains a restore that did not finish; empty the directory, and restore again",
+            config.data.display()
+        );
+    }
+    if let Ok(Some(Identity { replica, .. })) = Identity::load(&config.data) {
+        bail!(
+            "data: {} is not empty, because it belongs to replica {replica}; run it with `rowen serve`, or choose \
+             another directory",
             config.data.display()
         );
     }
@@ -254,7 +289,10 @@ async fn admit(
             Ok(Err(status)) => status,
             Err(_) => Status::unavailable("the request timed out"), // the peer hangs, or is cut off from the others
         };
-        if status.code() != Code::Unavailable || Instant::now() >= deadline {
+        // A replica that exits, or that rejects the certificate, causes a transport error.
+        let may_pass =
+            status.code() == Code::Unavailable || std::error::Error::source(&status).is_some();
+        if !may_pass || Instant::now() >= deadline {
             bail!("peer: {peer} did not admit this replica: {}", status.message());
         }
         next.push_back(peer);

@@ -10,7 +10,7 @@ use std::{
 
 use jiff::Timestamp;
 use rowen_raft::{Replica, task};
-use rowen_state::Cluster;
+use rowen_state::{Cluster, ReplicaId};
 use tokio::time::{sleep, timeout};
 
 use crate::{
@@ -47,13 +47,14 @@ pub(crate) async fn keep_writing(server: Arc<Server>, folder: PathBuf, pause: Du
     let own = format!("rowen-{}-", server.replica.id().0);
     let newest = list(&folder, &own).ok().and_then(|mut files| files.pop());
     let newest_s = newest.as_ref().and_then(|name| written_s(&folder.join(name)));
+    let newest_s = newest_s.filter(|written_s| *written_s <= unix_s());
     let mut last_s = newest_s.unwrap_or(0);
     let mut must_repeat = newest.is_some_and(|name| name.ends_with(PARTIAL));
     // If there is none, it counts from now on how long there has been none.
     server.backup_s.store(newest_s.unwrap_or_else(unix_s), Relaxed);
     loop {
         let is_early = tokio::select! {
-            () = sleep(Duration::from_secs((last_s + EVERY_S).saturating_sub(unix_s()))) => false,
+            () = until_due(last_s, pause) => false,
             () = until_complete(&server, pause), if must_repeat => true,
         };
         match attempt(&server, &folder, &own, pause).await {
@@ -70,6 +71,13 @@ pub(crate) async fn keep_writing(server: Arc<Server>, folder: PathBuf, pause: Du
                 sleep(AGAIN).await;
             }
         }
+    }
+}
+
+/// A backup from the future was written with a wrong clock, and must not postpone the next one.
+async fn until_due(last_s: u64, pause: Duration) {
+    while (last_s..last_s + EVERY_S).contains(&unix_s()) {
+        sleep(pause).await;
     }
 }
 
@@ -132,7 +140,6 @@ fn write(
     keys: Option<&[u8]>,
 ) -> anyhow::Result<Coverage> {
     fs::create_dir_all(folder)?;
-    let now = Timestamp::from_second(unix_s().cast_signed())?;
     // The name is fixed so that partial backups left by crashes do not accumulate.
     let unfinished = format!("{own}unfinished");
     let _ = fs::remove_file(folder.join(&unfinished));
@@ -144,23 +151,40 @@ fn write(
         Coverage::Whole => ".backup",
         Coverage::WithGap => PARTIAL,
     };
-    let name = format!("{own}{}{extension}", now.strftime("%Y-%m-%dT%H-%M-%SZ"));
+    let name = stem(own, unix_s()) + extension;
     file.as_file().sync_all()?;
     file.persist(folder.join(name))?;
     File::open(folder)?.sync_all()?;
-    for old in expired(&list(folder, own)?) {
+    let files = list(folder, own)?;
+    for old in expired(&files, KEPT) {
         fs::remove_file(folder.join(old))?;
+    }
+    if files.len() >= KEPT && coverage == Coverage::Whole {
+        prune_former_replicas(folder, view)?;
     }
     Ok(coverage)
 }
 
-/// The backups to delete. The newest complete one is kept, because it may have the only copy of some billing records.
-fn expired(files: &[String]) -> impl Iterator<Item = &String> {
-    let complete = files.iter().rfind(|name| !name.ends_with(PARTIAL));
-    files[..files.len().saturating_sub(KEPT)].iter().filter(move |name| Some(*name) != complete)
+/// Keeps only the last complete backup of each replica that has left the cluster. That backup may have the only copy
+/// of changes that a restore has discarded.
+fn prune_former_replicas(folder: &Path, view: &Cluster) -> std::io::Result<()> {
+    for id in (1..=view.meta().last_replica).filter(|id| !view.replicas().contains(ReplicaId(*id)))
+    {
+        for old in expired(&list(folder, &format!("rowen-{id}-"))?, 1) {
+            let _ = fs::remove_file(folder.join(old)); // Replicas can share the directory.
+        }
+    }
+    Ok(())
 }
 
-/// The backups whose names begin with `own`, the oldest first.
+/// The backups to delete. The newest complete one is kept, because it may have the only copy of some billing records.
+fn expired(files: &[String], kept: usize) -> impl Iterator<Item = &String> {
+    let complete = files.iter().rfind(|name| !name.ends_with(PARTIAL));
+    files[..files.len().saturating_sub(kept)].iter().filter(move |name| Some(*name) != complete)
+}
+
+/// The backups whose names begin with `own`, the oldest first. Those that a wrong clock has dated in the future count
+/// as the oldest, or they would displace all new backups.
 fn list(folder: &Path, own: &str) -> std::io::Result<Vec<String>> {
     let mut names = Vec::new();
     for entry in fs::read_dir(folder)? {
@@ -169,8 +193,15 @@ fn list(folder: &Path, own: &str) -> std::io::Result<Vec<String>> {
             names.push(name);
         }
     }
-    names.sort();
+    let soon = stem(own, unix_s() + EVERY_S);
+    names.sort_by_cached_key(|name| (*name < soon, name.clone()));
     Ok(names)
+}
+
+/// The name of a backup, without its extension.
+fn stem(own: &str, unix_s: u64) -> String {
+    let time = Timestamp::from_second(unix_s.cast_signed()).unwrap_or(Timestamp::MAX);
+    format!("{own}{}", time.strftime("%Y-%m-%dT%H-%M-%SZ"))
 }
 
 /// When the file was written, in Unix time.
@@ -216,11 +247,35 @@ mod tests {
         replica.raft.shutdown().await;
     }
 
+    #[tokio::test]
+    async fn backups_from_the_future_neither_postpone_nor_displace_new_ones() {
+        let folder = tempfile::tempdir().unwrap();
+        let names = [unix_s() + 86_400, unix_s()].map(|at_s| stem("rowen-1-", at_s) + ".backup");
+        names.iter().for_each(|name| fs::write(folder.path().join(name), "").unwrap());
+        assert_eq!(list(folder.path(), "rowen-1-").unwrap(), names);
+        let is_due = |last_s| futures::FutureExt::now_or_never(until_due(last_s, PAUSE)).is_some();
+        assert!(is_due(unix_s() + 86_400) && !is_due(unix_s()));
+    }
+
+    #[test]
+    fn a_former_replica_keeps_only_its_last_backup() {
+        use rowen_state::{Command, Entry};
+        let (folder, mut view) = (tempfile::tempdir().unwrap(), Cluster::newest());
+        let command = Command::AdmitReplica { id: Some(ReplicaId(2)), addr: "c1:7077".into() };
+        view.apply(1, &Entry { at_ms: 1, principal: "test".into(), request: None, command });
+        let owners = ["rowen-1-", "rowen-2-", "rowen-3-"];
+        for (own, at_s) in owners.iter().flat_map(|own| [(own, 1), (own, 2)]) {
+            fs::write(folder.path().join(stem(own, at_s) + ".backup"), "").unwrap();
+        }
+        prune_former_replicas(folder.path(), &view).unwrap();
+        assert_eq!(owners.map(|own| list(folder.path(), own).unwrap().len()), [1, 2, 2]);
+    }
+
     #[test]
     fn partial_backups_never_replace_the_last_complete_one() {
         let name = |at: usize| format!("{at:02}{}", if at < 2 { ".backup" } else { PARTIAL });
         let files: Vec<String> = (0..KEPT + 3).map(name).collect();
-        assert!(expired(&files).eq([&files[0], &files[2]]));
+        assert!(expired(&files, KEPT).eq([&files[0], &files[2]]));
     }
 
     #[tokio::test]

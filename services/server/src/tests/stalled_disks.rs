@@ -28,7 +28,7 @@ impl PeerCalls for SecondIsStalled {
 
 /// Starts three replicas, and returns the leader's API once the state lists them all.
 async fn start(dir: &Path) -> services::ClusterApi {
-    let peers = || Peers::Simulated(Arc::new(SecondIsStalled));
+    let peers = || Transport::Simulated(Arc::new(SecondIsStalled));
     let servers = group_with_peers(configs(dir).map(patient), |_, machine| machine, peers).await;
     let mut views = servers[0].feed.views.clone();
     in_time("the replica list", views.wait_for(|view| view.replicas().len() == 3)).await.unwrap();
@@ -64,6 +64,6 @@ async fn the_leadership_is_not_transferred_to_the_stalled_replica() {
         let request = v1::TransferLeadershipRequest { to };
         api.transfer_leadership(RunningReplica::authorized(request)).await
     };
-    assert_rejected(&transfer(2).await.unwrap_err(), "the disk of replica 2 has stalled");
+    assert_rejected(&transfer(2).await.unwrap_err(), "replica 2 cannot lead, because its disk");
     assert_eq!(transfer(3).await.unwrap().get_ref().to, 3);
 }

@@ -231,10 +231,14 @@ impl Test<'_> {
 
     async fn known_problems(&mut self, tested: &Group) -> anyhow::Result<()> {
         let request =
-            GetStatusRequest { list_problems: true, skip_invariants: true, ..Default::default() };
+            GetStatusRequest { list_problems: true, skip_invariants: true, ask_replicas: true };
         self.report.findings.extend(
             match self.jobs.call(|client| client.get_status(request)).await {
-                Ok(status) => fabric::problems(&status.problem_details, tested),
+                Ok(status) => [
+                    fabric::problems(&status.problem_details, tested),
+                    crate::doctor::replicas::findings(&status),
+                ]
+                .concat(),
                 Err(error) if error.is::<Interrupted>() => return Err(error),
                 Err(_) => vec![fabric::CHECK.skipped("cannot read the problems of `rowen status`")],
             },

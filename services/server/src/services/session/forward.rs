@@ -12,10 +12,7 @@ use tonic::{
     transport::Endpoint,
 };
 
-use crate::{
-    accept::Caller, auth::forwarded, consensus::peers::Peers, server::Server,
-    services::shared::Answers,
-};
+use crate::{accept::Caller, auth::forwarded, server::Server, services::shared::Answers};
 
 const KEEP_ALIVE: Duration = Duration::from_secs(5);
 
@@ -29,8 +26,8 @@ pub(super) async fn to_leader(
     let (metadata, extensions, requests) = request.into_parts();
     // Two replicas can briefly each take the other for the leader, so a call is forwarded only once.
     let leader = now.leader.filter(|_| !now.is_leader && !metadata.contains_key(forwarded::HEADER));
-    let (Some(leader), Some(caller), Peers::Grpc(_, connector)) =
-        (leader, extensions.get::<Caller>(), &server.peers)
+    let (Some(leader), Some(caller), Some(connector)) =
+        (leader, extensions.get::<Caller>(), server.peers.connector())
     else {
         return Err(unavailable());
     };
