@@ -8,7 +8,6 @@ to the next command on the same page, as in a terminal.
 """
 
 import contextlib
-import json
 import os
 import re
 import shutil
@@ -89,23 +88,10 @@ class Terminal:
             command += f" --listen 127.0.0.1:{self.port} --ready-file ~/ready"
         process = self.spawn(f"exec env {command}")
         self.cleanup.callback(stop, process)
-        wait(f"`rowen {kind}`", lambda: self.is_ready(kind, command) or process.poll() is not None, TIMEOUT_S)
-        check(process.returncode is None, f"exited with {process.returncode} before it was ready")
-
-    def is_ready(self, kind, command):
+        # `rowen dev` runs in another terminal. The page itself must wait for its background processes.
         if kind == "dev":
-            return (self.home / "ready").exists()
-        query = ["cluster", "status"] if kind == "serve" else ["node", "list"]
-        listed = subprocess.run(
-            ["rowen", *query, "-o", "json"], cwd=self.env["PWD"], env=self.env, capture_output=True, timeout=TIMEOUT_S,
-        )
-        if listed.returncode != 0:
-            return False
-        if kind == "serve":
-            addr = re.search(r"--listen (\S+)", command)[1]
-            return any(one["addr"] == addr and one["role"] != "learner" for one in json.loads(listed.stdout)["replicas"])
-        name = re.search(r"--node (\S+)", command)[1]
-        return any(node["name"] == name and node["state"] == "up" for node in json.loads(listed.stdout)["nodes"])
+            wait("`rowen dev`", lambda: (self.home / "ready").exists() or process.poll() is not None, TIMEOUT_S)
+            check(process.returncode is None, f"exited with {process.returncode} before it was ready")
 
 
 def check_page(page):

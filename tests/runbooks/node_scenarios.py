@@ -5,8 +5,26 @@ from pathlib import Path
 
 import faults
 from cluster import Cluster, Job, query
-from machines import NODES, check, firewall, shell, wait
+from machines import NODES, Machine, check, firewall, shell, wait
 from page import Section, runbook
+
+
+@runbook("A task cannot be killed")
+def unkillable_task(page: Section) -> None:
+    """The task's command exits by itself, and leaves a child that writes to a frozen file system."""
+    cluster, server = Cluster(busy=NODES[:3]), Machine("c4", can_stall=True)
+    cluster["n4"].run(f"mkdir /run/nfs && mount {shell(f'findmnt -no source {server.files}/lib')} /run/nfs")
+    cluster["n4"].run("chmod 777 /run/nfs")
+    with server.stalled_disk():
+        shell("rowen submit --name stuck --nodes n4 --gpus 1 --set notice=1s -- sh -c 'mkdir /run/nfs/x & sleep 2'")
+        cluster.wait_for_problem("task_unkillable", "n4", seconds=120)
+        wait("the drain", lambda: cluster.node("n4")["duty"] == "draining")
+        shell("! rowen node undrain n4")
+        check("mkdir /run/nfs/x" in page.run_next(), "the command does not find the process")
+    cluster.wait_healthy("node_cordoned")
+    page.run_next()
+    cluster.wait_healthy()
+    cluster.check_works()
 
 
 @runbook("Witnesses are blocked")

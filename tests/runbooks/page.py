@@ -4,13 +4,14 @@ import functools
 import re
 import subprocess
 from collections.abc import Callable
+from pathlib import Path
 
 from machines import ROOT, check
 
 PAGE = ROOT / "docs/guides/emergencies.md"
 FENCE = re.compile(r"^ *```(\w*)\n(.*?)^ *```$", re.M | re.S)
-# The only section that is not a runbook.
-OVERVIEW = "The deployment and its ports"
+# Has the variants of runbooks for other kinds of deployments.
+VARIANTS = PAGE.with_name("deployment.md")
 
 SCENARIOS: dict[str, Callable[[], None]] = {}
 COVERED: set[str] = set()
@@ -49,8 +50,8 @@ def paste(block: str, succeeds: bool = True) -> str:
 
 
 class Section:
-    def __init__(self, title: str) -> None:
-        self.title, self.blocks = title, sections(PAGE.read_text())[title]
+    def __init__(self, title: str, page: Path = PAGE) -> None:
+        self.title, self.blocks = title, sections(page.read_text())[title]
 
     def run_next(self) -> str:
         """Runs the next code block exactly as it is written, and returns its output."""
@@ -59,13 +60,13 @@ class Section:
         return paste(self.blocks.pop(0))
 
 
-def runbook(*titles: str) -> Callable[[Callable[..., None]], Callable[..., None]]:
+def runbook(*titles: str, page: Path = PAGE) -> Callable[[Callable[..., None]], Callable[..., None]]:
     """Registers a scenario, which receives one `Section` for each title."""
 
     def register(function: Callable[..., None]) -> Callable[..., None]:
         @functools.wraps(function)
         def scenario() -> None:
-            own = [Section(title) for title in titles]
+            own = [Section(title, page) for title in titles]
             function(*own)
             for section in own:
                 check(not section.blocks, f"these commands of `{section.title}` did not run: {section.blocks}")
@@ -78,7 +79,7 @@ def runbook(*titles: str) -> Callable[[Callable[..., None]], Callable[..., None]
 
 
 def coverage_errors() -> list[str]:
-    found = sections(PAGE.read_text())
-    titles = {title for title, blocks in found.items() if blocks or title != OVERVIEW}
+    titles = set(sections(PAGE.read_text()))
+    titles |= {title for title, blocks in sections(VARIANTS.read_text()).items() if blocks}
     errors = [f"the section `{title}` has no scenario" for title in sorted(titles - COVERED)]
     return errors + [f"the page has no section `{title}`" for title in sorted(COVERED - titles)]

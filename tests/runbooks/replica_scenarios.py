@@ -1,16 +1,18 @@
 """The scenarios in which replicas fail."""
 
 import os
+import re
 import time
+from collections.abc import Callable
 
 import faults
-from cluster import Cluster, Job, submit
-from machines import NODES, REPLICAS, Machine, address, check, firewall, shell, wait
-from page import Section, paste, runbook
+from cluster import Cluster, Job, query, submit
+from machines import NODES, REPLICAS, Machine, address, check, firewall, set_system_clocks, shell, wait
+from page import PAGE, VARIANTS, Section, paste, runbook
 
 
-@runbook("Most replicas are gone", "Finish a restore")
-def most_replicas_gone(page: Section, finish: Section) -> None:
+@runbook("The cluster has no leader", "Most replicas are gone", "Finish a restore")
+def most_replicas_gone(start: Section, page: Section, finish: Section) -> None:
     cluster = Cluster(busy=NODES[:3])
     faults.open_market("n4")
     shell("rowen key create app --tenant acme")
@@ -19,7 +21,7 @@ def most_replicas_gone(page: Section, finish: Section) -> None:
     faults.outlast_heartbeat_timeout()
     for name in REPLICAS[:2]:
         cluster[name].power_on()
-    page.run_next()
+    start.run_next()
     cluster.wait_healthy()
     cluster.check_works()
 
@@ -84,7 +86,7 @@ def old_replicas(page: Section) -> None:
     cluster.check_works()
 
 
-@runbook("Restore on a new machine")
+@runbook("Restore on a new machine", page=VARIANTS)
 def new_machine(page: Section) -> None:
     cluster = Cluster()
     shell("head -c 32 /dev/urandom | base64 >passphrase && rowen cluster backup rowen.backup --passphrase-file passphrase")
@@ -137,7 +139,7 @@ def replica_gone(start: Section, page: Section) -> None:
     cluster.check_works()
 
 
-@runbook("Replace a replica without join tokens", "Issue a certificate manually")
+@runbook("Replace a replica without join tokens", "Issue a certificate manually", page=VARIANTS)
 def manual_certificates(replace: Section, issue: Section) -> None:
     cluster = Cluster(join_tokens=False)
     cluster["c2"].power_off()
@@ -153,6 +155,72 @@ def manual_certificates(replace: Section, issue: Section) -> None:
     cluster.wait_for_problem("certificate_expiring", "n4")
     issue.run_next()
     cluster.wait_healthy(seconds=90)
+    cluster.check_works()
+
+
+def paste_ca_step(title: str, succeeds: bool = True, edit: Callable[[str], str] = str) -> str:
+    return paste(edit(Section(title, PAGE.with_name("replace-ca.md")).blocks[0]), succeeds)
+
+
+def ca_status() -> str:
+    return shell("ssh c1 rowen cluster replace-ca status --config /etc/rowen/serve.toml")
+
+
+@runbook()
+def replace_everything() -> None:
+    """Replaces each replica in turn, and then the CA."""
+    cluster, replace = Cluster(), Section("A replica is gone").blocks[-1]
+    for number, name in enumerate(REPLICAS, 1):
+        cluster[name].power_off()
+        cluster[name].power_on()
+        cluster[name].run("rm -r /var/lib/rowen")
+        paste(replace.replace("remove 2", f"remove {number}").replace("c2", name))
+    check([one["id"] for one in query("cluster", "status")["replicas"]] == [4, 5, 6], "an old replica remains")
+    shell("cp -r operator stolen")
+    paste_ca_step("Trust the new CA")
+    cluster.wait_healthy("ca_replacement_unfinished")
+    check("agent/n[1-4] operator/first" in paste_ca_step("Drop the old CA", False), "the certificates are not listed")
+    paste_ca_step("Replace the certificates")
+    wait("the agents to reconnect", lambda: "`switch`" in ca_status())
+    paste_ca_step("Drop the old CA")
+    shell("cp ca.crt stolen && for _ in 1 2 3 4 5; do test $(ROWEN_TLS=stolen timeout 5 rowen whoami; echo $?) = 4; done")
+    shell(f"cmp ca.crt {cluster['n1'].files}/lib/rowen-agent/tls/ca.crt && openssl verify -CAfile ca.crt operator/tls.crt")
+    faults.outlast_heartbeat_timeout()
+    cluster.wait_healthy()
+    cluster.check_works()
+
+
+@runbook("A node has the old CA")
+def old_ca(page: Section) -> None:
+    cluster = Cluster(busy=NODES[:3])
+    paste_ca_step("Trust the new CA")
+    paste_ca_step("Replace the certificates", edit=lambda block: block.replace(" n4", ""))
+    wait("the other agents to reconnect", lambda: " agent/n4;" in ca_status())
+    for step in ["switch", "finish"]:
+        for name in REPLICAS:
+            cluster[name].run(f"rowen cluster replace-ca {step} --force --config /etc/rowen/serve.toml")
+    cluster.wait_for_problem("certificate_untrusted", "n4")
+    page.run_next()
+    cluster.wait_healthy()
+    Job("after", 1, "--nodes n4")
+    cluster.check_works()
+
+
+@runbook("A replica is sick", "A wait is overdue")
+def sick_and_overdue(sick: Section, overdue: Section) -> None:
+    cluster = Cluster()
+    shell("rowen market set --recommended && rowen model price chat --input 1 --output 1")
+    shell("rowen buyer set acme --credit 5 && rowen key create app --tenant acme")
+    set_system_clocks(-120)
+    cluster["c2"].use_fake_clock()
+    cluster["c2"].service("restart")
+    cluster.wait_for_problem("replica_clock_behind", "replica 2")
+    check(re.search(r"-1(19|20)\.\d+s", sick.run_next()), "the clock difference is not shown")
+    set_system_clocks(0)
+    cluster.wait_healthy("no_gateway")
+    check("start `rowen gateway`" in overdue.run_next(), "the advice is missing")
+    shell("rowen key revoke 1")
+    cluster.wait_healthy()
     cluster.check_works()
 
 
@@ -197,6 +265,8 @@ def disk_stalled(page: Section) -> None:
         cluster.wait_for_problem("replica_disk_stalled", "replica 1")
         cluster.wait_for_problem("node_disk_stalled", "n4")
         wait("another leader", lambda: cluster.leader() in REPLICAS[1:])
+        cluster.wait_for_problem("replica_not_ready", "replica 1")
+        shell("! rowen cluster wait --voters 3 --timeout 3s")
         page.run_next()
         faults.outlast_heartbeat_timeout()
         cluster.check_works()
