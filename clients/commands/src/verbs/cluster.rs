@@ -102,7 +102,7 @@ pub(crate) struct RemoveArgs {
 /// `cluster transfer-leader`.
 #[derive(Debug, Args)]
 pub(crate) struct TransferArgs {
-    /// ID of the new leader [default: the most up-to-date healthy replica]
+    /// ID of the new leader, which must be healthy [default: the most up-to-date replica]
     #[arg(long, value_name = "ID", value_parser = clap::value_parser!(u64).range(1..))]
     to: Option<u64>,
 }
