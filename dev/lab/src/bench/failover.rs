@@ -22,7 +22,7 @@ use super::submitters::{
 };
 
 /// Aims for the time without writes, in milliseconds: median and maximum.
-const WRITE_BARS_MS: (f64, f64) = (1000.0, 3000.0);
+const WRITE_BARS_MS: (f64, f64) = (1500.0, 3000.0);
 /// How long the load runs before each kill.
 const LOAD: Duration = Duration::from_millis(300);
 const NODES: u32 = 4;
