@@ -19,6 +19,10 @@ NAMES = ["c1", "c2", "c3"]
 
 
 class Group(Cluster):
+    def spawn(self, name, *words, **variables):
+        """The kernel may divide CPU time between sessions. With a session each, all processes have equal shares."""
+        super().spawn(name, "setsid", *words, **variables)
+
     def begin(self, relayed=True, **first_env):
         """Starts the replicas. c1 is the leader."""
         self.links = Links(self.processes)
@@ -66,9 +70,8 @@ def regions(group, seconds):
 
 def busy(group, seconds):
     group.begin(relayed=False)
-    # Each process has its own session, so the kernel gives it as much CPU time as a replica.
     for number in range(50):
-        group.spawn(f"busy{number}", "setsid", "sh", "-c", "while :; do :; done")
+        group.spawn(f"busy{number}", "sh", "-c", "while :; do :; done")
     group.keep_leader(seconds)
 
 
