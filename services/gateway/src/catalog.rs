@@ -9,13 +9,15 @@ use prometheus_client::metrics::counter::Counter;
 use rowen_api::v1::{CatalogKey, CatalogModel, CatalogTenant, CatalogUpdate, ServedInstance};
 
 use crate::{
-    instance::Instance,
-    listings::Listings,
     metrics::Metrics,
     route::Engine,
-    routing::{AnswerTimes, PrefixCache},
-    spare::SpareSlots,
-    turns::Turns,
+    routing::{
+        choice::{AnswerTimes, PrefixCache},
+        instance::Instance,
+        listings::Listings,
+        spare::SpareSlots,
+        turns::Turns,
+    },
 };
 
 /// The last complete state that a replica sent.

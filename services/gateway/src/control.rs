@@ -21,9 +21,9 @@ use tokio::{
 use tonic::Code;
 
 use crate::{
-    instance::Instance,
+    billing::reports::Reports,
     outage,
-    reports::Reports,
+    routing::instance::Instance,
     shared::Shared,
     sync::lock,
     trouble::{Trouble, WARNING_INTERVAL},

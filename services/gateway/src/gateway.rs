@@ -19,14 +19,16 @@ use tokio::{
 
 use crate::{
     batches::{api::Api, store::Store, supervisor},
+    billing::{
+        reports::Reports,
+        spool::{Spool, replace},
+    },
     config::{Config, StartError},
     control::{sync_limits, watch_catalog},
     https::Https,
     proxy::Paths,
-    reports::Reports,
     server::Listener,
     shared::Shared,
-    spool::{Spool, replace},
     workers::Workers,
 };
 

@@ -6,9 +6,9 @@ use rowen_api::v1::CatalogKey;
 use serde_json::{Value, json};
 
 use crate::{
+    billing::ledger::rates,
     catalog::{Catalog, Model},
     failure::Failure,
-    ledger::rates,
     shared::Shared,
 };
 

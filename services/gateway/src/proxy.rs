@@ -15,20 +15,24 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use crate::{
     activity::Activity,
-    admission::{Caller, authenticate},
     batches::api::{Api, Reply},
-    bill::Bill,
+    billing::{
+        admission::{Caller, authenticate},
+        bill::Bill,
+    },
     buffers::process,
     config::Config,
     cors,
-    dispatch::Call,
     failure::{Failure, excerpt},
-    forward::{Answer, forward},
-    keep_alive, pace, pages,
-    relay::Relay,
+    pages,
     request::Request,
     route::Route,
+    routing::{
+        dispatch::Call,
+        forward::{Answer, forward},
+    },
     shared::Shared,
+    streams::{keep_alive, pace, relay::Relay},
     upload,
 };
 

@@ -12,7 +12,7 @@ use rowen_api::v1::CatalogUpdate;
 use rowen_client::Client;
 use tokio::{task::spawn_blocking, time::sleep};
 
-use crate::{config::Config, spool::replace, sync::lock, trouble::Trouble};
+use crate::{billing::spool::replace, config::Config, sync::lock, trouble::Trouble};
 
 const ADDRS_FILE: &str = "replicas";
 const INCARNATION_FILE: &str = "incarnation";

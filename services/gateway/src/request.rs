@@ -3,13 +3,13 @@
 use bytes::Bytes;
 
 use crate::{
+    billing::size::{self, CHOICE_COUNTS, OUTPUT_LIMITS, Size},
     buffers::LARGE_BYTES,
     failure::{Failure, excerpt},
     json::{Object, Text, quote},
     media,
     route::{Engine, Route},
-    routing::prefix_hashes,
-    size::{self, CHOICE_COUNTS, OUTPUT_LIMITS, Size},
+    routing::choice::prefix_hashes,
 };
 
 /// The fields that only the gateway may set. They select an engine's cache, slot, priority, adapter or peers, can

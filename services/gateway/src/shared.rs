@@ -12,15 +12,14 @@ use rowen_api::v1::CatalogUpdate;
 use tokio::sync::Notify;
 
 use crate::{
+    billing::{ledger::Ledger, limits::Limits},
     buffers::Buffers,
     catalog::Catalog,
     config::Config,
     failure::Failure,
-    instance::{InUse, Instance},
-    ledger::Ledger,
-    limits::Limits,
     metrics::Metrics,
     replicas::Replicas,
+    routing::instance::{InUse, Instance},
     strangers::Strangers,
     sync::lock,
 };

@@ -2,7 +2,7 @@
 
 #![no_main]
 
-use rowen_gateway::sse::{Splitter, data};
+use rowen_gateway::streams::sse::{Splitter, data};
 
 libfuzzer_sys::fuzz_target!(|bytes: &[u8]| {
     let split = |size: usize| {

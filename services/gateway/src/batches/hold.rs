@@ -3,9 +3,11 @@
 use std::sync::Arc;
 
 use crate::{
-    admission::{Caller, room, unaffordable},
+    billing::{
+        admission::{Caller, room, unaffordable},
+        funds::Payer,
+    },
     failure::Failure,
-    funds::Payer,
     shared::Shared,
     sync::lock,
 };

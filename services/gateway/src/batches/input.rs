@@ -5,7 +5,7 @@ use std::collections::HashSet;
 use rowen_api::v1::BatchInput;
 use xxhash_rust::xxh3::xxh3_128;
 
-use crate::{failure::excerpt, json::Object, route::Route, size::OUTPUT_LIMITS};
+use crate::{billing::size::OUTPUT_LIMITS, failure::excerpt, json::Object, route::Route};
 
 const MAX_LINES: u32 = 50_000;
 pub(super) const MAX_LINE_BYTES: usize = 8 << 20;

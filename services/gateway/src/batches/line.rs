@@ -20,17 +20,18 @@ use super::{
     slot::{POLL, Slot},
 };
 use crate::{
+    billing::{ledger::cost, usage::Usage},
     buffers::{Reservation, process},
-    dispatch::{ANSWER_TIMEOUT, AVOID_MS},
     failure::Failure,
-    instance::Instance,
     json::{self, Object},
-    ledger::cost,
     request::{Request, Target},
     route::Route,
+    routing::{
+        dispatch::{ANSWER_TIMEOUT, AVOID_MS},
+        instance::Instance,
+    },
     shared::Shared,
-    transcript::{is_abandoned, label},
-    usage::Usage,
+    streams::transcript::{is_abandoned, label},
 };
 
 /// A line fails after this many failures of instances that were not preempted, because it may be their cause.

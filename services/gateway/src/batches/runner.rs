@@ -27,8 +27,8 @@ use super::{
     store::{SEGMENT_BYTES, Store, StoreError, random},
 };
 use crate::{
+    billing::ledger::rates,
     buffers::{Buffers, process},
-    ledger::rates,
     route::Route,
     shared::Shared,
 };

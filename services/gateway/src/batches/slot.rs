@@ -11,8 +11,12 @@ use tokio::{
 };
 
 use crate::{
-    admission::Caller, catalog::Model, instance::Instance, request::Request, routing::Candidate,
-    shared::Shared, spare::Loan, survey::Survey, sync::lock,
+    billing::admission::Caller,
+    catalog::Model,
+    request::Request,
+    routing::{choice::Candidate, instance::Instance, spare::Loan, survey::Survey},
+    shared::Shared,
+    sync::lock,
 };
 
 /// How often a waiting line looks again, and how often the load of other gateways is checked.

@@ -7,7 +7,7 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use rowen_gateway::routing::{Candidate, Choice, Pass, PrefixCache, Request, choose};
+use rowen_gateway::routing::choice::{Candidate, Choice, Pass, PrefixCache, Request, choose};
 use rowen_state::{Autoscale, Autoscaler, Engine, FillerSpec, Hosting, Probe, Resources, Serve};
 
 use super::demand::Demand;

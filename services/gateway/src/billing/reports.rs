@@ -19,9 +19,11 @@ use tokio::{
 use tonic::Code;
 
 use crate::{
-    ledger::{Account, cost, rates},
+    billing::{
+        ledger::{Account, cost, rates},
+        spool::{Backlog, Spool},
+    },
     shared::Shared,
-    spool::{Backlog, Spool},
     sync::lock,
     trouble::Trouble,
 };
@@ -99,7 +101,7 @@ impl Reports {
             return false;
         }
         *last = number;
-        let is_full = lines.len() == crate::ledger::REPORT_LINES;
+        let is_full = lines.len() == crate::billing::ledger::REPORT_LINES;
         let (gateway, unix_ms) = (self.id.clone(), self.shared.unix_ms());
         let report = ReportTokensRequest { gateway, number, unix_ms, lines, incarnation: 0 };
         if let Err(error) = self.spool.write(&report) {

@@ -7,7 +7,7 @@ use std::{
 
 use rowen_api::v1::CatalogInstance;
 
-use crate::instance::Instance;
+use crate::routing::instance::Instance;
 
 /// The instances by ID and by model. An update is a series of changes that ends with [`Listings::finish`].
 #[derive(Default)]

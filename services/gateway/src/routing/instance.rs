@@ -20,9 +20,9 @@ use tokio::time::{Instant, Sleep, sleep, timeout};
 
 use crate::{
     buffers::Reservation,
-    connection::{Connection, Pieces},
     json::Object,
     route::{Engine, Route},
+    routing::connection::{Connection, Pieces},
     sync::lock,
 };
 

@@ -10,7 +10,7 @@ use std::{
 
 use tokio::sync::Notify;
 
-use crate::routing::Pass;
+use crate::routing::choice::Pass;
 
 /// A tenant counts as a competitor for this long after its last request.
 const ACTIVE_MS: u64 = 10_000;

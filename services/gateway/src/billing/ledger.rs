@@ -10,7 +10,7 @@ use std::{
 use jiff::{Timestamp, tz::TimeZone};
 use rowen_api::v1::{TokenCounts, TokenPrice, TokenUse};
 
-use crate::funds::{Funds, Payer};
+use crate::billing::funds::{Funds, Payer};
 
 /// A report has at most this many lines.
 pub(crate) const REPORT_LINES: usize = 10_000;

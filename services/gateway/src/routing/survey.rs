@@ -5,7 +5,9 @@ use std::sync::atomic::Ordering::Relaxed;
 use rowen_api::v1::CatalogKey;
 
 use crate::{
-    catalog::Catalog, instance::Instance, listings::Listing, request::Request, routing::Candidate,
+    catalog::Catalog,
+    request::Request,
+    routing::{choice::Candidate, instance::Instance, listings::Listing},
 };
 
 /// The instances of a model, from the view of one request.

@@ -6,7 +6,11 @@ use bytes::Bytes;
 use http::StatusCode;
 use serde_json::Value;
 
-use crate::{buffers::process, dispatch::Call, instance::Instance, json::Object};
+use crate::{
+    buffers::process,
+    json::Object,
+    routing::{dispatch::Call, instance::Instance},
+};
 
 /// Changes the members of a request body.
 pub(super) async fn edit(

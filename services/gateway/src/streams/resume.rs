@@ -15,13 +15,17 @@ use serde_json::json;
 use self::exchange::{ask, edit, member};
 use crate::{
     buffers::process,
-    dispatch::Call,
-    instance::{Instance, Reply},
     json::Object,
     request::set_earlier_tokens,
     route::{Engine, Route},
-    trace::{Trace, continuation, has_only_text},
-    transcript::{Journal, Start, Transcript},
+    routing::{
+        dispatch::Call,
+        instance::{Instance, Reply},
+    },
+    streams::{
+        trace::{Trace, continuation, has_only_text},
+        transcript::{Journal, Start, Transcript},
+    },
 };
 
 /// Starts the rest of the answer, and tells how to splice it. Returns `None` if no instance can continue it.

@@ -8,7 +8,7 @@ use std::{collections::HashMap, sync::Arc};
 
 use tokio::sync::Notify;
 
-use crate::routing::Candidate;
+use crate::routing::choice::Candidate;
 
 /// How long the slots of interactive requests stay empty after those requests have ended.
 const MEMORY_MS: u64 = 10_000;

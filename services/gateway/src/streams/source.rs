@@ -6,10 +6,14 @@ use bytes::Bytes;
 
 use crate::{
     buffers::{LARGE_BYTES, Reservation, process},
-    dispatch::Call,
-    instance::{Instance, Reply},
-    sse::Splitter,
-    transcript::{Step, Transcript},
+    routing::{
+        dispatch::Call,
+        instance::{Instance, Reply},
+    },
+    streams::{
+        sse::Splitter,
+        transcript::{Step, Transcript},
+    },
 };
 
 const MAX_EVENT_BYTES: usize = 16 << 20;

@@ -10,16 +10,18 @@ use rowen_api::v1::{BucketId, TokenCounts};
 use tokio::time::{Instant, sleep};
 
 use crate::{
-    admission::{Caller, check_rates, room, unaffordable},
+    billing::{
+        admission::{Caller, check_rates, room, unaffordable},
+        funds::{Payer, Vacancy},
+        ledger::{Account, cost, rates},
+        usage::Usage,
+    },
     catalog::{Demand, Model},
     failure::Failure,
-    funds::{Payer, Vacancy},
-    ledger::{Account, cost, rates},
     request::Request,
     route::{Engine, Route},
     shared::Shared,
     sync::lock,
-    usage::Usage,
 };
 
 /// A stream reserves this many output tokens for each choice at a time.

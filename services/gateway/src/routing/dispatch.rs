@@ -12,17 +12,19 @@ use prometheus_client::metrics::gauge::Gauge;
 use tokio::time::{Instant, timeout};
 
 use crate::{
-    bill::Bill,
+    billing::bill::Bill,
     buffers::{Reservation, process},
     catalog::{Model, Traffic},
     failure::Failure,
-    instance::{Instance, Reply},
     request::{Request, Target, with_limit},
-    routing::{self, Candidate, Choice, Pass, QUEUE_FACTOR},
+    routing::{
+        choice::{self, Candidate, Choice, Pass, QUEUE_FACTOR},
+        instance::{Instance, Reply},
+        survey::Survey,
+        turns::{Claim, Ticket},
+    },
     shared::Shared,
-    survey::Survey,
     sync::lock,
-    turns::{Claim, Ticket},
 };
 
 /// How often a held request looks again, in addition to every change of the catalog.
@@ -235,7 +237,7 @@ impl Call {
             _ if self.bill.is_reserved || self.bill.has_had_turn() => Pass::Owed,
             pass => pass,
         };
-        let request = routing::Request {
+        let request = choice::Request {
             now_ms,
             expected_ms: traffic.times.p95_ms(),
             is_flex,
@@ -243,8 +245,8 @@ impl Call {
             prefix: &self.request.prefix,
             tie_breaker: self.number ^ self.shared.process,
         };
-        let choice = match routing::choose(&survey.preferred, &request, &traffic.prefixes) {
-            Choice::Unavailable => routing::choose(&survey.avoided, &request, &traffic.prefixes),
+        let choice = match choice::choose(&survey.preferred, &request, &traffic.prefixes) {
+            Choice::Unavailable => choice::choose(&survey.avoided, &request, &traffic.prefixes),
             choice => choice,
         };
         match choice {

@@ -7,11 +7,13 @@ use rowen_api::v1::{BucketId, CatalogKey, CatalogTenant, RateLimits, TokenLimits
 use sha2::{Digest as _, Sha256};
 
 use crate::{
+    billing::{
+        funds::{Funds, Payer, Room},
+        ledger::period_start_ms,
+        limits::Reading,
+    },
     catalog::{Catalog, Model},
     failure::Failure,
-    funds::{Funds, Payer, Room},
-    ledger::period_start_ms,
-    limits::Reading,
     route::Route,
     shared::Shared,
     sync::lock,

@@ -9,13 +9,13 @@ use bytes::Bytes;
 use tokio::time::{Instant, timeout};
 
 use crate::{
-    dispatch::{Call, MAX_ATTEMPTS},
+    billing::{
+        recount::{self, Missing},
+        usage::Usage,
+    },
     failure::Failure,
-    recount::{self, Missing},
-    resume::resume,
-    source::Source,
-    transcript::Transcript,
-    usage::Usage,
+    routing::dispatch::{Call, MAX_ATTEMPTS},
+    streams::{resume::resume, source::Source, transcript::Transcript},
 };
 
 /// How long to wait for the end of a body after its last event, so that the connection can be used again.

@@ -9,14 +9,16 @@ use serde_json::{Value, json};
 
 use super::exchange::{ask, edit};
 use crate::{
+    billing::recount,
     buffers::process,
-    dispatch::Call,
-    instance::{Instance, Reply},
     json::Object,
-    recount,
     request::with_limit,
     route::Route,
-    transcript::{Journal, Start, Transcript},
+    routing::{
+        dispatch::Call,
+        instance::{Instance, Reply},
+    },
+    streams::transcript::{Journal, Start, Transcript},
 };
 
 /// Starts the rest of the answer. Returns `None` if the request or the engine does not allow a prefill.

@@ -10,19 +10,25 @@ use http::{HeaderValue, StatusCode};
 use tokio::time::{Instant, timeout};
 
 use crate::{
+    billing::{
+        recount::{self, Missing},
+        usage::Usage,
+    },
     buffers::process,
-    dispatch::{ANSWER_TIMEOUT, Call, MAX_ATTEMPTS},
     failure::Failure,
-    instance::{Instance, Reply},
     json::{self, Object, quote},
-    keep_alive,
-    recount::{self, Missing},
-    relay::Relay,
     request::Request,
     route::{Engine, Route},
-    source::Source,
-    transcript::{Transcript, is_abandoned, label},
-    usage::Usage,
+    routing::{
+        dispatch::{ANSWER_TIMEOUT, Call, MAX_ATTEMPTS},
+        instance::{Instance, Reply},
+    },
+    streams::{
+        keep_alive,
+        relay::Relay,
+        source::Source,
+        transcript::{Transcript, is_abandoned, label},
+    },
 };
 
 /// The response to a client.

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use crate::usage::Usage;
+use crate::billing::usage::Usage;
 
 /// The counts of one engine's answer.
 #[derive(Clone, Debug)]

@@ -8,9 +8,9 @@ use serde_json::json;
 
 use super::journal::{Effect, Journal, REASONING_KEYS, identity, kind, mark, part};
 use crate::{
+    billing::usage::{self, Usage},
     json::{self, Object, quote},
     route::Route,
-    usage::{self, Usage},
 };
 
 /// Where the stream of a new instance starts.

@@ -9,14 +9,15 @@ use serde::de::IgnoredAny;
 use tokio::{runtime::Handle, time::timeout};
 
 use crate::{
+    billing::usage::Usage,
     buffers::process,
-    dispatch::{Call, MAX_ATTEMPTS},
-    instance::{Instance, Reply},
     json::{Object, quote},
     route::{Engine, Route},
-    source::Source,
-    transcript::Transcript,
-    usage::Usage,
+    routing::{
+        dispatch::{Call, MAX_ATTEMPTS},
+        instance::{Instance, Reply},
+    },
+    streams::{source::Source, transcript::Transcript},
 };
 
 /// The fields that only affect the output, and that multiply it or conflict with a limit of one token.

@@ -20,13 +20,11 @@ use self::{
     splice::{Diverged, Splice, is_aborted},
 };
 use crate::{
+    billing::{meter::Meter, usage::Usage},
     json::{self, Object, Text, quote},
-    meter::Meter,
     request::Request,
     route::{Engine, Route},
-    sse,
-    trace::Trace,
-    usage::Usage,
+    streams::{sse, trace::Trace},
 };
 
 /// The most text that is kept for counting. Beyond it, each byte counts as a token.

@@ -1,0 +1,244 @@
+//! Chooses the instance for a request from its prompt prefix, the load and the scheduled preemptions.
+//!
+//! This module reads no clock and draws no random numbers, so the simulator calls the same code as the gateway.
+
+use std::collections::VecDeque;
+
+use xxhash_rust::xxh3::xxh3_64_with_seed;
+
+/// An instance accepts this many times its concurrency before the gateway rejects requests.
+pub(crate) const QUEUE_FACTOR: u32 = 8;
+/// The score of a prefix that matches completely, where 1,000 is the load of a full instance. A cached prefix is worth
+/// half an instance, so a popular prefix spreads to other instances before its first instance queues requests.
+const MATCH_SCORE: i64 = 500;
+const FIRST_BLOCK_BYTES: usize = 256;
+const MAX_PREFIX_BYTES: usize = 64 << 10;
+const CACHE_SLOTS: usize = 1 << 15;
+const ANSWER_SAMPLES: usize = 200;
+const UNMEASURED_ANSWER_MS: u64 = 5_000;
+
+/// An instance that may serve a request.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Candidate {
+    /// The ID of the instance.
+    pub id: u64,
+    /// The number of requests in progress, from all gateways.
+    pub load: u32,
+    /// The number of requests that the instance serves at once without queueing.
+    pub concurrency: u32,
+    /// Whether the instance has left the endpoints.
+    pub is_leaving: bool,
+    /// When the instance receives SIGTERM, if that is scheduled.
+    pub sigterm_ms: Option<u64>,
+    /// Whether only the request's tenant uses the instance.
+    pub has_one_tenant: bool,
+}
+
+/// Which of the instances that tenants share a request may use now.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Pass {
+    /// Any instance whose queue has room, because no other tenant uses the model.
+    #[default]
+    Alone,
+    /// Also an instance whose queue another tenant has filled, because this tenant has less than its share.
+    Owed,
+    /// Only an instance with a free slot.
+    FreeSlot,
+    /// None, because another request is ahead.
+    Wait,
+}
+
+/// The properties of a request that affect routing.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Request<'a> {
+    /// The current time.
+    pub now_ms: u64,
+    /// How long the answer is expected to take; see [`AnswerTimes::p95_ms`].
+    pub expected_ms: u64,
+    /// Whether the request is in the flex tier, which never queues.
+    pub is_flex: bool,
+    /// The result of fair queuing.
+    pub pass: Pass,
+    /// The result of [`prefix_hashes`].
+    pub prefix: &'a [u64],
+    /// Decides between equal instances. It should differ between requests.
+    pub tie_breaker: u64,
+}
+
+/// The result of routing.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Choice {
+    /// The ID of the chosen instance.
+    Instance(u64),
+    /// Every usable instance is too busy for the request's tier.
+    Saturated,
+    /// No instance is expected to run until the answer is complete.
+    Unavailable,
+}
+
+/// Returns the usable instance whose prefix match minus its load is highest.
+pub fn choose(candidates: &[Candidate], request: &Request<'_>, cache: &PrefixCache) -> Choice {
+    let done_ms = request.now_ms.saturating_add(request.expected_ms);
+    let mut usable = candidates
+        .iter()
+        .filter(|it| !it.is_leaving && it.sigterm_ms.is_none_or(|at_ms| at_ms > done_ms))
+        .peekable();
+    if usable.peek().is_none() {
+        return Choice::Unavailable;
+    }
+    let factor = |it: &Candidate| match if it.has_one_tenant { Pass::Alone } else { request.pass } {
+        Pass::Wait => 0,
+        _ if request.is_flex => 1,
+        Pass::FreeSlot => 1,
+        Pass::Alone => QUEUE_FACTOR,
+        Pass::Owed => 2 * QUEUE_FACTOR,
+    };
+    usable
+        .filter(|it| it.load < it.concurrency.max(1).saturating_mul(factor(it)))
+        .max_by_key(|it| {
+            let load = i64::from(it.load) * 1_000 / i64::from(it.concurrency.max(1));
+            let score = cache.score(request.prefix, it.id) - load;
+            let tie = xxh3_64_with_seed(&it.id.to_le_bytes(), request.tie_breaker);
+            (it.load < it.concurrency, score, tie)
+        })
+        .map_or(Choice::Saturated, |it| Choice::Instance(it.id))
+}
+
+/// Hashes the first 256 bytes of a prompt, the first 512 bytes, and so on up to 64 KiB. `seed` identifies the tenant.
+pub fn prefix_hashes(seed: u64, prompt: &[u8]) -> Vec<u64> {
+    let mut hashes = Vec::new();
+    let (mut hash, mut start, mut end) = (seed, 0, FIRST_BLOCK_BYTES);
+    while end <= prompt.len().min(MAX_PREFIX_BYTES) {
+        hash = xxh3_64_with_seed(&prompt[start..end], hash);
+        hashes.push(hash);
+        (start, end) = (end, end * 2);
+    }
+    hashes
+}
+
+/// The last two instances that served each recent prefix. It has a fixed size: a new prefix replaces an older one.
+#[derive(Debug, Default)]
+pub struct PrefixCache {
+    slots: Vec<Option<(u64, [u64; 2])>>,
+}
+
+impl PrefixCache {
+    /// Records that `instance` now has the prompt in its cache.
+    pub fn record(&mut self, prefix: &[u64], instance: u64) {
+        for &hash in prefix {
+            self.slots.resize(CACHE_SLOTS, None);
+            let slot = &mut self.slots[hash as usize % CACHE_SLOTS];
+            match slot {
+                Some((known, [last, _])) if *known == hash && *last == instance => {}
+                Some((known, served)) if *known == hash => *served = [instance, served[0]],
+                _ => *slot = Some((hash, [instance; 2])),
+            }
+        }
+    }
+
+    /// Each hash covers twice the bytes of the previous one, so each missing hash halves the score.
+    fn score(&self, prefix: &[u64], instance: u64) -> i64 {
+        let has = |hash: &u64| match self.slots.get(*hash as usize % CACHE_SLOTS) {
+            Some(Some((known, served))) => known == hash && served.contains(&instance),
+            _ => false,
+        };
+        prefix.iter().rev().take(16).position(has).map_or(0, |missing| MATCH_SCORE >> missing)
+    }
+}
+
+/// The durations of a model's recent answers.
+#[derive(Debug, Default)]
+pub struct AnswerTimes {
+    recent_ms: VecDeque<u64>,
+    recorded: u64,
+    p95_ms: Option<u64>,
+}
+
+impl AnswerTimes {
+    /// Records the duration of a complete answer.
+    pub fn record(&mut self, ms: u64) {
+        if self.recent_ms.len() == ANSWER_SAMPLES {
+            self.recent_ms.pop_front();
+        }
+        self.recent_ms.push_back(ms);
+        self.recorded += 1;
+        if self.recorded < 32 || self.recorded.is_multiple_of(32) {
+            let mut times = Vec::from(self.recent_ms.clone());
+            let rank = times.len() * 95 / 100;
+            self.p95_ms = Some(*times.select_nth_unstable(rank).1);
+        }
+    }
+
+    /// The 95th percentile of the last 200 answers, or 5 seconds before the first answer.
+    pub fn p95_ms(&self) -> u64 {
+        self.p95_ms.unwrap_or(UNMEASURED_ANSWER_MS)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn instance(id: u64, load: u32) -> Candidate {
+        Candidate { id, load, concurrency: 4, ..Candidate::default() }
+    }
+
+    #[test]
+    fn preemption_times_exclude_instances() {
+        let check = |first: Candidate, expected_ms, expect| {
+            let request = Request { now_ms: 1_000, expected_ms, ..Request::default() };
+            assert_eq!(choose(&[first, instance(2, 3)], &request, &PrefixCache::default()), expect);
+        };
+        let doomed = Candidate { sigterm_ms: Some(3_000), ..instance(1, 0) };
+        check(doomed, 1_999, Choice::Instance(1));
+        check(doomed, 2_000, Choice::Instance(2));
+        check(Candidate { is_leaving: true, ..instance(1, 0) }, 0, Choice::Instance(2));
+    }
+
+    #[test]
+    fn flex_requests_never_queue() {
+        let check = |load, is_flex, expect| {
+            let request = Request { is_flex, ..Request::default() };
+            assert_eq!(choose(&[instance(1, load)], &request, &PrefixCache::default()), expect);
+        };
+        check(3, true, Choice::Instance(1));
+        check(4, true, Choice::Saturated);
+        check(31, false, Choice::Instance(1));
+        check(32, false, Choice::Saturated);
+    }
+
+    #[test]
+    fn fair_queuing_applies_only_to_shared_instances() {
+        let first_refused = |pass, has_one_tenant| {
+            let request = Request { pass, ..Request::default() };
+            (0..).find(|load| {
+                let candidate = Candidate { has_one_tenant, ..instance(1, *load) };
+                choose(&[candidate], &request, &PrefixCache::default()) == Choice::Saturated
+            })
+        };
+        let passes = [Pass::Wait, Pass::FreeSlot, Pass::Alone, Pass::Owed];
+        assert_eq!(passes.map(|pass| first_refused(pass, false)), [0, 4, 32, 64].map(Some));
+        assert_eq!(passes.map(|pass| first_refused(pass, true)), [Some(32); 4]);
+    }
+
+    #[test]
+    fn a_cached_prefix_wins_until_its_instance_is_busy() {
+        let prefix = prefix_hashes(7, &[b'a'; 3_000]);
+        assert_ne!(prefix, prefix_hashes(8, &[b'a'; 3_000]));
+        assert_eq!(prefix[..2], prefix_hashes(7, &[b'a'; 600]));
+        let mut cache = PrefixCache::default();
+        cache.record(&prefix, 1);
+        let request = Request { prefix: &prefix, ..Request::default() };
+        let choice = |load| choose(&[instance(1, load), instance(2, 0)], &request, &cache);
+        assert_eq!(choice(1), Choice::Instance(1));
+        assert_eq!(choice(3), Choice::Instance(2));
+    }
+
+    #[test]
+    fn the_percentile_follows_recent_answers() {
+        let mut times = AnswerTimes::default();
+        assert_eq!(times.p95_ms(), 5_000);
+        (0..320).for_each(|i| times.record(if i < 120 { 9_000 } else { i - 120 }));
+        assert_eq!(times.p95_ms(), 190);
+    }
+}
