@@ -1,6 +1,7 @@
 """An engine with a fixed number of slots, which queues further requests. `rowen sim engine` never queues.
 
 Unlike a real engine, it does not slow down as its slots fill. `run.py latency --llama` measures that effect.
+If the second argument is a directory that has the file `broken-PORT`, every request fails.
 """
 
 import asyncio
@@ -18,6 +19,8 @@ async def answer(head, body, writer):
     status, reply = 200, {}
     if head.startswith("POST") and os.environ["ROWEN_API_KEY"] not in head:
         status = 401
+    elif head.startswith("POST") and sys.argv[2:] and os.path.exists(f"{sys.argv[2]}/broken-{os.environ['ROWEN_PORT']}"):
+        status = 500
     elif head.startswith("POST"):
         request = json.loads(body)
         tokens = request["max_tokens"]

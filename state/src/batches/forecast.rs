@@ -39,9 +39,7 @@ impl BatchForecast {
     /// When a batch is expected to complete. `None` if it is not running, or is expected to expire first.
     pub fn completion_ms(&self, view: &Cluster, batch: &Batch) -> Option<u64> {
         view.runnable_batches().find(|one| one.id == batch.id)?;
-        // The batches of a model share its slots equally.
-        let rivals = view.runnable_batches().filter(|one| one.input.model == batch.input.model);
-        let mut left_ms: u64 = rivals.map(|one| work_ms(one).min(work_ms(batch))).sum();
+        let mut left_ms = shared_work_ms(view, batch);
         let (mut from_ms, mut slots) = (view.now_ms(), 0_u64);
         for (at_ms, change) in self.0.range(..batch.expires_ms()) {
             let Some(rest_ms @ 1..) = left_ms.checked_sub(slots * (at_ms - from_ms)) else { break };
@@ -50,6 +48,19 @@ impl BatchForecast {
         let done_ms = from_ms + left_ms.checked_div(slots)?.max(line_ms(batch));
         (done_ms <= batch.expires_ms()).then_some(done_ms)
     }
+}
+
+/// The work that a model does until a batch completes. Buyers share slots by weight, and a buyer's batches equally.
+pub(super) fn shared_work_ms(view: &Cluster, batch: &Batch) -> u64 {
+    let mut buyers = BTreeMap::<&str, u64>::new();
+    for one in view.runnable_batches().filter(|one| one.input.model == batch.input.model) {
+        let most_ms = if one.tenant == batch.tenant { work_ms(batch) } else { u64::MAX };
+        *buyers.entry(&one.tenant).or_default() += work_ms(one).min(most_ms);
+    }
+    let weight =
+        |tenant: &str| view.buyer_named(tenant).map_or(1, |it| u64::from(it.token_limits.weight));
+    let (own_ms, own_weight) = (buyers[batch.tenant.as_str()], weight(&batch.tenant));
+    buyers.into_iter().map(|(tenant, ms)| ms.min(own_ms * weight(tenant) / own_weight)).sum()
 }
 
 fn line_ms(batch: &Batch) -> u64 {

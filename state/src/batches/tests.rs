@@ -118,3 +118,15 @@ fn a_restore_pauses_a_batch_and_rejects_a_runner_that_is_ahead() {
     assert_eq!((c.runnable_batches().count(), status(c)), (0, "in_progress"));
     assert_eq!(commit(c, 1, 2, &[2]), 0);
 }
+
+#[test]
+fn the_forecast_divides_slots_between_buyers_before_batches() {
+    let c = &mut running();
+    let own = c.batches().get(BATCH).unwrap().clone();
+    let alone_ms = forecast::shared_work_ms(c, &own);
+    let rival = Batch { tenant: "birch".into(), ..own.clone() };
+    for id in 1..=5 {
+        c.hosted.batches.active.insert(id, Batch { id, ..rival.clone() });
+    }
+    assert_eq!([own, rival].map(|one| forecast::shared_work_ms(c, &one) / alone_ms), [2, 6]);
+}

@@ -10,14 +10,14 @@ use bytes::Bytes;
 use http::{HeaderMap, HeaderValue};
 use rowen_api::v1::TokenCounts;
 use tokio::{
-    sync::{Mutex, OwnedMutexGuard},
+    sync::{OwnedSemaphorePermit, Semaphore},
     time::{Instant, sleep},
 };
 
 use super::{
     hold::Hold,
     results::Outcome,
-    slot::{POLL, Slot},
+    slot::{POLL, Slot, Waiter},
 };
 use crate::{
     billing::{ledger::cost, usage::Usage},
@@ -35,11 +35,13 @@ use crate::{
 };
 
 /// A line fails after this many failures of instances that were not preempted, because it may be their cause.
-const MAX_FAILURES: u32 = 6;
+const MAX_FAILURES: usize = 6;
 /// The memory for the requests of all batches, and the memory for their answers.
 pub(super) const BUFFER_BYTES: usize = 128 << 20;
 /// One tenant's part of that memory.
 const MAX_ANSWER_BYTES: usize = BUFFER_BYTES / 2;
+/// The lines of one batch that wait for a slot. With only one, its buyer would miss turns when many slots become free.
+pub(super) const WAITING_LINES: usize = 8;
 /// The pause after a failure. It doubles each time.
 const BACKOFF: Duration = Duration::from_millis(250);
 
@@ -49,27 +51,38 @@ pub(super) struct Lines {
     pub(super) key: u64,
     pub(super) route: Route,
     pub(super) rates: [u128; 3],
-    /// Only the line that holds this lock looks for a slot.
-    pub(super) turn: Arc<Mutex<()>>,
+    /// Only a line that holds a permit looks for a slot.
+    pub(super) waiting: Arc<Semaphore>,
     pub(super) answers: Reservation,
 }
 
 impl Lines {
+    /// A line counts once for each MiB, so that a batch that cannot run holds little memory.
+    pub(super) async fn turn(&self, bytes: usize) -> OwnedSemaphorePermit {
+        let permits = bytes.div_ceil(1 << 20).clamp(1, WAITING_LINES);
+        self.waiting
+            .clone()
+            .acquire_many_owned(permits as u32)
+            .await
+            .expect("the semaphore is never closed")
+    }
+
     pub(super) async fn run(
         &self,
         body: Bytes,
         id: &str,
-        mut turn: OwnedMutexGuard<()>,
+        mut turn: OwnedSemaphorePermit,
     ) -> Result<Outcome, Failure> {
-        let (route, hosts) = (self.route, self.shared.config.media_hosts.clone());
+        let (route, bytes, hosts) =
+            (self.route, body.len(), self.shared.config.media_hosts.clone());
         let request =
-            Arc::new(process(body.len(), move || Request::read(route, &body, 0, &hosts)).await?);
+            Arc::new(process(bytes, move || Request::read(route, &body, 0, &hosts)).await?);
         if request.is_stream {
             return Err(Failure::invalid("stream", "a batch cannot stream; remove stream"));
         }
-        let (mut failures, mut last_error) = (0, None);
-        while failures < MAX_FAILURES {
-            let (slot, hold) = self.admit(&request).await?;
+        let (mut failed, mut last_error) = (Vec::new(), None);
+        while failed.len() < MAX_FAILURES {
+            let (mut slot, hold) = self.admit(&request, &failed).await?;
             drop(turn);
             let failure = tokio::select! {
                 result = Box::pin(self.attempt(&request, id, &slot, hold)) => match result {
@@ -77,20 +90,28 @@ impl Lines {
                         last_error = Some(error);
                         Some(status_error(status)).filter(|why| self.may_be_own_fault(&slot.instance, why))
                     }
-                    Ok(outcome) => return Ok(outcome),
+                    Ok(outcome) => {
+                        if let Outcome::Answered { used, .. } = &outcome {
+                            slot.tokens = used.input_tokens + used.cached_tokens + used.output_tokens;
+                        }
+                        return Ok(outcome);
+                    }
                     Err(why) => Some(why).filter(|why| self.may_be_own_fault(&slot.instance, why)),
                 },
                 () = slot.loan.notified() => None,
             };
+            if failure.is_none() {
+                slot.tokens = 0;
+            }
             let instance = slot.instance.id;
             drop(slot);
             self.shared.metrics.batch_restarts.inc();
             if let Some(why) = failure {
                 tracing::info!(request = id, instance, "an instance failed a batch line: {why}");
-                sleep(BACKOFF * (1 << failures)).await;
-                failures += 1;
+                sleep(BACKOFF * (1 << failed.len())).await;
+                failed.push(instance);
             }
-            turn = self.turn.clone().lock_owned().await;
+            turn = self.turn(bytes).await;
         }
         last_error.ok_or_else(|| {
             Failure::new(502, "engine_failed", "the model's instances repeatedly failed to answer")
@@ -98,9 +119,10 @@ impl Lines {
     }
 
     /// Waits for a slot, and for funds that cover the longest answer. An answer is never shortened to fit the funds.
-    async fn admit(&self, request: &Request) -> Result<(Slot, Hold), Failure> {
+    async fn admit(&self, request: &Request, failed: &[u64]) -> Result<(Slot, Hold), Failure> {
         loop {
-            let slot = Slot::wait(&self.shared, self.key, request).await;
+            let mut slot =
+                Waiter { shared: &self.shared, key: self.key, request, failed }.wait().await;
             if request.size.lacks_total_on(slot.instance.engine) {
                 let message =
                     "this model supports only one prompt and choice on each line of a batch";
@@ -112,8 +134,12 @@ impl Lines {
             if let Some(hold) = Hold::take(&self.shared, &slot.caller, picos)? {
                 return Ok((slot, hold));
             }
+            let caller = slot.caller.clone();
+            slot.tokens = 0;
             drop(slot);
-            sleep(POLL).await;
+            while Hold::take(&self.shared, &caller, picos)?.is_none() {
+                sleep(POLL).await;
+            }
         }
     }
 

@@ -13,14 +13,14 @@ use rowen_api::v1::{
 };
 use rowen_client::CallError;
 use tokio::{
-    sync::{OwnedMutexGuard, Semaphore, mpsc, watch},
+    sync::{OwnedSemaphorePermit, Semaphore, mpsc, watch},
     task::JoinSet,
     time::{Instant, sleep, timeout, timeout_at},
 };
 
 use super::{
     input::{self, MAX_LINE_BYTES},
-    line::Lines,
+    line::{Lines, WAITING_LINES},
     link::Link,
     results::{Finished, Outcome, Pending},
     slot::POLL,
@@ -77,7 +77,7 @@ impl Runner {
         result.map(drop)
     }
 
-    /// Starts each line when the previous line has a slot.
+    /// Starts each line when fewer than [`WAITING_LINES`] lack a slot.
     async fn feed(
         self: &Arc<Self>,
         work: &BatchWork,
@@ -98,7 +98,7 @@ impl Runner {
                 while memory.resize(bytes).is_err() && self.stop.borrow().is_empty() {
                     sleep(POLL).await;
                 }
-                let turn = lines.turn.clone().lock_owned().await;
+                let turn = lines.turn(line.len()).await;
                 let finish =
                     self.clone().finish(lines.clone(), number, segment.slice_ref(line), turn);
                 let sender = sender.clone();
@@ -120,7 +120,7 @@ impl Runner {
             key: work.key,
             route: route.ok_or_else(|| StoreError::Lost(file.id.clone()))?,
             rates: rates(&work.price.clone().unwrap_or_default(), false),
-            turn: Arc::default(),
+            waiting: Arc::new(Semaphore::new(WAITING_LINES)),
             answers: self.buffers[1].reserve(&file.tenant),
         })
     }
@@ -130,7 +130,7 @@ impl Runner {
         lines: Arc<Lines>,
         number: u32,
         line: Bytes,
-        turn: OwnedMutexGuard<()>,
+        turn: OwnedSemaphorePermit,
     ) -> Finished {
         // The body is copied, so that a slow line does not keep its whole segment in memory.
         let (custom_id, body) = process(line.len(), move || {

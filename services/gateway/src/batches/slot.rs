@@ -5,22 +5,28 @@ use std::{
     time::Duration,
 };
 
-use tokio::{
-    sync::Notify,
-    time::{sleep, timeout},
-};
+use tokio::time::{sleep, timeout};
 
 use crate::{
-    billing::admission::Caller,
+    billing::{admission::Caller, bill::USUAL_OUTPUT_TOKENS},
     catalog::Model,
     request::Request,
-    routing::{choice::Candidate, instance::Instance, spare::Loan, survey::Survey},
+    routing::{
+        choice::Candidate,
+        instance::Instance,
+        place::{Class, Place},
+        spare::Loan,
+        survey::Survey,
+        turns::Claim,
+    },
     shared::Shared,
     sync::lock,
 };
 
 /// How often a waiting line looks again, and how often the load of other gateways is checked.
 pub(super) const POLL: Duration = Duration::from_millis(50);
+/// How often a line looks again if it cannot run or is not its tenant's first.
+const SLOW_POLL: Duration = Duration::from_millis(250);
 
 /// The slots of one line, which are returned when the value is dropped.
 pub(super) struct Slot {
@@ -30,56 +36,114 @@ pub(super) struct Slot {
     pub(super) loan: Loan,
     /// The line's slots and its part of those that batches cannot use, in thousandths.
     pub(super) weight_milli: u64,
+    /// The tokens that count toward the tenant's share. Until the caller knows better, this is `estimate`.
+    pub(super) tokens: u64,
+    estimate: u64,
+    slots: u32,
 }
 
-impl Slot {
+/// A line that waits for a slot.
+pub(super) struct Waiter<'a> {
+    pub(super) shared: &'a Shared,
+    pub(super) key: u64,
+    pub(super) request: &'a Request,
+    /// The instances that have failed the line. It returns to them only if there is no other.
+    pub(super) failed: &'a [u64],
+}
+
+enum Lack {
+    Turn,
+    /// The line could not run even if it were alone, so it must not delay other lines.
+    Instance,
+}
+
+impl Waiter<'_> {
     /// Also waits while the key or the model is unusable, because the cluster decides whether the batch stops.
-    pub(super) async fn wait(shared: &Shared, key: u64, request: &Request) -> Slot {
+    pub(super) async fn wait(&self) -> Slot {
+        let mut place = None;
         loop {
-            let mut returned = Arc::default();
-            if let Some(slot) = Slot::take(shared, key, request, &mut returned) {
-                return slot;
+            match self.take(&mut place) {
+                Ok(slot) => return slot,
+                Err(Lack::Instance) => place = None,
+                Err(Lack::Turn) => {}
             }
-            _ = timeout(POLL, returned.notified()).await;
+            match &place {
+                Some(place) => _ = timeout(SLOW_POLL, place.ticket.notified()).await,
+                None => sleep(SLOW_POLL).await,
+            }
         }
     }
 
-    fn take(
-        shared: &Shared,
-        key: u64,
-        request: &Request,
-        returned: &mut Arc<Notify>,
-    ) -> Option<Slot> {
+    fn take(&self, place: &mut Option<Place>) -> Result<Slot, Lack> {
+        let Waiter { shared, request, .. } = *self;
         let (catalog, now_ms) = (shared.catalog(), shared.uptime_ms());
-        let key = catalog.key(key).filter(|key| !key.is_suspended)?;
-        let caller = Caller { key: key.clone(), tenant: catalog.tenants.get(&key.tenant)?.clone() };
-        let model = catalog.models.get(&request.model).filter(|model| model.is_offered_to(key))?;
+        let key = catalog.key(self.key).filter(|key| !key.is_suspended).ok_or(Lack::Instance)?;
+        let tenant = catalog.tenants.get(&key.tenant).ok_or(Lack::Instance)?.clone();
+        let model = catalog.models.get(&request.model).filter(|model| model.is_offered_to(key));
+        let (model, caller) = (model.ok_or(Lack::Instance)?, Caller { key: key.clone(), tenant });
         let survey = Survey::new(&catalog, key, request, now_ms, |_| true);
         let traffic = &mut *lock(&model.traffic);
-        traffic.spare.percent = shared.config.batch_fill_percent;
-        returned.clone_from(&traffic.spare.returned);
-        let done_ms = shared.unix_ms() + traffic.times.p95_ms();
-        let stays = |it: &&Candidate| !it.is_leaving && it.sigterm_ms.is_none_or(|at| at > done_ms);
+        let (spare, capacity) = (&mut traffic.spare, survey.capacity());
+        spare.percent = shared.config.batch_fill_percent;
+        let mut usable = self.candidates(survey, traffic.times.p95_ms());
+        usable.retain(|it| spare.allowed(it, now_ms) > 0);
+        if usable.is_empty() {
+            return Err(Lack::Instance);
+        }
+        let tenant: Arc<str> = key.tenant.as_str().into();
         let slots = request.size.sequences().clamp(1, u32::MAX.into()) as u32;
-        let (chosen, loan) =
-            traffic.spare.lend(survey.preferred.iter().filter(stays), slots, now_ms)?;
+        let claim = Claim {
+            tenant: &tenant,
+            weight: caller.limits().weight.into(),
+            slots: slots.into(),
+            ticket: place.as_ref().map(|place| &place.ticket),
+            capacity,
+            has_reservations: false,
+        };
+        let is_next = spare.turns.is_next(&claim, now_ms);
+        let usable = usable.iter().filter(|it| is_next || it.has_one_tenant);
+        let Some((chosen, loan)) = spare.lend(usable, slots, now_ms) else {
+            if place.is_none()
+                && let Some(ticket) = spare.turns.join(&tenant, key.sites.is_empty(), u64::MAX)
+            {
+                *place = Some(Place {
+                    traffic: model.traffic.clone(),
+                    class: Class::Batch,
+                    tenant,
+                    ticket,
+                });
+            }
+            return Err(Lack::Turn);
+        };
         let milli =
             u64::from(slots.min(chosen.concurrency)) * u64::from(chosen.concurrency) * 1_000;
-        let weight_milli = milli / u64::from(traffic.spare.allowed(&chosen, now_ms).max(1));
+        let weight_milli = milli / u64::from(spare.allowed(&chosen, now_ms).max(1));
         let listing = catalog.instances.get(chosen.id).expect("candidates are in the catalog");
-        Some(Slot {
-            caller,
-            model: model.clone(),
-            instance: listing.instance.clone(),
-            loan,
-            weight_milli,
-        })
+        let (model, instance) = (model.clone(), listing.instance.clone());
+        let output = request.size.output_bound(instance.engine, None).min(USUAL_OUTPUT_TOKENS);
+        let estimate = request.size.prompt_estimate().min(32_768) + output * u64::from(slots);
+        spare.turns.record(&tenant, slots.into(), estimate as i64);
+        Ok(Slot { caller, model, instance, loan, weight_milli, tokens: estimate, estimate, slots })
+    }
+
+    /// The instances that are likely to complete the line.
+    fn candidates(&self, survey: Survey, expected_ms: u64) -> Vec<Candidate> {
+        let (mut all, done_ms) = (survey.preferred, self.shared.unix_ms() + expected_ms);
+        all.retain(|it| !it.is_leaving && it.sigterm_ms.is_none_or(|at_ms| at_ms > done_ms));
+        let is_untried = |it: &Candidate| !self.failed.contains(&it.id);
+        if all.iter().any(is_untried) {
+            all.retain(is_untried);
+        }
+        all
     }
 }
 
 impl Drop for Slot {
     fn drop(&mut self) {
-        lock(&self.model.traffic).spare.give_back(self.instance.id, &self.loan);
+        let spare = &mut lock(&self.model.traffic).spare;
+        spare.give_back(self.instance.id, &self.loan);
+        let correction = self.tokens as i64 - self.estimate as i64;
+        spare.turns.record(&self.caller.key.tenant, -i64::from(self.slots), correction);
     }
 }
 

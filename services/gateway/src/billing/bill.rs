@@ -27,7 +27,7 @@ use crate::{
 /// A stream reserves this many output tokens for each choice at a time.
 const STEP_TOKENS: u64 = 1_024;
 /// The output tokens that rate limits assume for a request without an output limit.
-const USUAL_OUTPUT_TOKENS: u64 = 256;
+pub(crate) const USUAL_OUTPUT_TOKENS: u64 = 256;
 /// How often a request looks for funds that other requests have released.
 const POLL: Duration = Duration::from_millis(50);
 /// How long a request that has ended at another gateway can still count here.

@@ -2,7 +2,7 @@
 
 use std::{
     io,
-    sync::{Arc, Mutex, atomic::Ordering::Relaxed},
+    sync::{Arc, atomic::Ordering::Relaxed},
     time::Duration,
 };
 
@@ -14,14 +14,15 @@ use tokio::time::{Instant, timeout};
 use crate::{
     billing::bill::Bill,
     buffers::{Reservation, process},
-    catalog::{Model, Traffic},
+    catalog::Model,
     failure::Failure,
     request::{Request, Target, with_limit},
     routing::{
         choice::{self, Candidate, Choice, Pass, QUEUE_FACTOR},
         instance::{Instance, Reply},
+        place::{Class, Place},
         survey::Survey,
-        turns::{Claim, Ticket},
+        turns::Claim,
     },
     shared::Shared,
     sync::lock,
@@ -274,7 +275,12 @@ impl Call {
                     let most = capacity * u64::from(QUEUE_FACTOR);
                     let ticket = traffic.turns.join(&tenant, key.sites.is_empty(), most);
                     let ticket = ticket.ok_or(Lack::Saturated)?;
-                    self.place = Some(Place { traffic: shared_traffic.clone(), tenant, ticket });
+                    self.place = Some(Place {
+                        traffic: shared_traffic.clone(),
+                        class: Class::Interactive,
+                        tenant,
+                        ticket,
+                    });
                 }
                 Err(Lack::Turn)
             }
@@ -318,19 +324,6 @@ impl Call {
             _ => Failure::new(503, code, message),
         };
         failure.retry_after(Duration::from_millis(wait_ms))
-    }
-}
-
-/// Keeps a request in its tenant's line until it is dropped.
-pub(crate) struct Place {
-    traffic: Arc<Mutex<Traffic>>,
-    tenant: Arc<str>,
-    ticket: Ticket,
-}
-
-impl Drop for Place {
-    fn drop(&mut self) {
-        lock(&self.traffic).turns.leave(&self.tenant, &self.ticket);
     }
 }
 

@@ -8,7 +8,7 @@ use std::{collections::HashMap, sync::Arc};
 
 use tokio::sync::Notify;
 
-use crate::routing::choice::Candidate;
+use crate::routing::{choice::Candidate, turns::Turns};
 
 /// How long the slots of interactive requests stay empty after those requests have ended.
 const MEMORY_MS: u64 = 10_000;
@@ -23,8 +23,8 @@ pub(crate) struct SpareSlots {
     /// The share of an instance's slots that may be in use until `busy_until_ms`.
     pub(crate) percent: u32,
     busy_until_ms: u64,
-    /// Wakes the batch that has waited longest for a slot.
-    pub(crate) returned: Arc<Notify>,
+    /// The fair queue of the lines.
+    pub(crate) turns: Turns,
 }
 
 #[derive(Debug, Default)]
@@ -95,12 +95,13 @@ impl SpareSlots {
             && let Some(at) = lender.lines.iter().position(|(one, _)| Arc::ptr_eq(one, line))
         {
             lender.lent -= lender.lines.remove(at).1;
-            self.returned.notify_one();
         }
     }
 
-    /// Forgets the instances without lines or recent load, and returns the IDs of the others.
+    /// Forgets the instances without lines or recent load, and returns the IDs of the others. Also wakes each tenant's
+    /// first line, because slots can become spare without any event.
     pub(crate) fn sweep(&mut self, now_ms: u64) -> Vec<u64> {
+        _ = self.turns.sweep(now_ms);
         self.instances.retain(|_, one| one.lent > 0 || (one.peak.0 > 0 && now_ms < one.peak.1));
         self.instances.keys().copied().collect()
     }

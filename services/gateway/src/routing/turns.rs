@@ -110,6 +110,25 @@ impl Turns {
         }
     }
 
+    /// Whether a line of a batch may take a free slot. Lines never queue in an engine, so they cannot use [`Pass::Owed`].
+    pub(crate) fn is_next(&mut self, claim: &Claim<'_>, now_ms: u64) -> bool {
+        let pass = self.pass(claim, now_ms);
+        let served = self.tenants[claim.tenant].served;
+        // A tenant that can use only some instances delays the others only for its first slot.
+        let precedes = |rival: &Tenant| {
+            rival.served < served
+                && rival.waiting.front().is_some_and(|(_, is_free)| *is_free || rival.slots == 0)
+        };
+        if pass == Pass::Wait || self.rivals(claim.tenant).any(precedes) {
+            return false;
+        }
+        // A tenant can use less than its share for hours, and must not take every slot afterward.
+        for one in self.tenants.values_mut() {
+            one.served = one.served.max(served - MAX_LAG_TOKENS);
+        }
+        true
+    }
+
     pub(crate) fn has_waiting(&self) -> bool {
         self.tenants.values().any(|one| !one.waiting.is_empty())
     }
@@ -262,6 +281,24 @@ mod tests {
         turns.record("a", 0, 100);
         assert_eq!(turns.pass(&claim(&a, tickets[0].as_ref(), 1), 0), Pass::Wait);
         assert_eq!(turns.pass(&claim(&b, tickets[1].as_ref(), 1), 0), Pass::Owed);
+    }
+
+    #[test]
+    fn a_batch_for_some_instances_gets_a_slot_but_saves_up_no_turns() {
+        let (mut turns, [a, b]) = (Turns::default(), ["a".into(), "b".into()]);
+        assert!([&a, &b].iter().all(|tenant| turns.is_next(&claim(tenant, None, 8), 0)));
+        let is_a_next = |turns: &mut Turns| turns.is_next(&claim(&a, None, 8), 0);
+        let ticket = turns.join("b", false, 1).unwrap();
+        turns.record("a", 1, 1_000_000);
+        assert!(!is_a_next(&mut turns));
+        turns.record("b", 1, 1);
+        assert!(is_a_next(&mut turns));
+
+        turns.leave("b", &ticket);
+        turns.join("b", true, 1);
+        assert!(!is_a_next(&mut turns));
+        turns.record("b", 1, MAX_LAG_TOKENS as i64);
+        assert!(is_a_next(&mut turns));
     }
 
     #[test]
