@@ -5,7 +5,10 @@
 
 pub(crate) mod convert;
 
-use std::{cmp::Reverse, collections::BTreeMap};
+use std::{
+    cmp::Reverse,
+    collections::{BTreeMap, BTreeSet},
+};
 
 use rowen_api::v1;
 use rowen_state::{Batch, BatchFile, BatchForecast, Cluster};
@@ -40,16 +43,8 @@ impl Runners {
         now_ms: u64,
     ) -> BTreeMap<String, String> {
         self.0.retain(|_, (_, seen_ms)| now_ms < *seen_ms + LIVE_MS);
-        let mut batches: Vec<&Batch> = view.batches().active.values().collect();
-        batches.sort_by_key(|batch| batch.created_ms);
-        // Every tenant's oldest batch of a model comes before any second batch.
-        let mut counts = BTreeMap::new();
-        let ranked = batches.into_iter().map(|batch| {
-            let count = counts.entry((&batch.tenant, &batch.input.model)).or_insert(0);
-            *count += 1;
-            ((batch.stop.is_none(), *count, batch.created_ms, batch.id), batch)
-        });
-        let own = ranked.collect::<BTreeMap<_, _>>().into_values().filter(|batch| {
+        let ranked = rank(view.batches().active.values().collect(), &served_models(view));
+        let own = ranked.into_iter().filter(|batch| {
             let owner = self.0.entry(batch.input.model.clone()).or_insert((process, now_ms));
             if owner.0 == process {
                 owner.1 = now_ms;
@@ -59,6 +54,37 @@ impl Runners {
         let rows = own.take(RUNNERS).map(|batch| batch_to_proto(view, batch));
         rows.map(|row| (row.id, row.stop_reason.unwrap_or_default())).collect()
     }
+}
+
+/// The models that have an instance.
+pub(crate) fn served_models(view: &Cluster) -> BTreeSet<&str> {
+    let running =
+        view.fillers().values().filter(|filler| view.instances_of(filler).next().is_some());
+    running.filter_map(|filler| Some(filler.serve()?.model.as_str())).collect()
+}
+
+/// Orders batches by their claim to a runner. Models take turns, and so do the tenants of a model.
+fn rank<'a>(mut batches: Vec<&'a Batch>, served: &BTreeSet<&str>) -> Vec<&'a Batch> {
+    batches.sort_by_key(|batch| (batch.created_ms, batch.id));
+    batches = interleave(batches, |batch| (&batch.tenant, &batch.input.model));
+    batches = interleave(batches, |batch| &batch.input.model);
+    // A stopped batch needs no instance, and soon returns its runner.
+    batches.sort_by_key(|batch| (batch.stop.is_none(), !served.contains(&*batch.input.model)));
+    batches
+}
+
+/// Moves the first batch of every group before any second batch, and so on.
+fn interleave<'a, G: Ord>(
+    batches: Vec<&'a Batch>,
+    group: impl Fn(&'a Batch) -> G,
+) -> Vec<&'a Batch> {
+    let mut counts = BTreeMap::new();
+    let ranked = batches.into_iter().enumerate().map(|(at, batch)| {
+        let count = counts.entry(group(batch)).or_insert(0);
+        *count += 1;
+        ((*count, at), batch)
+    });
+    ranked.collect::<BTreeMap<_, _>>().into_values().collect()
 }
 
 /// The IDs of files whose objects can be deleted.
@@ -117,4 +143,20 @@ pub(crate) fn files(
     };
     files.sort_by_key(|file| Reverse(file.created_ms));
     Ok(v1::ListBatchFilesResponse { files: files.into_iter().map(file_to_proto).collect() })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn models_and_tenants_take_turns_and_models_without_instances_come_last() {
+        let rows = [("absent", "a"), ("busy", "a"), ("busy", "a"), ("busy", "b"), ("idle", "a")];
+        let mut batches = vec![Batch::default(); rows.len()];
+        for (id, (batch, (model, tenant))) in (0..).zip(batches.iter_mut().zip(rows)) {
+            (batch.id, batch.input.model, batch.tenant) = (id, model.into(), tenant.into());
+        }
+        let ranked = rank(batches.iter().collect(), &["busy", "idle"].into());
+        assert_eq!(Vec::from_iter(ranked.iter().map(|batch| batch.id)), [1, 4, 3, 2, 0]);
+    }
 }

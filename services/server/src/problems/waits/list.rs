@@ -2,14 +2,14 @@
 //!
 //! The matches have no wildcards, so a new state does not compile until it has a deadline or a reason to need none.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use rowen_state::{
     Cluster, Job, JobState, KeyState, Liveness, Node, Note, Owner, RepairStage, TaskPhase,
     TenureStage, Why,
 };
 
-use crate::{problems::kind::Kind, repairs};
+use crate::{hosting::batches::served_models, problems::kind::Kind, repairs};
 
 macro_rules! waits {
     ($($wait:ident $seconds:literal $kind:ident $what:literal $advice:literal,)*) => {
@@ -172,12 +172,9 @@ fn of_repairs(view: &Cluster) -> impl Iterator<Item = Waiting> {
 
 /// A batch without instances waits for capacity, and the state ends a stopped batch by itself.
 fn of_batches(view: &Cluster) -> impl Iterator<Item = Waiting> {
-    let running =
-        view.fillers().values().filter(|filler| view.instances_of(filler).next().is_some());
-    let served: BTreeSet<&String> =
-        running.filter_map(|filler| Some(&filler.serve()?.model)).collect();
+    let served = served_models(view);
     let mut remaining = BTreeMap::<&String, u64>::new();
-    for batch in view.batches().active.values().filter(|batch| served.contains(&batch.input.model))
+    for batch in view.batches().active.values().filter(|batch| served.contains(&*batch.input.model))
     {
         *remaining.entry(&batch.input.model).or_default() += u64::from(batch.remaining());
     }
