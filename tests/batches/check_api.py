@@ -1,6 +1,7 @@
 """Uses every route of the Files and Batches APIs."""
 
 import json
+from concurrent.futures import ThreadPoolExecutor
 
 import openai
 from shop import CHAT, MODEL, SIMULATION, chat, jsonl, submit
@@ -11,7 +12,7 @@ def check(shop, options):
         shop.sell_llama(4)
     else:
         shop.sell(SIMULATION, 1, concurrency=4)
-    for step in (files, endpoints, stops, funds, export):
+    for step in (files, endpoints, idempotency, stops, funds, export):
         step(shop)
         print(f"ok: {step.__name__}")
 
@@ -75,6 +76,22 @@ def endpoints(shop):
     assert len(list(west.batches.list(limit=2))) == 5 and not list(other.batches.list())
     refused(404, "not exist", other.batches.cancel, batch.id)
     refused(404, "model", submit, east, [{"model": "unknown"}])
+
+
+def idempotency(shop):
+    (east, west), (other, _) = shop.buyer("careful"), shop.buyer("unrelated")
+    key, lines = {"extra_headers": {"Idempotency-Key": "nightly"}}, [chat("Hello", 4)]
+    file = east.files.create(file=jsonl(lines), purpose="batch")
+    new = {"input_file_id": file.id, "endpoint": CHAT, "completion_window": "24h", **key}
+    with ThreadPoolExecutor(6) as pool:
+        ids = set(pool.map(lambda client: client.batches.create(**new).id, [east, west] * 3))
+    (batch,) = east.batches.list()
+    shop.check_invoice("careful", shop.finish(east, batch)[1])
+    east.files.delete(file.id)
+    assert ids == {batch.id} == {west.batches.create(**new).id}
+    refused(400, "Idempotency-Key", east.batches.create, **new, metadata={"a": "b"})
+    refused(400, "Idempotency-Key", submit, east, lines, **key)
+    assert shop.finish(other, submit(other, lines, **key))[0].id != batch.id
 
 
 def stops(shop):

@@ -15,11 +15,19 @@ pub(crate) struct Failure {
     message: String,
     param: Option<&'static str>,
     pub(crate) retry_after: Option<Duration>,
+    may_have_succeeded: bool,
 }
 
 impl Failure {
     pub(crate) fn new(status: u16, code: &'static str, message: impl Into<String>) -> Failure {
-        Failure { status, code, message: message.into(), param: None, retry_after: None }
+        Failure {
+            status,
+            code,
+            message: message.into(),
+            param: None,
+            retry_after: None,
+            may_have_succeeded: false,
+        }
     }
 
     /// A field of the request is invalid.
@@ -43,14 +51,19 @@ impl Failure {
         Failure { retry_after: Some(wait), ..self }
     }
 
+    /// The request may have taken effect, so a client must not simply repeat it.
+    pub(crate) fn unknown_outcome(self, message: String) -> Failure {
+        Failure { message, retry_after: None, may_have_succeeded: true, ..self }
+    }
+
     /// Whether the request is rejected until somebody raises a spending limit or its period ends.
     fn is_about_money(&self) -> bool {
         matches!(self.code, "budget_exceeded" | "insufficient_quota")
     }
 
-    /// Whether sending the same request again is futile. The official clients otherwise retry every 429 and 504.
+    /// Whether sending the same request again is futile or harmful. The official clients otherwise retry every 429 and 5xx.
     pub(crate) fn is_final(&self) -> bool {
-        self.is_about_money() || self.code == "answer_timeout"
+        self.is_about_money() || self.code == "answer_timeout" || self.may_have_succeeded
     }
 
     /// The JSON body of the response.

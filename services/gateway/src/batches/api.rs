@@ -12,6 +12,7 @@ use rowen_api::v1::{
 };
 use serde::Deserialize;
 use serde_json::{Value, json};
+use sha2::{Digest as _, Sha256};
 use tokio::{
     sync::{Mutex, MutexGuard},
     time::timeout,
@@ -93,7 +94,7 @@ impl Api {
                 self.change(key, Change::DeleteFile(id.clone())).await?;
                 json!({"id": id, "object": "file", "deleted": true})
             }
-            ("POST", ["batches"]) => self.create(key, body).await?,
+            ("POST", ["batches"]) => objects::batch(&self.create(key, head, body).await?),
             ("GET", ["batches"]) => self.list_batches(key, head).await?,
             ("GET", ["batches", id]) => objects::batch(&self.batch(key, id).await?),
             ("POST", ["batches", id, "cancel"]) => {
@@ -151,10 +152,54 @@ impl Api {
         Ok(Reply::Content(bytes, futures::stream::iter(first).chain(rest).boxed()))
     }
 
-    async fn create(&self, key: &CatalogKey, body: &mut Incoming) -> Result<Value, Failure> {
+    async fn create(
+        &self,
+        key: &CatalogKey,
+        head: &Parts,
+        body: &mut Incoming,
+    ) -> Result<Batch, Failure> {
         let (body, _memory) = crate::upload::read(&self.shared, &key.tenant, body).await?;
         let new = NewBatch::read(&body)?;
-        let seconds = new.output_expires_after.map(|expiry| expiry.seconds);
+        let given_id = idempotent_id(&key.tenant, head);
+        if let Some(id) = given_id
+            && let Some(batch) = self.earlier(key, id).await?
+        {
+            return new.confirm(batch);
+        }
+        let id =
+            format!("batch_{:032x}", given_id.unwrap_or_else(|| u128::from_le_bytes(random())));
+        let change = Change::Create(self.prepare(key, &id, &new).await?);
+        let created = async {
+            self.change(key, change).await?;
+            self.batch(key, &id).await
+        };
+        match created.await {
+            Err(failure) if failure.status >= 500 && given_id.is_none() => Err(failure
+                .unknown_outcome(format!(
+                    "the batch service is unavailable, and {id} may have been created; \
+                 look it up before you try again"
+                ))),
+            // A concurrent request with the same idempotency key may have won.
+            Ok(batch) if given_id.is_some() => new.confirm(batch),
+            created => created,
+        }
+    }
+
+    /// The batch that an earlier request with the same idempotency key has created.
+    async fn earlier(&self, key: &CatalogKey, id: u128) -> Result<Option<Batch>, Failure> {
+        // The result files have the next two IDs, and can outlive the batch's record. A new batch would replace them.
+        let mut has_results = false;
+        for file in [1, 2].map(|offset| format!("file-{:032x}", id.wrapping_add(offset))) {
+            has_results |= found(self.file(key, &file).await)?.is_some();
+        }
+        match found(self.batch(key, &format!("batch_{id:032x}")).await)? {
+            None if has_results => Err(reused_key()),
+            batch => Ok(batch),
+        }
+    }
+
+    async fn prepare(&self, key: &CatalogKey, id: &str, new: &NewBatch) -> Result<Create, Failure> {
+        let seconds = new.output_expires_after.as_ref().map(|expiry| expiry.seconds);
         let input = self.file(key, &new.input_file_id).await?.input;
         let input = input.ok_or_else(|| {
             Failure::invalid("input_file_id", "the file's purpose must be \"batch\"")
@@ -166,17 +211,14 @@ impl Api {
         if !self.shared.catalog().models.get(&input.model).is_some_and(|it| it.is_offered_to(key)) {
             return Err(Failure::unknown_model(&input.model));
         }
-        let id = format!("batch_{}", rowen_client::random_id());
-        let create = Create {
-            id: id.clone(),
+        Ok(Create {
+            id: id.into(),
             key: key.id,
-            input_file: new.input_file_id,
-            metadata: new.metadata.unwrap_or_default(),
+            input_file: new.input_file_id.clone(),
+            metadata: new.metadata.clone().unwrap_or_default(),
             secret: random::<32>().into(),
             kept_ms: kept_ms("output_expires_after", seconds)?,
-        };
-        self.change(key, Change::Create(create)).await?;
-        Ok(objects::batch(&self.batch(key, &id).await?))
+        })
     }
 
     async fn list_batches(&self, key: &CatalogKey, head: &Parts) -> Result<Value, Failure> {
@@ -238,6 +280,36 @@ impl NewBatch {
             return Err(Failure::invalid("completion_window", "completion_window must be \"24h\""));
         }
         Ok(new)
+    }
+
+    /// Checks that a batch is the one that this request describes.
+    fn confirm(self, batch: Batch) -> Result<Batch, Failure> {
+        let is_same = batch.input_file == self.input_file_id
+            && batch.endpoint == self.endpoint
+            && batch.metadata == self.metadata.unwrap_or_default();
+        is_same.then_some(batch).ok_or_else(reused_key)
+    }
+}
+
+/// Derives a batch's ID from its `Idempotency-Key`. The cluster ignores a second batch with the same ID.
+fn idempotent_id(tenant: &str, head: &Parts) -> Option<u128> {
+    let key = head.headers.get("idempotency-key").filter(|key| !key.is_empty())?;
+    let hash = Sha256::digest([tenant.as_bytes(), key.as_bytes()].join(&0));
+    hash.first_chunk().copied().map(u128::from_be_bytes)
+}
+
+fn reused_key() -> Failure {
+    Failure::new(
+        400,
+        "invalid_value",
+        "this Idempotency-Key was used for another batch; use a new key",
+    )
+}
+
+fn found<T>(result: Result<T, Failure>) -> Result<Option<T>, Failure> {
+    match result {
+        Err(failure) if failure.status == 404 => Ok(None),
+        result => result.map(Some),
     }
 }
 
