@@ -132,7 +132,7 @@ impl Request {
         if let Some(key) = fields.duplicate() {
             return Err(invalid(format!("the request body has the key {:?} twice", excerpt(key))));
         }
-        reject_stored_state(&fields)?;
+        reject_stored_state(route, &fields)?;
         let model: String = fields.decode("model").ok_or_else(|| {
             Failure::invalid("model", "model is required and must be a string; see GET /v1/models")
         })?;
@@ -297,8 +297,10 @@ fn pieces(fields: &Object<'_>, body: &Bytes) -> Vec<Bytes> {
     pieces
 }
 
-fn reject_stored_state(fields: &Object<'_>) -> Result<(), Failure> {
-    match ["previous_response_id", "background"].into_iter().find(|key| fields.is_set(key)) {
+fn reject_stored_state(route: Route, fields: &Object<'_>) -> Result<(), Failure> {
+    let conversation = (route == Route::Responses).then_some("conversation");
+    let mut keys = ["previous_response_id", "background"].into_iter().chain(conversation);
+    match keys.find(|key| fields.is_set(key)) {
         None => Ok(()),
         Some(key) => Err(Failure::invalid(
             key,

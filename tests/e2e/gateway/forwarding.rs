@@ -117,6 +117,7 @@ async fn invalid_requests_never_reach_an_engine() {
         (CHAT, "{}", 400, "invalid_value"),
         (CHAT, r#"{"model":"m","stream":"true"}"#, 400, "invalid_value"),
         (CHAT, r#"{"model":"m","service_tier":"priority"}"#, 400, "invalid_value"),
+        ("/v1/responses", r#"{"model":"m","conversation":"c"}"#, 400, "invalid_value"),
         ("/v1/responses", r#"{"model":"m","previous_response_id":"r"}"#, 400, "invalid_value"),
         ("/v1/responses", r#"{"model":"m","background":true}"#, 400, "invalid_value"),
         (
