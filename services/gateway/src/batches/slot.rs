@@ -129,7 +129,7 @@ impl Waiter<'_> {
     /// The instances that are likely to complete the line.
     fn candidates(&self, survey: Survey, expected_ms: u64) -> Vec<Candidate> {
         let (mut all, done_ms) = (survey.preferred, self.shared.unix_ms() + expected_ms);
-        all.retain(|it| !it.is_leaving && it.sigterm_ms.is_none_or(|at_ms| at_ms > done_ms));
+        all.retain(|it| it.outlasts(done_ms));
         let is_untried = |it: &Candidate| !self.failed.contains(&it.id);
         if all.iter().any(is_untried) {
             all.retain(is_untried);

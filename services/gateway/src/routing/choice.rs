@@ -34,6 +34,13 @@ pub struct Candidate {
     pub has_one_tenant: bool,
 }
 
+impl Candidate {
+    /// Whether the instance is expected to serve beyond this Unix time.
+    pub(crate) fn outlasts(&self, done_ms: u64) -> bool {
+        !self.is_leaving && self.sigterm_ms.is_none_or(|at_ms| at_ms > done_ms)
+    }
+}
+
 /// Which of the instances that tenants share a request may use now.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Pass {
@@ -79,10 +86,7 @@ pub enum Choice {
 /// Returns the usable instance whose prefix match minus its load is highest.
 pub fn choose(candidates: &[Candidate], request: &Request<'_>, cache: &PrefixCache) -> Choice {
     let done_ms = request.now_ms.saturating_add(request.expected_ms);
-    let mut usable = candidates
-        .iter()
-        .filter(|it| !it.is_leaving && it.sigterm_ms.is_none_or(|at_ms| at_ms > done_ms))
-        .peekable();
+    let mut usable = candidates.iter().filter(|it| it.outlasts(done_ms)).peekable();
     if usable.peek().is_none() {
         return Choice::Unavailable;
     }
