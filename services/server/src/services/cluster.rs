@@ -52,11 +52,11 @@ impl v1::cluster_service_server::ClusterService for ClusterApi {
             status.upkeep.extend(maintenance::agent_warnings_of_leader(&self.0).await);
         }
         if asked.ask_replicas {
-            for (id, reads) in
-                self.0.peers.versions_read(self.0.replica.id(), &self.0.replica.members()).await
-            {
+            let versions =
+                self.0.peers.versions_read(self.0.replica.id(), &self.0.replica.members()).await;
+            let own = self.0.peers.survey(&self.0.replica).own;
+            for (id, reads) in versions {
                 if let Some(replica) = status.replicas.iter_mut().find(|r| r.id == id.0) {
-                    let own = self.0.peers.survey(&self.0.replica).own;
                     let id = rowen_raft::ReplicaId(id.0);
                     let sample =
                         if id == self.0.replica.id() { own } else { self.0.peers.sample(id) };
