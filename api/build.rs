@@ -52,6 +52,7 @@ const PUBLIC: &[&str] = &[
     "Lease",
     "LeaseChange",
     "ListBatchesResponse",
+    "ListStoredFilesResponse",
     "ListBuyersResponse",
     "ListJoinTokensResponse",
     "ListKeysResponse",
@@ -84,6 +85,8 @@ fn main() -> Result<(), Box<dyn Error>> {
     // Reflection and the test that enumerates every RPC read this file.
     fs::write(out.join("descriptors.bin"), prost::Message::encode_to_vec(&descriptors))?;
     let mut builder = generator();
+    // Every agent has a queue of messages, whose entries are as large as the largest message.
+    builder.boxed(".rowen.v1.ReadLog.repository");
     builder
         .type_attribute(".", "#[derive(serde::Serialize)] #[serde(rename_all = \"snake_case\")]");
 

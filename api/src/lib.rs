@@ -7,8 +7,10 @@ pub mod host_list;
 mod job;
 pub mod kubernetes;
 pub mod peers;
+mod removal_limit;
 mod rpc;
 
+pub use removal_limit::RemovalLimit;
 pub use rpc::{Reply, Transport};
 
 /// Version 1 of the wire.

@@ -298,6 +298,22 @@ groups:
           summary: Models are for sale or batches are waiting, but no gateway serves them.
           fix: Start `rowen gateway`, or read its log.
           runbook: docs/guides/emergencies.md#a-wait-is-overdue
+      - alert: RowenBatchStoreUnusable
+        expr: max(rowen_problems{kind="batch_store_unusable"}) > 0
+        for: 2m
+        labels: {severity: critical}
+        annotations:
+          summary: A gateway's batch store is missing, full, or not the cluster's.
+          fix: Run `rowen status` for the gateway and the cause.
+          runbook: docs/guides/emergencies.md#a-wait-is-overdue
+      - alert: RowenInstanceFailed
+        expr: max(rowen_problems{kind="instance_failed"}) > 0
+        for: 2m
+        labels: {severity: warning}
+        annotations:
+          summary: An instance has failed a gateway's test or the trial of a revision.
+          fix: Run `rowen status` for its node, and drain the node if this recurs.
+          runbook: docs/guides/emergencies.md#a-filler-has-no-ready-instance
       - alert: RowenSettingsDiffer
         expr: max(rowen_problems{kind="settings_differ"}) > 0
         for: 15m

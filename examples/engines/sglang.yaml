@@ -25,4 +25,4 @@ readiness: {http: /health, period: 5s, timeout: 25s}
 # Without --enable-cache-report, cached tokens are billed as input tokens.
 command: >-
   exec sglang serve --model-path "$ROWEN_CACHE/model" --served-model-name qwen3-8b --host 0.0.0.0 --port "$ROWEN_PORT"
-  --max-running-requests 32 --api-key "$ROWEN_API_KEY" --enable-cache-report
+  --max-running-requests 32 --api-key "$ROWEN_API_KEY" --enable-cache-report --enable-metrics

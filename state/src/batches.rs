@@ -45,12 +45,24 @@ pub enum BatchCommand {
     },
     /// Appends results to a batch, and bills them.
     Commit(BatchCommit),
+    /// Records the identity of the batch store, unless the cluster already has one.
+    AdoptStore(u64),
+    /// Pauses a batch whose buyer cannot afford any of its remaining lines.
+    AwaitFunds {
+        /// The batch.
+        batch: u128,
+        /// The credit and the budget that its cheapest line needs.
+        micros: u64,
+    },
 }
 
 impl BatchCommand {
     /// Whether gateways send the command by themselves, so that it is not audited.
     pub(crate) fn is_routine(&self) -> bool {
-        matches!(self, Self::ForgetFiles(_) | Self::Claim { .. } | Self::Commit(_))
+        matches!(
+            self,
+            Self::ForgetFiles(_) | Self::Claim { .. } | Self::Commit(_) | Self::AwaitFunds { .. }
+        )
     }
 
     /// The command as the audit log records it. The text is part of the state hash.
@@ -63,6 +75,8 @@ impl BatchCommand {
             Self::Cancel(id) => format!("cancel batch_{id:032x}"),
             Self::Abandon(id) => format!("abandon batch_{id:032x}"),
             Self::Claim { batch, .. } => format!("claim batch_{batch:032x}"),
+            Self::AdoptStore(id) => format!("adopt batch store {id:016x}"),
+            Self::AwaitFunds { batch, .. } => format!("pause batch_{batch:032x}"),
             Self::Commit(commit) => format!("commit results of batch_{:032x}", commit.batch),
         }
     }

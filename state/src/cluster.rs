@@ -120,6 +120,7 @@ impl Cluster {
                 witnesses_are_off: Default::default(),
                 restores: Default::default(),
                 mail: Default::default(),
+                batch_store: Default::default(),
             },
             nodes: Table::new(1),
             jobs: Table::new(2),

@@ -334,6 +334,12 @@ impl Command {
             Command::Joining(command) => command.needs(),
             Command::ExtendFabric(_) => Feature::JoinTokens,
             Command::Hosting(command) => command.needs(),
+            Command::DeployFiller(spec) if spec.serving.has_commits() => Feature::PinnedWeights,
+            Command::ChangeFiller { edit: FillerEdit::Canary(spec), .. }
+                if spec.serving.has_commits() =>
+            {
+                Feature::PinnedWeights
+            }
             Command::DeployFiller(spec) if spec.serving.gang.is_some() => Feature::InstanceGangs,
             Command::ChangeFiller { edit: FillerEdit::Canary(spec), .. }
                 if spec.serving.gang.is_some() =>

@@ -16,8 +16,8 @@ pub(crate) use usage::{Gateway, OpenSum, SumId, name_hash};
 pub use usage::{REPORT_LINES, TokenReport, TokenUse};
 
 use crate::{
-    BatchCommand, Batches, BuyerId, Cluster, Feature, KeyId, RateLimits, SecretHash, Since, Table,
-    Throughput, TokenPrice, batches::BatchRows,
+    AllocationId, BatchCommand, Batches, BuyerId, Cluster, Feature, KeyId, RateLimits, SecretHash,
+    Since, Table, Throughput, TokenPrice, batches::BatchRows,
 };
 
 /// A command about hosted models.
@@ -64,6 +64,20 @@ pub enum Hosting {
     Reserve(Throughput),
     /// Manages batches and their files.
     Batch(BatchCommand),
+    /// Stops an instance that has failed a gateway's test requests, and counts that as its failure.
+    ReplaceInstance {
+        /// The instance.
+        instance: AllocationId,
+        /// How the test failed.
+        cause: String,
+    },
+    /// Rolls back a recent update whose instances all fail the gateways' test requests.
+    RollBack {
+        /// One of those instances.
+        instance: AllocationId,
+        /// How its test failed.
+        cause: String,
+    },
 }
 
 impl Hosting {
@@ -78,6 +92,10 @@ impl Hosting {
     /// The feature that a cluster needs to store this command.
     pub(crate) fn needs(&self) -> Feature {
         match self {
+            Hosting::ReplaceInstance { .. } | Hosting::RollBack { .. } => Feature::InstanceTests,
+            Hosting::Batch(BatchCommand::AdoptStore(_) | BatchCommand::AwaitFunds { .. }) => {
+                Feature::SharedBatches
+            }
             Hosting::Batch(_) => Feature::Batches,
             Hosting::Scale(all) if all.iter().any(|one| one.spare != Since::default()) => {
                 Feature::Batches

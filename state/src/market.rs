@@ -137,6 +137,11 @@ impl Trade {
             }
             Trade::Buy(order) if *order.shrinks => Feature::ShrinkingLeases,
             Trade::SetAccount { .. } | Trade::SetSecret(_) => Feature::SaleRules,
+            Trade::ChangeBuyer(BuyerChange { limits: Some(limits), .. })
+                if limits.storage_mib.is_some() || *limits.batches_are_off =>
+            {
+                Feature::SharedBatches
+            }
             Trade::ChangeBuyer(_) => Feature::FairTokens,
             Trade::ChangeKeys { .. } => Feature::LeaseAccess,
             Trade::EventsDelivered(_) => Feature::LeaseEvents,

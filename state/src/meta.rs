@@ -60,6 +60,8 @@ pub struct Meta {
     pub(crate) restores: Since<5, Arc<Restores>>,
     /// The numbers of the newest [`crate::Mail`], and of the last one that the leader has sent.
     pub mail: Since<5, Ends>,
+    /// The random number in the identity of the batch store, or 0 until a gateway has adopted a store.
+    pub batch_store: Since<6, u64>,
 }
 
 /// Job completions are numbered from 1, so that a new leader can tell for which of them the hook must still run.

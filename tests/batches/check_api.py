@@ -123,9 +123,13 @@ def funds(shop):
         "insufficient_quota": shop.buyer("insufficient-quota", credit="0.001"),
     }.items():
         body = {"model": MODEL, "prompt": "Once upon a time", "max_tokens": 16}
-        _, answers, errors = shop.finish(client, submit(client, [body] * 100, "/v1/completions"))
-        assert {line["response"]["body"]["error"]["code"] for line in errors} == {code}
-        assert 0 < shop.check_invoice(code.replace("_", "-"), answers) <= 1000
+        tenant, batch = code.replace("_", "-"), submit(client, [body] * 25, "/v1/completions")
+        assert shop.wait_reason(client, batch) == code
+        assert 0 < shop.cluster.json("invoice", "--tenant", tenant)["total_micros"] <= 1000
+        shop.rowen("buyer", "set", tenant, "--credit", "1")
+        shop.rowen("key", "set", "app", "--tenant", tenant, "--budget", "1/month")
+        _, answers, errors = shop.finish(client, batch)
+        assert not errors and shop.check_invoice(tenant, answers) > 1000
 
 
 def export(shop):

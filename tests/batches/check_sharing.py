@@ -1,10 +1,14 @@
-"""Runs the batches of several buyers together, and then beside an instance that returns only errors."""
+"""Runs the batches of several buyers together, and then beside an instance that returns errors or hangs."""
 
 import shlex
 import sys
+import time
 from collections import Counter
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
 from pathlib import Path
 
+import openai
 from shop import MODEL, chat, submit
 
 
@@ -12,9 +16,10 @@ def check(shop, _options):
     engine = [sys.executable, Path(__file__).with_name("slot_engine.py"), 4, shop.cluster.directory]
     shop.sell(f"exec {shlex.join(map(str, engine))}", 3, concurrency=4)
     shop.cluster.until("the instances are ready", lambda: shop.ready() == 3)
-    for step in (weights, broken_instance):
-        step(shop)
-        print(f"ok: {step.__name__}")
+    weights(shop)
+    for fault in ("broken", "hung"):
+        bad_instance(shop, fault)
+    bad_updates(shop, f"exec {shlex.join(map(str, engine))}")
 
 
 def weights(shop):
@@ -46,10 +51,49 @@ def weights(shop):
         shop.rowen("model", "batch", "cancel", batch["id"])
 
 
-def broken_instance(shop):
-    client, _ = shop.buyer("acme")
-    port = shop.cluster.json("filler", "endpoints", MODEL)["ready"][0]["port"]
-    (shop.cluster.directory / f"broken-{port}").touch()
-    _, answers, errors = shop.finish(client, submit(client, [chat("hi", 10)] * 300))
-    assert not errors and sum(shop.metric(gateway, "batch_restarts_total") for gateway in shop.addresses) > 0
-    shop.check_invoice("acme", answers)
+def bad_instance(shop, fault):
+    """No line or request fails, and the instance is replaced."""
+    (buyer, _), users = shop.buyer(fault), shop.buyer(f"{fault}-user")
+    batch = submit(buyer, [chat("hi", 10)] * 300)
+    bad = shop.cluster.json("filler", "endpoints", MODEL)["ready"][0]
+    marker, started = shop.cluster.directory / f"{fault}-{bad['port']}", time.monotonic()
+    marker.touch()
+    with ThreadPoolExecutor(4) as pool:
+        sends = [user.with_options(max_retries=0).chat.completions.create for user in users] * 20
+        requests = [pool.submit(send, **chat("hi", 5)) for send in sends]
+        text = f"instance {bad['instance']} of filler {MODEL} on {bad['node']} failed"
+        shop.cluster.until("the instance is stopped", lambda: shop.problem(text), 120)
+        marker.unlink()
+        shop.cluster.until("the instance is replaced", lambda: shop.ready() == 3)
+        seconds = time.monotonic() - started
+        assert seconds < 120 and all(request.result().usage.completion_tokens == 5 for request in requests)
+    _, answers, errors = shop.finish(buyer, batch)
+    assert not errors
+    shop.check_invoice(fault, answers)
+    print(f"the {fault} instance was replaced after {seconds:.0f} s")
+
+
+def bad_updates(shop, command):
+    """A revision that passes its probe but answers nothing is rolled back, during its trial and after it."""
+    client, directory = shop.buyer("updates")[0].with_options(max_retries=0), shop.cluster.directory
+
+    def filler():
+        return shop.cluster.json("filler", "show", MODEL)
+
+    def ready():
+        return shop.cluster.json("filler", "endpoints", MODEL)["ready"]
+
+    def is_rolled_back():
+        with suppress(openai.InternalServerError):
+            client.chat.completions.create(**chat("hi", 1))
+        return filler()["rolled_back"]
+
+    shop.sell(f"FAULT=broken {command}", 3, concurrency=4)
+    shop.cluster.until("the trial has failed", lambda: filler()["rolled_back"] and shop.ready() == 3)
+    assert "the new revision is serving" not in shop.rowen("filler", "story", MODEL)
+    last = max(it["instance"] for it in ready())
+    shop.sell(f"FAULT=none {command}", 3, concurrency=4)
+    shop.cluster.until("the update is complete", lambda: [it["instance"] > last for it in ready()] == [True] * 3)
+    for instance in ready():
+        (directory / f"broken-{instance['port']}").touch()
+    shop.cluster.until("the update is rolled back", is_rolled_back)

@@ -5,7 +5,8 @@
     extremes  sends huge lines and answers, and makes the engine fail
     faults    runs a batch through preemptions, killed and frozen gateways, and a leader change
     latency   compares the latency of interactive requests with and without a batch
-    sharing   divides the slots between buyers, and avoids a broken instance
+    sharing   divides the slots between buyers, and replaces an instance that fails or hangs
+    store     unmounts the store, and checks quotas and the operator's commands
 
 Set ROWEN to the binary. The first run installs the client, and SeaweedFS for `--store s3`.
 """
@@ -25,7 +26,7 @@ import install
 
 def main():
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("check", choices=["api", "extremes", "faults", "latency", "sharing"])
+    parser.add_argument("check", choices=["api", "extremes", "faults", "latency", "sharing", "store"])
     parser.add_argument("--store", choices=["directory", "s3"], default="directory")
     parser.add_argument("--seed", type=int, default=1)
     parser.add_argument("--llama", action="store_true", help="api and latency: serve a real model with llama.cpp")

@@ -58,8 +58,8 @@ class Shop:
 
     def is_store_empty(self):
         if self.store.startswith("s3:"):
-            return b"<Key>" not in subprocess.check_output(self.listing)
-        return not any(self.data.iterdir())
+            return b"/file-" not in subprocess.check_output(self.listing)
+        return [path.name for path in self.data.glob("*/*")] == ["identity"]
 
     def sell(self, command, instances, **serve):
         spec = {"name": MODEL, "command": command, "serve": {"model": MODEL, "engine": "vllm"} | serve}
@@ -78,6 +78,9 @@ class Shop:
     def ready(self):
         return len(self.cluster.json("filler", "endpoints", MODEL)["ready"])
 
+    def problem(self, text):
+        return next((line for line in self.cluster.json("status")["problems"] if text in line), None)
+
     def buyer(self, tenant, *key_flags, credit="1000"):
         """Returns a client for each gateway."""
         self.rowen("buyer", "set", tenant, "--credit", credit)
@@ -95,6 +98,9 @@ class Shop:
         with suppress(OSError), urllib.request.urlopen(f"http://{self.addresses[gateway]}/metrics", timeout=9) as page:
             return next(int(line.split()[1]) for line in page if line.startswith(f"rowen_gateway_{name} ".encode()))
         return 0
+
+    def wait_reason(self, client, batch):
+        return self.cluster.until("the batch waits", lambda: client.batches.retrieve(batch.id).wait_reason)
 
     def finish(self, client, batch):
         """Waits for the end. Returns the batch, its answers and its errors, after checking that each line has one."""

@@ -1,7 +1,7 @@
 """An engine with a fixed number of slots, which queues further requests. `rowen sim engine` never queues.
 
 Unlike a real engine, it does not slow down as its slots fill. `run.py latency --llama` measures that effect.
-If the second argument is a directory that has the file `broken-PORT`, every request fails.
+If the second argument is a directory that has the file `broken-PORT`, every request fails. With `hung-PORT`, none ends.
 """
 
 import asyncio
@@ -15,17 +15,22 @@ TOKEN_SECONDS = 0.05
 SLOTS = asyncio.Semaphore(int(sys.argv[1]))
 
 
+def has_fault(name):
+    has_file = sys.argv[2:] and os.path.exists(f"{sys.argv[2]}/{name}-{os.environ['ROWEN_PORT']}")
+    return has_file or os.environ.get("FAULT") == name
+
+
 async def answer(head, body, writer):
     status, reply = 200, {}
     if head.startswith("POST") and os.environ["ROWEN_API_KEY"] not in head:
         status = 401
-    elif head.startswith("POST") and sys.argv[2:] and os.path.exists(f"{sys.argv[2]}/broken-{os.environ['ROWEN_PORT']}"):
+    elif head.startswith("POST") and has_fault("broken"):
         status = 500
     elif head.startswith("POST"):
         request = json.loads(body)
         tokens = request["max_tokens"]
         async with SLOTS:
-            await asyncio.sleep(tokens * TOKEN_SECONDS)
+            await asyncio.sleep(86400 if has_fault("hung") else tokens * TOKEN_SECONDS)
         reply = {"choices": [], "usage": {"prompt_tokens": 1, "completion_tokens": tokens}}
         # The request's `user` can script the response.
         script = json.loads(request.get("user", "{}"))

@@ -37,6 +37,11 @@ class Handler(BaseHTTPRequestHandler):
         body = json.loads(self.rfile.read(int(self.headers["Content-Length"])))
         if self.headers["Authorization"] != f"Bearer {os.environ['ROWEN_API_KEY']}":
             return self.reply({}, 401)
+        if "x-request-id" not in self.headers:
+            # A rejection makes the gateway's test continue with the next route.
+            with (DIRECTORY / "tests").open("a") as record:
+                record.write(json.dumps([self.path, body]) + "\n")
+            return self.reply({}, 400)
         with (DIRECTORY / "requests").open("a") as record:
             behavior = (DIRECTORY / "behavior").read_text() if record.tell() == 0 else "answer"
             record.write(json.dumps([self.path, body]) + "\n")

@@ -147,6 +147,11 @@ def check(market, _):
             if found := problems(models, path, body):
                 failed += 1
                 print(f"FAILED: {name} on {route}: {'; '.join(found)}\n  {path} {json.dumps(body)}")
+    tests = lambda: dict(map(json.loads, (directory / "tests").read_text().split("\n")[:-1]))
+    market.until("the gateway has tested three routes", lambda: len(tests()) == 3)
+    for path, body in tests().items():
+        checked += 1
+        failed += any(ignored(body, models[path].model_validate(body)))
     print(f"SGLang: {checked - failed} requests passed, {failed} failed")
     if failed:
         raise Failure("SGLang would not read these requests as the gateway means them")

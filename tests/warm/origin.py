@@ -22,6 +22,8 @@ class Origin(ThreadingHTTPServer):
         self.files = {f"shard{seed}": random.Random(seed).randbytes(48 * MIB + seed) for seed in range(2)}
         self.hashes = {name: hashlib.sha256(data).hexdigest() for name, data in self.files.items()}
         self.sent_bytes = 0
+        self.commit = "a" * 40
+        self.listed_commits: list[str] = []
         # No file is sent beyond this position.
         self.pause_at = math.inf
         threading.Thread(target=self.serve_forever, daemon=True).start()
@@ -38,8 +40,9 @@ class Handler(BaseHTTPRequestHandler):
         if self.headers["Authorization"] != f"Bearer {TOKEN}":
             self.send_error(401)
         elif "/revision/" in self.path:
-            self.send_json({"sha": "a" * 40})
+            self.send_json({"sha": self.path.rsplit("/", 1)[1].replace("main", self.server.commit)})
         elif "/tree/" in self.path:
+            self.server.listed_commits.append(self.path.split("/tree/")[1][:40])
             self.send_json(
                 [
                     {"type": "file", "path": name, "size": len(files[name]), "lfs": {"oid": hashes[name]}}

@@ -40,6 +40,27 @@ def baseline(cluster: Cluster, origin: Origin) -> None:
     assert origin.copies() == 32
 
 
+def commits(cluster: Cluster, origin: Origin) -> None:
+    """A push changes the weights only at the next deployment that reaches the hub."""
+
+    def deploy(instances: int) -> str:
+        cluster.deploy(instances, HASH, cache=MODEL)
+        return str(cluster.json("filler", "show", "model")["commits"][MODEL["from"]])
+
+    start(cluster, 2, "--no-peers")
+    origin.listed_commits.clear()
+    first = deploy(1)
+    check_models(cluster, origin, 1)
+    origin.commit = "b" * 40
+    cluster.run("filler", "scale", "model", "2")
+    check_models(cluster, origin, 1)
+    assert origin.listed_commits == [first] * 2
+    origin.commit = "invalid"
+    assert deploy(2) == first
+    origin.commit = "b" * 40
+    assert deploy(2) == origin.commit
+
+
 def peers(cluster: Cluster, origin: Origin) -> None:
     """32 nodes start at once."""
     start(cluster, 32)
@@ -172,7 +193,7 @@ def torch(cluster: Cluster, _: Origin) -> None:
 
 
 def main() -> None:
-    scenarios = {one.__name__: one for one in (baseline, peers, faults, prefetch, leases, jobs, users, torch)}
+    scenarios = {one.__name__: one for one in (baseline, commits, peers, faults, prefetch, leases, jobs, users, torch)}
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("names", nargs="*", help=f"scenarios to run (default: {' '.join(scenarios)})")
     args = parser.parse_args()

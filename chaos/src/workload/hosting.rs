@@ -157,6 +157,11 @@ fn operate(cluster: &Cluster, rng: &mut Rng) -> Option<Command> {
                 ..Throughput::default()
             })
         }
+        14 if cluster.has(Feature::InstanceTests) => {
+            let served = cluster.fillers().values().filter(|one| one.serve().is_some());
+            let instances: Vec<_> = served.flat_map(|filler| filler.instances.clone()).collect();
+            Hosting::ReplaceInstance { instance: rng.pick(&instances)?, cause: "errors".into() }
+        }
         _ => return None,
     };
     Some(command.into())

@@ -155,6 +155,8 @@ calls! {
         confirm_keys(ConfirmKeysRequest, request) -> ConfirmKeysResponse;
         list_batches(ListBatchesRequest) -> ListBatchesResponse;
         cancel_batch(CancelBatchRequest, request) -> Batch;
+        list_stored_files(ListStoredFilesRequest) -> ListStoredFilesResponse;
+        delete_stored_file(DeleteStoredFileRequest, request) -> StoredFile;
         export_batch_files(ListBatchFilesRequest) -> ListBatchFilesResponse;
     }
     batches {

@@ -59,6 +59,7 @@ pub(crate) fn guarded(request: &dyn Any) -> Option<GuardedRequest> {
         SetRules(SetRulesRequest),
         RevokeKey(RevokeKeyRequest),
         CancelBatch(CancelBatchRequest),
+        DeleteStoredFile(DeleteStoredFileRequest),
         RemoveReplica(RemoveReplicaRequest),
         SetTiming(SetTimingRequest),
         SetClock(SetClockRequest),

@@ -20,5 +20,6 @@ pub(crate) fn file_from_proto(file: v1::CachedFile) -> CachedFile {
         private: Since(file.private),
         token_secret: Since(given(file.token_secret)),
         include: Since(file.include),
+        commit: Since(None),
     }
 }

@@ -62,6 +62,8 @@ pub struct FillerView {
     pub measured_value_micros_per_gpu_hour: Option<u64>,
     /// The secrets that have changed since a running instance read them.
     pub outdated_secrets: Vec<String>,
+    /// The commit that each `hf://` source with a branch or a tag was resolved to.
+    pub commits: BTreeMap<String, String>,
     /// Whether the last deployed revision failed and was rolled back automatically.
     pub rolled_back: bool,
 }
@@ -84,6 +86,7 @@ impl FillerView {
             wanted_instances: filler.wanted_instances,
             measured_value_micros_per_gpu_hour: filler.measured_value_micros,
             outdated_secrets: filler.outdated_secrets.clone(),
+            commits: filler.commits.clone(),
             rolled_back: filler.rolled_back,
             failure: filler.failure.as_ref().map(|failure| FailureView {
                 instance: failure.instance,

@@ -13,6 +13,7 @@ mod gangs;
 mod nodes;
 mod room;
 mod shares;
+mod spares;
 mod spread;
 mod waiting;
 
@@ -66,7 +67,7 @@ pub(crate) fn fill<'a>(ledger: &Ledger<'a>, trial: &mut Trial<'a>, most: usize) 
         filling.beyond_minimum(filler);
     }
     extras.iter_mut().for_each(|extras| filling.start_extras(ledger, extras, None));
-    order.iter().for_each(|filler| filling.start_spares(filler));
+    filling.start_spares(order);
     filling.give_reasons();
     filling.decisions
 }
@@ -116,21 +117,6 @@ impl<'f, 'a> Filling<'f, 'a> {
         }
         self.grow(filler, main(filler), Tier::Beyond, most);
         self.replace_in_place(filler, with_spares);
-    }
-
-    /// Starts the instances that only batches need, on the GPUs that are still free.
-    fn start_spares(&mut self, filler: &'a Filler) {
-        let (view, revision) = (self.draft.view, main(filler));
-        if view.spare_instances(filler).instances == 0 || self.is_full() {
-            return;
-        }
-        let (has, most) = (self.census.has(filler), self.census.may_have(filler));
-        let count = filler.room_for(revision, has, most, view.now_ms());
-        if count > 0
-            && let Some(request) = InstanceRequest::of(self.draft, filler, revision, Tier::Beyond)
-        {
-            self.start(&request, count);
-        }
     }
 
     /// Starts instances until the filler has `wanted`, no GPU is free, or the plan is full. Then evicts instances to

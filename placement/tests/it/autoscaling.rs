@@ -207,10 +207,12 @@ fn submit_batch(world: &mut World, model: &str) {
     let (tenant, kept_ms) = (|| "acme".to_owned(), rowen_state::HOUR_MS);
     let buyer = BuyerSpec { tenant: tenant(), credit_micros: 9, kinds: Vec::new() };
     world.apply(Command::Trade(Box::new(Trade::SetBuyer(buyer))));
-    let (name, hint, settings) = ("app".into(), String::new(), Default::default());
+    let id = world.cluster.keys().len() as u128 + 1;
+    let (name, hint, settings) = (model.into(), String::new(), Default::default());
     let input = Some(BatchInput { model: model.into(), lines: 3_000, ..Default::default() });
-    let file = BatchFile { id: 7, tenant: tenant(), bytes: 1, input, ..Default::default() };
-    let batch = NewBatch { id: 100, key: KeyId(1), input_file: 7, kept_ms, ..Default::default() };
+    let file = BatchFile { id, tenant: tenant(), bytes: 1, input, ..Default::default() };
+    let batch =
+        NewBatch { id: 100 * id, key: KeyId(1), input_file: id, kept_ms, ..Default::default() };
     for command in [
         Hosting::SetPrice(TokenPrice {
             model: model.into(),
@@ -219,7 +221,7 @@ fn submit_batch(world: &mut World, model: &str) {
             from_ms: 0,
             is_withdrawn: false,
         }),
-        Hosting::CreateKey { tenant: tenant(), name, sha256: [1; 32], hint, settings },
+        Hosting::CreateKey { tenant: tenant(), name, sha256: [id as u8; 32], hint, settings },
         Hosting::Batch(BatchCommand::AddFile(BatchFile { runs: vec![(0, 1)], kept_ms, ..file })),
         Hosting::Batch(BatchCommand::Create(batch)),
     ] {
@@ -245,4 +247,65 @@ fn a_waiting_batch_does_not_disturb_a_rolling_update() {
         assert_eq!(crate::rollouts::programs(&leader.world), "b");
         assert!(crate::fillers::deployed(&leader.world).last_number <= 3);
     }
+}
+
+#[test]
+fn batches_share_spare_gpus_by_value_and_then_stay() {
+    for (values, gpus, expected) in [
+        ([1, 1], 1, [4, 4]),
+        ([1, 3], 1, [2, 6]),
+        ([1_000, 1], 1, [7, 1]),
+        ([1, 1], 4, [4, 1]),
+        ([1, 9], 8, [8, 0]),
+    ] {
+        let [first, mut second] = [("a", values[0]), ("b", values[1])]
+            .map(|(name, value_micros)| FillerSpec { value_micros, ..served(name, name, 0, 8) });
+        second.resources.gpus = gpus;
+        let mut leader = Leader::new("block a: n[1-2] x4\n", [first, second]);
+        leader.run(2 * IDLE_S, &[]);
+        for model in ["a", "b"] {
+            submit_batch(&mut leader.world, model);
+            leader.run(30, &[]);
+        }
+        let started = |leader: &Leader| {
+            leader.world.cluster.fillers().values().map(|it| it.last_number).sum::<u64>()
+        };
+        let before = started(&leader);
+        leader.run(30, &[]);
+        assert_eq!((leader.counts(), started(&leader)), (expected.into(), before), "{values:?}");
+    }
+}
+
+#[test]
+fn requests_take_spare_gpus_without_a_value_and_beside_a_canary() {
+    for (value_micros, has_canary) in [(0, false), (1, true)] {
+        let mut batched = FillerSpec { value_micros: 2, ..served("web", "m", 0, 4) };
+        let chat = FillerSpec { value_micros, ..served("chat", "chat", 0, 4) };
+        let mut leader = Leader::new("block a: n1 x4\n", [batched.clone(), chat]);
+        submit_batch(&mut leader.world, "m");
+        leader.run(2 * IDLE_S, &[]);
+        if has_canary {
+            batched.command = vec!["b".into()];
+            crate::rollouts::edit(
+                &mut leader.world,
+                rowen_state::FillerEdit::Canary(batched.into()),
+            )
+            .unwrap();
+        }
+        leader.run(5, &[]);
+        assert_eq!(leader.counts(), [4, 0]);
+        leader.run(10, &[demand("chat", 8)]);
+        assert_eq!(leader.counts(), [2, 2]);
+    }
+}
+
+#[test]
+fn an_update_keeps_the_measured_value() {
+    let mut spec = served("web", "m", 1, 1);
+    let mut leader = Leader::new("block a: n1 x2\n", [spec.clone()]);
+    leader.run(60, &[Demand { earned_picos: 1 << 40, ..demand("m", 4) }]);
+    let measured = crate::fillers::deployed(&leader.world).measured_value_micros().unwrap();
+    spec.command = vec!["b".into()];
+    leader.world.deploy(spec);
+    assert_eq!(crate::fillers::deployed(&leader.world).value_micros(), measured);
 }

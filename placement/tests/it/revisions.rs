@@ -249,3 +249,62 @@ fn the_token_of_a_cached_file_must_exist() {
     assert!(world.cluster.secret(&id).is_some());
     assert_eq!(world.cluster.fillers_using(&id).count(), 1);
 }
+
+#[test]
+fn a_trial_leaves_a_broken_node_and_only_a_second_node_rolls_it_back() {
+    for (code, is_good) in [(1, true), (125, true), (1, false), (125, false)] {
+        let mut world = serving("block a: n[1-3] x1\n", web("a", 2, 2));
+        deploy(&mut world, web("x", 2, 2));
+        for number in 3..=5 {
+            say(&mut world, &[number], TaskPhase::Exited { code }, None);
+            after(&mut world, 10_000);
+        }
+        assert!(!is_rolled_back(&world));
+        crate::fillers::down(&mut world);
+        world.settle();
+        assert_eq!(programs(&world).matches('x').count(), 1);
+        if !is_good {
+            let filler = deployed(&world);
+            let trial = world.cluster.instances_of(filler).find(|one| !filler.is_former(one));
+            let number = trial.unwrap().owner.number().unwrap();
+            say(&mut world, &[number], TaskPhase::Exited { code }, None);
+        }
+        finish(&mut world);
+        assert_eq!(
+            (programs(&world).as_str(), is_rolled_back(&world)),
+            if is_good { ("xx", false) } else { ("aa", true) }
+        );
+    }
+}
+
+#[test]
+fn failed_tests_on_one_node_replace_instances_but_roll_nothing_back() {
+    let mut world = serving("block a: n[1-4] x1\n", web("a", 3, 3));
+    deploy(&mut world, web("x", 3, 3));
+    finish(&mut world);
+    let instance = *deployed(&world).instances.get_min().unwrap();
+    for _ in 0..2 {
+        world.apply(
+            rowen_state::Hosting::ReplaceInstance { instance, cause: "errors".into() }.into(),
+        );
+    }
+    finish(&mut world);
+    assert_eq!(
+        (programs(&world), listed(&world), deployed(&world).rollout.restarts),
+        ("xxx".into(), "5 6 7".into(), 1)
+    );
+}
+
+#[test]
+fn gateways_can_roll_back_only_a_recent_update() {
+    for (after_ms, expect) in [(0, "aa"), (600_000, "xx")] {
+        let mut world = serving("block a: n[1-2] x1\n", web("a", 2, 2));
+        deploy(&mut world, web("x", 2, 2));
+        finish(&mut world);
+        after(&mut world, after_ms);
+        let instance = *deployed(&world).instances.get_min().unwrap();
+        world.apply(rowen_state::Hosting::RollBack { instance, cause: "errors".into() }.into());
+        finish(&mut world);
+        assert_eq!(programs(&world), expect);
+    }
+}

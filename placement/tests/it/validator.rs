@@ -290,7 +290,8 @@ impl<'a> Seen<'a> {
                 (fillers.get(id).unwrap(), fillers.get(one.owner.filler().unwrap()).unwrap());
             let is_cheaper = theirs.value_micros() < own.value_micros() && one.is_evictable();
             let is_own = theirs.id == id && (own.is_former(one) || own.gives_way(one));
-            assert!(is_cheaper || is_own, "{victim} may stay");
+            let is_spare = self.cluster.spare_instances(theirs).is_running && one.is_evictable();
+            assert!(is_cheaper || is_own || is_spare, "{victim} may stay");
             assert!(one.stop.is_none() && self.victims.insert(*victim), "{victim} leaves already");
         }
     }

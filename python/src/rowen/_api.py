@@ -23,6 +23,14 @@ class Api:
         """Export the audit log as JSON lines. Query: after."""
         return self._http.file(path("audit"), query)
 
+    def list_batch_files(self, **query: object) -> list[Any]:
+        """List the files in the batch store. Query: tenant, cursor, limit."""
+        return self._http.pages(path("batch-files"), "files", query)
+
+    def delete_batch_file(self, file: Id, body: Spec | None = None, *, idempotency_key: Key = None) -> Any:
+        """Delete a batch file."""
+        return self._http.write("DELETE", path("batch-files", file), body_of(body), idempotency_key, {})
+
     def list_batches(self, **query: object) -> list[Any]:
         """List batches, newest first. Query: all, tenant, cursor, limit."""
         return self._http.pages(path("batches"), "batches", query)

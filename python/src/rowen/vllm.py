@@ -6,6 +6,8 @@ It reports the generated token IDs in comments, which the gateway removes. If th
 request to another instance with those IDs. There, the model reads them as part of its prompt, but vLLM's reasoning and
 tool parsers receive them as output. The stream therefore starts again with the same content, which the gateway skips.
 
+It also reports the cached and generated tokens so far, so that the gateway can bill a stream that its client interrupts.
+
 The module uses internal interfaces of vLLM 0.36.
 """
 
@@ -14,18 +16,25 @@ from __future__ import annotations
 import asyncio
 import copy
 import dataclasses
+import inspect
 from collections.abc import AsyncGenerator, Iterator
 from contextvars import ContextVar
 from types import SimpleNamespace
 from typing import Any
 
+from vllm.outputs import RequestOutput
 from vllm.v1.engine.detokenizer import IncrementalDetokenizer
 
 __all__ = ["Continuation"]
 
+if "num_cache_creation_tokens" not in inspect.signature(RequestOutput).parameters:
+    raise ImportError("rowen.vllm does not support this version of vLLM; install vLLM 0.36, or remove the middleware")
+
 # The comments that precede the next event of the current response.
 _COMMENTS: ContextVar[list[str]] = ContextVar("comments")
 _PATH: ContextVar[str] = ContextVar("path", default="")
+# The cached and generated tokens of the current response, if the gateway has asked for them.
+_COUNTS: ContextVar[list[int] | None] = ContextVar("counts", default=None)
 
 
 class Continuation:
@@ -41,6 +50,7 @@ class Continuation:
         comments: list[str] = []
         _COMMENTS.set(comments)
         _PATH.set(scope.get("path", ""))
+        _COUNTS.set([0, 0] if b"x-rowen-counts" in dict(scope.get("headers", [])) else None)
 
         async def send_with_comments(message: Any) -> None:
             if comments and message.get("more_body"):
@@ -59,6 +69,8 @@ class _Generator:
 
     def __call__(self, prompt: Any, sampling_params: Any, request_id: str, **options: Any) -> Any:
         outputs = self._start(prompt, sampling_params, request_id, options)
+        if counts := _COUNTS.get():
+            outputs = _counted(outputs, counts, _COMMENTS.get())
         return _failing_on_abort(outputs) if _PATH.get() == "/v1/responses" else outputs
 
     def _start(self, prompt: Any, params: Any, request_id: str, options: dict[str, Any]) -> Any:
@@ -160,6 +172,20 @@ async def _reported(outputs: Any, replayed: int, comments: list[str]) -> AsyncGe
                 replayed -= 1
             else:
                 comments.append(f": rowen-tokens {' '.join(map(str, output.outputs[0].token_ids))}\n\n")
+            yield output
+    finally:
+        await outputs.aclose()
+
+
+async def _counted(outputs: Any, counts: list[int], comments: list[str]) -> AsyncGenerator[Any, None]:
+    """Adds a comment with the totals after each step. The prompts of one request share `counts`."""
+    is_first = True
+    try:
+        async for output in outputs:
+            counts[0] += (output.num_cached_tokens or 0) if is_first else 0
+            counts[1] += sum(len(choice.token_ids) for choice in output.outputs)
+            comments.append(f": rowen-counts {counts[0]} {counts[1]}\n\n")
+            is_first = False
             yield output
     finally:
         await outputs.aclose()

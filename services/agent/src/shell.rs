@@ -359,7 +359,9 @@ impl Shell {
             Some(Kind::ReadLog(read)) => {
                 let way = self.leader.way_of_log(&self.config.connector);
                 let Some(way) = way else { return Ok(()) };
-                if let Err(refusal) = self.reads.start(&self.dir.tasks, read, way) {
+                if let Some(repository) = read.repository {
+                    tokio::spawn(way.send_commit(read.read, self.tasks.cache.clone(), *repository));
+                } else if let Err(refusal) = self.reads.start(&self.dir.tasks, read, way) {
                     self.leader.send(agent_message::Kind::Log(*refusal));
                 }
             }

@@ -5,12 +5,15 @@
 
 pub(crate) mod api;
 mod hold;
+mod identity;
 pub mod input;
 mod line;
 mod link;
 mod objects;
 mod results;
 mod runner;
+#[cfg(test)]
+pub(crate) mod sim;
 mod slot;
 pub mod store;
 pub(crate) mod supervisor;

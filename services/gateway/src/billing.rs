@@ -6,6 +6,7 @@ pub(crate) mod funds;
 pub(crate) mod ledger;
 pub(crate) mod limits;
 pub(crate) mod meter;
+pub(crate) mod paid;
 pub(crate) mod recount;
 pub(crate) mod reports;
 pub(crate) mod size;

@@ -9,6 +9,7 @@ use prometheus_client::metrics::counter::Counter;
 use rowen_api::v1::{CatalogKey, CatalogModel, CatalogTenant, CatalogUpdate, ServedInstance};
 
 use crate::{
+    billing::paid::PaidPrompts,
     metrics::Metrics,
     route::Engine,
     routing::{
@@ -51,6 +52,11 @@ pub(crate) struct Traffic {
     pub(crate) times: AnswerTimes,
     pub(crate) turns: Turns,
     pub(crate) spare: SpareSlots,
+    pub(crate) paid: PaidPrompts,
+    /// The revision of the first instance, or of the last that has passed a test.
+    pub(crate) known_revision: Option<u64>,
+    /// For the instances of each tenant that has its own filler, and under the empty name for the others.
+    pub(crate) removals: BTreeMap<String, rowen_api::RemovalLimit>,
     /// The demand of each tenant that has its own filler, and under the empty name that of all other tenants.
     pub(crate) demand: BTreeMap<Arc<str>, Demand>,
     /// The response times since the last exchange with the leader. See `ModelDemand::latencies`.

@@ -29,6 +29,8 @@ pub struct Config {
     pub hold: Duration,
     /// How long an engine may send nothing during a stream.
     pub stall_timeout: Duration,
+    /// How long an instance may make no progress during a test request.
+    pub test_timeout: Duration,
     /// How long a client may be idle, take to send a body, or leave a response unread.
     pub client_timeout: Duration,
     /// How long requests in progress may continue after the gateway is told to stop.
@@ -71,6 +73,7 @@ impl Config {
             max_connections: 20_000,
             hold: Duration::from_secs(30),
             stall_timeout: Duration::from_secs(300),
+            test_timeout: Duration::from_secs(45),
             client_timeout: Duration::from_secs(75),
             shutdown_timeout: Duration::from_secs(30),
             cors_origins: Vec::new(),

@@ -21,9 +21,10 @@ use tokio::{
 use tonic::Code;
 
 use crate::{
+    batches::store::Store,
     billing::reports::Reports,
     outage,
-    routing::instance::Instance,
+    routing::{inspector, instance::Instance},
     shared::Shared,
     sync::lock,
     trouble::{Trouble, WARNING_INTERVAL},
@@ -136,7 +137,7 @@ async fn probe(shared: Arc<Shared>, instance: Arc<Instance>, turns: Arc<Semaphor
                     );
                 }
                 if is_protected {
-                    return;
+                    return inspector::welcome(&shared, &instance);
                 }
                 tracing::error!(
                     instance = instance.id,
@@ -154,7 +155,12 @@ async fn probe(shared: Arc<Shared>, instance: Arc<Instance>, turns: Arc<Semaphor
 }
 
 /// Exchanges use for shares in each interval, and never returns.
-pub(crate) async fn sync_limits(shared: Arc<Shared>, gateway: String, url: String) {
+pub(crate) async fn sync_limits(
+    shared: Arc<Shared>,
+    gateway: String,
+    url: String,
+    store: Option<Store>,
+) {
     let (mut client, mut trouble) =
         (Client::new(shared.config.cluster.clone()), Trouble::default());
     let (mut other_loads, mut rejected_since) = (Vec::new(), None);
@@ -170,6 +176,8 @@ pub(crate) async fn sync_limits(shared: Arc<Shared>, gateway: String, url: Strin
             loads,
             url: url.clone(),
             holdings: holdings(&shared),
+            failed_instances: inspector::reports(&shared),
+            store_problem: store.as_ref().map(Store::problem).unwrap_or_default(),
             incarnation: shared.replicas.incarnation(),
         };
         shared.replicas.inform(&mut client);
@@ -216,13 +224,14 @@ fn holdings(shared: &Shared) -> Vec<Holding> {
     let catalog = shared.catalog();
     let mut rows = lock(&shared.ledger).funds.holdings(|key| catalog.has_budget(key));
     for (name, model) in &catalog.models {
-        rows.extend(lock(&model.traffic).turns.sweep(shared.uptime_ms()).map(|(tenant, slots)| {
-            Holding {
-                tenant: tenant.into(),
-                model: name.clone(),
-                requests: slots.try_into().unwrap_or(u32::MAX),
-                ..Holding::default()
-            }
+        let traffic = &mut *lock(&model.traffic);
+        let needs_no_room = traffic.spare.needed_until_ms <= shared.uptime_ms();
+        rows.extend(traffic.turns.sweep(shared.uptime_ms()).map(|(tenant, slots)| Holding {
+            tenant: tenant.into(),
+            model: name.clone(),
+            requests: slots.try_into().unwrap_or(u32::MAX),
+            needs_no_room,
+            ..Holding::default()
         }));
     }
     rows
@@ -232,6 +241,9 @@ fn set_other_holdings(shared: &Shared, response: &SyncGatewayResponse) {
     let catalog = shared.catalog();
     let mut by_model: BTreeMap<&str, BTreeMap<String, (u64, u64)>> = BTreeMap::new();
     for row in response.other_holdings.iter().filter(|row| !row.model.is_empty()) {
+        if let Some(model) = catalog.models.get(&row.model).filter(|_| !row.needs_no_room) {
+            lock(&model.traffic).spare.note_busy(shared.uptime_ms());
+        }
         let weight =
             catalog.tenants.get(&row.tenant).and_then(|it| it.limits).map_or(1, |it| it.weight);
         by_model

@@ -15,7 +15,7 @@ pub(crate) struct Failure {
     message: String,
     param: Option<&'static str>,
     pub(crate) retry_after: Option<Duration>,
-    may_have_succeeded: bool,
+    forbids_retry: bool,
 }
 
 impl Failure {
@@ -26,7 +26,7 @@ impl Failure {
             message: message.into(),
             param: None,
             retry_after: None,
-            may_have_succeeded: false,
+            forbids_retry: false,
         }
     }
 
@@ -51,9 +51,9 @@ impl Failure {
         Failure { retry_after: Some(wait), ..self }
     }
 
-    /// The request may have taken effect, so a client must not simply repeat it.
-    pub(crate) fn unknown_outcome(self, message: String) -> Failure {
-        Failure { message, retry_after: None, may_have_succeeded: true, ..self }
+    /// The request may have taken effect or done harm, so a client must not simply repeat it.
+    pub(crate) fn without_retry(self, message: String) -> Failure {
+        Failure { message, retry_after: None, forbids_retry: true, ..self }
     }
 
     /// Whether the request is rejected until somebody raises a spending limit or its period ends.
@@ -63,7 +63,7 @@ impl Failure {
 
     /// Whether sending the same request again is futile or harmful. The official clients otherwise retry every 429 and 5xx.
     pub(crate) fn is_final(&self) -> bool {
-        self.is_about_money() || self.code == "answer_timeout" || self.may_have_succeeded
+        self.is_about_money() || self.code == "answer_timeout" || self.forbids_retry
     }
 
     /// The JSON body of the response.

@@ -80,7 +80,7 @@ impl Gateway {
         tracing::info!(id, url, "the gateway is listening");
         let reports = Reports::new(shared.clone(), spool, backlog);
         let (mut tasks, stopping) = (JoinSet::new(), watch::Sender::new(()));
-        if let Some(store) = store {
+        if let Some(store) = store.clone() {
             listeners[0].paths.batches = Some(Arc::new(Api::new(&shared, store.clone())));
             tasks.spawn(supervisor::run(shared.clone(), store));
         }
@@ -97,7 +97,8 @@ impl Gateway {
             shared.replicas.clone(),
             shared.config.data_dir.clone(),
         ));
-        tasks.spawn(sync_limits(shared.clone(), id, public_url));
+        tasks.spawn(sync_limits(shared.clone(), id, public_url, store));
+        tasks.spawn(crate::routing::inspector::keep_inspecting(shared.clone()));
         tasks.spawn(reports.clone().keep_writing());
         tasks.spawn(reports.clone().keep_sending());
         if let Some(credentials) = connector.credentials() {

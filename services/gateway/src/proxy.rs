@@ -163,22 +163,13 @@ impl Exchange<'_> {
         let request =
             process(body.len(), move || Request::read(route, &body, seed, &hosts)).await?;
         let bill = self.admit(caller, &request).await?;
-        let (shared, request) = (self.shared.clone(), Arc::new(request));
-        let (headers, number) = (self.engine_headers(), self.number);
-        let (failed, attempts) = (Vec::new(), 0);
-        forward(Call {
-            shared,
-            place: None,
-            slots: 1,
-            request,
-            headers,
-            number,
-            bill,
-            failed,
-            attempts,
-            memory,
-        })
-        .await
+        let mut headers = self.engine_headers();
+        if request.is_stream && route != Route::Chat {
+            // This asks the middleware `rowen.vllm` for the counts that these streams report only at their end.
+            headers.insert("x-rowen-counts", HeaderValue::from_static("1"));
+        }
+        let call = Call::new(self.shared.clone(), request, (headers, self.number), bill, memory);
+        forward(call, &mut self.headers).await
     }
 
     async fn admit(&mut self, caller: Caller, request: &Request) -> Result<Bill, Failure> {
@@ -237,6 +228,11 @@ impl Exchange<'_> {
             }
             (_, Some(name)) if paths.api => {
                 ("application/json", pages::model(shared, &self.caller()?.key, name)?)
+            }
+            (path, _) if paths.api && path.starts_with("/v1/") && !path.starts_with("/v1/v1/") => {
+                let message =
+                    format!("this gateway does not support the route {:?}", excerpt(path));
+                return Err(Failure::new(404, "unknown_url", message));
             }
             (path, _) => {
                 let message = format!(

@@ -1,9 +1,14 @@
 //! Reads the few fields of a request that the gateway needs, and splices in the fields for an engine.
 
+use std::sync::Arc;
+
 use bytes::Bytes;
 
 use crate::{
-    billing::size::{self, CHOICE_COUNTS, OUTPUT_LIMITS, Size},
+    billing::{
+        paid::Blocks,
+        size::{self, CHOICE_COUNTS, OUTPUT_LIMITS, Size},
+    },
     buffers::LARGE_BYTES,
     failure::{Failure, excerpt},
     json::{Object, Text, quote},
@@ -92,6 +97,7 @@ pub(crate) struct Request {
     pub(crate) wants_running_usage: bool,
     pub(crate) wants_timings: bool,
     pub(crate) prefix: Vec<u64>,
+    pub(crate) blocks: Arc<Blocks>,
     pub(crate) size: Size,
     /// Whether the stream of another instance on the same route can be joined to the answer.
     pub(crate) can_be_spliced: bool,
@@ -100,7 +106,7 @@ pub(crate) struct Request {
     /// Whether tool calls and constrained text wait for the end of the answer.
     pub(crate) holds_back: bool,
     is_plain_text: bool,
-    has_stop: bool,
+    pub(crate) has_stop: bool,
     /// The client's other members, with their original values.
     members: Vec<Bytes>,
     /// The stream options to send, which always ask for running totals.
@@ -165,7 +171,8 @@ impl Request {
             wants_usage,
             wants_running_usage: wants_usage && options.is_set("continuous_usage_stats"),
             wants_timings: fields.is_set("timings_per_token"),
-            prefix: prefix(&fields, route, seed),
+            prefix: prefix(prompt(&fields, route), seed),
+            blocks: Blocks::new(seed, prompt(&fields, route)).into(),
             can_be_spliced: can_move && route != Route::Completions,
             has_grammar,
             holds_back: holds_back(&fields)?,
@@ -369,12 +376,16 @@ fn is_plain_text(fields: &Object<'_>, route: Route) -> bool {
 }
 
 /// Engines put the system prompt and the tools before the conversation, so a change in them invalidates the cache.
-fn prefix(fields: &Object<'_>, route: Route, seed: u64) -> Vec<u64> {
+fn prompt<'a>(fields: &'a Object<'_>, route: Route) -> impl Iterator<Item = &'a str> {
+    ["system", "instructions", "tools", route.prompt_field()]
+        .into_iter()
+        .filter_map(|key| fields.get(key))
+}
+
+fn prefix<'a>(parts: impl Iterator<Item = &'a str>, seed: u64) -> Vec<u64> {
     let mut hashes: Vec<u64> = Vec::new();
-    for key in ["system", "instructions", "tools", route.prompt_field()] {
-        if let Some(text) = fields.get(key) {
-            hashes.extend(prefix_hashes(*hashes.last().unwrap_or(&seed), text.as_bytes()));
-        }
+    for text in parts {
+        hashes.extend(prefix_hashes(*hashes.last().unwrap_or(&seed), text.as_bytes()));
     }
     hashes
 }

@@ -1,15 +1,12 @@
 //! The state that all requests and background tasks of a gateway share.
 
-use std::{
-    sync::{
-        Arc, Mutex, PoisonError, RwLock, RwLockReadGuard,
-        atomic::{AtomicBool, AtomicU64, Ordering::Relaxed},
-    },
-    time::Instant,
+use std::sync::{
+    Arc, Mutex, PoisonError, RwLock, RwLockReadGuard,
+    atomic::{AtomicBool, AtomicU64, Ordering::Relaxed},
 };
 
 use rowen_api::v1::CatalogUpdate;
-use tokio::sync::Notify;
+use tokio::{sync::Notify, time::Instant};
 
 use crate::{
     billing::{ledger::Ledger, limits::Limits},

@@ -162,6 +162,7 @@ fn common_parameters(method: &Method, path: &str) -> Vec<Value> {
             "key" => "The ID or the name of the API key.",
             "model" => "The name of the model. Write a slash in the name as `%2F`.",
             "batch" => "The ID of the batch.",
+            "file" => "The ID of the file.",
             "replica" => "The ID of the replica.",
             "lease" => "The ID of the lease.",
             "month" => "A month in UTC, such as `2026-12`, or `current`.",

@@ -4,6 +4,7 @@
 pub(crate) mod batches;
 pub(crate) mod buckets;
 pub(crate) mod catalog;
+mod failed;
 pub(crate) mod gateways;
 mod instances;
 pub(crate) mod key_secrets;

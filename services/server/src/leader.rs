@@ -16,7 +16,7 @@ pub(crate) mod leading;
 pub(crate) mod liveness;
 mod mailbox;
 pub(crate) mod ports;
-mod prefetch;
+pub(crate) mod prefetch;
 pub(crate) mod progress;
 pub(crate) mod push_filter;
 mod reach;
@@ -318,15 +318,18 @@ impl Term {
         }
     }
 
-    /// Logs the instance counts that the demand at gateways requires. A decision that is lost is made again.
+    /// Logs the instance counts and replacements that the gateways' reports require. A decision that is lost is made again.
     fn scale(&mut self, view: &Cluster) {
         if !self.scaling.as_ref().is_none_or(JoinHandle::is_finished) {
             return;
         }
-        let scalings = lock(&self.leading.gateways).scalings(view, boot_ms());
-        if !scalings.is_empty() {
-            self.scaling = Some(self.propose(Hosting::Scale(scalings).into()));
-        }
+        let mut gateways = lock(&self.leading.gateways);
+        let command = gateways.failed.replacement(view, boot_ms()).or_else(|| {
+            Some(gateways.scalings(view, boot_ms()))
+                .filter(|all| !all.is_empty())
+                .map(Hosting::Scale)
+        });
+        self.scaling = command.map(|command| self.propose(command.into()));
     }
 
     fn propose(&self, command: Command) -> JoinHandle<()> {

@@ -9,6 +9,7 @@ pub(crate) mod node_disks;
 mod nvlink_domains;
 mod ports;
 pub(crate) mod replicas;
+mod serving;
 pub(crate) mod waits;
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
@@ -101,7 +102,7 @@ fn withhold_forget(failures: &[Problem], tasks: &mut [Problem]) {
 
 /// The failures that follow from the replicated state. This visits all nodes.
 fn of_state(view: &Cluster, expired: &BTreeSet<String>) -> Vec<Problem> {
-    [of_nodes(view, expired), of_fillers(view), of_buyers(view)].concat()
+    [of_nodes(view, expired), of_fillers(view), serving::of_updates(view), of_buyers(view)].concat()
 }
 
 /// The warnings about the market's rules and the replicas' configuration.

@@ -222,6 +222,10 @@ impl Cluster {
             true => Some(self.headcount(filler).all().max(1)),
             false => filler.autoscaled.wanted,
         };
+        // A filler that returned to its declared value could lose all its GPUs to one with a measured value.
+        let keeps_value = self.has(Feature::InstanceTests)
+            && filler.serve().map(|it| &it.model)
+                == spec.serving.serve.as_ref().map(|it| &it.model);
         let watch = match stage {
             Stage::Trial if is_new && self.has(Feature::SafeRollouts) => Some(Watch::default()),
             _ => filler.rollout.watch.filter(|_| !is_new && stage == before),
@@ -254,7 +258,7 @@ impl Cluster {
         }
         if is_new {
             filler.close_range(filler.spec.clone());
-            filler.autoscaled.value_micros = None;
+            filler.autoscaled.value_micros.take_if(|_| !keeps_value);
         }
         filler.spec = Arc::new(spec);
         for former in

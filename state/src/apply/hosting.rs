@@ -6,10 +6,11 @@ mod reports;
 
 use std::sync::Arc;
 
-use super::Answer;
+use super::{Answer, probes::failure_of};
 use crate::{
     Absent, Autoscaled, Cluster, Counted, FieldError, Filler, FillerId, Happened, Hosting, Outcome,
-    Principal, Problem, RateLimits, Refusal, Replan, Reply, Scaling, TokenPrice,
+    Principal, Problem, RateLimits, Refusal, Replan, Reply, Scaling, StopReason, TokenPrice,
+    cluster::clip,
     jobs::spec::{DAY_MS, MAX_VALUE_MICROS},
     rules,
 };
@@ -44,6 +45,29 @@ impl Cluster {
             }
             Hosting::Reserve(throughput) => {
                 self.reserve_throughput(throughput).map(|()| Reply::Done)
+            }
+            Hosting::ReplaceInstance { instance, cause } => {
+                self.give_up_instance(
+                    *instance,
+                    StopReason::FailedTest,
+                    clip(cause.clone()),
+                    outcome,
+                );
+                outcome.replan = Replan::All;
+                Ok(Reply::Done)
+            }
+            Hosting::RollBack { instance, cause } => {
+                if let Some((one, filler)) = self.instance_with_filler(*instance)
+                    && filler.is_on_probation(self.meta.now_ms)
+                    && !filler.is_former(one)
+                {
+                    self.roll_back(
+                        filler.id,
+                        failure_of(one, clip(cause.clone()), self.meta.now_ms),
+                        outcome,
+                    );
+                }
+                Ok(Reply::Done)
             }
             Hosting::Scale(all) => {
                 all.iter().for_each(|scaling| self.autoscale(scaling, outcome));

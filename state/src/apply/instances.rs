@@ -127,7 +127,7 @@ impl Cluster {
     }
 
     /// Stops instances so that `starts` instances of a filler can use their GPUs. The victims must have a lower value,
-    /// or belong to the same filler and either run an earlier spec or yield to its minimum.
+    /// be spare, or belong to the same filler and either run an earlier spec or yield to its minimum.
     pub(super) fn make_room(
         &mut self,
         id: FillerId,
@@ -140,6 +140,11 @@ impl Cluster {
         startable(Revision::Present)
             .or(startable(Revision::Fallback))
             .ok_or(Misfit::FillerRests(id))?;
+        let shares_with = |theirs: &Filler| {
+            self.has(Feature::SharedBatches)
+                && filler.wanted_instances().is_some()
+                && self.spare_instances(theirs).is_running
+        };
         let mut reasons = Vec::new();
         for victim in victims {
             let one = self.allocations.get(*victim).ok_or(Misfit::AllocationGone(*victim))?;
@@ -147,7 +152,9 @@ impl Cluster {
             reasons.push(match theirs.filter(|_| one.stop.is_none()) {
                 Some(theirs) if theirs.id == id && filler.is_former(one) => StopReason::Redeployed,
                 Some(theirs) if theirs.id == id && filler.gives_way(one) => StopReason::GivesWay,
-                Some(theirs) if filler.outbids(theirs) && one.is_evictable() => {
+                Some(theirs)
+                    if (filler.outbids(theirs) || shares_with(theirs)) && one.is_evictable() =>
+                {
                     StopReason::Outbid { by: id }
                 }
                 None if one.resources.is_extra() && one.stop.is_none() => {
@@ -160,6 +167,9 @@ impl Cluster {
         if reasons.contains(&StopReason::Redeployed) {
             rollout.tried = true;
             rollout.owed += starts;
+            if let Some(watch) = rollout.watch.as_mut() {
+                *watch.is_in_place = Feature::InstanceTests.is_in(self.meta.version);
+            }
         } else if reasons.contains(&StopReason::GivesWay) {
             rollout.owed = 0; // or the next trial would come before the minimum
         }

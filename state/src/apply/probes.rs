@@ -63,20 +63,28 @@ impl Cluster {
             failing.filter_map(|one| Some((one.id, self.overdue(one)?))).collect();
         for (id, reason) in overdue {
             let instance = self.allocations.get(id).expect("just listed");
-            let got = &instance.service.failing.as_ref().expect("just listed").got;
-            let failure = Failure {
-                number: instance.owner.number().expect("only instances have probes"),
-                node: instance.tasks[0].node,
-                exit_code: TIMED_OUT,
-                message: got.clone(),
-                at_ms: self.meta.now_ms,
-            };
+            let got = instance.service.failing.as_ref().expect("just listed").got.clone();
             if reason == StopReason::NeverReady {
                 self.tell_instance(instance, Happened::ProbeFails(got.clone()), outcome);
             }
-            self.instance_failed(id, failure, reason == StopReason::Hung);
-            self.stop(id, reason, outcome);
+            self.give_up_instance(id, reason, got, outcome);
         }
+    }
+
+    /// Stops an instance, and counts it as failed. Any other allocation, or one that is already stopping, is ignored.
+    pub(super) fn give_up_instance(
+        &mut self,
+        id: AllocationId,
+        reason: StopReason,
+        message: String,
+        outcome: &mut Outcome,
+    ) {
+        let Some(instance) = self.allocations.get(id).filter(|one| one.stop.is_none()) else {
+            return;
+        };
+        let Some(failure) = failure_of(instance, message, self.meta.now_ms) else { return };
+        self.instance_failed(id, failure, reason != StopReason::NeverReady);
+        self.stop(id, reason, outcome);
     }
 
     fn overdue(&self, instance: &Allocation) -> Option<StopReason> {
@@ -88,4 +96,10 @@ impl Cluster {
         };
         (is_due && instance.stop.is_none() && !planted(Bug::HungKept)).then_some(reason)
     }
+}
+
+/// The record of an instance that has failed without exiting. `None` for any other allocation.
+pub(super) fn failure_of(instance: &Allocation, message: String, at_ms: u64) -> Option<Failure> {
+    let (number, node) = (instance.owner.number()?, instance.tasks[0].node);
+    Some(Failure { number, node, exit_code: TIMED_OUT, message, at_ms })
 }

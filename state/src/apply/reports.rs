@@ -9,7 +9,7 @@ use crate::{
 };
 
 /// The exit code of a task that could not be launched.
-const NOT_LAUNCHED: i32 = 125;
+pub(super) const NOT_LAUNCHED: i32 = 125;
 
 impl Cluster {
     pub(super) fn report(&mut self, reports: &[TaskReport], outcome: &mut Outcome) -> Answer {

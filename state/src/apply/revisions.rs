@@ -5,8 +5,10 @@
 
 use std::sync::Arc;
 
+use super::reports::NOT_LAUNCHED;
 use crate::{
-    Cluster, Feature, Filler, FillerId, FillerSpec, Happened, Outcome, Replan, Stage,
+    Cluster, Failure, Feature, Filler, FillerId, FillerSpec, Happened, Outcome, Replan, Since,
+    Stage, Watch,
     fillers::rollout::{PROBATION_MS, ROLLED_OF},
 };
 
@@ -58,20 +60,31 @@ impl Cluster {
     /// Returns to the last working revision if the watched revision has failed.
     pub(super) fn roll_back_if_failed(&mut self, id: FillerId, outcome: &mut Outcome) {
         let filler = self.fillers.get(id).expect("the caller looked it up");
-        let (Some(watch), Some(worked)) = (*filler.rollout.watch, &filler.rollout.worked) else {
-            return;
-        };
-        let has_failed = match watch.proven_ms {
-            None => watch.crashes > 0 || filler.failures >= START_FAILURES,
-            // One crash among many instances is more likely to be a fault of the hardware.
-            Some(_) => {
-                watch.crashes > 0 && watch.crashes * ROLLED_OF > self.headcount(filler).present
+        let Some(watch) = *filler.rollout.watch else { return };
+        match judge(self, filler, watch) {
+            Verdict::Continue => {}
+            Verdict::Move => {
+                let rollout = &mut self.fillers.get_mut(id).expect("looked up above").rollout;
+                *rollout.watch = Some(Watch { has_moved: Since(true), ..watch });
+                (rollout.tried, rollout.tried_beside, rollout.owed) = (false, 0, 0);
+                for (_, until_ms) in rollout.backoff.nodes.values_mut() {
+                    *until_ms = self.meta.now_ms + PROBATION_MS;
+                }
+                outcome.replan = Replan::All;
             }
-        };
-        if !has_failed {
-            return;
+            Verdict::RollBack => self.roll_back(id, filler.failure.clone(), outcome),
         }
-        let (spec, failure) = (FillerSpec::clone(&worked.spec), filler.failure.clone());
+    }
+
+    pub(super) fn roll_back(
+        &mut self,
+        id: FillerId,
+        failure: Option<Failure>,
+        outcome: &mut Outcome,
+    ) {
+        let filler = self.fillers.get(id).expect("the caller looked it up");
+        let Some(worked) = &filler.rollout.worked else { return };
+        let spec = FillerSpec::clone(&worked.spec);
         self.tell_filler(id, Happened::AutoRolledBack, outcome);
         self.redeploy(id, spec, outcome);
         // The restored revision needs no trial, and the failed revision must never be its fallback.
@@ -94,6 +107,55 @@ impl Cluster {
         } else {
             *rollout.watch = None;
         }
+    }
+}
+
+/// What the failures of a watched revision require.
+enum Verdict {
+    Continue,
+    /// Repeat the trial on another node, if necessary in the place of an earlier instance.
+    Move,
+    RollBack,
+}
+
+fn judge(view: &Cluster, filler: &Filler, watch: Watch) -> Verdict {
+    let has_failed = match watch.proven_ms {
+        None => watch.crashes > 0 || filler.failures >= START_FAILURES,
+        // One crash among many instances is more likely to be a fault of the hardware.
+        Some(_) => watch.crashes > 0 && watch.crashes * ROLLED_OF > view.headcount(filler).present,
+    };
+    let may_blame_node = view.has(Feature::InstanceTests)
+        && filler.rollout.backoff.nodes.len() <= 1
+        && view.nodes.len() > 1;
+    match &filler.failure {
+        _ if !has_failed => Verdict::Continue,
+        Some(failure) if may_blame_node => judge_one_node(view, filler, watch, failure),
+        _ => Verdict::RollBack,
+    }
+}
+
+/// Decides about a revision that has failed on only one node, which may be broken.
+fn judge_one_node(view: &Cluster, filler: &Filler, watch: Watch, failure: &Failure) -> Verdict {
+    let ready = view.instances_of(filler).filter(|one| one.stays() && filler.is_ready(one));
+    let (here, elsewhere): (Vec<_>, Vec<_>) =
+        ready.partition(|one| one.nodes().any(|node| node == failure.node));
+    // A node that has just run the earlier revision can still lack something for a launch, such as space in its cache.
+    let may_be_sound = failure.exit_code != NOT_LAUNCHED
+        && filler
+            .rollout
+            .worked
+            .iter()
+            .all(|it| it.backoff.failures_on(failure.node, view.now_ms()) == 0);
+    match () {
+        () if elsewhere.iter().any(|one| !filler.is_former(one)) => Verdict::Continue,
+        () if watch.proven_ms.is_some() => Verdict::RollBack,
+        () if *watch.has_moved => Verdict::Continue,
+        () if may_be_sound && (*watch.is_in_place || !here.is_empty()) => Verdict::RollBack,
+        () if !elsewhere.is_empty() && here.len() + elsewhere.len() > 1 => Verdict::Move,
+        // The only ready instance is never stopped for a second trial.
+        () if filler.failures < START_FAILURES => Verdict::Continue,
+        () if may_be_sound || elsewhere.is_empty() => Verdict::RollBack,
+        () => Verdict::Continue,
     }
 }
 

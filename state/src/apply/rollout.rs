@@ -97,6 +97,10 @@ impl Cluster {
             (rollout.stage, rollout.backoff.streak) = (Stage::Proven, 0);
             if let Some(watch) = rollout.watch.as_mut() {
                 watch.proven_ms = Some(self.meta.now_ms);
+                if Feature::InstanceTests.is_in(self.meta.version) {
+                    // Any crash during the trial was the fault of its node.
+                    (watch.crashes, rollout.crashed_ms) = (0, None);
+                }
                 self.refresh_rooms_of_filler(id); // The value of the new revision applies from now on.
             }
         }

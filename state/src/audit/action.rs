@@ -246,6 +246,12 @@ fn hosting(command: &Hosting) -> String {
             one.tokens_per_minute, one.model, one.tenant, one.hour_micros
         ),
         Hosting::Batch(command) => command.summary(),
+        Hosting::ReplaceInstance { instance, .. } => {
+            format!("replace failed instance {}", instance.0)
+        }
+        Hosting::RollBack { instance, .. } => {
+            format!("roll back the revision of failed instance {}", instance.0)
+        }
         Hosting::Scale(all) => format!("autoscale {} fillers", all.len()),
     }
 }

@@ -5,7 +5,9 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use super::{BatchFile, BatchInput, file::KEPT_MS};
-use crate::{FieldError, HOUR_MS, KeyId, TokenCounts, jobs::spec::DAY_MS, rules};
+use crate::{
+    Cluster, Feature, FieldError, HOUR_MS, KeyId, Since, TokenCounts, jobs::spec::DAY_MS, rules,
+};
 
 /// A batch of requests.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -42,6 +44,8 @@ pub struct Batch {
     pub used: TokenCounts,
     /// The slot time of the answered lines.
     pub(super) busy_ms: u64,
+    /// The credit and the budget without which no remaining line can run, until the next claim.
+    pub(super) needs_micros: Since<6, u64>,
 }
 
 /// Why a batch stops before all of its lines have run.
@@ -117,6 +121,23 @@ impl Batch {
         }
     }
 
+    /// The error code that explains why no line may start, if the batch is in progress and has to wait.
+    pub fn wait_reason(&self, view: &Cluster) -> Option<&'static str> {
+        let key = view.keys().get(self.key).filter(|_| self.status() == "in_progress")?;
+        let (buyer, needs) = (view.buyers().get(key.buyer)?, *self.needs_micros);
+        let credit = i128::from(buyer.spec.credit_micros) - buyer.owes_micros();
+        let budget = key
+            .budget
+            .map(|it| it.amount_micros.saturating_sub(key.spent_micros(it.period, view.now_ms())));
+        match () {
+            () if key.is_suspended => Some("key_suspended"),
+            () if *buyer.token_limits.batches_are_off => Some("batches_disabled"),
+            () if budget.is_some_and(|left| left < needs) => Some("budget_exceeded"),
+            () if credit.max(0) < needs.into() => Some("insufficient_quota"),
+            () => None,
+        }
+    }
+
     /// Appends the results, unless their runner is fenced or any of their lines already has a result.
     pub(super) fn append(&mut self, commit: &BatchCommit) -> bool {
         let mut done = self.done.clone();
@@ -159,11 +180,20 @@ impl BatchStop {
 }
 
 impl NewBatch {
-    pub(super) fn validate(&self) -> Result<(), FieldError> {
+    pub(super) fn validate(&self, version: u32) -> Result<(), FieldError> {
         rules::range("metadata pairs", self.metadata.len() as u64, 0, 16)?;
         for (key, value) in &self.metadata {
-            rules::length("metadata key", key.len(), 64)?;
-            rules::length("metadata value", value.len(), 512)?;
+            for (field, text, most) in [("metadata key", key, 64), ("metadata value", value, 512)] {
+                match Feature::SharedBatches.is_in(version) {
+                    true => rules::range(
+                        &format!("characters in a {field}"),
+                        text.chars().count() as u64,
+                        0,
+                        most,
+                    )?,
+                    false => rules::length(field, text.len(), most as usize)?,
+                }
+            }
         }
         rules::time("output_expires_after", self.kept_ms, HOUR_MS, KEPT_MS)
     }

@@ -2,11 +2,14 @@
 
 use super::{Batch, BatchCommand, BatchCommit, BatchFile, BatchStop, NewBatch, file::KEPT_MS};
 use crate::{
-    Absent, Cluster, FieldError, KeyState, Refusal, TokenRates, TokenUse, cluster::clip, rules,
+    Absent, Cluster, Feature, FieldError, KeyState, Problem, Refusal, TokenRates, TokenUse,
+    cluster::clip, rules,
 };
 
 /// The most rows of one tenant, and of the cluster.
 const FILES: [usize; 2] = [10_000, 65_536];
+/// The most files of one tenant while the cluster has three quarters of its limit, so that a few cannot use all of it.
+const CROWDED_FILES: usize = 256;
 const ACTIVE: [usize; 2] = [100, 4_096];
 const ENDED: [usize; 2] = [1_000, 16_384];
 const TENANT_GIB: u64 = 100;
@@ -19,11 +22,12 @@ impl Cluster {
         self.market.token_prices[&batch.input.model][batch.price as usize].rates_of(true)
     }
 
-    /// The batches whose lines may start. A key that a restore has suspended pauses its batches.
-    pub(crate) fn runnable_batches(&self) -> impl Iterator<Item = &Batch> {
-        self.batches().active.values().filter(|batch| {
-            batch.stop.is_none() && self.keys().get(batch.key).is_some_and(|key| !key.is_suspended)
-        })
+    /// The batches whose lines may start.
+    pub fn runnable_batches(&self) -> impl Iterator<Item = &Batch> {
+        self.batches()
+            .active
+            .values()
+            .filter(|batch| batch.stop.is_none() && batch.wait_reason(self).is_none())
     }
 
     pub(crate) fn batch_command(&mut self, command: &BatchCommand) -> Result<(), Refusal> {
@@ -50,10 +54,19 @@ impl Cluster {
             }
             BatchCommand::Claim { batch, runner } => {
                 if let Some(batch) = all.active.get_mut(*batch) {
-                    batch.runner = *runner;
+                    (batch.runner, *batch.needs_micros) = (*runner, 0);
                 }
             }
             BatchCommand::Commit(commit) => self.commit_results(commit),
+            BatchCommand::AdoptStore(id) if *self.meta.batch_store == 0 => {
+                *self.meta.batch_store = *id
+            }
+            BatchCommand::AdoptStore(_) => {}
+            BatchCommand::AwaitFunds { batch, micros } => {
+                if let Some(batch) = all.active.get_mut(*batch) {
+                    *batch.needs_micros = *micros;
+                }
+            }
         }
         Ok(())
     }
@@ -102,15 +115,33 @@ impl Cluster {
     }
 
     fn check_storage(&self, tenant: &str, more_bytes: u64) -> Result<(), FieldError> {
-        let files = &self.batches().files;
-        let own = || files.values().filter(|file| file.tenant == tenant);
+        let limits = self.buyer_named(tenant).map(|it| *it.token_limits).unwrap_or_default();
+        if *limits.batches_are_off {
+            return Err(FieldError::invalid("account", Problem::BatchesOff));
+        }
+        let (all, is_shared) = (self.batches(), self.has(Feature::SharedBatches));
+        let counts = |file: &&BatchFile| {
+            file.tenant == tenant && !(is_shared && all.is_garbage(file, self.meta.now_ms))
+        };
+        let own = || all.files.values().filter(counts);
         let bytes = own().map(|file| file.bytes).sum::<u64>() + more_bytes;
-        rules::range("GiB in the account's files", bytes.div_ceil(1 << 30), 0, TENANT_GIB)?;
-        check_room("files", [own().count(), files.len()], FILES)
+        let (needed_mib, limit_mib) =
+            (bytes.div_ceil(1 << 20), limits.storage_mib.unwrap_or(TENANT_GIB << 10));
+        if !is_shared {
+            rules::range("GiB in the account's files", bytes.div_ceil(1 << 30), 0, TENANT_GIB)?;
+        } else if needed_mib > limit_mib {
+            return Err(FieldError::invalid(
+                "file",
+                Problem::StorageQuota { needed_mib, limit_mib },
+            ));
+        }
+        let is_crowded = is_shared && all.files.len() >= FILES[1] / 4 * 3;
+        let most = if is_crowded { [CROWDED_FILES, FILES[1]] } else { FILES };
+        check_room("files", [own().count(), all.files.len()], most)
     }
 
     fn create_batch(&mut self, new: &NewBatch) -> Result<(), Refusal> {
-        new.validate()?;
+        new.validate(self.meta.version)?;
         let (now_ms, all) = (self.meta.now_ms, self.batches());
         let tenant = self.keys().get(new.key).ok_or(Absent::Key(new.key))?.tenant.clone();
         let file = all.files.get(new.input_file);

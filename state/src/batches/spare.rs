@@ -1,11 +1,11 @@
 //! Spare instances, which an autoscaled filler wants only for batches.
 //!
-//! The planner starts them last, and only on free GPUs. While any runs, the filler's value is 0, so every other filler
-//! can outbid it, down to the instances that interactive requests need.
+//! The planner starts them last, and evicts only other spare instances for them. While any runs, the filler's value is 0,
+//! so every other filler can outbid it, down to the instances that interactive requests need.
 
 use serde::{Deserialize, Serialize};
 
-use crate::{Cluster, Filler, FillerId, Scaling};
+use crate::{Batches, Cluster, Filler, FillerId, Scaling};
 
 /// The part of a filler's wanted instances that only batches need.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -22,6 +22,14 @@ pub(crate) struct SpareRow {
     spare: Spare,
     /// The measured value, which applies again when no spare instance runs.
     value_micros: Option<u64>,
+}
+
+impl Batches {
+    /// The value that a filler would have without spare instances. It determines the filler's share of the spare GPUs.
+    pub fn usual_value_micros(&self, filler: &Filler) -> u64 {
+        let measured = self.spares.get(filler.id).and_then(|row| row.value_micros);
+        measured.unwrap_or(filler.settings().value_micros)
+    }
 }
 
 impl Cluster {

@@ -130,3 +130,21 @@ fn the_forecast_divides_slots_between_buyers_before_batches() {
     }
     assert_eq!([own, rival].map(|one| forecast::shared_work_ms(c, &one) / alone_ms), [2, 6]);
 }
+
+#[test]
+fn a_batch_without_funds_waits_for_them_until_it_expires() {
+    let c = &mut running();
+    for (micros, reason) in [(9, None), (10, Some("insufficient_quota"))] {
+        send(c, BatchCommand::AwaitFunds { batch: BATCH, micros });
+        assert_eq!(c.batches().get(BATCH).unwrap().wait_reason(c), reason);
+    }
+    apply(c, 24 * HOUR_MS, Command::Tick);
+    assert_eq!((status(c), c.batches().get(BATCH).unwrap().wait_reason(c)), ("finalizing", None));
+}
+
+#[test]
+fn only_the_first_store_is_adopted() {
+    let c = &mut running();
+    [5, 6].into_iter().for_each(|id| send(c, BatchCommand::AdoptStore(id)));
+    assert_eq!(*c.meta().batch_store, 5);
+}

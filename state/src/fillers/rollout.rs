@@ -72,6 +72,10 @@ pub struct Watch {
     pub proven_ms: Option<u64>,
     /// The number of instances of the new revision that failed after they were ready.
     pub crashes: u32,
+    /// Whether the trial took the GPUs of an instance of the earlier revision.
+    pub is_in_place: Since<6, bool>,
+    /// Whether the trial has moved away from the only node on which it has failed.
+    pub has_moved: Since<6, bool>,
 }
 
 /// How far the present specification of a filler is trusted.
@@ -192,6 +196,14 @@ impl Filler {
     /// Whether the present specification is only tried, and the last one that worked does the serving.
     pub fn is_on_trial(&self) -> bool {
         matches!(self.rollout.stage, Stage::Trial | Stage::Canary)
+    }
+
+    /// Whether the trial of an update has ended so recently that failures can still roll the update back.
+    pub fn is_on_probation(&self, now_ms: u64) -> bool {
+        let proven_ms = self.rollout.watch.and_then(|watch| watch.proven_ms);
+        self.state == FillerState::Active
+            && self.rollout.worked.is_some()
+            && proven_ms.is_some_and(|at_ms| now_ms < at_ms + PROBATION_MS)
     }
 
     /// Whether all instances run the present specification, and none waits for a successor.

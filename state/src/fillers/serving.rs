@@ -77,6 +77,8 @@ pub struct CachedFile {
     pub token_secret: Since<4, Option<String>>,
     /// Patterns that select the files of a repository. If empty, all files are downloaded.
     pub include: Since<4, Vec<String>>,
+    /// The commit that a repository's branch or tag pointed to when its filler was deployed.
+    pub commit: Since<6, Option<String>>,
 }
 
 impl Serving {
@@ -98,6 +100,10 @@ impl Serving {
     pub(crate) fn secret_ids(&self) -> impl Iterator<Item = SecretId> {
         let tokens = self.cache.iter().filter_map(|file| self.token_of(file));
         self.secrets.ids().map(|(_, id)| id).chain(tokens)
+    }
+
+    pub(crate) fn has_commits(&self) -> bool {
+        self.cache.iter().any(|file| file.commit.is_some())
     }
 
     /// Whether it has fields that need [`Feature::HostedModels`].
@@ -144,10 +150,30 @@ impl Patience {
 }
 
 impl CachedFile {
+    /// Whether `from` names a branch or a tag of a repository, whose files can change.
+    pub fn follows_branch(&self) -> bool {
+        self.from.starts_with("hf://")
+            && !self.from.split_once('@').is_some_and(|(_, revision)| Self::is_commit(revision))
+    }
+
+    /// Whether a revision is the full hash of a commit.
+    pub fn is_commit(revision: &str) -> bool {
+        revision.len() == 40 && revision.bytes().all(|byte| byte.is_ascii_hexdigit())
+    }
+
+    /// The source that agents download.
+    pub fn source(&self) -> String {
+        let repository = self.from.split('@').next().unwrap_or_default();
+        self.commit
+            .as_ref()
+            .map_or_else(|| self.from.clone(), |commit| format!("{repository}@{commit}"))
+    }
+
     /// The number under which nodes keep the file. It follows from the checksum, or from the source if there is none.
     /// `private` is not part of it, so that marking a file as private also applies to the copies that nodes already have.
     pub fn key(&self) -> u128 {
-        let mut hasher = Sha256::new_with_prefix(self.sha256.as_ref().unwrap_or(&self.from));
+        let mut hasher =
+            Sha256::new_with_prefix(self.sha256.clone().unwrap_or_else(|| self.source()));
         for pattern in self.include.iter() {
             hasher.update(b"\0");
             hasher.update(pattern);

@@ -279,6 +279,13 @@ features! {
         ReplicaSupervision,
         /// One component of a batch job can be canceled.
         ComponentCancels,
+        /// An instance that fails a gateway's test is replaced, failures on one node roll back no revision, and an update
+        /// keeps the measured value.
+        InstanceTests,
+        /// A revision of a filler records the commits of its repositories.
+        PinnedWeights,
+        /// The batch store has an identity, buyers have batch limits, batches wait for funds, and models share spare GPUs.
+        SharedBatches,
     }
 }
 

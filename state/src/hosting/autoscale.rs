@@ -12,7 +12,7 @@ use std::{
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    Cluster, Filler, FillerId, FillerState, HOUR_MS, Serve, Since, Spare, WHOLE_MILLI, Why,
+    Batch, Cluster, Filler, FillerId, FillerState, HOUR_MS, Serve, Since, Spare, WHOLE_MILLI, Why,
     jobs::spec::MAX_VALUE_MICROS, market::PICOS_PER_MICRO,
 };
 
@@ -66,6 +66,8 @@ pub struct Autoscaler {
     fillers: BTreeMap<FillerId, [History; 2]>,
     decided_ms: Option<u64>,
     census: Census,
+    /// Whether no gateway can run batches, so that they need no instances.
+    pub lacks_store: bool,
 }
 
 /// Counts the instances of each filler, and reads only the instances that have changed since the last count.
@@ -157,7 +159,9 @@ impl Autoscaler {
                 };
             }
             assign(&mut members, None, shared);
-            assign_batches(&mut members, view, model);
+            let batches =
+                view.runnable_batches().filter(|it| it.input.model == model && !self.lacks_store);
+            assign_batches(&mut members, batches);
 
             let active: u64 = pools.iter().map(|(_, (load, _))| load.active).sum();
             let busy = active.min(members.iter().map(Member::ready_slots).sum());
@@ -211,8 +215,10 @@ impl Autoscaler {
         with_batches.need(if member.count > member.interactive { member.count } else { 0 }, now_ms);
         let total = with_batches.highest(idle_ms, now_ms).clamp(wanted, settings.max_instances);
         // The additional instances of an update are not spare: the old ones stop as soon as they are ready.
-        let is_running =
-            member.has.staying.min(total) > wanted && view.headcount(filler).earlier == 0;
+        let is_running = match view.headcount(filler).earlier {
+            earlier if filler.is_on_trial() => earlier.min(total) > wanted,
+            earlier => member.has.staying.min(total) > wanted && earlier == 0,
+        };
         let spare = Spare { instances: total - wanted, is_running };
         let differs = |value: &u64| {
             let known = filler.measured_value_micros();
@@ -366,7 +372,7 @@ fn assign(members: &mut [Member<'_>], tenant: Option<&String>, mut requests: u64
 }
 
 /// Adds the demand of a model's batches. An instance with interactive requests may have no slots left for them.
-fn assign_batches(members: &mut [Member<'_>], view: &Cluster, model: &str) {
+fn assign_batches<'a>(members: &mut [Member<'_>], batches: impl Iterator<Item = &'a Batch>) {
     for member in members.iter_mut() {
         member.interactive = member.count;
         member.requests = member.requests.next_multiple_of(member.serve.concurrency.into());
@@ -375,7 +381,7 @@ fn assign_batches(members: &mut [Member<'_>], view: &Cluster, model: &str) {
             member.available = member.has.staying.max(busy);
         }
     }
-    for batch in view.runnable_batches().filter(|batch| batch.input.model == model) {
+    for batch in batches {
         let slots = batch.remaining().div_ceil(LINES_PER_SLOT).into();
         let shared = assign(members, Some(&batch.tenant), slots);
         assign(members, None, shared);

@@ -128,11 +128,21 @@ pub struct TokenLimits {
     pub concurrency: Option<u64>,
     /// The buyer's share of an overloaded model, relative to other buyers.
     pub weight: u32,
+    /// The total size of the buyer's batch files. `None` selects the default.
+    pub storage_mib: Since<6, Option<u64>>,
+    /// Whether the buyer cannot upload files or run batches.
+    pub batches_are_off: Since<6, bool>,
 }
 
 impl Default for TokenLimits {
     fn default() -> Self {
-        TokenLimits { rates: RateLimits::default(), concurrency: None, weight: 1 }
+        TokenLimits {
+            rates: RateLimits::default(),
+            concurrency: None,
+            weight: 1,
+            storage_mib: Since(None),
+            batches_are_off: Since(false),
+        }
     }
 }
 
@@ -140,6 +150,7 @@ impl TokenLimits {
     pub(crate) fn validate(&self) -> Result<(), FieldError> {
         self.rates.validate()?;
         rules::range("concurrency", self.concurrency.unwrap_or(1), 1, 1_000_000)?;
+        rules::range("storage_mib", self.storage_mib.unwrap_or(0), 0, 1 << 40)?;
         rules::range("weight", self.weight.into(), 1, 1_000)
     }
 }

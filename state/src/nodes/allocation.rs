@@ -165,12 +165,14 @@ pub enum StopReason {
     NoProgress,
     /// The cluster was restored, and the attempt had already ended, or its node may have been leased since the backup.
     Restored,
+    /// The instance has failed a gateway's test requests.
+    FailedTest,
 }
 
 impl StopReason {
-    /// Whether an instance was given up because of its probe.
+    /// Whether an instance was given up because of its probe or a gateway's test.
     pub(crate) fn is_failed_probe(self) -> bool {
-        matches!(self, StopReason::Hung | StopReason::NeverReady)
+        matches!(self, StopReason::Hung | StopReason::NeverReady | StopReason::FailedTest)
     }
 
     /// Whether the job continues, so that its next attempt can keep some of these places.

@@ -163,4 +163,6 @@ pub enum Problem {
     ReductionExceedsLimit,
     Roles(crate::RoleProblem),
     RunsPods,
+    BatchesOff,
+    StorageQuota { needed_mib: u64, limit_mib: u64 },
 }

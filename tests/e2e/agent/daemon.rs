@@ -431,6 +431,7 @@ async fn logs_are_read_from_the_end_and_followed() {
         let stream = "stdout".to_string();
         Kind::ReadLog(ReadLog {
             gpu_span_ms: Default::default(),
+            repository: None,
             session: String::new(),
             read,
             owner: task.owner.clone(),

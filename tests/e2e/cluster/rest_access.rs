@@ -22,9 +22,9 @@ const POLICY: &[(&str, &str)] = &[
     ("viewer submitter auditor", "get_fabric diff_fabric stream_occupancy list_faults what_if"),
     (
         "auditor billing buyer",
-        "list_buyers download_invoice export_usage get_earnings get_key_usage list_batches",
+        "list_buyers download_invoice export_usage get_earnings get_key_usage list_batches list_batch_files",
     ),
-    ("buyer", "cancel_batch"),
+    ("buyer", "cancel_batch delete_batch_file"),
     ("auditor", "export_audit_log"),
     (
         "",

@@ -52,6 +52,12 @@ pub(crate) struct State {
     pub(crate) hides_context: bool,
     pub(crate) version: &'static str,
     pub(crate) seen: Vec<Seen>,
+    /// The response to the gateway's test requests, if they do not succeed.
+    pub(crate) fault: Option<Act>,
+    pub(crate) fails_only_chats: bool,
+    /// Whether the token count in the metrics rises, and how often the metrics were read.
+    pub(crate) is_generating: bool,
+    pub(crate) scrapes: u64,
     /// The connections that carried a request, and those that the gateway closed during a response.
     pub(crate) connections: usize,
     pub(crate) cancelled: usize,
@@ -114,6 +120,18 @@ impl Engine {
                 let context = (!self.state().hides_context).then_some(CONTEXT_TOKENS);
                 let model = json!({"id": "weights", "max_model_len": context});
                 vec![Act::Json(200, json!({"data": [model]}).to_string())]
+            } else if head.starts_with("GET /metrics") {
+                let mut state = self.state();
+                state.scrapes += 1;
+                let tokens = state.scrapes * u64::from(state.is_generating);
+                vec![Act::Json(200, format!("vllm:generation_tokens_total {tokens}"))]
+            } else if !head.contains("x-request-id") {
+                let state = self.state();
+                let fault = state
+                    .fault
+                    .clone()
+                    .filter(|_| !state.fails_only_chats || head.contains("/chat/"));
+                vec![fault.unwrap_or(Act::Json(200, "{}".into()))]
             } else {
                 let text = String::from_utf8(body).unwrap();
                 let seen = Seen { head, body: serde_json::from_str(&text).unwrap(), text };

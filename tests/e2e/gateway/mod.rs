@@ -10,6 +10,7 @@ mod admission;
 mod billing;
 mod fairness;
 mod forwarding;
+mod health;
 mod interruption;
 mod limits;
 mod llama_cpp;

@@ -31,7 +31,7 @@ async fn instances_that_leave_soon_get_no_requests() {
 }
 
 #[tokio::test]
-async fn errors_do_not_take_an_instance_out_of_service() {
+async fn a_clients_errors_do_not_take_an_instance_out_of_service() {
     let rig = Rig::start().await;
     for _ in 0..20 {
         rig.engines[0].then([Act::Json(400, "the engine's words".into())]);

@@ -226,6 +226,13 @@ pub(crate) fn show(filler: &FillerView, now_ms: u64, colour: bool) -> Printable 
         ("Keeps", guarantee.unwrap_or_default()),
         ("Spread", spec.spread.clone().unwrap_or_default()),
         ("Files", words::shortened(&files.join(", "), 200)),
+        (
+            "Commits",
+            Vec::from_iter(
+                filler.commits.iter().map(|(from, commit)| format!("{commit} of {from}")),
+            )
+            .join(", "),
+        ),
         ("Warm-up", warm_up),
         ("Notice", format!("{}{withdraw}", duration_text(spec.notice_ms))),
         ("Command", words::command(&spec.command)),

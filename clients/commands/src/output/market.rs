@@ -149,7 +149,18 @@ pub(crate) fn buyers(buyers: &[Buyer], colour: bool) -> Printable {
         let values = [limits.requests_per_minute, limits.tokens_per_minute, limits.concurrency];
         let values =
             values.map(|limit| number(limit.map_or("-".into(), |value| value.to_string())));
-        Some([word(&one.tenant), number(limits.weight)].into_iter().chain(values).collect())
+        let batches = word(match limits.storage_mib {
+            _ if limits.batches_are_off => "off".into(),
+            Some(mib) => format!("up to {}", rowen_views::words::memory(mib)),
+            None => "on".into(),
+        });
+        Some(
+            [word(&one.tenant), number(limits.weight)]
+                .into_iter()
+                .chain(values)
+                .chain([batches])
+                .collect(),
+        )
     };
     let reserved = buyers.iter().flat_map(|buyer| {
         buyer.reserved.iter().map(|one| {
@@ -168,7 +179,7 @@ pub(crate) fn buyers(buyers: &[Buyer], colour: bool) -> Printable {
             colour,
         ),
         columns_if_any(
-            &["TENANT", "WEIGHT", "RPM", "TPM", "CONCURRENCY"],
+            &["TENANT", "WEIGHT", "RPM", "TPM", "CONCURRENCY", "BATCHES"],
             buyers.iter().filter_map(limited).collect(),
             colour,
         ),

@@ -1,6 +1,6 @@
 //! Formats hosted models, their token prices and their batches.
 
-use rowen_api::v1::{Batch, HostedModel, ListPricesResponse, RateLimits, TokenPrice};
+use rowen_api::v1::{Batch, HostedModel, ListPricesResponse, RateLimits, StoredFile, TokenPrice};
 use rowen_terminal::Printable;
 use rowen_views::some;
 
@@ -69,7 +69,10 @@ pub(crate) fn batches(batches: &[Batch], colour: bool) -> Printable {
             word(&batch.id),
             word(&batch.tenant),
             word(&batch.model),
-            state(&batch.status),
+            batch.wait_reason.as_ref().map_or_else(
+                || state(&batch.status),
+                |why| word(format!("{} ({why})", batch.status)),
+            ),
             number(format!("{}/{}", batch.completed, batch.total)),
             number(batch.failed.to_string()),
             number(money(batch.amount_micros)),
@@ -78,6 +81,29 @@ pub(crate) fn batches(batches: &[Batch], colour: bool) -> Printable {
     };
     let header = ["BATCH", "TENANT", "MODEL", "STATUS", "ANSWERED", "FAILED", "COST", "END"];
     columns(&header, batches.iter().map(row).collect(), colour)
+}
+
+/// `model batch files`: the files, which are sorted by tenant, and the total of each tenant.
+pub(crate) fn files(files: &[StoredFile], colour: bool) -> Printable {
+    if files.is_empty() {
+        return "No batch files.".into();
+    }
+    let bytes = |count| number(rowen_views::words::grouped(count));
+    let row = |file: &StoredFile| {
+        let expires = word(moment::both(file.expires_unix_ms));
+        vec![word(&file.id), word(&file.tenant), bytes(file.bytes), expires, word(&file.name)]
+    };
+    let totals = files.chunk_by(|a, b| a.tenant == b.tenant).map(|own| {
+        vec![word(&own[0].tenant), number(own.len()), bytes(own.iter().map(|it| it.bytes).sum())]
+    });
+    paragraphs([
+        columns(
+            &["FILE", "TENANT", "BYTES", "EXPIRES", "NAME"],
+            files.iter().map(row).collect(),
+            colour,
+        ),
+        columns(&["TENANT", "FILES", "BYTES"], totals.collect(), colour),
+    ])
 }
 
 /// `price list`: the prices of leases, followed by those of hosted models.

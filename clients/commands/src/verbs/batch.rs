@@ -1,7 +1,10 @@
-//! `model batch list` and `cancel`: manage the batches that buyers have submitted to gateways.
+//! `model batch`: manages the batches and files that buyers have submitted to gateways.
 
 use clap::Subcommand;
-use rowen_api::v1::{CancelBatchRequest, ListBatchesRequest, ListBatchesResponse};
+use rowen_api::v1::{
+    CancelBatchRequest, DeleteStoredFileRequest, ListBatchesRequest, ListBatchesResponse,
+    ListStoredFilesRequest, ListStoredFilesResponse,
+};
 use rowen_client::{CallError, Client};
 
 use super::session::{Session, WatchArgs};
@@ -32,6 +35,24 @@ pub(crate) enum BatchVerb {
         #[arg(value_name = "BATCH")]
         id: String,
     },
+    /// List the files in the batch store, and each buyer's total.
+    #[command(after_help = "Example:\n  rowen model batch files --tenant acme")]
+    Files {
+        /// List only this buyer's files [default: all that you can view]
+        #[arg(long, value_name = "TENANT")]
+        tenant: Option<String>,
+        #[command(flatten)]
+        watch: WatchArgs,
+    },
+    /// Delete a file permanently. A batch that reads the file continues.
+    #[command(
+        after_help = "Example:\n  rowen model batch delete-file file-5f0c1e7a9b3d4c268e41a7d09c6b2f14"
+    )]
+    DeleteFile {
+        /// ID of the file.
+        #[arg(value_name = "ID")]
+        id: String,
+    },
 }
 
 /// `model batch …`.
@@ -41,6 +62,18 @@ pub(super) async fn run(session: &mut Session, verb: BatchVerb) -> Outcome {
             let (tenant, colour) = (tenant.unwrap_or_default(), session.out.colour);
             let fetch = async |client: &mut Client| list(client, &tenant, all).await;
             session.list(watch.watch, fetch, |all| output::batches(&all.batches, colour)).await
+        }
+        BatchVerb::Files { tenant, watch } => {
+            let (tenant, colour) = (tenant.unwrap_or_default(), session.out.colour);
+            let fetch = async |client: &mut Client| files(client, &tenant).await;
+            session.list(watch.watch, fetch, |all| output::files(&all.files, colour)).await
+        }
+        BatchVerb::DeleteFile { id } => {
+            let file = session
+                .client
+                .delete_stored_file(DeleteStoredFileRequest { request: None, id })
+                .await?;
+            session.done(&file, &format!("Deleted {} of {}.", file.id, file.tenant))
         }
         BatchVerb::Cancel { id } => {
             let batch =
@@ -65,5 +98,20 @@ pub(super) async fn list(
         listed.batches.extend(page.batches);
         listed.has_more = page.has_more;
     }
+    Ok(listed)
+}
+
+/// Reads all pages, and sorts the files by tenant and age.
+async fn files(client: &mut Client, tenant: &str) -> Result<ListStoredFilesResponse, CallError> {
+    let mut listed = ListStoredFilesResponse { files: Vec::new(), has_more: true };
+    while listed.has_more {
+        let after = listed.files.last().map(|file| file.id.clone()).unwrap_or_default();
+        let page = client
+            .list_stored_files(ListStoredFilesRequest { tenant: tenant.into(), after, limit: 0 })
+            .await?;
+        listed.files.extend(page.files);
+        listed.has_more = page.has_more;
+    }
+    listed.files.sort_by_cached_key(|file| (file.tenant.clone(), file.created_unix_ms));
     Ok(listed)
 }

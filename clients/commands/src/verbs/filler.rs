@@ -218,7 +218,8 @@ async fn deploy(session: &mut Session, args: DeployArgs) -> Outcome {
     let (model, has_secrets) =
         (spec.serve.as_ref().map(|serve| serve.model.clone()), !spec.secrets.is_empty());
     let request = DeployFillerRequest { request: None, spec: Some(spec), canary: args.canary };
-    let index = session.client.deploy_filler(request).await?.index;
+    let deployed = session.client.deploy_filler(request).await?;
+    deployed.warnings.iter().for_each(|warning| note(&format!("warning: {warning}")));
     if has_secrets {
         warn_of_old_secrets(&mut session.client, &name).await;
     }
@@ -231,7 +232,7 @@ async fn deploy(session: &mut Session, args: DeployArgs) -> Outcome {
         ),
         false => format!("Deployed filler {name}."),
     };
-    session.done(&FillerChangedView::new(&name, index), &text)
+    session.done(&FillerChangedView::new(&name, deployed.index), &text)
 }
 
 /// The deployment has already succeeded, so a failure to read the filler only omits the warning.

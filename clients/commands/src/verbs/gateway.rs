@@ -63,6 +63,9 @@ pub(crate) struct GatewayArgs {
     /// This applies to streams. An answer that is not streamed may take an hour, or this time if it is longer.
     #[arg(long, value_name = "DURATION", default_value = "5m", value_parser = rowen_spec::duration)]
     stall_timeout: Duration,
+    /// How long an instance may make no progress on any request, including the gateway's test, before it is replaced.
+    #[arg(long, value_name = "DURATION", default_value = "45s", value_parser = rowen_spec::duration)]
+    test_timeout: Duration,
     /// How long the events of a fast stream may wait, so that they can be written together.
     ///
     /// The first token never waits. With 0, every event is written at once, which uses more CPU time.
@@ -125,6 +128,7 @@ fn config(args: GatewayArgs, cluster: Options) -> anyhow::Result<Config> {
         "--max-buffered-size must be at least twice --max-body-size"
     );
     ensure!(!args.stall_timeout.is_zero(), "--stall-timeout must be longer than 0");
+    ensure!(args.test_timeout >= Duration::from_secs(1), "--test-timeout must be at least 1s");
     ensure!(!args.client_timeout.is_zero(), "--client-timeout must be longer than 0");
     ensure!(args.flush_interval <= Duration::from_secs(1), "--flush-interval must be at most 1s");
     let defaults = Config::new(args.listen, args.data_dir, cluster);
@@ -143,6 +147,7 @@ fn config(args: GatewayArgs, cluster: Options) -> anyhow::Result<Config> {
         batch_fill_percent: args.batch_fill,
         hold: args.hold,
         stall_timeout: args.stall_timeout,
+        test_timeout: args.test_timeout,
         flush_interval: args.flush_interval,
         client_timeout: args.client_timeout,
         shutdown_timeout: args.shutdown_timeout,

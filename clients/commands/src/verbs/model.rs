@@ -41,7 +41,7 @@ pub(crate) enum ModelVerb {
         after_help = "Example:\n  rowen model reserve smollm2 --tenant acme --tpm 100k --per-hour 4"
     )]
     Reserve(ReserveArgs),
-    /// List and cancel batches of inference requests.
+    /// Manage batches of inference requests and their files.
     #[command(subcommand, arg_required_else_help = true)]
     Batch(BatchVerb),
 }

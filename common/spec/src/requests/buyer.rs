@@ -1,6 +1,6 @@
 //! The requests that change buyers and their balances.
 
-use clap::Args;
+use clap::{Args, builder::BoolishValueParser};
 use rowen_api::v1;
 use schemars::JsonSchema;
 use serde::Deserialize;
@@ -41,6 +41,12 @@ pub struct BuyerRequest {
     /// Share of an overloaded model, relative to other buyers [default: 1]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=1_000))]
     weight: Option<u32>,
+    /// Maximum total size of the buyer's batch files [default: 100GiB]
+    #[arg(long = "storage", value_name = "SIZE", value_parser = mib)]
+    storage_mib: Option<u64>,
+    /// Whether the buyer can upload files and run batches [default: on]
+    #[arg(long, value_name = "on|off", value_parser = BoolishValueParser::new(), hide_possible_values = true)]
+    batches: Option<bool>,
 }
 
 impl BuyerRequest {
@@ -57,6 +63,8 @@ impl BuyerRequest {
             tokens_per_minute: limit(self.tokens_per_minute),
             concurrency: limit(self.concurrency),
             weight: self.weight,
+            storage_mib: self.storage_mib,
+            batches_are_off: self.batches.map(|is_on| !is_on),
         }
     }
 }
@@ -84,6 +92,11 @@ impl AdjustmentRequest {
         let AdjustmentRequest { amount_micros, reason } = self;
         v1::AdjustRequest { request, tenant: tenant.to_owned(), amount_micros, is_payment, reason }
     }
+}
+
+fn mib(text: &str) -> Result<u64, String> {
+    let size: crate::Size = text.parse()?;
+    size.missing_unit(1..=999_999).map_or(Ok(size.bytes.div_ceil(1 << 20)), Err)
 }
 
 fn signed(text: &str) -> Result<i64, String> {

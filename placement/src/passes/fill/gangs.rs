@@ -90,7 +90,10 @@ impl<'a> Filling<'_, 'a> {
         );
         let required = request.gang.map_or(Level::Site, |gang| gang.required);
         // In a tighter domain, one new instance could stop several old ones.
-        let replaces = matches!(search.source, Source::Evicting(who) if who != Victims::Cheaper);
+        let replaces = matches!(
+            search.source,
+            Source::Evicting(Victims::Own | Victims::OwnMinimum | Victims::Trial)
+        );
         let is_useful = |level: &Level| {
             let is_large = index.largest(*level) >= request.workers() as u32 * request.claim.gpus;
             is_large
@@ -193,16 +196,15 @@ impl<'a> Filling<'_, 'a> {
 
     /// Whether the victims' fillers keep their minimums, where that is required. An offer checks only its own node.
     fn may_evict_all(&mut self, search: &Search<'_, 'a>, victims: &BTreeSet<AllocationId>) -> bool {
-        if search.source == Source::Evicting(Victims::OwnMinimum)
-            || search.request.tier == Tier::Minimum
-        {
+        let Source::Evicting(who) = search.source else { return true };
+        if who == Victims::OwnMinimum || search.request.tier == Tier::Minimum {
             return true;
         }
         let (view, mut taken) = (self.draft.view, BTreeMap::<FillerId, (u32, u32)>::new());
         victims.iter().filter_map(|id| view.instance_with_filler(*id)).all(|(victim, filler)| {
             let (all, ready) = taken.entry(filler.id).or_default();
             (*all, *ready) = (*all + 1, *ready + u32::from(filler.is_ready(victim)));
-            let (spare, spare_ready) = self.census.beyond_minimum(filler);
+            let (spare, spare_ready) = self.evictable(search.request, who, filler);
             *all <= spare && *ready <= spare_ready
         })
     }

@@ -28,6 +28,8 @@ pub(super) enum Victims {
     /// Instances of lower-value fillers. These fillers keep their minimum, unless the new instances belong to a minimum
     /// too.
     Cheaper,
+    /// Spare instances of fillers that have more than their share of the spare GPUs.
+    Spare,
     /// The filler's instances of an earlier revision, as long as its minimum stays ready.
     Own,
     /// The filler's instances of an earlier revision, even if fewer than its minimum stay ready.
@@ -40,7 +42,7 @@ impl Victims {
     /// Whether one of the filler's own instances may be evicted.
     pub(super) fn has_own(self, filler: &Filler, instance: &Allocation) -> bool {
         match self {
-            Victims::Cheaper => false,
+            Victims::Cheaper | Victims::Spare => false,
             Victims::Own | Victims::OwnMinimum => filler.is_former(instance),
             Victims::Trial => filler.gives_way(instance),
         }

@@ -116,6 +116,13 @@ impl<'a> Filling<'_, 'a> {
                 });
                 may_do.map(|(_, pos)| pos).collect()
             }
+            Victims::Spare => {
+                let rivals =
+                    draft.view.fillers().values().filter(|one| self.has_later_spare(one, filler));
+                let nodes =
+                    rivals.flat_map(|one| self.census.staying(one)).flat_map(Allocation::nodes);
+                nodes.filter_map(|node| draft.view.pos_of(node)).collect()
+            }
             _ => {
                 let own = self.census.staying(filler).filter(|one| who.has_own(filler, one));
                 own.flat_map(Allocation::nodes).filter_map(|node| draft.view.pos_of(node)).collect()
@@ -149,6 +156,7 @@ impl<'a> Filling<'_, 'a> {
             let is_open = occupant.fate == Fate::Evictable;
             let theirs = theirs.filter(|theirs| match who {
                 Victims::Cheaper => is_open && request.filler.outbids(theirs),
+                Victims::Spare => is_open && view.spare_instances(theirs).is_running,
                 _ => {
                     let is_own = theirs.id == request.filler.id && who.has_own(theirs, one);
                     is_own && (is_open || one.service.guaranteed.is_some())
@@ -159,7 +167,7 @@ impl<'a> Filling<'_, 'a> {
                     return true;
                 }
                 let (all, ready) =
-                    spare.entry(theirs.id).or_insert_with(|| self.census.beyond_minimum(theirs));
+                    spare.entry(theirs.id).or_insert_with(|| self.evictable(request, who, theirs));
                 let is_ready = u32::from(theirs.is_ready(one));
                 let may = *all > 0 && *ready >= is_ready;
                 if may {

@@ -137,6 +137,17 @@ impl Cache {
         Ok(())
     }
 
+    /// The commit that a repository's revision points to now.
+    pub(crate) async fn commit(
+        &self,
+        KeyedFile { file, token, .. }: KeyedFile,
+    ) -> anyhow::Result<String> {
+        let from = file.unwrap_or_default().from;
+        let repository = hub::Repository::new(&self.hub, from.trim_start_matches(hub::SCHEME))?;
+        let session = Session::new(&self.network, &repository.endpoint, &token)?;
+        repository.commit(&session).await
+    }
+
     /// Returns false if the cache does not have the file.
     async fn link(&self, key: &str, file: &CachedFile, link: PathBuf) -> anyhow::Result<bool> {
         let (store, key, file) = (self.store.clone(), key.to_owned(), file.clone());

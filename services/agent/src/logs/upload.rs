@@ -4,13 +4,14 @@
 //! readers on a shared connection would fill the window and block both heartbeats and other readers.
 
 use rowen_api::v1::{
-    AgentMessage, LogChunk, agent_message::Kind, agent_service_client::AgentServiceClient,
+    AgentMessage, KeyedFile, LogChunk, agent_message::Kind,
+    agent_service_client::AgentServiceClient,
 };
 use rowen_tls::Connector;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 
-use crate::stream;
+use crate::{launch::cache::Cache, stream};
 
 /// The route by which a log reaches the replica.
 pub(crate) struct Way {
@@ -22,6 +23,16 @@ pub(crate) struct Way {
 }
 
 impl Way {
+    /// Responds to a request for the commit of a repository.
+    pub(crate) async fn send_commit(self, read: u64, cache: Cache, repository: KeyedFile) {
+        let mut chunk = LogChunk { read, stream: "commit".into(), end: true, ..Default::default() };
+        match Box::pin(cache.commit(repository)).await {
+            Ok(commit) => chunk.data = commit.into(),
+            Err(error) => chunk.error = format!("{error:#}"),
+        }
+        _ = self.among_others.send(AgentMessage { kind: Some(Kind::Log(chunk)) }).await;
+    }
+
     /// Sends chunks until the channel closes or the replica cancels the read.
     pub(crate) async fn send(self, mut chunks: mpsc::Receiver<LogChunk>) {
         if let Some((server, connector)) = &self.apart {

@@ -1,6 +1,11 @@
 //! Serves `/v1/files` and `/v1/batches`. Every lookup names the caller's tenant, so other tenants' IDs are not found.
 
-use std::{collections::BTreeMap, sync::Arc, time::Duration};
+use std::{
+    cmp::Reverse,
+    collections::{BTreeMap, VecDeque},
+    sync::Arc,
+    time::Duration,
+};
 
 use bytes::Bytes;
 use futures::{StreamExt as _, TryStreamExt as _, future::ready, stream::BoxStream};
@@ -20,6 +25,7 @@ use tokio::{
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::{
+    identity::identify,
     link::{Link, unavailable},
     objects,
     store::{SEGMENT_BYTES, Store, random},
@@ -28,6 +34,7 @@ use super::{
 use crate::{
     failure::{Failure, excerpt},
     shared::Shared,
+    sync::lock,
 };
 
 /// The most calls to the leader at once. A tenant always uses the same link, so it cannot occupy all of them.
@@ -35,12 +42,15 @@ const LINKS: usize = 8;
 const LINK_TIMEOUT: Duration = Duration::from_secs(10);
 const READ_AHEAD: usize = 4;
 const MAX_CREATE_BYTES: usize = 64 << 10;
+const PAGE_ENDS: usize = 1_024;
 
 /// The Files and Batches APIs of a gateway that has a store.
 pub(crate) struct Api {
     shared: Arc<Shared>,
     store: Store,
     links: [Mutex<Link>; LINKS],
+    /// The creation time and the ID of the last file of recent pages. A client may delete it before it asks for the next.
+    page_ends: std::sync::Mutex<VecDeque<(u64, String)>>,
 }
 
 pub(crate) enum Reply {
@@ -65,7 +75,12 @@ struct Expiry {
 
 impl Api {
     pub(crate) fn new(shared: &Arc<Shared>, store: Store) -> Api {
-        Api { shared: shared.clone(), store, links: [(); LINKS].map(|()| Link::new(shared).into()) }
+        Api {
+            shared: shared.clone(),
+            store,
+            links: [(); LINKS].map(|()| Link::new(shared).into()),
+            page_ends: Default::default(),
+        }
     }
 
     pub(crate) fn has_path(path: &str) -> bool {
@@ -83,10 +98,16 @@ impl Api {
     ) -> Result<Reply, Failure> {
         let path: Vec<_> = head.uri.path().split('/').filter(|it| !it.is_empty()).skip(1).collect();
         Ok(Reply::Json(match (head.method.as_str(), &path[..]) {
+            ("POST", ["files" | "batches"]) if self.is_off_for(key) => {
+                let message =
+                    "batches are turned off for this account; ask the operator to turn them on";
+                return Err(Failure::new(403, "batches_disabled", message));
+            }
             ("POST", ["files"]) => self.upload(key, head, body).await?,
             ("GET", ["files"]) => self.list_files(key, head).await?,
             ("GET", ["files", id]) => objects::file(&self.file(key, id).await?),
             ("GET", ["files", id, "content"]) => {
+                self.require_store(key).await?;
                 return self.content(self.file(key, id).await?).await;
             }
             ("DELETE", ["files", id]) => {
@@ -108,12 +129,30 @@ impl Api {
         }))
     }
 
+    fn is_off_for(&self, key: &CatalogKey) -> bool {
+        let limits = self.shared.catalog().tenants.get(&key.tenant).and_then(|it| it.limits);
+        limits.is_some_and(|it| it.batches_are_off)
+    }
+
+    /// A request can arrive before the first periodic check, or just after the store has returned.
+    async fn require_store(&self, key: &CatalogKey) -> Result<(), Failure> {
+        if !lock(&self.store.status).is_identified {
+            let mut link = self.link(key).await?;
+            timeout(LINK_TIMEOUT, Box::pin(identify(&mut link, &self.store)))
+                .await
+                .map_err(unavailable)?
+                .map_err(unavailable)?;
+        }
+        Ok(())
+    }
+
     async fn upload(
         &self,
         key: &CatalogKey,
         head: &Parts,
         body: &mut Incoming,
     ) -> Result<Value, Failure> {
+        self.require_store(key).await?;
         let mut upload = Upload::new(&self.shared, &self.store, &key.tenant);
         upload.receive(&self.shared, &head.headers, body).await?;
         // A call that is interrupted or times out may still be applied.
@@ -125,13 +164,22 @@ impl Api {
 
     async fn list_files(&self, key: &CatalogKey, head: &Parts) -> Result<Value, Failure> {
         let (limit, mut files) = (limit(head, 10_000, 10_000)?, self.files(key, "").await?);
-        if parameter(head, "order").is_some_and(|order| order == "asc") {
+        let is_ascending = parameter(head, "order").is_some_and(|order| order == "asc");
+        if is_ascending {
             files.reverse();
         }
         if let Some(after) = parameter(head, "after") {
-            match files.iter().position(|file| file.id == after) {
-                Some(at) => drop(files.drain(..=at)),
-                // The client deletes files as it lists them. Starting again skips none.
+            let listed =
+                files.iter().find(|file| file.id == after).map(|file| file.created_unix_ms);
+            match listed
+                .or_else(|| lock(&self.page_ends).iter().find(|it| it.1 == after).map(|it| it.0))
+            {
+                Some(ms) => files.retain(|it| {
+                    it.id != after
+                        && ((Reverse(it.created_unix_ms), &it.id) < (Reverse(ms), &after))
+                            == is_ascending
+                }),
+                // Another gateway has served the previous page. Starting again skips no file.
                 None if after.starts_with("file-") => {}
                 None => return Err(Failure::invalid("after", "after must be the ID of a file")),
             }
@@ -140,6 +188,11 @@ impl Api {
             files.retain(|file| objects::purpose(file) == purpose);
         }
         let page: Vec<_> = files.iter().take(limit as usize).map(objects::file).collect();
+        if let Some(last) = files[..page.len()].last() {
+            let mut ends = lock(&self.page_ends);
+            ends.push_front((last.created_unix_ms, last.id.clone()));
+            ends.truncate(PAGE_ENDS);
+        }
         Ok(objects::list(&page, files.len() > page.len()))
     }
 
@@ -175,7 +228,7 @@ impl Api {
         };
         match created.await {
             Err(failure) if failure.status >= 500 && given_id.is_none() => Err(failure
-                .unknown_outcome(format!(
+                .without_retry(format!(
                     "the batch service is unavailable, and {id} may have been created; \
                  look it up before you try again"
                 ))),
@@ -273,12 +326,13 @@ impl NewBatch {
             return Err(Failure::new(413, "request_too_large", message));
         }
         let body = body.strip_prefix("\u{feff}".as_bytes()).unwrap_or(body);
-        let new: NewBatch = serde_json::from_slice(body).map_err(|error| {
+        let mut new: NewBatch = serde_json::from_slice(body).map_err(|error| {
             Failure::new(400, "invalid_json", format!("the body is invalid: {error}"))
         })?;
         if new.completion_window != "24h" {
             return Err(Failure::invalid("completion_window", "completion_window must be \"24h\""));
         }
+        new.endpoint = super::input::with_version(new.endpoint);
         Ok(new)
     }
 

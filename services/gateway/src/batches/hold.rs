@@ -4,10 +4,9 @@ use std::sync::Arc;
 
 use crate::{
     billing::{
-        admission::{Caller, room, unaffordable},
+        admission::{Caller, room},
         funds::Payer,
     },
-    failure::Failure,
     shared::Shared,
     sync::lock,
 };
@@ -20,18 +19,19 @@ pub(super) struct Hold {
 }
 
 impl Hold {
-    /// Returns `None` if the amount may become available later.
+    /// Returns `None` if other requests hold the amount. The error is the credit and the budget that the amount
+    /// requires, in millionths of a dollar.
     pub(super) fn take(
         shared: &Arc<Shared>,
         caller: &Caller,
         picos: u128,
-    ) -> Result<Option<Hold>, Failure> {
+    ) -> Result<Option<Hold>, u64> {
         let payers = [Payer::Key(caller.key.id), Payer::Tenant(caller.key.tenant.as_str().into())];
         let has_leader = shared.has_leader();
         let (catalog, mut ledger) = (shared.catalog(), lock(&shared.ledger));
-        let (room, is_budget) = room(shared, &catalog, &ledger.funds, caller, &payers);
+        let (room, _) = room(shared, &catalog, &ledger.funds, caller, &payers);
         if picos > room.at_most && has_leader {
-            return Err(unaffordable(is_budget));
+            return Err(ledger.funds.required_micros(picos));
         }
         // Beyond a first line, half of the funds stay available to the buyer's interactive requests.
         let kept = if room.now == room.at_most { 0 } else { room.at_most / 2 };

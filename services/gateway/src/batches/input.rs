@@ -52,14 +52,23 @@ impl Validator {
         if !self.ids.insert(xxh3_128(id.as_bytes())) {
             return Err(format!("the custom_id {:?} is not unique", excerpt(&id)));
         }
-        if !fields.decode::<String>("method").is_some_and(|it| it.eq_ignore_ascii_case("POST")) {
+        if fields.is_set("method")
+            && !fields.decode::<String>("method").is_some_and(|it| it.eq_ignore_ascii_case("POST"))
+        {
             return Err("method must be \"POST\"".into());
         }
-        let url: String = fields.decode("url").unwrap_or_default();
+        let body = fields.object("body").ok_or("body must be a JSON object")?;
+        let url = match fields.decode("url") {
+            Some(url) => with_version(url),
+            // Embeddings and Responses both have an `input`, so their lines need the URL.
+            None => {
+                let mut routes = [Route::Chat, Route::Completions].into_iter();
+                routes.find(|it| body.is_set(it.prompt_field())).map_or("", Route::path).into()
+            }
+        };
         let route = Route::of_path(&url).filter(|route| !route.is_anthropic()).ok_or(
             "url must be /v1/chat/completions, /v1/completions, /v1/embeddings or /v1/responses",
         )?;
-        let body = fields.object("body").ok_or("body must be a JSON object")?;
         let model: String = body.decode("model").ok_or("body.model must be a string")?;
         if self.summary.lines == 0 {
             (self.summary.model, self.summary.endpoint) = (model, url);
@@ -71,6 +80,11 @@ impl Validator {
         self.summary.lines += 1;
         Ok(())
     }
+}
+
+/// Adds the prefix `/v1`, which Azure's paths lack.
+pub(super) fn with_version(path: String) -> String {
+    if path.starts_with("/v1/") { path } else { format!("/v1{path}") }
 }
 
 /// The lines of a segment, without byte order marks and surrounding white space. An empty line is not a request.
@@ -125,6 +139,18 @@ mod tests {
             let error = Validator::default().push(text.as_bytes()).unwrap_err();
             assert!(error.starts_with("line 3: ") && error.contains(expected), "{error}");
         }
+    }
+
+    #[test]
+    fn the_method_and_the_url_are_optional_where_the_body_implies_them() {
+        let (mut validator, body) = (Validator::default(), json!({"model": "m", "messages": [{}]}));
+        for line in [
+            json!({"custom_id": "a", "body": body}),
+            json!({"custom_id": "b", "url": "/chat/completions", "body": body}),
+        ] {
+            validator.push(line.to_string().as_bytes()).unwrap();
+        }
+        assert_eq!(validator.finish().unwrap().endpoint, "/v1/chat/completions");
     }
 
     proptest! {

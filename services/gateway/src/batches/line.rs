@@ -2,7 +2,10 @@
 
 use std::{
     io,
-    sync::{Arc, atomic::Ordering::Relaxed},
+    sync::{
+        Arc, OnceLock,
+        atomic::{AtomicU64, Ordering::Relaxed},
+    },
     time::Duration,
 };
 
@@ -20,22 +23,21 @@ use super::{
     slot::{POLL, Slot, Waiter},
 };
 use crate::{
-    billing::{ledger::cost, usage::Usage},
+    billing::{admission::Caller, ledger::cost, usage::Usage},
     buffers::{Reservation, process},
     failure::Failure,
     json::{self, Object},
     request::{Request, Target},
     route::Route,
     routing::{
-        dispatch::{ANSWER_TIMEOUT, AVOID_MS},
+        attempts::{Attempts, status_error},
+        dispatch::ANSWER_TIMEOUT,
         instance::Instance,
     },
     shared::Shared,
     streams::transcript::{is_abandoned, label},
 };
 
-/// A line fails after this many failures of instances that were not preempted, because it may be their cause.
-const MAX_FAILURES: usize = 6;
 /// The memory for the requests of all batches, and the memory for their answers.
 pub(super) const BUFFER_BYTES: usize = 128 << 20;
 /// One tenant's part of that memory.
@@ -54,6 +56,10 @@ pub(super) struct Lines {
     /// Only a line that holds a permit looks for a slot.
     pub(super) waiting: Arc<Semaphore>,
     pub(super) answers: Reservation,
+    /// The funds that the cheapest skipped line requires, or `u64::MAX`.
+    pub(super) lacks_micros: AtomicU64,
+    /// The caller and the instance with which the first skipped line was priced.
+    pub(super) first_skipped: OnceLock<(Caller, Arc<Instance>)>,
 }
 
 impl Lines {
@@ -67,12 +73,13 @@ impl Lines {
             .expect("the semaphore is never closed")
     }
 
+    /// Returns `None` if the buyer cannot afford the line now.
     pub(super) async fn run(
         &self,
         body: Bytes,
         id: &str,
-        mut turn: OwnedSemaphorePermit,
-    ) -> Result<Outcome, Failure> {
+        turn: OwnedSemaphorePermit,
+    ) -> Result<Option<Outcome>, Failure> {
         let (route, bytes, hosts) =
             (self.route, body.len(), self.shared.config.media_hosts.clone());
         let request =
@@ -80,67 +87,88 @@ impl Lines {
         if request.is_stream {
             return Err(Failure::invalid("stream", "a batch cannot stream; remove stream"));
         }
-        let (mut failed, mut last_error) = (Vec::new(), None);
-        while failed.len() < MAX_FAILURES {
-            let (mut slot, hold) = self.admit(&request, &failed).await?;
-            drop(turn);
-            let failure = tokio::select! {
-                result = Box::pin(self.attempt(&request, id, &slot, hold)) => match result {
-                    Ok(error @ Outcome::Rejected { status: status @ 500.., .. }) => {
-                        last_error = Some(error);
-                        Some(status_error(status)).filter(|why| self.may_be_own_fault(&slot.instance, why))
-                    }
-                    Ok(outcome) => {
-                        if let Outcome::Answered { used, .. } = &outcome {
-                            slot.tokens = used.input_tokens + used.cached_tokens + used.output_tokens;
-                        }
-                        return Ok(outcome);
-                    }
-                    Err(why) => Some(why).filter(|why| self.may_be_own_fault(&slot.instance, why)),
-                },
+        let (mut attempts, mut turn) = (Attempts::default(), Some(turn));
+        loop {
+            let Some((mut slot, hold)) = self.admit(&request, &attempts).await? else {
+                return Ok(None);
+            };
+            drop(turn.take());
+            attempts.start(&slot.instance);
+            let result = tokio::select! {
+                biased;
+                result = Box::pin(self.attempt(&request, id, &slot, hold)) => Some(result),
                 () = slot.loan.notified() => None,
             };
-            if failure.is_none() {
-                slot.tokens = 0;
-            }
-            let instance = slot.instance.id;
-            drop(slot);
+            let (why, error) = match result {
+                Some(Ok(error @ Outcome::Rejected { status: status @ (404 | 500..), .. })) => {
+                    (Some(status_error(status)), Some(error))
+                }
+                Some(Ok(outcome)) => {
+                    if let Outcome::Answered { used, .. } = &outcome {
+                        slot.instance.health.note_output();
+                        slot.tokens = used.input_tokens + used.cached_tokens + used.output_tokens;
+                    }
+                    return Ok(Some(outcome));
+                }
+                result => (result.and_then(Result::err), None),
+            };
             self.shared.metrics.batch_restarts.inc();
-            if let Some(why) = failure {
-                tracing::info!(request = id, instance, "an instance failed a batch line: {why}");
-                sleep(BACKOFF * (1 << failed.len())).await;
-                failed.push(instance);
+            if why.is_some_and(|why| attempts.fail(&self.shared, id, &why)) {
+                drop(slot);
+                if attempts.are_used_up() {
+                    return error.map(Some).ok_or_else(|| attempts.failure());
+                }
+                sleep(BACKOFF * (1 << (attempts.failures - 1))).await;
+            } else {
+                slot.tokens = 0;
+                drop(slot);
             }
-            turn = self.turn(bytes).await;
+            // Suspects run one by one, and must not keep the batch's other lines waiting.
+            if !attempts.is_suspect {
+                turn = Some(self.turn(bytes).await);
+            }
         }
-        last_error.ok_or_else(|| {
-            Failure::new(502, "engine_failed", "the model's instances repeatedly failed to answer")
-        })
     }
 
     /// Waits for a slot, and for funds that cover the longest answer. An answer is never shortened to fit the funds.
-    async fn admit(&self, request: &Request, failed: &[u64]) -> Result<(Slot, Hold), Failure> {
+    async fn admit(
+        &self,
+        request: &Request,
+        attempts: &Attempts,
+    ) -> Result<Option<(Slot, Hold)>, Failure> {
+        // When the funds have run out, the remaining lines are checked without taking turns from other buyers.
+        let mut known = self.first_skipped.get().cloned();
         loop {
+            while let Some((caller, instance)) = &known {
+                match Hold::take(&self.shared, caller, self.most_picos(request, instance)) {
+                    Ok(Some(_)) => break,
+                    Ok(None) => sleep(POLL).await,
+                    Err(micros) => {
+                        self.lacks_micros.fetch_min(micros, Relaxed);
+                        self.first_skipped.get_or_init(|| (caller.clone(), instance.clone()));
+                        return Ok(None);
+                    }
+                }
+            }
             let mut slot =
-                Waiter { shared: &self.shared, key: self.key, request, failed }.wait().await;
+                Waiter { shared: &self.shared, key: self.key, request, attempts }.wait().await;
             if request.size.lacks_total_on(slot.instance.engine) {
                 let message =
                     "this model supports only one prompt and choice on each line of a batch";
                 return Err(Failure::invalid("n", message));
             }
-            let (most, [input, cached, output]) = (bound(request, &slot.instance), self.rates);
-            let picos =
-                u128::from(most.prompt) * input.max(cached) + u128::from(most.output) * output;
-            if let Some(hold) = Hold::take(&self.shared, &slot.caller, picos)? {
-                return Ok((slot, hold));
+            if let Ok(Some(hold)) =
+                Hold::take(&self.shared, &slot.caller, self.most_picos(request, &slot.instance))
+            {
+                return Ok(Some((slot, hold)));
             }
-            let caller = slot.caller.clone();
-            slot.tokens = 0;
-            drop(slot);
-            while Hold::take(&self.shared, &caller, picos)?.is_none() {
-                sleep(POLL).await;
-            }
+            (slot.tokens, known) = (0, Some((slot.caller.clone(), slot.instance.clone())));
         }
+    }
+
+    fn most_picos(&self, request: &Request, instance: &Instance) -> u128 {
+        let (most, [input, cached, output]) = (bound(request, instance), self.rates);
+        u128::from(most.prompt) * input.max(cached) + u128::from(most.output) * output
     }
 
     async fn attempt(
@@ -196,7 +224,7 @@ impl Lines {
         headers.insert("x-request-id", HeaderValue::try_from(id).map_err(io::Error::other)?);
         let stall = self.shared.config.stall_timeout.max(ANSWER_TIMEOUT);
         let mut reply = instance
-            .post((&self.shared.in_use, 0), self.route.path(), &headers, &body, stall)
+            .post((&self.shared.in_use, 0, request), self.route.path(), &headers, &body, stall)
             .await?;
         let length = reply.length().unwrap_or(0);
         if length > MAX_ANSWER_BYTES {
@@ -218,14 +246,6 @@ impl Lines {
             sigterm_ms.is_some_and(|at_ms| at_ms <= self.shared.unix_ms())
         })
     }
-
-    fn may_be_own_fault(&self, instance: &Instance, why: &io::Error) -> bool {
-        if why.kind() == io::ErrorKind::ConnectionRefused {
-            instance.avoided_until_ms.store(self.shared.uptime_ms() + AVOID_MS, Relaxed);
-            return false;
-        }
-        self.shared.catalog().instances.get(instance.id).is_some_and(|it| !it.row.is_leaving)
-    }
 }
 
 /// The most tokens that a request can use.
@@ -242,10 +262,6 @@ fn inspect(body: &[u8], request: &Request) -> io::Result<(String, Option<Usage>)
     let mut answer = complete.ok_or_else(|| io::Error::other("the answer is incomplete"))?;
     label(&mut answer, request);
     Ok((answer.text(), Usage::of(&answer, request.route)))
-}
-
-fn status_error(status: u16) -> io::Error {
-    io::Error::other(format!("it returned status {status}"))
 }
 
 fn rejection(status: u16, body: &[u8]) -> Outcome {

@@ -24,6 +24,7 @@ pub(super) fn batch(batch: &Batch) -> Value {
     let mut object = json!({
         "id": batch.id, "object": "batch", "endpoint": batch.endpoint, "model": batch.model,
         "status": batch.status, "errors": errors, "completion_window": "24h", "metadata": batch.metadata,
+        "wait_reason": batch.wait_reason,
         "input_file_id": batch.input_file, "output_file_id": batch.output_file, "error_file_id": batch.error_file,
         "request_counts": {"total": batch.total, "completed": batch.completed, "failed": batch.failed},
         "usage": {

@@ -3,13 +3,16 @@
 //! A runner first writes a segment under its own random name, and then logs the segment together with its usage. If it
 //! is killed or fenced in between, the segment belongs to no file, and the next runner repeats those lines.
 
-use std::{sync::Arc, time::Duration};
+use std::{
+    sync::{Arc, atomic::Ordering::Relaxed},
+    time::Duration,
+};
 
 use bytes::Bytes;
 use futures::TryStreamExt as _;
 use rowen_api::v1::{
     BatchFile, BatchWork, SegmentRun,
-    change_batches_request::{Change, Claim, Commit},
+    change_batches_request::{AwaitFunds, Change, Claim, Commit},
 };
 use rowen_client::CallError;
 use tokio::{
@@ -38,6 +41,7 @@ const RUNNING_BYTES: usize = 4 * MAX_LINE_BYTES;
 const MIN_LINE_BYTES: usize = 8 << 10;
 /// Results wait for a hundredth of the runner's age within these bounds, so that a slow batch has few segments.
 const COMMIT_DELAY: (Duration, Duration) = (Duration::from_millis(500), Duration::from_secs(30));
+const FUNDS_POLL: Duration = Duration::from_secs(10);
 
 #[derive(Debug, thiserror::Error)]
 pub(super) enum RunError {
@@ -74,15 +78,23 @@ impl Runner {
             link.change(Change::Abandon(self.batch.clone())).await?;
             return Ok(());
         }
-        result.map(drop)
+        let (micros, ()) = result?;
+        if micros < u64::MAX {
+            let wait = Change::AwaitFunds(AwaitFunds { batch: self.batch.clone(), micros });
+            // A cluster that is not fully upgraded cannot record the wait, and assigns the batch again.
+            if link.change(wait).await.is_err() {
+                sleep(FUNDS_POLL).await;
+            }
+        }
+        Ok(())
     }
 
-    /// Starts each line when fewer than [`WAITING_LINES`] lack a slot.
+    /// Starts each line when fewer than [`WAITING_LINES`] lack a slot. Returns [`Lines::lacks_micros`].
     async fn feed(
         self: &Arc<Self>,
         work: &BatchWork,
         sender: mpsc::Sender<Finished>,
-    ) -> Result<(), RunError> {
+    ) -> Result<u64, RunError> {
         let file = work.input.clone().unwrap_or_default();
         let lines = Arc::new(self.lines(work, &file)?);
         let requests = self.buffers[0].reserve(&file.tenant);
@@ -103,14 +115,16 @@ impl Runner {
                     self.clone().finish(lines.clone(), number, segment.slice_ref(line), turn);
                 let sender = sender.clone();
                 running.spawn(async move {
-                    _ = sender.send(finish.await).await;
+                    if let Some(finished) = finish.await {
+                        _ = sender.send(finished).await;
+                    }
                     drop((permit, memory));
                 });
                 while running.try_join_next().is_some() {}
             }
         }
         while running.join_next().await.is_some() {}
-        Ok(())
+        Ok(lines.lacks_micros.load(Relaxed))
     }
 
     fn lines(&self, work: &BatchWork, file: &BatchFile) -> Result<Lines, StoreError> {
@@ -122,6 +136,8 @@ impl Runner {
             rates: rates(&work.price.clone().unwrap_or_default(), false),
             waiting: Arc::new(Semaphore::new(WAITING_LINES)),
             answers: self.buffers[1].reserve(&file.tenant),
+            lacks_micros: u64::MAX.into(),
+            first_skipped: Default::default(),
         })
     }
 
@@ -131,7 +147,7 @@ impl Runner {
         number: u32,
         line: Bytes,
         turn: OwnedSemaphorePermit,
-    ) -> Finished {
+    ) -> Option<Finished> {
         // The body is copied, so that a slow line does not keep its whole segment in memory.
         let (custom_id, body) = process(line.len(), move || {
             let (id, fields) = input::parse(&line).unwrap_or_default();
@@ -143,9 +159,9 @@ impl Runner {
         let outcome = tokio::select! {
             biased;
             Ok(reason) = stop.wait_for(|reason| !reason.is_empty()) => Outcome::Stopped(reason.clone()),
-            result = lines.run(body, &request_id, turn) => result.unwrap_or_else(Outcome::from),
+            result = lines.run(body, &request_id, turn) => result.transpose()?.unwrap_or_else(Outcome::from),
         };
-        Finished { number, request_id, custom_id, outcome }
+        Some(Finished { number, request_id, custom_id, outcome })
     }
 
     async fn collect(

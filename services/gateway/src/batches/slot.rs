@@ -12,6 +12,7 @@ use crate::{
     catalog::Model,
     request::Request,
     routing::{
+        attempts::Attempts,
         choice::Candidate,
         instance::Instance,
         place::{Class, Place},
@@ -40,6 +41,7 @@ pub(super) struct Slot {
     pub(super) tokens: u64,
     estimate: u64,
     slots: u32,
+    is_suspect: bool,
 }
 
 /// A line that waits for a slot.
@@ -47,8 +49,8 @@ pub(super) struct Waiter<'a> {
     pub(super) shared: &'a Shared,
     pub(super) key: u64,
     pub(super) request: &'a Request,
-    /// The instances that have failed the line. It returns to them only if there is no other.
-    pub(super) failed: &'a [u64],
+    /// The line returns to an instance that has failed it only if there is no other.
+    pub(super) attempts: &'a Attempts,
 }
 
 enum Lack {
@@ -81,12 +83,20 @@ impl Waiter<'_> {
         let tenant = catalog.tenants.get(&key.tenant).ok_or(Lack::Instance)?.clone();
         let model = catalog.models.get(&request.model).filter(|model| model.is_offered_to(key));
         let (model, caller) = (model.ok_or(Lack::Instance)?, Caller { key: key.clone(), tenant });
-        let survey = Survey::new(&catalog, key, request, now_ms, |_| true);
+        let survey = Survey::new(&catalog, key, request, now_ms, |it| !it.health.has_failed());
         let traffic = &mut *lock(&model.traffic);
         let (spare, capacity) = (&mut traffic.spare, survey.capacity());
         spare.percent = shared.config.batch_fill_percent;
         let mut usable = self.candidates(survey, traffic.times.p95_ms());
-        usable.retain(|it| spare.allowed(it, now_ms) > 0);
+        let instance =
+            |id| &catalog.instances.get(id).expect("candidates are in the catalog").instance;
+        // After a crash, all lines of an instance are suspects. Together, they would all fail again with the guilty one.
+        let is_suspect = self.attempts.is_suspect;
+        usable.retain_mut(|it| {
+            it.load = instance(it.id).occupied();
+            spare.allowed(it, now_ms) > 0
+                && !(is_suspect && instance(it.id).has_suspect.load(Relaxed))
+        });
         if usable.is_empty() {
             return Err(Lack::Instance);
         }
@@ -104,7 +114,8 @@ impl Waiter<'_> {
         let usable = usable.iter().filter(|it| is_next || it.has_one_tenant);
         let Some((chosen, loan)) = spare.lend(usable, slots, now_ms) else {
             if place.is_none()
-                && let Some(ticket) = spare.turns.join(&tenant, key.sites.is_empty(), u64::MAX)
+                && let Some(ticket) =
+                    spare.turns.join(&tenant, key.sites.is_empty() && !is_suspect, u64::MAX)
             {
                 *place = Some(Place {
                     traffic: model.traffic.clone(),
@@ -118,19 +129,29 @@ impl Waiter<'_> {
         let milli =
             u64::from(slots.min(chosen.concurrency)) * u64::from(chosen.concurrency) * 1_000;
         let weight_milli = milli / u64::from(spare.allowed(&chosen, now_ms).max(1));
-        let listing = catalog.instances.get(chosen.id).expect("candidates are in the catalog");
-        let (model, instance) = (model.clone(), listing.instance.clone());
+        let (model, instance) = (model.clone(), instance(chosen.id).clone());
+        instance.has_suspect.fetch_or(is_suspect, Relaxed);
         let output = request.size.output_bound(instance.engine, None).min(USUAL_OUTPUT_TOKENS);
         let estimate = request.size.prompt_estimate().min(32_768) + output * u64::from(slots);
         spare.turns.record(&tenant, slots.into(), estimate as i64);
-        Ok(Slot { caller, model, instance, loan, weight_milli, tokens: estimate, estimate, slots })
+        Ok(Slot {
+            caller,
+            model,
+            instance,
+            loan,
+            weight_milli,
+            tokens: estimate,
+            estimate,
+            slots,
+            is_suspect,
+        })
     }
 
     /// The instances that are likely to complete the line.
     fn candidates(&self, survey: Survey, expected_ms: u64) -> Vec<Candidate> {
         let (mut all, done_ms) = (survey.preferred, self.shared.unix_ms() + expected_ms);
         all.retain(|it| it.outlasts(done_ms));
-        let is_untried = |it: &Candidate| !self.failed.contains(&it.id);
+        let is_untried = |it: &Candidate| !self.attempts.failed.contains(&it.id);
         if all.iter().any(is_untried) {
             all.retain(is_untried);
         }
@@ -141,6 +162,7 @@ impl Waiter<'_> {
 impl Drop for Slot {
     fn drop(&mut self) {
         let spare = &mut lock(&self.model.traffic).spare;
+        self.instance.has_suspect.fetch_and(!self.is_suspect, Relaxed);
         spare.give_back(self.instance.id, &self.loan);
         let correction = self.tokens as i64 - self.estimate as i64;
         spare.turns.record(&self.caller.key.tenant, -i64::from(self.slots), correction);
@@ -154,16 +176,9 @@ pub(super) async fn keep_reclaiming(shared: &Shared) {
         let (catalog, now_ms) = (shared.catalog(), shared.uptime_ms());
         for model in catalog.models.values() {
             let traffic = &mut *lock(&model.traffic);
-            if !traffic.turns.elsewhere.is_empty() {
-                traffic.spare.note_busy(now_ms);
-            }
             for id in traffic.spare.sweep(now_ms) {
                 let Some(it) = catalog.instances.get(id) else { continue };
-                let load = it
-                    .instance
-                    .load
-                    .load(Relaxed)
-                    .saturating_add(it.instance.other_load.load(Relaxed));
+                let load = it.instance.occupied();
                 let instance =
                     Candidate { id, load, concurrency: it.row.concurrency, ..Default::default() };
                 traffic.spare.reclaim(&instance, now_ms);

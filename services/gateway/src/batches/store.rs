@@ -3,7 +3,12 @@
 //! A segment is a random nonce followed by AES-256-GCM ciphertext. Its path is authenticated too, so segments cannot be
 //! exchanged. The keys and the list of a file's segments are only in the control plane.
 
-use std::{sync::Arc, time::Duration};
+use std::{
+    io,
+    path::PathBuf,
+    sync::{Arc, Mutex},
+    time::Duration,
+};
 
 use aws_lc_rs::aead::{AES_256_GCM, Aad, NONCE_LEN, Nonce, RandomizedNonceKey};
 use bytes::Bytes;
@@ -14,18 +19,38 @@ use object_store::{
 };
 use rowen_api::v1::BatchFile;
 
-use crate::buffers::process;
+use crate::{buffers::process, sync::lock};
 
 /// A segment is closed at the first line end after this size.
 pub(super) const SEGMENT_BYTES: usize = 1 << 20;
 /// All objects are below this prefix, so that a sweep cannot delete other data in the same location.
-const PREFIX: &str = "rowen-batches";
+pub(super) const PREFIX: &str = "rowen-batches";
+/// The directory of the empty objects whose names say which cluster the store belongs to.
+pub(super) const MARKERS: &str = "identity";
 /// No file uses a segment for this long: a batch runs for a day, and a file is kept for 30 days.
 const ORPHAN_MS: u64 = 33 * 86_400_000;
 
 /// The location of batch files.
 #[derive(Clone, Debug)]
-pub struct Store(Arc<dyn ObjectStore>);
+pub struct Store {
+    objects: Arc<dyn ObjectStore>,
+    /// The directory, unless the store is a bucket.
+    root: Option<PathBuf>,
+    pub(super) status: Arc<Mutex<Status>>,
+}
+
+/// The result of the latest check of a store.
+#[derive(Debug, Default)]
+pub(super) struct Status {
+    /// Whether the store was the cluster's.
+    pub(super) is_identified: bool,
+    /// The object whose absence shows that the store has been unmounted or replaced since then.
+    pub(super) marker: Option<Path>,
+    /// Whether the latest write has failed.
+    pub(super) is_unwritable: bool,
+    /// Why batches cannot run, or an empty string.
+    pub(super) problem: String,
+}
 
 /// Why the store cannot be used.
 #[derive(Debug, thiserror::Error)]
@@ -33,12 +58,15 @@ pub enum StoreError {
     /// The location has an unknown scheme.
     #[error("the batch store must be a directory or s3://BUCKET/PREFIX")]
     Location,
-    /// The directory cannot be created.
-    #[error("cannot create the directory of the batch store: {0}")]
+    /// The directory is invalid.
+    #[error("cannot use the directory of the batch store: {0}")]
     Directory(std::io::Error),
     /// A segment does not exist, or fails authentication.
     #[error("{0} is damaged or missing from the batch store; all gateways must use the same store")]
     Lost(String),
+    /// The store is not the cluster's.
+    #[error("its batch store is not the cluster's, because {0}")]
+    Foreign(String),
     /// A request to the store failed.
     #[error("the batch store failed: {0}")]
     Request(#[from] object_store::Error),
@@ -47,22 +75,58 @@ pub enum StoreError {
 impl Store {
     /// Opens a directory, or `s3://BUCKET/PREFIX` with the settings in the `AWS_*` environment variables.
     pub fn open(location: &str) -> Result<Store, StoreError> {
+        let mut root = None;
         let (store, prefix): (Box<dyn ObjectStore>, _) = match location.split_once("://") {
             Some(("s3", rest)) if !rest.is_empty() => {
                 let (bucket, prefix) = rest.split_once('/').unwrap_or((rest, ""));
                 let retry =
                     RetryConfig { retry_timeout: Duration::from_secs(20), ..Default::default() };
                 let builder = AmazonS3Builder::from_env().with_bucket_name(bucket);
-                (Box::new(builder.with_retry(retry).build()?), prefix)
+                (Box::new(builder.with_retry(retry).build()?), Path::from(prefix))
             }
             Some(_) => return Err(StoreError::Location),
             None => {
-                std::fs::create_dir_all(location).map_err(StoreError::Directory)?;
-                let store = LocalFileSystem::new_with_prefix(location)?;
-                (Box::new(store.with_fsync(true).with_automatic_cleanup(true)), "")
+                // Nothing is created yet, because the directory may be on a file system that is not mounted.
+                let store = LocalFileSystem::new().with_fsync(true);
+                root = Some(std::path::Path::new(location).join(PREFIX));
+                (Box::new(store), directory(location).map_err(StoreError::Directory)?)
             }
         };
-        Ok(Store(Arc::new(PrefixStore::new(store, format!("{prefix}/{PREFIX}")))))
+        let objects = Arc::new(PrefixStore::new(store, prefix.join(PREFIX)));
+        Ok(Store { objects, root, status: Arc::default() })
+    }
+
+    /// Why batches cannot run, or an empty string.
+    pub(crate) fn problem(&self) -> String {
+        lock(&self.status).problem.clone()
+    }
+
+    /// Checks that the store still has its marker. Only then is a missing segment lost, or a written segment safe.
+    async fn verify(&self) -> Result<(), StoreError> {
+        let marker = lock(&self.status).marker.clone();
+        match marker {
+            Some(marker) if !self.has(&marker).await? => {
+                Err(StoreError::Foreign(format!("it has lost {PREFIX}/{marker}")))
+            }
+            _ => Ok(()),
+        }
+    }
+
+    pub(super) async fn has(&self, path: &Path) -> Result<bool, StoreError> {
+        match self.objects.head(path).await {
+            Err(object_store::Error::NotFound { .. }) => Ok(false),
+            found => Ok(found.map(|_| true)?),
+        }
+    }
+
+    pub(super) async fn markers(&self) -> Result<Vec<Path>, StoreError> {
+        Ok(self.objects.list(Some(&MARKERS.into())).map_ok(|it| it.location).try_collect().await?)
+    }
+
+    pub(super) async fn put(&self, path: &Path, payload: PutPayload) -> Result<(), StoreError> {
+        let result = self.objects.put(path, payload).await;
+        lock(&self.status).is_unwritable = result.is_err();
+        Ok(result.map(drop)?)
     }
 
     /// The decrypted segments of a file, in order. Up to `ahead` segments are fetched at once.
@@ -80,8 +144,15 @@ impl Store {
 
     async fn fetch(self, path: Path, secret: Vec<u8>) -> Result<Bytes, StoreError> {
         let lost = StoreError::Lost(path.to_string());
-        let mut sealed: Vec<u8> = match self.0.get(&path).await {
-            Err(object_store::Error::NotFound { .. }) => return Err(lost),
+        let mut sealed: Vec<u8> = match self.objects.get(&path).await {
+            Err(object_store::Error::NotFound { .. }) => {
+                // The file system may have been mounted again between the two requests.
+                self.verify().await?;
+                if !self.has(&path).await? {
+                    return Err(lost);
+                }
+                self.objects.get(&path).await?.bytes().await?.into()
+            }
             found => found?.bytes().await?.into(),
         };
         let opened = process(sealed.len(), move || {
@@ -106,7 +177,10 @@ impl Store {
             let nonce = key.seal_in_place_append_tag(aad, &mut text).expect("a segment is small");
             PutPayload::from_iter([Bytes::copy_from_slice(nonce.as_ref()), text.into()])
         };
-        self.0.put(&path, process(bytes, seal).await).await?;
+        let sealed = process(bytes, seal).await;
+        self.verify().await?;
+        self.put(&path, sealed).await?;
+        self.verify().await?;
         run.segments += 1;
         file.bytes += bytes as u64;
         Ok(())
@@ -123,17 +197,36 @@ impl Store {
     }
 
     async fn delete_before(&self, prefix: Option<&Path>, unix_ms: i64) -> Result<(), StoreError> {
-        let old = (self.0.list(prefix))
-            .try_filter(move |object| ready(object.last_modified.timestamp_millis() < unix_ms));
-        let mut deleted = self.0.delete_stream(old.map_ok(|object| object.location).boxed());
+        self.verify().await?;
+        let old = self.objects.list(prefix).try_filter(move |object| {
+            ready(
+                object.last_modified.timestamp_millis() < unix_ms
+                    && !object.location.prefix_matches(&MARKERS.into()),
+            )
+        });
+        let mut deleted = self.objects.delete_stream(old.map_ok(|object| object.location).boxed());
         while let Some(result) = deleted.next().await {
-            // Another gateway may be deleting the same file.
-            if !matches!(result, Err(object_store::Error::NotFound { .. })) {
-                result?;
+            let path = match result {
+                // Another gateway may be deleting the same file.
+                Err(object_store::Error::NotFound { .. }) => continue,
+                result => result?,
+            };
+            // This succeeds after a file's last segment.
+            if let Some((root, file)) = self.root.as_ref().zip(path.parts().next()) {
+                _ = tokio::fs::remove_dir(root.join(file.as_ref())).await;
             }
         }
         Ok(())
     }
+}
+
+/// The absolute path of a directory that need not exist.
+fn directory(location: &str) -> io::Result<Path> {
+    let absolute = std::path::absolute(location)?;
+    let existing = absolute.ancestors().find(|dir| dir.exists()).filter(|dir| dir.is_dir());
+    let existing = existing.ok_or(io::ErrorKind::NotADirectory)?;
+    let rest = absolute.strip_prefix(existing).map_err(io::Error::other)?;
+    Path::from_absolute_path(existing.canonicalize()?.join(rest)).map_err(io::Error::other)
 }
 
 pub(super) fn random<const N: usize>() -> [u8; N] {
@@ -146,7 +239,7 @@ fn key(secret: &[u8]) -> RandomizedNonceKey {
     RandomizedNonceKey::new(&AES_256_GCM, secret).expect("the cluster stores keys of 32 bytes")
 }
 
-fn path(file: &str, (writer, number): (u64, u32)) -> Path {
+pub(super) fn path(file: &str, (writer, number): (u64, u32)) -> Path {
     format!("{file}/{writer:016x}-{number}").into()
 }
 

@@ -1,4 +1,4 @@
-//! Keeps a runner for each batch that the leader assigns to this gateway, and deletes expired files.
+//! Keeps a runner for each batch that the leader assigns to this gateway, checks the store, and deletes expired files.
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
@@ -6,22 +6,24 @@ use rowen_api::v1::change_batches_request::{Change, Files};
 use tokio::{
     sync::watch,
     task::{AbortHandle, JoinSet},
-    time::sleep,
+    time::{sleep, timeout},
 };
 
 use super::{
+    identity::identify,
     line::BUFFER_BYTES,
     link::Link,
     runner::{RunError, Runner},
     slot,
-    store::Store,
+    store::{SEGMENT_BYTES, Store},
 };
-use crate::{buffers::Buffers, shared::Shared, trouble::Trouble};
+use crate::{buffers::Buffers, shared::Shared, sync::lock, trouble::Trouble};
 
 const POLL: Duration = Duration::from_millis(500);
 /// How long a gateway whose store fails stops polling. The leader meanwhile assigns its batches to another gateway.
 const RETREAT: Duration = Duration::from_secs(12);
-const GARBAGE_INTERVAL: Duration = Duration::from_secs(5);
+const CHECK_INTERVAL: Duration = Duration::from_secs(5);
+const CHECK_TIMEOUT: Duration = Duration::from_secs(30);
 const ORPHAN_INTERVAL: Duration = Duration::from_secs(6 * 3_600);
 
 /// Never returns.
@@ -29,7 +31,7 @@ pub(crate) async fn run(shared: Arc<Shared>, store: Store) {
     tokio::join!(
         keep_running(&shared, &store),
         slot::keep_reclaiming(&shared),
-        keep_deleting(&shared, &store),
+        keep_checking(&shared, &store),
         keep_sweeping(&shared, &store),
     );
 }
@@ -47,6 +49,10 @@ async fn keep_running(shared: &Arc<Shared>, store: &Store) {
         }
         runners.retain(|_, (task, _)| !task.is_finished());
         shared.metrics.batches.set(runners.len() as i64);
+        if !is_usable(store) {
+            tasks.shutdown().await;
+            continue;
+        }
         let polled = link.poll(false).await.map_err(|why| trouble.warn("poll for batches", why));
         let Ok(assigned) = polled.map(|response| response.batches) else { continue };
         trouble.clear();
@@ -76,19 +82,44 @@ fn has_store_failed(tasks: &mut JoinSet<Result<(), RunError>>) -> bool {
         .any(|error| matches!(error, RunError::Store(_)))
 }
 
-async fn keep_deleting(shared: &Arc<Shared>, store: &Store) {
-    let (mut link, mut trouble) = (Link::new(shared), Trouble::default());
+fn is_usable(store: &Store) -> bool {
+    let status = lock(&store.status);
+    status.is_identified && status.problem.is_empty()
+}
+
+async fn keep_checking(shared: &Arc<Shared>, store: &Store) {
+    let (mut link, mut trouble, mut garbage) = (Link::new(shared), Trouble::default(), Vec::new());
     loop {
-        sleep(GARBAGE_INTERVAL).await;
-        match delete_garbage(&mut link, store).await {
+        let check = async {
+            garbage = identify(&mut link, store).await?;
+            if lock(&store.status).is_unwritable {
+                store.put(&"probe/0".into(), vec![0; SEGMENT_BYTES].into()).await?;
+                _ = store.delete("probe").await;
+            }
+            Ok(())
+        };
+        let problem = match timeout(CHECK_TIMEOUT, Box::pin(check)).await {
+            Ok(Ok(())) => String::new(),
+            Ok(Err(RunError::Store(error))) => error.to_string(),
+            Ok(Err(_)) => store.problem(),
+            Err(_) => "its batch store does not respond".into(),
+        };
+        if std::mem::replace(&mut lock(&store.status).problem, problem.clone()) != problem
+            && !problem.is_empty()
+        {
+            tracing::error!("the gateway runs no batches: {problem}");
+        }
+        // This also runs while the store is full.
+        match delete_garbage(&mut link, store, std::mem::take(&mut garbage)).await {
             Ok(()) => trouble.clear(),
             Err(error) => trouble.warn("delete expired batch files", error),
         }
+        let is_known = is_usable(store) || !problem.is_empty();
+        sleep(if is_known { CHECK_INTERVAL } else { POLL }).await;
     }
 }
 
-async fn delete_garbage(link: &mut Link, store: &Store) -> Result<(), RunError> {
-    let ids = link.poll(true).await?.garbage;
+async fn delete_garbage(link: &mut Link, store: &Store, ids: Vec<String>) -> Result<(), RunError> {
     for id in &ids {
         store.delete(id).await?;
     }
@@ -98,10 +129,9 @@ async fn delete_garbage(link: &mut Link, store: &Store) -> Result<(), RunError> 
     Ok(())
 }
 
-/// The first sweep also reveals wrong settings of the store.
 async fn keep_sweeping(shared: &Shared, store: &Store) {
     loop {
-        while !shared.has_leader() {
+        while !shared.has_leader() || !is_usable(store) {
             sleep(POLL).await;
         }
         // One wrong clock must not delete files that are in use.

@@ -14,6 +14,7 @@ use crate::{
         admission::{Caller, check_rates, room, unaffordable},
         funds::{Payer, Vacancy},
         ledger::{Account, cost, rates},
+        paid::{Blocks, Reuse},
         usage::Usage,
     },
     catalog::{Demand, Model},
@@ -61,6 +62,12 @@ pub(crate) struct Bill {
     pub(crate) is_reserved: bool,
     /// Whether the whole prompt is billed as cached, because an instance failed before it reported the cached part.
     is_forgiven: bool,
+    /// Whether an instance of the request was broken, so that the request is free unless it gets output.
+    pub(crate) has_met_failure: bool,
+    /// The prompt, until it is recorded as paid. `None` if cached tokens are not cheaper.
+    blocks: Option<Arc<Blocks>>,
+    /// Limits the cached tokens that a recount can find.
+    pub(crate) reuse: Reuse,
     /// Whether the request ended without the client's doing.
     pub(crate) is_over: bool,
     /// Whether the request counts against its tenant's concurrency limit.
@@ -103,6 +110,10 @@ impl Bill {
                 headers.insert("x-rowen-max-tokens", tokens.into());
             }
         }
+        if bill.rates[1] < bill.rates[0] {
+            bill.reuse = lock(&bill.model.traffic).paid.reuse(&request.blocks);
+            bill.blocks = Some(request.blocks.clone());
+        }
         bill.use_reserved_throughput();
         bill.is_active = true;
         bill.with_demand(|demand| {
@@ -140,6 +151,9 @@ impl Bill {
             output_cap: None,
             is_reserved: false,
             is_forgiven: false,
+            has_met_failure: false,
+            blocks: None,
+            reuse: Reuse::Tokens(0),
             is_over: false,
             has_entered: false,
             is_active: false,
@@ -273,7 +287,10 @@ impl Bill {
         // A report cannot be corrected, so the prompt waits while its cached part is unknown and would cost less.
         let has_price =
             usage.cached.is_some() || self.is_forgiven || self.rates[1] >= self.rates[0];
-        self.charge(if has_price { usage } else { Usage { prompt: 0, ..usage } });
+        // Before the first output, the request can still become free.
+        if usage.output > 0 {
+            self.charge(if has_price { usage } else { Usage { prompt: 0, ..usage } });
+        }
         if usage.tokens() > self.limited {
             self.limit(usage.tokens());
         }
@@ -284,6 +301,14 @@ impl Bill {
     pub(crate) fn forgive(&mut self) {
         self.is_forgiven |=
             self.usage.is_none_or(|usage| usage.cached.is_none()) && self.rates[1] < self.rates[0];
+    }
+
+    /// Whether the prompt might cost less if its cached part were known.
+    pub(crate) fn lacks_cached_count(&self) -> bool {
+        self.usage.is_none_or(|usage| usage.cached.is_none())
+            && !self.is_forgiven
+            && self.rates[1] < self.rates[0]
+            && self.reuse != Reuse::Tokens(0)
     }
 
     /// Notes that the request was given an instance. The first time, returns the tokens to count as served.
@@ -345,6 +370,7 @@ impl Bill {
             counter.inc_by(count);
         }
         let traffic = &mut *lock(&self.model.traffic);
+        self.blocks.take().inspect(|blocks| traffic.paid.record(blocks));
         if let Some(served) = self.served.as_mut().filter(|served| total > **served) {
             traffic.turns.record(
                 &self.account.tenant,

@@ -68,7 +68,7 @@ impl Funds {
     pub(crate) fn room(&self, payer: &Payer, left_micros: u64, has_leader: bool) -> Room {
         let left = u128::from(left_micros) * PICOS_PER_MICRO;
         let own = self.own.get(payer).copied().unwrap_or_default();
-        let shares = u128::from(self.gateways.max(1)) * 2 - 1;
+        let shares = self.shares();
         let share =
             left.saturating_sub(self.others.get(payer).map_or(0, |others| others.0)) / shares;
         let unspent = share.saturating_sub(own.spent);
@@ -77,6 +77,15 @@ impl Funds {
             // Without a leader, no report renews the share.
             at_most: if has_leader { left.saturating_sub(own.spent) / shares } else { unspent },
         }
+    }
+
+    /// The budget or credit of which this gateway's share is `picos`.
+    pub(crate) fn required_micros(&self, picos: u128) -> u64 {
+        (picos * self.shares()).div_ceil(PICOS_PER_MICRO).try_into().unwrap_or(u64::MAX)
+    }
+
+    fn shares(&self) -> u128 {
+        u128::from(self.gateways.max(1)) * 2 - 1
     }
 
     pub(crate) fn vacancy(&self, payer: &Payer, limit: u64) -> Vacancy {
@@ -103,7 +112,7 @@ impl Funds {
             };
             let micros = (held.spent + held.reserved).div_ceil(PICOS_PER_MICRO);
             let (micros, requests) = (micros.try_into().unwrap_or(u64::MAX), held.requests as u32);
-            Some(Holding { key, tenant, model: String::new(), micros, requests })
+            Some(Holding { key, tenant, micros, requests, ..Holding::default() })
         };
         self.own.iter_mut().filter_map(row).collect()
     }

@@ -3,10 +3,17 @@
 //! The prompts are counted by sending the request again with an output limit of one token, which is exact on every route.
 //! Output that has no running count is tokenized. If no engine answers, the buyer may pay an upper bound.
 
-use std::{io, sync::Arc, time::Duration};
+use std::{
+    io,
+    sync::{Arc, atomic::Ordering::Relaxed},
+    time::Duration,
+};
 
 use serde::de::IgnoredAny;
-use tokio::{runtime::Handle, time::timeout};
+use tokio::{
+    runtime::Handle,
+    time::{sleep, timeout},
+};
 
 use crate::{
     billing::usage::Usage,
@@ -14,7 +21,7 @@ use crate::{
     json::{Object, quote},
     route::{Engine, Route},
     routing::{
-        dispatch::{Call, MAX_ATTEMPTS},
+        dispatch::Call,
         instance::{Instance, Reply},
     },
     streams::{source::Source, transcript::Transcript},
@@ -24,6 +31,8 @@ use crate::{
 const OUTPUT_FIELDS: [&str; 6] =
     ["n", "n_cmpl", "best_of", "use_beam_search", "thinking", "thinking_token_budget"];
 const TIMEOUT: Duration = Duration::from_secs(300);
+/// How often a request without output checks whether its instance has failed a test.
+const POLL: Duration = Duration::from_millis(250);
 
 /// What the engine has not counted.
 pub(crate) struct Missing {
@@ -36,9 +45,27 @@ pub(crate) struct Missing {
     pub(crate) is_owed: bool,
 }
 
+impl Missing {
+    fn is_empty(&self) -> bool {
+        self.has_prompt && self.text.is_empty()
+    }
+}
+
 /// Obtains the missing counts in the background, and then drops the bill.
 pub(crate) fn settle(mut call: Call, mut missing: Missing) {
-    if call.request.route == Route::CountTokens || (missing.has_prompt && missing.text.is_empty()) {
+    let is_blank = missing.text.is_empty()
+        && call.bill.usage.is_none_or(|it| it.output == 0)
+        && !call.bill.is_over;
+    let own = call.attempts.latest.clone().filter(|_| is_blank);
+    if is_blank
+        && (call.bill.has_met_failure || own.as_ref().is_some_and(|it| it.health.has_failed()))
+    {
+        call.bill.usage = None;
+        return;
+    }
+    // Without output, the recount also shows whether the instance works.
+    let needs_request = is_blank || (!call.bill.is_over && call.bill.lacks_cached_count());
+    if call.request.route == Route::CountTokens || (missing.is_empty() && !needs_request) {
         return;
     }
     let mut bound = Usage::default();
@@ -47,28 +74,54 @@ pub(crate) fn settle(mut call: Call, mut missing: Missing) {
         bound.prompt = if missing.has_prompt { 0 } else { call.request.size.prompt_bound(context) };
         bound.output = if missing.text.is_empty() { 0 } else { missing.output_bound };
     }
+    missing.has_prompt &= !needs_request;
     // The bound stands if another request would count only the first of several prompts.
     missing.has_prompt |= call.request.size.prompts > 1 && call.request.size.lacks_total_on(engine);
     if let Ok(runtime) = Handle::try_current() {
         runtime.spawn(async move {
-            _ = timeout(TIMEOUT, Box::pin(recount(&mut call, missing, &mut bound))).await;
-            // A gateway that stops does not get here, so the buyer does not pay for that.
-            call.bill.fallback = bound;
+            let counted = timeout(TIMEOUT, Box::pin(recount(&mut call, missing, &mut bound)));
+            tokio::select! {
+                biased;
+                () = failure_of(own) => call.bill.usage = None,
+                // A gateway that stops does not get here, so the buyer does not pay for that.
+                _ = counted => call.bill.fallback = bound,
+            }
             drop(call);
         });
     }
 }
 
+/// Returns when an instance has failed its test.
+async fn failure_of(instance: Option<Arc<Instance>>) {
+    while !instance.as_ref().is_some_and(|it| it.health.has_failed()) {
+        sleep(POLL).await;
+    }
+}
+
 /// Bills each count that an engine provides, and removes it from `bound`.
 async fn recount(call: &mut Call, mut missing: Missing, bound: &mut Usage) {
-    while call.attempts < MAX_ATTEMPTS && !(missing.has_prompt && missing.text.is_empty()) {
-        let Ok(instance) = call.find(None).await else { return };
+    while !call.attempts.are_used_up() && !missing.is_empty() {
+        // Only the request's own instance has the prompt in its cache.
+        let own = call
+            .attempts
+            .latest
+            .clone()
+            .filter(|it| !it.health.has_failed() && !it.is_gone.load(Relaxed));
+        let instance = match own {
+            Some(own) => Ok(own),
+            None => call.find(None).await,
+        };
+        let Ok(instance) = instance else { return };
         let usage = call.bill.usage.unwrap_or_default();
         let result = match missing.has_prompt {
-            false => count_prompts(call, &instance).await.map(|prompt| {
-                (missing.has_prompt, bound.prompt) = (true, 0);
-                Usage { prompt: prompt.max(usage.prompt), ..usage }
-            }),
+            false => {
+                count_prompts(call, &instance).await.map(|Usage { prompt, cached, .. }| {
+                    (missing.has_prompt, bound.prompt) = (true, 0);
+                    let cached =
+                        usage.cached.or(cached.map(|it| it.min(call.bill.reuse.bound(prompt))));
+                    Usage { prompt: prompt.max(usage.prompt), cached, ..usage }
+                })
+            }
             true => tokenize(call, &instance, &missing.text).await.map(|output| {
                 (missing.text, bound.output) = (String::new(), 0);
                 Usage { output: output.min(missing.output_bound).max(usage.output), ..usage }
@@ -77,17 +130,17 @@ async fn recount(call: &mut Call, mut missing: Missing, bound: &mut Usage) {
         match result {
             Ok(usage) if usage.tokens() > 0 => call.bill.deliver(usage),
             Ok(_) => {}
-            Err(why) => call.give_up_on(&instance, &why),
+            Err(why) => call.give_up(&why),
         }
     }
 }
 
-/// Returns 0 if the engine rejects the request, and has not started to answer it before.
-pub(crate) async fn count_prompts(call: &Call, instance: &Arc<Instance>) -> io::Result<u64> {
+/// Counts no tokens if the engine rejects the request, and has not started to answer it before.
+pub(crate) async fn count_prompts(call: &Call, instance: &Arc<Instance>) -> io::Result<Usage> {
     let route = call.request.route;
     let mut reply = call.post_with_limit(instance, 1, &OUTPUT_FIELDS).await?;
     let usage = match reply.status.as_u16() {
-        400 | 422 if call.bill.usage.is_none() => return Ok(0),
+        400 | 422 if call.bill.usage.is_none() => return Ok(Usage::default()),
         200 if call.request.is_stream => Some(read_stream(call, instance, reply).await?.usage),
         200 => {
             let answer = reply.read_all(&mut call.memory.another()).await?;
@@ -96,8 +149,9 @@ pub(crate) async fn count_prompts(call: &Call, instance: &Arc<Instance>) -> io::
         }
         _ => None,
     };
-    let prompt = usage.map(|usage| usage.prompt).filter(|prompt| *prompt > 0);
-    prompt.ok_or_else(|| io::Error::other("it did not count the prompt"))
+    usage
+        .filter(|usage| usage.prompt > 0)
+        .ok_or_else(|| io::Error::other("it did not count the prompt"))
 }
 
 /// Reads a stream that no client receives.

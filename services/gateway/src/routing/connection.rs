@@ -18,7 +18,12 @@ use hyper::{
     client::conn::http1,
 };
 use hyper_util::rt::TokioIo;
+#[cfg(not(test))]
 use tokio::net::TcpStream;
+use tokio::time::timeout;
+
+#[cfg(test)]
+use crate::batches::sim::engine::Socket as TcpStream;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 /// The maximum size of one read, and of the response headers.
@@ -55,9 +60,11 @@ pub(crate) struct Connection {
 }
 
 impl Connection {
+    /// Every failure to connect counts as `ConnectionRefused`, because the engine has seen nothing of the request.
     pub(crate) async fn open(host: &str, port: u16) -> io::Result<Connection> {
+        let connect = async { timeout(CONNECT_TIMEOUT, TcpStream::connect((host, port))).await? };
         let socket =
-            tokio::time::timeout(CONNECT_TIMEOUT, TcpStream::connect((host, port))).await??;
+            connect.await.map_err(|why| io::Error::new(io::ErrorKind::ConnectionRefused, why))?;
         socket.set_nodelay(true)?;
         let handshake =
             http1::Builder::new().max_buf_size(READ_BYTES).handshake(TokioIo::new(socket));

@@ -1,10 +1,6 @@
 //! Finds an instance for an admitted request, and holds the request while one is expected.
 
-use std::{
-    io,
-    sync::{Arc, atomic::Ordering::Relaxed},
-    time::Duration,
-};
+use std::{io, sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use http::HeaderMap;
@@ -17,7 +13,9 @@ use crate::{
     catalog::Model,
     failure::Failure,
     request::{Request, Target, with_limit},
+    route::Route,
     routing::{
+        attempts::Attempts,
         choice::{self, Candidate, Choice, Pass, QUEUE_FACTOR},
         instance::{Instance, Reply},
         place::{Class, Place},
@@ -32,12 +30,8 @@ use crate::{
 const HOLD_POLL: Duration = Duration::from_millis(250);
 /// How long the catalog may take to show that an instance is starting, after a failure or a decision to scale up.
 const CATALOG_DELAY: Duration = Duration::from_secs(2);
-/// How long other instances are preferred after a failed connection.
-pub(crate) const AVOID_MS: u64 = 1_000;
 /// How long an answer that is not streamed may take.
 pub(crate) const ANSWER_TIMEOUT: Duration = Duration::from_secs(3_600);
-/// The number of instances that may accept and then fail a request in a row.
-pub(crate) const MAX_ATTEMPTS: usize = 4;
 const DEFAULT_RETRY_MS: u64 = 5_000;
 
 /// An admitted request.
@@ -48,10 +42,9 @@ pub(crate) struct Call {
     pub(crate) headers: HeaderMap,
     pub(crate) number: u64,
     pub(crate) bill: Bill,
-    /// The instances that have failed this request since it last made progress.
-    pub(crate) failed: Vec<u64>,
-    /// The number of those instances that accepted the connection.
-    pub(crate) attempts: usize,
+    pub(crate) attempts: Attempts,
+    /// The chosen instance with the request's slots as its load, if batch lines have not made room there yet.
+    pub(crate) unconfirmed: Option<Candidate>,
     /// The request's place in its tenant's line.
     pub(crate) place: Option<Place>,
     /// How many slots of an instance the request counts as.
@@ -95,6 +88,28 @@ impl Lack {
 }
 
 impl Call {
+    pub(crate) fn new(
+        shared: Arc<Shared>,
+        request: Request,
+        (headers, number): (HeaderMap, u64),
+        bill: Bill,
+        memory: Reservation,
+    ) -> Call {
+        let (request, (attempts, unconfirmed, place)) = (Arc::new(request), Default::default());
+        Call {
+            shared,
+            request,
+            headers,
+            number,
+            bill,
+            attempts,
+            unconfirmed,
+            place,
+            slots: 1,
+            memory,
+        }
+    }
+
     /// Chooses an instance that has not failed this request. With `like`, it must have the same tokenizer.
     pub(crate) async fn find(&mut self, like: Option<&Instance>) -> Result<Arc<Instance>, Failure> {
         let (shared, mut held, mut starting_at) = (self.shared.clone(), None, Duration::ZERO);
@@ -142,7 +157,11 @@ impl Call {
     /// If none is, the failures only show that the instances have stopped, for example because they were preempted.
     pub(crate) fn has_failed_on_an_endpoint(&self) -> bool {
         let catalog = self.shared.catalog();
-        self.failed.iter().filter_map(|id| catalog.instances.get(*id)).any(|it| !it.row.is_leaving)
+        self.attempts
+            .failed
+            .iter()
+            .filter_map(|id| catalog.instances.get(*id))
+            .any(|it| !it.row.is_leaving)
     }
 
     /// The client's request, with the fields for this instance.
@@ -177,34 +196,28 @@ impl Call {
         let stall = self.shared.config.stall_timeout;
         // An engine sends nothing until an answer that is not streamed is complete.
         let stall = if self.request.is_stream { stall } else { stall.max(ANSWER_TIMEOUT) };
-        let reply = instance
-            .post((&self.shared.in_use, self.slots), path, &self.headers, body, stall)
-            .await;
-        // Only a refused connection counts against an instance. A slow answer or an error status may be the fault of
-        // one request, and must not affect other clients.
-        if reply.as_ref().is_err_and(|error| error.kind() == io::ErrorKind::ConnectionRefused) {
-            instance.avoided_until_ms.store(self.shared.uptime_ms() + AVOID_MS, Relaxed);
-        }
-        reply
+        instance
+            .post(
+                (&self.shared.in_use, self.slots, &self.request),
+                path,
+                &self.headers,
+                body,
+                stall,
+            )
+            .await
     }
 
-    /// Notes that an instance has failed this request. `why` never contains a prompt or an answer.
-    pub(crate) fn give_up_on(&mut self, instance: &Instance, why: &io::Error) {
-        let request = self.headers.get("x-request-id").and_then(|id| id.to_str().ok());
-        tracing::info!(request, instance = instance.id, "an instance failed a request: {why}");
-        self.failed.push(instance.id);
-        // A refused connection costs no engine any work, and many instances can stop at once, for example with a node.
-        self.attempts += usize::from(why.kind() != io::ErrorKind::ConnectionRefused);
-    }
-
-    /// Notes that the request has made progress, so that every instance may be tried again.
-    pub(crate) fn forget_failures(&mut self) {
-        self.failed.clear();
-        self.attempts = 0;
+    /// Notes that the latest instance has failed this request.
+    pub(crate) fn give_up(&mut self, why: &io::Error) {
+        let id = self.headers.get("x-request-id").and_then(|id| id.to_str().ok());
+        self.bill.has_met_failure |=
+            self.attempts.latest.as_ref().is_some_and(|it| it.health.has_failed());
+        self.attempts.fail(&self.shared, id.unwrap_or_default(), why);
     }
 
     fn choose(&mut self, like: Option<&Instance>) -> Result<Arc<Instance>, Lack> {
         let instance = self.route(like)?;
+        self.attempts.start(&instance);
         self.place = None;
         Ok(instance)
     }
@@ -215,7 +228,7 @@ impl Call {
         let model = catalog.models.get(&self.request.model).ok_or(Lack::Withdrawn)?;
         let (now_ms, uptime_ms) = (self.shared.unix_ms(), self.shared.uptime_ms());
         let survey = Survey::new(&catalog, &key, &self.request, uptime_ms, |instance| {
-            !self.failed.contains(&instance.id)
+            !self.attempts.failed.contains(&instance.id)
                 && like.is_none_or(|it| it.revision == instance.revision)
         });
         // The bill returns its slots to this value, even if the catalog has another one by then.
@@ -232,7 +245,7 @@ impl Call {
             has_reservations: !model.row.reserved.is_empty(),
         };
         let pass = match traffic.turns.pass(&claim, uptime_ms) {
-            Pass::Alone => Pass::Alone,
+            Pass::Alone if self.attempts.failed.is_empty() => Pass::Alone,
             _ if is_flex && traffic.turns.has_waiting() => Pass::Wait,
             _ if is_flex => Pass::FreeSlot,
             _ if self.bill.is_reserved || self.bill.has_had_turn() => Pass::Owed,
@@ -257,13 +270,17 @@ impl Call {
                     traffic.turns.record(&tenant, slots as i64, tokens as i64);
                 }
                 self.slots = if pass == Pass::Alone { 1 } else { slots.min(capacity) as u32 };
-                if let Some(chosen) =
-                    survey.preferred.iter().chain(&survey.avoided).find(|it| it.id == id)
-                {
-                    let load = chosen.load.saturating_add(slots.min(capacity) as u32);
-                    traffic.spare.reclaim(&Candidate { load, ..*chosen }, uptime_ms);
-                }
                 let listing = catalog.instances.get(id).expect("candidates are in the catalog");
+                let (load, concurrency) = (slots.min(capacity) as u32, listing.row.concurrency);
+                let chosen = Candidate { id, load, concurrency, ..Candidate::default() };
+                let is_trusted = slots == 1
+                    && self.request.route != Route::CountTokens
+                    && traffic.spare.trusts(&tenant, uptime_ms);
+                self.unconfirmed = (like.is_none() && !is_trusted).then_some(chosen);
+                if self.unconfirmed.is_none() {
+                    let load = listing.instance.occupied().saturating_add(load);
+                    traffic.spare.occupy(&Candidate { load, ..chosen }, uptime_ms);
+                }
                 Ok(listing.instance.clone())
             }
             _ if survey.is_probing => Err(Lack::Starting(0)),

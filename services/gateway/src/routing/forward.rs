@@ -1,12 +1,17 @@
 //! Sends an admitted request to instances until one of them starts to answer.
 //!
-//! Nothing has reached the client yet, so every failure of an instance is retried on another. A request
+//! Nothing has reached the client yet, so a failure of an instance is retried on another. A request
 //! whose instance has stopped gets the same response as a request that arrives after the stop.
 
-use std::{io, sync::Arc};
+use std::{
+    io,
+    pin::pin,
+    sync::{Arc, atomic::Ordering::Relaxed},
+    time::Duration,
+};
 
 use bytes::Bytes;
-use http::{HeaderValue, StatusCode};
+use http::{HeaderMap, HeaderValue, StatusCode};
 use tokio::time::{Instant, timeout};
 
 use crate::{
@@ -20,7 +25,9 @@ use crate::{
     request::Request,
     route::{Engine, Route},
     routing::{
-        dispatch::{ANSWER_TIMEOUT, Call, MAX_ATTEMPTS},
+        attempts::status_error,
+        choice::Candidate,
+        dispatch::{ANSWER_TIMEOUT, Call},
         instance::{Instance, Reply},
     },
     streams::{
@@ -29,7 +36,11 @@ use crate::{
         source::Source,
         transcript::{Transcript, is_abandoned, label},
     },
+    sync::lock,
 };
+
+/// A request that an engine has not rejected after this time is assumed to use its slots.
+const REJECTION_TIME: Duration = Duration::from_millis(250);
 
 /// The response to a client.
 pub(crate) enum Answer {
@@ -41,8 +52,19 @@ pub(crate) enum Answer {
 enum Attempt {
     Whole(Answer, Option<Counts>),
     Stream(Box<(Source, Transcript, Vec<u8>)>),
-    /// A server error, which the client gets if the instance is an endpoint and no other can take the request.
-    Refused(Answer),
+    /// An error of the instance, which the client gets if the instance is an endpoint and no other can take the request.
+    Refused(Answer, StatusCode),
+}
+
+impl Attempt {
+    /// Whether the engine has worked on the request. It can also reject a request in the first event of a stream.
+    fn is_accepted(&self) -> bool {
+        match self {
+            Attempt::Whole(_, counts) => counts.is_some(),
+            Attempt::Stream(stream) => !stream.0.is_done() || stream.1.usage.tokens() > 0,
+            Attempt::Refused(..) => false,
+        }
+    }
 }
 
 /// The counts in an answer that is not streamed.
@@ -66,7 +88,8 @@ impl Drop for Unanswered {
     }
 }
 
-pub(crate) async fn forward(call: Call) -> Result<Answer, Failure> {
+/// `headers` are those of the client's response.
+pub(crate) async fn forward(call: Call, headers: &mut HeaderMap) -> Result<Answer, Failure> {
     let mut guard = Unanswered(Some(call));
     let call = guard.0.as_mut().expect("it was just set");
     let failure = loop {
@@ -75,13 +98,23 @@ pub(crate) async fn forward(call: Call) -> Result<Answer, Failure> {
             Err(failure)
                 if failure.code == "model_unavailable" && call.has_failed_on_an_endpoint() =>
             {
-                break engine_failed();
+                break call.attempts.failure();
             }
             Err(failure) => break failure,
         };
-        call.shared.metrics.retries.inc_by(u64::from(!call.failed.is_empty()));
+        call.shared.metrics.retries.inc_by(u64::from(!call.attempts.failed.is_empty()));
         let started = Instant::now();
-        match attempt(call, &instance).await {
+        let result = match call.unconfirmed {
+            Some(chosen) => Box::pin(attempt_unconfirmed(call, &instance, chosen)).await,
+            None => attempt(call, &instance).await,
+        };
+        if result.as_ref().is_ok_and(|it| !it.is_accepted())
+            && call.request.route != Route::CountTokens
+        {
+            let now_ms = call.shared.uptime_ms();
+            lock(&call.bill.model.traffic).spare.note_rejected(&call.bill.account.tenant, now_ms);
+        }
+        match result {
             Ok(Attempt::Stream(stream)) => {
                 let (source, transcript, first) = *stream;
                 let call = guard.0.take().expect("it is taken once");
@@ -91,15 +124,20 @@ pub(crate) async fn forward(call: Call) -> Result<Answer, Failure> {
             Ok(Attempt::Whole(answer, counts)) => {
                 call.bill.is_over = true;
                 if let Some(counts) = counts {
+                    instance.health.note_output();
                     call.bill.record_duration(started.elapsed().as_millis() as u64);
                     charge(guard.0.take().expect("it is taken once"), &instance, &answer, counts);
                 }
                 return Ok(answer);
             }
-            Ok(Attempt::Refused(answer)) => {
-                call.give_up_on(&instance, &io::Error::other("it returned a server error"));
-                let is_final = call.has_failed_on_an_endpoint() && call.alternative().is_none();
-                if call.attempts == MAX_ATTEMPTS || is_final {
+            Ok(Attempt::Refused(answer, status)) => {
+                call.give_up(&status_error(status.as_u16()));
+                if call.attempts.may_be_harmful() {
+                    headers.insert("x-should-retry", HeaderValue::from_static("false"));
+                }
+                if call.attempts.are_used_up()
+                    || (call.has_failed_on_an_endpoint() && call.alternative().is_none())
+                {
                     call.bill.is_over = true;
                     return Ok(answer);
                 }
@@ -120,11 +158,11 @@ pub(crate) async fn forward(call: Call) -> Result<Answer, Failure> {
                 if why.kind() != io::ErrorKind::ConnectionRefused {
                     call.bill.forgive();
                 }
-                call.give_up_on(&instance, &why);
+                call.give_up(&why);
             }
         }
-        if call.attempts == MAX_ATTEMPTS {
-            break engine_failed();
+        if call.attempts.are_used_up() {
+            break call.attempts.failure();
         }
     };
     call.bill.is_over = true;
@@ -174,12 +212,41 @@ async fn post_affordable(call: &Call, instance: &Arc<Instance>) -> io::Result<Re
     }
 }
 
-fn engine_failed() -> Failure {
-    Failure::new(
-        502,
-        "engine_failed",
-        "the model's instances failed to answer; send the request again",
-    )
+/// Excludes a request from the slots that batches must leave free, until it is dropped.
+struct Unconfirmed<'a>(&'a Instance, u32);
+
+impl Drop for Unconfirmed<'_> {
+    fn drop(&mut self) {
+        self.0.unconfirmed.fetch_sub(self.1, Relaxed);
+    }
+}
+
+/// Makes an attempt that stops batch lines only when the engine turns out to need its slots.
+async fn attempt_unconfirmed(
+    call: &Call,
+    instance: &Arc<Instance>,
+    chosen: Candidate,
+) -> io::Result<Attempt> {
+    instance.unconfirmed.fetch_add(call.slots, Relaxed);
+    let (unconfirmed, mut work) =
+        (Unconfirmed(instance, call.slots), pin!(attempt(call, instance)));
+    if call.request.route == Route::CountTokens {
+        return work.await;
+    }
+    let early = timeout(REJECTION_TIME, &mut work).await;
+    if early.as_ref().map_or(true, |result| result.as_ref().is_ok_and(Attempt::is_accepted)) {
+        let (spare, load) = (
+            &mut lock(&call.bill.model.traffic).spare,
+            instance.occupied().saturating_add(chosen.load),
+        );
+        spare.note_accepted(&call.bill.account.tenant);
+        spare.occupy(&Candidate { load, ..chosen }, call.shared.uptime_ms());
+    }
+    drop(unconfirmed);
+    match early {
+        Ok(result) => result,
+        Err(_) => work.await,
+    }
 }
 
 async fn attempt(call: &Call, instance: &Arc<Instance>) -> io::Result<Attempt> {
@@ -211,8 +278,8 @@ async fn attempt(call: &Call, instance: &Arc<Instance>) -> io::Result<Attempt> {
         content_type: reply.content_type.take(),
         body: memory.attach(body),
     };
-    if status.is_server_error() || status == StatusCode::TOO_MANY_REQUESTS {
-        return Ok(Attempt::Refused(answer));
+    if matches!(status.as_u16(), 404 | 429 | 500..) {
+        return Ok(Attempt::Refused(answer, status));
     }
     Ok(Attempt::Whole(answer, counts))
 }

@@ -21,8 +21,12 @@ use tokio::time::{Instant, Sleep, sleep, timeout};
 use crate::{
     buffers::Reservation,
     json::Object,
+    request::Request,
     route::{Engine, Route},
-    routing::connection::{Connection, Pieces},
+    routing::{
+        connection::{Connection, Pieces},
+        health::Health,
+    },
     sync::lock,
 };
 
@@ -42,6 +46,11 @@ pub(crate) struct Instance {
     /// The requests in progress from this gateway, and from the others.
     pub(crate) load: AtomicU32,
     pub(crate) other_load: AtomicU32,
+    /// The part of `load` that the engine may answer without a slot, and that therefore stops no batch lines.
+    pub(crate) unconfirmed: AtomicU32,
+    /// Whether the instance runs a line that may have broken another instance.
+    pub(crate) has_suspect: AtomicBool,
+    pub(crate) health: Health,
     pub(crate) is_gone: AtomicBool,
     pub(crate) is_unprotected: AtomicBool,
     /// Whether the engine requires its key on the gateway's routes, but not on all others.
@@ -76,6 +85,9 @@ impl Instance {
             has_one_tenant,
             load: AtomicU32::new(0),
             other_load: AtomicU32::new(0),
+            unconfirmed: AtomicU32::new(0),
+            has_suspect: AtomicBool::new(false),
+            health: Health::default(),
             is_gone: AtomicBool::new(false),
             is_unprotected: AtomicBool::new(false),
             is_exposed: AtomicBool::new(false),
@@ -103,6 +115,16 @@ impl Instance {
         self.has_one_tenant || route != Route::Messages || self.salts_messages.load(Relaxed)
     }
 
+    /// The slots that this gateway's interactive requests are known to use.
+    fn confirmed_load(&self) -> u32 {
+        self.load.load(Relaxed).saturating_sub(self.unconfirmed.load(Relaxed))
+    }
+
+    /// The slots that batches must leave to the interactive requests of all gateways.
+    pub(crate) fn occupied(&self) -> u32 {
+        self.confirmed_load().saturating_add(self.other_load.load(Relaxed))
+    }
+
     /// The name under which the engine serves the model `public`.
     pub(crate) fn model_name<'a>(&'a self, public: &'a str) -> &'a str {
         let names = self.model_names.get().filter(|names| names.iter().all(|name| name != public));
@@ -112,13 +134,13 @@ impl Instance {
     /// Sends a request with the engine's key, which counts as `slots` in its load. It fails if the engine is silent for `stall`.
     pub(crate) async fn post(
         self: &Arc<Self>,
-        (in_use, slots): (&InUse, u32),
+        (in_use, slots, request): (&InUse, u32, &Request),
         path: &'static str,
         headers: &HeaderMap,
         body: &[Bytes],
         stall: Duration,
     ) -> io::Result<Reply> {
-        let load = Load::new(self, in_use, slots);
+        let load = Load::new(self, in_use, slots, request);
         let request = || {
             let mut request = self.request(Method::POST, path, headers.clone(), body.to_vec());
             request.headers_mut().insert(header::AUTHORIZATION, self.authorization.clone());
@@ -126,12 +148,16 @@ impl Instance {
         };
         let exchange = async {
             // The engine may close an idle connection just as it is used. Nothing has been billed, so a retry is safe.
-            if let Some(mut connection) = self.take_idle()
-                && let Ok(response) = connection.send(request()).await
-            {
-                return Ok((connection, response));
+            let mut closed = None;
+            if let Some(mut connection) = self.take_idle() {
+                match connection.send(request()).await {
+                    Ok(response) => return Ok((connection, response)),
+                    Err(why) => closed = Some(why),
+                }
             }
-            let mut connection = Box::pin(Connection::open(&self.host, self.port)).await?;
+            // If the request has just crashed the engine, the caller must not conclude that the engine never saw it.
+            let opened = Box::pin(Connection::open(&self.host, self.port)).await;
+            let mut connection = opened.map_err(|why| closed.unwrap_or(why))?;
             let response = connection.send(request()).await?;
             Ok((connection, response))
         };
@@ -161,7 +187,7 @@ impl Instance {
                 let status = self.status_without_key("/invocations").await?.as_u16();
                 self.is_exposed.store(!matches!(status, 401 | 403 | 404), Relaxed);
             } else if self.engine == Engine::Sglang {
-                let info = self.get("/server_info").await?;
+                let (_, info) = self.ask("/server_info", None).await?;
                 let version: String = Object::parse(&info)
                     .ok()
                     .and_then(|it| it.decode("version"))
@@ -169,7 +195,7 @@ impl Instance {
                 let numbers = version.split('.').map_while(|part| part.parse::<u32>().ok());
                 self.salts_messages.store(numbers.ge([1, 0, 1]), Relaxed);
             }
-            let text = self.get("/v1/models").await?;
+            let (_, text) = self.ask("/v1/models", None).await?;
             let list = Object::parse(&text).unwrap_or_default();
             let models = list.decode::<Vec<Object>>("data").unwrap_or_default();
             let context = |it: &Object<'_>| {
@@ -191,17 +217,25 @@ impl Instance {
         Ok(Connection::open(&self.host, self.port).await?.send(request).await?.status())
     }
 
-    async fn get(&self, path: &'static str) -> io::Result<String> {
-        let mut request = self.request(Method::GET, path, HeaderMap::new(), Vec::new());
+    /// Sends a request of the gateway's own, which does not count as load. Returns the first MiB of the response.
+    pub(super) async fn ask(
+        &self,
+        path: &'static str,
+        body: Option<String>,
+    ) -> io::Result<(StatusCode, String)> {
+        let method = if body.is_some() { Method::POST } else { Method::GET };
+        let mut request =
+            self.request(method, path, HeaderMap::new(), Vec::from_iter(body.map(Bytes::from)));
         request.headers_mut().insert(header::AUTHORIZATION, self.authorization.clone());
         let mut connection = Connection::open(&self.host, self.port).await?;
-        let (mut body, mut bytes) = (connection.send(request).await?.into_body(), Vec::new());
+        let ((head, mut body), mut bytes) =
+            (connection.send(request).await?.into_parts(), Vec::new());
         while bytes.len() < 1 << 20
             && let Some(more) = connection.read(&mut body).await?
         {
             bytes.extend_from_slice(&more);
         }
-        Ok(String::from_utf8_lossy(&bytes).into_owned())
+        Ok((head.status, String::from_utf8_lossy(&bytes).into_owned()))
     }
 
     /// Closes the connections that have been idle for too long. Returns whether any idle connection remains.
@@ -251,7 +285,7 @@ impl Silence {
         Silence { stall, timer: Box::pin(sleep(stall.min(SILENCE_WHEN_GONE))) }
     }
 
-    /// Fails if `work` takes longer than the stall timeout, or soon after the instance has left the catalog.
+    /// Fails if `work` takes longer than the stall timeout, or soon after the instance has left the catalog or stalled.
     async fn limit<T>(
         &mut self,
         instance: &Instance,
@@ -259,7 +293,8 @@ impl Silence {
     ) -> io::Result<T> {
         let (mut work, mut left) = (pin!(work), self.stall);
         loop {
-            let was_gone = instance.is_gone.load(Relaxed);
+            let was_gone =
+                instance.is_gone.load(Relaxed) || instance.health.is_abandoned.load(Relaxed);
             let deadline = Instant::now() + left.min(SILENCE_WHEN_GONE);
             loop {
                 tokio::select! {
@@ -280,42 +315,65 @@ impl Silence {
     }
 }
 
-/// The instances that have requests or idle connections, so that periodic work does not visit the whole catalog. The key
-/// is the address, because a restore can reuse an ID.
+/// The instances that have requests, tests or idle connections, so that periodic work does not visit the whole catalog.
+/// The key is the address, because a restore can reuse an ID.
 #[derive(Default)]
 pub(crate) struct InUse(Mutex<HashMap<usize, Arc<Instance>>>);
 
 impl InUse {
+    pub(super) fn add(&self, instance: &Arc<Instance>) {
+        lock(&self.0).insert(Arc::as_ptr(instance).addr(), instance.clone());
+    }
+
+    pub(super) fn matching(&self, is_wanted: impl Fn(&Instance) -> bool) -> Vec<Arc<Instance>> {
+        lock(&self.0).values().filter(|it| is_wanted(it)).cloned().collect()
+    }
+
     /// Closes the connections that have been idle for too long, and returns the loads that are not 0.
     pub(crate) fn sweep(&self) -> Vec<InstanceLoad> {
         let mut loads = Vec::new();
         lock(&self.0).retain(|_, instance| {
             // A request returns its connection before it leaves the load, so the load is read first.
-            let requests = instance.load.load(Relaxed);
+            let (requests, health) = (instance.confirmed_load(), &instance.health);
+            let is_busy = health.sequences.load(Relaxed) > 0 || health.is_testing.load(Relaxed);
             if requests > 0 && !instance.is_gone.load(Relaxed) {
                 loads.push(InstanceLoad { instance: instance.id, requests });
             }
-            instance.close_idle() || requests > 0
+            instance.close_idle() || is_busy
         });
         loads
     }
 }
 
 /// Counts one request in the load of an instance, however the request ends.
-struct Load(Arc<Instance>, u32);
+struct Load {
+    instance: Arc<Instance>,
+    slots: u32,
+    sequences: u64,
+    silent_tokens: u64,
+}
 
 impl Load {
-    fn new(instance: &Arc<Instance>, in_use: &InUse, slots: u32) -> Load {
-        if instance.load.fetch_add(slots, Relaxed) == 0 {
-            lock(&in_use.0).insert(Arc::as_ptr(instance).addr(), instance.clone());
+    fn new(instance: &Arc<Instance>, in_use: &InUse, slots: u32, request: &Request) -> Load {
+        let (size, context) = (request.size, instance.context_tokens.get().copied());
+        let tokens =
+            if request.is_stream { 0 } else { size.output_bound(instance.engine, context) };
+        let sequences = size.sequences().max(1);
+        let silent_tokens = tokens.saturating_mul(sequences).min(u32::MAX.into());
+        instance.load.fetch_add(slots, Relaxed);
+        instance.health.silent_tokens.fetch_add(silent_tokens, Relaxed);
+        if instance.health.sequences.fetch_add(sequences, Relaxed) == 0 {
+            in_use.add(instance);
         }
-        Load(instance.clone(), slots)
+        Load { instance: instance.clone(), slots, sequences, silent_tokens }
     }
 }
 
 impl Drop for Load {
     fn drop(&mut self) {
-        self.0.load.fetch_sub(self.1, Relaxed);
+        self.instance.load.fetch_sub(self.slots, Relaxed);
+        self.instance.health.silent_tokens.fetch_sub(self.silent_tokens, Relaxed);
+        self.instance.health.sequences.fetch_sub(self.sequences, Relaxed);
     }
 }
 
@@ -333,7 +391,7 @@ pub(crate) struct Reply {
 impl Reply {
     /// The next bytes of the body, or `None` at its end.
     pub(crate) async fn read(&mut self) -> io::Result<Option<Bytes>> {
-        let (Load(instance, _), Some(connection)) = (&self.load, &mut self.connection) else {
+        let (Load { instance, .. }, Some(connection)) = (&self.load, &mut self.connection) else {
             return Ok(None);
         };
         let bytes = self.silence.limit(instance, connection.read(&mut self.body)).await?;
@@ -371,8 +429,9 @@ mod tests {
         let endpoint = Some(Endpoint { host: "h".into(), port: 1, ..Default::default() });
         let row = CatalogInstance { id: 7, endpoint, engine: "vllm".into(), ..Default::default() };
         let (instance, in_use) = (Arc::new(Instance::new(&row, false).unwrap()), InUse::default());
+        let request = Request::read(Route::Chat, &r#"{"model":"m"}"#.into(), 0, &[]).unwrap();
         for _ in 0..2 {
-            let loads = [Load::new(&instance, &in_use, 1), Load::new(&instance, &in_use, 1)];
+            let loads = [(); 2].map(|()| Load::new(&instance, &in_use, 1, &request));
             assert_eq!(in_use.sweep(), [InstanceLoad { instance: 7, requests: 2 }]);
             drop(loads);
             assert_eq!((in_use.sweep(), lock(&in_use.0).len()), (Vec::new(), 0));

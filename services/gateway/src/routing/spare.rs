@@ -12,6 +12,8 @@ use crate::routing::{choice::Candidate, turns::Turns};
 
 /// How long the slots of interactive requests stay empty after those requests have ended.
 const MEMORY_MS: u64 = 10_000;
+/// How long after an engine has rejected a tenant's request its further requests need a confirmation.
+const DOUBT_MS: u64 = 60_000;
 
 /// A running line, which is notified when it must stop.
 pub(crate) type Loan = Arc<Notify>;
@@ -23,6 +25,10 @@ pub(crate) struct SpareSlots {
     /// The share of an instance's slots that may be in use until `busy_until_ms`.
     pub(crate) percent: u32,
     busy_until_ms: u64,
+    /// Until when other gateways leave room for this gateway's requests.
+    pub(crate) needed_until_ms: u64,
+    /// From when the requests of each tenant stop lines before the engine has accepted them.
+    trusted_from_ms: HashMap<Arc<str>, u64>,
     /// The fair queue of the lines.
     pub(crate) turns: Turns,
 }
@@ -37,6 +43,25 @@ struct Lender {
 }
 
 impl SpareSlots {
+    /// Whether engines usually accept a tenant's requests. A rejected request is free, so it must not stop lines.
+    pub(crate) fn trusts(&self, tenant: &str, now_ms: u64) -> bool {
+        self.trusted_from_ms.get(tenant).is_some_and(|from_ms| *from_ms <= now_ms)
+    }
+
+    pub(crate) fn note_accepted(&mut self, tenant: &Arc<str>) {
+        self.trusted_from_ms.entry(tenant.clone()).or_default();
+    }
+
+    pub(crate) fn note_rejected(&mut self, tenant: &Arc<str>, now_ms: u64) {
+        self.trusted_from_ms.insert(tenant.clone(), now_ms + DOUBT_MS);
+    }
+
+    /// Makes room for a request of this gateway, which the instance's load includes.
+    pub(crate) fn occupy(&mut self, instance: &Candidate, now_ms: u64) {
+        self.needed_until_ms = now_ms + MEMORY_MS;
+        self.reclaim(instance, now_ms);
+    }
+
     /// Notes that the model has interactive requests.
     pub(crate) fn note_busy(&mut self, now_ms: u64) {
         self.busy_until_ms = now_ms + MEMORY_MS;

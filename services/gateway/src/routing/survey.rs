@@ -49,7 +49,7 @@ impl Survey {
                 continue;
             }
             survey.has_allowed = true;
-            if !is_wanted(instance) {
+            if !is_wanted(instance) || instance.health.is_removed.load(Relaxed) {
                 continue;
             }
             if instance.model_names.get().is_none() {

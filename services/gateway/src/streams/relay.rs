@@ -10,11 +10,12 @@ use tokio::time::{Instant, timeout};
 
 use crate::{
     billing::{
+        paid::Reuse,
         recount::{self, Missing},
         usage::Usage,
     },
     failure::Failure,
-    routing::dispatch::{Call, MAX_ATTEMPTS},
+    routing::{attempts::status_error, dispatch::Call},
     streams::{resume::resume, source::Source, transcript::Transcript},
 };
 
@@ -46,7 +47,7 @@ impl Relay {
         first: Vec<u8>,
         started: Instant,
     ) -> Relay {
-        call.forget_failures();
+        call.attempts.note_progress();
         Relay {
             call,
             source: Some(source),
@@ -80,7 +81,12 @@ impl Relay {
                 None => source.read(&mut self.transcript).await,
             };
             match read {
-                Ok(out) => break out,
+                Ok(out) => {
+                    if self.transcript.usage.output > 0 {
+                        source.instance.health.note_output();
+                    }
+                    break out;
+                }
                 Err(why) => {
                     if let Some(last) = Box::pin(self.recover(why)).await {
                         self.call.bill.is_over = true;
@@ -90,7 +96,7 @@ impl Relay {
             }
         };
         if self.transcript.delivered().usage.output > before {
-            self.call.forget_failures();
+            self.call.attempts.note_progress();
         }
         let (produced, bound) = (self.transcript.produced(), self.transcript.upper_bound());
         if !self.call.bill.is_over && !self.call.bill.covers(produced, bound) {
@@ -149,17 +155,23 @@ impl Relay {
             transcript.uncounted.truncate(delivered_bytes);
         }
         let output_bound = transcript.upper_bound().output;
-        let (has_prompt, text) = (transcript.has_prompt, transcript.uncounted);
-        if has_left || transcript.usage.output > 0 || !text.is_empty() {
+        if let Some((cached, _)) = transcript.early_counts {
+            call.bill.reuse = Reuse::Tokens(cached);
+        }
+        let (has_prompt, has_output) = (transcript.has_prompt, transcript.usage.output > 0);
+        let text = transcript.into_uncounted();
+        if has_left || has_output || !text.is_empty() {
             let is_owed = has_left || self.is_complete;
             recount::settle(call, Missing { has_prompt, text, output_bound, is_owed });
+        } else if !self.is_complete {
+            call.bill.usage = None;
         }
     }
 
     /// Replaces the failed source. If that is impossible, returns the last bytes of the stream.
     async fn recover(&mut self, why: io::Error) -> Option<Vec<u8>> {
         let failed = self.source.take()?.instance;
-        self.call.give_up_on(&failed, &why);
+        self.call.give_up(&why);
         self.call.bill.forgive();
         self.transcript.take_back();
         let mut out = Vec::new();
@@ -170,7 +182,7 @@ impl Relay {
         let can_move = self.transcript.trace.is_some()
             || self.transcript.journal.is_some()
             || self.transcript.is_blank();
-        while can_move && self.call.attempts < MAX_ATTEMPTS {
+        while can_move && !self.call.attempts.are_used_up() {
             let Ok(instance) = self.call.find(Some(&failed)).await else { break };
             match resume(&self.call, &instance, &self.transcript).await {
                 Ok(Some((reply, start))) if reply.status.is_success() => {
@@ -180,10 +192,10 @@ impl Relay {
                     return None;
                 }
                 Ok(Some((reply, _))) => {
-                    self.call.give_up_on(&instance, &io::Error::other(reply.status.to_string()));
+                    self.call.give_up(&status_error(reply.status.as_u16()));
                 }
                 Ok(None) => break,
-                Err(why) => self.call.give_up_on(&instance, &why),
+                Err(why) => self.call.give_up(&why),
             }
         }
         self.call.shared.metrics.interrupted.inc();

@@ -30,6 +30,9 @@ use crate::{
 /// The most text that is kept for counting. Beyond it, each byte counts as a token.
 const MAX_UNCOUNTED_BYTES: usize = 4 << 20;
 
+/// The length of the longest word that is assumed to be one token.
+const MAX_WORD_CHARS: usize = 16;
+
 /// The most memory for the journal and the held events of one stream.
 const MAX_KEPT_BYTES: usize = 16 << 20;
 
@@ -66,6 +69,8 @@ pub(crate) struct Transcript {
     pub(crate) uncounted: String,
     /// The length of a prefix of `uncounted` that was tokenized, and its tokens.
     pub(crate) tokenized: (usize, u64),
+    /// The cached tokens and the generated tokens so far, if the middleware `rowen.vllm` reports them.
+    pub(crate) early_counts: Option<(u64, u64)>,
     /// The counts of the current instance.
     meter: Meter,
     /// The index of the latest choice.
@@ -94,6 +99,7 @@ impl Transcript {
             has_prompt: false,
             uncounted: String::new(),
             tokenized: (0, 0),
+            early_counts: None,
             meter: Meter::new(request.size.prompts, request.size.choices_on(engine)),
             last_index: 0,
             trace: request.is_traced_on(engine).then(Trace::default),
@@ -114,9 +120,14 @@ impl Transcript {
     pub(crate) fn relay(&mut self, event: &[u8], out: &mut Vec<u8>) -> Step {
         let text = json::decode_utf8(event);
         let Some(data) = sse::data(&text) else {
-            match text.strip_prefix(": rowen-tokens ") {
-                Some(ids) => self.note_tokens(ids.trim_end()),
-                None => out.extend_from_slice(event),
+            match text.strip_prefix(": rowen-").and_then(|rest| rest.split_once(' ')) {
+                Some(("tokens", ids)) => self.note_tokens(ids.trim_end()),
+                Some(("counts", counts)) => {
+                    let mut counts = counts.split_whitespace().map_while(|it| it.parse().ok());
+                    let before = self.early_counts.map_or(0, |(_, output)| output);
+                    self.early_counts = counts.next().zip(counts.next().map(|it| before.max(it)));
+                }
+                _ => out.extend_from_slice(event),
             }
             return Step::More;
         };
@@ -204,9 +215,26 @@ impl Transcript {
         let limit = size
             .limit_on(self.engine)
             .map_or(u64::MAX, |limit| limit.saturating_mul(size.sequences()));
+        let limit = self.early_counts.map_or(limit, |(_, output)| output.min(limit));
         let (bytes, tokens) = self.tokenized;
         let uncounted = tokens + self.uncounted.len().saturating_sub(bytes) as u64;
         Usage { output: usage.output.max(limit.min(uncounted)), ..usage }
+    }
+
+    /// The text to tokenize after an interruption.
+    ///
+    /// An engine withholds the characters that could start a stop string, so the text can end inside a token, and the start
+    /// of a word can have more tokens than the word. Unless the engine's count limits the result, that word counts as one.
+    pub(crate) fn into_uncounted(mut self) -> String {
+        if self.request.has_stop
+            && self.early_counts.is_none()
+            && let Some((start, word)) = self.uncounted.rsplit_once(' ')
+            && word.chars().count() <= MAX_WORD_CHARS
+            && word.chars().all(char::is_alphabetic)
+        {
+            self.uncounted.truncate(start.len() + 1);
+        }
+        self.uncounted
     }
 
     /// The number of output tokens that the request still allows, if it has a limit.

@@ -106,6 +106,7 @@ const SEE_MARKET: &[&str] = &[
     "ModelService/GetKey",
     "ModelService/GetKeyUsage",
     "ModelService/ListBatches",
+    "ModelService/ListStoredFiles",
     "ModelService/ListKeys",
     "ModelService/ListModels",
 ];
@@ -117,6 +118,7 @@ const BUY: &[&str] = &[
     "MarketService/GetQuote",
     "MarketService/PreviewLease",
     "ModelService/CancelBatch",
+    "ModelService/DeleteStoredFile",
     "ModelService/CreateKey",
     "ModelService/RevokeKey",
     "ModelService/SetKey",

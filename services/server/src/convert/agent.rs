@@ -183,11 +183,7 @@ fn task(cluster: &Cluster, allocation: &Allocation, rank: usize, now_ms: u64) ->
     let probe = program.probe.cloned().unwrap_or_default();
     let patience = program.serving.map(|serving| serving.patience).unwrap_or_default();
     let files = program.serving.into_iter().flat_map(|serving| &serving.cache);
-    let keyed = |file: &rowen_state::CachedFile| v1::KeyedFile {
-        key: format!("{:032x}", file.key()),
-        file: Some(super::cache::file_to_proto(file)),
-        token: String::new(), // filled in when it is sent
-    };
+    let keyed = |file: &rowen_state::CachedFile| super::cache::keyed_file(file.key(), file);
     v1::DesiredTask {
         lease_access: None,
         kernel_key: String::new(), // filled in when it is sent

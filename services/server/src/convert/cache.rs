@@ -30,7 +30,7 @@ pub(crate) fn add_keys(view: &Cluster, task: &mut DesiredTask) -> bool {
 
 /// A file without its token.
 pub(crate) fn keyed_file(key: u128, file: &CachedFile) -> KeyedFile {
-    let file = Some(file_to_proto(file));
+    let file = Some(v1::CachedFile { from: file.source(), ..file_to_proto(file) });
     KeyedFile { key: format!("{key:032x}"), file, token: String::new() }
 }
 
@@ -47,7 +47,7 @@ fn kernel_key(spec: &FillerSpec, resets: u64, task: &DesiredTask) -> String {
 }
 
 pub(super) fn file_to_proto(file: &CachedFile) -> v1::CachedFile {
-    let CachedFile { from, name, size_bytes, sha256, private, token_secret, include } =
+    let CachedFile { from, name, size_bytes, sha256, private, token_secret, include, commit: _ } =
         file.clone();
     v1::CachedFile {
         from,

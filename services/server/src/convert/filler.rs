@@ -96,6 +96,9 @@ pub(crate) fn filler_to_proto(cluster: &Cluster, filler: &Filler, brief: bool) -
         measured_warm_up_ms: filler.rollout.measured.map(|(warm_up_ms, _)| warm_up_ms),
         wanted_instances: filler.wanted_instances(),
         measured_value_micros: filler.measured_value_micros(),
+        commits: (filler.spec.serving.cache.iter())
+            .filter_map(|file| Some((file.from.clone(), file.commit.0.clone()?)))
+            .collect(),
         outdated_secrets: cluster.outdated_secrets(filler),
         rolled_back: *filler.rollout.rolled_back,
         stage: match filler.rollout.stage {

@@ -136,6 +136,8 @@ pub(crate) fn token_limits_to_proto(limits: TokenLimits) -> v1::TokenLimits {
         tokens_per_minute: limits.rates.tokens_per_minute,
         concurrency: limits.concurrency,
         weight: limits.weight,
+        storage_mib: *limits.storage_mib,
+        batches_are_off: *limits.batches_are_off,
     }
 }
 
@@ -149,6 +151,8 @@ pub(crate) fn changed_token_limits(old: TokenLimits, new: &v1::SetBuyerRequest) 
         },
         concurrency: limit(new.concurrency, old.concurrency),
         weight: new.weight.unwrap_or(old.weight),
+        storage_mib: new.storage_mib.or(*old.storage_mib).into(),
+        batches_are_off: new.batches_are_off.unwrap_or(*old.batches_are_off).into(),
     }
 }
 

@@ -4,6 +4,7 @@
 //! logged and only avoids wasted work: the state fences a gateway that has been replaced.
 
 pub(crate) mod convert;
+pub(crate) mod files;
 
 use std::{
     cmp::Reverse,
@@ -11,18 +12,18 @@ use std::{
 };
 
 use rowen_api::v1;
-use rowen_state::{Batch, BatchFile, BatchForecast, Cluster};
+use rowen_state::{Batch, BatchForecast, Cluster};
 use tonic::Status;
 
-use self::convert::{batch_id, batch_to_proto, file_id, file_name, file_to_proto, not_found};
+use self::convert::{batch_id, batch_to_proto, not_found};
 
 /// A gateway loses its models when it has not polled for this long. A shorter time moves batches whenever the
 /// leader is slow, and each move discards the running lines.
 const LIVE_MS: u64 = 10_000;
-/// The most batches that one gateway runs at once. It bounds the gateway's memory.
+/// The number of batches that one gateway runs at once. It bounds the gateway's memory.
 const RUNNERS: usize = 32;
-/// The most expired files in one response.
-const GARBAGE: usize = 256;
+/// It runs more, up to this number, if that gives each buyer one batch for each model.
+const MAX_RUNNERS: usize = 256;
 /// The most batches in a page, which keeps it below the limit on messages.
 const PAGE: usize = 200;
 
@@ -43,7 +44,14 @@ impl Runners {
         now_ms: u64,
     ) -> BTreeMap<String, String> {
         self.0.retain(|_, (_, seen_ms)| now_ms < *seen_ms + LIVE_MS);
-        let ranked = rank(view.batches().active.values().collect(), &served_models(view));
+        let due: Vec<_> = view
+            .batches()
+            .active
+            .values()
+            .filter(|batch| batch.wait_reason(view).is_none())
+            .collect();
+        let pairs: BTreeSet<_> = due.iter().map(|one| (&one.tenant, &one.input.model)).collect();
+        let ranked = rank(due, &served_models(view));
         let own = ranked.into_iter().filter(|batch| {
             let owner = self.0.entry(batch.input.model.clone()).or_insert((process, now_ms));
             if owner.0 == process {
@@ -51,7 +59,9 @@ impl Runners {
             }
             owner.0 == process
         });
-        let rows = own.take(RUNNERS).map(|batch| batch_to_proto(view, batch));
+        let rows = own
+            .take(pairs.len().clamp(RUNNERS, MAX_RUNNERS))
+            .map(|batch| batch_to_proto(view, batch));
         rows.map(|row| (row.id, row.stop_reason.unwrap_or_default())).collect()
     }
 }
@@ -68,6 +78,7 @@ fn rank<'a>(mut batches: Vec<&'a Batch>, served: &BTreeSet<&str>) -> Vec<&'a Bat
     batches.sort_by_key(|batch| (batch.created_ms, batch.id));
     batches = interleave(batches, |batch| (&batch.tenant, &batch.input.model));
     batches = interleave(batches, |batch| &batch.input.model);
+    batches = interleave(batches, |batch| (&batch.tenant, &batch.input.model));
     // A stopped batch needs no instance, and soon returns its runner.
     batches.sort_by_key(|batch| (batch.stop.is_none(), !served.contains(&*batch.input.model)));
     batches
@@ -85,13 +96,6 @@ fn interleave<'a, G: Ord>(
         ((*count, at), batch)
     });
     ranked.collect::<BTreeMap<_, _>>().into_values().collect()
-}
-
-/// The IDs of files whose objects can be deleted.
-pub(crate) fn garbage(view: &Cluster) -> Vec<String> {
-    let all = view.batches();
-    let files = all.files.values().filter(|file| all.is_garbage(file, view.now_ms()));
-    files.take(GARBAGE).map(|file| file_name(file.id)).collect()
 }
 
 /// Another tenant's batch is reported as not found. An empty `tenant` matches all.
@@ -128,21 +132,6 @@ pub(crate) fn list(
         row
     });
     Ok(v1::ListBatchesResponse { batches: rows.collect(), has_more: batches.len() > limit })
-}
-
-/// The files of a tenant that have not expired, newest first.
-pub(crate) fn files(
-    view: &Cluster,
-    v1::ListBatchFilesRequest { tenant, id }: &v1::ListBatchFilesRequest,
-) -> Result<v1::ListBatchFilesResponse, Status> {
-    let all = &view.batches().files;
-    let is_listed = |file: &&BatchFile| file.tenant == *tenant && view.now_ms() < file.expires_ms();
-    let mut files: Vec<_> = match id.is_empty() {
-        true => all.values().filter(is_listed).collect(),
-        false => vec![all.get(file_id(id)?).filter(is_listed).ok_or_else(|| not_found(id))?],
-    };
-    files.sort_by_key(|file| Reverse(file.created_ms));
-    Ok(v1::ListBatchFilesResponse { files: files.into_iter().map(file_to_proto).collect() })
 }
 
 #[cfg(test)]

@@ -10,6 +10,7 @@ use tonic::Status;
 use super::{
     batches::Runners,
     buckets::{Buckets, Member},
+    failed::FailedInstances,
     traffic::Traffic,
 };
 use crate::convert::given;
@@ -30,6 +31,7 @@ pub(crate) struct Gateways {
     autoscaler: Autoscaler,
     traffic: Traffic,
     pub(crate) runners: Runners,
+    pub(crate) failed: FailedInstances,
 }
 
 /// A gateway process that has made exchanges without interruption.
@@ -41,6 +43,7 @@ struct Session {
     loads: Vec<v1::InstanceLoad>,
     holdings: Vec<v1::Holding>,
     url: String,
+    store_problem: String,
 }
 
 impl Gateways {
@@ -52,7 +55,16 @@ impl Gateways {
         now_ms: u64,
     ) -> Result<v1::SyncGatewayResponse, Status> {
         let v1::SyncGatewayRequest {
-            gateway, process, buckets, demand, loads, url, holdings, ..
+            gateway,
+            process,
+            buckets,
+            demand,
+            loads,
+            url,
+            holdings,
+            failed_instances,
+            store_problem,
+            ..
         } = request;
         self.expire(now_ms);
         let known = self.live.get(&gateway);
@@ -78,8 +90,11 @@ impl Gateways {
             demand.into_iter().map(demand_from_proto).collect(),
             now_ms,
         );
-        self.live
-            .insert(gateway, Session { number, process, seen_ms: now_ms, loads, holdings, url });
+        self.live.insert(
+            gateway,
+            Session { number, process, seen_ms: now_ms, loads, holdings, url, store_problem },
+        );
+        failed_instances.iter().for_each(|one| self.failed.report(view, one, now_ms));
         let live = self.live.values().map(|one| one.number).collect();
         let member = Member { session: number, is_new, live: &live };
         Ok(v1::SyncGatewayResponse {
@@ -93,6 +108,10 @@ impl Gateways {
     /// The changes to instance counts that the reported demand requires.
     pub(crate) fn scalings(&mut self, view: &Cluster, now_ms: u64) -> Vec<Scaling> {
         self.expire(now_ms);
+        // No gateway has an empty ID.
+        self.autoscaler.report("", self.failed.demand(view), now_ms);
+        self.autoscaler.lacks_store =
+            !self.runners.is_polled(now_ms) && self.store_problems().next().is_some();
         self.autoscaler.decide(view, now_ms)
     }
 
@@ -103,6 +122,12 @@ impl Gateways {
         };
         let urls = self.live.values().map(|session| &session.url).filter(is_specific);
         v1::Traffic { models: self.traffic.summary(now_ms), gateway_urls: urls.cloned().collect() }
+    }
+
+    /// The URL of each gateway that cannot use its batch store, with the cause.
+    pub(crate) fn store_problems(&self) -> impl Iterator<Item = (&str, &str)> {
+        let all = self.live.values().map(|one| (&*one.url, &*one.store_problem));
+        all.filter(|(_, why)| !why.is_empty())
     }
 
     /// The number of live gateways.
@@ -125,6 +150,7 @@ impl Gateways {
             let add = |sum: &mut v1::Holding| {
                 sum.micros = sum.micros.saturating_add(row.micros);
                 sum.requests = sum.requests.saturating_add(row.requests);
+                sum.needs_no_room &= row.needs_no_room;
             };
             sums.entry((row.key, &row.tenant, &row.model))
                 .and_modify(add)

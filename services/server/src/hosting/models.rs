@@ -7,7 +7,7 @@ use std::{
 };
 
 use rowen_api::v1;
-use rowen_state::{Cluster, Filler, FillerId, FillerState};
+use rowen_state::{Cluster, Filler, FillerId, FillerState, Why};
 
 use super::instances::{Group, Instances};
 use crate::convert;
@@ -135,11 +135,12 @@ impl Models {
             self.instances.groups().keys().map(|group| (Group::clone(group), false)).collect();
         for filler in view.fillers().values() {
             let Some(serve) = filler.serve() else { continue };
-            // A filler that lacks GPUs for the instances that it already wants cannot start more.
+            // A filler that lacks GPUs for the instances that it already wants can start more only if others make room.
             let can_scale_up = filler.state == FillerState::Active
-                && filler.instances.len() >= view.demanded_instances(filler) as usize
-                && serve.autoscale.is_some()
-                && view.demanded_instances(filler) < filler.settings().max_instances;
+                && (filler.reason == Some(Why::MakesRoom)
+                    || (filler.instances.len() >= view.demanded_instances(filler) as usize
+                        && serve.autoscale.is_some()
+                        && view.demanded_instances(filler) < filler.settings().max_instances));
             groups.insert(Group::new(filler.id, serve), can_scale_up);
         }
         let mut models: BTreeMap<String, Vec<v1::CatalogFiller>> = BTreeMap::new();

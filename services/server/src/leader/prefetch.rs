@@ -5,7 +5,7 @@ use std::{
     sync::{Arc, Weak},
 };
 
-use rowen_state::{Cluster, Filler, FillerId, FillerState, Node, Owner};
+use rowen_state::{Cluster, Filler, FillerId, FillerSpec, FillerState, Node, Owner};
 
 /// How long before GPUs become free their node starts to fetch.
 const LEAD_MS: u64 = 15 * 60_000;
@@ -61,13 +61,19 @@ pub(crate) fn becomes_free(view: &Cluster, node: &Node) -> bool {
 }
 
 fn fits(view: &Cluster, filler: &Filler, node: &Node) -> bool {
-    let Some(pos) = view.pos_of(node.id) else { return false };
-    let (spec, index) = (filler.settings(), view.index());
-    let model = index.model_name(index.model(pos));
-    let labels = &view.fabric().nodes[index.node_record(pos)].labels;
+    let spec = filler.settings();
     filler.state == FillerState::Active
         && !spec.serving.cache.is_empty()
-        && spec.resources.place_gpus() <= index.gpu_count(pos).into()
+        && can_run(view, spec, node)
+}
+
+/// Whether a node has the GPUs and the labels for a filler.
+pub(crate) fn can_run(view: &Cluster, spec: &FillerSpec, node: &Node) -> bool {
+    let Some(pos) = view.pos_of(node.id) else { return false };
+    let index = view.index();
+    let model = index.model_name(index.model(pos));
+    let labels = &view.fabric().nodes[index.node_record(pos)].labels;
+    spec.resources.place_gpus() <= index.gpu_count(pos).into()
         && spec.resources.gpu_model.as_ref().is_none_or(|wanted| wanted == model)
         && spec.serving.labels.iter().all(|rule| rule.admits(labels))
 }

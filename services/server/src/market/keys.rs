@@ -24,6 +24,11 @@ pub(crate) fn cache_salt(view: &Cluster, tenant: &str) -> Option<String> {
     derive(view, &format!("cache salt {tenant}")).map(hex::encode)
 }
 
+/// The cluster's name in the identity of its batch store.
+pub(crate) fn store_owner(view: &Cluster) -> Option<String> {
+    derive(view, "batch store").map(|tag| hex::encode(&tag.as_ref()[..8]))
+}
+
 fn derive(view: &Cluster, purpose: &str) -> Option<hmac::Tag> {
     let key = hmac::Key::new(hmac::HMAC_SHA256, view.market().secret.as_ref()?);
     Some(hmac::sign(&key, purpose.as_bytes()))

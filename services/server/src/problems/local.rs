@@ -47,6 +47,7 @@ pub(crate) fn list(server: &Server, agent_warnings: &[Problem]) -> v1::ReplicaPr
     failures.extend(super::nvlink_domains::problem(server, &view));
     failures.extend(throttled_gpus(server, &view));
     failures.extend(super::ports::problems(server, &view));
+    failures.extend(super::serving::of_gateways(server));
     failures.extend(crate::incarnation::problems(server));
     failures.extend(super::node_disks::problems(&view, &super::node_disks::reports(server)));
     let upkeep = Upkeep::of(server, &view);

@@ -62,7 +62,7 @@ fn of_control_plane(server: &Server, view: &Cluster) -> Vec<Waiting> {
     if gateways.count() == 0 && list::needs_gateway(view) {
         all.push(Wait::Gateway.of("all models that are for sale", 0));
     }
-    if !gateways.runners.is_polled(boot_ms()) && !view.batches().active.is_empty() {
+    if !gateways.runners.is_polled(boot_ms()) && view.runnable_batches().next().is_some() {
         all.push(Wait::BatchRunner.of("all batches", 0));
     }
     all

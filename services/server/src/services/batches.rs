@@ -54,7 +54,8 @@ impl v1::batch_service_server::BatchService for BatchApi {
         let poll = move |view: &Cluster| {
             let mut response = v1::PollBatchesResponse::default();
             if wants_garbage {
-                response.garbage = batches::garbage(view);
+                response.garbage = batches::files::garbage(view);
+                response.store = Some(batches::files::store_identity(view));
             } else {
                 response.batches = lock(&leading.gateways).runners.poll(view, process, boot_ms());
             }
@@ -94,6 +95,6 @@ impl v1::batch_service_server::BatchService for BatchApi {
         &self,
         request: Request<v1::ListBatchFilesRequest>,
     ) -> Answer<v1::ListBatchFilesResponse> {
-        self.read(move |view| batches::files(view, request.get_ref())).await
+        self.read(move |view| batches::files::with_keys(view, request.get_ref())).await
     }
 }

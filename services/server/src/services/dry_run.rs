@@ -157,7 +157,7 @@ impl DryRunApi {
             }
             model::ModelApi, model_service_server::ModelService {
                 RevokeKey revoke_key,
-                CancelBatch cancel_batch,
+                CancelBatch cancel_batch, DeleteStoredFile delete_stored_file,
             }
             cluster::ClusterApi, cluster_service_server::ClusterService {
                 RemoveReplica remove_replica,

@@ -1,5 +1,6 @@
 //! `FillerService`: deploys fillers (inference services on idle GPUs), lists them, and reads their logs.
 
+mod commits;
 mod story;
 
 use std::sync::Arc;
@@ -52,6 +53,7 @@ impl v1::filler_service_server::FillerService for FillerApi {
         if spec.serving.serve.is_some() {
             secret::prepare_hosting(&self.0).await?;
         }
+        let warnings = commits::pin(&self.0, &principal, &mut spec).await?;
         let command = match request.canary {
             false => Command::DeployFiller(spec),
             true => {
@@ -63,7 +65,7 @@ impl v1::filler_service_server::FillerService for FillerApi {
         let Reply::Filler(id) = reply else {
             return Err(Status::internal("unexpected reply when deploying the filler"));
         };
-        Ok(Response::new(v1::DeployFillerResponse { id: id.0, index }))
+        Ok(Response::new(v1::DeployFillerResponse { id: id.0, index, warnings }))
     }
 
     async fn list_fillers(
@@ -241,6 +243,7 @@ fn sources(
         let log = v1::ReadLog {
             read: 0, // set when the agent is asked
             gpu_span_ms: 0,
+            repository: None,
             owner: Some(v1::Owner {
                 kind: v1::OwnerKind::Filler.into(),
                 id: filler.id.0,

@@ -76,6 +76,7 @@ impl v1::gateway_service_server::GatewayService for GatewayApi {
         check_count("buckets", request.buckets.len(), MAX_ROWS)?;
         check_count("loads", request.loads.len(), MAX_ROWS)?;
         check_count("holdings", request.holdings.len(), MAX_ROWS)?;
+        check_count("failed_instances", request.failed_instances.len(), MAX_ROWS)?;
         check_count("demand", request.demand.len(), MAX_DEMANDS)?;
         // A leader that was replaced must not grant shares in addition to those of the new leader.
         let view = self.0.read().await?;

@@ -319,6 +319,29 @@ impl v1::model_service_server::ModelService for ModelApi {
         Ok(Response::new(batches::convert::batch_to_proto(&view, batch)))
     }
 
+    async fn list_stored_files(
+        &self,
+        request: Request<v1::ListStoredFilesRequest>,
+    ) -> Answer<v1::ListStoredFilesResponse> {
+        let (principal, view) = (principal(&request)?, self.0.read_for(&request).await?);
+        let (mut request, state) = (request.into_inner(), Arc::clone(&view));
+        request.tenant = tenant_of(&principal, &request.tenant)?.unwrap_or_default();
+        let list = move || batches::files::list(&state, &request);
+        Ok(view.answer(limited(&self.0, &principal, Cost::Short, list).await??))
+    }
+
+    async fn delete_stored_file(
+        &self,
+        request: Request<v1::DeleteStoredFileRequest>,
+    ) -> Answer<v1::StoredFile> {
+        let (principal, request) = (principal(&request)?, request.into_inner());
+        let tenant = principal.tenant().unwrap_or_default();
+        let (id, file) = batches::files::find(&*self.0.read().await?, tenant, &request.id)?;
+        self.propose(&principal, request.request, Hosting::Batch(BatchCommand::DeleteFile(id)))
+            .await?;
+        Ok(Response::new(file))
+    }
+
     async fn export_batch_files(
         &self,
         request: Request<v1::ListBatchFilesRequest>,
@@ -326,7 +349,7 @@ impl v1::model_service_server::ModelService for ModelApi {
         let (principal, view) = (principal(&request)?, self.0.read().await?);
         let mut request = request.into_inner();
         request.tenant = one_tenant(&principal, &request.tenant)?;
-        let list = move || batches::files(&view, &request);
+        let list = move || batches::files::with_keys(&view, &request);
         limited(&self.0, &principal, Cost::Short, list).await?.map(Response::new)
     }
 

@@ -114,7 +114,7 @@ frozen! {
     } later { blames: Vec::new(), ends: None, last_lease: 0, last_billing: 0, launch_failures: Default::default(),
         failures: Default::default(),
         events_delivered: Default::default(), last_key: Default::default(), witnesses_are_off: Default::default(),
-        restores: Default::default(), mail: Default::default() }
+        restores: Default::default(), mail: Default::default(), batch_store: Default::default() }
     struct Timing { node_lease_ms: u64, heartbeat_ms: u64, kill_ms: u64, drift_ppm: u64 }
     struct InForce { timing: Timing, since: u64, earlier: Option<Timing> }
     struct AuditHead { number: u64, hash: [u8; 32] }
@@ -387,7 +387,7 @@ frozen! {
     enum StopReason {
         Evicted { by: JobId }, Cancelled, Requeued, TaskFailed, NodeLost, NodeDrained, TimeLimit,
         Withdrawn, Redeployed, Resized, GpuDown, Reserved,
-    } later { Outbid, Hung, NeverReady, GivesWay, Leased, LeaseEnds, Finished, HealthCheck, NoProgress, Restored }
+    } later { Outbid, Hung, NeverReady, GivesWay, Leased, LeaseEnds, Finished, HealthCheck, NoProgress, Restored, FailedTest }
 }
 
 // Queues and the calendar.

@@ -72,6 +72,13 @@ pub(crate) fn describe(problem: &Problem, words: Option<&Words<'_>>) -> (String,
         Problem::NoTimeLimitToExtend => {
             pair("the job has no time limit to extend", "omit the + to set one")
         }
+        Problem::BatchesOff => pair("batches are turned off", "ask the operator to turn them on"),
+        Problem::StorageQuota { needed_mib, limit_mib } => pair(
+            format!(
+                "the account's files would use {needed_mib} MiB, above its quota of {limit_mib} MiB"
+            ),
+            "delete files, or ask the operator to raise the quota",
+        ),
         Problem::RunsPods => pair("the job runs Kubernetes pods", "use kubectl instead"),
         Problem::ReductionExceedsLimit => pair(
             "the job has no time limit that is longer than the reduction",

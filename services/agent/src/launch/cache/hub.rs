@@ -131,7 +131,7 @@ impl<'a> Repository<'a> {
         download.run(claim).await.with_context(|| file.path.clone())
     }
 
-    async fn commit(&self, session: &Session) -> anyhow::Result<String> {
+    pub(super) async fn commit(&self, session: &Session) -> anyhow::Result<String> {
         let url = self.url(["api", "models", self.owner, self.name, "revision", self.revision]);
         let (Revision { sha }, _) = get_json(session, &url).await?;
         let is_commit =

@@ -43,7 +43,7 @@ pub(super) async fn start(
     let trial = recount::read_stream(call, instance, trial).await?;
     let prompt = match transcript.has_prompt {
         true => transcript.usage.prompt,
-        false => recount::count_prompts(call, instance).await?,
+        false => recount::count_prompts(call, instance).await?.prompt,
     };
     let tokens = trial.usage.prompt.saturating_sub(prompt);
     let limit = call.request.size.limit_on(instance.engine);

@@ -169,3 +169,16 @@ fn prefilled_text_keeps_its_place_if_the_engine_adds_none() {
     let done = json!({"type": "response.output_text.done", "item_id": "new"});
     check(Route::Responses, done, "item_id", json!("a-1"));
 }
+
+#[test]
+fn a_word_that_a_stop_string_has_split_costs_no_extra_tokens() {
+    let deltas = ["The", " lighthou"]
+        .map(|text| json!({"type": "response.output_text.delta", "delta": text}));
+    let (mut plain, mut out) =
+        (transcript(Route::Responses, json!({"stop": [" the"]})), Vec::new());
+    feed(&mut plain, &deltas);
+    let mut counted = plain.clone();
+    counted.relay(b": rowen-counts 0 2\n\n", &mut out);
+    assert_eq!((counted.upper_bound().output, out.len()), (2, 0));
+    assert_eq!([plain, counted].map(Transcript::into_uncounted), ["The ", "The lighthou"]);
+}

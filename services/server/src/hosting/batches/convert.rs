@@ -59,6 +59,10 @@ pub(crate) fn command_from_proto(change: Change) -> Result<BatchCommand, Status>
         }),
         Change::Cancel(id) => BatchCommand::Cancel(batch_id(&id)?),
         Change::Abandon(id) => BatchCommand::Abandon(batch_id(&id)?),
+        Change::AdoptStore(id) => BatchCommand::AdoptStore(id),
+        Change::AwaitFunds(wait) => {
+            BatchCommand::AwaitFunds { batch: batch_id(&wait.batch)?, micros: wait.micros }
+        }
         Change::Claim(claim) => {
             BatchCommand::Claim { batch: batch_id(&claim.batch)?, runner: claim.runner }
         }
@@ -130,6 +134,7 @@ pub(crate) fn batch_to_proto(view: &Cluster, batch: &Batch) -> v1::Batch {
         ended_unix_ms: batch.ended_ms,
         expected_unix_ms: None,
         metadata: batch.metadata.clone(),
+        wait_reason: batch.wait_reason(view).map(Into::into),
     }
 }
 

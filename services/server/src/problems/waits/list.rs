@@ -174,8 +174,7 @@ fn of_repairs(view: &Cluster) -> impl Iterator<Item = Waiting> {
 fn of_batches(view: &Cluster) -> impl Iterator<Item = Waiting> {
     let served = served_models(view);
     let mut remaining = BTreeMap::<&String, u64>::new();
-    for batch in view.batches().active.values().filter(|batch| served.contains(&*batch.input.model))
-    {
+    for batch in view.runnable_batches().filter(|batch| served.contains(&*batch.input.model)) {
         *remaining.entry(&batch.input.model).or_default() += u64::from(batch.remaining());
     }
     remaining.into_iter().map(|(model, lines)| Wait::BatchLine.of(format!("model {model}"), lines))

@@ -254,6 +254,9 @@ fn of_command(seen: &Seen<'_>, after: &Cluster, command: &Command) -> Option<Dry
             {
                 named("cancel", "batch", &format!("batch_{id:032x}"))
             }
+            Hosting::Batch(rowen_state::BatchCommand::DeleteFile(id)) => {
+                named("delete", "file", &format!("file-{id:032x}"))
+            }
             Hosting::RevokeKey(key) => named("revoke", "key", &view.keys().get(key)?.name),
             _ => None,
         },

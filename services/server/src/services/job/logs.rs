@@ -133,6 +133,7 @@ pub(super) fn read_log(
         pieces: request.pieces,
         gaps: request.gaps,
         gpu_span_ms: 0,
+        repository: None,
         session: step
             .iter()
             .map(|step| crate::convert::session_to_proto(step.spec.session))

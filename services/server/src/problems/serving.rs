@@ -1,0 +1,40 @@
+//! Lists the failed instances of fillers, and the gateways that cannot use their batch store.
+
+use rowen_state::{Cluster, FillerState};
+
+use super::kind::{Kind, Problem};
+use crate::{convert, lock, server::Server};
+
+/// The most instances or gateways that are listed.
+const LISTED: usize = 20;
+
+/// Only the leader has the gateways' reports.
+pub(super) fn of_gateways(server: &Server) -> Vec<Problem> {
+    let Some(leading) = server.leading() else { return Vec::new() };
+    let gateways = lock(&leading.gateways);
+    let stores = gateways.store_problems().take(LISTED).map(|(url, why)| {
+        Kind::BatchStoreUnusable
+            .problem(format!("the gateway at {url:.200} runs no batches: {why:.1000}"))
+    });
+    let instances = gateways.failed.messages().take(LISTED);
+    instances.map(|message| Kind::InstanceFailed.problem(message)).chain(stores).collect()
+}
+
+/// The updates whose trial has failed, and that have been neither proven nor rolled back.
+pub(super) fn of_updates(view: &Cluster) -> Vec<Problem> {
+    let updating =
+        view.fillers().values().filter(|one| one.state == FillerState::Active && one.is_on_trial());
+    let problems = updating.filter_map(|filler| {
+        let (failure, name) = (filler.failure.as_ref()?, &filler.spec.name);
+        let is_serving =
+            view.instances_of(filler).any(|one| !filler.is_former(one) && filler.is_ready(one));
+        let node = convert::node_name(view, failure.node);
+        (!is_serving).then(|| {
+            Kind::InstanceFailed.problem(format!(
+                "the new revision of filler {name} has failed on {node}, \
+                 and is being tried again; see `rowen filler show {name}`"
+            ))
+        })
+    });
+    problems.take(LISTED).collect()
+}
