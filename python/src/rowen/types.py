@@ -180,6 +180,7 @@ class Filler(TypedDict):
     measured_value_micros_per_gpu_hour: int | None
     measured_warm_up_ms: int | None
     outdated_secrets: list[str]
+    commits: dict[str, str]
     reason: str | None
     restarts: int
     rolled_back: bool
