@@ -118,3 +118,12 @@ impl Connection {
         }
     }
 }
+
+/// Whether [`Connection::send`] failed before the engine had read the request. The kernel resets a connection that is
+/// closed with unread data.
+pub(crate) fn is_unread(error: &io::Error) -> bool {
+    let cause = error.get_ref().and_then(|error| error.source()?.downcast_ref::<io::Error>());
+    cause.is_some_and(|cause| {
+        matches!(cause.kind(), io::ErrorKind::ConnectionReset | io::ErrorKind::BrokenPipe)
+    })
+}

@@ -24,7 +24,7 @@ use crate::{
     request::Request,
     route::{Engine, Route},
     routing::{
-        connection::{Connection, Pieces},
+        connection::{Connection, Pieces, is_unread},
         health::Health,
     },
     sync::lock,
@@ -152,14 +152,18 @@ impl Instance {
             if let Some(mut connection) = self.take_idle() {
                 match connection.send(request()).await {
                     Ok(response) => return Ok((connection, response)),
-                    Err(why) => closed = Some(why),
+                    Err(why) => closed = Some(why).filter(|why| !is_unread(why)),
                 }
             }
             // If the request has just crashed the engine, the caller must not conclude that the engine never saw it.
             let opened = Box::pin(Connection::open(&self.host, self.port)).await;
             let mut connection = opened.map_err(|why| closed.unwrap_or(why))?;
-            let response = connection.send(request()).await?;
-            Ok((connection, response))
+            let response = connection.send(request()).await;
+            if response.as_ref().is_err_and(is_unread) {
+                // An engine that was already exiting now refuses connections.
+                Box::pin(Connection::open(&self.host, self.port)).await?;
+            }
+            Ok((connection, response?))
         };
         let mut silence = Silence::new(stall);
         let (connection, response) = silence.limit(self, exchange).await?;

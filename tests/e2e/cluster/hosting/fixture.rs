@@ -21,9 +21,12 @@ pub(super) fn engine_command(group: &Group) -> String {
 
 /// Sends SIGKILL to an engine of the filler `chat`.
 pub(super) fn kill_engine(group: &Group, endpoint: &Value) {
+    kill(engine_pid(group, endpoint), Signal::SIGKILL).unwrap();
+}
+
+pub(super) fn engine_pid(group: &Group, endpoint: &Value) -> Pid {
     let pid_file = group.folder.join(format!("chat-{}.pid", endpoint["instance"]));
-    let pid = fs::read_to_string(pid_file).unwrap().trim().parse().unwrap();
-    kill(Pid::from_raw(pid), Signal::SIGKILL).unwrap();
+    Pid::from_raw(fs::read_to_string(pid_file).unwrap().trim().parse().unwrap())
 }
 
 /// Deploys a filler with one instance that serves the model `name`. The keys of `changes` replace those of the spec,

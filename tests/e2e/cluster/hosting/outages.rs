@@ -6,8 +6,8 @@ use serde_json::json;
 use tokio::runtime::Runtime;
 
 use super::fixture::{
-    PROMPT, ask, ask_until, billed, connect, create_key, engine, kill_engine, metric, sell_chat,
-    wait_ready,
+    PROMPT, ask, ask_until, billed, connect, create_key, engine, engine_pid, kill_engine, metric,
+    sell_chat, wait_ready,
 };
 use crate::cluster::curl::Curl;
 use crate::cluster::group::Group;
@@ -89,10 +89,19 @@ fn a_request_finds_the_last_running_engine_before_the_catalog_changes() {
         ready.iter().find(|endpoint| metric(&engine(endpoint), "vllm:num_requests_running") > 0.0)
     });
     group.end(1, Signal::SIGKILL);
-    for endpoint in ready.iter().filter(|endpoint| *endpoint != survivor) {
-        kill_engine(&group, endpoint);
+    // Like a dying engine, a stopped one accepts the request but never reads it. Its end is not the request's fault.
+    let others = || ready.iter().filter(|endpoint| *endpoint != survivor);
+    for endpoint in others() {
+        nix::sys::signal::kill(engine_pid(&group, endpoint), Signal::SIGSTOP).unwrap();
     }
-    assert_eq!(ask(&client, "chat").status, 200);
+    std::thread::scope(|scope| {
+        let request = scope.spawn(|| ask(&client, "chat"));
+        for endpoint in others() {
+            std::thread::sleep(std::time::Duration::from_millis(100));
+            kill_engine(&group, endpoint);
+        }
+        assert_eq!(request.join().unwrap().status, 200);
+    });
     assert!(metric(&client, "rowen_gateway_retries_total") > 4.0);
 }
 
