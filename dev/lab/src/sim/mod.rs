@@ -13,6 +13,7 @@ pub mod engine;
 mod frag;
 mod goodput;
 mod guarantees;
+mod guests;
 mod harvest;
 mod jobs;
 mod openb;

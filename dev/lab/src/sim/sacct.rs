@@ -2,10 +2,12 @@
 //! recorded schedule.
 //!
 //! The jobs are simulated three times: alone, with fillers on the idle GPUs, and with spot leases of the idle nodes.
+//! Guest mode is predicted from the recorded schedule instead.
 
 mod backlog;
 mod charts;
 mod cluster;
+mod guest_mode;
 mod numbers;
 mod page;
 mod period;
@@ -25,6 +27,7 @@ use rowen_topology::FabricRecord;
 use self::{cluster::Cluster, period::Period, replay::Settings, study::Study};
 use super::{
     Progress,
+    guests::GRACE_S,
     jobs::Options,
     read::unpacked,
     trace::{Accounting, EXPORT_COMMAND, read_accounting},
@@ -56,6 +59,9 @@ pub struct SacctArgs {
     /// Time from the start of a filler instance until it serves requests.
     #[arg(long, value_name = "SECONDS", default_value_t = 300, value_parser = rowen_spec::seconds_up_to(3_600))]
     warm_up: u64,
+    /// Grace time of the Slurm partition for guests, which is the longest that a job waits for a guest.
+    #[arg(long, value_name = "SECONDS", default_value_t = GRACE_S, value_parser = rowen_spec::seconds_up_to(3_600))]
+    guest_grace: u64,
     /// Print one JSON object instead of a summary.
     #[arg(long)]
     pub(super) json: bool,
@@ -114,6 +120,7 @@ impl Input {
             filler_price_micros: args.filler_price,
             lease_price_micros: args.lease_price,
             warm_up_ms: args.warm_up * 1_000,
+            guest_grace_ms: args.guest_grace * 1_000,
         };
         let study = Study::run(&self.accounting, self.period, &self.cluster, settings, progress)?;
         let mut text = summary::text(&study);

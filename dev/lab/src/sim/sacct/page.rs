@@ -13,6 +13,7 @@ use super::{
     study::{Comparison, Study, Waits},
     summary,
 };
+use crate::sim::guests::{LIMIT_MS, START_DELAY_MS};
 
 const STYLE: &str = include_str!("page.css");
 /// The maximum number of partitions in a table, and of node types in a sentence.
@@ -30,12 +31,13 @@ pub(super) fn page(study: &Study<'_>, file_name: &str) -> String {
         "<!doctype html>\n<html lang=\"en\"><meta charset=\"utf-8\">\n\
          <meta name=\"viewport\" content=\"width=device-width,initial-scale=1\">\n\
          <title>Rowen replay of {name}</title>\n<style>\n{STYLE}</style>\n\
-         <h1>Your jobs, replayed on Rowen</h1>\n<p><code>{name}</code>: {}</p>\n{warnings}{}{}{}{}\
+         <h1>Your jobs, replayed on Rowen</h1>\n<p><code>{name}</code>: {}</p>\n{warnings}{}{}{}{}{}\
          <footer>Simulated with the production scheduler of Rowen {}. State hash {:032x}.</footer>\n</html>\n",
         summary::scope(study),
         cards(study, &waits),
         wait_section(study, &waits),
         idle_section(study, &waits),
+        guest_section(study),
         assumptions(study),
         env!("CARGO_PKG_VERSION"),
         study.alone.state_hash,
@@ -136,6 +138,16 @@ fn idle_section(study: &Study<'_>, waits: &Comparison) -> String {
     )
 }
 
+fn guest_section(study: &Study<'_>) -> String {
+    let rows = study.guest_mode.rows().into_iter().map(Vec::from);
+    format!(
+        "<section><h2>Guest mode</h2>\n<p>Slurm can remain your scheduler. Rowen then runs fillers in <i>guests</i>, \
+         which are preemptible Slurm jobs on idle nodes.</p>\n{}<p>{}</p></section>\n",
+        table(&["GPU time", "GPU-hours", "Of idle time", "Revenue"], rows),
+        study.guest_mode.delays()
+    )
+}
+
 /// A table whose header is HTML and whose cells are text.
 fn table(header: &[&str], rows: impl Iterator<Item = Vec<String>>) -> String {
     let header: String = header.iter().map(|title| format!("<th>{title}")).collect();
@@ -194,6 +206,13 @@ fn assumptions(study: &Study<'_>) -> String {
             "Once per hour, a buyer leases all whole nodes on offer for up to a day. A job reclaims the nodes that \
              it needs after a grace period of {}.",
             seconds(LEASE_NOTICE_MS)
+        )),
+        ("Guests", format!(
+            "{} A guest starts {} after a whole node becomes free, and has a time limit of {}. It earns nothing \
+             during its warm-up, or during a drain of {} (<code>--guest-grace</code>). Jobs without a whole GPU \
+             are omitted, although they would also keep guests off a node.",
+            study.guest_mode.packing(), seconds(START_DELAY_MS), seconds(LIMIT_MS),
+            seconds(study.settings.guest_grace_ms)
         )),
         ("Revenue", "The amounts are upper bounds before costs: they assume demand for every GPU-hour, at one price \
                      for all GPU models. Set your prices with <code>--filler-price</code> and \

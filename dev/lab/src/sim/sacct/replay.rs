@@ -40,6 +40,7 @@ pub(super) struct Settings {
     pub(super) filler_price_micros: u64,
     pub(super) lease_price_micros: u64,
     pub(super) warm_up_ms: u64,
+    pub(super) guest_grace_ms: u64,
 }
 
 /// The use of the GPUs that jobs leave idle.

@@ -7,6 +7,7 @@ use rowen_experiment::{percentile, side_by_side};
 
 use super::{
     cluster::Cluster,
+    guest_mode::GuestMode,
     period::Period,
     replay::{Outcome, Replay, Scenario, Settings},
 };
@@ -31,6 +32,7 @@ pub(super) struct Study<'a> {
     pub(super) alone: Outcome,
     pub(super) fillers: Outcome,
     pub(super) leases: Outcome,
+    pub(super) guest_mode: GuestMode,
 }
 
 /// The distribution of some waits.
@@ -94,6 +96,7 @@ impl<'a> Study<'a> {
             alone,
             fillers,
             leases,
+            guest_mode: GuestMode::predict(&accounting.runs, period, cluster, settings),
         })
     }
 

@@ -36,9 +36,17 @@ pub(super) fn warnings(study: &Study<'_>) -> Vec<String> {
          Export a longer period, for example with sacct -S now-30days."
             .to_owned()
     });
+    let truncated = study.guest_mode.guests.truncated_jobs;
+    let truncated = (truncated > 0).then(|| {
+        format!(
+            "The results for guest mode are unreliable: the simulated cluster has too few GPUs to run {} as \
+             recorded. Omit --nodes and --fabric to infer its size.",
+            counted(truncated, "job")
+        )
+    });
     let failures =
         study.failures().into_iter().map(|text| format!("The simulation failed: {text}"));
-    too_short.into_iter().chain(too_large).chain(failures).collect()
+    too_short.into_iter().chain(too_large).chain(truncated).chain(failures).collect()
 }
 
 pub(super) fn text(study: &Study<'_>) -> String {
@@ -80,10 +88,16 @@ pub(super) fn text(study: &Study<'_>) -> String {
         let name = format!("{} at {}", harvest.name, dollars(harvest.price_dollars));
         lines.push(hours(&name, harvest.gpu_hours, dollars(harvest.revenue_dollars)));
     }
+    let header =
+        row("GUEST MODE UNDER SLURM", ["GPU-HOURS", "OF IDLE", "REVENUE"].map(str::to_owned));
+    lines.extend([String::new(), header]);
+    lines.extend(study.guest_mode.rows().map(|[name, cells @ ..]| row(&name, cells)));
     lines.extend([
+        study.guest_mode.delays(),
         String::new(),
+        study.guest_mode.packing().to_owned(),
         "The replay omits limits, reservations, outages, CPUs and memory, which add to recorded waits.".to_owned(),
-        "Fillers and leases are alternatives. Their revenue assumes demand for all idle GPU time.".to_owned(),
+        "Fillers, leases and guests are alternatives. Their revenue assumes demand for all idle GPU time.".to_owned(),
     ]);
     lines.join("\n")
 }
@@ -125,5 +139,5 @@ pub(super) fn report(study: &Study<'_>) -> Report {
             .figure("wait_mean", harvest.waits.mean_s(), "s")
             .beside("jobs only", simulated.mean_s());
     }
-    report.finish()
+    study.guest_mode.figures(report).finish()
 }

@@ -13,8 +13,12 @@ use crate::sim::{
 };
 
 const HOUR_S: u64 = 3_600;
-const SETTINGS: Settings =
-    Settings { filler_price_micros: 2_000_000, lease_price_micros: 1_000_000, warm_up_ms: 0 };
+const SETTINGS: Settings = Settings {
+    filler_price_micros: 2_000_000,
+    lease_price_micros: 1_000_000,
+    warm_up_ms: 0,
+    guest_grace_ms: 10_000,
+};
 
 /// Each job has a partition, a node, GPUs, and its submission, start and end in hours.
 fn replay(jobs: &[(&str, &str, u32, [u64; 3])]) -> (Report, String) {
@@ -58,8 +62,43 @@ fn jobs_stay_in_their_partitions_and_idle_time_is_sold() {
     let recorded = report.figures.iter().find(|figure| figure.name == "wait_mean").unwrap();
     assert_eq!(recorded.peer_value, Some(3_600.0));
 
+    // As recorded, node a is idle for two hours before the last job, and node b for nine hours.
+    for (name, expected) in
+        [("held", 43.87), ("earned", 87.67), ("preemptions", 1.0), ("delay_max", 10.0)]
+    {
+        check(&report, "idle=guests", name, expected);
+    }
+    assert!(page.contains("<td>Served by guests<td>44<td>99.6%<td>$87.67"), "{page}");
+
     assert!(page.contains("<td>&lt;b&gt;") && page.contains("&lt;u&gt; GPUs"), "{page}");
     assert!(!page.contains("<script") && !page.contains("<u>") && !page.contains("http"));
+}
+
+#[test]
+fn guests_use_the_recorded_nodes_if_the_cluster_has_them() {
+    // One job uses one GPU for an hour, and another job uses two GPUs for two hours.
+    let check = |[first, second]: [&str; 2], drawing: Option<&str>, whole_node_gpu_hours: u64| {
+        let text = format!(
+            "JobID|NodeList|AllocTRES|Submit|Start|ElapsedRaw\n1|{first}|gres/gpu=1|1700000000|1700000000|3600\n\
+             2|{second}|gres/gpu=2|1700000000|1700000000|7200\n"
+        );
+        let runs = read_accounting(&text).unwrap().runs;
+        let cluster = match drawing {
+            Some(text) => Cluster::given(rowen_topology::drawing::parse(text).unwrap()),
+            None => Cluster::infer(&runs).unwrap(),
+        };
+        let mode =
+            guest_mode::GuestMode::predict(&runs, Period::of(&runs).unwrap(), &cluster, SETTINGS);
+        assert_eq!(mode.guests.whole_node_gpu_ms, whole_node_gpu_hours * HOUR_S * 1_000, "{text}");
+    };
+    let (uniform, mixed) = (Some("block b: n[1-2] x4"), Some("block b: n1 x4\nblock c: n2 x8"));
+    check(["b", "a"], None, 1);
+    check(["b", "a"], uniform, 4);
+    check(["n2", "n1"], mixed, 8);
+    // Otherwise, both jobs are packed onto the first node.
+    check(["b", "a"], mixed, 16);
+    check(["", "n2"], uniform, 8);
+    check(["a", "b[1-2]"], uniform, 8);
 }
 
 #[test]
