@@ -5,7 +5,8 @@
 //! its warm-up until its preemption notice. Nodes fail occasionally.
 //!
 //! The result is compared with the optimum given perfect knowledge of the future ([`Demand::best_gpu_ms`]), and with
-//! fillers without a planner ([`first_fit`]), which may use either all idle GPUs or a fixed number.
+//! fillers without a planner ([`first_fit`]), which may use either all idle GPUs or a fixed number. It is also
+//! compared with guest mode, in which fillers use only whole idle nodes.
 //!
 //! [`traffic`] estimates how many inference requests the fillers could serve.
 
@@ -16,7 +17,12 @@ mod served;
 mod story;
 mod traffic;
 
-use std::{collections::BTreeSet, num::NonZeroUsize, thread};
+use std::{
+    cmp::Reverse,
+    collections::{BTreeSet, VecDeque},
+    num::NonZeroUsize,
+    thread,
+};
 
 use rowen_experiment::{Line, Plot, Report, ReportMaker, percentile, side_by_side};
 use rowen_state::{Command, FillerSpec, InstanceGang, JobSpec, NodeId, Resources};
@@ -24,6 +30,7 @@ use rowen_topology::Level;
 
 use crate::sim::{
     Progress, World,
+    guests::{GRACE_S, Guests, Job, Packing, Site},
     jobs::{filler, plain, seconds, uniform_fabric, waits_ms},
     world::hello,
 };
@@ -119,7 +126,8 @@ pub fn run_harvest(
         }
     }
     let mut plots = Vec::new();
-    for warm_up_ms in kinds.iter().map(|kind| kind.warm_up_ms).collect::<BTreeSet<_>>() {
+    let warm_ups_ms: BTreeSet<u64> = kinds.iter().map(|kind| kind.warm_up_ms).collect();
+    for &warm_up_ms in &warm_ups_ms {
         let greedy = QUOTAS.map(|quota| without_a_planner(demands, warm_up_ms, quota));
         let mut own = Vec::new();
         for (at, kind) in (1..).zip(kinds).filter(|(_, kind)| kind.warm_up_ms == warm_up_ms) {
@@ -141,6 +149,9 @@ pub fn run_harvest(
             report = all.figures(report.case(&case), None);
         }
         plots.extend(fronts(warm_up_ms, &own, &greedy));
+    }
+    for warm_up_ms in warm_ups_ms {
+        report = as_guests(report, demands, warm_up_ms);
     }
     report.plots(plots).finish()
 }
@@ -289,6 +300,41 @@ fn without_a_planner(demands: &[Demand], warm_up_ms: u64, quota: Option<u64>) ->
         first_fit::play(demand, warm_up_ms, most as usize)
     };
     All::of(demands, demands.iter().map(play))
+}
+
+/// Adds the results of guest mode. A demand names no nodes, so there is one case for each of three packings.
+fn as_guests(mut report: ReportMaker, demands: &[Demand], warm_up_ms: u64) -> ReportMaker {
+    let idle_gpu_ms = demands.iter().map(Demand::idle_gpu_ms).sum();
+    let best_gpu_ms = demands.iter().map(|demand| demand.best_gpu_ms(warm_up_ms)).sum();
+    // If the job that was placed last always ends first, best fit leaves no gaps.
+    let nested: fn(&Demand) -> Vec<(u64, u64)> = |demand| {
+        let mut jobs = demand.jobs_ending(VecDeque::pop_back);
+        jobs.sort_unstable_by_key(|&(from_ms, until_ms)| (from_ms, Reverse(until_ms)));
+        jobs
+    };
+    for (name, jobs, packing) in [
+        ("ideal", nested, Packing::BestFit),
+        ("best-fit", Demand::jobs, Packing::BestFit),
+        ("spread", Demand::jobs, Packing::Spread),
+    ] {
+        let all = Vec::from_iter(demands.iter().map(|demand| {
+            let each = largest_divisor(demand.gpus, NODE_GPUS);
+            let node_gpus = vec![each; (demand.gpus / each) as usize];
+            let (period_ms, grace_ms) = (0..demand.end_ms(), GRACE_S * 1_000);
+            let job =
+                |(from_ms, until_ms)| Job { run_ms: from_ms..until_ms, gpus: 1, nodes: vec![] };
+            Site { node_gpus, period_ms, packing, warm_up_ms, grace_ms }
+                .predict(jobs(demand).into_iter().map(job).collect())
+        }));
+        let of_idle = |gpu_ms: fn(&Guests) -> u64| share(all.iter().map(gpu_ms).sum(), idle_gpu_ms);
+        let warm_up_s = warm_up_ms / 1_000;
+        report = report
+            .case(&format!("cluster=all policy=guests packing={name} warm_up={warm_up_s}s"))
+            .figure("harvested", of_idle(|guests| guests.served_gpu_ms), "%")
+            .beside("knows the future", share(best_gpu_ms, idle_gpu_ms))
+            .figure("idle_on_whole_nodes", of_idle(|guests| guests.whole_node_gpu_ms), "%");
+    }
+    report
 }
 
 /// GPU time that served in each minute, on all clusters whose record is that long.

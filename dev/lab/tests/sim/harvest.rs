@@ -105,3 +105,16 @@ fn small_instances_use_what_instances_on_two_nodes_leave() {
     assert!(served > 95.0 && wide > 50.0 && delay_s <= 30.0, "{}", report.json());
     assert_eq!(report.failures, Some(Vec::new()));
 }
+
+/// Two nodes have 9 and then 2 busy GPUs, for an hour each, which leaves 21 GPU-hours idle. Only the ideal packing frees
+/// a node, for an hour less the start delay and the warm-up. Best fit also frees a node if 2 GPUs are busy throughout.
+#[test]
+fn guests_serve_only_on_whole_idle_nodes() {
+    let check = |busy: Vec<u32>, expected: [f64; 3]| {
+        let all = play(16, busy, 300, 0).figures.into_iter();
+        let own = all.filter(|one| one.case.contains("guests") && one.name == "harvested");
+        assert_eq!(Vec::from_iter(own.map(|one| (one.value * 10.0).round() / 10.0)), expected);
+    };
+    check([[9; 60], [2; 60]].concat(), [34.6, 0.0, 0.0]);
+    check(vec![2; 60], [51.9, 51.9, 0.0]);
+}

@@ -162,10 +162,18 @@ impl Demand {
 
     /// Jobs of one GPU that together use as many, by start and end. The first to start is the first to end.
     pub(crate) fn jobs(&self) -> Vec<(u64, u64)> {
+        self.jobs_ending(VecDeque::pop_front)
+    }
+
+    /// Like [`Demand::jobs`], but `next` removes the job that ends from the start times of the running jobs.
+    pub(super) fn jobs_ending(
+        &self,
+        next: fn(&mut VecDeque<u64>) -> Option<u64>,
+    ) -> Vec<(u64, u64)> {
         let (mut running, mut jobs) = (VecDeque::new(), Vec::new());
         for (now_ms, busy) in self.minutes() {
             while running.len() > busy {
-                jobs.extend(running.pop_front().map(|from_ms| (from_ms, now_ms)));
+                jobs.extend(next(&mut running).map(|from_ms| (from_ms, now_ms)));
             }
             running.resize(busy, now_ms);
         }
