@@ -25,6 +25,9 @@ fn breaks(bug: Bug) -> &'static [Invariant] {
         | Bug::HeadNotCounted
         | Bug::ReplicaLosesPlace
         | Bug::CoresBlockGuarantee
+        | Bug::GuestRunsJobs
+        | Bug::GuestEndIgnored
+        | Bug::GuestOverstays
         | Bug::QueuesByName => &[],
         Bug::SkipRecheck | Bug::HoldIgnored => &[I::OneAllocation],
         Bug::LaunchOnBusy => &[I::OneOwner, I::LastOwnerGone],

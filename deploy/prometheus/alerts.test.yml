@@ -167,6 +167,7 @@ tests:
       - {series: 'rowen_problems{instance="a",kind="no_gateway"}', values: 1x190}
       - {series: 'rowen_problems{instance="a",kind="instance_failed"}', values: 1x190}
       - {series: 'rowen_problems{instance="a",kind="batch_store_unusable"}', values: 1x190}
+      - {series: 'rowen_problems{instance="a",kind="guest_jobs_failing"}', values: 1x190}
       - {series: 'rowen_problems{instance="a",kind="ca_replacement_unfinished"}', values: 1x190}
       - {series: 'rowen_problems{instance="a",kind="unclassified"}', values: 1x190}
     promql_expr_test:
@@ -200,6 +201,7 @@ tests:
           - {labels: '{alertname="RowenGatewayMissing"}', value: 1}
           - {labels: '{alertname="RowenInstanceFailed"}', value: 1}
           - {labels: '{alertname="RowenBatchStoreUnusable"}', value: 1}
+          - {labels: '{alertname="RowenGuestJobsFail"}', value: 1}
           - {labels: '{alertname="RowenLeaseBreached"}', value: 1}
           - {labels: '{alertname="RowenMarketClosed"}', value: 1}
           - {labels: '{alertname="RowenNewerIncarnation"}', value: 1}

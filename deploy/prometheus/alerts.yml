@@ -306,6 +306,14 @@ groups:
           summary: A gateway's batch store is missing, full, or not the cluster's.
           fix: Run `rowen status` for the gateway and the cause.
           runbook: docs/guides/emergencies.md#a-wait-is-overdue
+      - alert: RowenGuestJobsFail
+        expr: max(rowen_problems{kind="guest_jobs_failing"}) > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: The Slurm jobs of `rowen guest` cannot start, or keep failing.
+          fix: Run `rowen guest status` for the cause and the job's log.
+          runbook: docs/guides/emergencies.md#a-wait-is-overdue
       - alert: RowenInstanceFailed
         expr: max(rowen_problems{kind="instance_failed"}) > 0
         for: 2m

@@ -309,7 +309,8 @@ impl Form {
 pub(crate) struct Catalog {
     forms: BTreeMap<Form, u32>,
     form_at: Vec<Form>,
-    filters: BTreeMap<NodeFilter, u32>,
+    /// The flag is whether guest nodes are excluded.
+    filters: BTreeMap<(NodeFilter, bool), u32>,
     filter_at: Vec<Filter>,
 }
 
@@ -331,7 +332,8 @@ impl Catalog {
             form: 0,
             prefers: 0,
         };
-        if spec.shape.is_plain() {
+        let bars_guests = !view.rooms().guests().is_empty() && !planted(Bug::GuestRunsJobs);
+        if spec.shape.is_plain() && !bars_guests {
             return ask;
         }
         let shape = &spec.shape;
@@ -349,9 +351,10 @@ impl Catalog {
         }
         ask.claim.exclusive = shape.nodes.exclusive;
         let NodeFilter { labels, preferred, .. } = &shape.nodes;
-        ask.claim.filter = self.filter(&shape.nodes, labels.clone(), view);
+        ask.claim.filter = self.filter(&shape.nodes, labels.clone(), bars_guests, view);
         if !preferred.is_empty() {
-            ask.prefers = self.filter(&shape.nodes, [&labels[..], preferred].concat(), view);
+            ask.prefers =
+                self.filter(&shape.nodes, [&labels[..], preferred].concat(), bars_guests, view);
         }
         ask
     }
@@ -360,7 +363,9 @@ impl Catalog {
     pub(crate) fn claim(&mut self, spec: &FillerSpec, view: &Cluster) -> Claim {
         let labels =
             if planted(Bug::LabelsIgnored) { Vec::new() } else { spec.serving.labels.clone() };
-        let filter = self.filter(&spec.serving.node_filter(), labels, view);
+        let bars_guests =
+            !view.rooms().guests().is_empty() && !rowen_state::Guest::may_run(view, spec);
+        let filter = self.filter(&spec.serving.node_filter(), labels, bars_guests, view);
         Claim { filter, ..Claim::new(&spec.resources, view.index()) }
     }
 
@@ -377,7 +382,13 @@ impl Catalog {
         id
     }
 
-    fn filter(&mut self, nodes: &NodeFilter, labels: Vec<LabelRule>, view: &Cluster) -> u32 {
+    fn filter(
+        &mut self,
+        nodes: &NodeFilter,
+        labels: Vec<LabelRule>,
+        bars_guests: bool,
+        view: &Cluster,
+    ) -> u32 {
         let is_confined = nodes.within.as_ref().is_some_and(|domain| {
             view.index().domains(domain.level).iter().any(|other| other.name != domain.name)
         });
@@ -385,15 +396,19 @@ impl Catalog {
             && labels.is_empty()
             && nodes.names().next().is_none()
             && !is_confined
+            && !bars_guests
             && nodes.pod_class.is_none()
         {
             return 0;
         }
         let asked = NodeFilter { labels, preferred: Vec::new(), exclusive: None, ..nodes.clone() };
+        let asked = (asked, bars_guests);
         if let Some(id) = self.filters.get(&asked) {
             return *id;
         }
-        self.filter_at.push(Filter { admits: admitted(&asked, view) });
+        let mut admits = admitted(&asked.0, view);
+        view.rooms().guests().iter().for_each(|pos| admits[pos.0 as usize] &= !bars_guests);
+        self.filter_at.push(Filter { admits });
         let id = self.filter_at.len() as u32;
         self.filters.insert(asked, id);
         id

@@ -41,7 +41,8 @@ impl CpuRooms {
     pub(crate) fn of(view: &Cluster) -> CpuRooms {
         let room = |pos| {
             let node = view.node_at(NodePos(pos));
-            (node.schedulable() && view.spare_of(node.id).is_none()).then(|| view.cpu_room(node))
+            (node.schedulable() && !node.is_guest() && view.spare_of(node.id).is_none())
+                .then(|| view.cpu_room(node))
         };
         let mut all = CpuRooms {
             rooms: (0..view.index().node_count()).map(room).collect(),

@@ -329,7 +329,9 @@ impl<'a> Queues<'a> {
                 .filter_map(|node| self.view.pos_of(*node))
                 .flat_map(|pos| self.view.rooms().ends(pos));
             let spot = ends.filter(|end| end.reclaim_ms().is_some());
-            unsold.chain(spot.map(|end| end.gpus.count().into())).sum()
+            let guests = self.view.rooms().guests().iter().map(|pos| self.view.rooms().count(*pos));
+            unsold.chain(spot.map(|end| end.gpus.count().into())).sum::<u64>()
+                - guests.map(|guest| sum(&[guest.free, guest.evictable])).sum::<u64>()
         });
         open.saturating_sub(self.given_to_all)
     }

@@ -151,7 +151,13 @@ impl Cluster {
     /// testimony can then show that its tasks have stopped.
     fn forget_witnesses(&mut self) {
         let is_on = self.uses_witnesses();
-        for id in self.nodes.iter().map(|(id, _)| id).collect::<Vec<NodeId>>() {
+        for id in self
+            .nodes
+            .iter()
+            .filter(|(_, node)| !node.is_guest())
+            .map(|(id, _)| id)
+            .collect::<Vec<NodeId>>()
+        {
             let witnessing = self.witnessing_mut(id);
             *witnessing = Witnessing {
                 is_unknown: (is_on || witnessing.may_extend())

@@ -60,8 +60,9 @@ pub use probes::CACHED_FILES;
 pub use rerun::Rerun;
 
 use crate::{
-    Cluster, Command, Entry, Feature, Hosting, JobId, Meta, NodeChange, Outcome, Refusal, Replan,
-    Reply, Standing, Vouching, cluster::ENDED_JOBS, reasons::messages::NoMessages, requests::Seen,
+    Cluster, Command, Entry, Feature, Guest, Hosting, JobId, Meta, NodeChange, Outcome, Refusal,
+    Replan, Reply, Standing, Vouching, cluster::ENDED_JOBS, reasons::messages::NoMessages,
+    requests::Seen,
 };
 
 /// The furthest that one entry can advance the clock. Without this limit, a leader whose clock is far ahead would
@@ -183,8 +184,12 @@ impl Cluster {
         };
         match command {
             Command::Tick => self.tick(outcome),
-            Command::SetFabric(record) => self.set_fabric(record, outcome),
-            Command::ExtendFabric(record) => self.extend_fabric(record, outcome),
+            Command::SetFabric(record) => {
+                self.set_fabric(&Guest::keep_in(self, record, |guest| !guest.is_absent()), outcome)
+            }
+            Command::ExtendFabric(record) => {
+                self.extend_fabric(&Guest::keep_in(self, record, |_| true), outcome)
+            }
             Command::Joining(command) => self.joining(command, outcome),
             Command::SubmitJob(spec) => self.submit_job(spec, &entry.principal, outcome),
             Command::SubmitJobs(_) => {
@@ -203,6 +208,7 @@ impl Cluster {
             Command::Hang(allocation, stage) => self.hang(*allocation, *stage, outcome),
             Command::EndsTold(number) => self.ends_told(*number),
             Command::Pods(command) => self.pod_command(command, &entry.principal, outcome),
+            Command::Visit(report) => report.apply(self, outcome),
             Command::Idle(report) => self.report_idle(report, outcome),
             Command::MailSent(number) => self.mail_sent(*number),
             Command::DeployFiller(spec) => self.deploy_filler(spec, &entry.principal, outcome),

@@ -307,6 +307,7 @@ impl Cluster {
             record.and_then(|at| self.fabric.nodes[at].labels.get(key)) == Some(value)
         };
         node.sold.is_none()
+            && !node.is_guest()
             && check.gpu_model.as_ref().is_none_or(|model| *model == node.gpu_model)
             && check.labels.iter().all(has_label)
     }
@@ -314,7 +315,7 @@ impl Cluster {
     /// How many nodes are out of service without an operator's request, and how many the circuit breaker allows.
     pub fn breaker_load(&self) -> (u32, u32) {
         let count = self.repairs().filter(|(_, repair)| repair.is_automatic).count();
-        (count as u32, self.care.policy.max_drained.of(self.nodes.len()))
+        (count as u32, self.care.policy.max_drained.of(self.derived.rooms.own_nodes()))
     }
 
     /// The nodes that are out of service for a repair or a test.
@@ -337,7 +338,7 @@ impl Cluster {
                     || planted(Bug::RepairBesideTasks))
                 && !(repair.is_automatic && self.awaits_agent_after_restore(*id))
         });
-        let most = self.care.policy.repair.max_nodes.of(self.nodes.len()) as usize;
+        let most = self.care.policy.repair.max_nodes.of(self.derived.rooms.own_nodes()) as usize;
         let active = if planted(Bug::RepairsUnlimited) { 0 } else { active };
         due.map(|(id, _)| id).take(most.saturating_sub(active))
     }

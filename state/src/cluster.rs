@@ -121,6 +121,7 @@ impl Cluster {
                 restores: Default::default(),
                 mail: Default::default(),
                 batch_store: Default::default(),
+                guests: Default::default(),
             },
             nodes: Table::new(1),
             jobs: Table::new(2),
@@ -663,6 +664,7 @@ impl Cluster {
         if !planted(Bug::EndUntold) {
             self.tell_instance(allocation, Happened::Told(reason), outcome);
         }
+        crate::GuestTotals::end_service(self, id);
         self.end_guarantee(id);
         self.derived.stopping.insert(id);
         let allocation = self.allocations.get(id).expect("looked up above");

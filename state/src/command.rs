@@ -238,6 +238,8 @@ pub enum Command {
     Pods(crate::PodCommand),
     /// All GPUs of a job have been idle for longer than its queue allows.
     Idle(crate::IdleReport),
+    /// The visit of a guest node has advanced.
+    Visit(crate::VisitReport),
 }
 
 /// One job of [`Command::SubmitJobs`].
@@ -293,6 +295,7 @@ impl Command {
             Command::SubmitJobs(all) if all.iter().any(|one| one.spec.has_role_settings()) => {
                 Feature::RoleSettings
             }
+            Command::Visit(_) => Feature::Guests,
             Command::Pods(_) => Feature::Pods,
             Command::SubmitJob(spec) if spec.run.pods.is_some() => Feature::Pods,
             Command::DeployFiller(spec) if spec.serving.pods.is_some() => Feature::Pods,

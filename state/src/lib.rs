@@ -21,6 +21,7 @@ mod format;
 #[doc(hidden)]
 pub mod fuzz;
 mod goodput;
+mod guests;
 mod hash;
 mod hosting;
 mod id;
@@ -75,6 +76,7 @@ pub use format::since::Since;
 pub use format::snapshot::SnapshotError;
 pub use goodput::ledger::GoodputRow;
 pub use goodput::sums::{Culprit, Goodput, Interruption, JobGoodput, SalesCost, Setback};
+pub use guests::{Guest, GuestTotals, VisitReport, VisitStage};
 pub use hash::record_digest;
 pub use hosting::{
     ApiKey, Autoscaler, Budget, BudgetPeriod, Demand, Hosting, KeyChange, KeyDay, KeyState,

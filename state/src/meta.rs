@@ -62,6 +62,7 @@ pub struct Meta {
     pub mail: Since<5, Ends>,
     /// The random number in the identity of the batch store, or 0 until a gateway has adopted a store.
     pub batch_store: Since<6, u64>,
+    pub(crate) guests: Since<6, crate::GuestTotals>,
 }
 
 /// Job completions are numbered from 1, so that a new leader can tell for which of them the hook must still run.

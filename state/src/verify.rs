@@ -529,7 +529,7 @@ impl Cluster {
         for node in self.nodes.values() {
             for (ordinal, slot) in node.gpus.iter().enumerate() {
                 let total_us: u64 = slot.meter.totals_us(now_ms).iter().sum();
-                let elapsed_us = (now_ms - slot.meter.added_ms) * u64::from(WHOLE_MILLI);
+                let elapsed_us = slot.meter.elapsed_ms(now_ms) * u64::from(WHOLE_MILLI);
                 findings.check(total_us == elapsed_us, Check::TimeAddsUp, || {
                     format!("GPU {ordinal} of {}: {total_us} us of {elapsed_us}", node.name)
                 });

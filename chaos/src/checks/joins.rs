@@ -38,7 +38,7 @@ impl World {
         let is_retry = known.is_some_and(|known| known.key == new.key);
         let is_unused = known.is_none() && node.liveness == Liveness::Unknown;
         match &token.admits {
-            Admits::Replicas => false,
+            Admits::Replicas | Admits::Guests => false,
             Admits::Replacement(only) if *only != node.name => false,
             _ if is_retry || is_unused => true,
             Admits::Nodes => false,

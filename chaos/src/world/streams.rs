@@ -360,7 +360,7 @@ fn to_agent(message: v1::ServerMessage, addr: &str) -> Option<ToAgent> {
         | server_message::Kind::CachePlan(_)
         | server_message::Kind::PeerAnswer(_)
         | server_message::Kind::Bridge(_) => return None,
-        server_message::Kind::Replicas(_) => return None,
+        server_message::Kind::Replicas(_) | server_message::Kind::Departed(_) => return None,
     })
 }
 

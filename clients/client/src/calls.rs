@@ -61,6 +61,8 @@ calls! {
         drain_node(DrainNodeRequest, request) -> DrainNodeResponse;
         undrain_node(UndrainNodeRequest, request) -> UndrainNodeResponse;
         forget_node(ForgetNodeRequest, request) -> ForgetNodeResponse;
+        get_guests(GetGuestsRequest) -> Guests;
+        report_feeder(ReportFeederRequest) -> ReportFeederResponse;
         get_health_policy(GetHealthPolicyRequest) -> HealthPolicy;
         set_health_policy(SetHealthPolicyRequest, request) -> HealthChanged;
         get_health_status(GetHealthStatusRequest) -> HealthStatus;

@@ -296,6 +296,12 @@ pub(crate) enum Verb {
         after_help = "Example:\n  rowen gateway --listen 127.0.0.1:8080 --data-dir /var/lib/rowen-gateway"
     )]
     Gateway(GatewayArgs),
+    /// Serve models on the idle nodes of a Slurm cluster, in preemptible Slurm jobs.
+    ///
+    /// Run this command on a login node. It starts a replica and a gateway, and submits guest jobs while fillers lack
+    /// instances. SIGTERM or Ctrl-C cancels these jobs.
+    #[command(after_help = "Example:\n  rowen guest --partition guest -- --account=lab")]
+    Guest(Box<crate::verbs::guest::GuestArgs>),
     /// Print the JSON Schema of job, filler or fabric files.
     #[command(after_help = "Example:\n  rowen schema job")]
     Schema(SchemaArgs),

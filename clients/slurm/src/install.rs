@@ -53,7 +53,7 @@ pub fn install(program: &Path, dir: &Path, force: bool) -> anyhow::Result<Vec<&'
 }
 
 /// Whether a file is a link to `program`, or to another `rowen` binary.
-pub(crate) fn is_link_to(program: &Path, file: &Path) -> bool {
+pub fn is_link_to(program: &Path, file: &Path) -> bool {
     let is_rowen = |target: &Path| {
         target == program
             || target.file_name().is_some_and(|name| name == "rowen" || name == SMALL_BINARY)

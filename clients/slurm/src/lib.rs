@@ -41,7 +41,7 @@ use rowen_api::{EXTRA_SLURM_COMMANDS, SLURM_COMMANDS};
 use rowen_client::Client;
 use rowen_terminal::{ClusterArgs, note};
 
-pub use self::install::install;
+pub use self::install::{install, is_link_to};
 
 /// The version that the commands report. Clients choose their options by it.
 const VERSION: &str = "24.05.8";

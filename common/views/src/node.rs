@@ -77,6 +77,9 @@ pub struct NodeView {
     /// Whether the node's tasks keep running during a control plane outage. Omitted in lists, and if they do not.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub outlasts_outage: bool,
+    /// Whether the node is a guest, whose state is `absent` between two Slurm jobs. Omitted for other nodes.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub guest: bool,
     /// One of `suspect`, `awaiting repair`, `in repair`, `testing`, `needs operator` or `probation`. Omitted if the node
     /// is healthy.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -110,6 +113,7 @@ impl NodeView {
             gpus: node.gpus.iter().map(|slot| GpuView::new(slot, hardware(slot), labels)).collect(),
             witnesses: node.witnesses.clone(),
             outlasts_outage: node.outlasts_outage,
+            guest: node.guest,
             health: some_text(&node.health),
             cpu_tasks: node.cpu_tasks.iter().map(|owner| OwnerView::new(owner, labels)).collect(),
         }

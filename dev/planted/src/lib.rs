@@ -365,6 +365,12 @@ bugs! {
     CoresBlockGuarantee "cores_block_guarantee",
     /// Queues with equal usage are served in alphabetical order.
     QueuesByName "queues_by_name",
+    /// Jobs are placed on guest nodes.
+    GuestRunsJobs "guest_runs_jobs",
+    /// An instance starts on a guest whose Slurm job is about to end.
+    GuestEndIgnored "guest_end_ignored",
+    /// A guest that is leaving relies on the leader to stop its tasks.
+    GuestOverstays "guest_overstays",
 }
 
 #[cfg(rowen_chaos)]

@@ -99,7 +99,10 @@ impl Queues<'_> {
             limits.any(|limit| limit < gpus)
         }) || self.not_lent(spec, gpus).is_some_and(|(kept, ..)| {
             let index = self.view.index();
-            let all = (0..index.node_count()).map(|pos| u64::from(index.gpu_count(NodePos(pos))));
+            let own = (0..index.node_count())
+                .map(NodePos)
+                .filter(|pos| !self.view.rooms().is_guest(*pos));
+            let all = own.map(|pos| u64::from(index.gpu_count(pos)));
             all.sum::<u64>() < kept + gpus
         })
     }

@@ -57,6 +57,9 @@ impl Gpus {
             Some(found) => found,
             None => find_anew(config, same_boot).await,
         };
+        if config.guest.is_some() && !same_boot {
+            discover::forget_ordinals(dir);
+        }
         let gpus = discover::keep_ordinals(dir, same_boot, found).with_context(|| {
             format!(
                 "dir: cannot use {}/gpus, so the GPU indexes are unknown; restart the machine",

@@ -30,13 +30,16 @@ pub async fn detect(config: &Config) -> anyhow::Result<NodeHardware> {
     // On Grace systems, the total includes the memory of the GPUs.
     let total = Meminfo::current().context("cannot read the memory size")?.mem_total;
     let sysfs = config.links.as_ref().map_or(Path::new("/sys"), |links| &links.sysfs);
+    let cpus = CpuInfo::current().context("cannot count the CPUs")?.num_cores().try_into()?;
+    let (memory_mib, guest) =
+        (host_memory_bytes(sysfs).unwrap_or(total) >> 20, config.guest.as_ref());
     Ok(NodeHardware {
         nvlink_domain,
         gpu_model,
         gpu_count: gpus.len().try_into()?,
         gpu_memory_mib,
-        cpus: CpuInfo::current().context("cannot count the CPUs")?.num_cores().try_into()?,
-        memory_mib: host_memory_bytes(sysfs).unwrap_or(total) >> 20,
+        cpus: guest.map_or(cpus, |job| job.cpus),
+        memory_mib: guest.and_then(|job| job.memory_mib).unwrap_or(memory_mib),
     })
 }
 

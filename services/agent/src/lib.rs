@@ -6,6 +6,7 @@
 // The reconciliation logic, and the event loop that drives it.
 pub mod core;
 mod events;
+pub mod guest;
 mod shell;
 
 // Communication with the leader.
@@ -120,6 +121,8 @@ pub struct Config {
     pub peers: Option<Peers>,
     /// A directory through which the agents of one machine take turns to start tasks.
     pub turns: Option<PathBuf>,
+    /// Set if the agent runs in a Slurm job. Start it with [`guest::Guest::run`].
+    pub guest: Option<guest::Guest>,
 }
 
 /// Simulated GPUs.

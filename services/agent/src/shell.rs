@@ -25,6 +25,7 @@ use crate::{
         writer::FenceWriter,
     },
     gpus::{Gpus, NvmlTest},
+    guest::Stay,
     json_file,
     logs::{Reads, copies},
     sessions::Sessions,
@@ -60,12 +61,12 @@ async fn run_until(config: Config, shutdown: BoxFuture<'static, ()>) -> anyhow::
         beside.spawn(copies::run(config.dir.join("tasks"), folder));
     }
     tokio::pin!(shutdown);
-    let mut seen = None;
-    while let Some(gpus) = serve(config.clone(), seen, shutdown.as_mut()).await? {
+    let (mut seen, mut stay) = (None, config.guest.as_ref().map(Stay::new).transpose()?);
+    while let Some(gpus) = serve(config.clone(), seen, &mut stay, shutdown.as_mut()).await? {
         tracing::info!("the GPUs or their driver have changed; restarting the agent to use them");
         seen = Some(gpus);
     }
-    Ok(())
+    stay.as_ref().map_or(Ok(()), Stay::result)
 }
 
 /// Runs one agent. `seen` contains the GPUs that the previous run has just discovered. Returns the new GPUs if the
@@ -73,10 +74,11 @@ async fn run_until(config: Config, shutdown: BoxFuture<'static, ()>) -> anyhow::
 async fn serve(
     config: Config,
     seen: Option<Vec<Gpu>>,
+    stay: &mut Option<Stay>,
     mut shutdown: Pin<&mut impl Future<Output = ()>>,
 ) -> anyhow::Result<Option<Vec<Gpu>>> {
     let (events, mut queue) = events::queue();
-    let mut shell = Shell::open(config, seen, events.clone()).await?;
+    let mut shell = Shell::open(config, seen, stay.take(), events.clone()).await?;
     let Config { servers, connector, shim, simulate, xids, .. } = shell.config.clone();
     let is_busy = shell.core.tasks().values().any(Task::lives);
     let test = NvmlTest { exe: &shim, dir: &shell.dir.path, is_busy };
@@ -102,7 +104,11 @@ async fn serve(
         }
         shell.outlast()?;
         shell.turn();
+        if shell.stay.as_ref().is_some_and(Stay::is_over) {
+            break None;
+        }
     };
+    *stay = shell.stay.take();
     shell.witnesses.close().await;
     shell.reads.stop_all();
     drop(queue); // A write may be waiting to send its result.
@@ -137,15 +143,19 @@ struct Shell {
     witnesses: Witnesses,
     reads: Reads,
     sessions: Sessions,
+    stay: Option<Stay>,
 }
 
 impl Shell {
     async fn open(
         config: Config,
         seen: Option<Vec<Gpu>>,
+        stay: Option<Stay>,
         events: mpsc::Sender<Event>,
     ) -> anyhow::Result<Self> {
-        let dir = Arc::new(AgentDir::open(&config.dir)?);
+        let mut dir = AgentDir::open(&config.dir)?;
+        stay.iter().for_each(|stay| dir.boot_id.clone_from(&stay.boot_id));
+        let dir = Arc::new(dir);
         let (mut fence_file, mut fence, fenced_boot) =
             FenceFile::open(&dir.path).with_context(|| {
                 format!(
@@ -231,6 +241,7 @@ impl Shell {
             host_lists: HostLists::default(),
             witnesses,
             reads: Reads::default(),
+            stay,
             config,
             dir,
         })
@@ -387,6 +398,9 @@ impl Shell {
             Some(Kind::CachePlan(_)) if self.leader.welcome().is_none() => {}
             Some(Kind::CachePlan(plan)) => self.tasks.plan_cache(plan),
             Some(Kind::PeerAnswer(answer)) => self.tasks.cache.offers().answered(answer),
+            Some(Kind::Departed(_)) => {
+                self.stay.iter_mut().for_each(|stay| stay.has_departed = true)
+            }
             Some(Kind::Text(text)) => self.tasks.keep(text),
             Some(Kind::Refused(_) | Kind::Replicas(_)) | None => {}
         }
@@ -482,6 +496,9 @@ impl Shell {
 
     /// Performs the work that is due after an event or a tick.
     fn turn(&mut self) {
+        if self.stay.as_mut().is_some_and(|stay| stay.advance(&mut self.core)) {
+            self.leader.beat_now();
+        }
         let now = clock::boottime_ms();
         let held_lease = std::mem::replace(&mut self.holds_lease, self.core.holds_lease(now));
         let is_affected = |task: &Task| task.lives() && !task.is_firm;
@@ -535,6 +552,7 @@ impl Shell {
                     && self.disk.blocked_ms(now) < crate::disk::STALLED_MS,
                 cache_plan: self.tasks.warm.plan_seq,
                 gpu_activity: self.tasks.meters.samples.take_news(),
+                visit: self.stay.as_ref().map(|stay| stay.visit.report(now)),
             }));
         }
         if self.leader.is_health_due(now) {

@@ -128,6 +128,9 @@ pub struct Spec {
     /// How long the task keeps running after the node lease has expired.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub tolerance_ms: u64,
+    /// The process ID of a guest agent. The task is killed as soon as that process has exited.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub guest_agent: Option<u32>,
     /// The file that contains the node lease.
     pub lease_file: PathBuf,
     /// The directory of the task's cgroup, if it has one.
@@ -238,6 +241,7 @@ impl Spec {
             signals_main_only: false,
             pod_slot: None,
             tolerance_ms: 0,
+            guest_agent: None,
         }
     }
 }
@@ -391,6 +395,7 @@ mod tests {
             signals_main_only: false,
             pod_slot: None,
             tolerance_ms: 0,
+            guest_agent: None,
             boot_id: "boot".into(),
             allocation: 5,
             rank: 1,

@@ -14,6 +14,7 @@ mod console;
 pub mod convert;
 mod core;
 mod goodput;
+mod guests;
 mod hooks;
 mod hosting;
 mod http;

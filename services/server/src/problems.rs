@@ -118,7 +118,7 @@ fn of_nodes(view: &Cluster, expired: &BTreeSet<String>) -> Vec<Problem> {
         let names: Vec<String> = view
             .nodes()
             .values()
-            .filter(|node| wanted(node) && !expired.contains(&node.name))
+            .filter(|node| wanted(node) && !node.is_absent() && !expired.contains(&node.name))
             .map(|node| node.name.clone())
             .collect();
         let list = words::shortened(&hostlist::compress(&names), LIST_CHARS);
@@ -150,6 +150,7 @@ fn of_nodes(view: &Cluster, expired: &BTreeSet<String>) -> Vec<Problem> {
 /// Whether a node is down or unreachable. A node whose lease removes the agent is expected to send no heartbeats.
 pub(crate) fn is_down(view: &Cluster, node: &Node) -> bool {
     matches!(node.liveness, Liveness::Silent | Liveness::Lost)
+        && !node.is_absent()
         && !view.lease_on(node).is_some_and(|lease| lease.removes_agent)
 }
 

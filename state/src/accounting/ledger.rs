@@ -9,6 +9,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::WHOLE_MILLI;
 
+const PAUSED: [u16; 4] = [0; 4];
+
 /// The usage class of a GPU's time.
 #[derive(
     Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize,
@@ -43,12 +45,12 @@ impl Class {
 /// A GPU's time by usage class, since the GPU was added to the fabric.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Meter {
-    /// When the GPU was added to the fabric.
+    /// When the GPU was added to the fabric, plus the length of all pauses that have ended.
     pub added_ms: u64,
     /// Since when `split_milli` is what it is.
     pub since_ms: u64,
     /// How many thousandths of the GPU belong to each class now, in the order of [`Class::ALL`]. Together they are
-    /// 1000. What no allocation has is idle or down, never both.
+    /// 1000, or 0 during a pause. What no allocation has is idle or down, never both.
     pub split_milli: [u16; 4],
     /// GPU-microseconds that were used before `since_ms`, in the order of [`Class::ALL`].
     pub booked_us: [u64; 4],
@@ -86,10 +88,23 @@ impl Meter {
     /// Counts the unallocated capacity as `class`, which is idle or down, from now on.
     pub(crate) fn unowned(&mut self, now_ms: u64, class: Class) {
         let mut split = self.split_milli;
-        let unowned = split[Class::Idle as usize] + split[Class::Down as usize];
+        let mut unowned = split[Class::Idle as usize] + split[Class::Down as usize];
+        if split == PAUSED {
+            (self.added_ms, unowned) = (now_ms - self.elapsed_ms(now_ms), WHOLE_MILLI);
+        }
         (split[Class::Idle as usize], split[Class::Down as usize]) = (0, 0);
         split[class as usize] = unowned;
         self.go_on(now_ms, split);
+    }
+
+    /// Counts no time until [`Meter::unowned`] is called.
+    pub(crate) fn pause(&mut self, now_ms: u64) {
+        self.go_on(now_ms, PAUSED);
+    }
+
+    /// The time that all classes must add up to.
+    pub(crate) fn elapsed_ms(&self, now_ms: u64) -> u64 {
+        (if self.split_milli == PAUSED { self.since_ms } else { now_ms }) - self.added_ms
     }
 
     /// Books the time until now, and counts on with another split.

@@ -7,7 +7,8 @@ use crate::{Cluster, Node, NodeEventKind, NodeId, RepairStage};
 impl Cluster {
     /// Whether the node's row is still that of the backup, because its agent has not connected since the restore.
     pub fn is_absent_since_restore(&self, node: &Node) -> bool {
-        self.meta.restores.all.last().is_some_and(|last| node.came <= last.index)
+        !node.is_absent()
+            && self.meta.restores.all.last().is_some_and(|last| node.came <= last.index)
     }
 
     /// Whether an automatic repair must wait. A node that seems down may only be unable to find the restored cluster.

@@ -111,7 +111,11 @@ impl Cluster {
 
     /// Records a fault that no check found. It does not count during maintenance or a lease, when reboots are normal.
     pub(super) fn node_failed(&mut self, id: NodeId, kind: NodeEventKind, detail: &str) {
-        let Some(node) = self.nodes.get(id).filter(|_| self.has(Feature::NodeCare)) else { return };
+        let Some(node) =
+            self.nodes.get(id).filter(|node| self.has(Feature::NodeCare) && !node.is_guest())
+        else {
+            return;
+        };
         let is_expected = node.duty != Duty::InService
             || (node.sold.is_some() && kind != NodeEventKind::PartFailed);
         let (now_ms, row) = (self.meta.now_ms, self.care.row(id));

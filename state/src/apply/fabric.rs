@@ -46,7 +46,10 @@ impl Cluster {
         for record in record.nodes.iter().filter(|node| wanted.contains_key(node.name.as_str())) {
             self.meta.last_node += 1;
             let id = NodeId(self.meta.last_node);
-            self.nodes.insert(id, Node::new(id, record, now_ms));
+            let mut node = Node::new(id, record, now_ms);
+            *node.guest = self.access.joins.guests.contains(&node.name).then(Default::default);
+            node.meter_unowned(now_ms);
+            self.nodes.insert(id, node);
         }
         let new: BTreeSet<String> = wanted.into_keys().map(str::to_owned).collect();
         self.fabric = record.clone().into();

@@ -56,11 +56,13 @@ impl Cluster {
     }
 
     /// Whether a node is promised to a queue, a reservation, a lease or a gang, which all go before any filler.
+    /// So do the jobs of the scheduler that owns a guest node.
     pub fn is_promised(&self, node: NodeId) -> bool {
         let mut reservations = self.derived.reserved.range((node, ReservationId(0))..);
         self.derived.cells.contains_key(&node)
             || self.derived.spares.contains_key(&node)
             || !self.promises_of(node).is_empty()
+            || self.nodes.get(node).is_some_and(crate::Node::is_guest)
             || reservations.next().is_some_and(|(reserved, _)| *reserved == node)
     }
 

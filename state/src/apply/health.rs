@@ -115,6 +115,25 @@ impl Cluster {
         self.derive_impaired();
     }
 
+    /// Pauses the meters of an absent guest, and forgets the GPU faults that its agent reported. The next visit may have other
+    /// GPUs.
+    pub(super) fn reset_guest_gpus(&mut self, id: NodeId) {
+        let node = self.nodes.get_mut(id).expect("the caller looked it up");
+        for (gpu, slot) in (0..).zip(&mut node.gpus) {
+            let part = Part::Gpu { node: node.name.clone(), gpu };
+            if self
+                .health
+                .rows()
+                .get(&part)
+                .is_some_and(|fault| matches!(fault.seer, Seer::Agent | Seer::AgentCordon))
+            {
+                self.health.forget(&part);
+                slot.healthy = true;
+            }
+        }
+        node.meter_unowned(self.meta.now_ms);
+    }
+
     fn health_changed(&mut self, parts: &[Part], outcome: &mut Outcome) {
         if parts.iter().any(|part| matches!(part, Part::Link(_))) {
             self.derive_impaired();

@@ -7,8 +7,8 @@ use rowen_planted::{Bug, planted};
 use super::gangs::new_task;
 use crate::{
     Allocation, AllocationId, AttemptNodes, Cluster, Effect, Failure, Feature, Filler, FillerId,
-    FillerSpec, Happened, Headcount, Misfit, NodeId, Outcome, Owner, Place, Revision, StopReason,
-    TaskPhase, fillers::rollout::FIRST_PAUSE_MS, jobs::retry::pause_ms,
+    FillerSpec, Guest, GuestTotals, Happened, Headcount, Misfit, NodeId, Outcome, Owner, Place,
+    Revision, StopReason, TaskPhase, fillers::rollout::FIRST_PAUSE_MS, jobs::retry::pause_ms,
 };
 
 /// The exit of an instance that ran for at least this long does not count toward its filler's backoff.
@@ -90,6 +90,7 @@ impl Cluster {
         };
         self.tell_instance(&bound, Happened::Started { fallback }, outcome);
         self.bind(bound, outcome);
+        GuestTotals::count_instance(self, allocation, 1);
         self.serve_on(id, shortfall);
         self.tend_soon(id);
         Ok(())
@@ -108,8 +109,11 @@ impl Cluster {
         self.check_places(&spec.resources, places, &[], None)?;
         for node in nodes {
             let is_labelled = spec.serving.labels.iter().all(|rule| self.has_label(node, rule));
-            let accepts =
-                self.nodes.get(node).is_some_and(|row| row.accepts(*spec.serving.pod_class));
+            let accepts = self.nodes.get(node).is_some_and(|row| {
+                row.accepts(*spec.serving.pod_class)
+                    && (!row.is_guest() || Guest::may_run(self, spec))
+                    && !row.closes_before(self.meta.now_ms + spec.notice_ms)
+            });
             if (!is_labelled && !planted(Bug::LabelsIgnored))
                 || !accepts
                 || self.runs_idle_checks(node)
@@ -226,7 +230,7 @@ impl Cluster {
     }
 
     /// Removes a stopping instance that has continued to serve from the ready list.
-    pub(super) fn withdraw(&mut self, id: AllocationId, outcome: &mut Outcome) {
+    pub(crate) fn withdraw(&mut self, id: AllocationId, outcome: &mut Outcome) {
         let now_ms = self.meta.now_ms;
         let Some(instance) = self.allocations.get(id) else { return };
         let Owner::Instance { filler, .. } = instance.owner else { return };
@@ -378,6 +382,7 @@ impl Cluster {
     }
 
     fn remove_instance(&mut self, id: AllocationId) {
+        GuestTotals::count_instance(self, id, -1);
         let Some(filler_id) = self.forget_allocation(id).and_then(|one| one.owner.filler()) else {
             return;
         };

@@ -72,9 +72,18 @@ impl Cluster {
     ) -> Answer {
         let (name, identity) = (&node.name, format!("agent/{}", node.name));
         let token = self.join_token(secret).ok_or(Refusal::WrongJoinToken)?;
+        let (is_guest, was_guest) =
+            (token.admits == Admits::Guests, self.access.joins.guests.contains(name));
+        if is_guest != was_guest
+            && (self.is_node_name_used(name) || self.node_named(name).is_some())
+        {
+            return Err(Refusal::NodeNameUsed(name.clone()));
+        }
         let replaces = match &token.admits {
             Admits::Nodes => planted(Bug::NameTakenOver),
-            Admits::ReturningNodes => self.rejoin_obstacle(name, new.issued_s).is_none(),
+            Admits::ReturningNodes | Admits::Guests => {
+                self.rejoin_obstacle(name, new.issued_s).is_none()
+            }
             Admits::Replacement(only) if only == name => {
                 token.joins == 0 || planted(Bug::ReplacementReused)
             }
@@ -92,15 +101,21 @@ impl Cluster {
         if replaces && self.access.revoked.len() >= REVOKED {
             return Err(Refusal::too_many(Counted::Revoked, REVOKED));
         }
-        if self.node_named(name).is_none() {
+        // Each visit of a guest can have other resources.
+        if self.node_named(name).is_none() || is_guest && !self.fabric.nodes.contains(node) {
             let mut fabric = (*self.fabric).clone();
+            fabric.nodes.retain(|other| other.name != *name);
             // Nodes join in any order, but host lists should read n[1-10].
             let before = fabric
                 .nodes
                 .iter()
                 .rposition(|one| (one.name.len(), &one.name) < (name.len(), name));
             fabric.nodes.insert(before.map_or(0, |at| at + 1), node.clone());
-            self.set_fabric(&fabric, outcome)?;
+            let access = self.access.clone();
+            if is_guest && !was_guest {
+                Arc::make_mut(&mut self.access).joins.guests.insert(name.clone());
+            }
+            self.set_fabric(&fabric, outcome).inspect_err(|_| self.access = access)?;
             self.tend_all_soon();
         }
         if same.is_some() {

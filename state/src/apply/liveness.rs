@@ -59,6 +59,8 @@ impl Cluster {
         let (now_ms, index, version) = (self.meta.now_ms, self.meta.applied, self.meta.version);
         let node = self.nodes.get_mut(report.node).expect("may_come found it");
         let rebooted = !node.boot_id.is_empty() && node.boot_id != report.boot_id;
+        self.meta.guests.connect(node, &report.boot_id, now_ms);
+        let witness = report.witness.0.clone().filter(|_| !node.is_guest());
         node.boot_id.clone_from(&report.boot_id);
         node.addr.clone_from(&report.addr);
         node.ports.clone_from(&report.ports);
@@ -72,7 +74,7 @@ impl Cluster {
             // Agents discard the witnesses of an earlier boot. After a restore, the reboot may itself be long past.
             *witnessing = Witnessing { is_unknown: witnessing.is_unknown, ..Witnessing::default() };
         }
-        (witnessing.own, witnessing.is_awaited) = (report.witness.0.clone(), false);
+        (witnessing.own, witnessing.is_awaited) = (witness, false);
         if planted(Bug::DrainForgotten) {
             node.duty = crate::Duty::InService;
         }
@@ -82,7 +84,7 @@ impl Cluster {
             }
         }
         node.meter_unowned(now_ms);
-        if was_down {
+        if was_down && !node.is_guest() {
             self.node_recovered(report.node);
         } else if rebooted && !node.is_vacant() {
             self.node_failed(report.node, NodeEventKind::Rebooted, "");
@@ -164,7 +166,9 @@ impl Cluster {
     pub fn may_come(&self, report: &NodeReport) -> Result<(), Refusal> {
         let node = self.nodes.get(report.node).ok_or(Absent::Node(report.node))?;
         let same_boot = node.boot_id == report.boot_id;
-        if same_boot && report.said_ms.is_some() && report.said_ms <= node.said_ms {
+        let has_departed = node.visit_stage() == Some(crate::VisitStage::Departed);
+        if same_boot && (has_departed || report.said_ms.is_some() && report.said_ms <= node.said_ms)
+        {
             return Err(Refusal::OldReport(node.name.clone()));
         }
         let stranger = node.folder.is_some() && node.folder != report.folder;
@@ -257,7 +261,9 @@ impl Cluster {
 
     /// Keeps new work off a node, and leaves its tasks alone.
     pub(super) fn mark_silent(&mut self, id: NodeId, outcome: &mut Outcome) {
-        self.note_silence();
+        if self.nodes.get(id).is_some_and(|node| !node.is_guest()) {
+            self.note_silence();
+        }
         let node = self.nodes.get_mut(id).expect("the caller looked it up");
         node.liveness = Liveness::Silent;
         node.meter_unowned(self.meta.now_ms);
@@ -268,12 +274,17 @@ impl Cluster {
     }
 
     /// The margin has passed, so no task that was started on the node can still run.
-    pub(super) fn node_lost(&mut self, id: NodeId, outcome: &mut Outcome) -> Answer {
+    pub(crate) fn node_lost(&mut self, id: NodeId, outcome: &mut Outcome) -> Answer {
         self.node_silent(id, outcome)?;
         let node = self.nodes.get_mut(id).expect("node_silent found it");
+        self.meta.guests.disconnect(node, self.meta.now_ms);
         let was_up = std::mem::replace(&mut node.liveness, Liveness::Lost) == Liveness::Silent;
+        let is_guest = node.is_guest();
         if !node.is_firm() {
             self.lose_all(id, outcome);
+        }
+        if is_guest {
+            self.reset_guest_gpus(id);
         }
         if was_up {
             self.node_failed(id, NodeEventKind::Down, "");

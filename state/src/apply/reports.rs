@@ -137,6 +137,9 @@ impl Cluster {
             Some(name) => format!("secret {name} was removed"),
             None => clip(message.to_owned()),
         };
+        if !phase.live() {
+            crate::GuestTotals::end_service(self, id);
+        }
         self.change_task(id, rank, |task| {
             (task.phase, task.since_ms, task.message) = (phase, since_ms, message);
             if port != 0 {

@@ -29,7 +29,7 @@ impl Cluster {
     }
 
     /// Lets an instance on a drained node wait for its replacement. An instance that is not ready stops immediately.
-    pub(super) fn drain_instance(&mut self, id: AllocationId, outcome: &mut Outcome) {
+    pub(crate) fn drain_instance(&mut self, id: AllocationId, outcome: &mut Outcome) {
         let instance = self.allocations.get(id).expect("it is on its node");
         let filler = instance.owner.filler().expect("the caller checked that it is an instance");
         if !self.has(Feature::Rollouts) || planted(Bug::DrainBreaksFirst) {
@@ -151,7 +151,14 @@ impl Cluster {
         keep(&mut earlier, most - relieved, reason);
         let serving = serving(&present) + serving(&earlier);
         let lacking = most.saturating_sub(serving);
-        let is_stuck = !matches!(filler.reason, None | Some(Why::Pauses | Why::MakesRoom));
+        // No other work waits for the GPUs of a guest that is near its time limit, and another guest may arrive.
+        let is_ending = |id| {
+            self.nodes.get(id).is_some_and(|node| {
+                node.in_service() && node.visit_stage() == Some(crate::VisitStage::Ending)
+            })
+        };
+        let is_stuck = !matches!(filler.reason, None | Some(Why::Pauses | Why::MakesRoom))
+            && !drained.iter().all(|one| one.nodes().any(is_ending));
         let coming = if is_stuck { present.len() + earlier.len() - serving } else { lacking };
         keep(&mut drained, lacking.min(coming), StopReason::NodeDrained);
         go

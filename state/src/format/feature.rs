@@ -286,6 +286,8 @@ features! {
         PinnedWeights,
         /// The batch store has an identity, buyers have batch limits, batches wait for funds, and models share spare GPUs.
         SharedBatches,
+        /// Nodes can be guests in another scheduler's jobs.
+        Guests,
     }
 }
 

@@ -48,7 +48,7 @@ impl Cluster {
             (outages.silences, outages.silences_from_ms) = (0, now_ms);
         }
         outages.silences += 1;
-        if is_most(outages.silences as usize, self.nodes.len()) {
+        if is_most(outages.silences as usize, self.derived.rooms.own_nodes()) {
             outages.network_is_down = true;
             let from_ms = outages.silences_from_ms.saturating_sub(timeout_ms);
             record(&mut outages.network, from_ms, now_ms);
@@ -61,7 +61,7 @@ impl Cluster {
         if let Some(span) = outages.network.as_mut().filter(|_| outages.network_is_down) {
             span.to_ms = self.meta.now_ms;
             let silent = self.nodes.values().filter(|node| node.liveness == Liveness::Silent);
-            outages.network_is_down = is_most(silent.count(), self.nodes.len());
+            outages.network_is_down = is_most(silent.count(), self.derived.rooms.own_nodes());
         }
     }
 

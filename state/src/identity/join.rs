@@ -1,7 +1,7 @@
 //! Join tokens, and the keys of the nodes that have joined with them. The state stores only hashes, never a key or a
 //! secret.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use rowen_planted::{Bug, planted};
 use rowen_topology::NodeRecord;
@@ -49,6 +49,8 @@ pub enum Admits {
     Replicas,
     /// New nodes, and any number of machines that take over a node that is down. See [`Cluster::rejoin_obstacle`].
     ReturningNodes,
+    /// Guests, under new names or under those of absent guests.
+    Guests,
 }
 
 /// Why a machine with a rejoin token cannot take over a node name.
@@ -78,6 +80,8 @@ pub(crate) struct Joins {
     pub(crate) tokens: BTreeMap<SecretHash, JoinToken>,
     /// By node name. An enrollment outlasts the node's removal from the fabric, because the certificate does too.
     pub(crate) nodes: BTreeMap<String, Enrollment>,
+    /// The names of guests. They are kept for the same reason, so that a guest's certificate never names another node.
+    pub(crate) guests: crate::Since<6, BTreeSet<String>>,
 }
 
 impl Joining {
@@ -87,6 +91,7 @@ impl Joining {
             Joining::AddToken(_, JoinToken { admits: Admits::ReturningNodes, .. }) => {
                 Feature::RejoinTokens
             }
+            Joining::AddToken(_, JoinToken { admits: Admits::Guests, .. }) => Feature::Guests,
             _ => Feature::JoinTokens,
         }
     }
@@ -97,6 +102,7 @@ impl Joining {
             Joining::AddToken(_, JoinToken { name, admits, .. }) => match admits {
                 Admits::Nodes => format!("add join token {name} for nodes"),
                 Admits::Replacement(node) => format!("add join token {name} to replace {node}"),
+                Admits::Guests => format!("add join token {name} for guests"),
                 Admits::Replicas => format!("add join token {name} for replicas"),
                 Admits::ReturningNodes => format!("add join token {name} for returning nodes"),
             },
@@ -123,6 +129,14 @@ impl Cluster {
     /// A machine without a disk has nothing that proves its identity. It therefore receives a name only if the previous
     /// machine can lose nothing: that machine is down, none of its tasks can be running, and no buyer has data on it.
     pub fn rejoin_obstacle(&self, name: &str, now_s: u64) -> Option<RejoinObstacle> {
+        let is_revoked = |old: Enrollment| self.is_revoked(&format!("agent/{name}"), old.issued_s);
+        if self.access.joins.guests.contains(name) && !self.enrollment(name).is_some_and(is_revoked)
+        {
+            return self
+                .node_named(name)
+                .filter(|node| !node.is_absent())
+                .map(|_| RejoinObstacle::MayBeAlive);
+        }
         let (Some(node), Some(old)) = (self.node_named(name), self.enrollment(name)) else {
             return Some(RejoinObstacle::NeedsOperator);
         };
@@ -130,9 +144,7 @@ impl Cluster {
         let is_stale = node.witnessing.is_unknown
             || self.meta.timing.is_some_and(|in_force| in_force.earlier.is_some());
         let is_down = node.liveness == Liveness::Lost && !is_stale;
-        if node.liveness == Liveness::Unknown
-            || self.is_revoked(&format!("agent/{name}"), old.issued_s)
-        {
+        if node.liveness == Liveness::Unknown || is_revoked(old) {
             Some(RejoinObstacle::NeedsOperator)
         } else if node.sold.is_some() {
             Some(RejoinObstacle::Leased)

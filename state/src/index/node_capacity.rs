@@ -170,6 +170,7 @@ pub struct Rooms {
     /// Whether all nodes have equal cores and memory.
     alike: bool,
     pod_nodes: Arc<[Option<Arc<PodNode>>]>,
+    guests: Arc<[NodePos]>,
 }
 
 impl Rooms {
@@ -190,6 +191,26 @@ impl Rooms {
         self.machines = Arc::new(nodes.iter().map(|node| (node.id, whole(node))).collect());
         self.alike = self.machines.windows(2).all(|pair| pair[0].1 == pair[1].1);
         self.pod_nodes = nodes.iter().map(|node| (*node.pods).clone()).collect();
+        self.guests = (0..)
+            .zip(nodes)
+            .filter(|(_, node)| node.is_guest())
+            .map(|(pos, _)| NodePos(pos))
+            .collect();
+    }
+
+    /// The guest nodes in ascending order, including the absent ones.
+    pub fn guests(&self) -> &[NodePos] {
+        &self.guests
+    }
+
+    /// Whether the node at a position is a guest.
+    pub fn is_guest(&self, pos: NodePos) -> bool {
+        self.guests.binary_search(&pos).is_ok()
+    }
+
+    /// The number of nodes that are not guests.
+    pub fn own_nodes(&self) -> usize {
+        self.machines.len() - self.guests.len()
     }
 
     /// The state in Kubernetes of the node at each position.

@@ -498,6 +498,11 @@ impl FillerSpec {
             || self.serving.patience.timeout_ms != other.serving.patience.timeout_ms
     }
 
+    /// How long a node must stay available, so that an instance serves for at least as long as it warms up.
+    pub fn shortest_stay_ms(&self, warm_up_ms: u64) -> u64 {
+        self.notice_ms + 2 * warm_up_ms
+    }
+
     /// The first rule for fillers that it breaks.
     pub fn validate(&self) -> Result<(), FieldError> {
         first(self.problems())

@@ -138,7 +138,8 @@ impl Cluster {
             return Ok(());
         }
         let nodes = self.nodes.values().filter(|node| {
-            node.gpus.len() >= wants.place_gpus() as usize
+            !node.is_guest()
+                && node.gpus.len() >= wants.place_gpus() as usize
                 && wants.gpu_model.as_ref().is_none_or(|model| *model == node.gpu_model)
         });
         let paid_milli = u128::from(wants.place_gpus() * wants.taken_milli());

@@ -80,6 +80,9 @@ impl Cluster {
                 filler.state == FillerState::Active && new.is_served_by(filler.settings())
             });
             let filler = filler.ok_or(FieldError::invalid("filler", Problem::DoesNotServeBuyer))?;
+            if self.rooms().own_nodes() == 0 && !self.rooms().guests().is_empty() {
+                return Err(FieldError::invalid("filler", Problem::OnlyGuests).into());
+            }
             // A revision on trial can replace the working one, or be rolled back to it.
             check_minimum(filler.settings(), &mut others().chain([new]))?;
             check_minimum(&filler.spec, &mut others().chain([new]))?;

@@ -167,6 +167,8 @@ pub enum StopReason {
     Restored,
     /// The instance has failed a gateway's test requests.
     FailedTest,
+    /// The Slurm job of its guest node ends.
+    GuestLeaves,
 }
 
 impl StopReason {

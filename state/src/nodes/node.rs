@@ -141,6 +141,8 @@ pub struct Node {
     pub pods: Since<5, Option<Arc<crate::PodNode>>>,
     /// The job of each worker without GPUs that has a pending placement here.
     pub cpu_holds: Since<6, Vec<JobId>>,
+    /// Set if the node is a guest.
+    pub guest: Since<6, Option<Box<crate::Guest>>>,
 }
 
 /// A node's cores and memory (MiB) in the fabric. An unspecified amount is 0 there, and `None` here.
@@ -184,6 +186,7 @@ impl Node {
             witnessing: Default::default(),
             pods: Default::default(),
             cpu_holds: Default::default(),
+            guest: Default::default(),
             gpus: vec![slot; record.gpu_count.into()],
         }
     }
@@ -200,7 +203,9 @@ impl Node {
 
     /// Whether anything new may be placed on the node. A leased node is closed to all but its buyer.
     pub fn schedulable(&self) -> bool {
-        self.in_service() && self.sold.is_none()
+        self.in_service()
+            && self.sold.is_none()
+            && self.visit_stage().is_none_or(|stage| stage == crate::VisitStage::Open)
     }
 
     /// Whether its agent is reachable, and the operator has not taken it out of service.
@@ -273,11 +278,15 @@ impl Node {
     }
 
     /// Counts the unallocated time as idle from now on, or as down if the GPU is faulty or the node is unreachable.
+    /// The time of an absent guest is not counted.
     pub(crate) fn meter_unowned(&mut self, now_ms: u64) {
-        let up = self.liveness == Liveness::Up;
+        let (up, is_absent) = (self.liveness == Liveness::Up, self.is_absent());
         for slot in self.gpus.iter_mut().filter(|slot| slot.owner.is_none()) {
             let class = if up && slot.healthy { Class::Idle } else { Class::Down };
-            slot.meter.unowned(now_ms, class);
+            match is_absent && slot.is_unowned() {
+                true => slot.meter.pause(now_ms),
+                false => slot.meter.unowned(now_ms, class),
+            }
         }
     }
 }

@@ -375,9 +375,11 @@ impl Cluster {
         }
     }
 
-    /// The positions of the nodes that have GPUs. Only these are in cells.
+    /// The positions of the nodes that have GPUs and are not guests. Only these are in cells.
     fn with_gpus(&self, nodes: &Range<u32>) -> impl Iterator<Item = u32> {
-        nodes.clone().filter(|pos| self.derived.index.gpu_count(NodePos(*pos)) > 0)
+        nodes.clone().filter(|pos| {
+            self.derived.index.gpu_count(NodePos(*pos)) > 0 && !self.rooms().is_guest(NodePos(*pos))
+        })
     }
 
     /// Whether a node is in service with all its GPUs.

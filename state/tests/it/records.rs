@@ -425,6 +425,7 @@ fn commands() -> Vec<(&'static str, Command)> {
         Command::ChangeJob { .. } => "change_job",
         Command::EndsTold(_) => "ends_told",
         Command::Idle(_) => "idle",
+        Command::Visit(_) => "visit",
         Command::MailSent(_) => "mail-sent",
         Command::Pods(_) => "pods",
         Command::ChangeFiller { .. } => "change-filler",

@@ -61,6 +61,7 @@ fn start_with(
         role: Default::default(),
         signals_main_only: false,
         tolerance_ms: 0,
+        guest_agent: None,
         boot_id: String::new(),
         allocation: 1,
         rank: 0,

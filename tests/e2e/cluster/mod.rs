@@ -11,6 +11,7 @@ mod forget;
 mod freeze;
 mod goodput;
 mod group;
+mod guests;
 mod hosting;
 mod hung;
 mod join;

@@ -54,7 +54,7 @@ const POLICY: &[(&str, &str)] = &[
     ("", "price_model withdraw_model ration_model reserve_throughput confirm_key restart_filler"),
     (
         "",
-        "repair_node test_node trust_node \
+        "repair_node test_node trust_node get_guests \
          cordon_node drain_node undrain_node set_queue remove_queue reserve_nodes cancel_reservation deploy_filler \
          scale_filler promote_filler roll_back_filler drain_filler remove_filler",
     ),

@@ -55,7 +55,16 @@ impl Site {
 
     pub(crate) fn start(&mut self, name: &'static str, token: &str, line: &str) {
         let log = fs::File::create(self.path(&format!("{name}.log"))).unwrap();
-        let child = self.command(line).env("ROWEN_JOIN_TOKEN", token).stderr(log).spawn();
+        let mut command = self.command(line);
+        if line.contains("--guest") {
+            let end_s = (rowen_client::now_ms() / 1_000 + 3_600).to_string();
+            command.envs([
+                ("SLURM_JOB_ID", "7"),
+                ("SLURM_STEP_ID", "0"),
+                ("SLURM_JOB_END_TIME", &end_s),
+            ]);
+        }
+        let child = command.env("ROWEN_JOIN_TOKEN", token).stderr(log).spawn();
         self.running.insert(name, child.unwrap());
     }
 

@@ -16,6 +16,7 @@ pub(crate) mod fabric;
 pub(crate) mod fabric_diff;
 pub(crate) mod filler;
 pub(crate) mod goodput;
+pub(crate) mod guest;
 pub(crate) mod health;
 #[cfg(test)]
 mod hosting_tests;

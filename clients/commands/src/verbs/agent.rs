@@ -11,8 +11,8 @@ use rowen_agent::{Config, Simulate, container::Runtime, discover::Catalogue};
 use rowen_spec::Size;
 use rowen_tls::Connector;
 
-use super::join;
 use super::runtime::{interrupted, on_all_cores, size_bytes};
+use super::{guest::allocation, join};
 use crate::exit::{DONE, Outcome};
 use crate::logging;
 
@@ -31,6 +31,8 @@ pub(crate) struct AgentArgs {
     ignore_incarnation: Option<u64>,
     #[command(flatten)]
     token: join::TokenSource,
+    #[command(flatten)]
+    visit: allocation::VisitArgs,
     /// Name of this node in the fabric [default: the host name]
     #[arg(long, value_name = "NAME")]
     node: Option<String>,
@@ -161,10 +163,16 @@ pub(crate) struct AgentArgs {
 
 /// Runs the agent.
 pub(super) fn run(args: AgentArgs, tls: Option<&Path>) -> Outcome {
-    let token = args.token.clone();
+    let (token, visit, node) = (args.token.clone(), args.visit.clone(), args.node.clone());
     let mut config = config(args)?;
     on_all_cores(async {
-        let _logging = logging::start("rowen-agent");
+        let logging = logging::start("rowen-agent");
+        if visit.guest {
+            Box::pin(allocation::run(visit, node, config, &token)).await?;
+            drop(logging);
+            // A Slurm job is waiting, so unfinished work on other threads is abandoned.
+            std::process::exit(DONE.into());
+        }
         Box::pin(join::prepare_agent(&mut config, tls, &token)).await?;
         rowen_agent::run(config, interrupted()?).await?;
         Ok(ExitCode::from(DONE))
@@ -199,6 +207,7 @@ fn config(args: AgentArgs) -> anyhow::Result<Config> {
     Ok(Config {
         node,
         turns: args.turns,
+        guest: None,
         // The systemd unit passes an empty list if ROWEN_SERVERS is not set.
         ignore_incarnation: args.ignore_incarnation,
         servers: args.server.into_iter().filter(|addr| !addr.is_empty()).collect(),

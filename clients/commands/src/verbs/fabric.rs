@@ -143,7 +143,14 @@ async fn compare(
 ) -> anyhow::Result<(FabricRecord, FabricDiffView)> {
     let (record, notes) = read_fabric(&Source::read(&args.file, args.format)?)?;
     notes.iter().for_each(note);
-    let diff = FabricDiffView::new(&current(session).await?, &record);
+    let mut current = current(session).await?;
+    // A file need not list the guests, which come and go.
+    let nodes = session.client.list_nodes(rowen_api::v1::ListNodesRequest {}).await?.nodes;
+    let mut unlisted: std::collections::BTreeSet<_> =
+        nodes.iter().filter(|node| node.guest).map(|node| &node.name).collect();
+    record.nodes.iter().for_each(|node| _ = unlisted.remove(&node.name));
+    current.nodes.retain(|node| !unlisted.contains(&node.name));
+    let diff = FabricDiffView::new(&current, &record);
     Ok((record, diff))
 }
 

@@ -95,6 +95,18 @@ pub(super) async fn prepare_agent(
     Ok(())
 }
 
+/// A guest joins at every visit, because its resources can change and its token can be revoked.
+pub(super) async fn prepare_guest(
+    config: &mut rowen_agent::Config,
+    source: &TokenSource,
+) -> Result<()> {
+    let (dir, token) =
+        (config.dir.join("tls"), source.read()?.context("--guest: requires --join-token-file")?);
+    join_node(config, &dir, &token).await?;
+    config.connector = Connector::open(Some(&dir))?;
+    Ok(())
+}
+
 /// A node that was offline while the replicas moved can find them through a newer token.
 fn add_replicas_of_token(dir: &Path, source: &TokenSource) {
     let (keys, Ok(Some(token))) = (KeyDir(dir), source.read()) else { return };
@@ -121,6 +133,7 @@ async fn join_node(config: &rowen_agent::Config, dir: &Path, token: &JoinToken) 
         node,
         signing_request: keys.signing_request()?,
         hardware,
+        guest: config.guest.is_some(),
     };
     let answer = cluster.call(async |client| client.join_node(request.clone()).await).await?;
     keys.save_authority(&cluster.authority)?;

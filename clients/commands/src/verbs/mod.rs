@@ -31,6 +31,7 @@ mod file;
 pub(crate) mod filler;
 mod follow;
 pub(crate) mod gateway;
+pub(crate) mod guest;
 mod health;
 mod idle;
 mod import;
@@ -157,6 +158,7 @@ pub(crate) fn run(args: RowenArgs) -> Outcome {
         Verb::Serve(args) => serve::run(&args),
         Verb::Agent(args) => agent::run(args, global.cluster.tls.as_deref()),
         Verb::Gateway(args) => gateway::run(args, global.cluster.options()),
+        Verb::Guest(args) => guest::run(global, *args),
         Verb::Slurm(verb) => slurm::run(verb),
         Verb::Schema(args) => schema::run(&args),
         Verb::Completion(args) => completion::print(&args, RowenArgs::command()),

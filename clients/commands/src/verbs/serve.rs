@@ -90,7 +90,7 @@ pub(super) fn run(args: &RunArgs) -> Outcome {
 }
 
 /// Operators and log rotation send SIGHUP to reload a daemon, often on all machines at once, so it must not stop a replica.
-fn survive_hangups() -> std::io::Result<()> {
+pub(super) fn survive_hangups() -> std::io::Result<()> {
     let mut hangups = signal(SignalKind::hangup())?;
     tokio::spawn(async move {
         while hangups.recv().await.is_some() {

@@ -77,7 +77,7 @@ pub struct JoinTokenRequest {
     #[arg(value_name = "NAME")]
     name: Option<String>,
     /// Kind of machine to admit; a replica token gives full control of the cluster.
-    #[arg(long, value_name = "ROLE", default_value = "node", value_parser = ["node", "replica"])]
+    #[arg(long, value_name = "ROLE", default_value = "node", value_parser = ["node", "guest", "replica"])]
     role: Option<String>,
     /// Admit only one machine, which takes over this node's name and revokes its earlier certificates.
     #[arg(long, value_name = "NODE", value_parser = clap::builder::NonEmptyStringValueParser::new())]
@@ -108,7 +108,7 @@ impl JoinTokenRequest {
             name: self.name.unwrap_or_else(|| format!("{role}-{suffix:08x}")),
             good_for_ms: self
                 .valid_for
-                .map_or(if role == "node" { DAY_MS } else { DAY_MS / 24 }, |period| period.0),
+                .map_or(if role == "replica" { DAY_MS / 24 } else { DAY_MS }, |period| period.0),
             role: if self.rejoin { "returning-node".into() } else { role },
             replaces: self.replace.unwrap_or_default(),
             secret_sha256: hash.to_vec(),

@@ -89,7 +89,7 @@ impl<'a> InstanceRequest<'a> {
         let settle_ms = if tier == Tier::Beyond { filler.settle_ms() } else { 0 };
         let avoids_buyers = spec.serving.cache.iter().any(|file| *file.private);
         let stay =
-            Residency { settle_ms, least_ms: spec.notice_ms + 2 * warm_up_ms, avoids_buyers };
+            Residency { settle_ms, least_ms: spec.shortest_stay_ms(warm_up_ms), avoids_buyers };
         let files = spec.serving.cache.iter().filter(|_| !planted(Bug::CacheIgnored));
         let files = files.map(CachedFile::key).collect();
         Some(InstanceRequest {
@@ -115,12 +115,15 @@ impl<'a> InstanceRequest<'a> {
         nodes.filter_map(|node| view.pos_of(*node))
     }
 
-    /// Whether an instance may start on a node: it is not in back-off, and no reservation or lease needs it too soon.
+    /// Whether an instance may start on a node: it is not in back-off, and no reservation, lease or Slurm time
+    /// limit takes it too soon.
     pub(super) fn may_begin(&self, draft: &Overlay<'_>, pos: NodePos) -> bool {
         let node = draft.rooms().node(pos);
         draft.view.kept_empty(node, self.stay.least_ms).is_none()
             && !draft.view.is_sold_within(node, self.stay.least_ms)
             && !draft.view.runs_idle_checks(node)
+            && (!draft.rooms().is_guest(pos)
+                || !draft.view.node_at(pos).closes_before(draft.view.now_ms() + self.stay.least_ms))
             && !self.backoff.pauses(node, draft.view.now_ms())
             && (!self.stay.avoids_buyers || !has_buyers_job(draft.view, pos))
     }

@@ -9,6 +9,7 @@ mod reconcile;
 mod state;
 mod steps;
 mod task;
+mod visit;
 
 pub use fence::{Fence, Seen};
 pub use outage::{Briefing, Deadline, Outage, Request, Saved, Witness, WitnessSet};
@@ -16,6 +17,7 @@ pub use reconcile::{Action, Observed, reconcile};
 pub use state::{Core, StaleTerm};
 pub use steps::{StepKey, Steps};
 pub use task::{Desired, Epoch, LAUNCH_FAILED, Ordinal, Phase, StopAt, Task, TaskKey, Wanted};
+pub use visit::Visit;
 
 #[cfg(test)]
 mod tests;

@@ -40,6 +40,10 @@ pub struct Observed {
     pub unclean: BTreeSet<Ordinal>,
     /// Whether the device files of the GPUs are uncertain. No task that can open a GPU starts.
     pub holds_gpus: bool,
+    /// The latest times for stopping the tasks of a guest that is leaving. No task starts.
+    pub leaving: Option<StopAt>,
+    /// The tasks of such a guest that have no requests left.
+    pub drained: BTreeSet<TaskKey>,
 }
 
 impl Observed {
@@ -108,7 +112,8 @@ pub fn reconcile(desired: Option<&Desired>, observed: &Observed, now: u64) -> Ve
             continue; // The task is running, or has ended and must not run again.
         }
         let peer_waits = blocked.contains(&key.group(wanted.peer_group));
-        let start = match refusal(&fence, key, wanted) {
+        let leaving = || Some(Phase::Lost { message: observed.leaving.as_ref()?.reason.clone() });
+        let start = match refusal(&fence, key, wanted).or_else(leaving) {
             Some(phase) => Some(Action::Refuse(*key, phase)),
             None if peer_waits => None,
             None => start(observed, &mut users, key, wanted, now),
@@ -250,6 +255,9 @@ fn stop(
         if superseded(fence, &task.gpus, task.share_milli > 0, key.epoch).is_some() {
             add(on_notice(now, "its GPUs have a newer owner"));
         }
+    }
+    if let Some(stop) = observed.leaving.clone().filter(|_| !planted(Bug::GuestOverstays)) {
+        add(if observed.drained.contains(key) { StopAt { term_at_ms: now, ..stop } } else { stop });
     }
     if let Some(reason) = observed.overdue.get(&key.allocation) {
         add(on_notice(now, reason));

@@ -9,7 +9,7 @@ use super::{
     fence::{Fence, NO_GPU},
     outage::{Outage, Request, Saved},
     reconcile::{Action, Observed, reconcile},
-    task::{Desired, Ordinal, Phase, Task, TaskKey, WITHOUT_LEADER, Wanted},
+    task::{Desired, Ordinal, Phase, StopAt, Task, TaskKey, WITHOUT_LEADER, Wanted},
 };
 
 /// The error for a message from a leader with an older term. The agent ignores such messages.
@@ -310,6 +310,20 @@ impl Core {
     /// so pass only GPUs that the caller can check through the driver.
     pub fn suspect(&mut self, gpus: impl IntoIterator<Item = Ordinal>) {
         self.observed.unclean.extend(gpus);
+    }
+
+    /// Stops all tasks, and refuses new ones. An instance whose port `is_drained` receives SIGTERM at once.
+    pub(super) fn leave(&mut self, stop: StopAt, is_drained: impl Fn(u16) -> bool) {
+        let serving =
+            self.observed.tasks.iter().filter(|(key, task)| task.lives() && key.rank == 0);
+        self.observed.drained =
+            serving.filter(|(_, task)| is_drained(task.port)).map(|(key, _)| *key).collect();
+        self.observed.leaving = Some(stop);
+    }
+
+    /// Whether the leader has acknowledged every change.
+    pub(super) fn is_reported(&self) -> bool {
+        self.unacknowledged.is_empty()
     }
 
     /// Delays or allows the launch of every task that can open a GPU.

@@ -5,7 +5,10 @@ use std::{path::Path, pin::pin, process::Stdio, time::Duration};
 use serde::de::DeserializeOwned;
 use tokio::time::timeout;
 
-use super::gpu::{Discovery, Usage};
+use super::{
+    allocation,
+    gpu::{Discovery, Usage},
+};
 use crate::process;
 
 /// Loading the driver on a machine with many GPUs takes seconds.
@@ -17,6 +20,12 @@ pub async fn discover(exe: &Path) -> Discovery {
     ask(exe, &[]).await.unwrap_or_else(none)
 }
 
+/// Hides all GPUs from this process except those in `list`, which is the `CUDA_VISIBLE_DEVICES` of a Slurm job.
+pub async fn confine(exe: &Path, list: &str) -> anyhow::Result<()> {
+    allocation::restrict(list);
+    allocation::resolve(list, discover(exe).await)
+}
+
 /// Returns the current usage of each GPU.
 pub(crate) async fn usage(exe: &Path) -> Result<Vec<Usage>, String> {
     ask(exe, &["usage"]).await
@@ -24,9 +33,8 @@ pub(crate) async fn usage(exe: &Path) -> Result<Vec<Usage>, String> {
 
 /// Runs `<exe> probe-gpus WORDS`, and parses its output.
 async fn ask<T: DeserializeOwned>(exe: &Path, words: &[&str]) -> Result<T, String> {
-    let mut command = tokio::process::Command::new(exe);
-    // The agent's own environment may hide some of the node's GPUs.
-    command.arg("probe-gpus").args(words).env_remove("CUDA_VISIBLE_DEVICES").kill_on_drop(true);
+    let mut command = allocation::probe(exe);
+    command.args(words);
     command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped());
     let probe =
         command.spawn().map_err(|error| format!("{} could not be run: {error}", exe.display()))?;

@@ -33,7 +33,7 @@ pub(super) fn look(left_out: &mut Vec<String>) -> Result<Discovery, String> {
     let failed = |error: NvmlError| format!("NVML: {error}");
     let nvml = Nvml::init().map_err(failed)?;
     let mut gpus = Vec::new();
-    for index in 0..nvml.device_count().map_err(failed)? {
+    for index in indexes(&nvml).map_err(failed)? {
         match nvml.device_by_index(index).and_then(|device| describe(&device)) {
             Ok(gpu) => gpus.push(gpu),
             Err(error) => left_out.push(format!("skipping GPU {index}: {error}")),
@@ -43,9 +43,15 @@ pub(super) fn look(left_out: &mut Vec<String>) -> Result<Discovery, String> {
     Ok(Discovery { gpus: ordered(through_switches(gpus)), note: None, driver_version })
 }
 
+fn indexes(nvml: &Nvml) -> Result<impl Iterator<Item = u32>, NvmlError> {
+    let uuid = |index| nvml.device_by_index(index).ok()?.uuid().ok();
+    Ok((0..nvml.device_count()?)
+        .filter(move |index| super::allocation::includes(*index, || uuid(*index))))
+}
+
 /// The GPUs that respond. A GPU that has fallen off the bus must not hide the others.
 fn devices(nvml: &Nvml) -> Result<Vec<Device<'_>>, NvmlError> {
-    Ok((0..nvml.device_count()?).filter_map(|index| nvml.device_by_index(index).ok()).collect())
+    Ok(indexes(nvml)?.filter_map(|index| nvml.device_by_index(index).ok()).collect())
 }
 
 /// The memory is 0 if NVML does not report it, as with drivers before R510 and GPUs that share system memory.

@@ -35,6 +35,11 @@ pub(crate) fn keep(dir: &Path, same_boot: bool, found: Vec<Gpu>) -> io::Result<V
     }
 }
 
+/// Forgets the GPUs of a guest's last visit. Those that the new Slurm job lacks are not missing.
+pub(crate) fn forget(dir: &Path) {
+    let _ = std::fs::remove_file(dir.join(FILE));
+}
+
 /// Release 0.3.0 appended a replacement, instead of giving it the slot of the GPU that it replaced. Only that release
 /// wrote the fault without an address.
 fn without_appended_replacements(known: Vec<Gpu>) -> Vec<Gpu> {

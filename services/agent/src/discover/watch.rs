@@ -19,7 +19,7 @@ use std::{
 use rowen_api::v1;
 use tokio::{
     io::{AsyncBufReadExt, BufReader},
-    process::{Child, Command},
+    process::Child,
     sync::{mpsc, watch},
     task::JoinHandle,
     time::sleep,
@@ -115,9 +115,8 @@ pub(crate) async fn run(
 }
 
 fn spawn(exe: &Path, xids: Option<&Path>) -> Option<Child> {
-    let mut command = Command::new(exe);
-    command.args(["probe-gpus", "watch"]).args(xids);
-    command.env_remove("CUDA_VISIBLE_DEVICES").kill_on_drop(true);
+    let mut command = super::allocation::probe(exe);
+    command.arg("watch").args(xids);
     command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::null());
     command.spawn().ok()
 }

@@ -2,7 +2,8 @@
 //!
 //! The guard is the shim's parent and a subreaper. If the shim is killed or crashes, all of the task's processes are
 //! reparented to the guard, including daemons with an empty environment. The guard reads only the node lease
-//! and has no connections. It never terminates a task while the shim is working and the lease is valid.
+//! and has no connections. It never terminates a task while the shim is working and the lease is valid, unless
+//! a guest's agent has exited.
 //!
 //! Three alternatives were rejected:
 //!
@@ -85,6 +86,10 @@ fn watch(shim: Pid, lease: LeaseReader, spec: &Spec) -> io::Result<ExitCode> {
     ended.add(Signal::SIGCHLD);
     let ended = SignalFd::with_flags(&ended, SfdFlags::SFD_NONBLOCK | SfdFlags::SFD_CLOEXEC)?;
     let lease = LeaseWatch::start(lease)?;
+    if spec.guest_agent.is_some() {
+        // This only wakes the loop. The kernel also sends it when one of the agent's threads exits.
+        prctl::set_pdeathsig(Signal::SIGCHLD)?;
+    }
     let mut code = None;
     loop {
         while let Ok(Some(_)) = ended.read_signal() {}
@@ -92,7 +97,9 @@ fn watch(shim: Pid, lease: LeaseReader, spec: &Spec) -> io::Result<ExitCode> {
         let now = clock::boottime_ms();
         let patience_ms = spec.notice_ms + SLACK_MS;
         let overdue = lease.ran_out(now).is_some_and(|expires| now >= expires + patience_ms);
-        let killing = code.is_some() || overdue;
+        let is_orphan =
+            spec.guest_agent.is_some_and(|agent| agent != std::os::unix::process::parent_id());
+        let killing = code.is_some() || overdue || is_orphan;
         if killing && let Some(slot) = &spec.pod_slot {
             slot.clear();
         }

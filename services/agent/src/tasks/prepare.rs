@@ -107,6 +107,7 @@ impl Tasks {
                 .collect(),
             notice_ms: task.notice_ms,
             tolerance_ms: task.tolerance_ms,
+            guest_agent: self.config.guest.as_ref().map(|_| std::process::id()),
             lease_file: if task.firm {
                 self.dir.path.join(ENDLESS_LEASE)
             } else {

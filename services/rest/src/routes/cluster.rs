@@ -14,8 +14,8 @@ use crate::{
 };
 
 /// The values of a node's `state` and `duty`.
-const STATES: [&str; 8] =
-    ["unknown", "up", "silent", "down", "in service", "cordoned", "draining", "drained"];
+const STATES: [&str; 9] =
+    ["unknown", "up", "silent", "down", "absent", "in service", "cordoned", "draining", "drained"];
 
 pub(super) fn add(api: &mut Api) {
     api.tag = "Cluster";
@@ -36,6 +36,7 @@ pub(super) fn add(api: &mut Api) {
     );
     api.add("POST /v1/nodes/{name}/trust", "End a node's probation", trust_node);
     api.add("POST /v1/nodes/{name}/forget", "Release the GPUs of a node that is off", forget_node);
+    api.add("GET /v1/guests", "Show the guest nodes and their results", get_guests);
     api.add("GET /v1/checks", "Show the health checks and the unhealthy nodes", get_checks);
 }
 
@@ -43,6 +44,10 @@ async fn get_status(call: Call, (): (), (): ()) -> Result<Json<StatusView>> {
     let request = v1::GetStatusRequest { list_problems: true, ..Default::default() };
     let status = call.cluster().get_status(request).await?;
     Ok(Json(StatusView::new(status.get_ref())))
+}
+
+async fn get_guests(call: Call, (): (), (): ()) -> Result<Json<v1::Guests>> {
+    Ok(Json(call.nodes().get_guests(v1::GetGuestsRequest {}).await?.into_inner()))
 }
 
 async fn get_identity(call: Call, (): (), (): ()) -> Result<Json<v1::WhoAmIResponse>> {

@@ -9,9 +9,9 @@ const INTERNAL: [&str; 5] =
     ["AgentService", "BatchService", "GatewayService", "PodService", "ReplicaService"];
 
 #[rustfmt::skip]
-const EXCEPTIONS: [&str; 15] = [
+const EXCEPTIONS: [&str; 16] = [
     // Machines call these to join the cluster.
-    "AdmitReplica", "GetAuthority", "JoinNode", "JoinReplica", "RenewCertificate",
+    "AdmitReplica", "GetAuthority", "JoinNode", "JoinReplica", "RenewCertificate", "ReportFeeder",
     // These precede authentication, which every route requires.
     "GetLogin", "Login", "RedeemLink",
     // These are the layouts of console pages.

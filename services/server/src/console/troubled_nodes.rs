@@ -40,7 +40,11 @@ fn conditions(view: &Cluster, node: &Node) -> [(bool, Kind, &'static str); 6] {
         (is_down(view, node), Kind::NodeDown, "is down or unreachable"),
         (needs_operator, Kind::NodeNeedsOperator, "needs a manual repair"),
         (care.is_some_and(|care| !care.findings.is_empty()), Kind::CheckFailing, "fails check "),
-        (node.liveness == Liveness::Unknown, Kind::NodeWithoutAgent, "has no agent"),
+        (
+            node.liveness == Liveness::Unknown && !node.is_guest(),
+            Kind::NodeWithoutAgent,
+            "has no agent",
+        ),
         (node.duty != Duty::InService, Kind::NodeCordoned, "is out of service"),
         (
             care.is_some_and(|care| care.probation_until_ms.is_some()),

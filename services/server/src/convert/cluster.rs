@@ -22,7 +22,12 @@ pub(crate) fn cluster_to_proto(view: &Cluster) -> v1::ClusterStatus {
         evictions: view.meta().evictions,
         jobs_queued,
         jobs_running,
-        gpus: view.nodes().values().map(|node| node.gpus.len() as u32).sum(),
+        gpus: view
+            .nodes()
+            .values()
+            .filter(|node| !node.is_absent())
+            .map(|node| node.gpus.len() as u32)
+            .sum(),
         usage: view
             .usage()
             .iter()

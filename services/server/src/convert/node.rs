@@ -19,6 +19,7 @@ pub(crate) fn node_to_proto(cluster: &Cluster, node: &Node) -> v1::Node {
         rack: record.map(|record| record.rack.clone()).unwrap_or_default(),
         block: block.unwrap_or_default(),
         state: match node.liveness {
+            _ if node.is_absent() => "absent",
             Liveness::Unknown => "unknown",
             Liveness::Up => "up",
             Liveness::Silent => "silent",
@@ -38,6 +39,7 @@ pub(crate) fn node_to_proto(cluster: &Cluster, node: &Node) -> v1::Node {
         unlimited: String::new(),
         witnesses: Vec::new(),
         outlasts_outage: false,
+        guest: node.is_guest(),
         health: super::care::health_word(cluster, node.id).unwrap_or_default().into(),
         boot_id: node.boot_id.clone(),
         agent_version: node.version.clone(),
@@ -94,6 +96,7 @@ fn slot_to_proto(cluster: &Cluster, node: &Node, ordinal: usize) -> v1::GpuSlot 
         Some(_) => "allocated",
         None if !shares.is_empty() && shares.iter().all(|share| share.draining) => "draining",
         None if !shares.is_empty() => "allocated",
+        None if node.is_absent() => "absent",
         None if !up => "down",
         None if slot.held.is_some() => "held",
         None => "idle",

@@ -493,6 +493,7 @@ impl Metrics {
 fn node_state(view: &Cluster, node: &Node) -> &'static str {
     match (node.liveness, node.duty) {
         _ if node.sold.is_some() && !problems::is_down(view, node) => "leased",
+        _ if node.is_absent() => "absent",
         (Liveness::Unknown, _) => "never_came",
         (Liveness::Lost, _) => "lost",
         (Liveness::Silent, _) => "silent",

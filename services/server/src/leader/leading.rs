@@ -46,6 +46,7 @@ pub(crate) struct Leading {
     pub(crate) gateways: Mutex<Gateways>,
     pub(crate) key_secrets: Mutex<KeySecrets>,
     pub(crate) links: Mutex<Links>,
+    pub(crate) feeders: Mutex<crate::guests::Feeders>,
 }
 
 impl Leading {
@@ -70,6 +71,7 @@ impl Leading {
             gateways: Mutex::default(),
             key_secrets: Mutex::default(),
             links: Mutex::default(),
+            feeders: Mutex::default(),
         }
     }
 }

@@ -42,7 +42,7 @@ impl Ring {
         }
         let (mut count, mut connections, mut has_older_agents) = (0, 0, false);
         for node in view.nodes().values().filter(|node| node.liveness == Liveness::Up) {
-            has_older_agents |= node.witnessing.own.is_none();
+            has_older_agents |= node.witnessing.own.is_none() && !node.is_guest();
             if as_witness(node).is_some() {
                 (count, connections) = (count + 1, connections + node.came);
             }

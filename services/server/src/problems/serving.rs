@@ -1,4 +1,4 @@
-//! Lists the failed instances of fillers, and the gateways that cannot use their batch store.
+//! Lists the failed instances of fillers, the gateways that cannot use their batch store, and failing guest jobs.
 
 use rowen_state::{Cluster, FillerState};
 
@@ -8,16 +8,22 @@ use crate::{convert, lock, server::Server};
 /// The most instances or gateways that are listed.
 const LISTED: usize = 20;
 
-/// Only the leader has the gateways' reports.
+/// Only the leader has the reports of gateways and of `rowen guest`.
 pub(super) fn of_gateways(server: &Server) -> Vec<Problem> {
     let Some(leading) = server.leading() else { return Vec::new() };
+    let guests = lock(&leading.feeders).problems(crate::leader::clock::boot_ms());
+    let guests = guests.into_iter().map(|message| Kind::GuestJobsFailing.problem(message));
     let gateways = lock(&leading.gateways);
     let stores = gateways.store_problems().take(LISTED).map(|(url, why)| {
         Kind::BatchStoreUnusable
             .problem(format!("the gateway at {url:.200} runs no batches: {why:.1000}"))
     });
     let instances = gateways.failed.messages().take(LISTED);
-    instances.map(|message| Kind::InstanceFailed.problem(message)).chain(stores).collect()
+    instances
+        .map(|message| Kind::InstanceFailed.problem(message))
+        .chain(stores)
+        .chain(guests)
+        .collect()
 }
 
 /// The updates whose trial has failed, and that have been neither proven nor rolled back.

@@ -46,7 +46,12 @@ pub(super) async fn of_cluster(server: &Server) -> Result<v1::Issuers, Status> {
         theirs.callers.retain(|name, _| all.callers.get(name).copied() != newest);
         all.callers.extend(theirs.callers);
     }
-    for node in server.view().nodes().values().filter(|node| node.liveness != Liveness::Unknown) {
+    for node in server
+        .view()
+        .nodes()
+        .values()
+        .filter(|node| node.liveness != Liveness::Unknown && !node.is_absent())
+    {
         all.callers.entry(format!("agent/{}", node.name)).or_default();
     }
     Ok(all)

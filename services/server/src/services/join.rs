@@ -38,14 +38,15 @@ impl v1::join_service_server::JoinService for JoinApi {
         let admits = match (request.role.as_str(), request.replaces.as_str()) {
             ("node", "") => Admits::Nodes,
             ("node", node) => Admits::Replacement(agent(node)?.name),
+            ("guest", "") => Admits::Guests,
             ("replica", "") => Admits::Replicas,
             ("returning-node", "") => Admits::ReturningNodes,
-            ("replica" | "returning-node", _) => {
+            ("replica" | "returning-node" | "guest", _) => {
                 return Err(Status::invalid_argument("replaces: requires the role node"));
             }
             _ => {
                 return Err(Status::invalid_argument(
-                    "role: must be node, returning-node or replica",
+                    "role: must be node, returning-node, guest or replica",
                 ));
             }
         };
@@ -108,6 +109,13 @@ impl v1::join_service_server::JoinService for JoinApi {
         let (caller, request) = (principal(&request)?, request.into_inner());
         let view = self.0.read().await?;
         let (by, secret) = self.authenticate(&view, &caller, &request.secret)?;
+        if request.guest
+            != view.join_token(&secret).is_some_and(|token| token.admits == Admits::Guests)
+        {
+            return Err(Status::permission_denied(
+                "an agent with --guest needs a token from `rowen join-token create --role guest`, and no other agent can use one",
+            ));
+        }
         let (authority, identity) = (self.authority()?, agent(&request.node)?);
         let key = signing_request(&request.signing_request)?;
         let new = Enrollment { key: key.key_hash(), issued_s: unix_s() };
@@ -119,7 +127,7 @@ impl v1::join_service_server::JoinService for JoinApi {
             // Clients retry UNAVAILABLE at once and silently, but this wait can be long.
             return Err(Status::aborted(format!("cannot rejoin as {}: {why}", request.node)));
         }
-        let record = describe(&view, &request.node, request.hardware)?;
+        let record = describe(&view, &request.node, request.hardware, request.guest)?;
         // The command is idempotent. With a request ID, a caller could receive the answer to a different command.
         self.0
             .propose(&by, None, Command::Joining(Joining::Node(secret, record.into(), new)))
@@ -223,7 +231,9 @@ fn reason_to_wait(
     node: &str,
     new: Enrollment,
 ) -> Option<&'static str> {
-    let is_takeover = view.join_token(secret)?.admits == Admits::ReturningNodes
+    let is_guest = view.join_token(secret)?.admits == Admits::Guests;
+    let is_takeover = view.node_named(node)?.is_guest() == is_guest
+        && matches!(view.join_token(secret)?.admits, Admits::ReturningNodes | Admits::Guests)
         && view.enrollment(node)?.key != new.key;
     match view.rejoin_obstacle(node, new.issued_s).filter(|_| is_takeover)? {
         // Apply rejects this join, and its error names the operator's command.
@@ -285,9 +295,10 @@ fn describe(
     view: &Cluster,
     name: &str,
     hardware: Option<v1::NodeHardware>,
+    is_guest: bool,
 ) -> Result<NodeRecord, Status> {
     let nodes = &view.fabric().nodes;
-    if let Some(known) = nodes.iter().find(|node| node.name == name) {
+    if let Some(known) = nodes.iter().find(|node| node.name == name && !is_guest) {
         return Ok(known.clone());
     }
     let hardware = hardware.ok_or_else(|| {
@@ -302,7 +313,8 @@ fn describe(
         name: name.to_owned(),
         site: only_site.unwrap_or(DEFAULT_SITE).to_owned(),
         rack: String::new(),
-        nvlink_domain: Some(hardware.nvlink_domain).filter(|domain| !domain.is_empty()),
+        nvlink_domain: Some(hardware.nvlink_domain)
+            .filter(|domain| !domain.is_empty() && !is_guest),
         leafs: Vec::new(),
         gpu_model: hardware.gpu_model,
         gpu_count: hardware.gpu_count.try_into().unwrap_or(u16::MAX),
@@ -312,7 +324,10 @@ fn describe(
         memory_mib: hardware.memory_mib,
         addr: None,
         failure_domains: Default::default(),
-        labels: Default::default(),
+        labels: is_guest
+            .then(|| (rowen_state::Guest::LABEL.into(), "true".into()))
+            .into_iter()
+            .collect(),
     })
 }
 
@@ -320,6 +335,7 @@ fn token_to_proto(token: &JoinToken) -> v1::JoinToken {
     let (role, replaces) = match &token.admits {
         Admits::Nodes | Admits::ReturningNodes => ("node", ""),
         Admits::Replacement(node) => ("node", node.as_str()),
+        Admits::Guests => ("guest", ""),
         Admits::Replicas => ("replica", ""),
     };
     v1::JoinToken {

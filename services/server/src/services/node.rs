@@ -10,6 +10,9 @@ use super::shared::invalid;
 use crate::{
     auth::principal::{Principal, principal},
     convert::{self, care},
+    guests,
+    leader::clock::boot_ms,
+    lock,
     server::Server,
 };
 
@@ -104,6 +107,24 @@ impl v1::node_service_server::NodeService for NodeApi {
         }
         let index = self.change(&principal, request, &name, Command::ForgetNode).await?;
         Ok(Response::new(v1::ForgetNodeResponse { index }))
+    }
+
+    async fn get_guests(
+        &self,
+        request: Request<v1::GetGuestsRequest>,
+    ) -> Result<Response<v1::Guests>, Status> {
+        let view = self.0.read_at_leader(&request).await?;
+        let summary = self.0.scan(&principal(&request)?, &view, guests::summary).await?;
+        let problems = self.0.leading().map(|leading| lock(&leading.feeders).problems(boot_ms()));
+        Ok(view.answer(v1::Guests { problems: problems.unwrap_or_default(), ..summary }))
+    }
+
+    async fn report_feeder(
+        &self,
+        request: Request<v1::ReportFeederRequest>,
+    ) -> Result<Response<v1::ReportFeederResponse>, Status> {
+        lock(&self.0.require_leading()?.feeders).report(request.get_ref(), boot_ms());
+        Ok(Response::new(v1::ReportFeederResponse {}))
     }
 
     async fn get_health_policy(

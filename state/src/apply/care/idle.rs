@@ -15,8 +15,8 @@ impl Cluster {
         }
         let running =
             self.cared_for(|row| row.run.as_ref().is_some_and(|run| run.trigger == Trigger::Idle));
-        let mut room =
-            (policy.max_idle_nodes.of(self.nodes.len()) as usize).saturating_sub(running.len());
+        let mut room = (policy.max_idle_nodes.of(self.derived.rooms.own_nodes()) as usize)
+            .saturating_sub(running.len());
         if room == 0 {
             return;
         }

@@ -203,7 +203,8 @@ impl Cluster {
                 .get(*id)
                 .is_some_and(|node| node.owners().into_iter().any(|one| self.is_gang(one)))
         });
-        let most = self.health_policy().repair.max_nodes.of(self.nodes.len()) as usize;
+        let most =
+            self.health_policy().repair.max_nodes.of(self.derived.rooms.own_nodes()) as usize;
         due.truncate(most.saturating_sub(self.repairs().count()));
         for id in due {
             let reason = self.care.row(id).planned.take().unwrap_or_default();

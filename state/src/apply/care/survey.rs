@@ -24,7 +24,7 @@ impl Cluster {
     /// Whether the drain of a node must wait for a survey. The attempt `spared` would not be stopped.
     pub(super) fn drain_needs_survey(&self, id: NodeId, spared: Option<AllocationId>) -> bool {
         let Some(node) = self.nodes.get(id) else { return false };
-        let can_trip = (self.breaker_load().1 as usize) < self.nodes.len();
+        let can_trip = (self.breaker_load().1 as usize) < self.derived.rooms.own_nodes();
         let others = node.owners().into_iter().filter(|owner| Some(*owner) != spared);
         let mut gangs = others
             .filter(|owner| self.is_gang(*owner))

@@ -94,6 +94,7 @@ impl Cluster {
                 key.add_to_day(counts, picos, used_ms);
             }
         }
+        crate::GuestTotals::earn(self, &line.model, picos);
     }
 
     /// Forgets the gateways whose applied reports are all too old to be billed again. The extra hour covers a report

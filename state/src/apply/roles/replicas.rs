@@ -246,7 +246,12 @@ impl Cluster {
         let queues = self.queue_line(&new.queue).into_iter();
         let limits =
             queues.flat_map(|queue| [queue.spec.quota.limit_gpus, queue.spec.user_limit_gpus]);
-        let all = self.nodes.values().map(|node| node.gpus.len() as u64).sum();
+        let all = self
+            .nodes
+            .values()
+            .filter(|node| !node.is_guest())
+            .map(|node| node.gpus.len() as u64)
+            .sum();
         match new.gpus() <= limits.flatten().fold(all, u64::min) {
             true => Ok(()),
             false => Err(FieldError::invalid("replicas", Problem::Roles(RoleProblem::NeverFits))),

@@ -63,7 +63,7 @@ frozen! {
         Witness(Vec<Witnessed>),
     } later { ChangeJob, EndsTold, ChangeFiller, SetSecret, RemoveSecret, Trade, BindUser, ReleaseUser,
         SetReplicaSettings, RerunJob, Hosting, Vouching, Step, Care, Joining, ExtendFabric, Hang, Nodes, SubmitJobs,
-        MailSent, Pods, Idle }
+        MailSent, Pods, Idle, Visit }
     struct NodeReport {
         node: NodeId, boot_id: String, addr: String, ports: Vec<u16>, healthy: GpuMask,
         simulated: bool, version: String, folder: String, said_ms: u64, tasks: Vec<TaskReport>,
@@ -114,7 +114,8 @@ frozen! {
     } later { blames: Vec::new(), ends: None, last_lease: 0, last_billing: 0, launch_failures: Default::default(),
         failures: Default::default(),
         events_delivered: Default::default(), last_key: Default::default(), witnesses_are_off: Default::default(),
-        restores: Default::default(), mail: Default::default(), batch_store: Default::default() }
+        restores: Default::default(), mail: Default::default(), batch_store: Default::default(),
+        guests: Default::default() }
     struct Timing { node_lease_ms: u64, heartbeat_ms: u64, kill_ms: u64, drift_ppm: u64 }
     struct InForce { timing: Timing, since: u64, earlier: Option<Timing> }
     struct AuditHead { number: u64, hash: [u8; 32] }
@@ -278,7 +279,7 @@ frozen! {
         ports: Vec<u16>, simulated: bool, version: String, folder: String, said_ms: u64, came: u64,
         generation: u64, gpus: Vec<GpuSlot>,
     } later { set_aside: None, cpu_tasks: Vec::new(), cached: BTreeSet::new(), sold: None, witnessing: Default::default(),
-        pods: Default::default(), cpu_holds: Default::default() }
+        pods: Default::default(), cpu_holds: Default::default(), guest: Default::default() }
     enum Liveness { Unknown, Up, Silent, Lost }
     enum Duty { InService, Cordoned, Draining }
     struct GpuSlot {
@@ -387,7 +388,8 @@ frozen! {
     enum StopReason {
         Evicted { by: JobId }, Cancelled, Requeued, TaskFailed, NodeLost, NodeDrained, TimeLimit,
         Withdrawn, Redeployed, Resized, GpuDown, Reserved,
-    } later { Outbid, Hung, NeverReady, GivesWay, Leased, LeaseEnds, Finished, HealthCheck, NoProgress, Restored, FailedTest }
+    } later { Outbid, Hung, NeverReady, GivesWay, Leased, LeaseEnds, Finished, HealthCheck, NoProgress, Restored, FailedTest,
+        GuestLeaves }
 }
 
 // Queues and the calendar.

@@ -459,6 +459,10 @@ pub(crate) fn describe(problem: &Problem, words: Option<&Words<'_>>) -> (String,
             "no active filler with this name serves the model to the buyer",
             "see `rowen model list`",
         ),
+        Problem::OnlyGuests => pair(
+            "all nodes are guests, which never serve reserved throughput",
+            "add a node of your own first",
+        ),
         Problem::NoThroughputReserved => {
             pair("the buyer has no reserved throughput for this model", "see `rowen buyer list`")
         }

@@ -193,6 +193,16 @@ impl Words<'_> {
                 "{never}no node has the requested GPU model (available: {models})",
                 models = self.models(),
             ),
+            Why::NoSuchLabels
+                if self.view.rooms().own_nodes() == 0 && !self.view.rooms().guests().is_empty() =>
+            {
+                say!(
+                    "no_such_labels",
+                    "{never}no node matches {needs} (GPU models: {models}); all nodes are guests, which run only the operator's fillers",
+                    needs = asks.for_one(),
+                    models = self.models(),
+                )
+            }
             Why::NoSuchLabels => say!(
                 "no_such_labels",
                 "{never}no node matches {needs} (GPU models: {models})",

@@ -300,6 +300,7 @@ pub(crate) fn config(dir: &Path, server: &str) -> Config {
         simulate: Some(simulate),
         shim: PathBuf::from(crate::rig::ROWEN),
         cgroup: true,
+        guest: None,
         turns: None,
         private_shm: false,
         keep_imex_channels: false,

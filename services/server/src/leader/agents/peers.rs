@@ -57,6 +57,8 @@ fn choose(
         let is_avoided = query.avoided.iter().take(MAX_AVOIDED).any(|id| *id == peer.0);
         let other =
             view.pos_of(peer).filter(|_| !is_avoided && !convert::is_for_buyer(view, peer))?;
+        // Every task of a guest can change its cache.
+        (view.rooms().is_guest(pos) || !view.rooms().is_guest(other)).then_some(())?;
         let differs = |level: &Level| {
             view.index().domain_of(pos, *level) != view.index().domain_of(other, *level)
         };

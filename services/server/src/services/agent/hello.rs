@@ -43,11 +43,15 @@ pub(super) async fn next(incoming: &mut Incoming) -> Option<agent_message::Kind>
 /// Returns the agent's session, and the first message after the hello if that had to be read.
 pub(super) async fn register(
     server: Arc<Server>,
-    (hello, certificate): (v1::Hello, Option<Arc<Certificate>>),
+    (mut hello, certificate): (v1::Hello, Option<Arc<Certificate>>),
     incoming: &mut Incoming,
     outgoing: &mpsc::Sender<Item>,
 ) -> Result<(Session, Option<agent_message::Kind>), v1::Refused> {
     check_identity(&server, &hello, certificate.as_deref())?;
+    if server.view().node_named(&hello.node).is_some_and(|node| node.is_guest()) {
+        // A guest is never a witness, and cannot move the cluster's clock.
+        (hello.witness_key, hello.cluster_ms) = Default::default();
+    }
     lock(&server.hellos).record(&server.view(), &hello.node, boot_ms());
     let leading = lead(&server, &hello)?;
     let report = check_node(&server.view(), &leading, &hello)?;
@@ -102,8 +106,14 @@ pub(super) async fn register(
     }
     connection.push(Item::Registered(Arc::downgrade(&connection), leading.fence));
     tracing::info!(node = hello.node, "agent attached");
-    let session =
-        Session::new(server, leading, connection, outgoing.clone(), hello.node, registers_later);
+    let session = Session::new(
+        server,
+        leading,
+        connection,
+        outgoing.clone(),
+        (hello.node, hello.boot_id),
+        registers_later,
+    );
     Ok((session, first))
 }
 

@@ -47,6 +47,7 @@ pub(super) struct Session {
     outgoing: mpsc::Sender<Item>,
     node: NodeId,
     name: String,
+    boot_id: String,
     /// The agent can be a witness, but the cluster version could not record that when it connected.
     registers_later: bool,
     heartbeats: Arc<Semaphore>,
@@ -63,7 +64,7 @@ impl Session {
         leading: Arc<Leading>,
         connection: Arc<Connection>,
         outgoing: mpsc::Sender<Item>,
-        name: String,
+        (name, boot_id): (String, String),
         registers_later: bool,
     ) -> Session {
         let [heartbeats, reports, busy] = [(); 3].map(|()| Arc::new(Semaphore::new(BUSY)));
@@ -74,6 +75,7 @@ impl Session {
             connection,
             outgoing,
             name,
+            boot_id,
             registers_later,
             heartbeats,
             reports,
@@ -149,6 +151,12 @@ impl Session {
         if self.registers_later && self.server.view().has(Feature::Witnesses) {
             return self.connection.close();
         }
+        if let Some(visit) = &heartbeat.visit {
+            self.visit(visit);
+            if visit.stage() == v1::VisitStage::Departed {
+                return; // A rejected renewal would close the stream before the acknowledgment.
+            }
+        }
         self.measured(&heartbeat.measured);
         self.progress(&heartbeat.progress);
         self.connection.observe(heartbeat);
@@ -175,6 +183,23 @@ impl Session {
         let tasks = report.tasks.iter().map(|task| convert::task_report(node, task)).collect();
         let report = Report { node, seq, tasks, outgoing, _permit };
         self.leading.reports.push(ToLog::Report(report));
+    }
+
+    /// Logs a new stage of a guest's visit. Every heartbeat repeats the stage, so only the last one is acknowledged.
+    fn visit(&self, visit: &v1::Visit) {
+        let report = crate::guests::visit_report(self.node, &self.boot_id, visit);
+        if report.is_news(&self.server.view())
+            && let Ok(permit) = self.busy.clone().try_acquire_owned()
+        {
+            let (server, connection) = (self.server.clone(), self.connection.clone());
+            let written = self.write_down(Command::Visit(report), permit);
+            task::spawn(async move {
+                written.await;
+                if server.view().nodes().get(connection.node).is_some_and(|node| node.is_absent()) {
+                    connection.send(v1::server_message::Kind::Departed(true));
+                }
+            });
+        }
     }
 
     fn step_exit(&self, exit: &v1::StepExit, permit: OwnedSemaphorePermit) {

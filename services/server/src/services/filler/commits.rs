@@ -73,10 +73,13 @@ pub(super) async fn pin(
 }
 
 /// The nodes to ask, preferably those that can run the filler. A buyer's node must see no token, and choose no weights.
+/// A guest chooses them only for other guests.
 fn nodes(view: &Cluster, sessions: &Sessions, spec: &FillerSpec) -> Vec<NodeId> {
+    let asks_guests = view.rooms().own_nodes() == 0 && rowen_state::Guest::may_run(view, spec);
     let with = |fits: bool| {
         view.nodes()
             .values()
+            .filter(move |node| asks_guests || !node.is_guest())
             .filter(move |node| (node.schedulable() && prefetch::can_run(view, spec, node)) == fits)
     };
     let usable = (with(true).chain(with(false)).map(|node| node.id))

@@ -102,7 +102,13 @@ fn classes(
 ) -> Vec<v1::NodeClass> {
     let is_requested = |word: &String| features.contains(&word.to_ascii_lowercase());
     let mut counts = BTreeMap::new();
-    for node in &view.fabric().nodes {
+    let is_own = |name| view.node_named(name).is_some_and(|node| !node.is_guest());
+    for node in view
+        .fabric()
+        .nodes
+        .iter()
+        .filter(|node| view.rooms().guests().is_empty() || is_own(&node.name))
+    {
         if filter.admits_name(&node.name) && pool.iter().all(|rule| rule.admits(&node.labels)) {
             let labels = node.labels.iter().filter(|(key, value)| {
                 !features.is_empty() && (is_requested(key) || is_requested(value))

@@ -1,0 +1,80 @@
+//! The command line of `rowen guest`.
+
+use std::{net::SocketAddr, path::PathBuf, time::Duration};
+
+use clap::{Args, Subcommand, value_parser};
+
+use crate::verbs::session::WatchArgs;
+
+/// `guest`.
+#[derive(Debug, Default, Args)]
+pub(crate) struct GuestArgs {
+    #[command(subcommand)]
+    pub(super) verb: Option<GuestVerb>,
+    /// Slurm partition for the guest jobs, which all other jobs must be able to preempt.
+    #[arg(short, long, value_name = "NAME", default_value = "guest")]
+    pub(super) partition: String,
+    /// QOS for the guest jobs; required if Slurm uses preempt/qos.
+    #[arg(long, value_name = "NAME")]
+    pub(super) qos: Option<String>,
+    /// Only check the partition, and print the missing lines of slurm.conf.
+    #[arg(long)]
+    pub(super) check: bool,
+    /// Directory for the cluster's data, keys and logs.
+    #[arg(long, value_name = "DIR", default_value = "rowen-guest")]
+    pub(super) dir: PathBuf,
+    /// Directory for the guests' token and logs, which the nodes must share [default: `jobs` in --dir]
+    #[arg(long, value_name = "DIR")]
+    pub(super) shared_dir: Option<PathBuf>,
+    /// Directory on each node below which guests cache weights; the site's epilog must not clean it.
+    #[arg(long, value_name = "DIR", default_value = "/var/tmp")]
+    pub(super) node_dir: PathBuf,
+    /// Use the cluster that --addr and --tls select, instead of starting a replica and a gateway.
+    #[arg(long, conflicts_with_all = ["listen", "advertise", "gateway_listen", "gateway_arg"])]
+    pub(super) connect: bool,
+    /// Address on which the replica listens [default: 0.0.0.0:7077]
+    #[arg(long, value_name = "IP:PORT")]
+    pub(super) listen: Option<SocketAddr>,
+    /// Address at which the nodes reach the replica [default: --listen, with the host name instead of 0.0.0.0]
+    #[arg(long, value_name = "HOST:PORT")]
+    pub(super) advertise: Option<String>,
+    /// Address on which the gateway serves clients.
+    #[arg(long, value_name = "ADDR", default_value = "127.0.0.1:8080")]
+    pub(super) gateway_listen: String,
+    /// Further option for `rowen gateway`, such as --hold=5m (repeatable).
+    #[arg(long, value_name = "OPTION", allow_hyphen_values = true)]
+    pub(super) gateway_arg: Vec<String>,
+    /// Further option for `rowen agent`, such as --cache-size=500GiB (repeatable).
+    #[arg(long, value_name = "OPTION", allow_hyphen_values = true)]
+    pub(super) agent_arg: Vec<String>,
+    /// GPUs of each guest job [default: a whole node]
+    #[arg(long, value_name = "N", value_parser = value_parser!(u32).range(1..=64))]
+    pub(super) gpus: Option<u32>,
+    /// Time limit of each guest job, up to the partition's MaxTime.
+    #[arg(long, value_name = "DURATION", default_value = "4h", value_parser = rowen_spec::duration)]
+    pub(super) time: Duration,
+    /// Maximum number of pending and running guest jobs.
+    #[arg(long, value_name = "N", default_value_t = 100, value_parser = value_parser!(u32).range(1..))]
+    pub(super) max_jobs: u32,
+    /// Time between two calls of squeue, from 1s to 2m.
+    #[arg(long, value_name = "DURATION", default_value = "30s", value_parser = poll)]
+    pub(super) poll: Duration,
+    /// Further options for sbatch, such as --account=NAME.
+    #[arg(last = true, value_name = "SBATCH_OPTION")]
+    pub(super) sbatch: Vec<String>,
+}
+
+/// Subcommands of `rowen guest`.
+#[derive(Debug, Subcommand)]
+pub(super) enum GuestVerb {
+    /// Show the idle time that guests have used, what they have earned, and how long Slurm's jobs have waited for them.
+    #[command(after_help = "Example:\n  rowen guest status")]
+    Status(WatchArgs),
+}
+
+/// Slurm forgets a finished job after five minutes by default.
+fn poll(text: &str) -> Result<Duration, String> {
+    Some(rowen_spec::duration(text)?)
+        .filter(|time| (1..=120).contains(&time.as_secs()))
+        .ok_or("use 1s to 2m".into())
+}

@@ -1,0 +1,223 @@
+//! Runs the replica and the gateway of `rowen guest` as child processes, which never outlive it.
+
+use std::{
+    fs::{self, File},
+    path::{Path, PathBuf},
+    process::Stdio,
+    time::Duration,
+};
+
+use anyhow::{Context as _, Result, bail};
+use nix::{
+    sys::signal::{Signal, kill},
+    unistd::Pid,
+};
+use rowen_api::v1::GetGuestsRequest;
+use rowen_client::{Client, Options};
+use rowen_tls::{Authority, DEFAULT_DAYS, Identity, Role, write_secret};
+use rowen_views::words;
+use tokio::{
+    process::{Child, Command},
+    time::{Instant, sleep, timeout},
+};
+
+use super::{args::GuestArgs, slurm::output};
+
+const START_LIMIT: Duration = Duration::from_secs(120);
+const STOP_LIMIT: Duration = Duration::from_secs(45);
+const RESTART_PAUSE: Duration = Duration::from_secs(5);
+const CERTIFICATE_AGE: Duration = Duration::from_secs(30 * 86_400);
+
+/// The running processes, in the order of their start.
+#[derive(Default)]
+pub(super) struct Services {
+    all: Vec<Service>,
+    /// The CA's directory, and when it last issued the certificates of the gateway and the operator.
+    issued: Option<(PathBuf, Instant)>,
+}
+
+struct Service {
+    command: Command,
+    child: Child,
+    log: PathBuf,
+    started: Instant,
+}
+
+impl Services {
+    /// Starts or resumes the cluster in `dir`, writes its file `env`, and returns the operator's client.
+    pub(super) async fn start(
+        &mut self,
+        args: &GuestArgs,
+        rowen: &Path,
+        dir: &Path,
+    ) -> Result<Client> {
+        let listen = args.listen.unwrap_or(([0; 4], 7077).into());
+        let addr = match &args.advertise {
+            Some(addr) => addr.clone(),
+            None if listen.ip().is_unspecified() => {
+                format!("{}:{}", nix::unistd::gethostname()?.display(), listen.port())
+            }
+            None => listen.to_string(),
+        };
+        let (tls, operator) = (dir.join("replica/tls"), dir.join("replica/tls/operator"));
+        let command = |words: &[&str]| {
+            let mut command = Command::new(rowen);
+            command
+                .args(words)
+                .env("ROWEN_ADDR", &addr)
+                .env("ROWEN_TLS", &operator)
+                .env_remove("ROWEN_TOKEN")
+                .env_remove("ROWEN_JOIN_TOKEN");
+            command
+        };
+        // The first start records the address, so an address that is in use must fail before it.
+        std::net::TcpListener::bind(listen).with_context(|| {
+            format!("cannot listen on {listen}; choose another address with --listen")
+        })?;
+        super::allocation::private_dir(&dir.join("replica"))?;
+        let mut replica = command(&[
+            "serve",
+            "--bootstrap",
+            "--listen",
+            &listen.to_string(),
+            "--advertise",
+            &addr,
+        ]);
+        replica.arg("--dir").arg(dir.join("replica"));
+        let client = || {
+            Client::new(Options {
+                addrs: vec![addr.clone()],
+                tls: Some(operator.clone()),
+                ..Options::default()
+            })
+        };
+        let _ = self.issue(&tls); // They may have expired. A new cluster has no CA yet.
+        self.spawn(replica, dir.join("replica.log"), async || {
+            client().get_guests(GetGuestsRequest {}).await.ok()
+        })
+        .await?;
+        self.issue(&tls)?;
+
+        let address = dir.join("gateway/address");
+        let _ = fs::remove_file(&address);
+        let mut gateway = command(&["gateway", "--listen", &args.gateway_listen]);
+        gateway
+            .env("ROWEN_TLS", tls.join("gateway"))
+            .arg("--data-dir")
+            .arg(dir.join("gateway"))
+            .args(&args.gateway_arg);
+        if !args.gateway_arg.iter().any(|word| word.starts_with("--batch-store")) {
+            gateway.arg("--batch-store").arg(dir.join("batches"));
+        }
+        let read_url = async || fs::read_to_string(&address).ok().filter(|url| !url.is_empty());
+        let url = self
+            .spawn(gateway, dir.join("gateway.log"), read_url)
+            .await
+            .context("check --gateway-listen and --gateway-arg")?;
+
+        let (env, key) = (dir.join("env"), dir.join("trial.key"));
+        if !env.exists() && !key.exists() {
+            output("rowen buyer set", &mut command(&["buyer", "set", "trial", "--credit", "10"]))
+                .await?;
+            write_secret(
+                &key,
+                &output(
+                    "rowen key create",
+                    &mut command(&["key", "create", "trial", "--tenant", "trial"]),
+                )
+                .await?,
+            )?;
+        }
+        let variables = [
+            ("ADDR", addr.clone()),
+            ("TLS", operator.display().to_string()),
+            ("GATEWAY", url.clone()),
+            ("TRIAL_KEY", fs::read_to_string(key).unwrap_or_default()),
+        ];
+        let export = |(name, value): (&str, String)| {
+            format!("export ROWEN_{name}={}\n", words::command(&[value.trim().into()]))
+        };
+        write_secret(&env, &variables.map(export).concat())?;
+        let env = words::command(&[env.display().to_string()]);
+        rowen_terminal::note(&format!(
+            "The gateway is at {}. To use the cluster, run `. {env}`.",
+            url.trim()
+        ));
+        Ok(client())
+    }
+
+    fn issue(&mut self, tls: &Path) -> Result<()> {
+        self.issued = Some((tls.to_owned(), Instant::now()));
+        for (role, name) in [(Role::Gateway, "gateway"), (Role::Operator, "operator")] {
+            Authority::open(tls)?.issue(
+                &Identity::new(role, "guest")?,
+                DEFAULT_DAYS,
+                &tls.join(name),
+            )?;
+        }
+        Ok(())
+    }
+
+    /// Starts a process, and waits until `probe` succeeds.
+    async fn spawn<T>(
+        &mut self,
+        mut command: Command,
+        log: PathBuf,
+        probe: impl AsyncFn() -> Option<T>,
+    ) -> Result<T> {
+        let file = File::options().create(true).append(true).open(&log)?;
+        // Ctrl-C must not stop the cluster before its guests have drained.
+        command.stdin(Stdio::null()).stdout(file.try_clone()?).stderr(file).process_group(0);
+        #[expect(unsafe_code, reason = "one system call, between fork and exec")]
+        let mut child =
+            unsafe { command.pre_exec(|| Ok(nix::sys::prctl::set_pdeathsig(Signal::SIGTERM)?)) }
+                .spawn()?;
+        let ready = async {
+            loop {
+                match probe().await {
+                    Some(value) => break value,
+                    None => sleep(Duration::from_millis(100)).await,
+                }
+            }
+        };
+        let value = tokio::select! {
+            value = timeout(START_LIMIT, ready) => value.ok().with_context(|| format!("the cluster does not answer; check --advertise, and see {}", log.display()))?,
+            _ = child.wait() => {
+                let text = fs::read_to_string(&log).unwrap_or_default();
+                let cause = text.lines().rev().find_map(|line| line.strip_prefix("error: "));
+                bail!("{}; see {}", cause.unwrap_or("a server has exited"), log.display());
+            }
+        };
+        self.all.push(Service { command, child, log, started: Instant::now() });
+        Ok(value)
+    }
+
+    /// Restarts the processes that have exited, and renews the certificates.
+    pub(super) fn revive(&mut self) {
+        for one in self.all.iter_mut().filter(|one| one.started.elapsed() >= RESTART_PAUSE) {
+            if let Ok(Some(status)) = one.child.try_wait() {
+                tracing::warn!("restarting a server after {status}; see {}", one.log.display());
+                one.started = Instant::now();
+                match one.command.spawn() {
+                    Ok(child) => one.child = child,
+                    Err(error) => tracing::warn!("cannot restart it: {error}"),
+                }
+            }
+        }
+        if let Some((tls, _)) = self.issued.take_if(|(_, at)| at.elapsed() >= CERTIFICATE_AGE)
+            && let Err(error) = self.issue(&tls)
+        {
+            tracing::warn!("cannot renew the certificates: {error:#}");
+        }
+    }
+
+    /// Stops the gateway first, so that it can report its last usage.
+    pub(super) async fn stop(self) {
+        for Service { mut child, .. } in self.all.into_iter().rev() {
+            let _ = child.id().map(|pid| kill(Pid::from_raw(pid.cast_signed()), Signal::SIGTERM));
+            if timeout(STOP_LIMIT, child.wait()).await.is_err() {
+                let _ = child.kill().await;
+            }
+        }
+    }
+}

@@ -1,0 +1,114 @@
+//! Summarizes the guest nodes and the demand for more, and keeps the problems that `rowen guest` reports.
+
+use std::collections::BTreeMap;
+
+use rowen_api::v1;
+use rowen_state::{
+    Cluster, Filler, Guest, GuestTotals, Liveness, Node, NodeId, Revision, VisitReport, VisitStage,
+    gpu_ms,
+};
+
+/// A feeder repeats its problems after each round, which a slow Slurm can delay.
+const PROBLEM_MS: u64 = 300_000;
+const MAX_FEEDERS: usize = 64;
+const MAX_PROBLEMS: usize = 8;
+
+/// The problems of each feeder, with the time of their report.
+#[derive(Default)]
+pub(crate) struct Feeders(BTreeMap<String, (u64, Vec<String>)>);
+
+impl Feeders {
+    pub(crate) fn report(&mut self, report: &v1::ReportFeederRequest, now_ms: u64) {
+        let name = format!("{:.64}", report.feeder);
+        self.0.retain(|other, (at_ms, _)| *other != name && now_ms < *at_ms + PROBLEM_MS);
+        if !report.problems.is_empty() && self.0.len() < MAX_FEEDERS {
+            let problems =
+                report.problems.iter().take(MAX_PROBLEMS).map(|text| format!("{text:.1000}"));
+            self.0.insert(name, (now_ms, problems.collect()));
+        }
+    }
+
+    pub(crate) fn problems(&self, now_ms: u64) -> Vec<String> {
+        let current = self.0.values().filter(|(at_ms, _)| now_ms < at_ms + PROBLEM_MS);
+        current.flat_map(|(_, problems)| problems.clone()).collect()
+    }
+}
+
+/// Converts the visit in a heartbeat of the agent with this boot ID.
+pub(crate) fn visit_report(node: NodeId, boot_id: &str, visit: &v1::Visit) -> VisitReport {
+    VisitReport {
+        node,
+        boot_id: boot_id.to_owned(),
+        job: format!("{:.64}", visit.job),
+        stage: match visit.stage() {
+            v1::VisitStage::Open => VisitStage::Open,
+            v1::VisitStage::Ending => VisitStage::Ending,
+            v1::VisitStage::Leaving => VisitStage::Leaving,
+            v1::VisitStage::Departed => VisitStage::Departed,
+        },
+        remaining_ms: visit.remaining_ms,
+        delay_ms: visit.delay_ms,
+    }
+}
+
+/// The response to `GetGuests`, without the problems.
+pub(crate) fn summary(view: &Cluster) -> v1::Guests {
+    let totals = GuestTotals::until_now(view);
+    v1::Guests {
+        nodes: view
+            .rooms()
+            .guests()
+            .iter()
+            .filter_map(|pos| node(view, view.node_at(*pos)))
+            .collect(),
+        demand: view.fillers().values().filter_map(|filler| demand(view, filler)).collect(),
+        visits: totals.visits,
+        losses: totals.losses,
+        preemptions: totals.preemptions,
+        mean_delay_ms: totals.delay_ms / totals.preemptions.max(1),
+        longest_delay_ms: totals.longest_delay_ms,
+        held_gpu_ms: gpu_ms(totals.held_gpu_us),
+        served_gpu_ms: gpu_ms(totals.served_gpu_us),
+        earned_micros: (totals.earned_picos / 1_000_000) as u64,
+        problems: Vec::new(),
+    }
+}
+
+fn node(view: &Cluster, node: &Node) -> Option<v1::GuestNode> {
+    let (guest, owners) = (node.guest.as_ref().filter(|_| !node.is_absent())?, node.owners());
+    let instances = owners.iter().filter_map(|id| view.instance_with_filler(*id));
+    Some(v1::GuestNode {
+        name: node.name.clone(),
+        job: guest.job.clone(),
+        stage: match guest.stage {
+            _ if node.liveness != Liveness::Up => "unreachable",
+            VisitStage::Arriving => "arriving",
+            VisitStage::Open => "open",
+            VisitStage::Ending => "ending",
+            VisitStage::Leaving | VisitStage::Departed => "leaving",
+        }
+        .into(),
+        gpus: node.gpus.len() as u32,
+        instances: owners.len() as u32,
+        ready: instances.filter(|(one, filler)| filler.lists(one, view.now_ms())).count() as u32,
+    })
+}
+
+fn demand(view: &Cluster, filler: &Filler) -> Option<v1::GuestDemand> {
+    let (now_ms, has) = (view.now_ms(), view.headcount(filler));
+    let labels = [(Guest::LABEL.to_owned(), "true".to_owned())].into();
+    let of_revision = |revision| {
+        let (spec, _) = filler.startable(revision, now_ms)?;
+        let missing = filler.room_for(revision, has, filler.may_have(now_ms), now_ms);
+        let is_eligible = Guest::may_run(view, spec)
+            && spec.serving.labels.iter().all(|rule| rule.admits(&labels));
+        (missing > 0 && is_eligible).then(|| v1::GuestDemand {
+            filler: spec.name.clone(),
+            workers: missing.saturating_mul(spec.workers()),
+            gpu_milli: spec.resources.place_gpus() * spec.resources.taken_milli(),
+            spans_nodes: spec.workers() > 1,
+            stay_ms: spec.shortest_stay_ms(filler.warm_up_ms()),
+        })
+    };
+    of_revision(Revision::Fallback).or_else(|| of_revision(Revision::Present))
+}

@@ -1,0 +1,142 @@
+//! Sums up the idle time that guests have used, their earnings, and the delays that they have caused. No bill depends
+//! on these totals.
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+
+use super::VisitStage;
+use crate::{Allocation, AllocationId, Cluster, Node, WHOLE_MILLI};
+
+/// The totals of all visits.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct GuestTotals {
+    /// The number of visits.
+    pub visits: u64,
+    /// How often a guest has disappeared without reporting its departure.
+    pub losses: u64,
+    /// The number of visits that Slurm's signal has ended.
+    pub preemptions: u64,
+    /// The sum of their [`crate::VisitReport::delay_ms`].
+    pub delay_ms: u64,
+    /// The longest of these delays.
+    pub longest_delay_ms: u64,
+    /// The GPU time of the visits.
+    pub held_gpu_us: u128,
+    /// The part of that time in which instances were ready.
+    pub served_gpu_us: u128,
+    /// The guests' share of the billed tokens, in trillionths of a dollar.
+    pub earned_picos: u128,
+    /// The number of each model's instances on guests. An entry with 0 remains until another node runs the model,
+    /// because tokens are billed after they were served.
+    instances: BTreeMap<String, u64>,
+}
+
+impl GuestTotals {
+    /// The totals including the visits in progress.
+    pub fn until_now(view: &Cluster) -> GuestTotals {
+        let mut totals = view.meta.guests.0.clone();
+        let mut instances = Vec::new();
+        for node in view.rooms().guests().iter().map(|pos| view.node_at(*pos)) {
+            totals.held_gpu_us += held_gpu_us(node, view.now_ms());
+            instances.extend(node.owners());
+        }
+        instances.sort_unstable();
+        instances.dedup();
+        for (one, filler) in instances.into_iter().filter_map(|id| view.instance_with_filler(id)) {
+            if filler.serves(one, view.now_ms()) && one.stop.is_none() {
+                totals.served_gpu_us += served_gpu_us(view, one);
+            }
+        }
+        totals
+    }
+
+    pub(super) fn preempted(&mut self, delay_ms: u64) {
+        self.preemptions += 1;
+        self.delay_ms = self.delay_ms.saturating_add(delay_ms);
+        self.longest_delay_ms = self.longest_delay_ms.max(delay_ms);
+    }
+
+    /// Call this before a node is marked as reachable. It does nothing unless the node is a guest.
+    pub(crate) fn connect(&mut self, node: &mut Node, boot_id: &str, now_ms: u64) {
+        let (is_new, was_absent) = (node.boot_id != boot_id, node.is_absent());
+        if is_new {
+            self.disconnect(node, now_ms);
+        }
+        let Some(guest) = node.guest.as_deref_mut().filter(|_| is_new || was_absent) else {
+            return;
+        };
+        if is_new {
+            self.visits += 1;
+            *guest = Default::default();
+        }
+        guest.since_ms = now_ms;
+    }
+
+    /// Call this before a node is marked as lost.
+    pub(crate) fn disconnect(&mut self, node: &Node, now_ms: u64) {
+        let stage = node.visit_stage().filter(|_| !node.is_absent());
+        self.losses += u64::from(stage.is_some_and(|stage| stage < VisitStage::Departed));
+        self.held_gpu_us += held_gpu_us(node, now_ms);
+    }
+
+    /// Call this before an allocation is stopped, and before one of its tasks ends.
+    pub(crate) fn end_service(cluster: &mut Cluster, id: AllocationId) {
+        if !cluster.rooms().guests().is_empty()
+            && let Some((one, filler)) = cluster.instance_with_filler(id)
+            && one.stop.is_none()
+            && (one.tasks[0].phase == crate::TaskPhase::Ready
+                || filler.serves(one, cluster.now_ms()))
+        {
+            cluster.meta.guests.served_gpu_us += served_gpu_us(cluster, one);
+        }
+    }
+
+    /// Counts an instance that has started (1), or that is about to be removed (-1).
+    pub(crate) fn count_instance(cluster: &mut Cluster, id: AllocationId, change: i64) {
+        let has_visits = cluster.meta.guests.visits > 0;
+        let Some((one, filler)) = cluster.instance_with_filler(id).filter(|_| has_visits) else {
+            return;
+        };
+        let Some(model) = filler.spec_of(one).serving.serve.as_ref().map(|it| it.model.clone())
+        else {
+            return;
+        };
+        let is_on_guest = cluster.nodes.get(one.tasks[0].node).is_some_and(Node::is_guest);
+        let counts = &mut cluster.meta.guests.instances;
+        if is_on_guest {
+            let count = counts.entry(model).or_default();
+            *count = count.saturating_add_signed(change);
+        } else if counts.get(&model) == Some(&0) {
+            counts.remove(&model);
+        }
+    }
+
+    /// Credits guests with their share of a model's instances. Gateways do not report which instance served a token.
+    pub(crate) fn earn(cluster: &mut Cluster, model: &str, picos: u128) {
+        let Some(&own) = cluster.meta.guests.instances.get(model) else { return };
+        let fillers = cluster.fillers.values().filter(|one| {
+            one.settings().serving.serve.as_ref().is_some_and(|it| it.model == model)
+        });
+        let all: u64 = fillers.map(|one| one.instances.len() as u64).sum();
+        cluster.meta.guests.earned_picos +=
+            if all <= own { picos } else { picos * u128::from(own) / u128::from(all) };
+    }
+}
+
+fn held_gpu_us(node: &Node, now_ms: u64) -> u128 {
+    let held_ms = node
+        .guest
+        .as_ref()
+        .filter(|_| !node.is_absent())
+        .map_or(0, |guest| now_ms - guest.since_ms);
+    u128::from(held_ms) * node.gpus.len() as u128 * u128::from(WHOLE_MILLI)
+}
+
+/// The time of a ready instance on the GPUs of guests.
+fn served_gpu_us(view: &Cluster, instance: &Allocation) -> u128 {
+    let tasks =
+        instance.tasks.iter().filter(|task| view.nodes.get(task.node).is_some_and(Node::is_guest));
+    let milli: u32 = tasks.map(|task| task.gpus.count() * instance.resources.taken_milli()).sum();
+    u128::from(view.now_ms() - instance.tasks[0].since_ms) * u128::from(milli)
+}

@@ -1,0 +1,81 @@
+//! Applies the arrivals and departures of guests, and keeps them in the fabric.
+
+use std::collections::BTreeSet;
+
+use rowen_topology::FabricRecord;
+
+use super::{Guest, VisitReport, VisitStage};
+use crate::{AllocationId, Cluster, Node, Outcome, Refusal, Reply, StopReason, cluster::clip};
+
+impl VisitReport {
+    pub(crate) fn apply(
+        &self,
+        cluster: &mut Cluster,
+        outcome: &mut Outcome,
+    ) -> Result<Reply, Refusal> {
+        if !self.is_news(cluster) {
+            return Ok(Reply::Done);
+        }
+        let until_ms = cluster.meta.now_ms.saturating_add(self.remaining_ms);
+        let node = cluster.nodes.get_mut(self.node).expect("`is_news` found it");
+        let instances = node.owners();
+        let guest = node.guest.as_mut().expect("`is_news` found a visit");
+        (guest.job, guest.stage) = (clip(self.job.clone()), self.stage);
+        match self.stage {
+            VisitStage::Arriving | VisitStage::Open => guest.open_until_ms = until_ms,
+            VisitStage::Ending => {
+                instances.into_iter().for_each(|id| cluster.drain_instance(id, outcome))
+            }
+            VisitStage::Leaving | VisitStage::Departed => {
+                instances.into_iter().for_each(|id| stop_by(cluster, id, until_ms, outcome));
+            }
+        }
+        if self.stage < VisitStage::Departed {
+            return Ok(Reply::Done);
+        }
+        self.delay_ms.into_iter().for_each(|delay_ms| cluster.meta.guests.preempted(delay_ms));
+        cluster.node_lost(self.node, outcome)
+    }
+}
+
+/// Removes an instance from the endpoints, and limits its grace period.
+fn stop_by(cluster: &mut Cluster, id: AllocationId, deadline_ms: u64, outcome: &mut Outcome) {
+    cluster.stop(id, StopReason::GuestLeaves, outcome);
+    cluster.withdraw(id, outcome);
+    cluster.change_allocation(id, |instance| {
+        let stop = instance.stop.as_mut().expect("it was just stopped");
+        stop.deadline_ms = stop.deadline_ms.min(deadline_ms);
+        stop.withdraw_ms = stop.withdraw_ms.min(stop.deadline_ms - stop.since_ms);
+    });
+}
+
+impl Guest {
+    /// Adds the selected guests to an operator's fabric, whose file does not list them.
+    pub(crate) fn keep_in(
+        view: &Cluster,
+        fabric: &FabricRecord,
+        is_kept: fn(&Node) -> bool,
+    ) -> FabricRecord {
+        let listed: BTreeSet<&String> = fabric.nodes.iter().map(|node| &node.name).collect();
+        let kept = view.rooms().guests().iter().filter(|pos| is_kept(view.node_at(**pos)));
+        let records = kept.map(|pos| &view.fabric.nodes[view.index().node_record(*pos)]);
+        let mut fabric = fabric.clone();
+        fabric.nodes.extend(records.filter(|record| !listed.contains(&record.name)).cloned());
+        fabric
+    }
+
+    /// Moves the instances that guests may no longer run to other nodes.
+    pub(crate) fn drain_barred(cluster: &mut Cluster, outcome: &mut Outcome) {
+        let instances =
+            cluster.rooms().guests().iter().flat_map(|pos| cluster.node_at(*pos).owners());
+        let barred = instances.filter(|id| {
+            cluster
+                .instance_with_filler(*id)
+                .is_some_and(|(one, filler)| !Guest::may_run(cluster, filler.spec_of(one)))
+        });
+        for id in barred.collect::<Vec<_>>() {
+            cluster.drain_instance(id, outcome);
+            outcome.replan = crate::Replan::All;
+        }
+    }
+}
