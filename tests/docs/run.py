@@ -24,7 +24,9 @@ from dev.testbed import ROWEN, Failure, check, free_port, wait
 ROOT = Path(__file__).resolve().parents[2]
 # This page needs a Kubernetes cluster, so only its links are checked. `tests/kubernetes` tests the chart.
 KUBERNETES = ROOT / "docs/getting-started/kubernetes.md"
-PAGES = [ROOT / "README.md", *sorted(set(ROOT.glob("docs/getting-started/*.md")) - {KUBERNETES})]
+# tests/slurm/guests.py runs this page beside Slurm.
+GUESTS = ROOT / "docs/getting-started/guest-mode.md"
+PAGES = [ROOT / "README.md", *sorted(set(ROOT.glob("docs/getting-started/*.md")) - {KUBERNETES, GUESTS})]
 TIMEOUT_S = 60
 FENCE = re.compile(r"^ *```(\w*)\n(.*?)^ *```$", re.M | re.S)
 # A command with a here-document, or a line with its continuation lines.
