@@ -1,0 +1,244 @@
+#!/usr/bin/env python3
+"""Tests `rowen guest` beside Debian's Slurm, as an unprivileged user. Usage: guests.py [SCENARIO]...
+
+ROWEN names the binary, and NVML the stand-in from `cargo build -p rowen-agent --examples`.
+"""
+
+import json
+import os
+import re
+import statistics
+import sys
+import threading
+import time
+import urllib.request
+from concurrent.futures import ThreadPoolExecutor
+from datetime import datetime
+from pathlib import Path
+
+ROOT = Path(__file__).resolve().parents[2]
+sys.path += [str(ROOT), str(ROOT / "dev/benches/serving")]
+import install
+from running import machines
+from running.guest_site import GRACE_S, KILL_WAIT_S, PREEMPTION, Site
+
+from dev import testbed
+
+# Lists the live processes of the guests' user on the node where it runs.
+LEFTOVERS = "pgrep -a -u nobody -r R,S,D,T --ns $$ --nslist uts"
+
+
+def deploy(site, count, gpus=8, **changes):
+    spec = {"name": "sim", "serve": {"model": "sim", "engine": "vllm"}, "resources": {"gpus": gpus},
+            "instances": {"min": count, "max": count}, "value_per_gpu_hour": 1, "warm_up": "1s", "notice": "20s",
+            "withdraw": "18s", "readiness": {"http": "/health", "period": "250ms"},
+            "command": "exec rowen sim engine --host 0.0.0.0 --token-interval-ms 50"}
+    (site.home / "sim.json").write_text(json.dumps(spec | changes))
+    site.rowen("filler deploy sim.json")
+    site.rowen("model price sim --input 1 --output 3")
+
+
+def serving(site):
+    return [node for node in site.rowen("guest status")["nodes"] if node["ready"]]
+
+
+def stream(site, model, tokens):
+    """Returns the text and the usage of a complete stream."""
+    key = (site.home / "rowen-guest/trial.key").read_text().strip()
+    body = {"model": model, "prompt": "Once upon a time", "max_tokens": tokens, "temperature": 0, "ignore_eos": True,
+            "stream": True, "stream_options": {"include_usage": True}}
+    request = urllib.request.Request("http://127.0.0.1:8080/v1/completions", json.dumps(body).encode(),
+                                     {"Authorization": f"Bearer {key}", "Content-Type": "application/json"})
+    with urllib.request.urlopen(request, timeout=120) as answer:
+        *events, end = [line[6:].strip() for line in answer if line.startswith(b"data: ")]
+    assert end == b"[DONE]", end
+    events = [json.loads(event) for event in events]
+    assert events[-1]["usage"]["completion_tokens"] == tokens, events[-1]
+    return "".join(choice["text"] for event in events for choice in event["choices"]), events[-1]["usage"]
+
+
+def continuations():
+    metrics = urllib.request.urlopen("http://127.0.0.1:8080/metrics").read().decode()
+    return sum(map(int, re.findall(r"(?m)^rowen_gateway_continuations_total\S* (\d+)", metrics)))
+
+
+def processes(node):
+    daemon = testbed.output("pgrep", "-of", f"slurmd -D -N {node}")
+    return [line.split()[0] for line in testbed.output(*LEFTOVERS.replace("$$", daemon).split(), good=None).splitlines()]
+
+
+def preempt(site, guest):
+    """Returns the seconds from Slurm's signal until the guest's last process has exited."""
+    node, out = guest["name"].removeprefix("guest-"), site.root / f"after-{guest['job']}"
+    pids = processes(node)
+    assert len(pids) >= 5, "srun, the agent, a guard, a shim and an engine"
+    site.slurm.output("sbatch", "--exclusive", "-w", node, "-o", str(out), "--wrap", f"{LEFTOVERS}; echo started")
+    testbed.wait("the guest exits", lambda: not any(Path("/proc", pid).exists() for pid in pids), 60, 0.02)
+    exited = time.time()
+    log = (site.home / f"rowen-guest/jobs/{guest['job']}.log").read_text()
+    site.until("the site's job starts", lambda: out.exists() and "started" in out.read_text())
+    assert out.read_text() == "started\n", out.read_text()
+    return exited - datetime.fromisoformat(re.search(r"(?m)^(\S+) .*received a signal", log)[1]).timestamp()
+
+
+def partition(site):
+    """The printed lines are all that a site without preemption needs."""
+    site.configure("PartitionName=gpu Nodes=n[1-4] Default=YES")
+    lines = site.shell("rowen guest --check", good=(1,))
+    assert "PartitionName=gpu PreemptMode=OFF" in lines, lines
+    site.configure(lines.replace("PartitionName=gpu", "PartitionName=gpu Nodes=n[1-4] Default=YES"))
+    site.start("--poll=1s")
+    deploy(site, 1)
+    took_s = preempt(site, site.until("a guest serves", lambda: serving(site))[0])
+    site.stop()
+    site.configure(PREEMPTION)
+    return f"a guest without requests exited after {took_s:.1f} s"
+
+
+def tutorial(site):
+    """Runs the commands of the tutorial with llama.cpp, and then preempts a stream."""
+    llama = install.install()
+    (site.root / "bin/llama-server").symlink_to(llama.server)
+    page = (ROOT / "docs/getting-started/guest-mode.md").read_text()
+    spec = re.search(r"(?s)```yaml\n(.*?)```", page)[1].replace("/shared/models/model.gguf", str(llama.model))
+    (site.home / "model.yaml").write_text(spec + "env: {LLAMA_ARG_THREADS: '1', OMP_NUM_THREADS: '1'}\n")
+    blocks = re.findall(r"(?s)```sh\n(.*?)```", page.partition("## Serve a model")[2].partition("\n## ")[0])
+    first, *others = "".join(blocks).replace("\\\n", "").splitlines()
+    assert len(others) <= 4
+    site.start(*first.split()[2:])
+    assert site.shell("\n".join(others)).endswith("data: [DONE]")
+    site.rowen("filler deploy model.yaml --set resources.gpus=8 --set instances.min=2 --set instances.max=2")
+    is_updated = lambda: [len(one["gpus"]) for one in site.rowen("filler show chat")["instances"]] == [8, 8]
+    site.until("two guests serve", lambda: is_updated() and len(serving(site)) == 2, 300)
+    time.sleep(2)  # The gateway probes a new instance first.
+    with ThreadPoolExecutor() as pool:
+        answers = [pool.submit(stream, site, "chat", 200) for _ in range(5)]
+        preempt(site, serving(site)[0])
+        assert all(answer.result() for answer in answers) and continuations() > 0
+    site.stop()
+
+
+def preemptions(site):
+    """Preempts two of four guests at a time under load. The last 30 preemptions have no grace time."""
+    site.start("--poll=1s")
+    deploy(site, 4)
+    site.until("guests serve", lambda: len(serving(site)) == 4)
+    answers, times, done = [stream(site, "sim", 200)], {GRACE_S: [], 0: []}, threading.Event()
+
+    def client():
+        while not done.is_set():
+            answers.append(stream(site, "sim", 200))
+
+    with ThreadPoolExecutor(20) as pool:
+        clients = [pool.submit(client) for _ in range(12)]
+        try:
+            for grace_s in [GRACE_S] * 35 + [0] * 15:
+                site.slurm.output("scontrol", "update", "PartitionName=guest", f"GraceTime={grace_s}")
+                site.until("the guests return", lambda: len(serving(site)) == 4)
+                oldest = sorted(serving(site), key=lambda node: int(node["job"]))[:2]
+                times[grace_s] += pool.map(lambda guest: preempt(site, guest), oldest)
+                assert not any(one.done() for one in clients), [one.result() for one in clients if one.done()]
+        finally:
+            done.set()
+        assert not any(one.result() for one in clients)
+    site.slurm.output("scontrol", "update", "PartitionName=guest", f"GraceTime={GRACE_S}")
+    assert len({text for text, _ in answers}) == 1 and continuations() >= 50
+    assert max(times[GRACE_S]) < GRACE_S and max(times[0]) < KILL_WAIT_S, times
+    micros = sum(usage["prompt_tokens"] + 3 * usage["completion_tokens"] for _, usage in answers)
+    site.until("the invoice is exact", lambda: site.rowen("invoice --tenant trial")["total_micros"] == micros, 10)
+    status = site.rowen("guest status")
+    assert (status["preemptions"], status["losses"], status["earned_micros"]) == (100, 0, micros), status
+    assert not site.rowen("status")["problems"]
+    result = [f"{len(answers)} streams, {continuations()} continuations, reported mean {status['mean_delay_ms']} ms"]
+    result += [f"GraceTime={s}: median {statistics.median(of):.2f} s, max {max(of):.2f} s" for s, of in times.items()]
+    site.stop()
+    return "; ".join(result)
+
+
+def part_of_a_node(site):
+    """Slurm assigns two of eight GPUs, and others at the next visit. The cache outlasts the visit."""
+    site.start("--poll=1s", "--gpus=2", "--max-jobs=1", "--", "-w", "n1", "--cpus-per-task=4", "--mem=3000")
+    (site.home / "weights").write_text("cached")
+    command = 'echo $CUDA_VISIBLE_DEVICES $(cat $ROWEN_CACHE/weights) >>"$HOME/used"; exec rowen sim engine --host 0.0.0.0'
+    for taken in (3, 5):
+        blocker = site.slurm.output("sbatch", "--parsable", "-w", "n1", f"--gres=gpu:{taken}", "--wrap", "sleep 600")
+        site.until("the site's job runs", lambda: "gpu" in site.slurm.output("squeue", "-h", "-t", "R", "-o", "%P"))
+        deploy(site, 8, gpus=1, command=command, cache={"from": f"{site.home}/weights"})
+        site.until("two instances serve", lambda: [node["ready"] for node in serving(site)] == [2])
+        node, own = site.rowen("node show guest-n1"), [f"GPU-{taken}", f"GPU-{taken + 1}"]
+        assert (node["cpus"], node["memory_mib"], [gpu["hardware"]["uuid"] for gpu in node["gpus"]]) == (4, 3000, own), node
+        assert sorted((site.home / "used").read_text().splitlines()) == [f"{gpu} cached" for gpu in own]
+        (site.home / "used").unlink()
+        (site.home / "weights").chmod(0o600)  # The guest can no longer read the source.
+        site.rowen("filler drain sim")
+        site.slurm.output("scancel", blocker.strip(), *site.guest_jobs())
+        site.until("the node is idle", lambda: not site.slurm.output("squeue", "-h").strip())
+    site.stop()
+
+
+def lifecycle(site):
+    """Covers SIGKILL, falling demand, a restarted feeder, credentials and the cleanup."""
+    site.start("--poll=1s", "--agent-arg=--idle=3s")
+    other = site.shell("/usr/bin/sbatch --parsable -p guest --hold --wrap true")
+    deploy(site, 6, command="setsid sleep 999 & exec rowen sim engine --host 0.0.0.0")
+    site.until("four guests serve, and two wait", lambda: (len(serving(site)), len(site.guest_jobs())) == (4, 6))
+    token, job = (site.home / "rowen-guest/jobs/token").read_text().strip(), site.guest_jobs()[0]
+    assert token not in site.slurm.output("scontrol", "write", "batch_script", job, "-") + testbed.output("ps", "axeww")
+    pids = processes("n2")
+    testbed.run("pkill", "-KILL", "--ns", pids[0], "--nslist", "uts", "-f", r"^\S*rowen agent")
+    testbed.wait("the tasks die with their agent", lambda: not set(pids) & set(processes("n2")), 2, 0.05)
+    site.until("the node returns", lambda: site.rowen("guest status")["losses"] == 1 and len(serving(site)) == 4)
+    site.feeder.kill()
+    testbed.wait("its servers exit", lambda: not testbed.output("pgrep", "-f", "rowen (serve|gateway)", good=None), 60)
+    site.start("--poll=1s", "--agent-arg=--idle=3s")
+    site.until("the guests reconnect", lambda: len(serving(site)) == 4)
+    site.rowen("filler scale sim 1 --min 1")
+    site.until("the other jobs are released", lambda: len(site.guest_jobs()) == 1)
+    assert not site.rowen("status")["problems"]
+    site.stop()
+    testbed.wait("nothing is left", lambda: not testbed.output("pgrep", "-u", "nobody", good=None), 10)
+    assert site.slurm.output("squeue", "-h", "-t", "PD,R", "-o", "%i").split() == [other]
+    site.slurm.output("scancel", other)
+
+
+def early_exits(site):
+    site.start("--poll=1s", "--node-dir=/proc/none")
+    deploy(site, 1)
+    site.until("a problem names the cause", lambda: "cannot create /proc/none" in str(site.rowen("status")["problems"]))
+    time.sleep(10)
+    assert (site.home / "feeder.log").read_text().count("submitted guest job") == 3
+    site.stop()
+
+
+def time_limit(site):
+    """The next guest is ready before the first one reaches its limit."""
+    site.start("--poll=1s", "--time=1m")
+    deploy(site, 1, notice="2s", withdraw="1s")
+    first = site.until("a guest serves", lambda: serving(site))[0]["job"]
+    while first in site.guest_jobs():
+        assert serving(site) and stream(site, "sim", 5)
+    assert first in site.guest_jobs("COMPLETED,COMPLETING") and site.rowen("guest status")["preemptions"] == 0
+    site.stop()
+
+
+def main():
+    scenarios = [partition, part_of_a_node, lifecycle, early_exits, time_limit, tutorial]
+    by_name = {one.__name__: one for one in [*scenarios, preemptions]}
+    scenarios = [by_name[name] for name in sys.argv[1:]] or scenarios
+    testbed.require_namespaces()
+    machines.install()
+    if tutorial in scenarios:
+        install.install()
+    machines.isolate()
+    site = Site(Path(os.environ.get("NVML", "target/debug/examples/libnvml.so")))
+    for scenario in scenarios:
+        site.log_in(scenario.__name__)
+        try:
+            print(f"ok: {scenario.__name__}", scenario(site) or "", flush=True)
+        except BaseException:
+            site.print_logs()
+            raise
+
+
+if __name__ == "__main__":
+    main()
