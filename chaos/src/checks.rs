@@ -5,6 +5,7 @@ pub(crate) mod accounting;
 pub(crate) mod archive;
 pub(crate) mod audit;
 mod clock;
+mod guests;
 mod hangs;
 pub(crate) mod health;
 pub(crate) mod history;
@@ -62,6 +63,7 @@ pub(crate) fn recovery(world: &mut World, before: &Cluster, entry: &Entry, is_do
     world.check_identifiers(before);
     world.check_tolerance();
     world.check_roles(before);
+    world.check_guests(before);
     if is_done {
         world.check_health(before, &entry.command);
         world.check_hang(before, &entry.command);
@@ -83,6 +85,7 @@ pub(crate) fn at_rest(world: &World) -> bool {
         && !crate::workload::market::is_on(cluster)
         && crate::workload::health::cleanup(cluster).is_none()
         && unfilled(cluster).is_none()
+        && guests::unsettled(world).is_none()
 }
 
 /// Reports why the cluster has not converged in time.
@@ -96,6 +99,7 @@ pub(crate) fn unrest(world: &mut World) {
         }
     }
     what.extend(unfilled(cluster));
+    what.extend(guests::unsettled(world));
     what.extend(world.operations.iter().filter(|o| !o.is_over()).map(|o| format!("{:?}", o.want)));
     what.extend(world.group.converged().err());
     world.context.finding(
@@ -368,6 +372,7 @@ fn fits(cluster: &Cluster, spec: &JobSpec) -> bool {
             spec.resources.gpu_model.as_ref().is_none_or(|wanted| wanted == model)
                 && spec.shape.nodes.labels.iter().all(|rule| rule.admits(labels))
                 && spec.shape.nodes.admits_name(&cluster.node_at(*pos).name)
+                && !cluster.node_at(*pos).is_guest()
         });
         let on_node = |pos| {
             let node = &cluster.fabric().nodes[index.node_record(pos)];
@@ -419,7 +424,8 @@ fn queues_allow(cluster: &Cluster, spec: &JobSpec, gpus: u64) -> bool {
         other.spec.lend_gpus.map_or(0, |lent| guarantee_gpus.saturating_sub(lent))
     });
     let kept: u64 = kept.sum();
-    let all: u64 = cluster.nodes().values().map(|node| node.gpus.len() as u64).sum();
+    let nodes = cluster.nodes().values().filter(|node| !node.is_guest());
+    let all: u64 = nodes.map(|node| node.gpus.len() as u64).sum();
     let borrows = gpus > own.spec.quota.guarantee_gpus;
     within && (!borrows || kept == 0 || gpus + kept <= all)
 }
@@ -447,11 +453,12 @@ fn unfilled(cluster: &Cluster) -> Option<String> {
             labels.is_some_and(|labels| {
                 filler.spec.serving.labels.iter().all(|rule| rule.admits(labels))
             }) && !filler.rollout.backoff.pauses(node.id, now_ms)
+                && guests::admits(cluster, node, filler, now_ms)
                 && (node.free().count() >= wanted.place_gpus() || beside)
                 && wanted.gpu_model.as_ref().is_none_or(|model| *model == node.gpu_model)
         });
         let node = nodes.nth(filler.spec.workers() as usize - 1)?;
         Some(format!("{} could have an instance on {}", filler.spec.name, node.name))
     });
-    beside_free_gpus.or_else(|| crate::checks::serving::outbid_in_vain(cluster))
+    beside_free_gpus.or_else(|| crate::checks::serving::outbid_in_vain(cluster, now_ms))
 }

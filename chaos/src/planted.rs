@@ -25,9 +25,7 @@ fn breaks(bug: Bug) -> &'static [Invariant] {
         | Bug::HeadNotCounted
         | Bug::ReplicaLosesPlace
         | Bug::CoresBlockGuarantee
-        | Bug::GuestRunsJobs
         | Bug::GuestEndIgnored
-        | Bug::GuestOverstays
         | Bug::QueuesByName => &[],
         Bug::SkipRecheck | Bug::HoldIgnored => &[I::OneAllocation],
         Bug::LaunchOnBusy => &[I::OneOwner, I::LastOwnerGone],
@@ -164,6 +162,8 @@ fn breaks(bug: Bug) -> &'static [Invariant] {
         Bug::RestoreReusesIds | Bug::OldReplicaContinues | Bug::AgentClaimStops => {
             &[I::RestoreSafe]
         }
+        Bug::GuestRunsJobs => &[I::GuestsOnlyFill],
+        Bug::GuestOverstays => &[I::GuestsLeave],
         Bug::ReportTwice => &[I::TokensBilledOnce],
         Bug::ScriptLost => &[I::AsAsked, I::CountersAgree],
         Bug::PriorityIgnored

@@ -10,6 +10,7 @@ pub(crate) mod context;
 pub(crate) mod draws;
 pub(crate) mod faults;
 pub(crate) mod group;
+mod guests;
 mod health;
 pub(crate) mod inbox;
 pub(crate) mod machine;
@@ -51,7 +52,7 @@ use crate::{
         draws::{Draw, Draws},
         group::Group,
         inbox::{Arrived, Inbox},
-        machine::Machine,
+        machine::{Machine, Visits},
         message::{Asks, Event, MachineAt, ReplicaAt},
         net::Net,
         restore::Restores,
@@ -91,6 +92,8 @@ pub(crate) struct World {
     pub(crate) history: History,
     pub(crate) draws: Draws,
     pub(crate) faults: Coverage,
+    /// Whether some machines are guests.
+    has_guests: bool,
     /// Whether the faults have ended.
     pub(crate) healed: bool,
     /// The number of submitted jobs, which is used in their names.
@@ -195,7 +198,12 @@ async fn live(options: &Options) -> Outcome {
     while world.machines.is_empty() && world.context.findings.is_empty() {
         world.step().await;
         if !world.control.core.cluster().nodes().is_empty() {
-            world.people();
+            if world.has_guests {
+                world.admit_guests().await;
+            }
+            if world.context.findings.is_empty() {
+                world.people();
+            }
         } else if world.context.now_ms > began_ms + FOUND_WITHIN_MS {
             checks::unrest(&mut world);
         }
@@ -261,6 +269,7 @@ impl World {
             history: History::default(),
             draws: Draws::new(options.seed, options.drop.clone()),
             faults: Coverage::new(),
+            has_guests: false,
             healed: false,
             jobs: 0,
             weakened: None,
@@ -284,6 +293,7 @@ impl World {
         };
         world.found(options.patients().and_then(Patients::replicas));
         let is_new = world.group.seats.iter().all(|seat| seat.reads == READS_VERSION);
+        world.has_guests = is_new && options.seed.is_multiple_of(3);
         let cpu_node = is_new && world.context.rng.chance(40);
         let fabric = setup::fabric(&mut world.context.rng, cpu_node);
         world.names = fabric.nodes.iter().map(|node| node.name.clone()).collect();
@@ -307,15 +317,16 @@ impl World {
         let cluster = self.control.core.cluster();
         let nodes = self.names.iter().map(|name| {
             let node = cluster.node_named(name).expect("the node is in the fabric");
-            (node.id, node.gpus.len() as u32)
+            (node.id, node.gpus.len() as u32, node.is_guest())
         });
-        let nodes: Vec<(NodeId, u32)> = nodes.collect();
+        let nodes: Vec<(NodeId, u32, bool)> = nodes.collect();
         let older_percent = if self.context.rng.chance(15) { 40 } else { 0 };
-        for (at, (node, gpus)) in nodes.into_iter().enumerate() {
+        for (at, (node, gpus, is_guest)) in nodes.into_iter().enumerate() {
             let drift_ppm = self.context.rng.between(0, 2 * half_ppm) as i64 - half_ppm as i64;
             let mut machine = Machine::new(at, node, gpus, drift_ppm);
             machine.booted(&self.context);
-            machine.is_older = self.context.rng.chance(older_percent);
+            machine.visits = is_guest.then_some(Visits::Short);
+            machine.is_older = !is_guest && self.context.rng.chance(older_percent);
             self.machines.push(machine);
             self.context.later(10, Event::StartAgent { machine: at });
         }
@@ -487,6 +498,9 @@ impl World {
                     context.later(500, Event::Turn { machine, life });
                 }
             }
+            Event::GuestTick { machine, boot } => {
+                machines[machine].guest_tick(boot, timing, context)
+            }
             Event::Shim { machine, key } => machines[machine].shim(key, timing, context),
             Event::News { machine, life, key } => {
                 if lives(&machines[machine], life) {
@@ -588,6 +602,7 @@ impl World {
             self.machines[machine].health = Default::default();
             self.context.later(1, Event::Repaired { machine });
         }
+        self.settle_guests();
         self.mend_replicas();
         let nodes: Vec<NodeId> = self.machines.iter().map(|machine| machine.node).collect();
         for node in nodes {

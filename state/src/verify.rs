@@ -115,7 +115,7 @@ impl Cluster {
                 let mut in_slot: Vec<AllocationId> = slot.owners().collect();
                 in_slot.sort_unstable();
                 findings.check(in_slot == owners, Check::SlotsAgree, at);
-                self.verify_slot(slot, &owners, findings, &at);
+                self.verify_slot(node, slot, &owners, findings, &at);
             }
         }
         findings.check(by_tasks.is_empty(), Check::OnNodes, || format!("{by_tasks:?}"));
@@ -124,6 +124,7 @@ impl Cluster {
     /// A GPU has one owner, or sharers with 1000 thousandths at most, and its meter counts just these.
     fn verify_slot(
         &self,
+        node: &crate::Node,
         slot: &GpuSlot,
         owners: &[AllocationId],
         findings: &mut Findings,
@@ -143,8 +144,9 @@ impl Cluster {
         findings.check(one, Check::OneOwner, at);
         let metered = slot.meter.split_milli.map(u32::from);
         let unowned = [metered[Class::Idle as usize], metered[Class::Down as usize]];
+        let total_milli = if node.is_absent() { 0 } else { WHOLE_MILLI };
         let follows = unowned.contains(&0)
-            && unowned.iter().sum::<u32>() + taken_milli == u32::from(WHOLE_MILLI)
+            && unowned.iter().sum::<u32>() + taken_milli == u32::from(total_milli)
             && [Class::Gang, Class::Filler]
                 .iter()
                 .all(|class| metered[*class as usize] == split_milli[*class as usize]);

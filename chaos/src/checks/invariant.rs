@@ -69,11 +69,13 @@ pub(crate) enum Invariant {
     Tolerated = 40,
     RestoreSafe = 41,
     HandsOver = 42,
+    GuestsOnlyFill = 43,
+    GuestsLeave = 44,
 }
 
 impl Invariant {
     /// All invariants, in the order of their numbers.
-    pub(crate) const ALL: [Invariant; 43] = [
+    pub(crate) const ALL: [Invariant; 45] = [
         Invariant::Assertion,
         Invariant::OneAllocation,
         Invariant::OneOwner,
@@ -117,6 +119,8 @@ impl Invariant {
         Invariant::Tolerated,
         Invariant::RestoreSafe,
         Invariant::HandsOver,
+        Invariant::GuestsOnlyFill,
+        Invariant::GuestsLeave,
     ];
 
     /// The number that identifies the invariant in reports.
@@ -216,6 +220,10 @@ impl Invariant {
             }
             Invariant::HandsOver => {
                 "a sick or isolated leader gives way, and a healthy majority serves"
+            }
+            Invariant::GuestsOnlyFill => "a guest runs only fillers, and is no witness",
+            Invariant::GuestsLeave => {
+                "a guest leaves within its grace time, without a fault or down time"
             }
             Invariant::StaysServed => {
                 "an instance stops only when replaced or for a valid reason, and is an endpoint only while ready"

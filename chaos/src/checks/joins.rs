@@ -33,12 +33,16 @@ impl World {
         let Joining::Node(secret, record, new) = joining else {
             return token.admits == Admits::Replicas;
         };
-        let node = before.node_named(&record.name).expect("the fabric never changes");
+        let Some(node) = before.node_named(&record.name) else {
+            return token.admits == Admits::Guests; // Only guests join under new names.
+        };
         let known = before.enrollment(&node.name);
         let is_retry = known.is_some_and(|known| known.key == new.key);
         let is_unused = known.is_none() && node.liveness == Liveness::Unknown;
         match &token.admits {
-            Admits::Replicas | Admits::Guests => false,
+            Admits::Replicas => false,
+            Admits::Guests => node.is_guest() && (is_retry || node.is_absent()),
+            _ if node.is_guest() => false,
             Admits::Replacement(only) if *only != node.name => false,
             _ if is_retry || is_unused => true,
             Admits::Nodes => false,

@@ -14,6 +14,7 @@ use rowen_state::{
 use rowen_topology::Level;
 
 use crate::checks::{
+    guests,
     preemption::{is_restarting, keeps_gpus},
     serving::outbid_in_vain,
 };
@@ -58,15 +59,15 @@ pub(crate) fn check(cluster: &Cluster, plan: &Plan, now_ms: u64) -> (u64, Vec<St
     if kept {
         return (checked, found);
     }
-    let (more, wrong) = fillers(cluster, plan);
+    let (more, wrong) = fillers(cluster, plan, now_ms);
     found.extend(wrong);
-    found.extend(wrong_waits(cluster, plan));
+    found.extend(wrong_waits(cluster, plan, now_ms));
     (checked + more, found)
 }
 
 /// Finds a gang or filler that a plan leaves waiting although it could preempt the workloads that block it. Checks only
 /// plans that assign no resources, and only while no allocation is stopping.
-fn wrong_waits(cluster: &Cluster, plan: &Plan) -> Option<String> {
+fn wrong_waits(cluster: &Cluster, plan: &Plan, now_ms: u64) -> Option<String> {
     let only_says = |one: &Decision| match one {
         Decision::Wait { reason, .. } => !reason.keeps(),
         _ => matches!(one, Decision::Unfilled { .. }),
@@ -83,7 +84,7 @@ fn wrong_waits(cluster: &Cluster, plan: &Plan) -> Option<String> {
                 )
             })
         }
-        Decision::Unfilled { .. } => outbid_in_vain(cluster),
+        Decision::Unfilled { .. } => outbid_in_vain(cluster, now_ms),
         _ => None,
     })
 }
@@ -111,6 +112,7 @@ fn fits_without_preemptible(cluster: &Cluster, job: &Job) -> bool {
     };
     let will_do = |node: &&Node| {
         node.schedulable()
+            && !node.is_guest()
             && !cluster.is_taken_whole(node, &[])
             && claim.gpu_model.as_ref().is_none_or(|model| *model == node.gpu_model)
     };
@@ -326,7 +328,7 @@ fn ends_by(limit_ms: Option<u64>, other_ms: Option<u64>) -> bool {
 
 /// Checks that no filler exceeds its minimum while another is below its own, and that no filler receives GPUs on which
 /// another filler would earn more.
-fn fillers(cluster: &Cluster, plan: &Plan) -> (u64, Vec<String>) {
+fn fillers(cluster: &Cluster, plan: &Plan, now_ms: u64) -> (u64, Vec<String>) {
     let (mut checked, mut found) = (0, Vec::new());
     let victims: BTreeSet<AllocationId> = plan
         .decisions
@@ -376,6 +378,10 @@ fn fillers(cluster: &Cluster, plan: &Plan) -> (u64, Vec<String>) {
             let waits_less = other.settle_ms() <= filler.settle_ms() || lacks;
             other.id != id
                 && is_plain(other)
+                && cluster
+                    .nodes()
+                    .get(place.node)
+                    .is_some_and(|node| guests::admits(cluster, node, other, now_ms))
                 && other.spec.serving.labels.is_empty()
                 && !other.rollout.backoff.pauses(place.node, cluster.now_ms())
                 && other.state == FillerState::Active

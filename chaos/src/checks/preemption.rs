@@ -157,6 +157,7 @@ fn room(cluster: &Cluster, job: &Job, domain: DomainId, gone: &BTreeSet<Allocati
     };
     let will_do = |node: &&Node| {
         node.schedulable()
+            && !node.is_guest()
             && is_within_limits(node)
             && claim.gpu_model.as_ref().is_none_or(|model| *model == node.gpu_model)
             && !cluster.is_taken_whole(node, &[])

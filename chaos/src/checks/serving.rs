@@ -8,7 +8,7 @@ use rowen_state::{
     Happened, Liveness, Node, Stage, StopReason, TaskPhase, codec,
 };
 
-use crate::checks::{lifecycle::first, preemption::has_gpus_kept};
+use crate::checks::{guests, lifecycle::first, preemption::has_gpus_kept};
 
 /// The state before and after an entry, and the archive after the entry.
 pub(crate) struct Served<'a> {
@@ -168,6 +168,7 @@ impl<'a> Served<'a> {
             let room =
                 cluster.pos_of(node.id).map_or(0, |pos| cluster.rooms().room(pos).free.count());
             room >= claim.gpus
+                && guests::admits(cluster, node, filler, cluster.now_ms())
                 && claim.gpu_model.as_ref().is_none_or(|model| *model == node.gpu_model)
         };
         is_plain && cluster.nodes().values().filter(has_room).any(such)
@@ -290,7 +291,7 @@ impl<'a> Served<'a> {
 }
 
 /// Finds a filler that is below its minimum although it could preempt an instance of a filler with a lower value.
-pub(crate) fn outbid_in_vain(cluster: &Cluster) -> Option<String> {
+pub(crate) fn outbid_in_vain(cluster: &Cluster, now_ms: u64) -> Option<String> {
     let may_take = |filler: &&Filler| {
         let (spec, rollout) = (&filler.spec, &filler.rollout);
         let has_not_failed = rollout.backoff.nodes.is_empty()
@@ -312,6 +313,7 @@ pub(crate) fn outbid_in_vain(cluster: &Cluster) -> Option<String> {
         let one = cheap.flat_map(|other| cluster.instances_of(other)).find(|one| {
             let node = cluster.nodes().get(one.tasks[0].node).expect("the fabric never changes");
             let will_do = node.schedulable()
+                && guests::admits(cluster, node, dear, now_ms)
                 && claim.gpu_model.as_ref().is_none_or(|model| *model == node.gpu_model);
             will_do && one.is_evictable() && one.resources.gpus >= claim.place_gpus()
         })?;

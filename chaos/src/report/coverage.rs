@@ -50,6 +50,10 @@ milestones! {
     TolerantRestored "backup restored beside an unknown tolerant gang",
     OldReplicaStopped "old replica returned and stopped itself",
     ClaimRefused "agent of a newer incarnation refused",
+    GuestDeparted "guest's departure acknowledged",
+    GuestLeftAlone "guest left without a leader's answer",
+    GuestTimedOut "guest served until its time limit",
+    GuestReturned "guest returned",
 }
 
 /// How often each milestone was reached.

@@ -130,7 +130,11 @@ impl World {
     }
 
     /// Runs the simulation until a condition holds. Returns false if it does not hold within `most_ms`.
-    async fn wait_until(&mut self, most_ms: u64, holds: impl Fn(&World) -> bool) -> bool {
+    pub(crate) async fn wait_until(
+        &mut self,
+        most_ms: u64,
+        holds: impl Fn(&World) -> bool,
+    ) -> bool {
         let until_ms = self.context.now_ms + most_ms;
         while !holds(self) && self.context.now_ms < until_ms && self.context.findings.is_empty() {
             self.go_on_for(POLL_MS).await;
@@ -166,7 +170,14 @@ impl World {
                 && cluster.nodes().values().all(|node| node.witnessing.next.is_none())
         };
         self.wait_until(90_000, is_settled).await.then_some(())?;
-        Some(self.control.core.cluster().nodes().values().all(|node| node.witnessing.protects()))
+        Some(
+            self.control
+                .core
+                .cluster()
+                .nodes()
+                .values()
+                .all(|node| node.is_guest() || node.witnessing.protects()),
+        )
     }
 
     /// Starts a gang with one worker on each of two nodes. Returns `None` if it does not start.

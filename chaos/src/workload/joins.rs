@@ -41,13 +41,14 @@ impl Joiners {
         let node = lost.filter(|_| rng.chance(70)).or(rng.pick(&nodes[..2]))?.name.clone();
         let recent = rng.pick(&self.created[self.created.len().saturating_sub(4)..]);
         let Some((secret, token)) = recent.filter(|_| rng.chance(75)) else {
-            let kinds = [
+            let mut kinds = vec![
                 Admits::Nodes,
                 Admits::ReturningNodes,
                 Admits::Replacement(node.clone()),
                 Admits::Replacement(node),
                 Admits::Replicas,
             ];
+            kinds.extend(nodes.iter().any(|node| node.is_guest()).then_some(Admits::Guests));
             let token = JoinToken {
                 name: format!("token-{}", self.created.len()),
                 admits: rng.pick(&kinds).filter(|kind| {
@@ -64,6 +65,9 @@ impl Joiners {
         };
         let node = match token.admits {
             Admits::Replacement(only) if rng.chance(80) => only,
+            Admits::Guests if rng.chance(70) => {
+                nodes.iter().find(|node| node.is_guest())?.name.clone()
+            }
             _ => node,
         };
         Some(match rng.between(0, 9) {

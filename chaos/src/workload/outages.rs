@@ -30,9 +30,10 @@ impl World {
             return false;
         };
         let timing = timing.timing;
-        let is_fit = cluster.nodes().values().all(|node| node.witnessing.protects())
-            && timing.node_lease_ms >= LEAST_TIMEOUT_MS
-            && self.timing.agents_per_s.is_none_or(|rate| rate >= LEAST_AGENTS_PER_S);
+        let is_fit =
+            cluster.nodes().values().all(|node| node.is_guest() || node.witnessing.protects())
+                && timing.node_lease_ms >= LEAST_TIMEOUT_MS
+                && self.timing.agents_per_s.is_none_or(|rate| rate >= LEAST_AGENTS_PER_S);
         if !is_fit || !self.context.rng.chance(PLAYED_PERCENT) {
             return false;
         }

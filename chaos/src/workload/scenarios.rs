@@ -162,7 +162,7 @@ impl World {
         }
     }
 
-    fn plain_filler(
+    pub(crate) fn plain_filler(
         &mut self,
         name: &str,
         value_micros: u64,

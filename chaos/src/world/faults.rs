@@ -48,6 +48,9 @@ impl World {
         if !on {
             return;
         }
+        if self.has_guests && rng.chance(25) {
+            return self.guest_fault(&mut rng);
+        }
         if self.timing.has_repairs && rng.chance(15) {
             return self.health_fault(&mut rng);
         }
@@ -202,8 +205,10 @@ impl World {
     pub(crate) fn rediscover(&mut self, machine: MachineAt) {
         let row = &mut self.machines[machine];
         if row.powered && row.agent.is_some() {
-            row.kill_agent(&mut self.context);
-            self.context.later(200, Event::StartAgent { machine });
+            row.stop_loop(&mut self.context);
+            // A guest restarts only its main loop.
+            let in_ms = if row.visits.is_some() { 0 } else { 200 };
+            self.context.later(in_ms, Event::StartAgent { machine });
         }
     }
 

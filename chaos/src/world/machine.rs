@@ -7,6 +7,7 @@ mod progress;
 mod reports;
 mod shims;
 mod steps;
+mod visits;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -20,6 +21,7 @@ use rowen_state::{GpuMask, NodeId, Owner};
 pub(crate) use self::{
     health::{Health, MOUNT_CHECK},
     outage::Record,
+    visits::Visits,
 };
 use self::{
     reports::report,
@@ -60,6 +62,9 @@ pub(crate) struct Machine {
     pub(crate) agent: Option<Agent>,
     /// Whether the agent is from a release without witnesses.
     pub(crate) is_older: bool,
+    /// `None` unless the machine is a guest.
+    pub(crate) visits: Option<Visits>,
+    slurm_job: Option<visits::SlurmJob>,
     pub(crate) record: Record,
     /// The GPUs that the driver does not list.
     pub(crate) sick: GpuMask,
@@ -179,6 +184,8 @@ impl Machine {
             powered: true,
             agent: None,
             is_older: false,
+            visits: None,
+            slurm_job: None,
             record: Record::default(),
             sick: GpuMask::default(),
             health: Health::default(),
@@ -252,8 +259,17 @@ impl Machine {
         over.count()
     }
 
-    /// Kills the agent. The shims keep running.
+    /// Kills the agent. The shims keep running, except on a guest.
     pub(crate) fn kill_agent(&mut self, context: &mut Context) {
+        self.stop_loop(context);
+        if self.slurm_job.take().is_some() {
+            self.frozen_until_ms = 0;
+            self.lose_tasks(context);
+        }
+    }
+
+    /// Stops the agent's main loop, which does not end a guest's visit.
+    pub(crate) fn stop_loop(&mut self, context: &mut Context) {
         context.timeline.end(Lane::Agent(self.at), context.now_ms);
         self.logs.hang_up();
         if let Some(session) = self.agent.take().and_then(|agent| agent.session) {
@@ -281,6 +297,11 @@ impl Machine {
         self.kill_agent(context);
         self.frozen_ms = 0;
         self.frozen_until_ms = 0;
+        self.lose_tasks(context);
+        self.disk.acked.clear();
+    }
+
+    fn lose_tasks(&mut self, context: &mut Context) {
         let keys: Vec<TaskKey> = self.living().into_iter().collect();
         for key in keys {
             self.shims.entry(key).and_modify(|shim| shim.lost = true);
@@ -290,22 +311,27 @@ impl Machine {
                 self.shims.remove(&key);
             }
         }
-        self.disk.acked.clear();
     }
 
     pub(crate) fn power_on(&mut self, context: &mut Context) {
         self.powered = true;
-        self.boot += 1;
         self.booted(context);
+        self.change_boot_id();
+    }
+
+    fn change_boot_id(&mut self) {
+        self.boot += 1;
         (self.disk.lease_ms, self.disk.witnesses) = Default::default();
         self.record = self.record.after_reboot();
     }
 
     /// Starts the agent, which adopts the existing tasks.
     pub(crate) fn start_agent(&mut self, context: &mut Context) {
-        if !self.powered || self.agent.is_some() {
+        let has_left = self.visits == Some(Visits::Over) && self.slurm_job.is_none();
+        if !self.powered || self.agent.is_some() || has_left {
             return;
         }
+        self.begin_visit(context);
         self.lives += 1;
         let tasks = self.shims.iter().map(|(key, shim)| (*key, found(shim))).collect();
         let mut core = Core::new(self.disk.fence.clone(), tasks, self.disk.lease_ms);
@@ -431,6 +457,10 @@ impl Machine {
                 agent.checks.acknowledged(seq);
                 None
             }
+            ToAgent::Departed => {
+                self.slurm_job.iter_mut().for_each(|job| job.has_departed = true);
+                None
+            }
             ToAgent::Briefing(briefing) => {
                 agent.core.outage.brief(wire::briefing(briefing));
                 None
@@ -492,6 +522,7 @@ impl Machine {
     pub(crate) fn turn(&mut self, timing: &Timing, context: &mut Context) {
         let local_ms = self.local_ms(context.now_ms);
         self.outlast(context);
+        self.advance_visit(local_ms);
         let Some(agent) = &mut self.agent else { return };
         agent.probe(&self.shims, context.now_ms);
         let actions = agent.core.reconcile(local_ms);
@@ -513,6 +544,7 @@ impl Machine {
         self.tell(local_ms, context);
         self.forget();
         self.lose_patience(local_ms, context);
+        self.depart(local_ms, context);
     }
 
     /// Disconnects from a replica that has not sent a message for too long.
@@ -600,9 +632,10 @@ impl Machine {
             let saves = agent.core.tasks().keys().next().copied().filter(|_| context.rng.chance(2));
             let (testimony, sent_ms) = (self.testify(seq, context), context.now_ms);
             let progress = self.progress_reports(sent_ms);
+            let visit = self.slurm_job.as_ref().map(|job| job.report(local_ms));
             self.send(
                 session,
-                ToLeader::Heartbeat { seq, generation, testimony, progress, sent_ms },
+                ToLeader::Heartbeat { seq, generation, testimony, progress, visit, sent_ms },
                 context,
             );
             if let Some(key) = saves {

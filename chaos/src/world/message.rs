@@ -35,6 +35,7 @@ pub(crate) enum ToLeader {
         generation: u64,
         testimony: Option<v1::Testimony>,
         progress: Vec<v1::TaskProgress>,
+        visit: Option<v1::Visit>,
         /// The true time at which the heartbeat was sent. Only the checks use it.
         sent_ms: u64,
     },
@@ -68,6 +69,8 @@ pub(crate) enum ToAgent {
     Briefing(v1::Briefing),
     Checks(v1::NodeChecks),
     CheckAck(u64),
+    /// The leader has recorded a guest's departure.
+    Departed,
     ReportAck {
         seq: u64,
     },
@@ -160,6 +163,11 @@ pub(crate) enum Event {
     Turn {
         machine: MachineAt,
         life: u64,
+    },
+    /// A guest checks its timers, and Slurm enforces the grace time.
+    GuestTick {
+        machine: MachineAt,
+        boot: u32,
     },
     /// A shim starts its task, delivers a signal or records the exit.
     Shim {

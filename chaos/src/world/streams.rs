@@ -248,12 +248,13 @@ fn from_agent(message: ToLeader, machine: MachineAt, gpus: u32, node: String) ->
                 buyer_access: v1::BuyerAccess::Unprivileged.into(),
             })
         }
-        ToLeader::Heartbeat { seq, generation, testimony, progress, .. } => {
+        ToLeader::Heartbeat { seq, generation, testimony, progress, visit, .. } => {
             agent_message::Kind::Heartbeat(v1::Heartbeat {
                 seq,
                 generation,
                 testimony,
                 progress,
+                visit,
                 ..Default::default()
             })
         }
@@ -334,6 +335,7 @@ fn to_agent(message: v1::ServerMessage, addr: &str) -> Option<ToAgent> {
         server_message::Kind::Briefing(briefing) => ToAgent::Briefing(briefing),
         server_message::Kind::Checks(checks) => ToAgent::Checks(checks),
         server_message::Kind::CheckAck(seq) => ToAgent::CheckAck(seq),
+        server_message::Kind::Departed(_) => ToAgent::Departed,
         server_message::Kind::ReportAck(ack) => ToAgent::ReportAck { seq: ack.seq },
         server_message::Kind::Desired(desired) => ToAgent::Desired {
             generation: desired.generation,
@@ -360,7 +362,7 @@ fn to_agent(message: v1::ServerMessage, addr: &str) -> Option<ToAgent> {
         | server_message::Kind::CachePlan(_)
         | server_message::Kind::PeerAnswer(_)
         | server_message::Kind::Bridge(_) => return None,
-        server_message::Kind::Replicas(_) | server_message::Kind::Departed(_) => return None,
+        server_message::Kind::Replicas(_) => return None,
     })
 }
 

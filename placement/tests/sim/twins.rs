@@ -4,6 +4,7 @@
 mod compare;
 mod features;
 mod generate;
+mod guests;
 mod picture;
 mod sim;
 
@@ -29,8 +30,24 @@ const NAMES: &str = "names change nothing for jobs";
 const IDLE_NAMES: &str = "names do not decide who gets idle GPUs";
 const CRASH: &str = "a crashed replica keeps its place";
 const GUARANTEE: &str = "a borrower's head blocks no covered job";
-const TWINS: [&str; 10] =
-    [FILLERS, SPOT, ONE_ROLE, HEAD, IMPOSSIBLE, REPORTED, NAMES, IDLE_NAMES, CRASH, GUARANTEE];
+const GUESTS: &str = "guest nodes delay no job";
+const ONLY_FILLERS: &str = "guest nodes have only unprotected fillers";
+const WARM_UP: &str = "an instance's warm-up fits into its guest's visit";
+const TWINS: [&str; 13] = [
+    FILLERS,
+    SPOT,
+    ONE_ROLE,
+    HEAD,
+    IMPOSSIBLE,
+    REPORTED,
+    NAMES,
+    IDLE_NAMES,
+    CRASH,
+    GUARANTEE,
+    GUESTS,
+    ONLY_FILLERS,
+    WARM_UP,
+];
 
 const STEPS: u64 = 5;
 
@@ -61,6 +78,8 @@ fn twins_catch_planted_bugs() {
         (Bug::ReplicaLosesPlace, CRASH),
         (Bug::CoresBlockGuarantee, GUARANTEE),
         (Bug::QueuesByName, NAMES),
+        (Bug::GuestRunsJobs, ONLY_FILLERS),
+        (Bug::GuestEndIgnored, WARM_UP),
     ] {
         rowen_planted::choose(Some(bug));
         let catches = |seed| run(seed, &mut Pairs::default()).report.violations.contains_key(kind);

@@ -94,7 +94,11 @@ impl Machine {
         advance(shim, local_ms, now_ms, timing, context);
         if shim.killed && !was_killed {
             let slack_ms = SLACK_MS + shim.notice_ms / 500;
-            let had_notice = now_ms + slack_ms >= shim.ordered_ms + shim.notice_ms;
+            let had_notice = now_ms + slack_ms >= shim.ordered_ms + shim.notice_ms
+                || self
+                    .slurm_job
+                    .as_ref()
+                    .is_some_and(|job| local_ms + SLACK_MS >= job.kill_at_ms());
             context.killed.push(Killed { machine: self.at, key, had_notice });
         }
         self.wake_again(key, context);

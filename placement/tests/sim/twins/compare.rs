@@ -11,9 +11,9 @@ use rowen_state::{
 };
 
 use super::{
-    CRASH, FILLERS, GUARANTEE, HEAD, IMPOSSIBLE, ONE_ROLE, REPORTED, SPOT,
+    CRASH, FILLERS, GUARANTEE, GUESTS, HEAD, IMPOSSIBLE, ONE_ROLE, REPORTED, SPOT,
     generate::{CORES, Generator, head, role_of, whole_node, with_roles},
-    picture,
+    guests, picture,
     sim::{Sim, is_wait, waits},
 };
 use crate::{rules::Checker, workload::GRACE_MS, world::HOOK_MS};
@@ -33,6 +33,9 @@ pub(super) fn all(sim: &Sim, generator: &mut Generator, checker: &mut Checker) {
     let busy = if probe.decisions.iter().all(is_wait) { &probe.after } else { sim };
     without_fillers(busy, checker);
     without_spot_leases(busy, checker);
+    if choice % 6 == 4 {
+        with_guests(sim, &probe, &job, choice % 12 == 4, checker);
+    }
     match choice % 6 {
         1 => with_impossible_job(&probe, &impossible, checker),
         2 => with_crash(busy, choice / 6, checker),
@@ -128,8 +131,37 @@ fn has_free_core(probe: &Probe, gang: &JobSpec, node: &Node) -> bool {
     };
     is_usable
         && node.schedulable()
+        && !node.is_guest()
         && cluster.reserved(node.id).next().is_none()
         && cluster.claimed(node).0 + workers * gang.resources.cpus < CORES
+}
+
+/// Adds a guest of each GPU model. If `fills` is set, fillers can occupy the guests before the probe arrives.
+fn with_guests(
+    sim: &Sim,
+    probe: &Probe,
+    spec: &JobSpec,
+    fills: bool,
+    checker: &mut Checker,
+) -> Option<()> {
+    let mut twin = sim.fork();
+    for like in ["a1", "b1"] {
+        guests::add(&mut twin, like, guests::LONG_VISIT_MS);
+    }
+    (!fills || twin.settle(checker)).then_some(())?;
+    let Some(twin) = Probe::new(&twin, spec, checker) else {
+        checker.check(GUESTS, false, || {
+            picture::twins("the twin refuses the job", &probe.before.cluster, &twin.cluster)
+        });
+        return None;
+    };
+    let id = first_placed(&probe.before.cluster, &probe.decisions).map_or(probe.id, |job| job.id);
+    let start_ms = |of: &Probe| match of.fate_of(id) {
+        Fate::Starts { .. } => 0,
+        Fate::Waits { until_ms } => until_ms.unwrap_or(u64::MAX),
+    };
+    checker.check(GUESTS, start_ms(&twin) <= start_ms(probe), || probe.beside(&twin, id));
+    Some(())
 }
 
 /// The impossible job must take nothing, so this twin compares all jobs.
@@ -325,8 +357,11 @@ fn without_borrowed_heads(sim: &Sim, gang: &JobSpec, checker: &mut Checker) -> O
         one.is_evictable()
             || matches!(one.owner, Owner::Gang { job, .. } if !one.resources.is_cpu_only() && borrows(sim.job(job)))
     };
-    let nodes =
-        twin.cluster.nodes().values().filter(|node| node.schedulable() && !node.gpus.is_empty());
+    let nodes = twin
+        .cluster
+        .nodes()
+        .values()
+        .filter(|node| node.schedulable() && !node.is_guest() && !node.gpus.is_empty());
     let workers = nodes
         .filter(|node| node.owners().iter().chain(&node.cpu_tasks).all(can_leave))
         .count() as u32;

@@ -2,13 +2,16 @@
 
 use rowen_placement::{delays_a_run, quote};
 use rowen_state::{
-    Cluster, Command, Condition, Dependency, Duty, FillerSpec, GpuMask, Group, GuaranteedShape,
-    InstanceGang, JobRole, JobSpec, LEASED_QUEUE, LabelRule, LabelTest, LeaseKind, Liveness, Node,
-    NodeReport, Order, Resources, Roles, Spread, Trade,
+    Cluster, Command, Condition, Dependency, Duty, Feature, FillerSpec, GpuMask, Group,
+    GuaranteedShape, InstanceGang, JobRole, JobSpec, LEASED_QUEUE, LabelRule, LabelTest, LeaseKind,
+    Liveness, Node, NodeReport, Order, Resources, Roles, Spread, Trade,
 };
 use rowen_topology::{Level, NodeRecord, drawing};
 
-use super::sim::{Sim, waits};
+use super::{
+    guests,
+    sim::{Sim, waits},
+};
 use crate::{
     workload::{HOURLY_BUYER, MINUTE_MS, Workload},
     world::{node_up, open_market},
@@ -27,13 +30,24 @@ pub(super) struct Generator {
     /// All jobs have small replicas, so that GPUs stay idle and extra replicas compete for them.
     is_elastic: bool,
     queues: Vec<String>,
+    /// Draws the guests and their visits. `None` if the cluster has no guests.
+    visits: Option<Workload>,
 }
 
 impl Generator {
     pub(super) fn new(seed: u64) -> Generator {
         let mut rng = Workload::new(seed);
         let (density, with_roles) = (rng.pick(&[30, 100, 200]), rng.pick(&[25, 25, 70]));
-        Generator { rng, density, with_roles, is_elastic: seed % 16 == 2, queues: Vec::new() }
+        let mut visits = Workload::new(!seed);
+        let visits = visits.chance(35).then_some(visits);
+        Generator {
+            rng,
+            density,
+            with_roles,
+            is_elastic: seed % 16 == 2,
+            queues: Vec::new(),
+            visits,
+        }
     }
 
     fn uses(&mut self, percent: u64) -> bool {
@@ -60,7 +74,12 @@ impl Generator {
         }
         sim.apply(Command::SetFabric(fabric)).unwrap();
         for node in sim.cluster.clone().nodes().values() {
-            sim.apply(connect(node)).unwrap();
+            sim.apply(Command::NodeUp(hello(node))).unwrap();
+        }
+        if let Some(rng) = self.visits.as_mut().filter(|_| sim.cluster.has(Feature::Guests)) {
+            for like in &["a1", "b1"][..rng.pick(&[1, 2])] {
+                guests::add(sim, like, rng.pick(&guests::VISITS_MS));
+            }
         }
         let mut unguaranteed = a * 4;
         for number in 0..self.rng.between(2, 4) {
@@ -96,6 +115,9 @@ impl Generator {
 
     /// The events of one step. The state refuses some, for example a job whose features exclude each other.
     pub(super) fn act(&mut self, sim: &mut Sim) {
+        if let Some(rng) = &mut self.visits {
+            guests::act(sim, rng);
+        }
         let cluster = sim.cluster.clone();
         let jobs =
             cluster.jobs().values().filter(|job| job.task_of.is_none() && !job.state.ended());
@@ -143,7 +165,7 @@ impl Generator {
     fn node_event(&mut self, cluster: &Cluster) -> Command {
         let node = self.rng.pick(&cluster.nodes().values().collect::<Vec<_>>());
         match (node.liveness, node.duty) {
-            (Liveness::Lost, _) => connect(node),
+            (Liveness::Lost, _) => Command::NodeUp(hello(node)),
             (_, Duty::Draining) => Command::UndrainNode(node.id),
             _ if self.rng.chance(50) => Command::NodeLost { node: node.id, came: node.came },
             _ => Command::DrainNode { node: node.id, reason: String::new() },
@@ -176,6 +198,9 @@ impl Generator {
             let covering =
                 queues.find(|queue| queue.quota.guarantee_gpus >= spec.instance_gpus().into());
             spec.serving.queue = covering.map(|queue| queue.name.clone());
+        }
+        if let Some(rng) = &mut self.visits {
+            spec.warm_up_ms = rng.pick(&[0, MINUTE_MS / 3, MINUTE_MS]);
         }
         sim.apply(Command::DeployFiller(spec));
     }
@@ -341,8 +366,8 @@ fn role(name: &str, resources: Resources) -> JobRole {
     }
 }
 
-fn connect(node: &Node) -> Command {
+pub(super) fn hello(node: &Node) -> NodeReport {
     let Command::NodeUp(report) = node_up(node.id) else { unreachable!() };
     let (healthy, ports) = (GpuMask::first(node.gpus.len() as u32), (29_500..29_532).collect());
-    Command::NodeUp(NodeReport { healthy, ports, ..report })
+    NodeReport { healthy, ports, ..report }
 }

@@ -82,6 +82,7 @@ fn node(cluster: &Cluster, node: &Node) -> String {
     let marks = [
         some("out", (!node.in_service()).then_some((node.liveness, node.duty))),
         some("leased", node.sold.as_ref().map(|tenure| tenure.stage)),
+        some("guest", node.guest.as_ref().map(|guest| (guest.stage, guest.open_until_ms))),
         some("spare", cluster.spare_of(node.id)),
     ];
     let (cores, memory_mib) = cluster.claimed(node);

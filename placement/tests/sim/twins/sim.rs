@@ -6,7 +6,7 @@ use rowen_state::{
     TaskPhase, Trade,
 };
 
-use super::{ACCEPTED, IDLE_NAMES, NAMES, SETTLES, VERIFIED, picture};
+use super::{ACCEPTED, IDLE_NAMES, NAMES, SETTLES, VERIFIED, guests, picture};
 use crate::{rules::Checker, world::reports};
 
 pub(super) struct Sim {
@@ -119,6 +119,7 @@ impl Sim {
             self.apply(Command::CommitPlan(Plan { based_on, decisions: decisions.clone() }));
         let is_accepted = reply.as_ref().is_some_and(|reply| reply.rejected().is_empty());
         checker.check(ACCEPTED, is_accepted, || picture::one(&format!("{reply:?}"), &before));
+        guests::check(&before, &self.cluster, checker);
         decisions
     }
 
