@@ -130,6 +130,10 @@ impl Cluster {
         self.forget_witnesses();
         self.suspend_repairs();
         let mut outcome = Outcome::default();
+        // Nothing else can receive a guest's GPUs, so the next visit need not wait for the leases of the old cluster.
+        for pos in self.rooms().guests().to_vec() {
+            self.node_lost(self.rooms().node(pos), &mut outcome).expect("the node has a position");
+        }
         self.restore_market(unix_s, &mut outcome);
         // Some of the tokens may have been removed after the backup was made.
         Arc::make_mut(&mut self.access).tokens.clear();

@@ -23,6 +23,8 @@ pub struct Guest {
     pub since_ms: u64,
     /// When the visit reaches [`VisitStage::Ending`] at the latest.
     pub open_until_ms: u64,
+    /// The last reported [`VisitReport::delay_ms`], until the totals include it.
+    pub(crate) delay_ms: Option<u64>,
 }
 
 /// The stages of a visit, which only advances.
@@ -54,7 +56,7 @@ pub struct VisitReport {
     pub stage: VisitStage,
     /// The longest time until the next stage.
     pub remaining_ms: u64,
-    /// After a preemption, the time from Slurm's signal until the last task had exited.
+    /// After a preemption, the time from Slurm's signal until the last task had exited, or the grace time until then.
     pub delay_ms: Option<u64>,
 }
 

@@ -28,8 +28,8 @@ from dev import testbed
 LEFTOVERS = "pgrep -a -u nobody -r R,S,D,T --ns $$ --nslist uts"
 
 
-def deploy(site, count, gpus=8, **changes):
-    spec = {"name": "sim", "serve": {"model": "sim", "engine": "vllm"}, "resources": {"gpus": gpus},
+def deploy(site, count, **changes):
+    spec = {"name": "sim", "serve": {"model": "sim", "engine": "vllm"}, "resources": {"gpus": 8},
             "instances": {"min": count, "max": count}, "value_per_gpu_hour": 1, "warm_up": "1s", "notice": "20s",
             "withdraw": "18s", "readiness": {"http": "/health", "period": "250ms"},
             "command": "exec rowen sim engine --host 0.0.0.0 --token-interval-ms 50"}
@@ -157,17 +157,18 @@ def preemptions(site):
 
 def part_of_a_node(site):
     """Slurm assigns two of eight GPUs, and others at the next visit. The cache outlasts the visit."""
-    site.start("--poll=1s", "--gpus=2", "--max-jobs=1", "--", "-w", "n1", "--cpus-per-task=4", "--mem=3000")
+    site.start("--poll=1s", "--gpus=2", "--max-jobs=1", "--", "-w", "n1")
     (site.home / "weights").write_text("cached")
     command = 'echo $CUDA_VISIBLE_DEVICES $(cat $ROWEN_CACHE/weights) >>"$HOME/used"; exec rowen sim engine --host 0.0.0.0'
     for taken in (3, 5):
         blocker = site.slurm.output("sbatch", "--parsable", "-w", "n1", f"--gres=gpu:{taken}", "--wrap", "sleep 600")
         site.until("the site's job runs", lambda: "gpu" in site.slurm.output("squeue", "-h", "-t", "R", "-o", "%P"))
-        deploy(site, 8, gpus=1, command=command, cache={"from": f"{site.home}/weights"})
+        resources = {"gpus": 1, "cpus": 2, "memory": "1500MiB"}
+        deploy(site, 8, resources=resources, command=command, cache={"from": f"{site.home}/weights"})
         site.until("two instances serve", lambda: [node["ready"] for node in serving(site)] == [2])
         node, own = site.rowen("node show guest-n1"), [f"GPU-{taken}", f"GPU-{taken + 1}"]
         assert (node["cpus"], node["memory_mib"], [gpu["hardware"]["uuid"] for gpu in node["gpus"]]) == (4, 3000, own), node
-        assert sorted((site.home / "used").read_text().splitlines()) == [f"{gpu} cached" for gpu in own]
+        assert sorted((site.home / "used").read_text().splitlines()) == [f"{taken} cached", f"{taken + 1} cached"]
         (site.home / "used").unlink()
         (site.home / "weights").chmod(0o600)  # The guest can no longer read the source.
         site.rowen("filler drain sim")
@@ -210,6 +211,42 @@ def early_exits(site):
     site.stop()
 
 
+def interference(site):
+    """The site purges the shared directory, and moves a job to a partition without preemption."""
+    site.start("--poll=1s", "--", "--hold")
+    site.shell("rm -r rowen-guest/jobs")
+    deploy(site, 1)
+    moved = site.until("a job is pending", site.guest_jobs)[0]
+    site.slurm.output("scontrol", "update", f"job={moved}", "partition=gpu")
+    site.slurm.output("scontrol", "release", moved)
+    site.until("the job fails", lambda: "moved this job to partition gpu" in (site.home / "feeder.log").read_text())
+    site.slurm.output("scontrol", "release", *site.until("the next job is pending", site.guest_jobs))
+    site.until("a guest serves", lambda: serving(site))
+    assert site.slurm.output("squeue", "-h", "-t", "R", "-o", "%l").split() == ["4:00:00"]
+    site.stop()
+    for flags in ("--shared-dir=a%j", "-- --export=NONE"):
+        site.shell(f"rowen guest {flags}", good=(1,), timeout_s=30)
+
+
+def maintenance(site):
+    """Drains a guest, and restores a backup that lists a guest."""
+    site.start("--poll=1s")
+    deploy(site, 1)
+    first = site.until("a guest serves", lambda: serving(site))[0]["name"]
+    site.rowen(f"node drain {first}")
+    site.until("the instance has moved", lambda: [node["name"] for node in serving(site)] != [first], 40)
+    assert serving(site)
+    site.shell(". rowen-guest/env; echo a long passphrase >phrase; rowen cluster backup saved --passphrase-file phrase")
+    site.stop()
+    site.shell("rm -r rowen-guest; rowen cluster restore saved --dir rowen-guest/replica --listen 0.0.0.0:7077 "
+               "--advertise login:7077 --passphrase-file phrase --yes")
+    site.start("--poll=1s")
+    site.rowen(f"node undrain {first}")
+    site.rowen("filler scale sim 4")
+    site.until("all nodes serve", lambda: len(serving(site)) == 4, 60)
+    site.stop()
+
+
 def time_limit(site):
     """The next guest is ready before the first one reaches its limit."""
     site.start("--poll=1s", "--time=1m")
@@ -222,7 +259,7 @@ def time_limit(site):
 
 
 def main():
-    scenarios = [partition, part_of_a_node, lifecycle, early_exits, time_limit, tutorial]
+    scenarios = [partition, part_of_a_node, lifecycle, early_exits, interference, maintenance, time_limit, tutorial]
     by_name = {one.__name__: one for one in [*scenarios, preemptions]}
     scenarios = [by_name[name] for name in sys.argv[1:]] or scenarios
     testbed.require_namespaces()

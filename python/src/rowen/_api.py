@@ -195,6 +195,10 @@ class Api:
         """Change a filler's number of instances."""
         return self._http.write("POST", path("fillers", name, "scale"), body_of(body), idempotency_key, {})
 
+    def get_guests(self) -> Any:
+        """Show the guest nodes and their results."""
+        return self._http.get(path("guests"), {})
+
     def list_finished_jobs(self, **query: object) -> list[Any]:
         """List finished jobs, newest first. Query: me, name, queue, since, state, tasks, tenant, user, cursor,
         limit."""

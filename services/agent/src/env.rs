@@ -368,6 +368,13 @@ fn fencing(env: &mut Env, task: &DesiredTask, node: &Node<'_>, dir: &Path) {
         return set(env, "CUDA_VISIBLE_DEVICES", join(own));
     }
     let uuid = |gpu: &u32| node.gpu_uuids.get(gpu).cloned().unwrap_or_else(|| gpu.to_string());
+    let of_guest: Option<Vec<u32>> =
+        task.gpus.iter().map(|gpu| crate::discover::slurm_index(&uuid(gpu))).collect();
+    let is_plain = is_bus_order && task.gpu_milli == 0 && task.container.is_empty();
+    if let Some(indexes) = of_guest.filter(|indexes| is_plain && !indexes.is_empty()) {
+        default(env, "CUDA_DEVICE_ORDER", "PCI_BUS_ID");
+        return set(env, "CUDA_VISIBLE_DEVICES", join(indexes.into_iter()));
+    }
     set(env, "CUDA_VISIBLE_DEVICES", join(task.gpus.iter().map(uuid)));
 }
 

@@ -47,10 +47,12 @@ pub struct Guest {
 pub struct Notice(Arc<OnceLock<(u64, bool)>>);
 
 impl Guest {
-    /// Runs `join`, and then the agent with the resulting configuration. No process of a task is left when this returns.
+    /// Runs `join`, and then the agent that it returns. No process of a task is left when this returns.
     pub async fn run(
         self,
-        join: impl Future<Output = anyhow::Result<crate::Config>>,
+        join: impl Future<
+            Output = anyhow::Result<futures::future::BoxFuture<'static, anyhow::Result<()>>>,
+        >,
     ) -> anyhow::Result<()> {
         let (mut preempt, mut release) =
             (signal(SignalKind::terminate())?, signal(SignalKind::interrupt())?);
@@ -61,8 +63,8 @@ impl Guest {
             tracing::info!(is_preemption, "received a signal; leaving within {} ms", self.grace_ms);
         });
         let visit = async {
-            let config = tokio::select! {
-                joined = timeout(JOIN_LIMIT, join) => joined.ok().context("cannot join the cluster; check that this node can reach the replicas")??,
+            let agent = tokio::select! {
+                joined = timeout(JOIN_LIMIT, join) => joined.ok().context("cannot join the cluster within two minutes; the warnings in the log name the cause")??,
                 _ = &mut signaled => return Ok(()),
             };
             // The agent ends the visit by itself, unless a disk or the GPU driver blocks it.
@@ -71,14 +73,17 @@ impl Guest {
                 sleep(Duration::from_millis(Visit::patience_ms(self.grace_ms))).await;
             };
             tokio::select! {
-                result = crate::run(config, Box::pin(std::future::pending())) => result,
+                result = agent => result,
                 () = overdue => Ok(()),
             }
         };
         let result = visit.await;
         // A process that survives SIGKILL keeps the Slurm job alive, so that Slurm does not reassign its GPUs at once.
-        let mut ending = process::Ending::default();
-        while !ending.kill(process::descendants(std::process::id().cast_signed())).is_empty() {
+        nix::sys::prctl::set_child_subreaper(true)?;
+        while let left = process::descendants(std::process::id().cast_signed())
+            && !left.is_empty()
+        {
+            left.into_iter().for_each(process::kill_now);
             sleep(Duration::from_millis(5)).await;
         }
         result
@@ -129,7 +134,7 @@ impl Stay {
     pub(crate) fn result(&self) -> anyhow::Result<()> {
         ensure!(
             self.visit.was_used || self.notice.0.get().is_some(),
-            "this guest received no instance; if a filler still lacks one, `rowen filler show` names the reason"
+            "this guest received no instance; see `rowen filler show`, and check the --cpus-per-task and --mem of its Slurm job"
         );
         Ok(())
     }

@@ -13,24 +13,38 @@ const PROBLEM_MS: u64 = 300_000;
 const MAX_FEEDERS: usize = 64;
 const MAX_PROBLEMS: usize = 8;
 
-/// The problems of each feeder, with the time of their report.
+/// The last report of each feeder, with its time.
 #[derive(Default)]
-pub(crate) struct Feeders(BTreeMap<String, (u64, Vec<String>)>);
+pub(crate) struct Feeders(BTreeMap<String, (u64, v1::ReportFeederRequest)>);
 
 impl Feeders {
     pub(crate) fn report(&mut self, report: &v1::ReportFeederRequest, now_ms: u64) {
         let name = format!("{:.64}", report.feeder);
         self.0.retain(|other, (at_ms, _)| *other != name && now_ms < *at_ms + PROBLEM_MS);
-        if !report.problems.is_empty() && self.0.len() < MAX_FEEDERS {
+        if (!report.queue.is_empty() || !report.problems.is_empty()) && self.0.len() < MAX_FEEDERS {
             let problems =
                 report.problems.iter().take(MAX_PROBLEMS).map(|text| format!("{text:.1000}"));
-            self.0.insert(name, (now_ms, problems.collect()));
+            let (problems, queue) = (problems.collect(), format!("{:.500}", report.queue));
+            self.0.insert(
+                name.clone(),
+                (now_ms, v1::ReportFeederRequest { feeder: name, problems, queue }),
+            );
         }
     }
 
     pub(crate) fn problems(&self, now_ms: u64) -> Vec<String> {
-        let current = self.0.values().filter(|(at_ms, _)| now_ms < at_ms + PROBLEM_MS);
-        current.flat_map(|(_, problems)| problems.clone()).collect()
+        self.current(now_ms).flat_map(|report| report.problems.clone()).collect()
+    }
+
+    pub(crate) fn queues(&self, now_ms: u64) -> Vec<String> {
+        self.current(now_ms).map(|report| format!("{}: {}", report.feeder, report.queue)).collect()
+    }
+
+    fn current(&self, now_ms: u64) -> impl Iterator<Item = &v1::ReportFeederRequest> {
+        self.0
+            .values()
+            .filter(move |(at_ms, _)| now_ms < at_ms + PROBLEM_MS)
+            .map(|(_, report)| report)
     }
 }
 
@@ -51,7 +65,7 @@ pub(crate) fn visit_report(node: NodeId, boot_id: &str, visit: &v1::Visit) -> Vi
     }
 }
 
-/// The response to `GetGuests`, without the problems.
+/// The response to `GetGuests`, without the feeders' reports.
 pub(crate) fn summary(view: &Cluster) -> v1::Guests {
     let totals = GuestTotals::until_now(view);
     v1::Guests {
@@ -70,7 +84,7 @@ pub(crate) fn summary(view: &Cluster) -> v1::Guests {
         held_gpu_ms: gpu_ms(totals.held_gpu_us),
         served_gpu_ms: gpu_ms(totals.served_gpu_us),
         earned_micros: (totals.earned_picos / 1_000_000) as u64,
-        problems: Vec::new(),
+        ..Default::default()
     }
 }
 
@@ -82,6 +96,7 @@ fn node(view: &Cluster, node: &Node) -> Option<v1::GuestNode> {
         job: guest.job.clone(),
         stage: match guest.stage {
             _ if node.liveness != Liveness::Up => "unreachable",
+            _ if !node.in_service() => "cordoned",
             VisitStage::Arriving => "arriving",
             VisitStage::Open => "open",
             VisitStage::Ending => "ending",
@@ -107,6 +122,8 @@ fn demand(view: &Cluster, filler: &Filler) -> Option<v1::GuestDemand> {
             workers: missing.saturating_mul(spec.workers()),
             gpu_milli: spec.resources.place_gpus() * spec.resources.taken_milli(),
             spans_nodes: spec.workers() > 1,
+            cpus: spec.resources.cpus,
+            memory_mib: spec.resources.memory_mib,
             stay_ms: spec.shortest_stay_ms(filler.warm_up_ms()),
         })
     };

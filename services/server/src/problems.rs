@@ -118,7 +118,7 @@ fn of_nodes(view: &Cluster, expired: &BTreeSet<String>) -> Vec<Problem> {
         let names: Vec<String> = view
             .nodes()
             .values()
-            .filter(|node| wanted(node) && !node.is_absent() && !expired.contains(&node.name))
+            .filter(|node| wanted(node) && !expired.contains(&node.name))
             .map(|node| node.name.clone())
             .collect();
         let list = words::shortened(&hostlist::compress(&names), LIST_CHARS);
@@ -138,7 +138,7 @@ fn of_nodes(view: &Cluster, expired: &BTreeSet<String>) -> Vec<Problem> {
         nodes(Kind::NodeDown, &|node| is_down(view, node), "down or unreachable"),
         nodes(
             Kind::NodeWithoutAgent,
-            &|node| node.liveness == Liveness::Unknown,
+            &|node| node.liveness == Liveness::Unknown && !node.is_guest(),
             "without an agent",
         ),
         nodes(Kind::NodeCordoned, &|node| node.duty != Duty::InService, "cordoned or drained"),

@@ -44,9 +44,7 @@ impl Cluster {
                 Ok(Reply::Done)
             }
             Hosting::Reserve(throughput) => {
-                self.reserve_throughput(throughput)?;
-                crate::Guest::drain_barred(self, outcome);
-                Ok(Reply::Done)
+                self.reserve_throughput(throughput).map(|()| Reply::Done)
             }
             Hosting::ReplaceInstance { instance, cause } => {
                 self.give_up_instance(

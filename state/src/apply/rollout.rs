@@ -151,14 +151,10 @@ impl Cluster {
         keep(&mut earlier, most - relieved, reason);
         let serving = serving(&present) + serving(&earlier);
         let lacking = most.saturating_sub(serving);
-        // No other work waits for the GPUs of a guest that is near its time limit, and another guest may arrive.
-        let is_ending = |id| {
-            self.nodes.get(id).is_some_and(|node| {
-                node.in_service() && node.visit_stage() == Some(crate::VisitStage::Ending)
-            })
-        };
+        // A replacement's guest is requested only now, and Slurm can take these GPUs at any time.
+        let is_guest = |id| self.nodes.get(id).is_some_and(crate::Node::is_guest);
         let is_stuck = !matches!(filler.reason, None | Some(Why::Pauses | Why::MakesRoom))
-            && !drained.iter().all(|one| one.nodes().any(is_ending));
+            && !drained.iter().all(|one| one.nodes().any(is_guest));
         let coming = if is_stuck { present.len() + earlier.len() - serving } else { lacking };
         keep(&mut drained, lacking.min(coming), StopReason::NodeDrained);
         go

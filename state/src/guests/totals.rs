@@ -13,7 +13,7 @@ use crate::{Allocation, AllocationId, Cluster, Node, WHOLE_MILLI};
 pub struct GuestTotals {
     /// The number of visits.
     pub visits: u64,
-    /// How often a guest has disappeared without reporting its departure.
+    /// How often a guest has disappeared without notice.
     pub losses: u64,
     /// The number of visits that Slurm's signal has ended.
     pub preemptions: u64,
@@ -51,12 +51,6 @@ impl GuestTotals {
         totals
     }
 
-    pub(super) fn preempted(&mut self, delay_ms: u64) {
-        self.preemptions += 1;
-        self.delay_ms = self.delay_ms.saturating_add(delay_ms);
-        self.longest_delay_ms = self.longest_delay_ms.max(delay_ms);
-    }
-
     /// Call this before a node is marked as reachable. It does nothing unless the node is a guest.
     pub(crate) fn connect(&mut self, node: &mut Node, boot_id: &str, now_ms: u64) {
         let (is_new, was_absent) = (node.boot_id != boot_id, node.is_absent());
@@ -74,9 +68,14 @@ impl GuestTotals {
     }
 
     /// Call this before a node is marked as lost.
-    pub(crate) fn disconnect(&mut self, node: &Node, now_ms: u64) {
+    pub(crate) fn disconnect(&mut self, node: &mut Node, now_ms: u64) {
         let stage = node.visit_stage().filter(|_| !node.is_absent());
-        self.losses += u64::from(stage.is_some_and(|stage| stage < VisitStage::Departed));
+        self.losses += u64::from(stage.is_some_and(|stage| stage < VisitStage::Leaving));
+        if let Some(delay_ms) = node.guest.as_mut().and_then(|guest| guest.delay_ms.take()) {
+            self.preemptions += 1;
+            self.delay_ms = self.delay_ms.saturating_add(delay_ms);
+            self.longest_delay_ms = self.longest_delay_ms.max(delay_ms);
+        }
         self.held_gpu_us += held_gpu_us(node, now_ms);
     }
 

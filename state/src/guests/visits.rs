@@ -20,7 +20,8 @@ impl VisitReport {
         let node = cluster.nodes.get_mut(self.node).expect("`is_news` found it");
         let instances = node.owners();
         let guest = node.guest.as_mut().expect("`is_news` found a visit");
-        (guest.job, guest.stage) = (clip(self.job.clone()), self.stage);
+        (guest.job, guest.stage, guest.delay_ms) =
+            (clip(self.job.clone()), self.stage, self.delay_ms);
         match self.stage {
             VisitStage::Arriving | VisitStage::Open => guest.open_until_ms = until_ms,
             VisitStage::Ending => {
@@ -33,7 +34,6 @@ impl VisitReport {
         if self.stage < VisitStage::Departed {
             return Ok(Reply::Done);
         }
-        self.delay_ms.into_iter().for_each(|delay_ms| cluster.meta.guests.preempted(delay_ms));
         cluster.node_lost(self.node, outcome)
     }
 }
@@ -62,20 +62,5 @@ impl Guest {
         let mut fabric = fabric.clone();
         fabric.nodes.extend(records.filter(|record| !listed.contains(&record.name)).cloned());
         fabric
-    }
-
-    /// Moves the instances that guests may no longer run to other nodes.
-    pub(crate) fn drain_barred(cluster: &mut Cluster, outcome: &mut Outcome) {
-        let instances =
-            cluster.rooms().guests().iter().flat_map(|pos| cluster.node_at(*pos).owners());
-        let barred = instances.filter(|id| {
-            cluster
-                .instance_with_filler(*id)
-                .is_some_and(|(one, filler)| !Guest::may_run(cluster, filler.spec_of(one)))
-        });
-        for id in barred.collect::<Vec<_>>() {
-            cluster.drain_instance(id, outcome);
-            outcome.replan = crate::Replan::All;
-        }
     }
 }

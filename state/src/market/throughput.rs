@@ -80,8 +80,12 @@ impl Cluster {
                 filler.state == FillerState::Active && new.is_served_by(filler.settings())
             });
             let filler = filler.ok_or(FieldError::invalid("filler", Problem::DoesNotServeBuyer))?;
-            if self.rooms().own_nodes() == 0 && !self.rooms().guests().is_empty() {
-                return Err(FieldError::invalid("filler", Problem::OnlyGuests).into());
+            let mut nodes = self.instances_of(filler).flat_map(crate::Allocation::nodes);
+            if !self.rooms().guests().is_empty()
+                && (self.rooms().own_nodes() == 0
+                    || nodes.any(|id| self.nodes.get(id).is_some_and(crate::Node::is_guest)))
+            {
+                return Err(FieldError::invalid("filler", Problem::RunsOnGuests).into());
             }
             // A revision on trial can replace the working one, or be rolled back to it.
             check_minimum(filler.settings(), &mut others().chain([new]))?;

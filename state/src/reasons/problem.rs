@@ -165,5 +165,5 @@ pub enum Problem {
     RunsPods,
     BatchesOff,
     StorageQuota { needed_mib: u64, limit_mib: u64 },
-    OnlyGuests,
+    RunsOnGuests,
 }

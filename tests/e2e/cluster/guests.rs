@@ -53,6 +53,7 @@ fn no_task_outlives_a_guest_however_it_leaves() {
     preempt(&mut site, task);
     site.wait_for(1, "node list", "nodes", |node| node["state"] == "absent");
     assert_eq!(json(&site, "status")["problems"], json!([]));
+    assert!(!site.run(0, "status").contains("GpuSlot"), "an invariant is broken");
 
     site.start("guest", &token, &guest("g1", "second"));
     let task = next_task(&site);
@@ -90,7 +91,7 @@ fn a_guest_and_its_credentials_serve_only_the_operators_fillers() {
     site.run(0, "buyer set acme --credit 1");
     deploy(&site, "foreign", " --set tenant=acme");
     deploy(&site, "slow", " --set warm_up=30m");
-    deploy(&site, "own", "");
+    deploy(&site, "own", " --set serve.model=own --set serve.engine=vllm");
     next_task(&site);
     let status = json(&site, "guest status");
     assert_eq!(
@@ -98,4 +99,8 @@ fn a_guest_and_its_credentials_serve_only_the_operators_fillers() {
         (&json!(1), &json!("slow"))
     );
     assert_eq!(json(&site, "job show 1")["state"], "queued");
+    site.run(0, "model price own --input 1 --output 1");
+    let reserved =
+        site.command("model reserve own --tenant acme --tpm 10k --per-hour 4").output().unwrap();
+    assert!(crate::rig::text(&reserved.stderr).contains("runs on guests"), "{reserved:?}");
 }

@@ -81,7 +81,7 @@ mod tests {
         // Its step `status` is the preview, and the other steps refuse to lock anybody out.
         "cluster replace-ca",
         // They are long-running services or their helpers.
-        "serve, agent, gateway, shim, probe-gpus, demo-worker, demo-filler, cluster-guard",
+        "serve, agent, gateway, guest, guest status, shim, probe-gpus, demo-worker, demo-filler, cluster-guard",
     ];
 
     /// The names of the commands below `parent` that can be run.

@@ -33,6 +33,10 @@ pub(crate) fn status(guests: &Guests, colour: bool) -> Printable {
         ),
         ("Unmet demand", missing.collect::<Vec<_>>().join(", ")),
     ];
+    pairs.extend(guests.feeders.iter().map(|queue| ("Feeder", queue.clone())));
+    pairs.extend(
+        guests.feeders.is_empty().then(|| ("Feeder", "none; start one with `rowen guest`".into())),
+    );
     pairs.extend(guests.problems.iter().map(|problem| ("Problem", problem.clone())));
     let rows = guests.nodes.iter().map(|node| {
         let texts = [&node.name, &node.job, &node.stage].map(word);

@@ -43,6 +43,12 @@ pub(super) fn run(global: &GlobalArgs, args: GuestArgs) -> Outcome {
         }
         let partition = partition?;
         rowen_terminal::note(&partition.summary(&args.partition));
+        if partition.signals_engines {
+            rowen_terminal::note(
+                "warning: Slurm signals engines directly, so a preemption fails the streams that cannot be continued; \
+                 use proctrack/cgroup without SignalChildrenProcesses",
+            );
+        }
         if !args.check {
             let _logging = logging::start("rowen-guest");
             Box::pin(feeder::run(&args, slurm, partition, &global.cluster)).await?;

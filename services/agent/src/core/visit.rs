@@ -106,9 +106,8 @@ impl Visit {
             stage: self.stage.into(),
             remaining_ms: next_ms.saturating_sub(now),
             delay_ms: self
-                .exited_at_ms
-                .filter(|_| self.is_preempted)
-                .map(|ms| ms - self.leave_at_ms),
+                .is_preempted
+                .then(|| self.exited_at_ms.map_or(self.grace_ms, |ms| ms - self.leave_at_ms)),
         }
     }
 
@@ -125,6 +124,6 @@ impl Visit {
 
     /// Killed processes need the rest of the grace time to release their GPUs.
     fn kill_at_ms(&self) -> u64 {
-        self.leave_at_ms + self.grace_ms * 7 / 10
+        self.leave_at_ms + self.grace_ms * 6 / 10
     }
 }

@@ -55,3 +55,11 @@ pub(super) fn includes(index: u32, uuid: impl Fn() -> Option<String>) -> bool {
     };
     std::env::var(VARIABLE).map_or(true, |list| list.split(',').any(is_same))
 }
+
+/// The index under which Slurm has assigned a GPU to this guest. Both Slurm and discovery use the order of the PCI bus.
+pub(crate) fn slurm_index(uuid: &str) -> Option<u32> {
+    let mut indexes: Vec<u32> =
+        GIVEN.get()?.split(',').map(|item| item.parse().ok()).collect::<Option<_>>()?;
+    indexes.sort_unstable();
+    indexes.get(RESOLVED.get()?.split(',').position(|own| own == uuid)?).copied()
+}

@@ -74,6 +74,7 @@ impl<'v> Classifier<'v> {
     }
 
     pub(crate) fn count(&mut self, nodes: impl Iterator<Item = &'v Node>) -> v1::GpuUse {
+        let nodes = nodes.filter(|node| !node.is_absent());
         let mut counts = [0; 6];
         for node in nodes {
             self.uses(node).for_each(|one| counts[one as usize] += 1);

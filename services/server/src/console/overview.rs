@@ -26,9 +26,7 @@ const KEPT: Duration = Duration::from_secs(1);
 pub(crate) async fn sample(server: Arc<Server>) {
     loop {
         tokio::time::sleep(SAMPLE_PERIOD).await;
-        let count = |view: &Cluster| {
-            Classifier::new(view).count(view.nodes().values().filter(|node| !node.is_absent()))
-        };
+        let count = |view: &Cluster| Classifier::new(view).count(view.nodes().values());
         let gpus = server.scan(&Principal::own("console"), &server.view(), count).await;
         let mut history = lock(&server.overviews.history);
         if history.len() == MAX_SAMPLES {
@@ -64,9 +62,7 @@ fn summarize(server: &Server, view: &Cluster) -> v1::Overview {
     let (troubled_nodes, troubled_node_count) = super::troubled_nodes::list(view);
     v1::Overview {
         now_ms: unix_s() * 1_000,
-        gpus: Some(
-            Classifier::new(view).count(view.nodes().values().filter(|node| !node.is_absent())),
-        ),
+        gpus: Some(Classifier::new(view).count(view.nodes().values())),
         history,
         nodes: view.nodes().len() as u32,
         jobs_queued,

@@ -115,8 +115,10 @@ impl v1::node_service_server::NodeService for NodeApi {
     ) -> Result<Response<v1::Guests>, Status> {
         let view = self.0.read_at_leader(&request).await?;
         let summary = self.0.scan(&principal(&request)?, &view, guests::summary).await?;
-        let problems = self.0.leading().map(|leading| lock(&leading.feeders).problems(boot_ms()));
-        Ok(view.answer(v1::Guests { problems: problems.unwrap_or_default(), ..summary }))
+        let leading = self.0.require_leading()?;
+        let reports = lock(&leading.feeders);
+        let (problems, feeders) = (reports.problems(boot_ms()), reports.queues(boot_ms()));
+        Ok(view.answer(v1::Guests { problems, feeders, ..summary }))
     }
 
     async fn report_feeder(

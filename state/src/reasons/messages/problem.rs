@@ -459,9 +459,9 @@ pub(crate) fn describe(problem: &Problem, words: Option<&Words<'_>>) -> (String,
             "no active filler with this name serves the model to the buyer",
             "see `rowen model list`",
         ),
-        Problem::OnlyGuests => pair(
-            "all nodes are guests, which never serve reserved throughput",
-            "add a node of your own first",
+        Problem::RunsOnGuests => pair(
+            "runs on guests, which never serve reserved throughput",
+            "move it to your own nodes by excluding the label `guest`, or deploy a second filler",
         ),
         Problem::NoThroughputReserved => {
             pair("the buyer has no reserved throughput for this model", "see `rowen buyer list`")

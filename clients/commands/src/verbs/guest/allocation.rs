@@ -1,8 +1,8 @@
 //! `agent --guest`: reads the Slurm job that the agent runs in, and confines the agent to it.
 
 use std::{
-    fs::{self, DirBuilder, File, TryLockError},
-    os::unix::fs::{DirBuilderExt as _, MetadataExt as _, PermissionsExt as _},
+    fs::{DirBuilder, File, TryLockError},
+    os::unix::fs::{DirBuilderExt as _, MetadataExt as _},
     path::Path,
     time::Duration,
 };
@@ -78,7 +78,7 @@ pub(crate) async fn run(
         }
         config.guest = Some(guest);
         Box::pin(prepare_guest(&mut config, token)).await?;
-        Ok(config)
+        Ok(rowen_agent::run(config, Box::pin(std::future::pending())))
     });
     Box::pin(visit).await
 }
@@ -128,7 +128,12 @@ pub(super) fn private_dir(dir: &Path) -> Result<()> {
         "{} belongs to another user; choose another directory",
         dir.display()
     );
-    Ok(fs::set_permissions(dir, fs::Permissions::from_mode(0o700))?)
+    ensure!(
+        dir.metadata()?.mode() & 0o002 == 0,
+        "all users can write to {}; choose another directory",
+        dir.display()
+    );
+    Ok(())
 }
 
 fn variable(name: &str) -> Option<String> {

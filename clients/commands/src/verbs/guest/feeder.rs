@@ -47,6 +47,8 @@ struct Feeder<'a> {
     logs: VecDeque<PathBuf>,
     polled_at_ms: Option<u64>,
     problems: Vec<String>,
+    /// The last [`Round::queue`].
+    queue: String,
 }
 
 /// Runs until SIGTERM or Ctrl-C, and then cancels the jobs.
@@ -64,13 +66,24 @@ pub(super) async fn run(
         .shared_dir
         .as_ref()
         .map_or(Ok(dir.join("jobs")), |shared| absolute(shared.join(&name)))?;
-    private_dir(&shared)?;
+    ensure!(
+        !shared.to_string_lossy().contains(['%', '\\']),
+        "Slurm cannot write logs to {}; choose a --shared-dir without % and \\",
+        shared.display()
+    );
+    ensure!(args.node_dir.is_absolute(), "--node-dir: must be an absolute path");
+    ensure!(
+        args.sbatch
+            .iter()
+            .all(|word| !word.starts_with("--export") || word.starts_with("--export=ALL")),
+        "guests need this command's environment; use --export=ALL,NAME=VALUE to add a variable"
+    );
     let mut services = Services::default();
     let client = match args.connect {
         true => cluster.client(),
         false => services.start(args, &slurm.rowen, &dir).await?,
     };
-    let (jobs, token, logs, polled_at_ms, problems) = Default::default();
+    let (jobs, token, logs, polled_at_ms, problems, queue) = Default::default();
     let mut feeder = Feeder {
         args,
         slurm,
@@ -83,9 +96,10 @@ pub(super) async fn run(
         logs,
         polled_at_ms,
         problems,
+        queue,
     };
-    feeder.renew_token().await.context("guests need a cluster with TLS and join tokens")?;
     feeder.write_script()?;
+    feeder.renew_token().await.context("guests need a cluster with TLS and join tokens")?;
     tracing::info!("submitting Slurm jobs named {} while fillers lack instances", feeder.name);
     while timeout(TURN, &mut interrupted).await.is_err() {
         services.revive();
@@ -134,7 +148,7 @@ impl Feeder<'_> {
         if self.polled_at_ms.is_some_and(|at_ms| {
             is_idle || boottime_ms() < at_ms + self.args.poll.as_millis() as u64
         }) {
-            return Ok(());
+            return self.report(self.problems.clone()).await;
         }
         let problems = self
             .round()
@@ -153,13 +167,21 @@ impl Feeder<'_> {
             .for_each(|problem| tracing::warn!("{problem}"));
         self.problems.clone_from(&problems);
         self.client
-            .report_feeder(v1::ReportFeederRequest { feeder: self.name.clone(), problems })
+            .report_feeder(v1::ReportFeederRequest {
+                feeder: self.name.clone(),
+                problems,
+                queue: self.queue.clone(),
+            })
             .await?;
         Ok(())
     }
 
     /// Returns the current problems.
     async fn round(&mut self) -> Result<Vec<String>> {
+        // Sites purge old files from shared directories.
+        if !self.shared.join("job.sh").exists() {
+            self.write_script()?;
+        }
         self.renew_token().await?;
         let (queue, now_ms) = (self.slurm.jobs(&self.name).await?, boottime_ms());
         for (job, has_failed) in self.jobs.take_ended(&queue) {
@@ -182,6 +204,7 @@ impl Feeder<'_> {
                 break;
             }
         }
+        self.queue = round.queue;
         Ok(round.problems)
     }
 
@@ -223,12 +246,17 @@ impl Feeder<'_> {
     async fn submit(&mut self, round: &Round) -> Result<()> {
         let (args, shared) = (self.args, self.shared.display());
         let is_given = |prefix: &str| args.sbatch.iter().any(|word| word.starts_with(prefix));
-        let mut options = vec![
-            format!("--gres=gpu:{}", args.gpus.unwrap_or(round.request.gpus)),
-            format!("--time-min={}", round.shortest_ms.div_ceil(60_000)),
-        ];
+        let mut options = vec![format!("--gres=gpu:{}", args.gpus.unwrap_or(round.request.gpus))];
         options.extend(args.gpus.is_none().then(|| "--exclusive".into()));
-        options.extend((args.gpus.is_none() && !is_given("--mem")).then(|| "--mem=0".into()));
+        // With `--mem=0`, a job has all memory of its node.
+        let (cpus, memory_mib) =
+            args.gpus.map_or((0, 0), |_| (round.request.cpus, round.request.memory_mib));
+        options
+            .extend((cpus > 0 && !is_given("--cpus")).then(|| format!("--cpus-per-task={cpus}")));
+        options.extend(
+            ((args.gpus.is_none() || memory_mib > 0) && !is_given("--mem"))
+                .then(|| format!("--mem={memory_mib}")),
+        );
         options.extend(
             (!round.request.excluded.is_empty())
                 .then(|| format!("--exclude={}", round.request.excluded.join(","))),
@@ -259,7 +287,6 @@ impl Feeder<'_> {
     }
 
     fn write_script(&self) -> Result<()> {
-        ensure!(self.args.node_dir.is_absolute(), "--node-dir: must be an absolute path");
         let agent = [
             self.slurm.rowen.display().to_string(),
             "agent".into(),
@@ -268,12 +295,16 @@ impl Feeder<'_> {
             format!("--dir={}", self.args.node_dir.join(&self.name).display()),
             format!("--join-token-file={}", self.shared.join("token").display()),
         ];
+        let quoted = |word: String| words::command(&[word]);
         let script = format!(
-            "#!/bin/sh\n# Slurm sends its first signal only to steps. This step takes all resources of the job.\n\
-             exec {} --export=ALL --cpu-bind=none --mpi=none --whole ${{SLURM_GPUS_ON_NODE:+--gres=gpu:$SLURM_GPUS_ON_NODE}} {}\n",
-            words::command(&[self.slurm.program("srun")?.display().to_string()]),
+            "#!/bin/sh\npartition={} qos={} srun={}\nset -- {}\n{}",
+            quoted(self.args.partition.clone()),
+            quoted(self.args.qos.as_deref().unwrap_or("").to_lowercase()),
+            quoted(self.slurm.program("srun")?.display().to_string()),
             words::command(&[&agent[..], &self.args.agent_arg].concat()),
+            include_str!("job.sh"),
         );
+        private_dir(&self.shared)?;
         write_secret(&self.shared.join("job.sh"), &script)
     }
 
@@ -337,6 +368,7 @@ impl Feeder<'_> {
         let _ = timeout(limit, drain).await; // The next command ends any remaining job.
         let canceled = self.slurm.on_own_jobs("scancel", &self.name, &["--quiet"]).await;
         self.token.clear();
+        self.queue.clear();
         let _ = fs::remove_file(self.shared.join("token"));
         if let Err(error) = async {
             self.revoke_other_tokens().await?;

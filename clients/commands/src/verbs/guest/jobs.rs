@@ -13,6 +13,8 @@ use super::{partition::Partition, slurm::Job};
 const MAX_PENDING: usize = 16;
 /// The failures in a row that cause a backoff and a problem.
 const FAILURES: u32 = 3;
+/// The failures after which a node is excluded.
+const NODE_FAILURES: u32 = 2;
 const FIRST_BACKOFF_MS: u64 = 30_000;
 /// The longest backoff, and the time for which a failing node is excluded.
 const LONGEST_BACKOFF_MS: u64 = 600_000;
@@ -42,6 +44,9 @@ pub(super) struct Jobs {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Request {
     pub(super) gpus: u32,
+    /// The cores and memory with which instances can use all GPUs of a guest. 0 if they claim none.
+    pub(super) cpus: u64,
+    pub(super) memory_mib: u64,
     pub(super) excluded: Vec<String>,
 }
 
@@ -50,9 +55,9 @@ pub(super) struct Request {
 pub(super) struct Round {
     pub(super) submit: usize,
     pub(super) request: Request,
-    /// The shortest useful time limit. Backfill can shorten a job to it.
-    pub(super) shortest_ms: u64,
     pub(super) cancel: Vec<String>,
+    /// Describes the pending jobs.
+    pub(super) queue: String,
     pub(super) problems: Vec<String>,
 }
 
@@ -131,18 +136,31 @@ impl Jobs {
         let mut problems: Vec<String> =
             guests.demand.iter().filter_map(|one| misfit(one, partition)).collect();
         let demand = || guests.demand.iter().filter(|one| misfit(one, partition).is_none());
+        let connected: BTreeMap<&str, _> =
+            guests.nodes.iter().map(|node| (&*node.job, node)).collect();
+        let cordoned = queue
+            .iter()
+            .filter(|job| connected.get(&*job.id).is_some_and(|node| node.stage == "cordoned"));
+        self.nodes.extend(cordoned.map(|job| (job.node.clone(), (NODE_FAILURES, now_ms))));
         self.nodes.retain(|_, (_, at_ms)| now_ms < *at_ms + LONGEST_BACKOFF_MS);
         // Slurm offers a broken node again and again. If most nodes fail, the cause is elsewhere.
-        let failing =
-            self.nodes.iter().filter(|(_, (count, _))| *count >= 2).map(|(name, _)| name.clone());
+        let failing = self
+            .nodes
+            .iter()
+            .filter(|(_, (count, _))| *count >= NODE_FAILURES)
+            .map(|(name, _)| name.clone());
         let request = Request {
             gpus: demand().map(|one| one.gpu_milli.div_ceil(1_000)).fold(1, u32::max),
+            cpus: demand()
+                .map(|one| u64::from(one.cpus) * per_job(one, partition.gpus))
+                .fold(0, u64::max),
+            memory_mib: demand()
+                .map(|one| one.memory_mib * per_job(one, partition.gpus))
+                .fold(0, u64::max),
             excluded: failing.take(partition.nodes / 2).collect(),
         };
         let is_outdated = self.request.replace(request.clone()).as_ref() != Some(&request);
 
-        let connected: BTreeMap<&str, _> =
-            guests.nodes.iter().map(|node| (&*node.job, node)).collect();
         let is_coming = |job: &&Job| match connected.get(&*job.id) {
             Some(node) => node.stage == "open" && node.instances == 0,
             None => {
@@ -161,6 +179,7 @@ impl Jobs {
         problems.extend(blocked.map(|Job { id, reason, .. }| {
             format!("guest job {id} cannot start: {reason}; see `scontrol show job {id}`")
         }));
+        let reason = pending.first().map(|job| format!(" ({})", job.reason)).filter(|_| wanted > 0);
         for job in pending {
             if kept < wanted && !is_outdated {
                 kept += 1;
@@ -180,8 +199,12 @@ impl Jobs {
                 self.failures, self.last_failure
             ));
         }
-        let shortest_ms = demand().map(|one| length_ms(one, partition)).max().unwrap_or(0);
-        Round { submit, request, shortest_ms, cancel, problems }
+        let mut queue =
+            words::count((kept + submit) as u64, "pending job") + &reason.unwrap_or_default();
+        if wanted > kept && self.active.len() >= max_jobs {
+            queue += "; --max-jobs is reached";
+        }
+        Round { submit, request, cancel, queue, problems }
     }
 
     fn retry_at_ms(&self) -> u64 {
@@ -201,22 +224,25 @@ fn is_blocked(job: &Job) -> bool {
 
 /// The number of jobs that the missing instances fill, in thousandths.
 fn job_milli(demand: &GuestDemand, gpus: u32) -> u64 {
-    let per_job = if demand.spans_nodes {
+    (u64::from(demand.workers) * 1_000 / per_job(demand, gpus)).max(1)
+}
+
+/// The number of a filler's workers that fit into one job.
+fn per_job(demand: &GuestDemand, gpus: u32) -> u64 {
+    if demand.spans_nodes {
         1
     } else {
         u64::from(gpus) * 1_000 / u64::from(demand.gpu_milli.max(1))
-    };
-    (u64::from(demand.workers) * 1_000 / per_job).max(1)
-}
-
-fn length_ms(demand: &GuestDemand, partition: Partition) -> u64 {
-    Visit::length_ms(demand.stay_ms, partition.grace_ms) + ARRIVAL_MS
+    }
 }
 
 /// Why no guest can run a filler.
 fn misfit(demand: &GuestDemand, partition: Partition) -> Option<String> {
-    let (name, gpus, needed_ms) =
-        (&demand.filler, demand.gpu_milli.div_ceil(1_000), length_ms(demand, partition));
+    let (name, gpus, needed_ms) = (
+        &demand.filler,
+        demand.gpu_milli.div_ceil(1_000),
+        Visit::length_ms(demand.stay_ms, partition.grace_ms) + ARRIVAL_MS,
+    );
     if gpus > partition.gpus {
         return Some(format!(
             "filler {name} needs {gpus} GPUs on one node, but a guest has at most {}",

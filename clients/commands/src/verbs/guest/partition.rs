@@ -21,6 +21,8 @@ pub(super) struct Partition {
     pub(super) gpus: u32,
     /// The number of nodes with GPUs.
     pub(super) nodes: usize,
+    /// Whether Slurm's signal reaches every process of a job, so that instances cannot drain.
+    pub(super) signals_engines: bool,
 }
 
 /// The settings of the cluster or of a partition.
@@ -36,6 +38,13 @@ impl Partition {
             !config.get("KillWait").is_empty(),
             "`scontrol show config` lists no KillWait; check that PATH has the site's own Slurm"
         );
+        ensure!(
+            !config.get("PreemptParameters").contains("min_exempt_priority")
+                && !config.get("PreemptMode").contains("PRIORITY"),
+            "a guest's priority could protect it from preemption; remove min_exempt_priority from PreemptParameters, and PRIORITY from PreemptMode"
+        );
+        let signals_engines = config.get("ProctrackType") == "proctrack/linuxproc"
+            || config.get("SignalChildrenProcesses") == "yes";
         let all = site.partitions.lines().map(|line| Settings::parse(line.split_whitespace()));
         let all: BTreeMap<&str, Settings<'_>> =
             all.map(|one| (one.get("PartitionName"), one)).collect();
@@ -69,6 +78,7 @@ impl Partition {
             time_limit_ms: minutes * 60_000,
             gpus,
             nodes: nodes.len(),
+            signals_engines,
         })
     }
 
@@ -100,7 +110,7 @@ fn missing_lines(
 ) -> Vec<String> {
     let by_qos = config.get("PreemptType") == "preempt/qos";
     let is_off = !by_qos && config.get("PreemptType") != "preempt/partition_prio";
-    let is_exempt = seconds(config.get("PreemptExemptTime")).is_ok_and(|time| time > Some(0));
+    let is_exempt = is_positive(config.get("PreemptExemptTime"));
     let mut lines = selected([
         (is_off, "PreemptType=preempt/partition_prio"),
         (is_off, "PreemptMode=CANCEL"),
@@ -161,12 +171,16 @@ fn selected<const N: usize>(settings: [(bool, &str); N]) -> Vec<String> {
 fn qos_grace_s(site: &Site, name: Option<&str>, config: &Settings<'_>) -> Result<u64> {
     let name =
         name.context("Slurm uses preempt/qos; name a preemptible QOS with --qos")?.to_lowercase();
-    let [_, _, grace, mode] = rows(&site.qos).find(|[own, ..]: &[&str; 4]| *own == name).with_context(|| {
+    let [_, _, grace, mode, exempt] = rows(&site.qos).find(|[own, ..]: &[&str; 5]| *own == name).with_context(|| {
         format!("there is no QOS {name}; run `sacctmgr add qos {name} PreemptMode=cancel GraceTime=10`")
     })?;
     ensure!(
         ends_job(if mode == "cluster" { config.get("PreemptMode") } else { mode }),
         "preemption does not end the jobs of QOS {name}; run `sacctmgr modify qos {name} set PreemptMode=cancel`"
+    );
+    ensure!(
+        !is_positive(exempt),
+        "QOS {name} delays preemption; run `sacctmgr modify qos {name} set PreemptExemptTime=-1`"
     );
     let waiting = rows(&site.qos).filter(|[other, victims, _, _]| {
         *other != name && victims.split(',').all(|one| one != name)
@@ -179,9 +193,14 @@ fn qos_grace_s(site: &Site, name: Option<&str>, config: &Settings<'_>) -> Result
     Ok(seconds(grace).ok().flatten().unwrap_or(0))
 }
 
-/// A suspended guest would keep its GPUs.
+fn is_positive(time: &str) -> bool {
+    seconds(time).is_ok_and(|time| time > Some(0))
+}
+
+/// A suspended guest would keep its GPUs, and with `PRIORITY`, some jobs cannot preempt it.
 fn ends_job(mode: &str) -> bool {
-    mode.to_uppercase().split(',').any(|word| ["CANCEL", "REQUEUE"].contains(&word))
+    let has = |flag| mode.split(',').any(|word| word.eq_ignore_ascii_case(flag));
+    (has("CANCEL") || has("REQUEUE")) && !has("PRIORITY")
 }
 
 /// The GPUs in a list such as `gpu:h100:4(S:0,1),shard:8`.

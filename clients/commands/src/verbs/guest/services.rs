@@ -74,6 +74,7 @@ impl Services {
         std::net::TcpListener::bind(listen).with_context(|| {
             format!("cannot listen on {listen}; choose another address with --listen")
         })?;
+        let is_new = !dir.join("replica/data").exists();
         super::allocation::private_dir(&dir.join("replica"))?;
         let mut replica = command(&[
             "serve",
@@ -98,6 +99,26 @@ impl Services {
         .await?;
         self.issue(&tls)?;
 
+        let (env, key) = (dir.join("env"), dir.join("trial.key"));
+        if is_new {
+            // Guests have no witnesses, so a stall of a busy login node would otherwise stop every instance.
+            output(
+                "rowen cluster set-timing",
+                &mut command(&["cluster", "set-timing", "--node-lease", "1m"]),
+            )
+            .await?;
+            output("rowen buyer set", &mut command(&["buyer", "set", "trial", "--credit", "10"]))
+                .await?;
+            write_secret(
+                &key,
+                &output(
+                    "rowen key create",
+                    &mut command(&["key", "create", "trial", "--tenant", "trial"]),
+                )
+                .await?,
+            )?;
+        }
+
         let address = dir.join("gateway/address");
         let _ = fs::remove_file(&address);
         let mut gateway = command(&["gateway", "--listen", &args.gateway_listen]);
@@ -115,19 +136,6 @@ impl Services {
             .await
             .context("check --gateway-listen and --gateway-arg")?;
 
-        let (env, key) = (dir.join("env"), dir.join("trial.key"));
-        if !env.exists() && !key.exists() {
-            output("rowen buyer set", &mut command(&["buyer", "set", "trial", "--credit", "10"]))
-                .await?;
-            write_secret(
-                &key,
-                &output(
-                    "rowen key create",
-                    &mut command(&["key", "create", "trial", "--tenant", "trial"]),
-                )
-                .await?,
-            )?;
-        }
         let variables = [
             ("ADDR", addr.clone()),
             ("TLS", operator.display().to_string()),

@@ -34,7 +34,7 @@ pub(super) struct Site {
     pub(super) partitions: String,
     /// Lines of `NODE|PARTITION|GRES`.
     pub(super) nodes: String,
-    /// Lines of `NAME|PREEMPT|GRACE|MODE`.
+    /// Lines of `NAME|PREEMPT|GRACE|MODE|EXEMPT_TIME`.
     pub(super) qos: String,
 }
 
@@ -98,7 +98,12 @@ impl Slurm {
                 true => {
                     self.run(
                         "sacctmgr",
-                        &["-nP", "show", "qos", "format=Name,Preempt,GraceTime,PreemptMode"],
+                        &[
+                            "-nP",
+                            "show",
+                            "qos",
+                            "format=Name,Preempt,GraceTime,PreemptMode,PreemptExemptTime",
+                        ],
                     )
                     .await?
                 }

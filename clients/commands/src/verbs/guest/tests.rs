@@ -30,6 +30,9 @@ fn a_partition_that_could_delay_other_jobs_is_rejected() {
     check(&[("= 00:00:00", "= 00:05:00")], "PreemptExemptTime=0");
     check(&[("guest", "other")], "PartitionName=guest Nodes=n1 ");
     let by_qos = ("partition_prio", "qos");
+    check(&[by_qos, ("20|cluster|", "20|cluster|01:00:00")], "PreemptExemptTime=-1");
+    check(&[("= CANCEL", "= CANCEL,PRIORITY")], "remove min_exempt_priority");
+    check(&[("30 sec", "30 sec\nProctrackType = proctrack/linuxproc")], "signals_engines: true");
     check(&[by_qos], "grace_ms: 20000");
     check(&[by_qos, ("normal|low", "normal|lower")], "modify qos normal set Preempt+=low");
 }
@@ -107,4 +110,19 @@ fn failures_cause_a_backoff_until_a_guest_serves_but_preemptions_do_not() {
     guests.nodes.push(GuestNode { job: "9".into(), instances: 1, ready: 1, ..Default::default() });
     let healed = round(&mut jobs, "9|RUNNING|n2|None", &guests, 70);
     assert_eq!((healed.submit, healed.problems.len()), (2, 0));
+}
+
+#[test]
+fn a_cordoned_guest_is_replaced_on_another_node() {
+    let mut guests = wanting(1, 8);
+    guests.nodes.push(GuestNode {
+        job: "9".into(),
+        stage: "cordoned".into(),
+        ..Default::default()
+    });
+    let round = round(&mut Jobs::default(), "9|RUNNING|n2|None", &guests, 0);
+    assert_eq!(
+        (round.submit, &*round.request.excluded.concat(), &*round.queue),
+        (1, "n2", "1 pending job")
+    );
 }
