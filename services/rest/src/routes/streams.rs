@@ -105,13 +105,18 @@ async fn stream_job_logs(
         gaps: true,
         step: options.step,
     };
-    if !options.follow || job.attempt > 0 || job.array.is_some() || has_ended(job.state()) {
+    // The node of a starting job may not have received its task yet.
+    let is_latest = request.attempt == 0;
+    let has_no_log = move |job: &v1::Job| {
+        job.attempt == 0 || (is_latest && job.state() == v1::JobState::Starting)
+    };
+    if !options.follow || !has_no_log(&job) || job.array.is_some() || has_ended(job.state()) {
         let lines = call.jobs().read_logs(request).await?.into_inner();
         return Ok(Lines::new(log_lines(lines, options.follow)));
     }
     let started = async move {
         let mut states = watch(&call, request.id.clone()).await?;
-        while states.message().await?.is_some_and(|job| job.attempt == 0) {}
+        while states.message().await?.is_some_and(|job| has_no_log(&job)) {}
         Ok::<_, Error>(log_lines(call.jobs().read_logs(request).await?.into_inner(), true))
     };
     Ok(Lines::new(stream::once(started).try_flatten()))
