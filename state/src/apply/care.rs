@@ -20,7 +20,10 @@ impl Cluster {
             Care::Repair { node, .. } | Care::EndRepair { node, .. } => *node,
             Care::Test(node) | Care::Trust(node) | Care::BeginRepair(node) => *node,
         };
-        self.nodes.get(id).ok_or(Absent::Node(id))?;
+        let node = self.nodes.get(id).ok_or(Absent::Node(id))?;
+        if node.is_guest() && matches!(command, Care::Repair { .. } | Care::Test(_)) {
+            return Err(crate::FieldError::invalid("node", crate::Problem::IsGuest).into());
+        }
         match command {
             Care::Report(report) => self.check_report(report, outcome),
             Care::Repair { reason, is_planned: true, .. } => {

@@ -38,7 +38,13 @@ impl Cluster {
     pub(super) fn undrain_node(&mut self, id: NodeId) -> Answer {
         self.set_duty(id, Duty::InService, "")?;
         self.clear_of_blame(id);
-        self.undrain_instances(id);
+        if self
+            .nodes
+            .get(id)
+            .is_some_and(|node| node.visit_stage() < Some(crate::VisitStage::Ending))
+        {
+            self.undrain_instances(id);
+        }
         Ok(Reply::Done)
     }
 

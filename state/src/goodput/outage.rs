@@ -60,7 +60,10 @@ impl Cluster {
         let outages = &mut self.care.outages;
         if let Some(span) = outages.network.as_mut().filter(|_| outages.network_is_down) {
             span.to_ms = self.meta.now_ms;
-            let silent = self.nodes.values().filter(|node| node.liveness == Liveness::Silent);
+            let silent = self
+                .nodes
+                .values()
+                .filter(|node| node.liveness == Liveness::Silent && !node.is_guest());
             outages.network_is_down = is_most(silent.count(), self.derived.rooms.own_nodes());
         }
     }

@@ -166,4 +166,5 @@ pub enum Problem {
     BatchesOff,
     StorageQuota { needed_mib: u64, limit_mib: u64 },
     RunsOnGuests,
+    IsGuest,
 }

@@ -86,6 +86,10 @@ fn a_guest_and_its_credentials_serve_only_the_operators_fillers() {
     site.rejects(&guests, &guest("n1", "g2"), "belongs to another machine");
     site.run(4, "node list --tls g1/g1/tls");
     site.run(0, "fabric set own.yaml");
+    for line in ["node repair g1 --reason fan", "node test g1"] {
+        let refused = site.command(line).output().unwrap();
+        assert!(crate::rig::text(&refused.stderr).contains("is a guest"), "{refused:?}");
+    }
 
     site.command("submit --gpus 1 -- true").output().unwrap();
     site.run(0, "buyer set acme --credit 1");

@@ -459,6 +459,10 @@ pub(crate) fn describe(problem: &Problem, words: Option<&Words<'_>>) -> (String,
             "no active filler with this name serves the model to the buyer",
             "see `rowen model list`",
         ),
+        Problem::IsGuest => pair(
+            "is a guest, which Rowen neither tests nor repairs",
+            "use `rowen node drain`, and report the fault to the site's operators",
+        ),
         Problem::RunsOnGuests => pair(
             "runs on guests, which never serve reserved throughput",
             "move it to your own nodes by excluding the label `guest`, or deploy a second filler",

@@ -74,7 +74,6 @@ impl Services {
         std::net::TcpListener::bind(listen).with_context(|| {
             format!("cannot listen on {listen}; choose another address with --listen")
         })?;
-        let is_new = !dir.join("replica/data").exists();
         super::allocation::private_dir(&dir.join("replica"))?;
         let mut replica = command(&[
             "serve",
@@ -100,7 +99,8 @@ impl Services {
         self.issue(&tls)?;
 
         let (env, key) = (dir.join("env"), dir.join("trial.key"));
-        if is_new {
+        // `env` is written last, so a first start that failed is completed here.
+        if !env.exists() && !key.exists() {
             // Guests have no witnesses, so a stall of a busy login node would otherwise stop every instance.
             output(
                 "rowen cluster set-timing",
