@@ -165,6 +165,7 @@ tests:
       - {series: 'rowen_problems{instance="a",kind="task_unkillable"}', values: 1x190}
       - {series: 'rowen_problems{instance="a",kind="wait_overdue"}', values: 1x190}
       - {series: 'rowen_problems{instance="a",kind="no_gateway"}', values: 1x190}
+      - {series: 'rowen_problems{instance="a",kind="no_pod_scheduler"}', values: 1x190}
       - {series: 'rowen_problems{instance="a",kind="instance_failed"}', values: 1x190}
       - {series: 'rowen_problems{instance="a",kind="batch_store_unusable"}', values: 1x190}
       - {series: 'rowen_problems{instance="a",kind="guest_jobs_failing"}', values: 1x190}
@@ -199,6 +200,7 @@ tests:
           - {labels: '{alertname="RowenTaskUnkillable"}', value: 1}
           - {labels: '{alertname="RowenWaitOverdue"}', value: 1}
           - {labels: '{alertname="RowenGatewayMissing"}', value: 1}
+          - {labels: '{alertname="RowenPodSchedulerMissing"}', value: 1}
           - {labels: '{alertname="RowenInstanceFailed"}', value: 1}
           - {labels: '{alertname="RowenBatchStoreUnusable"}', value: 1}
           - {labels: '{alertname="RowenGuestJobsFail"}', value: 1}

@@ -291,6 +291,13 @@ groups:
           summary: A job, a node or a lease has waited longer than its deadline.
           fix: Run `rowen status`, which names the cause.
           runbook: docs/guides/emergencies.md#a-wait-is-overdue
+      - alert: RowenPodSchedulerMissing
+        expr: max(rowen_problems{kind="no_pod_scheduler"}) > 0
+        labels: {severity: critical}
+        annotations:
+          summary: No copy of rowen-kube is working, so no pod starts, and finished pods keep their GPUs.
+          fix: Start `rowen-kube`, or read its log.
+          runbook: docs/guides/emergencies.md#pods-are-not-scheduled
       - alert: RowenGatewayMissing
         expr: max(rowen_problems{kind="no_gateway"}) > 0
         labels: {severity: critical}

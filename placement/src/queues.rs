@@ -100,7 +100,8 @@ impl<'a> Queues<'a> {
         }
         let all = allocated_jobs(view).into_iter();
         for (job, one) in all.filter(|(_, one)| one.resources.is_cpu_only()) {
-            let milli = one.resources.extra_share_milli() * one.tasks.len() as u64;
+            let milli = one.resources.extra_share_milli()
+                * one.tasks.iter().filter(|task| !task.released).count() as u64;
             self.charge_host(&job.spec, milli, (view.now_ms() - one.bound_ms).into());
         }
     }

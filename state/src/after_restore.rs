@@ -58,7 +58,15 @@ impl Cluster {
     pub fn is_unsure_of(&self, job: JobId) -> bool {
         // A task of an array may have run although the backup has no row of it.
         let oldest = || self.jobs.get(job).map_or(job, Job::turn);
-        self.meta.unsure_jobs > 0 && (1..=self.meta.unsure_jobs).contains(&oldest().0)
+        // Kubernetes binds a pod only once, so pods that are still waiting cannot have run.
+        let has_waiting_pods = |job: &Job| {
+            job.spec.run.pods.is_some()
+                && job.state.waits()
+                && self.has(crate::Feature::ManagedPods)
+        };
+        self.meta.unsure_jobs > 0
+            && (1..=self.meta.unsure_jobs).contains(&oldest().0)
+            && !self.jobs.get(job).is_some_and(has_waiting_pods)
     }
 
     /// Whether any user has a secret, which only the cluster's `secret_key` can decrypt.

@@ -710,6 +710,7 @@ impl Cluster {
         let allocation = self.allocations.remove(id)?;
         self.derived.mix.count(&allocation, -1);
         self.derived.gangs.remove(&allocation);
+        self.derived.protected.remove(&(allocation.notice_ms, id));
         self.derived.instances.update(Listing::of(&allocation), Listing::default());
         Some(allocation)
     }

@@ -296,6 +296,11 @@ impl Command {
                 Feature::RoleSettings
             }
             Command::Visit(_) => Feature::Guests,
+            Command::Pods(
+                crate::PodCommand::Replace(..)
+                | crate::PodCommand::Block { .. }
+                | crate::PodCommand::Mark(_),
+            ) => Feature::ManagedPods,
             Command::Pods(_) => Feature::Pods,
             Command::SubmitJob(spec) if spec.run.pods.is_some() => Feature::Pods,
             Command::DeployFiller(spec) if spec.serving.pods.is_some() => Feature::Pods,

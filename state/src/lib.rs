@@ -132,7 +132,9 @@ pub use nodes::node::{Duty, GpuSlot, Liveness, Node, Share};
 pub use nodes::tasks::{TaskIter, Tasks};
 pub use nodes::witnesses::{Vouching, Witness, WitnessChange, WitnessSet, Witnessing};
 pub use plan::{Decision, Place, Plan, ReplicaDecision};
-pub use pods::{AssignedPods, Pod, PodAssignment, PodClass, PodCommand, PodGroup, PodNode};
+pub use pods::{
+    AssignedPods, Pod, PodAssignment, PodClass, PodCommand, PodGroup, PodMarks, PodNode,
+};
 pub use queues::cell::{Cell, GuaranteedShape};
 pub use queues::guarantee::GivenBack;
 pub use queues::policy::{Policies, QueuePolicy};

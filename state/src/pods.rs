@@ -31,6 +31,8 @@ pub struct PodGroup {
     /// The last attempt after which the pods were complete. Pods do not outlive an attempt, so a requeued job is blocked
     /// until their controller has replaced them.
     pub complete_after: u32,
+    /// Whether the waiting job is blocked because its pods would exceed a ResourceQuota.
+    pub lacks_quota: crate::Since<6, bool>,
 }
 
 /// A pod that may use a task's GPUs.
@@ -42,6 +44,18 @@ pub struct Pod {
     pub claim: String,
     /// The GPUs of each request of the claim.
     pub requests: BTreeMap<String, crate::GpuMask>,
+}
+
+/// What has happened to the pods of an allocation.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct PodMarks {
+    /// The tasks of a gang that need no further pod, by rank, with the UID of the last one. Each releases its resources
+    /// when its agent has stopped it.
+    pub finished: BTreeMap<u32, String>,
+    /// Whether all pods of the stopping allocation have been deleted in Kubernetes.
+    pub is_deleted: bool,
+    /// Whether preempting the filler instance would violate a disruption budget.
+    pub is_protected: bool,
 }
 
 /// The state of a node in Kubernetes.
@@ -104,6 +118,17 @@ pub enum PodCommand {
         /// Instances that have no pod.
         stop: Vec<AllocationId>,
     },
+    /// Changes a waiting job. If it grows or changes its queue, it is canceled and submitted again instead.
+    Replace(JobId, Box<crate::JobSpec>),
+    /// Blocks a waiting job until [`PodCommand::Complete`], because its pods would exceed a ResourceQuota.
+    Block {
+        /// The job.
+        job: JobId,
+        /// Its last attempt.
+        attempt: u32,
+    },
+    /// Adds finished tasks to allocations, and replaces their other marks.
+    Mark(Vec<(AllocationId, PodMarks)>),
 }
 
 impl Node {
@@ -120,6 +145,11 @@ impl Job {
     pub fn awaits_pods(&self) -> bool {
         self.spec.run.pods.as_ref().is_some_and(|group| group.complete_after < self.attempt)
     }
+
+    /// See [`PodGroup::lacks_quota`].
+    pub fn lacks_quota(&self) -> bool {
+        self.spec.run.pods.as_ref().is_some_and(|group| *group.lacks_quota)
+    }
 }
 
 impl Allocation {
@@ -127,9 +157,29 @@ impl Allocation {
     pub fn pod(&self, rank: u32) -> Option<&Pod> {
         self.service.pods.as_ref()?.get(&rank)
     }
+
+    /// See [`PodMarks::finished`].
+    pub fn has_finished(&self, rank: usize) -> bool {
+        self.service.pod_marks.iter().any(|marks| marks.finished.contains_key(&(rank as u32)))
+    }
+
+    /// See [`PodMarks::is_deleted`].
+    pub fn has_deleted_pods(&self) -> bool {
+        self.service.pod_marks.iter().any(|marks| marks.is_deleted)
+    }
+
+    /// See [`PodMarks::is_protected`].
+    pub fn is_protected(&self) -> bool {
+        self.service.pod_marks.iter().any(|marks| marks.is_protected)
+    }
 }
 
 impl Cluster {
+    /// The shortest grace period among the instances that a disruption budget protects.
+    pub fn protected_notice_ms(&self) -> Option<u64> {
+        self.derived.protected.get_min().map(|(notice_ms, _)| *notice_ms)
+    }
+
     /// The active jobs that run pods, without their members.
     pub fn pod_jobs(&self) -> impl Iterator<Item = &Job> {
         self.derived.pod_jobs.iter().filter_map(|id| self.jobs.get(*id))

@@ -623,6 +623,7 @@ impl Cluster {
         let exclusive = fresh.derived.exclusive == self.derived.exclusive;
         findings.check(exclusive, Check::ExclusiveDerived, String::new);
         let stopping = fresh.derived.stopping == self.derived.stopping
+            && fresh.derived.protected == self.derived.protected
             && fresh.derived.failing == self.derived.failing;
         findings.check(stopping, Check::StoppingDerived, String::new);
         findings.check(fresh.derived.gangs == self.derived.gangs, Check::GangsDerived, String::new);

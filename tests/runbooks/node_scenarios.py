@@ -45,6 +45,21 @@ def witnesses_blocked(page: Section) -> None:
         cluster.check_works()
 
 
+@runbook("Pods are not scheduled")
+def no_pod_scheduler(page: Section) -> None:
+    """tests/kubernetes/test_helm.py checks that the problem also disappears when rowen-kube returns."""
+    cluster = Cluster()
+    flags = "--kubelet-dir /run/shared/kubelet --cri-socket /run/shared/none.sock --cdi-dir /run/shared/cdi"
+    cluster["n4"].run("mkdir -p /run/shared/kubelet/plugins_registry")
+    cluster["n4"].run(f'sed -i "s|^ROWEN_AGENT_FLAGS=|&{flags} |" /etc/rowen/agent.env')
+    cluster["n4"].service("restart")
+    cluster.wait_for_problem("no_pod_scheduler", "rowen-kube", seconds=90)
+    page.run_next()
+    time.sleep(60)  # The restart alone hides the problem until its deadline passes again.
+    cluster.wait_healthy()
+    cluster.check_works()
+
+
 @runbook("Jobs wait for unreachable nodes")
 def jobs_wait_for_nodes(page: Section) -> None:
     cluster = Cluster(busy=["n1"])

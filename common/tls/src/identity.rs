@@ -25,12 +25,14 @@ pub enum Role {
     Tenant,
     /// Serves hosted models to clients, and reports their token usage.
     Gateway,
+    /// Schedules Kubernetes pods, as `rowen-kube` does.
+    Kube,
 }
 
 impl Role {
     /// Every one.
-    pub const ALL: [Role; 5] =
-        [Role::Replica, Role::Agent, Role::Operator, Role::Tenant, Role::Gateway];
+    pub const ALL: [Role; 6] =
+        [Role::Replica, Role::Agent, Role::Operator, Role::Tenant, Role::Gateway, Role::Kube];
 
     /// The word used on the command line and in certificates.
     pub fn as_str(self) -> &'static str {
@@ -40,6 +42,7 @@ impl Role {
             Role::Operator => "operator",
             Role::Tenant => "tenant",
             Role::Gateway => "gateway",
+            Role::Kube => "kube",
         }
     }
 }
@@ -51,7 +54,7 @@ impl FromStr for Role {
         let named = Role::ALL.into_iter().find(|role| role.as_str() == text);
         named.with_context(|| {
             format!(
-                "role: {text:?} is not a role; choose replica, agent, gateway, operator or tenant"
+                "role: {text:?} is not a role; choose replica, agent, gateway, kube, operator or tenant"
             )
         })
     }

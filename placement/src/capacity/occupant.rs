@@ -84,7 +84,7 @@ pub(super) fn occupant(view: &Cluster, node: &Node, allocation: &Allocation) -> 
     let loss_micros = match view.extra_replica(allocation) {
         Some(job) => replica_loss_micros(view, job, allocation, gpus),
         None => loss_micros(view, allocation),
-    };
+    } + budget_micros(view, allocation);
     Occupant {
         allocation: allocation.id,
         fate: fate(view, allocation),
@@ -176,6 +176,19 @@ fn loss_micros(view: &Cluster, allocation: &Allocation) -> u128 {
     let value_micros = allocation.resources.earned_micros(filler.value_micros());
     let workers = allocation.tasks.len() as u128;
     workers * (EVICTION_MICROS + gpus * (u128::from(value_micros) * lost_ms / HOUR_MS))
+}
+
+/// The further cost of violating a disruption budget. Victims with a longer grace period than a protected instance have
+/// this cost too, because choosing them instead would delay the gang.
+fn budget_micros(view: &Cluster, allocation: &Allocation) -> u128 {
+    /// Less than a gang's cost of spanning a wider level.
+    const PER_GPU_MICROS: u128 = 30_000;
+    let applies = |notice_ms| allocation.is_protected() || allocation.notice_ms > notice_ms;
+    if !view.protected_notice_ms().is_some_and(applies) || !allocation.is_evictable() {
+        return 0;
+    }
+    let workers = if allocation.is_instance_gang() { allocation.tasks.len() } else { 1 };
+    PER_GPU_MICROS * u128::from(allocation.resources.place_gpus()) * workers as u128
 }
 
 /// The cost of preempting an extra replica, for its GPUs on one node.

@@ -221,9 +221,10 @@ impl<'a> Overlay<'a> {
     }
 
     /// Whether the view's rows describe a node's evictable allocations exactly. They do if there are none, or if there
-    /// is one instance that no move has affected.
+    /// is one instance that no move has affected. They do not include the cost of disruption budgets.
     pub(crate) fn rows_are_exact(&self, pos: NodePos, evictable: &Evictable) -> bool {
-        let nobody_or_one = evictable.largest == 0 || evictable.only.is_some();
+        let nobody_or_one = evictable.largest == 0
+            || (evictable.only.is_some() && self.view.protected_notice_ms().is_none());
         let is_touched =
             || self.gone(pos).is_some() || self.loaded(pos).is_some() || self.kept(pos) > 0;
         nobody_or_one && !(self.has_moved(pos) && is_touched())

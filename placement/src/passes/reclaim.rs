@@ -409,7 +409,7 @@ fn drop_unneeded<'a>(
 /// GPUs that gangs have on each node.
 fn gpus_by_node(draft: &Overlay<'_>, gangs: &[Gang<'_>]) -> BTreeMap<NodePos, u32> {
     let mut gpus = BTreeMap::new();
-    for task in gangs.iter().flat_map(|gang| &gang.allocation.tasks) {
+    for task in gangs.iter().flat_map(|gang| &gang.allocation.tasks).filter(|task| !task.released) {
         if let Some(pos) = draft.view.pos_of(task.node) {
             *gpus.entry(pos).or_default() += task.gpus.count();
         }
@@ -475,7 +475,7 @@ fn why(draft: &Overlay<'_>, victims: &[Gang<'_>], placement: &Placement) -> Why 
 fn vacate(draft: &mut Overlay<'_>, gang: &Gang<'_>) {
     draft.vacate(gang.allocation.id, gang.job.spec.shape.nodes.exclusive);
     if gang.returns_home {
-        let tasks = gang.allocation.tasks.iter();
+        let tasks = gang.allocation.tasks.iter().filter(|task| !task.released);
         for task in tasks.filter(|task| draft.view.is_home(&gang.job.spec.queue, task.node)) {
             if let Some(pos) = draft.view.pos_of(task.node) {
                 draft.keep(pos, task.gpus);

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use proptest::prelude::*;
 use rowen_state::{
     Allocation, Command, Duty, FillerSpec, GpuMask, JobId, JobSpec, JobState, Pod, PodAssignment,
-    PodCommand, PodGroup, PodNode,
+    PodCommand, PodGroup, PodMarks, PodNode, TaskPhase,
 };
 
 use crate::{
@@ -227,6 +227,133 @@ proptest! {
                 (6, _) => world.agents(),
                 _ => world.settle(),
             }
+        }
+    }
+}
+
+#[test]
+fn a_finished_pod_releases_its_gpus_when_its_agent_reports() {
+    for spec in [gang(2, 2, None), job([role("a", 1, 2), role("b", 1, 2)])] {
+        let mut world = World::with_ports("block a: n1 x4");
+        world.set_node("n1", accepting());
+        let job = world.submit(of_pods(spec));
+        world.run();
+        let (next, own) = (
+            world.submit(gang(1, 2, None)),
+            world.cluster.allocations().values().next().unwrap().id,
+        );
+        for (uid, has_finished) in [("replaced", false), ("", true)] {
+            let marks = PodMarks { finished: [(0, uid.into())].into(), ..Default::default() };
+            world.apply(Command::Pods(PodCommand::Mark(vec![(own, marks)])));
+            assert_eq!(world.cluster.allocations().get(own).unwrap().has_finished(0), has_finished);
+        }
+        world.run();
+        assert_eq!(world.job(next).state, JobState::Queued);
+        let mut reports =
+            world.task_reports(|one, _| (one.id == own).then_some(TaskPhase::Exited { code: 137 }));
+        reports.truncate(1);
+        world.apply(Command::Report(reports));
+        world.run();
+        let state = |id| world.cluster.shown_state(world.job(id));
+        assert_eq!([job, next].map(state), [JobState::Running; 2]);
+        world.apply(Command::Pods(PodCommand::Finish { job, attempt: 1, exit_code: 0 }));
+        world.run();
+        assert_eq!(world.job(job).state, JobState::Completed);
+    }
+}
+
+#[test]
+fn a_changed_job_keeps_its_place_unless_it_grows() {
+    let specs = [
+        gang(1, 2, None),
+        gang(2, 2, None),
+        job([role("head", 1, 0), role("worker", 2, 2)]),
+        job([role("a", 1, 1), role("b", 1, 1)]),
+    ];
+    for (old, new) in specs.iter().flat_map(|old| specs.iter().map(move |new| (old, new))) {
+        for (has_run, is_pending) in [(false, false), (false, true), (true, false)] {
+            let mut world = World::with_ports("block a: n1 x4");
+            world.set_node("n1", accepting());
+            world.deploy(filler("chat", 4, 1));
+            world.run();
+            let id = world.submit(of_pods(old.clone()));
+            if has_run {
+                (0..2).for_each(|_| world.run());
+                world.apply(Command::RequeueJob(id));
+                world.run();
+            } else if is_pending {
+                world.cycle();
+            }
+            let younger = world.submit(gang(1, 4, None));
+            world.apply(Command::Pods(PodCommand::Replace(id, of_pods(new.clone()).into())));
+            (0..3).for_each(|_| world.run());
+            let first = if new.gpus() > old.gpus() { younger } else { id };
+            assert_eq!(
+                world.cluster.shown_state(world.job(first)),
+                JobState::Running,
+                "{} to {} GPUs, {has_run} {is_pending}: {}\n{}",
+                old.gpus(),
+                new.gpus(),
+                world.said(first),
+                world.picture()
+            );
+            assert_eq!(
+                world.cluster.pod_jobs().map(|job| job.spec.gpus()).collect::<Vec<_>>(),
+                [new.gpus()]
+            );
+        }
+    }
+}
+
+#[test]
+fn a_job_that_lacks_quota_takes_no_gpus() {
+    let mut world = World::new("block a: n1 x4");
+    world.set_node("n1", accepting());
+    let job = world.submit(of_pods(gang(1, 1, None)));
+    world.apply(Command::Pods(PodCommand::Block { job, attempt: 0 }));
+    world.run();
+    assert_eq!(world.code(job), "awaits_quota");
+    world.apply(Command::Pods(PodCommand::Complete { job, attempt: 0 }));
+    world.run();
+    assert_eq!(world.job(job).state, JobState::Running);
+}
+
+#[test]
+fn a_disruption_budget_is_kept_unless_the_gang_would_wait_longer() {
+    let is_preempted = |one: &&Allocation| {
+        matches!(one.stop.unwrap().reason, rowen_state::StopReason::Evicted { .. })
+    };
+    for fabric in ["block a: n1 x4", "block a: n[1-2] x2"] {
+        for (other_notice_ms, is_kept) in [(10_000, true), (11_000, false)] {
+            let mut world = World::new(fabric);
+            world.set_node("n1", accepting());
+            let mut spec =
+                FillerSpec { notice_ms: 10_000, value_micros: 1_000_000, ..pod_filler(1) };
+            spec.resources.gpus = 2;
+            world.deploy(spec);
+            world.run();
+            let own = world.cluster.allocations().values().next().unwrap().id;
+            world.deploy(FillerSpec {
+                notice_ms: other_notice_ms,
+                value_micros: 2_000_000,
+                ..filler("other", 2, 1)
+            });
+            world.run();
+            world.apply(Command::Pods(PodCommand::Mark(vec![(
+                own,
+                PodMarks { is_protected: true, ..Default::default() },
+            )])));
+            world.submit(gang(1, 2, None));
+            world.cycle();
+            assert_eq!(
+                world
+                    .cluster
+                    .stopping()
+                    .filter(is_preempted)
+                    .map(|one| one.id != own)
+                    .collect::<Vec<_>>(),
+                [is_kept]
+            );
         }
     }
 }

@@ -6,6 +6,7 @@
 pub(crate) mod account;
 pub(crate) mod limits;
 pub(crate) mod login;
+pub(crate) mod pods;
 pub(crate) mod principal;
 pub(crate) mod rights;
 pub(crate) mod root_buyers;
@@ -120,18 +121,18 @@ const RULES: &[(&str, &str, Right)] = &[
     ("rowen.v1.FillerService", "ListFillers", ReadCluster),
     ("rowen.v1.FillerService", "ReadFillerStory", ReadCluster),
     ("rowen.v1.FillerService", "ReadInstanceLogs", ReadJobs),
-    ("rowen.v1.FillerService", "RemoveFiller", Operate),
+    ("rowen.v1.FillerService", "RemoveFiller", Right::OperateOrSchedulePods),
     ("rowen.v1.GatewayService", "ReportTokens", ServeModels),
     ("rowen.v1.GatewayService", "SyncGateway", ServeModels),
     ("rowen.v1.GatewayService", "WatchCatalog", ServeModels),
-    ("rowen.v1.JobService", "CancelJob", SubmitJobs),
+    ("rowen.v1.JobService", "CancelJob", Right::SubmitJobsOrSchedulePods),
     ("rowen.v1.JobService", "DescribeQueues", PlanJobs),
     ("rowen.v1.JobService", "GetJob", ReadJobs),
     ("rowen.v1.JobService", "ListEndedJobs", ReadJobs),
     ("rowen.v1.JobService", "ListJobs", ReadJobs),
     ("rowen.v1.JobService", "PlanJob", PlanJobs),
     ("rowen.v1.JobService", "ReadLogs", ReadJobs),
-    ("rowen.v1.JobService", "RequeueJob", SubmitJobs),
+    ("rowen.v1.JobService", "RequeueJob", Right::SubmitJobsOrSchedulePods),
     ("rowen.v1.JobService", "ChangeJob", SubmitJobs),
     ("rowen.v1.JobService", "ChangeJobs", SubmitJobs),
     ("rowen.v1.JobService", "SubmitJob", SubmitJobs),
@@ -196,9 +197,9 @@ const RULES: &[(&str, &str, Right)] = &[
     ("rowen.v1.NodeService", "TestNode", Operate),
     ("rowen.v1.NodeService", "TrustNode", Operate),
     ("rowen.v1.NodeService", "UndrainNode", Operate),
-    ("rowen.v1.PodService", "AwaitChange", Operate),
-    ("rowen.v1.PodService", "ChangePods", Operate),
-    ("rowen.v1.PodService", "GetPodState", Operate),
+    ("rowen.v1.PodService", "AwaitChange", Right::OperateOrSchedulePods),
+    ("rowen.v1.PodService", "ChangePods", Right::OperateOrSchedulePods),
+    ("rowen.v1.PodService", "GetPodState", Right::OperateOrSchedulePods),
     ("rowen.v1.QueueService", "GetReport", Right::ReadJobsOrUsage),
     ("rowen.v1.QueueService", "ListQueues", ReadUsage),
     ("rowen.v1.QueueService", "RemoveQueue", Operate),

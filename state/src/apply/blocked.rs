@@ -36,6 +36,7 @@ impl Cluster {
         held.map(Why::OnHold)
             .or(awaited)
             .or(begins)
+            .or(job.lacks_quota().then_some(Why::AwaitsQuota))
             .or(job.awaits_pods().then_some(Why::AwaitsPods))
     }
 

@@ -19,6 +19,37 @@ impl Cluster {
         principal: &Principal,
         outcome: &mut Outcome,
     ) -> Answer {
+        let (mut pooled, pool_rules) = self.accepted_spec(spec, principal)?;
+        self.check_texts(&pooled)?;
+        let number = self.count_job(&pooled, principal.is_tenant())?;
+        self.keep_texts(&mut pooled);
+        self.meta.last_job += 1;
+        let id = JobId(self.meta.last_job);
+        let mut job = Job::new(id, Arc::new(pooled), self.meta.now_ms, self.meta.applied);
+        if self.has(Feature::Tenants) {
+            (job.number, job.user) = (number, clip(principal.name.clone()));
+            if principal.is_tenant() || self.tenant_of_queue(&spec.queue) == Some(&spec.tenant) {
+                job.own_id = number;
+            }
+        }
+        if self.has(Feature::NodePools) {
+            job.pool_rules = pool_rules;
+        }
+        if *spec.control != Control::default() {
+            self.derived.due.insert(id);
+        }
+        self.jobs.insert(id, job);
+        self.set_job_state(id, JobState::Queued);
+        self.say(id, Note::Submitted, outcome);
+        Ok(Reply::Job(id))
+    }
+
+    /// Validates a submitted spec. Returns it as it is stored, with the number of label rules that its queue has added.
+    pub(super) fn accepted_spec(
+        &self,
+        spec: &JobSpec,
+        principal: &Principal,
+    ) -> Result<(JobSpec, u32), Refusal> {
         spec.validate_in(self.meta.version)?;
         self.check_queue(&spec.queue, &spec.tenant)?;
         let spec = &*self.admit(spec)?;
@@ -51,29 +82,8 @@ impl Cluster {
         if planted(Bug::LevelForgotten) {
             pooled.required = None;
         }
-        self.check_texts(&pooled)?;
-        let number = self.count_job(&pooled, principal.is_tenant())?;
-        self.keep_texts(&mut pooled);
-        self.meta.last_job += 1;
-        let id = JobId(self.meta.last_job);
-        let mut job = Job::new(id, Arc::new(pooled), self.meta.now_ms, self.meta.applied);
-        if self.has(Feature::Tenants) {
-            (job.number, job.user) = (number, clip(principal.name.clone()));
-            if principal.is_tenant() || self.tenant_of_queue(&spec.queue) == Some(&spec.tenant) {
-                job.own_id = number;
-            }
-        }
-        if self.has(Feature::NodePools) {
-            job.pool_rules =
-                (job.spec.shape.nodes.labels.len() - spec.shape.nodes.labels.len()) as u32;
-        }
-        if *spec.control != Control::default() {
-            self.derived.due.insert(id);
-        }
-        self.jobs.insert(id, job);
-        self.set_job_state(id, JobState::Queued);
-        self.say(id, Note::Submitted, outcome);
-        Ok(Reply::Job(id))
+        let pool_rules = pooled.shape.nodes.labels.len() - spec.shape.nodes.labels.len();
+        Ok((pooled, pool_rules as u32))
     }
 
     /// Checks that every node that a job includes or excludes by name exists, as a submission does. Apply must not call

@@ -128,6 +128,9 @@ impl Cluster {
         let filler = owner.filler().and_then(|filler| self.fillers.get(filler));
         let served = filler.is_some_and(|filler| filler.serves(allocation, now_ms));
         let task = &allocation.tasks[rank];
+        let has_finished =
+            allocation.has_finished(rank) && matches!(phase, TaskPhase::Exited { .. });
+        let phase = if has_finished { TaskPhase::Exited { code: 0 } } else { phase };
         // The probe of a crashing instance often fails before its process exits.
         let before = (served || is_watched && task.phase == TaskPhase::Ready, task.since_ms);
         let ended_ms = ended_ms.filter(|_| !phase.live() && owner.filler().is_none());
@@ -146,6 +149,9 @@ impl Cluster {
                 task.port = Some(port);
             }
         });
+        if has_finished {
+            self.release_task(id, rank, outcome);
+        }
         if !phase.live() {
             self.release_peers(id, rank, outcome);
         }

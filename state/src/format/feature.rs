@@ -288,6 +288,9 @@ features! {
         SharedBatches,
         /// Nodes can be guests in another scheduler's jobs.
         Guests,
+        /// A waiting job of pods can change, can wait for a ResourceQuota and can start at once after a restore. Finished
+        /// pods release their GPUs, and filler instances can have disruption budgets.
+        ManagedPods,
     }
 }
 

@@ -78,6 +78,8 @@ pub(crate) struct Derived {
     pub(crate) cpu_holders: OrdSet<JobId>,
     /// The active jobs that run pods, without their members.
     pub(crate) pod_jobs: OrdSet<JobId>,
+    /// The instances that a disruption budget protects, by grace period.
+    pub(crate) protected: OrdSet<(u64, AllocationId)>,
     /// The rows of the live tasks of arrays, by array and index.
     pub(crate) tasks: OrdMap<(JobId, u32), JobId>,
     /// Each parent with each child that has neither started nor ended.
@@ -316,6 +318,8 @@ impl Cluster {
         derived.stopping = all().filter(|one| one.stop.is_some()).map(|one| one.id).collect();
         derived.failing =
             all().filter(|one| one.service.failing.is_some()).map(|one| one.id).collect();
+        derived.protected =
+            all().filter(|one| one.is_protected()).map(|one| (one.notice_ms, one.id)).collect();
         derived.mix = Mix::of(all());
         derived.gangs = Gangs::of(all());
         derived.instances = Instances::of(all());
@@ -344,6 +348,7 @@ impl Cluster {
         derived.spares = spares.collect();
         derived.stopping = std::mem::take(&mut self.derived.stopping);
         derived.failing = std::mem::take(&mut self.derived.failing);
+        derived.protected = std::mem::take(&mut self.derived.protected);
         derived.mix = std::mem::take(&mut self.derived.mix);
         derived.gangs = std::mem::take(&mut self.derived.gangs);
         derived.instances = std::mem::take(&mut self.derived.instances);
@@ -393,6 +398,7 @@ impl Derived {
             waiting_extras: OrdSet::new(),
             running_extras: OrdSet::new(),
             pod_jobs: OrdSet::new(),
+            protected: OrdSet::new(),
             pending_members: OrdSet::new(),
             waiting_members: OrdSet::new(),
             cpu_holders: OrdSet::new(),

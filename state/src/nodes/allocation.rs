@@ -208,7 +208,7 @@ pub struct Stop {
 }
 
 /// The GPUs of one owner. A gang releases all its GPUs when its last task has exited, so that a requeued gang finds its
-/// nodes again. Only the GPUs of a lost node are released earlier, after the safety margin.
+/// nodes again. Only the GPUs of a finished pod, and those of a lost node after the safety margin, are released earlier.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Allocation {
     /// Its id.
@@ -258,6 +258,8 @@ pub struct Service {
     pub peer_group: crate::Since<6, Option<AllocationId>>,
     /// When a task of another replica that could open its GPUs last ended. The GPUs are billed at least until then.
     pub peer_ended_ms: crate::Since<6, u64>,
+    /// What has happened to its pods.
+    pub pod_marks: crate::Since<6, Option<std::sync::Arc<crate::PodMarks>>>,
 }
 
 /// A readiness probe that fails.

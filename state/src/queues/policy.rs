@@ -169,6 +169,16 @@ impl Cluster {
         Ok(Cow::Owned(spec))
     }
 
+    /// Lowers a job's priority, time limit and tolerance to the most that its queue allows.
+    pub fn cap_to_queue(&self, spec: &mut JobSpec) {
+        for queue in self.queue_line(&spec.queue) {
+            spec.priority = spec.priority.min(queue.spec.max_priority.unwrap_or(u32::MAX));
+            spec.time_limit_ms =
+                spec.time_limit_ms.map(|ms| least(ms, queue.spec.policy.max_time_ms));
+        }
+        *spec.control.tolerance_ms = self.granted_tolerance_ms(spec);
+    }
+
     /// A role can use the nodes of a queue that would accept its job. A buyer would not pay for those of a shared queue.
     fn check_pool(&self, pool: &str, spec: &JobSpec) -> Result<(), FieldError> {
         self.check_queue(pool, &spec.tenant)?;

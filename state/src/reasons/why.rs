@@ -479,6 +479,8 @@ pub enum Why {
         /// The idle time.
         idle_s: u64,
     },
+    /// The job's pods would exceed a ResourceQuota of their namespace.
+    AwaitsQuota,
 }
 
 /// Why a job without GPUs finds no cores or memory.

@@ -122,6 +122,7 @@ fn causes() -> Vec<Why> {
         AwaitsPods;
         PodFailed { exit_code: 3 };
         Idle { idle_s: 600 };
+        AwaitsQuota;
     };
     all.into_iter().chain(of_roles.into_iter().map(Why::Roles)).collect()
 }

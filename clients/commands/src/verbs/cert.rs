@@ -66,7 +66,7 @@ pub(crate) enum CertVerb {
 /// `cert issue`.
 #[derive(Debug, Args)]
 pub(crate) struct IssueArgs {
-    /// Role of the certificate: replica, agent, gateway, operator or tenant.
+    /// Role of the certificate: replica, agent, gateway, kube (for rowen-kube), operator or tenant.
     #[arg(long, value_name = "ROLE")]
     role: rowen_tls::Role,
     /// Name of the replica, agent, gateway, operator or tenant; for an agent, use its node's name.

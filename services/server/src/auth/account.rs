@@ -9,7 +9,7 @@ use tonic::Status;
 use crate::auth::{principal::Principal, rights::Kind};
 
 /// Gives a job the caller's own tenant. If the job names another tenant, that name becomes its accounting label. Only
-/// operators can submit jobs for other tenants.
+/// operators and the pod scheduler can submit jobs for other tenants.
 pub(crate) fn assign(principal: &Principal, spec: &mut JobSpec) {
     let tenant = tenant_for(principal, &spec.tenant).to_owned();
     let named = std::mem::replace(&mut spec.tenant, tenant);
@@ -34,7 +34,8 @@ pub(crate) fn validate(view: &Cluster, spec: &mut JobSpec) -> Result<(), FieldEr
 
 /// The tenant that [`assign`] gives to a job that names `named`.
 pub(crate) fn tenant_for<'a>(principal: &'a Principal, named: &'a str) -> &'a str {
-    let is_granted = principal.granted_tenant.as_deref() == Some(named);
+    let is_granted =
+        principal.is_pod_scheduler() || principal.granted_tenant.as_deref() == Some(named);
     if principal.kind() == Kind::Operator || is_granted { named } else { own_tenant(principal) }
 }
 

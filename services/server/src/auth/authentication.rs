@@ -16,7 +16,7 @@ use crate::{
         Principal, Proof,
         Right::{
             self, Buy, Join, Operate, PlanJobs, ReadAudit, ReadCluster, ReadJobs, ReadMarket,
-            ReadUsage, Replicate, Report, ServeModels, SubmitJobs,
+            ReadUsage, Replicate, Report, SchedulePods, ServeModels, SubmitJobs,
         },
         Scope, valid_token,
     },
@@ -134,9 +134,10 @@ fn identify(
         let scope = match identity.role {
             rowen_tls::Role::Agent => Scope::Node(identity.name.clone()),
             rowen_tls::Role::Tenant => Scope::Tenant(identity.name.clone()),
-            rowen_tls::Role::Replica | rowen_tls::Role::Operator | rowen_tls::Role::Gateway => {
-                Scope::All
-            }
+            rowen_tls::Role::Replica
+            | rowen_tls::Role::Operator
+            | rowen_tls::Role::Gateway
+            | rowen_tls::Role::Kube => Scope::All,
         };
         let found =
             principal(identity.to_string(), rights_of_certificate(identity.role), scope, proof);
@@ -196,6 +197,7 @@ fn rights_of_certificate(role: rowen_tls::Role) -> &'static [Right] {
         rowen_tls::Role::Operator => OPERATOR,
         rowen_tls::Role::Tenant => TENANT,
         rowen_tls::Role::Gateway => &[ServeModels],
+        rowen_tls::Role::Kube => &[SchedulePods],
     }
 }
 

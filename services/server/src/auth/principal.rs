@@ -41,6 +41,12 @@ pub(crate) enum Right {
     Buy,
     /// To read the catalog of hosted models and to report usage, as a gateway does.
     ServeModels,
+    /// To submit and end the jobs and fillers that run pods, for any tenant.
+    SchedulePods,
+    /// Either of two rights. A denial names only the first, because no user can have the second.
+    OperateOrSchedulePods,
+    /// The same for [`Right::SubmitJobs`].
+    SubmitJobsOrSchedulePods,
 }
 
 impl Right {
@@ -50,6 +56,12 @@ impl Right {
             Right::Ask => true,
             Right::ReadJobsOrUsage => {
                 rights.contains(&Right::ReadJobs) || rights.contains(&Right::ReadUsage)
+            }
+            Right::OperateOrSchedulePods => {
+                rights.contains(&Right::Operate) || rights.contains(&Right::SchedulePods)
+            }
+            Right::SubmitJobsOrSchedulePods => {
+                rights.contains(&Right::SubmitJobs) || rights.contains(&Right::SchedulePods)
             }
             right => rights.contains(&right),
         }
@@ -64,15 +76,16 @@ impl Right {
             Right::Join => "join",
             Right::ReadJobs => "read-jobs",
             Right::PlanJobs => "plan-jobs",
-            Right::SubmitJobs => "submit-jobs",
+            Right::SubmitJobs | Right::SubmitJobsOrSchedulePods => "submit-jobs",
             Right::ReadUsage => "read-usage",
             Right::ReadJobsOrUsage => "read-jobs or read-usage",
             Right::ReadCluster => "read-cluster",
-            Right::Operate => "operate",
+            Right::Operate | Right::OperateOrSchedulePods => "operate",
             Right::ReadAudit => "read-audit",
             Right::ReadMarket => "read-market",
             Right::Buy => "buy",
             Right::ServeModels => "serve-models",
+            Right::SchedulePods => "schedule-pods",
         }
     }
 }
@@ -169,10 +182,21 @@ impl Principal {
     }
 
     /// Whether `auth/limits.rs` limits what it has open at once. That holds for callers who only use the cluster,
-    /// and not for the operators, replicas, agents and gateways that run it.
+    /// and not for the operators, replicas, agents, gateways and pod schedulers that run it.
     pub(crate) fn is_limited(&self) -> bool {
-        let runs_it = [Right::Report, Right::Replicate, Right::Operate, Right::ServeModels];
+        let runs_it = [
+            Right::Report,
+            Right::Replicate,
+            Right::Operate,
+            Right::ServeModels,
+            Right::SchedulePods,
+        ];
         !self.rights.is_empty() && !self.rights.iter().any(|right| runs_it.contains(right))
+    }
+
+    /// Whether it reaches only the jobs and fillers that run pods.
+    pub(crate) fn is_pod_scheduler(&self) -> bool {
+        self.rights.contains(&Right::SchedulePods)
     }
 
     /// The form in which the log keeps it.

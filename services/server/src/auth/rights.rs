@@ -66,7 +66,8 @@ impl Principal {
         // A job that ended before the cluster had tenants has no number, and no tenant may see it.
         let is_known = |tenant| job.spec.tenant == tenant && job.number > 0;
         let allows = |whose| deed.is_allowed(self.kind(), whose);
-        if !self.tenant().is_none_or(is_known) {
+        let is_outside_role = self.is_pod_scheduler() && job.spec.run.pods.is_none();
+        if is_outside_role || !self.tenant().is_none_or(is_known) {
             return allows(Whose::Hidden);
         }
         allows(Whose::Others) || (allows(Whose::Own) && self.owns(view, job))

@@ -21,6 +21,15 @@ const POLICY: &[(&str, &[&str])] = &[
     ("replica/r1", &["ReplicaService/*", "RaftTransport/*", "ClusterService/AdmitReplica"]),
     ("agent/n1", &["AgentService/*", "JoinService/RenewCertificate"]),
     ("gateway/g1", &["BatchService/*", "GatewayService/*"]),
+    (
+        "kube/k1",
+        &[
+            "PodService/*",
+            "JobService/CancelJob",
+            "JobService/RequeueJob",
+            "FillerService/RemoveFiller",
+        ],
+    ),
     ("tenant/lab", &["see jobs", "submit jobs"]),
     ("operator/ann", &["operate"]),
     ("token viewer", &["see jobs", "see all"]),

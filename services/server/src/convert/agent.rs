@@ -67,6 +67,10 @@ fn desired_task(
             task.hints.insert("ROWEN_TENANT".into(), job.spec.accounted_to().into());
         }
         unix_user::set(cluster, &cluster.user_of_job(job), &mut task);
+        if allocation.has_finished(rank) {
+            task.stop =
+                Some(v1::Stop { reason: "its pod has finished".into(), ..Default::default() });
+        }
         if job.spec.is_member() {
             describe_member(cluster, (job, allocation), &mut task);
         }
@@ -189,7 +193,7 @@ fn task(cluster: &Cluster, allocation: &Allocation, rank: usize, now_ms: u64) ->
         kernel_key: String::new(), // filled in when it is sent
         first_rank: 0,
         pod_namespace: on_wire(program.run.pods.as_ref().map(|group| group.namespace.clone())),
-        pod: allocation.pod(rank as u32).map(super::pods::pod_to_proto),
+        pod: super::pods::pod_to_proto(allocation, rank as u32),
         allocation: allocation.id.0,
         rank: rank as u32,
         epoch: Some(epoch_to_proto(allocation.epoch)),

@@ -60,7 +60,15 @@ pub(crate) fn node_checks(view: &Cluster, node: &Node) -> v1::NodeChecks {
         gpus: run.gpus.iter().collect(),
     });
     let checks = view.checks_of(node).map(check_to_proto).collect();
-    v1::NodeChecks { checks, run, pauses_gpu_monitor: view.pauses_gpu_monitor(node) }
+    v1::NodeChecks { checks, run, pauses_gpu_monitor: releases_driver(view, node) }
+}
+
+/// Whether a node's agent must detach from the GPU driver. The GPU Operator cordons a node before it unloads the driver.
+pub(crate) fn releases_driver(view: &Cluster, node: &Node) -> bool {
+    let is_cordoned = node.duty == rowen_state::Duty::Cordoned
+        && node.pods.as_ref().is_some_and(|pods| pods.is_cordoned);
+    view.pauses_gpu_monitor(node)
+        || (is_cordoned && node.is_vacant() && view.repair_of(node.id).is_none())
 }
 
 /// Converts an agent's report, without the results of unknown checks.

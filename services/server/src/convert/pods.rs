@@ -4,9 +4,9 @@ use std::{collections::BTreeMap, sync::Arc};
 
 use rowen_api::v1::{self, change_pods_request as change};
 use rowen_state::{
-    Allocation, AllocationId, Cluster, Duty, FieldError, Filler, FillerState, GpuMask, Job,
-    Liveness, Node, NodeId, Note, Pod, PodAssignment, PodClass, PodCommand, PodGroup, PodNode,
-    Reader, Start, StopReason, Wait, Words,
+    Allocation, AllocationId, Cluster, Duty, Feature, FieldError, Filler, FillerState, GpuMask,
+    Job, Lack, Liveness, Node, NodeId, Note, Pod, PodAssignment, PodClass, PodCommand, PodGroup,
+    PodMarks, PodNode, Reader, RoleWhy, Start, StopReason, Wait, Why, Words,
 };
 
 use super::{
@@ -25,6 +25,7 @@ pub(crate) fn state(cluster: &Cluster, runs_pods: &BTreeMap<NodeId, bool>) -> v1
     v1::PodState {
         index: cluster.applied(),
         now_ms: cluster.now_ms(),
+        manages_workloads: cluster.has(Feature::ManagedPods),
         nodes: cluster
             .nodes()
             .values()
@@ -42,7 +43,14 @@ fn node(cluster: &Cluster, node: &Node, runs_pods: Option<bool>) -> v1::PodNodeS
         (Duty::InService, Liveness::Up) => "",
         (Duty::InService, _) => "Unreachable",
     };
+    let is_other =
+        |id| cluster.allocations().get(id).is_some_and(|own| cluster.pod_group(own).is_none());
+    let mut awaited = node.gpus.iter().filter_map(|slot| cluster.jobs().get(slot.held?));
     v1::PodNodeStatus {
+        has_other_work: node.sold.is_some()
+            || node.owners().into_iter().any(is_other)
+            || awaited.any(|job| job.spec.run.pods.is_none()),
+        is_leased: node.sold.is_some(),
         name: node.name.clone(),
         recorded: node.pods.as_ref().map(|pods| v1::PodNode {
             classes: pods.classes.iter().copied().collect(),
@@ -82,8 +90,28 @@ fn job(cluster: &Cluster, job: &Job) -> v1::PodWorkload {
         queued_ms: job.queued_ms,
         max_instances: 0,
         awaits_pods: job.awaits_pods(),
+        lacks_quota: job.lacks_quota(),
+        is_too_wide: job
+            .reason
+            .why()
+            .is_some_and(|why| is_too_wide(why, job.spec.resources.gpus.into())),
         is_held: job.on_hold.is_some(),
         allocations: cluster.tasks_of(job.id).chain([job]).filter_map(of_row).collect(),
+    }
+}
+
+/// Whether one worker could start, but never all of them together.
+fn is_too_wide(why: &Why, worker_gpus: u64) -> bool {
+    match why {
+        Why::TooLarge { holds, .. } => *holds > 0,
+        Why::OverLimit { limit_gpus, more_gpus, .. }
+        | Why::OverUserLimit { limit_gpus, more_gpus, .. } => {
+            (worker_gpus..*more_gpus).contains(limit_gpus)
+        }
+        Why::Roles(RoleWhy::Member { why, .. }) => is_too_wide(why, worker_gpus),
+        Why::Roles(RoleWhy::NotTogether { is_never, .. }) => *is_never,
+        Why::NoCores(lack) => *lack == Lack::Never,
+        _ => false,
     }
 }
 
@@ -107,6 +135,7 @@ fn allocation(cluster: &Cluster, own: &Allocation, class: Option<PodClass>) -> v
         node: node_name(cluster, task.node),
         gpus: ordinals(task.gpus),
         is_ready: task.phase.up(),
+        is_released: own.has_finished(rank as usize),
         pod: on_wire(own.pod(rank).map(|pod| pod.uid.clone())),
     });
     v1::PodAllocation {
@@ -122,6 +151,8 @@ fn allocation(cluster: &Cluster, own: &Allocation, class: Option<PodClass>) -> v
             is_disruption: !matches!(stop.reason, StopReason::Cancelled | StopReason::TimeLimit),
         }),
         slots: slots.collect(),
+        is_deleted: own.has_deleted_pods(),
+        is_protected: own.is_protected(),
     }
 }
 
@@ -134,12 +165,23 @@ pub(crate) fn group_from_proto(group: v1::PodGroup) -> Result<Arc<PodGroup>, Fie
     let v1::PodGroup { namespace, key, digest, separates_roles } = group;
     check_name("group.namespace", &namespace)?;
     check_name("group.key", &key)?;
-    Ok(Arc::new(PodGroup { namespace, key, digest, separates_roles, complete_after: 0 }))
+    Ok(Arc::new(PodGroup { namespace, key, digest, separates_roles, ..Default::default() }))
 }
 
-pub(super) fn pod_to_proto(pod: &Pod) -> v1::Pod {
+pub(super) fn pod_to_proto(own: &Allocation, rank: u32) -> Option<v1::Pod> {
+    let pod = own.pod(rank)?;
     let requests = pod.requests.iter().map(|(name, gpus)| (name.clone(), gpus.0)).collect();
-    v1::Pod { uid: pod.uid.clone(), claim: pod.claim.clone(), requests }
+    Some(v1::Pod {
+        uid: pod.uid.clone(),
+        claim: pod.claim.clone(),
+        requests,
+        is_deleted: own.has_deleted_pods(),
+    })
+}
+
+pub(crate) fn mark(one: change::Mark) -> (AllocationId, PodMarks) {
+    let change::Mark { allocation, release: finished, is_deleted, is_protected } = one;
+    (AllocationId(allocation), PodMarks { finished, is_deleted, is_protected })
 }
 
 /// Nodes that have left the fabric are skipped.
@@ -164,7 +206,7 @@ pub(crate) fn set_nodes(cluster: &Cluster, nodes: change::Nodes) -> PodCommand {
 }
 
 pub(crate) fn assignment(one: change::Assignment) -> Result<PodAssignment, FieldError> {
-    let v1::Pod { uid, claim, requests } = one.pod.unwrap_or_default();
+    let v1::Pod { uid, claim, requests, .. } = one.pod.unwrap_or_default();
     if requests.len() > MAX_REQUESTS {
         let fix = format!("send at most {MAX_REQUESTS}");
         return Err(FieldError::new("pod.requests", "has too many entries", fix));

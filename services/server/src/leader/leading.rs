@@ -1,6 +1,9 @@
 //! [`Leading`] holds the state that exists only while this replica is the leader.
 
-use std::sync::{Mutex, atomic::AtomicBool};
+use std::sync::{
+    Mutex,
+    atomic::{AtomicBool, AtomicU64},
+};
 
 use rowen_state::{Cluster, Timing};
 
@@ -30,6 +33,8 @@ pub(crate) struct Leading {
     pub(crate) clock: Clock,
     /// Whether a scheduling cycle is running, or none can start.
     pub(crate) awaits_plan: AtomicBool,
+    /// How often `rowen-kube` has read the state, which it does at least once a second.
+    pub(crate) pod_rounds: AtomicU64,
     /// Read the view after locking this, so that it never sees an older state after a newer one.
     pub(crate) watch: Mutex<Watch>,
     pub(crate) sessions: Sessions,
@@ -56,6 +61,7 @@ impl Leading {
             fence,
             clock,
             awaits_plan: AtomicBool::new(false),
+            pod_rounds: AtomicU64::new(0),
             watch: Mutex::new(Watch::new(configured, view, boot_ms())),
             sessions: Sessions::new(fence),
             heartbeats: Mailbox::default(),

@@ -93,6 +93,7 @@ kinds! {
     PortsUnmatched "ports_unmatched" "RowenPortsUnmatched" "A node is degraded",
 
     WaitOverdue "wait_overdue" "RowenWaitOverdue" "A wait is overdue",
+    NoPodScheduler "no_pod_scheduler" "RowenPodSchedulerMissing" "Pods are not scheduled",
     NoGateway "no_gateway" "RowenGatewayMissing" "A wait is overdue",
     FillerNotReady "filler_not_ready" "RowenFillerServesNothing" "A filler has no ready instance",
     InstanceFailed "instance_failed" "RowenInstanceFailed" "A filler has no ready instance",

@@ -58,6 +58,9 @@ fn of_control_plane(server: &Server, view: &Cluster) -> Vec<Waiting> {
     if leading.awaits_plan.load(Relaxed) {
         all.push(Wait::Plan.of("all queued work", server.monitoring.plans.read().count()));
     }
+    if list::has_pods(view) || leading.sessions.runs_pods().into_values().any(|runs| runs) {
+        all.push(Wait::PodScheduler.of("all pods", leading.pod_rounds.load(Relaxed)));
+    }
     let gateways = lock(&leading.gateways);
     if gateways.count() == 0 && list::needs_gateway(view) {
         all.push(Wait::Gateway.of("all models that are for sale", 0));

@@ -114,6 +114,10 @@ impl v1::filler_service_server::FillerService for FillerApi {
         let request = request.into_inner();
         let id = convert::request_id(request.request).map_err(invalid)?;
         let filler = self.named(&request.name).await?;
+        if principal.is_pod_scheduler() {
+            let view = self.0.view();
+            crate::auth::pods::check_filler(&self.0, &principal, view.fillers().get(filler))?;
+        }
         let done = self.0.propose(&principal, id, Command::RemoveFiller(filler)).await?;
         Ok(Response::new(v1::RemoveFillerResponse { index: done.index }))
     }

@@ -1,10 +1,13 @@
 //! `PodService`: the state that `rowen-kube` reads, and the changes that it requests.
 
-use std::{sync::Arc, time::Duration};
+use std::{
+    sync::{Arc, atomic::Ordering::Relaxed},
+    time::Duration,
+};
 
 use rowen_api::v1::{
     self,
-    change_pods_request::{Change, Complete, Finish, Resize, Submit, submit::Spec},
+    change_pods_request::{Block, Change, Complete, Finish, Resize, Submit, submit::Spec},
 };
 use rowen_state::{AllocationId, Command, FillerId, JobId, PodCommand};
 use tonic::{Request, Response, Status};
@@ -14,7 +17,10 @@ use super::{
     shared::{invalid, sent},
 };
 use crate::{
-    auth::principal::{Principal, principal},
+    auth::{
+        self,
+        principal::{Principal, principal},
+    },
     convert::{self, pods},
     server::Server,
 };
@@ -32,6 +38,9 @@ impl v1::pod_service_server::PodService for PodApi {
     ) -> Result<Response<v1::PodState>, Status> {
         let principal = principal(&request)?;
         let view = self.0.read().await?;
+        if let Some(leading) = self.0.leading() {
+            leading.pod_rounds.fetch_add(1, Relaxed);
+        }
         let agents =
             self.0.leading().map(|leading| leading.sessions.runs_pods()).unwrap_or_default();
         Ok(Response::new(
@@ -56,7 +65,9 @@ impl v1::pod_service_server::PodService for PodApi {
         let principal = principal(&request)?;
         let v1::ChangePodsRequest { request, change } = request.into_inner();
         let id = convert::request_id(request).map_err(invalid)?;
-        let command = match sent("change", change)? {
+        let change = sent("change", change)?;
+        auth::pods::check_change(&self.0, &principal, &change).await?;
+        let command = match change {
             Change::Submit(submit) => self.submission(&principal, submit)?,
             Change::Nodes(nodes) => Command::Pods(pods::set_nodes(&self.0.view(), nodes)),
             Change::Assign(assign) => {
@@ -66,6 +77,12 @@ impl v1::pod_service_server::PodService for PodApi {
             }
             Change::Complete(Complete { job, attempt }) => {
                 Command::Pods(PodCommand::Complete { job: JobId(job), attempt })
+            }
+            Change::Block(Block { job, attempt }) => {
+                Command::Pods(PodCommand::Block { job: JobId(job), attempt })
+            }
+            Change::Marks(all) => {
+                Command::Pods(PodCommand::Mark(all.marks.into_iter().map(pods::mark).collect()))
             }
             Change::Finish(Finish { job, attempt, exit_code }) => {
                 Command::Pods(PodCommand::Finish { job: JobId(job), attempt, exit_code })
@@ -85,7 +102,7 @@ impl v1::pod_service_server::PodService for PodApi {
 }
 
 impl PodApi {
-    /// The caller is an operator, but acts for a tenant. A buyer's pods are limited like the buyer's own jobs.
+    /// The caller acts for a tenant. A buyer's pods are limited like the buyer's own jobs.
     fn check_billed(&self, tenant: &str, queue: Option<&str>) -> Result<(), Status> {
         let view = self.0.view();
         if view.buyer_named(tenant).is_none()
@@ -106,6 +123,8 @@ impl PodApi {
             Spec::Job(spec) => {
                 let mut spec = job::checked(&self.0, principal, Some(spec))?;
                 self.check_billed(&spec.tenant, Some(&spec.queue))?;
+                // A rejection would leave the pods pending for a value that their namespace's rule has chosen.
+                self.0.view().cap_to_queue(&mut spec);
                 if spec.roles().is_none() {
                     *spec.shape.nodes.pod_class = class(0)?;
                 }
@@ -113,7 +132,10 @@ impl PodApi {
                     *role.shape.nodes.pod_class = class(at)?;
                 }
                 *spec.run.pods = group;
-                Command::SubmitJob(spec)
+                match submit.replaces {
+                    0 => Command::SubmitJob(spec),
+                    job => Command::Pods(PodCommand::Replace(JobId(job), Box::new(spec))),
+                }
             }
             Spec::Filler(spec) => {
                 let mut spec = convert::filler_spec_from_proto(spec).map_err(invalid)?;

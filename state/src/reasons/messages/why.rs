@@ -121,6 +121,9 @@ impl Words<'_> {
                 exit_code = *exit_code
             ),
             Why::AwaitsPods => say!("awaits_pods", "waiting for Kubernetes to replace its pods"),
+            Why::AwaitsQuota => {
+                say!("awaits_quota", "its pods would exceed a ResourceQuota of their namespace")
+            }
             Why::ArrayTurn => say!("array_turn", "waiting for earlier tasks of its array"),
             Why::Tasks(counts) => control::tasks(*counts),
             Why::Skipped => say!("skipped", "the array task it depends on did not complete"),

@@ -22,7 +22,7 @@ impl SentChecks {
     pub(super) fn update(&mut self, view: &Cluster, node: &Node) -> Option<NodeChecks> {
         let (policy, run) = (view.health_policy(), view.check_run(node.id).map(|run| run.id));
         let applies = || policy.checks.iter().map(|check| view.check_applies(check, node));
-        let pauses_gpu_monitor = view.pauses_gpu_monitor(node);
+        let pauses_gpu_monitor = care::releases_driver(view, node);
         let is_current = self.policy.as_ref().is_some_and(|sent| Arc::ptr_eq(sent, policy))
             && self.run == run
             && self.pauses_gpu_monitor == pauses_gpu_monitor

@@ -50,6 +50,7 @@ waits! {
     BatchLine 7_200 WaitOverdue "any line of a batch to finish" "read the gateways' logs, and check their store and the model's load",
     Join 120 MembershipPending "a new replica to catch up" "start it, check that it is reachable at that address, or run `rowen cluster remove`",
     Removal 60 MembershipPending "a replica to leave" "keep its data, and start or remove the replicas that are down",
+    PodScheduler 45 NoPodScheduler "`rowen-kube`" "start it, or read its log",
     Gateway 30 NoGateway "a gateway" "start `rowen gateway`, or read its log",
     BatchRunner 120 NoGateway "a gateway with a working batch store" "start `rowen gateway` with the store, or read its log",
 }
@@ -118,7 +119,7 @@ fn of_reason(why: &Why) -> Option<Wait> {
         | NeverSatisfied(..) | ArrayTurn | NoCores(..) | FreeCores(..) | Changed | Tasks(..) | Skipped | MakesRoom
         | OtherFillers | TrialWaits | LeaseEnds(..) | NoCredit | LeasesReturn { .. } | BorrowedCores(..)
         | LimitReserved(..) | AwaitsMinimumRun(..) | CoresReserved(..) | NoProgress { .. } | Restored(..)
-        | Roles(..) | PodFailed { .. } | Idle { .. } => None,
+        | Roles(..) | PodFailed { .. } | Idle { .. } | AwaitsQuota => None,
     }
 }
 
@@ -194,6 +195,12 @@ fn of_lease(view: &Cluster, node: &Node) -> Option<Waiting> {
         // `lease_lacks_gpus` and `deprovisioning_overdue` report these.
         TenureStage::Held | TenureStage::HandingBack => None,
     }
+}
+
+/// Whether any job or filler depends on the pod scheduler.
+pub(super) fn has_pods(view: &Cluster) -> bool {
+    view.pod_jobs().next().is_some()
+        || view.fillers().values().any(|filler| filler.spec.serving.pods.is_some())
 }
 
 /// Whether a buyer could send a request.
