@@ -3,6 +3,10 @@
 /// The name of the Dynamic Resource Allocation driver, and of its DeviceClass.
 pub const DRIVER: &str = "gpu.rowen.dev";
 
+/// The annotation that lists a pod's sidecars in their starting order, separated by commas. The container runtime stores a
+/// pod's annotations, but cannot tell sidecars from other containers.
+pub const SIDECARS_ANNOTATION: &str = "rowen.dev/sidecars";
+
 /// The name of a GPU in a ResourceClaim.
 pub fn device_name(gpu: u32) -> String {
     format!("gpu-{gpu}")

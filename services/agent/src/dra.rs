@@ -34,8 +34,9 @@ use tokio_stream::wrappers::UnixListenerStream;
 use tonic::{Request, Response, Status, service::Routes, transport::Server};
 
 use crate::{
+    discover::Gpu,
     events::{ClaimState, Event},
-    pods::Kubernetes,
+    pods::{Kubernetes, devices::describe_gpus},
 };
 
 /// How long a call waits for the claim's assignment to arrive. The kubelet's deadline is 45 seconds, and it repeats a
@@ -49,6 +50,7 @@ struct Driver(mpsc::Sender<Event>);
 /// Serves the driver until the result is dropped.
 pub(crate) fn start(
     paths: &Kubernetes,
+    gpus: &[Gpu],
     events: mpsc::Sender<Event>,
 ) -> anyhow::Result<JoinSet<()>> {
     fs::create_dir_all(&paths.cdi_dir)
@@ -65,6 +67,7 @@ pub(crate) fn start(
     let routes = Routes::new(RegistrationServer::new(driver.clone()))
         .add_service(DraPluginServer::new(driver));
     let mut serving = JoinSet::new();
+    serving.spawn(describe_gpus(paths.cdi_dir.clone(), gpus.to_vec()));
     serving.spawn(async {
         let served = Server::builder()
             .serve_with_incoming(

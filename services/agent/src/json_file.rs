@@ -25,6 +25,12 @@ pub(crate) fn share<T: Serialize>(path: &Path, value: &T) -> io::Result<()> {
     replace(path, value, 0o640)
 }
 
+/// Removes a file if it exists.
+pub(crate) fn remove(file: &Path) -> io::Result<()> {
+    fs::remove_file(file)
+        .or_else(|error| if error.kind() == io::ErrorKind::NotFound { Ok(()) } else { Err(error) })
+}
+
 fn replace<T: Serialize>(path: &Path, value: &T, mode: u32) -> io::Result<()> {
     let mut bytes = serde_json::to_vec(value)?;
     bytes.push(b'\n');

@@ -26,6 +26,7 @@ mod agent_dir;
 mod checks;
 pub mod discover;
 mod disk;
+pub mod driver_root;
 mod fencing;
 mod gpus;
 pub mod hardware;

@@ -1,26 +1,30 @@
 //! Gives a task's GPUs to a Kubernetes pod, and takes them back through the container runtime.
 //!
 //! The kubelet starts the pod's containers. Each container with GPUs needs a CDI device that exists only while the pod
-//! owns them, so the kubelet cannot restart it later. This module never contacts the API server or the kubelet.
+//! owns them, so the kubelet cannot restart it later. This module never contacts the API server.
 //!
 //! The kubelet prepares a claim once, and passes its devices to every pod that shares the claim without calling the agent.
 //! The device therefore mounts an empty *marker* file, which identifies the containers that use it. Unlike an environment
 //! variable, the mount also keeps a container that was already being created from starting after the file is deleted.
 
+pub(crate) mod devices;
 mod runtime;
+mod termination;
 
-use std::{
-    collections::BTreeMap,
-    fs, io,
-    path::{Path, PathBuf},
-};
+use std::{collections::BTreeMap, fs, io, path::PathBuf};
 
 use rowen_api::{kubernetes::gpus_of, v1};
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 
-pub(crate) use self::runtime::{Runtime, check_runtime};
-use crate::json_file;
+pub(crate) use self::{
+    runtime::{Runtime, check_runtime},
+    termination::Termination,
+};
+use crate::{
+    json_file::{self, remove},
+    spec::Imex,
+};
 
 const CDI_KIND: &str = "rowen.dev/pod";
 /// The extension of a slot's record. Container runtimes ignore such files in the CDI directory.
@@ -60,6 +64,9 @@ pub struct Slot {
     pub record: PathBuf,
     /// The container runtime's socket.
     pub cri_socket: PathBuf,
+    /// A socket on which a running kubelet answers.
+    #[serde(default)]
+    pub kubelet_socket: PathBuf,
 }
 
 impl Kubernetes {
@@ -67,7 +74,7 @@ impl Kubernetes {
         let v1::Epoch { incarnation, index } = task.epoch.unwrap_or_default();
         let name =
             format!("rowen-{incarnation}-{index}-{}-{}.{RECORD}", task.allocation, task.rank);
-        Slot { record: self.cdi_dir.join(name), cri_socket: self.cri_socket.clone() }
+        self.slot_at(self.cdi_dir.join(name))
     }
 
     /// The slots that have a pod, including those whose tasks the agent has lost.
@@ -75,7 +82,12 @@ impl Kubernetes {
         let files =
             fs::read_dir(&self.cdi_dir).into_iter().flatten().flatten().map(|file| file.path());
         let records = files.filter(|path| path.extension().is_some_and(|end| end == RECORD));
-        records.map(|record| Slot { record, cri_socket: self.cri_socket.clone() })
+        records.map(|record| self.slot_at(record))
+    }
+
+    fn slot_at(&self, record: PathBuf) -> Slot {
+        let kubelet_socket = self.kubelet_dir.join("pod-resources/kubelet.sock");
+        Slot { record, cri_socket: self.cri_socket.clone(), kubelet_socket }
     }
 }
 
@@ -94,17 +106,19 @@ impl Slot {
     }
 
     /// Lets a pod start. Any earlier pod must have been cleared.
-    pub(crate) fn open(&self, pod: &Pod) -> io::Result<()> {
+    pub(crate) fn open(&self, pod: &Pod, imex: Option<Imex>) -> io::Result<()> {
         json_file::write(&self.record, &pod.uid)?;
         let marker = self.marker(&pod.uid);
         fs::write(&marker, "")?;
         let mounts = json!([
             {"hostPath": marker.to_string_lossy(), "containerPath": marker_mount(&pod.uid), "options": ["bind", "ro"]}
         ]);
+        let channels = devices::channels(imex);
         let device = |(request, gpus): (&String, &u64)| {
             let gpus: Vec<String> = gpus_of(*gpus).map(|gpu| gpu.to_string()).collect();
             let env = [format!("ROWEN_GPUS={}", gpus.join(","))];
-            json!({"name": self.device(&pod.uid, request), "containerEdits": {"env": env, "mounts": mounts}})
+            let edits = json!({"env": env, "mounts": mounts, "deviceNodes": channels});
+            json!({"name": self.device(&pod.uid, request), "containerEdits": edits})
         };
         let devices: Vec<_> = pod.requests.iter().map(device).collect();
         if devices.is_empty() {
@@ -167,11 +181,6 @@ fn marker_mount(uid: &str) -> String {
     format!("/.rowen-pod-{uid}")
 }
 
-fn remove(file: &Path) -> io::Result<()> {
-    fs::remove_file(file)
-        .or_else(|error| if error.kind() == io::ErrorKind::NotFound { Ok(()) } else { Err(error) })
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -187,7 +196,8 @@ mod tests {
         let slot = paths.slot(&v1::DesiredTask { allocation: 7, ..Default::default() });
         slot.try_clear().expect("an empty slot needs no runtime");
 
-        slot.open(&Pod { uid: "a".into(), requests: [("main".into(), 0b1010)].into() }).unwrap();
+        slot.open(&Pod { uid: "a".into(), requests: [("main".into(), 0b1010)].into() }, None)
+            .unwrap();
         assert!(slot.is_open_to("a") && !slot.is_open_to("b"));
         assert!(fs::read_to_string(slot.cdi_spec()).unwrap().contains("ROWEN_GPUS=1,3"));
 

@@ -91,7 +91,9 @@ async fn serve(
         links.watch(&shell.dir.path, shell.dir.boot_id.clone(), events.clone())?;
     }
     let kubernetes = shell.config.kubernetes.as_ref();
-    let _driver = kubernetes.map(|paths| crate::dra::start(paths, events.clone())).transpose()?;
+    let _driver = kubernetes
+        .map(|paths| crate::dra::start(paths, &shell.gpus.discovered, events.clone()))
+        .transpose()?;
     let link = stream::run(servers, connector, Some(shell.dir.path.clone()), events);
     tokio::pin!(link, watch);
     let next = loop {

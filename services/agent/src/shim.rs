@@ -127,7 +127,8 @@ fn run_shim(spec: Spec, guard: ProcessId, mut lease: LeaseReader) -> io::Result<
     // the guard kills the task.
     let (lease, files) = (LeaseWatch::start(lease)?, Files::start()?);
     let mut shim = Shim::new(spec, guard, lease, clients, files, children);
-    shim.pod = shim.spec.pod_slot.clone().map(PodSupervisor::start).transpose()?;
+    let supervise = |slot| PodSupervisor::start(slot, shim.spec.isolation.imex);
+    shim.pod = shim.spec.pod_slot.clone().map(supervise).transpose()?;
     match launched {
         Ok(()) => shim.watch(&signals),
         Err(message) => {
@@ -238,6 +239,9 @@ impl Shim {
             for order in self.clients.serve() {
                 match order {
                     Order::Pod(pod) => self.pod.iter().for_each(|own| own.assign(pod.clone())),
+                    Order::PodDeleted { .. } => {
+                        self.pod.iter().for_each(PodSupervisor::mark_deleted)
+                    }
                     Order::Stop(line) => self.stop(line),
                     Order::Session { session } => self.children.supervisors.start(session),
                     Order::Signal { seq, number, to_children } => {

@@ -327,6 +327,11 @@ pub enum Order {
     },
     /// Kill the task's current pod unless it is this one, and let this one start.
     Pod(crate::pods::Pod),
+    /// The task's current pod is deleted in Kubernetes, so a running kubelet stops it.
+    PodDeleted {
+        /// The pod's UID.
+        deleted_pod: String,
+    },
 }
 
 /// An order to stop a task. The times are on CLOCK_BOOTTIME, so a delayed or repeated order has the same effect.

@@ -321,6 +321,9 @@ impl Tasks {
         }
         if let Some(pod) = self.wanted.get(key).and_then(|task| task.pod.as_ref()) {
             let _ = stops.send(Order::Pod(pod.into()));
+            if pod.is_deleted {
+                let _ = stops.send(Order::PodDeleted { deleted_pod: pod.uid.clone() });
+            }
         }
     }
 

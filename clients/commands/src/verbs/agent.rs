@@ -72,6 +72,11 @@ pub(crate) struct AgentArgs {
     /// For example, a health monitoring daemon.
     #[arg(long = "gpu-service", value_name = "PROGRAM")]
     gpu_services: Vec<String>,
+    /// Directory below which the NVIDIA driver is installed [default: detected]
+    ///
+    /// By default, the agent searches /, the GPU Operator's /run/nvidia/driver, and GKE's /home/kubernetes/bin/nvidia.
+    #[arg(long, value_name = "DIR", env = "ROWEN_AGENT_DRIVER_ROOT")]
+    driver_root: Option<PathBuf>,
     /// File with NVIDIA's XID error catalog [default: the built-in catalog]
     ///
     /// Use this option if the catalog is newer than this build. Each line contains an XID number, its immediate
@@ -164,6 +169,8 @@ pub(crate) struct AgentArgs {
 /// Runs the agent.
 pub(super) fn run(args: AgentArgs, tls: Option<&Path>) -> Outcome {
     let (token, visit, node) = (args.token.clone(), args.visit.clone(), args.node.clone());
+    rowen_agent::driver_root::configure(args.driver_root.clone(), &args.dir)
+        .context("--driver-root")?;
     let mut config = config(args)?;
     on_all_cores(async {
         let logging = logging::start("rowen-agent");
@@ -232,7 +239,7 @@ fn config(args: AgentArgs) -> anyhow::Result<Config> {
         kubernetes: match args.kubelet_dir {
             // Shims have another working directory. The kubelet's own setting for the socket is a URL.
             Some(kubelet_dir) => Some(rowen_agent::pods::Kubernetes {
-                kubelet_dir,
+                kubelet_dir: std::path::absolute(kubelet_dir)?,
                 cri_socket: match args.cri_socket.strip_prefix("unix:") {
                     Ok(path) => PathBuf::from("/").join(path),
                     Err(_) => std::path::absolute(args.cri_socket)?,

@@ -98,6 +98,7 @@ impl Runner {
             ("SLURM_CLUSTER_NAME", "rowen".into()),
         ];
         env.extend(set.map(|(name, value)| (name.to_owned(), value)));
+        crate::driver_root::extend_paths(&mut env);
         Ok(Runner {
             enclosures: Arc::new(Enclosures::open(&dir, cgroups)),
             dir,

@@ -32,7 +32,7 @@ pub(super) fn resolve(list: &str, found: super::gpu::Discovery) -> anyhow::Resul
 /// The command `<exe> probe-gpus`.
 pub(super) fn probe(exe: &Path) -> Command {
     let mut command = Command::new(exe);
-    command.arg("probe-gpus").kill_on_drop(true);
+    command.arg("probe-gpus").envs(crate::driver_root::search_paths()).kill_on_drop(true);
     match RESOLVED.get().or(GIVEN.get()) {
         // Slurm numbers GPUs as NVML does.
         Some(list) => command

@@ -17,6 +17,7 @@ pub(crate) const PROBE_LIMIT: Duration = Duration::from_secs(60);
 /// Discovers this machine's GPUs by running `<exe> probe-gpus`.
 pub async fn discover(exe: &Path) -> Discovery {
     let none = |why| Discovery { note: Some(format!("no GPU: {why}")), ..Discovery::default() };
+    crate::driver_root::refresh().await;
     ask(exe, &[]).await.unwrap_or_else(none)
 }
 

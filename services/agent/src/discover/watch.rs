@@ -90,6 +90,7 @@ pub(crate) async fn run(
     loop {
         monitor.is_unverified.store(!gpus.is_empty(), Relaxed);
         monitor.until_paused_is(false).await;
+        crate::driver_root::refresh().await;
         let mut child = spawn(&exe, xids.as_deref());
         monitor.is_attached.store(child.is_some(), Relaxed);
         let until_restart = async {

@@ -70,6 +70,7 @@ impl NvmlTest<'_> {
     async fn list(&self, hidden: Vec<PathBuf>) -> Option<Listing> {
         let mut command = Command::new(self.exe);
         command.args(["probe-gpus", "list"]).stdin(Stdio::null()).kill_on_drop(true);
+        command.envs(crate::driver_root::search_paths());
         let mounts = Mounts::hiding(hidden);
         #[expect(unsafe_code, reason = "only system calls, between fork and exec")]
         unsafe {

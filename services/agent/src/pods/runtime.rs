@@ -9,10 +9,15 @@ use std::{
 use anyhow::{Context as _, Result, ensure};
 use futures::future::join_all;
 use hyper_util::rt::TokioIo;
-use rowen_api::kubernetes::cri::{
-    self, ContainerState, SandboxState, runtime_service_client::RuntimeServiceClient,
+use rowen_api::kubernetes::{
+    SIDECARS_ANNOTATION,
+    cri::{self, ContainerState, SandboxState, runtime_service_client::RuntimeServiceClient},
 };
-use tokio::{net::UnixStream, time::timeout};
+use tokio::{
+    net::UnixStream,
+    task::JoinHandle,
+    time::{sleep, timeout},
+};
 use tonic::{Code, transport::Endpoint};
 
 /// The kubelet puts this label on each sandbox and container.
@@ -88,11 +93,33 @@ impl Runtime {
             .collect())
     }
 
-    /// Asks the runtime to send the stop signal, without waiting. The requests proceed during later calls.
-    pub(crate) fn terminate(&self, containers: Vec<cri::Container>, grace: Duration) {
-        for container in containers {
-            self.executor.spawn(self.stop(container.id, grace.as_secs() as i64 + 1));
-        }
+    /// The names of the pod's sidecars, in their starting order.
+    pub(super) fn sidecars(&self) -> Result<Vec<String>> {
+        let sandboxes = self.sandboxes()?;
+        let list = sandboxes.iter().find_map(|one| one.annotations.get(SIDECARS_ANNOTATION));
+        Ok(list.iter().flat_map(|list| list.split(',')).map(str::to_owned).collect())
+    }
+
+    /// Asks the runtime to send the stop signal, without waiting.
+    pub(super) fn terminate(&self, id: String, grace: Duration) {
+        self.spawn(self.stop(id, grace.as_secs() as i64 + 1));
+    }
+
+    /// Starts a command in a container, and ignores its result.
+    pub(super) fn exec(&self, id: String, command: Vec<String>, limit: Duration) -> JoinHandle<()> {
+        let request = cri::ExecRequest { id, command, timeout_s: limit.as_secs() as i64 + 1 };
+        let mut client = self.client.clone();
+        self.spawn(async move { drop(client.exec_sync(request).await) })
+    }
+
+    /// The task proceeds during later calls.
+    pub(super) fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) -> JoinHandle<()> {
+        self.executor.spawn(task)
+    }
+
+    /// Lets the spawned tasks proceed.
+    pub(crate) fn pause(&self, duration: Duration) {
+        self.executor.block_on(async { sleep(duration).await });
     }
 
     /// Kills the containers, and fails if any is left.
@@ -100,12 +127,12 @@ impl Runtime {
         self.wait(join_all(self.containers()?.into_iter().map(|one| self.stop(one.id, 0))))?;
         // A container that is still being created cannot start in a stopped sandbox. The call can fail afterward, while
         // it removes the pod's network, so the state of the sandbox decides.
-        let sandboxes = self.sandboxes()?;
+        let sandboxes: Vec<_> = self.sandboxes()?.into_iter().map(|one| one.id).collect();
         for id in sandboxes.clone() {
             let _ = self.wait(self.client.clone().stop_pod_sandbox(cri::Id { id }));
         }
         ensure!(
-            self.sandboxes()?.iter().all(|id| !sandboxes.contains(id)),
+            self.sandboxes()?.iter().all(|one| !sandboxes.contains(&one.id)),
             "the pod's sandbox is still running"
         );
         for container in self.containers()? {
@@ -125,14 +152,14 @@ impl Runtime {
         async move { drop(client.stop_container(cri::StopContainerRequest { id, timeout_s }).await) }
     }
 
-    /// The IDs of the pod's running sandboxes.
-    fn sandboxes(&self) -> Result<Vec<String>> {
+    /// The pod's running sandboxes.
+    fn sandboxes(&self) -> Result<Vec<cri::Sandbox>> {
         let filter = Some(cri::SandboxFilter { label_selector: self.labels.clone() });
         let all =
             self.wait(self.client.clone().list_pod_sandbox(cri::ListSandboxes { filter }))??;
         let running =
             all.into_inner().items.into_iter().filter(|one| one.state() == SandboxState::Ready);
-        Ok(running.map(|one| one.id).collect())
+        Ok(running.collect())
     }
 
     fn wait<T>(&self, call: impl Future<Output = T>) -> Result<T> {

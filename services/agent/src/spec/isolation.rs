@@ -28,3 +28,8 @@ pub struct Imex {
     /// The channel number. `None`: the task can open no channel.
     pub channel: Option<u32>,
 }
+
+impl Imex {
+    /// CUDA uses the lowest channel in this directory that it can open.
+    pub(crate) const DIR: &str = "/dev/nvidia-caps-imex-channels";
+}

@@ -12,7 +12,7 @@ use crate::{
     core::Core,
     events::ClaimState,
     gpus::Gpus,
-    pods::{Kubernetes, check_runtime},
+    pods::{Kubernetes, check_runtime, devices::GPU_KIND},
 };
 
 /// The number of revoked claims that are remembered.
@@ -58,7 +58,7 @@ impl Tasks {
             for gpu in gpus_of(*mask) {
                 // NVIDIA's CDI spec provides the device files and the driver's libraries.
                 let uuid = gpus.uuids().get(&gpu).filter(|_| self.config.simulate.is_none());
-                let real = uuid.map(|uuid| format!("nvidia.com/gpu={uuid}"));
+                let real = uuid.map(|uuid| format!("{GPU_KIND}={uuid}"));
                 devices.push(dra::Device {
                     request_names: vec![request.clone()],
                     pool_name: self.config.node.clone(),

@@ -135,6 +135,7 @@ impl Tasks {
             pod_slot,
         };
         spec.isolation.peer_group = core.task(&key).and_then(|task| task.peer_group);
+        spec.processes.iter_mut().for_each(crate::driver_root::extend_paths);
         env::add_adapters(&mut spec, task);
         self.add_container(&mut spec, task, &open, gpus);
         self.warm.add_kernel_cache(&mut spec, task, &gpus.discovered);

@@ -21,8 +21,6 @@ use nix::{
 use crate::spec::{Imex, Isolation};
 
 const NONE: Option<&str> = None;
-/// CUDA uses the lowest channel in this directory that it can open.
-const CHANNELS: &str = "/dev/nvidia-caps-imex-channels";
 
 /// The differences between a task's mount namespace and the node's.
 #[derive(Clone, Default, PartialEq)]
@@ -38,7 +36,7 @@ impl Mounts {
     /// The mounts that block the `hidden` device files, and provide the IMEX channel and shared memory of `isolation`.
     pub(crate) fn new(hidden: Vec<PathBuf>, isolation: &Isolation) -> Self {
         let channel = isolation.imex.and_then(|Imex { major, channel }| {
-            let file = Path::new(CHANNELS).join(format!("channel{}", channel?));
+            let file = Path::new(Imex::DIR).join(format!("channel{}", channel?));
             Some((file, makedev(major.into(), channel?.into())))
         });
         let (replaces_channels, shm) = (isolation.imex.is_some(), isolation.shm.clone());
@@ -71,12 +69,12 @@ impl Mounts {
 
     /// Covers the node's channels with a tmpfs, as Slurm does. The task's channel then has no file outside its namespace.
     fn replace_channels(&self) -> nix::Result<()> {
-        match mkdir(CHANNELS, Mode::from_bits_truncate(0o755)) {
+        match mkdir(Imex::DIR, Mode::from_bits_truncate(0o755)) {
             Err(Errno::EEXIST) => {}
             created => created?,
         }
         let flags = MsFlags::MS_NOSUID | MsFlags::MS_NOEXEC;
-        mount(Some("tmpfs"), CHANNELS, Some("tmpfs"), flags, Some("size=4k,mode=755"))?;
+        mount(Some("tmpfs"), Imex::DIR, Some("tmpfs"), flags, Some("size=4k,mode=755"))?;
         let Some((file, number)) = &self.channel else { return Ok(()) };
         mknod(file, SFlag::S_IFCHR, Mode::empty(), *number)?;
         // The umask would restrict a mode that is passed to `mknod`.
