@@ -13,7 +13,7 @@ const LEVELS: [&str; 5] = ["site", "pod", "block", "nvlink", "node"];
 const NAMESPACE: &str = "{namespace}";
 const MAX_NAMESPACE_BYTES: usize = 63;
 
-/// The configuration file. See docs/guides/kubernetes.md for its keys.
+/// The configuration file. See docs/reference/kubernetes.md for its keys.
 #[derive(Debug, Deserialize, Serialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct Config {
@@ -45,6 +45,9 @@ pub(crate) struct Rule {
     priority: u32,
     priorities: BTreeMap<String, u32>,
     pub(crate) max_grace_seconds: u64,
+    pub(crate) ready_timeout_seconds: u64,
+    pub(crate) replacement_seconds: u64,
+    pub(crate) tolerance_seconds: u64,
     pub(crate) filler_value: Option<f64>,
 }
 
@@ -58,6 +61,9 @@ impl Default for Rule {
             priority: 50,
             priorities: BTreeMap::new(),
             max_grace_seconds: 120,
+            ready_timeout_seconds: 1_800,
+            replacement_seconds: 120,
+            tolerance_seconds: 0,
             filler_value: None,
         }
     }
@@ -110,6 +116,10 @@ impl Config {
         Ok(())
     }
 
+    pub(crate) fn is_scheduler(&self, name: Option<&str>) -> bool {
+        self.scheduler_names.iter().any(|own| Some(own.as_str()) == name)
+    }
+
     pub(crate) fn rule(&self, namespace: &str) -> Result<&Rule, String> {
         let found =
             self.namespaces.iter().find(|rule| WildMatch::new(&rule.r#match).matches(namespace));
@@ -138,6 +148,7 @@ impl Rule {
             "priority: use 0 to 1000"
         );
         ensure!(self.max_grace_seconds <= 3_600, "max_grace_seconds: use 0 to 3600");
+        ensure!(self.replacement_seconds <= 3_600, "replacement_seconds: use 0 to 3600");
         ensure!(
             self.filler_value.is_none_or(|value| (0.0..=1e6).contains(&value)),
             "filler_value: use 0 to 1000000"

@@ -3,10 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use k8s_openapi::api::core::v1::{
-    Node, NodeSelector, NodeSelectorRequirement, NodeSelectorTerm, PodAffinityTerm, Taint,
-    Toleration,
-};
+use k8s_openapi::api::core::v1::{Node, NodeSelector, PodAffinityTerm, Toleration};
 use kube::{
     ResourceExt as _,
     core::{Selector, SelectorExt as _},
@@ -14,8 +11,10 @@ use kube::{
 use serde::Serialize;
 
 use crate::{
-    objects::{Objects, VOLUME, VOLUME_CLAIM},
     pod::{Amounts, HOSTNAME, Pod},
+    selector::matches,
+    taints,
+    volumes::{Needs, Volumes},
 };
 
 #[derive(Debug, PartialEq, Serialize)]
@@ -34,6 +33,15 @@ pub(crate) struct Constraints {
     pub(crate) avoids: Vec<Term>,
     /// The anti-affinity terms that select the pod.
     pub(crate) avoided_by: Vec<Term>,
+    #[serde(skip_serializing_if = "Needs::is_empty")]
+    pub(crate) volumes: Needs,
+}
+
+/// The ways in which the pods on nodes restrict further pods.
+pub(crate) struct Neighbors<'a> {
+    /// Their distinct anti-affinity terms.
+    pub(crate) terms: Vec<Term>,
+    pub(crate) volumes: Volumes<'a>,
 }
 
 /// A required anti-affinity term whose namespaces are explicit.
@@ -41,19 +49,18 @@ pub(crate) struct Constraints {
 pub(crate) struct Term(pub(crate) PodAffinityTerm);
 
 impl Constraints {
-    /// `terms` are the anti-affinity terms of all pods on nodes.
     pub(crate) fn of(
         pod: &Pod,
         (gpus, resource): (u32, Option<String>),
-        terms: &[Term],
-        objects: &Objects,
+        Neighbors { terms, volumes }: &Neighbors<'_>,
     ) -> Result<Self, String> {
         reject_unsupported(pod)?;
         let mut others = pod.requests.clone();
         others
             .retain(|name, _| name != "cpu" && name != "memory" && Some(name) != resource.as_ref());
         let affinity = pod.spec.affinity.as_ref().and_then(|all| all.node_affinity.as_ref());
-        let mut selectors = volume_selectors(pod, objects)?;
+        let (volumes, mut selectors) = volumes.needs(pod)?;
+        volumes.counted().for_each(|claim| *others.entry(claim.resource()).or_default() += 1);
         selectors.extend(
             affinity
                 .and_then(|one| one.required_during_scheduling_ignored_during_execution.clone()),
@@ -75,6 +82,7 @@ impl Constraints {
                 .cloned()
                 .collect(),
             avoids,
+            volumes,
         })
     }
 
@@ -89,28 +97,30 @@ impl Constraints {
         if !conditions.any(|one| one.type_ == "Ready" && one.status == "True") {
             return Err("not ready".into());
         }
-        if is_cordoned(node) {
+        if taints::is_cordoned(node) {
             return Err("cordoned".into());
         }
         if let Some(resource) = self.resource.as_ref().filter(|name| has_device_plugin(node, name))
         {
             return Err(format!("a device plugin has added {resource} to the node's status"));
         }
-        let taints = node.spec.iter().flat_map(|spec| &spec.taints).flatten();
-        let mut binding = taints.filter(|taint| taint.effect != "PreferNoSchedule");
-        if let Some(taint) =
-            binding.find(|taint| !self.tolerations.iter().any(|one| tolerates(one, taint)))
-        {
+        if let Some(taint) = taints::untolerated(node, &self.tolerations).next() {
             return Err(format!("untolerated taint {}", taint.key));
         }
+        self.check_selectors(node)
+    }
+
+    /// Whether the node rejects the class until someone changes its labels or taints.
+    pub(crate) fn never_suits(&self, node: &Node) -> bool {
+        self.check_selectors(node).is_err()
+            || !taints::untolerated(node, &self.tolerations).all(taints::is_transient)
+    }
+
+    fn check_selectors(&self, node: &Node) -> Result<(), String> {
         if !self.labels.iter().all(|(key, value)| node.labels().get(key) == Some(value)) {
             return Err("no match for nodeSelector".into());
         }
-        match self
-            .selectors
-            .iter()
-            .all(|one| one.node_selector_terms.iter().any(|term| selects(term, node)))
-        {
+        match self.selectors.iter().all(|one| matches(one, node)) {
             true => Ok(()),
             false => Err("no match for the node affinity of the pod or its volumes".into()),
         }
@@ -146,10 +156,6 @@ impl Term {
     pub(crate) fn is_per_node(&self) -> bool {
         self.0.topology_key == HOSTNAME
     }
-}
-
-pub(crate) fn is_cordoned(node: &Node) -> bool {
-    node.spec.as_ref().is_some_and(|spec| spec.unschedulable == Some(true))
 }
 
 /// Whether the kubelet would take the resource from a device plugin instead of the claim. A removed plugin leaves an amount
@@ -199,73 +205,4 @@ fn reject_unsupported(pod: &Pod) -> Result<(), String> {
         );
     }
     Ok(())
-}
-
-fn volume_selectors(pod: &Pod, objects: &Objects) -> Result<Vec<NodeSelector>, String> {
-    let mut all = Vec::new();
-    for volume in pod.spec.volumes.iter().flatten() {
-        // A template has no name, and no ephemeral volumes yet.
-        let generated = (volume.ephemeral.is_some() && !pod.name.is_empty())
-            .then(|| format!("{}-{}", pod.name, volume.name));
-        let Some(name) =
-            volume.persistent_volume_claim.as_ref().map(|one| one.claim_name.clone()).or(generated)
-        else {
-            continue;
-        };
-        let claim = objects.get(VOLUME_CLAIM, &pod.namespace, &name)?;
-        if claim.metadata.deletion_timestamp.is_some() {
-            return Err(format!("PersistentVolumeClaim {name} is being deleted"));
-        }
-        let Some(bound) = claim.data["spec"]["volumeName"]
-            .as_str()
-            .filter(|_| claim.data["status"]["phase"] == "Bound")
-        else {
-            return Err(format!(
-                "PersistentVolumeClaim {name} is not bound to a volume, and WaitForFirstConsumer is not supported"
-            ));
-        };
-        let required = &objects.get(VOLUME, "", bound)?.data["spec"]["nodeAffinity"]["required"];
-        all.extend(serde_json::from_value::<NodeSelector>(required.clone()));
-    }
-    Ok(all)
-}
-
-fn tolerates(toleration: &Toleration, taint: &Taint) -> bool {
-    let covers = |own: &Option<String>, other: &str| {
-        own.as_deref().is_none_or(|own| own.is_empty() || own == other)
-    };
-    let has_value = match toleration.operator.as_deref() {
-        Some("Exists") => true,
-        None | Some("" | "Equal") => {
-            toleration.value.as_deref().unwrap_or("") == taint.value.as_deref().unwrap_or("")
-        }
-        Some(_) => false,
-    };
-    covers(&toleration.key, &taint.key) && covers(&toleration.effect, &taint.effect) && has_value
-}
-
-/// An empty term selects no node. The only field that a term can name is `metadata.name`.
-fn selects(term: &NodeSelectorTerm, node: &Node) -> bool {
-    let labels = term
-        .match_expressions
-        .iter()
-        .flatten()
-        .map(|rule| holds(rule, node.labels().get(&rule.key)));
-    let fields =
-        term.match_fields.iter().flatten().map(|rule| holds(rule, node.metadata.name.as_ref()));
-    labels.chain(fields).min().unwrap_or(false)
-}
-
-fn holds(rule: &NodeSelectorRequirement, value: Option<&String>) -> bool {
-    let values = rule.values.as_deref().unwrap_or_default();
-    let order = || Some(value?.parse::<i64>().ok()?.cmp(&values.first()?.parse().ok()?));
-    match rule.operator.as_str() {
-        "In" => value.is_some_and(|value| values.contains(value)),
-        "NotIn" => value.is_none_or(|value| !values.contains(value)),
-        "Exists" => value.is_some(),
-        "DoesNotExist" => value.is_none(),
-        "Gt" => order().is_some_and(|order| order.is_gt()),
-        "Lt" => order().is_some_and(|order| order.is_lt()),
-        _ => false,
-    }
 }

@@ -6,14 +6,17 @@ use rowen_api::{kubernetes::DRIVER, v1};
 use serde::Serialize;
 
 use crate::{
-    constraints::{Constraints, Term},
-    objects::{CLAIM_TEMPLATE, DEVICE_CLASS, Objects},
+    claims::{self, Devices},
+    constraints::{Constraints, Neighbors},
+    objects::{DEVICE_CLASS, Objects},
     pod::{MIB, Pod, is_sidecar, requested},
 };
 
 /// Followed by the UID of the pod, it names a claim that this scheduler has created.
 pub(crate) const CLAIM_PREFIX: &str = "rowen-";
 const NVIDIA_GPU: &str = "nvidia.com/gpu";
+/// Followed by the name of a DeviceClass, it names an extended resource.
+const CLASS_RESOURCE: &str = "deviceclass.resource.kubernetes.io/";
 /// A ResourceClaim can list at most this many devices.
 const MAX_DEVICES: usize = 32;
 
@@ -35,13 +38,19 @@ pub(crate) struct Claim {
     pub(crate) requests: Vec<(String, Range<usize>)>,
     /// With an extended resource, each container that has GPUs and the name of its request.
     pub(crate) containers: Vec<(String, String)>,
+    /// The names of the pod's further claims, which request its job's IMEX channel.
+    pub(crate) channels: Vec<String>,
 }
 
 impl Demand {
-    pub(crate) fn of(pod: &Pod, terms: &[Term], objects: &Objects) -> Result<Demand, String> {
+    pub(crate) fn of(
+        pod: &Pod,
+        neighbors: &Neighbors<'_>,
+        objects: &Objects,
+    ) -> Result<Demand, String> {
         let claim = Claim::of(pod, objects)?;
         let gpus = claim.requests.iter().map(|(_, range)| range.end as u32).max().unwrap_or(0);
-        let constraints = Constraints::of(pod, (gpus, claim.resource.clone()), terms, objects)?;
+        let constraints = Constraints::of(pod, (gpus, claim.resource.clone()), neighbors)?;
         let resources = v1::Resources {
             gpus,
             cpus: pod.request("cpu").div_ceil(1_000).try_into().unwrap_or(u32::MAX),
@@ -59,14 +68,29 @@ impl Demand {
 
 impl Claim {
     pub(crate) fn of(pod: &Pod, objects: &Objects) -> Result<Claim, String> {
-        let claim = match (extended(pod, objects)?, from_template(pod, objects)?) {
-            (Some(_), Some(_)) => {
-                return Err(
-                    "request GPUs either as a resource or with a resource claim, not both".into()
-                );
+        if let Some(name) = pod.requests.keys().find(|name| name.starts_with(CLASS_RESOURCE)) {
+            return Err(format!(
+                "resource {name} is not supported; use a claim template for {DRIVER}"
+            ));
+        }
+        let mut claim = extended(pod, objects)?.unwrap_or_default();
+        for (name, devices) in claims::listed(pod, objects)? {
+            match devices {
+                Devices::Channel => claim.channels.push(name),
+                Devices::Gpus(counts) if claim.requests.is_empty() => {
+                    claim.name = name;
+                    for (request, count) in counts {
+                        let used = claim.requests.last().map_or(0, |(_, range)| range.end);
+                        claim.requests.push((request, positions(used, count)));
+                    }
+                }
+                Devices::Gpus(_) => {
+                    return Err(
+                        "request GPUs only once: as a resource, or with one resource claim".into(),
+                    );
+                }
             }
-            (one, other) => one.or(other).unwrap_or_default(),
-        };
+        }
         match claim.requests.iter().map(|(_, range)| range.len()).sum::<usize>() {
             ..=MAX_DEVICES => Ok(claim),
             _ => Err(format!(
@@ -82,7 +106,7 @@ impl Claim {
         };
         let requests =
             self.requests.iter().map(|(name, range)| (name.clone(), mask(range))).collect();
-        v1::Pod { uid: pod.uid.clone(), claim: self.name.clone(), requests }
+        v1::Pod { uid: pod.uid.clone(), claim: self.name.clone(), requests, is_deleted: false }
     }
 }
 
@@ -133,55 +157,4 @@ fn extended(pod: &Pod, objects: &Objects) -> Result<Option<Claim>, String> {
         }
     }
     Ok(Some(claim))
-}
-
-fn from_template(pod: &Pod, objects: &Objects) -> Result<Option<Claim>, String> {
-    let Some((own, more)) = pod.spec.resource_claims.as_ref().and_then(|all| all.split_first())
-    else {
-        return Ok(None);
-    };
-    let unsupported = || {
-        let name = &more.first().unwrap_or(own).name;
-        format!(
-            "resource claim {name} is not supported; use one claim template that only requests a number of {DRIVER} devices"
-        )
-    };
-    let template = own
-        .resource_claim_template_name
-        .as_ref()
-        .filter(|_| more.is_empty())
-        .ok_or_else(unsupported)?;
-    let devices =
-        &objects.get(CLAIM_TEMPLATE, &pod.namespace, template)?.data["spec"]["spec"]["devices"];
-    let (mut requests, mut used) = (Vec::new(), 0);
-    for request in devices["requests"].as_array().ok_or_else(unsupported)? {
-        let exactly = &request["exactly"];
-        let extras = [
-            &devices["constraints"],
-            &devices["config"],
-            &exactly["selectors"],
-            &exactly["capacity"],
-        ];
-        if exactly["deviceClassName"] != DRIVER
-            || exactly["allocationMode"] == "All"
-            || exactly["adminAccess"] == true
-            || extras.iter().any(|value| !value.is_null())
-        {
-            return Err(unsupported());
-        }
-        let range = positions(used, exactly["count"].as_u64().unwrap_or(1));
-        used = range.end;
-        requests.push((request["name"].as_str().unwrap_or_default().to_owned(), range));
-    }
-    let name = pod
-        .status
-        .resource_claim_statuses
-        .iter()
-        .flatten()
-        .find_map(|one| one.resource_claim_name.clone());
-    // A pod template has no UID, and needs no claim yet.
-    let name = name.or(pod.uid.is_empty().then(String::new));
-    let name = name
-        .ok_or_else(|| format!("waiting for Kubernetes to create resource claim {}", own.name))?;
-    Ok(Some(Claim { name, requests, ..Claim::default() }))
 }

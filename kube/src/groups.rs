@@ -7,7 +7,7 @@ use kube::{ResourceExt as _, api::DynamicObject};
 use serde_json::Value;
 
 use crate::{
-    objects::{JOB, JOB_SET, LEADER_WORKER_SET, Objects, POD_GROUP},
+    objects::{JOB, JOB_SET, KUBEFLOW_JOBS, LEADER_WORKER_SET, Objects, POD_GROUP},
     pod::{FILLER_ANNOTATION, Pod, setting},
 };
 
@@ -22,7 +22,13 @@ const INDEXES: [&str; 5] = [
     "apps.kubernetes.io/pod-index",
 ];
 /// The name of the only set of most groups.
-const PODS: &str = "pods";
+pub(crate) const PODS: &str = "pods";
+/// Whether all pods of a Job must start together.
+pub(crate) const GANG: &str = "rowen.dev/gang";
+const MIN_PARALLELISM: &str = "kueue.x-k8s.io/job-min-parallelism";
+pub(crate) const REPLICATED_JOB: &str = "jobset.sigs.k8s.io/replicatedjob-name";
+pub(crate) const JOB_ROLE: &str = "training.kubeflow.org/job-role";
+pub(crate) const REPLICA_TYPE: &str = "training.kubeflow.org/replica-type";
 
 /// A pod's position in its group.
 #[derive(Clone)]
@@ -44,9 +50,19 @@ pub(crate) enum Source<'a> {
     Single,
     Filler,
     Counted(u64),
-    Job(&'a Value),
-    JobSet { spec: &'a Value, stage: usize },
-    LeaderWorkerSet { templates: &'a Value, size: u64 },
+    /// `minimum` is the number of pods that must start together, if the Job specifies it.
+    Job {
+        job: &'a Value,
+        minimum: Option<u64>,
+    },
+    JobSet {
+        spec: &'a Value,
+        stage: usize,
+    },
+    LeaderWorkerSet {
+        templates: &'a Value,
+        size: u64,
+    },
 }
 
 /// A part of a group.
@@ -82,7 +98,7 @@ impl<'a> Membership<'a> {
                 .ok_or("only a Deployment can be a filler; remove rowen.dev/filler")?;
             (format!("filler.{}", uid_of(set)), name_of(set), Source::Filler)
         } else if let Some(set) = owner(JOB_SET.1) {
-            own.set = own.get(pod, &["jobset.sigs.k8s.io/replicatedjob-name"]).unwrap_or_default();
+            own.set = own.get(pod, &[REPLICATED_JOB]).unwrap_or_default();
             let spec = &set.data["spec"];
             let stage = *stages(spec)
                 .get(own.set)
@@ -102,6 +118,10 @@ impl<'a> Membership<'a> {
                 count(pod, "leaderworkerset.sigs.k8s.io/size")?,
             );
             (format!("lws.{group}"), name, Source::LeaderWorkerSet { templates, size })
+        } else if is_launcher(pod)
+            && owner("MPIJob").is_some_and(|job| has_late_launcher(&job.data["spec"]))
+        {
+            return Ok(own.alone(pod));
         } else if let Some(name) = pod.get("scheduling.x-k8s.io/pod-group") {
             let group = objects.get(POD_GROUP, &pod.namespace, name)?;
             own.owners.push(&group.metadata);
@@ -116,8 +136,24 @@ impl<'a> Membership<'a> {
                 name,
                 Source::Counted(count(pod, "kueue.x-k8s.io/pod-group-total-count")?),
             )
+        } else if let Some((_, job)) = chain.iter().find(|(kind, _)| KUBEFLOW_JOBS.contains(kind)) {
+            // The key is the same as with the PodGroup, which the operator deletes while the job is suspended.
+            (
+                format!("podgroup.{}", name_of(job)),
+                name_of(job),
+                Source::Counted(kubeflow_minimum(&job.data["spec"], pod)),
+            )
         } else if let Some(job) = owner(JOB.1) {
-            (format!("job.{}", uid_of(job)), name_of(job), Source::Job(&job.data))
+            let minimum = match (own.get(pod, &[GANG]), own.get(pod, &[MIN_PARALLELISM])) {
+                (Some("true"), _) => Some(u64::MAX),
+                (Some("false") | None, least @ Some(_)) => Some(positive(MIN_PARALLELISM, least)?),
+                (Some("false"), None) => Some(1),
+                (None, None) => None,
+                (Some(other), _) => {
+                    return Err(format!("{GANG} must be \"true\" or \"false\", not {other:?}"));
+                }
+            };
+            (format!("job.{}", uid_of(job)), name_of(job), Source::Job { job: &job.data, minimum })
         } else {
             return Ok(own.alone(pod));
         };
@@ -144,6 +180,12 @@ impl<'a> Membership<'a> {
         all.find_map(|meta| keys.iter().find_map(|key| setting(meta, key)))
     }
 
+    /// The number of pods that must start together, for a Job whose other pods start as they fit.
+    pub(crate) fn partial_minimum(&self) -> Option<u64> {
+        let Source::Job { minimum, .. } = self.source else { return None };
+        minimum.filter(|least| *least < u64::MAX)
+    }
+
     /// The parts of the group that have yet to start.
     pub(crate) fn sets(&self, progress: impl Fn(&str) -> Progress) -> Vec<Set<'a>> {
         // `total` is absent if each pod runs only once.
@@ -157,10 +199,14 @@ impl<'a> Membership<'a> {
         let at_least_one = |set: Set<'a>| vec![Set { size: set.size.max(1), ..set }];
         match self.source {
             Source::Single | Source::Filler => vec![Set { name: PODS, size: 1, template: None }],
-            Source::Counted(size) => at_least_one(set(PODS, size, None, None)),
-            Source::Job(job) => at_least_one(set(
+            Source::Counted(size) => {
+                // A whole group of successes is from an earlier run.
+                let runs = progress(PODS).succeeded / size.max(1) + 1;
+                at_least_one(set(PODS, size, Some(runs * size), None))
+            }
+            Source::Job { job, minimum } => at_least_one(set(
                 PODS,
-                remaining_of_job(job),
+                remaining_of_job(job).min(minimum.unwrap_or(u64::MAX)),
                 job["spec"]["completions"].as_u64(),
                 None,
             )),
@@ -196,8 +242,7 @@ impl<'a> Membership<'a> {
 
 /// Orders the pods of a group by rank. Pods that coordinate the others come first.
 pub(crate) fn rank(pod: &Pod) -> impl Ord + use<> {
-    let is_worker = [pod.get("ray.io/node-type"), pod.get("training.kubeflow.org/replica-type")]
-        .contains(&Some("worker"));
+    let is_worker = [pod.get("ray.io/node-type"), pod.get(REPLICA_TYPE)].contains(&Some("worker"));
     (
         is_worker,
         INDEXES.map(|key| pod.get(key)?.parse::<u64>().ok()),
@@ -207,12 +252,16 @@ pub(crate) fn rank(pod: &Pod) -> impl Ord + use<> {
 }
 
 fn count(pod: &Pod, key: &str) -> Result<u64, String> {
-    let count = pod.get(key).and_then(|text| text.trim().parse().ok()).filter(|count| *count > 0);
+    positive(key, pod.get(key))
+}
+
+fn positive(key: &str, value: Option<&str>) -> Result<u64, String> {
+    let count = value.and_then(|text| text.trim().parse().ok()).filter(|count| *count > 0);
     count.ok_or_else(|| format!("the annotation {key} must be a positive number"))
 }
 
 /// The number of pods that the Job controller keeps active.
-fn remaining_of_job(job: &Value) -> u64 {
+pub(crate) fn remaining_of_job(job: &Value) -> u64 {
     let (spec, status) = (&job["spec"], &job["status"]);
     let (parallelism, succeeded) =
         (spec["parallelism"].as_u64().unwrap_or(1), status["succeeded"].as_u64().unwrap_or(0));
@@ -229,7 +278,52 @@ fn remaining_of_job(job: &Value) -> u64 {
     }
 }
 
-fn replicated_jobs(spec: &Value) -> impl Iterator<Item = (&str, &Value)> {
+pub(crate) fn is_launcher(pod: &Pod) -> bool {
+    pod.get(JOB_ROLE) == Some("launcher")
+}
+
+/// Whether an MPIJob's launcher is created after its workers, and is therefore scheduled alone.
+fn has_late_launcher(spec: &Value) -> bool {
+    spec["launcherCreationPolicy"] == "WaitForWorkersReady"
+}
+
+/// The name, the number of pods and the template of each role in the group of a Kubeflow job.
+pub(crate) fn replica_specs(spec: &Value) -> impl Iterator<Item = (&str, u64, &Value)> {
+    let fields =
+        spec.as_object().into_iter().flatten().filter(|(key, _)| key.ends_with("ReplicaSpecs"));
+    let all = fields
+        .filter_map(|(_, specs)| specs.as_object())
+        .flatten()
+        .filter(|(name, _)| *name != "Launcher" || !has_late_launcher(spec));
+    all.map(|(name, one)| (name.as_str(), one["replicas"].as_u64().unwrap_or(1), &one["template"]))
+}
+
+/// The number of a Kubeflow job's pods that must start together with `pod`.
+fn kubeflow_minimum(spec: &Value, pod: &Pod) -> u64 {
+    let is_named = |template: &Value| {
+        template["spec"]["schedulerName"].as_str() == pod.spec.scheduler_name.as_deref()
+    };
+    // If no template names the scheduler, the operator or a webhook sets it for all of them.
+    let is_implied = !replica_specs(spec).any(|(.., template)| is_named(template));
+    let own = replica_specs(spec).filter(|(.., template)| is_implied || is_named(template));
+    let counts = own.map(|(name, replicas, _)| match name {
+        "Worker" => replicas.min(spec["elasticPolicy"]["minReplicas"].as_u64().unwrap_or(replicas)),
+        _ => replicas,
+    });
+    let chosen = spec["runPolicy"]["schedulingPolicy"]["minAvailable"].as_u64();
+    counts.fold(0, u64::saturating_add).min(chosen.unwrap_or(u64::MAX))
+}
+
+/// The annotations and labels of an object in one map.
+pub(crate) fn settings(object: &Value) -> Value {
+    ["annotations", "labels"]
+        .iter()
+        .filter_map(|field| object["metadata"][field].as_object())
+        .flat_map(Clone::clone)
+        .collect()
+}
+
+pub(crate) fn replicated_jobs(spec: &Value) -> impl Iterator<Item = (&str, &Value)> {
     spec["replicatedJobs"]
         .as_array()
         .into_iter()
@@ -238,13 +332,13 @@ fn replicated_jobs(spec: &Value) -> impl Iterator<Item = (&str, &Value)> {
 }
 
 /// The replicated jobs that a job waits for, and whether each must be complete.
-fn dependencies(job: &Value) -> impl Iterator<Item = (&str, bool)> {
+pub(crate) fn dependencies(job: &Value) -> impl Iterator<Item = (&str, bool)> {
     let all = job["dependsOn"].as_array().into_iter().flatten();
     all.filter_map(|one| Some((one["name"].as_str()?, one["status"] == "Complete")))
 }
 
 /// Numbers the replicated jobs so that those with the same number run together. A job can depend only on earlier ones.
-fn stages(spec: &Value) -> BTreeMap<&str, usize> {
+pub(crate) fn stages(spec: &Value) -> BTreeMap<&str, usize> {
     // The jobs of one stage wait for the completion of the same jobs.
     let mut awaited: Vec<(&str, Vec<&str>)> = Vec::new();
     for (name, job) in replicated_jobs(spec) {

@@ -10,10 +10,12 @@ use kube::ResourceExt as _;
 use rowen_api::v1::{self, change_pods_request as change};
 
 use crate::{
-    constraints::{Constraints, Term, host_ports, is_cordoned},
+    constraints::{Constraints, Neighbors, Term, host_ports},
     demand::{Demand, hash},
     objects::Objects,
     pod::{Amounts, MIB, Pod, amounts},
+    taints::is_cordoned,
+    volumes::Volumes,
 };
 
 /// A node keeps this many classes that no pod waits for, so that the next similar pod needs no update of all nodes.
@@ -24,8 +26,7 @@ const MEMORY_STEP_MIB: u64 = 256;
 pub(crate) struct Nodes<'a> {
     /// Every node in Kubernetes. Pods on nodes outside Rowen can still keep others out of their zone.
     all: BTreeMap<&'a str, Machine<'a>>,
-    /// The distinct anti-affinity terms of the pods on them.
-    pub(crate) terms: Vec<Term>,
+    pub(crate) neighbors: Neighbors<'a>,
     /// The classes that pods are waiting for.
     classes: BTreeMap<u64, Fit<'a>>,
 }
@@ -33,6 +34,7 @@ pub(crate) struct Nodes<'a> {
 struct Machine<'a> {
     node: &'a Node,
     rowen: Option<&'a v1::PodNodeStatus>,
+    /// Includes the free volumes for the classes that have been evaluated.
     allocatable: Amounts,
     occupants: Vec<Occupant<'a>>,
 }
@@ -49,6 +51,8 @@ pub(crate) struct Occupant<'a> {
 pub(crate) struct Fit<'a> {
     accepting: BTreeSet<&'a str>,
     rejections: BTreeMap<String, usize>,
+    /// Whether a rejecting node may accept the class later.
+    may_grow: bool,
     /// The size of the largest role of the class. The planner may put that many pods on one node.
     workers: u32,
     /// The most pods of the class that one node can run, unless GPUs are what limits them.
@@ -81,13 +85,24 @@ impl<'a> Nodes<'a> {
             ))
         };
         let all = objects.nodes.values().filter_map(machine).collect();
+        let neighbors =
+            Neighbors { terms: Vec::new(), volumes: Volumes::new(objects, rowen.now_ms) };
         let (mut nodes, mut terms) =
-            (Nodes { all, terms: Vec::new(), classes: BTreeMap::new() }, BTreeMap::new());
+            (Nodes { all, neighbors, classes: BTreeMap::new() }, BTreeMap::new());
         for (node, occupant) in pods {
             terms.extend(Term::all_of(occupant.pod).into_iter().map(|term| (hash(&term), term)));
             nodes.add(node, occupant);
         }
-        Nodes { terms: terms.into_values().collect(), ..nodes }
+        nodes.neighbors.terms = terms.into_values().collect();
+        nodes
+    }
+
+    pub(crate) fn all(&self) -> impl Iterator<Item = (&'a Node, Option<&'a v1::PodNodeStatus>)> {
+        self.all.values().map(|machine| (machine.node, machine.rowen))
+    }
+
+    pub(crate) fn get(&self, node: &str) -> Option<&'a Node> {
+        Some(self.all.get(node)?.node)
     }
 
     /// The nodes of both systems.
@@ -100,11 +115,12 @@ impl<'a> Nodes<'a> {
     }
 
     pub(crate) fn label(&self, node: &str, key: &str) -> Option<&'a String> {
-        self.all.get(node)?.node.labels().get(key)
+        self.get(node)?.labels().get(key)
     }
 
-    pub(crate) fn add(&mut self, node: &str, occupant: Occupant<'a>) {
+    pub(crate) fn add(&mut self, node: &'a str, occupant: Occupant<'a>) {
         if let Some(machine) = self.all.get_mut(node) {
+            self.neighbors.volumes.add(occupant.pod, node);
             machine.occupants.push(occupant);
         }
     }
@@ -119,6 +135,8 @@ impl<'a> Nodes<'a> {
         let machine = self.all.get(node).ok_or("not in Kubernetes")?;
         let pods = || machine.occupants.iter().map(|one| one.pod);
         constraints.check(machine.node)?;
+        self.neighbors.volumes.check(&constraints.volumes, machine.node)?;
+        self.neighbors.volumes.check_users(pod, machine.node)?;
         machine.check_beside(pods(), (constraints, 1), &self.closed_domains(constraints))?;
         // These pods may have been added in this round, so that their terms are not in the constraints.
         if pods().flat_map(Term::all_of).any(|term| term.selects(pod)) {
@@ -132,10 +150,34 @@ impl<'a> Nodes<'a> {
     /// Evaluates a class on all nodes for a role of this size, and includes it in [`Nodes::changes`].
     pub(crate) fn fit(&mut self, demand: &Demand, workers: u32) -> &Fit<'a> {
         if self.classes.get(&demand.class).is_none_or(|fit| fit.workers < workers) {
+            for claim in demand.constraints.volumes.counted() {
+                let name = claim.resource();
+                for machine in self.all.values_mut() {
+                    let count = || self.neighbors.volumes.count(claim, [machine.node].into_iter());
+                    machine.allocatable.entry(name.clone()).or_insert_with(count);
+                }
+            }
             self.classes
                 .insert(demand.class, self.evaluate(demand.class, &demand.constraints, workers));
         }
         &self.classes[&demand.class]
+    }
+
+    /// Checks that a role has enough free volumes in total, because a network volume counts on every node that reaches it.
+    /// Without any volume, no node accepts the class, and the role can wait in the queue.
+    pub(crate) fn check_supply(&self, demand: &Demand, workers: u64) -> Result<(), String> {
+        for claim in demand.constraints.volumes.counted() {
+            let nodes = self.shared().filter(|(_, own)| !self.excludes(&own.name, demand.class));
+            let (name, free) = (
+                claim.resource(),
+                self.neighbors.volumes.count(claim, nodes.map(|(node, _)| node)),
+            );
+            let needed = demand.constraints.others[&name].saturating_mul(workers);
+            if (1..needed).contains(&free) {
+                return Err(format!("insufficient {name}: {free} free, {needed} needed"));
+            }
+        }
+        Ok(())
     }
 
     /// Whether this round tells the planner that a node rejects a class.
@@ -155,15 +197,7 @@ impl<'a> Nodes<'a> {
 
     fn evaluate(&self, class: u64, constraints: &Constraints, workers: u32) -> Fit<'a> {
         let is_alone = !constraints.ports.is_empty() || constraints.mutual_terms().next().is_some();
-        let suitable = self
-            .all
-            .values()
-            .filter(|machine| workers > 1 && constraints.check(machine.node).is_ok());
-        let limit = suitable
-            .filter_map(|machine| Some(machine.limit(constraints, machine.rowen?.gpus)))
-            .max();
-        let per_node =
-            if is_alone { Some(1) } else { limit.filter(|most| (1..u32::MAX).contains(most)) };
+        let per_node = if is_alone { Some(1) } else { self.per_node(constraints, workers) };
         let mut fit = Fit { workers, per_node, ..Fit::default() };
         let closed = self.closed_domains(constraints);
         for (name, machine) in &self.all {
@@ -176,6 +210,7 @@ impl<'a> Nodes<'a> {
             // Rowen preempts or waits for a pod whose GPUs the class needs, so such a pod is no obstacle.
             let stays = |one: &&Occupant<'_>| one.counted.gpus + constraints.gpus <= rowen.gpus;
             let checked = constraints.check(machine.node).and_then(|()| {
+                self.neighbors.volumes.check(&constraints.volumes, machine.node)?;
                 let staying = machine.occupants.iter().filter(stays);
                 let gpus = staying
                     .clone()
@@ -206,10 +241,39 @@ impl<'a> Nodes<'a> {
             });
             match checked {
                 Ok(()) => _ = fit.accepting.insert(name),
-                Err(why) => *fit.rejections.entry(why).or_default() += 1,
+                Err(why) => {
+                    *fit.rejections.entry(why).or_default() += 1;
+                    fit.may_grow |= rowen.runs_pods != Some(false)
+                        && rowen.gpus >= constraints.gpus
+                        && !constraints.never_suits(machine.node);
+                }
             }
         }
         fit
+    }
+
+    /// Nodes with a lower limit than the result reject the class, so this is the highest limit that leaves enough nodes.
+    fn per_node(&self, constraints: &Constraints, workers: u32) -> Option<u32> {
+        let suitable = self
+            .all
+            .values()
+            .filter(|machine| workers > 1 && constraints.check(machine.node).is_ok());
+        let mut limits: Vec<(u32, u32)> = suitable
+            .filter_map(|machine| {
+                let gpus = machine.rowen?.gpus;
+                Some((
+                    machine.limit(constraints, gpus),
+                    gpus.checked_div(constraints.gpus).unwrap_or(u32::MAX),
+                ))
+            })
+            .collect();
+        limits.sort_unstable_by(|one, other| other.cmp(one));
+        let enough = limits
+            .iter()
+            .zip(1..)
+            .find(|((limit, by_gpus), nodes)| limit.min(by_gpus).saturating_mul(*nodes) >= workers);
+        let (limit, _) = enough.map(|(one, _)| one).or(limits.first())?;
+        (1..u32::MAX).contains(limit).then_some(*limit)
     }
 
     fn closed_domains(&self, constraints: &Constraints) -> Domains {
@@ -268,6 +332,16 @@ impl<'a> Nodes<'a> {
 }
 
 impl Fit<'_> {
+    /// Whether some nodes accept the class, and waiting would not add any.
+    pub(crate) fn is_settled(&self) -> bool {
+        !self.accepting.is_empty() && !self.may_grow
+    }
+
+    /// Whether a toleration could add nodes.
+    pub(crate) fn has_taints(&self) -> bool {
+        self.rejections.keys().any(|why| why.starts_with("untolerated taint"))
+    }
+
     /// Says which nodes reject the class, if any do.
     pub(crate) fn describe(&self) -> Option<String> {
         let (accepting, rejecting) =

@@ -24,29 +24,35 @@ pub(crate) struct Kind(pub(crate) &'static str, pub(crate) &'static str);
 pub(crate) const CLAIM: Kind = Kind("resource.k8s.io/v1", "ResourceClaim");
 pub(crate) const CLAIM_TEMPLATE: Kind = Kind("resource.k8s.io/v1", "ResourceClaimTemplate");
 pub(crate) const DEVICE_CLASS: Kind = Kind("resource.k8s.io/v1", "DeviceClass");
+pub(crate) const DISRUPTION_BUDGET: Kind = Kind("policy/v1", "PodDisruptionBudget");
 pub(crate) const JOB: Kind = Kind("batch/v1", "Job");
 pub(crate) const JOB_SET: Kind = Kind("jobset.x-k8s.io/v1alpha2", "JobSet");
 pub(crate) const LEADER_WORKER_SET: Kind = Kind("leaderworkerset.x-k8s.io/v1", "LeaderWorkerSet");
+pub(crate) const LIMIT_RANGE: Kind = Kind("v1", "LimitRange");
 pub(crate) const POD_GROUP: Kind = Kind("scheduling.x-k8s.io/v1alpha1", "PodGroup");
+pub(crate) const STORAGE_CLASS: Kind = Kind("storage.k8s.io/v1", "StorageClass");
+pub(crate) const QUOTA: Kind = Kind("v1", "ResourceQuota");
+pub(crate) const RAY_JOB: Kind = Kind("ray.io/v1", "RayJob");
+pub(crate) const TRAIN_JOB: Kind = Kind("trainer.kubeflow.org/v1alpha1", "TrainJob");
 pub(crate) const VOLUME: Kind = Kind("v1", "PersistentVolume");
 pub(crate) const VOLUME_CLAIM: Kind = Kind("v1", "PersistentVolumeClaim");
 
-/// The owners of which only the metadata is needed.
-pub(crate) const OTHER_OWNERS: [Kind; 14] = [
-    Kind("apps/v1", "Deployment"),
-    Kind("apps/v1", "ReplicaSet"),
-    Kind("apps/v1", "StatefulSet"),
-    Kind("batch/v1", "CronJob"),
+pub(crate) const KUBEFLOW_JOBS: [Kind; 6] = [
     Kind("kubeflow.org/v1", "JAXJob"),
     Kind("kubeflow.org/v1", "PaddleJob"),
     Kind("kubeflow.org/v1", "PyTorchJob"),
     Kind("kubeflow.org/v1", "TFJob"),
     Kind("kubeflow.org/v1", "XGBoostJob"),
     Kind("kubeflow.org/v2beta1", "MPIJob"),
+];
+/// The owners of which only the metadata is needed.
+pub(crate) const OTHER_OWNERS: [Kind; 6] = [
+    Kind("apps/v1", "Deployment"),
+    Kind("apps/v1", "ReplicaSet"),
+    Kind("apps/v1", "StatefulSet"),
+    Kind("batch/v1", "CronJob"),
     Kind("ray.io/v1", "RayCluster"),
-    Kind("ray.io/v1", "RayJob"),
     Kind("ray.io/v1", "RayService"),
-    Kind("trainer.kubeflow.org/v1alpha1", "TrainJob"),
 ];
 /// Owner references can form a cycle.
 const MAX_OWNERS: usize = 6;
@@ -94,6 +100,18 @@ impl Objects {
         table.as_ref().map_err(|why| format!("cannot list the objects of kind {}: {why}", kind.1))
     }
 
+    /// Empty if the kind cannot be listed.
+    pub(crate) fn in_namespace(
+        &self,
+        kind: Kind,
+        namespace: &str,
+    ) -> impl Iterator<Item = &DynamicObject> {
+        // `0` follows `/` in ASCII.
+        let own =
+            self.all(kind).map(|all| all.range(format!("{namespace}/")..format!("{namespace}0")));
+        own.into_iter().flatten().map(|(_, object)| object.as_ref())
+    }
+
     pub(crate) fn get(
         &self,
         kind: Kind,
@@ -108,7 +126,10 @@ impl Objects {
     pub(crate) fn owners(&self, pod: &Pod) -> Result<Vec<(Kind, &DynamicObject)>, String> {
         let (mut all, mut meta) = (Vec::new(), &pod.meta);
         while let Some(owner) = controller(meta).filter(|_| all.len() < MAX_OWNERS) {
-            let mut known = [JOB, JOB_SET].into_iter().chain(OTHER_OWNERS);
+            let mut known = [JOB, JOB_SET, RAY_JOB, TRAIN_JOB]
+                .into_iter()
+                .chain(KUBEFLOW_JOBS)
+                .chain(OTHER_OWNERS);
             let Some(kind) = known.find(|kind| kind.0 == owner.api_version && kind.1 == owner.kind)
             else {
                 break;

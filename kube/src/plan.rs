@@ -1,15 +1,22 @@
 //! Runs one round: compares Kubernetes with Rowen, and lists the writes that bring them closer.
 //!
-//! A round remembers nothing, so any write can be lost or repeated. A pod starts in three rounds: its group is submitted,
+//! A round remembers only timers, so any write can be lost or repeated. A pod starts in three rounds: its group is submitted,
 //! the pod is assigned to a *slot* (a task of that job), and it is bound to the slot's node.
 
+mod budgets;
 mod fillers;
 mod jobs;
+mod nodes;
+mod output;
 mod owners;
+mod quotas;
+mod running;
 mod slots;
 mod status;
+mod volumes;
 
 use std::{
+    cell::OnceCell,
     cmp::Reverse,
     collections::{BTreeMap, BTreeSet},
     sync::Arc,
@@ -17,16 +24,18 @@ use std::{
 
 use rowen_api::v1::{
     self,
-    change_pods_request::{Assign, Assignment, Change, Submit, submit::Spec},
+    change_pods_request::{Assign, Assignment, Change, Mark, Marks, Submit, submit::Spec},
 };
 
+pub(crate) use self::output::{Binding, Eviction, Patch, Request, Write};
+use self::owners::Managed;
 pub(crate) use self::status::NODE_CONDITION;
 use crate::{
     config::Config,
-    demand::{Claim, Demand},
-    groups::{self, Membership, Progress, SINGLE, Source},
+    demand::{Demand, hash},
+    groups::{self, Membership, Progress, SINGLE, Set, Source},
     nodes::{Nodes, Occupant},
-    objects::{Kind, Objects},
+    objects::Objects,
     pod::{FILLER_ANNOTATION, JOB_ANNOTATION, Pod},
     request::{Builder, Member},
 };
@@ -37,67 +46,17 @@ const BATCH: usize = 1_000;
 /// A namespace, and the key of a group in it.
 pub(crate) type Key = (String, String);
 
+/// Since when each condition has held in every round, by its hash. A restart only makes the waits longer.
+pub(crate) type Timers = BTreeMap<u64, u64>;
+
 #[derive(Default)]
 pub(crate) struct Plan {
     /// These must be sent in order.
     pub(crate) requests: Vec<Request>,
     pub(crate) writes: Vec<Write>,
-}
-
-/// A request to Rowen.
-#[derive(Debug)]
-#[expect(clippy::large_enum_variant, reason = "most requests are changes")]
-pub(crate) enum Request {
-    Change(Change),
-    Cancel(u64),
-    Requeue(u64),
-    RemoveFiller(String),
-}
-
-/// A write to Kubernetes.
-pub(crate) enum Write {
-    /// Binds none of the pods until all have their claims.
-    Bind(Vec<Binding>),
-    Evict {
-        pod: Arc<Pod>,
-        grace_s: u32,
-        reason: String,
-        is_disruption: bool,
-    },
-    /// Makes the kubelet try again to start a pod.
-    Nudge(Arc<Pod>),
-    /// Says why a pod is waiting.
-    Report {
-        pod: Arc<Pod>,
-        message: String,
-    },
-    NodeCondition {
-        node: String,
-        status: &'static str,
-        reason: String,
-        message: String,
-    },
-    /// Suspends or resumes a Job or a JobSet.
-    Suspend {
-        kind: Kind,
-        object: Box<kube::api::ObjectMeta>,
-        is_suspended: bool,
-    },
-    DeleteClaim {
-        pod: Arc<Pod>,
-        name: String,
-    },
-}
-
-pub(crate) struct Binding {
-    pub(crate) pod: Arc<Pod>,
-    pub(crate) node: String,
-    pub(crate) gpus: Vec<u32>,
-    pub(crate) claim: Claim,
-    /// Whether the claim exists. A quota would reject a second attempt to create it.
-    pub(crate) has_claim: bool,
-    pub(crate) annotation: (&'static str, String),
-    pub(crate) group: Key,
+    /// The groups whose next attempt must be delayed, with the reason.
+    pub(crate) failures: Vec<(Key, String)>,
+    pub(crate) timers: Timers,
 }
 
 #[derive(Clone, Copy)]
@@ -107,6 +66,7 @@ pub(crate) struct Input<'a> {
     pub(crate) rowen: &'a v1::PodState,
     /// Why Rowen or Kubernetes has recently rejected a group. It is not submitted while it is listed.
     pub(crate) rejections: &'a BTreeMap<Key, String>,
+    pub(crate) timers: &'a Timers,
     /// This machine's time, which is compared with the times in Kubernetes.
     pub(crate) now_ms: u64,
 }
@@ -117,7 +77,17 @@ struct Round<'a> {
     pods: BTreeMap<&'a str, &'a Arc<Pod>>,
     nodes: Nodes<'a>,
     progress: BTreeMap<Key, BTreeMap<&'a str, Progress>>,
+    /// The slot of each pod that has one, by UID.
+    assigned: BTreeMap<&'a str, slots::Slot<'a>>,
+    managed: &'a [Managed<'a>],
+    /// The workload of each group that still needs pods.
+    owners: BTreeMap<Key, &'a Managed<'a>>,
+    pods_by_owner: OnceCell<BTreeMap<&'a str, Vec<&'a Pod>>>,
+    /// Why deferred workloads are waiting, by UID.
+    reasons: BTreeMap<String, String>,
+    admission: quotas::Admission,
     assignments: Vec<Assignment>,
+    marks: Vec<Mark>,
     plan: Plan,
 }
 
@@ -133,13 +103,18 @@ pub(crate) fn plan(input: Input<'_>) -> Plan {
         input.rowen.workloads.iter().flat_map(slots::all).filter(|slot| !slot.task.pod.is_empty());
     let assigned: BTreeMap<&str, slots::Slot<'_>> =
         slots.map(|slot| (slot.task.pod.as_str(), slot)).collect();
-    let mut round = Round::new(input, &assigned);
+    let managed = Managed::all(input);
+    let mut round = Round::new(input, assigned, &managed);
     let mut groups = round.workloads();
-    round.sort_pods(&assigned, &mut groups);
+    round.sort_pods(&mut groups);
+    round.add_deferred(&mut groups);
+    round.count_progress(&groups);
+    round.defer_waiting(&groups);
     // Groups come first, because their surplus pods are scheduled alone.
     let (mut singles, groups): (BTreeMap<_, _>, _) =
         groups.into_iter().partition(|(key, _)| key.1.starts_with(SINGLE));
     let mut submissions = Vec::new();
+    round.divide_quotas(&groups);
     for (key, group) in groups {
         for member in round.advance(&key, group, &mut submissions) {
             let of = member.of.alone(member.pod);
@@ -150,13 +125,16 @@ pub(crate) fn plan(input: Input<'_>) -> Plan {
                 .push(Member { of, ..member });
         }
     }
+    round.divide_quotas(&singles);
     for (key, group) in singles {
         round.advance(&key, group, &mut submissions);
     }
-    round.delete_unused_claims(&assigned);
+    round.delete_unused_claims();
     round.evict_claim_sharers();
     round.report_nodes();
-    round.resume_suspended();
+    round.mark_nodes();
+    round.report_deferred();
+    round.protect_budgets();
     round.finish(submissions)
 }
 
@@ -169,6 +147,10 @@ fn was_bound(pod: &Pod) -> bool {
 
 /// Orders submissions. Creation times have whole seconds, so the resource version breaks ties.
 type Age = (u64, Option<u64>);
+
+fn age(pod: &Pod) -> Age {
+    (pod.created_ms(), pod.meta.resource_version.as_ref().and_then(|text| text.parse().ok()))
+}
 
 /// Sorts by priority and age, but lets the namespaces take turns in a burst that needs many rounds.
 fn order(submissions: &mut [(Age, Submit)]) {
@@ -189,12 +171,13 @@ fn order(submissions: &mut [(Age, Submit)]) {
 }
 
 impl<'a> Round<'a> {
-    fn new(input: Input<'a>, assigned: &BTreeMap<&str, slots::Slot<'a>>) -> Self {
+    fn new(
+        input: Input<'a>,
+        assigned: BTreeMap<&'a str, slots::Slot<'a>>,
+        managed: &'a [Managed<'a>],
+    ) -> Self {
         let is_own = |pod: &Pod| {
-            pod.spec
-                .scheduler_name
-                .as_ref()
-                .is_some_and(|name| input.config.scheduler_names.contains(name))
+            input.config.is_scheduler(pod.spec.scheduler_name.as_deref())
                 || assigned.contains_key(pod.uid.as_str())
         };
         let occupants =
@@ -224,9 +207,27 @@ impl<'a> Round<'a> {
                 .collect(),
             nodes: Nodes::new(input.objects, input.rowen, occupants),
             progress: BTreeMap::new(),
+            assigned,
+            managed,
+            owners: managed
+                .iter()
+                .flat_map(|one| one.keys().into_iter().map(move |key| (key, one)))
+                .collect(),
+            pods_by_owner: OnceCell::new(),
+            reasons: BTreeMap::new(),
+            admission: Default::default(),
             assignments: Vec::new(),
+            marks: Vec::new(),
             plan: Plan::default(),
         }
+    }
+
+    /// For how long every round has named this condition.
+    fn lasted(&mut self, condition: impl serde::Serialize) -> u64 {
+        let (key, now_ms) = (hash(&condition), self.input.now_ms);
+        let since_ms = self.input.timers.get(&key).map_or(now_ms, |since_ms| now_ms.min(*since_ms));
+        self.plan.timers.insert(key, since_ms);
+        now_ms - since_ms
     }
 
     /// A group can have a second job if two schedulers have overlapped. The older job wins.
@@ -249,51 +250,88 @@ impl<'a> Round<'a> {
         groups
     }
 
-    /// Adds the waiting pods to their groups, and counts the groups' other pods.
-    fn sort_pods(
-        &mut self,
-        assigned: &BTreeMap<&str, slots::Slot<'a>>,
-        groups: &mut BTreeMap<Key, Group<'a>>,
-    ) {
-        let objects = self.input.objects;
-        let (mut namespaces, mut others) = (BTreeSet::new(), Vec::new());
+    /// Adds the waiting pods to their groups.
+    fn sort_pods(&mut self, groups: &mut BTreeMap<Key, Group<'a>>) {
         for pod in self.pods.values().copied().collect::<Vec<_>>() {
-            if pod.has_succeeded() || (pod.is_active() && assigned.contains_key(pod.uid.as_str())) {
-                others.push(pod);
-            } else if !pod.is_active()
-                || pod.spec.scheduling_gates.iter().any(|gates| !gates.is_empty())
-            {
+            if !pod.is_active() || pod.is_gated() || self.assigned.contains_key(pod.uid.as_str()) {
                 continue;
             } else if let Some(node) = pod.node() {
                 if was_bound(pod) && self.nodes.is_shared(node) {
                     self.evict_stray(pod);
                 }
             } else if let Some(member) = self.member(pod) {
-                namespaces.insert(&pod.namespace);
-                groups
-                    .entry((pod.namespace.clone(), member.of.key.clone()))
-                    .or_default()
-                    .waiting
-                    .push(member);
+                let key = (pod.namespace.clone(), member.of.key.clone());
+                groups.entry(key).or_default().waiting.push(member);
             }
         }
-        for pod in others.into_iter().filter(|pod| namespaces.contains(&pod.namespace)) {
-            let Ok(of) = Membership::of(pod, objects) else { continue };
-            let progress = self
-                .progress
-                .entry((pod.namespace.clone(), of.key))
-                .or_default()
-                .entry(of.set)
-                .or_default();
-            *if pod.has_succeeded() { &mut progress.succeeded } else { &mut progress.running } += 1;
+    }
+
+    /// Counts the other pods of the groups, in the namespaces that have waiting pods or vacant slots.
+    fn count_progress(&mut self, groups: &BTreeMap<Key, Group<'a>>) {
+        let is_open = |group: &Group<'_>| {
+            !group.waiting.is_empty()
+                || group
+                    .workload
+                    .into_iter()
+                    .flat_map(slots::all)
+                    .any(|slot| self.occupant(&slot).is_none())
+        };
+        let namespaces: BTreeSet<_> =
+            groups.iter().filter(|(_, group)| is_open(group)).map(|(key, _)| &key.0).collect();
+        for pod in self.pods.values().filter(|pod| namespaces.contains(&pod.namespace)) {
+            if (pod.has_succeeded()
+                || (pod.is_active() && self.assigned.contains_key(pod.uid.as_str())))
+                && let Ok(of) = Membership::of(pod, self.input.objects)
+            {
+                let sets = self.progress.entry((pod.namespace.clone(), of.key)).or_default();
+                let progress = sets.entry(of.set).or_default();
+                *if pod.has_succeeded() {
+                    &mut progress.succeeded
+                } else {
+                    &mut progress.running
+                } += 1;
+            }
         }
+    }
+
+    /// The parts of a group that have yet to start. Its owner knows of completed pods that have been deleted.
+    fn sets(&self, key: &Key, of: &Membership<'a>) -> Vec<Set<'a>> {
+        let mut sets = of.sets(|set| self.progress(key, set));
+        if matches!(of.source, Source::JobSet { .. })
+            && let Some(missing) =
+                self.missing(key).filter(|all| all.values().any(|count| *count > 0))
+        {
+            sets.iter_mut().for_each(|set| {
+                set.size = set.size.min(missing.get(set.name).copied().unwrap_or(0))
+            });
+        }
+        sets
+    }
+
+    /// Whether the waiting pods of a Job need no gang, because they are independent or enough others are running.
+    fn starts_singly(&self, key: &Key, group: &Group<'_>) -> bool {
+        let Some(first) = group.waiting.first().filter(|one| !one.pod.uid.is_empty()) else {
+            return false;
+        };
+        let Some(least) = first.of.partial_minimum() else { return false };
+        let has_enough = self.progress(key, first.of.set).running >= least;
+        match group.workload.filter(|job| !slots::is_stopping(job)) {
+            None => least == 1 || has_enough,
+            Some(job) => job.allocations.is_empty() && !job.is_held && has_enough,
+        }
+    }
+
+    fn progress(&self, key: &Key, set: &str) -> Progress {
+        self.progress.get(key).and_then(|all| all.get(set)).copied().unwrap_or_default()
     }
 
     /// Returns `None`, and reports why, if the pod cannot be scheduled as it is.
     fn member(&mut self, pod: &'a Arc<Pod>) -> Option<Member<'a>> {
         let Input { config, objects, .. } = self.input;
         let member = config.rule(&pod.namespace).and_then(|_| {
-            let demand = Demand::of(pod, &self.nodes.terms, objects)?.into();
+            let templates = crate::claims::missing_templates(pod, objects);
+            self.plan.writes.extend(templates.into_iter().map(Write::CreateTemplate));
+            let demand = Demand::of(pod, &self.nodes.neighbors, objects)?.into();
             Ok(Member { pod, of: Membership::of(pod, objects)?, demand })
         });
         let member = member.map_err(|why| self.report(pod, &why)).ok()?;
@@ -309,25 +347,25 @@ impl<'a> Round<'a> {
         submissions: &mut Vec<(Age, Submit)>,
     ) -> Vec<Member<'a>> {
         group.waiting.sort_by_cached_key(|one| groups::rank(one.pod));
+        if self.starts_singly(key, &group) {
+            let queued = group.workload.filter(|job| job.allocations.is_empty());
+            self.plan
+                .requests
+                .extend(queued.and_then(|job| Some(Request::Cancel(job.owner.as_ref()?.id))));
+            return group.waiting;
+        }
         let Group { waiting, workload } = group;
         match workload.and_then(|workload| Some((workload, workload.owner.as_ref()?))) {
             Some(job) if job.1.kind() == v1::OwnerKind::Job => {
                 return self.advance_job(key, job, waiting);
             }
             Some(filler) => self.advance_filler(key, filler, waiting),
-            None => {
-                let age = |pod: &Pod| {
-                    (
-                        pod.created_ms(),
-                        pod.meta.resource_version.as_ref().and_then(|text| text.parse().ok()),
-                    )
-                };
-                match self.request(key, &waiting, 0) {
-                    Ok(submit) => submissions
-                        .extend(waiting.iter().map(|one| age(one.pod)).min().zip(Some(submit))),
-                    Err(why) => self.report_all(&waiting, &why),
-                }
-            }
+            None if self.lacks_quota(key, &waiting) || self.needs_samples(key, &waiting) => {}
+            None => match self.request(key, &waiting, 0) {
+                Ok(submit) => submissions
+                    .extend(waiting.iter().map(|one| age(one.pod)).min().zip(Some(submit))),
+                Err(why) => self.report_all(&waiting, &why),
+            },
         }
         Vec::new()
     }
@@ -343,17 +381,15 @@ impl<'a> Round<'a> {
             return Err(why.clone());
         }
         let of = &waiting.first().ok_or("the group has no pods")?.of;
+        let sets = self.sets(key, of);
         let mut builder = Builder {
             config: self.input.config,
             objects: self.input.objects,
             nodes: &mut self.nodes,
         };
-        let progress = |set: &str| {
-            self.progress.get(key).and_then(|all| all.get(set)).copied().unwrap_or_default()
-        };
         match of.source {
             Source::Filler => builder.filler(waiting, (waiting.len() + placed) as u32),
-            _ => builder.job(waiting, &of.sets(progress)),
+            _ => builder.job(waiting, &sets),
         }
     }
 
@@ -372,6 +408,8 @@ impl<'a> Round<'a> {
                 .chunks(BATCH)
                 .map(|some| Change::Assign(Assign { assignments: some.into() })),
         );
+        let marks = self.marks.chunks(BATCH).filter(|_| self.input.rowen.manages_workloads);
+        changes.extend(marks.map(|some| Change::Marks(Marks { marks: some.into() })));
         order(&mut submissions);
         self.plan.requests.splice(..0, changes.into_iter().map(Request::Change));
         self.plan.requests.extend(

@@ -1,6 +1,6 @@
 //! The parts of a pod that scheduling needs, and the resources that the kubelet counts for it.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use k8s_openapi::{
     api::core::v1::{self as core, Container, PodSpec, PodStatus, ResourceRequirements},
@@ -93,6 +93,47 @@ impl Pod {
         !self.has_exited() && !self.is_deleted()
     }
 
+    pub(crate) fn is_gated(&self) -> bool {
+        self.spec.scheduling_gates.iter().any(|gates| !gates.is_empty())
+    }
+
+    /// Whether its containers have never all been ready or complete.
+    pub(crate) fn is_starting(&self) -> bool {
+        let is_first = |one: &core::PodCondition| {
+            let times = one.last_transition_time.iter().zip(&self.status.start_time);
+            one.status != "True"
+                && times
+                    .map(|(at, start)| unix_ms(at).saturating_sub(unix_ms(start)))
+                    .all(|ms| ms <= 1_000)
+        };
+        let is_done = |one: &core::ContainerStatus| {
+            one.ready
+                || one
+                    .state
+                    .iter()
+                    .flat_map(|state| &state.terminated)
+                    .any(|end| end.exit_code == 0)
+        };
+        self.is_active()
+            && self.condition("ContainersReady").is_none_or(is_first)
+            && !self.status.container_statuses.iter().any(|all| all.iter().all(is_done))
+    }
+
+    /// What a starting pod is waiting for.
+    pub(crate) fn obstacle(&self) -> &str {
+        let all = [&self.status.init_container_statuses, &self.status.container_statuses];
+        let reason = all
+            .into_iter()
+            .flatten()
+            .flatten()
+            .find_map(|one| one.state.as_ref()?.waiting.as_ref()?.reason.as_deref());
+        reason.or(self.status.phase.as_deref()).unwrap_or("Pending")
+    }
+
+    pub(crate) fn grace_s(&self) -> u64 {
+        self.spec.termination_grace_period_seconds.unwrap_or(30).try_into().unwrap_or(0)
+    }
+
     /// Whether the pod has no further right to its resources. It may still be running if its kubelet is down.
     pub(crate) fn is_over(&self, now_ms: u64) -> bool {
         let is_due = |at: &Time| self.node().is_none() || unix_ms(at) + DELETION_SLACK_MS <= now_ms;
@@ -110,6 +151,12 @@ impl Pod {
         let code =
             if self.has_succeeded() { 0 } else { codes.find(|code| *code != 0).unwrap_or(1) };
         (self.has_exited() && !self.is_deleted()).then_some(code)
+    }
+
+    /// The PersistentVolumeClaims that the pod names, without those of its ephemeral volumes.
+    pub(crate) fn volume_claims(&self) -> BTreeSet<&str> {
+        let all = self.spec.volumes.iter().flatten().flat_map(|one| &one.persistent_volume_claim);
+        all.map(|one| one.claim_name.as_str()).collect()
     }
 
     /// The init containers, and then the others.

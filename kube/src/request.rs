@@ -9,12 +9,12 @@ use rowen_api::v1::{
 };
 
 use crate::{
-    config::Config,
+    config::{Config, Rule},
     demand::{Demand, hash},
     groups::{Membership, Set, Source},
     nodes::Nodes,
     objects::Objects,
-    pod::Pod,
+    pod::{Pod, controller},
 };
 
 pub(crate) const KUEUE_QUEUE: &str = "kueue.x-k8s.io/queue-name";
@@ -22,6 +22,13 @@ const REQUIRED_TOPOLOGY: &str = "kueue.x-k8s.io/podset-required-topology";
 const NESTED_SLICES: &str = "kueue.x-k8s.io/podset-slice-required-topology-constraints";
 const TIME_LIMITS: [&str; 2] =
     ["rowen.dev/time-limit-seconds", "kueue.x-k8s.io/max-exec-time-seconds"];
+pub(crate) const READY_TIMEOUT: &str = "rowen.dev/ready-timeout-seconds";
+const TOLERANCE: &str = "rowen.dev/tolerance-seconds";
+const SLICE_TOPOLOGY: &str = "kueue.x-k8s.io/podset-slice-required-topology";
+/// The shortest notice for pods with a controller. They must be evicted before the node stops them, or they count as failed.
+const EVICTION_S: u64 = 10;
+/// Added to a Job's deadline, which starts only when the Job is resumed. Kubernetes must enforce it first, so that the Job fails.
+const RESUME_S: u64 = 15;
 /// Shown as the command of the workload, whose tasks start no process.
 const COMMAND: &str = "kubernetes-pods";
 const MAX_ROLES: usize = 16;
@@ -62,9 +69,10 @@ impl<'a> Builder<'_, 'a> {
         let Member { pod, of, .. } = &members[0];
         let rule = self.config.rule(&pod.namespace)?;
         let get = |keys: &[&str]| members.iter().find_map(|one| one.of.get(one.pod, keys));
-        let priority_class =
-            get(&["kueue.x-k8s.io/priority-class"]).or(pod.spec.priority_class_name.as_deref());
         let queue = rule.queue(&pod.namespace, get(&["rowen.dev/queue", KUEUE_QUEUE]))?;
+        seconds(READY_TIMEOUT, get(&[READY_TIMEOUT]))?;
+        let tolerance_s = seconds(TOLERANCE, get(&[TOLERANCE]))?.unwrap_or(rule.tolerance_seconds);
+        let notice_s = grace_s(members).max(controller(&pod.meta).map_or(0, |_| EVICTION_S));
         let roles = self.roles(members, sets)?;
         let separates_roles = self.have_conflict(&roles, members);
         if separates_roles && roles.len() > self.nodes.shared().count() {
@@ -73,16 +81,22 @@ impl<'a> Builder<'_, 'a> {
             );
         }
         let classes = roles.iter().map(|role| role.demand.class).collect();
-        let spec = v1::JobSpec {
+        let needs_one_node = self.needs_one_node(members, sets, &roles)?;
+        let mut spec = v1::JobSpec {
             name: name(&format!("{}.{}", pod.namespace, of.name), NAME_BYTES),
             tenant: rule.tenant(&pod.namespace),
             queue,
-            priority: rule.priority(priority_class),
+            priority: priority(rule, members),
             command: vec![COMMAND.into()],
             time_limit_ms: time_limit_s(get(&TIME_LIMITS), &members[0])?.saturating_mul(1_000),
-            notice_ms: Some(grace_s(members).min(rule.max_grace_seconds) * 1_000),
+            notice_ms: Some(notice_s.min(rule.max_grace_seconds) * 1_000),
+            tolerance_ms: tolerance_s.saturating_mul(1_000),
             ..self.layout(roles, get(&["kueue.x-k8s.io/podset-group-name"]).is_some())?
         };
+        if needs_one_node {
+            (spec.required_level, spec.preferred_level) = ("node".into(), String::new());
+            spec.groups.clear();
+        }
         let mut submit = submission(&members[0], classes, Spec::Job(spec));
         submit.group.iter_mut().for_each(|group| group.separates_roles = separates_roles);
         Ok(submit)
@@ -145,11 +159,7 @@ impl<'a> Builder<'_, 'a> {
                 Ok::<_, String>(())
             };
         for set in sets {
-            let own: Vec<_> = members
-                .iter()
-                .filter(|one| one.of.set == set.name)
-                .take(set.size as usize)
-                .collect();
+            let own: Vec<_> = gang(members, set).collect();
             own.iter()
                 .try_for_each(|one| add(set.name, (&one.of, one.pod), one.demand.clone(), 1))?;
             match (set.size - own.len() as u64, own.first(), set.template) {
@@ -169,7 +179,7 @@ impl<'a> Builder<'_, 'a> {
                     let about = |why: String| format!("the pod template of {}: {why}", set.name);
                     let pod = from_template(template, members[0].pod).map_err(about)?;
                     let demand =
-                        Demand::of(&pod, &self.nodes.terms, self.objects).map_err(about)?;
+                        Demand::of(&pod, &self.nodes.neighbors, self.objects).map_err(about)?;
                     add(set.name, (&members[0].of, &pod), demand.into(), absent)?;
                 }
             }
@@ -178,6 +188,34 @@ impl<'a> Builder<'_, 'a> {
             return Err("the pod's workload needs no further pods".into());
         }
         Ok(roles)
+    }
+
+    /// Whether pods of the group share a volume that only one node can mount.
+    fn needs_one_node(
+        &self,
+        members: &[Member<'a>],
+        sets: &[Set<'a>],
+        roles: &[Role<'a>],
+    ) -> Result<bool, String> {
+        let absent = |set: &Set<'a>| {
+            let count = set.size - gang(members, set).count() as u64;
+            Some((from_template(set.template.filter(|_| count > 0)?, members[0].pod).ok()?, count))
+        };
+        let absent: Vec<_> = sets.iter().filter_map(absent).collect();
+        let present = sets.iter().flat_map(|set| gang(members, set)).map(|one| (&**one.pod, 1));
+        let pods = present.chain(absent.iter().map(|(pod, count)| (pod, *count)));
+        let Some(claim) = self.nodes.neighbors.volumes.shared_claim(pods)? else {
+            return Ok(false);
+        };
+        let gpus =
+            roles.iter().map(|one| one.workers.saturating_mul(one.demand.resources.gpus.into()));
+        let gpus = gpus.fold(0, u64::saturating_add);
+        match self.nodes.shared().any(|(_, node)| u64::from(node.gpus) >= gpus) {
+            true => Ok(true),
+            false => Err(format!(
+                "the pods share the ReadWriteOnce claim {claim}, but no node has {gpus} GPUs; use ReadWriteMany or an ephemeral volume"
+            )),
+        }
     }
 
     /// Whether pods of two roles might not fit on one node because of something that Rowen's planner does not count.
@@ -243,7 +281,7 @@ impl<'a> Builder<'_, 'a> {
                 .flatten()
                 .unwrap_or_default();
         }
-        if let Some(level) = level("kueue.x-k8s.io/podset-slice-required-topology")? {
+        if let Some(level) = level(SLICE_TOPOLOGY)? {
             let size = of
                 .get(pod, &["kueue.x-k8s.io/podset-slice-size"])
                 .and_then(|size| size.trim().parse().ok());
@@ -268,6 +306,7 @@ impl<'a> Builder<'_, 'a> {
             spec.workers = workers.try_into().unwrap_or(u32::MAX);
             let per_node =
                 self.nodes.fit(&demand, spec.workers).per_node.filter(|most| *most < spec.workers);
+            self.nodes.check_supply(&demand, workers)?;
             spec.spread
                 .extend(per_node.map(|workers| v1::Spread { workers, level: "node".into() }));
             let earlier = job.roles.iter().filter(|role| is_role_of(&role.name, set)).count();
@@ -305,6 +344,32 @@ impl Member<'_> {
     pub(crate) fn topology_label(&self) -> Option<&str> {
         self.of.get(self.pod, &[REQUIRED_TOPOLOGY])
     }
+
+    pub(crate) fn has_topology(&self) -> bool {
+        self.of.get(self.pod, &[REQUIRED_TOPOLOGY, SLICE_TOPOLOGY]).is_some()
+    }
+}
+
+/// `members` must not be empty.
+pub(crate) fn priority(rule: &Rule, members: &[Member<'_>]) -> u32 {
+    let class =
+        members.iter().find_map(|one| one.of.get(one.pod, &["kueue.x-k8s.io/priority-class"]));
+    rule.priority(class.or(members[0].pod.spec.priority_class_name.as_deref()))
+}
+
+/// The members of a set that start with the group.
+pub(crate) fn gang<'m, 'a>(
+    members: &'m [Member<'a>],
+    set: &Set<'_>,
+) -> impl Iterator<Item = &'m Member<'a>> {
+    members.iter().filter(|one| one.of.set == set.name).take(set.size as usize)
+}
+
+pub(crate) fn seconds(name: &str, value: Option<&str>) -> Result<Option<u64>, String> {
+    let parse = |text: &str| {
+        text.trim().parse().map_err(|_| format!("{name} {text:?} is not a number of seconds"))
+    };
+    value.map(parse).transpose()
 }
 
 /// Whether a role was created for the pods of a set. A job without roles has the empty role.
@@ -344,6 +409,7 @@ fn submission(first: &Member<'_>, classes: Vec<u64>, spec: Spec) -> Submit {
         }),
         classes,
         spec: Some(spec),
+        replaces: 0,
     }
 }
 
@@ -361,18 +427,16 @@ fn from_template(template: &serde_json::Value, sibling: &Pod) -> Result<Pod, Str
 }
 
 fn grace_s(members: &[Member<'_>]) -> u64 {
-    let all = members.iter().map(|one| one.pod.spec.termination_grace_period_seconds.unwrap_or(30));
-    all.max().and_then(|seconds| seconds.try_into().ok()).unwrap_or(0)
+    members.iter().map(|one| one.pod.grace_s()).max().unwrap_or(0)
 }
 
 /// 0 means no limit.
 fn time_limit_s(setting: Option<&str>, first: &Member<'_>) -> Result<u64, String> {
-    Ok(match (setting, first.of.source) {
-        (Some(text), _) => text
-            .trim()
-            .parse()
-            .map_err(|_| format!("the time limit {text:?} is not a number of seconds"))?,
-        (None, Source::Job(job)) => job["spec"]["activeDeadlineSeconds"].as_u64().unwrap_or(0),
+    Ok(match (seconds("the time limit", setting)?, first.of.source) {
+        (Some(limit_s), _) => limit_s,
+        (None, Source::Job { job, .. }) => job["spec"]["activeDeadlineSeconds"]
+            .as_u64()
+            .map_or(0, |limit_s| limit_s.saturating_add(RESUME_S)),
         (None, Source::Single) => {
             first.pod.spec.active_deadline_seconds.map_or(0, i64::unsigned_abs)
         }

@@ -2,12 +2,13 @@
 
 mod bind;
 mod election;
+mod monitor;
 mod rejections;
 mod watch;
 mod writer;
 mod writes;
 
-use std::{convert::Infallible, time::Duration};
+use std::{convert::Infallible, net::SocketAddr, time::Duration};
 
 use anyhow::Context as _;
 use rowen_api::v1::{self, change_pods_request::Change};
@@ -17,21 +18,28 @@ use tokio::{
     time::{Instant, sleep},
 };
 
-use self::{election::Election, rejections::Rejections, watch::Watches, writer::Writer};
+use self::{
+    election::Election, monitor::Monitor, rejections::Rejections, watch::Watches, writer::Writer,
+};
 use crate::{
     config::Config,
-    plan::{Input, Request, plan},
+    plan::{Input, Request, Timers, plan},
 };
 
 /// Submissions that take much longer are left to the next round, so that a burst of them delays no eviction.
 const ROUND_LIMIT: Duration = Duration::from_secs(1);
 
-/// Schedules pods until the process receives SIGTERM or SIGINT.
+/// Schedules pods until the process receives SIGTERM or SIGINT. `listen` is the address for probes and metrics.
 pub async fn run(
     config: Config,
     rowen: Options,
     lease_namespace: Option<String>,
+    listen: Option<SocketAddr>,
 ) -> anyhow::Result<()> {
+    let monitor = Monitor::new();
+    if let Some(addr) = listen {
+        monitor.listen(addr).await?;
+    }
     let kube = kube::Client::try_default()
         .await
         .context("cannot connect to Kubernetes; set KUBECONFIG")?;
@@ -43,18 +51,21 @@ pub async fn run(
             let held = election.acquire().await;
             tracing::info!("this copy now schedules the pods");
             // The caches are new in each term, so they contain every pod that an earlier holder has seen.
-            let mut term = Term::new(&config, &kube, &rowen);
+            let mut term = Term::new(&config, &kube, &rowen, monitor.clone());
+            monitor.set_active(true);
             tokio::select! {
                 biased;
                 () = election.keep(held) => tracing::warn!("lost the Lease; waiting to acquire it again"),
                 never = term.run() => match never {},
             }
+            monitor.set_active(false);
         }
     };
     tokio::select! {
         _ = terminate.recv() => {}
         _ = interrupt.recv() => {}
         () = Box::pin(terms) => {}
+        never = Box::pin(monitor.check(&kube, &rowen)), if listen.is_some() => match never {},
     }
     election.release().await;
     Ok(())
@@ -67,10 +78,17 @@ struct Term<'a> {
     watches: Watches,
     writer: Writer,
     rejections: Rejections,
+    timers: Timers,
+    monitor: Monitor,
 }
 
 impl<'a> Term<'a> {
-    fn new(config: &'a Config, kube: &kube::Client, options: &'a Options) -> Self {
+    fn new(
+        config: &'a Config,
+        kube: &kube::Client,
+        options: &'a Options,
+        monitor: Monitor,
+    ) -> Self {
         let (watches, writer) = (Watches::start(kube.clone()), Writer::new(kube.clone()));
         Term {
             config,
@@ -79,6 +97,8 @@ impl<'a> Term<'a> {
             watches,
             writer,
             rejections: Rejections::default(),
+            timers: Timers::new(),
+            monitor,
         }
     }
 
@@ -86,6 +106,7 @@ impl<'a> Term<'a> {
         loop {
             if let Err(error) = self.round().await {
                 tracing::warn!("{error}");
+                self.monitor.count_failure();
                 sleep(Duration::from_secs(1)).await;
                 self.rowen = Client::new(self.options.clone()); // The certificate may have been renewed.
             }
@@ -104,17 +125,24 @@ impl<'a> Term<'a> {
             .for_each(|(key, why)| self.rejections.by_kubernetes(key, &why, began));
         let rejections = self.rejections.current(began);
         let (objects, now_ms) = (&self.watches.objects, rowen_client::now_ms());
-        let plan = plan(Input {
+        let input = Input {
             config: self.config,
             objects,
             rowen: &state,
             rejections: &rejections,
+            timers: &self.timers,
             now_ms,
-        });
+        };
+        let plan = plan(input);
         if !objects.missing.borrow().is_empty() {
             return Ok(());
         }
         let (took, mut has_changed) = (began.elapsed(), false);
+        self.monitor.count_round(input, took);
+        self.timers = plan.timers;
+        plan.failures
+            .into_iter()
+            .for_each(|(key, why)| self.rejections.by_kubernetes(key, &why, began));
         plan.writes.into_iter().for_each(|write| self.writer.start(write));
         let is_due = |request: &Request| {
             !matches!(request, Request::Change(Change::Submit(_)))

@@ -2,6 +2,7 @@
 
 mod groups;
 mod lifecycle;
+mod owners;
 mod placement;
 
 use std::sync::Arc;
@@ -24,6 +25,7 @@ struct World {
     config: Config,
     objects: Objects,
     rowen: v1::PodState,
+    timers: crate::plan::Timers,
 }
 
 fn merged(mut base: Value, patch: Value) -> Value {
@@ -51,9 +53,13 @@ fn labels(all: Value) -> Value {
 impl World {
     fn new() -> World {
         let config = "namespaces: [{match: lab, tenant: t, queues: [a, b], queue_aliases: {local: b}, filler_value: 1}]";
-        let rowen = v1::PodState { now_ms: 100_000, ..Default::default() };
-        let mut world =
-            World { config: Config::parse(config).unwrap(), objects: Objects::default(), rowen };
+        let rowen = v1::PodState { now_ms: 100_000, manages_workloads: true, ..Default::default() };
+        let mut world = World {
+            config: Config::parse(config).unwrap(),
+            objects: Objects::default(),
+            rowen,
+            timers: Default::default(),
+        };
         for name in ["n1", "n2"] {
             world.node(name, json!({}));
             world.rowen.nodes.push(v1::PodNodeStatus {
@@ -112,14 +118,21 @@ impl World {
     }
 
     fn plan(&self) -> Plan {
-        let World { config, objects, rowen } = self;
+        let World { config, objects, rowen, timers } = self;
         plan(Input {
             config,
             objects,
             rowen,
             rejections: &Default::default(),
+            timers,
             now_ms: rowen.now_ms,
         })
+    }
+
+    /// Runs a round without its writes, and lets time pass.
+    fn wait(&mut self, seconds: u64) {
+        self.timers = self.plan().timers;
+        self.rowen.now_ms += seconds * 1_000;
     }
 
     fn submission(&self) -> Submit {
@@ -138,7 +151,7 @@ impl World {
     }
 
     fn check(&self, expect: Expect) {
-        let Plan { requests, writes } = self.plan();
+        let Plan { requests, writes, .. } = self.plan();
         let lines: Vec<_> =
             requests.iter().filter_map(request).chain(writes.iter().map(write)).collect();
         expect.assert_eq(&lines.join("\n"));
@@ -160,8 +173,11 @@ fn shape(spec: &v1::JobSpec) -> String {
 fn request(request: &Request) -> Option<String> {
     Some(match request {
         Request::Change(Change::Nodes(_)) => return None,
-        Request::Change(Change::Submit(Submit { spec: Some(Spec::Job(job)), .. })) => {
-            format!("submit {} to {}:{}", job.name, job.queue, shape(job))
+        Request::Change(Change::Submit(Submit {
+            spec: Some(Spec::Job(job)), replaces, ..
+        })) => {
+            let verb = if *replaces == 0 { "submit" } else { "change" };
+            format!("{verb} {} to {}:{}", job.name, job.queue, shape(job))
         }
         Request::Change(Change::Assign(all)) => {
             let all = all
@@ -174,20 +190,37 @@ fn request(request: &Request) -> Option<String> {
     })
 }
 
+fn patch(one: &crate::plan::Patch) -> String {
+    let (name, mut patch) = (one.object.name.as_ref().unwrap(), one.patch.clone());
+    patch["metadata"].as_object_mut().unwrap().remove("uid");
+    match patch["spec"].get("runPolicy").unwrap_or(&patch["spec"])["suspend"].as_bool() {
+        Some(true) if patch["metadata"]["annotations"]["rowen.dev/suspended"].is_string() => {
+            format!("defer {name}")
+        }
+        Some(true) => format!("suspend {name}"),
+        Some(false) => format!("resume {name}"),
+        None => format!("patch {name} {patch}"),
+    }
+}
+
 fn write(write: &Write) -> String {
     match write {
         Write::Bind(all) => all.iter().fold("bind".into(), |text, one| {
             format!("{text} {}@{}{:?}", one.pod.name, one.node, one.gpus)
         }),
-        Write::Evict { pod, grace_s, .. } => format!("evict {} in {grace_s} s", pod.name),
+        Write::Evict(all) => {
+            let pods =
+                all.pods.iter().map(|pod| format!("evict {} in {} s", pod.name, all.grace_s));
+            all.suspension.iter().map(patch).chain(pods).collect::<Vec<_>>().join("\n")
+        }
         Write::Report { pod, message } => format!("{}: {message}", pod.name),
         Write::NodeCondition { node, reason, .. } => format!("{node} is {reason}"),
-        Write::Suspend { object, is_suspended, .. } => format!(
-            "{} {}",
-            if *is_suspended { "suspend" } else { "resume" },
-            object.name.as_ref().unwrap()
-        ),
+        Write::Patch(one) => patch(one),
+        Write::Explain(one) => {
+            format!("{}: {}", one.object.name.as_ref().unwrap(), one.event.as_ref().unwrap().1)
+        }
         Write::Nudge(pod) => format!("nudge {}", pod.name),
+        Write::CreateTemplate(one) => format!("create {}", one["metadata"]["name"]),
         Write::DeleteClaim { name, .. } => format!("delete {name}"),
     }
 }

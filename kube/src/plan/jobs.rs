@@ -1,19 +1,32 @@
-//! Keeps a job in step with its group of pods, from the queue until the last pod has ended.
+//! Keeps a job in step with its group, from the queue until its first pods are assigned.
 
-use std::{collections::BTreeMap, sync::Arc};
+use std::collections::BTreeMap;
 
 use rowen_api::v1::{
     self,
-    change_pods_request::{Change, Complete, Finish},
+    change_pods_request::{Block, Change, Complete, Submit},
 };
+use serde_json::json;
 
 use super::{
-    Key, Request, Round,
+    Key, Patch, Request, Round, Write,
+    owners::Managed,
     slots::{self, Matching, PATIENCE_MS, Slot},
 };
-use crate::{groups::SINGLE, pod::Pod, request::Member};
+use crate::{
+    groups::{GANG, SINGLE, Source},
+    quotas,
+    request::{Member, gang},
+};
 
-type Job<'a> = (&'a v1::PodWorkload, &'a v1::Owner);
+/// How long a job waits for pods that a controller creates without a delay.
+const CREATION_MS: u64 = 60_000;
+/// How long a requeued job keeps its place for a controller that backs off for up to 10 minutes after failures.
+const BACKOFF_MS: u64 = 11 * 60_000;
+/// How long a Job must be too wide before it is split, because the planner's answer can predate a change of the nodes.
+const SPLIT_AFTER_MS: u64 = 10_000;
+
+pub(super) type Job<'a> = (&'a v1::PodWorkload, &'a v1::Owner);
 
 impl<'a> Round<'a> {
     /// Returns the pods for which the running job has no slot.
@@ -23,53 +36,133 @@ impl<'a> Round<'a> {
         (job, owner): Job<'a>,
         waiting: Vec<Member<'a>>,
     ) -> Vec<Member<'a>> {
-        let occupants: Vec<_> = slots::all(job).filter_map(|slot| self.occupant(&slot)).collect();
-        let is_refused = |pod: &&Arc<Pod>| pod.node().is_none() && self.claim(key, pod).is_err();
-        let is_original =
-            |pod: &&Arc<Pod>| job.allocations.iter().all(|own| pod.created_ms() <= own.bound_ms);
         if slots::is_stopping(job) {
             self.report_all(
                 &waiting,
                 &format!("waiting for the earlier pods of job {} to stop", owner.id),
             );
-        } else if slots::all(job).all(|slot| slot.task.pod.is_empty()) {
+        } else if job.allocations.is_empty() {
+            self.advance_queued(key, (job, owner), &waiting);
+        } else if let Some(deferred) = self.deferred(key) {
+            self.admit(key, (job, owner), deferred, &waiting);
+        } else if slots::is_unused(job) {
             self.start(key, (job, owner), waiting);
-        } else if occupants.iter().all(is_refused) {
-            self.end((job, owner));
-        } else if occupants.iter().any(|pod| is_refused(pod) && is_original(pod)) {
-            // Only a part of the group has started.
-            self.plan.requests.push(Request::Requeue(owner.id));
         } else {
-            return self.refill((job, owner), waiting);
+            return self.advance_running(key, (job, owner), waiting);
         }
         Vec::new()
     }
 
-    /// Handles a job whose current attempt has no pods yet. It assigns all pods or none.
-    fn start(&mut self, key: &Key, (job, owner): Job<'a>, waiting: Vec<Member<'a>>) {
-        let is_queued = job.allocations.is_empty();
-        let expects_pods = is_queued
-            && job.awaits_pods
-            && !key.1.starts_with(SINGLE)
-            && self.input.rowen.now_ms < job.queued_ms + self.replacement_ms(key);
-        match self.request(key, &waiting, 0) {
+    fn deferred(&self, key: &Key) -> Option<&'a Managed<'a>> {
+        self.owners.get(key).copied().filter(|one| one.is_deferred)
+    }
+
+    fn advance_queued(&mut self, key: &Key, (job, owner): Job<'a>, waiting: &[Member<'a>]) {
+        let (id, attempt, can_change) =
+            (owner.id, owner.part as u32, self.input.rowen.manages_workloads);
+        let change = match self.request(key, waiting, 0) {
             // A new job would not be held.
-            _ if is_queued && job.is_held && !waiting.is_empty() => {}
+            _ if job.is_held && !waiting.is_empty() => None,
+            Err(why) if self.expects_pods(key, job) => return self.report_all(waiting, &why),
+            Ok(_) if can_change && self.lacks_quota(key, waiting) => {
+                let block = Request::Change(Change::Block(Block { job: id, attempt }));
+                return self.plan.requests.extend((!job.lacks_quota).then_some(block));
+            }
+            Ok(_) if self.needs_samples(key, waiting) => None,
             Ok(submit) if submit.group == job.group => {
-                let complete =
-                    Change::Complete(Complete { job: owner.id, attempt: owner.part as u32 });
-                self.plan
-                    .requests
-                    .extend((is_queued && job.awaits_pods).then_some(Request::Change(complete)));
+                if job.is_too_wide && self.nodes.fit(&waiting[0].demand, 1).is_settled() {
+                    self.split(key, &waiting[0], &job.reason);
+                }
+                (job.awaits_pods || job.lacks_quota)
+                    .then_some(Change::Complete(Complete { job: id, attempt }))
             }
-            Err(why) if expects_pods => {
-                return self.report_all(&waiting, &why);
-            }
-            // If the group has changed, the next round submits it again.
-            _ => return self.plan.requests.push(Request::Cancel(owner.id)),
+            Ok(submit) if can_change => Some(Change::Submit(Submit { replaces: id, ..submit })),
+            // If the group still exists, a later round submits it again.
+            _ => return self.plan.requests.push(Request::Cancel(id)),
+        };
+        self.plan.requests.extend(change.map(Request::Change));
+        self.report_queued(waiting, &format!("job {id}"), job);
+    }
+
+    /// Whether a queued job keeps its place although its group is incomplete.
+    fn expects_pods(&mut self, key: &Key, job: &v1::PodWorkload) -> bool {
+        let limit_ms = match (self.owners.contains_key(key), job.awaits_pods) {
+            (true, true) => BACKOFF_MS,
+            // Its controller is replacing a pending pod.
+            (true, false) if !self.input.rejections.contains_key(key) => PATIENCE_MS,
+            (false, true) if !key.1.starts_with(SINGLE) && !key.1.starts_with("job") => CREATION_MS,
+            _ => 0,
+        };
+        self.lasted(("incomplete", key)) < limit_ms
+    }
+
+    /// Resumes a workload that has never had pods, if its placement depends on what admission adds to them.
+    pub(super) fn needs_samples(&mut self, key: &Key, waiting: &[Member<'a>]) -> bool {
+        let Some(deferred) =
+            self.deferred(key).filter(|one| !one.has_samples() && !waiting.is_empty())
+        else {
+            return false;
+        };
+        let is_needed = quotas::depend_on_admission(self.input.objects, &key.0)
+            || waiting.iter().any(|one| self.nodes.fit(&one.demand, 1).has_taints());
+        if is_needed {
+            self.resume(deferred, "to see which requests and tolerations its pods receive");
         }
-        if is_queued {
-            return self.report_queued(&waiting, &format!("job {}", owner.id), job);
+        is_needed
+    }
+
+    /// Lets the pods of a Job start as they fit, unless its user has chosen a gang.
+    pub(super) fn split(&mut self, key: &Key, member: &Member<'a>, why: &str) {
+        let is_free =
+            matches!(member.of.source, Source::Job { minimum: None, .. }) && !member.has_topology();
+        if let Some(&one) = self.owners.get(key).filter(|_| is_free)
+            && self.lasted(("too wide", key)) >= SPLIT_AFTER_MS
+        {
+            let event = Some((
+                "Split",
+                format!(
+                    "The pods will start as they fit, because they cannot start together: {why}"
+                ),
+            ));
+            let patch = one.patch(json!({"metadata": {"annotations": {GANG: "false"}}}));
+            self.plan.writes.push(Write::Patch(Patch { event, ..patch }));
+        }
+    }
+
+    /// Resumes the workload of a placed job, unless it was edited or other pods have taken its quota.
+    fn admit(
+        &mut self,
+        key: &Key,
+        (job, owner): Job<'a>,
+        deferred: &Managed<'_>,
+        waiting: &[Member<'a>],
+    ) {
+        if slots::is_unused(job)
+            && (!self.request(key, waiting, 0).is_ok_and(|submit| submit.group == job.group)
+                || self.lacks_quota(key, waiting))
+        {
+            // The quota counts deleted pods for a moment.
+            let is_due = self.lasted(("refused", owner.id)) >= PATIENCE_MS / 5;
+            self.plan.requests.extend(is_due.then_some(Request::Requeue(owner.id)));
+        } else {
+            self.resume(deferred, &format!("because job {} has been placed", owner.id));
+        }
+    }
+
+    /// Handles a placed job that has no pods yet. It assigns all pods or none.
+    fn start(&mut self, key: &Key, (job, owner): Job<'a>, waiting: Vec<Member<'a>>) {
+        match self.request(key, &waiting, 0) {
+            Ok(submit) if submit.group == job.group || self.fits_slots(key, job, &waiting) => {}
+            Ok(_) => return self.plan.requests.push(Request::Requeue(owner.id)),
+            Err(why) if self.owners.contains_key(key) => {
+                // Each new pod restarts the time.
+                if self.lasted(("creating", owner.id, waiting.len())) >= CREATION_MS {
+                    self.plan.failures.extend((!waiting.is_empty()).then(|| (key.clone(), why)));
+                    self.plan.requests.push(Request::Requeue(owner.id));
+                }
+                return;
+            }
+            Err(_) => return self.plan.requests.push(Request::Cancel(owner.id)),
         }
         if !slots::all(job).all(|slot| slot.task.is_ready) {
             if self.has_waited(job) {
@@ -88,11 +181,29 @@ impl<'a> Round<'a> {
         };
         self.report_all(&waiting, &why);
         // The planner does not choose such a node again, so there is nothing to wait for.
-        let is_excluded =
-            slots::all(job).any(|slot| self.nodes.excludes(&slot.task.node, slot.allocation.class));
+        let is_excluded = slots::all(job).any(|slot| {
+            let excludes = |class| self.nodes.excludes(&slot.task.node, class);
+            excludes(slot.allocation.class) || waiting.iter().all(|one| excludes(one.demand.class))
+        });
         self.plan
             .requests
             .extend((is_excluded || self.has_waited(job)).then_some(Request::Requeue(owner.id)));
+    }
+
+    /// Whether the pods of a resumed workload have exactly the slots that they need, although they differ from its templates.
+    fn fits_slots(&self, key: &Key, job: &'a v1::PodWorkload, waiting: &[Member<'a>]) -> bool {
+        let sets = self.sets(key, &waiting[0].of);
+        let mut left: std::collections::VecDeque<_> = slots::all(job).collect();
+        // Creation times have whole seconds.
+        job.allocations.iter().all(|own| own.bound_ms < waiting[0].pod.created_ms() + 1_000)
+            && self.owners.contains_key(key)
+            && sets.iter().map(|set| set.size).sum::<u64>() == left.len() as u64
+            && sets.iter().flat_map(|set| gang(waiting, set)).all(|member| {
+                left.iter()
+                    .position(|slot| slot.suits(member))
+                    .and_then(|at| left.remove(at))
+                    .is_some()
+            })
     }
 
     fn has_waited(&self, job: &v1::PodWorkload) -> bool {
@@ -108,44 +219,5 @@ impl<'a> Round<'a> {
             let differs = *values.entry(slot.allocation.id).or_insert(value) != value;
             differs.then(|| format!("the node label {label} does not match Rowen's fabric; ask an operator to correct either"))
         })
-    }
-
-    /// Gives the vacant slots of a running job to new pods.
-    fn refill(&mut self, (job, owner): Job<'a>, waiting: Vec<Member<'a>>) -> Vec<Member<'a>> {
-        let Matching { pairs, blocked, mut surplus, .. } = self.match_slots(job, waiting);
-        self.assign(&pairs);
-        blocked.iter().for_each(|(member, why)| self.report(member.pod, why));
-        if blocked
-            .iter()
-            .any(|(member, _)| member.pod.created_ms() + PATIENCE_MS <= self.input.now_ms)
-        {
-            self.plan.requests.push(Request::Requeue(owner.id));
-        }
-        // A controller can create a replacement while the earlier pod is still terminating.
-        let leaving: Vec<_> = slots::all(job)
-            .filter(|slot| self.occupant(slot).is_some_and(|pod| pod.is_deleted()))
-            .collect();
-        let successors: Vec<_> = surplus
-            .extract_if(.., |member| leaving.iter().any(|slot| slot.suits(member)))
-            .collect();
-        self.report_all(
-            &successors,
-            &format!("waiting for an earlier pod of job {} to stop", owner.id),
-        );
-        surplus
-    }
-
-    /// Ends a job with the result of its last pods. It is canceled if they were all deleted.
-    fn end(&mut self, (job, owner): Job<'a>) {
-        let codes =
-            slots::all(job).filter_map(|slot| self.pods.get(slot.task.pod.as_str())?.exit_code());
-        self.plan.requests.push(match codes.min_by_key(|code| *code == 0) {
-            Some(exit_code) => Request::Change(Change::Finish(Finish {
-                job: owner.id,
-                attempt: owner.part as u32,
-                exit_code,
-            })),
-            None => Request::Cancel(owner.id),
-        });
     }
 }

@@ -1,13 +1,13 @@
 //! Matches waiting pods with vacant slots, binds the assigned pods, and evicts those whose slots are stopping.
 
-use std::{
-    collections::{BTreeMap, VecDeque},
-    sync::Arc,
+use std::{collections::VecDeque, sync::Arc};
+
+use rowen_api::v1::{
+    self,
+    change_pods_request::{Assignment, Mark},
 };
 
-use rowen_api::v1::{self, change_pods_request::Assignment};
-
-use super::{Binding, Key, Round, Write};
+use super::{Binding, Eviction, Key, Round, Write};
 use crate::{
     demand::{CLAIM_PREFIX, Claim},
     nodes::Occupant,
@@ -27,7 +27,7 @@ const EXCESS: (u64, u64) = (2, 4_096);
 #[derive(Clone, Copy)]
 pub(super) struct Slot<'a> {
     pub(super) allocation: &'a v1::PodAllocation,
-    rank: u32,
+    pub(super) rank: u32,
     pub(super) task: &'a v1::PodSlot,
 }
 
@@ -41,11 +41,19 @@ pub(super) struct Matching<'a> {
     pub(super) vacant: VecDeque<Slot<'a>>,
 }
 
+/// The slots that have not been released.
 pub(super) fn all(workload: &v1::PodWorkload) -> impl Iterator<Item = Slot<'_>> {
     let allocations = workload.allocations.iter();
-    allocations.flat_map(|allocation| {
-        (0..).zip(&allocation.slots).map(move |(rank, task)| Slot { allocation, rank, task })
-    })
+    allocations
+        .flat_map(|allocation| {
+            (0..).zip(&allocation.slots).map(move |(rank, task)| Slot { allocation, rank, task })
+        })
+        .filter(|slot| !slot.task.is_released)
+}
+
+/// Whether the current attempt has had no pod yet.
+pub(super) fn is_unused(workload: &v1::PodWorkload) -> bool {
+    workload.allocations.iter().flat_map(|own| &own.slots).all(|task| task.pod.is_empty())
 }
 
 pub(super) fn is_stopping(workload: &v1::PodWorkload) -> bool {
@@ -152,37 +160,17 @@ impl<'a> Round<'a> {
         workload: &'a v1::PodWorkload,
         owner: &v1::Owner,
     ) {
+        match owner.kind() {
+            v1::OwnerKind::Job => self.evict_stopping(key, &workload.allocations),
+            _ => workload.allocations.chunks(1).for_each(|one| self.evict_stopping(key, one)),
+        }
         let mut bindings = Vec::new();
         for slot in all(workload) {
             let Some(pod) = self.occupant(&slot).filter(|pod| pod.is_active()) else { continue };
             match (pod.node(), &slot.allocation.stop) {
-                (Some(_), Some(stop)) => {
-                    if !stop.is_disruption {
-                        self.suspend_owner(key, pod);
-                    }
-                    // A grace period of 0 would remove the pod while it is running.
-                    let left_s = stop
-                        .deadline_ms
-                        .saturating_sub(self.input.rowen.now_ms)
-                        .div_ceil(1_000)
-                        .max(1);
-                    let (reason, is_disruption) = (stop.reason.clone(), stop.is_disruption);
-                    self.plan.writes.push(Write::Evict {
-                        pod: pod.clone(),
-                        grace_s: left_s as u32,
-                        reason,
-                        is_disruption,
-                    });
-                }
                 (Some(_), None) if !slot.holds(pod) => {
-                    let (grace_s, reason) =
-                        (30, "it was resized beyond the resources of its job".into());
-                    self.plan.writes.push(Write::Evict {
-                        pod: pod.clone(),
-                        grace_s,
-                        reason,
-                        is_disruption: false,
-                    });
+                    let reason = "it was resized beyond the resources of its job";
+                    self.plan.writes.push(Write::Evict(Eviction::of(pod, 30, reason)));
                 }
                 (Some(node), None) if node != slot.task.node => self.evict_stray(pod),
                 (Some(_), None)
@@ -190,7 +178,7 @@ impl<'a> Round<'a> {
                 {
                     self.plan.writes.push(Write::Nudge(pod.clone()))
                 }
-                (Some(_), None) | (None, Some(_)) => {}
+                (Some(_), None) | (_, Some(_)) => {}
                 (None, None) => match self.claim(key, pod) {
                     Ok(claim) => bindings.push(Binding {
                         pod: pod.clone(),
@@ -213,11 +201,50 @@ impl<'a> Round<'a> {
             }
         }
         match owner.kind() {
-            v1::OwnerKind::Job => {
-                self.plan.writes.extend((!bindings.is_empty()).then_some(Write::Bind(bindings)))
-            }
-            _ => self.plan.writes.extend(bindings.into_iter().map(|one| Write::Bind(vec![one]))),
+            v1::OwnerKind::Job => self.bind_with_volumes(workload, owner, bindings),
+            _ => bindings
+                .into_iter()
+                .for_each(|one| self.bind_with_volumes(workload, owner, vec![one])),
         }
+    }
+
+    /// Evicts the pods of allocations that stop together, and tells their agents when the kubelets have taken over.
+    fn evict_stopping(&mut self, key: &Key, allocations: &'a [v1::PodAllocation]) {
+        let (mut pods, now_ms) = (Vec::new(), self.input.now_ms);
+        let stopping = allocations.iter().filter_map(|own| Some((own, own.stop.as_ref()?)));
+        for (own, _) in stopping.clone() {
+            let assigned =
+                own.slots.iter().filter_map(|task| self.pods.get(task.pod.as_str()).copied());
+            let bound: Vec<_> =
+                assigned.filter(|pod| pod.node().is_some() && !pod.is_over(now_ms)).collect();
+            if !own.is_deleted && !bound.is_empty() && bound.iter().all(|pod| pod.is_deleted()) {
+                self.marks.push(Mark {
+                    allocation: own.id,
+                    is_deleted: true,
+                    ..Default::default()
+                });
+            }
+            pods.extend(bound.into_iter().filter(|pod| pod.is_active()).cloned());
+        }
+        // The other roles of a job that has reached its time limit are stopped as if it were requeued.
+        let stop = stopping
+            .map(|(_, stop)| stop)
+            .min_by_key(|stop| (stop.is_disruption, stop.deadline_ms));
+        let Some(stop) = stop.filter(|_| !pods.is_empty()) else { return };
+        let reason = self.input.rejections.get(key).unwrap_or(&stop.reason).clone();
+        let stop = v1::PodStop { reason, ..*stop };
+        self.plan.writes.push(Write::Evict(Eviction {
+            suspension: self.suspension(
+                key,
+                &pods.iter().map(|pod| &**pod).collect::<Vec<_>>(),
+                &stop,
+            ),
+            pods,
+            grace_s: stop.deadline_ms.saturating_sub(self.input.rowen.now_ms).div_ceil(1_000)
+                as u32,
+            reason: stop.reason,
+            is_disruption: stop.is_disruption,
+        }));
     }
 
     /// The claim of an assigned pod, or why the pod cannot be bound.
@@ -230,7 +257,7 @@ impl<'a> Round<'a> {
     }
 
     /// Kubernetes would keep these claims, and count them toward quotas, for as long as their pods exist.
-    pub(super) fn delete_unused_claims(&mut self, assigned: &BTreeMap<&str, Slot<'_>>) {
+    pub(super) fn delete_unused_claims(&mut self) {
         let claims = self.input.objects.all(CLAIM).into_iter().flat_map(|all| all.values());
         for name in claims
             .filter(|one| one.metadata.deletion_timestamp.is_none())
@@ -238,7 +265,7 @@ impl<'a> Round<'a> {
         {
             if let Some(&pod) = name.strip_prefix(CLAIM_PREFIX).and_then(|uid| self.pods.get(uid))
                 && (pod.has_exited()
-                    || (pod.node().is_none() && !assigned.contains_key(pod.uid.as_str())))
+                    || (pod.node().is_none() && !self.assigned.contains_key(pod.uid.as_str())))
             {
                 self.plan.writes.push(Write::DeleteClaim { pod: pod.clone(), name: name.clone() });
             }
@@ -255,26 +282,17 @@ impl<'a> Round<'a> {
             if let Some(name) = names.find(|name| objects.is_reserved_for(name, pod))
                 && pod.is_active()
             {
-                self.plan.writes.push(Write::Evict {
-                    pod: pod.clone(),
-                    grace_s: 1,
-                    reason: format!(
-                        "resource claim {name} cannot be shared; request GPUs for each pod instead"
-                    ),
-                    is_disruption: false,
-                });
+                let reason = format!(
+                    "resource claim {name} cannot be shared; request GPUs for each pod instead"
+                );
+                self.plan.writes.push(Write::Evict(Eviction::of(pod, 1, &reason)));
             }
         }
     }
 
     /// Evicts a pod that has no slot on its node, for example because the node was lost.
     pub(super) fn evict_stray(&mut self, pod: &Arc<Pod>) {
-        let reason = "its resources have been released".into();
-        self.plan.writes.push(Write::Evict {
-            pod: pod.clone(),
-            grace_s: 1,
-            reason,
-            is_disruption: true,
-        });
+        let eviction = Eviction::of(pod, 1, "its resources have been released");
+        self.plan.writes.push(Write::Evict(Eviction { is_disruption: true, ..eviction }));
     }
 }

@@ -8,7 +8,7 @@ use rowen_api::v1;
 
 use super::{Round, Write};
 use crate::{
-    pod::{Pod, unix_ms},
+    pod::{Pod, controller, unix_ms},
     request::Member,
 };
 
@@ -22,8 +22,14 @@ const REPEAT_MS: u64 = 30 * 60_000;
 const MESSAGE_BYTES: usize = 1_024;
 
 impl<'a> Round<'a> {
+    /// For an expected pod, the first message of the round goes to its owner.
     pub(super) fn report(&mut self, pod: &Arc<Pod>, message: &str) {
         let message = &message[..message.floor_char_boundary(MESSAGE_BYTES)];
+        if pod.uid.is_empty() {
+            let owner = controller(&pod.meta).map(|owner| owner.uid.clone());
+            self.reasons.entry(owner.unwrap_or_default()).or_insert_with(|| message.into());
+            return;
+        }
         let last = pod.condition("PodScheduled");
         let due_ms = match last.and_then(|last| {
             Some((unix_ms(last.last_probe_time.as_ref()?), last.message.as_deref()))

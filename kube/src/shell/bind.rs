@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use anyhow::{Result, ensure};
 use futures::future::join_all;
-use kube::api::Patch;
-use rowen_api::kubernetes::{DRIVER, device_name, gpus_of};
+use kube::{api::Patch, core::Status};
+use rowen_api::kubernetes::{DRIVER, SIDECARS_ANNOTATION, device_name, gpus_of};
 use serde_json::{Value, json};
 use tokio::time::{Instant, sleep};
 
@@ -13,7 +13,12 @@ use super::{
     watch::POD,
     writes::{Calls, requests, status},
 };
-use crate::{objects::CLAIM, plan::Binding};
+use crate::{
+    claims::Devices,
+    objects::CLAIM,
+    plan::Binding,
+    pod::{Pod, is_sidecar},
+};
 
 /// A quota keeps counting the claim of an earlier pod for a moment after its deletion.
 const QUOTA_DELAY: Duration = Duration::from_secs(10);
@@ -22,8 +27,7 @@ const CLAIM_STATUS: &str = "extendedResourceClaimStatus";
 /// The binding comes last, because the kubelet would start a pod without a claim, and give it no GPUs.
 pub(super) async fn bind(calls: &Calls, all: &[Binding]) -> Result<()> {
     let retry_until = Instant::now() + QUOTA_DELAY;
-    let with_gpus = all.iter().filter(|one| !one.claim.requests.is_empty());
-    join_all(with_gpus.map(|one| calls.run(prepare(calls, one, retry_until))))
+    join_all(all.iter().map(|one| calls.run(prepare(calls, one, retry_until))))
         .await
         .into_iter()
         .collect::<Result<()>>()?;
@@ -39,6 +43,12 @@ pub(super) async fn bind(calls: &Calls, all: &[Binding]) -> Result<()> {
 
 async fn prepare(calls: &Calls, one: &Binding, retry_until: Instant) -> Result<()> {
     let Binding { pod, claim, .. } = one;
+    for name in &claim.channels {
+        reserve(calls, pod, name, Devices::Channel, json!({"devices": {}})).await?;
+    }
+    if claim.requests.is_empty() {
+        return Ok(());
+    }
     let Some(resource) = &claim.resource else { return allocate(calls, one).await };
     while !one.has_claim
         && let Err(error) = calls.create(CLAIM, &pod.namespace, new_claim(one)).await
@@ -88,38 +98,65 @@ async fn allocate(calls: &Calls, Binding { pod, claim, node, gpus, .. }: &Bindin
     });
     let on_node =
         json!({"matchFields": [{"key": "metadata.name", "operator": "In", "values": [node]}]});
-    let allocated = json!({
-        "allocation": {"devices": {"results": results.collect::<Value>()}, "nodeSelector": {"nodeSelectorTerms": [on_node]}},
-        "reservedFor": [{"resource": "pods", "name": pod.name, "uid": pod.uid}],
-    });
-    let set = |status: &Value| {
-        calls.patch_status(
-            CLAIM,
-            &pod.namespace,
-            &claim.name,
-            Patch::Merge(json!({"status": status})),
-        )
-    };
-    if let Err(error) = set(&allocated).await {
-        // An allocation from an earlier attempt cannot be changed, only removed.
-        if status(&error).is_none_or(|status| status.code != 422) {
-            return Err(error);
-        }
-        set(&json!({"allocation": null, "reservedFor": null})).await?;
-        set(&allocated).await?;
-    }
-    Ok(())
+    let allocation = json!({"devices": {"results": results.collect::<Value>()}, "nodeSelector": {"nodeSelectorTerms": [on_node]}});
+    let counts = claim.requests.iter().map(|(name, gpus)| (name.clone(), gpus.len() as u64));
+    reserve(calls, pod, &claim.name, Devices::Gpus(counts.collect()), allocation).await
 }
 
-/// The API server copies the annotation to the pod.
+/// Fails unless the claim requests the `expected` devices. Quotas count a claim's requests, and a user can replace a claim
+/// or its template at any time, so the check uses the response instead of the cache.
+async fn reserve(
+    calls: &Calls,
+    pod: &Pod,
+    name: &str,
+    expected: Devices,
+    allocation: Value,
+) -> Result<()> {
+    let user = json!({"resource": "pods", "name": pod.name, "uid": pod.uid});
+    let allocated = json!({"allocation": allocation, "reservedFor": [user]});
+    let released = json!({"allocation": null, "reservedFor": null});
+    let set = |status: &Value| {
+        calls.patch_status(CLAIM, &pod.namespace, name, Patch::Merge(json!({"status": status})))
+    };
+    let check = |stored: String| {
+        let stored: Value = serde_json::from_str(&stored)?;
+        let why =
+            format!("resource claim {name} differs from the pod's request; create the pod again");
+        let refusal = kube::Error::Api(Status::failure(&why, "Invalid").with_code(422).boxed());
+        ensure!(Devices::of(&stored["spec"]).as_ref() == Ok(&expected), refusal);
+        Ok(())
+    };
+    let stored = match set(&allocated).await {
+        // An allocation from an earlier attempt cannot be changed, only removed. It must not be another driver's.
+        Err(error) if status(&error).is_some_and(|status| status.code == 422) => {
+            check(set(&json!({})).await?)?;
+            set(&released).await?;
+            set(&allocated).await?
+        }
+        stored => stored?,
+    };
+    let checked = check(stored);
+    if checked.is_err() {
+        set(&released).await?;
+    }
+    checked
+}
+
+/// The API server copies the annotations to the pod.
 async fn post_binding(
     calls: &Calls,
     Binding { pod, node, annotation: (key, value), .. }: &Binding,
 ) -> Result<()> {
+    let sidecars = pod.spec.init_containers.iter().flatten().filter(|one| is_sidecar(one));
+    let sidecars = sidecars.map(|one| one.name.as_str()).collect::<Vec<_>>().join(",");
+    let mut annotations = json!({*key: value});
+    if !sidecars.is_empty() {
+        annotations[SIDECARS_ANNOTATION] = sidecars.into();
+    }
     let binding = json!({
         "apiVersion": "v1",
         "kind": "Binding",
-        "metadata": {"name": pod.name, "uid": pod.uid, "annotations": {*key: value}},
+        "metadata": {"name": pod.name, "uid": pod.uid, "annotations": annotations},
         "target": {"kind": "Node", "name": node},
     });
     let body = binding.to_string().into();

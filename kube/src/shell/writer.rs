@@ -12,7 +12,7 @@ use super::{
 };
 use crate::plan::{Key, Write};
 
-/// The most concurrent calls to bind pods, and also to evict pods.
+/// The most concurrent calls in each lane.
 const CONCURRENCY: usize = 32;
 /// The most concurrent calls that only report.
 const REPORT_CONCURRENCY: usize = 4;
@@ -27,6 +27,7 @@ const RETRY: Duration = Duration::from_secs(1);
 enum Lane {
     Bind,
     Evict,
+    Patch,
     Report,
 }
 
@@ -42,8 +43,8 @@ struct Done {
 
 pub(super) struct Writer {
     /// By lane.
-    calls: [Calls; 3],
-    running: [usize; 3],
+    calls: [Calls; 4],
+    running: [usize; 4],
     tasks: JoinSet<Done>,
     /// When each target can be written again. `None` while a write is running.
     busy: BTreeMap<Target, Option<Instant>>,
@@ -52,8 +53,8 @@ pub(super) struct Writer {
 impl Writer {
     pub(super) fn new(client: kube::Client) -> Self {
         let lane = |most| Calls { client: client.clone(), permits: Arc::new(Semaphore::new(most)) };
-        let calls = [CONCURRENCY, CONCURRENCY, REPORT_CONCURRENCY].map(lane);
-        Writer { calls, running: [0; 3], tasks: JoinSet::new(), busy: BTreeMap::new() }
+        let calls = [CONCURRENCY, CONCURRENCY, CONCURRENCY, REPORT_CONCURRENCY].map(lane);
+        Writer { calls, running: [0; 4], tasks: JoinSet::new(), busy: BTreeMap::new() }
     }
 
     pub(super) fn is_binding(&self) -> bool {
@@ -68,23 +69,28 @@ impl Writer {
                 group = all.first().map(|one| one.group.clone());
                 (Lane::Bind, all.iter().map(|one| one.pod.uid.clone()).collect())
             }
-            Write::Evict { pod, .. } => (Lane::Evict, vec![pod.uid.clone()]),
-            Write::Suspend { object, .. } => {
-                (Lane::Evict, vec![format!("{:?}/{:?}", object.uid, object.generation)])
+            Write::Evict(all) => {
+                all.pods.retain(|pod| !self.busy.contains_key(&(Lane::Evict, pod.uid.clone())));
+                (Lane::Evict, all.pods.iter().map(|pod| pod.uid.clone()).collect())
+            }
+            Write::Patch(one) => {
+                (Lane::Patch, vec![format!("{:?}/{}", one.object.generation, one.patch)])
             }
             // The pod must not be bound while its claim is being deleted.
             Write::DeleteClaim { pod, .. } if pod.is_active() => {
                 (Lane::Bind, vec![pod.uid.clone()])
             }
+            Write::CreateTemplate(one) => (Lane::Report, vec![one["metadata"].to_string()]),
             Write::DeleteClaim { name, .. } => (Lane::Evict, vec![name.clone()]),
             Write::NodeCondition { node, reason, message, .. } => {
                 (Lane::Report, vec![format!("{node}/{reason}/{message}")])
             }
-            Write::Report { .. } | Write::Nudge(_)
+            Write::Report { .. } | Write::Nudge(_) | Write::Explain(_)
                 if self.running[Lane::Report as usize] >= REPORT_BACKLOG =>
             {
                 return;
             }
+            Write::Explain(one) => (Lane::Report, one.object.uid.iter().cloned().collect()),
             Write::Report { pod, .. } | Write::Nudge(pod) => (Lane::Report, vec![pod.uid.clone()]),
         };
         let targets: Vec<Target> = objects.into_iter().map(|object| (lane, object)).collect();
@@ -128,16 +134,16 @@ impl Writer {
 async fn perform(calls: &Calls, write: Write) -> anyhow::Result<()> {
     match write {
         Write::Bind(all) => bind::bind(calls, &all).await,
-        Write::Evict { pod, grace_s, reason, is_disruption } => {
-            calls.run(calls.evict(&pod, grace_s, &reason, is_disruption)).await
-        }
+        Write::Evict(all) => calls.evict(&all).await,
         Write::Nudge(pod) => calls.run(calls.nudge(&pod)).await,
         Write::Report { pod, message } => calls.run(calls.report(&pod, &message)).await,
         Write::NodeCondition { node, status, reason, message } => {
             calls.run(calls.set_node_condition(&node, status, &reason, &message)).await
         }
-        Write::Suspend { kind, object, is_suspended } => {
-            calls.run(calls.suspend(kind, &object, is_suspended)).await
+        Write::Patch(one) | Write::Explain(one) => calls.run(calls.patch(&one)).await,
+        Write::CreateTemplate(one) => {
+            let namespace = one["metadata"]["namespace"].as_str().unwrap_or_default();
+            calls.run(calls.create(crate::objects::CLAIM_TEMPLATE, namespace, one.clone())).await
         }
         Write::DeleteClaim { pod, name } => {
             calls.run(calls.delete_claim(&pod.namespace, &name)).await

@@ -9,7 +9,7 @@ impl World {
     /// The Job `j` has one slot on each node, with these pods.
     fn placed(pods: [&str; 2]) -> World {
         let mut world = World::with_job();
-        let Submit { group, classes, spec: Some(Spec::Job(job)) } = world.submission() else {
+        let Submit { group, classes, spec: Some(Spec::Job(job)), .. } = world.submission() else {
             panic!("not a job")
         };
         let slot = |(node, pod): (&str, &str)| v1::PodSlot {
@@ -17,6 +17,7 @@ impl World {
             gpus: vec![3],
             is_ready: true,
             pod: pod.into(),
+            is_released: false,
         };
         let slots = ["n1", "n2"].into_iter().zip(pods).map(slot).collect();
         world.rowen.workloads.push(v1::PodWorkload {
@@ -66,7 +67,9 @@ fn no_pod_starts_unless_all_can() {
         p0: node n2 does not accept the pod: cordoned
         p1: node n2 does not accept the pod: cordoned"]]);
     world.objects.pods.remove("lab/p1");
-    world.check(expect!["Cancel(1)"]);
+    world.check(expect![""]);
+    world.wait(60);
+    world.check(expect!["Requeue(1)"]);
 }
 
 #[test]
@@ -81,11 +84,20 @@ fn a_replacement_receives_the_slot_when_the_grace_period_is_over() {
 }
 
 #[test]
-fn the_job_ends_with_its_last_pod() {
+fn a_job_without_pods_waits_for_replacements_until_its_owner_has_ended() {
     let mut world = World::running();
     world.change(0, json!({"status": {"phase": "Succeeded"}}));
     world.check(expect![""]);
     world.change(1, json!({"status": {"phase": "Failed"}}));
+    world.wait(119);
+    world.check(expect![""]);
+    world.wait(1);
+    world.check(expect!["Requeue(1)"]);
+    world.object(
+        JOB,
+        "lab/j",
+        json!({"status": {"conditions": [{"type": "Failed", "status": "True"}]}}),
+    );
     world.check(expect!["Change(Finish(Finish { job: 1, attempt: 1, exit_code: 1 }))"]);
     world.objects.pods.clear();
     world.check(expect!["Cancel(1)"]);
@@ -99,13 +111,13 @@ fn a_preempted_job_loses_its_pods_and_keeps_its_place_for_new_ones() {
         Some(v1::PodStop { deadline_ms: 120_000, ..Default::default() });
     world.check(expect!["suspend j\nevict p0 in 20 s"]);
     world.rowen.workloads[0].allocations[0].stop.as_mut().unwrap().is_disruption = true;
-    world.check(expect!["evict p0 in 20 s"]);
+    world.check(expect!["defer j\nevict p0 in 20 s"]);
     world.rowen.workloads[0].awaits_pods = true;
     (world.rowen.workloads[0].allocations, world.rowen.workloads[0].queued_ms) =
         (Vec::new(), 100_000);
     world.check(expect!["evict p0 in 1 s"]);
     world.objects.pods.clear();
-    world.rowen.now_ms = 700_000;
+    world.wait(600);
     world.check(expect![""]);
     world.objects.pods = World::with_job().objects.pods;
     world.check(expect!["Change(Complete(Complete { job: 1, attempt: 1 }))"]);

@@ -3,7 +3,11 @@
 use expect_test::expect;
 
 use super::*;
-use crate::demand::Demand;
+use crate::{
+    demand::Demand,
+    nodes::Nodes,
+    objects::{STORAGE_CLASS, VOLUME, VOLUME_CLAIM},
+};
 
 const REQUIRED: &str = "requiredDuringSchedulingIgnoredDuringExecution";
 
@@ -108,11 +112,88 @@ fn containers_reuse_the_resources_of_init_containers_but_not_of_sidecars() {
     let mut world = World::new();
     world.pod("p", [json!({"spec": {"initContainers": inits, "containers": [one("a", "1", None), one("b", "1", None)]}})]);
     let pod = &world.objects.pods["lab/p"];
-    let Demand { resources, claim, .. } = Demand::of(pod, &[], &world.objects).unwrap();
+    let nodes = Nodes::new(&world.objects, &world.rowen, std::iter::empty());
+    let Demand { resources, claim, .. } =
+        Demand::of(pod, &nodes.neighbors, &world.objects).unwrap();
     assert_eq!((resources.gpus, resources.cpus), (4, 4));
     let expected = [("side", 0b10), ("init", 0b11100), ("a", 0b100), ("b", 0b1000)];
     assert_eq!(
         claim.assign(pod, &[1, 2, 3, 4]).requests,
         expected.map(|(name, gpus)| (name.into(), gpus)).into()
     );
+}
+
+#[test]
+fn a_fit_is_settled_unless_a_node_may_still_accept_the_pod() {
+    let taint = |key| json!({"spec": {"taints": [{"key": key, "effect": "NoSchedule"}]}});
+    let (down, elsewhere) = (json!({"status": {"conditions": []}}), labels(json!({"zone": "y"})));
+    for (node, zone, expected) in [
+        (taint("dedicated"), "z", true),
+        (taint("node.kubernetes.io/disk-pressure"), "z", false),
+        (taint("ToBeDeletedByClusterAutoscaler"), "z", false),
+        (down.clone(), "z", false),
+        (merged(down, elsewhere), "z", true),
+        (json!({}), "x", false),
+    ] {
+        let mut world = World::new();
+        world.node("n1", node.clone());
+        world.pod("p", [json!({"spec": {"nodeSelector": {"zone": zone}}})]);
+        let mut nodes = Nodes::new(&world.objects, &world.rowen, std::iter::empty());
+        let demand = Demand::of(&world.objects.pods["lab/p"], &nodes.neighbors, &world.objects);
+        assert_eq!(nodes.fit(&demand.unwrap(), 1).is_settled(), expected, "{node}");
+    }
+}
+
+#[test]
+fn a_lease_adds_and_removes_only_its_own_taint() {
+    let [other, own] =
+        ["k", "rowen.dev/leased"].map(|key| json!({"key": key, "effect": "NoSchedule"}));
+    let (without, with) = (json!({"taints": [other]}), json!({"taints": [other, own]}));
+    for (is_leased, old, new) in [(true, &without, &with), (false, &with, &without)] {
+        let mut world = World::new();
+        world.rowen.nodes[0].is_leased = is_leased;
+        world.node("n1", json!({"metadata": {"resourceVersion": "7"}, "spec": old}));
+        let [Write::Patch(one)] = &world.plan().writes[..] else { panic!("not one patch") };
+        let metadata = &one.patch["metadata"];
+        assert_eq!((&one.patch["spec"], &metadata["resourceVersion"]), (new, &json!("7")));
+        assert_eq!(metadata["annotations"]["karpenter.sh/do-not-disrupt"] == "true", is_leased);
+    }
+}
+
+#[test]
+fn a_gang_needs_a_matching_free_volume_for_each_pod() {
+    let common = json!({"spec": {"storageClassName": "s", "accessModes": ["ReadWriteOnce"]}});
+    let claim = json!({"spec": {"resources": {"requests": {"storage": "2Gi"}}, "selector": {"matchLabels": {"disk": "ssd"}}}});
+    let volume =
+        json!({"spec": {"capacity": {"storage": "2Gi"}}, "status": {"phase": "Available"}});
+    let volume = merged(merged(common.clone(), volume), labels(json!({"disk": "ssd"})));
+    for (second, expected) in [
+        (json!({}), true),
+        (json!({"spec": {"capacity": {"storage": "2G"}}}), false),
+        (json!({"spec": {"storageClassName": "t"}}), false),
+        (json!({"spec": {"accessModes": ["ReadOnlyMany"]}}), false),
+        (json!({"spec": {"volumeMode": "Block"}}), false),
+        (json!({"spec": {"claimRef": {"namespace": "other", "name": "p0"}}}), false),
+        (json!({"status": {"phase": "Failed"}}), false),
+        (labels(json!({"disk": "hdd"})), false),
+    ] {
+        let mut world = World::with_job();
+        let class = json!({"provisioner": "kubernetes.io/no-provisioner", "volumeBindingMode": "WaitForFirstConsumer"});
+        world.object(STORAGE_CLASS, "/s", class);
+        world.object(VOLUME, "/first", volume.clone());
+        world.object(VOLUME, "/second", merged(volume.clone(), second.clone()));
+        for name in ["p0", "p1"] {
+            world.object(
+                VOLUME_CLAIM,
+                &format!("lab/{name}"),
+                merged(common.clone(), claim.clone()),
+            );
+            let mount = json!({"name": "data", "persistentVolumeClaim": {"claimName": name}});
+            world.pod(name, [owned_by(JOB, "j"), json!({"spec": {"volumes": [mount]}})]);
+        }
+        let is_short =
+            world.plan().writes.iter().map(write).any(|one| one.contains("1 free, 2 needed"));
+        assert_eq!(is_short, !expected, "{second}");
+        assert!(is_short || world.submission().classes.len() == 1);
+    }
 }
