@@ -8,17 +8,20 @@ import base64
 import http.client
 import json
 import os
+import re
 import shutil
 import ssl
 import subprocess
+import sys
 import threading
 from contextlib import ExitStack, closing, suppress
 from functools import partial
 from pathlib import Path
 
+import grpc
 import pytest
 import yaml
-from cluster import BUSYBOX, NODE, NODE_IP, start_kubernetes
+from cluster import BUSYBOX, CRI_SOCKET, NODE, NODE_IP, start_kubernetes
 from programs import Program, run, wait
 
 from api import PORT, ApiError, condition, resource
@@ -62,6 +65,12 @@ def test_the_chart_is_valid_and_has_the_version_of_the_binary():
         ("replicas.count=0", "at least 1"),
         ("replicas.addresses={c1:7077}", "one address for each replica"),
         ("agent.hostDir=rowen", "absolute path"),
+        ("agent.driverRoot=driver", "does not match"),
+        ("agents.enabled=false", "'agents' not allowed"),
+        ("agent.taskuser=ann", "'taskuser' not allowed"),
+        ("kube.resources.request.cpu=1", "'request' not allowed"),
+        ("kube.config.namespaces[0].queue=low", "'queue' not allowed"),
+        ("kube.config.namespaces[0].tolerance_seconds=-1", "minimum"),
         ("external.tlsSecret=a", "external.addresses is required"),
         ("external.addresses={c1:7077}", "external.tlsSecret is required"),
         ("external.addresses={c1:7077},external.tlsSecret=a", "external.joinTokenSecret is required"),
@@ -70,6 +79,75 @@ def test_the_chart_is_valid_and_has_the_version_of_the_binary():
 def test_invalid_values_are_rejected(values, error):
     with pytest.raises(AssertionError, match=error):
         render(values)
+
+
+def test_the_schema_has_the_keys_of_the_configuration(tmp_path):
+    (tmp_path / "kube.yaml").write_text("namespaces: [{match: a}]")
+    config = json.loads(run(os.environ["ROWEN_KUBE"], "--check", "--config", tmp_path / "kube.yaml"))
+    schema = json.loads((CHART / "values.schema.json").read_text())
+    assert set(config) == set(schema["properties"]["kube"]["properties"]["config"]["properties"])
+    assert set(config["namespaces"][0]) == set(schema["definitions"]["rule"]["properties"])
+
+
+def test_the_driver_root_is_passed_only_if_it_is_set():
+    assert "--driver-root" not in json.dumps(render())
+    assert '"--driver-root=/opt/driver"' in json.dumps(render("agent.driverRoot=/opt/driver"))
+    assert "--driver-root" in run(ROWEN, "agent", "--help")
+
+
+def test_the_kube_role_reaches_only_pods_and_obeys_queues(tmp_path, request):
+    sys.path.append(str(ROOT / "api/proto"))
+    messages, services = grpc.protos_and_services("rowen/v1/pod.proto")
+    replica, env = start_replica(tmp_path, tmp_path / "r", f"{NODE_IP}:14078")
+    request.addfinalizer(replica.kill)
+    own, operators = tmp_path / "r/kube", tmp_path / "r/tls/operator"
+    operator, kube = (partial(run, ROWEN, env=env | {"ROWEN_TLS": str(tls)}) for tls in (operators, own))
+
+    def call(tls, stub, method, message):
+        keys = grpc.ssl_channel_credentials(*((tls / name).read_bytes() for name in ("ca.crt", "tls.key", "tls.crt")))
+        options = [("grpc.ssl_target_name_override", "replica.rowen"), ("grpc.enable_http_proxy", 0)]
+        with grpc.secure_channel(env["ROWEN_ADDR"], keys, options) as channel:
+            return getattr(stub(channel), method)(message, timeout=30)
+
+    def change(tls, **fields):
+        call(tls, services.PodServiceStub, "ChangePods", messages.ChangePodsRequest(**fields))
+
+    def submit(tls, kind, name, replaces=0, **fields):
+        spec = {"name": name, "tenant": "lab", "command": ["pod"], "resources": {"gpus": 1}} | fields
+        change(tls, submit={"group": {"namespace": "a", "key": name}, "classes": [1], "replaces": replaces, kind: spec})
+
+    def end(kind, verb, **fields):
+        types, stubs = grpc.protos_and_services(f"rowen/v1/{kind.lower()}.proto")
+        call(own, getattr(stubs, f"{kind}ServiceStub"), verb + kind, getattr(types, f"{verb}{kind}Request")(**fields))
+
+    show = lambda name: json.loads(operator("job", "show", name, "-ojson"))
+    operator("queue", "set", "low", "--max-priority=40", "--max-time=1h", "--max-tolerance=30s")
+    operator("submit", "--name=plain", "--gpus=1", "--", "true", good=None)
+    operator("filler", "deploy", "-", "--format=json", stdin=json.dumps(MODEL | {"instances": {"max": 1}}))
+    for tls in (own, operators):
+        submit(tls, "job", tls.name, workers=1, queue="low", priority=80, time_limit_ms=10**8, tolerance_ms=300_000)
+        job = show(tls.name)
+        assert [job["spec"][key] for key in ("tenant", "priority", "time_limit_ms")] == ["lab", 40, 3_600_000]
+        end("Job", "Cancel", id=str(job["id"]))
+        assert show(tls.name)["state"] == "cancelled"
+        submit(tls, "filler", tls.name, max_instances=1, value_micros=1)
+        end("Filler", "Remove", name=tls.name)
+
+    for error, attempt in [
+        ("NOT_FOUND", partial(end, "Job", "Cancel", id="1")),
+        ("NOT_FOUND", partial(end, "Job", "Requeue", id="1")),
+        ("runs no pods", partial(end, "Filler", "Remove", name="sim")),
+        ("runs no pods", partial(submit, own, "filler", "sim", max_instances=1, value_micros=1)),
+        ("runs no pods", partial(change, own, resize={"filler": 1})),
+        ("pods do not use", partial(submit, own, "filler", "firm", max_instances=1, min_instances=1)),
+    ]:
+        with pytest.raises(grpc.RpcError, match=error):
+            attempt()
+    with pytest.raises(AssertionError, match="may not call"):
+        kube("queue", "set", "low", "--max-priority=90")
+    with suppress(grpc.RpcError):
+        submit(own, "job", "other", replaces=1, workers=1)
+    assert (show("1")["spec"]["name"], show("1")["state"]) == ("plain", "queued")
 
 
 def test_only_the_join_token_reaches_an_agents_node_by_default():
@@ -83,10 +161,20 @@ def test_only_the_join_token_reaches_an_agents_node_by_default():
         assert affinity["nodeSelectorTerms"] == elsewhere
 
 
-def test_only_the_workloads_that_can_be_suspended_can_be_changed():
+def test_only_nodes_volumes_and_suspendable_workloads_can_be_changed():
     [role] = [item for item in render() if item["kind"] == "ClusterRole"]
     patched = {name for rule in role["rules"] if "patch" in rule["verbs"] for name in rule["resources"]}
-    assert {name for name in patched if "/" not in name} == {"jobs", "jobsets"}
+    others = {name for name in patched if "/" not in name and not name.endswith("jobs")}
+    assert others == {"jobsets", "nodes", "persistentvolumeclaims", "persistentvolumes"} and "cronjobs" not in patched
+
+
+def test_install_is_refused_beside_another_class_for_the_resource(site):
+    spec = {"extendedResourceName": "nvidia.com/gpu"}
+    other = site.api.create(resource("resource.k8s.io/v1", "DeviceClass", "gpu.nvidia.com", spec=spec))
+    with pytest.raises(AssertionError, match="already provides nvidia"):
+        site.deploy("install", "--dry-run=server")
+    site.deploy("install", "--dry-run=server", "--set=deviceClass.extendedResourceName=")
+    site.api.delete(other)
 
 
 def test_install_creates_a_cluster(site):
@@ -113,6 +201,42 @@ def test_a_pod_gets_a_gpu(site):
     site.run_pod("first")
     logs = site.kubectl("logs", "--tail=-1", "--selector=app.kubernetes.io/component=kube")
     assert "forbidden" not in logs.lower()
+
+
+def test_rowen_kube_has_its_own_role_and_metrics(site):
+    assert "kube/rowen-kube" in site.kubectl("exec", "deploy/rowen-kube", "--", "rowen", "whoami")
+    pod = site.api.create(gpu_pod("waiting", nodeSelector={"no": "node"}))
+    wait("the waiting pod to be counted", lambda: site.metric("waiting_pods") == 1, pause_s=1)
+    site.api.delete(pod)
+    assert (site.metric("active"), site.metric("ready")) == (1, 2)
+
+
+def test_a_revoked_rowen_kube_is_reported_until_its_certificate_is_replaced(site):
+    is_reported = lambda: "no_pod_scheduler" in json.dumps(site.query("status"))
+    assert not is_reported()
+    site.admin("rowen", "cert", "revoke", "kube/rowen-kube")
+    wait("the problem", is_reported, 120, pause_s=3)
+    assert not any(map(is_ready, site.pods("kube")))
+    assert "rejects the certificate" in site.kubectl("logs", "--selector=app.kubernetes.io/component=kube")
+    site.api.patch(resource("v1", "Secret", "rowen-kube-tls", NAMESPACE), {"data": {"issued": None}})
+    site.kubectl("rollout", "restart", "deploy/rowen-admin")
+    site.kubectl("rollout", "status", "deploy/rowen-admin")
+    # Any change to a pod makes the kubelet update its Secrets at once.
+    site.kubectl("annotate", "pods", "--selector=app.kubernetes.io/component=kube", "test=refresh")
+    wait("the recovery", lambda: not is_reported() and all(map(is_ready, site.pods("kube"))), 120, pause_s=3)
+
+
+def test_a_gpu_workload_without_a_scheduler_gets_a_warning(site):
+    def warnings(item):
+        words = ["kubectl", "create", "--dry-run=server", "--filename=-"]
+        options = {"env": site.kubernetes.env, "capture_output": True, "text": True}
+        return subprocess.run(words, input=json.dumps(item), check=True, **options).stderr
+
+    pod = gpu_pod("lost", schedulerName=None, restartPolicy="Never")
+    job = resource("batch/v1", "Job", "lost", "default", spec={"template": {"spec": pod["spec"]}})
+    assert all("schedulerName: rowen" in warnings(item) for item in (pod, job))
+    del pod["spec"]["containers"][0]["resources"]
+    assert not any(map(warnings, (pod, job, gpu_pod("found"))))
 
 
 def test_the_gateway_serves_a_model(site):
@@ -228,11 +352,7 @@ def test_an_idle_cluster_is_uninstalled(site):
 
 def test_external_replicas(site):
     directory, address = Path("/var/lib/external"), f"{NODE_IP}:14077"
-    env = os.environ | {"ROWEN_ADDR": address, "ROWEN_TLS": str(directory / "tls/operator")}
-    answers = lambda: subprocess.run([ROWEN, "job", "list"], env=env, capture_output=True).returncode == 0
-    serve = [ROWEN, "serve", "--bootstrap", "--dir", directory, "--listen", address]
-    Program(site.kubernetes.directory, "external", serve, env, answers).start()
-    run(ROWEN, "cert", "issue", f"--ca={directory}/tls", "--role=operator", "--name=kube", f"--out={directory}/kube")
+    _, env = start_replica(site.kubernetes.directory, directory, address)
     site.kubectl("create", "secret", "generic", "kube", f"--from-file={directory}/kube")
     token = run(ROWEN, "join-token", "create", env=env)
     site.kubectl("create", "secret", "generic", "join", "--from-file=token=/dev/stdin", stdin=token)
@@ -245,6 +365,27 @@ def test_external_replicas(site):
     site.api.delete(pod)
     wait("the job to end", lambda: not json.loads(run(ROWEN, "job", "list", "-ojson", env=env))["jobs"], pause_s=1)
     site.uninstall()
+    host("stop")
+    wait("the agent to exit", lambda: not host("pid"))
+    shutil.rmtree(HOST_DIR)
+
+
+def test_the_tutorial_works_on_a_small_node(site):
+    page = (ROOT / "docs/getting-started/kubernetes.md").read_text()
+    trial = re.search(r"`(--values \S+)`", page)[1]
+    blocks = re.findall(r"## (?:Install the chart|Run a pod)\n\n```console\n(.*?)```", page, re.S)
+    script = re.sub(r"^\$ ", "", "".join(blocks), flags=re.M).replace(" --wait", f" --wait {trial}")
+    tag = partial(run, "ctr", "--address", CRI_SOCKET, "--namespace", "k8s.io", "images", "tag")
+    tag("localhost/rowen:old", re.search(r"docker://(\S+)", page)[1])
+    tag(BUSYBOX, "docker.io/library/" + re.search(r"image: (\S+)", page)[1])
+    site.add_volume("trial")
+    # This leaves as much as a node with two cores, of which the system's pods have requested 0.85.
+    cores = int(site.api.get(resource("v1", "Node", NODE))["status"]["allocatable"]["cpu"])
+    system = gpu_pod("system", schedulerName=None, nodeName=NODE)
+    system["spec"]["containers"][0]["resources"] = {"requests": {"cpu": f"{cores * 1000 - 1150}m"}}
+    site.api.create(system)
+    output = run("bash", "-e", "-O", "expand_aliases", "-c", f"cd {ROOT}\n{script}", env=site.kubernetes.env)
+    assert re.search(r"my GPU is \d", output) and "default.hello" in output
 
 
 @pytest.fixture(scope="module")
@@ -312,6 +453,15 @@ class Site:
     def pods(self, component=None):
         selector = f"={component}" if component else "!=check-idle"
         return self.api.list("v1", "Pod", NAMESPACE, f"labelSelector=app.kubernetes.io/component{selector}")
+
+    def metric(self, name):
+        """The sum over the copies of rowen-kube."""
+        total = 0
+        for pod in self.pods("kube"):
+            with closing(http.client.HTTPConnection(pod["status"]["podIP"], 7079, timeout=30)) as connection:
+                connection.request("GET", "/metrics")
+                total += float(re.search(f"\nrowen_kube_{name} (.*)", connection.getresponse().read().decode())[1])
+        return total
 
     def secrets(self):
         secrets = self.api.list("v1", "Secret", NAMESPACE, "labelSelector=app.kubernetes.io/name=rowen")
@@ -392,14 +542,15 @@ class Services:
     @staticmethod
     def find_backends(api):
         ready = {}
-        for part in api.list("discovery.k8s.io/v1", "EndpointSlice", NAMESPACE):
+        for part in api.list("discovery.k8s.io/v1", "EndpointSlice"):
             for endpoint in part["endpoints"] or []:
                 if endpoint["conditions"]["ready"]:
                     name = part["metadata"]["labels"]["kubernetes.io/service-name"]
-                    ready[name] = {"host": endpoint["addresses"][0], "port": part["ports"][0]["port"]}
+                    ready[part["metadata"]["namespace"], name] = {"host": endpoint["addresses"][0], "port": part["ports"][0]["port"]}
         return {
-            (service["spec"]["clusterIP"], service["spec"]["ports"][0]["port"]): ready.get(service["metadata"]["name"])
-            for service in api.list("v1", "Service", NAMESPACE)
+            (spec["clusterIP"], spec["ports"][0]["port"]): ready.get((meta["namespace"], meta["name"]))
+            for meta, spec in ((service["metadata"], service["spec"]) for service in api.list("v1", "Service"))
+            if spec["clusterIP"] != API_SERVICE
         }
 
     @staticmethod
@@ -414,6 +565,16 @@ class Services:
             if backend := backends[writer.get_extra_info("sockname")]:
                 backend_reader, backend_writer = await asyncio.open_connection(**backend)
                 await asyncio.gather(copy(reader, backend_writer), copy(backend_reader, writer))
+
+
+def start_replica(logs, directory, address):
+    """Returns the replica and an operator's environment. The certificate of rowen-kube is in DIRECTORY/kube."""
+    env = os.environ | {"ROWEN_ADDR": address, "ROWEN_TLS": str(directory / "tls/operator")}
+    answers = lambda: subprocess.run([ROWEN, "job", "list"], env=env, capture_output=True).returncode == 0
+    serve = [ROWEN, "serve", "--bootstrap", "--dir", directory, "--listen", address]
+    replica = Program(logs, "external", serve, env, answers).start()
+    run(ROWEN, "cert", "issue", f"--ca={directory}/tls", "--role=kube", "--name=kube", f"--out={directory}/kube")
+    return replica, env
 
 
 def render(values=""):

@@ -22,7 +22,7 @@ controlPlane:
 external:
   # HOST:PORT of each replica.
   addresses: []
-  # A Secret with `ca.crt`, `tls.crt` and `tls.key` of an operator, for rowen-kube.
+  # A Secret with `ca.crt`, `tls.crt` and `tls.key` of the role `kube` (or of an operator), for rowen-kube.
   tlsSecret: ""
   # A Secret with a join token for nodes in `token`. Not needed if agent.enabled is false.
   joinTokenSecret: ""
@@ -63,7 +63,7 @@ gateway:
 
 kube:
   count: 2
-  # The configuration file of rowen-kube. See docs/guides/kubernetes.md.
+  # The configuration file of rowen-kube. See docs/reference/kubernetes.md.
   config:
     namespaces:
       - match: "*"
@@ -84,6 +84,8 @@ agent:
   kubeletDir: /var/lib/kubelet
   criSocket: /run/containerd/containerd.sock
   cdiDir: /var/run/cdi
+  # The directory below which the NVIDIA driver is installed, such as /run/nvidia/driver. By default, the agent finds it.
+  driverRoot: ""
   # The UDP port that must be open between the nodes.
   witnessPort: 7078
   # For example, [--cpusets] or [--simulate-gpus=8].
@@ -102,4 +104,5 @@ deviceClass:
 
 admissionPolicy:
   # Rejects pods that name both Rowen's scheduler and a node, and keeps pods from sharing a claim for Rowen's GPUs.
+  # Also warns about pods that request GPUs without naming a scheduler.
   enabled: true

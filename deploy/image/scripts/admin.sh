@@ -16,9 +16,10 @@ is_recent() { [[ -s $1/issued ]] && ((EPOCHSECONDS - $(<"$1/issued") < renew_aft
 renew_certificate() {
   local dir=$work/$2
   read_secret "$2-tls" "$dir"
-  if is_recent "$dir" && cmp -s $ca/ca.crt "$dir/ca.crt"; then return; fi
+  if is_recent "$dir" && cmp -s $ca/ca.crt "$dir/ca.crt" && grep -qsx "$1" "$dir/role"; then return; fi
   rowen cert issue --ca $ca --role "$1" --name "$2" --out "$dir" >/dev/null
   echo "$EPOCHSECONDS" >"$dir/issued"
+  echo "$1" >"$dir/role"
   write_secret "$2-tls" "$dir"/*
 }
 
@@ -39,11 +40,14 @@ renew_join_token() {
 while true; do
   rm -rf $work
   rowen cert issue --ca $ca --role operator --name admin --out "$ROWEN_TLS" >/dev/null
-  renew_certificate operator rowen-kube
   renew_certificate gateway rowen-gateway
   # The container must stay up during an outage, because operators run their commands in it.
   until rowen join-token list >/dev/null; do pause 2; done
   renew_join_token "$@"
+  # Replicas of 0.4.0 reject the role `kube`. From cluster version 6 on, none of them remains or can return.
+  until version=$(rowen cluster status -o json | jq -e .cluster_version); do pause 2; done
+  if ((version >= 6)); then role=kube pause_s=3600; else role=operator pause_s=10; fi
+  renew_certificate "$role" rowen-kube
   : >/tmp/ready
-  pause 3600
+  pause "$pause_s"
 done

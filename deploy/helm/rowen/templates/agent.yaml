@@ -32,6 +32,9 @@ spec:
             - {{ print "--kubelet-dir=" $agent.kubeletDir | quote }}
             - {{ print "--cri-socket=" $agent.criSocket | quote }}
             - {{ print "--cdi-dir=" $agent.cdiDir | quote }}
+            {{- with $agent.driverRoot }}
+            - {{ print "--driver-root=" . | quote }}
+            {{- end }}
           args: {{ toStrings $agent.extraArgs | toJson }}
           env:
             - {name: NODE_NAME, valueFrom: {fieldRef: {fieldPath: spec.nodeName}}}

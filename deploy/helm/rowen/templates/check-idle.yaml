@@ -21,12 +21,17 @@ spec:
       containers:
         - name: check-idle
           {{- include "rowen.controlPlaneContainer" . | nindent 10 }}
-          command: [/usr/libexec/rowen/check-idle.sh{{ if .Values.external.addresses }}, --me{{ end }}]
+          command: [/usr/libexec/rowen/check-idle.sh{{ if .Values.external.addresses }}, --pods{{ end }}]
           env:
             - {name: ROWEN_ADDR, value: {{ include "rowen.addresses" . }}}
             - {name: ROWEN_TLS, value: /etc/rowen/tls}
           resources: {requests: {cpu: 10m, memory: 32Mi}}
-          volumeMounts: [{name: tls, mountPath: /etc/rowen/tls}]
+          volumeMounts: [{name: tls, mountPath: /etc/rowen/tls}, {name: tmp, mountPath: /tmp}]
       volumes:
         - name: tls
+          {{- if .Values.external.addresses }}
           {{- include "rowen.kubeTlsVolume" . | nindent 10 }}
+          {{- else }}
+          {{- include "rowen.secretVolume" (list "rowen-ca" "ca.crt" "ca.key") | nindent 10 }}
+          {{- end }}
+        - {name: tmp, emptyDir: {medium: Memory}}

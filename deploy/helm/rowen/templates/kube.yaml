@@ -4,8 +4,6 @@ kind: Deployment
 metadata: {{- include "rowen.metadata" $self | nindent 2 }}
 spec:
   replicas: {{ .Values.kube.count }}
-  # rowen-kube has no port to probe. This keeps the old pods if the new ones reject their configuration.
-  minReadySeconds: 5
   strategy: {rollingUpdate: {maxUnavailable: 0, maxSurge: 1}}
   selector:
     matchLabels: {{- include "rowen.selector" $self | nindent 6 }}
@@ -20,7 +18,10 @@ spec:
       containers:
         - name: kube
           {{- include "rowen.controlPlaneContainer" . | nindent 10 }}
-          command: [/usr/libexec/rowen/client.sh, rowen-kube, --config=/etc/rowen/config/kube.yaml]
+          command: [/usr/libexec/rowen/client.sh, rowen-kube, --config=/etc/rowen/config/kube.yaml, "--listen=0.0.0.0:7079"]
+          ports: [{name: metrics, containerPort: 7079}]
+          readinessProbe: {httpGet: {path: /readyz, port: metrics}, periodSeconds: 5, timeoutSeconds: 5}
+          livenessProbe: {httpGet: {path: /healthz, port: metrics}, periodSeconds: 20, timeoutSeconds: 5}
           env:
             - {name: ROWEN_ADDR, value: {{ include "rowen.addresses" . }}}
             - {name: ROWEN_TLS, value: /etc/rowen/tls}

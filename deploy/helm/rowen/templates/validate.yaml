@@ -17,6 +17,17 @@
 {{- if not (regexMatch "^(/[A-Za-z0-9_][A-Za-z0-9._-]*)+$" .agent.hostDir) }}
   {{- fail "agent.hostDir must be an absolute path without spaces or a final slash" }}
 {{- end }}
+{{- /* An upgrade that keeps the name changes nothing for other classes, and must stay possible. */}}
+{{- $resource := .deviceClass.extendedResourceName }}
+{{- $classes := list }}
+{{- range (lookup "resource.k8s.io/v1" "DeviceClass" "" "").items }}
+  {{- if and $resource (eq (dig "spec" "extendedResourceName" "" .) $resource) }}
+    {{- $classes = append $classes .metadata.name }}
+  {{- end }}
+{{- end }}
+{{- if and $classes (not (has "gpu.rowen.dev" $classes)) }}
+  {{- fail (printf "the DeviceClass %s already provides %s, and its pods would stay pending; remove it (for NVIDIA's DRA driver, set resources.gpus.enabled=false), or change deviceClass.extendedResourceName" (first $classes) $resource) }}
+{{- end }}
 {{- range dig "spec" "template" "spec" "volumes" list (lookup "apps/v1" "DaemonSet" $.Release.Namespace "rowen-agent") }}
   {{- if and (eq .name "host") (ne .hostPath.path $.Values.agent.hostDir) }}
     {{- fail (printf "agent.hostDir must remain %s, which contains the nodes' keys and tasks" .hostPath.path) }}
