@@ -1,15 +1,18 @@
 """Shares one cluster among the tests of a file. A test with a team fails if a GPU had two owners or is not released."""
 
 import itertools
+from collections.abc import Iterator
+from pathlib import Path
 
 import operators
 import pytest
-from cluster import start_kubernetes
+from cluster import NODE, Kubernetes, start_kubernetes
+from manifests import pod
 from scheduler import Rowen
 from team import Team
 
-from api import resource
-from dev.testbed import wait
+from api import ApiError, collection, resource
+from dev.testbed import output, wait
 
 CONFIG = {
     "namespaces": [
@@ -77,3 +80,22 @@ def new_team(rowen):
 @pytest.fixture
 def team(new_team):
     return new_team()
+
+
+@pytest.fixture
+def admission_policy(kubernetes: Kubernetes) -> Iterator[None]:
+    def is_enforced() -> bool:
+        try:
+            probe = pod("probe", nodeName=NODE)
+            kubernetes.api.request("POST", f"{collection('v1', 'Pod', 'default')}?dryRun=All", probe)
+        except ApiError as error:
+            return "cannot set nodeName" in str(error)
+        return False
+
+    chart = Path(__file__).parents[2] / "deploy/helm/rowen"
+    policy = output("helm", "template", chart, "--set=image.repository=rowen", "-stemplates/admission-policy.yaml")
+    kubernetes.kubectl("create", "--validate=false", "-f-", stdin=policy)
+    wait("the policy to apply", is_enforced)
+    yield
+    kubernetes.kubectl("delete", "-f-", stdin=policy)
+    wait("the policy to be removed", lambda: not is_enforced())

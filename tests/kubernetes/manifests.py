@@ -90,7 +90,8 @@ def labeled(item, labels, annotations=None):
 
 
 def owned(item, owner, controller=True):
-    reference = {key: owner[key] for key in ("apiVersion", "kind")} | identity(owner) | {"controller": controller}
+    reference = {key: owner[key] for key in ("apiVersion", "kind")} | identity(owner)
+    reference |= {"controller": controller, "blockOwnerDeletion": controller}
     return item | {"metadata": item["metadata"] | {"ownerReferences": [reference]}}
 
 

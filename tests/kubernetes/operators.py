@@ -13,6 +13,7 @@ from api import condition, plural, resource
 from dev.testbed import wait
 
 VERSIONS = {
+    "ComputeDomain": "resource.nvidia.com/v1beta1",
     "JobSet": "jobset.x-k8s.io/v1alpha2",
     "LeaderWorkerSet": "leaderworkerset.x-k8s.io/v1",
     "MPIJob": "kubeflow.org/v2beta1",

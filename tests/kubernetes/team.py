@@ -39,8 +39,15 @@ class Team:
         return self.slurm_jobs[-1]
 
     def limit_devices(self, count):
-        hard = {f"{DRIVER}.deviceclass.resource.k8s.io/devices": str(count)}
-        quota = self.create(resource("v1", "ResourceQuota", "devices", spec={"hard": hard}))
+        return self.limit(f"{DRIVER}.deviceclass.resource.k8s.io/devices", count)
+
+    def limit_claims(self, count):
+        """Rowen does not predict this quota, so it is exceeded only when pods are bound."""
+        return self.limit("count/resourceclaims.resource.k8s.io", count)
+
+    def limit(self, name, count):
+        hard = {name: str(count)}
+        quota = self.create(resource("v1", "ResourceQuota", "gpus", spec={"hard": hard}))
         wait("the quota to apply", lambda: self.api.get(quota)["status"].get("used"))
         return quota
 

@@ -118,8 +118,9 @@ def test_gang_is_stopped_if_one_binding_is_rejected(team, rowen, api):
 
 
 def test_gang_that_exceeds_a_quota_releases_its_claims(team, rowen):
-    team.limit_devices(1)
-    team.create(job("large", 2, template()))
+    team.limit_claims(1)
+    for name in ("large-a", "large-b"):
+        team.create(pod(name, **kueue_group("large", 2)))
     team.waiting("large", "quota")
     wait("the GPUs to be released", lambda: rowen.idle_gpus() == 8)
     team.start(pod("small"))
@@ -152,13 +153,18 @@ def test_only_the_buyers_pods_use_its_lease(new_team, rowen):
     buyer, other = new_team("buyer-leased"), new_team()
     quote = rowen.json("quote", "--gpus", 8, "--for", "1h", "--kind", "on-demand")
     rowen.run("lease", "buy", quote["quote"]["body"]["quote"], "--tenant", "acme")
+    taints = lambda: [taint["key"] for taint in rowen.kubernetes.node()["spec"].get("taints", [])]
     try:
+        wait("the taint", lambda: taints() == ["rowen.dev/leased"])
+        other.create(pod("web", 0, schedulerName="default-scheduler"))
+        other.waiting("web", "taint")
         other.create(pod("train"))
         buyer.start(pod("train", 2))
         other.waiting("train", "lease")
     finally:
         rowen.run("lease", "end", 1)
     other.journal.started("train")
+    other.journal.started("web")
     assert not buyer.journal.alive()
 
 
@@ -185,3 +191,16 @@ def test_job_ends_when_a_preempted_workload_is_deleted(team, rowen, api):
     team.journal.started("slurm")
     api.delete(victim)
     wait("the victim's job to end", lambda: len(rowen.jobs()) == 1, 20)
+
+
+def test_kubelet_mounts_a_local_volume_that_waited_for_its_pod(team, api, tmp_path):
+    late = {"provisioner": "kubernetes.io/no-provisioner", "volumeBindingMode": "WaitForFirstConsumer"}
+    api.create(resource("storage.k8s.io/v1", "StorageClass", "local", **late))
+    common, size = {"storageClassName": "local", "accessModes": ["ReadWriteOnce"]}, {"storage": "1Gi"}
+    disk = common | {"capacity": size, "hostPath": {"path": str(tmp_path)}}
+    api.create(resource("v1", "PersistentVolume", "disk", spec=disk))
+    claim = {"volumeClaimTemplate": {"spec": common | {"resources": {"requests": size}}}}
+    writer = container(command=["touch", "/data/result"], volumeMounts=[{"name": "data", "mountPath": "/data"}])
+    pods = template(containers=[writer], volumes=[{"name": "data", "ephemeral": claim}])
+    team.succeeded(team.create(job("train", 1, pods)))
+    assert (tmp_path / "result").exists()

@@ -10,10 +10,11 @@ from programs import wait
 from scheduler import Rowen
 from team import Team
 
-from api import collection
+from api import collection, resource
 
 NODES = ["n1", "n2", "n3", "n4"]
 PORTS = [{"containerPort": 80, "hostPort": 14080}]
+PROTECTIONS = {"cluster-autoscaler.kubernetes.io/scale-down-disabled", "karpenter.sh/do-not-disrupt"}
 NUMBERS = itertools.count(1)
 
 
@@ -25,7 +26,7 @@ def rowen(tmp_path_factory):
             kubernetes.api.create(node(name, {"ephemeral-storage": "1000Gi", "rdma/ib": "1"}))
         rowen = Rowen(kubernetes)
         rowen.start_simulated_agents(len(NODES))
-        rowen.start_kube({"namespaces": [{"match": "*"}]})
+        rowen.start_kube({"namespaces": [{"match": "*", "filler_value": 1}]})
         yield rowen
 
 
@@ -80,3 +81,31 @@ def test_gang_on_nodes_whose_storage_is_partly_used(team):
 def test_deployment_with_a_host_port(team):
     team.create(deployment("serve", 4, template(containers=[container(ports=PORTS)])))
     check_separate_nodes(team, "serve", 4)
+
+
+def test_autoscalers_keep_a_node_while_it_runs_a_slurm_job(team, rowen):
+    first, own = resource("v1", "Node", "n1"), {"karpenter.sh/do-not-disrupt": "true"}
+    annotations = lambda name: team.api.get(resource("v1", "Node", name))["metadata"].get("annotations", {})
+    team.api.patch(first, {"metadata": {"annotations": own}})
+    team.create(pod("train", nodeSelector={HOSTNAME: "n3"}))
+    wait("the binding", team.bound)
+    batch = team.sbatch("batch", 1, "--nodes=2", "--nodelist=n[1-2]")
+    protected = lambda: [name for name in NODES if all(annotations(name).get(key) == "true" for key in PROTECTIONS)]
+    wait("the annotations", lambda: protected() == ["n1", "n2"])
+    rowen.run("cancel", batch)
+    wait("only the operator's annotation to remain", lambda: list(map(annotations, NODES)) == [own, {}, {}, {}])
+
+
+@pytest.mark.parametrize("key", ["ToBeDeletedByClusterAutoscaler", "karpenter.sh/disrupted"])
+def test_node_that_an_autoscaler_is_deleting_takes_no_work(team, rowen, key):
+    set_taints = lambda *taints: team.api.patch(resource("v1", "Node", "n1"), {"spec": {"taints": taints}})
+    set_taints({"key": key, "effect": "NoSchedule"})
+    wait("the cordon", lambda: rowen.node()["duty"] != "in service")
+    batch = team.sbatch("batch", 1, "--nodelist=n1")
+    team.create(pod("train", nodeSelector={HOSTNAME: "n1"}, tolerations=[{"operator": "Exists"}]))
+    team.waiting("train", "cordoned")
+    is_running = lambda: rowen.get(f"jobs/{batch}")["state"] == "running"
+    assert not is_running()
+    set_taints()
+    wait("both to start", lambda: team.bound() and is_running())
+    rowen.run("cancel", batch)

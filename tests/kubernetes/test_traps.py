@@ -4,12 +4,9 @@ Two traps have no test. Rowen installs no webhook that could block its own pods.
 which docs/guides/kubernetes.md lists as a limit.
 """
 
-from collections.abc import Iterator
-from pathlib import Path
-
 import binding
 import pytest
-from cluster import CDI_DIR, NODE, Kubernetes
+from cluster import CDI_DIR, NODE
 from journal import IGNORE_SIGTERM, now_s
 from manifests import (
     DRA,
@@ -23,6 +20,7 @@ from manifests import (
     claiming_pod,
     container,
     job,
+    kueue_group,
     pod,
     required,
     template,
@@ -31,8 +29,8 @@ from programs import Program
 from scheduler import LEASE, Rowen
 from team import Team
 
-from api import ApiError, collection, condition, resource
-from dev.testbed import output, wait
+from api import condition, resource
+from dev.testbed import wait
 
 
 def start_victim(team, **options):
@@ -85,25 +83,6 @@ def share_claim(team: Team, name: str, **options: object) -> None:
 def allow_overlap(team: Team, *names: str) -> None:
     team.journal.read()
     team.journal.overlaps -= {found for found in team.journal.overlaps if set(found[1:]) <= set(names)}
-
-
-@pytest.fixture
-def admission_policy(kubernetes: Kubernetes) -> Iterator[None]:
-    def is_enforced() -> bool:
-        try:
-            probe = pod("probe", nodeName=NODE)
-            kubernetes.api.request("POST", f"{collection('v1', 'Pod', 'default')}?dryRun=All", probe)
-        except ApiError as error:
-            return "cannot set nodeName" in str(error)
-        return False
-
-    chart = Path(__file__).parents[2] / "deploy/helm/rowen"
-    policy = output("helm", "template", chart, "--set=image.repository=rowen", "-stemplates/admission-policy.yaml")
-    kubernetes.kubectl("create", "--validate=false", "-f-", stdin=policy)
-    wait("the policy to apply", is_enforced)
-    yield
-    kubernetes.kubectl("delete", "-f-", stdin=policy)
-    wait("the policy to be removed", lambda: not is_enforced())
 
 
 def test_agent_stops_every_pod_that_shares_a_claim(team: Team, rowen: Rowen) -> None:
@@ -256,8 +235,9 @@ def test_preemption_does_not_count_toward_the_retry_limit(team):
 
 def test_no_pod_of_a_gang_is_bound_while_a_claim_is_missing(team, api):
     """A bound pod without a claim would run without GPUs."""
-    quota = team.limit_devices(1)
-    team.create(job("train", 2, template()))
+    quota = team.limit_claims(1)
+    for name in ("train-a", "train-b"):
+        team.create(pod(name, **kueue_group("train", 2)))
     team.waiting("train", "quota")
     api.delete(quota)
     wait("the next attempt, which follows a rejection after a minute", team.bound, 75)
@@ -306,7 +286,7 @@ def test_no_finalizer_waits_for_rowen_kube(team, rowen, api):
 
 
 def test_unsupported_constraints_give_events(team, rowen, api):
-    storage = {"provisioner": "example.com/none", "volumeBindingMode": "WaitForFirstConsumer"}
+    storage = {"provisioner": "kubernetes.io/no-provisioner", "volumeBindingMode": "WaitForFirstConsumer"}
     api.create(resource("storage.k8s.io/v1", "StorageClass", "late", **storage))
     spec = {"storageClassName": "late", "accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Gi"}}}
     team.create(resource("v1", "PersistentVolumeClaim", "data", spec=spec))
