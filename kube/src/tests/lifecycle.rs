@@ -3,7 +3,7 @@
 use expect_test::expect;
 
 use super::*;
-use crate::objects::{CLAIM, summarize_claim};
+use crate::objects::{CLAIM, JOB_SET, summarize_claim};
 
 impl World {
     /// The Job `j` has one slot on each node, with these pods.
@@ -158,4 +158,17 @@ fn a_pod_is_evicted_if_it_has_reserved_the_gpus_of_another_pod() {
     check("gpu.rowen.dev", &["guest"], expect!["evict guest in 1 s"]);
     check("gpu.rowen.dev", &["p0"], expect![""]);
     check("nic.example.com", &["p0", "guest"], expect![""]);
+}
+
+#[test]
+fn a_restarting_job_set_keeps_its_gpus_while_its_initializer_runs_again() {
+    let mut world = World::placed(["p0", "p1"]);
+    world.objects.pods.clear();
+    world.rowen.workloads[0].group.as_mut().unwrap().key = "jobset.s.1".into();
+    let after = json!([{"name": "data", "status": "Complete"}]);
+    let jobs = json!([{"name": "data"}, {"name": "node", "replicas": 2, "dependsOn": after}]);
+    world.object(JOB_SET, "lab/s", json!({"spec": {"replicatedJobs": jobs}}));
+    world.check(expect![""]);
+    world.wait(120);
+    world.check(expect!["Requeue(1)"]);
 }
