@@ -240,7 +240,7 @@ fn catalog(engine: &str, engines: &[Engine]) -> CatalogUpdate {
         name: name.into(),
         credit_left_micros: 1_000_000,
         cache_salt: format!("salt-{name}"),
-        limits: None,
+        ..Default::default()
     });
     CatalogUpdate {
         models: vec![model],

@@ -215,6 +215,7 @@ fn key_row(view: &Cluster, key: &ApiKey) -> Option<v1::CatalogKey> {
         budget: key.budget.map(convert::budget_to_proto),
         spent_micros: period.map_or(0, |period| key.spent_micros(period, now_ms)),
         period_unix_ms: period.map_or(0, |period| period.start_ms(now_ms)),
+        ..Default::default()
     })
 }
 
@@ -227,6 +228,7 @@ fn tenant_row(view: &Cluster, buyer: &Buyer) -> v1::CatalogTenant {
         limits: Some(convert::token_limits_to_proto(*buyer.token_limits)),
         // A cluster without a secret has no API keys, so it serves no request.
         cache_salt: keys::cache_salt(view, &buyer.spec.tenant).unwrap_or_default(),
+        ..Default::default()
     }
 }
 

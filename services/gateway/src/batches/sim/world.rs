@@ -189,6 +189,7 @@ impl Workload {
                 name,
                 credit_left_micros: 1 << 40,
                 limits,
+                ..Default::default()
             });
         }
         update
