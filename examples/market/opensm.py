@@ -1,0 +1,224 @@
+#!/usr/bin/env python3
+"""A `partitions` hook for OpenSM. Run it on the subnet manager's host, as a user that can signal OpenSM.
+
+It owns OpenSM's partition file, and rewrites the whole file on every run. OpenSM opens the fabric to everyone if it
+cannot parse one line, so the file is validated before it replaces the previous one. See docs/guides/private-networks.md.
+"""
+
+import argparse
+import fcntl
+import json
+import os
+import re
+import subprocess
+import sys
+import time
+from pathlib import Path
+from typing import Any
+
+# The partition key of each port GUID. A port that is not listed can reach only the subnet manager.
+Keys = dict[int, int]
+# The `smpquery pkeys` arguments for the tables of each connected port: its own, and that of its switch port.
+Routes = dict[int, list[list[str]]]
+
+FULL, DEFAULT = 0x8000, 0x7FFF
+# Each file puts the subnet manager's port into the next of these partitions. When that port shows the key, OpenSM has
+# parsed this file and has finished with all earlier files, which could otherwise still overwrite a verified table.
+MARKERS = range(0x0F00, 0x1000)
+HEADER = "# Rowen's `partitions` hook rewrites this file. Do not edit it.\nDefault=0x7fff : ALL=limited, SELF=full;\n"
+MARKER = re.compile(r"marker=0x(0f[0-9a-f]{2}) : SELF=full;")
+MEMBER = re.compile(r"rowen=0x([0-7][0-9a-f]{3}),indx0,ipoib,defmember=full : 0x([0-9a-f]{16});")
+LINK = re.compile(r"^CA +(\d+) +\d+ 0x([0-9a-f]{16}) .*? - (SW|CA) +(\d+) +(\d+) 0x", re.MULTILINE)
+
+
+class HookError(Exception):
+    """The run cannot continue."""
+
+
+def render(keys: Keys, marker: int) -> str:
+    members = (f"rowen={key:#06x},indx0,ipoib,defmember=full : {guid:#018x};\n" for guid, key in sorted(keys.items()))
+    return f"{HEADER}marker={marker:#06x} : SELF=full;\n{''.join(members)}"
+
+
+def parse(text: str) -> tuple[Keys, int] | None:
+    """Returns the keys and the marker, unless the text is anything other than a complete file of this hook."""
+    first, *lines = text.removeprefix(HEADER).split("\n")
+    if not (marker := MARKER.fullmatch(first)):
+        return None
+    keys = {int(member[2], 16): int(member[1], 16) for line in lines if (member := MEMBER.fullmatch(line))}
+    is_valid = 0 not in keys and not any(key in (0, DEFAULT) or key in MARKERS for key in keys.values())
+    return (keys, int(marker[1], 16)) if is_valid and text == render(keys, int(marker[1], 16)) else None
+
+
+def replace(file: Path, text: str) -> None:
+    """Writes a file atomically and durably, and reads it back first."""
+    draft = file.with_name(f"{file.name}.new")
+    with draft.open("w") as out:
+        out.write(text)
+        out.flush()
+        os.fsync(out.fileno())
+    if draft.read_text() != text:
+        raise HookError(f"{draft} differs from the text that was written")
+    draft.replace(file)
+    directory = os.open(file.parent, os.O_RDONLY)
+    os.fsync(directory)
+    os.close(directory)
+
+
+def tool(*words: str) -> str:
+    """Returns the output of a diagnostic program, which is empty if it fails."""
+    done = subprocess.run(words, stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, text=True, check=False)
+    return done.stdout if done.returncode == 0 else ""
+
+
+def read_table(*address: str) -> list[int]:
+    return [int(entry, 16) for entry in re.findall(r"0x[0-9a-f]{4}\b", tool("smpquery", "pkeys", *address))]
+
+
+def discover() -> Routes:
+    links = LINK.findall(tool("ibnetdiscover", "--ports"))
+    if not links:
+        raise HookError("ibnetdiscover found no ports")
+    return {int(guid, 16): [[lid], [peer, port]][: 1 + (kind == "SW")] for lid, guid, kind, peer, port in links}
+
+
+def has_key(address: list[str], key: int | None) -> bool:
+    """Whether a port is a full member of this partition, at index 0, and otherwise only a limited default member."""
+    table, is_switch = read_table(*address), len(address) == 2
+    if is_switch and not table:
+        # A switch that cannot enforce partitions has no tables.
+        return bool(re.search(r"PartEnforceCap:\.*0$", tool("smpquery", "switchinfo", address[0]), re.MULTILINE))
+    used = {entry for entry in table if entry & DEFAULT}
+    if key is None:
+        return used == {DEFAULT}
+    return used == {key | FULL, DEFAULT} and (is_switch or table[0] == key | FULL)
+
+
+class Subnet:
+    """The partition file, and the OpenSM that reads it. The caller holds the lock."""
+
+    def __init__(self, options: argparse.Namespace, version: list[int]) -> None:
+        self.options, self.version, self.file = options, version, Path(options.file)
+        self.record = self.file.with_name(f"{self.file.name}.version")
+        newest, writes = json.loads(self.record.read_text()) if self.record.exists() else ([], 0)
+        if version < newest:
+            raise HookError(
+                f"version {version} is older than {newest}, so this run is from a former leader; if you have "
+                f"reverted a restore or replaced the cluster, delete {self.record}"
+            )
+        self.writes: int = writes
+        self.save_version()
+        text = self.file.read_text(errors="replace") if self.file.exists() else ""
+        self.current = parse(text)
+        if text and not self.current:
+            replace(self.file.with_name(f"{self.file.name}.replaced"), text)
+
+    def save_version(self) -> None:
+        replace(self.record, json.dumps([self.version, self.writes]))
+
+    def write(self, keys: Keys) -> None:
+        self.writes += 1
+        # A stalled OpenSM still shows an old marker, which the rotation would eventually repeat.
+        if MARKERS[self.writes % len(MARKERS)] | FULL in read_table("--Direct", "0"):
+            self.writes += 1
+        marker = MARKERS[self.writes % len(MARKERS)]
+        text = render(keys, marker)
+        if parse(text) != (keys, marker):
+            raise HookError("the input contains an invalid key or GUID")
+        self.save_version()
+        replace(self.file, text)
+        self.current = keys, marker
+
+    def reload(self) -> None:
+        if subprocess.run(self.options.reload, shell=True, stdout=sys.stderr, check=False).returncode != 0:
+            raise HookError(f"`{self.options.reload}` failed; check that OpenSM is running")
+
+    def is_loaded(self) -> bool:
+        return self.current is not None and self.current[1] | FULL in read_table("--Direct", "0")
+
+    def unverified(self, nodes: dict[str, list[int]], keys: Keys, owner: int, timeout_s: float) -> set[str]:
+        """Waits until OpenSM has applied the file to these nodes, and returns the nodes for which it has not."""
+        deadline, left = time.monotonic() + timeout_s, set(nodes)
+        while not self.is_loaded():
+            if time.monotonic() >= deadline:
+                raise HookError(f"OpenSM has not applied {self.file}; check that it is the master and reads this file")
+            time.sleep(0.1)
+        while left:
+            routes = discover()
+            for name in sorted(left):
+                # OpenSM programs a disconnected port before it activates the port. A buyer needs at least one port.
+                tables = [(address, keys.get(guid)) for guid in nodes[name] for address in routes.get(guid, [])]
+                is_needed = any(keys.get(guid, owner) != owner for guid in nodes[name])
+                if (tables or not is_needed) and all(has_key(address, key) for address, key in tables):
+                    left.remove(name)
+            if not left or time.monotonic() >= deadline:
+                break
+            time.sleep(0.5)
+        return left
+
+
+def apply(options: argparse.Namespace, request: dict[str, Any]) -> bool:
+    subnet, owner = Subnet(options, request["version"]), int(request["owner_pkey"], 16)
+    lines = Path(options.owner_guids).read_text().splitlines() if options.owner_guids else []
+    fixed = {int(word, 16): owner for line in lines for word in line.partition("#")[0].split()}
+    keys: Keys = {}
+    to_verify, failed = {}, set()
+    for node in request["nodes"]:
+        guids, key = [int(guid, 16) for guid in node["guids"]], node["pkey"] and int(node["pkey"], 16)
+        # An agent that reports the GUID of a storage server must not take that server into a buyer's partition.
+        if key != owner and not fixed.keys().isdisjoint(guids):
+            print(f"{node['name']} has a GUID that is in {options.owner_guids}", file=sys.stderr)
+            failed.add(node["name"])
+        elif node["verify"]:
+            to_verify[node["name"]] = guids
+        keys |= dict.fromkeys(guids, key) if key else {}
+    keys |= fixed
+
+    previous = subnet.current[0] if subnet.current else None
+    if options.standby:
+        subnet.write(keys)
+        return True
+    wrong = set(to_verify)
+    try:
+        if previous == keys and subnet.is_loaded():
+            wrong = subnet.unverified(to_verify, keys, owner, 0)
+        if previous != keys or wrong or not subnet.is_loaded():
+            subnet.write(keys)
+            subnet.reload()
+            wrong = subnet.unverified(to_verify, keys, owner, options.timeout)
+    finally:
+        # Only the failed nodes return to the previous file, because Rowen proceeds with the others. A port that must be
+        # in no partition stays there, and an invalid file is never restored.
+        undone = {guid for name in wrong for guid in to_verify[name] if guid in keys and guid not in fixed}
+        is_written = subnet.current is not None and subnet.current[0] == keys
+        if is_written and previous is not None and any(previous.get(guid) != keys[guid] for guid in undone):
+            kept = {guid: key for guid, key in keys.items() if guid not in undone}
+            subnet.write(kept | {guid: previous[guid] for guid in undone if guid in previous})
+            subnet.reload()
+    for name in sorted(wrong):
+        print(f"{name} has wrong partition tables, or no connected port", file=sys.stderr)
+    print("".join(f"done {name}\n" for name in to_verify if name not in wrong), end="")
+    return not wrong and not failed
+
+
+def main() -> int:
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("--file", default="/etc/opensm/partitions.conf", help="default: %(default)s")
+    parser.add_argument("--reload", default="pkill -HUP -x opensm", help="signals OpenSM; default: %(default)s")
+    parser.add_argument("--owner-guids", help="a file with the owner's other port GUIDs, such as those of storage")
+    parser.add_argument("--timeout", type=float, default=20, help="seconds to wait for the tables; default: 20")
+    parser.add_argument("--standby", action="store_true", help="only write the file, for a standby subnet manager")
+    options = parser.parse_args()
+    try:
+        request = json.load(sys.stdin)
+        # The kernel releases the lock of a killed run.
+        with open(f"{options.file}.lock", "w") as lock:
+            fcntl.flock(lock, fcntl.LOCK_EX)
+            return 0 if apply(options, request) else 1
+    except (HookError, OSError, ValueError) as error:
+        print(f"partitions: {error}", file=sys.stderr)
+        return 1
+
+
+if __name__ == "__main__":
+    sys.exit(main())
