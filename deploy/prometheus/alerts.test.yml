@@ -157,6 +157,8 @@ tests:
       - {series: 'rowen_problems{instance="a",kind="market_closed"}', values: 1x190}
       - {series: 'rowen_problems{instance="a",kind="sales_unlimited"}', values: 1x190}
       - {series: 'rowen_problems{instance="a",kind="root_buyers"}', values: 1x190}
+      - {series: 'rowen_problems{instance="a",kind="partition_wrong"}', values: 1x190}
+      - {series: 'rowen_problems{instance="a",kind="ports_unknown"}', values: 1x190}
       - {series: 'rowen_problems{instance="a",kind="nvlink_domains_differ"}', values: 1x190}
       - {series: 'rowen_problems{instance="a",kind="replica_slow"}', values: 1x190}
       - {series: 'rowen_problems{instance="a",kind="replica_clock_behind"}', values: 1x190}
@@ -219,6 +221,8 @@ tests:
           - {labels: '{alertname="RowenNvlinkDomainsDiffer"}', value: 1}
           - {labels: '{alertname="RowenOldReplicas"}', value: 1}
           - {labels: '{alertname="RowenPortFaulty"}', value: 1}
+          - {labels: '{alertname="RowenPartitionWrong"}', value: 1}
+          - {labels: '{alertname="RowenPortsUnknown"}', value: 1}
           - {labels: '{alertname="RowenPortsUnmatched"}', value: 1}
           - {labels: '{alertname="RowenReplicaDiskStalled"}', value: 1}
           - {labels: '{alertname="RowenReplicaMissing"}', value: 1}

@@ -543,6 +543,22 @@ groups:
           summary: Buyers are root on some nodes, or those nodes refuse buyers for that reason.
           fix: Find the nodes with `rowen status`, and restart their agents with an unprivileged `--task-user`.
           runbook: docs/guides/emergencies.md#sales-are-unsafe
+      - alert: RowenPartitionWrong
+        expr: max(rowen_problems{kind="partition_wrong"}) > 0
+        for: 2m
+        labels: {severity: warning}
+        annotations:
+          summary: An agent reports an InfiniBand partition table that may let tenants reach each other.
+          fix: Find the nodes with `rowen status`, and read their tables with `smpquery pkeys` on the subnet manager's host.
+          runbook: docs/guides/emergencies.md#sales-are-unsafe
+      - alert: RowenPortsUnknown
+        expr: max(rowen_problems{kind="ports_unknown"}) > 0
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: Some nodes cannot be leased, because not all of their ports have a recorded InfiniBand GUID.
+          fix: Find the nodes with `rowen status`. If you replaced an adapter, cordon its node until the problem disappears.
+          runbook: docs/guides/emergencies.md#sales-are-unsafe
       - alert: RowenUnclassifiedProblem
         expr: max(rowen_problems{kind="unclassified"}) > 0
         for: 10m

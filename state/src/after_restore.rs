@@ -10,8 +10,8 @@ use rowen_planted::{Bug, planted};
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    AllocationId, BuyerId, Cluster, InForce, Job, JobId, Loss, NodeId, Outcome, Record, Replica,
-    ReplicaId, StopReason, Timing, Witnessing, codec::READS_VERSION,
+    AllocationId, BuyerId, Cluster, InForce, Job, JobId, Loss, NodeId, Outcome, Partitions, Record,
+    Replica, ReplicaId, StopReason, Timing, Witnessing, codec::READS_VERSION,
 };
 
 /// The restores that a cluster has gone through, and the work that the last restore has left.
@@ -143,6 +143,9 @@ impl Cluster {
             self.node_lost(self.rooms().node(pos), &mut outcome).expect("the node has a position");
         }
         self.restore_market(unix_s, &mut outcome);
+        let age_s =
+            self.meta.restores.all.last().expect("`skip_ids` has recorded the restore").age_s;
+        Partitions::restore(&mut self, age_s);
         // Some of the tokens may have been removed after the backup was made.
         Arc::make_mut(&mut self.access).tokens.clear();
         if !planted(Bug::JoinTokenSurvives) {

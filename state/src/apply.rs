@@ -60,8 +60,8 @@ pub use probes::CACHED_FILES;
 pub use rerun::Rerun;
 
 use crate::{
-    Cluster, Command, Entry, Feature, Guest, Hosting, JobId, Meta, NodeChange, Outcome, Refusal,
-    Replan, Reply, Standing, Vouching, cluster::ENDED_JOBS, reasons::messages::NoMessages,
+    Cluster, Command, Entry, Feature, Guest, Hosting, JobId, Meta, NodeChange, Outcome, Partitions,
+    Refusal, Replan, Reply, Standing, Vouching, cluster::ENDED_JOBS, reasons::messages::NoMessages,
     requests::Seen,
 };
 
@@ -94,6 +94,7 @@ impl Cluster {
         self.tend_leases(&mut outcome);
         self.review_due(&mut outcome);
         self.tend_fillers(&mut outcome);
+        Partitions::follow_leases(self);
         self.forget_ended();
         self.settle(&mut outcome);
         outcome
@@ -177,6 +178,7 @@ impl Cluster {
             | Command::BindUser(_)
             | Command::ReleaseUser { .. }
             | Command::Vouching(Vouching::Update(_) | Vouching::SetEnabled(_))
+            | Command::Partitions(_)
             | Command::Witness(_) => Replan::No,
             // A new price can change the values of fillers.
             Command::Hosting(command) if !matches!(**command, Hosting::SetPrice(_)) => Replan::No,
@@ -209,6 +211,10 @@ impl Cluster {
             Command::EndsTold(number) => self.ends_told(*number),
             Command::Pods(command) => self.pod_command(command, &entry.principal, outcome),
             Command::Visit(report) => report.apply(self, outcome),
+            Command::Partitions(command) => {
+                command.apply(self);
+                Ok(Reply::Done)
+            }
             Command::Idle(report) => self.report_idle(report, outcome),
             Command::MailSent(number) => self.mail_sent(*number),
             Command::DeployFiller(spec) => self.deploy_filler(spec, &entry.principal, outcome),

@@ -77,6 +77,7 @@ pub struct Cluster {
     pub(crate) care: CareState,
     pub(crate) steps: Table<crate::StepId, crate::JobStep>,
     pub(crate) goodput: Table<(u64, u128), crate::GoodputRow>,
+    pub(crate) partitions: crate::Partitions,
     pub(crate) derived: Derived,
 }
 
@@ -147,6 +148,7 @@ impl Cluster {
             care: CareState::from_rows(Default::default(), FIRST_VERSION),
             steps: Table::new(18),
             goodput: Table::new(25),
+            partitions: crate::Partitions::from_rows(Default::default(), FIRST_VERSION),
             derived: Derived::empty(&fabric, FIRST_VERSION),
             fabric: Arc::new(fabric),
         }
@@ -167,6 +169,11 @@ impl Cluster {
     /// Counters and clocks.
     pub fn meta(&self) -> &Meta {
         &self.meta
+    }
+
+    /// The InfiniBand partitions.
+    pub fn partitions(&self) -> &crate::Partitions {
+        &self.partitions
     }
 
     /// Whether the cluster's version has `feature`.

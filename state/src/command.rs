@@ -240,6 +240,8 @@ pub enum Command {
     Idle(crate::IdleReport),
     /// The visit of a guest node has advanced.
     Visit(crate::VisitReport),
+    /// Manages the InfiniBand partitions of leases.
+    Partitions(crate::PartitionCommand),
 }
 
 /// One job of [`Command::SubmitJobs`].
@@ -296,6 +298,7 @@ impl Command {
                 Feature::RoleSettings
             }
             Command::Visit(_) => Feature::Guests,
+            Command::Partitions(_) => Feature::Partitions,
             Command::Pods(
                 crate::PodCommand::Replace(..)
                 | crate::PodCommand::Block { .. }

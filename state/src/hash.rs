@@ -104,6 +104,12 @@ impl Cluster {
         if self.has(Feature::BillingStore) {
             codec::canonical(&self.stored_months.digest(), &mut bytes);
         }
+        if self.has(Feature::Partitions) {
+            codec::canonical(
+                &(&self.partitions.status, self.partitions.members.digest()),
+                &mut bytes,
+            );
+        }
         xxh3_128(&bytes)
     }
 
@@ -155,5 +161,6 @@ impl Cluster {
         self.hosted.settle(version);
         self.care.settle(version);
         self.steps.settle(version);
+        self.partitions.members.settle(version);
     }
 }

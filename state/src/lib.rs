@@ -31,6 +31,7 @@ mod jobs;
 mod market;
 mod meta;
 mod nodes;
+mod partitions;
 mod plan;
 mod pods;
 mod queues;
@@ -131,6 +132,7 @@ pub use nodes::launch::LaunchFailure;
 pub use nodes::node::{Duty, GpuSlot, Liveness, Node, Share};
 pub use nodes::tasks::{TaskIter, Tasks};
 pub use nodes::witnesses::{Vouching, Witness, WitnessChange, WitnessSet, Witnessing};
+pub use partitions::{BUYER_KEYS, Membership, OWNER_KEY, PartitionCommand, Partitions, PortReport};
 pub use plan::{Decision, Place, Plan, ReplicaDecision};
 pub use pods::{
     AssignedPods, Pod, PodAssignment, PodClass, PodCommand, PodGroup, PodMarks, PodNode,

@@ -259,6 +259,8 @@ impl Invariant {
             | Check::BuyerAlone
             | Check::TenuresCounted
             | Check::BreachWritten
+            | Check::KeyOfOccupant
+            | Check::PartitionsDistinct
             | Check::BilledOnce => Invariant::SoldRightly,
             Check::KeyOfBuyer | Check::SumsCurrent | Check::TokensOwed => {
                 Invariant::TokensBilledOnce

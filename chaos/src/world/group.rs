@@ -352,6 +352,7 @@ pub(crate) fn server_config(id: u64, addr: &str, timing: &Timing) -> Config {
         },
         hand_over: None,
         hand_back: None,
+        partitions: None,
         repair: timing.has_repairs.then(|| "power-cycle".into()),
         on_lease_event: None,
         public_offers: false,

@@ -148,6 +148,15 @@ pub fn command(words: &[String]) -> String {
     quoted.join(" ")
 }
 
+/// A lease's network: `shared`, `private`, or `private, partition 0x1000` while the lease has nodes.
+pub fn network(is_shared: bool, partition_key: u32) -> String {
+    match partition_key {
+        _ if is_shared => "shared".into(),
+        0 => "private".into(),
+        key => format!("private, partition {key:#06x}"),
+    }
+}
+
 /// One line of at most `most` characters.
 pub fn shortened(text: &str, most: usize) -> String {
     let text = text.split_whitespace().collect::<Vec<_>>().join(" ");

@@ -182,11 +182,19 @@ impl Simulation {
         let done =
             steps.iter().filter(|step| (step.0, step.1) == (at_ms, lease)).map(|step| step.2);
         let has_left = cluster.leases().get(lease).is_some_and(|lease| !lease.phase.serves());
-        let handed =
-            Trade::Handed { lease, step: Step::HandBack, done: done.collect(), error: None };
+        let done: Vec<_> = done.collect();
+        let handed = Trade::Handed { lease, step: Step::HandBack, done: done.clone(), error: None };
         self.apply_at(at_ms, Command::Tick)?;
         if has_left {
             self.apply(Command::Trade(Box::new(handed)))?;
+        }
+        if self.cluster.partitions().is_enabled() {
+            let index = self.cluster.applied();
+            self.apply(Command::Partitions(rowen_state::PartitionCommand::Applied {
+                index,
+                done,
+                error: None,
+            }))?;
         }
         Ok(true)
     }

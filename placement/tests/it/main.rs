@@ -27,6 +27,7 @@ mod mixed;
 mod month;
 mod moves;
 mod order;
+mod partitions;
 mod peers;
 mod plans;
 mod pods;

@@ -43,6 +43,8 @@ pub struct Config {
     pub hand_over: Option<String>,
     /// The same after a buyer has had nodes. They get no other owner before it has succeeded.
     pub hand_back: Option<String>,
+    /// A command that programs the fabric's InfiniBand partitions, with the keys of all nodes as JSON on standard input.
+    pub partitions: Option<String>,
     /// The command that repairs a node that is out of service. The leader runs it.
     pub repair: Option<String>,
     /// A command that the leader runs in `sh` for each lease event, with the event as JSON on standard input.

@@ -2,6 +2,7 @@
 
 pub(crate) mod events;
 pub(crate) mod keys;
+pub(crate) mod partitions;
 pub(crate) mod provisioning;
 pub(crate) mod secret;
 pub(crate) mod ssh_key;

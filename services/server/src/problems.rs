@@ -24,7 +24,7 @@ use crate::{
     consensus::shared_settings,
     convert, lock,
     maintenance::{self, Upkeep},
-    market::warnings,
+    market::{partitions, warnings},
     server::Server,
 };
 
@@ -102,7 +102,14 @@ fn withhold_forget(failures: &[Problem], tasks: &mut [Problem]) {
 
 /// The failures that follow from the replicated state. This visits all nodes.
 fn of_state(view: &Cluster, expired: &BTreeSet<String>) -> Vec<Problem> {
-    [of_nodes(view, expired), of_fillers(view), serving::of_updates(view), of_buyers(view)].concat()
+    [
+        of_nodes(view, expired),
+        of_fillers(view),
+        serving::of_updates(view),
+        of_buyers(view),
+        partitions::problems(view),
+    ]
+    .concat()
 }
 
 /// The warnings about the market's rules and the replicas' configuration.

@@ -105,6 +105,7 @@ async fn run(
     beside.spawn(services::job::ends::run(server.clone()));
     beside.spawn(services::job::mail::run(server.clone()));
     beside.spawn(provisioning::run(server.clone()));
+    beside.spawn(crate::market::partitions::run(server.clone()));
     beside.spawn(crate::repairs::run(server.clone()));
     beside.spawn(events::run(server.clone()));
     beside.spawn(shared_settings::run(server.clone()));

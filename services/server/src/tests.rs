@@ -91,6 +91,7 @@ async fn group_with_peers<M: StateMachine>(
             accept_torn_tail: false,
             hand_over: None,
             hand_back: None,
+            partitions: None,
             repair: None,
             on_lease_event: None,
             public_offers: false,

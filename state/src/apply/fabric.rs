@@ -79,6 +79,7 @@ impl Cluster {
         self.drop_spare(id);
         self.drop_tenure(id);
         self.care.remove(id);
+        self.partitions.forget(id, self.meta.applied);
         let node = self.nodes.remove(id).expect("the caller looked it up");
         for slot in node.gpus {
             let totals = slot.meter.totals_us(self.meta.now_ms);

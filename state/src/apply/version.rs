@@ -71,6 +71,7 @@ impl Cluster {
         self.hosted.rise();
         self.care.rise(to);
         self.steps.rise();
+        self.partitions.members.rise();
         self.health.rise(to);
         self.rehash_derived();
         let introduces = |feature: Feature| feature.since() == to;

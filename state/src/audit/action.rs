@@ -91,6 +91,7 @@ impl Command {
                 PodCommand::Resize { filler, max, .. } => format!("scale filler {filler} to {max}"),
             },
             Command::Visit(report) => format!("advance the visit of node {}", report.node),
+            Command::Partitions(command) => command.summary(),
             Command::Idle(report) => format!("report job {} as idle", report.job),
             Command::MailSent(number) => format!("mail is sent up to {number}"),
             Command::Vouching(Vouching::SetEnabled(true)) => "turn witnesses on".into(),

@@ -291,6 +291,8 @@ features! {
         /// A waiting job of pods can change, can wait for a ResourceQuota and can start at once after a restore. Finished
         /// pods release their GPUs, and filler instances can have disruption budgets.
         ManagedPods,
+        /// The GUIDs of ports are recorded, and each buyer that leases nodes can have a private InfiniBand partition.
+        Partitions,
     }
 }
 

@@ -48,6 +48,7 @@ pub(crate) struct Snapshot {
     pub(crate) steps: Since<4, Vec<crate::JobStep>>,
     pub(crate) goodput: Since<4, Vec<crate::GoodputRow>>,
     pub(crate) stored_months: Since<5, Vec<crate::market::StoredMonth>>,
+    pub(crate) partitions: Since<6, crate::partitions::PartitionRows>,
 }
 
 /// Why bytes cannot be used as a snapshot.
@@ -109,6 +110,7 @@ impl Cluster {
             steps: Since(self.steps.values().cloned().collect()),
             goodput: Since(self.goodput.values().cloned().collect()),
             stored_months: Since(self.stored_months.values().cloned().collect()),
+            partitions: Since(self.partitions.rows()),
         };
         Ok(codec::encode(self.meta.version, snapshot)?)
     }
@@ -141,6 +143,7 @@ impl Cluster {
         fill(&mut cluster.stored_months, snapshot.stored_months.0, version, |month| month.from_ms);
         cluster.hosted = Hosted::from_rows(snapshot.hosted.0, version);
         cluster.care = CareState::from_rows(snapshot.care.0, version);
+        cluster.partitions = crate::Partitions::from_rows(snapshot.partitions.0, version);
         cluster.market = Arc::new(snapshot.market);
         cluster.secrets = snapshot.secrets.into_iter().map(|one| (one.id.clone(), one)).collect();
         cluster.usage = snapshot.usage.into_iter().collect();

@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 use super::{DAY_MS, LeaseKind, Ledger, Tariff, line, month_end_ms};
 use crate::{
     AllocationId, BuyerId, Epoch, FieldError, LeaseId, NodeId, Problem, Since, Windows,
-    queues::windows::LATE_MS, rules,
+    cluster::clip, queues::windows::LATE_MS, rules,
 };
 
 const MIN_TERM_MS: u64 = 10_000;
@@ -238,6 +238,11 @@ impl Lease {
         self.tenant.is_empty()
     }
 
+    /// Counts a failure of a hook or of a launch, and keeps its cause.
+    pub(crate) fn record_failure(&mut self, cause: String) {
+        (self.failures, self.last_failure) = (self.failures.saturating_add(1), clip(cause));
+    }
+
     /// The milliseconds of its windows until `billed_ms`, each multiplied by its price.
     pub(crate) fn priced_ms_so_far(&self) -> u128 {
         let ends = self.tariffs.iter().skip(1).map(|(since_ms, _)| *since_ms).chain([u64::MAX]);
@@ -325,6 +330,10 @@ pub enum TenureStage {
     Leaving,
     /// It waits for the operator's command.
     HandingBack,
+    /// Between `Clearing` and `HandingOver`, it waits for the fabric manager to confirm the buyer's partition.
+    Isolating,
+    /// After `HandingBack`, it waits for the fabric manager to confirm the owner's partition.
+    Rejoining,
 }
 
 /// A node's part in a lease, from when the node is closed to others until its deprovisioning is recorded.
@@ -354,7 +363,15 @@ pub struct Tenure {
 impl Tenure {
     /// Whether the node is on its way back from the buyer.
     pub fn returns(&self) -> bool {
-        matches!(self.stage, TenureStage::Leaving | TenureStage::HandingBack)
+        matches!(
+            self.stage,
+            TenureStage::Leaving | TenureStage::HandingBack | TenureStage::Rejoining
+        )
+    }
+
+    /// Whether the node is cleared, and is being prepared for the buyer.
+    pub fn is_provisioning(&self) -> bool {
+        matches!(self.stage, TenureStage::Isolating | TenureStage::HandingOver)
     }
 
     /// The operator's command that the node waits for.

@@ -224,6 +224,7 @@ impl Cluster {
             && !is_kept
             && !node.is_guest()
             && !self.is_unfit_to_lease(node, wish.take_ms)
+            && !self.partitions.cannot_isolate(node.id)
             && self.sale_rules().sells(node)
             && !node.gpus.is_empty()
             && node.holders().iter().all(is_leased)

@@ -72,6 +72,8 @@ checks! {
     TenuresCounted "a lease's counts match its assigned nodes",
     BreachWritten "a committed node that is out of service is recorded as an SLA violation",
     BilledOnce "each moment of a lease is billed once",
+    KeyOfOccupant "a node has its buyer's partition key from before provisioning until after deprovisioning",
+    PartitionsDistinct "no partition key has two buyers, no GUID has two nodes, and their indexes match the state",
     MarketDerived "the market indexes match the state",
     KeysUnique "API keys have unique secrets, and unique names within a tenant",
     KeyOfBuyer "an API key belongs to a buyer",

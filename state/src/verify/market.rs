@@ -3,7 +3,9 @@
 use std::collections::BTreeMap;
 
 use super::{Check, Findings};
-use crate::{Billed, Cluster, Fact, Lease, LeaseId, LeasePhase, Node, NodeId, TenureStage};
+use crate::{
+    Billed, Cluster, Fact, Lease, LeaseId, LeasePhase, Node, NodeId, OWNER_KEY, TenureStage,
+};
 
 impl Cluster {
     pub(super) fn verify_market(&self, findings: &mut Findings) {
@@ -22,6 +24,8 @@ impl Cluster {
         let mut had: BTreeMap<LeaseId, (u32, u32)> = BTreeMap::new();
         for node in self.nodes.values() {
             findings.check(self.has_own_tasks(node), Check::BuyerAlone, || node.name.clone());
+            findings
+                .check(has_occupants_key(self, node), Check::KeyOfOccupant, || node.name.clone());
             let Some(tenure) = &node.sold else { continue };
             let is_its =
                 |lease: &&Lease| lease.id == tenure.lease && node.works(lease.removes_agent);
@@ -52,6 +56,8 @@ impl Cluster {
             findings.check(is_billed_once(lease), Check::BilledOnce, found);
         }
         findings.check(had.is_empty(), Check::TenuresCounted, || format!("{had:?} have no lease"));
+        let is_consistent = self.partitions.is_consistent(self.meta.version);
+        findings.check(is_consistent, Check::PartitionsDistinct, String::new);
     }
 
     /// Whether the buyer's jobs are on his nodes alone, and nothing else is there once the hand-over has begun.
@@ -75,6 +81,21 @@ impl Cluster {
             _ => None,
         });
         breaches.collect()
+    }
+}
+
+/// Whether a node is in its occupant's partition, or in none.
+fn has_occupants_key(view: &Cluster, node: &Node) -> bool {
+    let Some(key) = view.partitions.members.get(node.id).and_then(|one| one.key) else {
+        return true;
+    };
+    match node.sold.as_deref().zip(view.lease_on(node)).filter(|_| view.partitions.is_enabled()) {
+        Some((tenure, lease))
+            if !matches!(tenure.stage, TenureStage::Clearing | TenureStage::Rejoining) =>
+        {
+            Some(key) == view.partitions.key_of(lease.buyer)
+        }
+        _ => key == OWNER_KEY,
     }
 }
 

@@ -228,6 +228,8 @@ const FAULTS: &[(Check, Fault)] = &[
     (Check::TenuresCounted, |c| leased(c).sound_gpus = 8),
     (Check::BreachWritten, |c| leased(c).windows.first_ms = 0),
     (Check::BilledOnce, |c| leased(c).ledger.priced_ms[0] = 1),
+    (Check::KeyOfOccupant, |c| with_port(c).key = Some(0x1000)),
+    (Check::PartitionsDistinct, |c| with_port(c).guids = [8].into()),
     (Check::KeysUnique, |c| {
         let key = crate::ApiKey { id: crate::KeyId(2), ..used_key(c).clone() };
         c.hosted.keys.insert(key.id, key);
@@ -293,6 +295,14 @@ fn leased(c: &mut Cluster) -> &mut Lease {
     c.leases.get_mut(LeaseId(1)).expect("it was just bought")
 }
 
+/// Records a port of a node in the leased scene.
+fn with_port(c: &mut Cluster) -> &mut crate::Membership {
+    let node = leased(c).nodes[0];
+    let report = crate::PortReport { node, guids: [7].into(), has_other_port: false };
+    run(c, Command::Partitions(crate::PartitionCommand::Ports(report)));
+    c.partitions.members.get_mut(node).expect("it was just recorded")
+}
+
 /// Adds an API key to the leased scene, and bills some tokens to it.
 fn used_key(c: &mut Cluster) -> &mut crate::ApiKey {
     use crate::{Hosting, KeyId, TokenCounts, TokenPrice, TokenRates, TokenReport, TokenUse};
@@ -333,6 +343,7 @@ fn every_planted_fault_is_named() {
         let mut cluster = scene();
         plant(&mut cluster);
         cluster.nodes.settle(cluster.meta.version);
+        cluster.partitions.members.settle(cluster.meta.version);
         cluster.jobs.settle(cluster.meta.version);
         cluster.fillers.settle(cluster.meta.version);
         cluster.allocations.settle(cluster.meta.version);

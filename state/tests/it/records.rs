@@ -426,6 +426,7 @@ fn commands() -> Vec<(&'static str, Command)> {
         Command::EndsTold(_) => "ends_told",
         Command::Idle(_) => "idle",
         Command::Visit(_) => "visit",
+        Command::Partitions(_) => "partitions",
         Command::MailSent(_) => "mail-sent",
         Command::Pods(_) => "pods",
         Command::ChangeFiller { .. } => "change-filler",

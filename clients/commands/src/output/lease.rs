@@ -90,6 +90,7 @@ pub(crate) fn show(lease: &Lease, colour: bool) -> Printable {
                 format!("{}; most recent: {}", lease.failures, lease.last_failure),
             ),
         ),
+        ("Network", words::network(lease.shares_network, lease.partition_key)),
         ("Tags", tags.join(" ")),
         ("Queue", lease.queue.clone()),
     ];

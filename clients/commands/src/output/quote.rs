@@ -10,9 +10,10 @@ use super::table::{columns, number, page, paragraphs, word};
 use super::words;
 use crate::moment;
 
-/// What a buyer has to know if the operator has no command for the hand-over.
+/// The warning for a buyer on a cluster without private partitions.
 pub(super) const SHARED: &str =
     "The nodes are not isolated: buyers share the network with each other and with the cluster.";
+const PRIVATE: &str = "The nodes are in a private InfiniBand partition.";
 
 fn command(quote: &Quote) -> String {
     format!("rowen lease buy {}", quote.body.as_ref().map_or("", |body| &body.quote))
@@ -67,8 +68,8 @@ pub(crate) fn quoted(quoted: &GetQuoteResponse, colour: bool) -> Printable {
     } else {
         Printable::lines([head.to_owned()].into_iter().chain(others))
     };
-    let shared = if quoted.shares_network && quoted.quote.is_some() { SHARED } else { "" };
-    paragraphs([first, others, shared.into()])
+    let network = if quoted.shares_network { SHARED } else { PRIVATE };
+    paragraphs([first, others, quoted.quote.as_ref().map_or("", |_| network).into()])
 }
 
 fn one(quote: &Quote, colour: bool) -> Printable {

@@ -14,6 +14,9 @@ use super::{
     sysfs::Sysfs,
 };
 
+/// How often a partition table is read. It has over a hundred entries, and each can be a query to the firmware.
+const TABLE_MS: u64 = 10_000;
+
 pub(super) struct Monitor {
     sysfs: Sysfs,
     is_auto: bool,
@@ -45,6 +48,8 @@ struct Tracked {
     /// The port's current name, or `None` if its adapter has disappeared.
     current: Option<Port>,
     counters: [Counter; RULES.len()],
+    /// The partition table, and when to read it again.
+    pkeys: (Vec<u32>, u64),
 }
 
 impl Monitor {
@@ -159,7 +164,12 @@ impl Saved {
 
 impl Tracked {
     fn new(saved: Saved) -> Self {
-        Tracked { current: Some(saved.port.clone()), saved, counters: Default::default() }
+        Tracked {
+            current: Some(saved.port.clone()),
+            saved,
+            counters: Default::default(),
+            pkeys: Default::default(),
+        }
     }
 
     fn status(&mut self, sysfs: &Sysfs, now_ms: u64) -> PortStatus {
@@ -171,8 +181,12 @@ impl Tracked {
             let fault = format!("is missing{}", address.unwrap_or_default());
             return PortStatus { name, fault, unused, ..PortStatus::default() };
         };
+        let guid = sysfs.guid(port).unwrap_or(0);
         if let Some(fault) = sysfs.outage(port) {
-            return PortStatus { name, fault, unused, ..PortStatus::default() };
+            return PortStatus { name, fault, unused, guid, ..PortStatus::default() };
+        }
+        if guid != 0 && now_ms >= self.pkeys.1 {
+            self.pkeys = (sysfs.pkeys(port), now_ms + TABLE_MS);
         }
         let rate_mbps = sysfs.rate_mbps(port).unwrap_or(0);
         let best_mbps = self.saved.best_mbps.max(rate_mbps);
@@ -204,6 +218,8 @@ impl Tracked {
             left_milli: left_milli.into(),
             fault,
             rate_mbps,
+            guid,
+            pkeys: self.pkeys.0.clone(),
             ..PortStatus::default()
         }
     }

@@ -7,6 +7,7 @@ use std::{
     collections::BTreeMap,
     fs::{self, File},
     io::Read,
+    net::Ipv6Addr,
     path::{Path, PathBuf},
 };
 
@@ -76,6 +77,25 @@ impl Sysfs {
     /// Returns `None` if the driver lacks the counter, in which case the file may contain `N/A (no PMA)`.
     pub(super) fn counter(&self, port: &Port, name: &str) -> Option<u64> {
         self.read(port, &format!("counters/{name}"))?.parse().ok()
+    }
+
+    /// The GUID of an InfiniBand port, which is the second half of its first GID.
+    pub(super) fn guid(&self, port: &Port) -> Option<u64> {
+        let gid: Ipv6Addr = self.read(port, "gids/0")?.parse().ok()?;
+        (!self.is_ethernet(port)).then_some(gid.to_bits() as u64)
+    }
+
+    /// The entry at index 0 of the port's partition table, and then the other entries that are in use.
+    pub(super) fn pkeys(&self, port: &Port) -> Vec<u32> {
+        let entry = |index: u16| {
+            let text = self.read(port, &format!("pkeys/{index}"))?;
+            Some((index, u32::from_str_radix(text.strip_prefix("0x")?, 16).ok()?))
+        };
+        let entries = (0..=u16::MAX).map_while(entry);
+        entries
+            .filter(|(index, key)| *index == 0 || key & 0x7fff != 0)
+            .map(|(_, key)| key)
+            .collect()
     }
 
     fn read(&self, port: &Port, file: &str) -> Option<String> {

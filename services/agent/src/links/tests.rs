@@ -117,6 +117,29 @@ fn only_physical_ports_are_selected() {
 }
 
 #[test]
+fn infiniband_ports_have_a_guid_and_active_ones_a_partition_table() {
+    let mut node = Node::new("a,down,eth", &["a", "down", "eth"]);
+    for device in ["a", "down", "eth"] {
+        for dir in ["gids", "pkeys"] {
+            fs::create_dir(node.path(&format!("{device}/ports/1/{dir}"))).unwrap();
+        }
+        node.set(device, "gids/0", "fe80:0000:0000:0000:b83f:d203:00a1:0b2c");
+        for (index, key) in ["0x0000", "0x8000", "0x9000", "0x0000", "0x7fff"].iter().enumerate() {
+            node.set(device, &format!("pkeys/{index}"), key);
+        }
+    }
+    node.set("down", "state", "1: DOWN");
+    node.set("eth", "link_layer", "Ethernet");
+    let ports: Vec<_> =
+        node.monitor.poll(0).into_iter().map(|port| (port.guid, port.pkeys)).collect();
+    let guid = 0xb83f_d203_00a1_0b2c;
+    assert_eq!(ports, [(guid, vec![0, 0x9000, 0x7fff]), (guid, vec![]), (0, vec![])]);
+
+    node.set("a", "pkeys/0", "0x8001");
+    assert_eq!([9_999, 10_000].map(|ms| node.monitor.poll(ms)[0].pkeys[0]), [0, 0x8001]);
+}
+
+#[test]
 fn state_and_rate_fail_and_recover() {
     let mut node = Node::new("auto", &["a"]);
     node.check(&["a:1 1000"]);

@@ -57,6 +57,7 @@ pub(super) async fn show(visit: &Visit, id: &str) -> Result<Page> {
             "Invoice",
             html! { a href=(url(&["invoice"], &[("buyer", &lease.tenant)])) { "This month" } },
         ),
+        ("Network", html! { (words::network(lease.shares_network, lease.partition_key)) }),
         ("Queue for jobs", html! { (lease.queue) }),
         ("SSH keys", html! { @for key in &lease.ssh_key_fingerprints { div { (key) } } }),
         ("SSH host key", html! { (lease.ssh_host_key_fingerprint) }),

@@ -83,6 +83,7 @@ pub(super) async fn show(visit: &Visit) -> Result<Page> {
             Ok(answer) => {
                 @if !answer.why_not.is_empty() { p.notice.bad role="alert" { (sentence(&answer.why_not)) } }
                 @if answer.shares_network && answer.quote.is_some() { p.notice { "These nodes share their network with other workloads." } }
+                @if !answer.shares_network && answer.quote.is_some() { p { "These nodes are in a private InfiniBand partition." } }
                 @for quote in answer.quote.iter().chain(&answer.others).take(4) { (purchase(visit, quote, &once)) }
             }
         }

@@ -82,13 +82,14 @@ pub(crate) fn problems(server: &Server) -> Vec<Problem> {
 
 fn held_hooks(server: &Server) -> Option<Problem> {
     let config = &server.config;
-    let has_hooks =
-        [&config.hand_over, &config.hand_back, &config.repair].iter().any(|hook| hook.is_some());
+    let has_hooks = [&config.hand_over, &config.hand_back, &config.partitions, &config.repair]
+        .iter()
+        .any(|hook| hook.is_some());
     (is_undoing(server) && has_hooks).then(|| {
         Kind::RestoreUnfinished.problem(format!(
             "replica {} was started with `--ignore-incarnation`, so it runs no `hand_over`, `hand_back` or `repair` \
-             hook; when the agents have returned and you have saved the restored cluster's data from the nodes, \
-             restart the replica without the option",
+             hook, and changes no partitions; when the agents have returned and you have saved the restored \
+             cluster's data from the nodes, restart the replica without the option",
             server.replica.id().0
         ))
     })

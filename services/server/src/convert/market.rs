@@ -178,7 +178,8 @@ pub(crate) fn buyer_to_proto(view: &Cluster, buyer: &Buyer) -> v1::Buyer {
 }
 
 /// A lease without its nodes.
-pub(crate) fn lease_to_proto(lease: &Lease, shares_network: bool) -> v1::Lease {
+pub(crate) fn lease_to_proto(view: &Cluster, lease: &Lease) -> v1::Lease {
+    let key = view.partitions().key_of(lease.buyer).filter(|_| lease.tenures > 0);
     let until = |end_ms: u64| {
         if lease.phase == LeasePhase::Over { end_ms.min(lease.billed_ms) } else { end_ms }
     };
@@ -205,7 +206,8 @@ pub(crate) fn lease_to_proto(lease: &Lease, shares_network: bool) -> v1::Lease {
         last_failure: lease.last_failure.clone(),
         tags: lease.labels.tags.clone(),
         queue: LEASED_QUEUE.into(),
-        shares_network,
+        shares_network: !view.partitions().is_enabled(),
+        partition_key: key.unwrap_or(0).into(),
         nodes: Vec::new(),
         ssh_host_key: String::new(),
         ssh_host_key_fingerprint: String::new(),
@@ -243,11 +245,11 @@ pub(crate) fn leased_nodes(view: &Cluster, lease: &Lease) -> Vec<v1::LeasedNode>
             Some(tenure) if tenure.is_late => "late",
             Some(tenure) => match tenure.stage {
                 TenureStage::Clearing => "clearing",
-                TenureStage::HandingOver => "handing-over",
+                TenureStage::Isolating | TenureStage::HandingOver => "handing-over",
                 TenureStage::Held if tenure.is_sound => "ready",
                 TenureStage::Held => "failed",
                 TenureStage::Leaving => "leaving",
-                TenureStage::HandingBack => "handing-back",
+                TenureStage::HandingBack | TenureStage::Rejoining => "handing-back",
             },
         };
         let ssh = tenure.filter(|tenure| !tenure.returns()).and_then(|tenure| tenure.ssh.as_ref());

@@ -119,7 +119,15 @@ mod tests {
             };
             let (name, fault) = (format!("p{index}"), "fails".to_owned());
             let (unused, auxiliary) = ("._".contains(sign), "SX_".contains(sign));
-            PortStatus { name, left_milli, fault, unused, rate_mbps, auxiliary }
+            PortStatus {
+                name,
+                left_milli,
+                fault,
+                unused,
+                rate_mbps,
+                auxiliary,
+                ..PortStatus::default()
+            }
         };
         Rails::new(&ports.chars().enumerate().map(port).collect::<Vec<_>>(), leafs)
     }

@@ -3,10 +3,10 @@
 //! These faults are only shown to the operator. In particular, a comparison with a node's neighbors never reaches the
 //! log, because its result depends on which agents have reported to this leader so far.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use rowen_api::v1::PortStatus;
-use rowen_state::{Cluster, NodeId, PartReport};
+use rowen_state::{Cluster, NodeId, PartReport, Partitions, PortReport};
 use rowen_topology::{Level, NodePos, NodeRecord};
 
 use crate::convert::Rails;
@@ -16,6 +16,7 @@ const NEIGHBORS: u32 = 8;
 /// Limits on the memory that one agent can occupy.
 const PORTS_MAX: usize = 256;
 const NAME_CHARS: usize = 80;
+const PKEYS_MAX: usize = 256;
 
 /// The latest report of each node, by the node's name.
 #[derive(Default)]
@@ -29,6 +30,9 @@ pub(crate) struct NodePorts {
     /// The faults that the scheduler does not avoid, as phrases that follow the node's name and a colon.
     pub(crate) faults: Vec<String>,
     rates: Rates,
+    guids: BTreeSet<u64>,
+    /// The distinct partition tables of the active ports.
+    tables: BTreeSet<Vec<u16>>,
 }
 
 /// The rate in Mb/s of each compute port that has been active. It is 0 if the port is down.
@@ -61,7 +65,12 @@ impl Ports {
         } else {
             differences(&rates, &self.neighbors(view, pos))
         };
-        let summary = NodePorts { node, is_unmatched: rails.is_unmatched, faults, rates };
+        let table =
+            |port: &PortStatus| port.pkeys.iter().take(PKEYS_MAX).map(|key| *key as u16).collect();
+        let tables = ports.iter().filter(|port| !port.pkeys.is_empty()).map(table).collect();
+        let guids = port_report(node, ports).guids;
+        let summary =
+            NodePorts { node, is_unmatched: rails.is_unmatched, faults, rates, guids, tables };
         self.0.insert(record.name.clone(), summary);
         reports
     }
@@ -69,6 +78,20 @@ impl Ports {
     /// The nodes that need an operator's attention.
     pub(crate) fn with_problems(&self) -> impl Iterator<Item = &NodePorts> {
         self.0.values().filter(|node| node.is_unmatched || !node.faults.is_empty())
+    }
+
+    /// The nodes whose last report contradicts a partition that the fabric manager has confirmed.
+    pub(crate) fn with_wrong_tables(&self, partitions: &Partitions) -> Vec<NodeId> {
+        let is_wrong = |own: &&NodePorts| {
+            let confirmed =
+                partitions.members().get(own.node).filter(|one| one.pending_index.is_none());
+            confirmed.is_some_and(|member| {
+                // `ports_unknown` reports the ports that the state knows to be missing.
+                !member.has_unknown_port && !own.guids.is_subset(&member.guids)
+                    || !own.tables.iter().all(|table| member.accepts_table(table))
+            })
+        };
+        self.0.values().filter(is_wrong).map(|own| own.node).collect()
     }
 
     /// The rates of the adjacent nodes that have the same block and hardware.
@@ -84,6 +107,16 @@ impl Ports {
         };
         let alike = adjacent.map(|other| record(view, NodePos(other))).filter(is_alike);
         alike.filter_map(|other| Some(&self.0.get(&other.name)?.rates)).collect()
+    }
+}
+
+/// The GUIDs in an agent's report.
+pub(crate) fn port_report(node: NodeId, ports: &[PortStatus]) -> PortReport {
+    let ports = || ports.iter().take(PORTS_MAX);
+    PortReport {
+        node,
+        guids: ports().map(|port| port.guid).filter(|guid| *guid != 0).collect(),
+        has_other_port: ports().any(|port| port.guid == 0 && !port.auxiliary && !port.unused),
     }
 }
 

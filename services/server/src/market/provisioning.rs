@@ -99,9 +99,15 @@ pub(crate) async fn run(server: Arc<Server>) {
 
 /// Whether the hooks wait for an operator after a restore or its reversal. Without hooks, there is no outside effect
 /// to hold back.
-fn is_held(server: &Server, view: &Cluster) -> bool {
+pub(super) fn is_held(server: &Server, view: &Cluster) -> bool {
+    let config = &server.config;
     (view.holds_lease_hooks() || incarnation::is_undoing(server))
-        && (server.config.hand_over.is_some() || server.config.hand_back.is_some())
+        && (config.hand_over.is_some() || config.hand_back.is_some() || config.partitions.is_some())
+}
+
+/// The pause before a hook runs again, after this many earlier failures.
+pub(super) fn backoff(failures: u32) -> Duration {
+    PAUSE * (1 << failures.min(5))
 }
 
 async fn until_done(server: Arc<Server>, batch: Batch) {
@@ -145,7 +151,7 @@ async fn until_done(server: Arc<Server>, batch: Batch) {
                 return;
             }
         }
-        sleep(PAUSE * (1 << tries.min(if has_failed { 5 } else { 0 }))).await;
+        sleep(backoff(if has_failed { tries } else { 0 })).await;
     }
 }
 
@@ -156,7 +162,7 @@ fn is_empty(view: &Cluster, node: &Node) -> bool {
 }
 
 /// The nodes that are done: all, or those whose names a command has printed that has failed. Then also why it has.
-async fn call(
+pub(super) async fn call(
     program: &str,
     input: &str,
     limit_ms: u64,

@@ -15,6 +15,12 @@ pub(crate) fn warnings(view: &Cluster) -> Vec<Problem> {
              buyer that the backup does not list",
         ));
     }
+    if view.holds_lease_hooks() && view.partitions().is_due() {
+        warnings.push(Kind::MarketClosed.problem(
+            "after the restore, the `partitions` hook waits for `rowen market open`; first end the leases that had \
+             already ended",
+        ));
+    }
     if view.market().prices.is_empty() {
         return warnings;
     }
@@ -47,8 +53,10 @@ pub(crate) fn warnings(view: &Cluster) -> Vec<Problem> {
     // A hook that waits for the operator is not late.
     if let Some(lease) = leases.into_iter().flatten().next().filter(|_| !view.holds_lease_hooks()) {
         let (nodes, id) = (hostlist::compress(&names), lease.id);
+        let hook =
+            if view.partitions().is_due() { "`hand_back` or `partitions`" } else { "`hand_back`" };
         warnings.push(Kind::DeprovisioningOverdue.problem(format!(
-            "`hand_back` is overdue on {nodes}, which stay out of service; see `rowen lease show {id}`"
+            "{hook} is overdue on {nodes}, which stay out of service; see `rowen lease show {id}`"
         )));
     }
     warnings

@@ -105,6 +105,8 @@ kinds! {
     MarketClosed "market_closed" "RowenMarketClosed" "Finish a restore",
     SalesUnlimited "sales_unlimited" "RowenSalesUnlimited" "Sales are unsafe",
     RootBuyers "root_buyers" "RowenRootBuyers" "Sales are unsafe",
+    PartitionWrong "partition_wrong" "RowenPartitionWrong" "Sales are unsafe",
+    PortsUnknown "ports_unknown" "RowenPortsUnknown" "Sales are unsafe",
 
     // During a rolling upgrade, a replica of another release reports no kind, or a kind that is not in this list.
     Unclassified "unclassified" "RowenUnclassifiedProblem" "Settings differ",

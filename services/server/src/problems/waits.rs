@@ -18,8 +18,10 @@ use super::kind::Problem;
 use crate::{
     auth::principal::Principal,
     consensus::members::{self, Pending},
+    convert::node_name,
     leader::{clock::boot_ms, unkillable},
     lock,
+    market::partitions,
     server::Server,
 };
 
@@ -60,6 +62,10 @@ fn of_control_plane(server: &Server, view: &Cluster) -> Vec<Waiting> {
     }
     if list::has_pods(view) || leading.sessions.runs_pods().into_values().any(|runs| runs) {
         all.push(Wait::PodScheduler.of("all pods", leading.pod_rounds.load(Relaxed)));
+    }
+    for node in partitions::wrong_tables(server, view) {
+        let key = view.partitions().members().get(node).and_then(|member| member.key);
+        all.push(Wait::PartitionTable.of(node_name(view, node), key.unwrap_or(0).into()));
     }
     let gateways = lock(&leading.gateways);
     if gateways.count() == 0 && list::needs_gateway(view) {

@@ -68,10 +68,6 @@ impl MarketApi {
         let index = principal.shown_index(index);
         Ok(Response::new(v1::Traded { index, lease, warnings: Vec::new() }))
     }
-
-    fn shares_network(&self) -> bool {
-        self.0.config.hand_over.is_none()
-    }
 }
 
 /// The tenant that a request is about. `None`: all, which only a caller without a tenant can mean.
@@ -327,7 +323,7 @@ impl v1::market_service_server::MarketService for MarketApi {
             quote: quoted.quote.ok().map(|one| convert::quote_to_proto(&view, None, one)),
             why_not,
             others: others.collect(),
-            shares_network: self.shares_network(),
+            shares_network: !view.partitions().is_enabled(),
         }))
     }
 
@@ -363,7 +359,7 @@ impl v1::market_service_server::MarketService for MarketApi {
             .leases()
             .values()
             .filter(is_asked)
-            .map(|lease| convert::lease_to_proto(lease, self.shares_network()));
+            .map(|lease| convert::lease_to_proto(&view, lease));
         Ok(view.answer(v1::ListLeasesResponse { leases: leases.collect() }))
     }
 
@@ -376,7 +372,7 @@ impl v1::market_service_server::MarketService for MarketApi {
             nodes,
             ssh_host_key,
             ssh_host_key_fingerprint,
-            ..convert::lease_to_proto(lease, self.shares_network())
+            ..convert::lease_to_proto(&view, lease)
         }))
     }
 
@@ -418,7 +414,7 @@ impl v1::market_service_server::MarketService for MarketApi {
         let lease = own_lease(&copy, &principal, id.map_or(0, |id| id.0))?;
         let (kind, nodes) = (lease.kind, lease.nodes.clone());
         self.spare_runs(&principal, (kind, nodes), lease.windows.end_ms()).await?;
-        Ok(view.answer(convert::lease_to_proto(lease, self.shares_network())))
+        Ok(view.answer(convert::lease_to_proto(&view, lease)))
     }
 
     async fn change_lease_keys(

@@ -40,12 +40,13 @@ impl Cluster {
         let has_lasted = |tenure: &Tenure, ms: u64| {
             tenure.failed_ms.is_some_and(|since_ms| since_ms + ms <= now_ms)
         };
+        let is_unfit = || !node.works(false) || self.partitions.cannot_isolate(node.id);
         match node.sold.as_deref() {
-            None => !node.works(false),
+            None => is_unfit(),
             Some(tenure) if tenure.lease != lease.id || tenure.returns() => tenure.is_late,
-            Some(tenure) if tenure.stage == TenureStage::Clearing => !node.works(false),
+            Some(tenure) if tenure.stage == TenureStage::Clearing => is_unfit(),
             // A hand-over may install the node anew, and its agent is away meanwhile.
-            Some(tenure) if tenure.stage == TenureStage::HandingOver => {
+            Some(tenure) if tenure.is_provisioning() => {
                 has_lasted(tenure, rules.replace_after_ms.max(rules.hand_over_ms))
             }
             Some(tenure) => lease.replaces && has_lasted(tenure, rules.replace_after_ms),

@@ -75,8 +75,7 @@ impl Cluster {
             *tenure.fault_until_ms = until_ms.max(*tenure.fault_until_ms);
         }
         let lease = self.leases.get_mut(lease).expect("a lease outlives its node assignments");
-        (lease.failures, lease.last_failure) =
-            (lease.failures.saturating_add(1), clip(cause.to_owned()));
+        lease.record_failure(cause.to_owned());
     }
 
     pub(super) fn clear_fault(&mut self, id: NodeId) {

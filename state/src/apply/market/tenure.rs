@@ -1,10 +1,10 @@
 //! The lifecycle of a node's assignment to a buyer (its *tenure*): the node is cleared, provisioned, used by the buyer,
-//! vacated and deprovisioned.
+//! vacated and deprovisioned. With partitions, it has the buyer's key from before provisioning until after deprovisioning.
 
 use crate::{
     Allocation, AllocationId, Cluster, Effect, Feature, JobId, LeaseId, LeaseKind, LeasePhase,
-    Loss, Node, NodeId, Out, Outcome, Owner, Replan, Step, StopReason, Tenure, TenureStage, Why,
-    audit::step_name, cluster::clip, queues::reservation::CLEAR_MS,
+    Loss, Node, NodeId, OWNER_KEY, Out, Outcome, Owner, Replan, Step, StopReason, Tenure,
+    TenureStage, Why, audit::step_name, queues::reservation::CLEAR_MS,
 };
 
 impl Cluster {
@@ -19,6 +19,11 @@ impl Cluster {
         }) {
             self.end_tenure(id, outcome); // the buyer has never had it
         }
+        if self.tenure(id).is_some_and(|tenure| tenure.stage == TenureStage::Rejoining)
+            && (!self.partitions.is_enabled() || self.partitions.confirms(id, Some(OWNER_KEY)))
+        {
+            self.end_tenure(id, outcome);
+        }
         if self.tenure(id).is_none() {
             self.begin_tenure(id, outcome);
         }
@@ -28,9 +33,11 @@ impl Cluster {
             self.leases.get(tenure.lease).expect("a lease outlives its node assignments"),
         );
         let (hand_back_ms, is_ending) = (lease.hand_back_ms, lease.phase == LeasePhase::Ending);
-        let is_unknown = lease.is_unknown();
+        let (is_unknown, buyer) = (lease.is_unknown(), lease.buyer);
         match tenure.stage {
-            TenureStage::HandingOver | TenureStage::Held if !self.is_wanted(id, tenure) => {
+            TenureStage::Isolating | TenureStage::HandingOver | TenureStage::Held
+                if !self.is_wanted(id, tenure) =>
+            {
                 let left_ms = self.tell_buyer(id, outcome);
                 let tenure = self.tenure_mut(id);
                 (tenure.stage, tenure.left_ms) = (TenureStage::Leaving, left_ms);
@@ -49,7 +56,17 @@ impl Cluster {
                 let tenure = self.tenure_mut(id);
                 (tenure.stage, tenure.left_ms) = (TenureStage::Leaving, now_ms);
             }
-            TenureStage::Clearing if node.owners().is_empty() => {
+            TenureStage::Clearing
+                if node.owners().is_empty() && !self.partitions.cannot_isolate(id) =>
+            {
+                self.tenure_mut(id).stage = match self.partitions.is_enabled() {
+                    true => TenureStage::Isolating,
+                    false => TenureStage::HandingOver,
+                };
+            }
+            TenureStage::Isolating
+                if self.partitions.confirms(id, self.partitions.key_of(buyer)) =>
+            {
                 self.tenure_mut(id).stage = TenureStage::HandingOver
             }
             // Deprovisioning restarts the buyer's jobs elsewhere, so it waits while they may still be running.
@@ -261,8 +278,7 @@ impl Cluster {
             node.sold.as_deref().zip(self.lease_on(node)).expect("the caller looked it up");
         let works = node.works(lease.removes_agent);
         let is_sound = works && tenure.stage == TenureStage::Held && !self.locks_buyer_out(node);
-        let has_failed =
-            !works && matches!(tenure.stage, TenureStage::HandingOver | TenureStage::Held);
+        let has_failed = !works && (tenure.is_provisioning() || tenure.stage == TenureStage::Held);
         let failed_ms = has_failed.then(|| tenure.failed_ms.unwrap_or(self.meta.now_ms));
         if (is_sound, failed_ms) != (tenure.is_sound, tenure.failed_ms) {
             self.tenure_mut(id).failed_ms = failed_ms;
@@ -301,13 +317,19 @@ impl Cluster {
                 }
                 Step::HandBack => {
                     self.lose_buyers_tasks(*id, outcome);
-                    self.end_tenure(*id, outcome);
+                    if self.partitions.is_enabled() && self.partitions.members.contains(*id) {
+                        let tenure = self.tenure_mut(*id);
+                        (tenure.stage, tenure.is_firm, tenure.ssh) =
+                            (TenureStage::Rejoining, false, None);
+                        outcome.effects.push(Effect::Push(*id));
+                    } else {
+                        self.end_tenure(*id, outcome);
+                    }
                 }
             }
         }
         if let (Some(error), Some(lease)) = (error, self.leases.get_mut(lease)) {
-            (lease.failures, lease.last_failure) =
-                (lease.failures.saturating_add(1), clip(format!("{}: {error}", step_name(step))));
+            lease.record_failure(format!("{}: {error}", step_name(step)));
         }
     }
 }

@@ -63,7 +63,7 @@ frozen! {
         Witness(Vec<Witnessed>),
     } later { ChangeJob, EndsTold, ChangeFiller, SetSecret, RemoveSecret, Trade, BindUser, ReleaseUser,
         SetReplicaSettings, RerunJob, Hosting, Vouching, Step, Care, Joining, ExtendFabric, Hang, Nodes, SubmitJobs,
-        MailSent, Pods, Idle, Visit }
+        MailSent, Pods, Idle, Visit, Partitions }
     struct NodeReport {
         node: NodeId, boot_id: String, addr: String, ports: Vec<u16>, healthy: GpuMask,
         simulated: bool, version: String, folder: String, said_ms: u64, tasks: Vec<TaskReport>,
@@ -104,7 +104,7 @@ frozen! {
     } later {
         texts: Vec::new(), secrets: Vec::new(), market: now::Market::default(), buyers: Vec::new(),
         leases: Vec::new(), billing: Vec::new(), hosted: Default::default(), care: Default::default(), steps: Default::default(),
-        goodput: Default::default(), stored_months: Default::default()
+        goodput: Default::default(), stored_months: Default::default(), partitions: Default::default()
     }
     struct Meta {
         incarnation: u64, applied: u64, now_ms: u64, version: u32, evictions: u64,

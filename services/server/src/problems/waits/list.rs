@@ -46,7 +46,8 @@ waits! {
     Launch 1_800 WaitOverdue "a task to start" "read the agent's log, and check the node's prolog, downloads and GPUs",
     Exit 300 WaitOverdue "a task to exit after its grace period" "read the agent's log, and check the node's disk",
     RepairStart 3_600 WaitOverdue "a repair to start" "see `rowen health status`",
-    Provisioning 300 WaitOverdue "provisioning after its time limit" "see `rowen lease show`, and check the `hand_over` hook",
+    Provisioning 300 WaitOverdue "provisioning after its time limit" "see `rowen lease show`, and check the `partitions` and `hand_over` hooks",
+    PartitionTable 30 PartitionWrong "an agent to report the ports and the partition table that the fabric manager has confirmed" "check the ports with `smpquery pkeys`, because a buyer with root access can falsify the report",
     BatchLine 7_200 WaitOverdue "any line of a batch to finish" "read the gateways' logs, and check their store and the model's load",
     Join 120 MembershipPending "a new replica to catch up" "start it, check that it is reachable at that address, or run `rowen cluster remove`",
     Removal 60 MembershipPending "a replica to leave" "keep its data, and start or remove the replicas that are down",
@@ -184,7 +185,7 @@ fn of_batches(view: &Cluster) -> impl Iterator<Item = Waiting> {
 fn of_lease(view: &Cluster, node: &Node) -> Option<Waiting> {
     let tenure = node.sold.as_ref()?;
     match tenure.stage {
-        TenureStage::HandingOver => {
+        TenureStage::Isolating | TenureStage::HandingOver => {
             let waiting =
                 Wait::Provisioning.of(format!("lease {} on {}", tenure.lease.0, node.name), 0);
             (!view.holds_lease_hooks())
@@ -193,7 +194,7 @@ fn of_lease(view: &Cluster, node: &Node) -> Option<Waiting> {
         // These nodes wait for tasks to exit.
         TenureStage::Clearing | TenureStage::Leaving => None,
         // `lease_lacks_gpus` and `deprovisioning_overdue` report these.
-        TenureStage::Held | TenureStage::HandingBack => None,
+        TenureStage::Held | TenureStage::HandingBack | TenureStage::Rejoining => None,
     }
 }
 

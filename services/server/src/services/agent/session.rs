@@ -11,7 +11,7 @@ use std::{
 use futures::{StreamExt as _, stream::BoxStream};
 use rowen_api::v1::{self, AgentMessage, agent_message::Kind};
 use rowen_raft::task;
-use rowen_state::{Allocation, AllocationId, Command, Feature, NodeId, Owner};
+use rowen_state::{Allocation, AllocationId, Command, Feature, NodeId, Owner, PartitionCommand};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 use tonic::Status;
 
@@ -22,6 +22,7 @@ use crate::{
         agents::{Connection, Item, peers},
         clock::boot_ms,
         leading::Leading,
+        ports::port_report,
         progress::Reporter,
         requests::{Heartbeat, Report, ToConfirm, ToLog},
         testimony::Testimony,
@@ -274,10 +275,21 @@ impl Session {
         task::spawn(self.write_down(command, permit));
     }
 
-    /// Writes changes of the node's rails to the log.
+    /// Writes changes of the node's rails and GUIDs to the log.
     fn port_health(&self, said: &v1::PortHealth, permit: OwnedSemaphorePermit) {
         let view = self.server.view();
         let reports = lock(&self.leading.ports).report(&view, self.node, &said.ports);
+        let guids = port_report(self.node, &said.ports);
+        // The list is empty while the ports are starting. If the replica is busy, the next report repeats the GUIDs.
+        if !said.ports.is_empty()
+            && view.has(Feature::Partitions)
+            && guids.is_news(&view)
+            && let Ok(permit) = self.busy.clone().try_acquire_owned()
+        {
+            task::spawn(
+                self.write_down(Command::Partitions(PartitionCommand::Ports(guids)), permit),
+            );
+        }
         if !reports.is_empty() {
             tracing::warn!(node = self.name, ?reports, "link health changed on this node");
             task::spawn(self.write_down(Command::SetHealth(reports), permit));

@@ -1,0 +1,166 @@
+//! Runs the operator's `partitions` hook whenever the partitions change, and retries it until it succeeds. Only the
+//! leader runs the hook, and only once at a time.
+//!
+//! Every run receives the keys of all nodes and a version, so that it can repair an interrupted run and reject a late one.
+
+use std::{
+    collections::BTreeSet,
+    sync::{Arc, atomic::Ordering::Relaxed},
+    time::Duration,
+};
+
+use rowen_state::{
+    Cluster, Command, Feature, Membership, Node, NodeId, OWNER_KEY, PartitionCommand,
+};
+use rowen_topology::hostlist;
+use rowen_views::words;
+use serde_json::json;
+use tokio::time::timeout;
+use tonic::Status;
+
+use super::provisioning::{backoff, call, is_held};
+use crate::{
+    auth::principal::Principal,
+    consensus::shared_settings,
+    convert, lock,
+    problems::kind::{Kind, Problem},
+    server::Server,
+};
+
+/// The hook's key in `serve.toml`.
+pub(crate) const SETTING: &str = "partitions";
+/// How often the hook runs while agents report wrong tables. This limits the work that a false report can cause.
+const REVIEW: Duration = Duration::from_secs(60);
+/// The most characters in a list of nodes.
+const LIST_CHARS: usize = 200;
+
+/// Runs as long as the replica does.
+pub(crate) async fn run(server: Arc<Server>) {
+    let mut leadership = server.replica.leadership();
+    while leadership.wait_for(|now| now.ready).await.is_ok() {
+        tokio::select! {
+            () = lead(&server) => return,
+            _ = async { leadership.wait_for(|now| !now.ready).await.is_ok() } => {}
+        }
+    }
+}
+
+async fn lead(server: &Server) {
+    let mut views = server.feed.views.clone();
+    let trigger = |view: &Cluster| {
+        (view.partitions().changed_index(), view.meta().version, view.holds_lease_hooks())
+    };
+    let (mut failures, mut is_review) = (0, false);
+    loop {
+        let seen = trigger(&server.view());
+        let is_done = matches!(attempt(server, is_review).await, Ok(true));
+        let pause = if is_done { REVIEW } else { backoff(failures) };
+        failures = if is_done { 0 } else { failures + 1 };
+        // A change ends the pause, so that one failing node does not delay the leases of all others.
+        let changed = async { views.wait_for(|view| trigger(view) != seen).await.is_ok() };
+        match timeout(pause, changed).await {
+            Ok(false) => return,
+            waited => is_review = waited.is_err(),
+        }
+    }
+}
+
+/// Makes the state follow the configuration, and the fabric follow the state. Returns whether nothing has failed.
+async fn attempt(server: &Server, is_review: bool) -> Result<bool, Status> {
+    let (program, view) = (server.config.partitions.as_ref(), server.view());
+    let is_enabled = view.partitions().is_enabled();
+    if !view.has(Feature::Partitions) || program.is_none() && !is_enabled {
+        return Ok(true);
+    }
+    let is_wanted = program.is_some()
+        || shared_settings::is_set_elsewhere(server, &view, SETTING)
+        || !view.partitions().is_unused();
+    if is_wanted != is_enabled {
+        return propose(server, PartitionCommand::SetEnabled(is_wanted)).await.map(|()| true);
+    }
+    let suspects = if is_review { wrong_tables(server, &view) } else { Vec::new() };
+    if is_held(server, &view) || !view.partitions().is_due() && suspects.is_empty() {
+        return Ok(true);
+    }
+    let view = server.read().await?;
+    let ids: BTreeSet<NodeId> = view.partitions().pending().chain(suspects).collect();
+    let nodes: Vec<&Node> = ids.iter().filter_map(|id| view.nodes().get(*id)).collect();
+    let (done, error) = match program {
+        Some(program) => {
+            let write = move |view: &Cluster| input(view, &ids);
+            let input = server.scan(&Principal::own("leader"), &view, write).await?;
+            call(program, &input, view.market().rules.hand_over_ms, &nodes).await
+        }
+        None => (Vec::new(), Some(format!("the leader's serve.toml lacks `{SETTING}`"))),
+    };
+    if let Some(error) = &error {
+        server.failed_commands.fetch_add(1, Relaxed);
+        tracing::warn!("{SETTING} failed; retrying: {error}");
+    }
+    let (index, is_done) = (view.applied(), error.is_none());
+    propose(server, PartitionCommand::Applied { index, done, error }).await.map(|()| is_done)
+}
+
+async fn propose(server: &Server, command: PartitionCommand) -> Result<(), Status> {
+    server.propose(&Principal::own("leader"), None, Command::Partitions(command)).await.map(drop)
+}
+
+/// The JSON that the hook reads.
+fn input(view: &Cluster, to_verify: &BTreeSet<NodeId>) -> String {
+    let key = |key: u16| format!("{key:#06x}");
+    let node = |member: &Membership| {
+        let node = view.nodes().get(member.node)?;
+        Some(json!({
+            "name": node.name,
+            "guids": member.guids.iter().map(|guid| format!("{guid:#018x}")).collect::<Vec<_>>(),
+            "pkey": member.key.map(key),
+            "verify": to_verify.contains(&node.id),
+        }))
+    };
+    let all = json!({
+        "version": [view.meta().incarnation, view.applied()],
+        "owner_pkey": key(OWNER_KEY),
+        "nodes": view.partitions().members().values().filter_map(node).collect::<Vec<_>>(),
+    });
+    format!("{all}\n")
+}
+
+/// The connected nodes whose agents contradict the confirmed partitions. Only the leader has these reports.
+pub(crate) fn wrong_tables(server: &Server, view: &Cluster) -> Vec<NodeId> {
+    let Some(leading) = server.leading().filter(|_| view.partitions().is_enabled()) else {
+        return Vec::new();
+    };
+    let mut nodes = lock(&leading.ports).with_wrong_tables(view.partitions());
+    nodes.retain(|node| leading.sessions.get(*node).is_some());
+    nodes
+}
+
+/// The hook's failure, and the nodes that cannot be leased for lack of GUIDs. This visits all nodes.
+pub(crate) fn problems(view: &Cluster) -> Vec<Problem> {
+    let all = view.partitions();
+    let list = |nodes: &mut dyn Iterator<Item = NodeId>| {
+        let names: Vec<String> = nodes.map(|node| convert::node_name(view, node)).collect();
+        (!names.is_empty()).then(|| words::shortened(&hostlist::compress(&names), LIST_CHARS))
+    };
+    let failing = all.failure().map(|error| {
+        let waiting = list(&mut all.pending()).map(|nodes| format!(", with {nodes} waiting"));
+        Kind::HookFailing.problem(format!(
+            "the `{SETTING}` hook is failing ({error}){}; check the leader's log",
+            waiting.unwrap_or_default()
+        ))
+    });
+    let is_affected = |node: &&Node| {
+        let is_offered = view.sale_rules().sells(node) && !node.gpus.is_empty() && node.came > 0;
+        all.cannot_isolate(node.id)
+            && !node.is_guest()
+            && (is_offered || node.sold.is_some() || all.members().contains(node.id))
+    };
+    let unknown = list(&mut view.nodes().values().filter(is_affected).map(|node| node.id));
+    let unknown = unknown.map(|nodes| {
+        Kind::PortsUnknown.problem(format!(
+            "{nodes} cannot be leased, and may have ports in no partition, because not all ports have a recorded \
+             InfiniBand GUID; if you replaced an adapter, run `rowen node cordon` until this problem disappears"
+        ))
+    });
+    failing.into_iter().chain(unknown).collect()
+}
