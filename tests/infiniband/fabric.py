@@ -1,6 +1,7 @@
 """Runs the real OpenSM on a fabric that ibsim simulates, and checks its partition tables. It never changes a table."""
 
 import os
+import random
 import re
 import threading
 from collections import Counter, defaultdict
@@ -75,7 +76,7 @@ class Fabric:
 
 
 class Sampler(threading.Thread):
-    """Reads the tables of all ports in a loop, and records which tenant had which entry.
+    """Reads the tables of random ports in a loop, and records which tenant had which entry.
 
     Two ports can communicate if they share a key, and at least one is a full member. A run uses each key once, so the
     check is stricter: no two tenants may have such entries, even at different times.
@@ -96,11 +97,11 @@ class Sampler(threading.Thread):
             return ""
 
     def run(self) -> None:
-        while not self.stopped.wait(0.01):
-            for host in HOSTS:
-                for rail in RAILS:
-                    for address in self.fabric.addresses[host, rail]:
-                        self.sample(host, address)
+        while not self.stopped.wait(0.005):
+            # The hooks are short, so their nodes are preferred.
+            weights = [20 if " hand-" in self.occupant(host) else 1 for host in HOSTS]
+            host = random.choices(HOSTS, weights)[0]
+            self.sample(host, random.choice(self.fabric.addresses[host, random.choice(RAILS)]))
 
     def sample(self, host: str, address: list[str]) -> None:
         before, table = self.occupant(host), self.fabric.table(address)

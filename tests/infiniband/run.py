@@ -28,8 +28,10 @@ BUYERS = ["acme", "beta", "zeta"]
 # A buyer has access from the start of `hand_over` to the end of `hand_back`. The pauses let the sampler see both hooks.
 ACCESS = r"""
 jq -r '. as $all | .nodes[] | "\(.name) \($all.step) \($all.tenant) \($all.lease)"' | while read -r node step tenant id; do
+  # If a lease ends before `hand_over`, its buyer never has access.
+  [ "$step" = hand-over ] || [ -L "occupants/$node" ] || continue
   ln -sfn "$tenant $step $id" "occupants/$node"
-  sleep 0.2
+  sleep 0.3
   if [ "$step" = hand-over ]; then ln -sfn "$tenant leased $id" "occupants/$node"; else rm "occupants/$node"; fi
 done
 """
@@ -53,7 +55,7 @@ class Shop:
         self.cluster, self.directory, self.random = cluster, cluster.directory, random.Random(seed)
         self.fabric, self.counts = Fabric(cluster), Counter[str]()
         self.leases: dict[int, list[str]] = {}
-        self.hook = ["env", f"LD_PRELOAD={self.fabric.library}", str(hook), *self.fabric.flags]
+        self.hook = ["env", f"LD_PRELOAD={self.fabric.library}", sys.executable, str(hook), *self.fabric.flags]
         for name in ("occupants", "inputs"):
             (self.directory / name).mkdir()
         access = f"sh {cluster.write('access.sh', ACCESS)}"
@@ -106,7 +108,8 @@ class Shop:
         quote = gpus <= idle and self.cluster.json("quote", "--gpus", gpus, "--for", "1h")["quote"]
         if not quote:
             return None
-        self.collect_returned()
+        if any(node in nodes for nodes in self.leases.values() for node in quote["nodes"]):
+            self.collect_returned()
         for node in quote["nodes"]:
             (self.sampler.occupants / node).unlink()
         lease: int = self.cluster.json("lease", "buy", quote["body"]["quote"], "--tenant", buyer)["id"]
@@ -126,6 +129,7 @@ class Shop:
             self.cluster.kill(name)
             self.cluster.start(name)
             self.counts["killed leaders"] += 1
+            print(f"killed {name} after {self.counts['handovers']} handovers", flush=True)
 
     def run_late_hooks(self) -> None:
         """Repeats recent inputs, like the delayed hook of a former leader."""
@@ -150,8 +154,8 @@ class Shop:
                     progress_at = time.monotonic()
                     if is_ready and self.counts["handovers"] % 15 == 0:
                         self.kill_leader()
-            while self.counts["handovers"] < handovers and len(self.leases) < 5:
-                if not self.buy(self.random.choice(BUYERS), self.random.choice([1, 1, 1, 2])):
+            while self.counts["handovers"] < handovers:
+                if not self.buy(self.random.choice(BUYERS), self.random.choice([1] * 7 + [2])):
                     break
             time.sleep(0.2)
         self.sampler.finish()
