@@ -13,12 +13,7 @@ use rowen_state::{Cluster, Command, Feature, Replica, ReplicaId};
 use sha2::{Digest, Sha256};
 use tokio::time::sleep;
 
-use crate::{
-    auth::principal::Principal,
-    config::Config,
-    market::{partitions, secret},
-    server::Server,
-};
+use crate::{auth::principal::Principal, config::Config, market::secret, server::Server};
 
 const PERIOD: Duration = Duration::from_secs(1);
 /// Recorded for a replica that has no shared setting, to distinguish it from one that has not reported yet.
@@ -38,7 +33,7 @@ pub(crate) fn digests(config: &Config) -> BTreeMap<String, u64> {
         (Cluster::MAIL_SETTING, text(&config.mail_program)),
         ("on_job_end", text(&config.on_job_end)),
         ("on_lease_event", text(&config.on_lease_event)),
-        (partitions::SETTING, text(&config.partitions)),
+        ("partitions", text(&config.partitions)),
         ("repair", text(&config.repair)),
         ("secret_key", key.map(|bytes| bytes.trim_ascii().to_vec())),
     ];

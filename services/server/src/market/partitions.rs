@@ -28,7 +28,7 @@ use crate::{
 };
 
 /// The hook's key in `serve.toml`.
-pub(crate) const SETTING: &str = "partitions";
+const SETTING: &str = "partitions";
 /// How often the hook runs while agents report wrong tables. This limits the work that a false report can cause.
 const REVIEW: Duration = Duration::from_secs(60);
 /// The most characters in a list of nodes.
