@@ -24,6 +24,12 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} has {{ $value }} usage reports that the cluster has not acknowledged."
           fix: Check the gateway's log. Keep its data directory, which contains the only copy of these reports.
+      - alert: RowenGatewayLosesReceipts
+        expr: increase(rowen_gateway_lost_receipts_total[10m]) > 0
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} drops receipts, because its store is unavailable or too slow."
+          fix: Check the gateway's log, and repair the store before you restart the gateway. Billing is not affected.
       - alert: RowenEngineUnprotected
         expr: max(rowen_gateway_unprotected_instances) > 0
         for: 1m

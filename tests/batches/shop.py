@@ -56,10 +56,15 @@ class Shop:
         self.listing = [*put[:-1], f"{url}/files"]
         return "s3://files/cluster"
 
+    def restart(self, gateway, *flags):
+        """Stops a gateway with SIGTERM, and starts it with further flags."""
+        self.cluster.terminate(gateway)
+        self.cluster.start(gateway, *self.cluster.commands[gateway], *flags)
+
     def is_store_empty(self):
         if self.store.startswith("s3:"):
             return b"/file-" not in subprocess.check_output(self.listing)
-        return [path.name for path in self.data.glob("*/*")] == ["identity"]
+        return [path.name for path in self.data.glob("rowen-batches/*")] == ["identity"]
 
     def sell(self, command, instances, **serve):
         spec = {"name": MODEL, "command": command, "serve": {"model": MODEL, "engine": "vllm"} | serve}

@@ -167,6 +167,9 @@ calls! {
         read_batches(ListBatchesRequest) -> ListBatchesResponse;
         read_batch_files(ListBatchFilesRequest) -> ListBatchFilesResponse;
     }
+    gateways {
+        read_token_charges(GetInvoiceRequest) -> ReadTokenChargesResponse;
+    }
     dry_runs {
         dry_run(DryRunRequest) -> DryRunResponse;
     }

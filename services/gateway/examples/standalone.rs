@@ -28,6 +28,8 @@ struct Args {
     max_connections: Option<usize>,
     #[arg(long)]
     threads: Option<usize>,
+    #[arg(long)]
+    batch_store: Option<String>,
 }
 
 #[tokio::main(flavor = "current_thread")]
@@ -37,6 +39,7 @@ async fn main() -> anyhow::Result<()> {
     let mut config = Config::new(args.listen, args.data_dir, cluster);
     config.max_connections = args.max_connections.unwrap_or(config.max_connections);
     config.threads = args.threads.unwrap_or(config.threads);
+    config.batch_store = args.batch_store;
     let mut terminate = signal(SignalKind::terminate())?;
     let gateway = Gateway::start(config).await?;
     terminate.recv().await;

@@ -4,11 +4,12 @@
 //! `runner` for each batch that the leader assigns to this gateway. A runner executes each `line`, and commits the results.
 
 pub(crate) mod api;
+mod commit;
 mod hold;
 mod identity;
 pub mod input;
 mod line;
-mod link;
+pub(crate) mod link;
 mod objects;
 mod results;
 mod runner;

@@ -11,4 +11,5 @@ pub(crate) mod recount;
 pub(crate) mod reports;
 pub(crate) mod size;
 pub(crate) mod spool;
+pub(crate) mod tariff;
 pub(crate) mod usage;

@@ -1,6 +1,8 @@
 //! The settings of a gateway, and the errors that prevent it from starting.
 
-use std::{io, num::NonZeroUsize, path::PathBuf, sync::Arc, time::Duration};
+use std::{collections::BTreeMap, io, num::NonZeroUsize, path::PathBuf, sync::Arc, time::Duration};
+
+use crate::marketplace::ModelDetails;
 
 /// The settings of a gateway.
 #[derive(Clone)]
@@ -45,10 +47,16 @@ pub struct Config {
     pub flush_interval: Duration,
     /// How often shares of the limits are exchanged with the leader.
     pub sync_interval: Duration,
-    /// How often use is written to a report.
+    /// How often use is written to a report, and receipts are written to the store.
     pub report_interval: Duration,
-    /// The directory or `s3://` URL for the files of batches. Without it, the gateway neither serves nor runs batches.
+    /// The directory or `s3://` URL for batch files, receipts and stored Responses. Without it, all three are off.
     pub batch_store: Option<String>,
+    /// How long receipts are kept after the end of their month. Zero turns receipts off.
+    pub keep_receipts: Duration,
+    /// How long Responses are stored. Zero turns that off.
+    pub keep_responses: Duration,
+    /// The operator's declarations for marketplaces, by the name of the model.
+    pub model_details: BTreeMap<String, ModelDetails>,
     /// The base URL at which buyers and the console reach the gateway, if it is not the listening address.
     pub public_url: Option<String>,
     /// How full batches may keep an instance while its model has interactive requests.
@@ -58,6 +66,10 @@ pub struct Config {
 }
 
 impl Config {
+    pub(crate) fn has_receipts(&self) -> bool {
+        self.batch_store.is_some() && !self.keep_receipts.is_zero()
+    }
+
     /// The default settings.
     pub fn new(listen: String, data_dir: PathBuf, cluster: rowen_client::Options) -> Config {
         Config {
@@ -83,6 +95,9 @@ impl Config {
             sync_interval: Duration::from_millis(200),
             report_interval: Duration::from_secs(1),
             batch_store: None,
+            keep_receipts: Duration::from_secs(30 * 86_400),
+            keep_responses: Duration::ZERO,
+            model_details: BTreeMap::new(),
             public_url: None,
             batch_fill_percent: 75,
             threads: std::thread::available_parallelism().map_or(1, NonZeroUsize::get).min(8),

@@ -35,12 +35,41 @@ impl Failure {
         Failure { param: Some(param), ..Failure::new(400, "invalid_value", message) }
     }
 
+    pub(crate) fn too_large(limit: usize) -> Failure {
+        let message = format!("the request body is larger than {limit} bytes; send less input");
+        Failure::new(413, "request_too_large", message)
+    }
+
     pub(crate) fn unknown_model(name: &str) -> Failure {
         let message = format!(
             "the model {:?} does not exist, or this API key cannot use it; see GET /v1/models",
             excerpt(name)
         );
         Failure { param: Some("model"), ..Failure::new(404, "model_not_found", message) }
+    }
+
+    pub(crate) fn unknown_url(head: &http::request::Parts) -> Failure {
+        let (method, path) = (head.method.as_str(), excerpt(head.uri.path()));
+        Failure::new(404, "unknown_url", format!("{method:.16} {path} does not exist"))
+    }
+
+    /// Receipts or stored Responses cannot be read. The cause is only logged, because it contains internal addresses.
+    pub(crate) fn store_unavailable(cause: impl std::fmt::Display) -> Failure {
+        tracing::warn!("cannot serve receipts or stored responses: {cause}");
+        let message = "the stored data is unavailable; try again, or ask the operator to check the gateway's log";
+        Failure::new(503, "store_unavailable", message).retry_after(Duration::from_secs(1))
+    }
+
+    /// Reports a lack of capacity as status 429, which marketplaces do not count as downtime.
+    pub(crate) fn without_waiting(self) -> Failure {
+        if !matches!(self.status, 503 | 529) {
+            return self;
+        }
+        Failure {
+            status: 429,
+            retry_after: self.retry_after.or(Some(Duration::from_secs(1))),
+            ..self
+        }
     }
 
     pub(crate) fn overloaded(message: impl Into<String>) -> Failure {

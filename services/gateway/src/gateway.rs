@@ -26,7 +26,9 @@ use crate::{
     config::{Config, StartError},
     control::{sync_limits, watch_catalog},
     https::Https,
-    proxy::Paths,
+    proxy::{Paths, StoredData},
+    receipts::archive::Archive,
+    responses::storage::Storage,
     server::Listener,
     shared::Shared,
     workers::Workers,
@@ -42,6 +44,7 @@ pub struct Gateway {
     url: String,
     shared: Arc<Shared>,
     reports: Arc<Reports>,
+    receipts: Option<Arc<Archive>>,
     workers: Workers,
     tasks: JoinSet<()>,
     stopping: watch::Sender<()>,
@@ -63,13 +66,13 @@ impl Gateway {
         let (spool, backlog) = Spool::open(&config.data_dir)?;
         let (socket, address) = listen(&config.listen).await?;
         let url = format!("{}://{address}", if https.is_some() { "https" } else { "http" });
-        let paths = Paths { api: true, metrics: config.metrics_listen.is_none(), batches: None };
+        let paths = Paths { api: true, metrics: config.metrics_listen.is_none(), stored: None };
         let max_connections = allowed_connections(config.max_connections);
         config.max_connections = max_connections;
         let mut listeners = vec![Listener { socket, https, paths, max_connections }];
         if let Some(address) = &config.metrics_listen {
             let (socket, paths) =
-                (listen(address).await?.0, Paths { api: false, metrics: true, batches: None });
+                (listen(address).await?.0, Paths { api: false, metrics: true, stored: None });
             listeners.push(Listener { socket, https: None, paths, max_connections: 32 });
         }
         let workers = Workers::start(config.threads).map_err(StartError::Thread)?;
@@ -80,8 +83,18 @@ impl Gateway {
         tracing::info!(id, url, "the gateway is listening");
         let reports = Reports::new(shared.clone(), spool, backlog);
         let (mut tasks, stopping) = (JoinSet::new(), watch::Sender::new(()));
+        let receipts = store.as_ref().and_then(|store| Archive::open(&shared, store));
+        if let Some(archive) = receipts.clone() {
+            tasks.spawn(archive.clone().keep_writing());
+            tasks.spawn(archive.keep_sweeping());
+        }
         if let Some(store) = store.clone() {
-            listeners[0].paths.batches = Some(Arc::new(Api::new(&shared, store.clone())));
+            let responses = Storage::open(&shared, &store);
+            if let Some(storage) = responses.clone() {
+                tasks.spawn(storage.keep_sweeping());
+            }
+            let (batches, receipts) = (Api::new(&shared, store.clone()), receipts.clone());
+            listeners[0].paths.stored = Some(Arc::new(StoredData { batches, receipts, responses }));
             tasks.spawn(supervisor::run(shared.clone(), store));
         }
         for listener in listeners {
@@ -105,7 +118,7 @@ impl Gateway {
             let renew = shared.config.renew_certificate.clone();
             tasks.spawn(rowen_tls::keep_valid(credentials.clone(), renew));
         }
-        Ok(Gateway { url, shared, reports, workers, tasks, stopping })
+        Ok(Gateway { url, shared, reports, receipts, workers, tasks, stopping })
     }
 
     /// The base URL, without `/v1`.
@@ -113,7 +126,7 @@ impl Gateway {
         &self.url
     }
 
-    /// Stops accepting connections, lets the requests in progress finish, and sends the last usage report.
+    /// Stops accepting connections, lets the requests in progress finish, and sends the last usage report and receipts.
     pub async fn stop(mut self) {
         self.shared.is_stopping.store(true, Relaxed);
         self.stopping.send_replace(());
@@ -128,6 +141,9 @@ impl Gateway {
             tracing::warn!(
                 "usage reports are unsent; start a gateway with this data directory to bill them"
             );
+        }
+        if let Some(archive) = &self.receipts {
+            archive.close().await;
         }
     }
 }

@@ -5,10 +5,11 @@
 //!
 //! A request passes through `server`, `proxy`, `billing` and `routing`. A streamed answer continues in `streams`.
 //! `control` and `billing::reports` talk to the control plane in the background.
-//! Only `batches` stores prompts and answers, in a store that all gateways share.
+//! Only `batches` and `responses` store prompts and answers. They and `receipts` use a store that all gateways share.
 
 pub mod batches;
 pub mod json;
+pub mod marketplace;
 pub mod preview;
 pub mod routing;
 pub mod streams;
@@ -28,8 +29,11 @@ mod metrics;
 mod outage;
 mod pages;
 mod proxy;
+mod receipts;
 mod replicas;
 mod request;
+mod request_id;
+mod responses;
 mod route;
 mod server;
 mod shared;

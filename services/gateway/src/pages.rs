@@ -6,7 +6,7 @@ use rowen_api::v1::CatalogKey;
 use serde_json::{Value, json};
 
 use crate::{
-    billing::ledger::rates,
+    billing::{ledger::rates, tariff::dollars},
     catalog::{Catalog, Model},
     failure::Failure,
     shared::Shared,
@@ -34,8 +34,7 @@ pub(crate) fn model(shared: &Shared, key: &CatalogKey, name: &str) -> Result<Str
 
 fn describe(catalog: &Catalog, model: &Model) -> Value {
     let context = catalog.engine_of(&model.row.name).1;
-    let [input, cached, output] =
-        model.row.price.as_ref().map_or([0; 3], |price| rates(price, false)).map(dollars);
+    let [input, cached, output] = prices(model);
     let (name, created) = (&model.row.name, model.row.created_unix_ms / 1_000);
     let created_at = jiff::Timestamp::from_second(created as i64).unwrap_or_default().to_string();
     json!({
@@ -46,10 +45,9 @@ fn describe(catalog: &Catalog, model: &Model) -> Value {
     })
 }
 
-/// A price per token as a decimal string, which is how OpenRouter lists it.
-fn dollars(picos: u128) -> String {
-    let text = format!("{}.{:012}", picos / 10_u128.pow(12), picos % 10_u128.pow(12));
-    text.trim_end_matches('0').trim_end_matches('.').to_owned()
+/// The prices of one input, cached and output token as decimal strings, which is how OpenRouter lists them.
+pub(crate) fn prices(model: &Model) -> [String; 3] {
+    model.row.price.as_ref().map_or([0; 3], |price| rates(price, false)).map(dollars)
 }
 
 /// Whether a load balancer should send requests here. A gateway without a leader still serves.

@@ -1,9 +1,16 @@
-//! Shows how the gateway reads a request body, for the fuzz target. It sends and bills nothing.
+//! Shows how the gateway reads its inputs, for the fuzz targets. It sends and bills nothing.
 
 use bytes::Bytes;
 
 use crate::{
+    receipts::query::Query,
     request::{Request, Target},
+    request_id::RequestId,
+    responses::{
+        conversation::{References, expand},
+        names::Names,
+        storage::Part,
+    },
     route::{Engine, Route},
 };
 
@@ -29,6 +36,24 @@ pub fn preview(path: &str, body: &[u8]) -> Option<Preview> {
         prompt_bound: size.prompt_bound(None),
         output_bound: size.output_bound(engine, None) * size.sequences(),
     })
+}
+
+/// The times that a query for receipts selects, or `None` if the gateway would reject it.
+pub fn receipt_range(query: &str) -> Option<std::ops::Range<u64>> {
+    Query::parse(query).ok().map(|query| query.range)
+}
+
+/// Stores the response in an engine's `events` as `resp_00…0`, and expands a request that can refer to it.
+///
+/// Returns the events for the client and, unless the gateway would reject the request, its body and its stored input.
+pub fn continue_response(events: &[u8], body: &[u8]) -> (Vec<u8>, Option<(String, String)>) {
+    let id = RequestId::parse(&"0".repeat(32), "").expect("it has 32 digits");
+    let (events, response) = Names::new(id, None).events(Bytes::copy_from_slice(events));
+    let found = response
+        .into_iter()
+        .flat_map(|it| [((id, Part::Response), it.into()), ((id, Part::Input), "[]".into())]);
+    let references = References::read(body).ok().flatten();
+    (events, references.and_then(|it| expand(body, it.previous, &found.collect(), 1 << 20).ok()))
 }
 
 #[cfg(test)]

@@ -2,12 +2,13 @@
 
 use std::{
     convert::Infallible,
+    io,
     sync::{Arc, atomic::Ordering::Relaxed},
     time::{Duration, Instant},
 };
 
 use bytes::Bytes;
-use futures::{StreamExt as _, stream::BoxStream};
+use futures::{StreamExt as _, TryStreamExt as _};
 use http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode, header, request::Parts};
 use http_body_util::{BodyExt as _, Either, Full, StreamBody, combinators::UnsyncBoxBody};
 use hyper::body::{Frame, Incoming};
@@ -15,7 +16,7 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use crate::{
     activity::Activity,
-    batches::api::{Api, Reply},
+    batches::api::{Api, Chunks, Reply},
     billing::{
         admission::{Caller, authenticate},
         bill::Bill,
@@ -24,8 +25,11 @@ use crate::{
     config::Config,
     cors,
     failure::{Failure, excerpt},
-    pages,
+    marketplace, pages,
+    receipts::{self, archive::Archive},
     request::Request,
+    request_id::RequestId,
+    responses::{self, storage::Storage},
     route::Route,
     routing::{
         dispatch::Call,
@@ -40,14 +44,21 @@ const JSON: HeaderValue = HeaderValue::from_static("application/json");
 const REQUEST_ID: HeaderName = HeaderName::from_static("x-request-id");
 const OPEN_METRICS: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
 
-pub(crate) type Response = http::Response<Either<Full<Bytes>, UnsyncBoxBody<Bytes, Infallible>>>;
+pub(crate) type Response = http::Response<Either<Full<Bytes>, UnsyncBoxBody<Bytes, io::Error>>>;
 
 /// The paths that a listener serves, in addition to `/healthz`.
 #[derive(Clone)]
 pub(crate) struct Paths {
     pub(crate) api: bool,
     pub(crate) metrics: bool,
-    pub(crate) batches: Option<Arc<Api>>,
+    pub(crate) stored: Option<Arc<StoredData>>,
+}
+
+/// The services of a gateway that has a store.
+pub(crate) struct StoredData {
+    pub(crate) batches: Api,
+    pub(crate) receipts: Option<Arc<Archive>>,
+    pub(crate) responses: Option<Arc<Storage>>,
 }
 
 /// What the phases learn about a request, for its response and its metrics.
@@ -57,7 +68,8 @@ struct Exchange<'a> {
     head: Parts,
     body: Incoming,
     number: u64,
-    id: HeaderValue,
+    id: RequestId,
+    id_header: HeaderValue,
     /// The headers of the response.
     headers: HeaderMap,
     /// The name of the model, if it is in the catalog.
@@ -75,13 +87,20 @@ pub(crate) async fn handle(
     let route = Route::of_path(head.uri.path()).filter(|_| paths.api);
     let is_anthropic =
         route.map_or_else(|| head.headers.contains_key("anthropic-version"), Route::is_anthropic);
-    // The number is hashed, so that an ID does not show the gateway's request rate.
-    let number = shared.next_request_number();
-    let id = xxhash_rust::xxh3::xxh3_128_with_seed(&number.to_le_bytes(), shared.process);
-    let id = HeaderValue::try_from(format!("req_{id:032x}")).expect("the ID is ASCII");
+    let (number, id) = shared.next_request();
+    let id_header = HeaderValue::try_from(id.header()).expect("the ID is ASCII");
     let (headers, model) = (HeaderMap::with_capacity(4), String::new());
-    let mut exchange =
-        Exchange { shared: &shared, activity: &activity, head, body, number, id, headers, model };
+    let mut exchange = Exchange {
+        shared: &shared,
+        activity: &activity,
+        head,
+        body,
+        number,
+        id,
+        id_header,
+        headers,
+        model,
+    };
     let is_cors = paths.api
         && cors::allow(&shared.config.cors_origins, &exchange.head.headers, &mut exchange.headers);
     let mut download = None;
@@ -94,13 +113,15 @@ pub(crate) async fn handle(
                 body: Bytes::new(),
             })
         }
-        Some(route) => exchange.infer(route).await,
-        None if paths.api && Api::has_path(exchange.head.uri.path()) => {
-            Box::pin(exchange.batches(&paths, &mut download)).await
+        Some(route) => exchange.infer(route, &paths).await,
+        None if paths.api
+            && matches!(exchange.collection(), "files" | "batches" | "receipts" | "responses") =>
+        {
+            Box::pin(exchange.stored_data(&paths, &mut download)).await
         }
         None => exchange.page(&paths),
     };
-    let Exchange { body, id, mut headers, model, .. } = exchange;
+    let Exchange { body, id_header: id, mut headers, model, .. } = exchange;
     let answer = result.unwrap_or_else(|failure| {
         let is_known = activity.is_authenticated.load(Relaxed);
         upload::discard(body, Duration::from_secs(if is_known { 10 } else { 1 }));
@@ -150,14 +171,43 @@ pub(crate) async fn handle(
 }
 
 impl Exchange<'_> {
-    async fn infer(&mut self, route: Route) -> Result<Answer, Failure> {
+    async fn infer(&mut self, route: Route, paths: &Paths) -> Result<Answer, Failure> {
         self.require("POST")?;
         let caller = self.caller()?;
+        let storage = paths.stored.as_ref().and_then(|it| it.responses.as_ref());
+        let storage =
+            storage.filter(|_| route == Route::Responses && Storage::is_on_for(&caller.tenant));
+        let no_wait = caller.key.no_wait;
+        match self.answer(route, caller, storage).await {
+            Ok(Answer::Whole { status, .. })
+                if no_wait && matches!(status.as_u16(), 429 | 503 | 529) =>
+            {
+                Err(Failure::overloaded("the model is overloaded; try again in 1 s")
+                    .without_waiting())
+            }
+            Err(failure) if no_wait => Err(failure.without_waiting()),
+            result => result,
+        }
+    }
+
+    async fn answer(
+        &mut self,
+        route: Route,
+        caller: Caller,
+        storage: Option<&Arc<Storage>>,
+    ) -> Result<Answer, Failure> {
         if self.head.headers.get(header::CONTENT_ENCODING).is_some_and(|it| it != "identity") {
             let message = "compressed request bodies are not supported; remove Content-Encoding";
             return Err(Failure::new(415, "unsupported_encoding", message));
         }
-        let (body, memory) = upload::read(self.shared, &caller.key.tenant, &mut self.body).await?;
+        let (body, mut memory) =
+            upload::read(self.shared, &caller.key.tenant, &mut self.body).await?;
+        let (body, recorder) = match storage {
+            Some(storage) => {
+                Box::pin(responses::prepare(storage, &caller, self.id, body, &mut memory)).await?
+            }
+            None => (body, None),
+        };
         let seed = xxh3_64(caller.tenant.cache_salt.as_bytes());
         let hosts = self.shared.config.media_hosts.clone();
         let request =
@@ -169,7 +219,19 @@ impl Exchange<'_> {
             headers.insert("x-rowen-counts", HeaderValue::from_static("1"));
         }
         let call = Call::new(self.shared.clone(), request, (headers, self.number), bill, memory);
-        forward(call, &mut self.headers).await
+        let answer = forward(call, &mut self.headers).await?;
+        Ok(match (answer, recorder) {
+            (Answer::Stream(mut relay), recorder) => {
+                relay.recorder = recorder;
+                Answer::Stream(relay)
+            }
+            (Answer::Whole { status, content_type, body }, Some(mut recorder))
+                if status.is_success() =>
+            {
+                Answer::Whole { status, content_type, body: Box::pin(recorder.whole(body)).await }
+            }
+            (answer, _) => answer,
+        })
     }
 
     async fn admit(&mut self, caller: Caller, request: &Request) -> Result<Bill, Failure> {
@@ -180,7 +242,8 @@ impl Exchange<'_> {
         let model = model.filter(|model| model.is_offered_to(&caller.key));
         let model = model.ok_or_else(|| Failure::unknown_model(&request.model))?;
         self.model.clone_from(&request.model);
-        Bill::open(self.shared, (caller, model), engine, request, &mut self.headers).await
+        Bill::open(self.shared, (caller, model), engine, (self.id, request), &mut self.headers)
+            .await
     }
 
     /// Only listed headers pass, because engines also read credentials, priorities and ranks from headers.
@@ -193,26 +256,55 @@ impl Exchange<'_> {
                 headers.append(name, value.clone());
             }
         }
-        headers.insert(REQUEST_ID, self.id.clone());
+        headers.insert(REQUEST_ID, self.id_header.clone());
         headers
     }
 
+    /// The part of the path after `/v1/`, up to the next slash.
+    fn collection(&self) -> &str {
+        let rest = self.head.uri.path().strip_prefix("/v1/");
+        rest.and_then(|it| it.split('/').next()).unwrap_or_default()
+    }
+
     /// If the response is a file, its contents are put in `download`.
-    async fn batches(
+    async fn stored_data(
         &mut self,
         paths: &Paths,
-        download: &mut Option<BoxStream<'static, Bytes>>,
+        download: &mut Option<Chunks>,
     ) -> Result<Answer, Failure> {
-        let key = self.caller()?.key;
-        let message = "this gateway does not serve batches; the operator can set --batch-store";
-        let api =
-            paths.batches.as_ref().ok_or_else(|| Failure::new(404, "unknown_url", message))?;
-        let (content_type, body) = match api.serve(&key, &self.head, &mut self.body).await? {
+        let (caller, stored) = (self.caller()?, paths.stored.as_deref());
+        let off = |what: &str, flags: &str| {
+            let message = format!("this gateway does not {what}; the operator can set {flags}");
+            Failure::new(404, "unknown_url", message)
+        };
+        let reply = match self.collection() {
+            "receipts" => {
+                let archive = stored.and_then(|it| it.receipts.as_ref());
+                let archive = archive
+                    .ok_or_else(|| off("keep receipts", "--batch-store and --keep-receipts"))?;
+                receipts::api::serve(archive, &caller.key, &self.head).await?
+            }
+            "responses" => {
+                let storage = stored.and_then(|it| it.responses.as_ref());
+                let storage = storage.ok_or_else(|| off("store responses", "--keep-responses"))?;
+                responses::serve(storage, &caller, &self.head).await?
+            }
+            _ if caller.key.inference_only => {
+                let message =
+                    "this API key is limited to inference; use another key for files and batches";
+                return Err(Failure::new(403, "inference_only", message));
+            }
+            _ => {
+                let api = &stored.ok_or_else(|| off("serve batches", "--batch-store"))?.batches;
+                api.serve(&caller.key, &self.head, &mut self.body).await?
+            }
+        };
+        let (content_type, body) = match reply {
             Reply::Json(object) => (None, object.to_string().into()),
-            Reply::Content(bytes, segments) => {
-                self.headers.insert(header::CONTENT_LENGTH, bytes.into());
-                *download = Some(segments);
-                (Some(HeaderValue::from_static("application/octet-stream")), Bytes::new())
+            Reply::Content(media_type, bytes, chunks) => {
+                self.headers.extend(bytes.map(|bytes| (header::CONTENT_LENGTH, bytes.into())));
+                *download = Some(chunks);
+                (Some(HeaderValue::from_static(media_type)), Bytes::new())
             }
         };
         Ok(Answer::Whole { status: StatusCode::OK, content_type, body })
@@ -225,6 +317,9 @@ impl Exchange<'_> {
             ("/metrics", _) if paths.metrics => (OPEN_METRICS, pages::metrics(shared)),
             ("/v1/models", _) if paths.api => {
                 ("application/json", pages::models(shared, &self.caller()?.key))
+            }
+            ("/v1/openrouter/models", _) if paths.api => {
+                ("application/json", marketplace::models(shared, &self.caller()?))
             }
             (_, Some(name)) if paths.api => {
                 ("application/json", pages::model(shared, &self.caller()?.key, name)?)
@@ -281,12 +376,9 @@ fn reject(failure: &Failure, is_anthropic: bool, headers: &mut HeaderMap) -> Ans
 }
 
 /// Each segment counts as progress, so that a long download is not closed as idle.
-fn file(
-    segments: BoxStream<'static, Bytes>,
-    activity: Arc<Activity>,
-) -> UnsyncBoxBody<Bytes, Infallible> {
+fn file(segments: Chunks, activity: Arc<Activity>) -> UnsyncBoxBody<Bytes, io::Error> {
     let segments = segments.inspect(move |_| drop(activity.work()));
-    StreamBody::new(segments.map(|bytes| Ok(Frame::data(bytes)))).boxed_unsync()
+    StreamBody::new(segments.map_ok(Frame::data)).boxed_unsync()
 }
 
 /// Ends a relay when its response is dropped, whether or not the client has read all of it.
@@ -302,7 +394,7 @@ fn stream(
     relay: Box<Relay>,
     activity: Arc<Activity>,
     config: &Config,
-) -> UnsyncBoxBody<Bytes, Infallible> {
+) -> UnsyncBoxBody<Bytes, io::Error> {
     let relay = Ending(Some(relay));
     let frames = futures::stream::unfold((relay, activity), |(mut relay, activity)| async move {
         let work = activity.work();

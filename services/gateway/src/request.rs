@@ -309,13 +309,17 @@ fn reject_stored_state(route: Route, fields: &Object<'_>) -> Result<(), Failure>
     let mut keys = ["previous_response_id", "background"].into_iter().chain(conversation);
     match keys.find(|key| fields.is_set(key)) {
         None => Ok(()),
-        Some(key) => Err(Failure::invalid(
-            key,
-            format!(
-                "{key} is not supported, because responses are not stored; \
-                 remove it and send the whole conversation as input"
-            ),
-        )),
+        Some(key) => {
+            let why = if key == "previous_response_id" {
+                ", because responses are not stored"
+            } else {
+                ""
+            };
+            let message = format!(
+                "{key} is not supported{why}; remove it and send the whole conversation as input"
+            );
+            Err(Failure::invalid(key, message))
+        }
     }
 }
 

@@ -15,7 +15,9 @@ use crate::{
     config::Config,
     failure::Failure,
     metrics::Metrics,
+    receipts::outbox::Outbox,
     replicas::Replicas,
+    request_id::RequestId,
     routing::instance::{InUse, Instance},
     strangers::Strangers,
     sync::lock,
@@ -33,6 +35,7 @@ pub(crate) struct Shared {
     pub(crate) in_use: InUse,
     pub(crate) limits: Mutex<Limits>,
     pub(crate) ledger: Mutex<Ledger>,
+    pub(crate) receipts: Outbox,
     pub(crate) strangers: Mutex<Strangers>,
     /// Wakes the held requests when an instance may have become usable.
     pub(crate) instances_changed: Notify,
@@ -55,8 +58,10 @@ pub(crate) struct Shared {
 
 impl Shared {
     pub(crate) fn new(config: Config) -> Shared {
+        let metrics = Metrics::new();
         Shared {
-            metrics: Metrics::new(),
+            receipts: Outbox::new(&config, &metrics),
+            metrics,
             replicas: Replicas::open(&config).into(),
             buffers: Buffers::new(config.max_buffered_bytes),
             config,
@@ -122,8 +127,10 @@ impl Shared {
         self.epoch_ms.load(Relaxed) + self.uptime_ms()
     }
 
-    pub(crate) fn next_request_number(&self) -> u64 {
-        self.requests.fetch_add(1, Relaxed)
+    /// The number and the ID of a request that starts now.
+    pub(crate) fn next_request(&self) -> (u64, RequestId) {
+        let number = self.requests.fetch_add(1, Relaxed);
+        (number, RequestId::new(self.unix_ms(), self.process, number))
     }
 
     pub(crate) fn set_rejected(&self, is_rejected: bool) {

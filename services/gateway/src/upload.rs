@@ -22,8 +22,7 @@ pub(crate) async fn read(
     let (limit, mut memory) = (shared.config.max_body_bytes, shared.buffers.reserve(tenant));
     let mut reserve = |bytes: usize| {
         if bytes > limit {
-            let message = format!("the request body is larger than {limit} bytes; send less input");
-            return Err(Failure::new(413, "request_too_large", message));
+            return Err(Failure::too_large(limit));
         }
         memory.resize(bytes)
     };

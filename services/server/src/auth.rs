@@ -122,6 +122,7 @@ const RULES: &[(&str, &str, Right)] = &[
     ("rowen.v1.FillerService", "ReadFillerStory", ReadCluster),
     ("rowen.v1.FillerService", "ReadInstanceLogs", ReadJobs),
     ("rowen.v1.FillerService", "RemoveFiller", Right::OperateOrSchedulePods),
+    ("rowen.v1.GatewayService", "ReadTokenCharges", ServeModels),
     ("rowen.v1.GatewayService", "ReportTokens", ServeModels),
     ("rowen.v1.GatewayService", "SyncGateway", ServeModels),
     ("rowen.v1.GatewayService", "WatchCatalog", ServeModels),

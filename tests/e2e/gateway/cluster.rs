@@ -7,6 +7,7 @@ use std::{
 
 use futures::{StreamExt as _, stream::BoxStream};
 use rowen_api::v1::{
+    batch_service_server::{BatchService, BatchServiceServer},
     gateway_service_server::{GatewayService, GatewayServiceServer},
     *,
 };
@@ -25,6 +26,9 @@ pub(crate) struct State {
     pub(crate) syncs: Vec<SyncGatewayRequest>,
     pub(crate) response: SyncGatewayResponse,
     pub(crate) updates: u64,
+    /// How far the cluster's clock is ahead.
+    pub(crate) ahead_ms: u64,
+    pub(crate) invoice: Vec<InvoiceRow>,
 }
 
 #[derive(Clone, Default)]
@@ -36,7 +40,8 @@ impl Cluster {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap().to_string();
         let server = tonic::transport::Server::builder()
-            .add_service(GatewayServiceServer::new(self.clone()));
+            .add_service(GatewayServiceServer::new(self.clone()))
+            .add_service(BatchServiceServer::new(self.clone()));
         let accepted = TcpListenerStream::new(listener)
             .inspect(|it| it.as_ref().unwrap().set_nodelay(true).unwrap());
         tokio::spawn(server.serve_with_incoming(accepted));
@@ -64,7 +69,7 @@ impl GatewayService for Cluster {
                 state.updates += 1;
                 // The index becomes visible to the test as the creation time of the model.
                 state.catalog.models[0].created_unix_ms = state.updates * 1_000;
-                let (index, unix_ms) = (state.updates, rowen_client::now_ms());
+                let (index, unix_ms) = (state.updates, rowen_client::now_ms() + state.ahead_ms);
                 CatalogUpdate { index, unix_ms, is_reset: true, ..state.catalog.clone() }
             });
             Some((update, cluster))
@@ -96,5 +101,45 @@ impl GatewayService for Cluster {
             return Err(Status::unavailable("lost"));
         }
         Ok(Response::new(ReportTokensResponse { reported: state.reports.last().unwrap().number }))
+    }
+
+    async fn read_token_charges(
+        &self,
+        _: Request<GetInvoiceRequest>,
+    ) -> Result<Response<ReadTokenChargesResponse>, Status> {
+        Ok(Response::new(ReadTokenChargesResponse { rows: self.leader()?.invoice.clone() }))
+    }
+}
+
+/// The cluster has no batches, and its store has a fixed identity.
+#[tonic::async_trait]
+impl BatchService for Cluster {
+    async fn poll_batches(
+        &self,
+        _: Request<PollBatchesRequest>,
+    ) -> Result<Response<PollBatchesResponse>, Status> {
+        let store = Some(StoreIdentity { cluster: "c".into(), store: 1, ..Default::default() });
+        Ok(Response::new(PollBatchesResponse { store, ..Default::default() }))
+    }
+
+    async fn change_batches(
+        &self,
+        _: Request<ChangeBatchesRequest>,
+    ) -> Result<Response<ChangeBatchesResponse>, Status> {
+        Err(Status::invalid_argument("batches cannot change"))
+    }
+
+    async fn read_batches(
+        &self,
+        _: Request<ListBatchesRequest>,
+    ) -> Result<Response<ListBatchesResponse>, Status> {
+        Ok(Response::new(Default::default()))
+    }
+
+    async fn read_batch_files(
+        &self,
+        _: Request<ListBatchFilesRequest>,
+    ) -> Result<Response<ListBatchFilesResponse>, Status> {
+        Ok(Response::new(Default::default()))
     }
 }

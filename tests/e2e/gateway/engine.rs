@@ -63,7 +63,7 @@ pub(crate) struct State {
     pub(crate) cancelled: usize,
     /// The responses that have sent all of their events and now wait for the gateway to close the connection.
     pub(crate) hanging: usize,
-    scripts: VecDeque<Script>,
+    pub(crate) scripts: VecDeque<Script>,
 }
 
 #[derive(Clone)]
@@ -100,6 +100,14 @@ impl Engine {
     pub(crate) fn after(&self, events: usize, acts: impl Into<Vec<Act>>) {
         let acts = acts.into();
         self.state().scripts.push_back(Box::new(move |normal| [&normal[..events], &acts].concat()));
+    }
+
+    /// Interrupts the next normal response after `events`, until the test gives the notification.
+    pub(crate) fn pause_after(&self, events: usize, resume: Arc<Notify>) {
+        self.state().scripts.push_back(Box::new(move |mut normal| {
+            normal.insert(events, Act::Await(resume));
+            normal
+        }));
     }
 
     async fn serve(self, mut socket: BufReader<TcpStream>) -> Option<()> {

@@ -61,6 +61,55 @@ impl Rig {
         rig
     }
 
+    /// Starts a gateway that has the cluster's store and stores responses. Tenant `a` gets the key `sk-c`, for inference only.
+    pub(crate) async fn with_store(configure: impl FnOnce(&mut Config)) -> Rig {
+        let rig = Rig::with("vllm", |config| {
+            let (store, marker) = (config.data_dir.join("store"), "c-0000000000000001");
+            let markers = store.join("rowen-batches/identity");
+            std::fs::create_dir_all(&markers).unwrap();
+            std::fs::write(markers.join(marker), "").unwrap();
+            config.batch_store = Some(store.to_str().unwrap().into());
+            config.keep_responses = Duration::from_secs(3_600);
+            configure(config);
+        })
+        .await;
+        rig.change(|catalog| {
+            let sha256 = Sha256::digest("sk-c").to_vec();
+            catalog.keys.push(CatalogKey {
+                id: 3,
+                sha256,
+                inference_only: true,
+                ..catalog.keys[0].clone()
+            });
+        })
+        .await;
+        rig.wait_for_store().await;
+        rig
+    }
+
+    pub(crate) async fn wait_for_store(&self) {
+        until(async || self.call("b", "GET /v1/receipts", "").await.status != 503).await;
+    }
+
+    /// The files below a directory of the store.
+    pub(crate) fn stored(&self, area: &str) -> Vec<Vec<u8>> {
+        let (mut paths, mut files) =
+            (vec![self.config.data_dir.join("store").join(area)], Vec::new());
+        while let Some(path) = paths.pop() {
+            paths.extend(
+                std::fs::read_dir(&path).into_iter().flatten().flatten().map(|it| it.path()),
+            );
+            files.extend(std::fs::read(path));
+        }
+        files
+    }
+
+    /// Sends `METHOD PATH` with the key `sk-KEY`.
+    pub(crate) async fn call(&self, key: &str, line: &str, body: impl ToString) -> Reply {
+        let (method, path) = line.split_once(' ').unwrap();
+        collect(self.send(method, path, &[("x-api-key", &format!("sk-{key}"))], body).await).await
+    }
+
     /// Like [`Self::kill_and_start`], and waits until the gateway has reached the cluster.
     pub(crate) async fn restart(&mut self) {
         self.kill_and_start().await;
@@ -240,6 +289,7 @@ fn catalog(engine: &str, engines: &[Engine]) -> CatalogUpdate {
         name: name.into(),
         credit_left_micros: 1_000_000,
         cache_salt: format!("salt-{name}"),
+        responses_key: name.repeat(32).into(),
         ..Default::default()
     });
     CatalogUpdate {

@@ -17,4 +17,6 @@ CALLS = [
     '\n{"name": "weather", "arguments": {"city": "Os|lo", |"days": 3}}|\n</tool_call>\n<tool_call>'
     '|\n{"name": "weather", "arguments": {"city": "Li|ma", |"days": 5}}|\n</tool_call>',
 ]
+# The model for llama.cpp gives this answer to a prompt that ends in the cue.
+CUE, CONCLUSION = "Forecast:", "Rain| everywhere."
 DOCUMENTS = ['{"city": "Ber|gen", |"days": 7}', '{"city": "Qui|to", |"days": 9}']

@@ -8,7 +8,7 @@ from itertools import pairwise
 
 import gguf
 import numpy as np
-from script import CALLS, DOCUMENTS, REMARKS, THOUGHTS
+from script import CALLS, CONCLUSION, CUE, DOCUMENTS, REMARKS, THOUGHTS
 
 WIDTH, END = 512, "<|im_end|>"
 
@@ -22,6 +22,7 @@ def transitions():
         ("<tool_call>", CALLS, END, 60),
         ("\n</think>", [f"\n\n{text}" for text in DOCUMENTS], END, 30),
         ("\n</think>", ["\n\n<tool_call>|" + CALLS[0]], END, 30),
+        (CUE, [CONCLUSION], END, 60),
     ]
     for before, variants, after, logit in sections:
         for rank, variant in enumerate(variants):

@@ -43,6 +43,9 @@ pub(crate) struct Args {
     /// Address that the gateway listens on [default: a free port on 127.0.0.1]
     #[arg(long, value_name = "ADDR")]
     gateway_listen: Option<SocketAddr>,
+    /// Store the prompts and answers of `/v1/responses` for this long [default: they are not stored]
+    #[arg(long, value_name = "DURATION", value_parser = rowen_spec::duration)]
+    keep_responses: Option<Duration>,
     /// Write addresses and process IDs to this JSON file once the cluster is ready.
     #[arg(long, value_name = "FILE")]
     ready_file: Option<PathBuf>,
@@ -102,6 +105,9 @@ async fn start(args: &Args, data: PathBuf) -> Result<(Cluster, Gateway)> {
     let mut gateway = cluster.gateway("dev")?.with_batches();
     if let Some(listen) = args.gateway_listen {
         gateway = gateway.listen(listen);
+    }
+    if let Some(keep) = args.keep_responses {
+        gateway = gateway.args(&["--keep-responses", &format!("{}ms", keep.as_millis())]);
     }
     gateway.start().await?;
     Ok((cluster, gateway))

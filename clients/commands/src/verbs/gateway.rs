@@ -8,7 +8,7 @@ use anyhow::ensure;
 use clap::Args;
 use rowen_client::Options;
 use rowen_gateway::{Config, Gateway};
-use rowen_spec::Size;
+use rowen_spec::{Size, Source};
 
 use super::runtime::{interrupted, on_all_cores, size_bytes};
 use crate::exit::{DONE, Outcome};
@@ -83,11 +83,24 @@ pub(crate) struct GatewayArgs {
     /// Host from which engines may fetch images, audio and video, or `*` (repeatable) [default: only `data:` URLs]
     #[arg(long, value_name = "HOST")]
     media_host: Vec<String>,
-    /// Directory or `s3://BUCKET/PREFIX` for the encrypted files of batches [default: batches are off]
+    /// Directory or `s3://BUCKET/PREFIX` for batch files, receipts and stored Responses [default: all three are off]
     ///
     /// All gateways must use the same store. The `AWS_*` environment variables set the endpoint and credentials of S3.
-    #[arg(long, value_name = "LOCATION")]
+    #[arg(long, visible_alias = "store", value_name = "LOCATION")]
     batch_store: Option<String>,
+    /// How long receipts stay in the store after the end of their month.
+    ///
+    /// With 0, the gateway writes no receipts. Use the same value for all gateways.
+    #[arg(long, value_name = "DURATION", default_value = "30d", value_parser = rowen_spec::duration)]
+    keep_receipts: Duration,
+    /// Store the prompts and answers of `/v1/responses`, encrypted, for this long [default: they are not stored]
+    ///
+    /// Clients need this for `previous_response_id` and `item_reference`. Use the same value for all gateways.
+    #[arg(long, value_name = "DURATION", requires = "batch_store", value_parser = rowen_spec::duration)]
+    keep_responses: Option<Duration>,
+    /// YAML, TOML or JSON file that describes each model for `/v1/openrouter/models` [default: only names and prices]
+    #[arg(long, value_name = "FILE")]
+    model_details: Option<String>,
     /// How full batches may keep an instance while its model has interactive requests, in percent of its concurrency.
     ///
     /// With 0, batches run only while the model has no interactive requests.
@@ -131,6 +144,7 @@ fn config(args: GatewayArgs, cluster: Options) -> anyhow::Result<Config> {
     ensure!(args.test_timeout >= Duration::from_secs(1), "--test-timeout must be at least 1s");
     ensure!(!args.client_timeout.is_zero(), "--client-timeout must be longer than 0");
     ensure!(args.flush_interval <= Duration::from_secs(1), "--flush-interval must be at most 1s");
+    let details = args.model_details.map(|path| Source::read(&path, None)?.decode()).transpose()?;
     let defaults = Config::new(args.listen, args.data_dir, cluster);
     Ok(Config {
         renew_certificate: args.renew_certificate,
@@ -143,6 +157,9 @@ fn config(args: GatewayArgs, cluster: Options) -> anyhow::Result<Config> {
         cors_origins: args.cors_origin,
         media_hosts: args.media_host.into(),
         batch_store: args.batch_store,
+        keep_receipts: args.keep_receipts,
+        keep_responses: args.keep_responses.unwrap_or_default(),
+        model_details: details.unwrap_or_default(),
         public_url: args.public_url,
         batch_fill_percent: args.batch_fill,
         hold: args.hold,

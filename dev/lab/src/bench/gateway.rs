@@ -6,6 +6,7 @@ mod compare;
 mod isolation;
 mod limits;
 mod peers;
+mod receipts;
 mod stage;
 mod usage;
 
@@ -32,6 +33,9 @@ pub(crate) struct Args {
     /// Gateway program to measure instead of `rowen gateway`; it must accept --listen and --data-dir.
     #[arg(long, value_name = "PROGRAM")]
     gateway: Option<PathBuf>,
+    /// Gateway program that the part `receipts` compares with, such as an earlier build [default: the measured program]
+    #[arg(long, value_name = "PROGRAM")]
+    baseline: Option<PathBuf>,
     /// Directory to search for nginx, smg and vllm-router before the directories in PATH.
     #[arg(long, value_name = "DIR")]
     peers: Option<PathBuf>,
@@ -56,6 +60,8 @@ enum Part {
     Isolation,
     /// Rate limits, billing and revocation with three gateways.
     Limits,
+    /// CPU time with receipts, compared with a gateway that has no store.
+    Receipts,
 }
 
 pub(super) async fn measure(args: &Args, folder: &Path) -> Result<Report> {
@@ -70,6 +76,9 @@ pub(super) async fn measure(args: &Args, folder: &Path) -> Result<Report> {
     }
     if args.parts.contains(&Part::Limits) {
         Box::pin(limits::measure(&mut stage, args.minutes)).await?;
+    }
+    if args.parts.contains(&Part::Receipts) {
+        Box::pin(receipts::measure(&mut stage, args.baseline.as_deref(), args.rounds)).await?;
     }
     Ok(Report::new("bench gateway", 0, stage.figures, stage.checks))
 }

@@ -31,11 +31,7 @@ use super::{
     store::{SEGMENT_BYTES, Store, random},
     upload::{Upload, kept_ms},
 };
-use crate::{
-    failure::{Failure, excerpt},
-    shared::Shared,
-    sync::lock,
-};
+use crate::{failure::Failure, shared::Shared, sync::lock};
 
 /// The most calls to the leader at once. A tenant always uses the same link, so it cannot occupy all of them.
 const LINKS: usize = 8;
@@ -53,10 +49,12 @@ pub(crate) struct Api {
     page_ends: std::sync::Mutex<VecDeque<(u64, String)>>,
 }
 
+pub(crate) type Chunks = BoxStream<'static, std::io::Result<Bytes>>;
+
 pub(crate) enum Reply {
     Json(Value),
-    /// The size and the contents of a file. If the store fails, the contents end early.
-    Content(u64, BoxStream<'static, Bytes>),
+    /// A download with its media type and, if it is known, its size. An error aborts the response.
+    Content(&'static str, Option<u64>, Chunks),
 }
 
 #[derive(Deserialize)]
@@ -83,21 +81,13 @@ impl Api {
         }
     }
 
-    pub(crate) fn has_path(path: &str) -> bool {
-        matches!(
-            path.strip_prefix("/v1/").and_then(|it| it.split('/').next()),
-            Some("files" | "batches")
-        )
-    }
-
     pub(crate) async fn serve(
         &self,
         key: &CatalogKey,
         head: &Parts,
         body: &mut Incoming,
     ) -> Result<Reply, Failure> {
-        let path: Vec<_> = head.uri.path().split('/').filter(|it| !it.is_empty()).skip(1).collect();
-        Ok(Reply::Json(match (head.method.as_str(), &path[..]) {
+        Ok(Reply::Json(match (head.method.as_str(), &segments(head)[..]) {
             ("POST", ["files" | "batches"]) if self.is_off_for(key) => {
                 let message =
                     "batches are turned off for this account; ask the operator to turn them on";
@@ -122,10 +112,7 @@ impl Api {
                 self.change(key, Change::Cancel(self.batch(key, id).await?.id)).await?;
                 objects::batch(&self.batch(key, id).await?)
             }
-            (method, _) => {
-                let message = format!("{method:.16} {} does not exist", excerpt(head.uri.path()));
-                return Err(Failure::new(404, "unknown_url", message));
-            }
+            _ => return Err(Failure::unknown_url(head)),
         }))
     }
 
@@ -202,7 +189,8 @@ impl Api {
         let mut segments = self.store.read(file, READ_AHEAD);
         let first = segments.try_next().await?;
         let rest = segments.scan(memory, |_, segment| ready(segment.map_err(unavailable).ok()));
-        Ok(Reply::Content(bytes, futures::stream::iter(first).chain(rest).boxed()))
+        let contents = futures::stream::iter(first).chain(rest).map(Ok).boxed();
+        Ok(Reply::Content("application/octet-stream", Some(bytes), contents))
     }
 
     async fn create(
@@ -365,6 +353,11 @@ fn found<T>(result: Result<T, Failure>) -> Result<Option<T>, Failure> {
         Err(failure) if failure.status == 404 => Ok(None),
         result => result.map(Some),
     }
+}
+
+/// The parts of a request's path after `/v1`.
+pub(crate) fn segments(head: &Parts) -> Vec<&str> {
+    head.uri.path().split('/').filter(|it| !it.is_empty()).skip(1).collect()
 }
 
 fn parameter(head: &Parts, name: &str) -> Option<String> {

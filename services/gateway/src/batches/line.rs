@@ -23,7 +23,7 @@ use super::{
     slot::{POLL, Slot, Waiter},
 };
 use crate::{
-    billing::{admission::Caller, ledger::cost, usage::Usage},
+    billing::{admission::Caller, ledger::cost, tariff::Tariff, usage::Usage},
     buffers::{Reservation, process},
     failure::Failure,
     json::{self, Object},
@@ -188,20 +188,24 @@ impl Lines {
             (status @ (400 | 404..=428 | 500..), body) => return Ok(rejection(status, &body)),
             (status, _) => return Err(status_error(status)),
         };
-        let own = request.clone();
-        let (body, usage) = process(body.len(), move || inspect(&body, &own)).await?;
-        let usage = usage.filter(|usage| usage.prompt > 0).unwrap_or_else(|| {
+        let (own, tariff) = (request.clone(), Tariff { rates: self.rates, is_forgiven: false });
+        let (body, usage) = process(body.len(), move || inspect(&body, &own, tariff)).await?;
+        let is_estimated = usage.is_none();
+        let usage = usage.unwrap_or_else(|| {
             self.shared.metrics.unmetered.inc();
             let most = bound(request, &slot.instance);
             Usage { output: most.output.min(body.len() as u64), ..most }
         });
-        let cached_tokens = usage.cached.unwrap_or(0).min(usage.prompt);
-        let input_tokens = usage.prompt - cached_tokens;
-        let used =
-            TokenCounts { requests: 1, input_tokens, cached_tokens, output_tokens: usage.output };
+        let used = tariff.unbilled(usage, &TokenCounts::default());
         hold.resize(cost(&used, self.rates));
         let busy_ms = started.elapsed().as_millis() as u64 * slot.weight_milli / 1_000;
-        Ok(Outcome::Answered { body: memory.attach(body.into()), used, busy_ms, hold })
+        Ok(Outcome::Answered {
+            body: memory.attach(body.into()),
+            used,
+            is_estimated,
+            busy_ms,
+            hold,
+        })
     }
 
     async fn post(
@@ -256,12 +260,14 @@ fn bound(request: &Request, instance: &Instance) -> Usage {
 }
 
 /// Checks that an answer is complete. Returns the client's version of it, and its counts.
-fn inspect(body: &[u8], request: &Request) -> io::Result<(String, Option<Usage>)> {
+fn inspect(body: &[u8], request: &Request, tariff: Tariff) -> io::Result<(String, Option<Usage>)> {
     let text = json::decode_utf8(body);
     let complete = Object::parse(&text).ok().filter(|it| !is_abandoned(it));
     let mut answer = complete.ok_or_else(|| io::Error::other("the answer is incomplete"))?;
     label(&mut answer, request);
-    Ok((answer.text(), Usage::of(&answer, request.route)))
+    let usage = Usage::of(&answer, request.route).filter(|usage| usage.prompt > 0);
+    usage.and_then(|usage| tariff.add_cost(usage, &mut answer));
+    Ok((answer.text(), usage))
 }
 
 fn rejection(status: u16, body: &[u8]) -> Outcome {

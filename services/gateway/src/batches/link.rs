@@ -9,17 +9,17 @@ use tonic::Code;
 use super::store::StoreError;
 use crate::{failure::Failure, shared::Shared};
 
-pub(super) struct Link {
+pub(crate) struct Link {
     shared: Arc<Shared>,
     client: Client,
 }
 
 impl Link {
-    pub(super) fn new(shared: &Arc<Shared>) -> Link {
+    pub(crate) fn new(shared: &Arc<Shared>) -> Link {
         Link { shared: shared.clone(), client: Client::new(shared.config.cluster.clone()) }
     }
 
-    pub(super) fn client(&mut self) -> &mut Client {
+    pub(crate) fn client(&mut self) -> &mut Client {
         self.shared.replicas.inform(&mut self.client);
         &mut self.client
     }

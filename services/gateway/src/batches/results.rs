@@ -5,13 +5,19 @@ use rowen_api::v1::{TokenCounts, change_batches_request::Commit};
 use serde_json::json;
 
 use super::{hold::Hold, objects::stop_message};
-use crate::{failure::Failure, json::quote};
+use crate::{
+    billing::ledger::add_counts,
+    failure::Failure,
+    json::quote,
+    receipts::receipt::{Draft, Ending},
+};
 
 /// How a line ended. Each body is valid JSON.
 pub(super) enum Outcome {
     Answered {
         body: Bytes,
         used: TokenCounts,
+        is_estimated: bool,
         busy_ms: u64,
         hold: Hold,
     },
@@ -32,7 +38,7 @@ impl From<Failure> for Outcome {
 /// A line that has ended.
 pub(super) struct Finished {
     pub(super) number: u32,
-    pub(super) request_id: String,
+    pub(super) receipt: Draft,
     pub(super) custom_id: String,
     pub(super) outcome: Outcome,
 }
@@ -44,6 +50,7 @@ pub(super) struct Pending {
     pub(super) texts: [Vec<u8>; 2],
     pub(super) commit: Commit,
     pub(super) holds: Vec<Hold>,
+    pub(super) receipts: Vec<Draft>,
 }
 
 impl Pending {
@@ -51,7 +58,8 @@ impl Pending {
         (self.commit.completed.len() + self.commit.failed.len()) as u32
     }
 
-    pub(super) fn add(&mut self, Finished { number, request_id, custom_id, outcome }: Finished) {
+    pub(super) fn add(&mut self, Finished { number, mut receipt, custom_id, outcome }: Finished) {
+        let request_id = receipt.id.header();
         let (text, numbers) = match outcome {
             Outcome::Answered { .. } => (&mut self.texts[0], &mut self.commit.completed),
             _ => (&mut self.texts[1], &mut self.commit.failed),
@@ -76,12 +84,15 @@ impl Pending {
         text.extend_from_slice(line.as_bytes());
         text.push(b'\n');
         numbers.push(number);
-        if let Outcome::Answered { used, busy_ms, hold, .. } = outcome {
-            let sum = self.commit.used.get_or_insert_default();
-            sum.requests += used.requests;
-            sum.input_tokens += used.input_tokens;
-            sum.cached_tokens += used.cached_tokens;
-            sum.output_tokens += used.output_tokens;
+        if let Outcome::Answered { used, is_estimated, busy_ms, hold, .. } = outcome {
+            add_counts(self.commit.used.get_or_insert_default(), used);
+            receipt.note_end();
+            self.receipts.push(Draft {
+                counts: used,
+                is_estimated,
+                ending: Ending::Completed,
+                ..receipt
+            });
             self.commit.busy_ms += busy_ms;
             self.holds.push(hold);
         }

@@ -16,12 +16,13 @@ use rowen_api::v1::{
 };
 use rowen_client::CallError;
 use tokio::{
-    sync::{OwnedSemaphorePermit, Semaphore, mpsc, watch},
+    sync::{Mutex, OwnedSemaphorePermit, Semaphore, mpsc, watch},
     task::JoinSet,
     time::{Instant, sleep, timeout, timeout_at},
 };
 
 use super::{
+    commit,
     input::{self, MAX_LINE_BYTES},
     line::{Lines, WAITING_LINES},
     link::Link,
@@ -32,6 +33,7 @@ use super::{
 use crate::{
     billing::ledger::rates,
     buffers::{Buffers, process},
+    receipts::receipt::Draft,
     route::Route,
     shared::Shared,
 };
@@ -70,9 +72,10 @@ impl Runner {
             link.change(Change::Claim(Claim { batch: self.batch.clone(), runner })).await?;
         let Some(work) = claimed.work.filter(|work| work.runner == runner) else { return Ok(()) };
         tracing::info!(batch = self.batch, finished = work.finished, "running a batch");
-        let (sender, receiver) = mpsc::channel(256);
+        let (link, (sender, receiver)) = (Arc::new(Mutex::new(link)), mpsc::channel(256));
         let result =
-            tokio::try_join!(self.feed(&work, sender), self.collect(&work, &mut link, receiver));
+            tokio::try_join!(self.feed(&work, sender), self.collect(&work, &link, receiver));
+        let mut link = link.lock().await;
         if let Err(RunError::Store(lost @ StoreError::Lost(_))) = result {
             tracing::error!(batch = self.batch, "the batch fails: {lost}");
             link.change(Change::Abandon(self.batch.clone())).await?;
@@ -154,20 +157,20 @@ impl Runner {
             (id, Bytes::from(fields.get("body").unwrap_or_default().to_owned()))
         })
         .await;
-        let request_id = format!("req_{}{number:04x}", self.batch.trim_start_matches("batch_"));
-        let mut stop = self.stop.clone();
+        let receipt = Draft::new(self.shared.next_request().1, lines.route);
+        let (request_id, mut stop) = (receipt.id.header(), self.stop.clone());
         let outcome = tokio::select! {
             biased;
             Ok(reason) = stop.wait_for(|reason| !reason.is_empty()) => Outcome::Stopped(reason.clone()),
             result = lines.run(body, &request_id, turn) => result.transpose()?.unwrap_or_else(Outcome::from),
         };
-        Some(Finished { number, request_id, custom_id, outcome })
+        Some(Finished { number, receipt, custom_id, outcome })
     }
 
     async fn collect(
         &self,
         work: &BatchWork,
-        link: &mut Link,
+        link: &Arc<Mutex<Link>>,
         mut results: mpsc::Receiver<Finished>,
     ) -> Result<(), RunError> {
         let (mut work, started) = (work.clone(), Instant::now());
@@ -192,7 +195,7 @@ impl Runner {
     async fn commit(
         &self,
         work: &mut BatchWork,
-        link: &mut Link,
+        link: &Arc<Mutex<Link>>,
         pending: Pending,
     ) -> Result<(), RunError> {
         let (batch, runner, finished) = (self.batch.clone(), work.runner, work.finished);
@@ -206,7 +209,9 @@ impl Runner {
         let commit =
             Commit { batch, runner, finished, output_bytes, error_bytes, ..pending.commit };
         let used = commit.used.unwrap_or_default();
-        let response = link.change(Change::Commit(commit)).await?;
+        let (link, lines) = (link.clone().lock_owned().await, (commit, pending.receipts));
+        let task = tokio::spawn(commit::commit(self.shared.clone(), link, work.clone(), lines));
+        let response = task.await.map_err(|_| RunError::Fenced)??;
         let after = response.work.filter(|it| (it.runner, it.finished) == (runner, work.finished));
         let input = after.ok_or(RunError::Fenced)?.input.and_then(|file| file.input);
         let counters = self.shared.metrics.tokens(&input.unwrap_or_default().model);

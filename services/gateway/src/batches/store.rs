@@ -1,4 +1,5 @@
 //! Keeps the segments of batch files in a directory or an S3 bucket. No other module writes prompts or answers anywhere.
+//! Receipts and stored Responses each use an [area](Store::area) of the same store.
 //!
 //! A segment is a random nonce followed by AES-256-GCM ciphertext. Its path is authenticated too, so segments cannot be
 //! exchanged. The keys and the list of a file's segments are only in the control plane.
@@ -14,7 +15,7 @@ use aws_lc_rs::aead::{AES_256_GCM, Aad, NONCE_LEN, Nonce, RandomizedNonceKey};
 use bytes::Bytes;
 use futures::{StreamExt as _, TryStreamExt as _, future::ready, stream::BoxStream};
 use object_store::{
-    ObjectStore, ObjectStoreExt as _, PutPayload, RetryConfig, aws::AmazonS3Builder,
+    ObjectMeta, ObjectStore, ObjectStoreExt as _, PutPayload, RetryConfig, aws::AmazonS3Builder,
     local::LocalFileSystem, path::Path, prefix::PrefixStore,
 };
 use rowen_api::v1::BatchFile;
@@ -23,7 +24,7 @@ use crate::{buffers::process, sync::lock};
 
 /// A segment is closed at the first line end after this size.
 pub(super) const SEGMENT_BYTES: usize = 1 << 20;
-/// All objects are below this prefix, so that a sweep cannot delete other data in the same location.
+/// All objects of batches are below this prefix, so that a sweep cannot delete other data in the same location.
 pub(super) const PREFIX: &str = "rowen-batches";
 /// The directory of the empty objects whose names say which cluster the store belongs to.
 pub(super) const MARKERS: &str = "identity";
@@ -34,6 +35,8 @@ const ORPHAN_MS: u64 = 33 * 86_400_000;
 #[derive(Clone, Debug)]
 pub struct Store {
     objects: Arc<dyn ObjectStore>,
+    /// The location that contains all areas.
+    base: Arc<dyn ObjectStore>,
     /// The directory, unless the store is a bucket.
     root: Option<PathBuf>,
     pub(super) status: Arc<Mutex<Status>>,
@@ -92,8 +95,25 @@ impl Store {
                 (Box::new(store), directory(location).map_err(StoreError::Directory)?)
             }
         };
-        let objects = Arc::new(PrefixStore::new(store, prefix.join(PREFIX)));
-        Ok(Store { objects, root, status: Arc::default() })
+        let base: Arc<dyn ObjectStore> = Arc::new(PrefixStore::new(store, prefix));
+        Ok(Store { objects: base.clone(), base, root, status: Arc::default() }.area(PREFIX))
+    }
+
+    /// The objects below another prefix of the same location. All areas share one marker and one status.
+    pub(crate) fn area(&self, prefix: &str) -> Store {
+        Store {
+            objects: Arc::new(PrefixStore::new(self.base.clone(), prefix)),
+            root: self.root.as_ref().map(|root| root.with_file_name(prefix)),
+            ..self.clone()
+        }
+    }
+
+    /// Fails unless the store is known to be the cluster's, and still has its marker.
+    pub(crate) async fn require(&self) -> Result<(), StoreError> {
+        if !lock(&self.status).is_identified {
+            return Err(StoreError::Foreign("its marker has not been found yet".into()));
+        }
+        self.verify().await
     }
 
     /// Why batches cannot run, or an empty string.
@@ -105,7 +125,7 @@ impl Store {
     async fn verify(&self) -> Result<(), StoreError> {
         let marker = lock(&self.status).marker.clone();
         match marker {
-            Some(marker) if !self.has(&marker).await? => {
+            Some(marker) if !self.area(PREFIX).has(&marker).await? => {
                 Err(StoreError::Foreign(format!("it has lost {PREFIX}/{marker}")))
             }
             _ => Ok(()),
@@ -120,10 +140,28 @@ impl Store {
     }
 
     pub(super) async fn markers(&self) -> Result<Vec<Path>, StoreError> {
-        Ok(self.objects.list(Some(&MARKERS.into())).map_ok(|it| it.location).try_collect().await?)
+        self.list(&MARKERS.into()).map_ok(|it| it.location).try_collect().await
     }
 
-    pub(super) async fn put(&self, path: &Path, payload: PutPayload) -> Result<(), StoreError> {
+    /// All objects below a directory, in any order.
+    pub(crate) fn list(
+        &self,
+        directory: &Path,
+    ) -> BoxStream<'static, Result<ObjectMeta, StoreError>> {
+        self.objects.list(Some(directory)).err_into().boxed()
+    }
+
+    /// The names of a directory's subdirectories.
+    pub(crate) async fn directories(&self, parent: &Path) -> Result<Vec<String>, StoreError> {
+        let found = self.objects.list_with_delimiter(Some(parent)).await?.common_prefixes;
+        Ok(found.iter().filter_map(Path::filename).map(str::to_owned).collect())
+    }
+
+    pub(crate) async fn get(&self, path: &Path) -> Result<Bytes, StoreError> {
+        Ok(self.objects.get(path).await?.bytes().await?)
+    }
+
+    pub(crate) async fn put(&self, path: &Path, payload: PutPayload) -> Result<(), StoreError> {
         let result = self.objects.put(path, payload).await;
         lock(&self.status).is_unwritable = result.is_err();
         Ok(result.map(drop)?)
@@ -142,7 +180,8 @@ impl Store {
         futures::stream::iter(names).map(fetch).buffered(ahead).boxed()
     }
 
-    async fn fetch(self, path: Path, secret: Vec<u8>) -> Result<Bytes, StoreError> {
+    /// Reads and decrypts an object.
+    pub(crate) async fn fetch(self, path: Path, secret: Vec<u8>) -> Result<Bytes, StoreError> {
         let lost = StoreError::Lost(path.to_string());
         let mut sealed: Vec<u8> = match self.objects.get(&path).await {
             Err(object_store::Error::NotFound { .. }) => {
@@ -151,7 +190,7 @@ impl Store {
                 if !self.has(&path).await? {
                     return Err(lost);
                 }
-                self.objects.get(&path).await?.bytes().await?.into()
+                self.get(&path).await?.into()
             }
             found => found?.bytes().await?.into(),
         };
@@ -168,26 +207,36 @@ impl Store {
     pub(super) async fn append(
         &self,
         file: &mut BatchFile,
-        mut text: Vec<u8>,
+        text: Vec<u8>,
     ) -> Result<(), StoreError> {
         let run = file.runs.last_mut().expect("a writer adds its run first");
         let (path, bytes) = (path(&file.id, (run.writer, run.segments)), text.len());
-        let (key, aad) = (key(&file.secret), Aad::from(path.to_string()));
+        self.write(&path, &file.secret, text).await?;
+        run.segments += 1;
+        file.bytes += bytes as u64;
+        Ok(())
+    }
+
+    /// Encrypts an object, and writes it durably.
+    pub(crate) async fn write(
+        &self,
+        path: &Path,
+        secret: &[u8],
+        mut text: Vec<u8>,
+    ) -> Result<(), StoreError> {
+        let (key, aad, bytes) = (key(secret), Aad::from(path.to_string()), text.len());
         let seal = move || {
             let nonce = key.seal_in_place_append_tag(aad, &mut text).expect("a segment is small");
             PutPayload::from_iter([Bytes::copy_from_slice(nonce.as_ref()), text.into()])
         };
         let sealed = process(bytes, seal).await;
         self.verify().await?;
-        self.put(&path, sealed).await?;
-        self.verify().await?;
-        run.segments += 1;
-        file.bytes += bytes as u64;
-        Ok(())
+        self.put(path, sealed).await?;
+        self.verify().await
     }
 
     /// Deletes all segments of a file, including those that were never committed.
-    pub(super) async fn delete(&self, id: &str) -> Result<(), StoreError> {
+    pub(crate) async fn delete(&self, id: &str) -> Result<(), StoreError> {
         self.delete_before(Some(&id.into()), i64::MAX).await
     }
 
@@ -197,24 +246,34 @@ impl Store {
     }
 
     async fn delete_before(&self, prefix: Option<&Path>, unix_ms: i64) -> Result<(), StoreError> {
-        self.verify().await?;
         let old = self.objects.list(prefix).try_filter(move |object| {
             ready(
                 object.last_modified.timestamp_millis() < unix_ms
                     && !object.location.prefix_matches(&MARKERS.into()),
             )
         });
-        let mut deleted = self.objects.delete_stream(old.map_ok(|object| object.location).boxed());
+        self.delete_all(old.map_ok(|object| object.location).boxed()).await
+    }
+
+    /// Deletes objects, and the directories that this leaves empty.
+    pub(crate) async fn delete_all(
+        &self,
+        paths: BoxStream<'static, object_store::Result<Path>>,
+    ) -> Result<(), StoreError> {
+        self.verify().await?;
+        let mut deleted = self.objects.delete_stream(paths);
         while let Some(result) = deleted.next().await {
             let path = match result {
                 // Another gateway may be deleting the same file.
                 Err(object_store::Error::NotFound { .. }) => continue,
                 result => result?,
             };
-            // This succeeds after a file's last segment.
-            if let Some((root, file)) = self.root.as_ref().zip(path.parts().next()) {
-                _ = tokio::fs::remove_dir(root.join(file.as_ref())).await;
-            }
+            let Some(root) = &self.root else { continue };
+            let mut directory = root.join(path.as_ref());
+            while directory.pop()
+                && directory != *root
+                && tokio::fs::remove_dir(&directory).await.is_ok()
+            {}
         }
         Ok(())
     }

@@ -13,13 +13,16 @@ use crate::{
     billing::{
         admission::{Caller, check_rates, room, unaffordable},
         funds::{Payer, Vacancy},
-        ledger::{Account, cost, rates},
+        ledger::{Account, add_counts, cost, rates},
         paid::{Blocks, Reuse},
+        tariff::Tariff,
         usage::Usage,
     },
     catalog::{Demand, Model},
     failure::Failure,
+    receipts::receipt::{Draft, Ending},
     request::Request,
+    request_id::RequestId,
     route::{Engine, Route},
     shared::Shared,
     sync::lock,
@@ -42,7 +45,7 @@ pub(crate) struct Bill {
     pub(crate) account: Account,
     /// The row of the model's demand that the request counts in.
     demand: Arc<str>,
-    rates: [u128; 3],
+    pub(crate) tariff: Tariff,
     sequences: u64,
     /// The amount that is reserved and not spent yet.
     reserved: u128,
@@ -54,14 +57,13 @@ pub(crate) struct Bill {
     /// The latest totals, or `None` while nothing is billable.
     pub(crate) usage: Option<Usage>,
     billed: TokenCounts,
+    pub(crate) receipt: Draft,
     /// What is billed at least if the bill is dropped now, because the engine's counts are missing.
     pub(crate) fallback: Usage,
     /// The output tokens of each choice that are reserved for an answer that is not streamed.
     pub(crate) output_cap: Option<u64>,
     /// Whether the request was admitted within its tenant's reserved throughput.
     pub(crate) is_reserved: bool,
-    /// Whether the whole prompt is billed as cached, because an instance failed before it reported the cached part.
-    is_forgiven: bool,
     /// Whether an instance of the request was broken, so that the request is free unless it gets output.
     pub(crate) has_met_failure: bool,
     /// The prompt, until it is recorded as paid. `None` if cached tokens are not cheaper.
@@ -82,10 +84,10 @@ impl Bill {
         shared: &Arc<Shared>,
         (caller, model): (Caller, Arc<Model>),
         (engine, context_tokens): (Engine, Option<u64>),
-        request: &Request,
+        (id, request): (RequestId, &Request),
         headers: &mut HeaderMap,
     ) -> Result<Bill, Failure> {
-        let (size, mut bill) = (request.size, Bill::new(shared, caller, model, request));
+        let (size, mut bill) = (request.size, Bill::new(shared, caller, model, id, request));
         bill.enter().await?;
         let output = size.limit_on(engine).unwrap_or(USUAL_OUTPUT_TOKENS);
         let bound = size.output_bound(engine, context_tokens);
@@ -97,8 +99,8 @@ impl Bill {
         bill.limited = estimate;
         let is_billed = request.route != Route::CountTokens;
         let prompt = if is_billed { size.prompt_bound(context_tokens) } else { 0 };
-        let prompt = u128::from(prompt) * bill.rates[0].max(bill.rates[1]);
-        let per_token = bill.rates[2] * u128::from(bill.sequences);
+        let prompt = u128::from(prompt) * bill.tariff.rates[0].max(bill.tariff.rates[1]);
+        let per_token = bill.tariff.rates[2] * u128::from(bill.sequences);
         let enough = if request.is_stream { most.min(1) } else { step };
         let amounts =
             [most.min(1), enough, most].map(|tokens| prompt + u128::from(tokens) * per_token);
@@ -110,7 +112,7 @@ impl Bill {
                 headers.insert("x-rowen-max-tokens", tokens.into());
             }
         }
-        if bill.rates[1] < bill.rates[0] {
+        if bill.tariff.rates[1] < bill.tariff.rates[0] {
             bill.reuse = lock(&bill.model.traffic).paid.reuse(&request.blocks);
             bill.blocks = Some(request.blocks.clone());
         }
@@ -123,7 +125,13 @@ impl Bill {
         Ok(bill)
     }
 
-    fn new(shared: &Arc<Shared>, caller: Caller, model: Arc<Model>, request: &Request) -> Bill {
+    fn new(
+        shared: &Arc<Shared>,
+        caller: Caller,
+        model: Arc<Model>,
+        id: RequestId,
+        request: &Request,
+    ) -> Bill {
         let (tenant, is_flex): (Arc<str>, _) = (caller.key.tenant.as_str().into(), request.is_flex);
         let has_own_filler = model.row.fillers.iter().any(|filler| *filler.tenant == *tenant);
         let price = model.row.price.as_ref();
@@ -137,7 +145,11 @@ impl Bill {
                 is_flex,
                 priced_ms: price.map_or(0, |price| price.from_unix_ms),
             },
-            rates: price.map_or([0; 3], |price| rates(price, is_flex)),
+            tariff: Tariff {
+                rates: price.map_or([0; 3], |price| rates(price, is_flex)),
+                is_forgiven: false,
+            },
+            receipt: Draft::new(id, request.route),
             sequences: request.size.sequences(),
             caller,
             model,
@@ -150,7 +162,6 @@ impl Bill {
             fallback: Usage::default(),
             output_cap: None,
             is_reserved: false,
-            is_forgiven: false,
             has_met_failure: false,
             blocks: None,
             reuse: Reuse::Tokens(0),
@@ -194,7 +205,7 @@ impl Bill {
     /// It accepts less than `enough` only if no more can become available, and never less than `least`.
     async fn reserve(&mut self, [least, enough, most]: [u128; 3]) -> Result<(), Failure> {
         let mut deadline = None;
-        while self.rates != [0; 3] {
+        while self.tariff.rates != [0; 3] {
             {
                 let (catalog, mut ledger) = (self.shared.catalog(), lock(&self.shared.ledger));
                 let (room, is_budget) = room(
@@ -232,6 +243,10 @@ impl Bill {
 
     /// Waits a moment. Returns false if the request has waited for as long as it may.
     async fn pause(&self, deadline: &mut Option<Instant>) -> bool {
+        // A stream that has begun waits with any key.
+        if self.caller.key.no_wait && !self.is_active {
+            return false;
+        }
         let deadline = *deadline.get_or_insert_with(|| Instant::now() + self.shared.config.hold);
         Box::pin(sleep(POLL)).await;
         Instant::now() < deadline
@@ -271,7 +286,7 @@ impl Bill {
         let Some(lacking) = self.due(bound).checked_sub(self.reserved).filter(|it| *it > 0) else {
             return Ok(());
         };
-        self.reserve([lacking, lacking, lacking + u128::from(step) * self.rates[2]]).await
+        self.reserve([lacking, lacking, lacking + u128::from(step) * self.tariff.rates[2]]).await
     }
 
     fn is_overdrawn(&self) -> bool {
@@ -285,10 +300,12 @@ impl Bill {
     pub(crate) fn deliver(&mut self, usage: Usage) {
         self.usage = Some(usage);
         // A report cannot be corrected, so the prompt waits while its cached part is unknown and would cost less.
-        let has_price =
-            usage.cached.is_some() || self.is_forgiven || self.rates[1] >= self.rates[0];
+        let has_price = usage.cached.is_some()
+            || self.tariff.is_forgiven
+            || self.tariff.rates[1] >= self.tariff.rates[0];
         // Before the first output, the request can still become free.
         if usage.output > 0 {
+            self.receipt.note_output();
             self.charge(if has_price { usage } else { Usage { prompt: 0, ..usage } });
         }
         if usage.tokens() > self.limited {
@@ -299,15 +316,15 @@ impl Bill {
     /// Notes that an instance has failed the request. If it had not reported how much of the prompt was cached, the
     /// buyer pays the lower price for all of it, because the next instance has another cache.
     pub(crate) fn forgive(&mut self) {
-        self.is_forgiven |=
-            self.usage.is_none_or(|usage| usage.cached.is_none()) && self.rates[1] < self.rates[0];
+        self.tariff.is_forgiven |= self.usage.is_none_or(|usage| usage.cached.is_none())
+            && self.tariff.rates[1] < self.tariff.rates[0];
     }
 
     /// Whether the prompt might cost less if its cached part were known.
     pub(crate) fn lacks_cached_count(&self) -> bool {
         self.usage.is_none_or(|usage| usage.cached.is_none())
-            && !self.is_forgiven
-            && self.rates[1] < self.rates[0]
+            && !self.tariff.is_forgiven
+            && self.tariff.rates[1] < self.tariff.rates[0]
             && self.reuse != Reuse::Tokens(0)
     }
 
@@ -332,39 +349,31 @@ impl Bill {
         lock(&self.model.traffic).times.record(ms);
     }
 
-    /// The tokens of `usage` that are not billed yet.
-    fn unbilled(&self, usage: Usage) -> TokenCounts {
-        let billed = &self.billed;
-        let prompt = usage.prompt.saturating_sub(billed.input_tokens + billed.cached_tokens);
-        let cached = if self.is_forgiven { usage.prompt } else { usage.cached.unwrap_or(0) };
-        let cached_tokens = cached.saturating_sub(billed.cached_tokens).min(prompt);
-        TokenCounts {
-            requests: 1 - billed.requests,
-            input_tokens: prompt - cached_tokens,
-            cached_tokens,
-            output_tokens: usage.output.saturating_sub(billed.output_tokens),
-        }
-    }
-
     fn due(&self, usage: Usage) -> u128 {
-        cost(&self.unbilled(usage), self.rates)
+        cost(&self.tariff.unbilled(usage, &self.billed), self.tariff.rates)
     }
 
     fn charge(&mut self, usage: Usage) {
-        let new = self.unbilled(usage);
+        let new = self.tariff.unbilled(usage, &self.billed);
         if new == TokenCounts::default() {
             return;
         }
         let billed = &mut self.billed;
-        billed.requests = 1;
-        billed.input_tokens += new.input_tokens;
-        billed.cached_tokens += new.cached_tokens;
-        billed.output_tokens += new.output_tokens;
+        add_counts(billed, new);
         let total = billed.input_tokens + billed.cached_tokens + billed.output_tokens;
-        let picos = cost(&new, self.rates);
+        let picos = cost(&new, self.tariff.rates);
         let covered = picos.min(self.reserved);
         self.reserved -= covered;
-        lock(&self.shared.ledger).add(&self.account, new, picos, covered);
+        let month_ms = {
+            let mut ledger = lock(&self.shared.ledger);
+            ledger.add(&self.account, new, picos, covered);
+            ledger.month_ms
+        };
+        if month_ms > self.receipt.unix_ms {
+            self.issue(Draft { ending: Ending::Continued, ..self.receipt });
+            (self.receipt.unix_ms, self.receipt.counts) = (month_ms, TokenCounts::default());
+        }
+        add_counts(&mut self.receipt.counts, new);
         let tokens = [new.input_tokens, new.cached_tokens, new.output_tokens];
         for (counter, count) in self.model.tokens.iter().zip(tokens) {
             counter.inc_by(count);
@@ -382,6 +391,17 @@ impl Bill {
         demand.earned_picos =
             demand.earned_picos.saturating_add(picos.try_into().unwrap_or(u64::MAX));
         demand.tokens = tokens.into_iter().fold(demand.tokens, u64::saturating_add);
+    }
+
+    /// Sends a receipt to the store, unless it bills nothing.
+    fn issue(&self, draft: Draft) {
+        let Account { key, tenant, model, is_flex, .. } = &self.account;
+        if draft.counts != TokenCounts::default() {
+            let tier = if *is_flex { "flex" } else { "default" };
+            self.shared
+                .receipts
+                .add(tenant, || draft.receipt(*key, model, tier, self.tariff.rates));
+        }
     }
 
     fn limit(&mut self, tokens: u64) {
@@ -406,6 +426,7 @@ impl Drop for Bill {
             self.charge(usage);
             self.shared.metrics.unmetered.inc_by(u64::from(is_estimated));
         }
+        self.issue(Draft { is_estimated, ..self.receipt });
         self.limit(usage.tokens());
         {
             let funds = &mut lock(&self.shared.ledger).funds;

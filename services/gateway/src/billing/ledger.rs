@@ -40,6 +40,8 @@ pub(crate) struct Ledger {
     /// The report number and the amount of each line that has been reported.
     reported: VecDeque<(u64, Account, u128)>,
     pub(crate) funds: Funds,
+    /// The start of the month in whose invoice the open use will appear. It advances shortly before the month does.
+    pub(crate) month_ms: u64,
 }
 
 impl Ledger {
@@ -52,10 +54,7 @@ impl Ledger {
         reserved: u128,
     ) {
         let (line, amount) = self.open.entry(account.clone()).or_default();
-        line.requests += counts.requests;
-        line.input_tokens += counts.input_tokens;
-        line.cached_tokens += counts.cached_tokens;
-        line.output_tokens += counts.output_tokens;
+        add_counts(line, counts);
         *amount += picos;
         for payer in account.payers() {
             let held = self.funds.held(&payer);
@@ -93,6 +92,13 @@ impl Ledger {
     }
 }
 
+pub(crate) fn add_counts(sum: &mut TokenCounts, more: TokenCounts) {
+    sum.requests += more.requests;
+    sum.input_tokens += more.input_tokens;
+    sum.cached_tokens += more.cached_tokens;
+    sum.output_tokens += more.output_tokens;
+}
+
 /// The cost of tokens at these [`rates`].
 pub(crate) fn cost(counts: &TokenCounts, rates: [u128; 3]) -> u128 {
     let tokens = [counts.input_tokens, counts.cached_tokens, counts.output_tokens];
@@ -114,6 +120,11 @@ pub(crate) fn period_start_ms(period: &str, now_ms: u64) -> u64 {
     }
     let now = Timestamp::from_millisecond(now_ms as i64).unwrap_or_default();
     (day + 1).saturating_sub(TimeZone::UTC.to_datetime(now).day() as u64) * DAY_MS
+}
+
+/// The start of the month after the one that contains `now_ms`.
+pub(crate) fn next_month_ms(now_ms: u64) -> u64 {
+    period_start_ms("month", period_start_ms("month", now_ms) + 31 * DAY_MS)
 }
 
 #[cfg(test)]

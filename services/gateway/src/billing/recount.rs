@@ -53,6 +53,8 @@ impl Missing {
 
 /// Obtains the missing counts in the background, and then drops the bill.
 pub(crate) fn settle(mut call: Call, mut missing: Missing) {
+    call.bill.receipt.note_end();
+    call.may_wait = true;
     let is_blank = missing.text.is_empty()
         && call.bill.usage.is_none_or(|it| it.output == 0)
         && !call.bill.is_over;

@@ -1,6 +1,9 @@
 //! Turns the ledger into one numbered report a second, and sends the reports to the leader in order.
 //!
 //! Writing and sending are separate tasks, so that use reaches the disk on time while there is no leader.
+//!
+//! The cluster bills a report in the month in which it arrives. No report is therefore written in a month's last seconds,
+//! so that the gateway knows the month of every token when it delivers it, and can put that month on the receipt.
 
 use std::{
     collections::VecDeque,
@@ -20,7 +23,7 @@ use tonic::Code;
 
 use crate::{
     billing::{
-        ledger::{Account, cost, rates},
+        ledger::{Account, cost, period_start_ms, rates},
         spool::{Backlog, Spool},
     },
     shared::Shared,
@@ -31,6 +34,26 @@ use crate::{
 /// While the spool is at either limit, use adds up in memory instead, where it takes one line for each key and model.
 const MAX_REPORTS: usize = 20_000;
 const MAX_BYTES: usize = 64 << 20;
+/// The time that the last report of a month has to reach the log.
+const MONTH_END_MS: u64 = 2_000;
+/// How far the gateway's estimate of the cluster's time can be ahead.
+const CLOCK_ERROR_MS: u64 = 500;
+
+/// Waits while a change of the month is near. Returns the start of the month in which use is billed now.
+pub(crate) async fn billing_month(shared: &Shared) -> u64 {
+    let month_ms = lock(&shared.ledger).month_ms;
+    let wait_ms = (month_ms + CLOCK_ERROR_MS).saturating_sub(shared.unix_ms());
+    if wait_ms > 0 {
+        // The limit matters if the clock has been corrected.
+        sleep(Duration::from_millis(wait_ms.min(lead_ms(shared) + CLOCK_ERROR_MS))).await;
+    }
+    month_ms
+}
+
+/// A report that is written this long before the end of a month, or later, is the month's last.
+fn lead_ms(shared: &Shared) -> u64 {
+    shared.config.report_interval.as_millis() as u64 + MONTH_END_MS
+}
 
 /// The reports that the cluster has not acknowledged.
 pub(crate) struct Reports {
@@ -88,6 +111,7 @@ impl Reports {
 
     /// Moves all use from the ledger into reports.
     pub(crate) async fn write(self: &Arc<Self>) {
+        billing_month(&self.shared).await;
         let reports = self.clone();
         _ = spawn_blocking(move || while reports.write_one() {}).await;
     }
@@ -96,7 +120,12 @@ impl Reports {
     fn write_one(&self) -> bool {
         let mut last = lock(&self.number);
         let number = self.shared.catalog().reported.max(*last) + 1;
-        let lines = lock(&self.shared.ledger).cut(number);
+        let month_ms = period_start_ms("month", self.shared.unix_ms() + lead_ms(&self.shared));
+        let lines = {
+            let mut ledger = lock(&self.shared.ledger);
+            ledger.month_ms = month_ms;
+            ledger.cut(number)
+        };
         if lines.is_empty() {
             return false;
         }

@@ -62,7 +62,7 @@ pub struct Request<'a> {
     pub now_ms: u64,
     /// How long the answer is expected to take; see [`AnswerTimes::p95_ms`].
     pub expected_ms: u64,
-    /// Whether the request is in the flex tier, which never queues.
+    /// Whether the request never queues, as in the flex tier.
     pub is_flex: bool,
     /// The result of fair queuing.
     pub pass: Pass,

@@ -49,6 +49,8 @@ pub(crate) struct Call {
     pub(crate) place: Option<Place>,
     /// How many slots of an instance the request counts as.
     pub(crate) slots: u32,
+    /// Whether the request may be held, or queued in an engine, before its answer has begun.
+    pub(crate) may_wait: bool,
     /// Covers the request body, which is kept for retries.
     pub(crate) memory: Reservation,
 }
@@ -101,6 +103,7 @@ impl Call {
             request,
             headers,
             number,
+            may_wait: !bill.caller.key.no_wait,
             bill,
             attempts,
             unconfirmed,
@@ -119,6 +122,9 @@ impl Call {
                 Ok(instance) => return Ok(instance),
                 Err(lack) => lack,
             };
+            if !self.may_wait && like.is_none() {
+                return Err(self.refusal(lack));
+            }
             let Held { since, .. } = held.get_or_insert_with(|| Held::new(&shared));
             let left = shared.config.hold.saturating_sub(since.elapsed());
             if !matches!(lack, Lack::Turn) {
@@ -254,7 +260,8 @@ impl Call {
         let request = choice::Request {
             now_ms,
             expected_ms: traffic.times.p95_ms(),
-            is_flex,
+            // Reserved throughput goes to an engine at once, with any key.
+            is_flex: is_flex || !(self.may_wait || self.bill.is_reserved || like.is_some()),
             pass,
             prefix: &self.request.prefix,
             tie_breaker: self.number ^ self.shared.process,

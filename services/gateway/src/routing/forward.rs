@@ -11,17 +11,19 @@ use std::{
 };
 
 use bytes::Bytes;
-use http::{HeaderMap, HeaderValue, StatusCode};
+use http::{HeaderMap, HeaderName, HeaderValue, StatusCode};
 use tokio::time::{Instant, timeout};
 
 use crate::{
     billing::{
         recount::{self, Missing},
+        tariff::Tariff,
         usage::Usage,
     },
     buffers::process,
     failure::Failure,
     json::{self, Object, quote},
+    receipts::receipt::Ending,
     request::Request,
     route::{Engine, Route},
     routing::{
@@ -41,6 +43,7 @@ use crate::{
 
 /// A request that an engine has not rejected after this time is assumed to use its slots.
 const REJECTION_TIME: Duration = Duration::from_millis(250);
+const COST: HeaderName = HeaderName::from_static("x-rowen-cost");
 
 /// The response to a client.
 pub(crate) enum Answer {
@@ -72,6 +75,8 @@ struct Counts {
     usage: Usage,
     /// The text of all choices as the inside of a JSON string, if `usage` covers only the first.
     text: Option<String>,
+    /// The cost in dollars, if `usage` is complete.
+    cost: Option<String>,
 }
 
 /// Bills the prompt of a request whose client leaves before the answer begins.
@@ -123,7 +128,10 @@ pub(crate) async fn forward(call: Call, headers: &mut HeaderMap) -> Result<Answe
             }
             Ok(Attempt::Whole(answer, counts)) => {
                 call.bill.is_over = true;
-                if let Some(counts) = counts {
+                if let Some(mut counts) = counts {
+                    call.bill.receipt.ending = Ending::Completed;
+                    let cost = counts.cost.take().and_then(|cost| HeaderValue::try_from(cost).ok());
+                    headers.extend(cost.map(|cost| (COST, cost)));
                     instance.health.note_output();
                     call.bill.record_duration(started.elapsed().as_millis() as u64);
                     charge(guard.0.take().expect("it is taken once"), &instance, &answer, counts);
@@ -175,7 +183,12 @@ fn is_overdue(call: &Call, started: Instant) -> bool {
 }
 
 /// Bills an answer that is not streamed. What the engine has not counted is tokenized, or costs an upper bound.
-fn charge(mut call: Call, instance: &Instance, answer: &Answer, Counts { usage, text }: Counts) {
+fn charge(
+    mut call: Call,
+    instance: &Instance,
+    answer: &Answer,
+    Counts { usage, text, .. }: Counts,
+) {
     let (size, context) = (call.request.size, instance.context_tokens.get().copied());
     let limit = size.output_bound(instance.engine, context);
     let limit = limit.min(call.bill.output_cap.unwrap_or(limit)) * size.sequences();
@@ -257,6 +270,7 @@ async fn attempt(call: &Call, instance: &Arc<Instance>) -> io::Result<Attempt> {
     }
     if status.is_success() && call.request.is_stream {
         let mut transcript = Transcript::new(call.request.clone(), instance.engine);
+        transcript.tariff = call.bill.tariff;
         let mut source = Source::new(call, instance.clone(), reply);
         let first = match timeout(call.shared.config.keep_alive, source.receive()).await {
             Ok(received) => {
@@ -270,8 +284,9 @@ async fn attempt(call: &Call, instance: &Arc<Instance>) -> io::Result<Attempt> {
     let mut memory = call.memory.another();
     let (mut body, mut counts) = (reply.read_all(&mut memory).await?, None);
     if status.is_success() {
-        let (request, engine) = (call.request.clone(), instance.engine);
-        (body, counts) = process(body.len(), move || inspect(&body, &request, engine)).await?;
+        let (request, engine, tariff) = (call.request.clone(), instance.engine, call.bill.tariff);
+        (body, counts) =
+            process(body.len(), move || inspect(&body, &request, engine, tariff)).await?;
     }
     let answer = Answer::Whole {
         status,
@@ -289,6 +304,7 @@ fn inspect(
     body: &[u8],
     request: &Request,
     engine: Engine,
+    tariff: Tariff,
 ) -> io::Result<(Vec<u8>, Option<Counts>)> {
     let text = json::decode_utf8(body);
     let mut answer =
@@ -296,12 +312,16 @@ fn inspect(
     if is_abandoned(&answer) {
         return Err(io::Error::other("the engine abandoned the answer"));
     }
-    let counts = (request.route != Route::CountTokens).then(|| Counts {
-        usage: Usage::of(&answer, request.route).unwrap_or_default(),
-        text: request
-            .size
-            .lacks_total_on(engine)
-            .then(|| answer.objects("choices").iter().map(output).collect()),
+    let counts = (request.route != Route::CountTokens).then(|| {
+        let usage = Usage::of(&answer, request.route).unwrap_or_default();
+        let lacks_total = request.size.lacks_total_on(engine);
+        let text = lacks_total.then(|| answer.objects("choices").iter().map(output).collect());
+        let is_exact = usage.prompt > 0 && !lacks_total;
+        Counts {
+            usage,
+            text,
+            cost: is_exact.then(|| tariff.add_cost(usage, &mut answer)).flatten(),
+        }
     });
     label(&mut answer, request);
     Ok((answer.text().into(), counts))

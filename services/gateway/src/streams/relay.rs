@@ -15,6 +15,8 @@ use crate::{
         usage::Usage,
     },
     failure::Failure,
+    receipts::receipt::Ending,
+    responses::recorder::Recorder,
     routing::{attempts::status_error, dispatch::Call},
     streams::{resume::resume, source::Source, transcript::Transcript},
 };
@@ -37,6 +39,8 @@ pub(crate) struct Relay {
     is_cut_off: bool,
     /// Whether an engine has sent the whole answer.
     is_complete: bool,
+    /// Set if the answer is a response to store.
+    pub(crate) recorder: Option<Box<Recorder>>,
 }
 
 impl Relay {
@@ -57,6 +61,7 @@ impl Relay {
             delivered_bytes: 0,
             is_cut_off: false,
             is_complete: false,
+            recorder: None,
         }
     }
 
@@ -64,8 +69,10 @@ impl Relay {
     pub(crate) async fn next(&mut self) -> Option<Bytes> {
         loop {
             let bytes = self.advance().await?;
-            if !bytes.is_empty() {
-                return Some(bytes);
+            match &mut self.recorder {
+                _ if bytes.is_empty() => {}
+                Some(recorder) => return Some(Box::pin(recorder.events(bytes)).await),
+                None => return Some(bytes),
             }
         }
     }
@@ -102,7 +109,7 @@ impl Relay {
         if !self.call.bill.is_over && !self.call.bill.covers(produced, bound) {
             self.is_cut_off = true;
             if let Err(failure) = Box::pin(self.cover()).await {
-                self.source = None;
+                (self.source, self.call.bill.receipt.ending) = (None, Ending::OutOfFunds);
                 return Some(failure.event(self.call.request.route, events).into());
             }
             self.is_cut_off = false;
@@ -111,6 +118,7 @@ impl Relay {
         self.call.bill.deliver(self.transcript.delivered().usage);
         if let Some(mut source) = self.source.take_if(|source| source.is_done()) {
             (self.call.bill.is_over, self.is_complete) = (true, true);
+            self.call.bill.receipt.ending = Ending::Completed;
             self.call.bill.record_duration(self.started.elapsed().as_millis() as u64);
             _ = Box::pin(timeout(END_OF_BODY, source.reply.read())).await;
         }
@@ -174,8 +182,10 @@ impl Relay {
         self.call.give_up(&why);
         self.call.bill.forgive();
         self.transcript.take_back();
+        self.transcript.tariff = self.call.bill.tariff;
         let mut out = Vec::new();
         if self.transcript.complete(&mut out) {
+            self.call.bill.receipt.ending = Ending::Completed;
             return Some(out);
         }
         let route = self.call.request.route;
@@ -199,6 +209,7 @@ impl Relay {
             }
         }
         self.call.shared.metrics.interrupted.inc();
+        self.call.bill.receipt.ending = Ending::Interrupted;
         let message =
             "the model's instance stopped before the answer was complete; send the request again";
         Some(

@@ -20,7 +20,7 @@ use self::{
     splice::{Diverged, Splice, is_aborted},
 };
 use crate::{
-    billing::{meter::Meter, usage::Usage},
+    billing::{meter::Meter, tariff::Tariff, usage::Usage},
     json::{self, Object, Text, quote},
     request::Request,
     route::{Engine, Route},
@@ -62,6 +62,8 @@ pub(crate) struct Transcript {
     engine: Engine,
     /// The prompt, and the output that was delivered.
     pub(crate) usage: Usage,
+    /// The terms for the cost in the final usage.
+    pub(crate) tariff: Tariff,
     /// Whether `usage` includes every prompt.
     pub(crate) has_prompt: bool,
     /// The delivered output, as the inside of a JSON string, while the engine has not counted it. Until then, `usage` has
@@ -96,6 +98,7 @@ impl Transcript {
         Transcript {
             engine,
             usage: Usage::default(),
+            tariff: Tariff::default(),
             has_prompt: false,
             uncounted: String::new(),
             tokenized: (0, 0),
@@ -254,6 +257,7 @@ impl Transcript {
             self.identify(&mut chunk);
             chunk.set("choices", choices);
             usage.into_iter().for_each(|usage| chunk.set("usage", usage.to_json()));
+            self.add_cost(&mut chunk);
             sse::write(out, "", &chunk);
         };
         if !self.has_finish_reason {
@@ -321,6 +325,9 @@ impl Transcript {
             chunk.set("usage", "null");
         } else if reported.is_some() && (is_moved || !has_usage) {
             chunk.set("usage", self.usage.to_json());
+        }
+        if is_total {
+            self.add_cost(&mut chunk);
         }
         if is_moved {
             self.identify(&mut chunk);
@@ -396,6 +403,15 @@ impl Transcript {
             self.trace = None;
         }
         has_output
+    }
+
+    /// Adds the cost to a final usage, if the bill is certain to match it.
+    fn add_cost(&self, owner: &mut Object<'_>) {
+        // A prompt whose cached part is reported late has been billed as input, unless that costs more.
+        let [input, cached, _] = self.tariff.rates;
+        if self.has_prompt && self.uncounted.is_empty() && cached <= input {
+            self.tariff.add_cost(self.usage, owner);
+        }
     }
 
     fn note_prompt(&mut self) {

@@ -225,6 +225,7 @@ fn tenant_row(view: &Cluster, buyer: &Buyer) -> v1::CatalogTenant {
         credit_left_micros: convert::money(
             i128::from(buyer.spec.credit_micros) - buyer.owes_micros(),
         ),
+        responses_key: keys::responses_key(view, &buyer.spec.tenant).unwrap_or_default(),
         limits: Some(convert::token_limits_to_proto(*buyer.token_limits)),
         // A cluster without a secret has no API keys, so it serves no request.
         cache_salt: keys::cache_salt(view, &buyer.spec.tenant).unwrap_or_default(),

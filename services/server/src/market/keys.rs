@@ -1,5 +1,5 @@
 //! Derives keys from the market's secret: the signatures of quotes, the SSH keys of leases, the keys of inference
-//! engines, and the salts of their prompt caches.
+//! engines, the salts of their prompt caches, and the keys of stored Responses.
 //!
 //! Every replica derives the same keys, so they survive a change of leader and are not stored.
 
@@ -22,6 +22,11 @@ pub(crate) fn engine_key(view: &Cluster, instance: &Allocation) -> Option<String
 /// The value that separates a tenant's prompt cache from those of other tenants.
 pub(crate) fn cache_salt(view: &Cluster, tenant: &str) -> Option<String> {
     derive(view, &format!("cache salt {tenant}")).map(hex::encode)
+}
+
+/// The key with which gateways encrypt a tenant's stored Responses. Unlike the cache salt, it never reaches an engine.
+pub(crate) fn responses_key(view: &Cluster, tenant: &str) -> Option<Vec<u8>> {
+    derive(view, &format!("stored responses {tenant}")).map(|tag| tag.as_ref().to_vec())
 }
 
 /// The cluster's name in the identity of its batch store.

@@ -14,7 +14,10 @@ use tokio::{
 };
 use tonic::{Request, Response, Status};
 
-use super::shared::{Answers, answers};
+use super::{
+    market::invoice,
+    shared::{Answers, answers},
+};
 use crate::{
     auth::principal::{Principal, principal},
     convert,
@@ -104,6 +107,18 @@ impl v1::gateway_service_server::GatewayService for GatewayApi {
         };
         self.0.token_reports.fetch_add(1, Relaxed);
         Ok(Response::new(v1::ReportTokensResponse { reported }))
+    }
+
+    async fn read_token_charges(
+        &self,
+        request: Request<v1::GetInvoiceRequest>,
+    ) -> Result<Response<v1::ReadTokenChargesResponse>, Status> {
+        let (principal, view) = (principal(&request)?, self.0.read().await?);
+        let v1::GetInvoiceRequest { tenant, month } = request.get_ref();
+        let mut rows = invoice(&self.0, &principal, view, tenant, month).await?.rows;
+        rows.retain(|row| row.tokens.is_some());
+        rows.iter_mut().for_each(|row| row.records.clear());
+        Ok(Response::new(v1::ReadTokenChargesResponse { rows }))
     }
 }
 

@@ -149,6 +149,21 @@ pub(super) fn retained_month(view: &Cluster, text: &str) -> Result<(String, u64)
     Ok((month, from_ms))
 }
 
+/// A buyer's invoice for a month. The caller checks that `principal` may read it.
+pub(super) async fn invoice(
+    server: &Server,
+    principal: &Principal,
+    view: Arc<Cluster>,
+    tenant: &str,
+    month: &str,
+) -> Result<v1::Invoice, Status> {
+    let (buyer, (month, from_ms)) = (buyer(&view, tenant)?.id, retained_month(&view, month)?);
+    let replica = server.replica.clone();
+    let invoice = move || billing::query(&replica, |read| view.invoice(buyer, from_ms, read));
+    let invoice = limited(server, principal, Cost::Long, invoice).await??;
+    Ok(convert::invoice_to_proto(tenant, (&month, from_ms), invoice))
+}
+
 #[tonic::async_trait]
 impl v1::market_service_server::MarketService for MarketApi {
     async fn set_price(&self, request: Request<v1::SetPriceRequest>) -> Answer<v1::Traded> {
@@ -466,12 +481,8 @@ impl v1::market_service_server::MarketService for MarketApi {
     async fn get_invoice(&self, request: Request<v1::GetInvoiceRequest>) -> Answer<v1::Invoice> {
         let (principal, view) = (principal(&request)?, self.0.read_for(&request).await?);
         let tenant = one_tenant(&principal, &request.get_ref().tenant)?;
-        let (buyer, (month, from_ms)) =
-            (buyer(&view, &tenant)?.id, retained_month(&view, &request.get_ref().month)?);
-        let (seen, replica) = (view.clone(), self.0.replica.clone());
-        let invoice = move || billing::query(&replica, |read| seen.invoice(buyer, from_ms, read));
-        let invoice = limited(&self.0, &principal, Cost::Long, invoice).await??;
-        Ok(view.answer(convert::invoice_to_proto(&tenant, (&month, from_ms), invoice)))
+        let month = &request.get_ref().month;
+        Ok(view.answer(invoice(&self.0, &principal, view.clone(), &tenant, month).await?))
     }
 
     async fn read_billing(

@@ -76,11 +76,13 @@ pub(super) const PARTS: [Part; 17] = [
 
 /// The name, status and explanation of the data that no export contains.
 #[rustfmt::skip]
-pub(super) const NOT_INCLUDED: [(&str, &str, &str); 4] = [
+pub(super) const NOT_INCLUDED: [(&str, &str, &str); 6] = [
     ("task-logs", "not-exported", "logs are stored on the nodes; read them with `rowen logs JOB`"),
     ("secret-values", "not-exported", "only tasks can read the values of secrets"),
     ("key-and-token-secrets", "not-stored", "the cluster stores only their hashes"),
-    ("prompts-and-answers", "not-stored", "except for batch files, gateways store only the numbers of tokens"),
+    ("prompts-and-answers", "not-stored", "except for batch files and stored Responses, gateways store only the numbers of tokens"),
+    ("stored-responses", "not-exported", "if gateways store Responses, read each with GET /v1/responses/ID"),
+    ("receipts", "not-exported", "download them from a gateway with GET /v1/receipts/export"),
 ];
 
 impl Part {

@@ -39,7 +39,7 @@ pub(super) struct Stage {
 
 /// An API key.
 pub(super) struct Key {
-    id: u64,
+    pub(super) id: u64,
     pub(super) secret: String,
 }
 
@@ -83,10 +83,20 @@ impl Stage {
 
     /// Starts a gateway and waits until it serves the model. All keys that exist by then work.
     pub(super) async fn gateway(&self, name: &str) -> Result<Gateway> {
+        self.gateway_with(name, |gateway| gateway).await
+    }
+
+    /// Like [`Self::gateway`], with other settings.
+    pub(super) async fn gateway_with(
+        &self,
+        name: &str,
+        configure: impl FnOnce(Gateway) -> Gateway,
+    ) -> Result<Gateway> {
         let mut gateway = self.cluster.gateway(name)?;
         if let Some(program) = &self.program {
             gateway = gateway.program(program);
         }
+        gateway = configure(gateway);
         // The requests of this key are billed separately from those that are measured.
         let probe = self.key(&format!("probe-{name}"), None).await?;
         gateway.start().await?;

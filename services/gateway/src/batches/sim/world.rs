@@ -256,9 +256,10 @@ impl Client {
             let caller = Caller { tenant: catalog.tenants[&key.tenant].clone(), key };
             ((caller, catalog.models[&request.model].clone()), catalog.engine_of(&request.model))
         };
-        let bill =
-            Bill::open(&shared, parties, engine, &request, &mut HeaderMap::new()).await.unwrap();
-        let (number, memory) = (shared.next_request_number(), shared.buffers.reserve(""));
+        let ((number, id), memory) = (shared.next_request(), shared.buffers.reserve(""));
+        let bill = Bill::open(&shared, parties, engine, (id, &request), &mut HeaderMap::new())
+            .await
+            .unwrap();
         let call = Call::new(shared, request, (HeaderMap::new(), number), bill, memory);
         match forward(call, &mut HeaderMap::new()).await {
             Ok(Answer::Whole { status, .. }) => status.is_success(),

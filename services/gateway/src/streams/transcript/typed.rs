@@ -64,8 +64,15 @@ impl Transcript {
         }
         if let Some(mut inner) = inner {
             label(&mut inner, &self.request);
+            if matches!(kind, "response.completed" | "response.incomplete") {
+                self.add_cost(&mut inner);
+            }
             let mut object = original.clone();
             object.set(key, inner.text());
+            sse::write(out, event, &object);
+        } else if kind == "message_delta" {
+            let mut object = original.clone();
+            self.add_cost(&mut object);
             sse::write(out, event, &object);
         } else {
             out.extend_from_slice(event.as_bytes());

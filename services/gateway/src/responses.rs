@@ -1,0 +1,96 @@
+//! Stores Responses, so that `previous_response_id` and `item_reference` work with any engine and at any gateway.
+//!
+//! Engines store nothing. Before a request is validated and priced, `conversation` replaces its references with the
+//! items in `storage`. The `recorder` gives the answer `names` that lead back to it, and stores it before it ends.
+
+pub(crate) mod conversation;
+pub(crate) mod names;
+pub(crate) mod recorder;
+pub(crate) mod storage;
+
+use std::{collections::BTreeMap, sync::Arc};
+
+use bytes::Bytes;
+use futures::{StreamExt as _, TryStreamExt as _, stream};
+use http::request::Parts;
+use serde_json::json;
+
+use self::{
+    conversation::{References, expand},
+    names::Names,
+    recorder::Recorder,
+    storage::{Part, Storage},
+};
+use crate::{
+    batches::api::{Reply, segments},
+    billing::admission::Caller,
+    buffers::{Reservation, process},
+    failure::Failure,
+    request_id::RequestId,
+};
+
+const READS_AT_ONCE: usize = 8;
+
+/// Returns the body with the whole conversation, and a recorder if the response is to be stored. `memory` covers the body.
+pub(crate) async fn prepare(
+    storage: &Arc<Storage>,
+    caller: &Caller,
+    id: RequestId,
+    body: Bytes,
+    memory: &mut Reservation,
+) -> Result<(Bytes, Option<Box<Recorder>>), Failure> {
+    let (copy, limit) = (body.clone(), storage.shared.config.max_body_bytes);
+    let Some(references) = process(body.len(), move || References::read(&copy)).await? else {
+        return Ok((body, None));
+    };
+    let load = |(id, part)| async move {
+        Ok::<_, Failure>(((id, part), storage.load(caller, id, part).await?))
+    };
+    let mut loads = stream::iter(references.objects()).map(load).buffer_unordered(READS_AT_ONCE);
+    let (mut found, mut bytes, mut extra) = (BTreeMap::new(), body.len(), memory.another());
+    while let Some((name, text)) = loads.try_next().await? {
+        bytes += text.as_ref().map_or(0, Bytes::len);
+        // A response also has members other than its items, so more than one body may have to be read.
+        if bytes > 2 * limit {
+            return Err(Failure::too_large(limit));
+        }
+        extra.resize(bytes)?;
+        found.extend(text.map(|text| (name, text)));
+    }
+    let References { previous, is_stored, .. } = references;
+    let (body, input) = process(bytes, move || expand(&body, previous, &found, limit)).await?;
+    memory.resize(body.len())?;
+    extra.resize(input.len())?;
+    let recorder =
+        || Recorder::new(storage.clone(), caller.clone(), Names::new(id, previous), input, extra);
+    Ok((body.into(), is_stored.then(recorder).map(Box::new)))
+}
+
+/// Serves `/v1/responses/ID`.
+pub(crate) async fn serve(
+    storage: &Storage,
+    caller: &Caller,
+    head: &Parts,
+) -> Result<Reply, Failure> {
+    let (method @ ("GET" | "DELETE"), &[_, name]) = (head.method.as_str(), &segments(head)[..])
+    else {
+        return Err(Failure::unknown_url(head));
+    };
+    let missing = || {
+        Failure::new(
+            404,
+            "not_found",
+            "the response was not stored, or has expired or been deleted",
+        )
+    };
+    let id = RequestId::parse(name, names::PREFIX).ok_or_else(missing)?;
+    let response = storage.load(caller, id, Part::Response).await?.ok_or_else(missing)?;
+    if method == "DELETE" {
+        storage.delete(caller, id).await?;
+        return Ok(Reply::Json(json!({"id": name, "object": "response.deleted", "deleted": true})));
+    }
+    let (bytes, mut memory) = (response.len(), storage.shared.buffers.reserve(&caller.key.tenant));
+    memory.resize(bytes)?;
+    let body = stream::iter([Ok(memory.attach(response.into()))]);
+    Ok(Reply::Content("application/json", Some(bytes as u64), body.boxed()))
+}
