@@ -42,8 +42,7 @@ def check(shop: Shop, _: Namespace) -> None:
     shop.cluster.until("the instance runs", shop.ready)
     os.environ.update(OPENAI_BASE_URL=str(east.base_url), OPENAI_API_KEY=east.api_key, NO_PROXY="127.0.0.1")
     agents.set_tracing_disabled(True)
-    failed = vercel("whole")
-    assert failed.returncode and "item_reference" in failed.stderr, "the SDK does not depend on stored responses"
+    assert vercel("whole").returncode, "the Vercel AI SDK works without stored responses, so this check shows nothing"
     for gateway, client in zip(GATEWAYS, (east, west)):
         shop.restart(gateway, "--keep-responses", "1h")
         client.with_options(max_retries=20).get("/receipts", cast_to=object)

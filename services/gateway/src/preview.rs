@@ -48,7 +48,8 @@ pub fn receipt_range(query: &str) -> Option<std::ops::Range<u64>> {
 /// Returns the events for the client and, unless the gateway would reject the request, its body and its stored input.
 pub fn continue_response(events: &[u8], body: &[u8]) -> (Vec<u8>, Option<(String, String)>) {
     let id = RequestId::parse(&"0".repeat(32), "").expect("it has 32 digits");
-    let (events, response) = Names::new(id, None).events(Bytes::copy_from_slice(events));
+    let (events, response) =
+        Names::new(id, None, "null".into()).events(Bytes::copy_from_slice(events));
     let found = response
         .into_iter()
         .flat_map(|it| [((id, Part::Response), it.into()), ((id, Part::Input), "[]".into())]);

@@ -57,12 +57,19 @@ pub(crate) async fn prepare(
         extra.resize(bytes)?;
         found.extend(text.map(|text| (name, text)));
     }
-    let References { previous, is_stored, .. } = references;
+    let References { previous, model, is_stored, .. } = references;
     let (body, input) = process(bytes, move || expand(&body, previous, &found, limit)).await?;
     memory.resize(body.len())?;
     extra.resize(input.len())?;
-    let recorder =
-        || Recorder::new(storage.clone(), caller.clone(), Names::new(id, previous), input, extra);
+    let recorder = || {
+        Recorder::new(
+            storage.clone(),
+            caller.clone(),
+            Names::new(id, previous, model),
+            input,
+            extra,
+        )
+    };
     Ok((body.into(), is_stored.then(recorder).map(Box::new)))
 }
 

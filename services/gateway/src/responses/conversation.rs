@@ -23,6 +23,8 @@ pub(crate) struct References {
     /// The responses that contain the referenced items.
     owners: BTreeSet<RequestId>,
     pub(super) is_stored: bool,
+    /// The JSON text of the model's name.
+    pub(super) model: String,
 }
 
 impl References {
@@ -48,7 +50,8 @@ impl References {
             return Err(Failure::invalid("input", message));
         }
         let is_used = is_stored || previous.is_some() || !owners.is_empty();
-        Ok(is_used.then_some(References { previous, owners, is_stored }))
+        let model = fields.get("model").unwrap_or("null").into();
+        Ok(is_used.then_some(References { previous, owners, is_stored, model }))
     }
 
     /// The objects that [`expand`] needs.
@@ -83,12 +86,15 @@ pub(crate) fn expand(
     let message = message.map(|text| format!(r#"{{"role":"user","content":{text}}}"#));
     all.extend(message.as_deref());
     let mut is_changed = previous.is_some();
-    for item in items(fields.get("input")) {
+    let own =
+        Vec::from_iter(items(fields.get("input")).into_iter().map(|item| (item, with_type(item))));
+    for (item, typed) in &own {
         let id = reference(item);
-        is_changed |= id.is_some();
-        all.push(
-            id.map_or(Ok(item), |id| by_id.get(&id).copied().ok_or_else(|| item_not_found(&id)))?,
-        );
+        is_changed |= id.is_some() || typed.is_some();
+        all.push(match id {
+            Some(id) => by_id.get(&id).ok_or_else(|| item_not_found(&id))?,
+            None => typed.as_deref().unwrap_or(item),
+        });
     }
     let others = body.len() - fields.get("input").map_or(0, str::len);
     if is_changed && others + all.iter().map(|item| item.len() + 1).sum::<usize>() > limit {
@@ -124,6 +130,15 @@ fn reference(item: &str) -> Option<String> {
         None => item.members().all(|(key, _)| matches!(key, "id" | "type")),
     };
     is_reference.then(|| item.decode("id").unwrap_or_default())
+}
+
+/// Adds the type to an assistant's message that lacks it. The API makes it optional, but llama.cpp requires it.
+fn with_type(item: &str) -> Option<String> {
+    let mut item = Object::parse(item).ok()?;
+    (item.get("type").is_none() && item.get("role") == Some("\"assistant\"")).then(|| {
+        item.set("type", "\"message\"");
+        item.text()
+    })
 }
 
 fn previous_not_found() -> Failure {

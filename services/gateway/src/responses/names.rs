@@ -1,7 +1,7 @@
 //! Replaces an engine's IDs for a response and its items. This module performs no I/O.
 //!
 //! Each new ID contains the request's ID, so an item is found without an index. Engines' own IDs can collide, and can differ
-//! between the events of a stream and its final response.
+//! between the events of a stream and its final response. It also adds the required members that llama.cpp's streams omit.
 
 use std::collections::BTreeMap;
 
@@ -20,6 +20,7 @@ pub(super) const PREFIX: &str = "resp_";
 pub(crate) struct Names {
     pub(super) id: RequestId,
     previous: Option<RequestId>,
+    model: String,
     /// The value of the response's member `store`.
     pub(super) is_stored: bool,
     /// The new ID and the `call_id` of each item that a stream has announced.
@@ -34,8 +35,15 @@ pub(super) fn owner(item_id: &str) -> Option<RequestId> {
 }
 
 impl Names {
-    pub(crate) fn new(id: RequestId, previous: Option<RequestId>) -> Names {
-        Names { id, previous, is_stored: true, items: Vec::new(), positions: BTreeMap::new() }
+    pub(crate) fn new(id: RequestId, previous: Option<RequestId>, model: String) -> Names {
+        Names {
+            id,
+            previous,
+            model,
+            is_stored: true,
+            items: Vec::new(),
+            positions: BTreeMap::new(),
+        }
     }
 
     /// Renames an answer that is not streamed. Returns it for the client, and for the storage.
@@ -69,6 +77,13 @@ impl Names {
         let kind: String = event.decode("type").unwrap_or_default();
         if let Some(at) = event.get("item_id").and_then(|id| self.positions.get(id)) {
             event.set("item_id", self.items[*at].0.clone());
+            set_default(event, "output_index", at.to_string());
+            if ["response.content_part.", "response.output_text.", "response.reasoning_text."]
+                .iter()
+                .any(|it| kind.starts_with(it))
+            {
+                set_default(event, "content_index", "0".into());
+            }
         }
         if let Some(mut item) = event.object("item") {
             let at = self.position(&item).filter(|_| kind != "response.output_item.added");
@@ -76,6 +91,7 @@ impl Names {
             self.rename(&mut item, at);
             let text = item.text();
             event.set("item", text);
+            set_default(event, "output_index", at.to_string());
         }
         let response = self.response(event.object("response")?);
         let is_last = matches!(&*kind, "response.completed" | "response.incomplete");
@@ -99,6 +115,9 @@ impl Names {
         if !output.is_empty() {
             response.set("output", json::list(&output, 0));
         }
+        set_default(&mut response, "output", "[]".into());
+        set_default(&mut response, "created_at", (self.id.unix_ms() / 1_000).to_string());
+        set_default(&mut response, "model", self.model.clone());
         let name = |id| format!("\"{PREFIX}{id}\"");
         response.set("id", name(self.id));
         response.set("previous_response_id", self.previous.map_or("null".into(), name));
@@ -134,6 +153,12 @@ impl Names {
     }
 }
 
+fn set_default(object: &mut Object<'_>, key: &'static str, value: String) {
+    if object.get(key).is_none() {
+        object.set(key, value);
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use serde_json::{Value, json};
@@ -152,7 +177,7 @@ mod tests {
         ];
         let id = RequestId::new(1, 2, 3);
         let stream: String = events.iter().map(|event| format!("data: {event}\n\n")).collect();
-        let (sent, last) = Names::new(id, None).events(stream.into());
+        let (sent, last) = Names::new(id, None, quote("m")).events(stream.into());
         assert!(String::from_utf8(sent).unwrap().contains(&format!(r#""item_id":"fc_{id}0000""#)));
         let last: Value = serde_json::from_str(&last.unwrap()).unwrap();
         assert_eq!(
