@@ -22,7 +22,7 @@ pub struct ModelDetails {
     hugging_face_id: Option<String>,
     quantization: Option<Quantization>,
     /// Used until an instance has reported its own.
-    context_length: Option<std::num::NonZeroU32>,
+    context_length: Option<u32>,
     supported_parameters: Option<Vec<String>>,
     datacenters: Vec<Datacenter>,
     /// Zero data retention.
@@ -84,9 +84,7 @@ fn describe(model: &Model, details: &ModelDetails, context: Option<u64>, retains
     let mut cached = price("cached_prompt", &cached);
     cached["implicit"] = true.into();
     let mut input = json!({"type": "text", "pricing": [price("prompt", &prompt), cached]});
-    if let Some(tokens) =
-        context.filter(|it| *it > 0).or(details.context_length.map(|it| it.get().into()))
-    {
+    if let Some(tokens) = context.or(details.context_length.map(u64::from)).filter(|it| *it > 0) {
         input["supported_inputs"] =
             json!({"max_context_length": {"value": tokens, "unit": "token"}});
     }
