@@ -97,10 +97,12 @@ fn start_with(
     for (local, env) in spec.processes.iter_mut().enumerate() {
         env.insert("LOCAL_RANK".to_string(), local.to_string());
     }
+    // Tests compare this time with the end of the lease, so it must not be later than its start.
+    let started = Instant::now();
     renew(folder.path(), lease_ms);
     json_file::write(&folder.path().join(SPEC_FILE), &spec).unwrap();
     command.arg("shim").arg(folder.path()).stdin(Stdio::null());
-    Task { child: command.spawn().unwrap(), folder, started: Instant::now() }
+    Task { child: command.spawn().unwrap(), folder, started }
 }
 
 pub(crate) fn renew(dir: &Path, lease_ms: u64) {
