@@ -136,9 +136,12 @@ class Subnet:
     def is_loaded(self) -> bool:
         return self.current is not None and self.current[1] | FULL in read_table("--Direct", "0")
 
-    def unverified(self, nodes: dict[str, list[int]], keys: Keys, owner: int, timeout_s: float) -> set[str]:
-        """Waits until OpenSM has applied the file to these nodes, and returns the nodes for which it has not."""
-        deadline, left = time.monotonic() + timeout_s, set(nodes)
+    def verify(self, left: dict[str, list[int]], keys: Keys, owner: int, timeout_s: float) -> None:
+        """Waits until OpenSM has applied the file to these nodes, and removes each node for which it has.
+
+        Each node is reported at once, so that a large fabric makes progress even if Rowen stops the run.
+        """
+        deadline = time.monotonic() + timeout_s
         while not self.is_loaded():
             if time.monotonic() >= deadline:
                 raise HookError(f"OpenSM has not applied {self.file}; check that it is the master and reads this file")
@@ -147,14 +150,14 @@ class Subnet:
             routes = discover()
             for name in sorted(left):
                 # OpenSM programs a disconnected port before it activates the port. A buyer needs at least one port.
-                tables = [(address, keys.get(guid)) for guid in nodes[name] for address in routes.get(guid, [])]
-                is_needed = any(keys.get(guid, owner) != owner for guid in nodes[name])
+                tables = [(address, keys.get(guid)) for guid in left[name] for address in routes.get(guid, [])]
+                is_needed = any(keys.get(guid, owner) != owner for guid in left[name])
                 if (tables or not is_needed) and all(has_key(address, key) for address, key in tables):
-                    left.remove(name)
+                    del left[name]
+                    print(f"done {name}", flush=True)
             if not left or time.monotonic() >= deadline:
                 break
             time.sleep(0.5)
-        return left
 
 
 def apply(options: argparse.Namespace, request: dict[str, Any]) -> bool:
@@ -178,27 +181,25 @@ def apply(options: argparse.Namespace, request: dict[str, Any]) -> bool:
     if options.standby:
         subnet.write(keys)
         return True
-    wrong = set(to_verify)
     try:
         if previous == keys and subnet.is_loaded():
-            wrong = subnet.unverified(to_verify, keys, owner, 0)
-        if previous != keys or wrong or not subnet.is_loaded():
+            subnet.verify(to_verify, keys, owner, 0)
+        if previous != keys or to_verify or not subnet.is_loaded():
             subnet.write(keys)
             subnet.reload()
-            wrong = subnet.unverified(to_verify, keys, owner, options.timeout)
+            subnet.verify(to_verify, keys, owner, options.timeout)
     finally:
         # Only the failed nodes return to the previous file, because Rowen proceeds with the others. A port that must be
         # in no partition stays there, and an invalid file is never restored.
-        undone = {guid for name in wrong for guid in to_verify[name] if guid in keys and guid not in fixed}
+        undone = {guid for guids in to_verify.values() for guid in guids if guid in keys and guid not in fixed}
         is_written = subnet.current is not None and subnet.current[0] == keys
         if is_written and previous is not None and any(previous.get(guid) != keys[guid] for guid in undone):
             kept = {guid: key for guid, key in keys.items() if guid not in undone}
             subnet.write(kept | {guid: previous[guid] for guid in undone if guid in previous})
             subnet.reload()
-    for name in sorted(wrong):
-        print(f"{name} has wrong partition tables, or no connected port", file=sys.stderr)
-    print("".join(f"done {name}\n" for name in to_verify if name not in wrong), end="")
-    return not wrong and not failed
+    for name in sorted(to_verify):
+        print(f"{name} has wrong partition tables or no connected port, or OpenSM has `part_enforce off`", file=sys.stderr)
+    return not to_verify and not failed
 
 
 def main() -> int:

@@ -23,7 +23,7 @@ class Scenario:
         self.cluster, self.fabric, self.index = cluster, Fabric(cluster), 0
         self.guids = {name: [self.fabric.guids[name, rail] for rail in RAILS] for name in NODES}
 
-    def call(self, *flags: str, index: int = 0, **keys: str | None) -> subprocess.CompletedProcess[str]:
+    def call(self, *flags: str, index: int = 0, limit_s: int = 0, **keys: str | None) -> subprocess.CompletedProcess[str]:
         """Runs the hook, which must verify the nodes in `keys`. The other nodes belong to the owner."""
         self.index += 1
         nodes = [
@@ -32,15 +32,15 @@ class Scenario:
         ]
         request = json.dumps({"version": [1, index or self.index], "owner_pkey": "0x0001", "nodes": nodes})
         env = self.cluster.env | {"LD_PRELOAD": self.fabric.library}
-        words = [HOOK, *self.fabric.flags, "--timeout", 5, *flags]
+        words = ["timeout", limit_s, HOOK, *self.fabric.flags, "--timeout", 5, *flags]
         return run(*words, stdin=request, env=env, cwd=self.cluster.directory, good=None)
 
     def succeeds(self, *flags: str, **keys: str | None) -> None:
-        done = self.call(*flags, index=0, **keys)
+        done = self.call(*flags, index=0, limit_s=0, **keys)
         check(done.returncode == 0, f"the hook failed: {done.stderr}")
 
     def fails(self, error: str, stdout: str = "", index: int = 0, **keys: str | None) -> None:
-        done = self.call(index=index, **keys)
+        done = self.call(index=index, limit_s=0, **keys)
         check((done.returncode, done.stdout) == (1, stdout) and error in done.stderr, f"expected {error!r}: {done}")
 
     def shows(self, host: str, *entries: int) -> None:
@@ -77,6 +77,13 @@ class Scenario:
         self.shows("n1", 0x9000, LIMITED)
         self.succeeds(n1="0x1001")
         self.shows("n1", 0x9001, LIMITED)
+
+        print("a run that is killed has reported the nodes that it verified")
+        self.guids["absent"] = ["0xabcd"]
+        killed = self.call("--timeout", "60", limit_s=5, n1="0x1001", absent="0x1001")
+        check((killed.returncode, killed.stdout) == (124, "done n1\n"), f"no progress: {killed}")
+        del self.guids["absent"]
+        self.succeeds(n1="0x1001")
 
         print("a node without a connected port fails alone")
         self.guids["absent"] = ["0xabcd"]
