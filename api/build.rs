@@ -26,6 +26,7 @@ const FILES: &[&str] = &[
     "rowen/v1/queue.proto",
     "rowen/v1/queue_description.proto",
     "rowen/v1/session.proto",
+    "rowen/v1/team.proto",
 ];
 
 /// The interfaces of the kubelet and the container runtime. Each is a package of its own.
@@ -60,6 +61,7 @@ const PUBLIC: &[&str] = &[
     "ListKeysResponse",
     "ListLeasesResponse",
     "ListModelsResponse",
+    "ListMembersResponse",
     "ListOffersResponse",
     "ListPricesResponse",
     "ListSecretsResponse",
@@ -68,6 +70,8 @@ const PUBLIC: &[&str] = &[
     "LoginResponse",
     "LogoutResponse",
     "MarketRules",
+    "MemberChanged",
+    "Privacy",
     "Replica",
     "ReplicaOf",
     "Sale",

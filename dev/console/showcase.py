@@ -79,7 +79,8 @@ def busy(directory: Path) -> Iterator[Cluster]:
 def pages(cluster: Cluster) -> dict[str, str]:
     """Returns a name and a path below /console/ for every page that the cluster's operator can open."""
     names = ("fleet", "health", "jobs", "submit", "queues", "timeline", "models", "market", "sign-in")
-    added = "idle reservations prices earnings tokens playground batches prices/gpu prices/model health/rules".split()
+    added = "idle reservations prices earnings tokens playground batches requests prices/gpu prices/model".split()
+    added.append("health/rules")
     forms = [f"new-{kind}" for kind in ("queue", "reservation", "check", "buyer", "token", "key")]
     paths = {name.replace("/", "-"): name for name in (*names, *added)}
     paths |= {"overview": "", "quote": "quote?gpus=8", "jobs-no-match": "jobs?q=missing", "not-found": "jobs/999"}
@@ -101,6 +102,8 @@ def pages(cluster: Cluster) -> dict[str, str]:
         "job-search": f"jobs/{ids['pretrain-70b']}/search?q=step+1200",
         "job-terminal": f"jobs/{ids['notebook']}/terminal",
         "idle": "idle?for=1s",
+        "team": "team/acme",
+        "team-invite": "team/acme/invite",
         "queue-edit": "queues/product/edit",
         "queue-remove": "queues/product/remove",
         "check-edit": "checks/ecc/edit",
@@ -191,6 +194,7 @@ def _add_jobs(cluster: Cluster) -> None:
 def _add_sales(cluster: Cluster) -> None:
     open_market(cluster, "acme")
     cluster.client().api.invite_buyer("acme")
+    cluster.run("member", "invite", "ann", "--admin", "--tenant", "acme")
     for model, kind, price in (("H100", "spot", "1.40"), ("H100", "reserved", "2.60"), ("GB200", "on-demand", "7.50")):
         cluster.run("price", "set", model, "--kind", kind, "--per-gpu-hour", price)
     leases = cluster.client().leases

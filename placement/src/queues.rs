@@ -84,7 +84,8 @@ impl<'a> Queues<'a> {
         for queue in self.view.queue_line(&spec.queue) {
             let given = self.given.entry(queue.id).or_default();
             gpus.iter().for_each(|(model, gpus)| *given.entry(model.clone()).or_default() += gpus);
-            *self.given_to_user.entry((queue.id, spec.user.clone())).or_default() += count;
+            *self.given_to_user.entry((queue.id, spec.counted_user().into_owned())).or_default() +=
+                count;
         }
         if self.has_limits() {
             let until_ms = End::of_new(spec, from_ms).unwrap_or(NEVER);
@@ -114,7 +115,7 @@ impl<'a> Queues<'a> {
         for queue in self.view.queue_line(&spec.queue) {
             let (all, users) = self.host_ms.entry(queue.id).or_default();
             *all += gpu_ms;
-            *users.entry(spec.user.clone()).or_default() += gpu_ms;
+            *users.entry(spec.counted_user().into_owned()).or_default() += gpu_ms;
         }
     }
 
@@ -214,8 +215,8 @@ impl<'a> Queues<'a> {
     /// The limit for the job's user that `gpus` more would exceed.
     pub(crate) fn over_user_limit(&self, spec: &JobSpec, gpus: u64) -> Option<Why> {
         self.view.queue_line(&spec.queue).into_iter().find_map(|queue| {
-            let more_gpus = self.given_to(queue, &spec.user) + gpus;
-            let limit_gpus = queue.user_limit_passed(&spec.user, more_gpus)?;
+            let more_gpus = self.given_to(queue, &spec.counted_user()) + gpus;
+            let limit_gpus = queue.user_limit_passed(&spec.counted_user(), more_gpus)?;
             Some(Why::OverUserLimit { queue: queue.id, limit_gpus, more_gpus: gpus })
         })
     }

@@ -169,6 +169,7 @@ impl Cluster {
             | Command::CommitPlan(_)
             | Command::AddToken { .. }
             | Command::RemoveToken(_)
+            | Command::Team(_)
             | Command::RevokeCertificates { .. }
             | Command::EndsTold(_)
             | Command::MailSent(_)
@@ -211,6 +212,7 @@ impl Cluster {
             Command::EndsTold(number) => self.ends_told(*number),
             Command::Pods(command) => self.pod_command(command, &entry.principal, outcome),
             Command::Visit(report) => report.apply(self, outcome),
+            Command::Team(command) => command.apply(self, &entry.principal),
             Command::Partitions(command) => {
                 command.apply(self);
                 Ok(Reply::Done)

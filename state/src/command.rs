@@ -240,6 +240,8 @@ pub enum Command {
     Idle(crate::IdleReport),
     /// The visit of a guest node has advanced.
     Visit(crate::VisitReport),
+    /// Changes a buyer's members or its privacy.
+    Team(crate::TeamCommand),
     /// Manages the InfiniBand partitions of leases.
     Partitions(crate::PartitionCommand),
 }
@@ -298,6 +300,13 @@ impl Command {
                 Feature::RoleSettings
             }
             Command::Visit(_) => Feature::Guests,
+            Command::Team(_) => Feature::Members,
+            Command::AddToken { token, .. } if *token.is_member => Feature::Members,
+            Command::AddToken { token, .. }
+                if token.role == Role::Payments || token.daily_cap_micros.is_some() =>
+            {
+                Feature::Prepayment
+            }
             Command::Partitions(_) => Feature::Partitions,
             Command::Pods(
                 crate::PodCommand::Replace(..)
@@ -559,7 +568,7 @@ pub enum Reply {
     Lease(LeaseId),
     /// The ID of the API key.
     Key(KeyId),
-    /// The number of confirmed keys, of a gateway's last applied report, or of a new step.
+    /// The number of confirmed keys, of new payments, of a gateway's last applied report, or of a new step.
     Count(u64),
     /// The result of each job of [`Command::SubmitJobs`]. `None`: its request ID was already used for another command.
     Jobs(Vec<Result<Option<JobId>, Refusal>>),

@@ -92,6 +92,11 @@ impl Hosting {
     /// The feature that a cluster needs to store this command.
     pub(crate) fn needs(&self) -> Feature {
         match self {
+            Hosting::CreateKey { settings: change, .. } | Hosting::SetKey { change, .. }
+                if change.no_wait.or(*change.inference_only).is_some() =>
+            {
+                Feature::Members
+            }
             Hosting::ReplaceInstance { .. } | Hosting::RollBack { .. } => Feature::InstanceTests,
             Hosting::Batch(BatchCommand::AdoptStore(_) | BatchCommand::AwaitFunds { .. }) => {
                 Feature::SharedBatches

@@ -41,6 +41,7 @@ mod requests;
 mod roles;
 mod rules;
 mod steps;
+mod teams;
 mod timing;
 mod verify;
 
@@ -118,9 +119,9 @@ pub use market::{
     Adjustment, Billed, BillingRecord, Buyer, BuyerChange, BuyerSpec, Charges, Discount, Fact,
     Invoice, InvoiceRow, JobTime, LEASED_QUEUE, Labels, Lease, LeaseKind, LeasePhase, Ledger,
     Market, MarketRules, MissingRecords, Order, Payment, Price, Promise, QUOTE_MS, RateLimits,
-    ReadSegment, SEGMENT_RECORDS, SaleRules, Segment, SegmentFile, Ssh, SshEnd, Step, Tariff,
-    Tenure, TenureStage, Throughput, ThroughputCharge, TokenCharge, TokenCounts, TokenLimits,
-    TokenPrice, TokenRates, TokenSum, TokenType, Trade, Wish, micros, tier_name,
+    ReadSegment, Remittance, SEGMENT_RECORDS, SaleRules, Segment, SegmentFile, Ssh, SshEnd, Step,
+    Tariff, Tenure, TenureStage, Throughput, ThroughputCharge, TokenCharge, TokenCounts,
+    TokenLimits, TokenPrice, TokenRates, TokenSum, TokenType, Trade, Wish, micros, tier_name,
 };
 pub use meta::{Ends, FailureCounts, Meta};
 pub use nodes::allocation::{
@@ -165,5 +166,6 @@ pub use steps::workers::{Worker, Workers};
 pub use steps::{
     JobKind, JobStep, LIVE_STEPS, STEP_TASKS_PER_WORKER, StepCommand, StepId, StepPart, StepSpec,
 };
+pub use teams::{TeamChange, TeamCommand, TeamMember};
 pub use timing::{InForce, MAX_NODE_LEASE_MS, Timing};
 pub use verify::{Check, Violation};

@@ -8,6 +8,7 @@ mod charges;
 mod gpu_hours;
 mod invoice;
 mod lease;
+mod payments;
 mod price;
 mod promises;
 mod sale_rules;
@@ -27,6 +28,7 @@ pub use charges::Charges;
 pub use gpu_hours::JobTime;
 pub use invoice::{Invoice, InvoiceRow, Payment};
 pub use lease::{Labels, Lease, LeasePhase, Order, Ssh, SshEnd, Step, Tenure, TenureStage};
+pub use payments::Remittance;
 pub use price::{Discount, LeaseKind, Price, Tariff, micros};
 pub(crate) use promises::Listed;
 pub use promises::{Promise, Wish};
@@ -118,6 +120,8 @@ pub enum Trade {
     EventsDelivered(u64),
     /// Adds or changes a buyer together with its account and limits, or changes nothing.
     ChangeBuyer(BuyerChange),
+    /// Books a payment or a refund for the buyer with this name, unless its reference is known.
+    Remit(String, Remittance),
 }
 
 impl Trade {
@@ -137,6 +141,8 @@ impl Trade {
             }
             Trade::Buy(order) if *order.shrinks => Feature::ShrinkingLeases,
             Trade::SetAccount { .. } | Trade::SetSecret(_) => Feature::SaleRules,
+            Trade::Remit(..) => Feature::Prepayment,
+            Trade::ChangeBuyer(change) if change.low_micros.is_some() => Feature::Prepayment,
             Trade::ChangeBuyer(BuyerChange { limits: Some(limits), .. })
                 if limits.storage_mib.is_some() || *limits.batches_are_off =>
             {
@@ -287,12 +293,15 @@ pub struct BuyerChange {
     pub address: Option<String>,
     /// See [`Buyer::token_limits`].
     pub limits: Option<TokenLimits>,
+    /// See [`Buyer::low_micros`].
+    pub low_micros: Since<6, Option<Option<u64>>>,
 }
 
 impl BuyerChange {
     /// Checks the optional fields.
     pub fn validate(&self) -> Result<(), FieldError> {
         check_account(self.approved_micros, self.address.as_deref())?;
+        rules::range("low_credit", self.low_micros.flatten().unwrap_or(0), 0, MAX_MICROS)?;
         self.limits.as_ref().map_or(Ok(()), TokenLimits::validate)
     }
 }
@@ -322,12 +331,32 @@ pub struct Buyer {
     pub approved_micros: Since<4, u64>,
     /// The lines below the buyer's name on invoices.
     pub address: Since<4, String>,
-    /// Whether less than a tenth of the credit is left.
+    /// Whether less than [`Buyer::low_below_micros`] is left.
     pub is_low: Since<4, bool>,
     /// The cost of the tokens that are not in a billing record yet, in trillionths of a dollar.
     pub open_token_picos: Since<4, u128>,
     /// The operator's limits on the use of hosted models.
     pub token_limits: Since<5, TokenLimits>,
+    /// The operator's threshold for the warning about low credit.
+    pub low_micros: Since<6, Option<u64>>,
+    /// The credit that was left right after the latest payment.
+    pub funded_micros: Since<6, i128>,
+    /// Whether the buyer has turned off stored Responses.
+    pub stores_no_responses: Since<6, bool>,
+}
+
+impl Buyer {
+    /// The credit limit minus the balance. It is negative if the buyer has exceeded the limit.
+    pub fn left_micros(&self) -> i128 {
+        i128::from(self.spec.credit_micros) - self.owes_micros()
+    }
+
+    /// The credit is low below this amount: by default, a tenth of the limit, or of the credit after the latest
+    /// payment if that is more.
+    pub fn low_below_micros(&self) -> i128 {
+        let tenth = (self.funded_micros.0.max(self.spec.credit_micros.into()) + 9) / 10;
+        self.low_micros.map_or(tenth, i128::from)
+    }
 }
 
 /// A payment, or a correction of what was billed.
@@ -341,6 +370,13 @@ pub struct Adjustment {
     pub is_payment: bool,
     /// The operator's reason.
     pub reason: String,
+}
+
+impl Adjustment {
+    pub(crate) fn check(micros: i64, reason: &str) -> Result<(), FieldError> {
+        line("reason", reason, 256)?;
+        rules::range("amount", micros.unsigned_abs(), 1, MAX_MICROS)
+    }
 }
 
 impl Cluster {

@@ -62,6 +62,12 @@ def test_an_invited_buyer_gets_a_first_token_without_the_command_line(new_tab, s
     until(lambda: shop.json("invoice", "--tenant", "newco")["total_micros"] == cost)
     operator.open("earnings")
     operator.shows("#invoices", f"${cost / 10**6:.6f}".rstrip("0"))
+    guest.open("requests")
+    guest.send("Show")
+    guest.shows("#receipts", "completed")
+    assert guest.audit() == []
+    rows = csv.DictReader(guest.download(guest.page.get_by_role("button", name="Download the month")).splitlines())
+    assert sum(Decimal(row["cost"]) for row in rows) * 10**6 == cost
 
 
 def test_a_key_has_a_budget_streams_and_shows_its_use(new_tab, shop):
@@ -167,6 +173,51 @@ def test_a_buyer_who_is_invited_again_is_the_same_user(new_tab, shop):
     assert [shop.client(token=tab.copyable()).whoami()["user"] for tab in (first, second)] == ["again"] * 2
     second.page.reload()
     second.shows("h1", "Market")
+
+
+def test_an_administrator_adds_a_teammate_replaces_a_token_and_removes_the_teammate(new_tab, shop):
+    shop.run("buyer", "set", "crew", "--credit", "0")
+    shop.run("market", "set", "--seller", "Big <GPU> Co")
+    ann, bob = new_tab(shop), new_tab(shop)
+    ann.page.goto(shop.run("member", "invite", "ann", "--admin", "--tenant", "crew"))
+    ann.shows("#invitation", "from Big <GPU> Co, on the account of crew, as ann (administrator)")
+    ann.send("Continue")
+    first = ann.copyable()
+    ann.follow("Your team")
+    ann.follow("Invite a member")
+    ann.send("Create the invitation", {"Name": "bob"})
+    link = ann.copyable()
+    bob.page.goto(link)
+    bob.send("Continue")
+    token = bob.copyable()
+    bob.page.goto(link)
+    bob.shows("[role=alert]", "was used")
+
+    ann.open("team/crew/ann/rotate")
+    ann.send("Replace the token")
+    assert shop.client(token=ann.copyable()).whoami()["user"] == "ann"
+    ann.follow("Back")
+    ann.shows(".who", "ann")
+    assert ann.audit() == []
+    shop.client(token=token).api.create_key({"name": "bobs"})
+    ann.open("team/crew/bob/remove")
+    ann.send("Remove")
+    ann.shows("#preview", re.compile("member bob.*revoke key bobs"))
+    ann.send("Confirm")
+    for revoked in (first, token):
+        with pytest.raises(rowen.RowenError, match="unknown"):
+            shop.client(token=revoked).whoami()
+
+
+def test_a_prepaid_buyer_sees_that_its_credit_is_low(new_tab, shop):
+    operator, tab = new_tab(shop), buyer(new_tab, shop, "prepaid", credit="0")
+    for _ in range(2):
+        operator.open("buyers/prepaid/adjust")
+        operator.send("Save", {"Amount, in dollars": "20", "Reference of the payment": "wire-7"})
+        operator.send("Confirm")
+    operator.shows(".notice", "already recorded")
+    shop.run("buyer", "correct", "prepaid", "19", "--reason", "setup")
+    tab.shows("#low-credit", "$1.00 of credit left")
 
 
 def test_the_job_form_names_the_hourly_price(new_tab, shop):

@@ -1,5 +1,6 @@
 """Who may use each page, form and terminal of a follower."""
 
+import contextlib
 import http.client
 import json
 import re
@@ -10,19 +11,20 @@ import pytest
 from clusters import until
 
 SOURCE = Path(__file__).resolve().parents[2] / "services/console/src"
-ROLES = ("viewer", "submitter", "auditor", "billing", "buyer", "operator")
+ROLES = ("viewer", "submitter", "auditor", "billing", "buyer", "operator", "admin")
 # The roles besides operators, written independently of the console's table. `<` marks a page, `>` an action, and a
-# path without a mark is a form, which is both.
+# path without a mark is a form, which is both. A buyer's `admin` may also do everything that `buyer` may.
 POLICY = {
     "viewer submitter auditor billing buyer": "< <timeline <models",
     "viewer submitter auditor billing": "<runbooks/* <queues <reservations",
     "viewer submitter auditor": "<fleet <health <nodes/* <nodes/*/drain <fillers/*",
     "viewer submitter auditor buyer": "<jobs <jobs/* <jobs/*/log <jobs/*/search <idle",
     "submitter buyer": "submit >jobs >jobs/*/again jobs/*/terminal",
-    "auditor billing buyer": "<market <prices <leases/* <invoice <invoice/file <buyers/* <model <keys/* <batches",
+    "auditor billing buyer": "<market <prices <leases/* <invoice <invoice/file <buyers/* <model <keys/* <batches <team <team/*",
+    "admin": "team/*/invite team/*/*/role team/*/*/remove team/*/*/rotate",
     "auditor billing": "<earnings",
     "buyer": """<quote >leases leases/*/end leases/*/extend leases/*/keys new-key >keys keys/*/edit keys/*/revoke
-        playground >playground/key >batches >batches/file >batches/*/cancel""",
+        playground >playground/key >batches >batches/file >batches/*/cancel team/*/privacy requests""",
     "": """new-queue queues/*/edit queues/*/remove new-reservation reservations/*/cancel new-check checks/*/edit
         checks/*/remove health/rules health/reset prices/gpu prices/model new-buyer buyers/*/edit buyers/*/adjust
         >buyers/*/invite <tokens new-token tokens/*/revoke fillers/*/scale >nodes/*/* >keys/*/confirm market/open""",
@@ -37,7 +39,10 @@ def ask(replicated):
     replicated.run("buyer", "set", "acme", "--credit", "1")
     owners = {"buyer": {"tenant": "acme"}, "submitter": {"user": "ann"}, "other": {"role": "submitter", "user": "bob"}}
     api = replicated.client().api
-    tokens = {one: api.create_token({"name": one, "role": one, **owners.get(one, {})}) for one in (*ROLES, "other")}
+    named = [one for one in (*ROLES, "other") if one != "admin"]
+    tokens = {one: api.create_token({"name": one, "role": one, **owners.get(one, {})}) for one in named}
+    api.invite_member({"name": "boss", "admin": True}, tenant="acme")
+    tokens["admin"] = api.rotate_member_token("boss", tenant="acme")
 
     def send(role, method, path, form=""):
         connection = http.client.HTTPSConnection(follower, context=ssl._create_unverified_context(), timeout=60)
@@ -47,6 +52,7 @@ def ask(replicated):
         return connection.getresponse()
 
     until(lambda: send("other", "GET", "jobs").status == 200)
+    send.tokens = tokens
     return send
 
 
@@ -59,14 +65,33 @@ def test_the_policy_lists_every_route():
 @pytest.mark.parametrize("role", [*ROLES, None])
 def test_the_role_matrix(ask, role):
     for rule, allowed in RULES:
-        path = rule.lstrip("<>").replace("*/*", "*/cordon").replace("*", "999")
+        path = rule.lstrip("<>").replace("team/*", "team/acme").replace("*/*", "*/cordon").replace("*", "999")
         for method in {"<": ["GET"], ">": ["POST"]}.get(rule[0], ["GET", "POST"]):
             with ask(role, method, path) as response:
                 if role is None:
                     assert response.headers["Location"].startswith("/console/sign-in"), (method, path)
                 else:
-                    assert (response.status != 403) == (role in (*allowed, "operator")), (method, path)
+                    roles = {role, "buyer"} if role == "admin" else {role}
+                    assert (response.status != 403) == bool(roles & {*allowed, "operator"}), (method, path)
                     assert response.status < 500, (method, path)
+
+
+def test_signing_out_ends_the_terminal_of_that_browser_only(ask, replicated):
+    def sign_in():
+        token = ask.tokens["submitter"]["token"]
+        return re.search("=([^;]+)", ask(None, "POST", "sign-in", f"with=token&token={token}").headers["Set-Cookie"])[1]
+
+    ask.tokens |= {"first": {"token": sign_in()}, "second": {"token": sign_in()}}
+    page = ask("first", "POST", "submit", "action=submit&command=sleep+1d").headers["Location"][len("/console/") :]
+    until(lambda: b">Terminal<" in ask("submitter", "GET", page).read())
+    with ask("first", "POST", f"{page}/terminal") as screens:
+        screens.readline()
+        ask("first", "POST", "sign-out")
+        with contextlib.suppress(http.client.IncompleteRead):
+            screens.read()
+    until(lambda: ask("first", "GET", "jobs").status == 303)
+    assert [ask(role, "GET", "jobs").status for role in ("second", "submitter")] == [200, 200]
+    replicated.run("cancel", page.removeprefix("jobs/"))
 
 
 def test_only_the_owner_sees_a_jobs_buttons_and_uses_its_terminal(ask, replicated):

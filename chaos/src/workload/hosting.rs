@@ -140,6 +140,7 @@ fn operate(cluster: &Cluster, rng: &mut Rng) -> Option<Command> {
                 spec: cluster.buyer_named(TENANT)?.spec.clone(),
                 approved_micros: limit,
                 address: None,
+                low_micros: Default::default(),
                 limits: Some(TokenLimits { concurrency: limit, weight, ..TokenLimits::default() }),
             };
             return Some(Command::Trade(Box::new(Trade::ChangeBuyer(change))));

@@ -132,6 +132,7 @@ calls! {
         set_buyer(SetBuyerRequest, request) -> Traded;
         list_buyers(ListBuyersRequest) -> ListBuyersResponse;
         adjust(AdjustRequest, request) -> Traded;
+        record_payment(RecordPaymentRequest, request) -> RecordPaymentResponse;
         list_offers(ListOffersRequest) -> ListOffersResponse;
         get_quote(GetQuoteRequest) -> GetQuoteResponse;
         buy_lease(BuyLeaseRequest, request) -> Traded;
@@ -166,6 +167,14 @@ calls! {
         change_batches(ChangeBatchesRequest) -> ChangeBatchesResponse;
         read_batches(ListBatchesRequest) -> ListBatchesResponse;
         read_batch_files(ListBatchFilesRequest) -> ListBatchFilesResponse;
+    }
+    teams {
+        list_members(ListMembersRequest) -> ListMembersResponse;
+        invite_member(InviteMemberRequest, request) -> MemberChanged;
+        rotate_token(RotateTokenRequest, request) -> MemberChanged;
+        set_member(SetMemberRequest, request) -> MemberChanged;
+        remove_member(RemoveMemberRequest, request) -> MemberChanged;
+        set_privacy(SetPrivacyRequest, request) -> Privacy;
     }
     gateways {
         read_token_charges(GetInvoiceRequest) -> ReadTokenChargesResponse;

@@ -56,6 +56,8 @@ pub(crate) fn guarded(request: &dyn Any) -> Option<GuardedRequest> {
         EndLease(EndLeaseRequest),
         SetBuyer(SetBuyerRequest),
         Adjust(AdjustRequest),
+        RecordPayment(RecordPaymentRequest),
+        RemoveMember(RemoveMemberRequest),
         SetRules(SetRulesRequest),
         RevokeKey(RevokeKeyRequest),
         CancelBatch(CancelBatchRequest),

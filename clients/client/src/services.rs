@@ -17,6 +17,7 @@ use rowen_api::v1::node_service_client::NodeServiceClient;
 use rowen_api::v1::pod_service_client::PodServiceClient;
 use rowen_api::v1::queue_service_client::QueueServiceClient;
 use rowen_api::v1::session_service_client::SessionServiceClient;
+use rowen_api::v1::team_service_client::TeamServiceClient;
 use rowen_api::v1::{ListJobsRequest, ListJobsResponse};
 use tonic::{Response, Status, Streaming};
 
@@ -98,6 +99,11 @@ pub fn calendar(channel: Channel) -> CalendarServiceClient {
 /// The replicas and what the cluster says of itself.
 pub fn cluster(channel: Channel) -> ClusterServiceClient {
     ClusterServiceClient::new(channel).max_decoding_message_size(MAX_ANSWER_BYTES)
+}
+
+/// The members of buyers.
+pub(crate) fn teams(channel: Channel) -> TeamServiceClient {
+    TeamServiceClient::new(channel)
 }
 
 /// Summaries and sign-in links for the console.

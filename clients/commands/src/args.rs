@@ -31,6 +31,7 @@ use crate::verbs::{
     lease::LeaseVerb,
     logs::LogsArgs,
     market::MarketArgs,
+    member::MemberArgs,
     model::ModelVerb,
     node::NodeVerb,
     port_forward::PortForwardArgs,
@@ -214,6 +215,9 @@ pub(crate) enum Verb {
     /// Manage buyers: tenants that are allowed to lease nodes and call hosted models.
     #[command(subcommand, arg_required_else_help = true)]
     Buyer(BuyerVerb),
+    /// Manage the members of a buyer: the people and services that share its credit and limits.
+    #[command(arg_required_else_help = true)]
+    Member(MemberArgs),
     /// Show or change the market rules, which apply to all sales.
     #[command(after_help = "Example:\n  rowen market")]
     Market(MarketArgs),

@@ -8,7 +8,7 @@ use crate::args::RowenArgs;
 const GROUPS: [(&str, &str); 7] = [
     ("Job commands", "submit plan queue why logs cancel job report secret checkpoint heartbeat"),
     ("Commands inside jobs", "run exec step port-forward cp ssh-proxy"),
-    ("Buyer commands", "offers quote lease model key invoice usage tenant"),
+    ("Buyer commands", "offers quote lease model key member invoice usage tenant"),
     (
         "Operator commands",
         "status node health doctor fabric import filler calendar whatif cluster serve agent gateway guest debug replay",

@@ -36,6 +36,28 @@ pub struct InvitationView {
     pub expires_unix_ms: u64,
 }
 
+/// A newly created invitation for a member of a buyer.
+#[derive(Debug, Serialize, JsonSchema)]
+pub struct MemberInvitedView {
+    /// The name of the member.
+    pub member: String,
+    /// The buyer.
+    pub tenant: String,
+    /// The address to open. It works once, for a week, and cannot be retrieved later.
+    pub url: String,
+}
+
+/// The new token of a member of a buyer.
+#[derive(Debug, Serialize, JsonSchema)]
+pub struct TokenRotatedView {
+    /// The name of the member.
+    pub member: String,
+    /// The buyer.
+    pub tenant: String,
+    /// The secret value. It is valid for 90 days, and cannot be retrieved later.
+    pub token: String,
+}
+
 /// A newly created join token.
 #[derive(Debug, Serialize, JsonSchema)]
 pub struct JoinTokenCreatedView {

@@ -43,6 +43,17 @@ impl SecretRemovedView {
     }
 }
 
+/// The result of recording a payment.
+#[derive(Debug, Serialize, JsonSchema)]
+pub struct PaymentRecordedView {
+    /// The buyer's name.
+    pub buyer: String,
+    /// The Raft log index at which the change was committed.
+    pub index: u64,
+    /// Whether a payment with this reference was recorded before, so that nothing has changed.
+    pub is_repeated: bool,
+}
+
 /// The result of reactivating suspended API keys.
 #[derive(Debug, Serialize, JsonSchema)]
 pub struct KeysConfirmedView {

@@ -183,3 +183,18 @@ pub fn time(unix_ms: u64) -> Timestamp {
         .and_then(|ms| Timestamp::from_millisecond(ms).ok())
         .unwrap_or(Timestamp::MAX)
 }
+
+/// The options of an API key that differ from the defaults.
+pub fn key_options(key: &rowen_api::v1::ApiKey) -> String {
+    let options =
+        [(key.inference_only, "inference only"), (key.no_wait, "does not wait for capacity")];
+    Vec::from_iter(options.iter().filter(|(is_on, _)| *is_on).map(|(_, text)| *text)).join(", ")
+}
+
+/// The warning for a buyer whose credit is low.
+pub fn low_credit(buyer: &rowen_api::v1::Buyer) -> Option<String> {
+    let (tenant, left) = (&buyer.tenant, money(buyer.left_micros.max(0)));
+    buyer.is_low.then(|| {
+        format!("{tenant} has {left} of credit left; requests and purchases stop when it runs out")
+    })
+}

@@ -15,7 +15,7 @@ impl Leaving {
         for queue in view.queue_line(&spec.queue) {
             let (all, users) = self.0.entry(queue.id).or_default();
             gpus.iter().for_each(|(model, count)| *all.entry(model.clone()).or_default() += count);
-            *users.entry(spec.user.clone()).or_default() += of_model(gpus, "");
+            *users.entry(spec.counted_user().into_owned()).or_default() += of_model(gpus, "");
         }
     }
 }
@@ -49,10 +49,11 @@ impl Queues<'_> {
                 (self.given(queue, model) + of_model(new, model)) as i64
                     - gone.map_or(0, |(all, _)| of_model(all, model)) as i64
             };
-            let of_user = gone.and_then(|(_, users)| users.get(&spec.user)).copied().unwrap_or(0);
             let of_user =
-                (self.given_to(queue, &spec.user) + of_model(new, "")) as i64 - of_user as i64;
-            queue.limit_with_extras(&spec.user, gpus, more, of_user)
+                gone.and_then(|(_, users)| users.get(&*spec.counted_user())).copied().unwrap_or(0);
+            let of_user = (self.given_to(queue, &spec.counted_user()) + of_model(new, "")) as i64
+                - of_user as i64;
+            queue.limit_with_extras(&spec.counted_user(), gpus, more, of_user)
         })
     }
 }

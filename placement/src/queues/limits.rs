@@ -38,8 +38,12 @@ impl Queues<'_> {
                 );
             }
             if let Some(limit) = queue.spec.user_limit_gpus {
-                let used = queue.user(&spec.user).gpus + self.given_to(queue, &spec.user);
-                limits.push((Limit::User(queue.id, spec.user.clone()), limit as i64 - used as i64));
+                let used = queue.user(&spec.counted_user()).gpus
+                    + self.given_to(queue, &spec.counted_user());
+                limits.push((
+                    Limit::User(queue.id, spec.counted_user().into_owned()),
+                    limit as i64 - used as i64,
+                ));
             }
         }
         let kept = self.not_lent(spec, gpus);
@@ -83,7 +87,9 @@ impl Queues<'_> {
     pub(crate) fn user_has_reservation(&self, spec: &JobSpec) -> bool {
         let mut line = self.view.queue_line(&spec.queue).into_iter();
         line.any(|queue| {
-            self.reservations.by_limit.contains_key(&Limit::User(queue.id, spec.user.clone()))
+            self.reservations
+                .by_limit
+                .contains_key(&Limit::User(queue.id, spec.counted_user().into_owned()))
         })
     }
 

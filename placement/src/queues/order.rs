@@ -4,7 +4,7 @@
 //! share at each level of the queue tree. Within a queue, jobs are ordered by priority, then by the user's recent
 //! usage, then by age. A queue with the order `shortest` sorts by priority and then by remaining GPU time.
 
-use std::{cmp::Reverse, collections::BTreeMap};
+use std::{borrow::Cow, cmp::Reverse, collections::BTreeMap};
 
 use rowen_planted::{Bug, planted};
 use rowen_state::{Cluster, Job, JobId, Queue};
@@ -54,7 +54,7 @@ struct Lane<'a> {
 
 /// One user's waiting jobs and recent usage in a queue.
 struct User<'a> {
-    name: &'a str,
+    name: Cow<'a, str>,
     spent_gpu_ms: u64,
     /// In reverse order.
     jobs: Vec<&'a Job>,
@@ -95,14 +95,14 @@ impl<'a> Order<'a> {
                 });
             }
             let queue = view.queue_named(name);
-            let mut users: BTreeMap<&str, User<'a>> = BTreeMap::new();
+            let mut users: BTreeMap<Cow<'a, str>, User<'a>> = BTreeMap::new();
             for job in jobs.into_iter().rev() {
-                let name = if shortest { "" } else { job.spec.user.as_str() };
+                let name = if shortest { "".into() } else { job.spec.counted_user() };
                 let new = || {
-                    let share = queue.map(|queue| queue.user(name).spent_at(view.now_ms()));
-                    User { name, spent_gpu_ms: share.unwrap_or(0), jobs: Vec::new() }
+                    let share = queue.map(|queue| queue.user(&name).spent_at(view.now_ms()));
+                    User { name: name.clone(), spent_gpu_ms: share.unwrap_or(0), jobs: Vec::new() }
                 };
-                users.entry(name).or_insert_with(new).jobs.push(job);
+                users.entry(name.clone()).or_insert_with(new).jobs.push(job);
             }
             let level =
                 |queue: &'a Queue| Level { queue, spent_gpu_ms: queue.spent_at(view.now_ms()) };
@@ -200,8 +200,8 @@ impl<'a> Lane<'a> {
             let first = user.jobs.last()?;
             let new_ms = own.map_or(0, |queue| {
                 let host_ms =
-                    queues.host_ms.get(&queue.id).and_then(|(_, users)| users.get(user.name));
-                u128::from(queues.given_to(queue, user.name)) * GIVEN_MS + host_ms.unwrap_or(&0)
+                    queues.host_ms.get(&queue.id).and_then(|(_, users)| users.get(&*user.name));
+                u128::from(queues.given_to(queue, &user.name)) * GIVEN_MS + host_ms.unwrap_or(&0)
             });
             let had = u128::from(user.spent_gpu_ms) + new_ms;
             Some((Reverse(first.spec.priority), had, first.turn()))

@@ -29,7 +29,7 @@ pub(super) struct Use {
 impl Use {
     pub(super) fn of(view: &Cluster, spec: &JobSpec, gpus: ModelGpus, until_ms: u64) -> Use {
         let line = view.queue_line(&spec.queue).iter().map(|queue| queue.id).collect();
-        Use { line, user: spec.user.clone(), gpus, until_ms }
+        Use { line, user: spec.counted_user().into_owned(), gpus, until_ms }
     }
 
     pub(super) fn gpus_of(&self, limit: &Limit) -> i64 {

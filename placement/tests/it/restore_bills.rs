@@ -40,7 +40,7 @@ impl World {
 
     fn add_token(&mut self, role: Role) {
         let (tenant, expires_ms) = (Some("acme".into()), self.now_ms + 10 * HOUR_MS);
-        let token = Token { name: role.as_str().into(), role, tenant, expires_ms, user: None };
+        let token = Token { tenant, ..Token::new(role.as_str(), role, expires_ms) };
         self.apply(Command::AddToken { secret: [role as u8; 32], token });
     }
 
@@ -147,9 +147,9 @@ fn an_idle_node_without_ssh_is_free_until_its_buyer_has_a_new_token() {
         world.end_restore_wait();
         world.add_token(Role::Viewer);
         world.pass_minute();
-        let (name, tenant) = ("invite-acme-0".into(), Some("acme".into()));
+        let (name, tenant) = ("invite-acme-0", Some("acme".into()));
         let expires_ms = world.cluster.now_ms() + 86_400_000;
-        let token = Token { name, role: Role::Buyer, tenant, expires_ms, user: None };
+        let token = Token { tenant, ..Token::new(name, Role::Buyer, expires_ms) };
         world.apply(Command::AddToken { secret: [99; 32], token });
         assert!(world.cluster.tenants_without_tokens().eq(["acme"]));
         world.add_token(Role::Buyer);

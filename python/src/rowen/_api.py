@@ -59,6 +59,10 @@ class Api:
         """Record a payment."""
         return self._http.write("POST", path("buyers", name, "payments"), body_of(body), idempotency_key, {})
 
+    def set_privacy(self, name: Id, body: Spec | None = None, *, idempotency_key: Key = None) -> Any:
+        """Choose what gateways may store for a buyer."""
+        return self._http.write("PUT", path("buyers", name, "privacy"), body_of(body), idempotency_key, {})
+
     def list_reservations(self, **query: object) -> list[Any]:
         """List reservations. Query: cursor, limit."""
         return self._http.pages(path("calendar"), "reservations", query)
@@ -363,6 +367,28 @@ class Api:
     def set_market_rules(self, body: Spec | None = None, *, idempotency_key: Key = None) -> Any:
         """Change the market's rules, or open or close it."""
         return self._http.write("PATCH", path("market"), body_of(body), idempotency_key, {})
+
+    def list_members(self, **query: object) -> Any:
+        """List the members of a buyer. Query: tenant."""
+        return self._http.get(path("members"), query)
+
+    def invite_member(self, body: Spec | None = None, *, idempotency_key: Key = None, **query: object) -> Any:
+        """Create a link that gives a member a token. Query: tenant."""
+        return self._http.write("POST", path("members"), body_of(body), idempotency_key, query)
+
+    def remove_member(self, name: Id, body: Spec | None = None, *, idempotency_key: Key = None, **query: object) -> Any:
+        """Remove a member, with its tokens and keys. Query: tenant."""
+        return self._http.write("DELETE", path("members", name), body_of(body), idempotency_key, query)
+
+    def set_member(self, name: Id, body: Spec | None = None, *, idempotency_key: Key = None, **query: object) -> Any:
+        """Grant or revoke the role of administrator. Query: tenant."""
+        return self._http.write("PATCH", path("members", name), body_of(body), idempotency_key, query)
+
+    def rotate_member_token(
+        self, name: Id, body: Spec | None = None, *, idempotency_key: Key = None, **query: object
+    ) -> Any:
+        """Replace a member's token, and return it. Query: tenant."""
+        return self._http.write("POST", path("members", name, "rotate"), body_of(body), idempotency_key, query)
 
     def list_models(self) -> Any:
         """List hosted models."""

@@ -253,6 +253,7 @@ class Lease(TypedDict):
     nodes: list[LeasedNode]
     notice_ms: int
     part_of: int
+    partition_key: int
     queue: str
     shares_network: bool
     shrinks: bool

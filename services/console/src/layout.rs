@@ -61,7 +61,7 @@ fn banner(visit: Option<&Visit>) -> Markup {
             @if let Some(visit) = visit {
                 @let here = visit.segments().first().copied().unwrap_or_default();
                 nav aria-label="Sections" {
-                    @for section in SECTIONS.iter().filter(|section| section.is_open_to(visit)) {
+                    @for section in SECTIONS.iter().filter(|section| section.is_listed_for(visit)) {
                         a href=(url(&section.paths[..1], &[])) aria-current=[section.paths.contains(&here).then_some("page")] {
                             (section.name)
                         }

@@ -91,7 +91,7 @@ async fn handle(State(console): State<Arc<Console>>, request: Request) -> Respon
                     format!("the form exceeds {limit} bytes"),
                 )
             })?;
-            visit.read_form(&console.connect, &form).await?;
+            visit.read_form(&form).await?;
         }
         Box::pin(route(&console, &visit)).await
     };

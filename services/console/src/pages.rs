@@ -25,9 +25,11 @@ mod prices;
 mod queue_form;
 mod queues;
 mod quote;
+mod receipts;
 mod reservations;
 mod runbook;
 mod submit;
+mod team;
 mod timeline;
 mod tokens;
 
@@ -46,7 +48,7 @@ pub(crate) struct Section {
     rights: &'static [&'static str],
 }
 
-pub(crate) const SECTIONS: [Section; 10] = [
+pub(crate) const SECTIONS: [Section; 11] = [
     Section { name: "Overview", paths: &["", "runbooks"], rights: &["read-usage"] },
     Section { name: "Fleet", paths: &["fleet", "nodes"], rights: &["read-cluster"] },
     Section {
@@ -63,7 +65,16 @@ pub(crate) const SECTIONS: [Section; 10] = [
     },
     Section {
         name: "Models",
-        paths: &["models", "model", "fillers", "keys", "new-key", "playground", "batches"],
+        paths: &[
+            "models",
+            "model",
+            "fillers",
+            "keys",
+            "new-key",
+            "playground",
+            "batches",
+            "requests",
+        ],
         rights: &["read-market", "read-cluster"],
     },
     Section {
@@ -71,6 +82,7 @@ pub(crate) const SECTIONS: [Section; 10] = [
         paths: &["market", "quote", "leases", "invoice", "prices", "buyers", "new-buyer"],
         rights: &["read-market"],
     },
+    Section { name: "Team", paths: &["team"], rights: &["read-market"] },
     Section { name: "Earnings", paths: &["earnings"], rights: &["read-market"] },
     Section { name: "Access", paths: &["tokens", "new-token"], rights: &["operate"] },
 ];
@@ -79,6 +91,11 @@ impl Section {
     pub(crate) fn is_open_to(&self, visit: &Visit) -> bool {
         self.rights.iter().any(|right| visit.may(right))
             && (self.name != "Earnings" || visit.who.tenant.is_empty())
+    }
+
+    /// The seller reaches a team from its buyer's page.
+    pub(crate) fn is_listed_for(&self, visit: &Visit) -> bool {
+        self.is_open_to(visit) && (self.name != "Team" || !visit.who.tenant.is_empty())
     }
 }
 
@@ -95,7 +112,7 @@ pub(crate) async fn serve(visit: &Visit) -> Result<Reply> {
         let home = SECTIONS
             .iter()
             .rev()
-            .filter(|one| one.name != "Timeline")
+            .filter(|one| !["Timeline", "Team"].contains(&one.name))
             .find(|one| one.is_open_to(visit));
         let message = format!(
             "your role does not include the {} page; ask an operator for access",
@@ -111,7 +128,9 @@ pub(crate) async fn serve(visit: &Visit) -> Result<Reply> {
         if visit.is_post() { action(visit, &segments) } else { page(visit, &segments) }
     });
     match handler.ok_or_else(not_found)? {
-        (right, reply) if right.is_empty() || visit.may(right) => reply.await,
+        (right, reply) if right.is_empty() || visit.may(right) || visit.may("operate") => {
+            reply.await
+        }
         (right, _) => {
             let message =
                 format!("this requires the {right} permission; ask an operator for access");
@@ -129,6 +148,7 @@ fn page<'a>(visit: &'a Visit, segments: &[&'a str]) -> Handler<'a> {
             return Some(("", jobs::open_task(visit).boxed()));
         }
         ["jobs", id, "log"] => return Some(("", logs::whole(visit, id).boxed())),
+        ["team"] => return Some(("", team::own(visit).boxed())),
         ["invoice", "file"] => return Some(("", invoice::download(visit).boxed())),
         [] => ("", overview::show(visit).boxed()),
         ["runbooks", name] => ("", runbook::show(visit, name).boxed()),
@@ -157,6 +177,7 @@ fn page<'a>(visit: &'a Visit, segments: &[&'a str]) -> Handler<'a> {
         ["invoice"] => ("", invoice::show(visit).boxed()),
         ["prices"] => ("", prices::list(visit).boxed()),
         ["buyers", name] => ("", buyers::show(visit, name).boxed()),
+        ["team", tenant] => ("", team::show(visit, tenant).boxed()),
         ["earnings"] => ("", earnings::show(visit).boxed()),
         ["tokens"] => ("", tokens::list(visit).boxed()),
         _ => return None,
@@ -183,9 +204,19 @@ fn form<'a>(visit: &'a Visit, segments: &[&'a str]) -> Handler<'a> {
         ["new-buyer"] => ("operate", buyers::create(visit).boxed()),
         ["buyers", name, "edit"] => ("operate", buyers::edit(visit, name).boxed()),
         ["buyers", name, "adjust"] => ("operate", buyers::adjust(visit, name).boxed()),
+        ["team", tenant, "invite"] => ("manage-members", team::invite(visit, tenant).boxed()),
+        ["team", tenant, "privacy"] => ("buy", team::privacy(visit, tenant).boxed()),
+        ["team", tenant, name, "rotate"] => ("buy", team::rotate(visit, tenant, name).boxed()),
+        ["team", tenant, name, "role"] => {
+            ("manage-members", team::role(visit, tenant, name).boxed())
+        }
+        ["team", tenant, name, "remove"] => {
+            ("manage-members", team::remove(visit, tenant, name).boxed())
+        }
         ["new-token"] => ("operate", tokens::create(visit).boxed()),
         ["tokens", name, "revoke"] => ("operate", tokens::revoke(visit, name).boxed()),
         ["fillers", name, "scale"] => ("operate", filler::scale(visit, name).boxed()),
+        ["requests"] => ("buy", receipts::show(visit).boxed()),
         ["new-key"] => ("buy", keys::create(visit).boxed()),
         ["keys", id, "edit"] => ("buy", keys::edit(visit, id).boxed()),
         ["keys", id, "revoke"] => ("buy", keys::revoke(visit, id).boxed()),

@@ -1,13 +1,14 @@
 //! Signs a browser in with a token, a one-time link, an invitation or the identity provider, and signs it out.
 //!
-//! Each way ends with a Rowen token in a cookie, so every replica accepts the session. The provider is used through the
-//! device flow, as in `rowen login`, and therefore needs no redirect URL for each replica.
+//! Each way ends with a cookie that has a token for this browser alone, so every replica accepts the session, and signing
+//! out can revoke it. The provider is used through the device flow, as in `rowen login`, and therefore needs no redirect
+//! URL for each replica.
 
 use axum::{
     http::{StatusCode, header},
     response::{IntoResponse as _, Redirect, Response},
 };
-use maud::html;
+use maud::{Markup, html};
 use rowen_api::{CONSOLE_TOKEN_PREFIX, INVITATION_PREFIX, v1};
 use rowen_login::{DeviceCode, LoginError, Poll, Provider, Settings};
 use rowen_rest::Error;
@@ -17,7 +18,7 @@ use tokio::sync::{Mutex, OnceCell};
 use crate::{
     Console,
     visit::{COOKIE, Page, Reply, Result, Visit, own_target, random_hex, url},
-    widgets::{action, copyable, hidden, link_button, prose, sentence},
+    widgets::{action, copyable, hidden, link_button, prose, sentence, time},
 };
 
 /// The lock lets callers who are not signed in cause only one request to the provider at a time.
@@ -31,13 +32,31 @@ pub(crate) fn redirect(visit: &Visit) -> Reply {
 pub(crate) async fn form(visit: &Visit, problem: Option<&str>) -> Result<Page> {
     let login = visit.call.access().get_login(v1::GetLoginRequest {}).await?.into_inner();
     let next = hidden("next", visit.field("next"));
+    let (mut problem, mut invitation) = (problem.map(str::to_owned), None);
+    if problem.is_none() && is_invited(visit) {
+        match visit
+            .call
+            .console()
+            .get_invitation(v1::Link { code: visit.field("code").to_owned() })
+            .await
+        {
+            Ok(found) => invitation = Some(found.into_inner()),
+            Err(status) if status.code() == tonic::Code::Unauthenticated => {
+                problem = Some(status.message().to_owned())
+            }
+            // A leader of an earlier release can accept the invitation, but cannot describe it.
+            Err(_) => {}
+        }
+    }
     let body = html! {
         section.card.narrow {
             h1 { "Sign in" }
-            @if let Some(problem) = problem { p.notice.bad role="alert" { (prose(&sentence(problem))) } }
+            @if let Some(problem) = &problem { p.notice.bad role="alert" { (prose(&sentence(problem))) } }
             // Opening a link must not use it up, because chat programs fetch links to preview them.
             @if problem.is_none() && !visit.field("code").is_empty() {
-                @if is_invited(visit) {
+                @if let Some(invitation) = &invitation {
+                    (describe(visit, invitation))
+                } @else if is_invited(visit) {
                     p { "You have been invited to rent GPUs and call models on this cluster. This link works once." }
                 } @else {
                     p { "Continue only if you created this link with " code { "rowen console" } "." }
@@ -64,6 +83,21 @@ pub(crate) async fn form(visit: &Visit, problem: Option<&str>) -> Result<Page> {
         }
     };
     Ok(Page::new("Sign in", body))
+}
+
+fn describe(visit: &Visit, invitation: &v1::Invitation) -> Markup {
+    let v1::Invitation { seller, tenant, user, .. } = invitation;
+    html! {
+        p #invitation {
+            "You are invited to rent GPUs and call models from " strong { (seller) } ", on the account of " strong { (tenant) }
+            ", as " strong { (user) } @if invitation.is_admin { " (administrator)" } "."
+        }
+        p { "This link works once, until " (time(invitation.expires_unix_ms)) "." }
+        @if invitation.replaces_tokens { p.notice { "Continuing revokes the access token that " (user) " has now." } }
+        @if visit.is_signed_in() {
+            p.notice { "You are signed in as " (visit.who.user) ". Continuing uses up the link, so stop here if it is for someone else." }
+        }
+    }
 }
 
 pub(crate) async fn submit(console: &Console, visit: &Visit) -> Result<Reply> {
@@ -118,24 +152,42 @@ async fn attempt(console: &Console, visit: &Visit) -> Result<Reply> {
         }
         _ => visit.field("token").to_owned(),
     };
+    let (holder, session) = open_session(visit, &token).await?;
+    let response = match is_invited(visit) {
+        true => crate::layout::page(Some(&holder), &welcome(&holder, &token)),
+        false => Redirect::to(own_target(visit.field("next"))).into_response(),
+    };
+    Ok(with_cookie(visit, response, &session))
+}
+
+/// Returns the holder of `token`, and the value for this browser's cookie.
+pub(crate) async fn open_session(visit: &Visit, token: &str) -> Result<(Visit, String)> {
+    let unknown = || {
+        denied(
+            "the token is unknown or has expired; ask an operator or your administrator for a new one",
+        )
+    };
     let is_plain = token.bytes().all(|byte| byte.is_ascii_graphic() && !b";,\"\\".contains(&byte));
-    if !is_plain || !is_known(console, visit, &token).await? {
-        return Err(denied("the token is unknown or has expired; ask an operator for a new one"));
+    let is_typed = visit.field("with") == "token";
+    let holder = if is_plain { holder_of(visit, token, !is_typed).await? } else { None };
+    let holder = holder.ok_or_else(unknown)?;
+    if token.starts_with(CONSOLE_TOKEN_PREFIX) {
+        return Ok((holder, token.to_owned()));
     }
-    if is_invited(visit) {
-        let guest = Visit::with_token(&console.connect, visit.parts.clone(), &token, "").await?;
-        return Ok(with_cookie(
-            visit,
-            crate::layout::page(Some(&guest), &welcome(&guest, &token)),
-            &token,
-        ));
-    }
-    Ok(with_cookie(visit, Redirect::to(own_target(visit.field("next"))).into_response(), &token))
+    let session = holder.call.console().open_session(v1::OpenSessionRequest {}).await;
+    let session = match session.map(|opened| opened.into_inner().token) {
+        Ok(session) if !session.is_empty() => session,
+        Err(status) if is_typed => return Err(status.into()),
+        // A token that was just created is shown only once, so this request must not fail.
+        _ => token.to_owned(),
+    };
+    holder_of(visit, &session, true).await?;
+    Ok((holder, session))
 }
 
 fn welcome(guest: &Visit, token: &str) -> Page {
     let body = html! {
-        h1 #welcome { "Welcome, " (guest.who.tenant) }
+        h1 #welcome { "Welcome, " (guest.who.user) }
         section.card {
             h2 { "Save your access token" }
             p { "You need it to sign in again, and for the command line and the REST API. It is valid for 90 days, and is not shown again." }
@@ -144,23 +196,22 @@ fn welcome(guest: &Visit, token: &str) -> Page {
         section.card {
             h2 { "Get started" }
             p { "Trying a model creates an API key with a budget of $1 a day, which expires in one day." }
-            div.actions { (action("Try a model", &["playground", "key"], None)) (link_button("Rent GPUs", &["market"])) }
+            div.actions { (action("Try a model", &["playground", "key"], None)) (link_button("Rent GPUs", &["market"])) (link_button("Your team", &["team"])) }
         }
     };
     Page::new("Welcome", body)
 }
 
 /// A follower learns of a new token shortly after the leader has created it.
-async fn is_known(console: &Console, visit: &Visit, token: &str) -> Result<bool> {
-    let tries = if visit.field("with") == "token" { 1 } else { 60 };
-    for _ in 0..tries {
-        if Visit::with_token(&console.connect, visit.parts.clone(), token, "").await?.is_signed_in()
-        {
-            return Ok(true);
+async fn holder_of(visit: &Visit, token: &str, is_new: bool) -> Result<Option<Visit>> {
+    for _ in 0..if is_new { 60 } else { 1 } {
+        let holder = Visit::with_token(&visit.connect, visit.parts.clone(), token, "").await?;
+        if holder.is_signed_in() {
+            return Ok(Some(holder));
         }
         tokio::time::sleep(std::time::Duration::from_millis(50)).await;
     }
-    Ok(false)
+    Ok(None)
 }
 
 async fn provider<'a>(console: &'a Console, visit: &Visit) -> Result<&'a Mutex<Provider>> {
@@ -201,7 +252,7 @@ fn waiting(visit: &Visit, code: &DeviceCode) -> Result<Reply> {
     Ok(Page::new("Confirm the sign-in", body).into())
 }
 
-/// A token that the user entered stays valid, because other programs may use it.
+/// Revoking the session ends its terminals and live pages. The token that opened it stays valid for other programs.
 pub(crate) async fn sign_out(visit: &Visit) -> Result<Reply> {
     if visit.token().is_some_and(|token| token.starts_with(CONSOLE_TOKEN_PREFIX)) {
         visit
@@ -213,13 +264,8 @@ pub(crate) async fn sign_out(visit: &Visit) -> Result<Reply> {
     Ok(with_cookie(visit, Redirect::to("/console/sign-in").into_response(), ""))
 }
 
-fn with_cookie(visit: &Visit, response: Response, token: &str) -> Reply {
-    let origin = visit.parts.headers.get(header::ORIGIN);
-    let secure = if origin.is_some_and(|origin| origin.as_bytes().starts_with(b"http://")) {
-        ""
-    } else {
-        "; Secure"
-    };
+pub(crate) fn with_cookie(visit: &Visit, response: Response, token: &str) -> Reply {
+    let secure = if visit.origin().starts_with("http://") { "" } else { "; Secure" };
     let age = if token.is_empty() { "; Max-Age=0" } else { "" };
     let cookie = format!("{COOKIE}={token}; Path=/console; HttpOnly; SameSite=Lax{secure}{age}");
     Reply::Other(([(header::SET_COOKIE, cookie)], response).into_response())

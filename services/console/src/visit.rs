@@ -21,6 +21,7 @@ pub(crate) const COOKIE: &str = "rowen_console";
 #[derive(Clone)]
 pub(crate) struct Visit {
     pub(crate) call: Call,
+    pub(crate) connect: Connect,
     pub(crate) who: v1::WhoAmIResponse,
     pub(crate) parts: Parts,
     /// The path and query of the page, such as `/console/jobs?state=queued`.
@@ -117,7 +118,7 @@ impl Visit {
             }
         }
         let call = Call::new(connect, &mut parts, &[]).await?;
-        Visit::identify(call, parts, &target).await
+        Visit::identify(connect, call, parts, &target).await
     }
 
     pub(crate) async fn with_token(
@@ -131,27 +132,27 @@ impl Visit {
             .headers
             .insert(header::AUTHORIZATION, value.map_err(|error| Error::invalid("token", error))?);
         let call = Call::new(connect, &mut parts, &[]).await?;
-        Visit::identify(call, parts, target).await
+        Visit::identify(connect, call, parts, target).await
     }
 
     /// The same caller on another page, with the permissions that the caller has now.
     pub(crate) async fn revisit(&self, target: &str) -> Result<Visit> {
-        Visit::identify(self.call.clone(), self.parts.clone(), target).await
+        Visit::identify(&self.connect, self.call.clone(), self.parts.clone(), target).await
     }
 
-    async fn identify(call: Call, parts: Parts, target: &str) -> Result<Visit> {
+    async fn identify(connect: &Connect, call: Call, parts: Parts, target: &str) -> Result<Visit> {
         let who = call.access().who_am_i(v1::WhoAmIRequest {}).await?.into_inner();
         let fields = decode(target.split_once('?').map_or("", |(_, query)| query).as_bytes());
-        Ok(Visit { call, who, parts, target: target.to_owned(), fields })
+        Ok(Visit { call, connect: connect.clone(), who, parts, target: target.to_owned(), fields })
     }
 
     /// A form with a `once` field takes effect once, however often the browser sends it.
-    pub(crate) async fn read_form(&mut self, connect: &Connect, body: &[u8]) -> Result<()> {
+    pub(crate) async fn read_form(&mut self, body: &[u8]) -> Result<()> {
         self.fields = decode(body);
         if !self.field("once").is_empty() {
             let key = hex::encode(&<sha2::Sha256 as sha2::Digest>::digest(body)[..16]);
             self.parts.headers.insert("idempotency-key", key.try_into().map_err(Error::internal)?);
-            self.call = Call::new(connect, &mut self.parts, body).await?;
+            self.call = Call::new(&self.connect, &mut self.parts, body).await?;
         }
         Ok(())
     }
@@ -176,6 +177,15 @@ impl Visit {
 
     pub(crate) fn token(&self) -> Option<&str> {
         self.parts.headers.get(header::AUTHORIZATION)?.to_str().ok()?.strip_prefix("Bearer ")
+    }
+
+    /// The scheme and the host at which the browser has sent a form.
+    pub(crate) fn origin(&self) -> &str {
+        self.parts
+            .headers
+            .get(header::ORIGIN)
+            .and_then(|origin| origin.to_str().ok())
+            .unwrap_or_default()
     }
 
     /// The page of the console from which the request came.

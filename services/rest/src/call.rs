@@ -14,7 +14,7 @@ use rowen_api::v1::{
     job_service_client::JobServiceClient, join_service_client::JoinServiceClient,
     market_service_client::MarketServiceClient, model_service_client::ModelServiceClient,
     node_service_client::NodeServiceClient, queue_service_client::QueueServiceClient,
-    session_service_client::SessionServiceClient,
+    session_service_client::SessionServiceClient, team_service_client::TeamServiceClient,
 };
 use sha2::{Digest as _, Sha256};
 use tonic::body::Body;
@@ -82,6 +82,7 @@ impl Call {
         dry_runs: DryRunServiceClient,
         joins: JoinServiceClient,
         sessions: SessionServiceClient,
+        teams: TeamServiceClient,
         queues: QueueServiceClient
     }
 }

@@ -24,7 +24,7 @@ use axum::{
 pub use call::{Call, Channel, Connect};
 pub use error::Error;
 pub use output::Download;
-pub use routes::{invite, invoice_file, issue_token, read_job};
+pub use routes::{invite, invite_by_name, invoice_file, issue_token, pay, read_job, rotate};
 
 /// The OpenAPI description of the routes.
 pub fn description() -> serde_json::Value {

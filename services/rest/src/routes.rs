@@ -11,6 +11,7 @@ mod gpus;
 mod job_changes;
 mod jobs;
 mod market;
+mod members;
 mod models;
 mod queues;
 mod replicas;
@@ -20,8 +21,9 @@ mod what_if;
 
 pub use self::{
     access::issue_token,
-    buyers::{invite, invoice_file},
+    buyers::{invite, invoice_file, pay},
     jobs::read_job,
+    members::{invite_by_name, rotate},
 };
 use crate::api::Api;
 
@@ -39,6 +41,7 @@ pub(crate) fn all() -> Api {
     models::add(&mut api);
     batches::add(&mut api);
     buyers::add(&mut api);
+    members::add(&mut api);
     access::add(&mut api);
     fabric::add(&mut api);
     replicas::add(&mut api);

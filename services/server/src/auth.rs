@@ -103,10 +103,12 @@ const RULES: &[(&str, &str, Right)] = &[
     ("rowen.v1.ConsoleService", "CreateLink", Ask),
     ("rowen.v1.ConsoleService", "GetEarnings", ReadMarket),
     ("rowen.v1.ConsoleService", "GetFleet", ReadCluster),
+    ("rowen.v1.ConsoleService", "GetInvitation", Ask),
     ("rowen.v1.ConsoleService", "GetJobGpus", ReadJobs),
     ("rowen.v1.ConsoleService", "GetOverview", ReadUsage),
     ("rowen.v1.ConsoleService", "GetTraffic", ReadMarket),
     ("rowen.v1.ConsoleService", "ListIdleJobs", ReadJobs),
+    ("rowen.v1.ConsoleService", "OpenSession", Ask),
     ("rowen.v1.ConsoleService", "RedeemLink", Ask),
     ("rowen.v1.DryRunService", "DryRun", SubmitJobs),
     ("rowen.v1.FabricService", "GetFabric", ReadCluster),
@@ -163,6 +165,7 @@ const RULES: &[(&str, &str, Right)] = &[
     ("rowen.v1.MarketService", "ListPrices", ReadMarket),
     ("rowen.v1.MarketService", "PreviewLease", Buy),
     ("rowen.v1.MarketService", "ReadBilling", ReadMarket),
+    ("rowen.v1.MarketService", "RecordPayment", Right::RecordPayments),
     ("rowen.v1.MarketService", "SetBuyer", Operate),
     ("rowen.v1.MarketService", "SetPrice", Operate),
     ("rowen.v1.MarketService", "SetRules", Operate),
@@ -212,6 +215,12 @@ const RULES: &[(&str, &str, Right)] = &[
     ("rowen.v1.ReplicaService", "Witness", Replicate),
     ("rowen.v1.SessionService", "Enter", SubmitJobs),
     ("rowen.v1.SessionService", "SignalStep", SubmitJobs),
+    ("rowen.v1.TeamService", "InviteMember", Right::ManageMembers),
+    ("rowen.v1.TeamService", "ListMembers", ReadMarket),
+    ("rowen.v1.TeamService", "RemoveMember", Right::ManageMembers),
+    ("rowen.v1.TeamService", "RotateToken", Buy),
+    ("rowen.v1.TeamService", "SetMember", Right::ManageMembers),
+    ("rowen.v1.TeamService", "SetPrivacy", Buy),
 ];
 
 /// The HTTP paths outside of `/v1/`. Any web page can make a browser request them, so none may change anything.

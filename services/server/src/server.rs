@@ -265,6 +265,7 @@ impl Server {
 pub(crate) fn refusal_status(refusal: &Refusal, words: Words<'_>) -> Status {
     let Told { code, sentence, .. } = words.refusal(refusal);
     let mut status = match refusal.kind() {
+        _ if *refusal == Refusal::NotAdministrator => Status::permission_denied(sentence),
         Code::Invalid => Status::invalid_argument(sentence),
         Code::NotFound => Status::not_found(sentence),
         Code::Conflict => Status::failed_precondition(sentence),

@@ -25,6 +25,7 @@ mod queue;
 mod replica;
 mod session;
 mod shared;
+mod team;
 
 use std::sync::Arc;
 
@@ -88,6 +89,7 @@ pub(crate) fn add(routes: Routes, server: &Arc<Server>, agents: AgentApi) -> Rou
         .add_service(v1::pod_service_server::PodServiceServer::new(pod::PodApi(server.clone())))
         .add_service(QueueServiceServer::new(queue::QueueApi(server.clone())))
         .add_service(SessionServiceServer::new(session::SessionApi(server.clone())))
+        .add_service(v1::team_service_server::TeamServiceServer::new(team::TeamApi(server.clone())))
         .add_service(tonic::service::interceptor::InterceptedService::new(
             ReplicaServiceServer::new(replica::ReplicaApi(server.clone())),
             server.replica.within_cluster(),

@@ -4,8 +4,9 @@ use std::sync::Arc;
 
 use super::Answer;
 use crate::{
-    Absent, Cluster, Counted, FieldError, Problem, Refusal, Reply, SecretHash, Token,
-    identity::access::{REVOKED, TOKENS},
+    Absent, Cluster, Counted, Feature, FieldError, Problem, Refusal, Reply, Role, SecretHash,
+    Token,
+    identity::access::{BUYER_TOKENS, REVOKED, TOKENS},
 };
 
 const DAY_S: u64 = 86_400;
@@ -13,15 +14,19 @@ const DAY_S: u64 = 86_400;
 const LONGEST_S: u64 = 3_650 * DAY_S;
 
 impl Cluster {
-    pub(super) fn add_token(&mut self, secret: SecretHash, token: &Token) -> Answer {
+    pub(crate) fn add_token(&mut self, secret: SecretHash, token: &Token) -> Answer {
         let now_ms = self.meta.now_ms;
         token.validate(now_ms)?;
         let good = |other: &Token| now_ms < other.expires_ms;
         if self.access.tokens().any(|other| other.name == token.name && good(other)) {
             return Err(Refusal::TokenExists(token.name.clone()));
         }
-        if self.access.tokens().filter(|other| good(other)).count() >= TOKENS {
-            return Err(Refusal::too_many(Counted::Tokens, TOKENS));
+        let is_buyers = |one: &Token| one.role == Role::Buyer && self.has(Feature::Members);
+        let alike =
+            self.access.tokens().filter(|one| good(one) && is_buyers(one) == is_buyers(token));
+        let limit = if is_buyers(token) { BUYER_TOKENS } else { TOKENS };
+        if alike.count() >= limit {
+            return Err(Refusal::too_many(Counted::Tokens, limit));
         }
         if self.token(&secret).is_some() {
             return Err(Refusal::SecretExists);

@@ -19,9 +19,7 @@ use crate::{
     Absent, Adjustment, Buyer, BuyerId, BuyerSpec, Cluster, Counted, Fact, Feature, FieldError,
     Lease, LeaseId, LeaseKind, LeasePhase, Ledger, NoSale, Order, Outcome, Price, Principal,
     Problem, QUOTE_MS, Refusal, Reply, Since, Standing, Tariff, Trade, Windows, Wish,
-    cluster::clip,
-    market::{MAX_MICROS, line},
-    rules,
+    cluster::clip, market::MAX_MICROS, rules,
 };
 
 const PRICES: usize = 16_384;
@@ -59,6 +57,7 @@ impl Cluster {
             Trade::SetBuyer(spec) => self.set_buyer(spec)?,
             Trade::ChangeBuyer(change) => self.change_buyer(change)?,
             Trade::Adjust(adjustment) => self.adjust(adjustment)?,
+            Trade::Remit(tenant, remittance) => return remittance.apply(tenant, self),
             Trade::Buy(order) => return self.buy(order, by).map(Reply::Lease),
             Trade::Extend { lease, more_ms, max_micros } => {
                 self.extend_lease(*lease, *more_ms, *max_micros, by)?
@@ -133,6 +132,9 @@ impl Cluster {
                 is_low: Since(false),
                 open_token_picos: Since(0),
                 token_limits: Since::default(),
+                low_micros: Since(None),
+                funded_micros: Since(0),
+                stores_no_responses: Since(false),
             },
         );
         self.derived.market.buyers.insert(spec.tenant.clone(), id);
@@ -141,19 +143,16 @@ impl Cluster {
 
     fn adjust(&mut self, adjustment: &Adjustment) -> Result<(), Refusal> {
         let Adjustment { tenant, micros, is_payment, reason } = adjustment.clone();
-        line("reason", &reason, 256)?;
-        rules::range("amount", micros.unsigned_abs(), 1, MAX_MICROS)?;
+        Adjustment::check(micros, &reason)?;
         let id = self.buyer_named(&tenant).ok_or(Absent::Buyer(clip(tenant)))?.id;
+        if is_payment {
+            self.book_payment(id, micros, Fact::Payment(micros, reason));
+            return Ok(());
+        }
         let buyer = self.buyers.get_mut(id).expect("looked up above");
-        let fact = if is_payment {
-            buyer.owed_micros -= i128::from(micros);
-            Fact::Payment(micros, reason)
-        } else {
-            buyer.owed_micros += i128::from(micros);
-            buyer.ledger.corrected_micros += i128::from(micros);
-            Fact::Correction(micros, reason)
-        };
-        self.write_fact(id, None, self.meta.now_ms, fact);
+        buyer.owed_micros += i128::from(micros);
+        buyer.ledger.corrected_micros += i128::from(micros);
+        self.write_fact(id, None, self.meta.now_ms, Fact::Correction(micros, reason));
         Ok(())
     }
 
@@ -431,7 +430,7 @@ pub(super) fn may_see(by: &Principal, tenant: &str) -> bool {
 }
 
 fn check_credit(buyer: &Buyer, amount_micros: u64) -> Result<(), NoSale> {
-    let left = (i128::from(buyer.spec.credit_micros) - buyer.owes_micros()).max(0);
+    let left = buyer.left_micros().max(0);
     match u64::try_from(left) {
         Ok(left_micros) if left_micros < amount_micros => {
             Err(NoSale::Credit { left_micros, amount_micros })

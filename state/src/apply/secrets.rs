@@ -3,7 +3,7 @@
 use super::Answer;
 use crate::{
     Absent, Cluster, Counted, FieldError, Principal, Problem, Refusal, Reply, SECRET_BYTES, Secret,
-    SecretId, SecretRefs, check_secret_name, cluster::clip, identity::secret::SECRETS,
+    SecretId, SecretRefs, UserKind, check_secret_name, cluster::clip, identity::secret::SECRETS,
     rules::length,
 };
 
@@ -16,7 +16,7 @@ impl Cluster {
         length("value", sealed.len(), SECRET_BYTES + SEAL_BYTES)?;
         let id = SecretId { owner: by.secret_owner(), name: name.to_owned() };
         if self.secret(&id).is_none() {
-            let (own, all) = (self.secrets_of(&id.owner).count(), self.secrets.len());
+            let (own, all) = (self.secrets_sharing_limit(&id.owner), self.secrets.len());
             for (count, limit) in [(own, SECRETS.0), (all, SECRETS.1)] {
                 if count >= limit {
                     return Err(Refusal::too_many(Counted::Secrets, limit));
@@ -31,7 +31,17 @@ impl Cluster {
         Ok(Reply::Done)
     }
 
-    pub(super) fn remove_secret(&mut self, name: &str, by: &Principal) -> Answer {
+    /// The members of a buyer have one limit together, so that they cannot fill the cluster's.
+    fn secrets_sharing_limit(&self, owner: &str) -> usize {
+        let Some(at) = owner.find(UserKind::Member.prefix()) else {
+            return self.secrets_of(owner).count();
+        };
+        let team = &owner[..at + UserKind::Member.prefix().len()];
+        let from_first = self.secrets.range(SecretId { owner: team.into(), name: String::new() }..);
+        from_first.take_while(|(id, _)| id.owner.starts_with(team)).count()
+    }
+
+    pub(crate) fn remove_secret(&mut self, name: &str, by: &Principal) -> Answer {
         let id = SecretId { owner: by.secret_owner(), name: name.to_owned() };
         let old = self.secrets.remove(&id).ok_or_else(|| Absent::Secret(clip(id.name)))?;
         self.derived.secrets_digest =

@@ -105,5 +105,8 @@ impl Cluster {
         if introduces(Feature::LoginBindings) {
             self.reserve_earlier_logins();
         }
+        if introduces(Feature::Prepayment) {
+            self.adopt_prepayments();
+        }
     }
 }

@@ -91,6 +91,7 @@ impl Command {
                 PodCommand::Resize { filler, max, .. } => format!("scale filler {filler} to {max}"),
             },
             Command::Visit(report) => format!("advance the visit of node {}", report.node),
+            Command::Team(command) => command.summary(),
             Command::Partitions(command) => command.summary(),
             Command::Idle(report) => format!("report job {} as idle", report.job),
             Command::MailSent(number) => format!("mail is sent up to {number}"),
@@ -194,6 +195,9 @@ fn trade(trade: &Trade) -> String {
             let what = if *is_payment { "payment" } else { "correction" };
             format!("book a {what} of {micros} micro-dollars for {tenant}")
         }
+        Trade::Remit(tenant, one) => {
+            format!("book payment {} of {} micro-dollars for {tenant}", one.reference, one.micros)
+        }
         Trade::Buy(order) => format!("lease {} nodes to {}", order.nodes.len(), order.tenant),
         Trade::Extend { lease, more_ms, .. } => format!("extend lease {lease} by {more_ms} ms"),
         Trade::End { lease, waive: false } => format!("end lease {lease}"),
@@ -205,16 +209,17 @@ fn trade(trade: &Trade) -> String {
         Trade::ChangeKeys { lease, add, revoke } => {
             format!("add {} and revoke {} SSH keys of lease {lease}", add.len(), revoke.len())
         }
-        Trade::ChangeBuyer(BuyerChange { spec, approved_micros, address, limits }) => {
+        Trade::ChangeBuyer(BuyerChange { spec, approved_micros, address, limits, low_micros }) => {
             let approval = approved_micros
                 .map(|micros| format!(", approve a purchase of {micros} micro-dollars"));
             format!(
-                "set buyer {} with {} micro-dollars of credit{}{}{}",
+                "set buyer {} with {} micro-dollars of credit{}{}{}{}",
                 spec.tenant,
                 spec.credit_micros,
                 approval.unwrap_or_default(),
                 if address.is_some() { ", set its address" } else { "" },
                 if limits.is_some() { ", set its token limits" } else { "" },
+                if low_micros.is_some() { ", set its low-credit threshold" } else { "" },
             )
         }
         Trade::SetSecret(_) => "set the secret of the market".into(),

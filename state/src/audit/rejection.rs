@@ -104,6 +104,13 @@ fn describe(refusal: &Refusal) -> (&'static str, Value) {
         Refusal::WrongJoinToken => ("wrong_join_token", Value::Null),
         Refusal::NodeNameUsed(node) => ("node_name_used", json!({ "node": node })),
         Refusal::NodeOmitted(node) => ("node_omitted", json!({ "node": node })),
+        Refusal::NotAdministrator => ("not_administrator", Value::Null),
+        Refusal::LastAdministrator(member) => ("last_administrator", json!({ "member": member })),
+        Refusal::ReferenceUsed { micros } => ("reference_used", json!({ "amount_micros": micros })),
+        Refusal::RefundTooLarge { left_micros } => {
+            ("refund_too_large", json!({ "left_micros": left_micros }))
+        }
+        Refusal::DailyCap { left_micros } => ("daily_cap", json!({ "left_micros": left_micros })),
         Refusal::UserBound(user) => ("user_bound", json!({ "user": user })),
         Refusal::Field(error) => ("field", field(error)),
         Refusal::Fabric(error) => ("fabric", field(error)),
@@ -165,6 +172,8 @@ fn absent(what: &Absent) -> (&'static str, Value) {
         Absent::Lease(lease) => ("no_such_lease", json!({ "lease": lease })),
         Absent::Key(key) => ("no_such_key", json!({ "key": key })),
         Absent::PricedModel(model) => ("no_such_model", json!({ "model": model })),
+        Absent::Member(member) => ("no_such_member", json!({ "member": member })),
+        Absent::Payment(reference) => ("no_such_payment", json!({ "reference": reference })),
         Absent::Token(token) => ("no_such_token", json!({ "token": token })),
         Absent::Secret(secret) => ("no_such_secret", json!({ "secret": secret })),
         Absent::Replica(replica) => ("no_such_replica", json!({ "replica": replica })),
@@ -175,6 +184,7 @@ fn too_many(what: Counted) -> &'static str {
     match what {
         Counted::Bindings => "many_users",
         Counted::Enrollments => "many_joined_nodes",
+        Counted::Members => "many_members",
         Counted::Jobs => "many_jobs",
         Counted::Fillers => "many_fillers",
         Counted::Queues => "many_queues",

@@ -125,7 +125,7 @@ impl Batch {
     pub fn wait_reason(&self, view: &Cluster) -> Option<&'static str> {
         let key = view.keys().get(self.key).filter(|_| self.status() == "in_progress")?;
         let (buyer, needs) = (view.buyers().get(key.buyer)?, *self.needs_micros);
-        let credit = i128::from(buyer.spec.credit_micros) - buyer.owes_micros();
+        let credit = buyer.left_micros();
         let budget = key
             .budget
             .map(|it| it.amount_micros.saturating_sub(key.spent_micros(it.period, view.now_ms())));

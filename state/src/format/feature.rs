@@ -291,6 +291,12 @@ features! {
         /// A waiting job of pods can change, can wait for a ResourceQuota and can start at once after a restore. Finished
         /// pods release their GPUs, and filler instances can have disruption budgets.
         ManagedPods,
+        /// Payments can have references and refunds, a token can record them up to a daily cap, and the low-credit event
+        /// also covers prepaid credit.
+        Prepayment,
+        /// Buyers have members, their tokens have a separate limit, and they can forbid stored Responses. API keys have
+        /// an owner, and can be limited to inference or refuse to wait.
+        Members,
         /// The GUIDs of ports are recorded, and each buyer that leases nodes can have a private InfiniBand partition.
         Partitions,
     }

@@ -53,6 +53,12 @@ pub struct ApiKey {
     pub(crate) spent: [(u64, u128); 2],
     /// The recent days with any use.
     pub(crate) days: Since<5, Vec<KeyDay>>,
+    /// The member who created the key, and whose removal revokes it.
+    pub member: Since<6, Option<String>>,
+    /// Whether a request that finds no capacity is rejected at once.
+    pub no_wait: Since<6, bool>,
+    /// Whether the key is denied files, batches and the data of other keys.
+    pub inference_only: Since<6, bool>,
 }
 
 /// The use of a key on one day.
@@ -114,6 +120,10 @@ pub struct KeyChange {
     pub budget: Option<Option<Budget>>,
     /// See [`ApiKey::expires_ms`].
     pub expires_ms: Option<Option<u64>>,
+    /// See [`ApiKey::no_wait`].
+    pub no_wait: Since<6, Option<bool>>,
+    /// See [`ApiKey::inference_only`].
+    pub inference_only: Since<6, Option<bool>>,
 }
 
 impl ApiKey {
@@ -191,6 +201,8 @@ impl ApiKey {
         };
         self.budget = change.budget.unwrap_or(self.budget);
         self.expires_ms = change.expires_ms.unwrap_or(self.expires_ms);
+        *self.no_wait = change.no_wait.unwrap_or(*self.no_wait);
+        *self.inference_only = change.inference_only.unwrap_or(*self.inference_only);
     }
 }
 

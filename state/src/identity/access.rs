@@ -11,6 +11,8 @@ use crate::{Cluster, FieldError, Problem, Since, codec, identity::binding::Bindi
 
 /// How many valid tokens there may be.
 pub(crate) const TOKENS: usize = 4_096;
+/// Buyers create their own tokens, so these have a separate limit, and cannot lock anybody else out.
+pub(crate) const BUYER_TOKENS: usize = 16_384;
 /// How many identities may have revoked certificates.
 pub(crate) const REVOKED: usize = 65_536;
 /// The longest time for which a token can be valid.
@@ -34,12 +36,21 @@ pub enum Role {
     Billing,
     /// It may buy leases for its tenant, run jobs on them, and see its invoices.
     Buyer,
+    /// It may record payments up to a daily cap, and refund them.
+    Payments,
 }
 
 impl Role {
     /// All roles.
-    pub const ALL: [Role; 6] =
-        [Role::Viewer, Role::Submitter, Role::Operator, Role::Auditor, Role::Billing, Role::Buyer];
+    pub const ALL: [Role; 7] = [
+        Role::Viewer,
+        Role::Submitter,
+        Role::Operator,
+        Role::Auditor,
+        Role::Billing,
+        Role::Buyer,
+        Role::Payments,
+    ];
 
     /// The word used on the command line and on screens.
     pub fn as_str(self) -> &'static str {
@@ -50,6 +61,7 @@ impl Role {
             Role::Auditor => "auditor",
             Role::Billing => "billing",
             Role::Buyer => "buyer",
+            Role::Payments => "payments",
         }
     }
 }
@@ -59,7 +71,7 @@ impl FromStr for Role {
 
     fn from_str(text: &str) -> Result<Role, FieldError> {
         let named = Role::ALL.into_iter().find(|role| role.as_str() == text);
-        let fix = "use viewer, submitter, operator, billing, auditor or buyer";
+        let fix = "use viewer, submitter, operator, billing, auditor, buyer or payments";
         named.ok_or_else(|| FieldError::new("role", format!("{text:?} is not a valid role"), fix))
     }
 }
@@ -78,9 +90,27 @@ pub struct Token {
     /// The user who owns the token. If absent, the token is its own user, and can cancel all jobs that its role and its
     /// tenant allow.
     pub user: Option<String>,
+    /// Whether the user is a member of the buyer `tenant`.
+    pub is_member: Since<6, bool>,
+    /// For [`Role::Payments`]: the most that the token may record on one day in UTC.
+    pub daily_cap_micros: Since<6, Option<u64>>,
 }
 
 impl Token {
+    /// A token that has no tenant, no user and no cap.
+    pub fn new(name: impl Into<String>, role: Role, expires_ms: u64) -> Token {
+        let (is_member, daily_cap_micros) = (Since(false), Since(None));
+        Token {
+            name: name.into(),
+            role,
+            tenant: None,
+            expires_ms,
+            user: None,
+            is_member,
+            daily_cap_micros,
+        }
+    }
+
     /// The start of the name of each token that stores an invitation for this tenant.
     pub fn invitation_prefix(tenant: &str) -> String {
         format!("invite-{tenant:.40}-")
@@ -104,11 +134,14 @@ impl Token {
         if self.role == Role::Buyer && self.tenant.is_none() {
             return Err(FieldError::invalid("tenant", Problem::BuyerNeedsTenant));
         }
+        if (self.role == Role::Payments) != self.daily_cap_micros.is_some() {
+            return Err(FieldError::invalid("daily_cap", Problem::CapAndRole));
+        }
         rules::time("expires", self.expires_ms.saturating_sub(now_ms), 1, MAX_TOKEN_MS)
     }
 }
 
-/// All tokens, revoked certificates and bindings of user names.
+/// All tokens, revoked certificates, bindings of user names and members of buyers.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Access {
     pub(crate) tokens: BTreeMap<SecretHash, Token>,
@@ -116,6 +149,7 @@ pub struct Access {
     pub(crate) revoked: BTreeMap<String, u64>,
     pub(crate) bindings: Since<4, Bindings>,
     pub(crate) joins: Since<4, super::join::Joins>,
+    pub(crate) teams: Since<6, crate::teams::Teams>,
 }
 
 impl Access {
@@ -126,6 +160,11 @@ impl Access {
     /// All tokens. Expired ones stay among them until the next token is added.
     pub fn tokens(&self) -> impl Iterator<Item = &Token> {
         self.tokens.values()
+    }
+
+    /// The token with this name, and the hash of its secret.
+    pub fn token_named(&self, name: &str) -> Option<(&SecretHash, &Token)> {
+        self.tokens.iter().find(|(_, token)| token.name == name)
     }
 
     /// The tokens that logins have issued, and their users.

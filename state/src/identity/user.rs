@@ -8,8 +8,10 @@ mod earlier;
 #[cfg(test)]
 mod tests;
 
+use std::borrow::Cow;
+
 use crate::{
-    Cluster, Feature, Job, Principal, Role, SecretHash, Standing, Token,
+    Cluster, Feature, Job, JobSpec, Principal, Role, SecretHash, Standing, Token,
     identity::principal::person,
 };
 
@@ -35,15 +37,18 @@ pub enum UserKind {
     Token,
     /// Any other certificate.
     Certificate,
+    /// A member of a buyer, whose name the buyer has chosen.
+    Member,
 }
 
 impl UserKind {
-    fn prefix(self) -> &'static str {
+    pub(crate) fn prefix(self) -> &'static str {
         match self {
             UserKind::Person => "",
             UserKind::Operator => "operator:",
             UserKind::Token => "token:",
             UserKind::Certificate => "certificate:",
+            UserKind::Member => "member:",
         }
     }
 }
@@ -61,7 +66,7 @@ impl User {
             None => (context, text),
         };
         let prefixed = |kind: UserKind| Some((kind, text.strip_prefix(kind.prefix())?));
-        let kinds = [UserKind::Operator, UserKind::Token, UserKind::Certificate];
+        let kinds = [UserKind::Operator, UserKind::Token, UserKind::Certificate, UserKind::Member];
         let (kind, name) = kinds.into_iter().find_map(prefixed).unwrap_or((UserKind::Person, text));
         User::new(tenant, kind, name)
     }
@@ -112,11 +117,27 @@ impl Token {
     /// The user that the token acts as. Logins from before [`Feature::Users`] have the person only in their name.
     pub fn acts_as(&self, secret: &SecretHash) -> User {
         let (kind, name) = match self.user.as_deref().or_else(|| self.login_name(secret)) {
+            Some(member) if *self.is_member && self.user != self.tenant => {
+                (UserKind::Member, member)
+            }
             Some(person) => (UserKind::Person, person),
             None if self.role == Role::Operator => (UserKind::Operator, self.name.as_str()),
             None => (UserKind::Token, self.name.as_str()),
         };
         User::new(self.tenant.as_deref(), kind, name)
+    }
+}
+
+impl JobSpec {
+    /// The key of the job's user in limits and fair share. A buyer's members all count as the user who has the buyer's
+    /// name, so that inviting more of them gains nothing.
+    pub fn counted_user(&self) -> Cow<'_, str> {
+        match self.user.split_once('/') {
+            Some((tenant, user)) if user.starts_with(UserKind::Member.prefix()) => {
+                format!("{tenant}/{tenant}").into()
+            }
+            _ => Cow::Borrowed(&self.user),
+        }
     }
 }
 

@@ -124,10 +124,11 @@ impl Cluster {
         let spec = self.jobs.get(job).expect("an allocation's owner exists").spec.clone();
         let line: Vec<_> = self.queue_line(&spec.queue).iter().map(|queue| queue.id).collect();
         for queue in line {
-            self.queues
-                .get_mut(queue)
-                .expect("the job is queued")
-                .spend(&spec.user, gpu_ms, now_ms);
+            self.queues.get_mut(queue).expect("the job is queued").spend(
+                &spec.counted_user(),
+                gpu_ms,
+                now_ms,
+            );
         }
     }
 

@@ -121,7 +121,7 @@ impl Cluster {
         let blame = |node: &NodeId| Blame {
             node: *node,
             tenant: job.spec.tenant.clone(),
-            user: job.spec.user.clone(),
+            user: job.spec.counted_user().into_owned(),
             at_ms: self.meta.now_ms,
         };
         let new = retry.failed_on.iter().filter(|node| !ran_on(node)).map(blame);

@@ -9,7 +9,8 @@ use serde::{Deserialize, Serialize};
 use serde_json::json;
 
 use super::{
-    Labels, LeaseKind, LeasePhase, PICOS_PER_MICRO, ThroughputCharge, TokenSum, micros, tier_name,
+    Labels, LeaseKind, LeasePhase, PICOS_PER_MICRO, Remittance, ThroughputCharge, TokenSum, micros,
+    tier_name,
 };
 use crate::{BuyerId, Cluster, LeaseId, Since};
 
@@ -115,7 +116,7 @@ pub enum Fact {
         /// If the lease shrinks: the new lease that has these nodes until then.
         part: Option<LeaseId>,
     },
-    /// Less than a tenth of the buyer's credit is left.
+    /// The buyer's credit has become low.
     LowCredit {
         /// The remaining credit.
         left_micros: u64,
@@ -124,6 +125,8 @@ pub enum Fact {
     Tokens(Box<TokenSum>),
     /// Throughput was reserved until the time of the record. All of the time lies in one day.
     Throughput(Box<ThroughputCharge>),
+    /// A payment or a refund that has a reference.
+    Remittance(Box<Remittance>),
 }
 
 impl Fact {
@@ -239,6 +242,12 @@ impl BillingRecord {
             }
             Fact::Payment(micros, reason) => {
                 ("payment", json!({ "amount_micros": micros, "reason": reason }))
+            }
+            Fact::Remittance(one) => {
+                let data = json!({
+                    "amount_micros": one.micros, "reason": one.reason, "reference": one.reference, "refunds": one.refunds,
+                });
+                ("payment", data)
             }
         };
         data["record"] = self.number.into();

@@ -2,7 +2,7 @@
 
 use imbl::OrdSet;
 
-use super::{BillingRecord, Fact};
+use super::{BillingRecord, Fact, payments::PaymentIndex};
 use crate::{BuyerId, LeaseId};
 
 /// Record numbers, in the orders that queries need.
@@ -14,12 +14,14 @@ pub(crate) struct BillingIndex {
     /// The purchases and extensions of each lease.
     pub(super) purchases: OrdSet<(Option<LeaseId>, u64)>,
     pub(super) tokens: OrdSet<u64>,
+    pub(super) payments: PaymentIndex,
 }
 
 impl BillingIndex {
     pub(super) fn add(&mut self, record: &BillingRecord) {
         self.by_buyer.insert((record.buyer, record.number));
         self.by_time.insert((record.buyer, record.counts_ms(), record.number));
+        self.payments.add(record);
         match record.fact {
             Fact::Bought { .. } => drop(self.purchases.insert((record.lease, record.number))),
             Fact::Tokens(_) => drop(self.tokens.insert(record.number)),
@@ -32,5 +34,6 @@ impl BillingIndex {
         self.by_time.remove(&(record.buyer, record.counts_ms(), record.number));
         self.purchases.remove(&(record.lease, record.number));
         self.tokens.remove(&record.number);
+        self.payments.remove(record);
     }
 }

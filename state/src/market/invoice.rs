@@ -38,8 +38,10 @@ pub struct Payment {
     pub at_ms: u64,
     /// The amount.
     pub micros: i64,
-    /// The operator's reference.
+    /// The operator's text.
     pub reason: String,
+    /// See [`super::Remittance::reference`].
+    pub reference: Option<String>,
 }
 
 impl Invoice {
@@ -201,9 +203,15 @@ impl Cluster {
                 Fact::Tokens(_) => add_token_record(&mut tokens, record),
                 Fact::Throughput(charge) => add_throughput(&mut throughput, record, charge),
                 Fact::Payment(micros, reason) => {
-                    let at_ms = record.at_ms;
-                    payments.push(Payment { at_ms, micros: *micros, reason: reason.clone() });
+                    let (at_ms, micros, reason) = (record.at_ms, *micros, reason.clone());
+                    payments.push(Payment { at_ms, micros, reason, reference: None });
                 }
+                Fact::Remittance(one) => payments.push(Payment {
+                    at_ms: record.at_ms,
+                    micros: one.micros,
+                    reason: one.reason.clone(),
+                    reference: Some(one.reference.clone()),
+                }),
                 Fact::Correction(micros, reason) => corrections.push(InvoiceRow {
                     labels: Labels { name: reason.clone(), ..Labels::default() },
                     from_ms: record.at_ms,
@@ -259,6 +267,7 @@ impl Cluster {
             Fact::Throughput(ref charge) => charge.micros(),
             Fact::Correction(micros, _) => micros.into(),
             Fact::Payment(micros, _) => -i128::from(micros),
+            Fact::Remittance(ref one) => -i128::from(one.micros),
             _ => 0,
         });
         let later_picos = later.iter().map(|record| match &record.fact {

@@ -66,7 +66,7 @@ impl Cluster {
         if report.phase != TaskPhase::Lost {
             let spec = &self.jobs.get(job).expect("an allocation's owner exists").spec;
             self.meta.launch_failures.retain_mut(|one| {
-                one.is_confirmed |= (&one.tenant, &one.user) == (&spec.tenant, &spec.user);
+                one.is_confirmed |= one.tenant == spec.tenant && one.user == spec.counted_user();
                 one.node != report.node
             });
         }
@@ -80,7 +80,8 @@ impl Cluster {
         // Another worker of this attempt may have been counted already.
         let is_counted = job.stopping.is_some();
         let is_canceled = job.stopping == Some(StopReason::Cancelled);
-        let (tenant, user, own) = (job.spec.tenant.clone(), job.spec.user.clone(), job.allocation);
+        let (tenant, user, own) =
+            (job.spec.tenant.clone(), job.spec.counted_user().into_owned(), job.allocation);
         let attempt = own.and_then(|own| self.allocations.get(own)).filter(|own| {
             !is_counted
                 || (is_canceled

@@ -333,7 +333,7 @@ impl Queue {
 
     /// Charges GPUs to a user, or gives them back.
     fn user_uses(&mut self, spec: &JobSpec, gpus: u64, charge: Charge, now_ms: u64) {
-        let share = self.users.entry(spec.user.clone()).or_default();
+        let share = self.users.entry(spec.counted_user().into_owned()).or_default();
         (share.spent_gpu_ms, share.spent_ms) = (share.spent_at(now_ms), now_ms);
         let count = if spec.is_extra() { &mut *share.extra_gpus } else { &mut share.gpus };
         *count = charge.of(*count, gpus);
@@ -604,7 +604,7 @@ impl Cluster {
     ) -> Result<(), Misfit> {
         let (none, gpus) = (ModelGpus::new(), more.values().sum());
         for queue in self.queue_line(&spec.queue) {
-            if let Some(limit_gpus) = queue.user_limit_passed(&spec.user, gpus) {
+            if let Some(limit_gpus) = queue.user_limit_passed(&spec.counted_user(), gpus) {
                 return Err(Misfit::OverUserLimit { queue: queue.id, limit_gpus });
             }
             let back = back.get(&queue.id).unwrap_or(&none);
@@ -663,7 +663,7 @@ impl Cluster {
                 let (sums, users) = uses.get_mut(&queue.id).expect("every queue is listed");
                 let own: u64 = gpus.values().sum();
                 if self.has(Feature::Users) && own > 0 {
-                    *users.entry(job.spec.user.clone()).or_default() += own;
+                    *users.entry(job.spec.counted_user().into_owned()).or_default() += own;
                 }
                 for (model, gpus) in &gpus {
                     *sums.entry(model.clone()).or_default() += gpus;

@@ -167,4 +167,7 @@ pub enum Problem {
     StorageQuota { needed_mib: u64, limit_mib: u64 },
     RunsOnGuests,
     IsGuest,
+    CapAndRole,
+    PositiveRefund,
+    RefundWithoutPayment,
 }

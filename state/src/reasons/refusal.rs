@@ -206,6 +206,25 @@ pub enum Refusal {
     NodeNameUsed(String),
     /// The new fabric omits this node.
     NodeOmitted(String),
+    /// The change needs an administrator of the buyer.
+    NotAdministrator,
+    /// Without this member, the buyer would have no administrator.
+    LastAdministrator(String),
+    /// The buyer has a different payment or refund with this reference.
+    ReferenceUsed {
+        /// Its amount.
+        micros: i64,
+    },
+    /// A refund exceeds the rest of its payment.
+    RefundTooLarge {
+        /// The amount that has not been refunded.
+        left_micros: u64,
+    },
+    /// A payment exceeds the daily cap of the token that records it.
+    DailyCap {
+        /// The amount that the token can still record today.
+        left_micros: u64,
+    },
 }
 
 /// Why a lease cannot be bought, extended or ended.
@@ -337,6 +356,10 @@ pub enum Absent {
     Key(KeyId),
     /// A hosted model that has ever had a price.
     PricedModel(String),
+    /// A member of a buyer.
+    Member(String),
+    /// A buyer's payment, given by its reference.
+    Payment(String),
 }
 
 /// The kinds of objects whose number is limited.
@@ -374,6 +397,8 @@ pub enum Counted {
     Steps,
     /// Node names that are bound to keys.
     Enrollments,
+    /// The members of one buyer.
+    Members,
 }
 
 /// Kinds of refusal.

@@ -76,7 +76,7 @@ impl Cluster {
     ) -> Result<(), Misfit> {
         let more = |model: &str| of_model(gpus, model) as i64;
         self.queue_line(&spec.queue).into_iter().try_for_each(|queue| {
-            let limit = queue.limit_with_extras(&spec.user, gpus, more, more(""));
+            let limit = queue.limit_with_extras(&spec.counted_user(), gpus, more, more(""));
             limit
                 .map_or(Ok(()), |limit_gpus| Err(Misfit::OverLimit { queue: queue.id, limit_gpus }))
         })

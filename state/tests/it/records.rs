@@ -258,8 +258,7 @@ fn queue() -> QueueSpec {
 }
 
 fn token() -> Token {
-    let (name, tenant) = ("ci".into(), Some("lab".into()));
-    Token { name, role: Role::Submitter, tenant, expires_ms: 1_795_900_000_000, user: None }
+    Token { tenant: Some("lab".into()), ..Token::new("ci", Role::Submitter, 1_795_900_000_000) }
 }
 
 fn reservation() -> ReservationSpec {
@@ -427,6 +426,7 @@ fn commands() -> Vec<(&'static str, Command)> {
         Command::Idle(_) => "idle",
         Command::Visit(_) => "visit",
         Command::Partitions(_) => "partitions",
+        Command::Team(_) => "team",
         Command::MailSent(_) => "mail-sent",
         Command::Pods(_) => "pods",
         Command::ChangeFiller { .. } => "change-filler",

@@ -177,10 +177,12 @@ fn refusals() -> Vec<Refusal> {
         Binding("ann".into());
         Key(KeyId(7));
         PricedModel("smol".into());
+        Member("ann".into());
+        Payment("pi_1".into());
     };
     let counted = every! { Counted:
         Jobs; Fillers; Queues; Reservations; Faults; Tokens; Revoked; Replicas; Secrets; Prices;
-        Buyers; Leases; Bindings; Enrollments; Keys; Steps;
+        Buyers; Leases; Bindings; Enrollments; Keys; Steps; Members;
     };
     let no_sale = every! { NoSale:
         Kind(LeaseKind::Spot); Expired; Taken; SoldOut; NoPrice; OtherPrice; AboveMax; AllNotice; TooSoon { least_s: 120 };
@@ -244,6 +246,11 @@ fn refusals() -> Vec<Refusal> {
         JobInteractive(JobId(3));
         StepNotRunning(3);
         StepTooLarge { tasks: 4, gpus: 2, cpus: 16 };
+        NotAdministrator;
+        LastAdministrator("ann".into());
+        ReferenceUsed { micros: 20_000_000 };
+        RefundTooLarge { left_micros: 20_000_000 };
+        DailyCap { left_micros: 20_000_000 };
     };
     // The first of these are in the list above.
     let absent = absent.into_iter().skip(1).map(Refusal::Absent);

@@ -312,10 +312,10 @@ impl Generator {
     fn draw_access(&mut self, cluster: &Cluster) -> Drawn {
         let name = format!("token-{}", self.rng.below(3));
         let secret = [self.rng.below(4) as u8; 32];
-        let roles: Vec<Role> = Role::ALL.into_iter().filter(|role| *role != Role::Buyer).collect();
-        let (role, tenant) = (self.rng.pick(&roles).expect("not empty"), None);
+        let roles: Vec<Role> = Role::ALL.into_iter().filter(|role| *role < Role::Buyer).collect();
+        let role = self.rng.pick(&roles).expect("not empty");
         let expires_ms = cluster.now_ms() + self.rng.between(1, 600) * 1_000;
-        let token = Token { name: name.clone(), role, tenant, expires_ms, user: None };
+        let token = Token::new(&name, role, expires_ms);
         match self.rng.below(8) {
             _ if cluster.meta().version < 2 => {
                 let refused = Expect::Refused(Code::Conflict);

@@ -11,11 +11,14 @@ use super::rest::pages;
 use crate::rig::{shared, wait};
 
 /// The roles that may use each operation, written independently of the server's table. Operators may use all of them.
+/// `buyer` stands for an `account` token from an operator, for a `member` and for an `admin`.
 const POLICY: &[(&str, &str)] = &[
-    (
-        "viewer submitter auditor billing buyer",
-        "get_identity get_report create_console_link log_out",
-    ),
+    ("viewer submitter auditor billing buyer payments", "get_identity create_console_link log_out"),
+    ("viewer submitter auditor billing buyer", "get_report"),
+    ("auditor billing buyer", "list_members"),
+    ("admin", "invite_member set_member rotate_member_token remove_member"),
+    ("account admin", "set_privacy"),
+    ("payments", "record_payment"),
     ("viewer submitter auditor buyer", "get_job_gpus list_idle_jobs"),
     ("submitter buyer", "list_secrets set_secret remove_secret signal_step dry_run"),
     ("viewer submitter auditor billing", "get_cluster"),
@@ -29,7 +32,7 @@ const POLICY: &[(&str, &str)] = &[
     (
         "",
         "list_tokens create_token remove_token list_join_tokens create_join_token revoke_join_token list_users release_user \
-         revoke_certificates set_price get_market_rules set_market_rules set_buyer record_payment record_correction \
+         revoke_certificates set_price get_market_rules set_market_rules set_buyer record_correction \
          invite_buyer set_fabric report_faults get_health_policy set_health_policy reset_breaker forget_node remove_replica \
          transfer_leadership set_timing set_clock download_backup stream_diagnostics",
     ),
@@ -85,7 +88,11 @@ fn body(operation: &str) -> Value {
         "dry_run" => json!({"method": "POST", "path": "/v1/jobs/999/cancel"}),
         "what_if" => json!({"drain": ["none"]}),
         "set_price" => json!({"gpu_model": "H100", "kind": "spot", "gpu_hour_micros": 1}),
-        "record_payment" | "record_correction" => json!({"amount_micros": 1, "reason": "r"}),
+        "record_payment" => json!({"amount_micros": 1, "reference": "r"}),
+        "invite_member" => json!({"name": "new"}),
+        "set_member" => json!({"admin": true}),
+        "set_privacy" => json!({"store_responses": true}),
+        "record_correction" => json!({"amount_micros": 1, "reason": "r"}),
         "report_faults" => json!({"state": "down", "parts": ["gpu:none/0"]}),
         "set_health_policy" => json!({"checks": []}),
         "forget_node" => json!({"checked": false}),
@@ -107,19 +114,38 @@ fn a_follower_serves_each_caller_with_its_own_permissions() {
     group.ok(&["price", "set", "H100", "--kind", "on-demand", "--per-gpu-hour", "2"]);
     group.ok(&["buyer", "set", "acme", "--credit", "100"]);
     let token = |role: &str| {
-        let owner: &[&str] = match role {
-            "buyer" => &["--tenant", "acme"],
-            "submitter" => &["--user", "ann"],
-            _ => &[],
+        let create =
+            |flags: &[&str]| group.ok(&[&["token", "create", role, "--role"], flags].concat());
+        let member = |flags: &[&str]| {
+            group.ok(&[&["member", "invite", role, "--tenant", "acme"], flags].concat());
+            group.ok(&["member", "rotate", role, "--tenant", "acme"])
         };
-        let token = group.ok(&[&["token", "create", role, "--role", role], owner].concat());
+        let token = match role {
+            "account" => create(&["buyer", "--tenant", "acme"]),
+            "submitter" => create(&[role, "--user", "ann"]),
+            "payments" => create(&[role, "--daily-cap", "1"]),
+            "member" => member(&[]),
+            "admin" => member(&["--admin"]),
+            _ => create(&[role]),
+        };
         let curl = anonymous.header(&format!("Authorization: Bearer {token}"));
         wait("the token to reach the follower", 10, || {
             (curl.get("/v1/whoami").status == 200).then_some(())
         });
         (role.to_owned(), curl)
     };
-    let roles = ["buyer", "viewer", "submitter", "auditor", "billing", "operator"].map(token);
+    let roles = [
+        "account",
+        "viewer",
+        "submitter",
+        "auditor",
+        "billing",
+        "operator",
+        "payments",
+        "member",
+        "admin",
+    ]
+    .map(token);
 
     a_buyer_leases_a_node(&roles[0].1);
     a_buyer_manages_a_key(&roles[0].1);
@@ -248,7 +274,9 @@ fn the_role_matrix_holds(anonymous: &Curl, roles: &[(String, Curl)]) {
     }
     for (role, curl) in roles {
         for (reply, (operation, allowed)) in curl.send_all(&requests).iter().zip(&rules) {
-            let is_allowed = role == "operator" || allowed.split(' ').any(|name| name == role);
+            let is_buyer = ["account", "member", "admin"].contains(&&**role);
+            let names_role = |name| name == role || (name == "buyer" && is_buyer);
+            let is_allowed = role == "operator" || allowed.split(' ').any(names_role);
             assert_eq!(reply.status != 403, is_allowed, "{role} {operation}: {reply:?}");
             assert!(reply.status < 500, "{role} {operation}: {reply:?}");
         }

@@ -34,6 +34,7 @@ pub(super) const GUARDED: &[&str] = &[
     "market close",
     "market open",
     "market set",
+    "member remove",
     "model batch cancel",
     "model batch delete-file",
     "node drain",
@@ -65,14 +66,14 @@ mod tests {
          report, offers, quote, lease list, lease show, model list, key list, key show, tenant export, invoice, \
          usage export, price list, buyer list, market, status, cluster status, cluster backup, cert show, token list, \
          join-token list, user list, secret list, whoami, audit export, audit verify, debug bundle, replay, schema, \
-         completion, version, model batch list, model batch files, cluster wait",
+         completion, version, model batch list, model batch files, cluster wait, member list",
         // They add work. Any preemption follows the scheduling policy, and `rowen plan` shows it.
         "submit, job submit, run, exec, step, cp, port-forward, ssh-proxy, doctor",
         // They add something, or change a setting that stops no work and can be changed back.
         "job hold, job release, node cordon, node undrain, node test, node trust, lease keys, model price, \
          model ration, model reserve, key create, key set, key confirm, price set, buyer paid, \
          cluster transfer-leader, token create, join-token create, secret set, login, logout, console, checkpoint, \
-         heartbeat",
+         heartbeat, member invite, member rotate, member set, buyer privacy",
         // They have a dry run of their own.
         "import slurm, lease buy, lease extend",
         // They act on this machine, and change no running cluster.

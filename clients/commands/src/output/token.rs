@@ -1,6 +1,6 @@
-//! Formats tokens, users and secrets.
+//! Formats tokens, users, members and secrets.
 
-use rowen_api::v1::{JoinToken, Secret, Token, User};
+use rowen_api::v1::{JoinToken, Member, Secret, Token, User};
 use rowen_terminal::Printable;
 use rowen_views::SecretRemovedView;
 
@@ -13,7 +13,10 @@ pub(crate) fn list(tokens: &[Token], colour: bool) -> Printable {
         let tenant = if token.tenant.is_empty() { "-" } else { &token.tenant };
         vec![
             word(&token.name),
-            word(&token.role),
+            word(match token.daily_cap_micros {
+                Some(cap) => format!("{} ({}/day)", token.role, super::market::money(cap)),
+                None => token.role.clone(),
+            }),
             word(tenant),
             word(if token.user.is_empty() { "-" } else { &token.user }),
             word(moment::both(token.expires_unix_ms)),
@@ -49,6 +52,24 @@ pub(crate) fn users(users: &[User], colour: bool) -> Printable {
     };
     let heads = ["USER", "TENANT", "UNIX USER", "ISSUER", "SUBJECT"];
     columns(&heads, users.iter().map(row).collect(), colour)
+}
+
+/// One line for each member of a buyer.
+pub(crate) fn members(members: &[Member], colour: bool) -> Printable {
+    if members.is_empty() {
+        return "No members: an operator can add the first one with `rowen member invite NAME --admin`.".into();
+    }
+    let row = |member: &Member| {
+        let role = if member.is_admin { "administrator" } else { "member" };
+        let inviter = if member.invited_by.is_empty() { "(operator)" } else { &member.invited_by };
+        let expires = member.expires_unix_ms.map_or("-".into(), moment::both);
+        [&member.name, role, &member.state, inviter, &expires].map(word).into()
+    };
+    columns(
+        &["NAME", "ROLE", "STATE", "INVITED BY", "EXPIRES"],
+        members.iter().map(row).collect(),
+        colour,
+    )
 }
 
 /// `secret remove`.

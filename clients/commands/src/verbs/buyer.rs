@@ -1,9 +1,12 @@
-//! `buyer set`, `list`, `paid` and `correct`: manage buyers and their balances.
+//! `buyer set`, `list`, `paid`, `correct` and `privacy`: manage buyers and their balances.
 
-use clap::{Args, Subcommand};
+use clap::Subcommand;
 use rowen_api::v1::ListBuyersRequest;
-use rowen_spec::requests::{AdjustmentRequest, BuyerRequest};
-use rowen_views::BuyerChangedView;
+use rowen_spec::requests::{
+    AdjustmentRequest, BuyerRequest, PaymentMessage, PaymentRequest, PrivacyRequest,
+};
+use rowen_terminal::note;
+use rowen_views::{BuyerChangedView, PaymentRecordedView, words};
 
 use super::session::Session;
 use crate::exit::Outcome;
@@ -28,21 +31,34 @@ pub(crate) enum BuyerVerb {
     #[command(visible_alias = "ls", after_help = "Example:\n  rowen buyer list")]
     List,
     /// Record a payment, which frees the same amount of credit.
-    #[command(after_help = "Example:\n  rowen buyer paid acme 12000 --reason wire-transfer")]
-    Paid(AmountArgs),
+    ///
+    /// With `--reference`, you can safely repeat the command. For a prepaid buyer, set the credit limit to 0.
+    #[command(after_help = "Example:\n  rowen buyer paid acme 12000 --reference wire-2041")]
+    Paid {
+        /// Name of the buyer.
+        #[arg(value_name = "TENANT")]
+        tenant: String,
+        #[command(flatten)]
+        payment: PaymentRequest,
+    },
     /// Add a correction to this month's invoice; a negative amount is a refund.
     #[command(after_help = "Example:\n  rowen buyer correct acme -120 --reason outage")]
-    Correct(AmountArgs),
-}
-
-/// An amount for a buyer.
-#[derive(Debug, Args)]
-pub(crate) struct AmountArgs {
-    /// Name of the buyer.
-    #[arg(value_name = "TENANT")]
-    tenant: String,
-    #[command(flatten)]
-    adjustment: AdjustmentRequest,
+    Correct {
+        /// Name of the buyer.
+        #[arg(value_name = "TENANT")]
+        tenant: String,
+        #[command(flatten)]
+        adjustment: AdjustmentRequest,
+    },
+    /// Choose what gateways may store for a buyer. Buyers can run this command themselves.
+    #[command(after_help = "Example:\n  rowen buyer privacy --store-responses off")]
+    Privacy {
+        /// Name of the buyer; buyers can omit it.
+        #[arg(value_name = "TENANT")]
+        tenant: Option<String>,
+        #[command(flatten)]
+        settings: PrivacyRequest,
+    },
 }
 
 /// `buyer …`.
@@ -60,7 +76,7 @@ pub(super) async fn run(session: &mut Session, verb: BuyerVerb) -> Outcome {
                     format!("Approved one purchase of up to {}.", output::money(micros))
                 }
                 None => format!(
-                    "To give it access, run `rowen token create NAME --role buyer --tenant {tenant}`."
+                    "To give it access, run `rowen member invite NAME --admin --tenant {tenant}`."
                 ),
             };
             let said = format!("Set buyer {tenant}{limit}. {next}");
@@ -68,24 +84,53 @@ pub(super) async fn run(session: &mut Session, verb: BuyerVerb) -> Outcome {
         }
         BuyerVerb::List => {
             let listed = session.client.list_buyers(ListBuyersRequest {}).await?;
+            if session.out.is_text() {
+                listed
+                    .buyers
+                    .iter()
+                    .filter_map(words::low_credit)
+                    .for_each(|warning| note(&warning));
+            }
             session.print(&listed, |listed| output::buyers(&listed.buyers, session.out.colour))
         }
-        BuyerVerb::Paid(args) => adjust(session, args, true).await,
-        BuyerVerb::Correct(args) => adjust(session, args, false).await,
+        BuyerVerb::Paid { tenant, payment } => pay(session, tenant, payment).await,
+        BuyerVerb::Correct { tenant, adjustment } => {
+            let request = adjustment.message(&tenant, None);
+            let amount = output::money(request.amount_micros);
+            let index = session.client.adjust(request).await?.index;
+            session.done(
+                &BuyerChangedView::new(&tenant, index),
+                &format!("Recorded a correction of {amount} for {tenant}."),
+            )
+        }
+        BuyerVerb::Privacy { tenant, settings } => {
+            let privacy = session
+                .client
+                .set_privacy(settings.message(&tenant.unwrap_or_default(), None))
+                .await?;
+            let said = match privacy.stores_responses {
+                true => format!("Gateways may store the Responses of {}.", privacy.tenant),
+                false => format!("Gateways no longer store the Responses of {}.", privacy.tenant),
+            };
+            session.done(&privacy, &said)
+        }
     }
 }
 
-async fn adjust(
-    session: &mut Session,
-    AmountArgs { tenant, adjustment }: AmountArgs,
-    is_payment: bool,
-) -> Outcome {
-    let request = adjustment.message(&tenant, is_payment, None);
-    let amount = request.amount_micros;
-    let index = session.client.adjust(request).await?.index;
-    let what = if is_payment { "payment" } else { "correction" };
-    session.done(
-        &BuyerChangedView::new(&tenant, index),
-        &format!("Recorded a {what} of {} for {tenant}.", output::money(amount)),
-    )
+async fn pay(session: &mut Session, buyer: String, payment: PaymentRequest) -> Outcome {
+    let amount = output::money(payment.amount_micros);
+    let (index, is_repeated) = match payment.message(&buyer, None)? {
+        PaymentMessage::Plain(request) => (session.client.adjust(request).await?.index, false),
+        PaymentMessage::Referenced(request) => {
+            let recorded = session.client.record_payment(request).await?;
+            (recorded.index, recorded.is_repeated)
+        }
+    };
+    let said = match is_repeated {
+        true => format!(
+            "This payment of {amount} for {buyer} was already recorded. Nothing has changed."
+        ),
+        false => format!("Recorded a payment of {amount} for {buyer}."),
+    };
+    session.done(&PaymentRecordedView { buyer, index, is_repeated }, &said)
 }

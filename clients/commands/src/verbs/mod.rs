@@ -47,6 +47,7 @@ mod log_sink;
 mod login;
 pub(crate) mod logs;
 pub(crate) mod market;
+pub(crate) mod member;
 pub(crate) mod model;
 pub(crate) mod node;
 mod one_by_one;
@@ -132,6 +133,7 @@ pub(crate) fn run(args: RowenArgs) -> Outcome {
         Verb::Usage(verb) => client(global, async |s| invoice::usage(s, verb).await),
         Verb::Price(verb) => client(global, async |s| price::run(s, verb).await),
         Verb::Buyer(verb) => client(global, async |s| buyer::run(s, verb).await),
+        Verb::Member(args) => client(global, async |s| member::run(s, args).await),
         Verb::Market(args) => client(global, async |s| market::run(s, args).await),
         Verb::Status(args) => client(global, async |s| status::run(s, args).await),
         Verb::Cluster(verb) => cluster::run(global, verb),

@@ -6,6 +6,7 @@ use schemars::JsonSchema;
 use serde::Deserialize;
 
 use super::value::{Setting, cleared, lease_kind, limit, rate, without_defaults};
+use crate::Problem;
 
 /// Settings of a buyer. Omitted settings keep their values. In JSON, amounts are in millionths of a dollar.
 #[derive(Clone, Debug, Default, Args, Deserialize, JsonSchema)]
@@ -23,6 +24,10 @@ pub struct BuyerRequest {
     /// Approve one purchase of up to this amount that exceeds `market set --approval-above`.
     #[arg(long = "approve", value_name = "DOLLARS", value_parser = crate::dollars)]
     approved_micros: Option<u64>,
+    /// Warn when less credit than this is left; `none` restores the default [default: a tenth of the limit or of the prepaid credit]
+    #[arg(long = "low-credit", value_name = "DOLLARS|none", value_parser = threshold)]
+    #[serde(deserialize_with = "cleared")]
+    low_credit_micros: Option<Setting<u64>>,
     /// A line of the buyer's address on invoices (repeat for each line).
     #[arg(long, value_name = "LINE")]
     address: Option<Vec<String>>,
@@ -65,33 +70,104 @@ impl BuyerRequest {
             weight: self.weight,
             storage_mib: self.storage_mib,
             batches_are_off: self.batches.map(|is_on| !is_on),
+            low_credit_micros: limit(self.low_credit_micros),
         }
     }
 }
 
-/// A payment or a correction. In JSON, the amount is in millionths of a dollar.
+/// A correction of an invoice. In JSON, the amount is in millionths of a dollar.
 #[derive(Clone, Debug, Args, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct AdjustmentRequest {
-    /// Amount of the payment or correction.
+    /// Amount of the correction.
     #[arg(value_name = "DOLLARS", allow_negative_numbers = true, value_parser = signed)]
     amount_micros: i64,
-    /// Reason for the payment or correction, visible to the buyer.
+    /// Reason for the correction, visible to the buyer.
     #[arg(long, value_name = "TEXT")]
     reason: String,
 }
 
 impl AdjustmentRequest {
     /// Converts the request.
+    pub fn message(self, tenant: &str, request: Option<v1::RequestId>) -> v1::AdjustRequest {
+        let AdjustmentRequest { amount_micros, reason } = self;
+        v1::AdjustRequest {
+            request,
+            tenant: tenant.to_owned(),
+            amount_micros,
+            is_payment: false,
+            reason,
+        }
+    }
+}
+
+/// A payment or its refund. In JSON, the amount is in millionths of a dollar.
+#[derive(Clone, Debug, Args, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct PaymentRequest {
+    /// Amount of the payment, or a negative amount for a refund.
+    #[arg(value_name = "DOLLARS", allow_negative_numbers = true, value_parser = signed)]
+    pub amount_micros: i64,
+    /// Description of the payment, visible to the buyer (required without a reference).
+    #[arg(long, value_name = "TEXT", required_unless_present = "reference")]
+    reason: Option<String>,
+    /// Unique ID of the payment or refund; repeating it with the same amount has no effect.
+    #[arg(long, value_name = "ID")]
+    reference: Option<String>,
+    /// Reference of the payment that this amount refunds.
+    #[arg(long, value_name = "ID", requires = "reference")]
+    refunds: Option<String>,
+}
+
+/// The message for a [`PaymentRequest`].
+pub enum PaymentMessage {
+    /// The payment has no reference.
+    Plain(v1::AdjustRequest),
+    /// The payment counts once.
+    Referenced(v1::RecordPaymentRequest),
+}
+
+impl PaymentRequest {
+    /// Converts the request.
     pub fn message(
         self,
         tenant: &str,
-        is_payment: bool,
         request: Option<v1::RequestId>,
-    ) -> v1::AdjustRequest {
-        let AdjustmentRequest { amount_micros, reason } = self;
-        v1::AdjustRequest { request, tenant: tenant.to_owned(), amount_micros, is_payment, reason }
+    ) -> Result<PaymentMessage, Problem> {
+        let (tenant, amount_micros) = (tenant.to_owned(), self.amount_micros);
+        // A space that was pasted with a reference must not make it another one.
+        let [reference, refunds] =
+            [self.reference, self.refunds].map(|id| Some(id?.trim().to_owned()));
+        match (reference, self.reason) {
+            (Some(reference), reason) => {
+                let reason = reason.unwrap_or_else(|| reference.clone());
+                let message = v1::RecordPaymentRequest {
+                    request,
+                    tenant,
+                    amount_micros,
+                    reason,
+                    reference,
+                    refunds,
+                };
+                Ok(PaymentMessage::Referenced(message))
+            }
+            (None, _) if refunds.is_some() => {
+                Err(Problem::new("reference", "is required for a refund"))
+            }
+            (None, None) => Err(Problem::new("reason", "is required without a reference")),
+            (None, Some(reason)) => Ok(PaymentMessage::Plain(v1::AdjustRequest {
+                request,
+                tenant,
+                amount_micros,
+                is_payment: true,
+                reason,
+            })),
+        }
     }
+}
+
+fn threshold(text: &str) -> Result<Setting<u64>, String> {
+    (text != super::limits::NONE).then(|| crate::dollars(text)).transpose().map(Setting)
 }
 
 fn mib(text: &str) -> Result<u64, String> {

@@ -1,6 +1,6 @@
 //! The requests that create and change API keys.
 
-use clap::Args;
+use clap::{Args, builder::BoolishValueParser};
 use rowen_api::v1::{
     self,
     key_settings::{Names, OptionalBudget},
@@ -64,6 +64,14 @@ macro_rules! with_settings {
             #[arg(long, value_name = "TIME|none")]
             #[serde(default, deserialize_with = "cleared")]
             expires: Option<Expiry>,
+            /// Answer with status 429 at once if the model has no free capacity, instead of waiting [default: off]
+            #[arg(long, value_name = "on|off", value_parser = BoolishValueParser::new(), hide_possible_values = true)]
+            #[serde(default)]
+            no_wait: Option<bool>,
+            /// Deny the key files, batches and the receipts of other keys [default: off]
+            #[arg(long, value_name = "on|off", value_parser = BoolishValueParser::new(), hide_possible_values = true)]
+            #[serde(default)]
+            inference_only: Option<bool>,
         }
 
         impl $name {
@@ -76,6 +84,8 @@ macro_rules! with_settings {
                     tokens_per_minute: limit(self.tokens_per_minute),
                     budget: self.budget.clone().map(budget_message),
                     expires_unix_ms: self.expires.as_ref().map(|expiry| expiry.0),
+                    no_wait: self.no_wait,
+                    inference_only: self.inference_only,
                 })
             }
         }

@@ -20,7 +20,7 @@ pub struct TokenRequest {
     /// Name of the token.
     #[arg(value_name = "NAME")]
     name: String,
-    /// Role to grant: viewer, submitter, operator, billing, auditor or buyer.
+    /// Role to grant: viewer, submitter, operator, billing, auditor, buyer or payments.
     #[arg(long, value_name = "ROLE", value_parser = role)]
     role: String,
     /// Restrict the token to this tenant's jobs.
@@ -32,6 +32,9 @@ pub struct TokenRequest {
     /// without a user is intended for programs, and can access all jobs that its role and tenant allow.
     #[arg(long, value_name = "USER")]
     pub user: Option<String>,
+    /// Most that a token with the role payments may record in a UTC day (in JSON, millionths of a dollar).
+    #[arg(long = "daily-cap", value_name = "DOLLARS", value_parser = crate::dollars)]
+    daily_cap_micros: Option<u64>,
     /// Validity period, at most one year [default: 30d]
     #[arg(long = "for", value_name = "TIME", default_value = "30d", hide_default_value = true)]
     valid_for: Option<Validity>,
@@ -48,6 +51,7 @@ impl TokenRequest {
             user: self.user.unwrap_or_default(),
             good_for_ms: self.valid_for.map_or(30 * DAY_MS, |period| period.0),
             secret_sha256: Sha256::digest(secret).to_vec(),
+            daily_cap_micros: self.daily_cap_micros,
         }
     }
 }
@@ -65,6 +69,7 @@ pub fn invitation(tenant: &str, code: &str, request: Option<v1::RequestId>) -> v
         // A buyer who is invited again must still own the earlier leases and jobs.
         user: tenant.to_owned(),
         good_for_ms: 7 * DAY_MS,
+        daily_cap_micros: None,
         secret_sha256: hash.to_vec(),
     }
 }

@@ -17,6 +17,7 @@ fn the_rows_add_up_in_cents_and_text_stays_text() {
         payments: vec![Payment {
             unix_ms: 0,
             amount_micros: 1_000_004_000,
+            reference: String::new(),
             reason: "A & B".into(),
         }],
         balance_micros: 334_004_000,

@@ -46,6 +46,12 @@ impl Field {
         Field { name, label, control: Control::Choice(options), current: None }
     }
 
+    /// Edits a setting that is on or off.
+    pub(crate) fn switch(label: &'static str, name: &'static str, is_on: bool) -> Field {
+        Field::choice(label, name, &["off", "on"])
+            .editing(Some(if is_on { "on" } else { "off" }), "")
+    }
+
     pub(crate) fn checkbox(label: &'static str, name: &'static str) -> Field {
         Field { name, label, control: Control::Checkbox, current: None }
     }

@@ -1,9 +1,8 @@
 //! A buyer's account, the forms that change it, and invitations.
 
-use axum::http::header;
-use maud::html;
+use maud::{Markup, html};
 use rowen_api::v1::{self, guarded_request::Kind};
-use rowen_spec::requests::{AdjustmentRequest, BuyerRequest};
+use rowen_spec::requests::{AdjustmentRequest, BuyerRequest, PaymentMessage, PaymentRequest};
 use rowen_views::words;
 use tonic::Status;
 
@@ -13,7 +12,7 @@ use crate::{
     widgets::{action, card, copyable, facts, figure, link_button, money, number, time},
 };
 
-async fn fetch(visit: &Visit, name: &str) -> Result<v1::Buyer> {
+pub(super) async fn fetch(visit: &Visit, name: &str) -> Result<v1::Buyer> {
     let all = visit.call.market().list_buyers(v1::ListBuyersRequest {}).await?.into_inner().buyers;
     let found = all.into_iter().find(|buyer| buyer.tenant == name);
     Ok(found.ok_or_else(|| Status::not_found(format!("there is no buyer {name}")))?)
@@ -30,15 +29,19 @@ pub(super) async fn show(visit: &Visit, name: &str) -> Result<Page> {
             h1 { "Buyer " (name) }
             div.actions {
                 a.button href=(url(&["invoice"], &[("buyer", name)])) { "Invoice" }
+                (link_button("Team", &["team", name]))
                 @if visit.may("operate") {
                     (link_button("Edit", &["buyers", name, "edit"])) (link_button("Payment or correction", &["buyers", name, "adjust"]))
                     (action("Create an invitation", &["buyers", name, "invite"], None))
                 }
             }
         }
+        (low_credit(std::slice::from_ref(&buyer)))
         (card("about", "Account", facts(&[
             ("Credit limit", figure(money(buyer.credit_micros))),
             ("Owed, with future lease time", figure(money(buyer.owed_micros))),
+            ("Left to spend", figure(money(buyer.left_micros))),
+            ("Warning below", html! { (money(buyer.low_credit_micros)) }),
             ("Approved for one purchase", html! { @if buyer.approved_micros > 0 { (money(buyer.approved_micros)) } }),
             ("Kinds of leases", html! { (buyer.kinds.join(", ")) }),
             ("Requests per minute", limit(limits.requests_per_minute)),
@@ -52,6 +55,11 @@ pub(super) async fn show(visit: &Visit, name: &str) -> Result<Page> {
     Ok(Page::live(format!("Buyer {name}"), body))
 }
 
+/// The warnings for those of `buyers` whose credit is low.
+pub(super) fn low_credit(buyers: &[v1::Buyer]) -> Markup {
+    html! { div #low-credit data-live { @for warning in buyers.iter().filter_map(words::low_credit) { p.notice { (warning) "." } } } }
+}
+
 fn fields(buyer: Option<v1::Buyer>) -> Vec<Field> {
     let credit = buyer.as_ref().map(|buyer| words::dollars(buyer.credit_micros));
     let buyer = buyer.unwrap_or_default();
@@ -63,6 +71,10 @@ fn fields(buyer: Option<v1::Buyer>) -> Vec<Field> {
             .editing(Some(buyer.kinds.join(", ")), "spot,on-demand,reserved"),
         Field::line("Approve one purchase, in dollars", "approve", "None")
             .editing(rowen_views::some(buyer.approved_micros).map(words::dollars), "0"),
+        Field::line("Warn below, in dollars", "low-credit", "A tenth of the credit").editing(
+            rowen_views::some(buyer.low_credit_micros.unsigned_abs()).map(words::dollars),
+            "none",
+        ),
         Field::line("Requests per minute", "rpm", "No limit")
             .editing(limits.requests_per_minute, "none"),
         Field::line("Tokens per minute", "tpm", "No limit")
@@ -110,31 +122,41 @@ pub(super) async fn adjust(visit: &Visit, name: &str) -> Result<Reply> {
         Field::choice("Kind", "kind", &["payment", "correction"]),
         Field::line("Amount, in dollars", "amount_micros", ""),
         Field::line("Reason", "reason", "The buyer sees this"),
+        Field::line("Reference of the payment", "reference", "None; a repeated one counts once"),
+        Field::line("Reference of the refunded payment", "refunds", "None"),
     ];
     let form = Form::new(format!("Payment or correction for {name}"), &["buyers", name], fields)
         .intro("A payment frees credit. A correction is added to this month's invoice, and a negative correction is a refund.");
     form.run(
         visit,
         Box::pin(async {
-            let is_payment = visit.field("kind") != "correction";
-            let request = form.request::<AdjustmentRequest>(visit)?.message(
-                name,
-                is_payment,
-                visit.call.request.clone(),
-            );
-            let effect = format!(
-                "record a {} of {} for {name}",
-                if is_payment { "payment" } else { "correction" },
-                words::money(request.amount_micros)
-            );
-            // Without its ID, a repeated request has the same effects, and therefore needs no second confirmation.
-            review(
-                visit,
-                Kind::Adjust(v1::AdjustRequest { request: None, ..request.clone() }),
-                vec![effect],
-            )
-            .await?;
-            form.done(&visit.call.market().adjust(request).await?.get_ref().warnings)
+            let effect = |what, micros| {
+                vec![format!("record a {what} of {} for {name}", words::money(micros))]
+            };
+            // The dry runs have no ID, so a repeated request has the same effects, and needs no second confirmation.
+            if visit.field("kind") == "correction" {
+                let correction = form.request::<AdjustmentRequest>(visit)?.message(name, None);
+                review(
+                    visit,
+                    Kind::Adjust(correction.clone()),
+                    effect("correction", correction.amount_micros),
+                )
+                .await?;
+                let request =
+                    v1::AdjustRequest { request: visit.call.request.clone(), ..correction };
+                return form.done(&visit.call.market().adjust(request).await?.get_ref().warnings);
+            }
+            let payment = form.request::<PaymentRequest>(visit)?;
+            let request = match payment.clone().message(name, None)? {
+                PaymentMessage::Plain(request) => Kind::Adjust(request),
+                PaymentMessage::Referenced(request) => Kind::RecordPayment(request),
+            };
+            review(visit, request, effect("payment", payment.amount_micros)).await?;
+            let is_repeated = rowen_rest::pay(&visit.call, name, payment).await?.is_repeated;
+            form.done(&Vec::from_iter(
+                is_repeated
+                    .then(|| "this payment was already recorded, so nothing has changed".into()),
+            ))
         }),
     )
     .await
@@ -142,17 +164,11 @@ pub(super) async fn adjust(visit: &Visit, name: &str) -> Result<Reply> {
 
 pub(super) async fn invite(visit: &Visit, name: &str) -> Result<Reply> {
     let invitation = rowen_rest::invite(&visit.call, name).await?;
-    let origin = visit
-        .parts
-        .headers
-        .get(header::ORIGIN)
-        .and_then(|origin| origin.to_str().ok())
-        .unwrap_or_default();
     let body = html! {
         h1 { "Invitation for " (name) }
         section.card {
-            p.notice { "Send this link privately. Whoever opens it first can spend the buyer's credit. It is not shown again." }
-            (copyable(&format!("{origin}{}", invitation.path)))
+            p.notice { "Send this link privately. Whoever opens it first can spend the buyer's credit and invite members. It is not shown again." }
+            (copyable(&format!("{}{}", visit.origin(), invitation.path)))
             p { "It expires on " (time(invitation.expires_unix_ms)) ". To withdraw it, revoke " a href="/console/tokens" { (invitation.name) } "." }
             (link_button("Back", &["buyers", name]))
         }

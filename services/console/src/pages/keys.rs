@@ -139,6 +139,8 @@ pub(super) async fn show(visit: &Visit, id: &str) -> Result<Page> {
             ("Requests per minute", limit(limits.requests_per_minute)),
             ("Tokens per minute", limit(limits.tokens_per_minute)),
             ("Buyer", html! { (key.tenant) }),
+            ("Member", html! { (key.member) }),
+            ("Options", html! { (words::key_options(&key)) }),
             ("Secret", html! { "…" (key.hint) }),
         ])))
         (card("usage", "Use on each day, in UTC", html! {
@@ -169,6 +171,12 @@ fn fields(key: &v1::ApiKey) -> Vec<Field> {
             .editing(limits.requests_per_minute, "none"),
         Field::line("Tokens per minute", "tpm", "No limit, or such as 100k")
             .editing(limits.tokens_per_minute, "none"),
+        Field::switch(
+            "Inference only, without files and batches",
+            "inference-only",
+            key.inference_only,
+        ),
+        Field::switch("Reject requests instead of waiting for capacity", "no-wait", key.no_wait),
     ]
 }
 

@@ -37,6 +37,7 @@ pub(super) async fn show(visit: &Visit) -> Result<Page> {
             h1 { "Market" }
             div.actions { (link_button("Prices", &["prices"])) @if visit.may("operate") { (link_button("New buyer", &["new-buyer"])) } }
         }
+        @if !visit.who.tenant.is_empty() { (super::buyers::low_credit(&buyers)) }
         @if is_closed {
             div #closed .notice {
                 p { "The market is closed, by an operator or by a restore. Nobody can buy or extend a lease." }

@@ -19,12 +19,19 @@ pub(super) async fn show(visit: &Visit) -> Result<Page> {
             h1 { "Models" }
             div.actions {
                 @if visit.may("read-market") { (link_button("Batches", &["batches"])) }
-                @if visit.may("buy") { a.button.primary href="/console/playground" { "Playground" } }
+                @if visit.may("buy") { (link_button("Requests", &["requests"])) a.button.primary href="/console/playground" { "Playground" } }
             }
         }
     }.into_string();
     let mut keys = Markup::default();
     if visit.may("read-market") {
+        if !visit.who.tenant.is_empty() {
+            let own = super::buyers::fetch(visit, &visit.who.tenant)
+                .await
+                .into_iter()
+                .collect::<Vec<_>>();
+            body += &super::buyers::low_credit(&own).0;
+        }
         let (models, traffic) = catalog(visit).await?;
         body += &card("models", "Hosted models", hosted(visit, &models, &traffic)).0;
         keys = super::keys::section(visit, curl(&models, &traffic, None)).await?;

@@ -41,11 +41,12 @@ pub(super) async fn create(visit: &Visit) -> Result<Reply> {
         Field::choice(
             "Role",
             "role",
-            &["viewer", "submitter", "buyer", "billing", "auditor", "operator"],
+            &["viewer", "submitter", "buyer", "billing", "auditor", "operator", "payments"],
         ),
         Field::line("Tenant", "tenant", "All tenants"),
         Field::line("User", "user", "None, for a program"),
         Field::line("Valid for", "for", "30d"),
+        Field::line("Daily cap, in dollars", "daily-cap", "Only for the role payments"),
     ];
     let form = Form::new("New token", &["tokens"], fields)
         .button("Create the token")

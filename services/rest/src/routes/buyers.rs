@@ -3,9 +3,11 @@
 use axum::body::Body;
 use futures::stream;
 use rowen_api::v1;
-use rowen_spec::requests::{AdjustmentRequest, BuyerRequest, PriceRequest, RulesRequest};
+use rowen_spec::requests::{
+    AdjustmentRequest, BuyerRequest, PaymentMessage, PaymentRequest, PriceRequest, RulesRequest,
+};
 use rowen_views::{
-    BuyerChangedView, InvitationView, PriceChangedView,
+    BuyerChangedView, InvitationView, PaymentRecordedView, PriceChangedView,
     invoice::{self, FocusVersion},
 };
 use schemars::JsonSchema;
@@ -90,17 +92,30 @@ async fn set_buyer(call: Call, (): (), Json(body): Json<BuyerRequest>) -> Change
     Ok(Json(BuyerChangedView::new(call.name, done.get_ref().index)))
 }
 
-async fn record_payment(call: Call, (): (), Json(body): Json<AdjustmentRequest>) -> Changed {
-    adjust(call, body, true).await
+/// Records a payment or a refund for a buyer.
+pub async fn pay(call: &Call, buyer: &str, payment: PaymentRequest) -> Result<PaymentRecordedView> {
+    let (index, is_repeated) = match payment.message(buyer, call.request.clone())? {
+        PaymentMessage::Plain(request) => {
+            (call.market().adjust(request).await?.get_ref().index, false)
+        }
+        PaymentMessage::Referenced(request) => {
+            let recorded = call.market().record_payment(request).await?.into_inner();
+            (recorded.index, recorded.is_repeated)
+        }
+    };
+    Ok(PaymentRecordedView { buyer: buyer.to_owned(), index, is_repeated })
+}
+
+async fn record_payment(
+    call: Call,
+    (): (),
+    Json(body): Json<PaymentRequest>,
+) -> Result<Json<PaymentRecordedView>> {
+    pay(&call, &call.name, body).await.map(Json)
 }
 
 async fn record_correction(call: Call, (): (), Json(body): Json<AdjustmentRequest>) -> Changed {
-    adjust(call, body, false).await
-}
-
-async fn adjust(call: Call, body: AdjustmentRequest, is_payment: bool) -> Changed {
-    let done =
-        call.market().adjust(body.message(&call.name, is_payment, call.request.clone())).await?;
+    let done = call.market().adjust(body.message(&call.name, call.request.clone())).await?;
     Ok(Json(BuyerChangedView::new(call.name, done.get_ref().index)))
 }
 

@@ -9,11 +9,13 @@ const INTERNAL: [&str; 5] =
     ["AgentService", "BatchService", "GatewayService", "PodService", "ReplicaService"];
 
 #[rustfmt::skip]
-const EXCEPTIONS: [&str; 16] = [
+const EXCEPTIONS: [&str; 18] = [
     // Machines call these to join the cluster.
     "AdmitReplica", "GetAuthority", "JoinNode", "JoinReplica", "RenewCertificate", "ReportFeeder",
     // These precede authentication, which every route requires.
-    "GetLogin", "Login", "RedeemLink",
+    "GetInvitation", "GetLogin", "Login", "RedeemLink",
+    // Only the console's sign-in needs a session.
+    "OpenSession",
     // These are the layouts of console pages.
     "GetFleet", "GetOverview", "GetTraffic",
     // A session streams in both directions.

@@ -15,8 +15,9 @@ use crate::{
     auth::principal::{
         Principal, Proof,
         Right::{
-            self, Buy, Join, Operate, PlanJobs, ReadAudit, ReadCluster, ReadJobs, ReadMarket,
-            ReadUsage, Replicate, Report, SchedulePods, ServeModels, SubmitJobs,
+            self, Buy, Join, ManageMembers, Operate, PlanJobs, ReadAudit, ReadCluster, ReadJobs,
+            ReadMarket, ReadUsage, RecordPayments, Replicate, Report, SchedulePods, ServeModels,
+            SubmitJobs,
         },
         Scope, valid_token,
     },
@@ -155,17 +156,28 @@ fn identify(
     if let Some(text) = bearer(headers).filter(|_| is_secure || is_local) {
         let secret: SecretHash = Sha256::digest(text).into();
         let token = valid_token(view, &secret).ok_or("the token is unknown, or has expired")?;
-        if let Some(Session { identity, issued_s }) = Session::of(token, text) {
-            return holder(&identity, Proof::Session(secret, identity.to_string(), issued_s));
-        }
+        let session = |holder| Proof::Session(secret, Box::new(holder));
+        let (secret, token, proof) = match Session::of(view, token, text)? {
+            Some(Session::Certificate(identity, issued_s)) => {
+                return holder(
+                    &identity,
+                    session(Proof::Certificate(identity.to_string(), issued_s)),
+                );
+            }
+            Some(Session::Token(secret, token)) => (secret, token, session(Proof::Token(secret))),
+            None => (secret, token, Proof::Token(secret)),
+        };
         let (name, scope) = match &token.tenant {
             None => (format!("{}/{}", token.role.as_str(), token.name), Scope::All),
             Some(tenant) => {
                 (format!("tenant/{tenant}/{}", token.name), Scope::Tenant(tenant.clone()))
             }
         };
-        let rights = rights_of_token(token.role, scope != Scope::All);
-        let found = principal(name, rights, scope, Proof::Token(secret));
+        let rights = match view.access().is_admin(token) {
+            true => &[ReadJobs, PlanJobs, SubmitJobs, ReadMarket, Buy, ManageMembers],
+            false => rights_of_token(token.role, scope != Scope::All),
+        };
+        let found = principal(name, rights, scope, proof);
         let (user, is_person) = (token.acts_as(&secret), token.user.is_some());
         return Ok(Principal { user, is_person, ..found });
     }
@@ -217,5 +229,6 @@ fn rights_of_token(role: rowen_state::Role, of_tenant: bool) -> &'static [Right]
             &[ReadJobs, ReadUsage, ReadCluster, ReadAudit, ReadMarket]
         }
         (rowen_state::Role::Billing, false) => &[ReadUsage, ReadMarket],
+        (rowen_state::Role::Payments, false) => &[RecordPayments],
     }
 }

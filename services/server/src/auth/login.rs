@@ -174,12 +174,11 @@ impl Login {
         secret: SecretHash,
         now_ms: u64,
     ) -> Result<Token, FieldError> {
+        let name = format!("{user}{}", Token::login_suffix(&secret));
         Ok(Token {
-            name: format!("{user}{}", Token::login_suffix(&secret)),
             user: Some(user.to_owned()),
-            role: rule.role.parse::<Role>()?,
             tenant: rule.tenant().map(str::to_owned),
-            expires_ms: now_ms + self.hours * HOUR_MS,
+            ..Token::new(name, rule.role.parse::<Role>()?, now_ms + self.hours * HOUR_MS)
         })
     }
 }

@@ -47,6 +47,10 @@ pub(crate) enum Right {
     OperateOrSchedulePods,
     /// The same for [`Right::SubmitJobs`].
     SubmitJobsOrSchedulePods,
+    /// To invite, change and remove the members of one's own buyer.
+    ManageMembers,
+    /// To record payments that have a reference, up to the token's daily cap, and to refund them.
+    RecordPayments,
 }
 
 impl Right {
@@ -62,6 +66,9 @@ impl Right {
             }
             Right::SubmitJobsOrSchedulePods => {
                 rights.contains(&Right::SubmitJobs) || rights.contains(&Right::SchedulePods)
+            }
+            Right::ManageMembers | Right::RecordPayments if rights.contains(&Right::Operate) => {
+                true
             }
             right => rights.contains(&right),
         }
@@ -86,6 +93,8 @@ impl Right {
             Right::Buy => "buy",
             Right::ServeModels => "serve-models",
             Right::SchedulePods => "schedule-pods",
+            Right::ManageMembers => "manage-members",
+            Right::RecordPayments => "record-payments",
         }
     }
 }
@@ -108,8 +117,8 @@ pub(crate) enum Proof {
     Token(SecretHash),
     /// The identity in the certificate, and the unix time at which it was issued, in seconds.
     Certificate(String, u64),
-    /// A browser's token, and the identity and issue time of the certificate that it acts as.
-    Session(SecretHash, String, u64),
+    /// A browser's token, and the certificate or token that it acts as.
+    Session(SecretHash, Box<Proof>),
 }
 
 impl Proof {
@@ -119,8 +128,8 @@ impl Proof {
             Proof::None => true,
             Proof::Token(secret) => valid_token(view, secret).is_some(),
             Proof::Certificate(identity, issued_s) => !view.is_revoked(identity, *issued_s),
-            Proof::Session(secret, identity, issued_s) => {
-                valid_token(view, secret).is_some() && !view.is_revoked(identity, *issued_s)
+            Proof::Session(secret, holder) => {
+                valid_token(view, secret).is_some() && holder.holds(view)
             }
         }
     }

@@ -65,7 +65,10 @@ impl Principal {
     pub(crate) fn may(&self, view: &Cluster, deed: Deed, job: &Job) -> bool {
         // A job that ended before the cluster had tenants has no number, and no tenant may see it.
         let is_known = |tenant| job.spec.tenant == tenant && job.number > 0;
-        let allows = |whose| deed.is_allowed(self.kind(), whose);
+        // A buyer's administrator must be able to stop the jobs of a member that it has removed.
+        let kind =
+            if self.rights.contains(&Right::ManageMembers) { Kind::Program } else { self.kind() };
+        let allows = |whose| deed.is_allowed(kind, whose);
         let is_outside_role = self.is_pod_scheduler() && job.spec.run.pods.is_none();
         if is_outside_role || !self.tenant().is_none_or(is_known) {
             return allows(Whose::Hidden);

@@ -3,7 +3,9 @@
 use std::collections::BTreeMap;
 
 use prost::Message as _;
-use rowen_state::{Command, Entry, Role, SecretHash, Token};
+use rowen_state::{
+    BuyerSpec, Command, Entry, Role, SecretHash, TeamChange, TeamCommand, Token, Trade,
+};
 use sha2::{Digest as _, Sha256};
 
 use super::{authentication::TENANT, *};
@@ -39,6 +41,9 @@ const POLICY: &[(&str, &[&str])] = &[
     ("token auditor", &["see jobs", "see all", "AccessService/ReadAudit", "see market"]),
     ("token billing", &["see usage", "see market"]),
     ("token buyer of lab", &["see jobs", "submit jobs", "see market", "buy"]),
+    ("token member of lab", &["see jobs", "submit jobs", "see market", "buy"]),
+    ("token admin of lab", &["see jobs", "submit jobs", "see market", "buy", "TeamService/*"]),
+    ("token payments", &["MarketService/RecordPayment"]),
     ("token operator", &["operate"]),
     ("on this machine, without TLS", &["operate", "machines"]),
     ("nobody", &[]),
@@ -118,6 +123,7 @@ const SEE_MARKET: &[&str] = &[
     "ModelService/ListStoredFiles",
     "ModelService/ListKeys",
     "ModelService/ListModels",
+    "TeamService/ListMembers",
 ];
 const BUY: &[&str] = &[
     "MarketService/BuyLease",
@@ -131,6 +137,8 @@ const BUY: &[&str] = &[
     "ModelService/CreateKey",
     "ModelService/RevokeKey",
     "ModelService/SetKey",
+    "TeamService/RotateToken",
+    "TeamService/SetPrivacy",
 ];
 const ANYBODY: &[&str] = &[
     "Health/*",
@@ -140,6 +148,8 @@ const ANYBODY: &[&str] = &[
     "AccessService/Logout",
     "ConsoleService/CreateLink",
     "ConsoleService/RedeemLink",
+    "ConsoleService/GetInvitation",
+    "ConsoleService/OpenSession",
     "JoinService/GetAuthority",
     "JoinService/JoinNode",
     "JoinService/JoinReplica",
@@ -186,7 +196,7 @@ fn view() -> Cluster {
     let (mut view, now_ms) = (Cluster::newest(), unix_s() * 1_000);
     let mut run = |at_ms, command| {
         let at_ms = now_ms + at_ms;
-        let entry = Entry { at_ms, principal: "test".into(), request: None, command };
+        let entry = Entry { at_ms, principal: "leader".into(), request: None, command };
         let answer = view.apply(view.applied() + 1, &entry).answer;
         assert!(matches!(answer, Some(Ok(_))), "{answer:?}");
     };
@@ -194,7 +204,9 @@ fn view() -> Cluster {
         let (secret, name) = (secret(name), name.replace(' ', "-"));
         let tenant = (!tenant.is_empty()).then(|| tenant.into());
         let expires_ms = now_ms + expires_ms;
-        Command::AddToken { secret, token: Token { name, role, tenant, expires_ms, user: None } }
+        let daily_cap_micros = (role == Role::Payments).then_some(1).into();
+        let token = Token { tenant, daily_cap_micros, ..Token::new(name, role, expires_ms) };
+        Command::AddToken { secret, token }
     };
     run(1_000, token("expired", Role::Operator, "", 2_000));
     run(1_000, token("buyer of lab", Role::Buyer, "lab", 90_000));
@@ -203,6 +215,15 @@ fn view() -> Cluster {
     }
     run(1_000, token("submitter of lab", Role::Submitter, "lab", 90_000));
     run(1_000, token("viewer of lab", Role::Viewer, "lab", 90_000));
+    let lab = BuyerSpec { tenant: "lab".into(), credit_micros: 0, kinds: Vec::new() };
+    run(1_000, Command::Trade(Box::new(Trade::SetBuyer(lab))));
+    for (member, is_admin) in [("member", false), ("admin", true)] {
+        let (invitation, secret) = (secret(member), secret(&format!("{member} of lab")));
+        let invite = TeamChange::Invite { member: member.into(), is_admin, secret: invitation };
+        for change in [invite, TeamChange::Accept { invitation, secret }] {
+            run(1_000, Command::Team(TeamCommand { tenant: "lab".into(), change }));
+        }
+    }
     let identity = "operator/eve".to_owned();
     run(2_000, Command::RevokeCertificates { identity, until_s: 1_000 });
     view
@@ -314,7 +335,7 @@ fn a_token_expires_where_a_replica_is_cut_off() {
     let (mut view, now_ms) = (Cluster::newest(), unix_s() * 1_000);
     for (name, expires_ms) in [("early", now_ms - 5_000), ("late", now_ms + 90_000)] {
         let (secret, role) = (secret(name), Role::Viewer);
-        let token = Token { name: name.into(), role, tenant: None, expires_ms, user: None };
+        let token = Token::new(name, role, expires_ms);
         let (at_ms, principal) = (now_ms - 10_000, "test".into());
         let command = Command::AddToken { secret, token };
         view.apply(view.applied() + 1, &Entry { at_ms, principal, request: None, command });

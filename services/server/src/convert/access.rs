@@ -13,6 +13,7 @@ pub(crate) fn token_to_proto(token: &Token) -> v1::Token {
         tenant: on_wire(token.tenant.clone()),
         expires_unix_ms: token.expires_ms,
         user: on_wire(token.user.clone()),
+        daily_cap_micros: *token.daily_cap_micros,
     }
 }
 

@@ -62,6 +62,8 @@ pub(crate) fn key_change_from_proto(
         tokens_per_minute: settings.tokens_per_minute.map(|limit| limit.value),
         budget: budget.transpose()?,
         expires_ms: settings.expires_unix_ms.map(|limit| limit.value),
+        no_wait: settings.no_wait.into(),
+        inference_only: settings.inference_only.into(),
     })
 }
 
@@ -83,6 +85,9 @@ pub(crate) fn key_to_proto(key: &ApiKey, now_ms: u64) -> v1::ApiKey {
         spent_today_micros: key.spent_micros(BudgetPeriod::Day, now_ms),
         spent_month_micros: key.spent_micros(BudgetPeriod::Month, now_ms),
         used: Some(v1::TokenCounts { requests, input_tokens, cached_tokens, output_tokens }),
+        member: key.member.0.clone().unwrap_or_default(),
+        no_wait: *key.no_wait,
+        inference_only: *key.inference_only,
     }
 }
 

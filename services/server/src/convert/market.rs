@@ -174,6 +174,10 @@ pub(crate) fn buyer_to_proto(view: &Cluster, buyer: &Buyer) -> v1::Buyer {
         billed_micros: money(buyer.ledger.micros()),
         approved_micros: *buyer.approved_micros,
         address: buyer.address.0.clone(),
+        left_micros: money(buyer.left_micros()),
+        low_credit_micros: money(buyer.low_below_micros()),
+        is_low: *buyer.is_low,
+        stores_no_responses: *buyer.stores_no_responses,
     }
 }
 
@@ -326,6 +330,7 @@ pub(crate) fn invoice_to_proto(
                 unix_ms: one.at_ms,
                 amount_micros: one.micros,
                 reason: one.reason,
+                reference: one.reference.unwrap_or_default(),
             })
             .collect(),
         rows: invoice.rows.into_iter().map(row).collect(),

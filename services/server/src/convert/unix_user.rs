@@ -3,13 +3,15 @@
 //! The server decides this, so the rule also holds for agents of earlier releases.
 
 use rowen_api::v1;
-use rowen_state::{Cluster, User};
+use rowen_state::{Cluster, User, UserKind};
 
 /// Sets the user of a task. A token or certificate without a user must not run as the person who has its name, so it
-/// runs as `rowen-TENANT`. Its own name still replaces `%u` in the names of output files.
+/// runs as `rowen-TENANT`. A buyer's member runs as the user who has the buyer's name. Its own name still
+/// replaces `%u` in the names of output files.
 pub(super) fn set(cluster: &Cluster, user: &User, task: &mut v1::DesiredTask) {
-    if user.is_program() {
-        task.user = format!("rowen-{}", task.tenant);
+    if user.is_program() || user.kind == UserKind::Member {
+        let prefix = if user.is_program() { "rowen-" } else { "" };
+        task.user = format!("{prefix}{}", task.tenant);
         task.output = with_user(&task.output, &user.name);
         task.error = with_user(&task.error, &user.name);
     } else {
@@ -53,6 +55,7 @@ mod tests {
             ("operator:ann", "ann"),
             ("lab/token:ann", "rowen-lab"),
             ("lab/certificate:lab", "rowen-lab"),
+            ("lab/member:root", "lab"),
         ] {
             assert_eq!(task(user).user, unix_user);
         }

@@ -215,21 +215,20 @@ fn key_row(view: &Cluster, key: &ApiKey) -> Option<v1::CatalogKey> {
         budget: key.budget.map(convert::budget_to_proto),
         spent_micros: period.map_or(0, |period| key.spent_micros(period, now_ms)),
         period_unix_ms: period.map_or(0, |period| period.start_ms(now_ms)),
-        ..Default::default()
+        no_wait: *key.no_wait,
+        inference_only: *key.inference_only,
     })
 }
 
 fn tenant_row(view: &Cluster, buyer: &Buyer) -> v1::CatalogTenant {
     v1::CatalogTenant {
         name: buyer.spec.tenant.clone(),
-        credit_left_micros: convert::money(
-            i128::from(buyer.spec.credit_micros) - buyer.owes_micros(),
-        ),
+        credit_left_micros: convert::money(buyer.left_micros()),
         responses_key: keys::responses_key(view, &buyer.spec.tenant).unwrap_or_default(),
         limits: Some(convert::token_limits_to_proto(*buyer.token_limits)),
         // A cluster without a secret has no API keys, so it serves no request.
         cache_salt: keys::cache_salt(view, &buyer.spec.tenant).unwrap_or_default(),
-        ..Default::default()
+        stores_no_responses: *buyer.stores_no_responses,
     }
 }
 

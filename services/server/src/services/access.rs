@@ -13,7 +13,7 @@ use crate::{
     auth::{
         login::replaced_by,
         principal::{Principal, principal},
-        session::old_session_name,
+        session::{Session, old_session_name},
     },
     convert,
     leader::clock::unix_s,
@@ -54,11 +54,14 @@ impl v1::access_service_server::AccessService for AccessApi {
         let view = self.0.read().await?;
         let now_ms = now_ms(&view);
         let token = Token {
-            name: request.name,
-            role: request.role.parse().map_err(invalid)?,
             tenant: convert::given(request.tenant),
-            expires_ms: now_ms.saturating_add(request.good_for_ms),
             user: convert::given(request.user),
+            daily_cap_micros: request.daily_cap_micros.into(),
+            ..Token::new(
+                request.name,
+                request.role.parse().map_err(invalid)?,
+                now_ms.saturating_add(request.good_for_ms),
+            )
         };
         token.validate(now_ms).map_err(invalid)?;
         if view.would_inherit_secrets(&token.acts_as(&secret)) {
@@ -146,7 +149,19 @@ impl v1::access_service_server::AccessService for AccessApi {
         let principal = principal(&request)?;
         let request = request.into_inner();
         let id = convert::request_id(request.request).map_err(invalid)?;
+        let view = self.0.read().await?;
+        let holder = view
+            .access()
+            .token_named(&request.name)
+            .map(|(secret, token)| Session::Token(*secret, token));
         let done = self.0.propose(&principal, id, Command::RemoveToken(request.name)).await?;
+        // These have already stopped working, but would still be listed.
+        remove_tokens(
+            &self.0,
+            &principal,
+            holder.iter().flat_map(|one| one.names(&view)).collect(),
+        )
+        .await?;
         Ok(Response::new(v1::RemoveTokenResponse { index: done.index }))
     }
 
@@ -219,14 +234,8 @@ impl v1::access_service_server::AccessService for AccessApi {
         if let Some(binding) = binding.filter(|new| view.binding_of(&user) != Some(new)) {
             self.0.propose(&by, None, Command::BindUser(binding)).await?;
         }
-        if let Some(oldest) = replaced_by(&view, &token, &user) {
-            let removed = self.0.propose(&by, None, Command::RemoveToken(oldest.to_owned())).await;
-            if let Err(status) = removed
-                && status.code() != tonic::Code::NotFound
-            {
-                return Err(status);
-            }
-        }
+        let oldest = replaced_by(&view, &token, &user).map(str::to_owned);
+        remove_tokens(&self.0, &by, Vec::from_iter(oldest)).await?;
         let command = Command::AddToken { secret, token: token.clone() };
         self.0.propose(&by, id, command).await?;
         Ok(Response::new(v1::LoginResponse { token: Some(convert::token_to_proto(&token)) }))
@@ -298,6 +307,21 @@ impl v1::access_service_server::AccessService for AccessApi {
     }
 }
 
+/// Removes tokens, unless another request has already removed them.
+pub(super) async fn remove_tokens(
+    server: &Server,
+    by: &Principal,
+    names: Vec<String>,
+) -> Result<(), Status> {
+    for name in names {
+        match server.propose(by, None, Command::RemoveToken(name)).await {
+            Err(status) if status.code() != tonic::Code::NotFound => return Err(status),
+            _ => {}
+        }
+    }
+    Ok(())
+}
+
 /// The fillers and unfinished jobs that refer to a secret. A tenant knows its jobs by its own numbers.
 fn users_of(view: &Cluster, principal: &Principal, secret: &SecretId) -> Vec<String> {
     let fillers = view.fillers_using(secret).map(|filler| format!("filler {}", filler.spec.name));
@@ -347,7 +371,7 @@ async fn send_lines(
         let read = task::blocking(move || {
             let from = match next {
                 Some(next) => next,
-                None => first_kept(replica.archive(), after + 1, last)?,
+                None => first_kept(replica.archive(), after.min(last) + 1, last)?,
             };
             let upto = last.min(from + LINES - 1);
             let lines = (from..=upto).map(|number| line(replica.archive(), number));

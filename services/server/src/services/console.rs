@@ -1,19 +1,20 @@
-//! `ConsoleService`: summaries of the cluster, one-time sign-in links, and invitations.
+//! `ConsoleService`: summaries of the cluster, one-time sign-in links, invitations and browser sessions.
 
 use std::sync::Arc;
 
 use rowen_api::{INVITATION_PREFIX, v1};
-use rowen_state::{Cluster, Command, Token};
+use rowen_state::{Cluster, Command, Feature, SecretHash, TeamChange, TeamCommand, Token};
 use sha2::{Digest as _, Sha256};
 use tonic::{Request, Response, Status};
 
 use super::{
+    access::remove_tokens,
     job::{gpus, idle, lookup, tenant::Seen},
     market::retained_month,
 };
 use crate::{
     auth::{
-        principal::{Principal, Proof, Right, principal},
+        principal::{Principal, Proof, Right, principal, valid_token},
         session::Session,
     },
     console::{earnings, fleet, links::Grant, overview},
@@ -21,9 +22,6 @@ use crate::{
     lock, random_id,
     server::Server,
 };
-
-/// The lifetime of the token that an invitation creates.
-const INVITED_MS: u64 = 90 * 86_400_000;
 
 pub(super) struct ConsoleApi(pub(super) Arc<Server>);
 
@@ -162,15 +160,71 @@ impl v1::console_service_server::ConsoleService for ConsoleApi {
         };
         let token = match &grant.token {
             Some(token) => Ok(token.clone()),
-            None => self.token_for(&grant.principal, leading.clock.now_ms()).await,
+            None => self.session_for(&grant.principal).await,
         };
         let code = &request.get_ref().code;
         let token = token.inspect_err(|_| lock(&leading.links).put_back(code, grant, end_ms))?;
         Ok(Response::new(v1::RedeemLinkResponse { token }))
     }
+
+    async fn get_invitation(
+        &self,
+        request: Request<v1::Link>,
+    ) -> Result<Response<v1::Invitation>, Status> {
+        let (caller, view) = (principal(&request)?, self.0.read().await?);
+        let (_, token) = self.invitation(&caller, &view, &request.get_ref().code)?;
+        let tenant = token.tenant.clone().unwrap_or_default();
+        let has_token = |one: &Token| {
+            one.tenant == token.tenant && one.member() == token.member() && !one.is_invitation()
+        };
+        Ok(Response::new(v1::Invitation {
+            seller: view.market().rules.seller.clone(),
+            user: token.user.clone().unwrap_or_default(),
+            is_admin: view.access().is_admin(token)
+                || (token.member().is_some() && !*token.is_member),
+            replaces_tokens: *token.is_member && view.access().tokens().any(has_token),
+            expires_unix_ms: token.expires_ms,
+            tenant,
+        }))
+    }
+
+    async fn open_session(
+        &self,
+        request: Request<v1::OpenSessionRequest>,
+    ) -> Result<Response<v1::RedeemLinkResponse>, Status> {
+        let principal = principal(&request)?;
+        if !matches!(principal.proof, Proof::Token(_)) {
+            return Err(Status::unauthenticated("only a valid access token can open a session"));
+        }
+        // An older replica would accept the session after its token has been revoked.
+        if !self.0.view().has(Feature::Members) {
+            return Ok(Response::new(v1::RedeemLinkResponse::default()));
+        }
+        Ok(Response::new(v1::RedeemLinkResponse { token: self.session_for(&principal).await? }))
+    }
 }
 
 impl ConsoleApi {
+    /// The token that stores an open invitation, with its hash.
+    fn invitation<'v>(
+        &self,
+        caller: &Principal,
+        view: &'v Cluster,
+        code: &str,
+    ) -> Result<(SecretHash, &'v Token), Status> {
+        let hash = Sha256::digest(rowen_api::invitation_secret(code)).into();
+        let found =
+            valid_token(view, &hash).filter(|token| token.name.starts_with(INVITATION_PREFIX));
+        Ok((hash, found.ok_or_else(|| self.deny_invitation(caller))?))
+    }
+
+    fn deny_invitation(&self, caller: &Principal) -> Status {
+        self.0.audit.denied(caller.to_string(), "console: the invitation is not valid".into());
+        Status::unauthenticated(
+            "the invitation was used or has expired; ask its sender for a new one",
+        )
+    }
+
     /// Replaces an invitation with an access token. Only one of several callers can remove the invitation.
     async fn accept_invitation(
         &self,
@@ -178,50 +232,54 @@ impl ConsoleApi {
         view: &Cluster,
         code: &str,
     ) -> Result<String, Status> {
-        let invalid = || {
-            self.0.audit.denied(caller.to_string(), "console: the invitation is not valid".into());
-            Status::unauthenticated(
-                "the invitation was used or has expired; ask the operator for a new one",
-            )
+        let (invitation, stored) = self.invitation(caller, view, code)?;
+        let text = new_secret("rowen_")?;
+        let secret = Sha256::digest(&text).into();
+        let joins =
+            view.has(Feature::Members) && stored.is_invitation() && stored.member().is_some();
+        let commands = match stored.tenant.clone().filter(|_| joins) {
+            Some(tenant) => {
+                vec![Command::Team(TeamCommand {
+                    tenant,
+                    change: TeamChange::Accept { invitation, secret },
+                })]
+            }
+            None => {
+                let name = stored.name[INVITATION_PREFIX.len()..].to_owned();
+                let expires_ms = view.now_ms() + TeamCommand::TOKEN_MS;
+                let token = Token { name, expires_ms, ..stored.clone() };
+                vec![Command::RemoveToken(stored.name.clone()), Command::AddToken { secret, token }]
+            }
         };
-        let invitation = view
-            .token(&Sha256::digest(rowen_api::invitation_secret(code)).into())
-            .ok_or_else(invalid)?;
-        let name = invitation.name.strip_prefix(INVITATION_PREFIX).ok_or_else(invalid)?.to_owned();
-        let token = Token { name, expires_ms: view.now_ms() + INVITED_MS, ..invitation.clone() };
-        let (text, guest) = (
-            new_secret("rowen_")?,
-            Principal { from: caller.from, ..Principal::own("invitation") },
-        );
-        match self.0.propose(&guest, None, Command::RemoveToken(invitation.name.clone())).await {
-            Err(status) if status.code() == tonic::Code::NotFound => return Err(invalid()),
-            removed => removed?,
-        };
-        self.0
-            .propose(
-                &guest,
-                None,
-                Command::AddToken { secret: Sha256::digest(&text).into(), token },
-            )
-            .await?;
+        let guest = Principal { from: caller.from, ..Principal::own("invitation") };
+        for command in commands {
+            match self.0.propose(&guest, None, command).await {
+                Err(status) if status.code() == tonic::Code::NotFound => {
+                    return Err(self.deny_invitation(caller));
+                }
+                done => done?,
+            };
+        }
         Ok(text)
     }
 
-    /// Creates a token that acts as the holder of a certificate.
-    async fn token_for(&self, holder: &Principal, now_ms: u64) -> Result<String, Status> {
-        let Proof::Certificate(identity, issued_s) = &holder.proof else {
-            return Err(internal("the link has neither a token nor a certificate"));
-        };
-        let session =
-            Session { identity: identity.parse().map_err(internal)?, issued_s: *issued_s };
-        let (text, secret, token) = session.issue(&new_secret("")?, now_ms);
+    /// Creates a token that acts as the holder of a certificate or of another token.
+    async fn session_for(&self, holder: &Principal) -> Result<String, Status> {
         let _alone = self.0.opening_session.lock().await;
-        for name in session.surplus(&*self.0.read().await?) {
-            match self.0.propose(holder, None, Command::RemoveToken(name)).await {
-                Err(status) if status.code() != tonic::Code::NotFound => return Err(status),
-                _ => {}
+        let view = self.0.read().await?;
+        let session = match &holder.proof {
+            Proof::Certificate(identity, issued_s) => {
+                Session::Certificate(identity.parse().map_err(internal)?, *issued_s)
             }
-        }
+            Proof::Token(secret) => {
+                let revoked = || Status::unauthenticated("the token is unknown, or has expired");
+                Session::Token(*secret, valid_token(&view, secret).ok_or_else(revoked)?)
+            }
+            _ => return Err(internal("a session needs a token or a certificate")),
+        };
+        let now_ms = self.0.require_leading()?.clock.now_ms();
+        let (text, secret, token) = session.issue(&new_secret("")?, now_ms);
+        remove_tokens(&self.0, holder, session.surplus(&view)).await?;
         self.0.propose(holder, None, Command::AddToken { secret, token }).await?;
         Ok(text)
     }

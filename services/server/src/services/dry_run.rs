@@ -18,6 +18,7 @@ use tonic::{Code, Request, Response, Status};
 use super::{
     access, calendar, cluster, fabric, filler, job, join, market, model, node, queue, session,
     shared::{limited, planned, sent},
+    team,
 };
 use crate::{
     auth::{
@@ -153,6 +154,7 @@ impl DryRunApi {
                 EndLease end_lease,
                 SetBuyer set_buyer,
                 Adjust adjust,
+                RecordPayment record_payment,
                 SetRules set_rules,
             }
             model::ModelApi, model_service_server::ModelService {
@@ -169,6 +171,9 @@ impl DryRunApi {
                 RemoveToken remove_token,
                 ReleaseUser release_user,
                 RemoveSecret remove_secret,
+            }
+            team::TeamApi, team_service_server::TeamService {
+                RemoveMember remove_member,
             }
             join::JoinApi, join_service_server::JoinService {
                 RevokeJoinToken revoke_join_token,

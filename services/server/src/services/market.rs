@@ -7,14 +7,14 @@ use rowen_api::v1::{self, preview_lease_request::Change};
 use rowen_state::{
     Absent, Adjustment, Buyer, BuyerChange, BuyerSpec, Cluster, Command, Entry, Feature,
     FieldError, Lease, LeaseId, LeaseKind, LeasePhase, NoSale, NodeId, Price, Reader, Refusal,
-    Reply, Trade, Windows, Words,
+    Remittance, Reply, Trade, User, UserKind, Windows, Words,
 };
 use tonic::{Request, Response, Status};
 
 use super::shared::{invalid, limited, planned, sent};
 use crate::{
     auth::{
-        principal::{Principal, principal},
+        principal::{Principal, Right, principal},
         root_buyers,
     },
     convert::{self, given},
@@ -250,11 +250,13 @@ impl v1::market_service_server::MarketService for MarketApi {
         let old =
             view.buyer_named(&request.tenant).map(|old| *old.token_limits).unwrap_or_default();
         let limits = Some(convert::changed_token_limits(old, &request)).filter(|new| *new != old);
+        let low_micros = request.low_credit_micros.map(|limit| limit.value).into();
         let v1::SetBuyerRequest { request, tenant, approved_micros, address, .. } = request;
         let has_account = approved_micros.is_some() || address.is_some();
-        let change = BuyerChange { spec, approved_micros, address, limits };
+        let change = BuyerChange { spec, approved_micros, address, limits, low_micros };
         change.validate().map_err(invalid)?;
         let trade = match limits {
+            _ if change.low_micros.is_some() => Trade::ChangeBuyer(change),
             None if !has_account => Trade::SetBuyer(change.spec),
             // This version needs two entries. The second is valid if the first is, and it carries the request ID
             // because an approval cannot be repeated safely.
@@ -291,6 +293,33 @@ impl v1::market_service_server::MarketService for MarketApi {
             Trade::Adjust(Adjustment { tenant, micros, is_payment, reason }),
         )
         .await
+    }
+
+    async fn record_payment(
+        &self,
+        request: Request<v1::RecordPaymentRequest>,
+    ) -> Answer<v1::RecordPaymentResponse> {
+        let (principal, view) = (principal(&request)?, self.0.read().await?);
+        let v1::RecordPaymentRequest {
+            request,
+            tenant,
+            amount_micros: micros,
+            reason,
+            reference,
+            refunds,
+        } = request.into_inner();
+        let cap = (!principal.rights.contains(&Right::Operate)).then(|| {
+            let token = principal.proof.secret().and_then(|secret| view.token(secret));
+            (principal.name.clone(), token.and_then(|token| *token.daily_cap_micros).unwrap_or(0))
+        });
+        let trade = Trade::Remit(tenant, Remittance { micros, reason, reference, refunds, cap });
+        let id = convert::request_id(request).map_err(invalid)?;
+        let Done { index, reply } =
+            self.0.propose(&principal, id, Command::Trade(Box::new(trade))).await?;
+        Ok(Response::new(v1::RecordPaymentResponse {
+            index,
+            is_repeated: reply == Reply::Count(0),
+        }))
     }
 
     async fn list_offers(
@@ -440,9 +469,12 @@ impl v1::market_service_server::MarketService for MarketApi {
         let v1::ChangeLeaseKeysRequest { request, id, add, revoke } = request.into_inner();
         let view = self.0.read().await?;
         let lease = own_lease(&view, &principal, id)?;
-        // A key logs in as the lease's user. A lease that an operator bought has the tenant as its user.
+        // A key logs in as the lease's user. A lease that an operator bought has the tenant as its user, and members run
+        // as that user too.
         let by = principal.in_log(&view);
-        if by.is_tenant() && !add.is_empty() && ![&by.user, &lease.tenant].contains(&&lease.user) {
+        let is_shared =
+            lease.user == lease.tenant || User::parse(None, &lease.user).kind == UserKind::Member;
+        if by.is_tenant() && !add.is_empty() && by.user != lease.user && !is_shared {
             self.0.audit.denied(principal.to_string(), "add a key to another user's lease".into());
             return Err(Status::permission_denied(format!(
                 "only the user who bought lease {id} or an operator can add keys to it"

@@ -32,6 +32,7 @@ impl Cluster {
         self.check_key_change(settings)?;
         let buyer = self.buyer_named(tenant).filter(|_| may_see(by, tenant));
         let buyer = buyer.ok_or_else(|| Absent::Buyer(clip(tenant.to_owned())))?.id;
+        let member = self.access.acting_member(by)?.map(|(name, _)| name).into();
         let live = || self.keys_of(buyer).filter(|key| key.revoked_ms.is_none());
         if live().any(|key| key.name == name) {
             return Err(Refusal::KeyExists(name.to_owned()));
@@ -55,6 +56,7 @@ impl Cluster {
             sha256,
             hint: hint.to_owned(),
             created_ms: self.meta.now_ms,
+            member,
             ..ApiKey::default()
         };
         key.change(settings);
@@ -70,13 +72,15 @@ impl Cluster {
         by: &Principal,
     ) -> Result<KeyId, Refusal> {
         self.unrevoked_key(id, by)?;
+        self.access.check_owner(by, self.visible_key(id, by)?.member.as_deref())?;
         self.check_key_change(change)?;
         self.hosted.keys.get_mut(id).expect("looked up above").change(change);
         Ok(id)
     }
 
-    pub(super) fn revoke_key(&mut self, id: KeyId, by: &Principal) -> Result<KeyId, Refusal> {
-        let &ApiKey { buyer, revoked_ms, .. } = self.visible_key(id, by)?;
+    pub(crate) fn revoke_key(&mut self, id: KeyId, by: &Principal) -> Result<KeyId, Refusal> {
+        let &ApiKey { buyer, revoked_ms, ref member, .. } = self.visible_key(id, by)?;
+        self.access.check_owner(by, member.as_deref())?;
         if revoked_ms.is_some() || planted(Bug::RevokeForgotten) {
             return Ok(id);
         }

@@ -1,21 +1,19 @@
-//! Manages buyer accounts: approvals of large purchases, the billing address, and the low-credit event.
+//! Manages buyer accounts: approvals of large purchases, the billing address, payments and the low-credit event.
 
 use crate::{
-    Absent, Buyer, BuyerChange, Cluster, Fact, Feature, NoSale, Principal, Refusal, Standing,
-    cluster::clip, market::check_account,
+    Absent, Buyer, BuyerChange, BuyerId, Cluster, Fact, Feature, NoSale, Principal, Refusal,
+    Standing, cluster::clip, market::check_account,
 };
-
-/// Credit is low when less than this fraction of the limit is left.
-const LOW_DIVISOR: i128 = 10;
 
 impl Cluster {
     pub(super) fn change_buyer(&mut self, change: &BuyerChange) -> Result<(), Refusal> {
-        let BuyerChange { spec, approved_micros, address, limits } = change;
+        let BuyerChange { spec, approved_micros, address, limits, low_micros } = change;
         change.validate()?;
         self.set_buyer(spec)?;
         let id = self.buyer_named(&spec.tenant).expect("set above").id;
-        let own = &mut *self.buyers.get_mut(id).expect("looked up above").token_limits;
-        *own = limits.unwrap_or(*own);
+        let buyer = self.buyers.get_mut(id).expect("looked up above");
+        *buyer.token_limits = limits.unwrap_or(*buyer.token_limits);
+        *buyer.low_micros = low_micros.unwrap_or(*buyer.low_micros);
         self.set_account(&spec.tenant, *approved_micros, address.as_deref())
     }
 
@@ -56,6 +54,25 @@ impl Cluster {
         }
     }
 
+    /// Frees credit, and writes `fact` as the record of the payment.
+    pub(crate) fn book_payment(&mut self, id: BuyerId, micros: i64, fact: Fact) {
+        let tracks_funds = self.has(Feature::Prepayment);
+        let buyer = self.buyers.get_mut(id).expect("the caller looked it up");
+        buyer.owed_micros -= i128::from(micros);
+        if tracks_funds {
+            *buyer.funded_micros = buyer.left_micros();
+        }
+        self.write_fact(id, None, self.meta.now_ms, fact);
+    }
+
+    /// At the upgrade to [`Feature::Prepayment`]: counts each buyer's remaining credit as its latest payment.
+    pub(in crate::apply) fn adopt_prepayments(&mut self) {
+        for id in self.buyers.iter().map(|(id, _)| id).collect::<Vec<_>>() {
+            let buyer = self.buyers.get_mut(id).expect("just listed");
+            *buyer.funded_micros = buyer.left_micros();
+        }
+    }
+
     /// Writes a record for each buyer whose credit has become low in this entry.
     pub(super) fn note_low_credit(&mut self) {
         if self.buyers.is_empty() || !self.has(Feature::LeaseEvents) {
@@ -63,9 +80,8 @@ impl Cluster {
         }
         for id in self.buyers.dirty() {
             let buyer = self.buyers.get_mut(id).expect("buyers are never removed");
-            let limit = i128::from(buyer.spec.credit_micros);
-            let left = (limit - buyer.owes_micros()).max(0);
-            let is_low = left * LOW_DIVISOR < limit;
+            let left = buyer.left_micros().max(0);
+            let is_low = left < buyer.low_below_micros();
             if !std::mem::replace(&mut *buyer.is_low, is_low) && is_low {
                 self.write_fact(
                     id,

@@ -66,9 +66,7 @@ impl Cluster {
 
     /// Ends the waiver of a buyer that has received a new token. An invitation counts only when it is accepted.
     pub(in crate::apply) fn end_token_waiver(&mut self, token: &Token) {
-        let invitation = Token::invitation_prefix(token.tenant.as_deref().unwrap_or_default());
-        let Some(buyer) = self.buyer_using(token).filter(|_| !token.name.starts_with(&invitation))
-        else {
+        let Some(buyer) = self.buyer_using(token).filter(|_| !token.is_invitation()) else {
             return;
         };
         let mut waivers = self.waivers().clone();

@@ -63,7 +63,7 @@ frozen! {
         Witness(Vec<Witnessed>),
     } later { ChangeJob, EndsTold, ChangeFiller, SetSecret, RemoveSecret, Trade, BindUser, ReleaseUser,
         SetReplicaSettings, RerunJob, Hosting, Vouching, Step, Care, Joining, ExtendFabric, Hang, Nodes, SubmitJobs,
-        MailSent, Pods, Idle, Visit, Partitions }
+        MailSent, Pods, Idle, Visit, Team, Partitions }
     struct NodeReport {
         node: NodeId, boot_id: String, addr: String, ports: Vec<u16>, healthy: GpuMask,
         simulated: bool, version: String, folder: String, said_ms: u64, tasks: Vec<TaskReport>,
@@ -121,9 +121,10 @@ frozen! {
     struct AuditHead { number: u64, hash: [u8; 32] }
     struct Replica { id: ReplicaId, addr: String, admitted_ms: u64 } later { settings: Default::default() }
     struct Access { tokens: BTreeMap<[u8; 32], Token>, revoked: BTreeMap<String, u64> }
-        later { bindings: Default::default(), joins: Default::default() }
-    struct Token { name: String, role: Role, tenant: String, expires_ms: u64 } later { user: None }
-    enum Role { Viewer, Submitter, Operator, Auditor, Billing } later { Buyer }
+        later { bindings: Default::default(), joins: Default::default(), teams: Default::default() }
+    struct Token { name: String, role: Role, tenant: String, expires_ms: u64 }
+        later { user: None, is_member: Default::default(), daily_cap_micros: Default::default() }
+    enum Role { Viewer, Submitter, Operator, Auditor, Billing } later { Buyer, Payments }
     struct Tenant { last_number: u64, live_jobs: u64 } later { text_bytes: 0 }
 
     struct ClientRow {

@@ -29,7 +29,7 @@ impl World {
     fn token(&mut self, name: &str, user: Option<&str>) -> Principal {
         let secret = [self.0.applied() as u8; 32];
         let (role, user) = (Role::Submitter, user.map(str::to_owned));
-        let token = Token { name: name.into(), role, tenant: None, expires_ms: 9_000, user };
+        let token = Token { user, ..Token::new(name, role, 9_000) };
         let mut principal = Principal::from(format!("submitter/{name}"));
         principal.user = token.user.clone().unwrap_or(principal.user);
         self.run("leader".into(), Command::AddToken { secret, token });
@@ -74,7 +74,9 @@ fn user(text: &str) -> User {
 
 #[test]
 fn users_survive_a_round_trip_in_every_context() {
-    for text in ["ann", "token:ann", "operator:ann", "lab/ann", "lab/certificate:lab"] {
+    for text in
+        ["ann", "token:ann", "operator:ann", "lab/ann", "lab/certificate:lab", "lab/member:ann"]
+    {
         assert_eq!(user(text).text(None), text);
         for context in [None, Some("lab"), Some("fab")] {
             assert_eq!(User::parse(context, &user(text).text(context)), user(text));
@@ -86,7 +88,7 @@ fn users_survive_a_round_trip_in_every_context() {
 #[test]
 fn only_a_login_is_named_after_its_secret() {
     let name = "ann-20270131".to_owned();
-    let token = Token { name, role: Role::Viewer, tenant: None, expires_ms: 1, user: None };
+    let token = Token::new(name, Role::Viewer, 1);
     assert_eq!(token.acts_as(&[7; 32]), user("token:ann-20270131"));
     let mut secret = [7; 32];
     secret[..4].copy_from_slice(&[0x20, 0x27, 0x01, 0x31]);
@@ -143,13 +145,7 @@ fn a_person_who_signed_out_keeps_secrets_through_an_ended_job() {
 #[test]
 fn a_viewer_token_inherits_no_secrets() {
     let mut world = World::before_upgrade();
-    let token = Token {
-        name: "ann".into(),
-        role: Role::Viewer,
-        tenant: None,
-        expires_ms: 9_000,
-        user: None,
-    };
+    let token = Token::new("ann", Role::Viewer, 9_000);
     world.run("leader".into(), Command::AddToken { secret: [7; 32], token });
     let login = Principal::from("submitter/ann-3f2a9c01");
     world.run(login, Command::SetSecret { name: "hf".into(), sealed: vec![1] });

@@ -459,6 +459,14 @@ pub(crate) fn describe(problem: &Problem, words: Option<&Words<'_>>) -> (String,
             "no active filler with this name serves the model to the buyer",
             "see `rowen model list`",
         ),
+        Problem::CapAndRole => pair(
+            "is required for the role payments, and allowed for no other role",
+            "use --role payments together with --daily-cap",
+        ),
+        Problem::PositiveRefund => pair("is positive in a refund", "use a negative amount"),
+        Problem::RefundWithoutPayment => {
+            pair("is missing", "specify the reference of the payment that this amount refunds")
+        }
         Problem::IsGuest => pair(
             "is a guest, which Rowen neither tests nor repairs",
             "use `rowen node drain`, and report the fault to the site's operators",

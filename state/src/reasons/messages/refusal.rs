@@ -51,6 +51,28 @@ fn sentence(refusal: &Refusal, job: impl Fn(JobId) -> String) -> String {
         Refusal::NodeOmitted(node) => format!(
             "the new fabric omits node {node}; add the node, or use `rowen fabric set --remove-nodes`"
         ),
+        Refusal::NotAdministrator => {
+            "only an administrator of the buyer can do this; `rowen member list` shows the administrators".into()
+        }
+        Refusal::LastAdministrator(member) => format!(
+            "{member} is the buyer's only administrator; first run `rowen member set NAME --admin on` for a member \
+             who has joined"
+        ),
+        Refusal::ReferenceUsed { micros } => format!(
+            "reference: the buyer has a different {} of {} with this reference; check the amount, or use another \
+             reference",
+            if *micros < 0 { "refund" } else { "payment" },
+            dollars(micros.unsigned_abs() / 10_000)
+        ),
+        Refusal::RefundTooLarge { left_micros } => format!(
+            "amount: only {} of that payment has not been refunded; refund less",
+            dollars(left_micros / 10_000)
+        ),
+        Refusal::DailyCap { left_micros } => format!(
+            "the payment exceeds this token's daily cap, of which {} is left until midnight UTC; try again then, or \
+             ask an operator to record it",
+            dollars(left_micros / 10_000)
+        ),
         Refusal::UserBound(user) => format!(
             "cannot sign in as {user}: the name belongs to another person; run `rowen login` again"
         ),
@@ -204,8 +226,11 @@ fn sentence(refusal: &Refusal, job: impl Fn(JobId) -> String) -> String {
     }
 }
 
+fn dollars(cents: u64) -> String {
+    format!("${}.{:02}", cents / 100, cents % 100)
+}
+
 fn no_sale(why: NoSale) -> String {
-    let dollars = |cents: u64| format!("${}.{:02}", cents / 100, cents % 100);
     match why {
         NoSale::Kind(kind) => {
             format!(
@@ -301,6 +326,10 @@ fn absent(what: &Absent) -> String {
         Absent::PricedModel(name) => {
             format!("price for model {name}; check the name with `rowen model list`")
         }
+        Absent::Member(name) => format!("member {name}; see `rowen member list`"),
+        Absent::Payment(reference) => {
+            format!("payment of this buyer with the reference {reference}")
+        }
         Absent::Token(name) => format!("token {name}"),
         Absent::Secret(name) => format!("secret {name}"),
         Absent::Binding(user) => format!("user {user} who has signed in"),
@@ -331,6 +360,11 @@ fn too_many(what: Counted, limit: u64) -> String {
         Counted::Secrets => there_are("secrets", "remove"),
         Counted::Bindings => {
             format!("the limit of {limit} users is reached; remove some with `rowen user release`")
+        }
+        Counted::Members => {
+            format!(
+                "the limit of {limit} members is reached; remove some with `rowen member remove`"
+            )
         }
         Counted::Enrollments => format!("the limit of {limit} joined node names is reached"),
         Counted::Prices => format!("the limit of {limit} prices is reached"),

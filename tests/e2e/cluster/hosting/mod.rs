@@ -10,3 +10,4 @@ mod private_files;
 mod rollouts;
 mod scaling;
 mod streams;
+mod teams;

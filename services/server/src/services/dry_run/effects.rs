@@ -11,7 +11,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use rowen_api::v1::DryRunEffect;
 use rowen_state::{
     Care, Cluster, Command, FillerEdit, FillerId, Hosting, Job, JobChange, JobId, Joining,
-    Liveness, Owner, StopReason, Vouching,
+    Liveness, Owner, StopReason, TeamChange, TeamCommand, Vouching,
 };
 use rowen_topology::hostlist;
 use rowen_views::words::count;
@@ -35,7 +35,7 @@ pub(super) fn list(
 ) -> Vec<DryRunEffect> {
     let seen = Seen { view: before, principal: caller };
     let mut of_state =
-        [jobs(&seen, after), market::leases(&seen, after), batches(before, commands)].concat();
+        [jobs(&seen, after), market::leases(&seen, after), keys(&seen, after)].concat();
     if caller.tenant().is_none() {
         of_state.extend(instances(before, after));
         of_state.extend(disconnected_nodes(before, after));
@@ -154,19 +154,17 @@ fn fate(before: &Cluster, after: &Cluster, old: &Job) -> Option<Fate> {
     })
 }
 
-/// The batches that stop because their key is revoked.
-fn batches(before: &Cluster, commands: &[Command]) -> Vec<DryRunEffect> {
-    let revoked = commands.iter().filter_map(|command| match command {
-        Command::Hosting(hosting) => match **hosting {
-            Hosting::RevokeKey(key) => Some(key),
-            _ => None,
-        },
-        _ => None,
-    });
-    let revoked: BTreeSet<_> = revoked.collect();
+/// The keys that are revoked, and the batches that stop as a result.
+fn keys(seen: &Seen<'_>, after: &Cluster) -> Vec<DryRunEffect> {
+    let (before, mut revoked) = (seen.view, after.keys().changed_since(seen.view.keys()));
+    let is_live =
+        |view: &Cluster, id| view.keys().get(id).is_some_and(|key| key.revoked_ms.is_none());
+    revoked.retain(|id| is_live(before, *id) && !is_live(after, *id));
+    let keys = revoked.iter().filter_map(|id| before.keys().get(*id));
+    let keys = keys.map(|key| effect("key", &key.name, format!("revoke key {}", key.name)));
     let stopped = before.batches().active.values().filter(|batch| revoked.contains(&batch.key));
     let names = stopped.map(|batch| format!("batch_{:032x}", batch.id));
-    names.map(|name| effect("batch", &name, format!("stop batch {name}"))).collect()
+    keys.chain(names.map(|name| effect("batch", &name, format!("stop batch {name}")))).collect()
 }
 
 fn instances(before: &Cluster, after: &Cluster) -> Vec<DryRunEffect> {
@@ -241,6 +239,9 @@ fn of_command(seen: &Seen<'_>, after: &Cluster, command: &Command) -> Option<Dry
         Command::RemoveQueue(name) => named("remove", "queue", name),
         Command::CancelReservation(name) => named("cancel", "reservation", name),
         Command::RemoveSecret(name) => named("remove", "secret", name),
+        Command::Team(TeamCommand { change: TeamChange::Remove(name), .. }) => {
+            named("revoke the tokens and delete the secrets of", "member", name)
+        }
         Command::RemoveToken(name) => named("remove", "token", name),
         Command::Joining(Joining::RevokeToken(name)) => named("revoke", "join token", name),
         Command::ReleaseUser { user, .. } => named("release the name of", "user", user),
@@ -257,7 +258,6 @@ fn of_command(seen: &Seen<'_>, after: &Cluster, command: &Command) -> Option<Dry
             Hosting::Batch(rowen_state::BatchCommand::DeleteFile(id)) => {
                 named("delete", "file", &format!("file-{id:032x}"))
             }
-            Hosting::RevokeKey(key) => named("revoke", "key", &view.keys().get(key)?.name),
             _ => None,
         },
         Command::Trade(trade) => market::of_trade(view, after, trade),

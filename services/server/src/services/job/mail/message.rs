@@ -26,7 +26,10 @@ impl Message {
         // The name of a token or certificate is not that of a mailbox, but a tenant's Unix users are not the site's.
         let is_local = user.kind != UserKind::Person && user.tenant.is_none();
         let submitter = attribute("SLURM_JOB_USER").filter(|_| is_local);
-        let recipients = attribute(MAIL_USER).or(submitter).unwrap_or_else(|| user.name.clone());
+        // A buyer chooses the names of its members, which are therefore not the site's mailboxes.
+        let mailbox =
+            user.tenant.as_ref().filter(|_| user.kind == UserKind::Member).unwrap_or(&user.name);
+        let recipients = attribute(MAIL_USER).or(submitter).unwrap_or_else(|| mailbox.clone());
         if !is_recipient_list(&recipients) {
             return None;
         }

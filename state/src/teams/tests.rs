@@ -1,0 +1,310 @@
+//! Checks what members may do, what their removal revokes, and what a buyer's payments do.
+
+use crate::*;
+
+const DAY_MS: u64 = 86_400_000;
+
+struct Shop {
+    cluster: Cluster,
+    now_ms: u64,
+}
+
+impl Shop {
+    /// A cluster with the prepaid buyers `acme` and `bolt`.
+    fn new() -> Shop {
+        let mut shop = Shop { cluster: Cluster::newest(), now_ms: 1_000 };
+        for tenant in ["acme", "bolt"] {
+            let spec = BuyerSpec { tenant: tenant.into(), credit_micros: 0, kinds: Vec::new() };
+            shop.trade(Trade::SetBuyer(spec)).unwrap();
+        }
+        shop
+    }
+
+    /// `user` is a user of acme, or empty for an operator. The state must survive a snapshot after each command.
+    fn run(&mut self, user: &str, command: Command) -> Result<Reply, &'static str> {
+        let principal = match user {
+            "" => "leader".into(),
+            user => Principal { user: user.into(), .."tenant/acme/token".into() },
+        };
+        let before = self.cluster.access.clone();
+        let entry = Entry { at_ms: self.now_ms, principal, request: None, command };
+        let answer = self.cluster.apply(self.cluster.applied() + 1, &entry).answer.unwrap();
+        assert!(answer.is_ok() || self.cluster.access == before, "{answer:?} changed the state");
+        assert!(self.cluster.verify().is_empty(), "{:?}", self.cluster.verify());
+        self.cluster = Cluster::from_snapshot(&self.cluster.to_snapshot().unwrap()).unwrap();
+        answer.map_err(|refusal| refusal.code())
+    }
+
+    fn trade(&mut self, trade: Trade) -> Result<Reply, &'static str> {
+        self.run("", Command::Trade(Box::new(trade)))
+    }
+
+    fn team(&mut self, user: &str, change: TeamChange) -> Result<(), &'static str> {
+        self.run(user, Command::Team(TeamCommand { tenant: "acme".into(), change })).map(drop)
+    }
+
+    fn invite(
+        &mut self,
+        by: &str,
+        member: &str,
+        is_admin: bool,
+        code: u8,
+    ) -> Result<(), &'static str> {
+        self.team(by, TeamChange::Invite { member: member.into(), is_admin, secret: [code; 32] })
+    }
+
+    /// The token has the secret `code + 100`.
+    fn accept(&mut self, code: u8) -> Result<(), &'static str> {
+        self.team("", TeamChange::Accept { invitation: [code; 32], secret: [code + 100; 32] })
+    }
+
+    /// Adds the administrator ann with token 101, and the member bob with token 102.
+    fn with_team() -> Shop {
+        let mut shop = Shop::new();
+        shop.invite("", "ann", true, 1).and(shop.accept(1)).unwrap();
+        shop.invite("member:ann", "bob", false, 2).and(shop.accept(2)).unwrap();
+        shop
+    }
+
+    fn secrets(&self) -> Vec<u8> {
+        self.cluster.access.tokens.keys().map(|secret| secret[0]).collect()
+    }
+
+    fn create_key(&mut self, user: &str, name: &str) -> Result<KeyId, &'static str> {
+        let (sha256, settings) = ([self.cluster.applied() as u8; 32], KeyChange::default());
+        let command = Hosting::CreateKey {
+            tenant: "acme".into(),
+            name: name.into(),
+            sha256,
+            hint: "abcd".into(),
+            settings,
+        };
+        let Reply::Key(id) = self.run(user, command.into())? else { panic!("not a key") };
+        Ok(id)
+    }
+
+    /// Records an amount with a token whose daily cap is 100, and returns whether it was new.
+    fn pay(
+        &mut self,
+        tenant: &str,
+        micros: i64,
+        reference: &str,
+        refunds: Option<&str>,
+    ) -> Result<bool, &'static str> {
+        let (reference, refunds) = (reference.into(), refunds.map(str::to_owned));
+        let payment = Remittance {
+            micros,
+            reason: String::new(),
+            reference,
+            refunds,
+            cap: Some(("stripe".into(), 100)),
+        };
+        Ok(self.trade(Trade::Remit(tenant.into(), payment))? == Reply::Count(1))
+    }
+
+    fn spend(&mut self, micros: i64) {
+        let (tenant, reason) = ("acme".into(), String::new());
+        self.trade(Trade::Adjust(Adjustment { tenant, micros, is_payment: false, reason }))
+            .unwrap();
+    }
+
+    fn left(&self) -> i128 {
+        self.cluster.buyer_named("acme").unwrap().left_micros()
+    }
+
+    fn warnings(&self) -> usize {
+        self.cluster
+            .billing(None, 0)
+            .filter(|one| matches!(one.fact, Fact::LowCredit { .. }))
+            .count()
+    }
+}
+
+#[test]
+fn an_invitation_works_once_and_a_second_one_replaces_a_lost_token() {
+    let mut shop = Shop::with_team();
+    assert_eq!(shop.accept(2), Err("no_such_token"));
+    assert_eq!(shop.accept(101), Err("no_such_token"), "a token is no invitation");
+    shop.invite("member:ann", "bob", false, 3)
+        .and(shop.invite("member:ann", "bob", false, 4))
+        .unwrap();
+    assert_eq!(shop.secrets(), [4, 101, 102]);
+    shop.accept(4).unwrap();
+    assert_eq!(shop.secrets(), [101, 104]);
+    shop.invite("member:ann", "eve", false, 5).unwrap();
+    for _ in 0..7 {
+        shop.now_ms += DAY_MS;
+        shop.run("", Command::Tick).unwrap();
+    }
+    assert_eq!(shop.accept(5), Err("no_such_token"));
+}
+
+#[test]
+fn only_administrators_change_other_members_and_their_keys() {
+    let mut shop = Shop::with_team();
+    let rotate =
+        |member: &str, secret| TeamChange::Rotate { member: member.into(), secret: [secret; 32] };
+    for user in ["member:bob", "token:ci", "ann"] {
+        assert_eq!(shop.invite(user, "eve", false, 9), Err("not_administrator"), "{user}");
+        assert_eq!(shop.team(user, rotate("ann", 9)), Err("not_administrator"), "{user}");
+        assert_eq!(
+            shop.team(user, TeamChange::Remove("ann".into())),
+            Err("not_administrator"),
+            "{user}"
+        );
+    }
+    assert_eq!(
+        shop.team("member:bob", TeamChange::StoreResponses(false)),
+        Err("not_administrator")
+    );
+    shop.team("token:ci", TeamChange::StoreResponses(false)).unwrap();
+    assert!(*shop.cluster.buyer_named("acme").unwrap().stores_no_responses);
+    let other = TeamCommand { tenant: "bolt".into(), change: TeamChange::StoreResponses(false) };
+    assert_eq!(shop.run("member:ann", Command::Team(other)), Err("no_such_buyer"));
+
+    shop.team("member:bob", rotate("bob", 7))
+        .and(shop.team("member:ann", rotate("bob", 8)))
+        .unwrap();
+    assert_eq!(shop.secrets(), [8, 101]);
+    let [anns, bobs] =
+        ["ann", "bob"].map(|name| shop.create_key(&format!("member:{name}"), name).unwrap());
+    let change = Hosting::SetKey { key: anns, change: KeyChange::default() };
+    assert_eq!(shop.run("member:bob", change.into()), Err("not_administrator"));
+    assert_eq!(shop.run("member:bob", Hosting::RevokeKey(anns).into()), Err("not_administrator"));
+    shop.run("member:bob", Hosting::RevokeKey(bobs).into()).unwrap();
+}
+
+#[test]
+fn a_removed_member_keeps_no_token_key_secret_or_invitation() {
+    let mut shop = Shop::with_team();
+    let remove = || TeamChange::Remove("ann".into());
+    let keys = ["member:ann", "member:bob", "token:ci"]
+        .map(|user| shop.create_key(user, &user[7..]).unwrap());
+    shop.run("member:ann", Command::SetSecret { name: "hf".into(), sealed: vec![1] }).unwrap();
+    shop.invite("member:ann", "spare", true, 3).unwrap();
+    assert_eq!(shop.team("member:ann", remove()), Err("last_administrator"));
+    shop.team("member:ann", TeamChange::SetAdmin { member: "bob".into(), is_admin: true }).unwrap();
+    shop.team("member:bob", remove()).unwrap();
+
+    assert_eq!(shop.secrets(), [102]);
+    assert!(shop.cluster.secrets.is_empty());
+    let is_revoked = |id| shop.cluster.keys().get(id).unwrap().revoked_ms.is_some();
+    assert_eq!(keys.map(is_revoked), [true, false, false]);
+    assert_eq!(shop.create_key("member:ann", "late"), Err("no_such_member"));
+}
+
+#[test]
+fn members_are_neither_their_namesakes_nor_a_way_around_limits() {
+    let shop = Shop::with_team();
+    let user = shop.cluster.token(&[101; 32]).unwrap().acts_as(&[101; 32]);
+    assert_eq!(user, User::new(Some("acme"), UserKind::Member, "ann"));
+    let counted = |user: &str| {
+        JobSpec { user: user.into(), ..verify::tests::gang_of_two() }.counted_user().into_owned()
+    };
+    assert_eq!(
+        [&user.text(None), "acme/acme", "acme/ann"].map(counted),
+        ["acme/acme", "acme/acme", "acme/ann"]
+    );
+}
+
+#[test]
+fn a_reference_counts_once_and_limits_its_refunds() {
+    let mut shop = Shop::new();
+    assert_eq!([(); 2].map(|()| shop.pay("acme", 60, "pi_1", None)), [Ok(true), Ok(false)]);
+    assert_eq!(shop.pay("acme", 61, "pi_1", None), Err("reference_used"));
+    assert_eq!(
+        [(); 2].map(|()| shop.pay("acme", -40, "re_1", Some("pi_1"))),
+        [Ok(true), Ok(false)]
+    );
+    assert_eq!(shop.pay("acme", -21, "re_2", Some("pi_1")), Err("refund_too_large"));
+    assert_eq!(shop.pay("acme", -1, "re_2", Some("re_1")), Err("no_such_payment"));
+    assert_eq!(shop.pay("bolt", -1, "re_2", Some("pi_1")), Err("no_such_payment"));
+    assert_eq!(shop.pay("acme", -1, "re_2", None), Err("field"));
+    assert_eq!(shop.pay("acme", 1, "re_2", Some("pi_1")), Err("field"));
+    assert_eq!(shop.left(), 20);
+}
+
+#[test]
+fn the_daily_cap_covers_all_buyers_and_a_refund_does_not_restore_it() {
+    let mut shop = Shop::new();
+    shop.pay("acme", 60, "pi_1", None).and(shop.pay("acme", -60, "re_1", Some("pi_1"))).unwrap();
+    assert_eq!(shop.pay("bolt", 41, "pi_1", None), Err("daily_cap"));
+    assert_eq!([(); 2].map(|()| shop.pay("bolt", 40, "pi_1", None)), [Ok(true), Ok(false)]);
+    shop.now_ms += DAY_MS;
+    assert_eq!(shop.pay("acme", 100, "pi_2", None), Ok(true));
+}
+
+#[test]
+fn a_prepaid_buyer_is_warned_once_for_each_payment_or_at_its_threshold() {
+    let mut shop = Shop::new();
+    shop.pay("acme", 50, "pi_1", None).unwrap();
+    shop.spend(45);
+    assert_eq!(shop.warnings(), 0);
+    shop.spend(1);
+    shop.spend(1);
+    assert_eq!(shop.warnings(), 1);
+    shop.pay("acme", 47, "pi_2", None).unwrap();
+    let spec = shop.cluster.buyer_named("acme").unwrap().spec.clone();
+    let change = BuyerChange {
+        spec,
+        approved_micros: None,
+        address: None,
+        limits: None,
+        low_micros: Since(Some(Some(30))),
+    };
+    shop.trade(Trade::ChangeBuyer(change)).unwrap();
+    shop.spend(20);
+    assert_eq!(shop.warnings(), 1);
+    shop.spend(1);
+    assert_eq!((shop.left(), shop.warnings()), (29, 2));
+}
+
+#[test]
+fn credit_that_was_prepaid_before_the_upgrade_gets_a_warning() {
+    let mut shop = Shop { cluster: Cluster::new(1), now_ms: 1_000 };
+    let raise = |to| Command::RaiseVersion { to, asked: Vec::new() };
+    shop.run("", raise(Feature::Prepayment.since() - 1)).unwrap();
+    shop.trade(Trade::SetBuyer(BuyerSpec {
+        tenant: "acme".into(),
+        credit_micros: 0,
+        kinds: Vec::new(),
+    }))
+    .unwrap();
+    let payment =
+        Adjustment { tenant: "acme".into(), micros: 50, is_payment: true, reason: String::new() };
+    shop.trade(Trade::Adjust(payment)).unwrap();
+    assert_eq!(shop.pay("acme", 1, "pi_1", None), Err("old_version"));
+    assert_eq!(shop.invite("", "ann", true, 1), Err("old_version"));
+    shop.run("", raise(Feature::Prepayment.since())).unwrap();
+    shop.spend(46);
+    assert_eq!(shop.warnings(), 1);
+}
+
+#[test]
+fn after_random_changes_every_token_and_key_has_its_member() {
+    let (mut shop, mut accepted) = (Shop::with_team(), 0);
+    for step in 0..400_u32 {
+        let [kind, by, whom, secret, flag, ..] =
+            xxhash_rust::xxh3::xxh3_64(&step.to_le_bytes()).to_le_bytes();
+        let by = ["", "member:ann", "member:bob", "acme", "token:ci"][usize::from(by) % 5];
+        let member = ["ann", "bob", "acme"][usize::from(whom) % 3].to_owned();
+        let (secret, is_admin) = (secret % 8, flag % 2 == 0);
+        let result = match kind % 6 {
+            0 => shop.invite(by, &member, is_admin, secret),
+            1 => shop.accept(secret),
+            2 => shop.team(by, TeamChange::Rotate { member, secret: [secret + 100; 32] }),
+            3 => shop.team(by, TeamChange::SetAdmin { member, is_admin }),
+            4 => shop.team(by, TeamChange::Remove(member)),
+            _ => shop.create_key(by, &format!("k{secret}")).map(drop),
+        };
+        accepted += u32::from(result.is_ok());
+        let keys = shop.cluster.keys().values().filter(|key| key.revoked_ms.is_none());
+        let owners = keys.filter_map(|key| key.member.as_deref());
+        let mut owners = owners.chain(shop.cluster.access.tokens().filter_map(Token::member));
+        assert!(
+            owners.all(|name| shop.cluster.access.member("acme", name).is_some()),
+            "step {step}"
+        );
+    }
+    assert!(accepted > 50, "only {accepted} changes were accepted");
+}

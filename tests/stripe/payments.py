@@ -1,0 +1,164 @@
+"""Pays through localstripe, and delivers its webhooks repeatedly, late and out of order."""
+
+import hashlib
+import hmac
+import json
+import queue
+import socket
+import sys
+import tempfile
+import threading
+import time
+import urllib.error
+import urllib.parse
+import urllib.request
+from http.server import BaseHTTPRequestHandler, HTTPServer
+from pathlib import Path
+
+import stripe
+
+from dev.testbed import Cluster, check, free_address, free_port, run
+
+EXAMPLE = Path(__file__).resolve().parents[2] / "examples/stripe/webhook.py"
+SECRET, KEY = "whsec_test", "sk_test_1"
+
+
+def is_listening(address):
+    host, port = address.split(":")
+    with socket.socket() as probe:
+        return probe.connect_ex((host, int(port))) == 0
+
+
+class Shop:
+    def __init__(self, cluster):
+        self.cluster, self.events, self.receiver = cluster, queue.Queue(), free_address()
+        for address in cluster.addresses:
+            name = f"r{address.split(':')[1]}"
+            cluster.start(name, *cluster.prepare_replica(name, address))
+            cluster.until("the replica listens", lambda address=address: is_listening(address))
+            cluster.until("the cluster has a leader", lambda: cluster.run("buyer", "list", good=None))
+        cluster.until("three replicas vote", lambda: cluster.run("cluster", "status").count("voter") == 3)
+        cluster.run("buyer", "set", "acme", "--credit", "0")
+        token = cluster.run("token", "create", "stripe", "--role", "payments", "--daily-cap", "150").strip()
+        (cluster.directory / "trust").mkdir()
+        (cluster.directory / "trust/ca.crt").write_bytes((cluster.tls / "ca.crt").read_bytes())
+        self.variables = {"ROWEN_TOKEN": token, "ROWEN_TLS": str(cluster.directory / "trust")}
+        self.variables |= {"STRIPE_API_KEY": KEY, "STRIPE_WEBHOOK_SECRET": SECRET}
+        self.url = self.start_stripe()
+        self.example = [sys.executable, EXAMPLE, "--api-url", self.url]
+        cluster.spawn("receiver", *self.example, "--listen", self.receiver, **self.variables)
+        cluster.until("the receiver listens", lambda: is_listening(self.receiver))
+
+    def start_stripe(self):
+        """Starts localstripe, which never retries. Its signed events go to a queue, from which the test delivers them."""
+        events, port = self.events, free_port()
+
+        class Recorder(BaseHTTPRequestHandler):
+            def do_POST(self):
+                events.put((self.rfile.read(int(self.headers["Content-Length"])), self.headers["Stripe-Signature"]))
+                self.send_response(200)
+                self.end_headers()
+
+            def log_message(self, *_):
+                pass
+
+        recorder = HTTPServer(("127.0.0.1", free_port()), Recorder)
+        threading.Thread(target=recorder.serve_forever, daemon=True).start()
+        self.cluster.spawn("stripe", Path(sys.executable).with_name("localstripe"), "--port", port, "--from-scratch")
+        self.cluster.until("localstripe listens", lambda: is_listening(f"127.0.0.1:{port}"))
+        url = f"http://127.0.0.1:{port}"
+        hook = {"url": f"http://127.0.0.1:{recorder.server_port}", "secret": SECRET, "events[]": "payment_intent.succeeded"}
+        urllib.request.urlopen(f"{url}/_config/webhooks/test", urllib.parse.urlencode(hook).encode())
+        stripe.api_base, stripe.api_key, stripe.enable_telemetry = url, KEY, False
+        return url
+
+    def pay(self, cents, currency="usd", **metadata):
+        """Returns the ID of a new payment, and its webhook."""
+        card = {"number": "4242424242424242", "exp_month": 12, "exp_year": 2040, "cvc": "123"}
+        customer, method = stripe.Customer.create(), stripe.PaymentMethod.create(type="card", card=card)
+        stripe.PaymentMethod.attach(method.id, customer=customer.id)
+        payment = stripe.PaymentIntent.create(
+            amount=cents, currency=currency, customer=customer.id, payment_method=method.id, metadata=metadata
+        )
+        stripe.PaymentIntent.confirm(payment.id)
+        return payment.id, self.events.get(timeout=30)
+
+    def refund(self, payment, cents):
+        """Returns the webhook of a new refund. localstripe sends none, so it is signed here."""
+        refund = stripe.Refund.create(payment_intent=payment, amount=cents).to_dict()
+        return signed(json.dumps({"id": "evt_1", "type": "refund.created", "data": {"object": refund}}).encode())
+
+    def deliver(self, body, signature):
+        request = urllib.request.Request(f"http://{self.receiver}/", body, {"Stripe-Signature": signature})
+        try:
+            return urllib.request.urlopen(request, timeout=60).status
+        except urllib.error.HTTPError as error:
+            return error.code
+
+    def expect(self, dollars, payments):
+        left = self.cluster.json("buyer", "list")["buyers"][0]["left_micros"]
+        found = (left / 10**6, len(self.cluster.json("invoice", "--tenant", "acme")["payments"]))
+        check(found == (dollars, payments), f"the credit and the payments are {found}, not {(dollars, payments)}")
+
+    def leader(self):
+        replicas = self.cluster.json("cluster", "status")["replicas"]
+        return next(f"r{one['addr'].split(':')[1]}" for one in replicas if one["role"] == "leader")
+
+
+def signed(body, age_s=0):
+    at = int(time.time()) - age_s
+    return body, f"t={at},v1={hmac.new(SECRET.encode(), b'%d.%s' % (at, body), hashlib.sha256).hexdigest()}"
+
+
+def five_deliveries_across_a_leader_change_count_once(shop):
+    payment, event = shop.pay(10_000, rowen_buyer="acme")
+    statuses, leader = [shop.deliver(*event) for _ in range(2)], shop.leader()
+    shop.cluster.kill(leader)
+    statuses += [shop.deliver(*event) for _ in range(3)]
+    check(statuses == [200] * 5 and shop.leader() != leader, f"the deliveries got {statuses}")
+    shop.cluster.start(leader)
+    shop.expect(100, 1)
+    refund = shop.refund(payment, 2_500)
+    check([shop.deliver(*one) for one in (refund, refund, event)] == [200] * 3, "a refund was rejected")
+    shop.expect(75, 2)
+
+
+def a_refund_can_arrive_before_its_payment(shop):
+    payment, event = shop.pay(1_000, rowen_buyer="acme")
+    check(shop.deliver(*shop.refund(payment, 400)) == shop.deliver(*event) == 200, "an event was rejected")
+    shop.expect(81, 4)
+
+
+def nothing_else_is_credited(shop):
+    _, (body, signature) = shop.pay(100, rowen_buyer="acme")
+    cases = {
+        "a changed body": ((body + b" ", signature), 400),
+        "an old signature": (signed(body, age_s=600), 400),
+        "no signature": ((body, ""), 400),
+        "another product": (shop.pay(100)[1], 200),
+        "euros": (shop.pay(100, "eur", rowen_buyer="acme")[1], 503),
+        "an unknown buyer": (shop.pay(100, rowen_buyer="nobody")[1], 503),
+        "more than the daily cap": (shop.pay(4_100, rowen_buyer="acme")[1], 503),
+    }
+    for name, (event, status) in cases.items():
+        check(shop.deliver(*event) == status, f"{name} did not get status {status}")
+    shop.expect(81, 4)
+
+
+def a_replay_adds_only_what_is_missing(shop):
+    replay = run(*shop.example, "--replay", "1", env=shop.cluster.env | shop.variables, good=(1,))
+    check(replay.stderr.count("cannot record") == 3 and "daily cap" in replay.stderr, replay.stderr)
+    shop.expect(82, 5)
+
+
+with tempfile.TemporaryDirectory() as directory:
+    with Cluster(Path(directory), [free_address() for _ in range(3)], tls=True) as cluster:
+        shop = Shop(cluster)
+        for test in (
+            five_deliveries_across_a_leader_change_count_once,
+            a_refund_can_arrive_before_its_payment,
+            nothing_else_is_credited,
+            a_replay_adds_only_what_is_missing,
+        ):
+            test(shop)
+            print("ok:", test.__name__.replace("_", " "))
