@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeMap, io, num::NonZeroUsize, path::PathBuf, sync::Arc, time::Duration};
 
-use crate::marketplace::ModelDetails;
+use crate::model_details::ModelDetails;
 
 /// The settings of a gateway.
 #[derive(Clone)]

@@ -9,7 +9,8 @@
 
 pub mod batches;
 pub mod json;
-pub mod marketplace;
+mod marketplace;
+pub mod model_details;
 pub mod preview;
 pub mod routing;
 pub mod streams;

@@ -2,67 +2,16 @@
 //!
 //! Prices and context lengths come from the catalog. The operator declares the rest, and Rowen cannot verify it.
 
-use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 use crate::{
-    billing::admission::Caller, catalog::Model, pages, responses::storage::Storage, shared::Shared,
+    billing::admission::Caller, catalog::Model, model_details::ModelDetails, pages,
+    responses::storage::Storage, shared::Shared,
 };
 
 /// The parameters that all supported engines accept for any model.
 const COMMON_PARAMETERS: [&str; 7] =
     ["max_tokens", "temperature", "top_p", "stop", "seed", "frequency_penalty", "presence_penalty"];
-
-/// The operator's declarations about one model.
-#[derive(Clone, Debug, Default, Deserialize)]
-#[serde(default, deny_unknown_fields)]
-pub struct ModelDetails {
-    name: Option<String>,
-    description: Option<String>,
-    hugging_face_id: Option<String>,
-    quantization: Option<Quantization>,
-    /// Used until an instance has reported its own.
-    context_length: Option<u32>,
-    supported_parameters: Option<Vec<String>>,
-    datacenters: Vec<Datacenter>,
-    /// Zero data retention.
-    zdr: Option<bool>,
-    /// Whether the model returns embeddings instead of text.
-    embeddings: bool,
-}
-
-#[derive(Clone, Copy, Debug, Deserialize, Serialize)]
-#[serde(rename_all = "lowercase")]
-enum Quantization {
-    Int4,
-    Int8,
-    Fp4,
-    Mxfp4,
-    Nvfp4,
-    Fp6,
-    Fp8,
-    Mxfp8,
-    Fp16,
-    Bf16,
-    Fp32,
-}
-
-#[derive(Clone, Debug, Deserialize, Serialize)]
-#[serde(deny_unknown_fields)]
-struct Datacenter {
-    #[serde(deserialize_with = "country_code")]
-    country_code: String,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    region: Option<String>,
-}
-
-fn country_code<'de, D: serde::Deserializer<'de>>(deserializer: D) -> Result<String, D::Error> {
-    let code = String::deserialize(deserializer)?;
-    let is_valid = code.len() == 2 && code.bytes().all(|byte| byte.is_ascii_uppercase());
-    is_valid
-        .then_some(code)
-        .ok_or_else(|| serde::de::Error::custom("use two capital letters, such as US"))
-}
 
 /// The models that a key can use.
 pub(crate) fn models(shared: &Shared, caller: &Caller) -> String {

@@ -72,6 +72,25 @@ async fn every_billed_request_has_a_receipt_with_the_cost_of_its_response() {
 }
 
 #[tokio::test]
+async fn revoking_a_key_ends_its_stream_and_bills_what_was_delivered() {
+    let rig = Rig::with_store(|_| {}).await;
+    let resume = std::sync::Arc::new(tokio::sync::Notify::new());
+    rig.engines[0].pause_after(2, resume.clone());
+    let body = chat(json!({"stream": true, "max_tokens": 4}));
+    let stream =
+        tokio::spawn(collect(rig.send("POST", CHAT, &[("x-api-key", "sk-c")], body).await));
+    until(async || rig.reported()[3] == 1).await;
+    rig.change(|catalog| catalog.keys.retain(|key| key.id != 3)).await;
+    // A stream checks its key once a second.
+    tokio::time::sleep(Duration::from_secs(1)).await;
+    resume.notify_one();
+    let reply = stream.await.unwrap();
+    assert_eq!(reply.events().last().unwrap()["error"]["code"], "invalid_api_key");
+    let receipt = look_up(&rig, "a", &id(&reply.headers)).await.json();
+    assert_eq!(summary(&receipt), json!(["interrupted", "default", 3, 1, "0.000004"]));
+}
+
+#[tokio::test]
 async fn pages_have_only_the_receipts_that_the_key_may_read() {
     let rig = Rig::with_store(|_| {}).await;
     let mut ids = Vec::new();

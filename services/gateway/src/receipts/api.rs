@@ -117,7 +117,11 @@ async fn look_up(
                 .collect();
             Receipt { tokens, unix_ms: first.unix_ms, ..second }
         });
-        if is_last || whole.as_ref().is_some_and(|it| it.outcome != Ending::Continued.as_str()) {
+        // Either of two receipts can become visible first.
+        let is_whole = |it: &Receipt| {
+            it.outcome != Ending::Continued.as_str() && it.unix_ms < next_month_ms(start_ms)
+        };
+        if is_last || whole.as_ref().is_some_and(is_whole) {
             return Ok(whole.as_ref().map(Receipt::to_json));
         }
         sleep(archive.shared.config.report_interval).await;

@@ -80,7 +80,8 @@ pub(crate) fn expand(
     if let Some(id) = previous {
         let (input, response) =
             text((id, Part::Input)).zip(responses.get(&id)).ok_or_else(previous_not_found)?;
-        all.extend([Some(input), response.get("output")].into_iter().flat_map(items));
+        all.extend(items(Some(input)));
+        all.extend(items(response.get("output")).into_iter().filter(|item| is_replayed(item)));
     }
     let message = fields.get("input").filter(|it| it.starts_with('"'));
     let message = message.map(|text| format!(r#"{{"role":"user","content":{text}}}"#));
@@ -91,9 +92,10 @@ pub(crate) fn expand(
     for (item, typed) in &own {
         let id = reference(item);
         is_changed |= id.is_some() || typed.is_some();
-        all.push(match id {
-            Some(id) => by_id.get(&id).ok_or_else(|| item_not_found(&id))?,
-            None => typed.as_deref().unwrap_or(item),
+        all.extend(match id {
+            Some(id) => Some(*by_id.get(&id).ok_or_else(|| item_not_found(&id))?)
+                .filter(|item| is_replayed(item)),
+            None => Some(typed.as_deref().unwrap_or(item)),
         });
     }
     let others = body.len() - fields.get("input").map_or(0, str::len);
@@ -132,6 +134,14 @@ fn reference(item: &str) -> Option<String> {
     is_reference.then(|| item.decode("id").unwrap_or_default())
 }
 
+/// Whether a stored item is sent to the engine again. vLLM rejects its own calls of hosted tools as input.
+fn is_replayed(item: &str) -> bool {
+    let Ok(item) = Object::parse(item) else { return true };
+    item.decode::<Text>("type").is_none_or(|kind| {
+        !matches!(&*kind.0, "mcp_call" | "web_search_call" | "code_interpreter_call")
+    })
+}
+
 /// Adds the type to an assistant's message that lacks it. The API makes it optional, but llama.cpp requires it.
 fn with_type(item: &str) -> Option<String> {
     let mut item = Object::parse(item).ok()?;
@@ -162,6 +172,18 @@ mod tests {
     use serde_json::{Value, json};
 
     use super::*;
+
+    #[test]
+    fn calls_of_hosted_tools_are_not_replayed() {
+        let id = RequestId::new(1, 2, 3);
+        let (call, message) =
+            (json!({"id": "a", "type": "mcp_call"}), json!({"id": "b", "type": "message"}));
+        let found =
+            [(Part::Input, json!([])), (Part::Response, json!({"output": [call, message]}))];
+        let found = found.map(|(part, value)| ((id, part), value.to_string().into())).into();
+        let (_, input) = expand(br#"{"input": [{"id": "a"}]}"#, Some(id), &found, 1 << 20).unwrap();
+        assert_eq!(serde_json::from_str::<Value>(&input).unwrap(), json!([message]));
+    }
 
     proptest! {
         #![proptest_config(ProptestConfig { rng_seed: RngSeed::Fixed(1), ..Default::default() })]

@@ -24,6 +24,9 @@ use crate::{
 /// How long to wait for the end of a body after its last event, so that the connection can be used again.
 const END_OF_BODY: Duration = Duration::from_millis(100);
 
+/// How often a stream checks that its key has not been revoked.
+const KEY_CHECK: Duration = Duration::from_secs(1);
+
 /// A streamed answer that has begun.
 pub(crate) struct Relay {
     /// `None` after the last event. It is dropped before `call`, so that the next request finds its slot free.
@@ -33,9 +36,10 @@ pub(crate) struct Relay {
     /// The first events, which were read before the response headers were sent.
     first: Option<Vec<u8>>,
     started: Instant,
+    key_checked: Instant,
     /// The part of [`Transcript::uncounted`] that was delivered.
     delivered_bytes: usize,
-    /// Whether the last events were withheld for lack of funds.
+    /// Whether the last events were withheld, for lack of funds or of a valid key.
     is_cut_off: bool,
     /// Whether an engine has sent the whole answer.
     is_complete: bool,
@@ -58,6 +62,7 @@ impl Relay {
             transcript,
             first: Some(first),
             started,
+            key_checked: started,
             delivered_bytes: 0,
             is_cut_off: false,
             is_complete: false,
@@ -105,6 +110,12 @@ impl Relay {
         if self.transcript.delivered().usage.output > before {
             self.call.attempts.note_progress();
         }
+        if !self.call.bill.is_over && self.is_key_revoked() {
+            (self.source, self.is_cut_off) = (None, true);
+            self.call.bill.receipt.ending = Ending::Interrupted;
+            let failure = Failure::new(401, "invalid_api_key", "the API key was revoked");
+            return Some(failure.event(self.call.request.route, events).into());
+        }
         let (produced, bound) = (self.transcript.produced(), self.transcript.upper_bound());
         if !self.call.bill.is_over && !self.call.bill.covers(produced, bound) {
             self.is_cut_off = true;
@@ -123,6 +134,14 @@ impl Relay {
             _ = Box::pin(timeout(END_OF_BODY, source.reply.read())).await;
         }
         Some(out.into())
+    }
+
+    fn is_key_revoked(&mut self) -> bool {
+        if self.key_checked.elapsed() < KEY_CHECK {
+            return false;
+        }
+        self.key_checked = Instant::now();
+        !self.call.shared.catalog().keys.contains_key(&self.call.bill.caller.key.sha256)
     }
 
     /// Reserves the cost of the latest events.

@@ -1,0 +1,54 @@
+//! The entries of the file in which an operator describes models for marketplaces.
+
+use serde::{Deserialize, Serialize};
+
+/// The operator's declarations about one model.
+#[derive(Clone, Debug, Default, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub struct ModelDetails {
+    pub(crate) name: Option<String>,
+    pub(crate) description: Option<String>,
+    pub(crate) hugging_face_id: Option<String>,
+    pub(crate) quantization: Option<Quantization>,
+    /// Used until an instance has reported its own.
+    pub(crate) context_length: Option<u32>,
+    pub(crate) supported_parameters: Option<Vec<String>>,
+    pub(crate) datacenters: Vec<Datacenter>,
+    /// Zero data retention.
+    pub(crate) zdr: Option<bool>,
+    /// Whether the model returns embeddings instead of text.
+    pub(crate) embeddings: bool,
+}
+
+#[derive(Clone, Copy, Debug, Deserialize, Serialize)]
+#[serde(rename_all = "lowercase")]
+pub(crate) enum Quantization {
+    Int4,
+    Int8,
+    Fp4,
+    Mxfp4,
+    Nvfp4,
+    Fp6,
+    Fp8,
+    Mxfp8,
+    Fp16,
+    Bf16,
+    Fp32,
+}
+
+#[derive(Clone, Debug, Deserialize, Serialize)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct Datacenter {
+    #[serde(deserialize_with = "country_code")]
+    country_code: String,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    region: Option<String>,
+}
+
+fn country_code<'de, D: serde::Deserializer<'de>>(deserializer: D) -> Result<String, D::Error> {
+    let code = String::deserialize(deserializer)?;
+    let is_valid = code.len() == 2 && code.bytes().all(|byte| byte.is_ascii_uppercase());
+    is_valid
+        .then_some(code)
+        .ok_or_else(|| serde::de::Error::custom("use two capital letters, such as US"))
+}
