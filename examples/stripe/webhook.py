@@ -25,6 +25,8 @@ MICROS_PER_CENT = 10_000
 MAX_EVENT_BYTES = 1 << 20
 # An event whose signature is older is rejected. Stripe signs each retry again.
 TOLERANCE_S = 300
+REFUND_EVENTS = ("charge.refunded", "refund.created", "refund.updated", "refund.failed")
+FAILED = ("failed", "canceled")
 
 
 class CannotRecord(Exception):
@@ -39,10 +41,12 @@ class Books:
         self.rowen = rowen.Client(retry_for=15).api
 
     def handle(self, event: dict[str, Any]) -> None:
+        if "data" not in event:
+            raise CannotRecord("it is a thin event; configure the endpoint for snapshot events")
         subject = event["data"]["object"]
         if event["type"] == "payment_intent.succeeded":
             self.copy(self.stripe.payment_intents.retrieve(subject["id"]).to_dict())
-        elif event["type"] in ("charge.refunded", "refund.created", "refund.updated") and subject["payment_intent"]:
+        elif event["type"] in REFUND_EVENTS and subject["payment_intent"]:
             self.copy(self.stripe.payment_intents.retrieve(subject["payment_intent"]).to_dict())
 
     def copy(self, payment: dict[str, Any]) -> None:
@@ -53,9 +57,23 @@ class Books:
             raise CannotRecord(f"{payment['id']} is in {payment['currency']}, but Rowen bills in US dollars")
         # A partial capture receives less than `amount`.
         self.record(buyer, payment["id"], payment.get("amount_received", payment["amount"]), reason="Card payment")
-        for refund in self.stripe.refunds.list({"payment_intent": payment["id"]}).auto_paging_iter():
-            if refund.status == "succeeded":
+        refunds = list(self.stripe.refunds.list({"payment_intent": payment["id"]}).auto_paging_iter())
+        # A refund counts from its creation, and can fail even after it has succeeded.
+        # Reversals come first, because the amount may have been refunded again.
+        for refund in refunds:
+            if refund.status in FAILED:
+                self.reverse(buyer, refund.id, refund.amount)
+        for refund in refunds:
+            if refund.status not in FAILED:
                 self.record(buyer, refund.id, -refund.amount, reason="Refund", refunds=payment["id"])
+
+    def reverse(self, buyer: str, refund: str, cents: int) -> None:
+        try:
+            self.record(buyer, f"{refund}-failed", cents, reason="Failed refund", refunds=refund)
+        except rowen.RowenError as error:
+            # It failed before it was recorded.
+            if error.code != "no_such_payment":
+                raise
 
     def record(self, buyer: str, reference: str, cents: int, **fields: str) -> None:
         body = {"amount_micros": cents * MICROS_PER_CENT, "reference": reference, **fields}

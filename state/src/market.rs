@@ -343,6 +343,8 @@ pub struct Buyer {
     pub funded_micros: Since<6, i128>,
     /// Whether the buyer has turned off stored Responses.
     pub stores_no_responses: Since<6, bool>,
+    /// How often the buyer has turned off stored Responses. Each time changes the key that encrypts them.
+    pub responses_epoch: Since<6, u32>,
 }
 
 impl Buyer {
@@ -352,10 +354,10 @@ impl Buyer {
     }
 
     /// The credit is low below this amount: by default, a tenth of the limit, or of the credit after the latest
-    /// payment if that is more.
+    /// payment if that is more. A buyer who has never had credit is not low.
     pub fn low_below_micros(&self) -> i128 {
         let tenth = (self.funded_micros.0.max(self.spec.credit_micros.into()) + 9) / 10;
-        self.low_micros.map_or(tenth, i128::from)
+        self.low_micros.filter(|_| tenth > 0).map_or(tenth, i128::from)
     }
 }
 

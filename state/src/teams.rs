@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 
 pub use command::{TeamChange, TeamCommand};
 
-use crate::{Absent, Access, Principal, Refusal, Role, Standing, Token, User, UserKind};
+use crate::{Absent, Access, Cluster, Principal, Refusal, Role, Standing, Token, User, UserKind};
 
 /// A person or a service that a buyer has invited.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -41,6 +41,16 @@ impl Token {
     pub fn member(&self) -> Option<&str> {
         let is_own_name = self.role == Role::Buyer && self.user == self.tenant;
         self.user.as_deref().filter(|_| *self.is_member || is_own_name)
+    }
+}
+
+impl Cluster {
+    /// The number of unfinished jobs of a current or removed member.
+    pub fn unfinished_jobs_of(&self, tenant: &str, member: &str) -> usize {
+        let kind = if member == tenant { UserKind::Person } else { UserKind::Member };
+        let user = User::new(Some(tenant), kind, member);
+        let live = self.jobs.values().filter(|job| !job.state.ended() && job.spec.tenant == tenant);
+        live.filter(|job| self.user_of_job(job) == user).count()
     }
 }
 

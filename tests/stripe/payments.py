@@ -151,6 +151,23 @@ def a_replay_adds_only_what_is_missing(shop):
     shop.expect(82, 5)
 
 
+def a_failed_refund_is_reversed_and_can_be_repeated(shop):
+    """localstripe's refunds cannot fail, so the example gets its list of refunds from this test."""
+    payment, _ = shop.pay(500, rowen_buyer="acme")
+    script = f"""
+import types, webhook
+books = webhook.Books({KEY!r}, {stripe.api_base!r})
+for statuses in (["pending"], ["failed"], ["failed", "failed", "succeeded"]):
+    refunds = [types.SimpleNamespace(id=f"re_{{n}}", amount=400, status=it) for n, it in enumerate(statuses)]
+    books.stripe.refunds.list = lambda _: types.SimpleNamespace(auto_paging_iter=lambda: reversed(refunds))
+    books.copy(books.stripe.payment_intents.retrieve({payment!r}).to_dict())
+"""
+    env = shop.cluster.env | shop.variables
+    path = f"{Path(__file__).parents[2] / 'examples/stripe'}:{env.get('PYTHONPATH', '')}"
+    run(sys.executable, "-B", "-c", script, env=env | {"PYTHONPATH": path})
+    shop.expect(83, 9)
+
+
 with tempfile.TemporaryDirectory() as directory:
     with Cluster(Path(directory), [free_address() for _ in range(3)], tls=True) as cluster:
         shop = Shop(cluster)
@@ -159,6 +176,7 @@ with tempfile.TemporaryDirectory() as directory:
             a_refund_can_arrive_before_its_payment,
             nothing_else_is_credited,
             a_replay_adds_only_what_is_missing,
+            a_failed_refund_is_reversed_and_can_be_repeated,
         ):
             test(shop)
             print("ok:", test.__name__.replace("_", " "))

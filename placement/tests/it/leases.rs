@@ -2,9 +2,10 @@
 
 use rowen_placement::{Begin, Differs, Inquiry, Quoted, offers, plan, quote};
 use rowen_state::{
-    Billed, BuyerSpec, Cluster, Command, Decision, Entry, Fact, GuaranteedShape, HOUR_MS, JobId,
-    JobSpec, JobState, LEASED_QUEUE, Lease, LeaseId, LeaseKind, LeasePhase, MarketRules, NoSale,
-    Order, Price, Replan, Reply, ReservationSpec, Step, Trade, Windows,
+    Adjustment, Billed, BuyerSpec, Cluster, Command, Decision, Entry, Fact, GuaranteedShape,
+    HOUR_MS, JobChange, JobId, JobSpec, JobState, LEASED_QUEUE, Lease, LeaseId, LeaseKind,
+    LeasePhase, MarketRules, NoSale, Order, Price, Replan, Reply, ReservationSpec, Step, Trade,
+    Windows,
 };
 use rowen_topology::Level;
 
@@ -503,6 +504,40 @@ fn jobs_are_billed_by_the_gpu_hour_until_the_credit_is_used() {
     assert_eq!([job, waiting].map(|job| world.job(job).state), [JobState::Queued; 2]);
     assert_eq!(world.cluster.buyer_named("acme").unwrap().owed_micros, 200_015_000);
     assert!(world.try_apply(Command::SubmitJob(spec)).unwrap_err().starts_with("credit_used:"));
+}
+
+#[test]
+fn a_prepaid_buyer_releases_its_own_job_after_a_payment() {
+    let mut world = World::selling(TWO_BLOCKS);
+    let rules = MarketRules { queue: Some("hours".into()), ..MarketRules::default() };
+    world.trade(Trade::SetRules(rules)).unwrap();
+    world.buyer("acme", 0);
+    let operator = world.principal;
+    let pay = |world: &mut World| {
+        let (tenant, reason) = ("acme".into(), String::new());
+        let payment = Adjustment { tenant, micros: 10_000_000, is_payment: true, reason };
+        world.principal = operator;
+        world.trade(Trade::Adjust(payment)).unwrap();
+    };
+    let change = |world: &mut World, job, change| {
+        world.principal = "tenant/acme/token";
+        let result = world.change(job, None, change);
+        world.principal = operator;
+        result
+    };
+    pay(&mut world);
+    let job = world.submit(JobSpec { queue: "hours".into(), ..own_job("acme", 1, 2) });
+    world.run();
+    world.pass(3 * HOUR_MS / 2);
+    world.agents();
+    change(&mut world, job, JobChange::Hold).unwrap();
+    assert_eq!(world.code(job), "held_without_credit");
+    assert!(change(&mut world, job, JobChange::Release).unwrap_err().starts_with("credit_used:"));
+    pay(&mut world);
+    change(&mut world, job, JobChange::Release).unwrap();
+    world.pass(MINUTE_MS);
+    world.run();
+    assert_eq!(world.job(job).state, JobState::Running);
 }
 
 /// All ask the same state, and then all buy. Those who lose ask again.

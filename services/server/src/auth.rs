@@ -356,8 +356,10 @@ pub(crate) fn check(principal: &Principal, path: &str) -> Result<(), Status> {
 }
 
 fn lacks(principal: &Principal, path: &str, right: Right) -> Status {
+    let grantor =
+        if right == Right::ManageMembers { "an administrator of the buyer" } else { "an operator" };
     Status::permission_denied(format!(
-        "{} may not call {path}: it requires the {} permission; ask an operator to grant it",
+        "{} may not call {path}: it requires the {} permission; ask {grantor} to grant it",
         principal.name,
         right.as_str()
     ))

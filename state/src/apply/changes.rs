@@ -106,6 +106,9 @@ impl Cluster {
             JobChange::Release if job.on_hold == Some(HeldBy::Operator) && !is_operator => {
                 Err(Refusal::HeldByOperator(job.id))
             }
+            JobChange::Release if job.on_hold == Some(HeldBy::Credit) && !is_operator => {
+                self.check_hours(&job.spec)
+            }
             JobChange::Signal(_) if !self.shown_state(job).has_gpus() => {
                 Err(Refusal::JobWaits(job.id))
             }
@@ -229,7 +232,7 @@ impl Cluster {
                 let job = self.jobs.get_mut(id).expect("it was checked");
                 let is_others = by.standing == Standing::RunsIt && by.user != job.spec.user;
                 let held = if is_others { HeldBy::Operator } else { HeldBy::User };
-                job.on_hold = job.on_hold.filter(|by| *by != HeldBy::Prolog).max(Some(held));
+                job.hold_for(held);
             }
             JobChange::Release => self.jobs.get_mut(id).expect("it was checked").on_hold = None,
             JobChange::Signal(_) if planted(Bug::SignalLost) => {}

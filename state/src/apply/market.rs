@@ -48,7 +48,7 @@ impl Cluster {
                     return Err(Absent::NodeNamed(clip(name.clone())).into());
                 }
                 if rules.queue != self.market.rules.queue {
-                    self.hold_unbilled(|_| true);
+                    self.hold_unbilled(crate::HeldBy::Operator, |_| true);
                 }
                 Arc::make_mut(&mut self.market).rules = rules.clone();
                 self.release_lease_hooks();
@@ -135,6 +135,7 @@ impl Cluster {
                 low_micros: Since(None),
                 funded_micros: Since(0),
                 stores_no_responses: Since(false),
+                responses_epoch: Since(0),
             },
         );
         self.derived.market.buyers.insert(spec.tenant.clone(), id);

@@ -105,6 +105,7 @@ fn describe(refusal: &Refusal) -> (&'static str, Value) {
         Refusal::NodeNameUsed(node) => ("node_name_used", json!({ "node": node })),
         Refusal::NodeOmitted(node) => ("node_omitted", json!({ "node": node })),
         Refusal::NotAdministrator => ("not_administrator", Value::Null),
+        Refusal::MemberHasJobs(member) => ("member_has_jobs", json!({ "member": member })),
         Refusal::LastAdministrator(member) => ("last_administrator", json!({ "member": member })),
         Refusal::ReferenceUsed { micros } => ("reference_used", json!({ "amount_micros": micros })),
         Refusal::RefundTooLarge { left_micros } => {

@@ -174,6 +174,17 @@ pub struct Job {
 pub struct AttemptNodes(pub Vec<NodeId>);
 
 impl Job {
+    /// Puts the job on hold. An earlier hold stays if it is harder to release.
+    pub(crate) fn hold_for(&mut self, by: HeldBy) {
+        let strength = |by: &HeldBy| match by {
+            HeldBy::Prolog => 0,
+            HeldBy::User => 1,
+            HeldBy::Credit => 2,
+            HeldBy::Operator => 3,
+        };
+        self.on_hold = self.on_hold.into_iter().chain([by]).max_by_key(strength);
+    }
+
     /// Whether it waits for nothing but room.
     pub fn is_eligible(&self) -> bool {
         self.state.waits()

@@ -102,6 +102,8 @@ pub enum HeldBy {
     Operator,
     /// The cluster, because the prolog of the job failed repeatedly. Its user can release it.
     Prolog,
+    /// The cluster, because its prepaid buyer ran out of credit. Its user can release it after a payment.
+    Credit,
 }
 
 /// A change of a job, of an array or of one of its tasks.

@@ -2,7 +2,7 @@
 //!
 //! The billing records are the only stored data, so a reference is remembered for as long as its record is kept.
 
-use imbl::OrdMap;
+use imbl::{OrdMap, OrdSet};
 use serde::{Deserialize, Serialize};
 
 use super::{Adjustment, BillingRecord, Fact, line};
@@ -22,7 +22,7 @@ pub struct Remittance {
     pub reason: String,
     /// The payment processor's ID, which is unique among the buyer's payments and refunds.
     pub reference: String,
-    /// The reference of the payment that it refunds.
+    /// The reference of the payment that it refunds. With a positive amount: of the failed refund that it reverses.
     pub refunds: Option<String>,
     /// The name and the daily cap of the token that records it. `None`: an operator does.
     pub cap: Option<(String, u64)>,
@@ -45,10 +45,13 @@ impl Remittance {
             };
         }
         if let Some(reference) = &self.refunds {
-            let paid = find(reference).and_then(|old| u64::try_from(old.micros).ok());
-            let paid = paid.ok_or_else(|| Absent::Payment(reference.clone()))?;
-            let refunded = index.refunded.get(&(buyer, reference.clone())).unwrap_or(&0);
-            let left_micros = paid.saturating_sub(*refunded);
+            let old = find(reference);
+            if self.micros > 0 && old.is_some_and(|old| old.micros > 0) {
+                return Err(FieldError::invalid("amount", Problem::PositiveRefund).into());
+            }
+            let old = old.filter(|old| self.can_undo(old));
+            let old = old.ok_or_else(|| Absent::Payment(reference.clone()))?;
+            let left_micros = old.net_micros(buyer, cluster);
             if self.micros.unsigned_abs() > left_micros {
                 return Err(Refusal::RefundTooLarge { left_micros });
             }
@@ -63,6 +66,28 @@ impl Remittance {
         Ok(Reply::Count(1))
     }
 
+    /// A refund undoes a payment, and a reversal undoes a refund. A token cannot undo what an operator has recorded.
+    fn can_undo(&self, old: &Remittance) -> bool {
+        let is_payment = old.micros > 0 && old.refunds.is_none();
+        let fits = if self.micros < 0 { is_payment } else { old.micros < 0 };
+        fits && (self.cap.is_none() || old.cap.is_some())
+    }
+
+    /// The size of the part that has not been undone.
+    fn net_micros(&self, buyer: BuyerId, cluster: &Cluster) -> u64 {
+        let key = |number: u64| (buyer, self.reference.clone(), number);
+        let numbers = cluster.derived.market.billing.payments.undone.range(key(0)..=key(u64::MAX));
+        // A reference is forgotten with its record, and can then be used again, so older records are not its own.
+        let own =
+            cluster.derived.market.billing.payments.numbers.get(&(buyer, self.reference.clone()));
+        numbers
+            .filter(|(_, _, number)| Some(number) > own)
+            .filter_map(|(_, _, number)| cluster.billing.get(*number)?.fact.remittance())
+            .fold(self.micros.unsigned_abs(), |left, one| {
+                left.saturating_sub(one.net_micros(buyer, cluster))
+            })
+    }
+
     fn validate(&self) -> Result<(), FieldError> {
         Adjustment::check(self.micros, &self.reason)?;
         for (field, text) in
@@ -72,13 +97,10 @@ impl Remittance {
             line(field, text, REFERENCE_BYTES)?;
             rules::range(field, text.len() as u64, 1, REFERENCE_BYTES as u64)?;
         }
-        match (self.micros < 0, self.refunds.is_some()) {
-            (false, true) => Err(FieldError::invalid("amount", Problem::PositiveRefund)),
-            (true, false) if self.cap.is_some() => {
-                Err(FieldError::invalid("refunds", Problem::RefundWithoutPayment))
-            }
-            _ => Ok(()),
+        if self.micros < 0 && self.refunds.is_none() && self.cap.is_some() {
+            return Err(FieldError::invalid("refunds", Problem::RefundWithoutPayment));
         }
+        Ok(())
     }
 }
 
@@ -93,8 +115,8 @@ impl Fact {
 pub(super) struct PaymentIndex {
     /// The number of the record that has a buyer's reference.
     numbers: OrdMap<(BuyerId, String), u64>,
-    /// The sum of the refunds of each payment.
-    refunded: OrdMap<(BuyerId, String), u64>,
+    /// The numbers of the records that refund or reverse a reference.
+    undone: OrdSet<(BuyerId, String, u64)>,
     /// The sum of the payments that a token has recorded on a day. Refunds do not lower it.
     taken: OrdMap<(String, u64), u64>,
 }
@@ -103,27 +125,27 @@ impl PaymentIndex {
     pub(super) fn add(&mut self, record: &BillingRecord) {
         let Some(one) = record.fact.remittance() else { return };
         self.numbers.insert((record.buyer, one.reference.clone()), record.number);
-        self.sum(record, one, u64::wrapping_add);
+        match &one.refunds {
+            Some(old) => _ = self.undone.insert((record.buyer, old.clone(), record.number)),
+            None => self.sum(record, one, u64::wrapping_add),
+        }
     }
 
     pub(super) fn remove(&mut self, record: &BillingRecord) {
         let Some(one) = record.fact.remittance() else { return };
         self.numbers.remove(&(record.buyer, one.reference.clone()));
-        self.sum(record, one, u64::wrapping_sub);
+        match &one.refunds {
+            Some(old) => _ = self.undone.remove(&(record.buyer, old.clone(), record.number)),
+            None => self.sum(record, one, u64::wrapping_sub),
+        }
     }
 
     fn sum(&mut self, record: &BillingRecord, one: &Remittance, change: fn(u64, u64) -> u64) {
-        fn update<K: Ord + Clone>(sums: &mut OrdMap<K, u64>, key: K, new: impl Fn(u64) -> u64) {
-            match new(sums.get(&key).copied().unwrap_or(0)) {
-                0 => sums.remove(&key),
-                sum => sums.insert(key, sum),
-            };
-        }
-        let new = |old| change(old, one.micros.unsigned_abs());
-        if let Some(payment) = &one.refunds {
-            update(&mut self.refunded, (record.buyer, payment.clone()), new);
-        } else if let Some((token, _)) = &one.cap {
-            update(&mut self.taken, (token.clone(), record.at_ms / DAY_MS), new);
-        }
+        let Some((token, _)) = &one.cap else { return };
+        let key = (token.clone(), record.at_ms / DAY_MS);
+        match change(self.taken.get(&key).copied().unwrap_or(0), one.micros.unsigned_abs()) {
+            0 => self.taken.remove(&key),
+            sum => self.taken.insert(key, sum),
+        };
     }
 }

@@ -210,6 +210,8 @@ pub enum Refusal {
     NotAdministrator,
     /// Without this member, the buyer would have no administrator.
     LastAdministrator(String),
+    /// A removed member with this name has unfinished jobs, which a new member would control.
+    MemberHasJobs(String),
     /// The buyer has a different payment or refund with this reference.
     ReferenceUsed {
         /// Its amount.

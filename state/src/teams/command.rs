@@ -42,7 +42,8 @@ pub enum TeamChange {
         /// The hash of the token's secret.
         secret: SecretHash,
     },
-    /// Replaces all tokens, browser sessions and invitations of a member with one token.
+    /// Replaces all tokens, browser sessions and invitations of a member with one token, and withdraws the open
+    /// invitations that it has created.
     Rotate {
         /// The member.
         member: String,
@@ -82,6 +83,7 @@ impl TeamCommand {
                 team.find(member)?;
                 team.issue(member, *secret)?;
                 team.revoke(|hash, token| token.member() == Some(member) && hash != secret);
+                team.withdraw_invitations(member);
             }
             TeamChange::SetAdmin { member, is_admin } => {
                 team.find(member)?;
@@ -94,6 +96,7 @@ impl TeamCommand {
             TeamChange::StoreResponses(is_on) => {
                 let buyer = cluster.buyers.get_mut(buyer).expect("looked up above");
                 *buyer.stores_no_responses = !is_on;
+                *buyer.responses_epoch = buyer.responses_epoch.wrapping_add((!is_on).into());
             }
         }
         cluster.derived.access_hash = cluster.access.hash(cluster.meta.version);
@@ -152,8 +155,12 @@ impl Team<'_> {
         by: Option<String>,
     ) -> Result<(), Refusal> {
         rules::name("member", name)?;
-        if self.find(name).is_err() && self.cluster.access.members(self.tenant).count() >= MEMBERS {
+        let is_new = self.find(name).is_err();
+        if is_new && self.cluster.access.members(self.tenant).count() >= MEMBERS {
             return Err(Refusal::too_many(Counted::Members, MEMBERS));
+        }
+        if is_new && name != self.tenant && self.cluster.unfinished_jobs_of(self.tenant, name) > 0 {
+            return Err(Refusal::MemberHasJobs(name.to_owned()));
         }
         let token = self.token(invitation_name(self.tenant, &secret), name, INVITATION_MS);
         self.cluster.add_token(secret, &token)?;
@@ -191,19 +198,26 @@ impl Team<'_> {
 
     /// Withdraws the invitations whose links an administrator knows. Only an operator may leave a buyer without one.
     fn demote(&mut self, name: &str, by: &Principal) -> Result<(), Refusal> {
-        let members = || self.cluster.access.members(self.tenant);
-        let admins = || members().filter(|(_, one)| one.is_admin && one.joined_ms.is_some());
-        if by.standing != Standing::RunsIt && admins().map(|(name, _)| name).eq([name]) {
+        let is_last = (self.cluster.access.members(self.tenant))
+            .filter(|(_, one)| one.is_admin && one.joined_ms.is_some())
+            .map(|(name, _)| name)
+            .eq([name]);
+        if by.standing != Standing::RunsIt && is_last {
             return Err(Refusal::LastAdministrator(name.to_owned()));
         }
-        let invited = members().filter(|(_, one)| one.invited_by.as_deref() == Some(name));
+        self.withdraw_invitations(name);
+        Ok(())
+    }
+
+    fn withdraw_invitations(&mut self, name: &str) {
+        let members = self.cluster.access.members(self.tenant);
+        let invited = members.filter(|(_, one)| one.invited_by.as_deref() == Some(name));
         let invited: Vec<String> = invited.map(|(name, _)| name.clone()).collect();
         self.revoke(|_, token| {
             token.is_invitation()
                 && *token.is_member
                 && invited.iter().any(|one| token.member() == Some(one))
         });
-        Ok(())
     }
 
     fn remove(&mut self, name: &str, by: &Principal) -> Result<(), Refusal> {

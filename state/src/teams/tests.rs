@@ -159,13 +159,23 @@ fn only_administrators_change_other_members_and_their_keys() {
     );
     shop.team("token:ci", TeamChange::StoreResponses(false)).unwrap();
     assert!(*shop.cluster.buyer_named("acme").unwrap().stores_no_responses);
+    shop.team("token:ci", TeamChange::StoreResponses(true)).unwrap();
+    assert_eq!(
+        *shop.cluster.buyer_named("acme").unwrap().responses_epoch,
+        1,
+        "the old key is gone"
+    );
     let other = TeamCommand { tenant: "bolt".into(), change: TeamChange::StoreResponses(false) };
     assert_eq!(shop.run("member:ann", Command::Team(other)), Err("no_such_buyer"));
 
+    shop.invite("member:ann", "thief", true, 9)
+        .and(shop.team("member:ann", rotate("ann", 6)))
+        .unwrap();
+    assert_eq!(shop.accept(9), Err("no_such_token"));
     shop.team("member:bob", rotate("bob", 7))
         .and(shop.team("member:ann", rotate("bob", 8)))
         .unwrap();
-    assert_eq!(shop.secrets(), [8, 101]);
+    assert_eq!(shop.secrets(), [6, 8]);
     let [anns, bobs] =
         ["ann", "bob"].map(|name| shop.create_key(&format!("member:{name}"), name).unwrap());
     let change = Hosting::SetKey { key: anns, change: KeyChange::default() };
@@ -222,6 +232,18 @@ fn a_reference_counts_once_and_limits_its_refunds() {
     assert_eq!(shop.pay("acme", -1, "re_2", None), Err("field"));
     assert_eq!(shop.pay("acme", 1, "re_2", Some("pi_1")), Err("field"));
     assert_eq!(shop.left(), 20);
+
+    assert_eq!(shop.pay("acme", 41, "failed", Some("re_1")), Err("refund_too_large"));
+    shop.pay("acme", 40, "failed", Some("re_1")).unwrap();
+    assert_eq!(shop.pay("acme", 1, "again", Some("re_1")), Err("refund_too_large"));
+    assert_eq!(shop.pay("acme", -1, "re_2", Some("failed")), Err("no_such_payment"));
+    shop.pay("acme", -60, "re_2", Some("pi_1")).unwrap();
+    assert_eq!(shop.left(), 0);
+
+    let (reason, reference) = (String::new(), "wire".into());
+    let wire = Remittance { micros: 500, reason, reference, refunds: None, cap: None };
+    shop.trade(Trade::Remit("acme".into(), wire)).unwrap();
+    assert_eq!(shop.pay("acme", -1, "re_3", Some("wire")), Err("no_such_payment"));
 }
 
 #[test]
@@ -257,6 +279,24 @@ fn a_prepaid_buyer_is_warned_once_for_each_payment_or_at_its_threshold() {
     assert_eq!(shop.warnings(), 1);
     shop.spend(1);
     assert_eq!((shop.left(), shop.warnings()), (29, 2));
+}
+
+#[test]
+fn refunds_and_partial_payments_do_not_turn_the_warning_off() {
+    let mut shop = Shop::new();
+    let spec = shop.cluster.buyer_named("bolt").unwrap().spec.clone();
+    let (approved_micros, address, limits, low_micros) = (None, None, None, Since(Some(Some(30))));
+    let change = BuyerChange { spec, approved_micros, address, limits, low_micros };
+    shop.trade(Trade::ChangeBuyer(change)).unwrap();
+    assert_eq!(shop.warnings(), 0, "bolt has not paid yet");
+
+    let is_low = |shop: &Shop| *shop.cluster.buyer_named("acme").unwrap().is_low;
+    shop.pay("acme", 50, "pi_1", None).unwrap();
+    shop.spend(40);
+    shop.pay("acme", -50, "re_1", Some("pi_1")).unwrap();
+    assert!(is_low(&shop));
+    shop.pay("acme", 10, "pi_2", None).unwrap();
+    assert_eq!((shop.left(), is_low(&shop), shop.warnings()), (-30, true, 1));
 }
 
 #[test]

@@ -247,7 +247,7 @@ fn refusals() -> Vec<Refusal> {
         StepNotRunning(3);
         StepTooLarge { tasks: 4, gpus: 2, cpus: 16 };
         NotAdministrator;
-        LastAdministrator("ann".into());
+        LastAdministrator("ann".into()); MemberHasJobs("ann".into());
         ReferenceUsed { micros: 20_000_000 };
         RefundTooLarge { left_micros: 20_000_000 };
         DailyCap { left_micros: 20_000_000 };

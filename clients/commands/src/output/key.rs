@@ -52,7 +52,7 @@ pub(crate) fn list(keys: &[ApiKey], Style { wide, colour }: Style) -> Printable 
     let mut header =
         vec!["ID", "NAME", "TENANT", "STATE", "SECRET", "RPM", "TPM", "BUDGET", "TODAY", "MONTH"];
     if wide {
-        header.extend(["MODELS", "SITES", "EXPIRES", "LAST USED"]);
+        header.extend(["MODELS", "SITES", "EXPIRES", "LAST USED", "MEMBER"]);
     }
     let row = |key: &ApiKey| {
         let limits = key.limits.unwrap_or_default();
@@ -72,6 +72,7 @@ pub(crate) fn list(keys: &[ApiKey], Style { wide, colour }: Style) -> Printable 
         if wide {
             let times = [key.expires_unix_ms, key.last_used_unix_ms].map(time);
             row.extend([names(&key.models), names(&key.sites)].into_iter().chain(times).map(word));
+            row.push(word(if key.member.is_empty() { "-" } else { &key.member }));
         }
         row
     };

@@ -110,7 +110,10 @@ pub(super) async fn run(session: &mut Session, verb: BuyerVerb) -> Outcome {
                 .await?;
             let said = match privacy.stores_responses {
                 true => format!("Gateways may store the Responses of {}.", privacy.tenant),
-                false => format!("Gateways no longer store the Responses of {}.", privacy.tenant),
+                false => format!(
+                    "Gateways no longer store the Responses of {}, and delete the stored ones.",
+                    privacy.tenant
+                ),
             };
             session.done(&privacy, &said)
         }
@@ -118,7 +121,8 @@ pub(super) async fn run(session: &mut Session, verb: BuyerVerb) -> Outcome {
 }
 
 async fn pay(session: &mut Session, buyer: String, payment: PaymentRequest) -> Outcome {
-    let amount = output::money(payment.amount_micros);
+    let kind = if payment.amount_micros < 0 { "refund" } else { "payment" };
+    let amount = output::money(payment.amount_micros.saturating_abs());
     let (index, is_repeated) = match payment.message(&buyer, None)? {
         PaymentMessage::Plain(request) => (session.client.adjust(request).await?.index, false),
         PaymentMessage::Referenced(request) => {
@@ -128,9 +132,9 @@ async fn pay(session: &mut Session, buyer: String, payment: PaymentRequest) -> O
     };
     let said = match is_repeated {
         true => format!(
-            "This payment of {amount} for {buyer} was already recorded. Nothing has changed."
+            "This {kind} of {amount} for {buyer} was already recorded. Nothing has changed."
         ),
-        false => format!("Recorded a payment of {amount} for {buyer}."),
+        false => format!("Recorded a {kind} of {amount} for {buyer}."),
     };
     session.done(&PaymentRecordedView { buyer, index, is_repeated }, &said)
 }

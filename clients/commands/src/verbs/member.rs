@@ -35,7 +35,7 @@ enum MemberVerb {
     Invite(InviteRequest),
     /// Replace a member's token, and print the new one.
     ///
-    /// The old token and its browser sessions end at once. API keys keep working.
+    /// The old token, its browser sessions and the open invitations that the member created end at once. API keys keep working.
     #[command(after_help = "Example:\n  rowen member rotate ann")]
     Rotate {
         /// Name of the member [default: you]

@@ -142,7 +142,7 @@ impl Record<'_> {
             (State::Pending, _) if is_throttled() => "JobArrayTaskLimit",
             (State::Pending, "over_limit" | "not_lent") => "QOSGrpGRES",
             (State::Pending, "over_user_limit") => "QOSMaxGRESPerUser",
-            (State::Pending, "no_credit") => "AssocGrpBillingMinutes",
+            (State::Pending, "no_credit" | "held_without_credit") => "AssocGrpBillingMinutes",
             (State::Pending, "limit_reserved" | "cores_reserved" | "array_turn") => "Priority",
             (
                 State::Pending,

@@ -114,7 +114,7 @@ pub struct PaymentRequest {
     /// Unique ID of the payment or refund; repeating it with the same amount has no effect.
     #[arg(long, value_name = "ID")]
     reference: Option<String>,
-    /// Reference of the payment that this amount refunds.
+    /// Reference of the payment that this amount refunds, or of the failed refund that it reverses.
     #[arg(long, value_name = "ID", requires = "reference")]
     refunds: Option<String>,
 }

@@ -13,7 +13,7 @@ pub struct InviteRequest {
     /// Name of the member, such as ann or ann.lee.
     #[arg(value_name = "NAME")]
     name: String,
-    /// Let the member manage the other members and all API keys.
+    /// Let the member manage the other members and all API keys; an existing member is promoted at once.
     #[arg(long)]
     #[serde(default)]
     admin: bool,

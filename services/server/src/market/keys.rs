@@ -8,7 +8,7 @@ use aws_lc_rs::{
     signature::{Ed25519KeyPair, KeyPair},
 };
 use base64::{Engine as _, engine::general_purpose::STANDARD};
-use rowen_state::{Allocation, Cluster, Lease};
+use rowen_state::{Allocation, Buyer, Cluster, Lease};
 
 const KIND: &str = "ssh-ed25519";
 
@@ -25,8 +25,9 @@ pub(crate) fn cache_salt(view: &Cluster, tenant: &str) -> Option<String> {
 }
 
 /// The key with which gateways encrypt a tenant's stored Responses. Unlike the cache salt, it never reaches an engine.
-pub(crate) fn responses_key(view: &Cluster, tenant: &str) -> Option<Vec<u8>> {
-    derive(view, &format!("stored responses {tenant}")).map(|tag| tag.as_ref().to_vec())
+pub(crate) fn responses_key(view: &Cluster, buyer: &Buyer) -> Option<Vec<u8>> {
+    let (tenant, epoch) = (&buyer.spec.tenant, *buyer.responses_epoch);
+    derive(view, &format!("stored responses {epoch} {tenant}")).map(|tag| tag.as_ref().to_vec())
 }
 
 /// The cluster's name in the identity of its batch store.

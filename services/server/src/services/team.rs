@@ -3,9 +3,7 @@
 use std::sync::Arc;
 
 use rowen_api::v1;
-use rowen_state::{
-    Cluster, Command, LeasePhase, Refusal, TeamChange, TeamCommand, Token, User, UserKind, Words,
-};
+use rowen_state::{Cluster, Command, LeasePhase, Refusal, TeamChange, TeamCommand, Token, Words};
 use rowen_views::words::count;
 use tonic::{Request, Response, Status};
 
@@ -128,9 +126,9 @@ impl v1::team_service_server::TeamService for TeamApi {
     ) -> Answer<v1::MemberChanged> {
         let principal = principal(&request)?;
         let v1::RemoveMemberRequest { request, tenant, member } = request.into_inner();
-        let change = TeamChange::Remove(member.clone());
+        let (change, view) = (TeamChange::Remove(member.clone()), self.0.view());
         let removed = self.change(&principal, (request, &tenant), &member, change).await?;
-        let (view, tenant) = (self.0.view(), removed.tenant.clone());
+        let tenant = removed.tenant.clone();
         let warnings =
             self.0.scan(&principal, &view, move |view| left_behind(view, &tenant, &member)).await;
         // The member is gone, so the call must not fail because the caller has too many queries.
@@ -147,11 +145,8 @@ impl v1::team_service_server::TeamService for TeamApi {
 }
 
 /// The access and the costs that can outlast a member's removal.
-fn left_behind(view: &Cluster, tenant: &str, member: &str) -> Vec<String> {
-    let kind = if member == tenant { UserKind::Person } else { UserKind::Member };
-    let user = User::new(Some(tenant), kind, member);
-    let live = view.jobs().values().filter(|job| !job.state.ended() && job.spec.tenant == tenant);
-    let jobs = live.filter(|job| view.user_of_job(job) == user).count() as u64;
+pub(super) fn left_behind(view: &Cluster, tenant: &str, member: &str) -> Vec<String> {
+    let jobs = view.unfinished_jobs_of(tenant, member) as u64;
     let jobs = (jobs > 0).then(|| {
         format!(
             "{member} still has {}; to stop the work, run `rowen cancel --user {member}`",
@@ -165,5 +160,9 @@ fn left_behind(view: &Cluster, tenant: &str, member: &str) -> Vec<String> {
         let id = lease.id;
         format!("lease {id} keeps its SSH keys; if one belongs to {member}, revoke it with `rowen lease keys {id}`")
     });
-    jobs.into_iter().chain(leases).collect()
+    let is_admin = view.access().member(tenant, member).is_some_and(|one| one.is_admin);
+    let tokens = is_admin.then(|| {
+        format!("{member} may know the tokens of members whom it invited or rotated; replace those with `rowen member rotate NAME`")
+    });
+    jobs.into_iter().chain(leases).chain(tokens).collect()
 }

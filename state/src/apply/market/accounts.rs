@@ -59,7 +59,8 @@ impl Cluster {
         let tracks_funds = self.has(Feature::Prepayment);
         let buyer = self.buyers.get_mut(id).expect("the caller looked it up");
         buyer.owed_micros -= i128::from(micros);
-        if tracks_funds {
+        // A refund, or a payment that only reduces a debt, must not lower the threshold of the warning.
+        if tracks_funds && micros > 0 && buyer.left_micros() > 0 {
             *buyer.funded_micros = buyer.left_micros();
         }
         self.write_fact(id, None, self.meta.now_ms, fact);

@@ -54,6 +54,9 @@ fn sentence(refusal: &Refusal, job: impl Fn(JobId) -> String) -> String {
         Refusal::NotAdministrator => {
             "only an administrator of the buyer can do this; `rowen member list` shows the administrators".into()
         }
+        Refusal::MemberHasJobs(member) => format!(
+            "the removed member {member} has unfinished jobs; choose another name, or run `rowen cancel --user {member}`"
+        ),
         Refusal::LastAdministrator(member) => format!(
             "{member} is the buyer's only administrator; first run `rowen member set NAME --admin on` for a member \
              who has joined"

@@ -100,6 +100,10 @@ impl Words<'_> {
                 "held_after_prolog",
                 "on hold until `rowen job release`, because its prolog failed repeatedly"
             ),
+            Why::OnHold(HeldBy::Credit) => say!(
+                "held_without_credit",
+                "on hold because the prepaid credit ran out; after a payment, run `rowen job release`"
+            ),
             Why::OnHold(HeldBy::Operator) => {
                 say!("held_by_operator", "on hold until an operator releases it")
             }
@@ -467,7 +471,7 @@ impl Words<'_> {
             }
             Why::NoCredit => say!(
                 "no_credit",
-                "the buyer has no credit left, or the GPUs are no longer for sale; an operator can release the job"
+                "the buyer has no credit left, or the GPUs are no longer for sale; the job is held until it is released"
             ),
             Why::LeasesReturn { within_ms } => say!(
                 "leases_return",

@@ -53,11 +53,14 @@ fn a_removed_member_loses_its_token_its_browser_and_its_keys() {
     let job = json!({"name": "left", "hold": true, "command": "true"});
     bob.post("/v1/jobs", &job).json();
 
+    let planned = group.ok(&["member", "remove", "bob", "--tenant", "acme", "--dry-run"]);
+    assert!(planned.contains("1 unfinished job"), "{planned}");
     let removed = ann.send("DELETE", "/v1/members/bob", &json!({})).json();
     assert!(removed["warnings"][0].as_str().unwrap().contains("1 unfinished job"), "{removed}");
     assert_eq!([bob, browser].map(|client| client.get("/v1/whoami").status), [401; 2]);
     ask_until(&key, "chat", 401);
     ask_until(&others, "chat", 200);
+    assert_eq!(ann.post("/v1/members", &json!({"name": "bob"})).error(), "409 member_has_jobs");
     ann.post("/v1/jobs/1/cancel", &json!({})).json();
 
     let rotated = ann.post("/v1/members/ann/rotate", &json!({})).json();

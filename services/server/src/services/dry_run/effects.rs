@@ -20,7 +20,7 @@ use self::item::effect;
 use crate::{
     auth::{principal::Principal, rights::Deed},
     convert::node_name,
-    services::job::tenant::Seen,
+    services::{job::tenant::Seen, team},
 };
 
 /// A smaller advance of the clock is the normal delay of a request.
@@ -239,8 +239,11 @@ fn of_command(seen: &Seen<'_>, after: &Cluster, command: &Command) -> Option<Dry
         Command::RemoveQueue(name) => named("remove", "queue", name),
         Command::CancelReservation(name) => named("cancel", "reservation", name),
         Command::RemoveSecret(name) => named("remove", "secret", name),
-        Command::Team(TeamCommand { change: TeamChange::Remove(name), .. }) => {
-            named("revoke the tokens and delete the secrets of", "member", name)
+        Command::Team(TeamCommand { tenant, change: TeamChange::Remove(name) }) => {
+            let stays =
+                team::left_behind(view, tenant, name).into_iter().map(|one| format!(" ({one})"));
+            let message = format!("revoke the tokens and delete the secrets of member {name}");
+            Some(effect("member", name, [message].into_iter().chain(stays).collect()))
         }
         Command::RemoveToken(name) => named("remove", "token", name),
         Command::Joining(Joining::RevokeToken(name)) => named("revoke", "join token", name),
