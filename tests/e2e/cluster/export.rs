@@ -38,6 +38,7 @@ fn an_export_has_all_data_of_one_tenant_and_none_of_another() {
         group.ok(&["buyer", "paid", tenant, "5", "--reason", tenant]);
         group.ok(&["queue", "set", tenant, "--tenant", tenant]);
         let buyer = Buyer::of(&group, tenant);
+        group.ok(&["member", "invite", "ann", "--tenant", tenant]);
         let secret = buyer.json(&["key", "create", "old"])["secret"].as_str().unwrap().to_owned();
         buyer.json(&["key", "revoke", "old"]);
         buyer.json(&["key", "create", "new"]);
@@ -65,12 +66,12 @@ fn an_export_has_all_data_of_one_tenant_and_none_of_another() {
     let (by_buyer, by_operator) =
         (read(dir("by-buyer").as_ref()), read(dir("by-operator").as_ref()));
     for (counts, all) in [&by_buyer, &by_operator] {
-        let parts = ["jobs", "keys", "account", "billing-records", "invoices"];
-        assert_eq!(parts.map(|part| counts[part]), [4, 2, 1, 1, 1], "{all}");
+        let parts = ["jobs", "keys", "account", "billing-records", "invoices", "members"];
+        assert_eq!(parts.map(|part| counts[part]), [4, 2, 1, 1, 1, 1], "{all}");
         assert!(!all.contains("rival") && !all.contains(&secret), "{all}");
     }
     assert!(!by_buyer.0.contains_key("audit") && !by_operator.0.contains_key("secrets"));
-    assert_eq!(["tokens", "queues"].map(|part| by_operator.0[part]), [1, 1]);
+    assert_eq!(["tokens", "queues"].map(|part| by_operator.0[part]), [2, 1]);
     assert!(by_operator.0["audit"] >= 5, "{}", by_operator.1);
 
     let denied = rival.rowen(&["tenant", "export", "acme", "--to", &dir("by-rival")]);

@@ -36,6 +36,7 @@ pub(super) enum Kind {
     Reservations,
     Usage,
     Account,
+    Members,
     Leases,
     Keys,
     Batches,
@@ -54,7 +55,7 @@ const fn part(kind: Kind, name: &'static str, right: &'static str, contents: &'s
 
 /// The parts that the cluster can export.
 #[rustfmt::skip]
-pub(super) const PARTS: [Part; 17] = [
+pub(super) const PARTS: [Part; 18] = [
     part(Kind::Jobs, "jobs", "read-jobs", "active and archived jobs and array tasks, with their recent events; only an operator sees other users' scripts and environment values"),
     part(Kind::Fillers, "fillers", "read-cluster", "the fillers whose earnings are credited to the tenant"),
     part(Kind::FillerEvents, "filler-events", "read-cluster", "the last 10,000 events of each filler"),
@@ -62,6 +63,7 @@ pub(super) const PARTS: [Part; 17] = [
     part(Kind::Reservations, "reservations", "read-usage", "the reservations of these queues"),
     part(Kind::Usage, "usage", "read-usage", "the GPU time that is accounted to the tenant, by workload class and GPU model"),
     part(Kind::Account, "account", "read-market", "the buyer's credit limit, balance and address"),
+    part(Kind::Members, "members", "read-market", "the buyer's members and their roles"),
     part(Kind::Leases, "leases", "read-market", "current and recent leases; earlier leases appear only in the billing records"),
     part(Kind::Keys, "keys", "read-market", "API keys with their usage, including revoked keys"),
     part(Kind::Batches, "batches", "read-market", "active and recent batches, with their usage"),
@@ -129,6 +131,11 @@ impl Reader<'_> {
             Kind::Account => {
                 let buyers = self.client.list_buyers(v1::ListBuyersRequest {}).await?.buyers;
                 self.sink.records(buyers.iter().filter(|buyer| buyer.tenant == tenant))?;
+            }
+            Kind::Members => {
+                let request = v1::ListMembersRequest { tenant: tenant.to_owned() };
+                let listed = found(self.client.list_members(request).await)?.unwrap_or_default();
+                self.sink.records(listed.members.iter().filter(|one| one.tenant == tenant))?;
             }
             Kind::Leases => self.leases().await?,
             Kind::Keys => {
