@@ -83,9 +83,10 @@ pub(crate) struct GatewayArgs {
     /// Host from which engines may fetch images, audio and video, or `*` (repeatable) [default: only `data:` URLs]
     #[arg(long, value_name = "HOST")]
     media_host: Vec<String>,
-    /// Directory or `s3://BUCKET/PREFIX` for batch files, receipts and stored Responses [default: all three are off]
+    /// Directory or `s3://BUCKET/PREFIX` for batch files, receipts and stored Responses [default: batches are off]
     ///
-    /// All gateways must use the same store. The `AWS_*` environment variables set the endpoint and credentials of S3.
+    /// Without a store, there are also no receipts and no stored Responses. All gateways must use the same store.
+    /// The `AWS_*` environment variables set the endpoint and credentials of S3.
     #[arg(long, visible_alias = "store", value_name = "LOCATION")]
     batch_store: Option<String>,
     /// How long receipts stay in the store after the end of their month.
