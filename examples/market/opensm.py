@@ -162,7 +162,7 @@ class Subnet:
 
 def apply(options: argparse.Namespace, request: dict[str, Any]) -> bool:
     subnet, owner = Subnet(options, request["version"]), int(request["owner_pkey"], 16)
-    lines = Path(options.owner_guids).read_text().splitlines() if options.owner_guids else []
+    lines = Path(options.owner_guids).read_text("utf-8-sig").splitlines() if options.owner_guids else []
     fixed = {int(word, 16): owner for line in lines for word in line.partition("#")[0].split()}
     keys: Keys = {}
     to_verify, failed = {}, set()
