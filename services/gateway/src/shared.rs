@@ -9,6 +9,7 @@ use rowen_api::v1::CatalogUpdate;
 use tokio::{sync::Notify, time::Instant};
 
 use crate::{
+    batches::store::Store,
     billing::{ledger::Ledger, limits::Limits},
     buffers::Buffers,
     catalog::Catalog,
@@ -85,6 +86,18 @@ impl Shared {
 
     pub(crate) fn catalog(&self) -> RwLockReadGuard<'_, Catalog> {
         self.catalog.read().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// The time by which stored data expires: the earlier of two clocks, so that one wrong clock deletes nothing.
+    pub(crate) fn expiry_clock_ms(&self) -> u64 {
+        self.unix_ms().min(rowen_client::now_ms())
+    }
+
+    /// Waits until the gateway has a leader, and the store is known to be the cluster's.
+    pub(crate) async fn wait_for_store(&self, store: &Store) {
+        while !self.has_leader() || store.require().await.is_err() {
+            tokio::time::sleep(self.config.report_interval).await;
+        }
     }
 
     /// Applies the parts of one update. Returns the new instances.

@@ -134,9 +134,7 @@ async fn keep_sweeping(shared: &Shared, store: &Store) {
         while !shared.has_leader() || !is_usable(store) {
             sleep(POLL).await;
         }
-        // One wrong clock must not delete files that are in use.
-        if let Err(error) = store.delete_orphans(shared.unix_ms().min(rowen_client::now_ms())).await
-        {
+        if let Err(error) = store.delete_orphans(shared.expiry_clock_ms()).await {
             tracing::warn!("cannot delete orphaned batch files: {error}");
         }
         sleep(ORPHAN_INTERVAL).await;

@@ -112,7 +112,7 @@ impl Bill {
                 headers.insert("x-rowen-max-tokens", tokens.into());
             }
         }
-        if bill.tariff.rates[1] < bill.tariff.rates[0] {
+        if bill.tariff.has_cache_discount() {
             bill.reuse = lock(&bill.model.traffic).paid.reuse(&request.blocks);
             bill.blocks = Some(request.blocks.clone());
         }
@@ -300,9 +300,8 @@ impl Bill {
     pub(crate) fn deliver(&mut self, usage: Usage) {
         self.usage = Some(usage);
         // A report cannot be corrected, so the prompt waits while its cached part is unknown and would cost less.
-        let has_price = usage.cached.is_some()
-            || self.tariff.is_forgiven
-            || self.tariff.rates[1] >= self.tariff.rates[0];
+        let has_price =
+            usage.cached.is_some() || self.tariff.is_forgiven || !self.tariff.has_cache_discount();
         // Before the first output, the request can still become free.
         if usage.output > 0 {
             self.receipt.note_output();
@@ -317,14 +316,14 @@ impl Bill {
     /// buyer pays the lower price for all of it, because the next instance has another cache.
     pub(crate) fn forgive(&mut self) {
         self.tariff.is_forgiven |= self.usage.is_none_or(|usage| usage.cached.is_none())
-            && self.tariff.rates[1] < self.tariff.rates[0];
+            && self.tariff.has_cache_discount();
     }
 
     /// Whether the prompt might cost less if its cached part were known.
     pub(crate) fn lacks_cached_count(&self) -> bool {
         self.usage.is_none_or(|usage| usage.cached.is_none())
             && !self.tariff.is_forgiven
-            && self.tariff.rates[1] < self.tariff.rates[0]
+            && self.tariff.has_cache_discount()
             && self.reuse != Reuse::Tokens(0)
     }
 

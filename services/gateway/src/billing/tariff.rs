@@ -17,6 +17,11 @@ pub(crate) struct Tariff {
 }
 
 impl Tariff {
+    /// Whether a cached token costs less than an input token.
+    pub(crate) fn has_cache_discount(self) -> bool {
+        self.rates[1] < self.rates[0]
+    }
+
     /// The tokens of `usage` that `billed` does not include.
     pub(crate) fn unbilled(self, usage: Usage, billed: &TokenCounts) -> TokenCounts {
         let prompt = usage.prompt.saturating_sub(billed.input_tokens + billed.cached_tokens);

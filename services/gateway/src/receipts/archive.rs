@@ -119,12 +119,9 @@ impl Archive {
     /// Deletes expired months, and never returns.
     pub(crate) async fn keep_sweeping(self: Arc<Self>) {
         loop {
-            while !self.shared.has_leader() || self.store.require().await.is_err() {
-                sleep(self.shared.config.report_interval).await;
-            }
+            self.shared.wait_for_store(&self.store).await;
             let sweep = async {
-                // One wrong clock must not delete receipts.
-                let kept_ms = self.kept_from_ms(self.shared.unix_ms().min(rowen_client::now_ms()));
+                let kept_ms = self.kept_from_ms(self.shared.expiry_clock_ms());
                 for month_ms in self.periods(&Path::default(), 0..kept_ms).await? {
                     self.store.delete(&month_ms.to_string()).await?;
                 }

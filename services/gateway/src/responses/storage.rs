@@ -136,9 +136,7 @@ impl Storage {
         let (mut link, mut trouble) = (Link::new(&self.shared), Trouble::default());
         let interval = self.shared.config.report_interval;
         loop {
-            while !self.shared.has_leader() || self.store.require().await.is_err() {
-                sleep(interval).await;
-            }
+            self.shared.wait_for_store(&self.store).await;
             let started = Instant::now();
             match self.sweep(&mut link).await {
                 Ok(()) => trouble.clear(),
@@ -173,8 +171,7 @@ impl Storage {
     async fn sweep_tenant(&self, tenant: &str) -> Result<u64, StoreError> {
         let is_unwanted =
             self.shared.catalog().tenants.get(tenant).is_some_and(|it| it.stores_no_responses);
-        // One wrong clock must not delete responses.
-        let (now_ms, mut bytes) = (self.shared.unix_ms().min(rowen_client::now_ms()), 0);
+        let (now_ms, mut bytes) = (self.shared.expiry_clock_ms(), 0);
         let mut pages = self.store.list(&Path::from_iter([tenant])).try_chunks(1_000);
         while let Some(objects) = pages.try_next().await.map_err(|error| error.1)? {
             let (dead, kept): (Vec<_>, Vec<_>) = objects.into_iter().partition(|object| {
