@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use anyhow::{Context as _, bail};
 use rowen_api::v1::{GetLoginRequest, LoginRequest, LogoutRequest};
-use rowen_client::{CallError, may_pass, random_id};
+use rowen_client::{CallError, may_pass};
 use rowen_login::{Person, Provider, ProviderTokens, Settings};
 use rowen_server::{Login, SignIn, SignedIn};
 use rowen_terminal::note;
@@ -39,7 +39,7 @@ pub(super) async fn login(session: &mut Session) -> Outcome {
         note(&format!("or open {url}"));
     }
     let ProviderTokens { id_token, access_token } = provider.finish(&code).await?;
-    let token = format!("rowen_{}{}", random_id(), random_id());
+    let token = super::token::new_secret("rowen_");
     let secret_sha256 = Sha256::digest(&token).to_vec();
     let request = LoginRequest { request: None, id_token, secret_sha256, access_token };
     let answer = session.client.login(request).await?.token.unwrap_or_default();

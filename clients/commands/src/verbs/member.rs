@@ -2,13 +2,12 @@
 
 use clap::{Args, Subcommand, builder::NonEmptyStringValueParser};
 use rowen_api::{INVITATION_PREFIX, v1};
-use rowen_client::random_id;
 use rowen_spec::requests::{InviteRequest, MemberRequest};
 use rowen_terminal::note;
 use rowen_views::{MemberInvitedView, TokenRotatedView};
 use sha2::{Digest as _, Sha256};
 
-use super::session::Session;
+use super::{session::Session, token::new_secret};
 use crate::exit::Outcome;
 use crate::output::token as output;
 
@@ -69,7 +68,7 @@ pub(super) async fn run(session: &mut Session, MemberArgs { verb, tenant }: Memb
             session.print(&listed, |listed| output::members(&listed.members, session.out.colour))
         }
         MemberVerb::Invite(invite) => {
-            let code = format!("{INVITATION_PREFIX}{}{}", random_id(), random_id());
+            let code = new_secret(INVITATION_PREFIX);
             let v1::MemberChanged { member, tenant, .. } =
                 session.client.invite_member(invite.message(&tenant, &code, None)).await?;
             if session.out.is_text() {
@@ -79,7 +78,7 @@ pub(super) async fn run(session: &mut Session, MemberArgs { verb, tenant }: Memb
             session.print(&MemberInvitedView { member, tenant, url }, |view| view.url.clone())
         }
         MemberVerb::Rotate { name } => {
-            let token = format!("rowen_{}{}", random_id(), random_id());
+            let token = new_secret("rowen_");
             let (member, secret_sha256) =
                 (name.unwrap_or_default(), Sha256::digest(&token).to_vec());
             let request = v1::RotateTokenRequest { request: None, tenant, member, secret_sha256 };

@@ -51,7 +51,7 @@ pub(super) async fn run(session: &mut Session, verb: TokenVerb) -> Outcome {
 
 /// The secret is made here and never sent.
 async fn create(session: &mut Session, args: TokenRequest) -> Outcome {
-    let token = format!("rowen_{}{}", random_id(), random_id());
+    let token = new_secret("rowen_");
     let request = args.message(&token, None);
     limits::short_validity("--for", Duration::from_millis(request.good_for_ms))
         .iter()
@@ -90,4 +90,9 @@ pub(super) async fn whoami(session: &mut Session) -> Outcome {
             format!("rights: {rights}"),
         ])
     })
+}
+
+/// The secret of a new token or invitation. The cluster receives only its hash.
+pub(super) fn new_secret(prefix: &str) -> String {
+    format!("{prefix}{}{}", random_id(), random_id())
 }
