@@ -23,6 +23,7 @@ const FILES: &[&str] = &[
     "rowen/v1/market.proto",
     "rowen/v1/model.proto",
     "rowen/v1/pod.proto",
+    "rowen/v1/power.proto",
     "rowen/v1/queue.proto",
     "rowen/v1/queue_description.proto",
     "rowen/v1/session.proto",
@@ -71,11 +72,14 @@ const PUBLIC: &[&str] = &[
     "LogoutResponse",
     "MarketRules",
     "MemberChanged",
+    "PowerChanged",
+    "PowerStatus",
     "Privacy",
     "Replica",
     "ReplicaOf",
     "Sale",
     "Serve",
+    "SiteSettings",
     "Timing",
     "Traded",
     "WhoAmIResponse",
@@ -93,6 +97,11 @@ fn main() -> Result<(), Box<dyn Error>> {
     let mut builder = generator();
     // Every agent has a queue of messages, whose entries are as large as the largest message.
     builder.boxed(".rowen.v1.ReadLog.repository");
+    // An empty column would move the released columns of token prices in `price list -o csv`.
+    builder.field_attribute(
+        ".rowen.v1.Price.site",
+        "#[serde(skip_serializing_if = \"String::is_empty\")]",
+    );
     builder
         .type_attribute(".", "#[derive(serde::Serialize)] #[serde(rename_all = \"snake_case\")]");
 

@@ -58,6 +58,7 @@ targets! {
     spec_filler "../common/spec/fuzz/fuzz_targets/filler.rs"
     spec_health "../common/spec/fuzz/fuzz_targets/health.rs"
     spec_job "../common/spec/fuzz/fuzz_targets/job.rs"
+    spec_power_limit "../common/spec/fuzz/fuzz_targets/power_limit.rs"
     spec_script "../common/spec/fuzz/fuzz_targets/script.rs"
     spec_slurm_site "../common/spec/fuzz/fuzz_targets/slurm_site.rs"
     state_answer "../state/fuzz/fuzz_targets/answer.rs"

@@ -373,6 +373,7 @@ fn fits(cluster: &Cluster, spec: &JobSpec) -> bool {
                 && spec.shape.nodes.labels.iter().all(|rule| rule.admits(labels))
                 && spec.shape.nodes.admits_name(&cluster.node_at(*pos).name)
                 && !cluster.node_at(*pos).is_guest()
+                && spec.shape.nodes.within.as_ref().is_none_or(|site| site.contains(index, *pos))
         });
         let on_node = |pos| {
             let node = &cluster.fabric().nodes[index.node_record(pos)];

@@ -26,6 +26,7 @@ fn breaks(bug: Bug) -> &'static [Invariant] {
         | Bug::ReplicaLosesPlace
         | Bug::CoresBlockGuarantee
         | Bug::GuestEndIgnored
+        | Bug::PowerIgnored
         | Bug::QueuesByName => &[],
         Bug::SkipRecheck | Bug::HoldIgnored => &[I::OneAllocation],
         Bug::LaunchOnBusy => &[I::OneOwner, I::LastOwnerGone],
@@ -162,6 +163,7 @@ fn breaks(bug: Bug) -> &'static [Invariant] {
         Bug::RestoreReusesIds | Bug::OldReplicaContinues | Bug::AgentClaimStops => {
             &[I::RestoreSafe]
         }
+        Bug::RemoteWitnesses => &[I::OutlastsOutage],
         Bug::GuestRunsJobs => &[I::GuestsOnlyFill],
         Bug::GuestOverstays => &[I::GuestsLeave],
         Bug::ReportTwice => &[I::TokensBilledOnce],

@@ -295,7 +295,7 @@ impl World {
         let is_new = world.group.seats.iter().all(|seat| seat.reads == READS_VERSION);
         world.has_guests = is_new && options.seed.is_multiple_of(3);
         let cpu_node = is_new && world.context.rng.chance(40);
-        let fabric = setup::fabric(&mut world.context.rng, cpu_node);
+        let fabric = setup::fabric(&mut world.context.rng, cpu_node, drill == Drill::SiteCut);
         world.names = fabric.nodes.iter().map(|node| node.name.clone()).collect();
         world.set_fabric(Box::new(fabric));
         world.context.later(2_000, Event::Tend);

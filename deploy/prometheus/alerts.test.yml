@@ -159,6 +159,9 @@ tests:
       - {series: 'rowen_problems{instance="a",kind="root_buyers"}', values: 1x190}
       - {series: 'rowen_problems{instance="a",kind="partition_wrong"}', values: 1x190}
       - {series: 'rowen_problems{instance="a",kind="ports_unknown"}', values: 1x190}
+      - {series: 'rowen_problems{instance="a",kind="power_misdeclared"}', values: 1x190}
+      - {series: 'rowen_problems{instance="a",kind="power_limit_exceeded"}', values: 1x190}
+      - {series: 'rowen_problems{instance="a",kind="site_unreachable"}', values: 1x190}
       - {series: 'rowen_problems{instance="a",kind="nvlink_domains_differ"}', values: 1x190}
       - {series: 'rowen_problems{instance="a",kind="replica_slow"}', values: 1x190}
       - {series: 'rowen_problems{instance="a",kind="replica_clock_behind"}', values: 1x190}
@@ -224,6 +227,9 @@ tests:
           - {labels: '{alertname="RowenPartitionWrong"}', value: 1}
           - {labels: '{alertname="RowenPortsUnknown"}', value: 1}
           - {labels: '{alertname="RowenPortsUnmatched"}', value: 1}
+          - {labels: '{alertname="RowenPowerMisdeclared"}', value: 1}
+          - {labels: '{alertname="RowenPowerLimitExceeded"}', value: 1}
+          - {labels: '{alertname="RowenSiteUnreachable"}', value: 1}
           - {labels: '{alertname="RowenReplicaDiskStalled"}', value: 1}
           - {labels: '{alertname="RowenReplicaMissing"}', value: 1}
           - {labels: '{alertname="RowenReplicaNotReady"}', value: 1}

@@ -359,13 +359,17 @@ impl Catalog {
         ask
     }
 
-    /// The claim of one filler instance.
-    pub(crate) fn claim(&mut self, spec: &FillerSpec, view: &Cluster) -> Claim {
+    /// The claim of one filler instance, in one site or in any.
+    pub(crate) fn claim(&mut self, spec: &FillerSpec, site: Option<&str>, view: &Cluster) -> Claim {
         let labels =
             if planted(Bug::LabelsIgnored) { Vec::new() } else { spec.serving.labels.clone() };
         let bars_guests =
             !view.rooms().guests().is_empty() && !rowen_state::Guest::may_run(view, spec);
-        let filter = self.filter(&spec.serving.node_filter(), labels, bars_guests, view);
+        let within = site.map(|name| {
+            Box::new(rowen_state::Within { level: Level::Site, name: name.to_owned() })
+        });
+        let nodes = NodeFilter { within: within.into(), ..spec.serving.node_filter() };
+        let filter = self.filter(&nodes, labels, bars_guests, view);
         Claim { filter, ..Claim::new(&spec.resources, view.index()) }
     }
 

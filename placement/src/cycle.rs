@@ -6,6 +6,7 @@ mod cpu_jobs;
 mod decisions;
 mod fillers;
 mod guarantees;
+mod hourly;
 mod record;
 mod restarts;
 mod roles;
@@ -34,6 +35,7 @@ use crate::{
         reclaim::{self, Found},
         request, shift, window,
     },
+    power::Watts,
     reason::{self, obstacle},
     remaining::Remaining,
     reuse::Reuse,
@@ -49,6 +51,7 @@ pub(crate) struct Cycle<'a> {
     pub(crate) ledger: Ledger<'a>,
     pub(crate) trial: Trial<'a>,
     decisions: Decisions,
+    watts: Watts<'a>,
     searches: Searches<'a>,
     guarantees: GuaranteePhase,
     kept_for: KeptFor,
@@ -99,6 +102,7 @@ impl<'a> Cycle<'a> {
             trial: Trial::new(&ledger, reuse.unwrap_or_default()),
             ledger,
             decisions: Decisions::new(view),
+            watts: Watts::new(view),
             searches: Searches::default(),
             guarantees: GuaranteePhase::default(),
             kept_for: KeptFor::new(),
@@ -110,7 +114,10 @@ impl<'a> Cycle<'a> {
     pub(crate) fn run(mut self) -> Finished {
         let is_full_cycle = self.considered.is_none();
 
-        // 1. Set aside the nodes of calendar reservations and imminent leases.
+        // 1. Shed the work above power limits, and set aside the nodes of calendar reservations and imminent leases.
+        if is_full_cycle {
+            self.watts.shedding = self.watts.budget.shed();
+        }
         self.book_calendar();
 
         // 2. Replace the nodes that running gangs have lost.
@@ -146,7 +153,11 @@ impl<'a> Cycle<'a> {
         self.finish(true)
     }
 
-    pub(crate) fn finish(self, is_complete: bool) -> Finished {
+    pub(crate) fn finish(mut self, is_complete: bool) -> Finished {
+        // This comes last, so that the other decisions find their victims as the view shows them.
+        if self.watts.shedding != Default::default() {
+            self.decisions.list.push(Decision::Shed(self.watts.shedding));
+        }
         let Trial { reuse, draft, .. } = self.trial;
         let (searches, saved) = (reuse.searches, reuse.save(&draft).map(Arc::new));
         Finished {
@@ -168,7 +179,7 @@ impl<'a> Cycle<'a> {
             return self.place_cpu_job(candidate);
         }
         self.on_allowed_models(candidate, |cycle, candidate| {
-            cycle.place(candidate).unwrap_or_else(|why| {
+            cycle.place_within_power(candidate).unwrap_or_else(|why| {
                 Verdict::Wait(Wait { start: cycle.reserve_start(candidate, &why), why })
             })
         })

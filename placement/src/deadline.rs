@@ -3,7 +3,7 @@
 //! A pass that waits for a time must list that time here. Times at which a tick changes the state need no entry, such
 //! as time limits, begin times and the phases of reservations and leases.
 
-use rowen_state::{Cluster, Filler, FillerState, JobState, Revision};
+use rowen_state::{Cluster, Filler, FillerState, JobState, PowerBudget, Revision};
 use rowen_topology::NodePos;
 
 use crate::capacity::overlay::waits_until_ms;
@@ -32,6 +32,16 @@ pub(crate) fn next_deadline_ms(view: &Cluster, planned_ms: u64) -> u64 {
     for one in view.reservations().values() {
         deadline.when(|now_ms| one.gone_by_ms(now_ms).is_some());
         deadline.at(Some(one.start_ms + one.spec.keep_empty_ms));
+    }
+    // Notices become due at any moment before a power limit, and watts return continuously after it.
+    let lead_ms = if view.power().is_empty() { 0 } else { PowerBudget::lead_ms(view) };
+    for limit in view.meta().power.limits.values().flatten() {
+        for (from_ms, until_ms) in [
+            (limit.start_ms.saturating_sub(lead_ms), limit.start_ms),
+            (limit.end_ms, limit.ramp_end_ms()),
+        ] {
+            deadline.at(Some((planned_ms + 1).clamp(from_ms, until_ms)));
+        }
     }
     let fillers = || view.fillers().values().filter(|filler| filler.state == FillerState::Active);
     fillers().for_each(|filler| deadline.add_filler(view, filler));

@@ -12,6 +12,7 @@
 //! | [`ask`] | A gang's resource request |
 //! | [`capacity`] | Cluster capacity, including a plan's tentative changes |
 //! | [`grant`] | The resources granted to a gang |
+//! | [`power`] | The watts that a plan takes and frees |
 //! | [`fit`], [`reason`] | Where a gang fits, or why it does not |
 //! | [`members`], [`cpu_rooms`] | The gangs of a job with roles, and the capacity for workers without GPUs |
 //! | [`timeline`] | The times at which resources become free |
@@ -58,6 +59,7 @@
 //!   reclaims spot leases before it preempts other gangs ([`recall`]).
 //! - A gang that is billed by the GPU-hour has no backfill reservation, and any other gang may preempt it
 //!   ([`passes::reclaim`]).
+//! - Only such gangs, extra replicas and fillers wait for [`power`].
 //! - Jobs without GPUs are placed after all gangs, and evict only fillers and extra replicas ([`passes::cpu`]).
 //! - Fillers are placed last, after gangs have received everything that they can use now, with or without evictions. A
 //!   gang therefore never waits for a filler longer than the filler's grace period, unless the filler's minimum counts
@@ -79,6 +81,7 @@ mod members;
 mod passes;
 mod plan;
 mod planner;
+mod power;
 mod queues;
 mod reason;
 mod recall;

@@ -34,6 +34,7 @@ mod peers;
 mod places;
 mod plans;
 mod pods;
+mod power;
 mod probes;
 mod queues;
 mod replicas;
@@ -217,6 +218,11 @@ impl Cluster {
                 command.apply(self);
                 Ok(Reply::Done)
             }
+            Command::Sites(rules) => {
+                rules.apply(self);
+                Ok(Reply::Done)
+            }
+            Command::Power(command) => Ok(command.apply(self).map(|()| Reply::Done)?),
             Command::Idle(report) => self.report_idle(report, outcome),
             Command::MailSent(number) => self.mail_sent(*number),
             Command::DeployFiller(spec) => self.deploy_filler(spec, &entry.principal, outcome),

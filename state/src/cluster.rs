@@ -123,6 +123,8 @@ impl Cluster {
                 mail: Default::default(),
                 batch_store: Default::default(),
                 guests: Default::default(),
+                sites: Default::default(),
+                power: Default::default(),
             },
             nodes: Table::new(1),
             jobs: Table::new(2),
@@ -169,6 +171,11 @@ impl Cluster {
     /// Counters and clocks.
     pub fn meta(&self) -> &Meta {
         &self.meta
+    }
+
+    /// The planned draw of the domains that have power limits.
+    pub fn power(&self) -> &crate::PowerDraws {
+        &self.derived.power
     }
 
     /// The InfiniBand partitions.
@@ -550,6 +557,7 @@ impl Cluster {
         }
         self.write_load(self.had_milli([&allocation]), Charge::Taken);
         self.derived.mix.count(&allocation, 1);
+        crate::PowerDraws::refresh_all(self, allocation.nodes());
         self.derived.gangs.add(&allocation);
         self.allocations.insert(id, allocation);
     }

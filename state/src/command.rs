@@ -244,6 +244,10 @@ pub enum Command {
     Team(crate::TeamCommand),
     /// Manages the InfiniBand partitions of leases.
     Partitions(crate::PartitionCommand),
+    /// Changes the settings for sites.
+    Sites(crate::SiteRules),
+    /// Changes the declared watts or a power limit.
+    Power(crate::PowerCommand),
 }
 
 /// One job of [`Command::SubmitJobs`].
@@ -299,6 +303,15 @@ impl Command {
             Command::SubmitJobs(all) if all.iter().any(|one| one.spec.has_role_settings()) => {
                 Feature::RoleSettings
             }
+            Command::Sites(_) => Feature::Sites,
+            Command::SubmitJob(spec) if *spec.control.any_site => Feature::Sites,
+            Command::SubmitJobs(all) if all.iter().any(|one| *one.spec.control.any_site) => {
+                Feature::Sites
+            }
+            Command::ChangeJob { change: JobChange::Set(new), .. } if new.any_site.is_some() => {
+                Feature::Sites
+            }
+            Command::Power(_) => Feature::PowerLimits,
             Command::Visit(_) => Feature::Guests,
             Command::Team(_) => Feature::Members,
             Command::AddToken { token, .. } if *token.is_member => Feature::Members,

@@ -102,6 +102,9 @@ impl Hosting {
                 Feature::SharedBatches
             }
             Hosting::Batch(_) => Feature::Batches,
+            Hosting::Scale(all) if all.iter().any(|one| one.sites != Since::default()) => {
+                Feature::Sites
+            }
             Hosting::Scale(all) if all.iter().any(|one| one.spare != Since::default()) => {
                 Feature::Batches
             }

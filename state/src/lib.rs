@@ -34,12 +34,14 @@ mod nodes;
 mod partitions;
 mod plan;
 mod pods;
+mod power;
 mod queues;
 mod reasons;
 mod replica;
 mod requests;
 mod roles;
 mod rules;
+mod sites;
 mod steps;
 mod teams;
 mod timing;
@@ -138,6 +140,10 @@ pub use plan::{Decision, Place, Plan, ReplicaDecision};
 pub use pods::{
     AssignedPods, Pod, PodAssignment, PodClass, PodCommand, PodGroup, PodMarks, PodNode,
 };
+pub use power::{
+    DomainDraw, LimitChange, Power, PowerBudget, PowerCommand, PowerCost, PowerDomain, PowerDraws,
+    PowerLimit, PowerLoad, PowerRating, PowerShortage, ShedClass, Shedding,
+};
 pub use queues::cell::{Cell, GuaranteedShape};
 pub use queues::guarantee::GivenBack;
 pub use queues::policy::{Policies, QueuePolicy};
@@ -161,6 +167,7 @@ pub use roles::{
     spec::{JobRole, MAX_MEMBERS, MAX_ROLES, Roles},
 };
 pub use rules::{FieldError, Unit, Wrong};
+pub use sites::{SiteCounts, SiteRules, SiteTarget, SiteTargets};
 pub use steps::usage::{Extreme, ProcessUsage, StepUsage};
 pub use steps::workers::{Worker, Workers};
 pub use steps::{

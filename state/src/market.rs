@@ -128,6 +128,7 @@ impl Trade {
     /// The feature that a cluster needs to store this trade.
     pub(crate) fn needs(&self) -> Feature {
         match self {
+            Trade::SetPrice(price) if !price.site.is_empty() => Feature::Sites,
             Trade::SetPrice(price) if *price.set_ms > 0 || *price.voids_quotes => {
                 Feature::AnnouncedPrices
             }

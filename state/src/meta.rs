@@ -63,6 +63,10 @@ pub struct Meta {
     /// The random number in the identity of the batch store, or 0 until a gateway has adopted a store.
     pub batch_store: Since<6, u64>,
     pub(crate) guests: Since<6, crate::GuestTotals>,
+    /// The settings for sites.
+    pub sites: Since<6, crate::SiteRules>,
+    /// The declared watts and the power limits.
+    pub power: Since<6, Arc<crate::Power>>,
 }
 
 /// Job completions are numbered from 1, so that a new leader can tell for which of them the hook must still run.

@@ -148,6 +148,10 @@ pub enum Decision {
         /// The places of its workers, by rank.
         places: Vec<Place>,
     },
+    /// Stops preemptible work because of a power limit.
+    Shed(crate::Shedding),
+    /// Drains an instance, so that its successor can start in a site that needs it.
+    Relocate(AllocationId),
 }
 
 /// A decision about an extra replica.
@@ -187,6 +191,8 @@ impl Decision {
             Decision::Recall { .. } => Some(Feature::Market),
             Decision::StartWorkers { .. } => Some(Feature::InstanceGangs),
             Decision::Replica(_) => Some(Feature::Roles),
+            Decision::Shed(_) => Some(Feature::PowerLimits),
+            Decision::Relocate(_) => Some(Feature::Sites),
             _ => None,
         }
     }

@@ -620,6 +620,7 @@ impl Cluster {
         findings.check(lacking, Check::LackingDerived, String::new);
         let movable = fresh.derived.movable == self.derived.movable;
         findings.check(movable, Check::MovableDerived, String::new);
+        findings.check(fresh.derived.power == self.derived.power, Check::PowerDerived, String::new);
         let exclusive = fresh.derived.exclusive == self.derived.exclusive;
         findings.check(exclusive, Check::ExclusiveDerived, String::new);
         let stopping = fresh.derived.stopping == self.derived.stopping

@@ -176,3 +176,15 @@ def test_opening_the_market_after_a_restore_names_the_nodes_that_it_wipes(new_ta
         tab.page.close()
     finally:
         restored.stop()
+
+
+def test_the_overview_shows_a_power_limit(tab, dev):
+    node = dev.json("fabric", "get")["nodes"][0]
+    domain = f"site={node.get('site', 'default')}"
+    dev.run("power", "declare", node["gpu"]["model"], "--host", "2kW", "--idle-gpu", "80W", "--busy-gpu", "700W")
+    tab.open("")
+    dev.run("power", "set", domain, "1.5MW")
+    tab.shows("#power", "1.5 MW")
+    assert tab.audit() == []
+    dev.run("power", "set", domain, "none", "--ramp", "0s")
+    expect(tab.page.locator("#power")).to_be_empty()

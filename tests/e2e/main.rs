@@ -23,6 +23,7 @@ mod harvest;
 mod health;
 mod jobs;
 mod links;
+mod power;
 mod queues;
 mod raft;
 mod resume;

@@ -1,5 +1,6 @@
 """The scenarios in which nodes or their network fail."""
 
+import json
 import time
 from pathlib import Path
 
@@ -74,6 +75,44 @@ def jobs_wait_for_nodes(page: Section) -> None:
         cluster[name].power_on()
         cluster[name].service("start")
     sweep.wait_for_attempt(2)
+    cluster.check_works()
+
+
+def two_sites() -> tuple[Cluster, Job]:
+    """Moves n3 and n4 to the site `west`, and starts a job there."""
+    cluster, fabric = Cluster(busy=["n1"]), query("fabric", "get")
+    node = {key: value for key, value in fabric["nodes"][0].items() if key != "addr"}
+    fabric["nodes"] = [node | {"names": "n[1-2]", "site": "east"}, node | {"names": "n[3-4]", "site": "west"}]
+    shell("cat >sites.json && rowen fabric set sites.json && rowen node cordon n2", json.dumps(fabric))
+    sweep = Job("sweep", 1, "--gpus 8")
+    shell("rowen node undrain n2")
+    wait("local witnesses", lambda: all(len(cluster.node(name)["witnesses"]) == 1 for name in NODES))
+    return cluster, sweep
+
+
+@runbook("A site is unreachable")
+def site_unreachable(page: Section) -> None:
+    cluster, sweep = two_sites()
+    for name in NODES[2:]:
+        cluster[name].power_off()
+    cluster.wait_healthy("site_unreachable")
+    shell("cat >powered-off.txt", "n3\nn4\n")
+    page.run_next()
+    sweep.wait_for_attempt(2)
+    cluster.wait_healthy("node_down")
+    cluster.check_works()
+
+
+@runbook("A power limit is exceeded")
+def power_exceeded(page: Section) -> None:
+    cluster, sweep = two_sites()
+    declare = f"rowen power declare '{cluster.node('n3')['gpu_model']}' --host 1kW --idle-gpu 100W --busy-gpu"
+    shell(f"{declare} 400W && rowen power set site=west 5kW")
+    cluster.wait_healthy("power_limit_exceeded", "power_misdeclared", seconds=200)
+    shell(f"{declare} 700W")
+    sweep.check_survived()
+    page.run_next()
+    cluster.wait_healthy()
     cluster.check_works()
 
 

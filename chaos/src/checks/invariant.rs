@@ -316,6 +316,7 @@ impl Invariant {
             | Check::GrowingDerived
             | Check::LackingDerived
             | Check::MovableDerived
+            | Check::PowerDerived
             | Check::ExclusiveDerived
             | Check::StoppingDerived
             | Check::MixDerived

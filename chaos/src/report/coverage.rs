@@ -41,6 +41,7 @@ milestones! {
     ToleranceCapped "tolerance reduced by a lowered limit",
     CutSurvived "tolerant gang survived a cut",
     CutRestarted "tolerant gang restarted after a long cut",
+    SiteCutSurvived "gang survived a cut of its site",
     RolesStarted "job with roles started",
     ExtraReplicaStarted "extra replica started",
     ReplicaRestarted "replica restarted alone",

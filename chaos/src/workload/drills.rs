@@ -9,6 +9,7 @@ mod health;
 mod liveness;
 mod nodes;
 mod restores;
+mod sites;
 
 use rowen_state::{
     Allocation, Command, JobId, JobSpec, JobState, QueueSpec, Resources, Spread, Timing,
@@ -49,6 +50,7 @@ pub(crate) enum Drill {
     StalledLeader,
     WrongClockAtRestart,
     RestoreBesideTolerantGang,
+    SiteCut,
 }
 
 impl Drill {
@@ -67,7 +69,8 @@ impl Drill {
             Drill::WrongClockAtRestart,
             Drill::RestoreBesideTolerantGang,
         ];
-        ALL[seed as usize % ALL.len()]
+        // A twelfth entry would always meet the same choices that depend on the seed, such as that of guests.
+        if seed % 7 == 4 { Drill::SiteCut } else { ALL[seed as usize % ALL.len()] }
     }
 
     /// Whether the cluster has health checks, also during the random faults.
@@ -111,6 +114,7 @@ impl World {
         self.caretaker.is_paused = true;
         let first_job = self.control.core.cluster().meta().last_job + 1;
         let _ran = match drill {
+            Drill::SiteCut => self.site_cut().await,
             Drill::FaultyNode => self.faulty_node().await,
             Drill::WrongClocks => self.wrong_clocks().await,
             Drill::ToleratedCut => self.tolerated_cut().await,

@@ -129,6 +129,7 @@ fn operate(cluster: &Cluster, rng: &mut Rng) -> Option<Command> {
         }
         // The leader's own autoscaler sees no demand, and scales the filler down again.
         6..=11 => Hosting::Scale(vec![Scaling {
+            sites: Default::default(),
             filler: rng.pick(&scaled)?,
             wanted: rng.between(0, 5) as u32,
             spare: Default::default(),

@@ -133,7 +133,7 @@ fn order(cluster: &Cluster, rng: &mut Rng) -> Option<Order> {
     let (gpus, notice_ms) =
         (nodes.iter().map(|node| node.gpus.len() as u32).sum(), notice_ms(kind));
     let (_, amount_micros, _) =
-        cluster.priced((&nodes[0].gpu_model, kind, notice_ms), gpus, windows, now_ms).ok()?;
+        cluster.priced((&nodes[0].gpu_model, kind, notice_ms), "", gpus, windows, now_ms).ok()?;
     Some(Order {
         tenant: TENANT.into(),
         kind,

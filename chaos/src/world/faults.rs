@@ -316,8 +316,13 @@ impl World {
                 self.count("partition", None);
                 let mut island: BTreeSet<Host> =
                     hosts.into_iter().filter(|_| rng.chance(40)).collect();
-                let machines = (0..self.machines.len()).filter(|_| rng.chance(40));
-                island.extend(machines.map(Host::Machine));
+                let machines: Vec<_> =
+                    (0..self.machines.len()).filter(|_| rng.chance(40)).collect();
+                if rowen_state::SiteRules::apply_to(self.control.core.cluster()) && rng.chance(70) {
+                    island.extend(rng.pick(&machines).into_iter().flat_map(|at| self.site_of(at)));
+                } else {
+                    island.extend(machines.into_iter().map(Host::Machine));
+                }
                 self.split(island, in_ms);
             }
             _ => {
@@ -325,6 +330,17 @@ impl World {
                 self.group.net().redraw();
             }
         }
+    }
+
+    /// The machines in the same site as this one.
+    pub(crate) fn site_of(&self, at: MachineAt) -> BTreeSet<Host> {
+        let site = |at: MachineAt| {
+            self.control.core.cluster().failure_domain(self.machines[at].node, "site")
+        };
+        (0..self.machines.len())
+            .filter(|other| site(*other) == site(at))
+            .map(Host::Machine)
+            .collect()
     }
 
     /// Partitions the leader and some machines from the rest, usually for longer than a node lease. The other replicas

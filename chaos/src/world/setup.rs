@@ -120,6 +120,8 @@ impl Timing {
         let heartbeat_ms = rng.between(700, 4_000);
         let own = |rng: &mut Rng, value| rng.chance(70).then_some(value);
         v1::TimingChange {
+            local_witnesses: None,
+            local_restarts: None,
             witnesses: rng.chance(30).then(|| rng.chance(60)),
             node_lease_ms: Some(heartbeat_ms * rng.between(3, 9)),
             heartbeat_ms: Some(heartbeat_ms),
@@ -191,11 +193,14 @@ pub(crate) fn fails(job: u64) -> bool {
 }
 
 /// Generates a fabric of one to three blocks, each with 2 or 3 nodes of 1 to 8 GPUs. `cpu_node` adds a node without
-/// GPUs.
-pub(crate) fn fabric(rng: &mut Rng, cpu_node: bool) -> FabricRecord {
+/// GPUs. With `has_sites`, each of at least two blocks is a site.
+pub(crate) fn fabric(rng: &mut Rng, cpu_node: bool, has_sites: bool) -> FabricRecord {
     let mut text = String::new();
     let mut name = 0;
-    for block in 1..=rng.between(1, 3) {
+    for block in 1..=rng.between(1 + u64::from(has_sites), 3) {
+        if has_sites {
+            text += &format!("site s{block}\npod p{block}\n");
+        }
         let nodes = (0..rng.between(2, 3)).map(|_| {
             name += 1;
             let model = if rng.chance(85) { "H100" } else { "H200" };

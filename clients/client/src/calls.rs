@@ -123,6 +123,9 @@ calls! {
         list_reservations(ListReservationsRequest) -> ListReservationsResponse;
         cancel_reservation(CancelReservationRequest, request) -> CancelReservationResponse;
         get_inventory(GetInventoryRequest) -> GetInventoryResponse;
+        get_power(GetPowerRequest) -> PowerStatus;
+        declare_power(DeclarePowerRequest, request) -> PowerChanged;
+        set_power_limit(SetPowerLimitRequest, request) -> PowerChanged;
     }
     market {
         set_price(SetPriceRequest, request) -> Traded;

@@ -53,6 +53,8 @@ pub(crate) fn guarded(request: &dyn Any) -> Option<GuardedRequest> {
         RemoveFiller(RemoveFillerRequest),
         Reserve(ReserveRequest),
         CancelReservation(CancelReservationRequest),
+        SetPowerLimit(SetPowerLimitRequest),
+        DeclarePower(DeclarePowerRequest),
         EndLease(EndLeaseRequest),
         SetBuyer(SetBuyerRequest),
         Adjust(AdjustRequest),

@@ -35,6 +35,7 @@ use crate::verbs::{
     model::ModelVerb,
     node::NodeVerb,
     port_forward::PortForwardArgs,
+    power::PowerArgs,
     price::PriceVerb,
     queue::QueueArgs,
     replay::ReplayArgs,
@@ -174,6 +175,9 @@ pub(crate) enum Verb {
     /// Show, create or cancel node reservations.
     #[command(after_help = "Example:\n  rowen calendar --watch")]
     Calendar(CalendarArgs),
+    /// Show or set the power limits of sites and power domains.
+    #[command(after_help = "Example:\n  rowen power --watch")]
+    Power(PowerArgs),
     /// Show how many GPUs can be sold, and for how long.
     ///
     /// A GPU can be sold if no training job uses or reserves it.

@@ -11,7 +11,7 @@ const GROUPS: [(&str, &str); 7] = [
     ("Buyer commands", "offers quote lease model key member invoice usage tenant"),
     (
         "Operator commands",
-        "status node health doctor fabric import filler calendar whatif cluster serve agent gateway guest debug replay",
+        "status node health doctor fabric import filler calendar power whatif cluster serve agent gateway guest debug replay",
     ),
     ("Seller commands", "inventory market price buyer"),
     ("Access commands", "login logout console whoami cert token join-token user audit"),

@@ -26,6 +26,7 @@ pub(super) fn control_from_proto(spec: &v1::JobSpec) -> Result<Control, FieldErr
         singleton: spec.after.iter().any(|one| one.condition == SINGLETON).into(),
         any_dependency: spec.any_dependency.into(),
         no_requeue: spec.no_requeue.into(),
+        any_site: spec.any_site.into(),
         tolerance_ms: spec.tolerance_ms.into(),
         progress: spec.progress.as_ref().map(progress_from_proto).into(),
         array: given(spec.array.as_str()).map(array_from_proto).transpose()?,

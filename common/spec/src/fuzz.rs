@@ -73,6 +73,14 @@ pub fn slurm_site(bytes: &[u8]) {
     check(site.map(|site| site.notes));
 }
 
+/// Parses the JSON body that sets a power limit.
+#[inline]
+pub fn power_limit(bytes: &[u8]) {
+    if let Ok(request) = serde_json::from_slice::<crate::requests::PowerLimitRequest>(bytes) {
+        request.message(None);
+    }
+}
+
 fn job_notes(source: &Source) -> Result<Vec<String>, FileError> {
     Ok(review(source, &JobFile::spec(source, Path::new("~"))?))
 }

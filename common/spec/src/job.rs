@@ -133,6 +133,9 @@ pub struct JobFile {
     /// Action to take at the time limit. With `requeue`, the job continues in a new attempt.
     #[serde(default)]
     on_time_limit: OnTimeLimit,
+    /// Let the job restart in another site than the one where it ran. Its data must be available there.
+    #[serde(default)]
+    any_site: bool,
     /// Signal to send before the time limit so that the command can save its work, for example `USR1@120s`. Use
     /// `children:USR1@120s` to send it to the command's child processes.
     #[serde(default)]
@@ -307,6 +310,7 @@ impl JobFile {
             keep_waiting: self.keep_waiting,
             begin_ms: begin.transpose().map_err(of("begin"))?.map_or(0, |begin| begin.unix_ms),
             held: self.hold,
+            any_site: self.any_site,
             requeue_at_limit: self.on_time_limit == OnTimeLimit::Requeue,
             signal: warning.map(|(signal, _)| signal),
             signal_before_ms: warning.map_or(0, |(_, before_ms)| before_ms),

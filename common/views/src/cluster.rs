@@ -76,6 +76,7 @@ fn timing(status: &ClusterStatus) -> TimingView {
         since_index: status.timing_since,
         settling: status.timing_settling,
         witnesses: status.witnesses,
+        sites: status.sites,
     }
 }
 
@@ -104,6 +105,8 @@ pub struct TimingView {
     pub settling: bool,
     /// Whether nodes are assigned witnesses, which keep tasks running during a control plane outage.
     pub witnesses: bool,
+    /// The settings for sites. Null if an older replica responded.
+    pub sites: Option<rowen_api::v1::SiteSettings>,
 }
 
 /// A member of the Raft group and its replication progress.
@@ -170,6 +173,8 @@ pub struct TimingChangedView {
     pub drift_ppm: u64,
     /// Whether nodes are assigned witnesses, which keep tasks running during a control plane outage.
     pub witnesses: bool,
+    /// The settings for sites. Null if an older replica responded.
+    pub sites: Option<rowen_api::v1::SiteSettings>,
 }
 
 impl TimingChangedView {
@@ -179,6 +184,7 @@ impl TimingChangedView {
         TimingChangedView {
             index: response.index,
             witnesses: response.witnesses,
+            sites: response.sites,
             node_lease_ms: timing.node_lease_ms,
             heartbeat_ms: timing.heartbeat_ms,
             kill_ms: timing.kill_ms,

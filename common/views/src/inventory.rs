@@ -15,6 +15,9 @@ pub struct InventoryView {
     pub unix_ms: u64,
     /// The Raft log index of the state that was read.
     pub index: u64,
+    /// The current and announced power limits.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub power_limits: Vec<rowen_api::v1::PowerLimit>,
 }
 
 impl InventoryView {
@@ -25,6 +28,7 @@ impl InventoryView {
             notice_ms,
             unix_ms: answer.unix_ms,
             index: answer.index,
+            power_limits: answer.power_limits.clone(),
         }
     }
 }
@@ -59,6 +63,7 @@ impl SurplusView {
         };
         let offer = |one: &Offer| OfferView {
             for_ms: one.for_ms,
+            powered_gpus: one.powered_gpus,
             shapes: one.shapes.iter().map(shape).collect(),
             forecast: one.forecast.as_ref().map(forecast),
         };
@@ -81,6 +86,8 @@ pub struct OfferView {
     pub shapes: Vec<AvailableView>,
     /// The demand forecast. Null if there is less than a day of history.
     pub forecast: Option<ForecastView>,
+    /// The open GPUs that spot leases can use within the power limits. Null if they can use all.
+    pub powered_gpus: Option<u32>,
 }
 
 /// The number of GPUs or whole topology domains that are available.

@@ -151,6 +151,7 @@ impl JobSpecView {
             held: _,
             requeue_at_limit: _,
             no_requeue: _,
+            any_site: _,
             signal: _,
             signal_before_ms: _,
             only_nodes: _,
@@ -365,6 +366,9 @@ pub struct ControlView {
     pub never_preemptible: bool,
     /// Whether the job fails, instead of restarting, if it is preempted or loses a node. `sbatch --no-requeue` sets this.
     pub no_requeue: bool,
+    /// Whether the job can restart in another site than the one where it ran.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub any_site: bool,
 }
 
 impl ControlView {
@@ -389,6 +393,7 @@ impl ControlView {
             preemptible: spec.preemptible,
             never_preemptible: spec.never_preemptible,
             no_requeue: spec.no_requeue,
+            any_site: spec.any_site,
         };
         (view != ControlView::default()).then_some(view)
     }

@@ -84,6 +84,21 @@ pub fn grouped(number: u64) -> String {
     groups.join(",")
 }
 
+/// The GPU model of a price, with its site if it has one.
+pub fn priced_gpus(price: &rowen_api::v1::Price) -> String {
+    let site = if price.site.is_empty() { "" } else { " in " };
+    format!("{}{site}{}", price.gpu_model, price.site)
+}
+
+/// A power, such as `700 W`, `12.5 kW` or `6 MW`.
+pub fn watts(watts: u64) -> String {
+    match watts {
+        ..1_000 => format!("{watts} W"),
+        1_000..1_000_000 => format!("{} kW", watts as f64 / 1e3),
+        _ => format!("{} MW", (watts as f64 / 1e3).round() / 1e3),
+    }
+}
+
 /// Memory in the largest unit that divides it: `64GiB`.
 pub fn memory(mib: u64) -> String {
     match mib {

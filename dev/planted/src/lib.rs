@@ -367,6 +367,10 @@ bugs! {
     QueuesByName "queues_by_name",
     /// Jobs are placed on guest nodes.
     GuestRunsJobs "guest_runs_jobs",
+    /// Preemptible work starts above a power limit.
+    PowerIgnored "power_ignored",
+    /// Witnesses are chosen in other sites, although local witnesses are turned on.
+    RemoteWitnesses "remote_witnesses",
     /// An instance starts on a guest whose Slurm job is about to end.
     GuestEndIgnored "guest_end_ignored",
     /// A guest that is leaving relies on the leader to stop its tasks.

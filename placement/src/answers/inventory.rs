@@ -32,6 +32,8 @@ pub struct Offer {
     pub shapes: Vec<Available>,
     /// The expected demand of gangs. `None` if there is not enough history.
     pub forecast: Option<Forecast>,
+    /// How many of the open GPUs spot leases can use, if power limits allow fewer than all.
+    pub powered_gpus: Option<u32>,
 }
 
 /// The available number of one shape.
@@ -63,6 +65,7 @@ fn inventory_on(basis: &Basis<'_>, times_ms: &[u64], notice_ms: u64) -> Vec<Surp
         draft,
         open: draft.positions().map(|pos| open(draft, pos)).collect(),
         in_service: draft.positions().map(|pos| in_service(view.node_at(pos))).collect(),
+        power: rowen_state::PowerBudget::for_spot(view),
         bookings: cycle.trial.reuse.gang_bookings().collect(),
     };
     let models = (0..view.index().model_count()).map(ModelId);
@@ -91,6 +94,7 @@ struct Capacity<'c> {
     in_service: Vec<u32>,
     /// The backfill reservations of waiting gangs.
     bookings: Vec<&'c Booking>,
+    power: rowen_state::PowerBudget<'c>,
 }
 
 impl Capacity<'_> {
@@ -115,7 +119,15 @@ impl Capacity<'_> {
                 }
             }
             let shapes = self.shapes(&free, gpus.saturating_sub(most + promised));
-            Offer { for_ms, shapes, forecast }
+            let (mut power, mut powered) = (self.power.clone(), 0);
+            for pos in nodes() {
+                let gpus =
+                    power.spare_gpus(pos, stay_ms).unwrap_or(0).min(free[pos.0 as usize].into());
+                power.take(&view.power().cost([(pos, gpus * u64::from(rowen_state::WHOLE_MILLI))]));
+                powered += gpus as u32;
+            }
+            let powered_gpus = (powered < shapes[0].open).then_some(powered);
+            Offer { for_ms, shapes, forecast, powered_gpus }
         };
         let offers = times_ms.iter().copied().map(offer).collect();
         Surplus { gpu_model, gpus, used: gpus.saturating_sub(open), offers }

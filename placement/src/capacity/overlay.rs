@@ -147,8 +147,8 @@ impl<'a> Overlay<'a> {
     }
 
     /// The claim of one filler instance.
-    pub(crate) fn claim_of(&mut self, spec: &rowen_state::FillerSpec) -> Claim {
-        self.catalog.claim(spec, self.view)
+    pub(crate) fn claim_of(&mut self, spec: &rowen_state::FillerSpec, site: Option<&str>) -> Claim {
+        self.catalog.claim(spec, site, self.view)
     }
 
     /// The nodes that gangs use last.

@@ -21,7 +21,12 @@ impl<'a> Cycle<'a> {
         }
         self.open_spares();
         let most = MAX_DECISIONS.saturating_sub(self.decisions.list.len());
-        self.decisions.list.extend(fill::fill(&self.ledger, &mut self.trial, most));
+        self.decisions.list.extend(fill::fill(
+            &self.ledger,
+            &mut self.trial,
+            &mut self.watts,
+            most,
+        ));
     }
 
     fn open_spares(&mut self) {

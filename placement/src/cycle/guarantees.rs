@@ -54,6 +54,7 @@ impl<'a> Cycle<'a> {
             let view = self.ledger.view;
             if self.guarantees.verdicts.contains_key(&job.id)
                 || view.is_unsure_of(job.id)
+                || self.watts.restricts(&job.spec)
                 || job.pauses_until_ms(view.now_ms()).is_some()
             {
                 continue;
@@ -118,7 +119,7 @@ impl<'a> Cycle<'a> {
     pub(super) fn by_guarantee(&mut self, candidate: &Candidate<'_>) -> Option<Verdict> {
         self.on_allowed_models(candidate, |cycle, candidate| {
             let guarantees = cycle.ledger.queues.guarantees(candidate.spec, candidate.least_gpus());
-            if guarantees.is_empty() { None } else { cycle.place(candidate).ok() }
+            if guarantees.is_empty() { None } else { cycle.place_within_power(candidate).ok() }
         })
     }
 

@@ -32,6 +32,7 @@ impl<'a> Cycle<'a> {
             self.ledger.queues.give(&job.spec, one.ask.gpus());
             job.allocation.into_iter().for_each(|own| self.ledger.evicted.moves(own));
             self.trial.timeline.periods.evict(job.id);
+            self.watts.budget.take(&self.watts.cost(&job.spec, &placement));
             let mover = Candidate::placed_before(job, one.ask);
             self.give(Given::of(&mover, &placement, now_ms));
             let (places, victims) = (placement.places, placement.victims);
@@ -39,11 +40,14 @@ impl<'a> Cycle<'a> {
             before.push(Decision::Move { job: job.id, places, victims, why });
         }
         self.record_victims(&placement.victims);
+        self.watts.budget.take(&self.watts.cost(candidate.spec, &placement));
         // A gang cannot be shifted away from its spare nodes or out of a guaranteed shape. A shift to another GPU model
         // would change what counts toward its queue's quotas.
         if placement.victims.is_empty()
             && candidate.is_one_gang()
             && !in_own_shape
+            && (self.ledger.view.power().is_empty()
+                || !self.ledger.view.yields_to_training(candidate.spec))
             && !self.guarantees.is_active
             && !self.ledger.queues.counts_models(candidate.spec)
             && candidate.spec.shape.spares == 0
@@ -95,6 +99,11 @@ impl<'a> Cycle<'a> {
     /// Replaces the placement of a gang that starts earlier in this plan.
     fn record_shift(&mut self, Shifted { at, elsewhere }: Shifted) {
         let given = &mut self.ledger.given[at];
+        self.watts.budget.take(&rowen_state::PowerDraws::cost_of_places(
+            self.ledger.view,
+            &elsewhere.places,
+            u32::MAX,
+        ));
         given.on = elsewhere.on;
         self.trial.timeline.periods.forget_given();
         self.trial.lifted.forget();

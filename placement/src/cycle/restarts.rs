@@ -60,7 +60,9 @@ impl<'a> Cycle<'a> {
                 0 => self
                     .beside_gangs(&replica, Some(&replica))
                     .map(|found| self.commit(&replica, found)),
-                _ => self.on_allowed_models(&replica, |cycle, replica| cycle.place(replica).ok()),
+                _ => self.on_allowed_models(&replica, |cycle, replica| {
+                    cycle.place_within_power(replica).ok()
+                }),
             };
             verdict.into_iter().for_each(|verdict| self.record_guaranteed(job.id, verdict));
         }

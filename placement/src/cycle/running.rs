@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use rowen_state::{Decision, Job, NodeId};
+use rowen_state::{Decision, Job, NodeId, PowerDraws};
 use rowen_topology::NodePos;
 
 use super::Cycle;
@@ -36,7 +36,9 @@ impl Cycle<'_> {
             if self.decisions.is_full() {
                 return;
             }
-            if let Some(next) = grow::grow(&self.ledger, &mut self.trial, job) {
+            if !self.watts.restricts(&job.spec)
+                && let Some(next) = grow::grow(&self.ledger, &mut self.trial, job)
+            {
                 self.record_next_attempt(job, next);
             }
         }
@@ -46,6 +48,9 @@ impl Cycle<'_> {
         if let Some((given, more_gpus)) = next.given {
             self.ledger.queues.give(&job.spec, more_gpus);
             self.give(given);
+        }
+        if let Decision::Grow { places, .. } | Decision::Swap { places, .. } = &next.decision {
+            self.watts.budget.take(&PowerDraws::cost_of_places(self.ledger.view, places, u32::MAX));
         }
         self.decisions.list.push(next.decision);
     }

@@ -87,19 +87,27 @@ fn offers_on<'a>(basis: &Basis<'a>) -> (Vec<Offered<'a>>, BTreeMap<String, u64>)
     let prices = view.market().prices_at(view.now_ms());
     let sold: BTreeSet<_> =
         prices.iter().map(|price| (&*price.model, price.kind, price.notice_ms)).collect();
-    let range = |terms| {
-        let day = Tariff::of(&prices, terms, 0).by_hour.map(|(_, micros)| micros);
+    let sites = || view.index().domains(Level::Site).iter().map(|site| &*site.name);
+    let range = |(terms, site)| {
+        let day = Tariff::of(&prices, terms, site, 0).by_hour.map(|(_, micros)| micros);
         let day = || day.into_iter().filter(|micros| *micros >= rules.floor_micros.max(1));
-        Some((terms, (day().min()?, day().max()?)))
+        Some((terms, site, (day().min()?, day().max()?)))
     };
-    let sold: Vec<_> = sold.into_iter().filter_map(range).collect();
+    let sold: Vec<_> = sold
+        .into_iter()
+        .flat_map(|terms| sites().map(move |site| (terms, site)))
+        .filter_map(range)
+        .collect();
     if sold.is_empty() {
         return Default::default();
     }
     let stock = Stock::new(basis);
     // Kinds get the same nodes unless a limit, a guarantee, the forecast or a waiting gang treats them differently.
     let sales = view.sale_rules();
-    let spot_differs = view.queue_len() > 0 || !view.queues().is_empty() || sales.uses_forecast;
+    let spot_differs = view.queue_len() > 0
+        || !view.queues().is_empty()
+        || sales.uses_forecast
+        || !view.power().is_empty();
     let like = |kind| match kind {
         _ if sales.kind_gpus.iter().any(Option::is_some) => kind,
         LeaseKind::Spot if spot_differs => kind,
@@ -108,7 +116,7 @@ fn offers_on<'a>(basis: &Basis<'a>) -> (Vec<Offered<'a>>, BTreeMap<String, u64>)
     let (mut all, mut now) = (Vec::new(), BTreeMap::new());
     for group in LeaseKind::ALL.into_iter().filter(|_| !sales.is_closed) {
         let sold: Vec<Product<'_>> =
-            sold.iter().copied().filter(|((_, kind, _), _)| like(*kind) == group).collect();
+            sold.iter().copied().filter(|((_, kind, _), ..)| like(*kind) == group).collect();
         let (offers, gpus_now) = offers_of(&stock, group, &sold);
         all.extend(offers);
         for (model, gpus) in gpus_now {
@@ -120,8 +128,8 @@ fn offers_on<'a>(basis: &Basis<'a>) -> (Vec<Offered<'a>>, BTreeMap<String, u64>)
     (all, now)
 }
 
-/// A GPU model, a lease kind and a grace period, with the lowest and the highest price.
-type Product<'a> = ((&'a str, LeaseKind, u64), (u64, u64));
+/// A GPU model, a lease kind and a grace period, with a site and its lowest and highest price.
+type Product<'a> = ((&'a str, LeaseKind, u64), &'a str, (u64, u64));
 
 /// The offers for `sold` on the nodes that a lease of the kind `like` may take.
 fn offers_of<'a>(
@@ -132,10 +140,11 @@ fn offers_of<'a>(
     let (view, index) = (stock.view, stock.view.index());
     let (now_ms, reserved_ms) = (handed_over_ms(view), soonest_ms(view));
     let is_sold = |pos: &NodePos| {
-        sold.iter().any(|((model, ..), _)| *model == index.model_name(index.model(*pos)))
+        let node = &view.fabric().nodes[index.node_record(*pos)];
+        sold.iter().any(|((model, ..), site, _)| *model == node.gpu_model && *site == node.site)
     };
     // Only a reserved lease can start later, so the other kinds need no gaps on busy nodes.
-    let sells_later = sold.iter().any(|((_, kind, _), _)| *kind == LeaseKind::Reserved);
+    let sells_later = sold.iter().any(|((_, kind, _), ..)| *kind == LeaseKind::Reserved);
     let gaps = stock
         .positions()
         .filter(is_sold)
@@ -146,6 +155,7 @@ fn offers_of<'a>(
     let mut left = view.gpus_under_limits(like);
     let (mut blocks, mut now) = (BTreeMap::new(), BTreeMap::new());
     let (mut unguaranteed, mut offered) = (BTreeMap::new(), BTreeMap::new());
+    let mut watts = rowen_state::PowerCost::new();
     for (window, pos) in gaps {
         let (model, gpus) = (index.model_name(index.model(pos)), index.gpu_count(pos));
         let Some(rest) = left.checked_sub(gpus.into()) else { break };
@@ -159,6 +169,12 @@ fn offers_of<'a>(
                 continue;
             }
             *offered += u64::from(gpus);
+        } else if !stock.spot_power().add_node(
+            &mut watts,
+            view.rooms().node(pos),
+            window.0 + MIN_GAP_MS,
+        ) {
+            continue;
         }
         left = rest;
         let node = NodeType::of(&view.fabric().nodes[index.node_record(pos)]);
@@ -172,8 +188,9 @@ fn offers_of<'a>(
         *shapes.entry((window, model, node, nodes)).or_insert(0) += 1;
     }
     let all = shapes.into_iter().flat_map(|(((start_ms, end_ms), model, node, nodes), count)| {
-        sold.iter().filter(move |((own, ..), _)| *own == model).filter_map(
-            move |&((_, kind, notice_ms), price_micros)| {
+        sold.iter()
+            .filter(move |((own, ..), site, _)| *own == model && *site == node.site)
+            .filter_map(move |&((_, kind, notice_ms), _, price_micros)| {
                 let start_ms = match kind {
                     LeaseKind::Reserved => start_ms.max(reserved_ms),
                     _ => Some(start_ms).filter(|start_ms| *start_ms == now_ms)?,
@@ -193,8 +210,7 @@ fn offers_of<'a>(
                         price_micros,
                     },
                 )
-            },
-        )
+            })
     });
     (all.take(MAX_OFFERS).collect(), now)
 }

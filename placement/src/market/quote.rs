@@ -8,7 +8,7 @@ use rowen_state::{
     Windows, Wish,
 };
 
-use super::stock::{Stock, single_nodes};
+use super::stock::{Selection, Stock, single_nodes};
 use crate::basis::Basis;
 
 pub(super) const MINUTE_MS: u64 = 60_000;
@@ -47,6 +47,8 @@ pub struct Inquiry {
     pub windows: Windows,
     /// The most that a GPU-hour may cost.
     pub max_micros: Option<u64>,
+    /// The site. `None` selects the cheapest available site.
+    pub site: Option<String>,
 }
 
 /// A lease that can be bought.
@@ -108,6 +110,7 @@ fn quote_on(basis: &Basis<'_>, inquiry: &Inquiry) -> Quoted {
     let search = Search {
         stock: Stock::new(basis),
         inquiry,
+        zones: zones(view, inquiry.site.as_deref()),
         handed_over_ms: handed_over_ms(view),
         soonest_ms: soonest_ms(view),
     };
@@ -191,9 +194,28 @@ fn hours(after_ms: u64, until_ms: u64) -> impl Iterator<Item = u64> {
     (after_ms / HOUR_MS + 1..=until_ms / HOUR_MS).map(|hour| hour * HOUR_MS)
 }
 
+/// Sites with the same prices: the name under which they are priced, and whether each site is among them.
+type Zone<'a> = (&'a str, Vec<bool>);
+
+/// One zone for each site that has its own prices, and one for all others. A lease never spans two zones.
+fn zones<'a>(view: &'a Cluster, only: Option<&str>) -> Vec<Zone<'a>> {
+    let sites = view.index().domains(rowen_topology::Level::Site);
+    let priced: BTreeSet<&str> =
+        view.market().prices.iter().map(|price| price.site.as_str()).chain([""]).collect();
+    let is_in = |zone: &str, site: &str| {
+        only.is_none_or(|only| only == site)
+            && zone == priced.get(site).copied().unwrap_or_default()
+    };
+    let all = priced
+        .iter()
+        .map(|zone| (*zone, sites.iter().map(|site| is_in(zone, &site.name)).collect()));
+    all.filter(|(_, sites): &Zone<'_>| sites.contains(&true)).collect()
+}
+
 struct Search<'a> {
     stock: Stock<'a>,
     inquiry: &'a Inquiry,
+    zones: Vec<Zone<'a>>,
     handed_over_ms: u64,
     soonest_ms: u64,
 }
@@ -237,12 +259,39 @@ impl Search<'_> {
         starts: &[u64],
         below_micros: u64,
     ) -> Result<Quote, NoSale> {
+        let all = self
+            .zones
+            .iter()
+            .map(|zone| self.cheapest_in(zone, shape, terms, starts, below_micros));
+        let rank = |found: &Result<Quote, NoSale>| match found {
+            Ok(quote) => Ok((
+                quote.order.amount_micros / u64::from(quote.gpus),
+                quote.order.windows.first_ms,
+            )),
+            Err(why) => Err((*why == NoSale::NoPrice, *why == NoSale::Taken)),
+        };
+        all.min_by_key(rank).unwrap_or(Err(NoSale::NoPrice))
+    }
+
+    fn cheapest_in(
+        &self,
+        zone: &Zone<'_>,
+        shape: GuaranteedShape,
+        terms: &[Terms<'_>],
+        starts: &[u64],
+        below_micros: u64,
+    ) -> Result<Quote, NoSale> {
         let (view, mut why_not, mut priced) = (self.stock.view, NoSale::NoPrice, Vec::new());
         for (terms, first_ms) in
             terms.iter().flat_map(|terms| starts.iter().map(move |at_ms| (*terms, *at_ms)))
         {
-            match view.priced(terms, 1, Windows { first_ms, ..self.inquiry.windows }, view.now_ms())
-            {
+            match view.priced(
+                terms,
+                zone.0,
+                1,
+                Windows { first_ms, ..self.inquiry.windows },
+                view.now_ms(),
+            ) {
                 Ok((_, _, highest))
                     if self.inquiry.max_micros.is_some_and(|most| highest > most) =>
                 {
@@ -259,7 +308,7 @@ impl Search<'_> {
         // If the cheapest starts have no capacity, the latest start is the most likely to have some.
         let last = priced.iter().skip(MAX_STARTS).max_by_key(|(_, first_ms, _)| *first_ms);
         for (_, first_ms, terms) in priced.iter().take(MAX_STARTS).chain(last) {
-            match self.quote_at(shape, *terms, *first_ms) {
+            match self.quote_at(zone, shape, *terms, *first_ms) {
                 Ok(quote) => return Ok(quote),
                 Err(why) => why_not = why,
             }
@@ -270,6 +319,7 @@ impl Search<'_> {
     /// Selects the nodes and computes the price for one start time.
     fn quote_at(
         &self,
+        zone: &Zone<'_>,
         shape: GuaranteedShape,
         terms: Terms<'_>,
         first_ms: u64,
@@ -291,11 +341,19 @@ impl Search<'_> {
         );
         let wish = Wish { span, take_ms: span.first_ms, is_punctual: is_reserved };
         let id = view.index().model_id(model).ok_or(NoSale::Taken)?;
-        let nodes = match self.inquiry.gpus {
-            Some(gpus) => self.stock.pick_gpus(gpus, (id, kind), &wish),
-            None => self.stock.pick(shape, (id, kind), &wish),
+        let pick = |power_until_ms| {
+            let selection = Selection { model: id, kind, sites: &zone.1, power_until_ms };
+            match self.inquiry.gpus {
+                Some(gpus) => self.stock.pick_gpus(gpus, selection, &wish),
+                None => self.stock.pick(shape, selection, &wish),
+            }
         };
-        let nodes = nodes.ok_or(NoSale::Taken)?;
+        let mut nodes = pick(None).ok_or(NoSale::Taken)?;
+        if kind == LeaseKind::Spot
+            && let Err(why) = self.stock.spot_power().check_spot(&nodes, windows.end_ms())
+        {
+            nodes = pick(Some(windows.end_ms())).ok_or(why)?;
+        }
         let shape = self.inquiry.gpus.map_or(shape, |_| single_nodes(nodes.len() as u32));
         let gpus = nodes
             .iter()
@@ -306,7 +364,8 @@ impl Search<'_> {
             return Err(NoSale::SoldOut);
         }
         view.check_room((model, kind), (&nodes, gpus), &span)?;
-        let (_, amount_micros, highest_micros) = view.priced(terms, gpus, windows, now_ms)?;
+        let (_, amount_micros, highest_micros) =
+            view.priced(terms, zone.0, gpus, windows, now_ms)?;
         let last_ms =
             if is_reserved { wish.take_ms.saturating_sub(view.clear_ms(&nodes)) } else { u64::MAX };
         let order = Order {

@@ -3,7 +3,9 @@
 
 use std::{cell::OnceCell, collections::BTreeSet, sync::Arc};
 
-use rowen_state::{Cluster, GuaranteedShape, LeaseKind, NodeId, Promise, Wish};
+use rowen_state::{
+    Cluster, GuaranteedShape, LeaseKind, NodeId, PowerBudget, PowerCost, Promise, Wish,
+};
 use rowen_topology::{Level, ModelId, NodePos};
 
 use crate::{basis::Basis, cycle::Cycle, grant::NEVER, timeline::periods::UNKNOWN};
@@ -15,11 +17,24 @@ pub(super) struct Stock<'a> {
     runs_ms: Arc<[u64]>,
     /// A quote tries many starts, so these are read from the state only once.
     rows: OnceCell<Vec<Row<'a>>>,
+    spot_power: OnceCell<PowerBudget<'a>>,
+}
+
+/// The nodes that a lease may have.
+#[derive(Clone, Copy)]
+pub(super) struct Selection<'s> {
+    pub(super) model: ModelId,
+    pub(super) kind: LeaseKind,
+    /// Whether each site is acceptable, by ordinal.
+    pub(super) sites: &'s [bool],
+    /// The nodes must fit under the power limits until this time.
+    pub(super) power_until_ms: Option<u64>,
 }
 
 /// The data that decides whether a node is a candidate for a lease.
 struct Row<'a> {
     model: ModelId,
+    site: u32,
     promises: &'a [Promise],
     run_ms: u64,
     clear_ms: Option<u64>,
@@ -83,7 +98,11 @@ impl<'a> Stock<'a> {
             0 => Arc::default(),
             _ => basis.needed.0.get_or_init(|| find_needed(basis)).clone(),
         };
-        Stock { view, runs_ms, rows: OnceCell::new() }
+        Stock { view, runs_ms, rows: OnceCell::new(), spot_power: OnceCell::new() }
+    }
+
+    pub(super) fn spot_power(&self) -> &PowerBudget<'a> {
+        self.spot_power.get_or_init(|| PowerBudget::for_spot(self.view))
     }
 
     pub(super) fn positions(&self) -> impl Iterator<Item = NodePos> + use<> {
@@ -123,6 +142,7 @@ impl<'a> Stock<'a> {
         let view = self.view;
         let row = |pos| Row {
             model: view.index().model(pos),
+            site: view.index().domain_of(pos, Level::Site).ordinal,
             promises: view.promises(pos),
             run_ms: self.run_ms(pos),
             clear_ms: self.clear_of_gangs_ms(pos),
@@ -141,11 +161,11 @@ impl<'a> Stock<'a> {
     pub(super) fn pick_gpus(
         &self,
         gpus: u32,
-        terms: (ModelId, LeaseKind),
+        terms: Selection<'_>,
         wish: &Wish,
     ) -> Option<Vec<NodeId>> {
         let index = self.view.index();
-        let of_model = self.positions().filter(|pos| index.model(*pos) == terms.0);
+        let of_model = self.positions().filter(|pos| index.model(*pos) == terms.model);
         let sizes: BTreeSet<u32> = of_model.map(|pos| index.gpu_count(pos).into()).collect();
         let size =
             |id: &NodeId| self.view.nodes().get(*id).map_or(0, |node| node.gpus.len() as u32);
@@ -165,19 +185,26 @@ impl<'a> Stock<'a> {
     pub(super) fn pick(
         &self,
         shape: GuaranteedShape,
-        terms: (ModelId, LeaseKind),
+        terms: Selection<'_>,
         wish: &Wish,
     ) -> Option<Vec<NodeId>> {
         // For each position, the number of candidates at lower positions.
         let mut before = Vec::with_capacity(self.view.index().node_count() as usize + 1);
         before.push(0);
-        let run_ms = if terms.1 == LeaseKind::Spot { 1 } else { wish.span.end_ms() };
+        let run_ms = if terms.kind == LeaseKind::Spot { 1 } else { wish.span.end_ms() };
         before.extend(self.rows().iter().scan(0, |sum, row| {
-            *sum += u32::from(row.is_candidate(terms.0, wish, run_ms));
+            *sum += u32::from(
+                terms.sites[row.site as usize] && row.is_candidate(terms.model, wish, run_ms),
+            );
             Some(*sum)
         }));
         let within = |level, count, nodes| {
-            self.pick_within(&before, GuaranteedShape { count, level, nodes }, wish)
+            self.pick_within(
+                &before,
+                GuaranteedShape { count, level, nodes },
+                wish,
+                terms.power_until_ms,
+            )
         };
         match shape.level {
             // Single nodes are taken from the smallest domain that has enough of them.
@@ -195,6 +222,7 @@ impl<'a> Stock<'a> {
         before: &[u32],
         shape: GuaranteedShape,
         wish: &Wish,
+        power_until_ms: Option<u64>,
     ) -> Option<Vec<NodeId>> {
         let domains = self.view.index().domains(shape.level).iter().map(|domain| {
             let (first, end) = (domain.nodes.start, domain.nodes.end);
@@ -210,14 +238,24 @@ impl<'a> Stock<'a> {
             return None;
         }
         domains.sort_unstable();
+        let mut spent = PowerCost::new();
         let cells = domains.into_iter().filter_map(|(_, first, end, needs)| {
             let nodes =
                 (first..end).filter(|pos| before[*pos as usize + 1] > before[*pos as usize]);
             let nodes = nodes
                 .map(|pos| self.view.node_at(NodePos(pos)))
                 .filter(|node| self.view.is_for_sale(node, wish));
-            let cell: Vec<NodeId> = nodes.take(needs as usize).map(|node| node.id).collect();
-            (cell.len() == needs as usize).then_some(cell)
+            let mut cost = spent.clone();
+            let has_power = |node: &NodeId| {
+                power_until_ms
+                    .is_none_or(|until_ms| self.spot_power().add_node(&mut cost, *node, until_ms))
+            };
+            let cell: Vec<NodeId> =
+                nodes.map(|node| node.id).filter(has_power).take(needs as usize).collect();
+            (cell.len() == needs as usize).then(|| {
+                spent = cost;
+                cell
+            })
         });
         let cells: Vec<Vec<NodeId>> = cells.take(shape.count as usize).collect();
         (cells.len() == shape.count as usize).then(|| cells.concat())

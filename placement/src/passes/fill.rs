@@ -13,9 +13,11 @@ mod gangs;
 mod nodes;
 mod room;
 mod shares;
+mod sites;
 mod spares;
 mod spread;
 mod waiting;
+mod watts;
 
 use std::{
     cmp::Reverse,
@@ -23,12 +25,15 @@ use std::{
 };
 
 use rowen_planted::{Bug, planted};
-use rowen_state::{Decision, Feature, Filler, FillerId, FillerState, Place, Revision, Stage, Why};
+use rowen_state::{
+    Decision, Feature, Filler, FillerId, FillerState, Place, PowerShortage, Revision, ShedClass,
+    SiteCounts, Stage, Why,
+};
 use rowen_topology::{Level, NodePos};
 
 use self::{
     census::Census,
-    nodes::{InstanceRequest, Residency, Tier, Victims, candidates},
+    nodes::{Admits, InstanceRequest, Residency, Tier, Victims, candidates},
     spread::Spread,
     waiting::Extras,
 };
@@ -36,18 +41,24 @@ use crate::{
     ask::Claim,
     capacity::{counts::Pool, domains::domains, draft::Draft},
     ledger::Ledger,
+    power::Watts,
     reason,
     trial::Trial,
 };
 
 /// Starts instances, and records why each filler has no more. Returns at most `most` decisions.
-pub(crate) fn fill<'a>(ledger: &Ledger<'a>, trial: &mut Trial<'a>, most: usize) -> Vec<Decision> {
+pub(crate) fn fill<'a>(
+    ledger: &Ledger<'a>,
+    trial: &mut Trial<'a>,
+    watts: &mut Watts<'a>,
+    most: usize,
+) -> Vec<Decision> {
     let view = ledger.view;
     let mut extras = Extras::new(ledger);
     if view.fillers().is_empty() && extras.is_none() {
         return Vec::new();
     }
-    let mut filling = Filling::new(ledger, &mut trial.draft, most);
+    let mut filling = Filling::new(ledger, &mut trial.draft, watts, most);
     let mut order: Vec<&Filler> =
         view.fillers().values().filter(|filler| filler.state == FillerState::Active).collect();
     order.sort_by_key(|filler| (Reverse(filler.value_micros()), filler.id));
@@ -89,16 +100,37 @@ struct Filling<'f, 'a> {
     used_up: BTreeSet<(Claim, Residency)>,
     /// The nodes of the instances that this plan starts for fillers that spread.
     spread_on: BTreeMap<FillerId, Vec<NodePos>>,
+    /// The instances of the fillers that have targets, including those that this plan starts for the targets.
+    by_site: BTreeMap<FillerId, SiteCounts<'a>>,
+    watts: &'f mut Watts<'a>,
+    /// The limit that has kept each filler off free GPUs.
+    short_of_power: BTreeMap<FillerId, PowerShortage>,
 }
 
 impl<'f, 'a> Filling<'f, 'a> {
-    fn new(ledger: &Ledger<'a>, draft: &'f mut Draft<'a>, most: usize) -> Self {
+    fn new(
+        ledger: &Ledger<'a>,
+        draft: &'f mut Draft<'a>,
+        watts: &'f mut Watts<'a>,
+        most: usize,
+    ) -> Self {
         let evicted = ledger.given.iter().flat_map(|given| &given.victims).copied();
         let census = Census::new(ledger.view, evicted.collect());
         let blocks = domains(draft.index(), Level::Block);
         let block_free = blocks.map(|block| draft.free_in(block)).collect();
-        let (decisions, used_up, spread_on) = Default::default();
-        Filling { draft, decisions, most, block_free, census, used_up, spread_on }
+        let (decisions, used_up, spread_on, by_site, short_of_power) = Default::default();
+        Filling {
+            draft,
+            decisions,
+            most,
+            block_free,
+            census,
+            used_up,
+            spread_on,
+            by_site,
+            watts,
+            short_of_power,
+        }
     }
 
     fn is_full(&self) -> bool {
@@ -120,8 +152,14 @@ impl<'f, 'a> Filling<'f, 'a> {
     }
 
     /// Starts instances until the filler has `wanted`, no GPU is free, or the plan is full. Then evicts instances to
-    /// make room.
-    fn grow(&mut self, filler: &'a Filler, revision: Revision, tier: Tier, wanted: u32) {
+    /// make room. `site` is the only site to use, with the most instances to add.
+    fn grow_in(
+        &mut self,
+        filler: &'a Filler,
+        (revision, tier): (Revision, Tier),
+        wanted: u32,
+        site: Option<(&str, u32)>,
+    ) {
         let now_ms = self.draft.view.now_ms();
         let room = |census: &Census<'_>, wanted| {
             filler.room_for(revision, census.has(filler), wanted, now_ms)
@@ -134,16 +172,28 @@ impl<'f, 'a> Filling<'f, 'a> {
             }
             _ => u32::MAX,
         };
-        let count = room(&self.census, wanted).min(due);
+        let count =
+            room(&self.census, wanted).min(due).min(site.map_or(u32::MAX, |(_, most)| most));
         if count == 0 || self.is_full() {
             return;
         }
-        let Some(request) = InstanceRequest::of(self.draft, filler, revision, tier) else { return };
+        let request = InstanceRequest::of(self.draft, filler, revision, tier);
+        let Some(request) =
+            request.and_then(|one| one.in_site(self.draft, site.map(|(name, _)| name)))
+        else {
+            return;
+        };
         let lacks = count - self.start(&request, count);
         if lacks == 0 || !self.draft.view.has(Feature::Rollouts) {
             return;
         }
+        // Limit the evictions for a revision that has never served.
+        let justified = |census: &Census<'_>, lacks: u32| match filler.rollout.stage {
+            Stage::Fresh => lacks.min(room(census, filler.min_instances().max(1))),
+            _ => lacks,
+        };
         let takes = tier != Tier::Owed && may_outbid(filler, revision);
+        let lacks = lacks - self.await_watts(&request, justified(&self.census, lacks), takes);
         let takes = takes
             && (self.census.has_cheaper(filler)
                 || self.census.outbids_extras(filler, tier == Tier::Minimum))
@@ -154,11 +204,8 @@ impl<'f, 'a> Filling<'f, 'a> {
         if !takes && !has_lost(&self.census) && !self.census.awaits(filler) {
             return;
         }
-        let mut lacks = lacks.saturating_sub(self.await_leavers(&request, lacks));
-        if filler.rollout.stage == Stage::Fresh {
-            // Limit the evictions for a revision that has never served.
-            lacks = lacks.min(room(&self.census, filler.min_instances().max(1)));
-        }
+        let lacks = lacks.saturating_sub(self.await_leavers(&request, lacks));
+        let lacks = justified(&self.census, lacks);
         // Beyond its minimum, a filler waits for its victims before it selects more. Otherwise, each cycle could divide
         // the released GPUs differently and evict one more instance.
         if takes && (tier == Tier::Minimum || !self.census.awaits(filler)) {
@@ -188,14 +235,44 @@ impl<'f, 'a> Filling<'f, 'a> {
         let (mut places, workers) = (Vec::new(), request.workers());
         let mut spread =
             Spread::of(self.draft.view, request, &self.census, self.spread_on.get(&filler));
+        let (view, mut shortage) = (self.draft.view, None);
+        let mut take_watts =
+            |watts: &mut Watts<'a>, nodes: &[NodePos], spread: Option<&mut Spread<'_>>| {
+                let cost = request.power_cost(view, nodes);
+                if let Some(found) = watts.budget.shortage(&cost, request.stay.least_ms) {
+                    shortage.get_or_insert(found);
+                    return false;
+                }
+                spread
+                    .is_none_or(|spread| spread.admits(nodes[0]))
+                    .then(|| watts.budget.take(&cost))
+                    .is_some()
+            };
         if let Some(spread) = &mut spread {
             while spread.widen(wanted - places.len() / workers) {
-                let mut admits = |pos| spread.admits(pos);
-                places.extend(self.places(request, wanted - places.len() / workers, &mut admits));
+                places.extend(self.places(
+                    request,
+                    wanted - places.len() / workers,
+                    &mut |watts, nodes| take_watts(watts, nodes, Some(spread)),
+                ));
             }
         }
         if places.len() / workers < wanted {
-            places.extend(self.places(request, wanted - places.len() / workers, &mut |_| true));
+            places.extend(self.places(
+                request,
+                wanted - places.len() / workers,
+                &mut |watts, nodes| take_watts(watts, nodes, None),
+            ));
+        }
+        let lacks_power = shortage.map(|found| self.short_of_power.insert(filler, found)).is_some();
+        if lacks_power {
+            let exempt = wanted
+                .min(self.exempt_instances(request) as usize)
+                .saturating_sub(places.len() / workers);
+            places.extend(self.places(request, exempt, &mut |watts, nodes| {
+                watts.budget.take(&request.power_cost(view, nodes));
+                true
+            }));
         }
         let started = (places.len() / workers) as u32;
         for places in places.chunks(workers) {
@@ -217,6 +294,7 @@ impl<'f, 'a> Filling<'f, 'a> {
         }
         if started < count
             && workers == 1
+            && !lacks_power
             && !self.is_full()
             && request.paused(self.draft.view).next().is_none()
         {
@@ -225,19 +303,21 @@ impl<'f, 'a> Filling<'f, 'a> {
         started
     }
 
-    /// Places the workers of up to `wanted` instances. `admits` must accept the first node of each instance.
+    /// Places the workers of up to `wanted` instances.
     fn places(
         &mut self,
         request: &InstanceRequest<'a>,
         wanted: usize,
-        admits: &mut dyn FnMut(NodePos) -> bool,
+        admits: &mut Admits<'_, 'a>,
     ) -> Vec<Place> {
         if request.gang.is_some() {
             return self.place_gangs(request, wanted, admits);
         }
         let claim = &request.claim;
         if claim.is_share() {
-            return shares::fill(self.draft, request, &self.block_free, wanted, admits);
+            return shares::fill(self.draft, request, &self.block_free, wanted, &mut |pos| {
+                admits(self.watts, &[pos])
+            });
         }
         let mut places = Vec::new();
         for (pos, instances) in candidates(self.draft, request, &self.block_free) {
@@ -247,7 +327,10 @@ impl<'f, 'a> Filling<'f, 'a> {
                     return places;
                 }
                 let free = self.draft.room(pos).free.and(suitable);
-                let Some(gpus) = free.lowest(claim.gpus).filter(|_| admits(pos)) else { break };
+                let Some(gpus) = free.lowest(claim.gpus).filter(|_| admits(self.watts, &[pos]))
+                else {
+                    break;
+                };
                 places.push(Place { node: self.draft.rooms().node(pos), gpus });
                 self.draft.take_free(pos, gpus, claim, 1);
             }
@@ -279,9 +362,12 @@ impl<'f, 'a> Filling<'f, 'a> {
                 &request,
                 wanted.min(filler.room_for(Revision::Present, has, most, view.now_ms())),
             );
+        let wanted = wanted - self.replace_for_watts(&request, wanted, ShedClass::Surplus);
         self.evict(&request, wanted, Victims::Own);
         if self.census.in_progress(filler) == 0 && !filler.spares_minimum(has) {
-            self.evict(&request, wanted.min(1), Victims::OwnMinimum);
+            let wanted =
+                wanted.min(1) - self.replace_for_watts(&request, wanted.min(1), ShedClass::Minimum);
+            self.evict(&request, wanted, Victims::OwnMinimum);
         }
         let serves = has.present >= filler.min_instances().max(1) && !filler.is_on_trial();
         if serves
@@ -334,6 +420,9 @@ impl<'f, 'a> Filling<'f, 'a> {
         {
             return Some(Why::OftenEvicted { times });
         }
+        if let Some(shortage) = self.short_of_power.remove(&filler.id) {
+            return Some(Why::PowerLimit(shortage.into()));
+        }
         let paused: Vec<NodePos> = request.paused(view).collect();
         let has_room = |pos| self.draft.count(&request.claim, Pool::Free).at(pos) > 0;
         if paused.into_iter().any(has_room) || (is_stuck && !may_take(filler, view.now_ms())) {
@@ -349,6 +438,12 @@ impl<'f, 'a> Filling<'f, 'a> {
         let (view, has) = (self.draft.view, self.census.has(request.filler).all());
         if tries && request.filler.was_ever_tried() {
             return Why::TrialWaits;
+        }
+        if let Some((targets, counts)) =
+            request.filler.site_targets().zip(self.by_site.get(&request.filler.id))
+            && targets.all.iter().any(|target| counts.within(&target.sites) < target.instances)
+        {
+            return Why::SitesFull;
         }
         if has < request.filler.min_instances().max(1) && view.has(Feature::Rollouts) {
             let mut fit = |pool| {

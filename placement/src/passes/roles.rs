@@ -169,8 +169,9 @@ impl Attempt<'_, '_> {
             level: domain.level,
             name: draft.index().domain(domain).name.clone(),
         };
-        *spec.shape.nodes.within =
-            self.domain.filter(|_| self.members.is_bound(role)).map(within).map(Box::new);
+        if let Some(domain) = self.domain.filter(|_| self.members.is_bound(role)) {
+            *spec.shape.nodes.within = Some(Box::new(within(domain)));
+        }
         spec.shape
             .nodes
             .exclude

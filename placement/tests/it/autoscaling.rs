@@ -12,7 +12,7 @@ use crate::world::{World, gang};
 const IDLE_S: u64 = 20;
 
 /// A filler whose instances serve four requests at once.
-fn served(name: &str, model: &str, min: u32, max: u32) -> FillerSpec {
+pub(crate) fn served(name: &str, model: &str, min: u32, max: u32) -> FillerSpec {
     let mut spec = FillerSpec { name: name.into(), ..web("a", min, max) };
     let autoscale = Some(Autoscale { idle_ms: IDLE_S * 1_000 });
     *spec.serving.serve = Some(Serve {

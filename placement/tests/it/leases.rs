@@ -33,6 +33,7 @@ pub(crate) fn ask(kind: LeaseKind, nodes: u32, minutes: u64) -> Inquiry {
         begin: Begin::Now,
         windows: Windows::once(0, minutes * MINUTE_MS),
         max_micros: None,
+        site: None,
     }
 }
 

@@ -87,6 +87,9 @@ impl<'a> Seen<'a> {
             }
             Decision::MakeRoom { filler, victims, .. } => self.room(*filler, victims),
             Decision::Swap { job, places, victims, .. } => self.swap(*job, places, victims),
+            Decision::Shed(_) | Decision::Relocate(_) => {
+                panic!("{decision:?} is not modeled; use `World::pass`")
+            }
             Decision::Recall { job, .. } => self.once(*job),
             Decision::Replica(decision) => panic!("{decision:?} concerns no job with roles"),
             Decision::Spare { job, nodes } => nodes.iter().for_each(|node| self.spare(*job, *node)),

@@ -416,6 +416,7 @@ impl World {
             },
             windows: Windows::once(0, term_ms),
             max_micros: None,
+            site: None,
         };
         let order = quote(&self.cluster, &inquiry).quote.ok()?.order;
         let bought = self.trade(Trade::Buy(Order { tenant: HOURLY_BUYER.into(), ..order }));

@@ -7,6 +7,7 @@ mod generate;
 mod guests;
 mod picture;
 mod sim;
+mod sites;
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
@@ -33,7 +34,15 @@ const GUARANTEE: &str = "a borrower's head blocks no covered job";
 const GUESTS: &str = "guest nodes delay no job";
 const ONLY_FILLERS: &str = "guest nodes have only unprotected fillers";
 const WARM_UP: &str = "an instance's warm-up fits into its guest's visit";
-const TWINS: [&str; 13] = [
+const POWER: &str = "a power limit delays no training";
+const WITHIN_POWER: &str = "no preemptible work starts above a power limit";
+const SHED: &str = "only preemptible work is shed, with its whole notice";
+const HOME: &str = "a job restarts in its site";
+const TWINS: [&str; 17] = [
+    POWER,
+    WITHIN_POWER,
+    SHED,
+    HOME,
     FILLERS,
     SPOT,
     ONE_ROLE,
@@ -80,6 +89,7 @@ fn twins_catch_planted_bugs() {
         (Bug::QueuesByName, NAMES),
         (Bug::GuestRunsJobs, ONLY_FILLERS),
         (Bug::GuestEndIgnored, WARM_UP),
+        (Bug::PowerIgnored, WITHIN_POWER),
     ] {
         rowen_planted::choose(Some(bug));
         let catches = |seed| run(seed, &mut Pairs::default()).report.violations.contains_key(kind);

@@ -219,6 +219,7 @@ impl Workload {
             begin: if kind == LeaseKind::Reserved { Begin::At(start_ms) } else { Begin::Now },
             windows: Windows::once(0, self.pick(&[5, 15, 600]) * MINUTE_MS),
             max_micros: None,
+            site: None,
         }
     }
 

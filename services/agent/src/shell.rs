@@ -545,6 +545,7 @@ impl Shell {
                 progress: self.tasks.monitor(&self.core, self.disk.blocked_ms(now), now),
                 disk: Some(self.disk.status(now)),
                 throttled_gpus: self.tasks.meters.throttled(now),
+                gpu_watts: self.tasks.meters.gpu_watts(now),
                 lacks_witnesses: self.witnesses.lacks_majority(),
                 testimony,
                 monitors_gpus: self.monitor.is_attached(),

@@ -21,6 +21,7 @@ mod models;
 mod node;
 mod overview;
 mod playground;
+mod power;
 mod prices;
 mod queue_form;
 mod queues;

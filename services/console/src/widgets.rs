@@ -69,7 +69,7 @@ pub(crate) fn badge(state: &str) -> Markup {
         "not tripped" | "current" | "running" | "up" | "ready" | "active" | "in service"
         | "healthy" | "proven" | "open" => "good",
         "tripped" | "critical" | "fault" | "needs operator" | "failed" | "down" | "lost"
-        | "unreachable" | "unavailable" | "faulty" | "suspended" => "bad",
+        | "unreachable" | "unavailable" | "faulty" | "suspended" | "exceeded" => "bad",
         "completed" | "ended" | "exited" | "cancelled" | "revoked" | "expired" | "idle"
         | "returned" => "plain",
         _ => "wait",

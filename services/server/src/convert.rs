@@ -45,8 +45,8 @@ pub(crate) use calendar::{
     check_inventory_request, inventory_to_proto, reservation_spec_from_proto, reservation_to_proto,
 };
 pub(crate) use cluster::{
-    changed_timing, cluster_to_proto, job_counts, replicas_to_proto, timing_from_proto,
-    timing_to_proto,
+    changed_timing, cluster_to_proto, job_counts, replicas_to_proto, site_settings,
+    timing_from_proto, timing_to_proto,
 };
 pub(crate) use control::{change_from_proto, usage_to_proto};
 pub(crate) use filler::{endpoint, filler_to_proto, instance_state, routable, withdrawal_ms};

@@ -23,6 +23,7 @@ mod leader;
 mod maintenance;
 mod market;
 mod monitoring;
+mod power;
 mod problems;
 mod questions;
 mod rehearsal;

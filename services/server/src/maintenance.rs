@@ -94,6 +94,10 @@ impl Upkeep {
             restore_wait_ms: liveness::restore_wait_ms(view),
             awaited: view
                 .awaited_nodes()
+                .filter({
+                    let is_reported = rowen_state::SiteRules::in_unreachable_site(view);
+                    move |node| !is_reported(node.id)
+                })
                 .map(|node| node.name.clone())
                 .filter(|name| !missing.contains(name))
                 .collect(),

@@ -10,11 +10,12 @@ mod nvlink_domains;
 mod ports;
 pub(crate) mod replicas;
 mod serving;
+mod sites;
 pub(crate) mod waits;
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
-use rowen_state::{Cluster, Duty, FillerState, Liveness, Node};
+use rowen_state::{Cluster, Duty, FillerState, Liveness, Node, SiteRules};
 use rowen_topology::hostlist;
 use rowen_views::words;
 
@@ -103,7 +104,9 @@ fn withhold_forget(failures: &[Problem], tasks: &mut [Problem]) {
 /// The failures that follow from the replicated state. This visits all nodes.
 fn of_state(view: &Cluster, expired: &BTreeSet<String>) -> Vec<Problem> {
     [
+        sites::unreachable(view),
         of_nodes(view, expired),
+        sites::of_power(view),
         of_fillers(view),
         serving::of_updates(view),
         of_buyers(view),
@@ -140,9 +143,14 @@ fn of_nodes(view: &Cluster, expired: &BTreeSet<String>) -> Vec<Problem> {
         Kind::FaultyParts
             .problem(format!("{count}: {}", words::shortened(&parts.join(", "), LIST_CHARS)))
     });
+    let is_reported = SiteRules::in_unreachable_site(view);
     let all = [
         certificates::of_nodes(expired, LIST_CHARS),
-        nodes(Kind::NodeDown, &|node| is_down(view, node), "down or unreachable"),
+        nodes(
+            Kind::NodeDown,
+            &|node| is_down(view, node) && !is_reported(node.id),
+            "down or unreachable",
+        ),
         nodes(
             Kind::NodeWithoutAgent,
             &|node| node.liveness == Liveness::Unknown && !node.is_guest(),

@@ -146,6 +146,7 @@ impl Cluster {
         self.check_larger_minimum(&job.spec, &spec)?;
         // The limits for users' specs do not apply to a member, and its job has been checked.
         if job.member_index().is_none() {
+            *spec.shape.nodes.within = None; // Only apply can set the site.
             spec.validate()?;
         }
         self.check_conditions(job, settings, &spec)?;
@@ -291,6 +292,9 @@ impl Cluster {
             job.mailed.remove(crate::MailEvent::InvalidDependency);
         }
         job.spec = Arc::new(spec);
+        if settings.any_site.is_some() {
+            crate::SiteRules::pin(self, id);
+        }
         self.withdraw_warning(id);
         self.list_job(id);
         for node in self.nodes_of(self.jobs.get(id).expect("looked up above")) {
@@ -378,6 +382,7 @@ fn with(job: &Job, settings: &Settings) -> JobSpec {
     }
     spec.queue = settings.queue.clone().unwrap_or(spec.queue);
     spec.priority = settings.priority.unwrap_or(spec.priority);
+    *spec.control.any_site = settings.any_site.unwrap_or(*spec.control.any_site);
     if let Some((array, tasks)) = spec.control.array.as_mut().zip(*settings.throttle) {
         array.at_once = (tasks > 0).then_some(tasks);
     }

@@ -5,7 +5,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use rowen_topology::{FabricRecord, NodeRecord};
 
 use super::Answer;
-use crate::{Cluster, FieldError, Node, NodeId, Outcome, Problem, Refusal, Replan, Reply};
+use crate::{
+    Cluster, FieldError, Node, NodeId, Outcome, Problem, Refusal, Replan, Reply, SiteRules,
+};
 
 impl Cluster {
     pub(super) fn set_fabric(&mut self, record: &FabricRecord, outcome: &mut Outcome) -> Answer {
@@ -52,6 +54,7 @@ impl Cluster {
             self.nodes.insert(id, node);
         }
         let new: BTreeSet<String> = wanted.into_keys().map(str::to_owned).collect();
+        let had_sites = SiteRules::apply_to(self);
         self.fabric = record.clone().into();
         self.rebuild_for_fabric();
         if let Some(id) = self.crowded()
@@ -62,6 +65,9 @@ impl Cluster {
         }
         self.reseat();
         self.forget_parts(&new);
+        if had_sites || SiteRules::apply_to(self) {
+            SiteRules::pin_all(self);
+        }
         outcome.replan = Replan::All;
         Ok(Reply::Done)
     }

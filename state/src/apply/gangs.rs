@@ -79,6 +79,9 @@ impl Cluster {
         }
         self.meter_start(id, &bound);
         self.bind(bound, outcome);
+        if crate::SiteRules::apply_to(self) {
+            crate::SiteRules::pin(self, id);
+        }
         self.set_job_state(id, JobState::Starting);
         self.say(id, Note::Bound { attempt, why: why.clone() }, outcome);
         self.mail(id, MailEvent::Begin, outcome);

@@ -148,6 +148,7 @@ impl Cluster {
         let value_micros = self.set_spare(scaling, measured.or(known));
         let filler = self.fillers.get_mut(id).expect("looked up above");
         *filler.autoscaled = Autoscaled { wanted: Some(scaling.wanted), value_micros };
+        filler.sites.clone_from(&scaling.sites);
         let wanted = filler.max_instances();
         if wanted != before {
             self.tell_filler(id, Happened::Autoscaled { wanted }, outcome);

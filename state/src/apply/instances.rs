@@ -53,6 +53,11 @@ impl Cluster {
             return Err(Misfit::FillerFull(id));
         }
         self.check_instance(id, &spec, places)?;
+        if super::power::shortage(self, places, spec.resources.taken_milli()).is_some()
+            && has.of(revision) >= self.market.reserved_instances(filler)
+        {
+            return Err(Misfit::PowerLimit);
+        }
         has.add(revision);
         let port = spec.serving.gang.and_then(|_| self.unused_port(places));
         let epoch = self.epoch();

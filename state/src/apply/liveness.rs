@@ -56,6 +56,7 @@ impl Cluster {
     /// Handles an agent's connection or reconnection, and reconciles its reported tasks with the state.
     pub(super) fn node_up(&mut self, report: &NodeReport, outcome: &mut Outcome) -> Answer {
         self.may_come(report)?;
+        crate::SiteRules::await_site(self, report.node);
         let (now_ms, index, version) = (self.meta.now_ms, self.meta.applied, self.meta.version);
         let node = self.nodes.get_mut(report.node).expect("may_come found it");
         let rebooted = !node.boot_id.is_empty() && node.boot_id != report.boot_id;
@@ -69,6 +70,9 @@ impl Cluster {
         (node.said_ms, node.came) = (report.said_ms, index);
         node.simulated = report.simulated;
         let was_down = std::mem::replace(&mut node.liveness, Liveness::Up) == Liveness::Lost;
+        let rejoins = node.witnessing.is_awaited
+            && node.duty != crate::Duty::Draining
+            && Feature::Sites.is_in(version);
         let witnessing = Arc::make_mut(&mut node.witnessing);
         if rebooted {
             // Agents discard the witnesses of an earlier boot. After a restore, the reboot may itself be long past.
@@ -94,6 +98,9 @@ impl Cluster {
         }
         if Feature::PartHealth.is_in(version) {
             self.gpus_seen(report.node, report.healthy, outcome);
+        }
+        if rejoins {
+            self.undrain_instances(report.node);
         }
         outcome.effects.push(Effect::Push(report.node));
         self.check_ssh_known(report, outcome);

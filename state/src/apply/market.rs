@@ -17,9 +17,9 @@ use std::sync::Arc;
 use super::Answer;
 use crate::{
     Absent, Adjustment, Buyer, BuyerId, BuyerSpec, Cluster, Counted, Fact, Feature, FieldError,
-    Lease, LeaseId, LeaseKind, LeasePhase, Ledger, NoSale, Order, Outcome, Price, Principal,
-    Problem, QUOTE_MS, Refusal, Reply, Since, Standing, Tariff, Trade, Windows, Wish,
-    cluster::clip, market::MAX_MICROS, rules,
+    Lease, LeaseId, LeaseKind, LeasePhase, Ledger, NoSale, Order, Outcome, PowerBudget, Price,
+    Principal, Problem, QUOTE_MS, Refusal, Reply, Since, SiteRules, Standing, Tariff, Trade,
+    Windows, Wish, cluster::clip, market::MAX_MICROS, rules,
 };
 
 const PRICES: usize = 16_384;
@@ -95,6 +95,13 @@ impl Cluster {
             )
             .into());
         };
+        if !price.site.is_empty() && self.fabric.nodes.iter().all(|node| node.site != *price.site) {
+            return Err(FieldError::invalid(
+                "site",
+                Problem::UnknownSite { site: clip(price.site.0.clone()) },
+            )
+            .into());
+        }
         if self.market.prices.len() >= PRICES {
             return Err(Refusal::too_many(Counted::Prices, PRICES));
         }
@@ -186,8 +193,14 @@ impl Cluster {
             return Err(NoSale::AllNotice.into());
         }
         let is_reserved = order.kind == LeaseKind::Reserved;
-        let lead_ms =
-            rules.hand_over_ms + if is_reserved { 0 } else { self.clear_ms(&order.nodes) };
+        let lead_ms = rules.hand_over_ms
+            + match order.kind {
+                LeaseKind::Reserved => 0,
+                LeaseKind::OnDemand => self.clear_ms(&order.nodes),
+                LeaseKind::Spot => {
+                    self.clear_ms(&order.nodes).max(super::power::spot_wait_ms(self, &order.nodes))
+                }
+            };
         let first_ms = if is_reserved { order.windows.first_ms } else { now_ms + lead_ms };
         let windows = Windows { first_ms, ..order.windows };
         if !(now_ms.saturating_sub(QUOTE_MS)..=now_ms).contains(&order.quoted_ms)
@@ -217,13 +230,20 @@ impl Cluster {
             return Err(NoSale::SoldOut.into());
         }
         self.check_room((model, order.kind), (&order.nodes, gpus), &span)?;
+        if order.kind == LeaseKind::Spot {
+            PowerBudget::for_spot(self)
+                .check_spot(&order.nodes, windows.end_ms().min(order.windows.end_ms()))?;
+        }
         let what = (model, order.kind, order.notice_ms);
-        let (_, amount_micros, _) = self.priced(what, gpus, order.windows, order.quoted_ms)?;
+        let site = SiteRules::common_site(self, order.nodes.iter().copied()).unwrap_or_default();
+        let (_, amount_micros, _) =
+            self.priced(what, site, gpus, order.windows, order.quoted_ms)?;
         if amount_micros != order.amount_micros {
             return Err(NoSale::OtherPrice.into());
         }
         // A lease that begins later than it was quoted may reach into hours with other prices.
-        let (tariffs, amount_micros, _) = self.priced(what, gpus, windows, order.quoted_ms)?;
+        let (tariffs, amount_micros, _) =
+            self.priced(what, site, gpus, windows, order.quoted_ms)?;
         check_credit(buyer, amount_micros)?;
         let firm_notice_ms = FIRM_NOTICE_MS.min(windows.duration_ms / 10);
         Ok(Lease {
@@ -271,14 +291,15 @@ impl Cluster {
     pub fn priced(
         &self,
         what: (&str, LeaseKind, u64),
+        site: &str,
         gpus: u32,
         windows: Windows,
         at_ms: u64,
     ) -> Result<Priced, NoSale> {
         let term_ms = windows.within(0, u64::MAX).map(|(from_ms, to_ms)| to_ms - from_ms).sum();
         let tariffs = match self.has(Feature::AnnouncedPrices) {
-            true => self.market.tariffs(what, windows, term_ms, at_ms),
-            false => vec![(0, Tariff::of(&self.market.prices_at(at_ms), what, term_ms))],
+            true => self.market.tariffs((what, site), windows, term_ms, at_ms),
+            false => vec![(0, Tariff::of(&self.market.prices_at(at_ms), what, site, term_ms))],
         };
         let (amount_micros, highest_micros) = self.checked_cost(&tariffs, gpus, windows)?;
         Ok((tariffs, amount_micros, highest_micros))
@@ -375,8 +396,12 @@ impl Cluster {
         let added = Windows::once(lease.end_ms(), more_ms);
         let added_span = Windows::once(lease.span().end_ms(), more_ms);
         self.check_room((&lease.model, lease.kind), (&lease.nodes, lease.gpus), &added_span)?;
+        if lease.kind == LeaseKind::Spot {
+            PowerBudget::for_spot(self).check_extension(&lease.nodes, windows.end_ms())?;
+        }
         let (tariffs, amount_micros, highest_micros) = self.priced(
             (&lease.model, lease.kind, notice_ms),
+            SiteRules::common_site(self, lease.nodes.iter().copied()).unwrap_or_default(),
             lease.gpus,
             added,
             self.meta.now_ms,

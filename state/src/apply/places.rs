@@ -290,6 +290,9 @@ impl Cluster {
 
     /// Why a pending placement that is clear cannot be bound.
     pub(super) fn hold_obstacle(&self, job: &Job, hold: &Hold) -> Option<Why> {
+        if let Some(shortage) = super::power::shortage_of_job(self, &job.spec, &hold.places) {
+            return Some(Why::PowerLimit(shortage.into()));
+        }
         let id = job.id;
         let unfit = hold.places.iter().find_map(|place| {
             let node = self.nodes.get(place.node)?;

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use super::{Answer, instances::Shortfall};
+use super::{Answer, instances::Shortfall, power};
 use crate::{
     AllocationId, Cluster, Decision, Feature, FillerId, Headcount, Hold, JobId, JobState, Misfit,
     NodeId, Note, Outcome, Owner, Place, Plan, Rejected, Reply, Revision, StopReason, Why,
@@ -12,11 +12,24 @@ use crate::{
 impl Cluster {
     pub(super) fn commit_plan(&mut self, plan: &Plan, outcome: &mut Outcome) -> Answer {
         let mut rejected = Vec::new();
-        let mut headcounts = BTreeMap::new();
+        let (mut headcounts, before) = (BTreeMap::new(), self.power().clone());
         for (at, decision) in plan.decisions.iter().enumerate() {
             if let Err(why) = self.decide(decision, &mut headcounts, outcome) {
                 rejected.push(Rejected { decision: at as u32, why });
             }
+        }
+        // Training starts regardless of the limits, and the next plan sheds other work for it.
+        let is_over = |draw: &crate::DomainDraw| {
+            draw.limit_at(self, self.meta.now_ms)
+                .is_some_and(|limit| draw.now_mw > limit.watts * 1_000)
+        };
+        if self
+            .power()
+            .iter()
+            .zip(before.iter())
+            .any(|(new, old)| new.staying_mw > old.staying_mw && is_over(new))
+        {
+            outcome.replan = crate::Replan::All;
         }
         let accepted = (plan.decisions.len() - rejected.len()) as u32;
         if !self.has(Feature::StructuredReasons) {
@@ -41,6 +54,15 @@ impl Cluster {
                 Revision::Present
             }
         };
+        if let Decision::Start { job, places, .. } = decision
+            && !self.power().is_empty()
+            && self
+                .jobs
+                .get(*job)
+                .is_some_and(|job| power::shortage_of_job(self, &job.spec, places).is_some())
+        {
+            return Err(Misfit::PowerLimit);
+        }
         match decision {
             Decision::Start { job, places, why } if self.has_roles(*job) => {
                 self.start_members(*job, places, why, outcome)?;
@@ -91,6 +113,11 @@ impl Cluster {
             }
             Decision::Recall { job, places, victims } => {
                 self.recall(*job, places, victims, outcome)?
+            }
+            Decision::Shed(shedding) => shedding.apply(self, outcome)?,
+            Decision::Relocate(id) => {
+                self.instance_with_filler(*id).ok_or(Misfit::AllocationGone(*id))?;
+                self.drain_instance(*id, outcome);
             }
             Decision::Spare { job, nodes } => self.spare_nodes(*job, nodes)?,
             Decision::Move { job, places, victims, why } => {

@@ -106,7 +106,12 @@ impl Cluster {
         }
         let filler = self.fillers.get(id).expect("looked up above");
         for (instance, reason) in self.superfluous(filler) {
-            self.stop(instance, reason, outcome);
+            let is_open = |id| self.nodes.get(id).is_some_and(crate::Node::schedulable);
+            let is_relocated = reason == StopReason::NodeDrained
+                && self.has(Feature::Sites)
+                && crate::SiteRules::apply_to(self)
+                && self.allocations.get(instance).is_some_and(|one| one.nodes().all(is_open));
+            self.stop(instance, if is_relocated { StopReason::Relocated } else { reason }, outcome);
             outcome.replan = Replan::All;
         }
         self.tidy(id);
@@ -121,7 +126,14 @@ impl Cluster {
             return go;
         }
         let (mut present, mut earlier, mut drained) = (Vec::new(), Vec::new(), Vec::new());
-        for one in self.instances_of(filler).filter(|one| one.stop.is_none()) {
+        // An instance in a site that is cut off would get no notice, and would be killed when the site reconnects.
+        let survives_cuts = crate::SiteRules::survive_cuts(self);
+        let is_cut_off =
+            |id| survives_cuts && self.nodes.get(id).is_some_and(|node| node.witnessing.is_awaited);
+        for one in self
+            .instances_of(filler)
+            .filter(|one| one.stop.is_none() && !one.nodes().any(is_cut_off))
+        {
             let is_ready = filler.is_ready(one);
             match (one.service.drained_ms, filler.revision_of(one)) {
                 (Some(since_ms), _) if is_ready && now_ms < since_ms + filler.drain_limit_ms() => {
@@ -133,6 +145,10 @@ impl Cluster {
                 (None, _) => earlier.push(one),
             }
         }
+        filler
+            .site_targets()
+            .into_iter()
+            .for_each(|targets| targets.sort_by_need(self, &mut present));
         // If there are too many instances, the unready ones stop first, and then the newest.
         let mut keep = |all: &mut Vec<&Allocation>, count: usize, reason| {
             all.sort_by_key(|one| filler.is_ready(one) == planted(Bug::ScaleKeepsUnready));

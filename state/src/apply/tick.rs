@@ -6,7 +6,7 @@
 //! - Advances the repairs and probations of nodes, and starts idle checks.
 //! - Opens and closes calendar windows, and updates leased nodes.
 //! - Stops filler instances whose probes have failed for too long.
-//! - Drops the expired inputs of finished jobs, old revoked API keys and idle gateways.
+//! - Drops the expired inputs of finished jobs, old revoked API keys, idle gateways and ended power limits.
 //! - Moves closed token records to the billing store.
 
 use rowen_planted::{Bug, hash_order, planted};
@@ -30,6 +30,7 @@ impl Cluster {
         self.tick_leases(outcome);
         self.give_up_instances(outcome);
         self.tick_hosting();
+        crate::Power::tick(self);
         self.store_token_records(outcome);
         let begun = self.derived.begins.iter().take_while(|(at_ms, _)| *at_ms <= now_ms);
         self.derived.due.extend(begun.filter_map(|(_, id)| Some(self.jobs.get(*id)?.turn())));

@@ -39,6 +39,9 @@ impl Cluster {
             "this build supports cluster versions up to {READS_VERSION}, not {to}"
         );
         (version + 1..=to).for_each(|next| self.rise(next));
+        if self.is_new() && self.has(Feature::Sites) {
+            *self.meta.sites = crate::SiteRules::LOCAL;
+        }
         if self.is_new() && self.has(Feature::SaleRules) {
             *std::sync::Arc::make_mut(&mut self.market).rules.sales =
                 crate::SaleRules::recommended();

@@ -23,6 +23,12 @@ impl Cluster {
                 if self.nodes.get(*node).is_some_and(|node| node.liveness == Liveness::Up) {
                     self.mark_silent(*node, outcome);
                     self.witnessing_mut(*node).is_awaited = true;
+                    if crate::SiteRules::survive_cuts(self) {
+                        // They may still serve their own site, but the other sites need successors.
+                        let mut owners = self.nodes.get(*node).expect("looked up above").owners();
+                        owners.retain(|id| self.instance_with_filler(*id).is_some());
+                        owners.into_iter().for_each(|id| self.drain_instance(id, outcome));
+                    }
                 }
             }
         }

@@ -93,6 +93,8 @@ impl Command {
             Command::Visit(report) => format!("advance the visit of node {}", report.node),
             Command::Team(command) => command.summary(),
             Command::Partitions(command) => command.summary(),
+            Command::Sites(rules) => rules.summary(),
+            Command::Power(command) => command.summary(),
             Command::Idle(report) => format!("report job {} as idle", report.job),
             Command::MailSent(number) => format!("mail is sent up to {number}"),
             Command::Vouching(Vouching::SetEnabled(true)) => "turn witnesses on".into(),
@@ -145,6 +147,7 @@ fn job_change(change: &JobChange) -> String {
         exclude,
         nice,
         comment,
+        any_site,
         replicas,
     } = match change {
         JobChange::Cancel => return "cancel".into(),
@@ -171,6 +174,7 @@ fn job_change(change: &JobChange) -> String {
         exclude.as_ref().map(|names| format!("excluded nodes ({})", names.len())),
         nice.map(|nice| format!("nice {nice}")),
         comment.as_ref().map(|_| "comment".to_owned()),
+        any_site.map(|is_on| format!("any site {is_on}")),
         replicas
             .as_ref()
             .map(|range| format!("replicas {}={}-{}", range.role, range.min, range.max)),
@@ -182,7 +186,9 @@ fn trade(trade: &Trade) -> String {
     match trade {
         Trade::SetPrice(price) => {
             let (model, kind) = (&price.model, price.kind.as_str());
-            format!("set the {kind} price of {model} to {} micro-dollars", price.micros)
+            let site =
+                if price.site.is_empty() { String::new() } else { format!(" in {}", *price.site) };
+            format!("set the {kind} price of {model}{site} to {} micro-dollars", price.micros)
         }
         Trade::SetRules(rules) if rules.sales.is_closed => {
             "set the rules of the market, which is closed".into()

@@ -221,6 +221,9 @@ fn no_sale(why: NoSale) -> (&'static str, Value) {
             json!({ "above_micros": above_micros, "amount_micros": amount_micros }),
         ),
         NoSale::WindowsTooClose { gap_ms } => ("windows_too_close", json!({ "gap_ms": gap_ms })),
+        NoSale::PowerLimit { from_ms, until_ms } => {
+            ("power_limit", json!({ "from_ms": from_ms, "until_ms": until_ms }))
+        }
         NoSale::Voided => ("quote_voided", Value::Null),
         NoSale::Expired => ("quote_expired", Value::Null),
         NoSale::Taken => ("nodes_taken", Value::Null),

@@ -59,6 +59,8 @@ pub struct Filler {
     pub rollout: Box<Rollout>,
     /// The logged decisions of autoscaling.
     pub autoscaled: Since<4, Autoscaled>,
+    /// Where autoscaling last needed the instances. See [`Filler::site_targets`].
+    pub(crate) sites: Since<6, crate::SiteTargets>,
 }
 
 /// Unlike the set's own reader, that of a `Vec` does not trust the stored length when it reserves memory.
@@ -129,6 +131,7 @@ impl Filler {
             failure: None,
             rollout: Box::default(),
             autoscaled: Since::default(),
+            sites: Since::default(),
         }
     }
 
@@ -207,6 +210,12 @@ impl Filler {
             let each_ms = HOUR_MS / u64::from(per_h);
             self.calm_after(evictions, per_h, now_ms) > now_ms + HOUR_MS - each_ms
         })
+    }
+
+    /// Where its instances are needed, if it is autoscaled and its demand depends on the site.
+    pub fn site_targets(&self) -> Option<&crate::SiteTargets> {
+        Some(&*self.sites)
+            .filter(|sites| !sites.all.is_empty() && self.wanted_instances().is_some())
     }
 
     /// How many instances it may have now.

@@ -163,6 +163,11 @@ pub struct Headcount {
 }
 
 impl Headcount {
+    /// The instances that count for a revision.
+    pub fn of(self, revision: Revision) -> u32 {
+        if revision == Revision::Present { self.present } else { self.earlier }
+    }
+
     /// All of them.
     pub fn all(self) -> u32 {
         self.present + self.earlier

@@ -299,6 +299,10 @@ features! {
         Members,
         /// The GUIDs of ports are recorded, and each buyer that leases nodes can have a private InfiniBand partition.
         Partitions,
+        /// Witnesses and restarts can stay within a site, and prices and autoscaling can depend on the site.
+        Sites,
+        /// Sites and power domains can have limits in watts.
+        PowerLimits,
     }
 }
 

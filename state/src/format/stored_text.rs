@@ -111,6 +111,8 @@ impl Cluster {
             | Decision::StartWorkers { .. }
             | Decision::MakeRoom { .. }
             | Decision::Recall { .. }
+            | Decision::Shed(_)
+            | Decision::Relocate(_)
             | Decision::Replica(_)
             | Decision::StartInstance { .. }
             | Decision::Spare { .. } => {}

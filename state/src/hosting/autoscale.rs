@@ -4,6 +4,8 @@
 //! Demand changes several times a second and stays in the leader's memory. Only the decisions enter the log. A count
 //! rises at once, and falls only to the highest count that was needed during the filler's idle time.
 
+mod sites;
+
 use std::{
     cmp::Reverse,
     collections::{BTreeMap, VecDeque},
@@ -11,9 +13,10 @@ use std::{
 
 use serde::{Deserialize, Serialize};
 
+use self::sites::{Origin, SiteDemand};
 use crate::{
-    Batch, Cluster, Filler, FillerId, FillerState, HOUR_MS, Serve, Since, Spare, WHOLE_MILLI, Why,
-    jobs::spec::MAX_VALUE_MICROS, market::PICOS_PER_MICRO,
+    Batch, Cluster, Feature, Filler, FillerId, FillerState, HOUR_MS, Serve, Since, SiteRules,
+    SiteTargets, Spare, WHOLE_MILLI, Why, jobs::spec::MAX_VALUE_MICROS, market::PICOS_PER_MICRO,
 };
 
 /// A gateway's demand no longer counts when the gateway has not reported for this long.
@@ -38,10 +41,14 @@ pub struct Demand {
     pub rejected: u32,
     /// The price of the tokens that were served, in trillionths of a dollar.
     pub earned_picos: u64,
+    /// The site of the gateway, or empty if it has none.
+    pub site: String,
+    /// The sites that the requests' keys allow, or empty for all sites.
+    pub only_in: Vec<String>,
 }
 
 /// A decision about an autoscaled filler.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Scaling {
     /// The filler.
     pub filler: FillerId,
@@ -51,6 +58,8 @@ pub struct Scaling {
     pub value_micros: Option<u64>,
     /// The part of `wanted` that only batches need.
     pub spare: Since<5, Spare>,
+    /// Where the instances are needed.
+    pub sites: Since<6, SiteTargets>,
 }
 
 /// The recent demand for all models. A new leader starts with an empty one, and keeps each logged count for at least
@@ -61,6 +70,9 @@ pub struct Autoscaler {
     gateways: BTreeMap<String, (u64, Vec<Demand>)>,
     /// The highest load and the total earnings of each pool since the last decision.
     recent: BTreeMap<Pool, (Load, u128)>,
+    /// The highest load of each model from each origin since the last decision.
+    origins: BTreeMap<String, BTreeMap<Origin, Load>>,
+    sites: SiteDemand,
     meters: BTreeMap<String, Meter>,
     /// The needs of each filler without and with batches.
     fillers: BTreeMap<FillerId, [History; 2]>,
@@ -121,6 +133,8 @@ struct Member<'a> {
     available: u32,
     /// The number of requests that have been assigned so far.
     requests: u64,
+    /// Its targets, and the number of instances that meet them.
+    sites: (SiteTargets, u32),
 }
 
 impl Autoscaler {
@@ -137,16 +151,18 @@ impl Autoscaler {
     /// Returns the decisions that differ from the state. The caller logs them with [`crate::Hosting::Scale`].
     pub fn decide(&mut self, view: &Cluster, now_ms: u64) -> Vec<Scaling> {
         self.note_peaks(now_ms);
-        let recent = std::mem::take(&mut self.recent);
+        let (recent, mut origins) =
+            (std::mem::take(&mut self.recent), std::mem::take(&mut self.origins));
         let elapsed_ms = now_ms.saturating_sub(self.decided_ms.replace(now_ms).unwrap_or(now_ms));
         if !view.fillers().values().any(is_autoscaled) {
-            (self.meters, self.fillers, self.census) = Default::default();
+            (self.meters, self.fillers, self.census, self.sites) = Default::default();
             return Vec::new();
         }
         self.census.advance(view);
         let models = members_by_model(view, &self.census);
         self.meters.retain(|model, _| models.contains_key(model.as_str()));
         self.fillers.retain(|id, _| view.fillers().get(*id).is_some_and(is_autoscaled));
+        self.sites.fillers.retain(|id, _| self.fillers.contains_key(id));
         let mut decisions = Vec::new();
         for (model, mut members) in models {
             let pools = recent.range((model.to_owned(), None)..);
@@ -159,9 +175,26 @@ impl Autoscaler {
                 };
             }
             assign(&mut members, None, shared);
-            let batches =
-                view.runnable_batches().filter(|it| it.input.model == model && !self.lacks_store);
-            assign_batches(&mut members, batches);
+            let batches = || {
+                view.runnable_batches().filter(|it| it.input.model == model && !self.lacks_store)
+            };
+            assign_batches(&mut members, batches());
+            if view.has(Feature::Sites) && SiteRules::apply_to(view) {
+                let mut loads = Vec::from_iter(origins.remove(model).unwrap_or_default());
+                // A batch whose key is limited to sites would never use the spare instances elsewhere.
+                loads.extend(batches().filter_map(|batch| {
+                    let only_in = view
+                        .keys()
+                        .get(batch.key)
+                        .filter(|key| !key.sites.is_empty())?
+                        .sites
+                        .clone();
+                    let origin =
+                        Origin { tenant: Some(batch.tenant.clone()), site: String::new(), only_in };
+                    Some((origin, Load { active: 1, rejected: 0 }))
+                }));
+                self.sites.assign(view, &mut members, &loads, now_ms);
+            }
 
             let active: u64 = pools.iter().map(|(_, (load, _))| load.active).sum();
             let busy = active.min(members.iter().map(Member::ready_slots).sum());
@@ -178,16 +211,23 @@ impl Autoscaler {
     fn note_peaks(&mut self, now_ms: u64) {
         self.gateways.retain(|_, (at_ms, _)| now_ms < *at_ms + STALE_MS);
         let mut loads: BTreeMap<(&String, &Option<String>), Load> = BTreeMap::new();
+        let mut origins: BTreeMap<_, Load> = BTreeMap::new();
         for one in self.gateways.values().flat_map(|(_, demand)| demand) {
-            let load = loads.entry((&one.model, &one.tenant)).or_default();
-            load.active += u64::from(one.active);
-            load.rejected += u64::from(one.rejected);
+            loads.entry((&one.model, &one.tenant)).or_default().add(one);
+            origins.entry((&one.model, &one.tenant, &one.site, &one.only_in)).or_default().add(one);
         }
         for ((model, tenant), load) in loads {
-            let (peak, _) = self.recent.entry((model.clone(), tenant.clone())).or_default();
-            if load.requests() > peak.requests() {
-                *peak = load;
-            }
+            self.recent.entry((model.clone(), tenant.clone())).or_default().0.raise_to(load);
+        }
+        for ((model, tenant, site, only_in), load) in origins {
+            let origin =
+                Origin { tenant: tenant.clone(), site: site.clone(), only_in: only_in.clone() };
+            self.origins
+                .entry(model.clone())
+                .or_default()
+                .entry(origin)
+                .or_default()
+                .raise_to(load);
         }
     }
 
@@ -207,7 +247,8 @@ impl Autoscaler {
             history.need(if history.needs.is_empty() { logged } else { logged.min(1) }, now_ms);
         }
         history.need(member.interactive, now_ms);
-        let wanted = history.highest(idle_ms, now_ms);
+        let (sites, for_sites) = &member.sites;
+        let wanted = history.highest(idle_ms, now_ms).max(*for_sites);
         let wanted = wanted.clamp(settings.min_instances, settings.max_instances);
         if with_batches.needs.is_empty() && view.spare_instances(filler).instances > 0 {
             with_batches.need(filler.max_instances(), now_ms);
@@ -226,6 +267,7 @@ impl Autoscaler {
         };
         let value_micros = measured.map(|meter| meter.value_micros(member)).filter(differs);
         let is_news = wanted != logged
+            || *sites != *filler.sites
             || value_micros.is_some()
             || spare != view.spare_instances(filler)
             || (spare.is_running && filler.value_micros() > 0);
@@ -234,6 +276,7 @@ impl Autoscaler {
             wanted: total,
             value_micros,
             spare: Since(spare),
+            sites: Since(sites.clone()),
         })
     }
 }
@@ -260,6 +303,17 @@ impl Census {
 }
 
 impl Load {
+    fn add(&mut self, demand: &Demand) {
+        self.active += u64::from(demand.active);
+        self.rejected += u64::from(demand.rejected);
+    }
+
+    fn raise_to(&mut self, other: Load) {
+        if other.requests() > self.requests() {
+            *self = other;
+        }
+    }
+
     /// The number of concurrent requests to provide for. Rejections at most double it, because a client that retries in
     /// a loop is rejected many times for one request.
     fn requests(self) -> u64 {
@@ -320,7 +374,17 @@ impl<'a> Member<'a> {
         let is_stuck = has.staying < view.demanded_instances(filler)
             && !matches!(filler.reason, None | Some(Why::MakesRoom));
         let available = if is_stuck { has.staying } else { most };
-        Some(Member { filler, serve, has, count, interactive: 0, most, available, requests: 0 })
+        Some(Member {
+            filler,
+            serve,
+            has,
+            count,
+            interactive: 0,
+            most,
+            available,
+            requests: 0,
+            sites: Default::default(),
+        })
     }
 
     /// The number of requests that the ready instances serve at once.

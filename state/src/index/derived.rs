@@ -129,6 +129,7 @@ pub(crate) struct Derived {
     pub(crate) batch: Option<Batch>,
     pub(crate) market: Listed,
     pub(crate) keys: KeyIndex,
+    pub(crate) power: crate::PowerDraws,
     /// This hash and the next five values go into the state hash. They change together with the market, the fabric, the
     /// tokens, the usage, the tenants and the secrets.
     pub(crate) market_hash: u128,
@@ -150,6 +151,7 @@ impl Cluster {
         index.set_in_service(pos, count.schedulable);
         index.set_node(pos, count.free.into(), count.evictable.into());
         self.derived.rooms.set(pos, rows);
+        crate::PowerDraws::refresh(self, pos);
     }
 
     /// Updates the rooms after Kubernetes has changed the capacity of nodes, or the pods that they accept.
@@ -368,6 +370,7 @@ impl Cluster {
         for id in self.nodes.iter().map(|(id, _)| id).collect::<Vec<_>>() {
             self.refresh_index(id);
         }
+        self.derived.power = crate::PowerDraws::of(self);
     }
 }
 
@@ -428,6 +431,7 @@ impl Derived {
             gone_victims: OrdMap::new(),
             batch: None,
             keys: KeyIndex::default(),
+            power: Default::default(),
             fabric_hash: fabric_hash(fabric, version),
             access_hash: Access::default().hash(version),
             usage_digest: 0,

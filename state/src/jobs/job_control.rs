@@ -58,6 +58,8 @@ pub struct Control {
     pub roles: Since<5, Option<Arc<crate::Roles>>>,
     /// For a member of a job with roles, the name of its role. Only apply sets this.
     pub member_of_role: Since<5, Option<Box<str>>>,
+    /// The job can restart in another site than the one where it ran.
+    pub any_site: Since<6, bool>,
 }
 
 /// A signal for the tasks of a job.
@@ -148,6 +150,8 @@ pub struct Settings {
     pub comment: Since<5, Option<String>>,
     /// The number of replicas of one of its roles.
     pub replicas: Since<5, Option<Box<ReplicaRange>>>,
+    /// See [`Control::any_site`].
+    pub any_site: Since<6, Option<bool>>,
 }
 
 /// A new number of replicas.

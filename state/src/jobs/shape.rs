@@ -94,7 +94,7 @@ pub struct NodeFilter {
     pub only: BTreeSet<String>,
     /// The nodes with these names will not do. From version 3 on.
     pub exclude: BTreeSet<String>,
-    /// The domain of a member's job.
+    /// The domain of a member's job, or the site in which a job must restart.
     pub within: crate::Since<5, Option<Box<Within>>>,
     /// The class of pods that the nodes must accept.
     pub pod_class: crate::Since<5, Option<crate::PodClass>>,

@@ -93,6 +93,7 @@ impl Cluster {
             let tariff = Tariff::of(
                 &self.market.prices_at(self.meta.now_ms),
                 (model, LeaseKind::OnDemand, 0),
+                "",
                 0,
             );
             self.checked_cost(&[(0, tariff)], 1, day).map(drop)
@@ -186,7 +187,7 @@ impl Cluster {
             time.counted_ms = now_ms.min(midnight_ms);
             for (model, milli) in &time.in_use {
                 let tariff =
-                    Tariff::of(&market.prices_at(from_ms), (model, LeaseKind::OnDemand, 0), 0);
+                    Tariff::of(&market.prices_at(from_ms), (model, LeaseKind::OnDemand, 0), "", 0);
                 for ((_, price), ms) in tariff.split([(from_ms, time.counted_ms)].into_iter()) {
                     *time.used_us.entry((model.clone(), price)).or_default() +=
                         u128::from(*milli) * u128::from(ms);
@@ -234,7 +235,7 @@ impl Cluster {
         let span = (from_ms.max(time.from_ms), self.meta.now_ms);
         for task in attempt.tasks.iter().filter(|task| !task.released) {
             let model = &self.nodes.get(task.node).expect("a task is on a node").gpu_model;
-            let tariff = Tariff::of(&prices, (model, LeaseKind::OnDemand, 0), 0);
+            let tariff = Tariff::of(&prices, (model, LeaseKind::OnDemand, 0), "", 0);
             for ((_, price), ms) in tariff.split([span].into_iter()) {
                 if let Some(used_us) = time.used_us.get_mut(&(model.clone(), price)) {
                     *used_us = used_us

@@ -62,7 +62,7 @@ pub struct Discount {
     pub bp: u16,
 }
 
-/// A line of the price book. It is never changed. A later line with the same model, kind, notice and hours follows it.
+/// A line of the price book. It is never changed. A later line with the same model, kind, notice, hours and site follows it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Price {
     /// The GPU model.
@@ -84,6 +84,8 @@ pub struct Price {
     pub set_ms: Since<4, u64>,
     /// It corrects a mistake: earlier quotes for the same model and kind can no longer be bought.
     pub voids_quotes: Since<4, bool>,
+    /// If not empty, the price applies only to leases in this site, where it overrides the prices without a site.
+    pub site: Since<6, String>,
 }
 
 impl Price {
@@ -99,6 +101,7 @@ impl Price {
             discounts: Vec::new(),
             set_ms: Since(0),
             voids_quotes: Since(false),
+            site: Since::default(),
         }
     }
 
@@ -144,7 +147,7 @@ impl Market {
     /// Only the prices that had been announced by `known_ms` count.
     pub(crate) fn tariffs(
         &self,
-        what: (&str, LeaseKind, u64),
+        (what, site): ((&str, LeaseKind, u64), &str),
         windows: Windows,
         term_ms: u64,
         known_ms: u64,
@@ -155,7 +158,7 @@ impl Market {
                 && (&*price.model, price.kind, price.notice_ms) == what
         });
         let changes: BTreeSet<u64> = changes.map(|price| price.from_ms).collect();
-        let at = |at_ms| Tariff::of(&self.announced_for(at_ms, known_ms), what, term_ms);
+        let at = |at_ms| Tariff::of(&self.announced_for(at_ms, known_ms), what, site, term_ms);
         let mut tariffs = vec![(0, at(first_ms))];
         tariffs.extend(changes.into_iter().map(|at_ms| (at_ms, at(at_ms))));
         tariffs.dedup_by(|later, earlier| later.1 == earlier.1);
@@ -167,7 +170,8 @@ impl Market {
         let mut newest = BTreeMap::new();
         let applies = |(_, one): &(usize, &Price)| one.from_ms <= at_ms && *one.set_ms <= known_ms;
         for (at, price) in self.prices.iter().enumerate().filter(applies) {
-            let known = newest.entry((&price.model, price.kind, price.notice_ms, price.hours));
+            let known =
+                newest.entry((&price.model, price.kind, price.notice_ms, price.hours, &price.site));
             known
                 .and_modify(|known| *known = (price.from_ms, at).max(*known))
                 .or_insert((price.from_ms, at));
@@ -186,18 +190,25 @@ pub struct Tariff {
 }
 
 impl Tariff {
-    /// The tariff of a lease whose windows have `term_ms` together. `prices` are those of [`Market::prices_at`].
+    /// The tariff of a lease in `site` whose windows have `term_ms` together.
+    /// `prices` are those of [`Market::prices_at`].
     pub fn of(
         prices: &[&Price],
         (model, kind, notice_ms): (&str, LeaseKind, u64),
+        site: &str,
         term_ms: u64,
     ) -> Tariff {
         let fits = |price: &&&Price| {
             (&*price.model, price.kind, price.notice_ms) == (model, kind, notice_ms)
+                && (price.site.is_empty() || *price.site == site)
         };
         let at = |hour: usize| {
             let all = prices.iter().filter(fits).filter(|price| price.covers(hour as u8));
-            let Some(price) = all.max_by_key(|price| price.hours.is_some()) else { return (0, 0) };
+            let Some(price) =
+                all.max_by_key(|price| (!price.site.is_empty(), price.hours.is_some()))
+            else {
+                return (0, 0);
+            };
             let earned = price.discounts.iter().filter(|one| one.term_ms <= term_ms);
             let bp = u64::from(earned.map(|one| one.bp).max().unwrap_or(0));
             (price.micros, price.micros * (WHOLE_BP - bp) / WHOLE_BP)
@@ -256,12 +267,13 @@ mod tests {
             discounts,
             set_ms: Since(0),
             voids_quotes: Since(false),
+            site: Since::default(),
         }
     }
 
     fn tariff(prices: &[Price], at_ms: u64, term_ms: u64) -> Tariff {
         let market = Market { prices: prices.to_vec(), ..Market::default() };
-        Tariff::of(&market.prices_at(at_ms), ("H100", LeaseKind::Reserved, 0), term_ms)
+        Tariff::of(&market.prices_at(at_ms), ("H100", LeaseKind::Reserved, 0), "", term_ms)
     }
 
     #[test]

@@ -64,6 +64,17 @@ impl Throughput {
     }
 }
 
+impl super::Market {
+    /// How many of a filler's instances serve reserved throughput.
+    pub fn reserved_instances(&self, filler: &crate::Filler) -> u32 {
+        self.throughput
+            .iter()
+            .filter(|one| one.filler == filler.spec.name)
+            .map(|one| one.instances)
+            .sum()
+    }
+}
+
 impl Cluster {
     pub(crate) fn reserve_throughput(&mut self, new: &Throughput) -> Result<(), Refusal> {
         self.buyer_named(&new.tenant).ok_or_else(|| Absent::Buyer(clip(new.tenant.clone())))?;

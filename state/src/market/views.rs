@@ -19,7 +19,7 @@ impl Cluster {
     pub fn of_buyer(&self, buyer: BuyerId) -> Cluster {
         let listed = &self.derived.market;
         let mut own = Cluster::new(self.meta.incarnation);
-        own.meta = self.meta.clone();
+        own.meta = crate::Meta { power: Default::default(), ..self.meta.clone() };
         let leases = listed.promising.range((buyer, LeaseId(0))..=(buyer, LeaseId(u64::MAX)));
         let leases = leases.filter_map(|(_, id)| self.leases.get(*id));
         let mut nodes: BTreeSet<NodeId> = leases.flat_map(|lease| &lease.nodes).copied().collect();

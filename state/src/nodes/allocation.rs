@@ -169,6 +169,10 @@ pub enum StopReason {
     FailedTest,
     /// The Slurm job of its guest node ends.
     GuestLeaves,
+    /// A power limit leaves no watts for it.
+    PowerLimit,
+    /// Its filler needs the instance in another site.
+    Relocated,
 }
 
 impl StopReason {
@@ -240,7 +244,7 @@ pub struct Allocation {
 pub struct Service {
     /// Its readiness probe fails.
     pub failing: Option<Box<Failing>>,
-    /// Since then its node is drained, and it waits for its successor.
+    /// Since then it waits for its successor, because its node is drained or cut off, or another site needs it.
     pub drained_ms: Option<u64>,
     /// The queue whose guarantee protects this instance from preemption.
     pub guaranteed: Option<QueueId>,

@@ -34,6 +34,7 @@ impl Cluster {
                 node.gpus[ordinal as usize].held = holder;
             }
         }
+        crate::PowerDraws::refresh_all(self, places.iter().map(|place| place.node));
         self.touch_around(id, places.iter().map(|place| place.node));
     }
 

@@ -77,6 +77,7 @@ pub enum Misfit {
     FillerFull(FillerId),
     Leased(NodeId),
     WrongWorkers(FillerId),
+    PowerLimit,
 }
 
 impl fmt::Display for Misfit {
@@ -122,6 +123,7 @@ impl fmt::Display for Misfit {
             Misfit::GpusTaken(Place { node, gpus }) => {
                 write!(f, "GPUs {gpus:?} of node {node} are not free")
             }
+            Misfit::PowerLimit => write!(f, "the start would exceed a power limit"),
             Misfit::WrongWorkers(filler) => {
                 write!(f, "the nodes do not match the workers of filler {filler}")
             }

@@ -170,4 +170,7 @@ pub enum Problem {
     CapAndRole,
     PositiveRefund,
     RefundWithoutPayment,
+    EmptyPeriod,
+    UnknownPowerDomain { domain: String },
+    NoPowerRating { model: String },
 }

@@ -305,6 +305,13 @@ pub enum NoSale {
         /// The time that is needed.
         gap_ms: u64,
     },
+    /// A power limit during the term leaves too few watts for a spot lease.
+    PowerLimit {
+        /// The start of the limit.
+        from_ms: u64,
+        /// The end of its ramp, if it ends.
+        until_ms: Option<u64>,
+    },
 }
 
 impl From<NoSale> for Refusal {

@@ -481,6 +481,12 @@ pub enum Why {
     },
     /// The job's pods would exceed a ResourceQuota of their namespace.
     AwaitsQuota,
+    /// Starting would exceed a power limit.
+    PowerLimit(Box<crate::PowerShortage>),
+    /// The job was preempted because of a power limit.
+    Shed,
+    /// The sites in which a filler's demand is have no room.
+    SitesFull,
 }
 
 /// Why a job without GPUs finds no cores or memory.

@@ -281,7 +281,12 @@ impl JobSpec {
             labels: [&own.labels[..], shared].concat(),
             only: if own.only.is_empty() { of_job } else { own }.only.clone(),
             exclude: own.exclude.union(&of_job.exclude).cloned().collect(),
-            within: within.filter(|_| is_bound).cloned().map(Box::new).into(),
+            within: within
+                .or(of_job.within.as_deref())
+                .filter(|_| is_bound)
+                .cloned()
+                .map(Box::new)
+                .into(),
             ..own.clone()
         };
         let mut member = JobSpec {

@@ -99,6 +99,7 @@ checks! {
     EndedDerived "the index of ended jobs matches the state",
     GrowingDerived "the index of gangs that can grow matches the state",
     LackingDerived "the index of gangs with missing nodes matches the state",
+    PowerDerived "the planned power draw matches the state",
     MovableDerived "the index of movable gangs matches the state",
     ExclusiveDerived "the index of exclusive jobs matches the state",
     StoppingDerived "the index of stopping allocations matches the state",

@@ -168,6 +168,11 @@ const FAULTS: &[(Check, Fault)] = &[
     (Check::GrowingDerived, |c| {
         c.derived.growing.insert(JobId(1));
     }),
+    (Check::PowerDerived, |c| {
+        std::sync::Arc::make_mut(&mut c.meta.power)
+            .limits
+            .insert("site=lab".parse().unwrap(), Vec::new());
+    }),
     (Check::MovableDerived, |c| {
         c.derived.movable.insert(JobId(1));
     }),

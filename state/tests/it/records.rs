@@ -427,6 +427,8 @@ fn commands() -> Vec<(&'static str, Command)> {
         Command::Visit(_) => "visit",
         Command::Partitions(_) => "partitions",
         Command::Team(_) => "team",
+        Command::Sites(_) => "sites",
+        Command::Power(_) => "power",
         Command::MailSent(_) => "mail-sent",
         Command::Pods(_) => "pods",
         Command::ChangeFiller { .. } => "change-filler",

@@ -122,7 +122,11 @@ fn causes() -> Vec<Why> {
         AwaitsPods;
         PodFailed { exit_code: 3 };
         Idle { idle_s: 600 };
-        AwaitsQuota;
+        AwaitsQuota; Shed; SitesFull;
+        PowerLimit(Box::new(rowen_state::PowerShortage {
+            domain: "power=feed-a".parse().unwrap(),
+            limit: rowen_state::PowerLimit { name: "event".into(), watts: 6_000, start_ms: 0, end_ms: 1_800_000_000_000, ramp_ms: 600_000 },
+        }));
     };
     all.into_iter().chain(of_roles.into_iter().map(Why::Roles)).collect()
 }
@@ -190,6 +194,7 @@ fn refusals() -> Vec<Refusal> {
         Guaranteed { left_gpus: 8 }; Forecast { left_gpus: 8 }; Closed; TermTooShort { least_ms: 600_000 };
         TermTooLong { most_ms: 86_400_000 }; StartTooFar { most_ms: 90 * 86_400_000 };
         NeedsApproval { above_micros: 20_000_000, amount_micros: 29_360_000 }; Voided; WindowsTooClose { gap_ms: 120_000 };
+        PowerLimit { from_ms: 1_800_000_000_000, until_ms: None };
     };
     let refusals = every! { Refusal:
         OldText { kind: Code::Conflict, text: "filler chat is being removed".into() };

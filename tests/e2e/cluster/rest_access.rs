@@ -46,7 +46,7 @@ const POLICY: &[(&str, &str)] = &[
     ),
     (
         "viewer submitter auditor billing",
-        "get_status list_queues get_queue list_reservations get_inventory",
+        "get_status list_queues get_queue list_reservations get_inventory get_power",
     ),
     ("viewer submitter auditor", "get_node_history get_checks"),
     ("viewer submitter auditor", "list_nodes get_node list_fillers get_filler get_filler_events"),
@@ -57,7 +57,7 @@ const POLICY: &[(&str, &str)] = &[
     ("", "price_model withdraw_model ration_model reserve_throughput confirm_key restart_filler"),
     (
         "",
-        "repair_node test_node trust_node get_guests \
+        "repair_node test_node trust_node get_guests set_power_limit declare_power \
          cordon_node drain_node undrain_node set_queue remove_queue reserve_nodes cancel_reservation deploy_filler \
          scale_filler promote_filler roll_back_filler drain_filler remove_filler",
     ),
@@ -75,6 +75,8 @@ fn body(operation: &str) -> Value {
         "signal_job" => json!({"signal": "USR1"}),
         "scale_filler" => json!({"max_instances": 1}),
         "reserve_nodes" => json!({"name": "r", "nodes": "none", "duration": "1h"}),
+        "set_power_limit" => json!({"domain": "site=none", "limit": "1MW"}),
+        "declare_power" => json!({"gpu_model": "none", "host": "1kW"}),
         "get_quote" => json!({"gpus": 8, "duration": "1h"}),
         "buy_lease" | "preview_lease" => json!({"quote": "none"}),
         "extend_lease" => json!({"duration": "1h"}),

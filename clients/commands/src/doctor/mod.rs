@@ -10,3 +10,4 @@ pub(crate) mod node;
 pub(crate) mod replicas;
 pub(crate) mod report;
 pub(crate) mod search;
+pub(crate) mod sites;

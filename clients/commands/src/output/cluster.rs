@@ -58,7 +58,7 @@ pub(crate) fn show(view: &ClusterView, colour: bool) -> Printable {
                 },
             ),
         ),
-        ("Witnesses", if view.timing.witnesses { "on" } else { "off" }.to_owned()),
+        ("Witnesses", witnesses(view.timing.witnesses, view.timing.sites)),
         ("Version", format!("{}, cluster version {}", view.version, view.cluster_version)),
     ];
     let replicas = columns(&head, view.replicas.iter().map(row).collect(), colour);
@@ -87,6 +87,19 @@ fn redundancy(view: &ClusterView) -> Option<String> {
             voters - 1
         )
     })
+}
+
+/// Whether witnesses are on, with the settings for sites if there are several.
+pub(crate) fn witnesses(is_on: bool, sites: Option<rowen_api::v1::SiteSettings>) -> String {
+    let word = |value| if value == Some(true) { "on" } else { "off" };
+    let sites = sites.filter(|sites| sites.count > 1).map(|sites| {
+        format!(
+            " (local witnesses {}, local restarts {})",
+            word(sites.local_witnesses),
+            word(sites.local_restarts)
+        )
+    });
+    format!("{}{}", word(Some(is_on)), sites.unwrap_or_default())
 }
 
 #[cfg(test)]

@@ -34,7 +34,10 @@ pub(crate) fn show(view: &InventoryView, style: Style) -> Printable {
         "There is no forecast yet because there is less than a day of job history. \
          Only GPUs that are reserved or requested by queued jobs are excluded."
     };
-    paragraphs(tables.chain([format!("Assumes a grace period of {notice}. {by}").into()]))
+    paragraphs(tables.chain([
+        super::power::limits(&view.power_limits, style.colour),
+        format!("Assumes a grace period of {notice}. {by}").into(),
+    ]))
 }
 
 fn table(offers: &[OfferView], Style { wide, colour }: Style) -> Printable {
@@ -44,27 +47,33 @@ fn table(offers: &[OfferView], Style { wide, colour }: Style) -> Printable {
         "nvlink" => "NVLINK DOMAINS".to_owned(),
         shape => format!("{}S", shape.to_uppercase()),
     }));
+    let is_limited = offers.iter().any(|offer| offer.powered_gpus.is_some());
+    header.extend(is_limited.then(|| "GPUS WITH POWER".to_owned()));
     header.extend(["FORECAST".to_owned(), "RELIABILITY".to_owned()]);
     if wide {
         header.extend(["MISSED BY".to_owned(), "UNCLAIMED".to_owned()]);
     }
-    let row = |offer: &OfferView| {
-        let mut row = vec![number(duration_text(offer.for_ms))];
-        row.extend(offer.shapes.iter().map(|one| number(one.likely)));
-        let said = |text: &dyn Fn(&ForecastView) -> String| -> Value {
-            number(offer.forecast.as_ref().map_or_else(|| "-".to_owned(), text))
+    let row =
+        |offer: &OfferView| {
+            let mut row = vec![number(duration_text(offer.for_ms))];
+            row.extend(offer.shapes.iter().map(|one| number(one.likely)));
+            row.extend(is_limited.then(|| {
+                number(offer.powered_gpus.map_or("all".to_owned(), |gpus| gpus.to_string()))
+            }));
+            let said = |text: &dyn Fn(&ForecastView) -> String| -> Value {
+                number(offer.forecast.as_ref().map_or_else(|| "-".to_owned(), text))
+            };
+            row.push(said(&|one| one.most_gpus.to_string()));
+            row.push(said(&|one| match one.trials {
+                0 => "-".to_owned(),
+                trials => format!("{}/{trials}", one.held),
+            }));
+            if wide {
+                row.push(said(&|one| one.short_gpus.to_string()));
+                row.push(number(offer.shapes.first().map_or(0, |gpus| gpus.open)));
+            }
+            row
         };
-        row.push(said(&|one| one.most_gpus.to_string()));
-        row.push(said(&|one| match one.trials {
-            0 => "-".to_owned(),
-            trials => format!("{}/{trials}", one.held),
-        }));
-        if wide {
-            row.push(said(&|one| one.short_gpus.to_string()));
-            row.push(number(offer.shapes.first().map_or(0, |gpus| gpus.open)));
-        }
-        row
-    };
     let header: Vec<&str> = header.iter().map(String::as_str).collect();
     columns(&header, offers.iter().map(row).collect(), colour)
 }

@@ -5,7 +5,7 @@ use rowen_views::{ControlView, UsageView};
 use super::words::{self, span};
 
 /// The lifecycle settings on a job's detail page.
-pub(super) fn control_pairs(control: &ControlView) -> [(&'static str, String); 9] {
+pub(super) fn control_pairs(control: &ControlView) -> [(&'static str, String); 10] {
     let is_stated = control.preemptible || control.never_preemptible;
     [
         ("Array", control.array.clone()),
@@ -19,6 +19,7 @@ pub(super) fn control_pairs(control: &ControlView) -> [(&'static str, String); 9
             "Preemptible",
             is_stated.then(|| if control.preemptible { "yes" } else { "no" }.to_owned()),
         ),
+        ("Restarts in", control.any_site.then(|| "any site".to_owned())),
         ("Requeue", control.no_requeue.then(|| "no".to_owned())),
     ]
     .map(|(name, value)| (name, value.unwrap_or_default()))

@@ -28,7 +28,11 @@ fn hours(price: &Price) -> String {
 
 /// `price set`.
 pub(crate) fn price_set(price: &Price) -> String {
-    let what = format!("{} ({})", price.gpu_model, kind(&price.kind, price.notice_ms));
+    let what = format!(
+        "{} ({})",
+        rowen_views::words::priced_gpus(price),
+        kind(&price.kind, price.notice_ms)
+    );
     let within = price.hours.map_or(String::new(), |_| format!(" in the hours {}", hours(price)));
     let from = some(price.from_unix_ms).map_or("now on".into(), moment::both);
     let discounts = price.discounts.iter().map(|one| {
@@ -76,7 +80,7 @@ pub(super) fn prices(prices: &[Price], colour: bool) -> Printable {
     };
     let row = |price: &Price| {
         vec![
-            word(&price.gpu_model),
+            word(rowen_views::words::priced_gpus(price)),
             word(kind(&price.kind, price.notice_ms)),
             word(hours(price)),
             number(some(price.gpu_hour_micros).map_or("not sold".into(), money)),

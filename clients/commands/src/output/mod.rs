@@ -34,6 +34,7 @@ pub(crate) mod market;
 pub(crate) mod model;
 pub(crate) mod node;
 pub(crate) mod plan;
+pub(crate) mod power;
 mod progress;
 pub(crate) mod queue;
 pub(crate) mod quote;

@@ -69,7 +69,12 @@ pub(crate) fn quoted(quoted: &GetQuoteResponse, colour: bool) -> Printable {
         Printable::lines([head.to_owned()].into_iter().chain(others))
     };
     let network = if quoted.shares_network { SHARED } else { PRIVATE };
-    paragraphs([first, others, quoted.quote.as_ref().map_or("", |_| network).into()])
+    paragraphs([
+        first,
+        others,
+        quoted.quote.as_ref().map_or("", |_| network).into(),
+        quoted.power_limit.as_str().into(),
+    ])
 }
 
 fn one(quote: &Quote, colour: bool) -> Printable {

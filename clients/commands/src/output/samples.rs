@@ -463,6 +463,7 @@ pub(crate) fn inventory() -> GetInventoryResponse {
         let forecast = Forecast { most_gpus, trials: 168, held: 168 - hours as u32, short_gpus: 8 };
         Offer {
             for_ms: hours * HOUR_MS,
+            powered_gpus: None,
             shapes: shapes.map(shape).collect(),
             forecast: (most_gpus > 0).then_some(forecast),
         }
@@ -479,6 +480,7 @@ pub(crate) fn inventory() -> GetInventoryResponse {
     let young = vec![offer(1, [(64, 64), (8, 8), (2, 2)], 0), offer(24, [(0, 0); 3], 0)];
     GetInventoryResponse {
         surplus: vec![surplus("H100", known), surplus("H200", young)],
+        power_limits: Vec::new(),
         unix_ms: NOW_MS,
         index: 42,
     }

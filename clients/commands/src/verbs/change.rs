@@ -42,6 +42,9 @@ pub(crate) struct SetArgs {
     /// New number or range of replicas for a role, such as train=4 or train=2-8.
     #[arg(long, value_name = "ROLE=MIN[-MAX]", value_parser = rowen_spec::replica_range, group = "settings")]
     replicas: Option<ReplicaRange>,
+    /// Let the job restart in another site than the one where it ran; --any-site=false reverses this.
+    #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true", group = "settings")]
+    any_site: Option<bool>,
     /// Filters that select active jobs instead of IDs. Without --user, they match only the caller's jobs.
     #[command(flatten)]
     choice: SetChoiceArgs,
@@ -74,7 +77,8 @@ pub(super) async fn release(session: &mut Session, args: JobIdsArgs) -> Outcome 
 
 /// `job set`.
 pub(super) async fn set(session: &mut Session, args: SetArgs) -> Outcome {
-    let SetArgs { ids, priority, time_limit, queue, name, throttle, replicas, choice } = args;
+    let SetArgs { ids, priority, time_limit, queue, name, throttle, replicas, any_site, choice } =
+        args;
     let settings = Change::Set(JobSettings {
         name,
         queue,
@@ -82,6 +86,7 @@ pub(super) async fn set(session: &mut Session, args: SetArgs) -> Outcome {
         time_limit,
         throttle,
         replicas,
+        any_site,
         ..Default::default()
     });
     bulk::apply(session, JobIdsArgs { ids, choice: choice.into() }, Action::new(settings)).await

@@ -53,7 +53,7 @@ pub(crate) enum ClusterVerb {
     /// Transfer leadership to another replica, and wait until it leads.
     #[command(after_help = "Example:\n  rowen cluster transfer-leader --to 2")]
     TransferLeader(TransferArgs),
-    /// Change the cluster's heartbeat timeout, heartbeat interval, kill time or use of witnesses.
+    /// Change the cluster's heartbeat timeout, heartbeat interval, kill time, witnesses or site failover.
     ///
     /// Settings that you omit keep their current values.
     #[command(after_help = "Example:\n  rowen cluster set-timing --node-lease 30s --heartbeat 3s")]
@@ -258,7 +258,7 @@ async fn set_timing(session: &mut Session, args: TimingRequest) -> Outcome {
         view.heartbeat_ms,
         view.kill_ms,
         view.drift_ppm,
-        if view.witnesses { "on" } else { "off" }
+        crate::output::cluster::witnesses(view.witnesses, view.sites)
     );
     session.done(&view, &text)
 }

@@ -52,6 +52,7 @@ pub(crate) mod model;
 pub(crate) mod node;
 mod one_by_one;
 pub(crate) mod port_forward;
+pub(crate) mod power;
 pub(crate) mod price;
 pub(crate) mod queue;
 pub(crate) mod quote;
@@ -121,6 +122,7 @@ pub(crate) fn run(args: RowenArgs) -> Outcome {
         Verb::Import(verb) => import_slurm::run(global, verb),
         Verb::Filler(verb) => filler::run(global, verb),
         Verb::Calendar(args) => client(global, async |s| calendar::run(s, args).await),
+        Verb::Power(args) => client(global, async |s| power::run(s, args).await),
         Verb::Inventory(args) => client(global, async |s| inventory::run(s, args).await),
         Verb::Report(args) => client(global, async |s| usage_report::run(s, args).await),
         Verb::Offers(args) => client(global, async |s| quote::offers(s, args).await),

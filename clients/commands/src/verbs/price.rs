@@ -14,7 +14,7 @@ use crate::output::{market as output, model};
 pub(crate) enum PriceVerb {
     /// Add a price.
     ///
-    /// The new price supersedes the previous one with the same model, kind, grace period and hours. Existing leases
+    /// The new price supersedes the previous one with the same model, kind, grace period, hours and site. Existing leases
     /// keep their prices. For the prices of hosted models, use `rowen model price`.
     #[command(after_help = "Example:\n  rowen price set H100 --kind on-demand --per-gpu-hour 3.67")]
     Set(PriceRequest),

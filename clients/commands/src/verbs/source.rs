@@ -70,6 +70,9 @@ pub(crate) struct JobSource {
     /// Keep running this much longer on a node that is cut off, if the queue allows it [default: 0s]
     #[arg(long, value_name = "TIME")]
     tolerance: Option<String>,
+    /// Let the job restart in another site than the one where it ran.
+    #[arg(long)]
+    any_site: bool,
     /// Restart the job after this long without output, a checkpoint or a heartbeat from any worker [default: never]
     #[arg(long, value_name = "TIME")]
     progress_timeout: Option<String>,
@@ -288,6 +291,7 @@ fn overrides(args: &JobSource) -> Vec<(&'static str, Value)> {
     put("topology.required", args.required.clone().map(Value::from));
     put("time_limit", args.time_limit.clone().map(Value::from));
     put("signal", args.signal.clone().map(Value::from));
+    put("any_site", args.any_site.then_some(Value::from(true)));
     put("tolerance", args.tolerance.clone().map(Value::from));
     put("progress.timeout", args.progress_timeout.clone().map(Value::from));
     put("progress.diagnostic", args.progress_diagnostic.clone().map(Value::from));

@@ -28,12 +28,28 @@ pub struct TimingRequest {
     /// Whether nodes vouch for each other, so that tasks keep running during a control plane outage [new clusters: on]
     #[arg(long, value_name = "on|off", value_parser = clap::builder::BoolishValueParser::new(), hide_possible_values = true)]
     witnesses: Option<bool>,
+    /// Whether witnesses are in their node's site [new clusters: on]
+    ///
+    /// If on, a site that is cut off keeps running its jobs, and a dead site does not fail over by itself.
+    #[arg(long, value_name = "on|off", value_parser = clap::builder::BoolishValueParser::new(), hide_possible_values = true)]
+    local_witnesses: Option<bool>,
+    /// Whether jobs restart only in the site where they ran, unless they set `any_site` [new clusters: on]
+    #[arg(long, value_name = "on|off", value_parser = clap::builder::BoolishValueParser::new(), hide_possible_values = true)]
+    local_restarts: Option<bool>,
 }
 
 impl TimingRequest {
     /// Converts the request.
     pub fn message(self, request: Option<v1::RequestId>) -> v1::SetTimingRequest {
-        let TimingRequest { node_lease, heartbeat, kill, drift_ppm, witnesses } = self;
+        let TimingRequest {
+            node_lease,
+            heartbeat,
+            kill,
+            drift_ppm,
+            witnesses,
+            local_witnesses,
+            local_restarts,
+        } = self;
         let [node_lease_ms, heartbeat_ms, kill_ms] =
             [node_lease, heartbeat, kill].map(|span| Some(span?.0));
         v1::SetTimingRequest {
@@ -44,6 +60,8 @@ impl TimingRequest {
                 kill_ms,
                 drift_ppm,
                 witnesses,
+                local_witnesses,
+                local_restarts,
             }),
         }
     }

@@ -52,6 +52,9 @@ pub struct PriceRequest {
     #[arg(long)]
     #[serde(default)]
     void_quotes: bool,
+    /// Apply the price only to leases in this site, where it overrides the prices without a site.
+    #[arg(long, value_name = "SITE")]
+    site: Option<String>,
 }
 
 impl PriceRequest {
@@ -73,6 +76,7 @@ impl PriceRequest {
             gpu_hour_micros: self.gpu_hour_micros,
             discounts: self.discounts.into_iter().map(|one| one.0).collect(),
             state: String::new(),
+            site: self.site.unwrap_or_default(),
         };
         Ok(v1::SetPriceRequest { request, price: Some(price), void_quotes: self.void_quotes })
     }

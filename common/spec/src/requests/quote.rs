@@ -50,6 +50,9 @@ pub struct QuoteRequest {
     #[arg(long = "max", value_name = "DOLLARS", value_parser = crate::price)]
     #[schemars(range(min = 1))]
     max_gpu_hour_micros: Option<u64>,
+    /// Site of the nodes [default: the cheapest available]
+    #[arg(long, value_name = "SITE")]
+    site: Option<String>,
 }
 
 impl QuoteRequest {
@@ -78,6 +81,7 @@ impl QuoteRequest {
             before_unix_ms: unix_ms(self.before),
             every_ms: ms(self.every),
             times: self.times.unwrap_or(0),
+            site: self.site.unwrap_or_default(),
             max_gpu_hour_micros: max_price(self.max_gpu_hour_micros)?,
         })
     }

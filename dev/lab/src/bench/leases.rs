@@ -111,6 +111,7 @@ fn inquiry(shape: GuaranteedShape, kind: LeaseKind) -> Inquiry {
         begin: Begin::Now,
         windows: Windows::once(0, 6 * HOUR_MS),
         max_micros: None,
+        site: None,
     }
 }
 

@@ -64,6 +64,7 @@ pub(super) fn buy_all(world: &mut World, Terms { longest_ms, shrinks }: Terms) {
                 begin: Begin::Now,
                 windows,
                 max_micros: None,
+                site: None,
             };
             let Ok(quoted) = quote(world.cluster(), &asked).quote else { break };
             trade(

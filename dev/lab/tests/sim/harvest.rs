@@ -65,6 +65,17 @@ fn a_node_that_fails_is_missed_while_it_is_gone() {
 fn a_fleet_is_full_between_its_runs_and_no_run_waits() {
     let report = run_story(Story { nodes: 32, weeks: 2 }, &|_| {});
     assert!(report.ok && report.figures.iter().all(|figure| figure.ok), "{}", report.json());
+    let of_cut = |when: &str, name: &str| {
+        let mut own =
+            report.figures.iter().filter(|figure| figure.case == format!("power cut {when}"));
+        own.find(|figure| figure.name == name).unwrap().value
+    };
+    assert!(
+        of_cut("between runs", "lost_revenue") > 0.0
+            && of_cut("during a run", "lost_revenue") == 0.0
+    );
+    assert!((of_cut("during a run", "above_limit_mean") - 64.0).abs() < 0.01);
+    assert!(of_cut("between runs", "above_limit_mean") < 0.1);
     let in_use = |case| {
         let mut own = report.figures.iter().filter(|figure| figure.case == case);
         own.find(|figure| figure.name == "utilisation_between_runs").unwrap().value

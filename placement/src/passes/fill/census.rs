@@ -158,10 +158,20 @@ impl<'a> Census<'a> {
         self.row_mut(filler.id).is_promised_room |= count > 0;
     }
 
+    /// Reverses [`Census::leaves`] for an instance of the current revision.
+    pub(super) fn returns(&mut self, filler: &Filler, instance: &Allocation) {
+        self.evicted.remove(&instance.id);
+        let row = self.row_mut(filler.id);
+        row.has.add(Revision::Present);
+        row.ready = None;
+    }
+
     /// Stops counting an instance that this plan stops.
     pub(super) fn leaves(&mut self, instance: &Allocation) {
         let filler = instance.owner.filler().and_then(|id| self.view.fillers().get(id));
-        self.evicted.insert(instance.id);
+        if !self.evicted.insert(instance.id) || !instance.stays() {
+            return; // An instance that waits for its successor is not counted.
+        }
         let Some(filler) = filler else { return }; // It is an extra replica.
         let row = self.row_mut(filler.id);
         row.has.remove(filler, instance);

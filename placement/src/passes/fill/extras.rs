@@ -10,7 +10,7 @@ use std::{
 
 use rowen_state::{
     AllocationId, Cluster, Decision, Feature, Job, JobSpec, ModelGpus, Place, ReplicaDecision,
-    RoleWhy, Start, Wait, Why,
+    RoleWhy, ShedClass, Start, Wait, Why,
 };
 
 use super::{Filling, waiting::Extras};
@@ -111,7 +111,10 @@ impl<'a> Filling<'_, 'a> {
             return Err(why.clone());
         }
         let mut before = self.draft.checkpoint();
-        let placement = allocate::allocate(self.draft, &ask).or_else(|| {
+        let confined = self.watts.confine(&job.spec).map(|spec| self.draft.ask(&spec, ask.waits));
+        let free =
+            confined.iter().chain([&ask]).find_map(|ask| allocate::allocate(self.draft, ask));
+        let placement = free.or_else(|| {
             let cheaper = cheaper.get_or_insert_with(|| self.leave_only_cheaper(value_micros));
             before = self.draft.checkpoint();
             let may_leave = |id: &AllocationId| cheaper.contains(id) || is_stopping(view, *id);
@@ -129,6 +132,13 @@ impl<'a> Filling<'_, 'a> {
             self.draft.rollback(before);
             return Err(why);
         }
+        if let Some(why) =
+            self.watts.request(&job.spec, &placement, (ShedClass::Surplus, value_micros))
+        {
+            self.draft.rollback(before);
+            return Err(Some(why));
+        }
+        self.watts.budget.take(&self.watts.cost(&job.spec, &placement));
         queues.give_places(&job.spec, &placement);
         self.decide_extra(job, &placement);
         found.push((ask, placement));

@@ -13,7 +13,7 @@ use rowen_topology::{Level, NodePos};
 
 use super::{
     Filling,
-    nodes::{InstanceRequest, Tier, Victims, candidates},
+    nodes::{Admits, InstanceRequest, Tier, Victims, candidates},
 };
 use crate::capacity::counts::Pool;
 
@@ -41,8 +41,7 @@ struct Search<'s, 'a> {
     source: Source,
     /// The number of instances that still need nodes.
     missing: usize,
-    /// Whether an instance may have this first node. If so, the instance is placed.
-    admits: &'s mut dyn FnMut(NodePos) -> bool,
+    admits: &'s mut Admits<'s, 'a>,
     /// The places of the workers that received free GPUs.
     places: Vec<Place>,
 }
@@ -53,7 +52,7 @@ impl<'a> Filling<'_, 'a> {
         &mut self,
         request: &InstanceRequest<'a>,
         wanted: usize,
-        admits: &mut dyn FnMut(NodePos) -> bool,
+        admits: &mut Admits<'_, 'a>,
     ) -> Vec<Place> {
         let mut search =
             Search { request, source: Source::Free, missing: wanted, admits, places: Vec::new() };
@@ -75,7 +74,8 @@ impl<'a> Filling<'_, 'a> {
         if nodes.is_empty() {
             return 0;
         }
-        let (source, admits) = (who.map_or(Source::Stopping, Source::Evicting), &mut |_| true);
+        let source = who.map_or(Source::Stopping, Source::Evicting);
+        let admits: &mut Admits<'_, 'a> = &mut |_, _| true;
         let mut search =
             Search { request, source, missing: wanted as usize, admits, places: Vec::new() };
         self.search(&mut search, nodes);
@@ -142,7 +142,7 @@ impl<'a> Filling<'_, 'a> {
         {
             let queue = queues.get_mut(&domain).expect("the domain was ranked");
             let Some((mut group, victims)) = self.next_group(search, queue) else { continue };
-            if (search.admits)(group[0]) {
+            if (search.admits)(self.watts, &group) {
                 self.take_group(search, &group, victims);
             } else {
                 group.remove(0);
@@ -157,7 +157,7 @@ impl<'a> Filling<'_, 'a> {
     fn slot(&mut self, search: &Search<'_, 'a>, pos: NodePos) -> Option<Slot> {
         let request = search.request;
         let (loss_micros, victims) = match search.source {
-            _ if self.free_gpus(request, pos).is_some() => (0, Vec::new()),
+            _ if self.free_gpus(search, pos).is_some() => (0, Vec::new()),
             Source::Free => return None,
             Source::Stopping => {
                 let (node, leavers) = self.usable(request, pos);
@@ -169,9 +169,15 @@ impl<'a> Filling<'_, 'a> {
         Some(Slot { penalty, loss_micros, victims, free, pos })
     }
 
-    fn free_gpus(&mut self, request: &InstanceRequest<'a>, pos: NodePos) -> Option<GpuMask> {
+    fn free_gpus(&mut self, search: &Search<'_, 'a>, pos: NodePos) -> Option<GpuMask> {
+        let request = search.request;
+        let eligible = if search.source == Source::Free {
+            request.gpus(self.draft, pos)
+        } else {
+            self.powered_gpus(request, pos)
+        };
         (self.draft.count(&request.claim, Pool::Free).at(pos) > 0).then_some(())?;
-        self.draft.room(pos).free.and(request.gpus(self.draft, pos)).lowest(request.claim.gpus)
+        self.draft.room(pos).free.and(eligible).lowest(request.claim.gpus)
     }
 
     /// Removes the nodes of one instance from the front of a queue. Returns them by rank, with their victims.
@@ -222,7 +228,10 @@ impl<'a> Filling<'_, 'a> {
             self.make_room(request.filler, victims.into_iter().collect(), 1);
         }
         for &pos in group {
-            if let Some(gpus) = self.free_gpus(request, pos) {
+            if let Some(gpus) = self.free_gpus(search, pos) {
+                if search.source != Source::Free {
+                    self.watts.budget.reserve(&request.power_cost(self.draft.view, &[pos]));
+                }
                 self.draft.take_free(pos, gpus, &request.claim, 1);
                 search.places.push(Place { node: self.draft.rooms().node(pos), gpus });
             } else {

@@ -2,7 +2,8 @@
 
 use rowen_planted::{Bug, planted};
 use rowen_state::{
-    Allocation, Backoff, CachedFile, Cluster, Filler, GpuMask, InstanceGang, Revision,
+    Allocation, Backoff, CachedFile, Cluster, Filler, GpuMask, InstanceGang, PowerCost, Revision,
+    WHOLE_MILLI,
 };
 use rowen_topology::{Level, NodePos};
 
@@ -17,7 +18,7 @@ pub(super) struct Residency {
     /// The time since a gang last used the GPUs.
     settle_ms: u64,
     /// The time until a reservation needs the GPUs. An instance should serve for at least as long as it warms up.
-    least_ms: u64,
+    pub(super) least_ms: u64,
     /// The instance has private files, which an agent refuses while a buyer's job is on its node.
     avoids_buyers: bool,
 }
@@ -48,6 +49,9 @@ impl Victims {
         }
     }
 }
+
+/// Decides whether an instance may have these nodes. If so, the instance is placed.
+pub(super) type Admits<'s, 'a> = dyn FnMut(&mut crate::power::Watts<'a>, &[NodePos]) -> bool + 's;
 
 /// In which round of a plan instances start.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -96,12 +100,27 @@ impl<'a> InstanceRequest<'a> {
             filler,
             revision,
             tier,
-            claim: draft.claim_of(spec),
+            claim: draft.claim_of(spec, None),
             gang: *spec.serving.gang,
             stay,
             backoff,
             files,
         })
+    }
+
+    /// The same request in one site, or in any.
+    pub(super) fn in_site(self, draft: &mut Draft<'_>, site: Option<&str>) -> Option<Self> {
+        let (spec, _) = self.filler.startable(self.revision, draft.view.now_ms())?;
+        Some(InstanceRequest {
+            claim: site.map_or(self.claim, |_| draft.claim_of(spec, site)),
+            ..self
+        })
+    }
+
+    /// The watts of workers on these nodes.
+    pub(super) fn power_cost(&self, view: &Cluster, nodes: &[NodePos]) -> PowerCost {
+        let each = if self.claim.is_share() { self.claim.share_milli } else { WHOLE_MILLI.into() };
+        view.power().cost(nodes.iter().map(|pos| (*pos, u64::from(self.claim.gpus * each))))
     }
 
     pub(super) fn workers(&self) -> usize {

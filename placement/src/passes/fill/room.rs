@@ -86,8 +86,9 @@ impl<'a> Filling<'_, 'a> {
             return;
         }
         for victim in &victims {
-            self.census
-                .leaves(self.draft.view.allocations().get(*victim).expect("it is on a node"));
+            let one = self.draft.view.allocations().get(*victim).expect("it is on a node");
+            self.census.leaves(one);
+            self.watts.budget.release(one);
             self.draft.evict(*victim);
         }
         self.decisions.push(Decision::MakeRoom { filler: filler.id, victims, starts });
@@ -196,7 +197,7 @@ impl<'a> Filling<'_, 'a> {
         pos: NodePos,
     ) -> (DraftNode, Vec<AllocationId>) {
         let mut node = self.draft.node(pos).clone();
-        node.promise(GpuMask(u64::MAX).without(request.gpus(self.draft, pos)));
+        node.promise(GpuMask(u64::MAX).without(self.powered_gpus(request, pos)));
         let is_instance =
             |id: &AllocationId| self.draft.view.allocations().get(*id).is_some_and(yields);
         let leavers = node.leavers().map(|(id, _)| id).filter(is_instance).collect();
@@ -217,6 +218,7 @@ impl<'a> Filling<'_, 'a> {
         if holds == 0 || gone.is_empty() {
             return None;
         }
+        self.watts.budget.reserve(&request.power_cost(self.draft.view, &[pos]));
         if claim.is_share() {
             let gpu = GpuMask::one(node.spot_of_share(claim, &gone)?);
             self.draft.hold_for_share(pos, gpu, claim, victims);

@@ -11,12 +11,17 @@ use rowen_state::{
 };
 
 use super::{
-    CRASH, FILLERS, GUARANTEE, GUESTS, HEAD, IMPOSSIBLE, ONE_ROLE, REPORTED, SPOT,
+    CRASH, FILLERS, GUARANTEE, GUESTS, HEAD, IMPOSSIBLE, ONE_ROLE, POWER, REPORTED, SPOT,
     generate::{CORES, Generator, head, role_of, whole_node, with_roles},
     guests, picture,
     sim::{Sim, is_wait, waits},
+    sites,
 };
-use crate::{rules::Checker, workload::GRACE_MS, world::HOOK_MS};
+use crate::{
+    rules::Checker,
+    workload::{GRACE_MS, Workload},
+    world::HOOK_MS,
+};
 
 pub(super) fn all(sim: &Sim, generator: &mut Generator, checker: &mut Checker) {
     // Drawing first keeps the workload of a seed independent of the comparisons.
@@ -33,6 +38,7 @@ pub(super) fn all(sim: &Sim, generator: &mut Generator, checker: &mut Checker) {
     let busy = if probe.decisions.iter().all(is_wait) { &probe.after } else { sim };
     without_fillers(busy, checker);
     without_spot_leases(busy, checker);
+    with_power_limit(sim, &probe, &job, Workload::new(choice as u64), checker);
     if choice % 6 == 4 {
         with_guests(sim, &probe, &job, choice % 12 == 4, checker);
     }
@@ -79,6 +85,13 @@ impl Probe {
                 Fate::Waits { until_ms: Some(start.by_ms) }
             }
             _ => Fate::Waits { until_ms: None },
+        }
+    }
+
+    fn start_ms(&self, id: JobId) -> u64 {
+        match self.fate_of(id) {
+            Fate::Starts { .. } => 0,
+            Fate::Waits { until_ms } => until_ms.unwrap_or(u64::MAX),
         }
     }
 
@@ -156,11 +169,34 @@ fn with_guests(
         return None;
     };
     let id = first_placed(&probe.before.cluster, &probe.decisions).map_or(probe.id, |job| job.id);
-    let start_ms = |of: &Probe| match of.fate_of(id) {
-        Fate::Starts { .. } => 0,
-        Fate::Waits { until_ms } => until_ms.unwrap_or(u64::MAX),
-    };
-    checker.check(GUESTS, start_ms(&twin) <= start_ms(probe), || probe.beside(&twin, id));
+    checker.check(GUESTS, twin.start_ms(id) <= probe.start_ms(id), || probe.beside(&twin, id));
+    Some(())
+}
+
+/// Adds a limit. In half of the twins, work is shed for it before the probe arrives.
+fn with_power_limit(
+    sim: &Sim,
+    probe: &Probe,
+    spec: &JobSpec,
+    mut rng: Workload,
+    checker: &mut Checker,
+) -> Option<()> {
+    let (cluster, mut twin) = (&probe.before.cluster, sim.fork());
+    let job = first_placed(cluster, &probe.decisions).unwrap_or(probe.before.job(probe.id));
+    (cluster.power().is_empty() && !cluster.yields_to_training(&job.spec) && !job.spec.is_leased())
+        .then_some(())?;
+    sites::limit(&mut twin, &mut rng);
+    if rng.chance(50) {
+        twin.decide(checker);
+    }
+    let twin = Probe::new(&twin, spec, checker)?;
+    // Shedding can let another job start earlier, which then has the GPUs.
+    first_placed(&twin.before.cluster, &twin.decisions)
+        .is_none_or(|first| first.id == job.id)
+        .then_some(())?;
+    checker.check(POWER, twin.start_ms(job.id) <= probe.start_ms(job.id), || {
+        probe.beside(&twin, job.id)
+    });
     Some(())
 }
 
@@ -318,7 +354,7 @@ fn with_crash(sim: &Sim, choice: usize, checker: &mut Checker) -> Option<()> {
     // Fillers and other jobs can preempt an extra replica at any time.
     let yields = |one: &Job| match twin.cluster.jobs().get(one.id).and_then(|new| new.stopping) {
         Some(StopReason::Evicted { by }) => one.spec.is_extra() && by != row.id,
-        other => matches!(other, Some(StopReason::Outbid { .. })),
+        other => matches!(other, Some(StopReason::Outbid { .. } | StopReason::PowerLimit)),
     };
     let peer = members().find(|one| one.id != row.id && stopped(&twin, one) && !yields(one));
     let peer = peer.map(|one| one.id);

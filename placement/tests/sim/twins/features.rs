@@ -60,6 +60,8 @@ const FEATURES: &[(&str, Test)] = &[
     ("filler workers", Filler(|filler| filler.workers() > 1)),
     ("spot lease", Lease(|kind| kind == LeaseKind::Spot)),
     ("firm lease", Lease(|kind| kind != LeaseKind::Spot)),
+    ("sites", State(rowen_state::SiteRules::apply_to)),
+    ("power limit", State(|all| !all.power().is_empty())),
     ("extra replica", State(Cluster::has_running_extras)),
     ("calendar", State(|all| all.reservations().values().any(|one| one.phase != Phase::Over))),
     ("crash", State(|all| all.jobs().values().any(|job| job.failures > 0 && !job.state.ended()))),

@@ -11,6 +11,7 @@ use rowen_topology::{Level, NodeRecord, drawing};
 use super::{
     guests,
     sim::{Sim, waits},
+    sites,
 };
 use crate::{
     workload::{HOURLY_BUYER, MINUTE_MS, Workload},
@@ -32,6 +33,9 @@ pub(super) struct Generator {
     queues: Vec<String>,
     /// Draws the guests and their visits. `None` if the cluster has no guests.
     visits: Option<Workload>,
+    /// Draws the sites and power limits.
+    sites: Workload,
+    has_limits: bool,
 }
 
 impl Generator {
@@ -47,6 +51,8 @@ impl Generator {
             is_elastic: seed % 16 == 2,
             queues: Vec::new(),
             visits,
+            sites: Workload::new(seed.rotate_left(32) ^ 1),
+            has_limits: seed % 3 == 1,
         }
     }
 
@@ -57,8 +63,12 @@ impl Generator {
     pub(super) fn set_up(&mut self, sim: &mut Sim) {
         let (a, b) = (self.rng.between(2, 4), self.rng.between(2, 3));
         let model = self.rng.models().last().unwrap();
-        let text =
-            format!("block a: a[1-{a}] x4\nblock b: b[1-{b}] x4 {model}\nlabel pool=a: a[1-{a}]");
+        let has_sites = self.sites.chance(25)
+            && sim.apply(Command::Sites(rowen_state::SiteRules::LOCAL)).is_some();
+        let site = if has_sites { "site far\npod far\n" } else { "" };
+        let text = format!(
+            "block a: a[1-{a}] x4\n{site}block b: b[1-{b}] x4 {model}\nlabel pool=a: a[1-{a}]\npower one: a[1-2],b1"
+        );
         let mut fabric = drawing::parse(&text).unwrap();
         if self.rng.chance(40) {
             let (name, like) = ("c1".into(), fabric.nodes.last().unwrap().clone());
@@ -118,6 +128,9 @@ impl Generator {
         if let Some(rng) = &mut self.visits {
             guests::act(sim, rng);
         }
+        if self.has_limits && sim.cluster.has(Feature::PowerLimits) && self.sites.chance(50) {
+            sites::limit(sim, &mut self.sites);
+        }
         let cluster = sim.cluster.clone();
         let jobs =
             cluster.jobs().values().filter(|job| job.task_of.is_none() && !job.state.ended());
@@ -142,6 +155,7 @@ impl Generator {
             if !cluster.leases().is_empty() && self.uses(6) {
                 (spec.tenant, spec.queue) = ("beta".into(), LEASED_QUEUE.into());
             }
+            *spec.control.any_site = sim.cluster.has(Feature::Sites) && self.sites.chance(20);
             sim.submit(&spec);
         }
         for one in cluster.allocations().values().filter(|one| one.tasks[0].phase.up()) {

@@ -6,7 +6,7 @@ use rowen_state::{
     TaskPhase, Trade,
 };
 
-use super::{ACCEPTED, IDLE_NAMES, NAMES, SETTLES, VERIFIED, guests, picture};
+use super::{ACCEPTED, IDLE_NAMES, NAMES, SETTLES, VERIFIED, guests, picture, sites};
 use crate::{rules::Checker, world::reports};
 
 pub(super) struct Sim {
@@ -14,15 +14,27 @@ pub(super) struct Sim {
     now_ms: u64,
     /// A twin that applies the same commands and plans, with names that sort in the opposite order.
     renamed: Option<Cluster>,
+    /// The states before the commands that [`sites::check`] has not seen yet.
+    unchecked: Vec<Cluster>,
 }
 
 impl Sim {
     pub(super) fn new(cluster: Cluster, renames: bool) -> Sim {
-        Sim { renamed: renames.then(|| cluster.clone()), cluster, now_ms: 1_777_700_000_000 }
+        Sim {
+            renamed: renames.then(|| cluster.clone()),
+            cluster,
+            now_ms: 1_777_700_000_000,
+            unchecked: Vec::new(),
+        }
     }
 
     pub(super) fn fork(&self) -> Sim {
-        Sim { cluster: self.cluster.clone(), now_ms: self.now_ms, renamed: None }
+        Sim {
+            cluster: self.cluster.clone(),
+            now_ms: self.now_ms,
+            renamed: None,
+            unchecked: Vec::new(),
+        }
     }
 
     pub(super) fn job(&self, id: JobId) -> &Job {
@@ -43,6 +55,9 @@ impl Sim {
         };
         if let Some(renamed) = &mut self.renamed {
             apply(renamed, &mirror(user), rename(command.clone()));
+        }
+        if !self.cluster.power().is_empty() || rowen_state::SiteRules::apply_to(&self.cluster) {
+            self.unchecked.push(self.cluster.clone());
         }
         apply(&mut self.cluster, user, command)
     }
@@ -95,6 +110,7 @@ impl Sim {
 
     /// Plans once, and applies the plan.
     pub(super) fn decide(&mut self, checker: &mut Checker) -> Vec<Decision> {
+        self.check_sites(checker);
         let Plan { based_on, decisions } = plan(&self.cluster);
         if decisions.is_empty() {
             return decisions;
@@ -120,7 +136,15 @@ impl Sim {
         let is_accepted = reply.as_ref().is_some_and(|reply| reply.rejected().is_empty());
         checker.check(ACCEPTED, is_accepted, || picture::one(&format!("{reply:?}"), &before));
         guests::check(&before, &self.cluster, checker);
+        self.check_sites(checker);
         decisions
+    }
+
+    fn check_sites(&mut self, checker: &mut Checker) {
+        let all = std::mem::take(&mut self.unchecked);
+        for (before, after) in all.iter().zip(all.iter().skip(1).chain([&self.cluster])) {
+            sites::check(before, after, checker);
+        }
     }
 
     /// Whether a decision concerns only fillers and extra replicas.

@@ -28,8 +28,8 @@ const LOOK_MS: u64 = 10_000;
 const FIRST_LOOK_MS: u64 = 1_000;
 /// A GPU is idle if its load has been 0 in every sample for this long.
 const IDLE_MS: u64 = 3_600_000;
-/// Throttling is no longer reported if the driver has not confirmed it for this long.
-const THROTTLED_MS: u64 = 90_000;
+/// Throttling and watts are no longer reported if the driver has not confirmed them for this long.
+const SAMPLE_MS: u64 = 90_000;
 /// A process with terabytes of memory can take many seconds to exit. Slurm waits equally long.
 const UNKILLABLE_MS: u64 = 60_000;
 
@@ -44,7 +44,9 @@ pub(crate) struct Meters {
     /// Whether processes were sampled since the last heartbeat.
     has_news: bool,
     throttled: Vec<ThrottledGpu>,
-    throttled_until_ms: u64,
+    /// The draw of all GPUs in the latest sample, or 0 if any is unknown.
+    gpu_watts: u32,
+    sample_expires_ms: u64,
     /// The GPUs with any throttle reason in the latest sample.
     slowed: Vec<u32>,
 }
@@ -224,7 +226,9 @@ impl Meters {
         // NVML also reports this reason briefly when a GPU changes its clock.
         self.throttled
             .retain(|one| one.reasons != ["hardware_slowdown"] || earlier.contains(&one.gpu));
-        self.throttled_until_ms = now + THROTTLED_MS;
+        self.sample_expires_ms = now + SAMPLE_MS;
+        let watts = loads.values().map(|load| Some(load.power_watts).filter(|watts| *watts > 0));
+        self.gpu_watts = watts.sum::<Option<u32>>().unwrap_or(0);
         self.samples.record(loads, now);
         for Meter { usage, busy_ms, .. } in
             self.tasks.values_mut().filter(|meter| meter.dir.is_some())
@@ -250,9 +254,14 @@ impl Meters {
         LogChunk { read: request.read, end: true, gpu_samples, ..LogChunk::default() }
     }
 
+    /// The draw of all GPUs in the latest sample, or 0 if it is unknown.
+    pub(crate) fn gpu_watts(&self, now: u64) -> u32 {
+        if now < self.sample_expires_ms { self.gpu_watts } else { 0 }
+    }
+
     /// The GPUs that were throttled in the latest sample.
     pub(crate) fn throttled(&self, now: u64) -> Vec<ThrottledGpu> {
-        if now < self.throttled_until_ms { self.throttled.clone() } else { Vec::new() }
+        if now < self.sample_expires_ms { self.throttled.clone() } else { Vec::new() }
     }
 
     /// A task's usage, or `None` if nothing has been measured yet.

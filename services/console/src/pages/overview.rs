@@ -34,6 +34,7 @@ const DETAILS: [(&str, &str); 6] = [
 pub(super) async fn show(visit: &Visit) -> Result<Page> {
     let overview = visit.call.console().get_overview(v1::GetOverviewRequest {}).await?.into_inner();
     let goodput = super::goodput::of_cluster(visit).await;
+    let power = super::power::limits(visit).await;
     let earnings = match overview.revenue {
         Some(_) => visit.call.console().get_earnings(v1::GetEarningsRequest::default()).await.ok(),
         None => None,
@@ -59,6 +60,7 @@ pub(super) async fn show(visit: &Visit) -> Result<Page> {
                 }))
             }
         }
+        (power)
         (card("history", "GPUs over time", history))
         (goodput)
     };

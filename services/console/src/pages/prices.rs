@@ -27,7 +27,7 @@ pub(super) async fn list(visit: &Visit) -> Result<Page> {
     };
     let change = |target: String| html! { td { @if visit.may("operate") { a.button href=(target) { "Change" } } } };
     let gpus = book.prices.iter().take(SHOWN).map(|price| html! {
-        td { (price.gpu_model) } td { (kind(&price.kind, price.notice_ms)) } td.number { (words::money(price.gpu_hour_micros)) }
+        td { (words::priced_gpus(price)) } td { (kind(&price.kind, price.notice_ms)) } td.number { (words::money(price.gpu_hour_micros)) }
         td { (hours(price).as_deref().unwrap_or("All day")) } td { (discounts(price).join(", ")) }
         td { (from(&price.state, price.from_unix_ms)) } (change(gpu_form_url(price)))
     });
@@ -81,6 +81,7 @@ fn gpu_form_url(price: &v1::Price) -> String {
         &[
             ("gpu_model", &price.gpu_model),
             ("kind", &price.kind),
+            ("site", &price.site),
             ("per-gpu-hour", &words::dollars(price.gpu_hour_micros)),
             (
                 "notice",
@@ -124,6 +125,7 @@ pub(super) async fn of_gpus(visit: &Visit) -> Result<Reply> {
         Field::line("GPU model", "gpu_model", "Such as H100"),
         Field::choice("Kind", "kind", &["on-demand", "spot", "reserved"]),
         Field::line("Dollars per GPU-hour", "per-gpu-hour", "0 stops the sale"),
+        Field::line("Site", "site", "All sites"),
         Field::line("Notice for spot", "notice", "2m"),
         Field::line("Hours, in UTC", "hours", "All day, or such as 22-6"),
         Field::line("From, in UTC", "from", "Now, or such as +7d"),

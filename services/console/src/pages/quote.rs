@@ -49,6 +49,7 @@ pub(super) fn form(visit: &Visit) -> Markup {
             (field("Duration", "duration", "1h"))
             (select("Kind", "kind", visit.field("kind"), &KINDS))
             (field("GPU model", "model", "The cheapest"))
+            (field("Site", "site", "The cheapest"))
             (field("Start, in UTC", "start", "Now, or such as +2h"))
             (field("Notice for spot", "notice", "The longest"))
             button.primary { "Get a quote" }
@@ -84,6 +85,7 @@ pub(super) async fn show(visit: &Visit) -> Result<Page> {
                 @if !answer.why_not.is_empty() { p.notice.bad role="alert" { (sentence(&answer.why_not)) } }
                 @if answer.shares_network && answer.quote.is_some() { p.notice { "These nodes share their network with other workloads." } }
                 @if !answer.shares_network && answer.quote.is_some() { p { "These nodes are in a private InfiniBand partition." } }
+                @if !answer.power_limit.is_empty() { p.notice { (answer.power_limit) } }
                 @for quote in answer.quote.iter().chain(&answer.others).take(4) { (purchase(visit, quote, &once)) }
             }
         }

@@ -22,6 +22,7 @@ pub(super) async fn list(visit: &Visit) -> Result<Page> {
         .await?
         .into_inner()
         .reservations;
+    let power = super::power::limits(visit).await;
     all.sort_by_key(|one| (one.phase == "over", one.start_unix_ms));
     let rows = all.iter().take(SHOWN).filter_map(|one| {
         let spec = one.spec.as_ref()?;
@@ -41,6 +42,7 @@ pub(super) async fn list(visit: &Visit) -> Result<Page> {
         section #reservations .card data-live {
             (table("Reservations", &headings, rows, "There are no reservations.")) (more(SHOWN, all.len(), "rowen calendar"))
         }
+        (power)
     };
     Ok(Page::live("Reservations", body))
 }

@@ -1,7 +1,7 @@
-//! Lists, creates and cancels reservations, and shows the GPUs that can be sold.
+//! Lists, creates and cancels reservations, sets power limits, and shows the GPUs that can be sold.
 
 use rowen_api::v1;
-use rowen_spec::requests::ReservationRequest;
+use rowen_spec::requests::{PowerLimitRequest, PowerRatingRequest, ReservationRequest};
 use rowen_views::{CalendarView, InventoryView, ReservationChangedView};
 use schemars::JsonSchema;
 use serde::Deserialize;
@@ -20,6 +20,9 @@ pub(super) fn add(api: &mut Api) {
     api.add("POST /v1/calendar", "Reserve nodes for a queue or for maintenance", reserve_nodes);
     api.add("DELETE /v1/calendar/{name}", "Cancel a reservation", cancel_reservation);
     api.add("GET /v1/inventory", "Show the GPUs that can be sold", get_inventory);
+    api.add("GET /v1/power", "Show the power limits and the draw", get_power);
+    api.add("POST /v1/power/limits", "Set or remove a power limit", set_power_limit);
+    api.add("POST /v1/power/ratings", "Declare the watts of nodes", declare_power);
 }
 
 async fn list_reservations(
@@ -73,4 +76,26 @@ async fn get_inventory(
     let inventory =
         call.calendar().get_inventory(v1::GetInventoryRequest { for_ms, notice_ms }).await?;
     Ok(Json(InventoryView::new(inventory.get_ref(), notice_ms)))
+}
+
+async fn get_power(call: Call, (): (), (): ()) -> Result<Json<v1::PowerStatus>> {
+    Ok(Json(call.calendar().get_power(v1::GetPowerRequest {}).await?.into_inner()))
+}
+
+async fn set_power_limit(
+    call: Call,
+    (): (),
+    Json(body): Json<PowerLimitRequest>,
+) -> Result<Json<v1::PowerChanged>> {
+    Ok(Json(
+        call.calendar().set_power_limit(body.message(call.request.clone())).await?.into_inner(),
+    ))
+}
+
+async fn declare_power(
+    call: Call,
+    (): (),
+    Json(body): Json<PowerRatingRequest>,
+) -> Result<Json<v1::PowerChanged>> {
+    Ok(Json(call.calendar().declare_power(body.message(call.request.clone())?).await?.into_inner()))
 }

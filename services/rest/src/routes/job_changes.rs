@@ -54,11 +54,14 @@ struct JobSettingsRequest {
     throttle: Option<u32>,
     /// The new number or range of replicas for a role, such as `train=4` or `train=2-8`.
     replicas: Option<String>,
+    /// Whether the job can restart in another site than the one where it ran.
+    any_site: Option<bool>,
 }
 
 impl JobSettingsRequest {
     fn message(self) -> Result<v1::JobSettings> {
-        let JobSettingsRequest { name, queue, priority, time_limit, throttle, replicas } = self;
+        let JobSettingsRequest { name, queue, priority, time_limit, throttle, replicas, any_site } =
+            self;
         let replicas = parsed("replicas", replicas.as_deref(), rowen_spec::replica_range)?;
         let time_limit = parsed("time_limit", time_limit.as_deref(), rowen_spec::time_limit)?;
         let settings = v1::JobSettings {
@@ -68,6 +71,7 @@ impl JobSettingsRequest {
             time_limit,
             throttle,
             replicas,
+            any_site,
             ..Default::default()
         };
         if settings == v1::JobSettings::default() {

@@ -144,6 +144,7 @@ fn surplus_to_proto(surplus: Surplus) -> v1::Surplus {
     };
     let offer = |offer: Offer| v1::Offer {
         for_ms: offer.for_ms,
+        powered_gpus: offer.powered_gpus,
         shapes: offer.shapes.into_iter().map(shape).collect(),
         forecast: offer.forecast.map(forecast),
     };

@@ -44,8 +44,15 @@ pub(crate) fn cluster_to_proto(view: &Cluster) -> v1::ClusterStatus {
         timing_since: in_force.map_or(0, |in_force| in_force.since),
         timing_settling: in_force.is_some_and(|in_force| in_force.earlier.is_some()),
         witnesses: view.uses_witnesses(),
+        sites: Some(site_settings(view)),
         ..Default::default()
     }
+}
+
+pub(crate) fn site_settings(view: &Cluster) -> v1::SiteSettings {
+    let rowen_state::SiteRules { local_witnesses, local_restarts } = *view.meta().sites;
+    let count = view.index().domains(rowen_topology::Level::Site).len() as u32;
+    v1::SiteSettings { count, local_witnesses, local_restarts }
 }
 
 /// The members of the Raft group, as `replica` sees them.

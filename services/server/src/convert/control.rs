@@ -52,6 +52,7 @@ pub(crate) fn change_from_proto(change: Change) -> Result<JobChange, FieldError>
                 exclude: exclude.map(Arc::new).into(),
                 nice: new.nice.into(),
                 comment: new.comment.into(),
+                any_site: new.any_site.into(),
                 replicas: new
                     .replicas
                     .map(|v1::ReplicaRange { role, min, max }| {

@@ -37,6 +37,7 @@ fn job_spec_to_proto(cluster: &Cluster, spec: &JobSpec, words: Words<'_>) -> v1:
         slurm: (*spec.run.slurm).clone(),
         any_dependency: *control.any_dependency,
         no_requeue: *control.no_requeue,
+        any_site: *control.any_site,
         tolerance_ms: *control.tolerance_ms,
         progress: control.progress.as_deref().map(super::control::progress_to_proto),
         secrets: spec.run.secrets.names.clone(),

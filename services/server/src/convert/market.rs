@@ -28,6 +28,7 @@ pub(crate) fn price_from_proto(price: v1::Price) -> Result<Price, FieldError> {
         discounts: price.discounts.iter().map(discount).collect(),
         set_ms: 0.into(),
         voids_quotes: false.into(),
+        site: price.site.into(),
     })
 }
 
@@ -41,6 +42,7 @@ pub(crate) fn price_to_proto(price: &Price, state: &str) -> v1::Price {
         hours: price.hours.map(|(from, to)| v1::Hours { from: from.into(), to: to.into() }),
         from_unix_ms: price.from_ms,
         gpu_hour_micros: price.micros,
+        site: price.site.0.clone(),
         discounts: price.discounts.iter().map(discount).collect(),
         state: state.into(),
     }

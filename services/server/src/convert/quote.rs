@@ -79,6 +79,7 @@ pub(crate) fn inquiry_from_proto(asked: v1::GetQuoteRequest) -> Result<Inquiry, 
         begin,
         windows,
         max_micros: given(asked.max_gpu_hour_micros),
+        site: given(asked.site),
     })
 }
 

@@ -188,7 +188,7 @@ fn limit_of(view: &Cluster, id: &v1::BucketId) -> Option<u64> {
 
 fn demand_from_proto(demand: v1::ModelDemand) -> Demand {
     let v1::ModelDemand { model, tenant, active, rejected, earned_picos, .. } = demand;
-    Demand { model, tenant: given(tenant), active, rejected, earned_picos }
+    Demand { model, tenant: given(tenant), active, rejected, earned_picos, ..Demand::default() }
 }
 
 #[cfg(test)]

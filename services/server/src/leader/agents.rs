@@ -102,6 +102,7 @@ struct Observed {
     /// The resource usage of the running tasks.
     measured: Vec<TaskReport>,
     throttled_gpus: Vec<ThrottledGpu>,
+    gpu_watts: u32,
     /// When the GPUs of the running jobs were last reported, on the boot clock, and that report.
     gpu_activity: (u64, Vec<rowen_api::v1::GpuActivity>),
     private_files: PrivateFiles,
@@ -203,6 +204,7 @@ impl Connection {
                 (crate::leader::clock::boot_ms(), heartbeat.gpu_activity.clone());
         }
         observed.throttled_gpus.clone_from(&heartbeat.throttled_gpus);
+        observed.gpu_watts = heartbeat.gpu_watts;
         observed.monitors_gpus = heartbeat.monitors_gpus;
         observed.has_gpu_monitor |= heartbeat.monitors_gpus;
     }

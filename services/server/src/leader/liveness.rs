@@ -8,7 +8,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use rowen_planted::{Bug, planted};
 use rowen_state::{
-    Allocation, Cluster, Command, Liveness, Node, NodeChange, NodeId, Table, Timing, Vouching,
+    Allocation, Cluster, Command, Liveness, Node, NodeChange, NodeId, SiteRules, Table, Timing,
+    Vouching,
 };
 
 use super::testimony::{Testimonies, Testimony, with_drift};
@@ -243,9 +244,11 @@ impl Watch {
                 continue;
             }
             let Some(node) = cluster.nodes().get(*id) else { continue };
-            // An extension permits no launch, so it is harmless on a node without allocations.
-            let is_witnessed =
-                node.witnessing.may_extend() && !node.is_firm() && !node.owners().is_empty();
+            // An extension permits no launch, so it is harmless on a node without allocations. In a site that is cut off,
+            // however, no node must count as faulty.
+            let is_witnessed = node.witnessing.may_extend()
+                && (!node.is_firm() && !node.owners().is_empty()
+                    || SiteRules::survive_cuts(cluster));
             if is_witnessed {
                 // An agent confirms a set only after its leases of earlier timings have run out.
                 let earlier_ms =

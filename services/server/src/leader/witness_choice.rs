@@ -2,11 +2,12 @@
 //!
 //! Witnesses should share as few failure domains as possible with the node, and then with each other. Comparing all
 //! nodes would take quadratic time, so the candidates are evenly spaced on a ring that is sorted by failure domain. That
-//! also spreads the requests evenly.
+//! also spreads the requests evenly. With local witnesses, only the node's site is searched, unless it has no candidate.
 
 use std::{collections::BTreeMap, sync::Arc};
 
-use rowen_state::{Cluster, Liveness, Node, NodeId, Witness};
+use rowen_planted::{Bug, planted};
+use rowen_state::{Cluster, Liveness, Node, NodeId, SiteRules, Witness};
 use rowen_topology::{FabricRecord, Level};
 
 /// The number of witnesses of a node, if the cluster is large enough.
@@ -64,12 +65,16 @@ impl Ring {
         let Some(&own) = self.place_of.get(&node) else { return current.to_vec() };
         let witness = |id: NodeId| as_witness(view.nodes().get(id)?);
         let fit = current.iter().filter(|one| witness(one.node) == Some(*one));
-        let kept: Vec<usize> =
+        let local = self
+            .in_site_of(own)
+            .filter(|_| SiteRules::survive_cuts(view) && !planted(Bug::RemoteWitnesses));
+        let eligible = local.unwrap_or(&self.eligible);
+        let mut kept: Vec<usize> =
             fit.filter_map(|one| self.place_of.get(&one.node).copied()).collect();
-        let (count, start) = (self.eligible.len(), self.eligible.partition_point(|at| *at <= own));
+        kept.retain(|at| local.is_none() || self.places[*at].1[0] == self.places[own].1[0]);
+        let (count, start) = (eligible.len(), eligible.partition_point(|at| *at <= own));
         let samples = count.min(SAMPLES);
-        let sampled =
-            (0..samples).map(|step| self.eligible[(start + step * count / samples) % count]);
+        let sampled = (0..samples).map(|step| eligible[(start + step * count / samples) % count]);
         let others = sampled.filter(|at| *at != own && !kept.contains(at));
         // Each candidate has its overlap with the node, and its total overlap with the chosen witnesses.
         let mut candidates: Vec<(u64, u64, usize)> =
@@ -91,6 +96,14 @@ impl Ring {
         }
         chosen.sort_by_key(|one| one.node);
         chosen
+    }
+
+    /// The eligible places in a node's site, if any belongs to another node. The ring is sorted by site first.
+    fn in_site_of(&self, own: usize) -> Option<&[usize]> {
+        let site = |at: &usize| self.places[*at].1[0];
+        let rest = &self.eligible[self.eligible.partition_point(|at| site(at) < site(&own))..];
+        Some(&rest[..rest.partition_point(|at| site(at) == site(&own))])
+            .filter(|all| all.iter().any(|at| *at != own))
     }
 
     /// The failure domains that two nodes share. A wider domain outweighs all narrower ones.
@@ -202,5 +215,17 @@ mod tests {
         let after = ring.choose(&cluster, NodeId(1), &before);
         assert_eq!(after.len(), WITNESSES);
         assert!(!after.contains(&before[0]) && before[1..].iter().all(|one| after.contains(one)));
+    }
+
+    #[test]
+    fn local_witnesses_replace_remote_ones_unless_the_node_is_alone() {
+        let (mut cluster, ring) = connected(
+            "site a\nblock a: a[1-8] x1\nsite b\nblock b: b[1-3] x1\nsite c\nblock c: c1 x1",
+        );
+        let remote = ring.choose(&cluster, NodeId(9), &[]);
+        assert!(ids(&remote).iter().all(|id| !(9..=11).contains(id)));
+        apply(&mut cluster, Command::Sites(SiteRules::LOCAL));
+        assert_eq!(ids(&ring.choose(&cluster, NodeId(9), &remote)), [10, 11]);
+        assert_eq!(ring.choose(&cluster, NodeId(12), &[]).len(), WITNESSES);
     }
 }

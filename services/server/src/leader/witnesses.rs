@@ -5,7 +5,9 @@
 
 use std::collections::BTreeMap;
 
-use rowen_state::{Cluster, Command, Feature, Liveness, Node, NodeId, Vouching, WitnessChange};
+use rowen_state::{
+    Cluster, Command, Feature, Liveness, Node, NodeId, SiteRules, Vouching, WitnessChange,
+};
 
 use super::{leading::Leading, liveness::Contact, witness_choice::Ring};
 use crate::lock;
@@ -19,8 +21,8 @@ pub(crate) struct Round {
     /// The nodes that this round has not visited yet.
     left: Vec<NodeId>,
     ring: Ring,
-    /// Whether witnesses are turned on, and the heartbeat timeout.
-    settings: (bool, Option<u64>),
+    /// Whether witnesses are turned on, whether they are local, and the heartbeat timeout.
+    settings: (bool, bool, Option<u64>),
     /// The nodes that need no change, with the index of their set. It is cleared when the ring or the settings change.
     settled: BTreeMap<NodeId, u64>,
 }
@@ -38,8 +40,11 @@ impl Round {
         }
         if self.left.is_empty() {
             self.left = view.nodes().iter().map(|(id, _)| id).collect();
-            let settings =
-                (view.uses_witnesses(), view.meta().timing.map(|one| one.timing.node_lease_ms));
+            let settings = (
+                view.uses_witnesses(),
+                SiteRules::survive_cuts(view),
+                view.meta().timing.map(|one| one.timing.node_lease_ms),
+            );
             if self.ring.follow(view)
                 | (std::mem::replace(&mut self.settings, settings) != settings)
             {
@@ -87,6 +92,14 @@ impl Round {
         }
         // A node that has just died would never confirm, and would then need two majorities.
         if now_ms > contact.last_ms + 2 * timing.heartbeat_interval_ms(view.nodes().len()) {
+            return None;
+        }
+        // The nodes of a site reconnect one by one. The first would get remote witnesses, and stop if the link failed again.
+        let is_awaited = |id| view.nodes().get(id).is_some_and(|other| other.witnessing.is_awaited);
+        if SiteRules::survive_cuts(view)
+            && contact.last_ms < contact.first_ms + 3 * timing.node_lease_ms
+            && of.saved.witnesses.iter().any(|one| is_awaited(one.node))
+        {
             return None;
         }
         let chosen =

@@ -73,6 +73,9 @@ kinds! {
     OldReplicas "old_replicas" "RowenOldReplicas" "Old replicas return",
     NewerIncarnation "newer_incarnation" "RowenNewerIncarnation" "Old replicas return",
 
+    SiteUnreachable "site_unreachable" "RowenSiteUnreachable" "A site is unreachable",
+    PowerLimitExceeded "power_limit_exceeded" "RowenPowerLimitExceeded" "A power limit is exceeded",
+    PowerMisdeclared "power_misdeclared" "RowenPowerMisdeclared" "A power limit is exceeded",
     NodeDown "node_down" "RowenNodesLost" "A node is dead",
     NodeWithoutAgent "node_without_agent" "RowenNodesWithoutAgent" "A node is dead",
     JobsAwaitNodes "jobs_await_nodes" "RowenJobsAwaitNodes" "Jobs wait for unreachable nodes",

@@ -67,6 +67,13 @@ fn of_control_plane(server: &Server, view: &Cluster) -> Vec<Waiting> {
         let key = view.partitions().members().get(node).and_then(|member| member.key);
         all.push(Wait::PartitionTable.of(node_name(view, node), key.unwrap_or(0).into()));
     }
+    if !view.power().is_empty() {
+        let measured = crate::power::measure(view, &leading.sessions.gpu_watts());
+        all.extend(
+            crate::power::underrated(view, &measured)
+                .map(|draw| Wait::DeclaredWatts.of(draw.domain.to_string(), 0)),
+        );
+    }
     let gateways = lock(&leading.gateways);
     if gateways.count() == 0 && list::needs_gateway(view) {
         all.push(Wait::Gateway.of("all models that are for sale", 0));

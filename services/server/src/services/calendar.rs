@@ -1,15 +1,16 @@
-//! `CalendarService`: reservations and future GPU availability.
+//! `CalendarService`: reservations, power limits and future GPU availability.
 
 use std::sync::Arc;
 
 use rowen_api::v1;
 use rowen_placement::Basis;
-use rowen_state::Command;
+use rowen_state::{Command, LimitChange, PowerCommand, PowerRating};
 use tonic::{Request, Response, Status};
 
 use super::shared::{invalid, planned, sent};
 use crate::{
-    auth::principal::principal, convert, maintenance::Upkeep, questions::pool::Cost, server::Server,
+    auth::principal::principal, convert, maintenance::Upkeep, power, questions::pool::Cost,
+    server::Server,
 };
 
 pub(super) struct CalendarApi(pub(super) Arc<Server>);
@@ -71,8 +72,69 @@ impl v1::calendar_service_server::CalendarService for CalendarApi {
         let found = planned(&self.0, &principal, (&view, Cost::Short), count).await?;
         Ok(view.answer(v1::GetInventoryResponse {
             surplus: found,
+            power_limits: power::limits(&view),
             unix_ms: view.now_ms(),
             index: view.applied(),
         }))
+    }
+
+    async fn get_power(
+        &self,
+        request: Request<v1::GetPowerRequest>,
+    ) -> Result<Response<v1::PowerStatus>, Status> {
+        let (principal, view) = (principal(&request)?, self.0.read_for(&request).await?);
+        let leading = self.0.leading().filter(|_| !view.power().is_empty());
+        let status = move |view: &rowen_state::Cluster| {
+            let nodes = leading.map(|leading| leading.sessions.gpu_watts()).unwrap_or_default();
+            power::status(view, &power::measure(view, &nodes))
+        };
+        Ok(view.answer(self.0.scan(&principal, &view, status).await?))
+    }
+
+    async fn declare_power(
+        &self,
+        request: Request<v1::DeclarePowerRequest>,
+    ) -> Result<Response<v1::PowerChanged>, Status> {
+        let (principal, request) = (principal(&request)?, request.into_inner());
+        let id = convert::request_id(request.request).map_err(invalid)?;
+        let v1::PowerRating { gpu_model, host_watts, idle_gpu_watts, busy_gpu_watts } =
+            sent("rating", request.rating)?;
+        let command = PowerCommand::Declare(
+            gpu_model,
+            PowerRating { host_watts, idle_gpu_watts, busy_gpu_watts },
+        );
+        let index = self.0.propose(&principal, id, Command::Power(command)).await?.index;
+        Ok(Response::new(v1::PowerChanged { index }))
+    }
+
+    async fn set_power_limit(
+        &self,
+        request: Request<v1::SetPowerLimitRequest>,
+    ) -> Result<Response<v1::PowerChanged>, Status> {
+        let (principal, request) = (principal(&request)?, request.into_inner());
+        let id = convert::request_id(request.request).map_err(invalid)?;
+        if request.end_unix_ms.is_some() && request.duration_ms.is_some() {
+            return Err(Status::invalid_argument("duration: cannot be combined with `end`"));
+        }
+        let from_ms = match request.start_unix_ms {
+            0 => self.0.read().await?.now_ms(),
+            start_ms => start_ms,
+        };
+        let change = LimitChange {
+            domain: request.domain.parse().map_err(invalid)?,
+            name: request.name,
+            watts: request.watts,
+            start_ms: request.start_unix_ms,
+            end_ms: request
+                .end_unix_ms
+                .or(request.duration_ms.map(|ms| from_ms.saturating_add(ms))),
+            ramp_ms: request.ramp_ms,
+        };
+        let index = self
+            .0
+            .propose(&principal, id, Command::Power(PowerCommand::Limit(change)))
+            .await?
+            .index;
+        Ok(Response::new(v1::PowerChanged { index }))
     }
 }

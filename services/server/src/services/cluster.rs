@@ -161,18 +161,25 @@ impl v1::cluster_service_server::ClusterService for ClusterApi {
         let change = change.unwrap_or_default();
         let timing = convert::changed_timing(timing, &change);
         timing.validate().map_err(invalid)?;
-        // A rejected request must change neither setting. Only the cluster version can reject the switch, so the version
-        // is checked first and the switch is proposed last.
+        // A rejected request must change no setting. Only the cluster version can reject the switches, so the version
+        // is checked first and the switches are proposed last.
         let switch = change.witnesses.map(|is_on| Command::Vouching(Vouching::SetEnabled(is_on)));
-        self.0.require_version(switch.as_ref().map_or(0, Command::since)).await?;
+        let sites = rowen_state::SiteRules {
+            local_witnesses: change.local_witnesses,
+            local_restarts: change.local_restarts,
+        };
+        let sites = (sites != Default::default()).then_some(Command::Sites(sites));
+        let switches: Vec<Command> = switch.into_iter().chain(sites).collect();
+        self.0.require_version(switches.iter().map(Command::since).max().unwrap_or(0)).await?;
         let command = Command::SetTiming { timing, granted: None };
         let mut index = self.0.propose(&principal, id, command).await?.index;
-        if let Some(switch) = switch {
+        for switch in switches {
             index = self.0.propose(&principal, None, switch).await?.index;
         }
         let timing = Some(convert::timing_to_proto(timing));
         let witnesses = change.witnesses.unwrap_or_else(|| self.0.view().uses_witnesses());
-        Ok(Response::new(v1::SetTimingResponse { index, timing, witnesses }))
+        let sites = Some(convert::site_settings(&*self.0.read().await?));
+        Ok(Response::new(v1::SetTimingResponse { index, timing, witnesses, sites }))
     }
 
     async fn set_clock(

@@ -149,6 +149,8 @@ impl DryRunApi {
             calendar::CalendarApi, calendar_service_server::CalendarService {
                 Reserve reserve,
                 CancelReservation cancel_reservation,
+                SetPowerLimit set_power_limit,
+                DeclarePower declare_power,
             }
             market::MarketApi, market_service_server::MarketService {
                 EndLease end_lease,

@@ -337,6 +337,15 @@ impl v1::market_service_server::MarketService for MarketApi {
     ) -> Answer<v1::GetQuoteResponse> {
         let (principal, view) = (principal(&request)?, self.0.read_for(&request).await?);
         let inquiry = convert::inquiry_from_proto(request.into_inner()).map_err(invalid)?;
+        if inquiry
+            .site
+            .as_ref()
+            .is_some_and(|site| view.fabric().nodes.iter().all(|node| node.site != *site))
+        {
+            return Err(Status::invalid_argument(
+                "site: there is no such site; `rowen offers` lists the sites",
+            ));
+        }
         let model = inquiry.model.clone();
         let quoted = planned(&self.0, &principal, (&view, Cost::Short), move |basis| {
             rowen_placement::quote(basis, &inquiry)
@@ -363,7 +372,11 @@ impl v1::market_service_server::MarketService for MarketApi {
             .others
             .into_iter()
             .map(|(differs, one)| convert::quote_to_proto(&view, Some(differs), one));
+        let power_limit = quoted.quote.as_ref().ok().and_then(|quote| {
+            crate::power::of_quote(&view, &quote.order, principal.tenant().is_none())
+        });
         Ok(view.answer(v1::GetQuoteResponse {
+            power_limit: power_limit.unwrap_or_default(),
             quote: quoted.quote.ok().map(|one| convert::quote_to_proto(&view, None, one)),
             why_not,
             others: others.collect(),

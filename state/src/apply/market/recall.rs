@@ -114,7 +114,12 @@ impl Cluster {
 
     /// Ends a spot lease, or its part on the `wanted` nodes: after its notice, or at once if the buyer does not have the
     /// nodes yet.
-    fn take_back(&mut self, whole: LeaseId, wanted: &BTreeSet<NodeId>, outcome: &mut Outcome) {
+    pub(in crate::apply) fn take_back(
+        &mut self,
+        whole: LeaseId,
+        wanted: &BTreeSet<NodeId>,
+        outcome: &mut Outcome,
+    ) {
         let part = self.split_off(whole, wanted, outcome);
         let id = part.unwrap_or(whole);
         let lease = self.leases.get(id).expect("the caller looked it up");

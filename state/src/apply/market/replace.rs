@@ -67,7 +67,13 @@ impl Cluster {
             .map(|pos| self.node_at(pos));
         let is_alike =
             |node: &Node| node.gpu_model == old.gpu_model && node.gpus.len() == old.gpus.len();
-        nodes.find(|node| is_alike(node) && self.is_for_sale(node, &wish)).map(|node| node.id)
+        let has_power = |node: &Node| {
+            lease.kind != crate::LeaseKind::Spot
+                || crate::apply::power::spot_wait_ms(self, &[node.id]) == 0
+        };
+        nodes
+            .find(|node| is_alike(node) && self.is_for_sale(node, &wish) && has_power(node))
+            .map(|node| node.id)
     }
 }
 

@@ -63,7 +63,7 @@ frozen! {
         Witness(Vec<Witnessed>),
     } later { ChangeJob, EndsTold, ChangeFiller, SetSecret, RemoveSecret, Trade, BindUser, ReleaseUser,
         SetReplicaSettings, RerunJob, Hosting, Vouching, Step, Care, Joining, ExtendFabric, Hang, Nodes, SubmitJobs,
-        MailSent, Pods, Idle, Visit, Team, Partitions }
+        MailSent, Pods, Idle, Visit, Team, Partitions, Sites, Power }
     struct NodeReport {
         node: NodeId, boot_id: String, addr: String, ports: Vec<u16>, healthy: GpuMask,
         simulated: bool, version: String, folder: String, said_ms: u64, tasks: Vec<TaskReport>,
@@ -87,7 +87,7 @@ frozen! {
         Spare { job: JobId, nodes: Vec<NodeId> },
         Move { job: JobId, places: Vec<Place>, victims: Vec<AllocationId>, why: String },
         Yield { job: JobId, to: JobId, why: String },
-    } later { StartFallback, MakeRoom, Recall, Replica, StartWorkers }
+    } later { StartFallback, MakeRoom, Recall, Replica, StartWorkers, Shed, Relocate }
     struct Place { node: NodeId, gpus: GpuMask }
 }
 
@@ -115,7 +115,7 @@ frozen! {
         failures: Default::default(),
         events_delivered: Default::default(), last_key: Default::default(), witnesses_are_off: Default::default(),
         restores: Default::default(), mail: Default::default(), batch_store: Default::default(),
-        guests: Default::default() }
+        guests: Default::default(), sites: Default::default(), power: Default::default() }
     struct Timing { node_lease_ms: u64, heartbeat_ms: u64, kill_ms: u64, drift_ppm: u64 }
     struct InForce { timing: Timing, since: u64, earlier: Option<Timing> }
     struct AuditHead { number: u64, hash: [u8; 32] }
@@ -369,7 +369,7 @@ frozen! {
         id: FillerId, spec: Arc<FillerSpec>, state: FillerState, instances: Vec<AllocationId>,
         last_number: u64, gpu_us: u128, evictions: u64, failures: u32, backoff_until_ms: u64,
         reason: String, calm_ms: u64, former: Vec<Former>, failure: Option<Failure>,
-    } later { rollout: Box::default(), autoscaled: Default::default() }
+    } later { rollout: Box::default(), autoscaled: Default::default(), sites: Default::default() }
     enum FillerState { Active, Draining, Removing }
     struct Former { spec: Arc<FillerSpec>, last_number: u64 }
     struct Failure { number: u64, node: NodeId, exit_code: i32, message: String, at_ms: u64 }
@@ -390,7 +390,7 @@ frozen! {
         Evicted { by: JobId }, Cancelled, Requeued, TaskFailed, NodeLost, NodeDrained, TimeLimit,
         Withdrawn, Redeployed, Resized, GpuDown, Reserved,
     } later { Outbid, Hung, NeverReady, GivesWay, Leased, LeaseEnds, Finished, HealthCheck, NoProgress, Restored, FailedTest,
-        GuestLeaves }
+        GuestLeaves, PowerLimit, Relocated }
 }
 
 // Queues and the calendar.

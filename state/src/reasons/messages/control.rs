@@ -155,6 +155,7 @@ pub(super) fn change(change: &JobChange) -> String {
         exclude,
         nice,
         comment,
+        any_site,
         replicas,
     } = match change {
         JobChange::Cancel => return "cancel".into(),
@@ -184,6 +185,7 @@ pub(super) fn change(change: &JobChange) -> String {
         exclude.as_ref().map(|_| "excluded nodes".to_owned()),
         nice.map(|nice| format!("nice {nice}")),
         comment.as_ref().map(|_| "comment".to_owned()),
+        any_site.map(|is_on| format!("any site {is_on}")),
         replicas
             .as_ref()
             .map(|range| format!("replicas {}={}-{}", range.role, range.min, range.max)),

@@ -87,6 +87,8 @@ impl Words<'_> {
                 _ => "a filler that earns more needs the GPUs",
             },
             StopReason::Hung => "its readiness probe has failed for too long",
+            StopReason::PowerLimit => "a power limit leaves no watts for it",
+            StopReason::Relocated => "the demand has moved to another site",
             StopReason::GuestLeaves => "the Slurm job of its guest node ends",
             StopReason::FailedTest => "it failed the test requests of a gateway",
             StopReason::NeverReady => "it did not become ready in time",

@@ -440,9 +440,10 @@ pub(crate) fn describe(problem: &Problem, words: Option<&Words<'_>>) -> (String,
         Problem::NumericKeyName => {
             pair("would be mistaken for the ID of a key", "include a letter")
         }
-        Problem::UnknownSite { site } => {
-            pair(format!("there is no site {site:?}"), "use a site that `rowen model list` shows")
-        }
+        Problem::UnknownSite { site } => pair(
+            format!("there is no site {site:?}"),
+            "use a site that `rowen model list` or `rowen offers` shows",
+        ),
         Problem::ServedWithoutProbe => {
             pair("is required for a served model", "add a probe, such as `http: /health`")
         }
@@ -464,6 +465,15 @@ pub(crate) fn describe(problem: &Problem, words: Option<&Words<'_>>) -> (String,
             "use --role payments together with --daily-cap",
         ),
         Problem::PositiveRefund => pair("is positive in a refund", "use a negative amount"),
+        Problem::EmptyPeriod => pair("is not after the start, or has passed", "use a later time"),
+        Problem::UnknownPowerDomain { domain } => pair(
+            format!("no node is in {domain:?}"),
+            "use site=NAME, or a key and a value of the fabric's failure_domains",
+        ),
+        Problem::NoPowerRating { model } => pair(
+            format!("the watts of its {model} nodes are not declared"),
+            "run `rowen power declare` first",
+        ),
         Problem::RefundWithoutPayment => {
             pair("is missing", "specify the reference of the payment that this amount refunds")
         }

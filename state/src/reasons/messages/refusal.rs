@@ -289,6 +289,11 @@ fn no_sale(why: NoSale) -> String {
             dollars(above_micros / 10_000),
             amount_micros.div_ceil(1_000_000)
         ),
+        NoSale::PowerLimit { from_ms, until_ms } => format!(
+            "a power limit from {}{} leaves too few watts for this spot lease; ask for fewer nodes, another time or an on-demand lease",
+            super::why::time(from_ms),
+            until_ms.map(|ms| format!(" until {}", super::why::time(ms))).unwrap_or_default()
+        ),
         NoSale::Voided => {
             "the operator has corrected the price since this quote; ask for a new quote".into()
         }

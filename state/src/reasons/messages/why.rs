@@ -27,6 +27,38 @@ impl Words<'_> {
                 }
             }
         }
+        if let Asks::Job(job) = asks
+            && let Some(site) = job.site()
+        {
+            told.sentence += &format!(
+                "; it ran in site {site}, and stays there unless you run `rowen job set --any-site`"
+            );
+            told.fields.push(("site", Field::Text(site.to_owned())));
+        }
+        told
+    }
+
+    fn power_limit(&self, crate::PowerShortage { domain, limit }: &crate::PowerShortage) -> Told {
+        let mut told = match self.reader {
+            Reader::Everything => say!(
+                "power_limit",
+                "waiting for power: {domain} has a limit of {watts} W",
+                domain = domain.to_string(),
+                watts = limit.watts
+            ),
+            Reader::Tenant(_) => say!("power_limit", "waiting for power: the site has a limit"),
+        };
+        if limit.start_ms > self.view.now_ms() {
+            told.sentence += &format!(" from {}", time(limit.start_ms));
+        }
+        if limit.end_ms < u64::MAX {
+            told.sentence += &format!(" until {}", time(limit.end_ms));
+            told.fields.push(("until_ms", Field::number(limit.end_ms)));
+        }
+        if limit.ramp_end_ms() > limit.end_ms {
+            told.sentence +=
+                &format!(", and work returns gradually until {}", time(limit.ramp_end_ms()));
+        }
         told
     }
 
@@ -128,6 +160,12 @@ impl Words<'_> {
             Why::AwaitsQuota => {
                 say!("awaits_quota", "its pods would exceed a ResourceQuota of their namespace")
             }
+            Why::PowerLimit(shortage) => self.power_limit(shortage),
+            Why::Shed => say!("power_shed", "preempted because of a power limit"),
+            Why::SitesFull => say!(
+                "sites_full",
+                "the sites that have its demand have no room for another instance"
+            ),
             Why::ArrayTurn => say!("array_turn", "waiting for earlier tasks of its array"),
             Why::Tasks(counts) => control::tasks(*counts),
             Why::Skipped => say!("skipped", "the array task it depends on did not complete"),

@@ -237,6 +237,7 @@ impl Test<'_> {
                 Ok(status) => [
                     fabric::problems(&status.problem_details, tested),
                     crate::doctor::replicas::findings(&status),
+                    crate::doctor::sites::findings(&status),
                 ]
                 .concat(),
                 Err(error) if error.is::<Interrupted>() => return Err(error),

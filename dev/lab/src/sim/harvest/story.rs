@@ -5,6 +5,7 @@
 //! used by fillers, or by a buyer that leases every whole node on offer. No nodes fail.
 
 pub(super) mod elastic;
+mod power;
 
 use rand_xoshiro::{
     SplitMix64,
@@ -123,13 +124,17 @@ impl Story {
         world
     }
 
-    fn play(self, rest: Rest, progress: Progress<'_>) -> Played {
-        let mut world = self.world(rest);
+    fn submit_runs(self, world: &mut World) {
         let run = JobSpec { queue: "pretraining".into(), ..job(self.gpus()) };
         let run_ms = (WEEK_DAYS - FREE_DAYS) * DAY_MS - SPARE_MS;
         for week in 0..self.weeks {
             world.submit((week * WEEK_DAYS + FREE_DAYS) * DAY_MS, run.clone(), run_ms);
         }
+    }
+
+    fn play(self, rest: Rest, progress: Progress<'_>) -> Played {
+        let mut world = self.world(rest);
+        self.submit_runs(&mut world);
         let mut evenings = vec![Evening::default()];
         for day in 1..=self.weeks * WEEK_DAYS {
             for at_ms in ((day - 1) * DAY_MS..day * DAY_MS)
@@ -147,7 +152,7 @@ impl Story {
             progress(1);
         }
         let delays_ms = [false, true].map(|is_run| {
-            let own = |job: &&Job| (job.spec.queue == run.queue) == is_run;
+            let own = |job: &&Job| (job.spec.queue == "pretraining") == is_run;
             waits_ms(world.ended().iter().filter(own))
         });
         let cluster = world.cluster();

@@ -94,6 +94,12 @@ impl Sessions {
         })
     }
 
+    /// The measured draw of each node's GPUs, where it is known.
+    pub(crate) fn gpu_watts(&self) -> Vec<(NodeId, u32)> {
+        let nodes = self.nodes_with(|observed| observed.gpu_watts > 0).into_iter();
+        nodes.filter_map(|node| Some((node, lock(&self.get(node)?.observed).gpu_watts))).collect()
+    }
+
     /// The nodes that have a throttled GPU.
     pub(crate) fn throttled_nodes(&self) -> Vec<NodeId> {
         self.nodes_with(|observed| !observed.throttled_gpus.is_empty())

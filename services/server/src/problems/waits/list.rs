@@ -48,6 +48,7 @@ waits! {
     RepairStart 3_600 WaitOverdue "a repair to start" "see `rowen health status`",
     Provisioning 300 WaitOverdue "provisioning after its time limit" "see `rowen lease show`, and check the `partitions` and `hand_over` hooks",
     PartitionTable 30 PartitionWrong "an agent to report the ports and the partition table that the fabric manager has confirmed" "check the ports with `smpquery pkeys`, because a buyer with root access can falsify the report",
+    DeclaredWatts 120 PowerMisdeclared "the measured draw of GPUs to fall to the declared watts" "compare them with `rowen power`, and correct them with `rowen power declare`",
     BatchLine 7_200 WaitOverdue "any line of a batch to finish" "read the gateways' logs, and check their store and the model's load",
     Join 120 MembershipPending "a new replica to catch up" "start it, check that it is reachable at that address, or run `rowen cluster remove`",
     Removal 60 MembershipPending "a replica to leave" "keep its data, and start or remove the replicas that are down",
@@ -120,7 +121,7 @@ fn of_reason(why: &Why) -> Option<Wait> {
         | NeverSatisfied(..) | ArrayTurn | NoCores(..) | FreeCores(..) | Changed | Tasks(..) | Skipped | MakesRoom
         | OtherFillers | TrialWaits | LeaseEnds(..) | NoCredit | LeasesReturn { .. } | BorrowedCores(..)
         | LimitReserved(..) | AwaitsMinimumRun(..) | CoresReserved(..) | NoProgress { .. } | Restored(..)
-        | Roles(..) | PodFailed { .. } | Idle { .. } | AwaitsQuota => None,
+        | Roles(..) | PodFailed { .. } | Idle { .. } | AwaitsQuota | PowerLimit(..) | Shed | SitesFull => None,
     }
 }
 

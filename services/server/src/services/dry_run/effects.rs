@@ -272,6 +272,14 @@ fn of_command(seen: &Seen<'_>, after: &Cluster, command: &Command) -> Option<Dry
         Command::Vouching(Vouching::SetEnabled(false)) if view.uses_witnesses() => {
             of_cluster("turn witnesses off, so that an outage of the replicas stops tasks".into())
         }
+        Command::Sites(rules)
+            if rules.local_witnesses == Some(false)
+                && rowen_state::SiteRules::survive_cuts(view) =>
+        {
+            of_cluster(
+                "turn local witnesses off, so that a site that is cut off stops its tasks".into(),
+            )
+        }
         Command::Tick if after.now_ms() >= view.now_ms() + JUMP_MS => {
             let seconds = (after.now_ms() - view.now_ms()) / 1_000;
             of_cluster(format!("advance the cluster clock by {seconds} s, which cannot be undone"))

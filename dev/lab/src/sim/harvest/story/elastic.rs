@@ -30,9 +30,9 @@ struct Played {
     failures: Vec<String>,
 }
 
-/// Simulates the story, and then its first days with the additional run.
+/// Simulates the story, and then its first days with the additional run and with power cuts.
 pub fn run_story(story: Story, progress: Progress<'_>) -> Report {
-    compare(story, compare_uses(story, progress)).finish()
+    super::power::compare(story, compare(story, compare_uses(story, progress))).finish()
 }
 
 fn compare(story: Story, report: ReportMaker) -> ReportMaker {

@@ -1,0 +1,174 @@
+//! Tests what depends on the site: restarts, the instances of a site that is cut off, autoscaling and prices.
+
+use rowen_placement::{Inquiry, offers, quote};
+use rowen_state::{
+    Autoscaler, Cluster, Command, Demand, GpuMask, HOUR_MS, Hosting, JobChange, LeaseKind, Price,
+    Settings, SiteRules, Trade, Vouching,
+};
+use rowen_topology::drawing;
+
+use crate::{
+    autoscaling::served,
+    leases::{ask, price},
+    world::{World, filler, gang},
+};
+
+const SITES: &str = "site east\npod e\nblock e: e1 x4\nsite west\npod w\nblock w: w1 x4";
+
+fn local() -> World {
+    let mut world = World::selling(SITES);
+    world.apply(Command::Sites(SiteRules::LOCAL));
+    world
+}
+
+fn lose_east(world: &mut World) -> String {
+    let (node, came) = world.came("e1");
+    world.apply(Command::NodeLost { node, came });
+    world.rest()
+}
+
+/// Reports requests for a minute: how many, through which site, and the sites of their key.
+fn serve(world: &mut World, autoscaler: &mut Autoscaler, all: &[(u32, &str, &str)]) -> String {
+    let demand = all.iter().map(|(active, site, only_in)| Demand {
+        model: "m".into(),
+        active: *active,
+        site: (*site).into(),
+        only_in: only_in.split_whitespace().map(String::from).collect(),
+        ..Demand::default()
+    });
+    for _ in 0..30 {
+        autoscaler.report("gateway", demand.clone().collect(), world.now_ms);
+        world.apply(Hosting::Scale(autoscaler.decide(&world.cluster, world.now_ms)).into());
+        world.pass(2_000);
+        world.agents();
+    }
+    world.line().replace('.', "")
+}
+
+#[test]
+fn only_a_new_cluster_has_the_settings() {
+    let mut new = World::of(Cluster::new(1), 1, SITES);
+    let mut old = World::of(Cluster::at_version(5), 1, SITES);
+    let id = rowen_state::ReplicaId(1);
+    old.apply(Command::AdmitReplica { id: Some(id), addr: "host:1".into() });
+    for world in [&mut new, &mut old] {
+        world.apply(Command::RaiseVersion { to: 6, asked: vec![id] });
+        world.submit(gang(1, 4, None));
+        world.rest();
+    }
+    assert_eq!([lose_east(&mut new), lose_east(&mut old)], ["xxxx ....", "xxxx 1111"]);
+    assert_eq!([&new, &old].map(|world| SiteRules::survive_cuts(&world.cluster)), [true, false]);
+}
+
+#[test]
+fn a_job_leaves_its_site_only_if_it_may() {
+    let any_site = JobChange::Set(Settings { any_site: Some(true).into(), ..Settings::default() });
+    for command in [
+        Command::ChangeJob { job: rowen_state::JobId(1), index: None, change: any_site },
+        Command::Sites(SiteRules { local_restarts: Some(false), ..SiteRules::default() }),
+        Command::SetFabric(drawing::parse("site west\npod w\nblock w: w1 x4").unwrap()),
+    ] {
+        let (mut world, mut movable) = (local(), gang(1, 1, None));
+        *movable.control.any_site = true;
+        let [job, _] = [gang(1, 3, None), movable].map(|spec| world.submit(spec));
+        assert_eq!(world.rest(), "1112 ....");
+        assert_eq!(lose_east(&mut world), "xxxx 2...");
+        assert!(world.said(job).contains("it ran in site east"), "{}", world.said(job));
+        world.apply(command);
+        assert!(world.rest().ends_with("2111"));
+    }
+}
+
+#[test]
+fn instances_that_are_cut_off_get_successors_but_do_not_stop() {
+    let mut world = local();
+    world.deploy(filler("web", 1, 2));
+    assert_eq!(world.rest(), "ww.. ....");
+    let (node, came) = world.came("e1");
+    world.apply(Command::Vouching(Vouching::Unreachable { node, came }));
+    world.rest();
+    world.pass(HOUR_MS);
+    assert_eq!(world.rest(), "wwxx ww..");
+    assert!(SiteRules::unreachable(&world.cluster).eq(["east"]));
+    world.node_up(node, GpuMask::first(4));
+    assert_eq!(world.rest(), "ww.. ....");
+}
+
+#[test]
+fn instances_follow_the_demand() {
+    let (mut world, mut autoscaler) = (local(), Autoscaler::default());
+    world.deploy(served("a", "m", 1, 3));
+    let mut check =
+        |all, expect| assert_eq!(serve(&mut world, &mut autoscaler, all), expect, "{all:?}");
+    check(&[], "a ");
+    check(&[(1, "west", "")], " a");
+    check(&[(1, "west", ""), (1, "east", "")], "a a");
+    check(&[(50, "east", "")], "aaa ");
+    check(&[(50, "east", ""), (1, "east", "west")], "aa a");
+    check(&[(5, "", "west")], " aa");
+    check(&[(1, "east", "east west")], "a ");
+}
+
+#[test]
+fn demand_spills_over_only_if_its_key_allows_that() {
+    let (mut world, mut autoscaler) = (local(), Autoscaler::default());
+    world.submit(gang(1, 4, None));
+    world.deploy(served("a", "m", 0, 3));
+    let mut check =
+        |all, expect| assert_eq!(serve(&mut world, &mut autoscaler, all), expect, "{all:?}");
+    check(&[], "1111 ");
+    check(&[(8, "east", "east")], "1111 ");
+    check(&[(8, "east", "")], "1111 aa");
+    check(&[(9, "east", "east west")], "1111 aaa");
+}
+
+#[test]
+fn a_site_can_have_its_own_price() {
+    let mut world = local();
+    let own = |world: &World, micros| Price {
+        site: String::from("west").into(),
+        ..price(world, LeaseKind::OnDemand, micros)
+    };
+    let inquiry = |site: Option<&str>| Inquiry {
+        site: site.map(String::from),
+        ..ask(LeaseKind::OnDemand, 1, 60)
+    };
+    let rate =
+        |world: &World, site| quote(&world.cluster, &inquiry(site)).quote.unwrap().highest_micros;
+    for (micros, expect) in
+        [(5_000_000, [3_670_000, 5_000_000]), (0, [3_670_000; 2]), (2_000_000, [2_000_000; 2])]
+    {
+        world.trade(Trade::SetPrice(own(&world, micros))).unwrap();
+        assert_eq!([rate(&world, None), rate(&world, Some("west"))], expect);
+    }
+    let offered =
+        offers(&world.cluster).0.into_iter().filter(|offer| offer.kind == LeaseKind::OnDemand);
+    assert!(
+        offered
+            .map(|offer| (offer.node.site, offer.price_micros.0))
+            .eq([("east", 3_670_000), ("west", 2_000_000)])
+    );
+    let lease = world.buy(&inquiry(None));
+    world.trade(Trade::Extend { lease, more_ms: HOUR_MS, max_micros: None }).unwrap();
+    assert_eq!((world.lease(lease).amount_micros, rate(&world, None)), (16_000_000, 3_670_000));
+}
+
+#[test]
+fn a_lease_keeps_its_node_while_its_site_reconnects() {
+    let mut world =
+        World::selling("site east\npod e\nblock e: e[1-2] x4\nsite west\npod w\nblock w: w1 x4");
+    world.apply(Command::Sites(SiteRules::LOCAL));
+    let lease =
+        world.buy(&Inquiry { site: Some("east".into()), ..ask(LeaseKind::OnDemand, 1, 600) });
+    world.hand(rowen_state::Step::HandOver);
+    world.pass(HOUR_MS);
+    for (node, came) in ["e1", "e2"].map(|name| world.came(name)) {
+        world.apply(Command::Vouching(Vouching::Unreachable { node, came }));
+    }
+    world.pass(HOUR_MS);
+    world.node_up(world.node("e2"), GpuMask::first(4));
+    for (ms, expect) in [(10_000, "e1"), (HOUR_MS, "e2")] {
+        world.pass(ms);
+        assert_eq!(world.lease(lease).nodes, [world.node(expect)]);
+    }
+}

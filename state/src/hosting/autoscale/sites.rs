@@ -1,0 +1,175 @@
+//! Divides the demand for a model between sites, and turns it into the targets of the model's fillers.
+
+use std::{collections::BTreeMap, sync::Arc};
+
+use rowen_topology::{FabricRecord, NodeRecord};
+
+use super::{History, Load, Member, is_autoscaled};
+use crate::{Cluster, FillerId, FillerSpec, SiteCounts, SiteRules, SiteTarget, SiteTargets};
+
+/// Where requests come from.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Origin {
+    pub(super) tenant: Option<String>,
+    /// The site of the gateway, or empty.
+    pub(super) site: String,
+    /// The sites that the key allows, or empty for all.
+    pub(super) only_in: Vec<String>,
+}
+
+/// Whether other sites are acceptable, and the sites of a target. Required targets sort first.
+type Key = (bool, Vec<String>);
+
+/// The recent needs of each autoscaled filler.
+#[derive(Clone, Debug, Default)]
+pub(super) struct SiteDemand {
+    pub(super) fillers: BTreeMap<FillerId, Needs>,
+}
+
+#[derive(Clone, Debug, Default)]
+pub(super) struct Needs {
+    targets: BTreeMap<Key, History>,
+    anywhere: History,
+    /// The sites with a node that suits the filler, and the inputs from which they were computed.
+    suitable: Vec<String>,
+    inputs: Option<(Arc<FabricRecord>, Arc<FillerSpec>)>,
+}
+
+impl SiteDemand {
+    /// Sets the targets of a model's fillers, and the instances that these need.
+    pub(super) fn assign(
+        &mut self,
+        view: &Cluster,
+        members: &mut [Member<'_>],
+        loads: &[(Origin, Load)],
+        now_ms: u64,
+    ) {
+        let mut order: Vec<&mut Member<'_>> = members.iter_mut().collect();
+        order.sort_by_key(|member| (member.serve.tenant.is_none(), is_autoscaled(member.filler)));
+        let unrestricted = loads.iter().filter(|(origin, _)| origin.only_in.is_empty());
+        let unrestricted: u64 = unrestricted.map(|(_, load)| load.requests()).sum();
+        let mut open = open_requests(loads);
+        for member in order {
+            let (filler, slots) = (member.filler, u64::from(member.serve.concurrency));
+            let own = open.iter_mut().filter(|((_, tenant), requests)| {
+                **requests > 0 && (member.serve.tenant.is_none() || member.serve.tenant == **tenant)
+            });
+            if !is_autoscaled(filler) {
+                let has = std::cell::LazyCell::new(|| {
+                    SiteCounts::of(view, view.instances_of(filler).filter(|one| one.stays()))
+                });
+                own.for_each(|(((_, sites), _), left)| {
+                    *left = left.saturating_sub(u64::from(has.within(sites)) * slots)
+                });
+                continue;
+            }
+            let needs = self.fillers.entry(filler.id).or_default();
+            needs.follow(view, member, now_ms);
+            let mut taken = BTreeMap::<Key, u64>::new();
+            for (((is_optional, sites), _), left) in own {
+                let sites: Vec<String> =
+                    needs.suitable.iter().filter(|site| sites.contains(site)).cloned().collect();
+                if !sites.is_empty() {
+                    let requests = (u64::from(member.most) * slots).min(*left);
+                    *taken.entry((*is_optional, sites)).or_default() += requests;
+                    *left -= requests;
+                }
+            }
+            let instances = |requests: u64| requests.div_ceil(slots).min(member.most.into()) as u32;
+            for (key, requests) in taken {
+                needs.targets.entry(key).or_default().need(instances(requests), now_ms);
+            }
+            needs.anywhere.need(instances(unrestricted).min(member.interactive), now_ms);
+            member.sites = needs.decide(member, now_ms);
+        }
+    }
+}
+
+/// The requests by target and tenant. A request counts both for its key's sites and for its gateway's site.
+fn open_requests(loads: &[(Origin, Load)]) -> BTreeMap<(Key, &Option<String>), u64> {
+    let mut open = BTreeMap::new();
+    for (Origin { tenant, site, only_in }, load) in loads {
+        let required = (!only_in.is_empty()).then(|| (false, only_in.clone()));
+        let is_allowed = !site.is_empty() && (only_in.is_empty() || only_in.contains(site));
+        for key in required.into_iter().chain(is_allowed.then(|| (true, vec![site.clone()]))) {
+            *open.entry((key, tenant)).or_default() += load.requests();
+        }
+    }
+    open
+}
+
+impl Needs {
+    /// Updates the suitable sites, and keeps the logged targets whose demand cannot be observed: after a leader change,
+    /// in an unreachable site, and during a warm-up.
+    fn follow(&mut self, view: &Cluster, member: &Member<'_>, now_ms: u64) {
+        let (filler, is_new) = (member.filler, self.inputs.is_none());
+        let is_known = |(fabric, spec): &(_, _)| {
+            Arc::ptr_eq(fabric, view.fabric()) && Arc::ptr_eq(spec, &filler.spec)
+        };
+        if !self.inputs.as_ref().is_some_and(is_known) {
+            let (wants, filter) = (&filler.spec.resources, filler.spec.serving.node_filter());
+            let suits = |node: &&NodeRecord| {
+                u32::from(node.gpu_count) >= wants.place_gpus()
+                    && wants.gpu_model.as_ref().is_none_or(|model| *model == node.gpu_model)
+                    && filter.admits(&node.gpu_model, &node.labels)
+                    && filler.spec.serving.labels.iter().all(|rule| rule.admits(&node.labels))
+            };
+            self.suitable =
+                view.fabric().nodes.iter().filter(suits).map(|node| node.site.clone()).collect();
+            self.suitable.sort_unstable();
+            self.suitable.dedup();
+            self.inputs = Some((view.fabric().clone(), filler.spec.clone()));
+        }
+        if is_new {
+            let is_placed = !filler.sites.all.is_empty();
+            self.anywhere.need(if is_placed { filler.sites.anywhere } else { 0 }, now_ms);
+        }
+        let warming = view.instances_of(filler).filter(|one| one.stays() && !filler.is_ready(one));
+        let is_warming = !filler.sites.all.is_empty() && member.has.staying > member.has.ready;
+        let warming =
+            if is_warming { SiteCounts::of(view, warming) } else { SiteCounts::default() };
+        for SiteTarget { sites, is_required, instances } in &filler.sites.all {
+            let is_unreachable =
+                |own: &String| SiteRules::unreachable(view).any(|site| site == own);
+            let kept = if is_new || sites.iter().all(is_unreachable) {
+                *instances
+            } else {
+                warming.within(sites).min(1)
+            };
+            self.targets.entry((!is_required, sites.clone())).or_default().need(kept, now_ms);
+        }
+    }
+
+    /// The targets, and the instances that meet them all. If the filler's maximum is too low, the targets take turns.
+    fn decide(&mut self, member: &Member<'_>, now_ms: u64) -> (SiteTargets, u32) {
+        let idle_ms = member.serve.autoscale.map_or(0, |autoscale| autoscale.idle_ms);
+        self.targets.retain(|_, history| history.highest(idle_ms, now_ms) > 0);
+        let needs =
+            self.targets.iter_mut().map(|(key, history)| (key, history.highest(idle_ms, now_ms)));
+        let mut needs: Vec<(&Key, u32)> = needs.collect();
+        needs.sort_by_key(|((is_optional, sites), _)| (*is_optional, sites.len()));
+        let (mut counts, mut total) = (SiteCounts::default(), 0);
+        for round in 1..=needs.iter().map(|(_, count)| *count).max().unwrap_or(0) {
+            for ((_, sites), _) in needs.iter().filter(|(_, count)| *count >= round) {
+                if counts.within(sites) < round && total < member.most {
+                    let shared_by = |site: &&String| {
+                        needs.iter().filter(|((_, other), _)| other.contains(site)).count()
+                    };
+                    counts.add(sites.iter().max_by_key(shared_by).expect("a target has a site"), 1);
+                    total += 1;
+                }
+            }
+        }
+        let target = |((is_optional, sites), count): &(&Key, u32)| {
+            let instances = counts.within(sites).min(*count);
+            (instances > 0).then(|| SiteTarget {
+                sites: sites.clone(),
+                is_required: !is_optional,
+                instances,
+            })
+        };
+        let all: Vec<SiteTarget> = needs.iter().filter_map(target).collect();
+        let anywhere = self.anywhere.highest(idle_ms, now_ms) * u32::from(!all.is_empty());
+        (SiteTargets { all, anywhere }, total)
+    }
+}

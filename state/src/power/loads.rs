@@ -1,0 +1,212 @@
+//! Lists the work that a power limit can stop, in the order of shedding.
+
+use std::{cmp::Reverse, collections::BTreeMap};
+
+use rowen_topology::NodePos;
+use serde::{Deserialize, Serialize};
+
+use super::{PowerCost, draw::stays_lent};
+use crate::{
+    Allocation, AllocationId, Cluster, Filler, FillerId, Lease, Liveness, Node, NodeId, WHOLE_MILLI,
+};
+
+/// The classes of preemptible work, in the order of shedding.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum ShedClass {
+    /// Extra replicas, and instances above their filler's minimum.
+    Surplus,
+    /// Spot leases.
+    Spot,
+    /// The minimums of fillers, apart from reserved throughput.
+    Minimum,
+    /// Jobs that are billed by the GPU-hour.
+    Hourly,
+}
+
+/// The work that receives its notice because of a power limit.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Shedding {
+    /// Instances, extra replicas, and jobs that are billed by the GPU-hour.
+    pub allocations: Vec<AllocationId>,
+    /// Nodes of spot leases. A lease that cannot shrink ends as a whole.
+    pub nodes: Vec<NodeId>,
+}
+
+/// Work that stops as a whole. An instance has one load for each class that it can be in.
+#[derive(Clone, Debug)]
+pub struct PowerLoad<'a> {
+    /// Its class.
+    pub class: ShedClass,
+    /// Its value per GPU-hour.
+    pub value_micros: u64,
+    /// `None` for a lease.
+    pub allocation: Option<&'a Allocation>,
+    /// Its first node.
+    pub(super) pos: NodePos,
+    pub(super) cost: PowerCost,
+    pub(super) notice_ms: u64,
+    /// An instance is in this class only while its filler has more instances than this.
+    pub(super) floor: u32,
+}
+
+/// The loads in limited domains.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Loads<'a> {
+    pub(super) all: Vec<PowerLoad<'a>>,
+    /// The positions in `all` by domain, in the order of shedding.
+    pub(super) of_domain: BTreeMap<usize, Vec<usize>>,
+    /// The number of each filler's instances, and of its ready instances.
+    pub(super) instances: BTreeMap<FillerId, [u32; 2]>,
+}
+
+impl<'a> PowerLoad<'a> {
+    /// The value per GPU-hour of a filler's instances, other than those that only batches need.
+    fn value_of(view: &Cluster, filler: &Filler) -> u64 {
+        match view.spare_instances(filler).is_running {
+            true => view.batches().usual_value_micros(filler),
+            false => filler.value_micros(),
+        }
+    }
+
+    /// Whether new work on a node may take this load's watts. Within a class, it must earn more both per watt and per
+    /// GPU. Otherwise, two fillers could take each other's watts and GPUs forever.
+    pub fn yields_to(
+        &self,
+        view: &Cluster,
+        (class, value_micros): (ShedClass, u64),
+        pos: NodePos,
+    ) -> bool {
+        let earns_less = self.value_micros < value_micros
+            && per_watt(view, self.value_micros, self.pos) < per_watt(view, value_micros, pos);
+        self.allocation.is_some_and(Allocation::is_evictable)
+            && (self.class < class || self.class == class && earns_less)
+    }
+
+    /// `None` if stopping the allocation relieves no limit, or if a node cannot receive the notice.
+    pub(super) fn of(
+        view: &Cluster,
+        one: &'a Allocation,
+        class: ShedClass,
+        value_micros: u64,
+    ) -> Option<Self> {
+        let mut gpus = Vec::new();
+        for task in one.tasks.iter().filter(|task| !task.released && one.stop.is_none()) {
+            let node = view.nodes.get(task.node).filter(|node| node.liveness == Liveness::Up)?;
+            let freed =
+                task.gpus.and(node.mask(|slot| slot.held.is_none() && !stays_lent(view, node)));
+            gpus.push((
+                view.pos_of(node.id)?,
+                u64::from(freed.count() * one.resources.taken_milli()),
+            ));
+        }
+        let (pos, cost, notice_ms) = (gpus.first()?.0, view.power().cost(gpus), one.notice_ms);
+        let load = PowerLoad {
+            class,
+            value_micros,
+            allocation: Some(one),
+            pos,
+            cost,
+            notice_ms,
+            floor: 0,
+        };
+        load.cost.values().any(|mw| *mw > 0).then_some(load)
+    }
+}
+
+impl<'a> Loads<'a> {
+    pub(super) fn of(view: &'a Cluster) -> Self {
+        let mut loads = Loads::default();
+        view.fillers.values().for_each(|filler| loads.add_filler(view, filler));
+        view.spot_leases().for_each(|lease| loads.add_lease(view, lease));
+        loads.all.extend(view.allocations.values().filter_map(
+            |one| {
+                match view.extra_replica(one) {
+                    Some(job) => PowerLoad::of(
+                        view,
+                        one,
+                        ShedClass::Surplus,
+                        view.replica_value_micros(&job.spec.queue),
+                    ),
+                    None => one
+                        .service
+                        .billed_to
+                        .and_then(|_| PowerLoad::of(view, one, ShedClass::Hourly, 0)),
+                }
+            },
+        ));
+        // Among equals, the instances that are not ready stop first, and then the newest work.
+        loads.all.sort_by_cached_key(|load| {
+            let id = load.allocation.map(|one| one.id);
+            let is_used = match id {
+                Some(id) => {
+                    view.instance_with_filler(id).is_none_or(|(one, filler)| filler.is_ready(one))
+                }
+                None => !view.node_at(load.pos).owners().is_empty(),
+            };
+            (load.class, per_watt(view, load.value_micros, load.pos), is_used, Reverse(id))
+        });
+        for (at, load) in loads.all.iter().enumerate() {
+            load.cost
+                .keys()
+                .for_each(|domain| loads.of_domain.entry(*domain).or_default().push(at));
+        }
+        loads
+    }
+
+    fn add_filler(&mut self, view: &'a Cluster, filler: &'a Filler) {
+        let (reserved, has) = (view.market.reserved_instances(filler), view.headcount(filler));
+        // During an update, reserved throughput keeps its old instances until their successors serve.
+        let is_successor =
+            |one: &Allocation| has.earlier > 0 && has.present <= reserved && !filler.is_former(one);
+        let (successors, own): (Vec<_>, Vec<_>) =
+            view.instances_of(filler).filter(|one| one.stays()).partition(|one| is_successor(one));
+        let serving = successors
+            .iter()
+            .filter(|one| !filler.is_on_trial() && filler.serves(one, view.now_ms()));
+        let reserved = reserved.saturating_sub(serving.count() as u32);
+        let ready = own.iter().filter(|one| filler.is_ready(one)).count();
+        self.instances.insert(filler.id, [own.len() as u32, ready as u32]);
+        let value_micros = PowerLoad::value_of(view, filler);
+        let mut above = own.len() as u32;
+        for (class, value_micros, floor) in [
+            (ShedClass::Surplus, 0, view.demanded_instances(filler)),
+            (ShedClass::Surplus, value_micros, filler.min_instances()),
+            (ShedClass::Minimum, value_micros, reserved),
+        ] {
+            if floor < above || class == ShedClass::Minimum && floor < filler.min_instances() {
+                let loads =
+                    own.iter().filter_map(|one| PowerLoad::of(view, one, class, value_micros));
+                self.all.extend(loads.map(|load| PowerLoad { floor, ..load }));
+                above = floor;
+            }
+        }
+    }
+
+    fn add_lease(&mut self, view: &Cluster, lease: &Lease) {
+        let is_own = |node: &&Node| {
+            stays_lent(view, node)
+                && view.lease_on(node).is_some_and(|one| one.id == lease.id)
+                && (node.liveness == Liveness::Up || lease.removes_agent)
+        };
+        let nodes = lease.nodes.iter().filter_map(|id| view.nodes.get(*id)).filter(is_own);
+        let milli = |node: &Node| node.gpus.len() as u64 * u64::from(WHOLE_MILLI);
+        let gpus: Vec<_> =
+            nodes.filter_map(|node| Some((view.pos_of(node.id)?, milli(node)))).collect();
+        self.all.extend(gpus.chunks(if *lease.shrinks { 1 } else { usize::MAX }).map(|part| {
+            PowerLoad {
+                class: ShedClass::Spot,
+                value_micros: lease.micros_an_hour(view.now_ms()) / u64::from(lease.gpus.max(1)),
+                allocation: None,
+                pos: part[0].0,
+                cost: view.power().cost(part.iter().copied()),
+                notice_ms: lease.notice_ms,
+                floor: 0,
+            }
+        }));
+    }
+}
+
+/// A value per GPU-hour, divided by the watts that a busy GPU of the node adds.
+fn per_watt(view: &Cluster, value_micros: u64, pos: NodePos) -> u128 {
+    (u128::from(value_micros) << 32) / u128::from(view.power().wiring[pos.0 as usize].0.max(1))
+}
