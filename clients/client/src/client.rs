@@ -290,6 +290,11 @@ impl Client {
                 Err(error @ CallError::CertificateRefused { .. }) => error,
                 Err(error) if !answered => return Err(error),
                 Err(error) => error,
+                // An address that drops packets has used up the time. The next call needs this connection, because it
+                // would otherwise begin with the same address.
+                Ok(Open { addr, .. }) if Instant::now() >= deadline => {
+                    before.take().unwrap_or(CallError::Silent { addr: addr.clone(), patience })
+                }
                 Ok(Open { addr, channel }) => {
                     let (addr, channel) = (addr.clone(), channel.clone());
                     let until = deadline.min(Instant::now() + longest);
