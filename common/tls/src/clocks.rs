@@ -19,7 +19,10 @@ pub const CLOCKS_APART: Duration = Duration::from_secs(300);
 
 /// Checks at `now`, and where the certificate's time has not begun, once more at the latest that
 /// another machine's clock may show.
-fn check<T>(now: UnixTime, check: impl Fn(UnixTime) -> Result<T, Error>) -> Result<T, Error> {
+pub(crate) fn check<T>(
+    now: UnixTime,
+    check: impl Fn(UnixTime) -> Result<T, Error>,
+) -> Result<T, Error> {
     use CertificateError::{NotValidYet, NotValidYetContext};
     match check(now) {
         Err(Error::InvalidCertificate(NotValidYet | NotValidYetContext { .. })) => {

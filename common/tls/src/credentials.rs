@@ -22,6 +22,7 @@ use rustls::{
 use crate::{
     callers::{Callers, Presented},
     clocks::{OfClients, OfReplicas},
+    gateways::OfGateways,
     identity::{CERTIFICATE_FILE, Certificate},
     issuers::{IssuerId, TrustedCa, issuer_of},
 };
@@ -49,6 +50,7 @@ struct Loaded {
     looked: Instant,
     stamp: Stamp,
     client: Arc<ClientConfig>,
+    gateway_client: Arc<ClientConfig>,
     /// `None`: there is no certificate, only the authorities that are trusted.
     server: Option<Arc<ServerConfig>>,
     certificate: Option<Arc<Certificate>>,
@@ -117,6 +119,11 @@ impl Credentials {
     /// The TLS configuration for new connections to replicas.
     pub fn client(&self) -> Arc<ClientConfig> {
         self.current().client
+    }
+
+    /// The TLS configuration for new connections to gateways. The caller must check for revocation.
+    pub fn gateway_client(&self) -> Arc<ClientConfig> {
+        self.current().gateway_client
     }
 
     /// The TLS configuration for new connections from clients. It is an error if there is no
@@ -222,12 +229,18 @@ fn load(
         dropped: Vec::new(),
         issuer: own.as_ref().and_then(|(chain, _)| issuer_of(chain.iter(), &cas)),
     };
+    let of_gateways =
+        WebPkiClientVerifier::builder_with_provider(roots.clone(), provider.clone()).build()?;
     let client = client(provider, roots, own)?;
+    let mut gateway_client = ClientConfig::clone(&client);
+    gateway_client.dangerous().set_certificate_verifier(Arc::new(OfGateways(of_gateways)));
+    gateway_client.alpn_protocols.clear();
     let certificate = certificate.map(Arc::new);
     Ok(Loaded {
         looked: Instant::now(),
         stamp,
         client,
+        gateway_client: Arc::new(gateway_client),
         server,
         certificate,
         public,

@@ -10,6 +10,7 @@ mod callers;
 mod clocks;
 mod connector;
 mod credentials;
+mod gateways;
 mod identity;
 mod issuers;
 mod join_token;
