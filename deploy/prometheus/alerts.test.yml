@@ -173,6 +173,7 @@ tests:
       - {series: 'rowen_problems{instance="a",kind="no_pod_scheduler"}', values: 1x190}
       - {series: 'rowen_problems{instance="a",kind="instance_failed"}', values: 1x190}
       - {series: 'rowen_problems{instance="a",kind="batch_store_unusable"}', values: 1x190}
+      - {series: 'rowen_problems{instance="a",kind="gateway_unlinked"}', values: 1x190}
       - {series: 'rowen_problems{instance="a",kind="guest_jobs_failing"}', values: 1x190}
       - {series: 'rowen_problems{instance="a",kind="ca_replacement_unfinished"}', values: 1x190}
       - {series: 'rowen_problems{instance="a",kind="unclassified"}', values: 1x190}
@@ -208,6 +209,7 @@ tests:
           - {labels: '{alertname="RowenPodSchedulerMissing"}', value: 1}
           - {labels: '{alertname="RowenInstanceFailed"}', value: 1}
           - {labels: '{alertname="RowenBatchStoreUnusable"}', value: 1}
+          - {labels: '{alertname="RowenGatewayUnlinked"}', value: 1}
           - {labels: '{alertname="RowenGuestJobsFail"}', value: 1}
           - {labels: '{alertname="RowenLeaseBreached"}', value: 1}
           - {labels: '{alertname="RowenMarketClosed"}', value: 1}

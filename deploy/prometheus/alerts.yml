@@ -313,6 +313,14 @@ groups:
           summary: A gateway's batch store is missing, full, or not the cluster's.
           fix: Run `rowen status` for the gateway and the cause.
           runbook: docs/guides/emergencies.md#a-wait-is-overdue
+      - alert: RowenGatewayUnlinked
+        expr: max(rowen_problems{kind="gateway_unlinked"}) > 0
+        for: 2m
+        labels: {severity: warning}
+        annotations:
+          summary: A gateway has no valid site, or no encrypted link to a site that has instances.
+          fix: Run `rowen status` for the gateway and the cause.
+          runbook: docs/guides/emergencies.md#a-wait-is-overdue
       - alert: RowenGuestJobsFail
         expr: max(rowen_problems{kind="guest_jobs_failing"}) > 0
         for: 5m

@@ -57,10 +57,18 @@ pub(crate) struct Traffic {
     pub(crate) known_revision: Option<u64>,
     /// For the instances of each tenant that has its own filler, and under the empty name for the others.
     pub(crate) removals: BTreeMap<String, rowen_api::RemovalLimit>,
-    /// The demand of each tenant that has its own filler, and under the empty name that of all other tenants.
-    pub(crate) demand: BTreeMap<Arc<str>, Demand>,
+    pub(crate) demand: BTreeMap<Audience, Demand>,
     /// The response times since the last exchange with the leader. See `ModelDemand::latencies`.
     pub(crate) latencies: [u32; rowen_api::LATENCY_BUCKETS],
+}
+
+/// The requests that can use the same instances of a model.
+#[derive(Clone, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Audience {
+    /// Empty unless the tenant has its own filler.
+    pub(crate) tenant: Arc<str>,
+    /// The sites of the key. If empty, every site is allowed.
+    pub(crate) only_in: Arc<[String]>,
 }
 
 /// The demand since the last exchange with the leader.

@@ -9,6 +9,12 @@ use crate::model_details::ModelDetails;
 pub struct Config {
     /// The address for clients, as HOST:PORT.
     pub listen: String,
+    /// The gateway's site. Without one, it connects directly to the instances of every site.
+    pub site: Option<String>,
+    /// The address for the gateways of other sites, as HOST:PORT. It applies only with `site`.
+    pub site_listen: Option<String>,
+    /// The address at which other sites reach `site_listen`, if that differs.
+    pub site_advertise: Option<String>,
     /// The directory for the gateway's ID and its unsent usage reports.
     pub data_dir: PathBuf,
     /// How to reach the control plane.
@@ -74,6 +80,9 @@ impl Config {
     pub fn new(listen: String, data_dir: PathBuf, cluster: rowen_client::Options) -> Config {
         Config {
             listen,
+            site: None,
+            site_listen: None,
+            site_advertise: None,
             data_dir,
             cluster,
             ignore_incarnation: None,
@@ -123,6 +132,9 @@ pub enum StartError {
     /// The credentials for the control plane cannot be used.
     #[error("{0}")]
     Credentials(String),
+    /// Other sites could not use this gateway.
+    #[error("--site-listen: {0}")]
+    SiteListen(&'static str),
     /// The batch store cannot be opened.
     #[error("--batch-store: {0}")]
     BatchStore(String),

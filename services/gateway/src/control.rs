@@ -10,7 +10,7 @@ use std::{
 
 use rowen_api::v1::{
     CatalogUpdate, Holding, InstanceLoad, ModelDemand, SyncGatewayRequest, SyncGatewayResponse,
-    WatchCatalogRequest,
+    UnreachableSite, WatchCatalogRequest,
 };
 use rowen_client::{CallError, Client};
 use tokio::{
@@ -23,6 +23,7 @@ use tonic::Code;
 use crate::{
     batches::store::Store,
     billing::reports::Reports,
+    catalog::Audience,
     outage,
     routing::{inspector, instance::Instance},
     shared::Shared,
@@ -54,8 +55,7 @@ pub(crate) async fn watch_catalog(shared: Arc<Shared>, reports: Arc<Reports>) {
 async fn restore(shared: Arc<Shared>, reports: Arc<Reports>, turns: Arc<Semaphore>) {
     sleep(SAVED_CATALOG_DELAY).await;
     let is_needed = shared.catalog().version.is_none();
-    let Some((catalog, gateways)) =
-        is_needed.then(|| outage::load(&shared.config.data_dir)).flatten()
+    let Some((catalog, saved)) = is_needed.then(|| outage::load(&shared.config.data_dir)).flatten()
     else {
         return;
     };
@@ -64,6 +64,10 @@ async fn restore(shared: Arc<Shared>, reports: Arc<Reports>, turns: Arc<Semaphor
     }
     tracing::warn!("the control plane is unreachable; serving from the saved catalog");
     reports.count_backlog(&catalog);
+    if let Some(links) = shared.links.as_ref().filter(|_| !shared.has_leader()) {
+        links.learn(&saved);
+    }
+    let gateways = saved.gateways;
     (lock(&shared.ledger).funds.gateways, lock(&shared.limits).gateways) = (gateways, gateways);
     let instances = shared.update(vec![CatalogUpdate { unix_ms: shared.unix_ms(), ..catalog }]);
     let probes =
@@ -74,7 +78,8 @@ async fn restore(shared: Arc<Shared>, reports: Arc<Reports>, turns: Arc<Semaphor
 async fn follow(shared: Arc<Shared>, gateway: String, turns: Arc<Semaphore>) {
     let mut client = Client::new(shared.config.cluster.clone());
     let (mut probes, mut trouble) = (JoinSet::new(), Trouble::default());
-    let request = WatchCatalogRequest { gateway, separate_instances: true };
+    let site = shared.config.site.clone().unwrap_or_default();
+    let request = WatchCatalogRequest { gateway, site, separate_instances: true };
     loop {
         shared.replicas.inform(&mut client);
         let why = match client.watch_catalog(request.clone()).await {
@@ -147,7 +152,10 @@ async fn probe(shared: Arc<Shared>, instance: Arc<Instance>, turns: Arc<Semaphor
                 sleep(WARNING_INTERVAL * 6).await;
             }
             Err(error) => {
-                trouble.warn(&format!("probe instance {}", instance.id), error);
+                // A broken link is reported once for its site.
+                if instance.is_reachable() {
+                    trouble.warn(&format!("probe instance {}", instance.id), error);
+                }
                 sleep(shared.config.sync_interval).await;
             }
         }
@@ -179,12 +187,22 @@ pub(crate) async fn sync_limits(
             failed_instances: inspector::reports(&shared),
             store_problem: store.as_ref().map(Store::problem).unwrap_or_default(),
             incarnation: shared.replicas.incarnation(),
+            site: shared.config.site.clone().unwrap_or_default(),
+            site_address: shared.config.site_advertise.clone().unwrap_or_default(),
+            unreachable_sites: unreachable_sites(&shared),
+            peer_identities: shared
+                .links
+                .iter()
+                .flat_map(|it| lock(&it.trust.seen).clone())
+                .collect(),
         };
         shared.replicas.inform(&mut client);
         let others = match client.sync_gateway(request).await {
             Ok(response) => {
                 lock(&shared.limits).synced(&buckets, &response, shared.uptime_ms());
                 set_other_holdings(&shared, &response);
+                let is_news = shared.links.as_ref().is_some_and(|links| links.learn(&response));
+                shared.is_unsaved.fetch_or(is_news, Relaxed);
                 shared.note_leader();
                 shared.set_rejected(false);
                 rejected_since = None;
@@ -218,6 +236,12 @@ fn is_rejection(error: &CallError) -> bool {
     use Code::{AlreadyExists, PermissionDenied, ResourceExhausted, Unauthenticated};
     matches!(error, CallError::Refused { status }
         if [AlreadyExists, PermissionDenied, ResourceExhausted, Unauthenticated].contains(&status.code()))
+}
+
+/// Time without a leader does not count, because this gateway's own site may have been cut off.
+fn unreachable_sites(shared: &Shared) -> Vec<UnreachableSite> {
+    let (Some(links), catalog) = (&shared.links, shared.catalog()) else { return Vec::new() };
+    links.unreachable(|site| shared.has_leader() && catalog.instances.has_any_in(site))
 }
 
 fn holdings(shared: &Shared) -> Vec<Holding> {
@@ -268,14 +292,15 @@ fn take_demand(shared: &Shared) -> Vec<ModelDemand> {
     for (name, model) in &shared.catalog().models {
         let traffic = &mut *lock(&model.traffic);
         if traffic.latencies.iter().any(|count| *count > 0) {
-            traffic.demand.entry("".into()).or_default();
+            traffic.demand.entry(Audience::default()).or_default();
         }
-        traffic.demand.retain(|tenant, demand| {
-            let latencies =
-                tenant.is_empty().then(|| std::mem::take(&mut traffic.latencies).to_vec());
+        traffic.demand.retain(|Audience { tenant, only_in }, demand| {
+            let latencies = (tenant.is_empty() && only_in.is_empty())
+                .then(|| std::mem::take(&mut traffic.latencies).to_vec());
             rows.push(ModelDemand {
                 model: name.clone(),
                 tenant: tenant.to_string(),
+                only_in: only_in.to_vec(),
                 active: std::mem::replace(&mut demand.peak, demand.active),
                 rejected: std::mem::take(&mut demand.rejected),
                 earned_picos: std::mem::take(&mut demand.earned_picos),

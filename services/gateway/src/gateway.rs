@@ -9,7 +9,7 @@ use std::{
 use futures::future::BoxFuture;
 use nix::sys::resource::{Resource, getrlimit, setrlimit};
 use rowen_client::Client;
-use rowen_tls::Connector;
+use rowen_tls::{Connector, Role};
 use tokio::{
     net::{TcpListener, TcpSocket, lookup_host},
     sync::watch,
@@ -29,6 +29,7 @@ use crate::{
     proxy::{Paths, StoredData},
     receipts::archive::Archive,
     responses::storage::Storage,
+    routing::links::Links,
     server::Listener,
     shared::Shared,
     workers::Workers,
@@ -67,19 +68,41 @@ impl Gateway {
         let (socket, address) = listen(&config.listen).await?;
         let url = format!("{}://{address}", if https.is_some() { "https" } else { "http" });
         let paths = Paths { api: true, metrics: config.metrics_listen.is_none(), stored: None };
-        let max_connections = allowed_connections(config.max_connections);
+        let links =
+            config.site.clone().map(|site| Links::new(site, connector.credentials().cloned()));
+        let for_sites = listen_for_sites(&mut config, &connector).await?;
+        // Tunnels have their own limit of the same size.
+        let limits = 1 + usize::from(for_sites.is_some());
+        let max_connections =
+            allowed_connections(config.max_connections.saturating_mul(limits)) / limits;
         config.max_connections = max_connections;
-        let mut listeners = vec![Listener { socket, https, paths, max_connections }];
+        let mut listeners = vec![Listener { socket, https, paths, max_connections, links: None }];
+        if let Some(socket) = for_sites {
+            let paths = Paths { api: false, metrics: false, stored: None };
+            listeners.push(Listener {
+                socket,
+                https: None,
+                paths,
+                max_connections,
+                links: links.clone(),
+            });
+        }
         if let Some(address) = &config.metrics_listen {
             let (socket, paths) =
                 (listen(address).await?.0, Paths { api: false, metrics: true, stored: None });
-            listeners.push(Listener { socket, https: None, paths, max_connections: 32 });
+            listeners.push(Listener {
+                socket,
+                https: None,
+                paths,
+                max_connections: 32,
+                links: None,
+            });
         }
         let workers = Workers::start(config.threads).map_err(StartError::Thread)?;
         let public_url = config.public_url.clone().unwrap_or_else(|| url.clone());
         replace(&config.data_dir.join("address"), &url)
             .map_err(|error| StartError::DataDir(config.data_dir.clone(), error))?;
-        let (shared, id) = (Arc::new(Shared::new(config)), spool.id.clone());
+        let (shared, id) = (Arc::new(Shared::new(config, links.clone())), spool.id.clone());
         tracing::info!(id, url, "the gateway is listening");
         let reports = Reports::new(shared.clone(), spool, backlog);
         let (mut tasks, stopping) = (JoinSet::new(), watch::Sender::new(()));
@@ -103,6 +126,10 @@ impl Gateway {
                 workers.handles.clone(),
                 stopping.subscribe(),
             ));
+        }
+        if let Some(links) = links {
+            tasks.spawn(links.keep_linking());
+            tasks.spawn(crate::site::keep_checking(shared.clone()));
         }
         tasks.spawn(watch_catalog(shared.clone(), reports.clone()));
         tasks.spawn(crate::outage::keep_saving(shared.clone()));
@@ -146,6 +173,30 @@ impl Gateway {
             archive.close().await;
         }
     }
+}
+
+/// Opens the socket for the gateways of other sites, and sets the address to advertise.
+async fn listen_for_sites(
+    config: &mut Config,
+    connector: &Connector,
+) -> Result<Option<TcpListener>, StartError> {
+    let Some(address) = config.site.as_ref().and(config.site_listen.as_ref()) else {
+        return Ok(None);
+    };
+    let certificate = connector.credentials().and_then(|own| own.certificate());
+    if certificate.is_none_or(|own| own.identity.role != Role::Gateway) {
+        return Err(StartError::SiteListen(
+            "requests between sites need TLS; set --tls to a certificate from `rowen cert issue --role gateway`",
+        ));
+    }
+    let (socket, address) = listen(address).await?;
+    if address.ip().is_unspecified() && config.site_advertise.is_none() {
+        return Err(StartError::SiteListen(
+            "other sites cannot connect to a wildcard address; use this machine's address, or add --site-advertise",
+        ));
+    }
+    config.site_advertise.get_or_insert_with(|| address.to_string());
+    Ok(Some(socket))
 }
 
 async fn listen(address: &str) -> Result<(TcpListener, std::net::SocketAddr), StartError> {

@@ -38,6 +38,7 @@ mod responses;
 mod route;
 mod server;
 mod shared;
+mod site;
 mod strangers;
 mod sync;
 mod trouble;

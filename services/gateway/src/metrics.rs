@@ -23,6 +23,7 @@ pub(crate) struct Metrics {
     tokens: Family<[(&'static str, String); 2], Counter>,
     pub(crate) response_seconds: Histogram,
     pub(crate) retries: Counter,
+    pub(crate) remote_attempts: Counter,
     pub(crate) continuations: Counter,
     pub(crate) interrupted: Counter,
     pub(crate) unmetered: Counter,
@@ -58,6 +59,7 @@ impl Metrics {
             requests: add(it, "requests", "Requests by model, route and status code"),
             tokens: add(it, "tokens", "Billed tokens by model and type"),
             retries: add(it, "retries", "Attempts that failed before the client received anything"),
+            remote_attempts: add(it, "remote_attempts", "Attempts on instances in other sites"),
             continuations: add(it, "continuations", "Streams that moved to another instance"),
             interrupted: add(it, "interrupted", "Streams that ended with an error event"),
             unmetered: add(

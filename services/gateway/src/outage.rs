@@ -49,13 +49,13 @@ pub(crate) async fn keep_saving(shared: Arc<Shared>) {
     }
 }
 
-/// The saved catalog and the number of gateways, unless they are missing or too old.
-pub(crate) fn load(dir: &Path) -> Option<(CatalogUpdate, u32)> {
+/// The saved catalog and the other gateways, unless they are missing or too old.
+pub(crate) fn load(dir: &Path) -> Option<(CatalogUpdate, SyncGatewayResponse)> {
     let path = dir.join(FILE);
     let age = fs::metadata(&path).ok()?.modified().ok()?.elapsed().unwrap_or_default();
     let bytes = fs::read(path).ok().filter(|_| age < MAX_AGE)?;
     let mut rest = &bytes[..];
-    let gateways = SyncGatewayResponse::decode_length_delimited(&mut rest).ok()?.gateways;
+    let gateways = SyncGatewayResponse::decode_length_delimited(&mut rest).ok()?;
     Some((CatalogUpdate::decode_length_delimited(rest).ok()?, gateways))
 }
 
@@ -67,8 +67,8 @@ fn save(shared: &Shared) -> io::Result<()> {
     }
     let Some(catalog) = shared.catalog().to_update() else { return Ok(()) };
     let gateways = lock(&shared.ledger).funds.gateways;
-    let mut bytes =
-        SyncGatewayResponse { gateways, ..Default::default() }.encode_length_delimited_to_vec();
+    let links = shared.links.as_ref().map(|links| links.to_response()).unwrap_or_default();
+    let mut bytes = SyncGatewayResponse { gateways, ..links }.encode_length_delimited_to_vec();
     bytes.extend(catalog.encode_length_delimited_to_vec());
     let new = dir.join(FILE).with_extension("new");
     // The catalog contains the keys of the engines.

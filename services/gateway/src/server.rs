@@ -27,7 +27,9 @@ use crate::{
     activity::Activity,
     https::Https,
     proxy::{Paths, handle},
+    routing::links::Links,
     shared::Shared,
+    site::serve_tunnel,
 };
 
 /// How long a connection may take to send a request with a valid key.
@@ -43,6 +45,8 @@ pub(crate) struct Listener {
     pub(crate) https: Option<Https>,
     pub(crate) paths: Paths,
     pub(crate) max_connections: usize,
+    /// If set, the clients are the gateways of other sites.
+    pub(crate) links: Option<Arc<Links>>,
 }
 
 impl Listener {
@@ -70,11 +74,26 @@ impl Listener {
                 };
             if Arc::strong_count(&open) > self.max_connections {
                 shared.metrics.refused_connections.inc();
-                _ = socket.write(if self.https.is_none() { FULL } else { b"" });
+                _ = socket.write(if self.https.is_none() && self.links.is_none() {
+                    FULL
+                } else {
+                    b""
+                });
                 continue;
             }
             let (shared, stopping, paths) = (shared.clone(), stopping.clone(), self.paths.clone());
             let (tls, open) = (self.https.as_mut().map(Https::acceptor), open.clone());
+            if let Some(links) = self.links.clone() {
+                worker.spawn(async move {
+                    if let Err(error) =
+                        Box::pin(serve_tunnel(&shared, &links, socket, stopping)).await
+                    {
+                        tracing::debug!(%peer, "a connection from another site has ended: {error}");
+                    }
+                    drop(open);
+                });
+                continue;
+            }
             worker.spawn(async move {
                 shared.metrics.connections.inc();
                 Client { shared: &shared, paths, stopping }.accept(socket, peer.ip(), tls).await;

@@ -19,7 +19,10 @@ use crate::{
     receipts::outbox::Outbox,
     replicas::Replicas,
     request_id::RequestId,
-    routing::instance::{InUse, Instance},
+    routing::{
+        instance::{InUse, Instance},
+        links::Links,
+    },
     strangers::Strangers,
     sync::lock,
 };
@@ -32,6 +35,8 @@ pub(crate) struct Shared {
     pub(crate) config: Config,
     pub(crate) metrics: Metrics,
     pub(crate) replicas: Arc<Replicas>,
+    /// `None` if the gateway has no site.
+    pub(crate) links: Option<Arc<Links>>,
     pub(crate) buffers: Buffers,
     pub(crate) in_use: InUse,
     pub(crate) limits: Mutex<Limits>,
@@ -58,7 +63,9 @@ pub(crate) struct Shared {
 }
 
 impl Shared {
-    pub(crate) fn new(config: Config) -> Shared {
+    pub(crate) fn new(config: Config, links: Option<Arc<Links>>) -> Shared {
+        let mut catalog = Catalog::default();
+        catalog.instances.links = links.clone();
         let metrics = Metrics::new();
         Shared {
             receipts: Outbox::new(&config, &metrics),
@@ -76,7 +83,8 @@ impl Shared {
             is_unsaved: AtomicBool::new(false),
             is_rejected: AtomicBool::new(false),
             process: xxhash_rust::xxh3::xxh3_64(rowen_client::random_id().as_bytes()),
-            catalog: RwLock::default(),
+            catalog: RwLock::new(catalog),
+            links,
             requests: AtomicU64::new(0),
             started: Instant::now(),
             epoch_ms: AtomicU64::new(rowen_client::now_ms()),

@@ -10,4 +10,5 @@ mod instances;
 pub(crate) mod key_secrets;
 pub(crate) mod models;
 pub(crate) mod price_warnings;
+pub(crate) mod sites;
 mod traffic;

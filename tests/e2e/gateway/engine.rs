@@ -48,6 +48,8 @@ type Script = Box<dyn FnOnce(Vec<Act>) -> Vec<Act> + Send>;
 #[derive(Default)]
 pub(crate) struct State {
     pub(crate) is_unprotected: bool,
+    /// Whether the next connection is the last that the engine accepts.
+    pub(crate) stops_listening: bool,
     /// Whether the model list omits the context length.
     pub(crate) hides_context: bool,
     pub(crate) version: &'static str,
@@ -81,6 +83,9 @@ impl Engine {
             while let Ok((socket, _)) = listener.accept().await {
                 socket.set_nodelay(true).unwrap();
                 tokio::spawn(copy.clone().serve(BufReader::new(socket)));
+                if copy.state().stops_listening {
+                    break;
+                }
             }
         });
         engine

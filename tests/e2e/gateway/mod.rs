@@ -20,3 +20,4 @@ mod receipts;
 mod resources;
 mod responses;
 mod routing;
+mod sites;

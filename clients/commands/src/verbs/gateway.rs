@@ -28,6 +28,18 @@ pub(crate) struct GatewayArgs {
     /// Each gateway needs its own directory. The gateway writes its base URL to the file `address`.
     #[arg(long, value_name = "DIR")]
     data_dir: PathBuf,
+    /// Site of the fabric in which this gateway runs [default: none]
+    ///
+    /// The gateway prefers the instances in its site, and reaches other sites only through their gateways, over TLS.
+    /// Without a site, it connects directly to all instances, without encryption.
+    #[arg(long, value_name = "NAME", value_parser = site_name)]
+    site: Option<String>,
+    /// Address on which the gateways of other sites reach this site's instances, as HOST:PORT [default: none]
+    #[arg(long, value_name = "ADDR", requires = "site")]
+    site_listen: Option<String>,
+    /// Address that other sites connect to, as HOST:PORT [default: the address of `--site-listen`]
+    #[arg(long, value_name = "ADDR", requires = "site_listen", value_parser = host_and_port)]
+    site_advertise: Option<String>,
     /// Return to the original cluster after this gateway has connected to a restored one, for example in a drill.
     ///
     /// N is the restored cluster's incarnation, which `rowen status` shows. Stop that cluster first.
@@ -148,6 +160,9 @@ fn config(args: GatewayArgs, cluster: Options) -> anyhow::Result<Config> {
     let details = args.model_details.map(|path| Source::read(&path, None)?.decode()).transpose()?;
     let defaults = Config::new(args.listen, args.data_dir, cluster);
     Ok(Config {
+        site: args.site,
+        site_listen: args.site_listen,
+        site_advertise: args.site_advertise,
         renew_certificate: args.renew_certificate,
         ignore_incarnation: args.ignore_incarnation,
         https: args.https_cert.zip(args.https_key),
@@ -172,6 +187,19 @@ fn config(args: GatewayArgs, cluster: Options) -> anyhow::Result<Config> {
         threads: args.threads.map_or(defaults.threads, usize::from),
         ..defaults
     })
+}
+
+fn site_name(text: &str) -> Result<String, &'static str> {
+    let is_valid = (1..=256).contains(&text.len()) && !text.contains(char::is_control);
+    is_valid.then(|| text.to_owned()).ok_or("use the name of a site in the fabric file")
+}
+
+fn host_and_port(text: &str) -> Result<String, &'static str> {
+    let (host, port) = text.rsplit_once(':').unwrap_or_default();
+    let is_valid = (1..=250).contains(&host.len())
+        && !host.contains(['/', ' '])
+        && port.parse::<std::num::NonZeroU16>().is_ok();
+    is_valid.then(|| text.to_owned()).ok_or("use HOST:PORT, such as gw1.example.com:8444")
 }
 
 fn base_url(text: &str) -> Result<String, String> {

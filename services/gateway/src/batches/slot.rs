@@ -130,6 +130,7 @@ impl Waiter<'_> {
             u64::from(slots.min(chosen.concurrency)) * u64::from(chosen.concurrency) * 1_000;
         let weight_milli = milli / u64::from(spare.allowed(&chosen, now_ms).max(1));
         let (model, instance) = (model.clone(), instance(chosen.id).clone());
+        shared.metrics.remote_attempts.inc_by(chosen.is_remote.into());
         instance.has_suspect.fetch_or(is_suspect, Relaxed);
         let output = request.size.output_bound(instance.engine, None).min(USUAL_OUTPUT_TOKENS);
         let estimate = request.size.prompt_estimate().min(32_768) + output * u64::from(slots);

@@ -18,7 +18,7 @@ use crate::{
         tariff::Tariff,
         usage::Usage,
     },
-    catalog::{Demand, Model},
+    catalog::{Audience, Demand, Model},
     failure::Failure,
     receipts::receipt::{Draft, Ending},
     request::Request,
@@ -44,7 +44,7 @@ pub(crate) struct Bill {
     pub(crate) model: Arc<Model>,
     pub(crate) account: Account,
     /// The row of the model's demand that the request counts in.
-    demand: Arc<str>,
+    demand: Audience,
     pub(crate) tariff: Tariff,
     sequences: u64,
     /// The amount that is reserved and not spent yet.
@@ -137,7 +137,10 @@ impl Bill {
         let price = model.row.price.as_ref();
         Bill {
             shared: shared.clone(),
-            demand: if has_own_filler { tenant.clone() } else { Arc::default() },
+            demand: Audience {
+                tenant: if has_own_filler { tenant.clone() } else { Arc::default() },
+                only_in: caller.key.sites.as_slice().into(),
+            },
             account: Account {
                 key: caller.key.id,
                 tenant,

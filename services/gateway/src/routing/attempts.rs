@@ -7,7 +7,7 @@ use std::{
 
 use crate::{
     failure::Failure,
-    routing::{inspector, instance::Instance},
+    routing::{inspector, instance::Instance, tunnel::LINK_FAULT},
     shared::Shared,
 };
 
@@ -30,6 +30,8 @@ pub(crate) struct Attempts {
     was_broken: bool,
     /// Whether it had already failed another request.
     had_erred: bool,
+    /// Whether a link between sites has failed the request since it last made progress.
+    has_lost_link: bool,
     /// The failures that neither a preemption nor a failed test explains.
     pub(crate) failures: u32,
     /// Whether the request was running on an instance when that instance began to fail.
@@ -48,8 +50,11 @@ impl Attempts {
     pub(crate) fn fail(&mut self, shared: &Arc<Shared>, request: &str, why: &io::Error) -> bool {
         let Some(instance) = self.latest.take() else { return false };
         tracing::info!(request, instance = instance.id, "an instance failed a request: {why}");
-        self.failed.push(instance.id);
-        if why.kind() == ErrorKind::ConnectionRefused {
+        // The link can heal, and the site can have another gateway, so the instance gets a second chance.
+        if why.kind() != LINK_FAULT || std::mem::replace(&mut self.has_lost_link, true) {
+            self.failed.push(instance.id);
+        }
+        if matches!(why.kind(), ErrorKind::ConnectionRefused | LINK_FAULT) {
             instance.avoided_until_ms.store(shared.uptime_ms() + AVOID_MS, Relaxed);
             return false;
         }
@@ -73,7 +78,7 @@ impl Attempts {
     /// Notes that a stream has advanced, so that every instance may be tried again.
     pub(crate) fn note_progress(&mut self) {
         self.failed.clear();
-        self.failures = 0;
+        (self.failures, self.has_lost_link) = (0, false);
     }
 
     /// Whether a client's automatic retry could break further instances.

@@ -32,6 +32,8 @@ pub struct Candidate {
     pub sigterm_ms: Option<u64>,
     /// Whether only the request's tenant uses the instance.
     pub has_one_tenant: bool,
+    /// Whether the instance is outside the gateway's site.
+    pub is_remote: bool,
 }
 
 impl Candidate {
@@ -83,7 +85,8 @@ pub enum Choice {
     Unavailable,
 }
 
-/// Returns the usable instance whose prefix match minus its load is highest.
+/// Returns the usable instance whose prefix match minus its load is highest. A free slot comes first, and then the
+/// gateway's own site.
 pub fn choose(candidates: &[Candidate], request: &Request<'_>, cache: &PrefixCache) -> Choice {
     let done_ms = request.now_ms.saturating_add(request.expected_ms);
     let mut usable = candidates.iter().filter(|it| it.outlasts(done_ms)).peekable();
@@ -103,7 +106,7 @@ pub fn choose(candidates: &[Candidate], request: &Request<'_>, cache: &PrefixCac
             let load = i64::from(it.load) * 1_000 / i64::from(it.concurrency.max(1));
             let score = cache.score(request.prefix, it.id) - load;
             let tie = xxh3_64_with_seed(&it.id.to_le_bytes(), request.tie_breaker);
-            (it.load < it.concurrency, score, tie)
+            (it.load < it.concurrency, !it.is_remote, score, tie)
         })
         .map_or(Choice::Saturated, |it| Choice::Instance(it.id))
 }
@@ -197,6 +200,21 @@ mod tests {
         check(doomed, 1_999, Choice::Instance(1));
         check(doomed, 2_000, Choice::Instance(2));
         check(Candidate { is_leaving: true, ..instance(1, 0) }, 0, Choice::Instance(2));
+    }
+
+    #[test]
+    fn another_site_is_used_only_when_the_local_instances_are_full() {
+        let (prefix, mut cache) = ([7], PrefixCache::default());
+        cache.record(&prefix, 2);
+        let check = |local, remote, expect| {
+            let both = [instance(1, local), Candidate { is_remote: true, ..instance(2, remote) }];
+            let request = Request { prefix: &prefix, ..Request::default() };
+            assert_eq!(choose(&both, &request, &cache), Choice::Instance(expect));
+        };
+        check(3, 0, 1);
+        check(4, 3, 2);
+        check(31, 4, 1);
+        check(32, 4, 2);
     }
 
     #[test]

@@ -5,6 +5,7 @@
 
 use std::{
     convert::Infallible,
+    error::Error as _,
     future::poll_fn,
     io,
     pin::{Pin, pin},
@@ -20,10 +21,14 @@ use hyper::{
 use hyper_util::rt::TokioIo;
 #[cfg(not(test))]
 use tokio::net::TcpStream;
-use tokio::time::timeout;
+use tokio::{
+    io::{AsyncRead, AsyncWrite},
+    time::timeout,
+};
 
 #[cfg(test)]
 use crate::batches::sim::engine::Socket as TcpStream;
+use crate::routing::tunnel::LINK_FAULT;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 /// The maximum size of one read, and of the response headers.
@@ -52,20 +57,29 @@ impl Body for Pieces {
     }
 }
 
+/// A TCP connection or a tunnel.
+pub(crate) trait Socket: AsyncRead + AsyncWrite + Send + Sync + Unpin {}
+
+impl<T: AsyncRead + AsyncWrite + Send + Sync + Unpin> Socket for T {}
+
+/// Connects to an engine without encryption.
+pub(super) async fn connect(host: &str, port: u16) -> io::Result<Box<dyn Socket>> {
+    let socket = timeout(CONNECT_TIMEOUT, TcpStream::connect((host, port))).await??;
+    socket.set_nodelay(true)?;
+    Ok(Box::new(socket))
+}
+
+type Driver = http1::Connection<TokioIo<Box<dyn Socket>>, Pieces>;
+
 /// An open connection.
 pub(crate) struct Connection {
     sender: http1::SendRequest<Pieces>,
     /// `None` after the socket has closed.
-    driver: Option<Box<http1::Connection<TokioIo<TcpStream>, Pieces>>>,
+    driver: Option<Box<Driver>>,
 }
 
 impl Connection {
-    /// Every failure to connect counts as `ConnectionRefused`, because the engine has seen nothing of the request.
-    pub(crate) async fn open(host: &str, port: u16) -> io::Result<Connection> {
-        let connect = async { timeout(CONNECT_TIMEOUT, TcpStream::connect((host, port))).await? };
-        let socket =
-            connect.await.map_err(|why| io::Error::new(io::ErrorKind::ConnectionRefused, why))?;
-        socket.set_nodelay(true)?;
+    pub(crate) async fn over(socket: Box<dyn Socket>) -> io::Result<Connection> {
         let handshake =
             http1::Builder::new().max_buf_size(READ_BYTES).handshake(TokioIo::new(socket));
         let (sender, driver) = Box::pin(handshake).await.map_err(io::Error::other)?;
@@ -87,7 +101,7 @@ impl Connection {
             self.drive(context);
             response.as_mut().poll(context)
         };
-        poll_fn(poll).await.map_err(io::Error::other)
+        poll_fn(poll).await.map_err(classify)
     }
 
     /// The next bytes of `body`, or `None` at its end.
@@ -107,7 +121,7 @@ impl Connection {
             self.drive(context);
             Pin::new(&mut *body).poll_frame(quiet)
         };
-        let frame = poll_fn(poll).await.transpose().map_err(io::Error::other)?;
+        let frame = poll_fn(poll).await.transpose().map_err(classify)?;
         Ok(frame.map(|frame| frame.into_data().unwrap_or_default()))
     }
 
@@ -116,6 +130,14 @@ impl Connection {
         if self.driver.as_mut().is_some_and(|driver| Pin::new(driver).poll(context).is_ready()) {
             self.driver = None;
         }
+    }
+}
+
+/// Keeps the faults of a link between sites apart from those of the engine.
+fn classify(error: hyper::Error) -> io::Error {
+    match error.source().and_then(|cause| cause.downcast_ref::<io::Error>()) {
+        Some(cause) if cause.kind() == LINK_FAULT => io::Error::new(LINK_FAULT, cause.to_string()),
+        _ => io::Error::other(error),
     }
 }
 

@@ -66,6 +66,8 @@ enum Lack {
     Stopped(u64),
     /// The model runs only in sites that the key excludes.
     Elsewhere,
+    /// The remaining instances are in sites to which the gateway has no link.
+    Unlinked,
     /// The model's instances would share a prompt cache between tenants on this route.
     Unsalted,
     Withdrawn,
@@ -82,7 +84,11 @@ impl Lack {
         });
         match starts.min() {
             _ if survey.has_unsalted && !survey.has_allowed => Lack::Unsalted,
-            _ if survey.has_elsewhere && !survey.has_allowed => Lack::Elsewhere,
+            None if survey.has_elsewhere && !survey.has_allowed => Lack::Elsewhere,
+            // The autoscaler counts those instances, so the mere right to scale up promises no other.
+            _ if survey.has_unlinked && fillers().all(|it| it.next_ready_unix_ms.is_none()) => {
+                Lack::Unlinked
+            }
             Some(wait_ms) => Lack::Starting(wait_ms),
             None => Lack::Stopped(fillers().map(|filler| filler.warm_up_ms).min().unwrap_or(0)),
         }
@@ -115,11 +121,14 @@ impl Call {
 
     /// Chooses an instance that has not failed this request. With `like`, it must have the same tokenizer.
     pub(crate) async fn find(&mut self, like: Option<&Instance>) -> Result<Arc<Instance>, Failure> {
-        let (shared, mut held, mut starting_at) = (self.shared.clone(), None, Duration::ZERO);
+        let (shared, mut held, mut starting_at) = (self.shared.clone(), None, None);
         loop {
             let changed = shared.instances_changed.notified();
             let lack = match self.choose(like) {
-                Ok(instance) => return Ok(instance),
+                Ok(instance) => {
+                    shared.metrics.remote_attempts.inc_by(instance.is_remote().into());
+                    return Ok(instance);
+                }
                 Err(lack) => lack,
             };
             if !self.may_wait && like.is_none() {
@@ -131,17 +140,26 @@ impl Call {
                 self.place = None;
             }
             if matches!(lack, Lack::Starting(_)) {
-                starting_at = since.elapsed();
+                starting_at = Some(since.elapsed());
             }
             let is_worth_waiting = match lack {
                 Lack::Turn => true,
                 // An answer that has begun cannot be rejected, so it waits for as long as it may.
-                Lack::Saturated | Lack::Starting(_) | Lack::Stopped(_) if like.is_some() => true,
+                Lack::Saturated | Lack::Starting(_) | Lack::Stopped(_) | Lack::Unlinked
+                    if like.is_some() =>
+                {
+                    true
+                }
                 // The estimate is compared with the whole time, because it does not fall until an instance starts.
                 Lack::Starting(wait_ms) => Duration::from_millis(wait_ms) <= shared.config.hold,
                 // A model that is waking looks stopped from the decision to scale it until its instance is placed.
-                Lack::Stopped(_) => since.elapsed() < starting_at + CATALOG_DELAY,
-                Lack::Saturated | Lack::Elsewhere | Lack::Unsalted | Lack::Withdrawn => false,
+                Lack::Stopped(_) | Lack::Unlinked => {
+                    since.elapsed() < starting_at.unwrap_or_default() + CATALOG_DELAY
+                }
+                Lack::Elsewhere => {
+                    starting_at.is_some_and(|at| since.elapsed() < at + CATALOG_DELAY)
+                }
+                Lack::Saturated | Lack::Unsalted | Lack::Withdrawn => false,
             };
             if !is_worth_waiting || left.is_zero() {
                 return Err(self.refusal(lack));
@@ -167,7 +185,7 @@ impl Call {
             .failed
             .iter()
             .filter_map(|id| catalog.instances.get(*id))
-            .any(|it| !it.row.is_leaving)
+            .any(|it| !it.row.is_leaving && it.instance.is_reachable())
     }
 
     /// The client's request, with the fields for this instance.
@@ -326,6 +344,11 @@ impl Call {
             Lack::Elsewhere => (
                 "model_unavailable",
                 "is not running in a site that this API key allows",
+                DEFAULT_RETRY_MS,
+            ),
+            Lack::Unlinked => (
+                "model_unavailable",
+                "runs in a site that this gateway cannot reach",
                 DEFAULT_RETRY_MS,
             ),
             Lack::Saturated | Lack::Turn => ("overloaded_error", "is overloaded", 1_000),

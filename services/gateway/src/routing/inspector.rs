@@ -14,7 +14,7 @@ use tokio::time::{Instant, sleep, timeout};
 use crate::{
     catalog::{Catalog, Model},
     route::Engine,
-    routing::{instance::Instance, listings::Listing, test_request},
+    routing::{instance::Instance, listings::Listing, test_request, tunnel::LINK_TIMEOUT},
     shared::Shared,
     sync::lock,
 };
@@ -75,7 +75,9 @@ fn count(catalog: &Catalog, model: &str, tenant: &str) -> (u32, u32) {
     let pool =
         || catalog.instances.of_model(model).filter(|it| it.tenant == tenant && !it.row.is_leaving);
     let serves = |it: &&Listing| {
-        it.instance.model_names.get().is_some() && !it.instance.health.is_removed.load(Relaxed)
+        it.instance.model_names.get().is_some()
+            && it.instance.is_reachable()
+            && !it.instance.health.is_removed.load(Relaxed)
     };
     (pool().filter(serves).count() as u32, pool().count() as u32)
 }
@@ -162,6 +164,8 @@ impl Test {
                 reported = timeout(limit, test_request::progress(&self.instance)) => reported,
             };
             let allowed = if reported == Ok(None) { limit + self.queueing_time() } else { limit };
+            // A dead link must end the test before the silence counts against the instance.
+            let allowed = allowed + LINK_TIMEOUT * u32::from(self.instance.is_remote());
             let before = (std::mem::replace(&mut outputs, health.outputs.load(Relaxed)), progress);
             progress = reported.unwrap_or(None).or(progress);
             if before.0 != outputs || (before.1.is_some() && before.1 != progress) {

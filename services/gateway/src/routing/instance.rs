@@ -24,8 +24,10 @@ use crate::{
     request::Request,
     route::{Engine, Route},
     routing::{
-        connection::{Connection, Pieces, is_unread},
+        connection::{Connection, Pieces, Socket, connect, is_unread},
         health::Health,
+        links::OtherSite,
+        tunnel::Destination,
     },
     sync::lock,
 };
@@ -63,6 +65,11 @@ pub(crate) struct Instance {
     pub(crate) model_names: OnceLock<Vec<String>>,
     /// The longest sequence of prompt and output tokens, if the engine reports it in the probe.
     pub(crate) context_tokens: OnceLock<u64>,
+    /// Whether the leader cannot reach the instance's node, and whether this gateway's latest check has failed too.
+    is_unreached: AtomicBool,
+    refuses_connections: AtomicBool,
+    /// Set if the instance is outside the gateway's site. The gateway then never connects to `host`.
+    via: Option<Arc<OtherSite>>,
     host: String,
     port: u16,
     authority: HeaderValue,
@@ -73,7 +80,11 @@ pub(crate) struct Instance {
 
 impl Instance {
     /// Returns `None` if this build does not know the engine, or if the address is invalid.
-    pub(crate) fn new(row: &CatalogInstance, has_one_tenant: bool) -> Option<Instance> {
+    pub(crate) fn new(
+        row: &CatalogInstance,
+        has_one_tenant: bool,
+        via: Option<Arc<OtherSite>>,
+    ) -> Option<Instance> {
         let endpoint = row.endpoint.as_ref()?;
         let (host, port) = (endpoint.host.trim_matches(['[', ']']), endpoint.port);
         let authority =
@@ -95,6 +106,9 @@ impl Instance {
             avoided_until_ms: AtomicU64::new(0),
             model_names: OnceLock::new(),
             context_tokens: OnceLock::new(),
+            is_unreached: AtomicBool::new(false),
+            refuses_connections: AtomicBool::new(false),
+            via,
             host: host.to_owned(),
             port: port.try_into().ok()?,
             authority: authority.try_into().ok()?,
@@ -108,6 +122,47 @@ impl Instance {
         (&self.authority, &self.authorization, self.engine, self.has_one_tenant)
             == (&other.authority, &other.authorization, other.engine, other.has_one_tenant)
             && self.revision == other.revision
+            && self.via.as_ref().map(|site| &site.name) == other.via.as_ref().map(|site| &site.name)
+    }
+
+    pub(crate) fn is_remote(&self) -> bool {
+        self.via.is_some()
+    }
+
+    /// Whether a connection is worth trying.
+    pub(crate) fn is_reachable(&self) -> bool {
+        self.via.as_ref().map_or_else(|| !self.is_dead(), |site| site.is_reachable.load(Relaxed))
+    }
+
+    fn is_dead(&self) -> bool {
+        self.is_unreached.load(Relaxed) && self.refuses_connections.load(Relaxed)
+    }
+
+    pub(super) fn set_unreached(&self, is_unreached: bool) {
+        let was_unreached = self.is_unreached.swap(is_unreached, Relaxed);
+        self.refuses_connections.fetch_and(was_unreached, Relaxed);
+    }
+
+    pub(crate) async fn check_connection(self: Arc<Self>) {
+        self.refuses_connections.store(self.socket().await.is_err(), Relaxed);
+    }
+
+    pub(crate) fn destination(&self) -> Destination {
+        Destination::new(self.id, self.authority.as_bytes())
+    }
+
+    /// All traffic to the engine uses such a socket.
+    pub(crate) async fn socket(&self) -> io::Result<Box<dyn Socket>> {
+        match &self.via {
+            Some(site) => Ok(Box::new(Box::pin(site.open(self.destination())).await?)),
+            None => connect(&self.host, self.port).await,
+        }
+    }
+
+    /// Every failure to connect counts as `ConnectionRefused`, because the engine has seen nothing of the request.
+    async fn connect(&self) -> io::Result<Connection> {
+        let refused = |why| io::Error::new(io::ErrorKind::ConnectionRefused, why);
+        Connection::over(self.socket().await.map_err(refused)?).await
     }
 
     /// Whether tenants have separate prompt caches on a route.
@@ -156,12 +211,12 @@ impl Instance {
                 }
             }
             // If the request has just crashed the engine, the caller must not conclude that the engine never saw it.
-            let opened = Box::pin(Connection::open(&self.host, self.port)).await;
+            let opened = Box::pin(self.connect()).await;
             let mut connection = opened.map_err(|why| closed.unwrap_or(why))?;
             let response = connection.send(request()).await;
             if response.as_ref().is_err_and(is_unread) {
                 // An engine that was already exiting now refuses connections.
-                Box::pin(Connection::open(&self.host, self.port)).await?;
+                Box::pin(self.connect()).await?;
             }
             Ok((connection, response?))
         };
@@ -218,7 +273,7 @@ impl Instance {
     async fn status_without_key(&self, path: &'static str) -> io::Result<StatusCode> {
         let request =
             self.request(Method::POST, path, HeaderMap::new(), vec![Bytes::from_static(b"{}")]);
-        Ok(Connection::open(&self.host, self.port).await?.send(request).await?.status())
+        Ok(self.connect().await?.send(request).await?.status())
     }
 
     /// Sends a request of the gateway's own, which does not count as load. Returns the first MiB of the response.
@@ -231,7 +286,7 @@ impl Instance {
         let mut request =
             self.request(method, path, HeaderMap::new(), Vec::from_iter(body.map(Bytes::from)));
         request.headers_mut().insert(header::AUTHORIZATION, self.authorization.clone());
-        let mut connection = Connection::open(&self.host, self.port).await?;
+        let mut connection = self.connect().await?;
         let ((head, mut body), mut bytes) =
             (connection.send(request).await?.into_parts(), Vec::new());
         while bytes.len() < 1 << 20
@@ -297,8 +352,9 @@ impl Silence {
     ) -> io::Result<T> {
         let (mut work, mut left) = (pin!(work), self.stall);
         loop {
-            let was_gone =
-                instance.is_gone.load(Relaxed) || instance.health.is_abandoned.load(Relaxed);
+            let was_gone = instance.is_gone.load(Relaxed)
+                || instance.is_dead()
+                || instance.health.is_abandoned.load(Relaxed);
             let deadline = Instant::now() + left.min(SILENCE_WHEN_GONE);
             loop {
                 tokio::select! {
@@ -432,7 +488,8 @@ mod tests {
     fn only_instances_with_requests_are_visited() {
         let endpoint = Some(Endpoint { host: "h".into(), port: 1, ..Default::default() });
         let row = CatalogInstance { id: 7, endpoint, engine: "vllm".into(), ..Default::default() };
-        let (instance, in_use) = (Arc::new(Instance::new(&row, false).unwrap()), InUse::default());
+        let (instance, in_use) =
+            (Arc::new(Instance::new(&row, false, None).unwrap()), InUse::default());
         let request = Request::read(Route::Chat, &r#"{"model":"m"}"#.into(), 0, &[]).unwrap();
         for _ in 0..2 {
             let loads = [(); 2].map(|()| Load::new(&instance, &in_use, 1, &request));

@@ -7,11 +7,16 @@ use std::{
 
 use rowen_api::v1::CatalogInstance;
 
-use crate::routing::instance::Instance;
+use crate::routing::{instance::Instance, links::Links};
 
 /// The instances by ID and by model. An update is a series of changes that ends with [`Listings::finish`].
 #[derive(Default)]
 pub(crate) struct Listings {
+    /// `None` if the gateway has no site.
+    pub(crate) links: Option<Arc<Links>>,
+    /// The number of instances in each site.
+    sites: HashMap<String, usize>,
+    unreached: HashMap<u64, Arc<Instance>>,
     by_id: HashMap<u64, Arc<Listing>>,
     by_model: HashMap<String, BTreeMap<u64, Arc<Listing>>>,
     /// The instances that the current update has removed. It may add them again.
@@ -42,10 +47,20 @@ impl Listings {
         self.by_model.get(model).into_iter().flat_map(BTreeMap::values).map(Arc::as_ref)
     }
 
+    pub(crate) fn has_any_in(&self, site: &str) -> bool {
+        self.sites.get(site).is_some_and(|count| *count > 0)
+    }
+
+    /// The instances of the gateway's site whose nodes the leader cannot reach.
+    pub(crate) fn unreached(&self) -> Vec<Arc<Instance>> {
+        self.unreached.values().cloned().collect()
+    }
+
     /// Adds or replaces a row. A row that this build cannot use only removes the earlier row.
     pub(crate) fn insert(&mut self, model: String, tenant: String, row: CatalogInstance) {
         self.remove(row.id);
-        let Some(fresh) = Instance::new(&row, !tenant.is_empty()) else { return };
+        let via = self.links.as_ref().and_then(|links| links.to(&row.site));
+        let Some(fresh) = Instance::new(&row, !tenant.is_empty(), via) else { return };
         let is_known = self.removed.get(&row.id).is_some_and(|known| known.is_same(&fresh));
         let instance =
             is_known.then(|| self.removed.remove(&row.id)).flatten().unwrap_or_else(|| {
@@ -53,6 +68,9 @@ impl Listings {
                 self.added.push(fresh.clone());
                 fresh
             });
+        instance.set_unreached(row.is_unreached);
+        self.unreached.extend(row.is_unreached.then(|| (row.id, instance.clone())));
+        *self.sites.entry(row.site.clone()).or_default() += 1;
         let (id, listing) =
             (row.id, Arc::new(Listing { model: model.clone(), tenant, row, instance }));
         self.by_model.entry(model).or_default().insert(id, listing.clone());
@@ -61,6 +79,8 @@ impl Listings {
 
     pub(crate) fn remove(&mut self, id: u64) {
         let Some(listing) = self.by_id.remove(&id) else { return };
+        self.unreached.remove(&id);
+        *self.sites.get_mut(&listing.row.site).expect("the row was counted") -= 1;
         if let Some(listings) = self.by_model.get_mut(&listing.model) {
             listings.remove(&id);
         }

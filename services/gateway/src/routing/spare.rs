@@ -93,7 +93,7 @@ impl SpareSlots {
         (instance.concurrency * percent).div_ceil(100).saturating_sub(peak.max(instance.load))
     }
 
-    /// Takes slots on the instance that has the most left.
+    /// Takes slots on the instance that has the most left, in the gateway's site if possible.
     pub(crate) fn lend<'a>(
         &mut self,
         instances: impl Iterator<Item = &'a Candidate>,
@@ -107,7 +107,8 @@ impl SpareSlots {
             let slots = slots.min(allowed).max(1);
             Some((allowed.checked_sub(lent + slots)?, slots, *one))
         });
-        let (_, slots, instance) = left.max_by_key(|(left, slots, _)| (*left, *slots))?;
+        let (_, slots, instance) =
+            left.max_by_key(|(left, slots, one)| (!one.is_remote, *left, *slots))?;
         let line = Loan::default();
         let lender = self.instances.entry(instance.id).or_default();
         lender.lines.push((line.clone(), slots));
@@ -137,6 +138,14 @@ mod tests {
     use futures::FutureExt as _;
 
     use super::*;
+
+    #[test]
+    fn lines_fill_the_local_instances_first() {
+        let local = Candidate { concurrency: 2, ..Candidate::default() };
+        let both = [local, Candidate { id: 1, concurrency: 8, is_remote: true, ..local }];
+        let mut spare = SpareSlots::default();
+        assert_eq!([(); 3].map(|()| spare.lend(both.iter(), 1, 0).unwrap().0.id), [0, 0, 1]);
+    }
 
     #[test]
     fn a_wide_line_runs_alone_beside_interactive_requests() {

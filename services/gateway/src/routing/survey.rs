@@ -22,6 +22,8 @@ pub(crate) struct Survey {
     pub(crate) has_allowed: bool,
     /// Whether an instance runs in a site that the key excludes.
     pub(crate) has_elsewhere: bool,
+    /// Whether an instance runs in a site to which the gateway has no link.
+    pub(crate) has_unlinked: bool,
     /// Whether an instance would share a prompt cache between tenants on the route.
     pub(crate) has_unsalted: bool,
 }
@@ -49,6 +51,10 @@ impl Survey {
                 continue;
             }
             survey.has_allowed = true;
+            if !instance.is_reachable() {
+                survey.has_unlinked |= instance.is_remote();
+                continue;
+            }
             if !is_wanted(instance) || instance.health.is_removed.load(Relaxed) {
                 continue;
             }
@@ -65,6 +71,7 @@ impl Survey {
                 is_leaving: row.is_leaving,
                 sigterm_ms: endpoint.and_then(|it| it.sigterm_unix_ms.or(it.leaves_unix_ms)),
                 has_one_tenant: instance.has_one_tenant,
+                is_remote: instance.is_remote(),
             });
         }
         survey

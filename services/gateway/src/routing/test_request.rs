@@ -9,7 +9,7 @@ use xxhash_rust::xxh3::xxh3_64;
 use crate::{
     json::Object,
     route::{Engine, Route},
-    routing::instance::Instance,
+    routing::{instance::Instance, tunnel::LINK_FAULT},
     streams::transcript::is_abandoned,
 };
 
@@ -97,6 +97,9 @@ async fn ask(instance: &Instance, model: &str, route: Route) -> Outcome {
             Ok((status, _)) => Outcome::Failed(format!("it returned status {status}")),
             // This gateway's network may be at fault. The agent's probe finds an engine that accepts no connections.
             Err(_) if is_unreachable && !instance.health.has_failed() => Outcome::Inconclusive,
+            Err(why) if why.kind() == LINK_FAULT || (is_unreachable && instance.is_remote()) => {
+                Outcome::Inconclusive
+            }
             Err(_) => Outcome::Failed("its connection failed".into()),
         };
     }

@@ -100,8 +100,11 @@ impl Catalog {
             changes.removed_models =
                 known.keys().filter(|name| !priced.contains_key(*name)).cloned().collect();
         }
+        // After a cut, a gateway can reconnect before the nodes beside it, and must not drop their instances.
+        let site = &self.request.site;
+        let is_shown = |row: &&Row| !row.is_unreached || (!site.is_empty() && row.site == *site);
         for (id, group) in logged.into_iter().flatten() {
-            match instances.row(id) {
+            match instances.row(id).filter(is_shown) {
                 _ if !(known.contains_key(&group.model) && priced.contains_key(&group.model)) => {}
                 _ if !self.request.separate_instances => {
                     _ = changes.models.insert(group.model.clone())
@@ -117,7 +120,8 @@ impl Catalog {
         for (group, members) in
             instances.groups().iter().filter(|(group, _)| needs_all(&group.model))
         {
-            changes.instances.extend(members.rows.values().map(|row| (group.clone(), row.clone())));
+            let rows = members.rows.values().filter(is_shown);
+            changes.instances.extend(rows.map(|row| (group.clone(), row.clone())));
         }
         changes
     }

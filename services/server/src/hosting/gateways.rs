@@ -11,6 +11,7 @@ use super::{
     batches::Runners,
     buckets::{Buckets, Member},
     failed::FailedInstances,
+    sites::SiteReport,
     traffic::Traffic,
 };
 use crate::convert::given;
@@ -44,6 +45,7 @@ struct Session {
     holdings: Vec<v1::Holding>,
     url: String,
     store_problem: String,
+    sites: SiteReport,
 }
 
 impl Gateways {
@@ -64,6 +66,10 @@ impl Gateways {
             holdings,
             failed_instances,
             store_problem,
+            site,
+            site_address,
+            unreachable_sites,
+            peer_identities,
             ..
         } = request;
         self.expire(now_ms);
@@ -90,9 +96,20 @@ impl Gateways {
             demand.into_iter().map(demand_from_proto).collect(),
             now_ms,
         );
+        let peers = self.peers_of(&site);
+        let sites = SiteReport { site, address: site_address, unreachable: unreachable_sites };
         self.live.insert(
             gateway,
-            Session { number, process, seen_ms: now_ms, loads, holdings, url, store_problem },
+            Session {
+                number,
+                process,
+                seen_ms: now_ms,
+                loads,
+                holdings,
+                url,
+                store_problem,
+                sites,
+            },
         );
         failed_instances.iter().for_each(|one| self.failed.report(view, one, now_ms));
         let live = self.live.values().map(|one| one.number).collect();
@@ -102,6 +119,11 @@ impl Gateways {
             other_loads: self.loads_except(number),
             other_holdings: self.holdings_except(number),
             gateways: self.live.len() as u32,
+            peers,
+            revoked_gateways: peer_identities
+                .into_iter()
+                .filter_map(|one| revocation(view, one))
+                .collect(),
         })
     }
 
@@ -130,6 +152,11 @@ impl Gateways {
         all.filter(|(_, why)| !why.is_empty())
     }
 
+    /// The URL of each live gateway, with its report about sites.
+    pub(crate) fn site_reports(&self) -> Vec<(String, SiteReport)> {
+        self.live.values().map(|one| (one.url.clone(), one.sites.clone())).collect()
+    }
+
     /// The number of live gateways.
     pub(crate) fn count(&self) -> usize {
         self.live.len()
@@ -141,6 +168,13 @@ impl Gateways {
             self.swept_ms = now_ms;
             self.buckets.sweep(now_ms);
         }
+    }
+
+    fn peers_of(&self, site: &str) -> Vec<v1::PeerGateway> {
+        let all = self.live.values().map(|one| &one.sites);
+        all.filter(|one| !site.is_empty() && one.site != site && !one.address.is_empty())
+            .map(|one| v1::PeerGateway { site: one.site.clone(), address: one.address.clone() })
+            .collect()
     }
 
     fn holdings_except(&self, session: u64) -> Vec<v1::Holding> {
@@ -170,6 +204,11 @@ impl Gateways {
             .map(|(instance, requests)| v1::InstanceLoad { instance, requests })
             .collect()
     }
+}
+
+fn revocation(view: &Cluster, identity: String) -> Option<(String, u64)> {
+    let until_s = view.revoked_until_s(&identity).unwrap_or(0);
+    identity.starts_with("gateway/").then_some((identity, until_s))
 }
 
 fn limit_of(view: &Cluster, id: &v1::BucketId) -> Option<u64> {

@@ -49,7 +49,7 @@ pub(super) struct Members {
     pub(super) starting: BTreeSet<(u64, AllocationId)>,
     /// The instances that are in the catalog.
     pub(super) rows: BTreeMap<AllocationId, Row>,
-    /// The number of those instances that are not leaving, by site.
+    /// The number of those instances that are neither leaving nor unreached, by site.
     pub(super) sites: BTreeMap<String, u32>,
 }
 
@@ -158,6 +158,7 @@ impl Instances {
                 id: id.0,
                 endpoint: Some(convert::endpoint(view, filler, instance)?),
                 is_leaving: !filler.lists(instance, now_ms),
+                is_unreached: !is_routable,
                 engine: serve.engine.as_str().into(),
                 engine_key: keys::engine_key(view, instance)?,
                 site: view.fabric().nodes[node].site.clone(),
@@ -170,7 +171,7 @@ impl Instances {
         Some(Entry {
             group: known.unwrap_or_else(|| Arc::new(group)),
             starting_ms: is_starting.then_some(task.since_ms),
-            row: is_routable.then(row).flatten(),
+            row: filler.is_ready(instance).then(row).flatten(),
         })
     }
 
@@ -212,7 +213,7 @@ impl Members {
         self.starting.extend(entry.starting_ms.map(|since_ms| (since_ms, id)));
         let Some(row) = &entry.row else { return };
         self.rows.insert(id, row.clone());
-        if !row.is_leaving {
+        if !row.is_leaving && !row.is_unreached {
             *self.sites.entry(row.site.clone()).or_default() += 1;
         }
     }
@@ -222,7 +223,8 @@ impl Members {
         if let Some(since_ms) = entry.starting_ms {
             self.starting.remove(&(since_ms, id));
         }
-        if let Some(row) = self.rows.remove(&id).filter(|row| !row.is_leaving) {
+        if let Some(row) = self.rows.remove(&id).filter(|row| !row.is_leaving && !row.is_unreached)
+        {
             *self.sites.get_mut(&row.site).expect("the row was counted") -= 1;
             self.sites.retain(|_, count| *count > 0);
         }

@@ -103,6 +103,14 @@ impl Models {
         models.into_iter().filter_map(model).collect()
     }
 
+    /// The number of sites that have ready instances.
+    pub(crate) fn serving_sites(&mut self, view: Arc<Cluster>) -> usize {
+        let now_ms = view.now_ms();
+        self.advance(view, now_ms);
+        let sites = self.instances.groups().values().flat_map(|members| members.sites.keys());
+        sites.collect::<BTreeSet<_>>().len()
+    }
+
     fn update_prices(&mut self, view: &Cluster) {
         let market = view.market();
         let model = |(name, fillers): (String, Vec<v1::CatalogFiller>)| {

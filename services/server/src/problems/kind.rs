@@ -101,6 +101,7 @@ kinds! {
     FillerNotReady "filler_not_ready" "RowenFillerServesNothing" "A filler has no ready instance",
     InstanceFailed "instance_failed" "RowenInstanceFailed" "A filler has no ready instance",
     BatchStoreUnusable "batch_store_unusable" "RowenBatchStoreUnusable" "A wait is overdue",
+    GatewayUnlinked "gateway_unlinked" "RowenGatewayUnlinked" "A wait is overdue",
     GuestJobsFailing "guest_jobs_failing" "RowenGuestJobsFail" "A wait is overdue",
     LeaseLacksGpus "lease_lacks_gpus" "RowenLeaseBreached" "A lease lacks GPUs",
     DeprovisioningOverdue "deprovisioning_overdue" "RowenNodesNotHandedBack" "A hook is failing",

@@ -1,9 +1,10 @@
-//! Lists the failed instances of fillers, the gateways that cannot use their batch store, and failing guest jobs.
+//! Lists the failed instances of fillers, the gateways that cannot use their batch store or another site,
+//! and failing guest jobs.
 
 use rowen_state::{Cluster, FillerState};
 
 use super::kind::{Kind, Problem};
-use crate::{convert, lock, server::Server};
+use crate::{convert, hosting::sites, lock, server::Server};
 
 /// The most instances or gateways that are listed.
 const LISTED: usize = 20;
@@ -13,6 +14,8 @@ pub(super) fn of_gateways(server: &Server) -> Vec<Problem> {
     let Some(leading) = server.leading() else { return Vec::new() };
     let guests = lock(&leading.feeders).problems(crate::leader::clock::boot_ms());
     let guests = guests.into_iter().map(|message| Kind::GuestJobsFailing.problem(message));
+    let reports = lock(&leading.gateways).site_reports();
+    let sites = of_sites(server, &reports);
     let gateways = lock(&leading.gateways);
     let stores = gateways.store_problems().take(LISTED).map(|(url, why)| {
         Kind::BatchStoreUnusable
@@ -22,8 +25,21 @@ pub(super) fn of_gateways(server: &Server) -> Vec<Problem> {
     instances
         .map(|message| Kind::InstanceFailed.problem(message))
         .chain(stores)
+        .chain(sites)
         .chain(guests)
         .collect()
+}
+
+fn of_sites(server: &Server, reports: &[(String, sites::SiteReport)]) -> Vec<Problem> {
+    if reports.is_empty() {
+        return Vec::new();
+    }
+    let view = server.view();
+    let contact = sites::contact(&view);
+    let is_counted = contact.len() > 1 && reports.iter().any(|(_, one)| one.site.is_empty());
+    let serving = if is_counted { lock(&server.models).serving_sites(view.clone()) } else { 0 };
+    let messages = sites::problems(reports, &contact, serving).into_iter().take(LISTED);
+    messages.map(|message| Kind::GatewayUnlinked.problem(message)).collect()
 }
 
 /// The updates whose trial has failed, and that have been neither proven nor rolled back.

@@ -35,6 +35,7 @@ const KEEP_ALIVE: Duration = Duration::from_millis(200);
 const CONTACT: Duration = Duration::from_secs(1);
 /// How long a gateway may take to accept one message.
 const SEND_LIMIT: Duration = Duration::from_secs(10);
+const MAX_SITE_BYTES: usize = 256;
 const MAX_ID_BYTES: usize = 64;
 /// The most buckets, instance loads or holdings in one exchange.
 const MAX_ROWS: usize = 100_000;
@@ -81,6 +82,13 @@ impl v1::gateway_service_server::GatewayService for GatewayApi {
         check_count("holdings", request.holdings.len(), MAX_ROWS)?;
         check_count("failed_instances", request.failed_instances.len(), MAX_ROWS)?;
         check_count("demand", request.demand.len(), MAX_DEMANDS)?;
+        check_count("peer_identities", request.peer_identities.len(), MAX_ROWS)?;
+        check_count("unreachable_sites", request.unreachable_sites.len(), MAX_ROWS)?;
+        if request.site.len().max(request.site_address.len()) > MAX_SITE_BYTES {
+            return Err(Status::invalid_argument(format!(
+                "site: the name or address is too long; use at most {MAX_SITE_BYTES} bytes"
+            )));
+        }
         // A leader that was replaced must not grant shares in addition to those of the new leader.
         let view = self.0.read().await?;
         let leading = self.0.require_leading()?;

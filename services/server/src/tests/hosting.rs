@@ -123,7 +123,11 @@ async fn a_follower_streams_only_the_changes_until_it_loses_the_leader() {
     let created = create(&models, "acme", "app").await.unwrap();
     create(&models, "beta", "other").await.unwrap();
     let (mut leader, mut follower) = (connect(&servers[0]).await, connect(&servers[1]).await);
-    let watch = v1::WatchCatalogRequest { gateway: "g".into(), separate_instances: true };
+    let watch = v1::WatchCatalogRequest {
+        gateway: "g".into(),
+        separate_instances: true,
+        site: String::new(),
+    };
     let mut updates = follower.watch_catalog(watch.clone()).await.unwrap().into_inner();
     let all = next_rows(&mut updates).await;
     assert_eq!((all.is_reset, all.keys.len(), all.tenants.len()), (true, 2, 2));

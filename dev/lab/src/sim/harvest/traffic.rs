@@ -153,7 +153,7 @@ impl Traffic {
                 concurrency: SLOTS,
                 is_leaving,
                 sigterm_ms,
-                has_one_tenant: false,
+                ..Candidate::default()
             });
             self.by_instance.insert(id, queue);
         }

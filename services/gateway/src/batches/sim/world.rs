@@ -124,7 +124,7 @@ impl Workload {
     fn start(&self) -> Arc<Shared> {
         let mut config = Config::new(String::new(), "/nonexistent".into(), Default::default());
         config.test_timeout = Duration::from_secs(6);
-        let mut shared = Shared::new(config);
+        let mut shared = Shared::new(config, None);
         shared.process = self.seed;
         for instance in shared.update(vec![self.catalog()]) {
             instance.model_names.get_or_init(Vec::new);

@@ -168,8 +168,11 @@ struct Gateway {
 
 impl Gateway {
     fn new(separate_instances: bool) -> Gateway {
-        let catalog =
-            Catalog::new(v1::WatchCatalogRequest { gateway: "g".into(), separate_instances });
+        let catalog = Catalog::new(v1::WatchCatalogRequest {
+            gateway: "g".into(),
+            separate_instances,
+            site: String::new(),
+        });
         Gateway { catalog, models: BTreeMap::new(), instances: Served::new() }
     }
 
@@ -239,11 +242,14 @@ fn check(gateway: &Gateway, view: &Cluster, now_ms: u64) {
                 *next = next.iter().copied().chain([task.since_ms + filler.warm_up_ms()]).min();
             }
             let endpoint = convert::endpoint(view, filler, one);
-            if is_routable(one) && endpoint.is_some() {
-                let node = view.index().node_record(view.pos_of(task.node).unwrap());
+            let node = view.index().node_record(view.pos_of(task.node).unwrap());
+            let site = &gateway.catalog.request.site;
+            let is_local = !site.is_empty() && *site == view.fabric().nodes[node].site;
+            if (is_routable(one) || (is_local && filler.is_ready(one))) && endpoint.is_some() {
                 let row = v1::CatalogInstance {
                     id: one.id.0,
                     endpoint,
+                    is_unreached: !is_routable(one),
                     is_leaving: !filler.lists(one, now_ms),
                     engine: "vllm".into(),
                     engine_key: keys::engine_key(view, one).unwrap(),
@@ -269,19 +275,22 @@ fn applying_the_changes_gives_the_whole_catalog() {
     for seed in 0..12 {
         let (mut world, shared) = (World::new("block b: n[1-4] x2", seed), Mutex::default());
         world.deploy("a", 5, 0);
-        let mut gateways = [true, false, true].map(Gateway::new);
+        let mut gateways = [true, true, false, true].map(Gateway::new);
+        gateways[1].catalog.request.site = "site1".into();
         let mut listings = BTreeMap::new();
         for step in 0..300 {
             world.change_something();
             let view = world.view();
             // The last gateway falls behind the log.
-            for (gateway, period) in gateways.iter_mut().zip([1, 3, 149]) {
+            for (gateway, period) in gateways.iter_mut().zip([1, 1, 3, 149]) {
                 if step % period == 0 {
                     let is_reset = gateway.follow(&shared, &world)[0].is_reset;
                     check(gateway, &view, world.now_ms);
                     seen.extend((is_reset && step > 0).then_some("a gateway that was behind"));
                 }
             }
+            let has_unreached = gateways[1].instances.values().any(|(.., row)| row.is_unreached);
+            seen.extend(has_unreached.then_some("an instance that only its own site uses"));
             for (_, tenant, row) in gateways[0].instances.values() {
                 let endpoint = row.endpoint.as_ref().unwrap();
                 let is_up =
@@ -312,7 +321,7 @@ fn applying_the_changes_gives_the_whole_catalog() {
             }
         }
     }
-    assert_eq!(seen.len(), 6, "the runs only had {seen:?}");
+    assert_eq!(seen.len(), 7, "the runs only had {seen:?}");
 }
 
 #[test]
