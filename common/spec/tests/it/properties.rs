@@ -89,6 +89,11 @@ proptest! {
     }
 
     #[test]
+    fn power_limits_never_panic(bytes in mutated("power_limit")) {
+        fuzz::power_limit(&bytes);
+    }
+
+    #[test]
     fn random_bytes_never_panic(bytes in prop::collection::vec(any::<u8>(), 0..64)) {
         fuzz::job(&bytes);
         fuzz::script(&bytes);
