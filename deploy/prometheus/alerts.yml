@@ -429,7 +429,7 @@ groups:
         annotations:
           summary: No node of a site is reachable. The site is cut off or dead.
           fix: Restore the link. Forget its nodes only after a check that does not use that link.
-          runbook: docs/guides/emergencies.md#a-site-is-unreachable
+          runbook: docs/guides/site-emergencies.md#a-site-is-unreachable
       - alert: RowenPowerLimitExceeded
         expr: max(rowen_problems{kind="power_limit_exceeded"}) > 0
         for: 1m
@@ -437,7 +437,7 @@ groups:
         annotations:
           summary: The planned draw of a site or a power domain is above its limit.
           fix: See `rowen power`. Rowen never sheds training, firm leases or reserved throughput.
-          runbook: docs/guides/emergencies.md#a-power-limit-is-exceeded
+          runbook: docs/guides/site-emergencies.md#a-power-limit-is-exceeded
       - alert: RowenPowerMisdeclared
         expr: max(rowen_problems{kind="power_misdeclared"}) > 0
         for: 2m
@@ -445,7 +445,7 @@ groups:
         annotations:
           summary: The declared watts under a power limit are missing or too low.
           fix: Compare them with `rowen power`, and correct them with `rowen power declare`.
-          runbook: docs/guides/emergencies.md#a-power-limit-is-exceeded
+          runbook: docs/guides/site-emergencies.md#a-power-limit-is-exceeded
       - alert: RowenWitnessesBlocked
         expr: max(rowen_problems{kind="witnesses_blocked"}) > 0
         for: 2m

@@ -16,7 +16,7 @@ use crate::repo;
 const USAGE: &str = "usage: cargo xtask package [--target x86_64|aarch64] [--binary FILE]";
 const VERSION: &str = env!("CARGO_PKG_VERSION");
 /// Each file of the repository, and its destination below `/usr`. A destination that ends with a slash is a directory.
-const FILES: [(&str, &str); 20] = [
+const FILES: [(&str, &str); 21] = [
     ("deploy/systemd/rowen.service", "lib/systemd/system/"),
     ("deploy/systemd/rowen-agent.service", "lib/systemd/system/"),
     ("deploy/systemd/rowen-gateway.service", "lib/systemd/system/"),
@@ -36,6 +36,7 @@ const FILES: [(&str, &str); 20] = [
     ("docs/guides/operations.md", "share/doc/rowen/"),
     ("docs/guides/replace-ca.md", "share/doc/rowen/"),
     ("docs/guides/security.md", "share/doc/rowen/"),
+    ("docs/guides/site-emergencies.md", "share/doc/rowen/"),
     ("LICENSE-APACHE", "share/doc/rowen/"),
     ("LICENSE-MIT", "share/doc/rowen/"),
 ];

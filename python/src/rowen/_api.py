@@ -458,6 +458,18 @@ class Api:
         """Preview a job's placement without submitting it."""
         return self._http.write("POST", path("plan"), body_of(body), idempotency_key, {})
 
+    def get_power(self) -> Any:
+        """Show the power limits and the draw."""
+        return self._http.get(path("power"), {})
+
+    def set_power_limit(self, body: Spec | None = None, *, idempotency_key: Key = None) -> Any:
+        """Set or remove a power limit."""
+        return self._http.write("POST", path("power", "limits"), body_of(body), idempotency_key, {})
+
+    def declare_power(self, body: Spec | None = None, *, idempotency_key: Key = None) -> Any:
+        """Declare the watts of nodes."""
+        return self._http.write("POST", path("power", "ratings"), body_of(body), idempotency_key, {})
+
     def list_prices(self, **query: object) -> Any:
         """List prices. Query: all."""
         return self._http.get(path("prices"), query)

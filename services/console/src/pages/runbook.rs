@@ -1,4 +1,4 @@
-//! One section of the emergency guide. The binary contains the guide, because a cluster may have no internet access.
+//! One section of the emergency guides. The binary contains them, because a cluster may have no internet access.
 
 use maud::{Markup, html};
 use pulldown_cmark::{Event, Options, Parser, Tag, TagEnd};
@@ -6,7 +6,10 @@ use tonic::Status;
 
 use crate::visit::{Page, Result, Visit};
 
-const GUIDE: &str = include_str!("../../../../docs/guides/emergencies.md");
+const GUIDES: [(&str, &str); 2] = [
+    ("emergencies.md", include_str!("../../../../docs/guides/emergencies.md")),
+    ("site-emergencies.md", include_str!("../../../../docs/guides/site-emergencies.md")),
+];
 
 pub(super) async fn show(_: &Visit, name: &str) -> Result<Page> {
     let anchor = |title: &str| {
@@ -15,9 +18,11 @@ pub(super) async fn show(_: &Visit, name: &str) -> Result<Page> {
             .replace(' ', "-")
             .replace(|c: char| !c.is_alphanumeric() && c != '-', "")
     };
-    let mut sections = GUIDE.split("\n## ").filter_map(|section| section.split_once('\n'));
-    let (title, text) = sections
-        .find(|(title, _)| anchor(title) == name)
+    let mut sections = GUIDES.into_iter().flat_map(|(file, guide)| {
+        guide.split("\n## ").filter_map(move |section| Some((file, section.split_once('\n')?)))
+    });
+    let (file, (title, text)) = sections
+        .find(|(_, (title, _))| anchor(title) == name)
         .ok_or_else(|| Status::not_found("there is no such runbook"))?;
     // The console does not contain the rest of the manual, so links become plain text.
     let events = Parser::new_ext(text, Options::ENABLE_TABLES);
@@ -26,6 +31,6 @@ pub(super) async fn show(_: &Visit, name: &str) -> Result<Page> {
     });
     let mut section = Markup::default();
     pulldown_cmark::html::push_html(&mut section.0, events);
-    let body = html! { h1 { (title) } section.card.runbook { (section) p.muted { "From " code { "docs/guides/emergencies.md" } "." } } };
+    let body = html! { h1 { (title) } section.card.runbook { (section) p.muted { "From " code { "docs/guides/" (file) } "." } } };
     Ok(Page::new(title, body))
 }

@@ -1,5 +1,5 @@
 //! The list of all kinds of problems. Each kind is a value of the `kind` label of `rowen_problems`, and has an alert in
-//! `deploy/prometheus/alerts.yml` and a section in `docs/guides/emergencies.md`. This module detects nothing.
+//! `deploy/prometheus/alerts.yml` and a runbook in `docs/guides/`. This module detects nothing.
 
 use std::time::Duration;
 
@@ -37,7 +37,7 @@ macro_rules! kinds {
                 match self { $(Kind::$kind => $alert,)* }
             }
 
-            /// The heading of the section in `docs/guides/emergencies.md`.
+            /// The heading of the runbook.
             pub(crate) fn runbook_title(self) -> &'static str {
                 match self { $(Kind::$kind => $runbook,)* }
             }
@@ -130,7 +130,16 @@ impl Kind {
     /// The link to the runbook, relative to the root of the repository.
     pub(crate) fn runbook(self) -> String {
         let anchor = self.runbook_title().to_lowercase().replace(' ', "-");
-        format!("docs/guides/emergencies.md#{anchor}")
+        format!("{}#{anchor}", self.runbook_page())
+    }
+
+    fn runbook_page(self) -> &'static str {
+        match self {
+            Kind::SiteUnreachable | Kind::PowerLimitExceeded | Kind::PowerMisdeclared => {
+                "docs/guides/site-emergencies.md"
+            }
+            _ => "docs/guides/emergencies.md",
+        }
     }
 }
 
@@ -187,10 +196,9 @@ mod tests {
 
     #[test]
     fn every_kind_has_a_runbook_section() {
-        let page = read("docs/guides/emergencies.md");
-        let titles: Vec<&str> = page.lines().filter_map(|line| line.strip_prefix("## ")).collect();
-        for title in Kind::ALL.iter().map(|kind| kind.runbook_title()) {
-            assert!(titles.contains(&title), "emergencies.md lacks the section {title:?}");
+        for kind in Kind::ALL {
+            let (page, title) = (kind.runbook_page(), kind.runbook_title());
+            assert!(read(page).contains(&format!("\n## {title}\n")), "{page} lacks {title:?}");
         }
     }
 
