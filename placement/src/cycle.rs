@@ -116,7 +116,7 @@ impl<'a> Cycle<'a> {
 
         // 1. Shed the work above power limits, and set aside the nodes of calendar reservations and imminent leases.
         if is_full_cycle {
-            self.watts.shedding = self.watts.budget.shed();
+            (self.watts.shedding, self.watts.shed_soon) = self.watts.budget.shed();
         }
         self.book_calendar();
 

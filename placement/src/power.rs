@@ -14,6 +14,8 @@ pub(crate) struct Watts<'a> {
     view: &'a Cluster,
     pub(crate) budget: PowerBudget<'a>,
     pub(crate) shedding: Shedding,
+    /// The work whose notice for an announced limit is not due yet.
+    pub(crate) shed_soon: Vec<&'a Allocation>,
     without_evictable: OnceCell<PowerBudget<'a>>,
     /// The requests for which too little could be shed. Repeating the search would visit all loads again.
     hopeless: BTreeSet<(PowerCost, u64, Option<Bid>)>,
@@ -24,8 +26,15 @@ pub(crate) type Bid = (ShedClass, u64);
 
 impl<'a> Watts<'a> {
     pub(crate) fn new(view: &'a Cluster) -> Self {
-        let (shedding, without_evictable, hopeless) = Default::default();
-        Watts { view, budget: PowerBudget::of(view), shedding, without_evictable, hopeless }
+        let (shedding, shed_soon, without_evictable, hopeless) = Default::default();
+        Watts {
+            view,
+            budget: PowerBudget::of(view),
+            shedding,
+            shed_soon,
+            without_evictable,
+            hopeless,
+        }
     }
 
     pub(crate) fn cost(&self, spec: &JobSpec, placement: &Placement) -> PowerCost {

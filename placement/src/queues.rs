@@ -19,7 +19,7 @@ use rowen_topology::ModelId;
 
 use self::reservations::{Reservations, Use};
 use crate::{
-    capacity::occupant::allocated_jobs,
+    capacity::occupant::{allocated_jobs, stopping_evictable_gpus},
     grant::{NEVER, Placement},
 };
 
@@ -333,6 +333,7 @@ impl<'a> Queues<'a> {
             let spot = ends.filter(|end| end.reclaim_ms().is_some());
             let guests = self.view.rooms().guests().iter().map(|pos| self.view.rooms().count(*pos));
             unsold.chain(spot.map(|end| end.gpus.count().into())).sum::<u64>()
+                + stopping_evictable_gpus(self.view)
                 - guests.map(|guest| sum(&[guest.free, guest.evictable])).sum::<u64>()
         });
         open.saturating_sub(self.given_to_all)

@@ -32,5 +32,7 @@ fn a_limit_sheds_fillers_but_not_training() {
     draws(3_300);
     assert!(run("status")["problem_details"].to_string().contains("power_limit_exceeded"));
     assert_eq!(run("inventory")["surplus"][0]["offers"][0]["powered_gpus"], 0);
+    let unknown = dev.rowen(&["power", "set", &format!("site={site}"), "none", "--name", "typo"]);
+    assert!(text(&unknown.stderr).contains("no limit has changed"));
     wait("a measurement", 60, || run("power")["domains"][0]["measured_watts"].as_u64());
 }

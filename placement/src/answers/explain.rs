@@ -132,6 +132,7 @@ fn queued(basis: &Basis<'_>, job: &Job, base: Explanation) -> Explanation {
         Verdict::Wait(reason) => {
             cycle.trial.draft.rollback(before); // The job's own backfill reservation is not an obstacle.
             let planned = if let Start::By(start) = reason.start { Some(start) } else { None };
+            let lacks_power = matches!(reason.why, rowen_state::Why::PowerLimit(_));
             let summary = match view.is_told(job, &reason) {
                 true => Summary::AsItIs,
                 false => Summary::Waits(reason),
@@ -139,6 +140,9 @@ fn queued(basis: &Basis<'_>, job: &Job, base: Explanation) -> Explanation {
             if let Some(until_ms) = job.pauses_until_ms(view.now_ms()) {
                 let (constraint, start) = (Some(Constraint::Pause), Some(until_ms));
                 return Explanation { summary, constraint, start_estimate_ms: start, ..base };
+            }
+            if lacks_power {
+                return Explanation { summary, constraint: Some(Constraint::Power), ..base };
             }
             // The alternatives below are those of a single gang.
             if job.members.is_some() {

@@ -106,6 +106,29 @@ pub(crate) fn leaves_in_ms(view: &Cluster, allocation: &Allocation) -> u64 {
     allocation.stop.map_or(allocation.notice_ms, left_ms)
 }
 
+/// The GPUs that gangs could have, and that would count as evictable if their owners were not stopping already.
+pub(crate) fn stopping_evictable_gpus(view: &Cluster) -> u64 {
+    let goes = |one: &Allocation| one.is_evictable() && fate(view, one) != Fate::Staying;
+    let nodes: std::collections::BTreeSet<_> =
+        view.stopping().filter(|one| goes(one)).flat_map(Allocation::nodes).collect();
+    let is_open = |node: &&Node| {
+        node.schedulable()
+            && !node.is_guest()
+            && view.spare_of(node.id).is_none()
+            && !view.is_taken_whole(node, &[])
+    };
+    let gpus = |node: &Node| {
+        let all = node.mask(|slot| {
+            slot.healthy
+                && slot.held.is_none()
+                && !slot.is_unowned()
+                && slot.owners().all(|id| view.allocations().get(id).is_some_and(goes))
+        });
+        u64::from(all.without(view.reclaimable(node)).count())
+    };
+    nodes.into_iter().filter_map(|id| view.nodes().get(id)).filter(is_open).map(gpus).sum()
+}
+
 /// The level at which a gang has exclusive use of its nodes' domains, if any.
 pub(crate) fn exclusive_level(view: &Cluster, allocation: &Allocation) -> Option<Level> {
     let Owner::Gang { job, .. } = allocation.owner else { return None };
@@ -225,7 +248,9 @@ pub(crate) fn leaving(view: &Cluster) -> BTreeMap<NodePos, Leaving> {
         nodes.sort_unstable();
         nodes.dedup();
         for node in nodes.into_iter().filter_map(|id| view.nodes().get(id)) {
-            let open = node.schedulable() && !is_held_whole(view, node);
+            let open = node.schedulable()
+                && !is_held_whole(view, node)
+                && view.spare_of(node.id).is_none();
             let Some(pos) = view.pos_of(node.id).filter(|_| open) else { continue };
             let occupant = occupant(view, node, allocation);
             if occupant.fate == Fate::Leaving {

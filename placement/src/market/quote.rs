@@ -110,7 +110,7 @@ fn quote_on(basis: &Basis<'_>, inquiry: &Inquiry) -> Quoted {
     let search = Search {
         stock: Stock::new(basis),
         inquiry,
-        zones: zones(view, inquiry.site.as_deref()),
+        prices,
         handed_over_ms: handed_over_ms(view),
         soonest_ms: soonest_ms(view),
     };
@@ -198,10 +198,17 @@ fn hours(after_ms: u64, until_ms: u64) -> impl Iterator<Item = u64> {
 type Zone<'a> = (&'a str, Vec<bool>);
 
 /// One zone for each site that has its own prices, and one for all others. A lease never spans two zones.
-fn zones<'a>(view: &'a Cluster, only: Option<&str>) -> Vec<Zone<'a>> {
+fn zones<'a>(
+    view: &'a Cluster,
+    prices: impl Iterator<Item = &'a Price>,
+    only: Option<&str>,
+) -> Vec<Zone<'a>> {
     let sites = view.index().domains(rowen_topology::Level::Site);
-    let priced: BTreeSet<&str> =
-        view.market().prices.iter().map(|price| price.site.as_str()).chain([""]).collect();
+    let priced: BTreeSet<&str> = prices
+        .filter(|price| price.micros > 0)
+        .map(|price| price.site.as_str())
+        .chain([""])
+        .collect();
     let is_in = |zone: &str, site: &str| {
         only.is_none_or(|only| only == site)
             && zone == priced.get(site).copied().unwrap_or_default()
@@ -215,7 +222,7 @@ fn zones<'a>(view: &'a Cluster, only: Option<&str>) -> Vec<Zone<'a>> {
 struct Search<'a> {
     stock: Stock<'a>,
     inquiry: &'a Inquiry,
-    zones: Vec<Zone<'a>>,
+    prices: Vec<&'a Price>,
     handed_over_ms: u64,
     soonest_ms: u64,
 }
@@ -259,10 +266,17 @@ impl Search<'_> {
         starts: &[u64],
         below_micros: u64,
     ) -> Result<Quote, NoSale> {
-        let all = self
-            .zones
+        let view = self.stock.view;
+        let coming = view.market().prices.iter().filter(|price| price.from_ms > view.now_ms());
+        let prices = self
+            .prices
             .iter()
-            .map(|zone| self.cheapest_in(zone, shape, terms, starts, below_micros));
+            .copied()
+            .chain(coming)
+            .filter(|price| terms.contains(&(&*price.model, price.kind, price.notice_ms)));
+        let zones = zones(view, prices, self.inquiry.site.as_deref());
+        let all =
+            zones.iter().map(|zone| self.cheapest_in(zone, shape, terms, starts, below_micros));
         let rank = |found: &Result<Quote, NoSale>| match found {
             Ok(quote) => Ok((
                 quote.order.amount_micros / u64::from(quote.gpus),

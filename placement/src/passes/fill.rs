@@ -33,7 +33,7 @@ use rowen_topology::{Level, NodePos};
 
 use self::{
     census::Census,
-    nodes::{Admits, InstanceRequest, Residency, Tier, Victims, candidates},
+    nodes::{Admits, InSite, InstanceRequest, Residency, Tier, Victims, candidates},
     spread::Spread,
     waiting::Extras,
 };
@@ -148,17 +148,18 @@ impl<'f, 'a> Filling<'f, 'a> {
             self.grow(filler, Revision::Present, Tier::Beyond, most);
         }
         self.grow(filler, main(filler), Tier::Beyond, most);
+        self.evade_limits(filler, most);
         self.replace_in_place(filler, with_spares);
     }
 
     /// Starts instances until the filler has `wanted`, no GPU is free, or the plan is full. Then evicts instances to
-    /// make room. `site` is the only site to use, with the most instances to add.
+    /// make room.
     fn grow_in(
         &mut self,
         filler: &'a Filler,
         (revision, tier): (Revision, Tier),
         wanted: u32,
-        site: Option<(&str, u32)>,
+        site: Option<InSite<'_>>,
     ) {
         let now_ms = self.draft.view.now_ms();
         let room = |census: &Census<'_>, wanted| {
@@ -173,14 +174,12 @@ impl<'f, 'a> Filling<'f, 'a> {
             _ => u32::MAX,
         };
         let count =
-            room(&self.census, wanted).min(due).min(site.map_or(u32::MAX, |(_, most)| most));
+            room(&self.census, wanted).min(due).min(site.map_or(u32::MAX, |site| site.lacks));
         if count == 0 || self.is_full() {
             return;
         }
         let request = InstanceRequest::of(self.draft, filler, revision, tier);
-        let Some(request) =
-            request.and_then(|one| one.in_site(self.draft, site.map(|(name, _)| name)))
-        else {
+        let Some(request) = request.and_then(|one| one.in_site(self.draft, site)) else {
             return;
         };
         let lacks = count - self.start(&request, count);
@@ -409,7 +408,7 @@ impl<'f, 'a> Filling<'f, 'a> {
         let is_stuck =
             has.earlier > 0 && !filler.is_on_trial() && self.census.in_progress(filler) == 0;
         if counted >= filler.max_instances() && !tries && !is_stuck {
-            return None;
+            return self.unserved_keys(filler);
         }
         let revision = if tries { Revision::Present } else { main(filler) };
         let Some(request) = InstanceRequest::of(self.draft, filler, revision, Tier::Beyond) else {

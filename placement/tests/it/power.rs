@@ -2,8 +2,9 @@
 
 use rowen_placement::{inventory, offers};
 use rowen_state::{
-    Command, FillerSpec, HOUR_MS, Hosting, InstanceGang, JobSpec, JobState, LeaseKind, LeasePhase,
-    LimitChange, MarketRules, NoSale, Order, PowerCommand, PowerRating, Step, Throughput, Trade,
+    Autoscaler, Command, FillerSpec, HOUR_MS, Hosting, InstanceGang, JobSpec, JobState, KeyChange,
+    LeaseKind, LeasePhase, LimitChange, MarketRules, NoSale, Order, PowerCommand, PowerRating,
+    Step, Throughput, Trade,
 };
 use rowen_topology::Level;
 
@@ -11,6 +12,7 @@ use crate::{
     autoscaling::served,
     leases::{MINUTE_MS, ask},
     rollouts::web,
+    sites::{SITES, serve},
     world::{World, filler, gang},
 };
 
@@ -41,6 +43,7 @@ fn change(domain: &str, watts: Option<u64>) -> LimitChange {
         start_ms: 0,
         end_ms: None,
         ramp_ms: None,
+        replaces: false,
     }
 }
 
@@ -51,6 +54,19 @@ fn hourly(gpus: u32) -> JobSpec {
 fn on(model: &str, dollars: u64, mut spec: FillerSpec) -> FillerSpec {
     spec.resources.gpu_model = Some(model.into());
     FillerSpec { value_micros: dollars * 1_000_000, ..spec }
+}
+
+fn reserve_one_instance(world: &mut World) {
+    let [tenant, model, filler] = ["acme", "m", "paid"].map(String::from);
+    let reserved = Throughput {
+        tenant,
+        model,
+        filler,
+        instances: 1,
+        tokens_per_minute: 1,
+        ..Default::default()
+    };
+    world.apply(Hosting::Reserve(reserved).into());
 }
 
 impl World {
@@ -109,16 +125,7 @@ fn work_is_shed_in_the_order_of_preemption() {
     let job = world.submit(hourly(2));
     world.deploy(served("paid", "m", 3, 3));
     world.deploy(filler("web", 1, 3));
-    let [tenant, model, name] = ["acme", "m", "paid"].map(String::from);
-    let reserved = Throughput {
-        tenant,
-        model,
-        filler: name,
-        instances: 1,
-        tokens_per_minute: 1,
-        ..Default::default()
-    };
-    world.apply(Hosting::Reserve(reserved).into());
+    reserve_one_instance(&mut world);
     world.rest();
     let mut left = |watts| {
         world.limit(change("site=lab", Some(watts)));
@@ -294,10 +301,71 @@ fn a_change_replaces_only_its_own_name_and_period() {
         assert_eq!((watts, draw.limits(&world.cluster).len()), ([500, 100, 500, 100, 0, 500], 5));
         world.pass(0);
     }
+    world.pass(2 * HOUR_MS);
+    world.limit(LimitChange { replaces: true, ..during(8, 9, Some(100)) });
+    world.limit(during(0, 1, Some(1)));
+    let draw = world.cluster.power().iter().next().unwrap();
+    assert_eq!([3, 8].map(|at| draw.limit_at(&world.cluster, hour(at)).unwrap().watts), [500, 100]);
     let set = |world: &mut World, change| {
         world.try_apply(Command::Power(PowerCommand::Limit(change))).unwrap_err()
     };
     assert!(set(&mut world, change("power=c", Some(1))).contains("no node is in"));
     assert!(set(&mut world, during(2, 2, Some(1))).contains("not after the start"));
     assert!(set(&mut World::new(FEEDS), change("power=a", Some(1))).contains("not declared"));
+}
+
+#[test]
+fn reserved_throughput_stays_where_its_keys_work() {
+    for most in [1, 3] {
+        let (mut world, mut autoscaler) = (rated(SITES), Autoscaler::default());
+        world.deploy(served("paid", "m", 1, most));
+        reserve_one_instance(&mut world);
+        world.limit(change("site=west", Some(0)));
+        assert_eq!(serve(&mut world, &mut autoscaler, &[(1, "west", "")]), "p ");
+        let [tenant, name, hint] = ["acme", "key", "abcd"].map(String::from);
+        let settings = KeyChange { sites: Some(vec!["west".into()]), ..KeyChange::default() };
+        world.apply(Hosting::CreateKey { tenant, name, sha256: [1; 32], hint, settings }.into());
+        let others = [(1, "east", "east")];
+        assert_eq!(
+            serve(&mut world, &mut autoscaler, &others),
+            if most == 1 { " p" } else { "p p" }
+        );
+        world.limit(change("site=east", Some(0)));
+        assert_eq!(serve(&mut world, &mut autoscaler, &others), " p");
+        let reason = format!("{:?}", world.cluster.filler_named("paid").unwrap().reason);
+        assert!(
+            reason.contains(if most == 1 { "TooFewForSites" } else { "PowerLimit" }),
+            "{reason}"
+        );
+    }
+}
+
+#[test]
+fn an_instance_gets_a_successor_before_an_announced_limit() {
+    for becomes_ready in [true, false] {
+        let mut world = rated(SITES);
+        world.deploy(FillerSpec { warm_up_ms: 5 * MINUTE_MS, ..filler("web", 1, 1) });
+        assert_eq!(world.rest(), "w... ....");
+        let start_ms = world.now_ms + HOUR_MS;
+        world.limit(LimitChange { start_ms, ..change("site=east", Some(0)) });
+        world.pass(55 * MINUTE_MS - 10_000);
+        assert_eq!(world.line(), "w... w...");
+        if becomes_ready {
+            world.agents();
+        }
+        world.pass(5 * MINUTE_MS + 2_000);
+        assert_eq!(world.line(), "W... w...");
+    }
+}
+
+#[test]
+fn an_earlier_limit_does_not_prevent_an_extension() {
+    let mut world = rated(FEEDS);
+    let (lease, start_ms) = (world.buy(&ask(LeaseKind::Spot, 1, 600)), world.now_ms + HOUR_MS);
+    world.limit(LimitChange {
+        start_ms,
+        end_ms: Some(start_ms + HOUR_MS),
+        ..change("site=lab", Some(0))
+    });
+    assert!(world.trade(Trade::Extend { lease, more_ms: HOUR_MS, max_micros: None }).is_ok());
 }

@@ -13,7 +13,7 @@ use crate::{
     world::{World, filler, gang},
 };
 
-const SITES: &str = "site east\npod e\nblock e: e1 x4\nsite west\npod w\nblock w: w1 x4";
+pub(crate) const SITES: &str = "site east\npod e\nblock e: e1 x4\nsite west\npod w\nblock w: w1 x4";
 
 fn local() -> World {
     let mut world = World::selling(SITES);
@@ -28,7 +28,11 @@ fn lose_east(world: &mut World) -> String {
 }
 
 /// Reports requests for a minute: how many, through which site, and the sites of their key.
-fn serve(world: &mut World, autoscaler: &mut Autoscaler, all: &[(u32, &str, &str)]) -> String {
+pub(crate) fn serve(
+    world: &mut World,
+    autoscaler: &mut Autoscaler,
+    all: &[(u32, &str, &str)],
+) -> String {
     let demand = all.iter().map(|(active, site, only_in)| Demand {
         model: "m".into(),
         active: *active,
@@ -140,6 +144,8 @@ fn a_site_can_have_its_own_price() {
     {
         world.trade(Trade::SetPrice(own(&world, micros))).unwrap();
         assert_eq!([rate(&world, None), rate(&world, Some("west"))], expect);
+        let spans = |kind| quote(&world.cluster, &ask(kind, 2, 60)).quote.is_ok();
+        assert_eq!([LeaseKind::OnDemand, LeaseKind::Spot].map(spans), [micros == 0, true]);
     }
     let offered =
         offers(&world.cluster).0.into_iter().filter(|offer| offer.kind == LeaseKind::OnDemand);

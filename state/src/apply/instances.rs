@@ -55,6 +55,7 @@ impl Cluster {
         self.check_instance(id, &spec, places)?;
         if super::power::shortage(self, places, spec.resources.taken_milli()).is_some()
             && has.of(revision) >= self.market.reserved_instances(filler)
+            && !super::power::is_reserved_in_site(self, filler, revision, places[0].node)
         {
             return Err(Misfit::PowerLimit);
         }

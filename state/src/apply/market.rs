@@ -397,7 +397,7 @@ impl Cluster {
         let added_span = Windows::once(lease.span().end_ms(), more_ms);
         self.check_room((&lease.model, lease.kind), (&lease.nodes, lease.gpus), &added_span)?;
         if lease.kind == LeaseKind::Spot {
-            PowerBudget::for_spot(self).check_extension(&lease.nodes, windows.end_ms())?;
+            PowerBudget::for_spot(self).check_extension(&lease.nodes, &added)?;
         }
         let (tariffs, amount_micros, highest_micros) = self.priced(
             (&lease.model, lease.kind, notice_ms),

@@ -5,8 +5,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use rowen_planted::{Bug, planted};
 
 use crate::{
-    Cluster, GpuMask, JobSpec, LeaseKind, Misfit, NodeId, Outcome, Owner, Place, PowerBudget,
-    PowerDraws, PowerShortage, Replan, Shedding, StopReason, WHOLE_MILLI, Why,
+    Cluster, Filler, GpuMask, JobSpec, LeaseKind, Misfit, NodeId, Outcome, Owner, Place,
+    PowerBudget, PowerDraws, PowerShortage, Replan, Revision, Shedding, SiteCounts, SiteTargets,
+    StopReason, WHOLE_MILLI, Why,
 };
 
 /// The limit that `milli` thousandths of these GPUs would exceed.
@@ -29,11 +30,25 @@ pub(super) fn shortage_of_job(
     waits.then(|| shortage(view, places, spec.resources.taken_milli()))?
 }
 
+/// Whether reserved throughput needs another instance in a node's site.
+pub(super) fn is_reserved_in_site(
+    view: &Cluster,
+    filler: &Filler,
+    revision: Revision,
+    node: NodeId,
+) -> bool {
+    let own = view
+        .instances_of(filler)
+        .filter(|one| one.stays() && filler.revision_of(one) == Some(revision));
+    let site = view.failure_domain(node, "site").unwrap_or_default();
+    SiteTargets::reserved(view, filler).lack_in(site, &SiteCounts::of(view, own)) > 0
+}
+
 /// How long a spot lease of these nodes waits for other work to release its watts.
 pub(super) fn spot_wait_ms(view: &Cluster, nodes: &[NodeId]) -> u64 {
     let places: Vec<Place> =
         nodes.iter().map(|node| Place { node: *node, gpus: GpuMask(u64::MAX) }).collect();
-    shortage(view, &places, WHOLE_MILLI.into()).map_or(0, |_| PowerBudget::lead_ms(view))
+    shortage(view, &places, WHOLE_MILLI.into()).map_or(0, |_| PowerBudget::shedding_ms(view))
 }
 
 impl Shedding {

@@ -123,9 +123,12 @@ pub(super) fn interruption(job: &Job, attempt: &Allocation) -> Option<Interrupti
         Stop::TaskFailed if *job.spec.run.kind == JobKind::Interactive => return None,
         reason if reason.is_loss() => Culprit::Node,
         Stop::Resized if !grows => Culprit::Preemption,
-        Stop::Evicted { .. } | Stop::Reserved | Stop::Leased | Stop::LeaseEnds | Stop::Restored => {
-            Culprit::Preemption
-        }
+        Stop::Evicted { .. }
+        | Stop::Reserved
+        | Stop::Leased
+        | Stop::LeaseEnds
+        | Stop::Restored
+        | Stop::PowerLimit => Culprit::Preemption,
         _ => Culprit::Job,
     };
     let node = job.reason.why().and_then(faulty_node).or(lost.map(|task| task.node));
@@ -140,6 +143,7 @@ pub(super) fn shared_cause(member: &Job) -> Option<(&str, Culprit, Option<NodeId
     let Why::Roles(RoleWhy::Member { role, why, .. }) = member.reason.why()? else { return None };
     let (culprit, node) = match &**why {
         Why::EvictedFor(_)
+        | Why::Shed
         | Why::WindowBegins(_)
         | Why::LeaseEnds(_)
         | Why::Restored(_)

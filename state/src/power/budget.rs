@@ -9,8 +9,8 @@ use std::{
 use rowen_planted::{Bug, planted};
 use rowen_topology::NodePos;
 
-use super::{DomainDraw, PowerLoad, PowerShortage, ShedClass, Shedding, loads::Loads};
-use crate::{Allocation, AllocationId, Cluster, FillerId, NoSale, NodeId, WHOLE_MILLI};
+use super::{DomainDraw, PowerLimit, PowerLoad, PowerShortage, ShedClass, Shedding, loads::Loads};
+use crate::{Allocation, AllocationId, Cluster, FillerId, NoSale, NodeId, WHOLE_MILLI, Windows};
 
 /// Work receives its notice this much earlier than its grace period requires, to cover planning and the exit.
 const MARGIN_MS: u64 = 5_000;
@@ -55,9 +55,15 @@ impl<'a> PowerBudget<'a> {
         PowerBudget { lead_ms: 0, ..budget }
     }
 
-    /// The time that shedding can take. A limit restricts starts this long before it begins, so that no new work takes
-    /// the watts of work that had to leave early.
+    /// The time that starting successors and shedding can take. A limit restricts starts this long before it begins, so
+    /// that no new work takes the watts of work that had to leave early.
     pub fn lead_ms(view: &Cluster) -> u64 {
+        let warm_ups = view.fillers.values().map(|filler| filler.warm_up_ms() + MARGIN_MS);
+        Self::shedding_ms(view) + warm_ups.max().unwrap_or(0)
+    }
+
+    /// The time that shedding can take.
+    pub(crate) fn shedding_ms(view: &Cluster) -> u64 {
         let specs = view.fillers.values().flat_map(|filler| {
             filler.former.iter().map(|former| &former.spec).chain([&filler.spec])
         });
@@ -113,12 +119,16 @@ impl<'a> PowerBudget<'a> {
         self.check_term(&self.cost_of_nodes(nodes), until_ms)
     }
 
-    /// Checks that a spot lease can keep its nodes until a time.
-    pub(crate) fn check_extension(&self, nodes: &[NodeId], until_ms: u64) -> Result<(), NoSale> {
-        self.check_term(
-            &self.cost_of_nodes(nodes).into_keys().map(|at| (at, 0)).collect(),
-            until_ms,
-        )
+    /// Checks that a spot lease can keep its nodes for another period.
+    pub(crate) fn check_extension(&self, nodes: &[NodeId], added: &Windows) -> Result<(), NoSale> {
+        let exceeded =
+            self.cost_of_nodes(nodes).into_keys().map(|at| &self.draws[at]).find_map(|draw| {
+                draw.limits(self.view).iter().find(|limit| {
+                    draw.staying_mw > limit.watts * 1_000
+                        && added.within(limit.start_ms, limit.end_ms).next().is_some()
+                })
+            });
+        exceeded.map_or(Ok(()), refuse)
     }
 
     /// Adds a whole node to `cost` if the sum fits until a time. Returns whether it does.
@@ -158,8 +168,9 @@ impl<'a> PowerBudget<'a> {
         Some(victims.iter().filter_map(|load| load.allocation).collect())
     }
 
-    /// The work that must receive its notice now, for a limit that is in force or announced.
-    pub fn shed(&mut self) -> Shedding {
+    /// The work that must receive its notice now, for a limit that is in force or announced, and the allocations whose
+    /// notice is due soon.
+    pub fn shed(&mut self) -> (Shedding, Vec<&'a Allocation>) {
         let (view, now_ms, mut due) = (self.view, self.view.now_ms(), Vec::new());
         for (at, draw) in self.draws.iter().enumerate() {
             let near = draw
@@ -181,17 +192,12 @@ impl<'a> PowerBudget<'a> {
             }
         }
         later.iter().for_each(|load| self.set_stopped(load, false));
-        shedding
+        (shedding, later.iter().filter_map(|load| load.allocation).collect())
     }
 
     fn check_term(&self, cost: &PowerCost, until_ms: u64) -> Result<(), NoSale> {
-        let Some(PowerShortage { limit, .. }) =
-            self.shortage(cost, until_ms.saturating_sub(self.view.now_ms()))
-        else {
-            return Ok(());
-        };
-        let until_ms = Some(limit.ramp_end_ms()).filter(|ms| *ms < u64::MAX);
-        Err(NoSale::PowerLimit { from_ms: limit.start_ms, until_ms })
+        self.shortage(cost, until_ms.saturating_sub(self.view.now_ms()))
+            .map_or(Ok(()), |found| refuse(&found.limit))
     }
 
     fn until_ms(&self, stay_ms: u64) -> u64 {
@@ -242,7 +248,7 @@ impl<'a> PowerBudget<'a> {
     /// An instance's filler, and what the instance adds to [`Loads::instances`].
     fn counts_of(&self, load: &PowerLoad<'_>) -> Option<(FillerId, [u32; 2])> {
         let (one, filler) = self.view.instance_with_filler(load.allocation?.id)?;
-        Some((filler.id, [1, filler.is_ready(one).into()]))
+        one.stays().then(|| (filler.id, [1, filler.is_ready(one).into()]))
     }
 
     fn set_stopped(&mut self, load: &PowerLoad<'_>, is_stopped: bool) {
@@ -264,4 +270,9 @@ impl<'a> PowerBudget<'a> {
 
 fn key(load: &PowerLoad<'_>) -> (Option<AllocationId>, NodePos) {
     (load.allocation.map(|one| one.id), load.pos)
+}
+
+fn refuse(limit: &PowerLimit) -> Result<(), NoSale> {
+    let until_ms = Some(limit.ramp_end_ms()).filter(|ms| *ms < u64::MAX);
+    Err(NoSale::PowerLimit { from_ms: limit.start_ms, until_ms })
 }

@@ -37,6 +37,8 @@ pub struct LimitChange {
     pub end_ms: Option<u64>,
     /// The ramp of the new limit, or of the limits that a removal ends.
     pub ramp_ms: Option<u64>,
+    /// Whether the name's other periods are removed.
+    pub replaces: bool,
 }
 
 impl PowerCommand {
@@ -55,10 +57,9 @@ impl PowerCommand {
             }
             PowerCommand::Limit(change) => {
                 change.check(cluster)?;
-                change.write(
-                    power.limits.entry(change.domain.clone()).or_default(),
-                    cluster.now_ms(),
-                );
+                let all = power.limits.entry(change.domain.clone()).or_default();
+                change.removals().for_each(|removal| removal.write(all, cluster.now_ms()));
+                change.write(all, cluster.now_ms());
                 let count = power.limits.values().map(|all| all.len() as u64).sum();
                 rules::range("limits", count, 0, MAX_LIMITS)?;
             }
@@ -87,7 +88,7 @@ impl LimitChange {
         rules::time("ramp", self.ramp_ms.unwrap_or(0), 0, DAY_MS)?;
         rules::time("start", self.start_ms.saturating_sub(now_ms), 0, MAX_AHEAD_MS)?;
         rules::time("end", self.end_ms.unwrap_or(0).saturating_sub(now_ms), 0, MAX_AHEAD_MS)?;
-        if self.end_ms.is_some_and(|end_ms| end_ms <= self.start_ms.max(now_ms)) {
+        if self.end_ms.is_some_and(|end_ms| end_ms <= self.start_ms) {
             return Err(FieldError::invalid("end", Problem::EmptyPeriod));
         }
         // The limits of a domain that has left the fabric can still be removed.
@@ -112,10 +113,30 @@ impl LimitChange {
         }
     }
 
+    fn name(&self) -> Option<&str> {
+        let default = self.watts.map(|_| if self.end_ms.is_some() { "event" } else { "permanent" });
+        self.name.as_deref().or(default)
+    }
+
+    /// The removals before and after the period.
+    fn removals(&self) -> impl Iterator<Item = LimitChange> {
+        let periods =
+            [(0, Some(self.start_ms))].into_iter().chain(self.end_ms.map(|end_ms| (end_ms, None)));
+        periods.filter(|_| self.replaces).map(|(start_ms, end_ms)| LimitChange {
+            name: self.name().map(String::from),
+            watts: None,
+            start_ms,
+            end_ms,
+            ..self.clone()
+        })
+    }
+
     fn write(&self, all: &mut Vec<PowerLimit>, now_ms: u64) {
         let (start_ms, end_ms) = (self.start_ms.max(now_ms), self.end_ms.unwrap_or(u64::MAX));
-        let default = self.watts.map(|_| if self.end_ms.is_some() { "event" } else { "permanent" });
-        let name = self.name.as_deref().or(default);
+        if end_ms <= start_ms {
+            return; // A repeated signal can include periods that have passed.
+        }
+        let name = self.name();
         let mut new = name.zip(self.watts).map(|(name, watts)| {
             let ramp_ms = self.ramp_ms.unwrap_or(DEFAULT_RAMP_MS);
             PowerLimit { name: name.to_owned(), watts, start_ms, end_ms, ramp_ms }

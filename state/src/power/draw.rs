@@ -16,7 +16,7 @@ pub struct PowerDraws {
     pub(super) domains: Vector<DomainDraw>,
     /// For each node: what a busy GPU adds in watts, and the node's limited domains.
     pub(super) wiring: Arc<[(u64, Vec<usize>)]>,
-    /// What each node's work adds now, and after its stopping work has exited.
+    /// What each limited node's work adds now, and after its stopping work has exited.
     work_mw: Vector<[u64; 2]>,
 }
 
@@ -61,9 +61,10 @@ impl PowerDraws {
                 |gpu_watts| (rating.host_watts + u64::from(record.gpu_count) * gpu_watts) * 1_000;
             let (idle_mw, watts) =
                 (with(rating.idle_gpu_watts), rating.busy_gpu_watts - rating.idle_gpu_watts);
-            let work_mw = busy_milli(view, view.node_at(pos)).map(|milli| milli * watts);
             let own: Vec<usize> =
                 Self::domains_of(record).filter_map(|one| numbers.get(&one).copied()).collect();
+            let milli = if own.is_empty() { [0; 2] } else { busy_milli(view, view.node_at(pos)) };
+            let work_mw = milli.map(|milli| milli * watts);
             for at in &own {
                 let draw = &mut all.domains[*at];
                 draw.idle_mw += idle_mw;

@@ -1,13 +1,17 @@
 //! Lists the work that a power limit can stop, in the order of shedding.
 
-use std::{cmp::Reverse, collections::BTreeMap};
+use std::{
+    cmp::Reverse,
+    collections::{BTreeMap, BTreeSet},
+};
 
 use rowen_topology::NodePos;
 use serde::{Deserialize, Serialize};
 
 use super::{PowerCost, draw::stays_lent};
 use crate::{
-    Allocation, AllocationId, Cluster, Filler, FillerId, Lease, Liveness, Node, NodeId, WHOLE_MILLI,
+    Allocation, AllocationId, Cluster, Filler, FillerId, Lease, Liveness, Node, NodeId, SiteCounts,
+    SiteTargets, WHOLE_MILLI,
 };
 
 /// The classes of preemptible work, in the order of shedding.
@@ -134,13 +138,13 @@ impl<'a> Loads<'a> {
                 }
             },
         ));
-        // Among equals, the instances that are not ready stop first, and then the newest work.
+        // Among equals, the instances that are drained or not ready stop first, and then the newest work.
         loads.all.sort_by_cached_key(|load| {
             let id = load.allocation.map(|one| one.id);
             let is_used = match id {
-                Some(id) => {
-                    view.instance_with_filler(id).is_none_or(|(one, filler)| filler.is_ready(one))
-                }
+                Some(id) => view
+                    .instance_with_filler(id)
+                    .is_none_or(|(one, filler)| one.stays() && filler.is_ready(one)),
                 None => !view.node_at(load.pos).owners().is_empty(),
             };
             (load.class, per_watt(view, load.value_micros, load.pos), is_used, Reverse(id))
@@ -167,6 +171,21 @@ impl<'a> Loads<'a> {
         let ready = own.iter().filter(|one| filler.is_ready(one)).count();
         self.instances.insert(filler.id, [own.len() as u32, ready as u32]);
         let value_micros = PowerLoad::value_of(view, filler);
+        // An instance that waits for its successor stands in for one that is not ready.
+        let drained = view.instances_of(filler).filter(|one| one.stop.is_none() && !one.stays());
+        let kept = reserved_in_sites(view, filler);
+        let load = |one: &'a Allocation, class, value_micros| {
+            PowerLoad::of(view, one, class, value_micros).filter(|_| !kept.contains(&one.id))
+        };
+        for (others, one) in (ready as u32..).zip(drained).filter(|(others, _)| *others >= reserved)
+        {
+            let class = if others < filler.min_instances() {
+                ShedClass::Minimum
+            } else {
+                ShedClass::Surplus
+            };
+            self.all.extend(load(one, class, value_micros));
+        }
         let mut above = own.len() as u32;
         for (class, value_micros, floor) in [
             (ShedClass::Surplus, 0, view.demanded_instances(filler)),
@@ -174,8 +193,7 @@ impl<'a> Loads<'a> {
             (ShedClass::Minimum, value_micros, reserved),
         ] {
             if floor < above || class == ShedClass::Minimum && floor < filler.min_instances() {
-                let loads =
-                    own.iter().filter_map(|one| PowerLoad::of(view, one, class, value_micros));
+                let loads = own.iter().filter_map(|one| load(one, class, value_micros));
                 self.all.extend(loads.map(|load| PowerLoad { floor, ..load }));
                 above = floor;
             }
@@ -209,4 +227,26 @@ impl<'a> Loads<'a> {
 /// A value per GPU-hour, divided by the watts that a busy GPU of the node adds.
 fn per_watt(view: &Cluster, value_micros: u64, pos: NodePos) -> u128 {
     (u128::from(value_micros) << 32) / u128::from(view.power().wiring[pos.0 as usize].0.max(1))
+}
+
+/// The instances that reserved throughput needs in certain sites: those that serve it, and their successors.
+fn reserved_in_sites(view: &Cluster, filler: &Filler) -> BTreeSet<AllocationId> {
+    let (targets, mut kept) = (SiteTargets::reserved(view, filler), BTreeSet::new());
+    if targets.all.is_empty() {
+        return kept;
+    }
+    let is_replaced = |one: &Allocation| !one.stays() || filler.is_former(one);
+    let mut all: Vec<_> = view.instances_of(filler).filter(|one| one.stop.is_none()).collect();
+    all.sort_by_key(|one| (!filler.is_ready(one), is_replaced(one) != filler.is_on_trial()));
+    for only_successors in [false, true] {
+        let mut counts = SiteCounts::default();
+        for one in all.iter().filter(|one| !only_successors || !is_replaced(one)) {
+            let site = SiteCounts::site_of(view, one);
+            if targets.lack_in(site, &counts) > 0 {
+                counts.add(site, 1);
+                kept.insert(one.id);
+            }
+        }
+    }
+    kept
 }

@@ -36,6 +36,8 @@ pub enum Constraint {
     Gpus(Option<Taken>),
     /// GPUs that it can have are still coming free.
     ComingFree,
+    /// A power limit leaves it no watts.
+    Power,
     /// It starts with the next plan.
     NextPlan,
     /// Fillers that were evicted for it are still there.

@@ -487,6 +487,8 @@ pub enum Why {
     Shed,
     /// The sites in which a filler's demand is have no room.
     SitesFull,
+    /// A filler's maximum leaves no instance for a site to which keys are limited.
+    TooFewForSites,
 }
 
 /// Why a job without GPUs finds no cores or memory.

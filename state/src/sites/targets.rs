@@ -1,10 +1,10 @@
 //! The sites in which an autoscaled filler needs its instances. The autoscaler decides, and the planner follows.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
-use crate::{Allocation, Cluster};
+use crate::{Allocation, Cluster, Filler, KeyState};
 
 /// Where a filler's demand is. Without targets, its instances can start anywhere.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -22,7 +22,7 @@ pub struct SiteTarget {
     pub sites: Vec<String>,
     /// Whether the requests' keys allow no other site.
     pub is_required: bool,
-    /// The number of instances.
+    /// The number of instances. It is 0 if the target is required, but the filler's maximum leaves it none.
     pub instances: u32,
 }
 
@@ -65,6 +65,46 @@ impl<'a> SiteCounts<'a> {
 }
 
 impl SiteTargets {
+    /// Where the buyers of a filler's reserved throughput need it: in a site that all their limited keys allow, or else
+    /// in one that any of them allows.
+    pub fn reserved(view: &Cluster, filler: &Filler) -> Self {
+        let mut all = BTreeMap::<Vec<String>, u32>::new();
+        for one in view.market.throughput.iter().filter(|one| one.filler == filler.spec.name) {
+            let keys =
+                view.buyer_named(&one.tenant).into_iter().flat_map(|buyer| view.keys_of(buyer.id));
+            let keys: Vec<_> = keys
+                .filter(|key| {
+                    !key.sites.is_empty()
+                        && key.state(view.now_ms()) == KeyState::Active
+                        && (key.models.is_empty() || key.models.contains(&one.model))
+                })
+                .collect();
+            let any: BTreeSet<&String> = keys.iter().flat_map(|key| &key.sites).collect();
+            let (common, others): (Vec<_>, Vec<_>) = any
+                .into_iter()
+                .cloned()
+                .partition(|site| keys.iter().all(|key| key.sites.contains(site)));
+            if !keys.is_empty() {
+                *all.entry(if common.is_empty() { others } else { common }).or_default() +=
+                    one.instances;
+            }
+        }
+        let all = all.into_iter().map(|(sites, instances)| SiteTarget {
+            sites,
+            is_required: true,
+            instances,
+        });
+        SiteTargets { all: all.collect(), anywhere: 0 }
+    }
+
+    /// How many instances would have to start in a site to meet all targets that include it.
+    pub fn lack_in(&self, site: &str, counts: &SiteCounts<'_>) -> u32 {
+        let own = self.all.iter().filter(|target| target.sites.iter().any(|one| one == site));
+        own.map(|target| target.instances.saturating_sub(counts.within(&target.sites)))
+            .max()
+            .unwrap_or(0)
+    }
+
     /// Moves the instances that no target needs to the end, newest last.
     pub(crate) fn sort_by_need(&self, view: &Cluster, instances: &mut Vec<&Allocation>) {
         let mut counts = SiteCounts::of(view, instances.iter().copied());

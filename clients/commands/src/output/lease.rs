@@ -42,14 +42,7 @@ pub(crate) fn show(lease: &Lease, colour: bool) -> Printable {
     let pairs = [
         ("Name", lease.name.clone()),
         ("Tenant", lease.tenant.clone()),
-        (
-            "State",
-            format!(
-                "{}{}",
-                lease.state,
-                if lease.taken_back { ", taken back for a job" } else { "" }
-            ),
-        ),
+        ("State", format!("{}{}", lease.state, if lease.taken_back { ", taken back" } else { "" })),
         ("Kind", kind(&lease.kind, lease.notice_ms)),
         ("GPUs", format!("{} × {}", lease.gpus, lease.gpu_model)),
         ("From", moment::both(lease.start_unix_ms)),

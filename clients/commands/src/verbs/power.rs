@@ -1,9 +1,10 @@
 //! `power`, `power declare` and `power set`: manage power limits.
 
 use clap::{Args, Subcommand};
-use rowen_api::v1::GetPowerRequest;
-use rowen_client::Client;
+use rowen_api::v1::{GetPowerRequest, SetPowerLimitRequest};
+use rowen_client::{Client, now_ms};
 use rowen_spec::requests::{PowerLimitRequest, PowerRatingRequest};
+use rowen_terminal::note;
 
 use super::session::{Session, WatchArgs};
 use crate::exit::{Outcome, UsageError};
@@ -37,6 +38,7 @@ enum PowerVerb {
 pub(super) async fn run(session: &mut Session, args: PowerArgs) -> Outcome {
     let fetch = async |client: &mut Client| client.get_power(GetPowerRequest {}).await;
     let colour = session.out.colour;
+    let mut before = None;
     let changed = match args.verb {
         None => {
             return session
@@ -46,8 +48,30 @@ pub(super) async fn run(session: &mut Session, args: PowerArgs) -> Outcome {
         Some(PowerVerb::Declare(rating)) => {
             session.client.declare_power(rating.message(None).map_err(UsageError::of_flag)?).await?
         }
-        Some(PowerVerb::Set(limit)) => session.client.set_power_limit(limit.message(None)).await?,
+        Some(PowerVerb::Set(limit)) => {
+            let request = limit.message(None);
+            warn_of_period(&request);
+            before = Some(fetch(&mut session.client).await?.limits);
+            session.client.set_power_limit(request).await?
+        }
     };
     let status = fetch(&mut session.client).await?;
+    if before.as_ref() == Some(&status.limits) {
+        note("no limit has changed; check the name and the period");
+    }
     session.done(&changed, &output::show(&status, colour))
+}
+
+/// A time of day means its next occurrence, which surprises an operator who enters an event that has begun.
+fn warn_of_period(request: &SetPowerLimitRequest) {
+    const DAY_MS: u64 = 86_400_000;
+    let from_ms = request.start_unix_ms.saturating_sub(DAY_MS);
+    if request
+        .duration_ms
+        .is_some_and(|ms| (from_ms..from_ms.saturating_add(ms)).contains(&now_ms()) && ms < DAY_MS)
+    {
+        note(
+            "the period starts at the next occurrence of that time; if it has already begun, add the date",
+        );
+    }
 }

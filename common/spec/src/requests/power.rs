@@ -75,10 +75,17 @@ pub struct PowerLimitRequest {
     ///
     /// Where limits with different names overlap, the lowest applies. By default, `none` removes all names.
     #[arg(long, value_name = "NAME")]
+    #[schemars(
+        description = "Name of the limit, by default `api`. Where limits with different names overlap, the lowest applies."
+    )]
     name: Option<String>,
     /// Time over which preemptible work returns after the limit has ended [default: 10m]
     #[arg(long, value_name = "TIME")]
     ramp: Option<Span>,
+    /// Also remove the name's other periods, for example to reschedule an event.
+    #[arg(long)]
+    #[serde(default)]
+    replace: bool,
 }
 
 impl PowerLimitRequest {
@@ -93,6 +100,7 @@ impl PowerLimitRequest {
             end_unix_ms: self.end.map(|end| end.0.unix_ms),
             duration_ms: self.duration.map(|span| span.0),
             ramp_ms: self.ramp.map(|span| span.0),
+            replace: self.replace,
         }
     }
 }

@@ -64,6 +64,16 @@ pub(super) enum Tier {
     Beyond,
 }
 
+/// The only site in which a filler may grow.
+#[derive(Clone, Copy)]
+pub(super) struct InSite<'s> {
+    pub(super) name: &'s str,
+    /// The most instances to add.
+    pub(super) lacks: u32,
+    /// See [`InstanceRequest::reserved`].
+    pub(super) reserved: u32,
+}
+
 /// The requirements of a filler's next instances.
 pub(super) struct InstanceRequest<'a> {
     pub(super) filler: &'a Filler,
@@ -75,6 +85,8 @@ pub(super) struct InstanceRequest<'a> {
     pub(super) stay: Residency,
     /// The nodes on which the revision has failed.
     pub(super) backoff: &'a Backoff,
+    /// Until the revision has this many instances, reserved throughput needs them regardless of power limits.
+    pub(super) reserved: u32,
     /// The keys of the files that they need.
     files: Vec<u128>,
 }
@@ -103,18 +115,17 @@ impl<'a> InstanceRequest<'a> {
             claim: draft.claim_of(spec, None),
             gang: *spec.serving.gang,
             stay,
+            reserved: draft.view.market().reserved_instances(filler),
             backoff,
             files,
         })
     }
 
     /// The same request in one site, or in any.
-    pub(super) fn in_site(self, draft: &mut Draft<'_>, site: Option<&str>) -> Option<Self> {
+    pub(super) fn in_site(self, draft: &mut Draft<'_>, site: Option<InSite<'_>>) -> Option<Self> {
+        let Some(InSite { name, reserved, .. }) = site else { return Some(self) };
         let (spec, _) = self.filler.startable(self.revision, draft.view.now_ms())?;
-        Some(InstanceRequest {
-            claim: site.map_or(self.claim, |_| draft.claim_of(spec, site)),
-            ..self
-        })
+        Some(InstanceRequest { claim: draft.claim_of(spec, Some(name)), reserved, ..self })
     }
 
     /// The watts of workers on these nodes.

@@ -1,8 +1,11 @@
 //! Starts the instances of an autoscaled filler in the sites that have its demand, and moves instances there.
 
-use rowen_state::{Decision, Filler, Revision, SiteCounts, SiteTargets};
+use rowen_state::{Allocation, Decision, Filler, Revision, SiteCounts, SiteTargets, Why};
 
-use super::{Filling, nodes::Tier};
+use super::{
+    Filling,
+    nodes::{InSite, Tier},
+};
 
 impl<'a> Filling<'_, 'a> {
     /// Grows a filler to `wanted` instances, in the sites of its targets first.
@@ -32,15 +35,14 @@ impl<'a> Filling<'_, 'a> {
         self.grow_in(filler, (revision, tier), wanted.min(useful), None);
     }
 
-    /// Returns whether any instance starts or is promised room.
     fn grow_in_sites(
         &mut self,
         (filler, targets): (&'a Filler, &'a SiteTargets),
         how: (Revision, Tier),
         wanted: u32,
         counts: &mut SiteCounts<'a>,
-    ) -> bool {
-        let mut has_grown = false;
+    ) {
+        let reserved = SiteTargets::reserved(self.draft.view, filler);
         // A single site comes first, because its instances also count toward the wider targets.
         let (single, wider): (Vec<_>, Vec<_>) =
             targets.all.iter().partition(|target| target.sites.len() == 1);
@@ -50,13 +52,12 @@ impl<'a> Filling<'_, 'a> {
                     self.census.has(filler).of(how.0),
                     target.instances.saturating_sub(counts.within(&target.sites)),
                 );
-                self.grow_in(filler, how, wanted, Some((site, lacks)));
+                let reserved = before + reserved.lack_in(site, counts);
+                self.grow_in(filler, how, wanted, Some(InSite { name: site, lacks, reserved }));
                 let added = self.census.has(filler).of(how.0).saturating_sub(before);
                 counts.add(site, added as i32);
-                has_grown |= added > 0;
             }
         }
-        has_grown
     }
 
     /// Drains instances that no target needs, as far as their successors find room where a target lacks instances.
@@ -73,20 +74,46 @@ impl<'a> Filling<'_, 'a> {
             if left == 0 || !counts.take_surplus(site, targets) {
                 continue;
             }
-            self.census.leaves(one);
-            let at = self.decisions.len();
-            let wanted = has.all().min(self.census.may_have(filler));
-            if !self.grow_in_sites(
-                (filler, targets),
-                (Revision::Present, Tier::Beyond),
-                wanted,
-                counts,
-            ) {
-                self.census.returns(filler, one);
+            let (how, wanted) =
+                ((Revision::Present, Tier::Beyond), has.all().min(self.census.may_have(filler)));
+            if !self.try_move(filler, one, |this| {
+                this.grow_in_sites((filler, targets), how, wanted, counts)
+            }) {
                 return counts.add(site, 1);
             }
-            self.decisions.insert(at, Decision::Relocate(one.id));
             left -= 1;
         }
+    }
+
+    /// Drains an instance if `grow` then starts a successor or promises it room. Returns whether it does.
+    pub(super) fn try_move(
+        &mut self,
+        filler: &Filler,
+        one: &Allocation,
+        grow: impl FnOnce(&mut Self),
+    ) -> bool {
+        let (had, at) = (self.census.has(filler).all(), self.decisions.len());
+        self.census.leaves(one);
+        grow(self);
+        let moves = self.census.has(filler).all() >= had;
+        match moves {
+            true => self.decisions.insert(at, Decision::Relocate(one.id)),
+            false => self.census.returns(filler, one),
+        }
+        moves
+    }
+
+    /// Why a filler that has all its instances has none for some keys.
+    pub(super) fn unserved_keys(&mut self, filler: &Filler) -> Option<Why> {
+        let (targets, counts) = filler.site_targets().zip(self.by_site.get(&filler.id))?;
+        let target = targets
+            .all
+            .iter()
+            .find(|target| target.is_required && counts.within(&target.sites) == 0)?;
+        Some(match self.short_of_power.remove(&filler.id) {
+            _ if target.instances == 0 => Why::TooFewForSites,
+            Some(shortage) => Why::PowerLimit(shortage.into()),
+            None => Why::SitesFull,
+        })
     }
 }

@@ -2,7 +2,7 @@
 //!
 //! As for GPUs, the state sets nothing aside. Each cycle withholds the watts of stopping work from the later fillers.
 
-use rowen_state::{Allocation, GpuMask, PowerLoad, ShedClass};
+use rowen_state::{Allocation, Filler, GpuMask, PowerLoad, Revision, ShedClass, SiteCounts};
 use rowen_topology::NodePos;
 
 use super::{
@@ -13,8 +13,7 @@ use super::{
 impl<'a> Filling<'_, 'a> {
     /// How many more instances can start regardless of the limits, because reserved throughput needs them.
     pub(super) fn exempt_instances(&self, request: &InstanceRequest<'_>) -> u32 {
-        let reserved = self.draft.view.market().reserved_instances(request.filler);
-        reserved.saturating_sub(self.census.has(request.filler).of(request.revision))
+        request.reserved.saturating_sub(self.census.has(request.filler).of(request.revision))
     }
 
     /// Sets aside GPUs and watts for up to `wanted` instances, and returns their number. With `outbids`, work of a
@@ -71,6 +70,29 @@ impl<'a> Filling<'_, 'a> {
         self.census.will_start(filler, request.revision, count);
         self.make_room(filler, victims, count);
         count
+    }
+
+    /// Starts successors elsewhere for the instances that an announced limit will shed.
+    pub(super) fn evade_limits(&mut self, filler: &'a Filler, wanted: u32) {
+        let is_own = |one: &&Allocation| {
+            one.owner.filler() == Some(filler.id)
+                && one.stays()
+                && filler.former.is_empty()
+                && !filler.is_on_trial()
+        };
+        for one in Vec::from_iter(self.watts.shed_soon.iter().copied().filter(is_own)) {
+            let site = SiteCounts::site_of(self.draft.view, one);
+            if !self.census.stays(one) {
+                continue;
+            }
+            self.by_site.entry(filler.id).and_modify(|counts| counts.add(site, -1));
+            if !self.try_move(filler, one, |this| {
+                this.grow(filler, Revision::Present, Tier::Beyond, wanted)
+            }) {
+                self.by_site.entry(filler.id).and_modify(|counts| counts.add(site, 1));
+                return;
+            }
+        }
     }
 
     /// The eligible GPUs of a node, without the idle ones for which no watts are left. An eviction for an instance that

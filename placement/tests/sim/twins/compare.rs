@@ -169,6 +169,9 @@ fn with_guests(
         return None;
     };
     let id = first_placed(&probe.before.cluster, &probe.decisions).map_or(probe.id, |job| job.id);
+    // Guests draw power, for which a job that is billed by the GPU-hour may have to wait.
+    (sim.cluster.power().is_empty() || !sim.cluster.yields_to_training(&probe.before.job(id).spec))
+        .then_some(())?;
     checker.check(GUESTS, twin.start_ms(id) <= probe.start_ms(id), || probe.beside(&twin, id));
     Some(())
 }
@@ -351,9 +354,15 @@ fn with_crash(sim: &Sim, choice: usize, checker: &mut Checker) -> Option<()> {
         let is_needed = cluster.reserved(id).next().is_some() || cluster.sold_from_ms(id).is_some();
         node.liveness != Liveness::Up || (is_needed && !row.spec.is_leased())
     });
-    // Fillers and other jobs can preempt an extra replica at any time.
+    // Fillers and other jobs can preempt an extra replica at any time. So can a replica that moves into a reservation.
+    let is_reserved = |one: &Job| {
+        let own = one.allocation.and_then(|id| cluster.allocations().get(id));
+        own.is_some_and(|own| own.nodes().any(|id| cluster.reserved(id).next().is_some()))
+    };
     let yields = |one: &Job| match twin.cluster.jobs().get(one.id).and_then(|new| new.stopping) {
-        Some(StopReason::Evicted { by }) => one.spec.is_extra() && by != row.id,
+        Some(StopReason::Evicted { by }) => {
+            one.spec.is_extra() && (by != row.id || is_reserved(one))
+        }
         other => matches!(other, Some(StopReason::Outbid { .. } | StopReason::PowerLimit)),
     };
     let peer = members().find(|one| one.id != row.id && stopped(&twin, one) && !yields(one));

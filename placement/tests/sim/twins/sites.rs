@@ -30,6 +30,7 @@ pub(super) fn limit(sim: &mut Sim, rng: &mut Workload) {
         start_ms,
         end_ms: rng.chance(30).then_some(start_ms + 2 * GRACE_MS),
         ramp_ms: Some(4 * GRACE_MS),
+        replaces: false,
     };
     sim.apply(Command::Power(PowerCommand::Limit(change))).unwrap();
 }

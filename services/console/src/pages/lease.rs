@@ -45,10 +45,7 @@ pub(super) async fn show(visit: &Visit, id: &str) -> Result<Page> {
             html! { (lease.gpus) @if !lease.gpu_model.is_empty() { " × " (lease.gpu_model) } @if lease.missing_gpus > 0 { ", " (lease.missing_gpus) " out of service and not billed" } },
         ),
         ("Start", time(lease.start_unix_ms)),
-        (
-            "End",
-            html! { (time(lease.end_unix_ms)) @if lease.taken_back { ", reclaimed for a job" } },
-        ),
+        ("End", html! { (time(lease.end_unix_ms)) @if lease.taken_back { ", reclaimed" } }),
         match &*lease.state {
             "ended" => ("Billed", html! { (money(lease.billed_micros)) }),
             _ => ("Price for the whole term", html! { (money(lease.amount_micros)) }),

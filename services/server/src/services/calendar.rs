@@ -129,6 +129,7 @@ impl v1::calendar_service_server::CalendarService for CalendarApi {
                 .end_unix_ms
                 .or(request.duration_ms.map(|ms| from_ms.saturating_add(ms))),
             ramp_ms: request.ramp_ms,
+            replaces: request.replace,
         };
         let index = self
             .0

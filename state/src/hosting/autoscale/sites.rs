@@ -80,7 +80,7 @@ impl SiteDemand {
                 needs.targets.entry(key).or_default().need(instances(requests), now_ms);
             }
             needs.anywhere.need(instances(unrestricted).min(member.interactive), now_ms);
-            member.sites = needs.decide(member, now_ms);
+            member.sites = needs.decide(member, SiteTargets::reserved(view, filler), now_ms);
         }
     }
 }
@@ -140,8 +140,24 @@ impl Needs {
         }
     }
 
-    /// The targets, and the instances that meet them all. If the filler's maximum is too low, the targets take turns.
-    fn decide(&mut self, member: &Member<'_>, now_ms: u64) -> (SiteTargets, u32) {
+    /// The targets, and the instances that meet them all. If the filler's maximum is too low, the targets take turns
+    /// after those of reserved throughput.
+    fn decide(
+        &mut self,
+        member: &Member<'_>,
+        mut reserved: SiteTargets,
+        now_ms: u64,
+    ) -> (SiteTargets, u32) {
+        reserved.all.retain_mut(|target| {
+            target.sites.retain(|site| self.suitable.contains(site));
+            !target.sites.is_empty()
+        });
+        for target in &reserved.all {
+            self.targets
+                .entry((false, target.sites.clone()))
+                .or_default()
+                .need(target.instances, now_ms);
+        }
         let idle_ms = member.serve.autoscale.map_or(0, |autoscale| autoscale.idle_ms);
         self.targets.retain(|_, history| history.highest(idle_ms, now_ms) > 0);
         let needs =
@@ -149,20 +165,29 @@ impl Needs {
         let mut needs: Vec<(&Key, u32)> = needs.collect();
         needs.sort_by_key(|((is_optional, sites), _)| (*is_optional, sites.len()));
         let (mut counts, mut total) = (SiteCounts::default(), 0);
-        for round in 1..=needs.iter().map(|(_, count)| *count).max().unwrap_or(0) {
-            for ((_, sites), _) in needs.iter().filter(|(_, count)| *count >= round) {
-                if counts.within(sites) < round && total < member.most {
-                    let shared_by = |site: &&String| {
-                        needs.iter().filter(|((_, other), _)| other.contains(site)).count()
-                    };
-                    counts.add(sites.iter().max_by_key(shared_by).expect("a target has a site"), 1);
-                    total += 1;
-                }
+        let first = reserved
+            .all
+            .iter()
+            .flat_map(|target| (1..=target.instances).map(|round| (&target.sites, round)));
+        let rounds = 1..=needs.iter().map(|(_, count)| *count).max().unwrap_or(0);
+        let turns = rounds.flat_map(|round| {
+            needs
+                .iter()
+                .filter(move |(_, count)| *count >= round)
+                .map(move |((_, sites), _)| (sites, round))
+        });
+        for (sites, round) in first.chain(turns) {
+            if counts.within(sites) < round && total < member.most {
+                let shared_by = |site: &&String| {
+                    needs.iter().filter(|((_, other), _)| other.contains(site)).count()
+                };
+                counts.add(sites.iter().max_by_key(shared_by).expect("a target has a site"), 1);
+                total += 1;
             }
         }
         let target = |((is_optional, sites), count): &(&Key, u32)| {
             let instances = counts.within(sites).min(*count);
-            (instances > 0).then(|| SiteTarget {
+            (instances > 0 || !is_optional).then(|| SiteTarget {
                 sites: sites.clone(),
                 is_required: !is_optional,
                 instances,

@@ -465,7 +465,7 @@ pub(crate) fn describe(problem: &Problem, words: Option<&Words<'_>>) -> (String,
             "use --role payments together with --daily-cap",
         ),
         Problem::PositiveRefund => pair("is positive in a refund", "use a negative amount"),
-        Problem::EmptyPeriod => pair("is not after the start, or has passed", "use a later time"),
+        Problem::EmptyPeriod => pair("is not after the start", "use a later time"),
         Problem::UnknownPowerDomain { domain } => pair(
             format!("no node is in {domain:?}"),
             "use site=NAME, or a key and a value of the fabric's failure_domains",

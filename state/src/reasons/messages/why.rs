@@ -162,6 +162,10 @@ impl Words<'_> {
             }
             Why::PowerLimit(shortage) => self.power_limit(shortage),
             Why::Shed => say!("power_shed", "preempted because of a power limit"),
+            Why::TooFewForSites => say!(
+                "too_few_for_sites",
+                "some API keys are limited to a site that has no instance; raise `instances.max`"
+            ),
             Why::SitesFull => say!(
                 "sites_full",
                 "the sites that have its demand have no room for another instance"

@@ -121,7 +121,8 @@ fn of_reason(why: &Why) -> Option<Wait> {
         | NeverSatisfied(..) | ArrayTurn | NoCores(..) | FreeCores(..) | Changed | Tasks(..) | Skipped | MakesRoom
         | OtherFillers | TrialWaits | LeaseEnds(..) | NoCredit | LeasesReturn { .. } | BorrowedCores(..)
         | LimitReserved(..) | AwaitsMinimumRun(..) | CoresReserved(..) | NoProgress { .. } | Restored(..)
-        | Roles(..) | PodFailed { .. } | Idle { .. } | AwaitsQuota | PowerLimit(..) | Shed | SitesFull => None,
+        | Roles(..) | PodFailed { .. } | Idle { .. } | AwaitsQuota | PowerLimit(..) | Shed | SitesFull
+        | TooFewForSites => None,
     }
 }
 

@@ -147,7 +147,7 @@ fn fate(before: &Cluster, after: &Cluster, old: &Job) -> Option<Fate> {
     Some(match new.and_then(|new| new.stopping).filter(|_| is_stopped) {
         Some(StopReason::Cancelled) => Fate::CancelRunning,
         Some(StopReason::TimeLimit) => Fate::TimeLimit,
-        Some(StopReason::Evicted { .. }) => Fate::Preempt,
+        Some(StopReason::Evicted { .. } | StopReason::PowerLimit) => Fate::Preempt,
         _ if is_stopped || is.is_none_or(|is| is.stop != was.stop) => Fate::Stop,
         _ if is.is_some_and(|is| is.tasks != was.tasks) => Fate::StopWorkers,
         _ => return None,

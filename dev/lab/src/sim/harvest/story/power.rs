@@ -73,6 +73,7 @@ fn play(story: Story, has_cuts: bool) -> Played {
         let (before_gpu_ms, mut excess_watts) = (world.served_gpu_ms(), Vec::new());
         if has_cuts {
             world.ask_now(Command::Power(PowerCommand::Limit(LimitChange {
+                replaces: false,
                 domain: rowen_state::PowerDomain { kind: "site".into(), name: node.site.clone() },
                 name: None,
                 watts: Some(watts),

@@ -23,6 +23,9 @@ pub(super) fn leases(seen: &Seen<'_>, after: &Cluster) -> Vec<DryRunEffect> {
                 let gpus = count((new.missing_gpus() - old.missing_gpus()).into(), "GPU");
                 format!("take {gpus} of {lease} out of service, and credit the lost time")
             }
+            Some(new) if new.gpus < old.gpus => {
+                format!("reclaim {} of {lease}", count((old.gpus - new.gpus).into(), "GPU"))
+            }
             Some(_) => return None,
         };
         Some(effect("lease", id, message))
