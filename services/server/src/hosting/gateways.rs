@@ -93,7 +93,7 @@ impl Gateways {
         priced.for_each(|one| self.traffic.record(one, now_ms));
         self.autoscaler.report(
             &gateway,
-            demand.into_iter().map(demand_from_proto).collect(),
+            demand.into_iter().map(|one| demand_from_proto(one, &site)).collect(),
             now_ms,
         );
         let peers = self.peers_of(&site);
@@ -225,9 +225,17 @@ fn limit_of(view: &Cluster, id: &v1::BucketId) -> Option<u64> {
     if id.counts_tokens { limits.tokens_per_minute } else { limits.requests_per_minute }
 }
 
-fn demand_from_proto(demand: v1::ModelDemand) -> Demand {
-    let v1::ModelDemand { model, tenant, active, rejected, earned_picos, .. } = demand;
-    Demand { model, tenant: given(tenant), active, rejected, earned_picos, ..Demand::default() }
+fn demand_from_proto(demand: v1::ModelDemand, site: &str) -> Demand {
+    let v1::ModelDemand { model, tenant, active, rejected, earned_picos, only_in, .. } = demand;
+    Demand {
+        model,
+        tenant: given(tenant),
+        active,
+        rejected,
+        earned_picos,
+        site: site.into(),
+        only_in,
+    }
 }
 
 #[cfg(test)]
