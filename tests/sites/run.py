@@ -44,6 +44,7 @@ class Fleet(testbed.Cluster):
         self.network = Network(work / "wan.pcap", round_trip_ms)
         # The input and output tokens of every answer.
         self.received = []
+        self.failures = set()
         for count, (site, listen) in enumerate(zip(SITES, self.addresses), 1):
             self.start(f"{site}-replica", *self.prepare_replica(f"{site}-replica", listen))
             self.until("the replica to vote", lambda count=count: len(self.voters()) == count)
@@ -57,6 +58,12 @@ class Fleet(testbed.Cluster):
     def json(self, *words):
         """Returns an empty object if the command fails without output."""
         return json.loads(self.run("-o", "json", *words, good=None) or "{}")
+
+    def expect(self, condition, message):
+        """Like `check`, but lets a long scenario continue."""
+        if not condition and message not in self.failures:
+            self.failures.add(message)
+            print(f"  FAILED: {message}", flush=True)
 
     def voters(self):
         return [one for one in self.json("cluster", "status").get("replicas", []) if one["role"] != "learner"]
@@ -193,7 +200,8 @@ def cut_with_clients(fleet, site, seconds):
         finally:
             is_over.set()
     pauses = [max(one.result()) for one in long] + [pause for one in short for pause in one.result()]
-    check([fleet.metric(name) for name in counters] == before, "a request has left its instance or its site")
+    after = [fleet.metric(name) for name in counters]
+    fleet.expect(after == before, f"requests have moved: {counters} rose from {before} to {after}")
     return f"{len(pauses)} local streams, longest pause {max(pauses):.1f} s, healthy {healed_s:.0f} s after the cut"
 
 
@@ -205,11 +213,12 @@ def cut(fleet, site, seconds):
     end = time.monotonic() + seconds
     time.sleep(SETTLE_S)
     check(fleet.status_of(site, others[0]) == fleet.status_of(others[0], site) == 503, "the cut is not reported")
-    check(fleet.metric("has_leader") == 2, "a gateway has not found the leader")
+    fleet.expect(fleet.metric("has_leader") == 2, "a gateway has not found the leader")
     while True:
         problems = fleet.problems()
-        found = [(one["kind"], site in one["message"]) for one in problems]
-        check(found == [("site_unreachable", True)], f"expected one problem about {site}: {problems}")
+        # A replica has no site, so it is reported by itself.
+        found = [(one["kind"], site in one["message"]) for one in problems if one["kind"] != "replica_down"]
+        fleet.expect(found == [("site_unreachable", True)], f"expected one problem about {site}: {problems}")
         fleet.check_jobs()
         time.sleep(min(10, max(0, end - time.monotonic())))
         if time.monotonic() >= end:
@@ -282,6 +291,7 @@ def main():
     fleet = Fleet(work, options.round_trip_ms)
     for name in options.scenarios or scenarios:
         print(f"{name}: {scenarios[name](fleet, options)}; {fleet.check_invoice()}", flush=True)
+    check(not fleet.failures, f"{len(fleet.failures)} checks failed")
     check(fleet.json("status")["violations"] == [], "the state violates an invariant")
 
 
