@@ -1,13 +1,16 @@
 //! The watts that a planning cycle has taken and freed. Only preemptible work reads them.
 
-use std::{cell::OnceCell, collections::BTreeSet};
+use std::{
+    cell::OnceCell,
+    collections::{BTreeMap, BTreeSet},
+};
 
 use rowen_state::{
     Allocation, Cluster, JobSpec, PowerBudget, PowerCost, PowerDraws, ShedClass, Shedding, Why,
 };
 use rowen_topology::NodePos;
 
-use crate::grant::Placement;
+use crate::{ask::Ask, grant::Placement};
 
 /// A cycle's power budget, and the work that it sheds.
 pub(crate) struct Watts<'a> {
@@ -16,22 +19,28 @@ pub(crate) struct Watts<'a> {
     pub(crate) shedding: Shedding,
     /// The work whose notice for an announced limit is not due yet.
     pub(crate) shed_soon: Vec<&'a Allocation>,
+    /// Why GPU-hour jobs have found neither room nor watts. Equal jobs, such as the tasks of an array, do not search again.
+    pub(crate) refused: BTreeMap<JobKey, Why>,
     without_evictable: OnceCell<PowerBudget<'a>>,
     /// The requests for which too little could be shed. Repeating the search would visit all loads again.
     hopeless: BTreeSet<(PowerCost, u64, Option<Bid>)>,
 }
+
+/// A gang's request, grace period, time limit, queue and user.
+type JobKey = (Ask, u64, Option<u64>, String, String);
 
 /// The class and the value per GPU-hour with which work takes the watts of other work.
 pub(crate) type Bid = (ShedClass, u64);
 
 impl<'a> Watts<'a> {
     pub(crate) fn new(view: &'a Cluster) -> Self {
-        let (shedding, shed_soon, without_evictable, hopeless) = Default::default();
+        let (shedding, shed_soon, refused, without_evictable, hopeless) = Default::default();
         Watts {
             view,
             budget: PowerBudget::of(view),
             shedding,
             shed_soon,
+            refused,
             without_evictable,
             hopeless,
         }
@@ -43,29 +52,42 @@ impl<'a> Watts<'a> {
 
     /// The job without the nodes on which it might exceed a limit. `None` if there are no such nodes.
     pub(crate) fn confine(&self, spec: &JobSpec) -> Option<JobSpec> {
-        self.confine_to(&self.budget, spec)
+        self.without(spec, self.budget.short_nodes(milli(spec, spec.gpus()), spec.notice_ms))
     }
 
     /// The job without the nodes on which it might exceed a limit even if all fillers and extra replicas were shed.
     pub(crate) fn confine_after_shedding(&self, spec: &JobSpec) -> Option<JobSpec> {
-        let shed = || {
+        self.without(
+            spec,
+            self.after_shedding().short_nodes(milli(spec, spec.gpus()), spec.notice_ms),
+        )
+    }
+
+    /// The job on those of the `usable` nodes that have watts for these GPUs together, so that it can span several domains.
+    pub(crate) fn spread(
+        &self,
+        spec: &JobSpec,
+        usable: &[(NodePos, u64)],
+        sheds: bool,
+    ) -> Option<JobSpec> {
+        let mut budget = if sheds { self.after_shedding() } else { &self.budget }.clone();
+        let closed = usable.iter().filter(|(pos, gpus)| {
+            let cost = self.view.power().cost([(*pos, milli(spec, *gpus))]);
+            budget.shortage(&cost, spec.notice_ms).is_none().then(|| budget.take(&cost)).is_none()
+        });
+        self.without(spec, closed.map(|(pos, _)| *pos))
+    }
+
+    fn after_shedding(&self) -> &PowerBudget<'a> {
+        self.without_evictable.get_or_init(|| {
             PowerBudget::without(self.view, &|load| {
                 load.allocation.is_some_and(Allocation::is_evictable)
             })
-        };
-        self.confine_to(self.without_evictable.get_or_init(shed), spec)
+        })
     }
 
-    fn confine_to(&self, budget: &PowerBudget<'_>, spec: &JobSpec) -> Option<JobSpec> {
-        let (view, milli) = (self.view, spec.gpus() * u64::from(spec.resources.taken_milli()));
-        let nodes =
-            (0..view.index().node_count()).map(NodePos).take_while(|_| !view.power().is_empty());
-        let is_short = |pos: &NodePos| {
-            view.index().gpu_count(*pos) > 0
-                && budget.shortage(&view.power().cost([(*pos, milli)]), spec.notice_ms).is_some()
-        };
-        let mut closed =
-            nodes.filter(is_short).map(|pos| view.node_at(pos).name.clone()).peekable();
+    fn without(&self, spec: &JobSpec, nodes: impl Iterator<Item = NodePos>) -> Option<JobSpec> {
+        let mut closed = nodes.map(|pos| self.view.node_at(pos).name.clone()).peekable();
         closed.peek()?;
         let mut spec = spec.clone();
         spec.shape.nodes.exclude.extend(closed);
@@ -74,7 +96,13 @@ impl<'a> Watts<'a> {
 
     /// Whether a job is billed by the GPU-hour, and might exceed a limit somewhere.
     pub(crate) fn restricts(&self, spec: &JobSpec) -> bool {
-        self.view.yields_to_training(spec) && self.confine(spec).is_some()
+        self.view.yields_to_training(spec)
+            && self.budget.short_nodes(milli(spec, spec.gpus()), spec.notice_ms).next().is_some()
+    }
+
+    /// Whether [`Watts::request`] has found too little to shed.
+    pub(crate) fn is_hopeless(&self, spec: &JobSpec, placement: &Placement, bid: Bid) -> bool {
+        self.hopeless.contains(&(self.cost(spec, placement), spec.notice_ms, Some(bid)))
     }
 
     /// The reason if a limit keeps a job off a placement. Work that yields to the bid is then shed to make room.
@@ -109,4 +137,8 @@ impl<'a> Watts<'a> {
         }
         victims.is_some()
     }
+}
+
+fn milli(spec: &JobSpec, gpus: u64) -> u64 {
+    gpus * u64::from(spec.resources.taken_milli())
 }

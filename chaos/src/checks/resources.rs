@@ -33,6 +33,7 @@ impl Asked {
         // Expect three differences: the user comes from the certificate, the queue adds its label rules, and scripts
         // and environments are stored separately.
         let mut expect = JobSpec { user: stored.user.clone(), ..asked.clone() };
+        *expect.shape.nodes.within = None; // A rerun is not bound to the site of its original.
         for (asked, kept) in [
             (&mut expect.run.script, &stored.run.script),
             (&mut expect.run.environment, &stored.run.environment),

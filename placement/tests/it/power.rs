@@ -369,3 +369,36 @@ fn an_earlier_limit_does_not_prevent_an_extension() {
     });
     assert!(world.trade(Trade::Extend { lease, more_ms: HOUR_MS, max_micros: None }).is_ok());
 }
+
+#[test]
+fn an_hourly_job_spans_feeds_that_each_have_a_part_of_its_watts() {
+    let mut world = rated(FEEDS);
+    ["power=a", "power=b"].into_iter().for_each(|feed| world.limit(change(feed, Some(400))));
+    let [_, next] =
+        [(); 2].map(|()| world.submit(JobSpec { tenant: "acme".into(), ..gang(2, 4, None) }));
+    assert_eq!(world.rest(), "1111 .... 1111 ....");
+    assert_eq!(world.code(next), "power_limit");
+}
+
+#[test]
+fn a_long_notice_restricts_no_starts_in_another_domain() {
+    let mut world = rated(SITES);
+    world.deploy(FillerSpec { notice_ms: HOUR_MS, ..filler("slow", 4, 1) });
+    world.rest();
+    world.limit(LimitChange {
+        start_ms: world.now_ms + 30 * MINUTE_MS,
+        ..change("site=west", Some(0))
+    });
+    world.deploy(filler("fast", 1, 4));
+    assert_eq!(world.rest(), "ssss ffff");
+}
+
+#[test]
+fn a_changing_signal_leaves_few_records() {
+    let mut world = rated(FEEDS);
+    for step in 0..50 {
+        world.limit(change("power=a", Some(100 + step % 2)));
+        world.pass(4_000);
+    }
+    assert_eq!(world.cluster.meta().power.limits.values().flatten().count(), 2);
+}

@@ -2,8 +2,8 @@
 
 use rowen_placement::{Inquiry, offers, quote};
 use rowen_state::{
-    Autoscaler, Cluster, Command, Demand, GpuMask, HOUR_MS, Hosting, JobChange, LeaseKind, Price,
-    Settings, SiteRules, Trade, Vouching,
+    Autoscaler, Cluster, Command, Demand, FillerSpec, GpuMask, HOUR_MS, Hosting, JobChange,
+    LeaseKind, Price, Settings, SiteCounts, SiteRules, Trade, Vouching,
 };
 use rowen_topology::drawing;
 
@@ -177,4 +177,49 @@ fn a_lease_keeps_its_node_while_its_site_reconnects() {
         world.pass(ms);
         assert_eq!(world.lease(lease).nodes, [world.node(expect)]);
     }
+}
+
+#[test]
+fn an_update_leaves_no_site_without_a_ready_instance() {
+    for first in ["east", "west"] {
+        let (mut world, mut autoscaler) = (local(), Autoscaler::default());
+        world.deploy(served("a", "m", 0, 3));
+        serve(&mut world, &mut autoscaler, &[(1, first, first)]);
+        assert_eq!(
+            serve(&mut world, &mut autoscaler, &[(1, "east", "east"), (1, "west", "west")]),
+            "a a"
+        );
+        world.deploy(FillerSpec { command: vec!["new".into()], ..served("a", "m", 0, 3) });
+        for _ in 0..20 {
+            world.pass(30_000);
+            let (view, own) = (&world.cluster, world.cluster.filler_named("a").unwrap());
+            let ready = SiteCounts::of(
+                view,
+                view.instances_of(own).filter(|one| one.stays() && own.is_ready(one)),
+            );
+            assert!(
+                ["east", "west"].iter().all(|site| ready.within(&[site.to_string()]) > 0),
+                "{}",
+                world.line()
+            );
+            world.agents();
+        }
+        assert!(world.cluster.filler_named("a").unwrap().is_steady());
+    }
+}
+
+#[test]
+fn an_instance_stays_if_its_successor_fails_in_the_other_site() {
+    let (mut world, mut autoscaler) = (local(), Autoscaler::default());
+    world.deploy(served("web", "m", 1, 1));
+    serve(&mut world, &mut autoscaler, &[]);
+    let demand = Demand { model: "m".into(), active: 1, site: "west".into(), ..Demand::default() };
+    autoscaler.report("gateway", vec![demand], world.now_ms);
+    world.apply(Hosting::Scale(autoscaler.decide(&world.cluster, world.now_ms)).into());
+    world.pass(0);
+    assert_eq!(world.line(), "w... w...");
+    crate::rollouts::say(&mut world, &[2], rowen_state::TaskPhase::Exited { code: 1 }, None);
+    world.pass(0);
+    assert_eq!(world.line(), "w... ....");
+    assert!(world.cluster.allocations().values().all(|one| one.stays()));
 }

@@ -311,9 +311,21 @@ impl Shell {
                 clean.into_iter().for_each(|gpu| self.core.clean(gpu));
             }
             Event::SimulatedLoad(loads) => {
+                self.tasks.meters.saw_watts(
+                    &loads,
+                    self.gpus.discovered.len(),
+                    clock::boottime_ms(),
+                );
                 self.tasks.meters.samples.record(&loads, clock::boottime_ms())
             }
-            Event::GpuLoad(loads) => self.tasks.meters.saw_gpus(&loads, clock::boottime_ms()),
+            Event::GpuLoad(loads) => {
+                self.tasks.meters.saw_watts(
+                    &loads,
+                    self.gpus.discovered.len(),
+                    clock::boottime_ms(),
+                );
+                self.tasks.meters.saw_gpus(&loads, clock::boottime_ms())
+            }
             Event::StepUsage(key, sample) => self.tasks.meters.saw_steps(key, sample),
             Event::Processes(used) => self.tasks.meters.saw_processes(used),
             Event::Fence(file, result) => self.fence.written(file, result),

@@ -428,6 +428,9 @@ impl Cluster {
     /// Counts a failure against the specification that the instance runs, so that a server which cannot start does not
     /// keep its node busy.
     pub(super) fn instance_failed(&mut self, id: AllocationId, failure: Failure, served: bool) {
+        if !served && self.has(Feature::Sites) {
+            self.cancel_move(id);
+        }
         let (now_ms, version) = (self.meta.now_ms, self.meta.version);
         let instance = self.allocations.get(id).expect("the caller looked it up");
         let filler = instance.owner.filler().and_then(|id| self.fillers.get_mut(id));

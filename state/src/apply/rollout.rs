@@ -61,6 +61,24 @@ impl Cluster {
         }
     }
 
+    /// Keeps an instance that was to move, because a successor has failed to start.
+    pub(super) fn cancel_move(&mut self, failed: AllocationId) {
+        let Some((_, filler)) =
+            self.instance_with_filler(failed).filter(|(_, filler)| filler.rollout.drains)
+        else {
+            return;
+        };
+        let is_open =
+            |id| self.nodes.get(id).is_some_and(|node| node.schedulable() && !node.is_guest());
+        let moves =
+            |one: &&Allocation| one.stop.is_none() && !one.stays() && one.nodes().all(is_open);
+        let moving = self.instances_of(filler).find(moves).map(|one| (one.id, filler.id));
+        if let Some((id, filler)) = moving {
+            self.allocations.get_mut(id).expect("found above").service.drained_ms = None;
+            self.tend_soon(filler);
+        }
+    }
+
     /// Reviews the fillers that the entry has changed.
     pub(super) fn tend_fillers(&mut self, outcome: &mut Outcome) {
         while let Some(id) = self.derived.due_fillers.first().copied() {
@@ -145,10 +163,16 @@ impl Cluster {
                 (None, _) => earlier.push(one),
             }
         }
-        filler
-            .site_targets()
-            .into_iter()
-            .for_each(|targets| targets.sort_by_need(self, &mut present));
+        if let Some(targets) = filler.site_targets() {
+            targets.sort_by_need(self, &mut present, std::iter::empty());
+            for all in [&mut earlier, &mut drained] {
+                targets.sort_by_need(
+                    self,
+                    all,
+                    present.iter().copied().filter(|one| filler.serves(one, now_ms)),
+                );
+            }
+        }
         // If there are too many instances, the unready ones stop first, and then the newest.
         let mut keep = |all: &mut Vec<&Allocation>, count: usize, reason| {
             all.sort_by_key(|one| filler.is_ready(one) == planted(Bug::ScaleKeepsUnready));

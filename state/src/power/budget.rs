@@ -13,7 +13,7 @@ use super::{DomainDraw, PowerLimit, PowerLoad, PowerShortage, ShedClass, Sheddin
 use crate::{Allocation, AllocationId, Cluster, FillerId, NoSale, NodeId, WHOLE_MILLI, Windows};
 
 /// Work receives its notice this much earlier than its grace period requires, to cover planning and the exit.
-const MARGIN_MS: u64 = 5_000;
+pub(super) const MARGIN_MS: u64 = 5_000;
 
 /// Milliwatts by the position of a limited domain.
 pub type PowerCost = BTreeMap<usize, u64>;
@@ -55,8 +55,7 @@ impl<'a> PowerBudget<'a> {
         PowerBudget { lead_ms: 0, ..budget }
     }
 
-    /// The time that starting successors and shedding can take. A limit restricts starts this long before it begins, so
-    /// that no new work takes the watts of work that had to leave early.
+    /// The time that starting successors and shedding can take. No limit has any effect earlier.
     pub fn lead_ms(view: &Cluster) -> u64 {
         let warm_ups = view.fillers.values().map(|filler| filler.warm_up_ms() + MARGIN_MS);
         Self::shedding_ms(view) + warm_ups.max().unwrap_or(0)
@@ -78,17 +77,36 @@ impl<'a> PowerBudget<'a> {
     pub fn shortage(&self, cost: &PowerCost, stay_ms: u64) -> Option<PowerShortage> {
         cost.iter().find_map(|(at, mw)| {
             let draw = &self.draws[*at];
-            let (ceiling_mw, limit) = draw.ceiling(self.view, self.until_ms(stay_ms))?;
+            let (ceiling_mw, limit) = draw.ceiling(self.view, self.until_ms(*at, stay_ms))?;
             let is_short = draw.now_mw.max(draw.staying_mw) + mw > ceiling_mw;
             (is_short && !planted(Bug::PowerIgnored)).then(|| draw.shortage(limit))
         })
+    }
+
+    /// The nodes with GPUs that have a domain without the watts for `milli` thousandths of such GPUs.
+    pub fn short_nodes(&self, milli: u64, stay_ms: u64) -> impl Iterator<Item = NodePos> {
+        let left = self.draws.iter().enumerate().map(|(at, draw)| {
+            let ceiling = draw
+                .ceiling(self.view, self.until_ms(at, stay_ms))
+                .filter(|_| !planted(Bug::PowerIgnored));
+            ceiling.map_or(u64::MAX, |(mw, _)| mw).checked_sub(draw.now_mw.max(draw.staying_mw))
+        });
+        let (left, nodes): (Vec<_>, _) =
+            (left.collect(), (0..).map(NodePos).zip(self.view.power().wiring.iter()));
+        nodes
+            .filter(move |(pos, (watts, domains))| {
+                self.view.index().gpu_count(*pos) > 0
+                    && domains.iter().any(|at| left[*at] < Some(milli * watts))
+            })
+            .map(|(pos, _)| pos)
     }
 
     /// How many more GPUs of a node can be busy once the stopping work has exited. `None`: too many are busy already.
     pub fn spare_gpus(&self, pos: NodePos, stay_ms: u64) -> Option<u64> {
         let cost = self.view.power().cost([(pos, WHOLE_MILLI.into())]);
         let each = cost.iter().filter_map(|(at, mw)| {
-            let (ceiling_mw, _) = self.draws[*at].ceiling(self.view, self.until_ms(stay_ms))?;
+            let (ceiling_mw, _) =
+                self.draws[*at].ceiling(self.view, self.until_ms(*at, stay_ms))?;
             Some(ceiling_mw.checked_sub(self.draws[*at].staying_mw).map(|left| left / mw.max(&1)))
         });
         each.min().unwrap_or(Some(u64::MAX))
@@ -154,7 +172,8 @@ impl<'a> PowerBudget<'a> {
     ) -> Option<Vec<&'a Allocation>> {
         let mut victims = Vec::new();
         for (at, mw) in cost {
-            let Some((ceiling_mw, _)) = self.draws[*at].ceiling(self.view, self.until_ms(stay_ms))
+            let Some((ceiling_mw, _)) =
+                self.draws[*at].ceiling(self.view, self.until_ms(*at, stay_ms))
             else {
                 continue;
             };
@@ -169,7 +188,7 @@ impl<'a> PowerBudget<'a> {
     }
 
     /// The work that must receive its notice now, for a limit that is in force or announced, and the allocations whose
-    /// notice is due soon.
+    /// notice is due within a warm-up.
     pub fn shed(&mut self) -> (Shedding, Vec<&'a Allocation>) {
         let (view, now_ms, mut due) = (self.view, self.view.now_ms(), Vec::new());
         for (at, draw) in self.draws.iter().enumerate() {
@@ -185,14 +204,22 @@ impl<'a> PowerBudget<'a> {
         for (start_ms, _, watts, at) in due {
             for load in self.relieve(at, watts * 1_000, &|_| true) {
                 match load.allocation {
-                    _ if now_ms + load.notice_ms + MARGIN_MS < start_ms => later.push(load),
+                    _ if now_ms + load.notice_ms + MARGIN_MS < start_ms => {
+                        later.push((now_ms + load.lead_ms(view) >= start_ms, load))
+                    }
                     Some(one) => shedding.allocations.push(one.id),
                     None => shedding.nodes.push(view.rooms().node(load.pos)),
                 }
             }
         }
-        later.iter().for_each(|load| self.set_stopped(load, false));
-        (shedding, later.iter().filter_map(|load| load.allocation).collect())
+        later.iter().for_each(|(_, load)| self.set_stopped(load, false));
+        (
+            shedding,
+            later
+                .iter()
+                .filter_map(|(is_soon, load)| load.allocation.filter(|_| *is_soon))
+                .collect(),
+        )
     }
 
     fn check_term(&self, cost: &PowerCost, until_ms: u64) -> Result<(), NoSale> {
@@ -200,8 +227,22 @@ impl<'a> PowerBudget<'a> {
             .map_or(Ok(()), |found| refuse(&found.limit))
     }
 
-    fn until_ms(&self, stay_ms: u64) -> u64 {
-        self.view.now_ms().saturating_add(stay_ms.saturating_add(MARGIN_MS).max(self.lead_ms))
+    /// Until when a start must fit. New work must not displace work in its domain whose notice would then end too late.
+    fn until_ms(&self, at: usize, stay_ms: u64) -> u64 {
+        let now_ms = self.view.now_ms();
+        let own_ms = now_ms.saturating_add(stay_ms).saturating_add(MARGIN_MS);
+        let mut near = self.draws[at]
+            .limits(self.view)
+            .iter()
+            .take_while(|limit| limit.start_ms <= now_ms + self.lead_ms);
+        match near.any(|limit| limit.start_ms > own_ms) {
+            true => own_ms.max(now_ms + self.loads().lead_ms.get(&at).unwrap_or(&0)),
+            false => own_ms,
+        }
+    }
+
+    fn loads(&self) -> &Rc<Loads<'a>> {
+        self.loads.get_or_init(|| Rc::new(Loads::of(self.view)))
     }
 
     /// Stops loads in order until a domain stays within `target_mw`, or none is left.
@@ -215,7 +256,7 @@ impl<'a> PowerBudget<'a> {
         if self.draws[at].staying_mw <= target_mw {
             return victims;
         }
-        let loads = self.loads.get_or_init(|| Rc::new(Loads::of(self.view))).clone();
+        let loads = self.loads().clone();
         for load in loads.of_domain.get(&at).into_iter().flatten().map(|one| &loads.all[*one]) {
             if self.draws[at].staying_mw <= target_mw {
                 break;

@@ -8,6 +8,8 @@ use super::{Power, PowerDomain, PowerDraws, PowerLimit, PowerRating};
 use crate::{Cluster, FieldError, Problem, cluster::clip, jobs::spec::DAY_MS, rules};
 
 const MAX_LIMITS: u64 = 4_096;
+/// Announcements cannot use this many, so that a long schedule does not block an emergency.
+const KEPT_LIMITS: u64 = 512;
 const MAX_LIMIT_WATTS: u64 = 1_000_000_000_000;
 const MAX_RATING_WATTS: u64 = 1_000_000;
 const MAX_AHEAD_MS: u64 = 3_653 * DAY_MS;
@@ -35,7 +37,7 @@ pub struct LimitChange {
     pub start_ms: u64,
     /// The end of the period, if it has one.
     pub end_ms: Option<u64>,
-    /// The ramp of the new limit, or of the limits that a removal ends.
+    /// The ramp of the new limit, and of the limits that the change ends.
     pub ramp_ms: Option<u64>,
     /// Whether the name's other periods are removed.
     pub replaces: bool,
@@ -61,7 +63,12 @@ impl PowerCommand {
                 change.removals().for_each(|removal| removal.write(all, cluster.now_ms()));
                 change.write(all, cluster.now_ms());
                 let count = power.limits.values().map(|all| all.len() as u64).sum();
-                rules::range("limits", count, 0, MAX_LIMITS)?;
+                let kept = if change.start_ms > cluster.now_ms() && change.watts.is_some() {
+                    KEPT_LIMITS
+                } else {
+                    0
+                };
+                rules::range("limits", count, 0, MAX_LIMITS - kept)?;
             }
         }
         power.store_in(cluster);
@@ -158,11 +165,19 @@ impl LimitChange {
                     new.start_ms = old.start_ms
                 }
                 _ => {
-                    let ramp_ms =
-                        self.ramp_ms.filter(|_| self.watts.is_none()).unwrap_or(old.ramp_ms);
+                    let ramp_ms = self.ramp_ms.unwrap_or(old.ramp_ms);
                     all.push(PowerLimit { end_ms: old.end_ms.min(start_ms), ramp_ms, ..old });
                 }
             }
+        }
+        // A signal that changes every few seconds would otherwise leave a ramp behind each time.
+        if let Some(new) = new.as_ref().filter(|new| new.start_ms <= now_ms) {
+            all.retain(|old| {
+                old.end_ms > now_ms
+                    || old.watts < new.watts
+                    || old.ramp_end_ms() > new.ramp_end_ms()
+                    || old.name != new.name
+            });
         }
         all.extend(new);
         all.sort_by(|one, other| (one.start_ms, &one.name).cmp(&(other.start_ms, &other.name)));

@@ -8,7 +8,7 @@ use std::{
 use rowen_topology::NodePos;
 use serde::{Deserialize, Serialize};
 
-use super::{PowerCost, draw::stays_lent};
+use super::{PowerCost, budget::MARGIN_MS, draw::stays_lent};
 use crate::{
     Allocation, AllocationId, Cluster, Filler, FillerId, Lease, Liveness, Node, NodeId, SiteCounts,
     SiteTargets, WHOLE_MILLI,
@@ -59,6 +59,8 @@ pub(super) struct Loads<'a> {
     pub(super) all: Vec<PowerLoad<'a>>,
     /// The positions in `all` by domain, in the order of shedding.
     pub(super) of_domain: BTreeMap<usize, Vec<usize>>,
+    /// The longest [`PowerLoad::lead_ms`] in each domain.
+    pub(super) lead_ms: BTreeMap<usize, u64>,
     /// The number of each filler's instances, and of its ready instances.
     pub(super) instances: BTreeMap<FillerId, [u32; 2]>,
 }
@@ -70,6 +72,12 @@ impl<'a> PowerLoad<'a> {
             true => view.batches().usual_value_micros(filler),
             false => filler.value_micros(),
         }
+    }
+
+    /// The time that its notice takes, after the warm-up of a successor.
+    pub(super) fn lead_ms(&self, view: &Cluster) -> u64 {
+        let filler = self.allocation.and_then(|one| view.fillers.get(one.owner.filler()?));
+        self.notice_ms + MARGIN_MS + filler.map_or(0, |filler| filler.warm_up_ms() + MARGIN_MS)
     }
 
     /// Whether new work on a node may take this load's watts. Within a class, it must earn more both per watt and per
@@ -150,9 +158,11 @@ impl<'a> Loads<'a> {
             (load.class, per_watt(view, load.value_micros, load.pos), is_used, Reverse(id))
         });
         for (at, load) in loads.all.iter().enumerate() {
-            load.cost
-                .keys()
-                .for_each(|domain| loads.of_domain.entry(*domain).or_default().push(at));
+            for domain in load.cost.keys() {
+                loads.of_domain.entry(*domain).or_default().push(at);
+                let longest_ms = loads.lead_ms.entry(*domain).or_default();
+                *longest_ms = load.lead_ms(view).max(*longest_ms);
+            }
         }
         loads
     }

@@ -105,9 +105,14 @@ impl SiteTargets {
             .unwrap_or(0)
     }
 
-    /// Moves the instances that no target needs to the end, newest last.
-    pub(crate) fn sort_by_need(&self, view: &Cluster, instances: &mut Vec<&Allocation>) {
-        let mut counts = SiteCounts::of(view, instances.iter().copied());
+    /// Moves the instances that no target needs beside the `others` to the end, newest last.
+    pub(crate) fn sort_by_need<'a>(
+        &self,
+        view: &Cluster,
+        instances: &mut Vec<&'a Allocation>,
+        others: impl Iterator<Item = &'a Allocation>,
+    ) {
+        let mut counts = SiteCounts::of(view, instances.iter().copied().chain(others));
         let (surplus, needed): (Vec<_>, Vec<_>) = instances
             .drain(..)
             .rev()

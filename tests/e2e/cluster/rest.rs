@@ -207,3 +207,20 @@ fn a_web_page_cannot_use_a_cluster_without_tls() {
     let token = group.ok(&["token", "create", "proxy", "--role", "viewer"]);
     rebound.header(&format!("Authorization: Bearer {token}")).get("/v1/jobs").json();
 }
+
+#[test]
+fn a_grid_signal_leaves_the_permanent_power_limit() {
+    let _slot = shared();
+    let folder = tempfile::tempdir().unwrap();
+    let mut group = Group::start(folder.path(), 1);
+    group.start_agents(1);
+    let (curl, node) = (at(&group, 1), &group.json(&["fabric", "get"])["nodes"][0]);
+    let domain = format!("site={}", node["site"].as_str().unwrap_or("default"));
+    let rating = json!({"gpu_model": node["gpu"]["model"], "host": "1kW", "idle_gpu": "0W", "busy_gpu": "1kW"});
+    curl.post("/v1/power/ratings", &rating).json();
+    group.json(&["power", "set", &domain, "4kW"]);
+    for (limit, watts) in [("2kW", 2_000), ("none", 4_000)] {
+        curl.post("/v1/power/limits", &json!({"domain": domain, "limit": limit})).json();
+        assert_eq!(curl.get("/v1/power").json()["domains"][0]["limit_watts"], watts);
+    }
+}

@@ -46,6 +46,7 @@ pub(crate) fn price_set(price: &Price) -> String {
         format!(" Leases of {term} or more get {percent}% off.")
     });
     match price.gpu_hour_micros {
+        0 if !price.site.is_empty() => format!("{what} has the general price{within} from {from}."),
         0 => format!("{what} has no price{within} from {from}."),
         micros => format!(
             "{what} costs {} per GPU-hour{within} from {from}.{}",

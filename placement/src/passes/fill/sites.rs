@@ -1,6 +1,8 @@
 //! Starts the instances of an autoscaled filler in the sites that have its demand, and moves instances there.
 
-use rowen_state::{Allocation, Decision, Filler, Revision, SiteCounts, SiteTargets, Why};
+use rowen_state::{
+    Allocation, Decision, Filler, Revision, SiteCounts, SiteRules, SiteTargets, Why,
+};
 
 use super::{
     Filling,
@@ -10,10 +12,18 @@ use super::{
 impl<'a> Filling<'_, 'a> {
     /// Grows a filler to `wanted` instances, in the sites of its targets first.
     pub(super) fn grow(&mut self, filler: &'a Filler, revision: Revision, tier: Tier, wanted: u32) {
-        let is_trial = filler.is_on_trial() && revision == Revision::Present;
-        let Some(targets) = filler.site_targets().filter(|_| !is_trial) else {
+        let Some(targets) = filler.site_targets() else {
             return self.grow_in(filler, (revision, tier), wanted, None);
         };
+        if filler.is_on_trial() && revision == Revision::Present {
+            self.grow_in_sites(
+                (filler, targets),
+                (revision, tier),
+                wanted,
+                &mut SiteCounts::default(),
+            );
+            return self.grow_in(filler, (revision, tier), wanted, None);
+        }
         let own =
             self.census.staying(filler).filter(|one| filler.revision_of(one) == Some(revision));
         let mut counts =
@@ -25,11 +35,16 @@ impl<'a> Filling<'_, 'a> {
         // Elsewhere, more instances would serve no request that needs them.
         let required = targets.all.iter().filter(|target| target.is_required);
         let met: u32 =
-            required.map(|target| counts.within(&target.sites).min(target.instances)).sum();
+            required.clone().map(|target| counts.within(&target.sites).min(target.instances)).sum();
         let useful = if filler.former.is_empty() {
             (targets.anywhere + met).max(filler.min_instances())
         } else {
+            let is_cut_off =
+                |own: &String| SiteRules::unreachable(self.draft.view).any(|site| site == own);
+            let cut_off = required.filter(|target| target.sites.iter().all(is_cut_off));
             wanted
+                .saturating_sub(cut_off.map(|target| target.instances).sum())
+                .max(filler.min_instances())
         };
         self.by_site.insert(filler.id, counts);
         self.grow_in(filler, (revision, tier), wanted.min(useful), None);
@@ -105,7 +120,10 @@ impl<'a> Filling<'_, 'a> {
 
     /// Why a filler that has all its instances has none for some keys.
     pub(super) fn unserved_keys(&mut self, filler: &Filler) -> Option<Why> {
-        let (targets, counts) = filler.site_targets().zip(self.by_site.get(&filler.id))?;
+        let (targets, counts) = filler
+            .site_targets()
+            .zip(self.by_site.get(&filler.id))
+            .filter(|_| filler.former.is_empty())?;
         let target = targets
             .all
             .iter()

@@ -215,6 +215,13 @@ impl Meters {
         self.has_news = true;
     }
 
+    /// Records the draw of a node with this many GPUs. A sample lacks the GPUs that are in MIG mode.
+    pub(crate) fn saw_watts(&mut self, loads: &BTreeMap<u32, Load>, gpus: usize, now: u64) {
+        let watts = loads.values().map(|load| Some(load.power_watts).filter(|watts| *watts > 0));
+        self.gpu_watts = watts.sum::<Option<u32>>().filter(|_| loads.len() >= gpus).unwrap_or(0);
+        self.sample_expires_ms = now + SAMPLE_MS;
+    }
+
     /// Records a sample of the GPUs. A GPU whose load the driver does not report never counts as idle.
     pub(crate) fn saw_gpus(&mut self, loads: &BTreeMap<u32, Load>, now: u64) {
         let all = loads
@@ -227,8 +234,6 @@ impl Meters {
         self.throttled
             .retain(|one| one.reasons != ["hardware_slowdown"] || earlier.contains(&one.gpu));
         self.sample_expires_ms = now + SAMPLE_MS;
-        let watts = loads.values().map(|load| Some(load.power_watts).filter(|watts| *watts > 0));
-        self.gpu_watts = watts.sum::<Option<u32>>().unwrap_or(0);
         self.samples.record(loads, now);
         for Meter { usage, busy_ms, .. } in
             self.tasks.values_mut().filter(|meter| meter.dir.is_some())

@@ -220,7 +220,14 @@ fn instance_note(cluster: &Cluster, filler: &Filler, instance: &Allocation) -> S
         );
     }
     let is_bound = instance.tasks.iter().any(|task| task.phase == TaskPhase::Bound);
+    let nodes = || instance.nodes().filter_map(|id| cluster.nodes().get(id));
     let note = match () {
+        () if !instance.stays() && nodes().any(|node| node.witnessing.is_awaited) => {
+            "its node is unreachable; it may still serve its own site"
+        }
+        () if !instance.stays() && nodes().all(|node| node.schedulable() && !node.is_guest()) => {
+            "serving until its replacement is ready"
+        }
         () if !instance.stays() => "its node is drained; serving until its replacement is ready",
         () if is_bound && !filler.spec_of(instance).serving.cache.is_empty() => {
             "fetching its cache files"

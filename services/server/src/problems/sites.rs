@@ -8,6 +8,9 @@ use rowen_views::words;
 
 use super::kind::{Kind, Problem};
 
+/// The most exceeded limits that are listed.
+const LISTED: usize = 20;
+
 /// One problem for each unreachable site. It replaces those of the site's nodes.
 pub(super) fn unreachable(view: &Cluster) -> Vec<Problem> {
     let problem = |site| {
@@ -44,6 +47,7 @@ pub(super) fn of_power(view: &Cluster) -> Vec<Problem> {
         format!("{model} nodes count as 0 W under their power limit; run `rowen power declare`")
     });
     exceeded
+        .take(LISTED)
         .chain(empty.chain(undeclared).map(|message| Kind::PowerMisdeclared.problem(message)))
         .collect()
 }

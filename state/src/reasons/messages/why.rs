@@ -166,10 +166,9 @@ impl Words<'_> {
                 "too_few_for_sites",
                 "some API keys are limited to a site that has no instance; raise `instances.max`"
             ),
-            Why::SitesFull => say!(
-                "sites_full",
-                "the sites that have its demand have no room for another instance"
-            ),
+            Why::SitesFull => {
+                say!("sites_full", "the sites that have its demand are full or unreachable")
+            }
             Why::ArrayTurn => say!("array_turn", "waiting for earlier tasks of its array"),
             Why::Tasks(counts) => control::tasks(*counts),
             Why::Skipped => say!("skipped", "the array task it depends on did not complete"),
