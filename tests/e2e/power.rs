@@ -28,7 +28,7 @@ fn a_limit_sheds_fillers_but_not_training() {
     draws(2_800);
     assert!(text(&dev.rowen(&["filler", "show", "web"]).stdout).contains("waiting for power"));
 
-    dev.json(&["submit", "-g", "3", "--", "sh", "-c", IDLE]);
+    dev.rowen(&["submit", "-g", "3", "--", "sh", "-c", IDLE]);
     draws(3_300);
     assert!(run("status")["problem_details"].to_string().contains("power_limit_exceeded"));
     assert_eq!(run("inventory")["surplus"][0]["offers"][0]["powered_gpus"], 0);

@@ -144,7 +144,13 @@ fn a_site_can_have_its_own_price() {
     {
         world.trade(Trade::SetPrice(own(&world, micros))).unwrap();
         assert_eq!([rate(&world, None), rate(&world, Some("west"))], expect);
-        let spans = |kind| quote(&world.cluster, &ask(kind, 2, 60)).quote.is_ok();
+        let shape = rowen_state::GuaranteedShape {
+            count: 2,
+            level: rowen_topology::Level::Block,
+            nodes: None,
+        };
+        let spans =
+            |kind| quote(&world.cluster, &Inquiry { shape, ..ask(kind, 2, 60) }).quote.is_ok();
         assert_eq!([LeaseKind::OnDemand, LeaseKind::Spot].map(spans), [micros == 0, true]);
     }
     let offered =

@@ -64,6 +64,7 @@ const CASES: &str = r#"
 "after": "ok:1", "keep_waiting": true | /keep_waiting | true
 "begin": "2030-01-01" | /begin_unix_ms | 1893456000000
 "hold": true | /hold | true
+"any_site": true | /any_site | true
 "workers": 1, "roles": [{"name": "a"}, {"name": "b"}], "until": "b" | /roles/0/must_finish | false
 "workers": 1, "roles": [{"name": "a"}], "below_min": "5s" | /below_min_ms | 5000
 "workers": 1, "resources": {"gpus": 0, "cpus": 1}, "preemptible": true | /preemptible | true

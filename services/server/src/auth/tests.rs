@@ -88,6 +88,7 @@ const SEE_USAGE: &[&str] = &[
     "QueueService/ListQueues",
     "CalendarService/ListReservations",
     "CalendarService/GetInventory",
+    "CalendarService/GetPower",
     "ClusterService/GetStatus",
     "ConsoleService/GetOverview",
 ];

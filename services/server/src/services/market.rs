@@ -353,8 +353,8 @@ impl v1::market_service_server::MarketService for MarketApi {
         .await?;
         let why_not = match quoted.quote {
             Ok(_) => String::new(),
-            Err(NoSale::Taken) if view.market().prices_at(view.now_ms()).iter().any(|price| !price.site.is_empty() && price.micros > 0) => {
-                "no nodes of that shape are free at that time in sites with the same price; run `rowen offers` to see \
+            Err(NoSale::Taken) if rowen_state::SiteRules::apply_to(&view) => {
+                "no site has enough nodes of that shape free at that time; run `rowen offers` to see \
                  available capacity".into()
             }
             Err(NoSale::Taken) => {
