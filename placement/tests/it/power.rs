@@ -402,3 +402,20 @@ fn a_changing_signal_leaves_few_records() {
     }
     assert_eq!(world.cluster.meta().power.limits.values().flatten().count(), 2);
 }
+
+#[test]
+fn shed_fillers_count_as_gpus_that_a_queue_can_borrow() {
+    let mut world = rated(FEEDS);
+    let quota = rowen_state::Quota { guarantee_gpus: 4, ..Default::default() };
+    world.apply(Command::SetQueue(rowen_state::QueueSpec {
+        quota,
+        lend_gpus: Some(0),
+        ..rowen_state::QueueSpec::named("owner")
+    }));
+    world.deploy(filler("web", 4, 4));
+    world.rest();
+    world.limit(change("site=lab", Some(0)));
+    let job = world.submit(gang(3, 4, None));
+    world.pass(0);
+    assert_eq!(world.job(job).state, JobState::Holding);
+}

@@ -197,9 +197,38 @@ fn with_power_limit(
     first_placed(&twin.before.cluster, &twin.decisions)
         .is_none_or(|first| first.id == job.id)
         .then_some(())?;
-    checker.check(POWER, twin.start_ms(job.id) <= probe.start_ms(job.id), || {
-        probe.beside(&twin, job.id)
-    });
+    // It can also give a job with a higher priority an earlier placement or backfill reservation.
+    let gains = |other: &Job| {
+        let is_placed = twin
+            .before
+            .cluster
+            .jobs()
+            .get(other.id)
+            .is_some_and(|new| matches!(new.reason, Note::Holds { .. }));
+        other.spec.priority > job.spec.priority
+            && matches!(other.reason, Note::Waits(_))
+            && !cluster.yields_to_training(&other.spec)
+            && (is_placed || twin.start_ms(other.id) < probe.start_ms(other.id))
+    };
+    (!cluster.jobs().values().any(gains)).then_some(())?;
+    // Waiting for work that is already being shed takes no longer than preempting it.
+    let mut starts_after_shedding = || {
+        let mut later = twin.after.fork();
+        let shed = twin
+            .before
+            .cluster
+            .stopping()
+            .filter(|one| one.stop.unwrap().reason == StopReason::PowerLimit);
+        shed.for_each(|one| later.exit(one, 0));
+        matches!(probe.fate_of(job.id), Fate::Starts { victims: 1.. })
+            && later
+                .decide(checker)
+                .iter()
+                .filter_map(placement)
+                .any(|(id, _, victims)| id == job.id && victims.is_empty())
+    };
+    let is_on_time = twin.start_ms(job.id) <= probe.start_ms(job.id) || starts_after_shedding();
+    checker.check(POWER, is_on_time, || probe.beside(&twin, job.id));
     Some(())
 }
 
