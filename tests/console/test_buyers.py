@@ -193,17 +193,21 @@ def test_an_administrator_adds_a_teammate_replaces_a_token_and_removes_the_teamm
     bob.page.goto(link)
     bob.shows("[role=alert]", "was used")
 
-    ann.open("team/crew/ann/rotate")
-    ann.send("Replace the token")
-    assert shop.client(token=ann.copyable()).whoami()["user"] == "ann"
     ann.follow("Back")
-    ann.shows(".who", "ann")
     assert ann.audit() == []
     shop.client(token=token).api.create_key({"name": "bobs"})
     ann.open("team/crew/bob/remove")
     ann.send("Remove")
     ann.shows("#preview", re.compile("member bob.*revoke key bobs"))
     ann.send("Confirm")
+
+    # The server soon closes the connections that carried the old token. If the next page reuses one, it reloads.
+    ann.expected_errors.add("ERR_INCOMPLETE_CHUNKED_ENCODING")
+    ann.open("team/crew/ann/rotate")
+    ann.send("Replace the token")
+    assert shop.client(token=ann.copyable()).whoami()["user"] == "ann"
+    ann.follow("Back")
+    ann.shows(".who", "ann")
     for revoked in (first, token):
         with pytest.raises(rowen.RowenError, match="unknown"):
             shop.client(token=revoked).whoami()
