@@ -62,7 +62,13 @@ pub(crate) async fn supervise(server: Arc<Server>, command: RepairCommand) {
                 Running(task::spawn(repair(server.clone(), command.clone(), attempt)))
             });
         }
-        let due: Vec<NodeId> = view.due_repairs().filter(|_| may_run).collect();
+        // After a restore, a node that looks empty may still be stopping tasks that the backup lacks.
+        let is_stopping = |id| {
+            view.unknown_nodes()
+                .any(|node| node.id == id && node.liveness == rowen_state::Liveness::Up)
+        };
+        let due: Vec<NodeId> =
+            view.due_repairs().filter(|id| may_run && !is_stopping(*id)).collect();
         for node in due {
             propose(&server, Care::BeginRepair(node)).await;
         }
