@@ -216,6 +216,7 @@ class Quotes(TypedDict):
     """The requested quote, if the nodes are available, and any alternatives."""
 
     others: list[Quote]
+    power_limit: str
     quote: Quote | None
     shares_network: bool
     why_not: str

@@ -35,7 +35,7 @@ pub(crate) fn show(view: &InventoryView, style: Style) -> Printable {
          Only GPUs that are reserved or requested by queued jobs are excluded."
     };
     paragraphs(tables.chain([
-        super::power::limits(&view.power_limits, style.colour),
+        super::power::first_limits(&view.power_limits, style.colour),
         format!("Assumes a grace period of {notice}. {by}").into(),
     ]))
 }

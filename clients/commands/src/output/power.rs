@@ -40,8 +40,15 @@ pub(crate) fn show(status: &PowerStatus, colour: bool) -> Printable {
     ])
 }
 
+/// The start of the table of limits, for a command that has another subject.
+pub(super) fn first_limits(all: &[PowerLimit], colour: bool) -> Printable {
+    let (first, rest) = all.split_at(all.len().min(20));
+    let hint = if rest.is_empty() { "" } else { "Run `rowen power` to see all power limits." };
+    paragraphs([limits(first, colour), hint.into()])
+}
+
 /// The table of limits, or nothing if there are none.
-pub(super) fn limits(all: &[PowerLimit], colour: bool) -> Printable {
+fn limits(all: &[PowerLimit], colour: bool) -> Printable {
     let row = |one: &PowerLimit| {
         vec![
             word(&one.domain),
