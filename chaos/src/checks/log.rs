@@ -370,7 +370,9 @@ impl World {
                 let machine = machine.expect("the fabric never changes");
                 let node = cluster.nodes().get(task.node).expect("the fabric never changes");
                 let sick = task.gpus.without(node.mask(|slot| slot.healthy));
-                if !node.schedulable() || !sick.is_empty() {
+                // One entry can have several reports of a node, so a GPU can fail after the binding.
+                let has_failed_since = node.came == index && allocation.stop.is_some();
+                if !node.schedulable() || (!sick.is_empty() && !has_failed_since) {
                     let what = format!(
                         "bound to an unschedulable node: allocation {} at #{index} on {} ({:?}, {:?}, unhealthy {sick:?})",
                         allocation.id, node.name, node.liveness, node.duty
