@@ -64,10 +64,11 @@ pub trait StateMachine: Send + 'static {
 /// The maximum number of entries per archive batch and per call of [`StateMachine::applied`].
 const BATCH_ENTRIES: usize = 512;
 
-/// The size of the buffered records at which the archive writes them to its database.
-const SPILL_BYTES: usize = 4 << 20;
+/// The size of the buffered records at which the archive writes them to its database. All replicas do so at the same
+/// entry, so larger writes would show in the latency of commits.
+const SPILL_BYTES: usize = 1 << 20;
 /// The size of the buffered records at which apply waits for the archive's current write to finish.
-const MOST_WAITING_BYTES: usize = 8 * SPILL_BYTES;
+const MOST_WAITING_BYTES: usize = 32 << 20;
 
 /// Adapts a [`StateMachine`] to openraft's interface.
 pub(crate) struct Applier {

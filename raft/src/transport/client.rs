@@ -216,8 +216,8 @@ enum Way {
 
 /// A request's timeout, and the details for its timeout error.
 pub(super) struct Deadline {
-    action: RPCTypes,
-    id: u64,
+    pub(super) action: RPCTypes,
+    pub(super) id: u64,
     pub(super) target: u64,
     pub(super) timeout: Duration,
 }

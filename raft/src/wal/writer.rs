@@ -2,10 +2,7 @@
 //! mark, and then notifies the callers. After any failure it permanently rejects writes, because a retried sync may
 //! succeed without having written anything.
 
-use std::{
-    path::PathBuf,
-    sync::{Arc, LazyLock},
-};
+use std::{path::PathBuf, sync::Arc};
 
 use rowen_planted::{Bug, planted};
 use tokio::sync::mpsc;
@@ -53,8 +50,8 @@ const BATCH_BYTES: usize = 8 << 20;
 /// Segments are filled with zeros this far ahead, so that most syncs do not change the file's length,
 /// and no sync has to fill a whole segment.
 const FILL_BYTES: u64 = 1 << 20;
-/// Allocated once, because a new buffer costs a page fault for each of its pages.
-static ZEROS: LazyLock<Vec<u8>> = LazyLock::new(|| vec![0; FILL_BYTES as usize]);
+/// Linux caches a large write as one large folio, and then visits all of its blocks in every later write and sync.
+static ZEROS: [u8; 32 << 10] = [0; _];
 /// A larger buffer is not kept for the next batch.
 const KEPT_BUFFER_BYTES: usize = 1 << 20;
 
@@ -293,7 +290,7 @@ fn fill_ahead(tail: &mut Tail, end: u64, segment_bytes: u64) -> Result<(), WalEr
     if end > tail.filled {
         let target = end.next_multiple_of(FILL_BYTES.min(segment_bytes));
         while tail.filled < target {
-            let zeros = &ZEROS[..(target - tail.filled).min(FILL_BYTES) as usize];
+            let zeros = &ZEROS[..ZEROS.len().min((target - tail.filled) as usize)];
             tail.file.write_at(zeros, tail.filled).map_err(WalError::io("write", &tail.path))?;
             tail.filled += zeros.len() as u64;
         }
