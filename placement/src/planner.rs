@@ -8,7 +8,7 @@ use crate::{deadline::next_deadline_ms, plan::plan_new, waiting::Waiting};
 #[derive(Debug, Default)]
 pub struct Planner {
     waiting: Waiting,
-    idle: Option<Idle>,
+    idle: Option<Box<Idle>>,
     cycles: u64,
     plans_every_tick: bool,
 }
@@ -16,16 +16,16 @@ pub struct Planner {
 /// A state for which a full cycle found nothing to do.
 #[derive(Debug)]
 struct Idle {
-    /// The result of [`Cluster::planning_digest`].
-    digest: u128,
-    planned_ms: u64,
-    /// Computed at the first tick, because a busy cluster changes before it is needed.
+    view: Cluster,
+    /// The view's [`Cluster::planning_digest`]. It and the deadline are computed at the first tick, because a busy
+    /// cluster changes before they are needed.
+    digest: Option<u128>,
     deadline_ms: Option<u64>,
 }
 
 impl Planner {
     /// A planner that never skips a tick, for callers whose ticks are more than [`crate::MAX_IDLE_MS`] apart. It makes
-    /// the same plans, but does not hash the state after each cycle that finds nothing to do.
+    /// the same plans, but does not keep the state of a cycle that finds nothing to do.
     pub fn for_rare_ticks() -> Planner {
         Planner { plans_every_tick: true, ..Planner::default() }
     }
@@ -43,11 +43,8 @@ impl Planner {
         (plan, self.waiting) = plan_new(view, &self.waiting);
         self.cycles += 1;
         let is_idle = is_full_cycle && plan.decisions.is_empty() && !self.plans_every_tick;
-        self.idle = is_idle.then(|| Idle {
-            digest: view.planning_digest(),
-            planned_ms: view.now_ms(),
-            deadline_ms: None,
-        });
+        self.idle =
+            is_idle.then(|| Box::new(Idle { view: view.clone(), digest: None, deadline_ms: None }));
         (!plan.decisions.is_empty()).then_some(Command::CommitPlan(plan))
     }
 
@@ -67,11 +64,12 @@ impl Planner {
     }
 
     fn is_idle(&mut self, view: &Cluster) -> bool {
-        let Some(idle) = self.idle.as_mut().filter(|idle| idle.digest == view.planning_digest())
-        else {
+        let Some(idle) = &mut self.idle else { return false };
+        if *idle.digest.get_or_insert_with(|| idle.view.planning_digest()) != view.planning_digest()
+        {
             return false;
-        };
-        let planned_ms = idle.planned_ms;
+        }
+        let planned_ms = idle.view.now_ms();
         let deadline_ms =
             idle.deadline_ms.get_or_insert_with(|| next_deadline_ms(view, planned_ms));
         (planned_ms..*deadline_ms).contains(&view.now_ms())

@@ -125,7 +125,9 @@ impl<'a> Reuse<'a> {
         let grant_is_harmless = |given: &Given| {
             let until_ms = until_ms(given);
             let mut nodes = given.reach(draft).into_iter();
-            nodes.all(|pos| is_harmless(&Change { pos, until_ms, is_loss: true }))
+            nodes.all(|pos| {
+                is_harmless(&Change { pos, until_ms, gpus_until_ms: until_ms, is_loss: true })
+            })
         };
         let is_valid = found.start_ms() > ledger.view.now_ms() + 1
             && changes.iter().all(is_harmless)
@@ -187,8 +189,10 @@ impl Found {
 
     /// Whether the search would have the same result after a change.
     fn survives(&self, ask: &Ask, change: &Change) -> bool {
+        let needs_only_gpus = !ask.claim.needs_host() && ask.claim.exclusive.is_none();
+        let until_ms = if needs_only_gpus { change.gpus_until_ms } else { change.until_ms };
         // Availability only grows over time, so the gang still does not fit just before its start, and still fits then.
-        if change.until_ms < self.start_ms() {
+        if until_ms < self.start_ms() {
             return true;
         }
         let Some(booking) = &self.booking else { return change.is_loss };

@@ -20,7 +20,7 @@ use std::{
     collections::{BTreeMap, BTreeSet},
 };
 
-use rowen_state::{AllocationId, Cluster, GpuMask, Owner};
+use rowen_state::{AllocationId, Cluster, GpuMask, Host, Owner};
 use rowen_topology::{DomainId, Level, NodePos};
 
 use self::{
@@ -99,6 +99,25 @@ impl<'a> Timeline<'a> {
         booking
     }
 
+    /// Like [`Timeline::earliest`], but the `closed` nodes are available only from the given times.
+    pub(crate) fn earliest_around(
+        &mut self,
+        draft: &mut Draft<'_>,
+        ask: &Ask,
+        from_ms: u64,
+        closed: &[(NodePos, u64)],
+    ) -> Option<Booking> {
+        self.catch_up(draft, &ask.claim);
+        let ready = self.ready.get_mut(&ask.claim)?;
+        let open = ready.clone();
+        for (pos, until_ms) in closed {
+            ready.not_before(draft, draft.index().domain_of(*pos, Level::Node), *until_ms);
+        }
+        let booking = self.first(draft, ask, from_ms);
+        self.ready.insert(ask.claim, open);
+        booking
+    }
+
     /// Whether anything in the view or in this cycle has a time limit.
     pub(crate) fn has_ends(&self) -> bool {
         self.periods.limited || *self.ends.get_or_init(|| self.view.rooms().count_ends() > 0)
@@ -130,7 +149,9 @@ impl<'a> Timeline<'a> {
             return None;
         }
         let holds = |domain: &DomainId| ready.holds(draft, *domain, workers, first_ms);
-        let domain = ask.levels().find_map(|level| domains(draft.index(), level).find(holds))?;
+        let mut levels =
+            ask.levels().filter(|level| ready.ever.of_level(*level).least(ask.workers).is_some());
+        let domain = levels.find_map(|level| domains(draft.index(), level).find(holds))?;
         Some(self.booking(draft, ask, domain, first_ms))
     }
 
@@ -155,50 +176,48 @@ impl<'a> Timeline<'a> {
             return self.nearest_formed(draft, ask, nodes);
         }
         let (ready, outlook) = (&self.ready[&ask.claim], self.outlook(draft));
+        let gpus = |pos| match draft.has_moved(pos) {
+            true => self.prospect(draft, pos).gpus_at(UNKNOWN - 1),
+            false => outlook.all(pos),
+        };
         // For each node: the workers that eventually fit, the GPUs that become free, and the workers that fit on the
         // empty node.
-        let by_node: Vec<(usize, GpuMask, usize)> = draft
-            .positions()
-            .map(|pos| match counts(&pos) {
-                true => {
-                    let gpus = match draft.has_moved(pos) {
-                        true => self.prospect(draft, pos).gpus_at(UNKNOWN - 1),
-                        false => outlook.all(pos),
-                    };
-                    (ready.by(pos, UNKNOWN - 1), gpus, ready.at(pos).len())
-                }
-                false => (0, GpuMask::NONE, 0),
-            })
-            .collect();
-        let of = |domain: &DomainId| {
-            let nodes = draft.nodes_of(*domain).map(|pos| by_node[pos.0 as usize]);
-            nodes.filter(|(.., whole)| *whole > 0).fold((0, 0, 0), |sum, (workers, gpus, whole)| {
-                (sum.0 + workers, sum.1 + gpus.count(), sum.2 + whole)
-            })
+        let of_node = |pos| match ready.at(pos).len() {
+            whole @ 1.. if counts(&pos) => {
+                [ready.by(pos, UNKNOWN - 1) as u32, gpus(pos).count(), whole as u32]
+            }
+            _ => [0; 3],
         };
-        let domains = domains(draft.index(), ask.required);
-        let domains = domains.map(|domain| (of(&domain), Reverse(domain)));
-        let holds = domains.filter(|((.., whole), _)| *whole >= ask.workers as usize);
-        let (_, Reverse(domain)) = holds.max()?;
-        let mut nodes: Vec<NodePos> =
-            draft.nodes_of(domain).filter(|pos| by_node[pos.0 as usize].2 > 0).collect();
-        nodes.iter().find(|pos| is_occupied(draft, **pos))?;
-        nodes.sort_by_cached_key(|pos| {
-            let (workers, gpus, _) = by_node[pos.0 as usize];
-            // A gang with exclusive NVLink domains takes one whole domain at a time.
-            let near = ask.claim.is_wide().then(|| {
-                let near = draft.index().domain_of(*pos, Level::Nvlink);
-                (of(&near), Reverse(near))
+        let by_node: Vec<[u32; 3]> = draft.positions().map(of_node).collect();
+        let of = |domain: DomainId| {
+            let nodes = draft.nodes_of(domain).map(|pos| by_node[pos.0 as usize]);
+            (
+                nodes.fold([0; 3], |sum, one| [sum[0] + one[0], sum[1] + one[1], sum[2] + one[2]]),
+                Reverse(domain),
+            )
+        };
+        let holding = domains(draft.index(), ask.required).map(of);
+        let (_, Reverse(domain)) =
+            holding.filter(|([.., whole], _)| *whole >= ask.workers).max()?;
+        let nodes = || draft.nodes_of(domain).filter(|pos| by_node[pos.0 as usize][2] > 0);
+        nodes().find(|pos| is_occupied(draft, *pos))?;
+        let rank = |pos: NodePos| {
+            let [workers, gpus, _] = by_node[pos.0 as usize];
+            (Reverse(workers << 8 | gpus), pos)
+        };
+        let mut nodes: Vec<_> = nodes().map(rank).collect();
+        nodes.sort_by_key(|(rank, _)| *rank);
+        // A gang with exclusive NVLink domains takes one whole domain at a time.
+        if ask.claim.is_wide() {
+            nodes.sort_by_cached_key(|(_, pos)| {
+                Reverse(of(draft.index().domain_of(*pos, Level::Nvlink)))
             });
-            Reverse((near, workers, gpus.count()))
-        });
-        let mut missing = ask.workers as usize;
-        let mut on = Vec::new();
-        for pos in nodes {
-            let (_, gpus, whole) = by_node[pos.0 as usize];
-            let here = whole.min(missing);
+        }
+        let (mut missing, mut on) = (ask.workers, Vec::new());
+        for (_, pos) in nodes {
+            let here = by_node[pos.0 as usize][2].min(missing);
             missing -= here;
-            on.extend(kept(&ask.claim, pos, gpus, here as u32));
+            on.extend(kept(&ask.claim, pos, gpus(pos), here));
             if missing == 0 {
                 break;
             }
@@ -222,13 +241,13 @@ impl<'a> Timeline<'a> {
     fn booking(&self, draft: &Overlay<'_>, ask: &Ask, domain: DomainId, start_ms: u64) -> Booking {
         let ready = &self.ready[&ask.claim];
         let mut missing = ask.workers as usize;
-        let (mut on, mut after) = (Vec::new(), None);
+        let (mut on, mut after) = (Vec::with_capacity(missing), None);
         for pos in draft.nodes_of(domain) {
             let here = ready.by(pos, start_ms).min(missing);
             if here == 0 {
                 continue;
             }
-            let prospect = self.prospect(draft, pos);
+            let prospect = self.gpu_prospect(draft, pos);
             let grant = kept(&ask.claim, pos, prospect.gpus_at(start_ms), here as u32);
             let grant = grant.expect("enough workers are ready by then");
             after = after.or_else(|| prospect.ends_at(start_ms, grant.gpus));
@@ -304,7 +323,7 @@ impl<'a> Timeline<'a> {
         });
         let now_ms = self.view.now_ms();
         let end_ms = |job| {
-            let end = self.periods.ends(pos).find(|end| end.job == job);
+            let end = self.periods.ends(pos).iter().copied().find(|end| end.job == job);
             end.map_or(NEVER, |end| end.at_ms(now_ms).max(now_ms + 1))
         };
         running.chain(node.cpu_holds.iter().copied()).map(end_ms).fold(planned_ms, u64::max)
@@ -331,8 +350,12 @@ impl<'a> Timeline<'a> {
         if !draft.admits(claim, pos) {
             return 0;
         }
-        let (prospect, least) = (self.prospect(draft, pos), least_gpus(draft, claim, pos));
-        let mut ready = 0;
+        let prospect = if claim.needs_host() {
+            self.prospect(draft, pos)
+        } else {
+            self.gpu_prospect(draft, pos)
+        };
+        let (least, mut ready) = (least_gpus(draft, claim, pos), 0);
         let mut slots_at = |at_ms, slots: u32| {
             let here = (slots as usize).min(into.len());
             if here > ready {
@@ -341,7 +364,11 @@ impl<'a> Timeline<'a> {
             }
             ready < into.len()
         };
-        if prospect.periods.iter().any(|period| period.booking.is_some()) {
+        if let Some((at_ms, gpus, host)) = prospect.after_only_booking() {
+            slots_at(at_ms, workers(claim, least, gpus.count(), host));
+            return ready;
+        }
+        if prospect.periods.iter().any(|period| period.is_booked) {
             let mut next_ms = prospect.first_ms(claim.gpus.max(least));
             while let Some(at_ms) = next_ms
                 && slots_at(at_ms, prospect.slots(claim, least, at_ms))
@@ -362,13 +389,30 @@ impl<'a> Timeline<'a> {
         ready
     }
 
+    /// A prospect whose cores and memory may be uncounted. The draft does not matter if a period has all GPUs of the node.
+    fn gpu_prospect(&self, draft: &Overlay<'_>, pos: NodePos) -> Prospect<'_> {
+        let (periods, all) =
+            (self.periods.of(pos), GpuMask::first(draft.index().gpu_count(pos).into()));
+        if periods.last().is_none_or(|period| period.gpus != all) {
+            return self.prospect(draft, pos);
+        }
+        let host = Host::default();
+        Prospect {
+            open: GpuMask::NONE,
+            host,
+            ends: self.periods.ends(pos),
+            periods,
+            now_ms: self.view.now_ms(),
+        }
+    }
+
     fn prospect(&self, draft: &Overlay<'_>, pos: NodePos) -> Prospect<'_> {
         let (room, freed, leaving) = (draft.room(pos), draft.evictable(pos), draft.leaving_at(pos));
         let (cpus, memory_mib) = self.charged.at(pos);
         let now = Prospect::new(room, &freed, leaving, self.view.now_ms());
         Prospect {
             host: now.host.plus(cpus, memory_mib),
-            ends: self.periods.ends(pos).collect(),
+            ends: self.periods.ends(pos),
             periods: self.periods.of(pos),
             ..now
         }

@@ -78,9 +78,11 @@ impl<'a> Trial<'a> {
         let selected = booking.on.iter().enumerate().filter(|(_, one)| is_selected(one.pos));
         for (at, grant @ Grant { pos, gpus, .. }) in selected {
             let claim = booking.claims.get(at).unwrap_or(claim);
-            timeline.periods.book(grant, (*job, number), booking.start_ms..*until_ms, claim);
+            let is_new = timeline.periods.book(grant, *job, booking.start_ms..*until_ms, claim);
             draft.book(*pos, *gpus, 0, 0);
-            timeline.charged.update(draft, &timeline.periods, *pos, NEVER);
+            if is_new {
+                timeline.charged.update(draft, &timeline.periods, *pos, NEVER);
+            }
         }
     }
 

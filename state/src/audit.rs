@@ -99,7 +99,9 @@ fn hex(hash: &[u8; 32]) -> String {
     const DIGITS: [char; 16] =
         ['0', '1', '2', '3', '4', '5', '6', '7', '8', '9', 'a', 'b', 'c', 'd', 'e', 'f'];
     let digits = |byte: &u8| [byte >> 4, byte & 15].map(|digit| DIGITS[usize::from(digit)]);
-    hash.iter().flat_map(digits).collect()
+    let mut text = String::with_capacity(64);
+    text.extend(hash.iter().flat_map(digits));
+    text
 }
 
 /// Escapes the control characters that JSON allows in a string: DEL, C1, and Unicode's separators and bidirectional

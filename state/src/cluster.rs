@@ -398,28 +398,29 @@ impl Cluster {
         if !node.schedulable() {
             return GpuMask::NONE;
         }
-        node.mask(|slot| {
-            slot.healthy
-                && slot.held.is_none()
-                && !slot.is_unowned()
-                && slot.owners().all(|owner| self.may_go(owner))
-        })
+        node.used_only_by(|id| self.allocations.get(id).is_some_and(Allocation::may_go))
     }
 
-    /// Whether an allocation is preemptible and not stopping yet.
-    fn may_go(&self, id: AllocationId) -> bool {
-        self.allocations
-            .get(id)
-            .is_some_and(|allocation| allocation.stop.is_none() && allocation.is_evictable())
+    /// The allocations on a node, by ID.
+    pub(crate) fn allocations_on(&self, node: &Node) -> impl Iterator<Item = &Allocation> {
+        node.owners().into_iter().filter_map(|id| self.allocations.get(id))
     }
 
     /// Cores and memory (MiB) of a node that are claimed by the allocations on it, and by the jobs for which its GPUs
     /// are held.
     pub fn claimed(&self, node: &Node) -> (u32, u64) {
+        self.claimed_with(node, self.allocations_on(node))
+    }
+
+    /// Like [`Cluster::claimed`], for a caller that has already looked up the node's allocations.
+    pub(crate) fn claimed_with<'a>(
+        &'a self,
+        node: &Node,
+        owners: impl Iterator<Item = &'a Allocation>,
+    ) -> (u32, u64) {
         if planted(Bug::CoresTwice) {
             return (0, 0);
         }
-        let owners = node.owners().into_iter().filter_map(|id| self.allocations.get(id));
         let by_owners = owners.map(|owner| (&owner.resources, self.tasks_on(node, owner)));
         let holders = node.holders().into_iter().filter_map(|id| self.jobs.get(id));
         let by_holds = holders.map(|job| (&job.spec.resources, self.next_on(node, job)));

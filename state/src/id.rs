@@ -126,6 +126,7 @@ impl GpuMask {
     }
 
     /// The lowest `count` of them, or `None` when there are fewer.
+    #[inline]
     pub fn lowest(self, count: u32) -> Option<GpuMask> {
         let mut rest = self.0;
         for _ in 0..count {

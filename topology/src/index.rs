@@ -98,16 +98,19 @@ impl FlatIndex {
     }
 
     /// The node's number of GPUs, even if the node is out of service.
+    #[inline]
     pub fn gpu_count(&self, pos: NodePos) -> u16 {
         self.shape.gpu_count[pos.0 as usize]
     }
 
     /// The domains of a level, in hierarchy order.
+    #[inline]
     pub fn domains(&self, level: Level) -> &[Domain] {
         &self.shape.level(level).domains
     }
 
     /// The domain with this ID.
+    #[inline]
     pub fn domain(&self, id: DomainId) -> &Domain {
         &self.domains(id.level)[id.ordinal as usize]
     }
@@ -118,6 +121,7 @@ impl FlatIndex {
     }
 
     /// The domain that contains the node at this level.
+    #[inline]
     pub fn domain_of(&self, pos: NodePos, level: Level) -> DomainId {
         DomainId { level, ordinal: self.shape.level(level).domain_of[pos.0 as usize] }
     }

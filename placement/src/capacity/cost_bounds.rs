@@ -3,7 +3,7 @@
 //! The bounds let the search for the cheapest victims inspect the fillers of only a few nodes. They are computed from
 //! the view's dense per-node rows, so the actual cost may be higher.
 
-use rowen_state::Evictable;
+use rowen_state::{Evictable, Rooms};
 use rowen_topology::{FlatIndex, Level, NodePos};
 
 use super::{
@@ -79,12 +79,9 @@ pub(crate) struct CostBounds(Vec<CostBound>);
 
 impl CostBounds {
     /// Evictions never make the remaining instances cheaper, so the bounds are valid for a whole cycle.
-    pub(crate) fn new<'r>(
-        evictables: impl Iterator<Item = &'r [Evictable]>,
-        now_ms: u64,
-    ) -> CostBounds {
-        let mut bounds = Vec::new();
-        for run in evictables {
+    pub(crate) fn new(rooms: &Rooms, now_ms: u64) -> CostBounds {
+        let mut bounds = Vec::with_capacity(rooms.machines().len());
+        for run in rooms.evictables() {
             bounds.extend(run.iter().map(|one| CostBound::of(one, now_ms)));
         }
         CostBounds(bounds)

@@ -123,6 +123,9 @@ impl Counts {
 
     pub(crate) fn replace(&mut self, index: &FlatIndex, pos: NodePos, new: u16) {
         let old = std::mem::replace(&mut self.at[pos.0 as usize], new);
+        if old == new {
+            return;
+        }
         for (sums, level) in self.sums.iter_mut().zip(Level::ALL) {
             if let Some(sum) = sums.get_mut(index.domain_of(pos, level).ordinal as usize) {
                 *sum = *sum - u32::from(old) + u32::from(new);

@@ -117,7 +117,7 @@ impl<'a> Draft<'a> {
     /// Lower bounds on the cost of evictions on each node.
     pub(crate) fn cost_bounds(&self) -> &CostBounds {
         let view = self.view;
-        self.cost_bounds.get_or_init(|| CostBounds::new(view.rooms().evictables(), view.now_ms()))
+        self.cost_bounds.get_or_init(|| CostBounds::new(view.rooms(), view.now_ms()))
     }
 }
 

@@ -118,12 +118,7 @@ pub(crate) fn stopping_evictable_gpus(view: &Cluster) -> u64 {
             && !view.is_taken_whole(node, &[])
     };
     let gpus = |node: &Node| {
-        let all = node.mask(|slot| {
-            slot.healthy
-                && slot.held.is_none()
-                && !slot.is_unowned()
-                && slot.owners().all(|id| view.allocations().get(id).is_some_and(goes))
-        });
+        let all = node.used_only_by(|id| view.allocations().get(id).is_some_and(goes));
         u64::from(all.without(view.reclaimable(node)).count())
     };
     nodes.into_iter().filter_map(|id| view.nodes().get(id)).filter(is_open).map(gpus).sum()

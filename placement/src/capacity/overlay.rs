@@ -60,8 +60,16 @@ struct Moved {
     gone: Option<Gone>,
     /// The number of GPUs that are set aside for waiting gangs and reservations.
     kept: u32,
+    /// The GPUs that were booked while the node's allocations were not loaded.
+    booked: GpuMask,
     /// A move has placed a worker without GPUs here.
     has_cpu_task: bool,
+}
+
+impl Moved {
+    fn new(room: Room) -> Moved {
+        Moved { room, gone: None, kept: 0, booked: GpuMask::NONE, has_cpu_task: false }
+    }
 }
 
 /// The only filler of a node was evicted, and a gang was promised these GPUs.
@@ -74,10 +82,7 @@ struct Gone {
 /// A node before a move.
 struct Before {
     pos: NodePos,
-    room: Room,
-    gone: Option<Gone>,
-    kept: u32,
-    has_cpu_task: bool,
+    moved: Moved,
     /// `None` if its allocations were not loaded.
     node: Option<Box<DraftNode>>,
 }
@@ -317,6 +322,9 @@ impl<'a> Overlay<'a> {
                 node.evict(victim);
                 node.promise(gpus);
             }
+            if let Some(moved) = self.moved(pos).filter(|moved| !moved.booked.is_empty()) {
+                node.book(moved.booked.without(moved.room.free), 0, 0);
+            }
             Box::new(node)
         })
     }
@@ -362,9 +370,8 @@ impl<'a> Overlay<'a> {
                 *cell = before.node.map_or_else(OnceCell::new, OnceCell::from);
             }
             let now = self.room(before.pos);
-            self.put(before.pos, now, before.room, before.gone);
-            let moved = self.moved_mut(before.pos);
-            (moved.kept, moved.has_cpu_task) = (before.kept, before.has_cpu_task);
+            self.put(before.pos, now, before.moved.room, before.moved.gone);
+            *self.moved_mut(before.pos) = before.moved;
         }
     }
 
@@ -466,7 +473,7 @@ impl<'a> Overlay<'a> {
             let moved = &mut self.rooms[*place as usize - 1];
             (moved.room, moved.gone) = (room, gone);
         } else {
-            self.rooms.push(Moved { room, gone, kept: 0, has_cpu_task: false });
+            self.rooms.push(Moved { gone, ..Moved::new(room) });
             self.moved_nodes.push(pos);
             *place = self.rooms.len() as u32;
         }

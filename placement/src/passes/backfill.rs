@@ -166,22 +166,39 @@ fn between_leases(
     trial: &mut Trial<'_>,
     spec: &JobSpec,
     ask: &Ask,
-    mut from_ms: u64,
+    from_ms: u64,
 ) -> Option<Booking> {
+    let (mut booking, mut closed) =
+        (earliest_or_saved(ledger, trial, spec, ask, from_ms)?, Vec::new());
+    if !ledger.view.has_promises() {
+        return Some(booking);
+    }
     for _ in 0..MAX_LEASES_SKIPPED {
-        let booking = earliest_or_saved(ledger, trial, spec, ask, from_ms)?;
-        if !ledger.view.has_promises() {
+        let start_ms = booking.start_ms;
+        let needed = Windows::once(start_ms, spec.notice_ms + COMMIT_MS);
+        let leased_until_ms = |pos| {
+            let promises = ledger
+                .view
+                .promises(pos)
+                .iter()
+                .filter(|one| one.is_firm && one.span.meets(&needed));
+            promises.filter_map(|one| Some(one.span.after(start_ms)? + one.span.duration_ms)).max()
+        };
+        let Some(free_ms) = booking.on.iter().filter_map(|grant| leased_until_ms(grant.pos)).max()
+        else {
             return Some(booking);
-        }
-        let needed = Windows::once(booking.start_ms, spec.notice_ms + COMMIT_MS);
-        let promises = booking.on.iter().flat_map(|grant| ledger.view.promises(grant.pos));
-        let spans =
-            promises.filter(|one| one.is_firm && one.span.meets(&needed)).map(|one| one.span);
-        match spans.filter_map(|span| Some(span.after(booking.start_ms)? + span.duration_ms)).max()
-        {
-            Some(free_ms) => from_ms = free_ms,
-            None => return Some(booking),
-        }
+        };
+        // The search cannot avoid single nodes for a job with roles, or for one that takes whole NVLink domains.
+        booking = if spec.roles().is_some() || ask.claim.is_wide() {
+            earliest_or_saved(ledger, trial, spec, ask, free_ms)?
+        } else {
+            closed.extend(
+                trial.draft.positions().filter_map(|pos| Some((pos, leased_until_ms(pos)?))),
+            );
+            trial.complete_bookings(ledger);
+            trial.reuse.searches += 1;
+            trial.timeline.earliest_around(&mut trial.draft, &whole_gpus(ask), start_ms, &closed)?
+        };
     }
     None
 }

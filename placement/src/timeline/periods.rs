@@ -1,7 +1,7 @@
 //! The current cycle's commitments on each node, with their durations: gangs that start and run until their time
 //! limits, and backfill reservations for waiting gangs.
 
-use std::{collections::BTreeSet, ops::Range};
+use std::{borrow::Cow, cell::OnceCell, collections::BTreeSet, ops::Range};
 
 use rowen_state::{Cluster, End, GpuMask, JobId};
 use rowen_topology::NodePos;
@@ -38,8 +38,8 @@ pub(super) struct Period {
     pub(super) is_exclusive: bool,
     pub(super) from_ms: u64,
     pub(super) until_ms: u64,
-    /// The number of the booking that it is a part of. `None` if it begins now.
-    pub(super) booking: Option<usize>,
+    /// It is a part of a booking. Otherwise, it begins now.
+    pub(super) is_booked: bool,
 }
 
 /// The periods of every node.
@@ -56,6 +56,7 @@ pub(crate) struct Periods<'a> {
     pub(super) changes: usize,
     /// At least one booking includes cores or memory.
     pub(crate) books_host: bool,
+    has_waiting_roles: OnceCell<bool>,
 }
 
 impl<'a> Periods<'a> {
@@ -69,6 +70,7 @@ impl<'a> Periods<'a> {
             limited: false,
             changes: 0,
             books_host: false,
+            has_waiting_roles: OnceCell::new(),
         }
     }
 
@@ -97,7 +99,7 @@ impl<'a> Periods<'a> {
                     from_ms,
                     until_ms,
                     is_exclusive: claim.exclusive.is_some(),
-                    booking: None,
+                    is_booked: false,
                 };
                 self.add(pos, period);
             }
@@ -110,14 +112,14 @@ impl<'a> Periods<'a> {
     pub(crate) fn forget_given(&mut self) {
         self.written = 0;
         let periods = self.by_node.values_mut();
-        periods.for_each(|periods| periods.retain(|period| period.booking.is_some()));
+        periods.for_each(|periods| periods.retain(|period| period.is_booked));
         self.changes += 1;
     }
 
     /// Whether a booking needs a node's cores or memory before `until_ms`.
     pub(crate) fn books_host_on(&self, pos: NodePos, until_ms: u64) -> bool {
         let mut all = self.of(pos).iter().filter(|one| one.cpus > 0 || one.memory_mib > 0);
-        all.any(|one| one.booking.is_some() && one.from_ms < until_ms)
+        all.any(|one| one.is_booked && one.from_ms < until_ms)
     }
 
     /// Records that a gang is preempted. Its GPUs count as being released, regardless of its time limit.
@@ -126,14 +128,17 @@ impl<'a> Periods<'a> {
         self.changes += 1;
     }
 
-    /// Records one node's part of the booking with this number.
+    /// Records one node's part of a booking. Returns false if it has only prolonged the node's previous booking.
+    ///
+    /// Equal bookings of a whole node are merged, so that the cost of a search does not grow with their number. Only a
+    /// role without GPUs could use the time between them, because other bookings need GPUs that stay free.
     pub(crate) fn book(
         &mut self,
         &Grant { pos, gpus, workers }: &Grant,
-        (job, number): (JobId, usize),
+        job: JobId,
         during_ms: Range<u64>,
         claim: &Claim,
-    ) {
+    ) -> bool {
         let (cpus, memory_mib) = host_of(claim, workers);
         self.books_host |= claim.needs_host();
         let period = Period {
@@ -144,9 +149,26 @@ impl<'a> Periods<'a> {
             is_exclusive: claim.exclusive.is_some() || job == JobId::default(),
             from_ms: during_ms.start,
             until_ms: during_ms.end,
-            booking: Some(number),
+            is_booked: true,
         };
+        let resources = |one: &Period| (one.gpus, one.cpus, one.memory_mib, one.is_exclusive);
+        let has_roles =
+            || self.view.queue().chain(self.view.cpu_queue()).any(|job| job.spec.roles().is_some());
+        if gpus == GpuMask::first(self.view.index().gpu_count(pos).into())
+            && let Some(periods) = self.by_node.get_mut(pos)
+            && let Some(last) = periods.iter_mut().rfind(|one| one.is_booked)
+            && resources(last) == resources(&period)
+            && last.until_ms <= period.from_ms
+            && !gpus.is_empty()
+            && !((claim.needs_host() || period.is_exclusive)
+                && *self.has_waiting_roles.get_or_init(has_roles))
+        {
+            (last.job, last.until_ms) = (job, period.until_ms);
+            self.note_end(period.until_ms);
+            return false;
+        }
         self.add(pos, period);
+        true
     }
 
     /// Records that a period ends at this time.
@@ -167,16 +189,20 @@ impl<'a> Periods<'a> {
     }
 
     /// The resources that running gangs release on a node at their time limits.
-    pub(super) fn ends(&self, pos: NodePos) -> impl Iterator<Item = &End> {
-        let ends = self.view.rooms().ends(pos).iter();
-        ends.filter(|end| self.evicted.is_empty() || !self.evicted.contains(&end.job))
+    pub(super) fn ends(&self, pos: NodePos) -> Cow<'a, [End]> {
+        let (ends, stays) =
+            (self.view.rooms().ends(pos), |end: &End| !self.evicted.contains(&end.job));
+        match self.evicted.is_empty() || ends.iter().all(stays) {
+            true => ends.into(),
+            false => ends.iter().copied().filter(stays).collect(),
+        }
     }
 
     /// The cores and memory of a node that the bookings selected by `bind` need, beyond those that are released in
     /// time.
     fn charge(&self, pos: NodePos, bind: impl Fn(&Period) -> bool) -> (i64, i64) {
         let periods = self.of(pos);
-        let binds = |period: &Period| period.booking.is_some() && bind(period);
+        let binds = |period: &Period| period.is_booked && bind(period);
         let mut most = (0, 0);
         for at_ms in periods.iter().filter(|period| binds(period)).map(|period| period.from_ms) {
             let in_progress = |period: &&Period| {
@@ -195,10 +221,11 @@ impl<'a> Periods<'a> {
     /// Cores and memory of a node that time limits have released by then.
     fn freed(&self, pos: NodePos, at_ms: u64) -> (i64, i64) {
         let now_ms = self.view.now_ms();
-        let ends = self.ends(pos).filter(|end| end.at_ms(now_ms) <= at_ms);
+        let ends = self.ends(pos);
+        let ends = ends.iter().filter(|end| end.at_ms(now_ms) <= at_ms);
         let ends = ends.map(|end| (end.cpus as i64, end.memory_mib as i64));
         let periods = self.of(pos).iter();
-        let over = periods.filter(|period| period.booking.is_none() && period.until_ms <= at_ms);
+        let over = periods.filter(|period| !period.is_booked && period.until_ms <= at_ms);
         let over = over.map(|period| (period.cpus, period.memory_mib));
         ends.chain(over).fold((0, 0), |sum, one| (sum.0 + one.0, sum.1 + one.1))
     }

@@ -1,6 +1,8 @@
 //! Projects the availability of one node over time, from time limits and the cycle's commitments. This module does not
 //! consider other nodes.
 
+use std::borrow::Cow;
+
 use rowen_state::{End, Evictable, GpuMask, Host, JobId, Room};
 
 use super::periods::{Period, UNKNOWN};
@@ -13,7 +15,7 @@ pub(super) struct Prospect<'c> {
     /// The corresponding cores and memory, before bookings are subtracted.
     pub(super) host: Host,
     /// The resources that running gangs release at their time limits.
-    pub(super) ends: Vec<&'c End>,
+    pub(super) ends: Cow<'c, [End]>,
     pub(super) periods: &'c [Period],
     pub(super) now_ms: u64,
 }
@@ -35,7 +37,7 @@ impl Prospect<'_> {
                 i64::from(fillers.cpus) + leaving.cpus as i64,
                 fillers.memory_mib as i64 + leaving.memory_mib as i64,
             ),
-            ends: Vec::new(),
+            ends: Cow::Borrowed(&[]),
             periods: &[],
             now_ms,
         }
@@ -67,6 +69,20 @@ impl Prospect<'_> {
         all
     }
 
+    /// If one booking has all GPUs and ends after everything else: its end, and the resources that are free from then on.
+    pub(super) fn after_only_booking(&self) -> Option<(u64, GpuMask, Host)> {
+        let ([period], mut gpus, mut host) = (self.periods, self.open, self.host) else {
+            return None;
+        };
+        for (at_ms, end) in self.releases() {
+            (at_ms <= period.until_ms).then_some(())?;
+            (gpus, host) = (gpus.or(end.gpus), host.plus(end.cpus as i64, end.memory_mib as i64));
+        }
+        let is_last =
+            period.is_booked && period.until_ms < UNKNOWN && gpus.without(period.gpus).is_empty();
+        is_last.then_some((period.until_ms, period.gpus, host))
+    }
+
     /// The first time from which `count` GPUs stay free. Returns `None` if time limits do not tell.
     pub(super) fn first_ms(&self, count: u32) -> Option<u64> {
         let mut free = self.gpu_releases().fold(self.open, |all, (_, gpus)| all.or(gpus));
@@ -93,7 +109,7 @@ impl Prospect<'_> {
 
     /// The resources that running gangs release at their time limits, with the times.
     pub(super) fn releases(&self) -> impl Iterator<Item = (u64, &End)> {
-        self.ends.iter().map(|end| (self.release_ms(end), *end))
+        self.ends.iter().map(|end| (self.release_ms(end), end))
     }
 
     /// When a running gang releases its resources. The time is never in the past.
@@ -101,9 +117,9 @@ impl Prospect<'_> {
         end.at_ms(self.now_ms).max(self.now_ms + 1)
     }
 
-    /// Compares two prospects of a node without periods. Returns the time from which they agree, and whether nothing is
-    /// available earlier in this prospect than in `old`.
-    pub(super) fn difference_from(&self, old: &Prospect<'_>) -> (u64, bool) {
+    /// Compares two prospects of a node without periods. Returns the times from which they agree in everything and in their
+    /// GPUs, and whether nothing is available earlier in this prospect than in `old`.
+    pub(super) fn difference_from(&self, old: &Prospect<'_>) -> (u64, u64, bool) {
         let key = |(at_ms, end): (u64, &End)| (at_ms, end.job, end.gpus, end.cpus, end.memory_mib);
         let releases: Vec<_> = self.releases().map(key).collect();
         let old_releases: Vec<_> = old.releases().map(key).collect();
@@ -111,7 +127,8 @@ impl Prospect<'_> {
         let changed = all().filter(|one| !releases.contains(one) || !old_releases.contains(one));
         let last_ms = changed.map(|(at_ms, ..)| *at_ms).max().unwrap_or(0);
         let available = |one: &Prospect<'_>, at_ms| (one.gpus_at(at_ms), one.host_then(at_ms));
-        let agree = available(self, last_ms) == available(old, last_ms);
+        let (then, old_then) = (available(self, last_ms), available(old, last_ms));
+        let from_ms = |agree| if agree { last_ms } else { NEVER };
         let is_loss = all().map(|(at_ms, ..)| *at_ms).chain([0]).all(|at_ms| {
             let ((gpus, host), (old_gpus, old_host)) =
                 (available(self, at_ms), available(old, at_ms));
@@ -119,7 +136,7 @@ impl Prospect<'_> {
                 && host.cpus <= old_host.cpus
                 && host.memory_mib <= old_host.memory_mib
         });
-        (if agree { last_ms } else { NEVER }, is_loss)
+        (from_ms(then == old_then), from_ms(then.0 == old_then.0), is_loss)
     }
 
     /// GPUs that are free from then on.
@@ -136,7 +153,7 @@ impl Prospect<'_> {
 
     /// Cores and memory that are unclaimed from then on.
     pub(super) fn host_at(&self, from_ms: u64) -> Host {
-        let booked = self.periods.iter().filter(|period| period.booking.is_some());
+        let booked = self.periods.iter().filter(|period| period.is_booked);
         let drops = booked.map(|period| period.from_ms).filter(|at_ms| *at_ms > from_ms);
         let at = |at_ms| self.host_then(at_ms);
         drops.map(at).fold(at(from_ms), |least, host| Host {
@@ -151,11 +168,11 @@ impl Prospect<'_> {
             host = host.plus(end.cpus as i64, end.memory_mib as i64);
         }
         for period in self.periods {
-            match period.booking {
-                None if period.until_ms <= at_ms => {
+            match period.is_booked {
+                false if period.until_ms <= at_ms => {
                     host = host.plus(period.cpus, period.memory_mib)
                 }
-                Some(_) if period.from_ms <= at_ms && at_ms < period.until_ms => {
+                true if period.from_ms <= at_ms && at_ms < period.until_ms => {
                     host = host.plus(-period.cpus, -period.memory_mib);
                 }
                 _ => {}

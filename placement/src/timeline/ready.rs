@@ -17,6 +17,7 @@ use crate::{
 use super::periods::UNKNOWN;
 
 /// When each worker of a claim is ready, for every node.
+#[derive(Clone)]
 pub(super) struct Ready {
     /// The index of each node's first time, by position, followed by the total length.
     first: Vec<u32>,
@@ -196,11 +197,20 @@ impl Outlook {
     pub(super) fn new(view: &Cluster, draft: &Overlay<'_>) -> Outlook {
         let (rooms, now_ms) = (draft.rooms(), view.now_ms());
         let mut nodes = Vec::with_capacity(rooms.machines().len());
-        let rows = rooms.rooms().flatten().zip(rooms.evictables().flatten());
-        for (room, freed) in rows {
-            let open = room.free.or(freed.gpus);
-            let host = room.host.plus(freed.cpus.into(), freed.memory_mib as i64);
-            nodes.push(Node { open, host, all: open, gains: 0 });
+        for run in rooms.rooms() {
+            nodes.extend(run.iter().map(|room| Node {
+                open: room.free,
+                host: room.host,
+                all: room.free,
+                gains: 0,
+            }));
+        }
+        if view.may_have_evictables() {
+            for (node, freed) in nodes.iter_mut().zip(rooms.evictables().flatten()) {
+                node.open = node.open.or(freed.gpus);
+                node.host = node.host.plus(freed.cpus.into(), freed.memory_mib as i64);
+                node.all = node.open;
+            }
         }
         for (pos, leaves) in draft.leaving() {
             let node = &mut nodes[pos.0 as usize];
@@ -209,6 +219,9 @@ impl Outlook {
             node.all = node.open;
         }
         let mut gains = Vec::with_capacity(rooms.count_ends());
+        if rooms.count_ends() == 0 {
+            return Outlook { nodes, gains };
+        }
         for (node, ends) in nodes.iter_mut().zip(rooms.all_ends()) {
             let from = gains.len();
             for end in ends {

@@ -30,6 +30,8 @@ pub(crate) struct Change {
     pub(crate) pos: NodePos,
     /// From this time on, the availability is unchanged.
     pub(crate) until_ms: u64,
+    /// The same time for GPUs alone. The cores and memory of a leased node are not counted.
+    pub(crate) gpus_until_ms: u64,
     /// Nothing on the node becomes available earlier than before.
     pub(crate) is_loss: bool,
 }
@@ -73,12 +75,15 @@ impl Snapshot {
         {
             return None;
         }
-        if !has_same_health || !count.schedulable {
-            return Some(Change { pos, until_ms: NEVER, is_loss: false });
+        // A closed node becomes available only if it is leased, and then it has an end.
+        let stays_closed = (!count.schedulable && ends.is_empty())
+            || (!old_count.schedulable && old_ends.is_empty());
+        if stays_closed || count.sick != old_count.sick {
+            return Some(Change { pos, until_ms: NEVER, gpus_until_ms: NEVER, is_loss: false });
         }
-        (now.ends, before.ends) = (ends.iter().collect(), old_ends.iter().collect());
-        let (until_ms, is_loss) = now.difference_from(&before);
-        Some(Change { pos, until_ms, is_loss })
+        (now.ends, before.ends) = (ends.into(), old_ends.into());
+        let (until_ms, gpus_until_ms, is_loss) = now.difference_from(&before);
+        Some(Change { pos, until_ms, gpus_until_ms, is_loss })
     }
 
     /// The node's prospect without its time limits, which most comparisons do not need.

@@ -3,12 +3,14 @@
 use proptest::prelude::*;
 use rowen_placement::{MAX_IDLE_MS, Planner, plan};
 use rowen_state::{
-    Command, Entry, FillerSpec, JobId, JobSpec, JobState, Plan, QueueSpec, Replan, TaskPhase,
+    Command, Entry, FillerSpec, JobId, JobSpec, JobState, LeaseKind, Plan, QueueSpec, Replan, Step,
+    TaskPhase, Trade,
 };
 use rowen_topology::Level;
 
 use crate::{
     backfill::some_gang,
+    leases::ask,
     queues::queue,
     world::{World, filler, gang},
 };
@@ -163,6 +165,29 @@ fn a_short_job_runs_without_recomputing_any_reservation() {
         assert_eq!(leader.searches, 0);
         leader.finish(JobId(first.0 + 6), 0);
         assert!(leader.searches > 0);
+    }
+}
+
+#[test]
+fn the_end_of_a_lease_repeats_searches_only_if_a_reservation_waited_for_it() {
+    for (minutes, is_awaited) in [(60, false), (600, true)] {
+        let mut world = World::selling("block a: a[1-4] x8\n");
+        world.submit(timed(3, 8, 4 * HOUR_MS));
+        world.settle();
+        world.agents();
+        let lease = world.buy(&ask(LeaseKind::OnDemand, 1, minutes));
+        world.hand(Step::HandOver);
+        for hours in 1..4 {
+            world.submit(timed(4, 8, hours * HOUR_MS));
+        }
+        let mut leader = Leader::new(world);
+        assert_eq!(std::mem::take(&mut leader.searches), 3);
+        leader.world.trade(Trade::End { lease, waive: false }).unwrap();
+        leader.tick(MAX_IDLE_MS);
+        leader.world.hand(Step::HandBack);
+        leader.tick(MAX_IDLE_MS);
+        assert!(leader.world.cluster.nodes().values().all(|node| node.sold.is_none()));
+        assert_eq!(leader.searches > 0, is_awaited);
     }
 }
 

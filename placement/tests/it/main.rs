@@ -7,6 +7,7 @@ mod arrays;
 mod autoscaling;
 mod backfill;
 mod bases;
+mod bookings;
 mod care;
 mod cells;
 mod changes;

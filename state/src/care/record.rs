@@ -1,6 +1,6 @@
 //! The health record of one node: its failing checks, its repair, its probation and its history.
 
-use std::{collections::BTreeMap, ops::Deref, sync::Arc};
+use std::{collections::BTreeMap, sync::Arc};
 
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use xxhash_rust::xxh3::xxh3_128;
@@ -16,6 +16,7 @@ use crate::{
 /// How long faults and events are kept.
 const HISTORY_MS: u64 = 28 * DAY_MS;
 const MAX_EVENTS: usize = 100;
+const BLOCK_EVENTS: usize = 10;
 const MAX_FAULTS: usize = 32;
 /// One fault often has several symptoms, such as eight GPUs that fail together. Those within this time count once.
 const INCIDENT_MS: u64 = 600_000;
@@ -147,37 +148,64 @@ impl NodeEvent {
 ///
 /// A full history has tens of kilobytes. Views therefore share the events, and a change updates a digest instead of
 /// hashing all of them again.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Default, Eq)]
 pub struct NodeHistory {
-    events: Vec<Arc<NodeEvent>>,
+    /// No block is empty. A change copies only its own block.
+    blocks: Vec<Arc<Vec<Arc<NodeEvent>>>>,
     /// The sum of the events' hashes.
     digest: u128,
 }
 
 impl NodeHistory {
-    fn push(&mut self, event: NodeEvent) {
-        self.digest = self.digest.wrapping_add(event.hash());
-        self.events.push(Arc::new(event));
+    /// The events, oldest first.
+    pub fn iter(&self) -> impl DoubleEndedIterator<Item = &NodeEvent> {
+        self.blocks.iter().flat_map(|block| block.iter().map(Arc::as_ref))
     }
 
-    fn remove(&mut self, at: usize) -> Arc<NodeEvent> {
-        let event = self.events.remove(at);
+    /// Whether there are no events.
+    pub fn is_empty(&self) -> bool {
+        self.blocks.is_empty()
+    }
+
+    fn len(&self) -> usize {
+        self.blocks.iter().map(|block| block.len()).sum()
+    }
+
+    fn push(&mut self, event: NodeEvent) {
+        self.digest = self.digest.wrapping_add(event.hash());
+        match self.blocks.last_mut().filter(|block| block.len() < BLOCK_EVENTS) {
+            Some(block) => Arc::make_mut(block).push(Arc::new(event)),
+            None => self.blocks.push(Arc::new(vec![Arc::new(event)])),
+        }
+    }
+
+    fn remove(&mut self, mut at: usize) -> Arc<NodeEvent> {
+        let mut block = 0;
+        while at >= self.blocks[block].len() {
+            (at, block) = (at - self.blocks[block].len(), block + 1);
+        }
+        let event = Arc::make_mut(&mut self.blocks[block]).remove(at);
+        self.blocks.retain(|block| !block.is_empty());
         self.digest = self.digest.wrapping_sub(event.hash());
         event
     }
 }
 
-impl Deref for NodeHistory {
-    type Target = [Arc<NodeEvent>];
+impl PartialEq for NodeHistory {
+    fn eq(&self, other: &Self) -> bool {
+        self.digest == other.digest && self.iter().eq(other.iter())
+    }
+}
 
-    fn deref(&self) -> &Self::Target {
-        &self.events
+impl std::fmt::Debug for NodeHistory {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_list().entries(self.iter()).finish()
     }
 }
 
 impl Serialize for NodeHistory {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        self.events.serialize(serializer)
+        self.iter().collect::<Vec<_>>().serialize(serializer)
     }
 }
 
@@ -297,7 +325,7 @@ impl NodeCare {
     /// Adds an event. A full history loses other events before its faults.
     pub(crate) fn note(&mut self, at_ms: u64, kind: NodeEventKind, detail: &str) {
         if self.events.len() >= MAX_EVENTS {
-            let other = self.events[..=MAX_FAULTS].iter().position(|event| !event.is_fault);
+            let other = self.events.iter().take(MAX_FAULTS + 1).position(|event| !event.is_fault);
             self.events.remove(other.unwrap_or(0));
         }
         self.events.push(NodeEvent {
@@ -323,7 +351,7 @@ impl NodeCare {
 
     /// Replaces the last event if it is a cordon for this reason, so that a drain after a survey is a single event.
     pub(crate) fn change_cordon_to_drain(&mut self, reason: &str) -> bool {
-        let is_cordon = self.events.last().is_some_and(|last| {
+        let is_cordon = self.events.iter().next_back().is_some_and(|last| {
             last.kind == NodeEventKind::Cordoned && last.detail == clip(reason.to_owned())
         });
         if is_cordon {
@@ -336,7 +364,7 @@ impl NodeCare {
     /// Whether [`NodeCare::expire`] would change the record.
     pub(crate) fn has_expired(&self, now_ms: u64) -> bool {
         let oldest =
-            [self.events.first().map(|event| event.at_ms), self.faults_ms.first().copied()];
+            [self.events.iter().next().map(|event| event.at_ms), self.faults_ms.first().copied()];
         let ends = oldest.map(|at_ms| Some(at_ms? + HISTORY_MS));
         let ends = ends.into_iter().chain([self.probation_until_ms, self.suspect_until_ms]);
         ends.flatten().any(|end_ms| end_ms <= now_ms)
@@ -344,8 +372,10 @@ impl NodeCare {
 
     /// Drops old history, and ends a probation that is over.
     pub(crate) fn expire(&mut self, now_ms: u64) {
-        while let Some(at) = self.events.iter().position(|event| now_ms >= event.at_ms + HISTORY_MS)
-        {
+        let old = |events: &NodeHistory| {
+            events.iter().position(|event| now_ms >= event.at_ms + HISTORY_MS)
+        };
+        while let Some(at) = old(&self.events) {
             self.events.remove(at);
         }
         self.faults_ms.retain(|at_ms| now_ms < at_ms + HISTORY_MS);

@@ -81,6 +81,7 @@ impl Counts {
         }
     }
 
+    #[inline]
     pub(crate) fn get(&self, pos: NodePos) -> Count {
         Count {
             free: *self.free.get(pos),

@@ -115,6 +115,7 @@ pub struct End {
 impl End {
     /// The latest Unix time of the release. For a gang that is still starting, this is an estimate that is postponed in
     /// growing steps, because following the clock would change it at every tick.
+    #[inline]
     pub fn at_ms(&self, now_ms: u64) -> u64 {
         let mut start_ms = if self.up { 0 } else { START_MS };
         while !self.up && self.from_ms + start_ms < now_ms {
@@ -219,6 +220,7 @@ impl Rooms {
     }
 
     /// The node at a position.
+    #[inline]
     pub fn node(&self, pos: NodePos) -> NodeId {
         self.machines[pos.0 as usize].0
     }
@@ -262,26 +264,31 @@ impl Rooms {
     }
 
     /// The counts of one node.
+    #[inline]
     pub fn count(&self, pos: NodePos) -> Count {
         self.counts.get(pos)
     }
 
     /// One node's immediately available capacity.
+    #[inline]
     pub fn room(&self, pos: NodePos) -> Room {
         *self.rooms.get(pos)
     }
 
     /// The capacity that preemption would free on one node.
+    #[inline]
     pub fn evictable(&self, pos: NodePos) -> Evictable {
         *self.evictable.get(pos)
     }
 
     /// The resources that time limits release on one node.
+    #[inline]
     pub fn ends(&self, pos: NodePos) -> &[End] {
         self.ends.get(pos)
     }
 
     /// GPUs of a node that have sharers, and what is left of them.
+    #[inline]
     pub fn shared(&self, pos: NodePos) -> &[Beside] {
         self.shared.get(&pos.0).map(AsRef::as_ref).unwrap_or_default()
     }
@@ -330,20 +337,22 @@ impl Rows {
     pub(crate) fn of(cluster: &Cluster, node: &Node) -> Rows {
         let schedulable = node.schedulable();
         let sick = node.mask(|slot| !slot.healthy).count() as u8;
+        let owners = if schedulable { cluster.allocations_on(node).collect() } else { Vec::new() };
         let ends = match schedulable {
-            true => ends_on(cluster, node),
-            false => lease_end(cluster, node).into_iter().collect(),
+            true => ends_on(cluster, node, &owners),
+            false => lease_ends(cluster, node).unwrap_or_default(),
         };
         let is_open = !cluster.is_taken_whole(node, &[]) && cluster.spare_of(node.id).is_none();
+        let claimed = || cluster.claimed_with(node, owners.iter().copied());
         let (room, evictable, shared) = match schedulable {
             true if is_open => {
                 let shared = node.shared().map(|(gpu, room_milli)| Beside { gpu, room_milli });
-                (room_of(cluster, node), evictable_on(cluster, node), shared.collect())
+                (room_of(node, claimed()), evictable_on(cluster, node, &owners), shared.collect())
             }
             // The node is closed to others, because it is exclusive to a gang or is a spare node. Its cores still
             // count, for gangs that can start when it opens again.
             true => {
-                let closed = Room { free: GpuMask::NONE, ..room_of(cluster, node) };
+                let closed = Room { free: GpuMask::NONE, ..room_of(node, claimed()) };
                 (closed, Evictable::default(), Vec::new())
             }
             false => Default::default(),
@@ -370,20 +379,20 @@ impl Cluster {
     /// A closed node's capacity for the workloads that may still use it: fillers on a spare node, and the gang for
     /// which it is kept.
     pub fn room_beside(&self, node: &Node) -> Room {
-        room_of(self, node)
+        room_of(node, self.claimed(node))
     }
 }
 
-fn room_of(cluster: &Cluster, node: &Node) -> Room {
-    let (cpus, memory_mib) = cluster.claimed(node);
+fn room_of(node: &Node, (cpus, memory_mib): (u32, u64)) -> Room {
     Room { free: node.free(), host: whole(node).plus(-i64::from(cpus), -(memory_mib as i64)) }
 }
 
-fn evictable_on(cluster: &Cluster, node: &Node) -> Evictable {
-    let mut sum = Evictable { gpus: cluster.reclaimable(node), ..Evictable::default() };
+fn evictable_on(cluster: &Cluster, node: &Node, owners: &[&Allocation]) -> Evictable {
+    let may_go =
+        |id| owners.binary_search_by_key(&id, |one| one.id).is_ok_and(|at| owners[at].may_go());
+    let mut sum = Evictable { gpus: node.used_only_by(may_go), ..Evictable::default() };
     let (mut value_micros, mut warm_up_ms, mut notice_ms) = (u64::MAX, u64::MAX, u64::MAX);
-    for id in node.owners() {
-        let Some(allocation) = cluster.allocations().get(id) else { continue };
+    for allocation in owners {
         let filler = match allocation.owner {
             Owner::Instance { filler, .. } => cluster.fillers().get(filler),
             Owner::Gang { .. }
@@ -397,8 +406,8 @@ fn evictable_on(cluster: &Cluster, node: &Node) -> Evictable {
             continue;
         }
         let tasks = cluster.tasks_on(node, allocation);
-        sum.only =
-            (sum.largest == 0 && filler.is_some() && !allocation.is_instance_gang()).then_some(id);
+        sum.only = (sum.largest == 0 && filler.is_some() && !allocation.is_instance_gang())
+            .then_some(allocation.id);
         sum.cpus += allocation.resources.cpus * tasks;
         sum.memory_mib += allocation.resources.memory_mib * u64::from(tasks);
         sum.largest = sum.largest.max(allocation.resources.place_gpus() * tasks).max(1);
@@ -416,20 +425,26 @@ fn evictable_on(cluster: &Cluster, node: &Node) -> Evictable {
 
 /// The resources that the time limits of gangs release on a node. Such a gang runs on the node, has a pending placement
 /// there, or is exclusive in its NVLink domain.
-fn ends_on(cluster: &Cluster, node: &Node) -> Vec<End> {
+fn ends_on(cluster: &Cluster, node: &Node, owners: &[&Allocation]) -> Vec<End> {
     let (around, _) = cluster.shut_by(node);
-    let owners = node.owners().into_iter().chain(around);
-    let owners = owners.filter_map(|id| cluster.allocations().get(id));
+    let owners = owners
+        .iter()
+        .copied()
+        .chain(around.into_iter().filter_map(|id| cluster.allocations().get(id)));
     let running = owners.filter_map(|allocation| end_of(cluster, node, allocation));
+    running.chain(held_ends(cluster, node)).collect()
+}
+
+/// When the jobs with pending placements on a node end.
+fn held_ends(cluster: &Cluster, node: &Node) -> impl Iterator<Item = End> {
     let holders = node.holders().into_iter().filter_map(|id| cluster.jobs().get(id));
-    let held = holders.filter_map(|job| {
+    holders.filter_map(|job| {
         let gpus = node.mask(|slot| slot.healthy && slot.held == Some(job.id));
         let from_ms = job.hold.as_ref()?.deadline_ms;
         let workers = gpus.count().checked_div(job.spec.resources.place_gpus());
         let workers = workers.unwrap_or_else(|| cluster.next_on(node, job));
         end(&job.spec, job.id, gpus, workers, from_ms, false)
-    });
-    running.chain(held).collect()
+    })
 }
 
 fn end_of(cluster: &Cluster, node: &Node, allocation: &Allocation) -> Option<End> {
@@ -438,6 +453,7 @@ fn end_of(cluster: &Cluster, node: &Node, allocation: &Allocation) -> Option<End
         return None; // Its end frees no whole GPU, or its resources already count as free.
     }
     let job = cluster.jobs().get(job).filter(|_| allocation.stop.is_none())?;
+    job.spec.time_limit_ms?;
     let usable = |slot: &crate::GpuSlot| slot.healthy && slot.held.is_none();
     // An exclusive gang releases the whole node.
     let alone = job.spec.shape.nodes.exclusive.is_some();
@@ -471,23 +487,25 @@ fn end(
     })
 }
 
-/// When a leased node has been deprovisioned. `None`: the node is not leased, has failed, is overdue, or is already
-/// promised to a job.
-fn lease_end(cluster: &Cluster, node: &Node) -> Option<End> {
+/// When a leased node has been deprovisioned, and when the jobs that reclaim it end. `None`: the node is not leased, has
+/// failed or is overdue.
+fn lease_ends(cluster: &Cluster, node: &Node) -> Option<Vec<End>> {
     let (tenure, lease) = node.sold.as_deref().zip(cluster.lease_on(node))?;
     let is_buyers = |job: &JobId| cluster.jobs().get(*job).is_some_and(|job| job.spec.is_leased());
-    if tenure.is_late || !node.works(lease.removes_agent) || !node.holders().iter().all(is_buyers) {
+    if tenure.is_late || !node.works(lease.removes_agent) {
         return None;
     }
     let is_spot = !tenure.is_firm && !tenure.returns();
-    Some(End {
+    let returned = End {
         job: JobId::default(),
-        gpus: node.mask(|_| true),
+        gpus: node.mask(|slot| slot.held.as_ref().is_none_or(is_buyers)),
         cpus: 0,
         memory_mib: 0,
         length_ms: lease.hand_back_ms,
         from_ms: if tenure.returns() { tenure.left_ms } else { lease.end_ms() },
         up: true,
         reclaim_ms: if is_spot { lease.notice_ms + lease.hand_back_ms } else { u64::MAX },
-    })
+    };
+    let held = held_ends(cluster, node).filter(|end| !is_buyers(&end.job));
+    Some(held.chain((!returned.gpus.is_empty()).then_some(returned)).collect())
 }

@@ -1,7 +1,6 @@
 //! A persistent ordered map that maintains a hash of its rows.
 
 use std::{
-    collections::BTreeSet,
     fmt::{self, Debug},
     sync::Arc,
 };
@@ -24,8 +23,10 @@ const HASH_DELAY: usize = if cfg!(debug_assertions) { 16 } else { 1_024 };
 #[derive(Clone)]
 pub struct Table<K, V> {
     rows: OrdMap<K, Row<V>>,
-    /// The keys that the current entry has changed or touched.
-    dirty: BTreeSet<K>,
+    /// The keys that the current entry has changed or touched. It can contain duplicates, and keys that were removed.
+    dirty: Vec<K>,
+    /// The current entry has removed a row.
+    has_removals: bool,
     /// The sum of the hashes that the rows have.
     sum: u128,
     /// The keys of the rows without a hash. It can also contain duplicates, and keys that were removed.
@@ -79,7 +80,8 @@ impl<K: Ord + Copy + Debug + Serialize, V: Clone + codec::Row> Table<K, V> {
     pub(crate) fn new(tag: u8) -> Self {
         Table {
             rows: OrdMap::new(),
-            dirty: BTreeSet::new(),
+            dirty: Vec::new(),
+            has_removals: false,
             sum: 0,
             unhashed: Vec::new(),
             waited: 0,
@@ -168,14 +170,14 @@ impl<K: Ord + Copy + Debug + Serialize, V: Clone + codec::Row> Table<K, V> {
             (self.sum, row.hash) = (self.sum.wrapping_sub(hash), None);
             self.unhashed.push(key);
         }
-        self.dirty.insert(key);
+        note(&mut self.dirty, key);
         Some(&mut row.value)
     }
 
     /// Marks a row as changed, because something has changed that is derived from it. The row itself may be as it was.
     pub(crate) fn touch(&mut self, key: K) {
         if self.rows.contains_key(&key) {
-            self.dirty.insert(key);
+            note(&mut self.dirty, key);
         }
     }
 
@@ -186,20 +188,24 @@ impl<K: Ord + Copy + Debug + Serialize, V: Clone + codec::Row> Table<K, V> {
             self.sum = self.sum.wrapping_sub(hash);
             self.unhashed.push(key);
         }
-        self.dirty.insert(key);
+        note(&mut self.dirty, key);
     }
 
     /// Removes a row.
     pub(crate) fn remove(&mut self, key: K) -> Option<V> {
         let row = self.rows.remove(&key)?;
-        self.dirty.remove(&key);
+        self.has_removals = true;
         self.sum = self.sum.wrapping_sub(row.hash().unwrap_or(0));
         Some(Arc::unwrap_or_clone(row.value))
     }
 
     /// The keys of the rows that have changed since the last settle, in rising order.
     pub(crate) fn dirty(&self) -> Vec<K> {
-        self.dirty.iter().copied().collect()
+        let mut keys = self.dirty.clone();
+        keys.sort_unstable();
+        keys.dedup();
+        keys.retain(|key| !self.has_removals || self.rows.contains_key(key));
+        keys
     }
 
     /// Marks all rows as changed, because the cluster version has risen and they have to be hashed anew.
@@ -211,7 +217,7 @@ impl<K: Ord + Copy + Debug + Serialize, V: Clone + codec::Row> Table<K, V> {
 
     /// Ends an entry in a cluster of this version, and hashes the changed rows if they are due.
     pub(crate) fn settle(&mut self, version: u32) {
-        self.version = version;
+        (self.version, self.has_removals) = (version, false);
         self.dirty.clear();
         self.waited += usize::from(!self.unhashed.is_empty());
         if self.waited + self.unhashed.len() <= HASH_DELAY {
@@ -234,6 +240,13 @@ impl<K: Ord + Copy + Debug + Serialize, V: Clone + codec::Row> Table<K, V> {
         let mut hash =
             |(key, row): (&K, &Row<V>)| hash_of(self.tag, key, &*row.value, version, &mut bytes);
         self.rows.iter().fold(0, |sum: u128, row| sum.wrapping_add(hash(row)))
+    }
+}
+
+/// An entry usually changes a row several times in a row.
+fn note<K: PartialEq>(dirty: &mut Vec<K>, key: K) {
+    if dirty.last() != Some(&key) {
+        dirty.push(key);
     }
 }
 

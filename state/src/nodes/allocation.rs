@@ -276,6 +276,11 @@ pub struct Failing {
 }
 
 impl Allocation {
+    /// Whether it is preemptible and not stopping yet.
+    pub(crate) fn may_go(&self) -> bool {
+        self.stop.is_none() && self.is_evictable()
+    }
+
     /// Whether it has GPUs that it leaves to any gang, as a filler instance or an extra replica does.
     pub fn is_evictable(&self) -> bool {
         (matches!(self.owner, Owner::Instance { .. }) || self.resources.is_extra())

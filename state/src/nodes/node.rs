@@ -251,11 +251,22 @@ impl Node {
 
     /// The allocations on the node, with or without GPUs, each once, in rising order.
     pub fn owners(&self) -> Vec<AllocationId> {
-        let mut owners: Vec<_> = self.gpus.iter().flat_map(GpuSlot::owners).collect();
+        let mut owners = Vec::with_capacity(self.gpus.len());
+        self.gpus.iter().flat_map(GpuSlot::owners).for_each(|owner| owners.push(owner));
         owners.extend(&self.cpu_tasks);
         owners.sort_unstable();
         owners.dedup();
         owners
+    }
+
+    /// The healthy GPUs without a pending placement that are in use, and whose owners all satisfy `condition`.
+    pub fn used_only_by(&self, condition: impl Fn(AllocationId) -> bool) -> GpuMask {
+        self.mask(|slot| {
+            slot.healthy
+                && slot.held.is_none()
+                && !slot.is_unowned()
+                && slot.owners().all(&condition)
+        })
     }
 
     /// The jobs for which GPUs of the node are held, each once, in rising order.

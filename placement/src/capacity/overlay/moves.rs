@@ -108,21 +108,26 @@ impl Overlay<'_> {
         self.moved_mut(pos).kept += open.and(gpus).count();
     }
 
-    /// Sets aside GPUs for a booking. Each cycle books the nodes of future leases, so free GPUs are booked without
-    /// loading the node's allocations.
+    /// Sets aside GPUs for a booking. A cycle can book every node many times, so a node's allocations are loaded only if
+    /// the booking can take resources from an evictable or stopping one.
     pub(crate) fn book(&mut self, pos: NodePos, gpus: GpuMask, cpus: i64, memory_mib: i64) {
-        // A node often has many consecutive bookings, and only the first one changes it.
-        if (cpus, memory_mib) == (0, 0)
-            && self.has_moved(pos)
-            && self.loaded(pos).is_some_and(|node| !node.offers_any_of(gpus))
-        {
+        let (is_gpus_only, loaded) = ((cpus, memory_mib) == (0, 0), self.loaded(pos));
+        let is_booked = |moved: &Moved| match loaded {
+            Some(node) => !node.offers_any_of(gpus),
+            None => gpus.without(moved.booked.without(moved.room.free)).is_empty(),
+        };
+        if is_gpus_only && self.moved(pos).is_some_and(is_booked) {
             return self.moves.push(pos);
         }
-        let are_free = !gpus.is_empty() && gpus.without(self.room(pos).free).is_empty();
-        let kept = if are_free && (cpus, memory_mib) == (0, 0) && self.loaded(pos).is_none() {
+        let are_free =
+            is_gpus_only && !gpus.is_empty() && gpus.without(self.room(pos).free).is_empty();
+        let kept = if loaded.is_none() && (are_free || self.has_only_staying(pos)) {
             let (room, gone) = self.note(pos, None);
-            self.put(pos, room, Room { free: room.free.without(gpus), ..room }, gone);
-            gpus
+            let (free, host) = (room.free.without(gpus), room.host.plus(-cpus, -memory_mib));
+            self.put(pos, room, Room { free, host }, gone);
+            let moved = self.moved_mut(pos);
+            moved.booked = moved.booked.or(gpus);
+            room.free.and(gpus)
         } else {
             let open = self.node(pos).open();
             self.change(pos, |node| node.book(gpus, cpus, memory_mib));
@@ -216,12 +221,16 @@ impl Overlay<'_> {
 
     /// Records a node's state in the journal before a move.
     fn note(&mut self, pos: NodePos, node: Option<Box<DraftNode>>) -> (Room, Option<Gone>) {
-        let unmoved =
-            || Moved { room: self.rooms().room(pos), gone: None, kept: 0, has_cpu_task: false };
-        let Moved { room, gone, kept, has_cpu_task } =
-            self.moved(pos).copied().unwrap_or_else(unmoved);
-        self.journal.push(Before { pos, room, gone, kept, has_cpu_task, node });
-        (room, gone)
+        let moved = self.moved(pos).copied().unwrap_or_else(|| Moved::new(self.rooms().room(pos)));
+        self.journal.push(Before { pos, moved, node });
+        (moved.room, moved.gone)
+    }
+
+    /// Whether the view's rows show no allocation on a node that is evictable, is stopping, or shares a GPU.
+    fn has_only_staying(&self, pos: NodePos) -> bool {
+        self.evictable(pos).largest == 0
+            && !self.leaving().contains_key(&pos)
+            && !self.has_shares(pos)
     }
 
     fn change(&mut self, pos: NodePos, how: impl FnOnce(&mut DraftNode)) {

@@ -48,12 +48,15 @@ impl<'a> Census<'a> {
             queues.into_iter().map(|queue| view.replica_value_micros(queue)).min();
         let mut census =
             Census { view, rows, evicted: BTreeSet::new(), cheapest, least_replica_value_micros };
+        let mut counted = Vec::with_capacity(evicted.len());
         for victim in evicted.into_iter().filter_map(|id| view.allocations().get(id)) {
             if let Some(filler) = victim.owner.filler().filter(|_| victim.stays()) {
-                census.leaves(victim);
+                census.subtract(victim);
+                counted.push(victim.id);
                 census.row_mut(filler).evictions += u64::from(!planted(Bug::ForgetsOwnEvictions));
             }
         }
+        census.evicted = BTreeSet::from_iter(counted);
         for leaver in view.stopping() {
             let makes_room_for = match leaver.stop.map(|stop| stop.reason) {
                 Some(StopReason::Outbid { by }) => Some(by),
@@ -168,10 +171,14 @@ impl<'a> Census<'a> {
 
     /// Stops counting an instance that this plan stops.
     pub(super) fn leaves(&mut self, instance: &Allocation) {
-        let filler = instance.owner.filler().and_then(|id| self.view.fillers().get(id));
-        if !self.evicted.insert(instance.id) || !instance.stays() {
-            return; // An instance that waits for its successor is not counted.
+        // An instance that waits for its successor is not counted.
+        if self.evicted.insert(instance.id) && instance.stays() {
+            self.subtract(instance);
         }
+    }
+
+    fn subtract(&mut self, instance: &Allocation) {
+        let filler = instance.owner.filler().and_then(|id| self.view.fillers().get(id));
         let Some(filler) = filler else { return }; // It is an extra replica.
         let row = self.row_mut(filler.id);
         row.has.remove(filler, instance);
