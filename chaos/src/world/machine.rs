@@ -480,7 +480,7 @@ impl Machine {
             }
             ToAgent::HeartbeatAck(ack) => match agent.core.heartbeat_ack(ack.seq, ack.term) {
                 Ok(expires_ms) => {
-                    agent.core.outage.answered(ack.leader_ms, ack.cluster_ms, local_ms);
+                    wire::acknowledged(&mut agent.core, &ack, local_ms);
                     self.record.answered(ack.seq);
                     self.disk.lease_ms = expires_ms.unwrap_or(self.disk.lease_ms);
                     None

@@ -351,7 +351,7 @@ impl Shell {
                 if let Some(expires_ms) = self.core.heartbeat_ack(ack.seq, ack.term)? {
                     self.renew(expires_ms)?;
                 }
-                self.core.outage.answered(ack.leader_ms, ack.cluster_ms, clock::boottime_ms());
+                wire::acknowledged(&mut self.core, &ack, clock::boottime_ms());
                 self.tasks.cache.offers().set_time(ack.cluster_ms);
                 self.is_extended = false;
                 if self.leader.welcome().is_some_and(|welcome| welcome.tells_revoked) {

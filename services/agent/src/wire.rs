@@ -94,6 +94,14 @@ fn wanted(task: &v1::DesiredTask, now: u64) -> Wanted {
     }
 }
 
+/// Passes the clocks and the advice in a heartbeat's acknowledgement to the core.
+pub fn acknowledged(core: &mut Core, ack: &v1::HeartbeatAck, now: u64) {
+    core.outage.answered(ack.leader_ms, ack.cluster_ms, now);
+    if ack.is_recovering {
+        core.outage.keep_vouching(now);
+    }
+}
+
 /// Passes the parts of a welcome that concern witnesses to the core.
 pub fn welcome_witnesses(core: &mut Core, welcome: &v1::Welcome) {
     let known = [welcome.saved_witnesses, welcome.next_witnesses].into_iter().flatten();

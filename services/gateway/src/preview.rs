@@ -1,4 +1,4 @@
-//! Shows how the gateway reads its inputs, for the fuzz targets. It sends and bills nothing.
+//! Shows how the gateway reads its inputs, for the fuzz targets and the benchmarks. It sends and bills nothing.
 
 use bytes::Bytes;
 
@@ -12,6 +12,7 @@ use crate::{
         storage::Part,
     },
     route::{Engine, Route},
+    streams::{sse::Splitter, transcript::Transcript},
 };
 
 /// A request that the gateway would forward to vLLM.
@@ -36,6 +37,18 @@ pub fn preview(path: &str, body: &[u8]) -> Option<Preview> {
         prompt_bound: size.prompt_bound(None),
         output_bound: size.output_bound(engine, None) * size.sequences(),
     })
+}
+
+/// Relays vLLM's `events` for a chat request, and returns the number of delivered tokens.
+pub fn relay(body: &[u8], events: &[u8]) -> Option<u64> {
+    let request = Request::read(Route::Chat, &Bytes::copy_from_slice(body), 0, &[]).ok()?;
+    let (mut transcript, mut splitter) =
+        (Transcript::new(request.into(), Engine::Vllm), Splitter::default());
+    splitter.push(Bytes::copy_from_slice(events));
+    while let Some(event) = splitter.next_event() {
+        transcript.relay(&event, &mut Vec::with_capacity(event.len()));
+    }
+    Some(transcript.usage.output)
 }
 
 /// The times that a query for receipts selects, or `None` if the gateway would reject it.

@@ -8,6 +8,7 @@ mod closer;
 mod connection;
 mod greeting;
 mod strangers;
+mod turns;
 
 use std::{io, net::SocketAddr, sync::Arc, time::Duration};
 
@@ -29,6 +30,7 @@ use self::{
     closer::Closer,
     connection::{Connection, Io},
     strangers::{Strangers, Visit},
+    turns::Turns,
 };
 use crate::{
     auth::limits::{most_connections, open_files},
@@ -94,6 +96,7 @@ fn with_file_limit(
         to_clients,
         strangers: Arc::new(Strangers::new(most_connections())),
         callers: Callers::default(),
+        turns: Turns::new(&Handle::current()),
         client_files: Arc::new(Semaphore::new(files - reserved)),
         spare_files: Arc::new(Semaphore::new(reserved.div_ceil(4))),
     });
@@ -118,6 +121,7 @@ struct Acceptor {
     to_clients: Route,
     strangers: Arc<Strangers>,
     callers: Callers,
+    turns: Turns,
     /// One permit for each connection that is not Raft's.
     client_files: Arc<Semaphore>,
     /// When clients have used all their permits, these allow accepting a connection to see whether it is Raft's.
@@ -227,6 +231,7 @@ impl Acceptor {
         };
         let mut caller = Caller::new(addr, self.credentials.is_some());
         let Some(credentials) = &self.credentials else { return Ok((Box::new(stream), caller)) };
+        ensure!(is_raft || self.turns.wait(&stream).await, "the client has left");
         let acceptor = TlsAcceptor::from(credentials.server()?);
         let stream = timeout(PATIENCE, acceptor.accept(stream)).await??;
         let peer = stream.get_ref().1.peer_certificates().and_then(|chain| chain.first());

@@ -20,6 +20,7 @@ pub(crate) mod prefetch;
 pub(crate) mod progress;
 pub(crate) mod push_filter;
 mod reach;
+mod recovery;
 mod reports;
 pub(crate) mod requests;
 pub(crate) mod resignation;
@@ -46,12 +47,16 @@ use rowen_state::{
 };
 use tokio::{
     task::JoinHandle,
-    time::{Instant, MissedTickBehavior, interval},
+    time::{Instant, MissedTickBehavior, interval, sleep_until},
 };
 
 use crate::{
     auth::principal::Principal,
-    consensus::{members, state_hashes, state_machine::Pending, timing, versions},
+    consensus::{
+        members, state_hashes,
+        state_machine::{Pending, next_view},
+        timing, versions,
+    },
     core::Planner,
     leader::{
         clock::{Clock, Pace, boot_ms},
@@ -68,6 +73,8 @@ const WAKE_AT_ONCE: usize = 64;
 /// The maximum number of unreachable or lost nodes in one log entry.
 const NODES_PER_ENTRY: usize = 1_024;
 
+/// The pause after two consecutive empty plans. A stream of changes that start nothing then shares one plan.
+const EMPTY_PLAN_PAUSE: Duration = Duration::from_millis(5);
 /// How often the loop looks after the Raft group, the cluster version, the timing, and the state hashes.
 const TEND_PERIOD: Duration = Duration::from_millis(500);
 
@@ -97,7 +104,7 @@ pub(crate) async fn run(server: Arc<Server>) {
         } else {
             tokio::select! {
                 changed = leadership.changed() => if changed.is_err() { return },
-                Ok(()) = views.changed() => {
+                Ok(()) = next_view(&mut views) => {
                     pace.saw(views.borrow_and_update().now_ms(), boot_ms());
                 }
             }
@@ -115,7 +122,10 @@ struct Term {
     /// The nodes whose streams must send a new desired state.
     to_update: VecDeque<NodeId>,
     planner: Planner,
-    planning: Option<JoinHandle<Planner>>,
+    /// Also returns whether the plan was empty.
+    planning: Option<JoinHandle<(Planner, bool)>>,
+    was_empty: bool,
+    paused_until: Option<Instant>,
     /// Runs every [`TEND_PERIOD`]. Returns whether a majority agrees on the state.
     tending: Option<JoinHandle<bool>>,
     tended: Instant,
@@ -154,6 +164,8 @@ impl Term {
             to_update: VecDeque::new(),
             planner: Planner::default(),
             planning: None,
+            was_empty: false,
+            paused_until: None,
             tending: None,
             tended: now.checked_sub(TEND_PERIOD).unwrap_or(now), // the first round comes at once
             sound: true,
@@ -179,8 +191,11 @@ impl Term {
                 changed = leadership.changed() => if changed.is_err() {
                     return ControlFlow::Break(());
                 },
-                pending = work.take() => self.changed(pending),
-                planner = ended(&mut self.planning) => self.planner = planner,
+                pending = work.take(), if self.paused_until.is_none() => self.changed(pending),
+                (planner, is_empty) = ended(&mut self.planning) => self.planned(planner, is_empty),
+                () = sleep_until(self.paused_until.unwrap_or(self.ticked)), if self.paused_until.is_some() => {
+                    self.paused_until = None;
+                }
                 sound = ended(&mut self.tending) => self.sound = sound,
                 () = tokio::task::yield_now(), if !self.to_update.is_empty() => {}
                 _ = beat.tick() => self.beat(),
@@ -203,11 +218,16 @@ impl Term {
     fn update_streams(&mut self) {
         let nodes = self.to_update.drain(..self.to_update.len().min(WAKE_AT_ONCE));
         nodes.filter_map(|node| self.leading.sessions.get(node)).for_each(|stream| stream.update());
+        self.leading.has_waiting_updates.store(!self.to_update.is_empty(), Relaxed);
     }
 
     /// Makes a plan on a thread of its own, and proposes it. There is one plan at a time.
     fn plan(&mut self) {
-        if self.planning.is_some() || !self.sound || self.replan == Replan::No {
+        if self.planning.is_some()
+            || self.paused_until.is_some()
+            || !self.sound
+            || self.replan == Replan::No
+        {
             return;
         }
         let (server, replan) = (self.server.clone(), std::mem::take(&mut self.replan));
@@ -224,11 +244,11 @@ impl Term {
                 tracing::error!(
                     "the planner panicked; scheduling is paused until the state changes"
                 );
-                return Planner::default();
+                return Default::default();
             };
             server.monitoring.plans.record(started.elapsed());
             server.questions.last_plan.publish(planner.waiting());
-            let Some(command) = plan else { return planner };
+            let Some(command) = plan else { return (planner, true) };
             let done = server.propose(&Principal::own("planner"), None, command).await;
             let (accepted, rejected) = match done {
                 Ok(Done { reply: Reply::Planned { accepted, rejected }, index }) => {
@@ -253,8 +273,13 @@ impl Term {
             if accepted > 0 {
                 server.feed.work.replan(Replan::New);
             }
-            planner
+            (planner, false)
         }));
+    }
+
+    fn planned(&mut self, planner: Planner, is_empty: bool) {
+        self.paused_until = (is_empty && self.was_empty).then(|| Instant::now() + EMPTY_PLAN_PAUSE);
+        (self.planner, self.was_empty) = (planner, is_empty);
     }
 
     /// Does what is due because time has passed.

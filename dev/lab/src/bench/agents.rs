@@ -81,7 +81,7 @@ struct Machine {
     observer: Arc<dyn Observer>,
     connecting: Arc<Semaphore>,
     /// The inbox of each agent's current boot, by number.
-    inboxes: Arc<Mutex<BTreeMap<usize, mpsc::Sender<Input>>>>,
+    inboxes: Arc<[Mutex<Option<mpsc::Sender<Input>>>]>,
 }
 
 /// An event in an agent's inbox.
@@ -101,8 +101,8 @@ impl From<Link> for Input {
 impl Machine {
     /// Like a datagram, the input is lost if the other agent is off or busy.
     fn send(&self, to: usize, input: Input) {
-        let inbox = self.inboxes.lock().expect("no holder panics").get(&to).cloned();
-        let _ = inbox.map(|inbox| inbox.try_send(input));
+        let inbox = self.inboxes[to].lock().expect("no holder panics");
+        let _ = inbox.as_ref().map(|inbox| inbox.try_send(input));
     }
 }
 
@@ -117,7 +117,8 @@ impl Agents {
         let connectors = nodes.iter().map(|node| group.agent_connector(&node.name));
         let connectors: Vec<Connector> = connectors.collect::<Result<_>>()?;
         let servers: Arc<[String]> = group.addrs().into();
-        let (inboxes, connecting) = (Arc::default(), Arc::new(Semaphore::new(CONNECTING)));
+        let inboxes: Arc<[_]> = nodes.iter().map(|_| Mutex::default()).collect();
+        let connecting = Arc::new(Semaphore::new(CONNECTING));
         let mut agents = Agents { tasks: JoinSet::new(), machines: Vec::new() };
         for (number, (node, connector)) in nodes.iter().zip(connectors).enumerate() {
             let gpus = Simulate {
@@ -225,7 +226,7 @@ impl Shell {
     async fn run(mut self) {
         let (links_in, mut links) = mpsc::channel(256);
         let Machine { number, inboxes, .. } = &self.machine;
-        inboxes.lock().expect("no holder panics").insert(*number, links_in.clone());
+        *inboxes[*number].lock().expect("no holder panics") = Some(links_in.clone());
         let (servers, connector) = (self.machine.servers.to_vec(), self.machine.connector.clone());
         let link = stream::run(servers, connector, None, links_in);
         tokio::pin!(link);
@@ -325,12 +326,12 @@ impl Shell {
                 self.leader.welcomed(welcome);
                 self.connecting = None;
             }
-            Kind::HeartbeatAck(v1::HeartbeatAck { seq, term, leader_ms, cluster_ms, .. }) => {
+            Kind::HeartbeatAck(ack @ v1::HeartbeatAck { seq, term, .. }) => {
                 if self.core.heartbeat_ack(seq, term)?.is_some() {
                     let is_first = std::mem::replace(&mut self.renewed_term, term) != term;
                     self.notify(Event::Renewed { term, is_first });
                 }
-                self.core.outage.answered(leader_ms, cluster_ms, clock::boottime_ms());
+                wire::acknowledged(&mut self.core, &ack, clock::boottime_ms());
             }
             Kind::Briefing(briefing) => {
                 let before = self.core.outage.set().map(|set| set.id);

@@ -1,14 +1,15 @@
-//! `rowen bench apply`: measures the per-job cost of decoding, applying and planning on one thread, without disk or
-//! network.
+//! `rowen bench apply`: measures the cost of deterministic work on one thread, without disk or network.
 //!
-//! A simulated cluster runs the jobs once and records its log. The benchmark then applies that log again, as the leader
-//! would. This work executes exactly the same instructions in every run, so `dev/benches/instructions/run.sh` counts them
-//! and compares the count with `dev/benches/instructions/budget`.
+//! Each workload executes the same instructions in every run, so `dev/benches/instructions/run.sh` counts them and
+//! compares the counts with their budgets. For the default workload, a simulated cluster runs jobs once and records its
+//! log. The benchmark then applies that log again, as the leader would.
 
-use std::time::Duration;
+mod gateway;
+mod planner;
+mod replica;
 
-use anyhow::{Context, Result, ensure};
-use nix::time::{ClockId, clock_gettime};
+use anyhow::{Result, ensure};
+use clap::ValueEnum;
 use rowen_experiment::{Check, Figure, Report};
 use rowen_server::{Core, Planner};
 
@@ -16,6 +17,7 @@ use rowen_state::{Command, Entry, Replan, codec};
 
 use super::common::Common;
 use super::placement::world::{NODE_GPUS, fabric, gang};
+use super::proc::cpu_us;
 use crate::sim::{Pace, World};
 
 const NODES: u32 = 128;
@@ -28,17 +30,71 @@ pub(crate) struct Args {
     /// Number of jobs to submit, place, run and finish.
     #[arg(long, default_value_t = 1_000, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=1_000_000))]
     jobs: u32,
+    /// The work to measure.
+    #[arg(long, default_value = "jobs", value_name = "NAME")]
+    workload: Workload,
     #[command(flatten)]
     pub(super) common: Common,
 }
 
-pub(super) fn measure(args: &Args) -> Result<Report> {
+#[derive(Clone, Copy, Debug, ValueEnum)]
+enum Workload {
+    /// Decode, apply and plan the entries of --jobs jobs.
+    Jobs,
+    /// Commit 1,000 commands on one replica, one at a time.
+    Commits,
+    /// Acknowledge ten heartbeats of each of 256 nodes that run fillers.
+    Heartbeats,
+    /// Plan a gang that must wait, because the cluster is 95% full.
+    FullCluster,
+    /// Choose the fillers that a large gang preempts.
+    Victims,
+    /// Plan 1,000 large waiting jobs for the first time.
+    Backlog,
+    /// Preview a drain behind those jobs.
+    Preview,
+    /// Read and rewrite 1,000 inference requests.
+    Requests,
+    /// Relay 100 streams of 50 tokens.
+    Streams,
+}
+
+pub(super) async fn measure(args: &Args) -> Result<Report> {
+    let run = match args.workload {
+        Workload::Jobs => return jobs(args),
+        Workload::Commits => replica::commits,
+        Workload::Heartbeats => replica::heartbeats,
+        Workload::FullCluster => planner::full_cluster,
+        Workload::Victims => planner::victims,
+        Workload::Backlog => planner::backlog,
+        Workload::Preview => planner::preview,
+        Workload::Requests => gateway::requests,
+        Workload::Streams => gateway::streams,
+    };
+    let us = tokio::task::spawn_blocking(run).await??;
+    let case = args.workload.to_possible_value().expect("no value is hidden");
+    Ok(Report::new(
+        "bench apply",
+        1,
+        vec![Figure::new("cpu", case.get_name(), us, "us")],
+        Vec::new(),
+    ))
+}
+
+/// Returns the CPU time of `work` in microseconds. `dev/benches/instructions/run.sh` finds this function by its name.
+#[inline(never)]
+fn counted(work: &mut dyn FnMut() -> Result<()>) -> Result<f64> {
+    let begun_us = cpu_us();
+    work()?;
+    Ok(cpu_us() - begun_us)
+}
+
+fn jobs(args: &Args) -> Result<Report> {
     let (core, log) = draw(args.jobs)?;
-    let begun = cpu_time()?;
-    let done = carry_out(core, &log)?;
-    let used = cpu_time()?.saturating_sub(begun);
+    let mut done = Done { plans: 0, other_plans: 0 };
+    let used_us = counted(&mut || replay(core.clone(), &log, &mut done))?;
     let case = format!("jobs={}", args.jobs);
-    let us = used.as_secs_f64() * 1e6 / f64::from(args.jobs);
+    let us = used_us / f64::from(args.jobs);
     let figures = vec![
         Figure::new("apply_and_plan", &*case, us, "us/job"),
         Figure::new("entries", case, log.len() as f64 / f64::from(args.jobs), "1/job"),
@@ -89,11 +145,8 @@ struct Done {
     other_plans: u64,
 }
 
-/// The work whose instructions are counted. `dev/benches/instructions/run.sh` finds it by this name.
-#[inline(never)]
-fn carry_out(mut core: Core, log: &[(u64, Vec<u8>)]) -> Result<Done> {
+fn replay(mut core: Core, log: &[(u64, Vec<u8>)], done: &mut Done) -> Result<()> {
     let (mut planner, mut replan) = (Planner::default(), Replan::All);
-    let mut done = Done { plans: 0, other_plans: 0 };
     for (index, bytes) in log {
         let entry: Entry = codec::decode(bytes)?;
         if let Command::CommitPlan(logged) = &entry.command {
@@ -105,11 +158,5 @@ fn carry_out(mut core: Core, log: &[(u64, Vec<u8>)]) -> Result<Done> {
         let step = core.apply_entry(*index, &entry);
         replan = replan.max(step.replan);
     }
-    Ok(done)
-}
-
-fn cpu_time() -> Result<Duration> {
-    let now = clock_gettime(ClockId::CLOCK_THREAD_CPUTIME_ID)
-        .context("cannot read the thread's CPU clock")?;
-    Ok(now.into())
+    Ok(())
 }

@@ -59,7 +59,7 @@ enum What {
     /// Inject twenty faults, one at a time, into three replicas and eight agents under load.
     #[command(after_help = "Example:\n  rowen bench faults --json")]
     Faults(faults::Args),
-    /// Measure the per-job cost of decoding, applying and planning on one thread, without disk or network.
+    /// Measure the cost of applying, planning and other deterministic work on one thread, without disk or network.
     #[command(after_help = "Example:\n  rowen bench apply --jobs 5000")]
     Apply(apply::Args),
     /// Measure the size of the state after months of token billing.
@@ -120,7 +120,7 @@ async fn measure(args: Args) -> Result<ExitCode> {
         What::Faults(args) => {
             report(&args.common, async |at| faults::measure(&args, at).await).await
         }
-        What::Apply(args) => report(&args.common, async |_| apply::measure(&args)).await,
+        What::Apply(args) => report(&args.common, async |_| apply::measure(&args).await).await,
         What::Billing(args) => report(&args.common, async |_| billing::measure(&args)).await,
         What::Placement(args) => report(&args.common, async |_| placement::measure(&args)).await,
         What::Leases(args) => report(&args.common, async |_| leases::measure(&args)).await,

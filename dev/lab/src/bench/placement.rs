@@ -5,7 +5,7 @@
 //! is a complete plan for a queue that contains one gang. It starts from an immutable view of the state and produces
 //! the gang's placement, its preemption victims, or the reason that it must wait.
 
-mod backlog;
+pub(super) mod backlog;
 mod beside;
 mod span;
 pub(super) mod world;

@@ -131,6 +131,11 @@ impl Outage {
         self.saved.offset_ms = cluster_ms.checked_sub(now);
     }
 
+    /// The leader has reported that other agents are still reconnecting. This lasts beyond its next acknowledgement.
+    pub fn keep_vouching(&mut self, now: u64) {
+        self.settled_ms = self.settled_ms.max(now + self.saved.node_lease_ms / 2);
+    }
+
     /// Whether two heartbeats, or all since the start, are unanswered. If heartbeats are rare, waiting for two would
     /// leave no time to extend a lease.
     fn is_unanswered(&self, now: u64) -> bool {
@@ -230,5 +235,25 @@ impl Outage {
         let has_set = old.briefing.set.is_some() && new.briefing.set.is_some();
         self.on_disk = self.saved.clone();
         Some(&self.on_disk).filter(|_| !(has_set && planted(Bug::WitnessesNotSaved)))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_connected_witness_vouches_only_during_a_recovery() {
+        let mut witness = Outage::resume(Saved::default(), 0);
+        witness.welcome(10_000, 1_000, &[]);
+        let mut vouches = |second: &u64| {
+            let now = second * 1_000;
+            witness.answered(now, now, now);
+            if (5..=60).contains(second) {
+                witness.keep_vouching(now);
+            }
+            witness.vouch(now)
+        };
+        assert!((0..90).filter(&mut vouches).eq(5..65));
     }
 }

@@ -13,8 +13,18 @@ use tokio::sync::{Notify, watch};
 
 use crate::{consensus::hash_history::HashHistory, core::Core, lock};
 
+/// The shortest time between two views of a background task.
+const VIEW_PAUSE: std::time::Duration = std::time::Duration::from_millis(20);
+
 /// Always has the state after the last batch, and wakes its readers when there is a new one.
 pub(crate) type Views = watch::Receiver<Arc<Cluster>>;
+
+/// Waits for a new view, for a background task that tolerates a short delay. Waking a thread for every commit would cost
+/// more than applying it.
+pub(crate) async fn next_view(views: &mut Views) -> Result<(), watch::error::RecvError> {
+    tokio::time::sleep(VIEW_PAUSE).await;
+    views.changed().await
+}
 
 /// What the rest of the replica gets from its state machine.
 #[derive(Clone, Debug)]

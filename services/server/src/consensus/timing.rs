@@ -99,7 +99,7 @@ pub(crate) async fn compare(server: &Server) {
                 }
             }
         }
-        if views.changed().await.is_err() {
+        if super::state_machine::next_view(&mut views).await.is_err() {
             return;
         }
     }

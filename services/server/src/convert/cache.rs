@@ -6,8 +6,15 @@ use sha2::{Digest, Sha256};
 
 use super::on_wire;
 
+/// The last kernel key, with its spec and its GPUs, workers and rank. The instances on a node usually share it.
+pub(crate) type LastKey<'a> = Option<(&'a FillerSpec, [u32; 3], String)>;
+
 /// Adds the files of a job's task, or the kernel key of an instance's task. Returns whether it added files.
-pub(crate) fn add_keys(view: &Cluster, task: &mut DesiredTask) -> bool {
+pub(crate) fn add_keys<'a>(
+    view: &'a Cluster,
+    task: &mut DesiredTask,
+    last: &mut LastKey<'a>,
+) -> bool {
     let Some(own) = view.allocations().get(AllocationId(task.allocation)) else { return false };
     match own.owner {
         Owner::Gang { job, .. } => {
@@ -20,8 +27,11 @@ pub(crate) fn add_keys(view: &Cluster, task: &mut DesiredTask) -> bool {
             if let Some(filler) =
                 view.fillers().get(filler).filter(|_| task.pod_namespace.is_empty())
             {
-                task.kernel_key =
-                    kernel_key(filler.spec_of(own), *filler.rollout.kernel_resets, task);
+                let (spec, shape) =
+                    (filler.spec_of(own), [task.gpus.len() as u32, task.workers, task.rank]);
+                last.take_if(|last| !std::ptr::eq(last.0, spec) || last.1 != shape);
+                let new = || (spec, shape, kernel_key(spec, *filler.rollout.kernel_resets, task));
+                task.kernel_key = last.get_or_insert_with(new).2.clone();
             }
             false
         }

@@ -255,6 +255,11 @@ impl Sessions {
         self.table().nodes.get(&node).cloned()
     }
 
+    /// The number of connected agents.
+    pub(crate) fn count(&self) -> usize {
+        self.table().nodes.len()
+    }
+
     /// Ends all streams, so that the agents look for the new leader.
     pub(crate) fn close(&self) {
         let closed = Table { is_closed: true, ..Table::default() };

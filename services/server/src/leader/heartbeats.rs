@@ -3,7 +3,10 @@
 //! A majority of the replicas must confirm the leadership after a heartbeat has arrived. Otherwise, a leader that was
 //! replaced could keep extending heartbeat timeouts. All waiting heartbeats share one confirmation.
 
-use std::{sync::Arc, time::Duration};
+use std::{
+    sync::{Arc, atomic::Ordering::Relaxed},
+    time::Duration,
+};
 
 use rowen_api::v1;
 use rowen_planted::{Bug, planted};
@@ -13,6 +16,7 @@ use super::{
     agents::{Connection, Item},
     clock::boot_ms,
     leading::Leading,
+    recovery::Recovery,
     requests::{Heartbeat, ToConfirm},
 };
 use crate::{consensus::timing, lock, server::Server};
@@ -21,10 +25,13 @@ use crate::{consensus::timing, lock, server::Server};
 const ROUNDS_PER_HEARTBEAT: u32 = 10;
 /// The longest pause between two confirmations. Agents wait only two seconds for the response to a hello.
 const MAX_PAUSE: Duration = Duration::from_millis(100);
+/// While updates are waiting, only one in this many acknowledgements also updates its stream. Otherwise, all updates would
+/// be sent within one heartbeat interval, and would delay the acknowledgements until agents disconnect.
+const ACKS_PER_UPDATE: u64 = 8;
 
 /// Runs until it is aborted at the end of the term.
 pub(super) async fn run(server: Arc<Server>, leading: Arc<Leading>) {
-    let mut next_round = Instant::now();
+    let (mut next_round, mut recovery) = (Instant::now(), Recovery::default());
     loop {
         leading.heartbeats.wait().await;
         sleep_until(next_round).await;
@@ -36,7 +43,7 @@ pub(super) async fn run(server: Arc<Server>, leading: Arc<Leading>) {
             planted(Bug::RenewWithoutQuorum) || server.replica.confirm_leadership().await.is_ok();
         // This replica may have lost the leadership and regained it in the meantime.
         if is_confirmed && is_current(&server, &leading) {
-            answer(&server, &leading, requests);
+            answer(&server, &leading, &mut recovery, requests);
         } else {
             // The nodes are not at fault, and an entry that blames them could still be committed.
             lock(&leading.watch).restart_timeouts(boot_ms());
@@ -50,11 +57,14 @@ pub(crate) fn is_current(server: &Server, leading: &Leading) -> bool {
     leadership.ready && server.fence(leadership.term) == leading.fence
 }
 
-fn answer(server: &Server, leading: &Leading, requests: Vec<ToConfirm>) {
+fn answer(server: &Server, leading: &Leading, recovery: &mut Recovery, requests: Vec<ToConfirm>) {
+    let connected = leading.sessions.count();
     let mut watch = lock(&leading.watch);
     let (view, leader_ms) = (server.view(), boot_ms());
     let in_force = timing::in_force(server, &view);
     let (revoked, cluster_ms) = (view.revoked_replicas(), leading.clock.now_ms());
+    let is_recovering = recovery.is_under_way(connected, in_force.node_lease_ms, leader_ms);
+    let is_busy = leading.has_waiting_updates.load(Relaxed);
     for request in requests {
         let Heartbeat { connection, seq, testimony, .. } = match request {
             ToConfirm::Heartbeat(heartbeat) => heartbeat,
@@ -73,7 +83,12 @@ fn answer(server: &Server, leading: &Leading, requests: Vec<ToConfirm>) {
             watch.testify(&view, node, testimony);
         }
         let (term, revoked) = (leading.fence, revoked.clone());
-        let ack = v1::HeartbeatAck { seq, term, revoked, leader_ms, cluster_ms };
-        connection.push(Item::HeartbeatAck(ack));
+        let ack = v1::HeartbeatAck { seq, term, revoked, leader_ms, cluster_ms, is_recovering };
+        connection.push(
+            match is_busy && seq % ACKS_PER_UPDATE != u64::from(node.0) % ACKS_PER_UPDATE {
+                true => Item::Message(v1::server_message::Kind::HeartbeatAck(ack)),
+                false => Item::HeartbeatAck(ack),
+            },
+        );
     }
 }

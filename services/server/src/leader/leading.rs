@@ -33,6 +33,8 @@ pub(crate) struct Leading {
     pub(crate) clock: Clock,
     /// Whether a scheduling cycle is running, or none can start.
     pub(crate) awaits_plan: AtomicBool,
+    /// Whether streams are waiting for their turn to send a new desired state.
+    pub(super) has_waiting_updates: AtomicBool,
     /// How often `rowen-kube` has read the state, which it does at least once a second.
     pub(crate) pod_rounds: AtomicU64,
     /// Read the view after locking this, so that it never sees an older state after a newer one.
@@ -61,6 +63,7 @@ impl Leading {
             fence,
             clock,
             awaits_plan: AtomicBool::new(false),
+            has_waiting_updates: AtomicBool::new(false),
             pod_rounds: AtomicU64::new(0),
             watch: Mutex::new(Watch::new(configured, view, boot_ms())),
             sessions: Sessions::new(fence),

@@ -12,6 +12,9 @@ use rowen_topology::{FabricRecord, Level};
 
 /// The number of witnesses of a node, if the cluster is large enough.
 const WITNESSES: usize = 5;
+/// A witness of more nodes than this is replaced where possible. Otherwise, the first nodes of a growing cluster would
+/// remain the witnesses of most others.
+const CROWD: usize = 4 * WITNESSES;
 /// The number of candidates on the ring.
 const SAMPLES: usize = 20;
 /// The number of failure domains that are compared, widest first.
@@ -26,6 +29,8 @@ pub(crate) struct Ring {
     place_of: BTreeMap<NodeId, usize>,
     /// The places of the nodes that can be witnesses, in order.
     eligible: Vec<usize>,
+    /// The number of nodes that each place was a witness of when the ring last changed.
+    loads: Vec<usize>,
     /// Whether a connected agent does not support witnesses.
     pub(crate) has_older_agents: bool,
     /// The sum of the log indexes at which the eligible nodes connected. An agent's key and address can change only then.
@@ -56,6 +61,11 @@ impl Ring {
         let eligible = view.nodes().values().filter(|node| as_witness(node).is_some());
         self.eligible = eligible.filter_map(|node| self.place_of.get(&node.id).copied()).collect();
         self.eligible.sort_unstable();
+        self.loads = vec![0; self.places.len()];
+        let witnesses = view.nodes().values().flat_map(|node| &node.witnessing.saved.witnesses);
+        witnesses
+            .filter_map(|one| self.place_of.get(&one.node))
+            .for_each(|at| self.loads[*at] += 1);
         true
     }
 
@@ -76,11 +86,12 @@ impl Ring {
         let samples = count.min(SAMPLES);
         let sampled = (0..samples).map(|step| eligible[(start + step * count / samples) % count]);
         let others = sampled.filter(|at| *at != own && !kept.contains(at));
-        // Each candidate has its overlap with the node, and its total overlap with the chosen witnesses.
+        let rank = |at| self.overlap(own, at) << 1 | u64::from(self.loads[at] > CROWD);
+        // Each candidate has its rank, and its total overlap with the chosen witnesses.
         let mut candidates: Vec<(u64, u64, usize)> =
-            kept.iter().copied().chain(others).map(|at| (self.overlap(own, at), 0, at)).collect();
+            kept.iter().copied().chain(others).map(|at| (rank(at), 0, at)).collect();
         let (now, best) = candidates.split_at(kept.len());
-        let worst = now.iter().map(|(overlap, ..)| *overlap).max();
+        let worst = now.iter().map(|(rank, ..)| *rank).max();
         let can_improve = best.iter().any(|one| now.len() < WITNESSES || Some(one.0) < worst);
         if kept.len() == current.len() && !can_improve {
             return current.to_vec();
@@ -147,7 +158,7 @@ fn places(view: &Cluster) -> Vec<(NodeId, Vec<u32>)> {
 #[cfg(test)]
 mod tests {
     use rowen_api::v1;
-    use rowen_state::{Command, Entry};
+    use rowen_state::{Command, Entry, Timing, Vouching, WitnessChange};
 
     use super::*;
     use crate::convert;
@@ -202,6 +213,31 @@ mod tests {
             chosen.iter().for_each(|one| *load.entry(one.node).or_insert(0) += 1);
         }
         assert!(load.values().all(|nodes| *nodes <= 3 * WITNESSES), "{load:?}");
+    }
+
+    #[test]
+    fn the_first_nodes_do_not_remain_the_witnesses_of_all_others() {
+        let (mut cluster, _) = connected("block a: n[1-60] x1");
+        let for_others = |change: WitnessChange| {
+            Command::Vouching(Vouching::Update(
+                (6..=60).map(|id| (NodeId(id), change.clone())).collect(),
+            ))
+        };
+        let timing =
+            Timing { node_lease_ms: 10_000, heartbeat_ms: 1_000, kill_ms: 2_000, drift_ppm: 1_000 };
+        apply(&mut cluster, Command::SetTiming { timing, granted: Some(timing) });
+        apply(&mut cluster, for_others(WitnessChange::Assign(Some((1..=5).map(NodeId).collect()))));
+        let index = cluster.applied();
+        apply(&mut cluster, for_others(WitnessChange::Confirm(index)));
+        let mut ring = Ring::default();
+        ring.follow(&cluster);
+        for node in cluster.nodes().values().skip(5) {
+            let current = &node.witnessing.saved.witnesses;
+            assert_eq!(ids(current), [1, 2, 3, 4, 5]);
+            let chosen = ring.choose(&cluster, node.id, current);
+            assert_eq!(ids(&chosen).iter().filter(|id| **id > 5).count(), WITNESSES);
+            assert_eq!(ring.choose(&cluster, node.id, &chosen), chosen);
+        }
     }
 
     #[test]

@@ -22,6 +22,7 @@ use super::provisioning::{backoff, call, is_held};
 use crate::{
     auth::principal::Principal,
     consensus::shared_settings,
+    consensus::state_machine::next_view,
     convert, lock,
     problems::kind::{Kind, Problem},
     server::Server,
@@ -57,9 +58,14 @@ async fn lead(server: &Server) {
         let pause = if is_done { REVIEW } else { backoff(failures) };
         failures = if is_done { 0 } else { failures + 1 };
         // A change ends the pause, so that one failing node does not delay the leases of all others.
-        let changed = async { views.wait_for(|view| trigger(view) != seen).await.is_ok() };
+        let changed = async {
+            while trigger(&server.view()) == seen {
+                next_view(&mut views).await.ok()?;
+            }
+            Some(())
+        };
         match timeout(pause, changed).await {
-            Ok(false) => return,
+            Ok(None) => return,
             waited => is_review = waited.is_err(),
         }
     }

@@ -14,10 +14,13 @@ const HOUR_MS: u64 = 3_600_000;
 const SAMPLES: usize = 9;
 const SMALL_JOB_TARGET_US: f64 = 50_000.0;
 
-/// The cost of a cycle that computes all reservations, and of all cycles from a small job's submission to the next tick.
-pub(super) fn measure(gpus: u32) -> Result<[Figure; 2]> {
+fn queue(number: u32) -> String {
+    format!("team{}", number % QUEUES)
+}
+
+/// A busy cluster with the backlog, and the GPUs of each waiting job.
+pub(crate) fn world(gpus: u32) -> Result<(World, u32)> {
     let mut world = World::limited(gpus, Load::Full95, Some(40 * HOUR_MS))?;
-    let queue = |number: u32| format!("team{}", number % QUEUES);
     for number in 0..QUEUES {
         world.apply(Command::SetQueue(QueueSpec::named(&queue(number))))?;
     }
@@ -30,7 +33,12 @@ pub(super) fn measure(gpus: u32) -> Result<[Figure; 2]> {
             ..gang(size, NODE_GPUS, None)
         })?;
     }
-    let mut planner = Planner::default();
+    Ok((world, size))
+}
+
+/// The cost of a cycle that computes all reservations, and of all cycles from a small job's submission to the next tick.
+pub(super) fn measure(gpus: u32) -> Result<[Figure; 2]> {
+    let ((mut world, size), mut planner) = (world(gpus)?, Planner::default());
     let first_us = plan_us(&mut world, &mut planner, Replan::All)?;
     let mut small_us = Vec::new();
     for _ in 0..SAMPLES {
@@ -52,7 +60,7 @@ pub(super) fn measure(gpus: u32) -> Result<[Figure; 2]> {
 }
 
 /// Plans once and applies the plan. Returns the CPU time of planning.
-fn plan_us(world: &mut World, planner: &mut Planner, replan: Replan) -> Result<f64> {
+pub(crate) fn plan_us(world: &mut World, planner: &mut Planner, replan: Replan) -> Result<f64> {
     let begun_us = cpu_us();
     let command = planner.plan(&world.cluster, replan);
     let us = cpu_us() - begun_us;

@@ -94,7 +94,7 @@ impl World {
     }
 
     /// Lets fillers take all free GPUs: one with instances of 8 GPUs, which is worth more, and one with instances of 1.
-    pub(super) fn fill(&mut self) -> Result<()> {
+    pub(crate) fn fill(&mut self) -> Result<()> {
         for (name, gpus, value_micros) in [("wide", NODE_GPUS, 3_000_000), ("narrow", 1, 2_000_000)]
         {
             self.apply(Command::DeployFiller(filler(name, gpus, value_micros)))?;
@@ -235,7 +235,7 @@ fn resources(gpus: u32) -> Resources {
     Resources { gpus, cpus: gpus * 16, memory_mib, ..Resources::default() }
 }
 
-fn filler(name: &str, gpus: u32, value_micros: u64) -> FillerSpec {
+pub(crate) fn filler(name: &str, gpus: u32, value_micros: u64) -> FillerSpec {
     FillerSpec {
         name: name.into(),
         tenant: "bench".into(),

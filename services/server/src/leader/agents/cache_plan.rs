@@ -24,6 +24,8 @@ pub(super) struct SentPlan {
     files: Vec<CachedFile>,
     filler: Option<Arc<FillerId>>,
     review_at_ms: u64,
+    /// The node's generation at the last update, and whether it was leased.
+    checked: (u64, bool),
 }
 
 impl SentPlan {
@@ -35,6 +37,11 @@ impl SentPlan {
         view: &Cluster,
         node: &Node,
     ) -> Option<CachePlan> {
+        let state = (node.generation, node.sold.is_some());
+        if std::mem::replace(&mut self.checked, state) == state && view.now_ms() < self.review_at_ms
+        {
+            return None;
+        }
         let for_buyer = convert::is_for_buyer(view, node.id);
         let is_current = self.seq > 0 && for_buyer == self.for_buyer;
         if is_current && view.now_ms() < self.review_at_ms {

@@ -52,9 +52,10 @@ impl<'a> Draft<'a> {
         Connection { node, machine, .. }: &'a Connection,
     ) -> Self {
         let mut desired = convert::desired(view, *node, leading.fence, leading.clock.now_ms());
+        let mut last_key = None;
         for task in &mut desired.tasks {
             // An older agent would read a job's files with its own permissions.
-            if convert::cache::add_keys(view, task) && !machine.takes_cache_plans {
+            if convert::cache::add_keys(view, task, &mut last_key) && !machine.takes_cache_plans {
                 fail(task, "the agent of this node does not cache files for jobs; upgrade it");
             }
         }

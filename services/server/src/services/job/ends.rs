@@ -13,7 +13,8 @@ use tonic::Status;
 
 use super::lookup;
 use crate::{
-    auth::principal::Principal, convert, hooks, server::Server, services::shared::archive_status,
+    auth::principal::Principal, consensus::state_machine::next_view, convert, hooks,
+    server::Server, services::shared::archive_status,
 };
 
 /// The time between two log entries that record the leader's progress.
@@ -43,7 +44,7 @@ pub(crate) async fn tell_all<F: Future<Output = ()>>(server: &Server, tell: impl
         let is_due = view.has(Feature::JobEndHook)
             && view.meta().ends.is_none_or(|ends| ends.told < ends.last);
         if !is_due || server.leading().is_none() {
-            let Ok(()) = views.changed().await else { return };
+            let Ok(()) = next_view(&mut views).await else { return };
         } else if let Err(status) = tell_some(server, &view, &tell).await {
             tracing::warn!(why = status.message(), "on_job_end has to wait");
             sleep(PAUSE).await;

@@ -13,7 +13,10 @@ use tonic::Status;
 
 use self::message::Message;
 use super::lookup;
-use crate::{auth::principal::Principal, hooks, server::Server, services::shared::archive_status};
+use crate::{
+    auth::principal::Principal, consensus::state_machine::next_view, hooks, server::Server,
+    services::shared::archive_status,
+};
 
 /// The time between two log entries that record the leader's progress.
 const PAUSE: Duration = Duration::from_secs(1);
@@ -31,7 +34,7 @@ pub(crate) async fn run(server: Arc<Server>) {
         let Ends { last, told } = *view.meta().mail;
         if told == last || server.leading().is_none() {
             drop(view);
-            let Ok(()) = views.changed().await else { return };
+            let Ok(()) = next_view(&mut views).await else { return };
         } else if let Err(status) = send_some(&server, &view, program).await {
             tracing::warn!(why = status.message(), "mail is delayed");
             sleep(PAUSE).await;
