@@ -5,7 +5,6 @@ use std::{collections::BTreeMap, sync::Arc};
 use rowen_state::{Cluster, Decision, JobId, Plan, PlannedStart, Start, Wait};
 
 use crate::{
-    basis::Basis,
     cycle::{Cycle, Finished, Verdict},
     recall::recall,
     waiting::{Considered, MAX_DECISIONS, Waiting},
@@ -28,7 +27,7 @@ pub fn plan_new(view: &Cluster, previous: &Waiting) -> (Plan, Waiting) {
         return (plan, Waiting { searches: waiting.searches + next.searches, ..next });
     }
     let is_new = |job| considered.is_none_or(|considered| !considered.contains(job));
-    if let Some(recall) = recall(&Basis::new(view, &waiting), &decisions, is_new) {
+    if let Some(recall) = recall(view, &waiting, &decisions, is_new) {
         return (Plan { based_on: view.applied(), decisions: vec![recall] }, waiting);
     }
     for buyer in view.waiting_buyers() {

@@ -4,16 +4,20 @@
 
 use rowen_state::{Cluster, Decision, Feature, JobId, LeaseId, LeasePhase, NodeId};
 
-use crate::{basis::Basis, cycle::Verdict, grant::Placement};
+use crate::{
+    cycle::{Cycle, Verdict},
+    grant::Placement,
+    waiting::Waiting,
+};
 
 /// The decision for the first such gang. Gangs that `decisions` place without preempting other gangs need none. `is_new`
 /// selects the jobs that no earlier cycle has considered for the same capacity.
 pub(crate) fn recall(
-    basis: &Basis<'_>,
+    view: &Cluster,
+    waiting: &Waiting,
     decisions: &[Decision],
     is_new: impl Fn(JobId) -> bool,
 ) -> Option<Decision> {
-    let view = basis.view();
     if view.leases().is_empty() || view.queue_len() == 0 {
         return None;
     }
@@ -45,11 +49,16 @@ pub(crate) fn recall(
         decisions.iter().any(|one| matches!(one, Decision::Hold { job, .. } if *job == id))
     };
     let may_preempt = |id| view.has(Feature::NestedGuarantees) && !holds(id);
-    let (job, mut found) =
-        first(basis, (&leases, &[]), |job| placed.binary_search(&job).is_err(), may_preempt)?;
+    let (job, mut found) = first(
+        view,
+        waiting,
+        (&leases, &[]),
+        |job| placed.binary_search(&job).is_err(),
+        may_preempt,
+    )?;
     let preempts = evicts_gangs(view, &found.victims);
     let place = |leases: &[LeaseId], kept: &[NodeId]| {
-        Some(first(basis, (leases, kept), |other| other == job, |_| preempts)?.1)
+        Some(first(view, waiting, (leases, kept), |other| other == job, |_| preempts)?.1)
     };
     let leases = &leases[..fewest(leases.len(), &mut found, |count| place(&leases[..count], &[]))];
     // Leases that can shrink give up as few nodes as possible, and idle nodes first.
@@ -76,14 +85,14 @@ fn fewest(most: usize, found: &mut Placement, place: impl Fn(usize) -> Option<Pl
 
 /// The first of the `wanted` gangs that gets leased nodes once these leases have returned all nodes but those in `kept`.
 fn first(
-    basis: &Basis<'_>,
+    view: &Cluster,
+    waiting: &Waiting,
     (leases, kept): (&[LeaseId], &[NodeId]),
     wanted: impl Fn(JobId) -> bool,
     may_preempt: impl Fn(JobId) -> bool,
 ) -> Option<(JobId, Placement)> {
-    let view = basis.view();
     let (then, mut found) = (view.with_returned(leases, kept), None);
-    basis.cycle_on(&then).walk(|cycle, job| {
+    Cycle::new(&then, Some(&waiting.for_all_jobs())).walk(|cycle, job| {
         let candidate = cycle.trial.draft.candidate(job);
         if let Verdict::Placed(placed) = cycle.consider(&candidate)
             && wanted(job.id)

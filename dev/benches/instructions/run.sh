@@ -16,7 +16,7 @@ trap 'rm -rf "$work"' EXIT
 code=0
 while read -r name budget; do
   valgrind --tool=callgrind --callgrind-out-file="$work/profile" \
-    --collect-atstart=no --toggle-collect='*bench::apply::counted*' \
+    --collect-atstart=no --toggle-collect='*bench::proc::counted*' \
     "$rowen" bench apply --workload "$name" --json </dev/null >"$work/log" 2>&1 || { cat "$work/log"; exit 1; }
   count=$(awk '/Collected :/ { print $4 }' "$work/log")
   [[ ${count:-0} -gt 0 ]] || { cat "$work/log"; echo "nothing was counted: is the binary stripped?"; exit 1; }

@@ -17,7 +17,7 @@ use rowen_state::{Command, Entry, Replan, codec};
 
 use super::common::Common;
 use super::placement::world::{NODE_GPUS, fabric, gang};
-use super::proc::cpu_us;
+use super::proc::counted;
 use crate::sim::{Pace, World};
 
 const NODES: u32 = 128;
@@ -79,14 +79,6 @@ pub(super) async fn measure(args: &Args) -> Result<Report> {
         vec![Figure::new("cpu", case.get_name(), us, "us")],
         Vec::new(),
     ))
-}
-
-/// Returns the CPU time of `work` in microseconds. `dev/benches/instructions/run.sh` finds this function by its name.
-#[inline(never)]
-fn counted(work: &mut dyn FnMut() -> Result<()>) -> Result<f64> {
-    let begun_us = cpu_us();
-    work()?;
-    Ok(cpu_us() - begun_us)
 }
 
 fn jobs(args: &Args) -> Result<Report> {

@@ -22,6 +22,14 @@ pub(super) fn cpu_us() -> f64 {
     time.tv_sec() as f64 * 1e6 + time.tv_nsec() as f64 / 1e3
 }
 
+/// Returns the CPU time of `work` in microseconds. `dev/benches/instructions/run.sh` finds this function by its name.
+#[inline(never)]
+pub(super) fn counted(work: &mut dyn FnMut() -> Result<()>) -> Result<f64> {
+    let begun_us = cpu_us();
+    work()?;
+    Ok(cpu_us() - begun_us)
+}
+
 /// CPU seconds that all processes of the machine have used.
 pub(super) fn machine_cpu_s() -> Option<f64> {
     let cpu = KernelStats::current().ok()?.total;

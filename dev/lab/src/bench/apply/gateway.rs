@@ -6,7 +6,7 @@ use anyhow::{Context as _, Result, ensure};
 use rowen_gateway::preview::{preview, relay};
 use serde_json::json;
 
-use super::counted;
+use crate::bench::proc::counted;
 
 const TOKENS: u64 = 50;
 

@@ -5,11 +5,11 @@ use rowen_placement::{Basis, Planner, plan, what_if};
 use rowen_state::{Command, Decision, Replan, Start};
 use rowen_topology::NodePos;
 
-use super::counted;
 use crate::bench::placement::{
     backlog,
     world::{Load, NODE_GPUS, World, gang},
 };
+use crate::bench::proc::counted;
 
 const GPUS: u32 = 16_384;
 

@@ -15,8 +15,8 @@ use tokio::{
 };
 use tonic::Status;
 
-use super::counted;
 use crate::bench::placement::world::{NODE_GPUS, fabric, filler};
+use crate::bench::proc::counted;
 
 const NODES: u32 = 256;
 
