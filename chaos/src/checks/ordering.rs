@@ -181,7 +181,7 @@ struct Turns<'a> {
     cluster: &'a Cluster,
     /// Jobs that request only whole GPUs and receive none in the plan.
     waiting: Vec<&'a Job>,
-    /// The number of GPUs that the plan assigns to each queue.
+    /// The number of GPUs that the plan assigns to each queue, or keeps for its restarting replicas.
     given: BTreeMap<&'a str, u64>,
     /// The number of GPUs of the allocations that are already stopping or that the plan preempts.
     leaving: u64,
@@ -204,6 +204,11 @@ impl<'a> Turns<'a> {
             if let Some(job) = cluster.jobs().get(*job) {
                 *given.entry(&job.spec.queue).or_default() += gpus(places);
             }
+        }
+        let restarts = |job: &&Job| is_restarting(cluster, job) && !got.contains(&job.id);
+        for job in cluster.queue().filter(restarts) {
+            let kept = job.last_tasks.iter().map(|task| u64::from(task.gpus.count()));
+            *given.entry(&job.spec.queue).or_default() += kept.sum::<u64>();
         }
         let asks_little = |job: &&Job| {
             let (shape, claim) = (&job.spec.shape, &job.spec.resources);
