@@ -29,8 +29,10 @@ pub(crate) struct Ring {
     place_of: BTreeMap<NodeId, usize>,
     /// The places of the nodes that can be witnesses, in order.
     eligible: Vec<usize>,
-    /// The number of nodes that each place was a witness of when the ring last changed.
+    /// The number of nodes that each place was a witness of when the cluster last grew.
     loads: Vec<usize>,
+    /// The highest number of eligible nodes in this term.
+    most_eligible: usize,
     /// Whether a connected agent does not support witnesses.
     pub(crate) has_older_agents: bool,
     /// The sum of the log indexes at which the eligible nodes connected. An agent's key and address can change only then.
@@ -44,6 +46,7 @@ impl Ring {
         if is_new {
             self.fabric = view.fabric().clone();
             self.places = places(view);
+            self.loads = vec![0; self.places.len()];
             self.place_of = self.places.iter().enumerate().map(|(at, (id, _))| (*id, at)).collect();
         }
         let (mut count, mut connections, mut has_older_agents) = (0, 0, false);
@@ -61,12 +64,20 @@ impl Ring {
         let eligible = view.nodes().values().filter(|node| as_witness(node).is_some());
         self.eligible = eligible.filter_map(|node| self.place_of.get(&node.id).copied()).collect();
         self.eligible.sort_unstable();
-        self.loads = vec![0; self.places.len()];
+        // Only growth crowds witnesses. A new leader replaces none, because it is busy with reconnections.
+        if (1..count).contains(&self.most_eligible) {
+            self.count_loads(view);
+        }
+        self.most_eligible = self.most_eligible.max(count);
+        true
+    }
+
+    fn count_loads(&mut self, view: &Cluster) {
+        self.loads.fill(0);
         let witnesses = view.nodes().values().flat_map(|node| &node.witnessing.saved.witnesses);
         witnesses
             .filter_map(|one| self.place_of.get(&one.node))
             .for_each(|at| self.loads[*at] += 1);
-        true
     }
 
     /// The witnesses that a node should have. These are the `current` ones unless one has become unfit or others are
@@ -229,11 +240,14 @@ mod tests {
         apply(&mut cluster, for_others(WitnessChange::Assign(Some((1..=5).map(NodeId).collect()))));
         let index = cluster.applied();
         apply(&mut cluster, for_others(WitnessChange::Confirm(index)));
-        let mut ring = Ring::default();
+        let mut ring = Ring { most_eligible: 5, ..Ring::default() };
+        let mut of_new_leader = Ring::default();
         ring.follow(&cluster);
+        of_new_leader.follow(&cluster);
         for node in cluster.nodes().values().skip(5) {
             let current = &node.witnessing.saved.witnesses;
             assert_eq!(ids(current), [1, 2, 3, 4, 5]);
+            assert_eq!(of_new_leader.choose(&cluster, node.id, current), *current);
             let chosen = ring.choose(&cluster, node.id, current);
             assert_eq!(ids(&chosen).iter().filter(|id| **id > 5).count(), WITNESSES);
             assert_eq!(ring.choose(&cluster, node.id, &chosen), chosen);
