@@ -9,6 +9,7 @@ The run fails if a huge file is accepted, or if a log that is read over a slow l
 import contextlib
 import os
 import pathlib
+import re
 import resource
 import socket
 import subprocess
@@ -48,12 +49,12 @@ def fabric(path: pathlib.Path, nodes: int) -> None:
 
 def instructions(work: pathlib.Path, *words: str) -> int:
     """How many instructions `rowen` takes for this. Unlike time, they are the same on a busy machine."""
-    command = ["valgrind", "--tool=callgrind", f"--callgrind-out-file={work}/profile", ROWEN, *words]
+    command = ["valgrind", "--tool=cachegrind", "--cache-sim=no", f"--cachegrind-out-file={work}/profile", ROWEN, *words]
     done = subprocess.run(command, stdout=subprocess.DEVNULL, stderr=subprocess.PIPE, text=True, check=False)
-    counted = [line.split(":")[-1] for line in done.stderr.splitlines() if "Collected" in line]
+    counted = re.findall(r"I +refs: +([\d,]+)", done.stderr)
     if done.returncode != 0 or not counted:
         sys.exit(f"rowen {' '.join(words)}: {done.stderr}")
-    return int(counted[0])
+    return int(counted[0].replace(",", ""))
 
 
 def growth(kind: str, small: int, large: int) -> Figure:
