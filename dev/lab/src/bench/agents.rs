@@ -4,12 +4,13 @@
 //! The agents write nothing to disk, keep no host lists and report no usage. Witnesses vouch for each other
 //! through channels instead of signed datagrams.
 
+mod dialing;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use anyhow::Result;
-use futures::future::OptionFuture;
 use prost::Message as _;
 use rowen_agent::core::{Action, Core, Fence, Phase, Request, Saved, StaleTerm, Task, TaskKey};
 use rowen_agent::stream::{self, Link, RESEND_MS, leader::Leader};
@@ -17,16 +18,13 @@ use rowen_agent::{Simulate, clock, discover, wire};
 use rowen_api::v1::{self, agent_message, server_message};
 use rowen_local::Group;
 use rowen_tls::Connector;
-use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
+use tokio::sync::{mpsc, watch};
 use tokio::task::{AbortHandle, JoinSet};
 
 /// The time between two turns of an agent that has no leader.
 const TICK_MS: u64 = 500;
 /// The time between the starts of two agents. Their connection attempts share the machine's cores with the replicas.
 const START_SPACING: Duration = Duration::from_micros(500);
-/// The number of agents that may look for a leader at once. Real agents each have their own CPU. Thousands of attempts in
-/// one process would delay each other beyond the connection timeout, and would never succeed.
-const CONNECTING: usize = 1_024;
 /// The exit code of a task that was told to stop.
 const TERMINATED: i32 = 143;
 /// The port of the filler instance on GPU 0. No simulated port is ever opened.
@@ -79,7 +77,6 @@ struct Machine {
     servers: Arc<[String]>,
     connector: Connector,
     observer: Arc<dyn Observer>,
-    connecting: Arc<Semaphore>,
     /// The inbox of each agent's current boot, by number.
     inboxes: Arc<[Mutex<Option<mpsc::Sender<Input>>>]>,
 }
@@ -118,7 +115,6 @@ impl Agents {
         let connectors: Vec<Connector> = connectors.collect::<Result<_>>()?;
         let servers: Arc<[String]> = group.addrs().into();
         let inboxes: Arc<[_]> = nodes.iter().map(|_| Mutex::default()).collect();
-        let connecting = Arc::new(Semaphore::new(CONNECTING));
         let mut agents = Agents { tasks: JoinSet::new(), machines: Vec::new() };
         for (number, (node, connector)) in nodes.iter().zip(connectors).enumerate() {
             let gpus = Simulate {
@@ -129,18 +125,9 @@ impl Agents {
             let (node, servers, observer) = (node.name.clone(), servers.clone(), observer.clone());
             // With one source address, the kernel's search for a free port would dominate large runs.
             let connector = connector.with_source([127, 0, 1, number as u8 | 1].into());
-            let (inboxes, connecting) = (Arc::clone(&inboxes), connecting.clone());
-            let machine = Machine {
-                number,
-                node,
-                gpus,
-                boots: 0,
-                servers,
-                connector,
-                observer,
-                connecting,
-                inboxes,
-            };
+            let inboxes = Arc::clone(&inboxes);
+            let machine =
+                Machine { number, node, gpus, boots: 0, servers, connector, observer, inboxes };
             let shell = Shell::new(machine.clone());
             let task = agents.tasks.spawn(async move {
                 tokio::time::sleep(START_SPACING * number as u32).await;
@@ -199,10 +186,11 @@ struct Shell {
     /// The term of the last renewal of the node lease.
     renewed_term: u64,
     is_witnessed: bool,
+    /// Vouches take no network, so a long time means that this process is overloaded.
+    slowest_vouch_ms: u64,
     /// Whether every desired task has been launched or stopped, so that a heartbeat needs no reconciliation.
     is_settled: bool,
-    /// Held from the loss of a leader until the next welcome.
-    connecting: Option<OwnedSemaphorePermit>,
+    is_welcomed: watch::Sender<bool>,
 }
 
 impl Shell {
@@ -218,8 +206,9 @@ impl Shell {
             reports: BTreeMap::new(),
             renewed_term: 0,
             is_witnessed: false,
+            slowest_vouch_ms: 0,
             is_settled: false,
-            connecting: None,
+            is_welcomed: watch::Sender::new(false),
         }
     }
 
@@ -228,20 +217,12 @@ impl Shell {
         let Machine { number, inboxes, .. } = &self.machine;
         *inboxes[*number].lock().expect("no holder panics") = Some(links_in.clone());
         let (servers, connector) = (self.machine.servers.to_vec(), self.machine.connector.clone());
-        let link = stream::run(servers, connector, None, links_in);
+        let link = Box::pin(stream::run(servers, connector, None, links_in));
+        let link = dialing::drive(link, self.is_welcomed.subscribe());
         tokio::pin!(link);
-        // The request is kept across turns, so that the agent keeps its place in the queue.
-        let mut request = None;
         loop {
-            let may_connect = self.leader.welcome().is_some() || self.connecting.is_some();
-            if !may_connect && request.is_none() {
-                request = Some(Box::pin(self.machine.connecting.clone().acquire_owned()));
-            }
             tokio::select! {
-                Some(permit) = OptionFuture::from(request.as_mut()) => {
-                    (self.connecting, request) = (permit.ok(), None);
-                }
-                end = &mut link, if may_connect => {
+                end = &mut link => {
                     let why = end.err().map(|error| format!("{error:#}")).unwrap_or_default();
                     return self.fault(format!("the agent exited: {why}"));
                 }
@@ -274,7 +255,9 @@ impl Shell {
                 }
             }
             Input::Vouched(request, position) => {
-                self.core.vouched(request, Some(position), clock::boottime_ms());
+                let now = clock::boottime_ms();
+                self.slowest_vouch_ms = self.slowest_vouch_ms.max(now - request.sent_ms);
+                self.core.vouched(request, Some(position), now);
             }
         }
     }
@@ -302,6 +285,7 @@ impl Shell {
             Link::Rejected => self.core.outage.rejected(),
             Link::Down => {
                 if self.leader.welcome().is_some() {
+                    self.is_welcomed.send_replace(false);
                     self.notify(Event::Disconnected);
                 }
                 self.leader.disconnected();
@@ -324,7 +308,7 @@ impl Shell {
                 self.core.welcome(welcome.term, welcome.node_lease_ms)?;
                 wire::welcome_witnesses(&mut self.core, &welcome);
                 self.leader.welcomed(welcome);
-                self.connecting = None;
+                self.is_welcomed.send_replace(true);
             }
             Kind::HeartbeatAck(ack @ v1::HeartbeatAck { seq, term, .. }) => {
                 if self.core.heartbeat_ack(seq, term)?.is_some() {
@@ -415,6 +399,12 @@ impl Shell {
                 Action::Persist => {}
                 Action::Launch(key) => self.launch(key, now),
                 Action::Stop(key, stop) => {
+                    if !self.core.holds_lease(now) {
+                        self.fault(format!(
+                            "its heartbeat timeout expired; the slowest vouch took {} ms",
+                            self.slowest_vouch_ms
+                        ));
+                    }
                     self.ends.retain(|(_, ends)| *ends != key);
                     let message = stop.reason;
                     self.core.observe(key, Phase::Exited { code: TERMINATED, message });
