@@ -167,30 +167,34 @@ fn places(view: &Cluster) -> Vec<(NodeId, Vec<u32>)> {
 }
 
 #[cfg(test)]
-mod tests {
+pub(super) mod tests {
     use rowen_api::v1;
     use rowen_state::{Command, Entry, Timing, Vouching, WitnessChange};
 
     use super::*;
     use crate::convert;
 
-    fn apply(cluster: &mut Cluster, command: Command) {
+    pub(crate) fn apply(cluster: &mut Cluster, command: Command) {
         let entry = Entry { at_ms: 1, principal: "test".into(), request: None, command };
         cluster.apply(cluster.applied() + 1, &entry).answer.unwrap().unwrap();
     }
 
-    fn connected(drawing: &str) -> (Cluster, Ring) {
-        let (mut cluster, mut ring) = (Cluster::newest(), Ring::default());
-        apply(&mut cluster, Command::SetFabric(rowen_topology::drawing::parse(drawing).unwrap()));
+    pub(crate) fn boot(cluster: &mut Cluster, node: NodeId, boot_id: &str) {
         let hello = v1::Hello {
-            boot_id: "boot".into(),
+            boot_id: boot_id.into(),
             addr: "host".into(),
             witness_key: vec![1; 32],
             witness_port: 1,
             ..Default::default()
         };
+        apply(cluster, Command::NodeUp(convert::node_report(node, &hello).unwrap()));
+    }
+
+    pub(crate) fn connected(drawing: &str) -> (Cluster, Ring) {
+        let (mut cluster, mut ring) = (Cluster::newest(), Ring::default());
+        apply(&mut cluster, Command::SetFabric(rowen_topology::drawing::parse(drawing).unwrap()));
         for id in 1..=cluster.nodes().len() as u32 {
-            apply(&mut cluster, Command::NodeUp(convert::node_report(NodeId(id), &hello).unwrap()));
+            boot(&mut cluster, NodeId(id), "boot");
         }
         ring.follow(&cluster);
         (cluster, ring)

@@ -3,10 +3,10 @@
 //! The leader visits a fixed number of nodes per beat, so the cost does not depend on the size of the cluster or on how
 //! many nodes change at once. This module never decides that a node is unreachable.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use rowen_state::{
-    Cluster, Command, Feature, Liveness, Node, NodeId, SiteRules, Vouching, WitnessChange,
+    Cluster, Command, Feature, Liveness, Node, NodeId, SiteRules, Table, Vouching, WitnessChange,
 };
 
 use super::{leading::Leading, liveness::Contact, witness_choice::Ring};
@@ -14,12 +14,18 @@ use crate::lock;
 
 /// At ten beats per second, a round over 16,384 nodes takes 6.4 s.
 const NODES_PER_BEAT: usize = 256;
+/// The number of nodes without a set that a beat visits out of turn.
+const URGENT_PER_BEAT: usize = 64;
 
 /// The position of the leader's round over all nodes.
 #[derive(Debug, Default)]
 pub(crate) struct Round {
     /// The nodes that this round has not visited yet.
     left: Vec<NodeId>,
+    /// The nodes that have joined or rebooted, and may already run tasks that no witness protects.
+    urgent: BTreeSet<NodeId>,
+    /// The rows from which `urgent` was last updated.
+    followed: Option<Table<NodeId, Node>>,
     ring: Ring,
     /// Whether witnesses are turned on, whether they are local, and the heartbeat timeout.
     settings: (bool, bool, Option<u64>),
@@ -51,7 +57,7 @@ impl Round {
                 self.settled.clear();
             }
         }
-        let ids = self.left.split_off(self.left.len().saturating_sub(NODES_PER_BEAT));
+        let ids = self.next_nodes(view);
         let mut changes = Vec::new();
         for node in ids.into_iter().filter_map(|id| view.nodes().get(id)) {
             if node.liveness != Liveness::Up {
@@ -70,6 +76,26 @@ impl Round {
             changes.extend(self.change(view, &contact, node, now_ms).map(|one| (node.id, one)));
         }
         (!changes.is_empty()).then_some(Command::Vouching(Vouching::Update(changes)))
+    }
+
+    /// A first set takes one visit to assign and another to send, so it must not wait for the round.
+    fn next_nodes(&mut self, view: &Cluster) -> BTreeSet<NodeId> {
+        let changed = match self.followed.replace(view.nodes().clone()) {
+            Some(earlier) => view.nodes().changed_since(&earlier),
+            None => view.nodes().iter().map(|(id, _)| id).collect(),
+        };
+        let lacks_set = |node: &Node| {
+            let of = &node.witnessing;
+            node.liveness == Liveness::Up && of.own.is_some() && of.saved.index == 0
+        };
+        for id in changed {
+            match view.nodes().get(id).is_some_and(lacks_set) {
+                true => self.urgent.insert(id),
+                false => self.urgent.remove(&id),
+            };
+        }
+        let in_turn = self.left.split_off(self.left.len().saturating_sub(NODES_PER_BEAT));
+        self.urgent.iter().copied().take(URGENT_PER_BEAT).chain(in_turn).collect()
     }
 
     fn change(
@@ -120,5 +146,32 @@ impl Round {
             return None;
         }
         Some(WitnessChange::Assign(chosen.map(|all| all.iter().map(|one| one.node).collect())))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use rowen_state::Timing;
+
+    use super::*;
+    use crate::leader::witness_choice::tests::{apply, boot, connected};
+
+    #[test]
+    fn a_rebooted_node_is_visited_on_every_beat_until_it_has_a_set() {
+        let (mut cluster, _) = connected("block a: n[1-3] x1");
+        let timing =
+            Timing { node_lease_ms: 10_000, heartbeat_ms: 1_000, kill_ms: 2_000, drift_ppm: 1_000 };
+        apply(&mut cluster, Command::SetTiming { timing, granted: Some(timing) });
+        let (mut round, node) = (Round::default(), NodeId(2));
+        let update = |change| Command::Vouching(Vouching::Update(vec![(node, change)]));
+        for boot_id in ["second", "third"] {
+            boot(&mut cluster, node, boot_id);
+            assert!(round.next_nodes(&cluster).contains(&node));
+            apply(&mut cluster, update(WitnessChange::Assign(Some(vec![NodeId(1)]))));
+            assert!((0..2).all(|_| round.next_nodes(&cluster).contains(&node)));
+            let index = cluster.applied();
+            apply(&mut cluster, update(WitnessChange::Confirm(index)));
+            assert!(!round.next_nodes(&cluster).contains(&node));
+        }
     }
 }
