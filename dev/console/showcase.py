@@ -80,8 +80,8 @@ def pages(cluster: Cluster) -> dict[str, str]:
     """Returns a name and a path below /console/ for every page that the cluster's operator can open."""
     names = ("fleet", "health", "jobs", "submit", "queues", "timeline", "models", "market", "sign-in")
     added = "idle reservations prices earnings tokens playground batches requests prices/gpu prices/model".split()
-    added.append("health/rules")
-    forms = [f"new-{kind}" for kind in ("queue", "reservation", "check", "buyer", "token", "key")]
+    added += ["health/rules", "usage", "activity"]
+    forms = [f"new-{kind}" for kind in ("queue", "reservation", "check", "buyer", "token", "join-token", "key")]
     paths = {name.replace("/", "-"): name for name in (*names, *added)}
     paths |= {"overview": "", "quote": "quote?gpus=8", "jobs-no-match": "jobs?q=missing", "not-found": "jobs/999"}
     if not cluster.client().jobs():
@@ -100,6 +100,8 @@ def pages(cluster: Cluster) -> dict[str, str]:
         "job-failed": f"jobs/{ids['tokenize']}",
         "job-array": f"jobs/{ids['sweep']}",
         "job-search": f"jobs/{ids['pretrain-70b']}/search?q=step+1200",
+        "job-edit": f"jobs/{ids['pretrain-70b']}/edit",
+        "job-copy": f"jobs/{ids['tokenize']}/copy",
         "job-terminal": f"jobs/{ids['notebook']}/terminal",
         "idle": "idle?for=1s",
         "team": "team/acme",

@@ -111,7 +111,7 @@ pub use jobs::job_control::{
     Control, HeldBy, JobChange, MAX_COMMENT_BYTES, MAX_PARENTS, NewDependencies, NewLimit,
     ReplicaRange, Settings, Signal, Signals, Warning, nice_penalty,
 };
-pub use jobs::mail::{MAIL_USER, Mail, MailEvent, MailTypes, is_recipient_list};
+pub use jobs::mail::{MAIL_ONLY, MAIL_USER, Mail, MailEvent, MailTypes, is_recipient_list};
 pub use jobs::progress::{Hang, HangStage, ProgressDeadline};
 pub use jobs::retry::{Blame, Retry};
 pub use jobs::shape::{Group, LabelRule, LabelTest, NodeFilter, Packing, Shape, Spread, Within};

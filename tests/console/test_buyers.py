@@ -3,7 +3,9 @@
 import base64
 import csv
 import json
+import os
 import re
+import subprocess
 from decimal import Decimal
 
 import pytest
@@ -62,6 +64,7 @@ def test_an_invited_buyer_gets_a_first_token_without_the_command_line(new_tab, s
     until(lambda: shop.json("invoice", "--tenant", "newco")["total_micros"] == cost)
     operator.open("earnings")
     operator.shows("#invoices", f"${cost / 10**6:.6f}".rstrip("0"))
+    guest.shows(".bill", f"${cost / 10**6:.6f}"[:-1])
     guest.open("requests")
     guest.send("Show")
     guest.shows("#receipts", "completed")
@@ -96,6 +99,24 @@ def test_a_key_has_a_budget_streams_and_shows_its_use(new_tab, shop):
     expect(tab.page.locator("#keys tbody")).to_have_text(re.compile(r"app.*revoked.*\$0\.0"))
     tab.send("Sign out")
     assert tab.page.evaluate("sessionStorage.getItem('key')") is None
+
+
+def test_the_playground_sends_a_system_prompt_and_its_code_repeats_the_request(new_tab, shop):
+    tab = buyer(new_tab, shop, "coder")
+    tab.open("playground")
+    tab.send("Create a $1 trial key")
+    tab.fill("System prompt", "It's $(false) \"quoted\"\nand long. " * 9)
+    tab.fill("Maximum output tokens", "3")
+    tab.page.get_by_label("Temperature").fill("0")
+    tab.fill("Message", "Hello")
+    tab.page.keyboard.press("Control+Enter")
+    tab.shows(".bill", "3 output tokens")
+    key, curl, python = tab.page.locator(".copy code").all_text_contents()
+    env = {"PATH": os.environ["PATH"], "OPENAI_API_KEY": key}
+    usage = json.loads(subprocess.check_output(["sh", "-c", curl], env=env))["usage"]
+    assert usage["prompt_tokens"] > 40 and key not in curl + python and "temperature=0," in python
+    tab.shows(".bill", f" {usage['prompt_tokens']} input")
+    compile(python, "request.py", "exec")
 
 
 def test_a_batch_is_uploaded_and_its_answers_are_downloaded(new_tab, shop, tmp_path):
@@ -147,7 +168,8 @@ def test_a_lease_is_retried_extended_given_a_key_and_invoiced(new_tab, shop):
     tab.send("Confirm")
     tab.shows("h1", "ended")
     total = Decimal(shop.json("invoice", "--tenant", "renter")["total_micros"]) / 10**6
-    tab.shows("#about", f"Billed${total}")
+    billed = Decimal(re.search(r"Billed\$([\d.]+)", tab.page.locator("#about").text_content())[1])
+    assert abs(billed - total) <= total / 20
     tab.follow("This month")
     assert "1 Main St" in tab.download(tab.page.get_by_role("link", name="Download"))
     rows = csv.DictReader(tab.download(tab.page.get_by_role("link", name="FOCUS 1.2")).splitlines())

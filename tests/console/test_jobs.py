@@ -29,11 +29,10 @@ def test_a_job_is_previewed_submitted_followed_and_canceled(tab, dev, tmp_path):
     tab.shows("h1", "running")
 
     (job,) = dev.client().jobs()
-    tab.confirms = False
-    tab.press("Cancel")
+    tab.send("Cancel")
+    tab.shows("#preview", re.compile("1 job of .* lost.*GPU-hours"))
     assert state(dev, job["id"]) == "running"
-    tab.confirms = True
-    tab.press("Cancel")
+    tab.send("Confirm")
     tab.shows("h1", "cancelled")
     assert state(dev, job["id"]) == "cancelled"
 
@@ -72,14 +71,49 @@ def test_a_selection_survives_updates_and_is_canceled_in_bulk(tab, dev):
     jobs.append(submit(dev, "bulk-late", "--hold", state="queued"))
     other = submit(dev, "other", "--hold", state="queued")
     tab.shows("#jobs", "bulk-late")
-    with tab.page.expect_navigation():
-        tab.press("Cancel")
+    tab.send("Cancel")
+    tab.send("Confirm")
+    tab.shows("h1", "Canceled 2 jobs")
+    tab.follow("Back")
     assert [state(dev, job) for job in jobs] == ["cancelled", "cancelled", "queued", "queued"]
 
     tab.page.get_by_label("Select all").check()
-    with tab.page.expect_navigation():
-        tab.press("Cancel")
+    tab.send("Cancel")
+    tab.send("Confirm")
+    tab.shows("h1", "Canceled 2 jobs")
+    tab.follow("Back")
     assert [job["id"] for job in dev.client().jobs()] == [other]
+
+
+def test_a_sweep_is_canceled_on_all_pages_but_a_later_job_is_not(tab, dev):
+    client, spec = dev.client(), {"name": "Sweep", "hold": True, "command": "true"}
+    for _ in range(63):
+        client.submit(spec)
+    other = client.submit({**spec, "name": "other"})
+    tab.open("jobs?q=sWEEP")
+    tab.shows("#count", "63")
+    tab.page.get_by_label("Select all pages").check()
+    tab.send("Cancel")
+    tab.shows("h1", f"Cancel 63 jobs of {client.whoami()['user']}?")
+    assert tab.audit() == []
+    late = client.submit(spec)
+    tab.send("Confirm")
+    tab.shows("h1", "Canceled 63 jobs")
+    assert [job["id"] for job in client.jobs()] == [other["id"], late["id"]]
+
+
+def test_a_pod_leads_to_its_job(tab, dev):
+    jobs = [submit(dev, name, "--hold", state="queued") for name in ("ml.bert", "ml.bert-large", "web.bert-large")]
+    for pod, found in {
+        "ml/bert-large-worker-0-x7k2p": [1],
+        "bert-large-worker-0-x7k2p": [2, 1],
+        "pod/bert-0": [0],
+        "ml/bert": [0],
+        "other/bert-0": [],
+    }.items():
+        tab.open("jobs")
+        tab.send("Filter", {"Name, ID or pod": pod})
+        expect(tab.page.locator("#jobs td a")).to_have_text([re.compile(f"^{jobs[at]} ") for at in found])
 
 
 def test_a_failed_array_task_is_listed_and_shows_its_traceback(tab, dev):
@@ -100,7 +134,8 @@ def test_each_attempt_has_its_own_log(tab, dev, tmp_path):
     tab.open(f"jobs/{job}")
     log = tab.page.locator("#log")
     expect(log).to_have_text("run 1")
-    tab.press("Requeue")
+    tab.send("Requeue")
+    tab.send("Confirm")
     expect(log).to_have_text("run 2")
     for name, text in (("Attempt 1", "run 1"), ("Latest", "run 2")):
         tab.page.get_by_role("link", name=name).click()
@@ -113,7 +148,10 @@ def test_a_node_is_drained_after_a_preview(tab, dev):
     (node,) = dev.json("job", "show", job)["nodes"]
     tab.open(f"nodes/{node}")
     tab.page.get_by_role("link", name="Drain…").click()
-    tab.shows("table", f"{job} moves")
+    tab.shows("table", re.compile(f"{job} moves.*restarts on other nodes"))
+    impact = re.compile(f"1 job of {dev.json('whoami')['user']}. Work that is lost.*GPU-hours")
+    tab.shows("#impact", impact)
+    assert impact.search(dev.run("node", "drain", node, "--dry-run"))
     assert dev.json("node", "show", node)["duty"] == "in service"
 
     tab.fill("Reason", "Replace a fan")

@@ -97,11 +97,12 @@ def test_key_names_cannot_contain_markup(tab, dev):
 
 
 @pytest.mark.parametrize(
-    ("path", "fields"), [("jobs", "q user queue tenant"), ("quote", "model start"), ("sign-in", "next code")]
+    ("path", "fields"),
+    [("jobs", "q user queue tenant"), ("quote", "model start"), ("sign-in", "next code"), ("usage", "by user"), ("activity", "q")],
 )
 def test_search_terms_and_other_parameters(tab, path, fields):
     tab.open(f"{path}?" + "&".join(f"{field}={quote_plus(MARKUP)}" for field in fields.split()))
-    assert tab.page.locator(f"[name={fields.split()[-1]}]").input_value() == MARKUP
+    assert tab.page.locator(f"[name={fields.split()[-1]}]").first.input_value() == MARKUP
     stays_text(tab)
 
 

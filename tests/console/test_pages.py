@@ -1,5 +1,7 @@
 """Every page is accessible in both themes, and fits on a phone."""
 
+import re
+
 import showcase
 from playwright.sync_api import expect
 
@@ -22,6 +24,25 @@ def test_the_pages_of_an_empty_cluster(new_tab, tmp_path):
 
 def test_the_pages_of_a_busy_cluster(new_tab, busy):
     assert audit_all(new_tab(busy), busy) == {}
+
+
+def test_a_buyer_sees_no_internal_terms(new_tab, busy):
+    terms = re.compile(r"(?i)\dx(?:block|pod|site|nvlink|node)|@leased|filler|tenant|gang|index \d|\d ms\b|GPU-[sh]\b|rowen [a-z]+ ")
+    tab = new_tab(busy)
+    tab.sign_in(busy.run("token", "create", "reader", "--role", "buyer", "--tenant", "acme"))
+    tab.open("leases/1")
+    tab.follow("Run a job on your nodes")
+    tab.send("Submit", {"Command": "true"})
+    tab.shows("h1", "completed")
+    found, pending = {}, ["/console/market"]
+    while pending:
+        link = pending.pop()
+        if (path := link.split("?")[0]) not in found and not path.endswith(("/file", "/log")):
+            assert tab.open(link.removeprefix("/console/")) == 200, link
+            found[path] = [line for line in tab.page.locator("main").inner_text().splitlines() if terms.search(line)]
+            pending += tab.page.locator("a[href^='/console/']").evaluate_all("all => all.map(a => a.getAttribute('href'))")
+    assert len(found) > 20
+    assert {path: lines for path, lines in found.items() if lines} == {}
 
 
 def test_the_audit_finds_planted_faults(new_tab, busy):

@@ -15,19 +15,21 @@ ROLES = ("viewer", "submitter", "auditor", "billing", "buyer", "operator", "admi
 # The roles besides operators, written independently of the console's table. `<` marks a page, `>` an action, and a
 # path without a mark is a form, which is both. A buyer's `admin` may also do everything that `buyer` may.
 POLICY = {
-    "viewer submitter auditor billing buyer": "< <timeline <models",
+    "viewer submitter auditor billing buyer": "< <timeline <models <usage <usage/file",
     "viewer submitter auditor billing": "<runbooks/* <queues <reservations",
-    "viewer submitter auditor": "<fleet <health <nodes/* <nodes/*/drain <fillers/*",
+    "viewer submitter auditor": "<fleet <health <nodes <nodes/* <nodes/*/drain <fillers/*",
     "viewer submitter auditor buyer": "<jobs <jobs/* <jobs/*/log <jobs/*/search <idle",
-    "submitter buyer": "submit >jobs >jobs/*/again jobs/*/terminal",
+    "submitter buyer": "submit >jobs >jobs/*/again jobs/*/terminal jobs/*/edit jobs/*/copy",
     "auditor billing buyer": "<market <prices <leases/* <invoice <invoice/file <buyers/* <model <keys/* <batches <team <team/*",
     "admin": "team/*/invite team/*/*/role team/*/*/remove team/*/*/rotate",
     "auditor billing": "<earnings",
+    "auditor": "<activity",
     "buyer": """<quote >leases leases/*/end leases/*/extend leases/*/keys new-key >keys keys/*/edit keys/*/revoke
         playground >playground/key >batches >batches/file >batches/*/cancel team/*/privacy requests""",
     "": """new-queue queues/*/edit queues/*/remove new-reservation reservations/*/cancel new-check checks/*/edit
         checks/*/remove health/rules health/reset prices/gpu prices/model new-buyer buyers/*/edit buyers/*/adjust
-        >buyers/*/invite <tokens new-token tokens/*/revoke fillers/*/scale >nodes/*/* >keys/*/confirm market/open""",
+        >buyers/*/invite <tokens new-token tokens/*/revoke fillers/*/scale >nodes/*/* >keys/*/confirm market/open
+        new-join-token""",
 }
 RULES = [(rule, roles.split()) for roles, rules in POLICY.items() for rule in rules.split()]
 
@@ -95,9 +97,10 @@ def test_signing_out_ends_the_terminal_of_that_browser_only(ask, replicated):
 
 
 def test_only_the_owner_sees_a_jobs_buttons_and_uses_its_terminal(ask, replicated):
-    page = ask("submitter", "POST", "submit", "action=submit&command=sleep+1d").headers["Location"][len("/console/") :]
+    page = ask("submitter", "POST", "submit", "action=submit&command=sleep+1d&env=A=hunter2").headers["Location"]
+    page = page.removeprefix("/console/")
     until(lambda: b">Terminal<" in ask("submitter", "GET", page).read())
-    assert not re.search(b">(Terminal|Cancel|Requeue)<", ask("other", "GET", page).read())
+    assert not re.search(b">(Terminal|Cancel|Requeue|Edit|Copy)<|hunter2", ask("other", "GET", page).read())
     for role, status in (("other", 403), ("viewer", 403), ("buyer", 404)):
         assert [ask(role, method, f"{page}/terminal").status for method in ("GET", "POST")] == [status] * 2, role
 
@@ -110,3 +113,6 @@ def test_only_the_owner_sees_a_jobs_buttons_and_uses_its_terminal(ask, replicate
     replicated.run("cancel", page.removeprefix("jobs/"))
     until(lambda: b">Run again<" in ask("submitter", "GET", page).read())
     assert b">Run again<" not in ask("other", "GET", page).read()
+    assert [role for role in (*ROLES, "other") if b"hunter2" in ask(role, "GET", page).read()] == ["submitter"]
+    for role, status in (("other", 403), ("operator", 403), ("buyer", 404)):
+        assert [ask(role, method, f"{page}/copy").status for method in ("GET", "POST")] == [status] * 2, role

@@ -60,7 +60,7 @@ pub(crate) fn review_local(
 ) -> anyhow::Result<()> {
     let Some(reviewer) = reviewer(guard, out) else { return Ok(()) };
     let effect =
-        |message| DryRunEffect { kind: "cluster".to_owned(), name: String::new(), message };
+        |message| DryRunEffect { kind: "cluster".to_owned(), message, ..Default::default() };
     let effects = check()?.into_iter().map(effect).collect();
     reviewer(&[], Ok(DryRunResponse { effects, ..DryRunResponse::default() }))
 }
@@ -144,7 +144,9 @@ fn is_unavailable(error: &CallError) -> bool {
 fn lines(result: &DryRunResponse, most: usize) -> impl Iterator<Item = String> {
     let more = result.effects.len().saturating_sub(most) as u64 + result.omitted;
     let listed = result.effects.iter().take(most).map(|effect| format!("  {}", effect.message));
-    listed.chain((more > 0).then(|| format!("  and {more} more")))
+    listed
+        .chain((more > 0).then(|| format!("  and {more} more")))
+        .chain(rowen_views::impact(result))
 }
 
 #[cfg(test)]

@@ -276,7 +276,7 @@ impl<'a> Record<'a> {
     }
 
     pub(crate) fn command(&self) -> Option<&'a str> {
-        let program = self.spec.command.first().filter(|_| self.spec.slurm.is_empty());
+        let program = self.spec.command.first().filter(|_| !rowen_spec::is_slurm_job(self.spec));
         self.attribute("command").or(program.map(String::as_str))
     }
 

@@ -38,6 +38,7 @@ pub use self::{
     table::Program,
 };
 use super::{Problem, syntax::FENCE};
+pub use mail::{is_slurm_job, request_mail};
 
 /// The largest script.
 const MAX_BYTES: u64 = 1 << 20;

@@ -9,7 +9,8 @@ use serde::Serialize;
 
 use crate::{JobGoodputView, JobSpecView, ReasonView, StepView, some, some_text};
 
-const JOB_STATES: [&str; 8] =
+/// The states of a job.
+pub const JOB_STATES: [&str; 8] =
     ["queued", "holding", "starting", "running", "stopping", "completed", "failed", "cancelled"];
 
 /// A list of jobs.
@@ -130,7 +131,7 @@ impl JobView {
             replicas: job.replicas.clone(),
             replica_of: job.replica_of.clone(),
             label: job.label(),
-            spec,
+            spec: JobSpecView { origin: job_origin(job), ..spec },
             attempt: job.attempt,
             failures: job.failures,
             nodes: job.tasks.iter().map(|task| task.node.clone()).collect(),
@@ -324,6 +325,11 @@ impl SubmittedView {
             reason: job.and_then(|job| some_text(&job.reason)),
         }
     }
+}
+
+/// The `origin` of a job's spec. The time distinguishes the jobs that have the same ID in other clusters or tenants.
+pub fn job_origin(job: &Job) -> String {
+    format!("{}@{}", job.label(), job.submitted_ms)
 }
 
 /// The name of a job state, as it appears in JSON and in tables.

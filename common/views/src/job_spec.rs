@@ -94,6 +94,9 @@ pub struct JobSpecView {
     /// The lifecycle settings. Their keys are omitted if all of them have the default value.
     #[serde(flatten)]
     pub control: Option<ControlView>,
+    /// Identifies the job. If you submit this spec, the values that it does not show come from that job. Omitted in plans.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub origin: String,
 }
 
 impl JobSpecView {
@@ -204,6 +207,7 @@ impl JobSpecView {
             }),
             shape: ShapeView::new(spec),
             control: ControlView::new(spec),
+            origin: String::new(),
         }
     }
 }
@@ -259,11 +263,40 @@ pub struct RoleView {
     pub env: BTreeMap<String, String>,
     /// The container image. Null if the job's image applies.
     pub container: Option<String>,
+    /// The queue whose nodes the role uses. Omitted for the job's queue.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub pool: String,
+    /// The nodes that the role may use, as a host list. Omitted if there is no restriction.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub only_nodes: String,
+    /// The nodes that the role must not use, as a host list. Omitted if there are none.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub exclude_nodes: String,
+    /// The readiness probe. Null if there is none.
+    pub readiness: Option<RoleProbeView>,
+}
+
+/// The readiness probe of a role.
+#[derive(Debug, Serialize, JsonSchema)]
+pub struct RoleProbeView {
+    /// The path of an HTTP GET request.
+    pub http: Option<String>,
+    /// Whether the probe only opens a TCP connection.
+    pub tcp: bool,
+    /// A command to run instead of a network probe.
+    pub exec: Vec<String>,
+    /// The port to probe. Null for the port in `ROWEN_PORT`.
+    pub port: Option<u64>,
+    /// The interval between probes. Null for the default.
+    pub period_ms: Option<u64>,
+    /// How long a replica may run without passing the probe. Null if there is no limit.
+    pub timeout_ms: Option<u64>,
 }
 
 impl RoleView {
     fn new(role: &RoleSpec) -> RoleView {
         let replica = JobSpecView::new(role.replica.as_ref().unwrap_or(&JobSpec::default()));
+        let control = replica.control.unwrap_or_default();
         RoleView {
             name: role.name.clone(),
             min_replicas: role.min_replicas,
@@ -281,6 +314,17 @@ impl RoleView {
             command: replica.command,
             env: replica.env,
             container: replica.container,
+            pool: role.pool.clone(),
+            only_nodes: control.only_nodes.unwrap_or_default(),
+            exclude_nodes: control.exclude_nodes.unwrap_or_default(),
+            readiness: role.readiness.as_ref().map(|probe| RoleProbeView {
+                http: some_text(&probe.http_path),
+                tcp: probe.http_path.is_empty() && probe.exec.is_empty(),
+                exec: probe.exec.clone(),
+                port: some(probe.port.into()),
+                period_ms: some(probe.period_ms),
+                timeout_ms: some(probe.timeout_ms),
+            }),
         }
     }
 }

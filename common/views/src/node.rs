@@ -34,7 +34,7 @@ pub struct NodeView {
     pub rack: Option<String>,
     /// The block that contains the node. A block is a set of nodes that share the same leaf switches.
     pub block: Option<String>,
-    /// One of `unknown`, `up`, `silent` (unreachable) or `down`.
+    /// One of `absent`, `unknown`, `up`, `silent` (unreachable) or `down`.
     pub state: String,
     /// One of `in service`, `cordoned`, `draining` or `drained`.
     pub duty: String,
@@ -125,7 +125,7 @@ impl NodeView {
 pub struct GpuView {
     /// The GPU's index on the node.
     pub ordinal: u32,
-    /// One of `idle`, `allocated`, `draining`, `held` or `down`.
+    /// One of `idle`, `allocated`, `draining`, `held`, `absent` or `down`.
     pub state: String,
     /// The workload that has the whole GPU.
     pub owner: Option<OwnerView>,

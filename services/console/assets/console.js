@@ -6,6 +6,7 @@ const MAX_LOG_LINES = 5000;
 const MAX_LINE_LENGTH = 65536;
 const RECONNECT_MS = 1000;
 const RESUBMIT_MS = 20000;
+const HIDDEN_POLL_MS = 15000;
 
 /** Reads the chosen theme, after storing a new one. A browser can block storage. @param {string} [theme] */
 function storedTheme(theme) {
@@ -28,7 +29,7 @@ function localizeTimes(root) {
   for (const time of root.querySelectorAll("time")) {
     const timeStyle = time.classList.contains("exact") ? "medium" : "short";
     time.title = time.dateTime;
-    time.textContent = new Date(time.dateTime).toLocaleString(undefined, { dateStyle: "medium", timeStyle });
+    time.textContent = new Date(time.dateTime).toLocaleString(undefined, time.classList.contains("clock") ? { timeStyle, hourCycle: "h23" } : { dateStyle: "medium", timeStyle });
   }
 }
 
@@ -40,13 +41,13 @@ function identity(control) {
 /** Replaces an element, and keeps its selected rows, scroll positions and focus. @param {Element} old @param {Element} fresh */
 function replace(old, fresh) {
   const checked = new Set([...old.querySelectorAll(":checked")].map(identity));
-  const scrolled = [...old.querySelectorAll(".scroll")].map((area) => area.scrollLeft);
+  const scrolled = [...old.querySelectorAll(".scroll")].map((area) => ({ left: area.scrollLeft, top: area.scrollTop }));
   const active = document.activeElement;
   const focused = active && old.contains(active) ? identity(active) : null;
   old.replaceWith(fresh);
   localizeTimes(fresh);
   for (const box of fresh.querySelectorAll("input")) box.checked = !box.disabled && checked.has(identity(box));
-  fresh.querySelectorAll(".scroll").forEach((area, position) => (area.scrollLeft = scrolled[position] ?? 0));
+  fresh.querySelectorAll(".scroll").forEach((area, position) => area.scrollTo(scrolled[position]));
   const control = [...fresh.querySelectorAll("a, button, input, [tabindex]")].find((one) => identity(one) === focused);
   if (control instanceof HTMLElement || control instanceof SVGElement) control.focus({ preventScroll: true });
 }
@@ -54,6 +55,7 @@ function replace(old, fresh) {
 /** @param {string} html */
 function update(html) {
   const page = new DOMParser().parseFromString(html, "text/html");
+  notifyOfEnd(page);
   for (const fresh of page.querySelectorAll("[data-live]")) {
     const old = document.getElementById(fresh.id);
     const selection = getSelection();
@@ -124,7 +126,7 @@ function syncSelection() {
   if (!(all instanceof HTMLInputElement) || !all.form) return;
   const selected = all.form.querySelectorAll("[name=job]:checked").length;
   all.checked = selected > 0 && selected === all.form.querySelectorAll("[name=job]:enabled").length;
-  for (const button of all.form.querySelectorAll("button")) button.disabled = selected === 0;
+  for (const button of all.form.querySelectorAll("button")) button.disabled = selected === 0 && !all.form.querySelector("[name=all]:checked");
 }
 
 /** Holds one event stream while the tab is visible. Browsers allow only six HTTP/1 connections to a host. @param {string} url */
@@ -165,6 +167,53 @@ function follow(url) {
   connect();
 }
 
+/** @param {HTMLInputElement} box */
+async function allowNotifications(box) {
+  if ((await globalThis.Notification?.requestPermission()) === "granted") return;
+  box.nextElementSibling?.replaceChildren("The browser blocks notifications, so only the tab's title will change");
+}
+
+/** @param {Document} page */
+function notifyOfEnd(page) {
+  const [box, title] = [document.getElementById("notify"), page.querySelector("[data-ended] h1")?.textContent];
+  if (!title || !(box instanceof HTMLInputElement)) return;
+  box.parentElement?.remove();
+  document.title = title;
+  try {
+    if (box.checked) new Notification(title, { body: page.getElementById("reason")?.textContent ?? "" });
+  } catch {} // Browsers on phones have no such constructor.
+}
+
+// A hidden tab has no event stream. After a failure, the next request tries again.
+setInterval(() => {
+  if (document.hidden && document.querySelector("#notify:checked")) fetch(location.href).then((page) => page.text()).then(update, () => {});
+}, HIDDEN_POLL_MS);
+
+const tooltip = Object.assign(document.createElement("div"), { id: "tooltip", role: "status" });
+let shownReading = Infinity;
+
+/** Shows the values of a chart at the pointer, or steps through them with the arrow keys. @param {Event} event */
+function showReading(event) {
+  const chart = event.target instanceof Element && event.target.closest("[data-readings]");
+  /** A position from 0 to 1,000, its time and its values. @type {[number, number, string][]} */
+  const readings = JSON.parse((chart && chart.getAttribute("data-readings")) || "[]");
+  const step = event instanceof KeyboardEvent ? { ArrowLeft: -1, ArrowRight: 1 }[event.key] : 0;
+  if (!chart || !readings.length || step === undefined) return tooltip.remove();
+  readings.sort((one, other) => one[0] - other[0]);
+  const area = chart.getBoundingClientRect();
+  const places = readings.map(([x]) => area.left + (x * area.width) / 1000);
+  if (event instanceof PointerEvent) {
+    const distances = places.map((x) => Math.abs(x - event.clientX));
+    shownReading = distances.indexOf(Math.min(...distances));
+  }
+  shownReading = Math.max(0, Math.min(readings.length - 1, shownReading + step));
+  const [, time, text] = readings[shownReading];
+  document.body.appendChild(tooltip).textContent = (time ? `${new Date(time).toLocaleString()}\n` : "") + text;
+  tooltip.style.left = `${Math.min(places[shownReading], document.body.clientWidth - tooltip.offsetWidth)}px`;
+  tooltip.style.top = `${scrollY + area.top}px`;
+}
+for (const name of ["pointermove", "pointerdown", "keydown"]) document.addEventListener(name, showReading);
+
 function toggleTheme() {
   const { dataset } = document.documentElement;
   const isDark = dataset.theme ? dataset.theme === "dark" : matchMedia("(prefers-color-scheme: dark)").matches;
@@ -174,14 +223,11 @@ function toggleTheme() {
 document.addEventListener("click", async (event) => {
   const control = event.target;
   if (!(control instanceof HTMLElement)) return;
-  if (control.dataset.confirm) {
-    const selected = control.closest("form")?.querySelectorAll(":checked[data-warning]") ?? [];
-    const warnings = [...selected].map((box) => box.getAttribute("data-warning"));
-    if (!confirm([control.dataset.confirm, ...warnings].join("\n"))) event.preventDefault();
-  }
+  if (control.dataset.confirm && !confirm(control.dataset.confirm)) event.preventDefault();
+  if (control instanceof HTMLInputElement && control.id === "notify" && control.checked) allowNotifications(control);
   if (control.id === "theme") toggleTheme();
   if (control instanceof HTMLInputElement && "selectAll" in control.dataset) {
-    for (const box of control.form?.querySelectorAll("input") ?? []) box.checked = !box.disabled && control.checked;
+    for (const box of control.form?.querySelectorAll("input") ?? []) box.checked = !box.disabled && box.name !== "all" && control.checked;
   }
   syncSelection();
   if ("copy" in control.dataset) {

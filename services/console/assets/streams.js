@@ -33,6 +33,11 @@ async function readLines(response, handle) {
   }
 }
 
+/** @param {HTMLFormElement} form */
+function fieldsOf(form) {
+  return Object.fromEntries([...new FormData(form)].map(([name, value]) => [name, String(value)]));
+}
+
 /** Runs `work` instead of sending a form, once at a time.
  * @param {HTMLFormElement} form @param {(fields: Record<string, string>) => Promise<void>} work */
 function onSubmit(form, work) {
@@ -40,9 +45,9 @@ function onSubmit(form, work) {
   button.disabled = false;
   form.addEventListener("submit", async (event) => {
     event.preventDefault();
+    if (button.disabled) return;
     button.disabled = true;
-    const fields = Object.fromEntries([...new FormData(form)].map(([name, value]) => [name, String(value)]));
-    await work(fields).catch((error) => setStatus(error.name === "AbortError" ? "Stopped." : error.message));
+    await work(fieldsOf(form)).catch((error) => setStatus(error.name === "AbortError" ? "Stopped." : error.message));
     button.disabled = false;
   });
 }
@@ -183,25 +188,54 @@ function setUpTerminal(form) {
   });
 }
 
+/** The messages of the next request, or of the last one while no message is typed. @param {Record<string, string>} fields */
+function conversation(fields) {
+  const turns = [...document.querySelectorAll("#turns :is(.user, .assistant)")].map((turn) => ({ role: turn.className, content: turn.textContent }));
+  if (fields.prompt || !turns.length) turns.push({ role: "user", content: fields.prompt || "Hello" });
+  else turns.pop();
+  return fields.system.trim() ? [{ role: "system", content: fields.system }, ...turns] : turns;
+}
+
+/** The code reads the key from the environment, so that it can be shared. @param {HTMLFormElement} form */
+function showCode(form) {
+  const [fields, [curl, python]] = [fieldsOf(form), form.querySelectorAll("#code code")];
+  const max_tokens = Number(fields.max_tokens || form.max_tokens.placeholder);
+  const body = { model: fields.model, messages: conversation(fields), max_tokens, ...(fields.temperature && { temperature: Number(fields.temperature) }) };
+  const base = `${form.dataset.gateway ?? "https://GATEWAY"}/v1`;
+  /** @param {string} text */
+  const quote = (text) => `'${text.replaceAll("'", "'\\''")}'`;
+  const headers = `-H "Authorization: Bearer $OPENAI_API_KEY" -H 'Content-Type: application/json'`;
+  curl.textContent = `curl ${quote(`${base}/chat/completions`)} \\\n  ${headers} \\\n  -d ${quote(JSON.stringify(body))}`;
+  python.textContent = [
+    `from openai import OpenAI\n\nclient = OpenAI(base_url=${JSON.stringify(base)})  # Reads OPENAI_API_KEY.`,
+    "answer = client.chat.completions.create(",
+    ...Object.entries(body).map(([name, value]) => `    ${name}=${JSON.stringify(value)},`),
+    ")\nprint(answer.choices[0].message.content)",
+  ].join("\n");
+}
+
 /** @param {HTMLFormElement} form */
 function setUpPlayground(form) {
   const turns = /** @type {HTMLElement} */ (document.getElementById("turns"));
   const stop = /** @type {HTMLButtonElement} */ (document.getElementById("stop"));
-  const prompt = /** @type {HTMLTextAreaElement} */ (form.querySelector("textarea"));
+  const prompt = /** @type {HTMLTextAreaElement} */ (form.querySelector("[name=prompt]"));
   let abort = new AbortController();
   /** @param {string} className @param {string} textContent */
   const add = (className, textContent) => turns.appendChild(Object.assign(document.createElement("p"), { className, textContent }));
   // Reloading the page must not create another trial key.
   history.replaceState(null, "", form.action + location.search);
   stop.addEventListener("click", () => abort.abort());
-  document.getElementById("clear")?.addEventListener("click", () => (abort.abort(), turns.replaceChildren()));
+  document.getElementById("clear")?.addEventListener("click", () => (abort.abort(), turns.replaceChildren(), showCode(form)));
+  form.addEventListener("input", () => showCode(form));
+  showCode(form);
+  prompt.addEventListener("keydown", (event) => event.key === "Enter" && (event.ctrlKey || event.metaKey) && form.requestSubmit());
   /** @param {Record<string, string>} fields */
   const ask = async (fields) => {
-    const earlier = [...turns.querySelectorAll(".user, .assistant")].map((turn) => ({ role: turn.className, content: turn.textContent }));
-    const messages = JSON.stringify([...earlier, { role: "user", content: fields.prompt }]);
+    const [messages, began] = [JSON.stringify(conversation(fields)), performance.now()];
     setStatus("Waiting for the model…");
-    const response = await post(form.action, { ...fields, prompt: "", messages }, abort.signal);
+    const response = await post(form.action, { ...fields, prompt: "", system: "", messages }, abort.signal);
     const [, reasoning, answer] = [add("user", fields.prompt), add("muted", ""), add("assistant", "")];
+    const bill = add("bill muted", "");
     let [summary, note] = ["The answer was cut off.", ""];
     prompt.value = "";
     setStatus("Answering…");
@@ -214,7 +248,9 @@ function setUpPlayground(form) {
       answer.append(delta?.content ?? "");
       if (finish_reason === "length") note = " The answer reached the maximum.";
       if (usage) summary = `${usage.prompt_tokens} input and ${usage.completion_tokens} output tokens.`;
-    });
+      const cost = usage?.cost?.toLocaleString("en-US", { maximumSignificantDigits: 3 });
+      if (cost) bill.textContent = `$${cost} · ${((performance.now() - began) / 1000).toFixed(1)} s · ${summary}`;
+    }).finally(() => (bill.textContent ||= "The cost of this answer is on the Requests page."));
     setStatus(summary + note);
   };
   onSubmit(form, (fields) => {

@@ -24,7 +24,7 @@ pub(crate) struct Form {
     /// The page to return to.
     back: String,
     fields: Vec<Field>,
-    intro: &'static str,
+    intro: String,
     button: &'static str,
     has_preview: bool,
 }
@@ -38,6 +38,8 @@ pub(crate) enum Stop {
 pub(crate) struct Preview {
     /// Phrases that continue "This would".
     effects: Vec<String>,
+    /// The number of affected jobs, their users and their lost work.
+    impact: Option<String>,
     /// The value with which the form confirms these effects.
     fingerprint: String,
 }
@@ -57,7 +59,7 @@ impl Form {
             title: title.into(),
             back: url(back, &[]),
             fields,
-            intro: "",
+            intro: String::new(),
             button: "Save",
             has_preview: true,
         }
@@ -68,8 +70,8 @@ impl Form {
         Form { button, has_preview: false, ..self }
     }
 
-    pub(crate) fn intro(self, intro: &'static str) -> Form {
-        Form { intro, ..self }
+    pub(crate) fn intro(self, intro: impl Into<String>) -> Form {
+        Form { intro: intro.into(), ..self }
     }
 
     /// The new value of a field. It is empty if the user has not changed it, so that concurrent edits are kept.
@@ -152,8 +154,8 @@ impl Form {
             form.card.stack method="post" action=(url(&visit.segments(), &[])) autocomplete="off" {
                 (hidden("once", &visit.next_once(error)?))
                 (hidden("confirmed", &confirmed.unwrap_or_default()))
-                @if let Some(preview) = preview { (list(&preview.effects)) }
-                @if !self.intro.is_empty() { p.muted { (prose(self.intro)) } }
+                @if let Some(preview) = preview { (list(&preview.effects, preview.impact.as_deref())) }
+                @if !self.intro.is_empty() { p.muted { (prose(&self.intro)) } }
                 @if !self.fields.is_empty() { div.grid { @for field in &self.fields { (field.render(visit)) } } }
                 div.actions {
                     button.primary { @if preview.is_some() { "Confirm" } @else { (self.button) } }
@@ -179,9 +181,10 @@ impl Form {
     }
 }
 
-fn list(effects: &[String]) -> Markup {
+pub(crate) fn list(effects: &[String], impact: Option<&str>) -> Markup {
     html! {
         div #preview .notice role="status" {
+            @if let Some(impact) = impact { p { strong { (impact) } } }
             @if effects.is_empty() { "Nothing has changed yet. This would not stop or discard anything now." } @else {
                 "Nothing has changed yet. This would:"
                 ul {
@@ -195,7 +198,7 @@ fn list(effects: &[String]) -> Markup {
 
 /// Stops at a preview if the user has asked for one, or has not yet seen exactly these effects.
 pub(crate) fn confirm(visit: &Visit, effects: Vec<String>) -> Step<()> {
-    confirm_identified(visit, &effects.join("\n"), effects)
+    confirm_identified(visit, &effects.join("\n"), effects, None)
 }
 
 /// Like [`confirm`], but adds the effects that a dry run of `request` finds.
@@ -205,22 +208,27 @@ pub(crate) async fn review(visit: &Visit, request: Kind, mut effects: Vec<String
     if let Some(rejection) = result.rejections.first() {
         return Err(Status::new(rejection.code.into(), &rejection.message).into());
     }
-    let mut identity = effects.join("\n");
-    for v1::DryRunEffect { kind, name, message } in result.effects {
+    let (mut identity, impact) = (effects.join("\n"), rowen_views::impact(&result));
+    for v1::DryRunEffect { kind, name, message, .. } in result.effects {
         // The amounts in these messages change with time, so a confirmation of them would never be current.
         let has_amount = ["billing", "buyer"].contains(&&*kind);
         identity += &format!("\n{kind} {}", if has_amount { &name } else { &message });
         effects.push(message);
     }
-    confirm_identified(visit, &identity, effects)
+    confirm_identified(visit, &identity, effects, impact)
 }
 
-fn confirm_identified(visit: &Visit, identity: &str, effects: Vec<String>) -> Step<()> {
+fn confirm_identified(
+    visit: &Visit,
+    identity: &str,
+    effects: Vec<String>,
+    impact: Option<String>,
+) -> Step<()> {
     let fingerprint = hex::encode(&Sha256::digest(identity)[..8]);
     let is_confirmed = effects.is_empty() || visit.field("confirmed") == fingerprint;
     if is_confirmed && visit.field("preview").is_empty() {
         Ok(())
     } else {
-        Err(Stop::Preview(Preview { effects, fingerprint }))
+        Err(Stop::Preview(Preview { effects, impact, fingerprint }))
     }
 }

@@ -125,6 +125,6 @@ pub mod internals {
         draw::plots::round_up,
         terminal::screen::{SCROLLBACK_ROWS, Screen},
         visit::{own_target, segments, url},
-        widgets::{money, sentence},
+        widgets::{event_text, money, sentence},
     };
 }

@@ -1,6 +1,8 @@
 //! Maps paths to pages and actions.
 
+mod activity;
 mod batches;
+mod bulk;
 mod buyers;
 mod checks;
 mod earnings;
@@ -11,6 +13,7 @@ mod gpus;
 mod health;
 mod invoice;
 mod job;
+mod job_forms;
 mod jobs;
 mod keys;
 mod lease;
@@ -27,12 +30,14 @@ mod queue_form;
 mod queues;
 mod quote;
 mod receipts;
+mod replicas;
 mod reservations;
 mod runbook;
 mod submit;
 mod team;
 mod timeline;
 mod tokens;
+mod usage;
 
 use axum::http::StatusCode;
 use futures::{FutureExt as _, future::BoxFuture};
@@ -49,7 +54,7 @@ pub(crate) struct Section {
     rights: &'static [&'static str],
 }
 
-pub(crate) const SECTIONS: [Section; 11] = [
+pub(crate) const SECTIONS: [Section; 13] = [
     Section { name: "Overview", paths: &["", "runbooks"], rights: &["read-usage"] },
     Section { name: "Fleet", paths: &["fleet", "nodes"], rights: &["read-cluster"] },
     Section {
@@ -64,6 +69,7 @@ pub(crate) const SECTIONS: [Section; 11] = [
         paths: &["timeline", "reservations", "new-reservation"],
         rights: &["read-usage", "read-jobs"],
     },
+    Section { name: "Usage", paths: &["usage"], rights: &["read-usage", "read-jobs"] },
     Section {
         name: "Models",
         paths: &[
@@ -85,7 +91,12 @@ pub(crate) const SECTIONS: [Section; 11] = [
     },
     Section { name: "Team", paths: &["team"], rights: &["read-market"] },
     Section { name: "Earnings", paths: &["earnings"], rights: &["read-market"] },
-    Section { name: "Access", paths: &["tokens", "new-token"], rights: &["operate"] },
+    Section { name: "Activity", paths: &["activity"], rights: &["read-audit"] },
+    Section {
+        name: "Access",
+        paths: &["tokens", "new-token", "new-join-token"],
+        rights: &["operate"],
+    },
 ];
 
 impl Section {
@@ -113,7 +124,7 @@ pub(crate) async fn serve(visit: &Visit) -> Result<Reply> {
         let home = SECTIONS
             .iter()
             .rev()
-            .filter(|one| !["Timeline", "Team"].contains(&one.name))
+            .filter(|one| !["Timeline", "Usage", "Team"].contains(&one.name))
             .find(|one| one.is_open_to(visit));
         let message = format!(
             "your role does not include the {} page; ask an operator for access",
@@ -151,6 +162,10 @@ fn page<'a>(visit: &'a Visit, segments: &[&'a str]) -> Handler<'a> {
         ["jobs", id, "log"] => return Some(("", logs::whole(visit, id).boxed())),
         ["team"] => return Some(("", team::own(visit).boxed())),
         ["invoice", "file"] => return Some(("", invoice::download(visit).boxed())),
+        ["usage", "file"] => return Some(("", usage::download(visit).boxed())),
+        ["nodes"] => return Some(("", node::open(visit).boxed())),
+        ["usage"] => ("", usage::show(visit).boxed()),
+        ["activity"] => ("", activity::show(visit).boxed()),
         [] => ("", overview::show(visit).boxed()),
         ["runbooks", name] => ("", runbook::show(visit, name).boxed()),
         ["fleet"] => ("", fleet::show(visit).boxed()),
@@ -189,6 +204,9 @@ fn page<'a>(visit: &'a Visit, segments: &[&'a str]) -> Handler<'a> {
 /// The paths that show a form and receive it.
 fn form<'a>(visit: &'a Visit, segments: &[&'a str]) -> Handler<'a> {
     Some(match *segments {
+        ["jobs", id, "edit"] => ("submit-jobs", job_forms::edit(visit, id).boxed()),
+        ["jobs", id, "copy"] => ("submit-jobs", job_forms::copy(visit, id).boxed()),
+        ["new-join-token"] => ("operate", tokens::create_for_nodes(visit).boxed()),
         ["new-queue"] => ("operate", queue_form::create(visit).boxed()),
         ["queues", name, "edit"] => ("operate", queue_form::edit(visit, name).boxed()),
         ["queues", name, "remove"] => ("operate", queue_form::remove(visit, name).boxed()),
@@ -230,7 +248,7 @@ fn form<'a>(visit: &'a Visit, segments: &[&'a str]) -> Handler<'a> {
 
 fn action<'a>(visit: &'a Visit, segments: &[&'a str]) -> Handler<'a> {
     Some(match *segments {
-        ["jobs"] => ("submit-jobs", jobs::change(visit).boxed()),
+        ["jobs"] => ("submit-jobs", bulk::change(visit).boxed()),
         ["jobs", id, "again"] => ("submit-jobs", job::run_again(visit, id).boxed()),
         ["submit"] => ("submit-jobs", submit::send(visit).boxed()),
         ["nodes", name, duty] => ("", node::change(visit, name, duty).boxed()),

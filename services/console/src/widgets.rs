@@ -34,11 +34,12 @@ pub(crate) fn number(value: impl Into<u64>) -> String {
     words::grouped(value.into())
 }
 
-/// An amount rounded to cents, unless it is less than one dollar.
+/// An amount rounded to cents, or to two digits if it is less than ten cents.
 pub fn money(micros: impl Into<i128>) -> String {
     let micros: i128 = micros.into();
-    if micros.abs() < 1_000_000 {
-        return words::money(micros);
+    if micros.abs() < 100_000 {
+        let step = 10_i128.pow(micros.abs().max(10).ilog10() - 1);
+        return words::money((micros + micros.signum() * (step / 2)) / step * step);
     }
     let (sign, cents) =
         (if micros < 0 { "-" } else { "" }, (micros.unsigned_abs() + 5_000) / 10_000);
@@ -52,6 +53,31 @@ pub(crate) fn coarse(ms: u64) -> String {
 
 pub(crate) fn now_ms() -> u64 {
     std::time::UNIX_EPOCH.elapsed().unwrap_or_default().as_millis() as u64
+}
+
+/// The month of a time and the months before it, as `YYYY-MM` in UTC.
+pub(crate) fn months_until(unix_ms: u64) -> impl Iterator<Item = String> {
+    let part = |format| words::time(unix_ms).strftime(format).to_string().parse().unwrap_or(1);
+    let months: u32 = part("%Y") * 12 + part("%m");
+    (0..months).rev().map(|month| format!("{}-{:02}", month / 12, month % 12 + 1))
+}
+
+pub(crate) fn queue_name(queue: &str) -> &str {
+    if queue == "@leased" { "Leased nodes" } else { queue }
+}
+
+/// An event without its log index, and with durations such as `2m` instead of `120000 ms`.
+pub fn event_text(text: &str) -> String {
+    let text = match text.split_once(" (plan at index ") {
+        Some((head, rest)) => [head, rest.split_once(')').unwrap_or_default().1].concat(),
+        None => text.to_owned(),
+    };
+    let shortened = text.split_once(" ms").and_then(|(head, rest)| {
+        let (head, ms) =
+            head.rsplit_once(' ').filter(|_| !rest.starts_with(char::is_alphanumeric))?;
+        Some(format!("{head} {}{rest}", words::span(ms.parse().ok()?)))
+    });
+    shortened.unwrap_or(text)
 }
 
 /// A time in UTC, which the script converts to the browser's time zone.
@@ -69,7 +95,7 @@ pub(crate) fn badge(state: &str) -> Markup {
         "not tripped" | "current" | "running" | "up" | "ready" | "active" | "in service"
         | "healthy" | "proven" | "open" => "good",
         "tripped" | "critical" | "fault" | "needs operator" | "failed" | "down" | "lost"
-        | "unreachable" | "unavailable" | "faulty" | "suspended" | "exceeded" => "bad",
+        | "unreachable" | "unavailable" | "faulty" | "suspended" | "exceeded" | "rejected" => "bad",
         "completed" | "ended" | "exited" | "cancelled" | "revoked" | "expired" | "idle"
         | "returned" => "plain",
         _ => "wait",

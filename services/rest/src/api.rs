@@ -25,7 +25,7 @@ use crate::{
 /// Twice the size of the largest batch script.
 const MAX_BODY_BYTES: usize = 2 << 20;
 const BODY_TIMEOUT: Duration = Duration::from_secs(30);
-const SCHEMAS: &str = "#/components/schemas/";
+pub(crate) const SCHEMAS: &str = "#/components/schemas/";
 /// Where request schemas are defined until [`Api::finish`] renames them. A type can have different schemas in requests
 /// and responses, and a file's section can have the name of a view.
 const INPUTS: &str = "#/inputs/";
@@ -113,6 +113,7 @@ impl Api {
         let serve = move |State(connect): State<Connect>, request: Request| async move {
             let (mut parts, body) = request.into_parts();
             let body = read(body).await?;
+            check_consistency(&parts)?;
             let call = Call::new(&connect, &mut parts, &body).await?;
             serve(call, Box::new(parts), body).await
         };
@@ -124,6 +125,7 @@ impl Api {
     pub(crate) fn finish(mut self) -> (Router<Connect>, Value) {
         let error = self.responses.subschema_for::<ErrorView>();
         let mut schemas = self.responses.take_definitions(true);
+        crate::states::declare(&mut schemas);
         let inputs = self.requests.take_definitions(true).into_iter();
         schemas.extend(inputs.map(|(name, schema)| (input_name(&name), schema)));
         let mut document = json!({
@@ -185,6 +187,19 @@ fn common_parameters(method: &Method, path: &str) -> Vec<Value> {
         }),
     };
     in_path.into_iter().chain([header]).collect()
+}
+
+/// The RPCs that read no replicated state would ignore an invalid value.
+fn check_consistency(parts: &Parts) -> Result<()> {
+    let header = parts.headers.get(rowen_api::READ_KEY).filter(|_| parts.method.is_safe());
+    match header.map(|value| value.to_str().unwrap_or_default()) {
+        None | Some("linearizable" | "stale") => Ok(()),
+        Some(index) if index.parse::<u64>().is_ok() => Ok(()),
+        Some(text) => Err(Error::invalid(
+            rowen_api::READ_KEY,
+            format!("invalid value {text:?}; use linearizable, stale or a log index"),
+        )),
+    }
 }
 
 fn input_name(name: &str) -> String {

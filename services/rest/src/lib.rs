@@ -10,7 +10,9 @@ mod error;
 mod input;
 mod output;
 mod page;
+mod returned;
 mod routes;
+mod states;
 
 use axum::{
     Router,
@@ -24,7 +26,9 @@ use axum::{
 pub use call::{Call, Channel, Connect};
 pub use error::Error;
 pub use output::Download;
-pub use routes::{invite, invite_by_name, invoice_file, issue_token, pay, read_job, rotate};
+pub use routes::{
+    invite, invite_by_name, invoice_file, issue_join_token, issue_token, pay, read_job, rotate,
+};
 
 /// The OpenAPI description of the routes.
 pub fn description() -> serde_json::Value {

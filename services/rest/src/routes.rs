@@ -20,7 +20,7 @@ mod streams;
 mod what_if;
 
 pub use self::{
-    access::issue_token,
+    access::{issue_join_token, issue_token},
     buyers::{invite, invoice_file, pay},
     jobs::read_job,
     members::{invite_by_name, rotate},

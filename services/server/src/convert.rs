@@ -55,7 +55,7 @@ pub(crate) use hosting::{
     budget_to_proto, key_change_from_proto, key_to_proto, limits_from_proto, limits_to_proto,
     report_from_proto, token_price_from_proto, token_price_to_proto,
 };
-pub(crate) use job::{job_outline, job_to_proto};
+pub(crate) use job::{job_outline, job_spec_to_proto, job_to_proto};
 pub(crate) use market::{
     buyer_to_proto, changed_rules, changed_token_limits, host_key, invoice_to_proto,
     lease_to_proto, leased_nodes, money, price_from_proto, price_to_proto, rules_to_proto,

@@ -2,6 +2,7 @@
 //! command.
 
 mod access;
+mod activity;
 mod agent;
 mod backup;
 mod batches;

@@ -20,7 +20,7 @@ impl Cluster {
         for (field, is_set) in
             [("nice", settings.nice.is_some()), ("comment", settings.comment.is_some())]
         {
-            if is_set && job.spec.run.slurm.is_empty() {
+            if is_set && !job.spec.run.is_slurm() {
                 return Err(FieldError::invalid(field, Problem::NotSlurmJob).into());
             }
         }

@@ -60,22 +60,37 @@ impl Cluster {
     }
 }
 
-/// The job as it was submitted, without the conditions for its start.
+impl Job {
+    /// The job as it was submitted, without the conditions for its start. See also [`Job::lacks_inputs`].
+    pub fn template(&self) -> Result<JobSpec, Refusal> {
+        if *self.spec.run.kind == crate::JobKind::Interactive {
+            return Err(Refusal::JobInteractive(self.id));
+        }
+        if self.spec.run.pods.is_some() {
+            return Err(FieldError::invalid("id", Problem::RunsPods).into());
+        }
+        let mut spec = JobSpec::clone(&self.spec);
+        if let Some(inputs) = self.inputs.as_deref().filter(|_| self.state.ended()) {
+            inputs.put_back(&mut spec);
+        }
+        let labels = &mut spec.shape.nodes.labels;
+        labels.truncate(labels.len() - self.pool_rules as usize);
+        (spec.control.after, spec.control.held, spec.control.begin_ms) = Default::default();
+        Ok(spec)
+    }
+
+    /// Whether the job's script and the values of its variables have been discarded.
+    pub fn lacks_inputs(&self) -> bool {
+        self.state.ended() && self.inputs.is_none()
+    }
+}
+
 fn rerun_spec(old: &Job, part: Rerun) -> Result<JobSpec, Refusal> {
     let invalid = |problem| FieldError::invalid("id", problem);
-    if *old.spec.run.kind == crate::JobKind::Interactive {
-        return Err(Refusal::JobInteractive(old.id));
+    let mut spec = old.template()?;
+    if old.lacks_inputs() {
+        return Err(invalid(Problem::InputsDropped).into());
     }
-    if old.spec.run.pods.is_some() {
-        return Err(invalid(Problem::RunsPods).into());
-    }
-    let mut spec = JobSpec::clone(&old.spec);
-    if old.state.ended() {
-        old.inputs.as_deref().ok_or(invalid(Problem::InputsDropped))?.put_back(&mut spec);
-    }
-    let labels = &mut spec.shape.nodes.labels;
-    labels.truncate(labels.len() - old.pool_rules as usize);
-    (spec.control.after, spec.control.held, spec.control.begin_ms) = Default::default();
     let (array, indexes): (_, Vec<u32>) = match (old.array.as_deref(), part) {
         (_, Rerun::Whole) if old.state.ended() => return Ok(spec),
         (_, Rerun::Whole) => return Err(Refusal::JobStarted(old.id)),

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use super::{
     period::{self, Period},
-    sums::{Goodput, JobGoodput},
+    sums::{Goodput, Interruption, JobGoodput},
 };
 use crate::{
     Allocation, BuyerId, Cluster, Culprit, Feature, Hold, Job, JobId, LeaseId, LeasePhase,
@@ -26,6 +26,23 @@ impl Cluster {
             meter.get_or_insert_default().add_task(&task);
         }
         meter
+    }
+
+    /// The GPU time that would count as lost if the job's attempt were interrupted now. A job includes its parts.
+    pub fn unsaved_gpu_ms(&self, job: &Job) -> u64 {
+        let own = self.current_period(job).map_or(0, |mut period| {
+            let interruption = Interruption {
+                attempt: job.attempt,
+                at_ms: self.meta.now_ms,
+                culprit: Culprit::Job,
+                node: None,
+                cost: Default::default(),
+            };
+            period.interrupt(job, &interruption, false);
+            (period.sums().setback_mut(Culprit::Job).lost_us / 1_000) as u64
+        });
+        let parts = job.has_parts().then(|| self.tasks_of(job.id)).into_iter().flatten();
+        own + parts.map(|part| self.unsaved_gpu_ms(part)).sum::<u64>()
     }
 
     /// Records whether a new pending placement waits only for fillers and leases.

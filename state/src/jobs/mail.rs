@@ -119,6 +119,8 @@ impl MailTypes {
 
 /// The Slurm attribute with the value of `--mail-user`.
 pub const MAIL_USER: &str = "mail-user";
+/// Marks the attributes of a job that requests mail, but was not described with Slurm's options.
+pub const MAIL_ONLY: &str = "mail-only";
 const MAX_RECIPIENTS: usize = 8;
 const MAX_ADDRESS_BYTES: usize = 254;
 

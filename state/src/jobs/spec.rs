@@ -129,6 +129,11 @@ pub struct RunOptions {
 }
 
 impl RunOptions {
+    /// Whether the job has the environment and the signals of a Slurm job.
+    pub fn is_slurm(&self) -> bool {
+        !self.slurm.is_empty() && !self.slurm.contains_key(crate::MAIL_ONLY)
+    }
+
     fn slurm_bytes(&self) -> usize {
         self.slurm.iter().map(|(name, value)| name.len() + value.len()).sum()
     }
@@ -341,7 +346,7 @@ impl JobSpec {
 
     /// Whether a signal reaches either the batch script or the steps, and never both.
     pub(crate) fn has_slurm_signals(&self) -> bool {
-        self.runs_once() && !self.run.slurm.is_empty()
+        self.runs_once() && self.run.is_slurm()
     }
 
     /// Whether it runs on the nodes that its tenant has leased.

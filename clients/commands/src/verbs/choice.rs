@@ -81,6 +81,7 @@ impl ChoiceArgs {
 
     pub(super) fn choice(&self) -> JobChoice {
         JobChoice {
+            ignores_case: false,
             mine: self.me,
             user: self.user.clone().unwrap_or_default(),
             name: self.name.clone().unwrap_or_default(),

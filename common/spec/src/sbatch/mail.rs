@@ -1,7 +1,7 @@
 //! Converts `--mail-type` and `--mail-user` to attributes, and warns if the job will not receive its mail.
 
-use rowen_api::v1::DescribeQueuesResponse;
-use rowen_state::{MAIL_USER, MailTypes, is_recipient_list};
+use rowen_api::v1::{DescribeQueuesResponse, JobSpec};
+use rowen_state::{MAIL_ONLY, MAIL_USER, MailTypes, is_recipient_list};
 
 use super::{attributes::Attributes, options::Options};
 use crate::Problem;
@@ -36,4 +36,24 @@ pub(super) fn attributes(
     }
     let recipients = recipients.map(|list| (MAIL_USER.to_owned(), list.to_owned()));
     recipients.into_iter().chain([(MailTypes::ATTRIBUTE.to_owned(), words.join(","))]).collect()
+}
+
+/// Whether a job was described with Slurm's options.
+pub fn is_slurm_job(spec: &JobSpec) -> bool {
+    !spec.slurm.is_empty() && !spec.slurm.contains_key(MAIL_ONLY)
+}
+
+/// Adds a message at the end of any kind of job. Requires cluster version 6.
+pub fn request_mail(spec: &mut JobSpec, recipients: &str) -> Result<(), String> {
+    let list = recipients.split(',').map(str::trim).collect::<Vec<_>>().join(",");
+    if !is_recipient_list(&list) {
+        return Err("use up to eight addresses such as ann@example.org, separated by commas".into());
+    }
+    if spec.slurm.is_empty() {
+        spec.slurm.insert(MAIL_ONLY.to_owned(), "1".to_owned());
+    }
+    let types = spec.slurm.entry(MailTypes::ATTRIBUTE.to_owned()).or_insert("END".to_owned());
+    *types = MailTypes::parse(&format!("{types},END,FAIL")).0.words().join(",");
+    spec.slurm.insert(MAIL_USER.to_owned(), list);
+    Ok(())
 }

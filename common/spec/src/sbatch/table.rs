@@ -108,7 +108,7 @@ const OPTIONS: &[Known] = &[
     known("bell", ' ', Nothing, SALLOC, Read),
     known("chdir", 'D', Value, ALL, Read),
     known("cluster-constraint", ' ', Value, ALL, Ignored),
-    known("clusters", 'M', Value, ALL, Warned("ROWEN_ADDR selects the cluster")),
+    known("clusters", 'M', Value, ALL, Warned("select a cluster with `rowen context`")),
     known("comment", ' ', Value, ALL, Read),
     known("compress", ' ', Perhaps, SRUN, Ignored),
     known("constraint", 'C', Value, ALL, Read),

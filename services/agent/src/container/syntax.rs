@@ -31,7 +31,7 @@ pub(super) fn lines(name: &str, text: &str) -> anyhow::Result<Vec<String>> {
         let template = lines.iter().filter(|line| !line.starts_with('!'));
         ensure!(
             template.flat_map(|line| line.split_whitespace()).any(|word| word == placeholder),
-            "{name} must contain {placeholder} as a separate word; see docs/guides/containers.md"
+            "{name} must contain {placeholder} as a separate word; see docs/reference/nodes.md"
         );
     }
     Ok(lines)

@@ -5,29 +5,69 @@ use std::fmt::Write as _;
 use maud::{Markup, html};
 use rowen_api::v1::UseSample;
 use rowen_views::words;
+use serde_json::json;
 
 use super::charts::{USES, counts};
 use crate::widgets::number;
 
-/// The style class of a line, and its points as ages and values.
-pub(crate) type Series<'a> = (&'a str, Vec<(u64, u64)>);
+/// The most positions at which a chart shows its values on hover.
+const MAX_READINGS: usize = 120;
+
+/// A line, whose points are Unix times and values.
+pub(crate) struct Series<'a> {
+    pub(crate) class: &'a str,
+    pub(crate) name: String,
+    pub(crate) points: Vec<(u64, u64)>,
+}
+
+/// A horizontal position, its Unix time or 0, and the values there.
+type Reading = (u64, u64, String);
+
+/// The first and the last time of a horizontal axis.
+#[derive(Clone, Copy)]
+struct Period(u64, u64);
+
+impl Period {
+    fn of(times: impl Iterator<Item = u64> + Clone) -> Period {
+        let last_ms = times.clone().fold(4_000, u64::max);
+        Period(times.fold(last_ms - 4_000, u64::min), last_ms)
+    }
+
+    fn x(self, unix_ms: u64) -> u64 {
+        (unix_ms - self.0).saturating_mul(1_000) / (self.1 - self.0)
+    }
+
+    /// Clock times in UTC, which the script converts to the browser's time zone.
+    fn ticks(self) -> Markup {
+        let is_short = self.1 - self.0 < 300_000;
+        html! { @for unix_ms in (0..4).map(|step| self.0 + (self.1 - self.0) / 3 * step) {
+            time.clock.exact[is_short] datetime=(words::utc(unix_ms)) { (words::time(unix_ms).strftime("%H:%M UTC")) }
+        } }
+    }
+}
 
 /// Axes around a plot of 1,000 by 200 units. The vertical axis ends at `most`.
 fn frame(
     label: &str,
     (most, unit): (u64, fn(u64) -> String),
-    ticks: &[String],
+    ticks: Markup,
+    readings: &[Reading],
     plot: Markup,
 ) -> Markup {
     html! {
         div.plot {
             div.values { @for step in (0..=4).rev() { span { (unit(most / 4 * step)) } } }
-            svg viewBox="0 0 1000 200" preserveAspectRatio="none" role="img" aria-label=(label) {
+            svg viewBox="0 0 1000 200" preserveAspectRatio="none" role="img" tabindex="0" aria-label=(label) data-readings=(json!(readings)) {
                 (plot) path.gridline d="M0 0H1000M0 50H1000M0 100H1000M0 150H1000M0 200H1000" {}
             }
-            div.times { @for tick in ticks { span { (tick) } } }
+            div.times { (ticks) }
         }
     }
+}
+
+/// Evenly spaced items, including the last.
+fn thinned<T>(all: &[T]) -> impl Iterator<Item = &T> {
+    all.iter().rev().step_by(all.len().div_ceil(MAX_READINGS).max(1))
 }
 
 /// The smallest maximum of an axis that includes `value`, and has four round steps.
@@ -38,85 +78,100 @@ pub fn round_up(value: u64) -> u64 {
     steps.into_iter().find(|most| *most >= value).unwrap_or(value)
 }
 
-fn ages(oldest_ms: u64, newest_ms: u64) -> [String; 5] {
-    [4, 3, 2, 1, 0].map(|step| match newest_ms + (oldest_ms - newest_ms) / 4 * step {
-        ..1_000 => "Now".to_owned(),
-        age_ms @ ..60_000 => format!("−{}s", age_ms / 1_000),
-        age_ms => format!("−{}", words::span(age_ms)),
-    })
-}
-
 /// A stacked area chart of at least two samples.
 pub(crate) fn history(samples: &[UseSample]) -> Markup {
-    let (first_ms, last_ms) = (samples[0].unix_ms, samples[samples.len() - 1].unix_ms);
-    let most = samples
-        .iter()
-        .map(|sample| counts(sample.gpus).iter().sum::<u64>())
-        .max()
-        .unwrap_or(0)
-        .max(1)
-        .next_multiple_of(4);
+    let period = Period::of(samples.iter().map(|sample| sample.unix_ms));
+    let totals = samples.iter().map(|sample| counts(sample.gpus).iter().sum());
+    let most = totals.fold(1, u64::max).next_multiple_of(4);
     // Each area reaches down to the axis, and the next one covers its lower part.
     let area = |layers: usize| {
         let mut path = "M0 200".to_owned();
         for sample in samples {
-            let x = sample.unix_ms.saturating_sub(first_ms) * 1_000
-                / last_ms.saturating_sub(first_ms).max(1);
-            let _ = write!(
-                path,
-                "L{x} {}",
-                200 - counts(sample.gpus)[..layers].iter().sum::<u64>() * 200 / most
-            );
+            let height = counts(sample.gpus)[..layers].iter().sum::<u64>() * 200 / most;
+            let _ = write!(path, "L{} {}", period.x(sample.unix_ms), 200 - height);
         }
         path + "V200z"
     };
+    let reading = |sample: &UseSample| {
+        let uses = USES.iter().zip(counts(sample.gpus)).filter(|(_, count)| *count > 0);
+        let lines = uses.map(|((_, label), count)| format!("{label}: {}\n", number(count)));
+        (period.x(sample.unix_ms), sample.unix_ms, lines.collect())
+    };
     let areas = html! { @for (layer, (class, _)) in USES.iter().enumerate().rev() { path class=(class) d=(area(layer + 1)) {} } };
-    frame(
-        "GPUs by use over time",
-        (most, number),
-        &ages(last_ms.saturating_sub(first_ms), 0),
-        areas,
-    )
+    let readings: Vec<Reading> = thinned(samples).map(reading).collect();
+    frame("GPUs by use over time", (most, number), period.ticks(), &readings, areas)
 }
 
-/// A line chart whose vertical axis reaches at least `least`.
+/// A line chart whose vertical axis reaches at least `least`. Each marker has a Unix time and a description.
 pub(crate) fn lines(
     label: &str,
     all: &[Series<'_>],
+    markers: &[(u64, String)],
     least: u64,
     unit: fn(u64) -> String,
 ) -> Markup {
-    let points = || all.iter().flat_map(|(_, points)| points);
-    let most = round_up(points().map(|point| point.1).fold(least, u64::max));
-    let newest_ms = points().map(|point| point.0).min().unwrap_or(0);
-    let oldest_ms = points().map(|point| point.0).fold(newest_ms.saturating_add(4_000), u64::max);
+    let points = all.iter().flat_map(|one| &one.points);
+    let most = round_up(points.clone().map(|point| point.1).fold(least, u64::max));
+    let mut times: Vec<u64> = points.map(|point| point.0).collect();
+    times.sort_unstable();
+    let period = Period::of(times.iter().copied().chain(markers.iter().map(|one| one.0)));
     let path = |points: &[(u64, u64)]| {
-        let place = |(age_ms, value): &(u64, u64)| {
-            format!(
-                "{} {}",
-                (oldest_ms - age_ms).saturating_mul(1_000) / (oldest_ms - newest_ms).max(1),
-                200 - value * 200 / most
-            )
+        let place = |(unix_ms, value): &(u64, u64)| {
+            format!("{} {}", period.x(*unix_ms), 200 - value * 200 / most)
         };
         // The last command makes a single point visible.
         format!("M{}h0", points.iter().map(place).collect::<Vec<_>>().join(" "))
     };
-    let plot = html! { @for (class, points) in all.iter().filter(|one| !one.1.is_empty()) { path.line.(class) d=(path(points)) {} } };
-    frame(label, (most, unit), &ages(oldest_ms, newest_ms), plot)
+    let values = |unix_ms: u64| {
+        let latest = |one: &Series<'_>| {
+            let (_, value) = one.points.iter().filter(|point| point.0 <= unix_ms + 1_000).max()?;
+            Some(format!("{}: {}\n", one.name, unit(*value)))
+        };
+        (unix_ms, all.iter().filter_map(latest).collect())
+    };
+    let texts = markers.iter().cloned().chain(thinned(&times).copied().map(values));
+    let readings: Vec<Reading> =
+        texts.map(|(unix_ms, text)| (period.x(unix_ms), unix_ms, text)).collect();
+    let plot = html! {
+        @for one in all.iter().filter(|one| !one.points.is_empty()) { path.line.(one.class) d=(path(&one.points)) {} }
+        @for (unix_ms, _) in markers { path.marker d={ "M" (period.x(*unix_ms)) " 0V200" } {} }
+    };
+    frame(label, (most, unit), period.ticks(), &readings, plot)
 }
 
 /// A column chart of named values.
 pub(crate) fn columns(label: &str, values: &[(String, u64)], unit: fn(u64) -> String) -> Markup {
-    let most = round_up(values.iter().map(|one| one.1).max().unwrap_or(0));
-    let ticks = (0..4)
-        .filter_map(|step| Some(values.get(values.len().checked_sub(1)? * step / 3)?.0.clone()));
+    let ticks =
+        (0..4).filter_map(|step| Some(&values.get(values.len().checked_sub(1)? * step / 3)?.0));
+    let all = values.iter().map(|(name, value)| (*value, 0, format!("{name}: {}", unit(*value))));
+    any_columns(label, html! { @for tick in ticks { span { (tick) } } }, all.collect(), unit)
+}
+
+/// A column chart of the minutes until `now_ms`.
+pub(crate) fn minutes(label: &str, values: &[u64], now_ms: u64) -> Markup {
+    let times = (0..values.len() as u64).rev().map(|age| (now_ms / 60_000 - age) * 60_000);
+    let all =
+        values.iter().zip(times.clone()).map(|(value, unix_ms)| (*value, unix_ms, number(*value)));
+    any_columns(label, Period::of(times).ticks(), all.collect(), number)
+}
+
+/// Each column has a value, a Unix time or 0, and a description.
+fn any_columns(
+    label: &str,
+    ticks: Markup,
+    all: Vec<(u64, u64, String)>,
+    unit: fn(u64) -> String,
+) -> Markup {
+    let (most, count) =
+        (round_up(all.iter().map(|one| one.0).max().unwrap_or(0)), all.len() as u64);
     let plot = html! {
-        @for (at, (name, value)) in values.iter().enumerate().filter(|(_, one)| one.1 > 0) {
+        @for (at, (value, ..)) in (0..count).zip(&all).filter(|(_, one)| one.0 > 0) {
             @let height = value.saturating_mul(200).div_ceil(most);
-            rect.training x=(at * 1_000 / values.len()) y=(200 - height) width=(800 / values.len()) height=(height) {
-                title { (name) ": " (unit(*value)) }
-            }
+            rect.training x=(at * 1_000 / count) y=(200 - height) width=(800 / count) height=(height) {}
         }
     };
-    frame(label, (most, unit), &ticks.collect::<Vec<_>>(), plot)
+    let readings = (0..count)
+        .zip(all)
+        .map(|(at, (_, unix_ms, text))| ((at * 1_000 + 400) / count, unix_ms, text));
+    frame(label, (most, unit), ticks, &readings.collect::<Vec<_>>(), plot)
 }

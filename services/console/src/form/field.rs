@@ -22,6 +22,8 @@ enum Control {
     Lines(&'static str),
     Choice(Vec<String>),
     Checkbox,
+    /// The heading of the following fields, with its help text.
+    Heading(&'static str),
 }
 
 impl Field {
@@ -54,6 +56,10 @@ impl Field {
 
     pub(crate) fn checkbox(label: &'static str, name: &'static str) -> Field {
         Field { name, label, control: Control::Checkbox, current: None }
+    }
+
+    pub(crate) fn heading(label: &'static str, help: &'static str) -> Field {
+        Field { name: "", label, control: Control::Heading(help), current: None }
     }
 
     /// Makes the field edit a setting that is `value` now. Emptying the field sets it to `cleared`.
@@ -101,12 +107,13 @@ impl Field {
             @match &self.control {
                 Control::Line(placeholder) => (input(label, name, value, placeholder)),
                 Control::Lines(placeholder) => label.full {
-                    (label) textarea name=(name) rows="3" placeholder=(placeholder) spellcheck="false" { (value) }
+                    (label) textarea name=(name) rows=(value.lines().count().clamp(3, 20)) placeholder=(placeholder) spellcheck="false" { (value) }
                 },
                 Control::Choice(options) => {
                     @let options: Vec<_> = options.iter().map(|one| (&**one, if one.is_empty() { "Default" } else { one })).collect();
                     (select(label, name, value, &options))
                 },
+                Control::Heading(help) => div.full.group { h2 { (label) } span.muted { (help) } },
                 Control::Checkbox => label.check.full { input type="checkbox" name=(name) checked[!value.is_empty()]; (label) },
             }
         }

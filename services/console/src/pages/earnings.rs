@@ -53,7 +53,7 @@ fn income(earned: &v1::Earnings) -> Markup {
         ("Corrections", earned.correction_micros),
     ];
     html! {
-        (facts(&[("Total", figure(money(earned.total_micros))), ("Rented GPU time", figure(words::gpu_time(earned.sold_gpu_ms)))]))
+        (facts(&[("Total", figure(money(earned.total_micros))), ("Rented GPU time", figure(words::gpu_hours(earned.sold_gpu_ms)))]))
         (table("Products", &["Product", ">Amount"], products.map(|(name, micros)| html! { td { (name) } td.number { (money(micros)) } }), ""))
         p.muted { "The total is the sum of the invoices until now. Fillers that sell no tokens add nothing to it." }
     }
@@ -65,10 +65,10 @@ fn losses(cost: v1::SalesCost, used_gpu_ms: u64) -> Markup {
         ("Waiting for fillers and spot leases to stop", cost.delayed_starts, cost.delay_gpu_ms),
         ("Work lost when a lease started", cost.preemptions, cost.lost_gpu_ms),
     ];
-    let rows = causes.map(|(cause, count, gpu_ms)| html! { td.wrap { (cause) } td.number { (number(count)) } td.number { (words::gpu_time(gpu_ms)) } });
+    let rows = causes.map(|(cause, count, gpu_ms)| html! { td.wrap { (cause) } td.number { (number(count)) } td.number { (words::gpu_hours(gpu_ms)) } });
     html! {
         (facts(&[
-            ("Total", figure(words::gpu_time(total_gpu_ms))),
+            ("Total", figure(words::gpu_hours(total_gpu_ms))),
             ("Share of all jobs' GPU time", figure(charts::percent(total_gpu_ms, used_gpu_ms + cost.delay_gpu_ms))),
         ]))
         (table("Causes", &["Cause", ">Times", ">GPU time"], rows, ""))

@@ -84,7 +84,7 @@ fn about(visit: &Visit, filler: &v1::Filler) -> Markup {
             ("Each instance", html! { @if spec.workers > 1 { (spec.workers) " × " } (words::gpu_count((each.gpus * 1_000 + each.gpu_milli).into())) " " (each.gpu_model) }),
             ("Rollout", html! { (rollout(filler)) }),
             ("Value per GPU-hour", html! { (money(value.0)) ", " (value.1) }),
-            ("GPU time", html! { (words::gpu_time(filler.gpu_ms)) }),
+            ("GPU time", html! { (words::gpu_hours(filler.gpu_ms)) }),
             ("Warm-up", html! { (words::span(filler.measured_warm_up_ms.unwrap_or(spec.warm_up_ms))) }),
             ("Grace period", html! { (duration_text(spec.notice_ms)) }),
             ("Preemptions", html! { (number(filler.evictions)) }),

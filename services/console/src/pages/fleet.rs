@@ -38,6 +38,7 @@ pub(super) async fn show(visit: &Visit) -> Result<Page> {
     let body = html! {
         div.heading {
             h1 { "Fleet" }
+            form.actions role="search" action="/console/nodes" { input name="name" aria-label="Node name" placeholder="Node name" autocapitalize="off"; button { "Open" } }
             @if !fleet.blocks.is_empty() {
                 nav.tabs aria-label="Color by" { @for (value, label) in COLORINGS {
                     a href=(visit.url_with("color", value)) aria-current=[(value == color).then_some("true")] { (label) }
@@ -47,7 +48,7 @@ pub(super) async fn show(visit: &Visit) -> Result<Page> {
         section #fleet .card data-live {
             nav.path aria-label="Location" { @for domain in &fleet.path { a href=(link(domain)) { (title(domain)) } } }
             @if here.nodes == 0 {
-                p.empty { "The cluster has no nodes. Describe them with " code { "rowen fabric set FILE" } "." }
+                p.empty { "The cluster has no nodes." @if visit.may("operate") { " " a href="/console/new-join-token" { "Add nodes" } "." } }
             } @else {
                 p.muted { (size(&here)) }
                 @if fleet.parts.is_empty() { (picture(&fleet, color)) } @else {

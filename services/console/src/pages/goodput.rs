@@ -4,7 +4,7 @@ use maud::{Markup, html};
 use rowen_api::v1;
 use rowen_views::{
     GoodputView, JobView, ReportView,
-    words::{gpu_time, span},
+    words::{gpu_hours, span},
 };
 
 use crate::{
@@ -33,7 +33,7 @@ pub(super) async fn of_queues(visit: &Visit) -> Markup {
             html! {
                 td { (row.queue.as_deref().unwrap_or_default()) }
                 td.wide { (bar(&row.sums)) (row.sums.percent(row.sums.productive_gpu_ms)) }
-                td.number { (gpu_time(row.gpu_ms)) }
+                td.number { (gpu_hours(row.gpu_ms)) }
                 td.number { (row.mean_wait_ms.map(span).unwrap_or_default()) }
                 td.number { (number(row.sums.by_node.interruptions)) }
                 td.number { (number(row.sums.by_preemption.interruptions)) }
@@ -58,14 +58,14 @@ pub(super) fn of_job(visit: &Visit, job: &JobView) -> Markup {
             td { (one.cause) " " @if let Some(node) = &one.node {
                 @if visit.may("read-cluster") { (node_link(node)) } @else { (node) }
             } }
-            td.number { (gpu_time(one.lost_gpu_ms)) }
-            td.number { (gpu_time(one.waiting_gpu_ms)) }
+            td.number { (gpu_hours(one.lost_gpu_ms)) }
+            td.number { (gpu_hours(one.waiting_gpu_ms)) }
         });
         let headings = ["Attempt", "Interrupted", "Cause", ">Lost work", ">Waiting to restart"];
         html! {
             (summary(&goodput.sums))
             @if goodput.unmeasured_gpu_ms > 0 {
-                p.muted { (gpu_time(goodput.unmeasured_gpu_ms)) " from before the cluster's upgrade is not included." }
+                p.muted { (gpu_hours(goodput.unmeasured_gpu_ms)) " from before the cluster's upgrade is not included." }
             }
             @if let Some(advice) = goodput.advice() { p { (sentence(&advice)) } }
             @if !goodput.interruptions.is_empty() { (table("Latest interruptions", &headings, rows, "")) }
@@ -99,8 +99,8 @@ fn summary(sums: &GoodputView) -> Markup {
             html! {
                 td { (label) }
                 td.number { (number(cost.interruptions)) }
-                td.number { (gpu_time(cost.lost_gpu_ms)) }
-                td.number { (gpu_time(cost.waiting_gpu_ms)) }
+                td.number { (gpu_hours(cost.lost_gpu_ms)) }
+                td.number { (gpu_hours(cost.waiting_gpu_ms)) }
             }
         })
         .collect();
@@ -110,7 +110,7 @@ fn summary(sums: &GoodputView) -> Markup {
         dl.facts { @for ((class, label), gpu_ms) in PARTS.iter().zip(sums.parts()) {
             div {
                 dt { (charts::swatch(class)) (label) }
-                dd { span.figure { (sums.percent(gpu_ms)) } div.muted { (gpu_time(gpu_ms)) } }
+                dd { span.figure { (sums.percent(gpu_ms)) } div.muted { (gpu_hours(gpu_ms)) } }
             }
         } }
         @if !causes.is_empty() { (table("Interruptions by cause", &headings, causes, "")) }

@@ -44,7 +44,7 @@ pub(super) async fn of_job(visit: &Visit, job: &JobView, rank: u32) -> Markup {
             @for worker in gpus.workers.iter().filter(|worker| !worker.outlier.is_empty()).take(3) { (callout(visit, worker)) }
             @if gpus.workers.iter().all(|worker| worker.samples.is_empty()) {
                 p.empty { (problem.as_deref().unwrap_or("There are no samples. Agents take one every 30 seconds, and keep those of recent tasks in memory.")) }
-            } @else { (all_plots(&gpus)) }
+            } @else { (all_plots(job, &gpus, span_ms)) }
         }
     }
 }
@@ -74,14 +74,42 @@ fn callout(visit: &Visit, worker: &v1::WorkerGpus) -> Markup {
     }
 }
 
-fn all_plots(gpus: &v1::JobGpus) -> Markup {
+/// The times since `from_ms` at which the job was interrupted, each with its cause.
+fn markers(job: &JobView, from_ms: u64) -> Vec<(u64, String)> {
+    let all = job.goodput.iter().flat_map(|goodput| &goodput.interruptions);
+    let describe = |cause: &str| match cause {
+        "preemption" => "Preempted",
+        "node" => "Stopped by a failed or drained node",
+        "outage" => "Stopped by an outage",
+        _ => "Failed or requeued",
+    };
+    let stops = all.map(|one| (one.unix_ms, describe(&one.cause).to_owned()));
+    let restart = job
+        .running_unix_ms
+        .filter(|_| job.attempt > 1)
+        .map(|unix_ms| (unix_ms, format!("Restarted as attempt {}", job.attempt)));
+    stops.chain(restart).filter(|one| one.0 >= from_ms).collect()
+}
+
+fn all_plots(job: &JobView, gpus: &v1::JobGpus, span_ms: u64) -> Markup {
+    let markers = markers(job, gpus.unix_ms.saturating_sub(span_ms));
     let workers = || CLASSES.into_iter().zip(&gpus.workers);
     let plot = |title: &str, least, value: fn(&v1::GpuSample) -> u32, unit| {
         let points = |worker: &v1::WorkerGpus| {
-            worker.samples.iter().map(|one| (one.age_ms, value(one).into())).collect()
+            worker
+                .samples
+                .iter()
+                .map(|one| (gpus.unix_ms.saturating_sub(one.age_ms), value(one).into()))
+                .collect()
         };
-        let series: Vec<_> = workers().map(|(class, worker)| (class, points(worker))).collect();
-        html! { div { h3 { (title) } (plots::lines(title, &series, least, unit)) } }
+        let series: Vec<_> = workers()
+            .map(|(class, worker)| plots::Series {
+                class,
+                name: format!("Worker {}", worker.rank),
+                points: points(worker),
+            })
+            .collect();
+        html! { div { h3 { (title) } (plots::lines(title, &series, &markers, least, unit)) } }
     };
     let has_power =
         gpus.workers.iter().flat_map(|worker| &worker.samples).any(|one| one.power_watts > 0);
@@ -93,11 +121,12 @@ fn all_plots(gpus: &v1::JobGpus) -> Markup {
         }
         ul.legend {
             @for (class, worker) in workers() {
-                li { (charts::swatch(class)) "Worker " (worker.rank) @if worker.samples.is_empty() { ": no samples" } }
+                li { (charts::swatch(class)) "Worker " (worker.rank) (super::replicas::of_worker(job, worker.rank)) @if worker.samples.is_empty() { ": no samples" } }
             }
+            @for (unix_ms, text) in &markers { li.event { (text) ": " (exact_time(*unix_ms)) } }
         }
         p.muted {
-            "Each line is the mean of one worker's GPUs."
+            "Each line is the mean of one worker's GPUs in its latest attempt."
             @if gpus.worker_count as usize > gpus.workers.len() {
                 " The charts show " (gpus.workers.len()) " of " (number(gpus.worker_count)) " workers, including the outliers and the worker whose log is open."
             }

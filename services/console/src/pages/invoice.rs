@@ -1,5 +1,7 @@
 //! A buyer's invoice, as a page and as a file.
 
+use std::collections::BTreeSet;
+
 use axum::response::IntoResponse as _;
 use maud::html;
 use rowen_api::v1;
@@ -7,7 +9,7 @@ use rowen_views::words;
 
 use crate::{
     visit::{Page, Reply, Result, Visit, url},
-    widgets::{badge, facts, hidden, input, money, more, number, table},
+    widgets::{badge, facts, hidden, money, months_until, more, now_ms, number, select, table},
 };
 
 const SHOWN: usize = 200;
@@ -31,6 +33,11 @@ pub(super) async fn download(visit: &Visit) -> Result<Reply> {
 pub(super) async fn show(visit: &Visit) -> Result<Page> {
     let invoice = fetch(visit).await?;
     let month = words::time(invoice.from_unix_ms).strftime("%Y-%m").to_string();
+    // The list always reaches a year beyond the chosen month.
+    let months: BTreeSet<String> = [now_ms(), invoice.from_unix_ms]
+        .into_iter()
+        .flat_map(|unix_ms| months_until(unix_ms).take(13))
+        .collect();
     let rows = invoice.rows.iter().take(SHOWN).map(|row| html! {
         td { (row.charge) }
         td.wrap { @if row.lease > 0 { "lease " (row.lease) " " } @else if row.gpu_ms > 0 { "jobs " } (words::shortened(&row.name, 128)) }
@@ -46,7 +53,7 @@ pub(super) async fn show(visit: &Visit) -> Result<Page> {
             h1 { "Invoice " (invoice.id) " " (badge(if invoice.is_final { "final" } else { "open" })) }
             form.fields action="/console/invoice" {
                 (hidden("buyer", &invoice.tenant))
-                (input("Month", "month", visit.field("month"), "YYYY-MM"))
+                (select("Month", "month", &month, &months.iter().rev().map(|one| (&**one, &**one)).collect::<Vec<_>>()))
                 button { "Show" }
             }
         }
@@ -61,7 +68,7 @@ pub(super) async fn show(visit: &Visit) -> Result<Page> {
             ]))
             (table("Charges", &["Charge", "For", "Product", ">Quantity", ">Amount"], rows, "There are no charges in this month."))
             (more(SHOWN, invoice.rows.len(), "rowen invoice"))
-            p.muted { "Amounts of a dollar or more are rounded to cents. The download rounds all amounts, and lists the difference." }
+            p.muted { "Amounts are rounded. The download lists the difference." }
             div.actions {
                 @for (format, label) in FORMATS {
                     a.button href=(url(&["invoice", "file"], &[("buyer", &invoice.tenant), ("month", &month), ("format", format)])) { (label) }

@@ -9,14 +9,17 @@ use rowen_views::JobView;
 use rowen_views::words;
 use tonic::Status;
 
-use super::jobs::{gpus, label, list};
+use super::{
+    jobs::{gpus, label, list},
+    replicas,
+};
 use crate::{
     draw::charts,
     draw::fabric,
     visit::{Page, Reply, Result, Visit, url},
     widgets::{
-        badge, card, command, exact_time, facts, hidden, input, job_link, link_button, more,
-        node_link, now_ms, prose, sentence, table, time,
+        badge, card, command, event_text, exact_time, facts, hidden, input, job_link, link_button,
+        more, node_link, now_ms, prose, queue_name, sentence, table, time,
     },
 };
 
@@ -37,8 +40,7 @@ pub(super) async fn show(visit: &Visit, id: &str) -> Result<Page> {
     let (id, rank) = (label(&job), super::logs::shown_rank(visit, &message)?);
     let samples = super::gpus::of_job(visit, &job, rank).await;
     let (place, tasks) = (place(visit, &job).await?, array_tasks(visit, &job).await?);
-    let events = job.events.iter().rev().take(SHOWN_EVENTS);
-    let events = events.map(|event| html! { td { (exact_time(event.unix_ms)) } td.wrap { (prose(&words::shortened(&event.what, 400))) } });
+    let variables = variables(visit, &job).await;
     let steps = job.steps.iter().rev().take(SHOWN_STEPS).map(|step| {
         html! {
             td { (step.number) " " (step.name) }
@@ -51,19 +53,62 @@ pub(super) async fn show(visit: &Visit, id: &str) -> Result<Page> {
     });
     let headings = ["Step", "State", "Nodes", ">Tasks", ">GPUs", ">Exit code"];
     let body = html! {
-        div #state .heading data-live { h1 { "Job " (id) " " (job.spec.name) " " (badge(job.state)) } @if visit.may("submit-jobs") && !message.denies_changes { (actions(visit, &job, !message.denies_entry)) } }
-        (card("about", "Summary", about(&message, &job)))
-        @if !job.spec.roles.is_empty() { (card("roles", "Roles", roles(&job))) }
+        div #state .heading data-live data-ended[job.ended_unix_ms.is_some()] { h1 { "Job " (id) " " (job.spec.name) " " (badge(job.state)) } @if visit.may("submit-jobs") && !message.denies_changes { (actions(visit, &job, !message.denies_entry)) } }
+        @if job.ended_unix_ms.is_none() { label.check { input #notify type="checkbox"; span aria-live="polite" { "Notify me when the job ends, if this tab is still open" } } }
+        (card("about", "Summary", about(visit, &message, &job)))
+        @if !job.spec.roles.is_empty() { (card("roles", "Roles", replicas::tables(&job))) }
         @if job.array.is_some() { (card("tasks", "Running and failed tasks", tasks)) } @else {
             (super::logs::panes(visit, &job, rank))
+        }
+        (card("events", "Events", events(&job)))
+        @if job.array.is_none() {
             (samples)
             (card("place", "Placement", place))
         }
         (super::goodput::of_job(visit, &job))
         div #steps data-live { @if !job.steps.is_empty() { section.card { h2 { "Steps" } (table("Steps", &headings, steps, "")) } } }
-        (card("events", "Events", table("Events", &["Time", "Event"], events, "The job has no events.")))
+        (variables)
     };
     Ok(Page::live(format!("Job {id} {}", job.spec.name), body))
+}
+
+fn events(job: &JobView) -> Markup {
+    let rows = job.events.iter().rev().take(SHOWN_EVENTS).map(|event| {
+        html! {
+            td { (exact_time(event.unix_ms)) }
+            td.wrap.rest { (prose(&words::shortened(&event_text(&event.what), 400))) }
+        }
+    });
+    html! {
+        (table("Events", &["Time", "Event"], rows, "The job has no events."))
+        @if job.events.len() > SHOWN_EVENTS { p.muted { "These are the latest " (SHOWN_EVENTS) " events." } }
+    }
+}
+
+/// The values can be credentials, so they are folded away.
+async fn variables(visit: &Visit, job: &JobView) -> Markup {
+    let mut env = job.spec.env.clone();
+    if job.ended_unix_ms.is_some() && !env.is_empty() {
+        env.values_mut().for_each(|value| *value = "(not available)".to_owned());
+        if is_copyable(visit, job)
+            && let Ok(kept) = super::job_forms::template(visit, &job.label).await
+            && !kept.lacks_inputs
+        {
+            env = kept.spec.unwrap_or_default().env;
+        }
+    }
+    env.extend(
+        job.spec.secrets.iter().map(|(name, secret)| (name.clone(), format!("(secret {secret})"))),
+    );
+    let rows = env.iter().map(|(name, value)| html! { td { code { (name) } } td.wrap.rest { code { (words::shortened(value, 2_000)) } } });
+    html! { @if !env.is_empty() { details #variables .card { summary { "Variables" } (table("Variables", &["Name", "Value"], rows, "")) } } }
+}
+
+fn is_copyable(visit: &Visit, job: &JobView) -> bool {
+    visit.may("submit-jobs")
+        && job.person.as_ref() == Some(&visit.who.user)
+        && !job.label.contains('_')
+        && job.spec.kind != "interactive"
 }
 
 async fn array_tasks(visit: &Visit, job: &JobView) -> Result<Markup> {
@@ -108,32 +153,6 @@ async fn array_tasks(visit: &Visit, job: &JobView) -> Result<Markup> {
     })
 }
 
-fn roles(job: &JobView) -> Markup {
-    let roles = job.spec.roles.iter().map(|role| {
-        let ready = job.replicas.iter().filter(|replica| replica.role == role.name && replica.ready).count();
-        html! {
-            td { (role.name) }
-            td.number { (ready) }
-            td.number { (role.min_replicas) @if role.max_replicas > role.min_replicas { "–" (role.max_replicas) } }
-            td.number { (role.workers) " × " (words::gpu_count(role.resources.milli())) }
-            td.wrap { (words::shortened(&words::command(&role.command), 120)) }
-        }
-    });
-    let replicas = job.replicas.iter().take(SHOWN_WORKERS).map(|replica| {
-        html! {
-            td { (job_link(&format!("{}_{}_{}", job.id, replica.role, replica.number), "")) }
-            td { (badge(&replica.state)) @if replica.extra { span.muted { " extra" } } }
-            td.number { (replica.attempt) }
-            td.wrap { (words::shortened(&replica.reason, 240)) }
-        }
-    });
-    html! {
-        (table("Roles", &["Role", ">Ready", ">Replicas", ">Each replica", "Command"], roles, ""))
-        (table("Replicas", &["Replica", "State", ">Attempt", "Reason"], replicas, "The job has not started."))
-        (more(SHOWN_WORKERS, job.replicas.len(), &format!("rowen job replicas {}", job.id)))
-    }
-}
-
 fn actions(visit: &Visit, job: &JobView, may_enter: bool) -> Markup {
     let is_held = job.why.as_ref().is_some_and(|why| why.code.starts_with("held_by"));
     let (other, text) = match job.state {
@@ -141,11 +160,14 @@ fn actions(visit: &Visit, job: &JobView, may_enter: bool) -> Markup {
         "queued" | "holding" => ("hold", "Hold"),
         _ => ("requeue", "Requeue"),
     };
+    let has_preview = other == "requeue" || job.array.is_some();
+    let copy = html! { @if is_copyable(visit, job) { (link_button("Copy", &["jobs", &job.label, "copy"])) } };
     html! {
         @if job.ended_unix_ms.is_some() {
             // The key depends on the job, so that a double click starts one job. A live page cannot have a random key.
             form.actions method="post" action=(url(&["jobs", &job.label, "again"], &[])) {
                 (hidden("once", &format!("{}-{}", job.label, now_ms() / 10_000)))
+                (copy)
                 @match &job.array {
                     _ if !may_enter => {},
                     Some(tasks) if tasks.failed + tasks.cancelled > 0 => button.primary name="failed" value="on" { "Run unfinished tasks again" },
@@ -160,27 +182,30 @@ fn actions(visit: &Visit, job: &JobView, may_enter: bool) -> Markup {
                 @if may_enter && job.state == "running" && job.array.is_none() {
                     a.button href=(url(&["jobs", &job.label, "terminal"], &[("rank", visit.field("rank"))])) { "Terminal" }
                 }
-                button name="action" value=(other) data-confirm=[(other == "requeue").then_some("Stop the job and queue it again?")] { (text) }
+                @if job.replica_of.is_none() { (link_button("Edit", &["jobs", &job.label, "edit"])) }
+                (copy)
+                @if has_preview { (hidden("preview", "on")) }
+                button name="action" value=(other) { (text) }
                 @if job.replica_of.is_none() {
-                    button.danger name="action" value="cancel" data-confirm=(if job.array.is_some() { "Cancel all tasks of this array?" } else { "Cancel this job?" }) { "Cancel" }
+                    button.danger name="action" value="cancel" data-confirm=[(!has_preview).then_some("Cancel this job?")] { "Cancel" }
                 }
             }
         }
     }
 }
 
-fn about(message: &v1::Job, job: &JobView) -> Markup {
+fn about(visit: &Visit, message: &v1::Job, job: &JobView) -> Markup {
     let at = |unix_ms: Option<u64>| unix_ms.map(time).unwrap_or_default();
     let usage = job.usage.as_ref();
     html! {
         @if let Some(reason) = &job.reason {
-            p #reason .notice.bad[job.state == "failed"] { (prose(&sentence(&words::shortened(reason, 2_000)))) }
+            p #reason .notice.bad[job.state == "failed"] { (prose(&sentence(&words::shortened(&event_text(reason), 2_000)))) }
         }
         (facts(&[
             ("User", html! { (job.person.as_deref().unwrap_or_default()) }),
             ("Part of", html! { @if let Some(of) = &job.replica_of { (job_link(&of.job.to_string(), &job.spec.name)) } }),
-            ("Tenant", html! { (job.spec.tenant) }),
-            ("Queue", html! { (job.spec.queue) ", priority " (job.spec.priority) }),
+            ("Tenant", html! { @if visit.who.tenant.is_empty() { (job.spec.tenant) } }),
+            ("Queue", html! { (queue_name(&job.spec.queue)) ", priority " (job.spec.priority) }),
             ("GPUs", html! { (gpus(message)) " on " (words::count(job.spec.workers.into(), "worker")) }),
             ("Tasks", html! { @if let Some(tasks) = &job.array {
                 (tasks.running) " running"
@@ -192,7 +217,7 @@ fn about(message: &v1::Job, job: &JobView) -> Markup {
             ("Started", at(job.running_unix_ms)),
             ("Last checkpoint", at(job.checkpoint_unix_ms)),
             ("Ended", at(job.ended_unix_ms)),
-            ("GPU time", html! { @if job.gpu_ms > 0 { (words::gpu_time(job.gpu_ms)) } }),
+            ("GPU time", html! { @if job.gpu_ms > 0 { (words::gpu_hours(job.gpu_ms)) } }),
             ("GPU utilization", html! { @if let Some(percent) = usage.and_then(|usage| usage.gpu_load_percent) { (percent) "%" } }),
             ("CPU time", html! { @if let Some(usage) = usage { (words::span(usage.cpu_ms)) } }),
             ("Peak memory", html! { @if let Some(usage) = usage { (words::memory(usage.peak_memory_mib)) } }),
@@ -234,7 +259,7 @@ async fn place(visit: &Visit, job: &JobView) -> Result<Markup> {
     let has_loads = loads.clone().any(|load| load.is_some());
     let headings = [">Worker", "Node", "GPUs", "State", ">GPU utilization"];
     let workers = job.tasks.iter().zip(loads).map(|(task, load)| html! {
-        td.number { a href=(visit.url_with("rank", &task.rank.to_string())) aria-label={ "Log of worker " (task.rank) } { (task.rank) } }
+        td.number { a href=(visit.url_with("rank", &task.rank.to_string())) aria-label={ "Log of worker " (task.rank) } { (task.rank) } (replicas::of_worker(job, task.rank)) }
         td { @if sees_nodes { (node_link(&task.node)) } @else { (task.node) } }
         td { (words::ordinals(&task.gpus)) }
         td { (badge(&task.phase)) @if let Some(code) = task.exit_code { " code " (code) } }

@@ -1,19 +1,22 @@
-//! The list of jobs, and the changes to one or many jobs.
+//! The list of jobs, and the search for a job or a pod.
 
 use futures::TryStreamExt as _;
 use maud::{Markup, html};
-use rowen_api::v1::{self, change_jobs_request::Change};
-use rowen_rest::Error;
+use rowen_api::v1;
 use rowen_views::{JobView, words};
 
 use crate::{
-    visit::{Page, Reply, Result, Visit, own_target, url},
+    visit::{Page, Reply, Result, Visit, url},
     widgets::{
-        badge, coarse, hidden, input, job_link, now_ms, number, prose, select, sentence, table,
+        badge, coarse, hidden, input, job_link, now_ms, number, prose, queue_name, select, table,
     },
 };
 
 const PAGE: usize = 50;
+/// The most jobs that are counted, and that one action changes.
+pub(super) const MAX_SELECTED: u32 = 10_000;
+/// The length of a job's name. For a longer workload, `rowen-kube` replaces the end with a hash of four digits.
+const NAME_BYTES: usize = 63;
 const STATES: [(&str, &str); 7] = [
     ("", "Any"),
     ("active", "Active"),
@@ -39,9 +42,12 @@ pub(super) fn label(job: &JobView) -> String {
     job.label.clone()
 }
 
+/// Whether the text is the ID of an array task or of a replica, such as `12_3` or `12_train_3`.
 pub(super) fn is_task_id(text: &str) -> bool {
-    text.split_once('_')
-        .is_some_and(|(array, index)| array.parse::<u64>().is_ok() && index.parse::<u32>().is_ok())
+    let ends = text.split_once('_').zip(text.rsplit_once('_'));
+    ends.is_some_and(|((job, _), (_, index))| {
+        job.parse::<u64>().is_ok() && index.parse::<u32>().is_ok()
+    })
 }
 
 pub(super) async fn open_task(visit: &Visit) -> Result<Reply> {
@@ -56,8 +62,8 @@ pub(super) fn gpus(job: &v1::Job) -> String {
     )
 }
 
-fn request(visit: &Visit) -> Result<v1::ListJobsRequest> {
-    let (search, state) = (visit.field("q"), visit.field("state"));
+fn request(visit: &Visit, search: &str) -> Result<v1::ListJobsRequest> {
+    let state = visit.field("state");
     let states = match state {
         "" | "active" => Vec::new(),
         "queued" => vec![v1::JobState::Queued, v1::JobState::Holding],
@@ -78,6 +84,7 @@ fn request(visit: &Visit) -> Result<v1::ListJobsRequest> {
             name: if ids.is_empty() { name } else { String::new() },
             states: states.into_iter().map(i32::from).collect(),
             ids,
+            ignores_case: true,
         }),
         order: v1::JobOrder::Newest.into(),
         after_id: visit.parsed("before", str::parse)?.unwrap_or(0),
@@ -86,8 +93,61 @@ fn request(visit: &Visit) -> Result<v1::ListJobsRequest> {
     })
 }
 
+/// Selects the unfinished jobs that match the filters, on all pages. An array stands for its tasks.
+pub(super) fn all_active(visit: &Visit) -> Result<v1::ListJobsRequest> {
+    let shown = request(visit, visit.field("q"))?;
+    Ok(v1::ListJobsRequest {
+        all: false,
+        tasks: false,
+        after_id: 0,
+        limit: MAX_SELECTED + 1,
+        outline: true,
+        ..shown
+    })
+}
+
+async fn count_active(visit: &Visit) -> Result<u64> {
+    let request = v1::ListJobsRequest { counts: true, ..all_active(visit)? };
+    Ok(visit
+        .call
+        .jobs()
+        .list_jobs(request)
+        .await?
+        .into_inner()
+        .message()
+        .await?
+        .map_or(0, |page| page.count))
+}
+
+/// A job is named `NAMESPACE.WORKLOAD`, and Kubernetes names a pod by adding suffixes to the name of its workload.
+async fn of_pod(visit: &Visit) -> Result<Vec<v1::Job>> {
+    let text = visit.field("q").trim_start_matches("pod/");
+    let (namespace, pod) = text.split_once('/').unwrap_or(("*", text));
+    let is_pod =
+        text.is_ascii() && visit.field("q").contains(['/', '-']) && !text.contains(['*', '?']);
+    let workloads =
+        std::iter::successors(is_pod.then_some(pod), |name| Some(name.rsplit_once('-')?.0));
+    for workload in workloads.take(7) {
+        let mut name = format!("{namespace}.{workload}");
+        if name.len() > NAME_BYTES {
+            name.replace_range(NAME_BYTES - 5.., "-????");
+        }
+        let mut request = request(visit, "")?;
+        request.choice.get_or_insert_default().name = name;
+        let jobs = list(visit, request).await?;
+        if !jobs.is_empty() {
+            return Ok(jobs);
+        }
+    }
+    Ok(Vec::new())
+}
+
 pub(super) async fn show(visit: &Visit) -> Result<Page> {
-    let jobs = list(visit, request(visit)?).await?;
+    let named = list(visit, request(visit, visit.field("q"))?).await?;
+    let is_partial = named.len() > PAGE || !visit.field("before").is_empty();
+    let active = if is_partial { count_active(visit).await? } else { 0 };
+    let (is_of_pod, jobs) =
+        (named.is_empty(), if named.is_empty() { of_pod(visit).await? } else { named });
     let may_change = visit.may("submit-jobs");
     let empty = html! {
         @if visit.target.contains('?') { "No job matches. " a href="/console/jobs" { "Clear the filters" } "." }
@@ -102,7 +162,7 @@ pub(super) async fn show(visit: &Visit) -> Result<Page> {
                 @if may_change { a.button.primary href="/console/submit" { "Submit a job" } }
             } }
         form.fields role="search" autocomplete="off" action="/console/jobs" {
-            (input("Name or ID", "q", visit.field("q"), "train"))
+            (input("Name, ID or pod", "q", visit.field("q"), "train"))
             (select("State", "state", &visit.field("state").replace("canceled", "cancelled"), &STATES))
             (input("User", "user", visit.field("user"), ""))
             (input("Queue", "queue", visit.field("queue"), ""))
@@ -112,12 +172,19 @@ pub(super) async fn show(visit: &Visit) -> Result<Page> {
         }
         form #jobs .card method="post" action="/console/jobs" data-live {
             (hidden("back", &visit.target))
+            (hidden("preview", "on"))
+            @for name in ["q", "state", "user", "queue", "tenant", "mine"] { (hidden(name, visit.field(name))) }
+            @if is_of_pod && !jobs.is_empty() { p.notice { "No job has this name. These jobs are named after the pod's workload." } }
+            @if active > 0 {
+                p #count .muted { "Unfinished jobs on all pages: " @if active > MAX_SELECTED.into() { "more than " } (number(active.min(MAX_SELECTED.into()))) }
+            }
             @if may_change && !jobs.is_empty() {
                 div.actions {
-                    label.check { input type="checkbox" data-select-all; "Select all" }
+                    label.check { input type="checkbox" data-select-all; @if is_partial { "Select this page" } @else { "Select all" } }
+                    @if active > 0 { label.check { input type="checkbox" name="all"; "Select all pages" } }
                     button name="action" value="hold" { "Hold" }
                     button name="action" value="release" { "Release" }
-                    button.danger name="action" value="cancel" data-confirm="Cancel the selected jobs?" { "Cancel" }
+                    button.danger name="action" value="cancel" { "Cancel" }
                 }
             }
             (table("Jobs", &headings, rows, empty))
@@ -132,10 +199,6 @@ pub(super) async fn show(visit: &Visit) -> Result<Page> {
 fn row(message: &v1::Job, may_change: bool) -> Markup {
     let job = JobView::new(message);
     let (id, waits) = (label(&job), ["queued", "holding"].contains(&job.state));
-    let running = job.array.as_ref().map(|tasks| tasks.running).filter(|running| *running > 0);
-    let warning = running.map(|tasks| {
-        format!("This also stops {} of array {id}.", words::count(tasks.into(), "running task"))
-    });
     let (verb, since_ms) = match (job.ended_unix_ms, job.running_unix_ms) {
         (Some(end_ms), _) => ("ago", end_ms),
         (None, Some(start_ms)) if !waits => ("running", start_ms),
@@ -144,7 +207,7 @@ fn row(message: &v1::Job, may_change: bool) -> Markup {
     html! {
         td {
             @if may_change {
-                input type="checkbox" name="job" value=(id) aria-label={ "Select job " (id) } data-warning=[warning] disabled[job.ended_unix_ms.is_some()];
+                input type="checkbox" name="job" value=(id) aria-label={ "Select job " (id) } disabled[job.ended_unix_ms.is_some()];
             }
             (job_link(&id, &job.spec.name))
             @if let Some(tasks) = &job.array {
@@ -153,46 +216,9 @@ fn row(message: &v1::Job, may_change: bool) -> Markup {
         }
         td { (badge(job.state)) }
         td { (job.person.as_deref().unwrap_or_default()) }
-        td { (job.spec.queue) }
+        td { (queue_name(&job.spec.queue)) }
         td.number { (gpus(message)) }
         td.muted { (coarse(now_ms().saturating_sub(since_ms))) " " (verb) }
         td.wrap { @if let Some(reason) = job.reason.as_ref().filter(|_| waits) { (prose(&words::shortened(reason, 240))) } }
     }
-}
-
-pub(super) async fn change(visit: &Visit) -> Result<Reply> {
-    let change = match visit.field("action") {
-        "cancel" => Change::Cancel(true),
-        "requeue" => Change::Requeue(true),
-        "hold" => Change::Hold(true),
-        "release" => Change::Hold(false),
-        _ => return Err(Error::invalid("action", "must be cancel, requeue, hold or release")),
-    };
-    let ids: Vec<String> = visit.all("job").map(str::to_owned).collect();
-    let (back, count) = (own_target(visit.field("back")), ids.len());
-    if ids.is_empty() {
-        return Err(Error::invalid("jobs", "select at least one job"));
-    }
-    let request = v1::ChangeJobsRequest {
-        request: visit.call.request.clone(),
-        ids,
-        filter: None,
-        change: Some(change),
-    };
-    let parts = visit.call.jobs().change_jobs(request).await?.into_inner();
-    let mut failures = parts.map_ok(|part| part.results).try_concat().await?;
-    failures.retain(|result| result.code != 0);
-    if failures.is_empty() {
-        return Ok(Reply::redirect(back));
-    }
-    let rows = failures.iter().map(|failure| html! {
-        td { a href=(url(&["jobs", &failure.id], &[])) { (failure.id) } } td.wrap { (sentence(&failure.message)) }
-    });
-    let title =
-        format!("{} of {} did not change", failures.len(), words::count(count as u64, "job"));
-    let body = html! {
-        h1 { (title) }
-        section.card { (table("Failures", &["Job", "Reason"], rows, "")) p { a.button href=(back) { "Back" } } }
-    };
-    Ok(Page::new(title, body).into())
 }

@@ -55,7 +55,12 @@ pub(super) async fn show(visit: &Visit, id: &str) -> Result<Page> {
             html! { a href=(url(&["invoice"], &[("buyer", &lease.tenant)])) { "This month" } },
         ),
         ("Network", html! { (words::network(lease.shares_network, lease.partition_key)) }),
-        ("Queue for jobs", html! { (lease.queue) }),
+        (
+            "Jobs",
+            html! { @if is_open && !lease.queue.is_empty() && lease.tenant == visit.who.tenant {
+                a href=(url(&["submit"], &[("queue", &lease.queue)])) { "Run a job on your nodes" }
+            } },
+        ),
         ("SSH keys", html! { @for key in &lease.ssh_key_fingerprints { div { (key) } } }),
         ("SSH host key", html! { (lease.ssh_host_key_fingerprint) }),
         ("Last failure", html! { (lease.last_failure) }),

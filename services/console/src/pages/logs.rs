@@ -69,7 +69,7 @@ fn heading(visit: &Visit, job: &JobView, rank: u32) -> Markup {
     let chosen = visit.field("attempt");
     html! {
         div #log-heading .heading data-live {
-            h2 { "Log" @if job.spec.workers > 1 { " of worker " (rank) } }
+            h2 { "Log" @if job.spec.workers > 1 { " of worker " (rank) (super::replicas::of_worker(job, rank)) } }
             @if job.attempt > 1 {
                 nav.tabs aria-label="Attempt" {
                     @for attempt in (job.attempt.saturating_sub(4).max(1)..job.attempt).map(|number| number.to_string()) {

@@ -96,7 +96,7 @@ fn offer_table(visit: &Visit, list: &v1::ListOffersResponse) -> Markup {
         html! {
             td { (quote::kind(&offer.kind, offer.notice_ms)) }
             td.number { (number(offer.gpus)) }
-            td { (offer.shape.as_ref().map(rowen_views::shape_text).unwrap_or_default()) }
+            td { (offer.shape.as_ref().map(locality).unwrap_or_default()) }
             td { @if is_later { (time(offer.start_unix_ms)) } @else { "Now" } }
             td { (offer.end_unix_ms.map_or(html! { "No end planned" }, time)) }
             td.number {
@@ -119,7 +119,7 @@ fn offer_table(visit: &Visit, list: &v1::ListOffersResponse) -> Markup {
         let largest = products.entry(machine).or_default().entry(terms).or_insert(offer);
         *largest = std::cmp::max_by_key(offer, *largest, |one| one.gpus);
     }
-    let headings = ["Kind", ">Up to GPUs", "Shape", "From", "Until", ">Per GPU-hour", "Action"];
+    let headings = ["Kind", ">Up to GPUs", "Network", "From", "Until", ">Per GPU-hour", "Action"];
     html! {
         @if products.is_empty() { p.empty { (empty) } }
         @for ((model, hardware), offers) in products.iter().take(SHOWN_OFFERS) {
@@ -130,6 +130,26 @@ fn offer_table(visit: &Visit, list: &v1::ListOffersResponse) -> Markup {
             }
         }
         (more(SHOWN_OFFERS, products.len(), "rowen offers"))
+    }
+}
+
+/// How close the nodes of an offer are to each other.
+fn locality(shape: &v1::GuaranteedShape) -> String {
+    let place = match &*shape.level {
+        "nvlink" => "connected by NVLink",
+        "block" => "on the same leaf switches",
+        "pod" => "on the same spine switches",
+        "site" => "in one data center",
+        _ => return "Single nodes".to_owned(),
+    };
+    let nodes = if shape.nodes > 0 {
+        words::count(shape.nodes.into(), "node")
+    } else {
+        "All nodes".to_owned()
+    };
+    match shape.count {
+        1 => format!("{nodes} {place}"),
+        count => format!("{count} groups, each with {} {place}", nodes.to_lowercase()),
     }
 }
 

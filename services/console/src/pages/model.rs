@@ -9,7 +9,7 @@ use super::prices;
 use crate::{
     draw::plots,
     visit::{Page, Result, Visit, url},
-    widgets::{badge, card, copyable, facts, figure, number, quoted},
+    widgets::{badge, card, copyable, facts, figure, now_ms, number, quoted},
 };
 
 pub(super) async fn catalog(visit: &Visit) -> Result<(Vec<v1::HostedModel>, v1::Traffic)> {
@@ -87,11 +87,6 @@ fn requests(seen: Option<&v1::ModelTraffic>) -> Markup {
     let Some(seen) = seen else {
         return html! { p.empty { "The current leader has seen no requests." } };
     };
-    let minutes: Vec<_> = (0..seen.requests.len())
-        .rev()
-        .map(|age| if age == 0 { "Now".into() } else { format!("−{age}m") })
-        .zip(seen.requests.iter().copied())
-        .collect();
     html! {
         (facts(&[
             ("Requests", figure(number(seen.requests.iter().sum::<u64>()))),
@@ -100,6 +95,6 @@ fn requests(seen: Option<&v1::ModelTraffic>) -> Markup {
             ("Latency p50", figure(words::span(seen.median_ms))),
             ("Latency p95", figure(words::span(seen.p95_ms))),
         ]))
-        h3 { "Requests per minute" } (plots::columns("Requests per minute", &minutes, number))
+        h3 { "Requests per minute" } (plots::minutes("Requests per minute", &seen.requests, now_ms()))
     }
 }

@@ -10,9 +10,19 @@ use crate::{
     draw::{charts, fabric},
     visit::{Page, Reply, Result, Visit, url},
     widgets::{
-        action, badge, card, facts, input, job_link, owner_link, prose, sentence, table, time,
+        action, badge, card, event_text, facts, input, job_link, more, owner_link, prose, sentence,
+        table, time,
     },
 };
+
+const SHOWN_EFFECTS: usize = 200;
+
+pub(super) async fn open(visit: &Visit) -> Result<Reply> {
+    Ok(Reply::redirect(&match visit.field("name") {
+        "" => url(&["fleet"], &[]),
+        name => url(&["nodes", name], &[]),
+    }))
+}
 
 pub(super) async fn show(visit: &Visit, name: &str) -> Result<Page> {
     let node = visit
@@ -132,8 +142,12 @@ fn gpus(node: &v1::Node, member: &v1::FleetNode, fleet: &v1::Fleet) -> Markup {
 pub(super) async fn preview_drain(visit: &Visit, name: &str) -> Result<Page> {
     let changes = vec![v1::Change { kind: Some(v1::change::Kind::Drain(name.to_owned())) }];
     let effect = visit.call.jobs().what_if(v1::WhatIfRequest { changes }).await?.into_inner();
-    let jobs = effect.jobs.iter().filter(|job| job.becomes != "waits").take(200).map(|job| html! {
-        td { (job_link(&if job.label.contains('_') { job.label.clone() } else { job.id.to_string() }, &job.name)) } td { (job.becomes) } td.wrap { (job.reason) }
+    let changed = effect.jobs.iter().filter(|job| job.becomes != "waits");
+    let stopped = changed.clone().filter(|job| job.becomes != "starts");
+    let jobs = changed.clone().take(SHOWN_EFFECTS).map(|job| html! {
+        td { (job_link(&if job.label.contains('_') { job.label.clone() } else { job.id.to_string() }, &job.name)) span.muted { " " (job.user) } }
+        td { @match &*job.becomes { "moves" => "restarts on other nodes", "requeues" => "stops and waits", other => (other) } }
+        td.wrap { @if job.lost_gpu_ms > 0 { "loses " (words::gpu_hours(job.lost_gpu_ms)) "; " } (event_text(&job.reason)) }
     });
     let fillers = effect.fillers.iter().map(|filler| html! {
         td { "filler " (filler.name) }
@@ -148,7 +162,12 @@ pub(super) async fn preview_drain(visit: &Visit, name: &str) -> Result<Page> {
         p { "Draining stops the node's tasks with their grace period, and requeues their jobs." }
         section.card {
             h2 { "Expected effect" }
+            p #impact .notice {
+                "This stops " (rowen_views::jobs_of(stopped.clone().map(|job| &*job.user))) ". "
+                (rowen_views::lost_work(stopped.map(|job| job.lost_gpu_ms).sum()))
+            }
             (table("Effect", &["Workload", "Result", "Details"], jobs.chain(fillers).chain(leases), "No workload is affected."))
+            (more(SHOWN_EFFECTS, changed.count(), &format!("rowen node drain {name} --dry-run")))
             p.muted {
                 "Idle GPUs: " (effect.idle_before_gpus) " before, " (effect.idle_after_gpus) " after."
                 @if effect.open { " The simulation reached its limit, so more workloads may be affected." }

@@ -33,6 +33,13 @@ const DETAILS: [(&str, &str); 6] = [
 
 pub(super) async fn show(visit: &Visit) -> Result<Page> {
     let overview = visit.call.console().get_overview(v1::GetOverviewRequest {}).await?.into_inner();
+    if overview.nodes == 0 {
+        let problems = card("problems", "Needs attention", problems(visit, &overview));
+        return Ok(Page::new(
+            "Overview",
+            html! { h1 { "Overview" } (first_steps(visit)) (problems) },
+        ));
+    }
     let goodput = super::goodput::of_cluster(visit).await;
     let power = super::power::limits(visit).await;
     let earnings = match overview.revenue {
@@ -65,6 +72,22 @@ pub(super) async fn show(visit: &Visit) -> Result<Page> {
         (goodput)
     };
     Ok(Page::live("Overview", body))
+}
+
+fn first_steps(visit: &Visit) -> Markup {
+    let steps = [
+        ("new-join-token", "Add nodes", "Each machine joins with one command."),
+        ("submit", "Submit a job", "It starts as soon as its GPUs are free."),
+        ("new-token", "Give people access", "A token has a role and a user."),
+        ("new-queue", "Share the GPUs", "Each team's queue can have a guarantee."),
+    ];
+    card(
+        "start",
+        "The cluster has no nodes yet",
+        html! {
+            ol { @for (path, label, help) in steps { li { p { a href=[visit.may("operate").then(|| url(&[path], &[]))] { (label) } ". " (help) } } } }
+        },
+    )
 }
 
 fn problems(visit: &Visit, overview: &v1::Overview) -> Markup {
@@ -109,21 +132,17 @@ fn now(visit: &Visit, overview: &v1::Overview) -> Markup {
     let counts = charts::counts(overview.gpus);
     let total: u64 = counts.iter().sum();
     html! {
-        @if overview.nodes == 0 {
-            p.empty { "The cluster has no nodes. Describe them with " code { "rowen fabric set FILE" } "." }
-        } @else {
-            p.muted {
-                (number(total)) " GPUs on " (number(overview.nodes)) " nodes. Jobs: "
-                (number(overview.jobs_running)) " running, " (number(overview.jobs_queued)) " waiting."
-            }
-            (charts::use_bar(overview.gpus))
-            div.tiles { @for (((class, label), count), (target, right)) in charts::USES.iter().zip(counts).zip(DETAILS) {
-                a.tile href=[visit.may(right).then_some(target)] {
-                    span { (charts::swatch(class)) (label) }
-                    span.figure { (number(count)) }
-                    span.muted { ((count * 100 + total / 2) / total.max(1)) "%" }
-                }
-            } }
+        p.muted {
+            (number(total)) " GPUs on " (number(overview.nodes)) " nodes. Jobs: "
+            (number(overview.jobs_running)) " running, " (number(overview.jobs_queued)) " waiting."
         }
+        (charts::use_bar(overview.gpus))
+        div.tiles { @for (((class, label), count), (target, right)) in charts::USES.iter().zip(counts).zip(DETAILS) {
+            a.tile href=[visit.may(right).then_some(target)] {
+                span { (charts::swatch(class)) (label) }
+                span.figure { (number(count)) }
+                span.muted { ((count * 100 + total / 2) / total.max(1)) "%" }
+            }
+        } }
     }
 }

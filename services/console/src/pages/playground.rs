@@ -6,27 +6,26 @@ use rowen_api::v1;
 use rowen_spec::requests::{NewKeyRequest, from_form};
 use serde_json::{Value, json};
 
+use super::model::catalog;
 use crate::{
     gateway,
     visit::{Page, Reply, Result, Visit, random_hex},
-    widgets::{action, input, link_button, select},
+    widgets::{action, copyable, input, link_button, select},
 };
 
 const DEFAULT_MAX_TOKENS: u32 = 256;
 
 pub(super) async fn show(visit: &Visit) -> Result<Page> {
-    Ok(page(visit, &models(visit).await?, ""))
+    Ok(page(visit, catalog(visit).await?, ""))
 }
 
-async fn models(visit: &Visit) -> Result<Vec<v1::HostedModel>> {
-    let mut all =
-        visit.call.models().list_models(v1::ListModelsRequest {}).await?.into_inner().models;
-    all.retain(|model| model.price.is_some());
-    all.sort_by_key(|model| model.state != "ready");
-    Ok(all)
-}
-
-fn page(visit: &Visit, models: &[v1::HostedModel], secret: &str) -> Page {
+fn page(
+    visit: &Visit,
+    (mut models, traffic): (Vec<v1::HostedModel>, v1::Traffic),
+    secret: &str,
+) -> Page {
+    models.retain(|model| model.price.is_some());
+    models.sort_by_key(|model| model.state != "ready");
     let options: Vec<(&str, &str)> =
         models.iter().map(|model| (&*model.name, &*model.name)).collect();
     let body = html! {
@@ -37,19 +36,26 @@ fn page(visit: &Visit, models: &[v1::HostedModel], secret: &str) -> Page {
                 (link_button("New key", &["new-key"]))
             }
         }
+        @if !secret.is_empty() { details #trial .card { summary { "Show the trial key, which is not shown again" } (copyable(secret)) } }
         @if models.is_empty() { section.card { p.empty { "No model is for sale." } } } @else {
-            form #chat .card.stack method="post" action="/console/playground" {
+            form #chat .card.stack method="post" action="/console/playground" data-gateway=[traffic.gateway_urls.first()] {
                 div.grid {
                     (select("Model", "model", visit.field("model"), &options)) (gateway::key_field(secret))
                     (input("Maximum output tokens", "max_tokens", "", &DEFAULT_MAX_TOKENS.to_string()))
+                    label { "Temperature" input type="number" name="temperature" min="0" max="2" step="any" placeholder="The model's default"; }
                 }
+                label { "System prompt" textarea name="system" rows="2" placeholder="None" {} }
                 div #turns role="log" aria-label="Conversation" {}
-                label { "Message" textarea name="prompt" rows="3" required {} }
+                label { "Message" textarea name="prompt" rows="3" placeholder="Ctrl+Enter sends" required {} }
                 div.actions {
                     button.primary disabled { "Send" } button #stop type="button" disabled { "Stop" } button #clear type="button" { "New conversation" }
                     span #status .muted role="status" { noscript { "The playground needs JavaScript." } }
                 }
                 p.muted { "Each message sends the whole conversation, and is billed to the key at the model's " a href="/console/prices" { "prices" } "." }
+                details #code {
+                    summary { "Show the request as code" }
+                    @for name in ["curl", "Python"] { h2 { (name) } (copyable("")) }
+                }
             }
         }
     };
@@ -57,23 +63,26 @@ fn page(visit: &Visit, models: &[v1::HostedModel], secret: &str) -> Page {
 }
 
 pub(super) async fn create_trial_key(visit: &Visit) -> Result<Reply> {
-    let (models, name) = (models(visit).await?, format!("trial-{}", random_hex::<3>()?));
+    let (models, name) = (catalog(visit).await?, format!("trial-{}", random_hex::<3>()?));
     let settings = [("name", &*name), ("budget", "1/day"), ("expires", "1d")];
     let field = |name: &str| settings.iter().filter(|one| one.0 == name).map(|one| one.1).collect();
     let request = from_form::<NewKeyRequest>(&field)?.message(visit.call.request.clone())?;
     let secret = visit.call.models().create_key(request).await?.into_inner().secret;
-    Ok(page(visit, &models, &secret).into())
+    Ok(page(visit, models, &secret).into())
 }
 
 /// Relays the gateway's events. If the browser leaves, the request ends, and so does its billing.
 pub(super) async fn send(visit: &Visit) -> Result<Reply> {
-    let body = json!({
+    let mut body = json!({
         "model": visit.field("model"),
         "messages": visit.parsed("messages", |text| serde_json::from_str::<Value>(text))?,
         "max_tokens": visit.count("max_tokens")?.unwrap_or(DEFAULT_MAX_TOKENS),
         "stream": true,
         "stream_options": { "include_usage": true },
     });
+    if let Some(temperature) = visit.parsed("temperature", str::parse::<f64>)? {
+        body["temperature"] = temperature.into();
+    }
     let events = Body::from_stream(gateway::chunks(
         gateway::post(visit, "/v1/chat/completions", &body).await?,
     ));

@@ -30,6 +30,10 @@ fn fields(queue: &v1::Queue) -> Vec<Field> {
     );
     let value = queue.spec.as_ref().and_then(|spec| spec.replica_value?.micros);
     vec![
+        Field::heading(
+            "Capacity",
+            "The queue can always reclaim its guarantee. It borrows idle GPUs up to its limit, in proportion to its weight.",
+        ),
         line("Guaranteed GPUs", "guarantee", "0").editing(some(own.guarantee_gpus), "0"),
         line("GPU limit", "limit", "None").editing(own.limit_gpus, "none"),
         line("GPU limit for each user", "user-limit", "None").editing(own.user_limit_gpus, "none"),
@@ -37,16 +41,31 @@ fn fields(queue: &v1::Queue) -> Vec<Field> {
         line("Fair-share weight", "weight", "1").editing(some(own.weight.into()), "1"),
         line("Guaranteed shapes", "guarantee-shape", "None, or such as 1xblock")
             .editing(list(&own.guaranteed_shapes), "none"),
+        Field::heading("Access", "Who can use the queue, and on which nodes."),
         line("Parent queue", "parent", "None").editing(own.parent.as_ref(), "none"),
         line("Only for tenant", "tenant", "Any").editing(own.tenant.as_ref(), "none"),
         line("Only on nodes with labels", "nodes", "Any, or such as site=fra")
             .editing(list(&own.nodes), "none"),
+        line("Allowed accounts", "allow-accounts", "All")
+            .editing(list(&policy.allow_accounts), "all"),
+        line("Denied accounts", "deny-accounts", "None")
+            .editing(list(&policy.deny_accounts), "none"),
+        Field::heading(
+            "Order and preemption",
+            "Priority comes first, and the order decides between equal priorities.",
+        ),
         Field::choice("Order", "order", &["fifo", "shortest"]).editing(Some(&own.order), "fifo"),
         Field::choice("Jobs preempt each other", "preempts", &["false", "true"])
             .editing(Some(own.preempts), "false"),
         line("Run time before preemption", "min-run", "0s")
             .editing(span(some(own.min_run_ms)), "0s"),
         line("Highest priority", "max-priority", "1000").editing(own.max_priority, "none"),
+        line("Value of extra replicas, $/GPU-hour", "replica-value", "2")
+            .editing(value.map(words::dollars), "none"),
+        Field::heading(
+            "Time limits and defaults",
+            "A default applies to jobs that do not set the value.",
+        ),
         line("Maximum time", "max-time", "None, or such as 2d")
             .editing(span(policy.max_time_ms), "none"),
         line("Default time", "default-time", "The maximum")
@@ -59,12 +78,6 @@ fn fields(queue: &v1::Queue) -> Vec<Field> {
             .editing(policy.default_cpus_per_gpu, "none"),
         line("Default memory per GPU", "default-mem-per-gpu", "None, or such as 64GiB")
             .editing(policy.default_memory_per_gpu_mib.map(words::memory), "none"),
-        line("Allowed accounts", "allow-accounts", "All")
-            .editing(list(&policy.allow_accounts), "all"),
-        line("Denied accounts", "deny-accounts", "None")
-            .editing(list(&policy.deny_accounts), "none"),
-        line("Value of extra replicas, $/GPU-hour", "replica-value", "2")
-            .editing(value.map(words::dollars), "none"),
     ]
 }
 

@@ -20,7 +20,7 @@ const KINDS: [(&str, &str); 4] =
 /// Only spot leases can be preempted, so the grace period of the other kinds is omitted.
 pub(super) fn kind(kind: &str, notice_ms: u64) -> String {
     if kind == "spot" {
-        format!("{kind}, {} notice", duration_text(notice_ms))
+        format!("{kind}, can end with {} warning", duration_text(notice_ms))
     } else {
         kind.to_owned()
     }
@@ -51,7 +51,7 @@ pub(super) fn form(visit: &Visit) -> Markup {
             (field("GPU model", "model", "The cheapest"))
             (field("Site", "site", "The cheapest"))
             (field("Start, in UTC", "start", "Now, or such as +2h"))
-            (field("Notice for spot", "notice", "The longest"))
+            (field("Spot warning time", "notice", "The longest"))
             button.primary { "Get a quote" }
         }
     }

@@ -1,6 +1,6 @@
 //! The form that submits a job, or previews its placement.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use maud::{Markup, html};
 use rowen_api::v1;
@@ -10,11 +10,14 @@ use serde_json::json;
 
 use crate::{
     visit::{Page, Reply, Result, Visit, url},
-    widgets::{hidden, input, prose, select, sentence, time},
+    widgets::{hidden, input, prose, queue_name, select, sentence, time},
 };
 
 /// The fields that are keys of a job file with the same name.
 const TEXT_FIELDS: [&str; 5] = ["time_limit", "queue", "container", "working_dir", "array"];
+
+/// From this cluster version on, mail does not make a job behave like a Slurm job.
+const MAIL_VERSION: u32 = 6;
 
 pub(super) async fn show(visit: &Visit) -> Result<Page> {
     form(visit, None, Markup::default()).await
@@ -23,7 +26,10 @@ pub(super) async fn show(visit: &Visit) -> Result<Page> {
 async fn form(visit: &Visit, error: Option<&Error>, result: Markup) -> Result<Page> {
     // The user's input must survive an unavailable cluster, so the choices are optional.
     let described = visit.call.jobs().describe_queues(v1::DescribeQueuesRequest::default()).await;
-    let queues = described.map(|all| all.into_inner().queues).unwrap_or_default();
+    let v1::DescribeQueuesResponse { queues, sends_mail, cluster_version, .. } =
+        described.map(tonic::Response::into_inner).unwrap_or_default();
+    let offers_mail =
+        sends_mail && cluster_version >= MAIL_VERSION || !visit.field("mail").is_empty();
     let models =
         queues.iter().flat_map(|queue| &queue.classes).map(|class| &*class.gpu_model).collect();
     let names = queues.iter().map(|queue| &*queue.queue).collect();
@@ -44,6 +50,7 @@ async fn form(visit: &Visit, error: Option<&Error>, result: Markup) -> Result<Pa
                 (field("Working directory", "working_dir", "Your home directory"))
                 (field("Array", "array", "None, or such as 1-100%10"))
                 (field("Container image", "container", "None"))
+                @if offers_mail { (field("Send mail at the end to", "mail", "Nobody")) }
             }
             label { "Command" textarea name="command" rows="3" placeholder="python train.py" spellcheck="false" { (visit.field("command")) } }
             label { "Environment, one NAME=VALUE on each line" textarea name="env" rows="2" spellcheck="false" { (visit.field("env")) } }
@@ -91,7 +98,7 @@ fn choice<'a>(
     values.extend(["", visit.field(name)]);
     let options: Vec<_> = values
         .into_iter()
-        .map(|value| (value, if value.is_empty() { default } else { value }))
+        .map(|value| (value, if value.is_empty() { default } else { queue_name(value) }))
         .collect();
     select(label, name, visit.field(name), &options)
 }
@@ -124,13 +131,32 @@ fn file(visit: &Visit) -> Result<String> {
     if !visit.field("gpu_model").is_empty() {
         job["resources"]["gpu_model"] = visit.field("gpu_model").into();
     }
-    for line in text("env").lines().filter(|line| !line.trim().is_empty()) {
+    job["env"] = json!(variables(&text("env"))?);
+    Ok(job.to_string())
+}
+
+pub(super) fn variables(text: &str) -> Result<BTreeMap<String, String>> {
+    let pair = |line: &str| {
         let (name, value) = line
             .split_once('=')
             .ok_or_else(|| Error::invalid("env", "each line must be NAME=VALUE"))?;
-        job["env"][name.trim()] = value.into();
-    }
-    Ok(job.to_string())
+        Ok((name.trim().to_owned(), value.to_owned()))
+    };
+    text.lines().filter(|line| !line.trim().is_empty()).map(pair).collect()
+}
+
+/// Replaces a key of a job file at the start of a message with words.
+fn with_label(message: &str) -> String {
+    let Some((key, rest)) = message.split_once(": ") else { return message.to_owned() };
+    let label = match key {
+        "time_limit" => "Time limit",
+        "working_dir" => "Working directory",
+        "gpus" | "resources.gpus" => "GPUs per worker",
+        "resources.gpu_model" => "GPU model",
+        "env" => "Environment",
+        other => other,
+    };
+    format!("{label}: {rest}")
 }
 
 pub(super) async fn send(visit: &Visit) -> Result<Reply> {
@@ -138,9 +164,11 @@ pub(super) async fn send(visit: &Visit) -> Result<Reply> {
         Err(error) => {
             // The fields become a file of one line.
             let prefix = if visit.field("file").is_empty() { "line 1: " } else { "" };
-            let lines =
-                error.message().lines().map(|line| line.strip_prefix(prefix).unwrap_or(line));
-            let problems = html! { div.notice.bad role="alert" { @for line in lines { p { (prose(&sentence(line))) } } } };
+            let lines = error
+                .message()
+                .lines()
+                .map(|line| with_label(line.strip_prefix(prefix).unwrap_or(line)));
+            let problems = html! { div.notice.bad role="alert" { @for line in lines { p { (prose(&sentence(&line))) } } } };
             Ok(Page { status: error.status(), ..form(visit, Some(&error), problems).await? }.into())
         }
         reply => reply,
@@ -148,7 +176,8 @@ pub(super) async fn send(visit: &Visit) -> Result<Reply> {
 }
 
 async fn attempt(visit: &Visit) -> Result<Reply> {
-    let (spec, warnings) = rowen_rest::read_job(&visit.call, file(visit)?).await?;
+    let (mut spec, warnings) = rowen_rest::read_job(&visit.call, file(visit)?).await?;
+    visit.parsed("mail", |recipients| rowen_spec::request_mail(&mut spec, recipients))?;
     let notes = html! { @for warning in &warnings { p.notice { "Warning: " (warning) } } };
     if visit.field("action") != "submit" {
         let request = v1::PlanJobRequest { spec: Some(rowen_spec::plan_spec(spec)) };

@@ -6,7 +6,7 @@ use rowen_api::v1::{self, guarded_request::Kind};
 use crate::{
     form::{Field, Form, review},
     visit::{Page, Reply, Result, Visit},
-    widgets::{action, card, copyable, link_button, more, name_filter, table, time},
+    widgets::{action, card, copyable, link_button, more, name_filter, quoted, table, time},
 };
 
 const SHOWN: usize = 100;
@@ -25,7 +25,7 @@ pub(super) async fn list(visit: &Visit) -> Result<Page> {
         td { (action("Revoke…", &["tokens", &token.name, "revoke"], None)) }
     });
     let body = html! {
-        div.heading { h1 { "Access" } (link_button("New token", &["new-token"])) }
+        div.heading { h1 { "Access" } div.actions { (link_button("Add nodes", &["new-join-token"])) (link_button("New token", &["new-token"])) } }
         @if list.tokens.len() > SHOWN { (name_filter(visit.field("q"))) }
         (card("tokens", "Tokens and invitations", html! {
             (table("Tokens", &["Name", "Role", "Tenant", "User", "Expires", "Action"], rows, "There are no tokens."))
@@ -62,6 +62,26 @@ pub(super) async fn create(visit: &Visit) -> Result<Reply> {
         };
         Ok(Page::new("New token", body).into())
     })).await
+}
+
+pub(super) async fn create_for_nodes(visit: &Visit) -> Result<Reply> {
+    let fields =
+        vec![Field::line("Name", "name", "Random"), Field::line("Valid for", "for", "24h")];
+    let form = Form::new("Add nodes", &["fleet"], fields)
+        .button("Create a join token")
+        .intro("Until it expires, a join token admits any number of machines as nodes.");
+    let apply = async {
+        let created = rowen_rest::issue_join_token(&visit.call, form.request(visit)?).await?;
+        let body = html! {
+            h1 { "Join token " (created.name) }
+            section.card {
+                p.notice { "Run this command on each machine. The token is not shown again, and expires on " (time(created.expires_unix_ms)) "." }
+                (copyable(&format!("ROWEN_JOIN_TOKEN={} rowen agent", quoted(&created.token)))) (link_button("Show the nodes", &["fleet"]))
+            }
+        };
+        Ok(Page::new("Add nodes", body).into())
+    };
+    form.run(visit, Box::pin(apply)).await
 }
 
 pub(super) async fn revoke(visit: &Visit, name: &str) -> Result<Reply> {

@@ -1,9 +1,13 @@
 //! Tests how pages format amounts and messages.
 
-use rowen_console::internals::{money, sentence};
+use rowen_console::internals::{event_text, money, sentence};
 
 #[test]
-fn amounts_keep_small_prices_exact() {
+fn small_amounts_keep_two_digits() {
+    assert_eq!(
+        [252_102, 52_502, -1_249, 7].map(money),
+        ["$0.25", "$0.053", "-$0.0012", "$0.000007"]
+    );
     assert_eq!(
         [money(400), money(1_234_567_890), money(-2_995_000)],
         ["$0.0004", "$1,234.57", "-$3.00"]
@@ -14,4 +18,10 @@ fn amounts_keep_small_prices_exact() {
 fn a_field_name_keeps_its_case() {
     assert_eq!(sentence("gpus: too many"), "gpus: too many.");
     assert_eq!(sentence("there is no job 7"), "There is no job 7.");
+}
+
+#[test]
+fn an_event_loses_only_its_internal_details() {
+    assert_eq!(event_text("clear after 120000 ms (plan at index 7); ok"), "clear after 2m00s; ok");
+    assert_eq!(event_text("preempted for job 12 msa-fold"), "preempted for job 12 msa-fold");
 }

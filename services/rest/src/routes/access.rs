@@ -93,6 +93,11 @@ async fn create_join_token(
     (): (),
     Json(body): Json<JoinTokenRequest>,
 ) -> Result<Json<JoinTokenCreatedView>> {
+    Ok(Json(issue_join_token(&call, body).await?))
+}
+
+/// Creates a join token with a new secret.
+pub async fn issue_join_token(call: &Call, body: JoinTokenRequest) -> Result<JoinTokenCreatedView> {
     body.replace.iter().try_for_each(|node| reject_empty("replace", node))?;
     let secret = random()?;
     let request = body.message(&secret, call.request_with(&secret))?;
@@ -100,7 +105,7 @@ async fn create_join_token(
     let v1::AddJoinTokenResponse { index, expires_unix_ms, authority, replicas } =
         call.joins().add_join_token(request).await?.into_inner();
     let token = rowen_tls::JoinToken::new(&authority, secret, replicas).reveal();
-    Ok(Json(JoinTokenCreatedView { name, token, expires_unix_ms, index }))
+    Ok(JoinTokenCreatedView { name, token, expires_unix_ms, index })
 }
 
 async fn revoke_join_token(call: Call, (): (), (): ()) -> Result<Json<TokenChangedView>> {

@@ -238,6 +238,7 @@ impl JobFilter {
         let name = given("filter.name", self.name)?;
         Ok(v1::JobFilter {
             choice: Some(v1::JobChoice {
+                ignores_case: false,
                 ids: Vec::new(),
                 mine: false,
                 user: given("filter.user", self.user)?,

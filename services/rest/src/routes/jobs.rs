@@ -17,6 +17,7 @@ use crate::{
     input::{Json, Upload, ago_unix_ms},
     output::{Created, Warned},
     page::{Linked, Page, Paged, page},
+    returned::{self, OrView},
 };
 
 /// How long to wait for optional details after a request has succeeded.
@@ -46,22 +47,42 @@ pub async fn read_job(call: &Call, text: String) -> Result<(v1::JobSpec, Vec<Str
     Upload::<JobFile>::detect(text).read(call, reviewed).await
 }
 
+async fn read_body(
+    call: &Call,
+    body: OrView<Upload<JobFile>>,
+) -> Result<((v1::JobSpec, Vec<String>), Option<String>)> {
+    match body {
+        OrView::Request(file) => Ok((file.read(call, reviewed).await?, None)),
+        OrView::View(view) => Box::pin(returned::job::read(call, view)).await,
+    }
+}
+
 async fn submit_job(
     call: Call,
     (): (),
-    file: Upload<JobFile>,
+    body: OrView<Upload<JobFile>>,
 ) -> Result<Warned<Created<SubmittedView>>> {
-    let (spec, warnings) = file.read(&call, reviewed).await?;
+    let ((spec, warnings), original) = read_body(&call, body).await?;
     let request = v1::SubmitJobRequest { request: call.request.clone(), spec: Some(spec) };
-    let accepted = call.jobs().submit_job(request).await?.into_inner();
+    let accepted = match original {
+        Some(id) => {
+            call.console().copy_job(v1::CopyJobRequest { id, submission: Some(request) }).await?
+        }
+        None => call.jobs().submit_job(request).await?,
+    }
+    .into_inner();
     let id = accepted.id.to_string();
     let job = timeout(DETAIL_TIMEOUT, fetch(&call, &id, false)).await.ok().and_then(Result::ok);
     let view = SubmittedView::new(&accepted, job.as_ref());
     Ok(Warned(Created(view, format!("/v1/jobs/{id}")), warnings))
 }
 
-async fn plan_job(call: Call, (): (), file: Upload<JobFile>) -> Result<Warned<Json<PlanView>>> {
-    let (spec, warnings) = file.read(&call, reviewed).await?;
+async fn plan_job(
+    call: Call,
+    (): (),
+    body: OrView<Upload<JobFile>>,
+) -> Result<Warned<Json<PlanView>>> {
+    let ((spec, warnings), _) = read_body(&call, body).await?;
     let view = JobSpecView::new(&spec);
     let request = v1::PlanJobRequest { spec: Some(rowen_spec::plan_spec(spec)) };
     let plan = call.jobs().plan_job(request).await?.into_inner();
@@ -95,7 +116,7 @@ macro_rules! with_filters {
         impl $name {
             fn choice(&self) -> Result<v1::JobChoice> {
                 let states = states(self.state.split(',').filter(|state| !state.is_empty()))?;
-                Ok(v1::JobChoice { mine: self.me, user: self.user.clone(), name: self.name.clone(), states, ids: Vec::new() })
+                Ok(v1::JobChoice { mine: self.me, user: self.user.clone(), name: self.name.clone(), states, ..Default::default() })
             }
         }
     };

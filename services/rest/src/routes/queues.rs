@@ -11,6 +11,7 @@ use crate::{
     error::Result,
     input::{Empty, Json},
     page::{Linked, Page, Paged, page},
+    returned::{self, OrView},
 };
 
 pub(super) fn add(api: &mut Api) {
@@ -44,11 +45,17 @@ async fn get_queue(call: Call, (): (), (): ()) -> Result<Json<QueueView>> {
 async fn set_queue(
     call: Call,
     (): (),
-    Json(body): Json<QueueRequest>,
+    body: OrView<Json<QueueRequest>>,
 ) -> Result<Json<QueueChangedView>> {
-    let mut specs = fetch(&call).await?.queues.into_iter().filter_map(|queue| queue.spec);
-    let spec =
-        body.apply(&call.name, specs.find(|spec| spec.name == call.name).unwrap_or_default());
+    let mut queues = fetch(&call).await?.queues.into_iter();
+    let old = queues.find(|queue| queue.spec.as_ref().is_some_and(|spec| spec.name == call.name));
+    let body = match body {
+        OrView::Request(Json(body)) => body,
+        OrView::View(view) => {
+            returned::queue::request(view, &call.name, old.as_ref().map(QueueView::new))?
+        }
+    };
+    let spec = body.apply(&call.name, old.and_then(|queue| queue.spec).unwrap_or_default());
     let request = v1::SetQueueRequest { request: call.request.clone(), spec: Some(spec) };
     let index = call.queues().set_queue(request).await?.get_ref().index;
     Ok(Json(QueueChangedView::new(call.name, index)))

@@ -17,7 +17,7 @@ const EXCEPTIONS: [&str; 18] = [
     // Only the console's sign-in needs a session.
     "OpenSession",
     // These are the layouts of console pages.
-    "GetFleet", "GetOverview", "GetTraffic",
+    "GetFleet", "GetOverview", "GetTraffic", "ListActivity",
     // A session streams in both directions.
     "Enter",
     // The server itself has the route `/v1/fillers/{name}/endpoints`.
@@ -31,8 +31,9 @@ const EXCEPTIONS: [&str; 18] = [
 #[test]
 fn every_public_rpc_has_a_route() {
     let source = Path::new(env!("CARGO_MANIFEST_DIR")).join("src");
-    let files =
-        [source.join("routes"), source].into_iter().flat_map(|dir| fs::read_dir(dir).unwrap());
+    let files = [source.join("routes"), source.join("returned"), source]
+        .into_iter()
+        .flat_map(|dir| fs::read_dir(dir).unwrap());
     let code: String =
         files.filter_map(|file| fs::read_to_string(file.unwrap().path()).ok()).collect();
     let code = code.replace([' ', '\n', '_'], "");

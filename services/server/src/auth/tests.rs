@@ -38,7 +38,16 @@ const POLICY: &[(&str, &[&str])] = &[
     ("token viewer of lab", &["see jobs"]),
     ("token submitter", &["see jobs", "submit jobs", "see all"]),
     ("token submitter of lab", &["see jobs", "submit jobs"]),
-    ("token auditor", &["see jobs", "see all", "AccessService/ReadAudit", "see market"]),
+    (
+        "token auditor",
+        &[
+            "see jobs",
+            "see all",
+            "ConsoleService/ListActivity",
+            "AccessService/ReadAudit",
+            "see market",
+        ],
+    ),
     ("token billing", &["see usage", "see market"]),
     ("token buyer of lab", &["see jobs", "submit jobs", "see market", "buy"]),
     ("token member of lab", &["see jobs", "submit jobs", "see market", "buy"]),
@@ -67,6 +76,8 @@ const SEE_JOBS: &[&str] = &[
     "FillerService/GetEndpoints",
 ];
 const SUBMIT_JOBS: &[&str] = &[
+    "ConsoleService/CopyJob",
+    "ConsoleService/GetJobTemplate",
     "JobService/DescribeQueues",
     "JobService/PlanJob",
     "JobService/SubmitJob",

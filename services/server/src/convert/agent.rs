@@ -250,7 +250,7 @@ fn task(cluster: &Cluster, allocation: &Allocation, rank: usize, now_ms: u64) ->
         diagnose: false,
         kind: String::new(),
         steps: Vec::new(),
-        slurm: (*program.run.slurm).clone(),
+        slurm: if program.run.is_slurm() { (*program.run.slurm).clone() } else { BTreeMap::new() },
         ranks: program.run.ranks,
         container: on_wire(program.run.container),
         output: on_wire(program.run.output),
@@ -322,7 +322,7 @@ fn key(text: Option<Text>) -> Vec<u8> {
 
 /// The addresses and node names of a gang's workers.
 pub(crate) fn rendezvous(cluster: &Cluster, allocation: &Allocation) -> v1::Rendezvous {
-    let is_slurm = program(cluster, allocation).is_some_and(|one| !one.run.slurm.is_empty());
+    let is_slurm = program(cluster, allocation).is_some_and(|one| one.run.is_slurm());
     // The script of a batch job with roles sees the workers of all its members.
     let whole = cluster
         .job_of_gang(allocation)

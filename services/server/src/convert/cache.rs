@@ -56,7 +56,7 @@ fn kernel_key(spec: &FillerSpec, resets: u64, task: &DesiredTask) -> String {
     hex::encode(&Sha256::digest(identity.to_string())[..16])
 }
 
-pub(super) fn file_to_proto(file: &CachedFile) -> v1::CachedFile {
+pub(crate) fn file_to_proto(file: &CachedFile) -> v1::CachedFile {
     let CachedFile { from, name, size_bytes, sha256, private, token_secret, include, commit: _ } =
         file.clone();
     v1::CachedFile {

@@ -15,7 +15,11 @@ use super::{
     job_state_to_proto, node_name, on_wire, ordinals, reason_to_proto, resources_to_proto, roles,
 };
 
-fn job_spec_to_proto(cluster: &Cluster, spec: &JobSpec, words: Words<'_>) -> v1::JobSpec {
+pub(crate) fn job_spec_to_proto(
+    cluster: &Cluster,
+    spec: &JobSpec,
+    words: Words<'_>,
+) -> v1::JobSpec {
     let control = &spec.control;
     v1::JobSpec {
         name: spec.name.clone(),

@@ -128,6 +128,8 @@ pub(crate) fn what_if_to_proto(
     let jobs = found.jobs.into_iter().map(|job| v1::WhatIfJob {
         id: job.id.0,
         label: view.jobs().get(job.id).map_or("new".into(), |row| words.label(row)),
+        user: view.jobs().get(job.id).map(|row| view.user_of_job(row).name).unwrap_or_default(),
+        lost_gpu_ms: view.jobs().get(job.id).map_or(0, |row| view.unsaved_gpu_ms(row)),
         name: job.name,
         new: job.new,
         becomes: word(job.becomes).into(),

@@ -205,7 +205,7 @@ mod tests {
     #[test]
     fn the_monitoring_guide_lists_every_kind() {
         let row = |kind: &Kind| {
-            let link = kind.runbook().replace("docs/guides/", "");
+            let link = kind.runbook().replace("docs/", "../");
             format!(
                 "| `{}` | `{}` | [{}]({link}) |\n",
                 kind.name(),
@@ -214,6 +214,9 @@ mod tests {
             )
         };
         let table = format!("|---|---|---|\n{}\n", Kind::ALL.iter().map(row).collect::<String>());
-        assert!(read("docs/guides/monitoring.md").contains(&table), "the table must be:\n{table}");
+        assert!(
+            read("docs/reference/monitoring.md").contains(&table),
+            "the table must be:\n{table}"
+        );
     }
 }

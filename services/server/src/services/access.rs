@@ -390,7 +390,7 @@ async fn send_lines(
 
 /// The first line from `from` on that the archive still has. The archive drops its oldest lines together, so there is
 /// no gap after the first one that is left.
-fn first_kept(archive: &Archive, from: u64, last: u64) -> Result<u64, Status> {
+pub(super) fn first_kept(archive: &Archive, from: u64, last: u64) -> Result<u64, Status> {
     if archive.has_gap().map_err(archive_status)? {
         let why = "this replica is still fetching older audit records; use another replica, or try \
              again later";

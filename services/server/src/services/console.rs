@@ -9,8 +9,10 @@ use tonic::{Request, Response, Status};
 
 use super::{
     access::remove_tokens,
-    job::{gpus, idle, lookup, tenant::Seen},
+    activity,
+    job::{copy, gpus, idle, lookup, tenant::Seen},
     market::retained_month,
+    shared::limited,
 };
 use crate::{
     auth::{
@@ -19,7 +21,9 @@ use crate::{
     },
     console::{earnings, fleet, links::Grant, overview},
     leader::clock::boot_ms,
-    lock, random_id,
+    lock,
+    questions::pool::Cost,
+    random_id,
     server::Server,
 };
 
@@ -106,6 +110,33 @@ impl v1::console_service_server::ConsoleService for ConsoleApi {
         );
         let sum = move |view: &_| earnings::describe(view, tenant.as_deref(), month);
         Ok(view.answer(self.0.scan(&principal, &view, sum).await?))
+    }
+
+    async fn list_activity(
+        &self,
+        request: Request<v1::ListActivityRequest>,
+    ) -> Result<Response<v1::Activity>, Status> {
+        let (principal, view) = (principal(&request)?, self.0.read_for(&request).await?);
+        let (server, state, asked) = (self.0.clone(), Arc::clone(&view), request.into_inner());
+        let search = move || activity::list(server.replica.archive(), &state, &asked);
+        Ok(view.answer(limited(&self.0, &principal, Cost::Long, search).await??))
+    }
+
+    async fn get_job_template(
+        &self,
+        request: Request<v1::GetJobRequest>,
+    ) -> Result<Response<v1::JobTemplate>, Status> {
+        let (principal, view) = (principal(&request)?, self.0.read_for(&request).await?);
+        let seen = Seen { view: &view, principal: &principal };
+        Ok(view.answer(copy::template(&self.0, &seen, &request.get_ref().id)?))
+    }
+
+    async fn copy_job(
+        &self,
+        request: Request<v1::CopyJobRequest>,
+    ) -> Result<Response<v1::SubmitJobResponse>, Status> {
+        let principal = principal(&request)?;
+        Ok(Response::new(copy::submit(&self.0, &principal, request.into_inner()).await?))
     }
 
     async fn create_link(

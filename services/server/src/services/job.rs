@@ -32,6 +32,7 @@ use crate::{
 mod bulk;
 mod change;
 mod choice;
+pub(super) mod copy;
 pub(crate) mod ends;
 mod filter;
 pub(super) mod gpus;
@@ -374,7 +375,9 @@ async fn list(
     };
     let remaining = order::jobs(view, asked.order(), after, candidates);
     let limit = if asked.limit == 0 { usize::MAX } else { asked.limit as usize };
-    for mut job in remaining.filter(wanted).take(limit).map(tell) {
+    let mut selected = remaining.filter(wanted).take(limit).fuse();
+    let count = if asked.counts { selected.by_ref().count() as u64 } else { 0 };
+    for mut job in selected.map(tell) {
         if let Some(spec) = job.spec.as_mut().filter(|_| asked.brief) {
             (spec.command, spec.env, spec.working_dir) = Default::default();
             for replica in spec.roles.iter_mut().flat_map(|role| &mut role.replica) {
@@ -385,12 +388,16 @@ async fn list(
         jobs.push(job);
         if bytes >= PAGE_BYTES || jobs.len() >= PAGE_JOBS {
             bytes = 0;
-            let page = v1::ListJobsResponse { jobs: mem::take(&mut jobs), index, cluster_version };
+            let page =
+                v1::ListJobsResponse { jobs: mem::take(&mut jobs), index, cluster_version, count };
             pages.send_timeout(Ok(page), PAGE_PATIENCE).await.ok()?;
         }
     }
     pages
-        .send_timeout(Ok(v1::ListJobsResponse { jobs, index, cluster_version }), PAGE_PATIENCE)
+        .send_timeout(
+            Ok(v1::ListJobsResponse { jobs, index, cluster_version, count }),
+            PAGE_PATIENCE,
+        )
         .await
         .ok()
 }

@@ -117,7 +117,10 @@ fn jobs(seen: &Seen<'_>, after: &Cluster) -> Vec<DryRunEffect> {
     let describe = |(id, fate): (JobId, Fate)| {
         let job = before.jobs().get(id).filter(visible)?;
         let (phrase, label, user) = (fate.phrase(), seen.label(job), before.user_of_job(job).name);
-        Some(effect("job", &label, format!("{phrase} {label} ({}, user {user})", job.spec.name)))
+        let message = format!("{phrase} {label} ({}, user {user})", job.spec.name);
+        // The running tasks of an array have effects of their own.
+        let lost_gpu_ms = job.allocation.map_or(0, |_| before.unsaved_gpu_ms(job));
+        Some(DryRunEffect { user, lost_gpu_ms, ..effect("job", &label, message) })
     };
     fates.into_iter().filter_map(describe).collect()
 }
@@ -217,15 +220,17 @@ fn of_command(seen: &Seen<'_>, after: &Cluster, command: &Command) -> Option<Dry
     let filler = |id: &FillerId| view.fillers().get(*id).map(|filler| filler.spec.name.as_str());
     match command {
         Command::ChangeJob { job, index, change } => {
-            let array = seen.label(view.jobs().get(*job)?);
+            let job = view.jobs().get(*job)?;
+            let (array, user) = (seen.label(job), view.user_of_job(job).name);
             let label = index.map_or_else(|| array.clone(), |index| format!("{array}_{index}"));
-            match change {
+            let effect = match change {
                 JobChange::Cancel => named("cancel waiting", "job", &label),
                 JobChange::Signal(signal) => {
                     named(&format!("send signal {} to", signal.number), "job", &label)
                 }
                 _ => None,
-            }
+            };
+            Some(DryRunEffect { user, ..effect? })
         }
         Command::Step(_) => Some(effect("step", "", "signal the tasks of the step".to_owned())),
         Command::ForgetNode(node) => named("release the GPUs of", "node", &node_name(view, *node)),

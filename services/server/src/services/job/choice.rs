@@ -23,7 +23,13 @@ impl Choice {
     pub(super) fn new(asked: Option<v1::JobChoice>) -> Self {
         let mut asked = asked.unwrap_or_default();
         asked.ids.sort_unstable();
-        let literal_bytes = asked.name.find(['*', '?']).unwrap_or(asked.name.len());
+        if asked.ignores_case {
+            asked.name.make_ascii_lowercase();
+        }
+        let literal_bytes = match asked.ignores_case {
+            true => 0,
+            false => asked.name.find(['*', '?']).unwrap_or(asked.name.len()),
+        };
         let inner = asked.name.strip_prefix('*').and_then(|rest| rest.strip_suffix('*'));
         let is_substring = inner.is_some_and(|text| !text.contains(['*', '?']));
         Choice { name: WildMatch::new(&asked.name), literal_bytes, is_substring, asked }
@@ -92,6 +98,9 @@ impl Choice {
 
     /// Comparing the start of the name is much cheaper than matching the pattern, and rejects most jobs.
     pub(super) fn has_name(&self, name: &str) -> bool {
+        if self.asked.ignores_case && name.bytes().any(|byte| byte.is_ascii_uppercase()) {
+            return self.has_name(&name.to_ascii_lowercase());
+        }
         let pattern = &self.asked.name;
         if self.is_substring {
             return name.contains(&pattern[1..pattern.len() - 1]);

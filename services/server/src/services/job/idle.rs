@@ -94,7 +94,7 @@ pub(crate) fn endangered(
                     "warn and then cancel job {name} ({}, user {user}) if it stays idle",
                     job.spec.name
                 );
-                v1::DryRunEffect { kind: "job".into(), name, message }
+                v1::DryRunEffect { kind: "job".into(), name, message, user, lost_gpu_ms: 0 }
             },
         )
     };

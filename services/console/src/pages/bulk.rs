@@ -1,0 +1,116 @@
+//! Cancels, requeues, holds or releases jobs. After a preview, only the jobs that it counted are changed.
+
+use futures::TryStreamExt as _;
+use maud::{Markup, html};
+use rowen_api::v1::{self, change_jobs_request::Change, guarded_request::Kind};
+use rowen_rest::Error;
+use rowen_views::words;
+
+use super::jobs::{MAX_SELECTED, all_active, list};
+use crate::{
+    form,
+    visit::{Page, Reply, Result, Visit, own_target},
+    widgets::{hidden, job_link, number, sentence, table},
+};
+
+const SHOWN_FAILURES: usize = 200;
+
+pub(super) async fn change(visit: &Visit) -> Result<Reply> {
+    let (change, verb, done) = match visit.field("action") {
+        "cancel" => (Change::Cancel(true), "Cancel", "Canceled"),
+        "requeue" => (Change::Requeue(true), "Requeue", "Requeued"),
+        "hold" => (Change::Hold(true), "Hold", "Held"),
+        "release" => (Change::Hold(false), "Release", "Released"),
+        _ => return Err(Error::invalid("action", "must be cancel, requeue, hold or release")),
+    };
+    let ids: Vec<String> =
+        visit.all("job").flat_map(str::split_whitespace).map(str::to_owned).collect();
+    if ids.is_empty() && visit.field("all").is_empty() {
+        return Err(Error::invalid("jobs", "select at least one job"));
+    }
+    let request = v1::ChangeJobsRequest {
+        request: visit.call.request.clone(),
+        ids,
+        filter: None,
+        change: Some(change),
+    };
+    if !visit.field("preview").is_empty() {
+        return Ok(preview(visit, verb, request).await?.into());
+    }
+    let parts = visit.call.jobs().change_jobs(request).await?.into_inner();
+    let mut failures = parts.map_ok(|part| part.results).try_concat().await?;
+    let count = failures.len();
+    failures.retain(|result| result.code != 0);
+    if failures.is_empty() && (count == 1 || visit.field("once").is_empty()) {
+        return Ok(Reply::redirect(visit.field("back")));
+    }
+    let rows = failures
+        .iter()
+        .take(SHOWN_FAILURES)
+        .map(|one| html! { td { (job_link(&one.id, "")) } td.wrap { (sentence(&one.message)) } });
+    let title = match (failures.len(), words::count(count as u64, "job")) {
+        (0, jobs) => format!("{done} {jobs}"),
+        (failed, jobs) => format!("{failed} of {jobs} did not change"),
+    };
+    let body = html! {
+        h1 { (title) }
+        @if !failures.is_empty() { section.card { (table("Failures", &["Job", "Reason"], rows, "")) } }
+        (back(visit))
+    };
+    Ok(Page::new(title, body).into())
+}
+
+fn back(visit: &Visit) -> Markup {
+    html! { a.button href=(own_target(visit.field("back"))) { "Back" } }
+}
+
+/// The selected jobs that have not finished.
+async fn selected(visit: &Visit, ids: Vec<String>) -> Result<Vec<v1::Job>> {
+    if !visit.field("all").is_empty() {
+        return list(visit, all_active(visit)?).await;
+    }
+    let mut jobs = Vec::new();
+    for id in ids.into_iter().take(MAX_SELECTED as usize + 1) {
+        jobs.push(
+            visit
+                .call
+                .jobs()
+                .get_job(v1::GetJobRequest { id, at_leader: false })
+                .await?
+                .into_inner(),
+        );
+    }
+    jobs.retain(|job| job.ended_ms == 0);
+    Ok(jobs)
+}
+
+async fn preview(visit: &Visit, verb: &str, mut request: v1::ChangeJobsRequest) -> Result<Page> {
+    let mut jobs = selected(visit, request.ids).await?;
+    if jobs.is_empty() {
+        return Err(Error::invalid("jobs", "all selected jobs have already finished"));
+    }
+    let is_cut = jobs.len() > MAX_SELECTED as usize;
+    jobs.truncate(MAX_SELECTED as usize);
+    request.ids = jobs.iter().map(v1::Job::label).collect();
+    let ids = request.ids.join(" ");
+    let requests = vec![v1::GuardedRequest { kind: Some(Kind::ChangeJobs(request)) }];
+    let mut result =
+        visit.call.dry_runs().dry_run(v1::DryRunRequest { requests }).await?.into_inner();
+    result.effects.sort_by_key(|effect| std::cmp::Reverse(effect.lost_gpu_ms));
+    let effects: Vec<String> = result.effects.iter().map(|effect| effect.message.clone()).collect();
+    let title = format!("{verb} {}?", rowen_views::jobs_of(jobs.iter().map(|job| &*job.person)));
+    let body = html! {
+        h1 { (title) }
+        form.card.stack method="post" action="/console/jobs" {
+            (hidden("once", &visit.next_once(None)?)) (hidden("job", &ids))
+            @for name in ["action", "back"] { (hidden(name, visit.field(name))) }
+            @if is_cut { p.notice.bad { "More jobs match. This changes the newest " (number(MAX_SELECTED)) "." } }
+            @if let Some(first) = result.rejections.first() {
+                p #rejected .notice.bad { (words::count(result.rejections.len() as u64, "job")) " will not change. " (sentence(&first.message)) }
+            }
+            (form::list(&effects, rowen_views::impact(&result).as_deref()))
+            div.actions { @if result.rejections.len() < jobs.len() { button.primary { "Confirm" } } (back(visit)) }
+        }
+    };
+    Ok(Page::new(title, body))
+}

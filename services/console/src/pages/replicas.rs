@@ -1,0 +1,69 @@
+//! The roles and replicas on a job's page.
+
+use std::ops::Range;
+
+use maud::{Markup, html};
+use rowen_api::v1;
+use rowen_views::{JobView, words};
+
+use crate::widgets::{badge, event_text, job_link, more, table};
+
+const SHOWN: usize = 32;
+
+fn id(job: &JobView, replica: &v1::Replica) -> String {
+    format!("{}_{}_{}", job.id, replica.role, replica.number)
+}
+
+fn ranks(job: &JobView, replica: &v1::Replica) -> Range<u32> {
+    let role = job.spec.roles.iter().find(|role| role.name == replica.role);
+    replica.first_rank..replica.first_rank + role.map_or(1, |role| role.workers)
+}
+
+/// A link to the replica of a worker, if the job has roles.
+pub(super) fn of_worker(job: &JobView, rank: u32) -> Markup {
+    let replica = job.replicas.iter().find(|replica| ranks(job, replica).contains(&rank));
+    html! { @if let Some(replica) = replica { " in " (job_link(&id(job, replica), "")) } }
+}
+
+/// The replicas with the most attempts come first.
+fn shown(job: &JobView) -> impl Iterator<Item = &v1::Replica> {
+    let mut all = Vec::from_iter(&job.replicas);
+    all.sort_by_key(|replica| std::cmp::Reverse(replica.attempt));
+    all.into_iter().take(SHOWN)
+}
+
+/// Why a replica last stopped, if the job's latest events include that.
+fn last_stop(job: &JobView, replica: &v1::Replica) -> Option<String> {
+    let prefix = format!("{}_{}: stopping: ", replica.role, replica.number);
+    let cause = job.events.iter().rev().find_map(|event| event.what.strip_prefix(&prefix))?;
+    Some(format!("last stop: {cause}"))
+}
+
+pub(super) fn tables(job: &JobView) -> Markup {
+    let roles = job.spec.roles.iter().map(|role| {
+        let ready = job.replicas.iter().filter(|replica| replica.role == role.name && replica.ready).count();
+        html! {
+            td { (role.name) }
+            td.number { (ready) }
+            td.number { (role.min_replicas) @if role.max_replicas > role.min_replicas { "–" (role.max_replicas) } }
+            td.number { (role.workers) " × " (words::gpu_count(role.resources.milli())) }
+            td.wrap { (words::shortened(&words::command(&role.command), 120)) }
+        }
+    });
+    let replicas = shown(job).map(|replica| {
+        let (id, ranks) = (id(job, replica), ranks(job, replica));
+        let cause = last_stop(job, replica);
+        html! {
+            td { (job_link(&id, "")) }
+            td { (badge(&replica.state)) @if replica.extra { span.muted { " extra" } } }
+            td { (ranks.start) @if ranks.len() > 1 { "–" (ranks.end - 1) } }
+            td.number { (replica.attempt) }
+            td.wrap { (words::shortened(&event_text(cause.as_ref().filter(|_| replica.reason.is_empty()).unwrap_or(&replica.reason)), 240)) }
+        }
+    });
+    html! {
+        (table("Roles", &["Role", ">Ready", ">Replicas", ">Each replica", "Command"], roles, ""))
+        (table("Replicas", &["Replica", "State", "Workers", ">Attempt", "Reason"], replicas, "The job has not started."))
+        (more(SHOWN, job.replicas.len(), &format!("rowen job replicas {}", job.id)))
+    }
+}
