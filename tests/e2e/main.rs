@@ -13,6 +13,7 @@ mod agent;
 mod agent_restart;
 mod calendar;
 mod cluster;
+mod contexts;
 mod demo;
 mod demo_report;
 mod dev_env;

@@ -125,13 +125,10 @@ impl Dev {
         serde_json::from_slice(&output.stdout).unwrap()
     }
 
-    /// Submits a job and returns its id. `code` is the exit code that `submit` must have. In the place of 3 (the job
-    /// waits) it may be 0, because `submit` knows that a job waits only if the planner was quick.
+    /// Submits a job and returns its id. `code` is the exit code that `submit` must have.
     pub(crate) fn submit(&self, code: i32, args: &[&str]) -> String {
         let output = self.rowen(&[&["submit", "--parsable"], args].concat());
-        let said = output.status.code();
-        let is_late = code == 3 && said == Some(0);
-        assert!(said == Some(code) || is_late, "{args:?}: {said:?} {}", text(&output.stderr));
+        assert_eq!(output.status.code(), Some(code), "{args:?}: {}", text(&output.stderr));
         let id = text(&output.stdout);
         assert!(id.parse::<u64>().is_ok(), "no job id: {id:?}");
         id

@@ -61,6 +61,7 @@ type Attempt = Box<dyn FnMut(Channel) -> Reply<'static, Answer> + Send>;
 /// A client of one cluster.
 pub struct Client {
     addrs: Vec<String>,
+    login_keys: Vec<String>,
     open: Option<Open>,
     /// Whether any replica ever answered. Before that there may be no cluster, and a call does not wait for one.
     answered: bool,
@@ -89,6 +90,7 @@ impl Client {
         let Options { addrs, tls, token, read } = options;
         Client {
             headers: Headers::new(read, token),
+            login_keys: addrs.clone(),
             addrs,
             open: None,
             answered: false,
@@ -130,21 +132,26 @@ impl Client {
         format!("{}://{addr}", if self.tls.is_some() { "https" } else { "http" })
     }
 
+    /// Restricts this client to the login of the context `name`.
+    pub fn set_context(&mut self, name: &str) {
+        self.login_keys = self.addrs.iter().map(|addr| format!("{name}@{addr}")).collect();
+    }
+
     /// Keeps a login, with which this account then asks the cluster unless it has a certificate or ROWEN_TOKEN is set.
     pub fn keep_login(&self, token: String, expires_unix_ms: u64) -> anyhow::Result<()> {
         let login = Login { token, expires_unix_ms, by_tls: self.tls.is_some() };
-        logins::keep(&self.addrs, Some(&login))
+        logins::keep(&self.login_keys, Some(&login))
     }
 
     /// Asks with the login of this account from now on, whatever else it could show. False: it has none.
     pub fn use_login(&mut self) -> bool {
-        let login = logins::find(&self.addrs, self.tls.is_some());
+        let login = logins::find(&self.login_keys, self.tls.is_some());
         self.headers.show(login.map(|login| login.token))
     }
 
     /// Forgets the login that this account has at the cluster.
     pub fn forget_login(&self) -> anyhow::Result<()> {
-        logins::keep(&self.addrs, None)
+        logins::keep(&self.login_keys, None)
     }
 
     /// An id for one request that changes something, to be kept through its retries.

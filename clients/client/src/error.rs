@@ -73,7 +73,9 @@ pub enum CallError {
 fn advice(addrs: &str) -> &'static str {
     match addrs {
         DEFAULT_ADDR => "start a cluster with `rowen dev` or set ROWEN_ADDR",
-        _ => "check that the replicas are running, and that --addr or ROWEN_ADDR is correct",
+        _ => {
+            "check that the replicas are running, and that --addr, ROWEN_ADDR or the context is correct"
+        }
     }
 }
 

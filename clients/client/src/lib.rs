@@ -6,6 +6,7 @@ mod calls;
 mod client;
 mod clock;
 mod connect;
+mod contexts;
 mod error;
 mod headers;
 mod logins;
@@ -14,6 +15,7 @@ mod services;
 
 pub use client::{Call, Client, Options, random_id};
 pub use clock::{boottime_ns, now_ms};
+pub use contexts::{Context, Contexts};
 pub use error::{CallError, DEFAULT_ADDR, is_unsupported, may_pass};
 pub use headers::{Channel, Headers};
 pub use review::Reviewer;

@@ -1,5 +1,6 @@
-//! Stores the login tokens of this operating system account, keyed by cluster address, in a file that only the account
-//! can read.
+//! Stores the login tokens of this operating system account, in a file that only the account can read.
+//!
+//! The key is `ADDR`, or `CONTEXT@ADDR` for a context's login, because tunnels to different clusters can share an address.
 
 use std::{collections::BTreeMap, env, fs, path::PathBuf};
 
@@ -19,10 +20,15 @@ pub(crate) struct Login {
 
 type Logins = BTreeMap<String, Login>;
 
-fn path() -> Option<PathBuf> {
+/// The directory for logins and contexts.
+pub(crate) fn directory() -> Option<PathBuf> {
     let set = |name| env::var_os(name).filter(|value| !value.is_empty()).map(PathBuf::from);
     let folder = set("XDG_CONFIG_HOME").or_else(|| Some(set("HOME")?.join(".config")))?;
-    Some(folder.join("rowen/logins.json"))
+    Some(folder.join("rowen"))
+}
+
+fn path() -> Option<PathBuf> {
+    Some(directory()?.join("logins.json"))
 }
 
 fn read() -> Logins {
@@ -30,23 +36,30 @@ fn read() -> Logins {
     text.and_then(|text| serde_json::from_slice(&text).ok()).unwrap_or_default()
 }
 
-/// The login for a cluster at these addresses, unless it has expired.
-pub(crate) fn find(addrs: &[String], by_tls: bool) -> Option<Login> {
+/// The login under one of these keys, unless it has expired.
+pub(crate) fn find(keys: &[String], by_tls: bool) -> Option<Login> {
     let logins = read();
     let is_good = |login: &&Login| login.by_tls == by_tls && login.expires_unix_ms > now_ms();
-    addrs.iter().filter_map(|addr| logins.get(addr)).find(is_good).cloned()
+    keys.iter().filter_map(|key| logins.get(key)).find(is_good).cloned()
 }
 
 /// Keeps the login for a cluster; `None` forgets the one it had.
-pub(crate) fn keep(addrs: &[String], login: Option<&Login>) -> anyhow::Result<()> {
+pub(crate) fn keep(keys: &[String], login: Option<&Login>) -> anyhow::Result<()> {
     let path = path().context("HOME is not set")?;
     let mut logins = read();
-    for addr in addrs {
+    for key in keys {
         match login {
-            Some(login) => logins.insert(addr.clone(), login.clone()),
-            None => logins.remove(addr),
+            Some(login) => logins.insert(key.clone(), login.clone()),
+            None => logins.remove(key),
         };
     }
     fs::create_dir_all(path.parent().expect("the path has a parent directory"))?;
     rowen_tls::write_secret(&path, &serde_json::to_string(&logins)?)
+}
+
+/// Forgets the logins of the contexts that `is_kept` rejects.
+pub(crate) fn retain_contexts(is_kept: impl Fn(&str) -> bool) -> anyhow::Result<()> {
+    let is_stale = |key: &String| key.split_once('@').is_some_and(|(name, _)| !is_kept(name));
+    let stale: Vec<String> = read().into_keys().filter(is_stale).collect();
+    if stale.is_empty() { Ok(()) } else { keep(&stale, None) }
 }

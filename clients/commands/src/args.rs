@@ -15,6 +15,7 @@ use crate::verbs::{
     choice::JobIdsArgs,
     cluster::ClusterVerb,
     completion::CompletionArgs,
+    context::ContextVerb,
     copy::CopyArgs,
     debug::DebugVerb,
     doctor::DoctorArgs,
@@ -123,7 +124,8 @@ pub(crate) enum Verb {
     /// Start processes on some or all nodes of a running job, as srun does.
     ///
     /// The step waits until other steps have released the resources that it needs. Inside the job, the step inherits
-    /// your environment and current directory. The exit code is the highest of the step's tasks.
+    /// your environment and current directory. The exit code is the highest of the step's tasks, except those that
+    /// were terminated because another task failed.
     #[command(
         after_help = "Example:\n  rowen step --job 42 --tasks 8 --gpus-per-task 1 -- python evaluate.py"
     )]
@@ -246,6 +248,9 @@ pub(crate) enum Verb {
     /// Manage secrets: environment variable values that only tasks can read.
     #[command(subcommand, arg_required_else_help = true)]
     Secret(SecretVerb),
+    /// Manage contexts: named clusters that you can switch between.
+    #[command(subcommand, arg_required_else_help = true)]
+    Context(ContextVerb),
     /// Sign in with your browser, if the cluster has a login provider.
     #[command(after_help = "Example:\n  rowen login")]
     Login,

@@ -4,7 +4,7 @@
 
 use std::ffi::OsString;
 
-use clap::{Arg, CommandFactory as _, FromArgMatches as _};
+use clap::{Arg, CommandFactory as _, FromArgMatches as _, parser::ValueSource};
 
 use crate::args::RowenArgs;
 
@@ -13,7 +13,11 @@ pub(crate) fn parse(words: impl IntoIterator<Item = OsString>) -> Result<RowenAr
     let mut command = RowenArgs::command();
     let mut matches = command.try_get_matches_from_mut(words)?;
     rowen_terminal::reject_empty(&command, &matches, may_be_empty)?;
-    RowenArgs::from_arg_matches_mut(&mut matches).map_err(|error| error.format(&mut command))
+    let has_tls_flag = matches.value_source("tls") == Some(ValueSource::CommandLine);
+    let mut args = RowenArgs::from_arg_matches_mut(&mut matches)
+        .map_err(|error| error.format(&mut command))?;
+    args.global.cluster.has_tls_flag = has_tls_flag;
+    Ok(args)
 }
 
 fn may_be_empty(command: &str, arg: &Arg) -> bool {
@@ -25,7 +29,7 @@ fn may_be_empty(command: &str, arg: &Arg) -> bool {
         "agent" => true,
         // These options are the keys of a job file, whose parser validates them.
         "submit" | "plan" | "run" | "job submit" | "job plan" => {
-            !["", "addr", "after", "dependency"].contains(&option)
+            !["", "addr", "after", "context", "dependency"].contains(&option)
         }
         "step" => ["name", "exclude", "chdir"].contains(&option),
         "exec" => option == "chdir",

@@ -1,5 +1,8 @@
 //! Groups the commands in `rowen --help` by audience. The tests check the examples and generate the CLI reference.
 
+#[cfg(test)]
+mod reference;
+
 use clap::{Command, CommandFactory as _};
 
 use crate::args::RowenArgs;
@@ -14,7 +17,7 @@ const GROUPS: [(&str, &str); 7] = [
         "status node health doctor fabric import filler calendar power whatif cluster serve agent gateway guest debug replay",
     ),
     ("Seller commands", "inventory market price buyer"),
-    ("Access commands", "login logout console whoami cert token join-token user audit"),
+    ("Access commands", "context login logout console whoami cert token join-token user audit"),
     ("Other commands", "dev demo slurm sim bench schema completion version"),
 ];
 
@@ -93,15 +96,12 @@ mod tests {
 
     #[test]
     fn the_reference_is_current() {
-        let mut page = String::from(
-            "# CLI reference\n\n\
-             This page is generated from `--help`. To update it, run `UPDATE_EXPECT=1 cargo test --workspace`.\n\
-             Every command also accepts the options of `rowen` itself.\n",
-        );
+        let mut helps = Vec::new();
         let rowen = RowenArgs::command();
         let all =
             [("rowen".to_owned(), rowen.clone())].into_iter().chain(commands("rowen", &rowen));
         for (name, command) in all {
+            let aliases = command.get_visible_aliases().map(str::to_owned).collect();
             let command = command.bin_name(&name).term_width(120).disable_help_subcommand(true);
             let help = command
                 .mut_args(|arg| {
@@ -110,9 +110,9 @@ mod tests {
                 })
                 .render_long_help()
                 .to_string();
-            let lines: Vec<&str> = help.trim_end().lines().map(str::trim_end).collect();
-            page += &format!("\n## {name}\n\n```text\n{}\n```\n", lines.join("\n"));
+            helps.push(reference::Help::parse(&name, aliases, &help));
         }
+        let page = reference::page(&helps);
         expect_test::expect_file![concat!(
             env!("CARGO_MANIFEST_DIR"),
             "/../../docs/reference/cli.md"

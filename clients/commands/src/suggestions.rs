@@ -1,7 +1,9 @@
-//! Suggests corrections for common command-line mistakes: Slurm options, dashes altered by a word processor, and a
-//! command without a preceding `--`.
+//! Suggests corrections for common command-line mistakes: guessed names, Slurm options, dashes altered by a word
+//! processor, and a command without a preceding `--`.
 //!
 //! The parser already rejects all of these. This module only replaces the parser's suggestion.
+
+mod guesses;
 
 use std::env;
 use std::error::Error as _;
@@ -15,10 +17,14 @@ use rowen_text::lookalike;
 
 use crate::{args::RowenArgs, empty, help};
 
-/// Flags of `sbatch` and `srun`, and how `rowen submit` says the same.
-const SLURM: [(&[&str], &str); 22] = [
+/// Flags of `sbatch` and `srun`, other common guesses, and how `rowen submit` says the same.
+const SLURM: [(&[&str], &str); 23] = [
     (&["--time"], "to set a time limit, use -t 24:00:00 or --time-limit 24h"),
-    (&["--mem"], "to set the memory per worker, use --set resources.memory=64GiB"),
+    (
+        &["--gpu-model", "--gpu-type", "--model"],
+        "to select a GPU model, use --set resources.gpu_model=H100",
+    ),
+    (&["--mem", "--memory"], "to set the memory per worker, use --set resources.memory=64GiB"),
     (
         &["--mem-per-cpu", "--mem-per-gpu"],
         "to set the memory per worker, use --set resources.memory=64GiB",
@@ -56,25 +62,6 @@ const SLURM: [(&[&str], &str); 22] = [
     (&["--pty"], "jobs have no terminal; use `rowen logs` to read their output"),
 ];
 
-/// Slurm commands and misplaced subcommands, and the Rowen commands that replace them.
-const COMMANDS: [(&str, &str); 15] = [
-    ("sbatch", "rowen submit"),
-    ("srun", "rowen submit --follow"),
-    ("squeue", "rowen queue"),
-    ("scancel", "rowen cancel"),
-    ("sinfo", "rowen node list"),
-    ("sacct", "rowen job history"),
-    ("scontrol", "rowen job"),
-    ("history", "rowen job history"),
-    ("show", "rowen job show"),
-    ("hold", "rowen job hold"),
-    ("release", "rowen job release"),
-    ("requeue", "rowen job requeue"),
-    ("signal", "rowen job signal"),
-    ("validate", "rowen job validate"),
-    ("nodes", "rowen node list"),
-];
-
 /// Reads the command line, or ends the process with what is wrong with it.
 pub(crate) fn parse() -> RowenArgs {
     empty::parse(env::args_os()).unwrap_or_else(|error| {
@@ -98,10 +85,10 @@ fn hinted(mut error: clap::Error, words: &[String]) -> clap::Error {
     let verb = words.iter().position(submits).filter(|_| is_unknown);
     let hint = lookalike(wrong)
         .or_else(|| whole_number(&error))
-        .or_else(|| other_command(wrong, words))
         .or_else(|| job_in_list(wrong, words))
         .or_else(|| verb.and_then(|verb| command(words, verb + 1)))
-        .or_else(|| verb.and_then(|_| of_slurm(wrong)));
+        .or_else(|| verb.and_then(|_| of_slurm(wrong)))
+        .or_else(|| guesses::tip(&RowenArgs::command(), wrong, words));
     if let Some(hint) = hint {
         error.remove(ContextKind::SuggestedArg);
         error.remove(ContextKind::SuggestedSubcommand);
@@ -116,14 +103,6 @@ fn whole_number(error: &clap::Error) -> Option<String> {
     let kind = error.source()?.downcast_ref::<ParseIntError>()?.kind();
     (*kind == IntErrorKind::InvalidDigit)
         .then(|| "use a whole number, without a unit or separators".to_owned())
-}
-
-/// The command to use if `wrong` is in the position of the top-level subcommand.
-fn other_command(wrong: &str, words: &[String]) -> Option<String> {
-    let (_, command) = COMMANDS.iter().find(|(name, _)| *name == wrong)?;
-    let parser = RowenArgs::command();
-    let mut before = words.iter().skip(1).take_while(|word| *word != wrong);
-    before.all(|word| parser.find_subcommand(word).is_none()).then(|| format!("use `{command}`"))
 }
 
 /// The command to use if a job ID was passed to a command that lists jobs.
@@ -203,6 +182,43 @@ mod tests {
         check("rowen -o json squeue", "use `rowen queue`");
         check("rowen scancel 7", "use `rowen cancel`");
         check("rowen history", "use `rowen job history`");
+    }
+
+    #[test]
+    fn a_guess_names_the_right_command_or_option() {
+        for (guess, right) in [
+            ("token revoke ci", "token remove"),
+            ("--context dev token delete ci", "token remove"),
+            ("key remove app", "key revoke"),
+            ("join-token delete a", "join-token revoke"),
+            ("node stop n1", "node drain"),
+            ("job log 7", "job logs"),
+            ("lease cancel 7", "lease end"),
+            ("calendar remove night", "calendar cancel"),
+            ("user remove ann", "user release"),
+            ("job delete 7", "job cancel"),
+            ("node remove n1", "node forget"),
+            ("node release n1", "node undrain"),
+            ("job story 7", "job history"),
+            ("node events n1", "node history"),
+            ("filler history chat", "filler story"),
+            ("audit log", "audit export"),
+            ("buyer show acme", "buyer list"),
+            ("buyer invite ann", "member invite NAME --tenant BUYER"),
+            ("model show m", "model list"),
+            ("calendar list", "calendar"),
+            ("queue create lab", "queue set"),
+            ("context create a", "context set"),
+            ("hold 7", "job hold"),
+        ] {
+            check(&format!("rowen {guess}"), &format!("use `rowen {right}`"));
+        }
+        check("rowen buyer delete acme", "buyers cannot be removed");
+        check("rowen submit --gpu-model H100 -- x", "to select a GPU model");
+        check("rowen submit --memory 1G -- x", "to set the memory");
+        check("rowen cert issue --expires=1d", "use --days");
+        check("rowen replay --data-dir x", "use --data");
+        check("rowen tenant export --out x", "use --to");
     }
 
     #[test]

@@ -5,6 +5,7 @@
 
 mod accounts;
 mod allocation;
+mod clusters;
 mod columns;
 mod extras;
 mod host_file;
@@ -39,8 +40,9 @@ use std::{
 use clap::Parser;
 use rowen_api::{EXTRA_SLURM_COMMANDS, SLURM_COMMANDS};
 use rowen_client::Client;
-use rowen_terminal::{ClusterArgs, note};
+use rowen_terminal::{ClusterArgs, note, variable};
 
+pub use self::clusters::OWN_CLUSTER_NAMES;
 pub use self::install::{install, is_link_to};
 
 /// The version that the commands report. Clients choose their options by it.
@@ -57,7 +59,9 @@ type Outcome = anyhow::Result<u8>;
 struct Command {
     name: &'static str,
     arguments: Vec<String>,
+    /// It has no address until `select_cluster` has set `cluster`.
     client: Client,
+    cluster: Option<ClusterArgs>,
 }
 
 /// Runs the command that this process was started as. Returns `None` if that is not one of Slurm's commands.
@@ -94,12 +98,8 @@ fn run(name: &'static str, words: impl Iterator<Item = OsString>) -> Outcome {
     if arguments.first().is_some_and(|word| ["-V", "--version"].contains(&word.as_str())) {
         return print_version();
     }
-    let tls = std::env::var_os("ROWEN_TLS").filter(|dir| !dir.is_empty()).map(Into::into);
-    let command = &mut Command {
-        name,
-        arguments,
-        client: ClusterArgs { tls, ..Default::default() }.client(),
-    };
+    let client = Client::new(Default::default());
+    let command = &mut Command { name, arguments, client, cluster: None };
     tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(async {
         match name {
             "sacct" => Box::pin(sacct::run(command)).await,
@@ -122,8 +122,8 @@ fn run(name: &'static str, words: impl Iterator<Item = OsString>) -> Outcome {
 }
 
 impl Command {
-    /// Parses the arguments as getopt does. `-h` is not the help option, because it means `--noheader`.
-    fn parse<T: Parser>(&self) -> Result<T, clap::Error> {
+    /// Parses the arguments as getopt does, and selects the cluster. `-h` means `--noheader`, not help.
+    fn parse<T: Parser>(&mut self) -> anyhow::Result<T> {
         let help = clap::Arg::new("help").long("help").alias("usage").help("Print help");
         let mut parser = T::command()
             .name(self.name)
@@ -137,7 +137,9 @@ impl Command {
             let presentation = ["clusters", "delimiter", "format", "named_format", "sort"];
             presentation.contains(&arg.get_id().as_str()) || arg.get_id() == squeue::JOBS
         })?;
-        T::from_arg_matches(&matches)
+        let named = matches.try_get_one::<String>("clusters").ok().flatten().cloned();
+        self.select_cluster(named.or_else(|| variable("SLURM_CLUSTERS")).as_deref())?;
+        Ok(T::from_arg_matches(&matches)?)
     }
 
     /// Prints a message on standard error.
@@ -157,11 +159,6 @@ fn print(text: &str) -> Outcome {
 
 fn print_version() -> Outcome {
     print(&format!("slurm {VERSION}\n"))
-}
-
-/// The value of an environment variable, unless it is empty.
-fn variable(name: &str) -> Option<String> {
-    std::env::var(name).ok().filter(|value| !value.is_empty())
 }
 
 /// The name of the Unix user who runs this process.

@@ -73,8 +73,14 @@ pub(crate) async fn run(command: &mut Command) -> Outcome {
         words.push(variable("SHELL").unwrap_or_else(|| "/bin/sh".to_owned()));
     }
     let (mut signals, mut child) = (Signals::listen()?, None);
-    let work = async |variables| match child.insert(spawn(&words, options.text("chdir"), variables))
-    {
+    let mut program = tokio::process::Command::new(&words[0]);
+    command.pass_context(&mut program);
+    let work = async |variables| match child.insert(spawn(
+        &mut program,
+        &words,
+        options.text("chdir"),
+        variables,
+    )) {
         Ok(child) => finish(child, &mut signals).await,
         Err(_) => 1,
     };
@@ -94,12 +100,12 @@ pub(crate) async fn run(command: &mut Command) -> Outcome {
 }
 
 fn spawn(
+    child: &mut tokio::process::Command,
     words: &[String],
     dir: Option<&str>,
     mut variables: BTreeMap<String, String>,
 ) -> anyhow::Result<Child> {
     variables.retain(|name, _| name.starts_with("SLURM_") && !OF_NODE.contains(&name.as_str()));
-    let mut child = tokio::process::Command::new(&words[0]);
     child.args(&words[1..]).envs(variables);
     if let Some(dir) = dir {
         child.current_dir(dir);

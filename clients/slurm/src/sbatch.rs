@@ -47,10 +47,13 @@ pub(crate) async fn run(command: &mut Command) -> Outcome {
         return job.test(command).await;
     }
     let id = job.submit(command).await?;
+    let cluster = |before: &str| {
+        command.named_cluster().map(|name| format!("{before}{name}")).unwrap_or_default()
+    };
     if options.has("parsable") {
-        print(&format!("{id}\n"))?;
+        print(&format!("{id}{}\n", cluster(";")))?;
     } else if !options.has("quiet") {
-        print(&format!("Submitted batch job {id}\n"))?;
+        print(&format!("Submitted batch job {id}{}\n", cluster(" on cluster ")))?;
     }
     if options.has("wait") { wait(command, id).await } else { Ok(0) }
 }

@@ -57,7 +57,9 @@ struct Args {
     /// Omit the header.
     #[arg(short = 'h', long)]
     noheader: bool,
-    #[arg(short = 'M', long, short_alias = 'S', aliases = ["cluster", "sort"], hide = true, allow_hyphen_values = true)]
+    #[arg(short = 'S', long, hide = true, allow_hyphen_values = true)]
+    sort: Option<String>,
+    #[arg(short = 'M', long, alias = "cluster", hide = true)]
     clusters: Option<String>,
     #[arg(short = 'a', long, short_alias = 'v', aliases = ["hide", "local", "noconvert", "verbose"], hide = true, action = clap::ArgAction::Count)]
     all: u8,

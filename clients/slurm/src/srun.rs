@@ -72,6 +72,8 @@ pub(crate) async fn run(command: &mut Command) -> Outcome {
         "" => Err("the job ID is empty; specify a job, or omit the option".to_owned()),
         id => Ok(id.to_owned()),
     })?;
+    let options = with_variables(Program::Srun, components[0].options.clone());
+    command.select_cluster(options.text("clusters"))?;
     match named.or_else(|| variable("SLURM_JOB_ID")).or_else(|| variable("SLURM_JOBID")) {
         Some(job) if !is_test => step(command, &job, components).await,
         _ => allocate(command, components).await,
@@ -121,7 +123,7 @@ fn check(command: &Command, options: &Options, unused: &[&str]) -> anyhow::Resul
     let warnings =
         options.warnings().map(|warning| warning.to_string()).chain(options.ignored(unused));
     for warning in warnings.filter(|_| !options.has("quiet")) {
-        command.say(&format!("warning: {warning}"));
+        command.warn(&warning);
     }
     Ok(())
 }

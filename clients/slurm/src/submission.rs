@@ -122,6 +122,8 @@ impl Submission {
             )
         };
         let mut source = Source::of_slurm(path, script, arguments).map_err(plain)?;
+        command
+            .select_cluster(source.script().and_then(|script| script.options().text("clusters")))?;
         let question = source.script().map(|script| script.question()).unwrap_or_default();
         let cluster = command.client.describe_queues(question).await?;
         ensure!(
@@ -135,7 +137,7 @@ impl Submission {
         warnings.extend(rowen_spec::review(&source, &spec));
         for warning in warnings {
             let prefix = format!("{path}: ");
-            command.say(&format!("warning: {}", warning.strip_prefix(&prefix).unwrap_or(&warning)));
+            command.warn(warning.strip_prefix(&prefix).unwrap_or(&warning));
         }
         spec.environment = environment;
         spec.environment.extend([limits(script.options())?]);

@@ -1,7 +1,7 @@
 //! Selects the cluster to connect to, from command-line options or, by default, environment variables.
 
-use std::env;
 use std::path::PathBuf;
+use std::{env, fmt};
 
 use clap::Args;
 use rowen_client::{Client, DEFAULT_ADDR, Options};
@@ -36,6 +36,15 @@ pub struct ClusterArgs {
         hide_env_values = true
     )]
     pub tls: Option<PathBuf>,
+    /// Whether `tls` comes from the command line instead of ROWEN_TLS.
+    #[arg(skip)]
+    pub has_tls_flag: bool,
+    /// Context to use instead of --addr and --tls [env: ROWEN_CONTEXT] [default: the current context]
+    #[arg(long, global = true, help_heading = "Global options", value_name = "NAME")]
+    pub context: Option<String>,
+    /// The result of [`ClusterArgs::with_context`].
+    #[arg(skip)]
+    pub selected: Option<Selected>,
     /// Read consistency: `linearizable`, `stale` or a log index [default: linearizable]
     ///
     /// A `linearizable` read includes all previously acknowledged changes. A `stale` read returns the state of the
@@ -43,6 +52,21 @@ pub struct ClusterArgs {
     /// that entry. If you use this option, the response's log index is printed on standard error.
     #[arg(long, global = true, help_heading = "Global options", value_name = "HOW", value_parser = freshness)]
     pub read: Option<String>,
+}
+
+/// The context that a command uses.
+#[derive(Clone)]
+pub struct Selected {
+    /// The context's name.
+    pub name: String,
+    pub(crate) options: Options,
+}
+
+/// Omits the token.
+impl fmt::Debug for Selected {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        formatter.write_str(&self.name)
+    }
 }
 
 /// What `--read` takes.
@@ -60,6 +84,9 @@ impl ClusterArgs {
     /// The token comes from ROWEN_TOKEN. There is no option for a token, because all users of a machine can read
     /// process arguments.
     pub fn options(&self) -> Options {
+        if let Some(selected) = &self.selected {
+            return Options { read: self.read.clone(), ..selected.options.clone() };
+        }
         let (addrs, token) = match self.own_agent() {
             Some((addr, secret)) => (vec![addr], Some(secret)),
             None => (self.addresses(), env::var("ROWEN_TOKEN").ok().filter(|t| !t.is_empty())),
@@ -72,9 +99,12 @@ impl ClusterArgs {
     pub fn client(&self) -> Client {
         let options = self.options();
         // A certificate takes precedence over a login, which may have fewer permissions.
-        let has_certificate = self.tls.as_ref().is_some_and(|dir| dir.join("tls.crt").exists());
+        let has_certificate = options.tls.as_ref().is_some_and(|dir| dir.join("tls.crt").exists());
         let uses_login = options.token.is_none() && !has_certificate;
         let mut client = Client::new(options);
+        if let Some(selected) = &self.selected {
+            client.set_context(&selected.name);
+        }
         if uses_login {
             client.use_login();
         }

@@ -143,7 +143,7 @@ fn greet(cluster: &Cluster, gateway: &str, temporary: bool) {
     let (nodes, gpus) = (cluster.node_names().len(), cluster.gpu_count());
     let fate = if temporary { " (deleted on exit; use --data DIR to keep it)" } else { "" };
     // This cluster has no TLS, so the credentials for another cluster would make every command fail.
-    let unset: String = ["ROWEN_TLS", "ROWEN_TOKEN"]
+    let unset: String = ["ROWEN_TLS", "ROWEN_TOKEN", "ROWEN_CONTEXT"]
         .iter()
         .filter(|name| std::env::var_os(name).is_some())
         .map(|name| format!("  unset {name}\n"))

@@ -80,7 +80,7 @@ mod tests {
         "import slurm, lease buy, lease extend",
         // They act on this machine, and change no running cluster.
         "slurm install, health try, fabric import, cluster init, cluster join, cert authority, \
-         cert issue, cert renew, dev, demo, bench *, sim *",
+         cert issue, cert renew, context set, context use, context list, context remove, dev, demo, bench *, sim *",
         // Its step `status` is the preview, and the other steps refuse to lock anybody out.
         "cluster replace-ca",
         // They are long-running services or their helpers.

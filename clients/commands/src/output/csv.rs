@@ -68,6 +68,8 @@ fn things(view: Value) -> Vec<Value> {
 /// Adds the columns of a value to a row. A list of things, such as the tasks of a job, has no place in it.
 fn cells(name: &str, value: Value, row: &mut Vec<(String, String)>) {
     match value {
+        // This key only serves to resubmit JSON, and would move the released columns.
+        _ if name == "spec.origin" => {}
         Value::Plain(text) => row.push((name.to_owned(), text)),
         Value::Text(text) => row.push((name.to_owned(), harmless(text))),
         Value::Fields(fields) => {

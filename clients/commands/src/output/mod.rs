@@ -8,6 +8,7 @@ pub(crate) mod calendar;
 pub(crate) mod cells;
 pub(crate) mod checks;
 pub(crate) mod cluster;
+pub(crate) mod context;
 mod csv;
 pub(crate) mod doctor;
 pub(crate) mod endpoints;

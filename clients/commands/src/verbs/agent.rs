@@ -101,7 +101,7 @@ pub(crate) struct AgentArgs {
     renew_certificate: Option<String>,
     /// Container runtime: `enroot`, `apptainer`, `podman`, or a runtime definition file [default: none]
     ///
-    /// The runtime runs tasks that specify an image. See docs/guides/containers.md for the file format.
+    /// The runtime runs tasks that specify an image. See docs/reference/nodes.md for the file format.
     #[arg(long, value_name = "NAME|FILE")]
     container_runtime: Option<String>,
     /// Do not run tasks in cgroups.

@@ -103,7 +103,7 @@ pub(super) fn run(global: &GlobalArgs, verb: CertVerb) -> Outcome {
         }
         CertVerb::Issue(args) => issue(out, &args)?,
         CertVerb::Renew { dir } => {
-            return client(global, async |session| {
+            return super::session::without_context(global, async |session| {
                 super::renew::renew(&global.cluster, &dir).await?;
                 let view = view(&dir)?;
                 let until = moment::both(view.expires_unix_ms);

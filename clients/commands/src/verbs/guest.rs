@@ -16,22 +16,22 @@ use rowen_api::v1::GetGuestsRequest;
 
 pub(crate) use self::args::GuestArgs;
 use self::{args::GuestVerb, partition::Partition, slurm::Slurm};
-use super::session::client;
+use super::session::{client, without_context};
 use crate::exit::{DONE, Outcome};
 use crate::{global::GlobalArgs, logging, output};
 
 /// Runs the subcommand, or submits guest jobs until a signal arrives.
 pub(super) fn run(global: &GlobalArgs, args: GuestArgs) -> Outcome {
-    client(global, async |session| {
-        if let Some(GuestVerb::Status(args)) = args.verb {
+    if let Some(GuestVerb::Status(args)) = args.verb {
+        return client(global, async |session| {
             let colour = session.out.colour;
             let fetch = async |client: &mut rowen_client::Client| {
                 client.get_guests(GetGuestsRequest {}).await
             };
-            return session
-                .list(args.watch, fetch, |guests| output::guest::status(guests, colour))
-                .await;
-        }
+            session.list(args.watch, fetch, |guests| output::guest::status(guests, colour)).await
+        });
+    }
+    without_context(global, async |session| {
         let slurm = Slurm::find()?;
         let partition = Partition::check(&slurm.describe(args.qos.is_some()).await?, &args);
         if let Some(partition::Unprepared { lines, .. }) =

@@ -21,6 +21,7 @@ pub(crate) mod cluster;
 mod cluster_wait;
 pub(crate) mod completion;
 mod console;
+pub(crate) mod context;
 pub(crate) mod copy;
 pub(crate) mod debug;
 pub(crate) mod doctor;
@@ -95,6 +96,15 @@ use self::session::client;
 /// Does what was typed.
 pub(crate) fn run(args: RowenArgs) -> Outcome {
     let global = &args.global;
+    if let Verb::Serve(_)
+    | Verb::Agent(_)
+    | Verb::Gateway(_)
+    | Verb::Dev(_)
+    | Verb::Demo(_)
+    | Verb::Bench(_) = args.verb
+    {
+        session::reject_context(global)?;
+    }
     match args.verb {
         Verb::Submit(args) => client(global, async |s| submit::submit(s, args).await),
         Verb::Plan(args) => client(global, async |s| submit::plan(s, args).await),
@@ -109,9 +119,7 @@ pub(crate) fn run(args: RowenArgs) -> Outcome {
         Verb::Run(args) => client(global, async |s| run::run(s, args).await),
         Verb::Exec(args) => client(global, async |s| exec::exec(s, args).await),
         Verb::Step(args) => client(global, async |s| step::step(s, args).await),
-        Verb::PortForward(args) => {
-            client(global, async |s| port_forward::run(s, &global.cluster, args).await)
-        }
+        Verb::PortForward(args) => client(global, async |s| port_forward::run(s, args).await),
         Verb::Copy(args) => client(global, async |s| copy::run(s, args).await),
         Verb::SshProxy(args) => client(global, async |s| exec::ssh_proxy(s, args).await),
         Verb::Job(verb) => job::run(global, verb),
@@ -144,6 +152,7 @@ pub(crate) fn run(args: RowenArgs) -> Outcome {
         Verb::JoinToken(verb) => client(global, async |s| join_token::run(s, verb).await),
         Verb::User(verb) => client(global, async |s| user::run(s, verb).await),
         Verb::Secret(verb) => client(global, async |s| secret::run(s, verb).await),
+        Verb::Context(verb) => context::run(global, verb),
         Verb::Login => client(global, async |s| login::login(s).await),
         Verb::Logout => client(global, async |s| login::logout(s).await),
         Verb::Console => client(global, async |s| console::link(s).await),

@@ -43,11 +43,7 @@ fn ports(text: &str) -> Result<(u16, u16), String> {
 }
 
 /// Forwards the ports until the job ends.
-pub(super) async fn run(
-    session: &mut Session,
-    cluster: &ClusterArgs,
-    args: PortForwardArgs,
-) -> Outcome {
+pub(super) async fn run(session: &mut Session, args: PortForwardArgs) -> Outcome {
     let WorkerArgs { job, rank } = args.worker;
     rowen_attach::check_access(&mut session.client, &job, rank).await?;
     // A name could later refer to another job.
@@ -59,7 +55,7 @@ pub(super) async fn run(
             || format!("cannot listen on local port {local}; use :{port} to select a free port");
         let listener = TcpListener::bind((args.listen, local)).await.with_context(failed)?;
         line(&format!("Forwarding {} to port {port} of job {job}.", listener.local_addr()?))?;
-        listeners.spawn(accept(listener, cluster.clone(), job.clone(), rank, port));
+        listeners.spawn(accept(listener, session.cluster.clone(), job.clone(), rank, port));
     }
     // Open connections outlast an outage, so this command does too.
     while session.client.watch_until(&job, |job| has_ended(job.state())).await.is_err() {

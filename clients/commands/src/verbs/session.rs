@@ -7,11 +7,11 @@ use std::time::Duration;
 use clap::Args;
 use futures::future::LocalBoxFuture;
 use rowen_client::{CallError, Client};
-use rowen_terminal::{ToPrintable, note};
+use rowen_terminal::{ClusterArgs, ToPrintable, note};
 use serde::Serialize;
 use tokio::runtime::Builder;
 
-use crate::exit::{DONE, Outcome};
+use crate::exit::{DONE, Outcome, UsageError};
 use crate::global::GlobalArgs;
 use crate::guard::{self, flags::GuardArgs};
 use crate::output::{Output, OutputFormat};
@@ -30,6 +30,8 @@ pub(crate) struct WatchArgs {
 /// What a verb that asks a cluster has at hand.
 pub(super) struct Session {
     pub(super) client: Client,
+    /// Creates further clients for the same cluster.
+    pub(super) cluster: ClusterArgs,
     pub(super) out: Output,
     /// The format of errors.
     pub(super) format: OutputFormat,
@@ -41,7 +43,23 @@ pub(super) fn client(
     global: &GlobalArgs,
     verb: impl AsyncFnOnce(&mut Session) -> Outcome,
 ) -> Outcome {
-    block_on(Box::pin(verb(&mut Session::new(global))))
+    block_on(Box::pin(verb(&mut Session::in_context(global)?)))
+}
+
+/// Like [`client`], for a command that must not depend on the current context.
+pub(super) fn without_context(
+    global: &GlobalArgs,
+    verb: impl AsyncFnOnce(&mut Session) -> Outcome,
+) -> Outcome {
+    reject_context(global)?;
+    block_on(Box::pin(verb(&mut Session::new(global, global.cluster.clone()))))
+}
+
+/// Fails for `--context`, which a service would otherwise ignore silently.
+pub(super) fn reject_context(global: &GlobalArgs) -> anyhow::Result<()> {
+    let text = "this command does not use contexts; omit --context";
+    anyhow::ensure!(global.cluster.context.is_none(), UsageError(text.to_owned()));
+    Ok(())
 }
 
 /// Not generic, so that the runtime is compiled once for all subcommands.
@@ -50,11 +68,16 @@ fn block_on(work: LocalBoxFuture<'_, Outcome>) -> Outcome {
 }
 
 impl Session {
-    fn new(global: &GlobalArgs) -> Session {
+    fn in_context(global: &GlobalArgs) -> Result<Session, UsageError> {
+        let cluster = global.cluster.with_context();
+        Ok(Session::new(global, cluster.map_err(|error| UsageError(format!("{error:#}")))?))
+    }
+
+    fn new(global: &GlobalArgs, cluster: ClusterArgs) -> Session {
         let (format, guard) = (global.output, global.guard);
-        let (mut client, out) = (global.cluster.client(), Output::new(format));
+        let (mut client, out) = (cluster.client(), Output::new(format));
         client.set_reviewer(guard::reviewer(guard, out));
-        Session { client, out, format, guard }
+        Session { client, cluster, out, format, guard }
     }
 
     /// Prints a list once, or each second.

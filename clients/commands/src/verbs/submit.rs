@@ -5,7 +5,10 @@ use std::time::Duration;
 
 use clap::Args;
 use jiff::tz::TimeZone;
-use rowen_api::v1::{Job, JobSpec, JobState, PlanJobRequest, SubmitJobRequest, SubmitJobResponse};
+use rowen_api::v1::{
+    Job, JobSpec, JobState, PlanJobRequest, SubmitJobRequest, SubmitJobResponse, WhyJobRequest,
+    WhyJobResponse,
+};
 use rowen_client::CallError;
 use rowen_spec::{Flags, JobFile, Source};
 use rowen_state::Feature;
@@ -53,7 +56,7 @@ pub(crate) struct PlanArgs {
     source: JobSource,
 }
 
-/// The longest wait for the planner's decision, on which the exit code depends. It usually takes milliseconds.
+/// How long to wait for a scheduling cycle before asking the planner directly. A cycle usually takes milliseconds.
 const DECISION_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// `job submit`.
@@ -164,10 +167,26 @@ fn is_put_off(spec: &JobSpec) -> bool {
 async fn decision(session: &mut Session, id: u64) -> Option<Job> {
     let (id, mut seen) = (id.to_string(), None);
     let watch = session.client.watch_until(&id, |job| !is_undecided(seen.insert(job.clone())));
-    if tokio::time::timeout(DECISION_TIMEOUT, watch).await.is_err() {
+    if let Ok(Ok(job)) = tokio::time::timeout(DECISION_TIMEOUT, watch).await {
+        return Some(job);
+    }
+    // This replays the cycle up to the job, which is too expensive for every submission.
+    let answer = session.client.why_job(WhyJobRequest { id: id.clone() }).await;
+    let job = answer.ok().and_then(|answer| explained(seen.clone().unwrap_or_default(), answer));
+    if job.is_none() {
         note(&format!("it is not known yet whether job {id} can start; see `rowen why {id}`"));
     }
-    seen
+    job.or(seen)
+}
+
+/// The job with the state and reason of the planner's answer. `None` if the planner has no answer yet.
+fn explained(job: Job, answer: WhyJobResponse) -> Option<Job> {
+    if answer.binding_code == "next_plan" {
+        // The job fits, so it stays undecided until the next cycle places it.
+        return Some(job);
+    }
+    let job = Job { state: answer.state, reason: answer.summary, why: answer.why, ..job };
+    (!is_undecided(&job)).then_some(job)
 }
 
 /// Says that the job was submitted. Returns whether it has to wait.
@@ -243,5 +262,31 @@ fn runs(spec: &JobSpec) -> String {
     match (spec.script.is_empty() || !spec.kind.is_empty(), spec.workers) {
         (false, workers @ 2..) => format!(" The script runs on each of its {workers} workers."),
         _ => String::new(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use rowen_api::v1::Reason;
+
+    use super::*;
+
+    #[test]
+    fn the_planner_answers_for_a_job_that_no_cycle_has_reached() {
+        let why = |code: &str| Some(Reason { code: code.to_owned(), ..Reason::default() });
+        let waits = |binding: &str, code: &str| {
+            let state = JobState::Queued as i32;
+            let job = Job { state, why: why("next_plan"), ..Job::default() };
+            let answer = WhyJobResponse {
+                state,
+                why: why(code),
+                binding_code: binding.to_owned(),
+                ..WhyJobResponse::default()
+            };
+            explained(job, answer).map(|job| !is_undecided(&job))
+        };
+        assert_eq!(waits("", "too_large"), Some(true));
+        assert_eq!(waits("next_plan", "placed"), Some(false));
+        assert_eq!(waits("", "next_plan"), None);
     }
 }
