@@ -9,6 +9,7 @@ import pytest
 for name in list(os.environ):
     if name.startswith("ROWEN_"):
         del os.environ[name]
+os.environ["XDG_CONFIG_HOME"] = os.devnull
 
 
 @pytest.fixture(autouse=True)

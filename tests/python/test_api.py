@@ -1,5 +1,6 @@
 """The generated methods, and through them the routes for operators. The command line is the reference."""
 
+import http.client
 import json
 from datetime import timedelta
 from decimal import Decimal
@@ -45,7 +46,9 @@ def test_a_dry_run_changes_nothing(cluster, api):
     job = api.submit_job({"name": "busy", "command": "sleep 1d", "resources": {"gpus": 8}})["id"]
     (node,) = until(lambda: api.get_job(job)["nodes"])
     preview = api.dry_run({"method": "POST", "path": f"/v1/nodes/{node}/drain"})
-    assert preview["effects"] == cluster.json("node", "drain", node, "--dry-run")["effects"] != []
+    # The lost work grows between the two requests.
+    effects = lambda answer: [{**effect, "lost_gpu_ms": 0} for effect in answer["effects"]]
+    assert effects(preview) == effects(cluster.json("node", "drain", node, "--dry-run")) != []
     assert [one["id"] for one in api.what_if({"drain": [node]})["jobs"]] == [job]
     for path in (f"/v1/nodes/{node}/cordon", "/v1/dry-run", "/v1/nothing"):
         assert code(api.dry_run, {"method": "POST", "path": path}) == "invalid_argument"
@@ -107,3 +110,15 @@ def test_the_audit_log_verifies_and_a_backup_restores(cluster, api, tmp_path):
     config = tmp_path / "serve.toml"
     config.write_text(f'data = {json.dumps(str(tmp_path / "data"))}\nlisten = "{clusters.free_address()}"\n')
     assert "is set up" in cluster.run("cluster", "restore", tmp_path / "backup", "--config", config)
+
+
+@pytest.mark.parametrize(("value", "status"), [("stale", 200), ("1", 200), ("fresh", 400), ("", 400)])
+def test_a_read_consistency_is_checked_even_if_it_is_not_needed(cluster, value, status):
+    connection = http.client.HTTPConnection(cluster.addresses[0])
+    connection.request("GET", "/v1/whoami", headers={"Rowen-Read": value})
+    assert connection.getresponse().status == status
+    connection.close()
+
+
+def test_the_audit_log_is_empty_after_the_largest_number(api):
+    assert api.export_audit_log(after=2**64 - 1) == b""

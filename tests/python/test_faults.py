@@ -119,8 +119,8 @@ def test_proxy_variables_are_ignored(dev, serve, address, monkeypatch):
 
 
 def test_all_pages_are_read(serve, address):
-    requests = serve(reply({"jobs": [1], "next_cursor": "a b"}), reply({"jobs": [2], "next_cursor": None}))
-    assert rowen.Client(address).jobs() == [1, 2]
+    requests = serve(reply({"jobs": [{"id": 1}], "next_cursor": "a b"}), reply({"jobs": [{"id": 2}], "next_cursor": None}))
+    assert rowen.Client(address).jobs() == [{"id": 1}, {"id": 2}]
     assert requests[1].path.endswith("cursor=a+b")
 
 

@@ -12,7 +12,7 @@ import rowen
 ROOT = Path(__file__).resolve().parents[2]
 SCHEMAS = json.loads((ROOT / "api/openapi.json").read_text())["components"]["schemas"]
 RENAMED = {"ArrayTask": "TaskOfView", "Identity": "WhoAmIResponse", "Quotes": "GetQuoteResponse"}
-TYPES = [name for name, value in vars(rowen.types).items() if hasattr(value, "__required_keys__") and name[0] != "_"]
+RELEASED = "Filler Instance Job Lease LeasedNode LogGap LogLine Plan Quote Reason Replica Submitted Task".split()
 
 
 def test_the_wheel_is_installed_outside_the_checkout():
@@ -27,7 +27,7 @@ def test_the_version_is_that_of_the_workspace():
     assert rowen.__version__ == importlib.metadata.version("rowen") == version
 
 
-@pytest.mark.parametrize("name", TYPES)
+@pytest.mark.parametrize("name", [*RENAMED, *RELEASED, "JobInput", "LabelRuleInput"])
 def test_a_type_has_the_fields_of_its_schema(name):
     schema = SCHEMAS[RENAMED.get(name) or (name if name in SCHEMAS else f"{name}View")]
     declared = getattr(rowen.types, name)

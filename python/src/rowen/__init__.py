@@ -4,15 +4,20 @@ The callbacks in `rowen.lightning` and `rowen.huggingface` import their framewor
 """
 
 from . import preemption, replicas, types
+from ._async import AsyncClient
 from ._client import Client
 from ._errors import RowenError, RowenWarning, WaitTimeout
+from ._job import Job, SubmittedJob
 from .preemption import checkpointed, heartbeat
 
 __version__ = "0.5.0"
 __all__ = [
+    "AsyncClient",
     "Client",
+    "Job",
     "RowenError",
     "RowenWarning",
+    "SubmittedJob",
     "WaitTimeout",
     "checkpointed",
     "heartbeat",

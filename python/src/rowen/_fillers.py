@@ -6,10 +6,10 @@ from collections.abc import Iterator
 from typing import cast
 
 from ._http import path
-from ._specs import Spec, body_of
+from ._specs import File, body_of
 from ._streams import read_log
 from ._transport import Body, Transport
-from .types import Filler, LogLine
+from .types import Filler, FillerInput, LogLine
 
 
 class Fillers:
@@ -18,7 +18,7 @@ class Fillers:
     def __init__(self, transport: Transport) -> None:
         self._transport = transport
 
-    def apply(self, spec: Spec, *, idempotency_key: str | None = None) -> None:
+    def apply(self, spec: FillerInput | File, *, idempotency_key: str | None = None) -> None:
         """Creates a filler from a mapping or a file, or starts a rolling update of the filler with that name."""
         self._transport.write("POST", path("fillers"), body_of(spec), idempotency_key)
 

@@ -64,8 +64,17 @@ def _parameter(value: object) -> str:
     return str(value).lower() if isinstance(value, bool) else str(value)
 
 
-def path(*segments: str | int) -> str:
+def reference(job: str | int | Mapping[str, Any]) -> str | int:
+    """Identifies a job that the API returned. An array task that is still waiting has the `id` of its whole array."""
+    if not isinstance(job, Mapping):
+        return job
+    task = job.get("task_of")
+    return f"{task['array']}_{task['index']}" if task else str(job.get("id") or "")
+
+
+def path(*parts: str | int | Mapping[str, object]) -> str:
     """Builds an API path in which no segment can name another resource."""
+    segments = [reference(part) for part in parts]
     # Callers without a type checker can also pass None or an empty list.
     if any(str(segment).strip() in ("", ".", "..") or (not segment and segment != 0) for segment in segments):
         raise RowenError("invalid_argument", "an ID or a name must not be empty, `.` or `..`")

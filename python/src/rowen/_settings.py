@@ -11,6 +11,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import NamedTuple
 
+from . import _saved
 from ._errors import RowenError
 
 DEFAULT_ADDRESS = "127.0.0.1:7077"
@@ -55,12 +56,27 @@ class Settings:
 
 
 def resolve(
-    addr: str | Sequence[str] | None, token: str | None, tls: str | os.PathLike[str] | None, public_tls: bool
+    addr: str | Sequence[str] | None,
+    token: str | None,
+    tls: str | os.PathLike[str] | None,
+    public_tls: bool,
+    context: str | None,
 ) -> Settings:
-    """Uses the environment for each argument that is None."""
-    token = (os.environ.get("ROWEN_TOKEN", "") if token is None else token).strip()
+    """Uses a context, or else the environment for each argument that is None."""
+    if saved := _saved.context(context, addr is not None, token is not None or tls is not None):
+        context, addr, tls, token = saved
+    elif token is None:
+        token = os.environ.get("ROWEN_TOKEN") or None
     tls = os.environ.get("ROWEN_TLS") if tls is None else tls
-    settings = Settings(_addresses(addr), token, Path(tls).expanduser().absolute() if tls else None, public_tls)
+    directory, texts = Path(tls).expanduser().absolute() if tls else None, _addresses(addr)
+    addresses = tuple(map(_parse, texts))
+    public_tls = public_tls or (not directory and any(text.startswith("https://") for text in texts))
+    # A certificate takes precedence over a login, which may have fewer permissions.
+    if token is None and not (directory and os.path.exists(directory / "tls.crt")):
+        keys = (f"{context}@{address}" if context else str(address) for address in addresses)
+        token = _saved.login(keys, bool(directory or public_tls))
+    token = (token or "").strip()
+    settings = Settings(addresses, token, directory, public_tls)
     # http.client would quote an invalid header, and with it the token, in its exception.
     if not re.fullmatch(r"[!-~]*", token):
         raise _invalid("the token contains whitespace or non-ASCII characters; check ROWEN_TOKEN")
@@ -69,11 +85,11 @@ def resolve(
     return settings
 
 
-def _addresses(addr: str | Sequence[str] | None) -> tuple[Address, ...]:
+def _addresses(addr: str | Sequence[str] | None) -> list[str]:
     if addr is None:
         addr = os.environ.get("ROWEN_ADDR") or _default_address()
     parts = addr.split(",") if isinstance(addr, str) else addr
-    addresses = tuple(_parse(part.strip()) for part in parts if part.strip())
+    addresses = [part.strip() for part in parts if part.strip()]
     if not addresses:
         raise _invalid("the list of addresses is empty; set ROWEN_ADDR to HOST:PORT")
     return addresses
@@ -89,9 +105,11 @@ def _default_address() -> str:
 
 
 def _parse(text: str) -> Address:
+    if url := re.fullmatch(r"https://([^/]+?)(:\d+)?/?", text):
+        text = url[1] + (url[2] or ":443")
     match = re.fullmatch(r"(?:\[([0-9A-Fa-f:.]+)\]|((?:[\w-]{1,63}\.)*[\w-]{1,63}\.?)):(\d{1,5})", text, re.ASCII)
     if not match or not 0 < int(match[3]) < 65536:
-        raise _invalid(f"invalid address {text!r}; use HOST:PORT, for example {DEFAULT_ADDRESS}")
+        raise _invalid(f"invalid address {text!r}; use HOST:PORT or https://HOST, for example {DEFAULT_ADDRESS}")
     return Address(match[1] or match[2], int(match[3]))
 
 

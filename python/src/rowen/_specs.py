@@ -9,8 +9,8 @@ from typing import Union
 
 from ._transport import Body
 
-#: The keys of a job or filler file, or the path of such a file.
-Spec = Union[Mapping[str, object], str, "os.PathLike[str]"]
+#: The path of a file that contains the body.
+File = Union[str, "os.PathLike[str]"]
 
 CONTENT_TYPES = {
     ".json": "application/json",
@@ -20,7 +20,7 @@ CONTENT_TYPES = {
 }
 
 
-def body_of(spec: Spec | None) -> Body:
+def body_of(spec: Mapping[str, object] | File | None) -> Body:
     """Treats a file with any other extension as a batch script."""
     if spec is None or isinstance(spec, Mapping):
         return Body.of(spec or {})

@@ -9,20 +9,14 @@ from collections.abc import Callable, Iterator, Mapping
 from ._errors import RowenError
 from ._http import Request, path
 from ._transport import Retries, Transport
-from .types import Job, LogLine
+from .types import JobView, LogLine
 
 FINAL_STATES = ("completed", "failed", "cancelled")
 
 
-def reference(job: Job) -> str:
-    """Identifies a job for good. In contrast, a name can pass to another job."""
-    task = job.get("task_of")
-    return f"{task['array']}_{task['index']}" if task else str(job["id"])
-
-
-def watch_until(transport: Transport, job: Job, is_done: Callable[[Job], bool], deadline: float = math.inf) -> Job:
+def watch_until(transport: Transport, job: JobView, is_done: Callable[[JobView], bool], deadline: float = math.inf) -> JobView:
     """Returns the job once it satisfies `is_done` or has finished."""
-    request, retries = Request("GET", path("jobs", reference(job), "watch")), Retries(transport, deadline)
+    request, retries = Request("GET", path("jobs", job, "watch")), Retries(transport, deadline)
     states = iter([job])
     while True:
         try:
@@ -35,9 +29,9 @@ def watch_until(transport: Transport, job: Job, is_done: Callable[[Job], bool], 
         states = retries.stream(request, transport.timeout_s)
 
 
-def follow_job(transport: Transport, job: Job, query: Mapping[str, object]) -> Iterator[LogLine]:
+def follow_job(transport: Transport, job: JobView, query: Mapping[str, object]) -> Iterator[LogLine]:
     """Yields the logs of the latest attempt and of all later attempts, until the job finishes."""
-    logs = path("jobs", reference(job), "logs")
+    logs = path("jobs", job, "logs")
     attempt = max(job["attempt"], 1)
     while True:
         # An array has no attempts. The server's error for its logs explains that.
@@ -49,7 +43,7 @@ def follow_job(transport: Transport, job: Job, query: Mapping[str, object]) -> I
         attempt += 1
 
 
-def _has_started(attempt: int) -> Callable[[Job], bool]:
+def _has_started(attempt: int) -> Callable[[JobView], bool]:
     return lambda job: job["attempt"] >= attempt
 
 

@@ -5,8 +5,9 @@ use crate::repo::Repo;
 const MOST_LINES: usize = 800;
 /// Endings of the files that people write and read.
 const ENDINGS: [&str; 6] = [".rs", ".proto", ".md", ".py", ".sh", ".toml"];
-/// The one generated file that has such an extension.
-const GENERATED: &str = "docs/reference/cli.md";
+/// The generated files that have such an extension.
+const GENERATED: [&str; 3] =
+    ["docs/reference/cli.md", "python/src/rowen/_api.py", "python/src/rowen/types.py"];
 
 /// Checks the files that are written by hand.
 pub(crate) fn check(repo: &Repo) -> Vec<String> {
@@ -14,7 +15,7 @@ pub(crate) fn check(repo: &Repo) -> Vec<String> {
         repo.files.iter().filter(|file| ENDINGS.iter().any(|ending| file.path.ends_with(ending)));
     let counted = written.map(|file| (&file.path, file.text.lines().count()));
     counted
-        .filter(|(path, lines)| *lines > MOST_LINES && *path != GENERATED)
+        .filter(|(path, lines)| *lines > MOST_LINES && !GENERATED.contains(&path.as_str()))
         .map(|(path, lines)| format!("{path}: {lines} lines; split it below {MOST_LINES}"))
         .collect()
 }
