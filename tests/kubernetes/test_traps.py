@@ -1,7 +1,7 @@
 """Checks the behaviors of Kubernetes that could give a GPU two owners, lose a job or misplace a pod.
 
 Two traps have no test. Rowen installs no webhook that could block its own pods. Privileged pods can reach every GPU,
-which docs/guides/kubernetes.md lists as a limit.
+which docs/reference/kubernetes.md lists as a limit.
 """
 
 import binding

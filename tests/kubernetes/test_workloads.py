@@ -1,4 +1,4 @@
-"""Checks each kind of workload, and the settings in docs/guides/kubernetes.md.
+"""Checks each kind of workload, and the settings in docs/reference/kubernetes.md.
 
 The controllers of JobSet, LeaderWorkerSet, Kubeflow and KubeRay do not run. Their tests use the minimal definitions in
 operators.py, and create the objects that the controllers' source code creates.

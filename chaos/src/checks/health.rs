@@ -1,4 +1,4 @@
-//! Checks the rules of `docs/guides/health.md` after each log entry: the limits of the circuit breaker and of repairs,
+//! Checks the rules of `docs/reference/health.md` after each log entry: the limits of the circuit breaker and of repairs,
 //! and the test before a node returns to service. `world/health.rs` checks each run of the repair command.
 
 use std::collections::{BTreeMap, BTreeSet};

@@ -1,4 +1,4 @@
-//! Checks each accepted join against the table of tokens in `docs/guides/security.md`, with a separate list of tokens.
+//! Checks each accepted join against the table of tokens in `docs/reference/security.md`, with a separate list of tokens.
 
 use std::collections::BTreeMap;
 

@@ -47,7 +47,7 @@ gateway:
   httpsSecret: ""
   service: {type: ClusterIP, port: 8080, annotations: {}}
   extraArgs: []
-  # To serve batches, set `url` or `claim`. See docs/guides/batches.md.
+  # To serve batches, set `url` or `claim`. See docs/reference/gateway.md.
   batches:
     # s3://BUCKET/PREFIX, and a Secret with the AWS_* environment variables.
     url: ""
@@ -77,7 +77,7 @@ agent:
   enabled: true
   # The Unix user of tasks other than pods, which must exist on the nodes. Use "{user}" for each job's own user.
   taskUser: nobody
-  # Lets a reimaged machine take over the name of a node that is down. See docs/guides/security.md for the risk.
+  # Lets a reimaged machine take over the name of a node that is down. See docs/guides/join-tokens.md for the risk.
   rejoin: false
   # For the agent's executable, key, tasks and logs. It must not be mounted with noexec. You cannot change it later.
   hostDir: /var/lib/rowen-host

@@ -16,7 +16,7 @@ use crate::repo;
 const USAGE: &str = "usage: cargo xtask package [--target x86_64|aarch64] [--binary FILE]";
 const VERSION: &str = env!("CARGO_PKG_VERSION");
 /// Each file of the repository, and its destination below `/usr`. A destination that ends with a slash is a directory.
-const FILES: [(&str, &str); 21] = [
+const FILES: [(&str, &str); 12] = [
     ("deploy/systemd/rowen.service", "lib/systemd/system/"),
     ("deploy/systemd/rowen-agent.service", "lib/systemd/system/"),
     ("deploy/systemd/rowen-gateway.service", "lib/systemd/system/"),
@@ -28,18 +28,12 @@ const FILES: [(&str, &str); 21] = [
     ("deploy/prometheus/gateway-alerts.yml", "share/doc/rowen/"),
     ("deploy/grafana/rowen.json", "share/doc/rowen/"),
     ("deploy/grafana/rowen-gateway.json", "share/doc/rowen/"),
-    ("docs/guides/backups.md", "share/doc/rowen/"),
-    ("docs/guides/deployment.md", "share/doc/rowen/"),
-    ("docs/guides/doctor.md", "share/doc/rowen/"),
-    ("docs/guides/emergencies.md", "share/doc/rowen/"),
-    ("docs/guides/monitoring.md", "share/doc/rowen/"),
-    ("docs/guides/operations.md", "share/doc/rowen/"),
-    ("docs/guides/replace-ca.md", "share/doc/rowen/"),
-    ("docs/guides/security.md", "share/doc/rowen/"),
-    ("docs/guides/site-emergencies.md", "share/doc/rowen/"),
     ("LICENSE-APACHE", "share/doc/rowen/"),
     ("LICENSE-MIT", "share/doc/rowen/"),
 ];
+
+/// The guides that operators also find directly in `share/doc/rowen`.
+const LINKED_GUIDES: &str = "backups deployment doctor emergencies monitoring operations replace-ca security site-emergencies";
 
 /// A CPU architecture, as Rust, Debian and `readelf` name it.
 struct Target {
@@ -91,6 +85,14 @@ pub(crate) fn run(args: &[String]) -> anyhow::Result<ExitCode> {
         let file = if destination.ends_with('/') { source.rsplit('/').next() } else { None };
         let destination = format!("{destination}{}", file.unwrap_or_default());
         install(&repo::root().join(source), &usr.join(destination), 0o644)?;
+    }
+    let manual = usr.join("share/doc/rowen");
+    output(Command::new("cp").arg("-R").arg(repo::root().join("docs")).arg(&manual))?;
+    for name in LINKED_GUIDES.split(' ') {
+        std::os::unix::fs::symlink(
+            format!("docs/guides/{name}.md"),
+            manual.join(format!("{name}.md")),
+        )?;
     }
     install(&repo::root().join("deploy/debian/postinst"), &stage.join("DEBIAN/postinst"), 0o755)?;
     fs::write(stage.join("DEBIAN/control"), control(target, &headers))?;
@@ -181,6 +183,9 @@ mod tests {
 
     #[test]
     fn every_packaged_file_exists() {
+        for name in LINKED_GUIDES.split(' ') {
+            assert!(repo::root().join(format!("docs/guides/{name}.md")).is_file(), "{name}");
+        }
         for (source, _) in FILES {
             assert!(repo::root().join(source).is_file(), "{source}");
         }

@@ -1,4 +1,4 @@
-//! Checks sales against docs/guides/leases.md. A seed determines the market settings and a script of actions. A setting
+//! Checks sales against docs/reference/market.md. A seed determines the market settings and a script of actions. A setting
 //! is *decisive* if the same script has a different outcome without it.
 
 use std::collections::{BTreeMap, BTreeSet};
