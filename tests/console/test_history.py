@@ -69,6 +69,11 @@ def test_the_activity_log_shows_what_changed_last_night(new_tab, tmp_path):
         tab.page.get_by_label("Hide jobs").check()
         tab.send("Filter", {"Contains": ""})
         expect(requests.filter(has_text=re.compile("drain|noise"))).to_have_text(["drain node node2: <b>fan</b>"])
+        cluster.run("buyer", "set", "acme", "--credit", "36")
+        cluster.client(token=cluster.run("token", "create", "laptop", "--role", "operator", "--user", "ann")).cancel(1)
+        for words, found in (("ann+noise", "cancel job 1 (noise)"), ("acme", "set buyer acme with $36.00 of credit")):
+            tab.open(f"activity?q={words}")
+            expect(requests).to_have_text([found])
 
 
 def test_a_jobs_page_says_why_a_replica_restarted(tab, dev, tmp_path):

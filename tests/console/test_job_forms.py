@@ -47,6 +47,17 @@ def test_a_copy_of_a_script_keeps_its_exported_variables_without_showing_them(ta
     tab.shows("#log", "second 7 argument renamed")
 
 
+def test_a_job_with_roles_shows_its_extra_gpus_and_a_copy_cannot_override_a_role(tab, dev):
+    role = {"name": "train", "max_replicas": 3, "resources": {"gpus": 2}, "env": {"R": "own"}}
+    job = dev.client().submit({"name": "elastic", "command": ["sh", "-c", "exec sleep 1d #\r#"], "roles": [role]})["id"]
+    tab.open(f"jobs/{job}")
+    tab.shows("#about", "+ 4 extra")
+    tab.follow("Copy")
+    tab.expect_status(400)
+    tab.send("Submit the copy", {VARIABLES: "R=new", "Command": "true"})
+    tab.shows("[role=alert]", "a role sets R")
+
+
 def test_a_hidden_tab_notifies_of_the_end_of_its_job(tab, dev):
     job = submit(dev, "watched", "-g 1")
     tab.page.context.grant_permissions(["notifications"])

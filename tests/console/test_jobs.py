@@ -30,7 +30,7 @@ def test_a_job_is_previewed_submitted_followed_and_canceled(tab, dev, tmp_path):
 
     (job,) = dev.client().jobs()
     tab.send("Cancel")
-    tab.shows("#preview", re.compile("1 job of .* lost.*GPU-hours"))
+    tab.shows("#preview", re.compile("1 job of .* Lost work.*GPU-hours"))
     assert state(dev, job["id"]) == "running"
     tab.send("Confirm")
     tab.shows("h1", "cancelled")
@@ -93,6 +93,9 @@ def test_a_sweep_is_canceled_on_all_pages_but_a_later_job_is_not(tab, dev):
     tab.open("jobs?q=sWEEP")
     tab.shows("#count", "63")
     tab.page.get_by_label("Select all pages").check()
+    tab.page.locator("[name=job]").first.uncheck()
+    expect(tab.page.get_by_label("Select all pages")).not_to_be_checked()
+    tab.page.get_by_label("Select all pages").check()
     tab.send("Cancel")
     tab.shows("h1", f"Cancel 63 jobs of {client.whoami()['user']}?")
     assert tab.audit() == []
@@ -102,18 +105,31 @@ def test_a_sweep_is_canceled_on_all_pages_but_a_later_job_is_not(tab, dev):
     assert [job["id"] for job in client.jobs()] == [other["id"], late["id"]]
 
 
+def test_a_preview_includes_waiting_tasks_and_dependent_jobs(tab, dev):
+    array = submit(dev, "grid", "--array 1-20%2 -g 1")
+    child = submit(dev, "merge", f"--after ok:{array}", state="queued")
+    until(lambda: dev.json("job", "show", array)["array"]["running"] == 2)
+    tab.open(f"jobs/{array}")
+    tab.send("Cancel")
+    for text in ("affects 2 jobs", "with 18 waiting tasks", f"dependent job {child}", f"running job {array}_2"):
+        tab.shows("#preview", text)
+
+
 def test_a_pod_leads_to_its_job(tab, dev):
-    jobs = [submit(dev, name, "--hold", state="queued") for name in ("ml.bert", "ml.bert-large", "web.bert-large")]
+    long = "mistral-7b-instruct-sft-lr-2e-5-with-a-name-that-is-too-long"
+    names = ("ml.bert", "ml.bert-0", "web.bert", "ml.albert-x7k2p", f"research-foundation-models.{long}"[:58] + "-1a2b")
+    jobs = [submit(dev, name, "--hold", state="queued") for name in names]
     for pod, found in {
-        "ml/bert-large-worker-0-x7k2p": [1],
-        "bert-large-worker-0-x7k2p": [2, 1],
-        "pod/bert-0": [0],
-        "ml/bert": [0],
+        "ml/bert-gpu-h100-80gb-us-east-1a-worker-x7k2p": [0],
+        "bert-x7k2p": [2, 0],
+        "pod/bert-0-x7k2p": [2, 1, 0],
+        f"{long[:58]}x7k2p": [4],
+        "ml/berta-0": [],
         "other/bert-0": [],
     }.items():
         tab.open("jobs")
         tab.send("Filter", {"Name, ID or pod": pod})
-        expect(tab.page.locator("#jobs td a")).to_have_text([re.compile(f"^{jobs[at]} ") for at in found])
+        expect(tab.page.locator("#pods td a")).to_have_text([re.compile(f"^{jobs[at]} ") for at in found])
 
 
 def test_a_failed_array_task_is_listed_and_shows_its_traceback(tab, dev):
@@ -149,7 +165,7 @@ def test_a_node_is_drained_after_a_preview(tab, dev):
     tab.open(f"nodes/{node}")
     tab.page.get_by_role("link", name="Drain…").click()
     tab.shows("table", re.compile(f"{job} moves.*restarts on other nodes"))
-    impact = re.compile(f"1 job of {dev.json('whoami')['user']}. Work that is lost.*GPU-hours")
+    impact = re.compile(f"1 job of {dev.json('whoami')['user']}. Lost work.*GPU-hours")
     tab.shows("#impact", impact)
     assert impact.search(dev.run("node", "drain", node, "--dry-run"))
     assert dev.json("node", "show", node)["duty"] == "in service"

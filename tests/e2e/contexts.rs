@@ -82,6 +82,14 @@ fn the_file_keeps_no_foreign_credentials_and_is_not_overwritten_when_damaged() {
     assert!(!run(home, 0, &set).contains('*'));
 
     let file = home.join(".config/rowen/contexts.json");
+    let (target, content) = (home.join("dotfile"), fs::read_to_string(&file).unwrap());
+    fs::remove_file(&file).unwrap();
+    std::os::unix::fs::symlink(&target, &file).unwrap();
+    fs::write(&target, format!("\u{feff}{content}")).unwrap();
+    run(home, 0, "rowen context use a");
+    assert!(fs::read_to_string(&target).unwrap().contains(r#""current": "a""#));
+    fs::write(&file, content.replace("token_file", "token-file")).unwrap();
+    assert!(run(home, 2, "rowen queue --context a").contains("token-file"));
     fs::write(&file, "{").unwrap();
     assert!(run(home, 2, "rowen queue --context a").contains("contexts.json"));
     run(home, 1, &set);

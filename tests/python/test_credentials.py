@@ -90,8 +90,10 @@ def test_a_login_applies_only_to_its_address_or_context(replicated, save, tmp_pa
     save("contexts.json", {"contexts": {"lab": {"addrs": [address], "tls": str(tmp_path)}}})
     plain, named = lambda: rowen.Client(address, tls=tmp_path), lambda: rowen.Client(context="lab")
     for key, own, other in ((address, plain, named), (f"lab@{address}", named, plain)):
+        save("logins.json", {key: {**login, "token": "earlier"}})
+        client = own()
         save("logins.json", {key: login})
-        assert own().whoami()["name"] == "viewer/login" != replicated.client().whoami()["name"]
+        assert client.whoami()["name"] == "viewer/login" != replicated.client().whoami()["name"]
         assert code_of(other) == "invalid_configuration"
         for change in ({"by_tls": False}, {"expires_unix_ms": 1}):
             save("logins.json", {key: {**login, **change}})
@@ -110,13 +112,15 @@ def test_a_login_applies_only_to_its_address_or_context(replicated, save, tmp_pa
         ({"context": "b", "token": "own"}, {}, None),
         ({"context": "unknown"}, {}, None),
         ({"context": ""}, {}, None),
+        ({"context": "typo"}, {}, None),
         ({}, {"CONTEXT": "b", "TOKEN": "own"}, None),
         ({}, {"NOTICE_URL": "in a task"}, None),
     ],
 )
 def test_a_context_is_used_whole_or_not_at_all(save, tmp_path, monkeypatch, options, env, expected):
-    (tmp_path / "token").write_text("saved\n")
+    (tmp_path / "token").write_text("saved\r\n", "utf-16")
     contexts = {"a": {"addrs": ["localhost:1"], "token_file": str(tmp_path / "token")}, "b": {"addrs": ["localhost:2"]}}
+    contexts["typo"] = {"addrs": ["localhost:1"], "token-file": "token"}
     save("contexts.json", {"current": "a", "contexts": contexts})
     for name, value in env.items():
         monkeypatch.setenv(f"ROWEN_{name}", value)

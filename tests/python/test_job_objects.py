@@ -1,6 +1,7 @@
 """Job objects, and the client for asyncio."""
 
 import asyncio
+import copy
 import json
 import pickle
 
@@ -13,7 +14,7 @@ def test_a_job_is_a_dictionary_with_methods(dev):
     with dev.client() as client:
         job = client.submit({"name": "object", "command": "echo hello"})
         assert texts(job.logs(follow=True)) == ["hello"]
-        assert job.wait()["state"] == client.wait(job)["state"] == client.api.get_job(job)["state"] == "completed"
+        assert copy.deepcopy(job).wait()["state"] == client.wait(job)["state"] == client.api.get_job(job)["state"] == "completed"
     assert json.loads(json.dumps(job)) == pickle.loads(pickle.dumps(job)) == job
     assert b"rowen" not in pickle.dumps(job)
 

@@ -50,7 +50,8 @@ def test_a_spec_can_be_edited_and_mistakes_are_rejected(client):
     spec = client.job(client.submit({"name": "first", "command": "true", "hold": True, "time_limit": "1h"}))["spec"]
     for edit in ({"time_limit_ms": 60_000}, {"time_limit": "1m"}):
         assert client.job(client.submit(client.plan({**spec, **edit})["spec"]))["spec"]["time_limit_ms"] == 60_000
-    for key, value in {"wokers": 2, "shape": 1, "command": [], "cache": ["/a"], "origin": spec["origin"] + "0"}.items():
+    foreign = {**spec["origin"], "submitted_unix_ms": 1}
+    for key, value in {"wokers": 2, "shape": 1, "command": [], "cache": ["/a"], "origin": foreign}.items():
         assert key in rejection(client.submit, {**spec, key: value})
 
 
@@ -70,6 +71,7 @@ def test_hidden_and_discarded_values_are_not_submitted_silently(dev, client):
     assert "origin" in rejection(other.submit, spec)
     assert "hidden" in rejection(other.submit, without_origin(spec))
     other.submit({**without_origin(spec), "env": {"A": "own"}}).cancel()
+    assert client.job(client.submit({**spec, "env": {"A": ""}}))["spec"]["env"] == {"A": ""}
     job.cancel()
     spec = job.wait()["spec"]
     assert spec["env"] == {"A": ""} and client.job(client.submit(spec))["spec"]["env"] == {"A": "real"}

@@ -2,7 +2,11 @@
 //!
 //! The Python client reads the same file. This module does not decide which context a command uses.
 
-use std::{collections::BTreeMap, fs, path::PathBuf};
+use std::{
+    collections::BTreeMap,
+    fs,
+    path::{Path, PathBuf},
+};
 
 use anyhow::{Context as _, Result, ensure};
 use serde::{Deserialize, Serialize};
@@ -13,6 +17,7 @@ const FILE: &str = "contexts.json";
 
 /// All contexts of this account.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
 pub struct Contexts {
     /// The context that `rowen context use` has selected.
     pub current: Option<String>,
@@ -22,6 +27,7 @@ pub struct Contexts {
 
 /// A cluster, and the location of the credentials for it.
 #[derive(Clone, Debug, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
 pub struct Context {
     /// Replica addresses as HOST:PORT.
     pub addrs: Vec<String>,
@@ -36,7 +42,7 @@ impl Contexts {
     pub fn read() -> Result<Contexts> {
         let path = logins::directory().map(|dir| dir.join(FILE));
         let Some(path) = path.filter(|path| path.exists()) else { return Ok(Contexts::default()) };
-        let read = || -> Result<Contexts> { Ok(serde_json::from_slice(&fs::read(&path)?)?) };
+        let read = || -> Result<Contexts> { Ok(serde_json::from_str(&read_text(&path)?)?) };
         read().with_context(|| format!("cannot read {} (repair or delete it)", path.display()))
     }
 
@@ -55,7 +61,9 @@ impl Contexts {
             let both = old.contexts.get(name).zip(new.contexts.get(name));
             both.is_some_and(|(old, new)| old.addrs == new.addrs && old.tls == new.tls)
         })?;
-        rowen_tls::write_secret(&dir.join(FILE), &(serde_json::to_string_pretty(&new)? + "\n"))?;
+        // A symbolic link stays, for those who keep their settings in a repository.
+        let path = fs::canonicalize(dir.join(FILE)).unwrap_or(dir.join(FILE));
+        rowen_tls::write_secret(&path, &(serde_json::to_string_pretty(&new)? + "\n"))?;
         Ok(new)
     }
 
@@ -77,7 +85,7 @@ impl Context {
         }
         let token = self.token_file.as_ref().map(|path| {
             let file = path.display();
-            let text = fs::read_to_string(path).with_context(|| format!("cannot read {file}"))?;
+            let text = read_text(path).with_context(|| format!("cannot read {file}"))?;
             let token = text.trim();
             let is_token = !token.is_empty() && token.bytes().all(|byte| byte.is_ascii_graphic());
             ensure!(is_token, "{file} must contain a token and nothing else");
@@ -86,4 +94,8 @@ impl Context {
         let token = token.transpose()?;
         Ok(Options { addrs: self.addrs.clone(), tls: self.tls.clone(), token, read: None })
     }
+}
+
+fn read_text(path: &Path) -> Result<String> {
+    Ok(rowen_text::read_from(&mut fs::File::open(path)?, 1 << 20)?)
 }

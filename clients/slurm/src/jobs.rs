@@ -144,7 +144,7 @@ impl Filter {
     /// The part of the filter that the cluster applies.
     pub(crate) fn choice(&self) -> JobChoice {
         JobChoice {
-            ignores_case: false,
+            name_match: 0,
             mine: self.is_mine,
             ids: self.ids.iter().map(|id| id.job).collect(),
             ..JobChoice::default()

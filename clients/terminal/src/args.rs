@@ -97,15 +97,11 @@ impl ClusterArgs {
     /// Creates a client for the selected cluster, which uses a saved login if there is no token. It connects on the first
     /// call.
     pub fn client(&self) -> Client {
-        let options = self.options();
-        // A certificate takes precedence over a login, which may have fewer permissions.
-        let has_certificate = options.tls.as_ref().is_some_and(|dir| dir.join("tls.crt").exists());
-        let uses_login = options.token.is_none() && !has_certificate;
-        let mut client = Client::new(options);
+        let mut client = Client::new(self.options());
         if let Some(selected) = &self.selected {
             client.set_context(&selected.name);
         }
-        if uses_login {
+        if !self.has_credentials() {
             client.use_login();
         }
         if let Some(read) = self.read.clone() {
@@ -149,5 +145,11 @@ impl ClusterArgs {
         let url = env::var(rowen_api::NOTICE_URL).ok()?;
         let (addr, path) = url.strip_prefix("http://")?.split_once('/')?;
         Some((addr.to_owned(), path.rsplit('/').next()?.to_owned()))
+    }
+
+    /// Whether a token or a certificate is set. Both take precedence over a login, which may have fewer permissions.
+    pub fn has_credentials(&self) -> bool {
+        let options = self.options();
+        options.token.is_some() || options.tls.is_some_and(|dir| dir.join("tls.crt").exists())
     }
 }

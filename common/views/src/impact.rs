@@ -29,21 +29,23 @@ pub fn jobs_of<'a>(users: impl IntoIterator<Item = &'a str>) -> String {
 pub fn lost_work(gpu_ms: u64) -> String {
     match gpu_ms {
         0 => "No GPU time is lost.".to_owned(),
-        _ => format!(
-            "Work that is lost, because no checkpoint was reported since: {}.",
-            words::gpu_hours(gpu_ms)
-        ),
+        _ => {
+            format!("Lost work, since the last checkpoint or start: {}.", words::gpu_hours(gpu_ms))
+        }
     }
 }
 
 /// How many jobs a dry run affects, whose they are, and the work that they lose. `None`: it affects no job.
 pub fn impact(result: &DryRunResponse) -> Option<String> {
     let jobs = result.effects.iter().filter(|effect| !effect.user.is_empty());
-    jobs.clone().next()?;
+    // The parts of a job, such as `12_3`, count once.
+    let users: BTreeMap<_, _> =
+        jobs.clone().map(|job| (job.name.split('_').next(), &*job.user)).collect();
+    users.first_key_value()?;
     Some(format!(
         "This affects {}{}. {}",
         if result.omitted > 0 { "at least " } else { "" },
-        jobs_of(jobs.clone().map(|job| &*job.user)),
+        jobs_of(users.into_values()),
         lost_work(jobs.map(|job| job.lost_gpu_ms).sum()),
     ))
 }

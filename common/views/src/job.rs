@@ -131,7 +131,13 @@ impl JobView {
             replicas: job.replicas.clone(),
             replica_of: job.replica_of.clone(),
             label: job.label(),
-            spec: JobSpecView { origin: job_origin(job), ..spec },
+            spec: JobSpecView {
+                origin: Some(crate::OriginView {
+                    job: job.label(),
+                    submitted_unix_ms: job.submitted_ms,
+                }),
+                ..spec
+            },
             attempt: job.attempt,
             failures: job.failures,
             nodes: job.tasks.iter().map(|task| task.node.clone()).collect(),
@@ -179,7 +185,7 @@ pub struct TaskView {
     pub node: String,
     /// The indexes of the task's GPUs on that node.
     pub gpus: Vec<u32>,
-    /// One of `bound`, `running`, `exited` or `lost`.
+    /// One of `planned`, `bound`, `running`, `exited` or `lost`.
     pub phase: String,
     /// The exit code, or 128 plus the number of the signal that killed the task. Null until the task has exited.
     pub exit_code: Option<i32>,
@@ -325,11 +331,6 @@ impl SubmittedView {
             reason: job.and_then(|job| some_text(&job.reason)),
         }
     }
-}
-
-/// The `origin` of a job's spec. The time distinguishes the jobs that have the same ID in other clusters or tenants.
-pub fn job_origin(job: &Job) -> String {
-    format!("{}@{}", job.label(), job.submitted_ms)
 }
 
 /// The name of a job state, as it appears in JSON and in tables.

@@ -95,8 +95,18 @@ pub struct JobSpecView {
     #[serde(flatten)]
     pub control: Option<ControlView>,
     /// Identifies the job. If you submit this spec, the values that it does not show come from that job. Omitted in plans.
-    #[serde(skip_serializing_if = "String::is_empty")]
-    pub origin: String,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schemars(with = "OriginView")]
+    pub origin: Option<OriginView>,
+}
+
+/// The job that a spec belongs to.
+#[derive(Debug, Serialize, serde::Deserialize, JsonSchema)]
+pub struct OriginView {
+    /// The job's ID.
+    pub job: String,
+    /// Distinguishes the jobs that have the same ID in other clusters or tenants.
+    pub submitted_unix_ms: u64,
 }
 
 impl JobSpecView {
@@ -207,7 +217,7 @@ impl JobSpecView {
             }),
             shape: ShapeView::new(spec),
             control: ControlView::new(spec),
-            origin: String::new(),
+            origin: None,
         }
     }
 }

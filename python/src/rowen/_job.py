@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import copy
 import sys
 from collections.abc import Iterator
 from typing import TYPE_CHECKING, Any, TypeVar
@@ -38,6 +39,12 @@ class JobMethods(dict[str, Any]):
         if dumper := getattr(sys.modules.get("yaml"), "SafeDumper", None):
             dumper.add_representer(type(self), dumper.represent_dict)
         return self
+
+    def __copy__(self: J) -> J:
+        return type(self)(self)._of(self._client)
+
+    def __deepcopy__(self: J, memo: dict[int, Any]) -> J:
+        return type(self)(copy.deepcopy(dict(self), memo))._of(self._client)
 
     def __reduce__(self) -> tuple[Any, ...]:
         """A pickle is a plain dictionary, because it must not contain the client's token."""

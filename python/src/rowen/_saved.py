@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import os
+import re
 import time
 from collections.abc import Iterable
 from pathlib import Path
@@ -28,9 +29,11 @@ def context(name: str | None, has_addr: bool, has_credentials: bool) -> tuple[st
             return None
         if not (saved := file.get("contexts", {}).get(name)):
             raise ValueError("it does not exist")
-        token = Path(saved["token_file"]).read_text().strip() if saved.get("token_file") else None
-        if token == "":
-            raise ValueError(f"{saved['token_file']} is empty")
+        if unknown := {*saved} - {"addrs", "tls", "token_file"}:
+            raise ValueError(f"the key {min(unknown)!r} is unknown")
+        token = _text(saved["token_file"]).strip() if saved.get("token_file") else None
+        if token is not None and not re.fullmatch("[!-~]+", token):
+            raise ValueError(f"{saved['token_file']} must contain a token and nothing else")
         return name, ",".join(saved["addrs"]), saved.get("tls") or "", token
     except (OSError, ValueError, KeyError, TypeError, AttributeError) as error:
         what = "contexts.json" if name is None else f"the context {name!r}"
@@ -50,4 +53,9 @@ def _read(name: str) -> Any:
     home = os.environ.get("HOME")
     directory = os.environ.get("XDG_CONFIG_HOME") or (home and f"{home}/.config")
     file = f"{directory}/rowen/{name}"
-    return json.loads(Path(file).read_bytes()) if directory and os.path.exists(file) else {}
+    return json.loads(_text(file)) if directory and os.path.exists(file) else {}
+
+
+def _text(file: str) -> str:
+    content = Path(file).read_bytes()
+    return content.decode(json.detect_encoding(content))

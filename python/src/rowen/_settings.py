@@ -30,9 +30,15 @@ class Address(NamedTuple):
 @dataclass(frozen=True)
 class Settings:
     addresses: tuple[Address, ...]
-    token: str = field(repr=False)
+    given_token: str = field(repr=False)
     tls: Path | None
     public_tls: bool
+    login_keys: tuple[str, ...]
+
+    @property
+    def token(self) -> str:
+        """Reads the login on every call, so that a long-lived client uses the next `rowen login`."""
+        return _saved.login(self.login_keys, bool(self.tls or self.public_tls)) if self.login_keys else self.given_token
 
     def tls_context(self) -> ssl.SSLContext | None:
         """Reads the files on every call, so that a long-lived client uses renewed certificates."""
@@ -50,7 +56,7 @@ class Settings:
         except OSError as error:
             raise _invalid(
                 f"cannot load the TLS files in {self.tls}: {error}; "
-                "the directory must contain ca.crt, and also tls.crt and tls.key unless you use a token"
+                "the directory must contain ca.crt, and also tls.crt and tls.key unless you use a token or `rowen login`"
             ) from error
         return context
 
@@ -72,11 +78,11 @@ def resolve(
     addresses = tuple(map(_parse, texts))
     public_tls = public_tls or (not directory and any(text.startswith("https://") for text in texts))
     # A certificate takes precedence over a login, which may have fewer permissions.
-    if token is None and not (directory and os.path.exists(directory / "tls.crt")):
-        keys = (f"{context}@{address}" if context else str(address) for address in addresses)
-        token = _saved.login(keys, bool(directory or public_tls))
-    token = (token or "").strip()
-    settings = Settings(addresses, token, directory, public_tls)
+    uses_login = token is None and not (directory and os.path.exists(directory / "tls.crt"))
+    is_safe = directory or public_tls or all(_is_loopback(host) for host, _ in addresses)
+    keys = tuple(f"{context}@{address}" if context else str(address) for address in addresses if uses_login and is_safe)
+    settings = Settings(addresses, (token or "").strip(), directory, public_tls, keys)
+    token = settings.token
     # http.client would quote an invalid header, and with it the token, in its exception.
     if not re.fullmatch(r"[!-~]*", token):
         raise _invalid("the token contains whitespace or non-ASCII characters; check ROWEN_TOKEN")

@@ -2144,7 +2144,7 @@ _JobSpecViewOptional = TypedDict("_JobSpecViewOptional", {
     "no_requeue": 'bool',
     "on_time_limit": 'str | None',
     "only_nodes": 'str | None',
-    "origin": 'str',
+    "origin": 'OriginView',
     "output": 'str',
     "preemptible": 'bool',
     "progress": 'ProgressView',
@@ -3395,6 +3395,17 @@ class OfferView(TypedDict):
     forecast: ForecastView | None
     powered_gpus: int | None
     shapes: list[AvailableView]
+
+
+class OriginView(TypedDict):
+    """The job that a spec belongs to.
+
+    job: The job's ID.
+    submitted_unix_ms: Distinguishes the jobs that have the same ID in other clusters or tenants.
+    """
+
+    job: str
+    submitted_unix_ms: int
 
 
 _OwnerViewOptional = TypedDict("_OwnerViewOptional", {
@@ -5243,7 +5254,7 @@ class TaskView(_TaskViewOptional):
     no_progress_ms: The time without progress that counts toward the job's progress deadline. Omitted if it is not being
       measured.
     node: The node that the task runs on.
-    phase: One of `bound`, `running`, `exited` or `lost`.
+    phase: One of `planned`, `bound`, `running`, `exited` or `lost`.
     rank: The worker's rank, starting at 0.
     throttled_gpus: The task's GPUs that are currently throttled. Omitted if there are none.
     usage: The measured resource usage. Omitted if it is not available.
@@ -5252,7 +5263,7 @@ class TaskView(_TaskViewOptional):
     exit_code: int | None
     gpus: list[int]
     node: str
-    phase: Literal["bound", "running", "exited", "lost"]
+    phase: Literal["planned", "bound", "running", "exited", "lost"]
     rank: int
 
 

@@ -124,6 +124,7 @@ function showFirstError(pane) {
 function syncSelection() {
   const all = document.querySelector("[data-select-all]");
   if (!(all instanceof HTMLInputElement) || !all.form) return;
+  if (all.form.all?.checked) for (const box of all.form.querySelectorAll("input")) box.checked = !box.disabled;
   const selected = all.form.querySelectorAll("[name=job]:checked").length;
   all.checked = selected > 0 && selected === all.form.querySelectorAll("[name=job]:enabled").length;
   for (const button of all.form.querySelectorAll("button")) button.disabled = selected === 0 && !all.form.querySelector("[name=all]:checked");
@@ -229,6 +230,7 @@ document.addEventListener("click", async (event) => {
   if (control instanceof HTMLInputElement && "selectAll" in control.dataset) {
     for (const box of control.form?.querySelectorAll("input") ?? []) box.checked = !box.disabled && box.name !== "all" && control.checked;
   }
+  if (control instanceof HTMLInputElement && control.type === "checkbox" && !control.checked && control.form?.all) control.form.all.checked = false;
   syncSelection();
   if ("copy" in control.dataset) {
     await navigator.clipboard.writeText(control.previousElementSibling?.textContent ?? "");

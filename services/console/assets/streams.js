@@ -199,7 +199,7 @@ function conversation(fields) {
 /** The code reads the key from the environment, so that it can be shared. @param {HTMLFormElement} form */
 function showCode(form) {
   const [fields, [curl, python]] = [fieldsOf(form), form.querySelectorAll("#code code")];
-  const max_tokens = Number(fields.max_tokens || form.max_tokens.placeholder);
+  const max_tokens = Number(fields.max_tokens.replace(/\D/g, "") || form.max_tokens.placeholder);
   const body = { model: fields.model, messages: conversation(fields), max_tokens, ...(fields.temperature && { temperature: Number(fields.temperature) }) };
   const base = `${form.dataset.gateway ?? "https://GATEWAY"}/v1`;
   /** @param {string} text */

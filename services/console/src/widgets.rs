@@ -77,7 +77,7 @@ pub fn event_text(text: &str) -> String {
             head.rsplit_once(' ').filter(|_| !rest.starts_with(char::is_alphanumeric))?;
         Some(format!("{head} {}{rest}", words::span(ms.parse().ok()?)))
     });
-    shortened.unwrap_or(text)
+    shortened.unwrap_or(text).replace("until `rowen job release`", "until it is released")
 }
 
 /// A time in UTC, which the script converts to the browser's time zone.

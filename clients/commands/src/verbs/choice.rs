@@ -81,7 +81,7 @@ impl ChoiceArgs {
 
     pub(super) fn choice(&self) -> JobChoice {
         JobChoice {
-            ignores_case: false,
+            name_match: 0,
             mine: self.me,
             user: self.user.clone().unwrap_or_default(),
             name: self.name.clone().unwrap_or_default(),

@@ -45,6 +45,11 @@ pub(super) async fn login(session: &mut Session) -> Outcome {
     let answer = session.client.login(request).await?.token.unwrap_or_default();
     let kept = session.client.keep_login(token, answer.expires_unix_ms);
     kept.context("cannot save the login")?;
+    if session.cluster.has_credentials() {
+        note(
+            "warning: commands use your certificate or token instead of this login; see `rowen whoami`",
+        );
+    }
     let tenant = match answer.tenant.as_str() {
         "" => String::new(),
         tenant => format!(" for tenant {tenant}"),

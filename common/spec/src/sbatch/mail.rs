@@ -1,5 +1,7 @@
 //! Converts `--mail-type` and `--mail-user` to attributes, and warns if the job will not receive its mail.
 
+use std::collections::BTreeSet;
+
 use rowen_api::v1::{DescribeQueuesResponse, JobSpec};
 use rowen_state::{MAIL_ONLY, MAIL_USER, MailTypes, is_recipient_list};
 
@@ -45,7 +47,9 @@ pub fn is_slurm_job(spec: &JobSpec) -> bool {
 
 /// Adds a message at the end of any kind of job. Requires cluster version 6.
 pub fn request_mail(spec: &mut JobSpec, recipients: &str) -> Result<(), String> {
-    let list = recipients.split(',').map(str::trim).collect::<Vec<_>>().join(",");
+    let earlier = spec.slurm.get(MAIL_USER).into_iter().flat_map(|list| list.split(','));
+    let all: BTreeSet<&str> = earlier.chain(recipients.split(',')).map(str::trim).collect();
+    let list = Vec::from_iter(all).join(",");
     if !is_recipient_list(&list) {
         return Err("use up to eight addresses such as ann@example.org, separated by commas".into());
     }

@@ -92,7 +92,7 @@ impl Field {
     /// The current value, if the user's change would replace it without the user having seen it.
     pub(super) fn conflict(&self, visit: &Visit) -> Option<&str> {
         let ([new, old], current) = (self.sent(visit), self.current.as_ref()?.0.trim());
-        let is_known = [&new, &old].contains(&&current.replace("\r\n", "\n"));
+        let is_known = [&new, &old].contains(&&current.replace("\r\n", "\n").replace('\r', "\n"));
         (new != old && !is_known).then_some(current)
     }
 

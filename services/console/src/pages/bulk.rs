@@ -10,7 +10,7 @@ use super::jobs::{MAX_SELECTED, all_active, list};
 use crate::{
     form,
     visit::{Page, Reply, Result, Visit, own_target},
-    widgets::{hidden, job_link, number, sentence, table},
+    widgets::{hidden, job_link, sentence, table},
 };
 
 const SHOWN_FAILURES: usize = 200;
@@ -67,7 +67,9 @@ fn back(visit: &Visit) -> Markup {
 /// The selected jobs that have not finished.
 async fn selected(visit: &Visit, ids: Vec<String>) -> Result<Vec<v1::Job>> {
     if !visit.field("all").is_empty() {
-        return list(visit, all_active(visit)?).await;
+        // Held and released jobs remain in the list, so a repeated action must look beyond them.
+        let limit = if visit.field("action") == "cancel" { MAX_SELECTED + 1 } else { 0 };
+        return list(visit, v1::ListJobsRequest { limit, ..all_active(visit)? }).await;
     }
     let mut jobs = Vec::new();
     for id in ids.into_iter().take(MAX_SELECTED as usize + 1) {
@@ -90,6 +92,10 @@ async fn preview(visit: &Visit, verb: &str, mut request: v1::ChangeJobsRequest) 
         return Err(Error::invalid("jobs", "all selected jobs have already finished"));
     }
     let is_cut = jobs.len() > MAX_SELECTED as usize;
+    let is_held = |job: &v1::Job| job.why.as_ref().is_some_and(|why| why.code.starts_with("held_"));
+    if let Some(Change::Hold(hold)) = request.change {
+        jobs.sort_by_key(|job| is_held(job) == hold);
+    }
     jobs.truncate(MAX_SELECTED as usize);
     request.ids = jobs.iter().map(v1::Job::label).collect();
     let ids = request.ids.join(" ");
@@ -104,7 +110,8 @@ async fn preview(visit: &Visit, verb: &str, mut request: v1::ChangeJobsRequest) 
         form.card.stack method="post" action="/console/jobs" {
             (hidden("once", &visit.next_once(None)?)) (hidden("job", &ids))
             @for name in ["action", "back"] { (hidden(name, visit.field(name))) }
-            @if is_cut { p.notice.bad { "More jobs match. This changes the newest " (number(MAX_SELECTED)) "." } }
+            @if is_cut { p.notice.bad { "More jobs match. Repeat the action to change the rest." } }
+            @if ["Hold", "Release"].contains(&verb) { p { "On hold now: " (jobs.iter().filter(|job| is_held(job)).count()) " of these." } }
             @if let Some(first) = result.rejections.first() {
                 p #rejected .notice.bad { (words::count(result.rejections.len() as u64, "job")) " will not change. " (sentence(&first.message)) }
             }

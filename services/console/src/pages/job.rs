@@ -206,7 +206,7 @@ fn about(visit: &Visit, message: &v1::Job, job: &JobView) -> Markup {
             ("Part of", html! { @if let Some(of) = &job.replica_of { (job_link(&of.job.to_string(), &job.spec.name)) } }),
             ("Tenant", html! { @if visit.who.tenant.is_empty() { (job.spec.tenant) } }),
             ("Queue", html! { (queue_name(&job.spec.queue)) ", priority " (job.spec.priority) }),
-            ("GPUs", html! { (gpus(message)) " on " (words::count(job.spec.workers.into(), "worker")) }),
+            ("GPUs", html! { (gpus(message)) " on " (words::count(job.spec.workers.into(), "worker")) (replicas::extra_gpus(job)) }),
             ("Tasks", html! { @if let Some(tasks) = &job.array {
                 (tasks.running) " running"
                 ", " (tasks.queued) " waiting, " (tasks.completed) " completed, " (tasks.failed) " failed"

@@ -210,6 +210,14 @@ fn changed_copy(form: &Form, visit: &Visit, mut spec: v1::JobSpec) -> Result<v1:
     }
     if let Some(env) = text("env")? {
         let listed = variables(&env)?;
+        let mut of_roles =
+            spec.roles.iter().flat_map(|role| &role.replica).flat_map(|role| role.env.keys());
+        if let Some(name) = of_roles.find(|name| listed.get(*name) != spec.env.get(*name)) {
+            return Err(Error::invalid(
+                "env",
+                format!("a role sets {name} itself; to change a role, submit a job file"),
+            ));
+        }
         spec.env.retain(|_, value| !fits_on_a_line(value));
         spec.secrets.retain(|name, _| !listed.contains_key(name));
         spec.env.extend(listed);

@@ -8,15 +8,15 @@ use rowen_views::{JobView, words};
 use crate::{
     visit::{Page, Reply, Result, Visit, url},
     widgets::{
-        badge, coarse, hidden, input, job_link, now_ms, number, prose, queue_name, select, table,
+        badge, coarse, event_text, hidden, input, job_link, now_ms, number, prose, queue_name,
+        select, table,
     },
 };
 
 const PAGE: usize = 50;
 /// The most jobs that are counted, and that one action changes.
 pub(super) const MAX_SELECTED: u32 = 10_000;
-/// The length of a job's name. For a longer workload, `rowen-kube` replaces the end with a hash of four digits.
-const NAME_BYTES: usize = 63;
+const HEADINGS: [&str; 7] = ["Job", "State", "User", "Queue", ">GPUs", "Time", "Why pending"];
 const STATES: [(&str, &str); 7] = [
     ("", "Any"),
     ("active", "Active"),
@@ -62,8 +62,8 @@ pub(super) fn gpus(job: &v1::Job) -> String {
     )
 }
 
-fn request(visit: &Visit, search: &str) -> Result<v1::ListJobsRequest> {
-    let state = visit.field("state");
+fn request(visit: &Visit) -> Result<v1::ListJobsRequest> {
+    let (search, state) = (visit.field("q"), visit.field("state"));
     let states = match state {
         "" | "active" => Vec::new(),
         "queued" => vec![v1::JobState::Queued, v1::JobState::Holding],
@@ -84,7 +84,7 @@ fn request(visit: &Visit, search: &str) -> Result<v1::ListJobsRequest> {
             name: if ids.is_empty() { name } else { String::new() },
             states: states.into_iter().map(i32::from).collect(),
             ids,
-            ignores_case: true,
+            name_match: v1::NameMatch::AnyCase.into(),
         }),
         order: v1::JobOrder::Newest.into(),
         after_id: visit.parsed("before", str::parse)?.unwrap_or(0),
@@ -95,7 +95,7 @@ fn request(visit: &Visit, search: &str) -> Result<v1::ListJobsRequest> {
 
 /// Selects the unfinished jobs that match the filters, on all pages. An array stands for its tasks.
 pub(super) fn all_active(visit: &Visit) -> Result<v1::ListJobsRequest> {
-    let shown = request(visit, visit.field("q"))?;
+    let shown = request(visit)?;
     Ok(v1::ListJobsRequest {
         all: false,
         tasks: false,
@@ -119,42 +119,32 @@ async fn count_active(visit: &Visit) -> Result<u64> {
         .map_or(0, |page| page.count))
 }
 
-/// A job is named `NAMESPACE.WORKLOAD`, and Kubernetes names a pod by adding suffixes to the name of its workload.
-async fn of_pod(visit: &Visit) -> Result<Vec<v1::Job>> {
-    let text = visit.field("q").trim_start_matches("pod/");
-    let (namespace, pod) = text.split_once('/').unwrap_or(("*", text));
-    let is_pod =
-        text.is_ascii() && visit.field("q").contains(['/', '-']) && !text.contains(['*', '?']);
-    let workloads =
-        std::iter::successors(is_pod.then_some(pod), |name| Some(name.rsplit_once('-')?.0));
-    for workload in workloads.take(7) {
-        let mut name = format!("{namespace}.{workload}");
-        if name.len() > NAME_BYTES {
-            name.replace_range(NAME_BYTES - 5.., "-????");
-        }
-        let mut request = request(visit, "")?;
-        request.choice.get_or_insert_default().name = name;
-        let jobs = list(visit, request).await?;
-        if !jobs.is_empty() {
-            return Ok(jobs);
-        }
-    }
-    Ok(Vec::new())
+/// These jobs are apart from the list, so that no action on a sweep includes a workload with a similar name.
+async fn of_pod(visit: &Visit) -> Result<Markup> {
+    let mut request = request(visit)?;
+    let choice = request.choice.get_or_insert_default();
+    choice.name = visit.field("q").trim_start_matches("pod/").to_owned();
+    choice.set_name_match(v1::NameMatch::Pod);
+    let is_pod = visit.field("q").contains(['/', '-']) && !choice.name.is_empty();
+    let jobs = if is_pod { list(visit, request).await? } else { Vec::new() };
+    Ok(html! { div #pods data-live { @if !jobs.is_empty() { section.card {
+        h2 { "Jobs that could have a pod with this name" }
+        (table("Jobs of the pod", &HEADINGS, jobs.iter().map(|job| row(job, false)), ""))
+        p.muted { "Their workloads have a matching name. To be certain, read the pod's annotation " code { "rowen.dev/job" } "." }
+    } } } })
 }
 
 pub(super) async fn show(visit: &Visit) -> Result<Page> {
-    let named = list(visit, request(visit, visit.field("q"))?).await?;
-    let is_partial = named.len() > PAGE || !visit.field("before").is_empty();
+    let jobs = list(visit, request(visit)?).await?;
+    let is_partial = jobs.len() > PAGE || !visit.field("before").is_empty();
     let active = if is_partial { count_active(visit).await? } else { 0 };
-    let (is_of_pod, jobs) =
-        (named.is_empty(), if named.is_empty() { of_pod(visit).await? } else { named });
+    let pods = of_pod(visit).await?;
     let may_change = visit.may("submit-jobs");
     let empty = html! {
         @if visit.target.contains('?') { "No job matches. " a href="/console/jobs" { "Clear the filters" } "." }
         @else if may_change { "There are no jobs yet. " a href="/console/submit" { "Submit the first one" } "." }
         @else { "There are no jobs yet." }
     };
-    let headings = ["Job", "State", "User", "Queue", ">GPUs", "Time", "Why pending"];
     let rows = jobs.iter().take(PAGE).map(|job| row(job, may_change));
     let body = html! {
         div.heading { h1 { "Jobs" } div.actions {
@@ -170,11 +160,11 @@ pub(super) async fn show(visit: &Visit) -> Result<Page> {
             label.check { input type="checkbox" name="mine" checked[!visit.field("mine").is_empty()]; "Only mine" }
             button { "Filter" }
         }
+        (pods)
         form #jobs .card method="post" action="/console/jobs" data-live {
             (hidden("back", &visit.target))
             (hidden("preview", "on"))
             @for name in ["q", "state", "user", "queue", "tenant", "mine"] { (hidden(name, visit.field(name))) }
-            @if is_of_pod && !jobs.is_empty() { p.notice { "No job has this name. These jobs are named after the pod's workload." } }
             @if active > 0 {
                 p #count .muted { "Unfinished jobs on all pages: " @if active > MAX_SELECTED.into() { "more than " } (number(active.min(MAX_SELECTED.into()))) }
             }
@@ -187,7 +177,7 @@ pub(super) async fn show(visit: &Visit) -> Result<Page> {
                     button.danger name="action" value="cancel" { "Cancel" }
                 }
             }
-            (table("Jobs", &headings, rows, empty))
+            (table("Jobs", &HEADINGS, rows, empty))
             @if jobs.len() > PAGE {
                 p { a.button href=(visit.url_with("before", &jobs[PAGE - 1].id.to_string())) { "Older jobs" } }
             }
@@ -217,8 +207,8 @@ fn row(message: &v1::Job, may_change: bool) -> Markup {
         td { (badge(job.state)) }
         td { (job.person.as_deref().unwrap_or_default()) }
         td { (queue_name(&job.spec.queue)) }
-        td.number { (gpus(message)) }
+        td.number { (gpus(message)) (super::replicas::extra_gpus(&job)) }
         td.muted { (coarse(now_ms().saturating_sub(since_ms))) " " (verb) }
-        td.wrap { @if let Some(reason) = job.reason.as_ref().filter(|_| waits) { (prose(&words::shortened(reason, 240))) } }
+        td.wrap { @if let Some(reason) = job.reason.as_ref().filter(|_| waits) { (prose(&words::shortened(&event_text(reason), 240))) } }
     }
 }

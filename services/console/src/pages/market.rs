@@ -136,6 +136,7 @@ fn offer_table(visit: &Visit, list: &v1::ListOffersResponse) -> Markup {
 /// How close the nodes of an offer are to each other.
 fn locality(shape: &v1::GuaranteedShape) -> String {
     let place = match &*shape.level {
+        _ if shape.nodes == 1 => return words::count(shape.count.into(), "node"),
         "nvlink" => "connected by NVLink",
         "block" => "on the same leaf switches",
         "pod" => "on the same spine switches",

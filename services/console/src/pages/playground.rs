@@ -10,7 +10,7 @@ use super::model::catalog;
 use crate::{
     gateway,
     visit::{Page, Reply, Result, Visit, random_hex},
-    widgets::{action, copyable, input, link_button, select},
+    widgets::{action, copyable, link_button, select},
 };
 
 const DEFAULT_MAX_TOKENS: u32 = 256;
@@ -41,7 +41,7 @@ fn page(
             form #chat .card.stack method="post" action="/console/playground" data-gateway=[traffic.gateway_urls.first()] {
                 div.grid {
                     (select("Model", "model", visit.field("model"), &options)) (gateway::key_field(secret))
-                    (input("Maximum output tokens", "max_tokens", "", &DEFAULT_MAX_TOKENS.to_string()))
+                    label { "Maximum output tokens" input name="max_tokens" inputmode="numeric" pattern="[0-9]*" placeholder=(DEFAULT_MAX_TOKENS); }
                     label { "Temperature" input type="number" name="temperature" min="0" max="2" step="any" placeholder="The model's default"; }
                 }
                 label { "System prompt" textarea name="system" rows="2" placeholder="None" {} }

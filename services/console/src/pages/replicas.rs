@@ -25,6 +25,15 @@ pub(super) fn of_worker(job: &JobView, rank: u32) -> Markup {
     html! { @if let Some(replica) = replica { " in " (job_link(&id(job, replica), "")) } }
 }
 
+/// The GPUs that a job uses beyond those that it requires.
+pub(super) fn extra_gpus(job: &JobView) -> Markup {
+    let extras = job.replicas.iter().filter(|replica| replica.extra && !replica.addr.is_empty());
+    let roles =
+        extras.filter_map(|replica| job.spec.roles.iter().find(|role| role.name == replica.role));
+    let milli: u64 = roles.map(|role| u64::from(role.workers) * role.resources.milli()).sum();
+    html! { @if milli > 0 { " + " (words::gpus(milli)) " extra" } }
+}
+
 /// The replicas with the most attempts come first.
 fn shown(job: &JobView) -> impl Iterator<Item = &v1::Replica> {
     let mut all = Vec::from_iter(&job.replicas);

@@ -40,7 +40,7 @@ pub(crate) async fn read(
     mut view: Object,
 ) -> Result<((v1::JobSpec, Vec<String>), Option<String>)> {
     // A job file cannot express these settings.
-    let origin: Option<String> = take_as(&mut view, "origin")?;
+    let origin = take_as(&mut view, "origin")?;
     let script: String = take_as(&mut view, "script")?;
     let no_requeue = take_as(&mut view, "no_requeue")?;
     let begin_ms = take_as(&mut view, "begin_unix_ms")?;

@@ -15,30 +15,37 @@ const HIDDEN: &str = "(hidden)";
 /// Returns the ID of the original job, whose exported variables and cached files `CopyJob` adds.
 pub(super) async fn complete(
     call: &Call,
-    origin: Option<String>,
+    origin: Option<rowen_views::OriginView>,
     spec: &mut JobSpec,
     warnings: &mut Vec<String>,
 ) -> Result<Option<String>> {
     let Some(origin) = origin else { return check_alone(spec, warnings).map(|()| None) };
-    let id = origin.split('@').next().unwrap_or_default().to_owned();
+    let id = origin.job;
     let request = GetJobRequest { id: id.clone(), at_leader: false };
     let explain = |status: tonic::Status| match Error::from(status) {
         error if error.status().is_client_error() => unusable(error.message()),
         error => error,
     };
     let job = call.jobs().get_job(request.clone()).await.map_err(explain)?.into_inner();
-    if rowen_views::job_origin(&job) != origin {
+    if job.submitted_ms != origin.submitted_unix_ms {
         return Err(unusable("the spec is from another cluster or tenant"));
     }
     let template = call.console().get_job_template(request).await.map_err(explain)?.into_inner();
     if template.lacks_inputs {
         return Err(unusable("the job's script and variables are no longer stored"));
     }
-    inherit(spec, &job.spec.unwrap_or_default(), template.spec.unwrap_or_default())?;
+    // Only a finished job shows its values as empty.
+    let placeholders = if job.ended_ms > 0 { &["", HIDDEN][..] } else { &[HIDDEN] };
+    inherit(spec, placeholders, &job.spec.unwrap_or_default(), template.spec.unwrap_or_default())?;
     Ok(Some(id))
 }
 
-fn inherit(spec: &mut JobSpec, shown: &JobSpec, mut old: JobSpec) -> Result<()> {
+fn inherit(
+    spec: &mut JobSpec,
+    placeholders: &[&str],
+    shown: &JobSpec,
+    mut old: JobSpec,
+) -> Result<()> {
     if spec.cache != old.cache {
         return Err(unusable("a copy cannot change `cache`"));
     }
@@ -51,7 +58,7 @@ fn inherit(spec: &mut JobSpec, shown: &JobSpec, mut old: JobSpec) -> Result<()> 
     let stored =
         BTreeMap::from_iter(variables(&mut old).map(|(role, name, value)| ((role, name), value)));
     for (role, name, value) in
-        variables(spec).filter(|(.., value)| ["", HIDDEN].contains(&value.as_str()))
+        variables(spec).filter(|(.., value)| placeholders.contains(&value.as_str()))
     {
         let Some(real) = stored.get(&(role, name)) else {
             return Err(unusable(&format!("the job has no value for {name}")));

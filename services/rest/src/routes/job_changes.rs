@@ -238,7 +238,7 @@ impl JobFilter {
         let name = given("filter.name", self.name)?;
         Ok(v1::JobFilter {
             choice: Some(v1::JobChoice {
-                ignores_case: false,
+                name_match: 0,
                 ids: Vec::new(),
                 mine: false,
                 user: given("filter.user", self.user)?,

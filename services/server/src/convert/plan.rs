@@ -129,7 +129,10 @@ pub(crate) fn what_if_to_proto(
         id: job.id.0,
         label: view.jobs().get(job.id).map_or("new".into(), |row| words.label(row)),
         user: view.jobs().get(job.id).map(|row| view.user_of_job(row).name).unwrap_or_default(),
-        lost_gpu_ms: view.jobs().get(job.id).map_or(0, |row| view.unsaved_gpu_ms(row)),
+        // The state's clock stands still between entries, but a job that has just started has work to lose too.
+        lost_gpu_ms: view.jobs().get(job.id).map_or(0, |row| {
+            view.unsaved_gpu_ms(row).max((row.state.has_gpus() && row.spec.gpus() > 0).into())
+        }),
         name: job.name,
         new: job.new,
         becomes: word(job.becomes).into(),

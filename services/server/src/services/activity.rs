@@ -1,8 +1,10 @@
 //! Searches the audit log backward, for people to read. `ReadAudit` returns its exact lines.
 
+use std::collections::BTreeMap;
+
 use rowen_api::v1;
 use rowen_raft::Archive;
-use rowen_state::{AuditLine, Cluster, FillerId, NodeId};
+use rowen_state::{AuditLine, Cluster, FillerId, JobId, NodeId};
 use tonic::Status;
 
 use super::access::{first_kept, line};
@@ -36,12 +38,21 @@ pub(super) fn list(
         }
     }
     let words: Vec<String> = asked.words.iter().map(|word| word.to_lowercase()).collect();
+    let users: BTreeMap<&str, &str> = view
+        .access()
+        .tokens()
+        .filter_map(|token| Some((&*token.name, token.user.as_deref()?)))
+        .collect();
     let mut activity = v1::Activity::default();
     for number in (first..end).rev().take(MAX_SEARCHED) {
         let AuditLine { at_ms: unix_ms, who, from, what, outcome, .. } = read(number)?;
         (activity.next, activity.searched_unix_ms) =
             (if number > first { number } else { 0 }, unix_ms);
-        let what = with_name(view, &what).unwrap_or(what);
+        let what = with_dollars(with_name(view, &what).unwrap_or(what));
+        let who = match who.rsplit('/').next().and_then(|token| users.get(token)) {
+            Some(user) => format!("{who} ({user})"),
+            None => who,
+        };
         let text = format!("{who} {from} {what} {outcome}").to_lowercase();
         if words.iter().all(|word| text.contains(word))
             && !(asked.omits_jobs && is_about_jobs(&what))
@@ -59,15 +70,37 @@ fn is_about_jobs(what: &str) -> bool {
     what.starts_with("submit ") || what.split(' ').nth(1) == Some("job")
 }
 
-/// The log has the internal IDs of nodes and fillers, which users never see elsewhere.
+/// The log identifies jobs, nodes and fillers only by their IDs, except where it creates them.
 fn with_name(view: &Cluster, what: &str) -> Option<String> {
     let (head, rest) = what.split_at(what.find(':').unwrap_or(what.len()));
     let mut words: Vec<&str> = head.split(' ').collect();
-    let at = words.iter().position(|word| ["node", "filler"].contains(word))? + 1;
-    let id = *words.get(at).filter(|_| !head.starts_with("deploy filler "))?;
-    words[at] = match words[at - 1] {
-        "node" => &view.nodes().get(NodeId(id.parse().ok()?))?.name,
-        _ => &view.fillers().get(FillerId(id.parse().ok()?))?.spec.name,
+    let at = words.iter().position(|word| ["job", "node", "filler"].contains(word))? + 1;
+    let id = *words.get(at).filter(|_| !(at == 2 && ["submit", "deploy"].contains(&words[0])))?;
+    let name = match words[at - 1] {
+        "job" => format!(
+            "{id} ({})",
+            view.jobs().get(JobId(id.split('_').next()?.parse().ok()?))?.spec.name
+        ),
+        "node" => view.nodes().get(NodeId(id.parse().ok()?))?.name.clone(),
+        _ => view.fillers().get(FillerId(id.parse().ok()?))?.spec.name.clone(),
     };
+    words[at] = &name;
     Some(words.join(" ") + rest)
+}
+
+fn with_dollars(what: String) -> String {
+    const UNIT: &str = " micro-dollars";
+    if !what.contains(UNIT) {
+        return what;
+    }
+    let following = what.split(' ').skip(1).chain([""]);
+    let words = what.split(' ').zip(following).map(|(word, next)| {
+        let is_amount =
+            ["micro-dollars", "input", "cached", "output"].contains(&next.trim_end_matches(','));
+        word.parse::<i128>()
+            .ok()
+            .filter(|_| is_amount)
+            .map_or(word.to_owned(), rowen_views::words::money)
+    });
+    words.collect::<Vec<_>>().join(" ").replace(UNIT, "")
 }

@@ -35,7 +35,7 @@ pub(super) fn list(
 ) -> Vec<DryRunEffect> {
     let seen = Seen { view: before, principal: caller };
     let mut of_state =
-        [jobs(&seen, after), market::leases(&seen, after), keys(&seen, after)].concat();
+        [jobs(&seen, after, commands), market::leases(&seen, after), keys(&seen, after)].concat();
     if caller.tenant().is_none() {
         of_state.extend(instances(before, after));
         of_state.extend(disconnected_nodes(before, after));
@@ -96,7 +96,7 @@ impl Fate {
     }
 }
 
-fn jobs(seen: &Seen<'_>, after: &Cluster) -> Vec<DryRunEffect> {
+fn jobs(seen: &Seen<'_>, after: &Cluster, commands: &[Command]) -> Vec<DryRunEffect> {
     let before = seen.view;
     // A gang that replaces one worker keeps its job's row unchanged.
     let allocations = after.allocations().changed_since(before.allocations());
@@ -110,6 +110,18 @@ fn jobs(seen: &Seen<'_>, after: &Cluster) -> Vec<DryRunEffect> {
     let jobs = ids.into_iter().filter_map(|id| before.jobs().get(id)).filter(visible);
     let mut fates: BTreeMap<JobId, Fate> =
         jobs.filter_map(|job| Some((job.id, fate(before, after, job)?))).collect();
+    // An array or a job with roles ends only after its running parts, so its own row does not show the cancellation.
+    for command in commands {
+        if let Command::CancelJob(id) = command
+            && let Some(job) = before.jobs().get(*id).filter(|job| job.has_parts())
+        {
+            fates.entry(*id).or_insert(if job.array.is_some() {
+                Fate::CancelArray
+            } else {
+                Fate::CancelRunning
+            });
+        }
+    }
     let canceled = fates.iter().filter(|(_, fate)| fate.is_cancellation());
     for id in dependents(before, canceled.map(|(id, _)| *id).collect()) {
         fates.entry(id).or_insert(Fate::LoseParent);
@@ -117,7 +129,10 @@ fn jobs(seen: &Seen<'_>, after: &Cluster) -> Vec<DryRunEffect> {
     let describe = |(id, fate): (JobId, Fate)| {
         let job = before.jobs().get(id).filter(visible)?;
         let (phrase, label, user) = (fate.phrase(), seen.label(job), before.user_of_job(job).name);
-        let message = format!("{phrase} {label} ({}, user {user})", job.spec.name);
+        let mut message = format!("{phrase} {label} ({}, user {user})", job.spec.name);
+        if let (Fate::CancelArray, Some(tasks)) = (fate, before.task_counts(job)) {
+            message += &format!(" with {}", count(tasks.queued.into(), "waiting task"));
+        }
         // The running tasks of an array have effects of their own.
         let lost_gpu_ms = job.allocation.map_or(0, |_| before.unsaved_gpu_ms(job));
         Some(DryRunEffect { user, lost_gpu_ms, ..effect("job", &label, message) })

@@ -23,10 +23,11 @@ impl Choice {
     pub(super) fn new(asked: Option<v1::JobChoice>) -> Self {
         let mut asked = asked.unwrap_or_default();
         asked.ids.sort_unstable();
-        if asked.ignores_case {
+        let is_loose = asked.name_match() != v1::NameMatch::Unspecified;
+        if is_loose {
             asked.name.make_ascii_lowercase();
         }
-        let literal_bytes = match asked.ignores_case {
+        let literal_bytes = match is_loose {
             true => 0,
             false => asked.name.find(['*', '?']).unwrap_or(asked.name.len()),
         };
@@ -98,7 +99,12 @@ impl Choice {
 
     /// Comparing the start of the name is much cheaper than matching the pattern, and rejects most jobs.
     pub(super) fn has_name(&self, name: &str) -> bool {
-        if self.asked.ignores_case && name.bytes().any(|byte| byte.is_ascii_uppercase()) {
+        if self.asked.name_match() == v1::NameMatch::Pod {
+            return may_have_pod(name, &self.asked.name);
+        }
+        if self.asked.name_match() == v1::NameMatch::AnyCase
+            && name.bytes().any(|byte| byte.is_ascii_uppercase())
+        {
             return self.has_name(&name.to_ascii_lowercase());
         }
         let pattern = &self.asked.name;
@@ -113,6 +119,22 @@ impl Choice {
         let user = &self.asked.user;
         user.is_empty() || *user == seen.submitter(job) || *user == seen.view.user_of_job(job).name
     }
+}
+
+/// A job is named `NAMESPACE.WORKLOAD`, and controllers name a pod by adding suffixes to the name of its workload.
+fn may_have_pod(job: &str, pod: &str) -> bool {
+    /// `rowen-kube` shortens a job's name to this length, with a hash in the last five bytes.
+    const NAME_BYTES: usize = 63;
+    /// Controllers keep at least this much of a workload's name.
+    const KEPT_BYTES: usize = 40;
+    let is_cut = job.len() == NAME_BYTES;
+    let known = job.get(..NAME_BYTES - 5).filter(|_| is_cut).unwrap_or(job);
+    let Some((namespace, workload)) = known.split_once('.') else { return false };
+    let (wanted, pod) = pod.split_once('/').unwrap_or((namespace, pod));
+    let stem = workload.get(..KEPT_BYTES).unwrap_or(workload);
+    let is_suffix =
+        |rest: &str| is_cut || stem != workload || rest.is_empty() || rest.starts_with('-');
+    wanted == namespace && pod.strip_prefix(stem).is_some_and(is_suffix)
 }
 
 /// The indexes of the tasks of an array that wait. Any other job has none.
