@@ -3,8 +3,8 @@
 Site N has the addresses 10.45.N.0/24. The test itself is number 0, and reaches every site without delay or cuts.
 """
 
-import collections
 import fcntl
+import heapq
 import multiprocessing
 import os
 import select
@@ -14,6 +14,7 @@ import time
 from dev.testbed import run
 
 SITES = ["east", "west", "north"]
+SLOW_DELAY_S = 0.3
 TUNSETIFF, IFF_TUN, IFF_NO_PI = 0x400454CA, 0x1, 0x1000
 PCAP_HEADER = struct.pack("=IHHiIII", 0xA1B2C3D4, 2, 4, 0, 0, 65535, 101)
 
@@ -26,6 +27,7 @@ class Network:
     def __init__(self, capture, round_trip_ms):
         self.capture, self.delay_s = capture, round_trip_ms / 2000
         self.cut_number = multiprocessing.RawValue("i", 0)
+        self.slow_number = multiprocessing.RawValue("i", 0)
         self.devices = [attach(number, site) for number, site in enumerate([None, *SITES])]
         # A thread would compete with the clients for the interpreter's lock.
         multiprocessing.get_context("fork").Process(target=self.route, daemon=True).start()
@@ -34,11 +36,14 @@ class Network:
         """Silently drops the packets between this site and the others."""
         self.cut_number.value = SITES.index(site) + 1
 
+    def slow(self, site):
+        self.slow_number.value = SITES.index(site) + 1
+
     def heal(self):
-        self.cut_number.value = 0
+        self.cut_number.value = self.slow_number.value = 0
 
     def route(self):
-        delayed, capture = collections.deque(), self.capture.open("wb", buffering=0)
+        delayed, capture = [], self.capture.open("wb", buffering=0)
         capture.write(PCAP_HEADER)
         while True:
             wait_s = max(0, delayed[0][0] - time.monotonic()) if delayed else None
@@ -52,9 +57,10 @@ class Network:
                 elif self.cut_number.value not in (source, target):
                     seconds, micros = divmod(time.time_ns() // 1000, 10**6)
                     capture.write(struct.pack("=IIII", seconds, micros, len(packet), len(packet)) + packet)
-                    delayed.append((time.monotonic() + self.delay_s, self.devices[target], packet))
+                    delay_s = SLOW_DELAY_S if self.slow_number.value in (source, target) else self.delay_s
+                    heapq.heappush(delayed, (time.monotonic() + delay_s, self.devices[target], packet))
             while delayed and delayed[0][0] <= time.monotonic():
-                os.write(*delayed.popleft()[1:])
+                os.write(*heapq.heappop(delayed)[1:])
 
 
 def attach(number, site):

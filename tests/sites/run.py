@@ -39,6 +39,8 @@ OPENER = urllib.request.build_opener(urllib.request.ProxyHandler({}))
 class Fleet(testbed.Cluster):
     """The name of each process begins with its site."""
 
+    settings = ""
+
     def __init__(self, work, round_trip_ms):
         super().__init__(work, [f"{address(site, REPLICA)}:7077" for site in SITES], tls=True)
         self.network = Network(work / "wan.pcap", round_trip_ms)
@@ -46,7 +48,7 @@ class Fleet(testbed.Cluster):
         self.received = []
         self.failures = set()
         for count, (site, listen) in enumerate(zip(SITES, self.addresses), 1):
-            self.start(f"{site}-replica", *self.prepare_replica(f"{site}-replica", listen))
+            self.start(f"{site}-replica", *self.prepare_replica(f"{site}-replica", listen, self.settings))
             self.until("the replica to vote", lambda count=count: len(self.voters()) == count)
         self.add_nodes()
         self.host_model()
@@ -68,14 +70,14 @@ class Fleet(testbed.Cluster):
     def voters(self):
         return [one for one in self.json("cluster", "status").get("replicas", []) if one["role"] != "learner"]
 
-    def add_nodes(self):
+    def add_nodes(self, sites=SITES, *flags):
         node = {"gpu": {"model": "H100", "count": 2, "memory_mib": 81920}, "cpus": 16, "memory_mib": 65536}
-        groups = [{"names": f"{site}-[1-4]", "site": site, "rack": site, "leafs": site, **node} for site in SITES]
-        fabric = {"leafs": [{"names": site} for site in SITES], "nodes": groups}
+        groups = [{"names": f"{site}-[1-4]", "site": site, "rack": site, "leafs": site, **node} for site in sites]
+        fabric = {"leafs": [{"names": site} for site in sites], "nodes": groups}
         self.run("fabric", "set", self.write("fabric.json", fabric))
-        for site in SITES:
+        for site in sites:
             for number in NODES:
-                self.start(f"{site}-{number}", *self.prepare_agent(f"{site}-{number}", 2, address(site, number)))
+                self.start(f"{site}-{number}", *self.prepare_agent(f"{site}-{number}", 2, address(site, number)), *flags)
 
     def host_model(self):
         """Fills one node of each site with a single filler, so that the leader always reaches some of its instances."""
@@ -271,6 +273,19 @@ def locality(fleet, _):
     return f"0 of {15 * SLOTS} requests left a site with free slots; 6 of 6 prompts readable without --site, 0 with it"
 
 
+def isolate():
+    """Restarts the script in its own namespaces. Returns a new directory, or nothing if the test cannot run."""
+    if os.getpid() != 1:
+        require_namespaces()
+        if not os.path.exists("/dev/net/tun"):
+            return report_skip("tun", f"{sys.argv[0]} needs /dev/net/tun")
+        os.execvp("unshare", [*UNSHARE, sys.executable, "-B", *sys.argv])
+    testbed.run("mount", "-t", "tmpfs", "none", "/run")
+    work = Path(tempfile.mkdtemp(prefix="rowen-sites-"))
+    print(f"logs and wan.pcap: {work}", flush=True)
+    return work
+
+
 def main():
     scenarios = {"locality": locality, "cuts": cuts}
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
@@ -280,14 +295,8 @@ def main():
     options = parser.parse_args()
     if set(options.scenarios) - set(scenarios) or options.cut_seconds < 40:
         parser.error(f"choose from {', '.join(scenarios)}, and cut for at least 40 seconds")
-    if os.getpid() != 1:
-        require_namespaces()
-        if not os.path.exists("/dev/net/tun"):
-            return report_skip("tun", f"{sys.argv[0]} needs /dev/net/tun")
-        os.execvp("unshare", [*UNSHARE, sys.executable, "-B", *sys.argv])
-    testbed.run("mount", "-t", "tmpfs", "none", "/run")
-    work = Path(tempfile.mkdtemp(prefix="rowen-sites-"))
-    print(f"logs and wan.pcap: {work}", flush=True)
+    if not (work := isolate()):
+        return
     fleet = Fleet(work, options.round_trip_ms)
     for name in options.scenarios or scenarios:
         print(f"{name}: {scenarios[name](fleet, options)}; {fleet.check_invoice()}", flush=True)
