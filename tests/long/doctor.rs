@@ -119,19 +119,23 @@ fn a_queue_may_admit_one_block_at_a_time() {
         "--workers",
         "2",
         "-g",
-        "7",
+        "6",
         "--nodes",
-        "node[02-03]",
+        "node[03-04]",
         "--",
         "sleep",
         "600",
     ];
     dev.wait_state(&dev.submit(0, &other), "running");
-    let args = ["--queue", "small", "--nodes", "node01,node16", "--time", "20s", "--wait", "40s"];
+    // Single nodes of different blocks would be tested as one block.
+    let args =
+        ["--queue", "small", "--nodes", "node[01-02,15-16]", "--time", "20s", "--wait", "40s"];
     doctor(&dev, &file, &args).output().unwrap();
     let report = read(&file);
     assert!(
-        messages(&report, "warning").iter().any(|one| one.ends_with("/dev/shm on node[01,16]")),
+        messages(&report, "warning")
+            .iter()
+            .any(|one| one.ends_with("/dev/shm on node[01-02,15-16]")),
         "{report:#}"
     );
     dev.stop();

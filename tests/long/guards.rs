@@ -44,8 +44,8 @@ fn guarded_commands_show_their_effects_and_ask_only_in_a_terminal() {
     dev.done(&words("token create ci --role viewer"));
     dev.submit(0, &words("--name train -n 2 -g 8 -t 1h --set notice=1s -- sleep 600"));
     dev.wait_state("1", "running");
-    dev.submit(3, &words("--name eval -n 2 -g 8 --after 1 -- sleep 600"));
-    dev.submit(3, &words("--name sweep --array 0-3 -g 8 -- sleep 600"));
+    dev.submit(0, &words("--name eval -n 2 -g 8 --after 1 -- sleep 600"));
+    dev.submit(0, &words("--name sweep --array 0-3 -g 8 -- sleep 600"));
     let node = dev.json(&["job", "show", "1"])["nodes"][0].as_str().unwrap().to_owned();
     std::thread::sleep(std::time::Duration::from_secs(2)); // Job 1 exceeds a limit of 1 s.
     let audit = || text(&dev.rowen(&words("audit export")).stdout);

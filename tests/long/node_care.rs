@@ -99,6 +99,11 @@ fn the_status_names_expired_certificates() {
     // Both processes load the new files at once, but look for a due renewal only every hour.
     site.age("n1/tls", 0);
     site.age("c3/tls", 0);
+    // A real expiry closes the replica's connections, whereas these were opened with a certificate that is still valid.
+    for (name, number) in [("c1", 1), ("c2", 2)] {
+        site.stop(name);
+        site.start(name, "", &site.serve(number));
+    }
     wait_status(&site, &format!("at {} has expired", site.addrs[2]));
     let status = wait_status(&site, "the agent's certificate has expired: n1");
     assert!(!status.contains("down or unreachable") && !status.contains("start it"), "{status}");
