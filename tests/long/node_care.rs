@@ -99,6 +99,10 @@ fn the_status_names_expired_certificates() {
     // Both processes load the new files at once, but look for a due renewal only every hour.
     site.age("n1/tls", 0);
     site.age("c3/tls", 0);
+    let log = || std::fs::read_to_string(site.path("c3.log")).unwrap();
+    crate::rig::wait("the new certificate", 30, || {
+        log().contains("loaded new certificates").then_some(())
+    });
     // A real expiry closes the replica's connections, whereas these were opened with a certificate that is still valid.
     for (name, number) in [("c1", 1), ("c2", 2)] {
         site.stop(name);
