@@ -27,6 +27,9 @@ is_recorded() {
   [[ $records == [a-z]* && ! $records =~ RUNNING|PENDING ]]
 }
 
+# has_records COUNT: slurmdbd learns of an array's tasks one by one, in any order.
+has_records() { (($(sacct -n -P -X -j "$job" -o Partition | grep -c .) >= $1)); }
+
 # finish: waits until the job has left the queue.
 finish() { await is_finished; }
 
