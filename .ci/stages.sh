@@ -224,7 +224,8 @@ run_stage() {
   ((limit > 0 && limit < left)) || limit=$left
   echo "=== $name"
   # shellcheck disable=SC2016 # The inner shell expands these.
-  timeout --kill-after=10 "$limit" bash -euo pipefail -c '. "$0"; "${@:?no command}"' "$log.functions" "$@" >"$log" 2>&1 9>&- &
+  timeout --kill-after=10 "$limit" bash -euo pipefail -c '. "$1"; shift; "${@:?no command}"' \
+    "$name" "$log.functions" "$@" >"$log" 2>&1 9>&- &
   echo $! >"$log.pid"
   wait $! || code=$?
   # `timeout` leads a process group. Stop what is left of it, such as a child that ignores SIGTERM.
