@@ -57,8 +57,8 @@ pub(crate) enum Cause {
 /// One replica's memory of its handovers, which outlasts its terms.
 #[derive(Debug, Default)]
 pub(crate) struct Handover {
-    /// Whether the previous observation showed an isolation. A single one may catch agents on their way to the leader.
-    is_suspected: bool,
+    /// Since when every observation has shown an isolation. For [`MARGIN_MS`], agents may be on their way to the leader.
+    suspected_ms: Option<u64>,
     /// When an isolation was last confirmed.
     isolated_ms: Option<u64>,
     /// When this replica last handed over, and the pause before it may do so again.
@@ -96,8 +96,8 @@ impl Handover {
         // Agents also leave a leader whose disk has stalled, which is no sign of a network fault.
         let is_stalled = leader.write_blocked_ms >= STALLED_MS;
         let is_suspected = !is_stalled && followers.iter().any(is_better);
-        let was_suspected = std::mem::replace(&mut self.is_suspected, is_suspected);
-        let is_isolated = was_suspected && self.is_suspected;
+        self.suspected_ms = is_suspected.then(|| self.suspected_ms.unwrap_or(now_ms));
+        let is_isolated = self.suspected_ms.is_some_and(|since_ms| now_ms >= since_ms + MARGIN_MS);
         if is_isolated {
             self.isolated_ms = Some(now_ms);
         } else if leader.reached > leader.silent.len() {
@@ -158,7 +158,8 @@ mod tests {
     #[track_caller]
     fn check(leader: &Leader, followers: &[Follower], expect: Option<(u64, Cause)>) -> Handover {
         let mut handover = Handover::default();
-        let decided = [0, 250].into_iter().find_map(|ms| handover.decide(leader, followers, ms));
+        let decided =
+            [0, MARGIN_MS].into_iter().find_map(|ms| handover.decide(leader, followers, ms));
         assert_eq!(decided.map(|(to, cause)| (to.0, cause)), expect);
         assert!(expect.is_none() || leader.is_in_doubt());
         handover
@@ -186,8 +187,10 @@ mod tests {
     #[test]
     fn agents_on_their_way_to_the_leader_cause_no_handover() {
         let mut handover = Handover::default();
-        assert_eq!(handover.decide(&leader(0, 3, 0), &[follower(2, 3, 10)], 0), None);
-        assert_eq!(handover.decide(&leader(3, 0, 0), &[], 250), None);
+        for ms in [0, 250, 500, 750] {
+            assert_eq!(handover.decide(&leader(0, 3, 0), &[follower(2, 3, ms + 10)], ms), None);
+        }
+        assert_eq!(handover.decide(&leader(3, 0, 0), &[], 1_000), None);
         assert_eq!(handover.decide(&leader(0, 3, 0), &[follower(2, 3, 10)], 9_000), None);
     }
 
