@@ -298,16 +298,18 @@ impl Command {
 
     /// The newest feature that the command needs, if any. Newer features must come first in the match.
     fn needs(&self) -> Option<Feature> {
+        let submits = |test: fn(&JobSpec) -> bool| match self {
+            Command::SubmitJob(spec) => test(spec),
+            Command::SubmitJobs(all) => all.iter().any(|one| test(&one.spec)),
+            _ => false,
+        };
         Some(match self {
-            Command::SubmitJob(spec) if spec.has_role_settings() => Feature::RoleSettings,
-            Command::SubmitJobs(all) if all.iter().any(|one| one.spec.has_role_settings()) => {
-                Feature::RoleSettings
+            _ if submits(|spec| spec.run.slurm.contains_key(crate::MAIL_ONLY)) => {
+                Feature::NativeMail
             }
+            _ if submits(JobSpec::has_role_settings) => Feature::RoleSettings,
             Command::Sites(_) => Feature::Sites,
-            Command::SubmitJob(spec) if *spec.control.any_site => Feature::Sites,
-            Command::SubmitJobs(all) if all.iter().any(|one| *one.spec.control.any_site) => {
-                Feature::Sites
-            }
+            _ if submits(|spec| *spec.control.any_site) => Feature::Sites,
             Command::ChangeJob { change: JobChange::Set(new), .. } if new.any_site.is_some() => {
                 Feature::Sites
             }

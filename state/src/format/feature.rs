@@ -303,6 +303,8 @@ features! {
         Sites,
         /// Sites and power domains can have limits in watts.
         PowerLimits,
+        /// A job can request mail without behaving like a Slurm job.
+        NativeMail,
     }
 }
 

@@ -472,6 +472,14 @@ fn entries() {
     check("entry-without-request", 1, &bare);
 }
 
+/// Older replicas would treat the job as a Slurm job.
+#[test]
+fn mail_for_a_native_job_needs_version_6() {
+    let mut spec = shaped_job();
+    spec.run.slurm.insert(rowen_state::MAIL_ONLY.into(), "1".into());
+    assert_eq!(Command::SubmitJob(spec).since(), 6);
+}
+
 /// An older version refuses to write what it has no word for.
 #[test]
 fn an_older_version_gets_nothing_of_a_newer_one() {
