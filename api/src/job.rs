@@ -31,6 +31,11 @@ impl Job {
         }
     }
 
+    /// Whether the job waits for `rowen job release`, whoever or whatever has put it on hold.
+    pub fn is_held(&self) -> bool {
+        self.why.as_ref().is_some_and(|why| why.code.starts_with("held_"))
+    }
+
     /// The spec of the gang that the worker with this rank belongs to.
     pub fn gang_of(&self, rank: u32) -> Option<&JobSpec> {
         let spec = self.spec.as_ref()?;

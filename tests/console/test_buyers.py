@@ -6,7 +6,7 @@ import json
 import os
 import re
 import subprocess
-from decimal import Decimal
+from decimal import ROUND_HALF_UP, Decimal
 
 import pytest
 import rowen
@@ -169,7 +169,7 @@ def test_a_lease_is_retried_extended_given_a_key_and_invoiced(new_tab, shop):
     tab.shows("h1", "ended")
     total = Decimal(shop.json("invoice", "--tenant", "renter")["total_micros"]) / 10**6
     billed = Decimal(re.search(r"Billed\$([\d.]+)", tab.page.locator("#about").text_content())[1])
-    assert abs(billed - total) <= total / 20
+    assert billed == total.quantize(Decimal(10) ** min(total.adjusted() - 1, -2), ROUND_HALF_UP)
     tab.follow("This month")
     assert "1 Main St" in tab.download(tab.page.get_by_role("link", name="Download"))
     rows = csv.DictReader(tab.download(tab.page.get_by_role("link", name="FOCUS 1.2")).splitlines())

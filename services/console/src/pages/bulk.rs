@@ -92,9 +92,8 @@ async fn preview(visit: &Visit, verb: &str, mut request: v1::ChangeJobsRequest) 
         return Err(Error::invalid("jobs", "all selected jobs have already finished"));
     }
     let is_cut = jobs.len() > MAX_SELECTED as usize;
-    let is_held = |job: &v1::Job| job.why.as_ref().is_some_and(|why| why.code.starts_with("held_"));
     if let Some(Change::Hold(hold)) = request.change {
-        jobs.sort_by_key(|job| is_held(job) == hold);
+        jobs.sort_by_key(|job| job.is_held() == hold);
     }
     jobs.truncate(MAX_SELECTED as usize);
     request.ids = jobs.iter().map(v1::Job::label).collect();
@@ -111,7 +110,7 @@ async fn preview(visit: &Visit, verb: &str, mut request: v1::ChangeJobsRequest) 
             (hidden("once", &visit.next_once(None)?)) (hidden("job", &ids))
             @for name in ["action", "back"] { (hidden(name, visit.field(name))) }
             @if is_cut { p.notice.bad { "More jobs match. Repeat the action to change the rest." } }
-            @if ["Hold", "Release"].contains(&verb) { p { "On hold now: " (jobs.iter().filter(|job| is_held(job)).count()) " of these." } }
+            @if ["Hold", "Release"].contains(&verb) { p { "On hold now: " (jobs.iter().filter(|job| job.is_held()).count()) " of these." } }
             @if let Some(first) = result.rejections.first() {
                 p #rejected .notice.bad { (words::count(result.rejections.len() as u64, "job")) " will not change. " (sentence(&first.message)) }
             }
