@@ -4,7 +4,7 @@ use std::{sync::Arc, time::Duration};
 
 use anyhow::Context;
 use futures::{FutureExt as _, future::BoxFuture};
-use rowen_raft::{Replica, task::Thread};
+use rowen_raft::task::Thread;
 use rowen_tls::{Connector, Credentials};
 use tokio::{runtime::Handle, task::JoinSet};
 use tonic::service::Routes;
@@ -16,7 +16,6 @@ use crate::{
     config::Config,
     consensus::{
         incarnation::{self, Superseded},
-        members,
         peers::{self, Transport},
         shared_settings, timing,
     },
@@ -145,7 +144,7 @@ async fn run(
         why = failure(&mut stopped) => Err(anyhow::anyhow!("the replica stopped itself: {why}")),
     };
     let _ = tokio::time::timeout(LAST_WORDS, delivery::deliver(&server)).await;
-    hand_over(&replica).await;
+    hand_over(&server).await;
     // This ends the streams of agents. All other streams get half a second.
     server.leading().iter().for_each(|leading| leading.sessions.close());
     let _ = close.send(());
@@ -195,12 +194,13 @@ pub(crate) fn answer(
 
 /// Hands the leadership over, if this replica has it. Otherwise the others would have to notice first that the leader
 /// is silent.
-pub(crate) async fn hand_over(replica: &Replica) {
+pub(crate) async fn hand_over(server: &Server) {
+    let replica = &server.replica;
     let mut leadership = replica.leadership();
     if !leadership.borrow().is_leader {
         return;
     }
-    let Some(to) = members::successor(&replica.members(), replica.id()) else { return };
+    let Some(to) = server.peers.survey(replica).replacement() else { return };
     if replica.transfer_leadership(to).await.is_ok() {
         let gone = leadership.wait_for(|state| !state.is_leader);
         let _ = tokio::time::timeout(replica.election_timeout(), gone).await;

@@ -139,7 +139,7 @@ async fn a_leader_that_stops_hands_over() {
     let dir = tempfile::tempdir().unwrap();
     let servers = group(configs(dir.path()).map(patient), |_, machine| machine).await;
     in_time("the first leads", leads(&servers[0])).await;
-    hand_over(&servers[0].replica).await;
+    hand_over(&servers[0]).await;
     let others = [leads(&servers[1]), leads(&servers[2])].map(Box::pin);
     in_time("another leads", futures::future::select_all(others)).await;
 }

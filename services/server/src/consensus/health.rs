@@ -148,6 +148,12 @@ impl Survey {
         fit.max_by_key(|(_, one)| one.contact).map(|(id, _)| *id)
     }
 
+    /// The voter that takes over from a leader that must leave, even if none is healthy.
+    pub(crate) fn replacement(&self) -> Option<ReplicaId> {
+        let rank = |one: &Sample| (one.contact, self.sickness(one).is_none());
+        self.others.iter().max_by_key(|(_, one)| rank(one)).map(|(id, _)| *id)
+    }
+
     /// The voter to which a leader with this sickness should give way. `None` if an election would not help.
     pub(crate) fn successor(&self, own: Sickness) -> Option<ReplicaId> {
         let (least_voter, least_successor) = match own {
@@ -204,6 +210,15 @@ mod tests {
         {
             assert_eq!(check(voters), None, "{voters}");
         }
+    }
+
+    #[test]
+    fn a_leader_that_leaves_prefers_health_to_a_longer_log() {
+        let check = |voters| survey(voters).replacement().map(|id| id.0);
+        for voters in ["ok ok dead", "ok ok ahead", "ok ok disk", "ok disk dead", "ok dead"] {
+            assert_eq!(check(voters), Some(2), "{voters}");
+        }
+        assert_eq!(["ok ok ok", "ok"].map(check), [Some(3), None]);
     }
 
     #[test]

@@ -36,8 +36,8 @@ enum Change {
     AddLearner(Member),
     Promote(rowen_raft::ReplicaId),
     Remove(rowen_raft::ReplicaId),
-    /// The leader is to be removed. It hands over to this replica, which then removes it.
-    HandOver(rowen_raft::ReplicaId),
+    /// The leader is to be removed. It hands over to another voter, which then removes it.
+    HandOver,
 }
 
 fn next_change(
@@ -69,10 +69,7 @@ fn next_change(
     if awaited_learner(wanted, members, ReplicaId(gone.member.id.0)).is_some() {
         return None;
     }
-    if gone.member.id != own {
-        return Some(Change::Remove(gone.member.id));
-    }
-    successor(members, own).map(Change::HandOver)
+    Some(if gone.member.id == own { Change::HandOver } else { Change::Remove(gone.member.id) })
 }
 
 /// Whether the group has exactly the members in the list, with or without a vote.
@@ -283,15 +280,6 @@ async fn record_one(server: &Server, member: Member) -> Result<(), Status> {
     server.commit(&Principal::own("leader"), None, command).await.map(drop)
 }
 
-/// The voter that has most of the log, except for `own`.
-pub(crate) fn successor(
-    members: &[MemberStatus],
-    own: rowen_raft::ReplicaId,
-) -> Option<rowen_raft::ReplicaId> {
-    let others = members.iter().filter(|status| status.voter && status.member.id != own);
-    others.max_by_key(|status| status.matched).map(|status| status.member.id)
-}
-
 /// Makes the next change, if one is due. Does nothing on a replica that does not lead.
 pub(crate) async fn step(server: &Server) {
     let view = server.view();
@@ -313,7 +301,10 @@ pub(crate) async fn step(server: &Server) {
             (staying, silent) if keeps_majority(staying, silent.len()) => replica.remove(id).await,
             (_, silent) => Err(RaftError::Members(format!("replicas {silent:?} are unreachable"))),
         },
-        Change::HandOver(to) => replica.transfer_leadership(to).await,
+        Change::HandOver => match server.peers.survey(replica).replacement() {
+            Some(to) => replica.transfer_leadership(to).await,
+            None => Err(RaftError::Members("there is no other voter".to_owned())),
+        },
     };
     if let Err(error) = result {
         tracing::warn!(%error, "cannot change the Raft membership; retrying");
@@ -390,8 +381,7 @@ mod tests {
         assert_eq!(next(&joined, &ready), Some(Change::Promote(rowen_raft::ReplicaId(2))));
         let both = [member(1, true, 5_000), member(2, true, 5_000)];
         commands.push(Command::RemoveReplica(ReplicaId(1)));
-        let handed = Some(Change::HandOver(rowen_raft::ReplicaId(2)));
-        assert_eq!(next(&core_after(commands.clone()), &both), handed);
+        assert_eq!(next(&core_after(commands.clone()), &both), Some(Change::HandOver));
         commands.pop();
         commands.push(Command::RemoveReplica(ReplicaId(2)));
         let removed = Some(Change::Remove(rowen_raft::ReplicaId(2)));

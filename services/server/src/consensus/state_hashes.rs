@@ -9,7 +9,7 @@ use rowen_api::v1;
 use rowen_raft::{Member, ReplicaId};
 use tonic::Status;
 
-use crate::{consensus::members, server::Server};
+use crate::server::Server;
 
 /// Compares the newest hashes of the other voters with this replica's hashes at the same indexes. The leader calls it
 /// every now and then, and plans nothing while it returns false.
@@ -96,7 +96,7 @@ pub(crate) fn stop(server: &Server, why: &v1::QuarantineRequest) {
 
 /// Stops this replica, which leads, after it has handed the leadership over.
 async fn step_down(server: &Server, why: &v1::QuarantineRequest) {
-    if let Some(to) = members::successor(&server.replica.members(), server.replica.id()) {
+    if let Some(to) = server.peers.survey(&server.replica).replacement() {
         let _ = server.replica.transfer_leadership(to).await; // it stops even if that fails
     }
     stop(server, why);
