@@ -59,7 +59,7 @@ const SLURM: [(&[&str], &str); 23] = [
     (&["--wrap"], "put the command after --: rowen submit -- sh -c 'COMMAND'"),
     (&["--qos"], "the queue determines the scheduling order; use --queue NAME"),
     (&["--container-image"], "to run in a container, use --container IMAGE"),
-    (&["--pty"], "jobs have no terminal; use `rowen logs` to read their output"),
+    (&["--pty"], "to run a job in a terminal, use `rowen run --pty`"),
 ];
 
 /// Reads the command line, or ends the process with what is wrong with it.
