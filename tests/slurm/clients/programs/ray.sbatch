@@ -15,8 +15,8 @@ srun sh -c 'ls ~/ray_bootstrap_config.yaml'
 mapfile -t hosts < <(scontrol show hostnames "$SLURM_JOB_NODELIST")
 # All nodes of the test cluster are this machine. Ray would replace 127.0.0.1 with the machine's network address.
 address=127.0.0.2
-# Ray rejects a PORT in the range of its workers, which ends at 19999 by default.
-options=(--block --max-worker-port 15999 --node-ip-address "$address" --object-store-memory 80000000
+# With port 0, the kernel chooses the workers' ports. By default, both nodes would use the same range.
+options=(--block --min-worker-port 0 --max-worker-port 0 --node-ip-address "$address" --object-store-memory 80000000
   --num-cpus "$SLURM_CPUS_PER_TASK" --num-gpus "$SLURM_GPUS_PER_TASK")
 
 srun --nodes=1 --ntasks=1 -w "${hosts[0]}" \
@@ -29,5 +29,6 @@ for host in "${hosts[@]:1}"; do
   srun --nodes=1 --ntasks=1 -w "$host" ray start --address "$address:$1" "${options[@]}" &
 done
 
-# The steps are still running when the script exits.
-python "$3" "$address" "$1" "$SLURM_JOB_NUM_NODES"
+# The steps are still running when the script exits. If one ends first, the driver would wait for its node forever.
+python "$3" "$address" "$1" "$SLURM_JOB_NUM_NODES" &
+wait -n
