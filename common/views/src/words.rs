@@ -157,8 +157,8 @@ pub fn spares(asked: u32, nodes: &[String]) -> String {
     }
 }
 
-/// A command with shell quoting and its own line breaks. It is only for display: `shlex` would also quote common
-/// arguments such as `--lr=0.1`, and it rejects NUL, which printing escapes.
+/// A command with shell quoting and its own line breaks. `shlex` would also quote common arguments such as
+/// `--lr=0.1`, and it rejects NUL, which printing escapes.
 pub fn command(words: &[String]) -> String {
     let plain = |word: &str| {
         !word.is_empty()

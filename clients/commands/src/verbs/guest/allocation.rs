@@ -10,6 +10,7 @@ use std::{
 use anyhow::{Context as _, Result, bail, ensure};
 use clap::Args;
 use rowen_agent::{Config, clock, guest::Guest};
+use rowen_terminal::variable;
 
 use super::slurm::Slurm;
 use crate::verbs::join::{TokenSource, prepare_guest};
@@ -134,10 +135,6 @@ pub(super) fn private_dir(dir: &Path) -> Result<()> {
         dir.display()
     );
     Ok(())
-}
-
-fn variable(name: &str) -> Option<String> {
-    std::env::var(name).ok().filter(|value| !value.is_empty())
 }
 
 /// Slurm writes 0 for an unlimited amount.
