@@ -154,8 +154,9 @@ async fn array_tasks(visit: &Visit, job: &JobView) -> Result<Markup> {
 }
 
 fn actions(visit: &Visit, job: &JobView, may_enter: bool) -> Markup {
+    let is_held = job.why.as_ref().is_some_and(|why| why.code.starts_with("held_"));
     let (other, text) = match job.state {
-        _ if job.is_held() => ("release", "Release"),
+        _ if is_held => ("release", "Release"),
         "queued" | "holding" => ("hold", "Hold"),
         _ => ("requeue", "Requeue"),
     };
