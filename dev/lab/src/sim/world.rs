@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 
 use rowen_experiment::Events;
-use rowen_placement::{MAX_DECISIONS, planned_starts};
+use rowen_placement::{MAX_DECISIONS, MAX_IDLE_MS, planned_starts};
 use rowen_server::{Answer, Core, Planner, desired_tasks};
 use rowen_state::{
     AllocationId, Cluster, Command, Effect, Entry, Epoch, FillerSpec, GpuMask, Job, JobId, JobSpec,
@@ -190,7 +190,10 @@ impl World {
             ended: Vec::new(),
             to_submit: 0,
             live: 0,
-            planner: Planner::default(),
+            planner: match pace.tick_ms > MAX_IDLE_MS {
+                true => Planner::for_rare_ticks(),
+                false => Planner::default(),
+            },
             cadence: Cadence::default(),
             stuck_ticks: 0,
             hands: false,
@@ -412,7 +415,7 @@ impl World {
 
     /// Limits how often the planner runs. Call it before the first job is submitted.
     pub(super) fn limit_planning(&mut self, limits: Limits) {
-        (self.cadence.limits, self.planner) = (limits, Planner::for_rare_ticks());
+        self.cadence.limits = limits;
     }
 
     /// Sets the minimum time between two planning cycles.
