@@ -20,6 +20,7 @@ Json = dict[str, Any]
 STAND_IN_SOURCE = Path(__file__).resolve().parents[2] / "services/agent/examples/nvml.rs"
 DOMAIN = "00000000-0000-0000-0000-000000000001"
 HEALTHY_MASK = 0x1AA
+STAND_IN_POWER = {"power": {"current_draw_mw": 350_400}}
 
 
 class Profile(NamedTuple):
@@ -128,6 +129,7 @@ def record_calls() -> Json:
         call("nvmlDeviceGetPciInfo_v3", device, layout="36x32s")
         call("nvmlDeviceGetMemoryInfo_v2", device, layout="8xQ16xQ", given=versioned(2, 40))
         call("nvmlDeviceGetUtilizationRates", device, layout="I")
+        call("nvmlDeviceGetPowerUsage", device, layout="I")
         call("nvmlDeviceGetCurrentClocksThrottleReasons", device, layout="Q")
         call("nvmlDeviceGetMigMode", device, layout="I", after=(ctypes.byref(ctypes.c_uint()),))
         for version, size in [(2, 36), (3, 40), (3, 36), (9, 40)]:
@@ -176,7 +178,7 @@ def discovery_errors(found: Json, profile: Profile, case: Case) -> list[str]:
 
 def check(mock: Path, name: str, case: Case, scratch: Path) -> list[str]:
     profile, overrides, answers = PROFILES[name], scratch / "overrides.yaml", scratch / "answers.json"
-    overrides.write_text(json.dumps({"version": 1, "devices": {"0": case.mock}}))
+    overrides.write_text(json.dumps({"version": 1, "all": STAND_IN_POWER, "devices": {"0": case.mock}}))
     answers.write_text(json.dumps(stand_in_answers(profile, case)))
     variables = {"MOCK_NVML_CONFIG": str(mock / f"configs/mock-nvml-config-{name}.yaml"),
                  "MOCK_NVML_OVERRIDES": str(overrides), "NVML_ANSWERS": str(answers)}
