@@ -11,13 +11,11 @@ from cluster import Cluster, running
 from install import Installed, install_clients
 from reference import post
 from service import open_market
-from settings import FILLER, MODEL, PROPAGATION, TENANT, filler_spec
+from settings import FILLER, IDLE_MODEL, MODEL, PROPAGATION, TENANT, filler_spec
 
 from dev.testbed import ROWEN, Failure
 
 DEPLOY = Path(__file__).resolve().parents[3] / "deploy"
-# A second model, which scales to zero.
-IDLE_MODEL = f"{MODEL}-idle"
 AIPERF_REQUESTS, AIPERF_OUTPUT_TOKENS = 4, 8
 
 

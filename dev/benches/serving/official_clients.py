@@ -12,8 +12,7 @@ from typing import Any
 
 import anthropic
 import openai
-from compatibility import IDLE_MODEL
-from settings import MODEL, PROPAGATION, TENANT
+from settings import IDLE_MODEL, MODEL, PROPAGATION, TENANT
 
 URL = os.environ["GATEWAY_URL"]
 QUESTION: Any = [{"role": "user", "content": "What is the capital of France?"}]

@@ -7,6 +7,8 @@ from typing import Any
 from install import Installed
 
 FILLER, MODEL, TENANT = "smollm", "smollm2", "acme"
+# A second model, which scales to zero.
+IDLE_MODEL = f"{MODEL}-idle"
 REPLICAS, NODES, NODE_GPUS = 3, 4, 2
 GPUS = NODES * NODE_GPUS
 MIN, MAX = 2, 3
