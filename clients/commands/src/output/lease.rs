@@ -119,7 +119,11 @@ pub(crate) fn changed(done: &str, lease: &Lease) -> Printable {
                 "{done} lease {id}: {what}. Run `rowen lease show {id}` to see its status."
             );
             let shared = lease.shares_network.then_some(SHARED);
-            return Printable::lines([first.as_str()].into_iter().chain(shared));
+            let may_move =
+                lease.kind != "reserved" && matches!(&*lease.state, "planned" | "preparing");
+            let early =
+                may_move.then_some("If its nodes are ready early, it starts and ends earlier.");
+            return Printable::lines([first.as_str()].into_iter().chain(early).chain(shared));
         }
     };
     sentence.into()
@@ -145,4 +149,19 @@ pub(super) fn losses(changes: &[LeaseChange]) -> Printable {
             ),
         }
     }))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_purchase_warns_only_while_its_end_can_move() {
+        let warns = |(kind, state): (&str, &str)| {
+            let lease = Lease { kind: kind.into(), state: state.into(), ..Lease::default() };
+            changed("Bought", &lease).to_string().contains("ends earlier")
+        };
+        let leases = [("spot", "preparing"), ("spot", "active"), ("reserved", "planned")];
+        assert_eq!(leases.map(warns), [true, false, false]);
+    }
 }
