@@ -117,7 +117,8 @@ fn account(invoice: &Invoice) -> String {
     let (due, total) = (cents(invoice.balance_micros), cents(invoice.total_micros));
     let paid: i64 = invoice.payments.iter().map(|one| cents(one.amount_micros)).sum();
     let payments = invoice.payments.iter().map(|one| {
-        let label = format!("Payment on {}: {}", day(one.unix_ms), one.reason);
+        let kind = if one.amount_micros < 0 { "Refund" } else { "Payment" };
+        let label = format!("{kind} on {}: {}", day(one.unix_ms), one.reason);
         row("", &[label, dollars(-cents(one.amount_micros))])
     });
     let paid_micros: i64 = invoice.payments.iter().map(|one| one.amount_micros).sum();

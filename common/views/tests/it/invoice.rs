@@ -46,3 +46,10 @@ fn the_rows_add_up_in_cents_and_text_stays_text() {
         "{html}"
     );
 }
+
+#[test]
+fn a_negative_payment_is_a_refund() {
+    let refund = Payment { amount_micros: -25_000_000, ..Payment::default() };
+    let html = page(&Invoice { payments: vec![refund], ..Invoice::default() });
+    assert!(html.contains("Refund on") && !html.contains("Payment on"), "{html}");
+}
