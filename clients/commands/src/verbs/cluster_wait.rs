@@ -30,7 +30,7 @@ pub(crate) struct WaitArgs {
 
 pub(super) async fn run(session: &mut Session, args: WaitArgs) -> Outcome {
     let (deadline, mut missing) =
-        (Instant::now() + args.timeout, "no leader has responded".to_owned());
+        (Instant::now() + args.timeout, "a replica has not responded".to_owned());
     while let Ok(result) = timeout_at(deadline, check(&mut session.client, &args)).await {
         missing = match result {
             Ok(Ok(view)) => return session.done(&view, "The cluster is ready."),
