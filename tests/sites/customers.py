@@ -7,7 +7,9 @@ import json
 import random
 import threading
 import time
+import urllib.error
 import urllib.request
+from collections import Counter
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
@@ -20,14 +22,19 @@ SITES = ["east", "west"]
 BUYERS = ["acme", "prepaid"]
 CHAT = {"model": "sim-1", "messages": [{"role": "user", "content": "Hello"}], "ignore_eos": True}
 BATCH_LINES = 10
-UNAVAILABLE = (OSError, http.client.HTTPException)
+LEASE_GPUS, LEASE_S = 2, 40
+GPU_HOUR_MICROS = {"spot": 1_500_000, "on-demand": 3_000_000}
+# The errors in docs/reference/gateway.md that these faults can cause. Status 200 means an error event in a stream.
+NO_INSTANCE = {(503, "model_starting"), (503, "model_unavailable"), (529, "overloaded_error")}
+NO_CREDIT = {(429, "insufficient_quota"), (200, "insufficient_quota")}
+NO_LEADER = {(503, "batches_unavailable")}
 
 
 class Customers:
     def __init__(self, fleet, seed):
         self.fleet, self.random, self.numbers = fleet, random.Random(seed), itertools.count()
         self.is_over = threading.Event()
-        self.jobs, self.leases, self.batches, self.unanswered = [], [], [], 0
+        self.jobs, self.leases, self.batches, self.unanswered = [], [], [], Counter()
         # The output tokens of each complete answer, by its request ID.
         self.answers = {}
         self.keys = {buyer: fleet.run("key", "create", "app", "--tenant", buyer) for buyer in BUYERS}
@@ -78,11 +85,12 @@ class Customers:
     def lease(self):
         """Its job may be too late for a reclaimed lease, so it counts only in the journal."""
         call = lambda *words: json.loads(self.fleet.run("-o", "json", *words, good=None, env=self.buyer) or "{}")
-        quote = call("quote", "--gpus", 2, "--for", "40s", "--kind", self.random.choice(["spot", "on-demand"])).get("quote")
+        kind = self.random.choice(list(GPU_HOUR_MICROS))
+        quote = call("quote", "--gpus", LEASE_GPUS, "--for", f"{LEASE_S}s", "--kind", kind).get("quote")
         if quote and (bought := call("lease", "buy", quote["body"]["quote"])):
             self.leases.append(bought)
-            self.submit(self.name("leased"), 15, {"resources": {"gpus": 2}}, self.buyer)
-            self.is_over.wait(40)
+            self.submit(self.name("leased"), 15, {"resources": {"gpus": LEASE_GPUS}}, self.buyer)
+            self.is_over.wait(LEASE_S)
 
     def visit(self):
         """Starts and preempts a guest as Slurm would. tests/slurm/guests.py does so with Slurm itself."""
@@ -102,15 +110,33 @@ class Customers:
         headers = {"Authorization": f"Bearer {self.keys[buyer]}", "Content-Type": kind}
         return OPENER.open(urllib.request.Request(url, body and body.encode(), headers), timeout=60)
 
+    def count_error(self, allowed, status, error):
+        self.unanswered[f"{status} {error['code']}"] += 1
+        self.fleet.expect((status, error["code"]) in allowed, f"unexpected error with status {status}: {error}")
+
+    @contextlib.contextmanager
+    def allowing(self, allowed):
+        """No fault stops a gateway or separates it from its clients, so a connection must never fail."""
+        try:
+            yield
+        except urllib.error.HTTPError as response:
+            self.count_error(allowed, response.code, json.load(response)["error"])
+        except (OSError, http.client.HTTPException) as error:
+            self.fleet.expect(False, f"a connection to a gateway failed: {error!r}")
+
     def ask(self):
-        tokens, lines = self.random.randint(1, 30), []
+        tokens, buyer, lines = self.random.randint(1, 30), self.random.choice(BUYERS), None
+        allowed = NO_INSTANCE | NO_CREDIT if buyer == "prepaid" else NO_INSTANCE
         body = json.dumps({**CHAT, "stream": True, "max_tokens": tokens})
-        with contextlib.suppress(*UNAVAILABLE), self.call(self.random.choice(BUYERS), "chat/completions", body) as answer:
+        with self.allowing(allowed), self.call(buyer, "chat/completions", body) as answer:
             lines = [line[6:].strip() for line in answer if line.startswith(b"data: ")]
-        events = [json.loads(line) for line in lines[:-1]]
-        if lines[-1:] != [b"[DONE]"] or "error" in events[-1]:
-            self.unanswered += 1
+        if lines is None:
             return
+        events = [json.loads(line) for line in lines if line != b"[DONE]"]
+        if events and "error" in events[-1]:
+            self.count_error(allowed, answer.status, events[-1]["error"])
+            return
+        check(lines[-1:] == [b"[DONE]"], f"a stream was cut off without an error: {lines[-1:]}")
         received = sum(bool(choice["delta"].get("content")) for event in events for choice in event["choices"])
         check(received == tokens, f"an answer has {received} of {tokens} tokens")
         self.answers[answer.headers["x-request-id"]] = tokens
@@ -119,7 +145,7 @@ class Customers:
         lines = "\n".join(json.dumps({"custom_id": str(at), "body": {**CHAT, "max_tokens": 5}}) for at in range(BATCH_LINES))
         parts = {'"purpose"': "batch", '"file"; filename="in.jsonl"': lines}
         form = "".join(f"--b\r\nContent-Disposition: form-data; name={name}\r\n\r\n{text}\r\n" for name, text in parts.items())
-        with contextlib.suppress(*UNAVAILABLE):
+        with self.allowing(NO_LEADER):
             file = json.load(self.call("acme", "files", f"{form}--b--\r\n", "multipart/form-data; boundary=b"))
             batch = {"input_file_id": file["id"], "endpoint": "/v1/chat/completions", "completion_window": "24h"}
             self.batches.append(json.load(self.call("acme", "batches", json.dumps(batch)))["id"])

@@ -5,7 +5,8 @@ Usage: ROWEN=target/debug/rowen tests/sites/together.py [--minutes N] [--seed N]
 
 Two sites have nodes and gateways, and a third has only a replica. Nodes are drained, the power limit falls, the leader
 slows down, a site is cut off, and a backup is restored. `rowen status` must name each fault, no GPU may have two
-owners, every job must start, and the answers, receipts and invoices must agree. The test needs root.
+owners, every job must start, requests may fail only as documented, and the answers, receipts, leases and invoices
+must agree. The test needs root.
 """
 
 import argparse
@@ -17,7 +18,7 @@ from collections import Counter
 from decimal import Decimal
 
 import run
-from customers import BATCH_LINES, BUYERS, SITES, Customers
+from customers import BATCH_LINES, BUYERS, GPU_HOUR_MICROS, LEASE_GPUS, LEASE_S, SITES, Customers
 from network import SITES as REPLICA_SITES
 from network import address
 
@@ -40,8 +41,8 @@ class Fleet(run.Fleet):
         for line in (
             "queue set research --guarantee 4",
             "market set --forecast false --min-term 10s --hand-over 2s --hand-back 2s",
-            "price set H100 --kind spot --per-gpu-hour 1.50 --notice 5s",
-            "price set H100 --kind on-demand --per-gpu-hour 3",
+            f"price set H100 --kind spot --per-gpu-hour {GPU_HOUR_MICROS['spot'] / 10**6} --notice 5s",
+            f"price set H100 --kind on-demand --per-gpu-hour {GPU_HOUR_MICROS['on-demand'] / 10**6}",
             "model price sim-1 --input 10 --output 40",
             "buyer set acme --credit 1000",
             "buyer set prepaid --credit 0",
@@ -165,6 +166,24 @@ def check_bills(fleet, customers):
     check(not wrong, f"the received and billed tokens differ: {wrong}")
 
 
+def check_leases(fleet, customers):
+    """Uses the cluster's list, because a purchase can succeed without an acknowledgment."""
+    leases = {lease["id"]: lease for lease in fleet.json("lease", "list", "--all", "--tenant", "acme")["leases"]}
+    rows = [row for row in fleet.json("invoice", "--tenant", "acme")["rows"] if not row["tokens"]]
+    missing = ({lease["id"] for lease in customers.leases} | {row["lease"] for row in rows}) - set(leases)
+    check(not missing, f"these leases were bought or billed, but are not listed: {missing}")
+    for number, lease in leases.items():
+        gpu_ms = Counter()
+        for row in (row for row in rows if row["lease"] == number):
+            micros = row["gpu_ms"] * GPU_HOUR_MICROS[lease["kind"]] // 3_600_000
+            check(row["amount_micros"] == {"usage": micros, "credit": -micros}.get(row["charge"]), f"wrong charge: {row}")
+            gpu_ms[row["charge"]] += row["gpu_ms"]
+        term_ms = max(0, lease["end_unix_ms"] - lease["start_unix_ms"])
+        check(term_ms <= LEASE_S * 1000 if lease["taken_back"] else term_ms == LEASE_S * 1000, f"wrong term: {lease}")
+        check(gpu_ms["usage"] == LEASE_GPUS * term_ms, f"wrong billed time: {gpu_ms} for {lease}")
+        check(gpu_ms["credit"] <= gpu_ms["usage"], f"more credit than usage: {gpu_ms} for {lease}")
+
+
 def check_the_journal_finds_a_conflict(fleet, customers):
     nested = customers.journaled("outer", *customers.journaled("inner", "true"))
     output(*nested, env={**fleet.env, "ROWEN_NODE": "planted", "ROWEN_GPUS": "0"})
@@ -198,9 +217,11 @@ def main():
                     inflict(fault, fleet, customers.random)
         check_jobs(fleet, customers)
         check_bills(fleet, customers)
+        check_leases(fleet, customers)
         starts = Counter("guest" if node.startswith("guest") else name.split("-")[0] for _, name, node, *_ in fleet.journal())
         counts = {name: len(getattr(customers, name)) for name in ("jobs", "leases", "batches", "answers")}
-        print(f"{half}: {counts}; {customers.unanswered} requests rejected or cut off; GPU starts: {dict(starts)}", flush=True)
+        print(f"{half}: {counts}; errors: {dict(customers.unanswered)}; GPU starts: {dict(starts)}", flush=True)
+    check(not fleet.failures, f"{len(fleet.failures)} checks failed")
     check(all(counts.values()) and len(starts) == 6, "a kind of work has never run")
     check(fleet.json("status")["violations"] == [], "the state violates an invariant")
 
