@@ -236,11 +236,13 @@ def maintenance(site):
     site.rowen(f"node drain {first}")
     site.until("the instance has moved", lambda: [node["name"] for node in serving(site)] != [first], 40)
     assert serving(site)
+    site.rowen("buyer set trial --credit 7")
     site.shell(". rowen-guest/env; echo a long passphrase >phrase; rowen cluster backup saved --passphrase-file phrase")
     site.stop()
     site.shell("rm -r rowen-guest; rowen cluster restore saved --dir rowen-guest/replica --listen 0.0.0.0:7077 "
                "--advertise login:7077 --passphrase-file phrase --yes")
-    site.start("--poll=1s")
+    site.start("--poll=1s", "--gateway-arg=--store=elsewhere")
+    assert [buyer["credit_micros"] for buyer in site.rowen("buyer list")["buyers"]] == [7_000_000]
     site.rowen(f"node undrain {first}")
     site.rowen("filler scale sim 4")
     site.until("all nodes serve", lambda: len(serving(site)) == 4, 60)

@@ -99,8 +99,10 @@ impl Services {
         self.issue(&tls)?;
 
         let (env, key) = (dir.join("env"), dir.join("trial.key"));
-        // `env` is written last, so a first start that failed is completed here.
-        if !env.exists() && !key.exists() {
+        // `env` is written last, so a first start that failed is completed here. A restored cluster has neither file,
+        // but keeps its settings and its key.
+        let mut show = command(&["key", "show", "trial", "--tenant", "trial"]);
+        if !env.exists() && !key.exists() && output("rowen key show", &mut show).await.is_err() {
             // Guests have no witnesses, so a stall of a busy login node would otherwise stop every instance.
             output(
                 "rowen cluster set-timing",
@@ -127,8 +129,10 @@ impl Services {
             .arg("--data-dir")
             .arg(dir.join("gateway"))
             .args(&args.gateway_arg);
-        if !args.gateway_arg.iter().any(|word| word.starts_with("--batch-store")) {
-            gateway.arg("--batch-store").arg(dir.join("batches"));
+        let sets_store =
+            |word: &String| matches!(word.split('=').next(), Some("--store" | "--batch-store"));
+        if !args.gateway_arg.iter().any(sets_store) {
+            gateway.arg("--store").arg(dir.join("batches"));
         }
         let read_url = async || fs::read_to_string(&address).ok().filter(|url| !url.is_empty());
         let url = self
