@@ -34,6 +34,7 @@ impl<'a> Cycle<'a> {
             self.trial.timeline.periods.evict(job.id);
             self.watts.budget.take(&self.watts.cost(&job.spec, &placement));
             let mover = Candidate::placed_before(job, one.ask);
+            self.record_victims(&placement.victims);
             self.give(Given::of(&mover, &placement, now_ms));
             let (places, victims) = (placement.places, placement.victims);
             let why = Why::MovesFor(candidate.id);

@@ -47,6 +47,7 @@ impl Cycle<'_> {
     fn record_next_attempt(&mut self, job: &Job, next: NextAttempt) {
         if let Some((given, more_gpus)) = next.given {
             self.ledger.queues.give(&job.spec, more_gpus);
+            self.record_victims(&given.victims);
             self.give(given);
         }
         if let Decision::Grow { places, .. } | Decision::Swap { places, .. } = &next.decision {

@@ -395,6 +395,23 @@ fn extra_replicas_compete_with_fillers_by_value() {
 }
 
 #[test]
+fn a_growing_gang_and_a_filler_evict_an_extra_replica_only_once() {
+    let mut world = World::with_ports("block a: n[1-5] x8");
+    let other = world.submit(gang(4, 8, None));
+    let mut elastic = gang(2, 8, None);
+    (elastic.shape.min_workers, elastic.shape.grow_after_ms) = (Some(1), Some(HOUR_MS));
+    let elastic = world.submit(elastic);
+    world.after(0);
+    world.finish(other, 0);
+    let id = world.submit(job([JobRole { workers: 2, ..replicas(1, 2, 8) }]));
+    world.after(0);
+    assert_eq!(world.gpus_of(id), 32);
+    world.deploy(FillerSpec { min_instances: 1, ..filler("chat", 8, 1) });
+    world.after(HOUR_MS);
+    assert_eq!((world.job(elastic).attempt, world.gpus_of(id)), (2, 16));
+}
+
+#[test]
 fn extra_replicas_stay_within_a_limit_and_leave_it_to_other_jobs() {
     let mut world = World::with_ports("block a: n[1-4] x8");
     world.apply(Command::SetQueue(QueueSpec {
