@@ -314,6 +314,22 @@ async fn whole_answers_are_retried_elsewhere() {
 }
 
 #[tokio::test]
+async fn a_preemption_that_is_announced_late_does_not_count_against_a_request() {
+    let rig = Rig::start().await;
+    let announced = Arc::new(Notify::new());
+    rig.engines[0].then([Act::Die]);
+    rig.engines[1].then([Act::Await(announced.clone()), Act::Die]);
+    let announce = async {
+        until(async || rig.engines[1].state().seen.len() == 1).await;
+        rig.change(|catalog| filler(catalog).instances[0].is_leaving = true).await;
+        announced.notify_one();
+    };
+    let (reply, ()) = tokio::join!(rig.post(CHAT, chat(json!({}))), announce);
+    assert_eq!(reply.error(), (502, "engine_failed".into()));
+    assert!(!reply.headers.contains_key("x-should-retry"));
+}
+
+#[tokio::test]
 async fn a_request_that_is_preempted_with_the_last_instance_is_told_to_retry() {
     let check = async |ending: Act, is_removed: bool| {
         let rig = Rig::with("vllm", |config| config.hold = Duration::from_millis(100)).await;

@@ -115,10 +115,12 @@ impl Lines {
             self.shared.metrics.batch_restarts.inc();
             if why.is_some_and(|why| attempts.fail(&self.shared, id, &why)) {
                 drop(slot);
+                sleep(BACKOFF).await;
+                attempts.excuse_preemptions();
                 if attempts.are_used_up() {
                     return error.map(Some).ok_or_else(|| attempts.failure());
                 }
-                sleep(BACKOFF * (1 << (attempts.failures - 1))).await;
+                sleep(BACKOFF * ((1 << attempts.failures.saturating_sub(1)) - 1)).await;
             } else {
                 slot.tokens = 0;
                 drop(slot);

@@ -64,6 +64,7 @@ impl Attempts {
         if self.was_broken || !(is_listed || instance.health.is_abandoned.load(Relaxed)) {
             return false;
         }
+        self.excuse_preemptions();
         self.failures += 1;
         inspector::suspect(shared, &instance);
         if why.kind() != ErrorKind::ResourceBusy {
@@ -73,6 +74,15 @@ impl Attempts {
             self.victims.push(instance);
         }
         true
+    }
+
+    /// Forgets the failures that have turned out to be preemptions. Without a drain delay, an engine can exit before the
+    /// catalog announces that.
+    pub(crate) fn excuse_preemptions(&mut self) {
+        let excused =
+            self.victims.extract_if(.., |it| it.health.is_preempted.load(Relaxed)).count();
+        self.failures = self.failures.saturating_sub(excused as u32);
+        self.is_suspect &= !self.victims.is_empty();
     }
 
     /// Notes that a stream has advanced, so that every instance may be tried again.

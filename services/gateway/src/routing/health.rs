@@ -25,6 +25,8 @@ pub(crate) struct Health {
     pub(super) is_removed: AtomicBool,
     /// Whether the failure has lasted, so that requests in progress move and the leader replaces the instance.
     pub(super) is_abandoned: AtomicBool,
+    /// Whether the control plane has stopped the instance for a reason other than its health.
+    pub(super) is_preempted: AtomicBool,
     /// How the latest test has failed.
     pub(super) report: Mutex<Option<String>>,
 }

@@ -27,7 +27,7 @@ use crate::{
     server::Server,
 };
 
-/// The shortest time between two updates. All changes in this time share one update.
+/// The shortest time between two updates, except for evictions. All changes in this time share one update.
 const BATCH: Duration = Duration::from_millis(50);
 /// The time after which an update is sent even if it is empty.
 const KEEP_ALIVE: Duration = Duration::from_millis(200);
@@ -151,7 +151,7 @@ async fn send_updates(
         let now_ms = server
             .leading()
             .map_or(last_entry.0 + boot_ms() - last_entry.1, |own| own.clock.now_ms());
-        let models = server.models.clone();
+        let (models, evictions) = (server.models.clone(), view.meta().evictions);
         let built = task::blocking(move || (catalog.update(&models, view, now_ms), catalog)).await;
         let Ok(((parts, is_news), updated)) = built else {
             return Status::internal("cannot build the catalog");
@@ -165,7 +165,9 @@ async fn send_updates(
             }
             due = Instant::now() + KEEP_ALIVE;
         }
-        sleep(BATCH).await;
+        // If an instance's eviction and its exit shared an update, the gateway would take them for a crash.
+        let _ =
+            timeout(BATCH, views.clone().wait_for(|view| view.meta().evictions != evictions)).await;
         if let Ok(Err(_)) = timeout_at(due, views.changed()).await {
             return Status::unavailable("this replica is stopping");
         }
