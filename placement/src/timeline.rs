@@ -107,6 +107,9 @@ impl<'a> Timeline<'a> {
         from_ms: u64,
         closed: &[(NodePos, u64)],
     ) -> Option<Booking> {
+        if closed.is_empty() {
+            return self.earliest(draft, ask, from_ms);
+        }
         self.catch_up(draft, &ask.claim);
         let ready = self.ready.get_mut(&ask.claim)?;
         let open = ready.clone();

@@ -188,16 +188,18 @@ fn between_leases(
         else {
             return Some(booking);
         };
-        // The search cannot avoid single nodes for a job with roles, or for one that takes whole NVLink domains.
-        booking = if spec.roles().is_some() || ask.claim.is_wide() {
-            earliest_or_saved(ledger, trial, spec, ask, free_ms)?
-        } else {
-            closed.extend(
-                trial.draft.positions().filter_map(|pos| Some((pos, leased_until_ms(pos)?))),
-            );
-            trial.complete_bookings(ledger);
-            trial.reuse.searches += 1;
-            trial.timeline.earliest_around(&mut trial.draft, &whole_gpus(ask), start_ms, &closed)?
+        // The search cannot avoid single nodes for a job that takes whole NVLink domains.
+        if ask.claim.is_wide() {
+            booking = earliest_or_saved(ledger, trial, spec, ask, free_ms)?;
+            continue;
+        }
+        closed.extend(trial.draft.positions().filter_map(|pos| Some((pos, leased_until_ms(pos)?))));
+        trial.complete_bookings(ledger);
+        trial.reuse.searches += 1;
+        let Trial { timeline, draft, .. } = trial;
+        booking = match Members::of(draft, spec) {
+            Some(members) => timeline.earliest_for(draft, &members, start_ms, &closed)?,
+            None => timeline.earliest_around(draft, &whole_gpus(ask), start_ms, &closed)?,
         };
     }
     None
@@ -227,7 +229,7 @@ fn earliest_or_saved(
     }
     if let Some(members) = Members::of(&mut trial.draft, spec) {
         trial.complete_bookings(ledger);
-        return trial.timeline.earliest_for(&mut trial.draft, &members, from_ms);
+        return trial.timeline.earliest_for(&mut trial.draft, &members, from_ms, &[]);
     }
     let ask = whole_gpus(ask);
     let key = (Search::Earliest(from_ms), &ask, &spec.shape);

@@ -20,23 +20,30 @@ use crate::{
 };
 
 impl Timeline<'_> {
-    /// Like [`Timeline::earliest`].
+    /// Like [`Timeline::earliest_around`].
     pub(crate) fn earliest_for(
         &mut self,
         draft: &mut Draft<'_>,
         members: &Members<'_>,
         from_ms: u64,
+        closed: &[(NodePos, u64)],
     ) -> Option<Booking> {
-        let of_gpus = match members.as_one_request() {
-            Some(ask) => self.earliest(draft, &ask, from_ms),
-            None => None,
-        };
+        let of_gpus = members
+            .as_one_request()
+            .and_then(|ask| self.earliest_around(draft, &ask, from_ms, closed));
         let (nodes, now_ms) = (self.prospects(draft), self.view.now_ms());
+        let spaces_at = |at_ms| {
+            let mut spaces = self.spaces(draft, &nodes, at_ms);
+            for (pos, _) in closed.iter().filter(|(_, until_ms)| *until_ms > at_ms) {
+                spaces[pos.0 as usize] = Space::default();
+            }
+            spaces
+        };
         // The job gets the reservation of the equivalent gang, if its other roles fit then.
         if let Some(Booking { start_ms, on, .. }) = of_gpus {
             let gpus: BTreeMap<_, _> =
                 on.iter().map(|grant| (grant.pos, grant.gpus.count())).collect();
-            let mut spaces = self.spaces(draft, &nodes, start_ms);
+            let mut spaces = spaces_at(start_ms);
             for (pos, space) in draft.positions().zip(&mut spaces) {
                 space.gpus = gpus.get(&pos).copied().unwrap_or(0);
                 space.tasks *= u32::from(space.gpus > 0 || draft.rooms().count(pos).schedulable);
@@ -47,12 +54,13 @@ impl Timeline<'_> {
         }
         let releases = nodes.iter().flat_map(Prospect::gpu_releases).map(|(at_ms, _)| at_ms);
         let releases = releases.chain(draft.positions().flat_map(|pos| self.port_releases(pos)));
+        let releases = releases.chain(closed.iter().map(|(_, until_ms)| *until_ms));
         let mut moments: Vec<u64> =
             releases.filter(|at_ms| (from_ms..UNKNOWN).contains(at_ms)).collect();
         moments.push(from_ms.max(now_ms));
         moments.sort_unstable();
         moments.dedup();
-        let pack = |at_ms| members.pack(draft, &self.spaces(draft, &nodes, at_ms)).ok();
+        let pack = |at_ms| members.pack(draft, &spaces_at(at_ms)).ok();
         let start_ms =
             moments[fewest(moments.len(), |count| pack(moments[count - 1]).is_some())? - 1];
         // Other passes handle a job that fits now.

@@ -1,7 +1,7 @@
 //! Tests backfill reservations beside leases, and beside roles without GPUs.
 
 use rowen_placement::{Begin, Inquiry, planned_starts};
-use rowen_state::{HOUR_MS, JobSpec, JobState, LeaseKind, Step};
+use rowen_state::{Command, HOUR_MS, JobSpec, JobState, LeaseKind, Step};
 
 use crate::{
     leases::{MINUTE_MS, ask},
@@ -44,8 +44,16 @@ fn a_reservation_takes_a_later_node_instead_of_waiting_for_a_future_lease() {
         ..ask(LeaseKind::Reserved, 1, 600)
     });
     assert_eq!(world.lease(lease).nodes, [world.node("n1")]);
-    let waiting = world.submit(timed(2, 60, &[]));
-    assert_eq!((planned_starts(&world.cluster)[&waiting].by_ms - world.now_ms) / HOUR_MS, 2);
+    let with_roles = |spec| JobSpec { time_limit_ms: Some(HOUR_MS), ..spec };
+    for spec in [
+        timed(2, 60, &[]),
+        with_roles(job([role("train", 2, 8)])),
+        with_roles(job([role("train", 1, 8), role("rollout", 1, 6)])),
+    ] {
+        let waiting = world.submit(spec);
+        assert_eq!((planned_starts(&world.cluster)[&waiting].by_ms - world.now_ms) / HOUR_MS, 2);
+        world.apply(Command::CancelJob(waiting));
+    }
 }
 
 #[test]
