@@ -20,6 +20,7 @@ use openraft::{
         TransferLeaderResponse, VoteRequest, VoteResponse,
     },
 };
+use rowen_planted::{Bug, planted};
 use tokio::{runtime::Handle, time::Instant};
 use tonic::{
     Code, Request, Status,
@@ -335,6 +336,9 @@ impl RaftNetworkV2<TypeConfig> for Peer {
     }
 
     fn backoff(&self) -> Option<Backoff> {
+        if planted(Bug::RetryWithoutPause) {
+            return Some(Backoff::new(std::iter::repeat(Duration::from_millis(1))));
+        }
         Some(Backoff::new((0..).map(pause)))
     }
 

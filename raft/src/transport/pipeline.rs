@@ -1,7 +1,7 @@
 //! Pipelines replication to one peer. A request is sent without waiting for the previous one to reach the peer's disk,
 //! so the peer can sync more requests at once. A single stream, HTTP/2 or simulated, keeps requests and responses in
 //! order. If the stream closes for any reason, the session ends and openraft starts another. After a failure, openraft
-//! backs off by delaying the first request.
+//! backs off before it does so.
 
 use std::{collections::VecDeque, pin::Pin, time::Duration};
 
@@ -10,7 +10,6 @@ use openraft::{
     errors::{NetworkError, RPCError},
     raft::{AppendEntriesRequest, AppendResult},
 };
-use rowen_planted::{Bug, planted};
 use tokio::{sync::mpsc, time::Instant};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;
@@ -43,9 +42,8 @@ where
     F: Future<Output = Result<Answers, Status>>,
 {
     let mut input = input.peekable();
-    // openraft backs off after a failure by delaying the first request. Opening the stream without waiting for that
-    // request would reconnect in a tight loop.
-    if !planted(Bug::RetryWithoutPause) && Pin::new(&mut input).peek().await.is_none() {
+    // A session without requests needs no stream.
+    if Pin::new(&mut input).peek().await.is_none() {
         return Ok(futures::stream::empty().boxed());
     }
     let (requests, queue) = mpsc::channel(DEPTH);
