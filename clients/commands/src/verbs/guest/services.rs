@@ -12,7 +12,7 @@ use nix::{
     sys::signal::{Signal, kill},
     unistd::Pid,
 };
-use rowen_api::v1::GetGuestsRequest;
+use rowen_api::v1::{GetGuestsRequest, GetKeyRequest, KeySelector};
 use rowen_client::{Client, Options};
 use rowen_tls::{Authority, DEFAULT_DAYS, Identity, Role, write_secret};
 use rowen_views::words;
@@ -99,26 +99,9 @@ impl Services {
         self.issue(&tls)?;
 
         let (env, key) = (dir.join("env"), dir.join("trial.key"));
-        // `env` is written last, so a first start that failed is completed here. A restored cluster has neither file,
-        // but keeps its settings and its key.
-        let mut show = command(&["key", "show", "trial", "--tenant", "trial"]);
-        if !env.exists() && !key.exists() && output("rowen key show", &mut show).await.is_err() {
-            // Guests have no witnesses, so a stall of a busy login node would otherwise stop every instance.
-            output(
-                "rowen cluster set-timing",
-                &mut command(&["cluster", "set-timing", "--node-lease", "1m"]),
-            )
-            .await?;
-            output("rowen buyer set", &mut command(&["buyer", "set", "trial", "--credit", "10"]))
-                .await?;
-            write_secret(
-                &key,
-                &output(
-                    "rowen key create",
-                    &mut command(&["key", "create", "trial", "--tenant", "trial"]),
-                )
-                .await?,
-            )?;
+        // `env` is written last, so a first start that failed is completed here.
+        if !env.exists() && !key.exists() {
+            set_up(&client(), &command, &key).await?;
         }
 
         let address = dir.join("gateway/address");
@@ -232,4 +215,29 @@ impl Services {
             }
         }
     }
+}
+
+/// Gives a new cluster its timing and a trial key, whose secret goes into `key_file`. A restored cluster keeps its own.
+async fn set_up(
+    client: &Client,
+    command: &impl Fn(&[&str]) -> Command,
+    key_file: &Path,
+) -> Result<()> {
+    let key = Some(KeySelector { id: 0, tenant: "trial".into(), name: "trial".into() });
+    match client.get_key(GetKeyRequest { key }).await {
+        Ok(_) => {
+            rowen_terminal::note(
+                "$ROWEN_TRIAL_KEY is empty, because the file trial.key is missing. Create another key with `rowen key create`.",
+            );
+            return Ok(());
+        }
+        Err(error) if error.is_not_found() => {}
+        Err(error) => return Err(error).context("cannot look up the trial key"),
+    }
+    // Guests have no witnesses, so a stall of a busy login node would otherwise stop every instance.
+    let mut timing = command(&["cluster", "set-timing", "--node-lease", "1m"]);
+    output("rowen cluster set-timing", &mut timing).await?;
+    output("rowen buyer set", &mut command(&["buyer", "set", "trial", "--credit", "10"])).await?;
+    let mut create = command(&["key", "create", "trial", "--tenant", "trial"]);
+    Ok(write_secret(key_file, &output("rowen key create", &mut create).await?)?)
 }
