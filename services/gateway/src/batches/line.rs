@@ -115,6 +115,7 @@ impl Lines {
             self.shared.metrics.batch_restarts.inc();
             if why.is_some_and(|why| attempts.fail(&self.shared, id, &why)) {
                 drop(slot);
+                // The first part of the backoff lets a late announcement of a preemption arrive.
                 sleep(BACKOFF).await;
                 attempts.excuse_preemptions();
                 if attempts.are_used_up() {
