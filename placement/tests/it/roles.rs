@@ -395,6 +395,22 @@ fn extra_replicas_compete_with_fillers_by_value() {
 }
 
 #[test]
+fn evictions_for_an_extra_replica_count_toward_the_fillers_limit() {
+    let mut world = World::with_ports("block a: n[1-2] x8\nblock b: n3 x4");
+    let other = world.submit(gang(1, 4, None));
+    let id = world.submit(job([replicas(1, 1, 8)]));
+    world.after(0);
+    let spec = FillerSpec { evictions_per_h: Some(1), value_micros: 1, ..filler("chat", 4, 2) };
+    let chat = world.deploy(spec);
+    world.after(0);
+    world.finish(other, 0);
+    world.set_replicas(id, 1, 2);
+    world.after(0);
+    assert_eq!(world.gpus_of(id), 16);
+    assert!(world.cluster.fillers().get(chat).unwrap().instances.is_empty());
+}
+
+#[test]
 fn a_growing_gang_and_a_filler_evict_an_extra_replica_only_once() {
     let mut world = World::with_ports("block a: n[1-5] x8");
     let other = world.submit(gang(4, 8, None));

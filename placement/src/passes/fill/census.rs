@@ -28,7 +28,7 @@ struct Row {
     is_promised_room: bool,
     /// Instances that an earlier plan evicted for this filler are still stopping.
     awaits: bool,
-    /// Evictions for gangs in this plan.
+    /// Evictions for gangs and extra replicas in this plan.
     evictions: u64,
     /// How many of those that stay are ready. It is counted when it is first needed.
     ready: Option<u32>,
@@ -174,6 +174,14 @@ impl<'a> Census<'a> {
         // An instance that waits for its successor is not counted.
         if self.evicted.insert(instance.id) && instance.stays() {
             self.subtract(instance);
+        }
+    }
+
+    /// Like [`Census::leaves`], for a victim of an extra replica. It counts toward its filler's limit of evictions.
+    pub(super) fn evicts(&mut self, instance: &Allocation) {
+        self.leaves(instance);
+        if let Some(filler) = instance.owner.filler() {
+            self.row_mut(filler).evictions += 1;
         }
     }
 

@@ -172,7 +172,7 @@ impl<'a> Filling<'_, 'a> {
         let victims =
             placement.victims.iter().filter_map(|id| self.draft.view.allocations().get(*id));
         let victims: Vec<_> = victims.filter(|one| self.census.stays(one)).collect();
-        victims.iter().for_each(|one| self.census.leaves(one));
+        victims.iter().for_each(|one| self.census.evicts(one));
         if !victims.is_empty() {
             let victims = victims.iter().map(|one| one.id).collect();
             self.decisions
