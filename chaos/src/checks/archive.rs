@@ -79,6 +79,11 @@ impl World {
             }
             match kept.next_if(|(key, _)| **key == record.key) {
                 None => return Some(format!("{} was never archived", name(&record.key))),
+                // Until a gap is filled, the archive keeps the record that an entry in the gap has replaced.
+                Some((_, (index, _)))
+                    if gaps.iter().any(|gap| gap.contains(index))
+                        && (self.control.replaced)
+                            .contains(&(record.key.clone(), record.value.clone())) => {}
                 Some((_, (index, value))) if *index <= applied && *value != record.value => {
                     return Some(format!(
                         "{} of #{index} differs from the original",

@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use rowen_server::{Core, Step};
 use rowen_state::{
     AllocationId, Cluster, Command, Entry, Feature, Job, JobId, JobSpec, JobState, Owner, Refusal,
-    Rejected, Reply, RequestId, codec,
+    Rejected, Reply, RequestId, StopReason, codec,
 };
 
 use crate::{
@@ -63,6 +63,8 @@ pub(crate) struct Control {
     noted: BTreeMap<JobId, (JobState, u32, u64)>,
     /// The archive records that apply emitted, by key, with the index of the entry that wrote each.
     pub(crate) kept: BTreeMap<Vec<u8>, (u64, Vec<u8>)>,
+    /// The keys and values of the records that a later record has replaced.
+    pub(crate) replaced: BTreeSet<(Vec<u8>, Vec<u8>)>,
     /// The true time at which the log first ordered each allocation to stop.
     pub(crate) stopped_ms: BTreeMap<AllocationId, u64>,
     /// The names of jobs that were correctly rejected: their tenant had no such queue, the queue does not allow their
@@ -194,7 +196,8 @@ impl World {
                 self.control.requests.entry(request.clone()).or_insert(index);
             }
             for record in step.records {
-                self.control.kept.insert(record.key, (index, record.value));
+                let old = self.control.kept.insert(record.key.clone(), (index, record.value));
+                self.control.replaced.extend(old.map(|(_, value)| (record.key, value)));
             }
             self.check_course(&before, &entry, step.answer.is_ok());
             self.control.entries.push((index, entry));
@@ -372,7 +375,12 @@ impl World {
                 let sick = task.gpus.without(node.mask(|slot| slot.healthy));
                 // One entry can have several reports of a node, so a GPU can fail after the binding.
                 let has_failed_since = node.came == index && allocation.stop.is_some();
-                if !node.schedulable() || (!sick.is_empty() && !has_failed_since) {
+                // The report that frees a node after a restore can close it for a lease that the backup lacks.
+                let is_closed_since = node.in_service()
+                    && allocation.stop.is_some_and(|stop| stop.reason == StopReason::Restored);
+                if !(node.schedulable() || is_closed_since)
+                    || (!sick.is_empty() && !has_failed_since)
+                {
                     let what = format!(
                         "bound to an unschedulable node: allocation {} at #{index} on {} ({:?}, {:?}, unhealthy {sick:?})",
                         allocation.id, node.name, node.liveness, node.duty
