@@ -101,7 +101,7 @@ impl Services {
         let (env, key) = (dir.join("env"), dir.join("trial.key"));
         // `env` is written last, so a first start that failed is completed here.
         if !env.exists() && !key.exists() {
-            set_up(&client(), &command, &key).await?;
+            set_up(client(), &command, &key).await?;
         }
 
         let address = dir.join("gateway/address");
@@ -219,7 +219,7 @@ impl Services {
 
 /// Gives a new cluster its timing and a trial key, whose secret goes into `key_file`. A restored cluster keeps its own.
 async fn set_up(
-    client: &Client,
+    mut client: Client,
     command: &impl Fn(&[&str]) -> Command,
     key_file: &Path,
 ) -> Result<()> {
@@ -239,5 +239,5 @@ async fn set_up(
     output("rowen cluster set-timing", &mut timing).await?;
     output("rowen buyer set", &mut command(&["buyer", "set", "trial", "--credit", "10"])).await?;
     let mut create = command(&["key", "create", "trial", "--tenant", "trial"]);
-    Ok(write_secret(key_file, &output("rowen key create", &mut create).await?)?)
+    write_secret(key_file, &output("rowen key create", &mut create).await?)
 }
