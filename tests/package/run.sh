@@ -27,6 +27,8 @@ settings() { cat "$work/$1/etc/rowen/agent.env" 2>/dev/null || echo none; }
 
 install_in new "$deb"
 check "the installed binary runs" "$("$rowen" version)" "$("$work/new/usr/bin/rowen" version)"
+check "the package states its size" 1 \
+  "$(($(dpkg-deb --field "$deb" Installed-Size) * 1024 > $(stat -c %s "$work/rowen")))"
 check "a new node gets the shipped settings" "$(cat deploy/systemd/agent.env)" "$(settings new)"
 check "only root can read them" 600 "$(stat -c %a "$work/new/etc/rowen/agent.env")"
 check "all users can read the rest" "" "$(find "$work/new/usr" ! -perm -o=r)"

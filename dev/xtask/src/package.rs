@@ -95,7 +95,9 @@ pub(crate) fn run(args: &[String]) -> anyhow::Result<ExitCode> {
         )?;
     }
     install(&repo::root().join("deploy/debian/postinst"), &stage.join("DEBIAN/postinst"), 0o755)?;
-    fs::write(stage.join("DEBIAN/control"), control(target, &headers))?;
+    let usage = output(Command::new("du").args(["-sk", "--apparent-size"]).arg(&usr))?;
+    let size_kib = usage.split_whitespace().next().unwrap_or_default().parse()?;
+    fs::write(stage.join("DEBIAN/control"), control(target, &headers, size_kib))?;
     // The modes must not depend on the umask.
     output(Command::new("chmod").args(["-R", "u=rwX,go=rX,g-s"]).arg(&stage))?;
 
@@ -135,7 +137,7 @@ fn build(target: &Target) -> anyhow::Result<PathBuf> {
 
 /// The control file of the Debian package. `headers` is the output of `readelf`, which reads binaries of any
 /// architecture, unlike `dpkg-shlibdeps`.
-fn control(target: &Target, headers: &str) -> String {
+fn control(target: &Target, headers: &str, size_kib: u64) -> String {
     let versions = headers.split_whitespace().filter_map(|word| word.strip_prefix("GLIBC_"));
     let numbers = |version: &&str| {
         version.split('.').map_while(|part| part.parse().ok()).collect::<Vec<u32>>()
@@ -147,6 +149,7 @@ fn control(target: &Target, headers: &str) -> String {
          Version: {VERSION}-1\n\
          Architecture: {}\n\
          Maintainer: The Rowen developers\n\
+         Installed-Size: {size_kib}\n\
          Section: admin\n\
          Priority: optional\n\
          Depends: libc6{libc}, libgcc-s1\n\
@@ -178,7 +181,7 @@ mod tests {
     #[test]
     fn the_package_depends_on_the_newest_glibc_that_the_binary_uses() {
         let headers = "Name: GLIBC_2.9 Name: GLIBC_2.34 Name: GLIBC_2.2.5 Name: GLIBC_ABI_DT_RELR";
-        assert!(control(&TARGETS[1], headers).contains("\nDepends: libc6 (>= 2.34), "));
+        assert!(control(&TARGETS[1], headers, 1).contains("\nDepends: libc6 (>= 2.34), "));
     }
 
     #[test]
