@@ -27,10 +27,13 @@ pub(crate) fn list(leases: &[Lease], colour: bool) -> Printable {
             word(moment::both(lease.start_unix_ms)),
             word(moment::both(lease.last_end_unix_ms)),
             number(money(lease.amount_micros)),
+            number(if lease.state == "ended" { money(lease.billed_micros) } else { "-".into() }),
         ]
     };
-    let header =
-        ["ID", "NAME", "TENANT", "KIND", "STATE", "GPUS", "MISSING", "FROM", "UNTIL", "PRICE"];
+    let header = [
+        "ID", "NAME", "TENANT", "KIND", "STATE", "GPUS", "MISSING", "FROM", "UNTIL", "PRICE",
+        "BILLED",
+    ];
     columns(&header, leases.iter().map(row).collect(), colour)
 }
 
@@ -154,6 +157,20 @@ pub(super) fn losses(changes: &[LeaseChange]) -> Printable {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_list_shows_the_bill_of_an_ended_lease() {
+        let lease = |state: &str| Lease {
+            state: state.into(),
+            amount_micros: 8_000_000,
+            billed_micros: 1_250_000,
+            ..Lease::default()
+        };
+        let text = list(&[lease("ended"), lease("active")], false).to_string();
+        let last_cells: Vec<&str> =
+            text.lines().filter_map(|line| line.split_whitespace().next_back()).collect();
+        assert_eq!(last_cells, ["BILLED", "$1.25", "-"]);
+    }
 
     #[test]
     fn a_purchase_warns_only_while_its_end_can_move() {
