@@ -3,12 +3,13 @@
 use std::sync::Arc;
 
 use anyhow::{Context as _, bail};
-use rowen_api::v1::{GetLoginRequest, LoginRequest, LogoutRequest};
+use rowen_api::v1::{GetLoginRequest, LoginRequest, LogoutRequest, LogoutResponse};
 use rowen_client::{CallError, may_pass};
 use rowen_login::{Person, Provider, ProviderTokens, Settings};
 use rowen_server::{Login, SignIn, SignedIn};
 use rowen_terminal::note;
 use sha2::{Digest, Sha256};
+use tonic::Code;
 
 use super::session::Session;
 use crate::exit::Outcome;
@@ -73,8 +74,17 @@ pub(super) async fn logout(session: &mut Session) -> Outcome {
     if is_gone {
         session.client.forget_login()?;
     }
-    let answer = answer?;
-    session.done(&answer, &format!("Signed out. The token {} is no longer valid.", answer.name))
+    match answer {
+        // The replica treats an invalid token like a missing one.
+        Err(CallError::Refused { status }) if status.code() == Code::FailedPrecondition => {
+            session.done(&LogoutResponse::default(), "Signed out. The token was already invalid.")
+        }
+        answer => {
+            let answer = answer?;
+            let said = format!("Signed out. The token {} is no longer valid.", answer.name);
+            session.done(&answer, &said)
+        }
+    }
 }
 
 /// How a replica asks the provider that its configuration names.
