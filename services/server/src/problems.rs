@@ -20,7 +20,7 @@ use rowen_state::{Cluster, Duty, FillerState, Liveness, Node, SiteRules};
 use rowen_topology::hostlist;
 use rowen_views::words;
 
-use self::kind::{Kind, Problem};
+use self::kind::{Kind, LIST_CHARS, Problem};
 use crate::{
     auth::principal::Principal,
     consensus::shared_settings,
@@ -30,8 +30,6 @@ use crate::{
     server::Server,
 };
 
-/// The most characters in a list of nodes or parts.
-const LIST_CHARS: usize = 200;
 /// The pause between two updates of the list for the metrics.
 const REFRESH: Duration = Duration::from_secs(2);
 

@@ -7,6 +7,8 @@ use rowen_api::v1;
 
 /// A disk has stalled if one write takes this long.
 pub(crate) const STALLED: Duration = Duration::from_secs(5);
+/// The most characters in a problem's list of names.
+pub(super) const LIST_CHARS: usize = 200;
 
 /// One entry under *Problems* in `rowen status`. [`Kind::problem`] creates it.
 #[derive(Clone, Debug, PartialEq, Eq)]

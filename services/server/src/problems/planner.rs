@@ -4,9 +4,8 @@ use rowen_placement::{Panics, Subject};
 use rowen_state::Cluster;
 use rowen_views::words;
 
-use super::kind::{Kind, Problem};
+use super::kind::{Kind, LIST_CHARS, Problem};
 
-const LIST_CHARS: usize = 200;
 const REPORT: &str =
     "this is a bug in Rowen; report it with the lines of the leader's log that contain `panicked`";
 
