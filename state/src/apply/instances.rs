@@ -155,8 +155,14 @@ impl Cluster {
                 && filler.wanted_instances().is_some()
                 && self.spare_instances(theirs).is_running
         };
+        // An earlier decision of the plan can start a replica that makes an extra one unnecessary.
+        let has_stopped = |id: &AllocationId| {
+            let one = self.allocations.get(*id).filter(|_| self.has(Feature::SurplusReplicas));
+            one.is_some_and(|one| one.resources.is_extra() && one.stop.is_some())
+        };
+        let victims: Vec<_> = victims.iter().copied().filter(|id| !has_stopped(id)).collect();
         let mut reasons = Vec::new();
-        for victim in victims {
+        for victim in &victims {
             let one = self.allocations.get(*victim).ok_or(Misfit::AllocationGone(*victim))?;
             let theirs = one.owner.filler().and_then(|theirs| self.fillers.get(theirs));
             reasons.push(match theirs.filter(|_| one.stop.is_none()) {

@@ -309,7 +309,8 @@ features! {
     7 => {
         /// The planner records that it skips a job or filler after a panic.
         PlannerFailures,
-        /// A new attempt of a job removes the replicas without GPUs that its role no longer has.
+        /// A new attempt of a job removes the replicas without GPUs that its role no longer has. A filler can
+        /// name an extra replica as its victim although an earlier decision of the plan has stopped it.
         SurplusReplicas,
         /// An approval must cover the amount of a lease, which can be higher than its quote.
         ApprovedAmounts,
