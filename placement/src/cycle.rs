@@ -392,7 +392,7 @@ impl<'a> Cycle<'a> {
             // Nothing is set aside for a buyer, who pays only while the job runs.
             _ if self.ledger.view.yields_to_training(candidate.spec) => return None,
             Found::QueueWaits => {
-                self.ledger.queues.give(candidate.spec, candidate.least_gpus());
+                self.ledger.queues.give_when_released(candidate.spec, candidate.least_gpus());
                 self.kept_for.insert(candidate.id, Grants::default());
                 Verdict::wait(why.clone())
             }

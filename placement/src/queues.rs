@@ -34,7 +34,10 @@ pub(crate) struct Queues<'a> {
     given: BTreeMap<QueueId, ModelGpus>,
     /// The same for each user of the queue.
     given_to_user: BTreeMap<(QueueId, String), u64>,
+    /// The idle GPUs that the cycle has given to all queues.
     given_to_all: u64,
+    /// The part of `given` that each queue receives only when its own stopping jobs have ended.
+    awaited: BTreeMap<QueueId, u64>,
     /// Cores and memory that the state has not charged yet, in GPU-milliseconds: for the queue, and for each user.
     host_ms: BTreeMap<QueueId, (u128, BTreeMap<String, u128>)>,
     /// Queues whose first waiting job has its backfill reservation.
@@ -53,6 +56,7 @@ impl<'a> Queues<'a> {
             given: BTreeMap::new(),
             given_to_user: BTreeMap::new(),
             given_to_all: 0,
+            awaited: BTreeMap::new(),
             host_ms: BTreeMap::new(),
             served: BTreeSet::new(),
             changes: 0,
@@ -64,6 +68,15 @@ impl<'a> Queues<'a> {
     /// Charges GPUs of an unknown model to a job's queues and user.
     pub(crate) fn give(&mut self, spec: &JobSpec, gpus: u64) {
         self.charge(spec, [(String::new(), gpus)].into(), self.view.now_ms());
+    }
+
+    /// Like [`Queues::give`], for GPUs that the queue's stopping jobs still have. The idle GPUs stay idle.
+    pub(crate) fn give_when_released(&mut self, spec: &JobSpec, gpus: u64) {
+        self.give(spec, gpus);
+        self.given_to_all -= gpus;
+        for queue in self.view.queue_line(&spec.queue) {
+            *self.awaited.entry(queue.id).or_default() += gpus;
+        }
     }
 
     /// Charges a placement to a job's queues and user.
@@ -263,9 +276,9 @@ impl<'a> Queues<'a> {
         })
     }
 
-    /// Whether a job accepts several GPU models, and a quota of its queues depends on which one it gets.
+    /// Whether a job can get several GPU models, and a quota of its queues depends on which ones it gets.
     pub(crate) fn counts_models(&self, spec: &JobSpec) -> bool {
-        spec.resources.gpu_model.is_none()
+        (spec.resources.gpu_model.is_none() || spec.roles().is_some())
             && self.view.queue_line(&spec.queue).iter().any(|queue| !queue.spec.by_model.is_empty())
     }
 
@@ -276,8 +289,11 @@ impl<'a> Queues<'a> {
             matches!(self.refuse(spec, gpus)?, Why::NotLent { .. } | Why::LimitReserved(_));
         let model = self.guarantees(spec, gpus).into_iter().find_map(|(_, model)| model);
         model.filter(|_| is_refused).map(|model| {
+            let name = self.view.index().model_name(model);
             let mut spec = spec.clone();
-            spec.resources.gpu_model = Some(self.view.index().model_name(model).to_owned());
+            spec.resources.gpu_model = Some(name.to_owned());
+            // The members of a job with roles inherit only this list.
+            spec.shape.nodes.gpu_models = vec![name.to_owned()];
             spec
         })
     }
@@ -289,7 +305,8 @@ impl<'a> Queues<'a> {
         let line = self.view.queue_line(&spec.queue);
         let kept = self.view.queues().values().filter_map(|queue| {
             let kept = queue.spec.quota.guarantee_gpus.saturating_sub(queue.spec.lend_gpus?);
-            let unused = kept.saturating_sub(self.used(queue));
+            let awaited = self.awaited.get(&queue.id).copied().unwrap_or(0);
+            let unused = kept.saturating_sub(self.used(queue) - awaited);
             let other = line.iter().all(|own| own.id != queue.id);
             (unused > 0 && other).then_some((unused, queue.id))
         });

@@ -181,7 +181,17 @@ pub(crate) fn keeps_its_place(view: &Cluster, job: &Job) -> bool {
         && !planted(Bug::ReplicaLosesPlace)
 }
 
-/// Whether such a replica is stopping in order to restart, and has no pending placement that protects its resources.
+/// The workers of a job's last attempt on each node. `None` if one of the nodes has left the fabric.
+pub(crate) fn last_workers(view: &Cluster, job: &Job) -> Option<BTreeMap<NodePos, u32>> {
+    let mut workers = BTreeMap::new();
+    for task in job.last_tasks.iter() {
+        *workers.entry(view.pos_of(task.node)?).or_default() += 1;
+    }
+    Some(workers)
+}
+
+/// Whether a replica that keeps its place is stopping in order to restart, and has no pending placement that protects
+/// its resources.
 fn restarts_in_place(view: &Cluster, job: JobId, allocation: &Allocation) -> bool {
     use StopReason::{NoProgress, Requeued, TaskFailed};
     allocation.stop.is_some_and(|stop| matches!(stop.reason, TaskFailed | Requeued | NoProgress))

@@ -65,19 +65,20 @@ impl<'a> Cycle<'a> {
 
     fn place_or_keep_shape(&mut self, job: &'a Job) {
         let candidate = self.trial.draft.candidate(job);
+        let place = |cycle: &mut Self, job: &Candidate<'_>| {
+            let cells = &mut cycle.searches.cells;
+            let found = cells::place(&cycle.ledger, &mut cycle.trial, cells, job)?;
+            Some(cycle.commit(job, found))
+        };
         // A later pass would try the other models too, but without seeing what has been granted in the shape since.
-        let spec = self.ledger.queues.without_full_models(&job.spec, candidate.least_gpus());
-        let narrowed = spec.as_ref().map(|spec| Candidate {
-            spec,
-            ask: self.trial.draft.ask(spec, candidate.ask.waits),
-            ..candidate
+        let verdict = place(self, &candidate).or_else(|| {
+            let spec =
+                &self.ledger.queues.without_full_models(&job.spec, candidate.least_gpus())?;
+            let ask = self.trial.draft.ask(spec, candidate.ask.waits);
+            place(self, &Candidate { spec, ask, ..candidate })
         });
-        for one in [&candidate].into_iter().chain(&narrowed) {
-            let cells = &mut self.searches.cells;
-            if let Some(found) = cells::place(&self.ledger, &mut self.trial, cells, one) {
-                let verdict = self.commit(one, found);
-                return self.record_guaranteed(job.id, verdict);
-            }
+        if let Some(verdict) = verdict {
+            return self.record_guaranteed(job.id, verdict);
         }
         cells::keep(&self.ledger, &mut self.trial.draft, &mut self.searches.cells, &candidate);
     }

@@ -7,7 +7,7 @@ use super::{Cycle, Verdict};
 use crate::{
     ask::{Ask, Candidate},
     capacity::{counts::Pool, draft::Draft},
-    passes::{cells, request},
+    passes::{backfill, cells, request},
     power::Bid,
 };
 
@@ -68,14 +68,28 @@ impl Cycle<'_> {
             .flatten()
             .map(|spec| Candidate { spec, ask: draft.ask(spec, job.ask.waits), ..*job }.smallest())
             .collect();
-        let mut tries =
-            confined.iter().chain([job]).flat_map(|job| [(job, Pool::Free), (job, Pool::Soon)]);
-        let found = tries.find_map(|(job, pool)| request::place(ledger, draft, job, pool));
-        let Some(placement) = found else { return Err(request::why_not(ledger, draft, job)) };
+        let trial = &mut self.trial;
+        let tries =
+            || confined.iter().chain([job]).flat_map(|job| [(job, Pool::Free), (job, Pool::Soon)]);
+        let found =
+            tries().find_map(|(job, pool)| request::place(ledger, &mut trial.draft, job, pool));
+        let is_backfilled = found.is_none();
+        let found = found.or_else(|| {
+            tries().find_map(|(job, pool)| {
+                let gap = backfill::gap(ledger, trial, job)?;
+                backfill::try_in_gap(ledger, trial, job, &gap, pool)
+            })
+        });
+        let Some(placement) = found else {
+            return Err(request::why_not(ledger, &mut trial.draft, job));
+        };
         let Some(why) = self.watts.request(job.spec, &placement, BID) else {
             return Ok(self.commit(job, placement.into()));
         };
-        draft.rollback(before);
+        self.trial.draft.rollback(before);
+        if is_backfilled {
+            self.trial.lifted.forget();
+        }
         if self.watts.is_hopeless(job.spec, &placement, BID) {
             Err(why)
         } else {

@@ -1,18 +1,14 @@
 //! Keeps the resources of required replicas between their attempts. A replica that lost them to a later job would stop
 //! its whole job after `below_min`.
 
-use std::{
-    cell::LazyCell,
-    cmp::Reverse,
-    collections::{BTreeMap, BTreeSet},
-};
+use std::{cell::LazyCell, cmp::Reverse, collections::BTreeSet};
 
 use rowen_state::{Cluster, GpuMask, Job, Queue, QueueId};
 
 use super::{Cycle, obstacle};
 use crate::{
     ask::Candidate,
-    capacity::occupant::{Fate, keeps_its_place},
+    capacity::occupant::{Fate, keeps_its_place, last_workers},
     grant::{Given, Grant},
 };
 
@@ -64,12 +60,16 @@ impl<'a> Cycle<'a> {
     }
 
     fn fits_last_nodes(&self, job: &Job, replica: &Candidate<'_>) -> bool {
-        let (view, claim) = (self.ledger.view, &replica.ask.claim);
-        let mut workers = BTreeMap::new();
-        job.last_tasks.iter().for_each(|task| *workers.entry(task.node).or_insert(0) += 1);
-        workers.into_iter().all(|(node, workers)| {
-            let node = view.pos_of(node).map(|pos| self.trial.draft.node(pos));
-            node.is_some_and(|node| node.holds(claim, |one| one.fate != Fate::Staying) >= workers)
+        let (view, draft, claim) = (self.ledger.view, &self.trial.draft, &replica.ask.claim);
+        // The calendar and leases book only GPUs on the draft, but close their nodes to all workers.
+        let rooms = (claim.gpus == 0).then(|| self.ledger.cpu_rooms(draft));
+        let is_open = |pos| {
+            let node = view.node_at(pos);
+            rooms.as_ref().is_none_or(|rooms| rooms.room(draft, replica.spec, pos, node).is_some())
+        };
+        let holds = |pos| draft.node(pos).holds(claim, |one| one.fate != Fate::Staying);
+        last_workers(view, job).is_some_and(|on| {
+            on.into_iter().all(|(pos, count)| is_open(pos) && holds(pos) >= count)
         })
     }
 

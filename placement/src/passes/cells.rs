@@ -92,9 +92,7 @@ pub(crate) fn place<'a>(
     }
     let view = ledger.view;
     let line = view.queue_line(&job.spec.queue);
-    let own: Vec<&Cell> = line.iter().flat_map(|queue| view.cells_of(queue)).collect();
-    own.iter().for_each(|cell| cells.load(view, cell));
-    if own.is_empty()
+    if cells.load_line(view, &line).is_empty()
         || !request::may_displace(view, job)
         || ledger.queues.over_limit(job.spec, job.least_gpus()).is_some()
     {
@@ -132,12 +130,12 @@ fn place_gang<'a>(
     let ends_in_time = cells.kept.get(&own).is_none_or(|kept| end_ms <= kept.until_ms);
     let windows = view.reservations().values().filter_map(|one| one.gone_by_ms(view.now_ms()));
     let key = (own, candidate.ask, ends_in_time, windows.filter(|by_ms| *by_ms < end_ms).count());
-    let mut of_line: Vec<&Cell> = line.iter().flat_map(|queue| view.cells_of(queue)).collect();
     let share = candidate.ask.claim.is_share(); // A share can start anywhere.
-    if of_line.is_empty() || share || cells.unplaceable.contains(&key) {
+    if share || cells.unplaceable.contains(&key) {
         return None;
     }
-    of_line.iter().for_each(|cell| cells.load(view, cell));
+    let mut of_line = cells.load_line(view, &line);
+    of_line.first()?;
     of_line.sort_by_cached_key(|cell| cells.guests_in(view, cell));
     let kept = cells.kept.get(&own).filter(|kept| !ends_in_time && kept.job != candidate.id);
     let beside = kept.map_or(Beside::Own, |kept| Beside::Kept(&kept.nodes));
@@ -155,6 +153,7 @@ fn place_gang<'a>(
         let least = candidate.ask.with(candidate.ask.least);
         find(&least).filter(|(ask, _)| is_within_limit(ask))?
     };
+    let spot = cells.or_last_nodes(draft, candidate, &line, (&ask, spot), beside, end_ms)?;
     let proposal = cells.take(draft, &ask, spot);
     proposal.placement.put_on(draft, &ask.claim);
     Some(proposal)
@@ -204,14 +203,20 @@ pub(crate) fn confinement(
 ) -> Option<Why> {
     let view = ledger.view;
     let line = view.queue_line(&candidate.spec.queue);
-    let closed = line.iter().find(|queue| {
+    let closed = confining_queue(view, &line)?;
+    let ask = as_one_request(draft, candidate)?;
+    let fits = !ask.claim.is_share() && cells.fit_when_empty(draft, &line, &ask);
+    fits.then_some(Why::OwnShapesTaken(closed))
+}
+
+/// The first of these queues whose limit does not exceed its cells.
+fn confining_queue(view: &Cluster, line: &[&Queue]) -> Option<QueueId> {
+    let is_confined = |queue: &&&Queue| {
         let nodes = view.cells_of(queue).flat_map(|cell| positions(view, cell));
         let gpus: u64 = nodes.map(|pos| u64::from(view.index().gpu_count(pos))).sum();
         gpus > 0 && queue.spec.quota.limit_gpus.is_some_and(|limit| limit <= gpus)
-    })?;
-    let ask = as_one_request(draft, candidate)?;
-    let fits = !ask.claim.is_share() && cells.fit_when_empty(draft, &line, &ask);
-    fits.then_some(Why::OwnShapesTaken(closed.id))
+    };
+    line.iter().find(is_confined).map(|queue| queue.id)
 }
 
 /// The start of the next calendar reservation of the gang's queue in which the gang fits.
@@ -262,6 +267,13 @@ impl Cells {
         self.closed.extend(nodes);
     }
 
+    /// Loads and returns the cells of these queues.
+    fn load_line<'v>(&mut self, view: &'v Cluster, line: &[&'v Queue]) -> Vec<&'v Cell> {
+        let all: Vec<&Cell> = line.iter().flat_map(|queue| view.cells_of(queue)).collect();
+        all.iter().for_each(|cell| self.load(view, cell));
+        all
+    }
+
     fn load(&mut self, view: &Cluster, cell: &Cell) {
         for pos in positions(view, cell) {
             let load = || {
@@ -287,8 +299,7 @@ impl Cells {
         if let Some(known) = self.empty.get(&(own.id, *ask)) {
             return *known;
         }
-        let cells = line.iter().flat_map(|queue| draft.view.cells_of(queue));
-        cells.for_each(|cell| self.load(draft.view, cell));
+        self.load_line(draft.view, line);
         let nodes = nodes_of(draft.view, line);
         let count = || self.count(draft, ask, nodes.iter().copied(), Beside::Nothing);
         let fits = !nodes.is_empty() && fit::fits(draft, ask, &count());
@@ -319,6 +330,38 @@ impl Cells {
         let counts = count(enough);
         let spot = fit::spot(draft, &ask, &counts)?;
         Some((ask, self.past_guests(draft, &ask, &counts, spot)))
+    }
+
+    /// Keeps a restarting replica from preempting guests, such as its job's extra replicas, while its last nodes have
+    /// room. Returns `None` if those nodes are outside the cells.
+    fn or_last_nodes(
+        &self,
+        draft: &Overlay<'_>,
+        candidate: &Candidate<'_>,
+        line: &[&Queue],
+        (ask, spot): (&Ask, Spot),
+        beside: Beside<'_>,
+        end_ms: u64,
+    ) -> Option<Spot> {
+        let (view, claim) = (draft.view, &ask.claim);
+        let is_clear = |spot: &Spot| {
+            spot.on.iter().all(|(pos, workers)| self.nodes[pos].is_clear_for(claim, *workers))
+        };
+        let has_room = |(pos, workers): (&NodePos, &u32)| {
+            draft.admits(claim, *pos) && draft.node(*pos).holds(claim, |_| false) >= *workers
+        };
+        let last = (view.jobs().get(candidate.id))
+            .filter(|job| occupant::keeps_its_place(view, job) && !is_clear(&spot))
+            .and_then(|job| occupant::last_workers(view, job))
+            .filter(|last| !last.is_empty() && last.iter().all(has_room));
+        let Some(last) = last else { return Some(spot) };
+        let own = nodes_of(view, line);
+        if last.keys().any(|pos| !own.contains(pos)) {
+            return confining_queue(view, line).map(|_| spot);
+        }
+        let open = last.into_keys().filter(|pos| end_ms <= self.nodes[pos].gone_by_ms);
+        let there = fit::spot(draft, ask, &self.count(draft, ask, open, beside));
+        there.filter(is_clear).or(Some(spot))
     }
 
     /// Replaces nodes on which guests would be preempted with equivalent nodes that need no preemption.

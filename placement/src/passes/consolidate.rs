@@ -84,8 +84,8 @@ fn movable<'a>(ledger: &Ledger<'a>, trial: &mut Trial<'a>) -> Vec<Gang<'a>> {
     gangs.retain(|gang| {
         let ask = ask_of(draft, gang);
         *holds.entry(ask).or_insert_with(|| {
-            draft.count(&ask.claim, Pool::Evicted);
-            fit::fits(draft, &ask, draft.counted(&ask.claim, Pool::Evicted))
+            draft.count(&ask.claim, Pool::Soon);
+            fit::fits(draft, &ask, draft.counted(&ask.claim, Pool::Soon))
         })
     });
     gangs.truncate(MOST);

@@ -17,7 +17,8 @@ use std::{
 
 use rowen_planted::{Bug, planted};
 use rowen_state::{
-    Allocation, AllocationId, Choice, Cluster, Feature, JobState, Queue, QueueId, StopReason, Why,
+    Allocation, AllocationId, Choice, Cluster, Feature, Job, JobState, Queue, QueueId, StopReason,
+    Why,
 };
 use rowen_topology::NodePos;
 
@@ -163,11 +164,16 @@ fn search<'a>(
         if !may.is_empty() && regains_limit_soon(ledger, job, full, &may) {
             return Some(Found::QueueWaits);
         }
+        let may: Vec<_> = may.into_iter().filter(|gang| is_below(view, gang.job, full)).collect();
+        if job.ask.claim.is_share() || may.is_empty() || !is_within_limit(ledger, job, &may) {
+            return None;
+        }
+        *searches += 1;
         let draft = &mut trial.draft;
         let leavers = coming::leavers(draft, Waits::ForFillers, None);
         let leavers = coming::in_time(&leavers, coming::longest_notice_ms(view));
         let placement = coming::after_release(draft, &leavers, |draft| {
-            replace_at_limit(ledger, draft, searches, job, full, may)
+            replace_at_limit(ledger, draft, job, &may)
         })?;
         let placement = coming::awaiting(draft, &job.ask.claim, placement, &leavers);
         return request::is_accepted(ledger, job, &placement).then_some(Found::Place(placement));
@@ -301,7 +307,7 @@ fn regains_limit_soon(
     let gives_back = |one: &&Allocation| {
         let Some(job) = occupant::releasing_job(view, one) else { return false };
         let evicted = matches!(job.stopping, Some(StopReason::Evicted { .. }));
-        let counts = view.queue_line(&job.spec.queue).iter().any(|queue| queue.id == full.id);
+        let counts = is_below(view, job, full) && !one.resources.is_extra();
         counts && !evicted && occupant::leaves_in_ms(view, one) <= notice_ms
     };
     let leavers: Vec<AllocationId> = view.stopping().filter(gives_back).map(|one| one.id).collect();
@@ -310,32 +316,28 @@ fn regains_limit_soon(
     !leavers.is_empty() && queues.passed(job.spec, job.least_gpus(), &back).is_none()
 }
 
-/// A placement on the GPUs of preempted gangs of `full`, which is the gang's queue or an ancestor and is at its limit.
+/// Whether a job is in this queue or in a queue below it.
+fn is_below(view: &Cluster, job: &Job, queue: &Queue) -> bool {
+    view.queue_line(&job.spec.queue).iter().any(|own| own.id == queue.id)
+}
+
+/// Whether the job is within its queues' limits after these gangs and the plan's victims have stopped.
+fn is_within_limit(ledger: &Ledger<'_>, job: &Candidate<'_>, gangs: &[Gang<'_>]) -> bool {
+    let others = gangs.iter().map(|gang| gang.allocation.id);
+    let leaving: Vec<AllocationId> = ledger.evicted.iter().chain(others).collect();
+    ledger.queues.passed(job.spec, job.least_gpus(), &ledger.view.given_back(&leaving)).is_none()
+}
+
+/// A placement on the GPUs of victims among `may`, which count toward the limit that blocks the gang.
 fn replace_at_limit<'a>(
     ledger: &Ledger<'a>,
     draft: &mut Draft<'_>,
-    searches: &mut u32,
     job: &Candidate<'_>,
-    full: &Queue,
-    mut may: Vec<Gang<'a>>,
+    may: &[Gang<'a>],
 ) -> Option<Placement> {
-    let Ledger { view, queues, evicted, .. } = ledger;
-    let counts = |gang: &Gang<'_>| {
-        view.queue_line(&gang.job.spec.queue).iter().any(|queue| queue.id == full.id)
-    };
-    may.retain(counts);
-    let is_within_limit = |gangs: &[Gang<'_>]| {
-        let others = gangs.iter().map(|gang| gang.allocation.id);
-        let leaving: Vec<AllocationId> = evicted.iter().chain(others).collect();
-        queues.passed(job.spec, job.least_gpus(), &view.given_back(&leaving)).is_none()
-    };
-    if job.ask.claim.is_share() || may.is_empty() || !is_within_limit(&may) {
-        return None;
-    }
-    *searches += 1;
     // If another queue is below its guarantee, the gang gets no more GPUs on each node than the victims release. The
     // other queue may be owed the free ones.
-    let is_owed = queues.owes_another(job.spec);
+    let is_owed = ledger.queues.owes_another(job.spec);
     let open = |draft: &Draft<'_>, pos| draft.free_at(pos) + draft.evictable(pos).gpus.count();
     let found = |draft: &mut Draft<'_>, gangs: &[Gang<'_>]| {
         let before = draft.checkpoint();
@@ -366,9 +368,9 @@ fn replace_at_limit<'a>(
         placement
     };
     let fits = |draft: &mut Draft<'_>, gangs: &[Gang<'_>]| {
-        is_within_limit(gangs) && found(draft, gangs).is_some()
+        is_within_limit(ledger, job, gangs) && found(draft, gangs).is_some()
     };
-    let mut some = shortest_prefix(draft, &may, fits)?;
+    let mut some = shortest_prefix(draft, may, fits)?;
     let on: BTreeSet<NodePos> = found(draft, &some)?.nodes().collect();
     some.retain(|gang| gpus_by_node(draft, &[*gang]).keys().any(|pos| on.contains(pos)));
     let victims = drop_unneeded(draft, some, fits)?;
@@ -376,7 +378,7 @@ fn replace_at_limit<'a>(
     let on: BTreeSet<NodePos> = placement.nodes().collect();
     let is_there =
         |gang: &Gang<'_>| gpus_by_node(draft, &[*gang]).keys().any(|pos| on.contains(pos));
-    let all = victims.iter().all(is_there) && is_within_limit(&victims);
+    let all = victims.iter().all(is_there) && is_within_limit(ledger, job, &victims);
     all.then(|| evicting_these(draft, placement, &victims))
 }
 

@@ -164,7 +164,12 @@ impl Attempt<'_, '_> {
 
     /// A replica inside the job's domain, and not on the `closed` nodes.
     fn spec_of(&self, draft: &Draft<'_>, role: &Role, closed: &BTreeSet<NodePos>) -> Rc<JobSpec> {
-        let mut spec = JobSpec::clone(&role.spec);
+        // If the largest role names its GPU model, the job's request was not narrowed for the other roles.
+        let is_narrowed = self.job.spec.resources.gpu_model.is_none() || !role.has_gpus();
+        let gpus = u64::from(role.workers()) * u64::from(role.ask.claim.gpus);
+        let narrowed = || self.ledger.queues.without_full_models(&role.spec, gpus);
+        let mut spec =
+            (!is_narrowed).then(narrowed).flatten().unwrap_or_else(|| JobSpec::clone(&role.spec));
         let within = |domain: DomainId| Within {
             level: domain.level,
             name: draft.index().domain(domain).name.clone(),

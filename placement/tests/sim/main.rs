@@ -83,6 +83,16 @@ fn rare_states_follow_the_rules() {
         ("a booking returns cores to an evicted filler", with_twins(11556)),
         ("a job fits its guaranteed shape only on a model below its limit", with_twins(20717)),
         ("a power limit restricts a job that is confined to its shape", with_twins(31180)),
+        ("only the largest role names a GPU model, and another has a limit", with_twins(40576)),
+        ("a start stops an extra replica that a filler also outbids", with_roles(41334)),
+        ("a queue that lends nothing waits for its own stopping job", World::run(20156)),
+        ("a lease closes the last node of a replica without GPUs", with_twins(31003)),
+        ("a replica crashes in a guaranteed shape that has an extra replica", with_twins(31817)),
+        ("a replica crashes outside a guaranteed shape with an extra replica", with_twins(41054)),
+        ("a queue is at its limit while an extra replica is shed", with_twins(41794)),
+        ("a job can move only to GPUs that are being shed", with_twins(21224)),
+        ("a job with roles may not borrow, but has a model's guarantee", with_twins(30305)),
+        ("a GPU-hour job under a power limit fits only before a reservation", with_twins(31822)),
         ("a lease costs more than its quote, and needs approval", with_sales(11455)),
     ];
     // A plan preempts a job that has waiting extra replicas, preempts a replica both for a limit and for a filler, or

@@ -5,8 +5,8 @@
 
 use rowen_placement::plan;
 use rowen_state::{
-    AllocationId, Cluster, Command, Decision, Job, JobChange, JobId, JobSpec, JobState, Lack,
-    Liveness, NewLimit, Node, Note, Owner, Place, Queue, QueueSpec, Quota, RoleWhy, Settings,
+    Allocation, AllocationId, Cluster, Command, Decision, Job, JobChange, JobId, JobSpec, JobState,
+    Lack, Liveness, NewLimit, Node, Note, Owner, Place, Queue, QueueSpec, Quota, RoleWhy, Settings,
     Start, StopReason, Trade, Wait, Why,
 };
 
@@ -197,7 +197,7 @@ fn with_power_limit(
     first_placed(&twin.before.cluster, &twin.decisions)
         .is_none_or(|first| first.id == job.id)
         .then_some(())?;
-    // It can also give a job with a higher priority an earlier placement or backfill reservation.
+    // It can also give a more urgent or an older job an earlier placement or backfill reservation.
     let gains = |other: &Job| {
         let is_placed = twin
             .before
@@ -205,7 +205,7 @@ fn with_power_limit(
             .jobs()
             .get(other.id)
             .is_some_and(|new| matches!(new.reason, Note::Holds { .. }));
-        other.spec.priority > job.spec.priority
+        (other.spec.priority, job.id) > (job.spec.priority, other.id)
             && matches!(other.reason, Note::Waits(_))
             && !cluster.yields_to_training(&other.spec)
             && (is_placed || twin.start_ms(other.id) < probe.start_ms(other.id))
@@ -381,12 +381,24 @@ fn with_crash(sim: &Sim, choice: usize, checker: &mut Checker) -> Option<()> {
     let stopped = |sim: &Sim, old: &Job| sim.cluster.jobs().get(old.id).filter(runs).is_none();
     let members = || cluster.tasks_of(row.whole()).filter(runs);
     members().all(|one| !stopped(&healthy, one)).then_some(())?;
-    let is_back =
-        twin.cluster.jobs().get(row.id).is_some_and(|new| {
+    let is_back = |sim: &Sim| {
+        sim.cluster.jobs().get(row.id).is_some_and(|new| {
             new.allocation.is_some() || new.hold.is_some() || new.spec.is_extra()
-        });
+        })
+    };
+    // A pending placement and its victims both claim the node's cores until the victims have stopped.
+    let own: Vec<_> = cluster.allocations().get(row.allocation?)?.nodes().collect();
+    let mut is_back_after_victims = || {
+        let mut later = twin.fork();
+        let is_beside = |one: &&Allocation| one.nodes().any(|node| own.contains(&node));
+        twin.cluster.stopping().filter(is_beside).for_each(|one| later.exit(one, 143));
+        later.decide(checker);
+        is_back(&later)
+    };
+    let has_holders = own.iter().any(|id| !cluster.nodes().get(*id).unwrap().holders().is_empty());
+    let is_back = is_back(&twin) || (has_holders && is_back_after_victims());
     // A node that has failed, or that a lease or the calendar needs soon, starts no new attempt.
-    let is_closed = cluster.allocations().get(row.allocation?)?.nodes().any(|id| {
+    let is_closed = own.iter().copied().any(|id| {
         let node = cluster.nodes().get(id).unwrap();
         let is_needed = [cluster, &twin.cluster]
             .iter()
@@ -410,14 +422,15 @@ fn with_crash(sim: &Sim, choice: usize, checker: &mut Checker) -> Option<()> {
         twin.cluster.jobs().get(job.id).is_some_and(|new| !waits(new) || new.hold.is_some())
     };
     let is_replaced = is_at_limit && cluster.queue().any(|job| is_covered(job) && has_started(job));
-    // Fillers and other jobs can preempt an extra replica at any time. So can a replica that moves into a reservation.
+    // Fillers and other jobs can preempt an extra replica at any time. So can a replica that moves into a reservation,
+    // or whose own node is closed.
     let is_reserved = |one: &Job| {
         let own = one.allocation.and_then(|id| cluster.allocations().get(id));
         own.is_some_and(|own| own.nodes().any(|id| cluster.reserved(id).next().is_some()))
     };
     let yields = |one: &Job| match twin.cluster.jobs().get(one.id).and_then(|new| new.stopping) {
         Some(StopReason::Evicted { by }) => {
-            one.spec.is_extra() && (by != row.id || is_reserved(one))
+            one.spec.is_extra() && (by != row.id || is_reserved(one) || is_closed)
         }
         other => matches!(other, Some(StopReason::Outbid { .. } | StopReason::PowerLimit)),
     };
