@@ -14,7 +14,10 @@ mod running;
 mod verdict;
 mod walk;
 
-use std::{collections::BTreeMap, sync::Arc};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
 
 use rowen_planted::panic_for;
 use rowen_state::{Cluster, Decision, End, Feature, Job, Wait, Why};
@@ -165,6 +168,11 @@ impl<'a> Cycle<'a> {
     }
 
     pub(crate) fn finish(mut self, is_complete: bool) -> Finished {
+        // A required replica is never shed. The next cycle chooses other work.
+        let promoted = self.decisions.promoted.iter();
+        let required: BTreeSet<_> =
+            promoted.filter_map(|id| self.ledger.view.jobs().get(*id)?.allocation).collect();
+        self.watts.shedding.allocations.retain(|id| !required.contains(id));
         // This comes last, so that the other decisions find their victims as the view shows them.
         if self.watts.shedding != Default::default() {
             self.decisions.list.push(Decision::Shed(self.watts.shedding));

@@ -1,6 +1,6 @@
 //! Collects the decisions of a cycle, and determines when the plan is full.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use rowen_state::{Cluster, Decision, Job, JobId, NodeId, RoleWhy, Why};
 
@@ -17,6 +17,8 @@ pub(super) struct Decisions {
     /// For each array with a task in this plan: its queued tasks that have rows and are not placed yet. `None` means
     /// that no further tasks follow them.
     array_rows: BTreeMap<JobId, Option<usize>>,
+    /// The extra replicas that become required ones.
+    pub(super) promoted: BTreeSet<JobId>,
     /// The next job in scheduling order is an array task that receives its row only when this plan is applied.
     pub(super) needs_rows: bool,
     /// A gang that lost a node releases its other nodes. Only the next cycle can assign them.

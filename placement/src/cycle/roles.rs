@@ -1,8 +1,6 @@
 //! The part of a planning cycle that handles running extra replicas.
 
-use std::collections::BTreeSet;
-
-use rowen_state::{Decision, Job, JobId, ReplicaDecision, RoleWhy, Why};
+use rowen_state::{Decision, Job, ReplicaDecision, RoleWhy, Why};
 
 use super::{Cycle, Verdict};
 use crate::{
@@ -67,6 +65,7 @@ impl Cycle<'_> {
         given.put_on(draft);
         self.give(given);
         self.ledger.queues.give(waiting.spec, waiting.ask.gpus());
+        self.decisions.promoted.insert(extra);
         self.decisions
             .list
             .push(Decision::Replica(ReplicaDecision::Promote { waiting: waiting.id, extra }));
@@ -80,12 +79,7 @@ impl Cycle<'_> {
             return;
         }
         // A replica that this plan promotes has been counted again as a required one.
-        let promoted: BTreeSet<JobId> = (self.decisions.list.iter())
-            .filter_map(|decision| match decision {
-                Decision::Replica(ReplicaDecision::Promote { extra, .. }) => Some(*extra),
-                _ => None,
-            })
-            .collect();
+        let promoted = &self.decisions.promoted;
         let is_leaving = |row: &&Job| {
             row.stopping.is_some()
                 || promoted.contains(&row.id)

@@ -93,6 +93,7 @@ fn rare_states_follow_the_rules() {
         ("a job can move only to GPUs that are being shed", with_twins(21224)),
         ("a job with roles may not borrow, but has a model's guarantee", with_twins(30305)),
         ("a GPU-hour job under a power limit fits only before a reservation", with_twins(31822)),
+        ("a plan promotes an extra replica that it would also shed", with_twins(50737)),
         ("a lease costs more than its quote, and needs approval", with_sales(11455)),
     ];
     // A plan preempts a job that has waiting extra replicas, preempts a replica both for a limit and for a filler, or

@@ -409,6 +409,9 @@ fn with_crash(sim: &Sim, choice: usize, checker: &mut Checker) -> Option<()> {
     let is_at_limit = twin.cluster.jobs().get(row.id).is_some_and(|new| {
         matches!(new.reason.why(), Some(Why::OverLimit { .. } | Why::OverUserLimit { .. }))
     });
+    // `--lend` applies to a restart as to a new job.
+    let is_not_lent = (twin.cluster.jobs().get(row.id))
+        .is_some_and(|new| matches!(new.reason.why(), Some(Why::NotLent { .. })));
     let is_covered = |job: &Job| {
         let line = cluster.queue_line(&job.spec.queue);
         let is_owed = |queue: &&Queue| {
@@ -436,13 +439,17 @@ fn with_crash(sim: &Sim, choice: usize, checker: &mut Checker) -> Option<()> {
     };
     let peer = members().find(|one| one.id != row.id && stopped(&twin, one) && !yields(one));
     let peer = peer.map(|one| one.id);
-    checker.check(CRASH, (is_back || is_closed || is_replaced) && peer.is_none(), || {
-        let title = format!(
-            "job {} has crashed, stopped peer: {peer:?}; the twin shows the end of the backoff",
-            row.id
-        );
-        picture::twins(&title, &crashed, &twin.cluster)
-    });
+    checker.check(
+        CRASH,
+        (is_back || is_closed || is_replaced || is_not_lent) && peer.is_none(),
+        || {
+            let title = format!(
+                "job {} has crashed, stopped peer: {peer:?}; the twin shows the end of the backoff",
+                row.id
+            );
+            picture::twins(&title, &crashed, &twin.cluster)
+        },
+    );
     Some(())
 }
 
