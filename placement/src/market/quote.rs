@@ -368,6 +368,11 @@ impl Search<'_> {
         {
             nodes = pick(Some(windows.end_ms())).ok_or(why)?;
         }
+        // The usual start leaves no time to stop extra replicas or to shed work, because most nodes need neither.
+        let ready_ms = now_ms + view.lease_lead_ms(kind, &nodes);
+        if ready_ms > first_ms {
+            return self.quote_at(zone, shape, terms, ready_ms);
+        }
         let shape = self.inquiry.gpus.map_or(shape, |_| single_nodes(nodes.len() as u32));
         let gpus = nodes
             .iter()
@@ -380,6 +385,9 @@ impl Search<'_> {
         view.check_room((model, kind), (&nodes, gpus), &span)?;
         let (_, amount_micros, highest_micros) =
             view.priced(terms, zone.0, gpus, windows, now_ms)?;
+        if self.inquiry.max_micros.is_some_and(|most| highest_micros > most) {
+            return Err(NoSale::AboveMax);
+        }
         let last_ms =
             if is_reserved { wish.take_ms.saturating_sub(view.clear_ms(&nodes)) } else { u64::MAX };
         let order = Order {

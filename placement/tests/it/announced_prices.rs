@@ -5,6 +5,7 @@ use rowen_state::{HOUR_MS, LeaseKind, Price, Step, Trade};
 
 use crate::{
     leases::{DECEMBER_MS, ask, price},
+    roles::{job, replicas},
     world::World,
 };
 
@@ -40,4 +41,35 @@ fn each_hour_costs_its_announced_price_and_later_announcements_change_no_lease()
     let buyer = world.cluster.buyer_named("acme").unwrap().id;
     let rows = world.cluster.invoice(buyer, DECEMBER_MS, &|_, _| None).unwrap().rows;
     assert_eq!(rows.iter().map(|row| row.amount_micros).sum::<i128>(), 11_000_000);
+}
+
+#[test]
+fn a_late_purchase_is_refused_if_it_costs_much_more_than_its_quote() {
+    // The quote ends before the price rises, or includes the new price for two minutes.
+    for (rises_min, waits_min, is_sold) in
+        [(65, 0, true), (65, 10, false), (58, 1, true), (58, 10, false)]
+    {
+        let mut world = World::selling("block a: n1 x1");
+        let usual = price(&world, LeaseKind::OnDemand, 3_000_000);
+        let from_ms = world.now_ms + rises_min * 60_000;
+        let higher = Price { from_ms, micros: 6_000_000, ..usual.clone() };
+        [usual, higher].into_iter().for_each(|one| _ = world.trade(Trade::SetPrice(one)).unwrap());
+        let order = world.order("acme", &ask(LeaseKind::OnDemand, 1, 60)).unwrap();
+        world.pass(waits_min * 60_000);
+        let refusal = world.buy_order(order).err();
+        let is_repriced = refusal.map(|text| text.contains("request a new quote"));
+        assert_eq!(is_repriced, (!is_sold).then_some(true), "{rises_min} {waits_min}");
+    }
+}
+
+#[test]
+fn a_quoted_start_includes_the_grace_period_of_an_extra_replica() {
+    let mut world = World::selling("block a: n[1-2] x1");
+    world.submit(job([replicas(1, 2, 1)]));
+    world.after(1_000);
+    assert!(world.cluster.has_running_extras());
+    let order = world.order("acme", &ask(LeaseKind::OnDemand, 1, 60)).unwrap();
+    let quoted_ms = order.windows.first_ms;
+    let lease = world.buy_order(order).unwrap();
+    assert_eq!(world.cluster.leases().get(lease).unwrap().start_ms, quoted_ms);
 }

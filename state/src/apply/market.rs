@@ -17,8 +17,8 @@ use std::sync::Arc;
 use super::Answer;
 use crate::{
     Absent, Adjustment, Buyer, BuyerId, BuyerSpec, Cluster, Counted, Fact, Feature, FieldError,
-    Lease, LeaseId, LeaseKind, LeasePhase, Ledger, NoSale, Order, Outcome, PowerBudget, Price,
-    Principal, Problem, QUOTE_MS, Refusal, Reply, Since, SiteRules, Standing, Tariff, Trade,
+    Lease, LeaseId, LeaseKind, LeasePhase, Ledger, NoSale, NodeId, Order, Outcome, PowerBudget,
+    Price, Principal, Problem, QUOTE_MS, Refusal, Reply, Since, SiteRules, Standing, Tariff, Trade,
     Windows, Wish, cluster::clip, market::MAX_MICROS, rules,
 };
 
@@ -29,6 +29,9 @@ const LEASES: usize = 262_144;
 const TARIFFS: u64 = 256;
 /// The notice before a non-spot lease ends. For a short lease, it is a tenth of the window.
 const FIRM_NOTICE_MS: u64 = 120_000;
+/// How much a later start may add to a quoted amount. With none, a lease whose last hour costs more than its first
+/// could never be bought.
+const ABOVE_QUOTE_PERCENT: u64 = 5;
 
 /// The tariffs of a lease, each with the time from which it applies; its cost; and its highest price per GPU-hour.
 type Priced = (Vec<(u64, Tariff)>, u64, u64);
@@ -178,6 +181,16 @@ impl Cluster {
         Ok(id)
     }
 
+    /// The time that a new lease needs to clear and provision these nodes before it begins.
+    pub fn lease_lead_ms(&self, kind: LeaseKind, nodes: &[NodeId]) -> u64 {
+        let clear_ms = match kind {
+            LeaseKind::Reserved => 0,
+            LeaseKind::OnDemand => self.clear_ms(nodes),
+            LeaseKind::Spot => self.clear_ms(nodes).max(super::power::spot_wait_ms(self, nodes)),
+        };
+        clear_ms + self.market.rules.hand_over_ms
+    }
+
     /// The lease that an order would buy now. Only the order's nodes are examined.
     fn lease_for(&self, order: &Order, by: &Principal) -> Result<Lease, Refusal> {
         order.validate()?;
@@ -194,14 +207,7 @@ impl Cluster {
             return Err(NoSale::AllNotice.into());
         }
         let is_reserved = order.kind == LeaseKind::Reserved;
-        let lead_ms = rules.hand_over_ms
-            + match order.kind {
-                LeaseKind::Reserved => 0,
-                LeaseKind::OnDemand => self.clear_ms(&order.nodes),
-                LeaseKind::Spot => {
-                    self.clear_ms(&order.nodes).max(super::power::spot_wait_ms(self, &order.nodes))
-                }
-            };
+        let lead_ms = self.lease_lead_ms(order.kind, &order.nodes);
         let first_ms = if is_reserved { order.windows.first_ms } else { now_ms + lead_ms };
         let windows = Windows { first_ms, ..order.windows };
         if !(now_ms.saturating_sub(QUOTE_MS)..=now_ms).contains(&order.quoted_ms)
@@ -237,14 +243,20 @@ impl Cluster {
         }
         let what = (model, order.kind, order.notice_ms);
         let site = SiteRules::common_site(self, order.nodes.iter().copied()).unwrap_or_default();
-        let (_, amount_micros, _) =
+        let (_, amount_micros, quoted_highest_micros) =
             self.priced(what, site, gpus, order.windows, order.quoted_ms)?;
         if amount_micros != order.amount_micros {
             return Err(NoSale::OtherPrice.into());
         }
         // A lease that begins later than it was quoted may reach into hours with other prices.
-        let (tariffs, amount_micros, _) =
+        let (tariffs, amount_micros, highest_micros) =
             self.priced(what, site, gpus, windows, order.quoted_ms)?;
+        let most_micros = order.amount_micros + order.amount_micros / 100 * ABOVE_QUOTE_PERCENT;
+        if self.has(Feature::ApprovedAmounts)
+            && (highest_micros > quoted_highest_micros || amount_micros > most_micros)
+        {
+            return Err(NoSale::OtherPrice.into());
+        }
         check_credit(buyer, amount_micros)?;
         let firm_notice_ms = FIRM_NOTICE_MS.min(windows.duration_ms / 10);
         Ok(Lease {

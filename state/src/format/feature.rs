@@ -312,7 +312,7 @@ features! {
         /// A new attempt of a job removes the replicas without GPUs that its role no longer has. A filler can
         /// name an extra replica as its victim although an earlier decision of the plan has stopped it.
         SurplusReplicas,
-        /// An approval must cover the amount of a lease, which can be higher than its quote.
+        /// An approval must cover the amount of a lease, which can be only slightly higher than its quote.
         ApprovedAmounts,
     }
 }
