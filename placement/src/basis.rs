@@ -1,16 +1,21 @@
 //! The input of a question: a view, and optionally the backfill reservations that the planner has already found.
 
-use std::sync::{Arc, OnceLock};
+use std::{
+    panic::{AssertUnwindSafe, catch_unwind},
+    sync::{Arc, OnceLock},
+};
 
 use rowen_state::{Cluster, JobId, Plan};
 
 use crate::{cycle::Cycle, panics::Subject, plan::plan_new, waiting::Waiting};
 
-/// The state that a question is about. A plain view converts to a basis that searches for every reservation again.
+/// The state that a question is about. A plain view converts to a basis that searches for every reservation again, and
+/// that contains no panic.
 #[derive(Clone, Debug)]
 pub struct Basis<'a> {
     view: &'a Cluster,
     waiting: Option<Waiting>,
+    contains_panics: bool,
     pub(crate) needed: NeededNodes,
 }
 
@@ -30,7 +35,7 @@ impl<'a> Basis<'a> {
     /// A basis that reuses the reservations in `waiting`. They can come from any earlier or later view, because each
     /// one is checked against `view` before it is used.
     pub fn new(view: &'a Cluster, waiting: &Waiting) -> Self {
-        Basis { view, waiting: Some(waiting.for_all_jobs()), needed: NeededNodes::default() }
+        Basis { waiting: Some(waiting.for_all_jobs()), contains_panics: true, ..view.into() }
     }
 
     /// Shares `needed` with other questions. Unlike reservations, it is not checked, so they must have the same view.
@@ -62,7 +67,17 @@ impl<'a> Basis<'a> {
     /// A basis for an unrelated view, which shares only the skipped jobs with this one.
     pub(crate) fn on<'b>(&self, view: &'b Cluster) -> Basis<'b> {
         let skipped = |old: &Waiting| Waiting { panics: old.panics.clone(), ..Waiting::default() };
-        Basis { waiting: self.waiting.as_ref().map(skipped), ..view.into() }
+        let waiting = self.waiting.as_ref().map(skipped);
+        Basis { waiting, contains_panics: self.contains_panics, ..view.into() }
+    }
+
+    /// Answers a question about a job that waits. Returns `None` if the planner makes no plans, or if the question panics.
+    pub(crate) fn unless_failed<T>(&self, answer: impl FnOnce() -> T) -> Option<T> {
+        if !self.contains_panics {
+            return Some(answer());
+        }
+        let is_fatal = self.waiting.as_ref().is_some_and(|waiting| waiting.panics.is_fatal());
+        (!is_fatal).then(|| catch_unwind(AssertUnwindSafe(answer)).ok())?
     }
 
     pub(crate) fn cycle(&self) -> Cycle<'_> {
@@ -76,7 +91,14 @@ impl<'a> Basis<'a> {
 
     /// Plans `view`, which is this basis's view or a modified copy, and keeps the reservations for the next call.
     pub fn plan(&mut self, view: &Cluster) -> Plan {
-        let (plan, waiting) = plan_new(view, &self.waiting.take().unwrap_or_default());
+        let previous = self.waiting.take().unwrap_or_default();
+        // A follower has not seen the panics of fillers, and a modified view can have new ones.
+        let (plan, waiting) = if self.contains_panics {
+            let (plan, waiting) = previous.contain(view, |previous| plan_new(view, previous));
+            (plan.expect("skipping jobs and fillers does not prevent the planner's panic"), waiting)
+        } else {
+            plan_new(view, &previous)
+        };
         self.waiting = Some(waiting.for_all_jobs());
         plan
     }
@@ -84,6 +106,6 @@ impl<'a> Basis<'a> {
 
 impl<'a> From<&'a Cluster> for Basis<'a> {
     fn from(view: &'a Cluster) -> Self {
-        Basis { view, waiting: None, needed: NeededNodes::default() }
+        Basis { view, waiting: None, contains_panics: false, needed: NeededNodes::default() }
     }
 }

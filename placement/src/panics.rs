@@ -26,6 +26,8 @@ pub struct Panics {
     /// The subjects that cycles skip, with the time of the last attempt.
     pub(crate) skipped: BTreeMap<Subject, u64>,
     pub(crate) is_fatal: bool,
+    /// The cycle gave up while it still found further subjects to skip.
+    pub(crate) is_unfinished: bool,
 }
 
 impl Panics {
@@ -37,6 +39,11 @@ impl Panics {
     /// Whether the last cycle has produced no plan, because skipping jobs and fillers did not prevent a panic.
     pub fn is_fatal(&self) -> bool {
         self.is_fatal
+    }
+
+    /// Whether the next cycle should begin at once, because it can skip more than the last one.
+    pub fn is_unfinished(&self) -> bool {
+        self.is_unfinished
     }
 
     pub(crate) fn skips(&self, subject: Subject) -> bool {
@@ -73,7 +80,7 @@ impl Panics {
         {
             skipped.remove(&subject);
         }
-        Panics { skipped, is_fatal: false }
+        Panics { skipped, ..Panics::default() }
     }
 }
 

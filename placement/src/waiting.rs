@@ -68,6 +68,7 @@ impl Waiting {
         cycle: impl Fn(&Waiting) -> (T, Waiting),
     ) -> (Option<T>, Waiting) {
         let mut panics = self.panics.for_next_cycle(view);
+        let known = panics.skipped.len();
         let mut input = match panics == *self.panics {
             true => self.clone(),
             false => Waiting { panics: panics.clone().into(), ..self.for_all_jobs() },
@@ -82,7 +83,9 @@ impl Waiting {
             // The results of earlier cycles may be the cause, so they are dropped.
             input = Waiting { panics: panics.clone().into(), ..Waiting::default() };
         }
-        (None, Waiting { panics: Panics { is_fatal: true, ..panics }.into(), ..Waiting::default() })
+        let is_unfinished = panics.skipped.len() == known + MAX_PANICS;
+        let panics = Panics { is_fatal: true, is_unfinished, ..panics };
+        (None, Waiting { panics: panics.into(), ..Waiting::default() })
     }
 }
 

@@ -13,6 +13,7 @@ use crate::{
     capacity::draft::Draft,
     cycle::{Cycle, Placed, Verdict},
     grant::Placement,
+    panics::skipped_wait,
     passes::{backfill, request},
     reason::name,
 };
@@ -65,7 +66,9 @@ impl DryRun {
 /// Predicts the result of a submission. A queued job precedes the new job if it has a higher priority. With equal
 /// priorities it also does, unless the queue runs short jobs first and the new job is shorter.
 pub fn dry_run<'a>(basis: impl Into<Basis<'a>>, spec: &JobSpec) -> DryRun {
-    dry_run_on(&basis.into(), spec)
+    let basis = basis.into();
+    let found = basis.unless_failed(|| dry_run_on(&basis, spec));
+    found.unwrap_or_else(|| DryRun::waiting(skipped_wait()))
 }
 
 /// Why a job with GPUs or roles would not fit even if the cluster were empty.

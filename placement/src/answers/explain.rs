@@ -89,7 +89,8 @@ fn explain_on(basis: &Basis<'_>, job: &Job) -> Explanation {
             };
             Explanation { start_estimate_ms, ..base }
         }
-        JobState::Queued => queued(basis, job, base),
+        JobState::Queued => (basis.unless_failed(|| queued(basis, job, base.clone())))
+            .unwrap_or(Explanation { summary: Summary::Waits(skipped_wait()), ..base }),
         JobState::Holding | JobState::Stopping if job.hold.is_some() => holding(view, job, base),
         JobState::Running if view.growing().any(|small| small.id == job.id) => {
             let own = job.allocation.and_then(|own| view.allocations().get(own));

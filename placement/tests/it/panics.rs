@@ -1,6 +1,6 @@
 //! Tests that a panic for one job or filler stops no other work.
 
-use rowen_placement::{Basis, Planner, Subject, Waiting, explain};
+use rowen_placement::{Basis, Planner, Subject, Waiting, dry_run, explain, what_if};
 use rowen_planted::PANICS;
 use rowen_state::{
     Cluster, Command, JobChange, JobId, JobSpec, JobState, QueueSpec, Replan, Settings, Summary,
@@ -74,6 +74,7 @@ fn any_number_of_panicking_jobs_is_skipped_in_steps() {
     (0..100).for_each(|_| _ = world.submit(panicking(gang(1, 4, None))));
     let other = world.submit(gang(1, 4, None));
     assert_eq!(settle(&mut world, &mut planner).len(), 64);
+    assert!(planner.waiting().panics().is_unfinished());
     assert_eq!(settle(&mut world, &mut planner).len(), 100);
     assert!(!planner.waiting().panics().is_fatal());
     assert_eq!(world.job(other).state, JobState::Starting);
@@ -86,10 +87,27 @@ fn a_panic_without_a_subject_is_fatal_until_its_cause_is_gone() {
     world.apply(Command::SetQueue(QueueSpec::named(PANICS)));
     assert_eq!(settle(&mut world, &mut planner), []);
     assert!(planner.waiting().panics().is_fatal());
+    assert!(!planner.waiting().panics().is_unfinished());
+    let basis = Basis::new(&world.cluster, planner.waiting());
+    assert_eq!(dry_run(basis.clone(), &gang(1, 4, None)).reason.why, Why::PlannerFailed);
+    // A follower has no results of the planner.
+    for basis in [basis, Basis::new(&world.cluster, &Waiting::default())] {
+        let summary = explain(basis, world.job(job)).summary;
+        assert!(matches!(summary, Summary::Waits(wait) if wait.why == Why::PlannerFailed));
+    }
     world.apply(Command::RemoveQueue(PANICS.into()));
     settle(&mut world, &mut planner);
     assert!(!planner.waiting().panics().is_fatal());
     assert_eq!(world.job(job).state, JobState::Starting);
+}
+
+#[test]
+fn a_follower_previews_changes_beside_a_skipped_filler() {
+    let mut world = World::new(FABRIC);
+    world.deploy(filler(PANICS, 4, 2));
+    let basis = Basis::new(&world.cluster, &Waiting::default());
+    let found = what_if(basis, vec![Command::SubmitJob(gang(1, 4, None))]).unwrap();
+    assert_eq!(found.idle_gpus, [16, 12]);
 }
 
 /// Version 6 cannot store the reason, and a follower has no planner.

@@ -244,6 +244,10 @@ impl Term {
             let Ok((mut planner, plan)) = planned.await else { return Default::default() };
             server.monitoring.plans.record(started.elapsed());
             server.questions.last_plan.publish(planner.waiting());
+            if planner.waiting().panics().is_unfinished() {
+                server.feed.work.replan(Replan::All);
+                return (planner, false);
+            }
             let Some(command) = plan else { return (planner, true) };
             let done = server.propose(&Principal::own("planner"), None, command).await;
             let (accepted, rejected) = match done {

@@ -149,6 +149,7 @@ impl Record<'_> {
                 "too_large" | "no_such_model" | "no_such_labels" | "too_many_gpus" | "no_such_host",
             ) => "BadConstraints",
             (State::Pending, "no_nodes" | "may_still_run") => "ReqNodeNotAvail",
+            (State::Pending, "planner_failed") => "SystemFailure",
             (State::Pending, "" | "submitted" | "may_start") => "None",
             (State::Pending, _) => "Resources",
             _ => "None",

@@ -11,7 +11,7 @@ const REPORT: &str =
 
 pub(super) fn problems(panics: &Panics, view: &Cluster) -> impl Iterator<Item = Problem> {
     let name = |subject| match subject {
-        Subject::Job(id) => Some(format!("job {}", view.jobs().get(id)?.whole().0)),
+        Subject::Job(id) => Some(format!("job {}", view.jobs().get(id)?.turn().0)),
         Subject::Filler(id) => Some(format!("filler {}", view.fillers().get(id)?.spec.name)),
     };
     let mut names: Vec<String> = panics.skipped().filter_map(name).collect();

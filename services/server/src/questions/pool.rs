@@ -133,7 +133,7 @@ impl Drop for Ticket {
 }
 
 fn failed() -> Status {
-    Status::internal("the query failed; see the replica's log")
+    Status::internal("the query failed; see the replica's log and `rowen status`")
 }
 
 /// Uses a new thread, because an unprivileged thread cannot raise its priority again, and the runtime reuses its

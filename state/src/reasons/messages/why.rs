@@ -171,7 +171,7 @@ impl Words<'_> {
             }
             Why::PlannerFailed => say!(
                 "planner_failed",
-                "the scheduler skips it because of a bug in Rowen, and retries every minute; tell the cluster's operator"
+                "the scheduler skips it because of a bug in Rowen, and will retry it; tell the cluster's operator"
             ),
             Why::ArrayTurn => say!("array_turn", "waiting for earlier tasks of its array"),
             Why::Tasks(counts) => control::tasks(*counts),
