@@ -230,6 +230,18 @@ fn submit_batch(world: &mut World, model: &str) {
 }
 
 #[test]
+fn a_batch_that_no_gateway_may_run_starts_no_instance() {
+    let mut leader = Leader::new("block a: n1 x2\n", [served("web", "m", 0, 2)]);
+    submit_batch(&mut leader.world, "m");
+    leader.autoscaler.stranded = leader.world.cluster.runnable_batches().map(|it| it.id).collect();
+    leader.run(2 * IDLE_S, &[]);
+    assert_eq!(leader.world.cluster.allocations().len(), 0);
+    leader.autoscaler.stranded.clear();
+    leader.run(3, &[]);
+    assert_ne!(leader.world.cluster.allocations().len(), 0);
+}
+
+#[test]
 fn a_waiting_batch_does_not_disturb_a_rolling_update() {
     for gpus in [1, 2] {
         let mut chat = served("web", "m", 1, 2);

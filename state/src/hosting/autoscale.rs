@@ -8,7 +8,7 @@ mod sites;
 
 use std::{
     cmp::Reverse,
-    collections::{BTreeMap, VecDeque},
+    collections::{BTreeMap, BTreeSet, VecDeque},
 };
 
 use serde::{Deserialize, Serialize};
@@ -80,6 +80,8 @@ pub struct Autoscaler {
     census: Census,
     /// Whether no gateway can run batches, so that they need no instances.
     pub lacks_store: bool,
+    /// The batches that need no instances, because no gateway is in their keys' sites.
+    pub stranded: BTreeSet<u128>,
 }
 
 /// Counts the instances of each filler, and reads only the instances that have changed since the last count.
@@ -176,7 +178,8 @@ impl Autoscaler {
             }
             assign(&mut members, None, shared);
             let batches = || {
-                view.runnable_batches().filter(|it| it.input.model == model && !self.lacks_store)
+                let own = view.runnable_batches().filter(|it| it.input.model == model);
+                own.filter(|it| !self.lacks_store && !self.stranded.contains(&it.id))
             };
             assign_batches(&mut members, batches());
             if view.has(Feature::Sites) && SiteRules::apply_to(view) {

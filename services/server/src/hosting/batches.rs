@@ -161,7 +161,7 @@ pub(crate) fn find<'v>(view: &'v Cluster, tenant: &str, id: &str) -> Result<&'v 
 pub(crate) fn list(
     view: &Cluster,
     request: &v1::ListBatchesRequest,
-    stranded: &BTreeSet<u128>,
+    stranded: Option<&BTreeSet<u128>>,
 ) -> Result<v1::ListBatchesResponse, Status> {
     let v1::ListBatchesRequest { tenant, id, all, after, limit } = request;
     let order = |batch: &Batch| Reverse((batch.created_ms, batch.id));
@@ -179,9 +179,10 @@ pub(crate) fn list(
     let rows = batches.iter().take(limit).map(|batch| {
         let (model, tenant) = (&batch.input.model, &batch.tenant);
         let mut row = batch_to_proto(view, batch);
-        if stranded.contains(&batch.id) {
+        let has_sites = || view.keys().get(batch.key).is_some_and(|key| !key.sites.is_empty());
+        if stranded.is_some_and(|all| all.contains(&batch.id)) {
             row.wait_reason = Some("no_gateway".into());
-        } else if batch.ended_ms.is_none() {
+        } else if batch.ended_ms.is_none() && (stranded.is_some() || !has_sites()) {
             row.expected_unix_ms = (forecasts.entry((model, tenant)))
                 .or_insert_with(|| BatchForecast::new(view, model, tenant))
                 .completion_ms(view, batch);

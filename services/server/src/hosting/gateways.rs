@@ -134,6 +134,7 @@ impl Gateways {
         self.autoscaler.report("", self.failed.demand(view), now_ms);
         self.autoscaler.lacks_store =
             !self.runners.is_polled(now_ms) && self.store_problems().next().is_some();
+        self.autoscaler.stranded = self.runners.stranded(view, now_ms);
         self.autoscaler.decide(view, now_ms)
     }
 

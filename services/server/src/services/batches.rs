@@ -50,7 +50,7 @@ pub(super) fn list(
 ) -> Result<v1::ListBatchesResponse, Status> {
     let stranded =
         server.leading().map(|leading| lock(&leading.gateways).runners.stranded(view, boot_ms()));
-    batches::list(view, request, &stranded.unwrap_or_default())
+    batches::list(view, request, stranded.as_ref())
 }
 
 #[tonic::async_trait]
