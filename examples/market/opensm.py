@@ -125,7 +125,11 @@ def config_problem(config: Path) -> str:
         text = config.read_text(errors="replace")
     except OSError as error:
         return f"cannot be private, because {config} is unreadable ({error.strerror}); pass OpenSM's file with --config"
-    values = dict(re.findall(r"^[ \t]*(s[am]_key)[ \t]+(\S+)", text, re.MULTILINE))
+    # OpenSM reads a value up to a comment, and removes one pair of quotes.
+    found = re.findall(r"^[ \t]*(s[am]_key|m_key_lease_period)[ \t]+([^#\n]*)", text, re.MULTILINE)
+    values = {name: re.sub(r"""^(["'])(.*)\1$""", r"\2", value.strip()) for name, value in found}
+    if not re.fullmatch(r"(0x)?0+", values.get("m_key_lease_period", "0")):
+        return f"cannot be private, because ports drop their M_Key while OpenSM is down; set `m_key_lease_period 0` in {config}"
     for name in ("sa_key", "sm_key"):
         # Only 64-bit hexadecimal numbers are accepted, because OpenSM keeps the default if it cannot parse a value.
         value = values.get(name, "")

@@ -151,11 +151,16 @@ class Scenario:
             ("m_key 0x6d01\n", "", "is unprotected"),
             ("sa_key", "#sa_key", "lacks a secret `sa_key`"),
             ("0x6d03", "0x0000000000000001", "lacks a secret `sa_key`"),
+            ("0x6d03", "0x6d03 ; secret", "lacks a secret `sa_key`"),
             ("0x6d02", "0x1", "lacks a secret `sm_key`"),
+            ("m_key 0x6d01\n", "m_key 0x6d01\nm_key_lease_period 60\n", "set `m_key_lease_period 0`"),
         ]:
             self.fabric.config.write_text(CONFIG.replace(old, new))
             self.refuses(error, n5="0x1100")
             self.succeeds(n5="0x0001")
+        self.fabric.config.write_text(CONFIG.replace("0x6d03", '"0x6d03"#secret'))
+        self.succeeds(n5="0x1100")
+        self.succeeds(n5="0x0001")
         self.fabric.config.write_text(CONFIG)
         for lid, *_ in self.fabric.addresses["n5", 2]:
             unprotected = Path(self.cluster.write(f"lid-{lid}.conf", ""))

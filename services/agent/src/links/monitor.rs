@@ -183,7 +183,8 @@ impl Tracked {
         };
         let guid = sysfs.guid(port).unwrap_or(0);
         if let Some(fault) = sysfs.outage(port) {
-            return PortStatus { name, fault, unused, guid, ..PortStatus::default() };
+            let is_cabled = sysfs.has_link(port);
+            return PortStatus { name, fault, unused, guid, is_cabled, ..PortStatus::default() };
         }
         if guid != 0 && now_ms >= self.pkeys.1 {
             self.pkeys = (sysfs.pkeys(port), now_ms + TABLE_MS);

@@ -70,6 +70,11 @@ impl Sysfs {
         }
     }
 
+    /// Whether a port's physical link is up.
+    pub(super) fn has_link(&self, port: &Port) -> bool {
+        self.read(port, "phys_state").is_some_and(|state| state.ends_with("LinkUp"))
+    }
+
     pub(super) fn rate_mbps(&self, port: &Port) -> Option<u32> {
         rate_mbps(&self.read(port, "rate")?)
     }

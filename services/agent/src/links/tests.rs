@@ -325,3 +325,14 @@ proptest! {
         prop_assert!(matches!(port.parse(), Ok(Ports::Listed(list)) if list[0].to_string() == port));
     }
 }
+
+#[test]
+fn a_port_that_waits_for_its_subnet_manager_is_cabled() {
+    let mut node = Node::new("auto", &["a", "b", "c"]);
+    node.set("b", "state", "2: INIT");
+    node.set("c", "state", "1: DOWN");
+    node.set("c", "phys_state", "2: Polling");
+    let ports = node.monitor.poll(node.now_ms);
+    let found: Vec<_> = ports.iter().map(|port| (port.unused, port.is_cabled)).collect();
+    assert_eq!(found, [(false, false), (true, true), (true, false)]);
+}

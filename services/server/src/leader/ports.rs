@@ -132,7 +132,7 @@ pub(crate) fn port_report(node: NodeId, ports: &[PortStatus]) -> PortReport {
 
 /// An error counter can leave an active port without bandwidth, so only a port without any sign of a link is down.
 fn link_state(port: &PortStatus) -> &'static str {
-    if port.left_milli > 0 || port.rate_mbps > 0 || !port.pkeys.is_empty() {
+    if port.left_milli > 0 || port.rate_mbps > 0 || !port.pkeys.is_empty() || port.is_cabled {
         "active"
     } else if port.unused {
         "unused"
@@ -183,6 +183,12 @@ mod tests {
         };
         let neighbors: Vec<Rates> = neighbors.iter().copied().map(rates).collect();
         assert_eq!(differences(&rates(own), &neighbors.iter().collect::<Vec<_>>()), expect);
+    }
+
+    #[test]
+    fn a_cabled_port_is_never_unused_for_the_hook() {
+        let port = |is_cabled| PortStatus { unused: true, is_cabled, ..PortStatus::default() };
+        assert_eq!([false, true].map(|one| link_state(&port(one))), ["unused", "active"]);
     }
 
     #[test]
