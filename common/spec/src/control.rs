@@ -76,7 +76,8 @@ pub(super) fn dependencies(text: &str, usual: &str) -> Result<Vec<v1::Dependency
             .map_err(|error| format!("{}; {}", error.wrong.problem(), error.wrong.fix()))?;
         let marks = if jobs.contains("_[") { "_:+[,-]" } else { "_:+" };
         let are_ids = jobs.chars().all(|c| c.is_ascii_digit() || marks.contains(c));
-        if are_ids && jobs.contains('+') && condition.as_str() == "started" {
+        let has_delay = |job: &str| job.contains('+') && !is_own_component(job);
+        if are_ids && condition.as_str() == "started" && jobs.split(':').any(has_delay) {
             return Err(format!("the delay in {part} is not supported; remove it, or use --begin"));
         }
         // A name may have colons itself.
@@ -117,6 +118,12 @@ fn split_outside_brackets(text: &str, separator: char) -> impl Iterator<Item = &
         in_brackets = c == '[' || (in_brackets && c != ']');
         c == separator && !in_brackets
     })
+}
+
+/// Whether `12+1` is a component of the job that runs this command. After `after:`, it could also be a delay.
+fn is_own_component(id: &str) -> bool {
+    let own = |(_, group)| std::env::var(format!("SLURM_JOB_ID_HET_GROUP_{group}")).ok();
+    id.split_once('+').and_then(own).is_some_and(|own| own == id)
 }
 
 /// What Slurm's `--dependency` is in a job file. Without a type Slurm waits for any end.

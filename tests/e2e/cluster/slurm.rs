@@ -209,6 +209,8 @@ fn the_id_of_a_component_never_stands_for_its_whole_job() {
         srun --jobid=$id printenv ROWEN_NODE
         scontrol write batch_script $id - | head -n1
         sbatch --parsable -d afterok:$id --wrap true >/dev/null; echo dependency $?
+        SLURM_JOB_ID_HET_GROUP_1=$id sbatch -H -d after:$id --wrap true >/dev/null; echo started $?
+        sbatch -d after:$id --wrap true >/dev/null; echo delay $?
         scontrol update JobId=$id TimeLimit=5; echo update $?
         scontrol requeue $id; echo requeue $?
         scancel $id.0; echo step of another component $?
@@ -224,6 +226,8 @@ fn the_id_of_a_component_never_stands_for_its_whole_job() {
         n2
         #!/bin/bash
         dependency 0
+        started 0
+        delay 1
         update 1
         requeue 1
         step of another component 1
