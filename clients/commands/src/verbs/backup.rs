@@ -182,8 +182,7 @@ async fn download(
 /// Reads the backup back, to verify that it can be restored.
 fn check(aside: &Path, file: &Path) -> anyhow::Result<BackupView> {
     let bytes = fs::read(aside)?;
-    let backup = rowen_server::backup::read(&bytes)
-        .context("the received backup is incomplete or damaged")?;
+    let backup = rowen_server::backup::read(&bytes).context("cannot verify the received backup")?;
     let checksum =
         bytes.last_chunk::<16>().context("the received backup is incomplete or damaged")?;
     Ok(BackupView {
