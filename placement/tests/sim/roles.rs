@@ -408,7 +408,13 @@ impl World<'_> {
             });
         }
         let inquiry = self.rng.inquiry(self.now_ms);
-        if quote(&copy, &inquiry).quote.is_ok() {
+        // A lease that begins as soon as possible waits for the grace period, and then ends that much later.
+        let mut longer = inquiry.clone();
+        if inquiry.kind != rowen_state::LeaseKind::Reserved {
+            let nodes: Vec<_> = cluster.nodes().iter().map(|(id, _)| id).collect();
+            longer.windows.duration_ms += cluster.clear_ms(&nodes);
+        }
+        if [&inquiry, &longer].iter().all(|one| quote(&copy, one).quote.is_ok()) {
             self.checker.check(SALE, quote(cluster, &inquiry).quote.is_ok(), || {
                 format!("{inquiry:?}\n{}", describe(cluster))
             });
