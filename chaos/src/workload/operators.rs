@@ -1,9 +1,9 @@
 //! Simulated operators, who maintain the replicas. They bootstrap the group, restart stopped replicas, replace replicas
 //! whose disks have failed, and remove others. They take only actions that a person or systemd would take.
 
-use std::{collections::BTreeSet, sync::Arc};
+use std::{collections::BTreeSet, path::PathBuf, sync::Arc};
 
-use rowen_raft::{Member, ReplicaId};
+use rowen_raft::{Member, ReplicaId, sim_disk::SimDisk};
 use rowen_server::RunningReplica;
 use rowen_state::{Code, Command, Reply, codec::READS_VERSION};
 
@@ -11,7 +11,7 @@ use crate::{
     checks::invariant::Invariant,
     world::{
         World,
-        group::address,
+        group::{SNAPSHOTS, address},
         message::{Event, ReplicaAt},
         rng::Rng,
     },
@@ -117,6 +117,12 @@ impl World {
         self.context.checked.add(Invariant::NothingTruncated, 1);
         if last < matched && !metrics.recovering {
             let what = format!("replica {at} had #{matched} on disk but restarted with #{last}");
+            self.context.finding(Invariant::NothingTruncated, what);
+        }
+        // The replica purges its log up to this snapshot. Only a rare sequence of faults would reveal its loss.
+        if let Some(path) = volatile_snapshot(&seat.disk) {
+            let what =
+                format!("replica {at} relies on {}, whose name is not synced", path.display());
             self.context.finding(Invariant::NothingTruncated, what);
         }
         if self.weakened == Some(at) && life > 1 {
@@ -313,4 +319,15 @@ impl World {
             self.context.finding(Invariant::OnQuorum, what);
         }
     }
+}
+
+/// A complete snapshot of a running replica that a power failure could remove.
+fn volatile_snapshot(disk: &SimDisk) -> Option<PathBuf> {
+    let durable = disk.durable_copy().paths();
+    let is_snapshot = |path: &PathBuf| {
+        path.starts_with(SNAPSHOTS) && path.extension().is_none_or(|extension| extension != "tmp")
+    };
+    disk.paths()
+        .into_iter()
+        .find(|path| is_snapshot(path) && !durable.contains(path) && !disk.is_dead())
 }

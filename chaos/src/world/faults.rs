@@ -27,7 +27,7 @@ use crate::{
     world::{
         World,
         draws::Drawn,
-        group::WALL_MS,
+        group::{SNAPSHOTS, WALL_MS},
         message::{Event, MachineAt, ReplicaAt},
         net::Host,
         rng::Rng,
@@ -444,7 +444,7 @@ impl World {
     fn die_keeping_a_snapshot(&mut self, at: ReplicaAt, rng: &mut Rng) {
         let seat = &mut self.group.seats[at];
         let (Some(process), Some(shell)) = (&seat.process, seat.shell.clone()) else { return };
-        seat.disk.die_after_renaming_in(std::path::Path::new("/rowen/snapshots"));
+        seat.disk.die_after_renaming_in(std::path::Path::new(SNAPSHOTS));
         seat.dying = Some(false);
         process.spawn(async move { drop(shell.replica().request_snapshot().await) });
         let (replica, life) = (at, seat.life);

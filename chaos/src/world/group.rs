@@ -34,6 +34,8 @@ pub(crate) const MAX_PENDING_BYTES: usize = MAX_ENTRY_BYTES + 1_024;
 
 /// The Unix time at which `Context::now_ms` would be 0.
 pub(crate) const WALL_MS: u64 = 1_700_000_000_000;
+/// The directory of a replica's snapshots.
+pub(crate) const SNAPSHOTS: &str = "/rowen/snapshots";
 
 /// All replicas that have ever existed in the simulation. A [`ReplicaAt`] is an index into `seats`.
 pub(crate) struct Group {
