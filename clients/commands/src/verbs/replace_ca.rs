@@ -88,10 +88,10 @@ pub(super) fn run(out: Output, args: &ReplaceCaArgs) -> Outcome {
             now = progress().await?;
         }
         let done = match args.step {
-            Step::Start => "This replica now trusts the new CA.\n",
+            Step::Start => "This replica now trusts the new CA. ",
             Step::Status => "",
-            Step::Switch => "This replica now has a certificate from the new CA.\n",
-            Step::Finish => "This replica no longer trusts the old CA.\n",
+            Step::Switch => "This replica now has a certificate from the new CA. ",
+            Step::Finish => "This replica no longer trusts the old CA. ",
         };
         out.emit(&now, |now| format!("{done}{}", now.summary()))?;
         Ok(ExitCode::from(DONE))
