@@ -18,6 +18,9 @@ use crate::{
     sync::lock,
 };
 
+/// By this time after its start, a gateway has received a catalog or has loaded the saved one, if it can do either.
+const STARTUP_MS: u64 = 3_000;
+
 /// Checks API keys, and limits the requests that have no valid key.
 pub(crate) struct Authenticator {
     clock: Arc<Clock>,
@@ -33,6 +36,13 @@ impl Authenticator {
         catalog: Arc<LiveCatalog>,
     ) -> Authenticator {
         Authenticator { clock, contact, catalog, strangers: Mutex::default() }
+    }
+
+    /// Lets a request wait for the first catalog of a gateway that has just started, instead of failing.
+    pub(crate) async fn await_catalog(&self) {
+        while self.clock.uptime_ms() < STARTUP_MS && self.catalog.read().version.is_none() {
+            tokio::time::sleep(Duration::from_millis(20)).await;
+        }
     }
 
     /// Finds the key in either kind of header. An address that sends too many invalid keys gets 429 instead of 401.

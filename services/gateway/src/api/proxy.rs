@@ -132,6 +132,9 @@ pub(crate) async fn handle(
     let is_cors = paths.api
         && cors::allow(&proxy.config.cors_origins, &exchange.head.headers, &mut exchange.headers);
     let mut download = None;
+    if exchange.head.uri.path().starts_with("/v1/") {
+        proxy.authenticator.await_catalog().await;
+    }
     let result = match route {
         _ if is_cors && exchange.head.method == Method::OPTIONS => {
             cors::preflight(&exchange.head.headers, &mut exchange.headers);
