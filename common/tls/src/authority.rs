@@ -56,7 +56,7 @@ impl Authority {
         params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
         params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
         last(&mut params, SystemTime::now(), CA_DAYS);
-        let issuer = CertifiedIssuer::self_signed(params, KeyPair::generate()?)?;
+        let issuer = CertifiedIssuer::self_signed(params, new_key()?)?;
         fs::create_dir_all(dir).with_context(|| format!("cannot create {}", dir.display()))?;
         write_secret(&dir.join(CA_KEY_FILE), &issuer.key().serialize_pem())?;
         write(&dir.join(CA_FILE), &issuer.pem())?;
@@ -113,7 +113,7 @@ impl Authority {
     /// an unusual subject can prevent that.
     pub fn verified(&self) -> anyhow::Result<TrustedCa> {
         let params = params_of(&Identity::new(Role::Replica, "trial")?)?;
-        let trial = params.signed_by(&KeyPair::generate()?, &self.issuer)?;
+        let trial = params.signed_by(&new_key()?, &self.issuer)?;
         let (mut roots, provider) =
             (RootCertStore::empty(), rustls::crypto::aws_lc_rs::default_provider());
         roots.add(self.own.der.clone())?;
@@ -144,7 +144,7 @@ impl Authority {
     ) -> anyhow::Result<()> {
         let mut params = params_of(identity)?;
         last(&mut params, now, days);
-        let key = KeyPair::generate()?;
+        let key = new_key()?;
         let certificate = params.signed_by(&key, &self.issuer)?;
         fs::create_dir_all(dir).with_context(|| format!("cannot create {}", dir.display()))?;
         write_secret(&dir.join(KEY_FILE), &key.serialize_pem())?;
@@ -166,6 +166,11 @@ impl SigningRequest {
     pub fn key_hash(&self) -> [u8; 32] {
         Sha256::digest(self.0.der_bytes()).into()
     }
+}
+
+/// A replica's handshake takes less than half as long with P-256 as with P-384.
+pub(crate) fn new_key() -> Result<KeyPair, rcgen::Error> {
+    KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)
 }
 
 fn params_of(identity: &Identity) -> anyhow::Result<CertificateParams> {

@@ -6,13 +6,16 @@ use std::{
     net::Ipv4Addr,
     path::Path,
     pin::Pin,
-    sync::{Arc, Mutex, PoisonError},
+    sync::{
+        Arc, Mutex, PoisonError,
+        atomic::{AtomicU64, Ordering::Relaxed},
+    },
     task::{Context, Poll},
 };
 
 use anyhow::Result;
 use hyper_util::rt::TokioIo;
-use rustls::{AlertDescription, CertificateError, pki_types::ServerName};
+use rustls::{AlertDescription, pki_types::ServerName};
 use tokio::{
     io::{AsyncRead, AsyncWrite, ReadBuf},
     net::{TcpSocket, TcpStream},
@@ -24,7 +27,7 @@ use tonic::{
 };
 use tower::service_fn;
 
-use crate::{Certificate, Credentials, credentials::SERVER_NAME};
+use crate::{Certificate, Credentials, Failure, credentials::SERVER_NAME};
 
 /// Connects to replicas: by TLS with the caller's credentials, or without TLS. A replica without
 /// credentials accepts connections without TLS, from its own machine alone.
@@ -36,6 +39,8 @@ pub struct Connector {
     failures: Failures,
     is_for_raft: bool,
     source: Option<Ipv4Addr>,
+    ack_limit_ms: Option<u32>,
+    handshakes: Arc<AtomicU64>,
 }
 
 /// The application protocol (ALPN) that Raft's connections offer in addition to HTTP/2. No server
@@ -52,34 +57,12 @@ type Refusal = Arc<Mutex<Option<String>>>;
 /// Why the latest connection to each address has failed.
 type Failures = Arc<Mutex<BTreeMap<String, Failure>>>;
 
-/// Why a connection has failed although the replica is running.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Failure {
-    /// The replica's certificate has expired.
-    Expired,
-    /// The caller's certificate is not valid at the replica's time.
-    RejectsTime,
-    /// One side does not trust the other side's CA.
-    OtherCa,
-}
-
 fn record(failures: &Failures, addr: &str, error: Option<&io::Error>) {
-    use CertificateError::{BadSignature, Expired, ExpiredContext, UnknownIssuer};
-    use rustls::Error::{AlertReceived, InvalidCertificate};
     let mut all = failures.lock().unwrap_or_else(PoisonError::into_inner);
-    let failure = match error.and_then(|error| error.get_ref()?.downcast_ref()) {
-        Some(InvalidCertificate(Expired | ExpiredContext { .. })) => Failure::Expired,
-        Some(AlertReceived(AlertDescription::CertificateExpired)) => Failure::RejectsTime,
-        Some(
-            InvalidCertificate(BadSignature | UnknownIssuer)
-            | AlertReceived(AlertDescription::DecryptError | AlertDescription::UnknownCA),
-        ) => Failure::OtherCa,
-        _ => {
-            all.remove(addr);
-            return;
-        }
+    match error.and_then(Failure::of) {
+        Some(failure) => all.insert(addr.to_owned(), failure),
+        None => all.remove(addr),
     };
-    all.insert(addr.to_owned(), failure);
 }
 
 impl Connector {
@@ -102,6 +85,17 @@ impl Connector {
     /// one address has ports. With TLS, the replicas must then be given as IPv4 addresses.
     pub fn with_source(self, source: Ipv4Addr) -> Connector {
         Connector { source: Some(source), ..self }
+    }
+
+    /// A copy whose TLS connections fail if the other machine does not acknowledge their data within this time. Its
+    /// kernel does that even while the replica is busy, so only a network fault exceeds the limit.
+    pub fn with_ack_limit(self, limit_ms: u32) -> Connector {
+        Connector { ack_limit_ms: Some(limit_ms), ..self }
+    }
+
+    /// The number of TLS handshakes that this connector and its copies have begun.
+    pub fn handshakes(&self) -> u64 {
+        self.handshakes.load(Relaxed)
     }
 
     /// The credentials with which it connects.
@@ -195,6 +189,15 @@ impl Connector {
             }
         };
         stream.set_nodelay(true)?;
+        #[cfg(target_os = "linux")]
+        if let Some(limit_ms) = &self.ack_limit_ms {
+            nix::sys::socket::setsockopt(
+                &stream,
+                nix::sys::socket::sockopt::TcpUserTimeout,
+                limit_ms,
+            )?;
+        }
+        self.handshakes.fetch_add(1, Relaxed);
         let name = ServerName::try_from(SERVER_NAME).expect("SERVER_NAME is a valid DNS name");
         let mut config = own.client();
         if self.is_for_raft {

@@ -2,6 +2,7 @@
 
 use std::{
     fs,
+    net::IpAddr,
     os::unix::fs::MetadataExt,
     path::{Path, PathBuf},
     sync::{Arc, Mutex, PoisonError},
@@ -20,6 +21,7 @@ use rustls::{
 };
 
 use crate::{
+    Failure,
     callers::{Callers, Presented},
     clocks::{OfClients, OfReplicas},
     gateways::OfGateways,
@@ -69,6 +71,8 @@ pub struct Trust {
     pub dropped: Vec<IssuerId>,
     /// The issuer of `tls.crt`.
     pub issuer: Option<IssuerId>,
+    /// The CA in `ca.crt` that expires first. A certificate does not count if the file has a renewal of it.
+    pub first_to_expire: Option<TrustedCa>,
 }
 
 /// The inode and modification time of each file: the CA, the certificate and key, and the public certificate and key.
@@ -104,6 +108,18 @@ impl Credentials {
     /// Selects from the latest certificate that each caller, except for replicas, has presented to this process.
     pub fn callers(&self, is_wanted: &dyn Fn(&Presented) -> bool) -> Vec<Presented> {
         self.callers.matching(is_wanted)
+    }
+
+    /// Records that the handshake of a client at `addr` has failed.
+    pub fn record_failure(&self, addr: IpAddr, error: &std::io::Error) {
+        if Failure::of(error) == Some(Failure::OtherCa) {
+            self.callers.record_other_ca(addr.to_canonical());
+        }
+    }
+
+    /// The addresses of the clients that have recently failed to connect because they use another CA.
+    pub fn callers_with_other_ca(&self) -> Vec<IpAddr> {
+        self.callers.with_other_ca()
     }
 
     /// The CAs that are in use now.
@@ -161,6 +177,12 @@ impl Credentials {
                     trust.dropped =
                         earlier.filter(|id| !trust.trusted.contains(id)).copied().collect();
                     tracing::info!(dir = %self.dir.display(), "loaded new certificates");
+                    if trust.issuer.is_none() && new.certificate.is_some() {
+                        tracing::warn!(
+                            dir = %self.dir.display(),
+                            "no CA in ca.crt has issued tls.crt, so the next connection will probably fail"
+                        );
+                    }
                     *loaded = new;
                 }
                 Err(error) => {
@@ -228,6 +250,13 @@ fn load(
         roots: cas.iter().filter(|ca| ca.is_root).count(),
         dropped: Vec::new(),
         issuer: own.as_ref().and_then(|(chain, _)| issuer_of(chain.iter(), &cas)),
+        first_to_expire: cas
+            .iter()
+            .filter(|ca| {
+                !cas.iter().any(|other| other.id == ca.id && other.expires_s > ca.expires_s)
+            })
+            .min_by_key(|ca| ca.expires_s)
+            .cloned(),
     };
     let of_gateways =
         WebPkiClientVerifier::builder_with_provider(roots.clone(), provider.clone()).build()?;

@@ -7,6 +7,8 @@ use sha2::{Digest, Sha256};
 use x509_parser::{certificate::X509Certificate, parse_x509_certificate};
 
 const PEM_END: &str = "-----END CERTIFICATE-----";
+/// A CA's expiry is reported earlier than that of other certificates, because its replacement affects every machine.
+const WARNING_S: u64 = 90 * 86_400;
 
 /// A hash of a CA's public key.
 pub type IssuerId = u64;
@@ -20,6 +22,10 @@ pub struct TrustedCa {
     pub pem: String,
     /// Whether it is a root CA instead of an intermediate one.
     pub is_root: bool,
+    /// The Unix time at which the certificate expires.
+    pub expires_s: u64,
+    /// The Unix time from which its expiry should be reported.
+    pub warn_from_s: u64,
     pub(crate) der: CertificateDer<'static>,
 }
 
@@ -32,7 +38,13 @@ impl TrustedCa {
             let (_, ca) = parse_x509_certificate(&der)?;
             let (id, is_root) =
                 (id_of(&ca.public_key().subject_public_key.data), ca.subject() == ca.issuer());
-            Ok(TrustedCa { id, pem: format!("{}\n", block.trim_start()), is_root, der })
+            let [issued_s, expires_s] = [ca.validity().not_before, ca.validity().not_after]
+                .map(|time| time.timestamp().max(0).cast_unsigned());
+            // An intermediate CA may be short-lived and renewed automatically.
+            let early_s = if is_root { WARNING_S } else { expires_s.saturating_sub(issued_s) / 3 };
+            let warn_from_s = expires_s.saturating_sub(WARNING_S.min(early_s));
+            let pem = format!("{}\n", block.trim_start());
+            Ok(TrustedCa { id, pem, is_root, expires_s, warn_from_s, der })
         };
         blocks.map(parse).collect()
     }

@@ -24,7 +24,7 @@ impl KeyDir<'_> {
     pub fn signing_request(self) -> anyhow::Result<String> {
         let path = self.0.join(KEY_FILE);
         if !path.exists() {
-            write_secret(&path, &KeyPair::generate()?.serialize_pem())?;
+            write_secret(&path, &crate::authority::new_key()?.serialize_pem())?;
         }
         let cannot = || format!("cannot read a key from {}", path.display());
         let key = KeyPair::from_pem(&fs::read_to_string(&path).with_context(cannot)?)
