@@ -3,6 +3,7 @@
 
 mod ids;
 mod repairs;
+pub(crate) mod wait;
 
 use std::{collections::BTreeSet, sync::Arc};
 
@@ -10,9 +11,10 @@ use rowen_derive::Deserialize;
 use rowen_planted::{Bug, planted};
 use serde::Serialize;
 
+use self::wait::RestoreWait;
 use crate::{
     AllocationId, BuyerId, Cluster, InForce, Job, JobId, Loss, NodeId, Outcome, Partitions, Record,
-    Replica, ReplicaId, StopReason, Timing, Witnessing, codec::READS_VERSION,
+    Replica, ReplicaId, Since, StopReason, Timing, Witnessing, codec::READS_VERSION,
 };
 
 /// The restores that a cluster has gone through, and the work that the last restore has left.
@@ -25,6 +27,7 @@ pub(crate) struct Restores {
     /// Nodes that were for sale and ran a gang. They were not leased after the backup if that gang is still running.
     pub(crate) unverified: Vec<NodeId>,
     pub(crate) waivers: Waivers,
+    pub(crate) wait: Since<7, RestoreWait>,
 }
 
 /// The conditions that still make capacity free after a restore.
@@ -67,7 +70,10 @@ impl Cluster {
         };
         self.meta.unsure_jobs > 0
             && (1..=self.meta.unsure_jobs).contains(&oldest().0)
-            && !self.jobs.get(job).is_some_and(has_waiting_pods)
+            && !self
+                .jobs
+                .get(job)
+                .is_some_and(|job| has_waiting_pods(job) || RestoreWait::of(self).has_released(job))
     }
 
     /// Whether any user has a secret, which only the cluster's `secret_key` can decrypt.
@@ -137,6 +143,7 @@ impl Cluster {
         self.meta.timing = Some(InForce { timing, since, earlier });
         self.meta.unsure_jobs = if planted(Bug::RestoreIsSure) { 0 } else { last_job };
         self.forget_witnesses();
+        RestoreWait::reset(&mut self);
         self.suspend_repairs();
         let mut outcome = Outcome::default();
         // Nothing else can receive a guest's GPUs, so the next visit need not wait for the leases of the old cluster.
@@ -179,6 +186,7 @@ impl Cluster {
                 is_unknown: (is_on || witnessing.may_extend())
                     && !planted(Bug::RestoreIgnoresNodes),
                 is_awaited: witnessing.is_awaited,
+                is_unreported: true.into(),
                 ..Witnessing::default()
             };
         }

@@ -182,6 +182,7 @@ impl Cluster {
             | Command::BindUser(_)
             | Command::ReleaseUser { .. }
             | Command::Vouching(Vouching::Update(_) | Vouching::SetEnabled(_))
+            | Command::Restore(crate::RestoreCommand::Waited { .. })
             | Command::Partitions(_)
             | Command::Witness(_) => Replan::No,
             // A new price can change the values of fillers.
@@ -227,6 +228,7 @@ impl Cluster {
             Command::SetRecoveryDefaults(new) => {
                 Ok(new.apply(&mut self.meta).map(|()| Reply::Done)?)
             }
+            Command::Restore(command) => command.apply(self).map(|()| Reply::Done),
             Command::Power(command) => Ok(command.apply(self).map(|()| Reply::Done)?),
             Command::Idle(report) => self.report_idle(report, outcome),
             Command::MailSent(number) => self.mail_sent(*number),

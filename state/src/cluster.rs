@@ -120,6 +120,7 @@ impl Cluster {
                 last_key: Default::default(),
                 witnesses_are_off: Default::default(),
                 recovery: Default::default(),
+                was_redundant: Default::default(),
                 restores: Default::default(),
                 mail: Default::default(),
                 batch_store: Default::default(),

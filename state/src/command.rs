@@ -251,6 +251,8 @@ pub enum Command {
     Power(crate::PowerCommand),
     /// Changes the defaults for the recovery of jobs.
     SetRecoveryDefaults(crate::RecoveryDefaults),
+    /// Advances the wait after a restore.
+    Restore(crate::RestoreCommand),
 }
 
 /// One job of [`Command::SubmitJobs`].
@@ -330,6 +332,12 @@ impl Command {
                 if tasks.iter().any(|task| task.cause.is_some()) =>
             {
                 Feature::TypedCauses
+            }
+            Command::Restore(_) => Feature::RestoreWaits,
+            Command::Nodes(changes)
+                if changes.iter().any(|one| matches!(one, crate::NodeChange::Late(..))) =>
+            {
+                Feature::LateNodes
             }
             _ if has_spec(|spec| spec.control.checkpoint_on_notice.is_some()) => {
                 Feature::CheckpointOnNotice

@@ -40,6 +40,7 @@ impl Cluster {
             care,
             tripped_ms.map_or(0, u128::from),
             self.meta.unsure_jobs.into(),
+            crate::RestoreWait::of(self).digest(),
             self.meta.power.limits.values().map(|all| all.len() as u128).sum(),
         ];
         digests.into_iter().fold(0, u128::wrapping_add)

@@ -52,6 +52,7 @@ pub use accounting::gpu_hours::HOUR_MS;
 pub(crate) use accounting::gpu_hours::Load;
 pub use accounting::ledger::{Class, Meter, UsageKey};
 pub use accounting::tenant::{Tenant, speaks_for};
+pub use after_restore::wait::{RestoreCommand, RestoreWait};
 pub use apply::CACHED_FILES;
 pub use apply::Rerun;
 pub use audit::{AuditError, AuditHead, AuditLine, ReadableAction, check_audit};

@@ -70,6 +70,8 @@ pub struct Meta {
     pub power: Since<6, Arc<crate::Power>>,
     /// The defaults for the recovery of jobs.
     pub recovery: Since<7, crate::RecoveryDefaults>,
+    /// Whether the cluster has ever had enough replicas to survive the loss of one.
+    pub was_redundant: Since<7, bool>,
 }
 
 /// Job completions are numbered from 1, so that a new leader can tell for which of them the hook must still run.

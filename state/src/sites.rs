@@ -82,14 +82,17 @@ impl SiteRules {
         )
     }
 
-    /// Call this before a node connects. If it is the first of an unreachable site, the site's leased nodes get their full
-    /// time to follow, because this node would otherwise replace one of them at once.
+    /// Call this before a node connects. If it is the first of its site, the site's leased nodes get their full time to
+    /// follow, because this node would otherwise replace one of them at once.
     pub(crate) fn await_site(cluster: &mut Cluster, first: NodeId) {
-        if !cluster.has_promises() || !Self::in_unreachable_site(cluster)(first) {
-            return;
-        }
-        let site = cluster.domain_of(first, Level::Site).expect("the node is in a site");
-        for pos in cluster.index().domain(site).nodes.clone().map(NodePos) {
+        let site = cluster.domain_of(first, Level::Site).filter(|_| cluster.has_promises());
+        let Some(site) = site else { return };
+        let nodes = cluster.index().domain(site).nodes.clone().map(NodePos);
+        let is_first = match cluster.has(crate::Feature::SiteReturns) {
+            true => nodes.clone().all(|pos| cluster.node_at(pos).liveness != Liveness::Up),
+            false => Self::in_unreachable_site(cluster)(first),
+        };
+        for pos in nodes.take_while(|_| is_first) {
             let leased =
                 Some(cluster.node_at(pos)).filter(|node| node.sold.is_some()).map(|node| node.id);
             if let Some(tenure) = leased.and_then(|id| cluster.nodes.get_mut(id)?.sold.as_mut()) {
@@ -129,7 +132,11 @@ impl SiteRules {
         if site != job.spec.site() {
             let within =
                 site.map(|name| Box::new(Within { level: Level::Site, name: name.to_owned() }));
-            let job = cluster.jobs.get_mut(job.id).expect("looked up above");
+            let id = job.id;
+            if within.is_some() {
+                crate::RestoreWait::rebind(cluster, id);
+            }
+            let job = cluster.jobs.get_mut(id).expect("looked up above");
             *Arc::make_mut(&mut job.spec).shape.nodes.within = within;
         }
     }

@@ -275,7 +275,7 @@ impl Cluster {
             for place in job.hold.iter().flat_map(|hold| &hold.places) {
                 let node = self.nodes.get(place.node);
                 let is_awaited = node.is_some_and(returns);
-                let is_open = node.is_some_and(|node| self.is_open_to(node, &job.spec));
+                let is_open = node.is_some_and(|node| self.is_usable_by(node, &job.spec));
                 findings.check(is_open || is_awaited, Check::HoldSchedulable, || {
                     format!("job {id} on node {}", place.node)
                 });

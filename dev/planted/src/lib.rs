@@ -43,6 +43,8 @@ bugs! {
     DropEpochCheck "drop_epoch_check",
     /// A leader that most agents cannot reach keeps the leadership.
     IsolatedLeaderStays "isolated_leader_stays",
+    /// A leader keeps the leadership as long as most agents reach it, although another replica reaches all.
+    MinorityIgnored "minority_ignored",
     /// A leader whose disk has stalled keeps the leadership.
     StalledLeaderStays "stalled_leader_stays",
     /// A leader that cannot confirm its leadership keeps sending heartbeats.
@@ -318,6 +320,8 @@ bugs! {
     RebootForgetsResults "reboot_forgets_results",
     /// A restored cluster starts its jobs without waiting for its nodes.
     RestoreIgnoresNodes "restore_ignores_nodes",
+    /// The operator's confirmation ends the wait after a restore, although nodes have not reported.
+    ConfirmationEndsWait "confirmation_ends_wait",
     /// A failed check drains its node without waiting for the results of other nodes.
     DrainSkipsSurvey "drain_skips_survey",
     /// A rejoin token takes over the name of a node that is not down.

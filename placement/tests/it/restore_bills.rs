@@ -173,3 +173,19 @@ fn gpu_hours_are_free_from_the_backup_until_the_agent_confirms_the_job() {
     // Each of the two minutes is rounded down.
     assert_eq!(owed_micros, 2 * (8 * 3_670_000 / 60));
 }
+
+#[test]
+fn a_job_that_waits_after_a_restore_keeps_its_nodes_from_sale() {
+    let mut world = World::selling("block a: n1 x8");
+    let inquiry = ask(LeaseKind::OnDemand, 1, 60);
+    let nodes = world.order("acme", &inquiry).unwrap().nodes;
+    world.submit(crate::world::gang(1, 8, None));
+    world.restore_and_catch_up(1);
+    world.reconnect();
+    assert!(rowen_placement::delays_a_run(
+        &world.cluster,
+        LeaseKind::OnDemand,
+        &nodes,
+        world.now_ms + HOUR_MS
+    ));
+}

@@ -2,8 +2,9 @@
 
 use rowen_placement::{Inquiry, offers, quote};
 use rowen_state::{
-    Autoscaler, Cluster, Command, Demand, FillerSpec, GpuMask, HOUR_MS, Hosting, JobChange,
-    LeaseKind, MoveCause, Price, Settings, SiteCounts, SiteRules, Trade, Vouching,
+    Autoscaler, Cluster, Command, Demand, FillerSpec, GpuMask, HOUR_MS, Hosting, JobChange, JobId,
+    JobState, LeaseKind, MoveCause, NodeChange, Price, RestoreCommand, Settings, SiteCounts,
+    SiteRules, Timing, Trade, Vouching,
 };
 use rowen_topology::drawing;
 
@@ -68,7 +69,7 @@ fn only_a_new_cluster_has_the_settings() {
 fn a_job_leaves_its_site_only_if_it_may() {
     let any_site = JobChange::Set(Settings { any_site: Some(true).into(), ..Settings::default() });
     for command in [
-        Command::ChangeJob { job: rowen_state::JobId(1), index: None, change: any_site },
+        Command::ChangeJob { job: JobId(1), index: None, change: any_site },
         Command::Sites(SiteRules { local_restarts: Some(false), ..SiteRules::default() }),
         Command::SetFabric(drawing::parse("site west\npod w\nblock w: w1 x4").unwrap()),
     ] {
@@ -167,21 +168,94 @@ fn a_site_can_have_its_own_price() {
 
 #[test]
 fn a_lease_keeps_its_node_while_its_site_reconnects() {
-    let mut world =
-        World::selling("site east\npod e\nblock e: e[1-2] x4\nsite west\npod w\nblock w: w1 x4");
-    world.apply(Command::Sites(SiteRules::LOCAL));
-    let lease =
-        world.buy(&Inquiry { site: Some("east".into()), ..ask(LeaseKind::OnDemand, 1, 600) });
-    world.hand(rowen_state::Step::HandOver);
-    world.pass(HOUR_MS);
-    for (node, came) in ["e1", "e2"].map(|name| world.came(name)) {
-        world.apply(Command::Vouching(Vouching::Unreachable { node, came }));
+    for is_forgotten in [false, true] {
+        let mut world = World::selling(
+            "site east\npod e\nblock e: e[1-2] x4\nsite west\npod w\nblock w: w1 x4",
+        );
+        world.apply(Command::Sites(SiteRules::LOCAL));
+        let lease =
+            world.buy(&Inquiry { site: Some("east".into()), ..ask(LeaseKind::OnDemand, 1, 600) });
+        world.hand(rowen_state::Step::HandOver);
+        world.pass(HOUR_MS);
+        for (node, came) in ["e1", "e2"].map(|name| world.came(name)) {
+            world.apply(Command::Vouching(Vouching::Unreachable { node, came }));
+            is_forgotten.then(|| world.apply(Command::ForgetNode(node)));
+        }
+        world.pass(HOUR_MS);
+        world.node_up(world.node("e2"), GpuMask::first(4));
+        for (ms, expect) in [(10_000, "e1"), (HOUR_MS, "e2")] {
+            world.pass(ms);
+            assert_eq!(world.lease(lease).nodes, [world.node(expect)]);
+        }
     }
-    world.pass(HOUR_MS);
-    world.node_up(world.node("e2"), GpuMask::first(4));
-    for (ms, expect) in [(10_000, "e1"), (HOUR_MS, "e2")] {
-        world.pass(ms);
-        assert_eq!(world.lease(lease).nodes, [world.node(expect)]);
+}
+
+#[test]
+fn a_late_node_keeps_its_work_but_receives_none_and_is_not_for_sale() {
+    let mut world = local();
+    world.submit(gang(1, 1, None));
+    assert_eq!(world.rest(), "1... ....");
+    let inquiry = Inquiry { site: Some("west".into()), ..ask(LeaseKind::OnDemand, 1, 600) };
+    let order = world.order("acme", &inquiry).unwrap();
+    let mark = |world: &mut World, is_late| {
+        let nodes = ["e1", "w1"].map(|name| world.came(name));
+        world.apply(Command::Nodes(
+            nodes.map(|(id, came)| NodeChange::Late(id, came, is_late)).into(),
+        ));
+    };
+    mark(&mut world, true);
+    assert!(quote(&world.cluster, &inquiry).quote.is_err());
+    assert!(world.buy_order(order.clone()).is_err());
+    let waiting = world.submit(gang(1, 1, None));
+    world.rest();
+    assert_eq!(
+        [JobId(1), waiting].map(|id| world.job(id).state),
+        [JobState::Running, JobState::Queued]
+    );
+    mark(&mut world, false);
+    assert_eq!(world.rest(), "12.. ....");
+    world.buy_order(order).unwrap();
+}
+
+#[test]
+fn a_late_node_keeps_a_pending_placement_whose_victims_are_stopping() {
+    let mut world = local();
+    world.deploy(filler("web", 4, 2));
+    world.rest();
+    let job = world.submit(gang(1, 4, None));
+    world.cycle();
+    let hold = world.job(job).hold.clone().unwrap();
+    let node = world.cluster.nodes().get(hold.places[0].node).unwrap();
+    let (id, came) = (node.id, node.came);
+    for is_late in [true, false] {
+        world.apply(Command::Nodes(vec![NodeChange::Late(id, came, is_late)]));
+        world.cycle();
+        assert_eq!(world.job(job).hold.as_ref(), Some(&hold));
+    }
+}
+
+#[test]
+fn after_a_restore_only_a_job_that_was_bound_to_a_site_starts_with_that_site() {
+    let (mut world, mut movable) = (local(), gang(1, 1, None));
+    *movable.control.any_site = true;
+    let [bound, rebound] = [gang(1, 1, None), movable].map(|spec| world.submit(spec));
+    assert_eq!(world.rest(), "12.. ....");
+    let new = world.submit(gang(1, 1, None));
+    let timing =
+        Timing { node_lease_ms: 10_000, heartbeat_ms: 1_000, kill_ms: 2_000, drift_ppm: 1_000 };
+    world.cluster = world.cluster.reincarnate("a:1", 1, timing, HOUR_MS).0;
+    let change = JobChange::Set(Settings { any_site: Some(false).into(), ..Settings::default() });
+    world.apply(Command::ChangeJob { job: rebound, index: None, change });
+    assert_eq!(world.job(rebound).spec.site(), Some("east"));
+    let cases = [
+        (true, "west", [true; 3]),
+        (false, "east", [true; 3]),
+        (true, "east", [false, true, true]),
+    ];
+    for (is_by_site, site, expect) in cases {
+        world.apply(Command::Restore(RestoreCommand::Confirm { is_by_site }));
+        world.apply(Command::Restore(RestoreCommand::Release(vec![site.into()])));
+        assert_eq!([bound, rebound, new].map(|job| world.cluster.is_unsure_of(job)), expect);
     }
 }
 

@@ -14,7 +14,7 @@ use crate::{
 impl Cluster {
     pub(super) fn node_changes(&mut self, changes: &[NodeChange], outcome: &mut Outcome) -> Answer {
         let failing = changes.iter().filter_map(|change| match *change {
-            NodeChange::Up(_) | NodeChange::UpWithFailureNotices(_) => None,
+            NodeChange::Up(_) | NodeChange::UpWithFailureNotices(_) | NodeChange::Late(..) => None,
             NodeChange::Unreachable(node, came)
             | NodeChange::Silent(node, came)
             | NodeChange::Lost(node, came)
@@ -42,6 +42,16 @@ impl Cluster {
                 let node = self.nodes.get_mut(report.node).expect("node_up found it");
                 *node.failure_notices_since = Some(since);
                 Ok(reply)
+            }
+            NodeChange::Late(id, came, is_late) => {
+                self.not_come_again(id, came)?;
+                let node = self.nodes.get_mut(id).expect("looked up above");
+                *node.is_late = is_late && node.liveness == Liveness::Up;
+                // A pending placement stays, because its victims are already stopping. It is checked again before its start.
+                if is_late {
+                    self.drop_spare(id);
+                }
+                Ok(Reply::Done)
             }
             NodeChange::Unreachable(node, came) => {
                 self.vouching(&Vouching::Unreachable { node, came }, outcome)
@@ -80,6 +90,7 @@ impl Cluster {
         (node.said_ms, node.came) = (report.said_ms, index);
         node.simulated = report.simulated;
         *node.failure_notices_since = None;
+        *node.is_late = false;
         let was_down = std::mem::replace(&mut node.liveness, Liveness::Up) == Liveness::Lost;
         let rejoins = node.witnessing.is_awaited
             && node.duty != crate::Duty::Draining
@@ -87,7 +98,8 @@ impl Cluster {
         let witnessing = Arc::make_mut(&mut node.witnessing);
         if rebooted {
             // Agents discard the witnesses of an earlier boot. After a restore, the reboot may itself be long past.
-            *witnessing = Witnessing { is_unknown: witnessing.is_unknown, ..Witnessing::default() };
+            let Witnessing { is_unknown, is_unreported, .. } = *witnessing;
+            *witnessing = Witnessing { is_unknown, is_unreported, ..Witnessing::default() };
         }
         (witnessing.own, witnessing.is_awaited) = (witness, false);
         if planted(Bug::DrainForgotten) {
@@ -286,6 +298,7 @@ impl Cluster {
         }
         let node = self.nodes.get_mut(id).expect("the caller looked it up");
         node.liveness = Liveness::Silent;
+        *node.is_late = false;
         node.meter_unowned(self.meta.now_ms);
         // A hand-back may restart the node. A gang waits for it until its time limit all the same.
         if !node.sold.as_ref().is_some_and(|tenure| tenure.returns()) {
@@ -325,7 +338,7 @@ impl Cluster {
         }
         let is_firm = node.is_firm();
         self.node_lost(id, outcome)?;
-        self.witnessing_mut(id).is_unknown = false;
+        self.witnessing_mut(id).set_reported();
         if is_firm {
             self.lose_all(id, outcome);
         }

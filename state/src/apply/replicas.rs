@@ -57,7 +57,12 @@ impl Cluster {
             id,
             Replica { id, addr: addr.to_owned(), admitted_ms, settings: Default::default() },
         );
+        self.note_redundancy();
         Ok(Reply::Replica(id))
+    }
+
+    pub(super) fn note_redundancy(&mut self) {
+        *self.meta.was_redundant |= self.has(crate::Feature::Redundancy) && self.replicas.len() > 2;
     }
 
     pub(super) fn remove_replica(&mut self, id: ReplicaId) -> Answer {

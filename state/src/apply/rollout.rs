@@ -61,9 +61,8 @@ impl Cluster {
     pub(super) fn undrain_instances(&mut self, node: NodeId) {
         for id in self.nodes.get(node).expect("the caller looked it up").owners() {
             let Some(instance) = self.allocations.get(id) else { continue };
-            let is_open = |other| {
-                other == node || self.nodes.get(other).is_some_and(crate::Node::schedulable)
-            };
+            let is_open =
+                |other| other == node || self.nodes.get(other).is_some_and(crate::Node::is_usable);
             if let (Some(filler), Some(_)) = (instance.owner.filler(), instance.service.drained_ms)
                 && instance.nodes().all(is_open)
             {

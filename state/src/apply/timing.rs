@@ -2,7 +2,7 @@
 //! has expired.
 
 use super::Answer;
-use crate::{Cluster, InForce, Refusal, Reply, Timing};
+use crate::{Cluster, InForce, Refusal, Reply, RestoreWait, Timing};
 
 impl Cluster {
     /// Sets the timing for all replicas. `granted` has the longest times with which replicas may have granted node
@@ -25,6 +25,12 @@ impl Cluster {
         };
         let unsure = self.meta.unsure_jobs > 0;
         let earlier = Some(earlier).filter(|earlier| unsure || *earlier != timing);
+        if let Some(before) = self.meta.timing {
+            RestoreWait::restart(
+                self,
+                granted.map_or(before.timing, |one| one.widest(before.timing)),
+            );
+        }
         self.meta.timing = Some(InForce { timing, since: self.meta.applied, earlier });
         Ok(Reply::Done)
     }
@@ -34,6 +40,7 @@ impl Cluster {
         match &mut self.meta.timing {
             Some(in_force) if in_force.since == since => {
                 in_force.earlier = None;
+                RestoreWait::reset(self);
                 if std::mem::take(&mut self.meta.unsure_jobs) > 0
                     && self.has(crate::Feature::ReplicaSupervision)
                 {

@@ -111,5 +111,9 @@ impl Cluster {
         if introduces(Feature::Prepayment) {
             self.adopt_prepayments();
         }
+        if introduces(Feature::RestoreWaits) {
+            crate::RestoreWait::adopt(self);
+        }
+        self.note_redundancy();
     }
 }

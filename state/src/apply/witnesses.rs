@@ -56,11 +56,12 @@ impl Cluster {
             }
             WitnessChange::Confirm(index) => {
                 new.saved = new.next.take().filter(|next| next.index == *index)?;
-                new.is_unknown = false;
+                new.set_reported();
             }
             WitnessChange::Clear { came } => {
                 (node.came == *came && new.own.is_none()).then_some(())?;
-                new = Witnessing { is_awaited: new.is_awaited, ..Witnessing::default() };
+                let Witnessing { is_awaited, is_unreported, .. } = new;
+                new = Witnessing { is_awaited, is_unreported, ..Witnessing::default() };
             }
         }
         Some(new)

@@ -95,6 +95,7 @@ impl Command {
             Command::Partitions(command) => command.summary(),
             Command::Sites(rules) => rules.summary(),
             Command::SetRecoveryDefaults(new) => new.summary(),
+            Command::Restore(command) => command.summary().into(),
             Command::Power(command) => command.summary(),
             Command::Idle(report) => format!("report job {} as idle", report.job),
             Command::MailSent(number) => format!("mail is sent up to {number}"),

@@ -330,6 +330,16 @@ features! {
         MissingWorkers,
         /// A job can declare that it saves a checkpoint on notice, which lets Rowen move it and start it provisionally.
         CheckpointOnNotice,
+        /// A node that is missing heartbeats receives no new work, and is not for sale.
+        LateNodes,
+        /// The leased nodes of a returning site get time to reconnect, even if the site's nodes were lost or forgotten.
+        SiteReturns,
+        /// The wait after a restore is logged, an operator can shorten it, and it can end for one site.
+        RestoreWaits,
+        /// The cluster records that it has had three replicas.
+        Redundancy,
+        /// Every replica accepts the standby connections of agents.
+        Standbys,
     }
 }
 

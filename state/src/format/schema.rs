@@ -84,7 +84,7 @@ fn schema(version: u32) -> Registry {
             if Feature::Recovery.is_in(version) {
                 trace!(tracer, crate: Keep);
             }
-            trace!(tracer, crate: BatchCommand PartitionCommand PowerCommand Revision TeamChange VisitStage);
+            trace!(tracer, crate: BatchCommand PartitionCommand PowerCommand RestoreCommand Revision TeamChange VisitStage);
             trace!(tracer, crate: Admits HangStage Joining NodeChange PodCommand ReplicaDecision RoleProblem RoleWhy);
             tracer.trace_simple_type::<Result<crate::Reply, crate::Refusal>>().expect("answers");
         }

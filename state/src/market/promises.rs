@@ -173,9 +173,14 @@ impl Cluster {
 
     /// Whether a job may be given GPUs of a node now. A buyer's nodes are open to his jobs alone.
     pub(crate) fn is_open_to(&self, node: &Node, spec: &JobSpec) -> bool {
+        !*node.is_late && self.is_usable_by(node, spec)
+    }
+
+    /// Like [`Cluster::is_open_to`], but the node may be late.
+    pub(crate) fn is_usable_by(&self, node: &Node, spec: &JobSpec) -> bool {
         match spec.is_leased() {
             true => node.in_service() && self.is_buyers(node, &spec.tenant),
-            false => node.schedulable() && (node.takes_jobs() || planted(Bug::GuestRunsJobs)),
+            false => node.is_usable() && (node.takes_jobs() || planted(Bug::GuestRunsJobs)),
         }
     }
 
@@ -204,8 +209,8 @@ impl Cluster {
             (Some(tenure), Some(lease)) if tenure.returns() => {
                 !tenure.is_late && tenure.left_ms + lease.hand_back_ms <= wish.take_ms
             }
-            (Some(_), Some(lease)) => node.works(lease.removes_agent),
-            _ => node.works(false),
+            (Some(_), Some(lease)) if lease.removes_agent => node.works(true),
+            _ => node.works(false) && !*node.is_late,
         };
         let in_window = self.reserved(node.id).any(|one| one.is_open());
         let is_kept =

@@ -189,25 +189,29 @@ impl Cluster {
         Some(unsold.saturating_sub(peak.into()))
     }
 
-    /// A copy of the state for planning only, in which every drain, repair, fault and probation is over. `None` if no
-    /// node has any.
+    /// A copy of the state for planning only, in which every drain, repair, fault and probation is over, and so is the
+    /// wait after a restore. `None` if there is nothing of the kind.
     pub fn after_repairs(&self) -> Option<Cluster> {
         let is_out = |pos: &NodePos| {
             let count = self.rooms().count(*pos);
             count.sick > 0
                 || self.is_on_probation(self.rooms().node(*pos))
                 || !(count.schedulable || self.node_at(*pos).in_service())
+                || *self.node_at(*pos).is_late
         };
         let nodes = (0..self.index().node_count()).map(NodePos).filter(is_out);
         let nodes = nodes.map(|pos| self.node_at(pos));
         // A node whose agent has never connected is not coming back.
         let mut nodes =
             nodes.filter(|node| node.liveness != Liveness::Unknown && node.takes_jobs()).peekable();
-        nodes.peek().filter(|_| self.has(Feature::SalesDuringRepairs))?;
+        let differs = nodes.peek().is_some() || crate::RestoreWait::is_pending(self);
+        (differs && self.has(Feature::SalesDuringRepairs)).then_some(())?;
         let mut repaired = self.clone();
+        repaired.meta.unsure_jobs = 0;
         for id in nodes.map(|node| node.id) {
             let node = repaired.nodes.get_mut(id).expect("the copy has the same nodes");
             (node.liveness, node.duty, node.set_aside) = (Liveness::Up, Duty::InService, None);
+            *node.is_late = false;
             node.gpus.iter_mut().for_each(|slot| slot.healthy = true);
             repaired.care.remove(id);
             repaired.refresh_index(id);

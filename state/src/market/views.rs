@@ -114,6 +114,7 @@ impl Cluster {
             // A hand-back may install the node anew. Its agent is expected when that is done.
             if is_away {
                 node.liveness = Liveness::Up;
+                *node.is_late = false;
             }
         }
         kept.iter()

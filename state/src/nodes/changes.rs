@@ -30,6 +30,8 @@ pub enum NodeChange {
     },
     /// Like [`NodeChange::Up`], for an agent that enforces failure grace periods.
     UpWithFailureNotices(Box<NodeReport>),
+    /// Sets [`crate::Node::is_late`].
+    Late(NodeId, u64, bool),
 }
 
 impl From<NodeChange> for Command {
@@ -41,9 +43,9 @@ impl From<NodeChange> for Command {
             }
             NodeChange::Silent(node, came) => Command::NodeSilent { node, came },
             NodeChange::Lost(node, came) => Command::NodeLost { node, came },
-            NodeChange::Fenced { .. } | NodeChange::UpWithFailureNotices(_) => {
-                Command::Nodes(vec![change])
-            }
+            NodeChange::Fenced { .. }
+            | NodeChange::UpWithFailureNotices(_)
+            | NodeChange::Late(..) => Command::Nodes(vec![change]),
         }
     }
 }

@@ -146,6 +146,8 @@ pub struct Node {
     pub guest: Since<6, Option<Box<crate::Guest>>>,
     /// Every agent that has connected since this entry enforces failure grace periods. `None` if the last one does not.
     pub failure_notices_since: Since<7, Option<crate::Epoch>>,
+    /// Whether its agent has missed some heartbeats, or has not reached the current leader. Its tasks continue.
+    pub is_late: Since<7, bool>,
 }
 
 /// A node's cores and memory (MiB) in the fabric. An unspecified amount is 0 there, and `None` here.
@@ -191,6 +193,7 @@ impl Node {
             cpu_holds: Default::default(),
             guest: Default::default(),
             failure_notices_since: Default::default(),
+            is_late: Default::default(),
             gpus: vec![slot; record.gpu_count.into()],
         }
     }
@@ -207,6 +210,11 @@ impl Node {
 
     /// Whether anything new may be placed on the node. A leased node is closed to all but its buyer.
     pub fn schedulable(&self) -> bool {
+        self.is_usable() && !*self.is_late
+    }
+
+    /// Like [`Node::schedulable`], for decisions that a few missed heartbeats must not change.
+    pub(crate) fn is_usable(&self) -> bool {
         self.in_service()
             && self.sold.is_none()
             && self.visit_stage().is_none_or(|stage| stage == crate::VisitStage::Open)

@@ -5,7 +5,7 @@
 use rowen_derive::Deserialize;
 use serde::Serialize;
 
-use crate::{Cluster, Feature, Job, Node, NodeId};
+use crate::{Cluster, Feature, Job, Liveness, Node, NodeId, RestoreWait, Since};
 
 /// An agent in its role as a witness.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -42,6 +42,9 @@ pub struct Witnessing {
     pub is_unknown: bool,
     /// The node is unreachable, but its tasks have not been stopped because they may still be running.
     pub is_awaited: bool,
+    /// The cluster was restored, and the agent has not confirmed that no task and no longer timeout from before the restore
+    /// remains. Unlike `is_unknown`, this is also set if witnesses are off.
+    pub is_unreported: Since<7, bool>,
 }
 
 impl Witnessing {
@@ -55,9 +58,34 @@ impl Witnessing {
         self.is_unknown || self.sets().next().is_some()
     }
 
+    /// Records that nothing from before a restore remains on the node.
+    pub(crate) fn set_reported(&mut self) {
+        self.is_unknown = false;
+        *self.is_unreported = false;
+    }
+
     /// Whether the node has confirmed witnesses that keep its tasks running during an outage.
     pub fn protects(&self) -> bool {
         self.own.is_some() && self.saved.timeout_ms.is_some()
+    }
+}
+
+impl Node {
+    /// The node's agent, if it can be a witness now. A buyer may control a leased node, so it is never one.
+    pub fn as_witness(&self) -> Option<&Witness> {
+        self.witnessing
+            .own
+            .as_ref()
+            .filter(|_| self.liveness == Liveness::Up && self.sold.is_none())
+    }
+
+    /// Whether the node has never confirmed witnesses, although it can have some.
+    pub fn awaits_witnesses(&self, view: &Cluster) -> bool {
+        let is_witness = |other: &Node| other.id != self.id && other.as_witness().is_some();
+        view.uses_witnesses()
+            && self.witnessing.own.is_some()
+            && self.witnessing.saved.index == 0
+            && view.nodes.values().any(is_witness)
     }
 }
 
@@ -102,10 +130,13 @@ impl Cluster {
         self.nodes.values().filter(|node| node.witnessing.is_awaited && !node.owners().is_empty())
     }
 
-    /// The nodes that may run attempts from before a restore.
+    /// The nodes for which the jobs of a restored backup wait, because they may run attempts from before the restore.
     pub fn unknown_nodes(&self) -> impl Iterator<Item = &Node> {
         let nodes = (self.meta.unsure_jobs > 0).then(|| self.nodes.values());
-        nodes.into_iter().flatten().filter(|node| node.witnessing.is_unknown)
+        let is_confirmed = RestoreWait::of(self).confirmed_ms.is_some();
+        nodes.into_iter().flatten().filter(move |node| {
+            node.witnessing.is_unknown || is_confirmed && *node.witnessing.is_unreported
+        })
     }
 
     /// The nodes that keep a job from restarting.
@@ -115,7 +146,10 @@ impl Cluster {
         let nodes = tasks.filter_map(|task| self.nodes.get(task.node));
         let mut nodes: Vec<&Node> = nodes.filter(|node| node.witnessing.is_awaited).collect();
         if job.state.waits() && self.is_unsure_of(job.id) {
-            nodes.extend(self.unknown_nodes());
+            let site = RestoreWait::of(self).site_of(job);
+            let is_in_site =
+                |node: &&Node| site.is_none() || self.failure_domain(node.id, "site") == site;
+            nodes.extend(self.unknown_nodes().filter(is_in_site));
         }
         nodes.sort_by_key(|node| node.id);
         nodes.dedup_by_key(|node| node.id);

@@ -389,7 +389,7 @@ impl Cluster {
     pub(crate) fn is_whole(&self, node: NodeId) -> bool {
         let node = self.nodes.get(node);
         node.is_some_and(|node| {
-            node.schedulable()
+            node.is_usable()
                 && !self.is_on_probation(node.id)
                 && node.gpus.iter().all(|slot| slot.healthy)
         })

@@ -389,6 +389,7 @@ impl<'a> Words<'a> {
         }
         match node.set_aside {
             Some(window) => self.reservation(window).to_string(),
+            None if node.is_usable() && *node.is_late => "missing heartbeats".into(),
             None if node.schedulable() => match self.view.suspected_by(node.id) {
                 0 => self.distrust(node).unwrap_or_default(),
                 users => format!(

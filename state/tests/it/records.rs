@@ -433,6 +433,7 @@ fn commands() -> Vec<(&'static str, Command)> {
         Command::Team(_) => "team",
         Command::Sites(_) => "sites",
         Command::SetRecoveryDefaults(_) => "set-recovery-defaults",
+        Command::Restore(_) => "restore",
         Command::Power(_) => "power",
         Command::MailSent(_) => "mail-sent",
         Command::Pods(_) => "pods",

@@ -142,7 +142,7 @@ impl Cluster {
         let is_old = |finding: &Finding| finding.since_ms + SHORTEST_MS < survey.earliest_end_ms;
         self.care.nodes.iter().any(|(id, row)| {
             let matters = |node: &Node| {
-                node.schedulable()
+                node.is_usable()
                     || (node.liveness == Liveness::Up && row.findings.get(name).is_some_and(is_old))
             };
             row.run.as_ref().is_some_and(is_awaited) && self.nodes.get(id).is_some_and(matters)

@@ -63,7 +63,7 @@ frozen! {
         Witness(Vec<Witnessed>),
     } later { ChangeJob, EndsTold, ChangeFiller, SetSecret, RemoveSecret, Trade, BindUser, ReleaseUser,
         SetReplicaSettings, RerunJob, Hosting, Vouching, Step, Care, Joining, ExtendFabric, Hang, Nodes, SubmitJobs,
-        MailSent, Pods, Idle, Visit, Team, Partitions, Sites, Power, SetRecoveryDefaults }
+        MailSent, Pods, Idle, Visit, Team, Partitions, Sites, Power, SetRecoveryDefaults, Restore }
     struct NodeReport {
         node: NodeId, boot_id: String, addr: String, ports: Vec<u16>, healthy: GpuMask,
         simulated: bool, version: String, folder: String, said_ms: u64, tasks: Vec<TaskReport>,
@@ -115,7 +115,8 @@ frozen! {
         failures: Default::default(),
         events_delivered: Default::default(), last_key: Default::default(), witnesses_are_off: Default::default(),
         restores: Default::default(), mail: Default::default(), batch_store: Default::default(),
-        guests: Default::default(), sites: Default::default(), power: Default::default(), recovery: Default::default() }
+        guests: Default::default(), sites: Default::default(), power: Default::default(), recovery: Default::default(),
+        was_redundant: Default::default() }
     struct Timing { node_lease_ms: u64, heartbeat_ms: u64, kill_ms: u64, drift_ppm: u64 }
     struct InForce { timing: Timing, since: u64, earlier: Option<Timing> }
     struct AuditHead { number: u64, hash: [u8; 32] }
@@ -281,7 +282,7 @@ frozen! {
         generation: u64, gpus: Vec<GpuSlot>,
     } later { set_aside: None, cpu_tasks: Vec::new(), cached: BTreeSet::new(), sold: None, witnessing: Default::default(),
         pods: Default::default(), cpu_holds: Default::default(), guest: Default::default(),
-        failure_notices_since: Default::default() }
+        failure_notices_since: Default::default(), is_late: Default::default() }
     enum Liveness { Unknown, Up, Silent, Lost }
     enum Duty { InService, Cordoned, Draining }
     struct GpuSlot {
