@@ -86,6 +86,7 @@ calls! {
         remove_replica(RemoveReplicaRequest, request) -> RemoveReplicaResponse;
         transfer_leadership(TransferLeadershipRequest) -> TransferLeadershipResponse;
         set_timing(SetTimingRequest, request) -> SetTimingResponse;
+        confirm_restore(ConfirmRestoreRequest, request) -> ConfirmRestoreResponse;
         backup(BackupRequest) -> Streaming<BackupChunk>;
     }
     join {

@@ -199,6 +199,27 @@ impl TimingChangedView {
     }
 }
 
+/// The result of confirming that the cluster from before a restore is stopped.
+#[derive(Debug, Serialize, JsonSchema)]
+pub struct RestoreConfirmedView {
+    /// The Raft log index at which the confirmation was committed.
+    pub index: u64,
+    /// The time for which the backup's jobs still wait. Null if the cluster is not waiting after a restore.
+    pub wait_ms: Option<u64>,
+    /// The nodes that have not reported yet, and have not been forgotten.
+    pub awaited_nodes: Vec<String>,
+}
+
+impl From<rowen_api::v1::ConfirmRestoreResponse> for RestoreConfirmedView {
+    fn from(done: rowen_api::v1::ConfirmRestoreResponse) -> Self {
+        RestoreConfirmedView {
+            index: done.index,
+            wait_ms: done.wait_ms,
+            awaited_nodes: done.awaited_nodes,
+        }
+    }
+}
+
 /// The result of setting the cluster's clock.
 #[derive(Debug, Serialize, JsonSchema)]
 pub struct ClockView {

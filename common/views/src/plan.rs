@@ -138,6 +138,10 @@ pub struct WhyView {
     /// Unreachable nodes on which an attempt of the job may still be running. Omitted if there are none.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub awaited_nodes: Vec<String>,
+    /// If the job waits after a restore, the time until that wait ends, provided that `awaited_nodes` have reported. Omitted otherwise.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schemars(with = "u64")]
+    pub restore_wait_ms: Option<u64>,
     /// Unreachable nodes on which the job's tasks may still be running because of its tolerance. Omitted if there are none.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub tolerated_nodes: Vec<String>,
@@ -172,6 +176,7 @@ impl WhyView {
             start_estimate_unix_ms: why.start_estimate_ms,
             decided_index: why.decided_index,
             awaited_nodes: why.awaited_nodes.clone(),
+            restore_wait_ms: why.restore_wait_ms,
             tolerated_nodes: why.tolerated_nodes.clone(),
             tolerance_ms: crate::some(why.tolerance_ms),
         }

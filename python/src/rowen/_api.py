@@ -263,6 +263,18 @@ class Api:
             "DELETE", path("cluster", "replicas", replica), body_of(body), idempotency_key, {}
         ))
 
+    def confirm_restore(
+        self, body: t.ConfirmRestoreRequest | File | None = None, *, idempotency_key: Key = None
+    ) -> t.RestoreConfirmedView:
+        """Confirm that the cluster from before a restore is stopped.
+
+        Body: i_checked.
+        Result: awaited_nodes, index, wait_ms.
+        """
+        return cast(t.RestoreConfirmedView, self._http.write(
+            "POST", path("cluster", "restore", "confirm"), body_of(body), idempotency_key, {}
+        ))
+
     def set_timing(
         self, body: t.TimingRequest | File | None = None, *, idempotency_key: Key = None
     ) -> t.TimingChangedView:
@@ -689,7 +701,8 @@ class Api:
         """Explain why a job is waiting.
 
         Result: awaited_nodes, binding_code, binding_constraint, cheapest_change, decided_index, id, levels,
-          queue_length, queue_position, start_estimate_unix_ms, state, summary, tolerance_ms, tolerated_nodes, why.
+          queue_length, queue_position, restore_wait_ms, start_estimate_unix_ms, state, summary, tolerance_ms,
+          tolerated_nodes, why.
         """
         return cast(t.WhyView, self._http.get(path("jobs", job, "why"), {}))
 
@@ -1417,6 +1430,7 @@ class AsyncApi:
         self.stream_diagnostics = iterable(api.stream_diagnostics)
         self.transfer_leadership = awaitable(api.transfer_leadership)
         self.remove_replica = awaitable(api.remove_replica)
+        self.confirm_restore = awaitable(api.confirm_restore)
         self.set_timing = awaitable(api.set_timing)
         self.create_console_link = awaitable(api.create_console_link)
         self.dry_run = awaitable(api.dry_run)

@@ -543,6 +543,16 @@ class ConfirmKeyQuery(TypedDict, total=False):
     tenant: Text | Sequence[Text] | None
 
 
+class ConfirmRestoreRequest(TypedDict):
+    """A confirmation that shortens the wait of a restored backup's jobs.
+
+    i_checked: Must be true. It states that the old replicas, and the nodes that were added after the backup, are
+      stopped. If one is still running, two attempts of a job may run at once.
+    """
+
+    i_checked: bool
+
+
 class ConsoleLinkView(TypedDict):
     """A link to the web console.
 
@@ -4632,6 +4642,19 @@ class ResourcesView(TypedDict):
     memory_mib: int
 
 
+class RestoreConfirmedView(TypedDict):
+    """The result of confirming that the cluster from before a restore is stopped.
+
+    awaited_nodes: The nodes that must also report, or be forgotten.
+    index: The Raft log index at which the confirmation was committed.
+    wait_ms: The time for which the backup's jobs still wait. Null if the cluster is not waiting after a restore.
+    """
+
+    awaited_nodes: list[str]
+    index: int
+    wait_ms: int | None
+
+
 _RevocationRequestOptional = TypedDict("_RevocationRequestOptional", {
     "issued_before": 'Text | None',
 }, total=False)
@@ -5898,6 +5921,7 @@ class WhyLevelView(TypedDict):
 
 _WhyViewOptional = TypedDict("_WhyViewOptional", {
     "awaited_nodes": 'list[str]',
+    "restore_wait_ms": 'int',
     "tolerance_ms": 'int',
     "tolerated_nodes": 'list[str]',
 }, total=False)
@@ -5915,6 +5939,8 @@ class WhyView(_WhyViewOptional):
     levels: The result of the search at each topology level.
     queue_length: The number of queued jobs.
     queue_position: The job's position in the queue, where 1 is next. Null if the job is not queued.
+    restore_wait_ms: If the job waits after a restore, the time until that wait ends, provided that `awaited_nodes` have
+      reported. Omitted otherwise.
     start_estimate_unix_ms: The expected start time. Null if it is not known.
     state: The job's state.
     summary: The explanation in one sentence.

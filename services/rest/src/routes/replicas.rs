@@ -4,7 +4,9 @@ use axum::body::Body;
 use futures::TryStreamExt as _;
 use rowen_api::v1;
 use rowen_spec::requests::TimingRequest;
-use rowen_views::{ClockView, ClusterView, ReplicaChangedView, TimingChangedView};
+use rowen_views::{
+    ClockView, ClusterView, ReplicaChangedView, RestoreConfirmedView, TimingChangedView,
+};
 use schemars::JsonSchema;
 use serde::Deserialize;
 
@@ -31,6 +33,11 @@ pub(super) fn add(api: &mut Api) {
     );
     api.add("PATCH /v1/cluster/timing", "Change the settings of failure detection", set_timing);
     api.add("POST /v1/cluster/clock", "Advance the cluster's clock", set_clock);
+    api.add(
+        "POST /v1/cluster/restore/confirm",
+        "Confirm that the cluster from before a restore is stopped",
+        confirm_restore,
+    );
     api.add("POST /v1/cluster/backup", "Download a backup", download_backup);
     api.add(
         "GET /v1/cluster/diagnostics",
@@ -98,6 +105,34 @@ async fn set_clock(call: Call, (): (), Json(body): Json<ClockRequest>) -> Result
     let done =
         call.cluster().set_clock(v1::SetClockRequest { now_ms: body.unix_ms }).await?.into_inner();
     Ok(Json(ClockView { index: done.index, by_ms: done.by_ms }))
+}
+
+/// A confirmation that shortens the wait of a restored backup's jobs.
+#[derive(Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+struct ConfirmRestoreRequest {
+    /// Must be true. It states that the old replicas, and the nodes that were added after the backup, are stopped. If one is
+    /// still running, two attempts of a job may run at once.
+    i_checked: bool,
+    /// Lets every job wait for the nodes of all sites. Set it if a job may have moved to another site since the backup.
+    #[serde(default)]
+    all_sites: bool,
+}
+
+async fn confirm_restore(
+    call: Call,
+    (): (),
+    Json(body): Json<ConfirmRestoreRequest>,
+) -> Result<Json<RestoreConfirmedView>> {
+    if !body.i_checked {
+        return Err(Error::invalid(
+            "i_checked",
+            "must be true; first stop the old replicas and the newer nodes",
+        ));
+    }
+    let request =
+        v1::ConfirmRestoreRequest { request: call.request.clone(), all_sites: body.all_sites };
+    Ok(Json(call.cluster().confirm_restore(request).await?.into_inner().into()))
 }
 
 /// Options for a backup.
