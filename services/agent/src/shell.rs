@@ -362,7 +362,7 @@ impl Shell {
                 if let Err(error) = self.host_lists.expand(&mut desired) {
                     tracing::error!(%error, "reconnecting to receive the desired state again");
                     self.leader.hang_up();
-                } else if self.core.desire(wire::desired(&desired, clock::boottime_ms()))? {
+                } else if wire::desire(&mut self.core, &desired, clock::boottime_ms())? {
                     self.sessions.want(&desired.tasks);
                     self.tasks.want(desired.tasks, desired.for_buyer);
                     self.tasks.forget(&self.core);
@@ -415,7 +415,7 @@ impl Shell {
                 self.stay.iter_mut().for_each(|stay| stay.has_departed = true)
             }
             Some(Kind::Text(text)) => self.tasks.keep(text),
-            Some(Kind::Refused(_) | Kind::Replicas(_)) | None => {}
+            Some(Kind::Refused(_) | Kind::Replicas(_) | Kind::Standbys(_)) | None => {}
         }
         Ok(())
     }

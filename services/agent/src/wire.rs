@@ -7,8 +7,8 @@ use rowen_api::v1;
 use crate::{
     cause::StopKind,
     core::{
-        Briefing, Core, Deadline, Desired, Epoch, Ordinal, Phase, StepKey, StopAt, Task, TaskKey,
-        Wanted, Witness, WitnessSet,
+        Briefing, Core, Deadline, Desired, Epoch, Ordinal, Phase, StaleTerm, StepKey, StopAt, Task,
+        TaskKey, Wanted, Witness, WitnessSet,
     },
     spec::{OwnerKind, OwnerSpec, ProbeSpec, Role, Spec},
 };
@@ -27,6 +27,7 @@ pub fn capabilities() -> v1::Hello {
         has_sessions: true,
         takes_host_lists: true,
         enforces_failure_notices: true,
+        keeps_standbys: true,
         ..Default::default()
     }
 }
@@ -37,11 +38,14 @@ pub fn key(task: &v1::DesiredTask) -> TaskKey {
     TaskKey { allocation: task.allocation, rank: task.rank, epoch }
 }
 
-/// Converts a desired state that arrived at `now` to the form that `core` uses.
-pub fn desired(message: &v1::Desired, now: u64) -> Desired {
+/// Passes a desired state that has arrived at `now` to the core, and returns whether the core has accepted it.
+pub fn desire(core: &mut Core, message: &v1::Desired, now: u64) -> Result<bool, StaleTerm> {
     let tasks: BTreeMap<TaskKey, Wanted> =
         message.tasks.iter().map(|task| (key(task), wanted(task, now))).collect();
-    Desired { generation: message.generation, term: message.term, tasks }
+    if message.awaits_witnesses {
+        core.await_witnesses(now);
+    }
+    core.desire(Desired { generation: message.generation, term: message.term, tasks })
 }
 
 /// The steps of a desired state.

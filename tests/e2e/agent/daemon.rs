@@ -352,14 +352,7 @@ async fn follows_redirects_and_rejects_older_terms() {
             saved_witnesses: Default::default(),
         }))
         .await;
-    leader
-        .say(Kind::Desired(v1::Desired {
-            generation: 1,
-            term: 4,
-            tasks: Vec::new(),
-            for_buyer: false,
-        }))
-        .await;
+    leader.say(Kind::Desired(v1::Desired { generation: 1, term: 4, ..Default::default() })).await;
     let (leader, hello) = follower.attached().await;
     assert_eq!(hello.highest_term, 5, "left for the next on its list");
     let fence = fs::read_to_string(agent.dir.path().join("fence")).unwrap();

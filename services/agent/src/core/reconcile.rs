@@ -45,6 +45,8 @@ pub struct Observed {
     pub unclean: BTreeSet<Ordinal>,
     /// Whether the device files of the GPUs are uncertain. No task that can open a GPU starts.
     pub holds_gpus: bool,
+    /// Whether the node waits for its first witnesses. No task starts, because an outage would stop it.
+    pub awaits_witnesses: bool,
     /// The latest times for stopping the tasks of a guest that is leaving. No task starts.
     pub leaving: Option<StopAt>,
     /// The tasks of such a guest that have no requests left.
@@ -218,7 +220,8 @@ fn start(
         wanted.is_ssh && observed.unclean.iter().any(|gpu| !users.contains_key(gpu));
     let until_ms =
         if planted(Bug::VouchLaunches) { observed.expires_ms() } else { observed.lease_expires_ms };
-    let is_held = observed.holds_gpus && (wanted.is_ssh || !wanted.gpus.is_empty());
+    let is_held = observed.awaits_witnesses
+        || observed.holds_gpus && (wanted.is_ssh || !wanted.gpus.is_empty());
     if now >= until_ms || !observed.has_room(users, wanted) || shows_leftovers || is_held {
         return None;
     }

@@ -50,6 +50,8 @@ pub struct Core {
     reported_ms: u64,
     /// Desired tasks whose GPUs are not free, each with the time at which it began to wait.
     waiting: BTreeMap<TaskKey, u64>,
+    /// When the wait for the first witnesses ends. An agent waits only once.
+    witnesses_due_ms: Option<u64>,
 }
 
 impl Core {
@@ -72,6 +74,7 @@ impl Core {
             unacknowledged,
             reported_ms: 0,
             waiting: BTreeMap::new(),
+            witnesses_due_ms: None,
         }
     }
 
@@ -187,8 +190,15 @@ impl Core {
         Ok(true)
     }
 
+    /// Launches no task until the node has witnesses, or until one heartbeat timeout has passed.
+    pub fn await_witnesses(&mut self, now: u64) {
+        self.witnesses_due_ms.get_or_insert(now + self.node_lease_ms);
+    }
+
     /// Returns the actions to perform now, and records them as performed. A second call does not repeat them.
     pub fn reconcile(&mut self, now: u64) -> Vec<Action> {
+        self.observed.awaits_witnesses =
+            self.outage.set().is_none() && self.witnesses_due_ms.is_some_and(|due_ms| now < due_ms);
         let overdue = self.outage.overdue(now);
         self.observed.overdue = overdue.map(|one| (one.allocation, one.clone())).collect();
         let actions = reconcile(self.desired.as_ref(), &self.observed, now);
@@ -207,7 +217,7 @@ impl Core {
             .filter(|(key, _)| !self.observed.tasks.contains_key(key))
             .map(|(key, wanted)| (*key, wanted))
             .collect();
-        let held = now < self.observed.lease_expires_ms;
+        let held = now < self.observed.lease_expires_ms && !self.observed.awaits_witnesses;
         self.waiting.retain(|key, _| held && new.contains_key(key));
         let mut late = Vec::new();
         for key in new.keys().copied().filter(|_| held) {

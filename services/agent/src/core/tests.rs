@@ -12,6 +12,7 @@ mod failure_notice;
 mod peers;
 mod random;
 mod tolerance;
+mod witnesses;
 
 /// `a7.1@5` is rank 1 of allocation 7, bound at index 5 (of incarnation 1).
 fn key(text: &str) -> TaskKey {

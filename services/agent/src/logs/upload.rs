@@ -36,7 +36,7 @@ impl Way {
     /// Sends chunks until the channel closes or the replica cancels the read.
     pub(crate) async fn send(self, mut chunks: mpsc::Receiver<LogChunk>) {
         if let Some((server, connector)) = &self.apart {
-            match stream::connect(server, connector).await {
+            match stream::dial::connect(server, connector).await {
                 Ok(channel) => {
                     let chunks = ReceiverStream::new(chunks);
                     if let Err(status) = AgentServiceClient::new(channel).send_log(chunks).await {

@@ -21,7 +21,7 @@ pub(super) async fn run(
 ) -> anyhow::Result<()> {
     let (sender, outgoing) = mpsc::channel(4);
     sender.send(BridgeMessage { kind: Some(Kind::Ticket(ticket)) }).await?;
-    let mut client = AgentServiceClient::new(stream::connect(&server, &connector).await?);
+    let mut client = AgentServiceClient::new(stream::dial::connect(&server, &connector).await?);
     let mut incoming = client.bridge(ReceiverStream::new(outgoing)).await?.into_inner();
     let Some(Kind::Target(target)) = incoming.message().await?.and_then(|message| message.kind)
     else {

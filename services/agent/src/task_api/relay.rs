@@ -21,7 +21,7 @@ use tonic::{
 use tower::ServiceExt;
 
 use crate::{
-    stream::{CONNECT_LIMIT, KEEP_ALIVE},
+    stream::dial::{CONNECT_LIMIT, KEEP_ALIVE},
     task_api::auth::Askers,
 };
 

@@ -57,7 +57,15 @@ async fn a_restarted_agent_deletes_private_files_for_a_buyer() {
     let (mut leader, _) = server.welcomed().await;
     until_heartbeat_says(&mut leader, true).await;
     assert!(has_files(&agent));
-    leader.say(Kind::Desired(Desired { generation: 2, term: 1, tasks, for_buyer: true })).await;
+    leader
+        .say(Kind::Desired(Desired {
+            generation: 2,
+            term: 1,
+            tasks,
+            for_buyer: true,
+            ..Default::default()
+        }))
+        .await;
     until_heartbeat_says(&mut leader, false).await;
     assert!(!has_files(&agent));
 }

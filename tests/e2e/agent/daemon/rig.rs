@@ -55,6 +55,15 @@ impl AgentService for Service {
         Ok(Response::new(Box::pin(ReceiverStream::new(out))))
     }
 
+    type StandbyStream = Streaming<v1::StandbyNotice>;
+
+    async fn standby(
+        &self,
+        _: Request<Streaming<v1::StandbyMessage>>,
+    ) -> Result<Response<Self::StandbyStream>, Status> {
+        Err(Status::unimplemented("this replica lists no standbys"))
+    }
+
     type BridgeStream = Streaming<v1::BridgeMessage>;
 
     async fn bridge(
@@ -196,7 +205,7 @@ impl Leader {
     }
 
     pub(crate) async fn want(&self, generation: u64, tasks: Vec<DesiredTask>) {
-        self.say(Kind::Desired(Desired { generation, term: 1, tasks, for_buyer: false })).await;
+        self.say(Kind::Desired(Desired { generation, term: 1, tasks, ..Default::default() })).await;
     }
 
     /// Waits for the next report with this phase.
