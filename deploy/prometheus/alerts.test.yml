@@ -162,6 +162,9 @@ tests:
       - {series: 'rowen_problems{instance="a",kind="power_misdeclared"}', values: 1x190}
       - {series: 'rowen_problems{instance="a",kind="power_limit_exceeded"}', values: 1x190}
       - {series: 'rowen_problems{instance="a",kind="site_unreachable"}', values: 1x190}
+      - {series: 'rowen_problems{instance="a",kind="site_down"}', values: 1x190}
+      - {series: 'rowen_problems{instance="a",kind="redundancy_lost"}', values: 1x190}
+      - {series: 'rowen_problems{instance="a",kind="model_unavailable"}', values: 1x190}
       - {series: 'rowen_problems{instance="a",kind="nvlink_domains_differ"}', values: 1x190}
       - {series: 'rowen_problems{instance="a",kind="replica_slow"}', values: 1x190}
       - {series: 'rowen_problems{instance="a",kind="replica_clock_behind"}', values: 1x190}
@@ -236,6 +239,8 @@ tests:
           - {labels: '{alertname="RowenPowerMisdeclared"}', value: 1}
           - {labels: '{alertname="RowenPowerLimitExceeded"}', value: 1}
           - {labels: '{alertname="RowenSiteUnreachable"}', value: 1}
+          - {labels: '{alertname="RowenRedundancyLost"}', value: 1}
+          - {labels: '{alertname="RowenModelUnavailable"}', value: 1}
           - {labels: '{alertname="RowenReplicaDiskStalled"}', value: 1}
           - {labels: '{alertname="RowenReplicaMissing"}', value: 1}
           - {labels: '{alertname="RowenReplicaNotReady"}', value: 1}

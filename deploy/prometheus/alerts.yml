@@ -35,6 +35,14 @@ groups:
           summary: A replica is down, or Prometheus cannot reach it. One more failure may stop the cluster.
           fix: "Find the replica with `rowen cluster status`, and restart it."
           runbook: docs/guides/emergencies.md#a-replica-is-gone
+      - alert: RowenRedundancyLost
+        expr: max(rowen_problems{kind="redundancy_lost"}) > 0
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: The cluster had three replicas, and now has fewer. One more failure stops it.
+          fix: Join replicas until `rowen cluster status` shows three.
+          runbook: docs/guides/emergencies.md#a-replica-is-gone
       - alert: RowenReplicaNotReady
         expr: >-
           rowen_ready == 0
@@ -179,6 +187,14 @@ groups:
           summary: "No instance of {{ with $labels.filler }}filler {{ . }}{{ else }}a filler{{ end }} is ready."
           fix: "Run `rowen filler show {{ or $labels.filler `NAME` }}` for the reason. `rowen filler rollback` restores the last working revision."
           runbook: docs/guides/emergencies.md#a-filler-has-no-ready-instance
+      - alert: RowenModelUnavailable
+        expr: max(rowen_problems{kind="model_unavailable"}) > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: A hosted model has no instance on a reachable node, so its requests fail.
+          fix: Find the model with `rowen status`. `rowen filler show` explains why no instance can start.
+          runbook: docs/guides/emergencies.md#a-filler-has-no-ready-instance
       - alert: RowenReservationBreached
         expr: max by (reservation) (increase(rowen_reservation_breaches_total[1h])) > 0
         labels: {severity: warning}
@@ -251,7 +267,7 @@ groups:
         expr: max(rowen_problems{kind="leader_isolated"}) > 0
         labels: {severity: warning}
         annotations:
-          summary: Most agents could not reach the leader, although they reached another replica.
+          summary: Agents cannot reach the leader, or a former leader, although they reach another replica.
           fix: Find the replica with `rowen status`, and check the firewall and the routes between it and the nodes.
           runbook: docs/guides/emergencies.md#the-leader-cannot-reach-the-nodes
       - alert: RowenReplicaSlow
@@ -438,7 +454,9 @@ groups:
             forget NODES --i-checked`.
           runbook: docs/guides/emergencies.md#jobs-wait-for-unreachable-nodes
       - alert: RowenSiteUnreachable
-        expr: max(rowen_problems{kind="site_unreachable"}) > 0
+        expr: >-
+          max(rowen_problems{kind="site_unreachable"}) > 0
+          or max(rowen_problems{kind="site_down"}) > 0
         for: 1m
         labels: {severity: critical}
         annotations:

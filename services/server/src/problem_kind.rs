@@ -14,7 +14,7 @@ pub(crate) struct Problem {
     fact: String,
     /// What the operator should do, or an empty string.
     pub(crate) advice: String,
-    /// For a problem of ports or NVLink domains, the host list of all affected nodes.
+    /// The host list of all affected nodes, or an empty string.
     pub(crate) nodes: String,
 }
 
@@ -51,6 +51,7 @@ kinds! {
     NoQuorum "no_quorum" "RowenStandsStill" "The cluster has no leader",
     NoLeader "no_leader" "RowenStandsStill" "The cluster has no leader",
     ReplicaDown "replica_down" "RowenReplicaMissing" "A replica is gone",
+    RedundancyLost "redundancy_lost" "RowenRedundancyLost" "A replica is gone",
     ReplicaNotReady "replica_not_ready" "RowenReplicaNotReady" "A replica is gone",
     ReplicaSlow "replica_slow" "RowenReplicaSlow" "A replica is sick",
     ReplicaClockBehind "replica_clock_behind" "RowenReplicaClockBehind" "A replica is sick",
@@ -76,6 +77,7 @@ kinds! {
     NewerIncarnation "newer_incarnation" "RowenNewerIncarnation" "Old replicas return",
 
     SiteUnreachable "site_unreachable" "RowenSiteUnreachable" "A site is unreachable",
+    SiteDown "site_down" "RowenSiteUnreachable" "A site is unreachable",
     PowerLimitExceeded "power_limit_exceeded" "RowenPowerLimitExceeded" "A power limit is exceeded",
     PowerMisdeclared "power_misdeclared" "RowenPowerMisdeclared" "A power limit is exceeded",
     NodeDown "node_down" "RowenNodesLost" "A node is dead",
@@ -103,6 +105,7 @@ kinds! {
     NoPodScheduler "no_pod_scheduler" "RowenPodSchedulerMissing" "Pods are not scheduled",
     NoGateway "no_gateway" "RowenGatewayMissing" "A wait is overdue",
     FillerNotReady "filler_not_ready" "RowenFillerServesNothing" "A filler has no ready instance",
+    ModelUnavailable "model_unavailable" "RowenModelUnavailable" "A filler has no ready instance",
     InstanceFailed "instance_failed" "RowenInstanceFailed" "A filler has no ready instance",
     BatchStoreUnusable "batch_store_unusable" "RowenBatchStoreUnusable" "A wait is overdue",
     GatewayUnlinked "gateway_unlinked" "RowenGatewayUnlinked" "A wait is overdue",
@@ -144,9 +147,10 @@ impl Kind {
 
     fn runbook_page(self) -> &'static str {
         match self {
-            Kind::SiteUnreachable | Kind::PowerLimitExceeded | Kind::PowerMisdeclared => {
-                "docs/guides/site-emergencies.md"
-            }
+            Kind::SiteUnreachable
+            | Kind::SiteDown
+            | Kind::PowerLimitExceeded
+            | Kind::PowerMisdeclared => "docs/guides/site-emergencies.md",
             Kind::PlannerFailed | Kind::PlannerSkipsWork => "docs/guides/scheduler-emergencies.md",
             _ => "docs/guides/emergencies.md",
         }
@@ -177,6 +181,11 @@ impl Problem {
             nodes: self.nodes.clone(),
         }
     }
+}
+
+/// A host list for a message.
+pub(crate) fn listed(names: &[String]) -> String {
+    rowen_views::words::shortened(&rowen_topology::hostlist::compress(names), LIST_CHARS)
 }
 
 /// The messages alone, for the protocol's fields that have no kinds.

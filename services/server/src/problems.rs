@@ -9,7 +9,9 @@ pub(crate) mod node_disks;
 mod nvlink_domains;
 mod planner;
 mod ports;
+mod reach;
 pub(crate) mod replicas;
+pub(crate) mod restore;
 mod serving;
 mod sites;
 pub(crate) mod waits;
@@ -75,10 +77,11 @@ fn combine(
     monitor: &Monitor,
     view: &Cluster,
     (failures, of_replicas): (Vec<Problem>, Vec<Problem>),
-    of_state: Vec<Problem>,
+    mut of_state: Vec<Problem>,
 ) -> Problems {
     let mut of_cluster = Upkeep::of(monitor, view).of_cluster();
     withhold_forget(&failures, &mut of_cluster);
+    withhold_forget(&failures, &mut of_state);
     let upkeep = [of_cluster, of_replicas, of_settings(view)].concat();
     Problems { all: [failures, of_state, upkeep.clone()].concat(), upkeep }
 }
@@ -86,20 +89,21 @@ fn combine(
 /// Replaces the advice to forget nodes if the control plane may be the reason why they are unreachable.
 fn withhold_forget(failures: &[Problem], tasks: &mut [Problem]) {
     use Kind::*;
-    let doubts = [
-        NoQuorum,
-        NoLeader,
-        ReplicaNotReady,
-        ReplicaSlow,
-        ReplicaDiskStalled,
-        LeaderIsolated,
-        ReplicaClockBehind,
-        ClockAhead,
-        CertificateExpired,
-        CertificateUntrusted,
-    ];
-    if let Some(cause) = failures.iter().find(|problem| doubts.contains(&problem.kind)) {
-        for task in tasks.iter_mut().filter(|task| task.kind == JobsAwaitNodes) {
+    let names = |problem: &Problem| {
+        BTreeSet::from_iter(hostlist::expand(&problem.nodes).unwrap_or_default())
+    };
+    for task in
+        tasks.iter_mut().filter(|task| matches!(task.kind, JobsAwaitNodes | SiteUnreachable))
+    {
+        let is_cause = |cause: &&Problem| match cause.kind {
+            LeaderIsolated | CertificateUntrusted if !cause.nodes.is_empty() => {
+                !names(cause).is_disjoint(&names(task))
+            }
+            NoQuorum | NoLeader | ReplicaNotReady | ReplicaSlow | ReplicaDiskStalled
+            | ReplicaClockBehind | ClockAhead | CertificateExpired | CertificateUntrusted => true,
+            _ => false,
+        };
+        if let Some(cause) = failures.iter().find(is_cause) {
             let name = cause.kind.name();
             task.advice = format!("the nodes may be healthy, so first fix the problem `{name}`");
         }
@@ -109,7 +113,7 @@ fn withhold_forget(failures: &[Problem], tasks: &mut [Problem]) {
 /// The failures that follow from the replicated state. This visits all nodes.
 fn of_state(view: &Cluster, expired: &BTreeSet<String>) -> Vec<Problem> {
     [
-        sites::unreachable(view),
+        sites::without_nodes(view),
         of_nodes(view, expired),
         sites::of_power(view),
         of_fillers(view),
@@ -245,5 +249,16 @@ mod tests {
             [Kind::HookSlow, Kind::NoLeader, Kind::ClockAhead].map(advises_forget),
             [true, false, false]
         );
+    }
+
+    #[test]
+    fn a_cause_that_names_its_nodes_explains_only_those() {
+        let is_explained = |nodes: &str| {
+            let site = Kind::SiteUnreachable.advising("west".into(), "restore the link");
+            let mut tasks = [site.on_nodes("w[1-2]".into())];
+            withhold_forget(&[Kind::LeaderIsolated.problem("").on_nodes(nodes.into())], &mut tasks);
+            tasks[0].advice.contains("leader_isolated")
+        };
+        assert_eq!(["w2", "e1", ""].map(is_explained), [true, false, false]);
     }
 }

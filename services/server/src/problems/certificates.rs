@@ -4,16 +4,16 @@
 //! It relies on this replica's own handshakes. A rejected agent keeps trying all replicas, so even a replica that has
 //! just started learns of the certificate.
 
-use std::{collections::BTreeSet, sync::Arc};
+use std::{collections::BTreeSet, net::IpAddr, sync::Arc};
 
-use rowen_state::{Cluster, Liveness};
+use rowen_state::{Cluster, Liveness, Node};
 use rowen_tls::{Certificate, Failure, Presented, Role};
 use rowen_topology::hostlist;
 use rowen_views::words;
 
 use crate::{
     consensus::log::Log,
-    problem_kind::{Kind, Problem},
+    problem_kind::{Kind, LIST_CHARS, Problem, listed},
     system_time::unix_s,
 };
 
@@ -21,6 +21,8 @@ use crate::{
 const IN_USE_S: u64 = 86_400;
 /// An agent that has not been rejected for this long is no longer running.
 const REJECTED_S: u64 = 60;
+/// The advice for nodes with the wrong CA.
+const REJOIN: &str = "delete their ca.crt and tls.crt, and join them with a new token";
 
 /// The certificates that operators and gateways have recently presented to this replica.
 pub(crate) fn in_use(log: &Log, view: &Cluster) -> Vec<Arc<Certificate>> {
@@ -90,11 +92,58 @@ pub(super) fn untrusted_nodes(log: &Log, view: &Cluster) -> Option<Problem> {
     let names = old.iter().map(|one| one.certificate.identity.name.clone());
     let names: Vec<String> = names.filter(|name| view.node_named(name).is_some()).collect();
     (!names.is_empty()).then(|| {
-        Kind::CertificateUntrusted.problem(format!(
-            "{} cannot reconnect, because ca.crt no longer contains the CA of their certificates; delete their ca.crt and \
-             tls.crt, and join them with a new token",
-            words::shortened(&hostlist::compress(&names), 200)
-        ))
+        let fact = format!(
+            "{} cannot reconnect, because ca.crt no longer contains the CA of their certificates",
+            listed(&names)
+        );
+        Kind::CertificateUntrusted.advising(fact, REJOIN).on_nodes(hostlist::compress(&names))
+    })
+}
+
+/// The nodes that are down because their agents and this replica do not trust each other's CA. Such an agent ends the
+/// handshake before it presents its name, so only its address identifies it.
+pub(super) fn other_ca(log: &Log, view: &Cluster) -> Option<Problem> {
+    let addrs =
+        Some(log.peers.credentials()?.callers_with_other_ca()).filter(|all| !all.is_empty())?;
+    let down =
+        || view.nodes().values().filter(|node| node.liveness != Liveness::Up && !node.is_absent());
+    let addr_of = |node: &Node| node.addr.parse::<IpAddr>().ok();
+    let failing =
+        down().filter(|node| addr_of(node).is_some_and(|addr| addrs.binary_search(&addr).is_ok()));
+    let names: Vec<String> = failing.map(|node| node.name.clone()).collect();
+    let fact = match names.is_empty() {
+        false => {
+            format!(
+                "{} cannot reconnect, because ca.crt or tls.crt there is from another CA",
+                listed(&names)
+            )
+        }
+        true => {
+            down().find(|node| addr_of(node).is_none())?;
+            let addrs = Vec::from_iter(addrs.iter().map(IpAddr::to_string)).join(", ");
+            let addrs = words::shortened(&addrs, LIST_CHARS);
+            format!(
+                "the clients at {addrs} use another CA, and may be the agents of the nodes that are down"
+            )
+        }
+    };
+    Some(Kind::CertificateUntrusted.advising(fact, REJOIN).on_nodes(hostlist::compress(&names)))
+}
+
+/// A problem if a CA in this replica's `ca.crt` expires soon. Rowen ignores that date, but other clients do not.
+pub(super) fn expiring_ca(log: &Log) -> Option<Problem> {
+    let (trust, now_s) = (log.peers.credentials()?.trust(), unix_s());
+    let ca = trust.first_to_expire.as_ref().filter(|ca| now_s >= ca.warn_from_s)?;
+    let advice = "replace it with `rowen cluster replace-ca`";
+    Some(match ca.expires_s.checked_sub(now_s) {
+        Some(left_s) => {
+            let left = if left_s < 86_400 { "less than a day".into() } else { words::count(left_s / 86_400, "day") };
+            Kind::CertificateExpiring.advising(format!("the certificate of the cluster's CA expires in {left}"), advice)
+        }
+        None => Kind::CertificateExpired.advising(
+            "the certificate of the cluster's CA has expired, so browsers and other clients reject the replicas".into(),
+            advice,
+        ),
     })
 }
 

@@ -9,8 +9,6 @@ use nix::sys::statvfs::statvfs;
 use rowen_api::v1;
 use rowen_raft::task;
 use rowen_state::{Cluster, NodeId};
-use rowen_topology::hostlist;
-use rowen_views::words;
 
 use crate::{
     consensus::{health::STALLED, incarnation, log::Log, peers::missing_segments},
@@ -19,7 +17,7 @@ use crate::{
     leader::state::Leader,
     monitoring::{Disk, Monitor},
     mutex::lock,
-    problem_kind::{Kind, Problem, messages},
+    problem_kind::{Kind, Problem, listed, messages},
     problems::maintenance::Upkeep,
     storage::billing,
     system_time::boot_ms,
@@ -48,7 +46,8 @@ pub(crate) fn list(monitor: &Monitor, agent_warnings: &[Problem]) -> v1::Replica
         ));
         failures.extend(lock(&monitor.overdue).iter().cloned());
     }
-    failures.extend(lock(&monitor.leader.handover).was_isolated(boot_ms()).then(|| isolated(id)));
+    failures.extend(super::reach::isolation(&monitor.leader, &view));
+    failures.extend(super::certificates::other_ca(&monitor.log, &view));
     failures.extend(
         hooks(&monitor.hooks, &view)
             .iter()
@@ -75,14 +74,9 @@ pub(crate) fn list(monitor: &Monitor, agent_warnings: &[Problem]) -> v1::Replica
         failures: messages(&failures),
         missing_segments: missing_segments(&monitor.log.replica, &view).len() as u64,
         upkeep: messages(&upkeep),
+        calling_nodes: super::reach::calling_nodes(&monitor.leader, &view),
+        answer_ages_ms: monitor.log.peers.answer_ages_ms(),
     }
-}
-
-fn isolated(replica: u64) -> Problem {
-    Kind::LeaderIsolated.problem(format!(
-        "most agents could not reach replica {replica} while it was the leader, although they reached another replica; \
-         check the network and the firewall between the nodes and replica {replica}"
-    ))
 }
 
 fn stalled_disk(replica: u64, blocked: Duration) -> Option<Problem> {
@@ -113,7 +107,7 @@ fn slow_replica(log: &Log) -> Option<Problem> {
 /// A host list for a message, or `None` without nodes.
 fn names(view: &Cluster, nodes: Vec<NodeId>) -> Option<String> {
     let names: Vec<String> = nodes.into_iter().map(|node| convert::node_name(view, node)).collect();
-    (!names.is_empty()).then(|| words::shortened(&hostlist::compress(&names), 200))
+    (!names.is_empty()).then(|| listed(&names))
 }
 
 fn unkillable_tasks(leader: &Leader, view: &Cluster) -> Option<Problem> {

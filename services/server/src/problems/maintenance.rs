@@ -7,14 +7,14 @@ use std::{
 };
 
 use rowen_raft::Leadership;
-use rowen_state::{Cluster, Liveness};
+use rowen_state::Cluster;
 use rowen_tls::{Certificate, Role};
 use rowen_topology::hostlist;
 
 use crate::{
     consensus::log::Log,
     convert,
-    leader::{liveness, root_buyers, state::Leader},
+    leader::{root_buyers, state::Leader},
     monitoring::Monitor,
     problem_kind::{Kind, Problem},
     system_time::unix_s,
@@ -43,14 +43,11 @@ pub(crate) struct Upkeep {
     backup_failures: u64,
     /// Nodes that may be at fault for failed jobs, each with a sentence about the evidence.
     pub(crate) suspects: Vec<(String, String)>,
-    /// After a restore: how long a new leader waits before it starts the jobs of the backup.
-    restore_wait_ms: Option<u64>,
+    /// The problems of the wait after a restore.
+    restore: Vec<Problem>,
+    expiring_ca: Option<Problem>,
     /// Unreachable nodes whose tasks may still be running.
     awaited: Vec<String>,
-    /// Nodes that have not connected since a restore.
-    missing: Vec<String>,
-    /// Nodes that have connected since a restore, but may still run tasks from before it.
-    clearing: Vec<String>,
 }
 
 impl Upkeep {
@@ -79,12 +76,7 @@ impl Upkeep {
             };
             Some((name.clone(), evidence))
         });
-        let unknown = |is_up: bool| -> BTreeSet<String> {
-            let nodes =
-                view.unknown_nodes().filter(|node| is_up == (node.liveness == Liveness::Up));
-            nodes.map(|node| node.name.clone()).collect()
-        };
-        let (missing, clearing) = (unknown(false), unknown(true));
+        let unknown: BTreeSet<_> = view.unknown_nodes().map(|node| node.id).collect();
         Upkeep {
             replica: monitor.log.replica.id().0,
             now_s,
@@ -93,18 +85,16 @@ impl Upkeep {
             backup_s,
             backup_failures: monitor.backups.failures.load(Relaxed),
             suspects: suspects.collect(),
-            restore_wait_ms: liveness::restore_wait_ms(view),
+            restore: super::restore::problems(view),
+            expiring_ca: super::certificates::expiring_ca(&monitor.log),
             awaited: view
                 .awaited_nodes()
                 .filter({
                     let is_reported = rowen_state::SiteRules::in_unreachable_site(view);
-                    move |node| !is_reported(node.id)
+                    move |node| !is_reported(node.id) && !unknown.contains(&node.id)
                 })
                 .map(|node| node.name.clone())
-                .filter(|name| !missing.contains(name))
                 .collect(),
-            missing: missing.into_iter().collect(),
-            clearing: clearing.into_iter().collect(),
         }
     }
 
@@ -173,6 +163,7 @@ impl Upkeep {
                     .problem(format!("{} more certificates expire soon", ending.len() - NAMED)),
             );
         }
+        tasks.extend(self.expiring_ca.clone());
         let backup_h =
             self.backup_s.map_or(0, |written_s| self.now_s.saturating_sub(written_s) / 3_600);
         if backup_h >= BACKUP_OLD_H {
@@ -199,23 +190,7 @@ impl Upkeep {
             let advice = format!(
                 "restore the connection, or power off the machines and run `rowen node forget '{nodes}' --i-checked`"
             );
-            tasks.push(Kind::JobsAwaitNodes.advising(fact, &advice));
-        }
-        if !self.clearing.is_empty() {
-            tasks.push(Kind::RestoreUnfinished.problem(format!(
-                "the jobs in the restored backup are waiting for {} to confirm that no earlier attempt is running",
-                hostlist::compress(&self.clearing)
-            )));
-        }
-        if !self.missing.is_empty() {
-            let nodes = hostlist::compress(&self.missing);
-            let fact = format!(
-                "the jobs in the restored backup are waiting for {nodes}, which may be running earlier attempts"
-            );
-            let advice = format!(
-                "start the agents, or power off the machines and run `rowen node forget '{nodes}' --i-checked`"
-            );
-            tasks.push(Kind::JobsAwaitNodes.advising(fact, &advice));
+            tasks.push(Kind::JobsAwaitNodes.advising(fact, &advice).on_nodes(nodes));
         }
         tasks.extend(self.suspects.iter().take(NAMED).map(|(node, evidence)| {
             Kind::NodeSuspect.problem(format!(
@@ -223,13 +198,7 @@ impl Upkeep {
                  is fixed"
             ))
         }));
-        tasks.extend(self.restore_wait_ms.map(|wait_ms| {
-            Kind::RestoreUnfinished.problem(format!(
-                "the cluster was restored from a backup; the jobs in that backup start at least {} minutes after the \
-                 current leader was elected, when no earlier attempt can still be running",
-                wait_ms.div_ceil(60_000)
-            ))
-        }));
+        tasks.extend(self.restore.iter().cloned());
         tasks
     }
 }

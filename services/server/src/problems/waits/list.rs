@@ -5,8 +5,8 @@
 use std::collections::BTreeMap;
 
 use rowen_state::{
-    Cluster, Job, JobState, KeyState, Liveness, Node, Note, Owner, RepairStage, TaskPhase,
-    TenureStage, Why,
+    Cluster, FillerState, Job, JobState, KeyState, Liveness, Node, Note, Owner, RepairStage,
+    TaskPhase, TenureStage, Why,
 };
 
 use crate::{hooks::repairs, hosting::batches::served_models, problem_kind::Kind};
@@ -54,6 +54,7 @@ waits! {
     Removal 60 MembershipPending "a replica to leave" "keep its data, and start or remove the replicas that are down",
     PodScheduler 45 NoPodScheduler "`rowen-kube`" "start it, or read its log",
     Gateway 30 NoGateway "a gateway" "start `rowen gateway`, or read its log",
+    ModelInstance 30 ModelUnavailable "an instance on a reachable node" "see `rowen filler show`, and free or repair GPUs that the model can use",
     BatchRunner 120 NoGateway "a gateway with a working batch store" "start `rowen gateway` with the store, or read its log",
     BatchSite 120 NoGateway "a gateway in a site that the batch's key allows" "start `rowen gateway` there with --site and --batch-store, or change the key's sites",
 }
@@ -84,6 +85,7 @@ pub(super) fn of_state(view: &Cluster) -> Vec<Waiting> {
         .chain(of_repairs(view))
         .chain(leases)
         .chain(of_batches(view))
+        .chain(of_models(view))
         .collect()
 }
 
@@ -185,6 +187,22 @@ fn of_batches(view: &Cluster) -> impl Iterator<Item = Waiting> {
         *remaining.entry(&batch.input.model).or_default() += u64::from(batch.remaining());
     }
     remaining.into_iter().map(|(model, lines)| Wait::BatchLine.of(format!("model {model}"), lines))
+}
+
+/// An instance that is still loading counts, because its `start_limit` applies. A model that has scaled to zero needs none.
+fn of_models(view: &Cluster) -> impl Iterator<Item = Waiting> {
+    let mut is_served = BTreeMap::<&str, bool>::new();
+    let wanted = view
+        .fillers()
+        .values()
+        .filter(|one| one.state == FillerState::Active && one.max_instances() > 0);
+    for (filler, serve) in wanted.filter_map(|filler| Some((filler, filler.serve()?))) {
+        let is_up = |id| view.nodes().get(id).is_some_and(|node| node.liveness == Liveness::Up);
+        *is_served.entry(&serve.model).or_default() |=
+            view.instances_of(filler).any(|one| one.nodes().all(is_up));
+    }
+    let unserved = is_served.into_iter().filter(|(_, is_served)| !is_served);
+    unserved.map(|(model, _)| Wait::ModelInstance.of(format!("model {model}"), 0))
 }
 
 fn of_lease(view: &Cluster, node: &Node) -> Option<Waiting> {
