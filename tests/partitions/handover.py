@@ -85,6 +85,16 @@ def isolated(cluster: Plain) -> str:
     result = survives(cluster, time.monotonic())
     assert "leader_isolated" in cluster.problems()
     cluster.heal()
+    wait("the problem to end", lambda: "leader_isolated" not in cluster.problems(), 60)
+    return result
+
+
+def isolated_minority(cluster: Plain) -> str:
+    cluster.lead("c1")
+    cluster.cut(["c1"], NODES[:2])
+    result = survives(cluster, time.monotonic())
+    cluster.heal()
+    wait("the problem to end", lambda: "leader_isolated" not in cluster.problems(), 60)
     return result
 
 
@@ -138,7 +148,7 @@ def main() -> None:
     print(f"logs: {work}", flush=True)
     cluster = Plain(work)
     cluster.submit("train", len(NODES))
-    for case in (isolated, stalled, dead_nodes, wrong_clock):
+    for case in (isolated, isolated_minority, stalled, dead_nodes, wrong_clock):
         print(f"{case.__name__}: {case(cluster)}", flush=True)
 
 

@@ -233,7 +233,8 @@ impl Acceptor {
         let Some(credentials) = &self.credentials else { return Ok((Box::new(stream), caller)) };
         ensure!(is_raft || self.turns.wait(&stream).await, "the client has left");
         let acceptor = TlsAcceptor::from(credentials.server()?);
-        let stream = timeout(PATIENCE, acceptor.accept(stream)).await??;
+        let accepted = timeout(PATIENCE, acceptor.accept(stream)).await?;
+        let stream = accepted.inspect_err(|error| credentials.record_failure(addr.ip(), error))?;
         let peer = stream.get_ref().1.peer_certificates().and_then(|chain| chain.first());
         caller.certificate = peer.map(|der| Certificate::read(der)).transpose()?.map(Arc::new);
         let role = caller.certificate.as_ref().map(|own| own.identity.role);

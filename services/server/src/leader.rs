@@ -31,6 +31,7 @@ pub(crate) mod resignation;
 pub(crate) mod root_buyers;
 pub(crate) mod set_clock;
 pub(crate) mod settings;
+pub(crate) mod standbys;
 mod start_time;
 pub(crate) mod state;
 pub(crate) mod step_exits;
@@ -76,6 +77,8 @@ use crate::{
 const WAKE_AT_ONCE: usize = 64;
 /// The maximum number of unreachable or lost nodes in one log entry.
 const NODES_PER_ENTRY: usize = 1_024;
+/// The shortest time between two entries about late nodes, so that a wave of agents shares few entries.
+const LATE_PAUSE: Duration = Duration::from_millis(500);
 
 /// The pause after two consecutive empty plans. A stream of changes that start nothing then shares one plan.
 const EMPTY_PLAN_PAUSE: Duration = Duration::from_millis(5);
@@ -122,8 +125,8 @@ struct Term {
     leader: Arc<Leader>,
     number: u64,
     leading: Arc<Leading>,
-    /// The tasks that acknowledge heartbeats, log reports and hand over the leadership.
-    workers: [JoinHandle<()>; 3],
+    /// The tasks that acknowledge heartbeats, log reports, hand over the leadership and announce the term.
+    workers: [JoinHandle<()>; 4],
     /// The nodes whose streams must send a new desired state.
     to_update: VecDeque<NodeId>,
     planner: Planner,
@@ -145,6 +148,8 @@ struct Term {
     round: Round,
     /// Logs changes of witnesses.
     assigning: Option<JoinHandle<()>>,
+    /// Logs the nodes that have become late or punctual.
+    marking: Option<JoinHandle<()>>,
 }
 
 type Leadership = tokio::sync::watch::Receiver<rowen_raft::Leadership>;
@@ -159,6 +164,7 @@ impl Term {
             task::spawn(heartbeats::run(leader.log.clone(), leading.clone())),
             task::spawn(reports::run(leader.clone(), leading.clone())),
             task::spawn(reach::run(leader.clone(), leading.clone())),
+            task::spawn(leader.standbys.clone().announce(leader.config.address(), leading.fence)),
         ];
         let now = Instant::now();
         Term {
@@ -181,6 +187,7 @@ impl Term {
             push_filter: PushFilter::default(),
             round: Round::default(),
             assigning: None,
+            marking: None,
         }
     }
 
@@ -206,6 +213,7 @@ impl Term {
                 _ = beat.tick() => self.beat(),
             }
             self.update_streams();
+            self.call_roll();
             self.plan();
         }
         ControlFlow::Continue(())
@@ -232,6 +240,7 @@ impl Term {
             || self.paused_until.is_some()
             || !self.sound
             || self.replan == Replan::No
+            || !*self.leading.roll_call.borrow()
         {
             return;
         }
@@ -282,6 +291,15 @@ impl Term {
         }));
     }
 
+    /// Lets planning and sales begin when every node has reached this leader or is marked as late.
+    fn call_roll(&self) {
+        if !*self.leading.roll_call.borrow()
+            && lock(&self.leading.watch).has_called_roll(&self.leader.log.view())
+        {
+            self.leading.roll_call.send_replace(true);
+        }
+    }
+
     fn planned(&mut self, planner: Planner, is_empty: bool) {
         self.paused_until = (is_empty && self.was_empty).then(|| Instant::now() + EMPTY_PLAN_PAUSE);
         (self.planner, self.was_empty) = (planner, is_empty);
@@ -298,6 +316,7 @@ impl Term {
         self.leading.awaits_plan.store(self.planning.is_some() || !self.sound, Relaxed);
         self.leading.gangs.prune(&view);
         self.check_liveness();
+        self.mark_late_nodes();
         if self.assigning.as_ref().is_none_or(JoinHandle::is_finished) {
             let changes = self.round.step(&view, &self.leading, boot_ms());
             self.assigning = changes.map(|command| self.propose(command));
@@ -348,6 +367,23 @@ impl Term {
         }
     }
 
+    /// Logs the nodes that have begun or ceased to miss heartbeats.
+    fn mark_late_nodes(&mut self) {
+        if self.marking.as_ref().is_some_and(|task| !task.is_finished()) {
+            return;
+        }
+        let mut watch = lock(&self.leading.watch);
+        let view = self.leader.log.view();
+        let changes = watch.late_changes(&view, boot_ms());
+        drop(watch);
+        if view.has(Feature::LateNodes) && !changes.is_empty() {
+            let logged = self.propose(Command::Nodes(changes));
+            self.marking = Some(task::spawn(async move {
+                let _ = tokio::join!(logged, tokio::time::sleep(LATE_PAUSE));
+            }));
+        }
+    }
+
     /// Logs the instance counts and replacements that the gateways' reports require. A decision that is lost is made again.
     fn scale(&mut self, view: &Cluster) {
         if !self.scaling.as_ref().is_none_or(JoinHandle::is_finished) {
@@ -376,6 +412,7 @@ impl Drop for Term {
     fn drop(&mut self) {
         self.leader.set_leading(None);
         self.leading.sessions.close();
+        self.leading.roll_call.send_replace(true); // Requests that wait for it then find that the term has ended.
         self.workers.iter().for_each(JoinHandle::abort);
         self.leading.heartbeats.close();
         self.leading.reports.close();

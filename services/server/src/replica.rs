@@ -8,7 +8,7 @@ use std::{
 
 use futures::{Stream, future::BoxFuture, stream::BoxStream};
 use rowen_api::v1::{
-    AgentMessage, ServerMessage, cluster_service_server::ClusterService,
+    self, AgentMessage, ServerMessage, cluster_service_server::ClusterService,
     job_service_server::JobService, replica_service_server::ReplicaService,
 };
 use rowen_raft::{Replica, ReplicaConfig, sim_disk::SimDisk, task};
@@ -85,6 +85,14 @@ impl RunningReplica {
         incoming: impl Stream<Item = Result<AgentMessage, Status>> + Send + Unpin + 'static,
     ) -> BoxStream<'static, Result<ServerMessage, Status>> {
         Box::pin(self.agents.serve(Box::pin(incoming), None))
+    }
+
+    /// Serves an agent's standby stream. Returns the notices for the agent.
+    pub async fn stand_by(
+        &self,
+        incoming: BoxStream<'static, Result<v1::StandbyMessage, Status>>,
+    ) -> Result<BoxStream<'static, Result<v1::StandbyNotice, Status>>, Status> {
+        crate::services::agent::standby::serve(self.server.clone(), incoming, None).await
     }
 
     /// A request of an operator on this machine, as if the authorization point had let it pass.

@@ -137,6 +137,7 @@ async fn run(
     hand_over(&server).await;
     // This ends the streams of agents. All other streams get half a second.
     server.leader.leading().iter().for_each(|leading| leading.sessions.close());
+    server.leader.standbys.close();
     let _ = close.send(());
     let _ = tokio::time::timeout(Duration::from_millis(500), &mut serving).await;
     tasks.iter().for_each(|task| task.abort());

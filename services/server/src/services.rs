@@ -3,7 +3,7 @@
 
 mod access;
 mod activity;
-mod agent;
+pub(crate) mod agent;
 mod backup;
 mod batches;
 mod calendar;

@@ -33,7 +33,7 @@ pub(crate) struct Group {
     /// in `tls-1`.
     secure: bool,
     replicas: BTreeMap<usize, Child>,
-    agents: BTreeMap<String, Child>,
+    pub(super) agents: BTreeMap<String, Child>,
     gateways: BTreeMap<String, Child>,
     guard: Child,
 }

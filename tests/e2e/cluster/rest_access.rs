@@ -34,7 +34,7 @@ const POLICY: &[(&str, &str)] = &[
         "list_tokens create_token remove_token list_join_tokens create_join_token revoke_join_token list_users release_user \
          revoke_certificates set_price get_market_rules set_market_rules set_buyer record_correction \
          invite_buyer set_fabric report_faults get_health_policy set_health_policy reset_breaker forget_node remove_replica \
-         transfer_leadership set_timing set_clock download_backup stream_diagnostics",
+         transfer_leadership set_timing set_clock confirm_restore download_backup stream_diagnostics",
     ),
     (
         "viewer submitter auditor buyer",
@@ -99,6 +99,7 @@ fn body(operation: &str) -> Value {
         "set_health_policy" => json!({"checks": []}),
         "forget_node" => json!({"checked": false}),
         "transfer_leadership" => json!({"to": 999}),
+        "confirm_restore" => json!({"i_checked": true}),
         "set_clock" => json!({"unix_ms": 1}),
         "download_backup" => json!({"passphrase": "short"}),
         _ => json!({}),

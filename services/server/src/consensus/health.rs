@@ -27,6 +27,8 @@ pub(crate) enum Contact {
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Sample {
     pub(crate) contact: Contact,
+    /// When the last answer arrived, on this machine's boot clock.
+    pub(crate) answered_ms: Option<u64>,
     round_trips: [Option<Duration>; 2],
     /// The replica's system time minus this machine's boot clock. A jump of this machine's system clock therefore
     /// shows even if it has broken the connection.
@@ -42,6 +44,7 @@ impl Sample {
         let read_ms = boot_ms as i64 - round_trip.as_millis() as i64 / 2;
         *self = Sample {
             contact: Contact::Answered,
+            answered_ms: Some(boot_ms),
             round_trips: [self.round_trips[1], Some(round_trip)],
             epoch_ms: (answer.system_unix_ms > 0).then(|| answer.system_unix_ms as i64 - read_ms),
             sync: answer.sync_us.map(Duration::from_micros),

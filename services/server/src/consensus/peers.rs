@@ -51,9 +51,13 @@ pub(crate) struct Peers {
 /// The same calls in a simulated world.
 #[tonic::async_trait]
 pub trait PeerCalls: Send + Sync {
-    /// What a peer says of itself: its state hash after the entry at `index` (0: its newest one), the newest cluster
-    /// version that its build reads, and its configured timing.
-    async fn about(&self, peer: &RaftMember, index: u64) -> Result<v1::Checkpoint, Status>;
+    /// What a peer says of itself: its state hash after the entry at the request's `index` (0: its newest one), the newest
+    /// cluster version that its build reads, and its configured timing.
+    async fn about(
+        &self,
+        peer: &RaftMember,
+        request: v1::GetCheckpointRequest,
+    ) -> Result<v1::Checkpoint, Status>;
     /// Tells a peer that its state differs from the majority's.
     async fn quarantine(&self, peer: &RaftMember, why: v1::QuarantineRequest)
     -> Result<(), Status>;
@@ -132,9 +136,23 @@ impl Peers {
         peer: &RaftMember,
         index: u64,
     ) -> Result<v1::Checkpoint, Status> {
+        self.ask(peer, v1::GetCheckpointRequest { index, ..Default::default() }).await
+    }
+
+    /// The time since each other replica last answered, by its ID.
+    pub(crate) fn answer_ages_ms(&self) -> BTreeMap<u64, u64> {
+        let age = |sample: &Sample| Some(boot_ms().saturating_sub(sample.answered_ms?));
+        lock(&self.samples).iter().filter_map(|(id, sample)| Some((id.0, age(sample)?))).collect()
+    }
+
+    /// Like [`Peers::about`], with further requests.
+    pub(crate) async fn ask(
+        &self,
+        peer: &RaftMember,
+        request: v1::GetCheckpointRequest,
+    ) -> Result<v1::Checkpoint, Status> {
         let began = Instant::now();
-        let answer =
-            self.checkpoint(peer, v1::GetCheckpointRequest { index, list_problems: false }).await;
+        let answer = self.checkpoint(peer, request).await;
         let mut samples = lock(&self.samples);
         let sample = samples.entry(peer.id).or_default();
         match &answer {
@@ -149,7 +167,11 @@ impl Peers {
 
     /// Like [`Peers::about`], with the problems that only the peer can detect.
     pub(crate) async fn problems(&self, peer: &RaftMember) -> Result<v1::Checkpoint, Status> {
-        self.checkpoint(peer, v1::GetCheckpointRequest { index: 0, list_problems: true }).await
+        self.checkpoint(
+            peer,
+            v1::GetCheckpointRequest { list_problems: true, ..Default::default() },
+        )
+        .await
     }
 
     async fn checkpoint(
@@ -163,9 +185,7 @@ impl Peers {
                     .await
                     .map(Response::into_inner)
             }
-            Transport::Simulated(calls) => {
-                within(self.timeout, calls.about(peer, request.index)).await
-            }
+            Transport::Simulated(calls) => within(self.timeout, calls.about(peer, request)).await,
         }
     }
 

@@ -22,10 +22,13 @@ use crate::core::desired_tasks;
 pub(crate) fn desired(cluster: &Cluster, node: NodeId, term: u64, now_ms: u64) -> v1::Desired {
     let tasks = desired_tasks(cluster, node).into_iter();
     let tasks = tasks.map(|(allocation, rank)| desired_task(cluster, allocation, rank, now_ms));
+    let tasks: Vec<_> = tasks.chain(ssh_task(cluster, node, now_ms)).collect();
     v1::Desired {
         generation: cluster.nodes().get(node).map_or(0, |node| node.generation),
         term,
-        tasks: tasks.chain(ssh_task(cluster, node, now_ms)).collect(),
+        awaits_witnesses: !tasks.is_empty()
+            && cluster.nodes().get(node).is_some_and(|node| node.awaits_witnesses(cluster)),
+        tasks,
         for_buyer: is_for_buyer(cluster, node),
     }
 }

@@ -85,6 +85,7 @@ pub(crate) fn explanation_to_proto(
         summary: summary.sentence,
         binding_constraint,
         binding_code,
+        restore_wait_ms: None,
         queue_position: explained.queue_position,
         queue_length: explained.queue_length,
         levels: explained

@@ -133,6 +133,7 @@ pub(crate) struct Machine {
     pub(crate) runs_checks: bool,
     pub(crate) has_sessions: bool,
     pub(crate) remembers_replicas: bool,
+    pub(crate) keeps_standbys: bool,
     pub(crate) buyer_access: BuyerAccess,
     pub(crate) runs_pods: bool,
     pub(crate) takes_cache_plans: bool,

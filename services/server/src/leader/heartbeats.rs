@@ -66,12 +66,13 @@ fn answer(log: &Log, leading: &Leading, recovery: &mut Recovery, requests: Vec<T
     let (view, leader_ms) = (log.view(), boot_ms());
     let in_force = timing::in_force(log, &view);
     let (revoked, cluster_ms) = (view.revoked_replicas(), leading.clock.now_ms());
-    let is_recovering = recovery.is_under_way(connected, in_force.node_lease_ms, leader_ms);
+    let is_recovering = recovery.is_under_way(leader_ms);
     let is_busy = leading.has_waiting_updates.load(Relaxed);
     for request in requests {
         let Heartbeat { connection, seq, testimony, .. } = match request {
             ToConfirm::Heartbeat(heartbeat) => heartbeat,
-            ToConfirm::Hello(confirmed) => {
+            ToConfirm::Hello(node, confirmed) => {
+                recovery.hello(node, connected, in_force.node_lease_ms, leader_ms);
                 let _ = confirmed.send(()); // The agent may have disconnected.
                 continue;
             }

@@ -1,5 +1,5 @@
-//! Records when each node's agent last sent a hello to this replica, whether or not the replica was the leader.
-//! `handover.rs` uses the hellos as proof that a node is alive. Time is passed as an argument.
+//! Records when each node's agent last sent a hello or a standby message to this replica, whether or not the replica was the
+//! leader. `handover.rs` uses these as proof that a node is alive. Time is passed as an argument.
 
 use rowen_state::{Cluster, Node, NodeId};
 use rowen_topology::NodePos;
@@ -7,16 +7,15 @@ use rowen_topology::NodePos;
 use super::handover::{Ages, RECENT_MS};
 
 /// The largest number of nodes that a handover considers.
-const SAMPLE: usize = 512;
+pub(crate) const SAMPLE: usize = 512;
 
 /// The time of the last hello, by node ID.
 #[derive(Debug, Default)]
 pub(crate) struct Hellos(Ages);
 
 impl Hellos {
-    /// Ignores a name that is not in the fabric, which limits the size of the map.
-    pub(crate) fn record(&mut self, view: &Cluster, name: &str, now_ms: u64) {
-        self.0.extend(view.node_named(name).map(|node| (node.id.0, now_ms)));
+    pub(crate) fn record(&mut self, node: NodeId, now_ms: u64) {
+        self.0.insert(node.0, now_ms);
     }
 
     pub(crate) fn last_ms(&self, node: NodeId) -> Option<u64> {

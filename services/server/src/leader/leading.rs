@@ -34,6 +34,8 @@ pub(crate) struct Leading {
     pub(crate) clock: Arc<Clock>,
     /// Whether a scheduling cycle is running, or none can start.
     pub(crate) awaits_plan: AtomicBool,
+    /// Becomes true when every node has reached this leader or is marked as late.
+    pub(crate) roll_call: tokio::sync::watch::Sender<bool>,
     /// Whether streams are waiting for their turn to send a new desired state.
     pub(super) has_waiting_updates: AtomicBool,
     /// How often `rowen-kube` has read the state, which it does at least once a second.
@@ -64,6 +66,7 @@ impl Leading {
             fence,
             clock: Arc::new(clock),
             awaits_plan: AtomicBool::new(false),
+            roll_call: tokio::sync::watch::Sender::new(false),
             has_waiting_updates: AtomicBool::new(false),
             pod_rounds: AtomicU64::new(0),
             watch: Mutex::new(Watch::new(configured, view, boot_ms())),

@@ -4,19 +4,27 @@
 //! This module performs no IO: the time is an argument, in milliseconds on a clock that keeps running while the machine
 //! is suspended.
 
+mod heard;
+mod late;
+mod margins;
+pub(crate) mod restore;
+
 use std::collections::{BTreeMap, BTreeSet};
 
 use rowen_planted::{Bug, planted};
 use rowen_state::{
-    Allocation, Cluster, Command, Feature, Liveness, Node, NodeChange, NodeId, SiteRules, Table,
-    Timing, Vouching,
+    Allocation, Cluster, Command, Feature, Liveness, Node, NodeChange, NodeId, RestoreWait,
+    SiteRules, Table, Timing, Vouching,
 };
 
+use self::{
+    heard::{Heard, PROPOSE_AGAIN_MAX_MS, Verdict},
+    late::Late,
+    margins::{exit_ms, longest_exit_ms, until_lost_ms},
+    restore::Countdown,
+};
 use super::testimony::{Testimonies, Testimony, with_drift};
 
-/// If a command is lost, it is proposed again after this time, and from then on each time after twice as long.
-const PROPOSE_AGAIN_MS: u64 = 500;
-const PROPOSE_AGAIN_MAX_MS: u64 = 30_000;
 /// The least number of heartbeats in a node lease.
 const BEATS_A_LEASE: u64 = 3;
 
@@ -45,71 +53,9 @@ pub(crate) struct Watch {
     overdue: BTreeSet<NodeId>,
     /// No other node has been silent since an earlier time, so no scan is needed until one timeout after it.
     oldest_ms: u64,
-}
-
-/// What the leader knows of a node whose agent has connected.
-#[derive(Clone, Copy, Debug)]
-struct Heard {
-    /// Log index of the entry that says that the agent has connected.
-    came: u64,
-    /// When a heartbeat was last acknowledged, or when the agent connected.
-    at_ms: u64,
-    /// When this leader first knew of this connection.
-    first_ms: u64,
-    /// The witness set that the agent last confirmed.
-    saved_index: u64,
-    /// When the node's timeout had expired, according to its witnesses.
-    expired_ms: Option<u64>,
-    /// The last proposal about the node.
-    proposed: Option<Verdict>,
-    /// The leader has proposed to count the node as lost. Until the log has decided, no heartbeat is acknowledged.
-    doomed: bool,
-    /// When to propose the same again, and how long to wait after that.
-    again_at_ms: u64,
-    again_in_ms: u64,
-}
-
-impl Heard {
-    fn new(came: u64, at_ms: u64) -> Self {
-        Heard {
-            came,
-            at_ms,
-            first_ms: at_ms,
-            saved_index: 0,
-            expired_ms: None,
-            proposed: None,
-            doomed: false,
-            again_at_ms: 0,
-            again_in_ms: PROPOSE_AGAIN_MS,
-        }
-    }
-
-    /// Whether to propose a verdict now, which is the case unless it was proposed recently.
-    fn should_propose(&mut self, verdict: Verdict, now_ms: u64) -> bool {
-        if self.proposed.replace(verdict) != Some(verdict) {
-            (self.again_at_ms, self.again_in_ms) = (0, PROPOSE_AGAIN_MS);
-        }
-        if now_ms < self.again_at_ms {
-            return false;
-        }
-        self.again_at_ms = now_ms + self.again_in_ms;
-        self.again_in_ms = (self.again_in_ms * 2).min(PROPOSE_AGAIN_MAX_MS);
-        self.doomed |= verdict == Verdict::Lost;
-        true
-    }
-}
-
-/// What is known about the tasks of a node that has missed its heartbeat timeout.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Verdict {
-    /// They may still be running.
-    Unreachable,
-    /// They have been told to stop, unless they have a tolerance.
-    Stopping,
-    /// The tolerance of some has expired, or some have exited.
-    Fenced,
-    /// They have exited.
-    Lost,
+    late: Late,
+    /// Set while the jobs of a restored backup wait.
+    countdown: Option<Countdown>,
 }
 
 /// This leader's contact with the connected agent of a node.
@@ -138,6 +84,8 @@ impl Watch {
             followed: cluster.nodes().clone(),
             overdue: BTreeSet::new(),
             oldest_ms: now_ms,
+            late: Late::new(cluster, now_ms),
+            countdown: Countdown::begin(cluster, now_ms),
         };
         if let Some(in_force) = cluster.meta().timing {
             (watch.timing, watch.since) = (in_force.timing, in_force.since);
@@ -170,10 +118,12 @@ impl Watch {
         let heard = self.heard(row, now_ms);
         if !heard.doomed {
             let Heard { first_ms, saved_index, .. } = *heard;
-            *heard =
-                Heard { first_ms, saved_index, ..Heard::new(row.came, heard.at_ms.max(now_ms)) };
+            let renewed = Heard::new(row.came, heard.at_ms.max(now_ms));
+            *heard = Heard { first_ms, saved_index, renewed_ms: Some(now_ms), ..renewed };
         }
-        !heard.doomed
+        let is_renewed = !heard.doomed;
+        self.late.reached(node);
+        is_renewed
     }
 
     /// Records that an agent has reconnected without a log entry. Fails if a verdict about the node may be on its way to
@@ -224,7 +174,10 @@ impl Watch {
     /// The commands that are due: for nodes that are silent or lost, and for the timing.
     pub(crate) fn due(&mut self, cluster: &Cluster, now_ms: u64) -> Vec<Command> {
         self.follow(cluster, now_ms);
-        let mut commands = Vec::from_iter(self.settled(cluster, now_ms));
+        let mut commands = match &mut self.countdown {
+            Some(countdown) => countdown.due(cluster, now_ms),
+            None => Vec::from_iter(self.settled(cluster, now_ms)),
+        };
         let remembered = self.earlier;
         // Until an agent hears of a shorter lease, it sends heartbeats as rarely as the previous timing allowed. How
         // rarely follows from the earlier interval between heartbeats, and not from the earlier lease. After a restore
@@ -310,6 +263,17 @@ impl Watch {
         commands
     }
 
+    /// Whether every node on which the state permits new work has reached this leader.
+    pub(crate) fn has_called_roll(&self, cluster: &Cluster) -> bool {
+        self.late.has_reached_all() || !cluster.has(Feature::LateNodes)
+    }
+
+    /// The changes for the nodes that have begun or ceased to miss heartbeats.
+    pub(crate) fn late_changes(&mut self, cluster: &Cluster, now_ms: u64) -> Vec<NodeChange> {
+        self.follow(cluster, now_ms);
+        self.late.changes(cluster, self.timing, &self.nodes, now_ms)
+    }
+
     /// Updates `overdue`. While all agents send heartbeats, this visits the nodes about once per heartbeat timeout.
     fn find_overdue(&mut self, lease_ms: u64, now_ms: u64) {
         let is_overdue = |at_ms: u64| now_ms.saturating_sub(at_ms) > lease_ms;
@@ -329,9 +293,14 @@ impl Watch {
 
     /// Takes over a new timing from the state. Leases that were granted before it stay valid, and are remembered.
     fn follow_timing(&mut self, cluster: &Cluster, now_ms: u64) {
+        // The wait after a restore ends only when no timeout of an earlier timing remains.
+        if self.countdown.take_if(|_| !RestoreWait::is_pending(cluster)).is_some() {
+            self.earlier = None;
+        }
         let Some(in_force) = cluster.meta().timing.filter(|new| new.since != self.since) else {
             return;
         };
+        self.countdown = Countdown::begin(cluster, now_ms);
         let before = std::mem::replace(&mut self.timing, in_force.timing);
         self.since = in_force.since;
         let more = [self.earlier.map(|(_, timing)| timing), in_force.earlier];
@@ -360,10 +329,6 @@ impl Watch {
             self.earlier = None;
             return None;
         };
-        if cluster.unknown_nodes().next().is_some() {
-            self.settle_again_at_ms = now_ms + PROPOSE_AGAIN_MS;
-            return None;
-        }
         self.settle_again_at_ms = now_ms + PROPOSE_AGAIN_MAX_MS;
         Some(Command::SettleTiming { since: in_force.since })
     }
@@ -373,6 +338,7 @@ impl Watch {
         self.follow_timing(cluster, now_ms);
         let earlier = std::mem::replace(&mut self.followed, cluster.nodes().clone());
         for id in cluster.nodes().changed_since(&earlier) {
+            self.late.follow(id, cluster.nodes().get(id));
             match cluster.nodes().get(id).filter(|node| is_watched(node)) {
                 Some(node) => _ = self.heard(node, now_ms),
                 None => _ = self.nodes.remove(&id),
@@ -422,48 +388,6 @@ fn fenced(
 
 fn owners<'a>(cluster: &'a Cluster, node: &Node) -> impl Iterator<Item = &'a Allocation> {
     node.owners().into_iter().filter_map(|id| cluster.allocations().get(id))
-}
-
-/// The time from the expiry of a node's timeout until the node kills the allocation's tasks.
-fn exit_ms(cluster: &Cluster, node: &Node, allocation: &Allocation) -> u64 {
-    tolerance_ms(allocation) + allocation.fencing_notice_ms(node, cluster.meta().incarnation)
-}
-
-fn tolerance_ms(allocation: &Allocation) -> u64 {
-    if planted(Bug::ToleranceNotAwaited) { 0 } else { *allocation.service.tolerance_ms }
-}
-
-/// The longest tolerance plus grace period of any task that may be running. Failure grace periods do not shorten it,
-/// because any agent may have launched a task that a restored backup lacks.
-fn longest_exit_ms(cluster: &Cluster) -> u64 {
-    let known = cluster.allocations().values().map(|own| tolerance_ms(own) + own.notice_ms);
-    // After a restore, jobs may run that the state does not know to be running. A job's own tolerance counts even if it
-    // exceeds every limit, because its attempt may have started under a higher one.
-    let limits = cluster.queues().values().map(|queue| *queue.spec.max_tolerance_ms);
-    let limit_ms = limits.fold(cluster.meta().default_tolerance_ms(), u64::max);
-    let jobs = cluster.jobs().values().filter(|job| cluster.is_unsure_of(job.id));
-    let unknown = jobs.map(|job| match planted(Bug::RestoreIgnoresTolerance) {
-        false => limit_ms.max(*job.spec.control.tolerance_ms) + job.spec.notice_ms,
-        true => job.spec.notice_ms,
-    });
-    known.chain(unknown).max().unwrap_or(0)
-}
-
-/// How long a new leader waits before it starts the jobs of a restored backup. `None`: no such job waits.
-pub(crate) fn restore_wait_ms(cluster: &Cluster) -> Option<u64> {
-    let earlier = cluster.meta().timing?.earlier?;
-    let waits =
-        cluster.jobs().values().any(|job| job.state.waits() && cluster.is_unsure_of(job.id));
-    waits.then(|| until_lost_ms(earlier, longest_exit_ms(cluster)))
-}
-
-/// The margin, rounded up: (node lease + `exit_ms` + kill time) × (1 + drift). After a silence of that length, all tasks
-/// of the node have surely ended.
-fn until_lost_ms(timing: Timing, exit_ms: u64) -> u64 {
-    if planted(Bug::NoMargin) {
-        return timing.node_lease_ms;
-    }
-    with_drift(timing.node_lease_ms + exit_ms + timing.kill_ms, timing.drift_ppm)
 }
 
 #[cfg(test)]

@@ -3,7 +3,9 @@
 
 use std::{sync::Arc, time::Duration};
 
+use rowen_api::v1::GetCheckpointRequest;
 use rowen_raft::MemberStatus;
+use rowen_state::NodeId;
 use tokio::time::sleep;
 
 use super::{
@@ -25,21 +27,28 @@ const SLOW_PERIOD: Duration = Duration::from_secs(2);
 
 /// Runs until it is aborted at the end of the term.
 pub(super) async fn run(leader: Arc<Leader>, leading: Arc<Leading>) {
-    let (began_ms, mut period) = (boot_ms(), PERIOD);
+    let (began_ms, mut period, mut probes_all) = (boot_ms(), PERIOD, false);
+    lock(&leader.handover).begin_term();
     loop {
         sleep(period).await;
-        let first = observe(&leader, &leading, began_ms);
-        let is_old = first.silent.values().all(|silence_ms| *silence_ms > RECENT_MS);
-        period = if is_old && first.is_in_doubt() { SLOW_PERIOD } else { PERIOD };
-        let (followers, seen) = match first.is_in_doubt() {
+        let (mut seen, mut answers) = (observe(&leader, &leading, began_ms), Vec::new());
+        if seen.is_in_doubt() {
+            // The leader's own nodes matter only if others reach a follower. Dead nodes therefore cause no traffic.
+            let reached = seen.reached.iter().filter(|_| probes_all);
+            let probed: Vec<u32> = seen.silent.keys().chain(reached).copied().collect();
+            leader.probe(seen.silent.keys().copied().map(NodeId));
+            answers = followers(&leader.log, &probed).await;
             // Nodes may connect while the followers are queried.
-            true => (followers(&leader.log).await, observe(&leader, &leading, began_ms)),
-            false => (Vec::new(), first),
-        };
-        let decision = lock(&leader.handover).decide(&seen, &followers, boot_ms());
+            seen = observe(&leader, &leading, began_ms);
+        }
+        probes_all = answers.iter().any(|one| seen.diverted_to(one).next().is_some());
+        let decision = lock(&leader.handover).decide(&seen, &answers, boot_ms());
+        let is_old = seen.silent.values().all(|silence_ms| *silence_ms > RECENT_MS);
+        let is_settled = is_old && seen.is_in_doubt() && !lock(&leader.handover).is_suspected();
+        period = if is_settled { SLOW_PERIOD } else { PERIOD };
         let Some((to, cause)) = decision else { continue };
         let why = match cause {
-            Cause::Isolated => "most agents can reach another replica, but not this one",
+            Cause::Isolated => "more agents can reach another replica than this one",
             Cause::DiskStalled => "this replica's disk has stalled",
         };
         tracing::warn!(to = to.0, "handing over the leadership, because {why}");
@@ -63,13 +72,13 @@ fn observe(leader: &Leader, leading: &Leading, began_ms: u64) -> Observation {
         if silence_ms > quiet_ms {
             seen.silent.insert(node.id.0, silence_ms);
         } else {
-            seen.reached += 1;
+            seen.reached.push(node.id.0);
         }
     }
     seen
 }
 
-async fn followers(log: &Log) -> Vec<Follower> {
+async fn followers(log: &Log, probed: &[u32]) -> Vec<Follower> {
     let last_log = log.replica.metrics().last_log.unwrap_or(0);
     let can_lead = |status: &MemberStatus| {
         status.voter
@@ -77,15 +86,25 @@ async fn followers(log: &Log) -> Vec<Follower> {
             && status.matched.is_some_and(|matched| matched + CAUGHT_UP_ENTRIES >= last_log)
     };
     let ask = |MemberStatus { member, .. }| async move {
-        let about = log.peers.about(&member, 0).await.ok()?;
-        let (write_blocked_ms, hellos) = (about.write_blocked_ms, about.hello_ages_ms);
-        Some(Follower { id: member.id, write_blocked_ms, hellos })
+        let request = GetCheckpointRequest { probed_nodes: probed.to_vec(), ..Default::default() };
+        Some((member.id, log.peers.ask(&member, request).await.ok()?, boot_ms()))
     };
     let answers = log.replica.members().into_iter().filter(can_lead).map(ask);
-    let all = futures::future::join_all(answers).await.into_iter().flatten();
-    // A sick follower may resign at once, so it is only the last resort.
+    let answers = futures::future::join_all(answers).await.into_iter().flatten();
     let survey = log.peers.survey(&log.replica);
-    let (sick, healthy): (Vec<_>, Vec<_>) =
-        all.partition(|one| survey.sickness(&log.peers.sample(one.id)).is_some());
-    if healthy.is_empty() { sick } else { healthy }
+    let followers = answers.map(|(id, about, at_ms)| {
+        let is_sick = survey.sickness(&log.peers.sample(id)).is_some();
+        let mut hellos = about.hello_ages_ms;
+        // Another follower may have taken much longer to answer.
+        let waited_ms = boot_ms().saturating_sub(at_ms);
+        hellos.values_mut().for_each(|age_ms| *age_ms += waited_ms);
+        Follower {
+            id,
+            is_sick,
+            write_blocked_ms: about.write_blocked_ms,
+            hellos,
+            standbys: about.standby_nodes,
+        }
+    });
+    followers.collect()
 }

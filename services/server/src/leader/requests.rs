@@ -14,7 +14,7 @@ use super::{
 /// A request that waits for the next confirmation of the leadership.
 pub(crate) enum ToConfirm {
     /// The sender is dropped if the leadership is not confirmed.
-    Hello(oneshot::Sender<()>),
+    Hello(NodeId, oneshot::Sender<()>),
     Heartbeat(Heartbeat),
 }
 

@@ -3,10 +3,16 @@
 use std::sync::{Arc, Mutex, atomic::AtomicU64};
 
 use rowen_raft::Histogram;
+use rowen_state::NodeId;
 use tonic::Status;
 
-use super::{handover::Handover, hellos::Hellos, leading::Leading};
-use crate::{config::Config, consensus::log::Log, mutex::lock, questions::Questions};
+use super::{handover::Handover, hellos::Hellos, leading::Leading, standbys::Standbys};
+use crate::{
+    config::Config, consensus::log::Log, mutex::lock, questions::Questions, system_time::boot_ms,
+};
+
+/// The shortest time between a node's last contact and its next probe.
+const PROBE_MS: u64 = 500;
 
 /// Every replica has one, because any replica can become the leader.
 pub(crate) struct Leader {
@@ -16,6 +22,7 @@ pub(crate) struct Leader {
     /// `None` unless this replica is the leader.
     leading: Mutex<Option<Arc<Leading>>>,
     pub(crate) hellos: Mutex<Hellos>,
+    pub(crate) standbys: Arc<Standbys>,
     pub(crate) handover: Mutex<Handover>,
     /// Counts decisions of this replica's planner that were refused although the state was still the one they were made
     /// for. Each is a bug.
@@ -34,6 +41,7 @@ impl Leader {
             questions,
             leading: Mutex::default(),
             hellos: Mutex::default(),
+            standbys: Arc::default(),
             handover: Mutex::default(),
             disagreements: AtomicU64::new(0),
             plans: Histogram::default(),
@@ -49,6 +57,20 @@ impl Leader {
     /// The state of the current term, or the error that directs the caller to the leader.
     pub(crate) fn require_leading(&self) -> Result<Arc<Leading>, Status> {
         self.leading().ok_or_else(|| self.log.not_leading())
+    }
+
+    /// Waits until a new leader knows which nodes it can sell. On a follower, it returns at once.
+    pub(crate) async fn await_roll_call(&self) {
+        if let Some(mut roll_call) = self.leading().map(|leading| leading.roll_call.subscribe()) {
+            let _ = roll_call.wait_for(|is_over| *is_over).await;
+        }
+    }
+
+    /// Asks the agents of these nodes to contact this replica, unless they just have.
+    pub(crate) fn probe(&self, nodes: impl IntoIterator<Item = NodeId>) {
+        let (hellos, now_ms) = (lock(&self.hellos), boot_ms());
+        let is_due = |node: &NodeId| hellos.last_ms(*node).is_none_or(|ms| now_ms > ms + PROBE_MS);
+        self.standbys.probe(nodes.into_iter().filter(is_due));
     }
 
     /// Begins or ends a term. The lock is held for both changes, so that the log accepts commands whenever

@@ -35,6 +35,10 @@ pub(crate) async fn run(
     }
     let _ = timeout_at(deadline, log.peers.probe(&log.replica)).await;
     let to = target(log, to)?;
+    if let Some(status) = log.replica.members().into_iter().find(|one| one.member.id == to) {
+        let request = v1::GetCheckpointRequest { is_chosen: true, ..Default::default() };
+        let _ = timeout_at(deadline, log.peers.ask(&status.member, request)).await;
+    }
     log.replica.transfer_leadership(to).await.map_err(|_| log.not_leading())?;
     audit.done(principal, &format!("transfer the leadership to {to}"));
     let elected = leadership.wait_for(|now| now.term > term && now.leader.is_some());

@@ -7,7 +7,7 @@
 use std::{collections::BTreeMap, sync::Arc};
 
 use rowen_planted::{Bug, planted};
-use rowen_state::{Cluster, Liveness, Node, NodeId, SiteRules, Witness};
+use rowen_state::{Cluster, Liveness, NodeId, SiteRules, Witness};
 use rowen_topology::{FabricRecord, Level};
 
 /// The number of witnesses of a node, if the cluster is large enough.
@@ -52,7 +52,7 @@ impl Ring {
         let (mut count, mut connections, mut has_older_agents) = (0, 0, false);
         for node in view.nodes().values().filter(|node| node.liveness == Liveness::Up) {
             has_older_agents |= node.witnessing.own.is_none() && !node.is_guest();
-            if as_witness(node).is_some() {
+            if node.as_witness().is_some() {
                 (count, connections) = (count + 1, connections + node.came);
             }
         }
@@ -61,7 +61,7 @@ impl Ring {
             return false;
         }
         (self.connections, self.has_older_agents) = (connections, has_older_agents);
-        let eligible = view.nodes().values().filter(|node| as_witness(node).is_some());
+        let eligible = view.nodes().values().filter(|node| node.as_witness().is_some());
         self.eligible = eligible.filter_map(|node| self.place_of.get(&node.id).copied()).collect();
         self.eligible.sort_unstable();
         // Only growth crowds witnesses. A new leader replaces none, because it is busy with reconnections.
@@ -84,7 +84,7 @@ impl Ring {
     /// better, because each change costs two log entries.
     pub(crate) fn choose(&self, view: &Cluster, node: NodeId, current: &[Witness]) -> Vec<Witness> {
         let Some(&own) = self.place_of.get(&node) else { return current.to_vec() };
-        let witness = |id: NodeId| as_witness(view.nodes().get(id)?);
+        let witness = |id: NodeId| view.nodes().get(id)?.as_witness();
         let fit = current.iter().filter(|one| witness(one.node) == Some(*one));
         let local = self
             .in_site_of(own)
@@ -133,11 +133,6 @@ impl Ring {
         let pairs = self.places[one].1.iter().zip(&self.places[other].1).take(KINDS);
         pairs.fold(0, |sum, (one, other)| sum << 4 | u64::from(one == other && *one != 0))
     }
-}
-
-/// A buyer may control a leased node, so it is never a witness.
-fn as_witness(node: &Node) -> Option<&Witness> {
-    node.witnessing.own.as_ref().filter(|_| node.liveness == Liveness::Up && node.sold.is_none())
 }
 
 fn places(view: &Cluster) -> Vec<(NodeId, Vec<u32>)> {

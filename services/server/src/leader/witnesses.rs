@@ -141,7 +141,7 @@ impl Round {
         let timeout_ms = chosen.is_some().then_some(timing.node_lease_ms);
         let is_same = of.saved.timeout_ms == timeout_ms
             && of.saved.witnesses == chosen.as_deref().unwrap_or_default();
-        if is_same && !of.is_unknown {
+        if is_same && !of.is_unknown && !*of.is_unreported {
             self.settled.insert(node.id, of.saved.index);
             return None;
         }

@@ -1,7 +1,8 @@
-//! `AgentService`: the streams between the leader and the agent of a node.
+//! `AgentService`: the streams between the replicas and the agent of a node.
 
 mod hello;
 mod session;
+pub(crate) mod standby;
 
 use std::sync::Arc;
 
@@ -70,9 +71,20 @@ impl v1::agent_service_server::AgentService for AgentApi {
         &self,
         request: Request<Streaming<AgentMessage>>,
     ) -> Result<Response<Self::AttachStream>, Status> {
-        let caller = request.extensions().get::<Caller>();
-        let certificate = caller.and_then(|caller| caller.certificate.clone());
+        let certificate = certificate(&request);
         Ok(Response::new(Box::pin(self.serve(Box::pin(request.into_inner()), certificate))))
+    }
+
+    type StandbyStream = Answers<v1::StandbyNotice>;
+
+    async fn standby(
+        &self,
+        request: Request<Streaming<v1::StandbyMessage>>,
+    ) -> Result<Response<Self::StandbyStream>, Status> {
+        let certificate = certificate(&request);
+        standby::serve(self.0.clone(), Box::pin(request.into_inner()), certificate)
+            .await
+            .map(Response::new)
     }
 
     type BridgeStream = Answers<v1::BridgeMessage>;
@@ -81,8 +93,7 @@ impl v1::agent_service_server::AgentService for AgentApi {
         &self,
         request: Request<Streaming<v1::BridgeMessage>>,
     ) -> Result<Response<Self::BridgeStream>, Status> {
-        let certificate =
-            request.extensions().get::<Caller>().and_then(|caller| caller.certificate.clone());
+        let certificate = certificate(&request);
         let (mut incoming, (outgoing, receiver)) = (request.into_inner(), mpsc::channel(4));
         if let Some(v1::bridge_message::Kind::Ticket(ticket)) =
             incoming.message().await?.and_then(|first| first.kind)
@@ -102,8 +113,7 @@ impl v1::agent_service_server::AgentService for AgentApi {
         &self,
         request: Request<Streaming<v1::LogChunk>>,
     ) -> Result<Response<v1::SendLogResponse>, Status> {
-        let caller = request.extensions().get::<Caller>();
-        let certificate = caller.and_then(|caller| caller.certificate.clone());
+        let certificate = certificate(&request);
         let mut chunks = request.into_inner();
         let done = Ok(Response::new(v1::SendLogResponse {}));
         let Some(first) = chunks.message().await? else { return done };
@@ -121,4 +131,8 @@ impl v1::agent_service_server::AgentService for AgentApi {
         leading.sessions.log_chunks(node, read, chunks).await;
         done
     }
+}
+
+fn certificate<T>(request: &Request<T>) -> Option<Arc<Certificate>> {
+    request.extensions().get::<Caller>()?.certificate.clone()
 }

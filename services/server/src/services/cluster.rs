@@ -13,7 +13,7 @@ use crate::{
     consensus::{log::Done, members, timing, versions},
     convert,
     identity::principal::principal,
-    leader::{set_clock, transfer},
+    leader::{liveness::restore::Waits, set_clock, transfer},
     problem_kind::{Problem, messages},
     problems::maintenance,
     server::Server,
@@ -205,6 +205,25 @@ impl v1::cluster_service_server::ClusterService for ClusterApi {
     ) -> Result<Response<v1::SetClockResponse>, Status> {
         let principal = principal(&request)?;
         set_clock::run(&self.0.log, &principal, request.into_inner()).await.map(Response::new)
+    }
+
+    async fn confirm_restore(
+        &self,
+        request: Request<v1::ConfirmRestoreRequest>,
+    ) -> Result<Response<v1::ConfirmRestoreResponse>, Status> {
+        let principal = principal(&request)?;
+        let v1::ConfirmRestoreRequest { request, all_sites } = request.into_inner();
+        let id = convert::request_id(request).map_err(invalid)?;
+        let command =
+            Command::Restore(rowen_state::RestoreCommand::Confirm { is_by_site: !all_sites });
+        let index = self.0.log.propose(&principal, id, command).await?.index;
+        let describe = move |view: &Cluster| v1::ConfirmRestoreResponse {
+            index,
+            wait_ms: Waits::of(view).map(|waits| waits.left_ms(view)),
+            awaited_nodes: view.unknown_nodes().map(|node| node.name.clone()).collect(),
+        };
+        let view = self.0.log.read().await?;
+        self.0.questions.scan(&principal, &view, describe).await.map(Response::new)
     }
 
     type BackupStream = Answers<v1::BackupChunk>;

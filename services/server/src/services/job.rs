@@ -24,6 +24,8 @@ use crate::{
         rights::Deed,
     },
     leader::agents::usage::usage_of,
+    leader::liveness::restore::Waits,
+    problems,
     questions::{ask::FEW_ROWS, pool::Cost},
     server::Server,
     what_if::what_if_for,
@@ -229,6 +231,17 @@ impl v1::job_service_server::JobService for JobApi {
         found.id = job.id.0;
         found.awaited_nodes =
             view.nodes_awaited_by(&job).iter().map(|node| node.name.clone()).collect();
+        if job.state.waits() && view.is_unsure_of(job.id) {
+            let waits = self.0.questions.scan(&principal, &view, Waits::of).await?;
+            found.restore_wait_ms = waits.map(|waits| waits.left_ms(&view));
+            // The planner's estimate ignores this wait.
+            (found.binding_constraint, found.start_estimate_ms) =
+                ("the wait after a restore".into(), None);
+            let shortcut = waits.and_then(|waits| problems::restore::shortcut(&view, waits));
+            if let Some(shortcut) = shortcut.filter(|_| principal.tenant().is_none()) {
+                found.cheapest_change = shortcut;
+            }
+        }
         found.tolerated_nodes =
             view.nodes_tolerated_by(&job).iter().map(|node| node.name.clone()).collect();
         found.tolerance_ms = convert::tolerance_ms(&view, &job);

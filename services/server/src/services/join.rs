@@ -276,6 +276,27 @@ pub(super) fn new_replicas(
     })
 }
 
+/// The replicas to which the agent of `node` should keep streams, unless they are the `known` ones.
+pub(super) fn new_standbys(
+    server: &Server,
+    node: &str,
+    known: &mut Vec<String>,
+) -> Option<v1::server_message::Kind> {
+    let view = server.log.view();
+    let addrs = || view.replicas().values().map(|replica| &replica.addr);
+    (view.has(rowen_state::Feature::Standbys) && !addrs().eq(known.iter())).then(|| {
+        *known = addrs().cloned().collect();
+        let pause_ms = 2 * crate::consensus::timing::in_force(&server.log, &view)
+            .heartbeat_interval_ms(view.nodes().len());
+        v1::server_message::Kind::Standbys(v1::Standbys {
+            addrs: known.clone(),
+            sender: server.config.address(),
+            node: node.to_owned(),
+            pause_ms,
+        })
+    })
+}
+
 fn replicas(server: &Server) -> Vec<String> {
     server.log.replica.members().into_iter().map(|status| status.member.addr).collect()
 }

@@ -335,6 +335,7 @@ impl v1::market_service_server::MarketService for MarketApi {
         &self,
         request: Request<v1::GetQuoteRequest>,
     ) -> Answer<v1::GetQuoteResponse> {
+        self.0.leader.await_roll_call().await;
         let (principal, view) = (principal(&request)?, self.0.read_for(&request).await?);
         let inquiry = convert::inquiry_from_proto(request.into_inner()).map_err(invalid)?;
         if inquiry
@@ -393,6 +394,7 @@ impl v1::market_service_server::MarketService for MarketApi {
     async fn buy_lease(&self, request: Request<v1::BuyLeaseRequest>) -> Answer<v1::Traded> {
         let (principal, mut request) = (principal(&request)?, request.into_inner());
         let (id, tenant) = (request.request.take(), one_tenant(&principal, &request.tenant)?);
+        self.0.leader.await_roll_call().await;
         let view = self.0.log.read().await?;
         let order = convert::order_from_proto(&view, tenant, request).map_err(invalid)?;
         let first_ms = order.windows.first_ms.max(view.now_ms() + view.market().rules.hand_over_ms);

@@ -10,6 +10,7 @@ use crate::{
     audit::delivery,
     consensus::{shared_settings, state_hashes},
     convert,
+    leader::hellos::SAMPLE,
     mutex::lock,
     problems,
     server::Server,
@@ -23,10 +24,17 @@ impl v1::replica_service_server::ReplicaService for ReplicaApi {
         &self,
         request: Request<v1::GetCheckpointRequest>,
     ) -> Result<Response<v1::Checkpoint>, Status> {
-        let v1::GetCheckpointRequest { index, list_problems } = request.into_inner();
+        let v1::GetCheckpointRequest { index, list_problems, probed_nodes, is_chosen } =
+            request.into_inner();
+        if is_chosen {
+            lock(&self.0.leader.handover).end_pauses();
+        }
+        self.0.leader.probe(probed_nodes.into_iter().take(SAMPLE).map(rowen_state::NodeId));
         let (index, state_hash) = self.0.log.feed.state_hashes.at(index).unwrap_or_default();
         let hello_ages_ms = lock(&self.0.leader.hellos).recent(&self.0.log.view(), boot_ms());
+        let has_standby = |node: &u32| self.0.leader.standbys.is_open(rowen_state::NodeId(*node));
         Ok(Response::new(v1::Checkpoint {
+            standby_nodes: hello_ages_ms.keys().copied().filter(has_standby).collect(),
             hello_ages_ms,
             settings: shared_settings::digests(&self.0.config),
             index,

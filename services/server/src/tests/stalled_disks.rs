@@ -10,7 +10,11 @@ struct SecondIsStalled;
 
 #[tonic::async_trait]
 impl PeerCalls for SecondIsStalled {
-    async fn about(&self, peer: &RaftMember, _: u64) -> Result<v1::Checkpoint, Status> {
+    async fn about(
+        &self,
+        peer: &RaftMember,
+        _: v1::GetCheckpointRequest,
+    ) -> Result<v1::Checkpoint, Status> {
         let write_blocked_ms = if peer.id == ReplicaId(2) { STALLED.as_millis() as u64 } else { 0 };
         let reads_version = self.reads_version();
         let timing = Some(convert::timing_to_proto(Timing::default().initial()));

@@ -1,5 +1,8 @@
 //! Tests when the leader declares a node silent or lost.
 
+mod late;
+mod restore;
+
 use rowen_state::{Entry, JobId, NodeReport};
 
 use super::*;
@@ -217,7 +220,7 @@ fn a_restored_cluster_waits_for_the_longest_lease_but_hears_at_once_who_is_silen
         restored.come();
         assert!(watch.renew(&restored.0, NODE, timing.timing, 62_063));
         let settled = Command::SettleTiming { since: timing.since };
-        assert_eq!(watch.due(&restored.0, 62_063), std::slice::from_ref(&settled));
+        assert!(watch.due(&restored.0, 62_063).contains(&settled));
         let again = watch.clone().due(&restored.0, 62_063 + PROPOSE_AGAIN_MAX_MS);
         assert!(again.contains(&settled), "the first may have been lost: {again:?}");
         restored.apply(settled).unwrap();

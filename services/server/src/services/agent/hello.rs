@@ -29,11 +29,12 @@ use crate::{
     },
     mutex::lock,
     server::Server,
+    services::join,
     system_time::boot_ms,
 };
 
 /// How long an agent may take to send its hello, and again to respond to the welcome.
-const HELLO_LIMIT: Duration = Duration::from_secs(10);
+pub(super) const HELLO_LIMIT: Duration = Duration::from_secs(10);
 
 /// The next message of an agent that is registering.
 pub(super) async fn next(incoming: &mut Incoming) -> Option<agent_message::Kind> {
@@ -47,20 +48,30 @@ pub(super) async fn register(
     incoming: &mut Incoming,
     outgoing: &mpsc::Sender<Item>,
 ) -> Result<(Session, Option<agent_message::Kind>), v1::Refused> {
-    check_identity(&server, &hello, certificate.as_deref())?;
-    if server.log.view().node_named(&hello.node).is_some_and(|node| node.is_guest()) {
-        // A guest is never a witness, and cannot move the cluster's clock.
-        (hello.witness_key, hello.cluster_ms) = Default::default();
+    check_identity(&server, &hello.node, certificate.as_deref())?;
+    if let Some(node) = server.log.view().node_named(&hello.node) {
+        lock(&server.leader.hellos).record(node.id, boot_ms());
+        if node.is_guest() {
+            // A guest is never a witness, and cannot move the cluster's clock.
+            (hello.witness_key, hello.cluster_ms) = Default::default();
+        }
     }
-    lock(&server.leader.hellos).record(&server.log.view(), &hello.node, boot_ms());
-    let leading = lead(&server, &hello)?;
+    let leading = lead(&server, &hello).inspect_err(|refused| {
+        // An agent that has never reached the leader needs its standby streams to show which replicas it can reach.
+        if hello.keeps_standbys
+            && !refused.leader.is_empty()
+            && let Some(list) = join::new_standbys(&server, &hello.node, &mut Vec::new())
+        {
+            let _ = outgoing.try_send(Item::Message(list));
+        }
+    })?;
     let report = check_node(&server.log.view(), &leading, &hello)?;
     let node = report.node;
     let _handshake = admit(&server, &leading, node)?;
     let number = leading.sessions.number_hello(&report).ok_or_else(disconnected)?;
     let timing = timing::in_force(&server.log, &server.log.view());
     let (confirm, confirmed) = oneshot::channel();
-    leading.heartbeats.push(ToConfirm::Hello(confirm));
+    leading.heartbeats.push(ToConfirm::Hello(node, confirm));
     tokio::select! {
         confirmed = confirmed => confirmed.map_err(|_| not_leading(&server))?,
         () = outgoing.closed() => return Err(disconnected()),
@@ -110,6 +121,7 @@ pub(super) async fn register(
         runs_checks: hello.runs_checks,
         has_sessions: hello.has_sessions,
         remembers_replicas: hello.remembers_replicas,
+        keeps_standbys: hello.keeps_standbys,
         certificate,
     };
     let stream = (node, number, came);
@@ -130,15 +142,14 @@ pub(super) async fn register(
     Ok((session, first))
 }
 
-fn check_identity(
+pub(super) fn check_identity(
     server: &Server,
-    hello: &v1::Hello,
+    node: &str,
     certificate: Option<&Certificate>,
 ) -> Result<(), v1::Refused> {
     let only = certificate.map(|own| &own.identity.name);
-    let Some(only) = only.filter(|only| **only != hello.node) else { return Ok(()) };
-    server.audit.denied(format!("agent/{only}"), format!("speak for node {:.64}", hello.node));
-    let node = &hello.node;
+    let Some(only) = only.filter(|only| *only != node) else { return Ok(()) };
+    server.audit.denied(format!("agent/{only}"), format!("speak for node {node:.64}"));
     Err(permanent(format!(
         "the certificate belongs to agent/{only}; issue a certificate for agent/{node}"
     )))

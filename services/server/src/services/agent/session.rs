@@ -109,7 +109,7 @@ impl Session {
         // delay them together.
         let Connection { heartbeat_ms, timing, .. } = *self.connection;
         let all = Duration::from_millis((3 * heartbeat_ms).min(timing.node_lease_ms / 3));
-        let (mut patience, mut replicas) = (all, Vec::new());
+        let (mut patience, mut replicas, mut standbys) = (all, Vec::new(), Vec::new());
         loop {
             let kind = match first.take() {
                 Some(kind) => kind,
@@ -125,6 +125,12 @@ impl Session {
                     let remembers = self.connection.machine.remembers_replicas;
                     if let Some(new) =
                         join::new_replicas(&self.server, &self.name, remembers, &mut replicas)
+                    {
+                        self.connection.send(new);
+                    }
+                    if self.connection.machine.keeps_standbys
+                        && let Some(new) =
+                            join::new_standbys(&self.server, &self.name, &mut standbys)
                     {
                         self.connection.send(new);
                     }
