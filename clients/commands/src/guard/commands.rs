@@ -76,6 +76,8 @@ mod tests {
          model ration, model reserve, key create, key set, key confirm, price set, buyer paid, \
          cluster transfer-leader, token create, join-token create, secret set, login, logout, console, checkpoint, \
          heartbeat, member invite, member rotate, member set, buyer privacy",
+        // It stops no work, and requires a confirmation of its own.
+        "cluster confirm-restore",
         // They have a dry run of their own.
         "import slurm, lease buy, lease extend",
         // They act on this machine, and change no running cluster.

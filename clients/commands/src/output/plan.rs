@@ -169,6 +169,16 @@ pub(crate) fn why(view: &WhyView, never_starts: bool, now_ms: u64, colour: bool)
             },
         ),
         (
+            "Restore wait",
+            match view.restore_wait_ms {
+                Some(left_ms @ 1..) => {
+                    format!("ends in {} at the earliest", span(left_ms.next_multiple_of(1_000)))
+                }
+                Some(0) => "ends when the nodes have reported".to_owned(),
+                None => String::new(),
+            },
+        ),
+        (
             "Unreachable",
             match rowen_topology::hostlist::compress(&view.tolerated_nodes) {
                 nodes if nodes.is_empty() => nodes,

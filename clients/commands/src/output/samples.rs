@@ -241,6 +241,7 @@ pub(crate) fn why() -> WhyJobResponse {
         start_estimate_ms: Some(NOW_MS + 95_000),
         decided_index: 42,
         awaited_nodes: Default::default(),
+        restore_wait_ms: None,
         tolerated_nodes: Default::default(),
         tolerance_ms: 0,
     }

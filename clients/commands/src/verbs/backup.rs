@@ -208,3 +208,39 @@ fn sentence(view: &BackupView) -> String {
         view.checksum
     )
 }
+
+/// `cluster confirm-restore`.
+#[derive(Debug, Args)]
+pub(crate) struct ConfirmArgs {
+    /// Confirm that you have stopped the old replicas, that you have powered off the nodes that were added after the backup, and that no job has moved to another site since the backup.
+    ///
+    /// If any of this is untrue, two attempts of a job may run at once.
+    #[arg(long)]
+    i_checked: bool,
+    /// Let every job wait for the nodes of all sites; use this if a job may have moved to another site.
+    #[arg(long)]
+    all_sites: bool,
+}
+
+pub(super) async fn confirm(session: &mut Session, args: ConfirmArgs) -> Outcome {
+    let ConfirmArgs { i_checked, all_sites } = args;
+    if !i_checked {
+        let text = "--i-checked is missing: verify that the old replicas and the nodes that were added after the backup are \
+                    stopped, then add the option; also add --all-sites if a job may have moved to another site since the \
+                    backup; otherwise, two attempts of a job may run at once";
+        return Err(crate::exit::UsageError(text.to_owned()).into());
+    }
+    let request = rowen_api::v1::ConfirmRestoreRequest { request: None, all_sites };
+    let view =
+        rowen_views::RestoreConfirmedView::from(session.client.confirm_restore(request).await?);
+    let nodes = match rowen_topology::hostlist::compress(&view.awaited_nodes) {
+        nodes if nodes.is_empty() => nodes,
+        nodes if all_sites => format!(" They also wait for {nodes}."),
+        nodes => format!(" They also wait for {nodes}, unless they are bound to another site."),
+    };
+    let text = match view.wait_ms.map(|ms| rowen_views::words::span(ms.next_multiple_of(1_000))) {
+        Some(time) => format!("Confirmed. The backup's jobs can start in {time}.{nodes}"),
+        None => "No job is waiting because of a restore.".to_owned(),
+    };
+    session.done(&view, &text)
+}

@@ -71,6 +71,11 @@ pub(crate) enum ClusterVerb {
     /// Restore a backup into an empty data directory, as the cluster's first replica.
     #[command(after_help = "Example:\n  rowen cluster restore rowen.backup --config serve.toml")]
     Restore(RestoreArgs),
+    /// Confirm that the cluster from before a restore is stopped, which shortens the wait of the backup's jobs.
+    ///
+    /// First stop all old replicas, and all nodes that were added after the backup. The jobs then start after one heartbeat timeout plus the longest tolerance and grace period, if every node has reported.
+    #[command(after_help = "Example:\n  rowen cluster confirm-restore --i-checked")]
+    ConfirmRestore(backup::ConfirmArgs),
     /// Replace the cluster's certificate authority (CA) without stopping jobs.
     ///
     /// Run `start`, `switch` and `finish` in this order, each on the machine of every replica. Each step prints what remains to be done, and refuses to run while a certificate still needs the old CA.
@@ -140,6 +145,9 @@ pub(super) fn run(global: &GlobalArgs, verb: ClusterVerb) -> Outcome {
         }
         ClusterVerb::SetTiming(args) => client(global, async |s| set_timing(s, args).await),
         ClusterVerb::SetClock(args) => client(global, async |s| set_clock(s, args).await),
+        ClusterVerb::ConfirmRestore(args) => {
+            client(global, async |s| backup::confirm(s, args).await)
+        }
         ClusterVerb::Backup(args) => client(global, async |s| backup::take(s, args).await),
     }
 }
