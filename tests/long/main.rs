@@ -27,3 +27,4 @@ mod guards;
 mod logs;
 mod node_care;
 mod restores;
+mod standbys;

@@ -217,3 +217,34 @@ fn agents_and_gateways_follow_replicas_that_they_were_never_told_about() {
     run_job(&group);
     wait("the gateway's first catalog", 20, || saved.exists().then_some(()));
 }
+
+#[test]
+fn a_confirmation_starts_the_jobs_of_the_backup() {
+    let (_slot, folder) = (shared(), tempfile::tempdir().unwrap());
+    let mut group = Group::start(folder.path(), 1);
+    group.start_agents(2);
+    assert!(group.ok(&["cluster", "confirm-restore", "--i-checked"]).contains("No job is waiting"));
+    let spec = group.folder.join("job.yaml");
+    fs::write(&spec, "name: held\ncommand: ['true']\nnotice: 1s\n").unwrap();
+    let job = group.submit(&["--hold", spec.to_str().unwrap()]);
+    let file = backup(&group);
+    group.end(1, Signal::SIGKILL);
+    group.end_agent("n2", Signal::SIGTERM);
+    let config = group.write_config(1, "restored");
+    group.ok(&["cluster", "restore", &file, "--config", &config]);
+    group.serve(1);
+    wait_status(&group, 1, "incarnation");
+    group.ok(&["job", "release", &job]);
+    wait_status(&group, 1, "rowen cluster confirm-restore --i-checked");
+    assert!(group.json(&["why", &job])["restore_wait_ms"].as_u64().unwrap() > 3_000_000);
+
+    group.refused(2, &["cluster", "confirm-restore"]);
+    let confirmed = group.json(&["cluster", "confirm-restore", "--i-checked"]);
+    assert!(confirmed["wait_ms"].as_u64().unwrap() < 20_000, "{confirmed}");
+    let why = wait("the time to pass", 40, || {
+        Some(group.json(&["why", &job])).filter(|why| why["restore_wait_ms"] == 0)
+    });
+    assert_eq!(why["awaited_nodes"], serde_json::json!(["n2"]));
+    group.start_agent("n2");
+    group.wait_state(&job, "completed");
+}
