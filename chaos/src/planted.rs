@@ -49,6 +49,7 @@ fn breaks(bug: Bug) -> &'static [Invariant] {
         | Bug::OldWitnessesIgnored
         | Bug::NewWitnessesIgnored
         | Bug::GraceFromHeartbeat
+        | Bug::ConfirmationEndsWait
         | Bug::RestoreIgnoresNodes => &[I::Witnessed, I::NotTooEarly],
         Bug::NeverAsks
         | Bug::AlwaysVouches
@@ -159,6 +160,7 @@ fn breaks(bug: Bug) -> &'static [Invariant] {
         | Bug::ReplacementReused
         | Bug::JoinTokenSurvives => &[I::JoinsAdmitted],
         Bug::IsolatedLeaderStays
+        | Bug::MinorityIgnored
         | Bug::StalledLeaderStays
         | Bug::SlowLeaderStays
         | Bug::WrongClockLeaderStays => &[I::HandsOver],
@@ -256,8 +258,10 @@ pub(crate) fn hunt(
 }
 
 fn search(seeds: impl Iterator<Item = u64>, bug: Bug) -> Search {
-    let (expected, liveness) =
-        (breaks(bug), matches!(bug, Bug::SlowLeaderStays | Bug::WrongClockLeaderStays));
+    let (expected, liveness) = (
+        breaks(bug),
+        matches!(bug, Bug::SlowLeaderStays | Bug::WrongClockLeaderStays | Bug::MinorityIgnored),
+    );
     let mut search = Search::default();
     for seed in seeds {
         search.seeds += 1;

@@ -1,6 +1,8 @@
 //! Checks the leader's decisions about nodes that have witnesses against what happened on the machines.
 
-use rowen_state::{AllocationId, Cluster, Command, JobId, Node, NodeChange, NodeId};
+use rowen_state::{
+    AllocationId, Cluster, Command, Node, NodeChange, NodeId, RestoreCommand, RestoreWait,
+};
 
 use crate::{
     checks::invariant::Invariant,
@@ -22,7 +24,13 @@ impl World {
                 let node = before.nodes().get(node).filter(|node| node.came == came)?;
                 self.lost_too_early(before, node)
             }),
-            Command::SettleTiming { .. } if before.is_unsure_of(JobId(1)) => self.stray(before),
+            Command::SettleTiming { .. } if RestoreWait::is_pending(before) => {
+                self.stray(before, |_| true)
+            }
+            Command::Restore(RestoreCommand::Release(sites)) if RestoreWait::is_pending(before) => {
+                let site = |node| before.failure_domain(node, "site");
+                self.stray(before, |node| sites.iter().any(|one| site(node) == Some(one)))
+            }
             _ => return,
         };
         self.context.check(Invariant::Witnessed, found);
@@ -57,10 +65,10 @@ impl World {
     }
 
     /// Finds a task from before a restore that still has a valid node lease but is unknown to the restored cluster.
-    fn stray(&self, before: &Cluster) -> Option<String> {
+    fn stray(&self, before: &Cluster, matters: impl Fn(NodeId) -> bool) -> Option<String> {
         let has_lease =
             |one: &&Machine| one.expiries_ms().is_some_and(|(_, ms)| ms > self.context.now_ms);
-        self.machines.iter().filter(has_lease).find_map(|machine| {
+        self.machines.iter().filter(|one| matters(one.node)).filter(has_lease).find_map(|machine| {
             let key = machine.undisturbed().find(|key| {
                 let known = before.allocations().get(AllocationId(key.allocation));
                 key.epoch.incarnation < before.meta().incarnation

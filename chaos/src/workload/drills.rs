@@ -3,6 +3,7 @@
 //!
 //! This module selects the drill and provides the steps that drills share.
 
+mod agent_links;
 mod clocks;
 mod handover;
 mod health;

@@ -506,10 +506,13 @@ impl Phone {
 
 #[tonic::async_trait]
 impl PeerCalls for Phone {
-    async fn about(&self, peer: &RaftMember, index: u64) -> Result<v1::Checkpoint, Status> {
+    async fn about(
+        &self,
+        peer: &RaftMember,
+        request: v1::GetCheckpointRequest,
+    ) -> Result<v1::Checkpoint, Status> {
         use v1::replica_service_server::ReplicaService;
-        let request =
-            RunningReplica::authorized(v1::GetCheckpointRequest { index, list_problems: false });
+        let request = RunningReplica::authorized(request);
         let call = |shell: Arc<RunningReplica>| async move {
             shell.peers().get_checkpoint(request).await.map(tonic::Response::into_inner)
         };

@@ -508,7 +508,10 @@ impl Machine {
                 self.disk.acked.extend(agent.core.report_ack(seq));
                 None
             }
-            ToAgent::Desired { generation, term, mut tasks, steps } => {
+            ToAgent::Desired { generation, term, awaits_witnesses, mut tasks, steps } => {
+                if awaits_witnesses {
+                    agent.core.await_witnesses(local_ms);
+                }
                 for task in tasks.iter_mut().filter(|_| !self.enforces_failure_notices) {
                     (task.failure_notice_ms, task.stop_grace_ms) = (task.notice_ms, None);
                 }

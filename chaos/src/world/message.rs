@@ -78,6 +78,7 @@ pub(crate) enum ToAgent {
     Desired {
         generation: u64,
         term: u64,
+        awaits_witnesses: bool,
         tasks: Vec<DesiredTask>,
         steps: BTreeSet<StepKey>,
     },

@@ -221,6 +221,10 @@ impl World {
         for node in out_of_reach {
             self.begin(Command::CordonNode { node, reason: "out of reach".into() });
         }
+        // The old replicas are destroyed, and neither the fabric nor the site of a job changes, so the confirmation is true.
+        if rng.chance(50) {
+            self.begin(Command::Restore(rowen_state::RestoreCommand::Confirm { is_by_site: true }));
+        }
     }
 
     /// Restores the backup at the address of a lost replica, or at a new address.

@@ -234,6 +234,7 @@ fn from_agent(message: ToLeader, machine: MachineAt, gpus: u32, node: String) ->
                 peer_access: None,
                 takes_cache_plans: false,
                 remembers_replicas: false,
+                keeps_standbys: false,
                 protocol: rowen_api::AGENT_PROTOCOL,
                 node,
                 boot_id: format!("{machine}-{boot}"),
@@ -352,6 +353,7 @@ fn to_agent(message: v1::ServerMessage, addr: &str) -> Option<ToAgent> {
         server_message::Kind::Desired(desired) => ToAgent::Desired {
             generation: desired.generation,
             term: desired.term,
+            awaits_witnesses: desired.awaits_witnesses,
             steps: wire::steps(&desired.tasks).map(|(key, _)| key).collect(),
             tasks: desired.tasks.into_iter().map(desired_task).collect(),
         },
@@ -374,7 +376,7 @@ fn to_agent(message: v1::ServerMessage, addr: &str) -> Option<ToAgent> {
         | server_message::Kind::CachePlan(_)
         | server_message::Kind::PeerAnswer(_)
         | server_message::Kind::Bridge(_) => return None,
-        server_message::Kind::Replicas(_) => return None,
+        server_message::Kind::Replicas(_) | server_message::Kind::Standbys(_) => return None,
     })
 }
 

@@ -33,6 +33,9 @@ impl World {
         self.require(Invariant::HandsOver, is_whole, "the replicas did not converge")?;
         let has_room = self.start_gang(|_| {}).await.is_some();
         self.cancel_all();
+        if patients != Patients::Single {
+            self.break_agent_links().await?;
+        }
 
         // The leader is usually among the sick replicas, because followers matter less.
         self.wait_until(RECOVERY_MS, |world| world.group.leader().is_some()).await;

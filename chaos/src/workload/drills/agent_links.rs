@@ -1,0 +1,101 @@
+//! Breaks the links between some agents and single replicas. A replica that reaches every agent must then lead, and keep
+//! leading.
+
+use futures::StreamExt as _;
+use rowen_api::v1::StandbyMessage;
+use rowen_state::Liveness;
+use tokio::{sync::mpsc, task::AbortHandle};
+
+use crate::{
+    checks::invariant::Invariant,
+    world::{
+        World,
+        message::{MachineAt, ReplicaAt},
+        net::Host,
+    },
+};
+
+/// The time from the fault until every node is served again.
+const RECOVERY_MS: u64 = 45_000;
+/// The time for which the leadership must then stay.
+const STEADY_MS: u64 = 20_000;
+
+impl World {
+    pub(super) async fn break_agent_links(&mut self) -> Option<()> {
+        let serves_all = |world: &World| {
+            let cluster = world.control.core.cluster();
+            let mut nodes = cluster.nodes().values().filter(|node| !node.is_guest());
+            nodes.all(|node| node.liveness == Liveness::Up && !*node.is_late)
+                && world.group.leader().is_some()
+        };
+        if !self.wait_until(RECOVERY_MS, serves_all).await {
+            return Some(());
+        }
+        let (replicas, (_, leader)) = (self.group.active(), self.group.leader()?);
+        let followers: Vec<ReplicaAt> =
+            replicas.iter().copied().filter(|at| *at != leader).collect();
+        let Some(healthy) = self.context.rng.pick(&followers) else { return Some(()) };
+        let cluster = self.control.core.cluster();
+        let is_guest = |at: &MachineAt| {
+            cluster.nodes().get(self.machines[*at].node).is_some_and(|node| node.is_guest())
+        };
+        let machines: Vec<MachineAt> =
+            (0..self.machines.len()).filter(|at| !is_guest(at)).collect();
+        let pairs =
+            replicas.iter().flat_map(|replica| machines.iter().map(|machine| (*machine, *replica)));
+        let standbys: Vec<AbortHandle> =
+            pairs.filter_map(|(machine, replica)| self.stand_by(machine, replica)).collect();
+        self.go_on_for(1_000).await;
+
+        let mut links = Vec::new();
+        for replica in replicas.into_iter().filter(|at| *at != healthy) {
+            let first = self.context.rng.between(0, machines.len() as u64) as usize;
+            let count = self.context.rng.between(0, machines.len() as u64 / 2);
+            let (host, cut) =
+                (Host::Replica(self.group.seats[replica].id), machines.iter().cycle().skip(first));
+            links.extend(
+                cut.take(count.max(1) as usize).map(|machine| (Host::Machine(*machine), host)),
+            );
+        }
+        self.context.note(format_args!("broken links: {links:?}"));
+        self.count("broken links to single replicas", None);
+        links.iter().for_each(|(from, to)| self.group.net().cut(*from, *to, true));
+        let is_repaired = |world: &World| {
+            serves_all(world) && world.group.leader().is_some_and(|(_, at)| at == healthy)
+        };
+        let is_repaired = self.wait_until(RECOVERY_MS, is_repaired).await;
+        self.require(
+            Invariant::HandsOver,
+            is_repaired,
+            "the replica that reaches every node does not lead",
+        )?;
+        let has_moved = |world: &World| world.group.leader().is_some_and(|(_, at)| at != healthy);
+        let has_moved = self.wait_until(STEADY_MS, has_moved).await;
+        self.require(Invariant::HandsOver, !has_moved, "the leadership moved again")?;
+        self.group.net().calm();
+        standbys.iter().for_each(AbortHandle::abort);
+        Some(())
+    }
+
+    /// Opens a standby stream whose agent responds to probes while the link works.
+    fn stand_by(&self, machine: MachineAt, replica: ReplicaAt) -> Option<AbortHandle> {
+        let seat = &self.group.seats[replica];
+        let (shell, net, node) =
+            (seat.shell.clone()?, self.group.net().clone(), self.names[machine].clone());
+        let (from, to) = (Host::Machine(machine), Host::Replica(seat.id));
+        let task = seat.process.as_ref()?.spawn(async move {
+            let (messages, mut incoming) = mpsc::unbounded_channel();
+            let respond = || drop(messages.send(Ok(StandbyMessage { node: node.clone() })));
+            respond();
+            let incoming = futures::stream::poll_fn(move |context| incoming.poll_recv(context));
+            let Ok(mut notices) = shell.stand_by(Box::pin(incoming)).await else { return };
+            drop(shell);
+            while let Some(Ok(notice)) = notices.next().await {
+                if notice.is_probe && net.is_open(from, to) && net.is_open(to, from) {
+                    respond();
+                }
+            }
+        });
+        Some(task.abort_handle())
+    }
+}
