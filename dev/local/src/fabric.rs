@@ -30,17 +30,31 @@ pub fn of_size(nodes: u32, gpus: u16) -> Result<v1::Fabric> {
 /// A fabric of up to 16,384 nodes with 8 GPUs each, which still fits in one log entry. It has racks of 8 nodes, blocks of
 /// 32 and pods of 512.
 pub fn large(nodes: u32) -> Result<v1::Fabric> {
+    large_in_sites(nodes, 1)
+}
+
+/// The nodes in each site of [`large_in_sites`]. The last site may have fewer.
+pub fn site_nodes(nodes: u32, sites: u32) -> u32 {
+    nodes.div_ceil(sites).next_multiple_of(32)
+}
+
+/// Like [`large`], with consecutive blocks in each of several sites.
+pub fn large_in_sites(nodes: u32, sites: u32) -> Result<v1::Fabric> {
+    let site_blocks = site_nodes(nodes, sites) / 32;
+    let pod =
+        |block: u32| block / site_blocks * site_blocks.div_ceil(16) + block % site_blocks / 16;
     let spines = |pod: u32| format!("s{pod}-[0-3]");
     let leafs = |block: u32| format!("l{block}-[0-7]");
     let block =
-        |block| LeafGroup { names: leafs(block), rail: None, spines: Some(spines(block / 16)) };
+        |block| LeafGroup { names: leafs(block), rail: None, spines: Some(spines(pod(block))) };
     let rack = |first: u32| NodeGroup {
         names: format!("gpu-[{first:05}-{:05}]", (first + 8).min(nodes) - 1),
         rack: Some(format!("r{}", first / 8)),
+        site: (sites > 1).then(|| format!("site{}", first / 32 / site_blocks)),
         ..node_group(first, first, 0, &leafs(first / 32), 8)
     };
     let inventory = Inventory {
-        spines: Some((0..nodes.div_ceil(512)).map(spines).collect::<Vec<_>>().join(",")),
+        spines: Some((0..=pod((nodes - 1) / 32)).map(spines).collect::<Vec<_>>().join(",")),
         leafs: (0..nodes.div_ceil(32)).map(block).collect(),
         nodes: (0..nodes).step_by(8).map(rack).collect(),
         ..Default::default()

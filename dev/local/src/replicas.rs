@@ -131,6 +131,11 @@ impl Group {
         Connector::open(self.issue(role, name)?.as_deref())
     }
 
+    /// The directory of the CA, unless the cluster has no TLS.
+    pub fn authority(&self) -> Option<&Path> {
+        self.tls.as_deref()
+    }
+
     /// Prepares a gateway that knows every replica. Call [`Gateway::start`] to run it.
     pub fn gateway(&self, name: &str) -> Result<Gateway> {
         let gateway = Gateway::new(&self.exe, &self.data, &self.addrs().join(","), name)?;

@@ -4,9 +4,7 @@
 //! The agents write nothing to disk, keep no host lists and report no usage. Witnesses vouch for each other
 //! through channels instead of signed datagrams.
 
-mod dialing;
-
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -18,13 +16,17 @@ use rowen_agent::{Simulate, clock, discover, wire};
 use rowen_api::v1::{self, agent_message, server_message};
 use rowen_local::Group;
 use rowen_tls::Connector;
+use serde::{Deserialize, Serialize};
 use tokio::sync::{mpsc, watch};
 use tokio::task::{AbortHandle, JoinSet};
 
 /// The time between two turns of an agent that has no leader.
 const TICK_MS: u64 = 500;
-/// The time between the starts of two agents. Their connection attempts share the machine's cores with the replicas.
-const START_SPACING: Duration = Duration::from_micros(500);
+/// The time between the starts of two agents, without and with TLS. Their connection attempts share the machine's cores
+/// with the replicas.
+const START_SPACING: [Duration; 2] = [Duration::from_millis(2), Duration::from_millis(10)];
+/// A later vouch is ignored.
+const REQUEST_MS: u64 = 60_000;
 /// The exit code of a task that was told to stop.
 const TERMINATED: i32 = 143;
 /// The port of the filler instance on GPU 0. No simulated port is ever opened.
@@ -49,6 +51,8 @@ pub(super) enum Event<'a> {
     Disconnected,
     /// A heartbeat has renewed the node lease. `is_first` is set for the agent's first renewal in this term.
     Renewed { term: u64, is_first: bool },
+    /// The first heartbeat on a stream has renewed the node lease.
+    Connected,
     /// The agent has confirmed a set of witnesses for the first time.
     Witnessed,
     /// The agent has stopped a task.
@@ -64,7 +68,8 @@ pub(super) enum Event<'a> {
 /// The running agents. Dropping them is as if all machines lost power.
 pub(super) struct Agents {
     tasks: JoinSet<()>,
-    machines: Vec<(Machine, AbortHandle)>,
+    machines: BTreeMap<usize, (Machine, AbortHandle)>,
+    network: Arc<Network>,
 }
 
 /// Everything that is needed to start a node's agent.
@@ -77,16 +82,28 @@ struct Machine {
     servers: Arc<[String]>,
     connector: Connector,
     observer: Arc<dyn Observer>,
-    /// The inbox of each agent's current boot, by number.
-    inboxes: Arc<[Mutex<Option<mpsc::Sender<Input>>>]>,
+    network: Arc<Network>,
 }
+
+/// Carries the requests and the vouches between agents.
+struct Network {
+    /// The inbox of each local agent's current boot, by number.
+    inboxes: BTreeMap<usize, Mutex<Option<mpsc::Sender<Input>>>>,
+    /// The datagrams for the agents of other processes.
+    outbox: Mutex<Vec<Datagram>>,
+    /// The agents with a lower number are cut off from the replicas and from the other agents.
+    cut: watch::Sender<usize>,
+}
+
+/// A request to vouch, or its answer. The fields are the numbers of the receiver and of the sender, the request's time, the
+/// witness's position in the set, and whether this is the answer.
+#[derive(Clone, Copy, Serialize, Deserialize)]
+pub(super) struct Datagram(pub(super) usize, usize, u64, usize, bool);
 
 /// An event in an agent's inbox.
 enum Input {
     Link(Link),
-    /// The agent with this number asks for a vouch. The last field is this witness's position in that agent's set.
-    Asked(usize, Request, usize),
-    Vouched(Request, usize),
+    Datagram(Datagram),
 }
 
 impl From<Link> for Input {
@@ -95,11 +112,18 @@ impl From<Link> for Input {
     }
 }
 
-impl Machine {
-    /// Like a datagram, the input is lost if the other agent is off or busy.
-    fn send(&self, to: usize, input: Input) {
-        let inbox = self.inboxes[to].lock().expect("no holder panics");
-        let _ = inbox.as_ref().map(|inbox| inbox.try_send(input));
+impl Network {
+    /// The datagram is lost if its receiver is off, busy or cut off.
+    fn send(&self, datagram: Datagram) {
+        let (Datagram(to, from, ..), cut) = (datagram, *self.cut.borrow());
+        match self.inboxes.get(&to) {
+            _ if (to < cut) != (from < cut) => {}
+            Some(inbox) => {
+                let inbox = inbox.lock().expect("no holder panics");
+                let _ = inbox.as_ref().map(|inbox| inbox.try_send(Input::Datagram(datagram)));
+            }
+            None => self.outbox.lock().expect("no holder panics").push(datagram),
+        }
     }
 }
 
@@ -113,46 +137,100 @@ impl Agents {
         // Certificates take a while to issue, and the agents should start together.
         let connectors = nodes.iter().map(|node| group.agent_connector(&node.name));
         let connectors: Vec<Connector> = connectors.collect::<Result<_>>()?;
-        let servers: Arc<[String]> = group.addrs().into();
-        let inboxes: Arc<[_]> = nodes.iter().map(|_| Mutex::default()).collect();
-        let mut agents = Agents { tasks: JoinSet::new(), machines: Vec::new() };
-        for (number, (node, connector)) in nodes.iter().zip(connectors).enumerate() {
+        Ok(Agents::start_some(
+            group.addrs(),
+            nodes.iter().zip(connectors).enumerate().collect(),
+            observer,
+        ))
+    }
+
+    /// Starts the agents with these numbers. Other processes may run the rest.
+    pub(super) fn start_some(
+        servers: Vec<String>,
+        nodes: Vec<(usize, (&v1::FabricNode, Connector))>,
+        observer: Arc<dyn Observer>,
+    ) -> Agents {
+        let servers: Arc<[String]> = servers.into();
+        let inboxes = nodes.iter().map(|(number, _)| (*number, Mutex::default())).collect();
+        let network =
+            Arc::new(Network { inboxes, outbox: Mutex::default(), cut: watch::Sender::new(0) });
+        let mut agents = Agents { tasks: JoinSet::new(), machines: BTreeMap::new(), network };
+        for (number, (node, connector)) in nodes {
             let gpus = Simulate {
                 gpus: node.gpu_count as u16,
                 model: node.gpu_model.clone(),
                 memory_mib: node.gpu_memory_mib,
             };
             let (node, servers, observer) = (node.name.clone(), servers.clone(), observer.clone());
+            let delay =
+                START_SPACING[usize::from(connector.credentials().is_some())] * number as u32;
             // With one source address, the kernel's search for a free port would dominate large runs.
             let connector = connector.with_source([127, 0, 1, number as u8 | 1].into());
-            let inboxes = Arc::clone(&inboxes);
+            let network = agents.network.clone();
             let machine =
-                Machine { number, node, gpus, boots: 0, servers, connector, observer, inboxes };
+                Machine { number, node, gpus, boots: 0, servers, connector, observer, network };
             let shell = Shell::new(machine.clone());
             let task = agents.tasks.spawn(async move {
-                tokio::time::sleep(START_SPACING * number as u32).await;
+                tokio::time::sleep(delay).await;
                 shell.run().await;
             });
-            agents.machines.push((machine, task));
+            agents.machines.insert(number, (machine, task));
         }
-        Ok(agents)
+        agents
     }
 
-    /// Kills a node's agent and all of its tasks.
+    /// Kills a node's agent and all of its tasks, if this process runs it.
     pub(super) fn power_off(&self, number: usize) {
-        self.machines[number].1.abort();
+        self.machines.get(&number).into_iter().for_each(|(_, task)| task.abort());
     }
 
     /// Starts the agent of a node that was powered off, with a new boot ID.
     pub(super) fn power_on(&mut self, number: usize) {
-        let (machine, task) = &mut self.machines[number];
+        let Some((machine, task)) = self.machines.get_mut(&number) else { return };
         machine.boots += 1;
         *task = self.tasks.spawn(Shell::new(machine.clone()).run());
+    }
+
+    /// Cuts off the first `count` agents, and no others. They lose all their connections.
+    pub(super) fn cut_off(&self, count: usize) {
+        self.network.cut.send_replace(count);
+    }
+
+    /// Delivers the datagrams of other processes.
+    pub(super) fn deliver(&self, datagrams: Vec<Datagram>) {
+        datagrams.into_iter().for_each(|datagram| self.network.send(datagram));
+    }
+
+    /// Takes the datagrams for other processes.
+    pub(super) fn outgoing(&self) -> Vec<Datagram> {
+        std::mem::take(&mut self.network.outbox.lock().expect("no holder panics"))
+    }
+
+    /// The TLS handshakes that the agents have begun.
+    pub(super) fn handshakes(&self) -> u64 {
+        self.machines.values().map(|(machine, _)| machine.connector.handshakes()).sum()
     }
 
     /// Returns when an agent has exited by itself, which is an error.
     pub(super) async fn failed(&mut self) {
         while self.tasks.join_next().await.is_some_and(|end| end.is_err_and(|e| e.is_cancelled())) {
+        }
+    }
+}
+
+impl Machine {
+    /// Runs the production agent's connection, except while the node is cut off.
+    async fn connect(self, links: mpsc::Sender<Input>) -> Result<()> {
+        let mut cut = self.network.cut.subscribe();
+        loop {
+            cut.wait_for(|cut| self.number >= *cut).await?;
+            let link =
+                stream::run(self.servers.to_vec(), self.connector.clone(), None, links.clone());
+            tokio::select! {
+                end = link => return end,
+                _ = cut.wait_for(|cut| self.number < *cut) => {}
+            }
+            let _ = links.send(Link::Down.into()).await;
         }
     }
 }
@@ -186,11 +264,14 @@ struct Shell {
     /// The term of the last renewal of the node lease.
     renewed_term: u64,
     is_witnessed: bool,
-    /// Vouches take no network, so a long time means that this process is overloaded.
+    /// A long time means that the agents are overloaded.
     slowest_vouch_ms: u64,
     /// Whether every desired task has been launched or stopped, so that a heartbeat needs no reconciliation.
     is_settled: bool,
-    is_welcomed: watch::Sender<bool>,
+    /// Whether a heartbeat was acknowledged on the current stream.
+    is_connected: bool,
+    /// The recent requests to the witnesses.
+    requests: VecDeque<Request>,
 }
 
 impl Shell {
@@ -208,17 +289,16 @@ impl Shell {
             is_witnessed: false,
             slowest_vouch_ms: 0,
             is_settled: false,
-            is_welcomed: watch::Sender::new(false),
+            is_connected: false,
+            requests: VecDeque::new(),
         }
     }
 
     async fn run(mut self) {
         let (links_in, mut links) = mpsc::channel(256);
-        let Machine { number, inboxes, .. } = &self.machine;
-        *inboxes[*number].lock().expect("no holder panics") = Some(links_in.clone());
-        let (servers, connector) = (self.machine.servers.to_vec(), self.machine.connector.clone());
-        let link = Box::pin(stream::run(servers, connector, None, links_in));
-        let link = dialing::drive(link, self.is_welcomed.subscribe());
+        let Machine { number, network, .. } = &self.machine;
+        *network.inboxes[number].lock().expect("no holder panics") = Some(links_in.clone());
+        let link = Box::pin(self.machine.clone().connect(links_in));
         tokio::pin!(link);
         loop {
             tokio::select! {
@@ -249,15 +329,17 @@ impl Shell {
     fn on_input(&mut self, input: Input) {
         match input {
             Input::Link(link) => self.on_link(link),
-            Input::Asked(by, request, position) => {
+            Input::Datagram(Datagram(own, asker, sent_ms, position, false)) => {
                 if self.core.outage.vouch(clock::boottime_ms()) {
-                    self.machine.send(by, Input::Vouched(request, position));
+                    self.machine.network.send(Datagram(asker, own, sent_ms, position, true));
                 }
             }
-            Input::Vouched(request, position) => {
+            Input::Datagram(Datagram(_, _, sent_ms, position, true)) => {
                 let now = clock::boottime_ms();
-                self.slowest_vouch_ms = self.slowest_vouch_ms.max(now - request.sent_ms);
-                self.core.vouched(request, Some(position), now);
+                self.slowest_vouch_ms = self.slowest_vouch_ms.max(now - sent_ms);
+                if let Some(request) = self.requests.iter().rfind(|one| one.sent_ms == sent_ms) {
+                    self.core.vouched(*request, Some(position), now);
+                }
             }
         }
     }
@@ -268,9 +350,17 @@ impl Shell {
         let witnesses = self.core.outage.set().into_iter().flat_map(|set| &set.witnesses);
         for (position, witness) in witnesses.enumerate() {
             let Some(number) = witness.key.first_chunk() else { continue };
-            let asked = Input::Asked(self.machine.number, request, position);
-            self.machine.send(u64::from_le_bytes(*number) as usize, asked);
+            let to = u64::from_le_bytes(*number) as usize;
+            self.machine.network.send(Datagram(
+                to,
+                self.machine.number,
+                request.sent_ms,
+                position,
+                false,
+            ));
         }
+        self.requests.retain(|earlier| earlier.sent_ms + REQUEST_MS > now);
+        self.requests.push_back(request);
         self.core.vouched(request, None, now);
     }
 
@@ -285,7 +375,7 @@ impl Shell {
             Link::Rejected => self.core.outage.rejected(),
             Link::Down => {
                 if self.leader.welcome().is_some() {
-                    self.is_welcomed.send_replace(false);
+                    self.is_connected = false;
                     self.notify(Event::Disconnected);
                 }
                 self.leader.disconnected();
@@ -308,12 +398,14 @@ impl Shell {
                 self.core.welcome(welcome.term, welcome.node_lease_ms)?;
                 wire::welcome_witnesses(&mut self.core, &welcome);
                 self.leader.welcomed(welcome);
-                self.is_welcomed.send_replace(true);
             }
             Kind::HeartbeatAck(ack @ v1::HeartbeatAck { seq, term, .. }) => {
                 if self.core.heartbeat_ack(seq, term)?.is_some() {
                     let is_first = std::mem::replace(&mut self.renewed_term, term) != term;
                     self.notify(Event::Renewed { term, is_first });
+                    if !std::mem::replace(&mut self.is_connected, true) {
+                        self.notify(Event::Connected);
+                    }
                 }
                 wire::acknowledged(&mut self.core, &ack, clock::boottime_ms());
             }
@@ -333,7 +425,7 @@ impl Shell {
     }
 
     fn on_desired(&mut self, message: &v1::Desired) -> Result<(), StaleTerm> {
-        if !self.core.desire(wire::desired(message, clock::boottime_ms()))? {
+        if !wire::desire(&mut self.core, message, clock::boottime_ms())? {
             return Ok(());
         }
         self.is_settled = false;

@@ -1,12 +1,14 @@
 //! `rowen bench cluster`: measures the whole control plane, with three real replicas and thousands of simulated agents.
 //!
-//! Each size gets a new cluster. `rig.rs` runs it and measures its phases, `gang.rs` and `backlog.rs` define the phases,
-//! and `results.rs` compares the measurements with each other and with the targets.
+//! Each size gets a new cluster. `rig.rs` runs it and measures its phases, `gang.rs`, `backlog.rs` and `site.rs` define the
+//! phases, and `results.rs` compares the measurements with each other and with the targets.
 
 mod backlog;
 mod gang;
+pub(super) mod processes;
 mod results;
 mod rig;
+mod site;
 mod tally;
 
 use std::path::{Path, PathBuf};
@@ -21,7 +23,7 @@ use self::rig::{Rig, Settings};
 use super::common::Common;
 use crate::sim::engine::raise_file_limit;
 
-/// The open files that a process needs in addition to one connection for each agent.
+/// The open files that a process needs in addition to the connections of agents.
 const OTHER_FILES: u64 = 1_536;
 
 /// Arguments of `rowen bench cluster`.
@@ -67,18 +69,26 @@ enum Part {
     Gang,
     /// Queue large jobs on a busy cluster, then start small jobs and ask questions.
     Backlog,
+    /// Cut off one of three busy sites, and let it return. This part runs alone.
+    Site,
 }
 
 pub(super) async fn measure(args: &Args, folder: &Path) -> Result<Report> {
     let mut sizes = args.nodes.clone();
     sizes.sort_unstable();
     sizes.dedup();
-    // The replicas inherit the limit. Several agent processes would not help, because the leader needs as many files.
-    let (limit, needed) = (raise_file_limit()?, u64::from(sizes[sizes.len() - 1]) + OTHER_FILES);
+    // The replicas inherit the limit.
+    let largest = u64::from(sizes[sizes.len() - 1]);
+    let (limit, needed) = (raise_file_limit()?, (3 * largest).min(16_386) + OTHER_FILES);
     ensure!(
         limit >= needed,
-        "--nodes: the leader needs {needed} open files, but the hard limit is {limit}; raise the \
+        "--nodes: a process needs {needed} open files, but the hard limit is {limit}; raise the \
          limit or measure fewer nodes"
+    );
+    let has_sites = args.parts.contains(&Part::Site);
+    ensure!(
+        !has_sites || args.parts.len() == 1,
+        "--parts: `site` needs another fabric, so run it alone"
     );
     let settings = Settings {
         exe: args.binary.clone().map_or_else(std::env::current_exe, Ok)?,
@@ -89,6 +99,8 @@ pub(super) async fn measure(args: &Args, folder: &Path) -> Result<Report> {
             ..Timing::PRODUCTION
         },
         has_tls: args.with_tls,
+        sites: if has_sites { site::SITES } else { 1 },
+        has_standbys: args.binary.is_none(),
         idle: Duration::from_millis(args.heartbeat_ms) * args.idle_heartbeats,
         limit: Duration::from_secs(args.limit_seconds),
     };
@@ -115,6 +127,9 @@ async fn run(args: &Args, rig: &mut Rig) -> Result<()> {
     }
     if args.parts.contains(&Part::Backlog) {
         backlog::run(rig, args.waiting).await?;
+    }
+    if args.parts.contains(&Part::Site) {
+        site::run(rig).await?;
     }
     rig.verify().await
 }

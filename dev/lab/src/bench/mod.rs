@@ -85,6 +85,9 @@ enum What {
     /// gang. It then measures small jobs and questions behind a backlog of large jobs.
     #[command(after_help = "Example:\n  rowen bench cluster --nodes 256,1024 --parts gang")]
     Cluster(cluster::Args),
+    /// Run a part of the simulated agents of `rowen bench cluster`.
+    #[command(hide = true, after_help = "Example:\n  rowen bench cluster")]
+    Agents,
     /// Measure a replica's disk usage and restart time over millions of log entries.
     #[command(after_help = "Example:\n  rowen bench disk --entries 200000")]
     Disk(disk::Args),
@@ -137,6 +140,7 @@ async fn measure(args: Args) -> Result<ExitCode> {
         What::Cluster(args) => {
             report(&args.common, async |at| Box::pin(cluster::measure(&args, at)).await).await
         }
+        What::Agents => Box::pin(cluster::processes::serve()).await,
         What::Disk(args) => {
             Box::pin(report(&args.common, async |at| Box::pin(disk::measure(&args, at)).await))
                 .await

@@ -1,9 +1,12 @@
 //! Reads the cumulative resource usage of processes and the machine from /proc. The difference between two readings is
 //! the usage in that interval.
 
+use std::net::IpAddr;
+
 use anyhow::{Context, Result};
 use nix::time::{ClockId, clock_getcpuclockid, clock_gettime};
 use nix::unistd::Pid;
+use procfs::net::TcpState;
 use procfs::process::Status;
 use procfs::{CurrentSI, FromRead, KernelStats};
 
@@ -58,6 +61,19 @@ pub(super) fn peak_mib(pid: u32) -> Result<f64> {
 pub(super) fn reset_peak(pid: u32) -> Result<()> {
     std::fs::write(format!("/proc/{pid}/clear_refs"), "5")
         .with_context(|| format!("cannot reset the peak memory of process {pid}"))
+}
+
+/// The fewest connections that one of these servers has from simulated agents, which use the addresses 127.0.1.0/24.
+pub(super) fn fewest_agent_connections(servers: &[String]) -> Result<usize> {
+    let is_agent =
+        |ip: IpAddr| matches!(ip, IpAddr::V4(ip) if ip.octets().starts_with(&[127, 0, 1]));
+    let mut all = procfs::net::tcp()?;
+    all.retain(|one| one.state == TcpState::Established && is_agent(one.remote_address.ip()));
+    let count = |server: &String| {
+        let server = server.parse().ok();
+        all.iter().filter(|one| Some(one.local_address) == server).count()
+    };
+    Ok(servers.iter().map(count).min().unwrap_or(0))
 }
 
 fn seconds(ticks: u64) -> f64 {

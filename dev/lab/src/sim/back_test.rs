@@ -270,6 +270,7 @@ fn play(
             | Command::RemoveReplica(_)
             | Command::RaiseVersion { .. }
             | Command::SetTiming { .. }
+            | Command::Restore(_)
             | Command::SettleTiming { .. } => {}
             // The tasks of a silent node end when its lease has run out.
             Command::NodeSilent { node, came } => {

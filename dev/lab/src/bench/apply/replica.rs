@@ -115,12 +115,16 @@ struct NoPeers;
 
 #[tonic::async_trait]
 impl PeerCalls for NoPeers {
-    async fn about(&self, _: &RaftMember, _: u64) -> Result<v1::Checkpoint, Status> {
+    async fn about(
+        &self,
+        _: &RaftMember,
+        _: v1::GetCheckpointRequest,
+    ) -> Result<v1::Checkpoint, Status> {
         Err(Status::unavailable("the replica has no peers"))
     }
 
     async fn quarantine(&self, peer: &RaftMember, _: v1::QuarantineRequest) -> Result<(), Status> {
-        self.about(peer, 0).await.map(drop)
+        self.about(peer, Default::default()).await.map(drop)
     }
 
     fn reads_version(&self) -> u32 {

@@ -4,6 +4,7 @@
 use anyhow::{Result, ensure};
 use rowen_api::v1::{self, JobState};
 
+use super::processes::Order;
 use super::results::Phase;
 use super::rig::Rig;
 
@@ -70,17 +71,18 @@ async fn start(rig: &mut Rig) -> Result<u64> {
 async fn restart(rig: &mut Rig, is_quick_reboot: bool) -> Result<()> {
     let start = rig.begin(Phase::Restart).await?;
     let (before, nodes) = (start.reading.counts, u64::from(rig.nodes));
-    rig.agents().power_off(VICTIM);
+    rig.agents().order(&Order::PowerOff(VICTIM));
     if !is_quick_reboot {
         rig.wait("workers were stopped", nodes - 1, &|now| now.stopped - before.stopped).await?;
     }
-    rig.agents().power_on(VICTIM);
+    rig.agents().order(&Order::PowerOn(VICTIM));
     rig.wait("workers have restarted", nodes, &|now| now.workers_started - before.workers_started)
         .await?;
     rig.end(start).await
 }
 
 async fn fail_over(rig: &mut Rig) -> Result<()> {
+    rig.await_standbys().await?; // A node has just rebooted.
     let start = rig.begin(Phase::Failover).await?;
     let term = start.reading.counts.term;
     let killed = rig.kill_leader();
@@ -102,7 +104,7 @@ async fn cancel(rig: &mut Rig, job: u64) -> Result<()> {
 }
 
 /// Checks that the leader agrees with the agents. The response lists all workers, so it is not part of any phase.
-async fn expect(rig: &Rig, job: u64, state: JobState, attempt: u32) -> Result<()> {
+pub(super) async fn expect(rig: &Rig, job: u64, state: JobState, attempt: u32) -> Result<()> {
     let job = rig.call("read the gang", rig.rpc.job(job)).await?;
     ensure!(
         (job.state(), job.attempt) == (state, attempt),

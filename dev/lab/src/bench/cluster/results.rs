@@ -40,6 +40,7 @@ pub(super) enum Phase {
     Cancel,
     Backlog,
     IdleBacklog,
+    SiteReturn,
 }
 
 impl Phase {
@@ -55,6 +56,7 @@ impl Phase {
             Phase::Cancel => "cancel",
             Phase::Backlog => "backlog",
             Phase::IdleBacklog => "idle-backlog",
+            Phase::SiteReturn => "site-return",
         }
     }
 
@@ -83,6 +85,8 @@ pub(super) struct Usage {
     pub(super) total_cpu_s: f64,
     pub(super) heartbeats: u64,
     pub(super) peak_mib: f64,
+    pub(super) follower_peak_mib: f64,
+    pub(super) handshakes: u64,
     pub(super) bytes: u64,
     pub(super) entries: u64,
     pub(super) terms: u64,
@@ -184,12 +188,16 @@ impl Results {
         add("agent_cores", usage.agents_cpu_s / usage.wall_s, "cores", None);
         let memory = matches!(phase, Phase::Start | Phase::Restart).then_some(GANG_MIB);
         add("leader_peak_memory", usage.peak_mib, "MiB", memory);
+        add("follower_peak_memory", usage.follower_peak_mib, "MiB", None);
         add("bytes_to_agents", usage.bytes as f64, "bytes", None);
         add("log_entries", usage.entries as f64, "1", is_failover.then_some(ENTRIES));
         let reconnections = size.expected_reconnections(phase);
         add("reconnections", usage.reconnections as f64, "1", Some(reconnections));
         add("raft_terms", usage.terms as f64, "1", Some(f64::from(u8::from(is_failover))));
-        if is_failover {
+        if is_failover && self.conditions.ends_with(" tls") {
+            add("handshakes_per_node", usage.handshakes as f64 / size.nodes, "1", Some(0.0));
+        }
+        if is_failover || phase == Phase::SiteReturn {
             add("tasks_stopped", usage.stopped as f64, "1", Some(0.0));
         }
     }

@@ -3,19 +3,18 @@
 //! A phase lasts from [`Rig::begin`] to [`Rig::end`], and every wait in between shares its time limit.
 
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
-use futures::FutureExt as _;
 use rowen_api::v1;
 use rowen_local::{Group, Rpc, Timing, fabric};
 use rowen_terminal::note;
 use tokio::time::{Instant, sleep, timeout_at};
 
+use super::processes::{Processes, Setup};
 use super::results::{Phase, Probe, Usage};
-use super::tally::{Counts, Tally};
-use crate::bench::{agents::Agents, proc};
+use super::tally::Counts;
+use crate::bench::proc;
 
 const REPLICAS: usize = 3;
 const POLL: Duration = Duration::from_millis(2);
@@ -30,6 +29,9 @@ pub(super) struct Settings {
     pub(super) exe: PathBuf,
     pub(super) timing: Timing,
     pub(super) has_tls: bool,
+    pub(super) sites: u32,
+    /// Whether the replicas are known to accept standby connections.
+    pub(super) has_standbys: bool,
     /// The length of an idle phase.
     pub(super) idle: Duration,
     /// The time limit of a phase.
@@ -43,10 +45,9 @@ pub(super) struct Rig {
     pub(super) probes: Vec<Probe>,
     /// A client of the leader.
     pub(super) rpc: Rpc,
-    agents: Option<Agents>,
+    agents: Option<Processes>,
     group: Group,
     leader: usize,
-    tally: Arc<Tally>,
     settings: Settings,
     /// The current step and its deadline.
     step: (&'static str, Instant),
@@ -82,7 +83,6 @@ impl Rig {
             agents: None,
             group,
             leader,
-            tally: Arc::default(),
             settings: settings.clone(),
             step: ("setup", Instant::now() + limit),
         })
@@ -90,13 +90,16 @@ impl Rig {
 
     /// Connects all agents, waits until they have witnesses, and measures the idle cluster.
     pub(super) async fn connect(&mut self) -> Result<()> {
-        let fabric = fabric::large(self.nodes)?;
-        self.rpc.set_fabric(fabric.clone()).await.context("cannot set the fabric")?;
+        let fabric = fabric::large_in_sites(self.nodes, self.settings.sites)?;
+        self.rpc.set_fabric(fabric).await.context("cannot set the fabric")?;
         let start = self.begin(Phase::Connect).await?;
-        self.agents = Some(Agents::start(&self.group, &fabric.nodes, self.tally.clone())?);
+        let (servers, authority) = (self.group.addrs(), self.group.authority().map(Path::to_owned));
+        let setup = Setup { servers, nodes: self.nodes, sites: self.settings.sites, authority };
+        self.agents = Some(Processes::start(&std::env::current_exe()?, &setup)?);
         let nodes = self.nodes.into();
         self.wait("agents are connected", nodes, &|now| now.agents_in_term).await?;
         self.wait("agents have witnesses", nodes, &|now| now.witnessed).await?;
+        self.await_standbys().await?;
         // The first sets change as more nodes connect.
         self.wait_quiet(Duration::from_secs(1) * self.nodes / VISITS_PER_S).await?;
         self.end(start).await?;
@@ -134,6 +137,9 @@ impl Rig {
         let count = |of: fn(&Counts) -> u64| of(&last.counts) - of(&first.counts);
         let total_cpu_s = last.cpu_s[leader] - first.cpu_s[leader];
         let pid = self.group.pid(leader).context("the leader is not running")?;
+        let mut followers = self.group.pids().into_iter().filter(|(at, _)| *at != leader);
+        let follower_peak_mib = followers
+            .try_fold(0.0, |most, (_, pid)| proc::peak_mib(pid).map(|mib| mib.max(most)))?;
         self.phases.push(Usage {
             phase: start.phase,
             wall_s: (goal.at - first.at).as_secs_f64(),
@@ -143,6 +149,8 @@ impl Rig {
             total_cpu_s,
             heartbeats: count(|counts| counts.renewals),
             peak_mib: proc::peak_mib(pid)?,
+            follower_peak_mib,
+            handshakes: count(|counts| counts.handshakes),
             bytes: count(|counts| counts.bytes),
             entries: status.applied - start.status.applied,
             terms: status.term - start.status.term,
@@ -158,8 +166,9 @@ impl Rig {
         for (at, pid) in self.group.pids() {
             cpu_s[at] = proc::cpu_s(pid)?;
         }
-        let own_cpu_s = proc::cpu_s(std::process::id())?;
-        Ok(Reading { at: Instant::now(), counts: self.tally.counts(), cpu_s, own_cpu_s })
+        let own = self.agents.iter().flat_map(Processes::pids).chain([std::process::id()]);
+        let own_cpu_s = own.map(proc::cpu_s).sum::<Result<f64>>()?;
+        Ok(Reading { at: Instant::now(), counts: self.counts(), cpu_s, own_cpu_s })
     }
 
     /// Records the cost of one request since `first`.
@@ -181,7 +190,7 @@ impl Rig {
         goal: u64,
         count: &dyn Fn(&Counts) -> u64,
     ) -> Result<()> {
-        while let done = count(&self.tally.counts())
+        while let done = count(&self.counts())
             && done < goal
         {
             self.pause().await.with_context(|| format!("only {done} of {goal} {what}"))?;
@@ -191,10 +200,10 @@ impl Rig {
 
     /// Waits until the agents have received only heartbeat acknowledgements for `quiet`.
     pub(super) async fn wait_quiet(&mut self, quiet: Duration) -> Result<()> {
-        let (mut bytes, mut since) = (self.tally.counts().bytes, Instant::now());
+        let (mut bytes, mut since) = (self.counts().bytes, Instant::now());
         while since.elapsed() < quiet {
             self.pause().await.context("the leader keeps sending messages")?;
-            if std::mem::replace(&mut bytes, self.tally.counts().bytes) != bytes {
+            if std::mem::replace(&mut bytes, self.counts().bytes) != bytes {
                 since = Instant::now();
             }
         }
@@ -212,8 +221,33 @@ impl Rig {
         response.with_context(|| format!("cannot {what} in the {} phase", self.step.0))
     }
 
-    pub(super) fn agents(&mut self) -> &mut Agents {
-        self.agents.as_mut().expect("the first phase starts the agents")
+    /// Lets this many heartbeat timeouts pass.
+    pub(super) async fn outlast_timeouts(&mut self, count: u64) -> Result<()> {
+        let until =
+            Instant::now() + Duration::from_millis(count * self.settings.timing.node_lease_ms);
+        while Instant::now() < until {
+            self.pause().await?;
+        }
+        Ok(())
+    }
+
+    pub(super) fn agents(&self) -> &Processes {
+        self.agents.as_ref().expect("the first phase starts the agents")
+    }
+
+    fn counts(&self) -> Counts {
+        self.agents.as_ref().map(Processes::counts).unwrap_or_default()
+    }
+
+    /// Waits until every replica has a socket for each agent.
+    pub(super) async fn await_standbys(&mut self) -> Result<()> {
+        let (servers, nodes) = (self.group.addrs(), self.nodes as usize);
+        while self.settings.has_standbys && proc::fewest_agent_connections(&servers)? < nodes {
+            self.pause().await.context("a replica lacks standby connections")?;
+            sleep(4 * QUIET).await;
+        }
+        sleep(QUIET).await; // The last handshakes may still be running.
+        Ok(())
     }
 
     /// Kills the leader, and returns its position.
@@ -231,7 +265,7 @@ impl Rig {
             self.pause().await.context("the restarted replica has not caught up")?;
             sleep(QUIET).await;
         }
-        Ok(())
+        self.await_standbys().await
     }
 
     /// Checks the invariants of the final state.
@@ -261,11 +295,9 @@ impl Rig {
     async fn pause(&mut self) -> Result<()> {
         sleep(POLL).await;
         self.group.ensure_alive()?;
-        if let Some(fault) = self.tally.fault() {
+        if let Some(fault) = self.agents.as_ref().and_then(Processes::fault) {
             bail!("{fault}");
         }
-        let has_failed = |agents: &mut Agents| agents.failed().now_or_never().is_some();
-        ensure!(!self.agents.as_mut().is_some_and(has_failed), "a simulated agent exited");
         ensure!(Instant::now() < self.step.1, "{}", self.late());
         Ok(())
     }
@@ -275,7 +307,7 @@ impl Rig {
             "the {} phase exceeded --limit-seconds {}; agents have been disconnected {} times",
             self.step.0,
             self.settings.limit.as_secs(),
-            self.tally.counts().disconnections
+            self.counts().disconnections
         )
     }
 }

@@ -8,11 +8,14 @@ use rowen_api::v1::{Owner, OwnerKind};
 use crate::bench::agents::{Event, Observer};
 
 /// The totals since the agents started.
-#[derive(Clone, Copy, Debug, Default)]
+#[derive(Clone, Copy, Debug, Default, serde::Serialize, serde::Deserialize)]
 pub(super) struct Counts {
     /// The size of all messages except heartbeat acknowledgements, without framing.
     pub(super) bytes: u64,
     pub(super) disconnections: u64,
+    pub(super) connections: u64,
+    /// The TLS handshakes that agents have begun, which requires a running replica.
+    pub(super) handshakes: u64,
     pub(super) renewals: u64,
     /// The newest term in which a node lease was renewed.
     pub(super) term: u64,
@@ -25,6 +28,30 @@ pub(super) struct Counts {
     pub(super) instances_ready: u64,
     pub(super) workers_started: u64,
     pub(super) workers_ended: u64,
+}
+
+impl Counts {
+    /// The totals of two groups of agents.
+    pub(super) fn plus(self, other: Counts) -> Counts {
+        let sum = |of: fn(&Counts) -> u64| of(&self) + of(&other);
+        let term = self.term.max(other.term);
+        let in_term = |one: Counts| if one.term == term { one.agents_in_term } else { 0 };
+        Counts {
+            bytes: sum(|one| one.bytes),
+            disconnections: sum(|one| one.disconnections),
+            connections: sum(|one| one.connections),
+            handshakes: sum(|one| one.handshakes),
+            renewals: sum(|one| one.renewals),
+            term,
+            agents_in_term: in_term(self) + in_term(other),
+            witnessed: sum(|one| one.witnessed),
+            launched: sum(|one| one.launched),
+            stopped: sum(|one| one.stopped),
+            instances_ready: sum(|one| one.instances_ready),
+            workers_started: sum(|one| one.workers_started),
+            workers_ended: sum(|one| one.workers_ended),
+        }
+    }
 }
 
 /// The counts, and the first fault.
@@ -51,6 +78,7 @@ impl Observer for Tally {
         match event {
             Event::Received { bytes } => counts.bytes += bytes as u64,
             Event::Disconnected => counts.disconnections += 1,
+            Event::Connected => counts.connections += 1,
             Event::Renewed { term, is_first } => {
                 counts.renewals += 1;
                 if term > counts.term {

@@ -168,7 +168,11 @@ impl Observer for Journal {
                 }
             }
             Event::Fault(what) => self.fault(what),
-            Event::Received { .. } | Event::Disconnected | Event::Witnessed | Event::Stopped => {}
+            Event::Received { .. }
+            | Event::Disconnected
+            | Event::Connected
+            | Event::Witnessed
+            | Event::Stopped => {}
         }
     }
 
