@@ -22,27 +22,29 @@ const STEADY_MS: u64 = 20_000;
 
 impl World {
     pub(super) async fn break_agent_links(&mut self) -> Option<()> {
+        let running: Vec<MachineAt> =
+            (0..self.machines.len()).filter(|at| self.machines[*at].agent.is_some()).collect();
+        // A guest can leave at any time.
+        let stays = |at: &MachineAt| {
+            let node = self.control.core.cluster().nodes().get(self.machines[*at].node);
+            node.is_some_and(|node| !node.is_guest())
+        };
+        let machines: Vec<MachineAt> = running.iter().copied().filter(stays).collect();
         let serves_all = |world: &World| {
-            let cluster = world.control.core.cluster();
-            let mut nodes = cluster.nodes().values().filter(|node| !node.is_guest());
+            let nodes = world.control.core.cluster().nodes();
+            let mut nodes = machines.iter().filter_map(|at| nodes.get(world.machines[*at].node));
             nodes.all(|node| node.liveness == Liveness::Up && !*node.is_late)
                 && world.group.leader().is_some()
         };
-        if !self.wait_until(RECOVERY_MS, serves_all).await {
+        if machines.is_empty() || !self.wait_until(RECOVERY_MS, serves_all).await {
             return Some(());
         }
         let (replicas, (_, leader)) = (self.group.active(), self.group.leader()?);
         let followers: Vec<ReplicaAt> =
             replicas.iter().copied().filter(|at| *at != leader).collect();
         let Some(healthy) = self.context.rng.pick(&followers) else { return Some(()) };
-        let cluster = self.control.core.cluster();
-        let is_guest = |at: &MachineAt| {
-            cluster.nodes().get(self.machines[*at].node).is_some_and(|node| node.is_guest())
-        };
-        let machines: Vec<MachineAt> =
-            (0..self.machines.len()).filter(|at| !is_guest(at)).collect();
         let pairs =
-            replicas.iter().flat_map(|replica| machines.iter().map(|machine| (*machine, *replica)));
+            replicas.iter().flat_map(|replica| running.iter().map(|machine| (*machine, *replica)));
         let standbys: Vec<AbortHandle> =
             pairs.filter_map(|(machine, replica)| self.stand_by(machine, replica)).collect();
         self.go_on_for(1_000).await;
