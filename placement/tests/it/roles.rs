@@ -320,6 +320,22 @@ fn a_canceled_component_releases_its_node_until_the_job_is_requeued() {
 }
 
 #[test]
+fn a_pending_placement_goes_on_without_a_canceled_component() {
+    let (mut world, mut spec) =
+        (World::with_ports("block a: n[1-2] x8"), job([role("a", 1, 8), role("b", 1, 8)]));
+    world.deploy(filler("chat", 8, 2));
+    world.run();
+    *spec.run.kind = JobKind::Batch;
+    let id = world.submit(spec);
+    world.settle();
+    let later = world.cluster.tasks_of(id).last().unwrap().id;
+    world.apply(Command::CancelJob(later));
+    assert_eq!((world.shown(id), world.cluster.verify()), (JobState::Holding, vec![]));
+    world.agents();
+    assert_eq!(world.gpus_of(id), 8);
+}
+
+#[test]
 fn a_role_without_gpus_uses_the_nodes_of_a_queue_that_accepts_its_job() {
     let mut world =
         World::with_ports("block a: n[1-2] x8\nlabel hall=default: n1\nlabel hall=cpu: n2");

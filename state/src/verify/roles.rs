@@ -40,7 +40,11 @@ impl Cluster {
             ReplicasPhase::Pending => {
                 let mut victims = rows().flat_map(|row| &row.hold).flat_map(|hold| &hold.victims);
                 let holding = rows().filter(|row| row.state == JobState::Holding).count();
-                holding == required
+                // A canceled component is not replaced.
+                let canceled = members.all.values().filter(|member| {
+                    job.spec.runs_once() && member.end == Some(JobState::Cancelled)
+                });
+                holding + canceled.count() == required
                     && (victims.any(|id| self.allocations.contains(*id)) || !self.leases.is_empty())
                     && rows().all(|row| row.state == JobState::Holding || is_parked(row))
             }
