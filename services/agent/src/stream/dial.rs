@@ -43,8 +43,8 @@ async fn open(server: &str, connector: &Connector, ping: Duration) -> anyhow::Re
     connector.connect(&endpoint).await.with_context(|| format!("cannot connect to {server}"))
 }
 
-/// Returns true as soon as `server` accepts a TCP connection, and false if it refuses one or after `limit`. The attempts overlap, but begin no
-/// TLS handshake, so they add little to the load of a server that is merely slow.
+/// Returns true as soon as `server` accepts a TCP connection, and false if it refuses one or after `limit`. The
+/// attempts overlap, but begin no TLS handshake, so they add little to the load of a server that is merely slow.
 pub(super) async fn await_route(server: &str, limit: Duration) -> bool {
     let (mut attempts, mut period) = (FuturesUnordered::new(), interval(ROUTE_PERIOD));
     period.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
