@@ -44,6 +44,8 @@ def test_a_token_signs_in_and_stays_valid_after_signing_out(new_tab, replicated)
     tab.open("queues")
     tab.shows("h1", "Sign in")
     tab.sign_in(secret)
+    # The replica closes every connection that has used a revoked token, even while a page is loading.
+    tab.expected_errors.add("ERR_CONNECTION_CLOSED")
     replicated.run("token", "remove", "ann")
     tab.shows("h1", "Sign in")
 

@@ -89,6 +89,8 @@ def test_a_new_cluster_gets_a_node_and_sends_mail_about_its_first_job(new_tab, t
         agent = "agent --node n1 --dir n1 --addr 127.0.0.1 --simulate-gpus 8 --no-cgroup"
         cluster.start("n1", *agent.split(), ROWEN_JOIN_TOKEN=tab.copyable().split("'")[1])
         until(lambda: cluster.json("node", "list")["nodes"])
+        # The leader records its replicas' settings once a second, so a node can join before `mail_program` is known.
+        until(lambda: tab.open("submit") and tab.page.get_by_label("Send mail at the end to").count())
         names = []
         for address in ("", "ann@example.org"):
             tab.open("submit")

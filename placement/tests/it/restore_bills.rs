@@ -182,6 +182,11 @@ fn a_job_that_waits_after_a_restore_keeps_its_nodes_from_sale() {
     world.submit(crate::world::gang(1, 8, None));
     world.restore_and_catch_up(1);
     world.reconnect();
+    let mut rules = world.cluster.market().rules.clone();
+    rules.sales.is_closed = false;
+    world.apply(Command::Trade(Box::new(Trade::SetRules(rules))));
+    world.hand(Step::HandBack);
+    assert!(rowen_state::RestoreWait::is_pending(&world.cluster));
     assert!(rowen_placement::delays_a_run(
         &world.cluster,
         LeaseKind::OnDemand,
