@@ -1,7 +1,7 @@
 //! Lists the group's members and applies membership changes one at a time. The caller decides which replicas should be
 //! members.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use openraft::{
     BasicNode, ChangeMembers,
@@ -86,6 +86,12 @@ impl Replica {
     /// Completes a membership change that a previous leader left in joint consensus.
     pub async fn end_change(&self) -> Result<(), RaftError> {
         self.change(ChangeMembers::AddVoterIds(BTreeSet::new())).await
+    }
+
+    /// Changes the address of the only member. With several, two members could come to share an address.
+    pub async fn set_address(&self, member: RaftMember) -> Result<(), RaftError> {
+        let nodes = BTreeMap::from([(member.id.0, BasicNode { addr: member.addr })]);
+        self.change(ChangeMembers::SetNodes(nodes)).await
     }
 
     /// Removes a member from the group. A leader that removes itself steps down.

@@ -90,7 +90,8 @@ async fn run(
     let runtime = Some(raft.runtime().clone());
     let (replica, feed) = data_dir::open(&config, identity, &connector, runtime).await?;
     let (own, members) = (config.address(), replica.members());
-    let listed = members.iter().find(|status| status.member.id == replica.id());
+    let listed =
+        members.iter().find(|status| status.member.id == replica.id() && members.len() > 1);
     if let Some(listed) = listed.map(|status| &status.member.addr).filter(|addr| **addr != own) {
         tracing::error!(
             "the cluster expects this replica at {listed}, but its address is now {own}; restore `listen` or `advertise`. \
@@ -149,8 +150,10 @@ async fn run(
 /// Starts the loops that run until the replica stops. They are boxed, so that the task machinery is compiled once.
 fn spawn_loops(server: &Arc<Server>, reporter: HealthReporter) -> JoinSet<()> {
     let compared = server.log.clone();
+    let (moved, addr) = (server.log.clone(), server.config.address());
     let loops = [
         async move { timing::compare(&compared).await }.boxed(),
+        async move { crate::consensus::members::move_only_replica(&moved, addr).await }.boxed(),
         delivery::run(server.log.clone(), server.audit.clone()).boxed(),
         job_ends::run(server.hooks.clone()).boxed(),
         mail::run(server.hooks.clone()).boxed(),

@@ -43,6 +43,12 @@ impl Cluster {
             // Reusing the ID would let an empty data directory vote in place of a full one.
             return Err(Refusal::AddressExists { replica: known.id, addr: addr.to_owned() });
         }
+        // No other replica has to find the new address.
+        let can_move = self.has(crate::Feature::ReplicaMoves) && self.replicas.len() == 1;
+        if let Some(own) = id.filter(|_| can_move).and_then(|id| self.replicas.get_mut(id)) {
+            addr.clone_into(&mut own.addr);
+            return Ok(Reply::Replica(own.id));
+        }
         if self.replicas.len() >= REPLICAS {
             return Err(Refusal::too_many(Counted::Replicas, REPLICAS));
         }

@@ -340,6 +340,10 @@ features! {
         Redundancy,
         /// Every replica accepts the standby connections of agents.
         Standbys,
+        /// The only replica of a cluster can change its address.
+        ReplicaMoves,
+        /// The totals of guests exclude control plane outages.
+        GuestOutages,
     }
 }
 

@@ -287,6 +287,22 @@ async fn record_one(log: &Log, member: RaftMember) -> Result<(), Status> {
     log.commit(&Principal::own("leader"), None, command).await.map(drop)
 }
 
+/// Records that the only replica of a cluster has the address `addr`. Returns when it is recorded, or if there are others.
+pub(crate) async fn move_only_replica(log: &Log, addr: String) {
+    let member = RaftMember { id: log.replica.id(), addr };
+    while matches!(&log.replica.members()[..], [only] if only.member.addr != member.addr) {
+        tokio::time::sleep(POLL).await;
+        // These fail until this replica leads. Raft's address changes last, so that a crash repeats both steps.
+        if log.view().has(rowen_state::Feature::ReplicaMoves)
+            && log.view().replicas().len() <= 1
+            && record_one(log, member.clone()).await.is_ok()
+            && log.replica.set_address(member.clone()).await.is_ok()
+        {
+            return tracing::info!("the replica has moved to {}", member.addr);
+        }
+    }
+}
+
 /// Makes the next change, if one is due. Does nothing on a replica that does not lead.
 pub(crate) async fn step(log: &Log) {
     let view = log.view();
