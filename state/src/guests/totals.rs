@@ -1,13 +1,16 @@
 //! Sums up the idle time that guests have used, their earnings, and the delays that they have caused. No bill depends
 //! on these totals.
 
-use std::{cell::LazyCell, collections::BTreeMap};
+use std::{
+    cell::LazyCell,
+    collections::{BTreeMap, BTreeSet},
+};
 
 use rowen_derive::Deserialize;
 use serde::Serialize;
 
 use super::VisitStage;
-use crate::{Allocation, AllocationId, Cluster, Node, WHOLE_MILLI};
+use crate::{Allocation, AllocationId, Cluster, Feature, Node, Since, WHOLE_MILLI};
 
 /// The totals of all visits.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -31,25 +34,33 @@ pub struct GuestTotals {
     /// The number of each model's instances on guests. An entry with 0 remains until another node runs the model,
     /// because tokens are billed after they were served.
     instances: BTreeMap<String, u64>,
+    /// The parts of `held_gpu_us` and `served_gpu_us` in which the control plane was down.
+    outage_gpu_us: Since<7, (u128, u128)>,
 }
 
 impl GuestTotals {
-    /// The totals including the visits in progress.
+    /// The totals including the visits in progress, and excluding outages.
     pub fn until_now(view: &Cluster) -> GuestTotals {
         let mut totals = view.meta.guests.0.clone();
-        let mut instances = Vec::new();
-        for node in view.rooms().guests().iter().map(|pos| view.node_at(*pos)) {
-            totals.held_gpu_us += held_gpu_us(node, view.now_ms());
-            instances.extend(node.owners());
-        }
-        instances.sort_unstable();
-        instances.dedup();
-        for (one, filler) in instances.into_iter().filter_map(|id| view.instance_with_filler(id)) {
-            if filler.serves(one, view.now_ms()) && one.stop.is_none() {
-                totals.served_gpu_us += served_gpu_us(view, one);
-            }
-        }
+        let (held, served) = in_progress(view, view.now_ms());
+        let (held_outage, served_outage) = *totals.outage_gpu_us;
+        totals.held_gpu_us = (totals.held_gpu_us + held).saturating_sub(held_outage);
+        totals.served_gpu_us = (totals.served_gpu_us + served).saturating_sub(served_outage);
         totals
+    }
+
+    /// Excludes a gap in the log that has outlasted the heartbeat timeout, at which guests stop their instances. Call
+    /// this before the clock moves to `at_ms`.
+    pub(crate) fn skip_outage(cluster: &mut Cluster, at_ms: u64) {
+        let now_ms = cluster.now_ms();
+        if cluster.meta.timing.is_some_and(|own| at_ms > now_ms + own.timing.node_lease_ms)
+            && cluster.has(Feature::GuestOutages)
+        {
+            let (before, after) = (in_progress(cluster, now_ms), in_progress(cluster, at_ms));
+            let (held, served) = &mut *cluster.meta.guests.outage_gpu_us;
+            *held += after.0 - before.0;
+            *served += after.1 - before.1;
+        }
     }
 
     /// Call this before a node is marked as reachable. It does nothing unless the node is a guest.
@@ -88,7 +99,7 @@ impl GuestTotals {
             && (one.tasks[0].phase == crate::TaskPhase::Ready
                 || filler.serves(one, cluster.now_ms()))
         {
-            cluster.meta.guests.served_gpu_us += served_gpu_us(cluster, one);
+            cluster.meta.guests.served_gpu_us += served_gpu_us(cluster, one, cluster.now_ms());
         }
     }
 
@@ -134,6 +145,20 @@ impl GuestTotals {
     }
 }
 
+/// The GPU time that the current visits will have held and served at `at_ms`.
+fn in_progress(view: &Cluster, at_ms: u64) -> (u128, u128) {
+    let nodes = || view.rooms().guests().iter().map(|pos| view.node_at(*pos));
+    let instances: BTreeSet<AllocationId> = nodes().flat_map(Node::owners).collect();
+    let serving = instances
+        .into_iter()
+        .filter_map(|id| view.instance_with_filler(id))
+        .filter(|(one, filler)| filler.serves(one, view.now_ms()) && one.stop.is_none());
+    (
+        nodes().map(|node| held_gpu_us(node, at_ms)).sum(),
+        serving.map(|(one, _)| served_gpu_us(view, one, at_ms)).sum(),
+    )
+}
+
 fn held_gpu_us(node: &Node, now_ms: u64) -> u128 {
     let held_ms = node
         .guest
@@ -144,9 +169,9 @@ fn held_gpu_us(node: &Node, now_ms: u64) -> u128 {
 }
 
 /// The time of a ready instance on the GPUs of guests.
-fn served_gpu_us(view: &Cluster, instance: &Allocation) -> u128 {
+fn served_gpu_us(view: &Cluster, instance: &Allocation, at_ms: u64) -> u128 {
     let tasks =
         instance.tasks.iter().filter(|task| view.nodes.get(task.node).is_some_and(Node::is_guest));
     let milli: u32 = tasks.map(|task| task.gpus.count() * instance.resources.taken_milli()).sum();
-    u128::from(view.now_ms() - instance.tasks[0].since_ms) * u128::from(milli)
+    u128::from(at_ms - instance.tasks[0].since_ms) * u128::from(milli)
 }
