@@ -9,6 +9,8 @@ use crate::model_details::ModelDetails;
 pub struct Config {
     /// The address for clients, as HOST:PORT.
     pub listen: String,
+    /// A socket that is already listening, and that replaces `listen`.
+    pub listener: Option<std::sync::Arc<std::net::TcpListener>>,
     /// The gateway's site. Without one, it connects directly to the instances of every site.
     pub site: Option<String>,
     /// The address for the gateways of other sites, as HOST:PORT. It applies only with `site`.
@@ -89,6 +91,7 @@ impl Config {
             renew_certificate: None,
             https: None,
             metrics_listen: None,
+            listener: None,
             max_body_bytes: 32 << 20,
             max_buffered_bytes: 512 << 20,
             max_connections: 20_000,

@@ -68,7 +68,12 @@ impl Gateway {
         let store = config.batch_store.as_deref().map(Store::open).transpose();
         let store = store.map_err(|error| StartError::BatchStore(error.to_string()))?;
         let (spool, backlog) = Spool::open(&config.data_dir)?;
-        let (socket, address) = listen(&config.listen).await?;
+        let (socket, address) = match config.listener.take() {
+            Some(socket) => {
+                adopt(&socket).map_err(|error| StartError::Listen(config.listen.clone(), error))?
+            }
+            None => listen(&config.listen).await?,
+        };
         let url = format!("{}://{address}", if https.is_some() { "https" } else { "http" });
         let paths = Paths { api: true, metrics: config.metrics_listen.is_none(), stored: None };
         let links =
@@ -206,6 +211,11 @@ async fn listen_for_sites(
     }
     config.site_advertise.get_or_insert_with(|| address.to_string());
     Ok(Some(socket))
+}
+
+fn adopt(socket: &std::net::TcpListener) -> io::Result<(TcpListener, std::net::SocketAddr)> {
+    socket.set_nonblocking(true)?;
+    Ok((TcpListener::from_std(socket.try_clone()?)?, socket.local_addr()?))
 }
 
 async fn listen(address: &str) -> Result<(TcpListener, std::net::SocketAddr), StartError> {

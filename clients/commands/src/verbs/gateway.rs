@@ -20,6 +20,9 @@ pub(crate) struct GatewayArgs {
     /// Address to serve clients on, as HOST:PORT. Port 0 selects a free port.
     #[arg(long, value_name = "ADDR")]
     listen: String,
+    /// Standard input is a socket that listens on that address. `rowen guest` keeps it open between two gateways.
+    #[arg(long, hide = true)]
+    listen_on_stdin: bool,
     /// Base URL that the console shows to buyers, and calls for the playground [default: the address of `--listen`]
     #[arg(long, value_name = "URL", value_parser = base_url)]
     public_url: Option<String>,
@@ -142,6 +145,11 @@ pub(super) fn run(args: GatewayArgs, cluster: Options) -> Outcome {
     })
 }
 
+/// The listening socket that this process has received as its standard input.
+pub(super) fn stdin_listener() -> std::io::Result<std::net::TcpListener> {
+    std::os::fd::AsFd::as_fd(&std::io::stdin()).try_clone_to_owned().map(Into::into)
+}
+
 fn config(args: GatewayArgs, cluster: Options) -> anyhow::Result<Config> {
     // A limit of a tebibyte would protect nothing.
     if let Some(problem) = args.max_body_size.missing_unit(1..=999_999) {
@@ -161,6 +169,7 @@ fn config(args: GatewayArgs, cluster: Options) -> anyhow::Result<Config> {
     let defaults = Config::new(args.listen, args.data_dir, cluster);
     Ok(Config {
         site: args.site,
+        listener: args.listen_on_stdin.then(stdin_listener).transpose()?.map(Into::into),
         site_listen: args.site_listen,
         site_advertise: args.site_advertise,
         renew_certificate: args.renew_certificate,
