@@ -312,7 +312,7 @@ pub(crate) enum Verb {
     /// Serve models on the idle nodes of a Slurm cluster, in preemptible Slurm jobs.
     ///
     /// Run this command on a login node. It starts a replica and a gateway, and submits guest jobs while fillers lack
-    /// instances. SIGTERM or Ctrl-C cancels these jobs.
+    /// instances. It withdraws guests that are in the way of other jobs. SIGTERM or Ctrl-C cancels all guests.
     #[command(after_help = "Example:\n  rowen guest --partition guest -- --account=lab")]
     Guest(Box<crate::verbs::guest::GuestArgs>),
     /// Print the JSON Schema of job, filler or fabric files.

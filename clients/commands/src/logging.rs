@@ -16,7 +16,10 @@ use tracing::Subscriber;
 use tracing_subscriber::{
     EnvFilter, Layer,
     filter::Targets,
-    fmt::{MakeWriter, writer::MakeWriterExt as _},
+    fmt::{
+        MakeWriter,
+        writer::{MakeWriterExt as _, OptionalWriter},
+    },
     layer::SubscriberExt as _,
     registry::LookupSpan,
     util::SubscriberInitExt as _,
@@ -42,6 +45,11 @@ impl Drop for Logging {
 
 /// Starts the log. It needs the runtime.
 pub(crate) fn start(service: &'static str) -> Logging {
+    start_with_copy(service, None)
+}
+
+/// Like [`start`], and also writes the lines to a file.
+pub(crate) fn start_with_copy(service: &'static str, file: Option<std::fs::File>) -> Logging {
     // openraft logs every failed call. The server describes outages itself, and reports openraft's fatal errors.
     let filter =
         EnvFilter::try_from_default_env().unwrap_or_else(|_| EnvFilter::new("info,openraft=off"));
@@ -49,11 +57,13 @@ pub(crate) fn start(service: &'static str) -> Logging {
     let sums = format!("{SUMS}=info").parse().expect("the filter directive is valid");
     let limited = Limited::new();
     let is_json = env::var("ROWEN_LOG_FORMAT").is_ok_and(|format| format == "json");
-    let colour = io::stderr().is_terminal() && crate::output::may_colour();
+    let colour = file.is_none() && io::stderr().is_terminal() && crate::output::may_colour();
     // Debug lines stay out of debug bundles, because libraries log request headers at that level.
     let recent = rowen_server::RecentLog::default.with_max_level(tracing::Level::INFO);
     let stderr = queued::Queued::start(io::stderr());
-    let lines = lines(&limited, is_json, colour, (move || stderr.clone()).and(recent))
+    let file = file.map(queued::Queued::start);
+    let copy = move || OptionalWriter::from(file.clone());
+    let lines = lines(&limited, is_json, colour, (move || stderr.clone()).and(recent).and(copy))
         .with_filter(filter.add_directive(sums));
     let (spans, failed) = match spans(service) {
         Ok(spans) => (spans, None),

@@ -223,6 +223,22 @@ pub fn key_options(key: &rowen_api::v1::ApiKey) -> String {
     Vec::from_iter(options.iter().filter(|(is_on, _)| *is_on).map(|(_, text)| *text)).join(", ")
 }
 
+/// Describes how long guests have delayed Slurm's jobs.
+pub fn slurm_waits(waits: Option<rowen_api::v1::SlurmWaits>) -> String {
+    let Some(waits) = waits else { return "unknown while `rowen guest` is not running".into() };
+    let mut text = count(waits.jobs, "job");
+    if let Some(mean_ms) = waits.total_ms.checked_div(waits.jobs) {
+        text += &format!(", {} s on average", (mean_ms + 500) / 1_000);
+    }
+    if waits.longest_ms > 0 {
+        text += &format!(", {} s at most", waits.longest_ms / 1_000);
+    }
+    if waits.waiting > 0 {
+        text += &format!("; {} still waiting", waits.waiting);
+    }
+    text
+}
+
 /// The warning for a buyer whose credit is low.
 pub fn low_credit(buyer: &rowen_api::v1::Buyer) -> Option<String> {
     let (tenant, left) = (&buyer.tenant, money(buyer.left_micros.max(0)));

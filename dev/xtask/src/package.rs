@@ -16,10 +16,11 @@ use crate::repo;
 const USAGE: &str = "usage: cargo xtask package [--target x86_64|aarch64] [--binary FILE]";
 const VERSION: &str = env!("CARGO_PKG_VERSION");
 /// Each file of the repository, and its destination below `/usr`. A destination that ends with a slash is a directory.
-const FILES: [(&str, &str); 12] = [
+const FILES: [(&str, &str); 13] = [
     ("deploy/systemd/rowen.service", "lib/systemd/system/"),
     ("deploy/systemd/rowen-agent.service", "lib/systemd/system/"),
     ("deploy/systemd/rowen-gateway.service", "lib/systemd/system/"),
+    ("deploy/systemd/rowen-guest@.service", "lib/systemd/user/"),
     ("deploy/systemd/rowen.sysusers", "lib/sysusers.d/rowen.conf"),
     // Minimal systems do not install /usr/share/doc.
     ("deploy/systemd/agent.env", "share/rowen/"),

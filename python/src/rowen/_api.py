@@ -268,7 +268,7 @@ class Api:
     ) -> t.RestoreConfirmedView:
         """Confirm that the cluster from before a restore is stopped.
 
-        Body: i_checked.
+        Body: all_sites, i_checked.
         Result: awaited_nodes, index, wait_ms.
         """
         return cast(t.RestoreConfirmedView, self._http.write(
@@ -493,7 +493,7 @@ class Api:
         """Show the guest nodes and their results.
 
         Result: demand, earned_micros, feeders, held_gpu_ms, longest_delay_ms, losses, mean_delay_ms, nodes,
-          preemptions, problems, served_gpu_ms, visits.
+          preemptions, problems, served_gpu_ms, slurm_waits, visits.
         """
         return cast(t.Guests, self._http.get(path("guests"), {}))
 

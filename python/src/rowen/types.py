@@ -543,9 +543,16 @@ class ConfirmKeyQuery(TypedDict, total=False):
     tenant: Text | Sequence[Text] | None
 
 
-class ConfirmRestoreRequest(TypedDict):
+_ConfirmRestoreRequestOptional = TypedDict("_ConfirmRestoreRequestOptional", {
+    "all_sites": 'bool',
+}, total=False)
+
+
+class ConfirmRestoreRequest(_ConfirmRestoreRequestOptional):
     """A confirmation that shortens the wait of a restored backup's jobs.
 
+    all_sites: Lets every job wait for the nodes of all sites. Set it if a job may have moved to another site since the
+      backup.
     i_checked: Must be true. It states that the old replicas, and the nodes that were added after the backup, are
       stopped. If one is still running, two attempts of a job may run at once.
     """
@@ -1360,6 +1367,7 @@ class GuestDemand(TypedDict):
 
     cpus: The cores of each worker.
     gpu_milli: The GPUs of each worker, in thousandths.
+    gpu_model: The GPU model that the filler needs. If empty, it accepts all.
     memory_mib: The memory of each worker.
     spans_nodes: Whether each worker needs a node of its own.
     stay_ms: How long a guest must stay for an instance to start.
@@ -1369,6 +1377,7 @@ class GuestDemand(TypedDict):
     cpus: int
     filler: str
     gpu_milli: int
+    gpu_model: str
     memory_mib: int
     spans_nodes: bool
     stay_ms: int
@@ -1383,6 +1392,7 @@ class GuestNode(TypedDict):
     stage: `arriving`, `open`, `ending` (near its time limit), `leaving`, `cordoned` or `unreachable`.
     """
 
+    gpu_model: str
     gpus: int
     instances: int
     job: str
@@ -1404,6 +1414,7 @@ class Guests(TypedDict):
     preemptions: The number of visits that Slurm has ended with SIGTERM.
     problems: The current problems of `rowen guest`.
     served_gpu_ms: The part of that time in which instances were ready.
+    slurm_waits: How long guests have delayed Slurm's jobs. Absent unless `rowen guest` is running.
     visits: The number of Slurm jobs whose agents have connected.
     """
 
@@ -1418,6 +1429,7 @@ class Guests(TypedDict):
     preemptions: int
     problems: list[str]
     served_gpu_ms: int
+    slurm_waits: SlurmWaits | None
     visits: int
 
 
@@ -4645,7 +4657,7 @@ class ResourcesView(TypedDict):
 class RestoreConfirmedView(TypedDict):
     """The result of confirming that the cluster from before a restore is stopped.
 
-    awaited_nodes: The nodes that must also report, or be forgotten.
+    awaited_nodes: The nodes that have not reported yet, and have not been forgotten.
     index: The Raft log index at which the confirmation was committed.
     wait_ms: The time for which the backup's jobs still wait. Null if the cluster is not waiting after a restore.
     """
@@ -5094,6 +5106,22 @@ class SiteSettings(TypedDict):
     count: int
     local_restarts: bool | None
     local_witnesses: bool | None
+
+
+class SlurmWaits(TypedDict):
+    """The Slurm jobs that guests were in the way of. A wait lasts from the time at which a job could otherwise have
+      started until its start, according to Slurm's records.
+
+    jobs: The number of such jobs that have started.
+    longest_ms: The longest wait, including those that have not ended.
+    total_ms: The sum of their waits.
+    waiting: The number of jobs that are still waiting.
+    """
+
+    jobs: int
+    longest_ms: int
+    total_ms: int
+    waiting: int
 
 
 class SpreadInput(TypedDict):

@@ -1,11 +1,11 @@
 //! Summarizes the guest nodes and the demand for more, and keeps the problems that `rowen guest` reports.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use rowen_api::v1;
 use rowen_state::{
-    Cluster, Filler, Guest, GuestTotals, Liveness, Node, NodeId, Revision, VisitReport, VisitStage,
-    gpu_ms,
+    Cluster, Command, Filler, Guest, GuestTotals, Liveness, Node, NodeId, Revision, VisitReport,
+    VisitStage, gpu_ms,
 };
 
 /// A feeder repeats its problems after each round, which a slow Slurm can delay.
@@ -25,10 +25,9 @@ impl Feeders {
             let problems =
                 report.problems.iter().take(MAX_PROBLEMS).map(|text| format!("{text:.1000}"));
             let (problems, queue) = (problems.collect(), format!("{:.500}", report.queue));
-            self.0.insert(
-                name.clone(),
-                (now_ms, v1::ReportFeederRequest { feeder: name, problems, queue }),
-            );
+            let (feeder, slurm_waits, ended_jobs) = (name.clone(), report.slurm_waits, Vec::new());
+            let kept = v1::ReportFeederRequest { feeder, problems, queue, slurm_waits, ended_jobs };
+            self.0.insert(name, (now_ms, kept));
         }
     }
 
@@ -40,12 +39,33 @@ impl Feeders {
         self.current(now_ms).map(|report| format!("{}: {}", report.feeder, report.queue)).collect()
     }
 
+    pub(crate) fn slurm_waits(&self, now_ms: u64) -> Option<v1::SlurmWaits> {
+        self.current(now_ms).filter_map(|report| report.slurm_waits).reduce(|a, b| v1::SlurmWaits {
+            jobs: a.jobs.saturating_add(b.jobs),
+            total_ms: a.total_ms.saturating_add(b.total_ms),
+            longest_ms: a.longest_ms.max(b.longest_ms),
+            waiting: a.waiting.saturating_add(b.waiting),
+        })
+    }
+
     fn current(&self, now_ms: u64) -> impl Iterator<Item = &v1::ReportFeederRequest> {
         self.0
             .values()
             .filter(move |(at_ms, _)| now_ms < at_ms + PROBLEM_MS)
             .map(|(_, report)| report)
     }
+}
+
+/// The commands that end the visits of these Slurm jobs, whose agents have left without telling this leader.
+pub(crate) fn end_visits(view: &Cluster, jobs: &[String]) -> Vec<Command> {
+    let jobs: BTreeSet<&String> = jobs.iter().collect();
+    let nodes = view.rooms().guests().iter().map(|pos| view.node_at(*pos));
+    nodes
+        .filter(|node| {
+            !node.is_absent() && node.guest.as_ref().is_some_and(|it| jobs.contains(&it.job))
+        })
+        .map(|node| Command::NodeLost { node: node.id, came: node.came })
+        .collect()
 }
 
 /// Converts the visit in a heartbeat of the agent with this boot ID.
@@ -104,6 +124,7 @@ fn node(view: &Cluster, node: &Node) -> Option<v1::GuestNode> {
         }
         .into(),
         gpus: node.gpus.len() as u32,
+        gpu_model: node.gpu_model.clone(),
         instances: owners.len() as u32,
         ready: instances.filter(|(one, filler)| filler.lists(one, view.now_ms())).count() as u32,
     })
@@ -125,6 +146,7 @@ fn demand(view: &Cluster, filler: &Filler) -> Option<v1::GuestDemand> {
             cpus: spec.resources.cpus,
             memory_mib: spec.resources.memory_mib,
             stay_ms: spec.shortest_stay_ms(filler.warm_up_ms()),
+            gpu_model: spec.resources.gpu_model.clone().unwrap_or_default(),
         })
     };
     of_revision(Revision::Fallback).or_else(|| of_revision(Revision::Present))

@@ -22,6 +22,7 @@ pub(super) const GUARDED: &[&str] = &[
     "filler restart",
     "filler rollback",
     "filler scale",
+    "guest remove",
     "health reset",
     "health set",
     "job cancel",
@@ -86,7 +87,7 @@ mod tests {
         // Its step `status` is the preview, and the other steps refuse to lock anybody out.
         "cluster replace-ca",
         // They are long-running services or their helpers.
-        "serve, agent, gateway, guest, guest status, shim, probe-gpus, demo-worker, demo-filler, cluster-guard",
+        "serve, agent, gateway, guest, guest status, guest stop, shim, probe-gpus, demo-worker, demo-filler, cluster-guard",
     ];
 
     /// The names of the commands below `parent` that can be run.

@@ -28,9 +28,10 @@ pub(crate) fn status(guests: &Guests, colour: bool) -> Printable {
             ),
         ),
         (
-            "Slurm jobs waited",
+            "Guests exited in",
             format!("{mean_s:.1} s per preemption on average, {longest_s:.1} s at most"),
         ),
+        ("Slurm jobs waited", rowen_views::words::slurm_waits(guests.slurm_waits)),
         ("Unmet demand", missing.collect::<Vec<_>>().join(", ")),
     ];
     pairs.extend(guests.feeders.iter().map(|queue| ("Feeder", queue.clone())));

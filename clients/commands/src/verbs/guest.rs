@@ -1,21 +1,32 @@
 //! `guest`: serves models on the idle nodes of a Slurm cluster, and shows the result.
 
+mod accounting;
 pub(super) mod allocation;
 mod args;
+mod control;
+mod directory;
 mod feeder;
 mod jobs;
+mod launch;
+mod offers;
 mod partition;
+mod remove;
 mod services;
 mod slurm;
+mod snapshot;
 #[cfg(test)]
 mod tests;
+mod waits;
+mod way;
 
 use std::process::ExitCode;
 
+use anyhow::{Result, bail};
 use rowen_api::v1::GetGuestsRequest;
+use rowen_terminal::{Printable, note};
 
 pub(crate) use self::args::GuestArgs;
-use self::{args::GuestVerb, partition::Partition, slurm::Slurm};
+use self::{args::GuestVerb, directory::Directory, partition::Partition, slurm::Slurm};
 use super::session::{client, without_context};
 use crate::exit::{DONE, Outcome};
 use crate::{global::GlobalArgs, logging, output};
@@ -33,45 +44,122 @@ pub(super) fn run(global: &GlobalArgs, args: GuestArgs) -> Outcome {
     }
     without_context(global, async |session| {
         let slurm = Slurm::find()?;
-        let partition = Partition::check(&slurm.describe(args.qos.is_some()).await?, &args);
-        if let Some(partition::Unprepared { lines, .. }) =
-            partition.as_ref().err().and_then(|error| error.downcast_ref())
-        {
-            session.out.emit(lines, |lines| {
-                rowen_terminal::Printable::lines(lines.iter().map(String::as_str))
-            })?;
-        }
-        let partition = partition?;
-        rowen_terminal::note(&partition.summary(&args.partition));
-        if partition.signals_engines {
-            rowen_terminal::note(
-                "warning: Slurm signals engines directly, so a preemption fails the streams that cannot be continued; \
-                 use proctrack/cgroup without SignalChildrenProcesses",
-            );
-        }
-        if !args.check {
-            let _logging = logging::start("rowen-guest");
-            Box::pin(feeder::run(&args, slurm, partition, &global.cluster)).await?;
+        match &args.verb {
+            Some(GuestVerb::Stop { dir, keep_guests }) => {
+                control::stop(dir.dir.as_ref().unwrap_or(&args.dir), *keep_guests, &slurm).await?;
+                note("`rowen guest` is stopped.");
+            }
+            Some(GuestVerb::Remove { dir, wait }) => {
+                Box::pin(remove::run(
+                    global,
+                    &args,
+                    dir.dir.as_ref().unwrap_or(&args.dir),
+                    *wait,
+                    &slurm,
+                ))
+                .await?;
+            }
+            _ => {
+                feeder::validate(&args)?;
+                let partition = check(&args, &slurm, session.out).await?;
+                if args.restart {
+                    control::restart(&args.dir, &slurm).await?;
+                } else if !args.check {
+                    Box::pin(serve(global, &args, slurm, partition)).await?;
+                }
+            }
         }
         Ok(ExitCode::from(DONE))
     })
 }
 
-/// The fuzz target for the output of Slurm's commands. Empty lines separate the outputs.
-pub fn fuzz_guest(text: &str) {
-    let _ = check_text(text);
-    let _ = slurm::parse_jobs(text);
+/// Returns `None` if the feeder must make the check itself, because its clients cannot wait for Slurm.
+async fn check(args: &GuestArgs, slurm: &Slurm, out: output::Output) -> Result<Option<Partition>> {
+    if control::is_restarted() && !args.check && !args.restart {
+        return Ok(None);
+    }
+    let is_new =
+        !args.dir.join(if args.connect { directory::ID_FILE } else { "replica/data" }).exists();
+    slurm.program("scontrol")?;
+    let site = match slurm.describe().await {
+        Err(error) if !is_new && !args.check => {
+            note(&format!("warning: cannot check the partition yet: {error:#}"));
+            return Ok(None);
+        }
+        result => result?,
+    };
+    let partition = Partition::check(&site, args);
+    if let Some(partition::Unprepared { lines, .. }) =
+        partition.as_ref().err().and_then(|error| error.downcast_ref())
+    {
+        out.emit(lines, |lines| Printable::lines(lines.iter().map(String::as_str)))?;
+    }
+    let partition = partition?;
+    partition.notes().for_each(|text| note(&format!("warning: {text}")));
+    if is_new && !args.allow_conflicts && !partition.conflicts.is_empty() {
+        bail!(
+            "an exempt time, a priority or a shared limit lets guests delay other jobs; change the settings above, or add --allow-conflicts"
+        );
+    }
+    note(&partition.summary());
+    if args.check {
+        partition::REMAINING.lines().for_each(note);
+    }
+    Ok(Some(partition))
 }
 
-fn check_text(text: &str) -> anyhow::Result<Partition> {
-    let mut parts = text.split("\n\n").map(str::to_owned);
-    let [config, partitions, nodes, qos] =
-        std::array::from_fn(|_| parts.next().unwrap_or_default());
+async fn serve(
+    global: &GlobalArgs,
+    args: &GuestArgs,
+    slurm: Slurm,
+    partition: Option<Partition>,
+) -> Result<()> {
+    let mut directory = Directory::open(&args.dir)?;
+    let log = directory::open_log(&directory.path.join("feeder.log"))?;
+    let _logging = logging::start_with_copy("rowen-guest", Some(log));
+    let result = feeder::run(args, &mut directory, (slurm, partition), &global.cluster).await;
+    result.inspect_err(|error| tracing::error!("exiting: {error:#}"))
+}
+
+/// The fuzz target for the output of Slurm's commands. Empty lines separate the outputs.
+pub fn fuzz_guest(text: &str) {
     let args = GuestArgs {
         partition: "guest".into(),
         qos: Some("low".into()),
         time: std::time::Duration::MAX,
+        max_jobs: 9,
         ..GuestArgs::default()
     };
-    Partition::check(&slurm::Site { config, partitions, nodes, qos }, &args)
+    let (site, snapshot) = parse_text(text);
+    if let Ok(partition) = Partition::check(&site, &args) {
+        let mut way = waits::Waits::default().observe(&snapshot, &partition, 30);
+        let demand =
+            vec![rowen_api::v1::GuestDemand { workers: 3, gpu_milli: 1_000, ..Default::default() }];
+        let guests = rowen_api::v1::Guests { demand, ..Default::default() };
+        jobs::Jobs::default().plan((&snapshot, &mut way), &guests, (&partition, &args), 0);
+    }
+}
+
+fn parse_text(text: &str) -> (slurm::Site, snapshot::Snapshot) {
+    let mut parts = text.split("\n\n").map(str::to_owned);
+    let [config, partitions, nodes, qos, associations, jobs, reservations] =
+        std::array::from_fn(|_| parts.next().unwrap_or_default());
+    let (own, others) = snapshot::parse_jobs(&jobs).into_iter().partition(|job| job.is_guest);
+    let (parsed, reservations) =
+        (snapshot::parse_nodes(&nodes), snapshot::parse_reservations(&reservations));
+    let [user, group, default_account] = ["ops", "staff", "lab"].map(String::from);
+    (
+        slurm::Site {
+            config,
+            partitions,
+            nodes,
+            qos,
+            associations,
+            user,
+            group,
+            default_account,
+            ..Default::default()
+        },
+        snapshot::Snapshot { now_s: 1_000, own, others, nodes: parsed, reservations },
+    )
 }

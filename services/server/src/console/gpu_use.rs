@@ -13,11 +13,13 @@ pub(crate) enum Use {
     Leased,
     Idle,
     Down,
+    /// On a guest between two visits.
+    Absent,
 }
 
 impl Use {
     pub(crate) fn as_str(self) -> &'static str {
-        ["training", "held", "fillers", "leased", "idle", "down"][self as usize]
+        ["training", "held", "fillers", "leased", "idle", "down", "absent"][self as usize]
     }
 }
 
@@ -43,6 +45,7 @@ impl<'v> Classifier<'v> {
         (0..).zip(&node.gpus).map(move |(ordinal, slot)| {
             let has = |class: Class| slot.meter.split_milli[class as usize] > 0;
             match () {
+                () if node.is_absent() => Use::Absent,
                 () if is_dead_lease || (has(Class::Down) && slot.is_unowned()) => Use::Down,
                 () if node.sold.is_some() => Use::Leased,
                 () if slot

@@ -118,7 +118,8 @@ impl v1::node_service_server::NodeService for NodeApi {
         let leading = self.0.leader.require_leading()?;
         let reports = lock(&leading.feeders);
         let (problems, feeders) = (reports.problems(boot_ms()), reports.queues(boot_ms()));
-        Ok(view.answer(v1::Guests { problems, feeders, ..summary }))
+        let slurm_waits = reports.slurm_waits(boot_ms());
+        Ok(view.answer(v1::Guests { problems, feeders, slurm_waits, ..summary }))
     }
 
     async fn report_feeder(
@@ -126,6 +127,10 @@ impl v1::node_service_server::NodeService for NodeApi {
         request: Request<v1::ReportFeederRequest>,
     ) -> Result<Response<v1::ReportFeederResponse>, Status> {
         lock(&self.0.leader.require_leading()?.feeders).report(request.get_ref(), boot_ms());
+        let principal = principal(&request)?;
+        for command in guests::end_visits(&self.0.log.view(), &request.get_ref().ended_jobs) {
+            self.0.log.commit(&principal, None, command).await?;
+        }
         Ok(Response::new(v1::ReportFeederResponse {}))
     }
 

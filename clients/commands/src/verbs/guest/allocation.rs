@@ -2,7 +2,9 @@
 
 use std::{
     fs::{DirBuilder, File, TryLockError},
+    os::linux::net::SocketAddrExt as _,
     os::unix::fs::{DirBuilderExt as _, MetadataExt as _},
+    os::unix::net::{SocketAddr, UnixDatagram},
     path::Path,
     time::Duration,
 };
@@ -11,6 +13,7 @@ use anyhow::{Context as _, Result, bail, ensure};
 use clap::Args;
 use rowen_agent::{Config, clock, guest::Guest};
 use rowen_terminal::variable;
+use sha2::{Digest as _, Sha256};
 
 use super::slurm::Slurm;
 use crate::verbs::join::{TokenSource, prepare_guest};
@@ -98,8 +101,9 @@ async fn time_left_s(job: &str) -> Result<u64> {
         .unwrap_or(UNLIMITED_S))
 }
 
-/// Selects the first name and subdirectory that no other guest on this node is using, and locks them.
-fn take_slot(config: &mut Config, name: &str) -> Result<File> {
+/// Selects the first name and subdirectory that no other guest on this node is using, and locks them. The socket keeps
+/// names unique if Slurm gives each job a private directory.
+fn take_slot(config: &mut Config, name: &str) -> Result<(File, Option<UnixDatagram>)> {
     private_dir(&config.dir)?;
     for number in 1..=64 {
         let name = if number == 1 { name.to_owned() } else { format!("{name}.{number}") };
@@ -110,8 +114,15 @@ fn take_slot(config: &mut Config, name: &str) -> Result<File> {
                 format!("cannot lock a file in {}; use a local disk", config.dir.display())
             })?,
         }
-        (config.dir, config.node) = (config.dir.join(&name), name);
-        return Ok(lock);
+        let dir = config.dir.join(&name);
+        let key =
+            [&b"rowen-guest-"[..], &Sha256::digest(dir.as_os_str().as_encoded_bytes())].concat();
+        let socket = match UnixDatagram::bind_addr(&SocketAddr::from_abstract_name(key)?) {
+            Err(error) if error.kind() == std::io::ErrorKind::AddrInUse => continue,
+            result => result.ok(),
+        };
+        (config.dir, config.node) = (dir, name);
+        return Ok((lock, socket));
     }
     bail!("64 guests are already using {}", config.dir.display())
 }

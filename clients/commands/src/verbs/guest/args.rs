@@ -17,16 +17,25 @@ pub(crate) struct GuestArgs {
     /// QOS for the guest jobs; required if Slurm uses preempt/qos.
     #[arg(long, value_name = "NAME")]
     pub(super) qos: Option<String>,
-    /// Only check the partition, and print the missing lines of slurm.conf.
+    /// Only check the partition, the account and the QOS, and print the missing lines of slurm.conf.
     #[arg(long)]
     pub(super) check: bool,
+    /// Create the cluster even if an exempt time, a priority or a shared limit lets guests delay other jobs.
+    #[arg(long)]
+    pub(super) allow_conflicts: bool,
+    /// Also start guests on nodes that Slurm has powered down, which can launch billed cloud instances.
+    #[arg(long)]
+    pub(super) wake_nodes: bool,
+    /// Make the running `rowen guest` of --dir continue with this program and these options, and keep its guests.
+    #[arg(long, conflicts_with = "check")]
+    pub(super) restart: bool,
     /// Directory for the cluster's data, keys and logs.
     #[arg(long, value_name = "DIR", default_value = "rowen-guest")]
     pub(super) dir: PathBuf,
-    /// Directory for the guests' token and logs, which the nodes must share [default: `jobs` in --dir]
+    /// Directory for the guests' script and token, which the nodes must be able to read [default: `jobs` in --dir]
     #[arg(long, value_name = "DIR")]
     pub(super) shared_dir: Option<PathBuf>,
-    /// Directory on each node below which guests cache weights; the site's epilog must not clean it.
+    /// Directory on each node below which guests keep weights and logs; the site's epilog must not clean it.
     #[arg(long, value_name = "DIR", default_value = "/var/tmp")]
     pub(super) node_dir: PathBuf,
     /// Use the cluster that --addr and --tls select, instead of starting a replica and a gateway.
@@ -56,12 +65,14 @@ pub(crate) struct GuestArgs {
     /// Maximum number of pending and running guest jobs.
     #[arg(long, value_name = "N", default_value_t = 100, value_parser = value_parser!(u32).range(1..))]
     pub(super) max_jobs: u32,
-    /// Time between two calls of squeue, from 1s to 2m.
+    /// Time between two readings of Slurm's jobs and nodes, from 1s to 2m.
     #[arg(long, value_name = "DURATION", default_value = "30s", value_parser = poll)]
     pub(super) poll: Duration,
     /// Further options for sbatch, such as --account=NAME.
     #[arg(last = true, value_name = "SBATCH_OPTION")]
     pub(super) sbatch: Vec<String>,
+    #[arg(skip = rowen_terminal::variable("SBATCH_ACCOUNT"))]
+    pub(super) account: Option<String>,
 }
 
 /// Subcommands of `rowen guest`.
@@ -70,6 +81,61 @@ pub(super) enum GuestVerb {
     /// Show the idle time that guests have used, what they have earned, and how long Slurm's jobs have waited for them.
     #[command(after_help = "Example:\n  rowen guest status")]
     Status(WatchArgs),
+    /// Stop the `rowen guest` that is running on this host, and cancel its guests.
+    #[command(after_help = "Example:\n  rowen guest stop")]
+    Stop {
+        #[command(flatten)]
+        dir: DirArgs,
+        /// Leave the guests running; they leave by themselves unless the cluster is back within a minute.
+        #[arg(long)]
+        keep_guests: bool,
+    },
+    /// Stop `rowen guest`, and delete its cluster, its invoices and the weights on the nodes.
+    #[command(after_help = "Example:\n  rowen guest remove")]
+    Remove {
+        #[command(flatten)]
+        dir: DirArgs,
+        /// How long to wait for Slurm to run the job that cleans each node.
+        #[arg(long, value_name = "DURATION", default_value = "2m", value_parser = rowen_spec::duration)]
+        wait: Duration,
+    },
+}
+
+/// The cluster that a subcommand acts on.
+#[derive(Debug, Args)]
+pub(super) struct DirArgs {
+    /// Directory of the cluster [default: rowen-guest]
+    #[arg(long, value_name = "DIR")]
+    pub(super) dir: Option<PathBuf>,
+}
+
+impl GuestArgs {
+    pub(super) fn sbatch_option(&self, long: &str, short: &str) -> Option<&str> {
+        option(&self.sbatch, long, short)
+    }
+
+    /// The options for sbatch that select where and for whom a job runs.
+    pub(super) fn placement_options(&self) -> Vec<String> {
+        let qos = self.qos.iter().map(|qos| format!("--qos={qos}"));
+        self.sbatch
+            .iter()
+            .cloned()
+            .chain(qos)
+            .chain([format!("--partition={}", self.partition)])
+            .collect()
+    }
+}
+
+/// The last value of an option for another program, in any of its spellings. `short` can be empty.
+pub(super) fn option<'a>(words: &'a [String], long: &str, short: &str) -> Option<&'a str> {
+    words.iter().enumerate().rev().find_map(|(at, word)| {
+        let of_short = word.strip_prefix(short).filter(|_| !short.is_empty());
+        match (word.strip_prefix(long), of_short) {
+            (Some(""), _) | (_, Some("")) => words.get(at + 1).map(String::as_str),
+            (Some(rest), _) => rest.strip_prefix('='),
+            (None, rest) => rest,
+        }
+    })
 }
 
 /// Slurm forgets a finished job after five minutes by default.

@@ -1,28 +1,41 @@
-//! Decides which guest jobs to submit and to cancel. It performs no I/O, and never stops a running guest: a guest without
-//! instances leaves by itself, also if this process has died.
+//! Decides which guest jobs to submit, and which to cancel because nothing needs them. It performs no I/O. A guest
+//! without instances leaves by itself, also if this process has died.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use rowen_agent::core::Visit;
 use rowen_api::v1::{GuestDemand, Guests};
 use rowen_views::words;
 
-use super::{partition::Partition, slurm::Job};
+use super::{
+    args::GuestArgs,
+    offers::{Offers, Request, model_key, per_job},
+    partition::Partition,
+    snapshot::{Job, Size, Snapshot},
+    way::Way,
+};
 
 /// More pending jobs would only slow down Slurm's scheduler.
 const MAX_PENDING: usize = 16;
 /// The failures in a row that cause a backoff and a problem.
 const FAILURES: u32 = 3;
-/// The failures after which a node is excluded.
-const NODE_FAILURES: u32 = 2;
 const FIRST_BACKOFF_MS: u64 = 30_000;
-/// The longest backoff, and the time for which a failing node is excluded.
+/// The longest backoff, and the time for which a node is avoided.
 const LONGEST_BACKOFF_MS: u64 = 600_000;
-/// The time that is allowed for an agent to start and connect.
-const ARRIVAL_MS: u64 = 20_000;
 /// Parts of the reasons for which a pending job does not start even on an idle cluster.
-const OBSTACLES: [&str; 8] =
-    ["held", "partition", "invalid", "badconstraints", "perjob", "pernode", "notallowed", "never"];
+const OBSTACLES: [&str; 12] = [
+    "held",
+    "partition",
+    "invalid",
+    "badconstraints",
+    "perjob",
+    "pernode",
+    "notallowed",
+    "never",
+    "minutes",
+    "grpwall",
+    "qosmin",
+    "maxmemperlimit",
+];
 
 /// The jobs of one feeder, and their recent failures.
 #[derive(Default)]
@@ -34,31 +47,33 @@ pub(super) struct Jobs {
     failures: u32,
     failed_at_ms: u64,
     last_failure: String,
-    /// The number of recent failures on each node, and the time of the last one.
-    nodes: BTreeMap<String, (u32, u64)>,
-    /// The request of the pending jobs.
-    request: Option<Request>,
-}
-
-/// The options of a new job that depend on the demand.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Request {
-    pub(super) gpus: u32,
-    /// The cores and memory with which instances can use all GPUs of a guest. 0 if they claim none.
-    pub(super) cpus: u64,
-    pub(super) memory_mib: u64,
-    pub(super) excluded: Vec<String>,
+    /// The time of the last failure on each node. Such nodes are used last.
+    failed_nodes: BTreeMap<String, u64>,
+    /// The nodes that are not used, each with the time at which that began, and the reason.
+    avoided: BTreeMap<String, (u64, String)>,
+    /// The GPU models that guests have found, by [`model_key`].
+    models: BTreeMap<String, String>,
 }
 
 /// The decisions of one round.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct Round {
-    pub(super) submit: usize,
-    pub(super) request: Request,
+    pub(super) submit: Vec<Request>,
     pub(super) cancel: Vec<String>,
     /// Describes the pending jobs.
     pub(super) queue: String,
     pub(super) problems: Vec<String>,
+}
+
+/// A guest that has no instance yet.
+struct Coming<'a> {
+    /// `None` if this round submits it.
+    job: Option<&'a Job>,
+    node: String,
+    gpu_type: String,
+    gpus: u64,
+    /// The GPUs that no filler is expected to use, in thousandths.
+    left_milli: u64,
 }
 
 impl Jobs {
@@ -68,6 +83,20 @@ impl Jobs {
 
     pub(super) fn contains(&self, id: &str) -> bool {
         self.active.contains_key(id)
+    }
+
+    pub(super) fn ids(&self) -> BTreeSet<String> {
+        self.active.keys().cloned().collect()
+    }
+
+    /// Follows a job whose end is not a failure, because it is from an earlier run or is being canceled.
+    pub(super) fn excuse(&mut self, id: &str) {
+        self.active.insert(id.to_owned(), true);
+    }
+
+    /// Keeps new guests off a node for some minutes.
+    fn avoid(&mut self, node: &str, why: String, now_ms: u64) {
+        self.avoided.insert(node.to_owned(), (now_ms, why));
     }
 
     pub(super) fn submitted(&mut self, id: &str) {
@@ -97,6 +126,8 @@ impl Jobs {
             let has_failed = match &*job.state {
                 "COMPLETED" | "PREEMPTED" | "TIMEOUT" => false,
                 "CANCELLED" => known == Some(false),
+                // A guest can fail to start because its preemption has begun.
+                "FAILED" if job.preempt_s.is_some() => false,
                 "FAILED" | "NODE_FAIL" | "BOOT_FAIL" | "OUT_OF_MEMORY" | "DEADLINE" => true,
                 _ => {
                     self.active.insert(job.id.clone(), known == Some(true));
@@ -120,91 +151,227 @@ impl Jobs {
         self.failures += u32::from(self.failures == 0 || now_ms > self.failed_at_ms);
         (self.failed_at_ms, self.last_failure) = (now_ms, why);
         self.trials.clear();
-        if !node.is_empty() {
-            let (count, at_ms) = self.nodes.entry(node.to_owned()).or_default();
-            (*count, *at_ms) = (*count + 1, now_ms);
-        }
+        self.failed_nodes.insert(node.to_owned(), now_ms);
     }
 
     pub(super) fn plan(
         &mut self,
-        queue: &[Job],
+        (site, way): (&Snapshot, &mut Way),
         guests: &Guests,
-        (partition, max_jobs): (Partition, usize),
+        (partition, args): (&Partition, &GuestArgs),
         now_ms: u64,
     ) -> Round {
-        let mut problems: Vec<String> =
-            guests.demand.iter().filter_map(|one| misfit(one, partition)).collect();
-        let demand = || guests.demand.iter().filter(|one| misfit(one, partition).is_none());
-        let connected: BTreeMap<&str, _> =
-            guests.nodes.iter().map(|node| (&*node.job, node)).collect();
-        let cordoned = queue
-            .iter()
-            .filter(|job| connected.get(&*job.id).is_some_and(|node| node.stage == "cordoned"));
-        self.nodes.extend(cordoned.map(|job| (job.node.clone(), (NODE_FAILURES, now_ms))));
-        self.nodes.retain(|_, (_, at_ms)| now_ms < *at_ms + LONGEST_BACKOFF_MS);
-        // Slurm offers a broken node again and again. If most nodes fail, the cause is elsewhere.
-        let failing = self
-            .nodes
-            .iter()
-            .filter(|(_, (count, _))| *count >= NODE_FAILURES)
-            .map(|(name, _)| name.clone());
-        let request = Request {
-            gpus: demand().map(|one| one.gpu_milli.div_ceil(1_000)).fold(1, u32::max),
-            cpus: demand()
-                .map(|one| u64::from(one.cpus) * per_job(one, partition.gpus))
-                .fold(0, u64::max),
-            memory_mib: demand()
-                .map(|one| one.memory_mib * per_job(one, partition.gpus))
-                .fold(0, u64::max),
-            excluded: failing.take(partition.nodes / 2).collect(),
-        };
-        let is_outdated = self.request.replace(request.clone()).as_ref() != Some(&request);
-
-        let is_coming = |job: &&Job| match connected.get(&*job.id) {
-            Some(node) => node.stage == "open" && node.instances == 0,
-            None => {
-                ["RUNNING", "CONFIGURING"].contains(&&*job.state)
-                    && self.active.get(&job.id) == Some(&false)
-            }
-        };
-        let needed = demand().map(|one| job_milli(one, partition.gpus)).sum::<u64>().div_ceil(1_000)
-            as usize;
-        let wanted = needed.saturating_sub(queue.iter().filter(is_coming).count()).min(MAX_PENDING);
-
-        let (mut kept, mut cancel) = (0, Vec::new());
-        let mut pending: Vec<&Job> = queue.iter().filter(|job| job.state == "PENDING").collect();
-        pending.sort_by_key(|job| (job.id.len(), &job.id));
-        let blocked = pending.iter().find(|job| is_blocked(job) && wanted > 0);
-        problems.extend(blocked.map(|Job { id, reason, .. }| {
-            format!("guest job {id} cannot start: {reason}; see `scontrol show job {id}`")
-        }));
-        let reason = pending.first().map(|job| format!(" ({})", job.reason)).filter(|_| wanted > 0);
-        for job in pending {
-            if kept < wanted && !is_outdated {
-                kept += 1;
-            } else {
-                self.active.remove(&job.id);
-                cancel.push(job.id.clone());
+        self.learn(site, guests, partition, now_ms);
+        let offers = Offers::new(site, partition, args, &self.models);
+        let mut round = Round::default();
+        let mut demand = Vec::new();
+        for one in &guests.demand {
+            match offers.misfit(one) {
+                Some(problem) => round.problems.push(problem),
+                None => demand.push(one),
             }
         }
-        let mut submit = (wanted - kept).min(max_jobs.saturating_sub(self.active.len()));
-        if self.failures >= FAILURES && needed > 0 {
-            submit = submit.min(
+        // The filler with the fewest suitable nodes chooses first.
+        demand.sort_by_key(|one| (one.gpu_model.is_empty(), std::cmp::Reverse(one.gpu_milli)));
+        let mut coming = self.coming(site, way, guests, &offers);
+        let mut free = self.free_nodes(site, way, &offers, partition);
+        let pending = coming.iter().filter(|one| one.job.is_some_and(Job::is_pending)).count();
+        let room = (args.max_jobs as usize).saturating_sub(self.active.len());
+        let mut most = room.min(MAX_PENDING.saturating_sub(pending));
+        if self.failures >= FAILURES && !demand.is_empty() {
+            most = most.min(
                 (now_ms >= self.retry_at_ms() && self.trials.iter().all(|id| !self.contains(id)))
                     .into(),
             );
-            problems.push(format!(
+            round.problems.push(format!(
                 "guest jobs have failed {} times in a row, and are submitted less often: {}",
                 self.failures, self.last_failure
             ));
         }
-        let mut queue =
-            words::count((kept + submit) as u64, "pending job") + &reason.unwrap_or_default();
-        if wanted > kept && self.active.len() >= max_jobs {
-            queue += "; --max-jobs is reached";
+        let mut is_short = false;
+        for one in &demand {
+            let mut missing = u64::from(one.workers);
+            for guest in coming
+                .iter_mut()
+                .filter(|guest| offers.suits(&guest.node, &guest.gpu_type, guest.gpus, one))
+            {
+                guest.take(one, &mut missing);
+            }
+            let mut requests = self.ranked(&offers, &free, one, &demand).into_iter().peekable();
+            while missing > 0
+                && round.submit.len() < most
+                && let Some(request) = requests.peek().cloned()
+            {
+                let left = free.get_mut(&*request.node).expect("only free nodes are ranked");
+                if !left.covers(request.size)
+                    || !way.admit(&request.tres(partition), &partition.limits)
+                {
+                    requests.next();
+                    continue;
+                }
+                *left = left.minus(request.size);
+                let mut guest =
+                    Coming::new(None, &request.node, &request.gpu_type, request.size.gpus);
+                guest.take(one, &mut missing);
+                coming.push(guest);
+                round.submit.push(request);
+            }
+            is_short |= missing > 0;
         }
-        Round { submit, request, cancel, queue, problems }
+        let is_kept = |job: &Job| {
+            coming.iter().any(|one| one.job.is_some_and(|own| own.id == job.id) && one.is_used())
+        };
+        let (kept, unused): (Vec<&Job>, Vec<&Job>) =
+            site.own.iter().filter(|job| job.is_pending()).partition(|job| is_kept(job));
+        // Such a guest has only shown which GPU model its node has.
+        let is_misplaced = |one: &&Coming<'_>| {
+            !demand.is_empty()
+                && demand
+                    .iter()
+                    .all(|own| offers.has_model(&one.node, &one.gpu_type, own) == Some(false))
+        };
+        let misplaced = coming
+            .iter()
+            .filter(is_misplaced)
+            .filter_map(|one| one.job)
+            .filter(|job| job.is_running());
+        round.cancel = unused.into_iter().chain(misplaced).map(|job| job.id.clone()).collect();
+        round.problems.extend(kept.iter().find(|job| is_blocked(job)).map(
+            |Job { id, reason, .. }| {
+                format!("guest job {id} cannot start: {reason}; see `scontrol show job {id}`")
+            },
+        ));
+        round.queue = words::count((kept.len() + round.submit.len()) as u64, "pending job");
+        round.queue.extend(kept.first().map(|job| format!(" ({})", job.reason)));
+        if is_short && (round.submit.len() < most || round.submit.len() == room) {
+            round.queue += &match (&way.reached, self.avoided.first_key_value()) {
+                _ if round.submit.len() == room => "; --max-jobs is reached".to_owned(),
+                (Some(limit), _) if !limit.is_empty() => format!("; the limit {limit} is reached"),
+                (_, Some((node, (_, why)))) => {
+                    format!("; no suitable node is idle, and {node} is avoided: {why}")
+                }
+                _ => "; no suitable node is idle".to_owned(),
+            };
+        }
+        round
+    }
+
+    /// Notes the GPU models that guests have found, and the nodes that are of no use.
+    fn learn(&mut self, site: &Snapshot, guests: &Guests, partition: &Partition, now_ms: u64) {
+        self.failed_nodes.retain(|_, at_ms| now_ms < *at_ms + LONGEST_BACKOFF_MS);
+        self.avoided.retain(|_, (at_ms, _)| now_ms < *at_ms + LONGEST_BACKOFF_MS);
+        for job in &site.own {
+            if let Some(guest) = guests.nodes.iter().find(|guest| guest.job == job.id) {
+                if !guest.gpu_model.is_empty() {
+                    self.models.insert(
+                        model_key(job.node(), gpu_type(site, job)),
+                        guest.gpu_model.clone(),
+                    );
+                }
+                if guest.stage == "cordoned" {
+                    self.avoid(job.node(), "its guest is cordoned".into(), now_ms);
+                }
+            }
+            let is_overdue =
+                job.eligible_s.is_some_and(|s| site.now_s > s + 2 * partition.interval_s + 60);
+            let waits_for_node = ["Resources", "Priority", "ReqNode", "Nodes"]
+                .iter()
+                .any(|start| job.reason.starts_with(start));
+            if job.is_pending() && is_overdue && waits_for_node {
+                self.avoid(
+                    job.node(),
+                    format!("job {} did not start ({})", job.id, job.reason),
+                    now_ms,
+                );
+            }
+        }
+    }
+
+    /// The guests that can receive instances soon. A pending job that can no longer start on its node is left out.
+    fn coming<'a>(
+        &self,
+        site: &'a Snapshot,
+        way: &Way,
+        guests: &Guests,
+        offers: &Offers<'_>,
+    ) -> Vec<Coming<'a>> {
+        let is_coming = |job: &&Job| match guests.nodes.iter().find(|guest| guest.job == job.id) {
+            _ if way.withdraw.contains_key(&job.id) || job.preempt_s.is_some() => false,
+            Some(guest) => ["arriving", "open"].contains(&&*guest.stage) && guest.instances == 0,
+            None if job.is_pending() => {
+                let is_idle = site
+                    .nodes
+                    .get(job.node())
+                    .is_some_and(|node| offers.is_open(node) && node.free.covers(job.size));
+                is_idle
+                    && offers.has_time_for(job)
+                    && !way.closed.contains(job.node())
+                    && !self.avoided.contains_key(job.node())
+            }
+            None => job.is_running() && self.active.get(&job.id) == Some(&false),
+        };
+        let mut jobs: Vec<&Job> = site.own.iter().filter(is_coming).collect();
+        jobs.sort_by_key(|job| (job.is_pending(), job.id.len(), &job.id));
+        jobs.into_iter()
+            .map(|job| Coming::new(Some(job), job.node(), gpu_type(site, job), job.size.gpus))
+            .collect()
+    }
+
+    /// The resources that a new guest could have on each node.
+    fn free_nodes<'a>(
+        &self,
+        site: &Snapshot,
+        way: &Way,
+        offers: &Offers<'a>,
+        partition: &Partition,
+    ) -> BTreeMap<&'a str, Size> {
+        let nodes = offers.nodes.iter().filter(|(name, node)| {
+            offers.is_open(node) && !way.closed.contains(*name) && !self.avoided.contains_key(*name)
+        });
+        let mut free: BTreeMap<&str, Size> = nodes.map(|(name, node)| (*name, node.free)).collect();
+        for job in site.own.iter().chain(&site.others).filter(|job| job.is_guest) {
+            // The job that has preempted a guest may still be waiting for its other nodes.
+            let is_recent =
+                |s: &u64| site.now_s <= s + partition.grace_ms / 1_000 + 2 * partition.interval_s;
+            let has_started = |since_s: &u64| {
+                let mut others = site
+                    .others
+                    .iter()
+                    .filter(|other| !other.is_pending() && other.start_s >= Some(*since_s));
+                others.any(|other| other.nodes.iter().any(|node| node == job.node()))
+            };
+            if job.preempt_s.filter(is_recent).is_some_and(|since_s| !has_started(&since_s)) {
+                free.remove(job.node());
+            } else if let Some(left) = free.get_mut(job.node()).filter(|_| job.is_pending()) {
+                *left = left.minus(job.size);
+            }
+        }
+        free
+    }
+
+    /// The requests for a filler, best first.
+    fn ranked(
+        &self,
+        offers: &Offers<'_>,
+        free: &BTreeMap<&str, Size>,
+        one: &GuestDemand,
+        all: &[&GuestDemand],
+    ) -> Vec<Request> {
+        let nodes = offers
+            .nodes
+            .iter()
+            .filter(|(name, _)| free.get(name).is_some_and(|left| left.gpus > 0));
+        let mut requests: Vec<_> = nodes
+            .filter_map(|(name, node)| Some((offers.request(name, one, all)?, *node)))
+            .collect();
+        requests.retain(|(request, _)| request.minutes * 60_000 >= offers.needed_ms(one));
+        requests.sort_by_cached_key(|(request, node)| {
+            let is_unknown = offers.has_model(&request.node, &request.gpu_type, one).is_none();
+            let doubts =
+                (node.is_asleep(), self.failed_nodes.get(&request.node).copied(), is_unknown);
+            (doubts, node.total, free[&*request.node].gpus, std::cmp::Reverse(request.minutes))
+        });
+        requests.into_iter().map(|(request, _)| request).collect()
     }
 
     fn retry_at_ms(&self) -> u64 {
@@ -214,42 +381,43 @@ impl Jobs {
     }
 }
 
+impl<'a> Coming<'a> {
+    fn new(job: Option<&'a Job>, node: &str, gpu_type: &str, gpus: u64) -> Self {
+        Coming {
+            job,
+            node: node.to_owned(),
+            gpu_type: gpu_type.to_owned(),
+            gpus,
+            left_milli: gpus * 1_000,
+        }
+    }
+
+    /// Expects as many of a filler's missing workers as fit.
+    fn take(&mut self, demand: &GuestDemand, missing: &mut u64) {
+        let each_milli = u64::from(demand.gpu_milli.max(1));
+        let workers = per_job(demand, self.gpus).min(self.left_milli / each_milli).min(*missing);
+        self.left_milli -= workers * each_milli;
+        *missing -= workers;
+    }
+
+    fn is_used(&self) -> bool {
+        self.left_milli < self.gpus * 1_000
+    }
+}
+
 fn is_blocked(job: &Job) -> bool {
     // Slurm describes busy nodes with a sentence that mentions partitions.
     let reason = job.reason.to_lowercase();
     !reason.starts_with("nodes")
         && !reason.starts_with("reqnode")
+        && !reason.contains("runminutes")
         && OBSTACLES.iter().any(|part| reason.contains(part))
 }
 
-/// The number of jobs that the missing instances fill, in thousandths.
-fn job_milli(demand: &GuestDemand, gpus: u32) -> u64 {
-    (u64::from(demand.workers) * 1_000 / per_job(demand, gpus)).max(1)
-}
-
-/// The number of a filler's workers that fit into one job.
-fn per_job(demand: &GuestDemand, gpus: u32) -> u64 {
-    if demand.spans_nodes {
-        1
-    } else {
-        u64::from(gpus) * 1_000 / u64::from(demand.gpu_milli.max(1))
+/// A job without a type has that of its node.
+fn gpu_type<'a>(site: &'a Snapshot, job: &'a Job) -> &'a str {
+    match site.nodes.get(job.node()).map(|node| &node.gpus[..]) {
+        Some([(only, _)]) => only,
+        _ => &job.gpu_type,
     }
-}
-
-/// Why no guest can run a filler.
-fn misfit(demand: &GuestDemand, partition: Partition) -> Option<String> {
-    let (name, gpus, needed_ms) = (
-        &demand.filler,
-        demand.gpu_milli.div_ceil(1_000),
-        Visit::length_ms(demand.stay_ms, partition.grace_ms) + ARRIVAL_MS,
-    );
-    if gpus > partition.gpus {
-        return Some(format!(
-            "filler {name} needs {gpus} GPUs on one node, but a guest has at most {}",
-            partition.gpus
-        ));
-    }
-    (needed_ms > partition.time_limit_ms).then(|| {
-        format!("filler {name} needs guest jobs of {} for its warm-up and grace period; raise --time or the partition's MaxTime", words::span(needed_ms))
-    })
 }

@@ -1,7 +1,9 @@
 //! Runs the replica and the gateway of `rowen guest` as child processes, which never outlive it.
 
 use std::{
-    fs::{self, File},
+    fs,
+    net::TcpListener,
+    os::fd::OwnedFd,
     path::{Path, PathBuf},
     process::Stdio,
     time::Duration,
@@ -21,7 +23,11 @@ use tokio::{
     time::{Instant, sleep, timeout},
 };
 
-use super::{args::GuestArgs, slurm::output};
+use super::{
+    args::{GuestArgs, option},
+    directory::{Directory, host_name, open_log},
+    slurm::output,
+};
 
 const START_LIMIT: Duration = Duration::from_secs(120);
 const STOP_LIMIT: Duration = Duration::from_secs(45);
@@ -34,6 +40,10 @@ pub(super) struct Services {
     all: Vec<Service>,
     /// The CA's directory, and when it last issued the certificates of the gateway and the operator.
     issued: Option<(PathBuf, Instant)>,
+    /// The address of the replica.
+    pub(super) addr: Option<String>,
+    /// The gateway's socket. While no gateway is running, clients wait in its queue instead of being refused.
+    listener: Option<TcpListener>,
 }
 
 struct Service {
@@ -44,19 +54,20 @@ struct Service {
 }
 
 impl Services {
-    /// Starts or resumes the cluster in `dir`, writes its file `env`, and returns the operator's client.
+    /// Starts or resumes the cluster in `dir`, writes its file `env`, and returns the operator's client. `listener`
+    /// is the gateway's socket from before a restart.
     pub(super) async fn start(
         &mut self,
         args: &GuestArgs,
         rowen: &Path,
-        dir: &Path,
+        directory: &Directory,
+        listener: Option<TcpListener>,
     ) -> Result<Client> {
+        let dir = &directory.path;
         let listen = args.listen.unwrap_or(([0; 4], 7077).into());
         let addr = match &args.advertise {
             Some(addr) => addr.clone(),
-            None if listen.ip().is_unspecified() => {
-                format!("{}:{}", nix::unistd::gethostname()?.display(), listen.port())
-            }
+            None if listen.ip().is_unspecified() => format!("{}:{}", host_name()?, listen.port()),
             None => listen.to_string(),
         };
         let (tls, operator) = (dir.join("replica/tls"), dir.join("replica/tls/operator"));
@@ -67,14 +78,27 @@ impl Services {
                 .env("ROWEN_ADDR", &addr)
                 .env("ROWEN_TLS", &operator)
                 .env_remove("ROWEN_TOKEN")
-                .env_remove("ROWEN_JOIN_TOKEN");
+                .env_remove("ROWEN_JOIN_TOKEN")
+                .stdin(Stdio::null());
             command
         };
-        // The first start records the address, so an address that is in use must fail before it.
-        std::net::TcpListener::bind(listen).with_context(|| {
+        TcpListener::bind(listen).with_context(|| {
             format!("cannot listen on {listen}; choose another address with --listen")
         })?;
         super::allocation::private_dir(&dir.join("replica"))?;
+        let listener =
+            listen_for_clients(&args.gateway_listen, listener).await.with_context(|| {
+                format!(
+                    "cannot listen on {}; choose another address with --gateway-listen",
+                    args.gateway_listen
+                )
+            })?;
+        // The certificate names the replica's address, and `rowen cluster remove` revokes it by that name.
+        if directory.record.addr != addr
+            && let Ok(authority) = Authority::open(&tls)
+        {
+            authority.issue(&Identity::of_replica(&addr)?, DEFAULT_DAYS, &tls)?;
+        }
         let mut replica = command(&[
             "serve",
             "--bootstrap",
@@ -106,22 +130,21 @@ impl Services {
 
         let address = dir.join("gateway/address");
         let _ = fs::remove_file(&address);
-        let mut gateway = command(&["gateway", "--listen", &args.gateway_listen]);
+        let mut gateway =
+            command(&["gateway", "--listen", &args.gateway_listen, "--listen-on-stdin"]);
+        let (options, public_url) = gateway_options(args, dir, listener.local_addr()?)?;
         gateway
             .env("ROWEN_TLS", tls.join("gateway"))
-            .arg("--data-dir")
-            .arg(dir.join("gateway"))
-            .args(&args.gateway_arg);
-        let sets_store =
-            |word: &String| matches!(word.split('=').next(), Some("--store" | "--batch-store"));
-        if !args.gateway_arg.iter().any(sets_store) {
-            gateway.arg("--store").arg(dir.join("batches"));
-        }
+            .args(options)
+            .stdin(OwnedFd::from(listener.try_clone()?));
         let read_url = async || fs::read_to_string(&address).ok().filter(|url| !url.is_empty());
         let url = self
             .spawn(gateway, dir.join("gateway.log"), read_url)
             .await
-            .context("check --gateway-listen and --gateway-arg")?;
+            .context("check --gateway-arg")?;
+        let url = public_url.unwrap_or(url);
+        self.listener = Some(listener);
+        self.addr = Some(addr.clone());
 
         let variables = [
             ("ADDR", addr.clone()),
@@ -160,9 +183,9 @@ impl Services {
         log: PathBuf,
         probe: impl AsyncFn() -> Option<T>,
     ) -> Result<T> {
-        let file = File::options().create(true).append(true).open(&log)?;
+        let file = open_log(&log)?;
         // Ctrl-C must not stop the cluster before its guests have drained.
-        command.stdin(Stdio::null()).stdout(file.try_clone()?).stderr(file).process_group(0);
+        command.stdout(file.try_clone()?).stderr(file).process_group(0);
         #[expect(unsafe_code, reason = "one system call, between fork and exec")]
         let mut child =
             unsafe { command.pre_exec(|| Ok(nix::sys::prctl::set_pdeathsig(Signal::SIGTERM)?)) }
@@ -206,15 +229,59 @@ impl Services {
         }
     }
 
-    /// Stops the gateway first, so that it can report its last usage.
-    pub(super) async fn stop(self) {
-        for Service { mut child, .. } in self.all.into_iter().rev() {
+    /// Stops the gateway first, so that it can report its last usage. Returns its socket if the caller keeps that.
+    pub(super) async fn stop(self, keeps_listener: bool) -> Option<TcpListener> {
+        let listener = self.listener.filter(|_| keeps_listener);
+        for Service { mut child, command, .. } in self.all.into_iter().rev() {
+            drop(command); // It has a copy of the socket.
             let _ = child.id().map(|pid| kill(Pid::from_raw(pid.cast_signed()), Signal::SIGTERM));
             if timeout(STOP_LIMIT, child.wait()).await.is_err() {
                 let _ = child.kill().await;
             }
         }
+        listener
     }
+}
+
+/// Reuses the socket from before a restart, unless the address has changed.
+async fn listen_for_clients(address: &str, earlier: Option<TcpListener>) -> Result<TcpListener> {
+    let wanted =
+        tokio::net::lookup_host(address).await?.next().context("the host has no address")?;
+    let is_same = |own: std::net::SocketAddr| {
+        own == wanted || (wanted.port() == 0 && own.ip() == wanted.ip())
+    };
+    if let Some(listener) = earlier.filter(|listener| listener.local_addr().is_ok_and(is_same)) {
+        return Ok(listener);
+    }
+    let listener = TcpListener::bind(wanted)?;
+    nix::sys::socket::listen(&listener, nix::sys::socket::Backlog::MAXCONN)?;
+    Ok(listener)
+}
+
+/// The gateway's options, and the URL for clients if it differs from the address of the socket.
+fn gateway_options(
+    args: &GuestArgs,
+    dir: &Path,
+    address: std::net::SocketAddr,
+) -> Result<(Vec<String>, Option<String>)> {
+    let given = |name: &str| option(&args.gateway_arg, name, "");
+    let mut options = vec![format!("--data-dir={}", dir.join("gateway").display())];
+    if given("--store").or(given("--batch-store")).is_none() {
+        options.push(format!("--store={}", dir.join("batches").display()));
+    }
+    // The metrics need no key, and name the buyers.
+    if !address.ip().is_loopback() && given("--metrics-listen").is_none() {
+        options.push("--metrics-listen=127.0.0.1:0".into());
+    }
+    let mut url = given("--public-url").map(|url| url.trim_end_matches('/').to_owned());
+    if url.is_none() && address.ip().is_unspecified() {
+        let scheme = if given("--https-cert").is_some() { "https" } else { "http" };
+        options.push(format!(
+            "--public-url={}",
+            url.insert(format!("{scheme}://{}:{}", host_name()?, address.port()))
+        ));
+    }
+    Ok(([options, args.gateway_arg.clone()].concat(), url))
 }
 
 /// Gives a new cluster its timing and a trial key, whose secret goes into `key_file`. A restored cluster keeps its own.

@@ -3,9 +3,18 @@
 use std::{env, path::PathBuf, process::Stdio, time::Duration};
 
 use anyhow::{Context as _, Result, ensure};
-use nix::unistd::{AccessFlags, access, getuid};
+use nix::unistd::{AccessFlags, Group, User, access, getgid, getuid};
 use tokio::{process::Command, time::timeout};
 
+use super::{
+    accounting::{ASSOCIATION_FIELDS, QOS_FIELDS},
+    snapshot::{
+        JOB_FIELDS, Job, NODE_FIELDS, Settings, Snapshot, parse_jobs, parse_nodes,
+        parse_reservations,
+    },
+};
+
+const ALL_JOBS: [&str; 3] = ["--all", "--noheader", "--states=all"];
 const COMMAND_LIMIT: Duration = Duration::from_secs(90);
 /// These variables would change a command's selection or format, or would carry credentials into Slurm's job records.
 const DROPPED: [&str; 10] = [
@@ -34,22 +43,21 @@ pub(super) struct Slurm {
 }
 
 /// The output of the commands that describe a site.
+#[derive(Default)]
 pub(super) struct Site {
     pub(super) config: String,
     pub(super) partitions: String,
-    /// Lines of `NODE|PARTITION|GRES`.
+    /// Rows of [`NODE_FIELDS`].
     pub(super) nodes: String,
-    /// Lines of `NAME|PREEMPT|GRACE|MODE|EXEMPT_TIME`.
+    /// Rows of [`QOS_FIELDS`] and of [`ASSOCIATION_FIELDS`]. Empty without accounting.
     pub(super) qos: String,
-}
-
-/// A row of `squeue`.
-#[derive(Clone, Debug, Default)]
-pub(super) struct Job {
-    pub(super) id: String,
-    pub(super) state: String,
-    pub(super) node: String,
-    pub(super) reason: String,
+    pub(super) associations: String,
+    pub(super) default_account: String,
+    pub(super) cgroup_conf: String,
+    pub(super) is_federated: bool,
+    /// The names of this user and of its primary group.
+    pub(super) user: String,
+    pub(super) group: String,
 }
 
 impl Slurm {
@@ -89,39 +97,83 @@ impl Slurm {
                 command.env_remove(variable);
             }
         }
+        // Times are Unix times, and lists of array tasks are complete.
+        if name != "sbatch" {
+            command.env("SLURM_TIME_FORMAT", "%s").env("SLURM_BITSTR_LEN", "0");
+        }
         output(name, command.args(args)).await
     }
 
-    pub(super) async fn describe(&self, with_qos: bool) -> Result<Site> {
+    pub(super) async fn describe(&self) -> Result<Site> {
         let config = self.run("scontrol", &["show", "config"]).await?;
-        Ok(Site {
+        let settings = Settings::parse(config.lines());
+        let user = User::from_uid(getuid()).ok().flatten().map(|user| user.name);
+        let cgroup_conf = PathBuf::from(settings.get("SLURM_CONF")).with_file_name("cgroup.conf");
+        let mut site = Site {
             partitions: self.run("scontrol", &["--all", "--oneliner", "show", "partition"]).await?,
-            nodes: self
-                .run("sinfo", &["--all", "--noheader", "--Node", "--format=%N|%R|%G"])
-                .await?,
-            qos: match with_qos && config.contains("preempt/qos") {
-                true => {
-                    self.run(
-                        "sacctmgr",
-                        &[
-                            "-nP",
-                            "show",
-                            "qos",
-                            "format=Name,Preempt,GraceTime,PreemptMode,PreemptExemptTime",
-                        ],
-                    )
-                    .await?
-                }
-                false => String::new(),
-            },
-            config,
+            nodes: self.nodes().await?,
+            cgroup_conf: std::fs::read_to_string(cgroup_conf).unwrap_or_default(),
+            user: user.or_else(|| env::var("USER").ok()).unwrap_or_default(),
+            group: Group::from_gid(getgid())
+                .ok()
+                .flatten()
+                .map(|group| group.name)
+                .unwrap_or_default(),
+            ..Site::default()
+        };
+        if settings.get("AccountingStorageType").ends_with("slurmdbd") {
+            let show = async |subject: &[&str], fields: &str| {
+                let format = format!("format={fields}");
+                self.run("sacctmgr", &[&["-nP", "show"], subject, &[&*format]].concat()).await
+            };
+            let cluster = format!("cluster={}", settings.get("ClusterName"));
+            site.qos = show(&["qos"], QOS_FIELDS).await?;
+            site.associations = show(&["association", &cluster], ASSOCIATION_FIELDS).await?;
+            site.default_account = show(&["user", &site.user], "DefaultAccount").await?;
+            site.is_federated =
+                self.run("scontrol", &["show", "federation"]).await?.contains("Federation:");
+        }
+        Ok(Site { config, ..site })
+    }
+
+    /// Reads the nodes after the jobs, so that a job which starts in between is not missed on its node.
+    pub(super) async fn snapshot(&self, name: &str) -> Result<Snapshot> {
+        let own = self.jobs(name).await?;
+        let format = format!("--Format={JOB_FIELDS}Feature:");
+        let mut others =
+            parse_jobs(&self.run("squeue", &[&ALL_JOBS[..], &[&*format]].concat()).await?);
+        others.retain(|job| !job.is_guest || own.iter().all(|one| one.id != job.id));
+        let reservations = self.run("scontrol", &["--oneliner", "show", "reservation"]).await?;
+        Ok(Snapshot {
+            own,
+            others,
+            nodes: parse_nodes(&self.nodes().await?),
+            reservations: parse_reservations(&reservations),
+            now_s: rowen_client::now_ms() / 1_000,
         })
+    }
+
+    pub(super) async fn nodes(&self) -> Result<String> {
+        self.run("sinfo", &["--all", "--noheader", "--Node", &format!("--Format={NODE_FIELDS}")])
+            .await
     }
 
     /// This user's jobs with this name, including those that have ended recently.
     pub(super) async fn jobs(&self, name: &str) -> Result<Vec<Job>> {
-        let options = ["--all", "--noheader", "--states=all", "--format=%i|%T|%N|%r"];
-        Ok(parse_jobs(&self.on_own_jobs("squeue", name, &options).await?))
+        let format = format!("--Format={JOB_FIELDS}Comment:");
+        Ok(parse_jobs(
+            &self.on_own_jobs("squeue", name, &[&ALL_JOBS[..], &[&*format]].concat()).await?,
+        ))
+    }
+
+    /// Returns the ID of the new job.
+    pub(super) async fn submit(&self, options: &[String]) -> Result<String> {
+        let answer = self.run("sbatch", &[&["--parsable".to_owned()], options].concat()).await?;
+        let mut ids = answer.lines().filter_map(|line| line.trim().split(';').next());
+        Ok(ids
+            .rfind(|id| id.parse::<u64>().is_ok())
+            .context("sbatch printed no job ID")?
+            .to_owned())
     }
 
     /// Runs a command that can affect only this user's jobs with this name.
@@ -155,18 +207,4 @@ pub(super) async fn output(name: &str, command: &mut Command) -> Result<String> 
         rowen_views::words::shortened(&String::from_utf8_lossy(&done.stderr), 500)
     );
     Ok(String::from_utf8_lossy(&done.stdout).into_owned())
-}
-
-/// The lines that have `N` fields. Sites' wrappers add other lines.
-pub(super) fn rows<const N: usize>(text: &str) -> impl Iterator<Item = [&str; N]> {
-    text.lines()
-        .filter_map(|line| line.splitn(N, '|').map(str::trim).collect::<Vec<_>>().try_into().ok())
-}
-
-pub(super) fn parse_jobs(text: &str) -> Vec<Job> {
-    let rows =
-        rows(text).filter(|[id, ..]: &[&str; 4]| id.starts_with(|c: char| c.is_ascii_digit()));
-    rows.map(|row| row.map(str::to_owned))
-        .map(|[id, state, node, reason]| Job { id, state, node, reason })
-        .collect()
 }

@@ -1,128 +1,128 @@
-//! Tests of the partition check and of the feeder's decisions. `tests/slurm/guests.py` runs both beside real Slurm.
+//! Tests of the check and of the feeder's decisions. `tests/slurm/guests.py` and `guest_twin.py` run both beside real Slurm.
+
+mod check;
+mod giving_way;
+mod requests;
+
+use std::time::Duration;
 
 use proptest::{prelude::*, test_runner::RngSeed};
-use rowen_api::v1::{GuestDemand, GuestNode, Guests};
 
 use super::{
-    check_text,
-    jobs::{Jobs, Round},
-    partition::Unprepared,
-    slurm::parse_jobs,
+    args::GuestArgs,
+    parse_text,
+    partition::Partition,
+    snapshot::{Job, Size, Snapshot, parse_nodes, parse_tres},
 };
 
 const SITE: &str = include_str!("../../../fuzz/corpus/guest/site");
+const NOW_S: u64 = 1_000;
+
+fn args() -> GuestArgs {
+    GuestArgs {
+        partition: "guest".into(),
+        time: Duration::from_secs(4 * 3_600),
+        max_jobs: 100,
+        ..GuestArgs::default()
+    }
+}
+
+/// Checks [`SITE`] after replacing some of its text.
+fn checked(edits: &[(&str, &str)], args: &GuestArgs) -> anyhow::Result<Partition> {
+    let text = edits.iter().fold(SITE.to_owned(), |text, (old, new)| {
+        assert!(text.contains(old), "{old}");
+        text.replace(old, new)
+    });
+    Partition::check(&parse_text(&text).0, args)
+}
+
+/// Nodes such as `n1 h100:8 idle`, and their jobs. Each node has 64 cores, and is in both partitions.
+fn site(nodes: &[&str], jobs: Vec<Job>) -> Snapshot {
+    let rows = nodes.iter().flat_map(|node| {
+        let [name, gres, state] = node.split(' ').collect::<Vec<_>>().try_into().unwrap();
+        ["gpu", "guest"].map(|of| format!("{name}|{of}|{state}|gpu:{gres}||0/64/0/64|1000|0|ib\n"))
+    });
+    let mut nodes = parse_nodes(&rows.collect::<String>());
+    for job in jobs.iter().filter(|job| job.is_running()) {
+        let node = nodes.get_mut(job.node()).unwrap();
+        node.free = node.free.minus(job.size);
+    }
+    let (own, others) = jobs.into_iter().partition(|job| job.is_guest);
+    Snapshot { now_s: NOW_S, own, others, nodes, reservations: Vec::new() }
+}
+
+/// A job of another member of the guests' account, with these GPUs on one node.
+fn waiting(id: u32, gpus: u64, reason: &str) -> Job {
+    Job {
+        id: id.to_string(),
+        group: id.to_string(),
+        copies: (1, u64::MAX),
+        state: "PENDING".into(),
+        reason: reason.into(),
+        partitions: vec!["gpu".into()],
+        user: "ann".into(),
+        account: "lab".into(),
+        qos: "normal".into(),
+        node_count: 1,
+        size: Size { gpus, cpus: 1, memory_mib: 0 },
+        tres: parse_tres(&format!("jobs=1,gres/gpu={gpus}")),
+        eligible_s: Some(NOW_S - 5),
+        ..Job::default()
+    }
+}
+
+fn running(id: u32, gpus: u64, node: &str) -> Job {
+    Job {
+        state: "RUNNING".into(),
+        nodes: vec![node.into()],
+        start_s: Some(1),
+        ..waiting(id, gpus, "None")
+    }
+}
+
+/// A guest on a whole node with eight GPUs.
+fn guest(id: u32, node: &str) -> Job {
+    let size = Size { gpus: 8, cpus: 64, memory_mib: 1_000 };
+    Job {
+        is_guest: true,
+        user: "ops".into(),
+        partitions: vec!["guest".into()],
+        size,
+        ..running(id, 8, node)
+    }
+}
 
 #[test]
-fn a_partition_that_could_delay_other_jobs_is_rejected() {
-    let check = |edits: &[(&str, &str)], expect: &str| {
-        let text = edits.iter().fold(SITE.to_owned(), |text, (old, new)| text.replace(old, new));
-        let result = check_text(&text).map(|it| format!("{it:?}")).unwrap_or_else(|error| {
-            error.downcast_ref().map_or(error.to_string(), |it: &Unprepared| it.lines.join("; "))
-        });
-        assert!(result.contains(expect), "{edits:?}: {result}");
-    };
-    check(&[], "grace_ms: 10000, time_limit_ms: 7200000, gpus: 8, nodes: 1");
-    check(&[("GraceTime=10", "GraceTime=0")], "grace_ms: 30000");
-    check(&[("30 sec", "5 sec")], "grace_ms: 5000");
-    check(&[("Tier=10", "Tier=1")], "PartitionName=guest PriorityTier=0 ");
-    check(&[("Tier=10", "Tier=0")], "PartitionName=gpu PriorityTier=1 ");
-    check(&[("Mode=CANCEL", "Mode=GANG,SUSPEND")], "PartitionName=guest PreemptMode=CANCEL");
-    check(&[("= 00:00:00", "= 00:05:00")], "PreemptExemptTime=0");
-    check(&[("guest", "other")], "PartitionName=guest Nodes=n1 ");
-    let by_qos = ("partition_prio", "qos");
-    check(&[by_qos, ("20|cluster|", "20|cluster|01:00:00")], "PreemptExemptTime=-1");
-    check(&[("= CANCEL", "= CANCEL,PRIORITY")], "remove min_exempt_priority");
-    check(&[("30 sec", "30 sec\nProctrackType = proctrack/linuxproc")], "signals_engines: true");
-    check(&[by_qos], "grace_ms: 20000");
-    check(&[by_qos, ("normal|low", "normal|lower")], "modify qos normal set Preempt+=low");
+fn the_rows_of_squeue_and_sinfo_are_parsed() {
+    let (_, site) = parse_text(SITE);
+    let [het, array] = &site.others[..] else { panic!("{:?}", site.others) };
+    assert_eq!(
+        (&*site.own[0].gpu_type, site.own[0].node(), site.own[0].limit_s),
+        ("h100", "n1", Some(7_200))
+    );
+    assert_eq!(
+        (het.size, het.is_heterogeneous, &*het.last_field),
+        (Size { gpus: 8, cpus: 1, memory_mib: 1_536 }, true, "ib|x")
+    );
+    assert_eq!(
+        (array.copies, array.size.gpus, array.is_exclusive, array.start_s),
+        ((5, 3), 2, true, None)
+    );
+    assert_eq!(site.nodes["n1"].free, Size { gpus: 4, cpus: 56, memory_mib: 255_992 });
+    assert_eq!(
+        (site.reserved_from_s("n2", ""), site.reserved_from_s("n2", "m")),
+        (Some(4_600), None)
+    );
 }
 
 proptest! {
     #![proptest_config(ProptestConfig { rng_seed: RngSeed::Fixed(1), ..ProptestConfig::default() })]
     #[test]
-    fn an_accepted_partition_has_usable_limits(at in 0..SITE.len(), noise in "[0-9:|=,( \né-]{0,24}") {
-        if let Ok(partition) = check_text(&format!("{}{noise}{}", &SITE[..at], &SITE[at..])) {
-            prop_assert!(partition.gpus > 0 && partition.grace_ms > 0 && partition.time_limit_ms > 0);
+    fn an_accepted_partition_has_usable_limits(at in 0..SITE.len(), noise in "[0-9:|=,(% \né-]{0,24}") {
+        let text = format!("{}{noise}{}", &SITE[..at], &SITE[at..]);
+        super::fuzz_guest(&text);
+        if let Ok(partition) = Partition::check(&parse_text(&text).0, &args()) {
+            prop_assert!(partition.grace_ms > 0 && partition.time_limit_ms > 0);
         }
     }
-}
-
-fn wanting(workers: u32, gpus: u32) -> Guests {
-    let demand = GuestDemand { workers, gpu_milli: gpus * 1_000, ..Default::default() };
-    Guests { demand: vec![demand], ..Default::default() }
-}
-
-fn round(jobs: &mut Jobs, queue: &str, guests: &Guests, now_s: u64) -> Round {
-    let (queue, now_ms) = (parse_jobs(queue), now_s * 1_000);
-    for (job, _) in jobs.take_ended(&queue).into_iter().filter(|(_, has_failed)| *has_failed) {
-        jobs.fail(&job.node, job.state, now_ms);
-    }
-    jobs.see(guests, now_ms);
-    jobs.plan(
-        &queue,
-        guests,
-        (super::Partition { nodes: 4, ..check_text(SITE).unwrap() }, 100),
-        now_ms,
-    )
-}
-
-#[test]
-fn pending_jobs_follow_the_demand() {
-    let check = |guests: Guests, queue, expect: (usize, &str, usize)| {
-        let mut jobs = Jobs::default();
-        round(&mut jobs, "", &guests, 0);
-        let round = round(&mut jobs, queue, &guests, 1);
-        assert_eq!(
-            (round.submit, &*round.cancel.join(" "), round.problems.len()),
-            expect,
-            "{queue}"
-        );
-    };
-    check(wanting(9, 1), "", (2, "", 0));
-    check(wanting(5, 3), "Welcome | to | the | cluster\n7|RUNNING|n1|None", (2, "", 0));
-    check(wanting(9_999, 1), "", (16, "", 0));
-    check(wanting(1, 1), "10|PENDING||Priority\n9|PENDING||Resources", (0, "10", 0));
-    check(
-        wanting(1, 1),
-        "9|PENDING||Nodes required for job are reserved for jobs in higher priority partitions",
-        (0, "", 0),
-    );
-    check(wanting(1, 1), "9|PENDING||JobHeldAdmin", (0, "", 1));
-    check(wanting(1, 9), "9|PENDING||Resources", (0, "9", 1));
-}
-
-#[test]
-fn failures_cause_a_backoff_until_a_guest_serves_but_preemptions_do_not() {
-    let (mut jobs, mut guests) = (Jobs::default(), wanting(2, 8));
-    for (id, state) in (1..).zip(["PREEMPTED"; 5].into_iter().chain(["FAILED"; 3])) {
-        jobs.submitted(&id.to_string());
-        assert_eq!(
-            round(&mut jobs, &format!("{id}|{state}|n1|None"), &guests, id).submit,
-            if id < 8 { 2 } else { 0 }
-        );
-    }
-    let trial = round(&mut jobs, "", &guests, 38);
-    assert_eq!(
-        (trial.submit, trial.problems.len(), &*trial.request.excluded.concat()),
-        (1, 1, "n1")
-    );
-    jobs.submitted("9");
-    guests.nodes.push(GuestNode { job: "9".into(), instances: 1, ready: 1, ..Default::default() });
-    let healed = round(&mut jobs, "9|RUNNING|n2|None", &guests, 70);
-    assert_eq!((healed.submit, healed.problems.len()), (2, 0));
-}
-
-#[test]
-fn a_cordoned_guest_is_replaced_on_another_node() {
-    let mut guests = wanting(1, 8);
-    guests.nodes.push(GuestNode {
-        job: "9".into(),
-        stage: "cordoned".into(),
-        ..Default::default()
-    });
-    let round = round(&mut Jobs::default(), "9|RUNNING|n2|None", &guests, 0);
-    assert_eq!(
-        (round.submit, &*round.request.excluded.concat(), &*round.queue),
-        (1, "n2", "1 pending job")
-    );
 }

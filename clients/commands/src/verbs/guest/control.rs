@@ -1,0 +1,153 @@
+//! Stops and restarts a running `rowen guest` from another process.
+//!
+//! SIGTERM cancels the guests, and SIGUSR1 keeps them. If the file `restart` exists, SIGUSR1 also makes the process
+//! replace itself with that command. It keeps its process ID for systemd, and the gateway's socket for clients.
+
+use std::{
+    env,
+    ffi::OsString,
+    fs::{self, File, TryLockError},
+    net::TcpListener,
+    os::{fd::OwnedFd, unix::process::CommandExt as _},
+    path::{Path, PathBuf},
+    process::Command,
+    time::Duration,
+};
+
+use anyhow::{Context as _, Result, bail, ensure};
+use nix::{
+    sys::signal::{Signal, kill},
+    unistd::Pid,
+};
+use rowen_terminal::note;
+use serde::{Deserialize, Serialize};
+use tokio::time::{Instant, sleep};
+
+use super::{
+    directory::{Directory, ID_FILE, Owner, host_name},
+    slurm::Slurm,
+};
+
+pub(super) const RESTART_FILE: &str = "restart";
+/// Set for the new program of a restart: to `listener` if its standard input is the gateway's socket.
+const RESTARTED: &str = "ROWEN_GUEST_RESTARTED";
+const LIMIT: Duration = Duration::from_secs(300);
+const PAUSE: Duration = Duration::from_millis(100);
+
+/// The command with which a running `rowen guest` continues.
+#[derive(Serialize, Deserialize)]
+pub(super) struct Restart {
+    program: PathBuf,
+    args: Vec<OsString>,
+    cwd: PathBuf,
+}
+
+impl Restart {
+    pub(super) fn take(dir: &Path) -> Option<Restart> {
+        let bytes = fs::read(dir.join(RESTART_FILE)).ok()?;
+        let _ = fs::remove_file(dir.join(RESTART_FILE));
+        serde_json::from_slice(&bytes).ok()
+    }
+
+    /// Returns only if it fails.
+    pub(super) fn exec(self, listener: Option<TcpListener>) -> anyhow::Error {
+        let mut command = Command::new(&self.program);
+        command.args(self.args).current_dir(self.cwd).env(RESTARTED, "yes");
+        if let Some(listener) = listener {
+            command.stdin(OwnedFd::from(listener)).env(RESTARTED, "listener");
+        }
+        anyhow::Error::from(command.exec())
+            .context(format!("cannot run {}", self.program.display()))
+    }
+}
+
+pub(super) fn is_restarted() -> bool {
+    env::var_os(RESTARTED).is_some()
+}
+
+/// The gateway's socket from before a restart. Call this once, because it closes standard input.
+pub(super) fn take_listener() -> Result<Option<TcpListener>> {
+    if env::var_os(RESTARTED).is_none_or(|value| value != "listener") {
+        return Ok(None);
+    }
+    let listener = crate::verbs::gateway::stdin_listener()?;
+    nix::unistd::dup2_stdin(File::open("/dev/null")?)?;
+    Ok(Some(listener))
+}
+
+/// Makes the running process continue with this command line, and waits until it serves again.
+pub(super) async fn restart(dir: &Path, slurm: &Slurm) -> Result<()> {
+    let old = running(dir)?.with_context(|| {
+        format!(
+            "no `rowen guest` on this host is using {}; start it without --restart",
+            dir.display()
+        )
+    })?;
+    let mut args: Vec<OsString> = env::args_os().skip(1).collect();
+    args.remove(
+        args.iter().position(|word| word == "--restart").context("write --restart in full")?,
+    );
+    let request = Restart { program: slurm.rowen.clone(), args, cwd: env::current_dir()? };
+    rowen_tls::write_secret(&dir.join(RESTART_FILE), &serde_json::to_vec(&request)?)?;
+    kill(Pid::from_raw(old.pid), Signal::SIGUSR1)?;
+    let (log, deadline) = (dir.join("feeder.log"), Instant::now() + LIMIT);
+    while Instant::now() < deadline && kill(Pid::from_raw(old.pid), None).is_ok() {
+        match Owner::read(dir) {
+            Some(new) if new.run != old.run && new.saves > 0 => {
+                note("`rowen guest` has restarted.");
+                return Ok(());
+            }
+            Some(_) => sleep(PAUSE).await,
+            None => break,
+        }
+    }
+    bail!("`rowen guest` has not restarted; see {}, and start it again", log.display())
+}
+
+/// Stops the process, if there is one, and returns the directory with its lock.
+pub(super) async fn stop(dir: &Path, keep_guests: bool, slurm: &Slurm) -> Result<Directory> {
+    let Some(owner) = running(dir)? else {
+        let directory = Directory::open(dir)?;
+        if !keep_guests {
+            slurm.on_own_jobs("scancel", &directory.name, &["--quiet"]).await?;
+        }
+        return Ok(directory);
+    };
+    let _ = fs::remove_file(dir.join(RESTART_FILE));
+    kill(Pid::from_raw(owner.pid), if keep_guests { Signal::SIGUSR1 } else { Signal::SIGTERM })?;
+    let deadline = Instant::now() + LIMIT;
+    while is_locked(dir)? {
+        ensure!(
+            Instant::now() < deadline,
+            "process {} has not exited; see {}",
+            owner.pid,
+            dir.join("feeder.log").display()
+        );
+        sleep(PAUSE).await;
+    }
+    Directory::open(dir)
+}
+
+/// The process on this host that is using the directory.
+fn running(dir: &Path) -> Result<Option<Owner>> {
+    if !is_locked(dir)? {
+        return Ok(None);
+    }
+    let owner = Owner::read(dir).filter(|owner| owner.pid > 1).with_context(|| {
+        format!("an older `rowen guest` is using {}; stop it with SIGTERM, or with SIGKILL to keep its guests", dir.display())
+    })?;
+    ensure!(
+        owner.host == host_name()?,
+        "`rowen guest` is running on {}; run this command there",
+        owner.host
+    );
+    Ok(Some(owner))
+}
+
+fn is_locked(dir: &Path) -> Result<bool> {
+    let file = File::options().append(true).open(dir.join(ID_FILE));
+    let file = file.with_context(|| {
+        format!("{} is not a directory of `rowen guest`; name one with --dir", dir.display())
+    })?;
+    Ok(matches!(file.try_lock(), Err(TryLockError::WouldBlock)))
+}

@@ -1,0 +1,226 @@
+//! Keeps the directory of `rowen guest`: its lock, the record of its owner, and what a later run must know.
+//!
+//! A lock on a shared file system often holds on one host only. So the owner also rewrites the file `owner` every few
+//! seconds, and another host takes the directory over only after that has stopped.
+
+use std::{
+    collections::BTreeSet,
+    fs::{self, File, TryLockError},
+    io::Write as _,
+    path::{Path, PathBuf},
+    sync::mpsc::{self, RecvTimeoutError},
+    thread::{self, JoinHandle},
+    time::Duration,
+};
+
+use anyhow::{Context as _, Result, bail};
+use rowen_client::random_id;
+use rowen_tls::write_secret;
+use serde::{Deserialize, Serialize};
+use sha2::{Digest, Sha256};
+
+use super::{snapshot::GUEST_PREFIX, waits::Totals};
+
+pub(super) const ID_FILE: &str = "feeder";
+pub(super) const OWNER_FILE: &str = "owner";
+pub(super) const RECORD_FILE: &str = "feeder.json";
+const BEAT: Duration = Duration::from_secs(4);
+/// An owner that has missed this many updates is taken to be dead.
+const MISSED_BEATS: u32 = 5;
+const LOG_BYTES: u64 = 16 << 20;
+
+/// A directory that this process has locked.
+pub(super) struct Directory {
+    pub(super) path: PathBuf,
+    /// The name of all its jobs, and the prefix of its tokens' names. A copy of the directory has another name.
+    pub(super) name: String,
+    pub(super) record: Record,
+    /// A thread writes both files, so that a stalled file system does not keep guests from giving way.
+    writer: Option<(mpsc::Sender<Record>, JoinHandle<()>)>,
+    saved: Option<Record>,
+    _lock: File,
+}
+
+/// What a restart and `rowen guest remove` need to know.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub(super) struct Record {
+    /// The address of the replica, which running guests have.
+    pub(super) addr: String,
+    /// The active jobs.
+    pub(super) jobs: BTreeSet<String>,
+    pub(super) waits: Totals,
+    /// The nodes that guests have run on. `None` if release 0.5.0 has used the directory, which kept no list.
+    pub(super) nodes: Option<BTreeSet<String>>,
+    /// The directories that guests have used on the nodes, and on the shared file system.
+    pub(super) node_dirs: BTreeSet<PathBuf>,
+    pub(super) shared_dirs: BTreeSet<PathBuf>,
+    /// The options for sbatch of the last run.
+    pub(super) options: Vec<String>,
+    /// The entries that the directory had before its first run.
+    pub(super) foreign: BTreeSet<String>,
+}
+
+/// The content of the file `owner`.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Owner {
+    pub(super) host: String,
+    pub(super) pid: i32,
+    /// Changes at each restart, which keeps the process ID.
+    pub(super) run: String,
+    /// 0 until the run has started its servers.
+    pub(super) saves: u64,
+    beats: u64,
+}
+
+impl Directory {
+    /// Creates and locks the directory. Fails if another process is using it, on any host.
+    pub(super) fn open(path: &Path) -> Result<Directory> {
+        let (path, id_path) = (std::path::absolute(path)?, path.join(ID_FILE));
+        let entries = fs::read_dir(&path).into_iter().flatten().flatten();
+        let foreign = entries.filter_map(|entry| entry.file_name().into_string().ok()).collect();
+        let file = fs::create_dir_all(&path)
+            .and_then(|()| File::options().create(true).append(true).open(&id_path));
+        let mut lock =
+            file.with_context(|| format!("--dir: cannot write {}", id_path.display()))?;
+        let in_use = || {
+            let host =
+                Owner::read(&path).map(|owner| format!(" on {}", owner.host)).unwrap_or_default();
+            format!(
+                "another `rowen guest`{host} is using {}; run `rowen guest stop` or `rowen guest --restart` there",
+                path.display()
+            )
+        };
+        match lock.try_lock() {
+            Err(TryLockError::WouldBlock) => bail!(in_use()),
+            result => result.with_context(|| format!("cannot lock {}", id_path.display()))?,
+        }
+        if is_used_elsewhere(&path)? {
+            bail!(in_use());
+        }
+        let record_path = path.join(RECORD_FILE);
+        let record = if lock.metadata()?.len() == 0 {
+            let record = Record { nodes: Some(BTreeSet::new()), foreign, ..Record::default() };
+            write_secret(&record_path, &serde_json::to_vec(&record)?)?;
+            lock.write_all(random_id().as_bytes())?;
+            lock.sync_all()?;
+            record
+        } else if let Ok(bytes) = fs::read(&record_path) {
+            serde_json::from_slice(&bytes)
+                .with_context(|| format!("{} is corrupt; delete it", record_path.display()))?
+        } else {
+            Record::default()
+        };
+        let hash = Sha256::digest(
+            [&fs::read(&id_path)?, id_path.canonicalize()?.as_os_str().as_encoded_bytes()].concat(),
+        );
+        let name = format!(
+            "{GUEST_PREFIX}{:08x}",
+            u32::from_be_bytes([hash[0], hash[1], hash[2], hash[3]])
+        );
+        let owner = Owner {
+            host: host_name()?,
+            pid: std::process::id().cast_signed(),
+            run: random_id(),
+            saves: 0,
+            beats: 0,
+        };
+        owner.write(&path).with_context(|| format!("cannot write to {}", path.display()))?;
+        let ((sender, records), own_path) = (mpsc::channel(), path.clone());
+        let writer = Some((sender, thread::spawn(move || keep(&own_path, owner, &records))));
+        Ok(Directory { path, name, record, writer, saved: None, _lock: lock })
+    }
+
+    /// Writes the record in the background, if it has changed.
+    pub(super) fn save(&mut self) {
+        if let Some((sender, _)) =
+            self.writer.as_ref().filter(|_| self.saved.as_ref() != Some(&self.record))
+        {
+            let _ = sender.send(self.saved.insert(self.record.clone()).clone());
+        }
+    }
+
+    /// Finishes all writes. The file `owner` remains until this value is dropped.
+    pub(super) fn flush(&mut self) {
+        if let Some((sender, thread)) = self.writer.take() {
+            drop(sender);
+            let _ = thread.join();
+        }
+    }
+}
+
+impl Drop for Directory {
+    fn drop(&mut self) {
+        self.flush();
+        let _ = fs::remove_file(self.path.join(OWNER_FILE));
+    }
+}
+
+impl Owner {
+    pub(super) fn read(dir: &Path) -> Option<Owner> {
+        serde_json::from_slice(&fs::read(dir.join(OWNER_FILE)).ok()?).ok()
+    }
+
+    /// Overwrites the file in place, because an NFS client notices a rename much later than new content.
+    fn write(&self, dir: &Path) -> Result<()> {
+        let mut file =
+            File::options().create(true).truncate(false).write(true).open(dir.join(OWNER_FILE))?;
+        Ok(file.write_all(format!("{:511}\n", serde_json::to_string(self)?).as_bytes())?)
+    }
+}
+
+pub(super) fn host_name() -> Result<String> {
+    Ok(nix::unistd::gethostname()?.to_string_lossy().into_owned())
+}
+
+/// Opens a log for appending. A large one is first renamed, and replaces its predecessor.
+pub(super) fn open_log(path: &Path) -> Result<File> {
+    if fs::metadata(path).is_ok_and(|log| log.len() > LOG_BYTES) {
+        fs::rename(path, path.with_extension("log.1"))?;
+    }
+    File::options()
+        .create(true)
+        .append(true)
+        .open(path)
+        .with_context(|| format!("cannot write {}", path.display()))
+}
+
+/// Compares the content of the file and not its time, because the clocks of two hosts can differ.
+fn is_used_elsewhere(dir: &Path) -> Result<bool> {
+    let host = host_name()?;
+    let Some(owner) = Owner::read(dir).filter(|owner| owner.host != host) else { return Ok(false) };
+    rowen_terminal::note(&format!(
+        "Checking that `rowen guest` is no longer running on {}.",
+        owner.host
+    ));
+    Ok((0..MISSED_BEATS * 4).any(|_| {
+        thread::sleep(BEAT / 4);
+        Owner::read(dir).is_some_and(|now| now != owner)
+    }))
+}
+
+fn keep(dir: &Path, mut owner: Owner, records: &mpsc::Receiver<Record>) {
+    loop {
+        let record = match records.recv_timeout(BEAT) {
+            Err(RecvTimeoutError::Disconnected) => return,
+            first => records.try_iter().last().or(first.ok()),
+        };
+        if let Some(other) = Owner::read(dir).filter(|other| other.run != owner.run) {
+            tracing::error!(
+                "`rowen guest` on {} has taken over {}; exiting",
+                other.host,
+                dir.display()
+            );
+            // The servers receive SIGTERM, and the guests now belong to the other process.
+            std::process::exit(1);
+        }
+        owner.beats += 1;
+        owner.saves += u64::from(record.is_some());
+        let saved = record.map_or(Ok(()), |record| {
+            write_secret(&dir.join(RECORD_FILE), &serde_json::to_vec(&record)?)
+        });
+        if let Err(error) = saved.and(owner.write(dir)) {
+            tracing::warn!("cannot write to {}: {error:#}", dir.display());
+        }
+    }
+}
