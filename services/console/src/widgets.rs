@@ -112,7 +112,7 @@ pub(crate) fn badge(state: &str) -> Markup {
         "tripped" | "critical" | "fault" | "needs operator" | "failed" | "down" | "lost"
         | "unreachable" | "unavailable" | "faulty" | "suspended" | "exceeded" | "rejected" => "bad",
         "completed" | "ended" | "exited" | "cancelled" | "revoked" | "expired" | "idle"
-        | "returned" => "plain",
+        | "returned" | "guest" | "absent" => "plain",
         _ => "wait",
     };
     html! { span class={ "badge " (tone) } { (state) } }

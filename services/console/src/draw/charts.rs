@@ -13,6 +13,9 @@ pub(crate) const USES: [(&str, &str); 6] = [
     ("down", "Down"),
 ];
 
+/// The GPUs of a guest between two visits, which no total includes.
+pub(crate) const ABSENT: (&str, &str) = ("absent", "Absent guest");
+
 pub(crate) fn counts(gpus: Option<GpuUse>) -> [u64; 6] {
     let GpuUse { training, held, fillers, leased, idle, down } = gpus.unwrap_or_default();
     [training, held, fillers, leased, idle, down].map(u64::from)

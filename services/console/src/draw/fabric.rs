@@ -193,5 +193,6 @@ fn summary(fleet: &Fleet, node: &Node) -> String {
     } else {
         format!("; {}", words::shortened(&owners.join(", "), 80))
     };
-    format!("{}: {}, {}{used}", node.name, node.state, node.duty)
+    let guest = if node.guest { "guest, " } else { "" };
+    format!("{}: {guest}{}, {}{used}", node.name, node.state, node.duty)
 }

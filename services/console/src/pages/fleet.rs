@@ -90,6 +90,9 @@ pub(super) fn by_use(member: &FleetNode, _: &Node, gpu: usize) -> String {
 }
 
 fn by_health(member: &FleetNode, node: &Node, gpu: usize) -> String {
+    if node.state == "absent" {
+        return by_use(member, node, gpu);
+    }
     let is_faulty = node.state != "up" || member.faulty_gpus.contains(&(gpu as u32));
     let levels = [true, !node.health.is_empty(), node.duty != "in service", is_faulty];
     HEALTH[levels.iter().rposition(|applies| *applies).unwrap_or(0)].0.to_owned()
@@ -125,7 +128,11 @@ fn painted(fleet: &v1::Fleet, legend: Markup, paint: fabric::Paint<'_>) -> Marku
     parts.sort_by_key(|(class, _)| {
         legend.0.find(&format!("class=\"{class}\"")).unwrap_or(usize::MAX)
     });
-    html! { (charts::bar("The share of each color", &parts, counts.values().sum(), None)) (legend) (fabric::blocks(fleet, paint)) }
+    html! {
+        (charts::bar("The share of each color", &parts, counts.values().sum(), None)) (legend)
+        @if counts.contains_key(charts::ABSENT.0) { (charts::legend(&[charts::ABSENT])) }
+        (fabric::blocks(fleet, paint))
+    }
 }
 
 fn by_owner(fleet: &v1::Fleet) -> Markup {
@@ -146,6 +153,7 @@ fn by_owner(fleet: &v1::Fleet) -> Markup {
             Some(own) => colored()
                 .find(|(one, _)| (one.kind, one.id) == (own.kind, own.id))
                 .map_or("other", |found| found.1),
+            None if member.uses[gpu] == "absent" => "absent",
             None if member.uses[gpu] == "down" => "down",
             None if member.uses[gpu] == "leased" => "other",
             None => "idle",

@@ -58,7 +58,7 @@ pub(super) async fn show(visit: &Visit, name: &str) -> Result<Page> {
     };
     let body = html! {
         div #state .heading data-live {
-            h1 { "Node " (name) " " (badge(condition(&node))) " " (badge(&node.duty)) }
+            h1 { "Node " (name) " " (badge(condition(&node))) " " (badge(&node.duty)) @if node.guest { " " (badge("guest")) } }
             @if visit.may("operate") { div.actions {
                 @if node.duty == "in service" { (action("Cordon", &["nodes", name, "cordon"], (node.lease > 0).then_some("This node is leased, and its buyer is credited while it is out of service. Cordon it?"))) }
                 @else { (action("Return to service", &["nodes", name, "undrain"], None)) }
@@ -118,7 +118,7 @@ fn gpus(node: &v1::Node, member: &v1::FleetNode, fleet: &v1::Fleet) -> Markup {
         let hardware = node.hardware.iter().find(|gpu| gpu.ordinal == slot.ordinal);
         html! {
             td.number { (slot.ordinal) }
-            td { (charts::swatch(used)) @for (_, label) in charts::USES.iter().filter(|(class, _)| class == used) { (label) } }
+            td { (charts::swatch(used)) @for (_, label) in charts::USES.iter().chain([&charts::ABSENT]).filter(|(class, _)| class == used) { (label) } }
             td.wrap {
                 @if let Some(owner) = &slot.owner { (owner_link(owner, fleet)) }
                 @for share in &slot.shares { @if let Some(owner) = &share.owner {

@@ -12,6 +12,7 @@ use crate::{
 };
 
 const SHOWN_PROBLEMS: usize = 20;
+const SHOWN_GUESTS: usize = 8;
 /// The kinds of problems that are listed for each node instead.
 const NODE_KINDS: [&str; 6] = [
     "node_down",
@@ -42,6 +43,7 @@ pub(super) async fn show(visit: &Visit) -> Result<Page> {
     }
     let goodput = super::goodput::of_cluster(visit).await;
     let power = super::power::limits(visit).await;
+    let guests = guests(visit).await;
     let earnings = match overview.revenue {
         Some(_) => visit.call.console().get_earnings(v1::GetEarningsRequest::default()).await.ok(),
         None => None,
@@ -67,11 +69,35 @@ pub(super) async fn show(visit: &Visit) -> Result<Page> {
                 }))
             }
         }
+        (guests)
         (power)
         (card("history", "GPUs over time", history))
         (goodput)
     };
     Ok(Page::live("Overview", body))
+}
+
+/// Empty unless the cluster has had guests, and the visitor is an operator.
+async fn guests(visit: &Visit) -> Markup {
+    if !visit.may("operate") {
+        return Markup::default();
+    }
+    let answer = visit.call.nodes().get_guests(v1::GetGuestsRequest {}).await;
+    let Some(guests) = answer.ok().map(|it| it.into_inner()).filter(|it| it.visits > 0) else {
+        return Markup::default();
+    };
+    let nodes = html! { @for node in guests.nodes.iter().take(SHOWN_GUESTS) { (node_link(&node.name)) " " } };
+    let figures = facts(&[
+        ("Connected", html! { (guests.nodes.len()) " " (nodes) }),
+        ("Visits", html! { (number(guests.visits)) }),
+        ("Preemptions", html! { (number(guests.preemptions)) }),
+        ("Lost without notice", html! { (number(guests.losses)) }),
+        ("Idle time used", html! { (words::gpu_time(guests.held_gpu_ms)) }),
+        ("Serving", html! { (words::gpu_time(guests.served_gpu_ms)) }),
+        ("Earned", html! { (money(guests.earned_micros)) }),
+        ("Slurm jobs waited", prose(&words::slurm_waits(guests.slurm_waits))),
+    ]);
+    card("guests", "Guests in Slurm jobs", figures)
 }
 
 fn first_steps(visit: &Visit) -> Markup {
