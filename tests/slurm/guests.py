@@ -14,32 +14,19 @@ import time
 import urllib.request
 from concurrent.futures import ThreadPoolExecutor
 from datetime import datetime
+from http.client import HTTPException
 from pathlib import Path
 
 ROOT = Path(__file__).resolve().parents[2]
 sys.path += [str(ROOT), str(ROOT / "dev/benches/serving")]
 import install
 from running import machines
-from running.guest_site import GRACE_S, KILL_WAIT_S, PREEMPTION, Site
+from running.guest_site import AS_NOBODY, GRACE_S, KILL_WAIT_S, PREEMPTION, Site
 
 from dev import testbed
 
 # Lists the live processes of the guests' user on the node where it runs.
 LEFTOVERS = "pgrep -a -u nobody -r R,S,D,T --ns $$ --nslist uts"
-
-
-def deploy(site, count, **changes):
-    spec = {"name": "sim", "serve": {"model": "sim", "engine": "vllm"}, "resources": {"gpus": 8},
-            "instances": {"min": count, "max": count}, "value_per_gpu_hour": 1, "warm_up": "1s", "notice": "20s",
-            "withdraw": "18s", "readiness": {"http": "/health", "period": "250ms"},
-            "command": "exec rowen sim engine --host 0.0.0.0 --token-interval-ms 50"}
-    (site.home / "sim.json").write_text(json.dumps(spec | changes))
-    site.rowen("filler deploy sim.json")
-    site.rowen("model price sim --input 1 --output 3")
-
-
-def serving(site):
-    return [node for node in site.rowen("guest status")["nodes"] if node["ready"]]
 
 
 def stream(site, model, tokens):
@@ -75,7 +62,7 @@ def preempt(site, guest):
     site.slurm.output("sbatch", "--exclusive", "-w", node, "-o", str(out), "--wrap", f"{LEFTOVERS}; echo started")
     testbed.wait("the guest exits", lambda: not any(Path("/proc", pid).exists() for pid in pids), 60, 0.02)
     exited = time.time()
-    log = (site.home / f"rowen-guest/jobs/{guest['job']}.log").read_text()
+    log = next(site.root.glob(f"{node}/tmp/*/logs/{guest['job']}.log")).read_text()
     site.until("the site's job starts", lambda: out.exists() and "started" in out.read_text())
     assert out.read_text() == "started\n", out.read_text()
     return exited - datetime.fromisoformat(re.search(r"(?m)^(\S+) .*received a signal", log)[1]).timestamp()
@@ -88,8 +75,8 @@ def partition(site):
     assert "PartitionName=gpu PreemptMode=OFF" in lines, lines
     site.configure(lines.replace("PartitionName=gpu", "PartitionName=gpu Nodes=n[1-4] Default=YES"))
     site.start("--poll=1s")
-    deploy(site, 1)
-    took_s = preempt(site, site.until("a guest serves", lambda: serving(site))[0])
+    site.deploy(1)
+    took_s = preempt(site, site.until("a guest serves", lambda: site.serving())[0])
     site.stop()
     site.configure(PREEMPTION)
     return f"a guest without requests exited after {took_s:.1f} s"
@@ -109,11 +96,11 @@ def tutorial(site):
     assert site.shell("\n".join(others)).endswith("data: [DONE]")
     site.rowen("filler deploy model.yaml --set resources.gpus=8 --set instances.min=2 --set instances.max=2")
     is_updated = lambda: [len(one["gpus"]) for one in site.rowen("filler show chat")["instances"]] == [8, 8]
-    site.until("two guests serve", lambda: is_updated() and len(serving(site)) == 2, 300)
+    site.until("two guests serve", lambda: is_updated() and len(site.serving()) == 2, 300)
     time.sleep(2)  # The gateway probes a new instance first.
     with ThreadPoolExecutor() as pool:
         answers = [pool.submit(stream, site, "chat", 200) for _ in range(5)]
-        preempt(site, serving(site)[0])
+        preempt(site, site.serving()[0])
         assert all(answer.result() for answer in answers) and continuations() > 0
     site.stop()
 
@@ -121,8 +108,8 @@ def tutorial(site):
 def preemptions(site):
     """Preempts two of four guests at a time under load. The last 30 preemptions have no grace time."""
     site.start("--poll=1s")
-    deploy(site, 4)
-    site.until("guests serve", lambda: len(serving(site)) == 4)
+    site.deploy(4)
+    site.until("guests serve", lambda: len(site.serving()) == 4)
     answers, times, done = [stream(site, "sim", 200)], {GRACE_S: [], 0: []}, threading.Event()
 
     def client():
@@ -134,8 +121,8 @@ def preemptions(site):
         try:
             for grace_s in [GRACE_S] * 35 + [0] * 15:
                 site.slurm.output("scontrol", "update", "PartitionName=guest", f"GraceTime={grace_s}")
-                site.until("the guests return", lambda: len(serving(site)) == 4)
-                oldest = sorted(serving(site), key=lambda node: int(node["job"]))[:2]
+                site.until("the guests return", lambda: len(site.serving()) == 4)
+                oldest = sorted(site.serving(), key=lambda node: int(node["job"]))[:2]
                 times[grace_s] += pool.map(lambda guest: preempt(site, guest), oldest)
                 assert not any(one.done() for one in clients), [one.result() for one in clients if one.done()]
         finally:
@@ -164,8 +151,8 @@ def part_of_a_node(site):
         blocker = site.slurm.output("sbatch", "--parsable", "-w", "n1", f"--gres=gpu:{taken}", "--wrap", "sleep 600")
         site.until("the site's job runs", lambda: "gpu" in site.slurm.output("squeue", "-h", "-t", "R", "-o", "%P"))
         resources = {"gpus": 1, "cpus": 2, "memory": "1500MiB"}
-        deploy(site, 8, resources=resources, command=command, cache={"from": f"{site.home}/weights"})
-        site.until("two instances serve", lambda: [node["ready"] for node in serving(site)] == [2])
+        site.deploy(8, resources=resources, command=command, cache={"from": f"{site.home}/weights"})
+        site.until("two instances serve", lambda: [node["ready"] for node in site.serving()] == [2])
         node, own = site.rowen("node show guest-n1"), [f"GPU-{taken}", f"GPU-{taken + 1}"]
         assert (node["cpus"], node["memory_mib"], [gpu["hardware"]["uuid"] for gpu in node["gpus"]]) == (4, 3000, own), node
         assert sorted((site.home / "used").read_text().splitlines()) == [f"{uuid} cached" for uuid in own]
@@ -181,18 +168,18 @@ def lifecycle(site):
     """Covers SIGKILL, falling demand, a restarted feeder, credentials and the cleanup."""
     site.start("--poll=1s", "--agent-arg=--idle=3s")
     other = site.shell("/usr/bin/sbatch --parsable -p guest --hold --wrap true")
-    deploy(site, 6, command="setsid sleep 999 & exec rowen sim engine --host 0.0.0.0")
-    site.until("four guests serve, and two wait", lambda: (len(serving(site)), len(site.guest_jobs())) == (4, 6))
+    site.deploy(6, command="setsid sleep 999 & exec rowen sim engine --host 0.0.0.0")
+    site.until("four guests serve, and none waits", lambda: (len(site.serving()), len(site.guest_jobs())) == (4, 4))
     token, job = (site.home / "rowen-guest/jobs/token").read_text().strip(), site.guest_jobs()[0]
     assert token not in site.slurm.output("scontrol", "write", "batch_script", job, "-") + testbed.output("ps", "axeww")
     pids = processes("n2")
     testbed.run("pkill", "-KILL", "--ns", pids[0], "--nslist", "uts", "-f", r"^\S*rowen agent")
     testbed.wait("the tasks die with their agent", lambda: not set(pids) & set(processes("n2")), 2, 0.05)
-    site.until("the node returns", lambda: site.rowen("guest status")["losses"] == 1 and len(serving(site)) == 4)
+    site.until("the node returns", lambda: site.rowen("guest status")["losses"] == 1 and len(site.serving()) == 4)
     site.feeder.kill()
     testbed.wait("its servers exit", lambda: not testbed.output("pgrep", "-f", "rowen (serve|gateway)", good=None), 60)
     site.start("--poll=1s", "--agent-arg=--idle=3s")
-    site.until("the guests reconnect", lambda: len(serving(site)) == 4)
+    site.until("the guests reconnect", lambda: len(site.serving()) == 4)
     site.rowen("filler scale sim 1 --min 1")
     site.until("the other jobs are released", lambda: len(site.guest_jobs()) == 1)
     assert not site.rowen("status")["problems"]
@@ -204,7 +191,7 @@ def lifecycle(site):
 
 def early_exits(site):
     site.start("--poll=1s", "--node-dir=/proc/none")
-    deploy(site, 1)
+    site.deploy(1)
     site.until("a problem names the cause", lambda: "cannot create /proc/none" in str(site.rowen("status")["problems"]))
     time.sleep(10)
     assert (site.home / "feeder.log").read_text().count("submitted guest job") == 3
@@ -215,27 +202,26 @@ def interference(site):
     """The site purges the shared directory, and moves a job to a partition without preemption."""
     site.start("--poll=1s", "--", "--hold")
     site.shell("rm -r rowen-guest/jobs")
-    deploy(site, 1)
+    site.deploy(1)
     moved = site.until("a job is pending", site.guest_jobs)[0]
     site.slurm.output("scontrol", "update", f"job={moved}", "partition=gpu")
     site.slurm.output("scontrol", "release", moved)
     site.until("the job fails", lambda: "moved this job to partition gpu" in (site.home / "feeder.log").read_text())
     site.slurm.output("scontrol", "release", *site.until("the next job is pending", site.guest_jobs))
-    site.until("a guest serves", lambda: serving(site))
+    site.until("a guest serves", lambda: site.serving())
     assert site.slurm.output("squeue", "-h", "-t", "R", "-o", "%l").split() == ["4:00:00"]
     site.stop()
-    for flags in ("--shared-dir=a%j", "-- --export=NONE"):
-        site.shell(f"rowen guest {flags}", good=(1,), timeout_s=30)
+    site.shell("rowen guest -- --export=NONE", good=(1,), timeout_s=30)
 
 
 def maintenance(site):
     """Drains a guest, and restores a backup that lists a guest."""
     site.start("--poll=1s")
-    deploy(site, 1)
-    first = site.until("a guest serves", lambda: serving(site))[0]["name"]
+    site.deploy(1)
+    first = site.until("a guest serves", lambda: site.serving())[0]["name"]
     site.rowen(f"node drain {first}")
-    site.until("the instance has moved", lambda: [node["name"] for node in serving(site)] != [first], 40)
-    assert serving(site)
+    site.until("the instance has moved", lambda: [node["name"] for node in site.serving()] != [first], 40)
+    assert site.serving()
     site.rowen("buyer set trial --credit 7")
     site.shell(". rowen-guest/env; echo a long passphrase >phrase; rowen cluster backup saved --passphrase-file phrase")
     site.stop()
@@ -245,31 +231,141 @@ def maintenance(site):
     assert [buyer["credit_micros"] for buyer in site.rowen("buyer list")["buyers"]] == [7_000_000]
     site.rowen(f"node undrain {first}")
     site.rowen("filler scale sim 4")
-    site.until("all nodes serve", lambda: len(serving(site)) == 4, 60)
+    site.until("all nodes serve", lambda: len(site.serving()) == 4, 60)
     site.stop()
 
 
 def time_limit(site):
     """The next guest is ready before the first one reaches its limit."""
     site.start("--poll=1s", "--time=1m")
-    deploy(site, 1, notice="2s", withdraw="1s")
-    first = site.until("a guest serves", lambda: serving(site))[0]["job"]
+    site.deploy(1, notice="2s", withdraw="1s")
+    first = site.until("a guest serves", lambda: site.serving())[0]["job"]
     while first in site.guest_jobs():
-        assert serving(site) and stream(site, "sim", 5)
+        assert site.serving() and stream(site, "sim", 5)
     assert first in site.guest_jobs("COMPLETED,COMPLETING") and site.rowen("guest status")["preemptions"] == 0
     site.stop()
 
 
+def restart(site):
+    """A new binary and a new flag take effect under load. A client repeats a failed stream once, without a pause."""
+    site.start("--poll=1s", "--gateway-arg=--shutdown-timeout=2s")
+    site.deploy(2)
+    site.until("guests serve", lambda: len(site.serving()) == 2)
+    jobs, done, repeats = site.guest_jobs(), threading.Event(), []
+
+    def client(tokens):
+        while not done.is_set():
+            try:
+                stream(site, "sim", tokens)
+            except (OSError, AssertionError, ValueError, HTTPException) as error:
+                repeats.append(error)
+                stream(site, "sim", tokens)
+
+    with ThreadPoolExecutor(8) as pool:
+        clients = [pool.submit(client, tokens) for tokens in (2, 2, 20, 20, 100, 100, 200, 200)]
+        try:
+            time.sleep(2)
+            testbed.run("install", site.root / "bin/rowen", site.root / "bin/new")
+            (site.root / "bin/new").rename(site.root / "bin/rowen")
+            site.shell("rowen guest --restart --poll=2s")
+            time.sleep(3)
+        finally:
+            done.set()
+        assert not any(one.result() for one in clients) and repeats
+    assert Path(f"/proc/{site.feeder.pid}/exe").samefile(site.root / "bin/rowen")
+    assert "--poll=2s" in Path(f"/proc/{site.feeder.pid}/cmdline").read_text()
+    site.shell("rowen guest stop --keep-guests")
+    assert site.feeder.wait(5) == 0
+    site.controller.terminate()
+    site.controller.wait()
+    site.start("--poll=1s")
+    assert stream(site, "sim", 5), "the cluster serves while slurmctld is down"
+    site.configure(PREEMPTION)
+    assert site.guest_jobs() == jobs and site.rowen("guest status")["visits"] == 2
+    site.shell("rowen guest stop")
+    assert site.feeder.wait(5) == 0 and not site.guest_jobs()
+    assert "canceling the guest jobs" in (site.home / "rowen-guest/feeder.log").read_text()
+    return f"{len(repeats)} streams were repeated"
+
+
+def other_host(site):
+    """The second login node has its own locks, as with Lustre's localflock."""
+    site.start("--poll=1s")
+    site.deploy(1)
+    first = site.until("a guest serves", site.serving)[0]["job"]
+    script = "hostname n4; cp -p rowen-guest/feeder lock; mount --bind lock rowen-guest/feeder; exec \"$@\" rowen guest"
+    second = ["unshare", "--uts", "--mount", "sh", "-ec", script, "sh", *AS_NOBODY]
+    refused = testbed.run(*second, env=site.env, cwd=site.home, good=(1,))
+    assert "on login is using" in refused.stderr, refused.stderr
+    site.feeder.kill()
+    testbed.wait("its servers exit", lambda: not testbed.output("pgrep", "-f", "rowen (serve|gateway)", good=None), 60)
+    site.feeder = testbed.spawn(*second, log=site.home / "second.log", env=site.env, cwd=site.home)
+    site.until("the second feeder has started", lambda: "submitting" in (site.home / "second.log").read_text())
+    site.until("a new guest serves", lambda: [node for node in site.serving() if node["job"] != first])
+    assert "n4:7077" in json.dumps(site.rowen("cluster status")) and "login" not in json.dumps(site.rowen("cluster status"))
+    assert stream(site, "sim", 5)
+    site.stop()
+
+
+def frozen_directory(site):
+    """A preempted guest exits while the shared directory accepts no writes."""
+    image, shared = site.home / "image", site.home / "shared"
+    testbed.run("sh", "-ec", 'mkdir "$1"; mkfs.ext4 -q "$0" 16M; mount -o loop "$0" "$1"; chown nobody "$1"', image, shared)
+    site.start("--poll=1s", "--shared-dir=shared")
+    site.deploy(1)
+    guest = site.until("a guest serves", site.serving)[0]
+    testbed.run("fsfreeze", "--freeze", shared)
+    try:
+        assert preempt(site, guest) < KILL_WAIT_S
+    finally:
+        testbed.run("fsfreeze", "--unfreeze", shared)
+    site.stop()
+
+
+def tls_endpoint(site):
+    """Runs the reference's commands for serving other machines."""
+    page = (ROOT / "docs/reference/guests.md").read_text().partition("## Serve other machines")[2]
+    certificate, start, call = (block.replace("\\\n", "") for block in re.findall(r"(?s)```sh\n(.*?)```", page)[:3])
+    site.shell(certificate)
+    site.start(*start.split()[2:])
+    site.deploy(1)
+    assert "sim" in site.shell(call)
+    assert site.shell('. rowen-guest/env; curl -so /dev/null -w "%{http_code}" --cacert cert.pem "$ROWEN_GATEWAY/metrics"') != "200"
+    site.stop()
+
+
+def removal(site):
+    """One node is drained during the first attempt."""
+    site.shell("mkdir -p rowen-guest/jobs; echo mine | tee rowen-guest/notes rowen-guest/jobs/notes weights")
+    site.start("--poll=1s")
+    site.deploy(2, cache={"from": f"{site.home}/weights"})
+    site.until("guests serve", lambda: len(site.serving()) == 2)
+    name = site.slurm.output("squeue", "-h", "-t", "R", "-o", "%j").split()[0]
+    caches = lambda: sorted(path.parts[-3] for path in site.root.glob(f"n?/tmp/{name}"))
+    (site.root / f"n1/tmp/{name}/link").symlink_to(site.home)
+    site.shell("rowen guest remove", good=(1,))
+    site.shell("rowen guest remove --dry-run")
+    assert len(site.serving()) == 2 and caches() == ["n1", "n2"]
+    site.slurm.output("scontrol", "update", "NodeName=n2", "State=DRAIN", "Reason=test")
+    assert "may remain on n2;" in site.shell("rowen guest remove --yes 2>&1", good=(1,))
+    assert site.feeder.wait(5) == 0 and caches() == ["n2"]
+    site.slurm.output("scontrol", "update", "NodeName=n2", "State=RESUME")
+    machines.wait_for_nodes(site.slurm)
+    site.shell("rowen guest remove --yes")
+    assert not caches() and (site.home / "weights").exists()
+    assert sorted(site.shell("find rowen-guest -type f").split()) == ["rowen-guest/jobs/notes", "rowen-guest/notes"]
+
+
 def main():
     scenarios = [partition, part_of_a_node, lifecycle, early_exits, interference, maintenance, time_limit, tutorial]
-    by_name = {one.__name__: one for one in [*scenarios, preemptions]}
+    by_name = {one.__name__: one for one in [*scenarios, preemptions, restart, other_host, frozen_directory, tls_endpoint, removal]}
     scenarios = [by_name[name] for name in sys.argv[1:]] or scenarios
     testbed.require_namespaces()
     machines.install()
     if tutorial in scenarios:
         install.install()
     machines.isolate()
-    site = Site(Path(os.environ.get("NVML", "target/debug/examples/libnvml.so")))
+    site = Site()
     for scenario in scenarios:
         site.log_in(scenario.__name__)
         try:

@@ -9,28 +9,6 @@ here=$(cd "$(dirname "$0")" && pwd)
 root=$(realpath --canonicalize-missing "${1:-${ROWEN_CI_CACHE:-/tmp/rowen-ci-cache}/racks-slurm}")
 plugins=/usr/lib/x86_64-linux-gnu/slurm-wlm
 
-# An empty package database makes apt download every dependency, including the C library.
-unpack() (
-  scratch=$(mktemp --directory)
-  trap 'rm -rf "$scratch"' EXIT
-  cd "$scratch"
-  mkdir -p lists/partial archives/partial
-  touch status
-  # shellcheck disable=SC2016 # apt expands this.
-  mirror=$(apt-get indextargets --format '$(REPO_URI)' 'Label: Debian' | sed -n 1p)
-  [[ -n $mirror ]] || { echo "error: apt has no Debian mirror; run apt-get update" >&2; exit 1; }
-  echo "deb [signed-by=/usr/share/keyrings/debian-archive-keyring.gpg] $mirror trixie main" >sources.list
-  apt=(apt-get -qq -o APT::Sandbox::User=root -o Debug::NoLocking=1 -o "Dir::Cache=$PWD"
-    -o "Dir::Etc::SourceList=$PWD/sources.list" -o Dir::Etc::SourceParts=-
-    -o "Dir::State::Lists=$PWD/lists" -o "Dir::State::status=$PWD/status")
-  "${apt[@]}" update
-  "${apt[@]}" --yes --download-only --no-install-recommends install slurmctld libslurm-dev
-  for package in archives/*.deb; do
-    dpkg --extract "$package" "$root"
-  done
-  touch "$root/unpacked"
-)
-
 # Creates the files that the packages' installation scripts would create.
 configure() {
   mkdir -p dev tmp
@@ -59,6 +37,6 @@ build() {
 ((EUID == 0)) || { echo "error: $0 creates a chroot; run it as root" >&2; exit 1; }
 mkdir -p "$root"
 cd "$root"
-[[ -e unpacked ]] || unpack
+[[ -e unpacked ]] || "$here/../../testbed/unpack_debian_13.sh" . slurmctld libslurm-dev
 configure
 build

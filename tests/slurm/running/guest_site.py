@@ -1,4 +1,4 @@
-"""Starts Slurm without accounting, with a partition for guests, and runs Rowen there as the user nobody."""
+"""Starts Slurm with a partition for guests, and runs Rowen there as the user nobody."""
 
 import json
 import os
@@ -15,46 +15,75 @@ from . import machines
 GRACE_S, KILL_WAIT_S, GPUS = 10, 5, 8
 AS_NOBODY = ("setpriv", "--reuid=nobody", "--regid=nogroup", "--clear-groups")
 PREEMPTION = f"""
+KillWait={KILL_WAIT_S}
 PreemptType=preempt/partition_prio
 PreemptMode=CANCEL
 PartitionName=gpu Nodes=n[1-4] PriorityTier=10 PreemptMode=OFF Default=YES
-PartitionName=guest Nodes=n[1-4] PriorityTier=1 PreemptMode=CANCEL GraceTime={GRACE_S}
+PartitionName=guest Nodes=n[1-4] PriorityTier=1 PreemptMode=CANCEL GraceTime={GRACE_S} TRESBillingWeights=CPU=0
 """
 
 
 class Site:
-    """Must be created in the namespaces of `machines.isolate`. Every node has eight GPUs of the NVML stand-in."""
+    """Must be created in the namespaces of `machines.isolate`. Each node has its own /var/tmp.
 
-    def __init__(self, nvml: Path):
+    `gpus` has the type and the number of each node's GPUs, which the NVML stand-in reports too. With `accounting`, the
+    users nobody and daemon belong to the account lab, and the user bin to the account other.
+    """
+
+    def __init__(self, gpus=(("h100", GPUS),) * 4, accounting=False):
         self.root = root = machines.prepare()
+        self.gpus, self.accounting = dict(zip(machines.NODES, gpus, strict=True)), accounting
         self.slurm = Cluster(Path("/usr/bin"), root, machines.ENV | {"SLURM_CONF": f"{root}/slurm.conf"})
         (root / "bin").mkdir()
         shutil.copy(testbed.ROWEN, root / "bin/rowen")
-        shutil.copy(nvml, root / "bin/libnvidia-ml.so.1")
+        shutil.copy(os.environ.get("NVML", "target/debug/examples/libnvml.so"), root / "bin/libnvidia-ml.so.1")
         # Rowen's own sbatch comes first in PATH.
         testbed.run(root / "bin/rowen", "slurm", "install", root / "bin")
         testbed.run("mount", "-t", "tmpfs", "tmpfs", "/var/tmp")
-        gpus = [{"uuid": f"GPU-{n}", "pci": f"00000000:0{n + 1}:00.0", "memory_mib": [1024, 0]} for n in range(GPUS)]
-        (root / "nvml.json").write_text(json.dumps({"gpus": gpus}))
         for gpu in range(GPUS):
             os.mknod(root / f"gpu{gpu}", 0o20666, os.makedev(1, 3))
-        (root / "gres.conf").write_text(f"Name=gpu File={root}/gpu[0-{GPUS - 1}] Flags=nvidia_gpu_env\n")
+        (root / "gres.conf").write_text("".join(
+            f"NodeName={name} Name=gpu Type={kind} File={root}/gpu[0-{count - 1}] Flags=nvidia_gpu_env\n"
+            for name, (kind, count) in self.gpus.items()))
+        if machines.IS_DEBIAN_13:
+            (root / "cgroup.conf").write_text("CgroupPlugin=disabled\n")
+        (root / "nvml.json").touch()
         self.controller = self.feeder = None
+        if accounting:
+            self.write_settings(PREEMPTION)
+            machines.accounting(self.slurm)
+            for words in ("account lab,other", "user nobody,daemon account=lab", "user bin account=other"):
+                self.slurm.output("sacctmgr", "-i", "add", *words.split())
         self.configure(PREEMPTION)
         for name in machines.NODES:
-            (root / name).mkdir()
-            daemons = machines.TOOLS / "usr/sbin"
-            machines.start(self.slurm, name, daemons / "slurmd", "-D", "-N", name, "-d", daemons / "slurmstepd")
+            self.start_node(name)
         machines.wait_for_nodes(self.slurm)
+
+    def start_node(self, name):
+        (kind, count), own, daemons = self.gpus[name], self.root / name, machines.TOOLS / "usr/sbin"
+        (own / "tmp").mkdir(parents=True)
+        (own / "tmp").chmod(0o1777)
+        gpus = [{"uuid": f"GPU-{n}", "pci": f"00000000:0{n + 1}:00.0", "memory_mib": [1024, 0], "name": f"NVIDIA {kind.upper()}"}
+                for n in range(count)]
+        (own / "nvml.json").write_text(json.dumps({"gpus": gpus}))
+        mounts = 'mount --bind "$0/tmp" /var/tmp && mount --bind "$0/nvml.json" "$0/../nvml.json" && exec "$@"'
+        machines.start(self.slurm, name, "unshare", "--mount", "sh", "-c", mounts, own,
+                       daemons / "slurmd", "-D", "-N", name, "-d", daemons / "slurmstepd")
+
+    def write_settings(self, settings):
+        omitted = ("Partition", "JobAcct") if self.accounting else ("Partition", "JobAcct", "Accounting", "Priority")
+        lines = [line for line in machines.SLURM_CONF.format(dir=self.root, first_job=1).splitlines() if not line.startswith(omitted)]
+        if self.accounting:
+            lines += ["AccountingStorageEnforce=limits,qos", "PriorityWeightFairshare=10000"]
+        for port, (name, addr) in enumerate(machines.NODES.items(), 15011):
+            kind, count = self.gpus[name]
+            lines.append(f"NodeName={name} NodeAddr={addr} Port={port} Sockets=1 CoresPerSocket=64 "
+                         f"RealMemory=256000 Gres=gpu:{kind}:{count}")
+        (self.root / "slurm.conf").write_text("\n".join([*lines, settings]))
 
     def configure(self, settings):
         """Restarts slurmctld with these partitions."""
-        lines = machines.SLURM_CONF.format(dir=self.root, first_job=1).splitlines()
-        lines = [line for line in lines if not line.startswith(("Accounting", "Priority", "Partition", "JobAcct"))]
-        for port, (name, addr) in enumerate(machines.NODES.items(), 15011):
-            lines.append(f"NodeName={name} NodeAddr={addr} Port={port} Sockets=1 CoresPerSocket=64 "
-                         f"RealMemory=256000 Gres=gpu:{GPUS}")
-        (self.root / "slurm.conf").write_text("\n".join([*lines, f"KillWait={KILL_WAIT_S}", settings]))
+        self.write_settings(settings)
         if self.controller:
             self.controller.terminate()
             self.controller.wait()
@@ -93,10 +122,22 @@ class Site:
 
         return testbed.wait(what, look, timeout_s, 0.2)
 
+    def deploy(self, count, **changes):
+        spec = {"name": "sim", "serve": {"model": "sim", "engine": "vllm"}, "resources": {"gpus": 8},
+                "instances": {"min": count, "max": count}, "value_per_gpu_hour": 1, "warm_up": "1s", "notice": "20s",
+                "withdraw": "18s", "readiness": {"http": "/health", "period": "250ms"},
+                "command": "exec rowen sim engine --host 0.0.0.0 --token-interval-ms 50"} | changes
+        (self.home / "sim.json").write_text(json.dumps(spec))
+        self.rowen("filler deploy sim.json")
+        self.rowen(f"model price {spec['serve']['model']} --input 1 --output 3")
+
+    def serving(self):
+        return [node for node in self.rowen("guest status")["nodes"] if node["ready"]]
+
     def guest_jobs(self, states="PENDING,RUNNING"):
         rows = self.slurm.output("squeue", "-h", "-t", states, "-o", "%i %j").splitlines()
         return [row.split()[0] for row in rows if "rowen-guest-" in row]
 
     def print_logs(self):
-        logs = sorted([self.root / "slurmctld.log", *self.home.rglob("*.log")], key=os.path.getmtime)
+        logs = sorted([self.root / "slurmctld.log", *self.home.rglob("*.log"), *self.root.glob("n?/tmp/*/logs/*")], key=os.path.getmtime)
         subprocess.run(["tail", "-n", "12", *logs[-9:]], check=False)

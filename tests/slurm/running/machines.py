@@ -1,6 +1,8 @@
 """Starts Slurm with four slurmd daemons and its accounting database, and Rowen with four agents.
 
 Both clusters have the same nodes. This module must run in the namespaces that `isolate` creates.
+
+By default, Slurm is 22.05 from Debian 12. With ROWEN_TEST_SLURM=24.11, the packages of Debian 13 cover /usr in those namespaces.
 """
 
 import os
@@ -14,9 +16,11 @@ from clusters import Cluster
 from dev import testbed
 from dev.testbed import ROWEN, UNSHARE, Failure, run, spawn
 
-TOOLS = Path(os.environ.get("ROWEN_CI_CACHE", "/tmp/rowen-ci-cache"), "tools/slurm")
-PACKAGES = ["slurmd", "slurmdbd", "slurm-wlm-mysql-plugin", "mariadb-server-core", "mariadb-client-core"]
-PACKAGES += ["libmariadb3", "libaio1", "liburing2"]
+IS_DEBIAN_13 = {"22.05": False, "24.11": True}[os.environ.get("ROWEN_TEST_SLURM", "22.05")]
+TOOLS = Path(os.environ.get("ROWEN_CI_CACHE", "/tmp/rowen-ci-cache"), "tools/slurm-24.11" if IS_DEBIAN_13 else "tools/slurm")
+SLURM = ["slurmd", "slurmdbd", "slurm-wlm-mysql-plugin"]
+# These come from Debian 12 for both versions, because slurmdbd cannot read results through libmariadb3 11.8.9.
+MARIADB = ["mariadb-server-core", "mariadb-client-core", "libmariadb3", "libaio1", "liburing2"]
 # Rowen lists nodes by name only if their addresses are outside 127.0.0.0/8, so the loopback interface gets these too.
 NODES = {f"n{number}": f"192.0.2.{number}" for number in range(1, 5)}
 CPUS, GPUS, MEMORY_MIB = 64, 4, 256_000
@@ -81,7 +85,10 @@ def install() -> None:
     """Unpacks Debian's packages, because installing them would start services."""
     if not (TOOLS / "usr/sbin/slurmstepd").exists():
         TOOLS.mkdir(parents=True, exist_ok=True)
-        subprocess.run(["apt-get", "download", "--quiet", *PACKAGES], cwd=TOOLS, check=True)
+        if IS_DEBIAN_13:
+            unpack = Path(testbed.__file__).with_name("unpack_debian_13.sh")
+            subprocess.run([unpack, TOOLS, *SLURM, "slurmctld", "slurm-client"], check=True)
+        subprocess.run(["apt-get", "download", "--quiet", *MARIADB, *([] if IS_DEBIAN_13 else SLURM)], cwd=TOOLS, check=True)
         for package in sorted(TOOLS.glob("*.deb")):
             subprocess.run(["dpkg-deb", "--extract", package, TOOLS], check=True)
             package.unlink()
@@ -106,6 +113,10 @@ def prepare() -> Path:
     hosts = directory / "hosts"
     hosts.write_text("127.0.0.1 localhost login\n" + "".join(f"{addr} {name}\n" for name, addr in NODES.items()))
     commands = [["hostname", "login"], ["mount", "--bind", str(hosts), "/etc/hosts"], ["ip", "link", "set", "lo", "up"]]
+    if IS_DEBIAN_13:
+        plugins = f"/usr/lib/{os.uname().machine}-linux-gnu/slurm-wlm"
+        commands.append(["mount", "-t", "overlay", "overlay", "-o", f"lowerdir={TOOLS}/usr:/usr", "/usr"])
+        commands.append(["mount", "--bind", f"{TOOLS}{plugins}", plugins])
     for words in commands + [["ip", "address", "add", f"{addr}/32", "dev", "lo"] for addr in NODES.values()]:
         subprocess.run(words, check=True)
     return directory
