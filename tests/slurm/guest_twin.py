@@ -136,7 +136,10 @@ def main():
         print(f"{scenario.__name__}: {later_s:.1f} s later, of {allowed_s} s", flush=True)
         time.sleep(POLL_S + 1)  # The feeder sees the start at its next poll.
         reset(site)
-    waits = site.rowen("guest status").get("slurm_waits")
+    status = site.rowen("guest status")
+    waits = status.get("slurm_waits")
+    # A guest that was killed cannot report its exit, which then counts as the whole grace time.
+    failures += ["drained guests"] * (status["losses"] > 0 or status["longest_delay_ms"] >= GRACE_S * 1_000)
     site.stop()
     print(f"fair-share usage of guests: {guests_usage(site)}; reported waits: {waits}")
     failures += ["fair share"] * (guests_usage(site) > 0)

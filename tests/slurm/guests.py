@@ -49,6 +49,11 @@ def continuations():
     return sum(map(int, re.findall(r"(?m)^rowen_gateway_continuations_total\S* (\d+)", metrics)))
 
 
+def console(site, page):
+    tls = '--insecure --cert "$ROWEN_TLS/tls.crt" --key "$ROWEN_TLS/tls.key"'
+    return site.shell(f". rowen-guest/env; curl -fsS {tls} https://$ROWEN_ADDR/console/{page}")
+
+
 def processes(node):
     daemon = testbed.output("pgrep", "-of", f"slurmd -D -N {node}")
     return [line.split()[0] for line in testbed.output(*LEFTOVERS.replace("$$", daemon).split(), good=None).splitlines()]
@@ -76,7 +81,9 @@ def partition(site):
     site.configure(lines.replace("PartitionName=gpu", "PartitionName=gpu Nodes=n[1-4] Default=YES"))
     site.start("--poll=1s")
     site.deploy(1)
-    took_s = preempt(site, site.until("a guest serves", lambda: site.serving())[0])
+    took_s = preempt(site, site.until("a guest serves", site.serving)[0])
+    site.until("the console counts the preemption", lambda: re.search(r"Preemptions</dt><dd>1<", console(site, "")))
+    assert "Absent guest" in console(site, "fleet") and 'class="cross"' not in console(site, "fleet")
     site.stop()
     site.configure(PREEMPTION)
     return f"a guest without requests exited after {took_s:.1f} s"
@@ -208,7 +215,7 @@ def interference(site):
     site.slurm.output("scontrol", "release", moved)
     site.until("the job fails", lambda: "moved this job to partition gpu" in (site.home / "feeder.log").read_text())
     site.slurm.output("scontrol", "release", *site.until("the next job is pending", site.guest_jobs))
-    site.until("a guest serves", lambda: site.serving())
+    site.until("a guest serves", site.serving)
     assert site.slurm.output("squeue", "-h", "-t", "R", "-o", "%l").split() == ["4:00:00"]
     site.stop()
     site.shell("rowen guest -- --export=NONE", good=(1,), timeout_s=30)
@@ -218,7 +225,7 @@ def maintenance(site):
     """Drains a guest, and restores a backup that lists a guest."""
     site.start("--poll=1s")
     site.deploy(1)
-    first = site.until("a guest serves", lambda: site.serving())[0]["name"]
+    first = site.until("a guest serves", site.serving)[0]["name"]
     site.rowen(f"node drain {first}")
     site.until("the instance has moved", lambda: [node["name"] for node in site.serving()] != [first], 40)
     assert site.serving()
@@ -239,7 +246,7 @@ def time_limit(site):
     """The next guest is ready before the first one reaches its limit."""
     site.start("--poll=1s", "--time=1m")
     site.deploy(1, notice="2s", withdraw="1s")
-    first = site.until("a guest serves", lambda: site.serving())[0]["job"]
+    first = site.until("a guest serves", site.serving)[0]["job"]
     while first in site.guest_jobs():
         assert site.serving() and stream(site, "sim", 5)
     assert first in site.guest_jobs("COMPLETED,COMPLETING") and site.rowen("guest status")["preemptions"] == 0
@@ -329,7 +336,7 @@ def tls_endpoint(site):
     site.shell(certificate)
     site.start(*start.split()[2:])
     site.deploy(1)
-    assert "sim" in site.shell(call)
+    site.until("the gateway lists the model", lambda: "sim" in site.shell(call), 10)
     assert site.shell('. rowen-guest/env; curl -so /dev/null -w "%{http_code}" --cacert cert.pem "$ROWEN_GATEWAY/metrics"') != "200"
     site.stop()
 

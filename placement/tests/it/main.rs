@@ -19,6 +19,7 @@ mod exclusive;
 mod explains;
 mod fillers;
 mod fractions;
+mod guests;
 mod incremental;
 mod instance_gangs;
 mod inventories;

@@ -7,7 +7,7 @@ use rowen_state::{
 
 use crate::world::{World, gang};
 
-const TIMING: Timing =
+pub(crate) const TIMING: Timing =
     Timing { node_lease_ms: 10_000, heartbeat_ms: 1_000, kill_ms: 2_000, drift_ppm: 1_000 };
 
 impl World {

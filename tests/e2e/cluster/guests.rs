@@ -129,7 +129,7 @@ fn the_feeders_credentials_do_not_reach_a_guest() {
         "for last; do :; done; env >submitted; SLURM_JOB_PARTITION=guest sh \"$last\"; echo 7";
     let commands = [
         ("scontrol", &*scontrol),
-        ("sinfo", "echo 'n1|guest|gpu:8'"),
+        ("sinfo", "echo 'n1|guest|idle|gpu:8|gpu:0|0/8/0/8|1000|0|'"),
         ("squeue", ""),
         ("scancel", ""),
         ("sbatch", sbatch),
@@ -143,6 +143,7 @@ fn the_feeders_credentials_do_not_reach_a_guest() {
     }
     deploy(&site, "chat", "");
     let mut feeder = site.command("guest --connect --dir feeder --poll 1s");
+    feeder.arg("--node-dir").arg(site.path("node"));
     feeder.env("PATH", format!("{}:{}", site.path("bin").display(), env::var("PATH").unwrap()));
     let secrets =
         ["SLURM_JWT", "HF_TOKEN", "AWS_SECRET_ACCESS_KEY", "SSH_AUTH_SOCK", "db_password"];

@@ -40,6 +40,7 @@ class Site:
         # Rowen's own sbatch comes first in PATH.
         testbed.run(root / "bin/rowen", "slurm", "install", root / "bin")
         testbed.run("mount", "-t", "tmpfs", "tmpfs", "/var/tmp")
+        testbed.run("mount", "--make-shared", root)  # The nodes see later mounts.
         for gpu in range(GPUS):
             os.mknod(root / f"gpu{gpu}", 0o20666, os.makedev(1, 3))
         (root / "gres.conf").write_text("".join(
@@ -67,7 +68,7 @@ class Site:
                 for n in range(count)]
         (own / "nvml.json").write_text(json.dumps({"gpus": gpus}))
         mounts = 'mount --bind "$0/tmp" /var/tmp && mount --bind "$0/nvml.json" "$0/../nvml.json" && exec "$@"'
-        machines.start(self.slurm, name, "unshare", "--mount", "sh", "-c", mounts, own,
+        machines.start(self.slurm, name, "unshare", "--mount", "--propagation=slave", "sh", "-c", mounts, own,
                        daemons / "slurmd", "-D", "-N", name, "-d", daemons / "slurmstepd")
 
     def write_settings(self, settings):

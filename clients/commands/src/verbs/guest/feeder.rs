@@ -1,6 +1,11 @@
 //! The *feeder*: the loop that submits guest jobs while fillers lack instances, and withdraws those that are in the way.
 
-use std::{collections::BTreeSet, fs, path::absolute, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    fs,
+    path::absolute,
+    time::Duration,
+};
 
 use anyhow::{Context as _, Result, ensure};
 use rowen_agent::clock::boottime_ms;
@@ -41,7 +46,7 @@ struct Feeder<'a> {
     client: Client,
     directory: &'a mut Directory,
     launcher: Launcher<'a>,
-    /// The last result of the check, and its time.
+    /// The last result of the check, and when it expires.
     partition: Option<(Partition, u64)>,
     /// The limits that the site's jobs were waiting for at the last poll, as reasons and accounts.
     limits: BTreeSet<(String, String)>,
@@ -55,6 +60,8 @@ struct Feeder<'a> {
     queue: String,
     /// The jobs whose end the cluster has not been told of.
     ended: Vec<String>,
+    /// The jobs that have received the signal to leave, each with its Unix time, and whether `scancel` has followed.
+    withdrawn: BTreeMap<String, (u64, bool)>,
 }
 
 /// Runs until a signal arrives. `partition` is `None` if the check is still to be made.
@@ -140,7 +147,7 @@ impl<'a> Feeder<'a> {
             slurm,
             client,
             launcher,
-            partition: partition.map(|partition| (partition, boottime_ms())),
+            partition: partition.map(|partition| (partition, boottime_ms() + CHECK_MS)),
             limits: BTreeSet::new(),
             jobs,
             waits: Waits::new(record.waits),
@@ -150,6 +157,7 @@ impl<'a> Feeder<'a> {
             problems: Vec::new(),
             queue: "starting".into(),
             ended: Vec::new(),
+            withdrawn: BTreeMap::new(),
         }
     }
 
@@ -185,7 +193,7 @@ impl<'a> Feeder<'a> {
             self.directory.record.waits = self.waits.totals;
             self.directory.save();
         }
-        if let Err(error) = self.report().await {
+        if let Err(error) = self.cancel_overdue().await.and(self.report().await) {
             tracing::warn!("{error:#}");
         }
     }
@@ -205,7 +213,11 @@ impl<'a> Feeder<'a> {
 
     /// Returns the current problems.
     async fn round(&mut self) -> Result<Vec<String>> {
-        let (site, now_ms) = (self.slurm.snapshot(&self.launcher.name).await?, boottime_ms());
+        let (mut site, now_ms) = (self.slurm.snapshot(&self.launcher.name).await?, boottime_ms());
+        self.withdrawn.retain(|id, _| site.own.iter().any(|job| job.id == *id));
+        for job in &mut site.own {
+            job.preempt_s = job.preempt_s.or(self.withdrawn.get(&job.id).map(|(at_s, _)| *at_s));
+        }
         if let Some(nodes) = &mut self.directory.record.nodes {
             nodes.extend(site.own.iter().flat_map(|job| job.nodes.clone()));
         }
@@ -221,7 +233,7 @@ impl<'a> Feeder<'a> {
         let partition = match self.check(&site).await? {
             Ok(partition) => partition,
             Err(error) => {
-                self.cancel(active()).await?;
+                self.withdraw(active()).await?;
                 return Err(error);
             }
         };
@@ -232,7 +244,7 @@ impl<'a> Feeder<'a> {
         way.withdraw
             .iter()
             .for_each(|(id, why)| tracing::info!("withdrawing guest job {id}: {why}"));
-        self.cancel(way.withdraw.keys()).await?;
+        self.withdraw(way.withdraw.keys()).await?;
         self.has_moved = false;
 
         self.report().await?; // The demand then includes the instances of the jobs that have ended.
@@ -240,6 +252,10 @@ impl<'a> Feeder<'a> {
         let round = self.jobs.plan((&site, &mut way), &guests, (&partition, self.args), now_ms);
         self.cancel(round.cancel.iter()).await?;
         self.queue = round.queue;
+        // An administrator may raise the limit.
+        if let Some((_, until_ms)) = self.partition.as_mut().filter(|_| way.reached.is_some()) {
+            *until_ms = (*until_ms).min(now_ms + 2 * self.args.poll.as_millis() as u64);
+        }
         limited(self.launcher.prepare(&mut self.client, &self.slurm, &partition)).await?;
         for request in &round.submit {
             if !self.submit(request, &site, &partition, now_ms).await {
@@ -259,10 +275,8 @@ impl<'a> Feeder<'a> {
             waiting.map(|job| (job.reason.clone(), job.account.clone())).collect();
         let is_known = limits.is_subset(&self.limits);
         self.limits = limits;
-        if let Some((last, _)) = self
-            .partition
-            .as_ref()
-            .filter(|(_, at_ms)| is_known && boottime_ms() < at_ms + CHECK_MS)
+        if let Some((last, _)) =
+            self.partition.as_ref().filter(|(_, until_ms)| is_known && boottime_ms() < *until_ms)
         {
             return Ok(Ok(last.clone()));
         }
@@ -281,9 +295,47 @@ impl<'a> Feeder<'a> {
                 last.as_ref().is_none_or(|last| !last.notes().any(|old| old == *text))
             };
             new.notes().filter(is_new).for_each(|text| tracing::warn!("{text}"));
-            self.partition = Some((new.clone(), boottime_ms()));
+            self.partition = Some((new.clone(), boottime_ms() + CHECK_MS));
         }
         Ok(checked.context("guests are withdrawn until `rowen guest --check` passes"))
+    }
+
+    /// Signals connected guests as a preemption does. `scancel` would also signal `srun`, which kills the agent at once.
+    async fn withdraw(&mut self, ids: impl Iterator<Item = &String>) -> Result<()> {
+        let ids = ids.filter(|id| !self.withdrawn.contains_key(*id));
+        let (connected, others): (Vec<&String>, Vec<&String>) =
+            ids.partition(|id| self.jobs.has_connected(id));
+        if !connected.is_empty() {
+            self.withdrawn.extend(
+                connected.iter().map(|id| ((*id).clone(), (rowen_client::now_ms() / 1_000, false))),
+            );
+            let options: Vec<&str> = ["--quiet", "--signal=TERM"]
+                .into_iter()
+                .chain(connected.iter().map(|id| id.as_str()))
+                .collect();
+            if let Err(error) =
+                self.slurm.on_own_jobs("scancel", &self.launcher.name, &options).await
+            {
+                tracing::warn!("{error:#}"); // `cancel_overdue` ends these jobs.
+            }
+        }
+        self.cancel(others.into_iter()).await
+    }
+
+    /// Cancels the withdrawn jobs whose grace time has passed, as Slurm does after a preemption.
+    async fn cancel_overdue(&mut self) -> Result<()> {
+        let grace_ms = self.partition.as_ref().map_or(0, |(own, _)| own.grace_ms);
+        let is_overdue = |at_s: u64| rowen_client::now_ms() >= (at_s + 1) * 1_000 + grace_ms;
+        let overdue = self.withdrawn.iter().filter(|(id, (at_s, is_done))| {
+            !is_done && is_overdue(*at_s) && self.jobs.contains(id)
+        });
+        let overdue: Vec<String> = overdue.map(|(id, _)| id.clone()).collect();
+        self.cancel(overdue.iter()).await?;
+        self.withdrawn
+            .iter_mut()
+            .filter(|(id, _)| overdue.contains(id))
+            .for_each(|(_, (_, is_done))| *is_done = true);
+        Ok(())
     }
 
     async fn cancel(&mut self, ids: impl Iterator<Item = &String>) -> Result<()> {

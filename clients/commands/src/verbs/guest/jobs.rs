@@ -85,6 +85,10 @@ impl Jobs {
         self.active.contains_key(id)
     }
 
+    pub(super) fn has_connected(&self, id: &str) -> bool {
+        self.active.get(id) == Some(&true)
+    }
+
     pub(super) fn ids(&self) -> BTreeSet<String> {
         self.active.keys().cloned().collect()
     }

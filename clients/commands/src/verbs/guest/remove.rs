@@ -140,7 +140,7 @@ async fn clean_nodes(
         .unwrap_or_else(|| of_partition().map(|(name, _)| name.clone()).collect());
     let (mut left, mut jobs) = (BTreeMap::new(), BTreeMap::new());
     for node in visited {
-        if !nodes.get(&node).is_some_and(|own| own.accepts_jobs() && !own.is_asleep()) {
+        if !nodes.get(&node).is_some_and(|own| own.is_in_service() && !own.is_asleep()) {
             left.insert(node, "the node is down, drained, powered down or unknown".to_owned());
             continue;
         }

@@ -155,9 +155,15 @@ impl Node {
         self.has(&["drain", "fail", "reboot_requested", "power_down"])
     }
 
+    /// Whether the node accepts jobs now, or will as soon as it responds.
+    pub(super) fn is_in_service(&self) -> bool {
+        self.has(&["idle", "mixed", "allocated"])
+            && !self.is_draining()
+            && !self.has(&["powering_down", "invalid_reg"])
+    }
+
     pub(super) fn accepts_jobs(&self) -> bool {
-        let flags = ["not_responding", "reboot_issued", "powering_down", "invalid_reg"];
-        self.has(&["idle", "mixed", "allocated"]) && !self.is_draining() && !self.has(&flags)
+        self.is_in_service() && !self.has(&["not_responding", "reboot_issued"])
     }
 
     pub(super) fn is_asleep(&self) -> bool {
