@@ -269,11 +269,16 @@ def restart(site):
                 stream(site, "sim", tokens)
 
     with ThreadPoolExecutor(8) as pool:
-        clients = [pool.submit(client, tokens) for tokens in (2, 2, 20, 20, 100, 100, 200, 200)]
+        clients = [pool.submit(client, tokens) for tokens in (2, 2, 20, 20, 80, 80, 100, 100)]
         try:
             time.sleep(2)
             testbed.run("install", site.root / "bin/rowen", site.root / "bin/new")
             (site.root / "bin/new").rename(site.root / "bin/rowen")
+            for flags in ("--agent-arg=--cache-size=lots", "--advertise=login", "-- --acount=lab", "--shared-dir=/proc/none",
+                          "--gateway-arg=--https-cert=none --gateway-arg=--https-key=none"):
+                site.shell(f"rowen guest --restart {flags}", good=(1,))
+                assert stream(site, "sim", 2)
+                time.sleep(6)  # A repeated stream must end before the next restart.
             site.shell("rowen guest --restart --poll=2s")
             time.sleep(3)
         finally:
@@ -343,7 +348,8 @@ def tls_endpoint(site):
 
 def removal(site):
     """One node is drained during the first attempt."""
-    site.shell("mkdir -p rowen-guest/jobs; echo mine | tee rowen-guest/notes rowen-guest/jobs/notes weights")
+    site.shell("mkdir -p rowen-guest project/jobs; echo mine | tee rowen-guest/notes project/jobs/job.sh weights")
+    assert "already contains jobs" in site.shell("rowen guest --dir project 2>&1", good=(1,))
     site.start("--poll=1s")
     site.deploy(2, cache={"from": f"{site.home}/weights"})
     site.until("guests serve", lambda: len(site.serving()) == 2)
@@ -351,7 +357,7 @@ def removal(site):
     caches = lambda: sorted(path.parts[-3] for path in site.root.glob(f"n?/tmp/{name}"))
     (site.root / f"n1/tmp/{name}/link").symlink_to(site.home)
     site.shell("rowen guest remove", good=(1,))
-    site.shell("rowen guest remove --dry-run")
+    site.shell("rowen guest remove --dry-run; cp -a rowen-guest copy; rowen guest remove --dir copy --yes; cp weights rowen-guest/jobs/notes")
     assert len(site.serving()) == 2 and caches() == ["n1", "n2"]
     site.slurm.output("scontrol", "update", "NodeName=n2", "State=DRAIN", "Reason=test")
     assert "may remain on n2;" in site.shell("rowen guest remove --yes 2>&1", good=(1,))

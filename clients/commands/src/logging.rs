@@ -27,6 +27,9 @@ use tracing_subscriber::{
 
 use crate::otlp;
 
+/// The target of lines that are each needed, and whose rate their writer limits.
+pub(crate) const UNLIMITED: &str = "rowen::record";
+
 /// The log of this process. Dropping it sums up the last lines and sends the last spans.
 pub(crate) struct Logging {
     lines: Limited,

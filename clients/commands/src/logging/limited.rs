@@ -46,7 +46,7 @@ impl Limited {
     }
 
     fn admits(&self, event: &Event<'_>) -> bool {
-        if event.metadata().target() == SUMS {
+        if [SUMS, super::UNLIMITED].contains(&event.metadata().target()) {
             return true;
         }
         let mut line = Line::default();

@@ -10,6 +10,7 @@ mod jobs;
 mod launch;
 mod offers;
 mod partition;
+mod process;
 mod remove;
 mod services;
 mod slurm;
@@ -26,10 +27,10 @@ use rowen_api::v1::GetGuestsRequest;
 use rowen_terminal::{Printable, note};
 
 pub(crate) use self::args::GuestArgs;
-use self::{args::GuestVerb, directory::Directory, partition::Partition, slurm::Slurm};
+use self::{args::GuestVerb, partition::Partition, slurm::Slurm};
 use super::session::{client, without_context};
 use crate::exit::{DONE, Outcome};
-use crate::{global::GlobalArgs, logging, output};
+use crate::{global::GlobalArgs, output};
 
 /// Runs the subcommand, or submits guest jobs until a signal arrives.
 pub(super) fn run(global: &GlobalArgs, args: GuestArgs) -> Outcome {
@@ -60,12 +61,12 @@ pub(super) fn run(global: &GlobalArgs, args: GuestArgs) -> Outcome {
                 .await?;
             }
             _ => {
-                feeder::validate(&args)?;
+                process::validate(&args, &slurm).await?;
                 let partition = check(&args, &slurm, session.out).await?;
                 if args.restart {
                     control::restart(&args.dir, &slurm).await?;
                 } else if !args.check {
-                    Box::pin(serve(global, &args, slurm, partition)).await?;
+                    Box::pin(process::run(&args, slurm, partition, &global.cluster)).await?;
                 }
             }
         }
@@ -78,8 +79,11 @@ async fn check(args: &GuestArgs, slurm: &Slurm, out: output::Output) -> Result<O
     if control::is_restarted() && !args.check && !args.restart {
         return Ok(None);
     }
-    let is_new =
-        !args.dir.join(if args.connect { directory::ID_FILE } else { "replica/data" }).exists();
+    let is_new = !if args.connect {
+        directory::is_used(&args.dir)
+    } else {
+        directory::has_cluster(&args.dir)
+    };
     slurm.program("scontrol")?;
     let site = match slurm.describe().await {
         Err(error) if !is_new && !args.check => {
@@ -101,6 +105,9 @@ async fn check(args: &GuestArgs, slurm: &Slurm, out: output::Output) -> Result<O
             "an exempt time, a priority or a shared limit lets guests delay other jobs; change the settings above, or add --allow-conflicts"
         );
     }
+    if args.check || args.restart {
+        try_submission(args, slurm).await?;
+    }
     note(&partition.summary());
     if args.check {
         partition::REMAINING.lines().for_each(note);
@@ -108,17 +115,26 @@ async fn check(args: &GuestArgs, slurm: &Slurm, out: output::Output) -> Result<O
     Ok(Some(partition))
 }
 
-async fn serve(
-    global: &GlobalArgs,
-    args: &GuestArgs,
-    slurm: Slurm,
-    partition: Option<Partition>,
-) -> Result<()> {
-    let mut directory = Directory::open(&args.dir)?;
-    let log = directory::open_log(&directory.path.join("feeder.log"))?;
-    let _logging = logging::start_with_copy("rowen-guest", Some(log));
-    let result = feeder::run(args, &mut directory, (slurm, partition), &global.cluster).await;
-    result.inspect_err(|error| tracing::error!("exiting: {error:#}"))
+/// Lets Slurm judge the account, the QOS and the operator's options. Busy or drained nodes are no reason to fail.
+async fn try_submission(args: &GuestArgs, slurm: &Slurm) -> Result<()> {
+    let gres = format!("--gres=gpu:{}", args.gpus.unwrap_or(1));
+    let options = [
+        vec![gres],
+        args.placement_options(),
+        ["--test-only", "--time=1", "--wrap=true"].map(String::from).into(),
+    ];
+    let Err(error) = slurm.run("sbatch", &options.concat()).await else { return Ok(()) };
+    let text = format!("{error:#}").to_lowercase();
+    if ["invalid", "unrecognized", "not permitted", "permission denied"]
+        .iter()
+        .any(|part| text.contains(part))
+    {
+        return Err(error.context(
+            "Slurm rejects guest jobs; check --partition, --qos and the options after `--`",
+        ));
+    }
+    note(&format!("warning: a guest job could not start now: {error:#}"));
+    Ok(())
 }
 
 /// The fuzz target for the output of Slurm's commands. Empty lines separate the outputs.

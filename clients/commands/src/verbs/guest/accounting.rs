@@ -11,11 +11,13 @@ pub(super) const ASSOCIATION_FIELDS: &str = "Account,User,Partition,ParentName,D
     GrpTRES,GrpJobs,GrpSubmit,GrpTRESMins,GrpTRESRunMins,GrpWall,MaxJobs,MaxSubmit";
 pub(super) const QOS_FIELDS: &str = "Name,Preempt,GraceTime,PreemptMode,PreemptExemptTime,Flags,MaxWall,\
     GrpTRES,GrpJobs,GrpSubmit,GrpTRESMins,GrpTRESRunMins,GrpWall,MaxTRESPU,MaxJobsPU,MaxSubmitPU,MaxTRESPA,MaxJobsPA,MaxSubmitPA,\
-    UsageFactor";
+    UsageFactor,MaxTRESRunMinsPU,MaxTRESRunMinsPA";
+/// The end of that list, which Slurm 22.05 lacks.
+pub(super) const NEWER_QOS_FIELDS: &str = ",MaxTRESRunMinsPU,MaxTRESRunMinsPA";
 const FIRST_LIMIT: usize = 7;
 
 pub(super) type AssociationRow<'a> = [&'a str; 15];
-pub(super) type QosRow<'a> = [&'a str; 20];
+pub(super) type QosRow<'a> = [&'a str; 22];
 
 /// A limit that guests count toward.
 #[derive(Clone, Debug, Default)]

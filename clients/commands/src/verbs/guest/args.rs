@@ -114,6 +114,16 @@ impl GuestArgs {
         option(&self.sbatch, long, short)
     }
 
+    /// The part of [`GuestArgs::placement_options`] that selects no nodes. It ends with the partition.
+    pub(super) fn owner_options(&self) -> Vec<String> {
+        let names = [("--account", "-A"), ("--qos", "-q"), ("--wckey", ""), ("--comment", "")];
+        let given = names.into_iter().filter_map(|(long, short)| {
+            Some(format!("{long}={}", self.sbatch_option(long, short)?))
+        });
+        let account = self.account.iter().map(|name| format!("--account={name}"));
+        account.chain(given).chain(self.placement_options().split_off(self.sbatch.len())).collect()
+    }
+
     /// The options for sbatch that select where and for whom a job runs.
     pub(super) fn placement_options(&self) -> Vec<String> {
         let qos = self.qos.iter().map(|qos| format!("--qos={qos}"));

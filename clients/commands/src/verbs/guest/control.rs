@@ -24,13 +24,16 @@ use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep};
 
 use super::{
-    directory::{Directory, ID_FILE, Owner, host_name},
+    directory::{Directory, ID_FILE, Owner, RESTART_FILE, host_name},
     slurm::Slurm,
 };
 
-pub(super) const RESTART_FILE: &str = "restart";
 /// Set for the new program of a restart: to `listener` if its standard input is the gateway's socket.
 const RESTARTED: &str = "ROWEN_GUEST_RESTARTED";
+/// The earlier command, to which the new program returns if it cannot start.
+const EARLIER: &str = "ROWEN_GUEST_EARLIER";
+/// Why the process has returned to its earlier command.
+const ERROR: &str = "ROWEN_GUEST_RESTART_ERROR";
 const LIMIT: Duration = Duration::from_secs(300);
 const PAUSE: Duration = Duration::from_millis(100);
 
@@ -49,16 +52,44 @@ impl Restart {
         serde_json::from_slice(&bytes).ok()
     }
 
-    /// Returns only if it fails.
-    pub(super) fn exec(self, listener: Option<TcpListener>) -> anyhow::Error {
+    /// The command of this process.
+    pub(super) fn own(slurm: &Slurm) -> Result<Restart> {
+        Ok(Restart {
+            program: slurm.rowen.clone(),
+            args: env::args_os().skip(1).collect(),
+            cwd: env::current_dir()?,
+        })
+    }
+
+    /// Replaces this process, whose command is `own`. Returns only if that fails.
+    pub(super) fn replace(&self, own: &Restart, listener: Option<TcpListener>) -> anyhow::Error {
+        self.exec(listener, (EARLIER, &serde_json::to_string(own).unwrap_or_default()))
+    }
+
+    /// Returns to the command from before a restart. Returns `error` if there is none.
+    pub(super) fn undo(error: anyhow::Error, listener: Option<TcpListener>) -> anyhow::Error {
+        match env::var(EARLIER).ok().and_then(|text| serde_json::from_str::<Restart>(&text).ok()) {
+            Some(earlier) => earlier.exec(listener, (ERROR, &format!("{error:#}"))),
+            None => error,
+        }
+    }
+
+    fn exec(&self, listener: Option<TcpListener>, (name, value): (&str, &str)) -> anyhow::Error {
         let mut command = Command::new(&self.program);
-        command.args(self.args).current_dir(self.cwd).env(RESTARTED, "yes");
+        command.args(&self.args).current_dir(&self.cwd).env_remove(EARLIER).env_remove(ERROR);
+        command
+            .env(name, value)
+            .env(RESTARTED, if listener.is_some() { "listener" } else { "yes" });
         if let Some(listener) = listener {
-            command.stdin(OwnedFd::from(listener)).env(RESTARTED, "listener");
+            command.stdin(OwnedFd::from(listener));
         }
         anyhow::Error::from(command.exec())
             .context(format!("cannot run {}", self.program.display()))
     }
+}
+
+pub(super) fn restart_error() -> String {
+    env::var(ERROR).unwrap_or_default()
 }
 
 pub(super) fn is_restarted() -> bool {
@@ -83,17 +114,25 @@ pub(super) async fn restart(dir: &Path, slurm: &Slurm) -> Result<()> {
             dir.display()
         )
     })?;
-    let mut args: Vec<OsString> = env::args_os().skip(1).collect();
-    args.remove(
-        args.iter().position(|word| word == "--restart").context("write --restart in full")?,
+    let mut request = Restart::own(slurm)?;
+    request.args.remove(
+        request
+            .args
+            .iter()
+            .position(|word| word == "--restart")
+            .context("write --restart in full")?,
     );
-    let request = Restart { program: slurm.rowen.clone(), args, cwd: env::current_dir()? };
     rowen_tls::write_secret(&dir.join(RESTART_FILE), &serde_json::to_vec(&request)?)?;
     kill(Pid::from_raw(old.pid), Signal::SIGUSR1)?;
     let (log, deadline) = (dir.join("feeder.log"), Instant::now() + LIMIT);
     while Instant::now() < deadline && kill(Pid::from_raw(old.pid), None).is_ok() {
         match Owner::read(dir) {
             Some(new) if new.run != old.run && new.saves > 0 => {
+                ensure!(
+                    new.error.is_empty(),
+                    "`rowen guest` continues with its earlier options: {}",
+                    new.error
+                );
                 note("`rowen guest` has restarted.");
                 return Ok(());
             }
@@ -106,13 +145,19 @@ pub(super) async fn restart(dir: &Path, slurm: &Slurm) -> Result<()> {
 
 /// Stops the process, if there is one, and returns the directory with its lock.
 pub(super) async fn stop(dir: &Path, keep_guests: bool, slurm: &Slurm) -> Result<Directory> {
-    let Some(owner) = running(dir)? else {
-        let directory = Directory::open(dir)?;
-        if !keep_guests {
-            slurm.on_own_jobs("scancel", &directory.name, &["--quiet"]).await?;
-        }
-        return Ok(directory);
-    };
+    if let Some(owner) = running(dir)? {
+        signal_and_wait(dir, &owner, keep_guests).await?;
+    }
+    let directory = Directory::open(dir, String::new())?;
+    // The process may have failed to do this, or may have left its guests running.
+    if !keep_guests {
+        let canceled = slurm.on_own_jobs("scancel", &directory.name, &["--quiet"]).await;
+        canceled.context("`rowen guest` is stopped, but its guests may still be running; repeat this command later")?;
+    }
+    Ok(directory)
+}
+
+async fn signal_and_wait(dir: &Path, owner: &Owner, keep_guests: bool) -> Result<()> {
     let _ = fs::remove_file(dir.join(RESTART_FILE));
     kill(Pid::from_raw(owner.pid), if keep_guests { Signal::SIGUSR1 } else { Signal::SIGTERM })?;
     let deadline = Instant::now() + LIMIT;
@@ -125,7 +170,7 @@ pub(super) async fn stop(dir: &Path, keep_guests: bool, slurm: &Slurm) -> Result
         );
         sleep(PAUSE).await;
     }
-    Directory::open(dir)
+    Ok(())
 }
 
 /// The process on this host that is using the directory.

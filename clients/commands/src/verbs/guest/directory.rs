@@ -24,6 +24,7 @@ use super::{snapshot::GUEST_PREFIX, waits::Totals};
 pub(super) const ID_FILE: &str = "feeder";
 pub(super) const OWNER_FILE: &str = "owner";
 pub(super) const RECORD_FILE: &str = "feeder.json";
+pub(super) const RESTART_FILE: &str = "restart";
 const BEAT: Duration = Duration::from_secs(4);
 /// An owner that has missed this many updates is taken to be dead.
 const MISSED_BEATS: u32 = 5;
@@ -45,6 +46,8 @@ pub(super) struct Directory {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub(super) struct Record {
+    /// The directory in which this record was written.
+    path: PathBuf,
     /// The address of the replica, which running guests have.
     pub(super) addr: String,
     /// The active jobs.
@@ -55,7 +58,7 @@ pub(super) struct Record {
     /// The directories that guests have used on the nodes, and on the shared file system.
     pub(super) node_dirs: BTreeSet<PathBuf>,
     pub(super) shared_dirs: BTreeSet<PathBuf>,
-    /// The options for sbatch of the last run.
+    /// The account, the QOS and the partition of the last run, as options for sbatch.
     pub(super) options: Vec<String>,
     /// The entries that the directory had before its first run.
     pub(super) foreign: BTreeSet<String>,
@@ -71,14 +74,15 @@ pub(super) struct Owner {
     /// 0 until the run has started its servers.
     pub(super) saves: u64,
     beats: u64,
+    /// Why a restart was undone.
+    pub(super) error: String,
 }
 
 impl Directory {
     /// Creates and locks the directory. Fails if another process is using it, on any host.
-    pub(super) fn open(path: &Path) -> Result<Directory> {
+    pub(super) fn open(path: &Path, restart_error: String) -> Result<Directory> {
         let (path, id_path) = (std::path::absolute(path)?, path.join(ID_FILE));
-        let entries = fs::read_dir(&path).into_iter().flatten().flatten();
-        let foreign = entries.filter_map(|entry| entry.file_name().into_string().ok()).collect();
+        let foreign = foreign_entries(&path)?;
         let file = fs::create_dir_all(&path)
             .and_then(|()| File::options().create(true).append(true).open(&id_path));
         let mut lock =
@@ -99,7 +103,7 @@ impl Directory {
             bail!(in_use());
         }
         let record_path = path.join(RECORD_FILE);
-        let record = if lock.metadata()?.len() == 0 {
+        let mut record: Record = if lock.metadata()?.len() == 0 {
             let record = Record { nodes: Some(BTreeSet::new()), foreign, ..Record::default() };
             write_secret(&record_path, &serde_json::to_vec(&record)?)?;
             lock.write_all(random_id().as_bytes())?;
@@ -111,6 +115,19 @@ impl Directory {
         } else {
             Record::default()
         };
+        // The jobs and the nodes' files of a copy belong to its original.
+        let (own_path, original) = (path.canonicalize()?, std::mem::take(&mut record.path));
+        if original != own_path
+            && original.is_absolute()
+            && fs::read(original.join(ID_FILE)).ok() == fs::read(&id_path).ok()
+        {
+            record = Record {
+                nodes: Some(BTreeSet::new()),
+                foreign: record.foreign,
+                ..Record::default()
+            };
+        }
+        record.path = own_path;
         let hash = Sha256::digest(
             [&fs::read(&id_path)?, id_path.canonicalize()?.as_os_str().as_encoded_bytes()].concat(),
         );
@@ -124,6 +141,7 @@ impl Directory {
             run: random_id(),
             saves: 0,
             beats: 0,
+            error: format!("{restart_error:.400}"),
         };
         owner.write(&path).with_context(|| format!("cannot write to {}", path.display()))?;
         let ((sender, records), own_path) = (mpsc::channel(), path.clone());
@@ -165,8 +183,51 @@ impl Owner {
     fn write(&self, dir: &Path) -> Result<()> {
         let mut file =
             File::options().create(true).truncate(false).write(true).open(dir.join(OWNER_FILE))?;
-        Ok(file.write_all(format!("{:511}\n", serde_json::to_string(self)?).as_bytes())?)
+        Ok(file.write_all(format!("{:4095}\n", serde_json::to_string(self)?).as_bytes())?)
     }
+}
+
+/// The entries of a directory before its first run. Fails if the run would overwrite one.
+fn foreign_entries(dir: &Path) -> Result<BTreeSet<String>> {
+    if is_used(dir) {
+        return Ok(BTreeSet::new());
+    }
+    let has_content = |path: &PathBuf| match fs::read_dir(path) {
+        Ok(mut entries) => entries.next().is_some(),
+        Err(_) => fs::metadata(path).is_ok_and(|file| file.len() > 0),
+    };
+    let entries = fs::read_dir(dir)
+        .into_iter()
+        .flatten()
+        .flatten()
+        .map(|entry| entry.path())
+        .filter(has_content);
+    let names: BTreeSet<String> =
+        entries.filter_map(|path| Some(path.file_name()?.to_str()?.to_owned())).collect();
+    // A restored cluster can come with the other files of its predecessor.
+    let of_cluster: &[&str] = if has_cluster(dir) {
+        &[]
+    } else {
+        &["replica", "gateway", "batches", "jobs", "env", "trial.key"]
+    };
+    let mut own = [ID_FILE, OWNER_FILE, RESTART_FILE].iter().chain(of_cluster);
+    match own.find(|name| names.contains(**name)) {
+        Some(name) => bail!(
+            "--dir: {} already contains {name}, which `rowen guest` would overwrite; choose another directory",
+            dir.display()
+        ),
+        None => Ok(names),
+    }
+}
+
+pub(super) fn has_cluster(dir: &Path) -> bool {
+    dir.join("replica/data/identity.toml").exists()
+}
+
+/// Whether `rowen guest` has run in a directory.
+pub(super) fn is_used(dir: &Path) -> bool {
+    let id = fs::read(dir.join(ID_FILE)).unwrap_or_default();
+    id.len() == random_id().len() && id.iter().all(u8::is_ascii_hexdigit)
 }
 
 pub(super) fn host_name() -> Result<String> {

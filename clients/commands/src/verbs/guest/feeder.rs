@@ -3,44 +3,37 @@
 use std::{
     collections::{BTreeMap, BTreeSet},
     fs,
-    path::absolute,
     time::Duration,
 };
 
-use anyhow::{Context as _, Result, ensure};
+use anyhow::{Context as _, Result};
 use rowen_agent::clock::boottime_ms;
 use rowen_api::v1::{self, GetGuestsRequest, Guests};
 use rowen_client::Client;
-use rowen_terminal::ClusterArgs;
 use rowen_views::words;
-use tokio::{
-    signal::unix::{SignalKind, signal},
-    time::{sleep, timeout},
-};
+use tokio::time::{sleep, timeout};
 
 use super::{
     args::GuestArgs,
-    control::{self, Restart},
     directory::Directory,
     jobs::Jobs,
     launch::Launcher,
     offers::Request,
     partition::Partition,
-    services::Services,
     slurm::Slurm,
     snapshot::{Job, Snapshot},
     waits::Waits,
 };
-use crate::verbs::{runtime::interrupted, serve::survive_hangups};
+use crate::logging::UNLIMITED;
 
 /// The interval at which the cluster is asked for its demand. Slurm is asked less often.
-const TURN: Duration = Duration::from_secs(1);
+pub(super) const TURN: Duration = Duration::from_secs(1);
 /// The longest wait for the cluster. Guests must give way even if it does not answer.
 const CALL_LIMIT: Duration = Duration::from_secs(3);
 /// The interval at which the settings of Slurm are read again.
 const CHECK_MS: u64 = 600_000;
 
-struct Feeder<'a> {
+pub(super) struct Feeder<'a> {
     args: &'a GuestArgs,
     slurm: Slurm,
     client: Client,
@@ -64,59 +57,6 @@ struct Feeder<'a> {
     withdrawn: BTreeMap<String, (u64, bool)>,
 }
 
-/// Runs until a signal arrives. `partition` is `None` if the check is still to be made.
-pub(super) async fn run(
-    args: &GuestArgs,
-    directory: &mut Directory,
-    (slurm, partition): (Slurm, Option<Partition>),
-    cluster: &ClusterArgs,
-) -> Result<()> {
-    let (mut interrupted, mut released) = (interrupted()?, signal(SignalKind::user_defined1())?);
-    survive_hangups()?;
-    let _ = Restart::take(&directory.path); // It was meant for an earlier run.
-    let name = directory.name.clone();
-    let shared = args
-        .shared_dir
-        .as_ref()
-        .map_or(Ok(directory.path.join("jobs")), |shared| absolute(shared.join(&name)))?;
-    let (mut services, listener) = (Services::default(), control::take_listener()?);
-    let client = match args.connect {
-        true => cluster.client(),
-        false => services.start(args, &slurm.rowen, directory, listener).await?,
-    };
-    let launcher =
-        Launcher { args, name, shared, addr: services.addr.clone(), token: String::new() };
-    let mut feeder = Feeder::new(slurm, client, directory, launcher, partition);
-    feeder
-        .launcher
-        .renew_token(&mut feeder.client)
-        .await
-        .context("guests need a cluster with TLS and join tokens")?;
-    feeder.directory.save();
-    tracing::info!(
-        "submitting Slurm jobs named {} while fillers lack instances",
-        feeder.launcher.name
-    );
-    loop {
-        tokio::select! {
-            () = &mut interrupted => break,
-            _ = released.recv() => {
-                let restart = Restart::take(&feeder.directory.path);
-                tracing::info!("{}, and keeping the guests", if restart.is_some() { "restarting" } else { "stopping" });
-                let listener = services.stop(restart.is_some()).await;
-                feeder.directory.flush();
-                return restart.map_or(Ok(()), |restart| Err(restart.exec(listener)));
-            }
-            () = sleep(TURN) => {}
-        }
-        services.revive();
-        feeder.turn().await;
-    }
-    let result = feeder.stop().await;
-    services.stop(false).await;
-    result
-}
-
 /// Gives a call to the cluster a time limit.
 async fn limited<T, E: Into<anyhow::Error>>(call: impl Future<Output = Result<T, E>>) -> Result<T> {
     timeout(CALL_LIMIT, call)
@@ -127,7 +67,7 @@ async fn limited<T, E: Into<anyhow::Error>>(call: impl Future<Output = Result<T,
 }
 
 impl<'a> Feeder<'a> {
-    fn new(
+    pub(super) fn new(
         slurm: Slurm,
         client: Client,
         directory: &'a mut Directory,
@@ -136,12 +76,14 @@ impl<'a> Feeder<'a> {
     ) -> Self {
         let (record, mut jobs) = (&mut directory.record, Jobs::default());
         record.jobs.iter().for_each(|id| jobs.excuse(id));
-        record.options = launcher.args.placement_options();
+        record.options = launcher.args.owner_options();
         record.node_dirs.insert(launcher.node_dir());
         record.shared_dirs.insert(launcher.shared.clone());
         let addr = launcher.addr.clone().unwrap_or_default();
         let has_moved = !record.addr.is_empty() && record.addr != addr;
         record.addr = addr;
+        let waits = Waits::new(record.waits);
+        directory.save();
         Feeder {
             args: launcher.args,
             slurm,
@@ -150,7 +92,7 @@ impl<'a> Feeder<'a> {
             partition: partition.map(|partition| (partition, boottime_ms() + CHECK_MS)),
             limits: BTreeSet::new(),
             jobs,
-            waits: Waits::new(record.waits),
+            waits,
             directory,
             has_moved,
             polled_at_ms: None,
@@ -167,7 +109,7 @@ impl<'a> Feeder<'a> {
         Ok(guests)
     }
 
-    async fn turn(&mut self) {
+    pub(super) async fn turn(&mut self) {
         let has_demand = self.guests().await.is_ok_and(|guests| !guests.demand.is_empty());
         let is_idle = !has_demand
             && self.jobs.is_empty()
@@ -241,9 +183,9 @@ impl<'a> Feeder<'a> {
         if self.has_moved {
             way.withdraw.extend(active().map(|id| (id.clone(), "the replica has moved".into())));
         }
-        way.withdraw
-            .iter()
-            .for_each(|(id, why)| tracing::info!("withdrawing guest job {id}: {why}"));
+        way.withdraw.iter().for_each(
+            |(id, why)| tracing::info!(target: UNLIMITED, "withdrawing guest job {id}: {why}"),
+        );
         self.withdraw(way.withdraw.keys()).await?;
         self.has_moved = false;
 
@@ -381,7 +323,7 @@ impl<'a> Feeder<'a> {
             .map_err(|error| format!("{error:#}"))
         {
             Ok(id) => {
-                tracing::info!("submitted guest job {id} for {node}");
+                tracing::info!(target: UNLIMITED, "submitted guest job {id} for {node}");
                 self.jobs.submitted(&id);
                 self.directory
                     .record
@@ -403,7 +345,7 @@ impl<'a> Feeder<'a> {
     }
 
     /// SIGINT drains a guest as a preemption does, but is not counted as one.
-    async fn stop(&mut self) -> Result<()> {
+    pub(super) async fn stop(&mut self) -> Result<()> {
         tracing::info!("canceling the guest jobs");
         let name = self.launcher.name.clone();
         let limit =
@@ -434,16 +376,4 @@ impl<'a> Feeder<'a> {
             .map(drop)
             .with_context(|| format!("cannot cancel the guest jobs; run `scancel --name={name}`"))
     }
-}
-
-/// Rejects the options with which no guest could run.
-pub(super) fn validate(args: &GuestArgs) -> Result<()> {
-    ensure!(args.node_dir.is_absolute(), "--node-dir: must be an absolute path");
-    ensure!(
-        args.sbatch
-            .iter()
-            .all(|word| !word.starts_with("--export") || word.starts_with("--export=ALL")),
-        "guests need this command's environment; use --export=ALL,NAME=VALUE to add a variable"
-    );
-    Ok(())
 }

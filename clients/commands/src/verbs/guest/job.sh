@@ -30,4 +30,4 @@ trap 'is_signaled=1' TERM INT
 # Slurm sends its first signal only to steps. This step takes all resources of the job.
 "$srun" --export=ALL --cpu-bind=none --mpi=none --whole ${SLURM_GPUS_ON_NODE:+"--gres=gpu:$SLURM_GPUS_ON_NODE"} "$@" >"$log" 2>&1 ||
   [ -n "${is_signaled:-}" ] ||
-  fail "$({ grep '^error: ' "$log" | tail -n 1; grep error "$log"; echo "it logged no error"; } | head -n 1)"
+  fail "$({ grep '^error: ' "$log" | tail -n 1; grep error "$log" | grep -v ': task 0: '; grep error "$log"; echo "it logged no error"; } | head -n 1)"

@@ -109,23 +109,31 @@ impl<'a> Offers<'a> {
                 && self.suits(name, kind, if least > 0 { least } else { *count }, demand)
         })?;
         let gpus = if least > 0 { least } else { *count };
-        // An agent cannot use GPUs of several models.
-        let is_whole_node = least == 0 && node.gpus.len() == 1;
         let suited = || all.iter().filter(|other| self.suits(name, gpu_type, gpus, other));
         let most = |of: fn(&GuestDemand) -> u64| {
             suited().map(|one| of(one).saturating_mul(per_job(one, gpus))).max().unwrap_or(0)
         };
-        let mut size = match is_whole_node {
-            true => Size { gpus, ..node.total },
-            false => Size {
+        // An agent cannot use GPUs of several models, so a guest can have only its model's share of such a node.
+        let share = |total: u64| total * gpus / node.total.gpus;
+        let mut size = match least {
+            0 => Size {
+                gpus,
+                cpus: share(node.total.cpus),
+                memory_mib: share(node.total.memory_mib),
+            },
+            _ => Size {
                 gpus,
                 cpus: most(|one| one.cpus.into()),
                 memory_mib: most(|one| one.memory_mib),
             },
         };
-        size = size.combine(node.total, u64::min);
+        size = size.combine(
+            Size { cpus: node.total.cpus.min(self.partition.max_cpus), ..node.total },
+            u64::min,
+        );
+        let is_whole_node = least == 0 && size == node.total;
         let (per_node, per_cpu) = self.partition.max_memory_mib;
-        let limits = [per_node, if is_whole_node { per_cpu * size.cpus } else { 0 }];
+        let limits = [per_node, if least == 0 { per_cpu * size.cpus } else { 0 }];
         size.memory_mib = limits.into_iter().filter(|mib| *mib > 0).fold(size.memory_mib, u64::min);
         // Slurm may need two scheduling intervals to start the job.
         let left_s =

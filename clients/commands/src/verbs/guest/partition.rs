@@ -33,6 +33,8 @@ pub(super) struct Partition {
     pub(super) time_limit_ms: u64,
     /// The interval of the backfill scheduler.
     pub(super) interval_s: u64,
+    /// `MaxCPUsPerNode`.
+    pub(super) max_cpus: u64,
     /// `MaxMemPerNode` and `MaxMemPerCPU`, or 0.
     pub(super) max_memory_mib: (u64, u64),
     /// The guests' QOS, if Slurm preempts by QOS.
@@ -123,6 +125,9 @@ impl Partition {
             grace_ms: grace_s * 1_000,
             time_limit_ms: limit_s.clamp(1, u32::MAX.into()).div_ceil(60) * 60_000,
             interval_s: Some(scheduler.number("bf_interval")).filter(|s| *s > 0).unwrap_or(30),
+            max_cpus: Some(own.number("MaxCPUsPerNode"))
+                .filter(|cpus| *cpus > 0)
+                .unwrap_or(u64::MAX),
             max_memory_mib: (memory.number("MaxMemPerNode"), memory.number("MaxMemPerCPU")),
             preemptible_qos: args.qos.as_deref().filter(|_| check.by_qos).map(str::to_lowercase),
             is_protected: !protections.is_empty(),

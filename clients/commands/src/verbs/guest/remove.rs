@@ -15,8 +15,8 @@ use tokio::time::{Instant, sleep};
 
 use super::{
     args::GuestArgs,
-    control::{self, RESTART_FILE},
-    directory::{Directory, ID_FILE, OWNER_FILE, RECORD_FILE},
+    control,
+    directory::{Directory, ID_FILE, OWNER_FILE, RECORD_FILE, RESTART_FILE, has_cluster, is_used},
     slurm::Slurm,
     snapshot::{GUEST_PREFIX, parse_nodes},
 };
@@ -50,7 +50,7 @@ pub(super) async fn run(
     slurm: &Slurm,
 ) -> Result<()> {
     ensure!(
-        dir.join(ID_FILE).exists(),
+        is_used(dir),
         "{} is not a directory of `rowen guest`; name one with --dir",
         dir.display()
     );
@@ -72,7 +72,7 @@ pub(super) async fn run(
     let mut directory = control::stop(dir, false, slurm).await?;
     let record = &mut directory.record;
     if record.options.is_empty() {
-        record.options = args.placement_options();
+        record.options = args.owner_options();
         record.node_dirs.insert(args.node_dir.join(&directory.name));
         record
             .shared_dirs
@@ -83,11 +83,11 @@ pub(super) async fn run(
         clean_shared(shared);
     }
     let foreign = &directory.record.foreign;
-    let has_cluster = directory.path.join("replica/data/identity.toml").exists();
+    let _ = fs::remove_dir(directory.path.join("replica")); // A start that has failed leaves it empty.
     let own = ENTRIES
         .into_iter()
         .filter(|name| !foreign.contains(*name))
-        .chain(has_cluster.then_some("replica"));
+        .chain(has_cluster(&directory.path).then_some("replica"));
     own.map(|name| directory.path.join(name)).try_for_each(|path| delete(&path))?;
     if !left.is_empty() {
         directory.record.nodes = Some(left.keys().cloned().collect());
@@ -140,8 +140,12 @@ async fn clean_nodes(
         .unwrap_or_else(|| of_partition().map(|(name, _)| name.clone()).collect());
     let (mut left, mut jobs) = (BTreeMap::new(), BTreeMap::new());
     for node in visited {
-        if !nodes.get(&node).is_some_and(|own| own.is_in_service() && !own.is_asleep()) {
-            left.insert(node, "the node is down, drained, powered down or unknown".to_owned());
+        let Some(state) = nodes.get(&node) else {
+            note(&format!("warning: {node} is not cleaned, because Slurm no longer lists it"));
+            continue;
+        };
+        if !state.is_in_service() || state.is_asleep() {
+            left.insert(node, "the node is down, drained or powered down".to_owned());
             continue;
         }
         let fixed = [

@@ -185,7 +185,7 @@ impl Services {
     ) -> Result<T> {
         let file = open_log(&log)?;
         // Ctrl-C must not stop the cluster before its guests have drained.
-        command.stdout(file.try_clone()?).stderr(file).process_group(0);
+        command.stdout(file.try_clone()?).stderr(file).process_group(0).kill_on_drop(true);
         #[expect(unsafe_code, reason = "one system call, between fork and exec")]
         let mut child =
             unsafe { command.pre_exec(|| Ok(nix::sys::prctl::set_pdeathsig(Signal::SIGTERM)?)) }

@@ -4,17 +4,17 @@ use std::{env, path::PathBuf, process::Stdio, time::Duration};
 
 use anyhow::{Context as _, Result, ensure};
 use nix::unistd::{AccessFlags, Group, User, access, getgid, getuid};
-use tokio::{process::Command, time::timeout};
+use tokio::{process::Command, sync::OnceCell, time::timeout};
 
 use super::{
-    accounting::{ASSOCIATION_FIELDS, QOS_FIELDS},
+    accounting::{ASSOCIATION_FIELDS, NEWER_QOS_FIELDS, QOS_FIELDS},
     snapshot::{
-        JOB_FIELDS, Job, NODE_FIELDS, Settings, Snapshot, parse_jobs, parse_nodes,
-        parse_reservations,
+        EXCLUSIVE_FIELD, JOB_FIELDS, Job, NODE_FIELDS, Settings, Snapshot, number, parse_jobs,
+        parse_nodes, parse_reservations,
     },
 };
 
-const ALL_JOBS: [&str; 3] = ["--all", "--noheader", "--states=all"];
+const ALL_JOBS: [&str; 4] = ["--all", "--local", "--noheader", "--states=all"];
 const COMMAND_LIMIT: Duration = Duration::from_secs(90);
 /// These variables would change a command's selection or format, or would carry credentials into Slurm's job records.
 const DROPPED: [&str; 10] = [
@@ -40,6 +40,8 @@ const CREDENTIALS: [&str; 7] = ["AUTH", "CREDENTIAL", "JWT", "KEY", "PASS", "SEC
 pub(super) struct Slurm {
     /// The path of this program.
     pub(super) rowen: PathBuf,
+    /// The year and the month of the release of Slurm's commands.
+    version: OnceCell<(u64, u64)>,
 }
 
 /// The output of the commands that describe a site.
@@ -62,7 +64,8 @@ pub(super) struct Site {
 
 impl Slurm {
     pub(super) fn find() -> Result<Slurm> {
-        Ok(Slurm { rowen: env::current_exe().context("cannot find the rowen executable")? })
+        let rowen = env::current_exe().context("cannot find the rowen executable")?;
+        Ok(Slurm { rowen, version: OnceCell::new() })
     }
 
     /// The first program with this name in `PATH` that is not Rowen.
@@ -97,11 +100,34 @@ impl Slurm {
                 command.env_remove(variable);
             }
         }
+        // `sbatch` fails in a directory that has been deleted.
+        if env::current_dir().is_err() {
+            command.current_dir("/");
+        }
         // Times are Unix times, and lists of array tasks are complete.
         if name != "sbatch" {
             command.env("SLURM_TIME_FORMAT", "%s").env("SLURM_BITSTR_LEN", "0");
         }
         output(name, command.args(args)).await
+    }
+
+    async fn version(&self) -> Result<(u64, u64)> {
+        let read = async || {
+            let text = self.run("squeue", &["--version"]).await?;
+            let (year, rest) = text
+                .split_whitespace()
+                .last()
+                .and_then(|word| word.split_once('.'))
+                .unwrap_or_default();
+            anyhow::Ok((number(year), number(rest)))
+        };
+        self.version.get_or_try_init(read).await.copied()
+    }
+
+    async fn job_format(&self, last_field: &str) -> Result<String> {
+        let format = format!("--Format={JOB_FIELDS}{last_field}:");
+        let (old, new) = EXCLUSIVE_FIELD;
+        Ok(if self.version().await? >= (26, 5) { format.replace(old, new) } else { format })
     }
 
     pub(super) async fn describe(&self) -> Result<Site> {
@@ -127,7 +153,12 @@ impl Slurm {
                 self.run("sacctmgr", &[&["-nP", "show"], subject, &[&*format]].concat()).await
             };
             let cluster = format!("cluster={}", settings.get("ClusterName"));
-            site.qos = show(&["qos"], QOS_FIELDS).await?;
+            site.qos = match self.version().await? >= (23, 2) {
+                true => show(&["qos"], QOS_FIELDS).await?,
+                false => show(&["qos"], QOS_FIELDS.trim_end_matches(NEWER_QOS_FIELDS))
+                    .await?
+                    .replace('\n', "||\n"),
+            };
             site.associations = show(&["association", &cluster], ASSOCIATION_FIELDS).await?;
             site.default_account = show(&["user", &site.user], "DefaultAccount").await?;
             site.is_federated =
@@ -139,7 +170,7 @@ impl Slurm {
     /// Reads the nodes after the jobs, so that a job which starts in between is not missed on its node.
     pub(super) async fn snapshot(&self, name: &str) -> Result<Snapshot> {
         let own = self.jobs(name).await?;
-        let format = format!("--Format={JOB_FIELDS}Feature:");
+        let format = self.job_format("Feature").await?;
         let mut others =
             parse_jobs(&self.run("squeue", &[&ALL_JOBS[..], &[&*format]].concat()).await?);
         others.retain(|job| !job.is_guest || own.iter().all(|one| one.id != job.id));
@@ -154,13 +185,16 @@ impl Slurm {
     }
 
     pub(super) async fn nodes(&self) -> Result<String> {
-        self.run("sinfo", &["--all", "--noheader", "--Node", &format!("--Format={NODE_FIELDS}")])
-            .await
+        self.run(
+            "sinfo",
+            &["--all", "--local", "--noheader", "--Node", &format!("--Format={NODE_FIELDS}")],
+        )
+        .await
     }
 
     /// This user's jobs with this name, including those that have ended recently.
     pub(super) async fn jobs(&self, name: &str) -> Result<Vec<Job>> {
-        let format = format!("--Format={JOB_FIELDS}Comment:");
+        let format = self.job_format("Comment").await?;
         Ok(parse_jobs(
             &self.on_own_jobs("squeue", name, &[&ALL_JOBS[..], &[&*format]].concat()).await?,
         ))

@@ -10,6 +10,8 @@ pub(super) const GUEST_PREFIX: &str = "rowen-guest-";
 pub(super) const JOB_FIELDS: &str = "JobID:|,ArrayJobID:|,HetJobID:|,ArrayTaskID:|,State:|,Partition:|,UserName:|,Account:|,QOS:|,\
     PriorityLong:|,NodeList:|,ReqNodes:|,SchedNodes:|,NumNodes:|,NumTasks:|,OverSubscribe:|,EligibleTime:|,StartTime:|,\
     EndTime:|,PreemptTime:|,TimeLimit:|,Reservation:|,tres-alloc:|,tres-per-node:|,tres-per-job:|,tres-per-task:|,Reason:|,Name:12|,";
+/// From Slurm 26.05, `OverSubscribe` is `NO` for ordinary jobs too. The mark tells the values of its replacement apart.
+pub(super) const EXCLUSIVE_FIELD: (&str, &str) = ("OverSubscribe:|", "Exclusive:!|");
 pub(super) const NODE_FIELDS: &str = "NodeList:|,PartitionName:|,StateComplete:|,Gres:|,GresUsed:|,CPUsState:|,Memory:|,AllocMem:|,Features:";
 
 /// Amounts of trackable resources by Slurm's names, and `jobs`. Memory is in MiB.
@@ -259,7 +261,7 @@ fn parse_job(row: [&str; 29]) -> Job {
         node_count,
         size: Size { gpus, cpus, memory_mib },
         gpu_type,
-        is_exclusive: sharing == "NO",
+        is_exclusive: ["NO", "NODE!", "TOPO!"].contains(&sharing),
         tres,
         eligible_s,
         start_s,

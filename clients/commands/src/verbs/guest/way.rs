@@ -18,8 +18,8 @@ use super::{
 
 /// A heterogeneous job that has failed to start is eligible again after `cred_expire`, which is 120 s by default.
 const REQUEUE_S: u64 = 180;
-/// The most jobs for which one poll searches nodes in vain.
-const MAX_MISSES: usize = 500;
+/// The most ordinary jobs of one partition for which a poll searches nodes in vain, like Slurm's `bf_max_job_part`.
+const MAX_MISSES: usize = 100;
 
 /// What guests must leave to the site.
 #[derive(Debug, Default)]
@@ -54,6 +54,8 @@ struct Room<'a> {
     /// The guests that are running or pending there, and that stay.
     guests: Vec<&'a Job>,
     has_leaving_guest: bool,
+    /// Whether a waiting job has taken a part of it.
+    is_claimed: bool,
 }
 
 struct Imitation<'a> {
@@ -65,6 +67,10 @@ struct Imitation<'a> {
     rooms: Vec<Room<'a>>,
     /// The partitions in which a job does not fit, each with that job's expected start.
     blocked: BTreeMap<&'a str, u64>,
+    /// The number of jobs that did not fit, by their partitions.
+    misses: BTreeMap<&'a [String], usize>,
+    /// The room that was taken last.
+    last: Option<usize>,
     way: Way,
 }
 
@@ -81,11 +87,7 @@ impl Way {
                 imitation.withdraw(guest, "its node is reserved".into());
             }
         }
-        let mut misses = 0;
-        for components in imitation.waiting_jobs() {
-            misses +=
-                usize::from(misses < MAX_MISSES && imitation.schedule(&components) == Some(false));
-        }
+        imitation.waiting_jobs().iter().for_each(|components| imitation.schedule(components));
         imitation.way
     }
 
@@ -125,6 +127,7 @@ impl<'a> Imitation<'a> {
                 free: free.combine(node.total, u64::min),
                 guests: own.iter().copied().filter(stays).collect(),
                 has_leaving_guest: own.iter().any(is_leaving),
+                is_claimed: false,
             }
         };
         let rooms = site.nodes.iter().filter(|(_, node)| node.accepts_jobs()).map(room);
@@ -140,7 +143,17 @@ impl<'a> Imitation<'a> {
             (left, held)
         };
         let way = Way { limits: partition.limits.iter().map(usage).collect(), ..Way::default() };
-        Imitation { site, partition, memory, guests, rooms, blocked: BTreeMap::new(), way }
+        Imitation {
+            site,
+            partition,
+            memory,
+            guests,
+            rooms,
+            blocked: BTreeMap::new(),
+            misses: BTreeMap::new(),
+            last: None,
+            way,
+        }
     }
 
     /// The components of each job that waits only for nodes or for a limit of the guests, in scheduling order.
@@ -165,7 +178,18 @@ impl<'a> Imitation<'a> {
                 || self.partition.limits.iter().any(|limit| limit.explains(job))
         };
         let mut jobs: Vec<Vec<&Job>> = groups.into_values().collect();
-        jobs.retain(|all| all.iter().any(|job| job.is_pending()) && all.iter().all(is_eligible));
+        let beside =
+            self.site.nodes.values().filter(|node| node.partitions.contains(&self.partition.name));
+        let beside: BTreeSet<&String> = beside.flat_map(|node| &node.partitions).collect();
+        let meets_guests = |job: &&Job| {
+            job.partitions.iter().any(|name| beside.contains(name))
+                || self.partition.limits.iter().any(|limit| limit.explains(job))
+        };
+        jobs.retain(|all| {
+            all.iter().any(|job| job.is_pending())
+                && all.iter().any(meets_guests)
+                && all.iter().all(is_eligible)
+        });
         let tier = |job: &Job| {
             job.partitions.iter().filter_map(|name| self.partition.tiers.get(name)).max().copied()
         };
@@ -187,9 +211,8 @@ impl<'a> Imitation<'a> {
         job.is_heterogeneous && (is_delayed || !job.is_pending())
     }
 
-    /// Claims nodes and limits for a job, or for as many array tasks as fit. Returns whether one did, or `None` if no
-    /// nodes were searched.
-    fn schedule(&mut self, components: &[&'a Job]) -> Option<bool> {
+    /// Claims nodes and limits for a job, or for as many array tasks as fit.
+    fn schedule(&mut self, components: &[&'a Job]) {
         let (first, limits) = (components[0], &self.partition.limits);
         let explaining: Vec<usize> = (0..limits.len())
             .filter(|at| components.iter().any(|job| limits[*at].explains(job)))
@@ -202,7 +225,7 @@ impl<'a> Imitation<'a> {
             && components.iter().any(|job| job.start_s.is_some() && !starts_soon(job));
         if !is_due && explaining.is_empty() && (is_later || (self.memory.doubted)(&first.group)) {
             self.block(components);
-            return None;
+            return;
         }
         // Slurm updates the reason only after the guests have left.
         let is_ours = |at: &usize| {
@@ -213,10 +236,12 @@ impl<'a> Imitation<'a> {
             || explaining.iter().any(is_ours)
             || (self.memory.claimed)(&first.group);
         let has_way = |job: &&Job| job.partitions.iter().any(|name| self.may_pass(job, name));
-        if !is_ours
-            || (!is_due && ((self.memory.doubted)(&first.group) || !components.iter().all(has_way)))
-        {
-            return None;
+        let is_ordinary = !first.is_heterogeneous && explaining.is_empty();
+        let is_hopeless = (self.memory.doubted)(&first.group)
+            || !components.iter().all(has_way)
+            || (is_ordinary && self.misses.get(&first.partitions[..]) >= Some(&MAX_MISSES));
+        if !is_ours || (is_hopeless && !is_due) {
+            return;
         }
         let (tasks, most) = first.copies;
         let running = || {
@@ -234,16 +259,15 @@ impl<'a> Imitation<'a> {
             if covering.any(|(_, (left, _))| exceeds(left, &[&total(components)]))
                 && (task > 0 || !explaining.is_empty())
             {
-                return None;
+                return;
             }
             let Some(places) = self.choose(components, is_due) else {
-                self.block(components);
-                return Some(task > 0);
+                *self.misses.entry(&first.partitions).or_default() += 1;
+                return self.block(components);
             };
             let is_delayed = self.take_nodes(&places) | self.take_limits(components, &explaining);
             *self.way.claims.entry(first.group.clone()).or_default() |= is_delayed;
         }
-        Some(true)
     }
 
     fn can_preempt(&self, job: &Job) -> bool {
@@ -286,8 +310,8 @@ impl<'a> Imitation<'a> {
                 let is_open = |name: &String| {
                     room.node.partitions.contains(name) && (is_due || self.may_pass(job, name))
                 };
-                room.free.covers(room.needed_by(job))
-                    && has_type
+                has_type
+                    && room.free.covers(room.needed_by(job))
                     && job.partitions.iter().any(is_open)
                     && room.node.satisfies(&job.last_field)
                     && !self.site.is_outside(room.name, &job.reservation)
@@ -296,18 +320,27 @@ impl<'a> Imitation<'a> {
                         .reserved_from_s(room.name, &job.reservation)
                         .is_none_or(|s| self.end_s(job) <= s)
             };
+            // Many small jobs fill one node before the next is searched.
+            let is_small =
+                components.len() == 1 && job.node_count == 1 && job.required_nodes.is_empty();
+            let has_space = |at: &usize| {
+                is_small && is_usable(&self.rooms[*at]) && self.rooms[*at].fits_beside_guests(job)
+            };
+            if let Some(at) = self.last.filter(has_space) {
+                return Some(vec![(at, *job)]);
+            }
             let lists =
                 |names: &[String], at: usize| names.iter().any(|name| name == self.rooms[at].name);
-            let mut found: Vec<usize> =
-                (0..self.rooms.len()).filter(|at| is_usable(&self.rooms[*at])).collect();
+            let mut found: Vec<usize> = (0..self.rooms.len())
+                .filter(|at| self.rooms[*at].free.covers(job.size) && is_usable(&self.rooms[*at]))
+                .collect();
             found.retain(|at| places.iter().all(|(taken, _)| taken != at));
             found.sort_by_cached_key(|at| {
                 let (room, is_planned) = (&self.rooms[*at], lists(&job.planned_nodes, *at));
-                let is_packed = self.way.closed.contains(room.name);
                 (
                     !lists(&job.required_nodes, *at),
                     !room.fits_beside_guests(job),
-                    !is_packed,
+                    !room.is_claimed,
                     !is_planned,
                 )
             });
@@ -333,6 +366,8 @@ impl<'a> Imitation<'a> {
             let room = &mut self.rooms[at];
             is_delayed |= room.has_leaving_guest;
             room.free = room.free.minus(room.needed_by(job));
+            room.is_claimed = true;
+            self.last = Some(at);
             self.way.closed.insert(room.name.to_owned());
         }
         is_delayed
@@ -349,6 +384,10 @@ impl<'a> Imitation<'a> {
             .filter(|(_, limit)| limit.covers(components[0]))
         {
             let left = &mut self.way.limits[at].0;
+            // The job's QOS may exempt it. If not, it waits for other jobs.
+            if exceeds(left, &[&total(components)]) {
+                continue;
+            }
             subtract(left, &total(components));
             // The use of this limit is unknown, so guests leave all of it.
             if limit.most.is_empty() && explaining.contains(&at) {

@@ -47,7 +47,7 @@ fn the_printed_partition_is_closed_and_free() {
         "fair share of account lab; add TRESBillingWeights",
     );
     check(&[("CPU=0", "CPU=0.0,GRES/gpu=0.5")], "fair share");
-    check(&[BY_QOS, ("CPU=0", "CPU=1"), ("1.000000\nfree", "0.000000\nfree")], "[] []");
+    check(&[BY_QOS, ("CPU=0", "CPU=1"), ("1.000000||\nfree", "0.000000||\nfree")], "[] []");
 }
 
 #[test]
@@ -81,8 +81,8 @@ fn only_a_limit_that_other_jobs_share_is_a_conflict() {
     check(&[("normal,low||||||||", "normal,low||||||||2")], "MaxJobs=2 of user ops in account lab");
     check(
         &[(
-            "cluster||||||||||||||||1.000000\nlow",
-            "cluster||||||||||gres/gpu=8||||||1.000000\nlow",
+            "cluster||||||||||||||||1.000000||\nlow",
+            "cluster||||||||||gres/gpu=8||||||1.000000||\nlow",
         )],
         "MaxTRESPU=gres/gpu=8 of QOS normal",
     );

@@ -88,6 +88,23 @@ fn a_job_passes_a_blocked_job_only_if_it_ends_in_time() {
 }
 
 #[test]
+fn a_deep_queue_hides_no_heterogeneous_job() {
+    let wide = |id| Job {
+        node_count: 4,
+        priority: 9,
+        limit_s: Some(60),
+        start_s: None,
+        ..waiting(id, 8, "Priority")
+    };
+    let first = Job { start_s: Some(NOW_S + 3_600), priority: 10, ..wide(99) };
+    let components = components("Resources", NOW_S).map(|job| Job { limit_s: Some(60), ..job });
+    assert_eq!(
+        withdrawn(&busy((100..2_000).map(wide).chain([first]).chain(components)), ""),
+        "1 2"
+    );
+}
+
+#[test]
 fn a_guest_that_slurm_is_preempting_makes_room_before_any_other() {
     let mut site = busy([waiting(10, 8, "Resources")]);
     site.own[1].preempt_s = Some(NOW_S);

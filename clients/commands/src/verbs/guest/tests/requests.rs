@@ -84,6 +84,23 @@ fn each_filler_gets_the_smallest_node_with_its_model() {
 }
 
 #[test]
+fn a_guest_has_its_share_of_a_node_with_two_models_within_the_partitions_limits() {
+    let (site, guests) = (site(&["n1 t4:1,gpu:h100:3 idle"], Vec::new()), wanting(&[(1, 2, "")]));
+    let size = |edits: &[(&str, &str)]| {
+        let partition = checked(edits, &args()).unwrap();
+        let request = &Jobs::default()
+            .plan((&site, &mut Default::default()), &guests, (&partition, &args()), 0)
+            .submit[0];
+        (request.size.gpus, request.size.cpus, request.size.memory_mib, request.is_whole_node)
+    };
+    assert_eq!(size(&[]), (3, 48, 750, false));
+    assert_eq!(
+        size(&[("GraceTime=10", "GraceTime=10 MaxCPUsPerNode=8 MaxMemPerCPU=50")]),
+        (3, 8, 400, false)
+    );
+}
+
+#[test]
 fn the_model_of_a_node_without_a_type_is_learned_from_a_visit() {
     let (mut jobs, mut guests) = (Jobs::default(), wanting(&[(1, 1, "H100")]));
     let untyped = ["n1 8 idle", "n2 8 idle"];
