@@ -35,7 +35,7 @@ fn an_outage_of_the_control_plane_is_not_counted_as_serving() {
     }));
     world.deploy(filler("chat", 1, 1));
     world.run();
-    world.pass(1_000);
+    world.pass(600_000); // The instance warms up.
     world.apply(Command::SetTiming { timing: TIMING, granted: Some(TIMING) });
     let mut added_s = |ms| {
         let before = GuestTotals::until_now(&world.cluster);

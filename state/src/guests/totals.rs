@@ -152,7 +152,7 @@ fn in_progress(view: &Cluster, at_ms: u64) -> (u128, u128) {
     let serving = instances
         .into_iter()
         .filter_map(|id| view.instance_with_filler(id))
-        .filter(|(one, filler)| filler.serves(one, view.now_ms()) && one.stop.is_none());
+        .filter(|(one, filler)| filler.serves(one, at_ms) && one.stop.is_none());
     (
         nodes().map(|node| held_gpu_us(node, at_ms)).sum(),
         serving.map(|(one, _)| served_gpu_us(view, one, at_ms)).sum(),

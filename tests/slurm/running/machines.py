@@ -5,6 +5,7 @@ Both clusters have the same nodes. This module must run in the namespaces that `
 By default, Slurm is 22.05 from Debian 12. With ROWEN_TEST_SLURM=24.11, the packages of Debian 13 cover /usr in those namespaces.
 """
 
+import fcntl
 import os
 import subprocess
 import sys
@@ -83,8 +84,11 @@ StorageUser=root
 
 def install() -> None:
     """Unpacks Debian's packages, because installing them would start services."""
-    if not (TOOLS / "usr/sbin/slurmstepd").exists():
-        TOOLS.mkdir(parents=True, exist_ok=True)
+    TOOLS.mkdir(parents=True, exist_ok=True)
+    with (TOOLS / "lock").open("w") as lock:
+        fcntl.flock(lock, fcntl.LOCK_EX)  # Several tests can start at once.
+        if (TOOLS / "usr/sbin/slurmstepd").exists():
+            return
         if IS_DEBIAN_13:
             unpack = Path(testbed.__file__).with_name("unpack_debian_13.sh")
             subprocess.run([unpack, TOOLS, *SLURM, "slurmctld", "slurm-client"], check=True)

@@ -192,6 +192,7 @@ impl<'a> Feeder<'a> {
         self.report().await?; // The demand then includes the instances of the jobs that have ended.
         let guests = self.guests().await?;
         let round = self.jobs.plan((&site, &mut way), &guests, (&partition, self.args), now_ms);
+        round.cancel.iter().for_each(|id| tracing::info!(target: UNLIMITED, "canceling guest job {id}, which no filler can use"));
         self.cancel(round.cancel.iter()).await?;
         self.queue = round.queue;
         // An administrator may raise the limit.

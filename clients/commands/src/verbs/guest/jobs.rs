@@ -230,6 +230,7 @@ impl Jobs {
         // Such a guest has only shown which GPU model its node has.
         let is_misplaced = |one: &&Coming<'_>| {
             !demand.is_empty()
+                && model_key(&one.node, &one.gpu_type) == one.node
                 && demand
                     .iter()
                     .all(|own| offers.has_model(&one.node, &one.gpu_type, own) == Some(false))
@@ -245,7 +246,8 @@ impl Jobs {
                 format!("guest job {id} cannot start: {reason}; see `scontrol show job {id}`")
             },
         ));
-        round.queue = words::count((kept.len() + round.submit.len()) as u64, "pending job");
+        round.queue = words::count((kept.len() + round.submit.len()) as u64, "pending job")
+            + " at the last poll";
         round.queue.extend(kept.first().map(|job| format!(" ({})", job.reason)));
         if is_short && (round.submit.len() < most || round.submit.len() == room) {
             round.queue += &match (&way.reached, self.avoided.first_key_value()) {

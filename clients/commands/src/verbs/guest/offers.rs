@@ -237,9 +237,10 @@ impl<'a> Offers<'a> {
         needs.extend((demand.cpus > 0).then(|| words::count(demand.cpus.into(), "core")));
         needs.extend((demand.memory_mib > 0).then(|| words::memory(demand.memory_mib)));
         Some(format!(
-            "filler {name} needs {} on one node, which no guest in partition {} can have",
+            "filler {name} needs {} on one node, which no guest in partition {} can have{}",
             needs.join(" and "),
-            self.partition.name
+            self.partition.name,
+            self.args.gpus.map(|gpus| format!(" with --gpus {gpus}")).unwrap_or_default()
         ))
     }
 }

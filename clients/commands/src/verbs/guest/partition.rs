@@ -1,6 +1,9 @@
 //! Checks that guests cost the site's jobs nothing, and derives the guests' limits. It performs no I/O.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
 
 use anyhow::{Context as _, Result, bail, ensure};
 use rowen_spec::sbatch::values::seconds;
@@ -10,7 +13,7 @@ use super::{
     accounting::{Accounting, Limit, Submitter},
     args::GuestArgs,
     slurm::Site,
-    snapshot::{Node, Settings, lists, number, parse_nodes},
+    snapshot::{Job, Node, Settings, lists, number, parse_nodes},
 };
 
 /// The effects of guests that no setting removes.
@@ -19,7 +22,7 @@ The site can still notice guests:
 - A job starts later by up to the grace time, one --poll and two scheduling intervals.
 - A heterogeneous job can be requeued once.
 - `srun --immediate` and `salloc --immediate` fail if they need a guest's node.
-- `scontrol create reservation` fails for a guest's node unless it has the flag IGNORE_JOBS or MAINT.
+- `scontrol create reservation` fails for a guest's node unless it has the flag IGNORE_JOBS.
 - A node with a guest is not idle in `sinfo` and `sreport`, draws power, and is not powered down.";
 
 const NO_USAGE: &str = "TRESBillingWeights=CPU=0";
@@ -51,6 +54,8 @@ pub(super) struct Partition {
     /// The settings with which guests can delay or displace the site's jobs, each with its remedy.
     pub(super) conflicts: Vec<String>,
     pub(super) warnings: Vec<String>,
+    /// The description that was checked, if Slurm enforces limits.
+    enforced: Option<Arc<Site>>,
 }
 
 /// The error for a partition whose guests cannot be preempted.
@@ -140,8 +145,26 @@ impl Partition {
                 .collect(),
             conflicts: protections.into_iter().chain(shared).collect(),
             warnings: check.warnings(own),
+            enforced: config
+                .lists("AccountingStorageEnforce", "limits")
+                .then(|| Arc::new(site.clone())),
             limits,
         })
+    }
+
+    /// The limits of another user's job.
+    pub(super) fn limits_of(&self, job: &Job) -> Vec<Limit> {
+        let Some(site) = &self.enforced else { return Vec::new() };
+        let (partitions, partition) = (parse_partitions(site), &*job.partitions[0]);
+        let partition_qos = partitions.get(partition).map_or("", |own| own.get("QoS"));
+        let by = Submitter {
+            user: &job.user,
+            account: &job.account,
+            qos: Some(&job.qos),
+            partition,
+            partition_qos,
+        };
+        Accounting::new(&site.associations, &site.qos, &by).limits(&partitions, partition, false)
     }
 
     /// All conflicts and warnings.
@@ -161,10 +184,7 @@ impl Partition {
 impl<'a> Check<'a> {
     fn new(site: &'a Site, args: &'a GuestArgs) -> Self {
         let (config, name) = (Settings::parse(site.config.lines()), &*args.partition);
-        let partitions =
-            site.partitions.lines().map(|line| Settings::parse(line.split_whitespace()));
-        let partitions: BTreeMap<&str, Settings<'_>> =
-            partitions.map(|one| (one.get("PartitionName"), one)).collect();
+        let partitions = parse_partitions(site);
         let mut nodes = parse_nodes(&site.nodes);
         nodes.retain(|_, node| {
             node.total.gpus > 0
@@ -401,6 +421,11 @@ impl<'a> Check<'a> {
             ),
         ])
     }
+}
+
+fn parse_partitions(site: &Site) -> BTreeMap<&str, Settings<'_>> {
+    let all = site.partitions.lines().map(|line| Settings::parse(line.split_whitespace()));
+    all.map(|one| (one.get("PartitionName"), one)).collect()
 }
 
 fn selected<const N: usize>(texts: [(bool, &str); N]) -> Vec<String> {

@@ -45,7 +45,7 @@ pub(super) struct Slurm {
 }
 
 /// The output of the commands that describe a site.
-#[derive(Default)]
+#[derive(Clone, Debug, Default)]
 pub(super) struct Site {
     pub(super) config: String,
     pub(super) partitions: String,

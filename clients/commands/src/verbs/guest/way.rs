@@ -71,6 +71,10 @@ struct Imitation<'a> {
     misses: BTreeMap<&'a [String], usize>,
     /// The room that was taken last.
     last: Option<usize>,
+    /// The jobs that have taken nodes. An array appears once for each task.
+    planned: Vec<&'a Job>,
+    /// The users and accounts whose next job would exceed a limit of their own.
+    limited: BTreeSet<(&'a str, &'a str)>,
     way: Way,
 }
 
@@ -152,6 +156,8 @@ impl<'a> Imitation<'a> {
             blocked: BTreeMap::new(),
             misses: BTreeMap::new(),
             last: None,
+            planned: Vec::new(),
+            limited: BTreeSet::new(),
             way,
         }
     }
@@ -265,9 +271,35 @@ impl<'a> Imitation<'a> {
                 *self.misses.entry(&first.partitions).or_default() += 1;
                 return self.block(components);
             };
+            let costs_guest =
+                places.iter().any(|(at, job)| !self.rooms[*at].fits_beside_guests(job));
+            if costs_guest
+                && is_ordinary
+                && self.can_preempt(first)
+                && self.exceeds_own_limit(first)
+            {
+                return;
+            }
+            self.planned.extend(components);
             let is_delayed = self.take_nodes(&places) | self.take_limits(components, &explaining);
             *self.way.claims.entry(first.group.clone()).or_default() |= is_delayed;
         }
+    }
+
+    /// Slurm shows a limit as the reason only after the earlier jobs have started. If this errs, Slurm still preempts.
+    fn exceeds_own_limit(&mut self, job: &'a Job) -> bool {
+        let is_exceeded = |limit: &Limit| {
+            let running =
+                self.site.others.iter().filter(|other| other.is_running() && !other.is_guest);
+            let counted =
+                running.chain(self.planned.iter().copied()).filter(|other| limit.covers(other));
+            exceeds(&limit.most, &[&total(&counted.collect::<Vec<_>>()), &job.tres])
+        };
+        let owner = (&*job.user, &*job.account);
+        if !self.limited.contains(&owner) && self.partition.limits_of(job).iter().any(is_exceeded) {
+            self.limited.insert(owner);
+        }
+        self.limited.contains(&owner)
     }
 
     fn can_preempt(&self, job: &Job) -> bool {

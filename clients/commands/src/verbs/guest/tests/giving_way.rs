@@ -88,6 +88,13 @@ fn a_job_passes_a_blocked_job_only_if_it_ends_in_time() {
 }
 
 #[test]
+fn an_array_takes_only_as_many_nodes_as_its_owners_limit_allows() {
+    let partition = checked(&[("ann||||normal||", "ann||||normal||gres/gpu=20")], &args()).unwrap();
+    let site = busy([Job { copies: (40, u64::MAX), ..waiting(10, 1, "Resources") }]);
+    assert_eq!(Waits::default().observe(&site, &partition, 30).withdraw.len(), 2);
+}
+
+#[test]
 fn a_deep_queue_hides_no_heterogeneous_job() {
     let wide = |id| Job {
         node_count: 4,
