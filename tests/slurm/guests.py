@@ -5,7 +5,6 @@ ROWEN names the binary, and NVML the stand-in from `cargo build -p rowen-agent -
 """
 
 import json
-import os
 import re
 import statistics
 import sys

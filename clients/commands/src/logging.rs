@@ -9,6 +9,7 @@ mod queued;
 use std::{env, io, io::IsTerminal as _};
 
 use escaped::Escaped;
+pub(crate) use limited::UNLIMITED;
 use limited::{Limited, SUMS, Within};
 use opentelemetry::trace::TracerProvider as _;
 use opentelemetry_sdk::{Resource, trace::SdkTracerProvider};
@@ -26,9 +27,6 @@ use tracing_subscriber::{
 };
 
 use crate::otlp;
-
-/// The target of lines that are each needed, and whose rate their writer limits.
-pub(crate) const UNLIMITED: &str = "rowen::record";
 
 /// The log of this process. Dropping it sums up the last lines and sends the last spans.
 pub(crate) struct Logging {

@@ -149,6 +149,7 @@ def accounting(cluster: Cluster) -> None:
     directory, arch = cluster.directory, f"{os.uname().machine}-linux-gnu"
     options = ["--no-defaults", f"--basedir={TOOLS}/usr", f"--datadir={directory}/db", "--innodb-log-file-size=8M"]
     options += ["--innodb-flush-log-at-trx-commit=0", "--debug-no-sync"]
+    options.append(f"--tmpdir={directory}")  # Its files are named after a process ID, which another namespace can have too.
     env = {"LD_LIBRARY_PATH": f"{TOOLS}/usr/lib/{arch}"}
     run(TOOLS / "usr/bin/mariadb-install-db", *options, "--skip-test-db", env=ENV | env)
     options += ["--user=root", "--skip-grant-tables", "--bind-address=127.0.0.1", "--port=15003"]

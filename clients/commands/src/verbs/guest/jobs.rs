@@ -222,44 +222,32 @@ impl Jobs {
             }
             is_short |= missing > 0;
         }
-        let is_kept = |job: &Job| {
-            coming.iter().any(|one| one.job.is_some_and(|own| own.id == job.id) && one.is_used())
-        };
-        let (kept, unused): (Vec<&Job>, Vec<&Job>) =
-            site.own.iter().filter(|job| job.is_pending()).partition(|job| is_kept(job));
-        // Such a guest has only shown which GPU model its node has.
-        let is_misplaced = |one: &&Coming<'_>| {
-            !demand.is_empty()
-                && model_key(&one.node, &one.gpu_type) == one.node
-                && demand
-                    .iter()
-                    .all(|own| offers.has_model(&one.node, &one.gpu_type, own) == Some(false))
-        };
-        let misplaced = coming
-            .iter()
-            .filter(is_misplaced)
-            .filter_map(|one| one.job)
-            .filter(|job| job.is_running());
-        round.cancel = unused.into_iter().chain(misplaced).map(|job| job.id.clone()).collect();
+        let kept = round.cancel_unused(site, &coming, &demand, &offers);
         round.problems.extend(kept.iter().find(|job| is_blocked(job)).map(
             |Job { id, reason, .. }| {
                 format!("guest job {id} cannot start: {reason}; see `scontrol show job {id}`")
             },
         ));
-        round.queue = words::count((kept.len() + round.submit.len()) as u64, "pending job")
-            + " at the last poll";
+        let count = (kept.len() + round.submit.len()) as u64;
+        round.queue = words::count(count, "pending job") + " at the last poll";
         round.queue.extend(kept.first().map(|job| format!(" ({})", job.reason)));
-        if is_short && (round.submit.len() < most || round.submit.len() == room) {
-            round.queue += &match (&way.reached, self.avoided.first_key_value()) {
-                _ if round.submit.len() == room => "; --max-jobs is reached".to_owned(),
-                (Some(limit), _) if !limit.is_empty() => format!("; the limit {limit} is reached"),
-                (_, Some((node, (_, why)))) => {
-                    format!("; no suitable node is idle, and {node} is avoided: {why}")
-                }
-                _ => "; no suitable node is idle".to_owned(),
-            };
+        if is_short && round.submit.len() == room {
+            round.queue += "; --max-jobs is reached";
+        } else if is_short && round.submit.len() < most {
+            round.queue += &format!("; {}", self.shortage(way));
         }
         round
+    }
+
+    /// Why no further guest can start.
+    fn shortage(&self, way: &Way) -> String {
+        match (&way.reached, self.avoided.first_key_value()) {
+            (Some(limit), _) if !limit.is_empty() => format!("the limit {limit} is reached"),
+            (_, Some((node, (_, why)))) => {
+                format!("no suitable node is idle, and {node} is avoided: {why}")
+            }
+            _ => "no suitable node is idle".to_owned(),
+        }
     }
 
     /// Notes the GPU models that guests have found, and the nodes that are of no use.
@@ -384,6 +372,38 @@ impl Jobs {
         let backoff_ms =
             self.failures.checked_sub(FAILURES).map_or(0, |more| FIRST_BACKOFF_MS << more.min(8));
         self.failed_at_ms + backoff_ms.min(LONGEST_BACKOFF_MS)
+    }
+}
+
+impl Round {
+    /// Cancels the jobs that no filler can use, and returns the pending jobs that remain.
+    fn cancel_unused<'a>(
+        &mut self,
+        site: &'a Snapshot,
+        coming: &[Coming<'_>],
+        demand: &[&GuestDemand],
+        offers: &Offers<'_>,
+    ) -> Vec<&'a Job> {
+        let is_kept = |job: &&Job| {
+            coming.iter().any(|one| one.job.is_some_and(|own| own.id == job.id) && one.is_used())
+        };
+        let (kept, unused): (Vec<&Job>, Vec<&Job>) =
+            site.own.iter().filter(|job| job.is_pending()).partition(is_kept);
+        // Such a guest has only shown which GPU model its node has.
+        let is_misplaced = |one: &&Coming<'_>| {
+            !demand.is_empty()
+                && model_key(&one.node, &one.gpu_type) == one.node
+                && demand
+                    .iter()
+                    .all(|own| offers.has_model(&one.node, &one.gpu_type, own) == Some(false))
+        };
+        let misplaced = coming
+            .iter()
+            .filter(is_misplaced)
+            .filter_map(|one| one.job)
+            .filter(|job| job.is_running());
+        self.cancel = unused.into_iter().chain(misplaced).map(|job| job.id.clone()).collect();
+        kept
     }
 }
 

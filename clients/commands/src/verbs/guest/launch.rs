@@ -84,7 +84,7 @@ impl Launcher<'_> {
         partition: &Partition,
     ) -> Result<()> {
         let (script, file) = (self.script(slurm, partition)?, self.shared.join("job.sh"));
-        if fs::read_to_string(&file).ok().as_ref() != Some(&script) {
+        if read(&file).await.as_ref() != Some(&script) {
             write(&file, script).await?;
         }
         self.renew_token(client).await
@@ -125,7 +125,7 @@ impl Launcher<'_> {
     /// Replaces a token that is old or revoked. Jobs read the file when they start.
     pub(super) async fn renew_token(&mut self, client: &mut Client) -> Result<()> {
         let (tokens, file) = (self.tokens(client).await?, self.shared.join("token"));
-        if file.exists()
+        if read(&file).await.is_some()
             && tokens
                 .iter()
                 .any(|one| one.name == self.token && one.expires_unix_ms > now_ms() + TOKEN_MS / 2)
@@ -165,7 +165,12 @@ impl Launcher<'_> {
     }
 }
 
-/// Writes on another thread, so that the caller's time limit holds if the file system has stalled.
+/// Like `write`, this uses another thread, so that the caller's time limit holds if the file system has stalled.
+async fn read(file: &Path) -> Option<String> {
+    let file = file.to_owned();
+    tokio::task::spawn_blocking(move || fs::read_to_string(file).ok()).await.ok()?
+}
+
 async fn write(file: &Path, text: String) -> Result<()> {
     let file = file.to_owned();
     let write =
