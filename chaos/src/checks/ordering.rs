@@ -30,7 +30,8 @@ pub(crate) fn check(cluster: &Cluster, plan: &Plan, now_ms: u64) -> (u64, Vec<St
     let turns = Turns::new(cluster, plan);
     for decision in &plan.decisions {
         match decision {
-            Decision::Start { job, places, .. } => {
+            // A provisional attempt starts on GPUs that an earlier job may not use.
+            Decision::Start { job, places, why } if why.provisional_for().is_none() => {
                 let is_new = |job: &&Job| job.members.is_none() && !is_restarting(cluster, job);
                 let Some(job) = cluster.jobs().get(*job).filter(is_new) else {
                     continue;
