@@ -99,7 +99,7 @@ def site_unreachable(page: Section) -> None:
     shell("cat >powered-off.txt", "n3\nn4\n")
     page.run_next()
     sweep.wait_for_attempt(2)
-    cluster.wait_healthy("node_down")
+    cluster.wait_healthy("node_down", "site_down")
     cluster.check_works()
 
 

@@ -101,7 +101,7 @@ def new_machine(page: Section) -> None:
     page.run_next()
     wait("the agents to connect", lambda: "n[1-4]" not in str(cluster.problems()))
     faults.outlast_heartbeat_timeout()
-    cluster.wait_healthy()
+    cluster.wait_healthy("redundancy_lost")
     cluster.check_works()
 
 
