@@ -38,6 +38,7 @@ const KUBERNETES: &[&str] =
 /// become API documentation.
 const PUBLIC: &[&str] = &[
     "CachedFile",
+    "ClusterDefaults",
     "CreatedKey",
     "Diagnostics",
     "DryRunResponse",
@@ -75,7 +76,6 @@ const PUBLIC: &[&str] = &[
     "PowerChanged",
     "PowerStatus",
     "Privacy",
-    "RecoveryDefaults",
     "Replica",
     "ReplicaOf",
     "Sale",

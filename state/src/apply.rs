@@ -226,9 +226,7 @@ impl Cluster {
                 rules.apply(self);
                 Ok(Reply::Done)
             }
-            Command::SetRecoveryDefaults(new) => {
-                Ok(new.apply(&mut self.meta).map(|()| Reply::Done)?)
-            }
+            Command::SetDefaults(new) => Ok(new.apply(&mut self.meta).map(|()| Reply::Done)?),
             Command::Restore(command) => command.apply(self).map(|()| Reply::Done),
             Command::Power(command) => Ok(command.apply(self).map(|()| Reply::Done)?),
             Command::Idle(report) => self.report_idle(report, outcome),

@@ -119,7 +119,7 @@ impl Cluster {
                 events_delivered: Default::default(),
                 last_key: Default::default(),
                 witnesses_are_off: Default::default(),
-                recovery: Default::default(),
+                defaults: Default::default(),
                 was_redundant: Default::default(),
                 restores: Default::default(),
                 mail: Default::default(),

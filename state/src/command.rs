@@ -250,7 +250,7 @@ pub enum Command {
     /// Changes the declared watts or a power limit.
     Power(crate::PowerCommand),
     /// Changes the defaults for the recovery of jobs.
-    SetRecoveryDefaults(crate::RecoveryDefaults),
+    SetDefaults(crate::ClusterDefaults),
     /// Advances the wait after a restore.
     Restore(crate::RestoreCommand),
 }
@@ -350,7 +350,7 @@ impl Command {
             }
             _ if has_spec(|spec| *spec.control.no_tolerance) => Feature::DefaultTolerance,
             Command::SetQueue(spec) if *spec.forbids_tolerance => Feature::DefaultTolerance,
-            Command::SetRecoveryDefaults(_) => Feature::DefaultTolerance,
+            Command::SetDefaults(_) => Feature::DefaultTolerance,
             _ if has_spec(|spec| *spec.control.checkpoint_resets_restarts) => {
                 Feature::RestartLimits
             }

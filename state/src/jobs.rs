@@ -2,7 +2,6 @@
 
 pub(crate) mod array;
 pub(crate) mod blobs;
-pub(crate) mod defaults;
 pub(crate) mod dependency;
 mod files;
 pub(crate) mod idle;

@@ -16,6 +16,7 @@ mod care;
 mod cluster;
 pub mod codec;
 mod command;
+mod defaults;
 mod fillers;
 mod format;
 #[doc(hidden)]
@@ -70,6 +71,7 @@ pub use command::{
     Command, Effect, Entry, InstanceReport, NodeReport, Outcome, Record, Replan, Reply, RequestId,
     Submission, TaskReport, Witnessed,
 };
+pub use defaults::ClusterDefaults;
 pub use fillers::filler::{Failure, Filler, FillerEdit, FillerState, Former};
 pub use fillers::history::{FillerEvent, Happened};
 pub use fillers::moves::MoveCause;
@@ -105,7 +107,6 @@ pub use index::node_capacity::{Beside, End, Evictable, Host, Room, Rooms};
 pub use index::table::Table;
 pub use jobs::array::{Array, ArraySpec, TaskCounts, TaskOf};
 pub use jobs::blobs::{SharedText, Text, TextId};
-pub use jobs::defaults::RecoveryDefaults;
 pub use jobs::dependency::{Condition, Dependency, Parent, ParentEnd};
 pub use jobs::idle::{IdleReport, IdleWarning};
 pub use jobs::inputs::Inputs;

@@ -68,8 +68,8 @@ pub struct Meta {
     pub sites: Since<6, crate::SiteRules>,
     /// The declared watts and the power limits.
     pub power: Since<6, Arc<crate::Power>>,
-    /// The defaults for the recovery of jobs.
-    pub recovery: Since<7, crate::RecoveryDefaults>,
+    /// The defaults for jobs and fillers.
+    pub defaults: Since<7, crate::ClusterDefaults>,
     /// Whether the cluster has ever had enough replicas to survive the loss of one.
     pub was_redundant: Since<7, bool>,
 }

@@ -1,7 +1,7 @@
 //! Gives jobs a failure grace period, and a tolerance in some simulations. It keeps changing the limit of their queue, and
 //! the cluster's default.
 
-use rowen_state::{Cluster, Command, Feature, JobSpec, QueueSpec, RecoveryDefaults};
+use rowen_state::{Cluster, ClusterDefaults, Command, Feature, JobSpec, QueueSpec};
 
 use crate::world::{World, rng::Rng};
 
@@ -39,9 +39,9 @@ impl World {
         let percent = if limit_ms(cluster, QUEUE) == 0 { 10 } else { 2 };
         if !self.healed && cluster.has(Feature::Tolerance) && rng.chance(percent) {
             let ms = rng.between(0, 5) * 5_000;
-            let defaults = RecoveryDefaults { tolerance_ms: Some(ms), failure_notice_ms: None };
+            let defaults = ClusterDefaults { tolerance_ms: Some(ms), failure_notice_ms: None };
             let command = match cluster.has(Feature::DefaultTolerance) && rng.chance(30) {
-                true => Command::SetRecoveryDefaults(defaults),
+                true => Command::SetDefaults(defaults),
                 false => set_limit(cluster, QUEUE, ms),
             };
             self.begin(command);

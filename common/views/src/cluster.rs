@@ -108,8 +108,8 @@ pub struct TimingView {
     pub witnesses: bool,
     /// The settings for sites. Null if an older replica responded.
     pub sites: Option<rowen_api::v1::SiteSettings>,
-    /// The defaults for the recovery of jobs. Null if an older replica responded.
-    pub defaults: Option<rowen_api::v1::RecoveryDefaults>,
+    /// The defaults for jobs and fillers. Null if an older replica responded.
+    pub defaults: Option<rowen_api::v1::ClusterDefaults>,
 }
 
 /// A member of the Raft group and its replication progress.
@@ -178,8 +178,8 @@ pub struct TimingChangedView {
     pub witnesses: bool,
     /// The settings for sites. Null if an older replica responded.
     pub sites: Option<rowen_api::v1::SiteSettings>,
-    /// The defaults for the recovery of jobs. Null if an older replica responded.
-    pub defaults: Option<rowen_api::v1::RecoveryDefaults>,
+    /// The defaults for jobs and fillers. Null if an older replica responded.
+    pub defaults: Option<rowen_api::v1::ClusterDefaults>,
 }
 
 impl TimingChangedView {

@@ -1,8 +1,8 @@
 //! Tests the default tolerance, the grace period after failures and the restart limits of gangs, arrays and roles.
 
 use rowen_state::{
-    Allocation, Cluster, Command, HangStage, JobChange, JobId, JobSpec, JobState, ProgressDeadline,
-    QueueSpec, RecoveryDefaults, Settings,
+    Allocation, Cluster, ClusterDefaults, Command, HangStage, JobChange, JobId, JobSpec, JobState,
+    ProgressDeadline, QueueSpec, Settings,
 };
 
 use crate::{
@@ -14,7 +14,7 @@ const NODES: &str = "block a: n[1-2] x8";
 
 fn adopted() -> World {
     let mut world = World::with_ports(NODES);
-    world.apply(Command::SetRecoveryDefaults(RecoveryDefaults::recommended(10_000)));
+    world.apply(Command::SetDefaults(ClusterDefaults::recommended(10_000)));
     world
 }
 
@@ -148,7 +148,7 @@ fn version_6_rejects_every_new_setting() {
         submit(|spec| *spec.control.checkpoint_resets_restarts = true),
         submit(|spec| *spec.control.checkpoint_on_notice = Some(true)),
         Command::SetQueue(QueueSpec { forbids_tolerance: true.into(), ..QueueSpec::named("a") }),
-        Command::SetRecoveryDefaults(RecoveryDefaults::recommended(10_000)),
+        Command::SetDefaults(ClusterDefaults::recommended(10_000)),
         Command::ChangeJob { job: id, index: None, change: limits(Some(1), None) },
         Command::ChangeJob { job: id, index: None, change: limits(None, Some(1)) },
     ] {

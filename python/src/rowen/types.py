@@ -4306,7 +4306,7 @@ class ReasonView(_ReasonViewOptional):
     code: str
 
 
-class RecoveryDefaults(TypedDict):
+class ClusterDefaults(TypedDict):
     """The defaults for the recovery of jobs. An upgraded cluster has none until its operator sets them.
 
     failure_notice_ms: The grace period after a failure, for a job that sets no grace period.
@@ -5483,7 +5483,7 @@ class TimingChangedView(TypedDict):
     witnesses: Whether nodes are assigned witnesses, which keep tasks running during a control plane outage.
     """
 
-    defaults: RecoveryDefaults | None
+    defaults: ClusterDefaults | None
     drift_ppm: int
     heartbeat_ms: int
     index: int
@@ -5537,7 +5537,7 @@ class TimingView(TypedDict):
     witnesses: Whether nodes are assigned witnesses, which keep tasks running during a control plane outage.
     """
 
-    defaults: RecoveryDefaults | None
+    defaults: ClusterDefaults | None
     drift_ppm: int
     heartbeat_ms: int
     kill_ms: int

@@ -188,9 +188,9 @@ impl Config {
 }
 
 impl Timing {
-    /// The defaults for recovery with which a new cluster is created.
-    pub(crate) fn initial_defaults(&self) -> rowen_state::RecoveryDefaults {
-        let mut defaults = rowen_state::RecoveryDefaults::recommended(self.node_lease_ms);
+    /// The defaults with which a new cluster is created.
+    pub(crate) fn initial_defaults(&self) -> rowen_state::ClusterDefaults {
+        let mut defaults = rowen_state::ClusterDefaults::recommended(self.node_lease_ms);
         defaults.tolerance_ms = self.default_tolerance_ms.or(defaults.tolerance_ms);
         defaults
     }

@@ -28,7 +28,7 @@ mod step;
 mod step_usage;
 mod unix_user;
 
-pub(crate) use cluster::recovery_defaults;
+pub(crate) use cluster::cluster_defaults;
 pub(crate) use job::{apply_defaults, tolerance_ms};
 pub use job_state::job_state_to_proto;
 pub use queue::{queue_spec_from_proto, queue_spec_to_proto};

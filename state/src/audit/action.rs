@@ -94,7 +94,7 @@ impl Command {
             Command::Team(command) => command.summary(),
             Command::Partitions(command) => command.summary(),
             Command::Sites(rules) => rules.summary(),
-            Command::SetRecoveryDefaults(new) => new.summary(),
+            Command::SetDefaults(new) => new.summary(),
             Command::Restore(command) => command.summary().into(),
             Command::Power(command) => command.summary(),
             Command::Idle(report) => format!("report job {} as idle", report.job),

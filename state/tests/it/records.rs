@@ -432,7 +432,7 @@ fn commands() -> Vec<(&'static str, Command)> {
         Command::Partitions(_) => "partitions",
         Command::Team(_) => "team",
         Command::Sites(_) => "sites",
-        Command::SetRecoveryDefaults(_) => "set-recovery-defaults",
+        Command::SetDefaults(_) => "set-defaults",
         Command::Restore(_) => "restore",
         Command::Power(_) => "power",
         Command::MailSent(_) => "mail-sent",

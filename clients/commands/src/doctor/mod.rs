@@ -2,12 +2,12 @@
 //!
 //! This module changes nothing, prints nothing and never contacts a cluster. `verbs/doctor` runs the jobs.
 
+pub(crate) mod defaults;
 pub(crate) mod fabric;
 pub(crate) mod finding;
 pub(crate) mod fuzz;
 pub(crate) mod isolation;
 pub(crate) mod node;
-pub(crate) mod recovery;
 pub(crate) mod replicas;
 pub(crate) mod report;
 pub(crate) mod search;

@@ -90,9 +90,9 @@ fn redundancy(view: &ClusterView) -> Option<String> {
     })
 }
 
-/// The defaults for recovery that the cluster has, if any.
-pub(crate) fn defaults(defaults: Option<rowen_api::v1::RecoveryDefaults>) -> Option<String> {
-    let rowen_api::v1::RecoveryDefaults { tolerance_ms, failure_notice_ms } = defaults?;
+/// The defaults that the cluster has, if any.
+pub(crate) fn defaults(defaults: Option<rowen_api::v1::ClusterDefaults>) -> Option<String> {
+    let rowen_api::v1::ClusterDefaults { tolerance_ms, failure_notice_ms } = defaults?;
     let parts: Vec<String> = [("tolerance", tolerance_ms), ("failure notice", failure_notice_ms)]
         .into_iter()
         .filter_map(|(name, ms)| Some(format!("{name} {}", rowen_spec::duration_text(ms?))))

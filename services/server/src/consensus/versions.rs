@@ -84,11 +84,11 @@ pub(crate) async fn found(log: &Log) {
     }
     tracing::info!(version = to, "bootstrapped a new cluster");
     // The defaults depend on the configuration, so apply cannot set them with the version.
-    let defaults = Command::SetRecoveryDefaults(log.timing().initial_defaults());
+    let defaults = Command::SetDefaults(log.timing().initial_defaults());
     if defaults.since() <= to
         && let Err(error) = propose(defaults).await
     {
-        tracing::warn!(%error, "the new cluster has no defaults for recovery; run `rowen doctor --cluster`");
+        tracing::warn!(%error, "the new cluster has no defaults; run `rowen doctor --cluster`");
     }
 }
 

@@ -45,14 +45,14 @@ pub(crate) fn cluster_to_proto(view: &Cluster) -> v1::ClusterStatus {
         timing_settling: in_force.is_some_and(|in_force| in_force.earlier.is_some()),
         witnesses: view.uses_witnesses(),
         sites: Some(site_settings(view)),
-        defaults: Some(recovery_defaults(view)),
+        defaults: Some(cluster_defaults(view)),
         ..Default::default()
     }
 }
 
-pub(crate) fn recovery_defaults(view: &Cluster) -> v1::RecoveryDefaults {
-    let rowen_state::RecoveryDefaults { tolerance_ms, failure_notice_ms } = *view.meta().recovery;
-    v1::RecoveryDefaults { tolerance_ms, failure_notice_ms }
+pub(crate) fn cluster_defaults(view: &Cluster) -> v1::ClusterDefaults {
+    let rowen_state::ClusterDefaults { tolerance_ms, failure_notice_ms } = *view.meta().defaults;
+    v1::ClusterDefaults { tolerance_ms, failure_notice_ms }
 }
 
 pub(crate) fn site_settings(view: &Cluster) -> v1::SiteSettings {

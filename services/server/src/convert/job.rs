@@ -80,7 +80,7 @@ pub(crate) fn job_spec_to_proto(
 /// an older cluster reject the job.
 pub(crate) fn apply_defaults(meta: &rowen_state::Meta, spec: &mut v1::JobSpec) {
     if spec.uses_default_failure_notice {
-        spec.failure_notice_ms = spec.failure_notice_ms.or(meta.recovery.failure_notice_ms);
+        spec.failure_notice_ms = spec.failure_notice_ms.or(meta.defaults.failure_notice_ms);
     }
     // An older cluster has no default to decline, and cannot store the choice.
     spec.no_tolerance &= rowen_state::Feature::DefaultTolerance.is_in(meta.version);
@@ -322,7 +322,7 @@ pub(super) fn rule_to_proto(rule: &LabelRule) -> v1::LabelRule {
 
 #[cfg(test)]
 mod tests {
-    use rowen_state::{Command, RecoveryDefaults};
+    use rowen_state::{ClusterDefaults, Command};
 
     use super::*;
 
@@ -346,7 +346,7 @@ mod tests {
         let own = v1::JobSpec { failure_notice_ms: Some(3_000), ..sent.clone() };
         assert_eq!(notice_ms(&meta, sent.clone()), None, "an upgraded cluster");
         assert_eq!(notice_ms(&meta, own.clone()), Some(3_000));
-        *meta.recovery = RecoveryDefaults::recommended(10_000);
+        *meta.defaults = ClusterDefaults::recommended(10_000);
         assert_eq!(notice_ms(&meta, sent), Some(10_000));
         assert_eq!(notice_ms(&meta, own), Some(3_000));
         assert_eq!(notice_ms(&meta, v1::JobSpec::default()), None, "a released client");

@@ -177,13 +177,12 @@ impl v1::cluster_service_server::ClusterService for ClusterApi {
             local_restarts: change.local_restarts,
         };
         let sites = (sites != Default::default()).then_some(Command::Sites(sites));
-        let defaults = rowen_state::RecoveryDefaults {
+        let defaults = rowen_state::ClusterDefaults {
             tolerance_ms: change.default_tolerance_ms,
             failure_notice_ms: change.default_failure_notice_ms,
         };
         defaults.validate().map_err(invalid)?;
-        let defaults =
-            (defaults != Default::default()).then_some(Command::SetRecoveryDefaults(defaults));
+        let defaults = (defaults != Default::default()).then_some(Command::SetDefaults(defaults));
         let switches: Vec<Command> = switch.into_iter().chain(sites).chain(defaults).collect();
         self.0.log.require_version(switches.iter().map(Command::since).max().unwrap_or(0)).await?;
         let command = Command::SetTiming { timing, granted: None };
@@ -195,7 +194,7 @@ impl v1::cluster_service_server::ClusterService for ClusterApi {
         let witnesses = change.witnesses.unwrap_or_else(|| self.0.log.view().uses_witnesses());
         let view = self.0.log.read().await?;
         let sites = Some(convert::site_settings(&view));
-        let defaults = Some(convert::recovery_defaults(&view));
+        let defaults = Some(convert::cluster_defaults(&view));
         Ok(Response::new(v1::SetTimingResponse { index, timing, witnesses, sites, defaults }))
     }
 

@@ -63,7 +63,7 @@ frozen! {
         Witness(Vec<Witnessed>),
     } later { ChangeJob, EndsTold, ChangeFiller, SetSecret, RemoveSecret, Trade, BindUser, ReleaseUser,
         SetReplicaSettings, RerunJob, Hosting, Vouching, Step, Care, Joining, ExtendFabric, Hang, Nodes, SubmitJobs,
-        MailSent, Pods, Idle, Visit, Team, Partitions, Sites, Power, SetRecoveryDefaults, Restore }
+        MailSent, Pods, Idle, Visit, Team, Partitions, Sites, Power, SetDefaults, Restore }
     struct NodeReport {
         node: NodeId, boot_id: String, addr: String, ports: Vec<u16>, healthy: GpuMask,
         simulated: bool, version: String, folder: String, said_ms: u64, tasks: Vec<TaskReport>,
@@ -115,7 +115,7 @@ frozen! {
         failures: Default::default(),
         events_delivered: Default::default(), last_key: Default::default(), witnesses_are_off: Default::default(),
         restores: Default::default(), mail: Default::default(), batch_store: Default::default(),
-        guests: Default::default(), sites: Default::default(), power: Default::default(), recovery: Default::default(),
+        guests: Default::default(), sites: Default::default(), power: Default::default(), defaults: Default::default(),
         was_redundant: Default::default() }
     struct Timing { node_lease_ms: u64, heartbeat_ms: u64, kill_ms: u64, drift_ppm: u64 }
     struct InForce { timing: Timing, since: u64, earlier: Option<Timing> }

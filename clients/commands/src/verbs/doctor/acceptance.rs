@@ -238,7 +238,7 @@ impl Test<'_> {
                     fabric::problems(&status.problem_details, tested),
                     crate::doctor::replicas::findings(&status),
                     crate::doctor::sites::findings(&status),
-                    crate::doctor::recovery::findings(&status),
+                    crate::doctor::defaults::findings(&status),
                 ]
                 .concat(),
                 Err(error) if error.is::<Interrupted>() => return Err(error),

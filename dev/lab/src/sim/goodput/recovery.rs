@@ -5,7 +5,7 @@
 
 use clap::ValueEnum;
 use rowen_server::Timing;
-use rowen_state::RecoveryDefaults;
+use rowen_state::ClusterDefaults;
 
 use crate::sim::Pace;
 
@@ -42,8 +42,8 @@ impl Release {
         match self {
             Release::Current => Timers {
                 heartbeat_timeout_ms: Timing::default().node_lease_ms,
-                tolerance_ms: RecoveryDefaults::TOLERANCE_MS,
-                grace_ms: RecoveryDefaults::FAILURE_NOTICE_MS,
+                tolerance_ms: ClusterDefaults::TOLERANCE_MS,
+                grace_ms: ClusterDefaults::FAILURE_NOTICE_MS,
                 kill_ms: Timing::default().kill_ms,
                 backoff_ms: 0,
             },

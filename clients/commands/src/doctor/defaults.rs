@@ -1,18 +1,18 @@
-//! Names the command with which an upgraded cluster adopts the defaults for recovery of a new cluster.
+//! Names the command with which an upgraded cluster adopts the defaults of a new cluster.
 
 use rowen_api::v1::ClusterStatus;
 use rowen_spec::duration_text;
-use rowen_state::{Feature, RecoveryDefaults};
+use rowen_state::{ClusterDefaults, Feature};
 
 use super::finding::{Check, Finding};
 
-const CHECK: Check = Check("recovery");
+const CHECK: Check = Check("defaults");
 
 /// Warns if the operator has not chosen the defaults, and the cluster version allows that.
 pub(crate) fn findings(status: &ClusterStatus) -> Vec<Finding> {
     let can_choose = Feature::DefaultTolerance.is_in(status.cluster_version);
     let Some(own) = status.defaults.filter(|_| can_choose) else { return Vec::new() };
-    let new = RecoveryDefaults::recommended(status.timing.unwrap_or_default().node_lease_ms);
+    let new = ClusterDefaults::recommended(status.timing.unwrap_or_default().node_lease_ms);
     let (mut flags, mut effects) = (String::new(), Vec::new());
     for (own_ms, new_ms, flag, effect) in [
         (own.tolerance_ms, new.tolerance_ms, "tolerance", "a short network fault restarts a job"),
@@ -49,7 +49,7 @@ mod tests {
             let status = ClusterStatus {
                 cluster_version,
                 timing: Some(v1::Timing { node_lease_ms: 10_000, ..Default::default() }),
-                defaults: Some(v1::RecoveryDefaults { tolerance_ms, failure_notice_ms }),
+                defaults: Some(v1::ClusterDefaults { tolerance_ms, failure_notice_ms }),
                 ..Default::default()
             };
             format!("{:?}", findings(&status))

@@ -1,4 +1,4 @@
-//! The cluster's defaults for the recovery of jobs. A change never affects an attempt that has started.
+//! The cluster's defaults for jobs and fillers. A change never affects an attempt that has started.
 
 use rowen_derive::Deserialize;
 use serde::Serialize;
@@ -9,17 +9,17 @@ use crate::{
     rules::time,
 };
 
-/// The defaults for recovery. `None` means no default in an upgraded cluster whose operator has not chosen, and
+/// The defaults that an operator chooses. `None` means no default in an upgraded cluster whose operator has not chosen, and
 /// "unchanged" in a command.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct RecoveryDefaults {
+pub struct ClusterDefaults {
     /// The tolerance of an attempt on several nodes, unless its job sets one.
     pub tolerance_ms: Option<u64>,
     /// The grace period after a failure. The server writes it into each new job that sets no grace period.
     pub failure_notice_ms: Option<u64>,
 }
 
-impl RecoveryDefaults {
+impl ClusterDefaults {
     /// The default tolerance of a new cluster with the usual heartbeat timeout.
     pub const TOLERANCE_MS: u64 = 45_000;
     /// The default grace period after a failure in a new cluster.
@@ -27,8 +27,8 @@ impl RecoveryDefaults {
 
     /// The defaults of a new cluster. A short heartbeat timeout asks for quick restarts, so it shortens the tolerance
     /// in proportion. A long one does not lengthen it, because the timeout itself then outlasts short faults.
-    pub fn recommended(node_lease_ms: u64) -> RecoveryDefaults {
-        RecoveryDefaults {
+    pub fn recommended(node_lease_ms: u64) -> ClusterDefaults {
+        ClusterDefaults {
             tolerance_ms: Some(Self::TOLERANCE_MS.min(node_lease_ms.saturating_mul(9) / 2)),
             failure_notice_ms: Some(Self::FAILURE_NOTICE_MS),
         }
@@ -42,7 +42,7 @@ impl RecoveryDefaults {
 
     pub(crate) fn apply(self, meta: &mut Meta) -> Result<(), FieldError> {
         self.validate()?;
-        let own = &mut *meta.recovery;
+        let own = &mut *meta.defaults;
         own.tolerance_ms = self.tolerance_ms.or(own.tolerance_ms);
         own.failure_notice_ms = self.failure_notice_ms.or(own.failure_notice_ms);
         Ok(())
@@ -62,7 +62,7 @@ impl RecoveryDefaults {
 impl Meta {
     /// The tolerance of an attempt on several nodes whose job sets none. It is also the limit of a queue that sets none.
     pub fn default_tolerance_ms(&self) -> u64 {
-        self.recovery.tolerance_ms.unwrap_or(0)
+        self.defaults.tolerance_ms.unwrap_or(0)
     }
 }
 
@@ -72,7 +72,7 @@ mod tests {
 
     #[test]
     fn only_a_short_heartbeat_timeout_changes_the_recommended_tolerance() {
-        let tolerance_ms = |ms| RecoveryDefaults::recommended(ms).tolerance_ms.unwrap();
+        let tolerance_ms = |ms| ClusterDefaults::recommended(ms).tolerance_ms.unwrap();
         assert_eq!([2_000, 10_000, 60_000].map(tolerance_ms), [9_000, 45_000, 45_000]);
     }
 }
