@@ -23,7 +23,7 @@ pub(crate) struct Watts<'a> {
     pub(crate) refused: BTreeMap<JobKey, Why>,
     without_evictable: OnceCell<PowerBudget<'a>>,
     /// The requests for which too little could be shed. Repeating the search would visit all loads again.
-    hopeless: BTreeSet<(PowerCost, u64, Option<Bid>)>,
+    hopeless: BTreeSet<(PowerCost, u64, Bid)>,
 }
 
 /// A gang's request, grace period, time limit, queue and user.
@@ -102,7 +102,7 @@ impl<'a> Watts<'a> {
 
     /// Whether [`Watts::request`] has found too little to shed.
     pub(crate) fn is_hopeless(&self, spec: &JobSpec, placement: &Placement, bid: Bid) -> bool {
-        self.hopeless.contains(&(self.cost(spec, placement), spec.notice_ms, Some(bid)))
+        self.hopeless.contains(&(self.cost(spec, placement), spec.notice_ms, bid))
     }
 
     /// The reason if a limit keeps a job off a placement. Work that yields to the bid is then shed to make room.
@@ -114,23 +114,18 @@ impl<'a> Watts<'a> {
     ) -> Option<Why> {
         let cost = self.cost(spec, placement);
         let shortage = self.budget.shortage(&cost, spec.notice_ms)?;
-        self.make_room((cost, spec.notice_ms, Some(bid)), placement.on[0].pos);
+        self.make_room((cost, spec.notice_ms, bid), placement.on[0].pos);
         Some(Why::PowerLimit(shortage.into()))
     }
 
     /// Reserves a cost for a minimum stay, and sheds the work that yields to the bid. `pos` is the new work's first node.
-    pub(crate) fn make_room(
-        &mut self,
-        request: (PowerCost, u64, Option<Bid>),
-        pos: NodePos,
-    ) -> bool {
+    pub(crate) fn make_room(&mut self, request: (PowerCost, u64, Bid), pos: NodePos) -> bool {
         let (view, (cost, stay_ms, bid)) = (self.view, &request);
         if self.hopeless.contains(&request) {
             return false;
         }
-        let victims = self.budget.make_room(cost, *stay_ms, &|load| {
-            bid.is_some_and(|bid| load.yields_to(view, bid, pos))
-        });
+        let victims =
+            self.budget.make_room(cost, *stay_ms, &|load| load.yields_to(view, *bid, pos));
         match &victims {
             Some(victims) => self.shedding.allocations.extend(victims.iter().map(|one| one.id)),
             None => drop(self.hopeless.insert(request)),

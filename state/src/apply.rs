@@ -56,6 +56,7 @@ mod swap;
 mod tick;
 mod timing;
 mod version;
+pub(crate) mod warm;
 mod witnesses;
 
 pub use probes::CACHED_FILES;
@@ -125,6 +126,7 @@ impl Cluster {
             outcome.replan = Replan::No;
         } else if let Command::Tick
         | Command::SetQueue(_)
+        | Command::SetDefaults(_)
         | Command::Reserve(_)
         | Command::ExtendFabric(_)
         | Command::SetFabric(_) = entry.command

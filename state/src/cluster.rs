@@ -729,7 +729,10 @@ impl Cluster {
         match owner {
             // The resources that the planner expects to be released there have changed.
             Owner::Gang { job, .. } => self.touch_around(job, nodes),
-            Owner::Instance { filler, .. } => self.tend_soon(filler),
+            Owner::Instance { filler, .. } => {
+                crate::apply::warm::forget(self, filler, id);
+                self.tend_soon(filler);
+            }
         }
     }
 

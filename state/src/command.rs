@@ -350,6 +350,15 @@ impl Command {
             }
             _ if has_spec(|spec| *spec.control.no_tolerance) => Feature::DefaultTolerance,
             Command::SetQueue(spec) if *spec.forbids_tolerance => Feature::DefaultTolerance,
+            Command::SetDefaults(new) if new.keep_warm.is_some() => Feature::WarmInstances,
+            Command::DeployFiller(spec) if spec.serving.keep_warm().is_some() => {
+                Feature::WarmInstances
+            }
+            Command::ChangeFiller { edit: FillerEdit::Canary(spec), .. }
+                if spec.serving.keep_warm().is_some() =>
+            {
+                Feature::WarmInstances
+            }
             Command::SetDefaults(_) => Feature::DefaultTolerance,
             _ if has_spec(|spec| *spec.control.checkpoint_resets_restarts) => {
                 Feature::RestartLimits

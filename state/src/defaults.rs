@@ -17,6 +17,8 @@ pub struct ClusterDefaults {
     pub tolerance_ms: Option<u64>,
     /// The grace period after a failure. The server writes it into each new job that sets no grace period.
     pub failure_notice_ms: Option<u64>,
+    /// Whether autoscaled fillers keep warm instances. See [`crate::Filler::keeps_warm`].
+    pub keep_warm: Option<bool>,
 }
 
 impl ClusterDefaults {
@@ -31,10 +33,11 @@ impl ClusterDefaults {
         ClusterDefaults {
             tolerance_ms: Some(Self::TOLERANCE_MS.min(node_lease_ms.saturating_mul(9) / 2)),
             failure_notice_ms: Some(Self::FAILURE_NOTICE_MS),
+            keep_warm: Some(true),
         }
     }
 
-    /// Checks both values, and returns the first error.
+    /// Checks the durations, and returns the first error.
     pub fn validate(&self) -> Result<(), FieldError> {
         time("default_tolerance", self.tolerance_ms.unwrap_or(0), 0, MAX_TOLERANCE_MS)?;
         time("default_failure_notice", self.failure_notice_ms.unwrap_or(0), 0, MAX_DURATION_MS)
@@ -45,6 +48,7 @@ impl ClusterDefaults {
         let own = &mut *meta.defaults;
         own.tolerance_ms = self.tolerance_ms.or(own.tolerance_ms);
         own.failure_notice_ms = self.failure_notice_ms.or(own.failure_notice_ms);
+        own.keep_warm = self.keep_warm.or(own.keep_warm);
         Ok(())
     }
 
@@ -52,9 +56,10 @@ impl ClusterDefaults {
     pub(crate) fn summary(self) -> String {
         let word = |ms: Option<u64>| ms.map_or("unchanged".to_owned(), |ms| format!("{ms} ms"));
         format!(
-            "set default tolerance {}, default failure notice {}",
+            "set default tolerance {}, default failure notice {}, default keep warm {}",
             word(self.tolerance_ms),
-            word(self.failure_notice_ms)
+            word(self.failure_notice_ms),
+            self.keep_warm.map_or("unchanged", |is_on| if is_on { "on" } else { "off" })
         )
     }
 }

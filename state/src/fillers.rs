@@ -7,4 +7,5 @@ pub(crate) mod moves;
 pub(crate) mod rollout;
 pub(crate) mod serve;
 pub(crate) mod serving;
+pub(crate) mod warm;
 pub(crate) mod workers;

@@ -355,6 +355,16 @@ impl Cluster {
             findings.check(filler.instances.iter().eq(&owned), Check::InstancesListed, || {
                 format!("{}: lists {:?}, owns {owned:?}", filler.spec.name, filler.instances)
             });
+            let is_open = |id: &AllocationId| {
+                let one = self.allocations.get(*id).filter(|_| filler.instances.contains(id));
+                one.is_some_and(|one| one.stays() && one.is_evictable() && !filler.is_former(one))
+            };
+            let warm = filler.warm_instances();
+            let is_surplus = || self.headcount(filler).all() == filler.max_instances();
+            let is_valid = warm.is_empty() || warm.iter().all(is_open) && is_surplus();
+            findings.check(is_valid, Check::WarmAreSurplus, || {
+                format!("{}: keeps {warm:?}", filler.spec.name)
+            });
             let over = filler.state == FillerState::Removing && owned.is_empty();
             findings.check(!over, Check::RemovedGoes, || filler.spec.name.clone());
         }

@@ -275,6 +275,7 @@ impl Invariant {
             | Check::RestartsAsked
             | Check::ExclusiveAlone
             | Check::SparesAsked
+            | Check::WarmAreSurplus
             | Check::BlockedWaits
             | Check::TasksOfArray
             | Check::ParentKept

@@ -52,7 +52,9 @@ pub(crate) fn draw(cluster: &Cluster, rng: &mut Rng) -> Command {
 }
 
 fn serve(rng: &mut Rng) -> Serve {
-    let autoscale = rng.chance(60).then(|| Autoscale { idle_ms: rng.between(5_000, 120_000) });
+    let autoscale = rng
+        .chance(60)
+        .then(|| Autoscale { idle_ms: rng.between(5_000, 120_000), keep_warm: None.into() });
     Serve { model: MODEL.into(), engine: Engine::Vllm, autoscale, concurrency: 4, tenant: None }
 }
 

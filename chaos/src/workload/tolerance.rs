@@ -39,7 +39,7 @@ impl World {
         let percent = if limit_ms(cluster, QUEUE) == 0 { 10 } else { 2 };
         if !self.healed && cluster.has(Feature::Tolerance) && rng.chance(percent) {
             let ms = rng.between(0, 5) * 5_000;
-            let defaults = ClusterDefaults { tolerance_ms: Some(ms), failure_notice_ms: None };
+            let defaults = ClusterDefaults { tolerance_ms: Some(ms), ..Default::default() };
             let command = match cluster.has(Feature::DefaultTolerance) && rng.chance(30) {
                 true => Command::SetDefaults(defaults),
                 false => set_limit(cluster, QUEUE, ms),

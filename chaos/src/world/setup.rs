@@ -124,6 +124,7 @@ impl Timing {
             local_restarts: None,
             default_tolerance_ms: None,
             default_failure_notice_ms: None,
+            default_keep_warm: None,
             witnesses: rng.chance(30).then(|| rng.chance(60)),
             node_lease_ms: Some(heartbeat_ms * rng.between(3, 9)),
             heartbeat_ms: Some(heartbeat_ms),

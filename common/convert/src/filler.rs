@@ -84,6 +84,7 @@ fn serve_from_proto(serve: v1::Serve) -> Result<Serve, FieldError> {
     })?;
     let autoscale = |settings: v1::Autoscale| Autoscale {
         idle_ms: given(settings.idle_ms).unwrap_or(Autoscale::USUAL_IDLE_MS),
+        keep_warm: settings.keep_warm.into(),
     };
     Ok(Serve {
         model: serve.model,
@@ -128,7 +129,7 @@ mod tests {
         let served = spec.serving.serve.as_ref().unwrap();
         assert_eq!(
             (served.concurrency, served.autoscale),
-            (4, Some(Autoscale { idle_ms: 300_000 }))
+            (4, Some(Autoscale { idle_ms: 300_000, keep_warm: None.into() }))
         );
         assert_eq!(spec.readiness.unwrap().http_path.as_deref(), Some("/health"));
         assert_eq!(spec.serving.cache[0].name, "m");

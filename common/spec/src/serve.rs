@@ -49,8 +49,10 @@ struct AutoscaleKey(Option<AutoscaleFile>);
 #[serde(deny_unknown_fields)]
 #[schemars(rename = "Autoscale")]
 struct AutoscaleFile {
-    /// How long demand must stay low before instances are stopped. Default: 5m.
+    /// How long demand must stay low before instances are no longer needed. Default: 5m.
     idle: Option<Millis>,
+    /// Keep those instances serving until other work wants their GPUs, instead of stopping them. Default: the cluster's, which is true in a new cluster, but false on guest nodes, if `idle` is set, or if `instances.min` is 0.
+    keep_warm: Option<bool>,
 }
 
 impl ServeFile {
@@ -79,7 +81,10 @@ impl ServeFile {
             Engine::Vllm => "vllm",
             Engine::Sglang => "sglang",
         };
-        let autoscale = |file: AutoscaleFile| Autoscale { idle_ms: file.idle.map_or(0, |ms| ms.0) };
+        let autoscale = |file: AutoscaleFile| Autoscale {
+            idle_ms: file.idle.map_or(0, |ms| ms.0),
+            keep_warm: file.keep_warm,
+        };
         Serve {
             model: self.model,
             engine: engine.to_owned(),

@@ -58,6 +58,8 @@ pub struct FillerView {
     pub restarts: u64,
     /// The number of instances that autoscaling requests. Null without autoscaling.
     pub wanted_instances: Option<u32>,
+    /// The number of further instances that serve until other work wants their GPUs. Null if the filler keeps none warm.
+    pub warm_instances: Option<u32>,
     /// The value of one GPU-hour that the filler's tokens earn, in millionths of a dollar. Null until it is measured.
     pub measured_value_micros_per_gpu_hour: Option<u64>,
     /// The secrets that have changed since a running instance read them.
@@ -84,6 +86,7 @@ impl FillerView {
             measured_warm_up_ms: filler.measured_warm_up_ms,
             restarts: filler.restarts,
             wanted_instances: filler.wanted_instances,
+            warm_instances: filler.warm_instances,
             measured_value_micros_per_gpu_hour: filler.measured_value_micros,
             outdated_secrets: filler.outdated_secrets.clone(),
             commits: filler.commits.clone(),

@@ -208,7 +208,7 @@ fn loss_micros(view: &Cluster, allocation: &Allocation) -> u128 {
     let age_ms = view.now_ms().saturating_sub(allocation.bound_ms);
     let lost_ms = u128::from(filler.warm_up_ms().min(age_ms) + allocation.notice_ms);
     let gpus = u128::from(allocation.resources.place_gpus());
-    let value_micros = allocation.resources.earned_micros(filler.value_micros());
+    let value_micros = allocation.resources.earned_micros(filler.instance_value_micros(allocation));
     let workers = allocation.tasks.len() as u128;
     workers * (EVICTION_MICROS + gpus * (u128::from(value_micros) * lost_ms / HOUR_MS))
 }

@@ -1,8 +1,8 @@
 //! The fill pass starts filler instances on GPUs that no gang can use.
 //!
 //! Every filler first receives its minimum. Fillers then scale up as far as they are allowed, starting with the highest
-//! value per GPU-hour. If no GPU is free, instances of lower-value fillers are evicted ([`room`]). For an autoscaled
-//! filler, demand sets the limit and the measured earnings of its tokens set the value.
+//! value per GPU-hour. If no GPU is free, [`warm`] instances are evicted, and then instances of lower-value fillers
+//! ([`room`]). For an autoscaled filler, demand sets the limit and the measured earnings of its tokens set the value.
 //!
 //! An instance is placed on the node with the fewest free GPUs that fits it, and ties favor the fullest block. Empty
 //! nodes and empty blocks are therefore filled last. [`gangs`] places instances that have several workers.
@@ -17,6 +17,7 @@ mod sites;
 mod spares;
 mod spread;
 mod waiting;
+mod warm;
 mod watts;
 
 use std::{
@@ -205,6 +206,7 @@ impl<'f, 'a> Filling<'f, 'a> {
         };
         let takes = tier != Tier::Owed && may_outbid(filler, revision);
         let lacks = lacks - self.await_watts(&request, justified(&self.census, lacks), takes);
+        let lacks = lacks - self.take_warm(&request, lacks);
         let takes = takes
             && (self.census.has_cheaper(filler)
                 || self.census.outbids_extras(filler, tier == Tier::Minimum))

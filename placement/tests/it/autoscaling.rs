@@ -14,7 +14,7 @@ const IDLE_S: u64 = 20;
 /// A filler whose instances serve four requests at once.
 pub(crate) fn served(name: &str, model: &str, min: u32, max: u32) -> FillerSpec {
     let mut spec = FillerSpec { name: name.into(), ..web("a", min, max) };
-    let autoscale = Some(Autoscale { idle_ms: IDLE_S * 1_000 });
+    let autoscale = Some(Autoscale { idle_ms: IDLE_S * 1_000, keep_warm: None.into() });
     *spec.serving.serve = Some(Serve {
         model: model.into(),
         engine: Engine::Vllm,
@@ -202,7 +202,7 @@ fn without_free_gpus_the_more_valuable_tokens_win_also_from_zero() {
     assert_eq!(value(&leader, "b"), None);
 }
 
-fn submit_batch(world: &mut World, model: &str) {
+pub(crate) fn submit_batch(world: &mut World, model: &str) {
     use rowen_state::{BatchCommand, BatchFile, BatchInput, BuyerSpec, KeyId, NewBatch, Trade};
     let (tenant, kept_ms) = (|| "acme".to_owned(), rowen_state::HOUR_MS);
     let buyer = BuyerSpec { tenant: tenant(), credit_micros: 9, kinds: Vec::new() };

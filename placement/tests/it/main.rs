@@ -59,6 +59,7 @@ mod steady;
 mod swaps;
 mod told;
 mod validator;
+mod warm;
 mod what_ifs;
 mod windows;
 mod world;

@@ -20,7 +20,7 @@ const FEEDS: &str = "block a: a[1-2] x4\nblock b: b[1-2] x4\npower a: a[1-2]\npo
 const MIXED: &str = "block a: a1 x4\nblock b: b1 x4 B200";
 
 /// A busy H100 draws 100 W and a busy B200 300 W. Nothing else draws power.
-fn rated(fabric: &str) -> World {
+pub(crate) fn rated(fabric: &str) -> World {
     let mut world = World::selling(fabric);
     for (model, busy_gpu_watts) in [("H100", 100), ("B200", 300)] {
         let rating = PowerRating { busy_gpu_watts, ..PowerRating::default() };
@@ -35,7 +35,7 @@ fn rated(fabric: &str) -> World {
     world
 }
 
-fn change(domain: &str, watts: Option<u64>) -> LimitChange {
+pub(crate) fn change(domain: &str, watts: Option<u64>) -> LimitChange {
     LimitChange {
         domain: domain.parse().unwrap(),
         name: None,
@@ -70,7 +70,7 @@ fn reserve_one_instance(world: &mut World) {
 }
 
 impl World {
-    fn limit(&mut self, change: LimitChange) {
+    pub(crate) fn limit(&mut self, change: LimitChange) {
         self.apply(Command::Power(PowerCommand::Limit(change)));
         self.pass(0);
     }

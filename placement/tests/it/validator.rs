@@ -305,7 +305,8 @@ impl<'a> Seen<'a> {
             let is_cheaper = theirs.value_micros() < own.value_micros() && one.is_evictable();
             let is_own = theirs.id == id && (own.is_former(one) || own.gives_way(one));
             let is_spare = self.cluster.spare_instances(theirs).is_running && one.is_evictable();
-            assert!(is_cheaper || is_own || is_spare, "{victim} may stay");
+            let is_warm = theirs.id != id && theirs.is_kept_warm(one) && one.is_evictable();
+            assert!(is_cheaper || is_own || is_spare || is_warm, "{victim} may stay");
             assert!(one.stop.is_none() && self.victims.insert(*victim), "{victim} leaves already");
         }
     }
@@ -320,7 +321,7 @@ impl<'a> Seen<'a> {
         let staying = self
             .cluster
             .instances_of(known)
-            .filter(|one| one.stays() && !self.victims.contains(&one.id));
+            .filter(|one| known.needs(one) && !self.victims.contains(&one.id));
         let started = self.instances.entry(filler).or_default();
         *started += 1;
         let (instances, most) = (*started + staying.count() as u32, known.max_instances());

@@ -271,6 +271,7 @@ impl Cluster {
         for instance in tried {
             self.stop(instance, StopReason::Redeployed, outcome);
         }
+        super::warm::select(self, id, outcome);
         self.refresh_rooms_of_filler(id);
         self.derived.due_fillers.insert(id);
     }

@@ -89,6 +89,7 @@ impl Cluster {
         for one in all {
             let gpus = u64::from(one.resources.place_gpus()) * one.tasks.len() as u64;
             let fits = places > 0 && gpus <= left && !planted(Bug::MinimumEvicted);
+            let fits = fits && !filler.is_kept_warm(one);
             let gets =
                 fits && one.stop.is_none() && !one.nodes().any(|node| self.is_promised(node));
             if gets {

@@ -148,8 +148,12 @@ impl Cluster {
         let value_micros = self.set_spare(scaling, measured.or(known));
         let filler = self.fillers.get_mut(id).expect("looked up above");
         *filler.autoscaled = Autoscaled { wanted: Some(scaling.wanted), value_micros };
+        let has_moved = filler.sites != scaling.sites;
         filler.sites.clone_from(&scaling.sites);
         let wanted = filler.max_instances();
+        if has_moved {
+            super::warm::select(self, id, outcome);
+        }
         if wanted != before {
             self.tell_filler(id, Happened::Autoscaled { wanted }, outcome);
             self.derived.due_fillers.insert(id);

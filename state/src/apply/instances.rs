@@ -137,7 +137,7 @@ impl Cluster {
     }
 
     /// Stops instances so that `starts` instances of a filler can use their GPUs. The victims must have a lower value,
-    /// be spare, or belong to the same filler and either run an earlier spec or yield to its minimum.
+    /// be spare or warm, or belong to the same filler and either run an earlier spec or yield to its minimum.
     pub(super) fn make_room(
         &mut self,
         id: FillerId,
@@ -168,6 +168,7 @@ impl Cluster {
             reasons.push(match theirs.filter(|_| one.stop.is_none()) {
                 Some(theirs) if theirs.id == id && filler.is_former(one) => StopReason::Redeployed,
                 Some(theirs) if theirs.id == id && filler.gives_way(one) => StopReason::GivesWay,
+                Some(theirs) if theirs.is_kept_warm(one) => StopReason::Outbid { by: id },
                 Some(theirs)
                     if (filler.outbids(theirs) || shares_with(theirs)) && one.is_evictable() =>
                 {
@@ -398,6 +399,7 @@ impl Cluster {
         let Some(filler_id) = self.forget_allocation(id).and_then(|one| one.owner.filler()) else {
             return;
         };
+        super::warm::forget(self, filler_id, id);
         let filler = self.fillers.get_mut(filler_id).expect("an allocation's owner exists");
         filler.instances.remove(&id);
         let oldest = filler.instances.get_min().and_then(|id| self.allocations.get(*id));

@@ -287,8 +287,8 @@ impl Cluster {
         for id in victims {
             let stop = |cluster: &Cluster| cluster.allocations.get(*id).and_then(|one| one.stop);
             if stop(self).is_none() {
-                self.evict(*id, by, outcome);
                 self.count_eviction(*id);
+                self.evict(*id, by, outcome);
             } else {
                 self.withdraw(*id, outcome); // it may not serve on: a gang waits for its GPUs now
             }
@@ -299,10 +299,12 @@ impl Cluster {
 
     fn count_eviction(&mut self, id: AllocationId) {
         self.meta.evictions += 1;
-        if let Some(Owner::Instance { filler, .. }) = self.allocations.get(id).map(|one| one.owner)
-            && let Some(filler) = self.fillers.get_mut(filler)
-        {
-            filler.was_evicted(self.meta.now_ms);
+        let Some((one, filler)) = self.instance_with_filler(id) else { return };
+        let is_needed = !filler.is_kept_warm(one);
+        let filler = self.fillers.get_mut(filler.id).expect("looked up above");
+        filler.evictions += 1;
+        if is_needed {
+            filler.wear(self.meta.now_ms);
         }
     }
 

@@ -122,7 +122,10 @@ fn judge(view: &Cluster, filler: &Filler, watch: Watch) -> Verdict {
     let has_failed = match watch.proven_ms {
         None => watch.crashes > 0 || filler.failures >= START_FAILURES,
         // One crash among many instances is more likely to be a fault of the hardware.
-        Some(_) => watch.crashes > 0 && watch.crashes * ROLLED_OF > view.headcount(filler).present,
+        Some(_) => {
+            let running = || view.headcount(filler).present + filler.warm_instances().len() as u32;
+            watch.crashes > 0 && watch.crashes * ROLLED_OF > running()
+        }
     };
     let may_blame_node = view.has(Feature::InstanceTests)
         && filler.rollout.backoff.nodes.len() <= 1

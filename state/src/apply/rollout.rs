@@ -132,6 +132,7 @@ impl Cluster {
                 self.refresh_rooms_of_filler(id); // The value of the new revision applies from now on.
             }
         }
+        super::warm::review(self, id, outcome);
         let filler = self.fillers.get(id).expect("looked up above");
         for (instance, reason) in self.superfluous(filler) {
             let is_relocated = reason == StopReason::NodeDrained && self.is_relocated(instance);
@@ -168,6 +169,7 @@ impl Cluster {
         for one in self
             .instances_of(filler)
             .filter(|one| one.stop.is_none() && !one.nodes().any(is_cut_off))
+            .filter(|one| !filler.is_kept_warm(one))
         {
             let is_ready = filler.is_ready(one);
             match (one.service.drained_ms, filler.revision_of(one)) {
@@ -238,6 +240,7 @@ fn needs_tending(filler: &Filler) -> bool {
     !filler.is_steady()
         || filler.rollout.stage == Stage::Fresh
         || filler.spec.serving.queue.is_some()
+        || !filler.warm_instances().is_empty()
 }
 
 /// Whether assertions compare the answers of the instance index with a scan of the filler's instances.

@@ -85,6 +85,9 @@ fn add_places(view: &Cluster, filler: &Filler, node: &Node, places: &mut Steps) 
     for one in node.owners().into_iter().filter_map(|id| view.allocations.get(id)) {
         if one.owner.filler() == Some(filler.id) && one.stays() {
             add(if filler.is_ready(one) { now_ms } else { one.bound_ms + warm_up_ms }, place_milli);
+        } else if view.instance_with_filler(one.id).is_some_and(|(_, its)| its.is_kept_warm(one)) {
+            let milli = one.resources.place_gpus() * one.resources.taken_milli();
+            add(now_ms + one.notice_ms + warm_up_ms, milli.into());
         }
     }
     for end in view.rooms().ends(pos) {

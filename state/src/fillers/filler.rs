@@ -61,10 +61,14 @@ pub struct Filler {
     pub autoscaled: Since<4, Autoscaled>,
     /// Where autoscaling last needed the instances. See [`Filler::site_targets`].
     pub(crate) sites: Since<6, crate::SiteTargets>,
+    /// See [`Filler::warm_instances`].
+    pub(crate) warm: Since<7, super::warm::WarmInstances>,
 }
 
 /// Unlike the set's own reader, that of a `Vec` does not trust the stored length when it reserves memory.
-fn read_instances<'de, D: Deserializer<'de>>(from: D) -> Result<OrdSet<AllocationId>, D::Error> {
+pub(super) fn read_instances<'de, D: Deserializer<'de>>(
+    from: D,
+) -> Result<OrdSet<AllocationId>, D::Error> {
     Vec::<AllocationId>::deserialize(from).map(OrdSet::from_iter)
 }
 
@@ -132,6 +136,7 @@ impl Filler {
             rollout: Box::default(),
             autoscaled: Since::default(),
             sites: Since::default(),
+            warm: Since::default(),
         }
     }
 
@@ -184,9 +189,8 @@ impl Filler {
         })
     }
 
-    /// Counts an instance that was evicted for a gang.
-    pub(crate) fn was_evicted(&mut self, now_ms: u64) {
-        self.evictions += 1;
+    /// Counts an eviction for a gang toward the limit of evictions per hour.
+    pub(crate) fn wear(&mut self, now_ms: u64) {
         if let Some(per_h) = self.spec.evictions_per_h {
             self.calm_ms = self.calm_after(1, per_h, now_ms);
         }

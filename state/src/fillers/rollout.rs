@@ -154,7 +154,7 @@ impl Backoff {
     }
 }
 
-/// The number of a filler's instances that are not stopping and not on drained nodes.
+/// The number of a filler's instances that are not stopping, not on drained nodes and not only kept warm.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Headcount {
     /// Those that run the present specification.
@@ -321,14 +321,14 @@ impl Cluster {
         filler.instances.iter().filter_map(|id: &AllocationId| self.allocations.get(*id))
     }
 
-    /// Counts the instances that stay. It does not visit those of a steady filler, which can have 100,000.
+    /// Counts the instances that a filler [needs](Filler::needs). It does not visit those of a steady filler, which can have 100,000.
     pub fn headcount(&self, filler: &Filler) -> Headcount {
         if filler.is_steady() || !self.has(Feature::Rollouts) {
-            let leaving = self.count_leavers(filler.id);
-            return Headcount { present: (filler.instances.len() - leaving) as u32, earlier: 0 };
+            let others = self.count_leavers(filler.id) + filler.warm_instances().len();
+            return Headcount { present: (filler.instances.len() - others) as u32, earlier: 0 };
         }
         let mut has = Headcount::default();
-        for instance in self.instances_of(filler).filter(|one| one.stays()) {
+        for instance in self.instances_of(filler).filter(|one| filler.needs(one)) {
             has.add(if filler.is_former(instance) {
                 Revision::Fallback
             } else {

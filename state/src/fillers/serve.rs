@@ -5,7 +5,7 @@ use rowen_derive::Deserialize;
 use serde::Serialize;
 
 use crate::{
-    FieldError, Filler, FillerSpec, Problem,
+    FieldError, Filler, FillerSpec, Problem, Since,
     jobs::spec::DAY_MS,
     rules::{Problems, model_name, name, range, time},
 };
@@ -42,8 +42,11 @@ pub enum Engine {
 /// The settings of autoscaling.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Autoscale {
-    /// How long demand must stay low before instances are stopped.
+    /// How long demand must stay low before instances are no longer needed.
     pub idle_ms: u64,
+    /// Whether those instances keep running until other work wants their GPUs. `None` leaves that to the cluster's
+    /// default: see [`Filler::keeps_warm`].
+    pub keep_warm: Since<7, Option<bool>>,
 }
 
 /// The logged decisions of autoscaling about a filler.
@@ -59,7 +62,7 @@ impl Serve {
     pub(crate) fn check(&self, spec: &FillerSpec, found: &mut Problems) {
         found.check(model_name("serve.model", &self.model));
         found.check(range("serve.concurrency", self.concurrency.into(), 1, 65_536));
-        if let Some(Autoscale { idle_ms }) = self.autoscale {
+        if let Some(Autoscale { idle_ms, .. }) = self.autoscale {
             found.check(time("serve.autoscale.idle", idle_ms, 1_000, DAY_MS));
         }
         if let Some(tenant) = &self.tenant {

@@ -103,6 +103,11 @@ impl Serving {
         self.secrets.ids().map(|(_, id)| id).chain(tokens)
     }
 
+    /// See [`crate::Autoscale::keep_warm`].
+    pub fn keep_warm(&self) -> Option<bool> {
+        *self.serve.as_ref()?.autoscale?.keep_warm
+    }
+
     pub(crate) fn has_commits(&self) -> bool {
         self.cache.iter().any(|file| file.commit.is_some())
     }

@@ -344,6 +344,8 @@ features! {
         ReplicaMoves,
         /// The totals of guests exclude control plane outages.
         GuestOutages,
+        /// An autoscaled filler can keep the instances that it no longer needs, until other work wants their GPUs.
+        WarmInstances,
     }
 }
 

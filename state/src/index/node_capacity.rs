@@ -427,7 +427,10 @@ fn evictable_on(cluster: &Cluster, node: &Node, owners: &[&Allocation]) -> Evict
         sum.bound_ms = sum.bound_ms.max(allocation.bound_ms);
         notice_ms = notice_ms.min(allocation.notice_ms);
         let (value, warm_up) = match filler {
-            Some(one) => (allocation.resources.earned_micros(one.value_micros()), one.warm_up_ms()),
+            Some(one) => {
+                let value_micros = one.instance_value_micros(allocation);
+                (allocation.resources.earned_micros(value_micros), one.warm_up_ms())
+            }
             None if allocation.is_provisional() => (PROVISIONAL_VALUE_MICROS, RESUME_MS),
             None => (0, 0),
         };

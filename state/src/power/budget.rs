@@ -40,9 +40,9 @@ impl<'a> PowerBudget<'a> {
         PowerBudget { view, draws: view.power().domains.clone(), lead_ms, loads, stopped, lost }
     }
 
-    /// The budget for spot leases, which take the watts of [`ShedClass::Surplus`].
+    /// The budget for spot leases, which take the watts of [`ShedClass::Warm`] and [`ShedClass::Surplus`].
     pub fn for_spot(view: &'a Cluster) -> Self {
-        Self::without(view, &|load| load.class == ShedClass::Surplus)
+        Self::without(view, &|load| load.class <= ShedClass::Surplus)
     }
 
     /// The budget after all stopping work and these loads have exited.
@@ -289,7 +289,7 @@ impl<'a> PowerBudget<'a> {
     /// An instance's filler, and what the instance adds to [`Loads::instances`].
     fn counts_of(&self, load: &PowerLoad<'_>) -> Option<(FillerId, [u32; 2])> {
         let (one, filler) = self.view.instance_with_filler(load.allocation?.id)?;
-        one.stays().then(|| (filler.id, [1, filler.is_ready(one).into()]))
+        filler.needs(one).then(|| (filler.id, [1, filler.is_ready(one).into()]))
     }
 
     fn set_stopped(&mut self, load: &PowerLoad<'_>, is_stopped: bool) {

@@ -18,6 +18,8 @@ use crate::{
 /// The classes of preemptible work, in the order of shedding.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum ShedClass {
+    /// Instances that are only kept warm.
+    Warm,
     /// Extra replicas, and instances above their filler's minimum.
     Surplus,
     /// Spot leases.
@@ -173,8 +175,10 @@ impl<'a> Loads<'a> {
         // During an update, reserved throughput keeps its old instances until their successors serve.
         let is_successor =
             |one: &Allocation| has.earlier > 0 && has.present <= reserved && !filler.is_former(one);
-        let (successors, own): (Vec<_>, Vec<_>) =
-            view.instances_of(filler).filter(|one| one.stays()).partition(|one| is_successor(one));
+        let (successors, own): (Vec<_>, Vec<_>) = view
+            .instances_of(filler)
+            .filter(|one| filler.needs(one))
+            .partition(|one| is_successor(one));
         let serving = successors
             .iter()
             .filter(|one| !filler.is_on_trial() && filler.serves(one, view.now_ms()));
@@ -197,6 +201,8 @@ impl<'a> Loads<'a> {
             };
             self.all.extend(load(one, class, value_micros));
         }
+        let warm = filler.warm_instances().iter().filter_map(|id| view.allocations.get(*id));
+        self.all.extend(warm.filter_map(|one| load(one, ShedClass::Warm, 0)));
         let mut above = own.len() as u32;
         for (class, value_micros, floor) in [
             (ShedClass::Surplus, 0, view.demanded_instances(filler)),
@@ -247,7 +253,8 @@ fn reserved_in_sites(view: &Cluster, filler: &Filler) -> BTreeSet<AllocationId> 
         return kept;
     }
     let is_replaced = |one: &Allocation| !one.stays() || filler.is_former(one);
-    let mut all: Vec<_> = view.instances_of(filler).filter(|one| one.stop.is_none()).collect();
+    let is_used = |one: &&Allocation| one.stop.is_none() && !filler.is_kept_warm(one);
+    let mut all: Vec<_> = view.instances_of(filler).filter(is_used).collect();
     all.sort_by_key(|one| (!filler.is_ready(one), is_replaced(one) != filler.is_on_trial()));
     for only_successors in [false, true] {
         let mut counts = SiteCounts::default();

@@ -53,6 +53,7 @@ checks! {
     SparesFree "no gang runs on a spare node",
     SparesDerived "the index of spare nodes matches the state",
     InstancesListed "a filler lists its instances",
+    WarmAreSurplus "only evictable instances beyond a filler's wanted number are kept warm",
     RemovedGoes "a removed filler is deleted with its last instance",
     QueueUse "a queue's usage is the sum of its gangs",
     UserUse "a user's usage is the sum of the user's gangs",

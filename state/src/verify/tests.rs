@@ -100,6 +100,9 @@ const FAULTS: &[(Check, Fault)] = &[
     (Check::InstancesListed, |c| {
         c.fillers.get_mut(FillerId(1)).expect("deployed").instances.clear();
     }),
+    (Check::WarmAreSurplus, |c| {
+        c.fillers.get_mut(FillerId(1)).expect("deployed").warm.ids.insert(AllocationId(99));
+    }),
     (Check::QueueUse, |c| {
         queue(c, "main", 0);
         c.queues.get_mut(QueueId(1)).expect("just set").used.clear();

@@ -55,7 +55,7 @@ fn a_new_cluster_has_defaults_for_recovery_that_jobs_and_queues_override() {
     let folder = tempfile::tempdir().unwrap();
     let mut group = Group::start(folder.path(), 1);
     group.start_agents(2);
-    let defaults = json!({"tolerance_ms": 0, "failure_notice_ms": 10_000});
+    let defaults = json!({"tolerance_ms": 0, "failure_notice_ms": 10_000, "keep_warm": true});
     assert_eq!(group.status()["timing"]["defaults"], defaults);
     group.ok(&["cluster", "set-timing", "--default-tolerance", "45s"]);
 

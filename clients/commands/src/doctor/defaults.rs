@@ -28,6 +28,10 @@ pub(crate) fn findings(status: &ClusterStatus) -> Vec<Finding> {
             effects.push(effect);
         }
     }
+    if own.keep_warm.is_none() {
+        flags += " --default-keep-warm on";
+        effects.push("autoscaling stops warm instances on GPUs that no other work wants");
+    }
     if effects.is_empty() {
         return Vec::new();
     }
@@ -45,18 +49,21 @@ mod tests {
 
     #[test]
     fn only_an_open_choice_has_advice() {
-        let text = |cluster_version, tolerance_ms, failure_notice_ms| {
+        let text = |cluster_version, tolerance_ms, failure_notice_ms, keep_warm| {
             let status = ClusterStatus {
                 cluster_version,
                 timing: Some(v1::Timing { node_lease_ms: 10_000, ..Default::default() }),
-                defaults: Some(v1::ClusterDefaults { tolerance_ms, failure_notice_ms }),
+                defaults: Some(v1::ClusterDefaults { tolerance_ms, failure_notice_ms, keep_warm }),
                 ..Default::default()
             };
             format!("{:?}", findings(&status))
         };
-        let command = "set-timing --default-tolerance 45s --default-failure-notice 10s`";
-        assert!(text(7, None, None).contains(command));
-        assert!(text(7, Some(0), None).contains("set-timing --default-failure-notice 10s`"));
-        assert_eq!([text(6, None, None), text(7, Some(0), Some(120_000))], ["[]", "[]"]);
+        let flags = "--default-tolerance 45s --default-failure-notice 10s --default-keep-warm on";
+        assert!(text(7, None, None, None).contains(&format!("set-timing {flags}`")));
+        let only_notice = text(7, Some(0), None, Some(true));
+        assert!(only_notice.contains("set-timing --default-failure-notice 10s`"));
+        assert!(text(7, Some(0), Some(0), None).contains("set-timing --default-keep-warm on`"));
+        assert_eq!(text(6, None, None, None), "[]");
+        assert_eq!(text(7, Some(0), Some(120_000), Some(false)), "[]");
     }
 }

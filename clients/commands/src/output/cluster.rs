@@ -59,7 +59,7 @@ pub(crate) fn show(view: &ClusterView, colour: bool) -> Printable {
             ),
         ),
         ("Witnesses", witnesses(view.timing.witnesses, view.timing.sites)),
-        ("Job defaults", defaults(view.timing.defaults).unwrap_or_default()),
+        ("Defaults", defaults(view.timing.defaults).unwrap_or_default()),
         ("Version", format!("{}, cluster version {}", view.version, view.cluster_version)),
     ];
     let replicas = columns(&head, view.replicas.iter().map(row).collect(), colour);
@@ -92,10 +92,11 @@ fn redundancy(view: &ClusterView) -> Option<String> {
 
 /// The defaults that the cluster has, if any.
 pub(crate) fn defaults(defaults: Option<rowen_api::v1::ClusterDefaults>) -> Option<String> {
-    let rowen_api::v1::ClusterDefaults { tolerance_ms, failure_notice_ms } = defaults?;
+    let rowen_api::v1::ClusterDefaults { tolerance_ms, failure_notice_ms, keep_warm } = defaults?;
     let parts: Vec<String> = [("tolerance", tolerance_ms), ("failure notice", failure_notice_ms)]
         .into_iter()
         .filter_map(|(name, ms)| Some(format!("{name} {}", rowen_spec::duration_text(ms?))))
+        .chain(keep_warm.map(|is_on| format!("keep warm {}", if is_on { "on" } else { "off" })))
         .collect();
     (!parts.is_empty()).then(|| parts.join(", "))
 }

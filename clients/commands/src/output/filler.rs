@@ -54,6 +54,9 @@ fn serving(serve: &Serve) -> String {
 
 fn autoscaling(filler: &FillerView) -> Option<String> {
     let wanted = words::count(filler.wanted_instances?.into(), "instance");
+    if let Some(warm) = filler.warm_instances {
+        return Some(format!("{wanted} wanted, {warm} kept warm until other work wants the GPUs"));
+    }
     let idle_ms = filler.spec.serve.as_ref().and_then(|serve| some(serve.autoscale?.idle_ms));
     let idle = idle_ms.map(|ms| format!("; scales down after {} of low demand", duration_text(ms)));
     Some(format!("{wanted} wanted{}", idle.unwrap_or_default()))

@@ -130,7 +130,7 @@ fn a_served_filler() {
     served.spec.as_mut().unwrap().serve = Some(Serve {
         model: "smollm2".into(),
         engine: "llama.cpp".into(),
-        autoscale: Some(Autoscale { idle_ms: 300_000 }),
+        autoscale: Some(Autoscale { idle_ms: 300_000, keep_warm: None }),
         concurrency: 4,
         tenant: "acme".into(),
     });

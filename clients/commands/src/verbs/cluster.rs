@@ -53,7 +53,7 @@ pub(crate) enum ClusterVerb {
     /// Transfer leadership to another replica, and wait until it leads.
     #[command(after_help = "Example:\n  rowen cluster transfer-leader --to 2")]
     TransferLeader(TransferArgs),
-    /// Change the cluster's heartbeat timeout, heartbeat interval, kill time, witnesses or site failover.
+    /// Change the cluster's heartbeat timeout, heartbeat interval, kill time, witnesses, site failover or defaults.
     ///
     /// Settings that you omit keep their current values.
     #[command(after_help = "Example:\n  rowen cluster set-timing --node-lease 30s --heartbeat 3s")]
@@ -261,6 +261,10 @@ async fn set_timing(session: &mut Session, args: TimingRequest) -> Outcome {
         let feature = rowen_state::Feature::DefaultTolerance;
         super::source::require(&mut session.client, feature, "the defaults for recovery").await?;
     }
+    if change.default_keep_warm.is_some() {
+        let feature = rowen_state::Feature::WarmInstances;
+        super::source::require(&mut session.client, feature, "--default-keep-warm").await?;
+    }
     let answer = session.client.set_timing(request).await?;
     let view = TimingChangedView::new(&answer);
     let text = format!(
@@ -274,7 +278,7 @@ async fn set_timing(session: &mut Session, args: TimingRequest) -> Outcome {
         view.drift_ppm,
         crate::output::cluster::witnesses(view.witnesses, view.sites),
         crate::output::cluster::defaults(view.defaults)
-            .map_or(String::new(), |defaults| format!(" Job defaults: {defaults}."))
+            .map_or(String::new(), |defaults| format!(" Defaults: {defaults}."))
     );
     session.done(&view, &text)
 }

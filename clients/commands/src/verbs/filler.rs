@@ -215,6 +215,10 @@ async fn deploy(session: &mut Session, args: DeployArgs) -> Outcome {
             "the cluster runs an older build, which would ignore `serve` or settings of `cache`; upgrade it first"
         );
     }
+    if spec.serve.as_ref().and_then(|serve| serve.autoscale?.keep_warm).is_some() {
+        let setting = "serve.autoscale.keep_warm";
+        super::source::require(&mut session.client, Feature::WarmInstances, setting).await?;
+    }
     let (model, has_secrets) =
         (spec.serve.as_ref().map(|serve| serve.model.clone()), !spec.secrets.is_empty());
     let request = DeployFillerRequest { request: None, spec: Some(spec), canary: args.canary };

@@ -8,7 +8,7 @@ use serde::Deserialize;
 use super::value::Span;
 use crate::Problem;
 
-/// Settings of failure detection. Omitted settings keep their values.
+/// Settings of failure detection, and the cluster's defaults. Omitted settings keep their values.
 #[derive(Clone, Debug, Args, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 #[group(required = true, multiple = true)]
@@ -44,6 +44,11 @@ pub struct TimingRequest {
     /// Grace period after a crash, a hang or the loss of a node, for new jobs that set no grace period [new clusters: 10s]
     #[arg(long, value_name = "TIME")]
     default_failure_notice: Option<Span>,
+    /// Whether autoscaled models keep the instances that they no longer need, until other work wants their GPUs [new clusters: on]
+    ///
+    /// The default does not apply on guest nodes, or to a filler that scales to zero or sets `idle` or `keep_warm`.
+    #[arg(long, value_name = "on|off", value_parser = clap::builder::BoolishValueParser::new(), hide_possible_values = true)]
+    default_keep_warm: Option<bool>,
 }
 
 impl TimingRequest {
@@ -59,6 +64,7 @@ impl TimingRequest {
             local_restarts,
             default_tolerance,
             default_failure_notice,
+            default_keep_warm,
         } = self;
         let [node_lease_ms, heartbeat_ms, kill_ms] =
             [node_lease, heartbeat, kill].map(|span| Some(span?.0));
@@ -74,6 +80,7 @@ impl TimingRequest {
                 local_restarts,
                 default_tolerance_ms: default_tolerance.map(|span| span.0),
                 default_failure_notice_ms: default_failure_notice.map(|span| span.0),
+                default_keep_warm,
             }),
         }
     }

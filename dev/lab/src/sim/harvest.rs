@@ -31,13 +31,14 @@ use rowen_topology::Level;
 use crate::sim::{
     Progress, World,
     guests::{GRACE_S, Guests, Job, Packing, Site},
-    jobs::{filler, plain, seconds, uniform_fabric, waits_ms},
+    jobs::{filler, mean_s, plain, seconds, uniform_fabric, waits_ms},
     world::hello,
 };
 
 use self::{
     demand::NODE_GPUS,
     served::{PACE, Served, Waited, share},
+    traffic::{Hosted, Scaling},
 };
 pub use self::{
     demand::{Demand, DemandError, is_demand, read_demand},
@@ -57,6 +58,8 @@ const HARVESTED_BAR: f64 = 97.0;
 const BELOW_BEST_BAR: f64 = 2.0;
 /// The aim for larger instances, each eviction of which stops more GPUs than the job needs.
 const MIXED_BAR: f64 = 95.0;
+/// The aim for autoscaling, in points of the requests that are served soon: at most so much less than without it.
+const AUTOSCALED_BAR: f64 = 1.0;
 
 /// How many GPUs fillers without a planner may have, in percent of those that are idle on average. `None`: all.
 const QUOTAS: [Option<u64>; 4] = [None, Some(200), Some(150), Some(100)];
@@ -352,7 +355,7 @@ fn by_minute<'o>(outcomes: impl Iterator<Item = &'o Outcome>) -> Vec<u64> {
 }
 
 /// Adds the sustainable load, compared with the same number of GPUs that are always available, and the result of serving
-/// that load with autoscaling.
+/// that load with each kind of scaling.
 fn hosted(
     report: ReportMaker,
     requests: &Requests,
@@ -362,13 +365,29 @@ fn hosted(
 ) -> ReportMaker {
     let load = traffic::sustainable_percent(requests, served_gpu_ms);
     let steady = traffic::sustainable_percent(requests, &vec![1; served_gpu_ms.len()]);
-    let autoscaled = traffic::autoscaled(requests, demands, served_gpu_ms, kind.filler(), load);
+    let [fixed, warm, cold] = [Scaling::Off, Scaling::KeepsWarm, Scaling::Stops].map(|scaling| {
+        traffic::host(requests, demands, served_gpu_ms, (kind.filler(), scaling), load)
+    });
+    let longest_s = |one: &Hosted| seconds(one.delays_ms.last().copied().unwrap_or(0));
     report
         .figure("load_served_soon", load as f64, "%")
         .beside("steady GPUs", steady as f64)
-        .figure("autoscaled_served_soon", autoscaled.soon_percent, "%")
-        .figure("autoscaled_harvested", autoscaled.used_percent, "%")
-        .failures(autoscaled.failures)
+        .figure("autoscaled_served_soon", warm.soon_percent, "%")
+        .within_bar(warm.soon_percent >= fixed.soon_percent - AUTOSCALED_BAR)
+        .beside("no autoscaling", fixed.soon_percent)
+        .figure("autoscaled_harvested", warm.used_percent, "%")
+        .beside("no autoscaling", fixed.used_percent)
+        .figure("autoscaled_delay_mean", mean_s(&warm.delays_ms), "s")
+        .within_bar(mean_s(&warm.delays_ms) <= mean_s(&fixed.delays_ms))
+        .beside("no autoscaling", mean_s(&fixed.delays_ms))
+        .figure("autoscaled_delay_max", longest_s(&warm), "s")
+        .within_bar(longest_s(&warm) <= longest_s(&fixed))
+        .beside("no autoscaling", longest_s(&fixed))
+        .figure("cold_served_soon", cold.soon_percent, "%")
+        .figure("cold_harvested", cold.used_percent, "%")
+        .figure("cold_delay_mean", mean_s(&cold.delays_ms), "s")
+        .figure("cold_delay_max", longest_s(&cold), "s")
+        .failures([fixed.failures, warm.failures, cold.failures].concat())
 }
 
 /// What fillers did on all clusters.

@@ -85,7 +85,8 @@ fn a_fleet_is_full_between_its_runs_and_no_run_waits() {
     assert_eq!(figure(&report, "reserved_start_delay"), (0.01, Some(0.01)), "to plan it");
 }
 
-/// Requests arrive in one hour of every four, so an autoscaled filler releases its GPUs in the other three. Training
+/// Requests arrive in one hour of every four, so a filler that keeps no warm instances releases its GPUs in the
+/// other three. Training
 /// takes half of the GPUs during the last of three such hours, which limits the load.
 #[test]
 fn autoscaling_follows_the_requests() {
@@ -98,11 +99,31 @@ fn autoscaling_follows_the_requests() {
     let report = run_harvest(&[demand], &[kind], &[requests], &|_| {});
     assert_eq!(report.failures, Some(Vec::new()));
     assert_eq!(figure(&report, "load_served_soon"), (15.0, Some(25.0)));
-    let used = figure(&report, "autoscaled_harvested").0;
+    let used = figure(&report, "cold_harvested").0;
     assert!((15.0..25.0).contains(&used), "{used}");
     // The filler wakes from zero for each hour, in time for the requests that wait for it.
-    let soon = figure(&report, "autoscaled_served_soon").0;
+    let soon = figure(&report, "cold_served_soon").0;
     assert!(soon >= 99.0, "{soon}");
+}
+
+/// Requests arrive in ten minutes of each hour, which is only two warm-ups. Training takes a quarter of the GPUs in every
+/// third hour.
+#[test]
+fn warm_instances_serve_bursts_like_a_filler_without_autoscaling() {
+    let busy = (0..6_000).map(|minute| if minute / 60 % 3 == 2 { 4 } else { 0 }).collect();
+    let demand = Demand { name: "vc".into(), gpus: 16, busy };
+    let kind = Kind { warm_up_ms: 300_000, settle_ms: 0, notice_ms: 30_000, sizes: &[1] };
+    let tokens = (0..60).map(|minute| u64::from((30..40).contains(&minute))).collect();
+    let requests = Requests { name: "r".into(), tokens };
+    let report = run_harvest(&[demand], &[kind], &[requests], &|_| {});
+    assert_eq!(report.failures, Some(Vec::new()));
+    let (warm, fixed) = figure(&report, "autoscaled_served_soon");
+    assert!(warm >= fixed.unwrap() - 1.0, "{}", report.json());
+    assert!(figure(&report, "cold_served_soon").0 < 80.0, "{}", report.json());
+    for name in ["autoscaled_delay_mean", "autoscaled_delay_max"] {
+        let (warm, fixed) = figure(&report, name);
+        assert!(warm <= fixed.unwrap(), "{}", report.json());
+    }
 }
 
 #[test]

@@ -14,6 +14,8 @@ pub(super) struct Census<'a> {
     evicted: BTreeSet<AllocationId>,
     /// The filler with the lowest value among those with instances.
     cheapest: Option<&'a Filler>,
+    /// The fillers that had warm instances before this plan.
+    with_warm: Vec<&'a Filler>,
     /// The lowest value of a running extra replica.
     least_replica_value_micros: Option<u64>,
 }
@@ -22,6 +24,8 @@ pub(super) struct Census<'a> {
 struct Row {
     /// The instances that keep running, start in this plan, or wait for GPUs that are being released.
     has: Headcount,
+    /// The warm instances that this plan neither stops nor relies on. They are not part of `has`.
+    warm: u32,
     /// How many of these are new in this plan, and run the current revision.
     new: u32,
     /// Some instances wait for GPUs that are being released.
@@ -34,10 +38,24 @@ struct Row {
     ready: Option<u32>,
 }
 
+/// What takes the place of an instance that a plan stops.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Successor {
+    /// One of the filler's warm instances, if it has any.
+    Warm,
+    /// An instance that the plan starts.
+    New,
+}
+
 impl<'a> Census<'a> {
     /// `evicted` are the victims of the gangs of this plan.
     pub(super) fn new(view: &'a Cluster, evicted: BTreeSet<AllocationId>) -> Self {
-        let row = |(id, filler)| (id, Row { has: view.headcount(filler), ..Row::default() });
+        let row = |(id, filler): (_, &Filler)| {
+            let warm = filler.warm_instances().len() as u32;
+            (id, Row { has: view.headcount(filler), warm, ..Row::default() })
+        };
+        let with_warm =
+            view.fillers().values().filter(|one| !one.warm_instances().is_empty()).collect();
         let rows = view.fillers().iter().map(row).collect();
         let with_instances = view.fillers().values().filter(|filler| !filler.instances.is_empty());
         let cheapest =
@@ -46,14 +64,22 @@ impl<'a> Census<'a> {
             view.running_extras().map(|job| job.spec.queue.as_str()).collect();
         let least_replica_value_micros =
             queues.into_iter().map(|queue| view.replica_value_micros(queue)).min();
-        let mut census =
-            Census { view, rows, evicted: BTreeSet::new(), cheapest, least_replica_value_micros };
+        let mut census = Census {
+            view,
+            rows,
+            evicted: BTreeSet::new(),
+            cheapest,
+            with_warm,
+            least_replica_value_micros,
+        };
         let mut counted = Vec::with_capacity(evicted.len());
         for victim in evicted.into_iter().filter_map(|id| view.allocations().get(id)) {
-            if let Some(filler) = victim.owner.filler().filter(|_| victim.stays()) {
-                census.subtract(victim);
+            if victim.owner.filler().is_some() && victim.stays() {
+                census.subtract(victim, Successor::Warm);
                 counted.push(victim.id);
-                census.row_mut(filler).evictions += u64::from(!planted(Bug::ForgetsOwnEvictions));
+                if !planted(Bug::ForgetsOwnEvictions) {
+                    census.count_eviction(victim);
+                }
             }
         }
         census.evicted = BTreeSet::from_iter(counted);
@@ -96,6 +122,22 @@ impl<'a> Census<'a> {
         self.cheapest.is_some_and(|cheapest| filler.outbids(cheapest))
     }
 
+    /// How many warm instances of a filler other work can still take.
+    pub(super) fn warm(&self, filler: &Filler) -> u32 {
+        self.rows[&filler.id].warm
+    }
+
+    /// The other fillers whose warm instances a filler can take.
+    pub(super) fn warm_rivals(&self, filler: &Filler) -> impl Iterator<Item = &'a Filler> {
+        self.with_warm.iter().copied().filter(|one| one.id != filler.id && self.warm(one) > 0)
+    }
+
+    /// A filler's warm instances that this plan does not stop, newest first.
+    pub(super) fn kept_warm(&self, filler: &'a Filler) -> impl Iterator<Item = &'a Allocation> {
+        let ids = filler.warm_instances().iter().rev().filter(|id| !self.evicted.contains(id));
+        ids.filter_map(|id| self.view.allocations().get(*id))
+    }
+
     /// Whether a filler may preempt any running extra replica. Its minimum outranks all of them.
     pub(super) fn outbids_extras(&self, filler: &Filler, is_for_minimum: bool) -> bool {
         self.least_replica_value_micros
@@ -117,9 +159,10 @@ impl<'a> Census<'a> {
         self.rows[&filler.id].is_promised_room
     }
 
-    /// A filler's existing instances that are not stopping.
+    /// A filler's existing instances that are neither stopping nor warm.
     pub(super) fn staying(&self, filler: &'a Filler) -> impl Iterator<Item = &'a Allocation> {
-        self.view.instances_of(filler).filter(|one| one.stays() && !self.evicted.contains(&one.id))
+        let all = self.view.instances_of(filler);
+        all.filter(|one| filler.needs(one) && !self.evicted.contains(&one.id))
     }
 
     /// How many instances of the current revision do not serve yet.
@@ -170,26 +213,37 @@ impl<'a> Census<'a> {
     }
 
     /// Stops counting an instance that this plan stops.
-    pub(super) fn leaves(&mut self, instance: &Allocation) {
+    pub(super) fn leaves(&mut self, instance: &Allocation, successor: Successor) {
         // An instance that waits for its successor is not counted.
         if self.evicted.insert(instance.id) && instance.stays() {
-            self.subtract(instance);
+            self.subtract(instance, successor);
         }
     }
 
     /// Like [`Census::leaves`], for a victim of an extra replica. It counts toward its filler's limit of evictions.
     pub(super) fn evicts(&mut self, instance: &Allocation) {
-        self.leaves(instance);
-        if let Some(filler) = instance.owner.filler() {
-            self.row_mut(filler).evictions += 1;
+        self.leaves(instance, Successor::Warm);
+        self.count_eviction(instance);
+    }
+
+    fn count_eviction(&mut self, instance: &Allocation) {
+        if let Some((_, filler)) = self.view.instance_with_filler(instance.id) {
+            self.row_mut(filler.id).evictions += u64::from(!filler.is_kept_warm(instance));
         }
     }
 
-    fn subtract(&mut self, instance: &Allocation) {
+    fn subtract(&mut self, instance: &Allocation, successor: Successor) {
         let filler = instance.owner.filler().and_then(|id| self.view.fillers().get(id));
         let Some(filler) = filler else { return }; // It is an extra replica.
         let row = self.row_mut(filler.id);
-        row.has.remove(filler, instance);
-        row.ready = row.ready.map(|ready| ready - u32::from(filler.is_ready(instance)));
+        let is_warm = filler.is_kept_warm(instance);
+        // The warm instances may be in other sites than the one that has lost an instance.
+        let is_replaced = successor == Successor::Warm && filler.site_targets().is_none();
+        if row.warm > 0 && (is_warm || is_replaced) {
+            row.warm -= 1;
+        } else {
+            row.has.remove(filler, instance);
+        }
+        row.ready = row.ready.map(|ready| ready - u32::from(!is_warm && filler.is_ready(instance)));
     }
 }

@@ -187,6 +187,10 @@ impl<'a> Filling<'_, 'a> {
     fn leave_only_cheaper(&mut self, value_micros: u64) -> BTreeSet<AllocationId> {
         let view = self.draft.view;
         let mut cheaper = BTreeSet::new();
+        for filler in view.fillers().values() {
+            let warm = self.census.kept_warm(filler).take(self.census.warm(filler) as usize);
+            cheaper.extend(warm.map(|one| one.id));
+        }
         for filler in view.fillers().values().filter(|filler| filler.value_micros() < value_micros)
         {
             let (all, ready) = self.census.beyond_minimum(filler);

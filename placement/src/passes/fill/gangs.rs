@@ -207,7 +207,8 @@ impl<'a> Filling<'_, 'a> {
             return true;
         }
         let (view, mut taken) = (self.draft.view, BTreeMap::<FillerId, (u32, u32)>::new());
-        victims.iter().filter_map(|id| view.instance_with_filler(*id)).all(|(victim, filler)| {
+        let instances = victims.iter().filter_map(|id| view.instance_with_filler(*id));
+        instances.filter(|(victim, filler)| !filler.is_kept_warm(victim)).all(|(victim, filler)| {
             let (all, ready) = taken.entry(filler.id).or_default();
             (*all, *ready) = (*all + 1, *ready + u32::from(filler.is_ready(victim)));
             let (spare, spare_ready) = self.evictable(search.request, who, filler);

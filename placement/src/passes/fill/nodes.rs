@@ -23,9 +23,11 @@ pub(super) struct Residency {
     avoids_buyers: bool,
 }
 
-/// The instances that may be evicted.
+/// The instances that may be evicted, in addition to the warm instances of other fillers.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Victims {
+    /// No further instances.
+    Warm,
     /// Instances of lower-value fillers. These fillers keep their minimum, unless the new instances belong to a minimum
     /// too.
     Cheaper,
@@ -43,7 +45,7 @@ impl Victims {
     /// Whether one of the filler's own instances may be evicted.
     pub(super) fn has_own(self, filler: &Filler, instance: &Allocation) -> bool {
         match self {
-            Victims::Cheaper | Victims::Spare => false,
+            Victims::Warm | Victims::Cheaper | Victims::Spare => false,
             Victims::Own | Victims::OwnMinimum => filler.is_former(instance),
             Victims::Trial => filler.gives_way(instance),
         }

@@ -13,6 +13,7 @@ use rowen_topology::NodePos;
 
 use super::{
     Filling,
+    census::Successor,
     nodes::{InstanceRequest, Tier, Victims},
 };
 use crate::capacity::{
@@ -87,7 +88,7 @@ impl<'a> Filling<'_, 'a> {
         }
         for victim in &victims {
             let one = self.draft.view.allocations().get(*victim).expect("it is on a node");
-            self.census.leaves(one);
+            self.census.leaves(one, Successor::Warm);
             self.watts.budget.release(one);
             self.draft.evict(*victim);
         }
@@ -117,6 +118,12 @@ impl<'a> Filling<'_, 'a> {
                 });
                 may_do.map(|(_, pos)| pos).collect()
             }
+            Victims::Warm => {
+                let warm =
+                    self.census.warm_rivals(filler).flat_map(|one| self.census.kept_warm(one));
+                let nodes = warm.flat_map(Allocation::nodes);
+                nodes.filter_map(|node| draft.view.pos_of(node)).collect()
+            }
             Victims::Spare => {
                 let rivals =
                     draft.view.fillers().values().filter(|one| self.has_later_spare(one, filler));
@@ -129,14 +136,17 @@ impl<'a> Filling<'_, 'a> {
                 own.flat_map(Allocation::nodes).filter_map(|node| draft.view.pos_of(node)).collect()
             }
         };
-        // Nothing is evicted on a node where the revision has failed. A revision that has served is allowed one crash.
+        // Only warm instances are evicted on a node where the revision has failed. A revision that has served is
+        // allowed one crash.
         let has_served =
             request.revision == Revision::Fallback || filler.rollout.stage == Stage::Proven;
         let forgiven = u32::from(has_served && who == Victims::Cheaper);
         let has_failed = |pos| {
             request.backoff.failures_on(draft.rooms().node(pos), draft.view.now_ms()) > forgiven
         };
-        nodes.retain(|pos| draft.admits(&request.claim, *pos) && !has_failed(*pos));
+        nodes.retain(|pos| {
+            draft.admits(&request.claim, *pos) && (who == Victims::Warm || !has_failed(*pos))
+        });
         nodes
     }
 
@@ -150,11 +160,18 @@ impl<'a> Filling<'_, 'a> {
         let view = self.draft.view;
         let (mut node, leavers) = self.usable(request, pos);
         leavers.into_iter().for_each(|leaver| node.vacate(leaver, None));
-        let mut spare = BTreeMap::new();
+        let (mut spare, mut warm) = (BTreeMap::new(), BTreeMap::new());
         for occupant in node.occupants.iter_mut().filter(|one| one.fate != Fate::Leaving) {
             let one = view.allocations().get(occupant.allocation).expect("it is on a node");
             let theirs = one.owner.filler().and_then(|id| view.fillers().get(id));
             let is_open = occupant.fate == Fate::Evictable;
+            if let Some(theirs) = theirs.filter(|theirs| theirs.is_kept_warm(one)) {
+                let left = warm.entry(theirs.id).or_insert_with(|| self.census.warm(theirs));
+                let may_leave = is_open && theirs.id != request.filler.id && *left > 0;
+                *left -= u32::from(may_leave);
+                occupant.fate = if may_leave { Fate::Evictable } else { Fate::Staying };
+                continue;
+            }
             let theirs = theirs.filter(|theirs| match who {
                 Victims::Cheaper => is_open && request.filler.outbids(theirs),
                 Victims::Spare => is_open && view.spare_instances(theirs).is_running,

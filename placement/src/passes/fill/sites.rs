@@ -4,6 +4,7 @@ use rowen_state::{Allocation, Decision, Filler, Revision, SiteCounts, SiteTarget
 
 use super::{
     Filling,
+    census::Successor,
     nodes::{InSite, Tier},
 };
 
@@ -104,7 +105,7 @@ impl<'a> Filling<'_, 'a> {
         grow: impl FnOnce(&mut Self),
     ) -> bool {
         let (had, at) = (self.census.has(filler).all(), self.decisions.len());
-        self.census.leaves(one);
+        self.census.leaves(one, Successor::New);
         grow(self);
         let moves = self.census.has(filler).all() >= had;
         match moves {

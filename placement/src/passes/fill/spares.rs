@@ -44,7 +44,11 @@ impl<'a> Filling<'_, 'a> {
             filler.room_for(revision, has, self.census.may_have(filler), view.now_ms()).min(step);
         let request = InstanceRequest::of(self.draft, filler, revision, Tier::Beyond);
         let Some(request) = request.filter(|_| count > 0) else { return false };
-        let lacks = count - self.start(&request, count);
+        let mut lacks = count - self.start(&request, count);
+        if self.census.warm_rivals(filler).next().is_some() {
+            lacks -= self.await_watts(&request, lacks, false);
+            lacks -= self.take_warm(&request, lacks);
+        }
         let may_evict = may_outbid(filler, revision) && view.has(Feature::SharedBatches);
         if lacks > 0 && has_rivals && may_evict {
             let lacks = lacks - self.await_leavers(&request, lacks);

@@ -16,8 +16,8 @@ impl<'a> Filling<'_, 'a> {
         request.reserved.saturating_sub(self.census.has(request.filler).of(request.revision))
     }
 
-    /// Sets aside GPUs and watts for up to `wanted` instances, and returns their number. With `outbids`, work of a
-    /// lower rank is shed for them.
+    /// Sets aside GPUs and watts for up to `wanted` instances, and returns their number. Warm instances are shed for
+    /// them, and with `outbids`, so is other work of a lower rank.
     pub(super) fn await_watts(
         &mut self,
         request: &InstanceRequest<'a>,
@@ -30,7 +30,7 @@ impl<'a> Filling<'_, 'a> {
         }
         let class =
             if request.tier == Tier::Minimum { ShedClass::Minimum } else { ShedClass::Surplus };
-        let bid = outbids.then(|| (class, filler.value_micros()));
+        let bid = if outbids { (class, filler.value_micros()) } else { (ShedClass::Surplus, 0) };
         let places = self.places(request, wanted as usize, &mut |watts, nodes| {
             watts.make_room((request.power_cost(view, nodes), request.stay.least_ms, bid), nodes[0])
         });
@@ -76,7 +76,7 @@ impl<'a> Filling<'_, 'a> {
     pub(super) fn evade_limits(&mut self, filler: &'a Filler, wanted: u32) {
         let is_own = |one: &&Allocation| {
             one.owner.filler() == Some(filler.id)
-                && one.stays()
+                && filler.needs(one)
                 && filler.former.is_empty()
                 && !filler.is_on_trial()
         };

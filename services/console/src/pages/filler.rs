@@ -80,7 +80,7 @@ fn about(visit: &Visit, filler: &v1::Filler) -> Markup {
             ("Model", html! { @if let Some(serve) = &spec.serve {
                 a href=[visit.may("read-market").then(|| url(&["model"], &[("name", &serve.model)]))] { (serve.model) } " on " (serve.engine)
             } }),
-            ("Instances", html! { (spec.min_instances) " to " (spec.max_instances) @if let Some(wanted) = filler.wanted_instances { ", " (wanted) " wanted" } }),
+            ("Instances", html! { (spec.min_instances) " to " (spec.max_instances) @if let Some(wanted) = filler.wanted_instances { ", " (wanted) " wanted" } @if let Some(warm) = filler.warm_instances { ", " (warm) " kept warm" } }),
             ("Each instance", html! { @if spec.workers > 1 { (spec.workers) " × " } (words::gpu_count((each.gpus * 1_000 + each.gpu_milli).into())) " " (each.gpu_model) }),
             ("Rollout", html! { (rollout(filler)) }),
             ("Value per GPU-hour", html! { (money(value.0)) ", " (value.1) }),

@@ -51,8 +51,9 @@ pub(crate) fn cluster_to_proto(view: &Cluster) -> v1::ClusterStatus {
 }
 
 pub(crate) fn cluster_defaults(view: &Cluster) -> v1::ClusterDefaults {
-    let rowen_state::ClusterDefaults { tolerance_ms, failure_notice_ms } = *view.meta().defaults;
-    v1::ClusterDefaults { tolerance_ms, failure_notice_ms }
+    let rowen_state::ClusterDefaults { tolerance_ms, failure_notice_ms, keep_warm } =
+        *view.meta().defaults;
+    v1::ClusterDefaults { tolerance_ms, failure_notice_ms, keep_warm }
 }
 
 pub(crate) fn site_settings(view: &Cluster) -> v1::SiteSettings {

@@ -17,7 +17,10 @@ fn serve_to_proto(serve: &Serve) -> v1::Serve {
     v1::Serve {
         model: serve.model.clone(),
         engine: serve.engine.as_str().into(),
-        autoscale: serve.autoscale.map(|autoscale| v1::Autoscale { idle_ms: autoscale.idle_ms }),
+        autoscale: serve.autoscale.map(|autoscale| v1::Autoscale {
+            idle_ms: autoscale.idle_ms,
+            keep_warm: *autoscale.keep_warm,
+        }),
         concurrency: serve.concurrency,
         tenant: on_wire(serve.tenant.clone()),
     }
@@ -95,6 +98,7 @@ pub(crate) fn filler_to_proto(cluster: &Cluster, filler: &Filler, brief: bool) -
         restarts: filler.rollout.restarts,
         measured_warm_up_ms: filler.rollout.measured.map(|(warm_up_ms, _)| warm_up_ms),
         wanted_instances: filler.wanted_instances(),
+        warm_instances: filler.keeps_warm(cluster).then(|| filler.warm_instances().len() as u32),
         measured_value_micros: filler.measured_value_micros(),
         commits: (filler.spec.serving.cache.iter())
             .filter_map(|file| Some((file.from.clone(), file.commit.0.clone()?)))

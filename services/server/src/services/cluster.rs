@@ -180,6 +180,7 @@ impl v1::cluster_service_server::ClusterService for ClusterApi {
         let defaults = rowen_state::ClusterDefaults {
             tolerance_ms: change.default_tolerance_ms,
             failure_notice_ms: change.default_failure_notice_ms,
+            keep_warm: change.default_keep_warm,
         };
         defaults.validate().map_err(invalid)?;
         let defaults = (defaults != Default::default()).then_some(Command::SetDefaults(defaults));

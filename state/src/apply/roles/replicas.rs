@@ -294,9 +294,10 @@ impl Cluster {
                 let value_micros =
                     if spec.is_extra() { self.replica_value_micros(&spec.queue) } else { 0 };
                 let is_cheaper = |victim: &AllocationId| {
-                    let own = self.allocations.get(*victim).filter(|own| own.is_evictable());
-                    own.and_then(|own| self.fillers.get(own.owner.filler()?))
-                        .is_some_and(|filler| filler.value_micros() < value_micros)
+                    self.instance_with_filler(*victim).is_some_and(|(own, filler)| {
+                        let yields = spec.is_extra() && filler.is_kept_warm(own);
+                        own.is_evictable() && (yields || filler.value_micros() < value_micros)
+                    })
                 };
                 if let Some(victim) = victims.iter().find(|victim| !is_cheaper(victim)) {
                     return Err(Misfit::MayNotLeave(*victim));

@@ -372,7 +372,8 @@ frozen! {
         id: FillerId, spec: Arc<FillerSpec>, state: FillerState, instances: Vec<AllocationId>,
         last_number: u64, gpu_us: u128, evictions: u64, failures: u32, backoff_until_ms: u64,
         reason: String, calm_ms: u64, former: Vec<Former>, failure: Option<Failure>,
-    } later { rollout: Box::default(), autoscaled: Default::default(), sites: Default::default() }
+    } later { rollout: Box::default(), autoscaled: Default::default(), sites: Default::default(),
+        warm: Default::default() }
     enum FillerState { Active, Draining, Removing }
     struct Former { spec: Arc<FillerSpec>, last_number: u64 }
     struct Failure { number: u64, node: NodeId, exit_code: i32, message: String, at_ms: u64 }

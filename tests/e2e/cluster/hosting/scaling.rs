@@ -64,3 +64,34 @@ fn requests_wake_a_model_and_the_more_valuable_model_wins() {
     assert_all_served(&runtime.block_on(cheap.stop()));
     wait_asleep("cheap");
 }
+
+#[test]
+fn a_model_keeps_warm_instances_by_default_until_another_filler_wants_them() {
+    let (_slot, folder) = (shared(), tempfile::tempdir().unwrap());
+    let mut group = Group::start(folder.path(), 1);
+    group.start_agents(1);
+    let deploy_chat = |min: u32, autoscale| {
+        let serve = json!({"model": "chat", "engine": "vllm", "autoscale": autoscale});
+        let instances = json!({"min": min, "max": 2});
+        let changes = json!({"resources": {"gpus": 4}, "instances": instances, "serve": serve});
+        deploy(&group, "chat", &changes);
+    };
+    let warm = || group.poll().filler("chat")["warm_instances"].clone();
+    deploy_chat(2, json!({"idle": "5m"}));
+    assert_eq!(warm(), json!(null), "a user who sets `idle` expects instances to stop");
+    deploy_chat(2, json!(true));
+    assert_eq!(warm(), 0);
+    wait("two instances", 15, || (endpoints(&group, "chat").len() == 2).then_some(()));
+    deploy_chat(1, json!({"idle": "1s", "keep_warm": true}));
+    wait("a warm instance", 15, || (warm() == 1).then_some(()));
+    assert_eq!(endpoints(&group, "chat").len(), 2);
+    assert!(group.ok(&["filler", "show", "chat"]).contains("1 instance wanted, 1 kept warm"));
+
+    let changes = json!({
+        "resources": {"gpus": 4}, "instances": {"min": 0, "max": 2}, "value_per_gpu_hour": 0,
+        "serve": {"model": "free", "engine": "vllm"},
+    });
+    deploy(&group, "free", &changes);
+    wait("the other filler to serve", 30, || (endpoints(&group, "free").len() == 1).then_some(()));
+    assert_eq!((warm(), endpoints(&group, "chat").len()), (json!(0), 1));
+}

@@ -14,7 +14,7 @@ use super::demand::Demand;
 use super::requests::Requests;
 use super::served::{PACE, share};
 use crate::sim::World;
-use crate::sim::jobs::{plain, uniform_fabric};
+use crate::sim::jobs::{plain, uniform_fabric, waits_ms};
 
 const MINUTE_MS: u64 = 60_000;
 /// The mean number of serving instances in the scaled fleet, and the number of requests that each serves at once.
@@ -40,24 +40,37 @@ pub(super) fn sustainable_percent(requests: &Requests, served_gpu_ms: &[u64]) ->
     Vec::from_iter(1..=100).partition_point(is_sustainable) as u64
 }
 
-/// The result of serving a trace with an autoscaled filler.
-pub(super) struct Autoscaled {
+/// How a filler's instances follow the requests.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Scaling {
+    /// The filler takes all idle GPUs.
+    Off,
+    /// It is autoscaled with a minimum of one instance, and keeps warm instances.
+    KeepsWarm,
+    /// It is autoscaled, and stops the instances that it no longer needs.
+    Stops,
+}
+
+/// The result of serving a trace beside training.
+pub(super) struct Hosted {
     /// The percentage of the requests that waited at most one minute.
     pub(super) soon_percent: f64,
     /// The percentage of the idle GPU time in which the filler's instances served.
     pub(super) used_percent: f64,
+    /// From the submission of each job to its start, sorted.
+    pub(super) delays_ms: Vec<u64>,
     pub(super) failures: Vec<String>,
 }
 
-/// Serves a trace with an autoscaled copy of `filler`, on the scaled idle GPUs of all `demands`. The load is relative to
+/// Serves a trace with a copy of `filler`, on the scaled idle GPUs of all `demands`. The load is relative to
 /// `served_gpu_ms`, as in [`sustainable_percent`].
-pub(super) fn autoscaled(
+pub(super) fn host(
     requests: &Requests,
     demands: &[Demand],
     served_gpu_ms: &[u64],
-    mut filler: FillerSpec,
+    (mut filler, scaling): (FillerSpec, Scaling),
     load_percent: u64,
-) -> Autoscaled {
+) -> Hosted {
     let idle_gpu_ms = |minute: usize| {
         let idle = demands.iter().filter_map(|demand| Some(demand.gpus - demand.busy.get(minute)?));
         u64::from(idle.sum::<u32>()) * MINUTE_MS
@@ -68,7 +81,12 @@ pub(super) fn autoscaled(
     let training = Demand { name: String::new(), gpus, busy };
 
     let mut world = World::new(uniform_fabric(gpus, 1), PACE);
-    let autoscale = Some(Autoscale { idle_ms: Autoscale::USUAL_IDLE_MS });
+    let keeps_warm = scaling == Scaling::KeepsWarm;
+    let autoscale = (scaling != Scaling::Off).then_some(Autoscale {
+        idle_ms: Autoscale::USUAL_IDLE_MS,
+        keep_warm: Some(keeps_warm).into(),
+    });
+    filler.min_instances = keeps_warm.into();
     *filler.serving.serve = Some(Serve {
         model: MODEL.into(),
         engine: Engine::Vllm,
@@ -98,7 +116,13 @@ pub(super) fn autoscaled(
     }
     world.run_for(training.end_ms());
     let used_percent = share(world.served_gpu_ms(), training.idle_gpu_ms());
-    Autoscaled { soon_percent: traffic.soon_percent(), used_percent, failures: world.failures() }
+    let delays_ms = waits_ms(world.ended());
+    Hosted {
+        soon_percent: traffic.soon_percent(),
+        used_percent,
+        delays_ms,
+        failures: world.failures(),
+    }
 }
 
 /// Converts GPU time to instances, at the scale at which the mean of `served_gpu_ms` is [`INSTANCES`].
