@@ -160,6 +160,7 @@ impl Request {
             size.sequences() == 1 && fields.get("best_of").is_none_or(|n| n == "1");
         let can_move = is_stream && has_one_choice && has_only_content(&fields);
         let has_grammar = can_move && has_grammar(&fields);
+        let blocks = Blocks::new(seed, prompt(&fields, route));
         let mut request = Request {
             route,
             model,
@@ -171,8 +172,8 @@ impl Request {
             wants_usage,
             wants_running_usage: wants_usage && options.is_set("continuous_usage_stats"),
             wants_timings: fields.is_set("timings_per_token"),
-            prefix: prefix(prompt(&fields, route), seed),
-            blocks: Blocks::new(seed, prompt(&fields, route)).into(),
+            prefix: prefix_hashes(blocks.hashes()),
+            blocks: blocks.into(),
             can_be_spliced: can_move && route != Route::Completions,
             has_grammar,
             holds_back: holds_back(&fields)?,
@@ -384,14 +385,6 @@ fn prompt<'a>(fields: &'a Object<'_>, route: Route) -> impl Iterator<Item = &'a 
     ["system", "instructions", "tools", route.prompt_field()]
         .into_iter()
         .filter_map(|key| fields.get(key))
-}
-
-fn prefix<'a>(parts: impl Iterator<Item = &'a str>, seed: u64) -> Vec<u64> {
-    let mut hashes: Vec<u64> = Vec::new();
-    for text in parts {
-        hashes.extend(prefix_hashes(*hashes.last().unwrap_or(&seed), text.as_bytes()));
-    }
-    hashes
 }
 
 #[cfg(test)]

@@ -68,6 +68,7 @@ impl Survey {
             if is_avoided { &mut survey.avoided } else { &mut survey.preferred }.push(Candidate {
                 id: row.id,
                 load: instance.load.load(Relaxed).saturating_add(instance.other_load.load(Relaxed)),
+                backlog: instance.backlog.load(Relaxed),
                 concurrency: row.concurrency,
                 is_leaving: row.is_leaving,
                 sigterm_ms: endpoint.and_then(|it| it.sigterm_unix_ms.or(it.leaves_unix_ms)),

@@ -17,7 +17,7 @@ use crate::{
     },
     dispatch::{Dispatcher, attempts::Attempts},
     failure::Failure,
-    instances::instance::{Instance, Reply},
+    instances::instance::{Backlog, Instance, Reply},
     request::{Request, Target, with_limit},
     route::Route,
     routing::{
@@ -50,6 +50,8 @@ pub(crate) struct Call {
     pub(crate) place: Option<Place>,
     /// How many slots of an instance the request counts as.
     pub(crate) slots: u32,
+    /// The prompt blocks that the chosen instance probably has not cached.
+    uncached_blocks: u32,
     /// Whether the request may be held, or queued in an engine, before its answer has begun.
     pub(crate) may_wait: bool,
     /// Covers the request body, which is kept for retries.
@@ -116,6 +118,7 @@ impl Call {
             unconfirmed,
             place,
             slots: 1,
+            uncached_blocks: 0,
             memory,
         }
     }
@@ -221,7 +224,9 @@ impl Call {
         let stall = self.dispatcher.config.stall_timeout;
         // An engine sends nothing until an answer that is not streamed is complete.
         let stall = if self.request.is_stream { stall } else { stall.max(ANSWER_TIMEOUT) };
-        instance
+        // Only a stream shows when the engine has processed the prompt.
+        let backlog = self.request.is_stream.then(|| Backlog::new(instance, self.uncached_blocks));
+        let mut reply = instance
             .post(
                 (&self.dispatcher.in_use, self.slots, &self.request),
                 path,
@@ -229,7 +234,9 @@ impl Call {
                 body,
                 stall,
             )
-            .await
+            .await?;
+        reply.backlog = backlog;
+        Ok(reply)
     }
 
     /// Notes that the latest instance has failed this request.
@@ -292,7 +299,7 @@ impl Call {
         };
         match choice {
             Choice::Instance(id) => {
-                traffic.prefixes.record(request.prefix, id);
+                self.uncached_blocks = traffic.prefixes.record(request.prefix, id);
                 if let Some(tokens) = self.bill.take_turn() {
                     traffic.turns.record(&tenant, slots as i64, tokens as i64);
                 }

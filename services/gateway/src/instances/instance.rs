@@ -50,6 +50,8 @@ pub(crate) struct Instance {
     pub(crate) other_load: AtomicU32,
     /// The part of `load` that the engine may answer without a slot, and that therefore stops no batch lines.
     pub(crate) unconfirmed: AtomicU32,
+    /// The sum of this gateway's [`Backlog`]s.
+    pub(crate) backlog: AtomicU32,
     /// Whether the instance runs a line that may have broken another instance.
     pub(crate) has_suspect: AtomicBool,
     pub(crate) health: Health,
@@ -97,6 +99,7 @@ impl Instance {
             load: AtomicU32::new(0),
             other_load: AtomicU32::new(0),
             unconfirmed: AtomicU32::new(0),
+            backlog: AtomicU32::new(0),
             has_suspect: AtomicBool::new(false),
             health: Health::default(),
             is_gone: AtomicBool::new(false),
@@ -230,6 +233,7 @@ impl Instance {
             body,
             connection: Some(connection),
             load,
+            backlog: None,
             silence,
         })
     }
@@ -437,6 +441,22 @@ impl Drop for Load {
     }
 }
 
+/// Counts a request's uncached prompt blocks in the backlog of an instance, until it is dropped.
+pub(crate) struct Backlog(Arc<Instance>, u32);
+
+impl Backlog {
+    pub(crate) fn new(instance: &Arc<Instance>, blocks: u32) -> Backlog {
+        instance.backlog.fetch_add(blocks, Relaxed);
+        Backlog(instance.clone(), blocks)
+    }
+}
+
+impl Drop for Backlog {
+    fn drop(&mut self) {
+        self.0.backlog.fetch_sub(self.1, Relaxed);
+    }
+}
+
 /// An engine's response. Dropping it before its end closes the connection.
 pub(crate) struct Reply {
     pub(crate) status: StatusCode,
@@ -445,6 +465,8 @@ pub(crate) struct Reply {
     /// `None` after the end of the body.
     connection: Option<Connection>,
     load: Load,
+    /// Dropped at the first bytes of the body. An engine sends its headers before it has processed the prompt.
+    pub(crate) backlog: Option<Backlog>,
     silence: Silence,
 }
 
@@ -455,6 +477,7 @@ impl Reply {
             return Ok(None);
         };
         let bytes = self.silence.limit(instance, connection.read(&mut self.body)).await?;
+        self.backlog = None;
         if let Some(connection) = self.connection.take_if(|_| bytes.is_none()) {
             let mut idle = lock(&instance.idle);
             idle.entry(thread::current().id()).or_default().push((Instant::now(), connection));

@@ -42,6 +42,10 @@ impl Blocks {
         }));
         Blocks { count: (hashes.len() + blocks.count()) as u64, hashes }
     }
+
+    pub(crate) fn hashes(&self) -> &[u64] {
+        &self.hashes
+    }
 }
 
 impl PaidPrompts {

@@ -2,7 +2,7 @@
 //!
 //! This module reads no clock and draws no random numbers, so the simulator calls the same code as the gateway.
 
-use std::collections::VecDeque;
+use std::{collections::VecDeque, iter::successors};
 
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
@@ -11,9 +11,12 @@ pub(crate) const QUEUE_FACTOR: u32 = 8;
 /// The score of a prefix that matches completely, where 1,000 is the load of a full instance. A cached prefix is worth
 /// half an instance, so a popular prefix spreads to other instances before its first instance queues requests.
 const MATCH_SCORE: i64 = 500;
-const FIRST_BLOCK_BYTES: usize = 256;
-const MAX_PREFIX_BYTES: usize = 64 << 10;
-const CACHE_SLOTS: usize = 1 << 15;
+/// A cached block outweighs this many blocks of backlog. Both delay the request equally, but a block that is computed
+/// twice also delays later requests, and takes room in a second cache.
+const BACKLOG_PER_MATCH: i64 = 4;
+const CACHE_SLOTS: usize = 1 << 17;
+/// A prefix is popular while it recurs within this many requests of its model.
+const POPULAR_WITHIN: u16 = 16;
 const ANSWER_SAMPLES: usize = 200;
 const UNMEASURED_ANSWER_MS: u64 = 5_000;
 
@@ -24,6 +27,8 @@ pub struct Candidate {
     pub id: u64,
     /// The number of requests in progress, from all gateways.
     pub load: u32,
+    /// The uncached prompt blocks of this gateway's streams that the instance has not begun to answer.
+    pub backlog: u32,
     /// The number of requests that the instance serves at once without queueing.
     pub concurrency: u32,
     /// Whether the instance has left the endpoints.
@@ -85,8 +90,8 @@ pub enum Choice {
     Unavailable,
 }
 
-/// Returns the usable instance whose prefix match minus its load is highest. A free slot comes first, and then the
-/// gateway's own site.
+/// Returns the usable instance whose prefix match minus its backlog and its load is highest. A free slot comes first,
+/// and then the gateway's own site.
 pub fn choose(candidates: &[Candidate], request: &Request<'_>, cache: &PrefixCache) -> Choice {
     let done_ms = request.now_ms.saturating_add(request.expected_ms);
     let mut usable = candidates.iter().filter(|it| it.outlasts(done_ms)).peekable();
@@ -100,56 +105,120 @@ pub fn choose(candidates: &[Candidate], request: &Request<'_>, cache: &PrefixCac
         Pass::Alone => QUEUE_FACTOR,
         Pass::Owed => 2 * QUEUE_FACTOR,
     };
+    let matches = cache.matches(request.prefix);
     usable
         .filter(|it| it.load < it.concurrency.max(1).saturating_mul(factor(it)))
         .max_by_key(|it| {
             let load = i64::from(it.load) * 1_000 / i64::from(it.concurrency.max(1));
-            let score = cache.score(request.prefix, it.id) - load;
+            let saved =
+                i64::from(matches.cached(it.id)) * BACKLOG_PER_MATCH - i64::from(it.backlog);
+            let score =
+                MATCH_SCORE * saved / (i64::from(matches.blocks.max(1)) * BACKLOG_PER_MATCH) - load;
             let tie = xxh3_64_with_seed(&it.id.to_le_bytes(), request.tie_breaker);
             (it.load < it.concurrency, !it.is_remote, score, tie)
         })
         .map_or(Choice::Saturated, |it| Choice::Instance(it.id))
 }
 
-/// Hashes the first 256 bytes of a prompt, the first 512 bytes, and so on up to 64 KiB. `seed` identifies the tenant.
-pub fn prefix_hashes(seed: u64, prompt: &[u8]) -> Vec<u64> {
-    let mut hashes = Vec::new();
-    let (mut hash, mut start, mut end) = (seed, 0, FIRST_BLOCK_BYTES);
-    while end <= prompt.len().min(MAX_PREFIX_BYTES) {
-        hash = xxh3_64_with_seed(&prompt[start..end], hash);
-        hashes.push(hash);
-        (start, end) = (end, end * 2);
-    }
-    hashes
+/// The prefix lengths that are compared, in blocks: 1 to 8, and then four lengths for each doubling.
+fn lengths() -> impl Iterator<Item = u32> {
+    successors(Some(1_u32), |length| length.checked_add(1 << length.ilog2().saturating_sub(2)))
+}
+
+/// Selects the hashes of a few prefixes from those of a prompt's first block, its first two blocks, and so on.
+pub fn prefix_hashes(blocks: &[u64]) -> Vec<u64> {
+    // The last block ends the JSON value, so no longer prompt starts with it.
+    let blocks = &blocks[..blocks.len().saturating_sub(1)];
+    lengths().map_while(|length| blocks.get(length as usize - 1).copied()).collect()
 }
 
 /// The last two instances that served each recent prefix. It has a fixed size: a new prefix replaces an older one.
 #[derive(Debug, Default)]
 pub struct PrefixCache {
-    slots: Vec<Option<(u64, [u64; 2])>>,
+    slots: Vec<Option<Slot>>,
+    /// Counts the recorded requests, and wraps around.
+    requests: u16,
+}
+
+/// One prefix. The numbers are truncated, because a collision costs only a cache miss.
+#[derive(Clone, Copy, Debug)]
+struct Slot {
+    tag: u32,
+    instances: [u32; 2],
+    last_request: u16,
+    /// Whether a third instance has served the prefix since it became popular. It then counts as cached everywhere.
+    /// Otherwise, a common system prompt would draw all new conversations to the last two instances.
+    is_spread: bool,
+}
+
+/// The cached prefixes of one prompt.
+struct Matches {
+    /// The length of the longest prefix that was compared.
+    blocks: u32,
+    /// The length that every instance has cached.
+    everywhere: u32,
+    /// Longer prefixes with their instances, shortest first.
+    longer: Vec<(u32, [u32; 2])>,
 }
 
 impl PrefixCache {
-    /// Records that `instance` now has the prompt in its cache.
-    pub fn record(&mut self, prefix: &[u64], instance: u64) {
+    /// Records that `instance` now has the prompt in its cache. Returns the number of blocks that it lacked.
+    pub fn record(&mut self, prefix: &[u64], instance: u64) -> u32 {
+        let matches = self.matches(prefix);
+        let id = instance as u32;
         for &hash in prefix {
+            let (instances, is_spread) = match self.slot(hash) {
+                Some(old) => {
+                    let is_spread = old.is_spread
+                        || !old.instances.contains(&id) && old.instances[0] != old.instances[1];
+                    let other = old.instances[usize::from(old.instances[0] == id)];
+                    ([id, other], is_spread && self.is_popular(old))
+                }
+                None => ([id; 2], false),
+            };
             self.slots.resize(CACHE_SLOTS, None);
-            let slot = &mut self.slots[hash as usize % CACHE_SLOTS];
-            match slot {
-                Some((known, [last, _])) if *known == hash && *last == instance => {}
-                Some((known, served)) if *known == hash => *served = [instance, served[0]],
-                _ => *slot = Some((hash, [instance; 2])),
-            }
+            self.slots[hash as usize % CACHE_SLOTS] = Some(Slot {
+                tag: (hash >> 32) as u32,
+                instances,
+                last_request: self.requests,
+                is_spread,
+            });
         }
+        self.requests = self.requests.wrapping_add(1);
+        matches.blocks - matches.cached(instance)
     }
 
-    /// Each hash covers twice the bytes of the previous one, so each missing hash halves the score.
-    fn score(&self, prefix: &[u64], instance: u64) -> i64 {
-        let has = |hash: &u64| match self.slots.get(*hash as usize % CACHE_SLOTS) {
-            Some(Some((known, served))) => known == hash && served.contains(&instance),
-            _ => false,
-        };
-        prefix.iter().rev().take(16).position(has).map_or(0, |missing| MATCH_SCORE >> missing)
+    fn matches(&self, prefix: &[u64]) -> Matches {
+        let mut matches = Matches { blocks: 0, everywhere: 0, longer: Vec::new() };
+        for (&hash, length) in prefix.iter().zip(lengths()) {
+            matches.blocks = length;
+            let Some(slot) = self.slot(hash) else { continue };
+            if slot.is_spread && self.is_popular(slot) {
+                matches.everywhere = length;
+                matches.longer.clear();
+            } else {
+                matches.longer.pop_if(|(_, instances)| *instances == slot.instances);
+                matches.longer.push((length, slot.instances));
+            }
+        }
+        matches
+    }
+
+    fn slot(&self, hash: u64) -> Option<Slot> {
+        self.slots.get(hash as usize % CACHE_SLOTS)?.filter(|slot| slot.tag == (hash >> 32) as u32)
+    }
+
+    fn is_popular(&self, slot: Slot) -> bool {
+        self.requests.wrapping_sub(slot.last_request) <= POPULAR_WITHIN
+    }
+}
+
+impl Matches {
+    /// The number of blocks that an instance has cached.
+    fn cached(&self, instance: u64) -> u32 {
+        let longest =
+            self.longer.iter().rfind(|(_, instances)| instances.contains(&(instance as u32)));
+        longest.map_or(self.everywhere, |(length, _)| *length)
     }
 }
 
@@ -185,6 +254,11 @@ impl AnswerTimes {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::pricing::paid::Blocks;
+
+    fn prompt(seed: u64, text: &str) -> Vec<u64> {
+        prefix_hashes(Blocks::new(seed, [text].into_iter()).hashes())
+    }
 
     fn instance(id: u64, load: u32) -> Candidate {
         Candidate { id, load, concurrency: 4, ..Candidate::default() }
@@ -245,15 +319,61 @@ mod tests {
 
     #[test]
     fn a_cached_prefix_wins_until_its_instance_is_busy() {
-        let prefix = prefix_hashes(7, &[b'a'; 3_000]);
-        assert_ne!(prefix, prefix_hashes(8, &[b'a'; 3_000]));
-        assert_eq!(prefix[..2], prefix_hashes(7, &[b'a'; 600]));
+        let prefix = prompt(7, &"a".repeat(3_000));
+        assert_ne!(prefix, prompt(8, &"a".repeat(3_000)));
+        assert_eq!(prefix[..2], prompt(7, &"a".repeat(600)));
         let mut cache = PrefixCache::default();
         cache.record(&prefix, 1);
         let request = Request { prefix: &prefix, ..Request::default() };
         let choice = |load| choose(&[instance(1, load), instance(2, 0)], &request, &cache);
         assert_eq!(choice(1), Choice::Instance(1));
         assert_eq!(choice(3), Choice::Instance(2));
+    }
+
+    #[test]
+    fn most_of_a_long_prefix_is_recognized() {
+        assert!(prompt(7, "short").is_empty());
+        assert_eq!(prompt(7, &"a".repeat(8 << 20)).len(), 51);
+        for blocks in [1, 9, 100, 1_000, 10_000] {
+            let (first, mut cache) = ("a".repeat(blocks * 256 + 1), PrefixCache::default());
+            cache.record(&prompt(7, &first), 1);
+            let matches = cache.matches(&prompt(7, &(first + &"b".repeat(100_000))));
+            assert!((blocks * 4 / 5..=blocks).contains(&(matches.cached(1) as usize)), "{blocks}");
+            assert_eq!(matches.cached(2), 0);
+        }
+    }
+
+    #[test]
+    fn a_request_avoids_a_backlog_unless_its_prefix_saves_more() {
+        let (prefix, mut cache) = (prompt(7, &"a".repeat(64 * 256 + 1)), PrefixCache::default());
+        let choice = |backlog, load, cache: &PrefixCache| {
+            let both = [Candidate { backlog, ..instance(1, 0) }, instance(2, load)];
+            choose(&both, &Request { prefix: &prefix, ..Request::default() }, cache)
+        };
+        assert_eq!(
+            [0, 200].map(|backlog| choice(backlog, 1, &cache)),
+            [1, 2].map(Choice::Instance)
+        );
+        assert_eq!([cache.record(&prefix, 1), cache.record(&prefix, 1)], [64, 0]);
+        assert_eq!(
+            [200, 300].map(|backlog| choice(backlog, 0, &cache)),
+            [1, 2].map(Choice::Instance)
+        );
+    }
+
+    #[test]
+    fn a_prefix_counts_as_cached_everywhere_only_while_it_is_popular() {
+        let mut cache = PrefixCache::default();
+        let cached = |cache: &PrefixCache| [1, 2, 3, 4].map(|id| cache.matches(&[7]).cached(id));
+        cache.record(&[7], 1);
+        cache.record(&[7], 2);
+        assert_eq!(cached(&cache), [1, 1, 0, 0]);
+        cache.record(&[7], 3);
+        assert_eq!(cached(&cache), [1, 1, 1, 1]);
+        (0..POPULAR_WITHIN).for_each(|_| _ = cache.record(&[8], 1));
+        assert_eq!(cached(&cache), [0, 1, 1, 0]);
+        cache.record(&[7], 4);
+        assert_eq!(cached(&cache), [0, 0, 1, 1]);
     }
 
     #[test]
