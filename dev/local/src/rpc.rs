@@ -311,6 +311,16 @@ impl Rpc {
         Ok(())
     }
 
+    /// Returns a filler's endpoints when their version differs from `version`, or after a minute.
+    pub async fn endpoints(&self, name: &str, version: &str) -> Result<v1::Endpoints, Status> {
+        let request =
+            v1::GetEndpointsRequest { name: name.into(), version: version.into(), wait_ms: 60_000 };
+        Ok(FillerServiceClient::new(self.channel.clone())
+            .get_endpoints(request)
+            .await?
+            .into_inner())
+    }
+
     /// All fillers with their instances.
     pub async fn fillers(&self) -> Result<Vec<v1::Filler>, Status> {
         let mut client = FillerServiceClient::new(self.channel.clone());

@@ -1,13 +1,16 @@
 //! `rowen bench gateway`: measures the gateway on a local cluster, with API keys and metering enabled.
 //!
-//! All parts use one instance of the simulated engine. This file defines the arguments and runs the selected parts.
+//! All parts except `routing` use one instance of the simulated engine. This file defines the arguments and runs the
+//! selected parts.
 
 mod compare;
 mod isolation;
 mod limits;
 mod peers;
 mod receipts;
+mod routing;
 mod stage;
+mod trace;
 mod usage;
 
 use std::path::{Path, PathBuf};
@@ -48,6 +51,15 @@ pub(crate) struct Args {
     /// Duration of the rate limit measurement, including the first minute, which has no target.
     #[arg(long, value_name = "N", default_value_t = 3, value_parser = clap::value_parser!(u32).range(2..=60))]
     minutes: u32,
+    /// Request trace that the part `routing` replays, in Mooncake's JSON Lines format [default: a synthetic trace]
+    #[arg(long, value_name = "FILE")]
+    trace: Option<PathBuf>,
+    /// Minutes to skip at the start of the trace.
+    #[arg(long, value_name = "N", default_value_t = 0)]
+    skip_minutes: u32,
+    /// Minutes of the trace that each round replays, at five times their speed.
+    #[arg(long, value_name = "N", default_value_t = 10, value_parser = clap::value_parser!(u32).range(2..=60))]
+    trace_minutes: u32,
     #[command(flatten)]
     pub(super) common: Common,
 }
@@ -62,6 +74,8 @@ enum Part {
     Limits,
     /// CPU time with receipts, compared with a gateway that has no store.
     Receipts,
+    /// Cache hits, time to the first token and the effect of a preemption, compared with smg and vllm-router.
+    Routing,
 }
 
 pub(super) async fn measure(args: &Args, folder: &Path) -> Result<Report> {
@@ -79,6 +93,9 @@ pub(super) async fn measure(args: &Args, folder: &Path) -> Result<Report> {
     }
     if args.parts.contains(&Part::Receipts) {
         Box::pin(receipts::measure(&mut stage, args.baseline.as_deref(), args.rounds)).await?;
+    }
+    if args.parts.contains(&Part::Routing) {
+        Box::pin(routing::measure(&mut stage, args, folder)).await?;
     }
     Ok(Report::new("bench gateway", 0, stage.figures, stage.checks))
 }

@@ -13,6 +13,8 @@ use serde::Deserialize;
 use serde_json::{Map, Value, json};
 use tokio::net::TcpStream;
 
+type OnText<'a> = dyn FnMut(&str) + Send + 'a;
+
 /// A chat with one user message.
 #[derive(Clone, Debug)]
 pub struct Chat {
@@ -132,11 +134,20 @@ impl Client {
 
     /// Sends a chat and reads the whole answer.
     pub async fn chat(&mut self, chat: &Chat) -> Result<Answer, Failure> {
+        self.watch(chat, &mut |_| {}).await
+    }
+
+    /// Like [`Self::chat`], and passes the text so far to `on_text` whenever a part of a stream arrives.
+    pub(crate) async fn watch(
+        &mut self,
+        chat: &Chat,
+        on_text: &mut OnText<'_>,
+    ) -> Result<Answer, Failure> {
         let (request, begun) = (chat.body(), Instant::now());
         let body = self.send(Method::POST, "/v1/chat/completions", request).await?;
         let mut answer = Answer::default();
         let read = match chat.stream {
-            true => read_stream(body, &mut answer).await,
+            true => read_stream(body, &mut answer, on_text).await,
             false => collect(body).await.and_then(|body| answer.add(&body)),
         };
         match read {
@@ -213,7 +224,11 @@ async fn collect(body: Incoming) -> Result<Bytes, String> {
 }
 
 /// Reads server-sent events. A stream is complete only if it has a `[DONE]` event.
-async fn read_stream(mut body: Incoming, answer: &mut Answer) -> Result<(), String> {
+async fn read_stream(
+    mut body: Incoming,
+    answer: &mut Answer,
+    on_text: &mut OnText<'_>,
+) -> Result<(), String> {
     let (mut buffer, mut is_done) = (Vec::new(), false);
     while let Some(frame) = body.frame().await {
         let Ok(bytes) = frame.map_err(|error| error.to_string())?.into_data() else { continue };
@@ -228,6 +243,7 @@ async fn read_stream(mut body: Incoming, answer: &mut Answer) -> Result<(), Stri
             start = end + 1;
         }
         buffer.drain(..start);
+        on_text(&answer.text);
     }
     if is_done { Ok(()) } else { Err("the stream ended without [DONE]".into()) }
 }

@@ -8,6 +8,7 @@
 //! model name, an answer with a limit ignores its natural end, and the last token of an answer has text.
 
 mod answer;
+mod cache;
 mod choice;
 mod dialect;
 mod request;
@@ -34,7 +35,9 @@ use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
+pub(crate) use self::cache::Cache;
 pub use self::state::Engine;
+pub(crate) use self::tokens::prompt_ids;
 pub use self::tokens::{expected_answer, prompt_tokens};
 
 const DAY_MS: u64 = 86_400_000;
@@ -57,6 +60,12 @@ pub struct Args {
     /// Time to generate each output token.
     #[arg(long, value_name = "MS", default_value_t = 10, value_parser = clap::value_parser!(u32).range(..=DAY_MS as i64))]
     token_interval_ms: u32,
+    /// Time to process each uncached prompt token, in microseconds; prompts are processed one at a time.
+    #[arg(long, value_name = "US", default_value_t = 0, value_parser = clap::value_parser!(u32).range(..=1_000_000))]
+    prefill_us: u32,
+    /// Size of the prefix cache, which then evicts its least recently used blocks [default: empty the cache at 4,194,304 tokens]
+    #[arg(long, value_name = "TOKENS")]
+    cache_tokens: Option<u32>,
     /// Time that answers in progress have to finish after SIGTERM.
     #[arg(long, value_name = "MS", default_value_t = 0, value_parser = clap::value_parser!(u64).range(..=DAY_MS))]
     shutdown_timeout_ms: u64,
@@ -73,7 +82,8 @@ pub(super) async fn run(args: Args) -> Result<ExitCode> {
     line(&Printable::document(&format!("listening on http://{}", listener.local_addr()?)))?;
     let key = std::env::var("ROWEN_API_KEY").ok().filter(|key| !key.is_empty());
     let warm_up = Duration::from_millis(args.warm_up_ms);
-    let engine = Engine::new(&args.model, key.as_deref(), warm_up, args.token_interval_ms);
+    let engine = Engine::new(&args.model, key.as_deref(), warm_up, args.token_interval_ms)
+        .with_prefill(Duration::from_micros(args.prefill_us.into()), args.cache_tokens);
     let stopped = async {
         tokio::select! {
             _ = terminate.recv() => {}

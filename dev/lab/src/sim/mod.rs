@@ -22,7 +22,7 @@ mod page;
 mod peers;
 mod progress;
 mod queueing;
-mod read;
+pub(crate) mod read;
 mod sacct;
 mod spans;
 mod trace;

@@ -67,7 +67,7 @@ pub(super) fn text(path: &Path) -> Result<String> {
 /// The text of a file, unpacked where its name ends in `.xz`.
 ///
 /// An accounting export need not be UTF-8, because Slurm stores job names and comments as the bytes that users gave.
-pub(super) fn unpacked(path: &Path) -> Result<String> {
+pub(crate) fn unpacked(path: &Path) -> Result<String> {
     let name = || path.display().to_string();
     let mut input = rowen_text::open(&path.to_string_lossy(), MOST_BYTES).with_context(name)?;
     let is_packed = path.extension().is_some_and(|extension| extension == "xz");

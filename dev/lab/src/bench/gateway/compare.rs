@@ -103,13 +103,10 @@ pub(super) async fn measure(
 async fn start_peers(stage: &mut Stage, dir: Option<&Path>) -> Result<Vec<Peer>> {
     let mut peers = Vec::new();
     for kind in Kind::ALL {
-        match kind.find(dir) {
-            Some(program) => peers.push(Peer::start(kind, &program, stage).await?),
-            None => note(&format!(
-                "cannot compare with {}: the program was not found; install it, and add its directory to PATH or \
-                 pass --peers",
-                kind.name()
-            )),
+        if let Some(program) = kind.find(dir) {
+            peers.push(
+                Peer::start(kind, &program, stage, slice::from_ref(&stage.engine_url), "").await?,
+            );
         }
     }
     let names: Vec<_> = peers.iter().map(|peer| peer.kind.name()).collect();

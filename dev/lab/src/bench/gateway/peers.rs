@@ -1,4 +1,4 @@
-//! Runs nginx, smg and vllm-router in front of the benchmark's engine. They listen only on loopback.
+//! Runs nginx, smg and vllm-router in front of the benchmark's engines. They listen only on loopback.
 
 use std::fs::{self, File};
 use std::os::unix::process::CommandExt as _;
@@ -6,11 +6,15 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 
 use anyhow::{Context, Result, bail};
+use http::Method;
 use nix::sys::signal::{Signal, killpg};
 use nix::unistd::Pid;
 use rowen_local::free_address;
+use rowen_terminal::note;
+use serde_json::Value;
 
 use super::stage::{Stage, answers};
+use crate::load::{Client, Failure};
 
 /// A proxy to compare with.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -39,18 +43,32 @@ impl Kind {
         }
     }
 
-    /// Searches `first`, `PATH` and the directory in which distributions install nginx.
+    /// Searches `first`, `PATH` and the directory in which distributions install nginx. Prints a note if that fails.
     pub(super) fn find(self, first: Option<&Path>) -> Option<PathBuf> {
         let path = std::env::var_os("PATH").unwrap_or_default();
         let dirs = first.map(Path::to_owned).into_iter().chain(std::env::split_paths(&path));
         let mut programs = dirs.chain(["/usr/sbin".into()]).map(|dir| dir.join(self.name()));
-        std::path::absolute(programs.find(|program| program.is_file())?).ok()
+        let program = programs.find(|program| program.is_file());
+        if program.is_none() {
+            note(&format!(
+                "cannot compare with {}: the program was not found; install it, and add its directory to PATH or \
+                 pass --peers",
+                self.name()
+            ));
+        }
+        std::path::absolute(program?).ok()
     }
 }
 
 impl Peer {
-    /// Starts the proxy and waits until it answers.
-    pub(super) async fn start(kind: Kind, program: &Path, stage: &Stage) -> Result<Peer> {
+    /// Starts the proxy and waits until it answers. A router uses `engine_urls` and the additional `flags`.
+    pub(super) async fn start(
+        kind: Kind,
+        program: &Path,
+        stage: &Stage,
+        engine_urls: &[String],
+        flags: &str,
+    ) -> Result<Peer> {
         let (dir, addr) = (stage.cluster.data().join(kind.name()), free_address()?);
         fs::create_dir_all(&dir)?;
         let mut command = Command::new(program);
@@ -69,8 +87,8 @@ impl Peer {
             command.args(["--host", "127.0.0.1", "--port", &addr.port().to_string()]);
             let metrics_port = free_address()?.port().to_string();
             command.args(["--prometheus-host", "127.0.0.1", "--prometheus-port", &metrics_port]);
-            command.args(["--worker-urls", &stage.engine_url, "--policy", "cache_aware"]);
-            command.args(["--api-key", &stage.engine_key]);
+            command.arg("--worker-urls").args(engine_urls).args(["--policy", "cache_aware"]);
+            command.args(["--api-key", &stage.engine_key]).args(flags.split_whitespace());
         }
         let log = File::create(dir.join("log"))?;
         // With this variable, the cluster's guard kills the proxy if the benchmark itself is killed.
@@ -83,6 +101,30 @@ impl Peer {
             bail!("{error:#}; its last output was: {}", log.lines().last().unwrap_or("nothing"));
         }
         Ok(peer)
+    }
+
+    /// Lists a router's workers.
+    pub(super) async fn workers(&self, key: &str) -> Result<Vec<Value>> {
+        let text = Client::new(&self.url, key).call(Method::GET, "/workers", String::new()).await?;
+        Ok(serde_json::from_value(serde_json::from_str::<Value>(&text)?["workers"].take())?)
+    }
+
+    /// Makes a router send no more requests to the workers that are not in `urls`.
+    pub(super) async fn keep_workers(&self, key: &str, urls: &[String]) -> Result<()> {
+        for worker in self.workers(key).await? {
+            let url = worker["url"].as_str().context("a worker has no URL")?;
+            if urls.iter().any(|kept| kept == url) || worker["status"] == "draining" {
+                continue;
+            }
+            // smg names a worker by an ID, and vllm-router by its URL.
+            let path =
+                format!("/workers/{}", worker["id"].as_str().unwrap_or(url).replace('/', "%2F"));
+            match Client::new(&self.url, key).call(Method::DELETE, &path, String::new()).await {
+                Ok(_) | Err(Failure::Rejected { status: 202, .. }) => {}
+                Err(error) => bail!("{} cannot remove the worker {url}: {error}", self.kind.name()),
+            }
+        }
+        Ok(())
     }
 }
 

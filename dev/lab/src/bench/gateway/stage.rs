@@ -1,4 +1,4 @@
-//! Sets up the cluster for the gateway benchmarks: a buyer, a priced model and one simulated engine. It also collects
+//! Sets up the cluster for the gateway benchmarks: a buyer, a priced model and simulated engines. It also collects
 //! the results.
 
 use std::path::{Path, PathBuf};
@@ -17,6 +17,7 @@ use tokio::time::{sleep, timeout};
 use crate::load::{Chat, Client, Tally};
 
 pub(super) const MODEL: &str = "m";
+pub(super) const FILLER: &str = "engine";
 const TENANT: &str = "bench";
 /// A gateway sends an instance up to eight times this many requests, which must exceed the number of open streams.
 const CONCURRENCY: u32 = 2_048;
@@ -33,7 +34,7 @@ pub(super) struct Stage {
     pub(super) engine_key: String,
     pub(super) figures: Vec<Figure>,
     pub(super) checks: Vec<Check>,
-    rpc: Rpc,
+    pub(super) rpc: Rpc,
     program: Option<PathBuf>,
 }
 
@@ -45,7 +46,18 @@ pub(super) struct Key {
 
 impl Stage {
     pub(super) async fn start(folder: &Path, program: Option<&Path>) -> Result<Stage> {
-        let fabric = Some(fabric::of_size(1, 2)?);
+        Stage::start_with(folder, program, 2, "--token-interval-ms 0", |_| {}).await
+    }
+
+    /// Like [`Self::start`], with the node's number of GPUs, the engine's flags and other settings of its filler.
+    pub(super) async fn start_with(
+        folder: &Path,
+        program: Option<&Path>,
+        gpus: u16,
+        flags: &str,
+        configure: impl FnOnce(&mut v1::FillerSpec),
+    ) -> Result<Stage> {
+        let fabric = Some(fabric::of_size(1, gpus)?);
         // The benchmark saturates the cores, which must not cost the node its engine.
         let timing = Timing { node_lease_ms: 30_000, heartbeat_ms: 1_000, ..Timing::default() };
         let options =
@@ -61,7 +73,9 @@ impl Stage {
             ..Default::default()
         };
         rpc.set_token_price(price).await?;
-        rpc.deploy(engine(&file)?).await?;
+        let mut filler = engine(&file, flags)?;
+        configure(&mut filler);
+        rpc.deploy(filler).await?;
         let (engine_url, engine_key) = until("the simulated engine has not started", async || {
             let text = std::fs::read_to_string(&file)?;
             let (port, key) = text.trim().split_once(' ').context("it has no port or key")?;
@@ -194,9 +208,9 @@ impl Key {
 }
 
 /// A filler with one simulated engine, which writes its port and key to `file`.
-fn engine(file: &Path) -> Result<v1::FillerSpec> {
+fn engine(file: &Path, flags: &str) -> Result<v1::FillerSpec> {
     let script = format!(
-        r#"umask 077; echo "$ROWEN_PORT $ROWEN_API_KEY" > "$1"; exec "$0" sim engine --model {MODEL} --token-interval-ms 0"#
+        r#"umask 077; echo "$ROWEN_PORT $ROWEN_API_KEY" > "$1"; exec "$0" sim engine --model {MODEL} {flags}"#
     );
     let exe = std::env::current_exe().context("cannot find the rowen executable")?;
     let (exe, file) = (exe.to_string_lossy(), file.to_string_lossy());
@@ -207,7 +221,7 @@ fn engine(file: &Path) -> Result<v1::FillerSpec> {
         ..Default::default()
     };
     Ok(v1::FillerSpec {
-        name: "engine".into(),
+        name: FILLER.into(),
         tenant: "serving".into(),
         resources: Some(v1::Resources { gpus: 1, ..Default::default() }),
         min_instances: 1,
@@ -259,7 +273,7 @@ pub(super) async fn open_streams(
     streams
 }
 
-async fn until<T>(failure: &str, attempt: impl AsyncFn() -> Result<T>) -> Result<T> {
+pub(super) async fn until<T>(failure: &str, attempt: impl AsyncFn() -> Result<T>) -> Result<T> {
     let deadline = Instant::now() + READY;
     loop {
         match timeout(READY, attempt()).await.context("the request timed out").flatten() {

@@ -4,12 +4,12 @@
 use std::future::pending;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
-use tokio::time::sleep;
+use tokio::time::{sleep, sleep_until};
 
 use super::choice::{Choice, Ending, Part};
-use super::dialect::{Draft, Prompt};
+use super::dialect::Draft;
 use super::request::{Api, Behavior, CONTEXT_TOKENS, Fault, Request};
 use super::state::Engine;
 use super::tokens::Model;
@@ -22,6 +22,9 @@ pub(super) struct Answer {
     /// The number of tokens in each event.
     stream_interval: usize,
     interval: Duration,
+    /// When the prefill ends, if it takes time. It yields the first token.
+    prefill_end: Option<Instant>,
+    prompt_tokens: u64,
     behavior: Behavior,
     phase: Phase,
 }
@@ -55,7 +58,9 @@ impl Answer {
             ending.limit.get_or_insert(CONTEXT_TOKENS - longest);
         }
         engine.running.fetch_add(1, Relaxed);
-        engine.prompt_tokens.fetch_add(prompts.iter().map(|ids| ids.len() as u64).sum(), Relaxed);
+        let prompt_tokens = prompts.iter().map(|ids| ids.len() as u64).sum();
+        engine.prompt_tokens.fetch_add(prompt_tokens, Relaxed);
+        engine.held_tokens.fetch_add(prompt_tokens, Relaxed);
         let interval_ms =
             request.sim.token_interval_ms.unwrap_or(engine.token_interval_ms.load(Relaxed));
         let mut choices = Vec::new();
@@ -63,14 +68,13 @@ impl Answer {
             choices.extend((0..n).map(|_| Choice::new(index, model, &ending)));
         }
         let salt = request.cache_salt.as_deref().unwrap_or("");
-        let prompt =
-            |ids: Vec<u32>| Prompt { cached_tokens: engine.cached_tokens(salt, &ids), ids };
+        let (prompts, prefill_end) = engine.admit(salt, prompts);
         let draft = Draft {
             api,
             number: engine.requests.fetch_add(1, Relaxed),
             created_s: jiff::Timestamp::now().as_second(),
             model: request.model.as_deref().unwrap_or(&engine.model).into(),
-            prompts: prompts.into_iter().map(prompt).collect(),
+            prompts,
             choices,
             options: request.stream_options.unwrap_or_default(),
             with_ids: request.return_token_ids == Some(true),
@@ -84,6 +88,8 @@ impl Answer {
             ending,
             stream_interval: request.stream_interval.unwrap_or(1),
             interval,
+            prefill_end,
+            prompt_tokens,
             behavior: request.sim,
             phase: Phase::Start,
         })
@@ -107,7 +113,13 @@ impl Answer {
         let generated = self.draft.choices[0].output.len();
         let fault = self.behavior.fault.filter(|_| generated >= self.behavior.after_tokens);
         let (part, phase) = match (self.phase, fault) {
-            (Phase::Start, _) => (self.draft.start(), Phase::Tokens),
+            (Phase::Start, _) => {
+                // vLLM sends a chat's first event together with its first token.
+                if let Some(end) = self.prefill_end {
+                    sleep_until(end.into()).await;
+                }
+                (self.draft.start(), Phase::Tokens)
+            }
             (Phase::Over, _) | (_, Some(Fault::Cut)) => return None,
             (Phase::Hanging, _) | (_, Some(Fault::Hang)) => return pending().await,
             (_, Some(Fault::HalfEvent)) => {
@@ -145,8 +157,10 @@ impl Answer {
 
     /// Adds a token to each unfinished choice.
     async fn generate(&mut self) {
-        if !self.interval.is_zero() {
-            sleep(self.interval).await;
+        match self.prefill_end.take() {
+            Some(end) => sleep_until(end.into()).await,
+            None if self.interval.is_zero() => {}
+            None => sleep(self.interval).await,
         }
         for choice in self.draft.choices.iter_mut().filter(|choice| choice.finish.is_none()) {
             choice.generate(&self.ending);
@@ -158,6 +172,7 @@ impl Answer {
 impl Drop for Answer {
     fn drop(&mut self) {
         self.engine.running.fetch_sub(1, Relaxed);
+        self.engine.held_tokens.fetch_sub(self.prompt_tokens, Relaxed);
     }
 }
 

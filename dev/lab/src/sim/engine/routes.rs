@@ -40,6 +40,7 @@ pub(super) async fn respond(engine: Arc<Engine>, request: http::Request<Incoming
         }
         (&Method::GET, "/v1/models") => Ok(models(&engine)),
         (&Method::POST, "/v1/chat/completions") => generate(engine, Api::Chat, body).await,
+        (&Method::POST, "/v1/chat/completions/render") => render(body).await,
         (&Method::POST, "/v1/completions") => generate(engine, Api::Completions, body).await,
         (&Method::POST, "/v1/responses") => generate(engine, Api::Responses, body).await,
         (&Method::POST, "/v1/messages") => generate(engine, Api::Messages, body).await,
@@ -77,6 +78,12 @@ async fn generate(engine: Arc<Engine>, api: Api, body: Incoming) -> Result<Respo
 async fn count_tokens(body: Incoming) -> Result<Response, String> {
     let prompts = parse::<Request>(body).await?.prompts(Api::Messages)?;
     Ok(json(&json!({"input_tokens": prompts[0].len()})))
+}
+
+/// vllm-router matches prefixes by these tokens. Without this route, it only balances the load.
+async fn render(body: Incoming) -> Result<Response, String> {
+    let prompts = parse::<Request>(body).await?.prompts(Api::Chat)?;
+    Ok(json(&json!({"token_ids": prompts[0]})))
 }
 
 async fn tokenize(body: Incoming) -> Result<Response, String> {

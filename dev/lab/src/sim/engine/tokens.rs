@@ -14,13 +14,18 @@ const VOCABULARY: u64 = 1_000_000;
 
 /// Returns the first `tokens` tokens of the answer to a chat whose only message is the user's `prompt`.
 pub fn expected_answer(prompt: &str, tokens: usize) -> String {
-    let mut model = Model::after(&chat([("user", prompt)]));
+    let mut model = Model::after(&prompt_ids(prompt));
     (0..tokens).flat_map(|_| [" ", model.generate().word]).collect()
 }
 
 /// Returns the number of input tokens of a chat whose only message is the user's `prompt`.
 pub fn prompt_tokens(prompt: &str) -> u64 {
-    chat([("user", prompt)]).len() as u64
+    prompt_ids(prompt).len() as u64
+}
+
+/// Returns the input tokens of a chat whose only message is the user's `prompt`.
+pub(crate) fn prompt_ids(prompt: &str) -> Vec<u32> {
+    chat([("user", prompt)])
 }
 
 pub(super) fn tokenize(text: &str) -> impl Iterator<Item = u32> {
