@@ -1,10 +1,10 @@
 #!/usr/bin/env python3
-"""Records Stripe's payments and refunds in Rowen.
+"""Records Stripe's payments, refunds and disputes in Rowen, without tax.
 
 A payment counts if its PaymentIntent has the metadata `rowen_buyer`. An event only names the PaymentIntent, whose
 current state is then read from Stripe, so events can be repeated or arrive in any order.
 
-STRIPE_API_KEY          A restricted key that can read PaymentIntents and refunds.
+STRIPE_API_KEY          A restricted key that can read PaymentIntents, refunds, disputes and Checkout Sessions.
 STRIPE_WEBHOOK_SECRET   The signing secret of the webhook endpoint.
 ROWEN_TOKEN             A token with the role `payments`. ROWEN_ADDR and ROWEN_TLS are as for `rowen`.
 """
@@ -27,6 +27,9 @@ MAX_EVENT_BYTES = 1 << 20
 TOLERANCE_S = 300
 REFUND_EVENTS = ("charge.refunded", "refund.created", "refund.updated", "refund.failed")
 FAILED = ("failed", "canceled")
+DISPUTE_EVENTS = tuple(f"charge.dispute.{it}" for it in ("created", "updated", "closed", "funds_withdrawn", "funds_reinstated"))
+# In these states, the bank has taken the money. An inquiry has other states, and takes nothing.
+WITHDRAWN = ("needs_response", "under_review", "lost")
 
 
 class CannotRecord(Exception):
@@ -46,7 +49,7 @@ class Books:
         subject = event["data"]["object"]
         if event["type"] == "payment_intent.succeeded":
             self.copy(self.stripe.payment_intents.retrieve(subject["id"]).to_dict())
-        elif event["type"] in REFUND_EVENTS and subject["payment_intent"]:
+        elif event["type"] in REFUND_EVENTS + DISPUTE_EVENTS and subject["payment_intent"]:
             self.copy(self.stripe.payment_intents.retrieve(subject["payment_intent"]).to_dict())
 
     def copy(self, payment: dict[str, Any]) -> None:
@@ -56,36 +59,65 @@ class Books:
         if payment["currency"] != "usd":
             raise CannotRecord(f"{payment['id']} is in {payment['currency']}, but Rowen bills in US dollars")
         # A partial capture receives less than `amount`.
-        self.record(buyer, payment["id"], payment.get("amount_received", payment["amount"]), reason="Card payment")
-        refunds = list(self.stripe.refunds.list({"payment_intent": payment["id"]}).auto_paging_iter())
+        gross = payment.get("amount_received", payment["amount"])
+        net = self.record_payment(buyer, payment["id"], gross, self.tax(payment))
+        of_payment: Any = {"payment_intent": payment["id"]}
+        refunds = list(self.stripe.refunds.list(of_payment).auto_paging_iter())
+        disputes = list(self.stripe.disputes.list(of_payment).auto_paging_iter())
         # A refund counts from its creation, and can fail even after it has succeeded.
+        losses = [(it.id, it.amount, it.status not in FAILED, "Refund", "Failed refund") for it in refunds]
+        for dispute in disputes:
+            # A bank can dispute an amount that was already refunded, but the buyer has no credit for that part.
+            refunded = sum(it.amount for it in refunds if it.status not in FAILED and it.created <= dispute.created)
+            cents = min(dispute.amount, gross - refunded)
+            losses.append((dispute.id, cents, dispute.status in WITHDRAWN, "Disputed payment", "Dispute withdrawn or won"))
         # Reversals come first, because the amount may have been refunded again.
-        for refund in refunds:
-            if refund.status in FAILED:
-                self.reverse(buyer, refund.id, refund.amount)
-        for refund in refunds:
-            if refund.status not in FAILED:
-                self.record(buyer, refund.id, -refund.amount, reason="Refund", refunds=payment["id"])
+        for reference, cents, stands, reason, reversal in sorted(losses, key=lambda loss: loss[2]):
+            micros = cents * net // gross
+            if micros > 0 and stands:
+                self.record(buyer, reference, -micros, reason=reason, refunds=payment["id"])
+            elif micros > 0:
+                self.reverse(buyer, reference, micros, reversal)
 
-    def reverse(self, buyer: str, refund: str, cents: int) -> None:
+    def tax(self, payment: dict[str, Any]) -> int:
+        """The cents of tax that Checkout has added to a payment, or that its creator has declared."""
+        for session in self.stripe.checkout.sessions.list({"payment_intent": payment["id"]}).data:
+            if session.total_details and session.total_details.amount_tax:
+                return int(session.total_details.amount_tax)
+        return int(((payment.get("amount_details") or {}).get("tax") or {}).get("total_tax_amount") or 0)
+
+    def record_payment(self, buyer: str, reference: str, gross: int, tax: int) -> int:
+        """Returns the credited amount, in millionths of a dollar."""
         try:
-            self.record(buyer, f"{refund}-failed", cents, reason="Failed refund", refunds=refund)
+            self.record(buyer, reference, (gross - tax) * MICROS_PER_CENT, reason="Card payment")
         except rowen.RowenError as error:
-            # It failed before it was recorded.
+            if error.code != "reference_used" or not tax:
+                raise
+            # It was recorded with its tax, so its refunds must include the tax too.
+            return self.record_payment(buyer, reference, gross, 0)
+        return (gross - tax) * MICROS_PER_CENT
+
+    def reverse(self, buyer: str, refund: str, micros: int, reason: str) -> None:
+        try:
+            self.record(buyer, f"{refund}-failed", micros, reason=reason, refunds=refund)
+        except rowen.RowenError as error:
+            # It was never recorded, or an operator has recorded it. In that case, `rowen status` lists the reversal.
             if error.code != "no_such_payment":
                 raise
 
-    def record(self, buyer: str, reference: str, cents: int, **fields: str) -> None:
-        body = {"amount_micros": cents * MICROS_PER_CENT, "reference": reference, **fields}
+    def record(self, buyer: str, reference: str, micros: int, **fields: str) -> None:
+        body = {"amount_micros": micros, "reference": reference, **fields}
         if not self.rowen.record_payment(buyer, body)["is_repeated"]:
-            logging.info("recorded %s: %+d cents for %s", reference, cents, buyer)
+            logging.info("recorded %s: %+.2f dollars for %s", reference, micros / 10**6, buyer)
 
     def replay(self, days: float) -> bool:
-        """Copies the payments that were created or refunded in the last `days`. Returns whether all succeeded."""
+        """Copies the payments that were created, refunded or disputed in the last `days`. Returns whether all succeeded."""
         since, is_complete = time.time() - days * 86_400, True
         ids: dict[str, None] = {}
-        # Both lists start with the newest.
-        for kind, field in ((self.stripe.payment_intents, "id"), (self.stripe.refunds, "payment_intent")):
+        lists: list[tuple[Any, str]] = [(self.stripe.payment_intents, "id")]
+        lists += [(kind, "payment_intent") for kind in (self.stripe.refunds, self.stripe.disputes)]
+        # Each list starts with the newest.
+        for kind, field in lists:
             for one in kind.list({"limit": 100}).auto_paging_iter():
                 if one.created < since:
                     break

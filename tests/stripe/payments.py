@@ -44,7 +44,8 @@ class Shop:
         (cluster.directory / "trust/ca.crt").write_bytes((cluster.tls / "ca.crt").read_bytes())
         self.variables = {"ROWEN_TOKEN": token, "ROWEN_TLS": str(cluster.directory / "trust")}
         self.variables |= {"STRIPE_API_KEY": KEY, "STRIPE_WEBHOOK_SECRET": SECRET}
-        self.url = self.start_stripe()
+        self.disputes, self.sessions = [], []
+        self.url = self.add_lists(self.start_stripe())
         self.example = [sys.executable, EXAMPLE, "--api-url", self.url]
         cluster.spawn("receiver", *self.example, "--listen", self.receiver, **self.variables)
         cluster.until("the receiver listens", lambda: is_listening(self.receiver))
@@ -71,6 +72,38 @@ class Shop:
         urllib.request.urlopen(f"{url}/_config/webhooks/test", urllib.parse.urlencode(hook).encode())
         stripe.api_base, stripe.api_key, stripe.enable_telemetry = url, KEY, False
         return url
+
+    def add_lists(self, upstream):
+        """localstripe has no disputes or Checkout Sessions, so a proxy serves those lists."""
+        lists = {"/v1/disputes": self.disputes, "/v1/checkout/sessions": self.sessions}
+
+        class Proxy(BaseHTTPRequestHandler):
+            def do_GET(self):
+                url = urllib.parse.urlsplit(self.path)
+                if url.path in lists:
+                    wanted = urllib.parse.parse_qs(url.query).get("payment_intent")
+                    data = [it for it in lists[url.path] if not wanted or [it["payment_intent"]] == wanted]
+                    body = json.dumps({"object": "list", "url": url.path, "has_more": False, "data": data}).encode()
+                else:
+                    headers = {"Authorization": self.headers["Authorization"]}
+                    body = urllib.request.urlopen(urllib.request.Request(upstream + self.path, headers=headers)).read()
+                self.send_response(200)
+                self.end_headers()
+                self.wfile.write(body)
+
+            def log_message(self, *_):
+                pass
+
+        proxy = HTTPServer(("127.0.0.1", free_port()), Proxy)
+        threading.Thread(target=proxy.serve_forever, daemon=True).start()
+        return f"http://127.0.0.1:{proxy.server_port}"
+
+    def dispute(self, payment, cents, status):
+        """Adds or changes the payment's dispute, and delivers its webhook."""
+        dispute = {"id": f"du_{payment}", "object": "dispute", "payment_intent": payment, "amount": cents, "status": status}
+        self.disputes[:] = [dispute | {"created": int(time.time())}]
+        event = {"id": "evt_2", "type": "charge.dispute.updated", "data": {"object": dispute}}
+        check(self.deliver(*signed(json.dumps(event).encode())) == 200, f"a dispute that is {status} was rejected")
 
     def pay(self, cents, currency="usd", **metadata):
         """Returns the ID of a new payment, and its webhook."""
@@ -156,7 +189,7 @@ def a_failed_refund_is_reversed_and_can_be_repeated(shop):
     payment, _ = shop.pay(500, rowen_buyer="acme")
     script = f"""
 import types, webhook
-books = webhook.Books({KEY!r}, {stripe.api_base!r})
+books = webhook.Books({KEY!r}, {shop.url!r})
 for statuses in (["pending"], ["failed"], ["failed", "failed", "succeeded"]):
     refunds = [types.SimpleNamespace(id=f"re_{{n}}", amount=400, status=it) for n, it in enumerate(statuses)]
     books.stripe.refunds.list = lambda _: types.SimpleNamespace(auto_paging_iter=lambda: reversed(refunds))
@@ -168,6 +201,32 @@ for statuses in (["pending"], ["failed"], ["failed", "failed", "succeeded"]):
     shop.expect(83, 9)
 
 
+def tax_is_no_credit_and_a_dispute_takes_the_rest(shop):
+    payment, event = shop.pay(1_190, rowen_buyer="acme")
+    shop.sessions.append({"object": "checkout.session", "payment_intent": payment, "total_details": {"amount_tax": 190}})
+    check(shop.deliver(*event) == shop.deliver(*shop.refund(payment, 119)) == 200, "an event was rejected")
+    shop.expect(92, 11)
+    for status, dollars, payments in [
+        ("warning_needs_response", 92, 11),
+        ("needs_response", 83, 12),
+        ("under_review", 83, 12),
+        ("won", 92, 13),
+        ("won", 92, 13),
+    ]:
+        shop.dispute(payment, 1_190, status)
+        shop.expect(dollars, payments)
+
+
+def the_refund_of_an_operators_payment_is_reported(shop):
+    payment, event = shop.pay(600_000, rowen_buyer="acme")
+    shop.cluster.run("buyer", "paid", "acme", "6000", "--reference", payment)
+    check([shop.deliver(*it) for it in (event, shop.refund(payment, 600_000))] == [200, 503], "the token recorded the refund")
+    [problem] = [it for it in shop.cluster.json("status")["problem_details"] if it["kind"] == "refund_unrecorded"]
+    shop.cluster.run(*problem["message"].split("`")[1].split()[1:])
+    shop.expect(92, 15)
+    check("refund" not in shop.cluster.run("status"), "the problem remains")
+
+
 with tempfile.TemporaryDirectory() as directory:
     with Cluster(Path(directory), [free_address() for _ in range(3)], tls=True) as cluster:
         shop = Shop(cluster)
@@ -177,6 +236,8 @@ with tempfile.TemporaryDirectory() as directory:
             nothing_else_is_credited,
             a_replay_adds_only_what_is_missing,
             a_failed_refund_is_reversed_and_can_be_repeated,
+            tax_is_no_credit_and_a_dispute_takes_the_rest,
+            the_refund_of_an_operators_payment_is_reported,
         ):
             test(shop)
             print("ok:", test.__name__.replace("_", " "))
