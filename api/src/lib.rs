@@ -96,6 +96,11 @@ pub struct Revocation;
 /// The number of entries in `ModelDemand::latencies`.
 pub const LATENCY_BUCKETS: usize = 20;
 
+/// A [`v1::CatalogInstance::revision`] as users see it.
+pub fn revision_name(revision: u64) -> String {
+    format!("{:012x}", revision >> 16)
+}
+
 /// The entry of `ModelDemand::latencies` that counts a time.
 pub fn latency_bucket(ms: u64) -> usize {
     (ms.clamp(1, latency_bound_ms(LATENCY_BUCKETS - 1)).next_power_of_two().ilog2()) as usize

@@ -155,6 +155,7 @@ tests:
       - {series: 'rowen_problems{instance="a",kind="deprovisioning_overdue"}', values: 1x190}
       - {series: 'rowen_problems{instance="a",kind="keys_suspended"}', values: 1x190}
       - {series: 'rowen_problems{instance="a",kind="market_closed"}', values: 1x190}
+      - {series: 'rowen_problems{instance="a",kind="refund_unrecorded"}', values: 1x190}
       - {series: 'rowen_problems{instance="a",kind="sales_unlimited"}', values: 1x190}
       - {series: 'rowen_problems{instance="a",kind="root_buyers"}', values: 1x190}
       - {series: 'rowen_problems{instance="a",kind="partition_wrong"}', values: 1x190}
@@ -245,6 +246,7 @@ tests:
           - {labels: '{alertname="RowenReplicaMissing"}', value: 1}
           - {labels: '{alertname="RowenReplicaNotReady"}', value: 1}
           - {labels: '{alertname="RowenRestoreUnfinished"}', value: 1}
+          - {labels: '{alertname="RowenRefundUnrecorded"}', value: 1}
           - {labels: '{alertname="RowenRootBuyers"}', value: 1}
           - {labels: '{alertname="RowenSalesUnlimited"}', value: 1}
           - {labels: '{alertname="RowenSettingsDiffer"}', value: 1}

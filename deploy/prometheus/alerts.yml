@@ -592,6 +592,14 @@ groups:
           summary: The market is closed, so buyers cannot lease nodes.
           fix: After a restore, record the payments and charges made since the backup. Then run `rowen market open`.
           runbook: docs/guides/emergencies.md#finish-a-restore
+      - alert: RowenRefundUnrecorded
+        expr: max(rowen_problems{kind="refund_unrecorded"}) > 0
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: A refund or dispute is not recorded, because the payments token may not undo an operator's payment.
+          fix: Check it with your payment processor, and run the command that `rowen status` prints.
+          runbook: docs/guides/emergencies.md#sales-are-unsafe
       - alert: RowenSalesUnlimited
         expr: max(rowen_problems{kind="sales_unlimited"}) > 0
         for: 1h

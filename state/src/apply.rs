@@ -43,6 +43,7 @@ mod replicas;
 mod reports;
 mod rerun;
 mod resume;
+mod retirement;
 mod revisions;
 mod roles;
 mod rollout;
@@ -95,6 +96,7 @@ impl Cluster {
         outcome.answer = Some(answer);
         self.verify_restored_nodes(&mut outcome);
         self.review_waivers(&entry.command);
+        self.stop_unpaid_jobs(&mut outcome);
         self.tend_leases(&mut outcome);
         self.review_due(&mut outcome);
         self.tend_fillers(&mut outcome);
@@ -219,7 +221,7 @@ impl Cluster {
             Command::EndsTold(number) => self.ends_told(*number),
             Command::Pods(command) => self.pod_command(command, &entry.principal, outcome),
             Command::Visit(report) => report.apply(self, outcome),
-            Command::Team(command) => command.apply(self, &entry.principal),
+            Command::Team(command) => command.apply(self, &entry.principal, outcome),
             Command::Partitions(command) => {
                 command.apply(self);
                 Ok(Reply::Done)

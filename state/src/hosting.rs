@@ -79,20 +79,34 @@ pub enum Hosting {
         /// How its test failed.
         cause: String,
     },
+    /// Adds, moves or removes an alias.
+    Alias {
+        /// The name that clients send.
+        name: String,
+        /// The model that answers. `None` removes the alias.
+        model: Option<String>,
+    },
+    /// Records whether each of these retiring instances has requests in progress.
+    AwaitAnswers(Vec<(AllocationId, bool)>),
 }
 
 impl Hosting {
-    /// Whether gateways send the command by themselves, so that it is not audited.
+    /// Whether gateways cause the command by themselves, so that it is not audited.
     pub(crate) fn is_routine(&self) -> bool {
         match self {
             Hosting::Batch(command) => command.is_routine(),
-            command => matches!(command, Hosting::Report(_)),
+            command => matches!(command, Hosting::Report(_) | Hosting::AwaitAnswers(_)),
         }
     }
 
     /// The feature that a cluster needs to store this command.
     pub(crate) fn needs(&self) -> Feature {
         match self {
+            Hosting::Alias { .. } | Hosting::AwaitAnswers(_) => Feature::ModelUpdates,
+            Hosting::Report(report) if !report.refunds.is_empty() => Feature::ModelUpdates,
+            Hosting::Batch(BatchCommand::AddFile(file)) if file.key.is_some() => {
+                Feature::MemberLimits
+            }
             Hosting::CreateKey { settings: change, .. } | Hosting::SetKey { change, .. }
                 if change.no_wait.or(*change.inference_only).is_some() =>
             {

@@ -126,16 +126,17 @@ pub use jobs::shape::{Group, LabelRule, LabelTest, NodeFilter, Packing, Shape, S
 pub use jobs::spec::{FillerSpec, JobSpec, Probe, Resources, RunOptions};
 pub use jobs::usage::Usage;
 pub use market::{
-    Adjustment, Billed, BillingRecord, Buyer, BuyerChange, BuyerSpec, Charges, Discount, Fact,
-    Invoice, InvoiceRow, JobTime, LEASED_QUEUE, Labels, Lease, LeaseKind, LeasePhase, Ledger,
-    Market, MarketRules, MissingRecords, Order, Payment, Price, Promise, QUOTE_MS, RateLimits,
-    ReadSegment, Remittance, SEGMENT_RECORDS, SaleRules, Segment, SegmentFile, Ssh, SshEnd, Step,
-    Tariff, Tenure, TenureStage, Throughput, ThroughputCharge, TokenCharge, TokenCounts,
-    TokenLimits, TokenPrice, TokenRates, TokenSum, TokenType, Trade, Wish, micros, tier_name,
+    AccountEvent, Adjustment, Billed, BillingRecord, Buyer, BuyerChange, BuyerSpec, BuyerStatus,
+    Charges, Discount, Fact, Invoice, InvoiceRow, JobTime, LEASED_QUEUE, Labels, Lease, LeaseKind,
+    LeasePhase, Ledger, Market, MarketRules, MissingRecords, Order, Payment, Price, Promise,
+    QUOTE_MS, RateLimits, ReadSegment, Remittance, SEGMENT_RECORDS, SaleRules, Segment,
+    SegmentFile, Spending, Ssh, SshEnd, Step, Tariff, Tenure, TenureStage, Throughput,
+    ThroughputCharge, TokenCharge, TokenCounts, TokenLimits, TokenPrice, TokenRates, TokenSum,
+    TokenType, Trade, Wish, micros, tier_name,
 };
 pub use meta::{Ends, FailureCounts, Meta};
 pub use nodes::allocation::{
-    Allocation, Failing, Owner, Service, Stop, StopReason, Task, TaskPhase,
+    Allocation, Failing, Owner, Retirement, Service, Stop, StopReason, Task, TaskPhase,
 };
 pub use nodes::changes::NodeChange;
 pub use nodes::health::{Health, Part, PartReport, Seer, WHOLE_MILLI};

@@ -13,6 +13,7 @@ mod price;
 mod promises;
 mod sale_rules;
 mod segment;
+mod spending;
 mod store;
 mod throughput;
 mod tokens;
@@ -23,7 +24,7 @@ use std::collections::BTreeMap;
 use rowen_derive::Deserialize;
 use serde::Serialize;
 
-pub use billing::{Billed, BillingRecord, Fact, Ledger};
+pub use billing::{AccountEvent, Billed, BillingRecord, Fact, Ledger};
 pub(crate) use billing::{month_end_ms, month_start_ms};
 pub use charges::Charges;
 pub use gpu_hours::JobTime;
@@ -35,6 +36,8 @@ pub(crate) use promises::Listed;
 pub use promises::{Promise, Wish};
 pub use sale_rules::SaleRules;
 pub use segment::{MissingRecords, ReadSegment, Segment, SegmentFile};
+pub(crate) use spending::REACTION_MS;
+pub use spending::Spending;
 pub use store::SEGMENT_RECORDS;
 pub(crate) use store::StoredMonth;
 pub use throughput::{Throughput, ThroughputCharge};
@@ -45,7 +48,7 @@ pub use tokens::{
 };
 
 use crate::{
-    BuyerId, Cluster, Feature, FieldError, LeaseId, NodeId, Problem, Since, Table, codec,
+    BuyerId, Cluster, Feature, FieldError, LeaseId, NoSale, NodeId, Problem, Since, Table, codec,
     jobs::spec::{DAY_MS, MAX_NOTICE_MS},
     rules,
 };
@@ -123,6 +126,19 @@ pub enum Trade {
     ChangeBuyer(BuyerChange),
     /// Books a payment or a refund for the buyer with this name, unless its reference is known.
     Remit(String, Remittance),
+    /// Suspends, resumes or closes a buyer.
+    SetStatus {
+        /// The buyer.
+        tenant: String,
+        /// The new status.
+        status: BuyerStatus,
+        /// Whether a suspension also ends the buyer's leases. Closing always does.
+        ends_leases: bool,
+    },
+    /// Requests at the gateways have reserved the rest of this buyer's credit, so its running charges must end.
+    Exhaust(String),
+    /// Keeps a refund for an operator, because the token that received it may not record it.
+    Refer(String, Remittance),
 }
 
 impl Trade {
@@ -143,6 +159,8 @@ impl Trade {
             }
             Trade::Buy(order) if *order.shrinks => Feature::ShrinkingLeases,
             Trade::SetAccount { .. } | Trade::SetSecret(_) => Feature::SaleRules,
+            Trade::SetStatus { .. } | Trade::Refer(..) => Feature::BuyerStatus,
+            Trade::Exhaust(_) => Feature::OneBalance,
             Trade::Remit(..) => Feature::Prepayment,
             Trade::ChangeBuyer(change) if change.low_micros.is_some() => Feature::Prepayment,
             Trade::ChangeBuyer(BuyerChange { limits: Some(limits), .. })
@@ -265,6 +283,8 @@ pub struct Market {
     pub rations: Since<4, BTreeMap<String, RateLimits>>,
     /// The throughput that buyers have reserved.
     pub throughput: Since<5, Vec<Throughput>>,
+    /// The model that each alias stands for. An alias hides a model with the same name.
+    pub aliases: Since<7, BTreeMap<String, String>>,
 }
 
 impl Market {
@@ -347,9 +367,52 @@ pub struct Buyer {
     pub stores_no_responses: Since<6, bool>,
     /// How often the buyer has turned off stored Responses. Each time changes the key that encrypts them.
     pub responses_epoch: Since<6, u32>,
+    /// The charges that grow with time.
+    pub spending: Since<7, Spending>,
+    /// Whether the buyer may use its account.
+    pub status: Since<7, BuyerStatus>,
+    /// The refunds that wait for an operator, each with the time of its first report.
+    pub referred: Since<7, Vec<(u64, Remittance)>>,
+}
+
+/// Whether a buyer may use its account.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub enum BuyerStatus {
+    /// It may.
+    #[default]
+    Active,
+    /// An operator has stopped the buyer, and can resume it.
+    Suspended,
+    /// Only the billing records remain.
+    Closed,
+}
+
+impl BuyerStatus {
+    /// The word that users see.
+    pub fn as_str(self) -> &'static str {
+        match self {
+            BuyerStatus::Active => "active",
+            BuyerStatus::Suspended => "suspended",
+            BuyerStatus::Closed => "closed",
+        }
+    }
 }
 
 impl Buyer {
+    /// Whether the buyer is neither suspended nor closed.
+    pub fn is_active(&self) -> bool {
+        *self.status == BuyerStatus::Active
+    }
+
+    /// Fails if the buyer is suspended or closed.
+    pub fn check_active(&self) -> Result<(), NoSale> {
+        match *self.status {
+            BuyerStatus::Active => Ok(()),
+            BuyerStatus::Suspended => Err(NoSale::BuyerSuspended),
+            BuyerStatus::Closed => Err(NoSale::BuyerClosed),
+        }
+    }
+
     /// The credit limit minus the balance. It is negative if the buyer has exceeded the limit.
     pub fn left_micros(&self) -> i128 {
         i128::from(self.spec.credit_micros) - self.owes_micros()
@@ -397,6 +460,11 @@ impl Cluster {
     /// The buyer that this tenant is.
     pub fn buyer_named(&self, tenant: &str) -> Option<&Buyer> {
         self.buyers.get(*self.derived.market.buyers.get(tenant)?)
+    }
+
+    /// Fails if the tenant is a suspended or closed buyer.
+    pub fn check_buyer(&self, tenant: &str) -> Result<(), NoSale> {
+        self.buyer_named(tenant).map_or(Ok(()), Buyer::check_active)
     }
 
     /// Leases by id. Those that are over stay for some days.

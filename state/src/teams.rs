@@ -12,6 +12,7 @@ use std::collections::BTreeMap;
 use rowen_derive::Deserialize;
 use serde::Serialize;
 
+pub(crate) use command::disband;
 pub use command::{TeamChange, TeamCommand};
 
 use crate::{Absent, Access, Cluster, Principal, Refusal, Role, Standing, Token, User, UserKind};
@@ -46,6 +47,12 @@ impl Token {
 }
 
 impl Cluster {
+    /// Whether a job belongs to a member who has been removed. Such a job continues without the member's credentials.
+    pub fn is_orphaned(&self, job: &crate::Job) -> bool {
+        let user = self.user_of_job(job);
+        user.kind == UserKind::Member && self.access.member(&job.spec.tenant, &user.name).is_none()
+    }
+
     /// The number of unfinished jobs of a current or removed member.
     pub fn unfinished_jobs_of(&self, tenant: &str, member: &str) -> usize {
         let kind = if member == tenant { UserKind::Person } else { UserKind::Member };

@@ -345,6 +345,7 @@ impl World {
                     }
                 };
                 Hosting::Report(TokenReport {
+                    refunds: Default::default(),
                     gateway: words[0].into(),
                     number: number(words[1]),
                     at_ms: self.now_ms - options.number("ago", 0) * 1000,

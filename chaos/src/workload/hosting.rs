@@ -75,6 +75,7 @@ impl World {
                 return;
             }
             *report = Some(TokenReport {
+                refunds: Default::default(),
                 gateway: format!("gateway-{at}"),
                 number: report.as_ref().map_or(1, |last| last.number + 1),
                 at_ms: cluster.now_ms(),

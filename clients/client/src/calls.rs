@@ -134,6 +134,7 @@ calls! {
         set_rules(SetRulesRequest, request) -> Traded;
         get_rules(GetRulesRequest) -> MarketRules;
         set_buyer(SetBuyerRequest, request) -> Traded;
+        set_buyer_status(SetBuyerStatusRequest, request) -> Traded;
         list_buyers(ListBuyersRequest) -> ListBuyersResponse;
         adjust(AdjustRequest, request) -> Traded;
         record_payment(RecordPaymentRequest, request) -> RecordPaymentResponse;
@@ -153,6 +154,7 @@ calls! {
         list_models(ListModelsRequest) -> ListModelsResponse;
         set_token_price(SetTokenPriceRequest, request) -> Traded;
         ration_model(RationModelRequest, request) -> Traded;
+        set_alias(SetAliasRequest, request) -> Traded;
         reserve_throughput(ReserveThroughputRequest, request) -> Traded;
         create_key(CreateKeyRequest, request) -> CreatedKey;
         list_keys(ListKeysRequest) -> ListKeysResponse;

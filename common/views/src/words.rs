@@ -239,6 +239,16 @@ pub fn slurm_waits(waits: Option<rowen_api::v1::SlurmWaits>) -> String {
     text
 }
 
+/// The fingerprints of a lease's SSH keys, each with the member who added it.
+pub fn ssh_keys(lease: &rowen_api::v1::Lease) -> Vec<String> {
+    let keys = lease.ssh_key_fingerprints.iter().enumerate();
+    keys.map(|(at, key)| match lease.ssh_key_owners.get(at).filter(|owner| !owner.is_empty()) {
+        Some(owner) => format!("{key} ({owner})"),
+        None => key.clone(),
+    })
+    .collect()
+}
+
 /// The warning for a buyer whose credit is low.
 pub fn low_credit(buyer: &rowen_api::v1::Buyer) -> Option<String> {
     let (tenant, left) = (&buyer.tenant, money(buyer.left_micros.max(0)));

@@ -10,10 +10,8 @@ use crate::{
     world::{World, filler},
 };
 
-#[test]
-fn an_outage_of_the_control_plane_is_not_counted_as_serving() {
-    let mut world = World::new("block a: n1 x1");
-    world.apply(Command::CordonNode { node: world.node("n1"), reason: "test".into() });
+/// Adds a guest like the first node, with an open visit.
+pub(crate) fn add_guest(world: &mut World, gpus: u32) {
     let (name, secret) = ("guest-1".to_owned(), [1; 32]);
     let record = NodeRecord { name: name.clone(), ..world.cluster.fabric().nodes[0].clone() };
     let token =
@@ -22,7 +20,7 @@ fn an_outage_of_the_control_plane_is_not_counted_as_serving() {
     world.apply(Command::Joining(Joining::AddToken(secret, token)));
     world.apply(Command::Joining(Joining::Node(secret, record.into(), enrollment)));
     let node = world.node("guest-1");
-    world.node_up(node, GpuMask::first(1));
+    world.node_up(node, GpuMask::first(gpus));
     let boot_id = world.cluster.nodes().get(node).unwrap().boot_id.clone();
     let (job, stage) = ("7".into(), VisitStage::Open);
     world.apply(Command::Visit(VisitReport {
@@ -33,6 +31,13 @@ fn an_outage_of_the_control_plane_is_not_counted_as_serving() {
         remaining_ms: 1 << 30,
         delay_ms: None,
     }));
+}
+
+#[test]
+fn an_outage_of_the_control_plane_is_not_counted_as_serving() {
+    let mut world = World::new("block a: n1 x1");
+    world.apply(Command::CordonNode { node: world.node("n1"), reason: "test".into() });
+    add_guest(&mut world, 1);
     world.deploy(filler("chat", 1, 1));
     world.run();
     world.pass(600_000); // The instance warms up.

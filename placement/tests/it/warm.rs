@@ -5,7 +5,6 @@ use rowen_placement::offers;
 use rowen_state::{
     Autoscale, Autoscaler, Cluster, ClusterDefaults, Command, Filler, FillerEdit, FillerSpec,
     HOUR_MS, Hosting, InstanceGang, JobState, LeaseKind, QueueSpec, Quota, Scaling, SiteRules,
-    VisitReport, VisitStage,
 };
 use rowen_topology::Level;
 
@@ -89,16 +88,12 @@ fn the_default_yields_to_every_setting_of_the_filler() {
 
 #[test]
 fn the_default_keeps_nothing_on_guests() {
-    for (own, expect) in [(None, "wwww ...."), (Some(true), "wwww wwww")] {
-        let mut world = World::new(TWO_NODES);
+    for (own, expect) in [(None, 4), (Some(true), 8)] {
+        let mut world = World::new("block a: n1 x4");
         world.keep_warm_by_default(Some(true));
-        let (node, stage) = (world.node("n2"), VisitStage::Open);
-        let boot_id = world.cluster.nodes().get(node).unwrap().boot_id.clone();
-        let (job, remaining_ms) = ("7".into(), 1 << 30);
-        let visit = VisitReport { node, boot_id, job, stage, remaining_ms, delay_ms: None };
-        world.apply(Command::Visit(visit));
+        crate::guests::add_guest(&mut world, 4);
         let world = world.after_peak(autoscaled(1, 8, Autoscale::USUAL_IDLE_MS, own), 1);
-        assert_eq!(world.line(), expect);
+        assert_eq!(world.model().instances.len(), expect);
     }
 }
 
@@ -174,7 +169,7 @@ fn a_warm_instance_replaces_one_that_is_evicted_drained_or_lost() {
 fn a_job_takes_warm_instances_first_and_within_their_grace_period() {
     let spec = FillerSpec { evictions_per_h: Some(1), ..model() };
     let mut world = World::new("block a: n[1-3] x4").after_peak(spec, 4);
-    world.deploy(FillerSpec { value_micros: 100_000, ..filler("cheap", 4, 1) });
+    world.deploy(FillerSpec { value_micros: 1_000_000, ..filler("cheap", 4, 1) });
     world.rest();
     let id = world.submit(gang(1, 4, None));
     world.settle();

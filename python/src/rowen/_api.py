@@ -141,6 +141,18 @@ class Api:
             "PUT", path("buyers", name, "privacy"), body_of(body), idempotency_key, {}
         ))
 
+    def set_buyer_status(
+        self, name: Id, body: t.StatusRequest | File | None = None, *, idempotency_key: Key = None
+    ) -> t.BuyerChangedView:
+        """Suspend, resume or close a buyer.
+
+        Body: end_leases, status.
+        Result: buyer, index.
+        """
+        return cast(t.BuyerChangedView, self._http.write(
+            "PUT", path("buyers", name, "status"), body_of(body), idempotency_key, {}
+        ))
+
     def list_reservations(self, **query: Unpack[t.ListReservationsQuery]) -> list[t.ReservationView]:
         """List reservations.
 
@@ -280,8 +292,8 @@ class Api:
     ) -> t.TimingChangedView:
         """Change the settings of failure detection.
 
-        Body: default_failure_notice, default_tolerance, drift_ppm, heartbeat, kill, local_restarts, local_witnesses,
-          node_lease, witnesses.
+        Body: default_failure_notice, default_keep_warm, default_tolerance, drift_ppm, heartbeat, kill, local_restarts,
+          local_witnesses, node_lease, witnesses.
         Result: defaults, drift_ppm, heartbeat_ms, index, kill_ms, node_lease_ms, sites, witnesses.
         """
         return cast(t.TimingChangedView, self._http.write(
@@ -378,7 +390,7 @@ class Api:
         Query: cursor, limit.
         Result: commits, evictions, failure, gpu_ms, id, instances, measured_value_micros_per_gpu_hour,
           measured_warm_up_ms, outdated_secrets, reason, restarts, rolled_back, spec, stage, state, wanted_instances,
-          why.
+          warm_instances, why.
         """
         return self._http.pages(path("fillers"), "fillers", query)
 
@@ -413,7 +425,7 @@ class Api:
 
         Result: commits, evictions, failure, gpu_ms, id, instances, measured_value_micros_per_gpu_hour,
           measured_warm_up_ms, outdated_secrets, reason, restarts, rolled_back, spec, stage, state, wanted_instances,
-          why.
+          warm_instances, why.
         """
         return cast(t.FillerView, self._http.get(path("fillers", name), {}))
 
@@ -815,8 +827,8 @@ class Api:
         Query: all, tenant, cursor, limit.
         Result: amount_micros, billed_micros, breaches, credit_only, end_unix_ms, every_ms, failures, gpu_model, gpus,
           id, kind, last_end_unix_ms, last_failure, missing_gpus, name, nodes, notice_ms, part_of, partition_key, queue,
-          shares_network, shrinks, ssh_host_key, ssh_host_key_fingerprint, ssh_key_fingerprints, start_unix_ms, state,
-          tags, taken_back, tenant.
+          shares_network, shrinks, ssh_host_key, ssh_host_key_fingerprint, ssh_key_fingerprints, ssh_key_owners,
+          start_unix_ms, state, tags, taken_back, tenant.
         """
         return self._http.pages(path("leases"), "leases", query)
 
@@ -828,8 +840,8 @@ class Api:
         Body: credit_only, name, quote, request, shrink, ssh_keys, tags, tenant.
         Result: amount_micros, billed_micros, breaches, credit_only, end_unix_ms, every_ms, failures, gpu_model, gpus,
           id, kind, last_end_unix_ms, last_failure, missing_gpus, name, nodes, notice_ms, part_of, partition_key, queue,
-          shares_network, shrinks, ssh_host_key, ssh_host_key_fingerprint, ssh_key_fingerprints, start_unix_ms, state,
-          tags, taken_back, tenant.
+          shares_network, shrinks, ssh_host_key, ssh_host_key_fingerprint, ssh_key_fingerprints, ssh_key_owners,
+          start_unix_ms, state, tags, taken_back, tenant.
         """
         return cast(t.Lease, self._http.write("POST", path("leases"), body_of(body), idempotency_key, {}))
 
@@ -841,8 +853,8 @@ class Api:
         Body: credit_only, name, quote, request, shrink, ssh_keys, tags, tenant.
         Result: amount_micros, billed_micros, breaches, credit_only, end_unix_ms, every_ms, failures, gpu_model, gpus,
           id, kind, last_end_unix_ms, last_failure, missing_gpus, name, nodes, notice_ms, part_of, partition_key, queue,
-          shares_network, shrinks, ssh_host_key, ssh_host_key_fingerprint, ssh_key_fingerprints, start_unix_ms, state,
-          tags, taken_back, tenant.
+          shares_network, shrinks, ssh_host_key, ssh_host_key_fingerprint, ssh_key_fingerprints, ssh_key_owners,
+          start_unix_ms, state, tags, taken_back, tenant.
         """
         return cast(t.Lease, self._http.write("POST", path("leases", "preview"), body_of(body), idempotency_key, {}))
 
@@ -851,8 +863,8 @@ class Api:
 
         Result: amount_micros, billed_micros, breaches, credit_only, end_unix_ms, every_ms, failures, gpu_model, gpus,
           id, kind, last_end_unix_ms, last_failure, missing_gpus, name, nodes, notice_ms, part_of, partition_key, queue,
-          shares_network, shrinks, ssh_host_key, ssh_host_key_fingerprint, ssh_key_fingerprints, start_unix_ms, state,
-          tags, taken_back, tenant.
+          shares_network, shrinks, ssh_host_key, ssh_host_key_fingerprint, ssh_key_fingerprints, ssh_key_owners,
+          start_unix_ms, state, tags, taken_back, tenant.
         """
         return cast(t.Lease, self._http.get(path("leases", lease), {}))
 
@@ -862,8 +874,8 @@ class Api:
         Body: waive.
         Result: amount_micros, billed_micros, breaches, credit_only, end_unix_ms, every_ms, failures, gpu_model, gpus,
           id, kind, last_end_unix_ms, last_failure, missing_gpus, name, nodes, notice_ms, part_of, partition_key, queue,
-          shares_network, shrinks, ssh_host_key, ssh_host_key_fingerprint, ssh_key_fingerprints, start_unix_ms, state,
-          tags, taken_back, tenant.
+          shares_network, shrinks, ssh_host_key, ssh_host_key_fingerprint, ssh_key_fingerprints, ssh_key_owners,
+          start_unix_ms, state, tags, taken_back, tenant.
         """
         return cast(t.Lease, self._http.write("POST", path("leases", lease, "end"), body_of(body), idempotency_key, {}))
 
@@ -875,8 +887,8 @@ class Api:
         Body: dry_run, duration, max_gpu_hour_micros.
         Result: amount_micros, billed_micros, breaches, credit_only, end_unix_ms, every_ms, failures, gpu_model, gpus,
           id, kind, last_end_unix_ms, last_failure, missing_gpus, name, nodes, notice_ms, part_of, partition_key, queue,
-          shares_network, shrinks, ssh_host_key, ssh_host_key_fingerprint, ssh_key_fingerprints, start_unix_ms, state,
-          tags, taken_back, tenant.
+          shares_network, shrinks, ssh_host_key, ssh_host_key_fingerprint, ssh_key_fingerprints, ssh_key_owners,
+          start_unix_ms, state, tags, taken_back, tenant.
         """
         return cast(t.Lease, self._http.write(
             "POST", path("leases", lease, "extend"), body_of(body), idempotency_key, {}
@@ -890,8 +902,8 @@ class Api:
         Body: add, revoke.
         Result: amount_micros, billed_micros, breaches, credit_only, end_unix_ms, every_ms, failures, gpu_model, gpus,
           id, kind, last_end_unix_ms, last_failure, missing_gpus, name, nodes, notice_ms, part_of, partition_key, queue,
-          shares_network, shrinks, ssh_host_key, ssh_host_key_fingerprint, ssh_key_fingerprints, start_unix_ms, state,
-          tags, taken_back, tenant.
+          shares_network, shrinks, ssh_host_key, ssh_host_key_fingerprint, ssh_key_fingerprints, ssh_key_owners,
+          start_unix_ms, state, tags, taken_back, tenant.
         """
         return cast(t.Lease, self._http.write(
             "POST", path("leases", lease, "keys"), body_of(body), idempotency_key, {}
@@ -991,6 +1003,18 @@ class Api:
         Result: models.
         """
         return cast(t.ListModelsResponse, self._http.get(path("models"), {}))
+
+    def alias_model(
+        self, model: Id, body: t.AliasRequest | File | None = None, *, idempotency_key: Key = None
+    ) -> t.ModelChangedView:
+        """Make this name an alias, or remove it.
+
+        Body: model.
+        Result: index, model.
+        """
+        return cast(t.ModelChangedView, self._http.write(
+            "POST", path("models", model, "alias"), body_of(body), idempotency_key, {}
+        ))
 
     def price_model(
         self, model: Id, body: t.TokenPriceRequest | File | None = None, *, idempotency_key: Key = None
@@ -1417,6 +1441,7 @@ class AsyncApi:
         self.invite_buyer = awaitable(api.invite_buyer)
         self.record_payment = awaitable(api.record_payment)
         self.set_privacy = awaitable(api.set_privacy)
+        self.set_buyer_status = awaitable(api.set_buyer_status)
         self.list_reservations = awaitable(api.list_reservations)
         self.reserve_nodes = awaitable(api.reserve_nodes)
         self.cancel_reservation = awaitable(api.cancel_reservation)
@@ -1500,6 +1525,7 @@ class AsyncApi:
         self.set_member = awaitable(api.set_member)
         self.rotate_member_token = awaitable(api.rotate_member_token)
         self.list_models = awaitable(api.list_models)
+        self.alias_model = awaitable(api.alias_model)
         self.price_model = awaitable(api.price_model)
         self.ration_model = awaitable(api.ration_model)
         self.reserve_throughput = awaitable(api.reserve_throughput)

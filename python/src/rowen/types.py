@@ -23,6 +23,15 @@ class AdjustmentRequest(TypedDict):
     reason: Text
 
 
+class AliasRequest(TypedDict, total=False):
+    """The target of an alias.
+
+    model: The model that answers. Without it, the alias is removed.
+    """
+
+    model: Text | None
+
+
 class ApiKey(TypedDict):
     """A credential for the gateway.
 
@@ -99,19 +108,26 @@ class AttemptGpus(TypedDict):
 class Autoscale(TypedDict):
     """The settings of autoscaling.
 
-    idle_ms: How long demand must stay low before instances are stopped. 0 means 5 minutes.
+    idle_ms: How long demand must stay low before instances are no longer needed. 0 means 5 minutes.
+    keep_warm: Whether those instances keep serving until other work wants their GPUs, instead of stopping. If it is
+      absent, the cluster's default applies, except on guest nodes and to a filler that sets `idle_ms` or has a minimum
+      of 0.
     """
 
     idle_ms: int
+    keep_warm: bool | None
 
 
 class AutoscaleInput(TypedDict, total=False):
     """The settings of autoscaling.
 
-    idle: How long demand must stay low before instances are stopped. Default: 5m.
+    idle: How long demand must stay low before instances are no longer needed. Default: 5m.
+    keep_warm: Keep those instances serving until other work wants their GPUs, instead of stopping them. Default: the
+      cluster's, which is true in a new cluster, but false on guest nodes, if `idle` is set, or if `instances.min` is 0.
     """
 
     idle: Text | None
+    keep_warm: bool | None
 
 
 class AvailableView(TypedDict):
@@ -247,6 +263,7 @@ class Buyer(TypedDict):
     low_credit_micros: The buyer is warned when less than this amount is left.
     owed_micros: The balance that counts against the credit limit.
     reserved: The throughput that the buyer has reserved.
+    status: `active`, `suspended` or `closed`.
     stores_no_responses: Whether the buyer has turned off stored Responses.
     tenant: The name of the tenant.
     token_limits: The operator's limits on the buyer's use of hosted models.
@@ -262,6 +279,7 @@ class Buyer(TypedDict):
     low_credit_micros: int
     owed_micros: int
     reserved: list[Throughput]
+    status: Literal["active", "suspended", "closed"]
     stores_no_responses: bool
     tenant: str
     token_limits: TokenLimits | None
@@ -286,7 +304,8 @@ class BuyerRequest(TypedDict, total=False):
     batches: Whether the buyer can upload files and run batches [default: on]
     concurrency: Maximum number of inference requests in progress, or `none` [default: none]
     credit_micros: Credit limit: the most that the buyer may owe (required for a new buyer). Leases that have not been
-      billed yet count against the limit. Use 0 to block further purchases.
+      billed yet count against the limit. With 0, the buyer can spend only what it has paid. To stop a buyer, use `rowen
+      buyer suspend`.
     kinds: Kinds of leases that the buyer may buy [default: all]
     low_credit_micros: Warn when less credit than this is left; `none` restores the default [default: a tenth of the
       limit or of the prepaid credit]
@@ -507,6 +526,20 @@ class ClockView(TypedDict):
 
     by_ms: int
     index: int
+
+
+class ClusterDefaults(TypedDict):
+    """The defaults for jobs and fillers. An upgraded cluster has none until its operator sets them.
+
+    failure_notice_ms: The grace period after a failure, for a job that sets no grace period.
+    keep_warm: Whether autoscaled fillers keep the instances that they no longer need, until other work wants their
+      GPUs.
+    tolerance_ms: The tolerance of a job on several nodes that sets none.
+    """
+
+    failure_notice_ms: int | None
+    keep_warm: bool | None
+    tolerance_ms: int | None
 
 
 class ClusterView(TypedDict):
@@ -1088,6 +1121,8 @@ class FillerView(TypedDict):
       in progress) or `canary`.
     state: One of `active`, `draining` or `removing`.
     wanted_instances: The number of instances that autoscaling requests. Null without autoscaling.
+    warm_instances: The number of further instances that serve until other work wants their GPUs. Null if the filler
+      keeps none warm.
     why: The machine-readable form of `reason`.
     """
 
@@ -1107,6 +1142,7 @@ class FillerView(TypedDict):
     stage: str
     state: Literal["active", "draining", "removing"]
     wanted_instances: int | None
+    warm_instances: int | None
     why: ReasonView | None
 
 
@@ -1555,20 +1591,24 @@ class HealthView(TypedDict):
 class HostedModel(TypedDict):
     """A model that gateways serve.
 
+    aliases: The other names by which clients can call the model.
     fillers: The fillers that serve the model. Empty for buyers.
     name: The name that clients send as `model`.
     price: The current price. Not set if the model has none.
     ration: The limits that apply to each tenant. Not set if the model is not rationed.
     ready_instances: The number of instances that accept requests. Not set for buyers.
+    revisions: The revisions of the instances that accept requests, as receipts name them.
     sites: The sites in which the model currently runs.
     state: `ready`, `starting`, `idle` (scaled to zero), `unavailable` or `unpriced`.
     """
 
+    aliases: list[str]
     fillers: list[str]
     name: str
     price: TokenPrice | None
     ration: RateLimits | None
     ready_instances: int | None
+    revisions: list[str]
     sites: list[str]
     state: Literal["ready", "starting", "idle", "unavailable", "unpriced"]
 
@@ -2600,6 +2640,8 @@ class Lease(TypedDict):
     ssh_host_key: The public host key that all nodes of the lease share. Empty in a list of leases.
     ssh_host_key_fingerprint: The fingerprint of `ssh_host_key`.
     ssh_key_fingerprints: The fingerprints of the keys that can log in, as `ssh-keygen -l` prints them.
+    ssh_key_owners: For each of `ssh_key_fingerprints`, the member who added the key, or an empty string if no member
+      did.
     start_unix_ms: The start of the current window, or else of the next or the last window.
     state: `planned`, `preparing`, `active`, `ending` (in its grace period), `given-up` (a reserved lease that was ended
       early and is still billed) or `ended`.
@@ -2633,6 +2675,7 @@ class Lease(TypedDict):
     ssh_host_key: str
     ssh_host_key_fingerprint: str
     ssh_key_fingerprints: list[str]
+    ssh_key_owners: list[str]
     start_unix_ms: int
     state: Literal["planned", "preparing", "active", "ending", "given-up", "ended"]
     tags: dict[str, str]
@@ -4306,17 +4349,6 @@ class ReasonView(_ReasonViewOptional):
     code: str
 
 
-class ClusterDefaults(TypedDict):
-    """The defaults for the recovery of jobs. An upgraded cluster has none until its operator sets them.
-
-    failure_notice_ms: The grace period after a failure, for a job that sets no grace period.
-    tolerance_ms: The tolerance of a job on several nodes that sets none.
-    """
-
-    failure_notice_ms: int | None
-    tolerance_ms: int | None
-
-
 class ReleaseUserQuery(TypedDict, total=False):
     """The query of `release_user`.
 
@@ -5159,6 +5191,21 @@ class StatusReplicaView(TypedDict):
     leader: bool
 
 
+_StatusRequestOptional = TypedDict("_StatusRequestOptional", {
+    "end_leases": 'bool',
+}, total=False)
+
+
+class StatusRequest(_StatusRequestOptional):
+    """The new status of a buyer.
+
+    end_leases: Whether a suspension also ends the buyer's leases.
+    status: `active`, `suspended` or `closed`. Closing is permanent, and deletes the buyer's stored content.
+    """
+
+    status: Text
+
+
 class StatusView(TypedDict):
     """An overview of the cluster: its replicas, workloads and GPU usage.
 
@@ -5473,7 +5520,7 @@ class ThroughputRequest(_ThroughputRequestOptional):
 class TimingChangedView(TypedDict):
     """The result of changing the timing settings.
 
-    defaults: The defaults for the recovery of jobs. Null if an older replica responded.
+    defaults: The defaults for jobs and fillers. Null if an older replica responded.
     drift_ppm: The maximum clock drift between two machines, in parts per million.
     heartbeat_ms: The interval between heartbeats.
     index: The Raft log index at which the change was committed.
@@ -5494,10 +5541,13 @@ class TimingChangedView(TypedDict):
 
 
 class TimingRequest(TypedDict, total=False):
-    """Settings of failure detection. Omitted settings keep their values.
+    """Settings of failure detection, and the cluster's defaults. Omitted settings keep their values.
 
     default_failure_notice: Grace period after a crash, a hang or the loss of a node, for new jobs that set no grace
       period [new clusters: 10s]
+    default_keep_warm: Whether autoscaled models keep the instances that they no longer need, until other work wants
+      their GPUs [new clusters: on] The default does not apply on guest nodes, or to a filler that scales to zero or
+      sets `idle` or `keep_warm`.
     default_tolerance: Tolerance of a job on several nodes that sets none; a queue's --max-tolerance caps it [new
       clusters: 45s] Such a job survives a network fault for this much longer, and takes this much longer to restart
       after a node dies.
@@ -5513,6 +5563,7 @@ class TimingRequest(TypedDict, total=False):
     """
 
     default_failure_notice: Text | None
+    default_keep_warm: bool | None
     default_tolerance: Text | None
     drift_ppm: int | None
     heartbeat: Text | None
@@ -5526,7 +5577,7 @@ class TimingRequest(TypedDict, total=False):
 class TimingView(TypedDict):
     """The settings for detecting node failures.
 
-    defaults: The defaults for the recovery of jobs. Null if an older replica responded.
+    defaults: The defaults for jobs and fillers. Null if an older replica responded.
     drift_ppm: The maximum clock drift between two machines, in parts per million.
     heartbeat_ms: The interval between heartbeats.
     kill_ms: The time allowed for processes to exit after SIGKILL.

@@ -6,7 +6,7 @@ pub(crate) mod place;
 pub(crate) mod survey;
 
 use std::{
-    collections::{BTreeMap, HashMap},
+    collections::{BTreeMap, BTreeSet, HashMap},
     sync::{Arc, Mutex},
 };
 
@@ -17,6 +17,7 @@ use rowen_api::v1::{
 
 use self::listings::Listings;
 use crate::{
+    failure::Failure,
     instances::instance::Instance,
     metrics::Metrics,
     pricing::paid::PaidPrompts,
@@ -24,6 +25,7 @@ use crate::{
     routing::{
         choice::{AnswerTimes, PrefixCache},
         spare::SpareSlots,
+        speed::Speed,
         turns::Turns,
     },
 };
@@ -36,6 +38,8 @@ pub(crate) struct Catalog {
     /// The number of this gateway's last applied report.
     pub(crate) reported: u64,
     pub(crate) models: BTreeMap<String, Arc<Model>>,
+    /// The model of each alias.
+    aliases: BTreeMap<String, String>,
     pub(crate) instances: Listings,
     /// The keys by the hash of their secret.
     pub(crate) keys: HashMap<Vec<u8>, Arc<CatalogKey>>,
@@ -70,6 +74,7 @@ pub(crate) struct Model {
 pub(crate) struct Traffic {
     pub(crate) prefixes: PrefixCache,
     pub(crate) times: AnswerTimes,
+    pub(crate) speed: Speed,
     pub(crate) turns: Turns,
     pub(crate) spare: SpareSlots,
     pub(crate) paid: PaidPrompts,
@@ -102,14 +107,31 @@ pub(crate) struct Demand {
 }
 
 impl Model {
-    /// Whether a key may use the model.
-    pub(crate) fn is_offered_to(&self, key: &CatalogKey) -> bool {
-        (key.models.is_empty() || key.models.contains(&self.row.name))
+    /// Whether a key may use the model by its name or alias `name`.
+    pub(crate) fn is_offered_to(&self, key: &CatalogKey, name: &str) -> bool {
+        (key.models.is_empty() || key.models.iter().any(|own| own == name || *own == self.row.name))
             && self.row.fillers.iter().any(|it| it.tenant.is_empty() || it.tenant == key.tenant)
     }
 }
 
+/// Whether a key is denied the data of the other keys of its tenant.
+pub(crate) fn is_confined(key: &CatalogKey) -> bool {
+    key.inference_only || !key.models.is_empty()
+}
+
 impl Catalog {
+    /// The model that answers a key's requests for `name`.
+    pub(crate) fn offer(&self, key: &CatalogKey, name: &str) -> Result<&Arc<Model>, Failure> {
+        let model = self.models.get(self.aliases.get(name).map_or(name, String::as_str));
+        model.filter(|it| it.is_offered_to(key, name)).ok_or_else(|| Failure::unknown_model(name))
+    }
+
+    /// The names that a key can send, in order, with their models.
+    pub(crate) fn offers(&self, key: &CatalogKey) -> Vec<(&str, &Arc<Model>)> {
+        let names = BTreeSet::from_iter(self.models.keys().chain(self.aliases.keys()));
+        names.into_iter().filter_map(|name| Some((&**name, self.offer(key, name).ok()?))).collect()
+    }
+
     /// The engine of a model, and its context length if an instance has reported it.
     pub(crate) fn engine_of(&self, model: &str) -> (Engine, Option<u64>) {
         let instances = || self.instances.of_model(model).map(|listing| &listing.instance);
@@ -153,6 +175,7 @@ impl Catalog {
         metrics: &Metrics,
     ) -> Vec<Arc<Instance>> {
         let mut earlier = BTreeMap::new();
+        let has_models = parts.iter().any(|it| it.models.len() + it.removed_models.len() > 0);
         for part in parts {
             if part.is_reset {
                 earlier = std::mem::take(&mut self.models);
@@ -198,6 +221,12 @@ impl Catalog {
                 self.tenants.remove(name);
             }
             self.tenants.extend(part.tenants.into_iter().map(|it| (it.name.clone(), Arc::new(it))));
+        }
+        if has_models {
+            let rows = self.models.values().map(|model| &model.row);
+            let aliases =
+                rows.flat_map(|row| row.aliases.iter().map(|it| (it.clone(), row.name.clone())));
+            self.aliases = aliases.collect();
         }
         self.instances.finish()
     }

@@ -40,6 +40,10 @@ impl Failure {
         Failure::new(413, "request_too_large", message)
     }
 
+    pub(crate) fn suspended() -> Failure {
+        Failure::new(403, "account_suspended", "the account is suspended; contact the operator")
+    }
+
     pub(crate) fn unknown_model(name: &str) -> Failure {
         let message = format!(
             "the model {:?} does not exist, or this API key cannot use it; see GET /v1/models",

@@ -50,3 +50,9 @@ mod trouble;
 pub use api::cors::parse_origin;
 pub use config::{Config, StartError};
 pub use gateway::Gateway;
+
+/// The parts that the simulation of a buyer's balance uses.
+#[doc(hidden)]
+pub mod internals {
+    pub use crate::accounts::funds::{Ask, Balances, Funds, Grant, Held, Payer};
+}

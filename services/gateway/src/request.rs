@@ -88,6 +88,8 @@ const NOT_PLAIN: &[&str] =
 pub(crate) struct Request {
     pub(crate) route: Route,
     pub(crate) model: String,
+    /// The name that the client has sent, if it is an alias of `model`.
+    alias: Option<String>,
     pub(crate) is_stream: bool,
     pub(crate) is_flex: bool,
     /// Whether the client named a service tier, and so expects one in the response.
@@ -164,6 +166,7 @@ impl Request {
         let mut request = Request {
             route,
             model,
+            alias: None,
             is_stream,
             is_flex,
             names_tier: fields.get("service_tier").is_some(),
@@ -200,6 +203,24 @@ impl Request {
         }
         request.members = pieces(&fields, body);
         Ok(request)
+    }
+
+    /// Directs the request to the model that its name stands for.
+    pub(crate) fn resolve(&mut self, model: &str) {
+        if self.model != model {
+            self.alias = Some(std::mem::replace(&mut self.model, model.to_owned()));
+        }
+    }
+
+    /// The client's name for the model.
+    pub(crate) fn name(&self) -> &str {
+        self.alias.as_ref().unwrap_or(&self.model)
+    }
+
+    /// The client's members without `model`, as a JSON object.
+    pub(crate) fn to_json(&self) -> Vec<u8> {
+        let rest = if self.members.is_empty() { b"}".into() } else { self.members.concat() };
+        [b"{", &rest[..]].concat()
     }
 
     /// Whether the gateway records the token IDs of the answer, so that another instance can continue it.

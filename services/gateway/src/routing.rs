@@ -2,4 +2,5 @@
 
 pub mod choice;
 pub(crate) mod spare;
+pub(crate) mod speed;
 pub(crate) mod turns;

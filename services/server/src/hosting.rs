@@ -6,6 +6,7 @@ pub(crate) mod buckets;
 pub(crate) mod catalog;
 mod failed;
 pub(crate) mod gateways;
+mod holdings;
 mod instances;
 pub(crate) mod key_secrets;
 pub(crate) mod models;

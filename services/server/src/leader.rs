@@ -390,7 +390,12 @@ impl Term {
             return;
         }
         let mut gateways = lock(&self.leading.gateways);
-        let command = gateways.failed.replacement(view, boot_ms()).or_else(|| {
+        if let Some(trade) = gateways.exhaustion(view, boot_ms()) {
+            self.scaling = Some(self.propose(Command::Trade(Box::new(trade))));
+            return;
+        }
+        let command = gateways.failed.replacement(view, boot_ms());
+        let command = command.or_else(|| gateways.awaited_answers(view, boot_ms())).or_else(|| {
             Some(gateways.scalings(view, boot_ms()))
                 .filter(|all| !all.is_empty())
                 .map(Hosting::Scale)

@@ -47,6 +47,8 @@ pub use consensus::{incarnation, peers::PeerCalls};
 pub use core::{Answer, Core, Planner, Step, desired_tasks};
 pub use goodput::job::CHECKPOINT_WRITE_MS;
 pub use hooks::repairs::RepairCommand;
+#[doc(hidden)]
+pub use hosting::gateways::Gateways;
 pub use identity::login::{GroupRole, Login, SignIn, SignedIn};
 pub use monitoring::recent_log::RecentLog;
 pub use replica::{RunningReplica, SimulatedFeed, SimulatedStateMachine};

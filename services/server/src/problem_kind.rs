@@ -114,6 +114,7 @@ kinds! {
     DeprovisioningOverdue "deprovisioning_overdue" "RowenNodesNotHandedBack" "A hook is failing",
     KeysSuspended "keys_suspended" "RowenKeysSuspended" "Finish a restore",
     MarketClosed "market_closed" "RowenMarketClosed" "Finish a restore",
+    RefundUnrecorded "refund_unrecorded" "RowenRefundUnrecorded" "Sales are unsafe",
     SalesUnlimited "sales_unlimited" "RowenSalesUnlimited" "Sales are unsafe",
     RootBuyers "root_buyers" "RowenRootBuyers" "Sales are unsafe",
     PartitionWrong "partition_wrong" "RowenPartitionWrong" "Sales are unsafe",

@@ -18,7 +18,7 @@ pub(crate) mod waits;
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
-use rowen_state::{Cluster, Duty, FillerState, Liveness, Node, SiteRules};
+use rowen_state::{Cluster, Duty, FillerState, Liveness, Node, Remittance, SiteRules};
 use rowen_topology::hostlist;
 use rowen_views::words;
 
@@ -205,7 +205,7 @@ fn of_fillers(view: &Cluster) -> Vec<Problem> {
     }))
 }
 
-/// The leases and API keys that do not work for their buyers.
+/// The leases and API keys that do not work for their buyers, and the refunds that wait for an operator.
 fn of_buyers(view: &Cluster) -> Vec<Problem> {
     let short = view.leases().values().filter(|lease| lease.missing_gpus() > 0);
     let mut all: Vec<Problem> = short
@@ -229,7 +229,29 @@ fn of_buyers(view: &Cluster) -> Vec<Problem> {
             words::count(suspended, "API key")
         ))
     }));
+    for buyer in view.buyers().values() {
+        all.extend(buyer.open_referrals(view).map(|(_, one)| unrecorded(&buyer.spec.tenant, one)));
+    }
     all
+}
+
+/// The references come from a token that faces the internet, so the command contains only plain ones.
+fn unrecorded(tenant: &str, refund: &Remittance) -> Problem {
+    let is_plain = |text: &&str| {
+        !text.starts_with('-')
+            && text.chars().all(|c| c.is_ascii_alphanumeric() || "_-.".contains(c))
+    };
+    let (reference, payment) = (&*refund.reference, refund.refunds.as_deref().unwrap_or_default());
+    let (sign, micros) = (if refund.micros < 0 { "-" } else { "" }, refund.micros.unsigned_abs());
+    let dollars = format!("{sign}{}.{:06}", micros / 1_000_000, micros % 1_000_000);
+    let dollars = dollars.trim_end_matches('0').trim_end_matches('.');
+    let [new, old] = [reference, payment].map(|it| Some(it).filter(is_plain).unwrap_or("ID"));
+    Kind::RefundUnrecorded.advising(
+        format!("a payments token may not record {reference:?} for {tenant}, because an operator recorded {payment:?}"),
+        &format!(
+            "check it with your payment processor, and run `rowen buyer paid {tenant} {dollars} --reference {new} --refunds {old}`"
+        ),
+    )
 }
 
 #[cfg(test)]

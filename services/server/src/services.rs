@@ -22,6 +22,7 @@ pub(crate) mod market;
 mod model;
 mod node;
 mod pod;
+mod purchase;
 mod queue;
 mod replica;
 mod session;

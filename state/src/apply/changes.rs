@@ -103,6 +103,9 @@ impl Cluster {
             {
                 Err(Refusal::JobStarted(job.id))
             }
+            JobChange::Release if let Err(why) = self.check_buyer(&job.spec.tenant) => {
+                Err(why.into())
+            }
             JobChange::Release if job.on_hold == Some(HeldBy::Operator) && !is_operator => {
                 Err(Refusal::HeldByOperator(job.id))
             }

@@ -8,14 +8,16 @@ use std::sync::Arc;
 
 use super::{Answer, probes::failure_of};
 use crate::{
-    Absent, Autoscaled, Cluster, Counted, FieldError, Filler, FillerId, Happened, Hosting, Outcome,
-    Principal, Problem, RateLimits, Refusal, Replan, Reply, Scaling, StopReason, TokenPrice,
+    Absent, Autoscaled, Cluster, Counted, FieldError, Filler, FillerId, Happened, Hosting, Market,
+    Outcome, Principal, Problem, RateLimits, Refusal, Replan, Reply, Scaling, StopReason,
+    TokenPrice,
     cluster::clip,
     jobs::spec::{DAY_MS, MAX_VALUE_MICROS},
     rules,
 };
 
 const TOKEN_PRICES: usize = 16_384;
+const ALIASES: usize = 1_024;
 
 impl Cluster {
     pub(super) fn host(
@@ -33,6 +35,11 @@ impl Cluster {
             Hosting::ConfirmKeys(keys) => self.confirm_keys(keys.as_deref(), by).map(Reply::Count),
             Hosting::SetPrice(price) => self.set_token_price(price),
             Hosting::Ration { model, limits } => self.ration(model, *limits),
+            Hosting::Alias { name, model } => self.alias(name, model.as_deref()),
+            Hosting::AwaitAnswers(all) => {
+                all.iter().for_each(|(instance, is_busy)| self.await_answers(*instance, *is_busy));
+                Ok(Reply::Done)
+            }
             Hosting::Report(report) => {
                 let reported = self.report_tokens(report)?;
                 self.store_token_records(outcome);
@@ -76,8 +83,9 @@ impl Cluster {
         }
     }
 
-    /// Bills the reserved throughput of past days, and drops the revoked keys and idle gateways that are no longer needed.
+    /// Bills reserved throughput, and drops the revoked keys and idle gateways that are no longer needed.
     pub(super) fn tick_hosting(&mut self) {
+        self.tick_fees();
         self.bill_throughput(self.meta.now_ms - self.meta.now_ms % DAY_MS, |_| true);
         self.forget_revoked_keys();
         self.forget_idle_gateways();
@@ -134,6 +142,39 @@ impl Cluster {
         match limits.filter(|limits| *limits != RateLimits::default()) {
             Some(limits) => rations.insert(model.to_owned(), limits),
             None => rations.remove(model),
+        };
+        self.derived.market_hash = self.market.hash(self.meta.version);
+        Ok(Reply::Done)
+    }
+
+    fn alias(&mut self, name: &str, model: Option<&str>) -> Answer {
+        rules::model_name("alias", name)?;
+        let Market { aliases, throughput, .. } = &*self.market;
+        if let Some(model) = model {
+            rules::model_name("model", model)?;
+            if aliases.contains_key(model) || name == model {
+                return Err(Refusal::AliasChain(model.to_owned()));
+            }
+            if aliases.values().any(|other| other == name) {
+                return Err(Refusal::AliasChain(name.to_owned()));
+            }
+            if self.market.token_price(model, self.meta.now_ms).is_none() {
+                return Err(Absent::PricedModel(model.to_owned()).into());
+            }
+            // The buyer would pay for throughput that its requests no longer reach.
+            if throughput.iter().any(|one| one.model == name) {
+                return Err(FieldError::invalid("alias", Problem::ModelReserved).into());
+            }
+            if aliases.len() >= ALIASES && !aliases.contains_key(name) {
+                return Err(Refusal::too_many(Counted::Aliases, ALIASES));
+            }
+        } else if !aliases.contains_key(name) {
+            return Err(Absent::Alias(name.to_owned()).into());
+        }
+        let aliases = &mut Arc::make_mut(&mut self.market).aliases;
+        match model {
+            Some(model) => aliases.insert(name.to_owned(), model.to_owned()),
+            None => aliases.remove(name),
         };
         self.derived.market_hash = self.market.hash(self.meta.version);
         Ok(Reply::Done)

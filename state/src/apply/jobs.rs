@@ -51,6 +51,7 @@ impl Cluster {
         principal: &Principal,
     ) -> Result<(JobSpec, u32), Refusal> {
         spec.validate_in(self.meta.version)?;
+        self.check_buyer(&spec.tenant)?;
         self.check_queue(&spec.queue, &spec.tenant)?;
         let spec = &*self.admit(spec)?;
         spec.gangs().try_for_each(|gang| self.check_hours(&gang))?;

@@ -9,6 +9,7 @@ mod replace;
 mod restore;
 mod shrink;
 mod ssh;
+mod status;
 mod tenure;
 mod waivers;
 
@@ -61,6 +62,11 @@ impl Cluster {
             Trade::ChangeBuyer(change) => self.change_buyer(change)?,
             Trade::Adjust(adjustment) => self.adjust(adjustment)?,
             Trade::Remit(tenant, remittance) => return remittance.apply(tenant, self),
+            Trade::Refer(tenant, remittance) => remittance.refer(tenant, self),
+            Trade::SetStatus { tenant, status, ends_leases } => {
+                self.set_status(tenant, (*status, *ends_leases), by, outcome)?
+            }
+            Trade::Exhaust(tenant) => self.exhaust(tenant, outcome),
             Trade::Buy(order) => return self.buy(order, by).map(Reply::Lease),
             Trade::Extend { lease, more_ms, max_micros } => {
                 self.extend_lease(*lease, *more_ms, *max_micros, by)?
@@ -146,6 +152,9 @@ impl Cluster {
                 funded_micros: Since(0),
                 stores_no_responses: Since(false),
                 responses_epoch: Since(0),
+                spending: Since::default(),
+                status: Since::default(),
+                referred: Since::default(),
             },
         );
         self.derived.market.buyers.insert(spec.tenant.clone(), id);
@@ -158,17 +167,15 @@ impl Cluster {
         let id = self.buyer_named(&tenant).ok_or(Absent::Buyer(clip(tenant)))?.id;
         if is_payment {
             self.book_payment(id, micros, Fact::Payment(micros, reason));
-            return Ok(());
+        } else {
+            self.book_correction(id, micros, reason);
         }
-        let buyer = self.buyers.get_mut(id).expect("looked up above");
-        buyer.owed_micros += i128::from(micros);
-        buyer.ledger.corrected_micros += i128::from(micros);
-        self.write_fact(id, None, self.meta.now_ms, Fact::Correction(micros, reason));
         Ok(())
     }
 
     fn buy(&mut self, order: &Order, by: &Principal) -> Result<LeaseId, Refusal> {
-        let lease = self.lease_for(order, by)?;
+        let mut lease = self.lease_for(order, by)?;
+        lease.set_keys(order.keys.clone(), self.key_owner(by)?.as_deref());
         let (id, amount_micros) = (lease.id, lease.amount_micros);
         let buyer = self.buyers.get(lease.buyer).expect("buyers are never removed");
         let checked_micros =
@@ -197,6 +204,7 @@ impl Cluster {
         let (now_ms, rules) = (self.meta.now_ms, &self.market.rules);
         let buyer = self.buyer_named(&order.tenant).filter(|_| may_see(by, &order.tenant));
         let buyer = buyer.ok_or_else(|| Absent::Buyer(order.tenant.clone()))?;
+        buyer.check_active()?;
         if !buyer.spec.kinds.contains(&order.kind) {
             return Err(NoSale::Kind(order.kind).into());
         }
@@ -274,7 +282,8 @@ impl Cluster {
             level: order.level,
             replaces: order.replaces,
             labels: order.labels.clone(),
-            keys: order.keys.clone(),
+            keys: Vec::new(),
+            key_owners: Since::default(),
             windows,
             lead_ms,
             notice_ms: if order.kind == LeaseKind::Spot { order.notice_ms } else { firm_notice_ms },
@@ -364,6 +373,12 @@ impl Cluster {
         self.note_lease(id, fact);
     }
 
+    /// The leases of a buyer that still promise nodes.
+    fn promising_leases(&self, buyer: BuyerId) -> Vec<LeaseId> {
+        let own = (buyer, LeaseId(0))..=(buyer, LeaseId(u64::MAX));
+        self.derived.market.promising.range(own).map(|(_, id)| *id).collect()
+    }
+
     /// A lease that still promises nodes, if the principal may see it.
     fn live_lease(&self, id: LeaseId, by: &Principal) -> Result<&Lease, Refusal> {
         let lease = self.leases.get(id).filter(|lease| may_see(by, &lease.tenant));
@@ -393,6 +408,7 @@ impl Cluster {
         self.sale_rules()
             .check_max_term(windows.end_ms() - lease.start_ms.max(self.meta.now_ms))?;
         let buyer = self.buyers.get(lease.buyer).expect("buyers are never removed");
+        buyer.check_active()?;
         if !buyer.spec.kinds.contains(&lease.kind) {
             return Err(NoSale::Kind(lease.kind).into());
         }
@@ -469,7 +485,7 @@ pub(super) fn may_see(by: &Principal, tenant: &str) -> bool {
 }
 
 fn check_credit(buyer: &Buyer, amount_micros: u64) -> Result<(), NoSale> {
-    let left = buyer.left_micros().max(0);
+    let left = buyer.free_micros().max(0);
     match u64::try_from(left) {
         Ok(left_micros) if left_micros < amount_micros => {
             Err(NoSale::Credit { left_micros, amount_micros })

@@ -34,6 +34,7 @@ impl Cluster {
         let spec = rerun_spec(old, part)?;
         self.check_queue(&spec.queue, &spec.tenant)?;
         let spec = self.admit(&spec)?;
+        self.check_buyer(&spec.tenant)?;
         self.check_hours(&spec)?;
         self.check_tolerance(&spec)?;
         self.check_job_count()?;

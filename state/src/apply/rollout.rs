@@ -134,7 +134,8 @@ impl Cluster {
         }
         super::warm::review(self, id, outcome);
         let filler = self.fillers.get(id).expect("looked up above");
-        for (instance, reason) in self.superfluous(filler) {
+        let superfluous = self.superfluous(filler);
+        for (instance, reason) in self.retire_instances(id, superfluous) {
             let is_relocated = reason == StopReason::NodeDrained && self.is_relocated(instance);
             self.stop(instance, if is_relocated { StopReason::Relocated } else { reason }, outcome);
             outcome.replan = Replan::All;

@@ -41,8 +41,21 @@ impl Cluster {
         from_first.take_while(|(id, _)| id.owner.starts_with(team)).count()
     }
 
+    pub(crate) fn remove_secrets_of_tenant(&mut self, tenant: &str) {
+        let owner = format!("tenant/{tenant}/");
+        let from_first =
+            self.secrets.range(SecretId { owner: owner.clone(), name: String::new() }..);
+        let own = from_first.map(|(id, _)| id).take_while(|id| id.owner.starts_with(&owner));
+        for id in own.cloned().collect::<Vec<_>>() {
+            self.forget_secret(id).expect("just listed");
+        }
+    }
+
     pub(crate) fn remove_secret(&mut self, name: &str, by: &Principal) -> Answer {
-        let id = SecretId { owner: by.secret_owner(), name: name.to_owned() };
+        self.forget_secret(SecretId { owner: by.secret_owner(), name: name.to_owned() })
+    }
+
+    fn forget_secret(&mut self, id: SecretId) -> Answer {
         let old = self.secrets.remove(&id).ok_or_else(|| Absent::Secret(clip(id.name)))?;
         self.derived.secrets_digest =
             self.derived.secrets_digest.wrapping_sub(old.hash(self.meta.version));

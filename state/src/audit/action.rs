@@ -210,6 +210,14 @@ fn trade(trade: &Trade) -> String {
         Trade::Remit(tenant, one) => {
             format!("book payment {} of {} micro-dollars for {tenant}", one.reference, one.micros)
         }
+        Trade::Refer(tenant, one) => {
+            format!("refer refund {} of {} micro-dollars for {tenant}", one.reference, one.micros)
+        }
+        Trade::SetStatus { tenant, status, ends_leases } => {
+            let leases = if *ends_leases { ", and end its leases" } else { "" };
+            format!("set buyer {tenant} to {}{leases}", status.as_str())
+        }
+        Trade::Exhaust(tenant) => format!("stop the running charges of {tenant}"),
         Trade::Buy(order) => format!("lease {} nodes to {}", order.nodes.len(), order.tenant),
         Trade::Extend { lease, more_ms, .. } => format!("extend lease {lease} by {more_ms} ms"),
         Trade::End { lease, waive: false } => format!("end lease {lease}"),
@@ -267,6 +275,9 @@ fn hosting(command: &Hosting) -> String {
             "reserve {} tokens per minute of model {} for {} at {} micro-dollars per hour",
             one.tokens_per_minute, one.model, one.tenant, one.hour_micros
         ),
+        Hosting::Alias { name, model: Some(model) } => format!("make {name} an alias of {model}"),
+        Hosting::Alias { name, model: None } => format!("remove alias {name}"),
+        Hosting::AwaitAnswers(all) => format!("await the answers of {} instances", all.len()),
         Hosting::Batch(command) => command.summary(),
         Hosting::ReplaceInstance { instance, .. } => {
             format!("replace failed instance {}", instance.0)

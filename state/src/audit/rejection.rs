@@ -105,6 +105,8 @@ fn describe(refusal: &Refusal) -> (&'static str, Value) {
         Refusal::NodeNameUsed(node) => ("node_name_used", json!({ "node": node })),
         Refusal::NodeOmitted(node) => ("node_omitted", json!({ "node": node })),
         Refusal::NotAdministrator => ("not_administrator", Value::Null),
+        Refusal::KeyLimited(key) => ("key_limited", json!({ "key": key })),
+        Refusal::AliasChain(name) => ("alias_chain", json!({ "name": name })),
         Refusal::MemberHasJobs(member) => ("member_has_jobs", json!({ "member": member })),
         Refusal::LastAdministrator(member) => ("last_administrator", json!({ "member": member })),
         Refusal::ReferenceUsed { micros } => ("reference_used", json!({ "amount_micros": micros })),
@@ -172,6 +174,7 @@ fn absent(what: &Absent) -> (&'static str, Value) {
         Absent::Buyer(buyer) => ("no_such_buyer", json!({ "buyer": buyer })),
         Absent::Lease(lease) => ("no_such_lease", json!({ "lease": lease })),
         Absent::Key(key) => ("no_such_key", json!({ "key": key })),
+        Absent::Alias(name) => ("no_such_alias", json!({ "name": name })),
         Absent::PricedModel(model) => ("no_such_model", json!({ "model": model })),
         Absent::Member(member) => ("no_such_member", json!({ "member": member })),
         Absent::Payment(reference) => ("no_such_payment", json!({ "reference": reference })),
@@ -185,6 +188,7 @@ fn too_many(what: Counted) -> &'static str {
     match what {
         Counted::Bindings => "many_users",
         Counted::Enrollments => "many_joined_nodes",
+        Counted::Aliases => "many_aliases",
         Counted::Members => "many_members",
         Counted::Jobs => "many_jobs",
         Counted::Fillers => "many_fillers",
@@ -232,6 +236,11 @@ fn no_sale(why: NoSale) -> (&'static str, Value) {
         NoSale::OtherPrice => ("other_price", Value::Null),
         NoSale::AboveMax => ("above_max", Value::Null),
         NoSale::AllNotice => ("all_notice", Value::Null),
+        NoSale::BuyerSuspended => ("buyer_suspended", Value::Null),
+        NoSale::BuyerClosed => ("buyer_closed", Value::Null),
+        NoSale::CreditReserved { reserved_micros } => {
+            ("credit_reserved", json!({ "reserved_micros": reserved_micros }))
+        }
         NoSale::CreditUsed => ("credit_used", Value::Null),
         NoSale::Ended => ("lease_ended", Value::Null),
     }

@@ -47,6 +47,8 @@ pub struct Batch {
     pub(super) busy_ms: u64,
     /// The credit and the budget without which no remaining line can run, until the next claim.
     pub(super) needs_micros: Since<6, u64>,
+    /// The alias by which the input file names the model.
+    pub(super) alias: Since<7, Option<String>>,
 }
 
 /// Why a batch stops before all of its lines have run.
@@ -126,11 +128,12 @@ impl Batch {
     pub fn wait_reason(&self, view: &Cluster) -> Option<&'static str> {
         let key = view.keys().get(self.key).filter(|_| self.status() == "in_progress")?;
         let (buyer, needs) = (view.buyers().get(key.buyer)?, *self.needs_micros);
-        let credit = buyer.left_micros();
+        let credit = buyer.left_micros() - buyer.committed_micros();
         let budget = key
             .budget
             .map(|it| it.amount_micros.saturating_sub(key.spent_micros(it.period, view.now_ms())));
         match () {
+            () if !buyer.is_active() => Some("account_suspended"),
             () if key.is_suspended => Some("key_suspended"),
             () if *buyer.token_limits.batches_are_off => Some("batches_disabled"),
             () if budget.is_some_and(|left| left < needs) => Some("budget_exceeded"),

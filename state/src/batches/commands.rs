@@ -88,11 +88,25 @@ impl Cluster {
         self.forget_spares();
     }
 
+    /// Removes all batches of a tenant, and lets its files expire.
+    pub(crate) fn delete_batches(&mut self, tenant: &str) {
+        let own = self.batches().all().filter(|batch| batch.tenant == tenant);
+        for id in own.map(|batch| batch.id).collect::<Vec<_>>() {
+            self.end_batch(id);
+            self.hosted.batches.ended.remove(id);
+        }
+        let own = self.batches().files.values().filter(|file| file.tenant == tenant);
+        for id in own.map(|file| file.id).collect::<Vec<_>>() {
+            self.hosted.batches.files.get_mut(id).expect("just listed").kept_ms = 0;
+        }
+    }
+
     fn cause_to_stop(&self, batch: &Batch) -> Option<BatchStop> {
         let (now_ms, model) = (self.meta.now_ms, &batch.input.model);
         let has_key = self.keys().get(batch.key).is_some_and(|key| {
-            matches!(key.state(now_ms), KeyState::Active | KeyState::Suspended)
-                && (key.models.is_empty() || key.models.contains(model))
+            (matches!(key.state(now_ms), KeyState::Active | KeyState::Suspended)
+                || *key.finishes_batches)
+                && key.allows(batch.alias.as_ref().unwrap_or(model), model)
         });
         if !has_key {
             Some(BatchStop::KeyInvalid)
@@ -116,7 +130,7 @@ impl Cluster {
 
     fn check_storage(&self, tenant: &str, more_bytes: u64) -> Result<(), FieldError> {
         let limits = self.buyer_named(tenant).map(|it| *it.token_limits).unwrap_or_default();
-        if *limits.batches_are_off {
+        if *limits.batches_are_off || self.check_buyer(tenant).is_err() {
             return Err(FieldError::invalid("account", Problem::BatchesOff));
         }
         let (all, is_shared) = (self.batches(), self.has(Feature::SharedBatches));
@@ -146,10 +160,12 @@ impl Cluster {
         let tenant = self.keys().get(new.key).ok_or(Absent::Key(new.key))?.tenant.clone();
         let file = all.files.get(new.input_file);
         let file = file.filter(|file| file.tenant == tenant && now_ms < file.expires_ms());
-        let (Some(input), None) = (file.and_then(|file| file.input.clone()), all.get(new.id))
+        let (Some(mut input), None) = (file.and_then(|file| file.input.clone()), all.get(new.id))
         else {
             return Ok(());
         };
+        let model = self.market.resolve(&input.model, now_ms).to_owned();
+        let alias = (model != input.model).then(|| std::mem::replace(&mut input.model, model));
         let price = self.market.billed_price(&input.model, now_ms);
         let (price, _) = price.ok_or_else(|| Absent::PricedModel(input.model.clone()))?;
         let own = all.active.values().filter(|batch| batch.tenant == tenant).count();
@@ -161,6 +177,7 @@ impl Cluster {
             name: format!("batch_{:032x}_{kind}.jsonl", new.id),
             secret: new.secret,
             kept_ms: new.kept_ms,
+            key: self.has(Feature::MemberLimits).then_some(new.key).into(),
             ..BatchFile::default()
         });
         let batch = Batch {
@@ -174,6 +191,7 @@ impl Cluster {
             price: price as u32,
             created_ms: now_ms,
             results,
+            alias: alias.into(),
             ..Batch::default()
         };
         self.hosted.batches.active.insert(new.id, batch);

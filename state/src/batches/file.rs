@@ -3,7 +3,7 @@
 use rowen_derive::Deserialize;
 use serde::Serialize;
 
-use crate::{FieldError, HOUR_MS, jobs::spec::DAY_MS, market::line, rules};
+use crate::{FieldError, HOUR_MS, KeyId, Since, jobs::spec::DAY_MS, market::line, rules};
 
 /// The longest time for which a file or an ended batch is kept.
 pub(super) const KEPT_MS: u64 = 30 * DAY_MS;
@@ -30,6 +30,8 @@ pub struct BatchFile {
     pub kept_ms: u64,
     /// The requests in an input file.
     pub input: Option<BatchInput>,
+    /// The API key that uploaded the file, or that created its batch.
+    pub key: Since<7, Option<KeyId>>,
 }
 
 /// A summary of the requests in an input file.

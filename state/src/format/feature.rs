@@ -346,6 +346,15 @@ features! {
         GuestOutages,
         /// An autoscaled filler can keep the instances that it no longer needs, until other work wants their GPUs.
         WarmInstances,
+        /// The fee for reserved throughput counts as it accrues, and all running charges end with the buyer's credit.
+        OneBalance,
+        /// A buyer can be suspended or closed, and a refund that a token may not record waits for an operator.
+        BuyerStatus,
+        /// SSH keys and batch files have owners, a member cannot lift an administrator's limits, and the batches of a
+        /// removed member continue.
+        MemberLimits,
+        /// A model can have aliases, a rolling update waits for answers, and an answer that it cuts is not billed.
+        ModelUpdates,
     }
 }
 

@@ -50,7 +50,7 @@ fn schema(version: u32) -> Registry {
                 ParentEnd Part Phase Problem Refusal Reply Rerun Role Seer Stage Standing Start Step StopReason Taken TaskPhase
                 TenureStage Text Trade Unit Why Wrong BudgetPeriod Hosting Vouching WitnessChange StepCommand
             );
-            trace!(tracer, crate: Care CheckFormat CheckStatus NodeLimit OnFailure Trigger);
+            trace!(tracer, crate: AccountEvent BuyerStatus Care CheckFormat CheckStatus NodeLimit OnFailure Trigger);
             if Feature::NodeCare.is_in(version) {
                 trace!(tracer, crate: NodeEventKind RepairStage);
             }

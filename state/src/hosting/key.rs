@@ -60,6 +60,10 @@ pub struct ApiKey {
     pub no_wait: Since<6, bool>,
     /// Whether the key is denied files, batches and the data of other keys.
     pub inference_only: Since<6, bool>,
+    /// The restrictions that somebody other than `member` has set, which that member cannot lift.
+    pub(crate) imposed: Since<7, Option<Box<KeyChange>>>,
+    /// Whether the key was revoked with its member, so that its batches continue.
+    pub finishes_batches: Since<7, bool>,
 }
 
 /// The use of a key on one day.
@@ -161,6 +165,70 @@ impl ApiKey {
                 spent.1 += picos;
             }
         }
+    }
+
+    /// Takes back use that has turned out to be free.
+    pub(crate) fn refund(&mut self, counts: TokenCounts, picos: u128, at_ms: u64) {
+        self.used.take(&mut { counts });
+        for (period, (start_ms, spent)) in BudgetPeriod::ALL.into_iter().zip(&mut self.spent) {
+            if *start_ms == period.start_ms(at_ms) {
+                *spent = spent.saturating_sub(picos);
+            }
+        }
+        let start_ms = BudgetPeriod::Day.start_ms(at_ms);
+        if let Some(day) = self.days.iter_mut().find(|day| day.start_ms == start_ms) {
+            day.requests = day.requests.saturating_sub(counts.requests);
+            day.tokens = day.tokens.saturating_sub(counts.by_type().iter().sum());
+            day.picos = day.picos.saturating_sub(picos);
+        }
+    }
+
+    /// Whether the key may call a model by this name. `model` is what the name stands for.
+    pub fn allows(&self, name: &str, model: &str) -> bool {
+        self.models.is_empty() || self.models.iter().any(|own| own == name || own == model)
+    }
+
+    /// Records the restrictions in an administrator's change, and forgets those that it removes.
+    pub(crate) fn impose(&mut self, change: &KeyChange) {
+        fn latest<T: Clone + Default + PartialEq>(old: Option<T>, new: &Option<T>) -> Option<T> {
+            new.clone().or(old).filter(|value| *value != T::default())
+        }
+        let old = *self.imposed.take().unwrap_or_default();
+        let new = KeyChange {
+            models: latest(old.models, &change.models),
+            sites: latest(old.sites, &change.sites),
+            requests_per_minute: latest(old.requests_per_minute, &change.requests_per_minute),
+            tokens_per_minute: latest(old.tokens_per_minute, &change.tokens_per_minute),
+            budget: latest(old.budget, &change.budget),
+            expires_ms: latest(old.expires_ms, &change.expires_ms),
+            no_wait: Since(None),
+            inference_only: Since(latest(*old.inference_only, &change.inference_only)),
+        };
+        *self.imposed = (new != KeyChange::default()).then(|| Box::new(new));
+    }
+
+    /// Whether a change keeps the key within its imposed restrictions.
+    pub(crate) fn permits(&self, change: &KeyChange) -> bool {
+        fn keeps<T>(imposed: &Option<T>, new: &Option<T>, test: fn(&T, &T) -> bool) -> bool {
+            imposed.as_ref().zip(new.as_ref()).is_none_or(|(imposed, new)| test(imposed, new))
+        }
+        let Some(imposed) = self.imposed.as_deref() else { return true };
+        let among = |all: &Vec<String>, new: &Vec<String>| {
+            !new.is_empty() && new.iter().all(|name| all.contains(name))
+        };
+        let at_most = |most: &Option<u64>, new: &Option<u64>| new.is_some() && new <= most;
+        let within = |most: &Option<Budget>, new: &Option<Budget>| {
+            most.zip(*new).is_some_and(|(most, new)| {
+                new.period == most.period && new.amount_micros <= most.amount_micros
+            })
+        };
+        keeps(&imposed.models, &change.models, among)
+            && keeps(&imposed.sites, &change.sites, among)
+            && keeps(&imposed.requests_per_minute, &change.requests_per_minute, at_most)
+            && keeps(&imposed.tokens_per_minute, &change.tokens_per_minute, at_most)
+            && keeps(&imposed.expires_ms, &change.expires_ms, at_most)
+            && keeps(&imposed.budget, &change.budget, within)
+            && keeps(&imposed.inference_only, &change.inference_only, |_, new| *new)
     }
 
     /// The use on each of the last 31 days, oldest first.

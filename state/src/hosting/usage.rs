@@ -25,6 +25,8 @@ pub struct TokenReport {
     pub at_ms: u64,
     /// At most [`REPORT_LINES`] lines.
     pub lines: Vec<TokenUse>,
+    /// The tokens in this or an earlier report that belong to answers which an update has cut, and so are free.
+    pub refunds: Since<7, Vec<TokenUse>>,
 }
 
 /// The use of one model by one key.

@@ -186,7 +186,7 @@ impl Job {
     /// Puts the job on hold. An earlier hold stays if it is harder to release.
     pub(crate) fn hold_for(&mut self, by: HeldBy) {
         let strength = |by: &HeldBy| match by {
-            HeldBy::Prolog => 0,
+            HeldBy::Prolog | HeldBy::Suspension => 0,
             HeldBy::User => 1,
             HeldBy::Credit => 2,
             HeldBy::Operator => 3,

@@ -116,6 +116,8 @@ pub enum HeldBy {
     Prolog,
     /// The cluster, because its prepaid buyer ran out of credit. Its user can release it after a payment.
     Credit,
+    /// The suspension of its buyer. Resuming the buyer releases it.
+    Suspension,
 }
 
 /// A change of a job, of an array or of one of its tasks.

@@ -10,8 +10,8 @@ use serde::Serialize;
 use serde_json::json;
 
 use super::{
-    Labels, LeaseKind, LeasePhase, PICOS_PER_MICRO, Remittance, ThroughputCharge, TokenSum, micros,
-    tier_name,
+    BuyerStatus, Labels, LeaseKind, LeasePhase, PICOS_PER_MICRO, Remittance, ThroughputCharge,
+    TokenSum, micros, tier_name,
 };
 use crate::{BuyerId, Cluster, LeaseId, Since};
 
@@ -128,6 +128,17 @@ pub enum Fact {
     Throughput(Box<ThroughputCharge>),
     /// A payment or a refund that has a reference.
     Remittance(Box<Remittance>),
+    /// The buyer's account has changed.
+    Account(AccountEvent),
+}
+
+/// A change of a buyer's account that the buyer has not requested.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum AccountEvent {
+    /// An operator has changed the status.
+    Status(BuyerStatus),
+    /// The reserved throughput of this model has ended with the credit.
+    ThroughputEnded(String),
 }
 
 impl Fact {
@@ -140,6 +151,7 @@ impl Fact {
                 | Fact::Breach(_)
                 | Fact::Reclaim { .. }
                 | Fact::LowCredit { .. }
+                | Fact::Account(_)
         )
     }
 }
@@ -188,6 +200,12 @@ impl BillingRecord {
             ),
             Fact::LowCredit { left_micros } => {
                 ("low_credit", json!({ "left_micros": left_micros }))
+            }
+            Fact::Account(AccountEvent::Status(status)) => {
+                ("status", json!({ "status": status.as_str() }))
+            }
+            Fact::Account(AccountEvent::ThroughputEnded(model)) => {
+                ("throughput_ended", json!({ "model": model }))
             }
             Fact::Start => ("start", json!({})),
             Fact::End => ("end", json!({})),

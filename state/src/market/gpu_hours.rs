@@ -41,9 +41,11 @@ impl JobTime {
 }
 
 impl Buyer {
-    /// What counts against the credit limit, including all reported tokens and the time of jobs until the last tick.
+    /// What counts against the credit limit, including all reported tokens, and jobs and fees until the last tick.
     pub fn owes_micros(&self) -> i128 {
-        self.owes_for_gpus_micros() + (self.token_picos() / PICOS_PER_MICRO) as i128
+        self.owes_for_gpus_micros()
+            + (self.token_picos() / PICOS_PER_MICRO) as i128
+            + i128::from(self.spending.accrued_micros)
     }
 
     /// The cost of all reported tokens, in trillionths of a dollar.
@@ -99,11 +101,7 @@ impl Cluster {
             );
             self.checked_cost(&[(0, tariff)], 1, day).map(drop)
         })?;
-        if buyer.owes_micros() < buyer.spec.credit_micros.into() {
-            Ok(())
-        } else {
-            Err(NoSale::CreditUsed)
-        }
+        if buyer.free_micros() > 0 { Ok(()) } else { Err(NoSale::CreditUsed) }
     }
 
     /// Checks a job that is submitted, if it is billed by the GPU-hour.
@@ -173,6 +171,22 @@ impl Cluster {
         *has = has.saturating_add_signed(milli);
         in_use.retain(|_, has| *has > 0);
         self.list_hours(id);
+        self.rate_hours(id);
+    }
+
+    /// Updates [`super::Spending::job_hour_micros`].
+    pub(crate) fn rate_hours(&mut self, id: BuyerId) {
+        if !self.has(Feature::OneBalance) {
+            return;
+        }
+        let (now_ms, prices) = (self.meta.now_ms, self.market.prices_at(self.meta.now_ms));
+        let buyer = self.buyers.get_mut(id).expect("buyers are never removed");
+        let costs = buyer.job_time.in_use.iter().flat_map(|(model, milli)| {
+            let tariff = Tariff::of(&prices, (model, LeaseKind::OnDemand, 0), "", 0);
+            let current = tariff.split([(now_ms, now_ms + 1)].into_iter()).into_iter();
+            current.map(|((_, price), _)| milli.saturating_mul(price).div_ceil(WHOLE_MILLI.into()))
+        });
+        buyer.spending.job_hour_micros = costs.fold(0, u64::saturating_add);
     }
 
     /// Counts the time of a buyer's jobs until now, and writes the records of the days that have ended.

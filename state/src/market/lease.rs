@@ -96,6 +96,11 @@ impl Order {
     }
 }
 
+/// The type and the data of an SSH key.
+fn without_comment(key: &str) -> &str {
+    key.match_indices(' ').nth(1).map_or(key, |(at, _)| &key[..at])
+}
+
 /// A key must begin with its type, because sshd would take anything else there for options, such as a command.
 fn check_key(key: &str) -> Result<(), FieldError> {
     line("key", key, 4_096)?;
@@ -226,9 +231,27 @@ pub struct Lease {
     pub part_of: Since<4, Option<LeaseId>>,
     /// The part of its billed usage that belongs to nodes which it has lost since, in the unit of [`Ledger::priced_ms`].
     pub split_priced_ms: Since<4, u128>,
+    /// The member who added each of `keys`, if a member did. See [`Lease::key_owner`].
+    pub(crate) key_owners: Since<7, BTreeMap<String, String>>,
 }
 
 impl Lease {
+    /// The member who added an SSH key, and whose removal revokes it.
+    pub fn key_owner(&self, key: &str) -> Option<&str> {
+        self.key_owners.get(without_comment(key)).map(String::as_str)
+    }
+
+    /// Replaces the SSH keys. The keys that are new belong to `member`.
+    pub(crate) fn set_keys(&mut self, keys: Vec<String>, member: Option<&str>) {
+        let owner = |key: &String| {
+            let is_known = self.keys.iter().any(|old| without_comment(old) == without_comment(key));
+            let owner = if is_known { self.key_owner(key) } else { member };
+            Some((without_comment(key).to_owned(), owner?.to_owned()))
+        };
+        *self.key_owners = keys.iter().filter_map(owner).collect();
+        self.keys = keys;
+    }
+
     /// The ID under which the buyer bought its nodes.
     pub fn original(&self) -> LeaseId {
         self.part_of.unwrap_or(self.id)

@@ -8,11 +8,14 @@ use serde::Serialize;
 
 use super::{Adjustment, BillingRecord, Fact, line};
 use crate::{
-    Absent, BuyerId, Cluster, FieldError, Problem, Refusal, Reply, cluster::clip,
+    Absent, Buyer, BuyerId, Cluster, FieldError, Problem, Refusal, Reply, cluster::clip,
     jobs::spec::DAY_MS, rules,
 };
 
 const REFERENCE_BYTES: usize = 128;
+/// The most refunds of one buyer that wait for an operator, and how long each waits.
+const REFERRED: usize = 16;
+const REFERRED_MS: u64 = 30 * DAY_MS;
 
 /// A payment or a refund with a reference.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -35,10 +38,7 @@ impl Remittance {
         self.validate()?;
         let buyer = cluster.buyer_named(tenant).ok_or(Absent::Buyer(clip(tenant.into())))?.id;
         let index = &cluster.derived.market.billing.payments;
-        let find = |reference: &str| {
-            let number = index.numbers.get(&(buyer, reference.to_owned()))?;
-            cluster.billing.get(*number)?.fact.remittance()
-        };
+        let find = |reference: &str| Remittance::find(cluster, buyer, reference);
         if let Some(old) = find(&self.reference) {
             return match (old.micros, &old.refunds) == (self.micros, &self.refunds) {
                 true => Ok(Reply::Count(0)),
@@ -65,6 +65,36 @@ impl Remittance {
         }
         cluster.book_payment(buyer, self.micros, Fact::Remittance(Box::new(self.clone())));
         Ok(Reply::Count(1))
+    }
+
+    /// Whether it is a new and valid refund that its token may not record, but an operator may.
+    pub fn needs_operator(&self, tenant: &str, cluster: &Cluster) -> bool {
+        let Some(buyer) = cluster.buyer_named(tenant).map(|buyer| buyer.id) else { return false };
+        let old = self.refunds.as_ref().and_then(|old| Remittance::find(cluster, buyer, old));
+        self.validate().is_ok()
+            && Remittance::find(cluster, buyer, &self.reference).is_none()
+            && old.is_some_and(|old| {
+                !self.can_undo(old)
+                    && Remittance { cap: None, ..self.clone() }.can_undo(old)
+                    && self.micros.unsigned_abs() <= old.net_micros(buyer, cluster)
+            })
+    }
+
+    /// Keeps it for an operator, if it needs one.
+    pub(crate) fn refer(&self, tenant: &str, cluster: &mut Cluster) {
+        let Some(buyer) = cluster.buyer_named(tenant) else { return };
+        let mut waiting: Vec<_> = buyer.open_referrals(cluster).cloned().collect();
+        let is_new = waiting.iter().all(|(_, one)| one.reference != self.reference);
+        if is_new && waiting.len() < REFERRED && self.needs_operator(tenant, cluster) {
+            waiting.push((cluster.now_ms(), self.clone()));
+            let id = buyer.id;
+            *cluster.buyers.get_mut(id).expect("looked up above").referred = waiting;
+        }
+    }
+
+    fn find<'c>(cluster: &'c Cluster, buyer: BuyerId, reference: &str) -> Option<&'c Remittance> {
+        let index = &cluster.derived.market.billing.payments;
+        cluster.billing.get(*index.numbers.get(&(buyer, reference.to_owned()))?)?.fact.remittance()
     }
 
     /// A refund undoes a payment, and a reversal undoes a refund. A token cannot undo what an operator has recorded.
@@ -102,6 +132,15 @@ impl Remittance {
             return Err(FieldError::invalid("refunds", Problem::RefundWithoutPayment));
         }
         Ok(())
+    }
+}
+
+impl Buyer {
+    /// The entries of [`Buyer::referred`] that are neither recorded nor expired.
+    pub fn open_referrals(&self, cluster: &Cluster) -> impl Iterator<Item = &(u64, Remittance)> {
+        self.referred.iter().filter(|(at_ms, one)| {
+            cluster.now_ms() < at_ms + REFERRED_MS && one.needs_operator(&self.spec.tenant, cluster)
+        })
     }
 }
 

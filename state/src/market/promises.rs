@@ -167,6 +167,7 @@ impl Cluster {
         let (tenure, lease) = node.sold.as_deref().zip(self.lease_on(node))?;
         match tenure.returns() {
             true => Some(self.meta.now_ms.min(tenure.left_ms)),
+            false if self.check_buyer(&lease.tenant).is_err() => Some(self.meta.now_ms),
             false => (lease.phase == LeasePhase::Ending).then(|| lease.end_ms()),
         }
     }

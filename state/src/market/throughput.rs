@@ -1,15 +1,20 @@
-//! Reserved throughput: tokens per minute that gateways serve first, for an hourly fee that is billed once a day.
+//! Reserved throughput: tokens per minute that gateways serve first, for an hourly fee. The fee counts against
+//! the credit at each tick, and is written to a billing record once a day.
 //!
 //! A reservation does not start instances. It prevents changes that would lower its filler's minimum too far.
 
-use std::{collections::BTreeSet, sync::Arc};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
 
 use rowen_derive::Deserialize;
 use serde::Serialize;
 
-use super::{Billed, DAY_MS, Fact, micros, tokens::MAX_PER_MINUTE};
+use super::{AccountEvent, Billed, DAY_MS, Fact, micros, tokens::MAX_PER_MINUTE};
 use crate::{
-    Absent, Cluster, Counted, FieldError, FillerSpec, FillerState, Problem, Refusal,
+    Absent, BuyerId, Cluster, Counted, Feature, FieldError, FillerSpec, FillerState, HOUR_MS,
+    NoSale, Problem, Refusal,
     cluster::clip,
     jobs::spec::MAX_VALUE_MICROS,
     rules::{self, Unit},
@@ -78,7 +83,9 @@ impl super::Market {
 
 impl Cluster {
     pub(crate) fn reserve_throughput(&mut self, new: &Throughput) -> Result<(), Refusal> {
-        self.buyer_named(&new.tenant).ok_or_else(|| Absent::Buyer(clip(new.tenant.clone())))?;
+        let buyer =
+            self.buyer_named(&new.tenant).ok_or_else(|| Absent::Buyer(clip(new.tenant.clone())))?;
+        let id = buyer.id;
         let is_replaced = |old: &Throughput| old.tenant == new.tenant && old.model == new.model;
         let others = || self.market.throughput.iter().filter(|old| !is_replaced(old));
         if new.tokens_per_minute > 0 {
@@ -102,6 +109,10 @@ impl Cluster {
             // A revision on trial can replace the working one, or be rolled back to it.
             check_minimum(filler.settings(), &mut others().chain([new]))?;
             check_minimum(&filler.spec, &mut others().chain([new]))?;
+            buyer.check_active()?;
+            if new.hour_micros > 0 && buyer.left_micros() <= 0 && self.has(Feature::OneBalance) {
+                return Err(NoSale::CreditUsed.into());
+            }
         } else if others().count() == self.market.throughput.len() {
             return Err(FieldError::invalid("model", Problem::NoThroughputReserved).into());
         }
@@ -111,7 +122,86 @@ impl Cluster {
         all.retain(|old| !is_replaced(old));
         all.extend((new.tokens_per_minute > 0).then(|| Throughput { billed_ms, ..new.clone() }));
         self.derived.market_hash = self.market.hash(self.meta.version);
+        self.accrue_fees([id].into());
         Ok(())
+    }
+
+    /// Counts the fees until now, and ends the reservations of buyers whose credit is used up.
+    pub(crate) fn tick_fees(&mut self) {
+        if !self.has(Feature::OneBalance) {
+            return;
+        }
+        let paid = self.market.throughput.iter().filter(|one| one.hour_micros > 0);
+        let before: BTreeMap<BuyerId, i128> = paid
+            .filter_map(|one| self.buyer_named(&one.tenant))
+            .map(|buyer| (buyer.id, buyer.left_micros()))
+            .collect();
+        self.accrue_fees(before.keys().copied().collect());
+        for (id, before_micros) in before {
+            let buyer = self.buyers.get(id).expect("buyers are never removed");
+            let (left_micros, hour_micros) = (buyer.left_micros(), buyer.spending.fee_hour_micros);
+            if left_micros <= 0 && hour_micros > 0 {
+                // The last tick can be long ago, as after an outage.
+                let unpaid_micros = (before_micros.min(0) - left_micros).max(0) as u128;
+                let unpaid_ms = unpaid_micros * u128::from(HOUR_MS) / u128::from(hour_micros);
+                self.end_unpaid_throughput(id, self.meta.now_ms.saturating_sub(unpaid_ms as u64));
+            }
+        }
+    }
+
+    /// Ends a buyer's reservations that have a fee, and bills them until `until_ms`.
+    pub(crate) fn end_unpaid_throughput(&mut self, id: BuyerId, until_ms: u64) {
+        for model in self.end_throughput(id, until_ms, |one| one.hour_micros > 0) {
+            let fact = Fact::Account(AccountEvent::ThroughputEnded(model));
+            self.write_fact(id, None, self.meta.now_ms, fact);
+        }
+    }
+
+    /// Ends the selected reservations of a buyer, and returns their models.
+    pub(crate) fn end_throughput(
+        &mut self,
+        id: BuyerId,
+        until_ms: u64,
+        selects: impl Fn(&Throughput) -> bool,
+    ) -> Vec<String> {
+        let tenant = self.buyers.get(id).expect("buyers are never removed").spec.tenant.clone();
+        let ends = |one: &Throughput| one.tenant == tenant && selects(one);
+        self.bill_throughput(until_ms, ends);
+        let all = &mut Arc::make_mut(&mut self.market).throughput;
+        let models = all.extract_if(.., |one| ends(one)).map(|one| one.model).collect();
+        self.derived.market_hash = self.market.hash(self.meta.version);
+        self.accrue_fees([id].into());
+        models
+    }
+
+    /// Updates the fees in the [`super::Spending`] of these buyers.
+    pub(crate) fn accrue_fees(&mut self, buyers: BTreeSet<BuyerId>) {
+        if !self.has(Feature::OneBalance) {
+            return;
+        }
+        let mut sums: BTreeMap<BuyerId, (u64, u64)> =
+            buyers.into_iter().map(|id| (id, (0, 0))).collect();
+        for one in self.market.throughput.iter() {
+            let sum = self.buyer_named(&one.tenant).and_then(|buyer| sums.get_mut(&buyer.id));
+            if let Some((hour_micros, accrued)) = sum.filter(|_| !self.is_fee_waived(&one.tenant)) {
+                let ms = self.meta.now_ms.saturating_sub(one.billed_ms);
+                *hour_micros += one.hour_micros;
+                *accrued += micros(u128::from(ms) * u128::from(one.hour_micros)) as u64;
+            }
+        }
+        for (id, new) in sums {
+            let old = *self.buyers.get(id).expect("buyers are never removed").spending;
+            if (old.fee_hour_micros, old.accrued_micros) != new {
+                let spending = &mut self.buyers.get_mut(id).expect("looked up above").spending;
+                (spending.fee_hour_micros, spending.accrued_micros) = new;
+            }
+        }
+    }
+
+    /// A reservation is free while its buyer, or all keys of its buyer, are suspended.
+    fn is_fee_waived(&self, tenant: &str) -> bool {
+        let mut keys = self.key_suspensions(tenant).peekable();
+        self.check_buyer(tenant).is_err() || (keys.peek().is_some() && keys.all(|it| it))
     }
 
     /// Checks that a filler with this spec keeps the instances of its reservations.
@@ -152,21 +242,20 @@ impl Cluster {
         keys.filter(|key| key.revoked_ms.is_none()).map(|key| key.is_suspended)
     }
 
-    /// Writes the records of the selected reservations up to `until_ms`. No record spans midnight. A reservation is
-    /// free while all keys of its buyer are suspended.
+    /// Writes the records of the selected reservations up to `until_ms`. No record spans midnight.
     pub(crate) fn bill_throughput(&mut self, until_ms: u64, selects: impl Fn(&Throughput) -> bool) {
-        let mut has_changed = false;
+        let mut changed = BTreeSet::new();
         for at in 0..self.market.throughput.len() {
             while let one = &self.market.throughput[at]
                 && one.billed_ms < until_ms
                 && selects(one)
             {
-                has_changed = true;
-                if self.key_suspensions(&one.tenant).min() == Some(true) {
+                let id = self.buyer_named(&one.tenant).expect("buyers are never removed").id;
+                changed.insert(id);
+                if self.is_fee_waived(&one.tenant) {
                     Arc::make_mut(&mut self.market).throughput[at].billed_ms = until_ms;
                     break;
                 }
-                let id = self.buyer_named(&one.tenant).expect("buyers are never removed").id;
                 let (from_ms, to_ms) =
                     (one.billed_ms, until_ms.min((one.billed_ms / DAY_MS + 1) * DAY_MS));
                 let charge = ThroughputCharge {
@@ -183,8 +272,9 @@ impl Cluster {
                 Arc::make_mut(&mut self.market).throughput[at].billed_ms = to_ms;
             }
         }
-        if has_changed {
+        if !changed.is_empty() {
             self.derived.market_hash = self.market.hash(self.meta.version);
+            self.accrue_fees(changed);
         }
     }
 }

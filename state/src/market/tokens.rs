@@ -205,6 +205,19 @@ impl TokenCounts {
         self.output_tokens = self.output_tokens.saturating_add(more.output_tokens);
     }
 
+    /// Removes as much of `unwanted` as there is, and lowers `unwanted` by that.
+    pub(crate) fn take(&mut self, unwanted: &mut TokenCounts) {
+        for (have, want) in [
+            (&mut self.requests, &mut unwanted.requests),
+            (&mut self.input_tokens, &mut unwanted.input_tokens),
+            (&mut self.cached_tokens, &mut unwanted.cached_tokens),
+            (&mut self.output_tokens, &mut unwanted.output_tokens),
+        ] {
+            let taken = (*have).min(*want);
+            (*have, *want) = (*have - taken, *want - taken);
+        }
+    }
+
     /// The token counts, in the order of [`TokenType::ALL`].
     pub(crate) fn by_type(&self) -> [u64; 3] {
         [self.input_tokens, self.cached_tokens, self.output_tokens]
@@ -256,6 +269,12 @@ impl RateLimits {
 }
 
 impl Market {
+    /// The model that answers to a name at a time. An alias applies only while its model is for sale.
+    pub fn resolve<'a>(&'a self, name: &'a str, at_ms: u64) -> &'a str {
+        let model = self.aliases.get(name).filter(|model| self.token_price(model, at_ms).is_some());
+        model.map_or(name, String::as_str)
+    }
+
     /// The price of a model at a time. `None` if the model has no price then, or is withdrawn.
     pub fn token_price(&self, model: &str, at_ms: u64) -> Option<&TokenPrice> {
         let (_, price) = latest(self.token_prices.get(model)?, |price| price.from_ms <= at_ms)?;

@@ -282,6 +282,18 @@ pub struct Service {
     pub failure_notice_ms: crate::Since<7, Option<u64>>,
     /// Present while the attempt is provisional: the job that had a backfill reservation on its nodes when it started.
     pub provisional_for: crate::Since<7, Option<crate::JobId>>,
+    /// Present while an instance that an update has replaced finishes its answers.
+    pub retirement: crate::Since<7, Option<Retirement>>,
+}
+
+/// The state of an instance that gets no new requests from gateways. It is not stopping yet, so it can be preempted like
+/// any other instance.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Retirement {
+    /// When its replacement began to serve.
+    pub since_ms: u64,
+    /// Whether gateways have reported requests in progress.
+    pub is_busy: bool,
 }
 
 /// A readiness probe that fails.

@@ -156,7 +156,7 @@ impl Why {
             Requeued(..) => Stops(StopKind::Requeue),
             Cancelled { .. } | Idle { .. } => Stops(StopKind::Cancellation),
             WorkerFailed { .. } | PodFailed { .. } | NoProgress { .. } => Stops(StopKind::JobFailure),
-            Completed | Grows { .. } | NoCredit => Stops(StopKind::Other),
+            Completed | Grows { .. } | NoCredit | BuyerSuspended => Stops(StopKind::Other),
 
             TooLarge { .. } | NoSuchModel | NoSuchLabels | TooManyGpus { .. } | NoSuchHost | NoCores(Lack::Never) => {
                 Never(Obstacle::Size)

@@ -228,6 +228,10 @@ pub enum Refusal {
         /// The amount that the token can still record today.
         left_micros: u64,
     },
+    /// A member may not lift the limit that an administrator has set on the key with this name.
+    KeyLimited(String),
+    /// An alias would lead to an alias, because this name is one, or is the model of one.
+    AliasChain(String),
 }
 
 /// Why a lease cannot be bought, extended or ended.
@@ -313,6 +317,15 @@ pub enum NoSale {
         /// The end of its ramp, if it ends.
         until_ms: Option<u64>,
     },
+    /// An operator has suspended the buyer.
+    BuyerSuspended,
+    /// An operator has closed the buyer's account.
+    BuyerClosed,
+    /// Inference requests or other purchases have reserved credit that the purchase needs.
+    CreditReserved {
+        /// The amount that they have reserved.
+        reserved_micros: u64,
+    },
 }
 
 impl From<NoSale> for Refusal {
@@ -370,6 +383,8 @@ pub enum Absent {
     Member(String),
     /// A buyer's payment, given by its reference.
     Payment(String),
+    /// An alias of a model.
+    Alias(String),
 }
 
 /// The kinds of objects whose number is limited.
@@ -409,6 +424,8 @@ pub enum Counted {
     Enrollments,
     /// The members of one buyer.
     Members,
+    /// Aliases of models.
+    Aliases,
 }
 
 /// Kinds of refusal.

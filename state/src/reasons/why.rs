@@ -507,6 +507,8 @@ pub enum Why {
     KeptGpus,
     /// The attempt is provisional, because this job has a backfill reservation on its nodes.
     Provisional(JobId),
+    /// An operator has suspended the job's buyer.
+    BuyerSuspended,
 }
 
 /// Why a job without GPUs finds no cores or memory.

@@ -7,8 +7,8 @@ use serde::Serialize;
 
 use super::TeamMember;
 use crate::{
-    Absent, Cluster, Counted, KeyId, Principal, Refusal, Reply, Role, SecretHash, Since, Standing,
-    Token, User, UserKind, cluster::clip, jobs::spec::DAY_MS, rules,
+    Absent, Cluster, Counted, Feature, KeyId, Outcome, Principal, Refusal, Reply, Role, SecretHash,
+    Since, Standing, Token, User, UserKind, cluster::clip, jobs::spec::DAY_MS, rules,
 };
 
 /// The most members of one buyer, including those who are only invited.
@@ -58,7 +58,7 @@ pub enum TeamChange {
         /// The new setting.
         is_admin: bool,
     },
-    /// Removes a member with its tokens, its API keys, its secrets and the open invitations that it has created.
+    /// Removes a member with its tokens, its API keys, SSH keys and secrets, and the open invitations that it has created.
     Remove(String),
     /// Sets whether gateways may store the buyer's Responses.
     StoreResponses(bool),
@@ -68,12 +68,20 @@ impl TeamCommand {
     /// The lifetime of a member's token.
     pub const TOKEN_MS: u64 = 90 * DAY_MS;
 
-    pub(crate) fn apply(&self, cluster: &mut Cluster, by: &Principal) -> Result<Reply, Refusal> {
+    pub(crate) fn apply(
+        &self,
+        cluster: &mut Cluster,
+        by: &Principal,
+        outcome: &mut Outcome,
+    ) -> Result<Reply, Refusal> {
         let tenant = &*self.tenant;
         let buyer =
             cluster.buyer_named(tenant).filter(|_| by.tenant().is_none_or(|own| own == tenant));
         let buyer = buyer.ok_or_else(|| Absent::Buyer(clip(tenant.to_owned())))?.id;
         let actor = self.authorize(cluster, by)?;
+        if !matches!(self.change, TeamChange::Remove(_) | TeamChange::StoreResponses(false)) {
+            cluster.check_buyer(tenant)?;
+        }
         let mut team = Team { cluster, tenant };
         match &self.change {
             TeamChange::Invite { member, is_admin, secret } => {
@@ -93,7 +101,10 @@ impl TeamCommand {
                 }
                 team.entry(member).is_admin = *is_admin;
             }
-            TeamChange::Remove(member) => team.remove(member, by)?,
+            TeamChange::Remove(member) => {
+                team.remove(member, by)?;
+                cluster.revoke_ssh_keys(buyer, member, outcome);
+            }
             TeamChange::StoreResponses(is_on) => {
                 let buyer = cluster.buyers.get_mut(buyer).expect("looked up above");
                 *buyer.stores_no_responses = !is_on;
@@ -227,10 +238,17 @@ impl Team<'_> {
         self.revoke(|_, token| token.member() == Some(name));
         let buyer = self.cluster.buyer_named(self.tenant).expect("`apply` looked it up").id;
         let keys = self.cluster.keys_of(buyer).filter(|key| key.member.as_deref() == Some(name));
-        let live: Vec<KeyId> =
-            keys.filter(|key| key.revoked_ms.is_none()).map(|key| key.id).collect();
-        for key in live {
-            self.cluster.revoke_key(key, by).expect("an administrator can revoke each key");
+        let own: Vec<(KeyId, bool)> = keys.map(|key| (key.id, key.revoked_ms.is_none())).collect();
+        for (id, is_live) in own {
+            let has_batch = self.cluster.batches().active.values().any(|batch| batch.key == id);
+            if is_live && has_batch && self.cluster.has(Feature::MemberLimits) {
+                let key = self.cluster.hosted.keys.get_mut(id).expect("just listed");
+                *key.finishes_batches = true;
+            }
+            // Revoking a key can make the cluster forget the oldest revoked key.
+            if self.cluster.keys().contains(id) {
+                self.cluster.revoke_key(id, by).expect("an administrator can revoke each key");
+            }
         }
         // The next member with this name must not inherit the secrets.
         let user = User::new(Some(self.tenant), UserKind::Member, name).text(Some(self.tenant));
@@ -277,6 +295,14 @@ impl Team<'_> {
         tokens
             .retain(|hash, one| one.tenant.as_deref() != Some(self.tenant) || !matches(hash, one));
     }
+}
+
+/// Removes all members, tokens and secrets of a tenant.
+pub(crate) fn disband(cluster: &mut Cluster, tenant: &str) {
+    Team { cluster, tenant }.revoke(|_, _| true);
+    Arc::make_mut(&mut cluster.access).teams.remove(tenant);
+    cluster.derived.access_hash = cluster.access.hash(cluster.meta.version);
+    cluster.remove_secrets_of_tenant(tenant);
 }
 
 fn invitation_name(tenant: &str, secret: &SecretHash) -> String {

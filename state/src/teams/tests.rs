@@ -348,3 +348,115 @@ fn after_random_changes_every_token_and_key_has_its_member() {
     }
     assert!(accepted > 50, "only {accepted} changes were accepted");
 }
+
+#[test]
+fn a_member_cannot_lift_or_escape_an_administrators_limit() {
+    let mut shop = Shop::with_team();
+    let key = shop.create_key("member:bob", "app").unwrap();
+    let budget = |amount_micros, period| KeyChange {
+        budget: Some(Some(Budget { amount_micros, period })),
+        ..KeyChange::default()
+    };
+    let unlimited = KeyChange { budget: Some(None), ..KeyChange::default() };
+    let set = |shop: &mut Shop, user: &str, change: &KeyChange| {
+        shop.run(user, Hosting::SetKey { key, change: change.clone() }.into()).map(drop)
+    };
+    set(&mut shop, "member:bob", &budget(5, BudgetPeriod::Month)).unwrap();
+    set(&mut shop, "member:bob", &unlimited).unwrap();
+
+    set(&mut shop, "member:ann", &budget(10, BudgetPeriod::Month)).unwrap();
+    for looser in [&unlimited, &budget(11, BudgetPeriod::Month), &budget(10, BudgetPeriod::Day)] {
+        assert_eq!(set(&mut shop, "member:bob", looser), Err("key_limited"));
+    }
+    set(&mut shop, "member:bob", &budget(1, BudgetPeriod::Month)).unwrap();
+    set(&mut shop, "member:bob", &budget(10, BudgetPeriod::Month)).unwrap();
+    assert_eq!(shop.create_key("member:bob", "second"), Err("key_limited"));
+    set(&mut shop, "member:ann", &unlimited).unwrap();
+    shop.create_key("member:bob", "second").unwrap();
+
+    set(&mut shop, "", &KeyChange { models: Some(vec!["a".into()]), ..KeyChange::default() })
+        .unwrap();
+    let all_models = KeyChange { models: Some(Vec::new()), ..KeyChange::default() };
+    assert_eq!(set(&mut shop, "member:bob", &all_models), Err("key_limited"));
+    shop.run("member:bob", Hosting::RevokeKey(key).into()).unwrap();
+    assert_eq!(shop.create_key("member:bob", "app"), Err("key_limited"));
+    shop.run("member:ann", Hosting::RevokeKey(key).into()).unwrap();
+    shop.create_key("member:bob", "app").unwrap();
+}
+
+#[test]
+fn a_suspension_keeps_everything_and_closing_keeps_only_the_balance() {
+    let mut shop = Shop::with_team();
+    let key = shop.create_key("member:bob", "app").unwrap();
+    shop.pay("acme", 50, "p", None).unwrap();
+    let status = |status| Trade::SetStatus { tenant: "acme".into(), status, ends_leases: false };
+    shop.trade(status(BuyerStatus::Suspended)).unwrap();
+    assert_eq!(shop.create_key("", "other"), Err("buyer_suspended"));
+    assert_eq!(shop.invite("", "eve", false, 3), Err("buyer_suspended"));
+    shop.trade(status(BuyerStatus::Active)).unwrap();
+    assert_eq!(shop.secrets(), [101, 102]);
+    assert_eq!(shop.cluster.keys().get(key).unwrap().state(shop.now_ms), KeyState::Active);
+
+    shop.trade(status(BuyerStatus::Closed)).unwrap();
+    assert_eq!((shop.secrets().len(), shop.cluster.access.members("acme").count()), (0, 0));
+    assert_eq!(shop.cluster.keys().get(key).unwrap().state(shop.now_ms), KeyState::Revoked);
+    assert_eq!(shop.trade(status(BuyerStatus::Active)), Err("buyer_closed"));
+    assert_eq!(shop.pay("acme", -20, "r", Some("p")), Ok(true));
+    assert_eq!(shop.cluster.buyer_named("acme").unwrap().left_micros(), 30);
+}
+
+#[test]
+fn a_refund_that_its_token_may_not_record_waits_for_an_operator() {
+    let mut shop = Shop::new();
+    let one = |micros, reference: &str, refunds: Option<&str>, cap: Option<u64>| Remittance {
+        micros,
+        reason: String::new(),
+        reference: reference.into(),
+        refunds: refunds.map(str::to_owned),
+        cap: cap.map(|cap| ("stripe".into(), cap)),
+    };
+    let waiting = |shop: &Shop| {
+        let buyer = shop.cluster.buyer_named("acme").unwrap();
+        Vec::from_iter(buyer.open_referrals(&shop.cluster).map(|(_, one)| one.micros))
+    };
+    shop.trade(Trade::Remit("acme".into(), one(6_000, "pi", None, None))).unwrap();
+    for (micros, reference, payment) in
+        [(-6_001, "large", "pi"), (-1, "unknown", "other"), (-500, "re", "pi"), (-500, "re", "pi")]
+    {
+        let refund = one(micros, reference, Some(payment), Some(100));
+        shop.trade(Trade::Refer("acme".into(), refund)).unwrap();
+    }
+    assert_eq!(waiting(&shop), [-500]);
+    assert_eq!(shop.cluster.buyer_named("acme").unwrap().left_micros(), 6_000);
+    shop.trade(Trade::Remit("acme".into(), one(-500, "re", Some("pi"), None))).unwrap();
+    assert_eq!(waiting(&shop), [0; 0]);
+}
+
+#[test]
+fn refunded_tokens_leave_their_sum_or_become_a_correction() {
+    for (later_ms, corrected_micros) in [(1_000, 0), (HOUR_MS, 0), (2 * HOUR_MS, -40)] {
+        let mut shop = Shop::new();
+        let key = shop.create_key("", "app").unwrap();
+        let rates = TokenRates { output_micros: 1_000_000, ..TokenRates::default() };
+        let price = TokenPrice { model: "m".into(), rates, ..TokenPrice::default() };
+        shop.run("", Hosting::SetPrice(price).into()).unwrap();
+        let line = |output_tokens| TokenUse {
+            key,
+            tenant: "acme".into(),
+            model: "m".into(),
+            is_flex: false,
+            counts: TokenCounts { output_tokens, ..TokenCounts::default() },
+            priced_ms: Since(1_000),
+        };
+        for (number, lines, refunds) in [(1, vec![line(100)], vec![]), (2, vec![], vec![line(40)])]
+        {
+            let (gateway, at_ms, refunds) = ("g".into(), shop.now_ms, Since(refunds));
+            let report = TokenReport { gateway, number, at_ms, lines, refunds };
+            shop.run("", Hosting::Report(report).into()).unwrap();
+            shop.now_ms += later_ms;
+        }
+        let buyer = shop.cluster.buyer_named("acme").unwrap();
+        assert_eq!((buyer.owes_micros(), buyer.ledger.corrected_micros), (60, corrected_micros));
+        assert_eq!(shop.cluster.keys().get(key).unwrap().used.output_tokens, 60);
+    }
+}

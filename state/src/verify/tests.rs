@@ -334,7 +334,13 @@ fn used_key(c: &mut Cluster) -> &mut crate::ApiKey {
         is_flex: false,
         counts,
     }];
-    let report = TokenReport { gateway: "g".into(), number: 1, at_ms: c.now_ms(), lines };
+    let report = TokenReport {
+        refunds: Default::default(),
+        gateway: "g".into(),
+        number: 1,
+        at_ms: c.now_ms(),
+        lines,
+    };
     run(c, Hosting::Report(report).into());
     c.hosted.keys.get_mut(key).expect("it was just created")
 }

@@ -111,6 +111,7 @@ fn causes() -> Vec<Why> {
         TrialWaits;
         LeaseEnds(N1);
         NoCredit;
+        BuyerSuspended;
         LeasesReturn { within_ms: 180_000 };
         BorrowedCores(N1);
         LimitReserved(JobId(1));
@@ -185,10 +186,11 @@ fn refusals() -> Vec<Refusal> {
         PricedModel("smol".into());
         Member("ann".into());
         Payment("pi_1".into());
+        Alias("chat".into());
     };
     let counted = every! { Counted:
         Jobs; Fillers; Queues; Reservations; Faults; Tokens; Revoked; Replicas; Secrets; Prices;
-        Buyers; Leases; Bindings; Enrollments; Keys; Steps; Members;
+        Buyers; Leases; Bindings; Enrollments; Keys; Steps; Members; Aliases;
     };
     let no_sale = every! { NoSale:
         Kind(LeaseKind::Spot); Expired; Taken; SoldOut; NoPrice; OtherPrice; AboveMax; AllNotice; TooSoon { least_s: 120 };
@@ -197,6 +199,7 @@ fn refusals() -> Vec<Refusal> {
         TermTooLong { most_ms: 86_400_000 }; StartTooFar { most_ms: 90 * 86_400_000 };
         NeedsApproval { above_micros: 20_000_000, amount_micros: 29_360_000 }; Voided; WindowsTooClose { gap_ms: 120_000 };
         PowerLimit { from_ms: 1_800_000_000_000, until_ms: None };
+        BuyerSuspended; BuyerClosed; CreditReserved { reserved_micros: 20_000_000 };
     };
     let refusals = every! { Refusal:
         OldText { kind: Code::Conflict, text: "filler chat is being removed".into() };
@@ -258,6 +261,8 @@ fn refusals() -> Vec<Refusal> {
         ReferenceUsed { micros: 20_000_000 };
         RefundTooLarge { left_micros: 20_000_000 };
         DailyCap { left_micros: 20_000_000 };
+        KeyLimited("ci".into());
+        AliasChain("chat".into());
     };
     // The first of these are in the list above.
     let absent = absent.into_iter().skip(1).map(Refusal::Absent);

@@ -103,6 +103,7 @@ fn draw(rng: &mut Rng, now_ms: u64, step: u64) -> Hosting {
             let lines = lines.collect();
             let late_ms = rng.pick(&[0, 6_000, 4_000_000, 3 * DAY_MS]).expect("not empty");
             Hosting::Report(TokenReport {
+                refunds: Default::default(),
                 gateway: name(rng, &["a", "b"]),
                 number: step / 4 + rng.below(3),
                 at_ms: now_ms + 5_000 - late_ms,

@@ -309,7 +309,13 @@ fn check_receipts_and_responses(group: &mut Group, seen: &Value, month: &str) {
     same("receipts", &seen["receipts"], &client.get("/v1/receipts").json());
     let receipt = &seen["receipts"]["data"][0];
     same("receipt", receipt, &get("receipts", receipt));
-    assert_eq!(client.get(&format!("/v1/receipts/export?month={month}")).body, seen["export"]);
+    // The column `revision` follows the released ones, and is empty in these receipts.
+    let export = seen["export"].as_str().unwrap().replace("\r\n", ",\r\n").replacen(
+        ",\r\n",
+        ",revision\r\n",
+        1,
+    );
+    assert_eq!(client.get(&format!("/v1/receipts/export?month={month}")).body, export);
 
     for response in seen["responses"].as_array().unwrap() {
         assert_eq!(&get("responses", response), response);

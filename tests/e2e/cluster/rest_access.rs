@@ -32,7 +32,7 @@ const POLICY: &[(&str, &str)] = &[
     (
         "",
         "list_tokens create_token remove_token list_join_tokens create_join_token revoke_join_token list_users release_user \
-         revoke_certificates set_price get_market_rules set_market_rules set_buyer record_correction \
+         revoke_certificates set_price get_market_rules set_market_rules set_buyer set_buyer_status record_correction \
          invite_buyer set_fabric report_faults get_health_policy set_health_policy reset_breaker forget_node remove_replica \
          transfer_leadership set_timing set_clock confirm_restore download_backup stream_diagnostics",
     ),
@@ -54,7 +54,10 @@ const POLICY: &[(&str, &str)] = &[
     ("buyer", "get_quote buy_lease preview_lease extend_lease change_lease_keys end_lease"),
     ("auditor billing buyer", "list_models list_keys get_key"),
     ("buyer", "create_key set_key revoke_key"),
-    ("", "price_model withdraw_model ration_model reserve_throughput confirm_key restart_filler"),
+    (
+        "",
+        "price_model withdraw_model alias_model ration_model reserve_throughput confirm_key restart_filler",
+    ),
     (
         "",
         "repair_node test_node trust_node get_guests set_power_limit declare_power \
@@ -93,6 +96,7 @@ fn body(operation: &str) -> Value {
         "record_payment" => json!({"amount_micros": 1, "reference": "r"}),
         "invite_member" => json!({"name": "new"}),
         "set_member" => json!({"admin": true}),
+        "set_buyer_status" => json!({"status": "active"}),
         "set_privacy" => json!({"store_responses": true}),
         "record_correction" => json!({"amount_micros": 1, "reason": "r"}),
         "report_faults" => json!({"state": "down", "parts": ["gpu:none/0"]}),

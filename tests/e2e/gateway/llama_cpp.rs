@@ -33,13 +33,15 @@ async fn a_whole_answer_with_several_choices_is_tokenized_or_costs_an_upper_boun
     for (prompt, n, status, expected) in [
         (json!("a"), 2, 200, [1, 1, 0, 6]),
         (json!("a"), 2, 404, [1, 1, 0, 8]),
-        (json!(["a", "b"]), 1, 200, [1, 16, 0, 6]),
+        (json!(["a", "b"]), 1, 200, [1, 14, 0, 6]),
     ] {
         let rig = start().await;
         let answer = json!({"choices": [{"text": "one"}, {"text": "two"}], "usage": usage(1, 4)});
         rig.engines[0].then([Act::Json(200, answer.to_string())]);
         let tokens = if status == 200 { json!({"tokens": [1, 2, 3, 4, 5, 6]}) } else { json!({}) };
-        rig.engines.iter().for_each(|it| it.then([Act::Json(status, tokens.to_string())]));
+        for _ in 0..=prompt.as_array().map_or(0, Vec::len) {
+            rig.engines.iter().for_each(|it| it.then([Act::Json(status, tokens.to_string())]));
+        }
         rig.post(COMPLETIONS, json!({"model": "m", "prompt": prompt, "n": n, "max_tokens": 4}))
             .await;
         until(async || rig.reported() == expected).await;

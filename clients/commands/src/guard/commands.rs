@@ -3,8 +3,10 @@
 /// The commands that can stop running work or discard data in bulk. Each of their requests needs a variant of
 /// `GuardedRequest`, and a command without requests must call `review_local`.
 pub(super) const GUARDED: &[&str] = &[
+    "buyer close",
     "buyer correct",
     "buyer set",
+    "buyer suspend",
     "calendar cancel",
     "calendar reserve",
     "cancel",
@@ -76,7 +78,7 @@ mod tests {
         "job hold, job release, node cordon, node undrain, node test, node trust, lease keys, model price, \
          model ration, model reserve, key create, key set, key confirm, price set, buyer paid, \
          cluster transfer-leader, token create, join-token create, secret set, login, logout, console, checkpoint, \
-         heartbeat, member invite, member rotate, member set, buyer privacy",
+         heartbeat, member invite, member rotate, member set, buyer privacy, buyer resume, model alias",
         // It stops no work, and requires a confirmation of its own.
         "cluster confirm-restore",
         // They have a dry run of their own.

@@ -63,7 +63,7 @@ pub(crate) fn show(lease: &Lease, colour: bool) -> Printable {
         ),
         ("Price", money(lease.amount_micros)),
         ("Billed", if_so(lease.state == "ended", money(lease.billed_micros))),
-        ("SSH keys", lease.ssh_key_fingerprints.join(", ")),
+        ("SSH keys", rowen_views::words::ssh_keys(lease).join(", ")),
         ("Host key", lease.ssh_host_key_fingerprint.clone()),
         ("On reclaim", if_so(lease.shrinks && lease.part_of == 0, "shrink".into())),
         ("Part of", if_so(lease.part_of > 0, format!("lease {}", lease.part_of))),

@@ -167,6 +167,9 @@ pub(crate) fn buyers(buyers: &[Buyer], colour: bool) -> Printable {
                 .collect(),
         )
     };
+    // A replica of release 0.5.0 sends no status.
+    let stopped = buyers.iter().filter(|one| !matches!(&*one.status, "" | "active"));
+    let stopped = stopped.map(|one| vec![word(&one.tenant), word(&one.status)]);
     let reserved = buyers.iter().flat_map(|buyer| {
         buyer.reserved.iter().map(|one| {
             let numbers = [
@@ -183,6 +186,7 @@ pub(crate) fn buyers(buyers: &[Buyer], colour: bool) -> Printable {
             buyers.iter().map(row).collect(),
             colour,
         ),
+        columns_if_any(&["TENANT", "STATUS"], stopped.collect(), colour),
         columns_if_any(
             &["TENANT", "WEIGHT", "RPM", "TPM", "CONCURRENCY", "BATCHES"],
             buyers.iter().filter_map(limited).collect(),

@@ -48,14 +48,23 @@ pub(crate) fn list(models: &[HostedModel], Style { wide, colour }: Style) -> Pri
         let mut row = vec![word(&model.name), state(&model.state), number(ready)];
         row.extend(price_cells(model.price.as_ref()));
         if wide {
-            row.extend([word(model.fillers.join(",")), word(model.sites.join(","))]);
+            row.extend(
+                [&model.fillers, &model.sites, &model.revisions].map(|all| word(all.join(","))),
+            );
         }
         row.push(word(rates(model.ration)));
         row
     };
-    let more: &[&str] = if wide { &["FILLERS", "SITES", "RATION"] } else { &["RATION"] };
+    let more: &[&str] =
+        if wide { &["FILLERS", "SITES", "REVISIONS", "RATION"] } else { &["RATION"] };
     let header = [&["MODEL", "STATE", "READY"][..], &PRICE_HEADER, more].concat();
-    columns(&header, models.iter().map(row).collect(), colour)
+    let aliases = models
+        .iter()
+        .flat_map(|model| model.aliases.iter().map(|alias| vec![word(alias), word(&model.name)]));
+    paragraphs([
+        columns(&header, models.iter().map(row).collect(), colour),
+        columns_if_any(&["ALIAS", "MODEL"], aliases.collect(), colour),
+    ])
 }
 
 /// `model batch list`.

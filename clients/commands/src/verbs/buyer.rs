@@ -1,7 +1,7 @@
-//! `buyer set`, `list`, `paid`, `correct` and `privacy`: manage buyers and their balances.
+//! The subcommands of `rowen buyer`, which manage buyers and their balances.
 
 use clap::Subcommand;
-use rowen_api::v1::ListBuyersRequest;
+use rowen_api::v1::{ListBuyersRequest, SetBuyerStatusRequest};
 use rowen_spec::requests::{
     AdjustmentRequest, BuyerRequest, PaymentMessage, PaymentRequest, PrivacyRequest,
 };
@@ -49,6 +49,36 @@ pub(crate) enum BuyerVerb {
         tenant: String,
         #[command(flatten)]
         adjustment: AdjustmentRequest,
+    },
+    /// Stop a buyer until you resume it, without deleting anything.
+    ///
+    /// Its API keys, tokens and SSH servers stop working, its jobs are stopped and held, its batches and fees pause, and
+    /// it cannot buy anything. Its leases continue and are billed, unless you end them.
+    #[command(after_help = "Example:\n  rowen buyer suspend acme")]
+    Suspend {
+        /// Name of the buyer.
+        #[arg(value_name = "TENANT")]
+        tenant: String,
+        /// Also end its leases, and waive the rest of their terms; this cannot be undone.
+        #[arg(long)]
+        end_leases: bool,
+    },
+    /// End a buyer's suspension.
+    #[command(after_help = "Example:\n  rowen buyer resume acme")]
+    Resume {
+        /// Name of the buyer.
+        #[arg(value_name = "TENANT")]
+        tenant: String,
+    },
+    /// Close a buyer's account permanently, and delete its stored content.
+    ///
+    /// This ends its leases, jobs and reserved throughput, revokes its keys and tokens, and deletes its members, secrets,
+    /// batches, files and stored Responses. Its invoices, receipts and balance stay.
+    #[command(after_help = "Example:\n  rowen buyer close acme")]
+    Close {
+        /// Name of the buyer.
+        #[arg(value_name = "TENANT")]
+        tenant: String,
     },
     /// Choose what gateways may store for a buyer. Buyers can run this command themselves.
     #[command(after_help = "Example:\n  rowen buyer privacy --store-responses off")]
@@ -103,6 +133,20 @@ pub(super) async fn run(session: &mut Session, verb: BuyerVerb) -> Outcome {
                 &format!("Recorded a correction of {amount} for {tenant}."),
             )
         }
+        BuyerVerb::Suspend { tenant, end_leases } => {
+            let said = format!(
+                "Suspended buyer {tenant}. To undo that, run `rowen buyer resume {tenant}`."
+            );
+            set_status(session, tenant, ("suspended", end_leases), &said).await
+        }
+        BuyerVerb::Resume { tenant } => {
+            let said = format!("Resumed buyer {tenant}.");
+            set_status(session, tenant, ("active", false), &said).await
+        }
+        BuyerVerb::Close { tenant } => {
+            let said = format!("Closed buyer {tenant}. Its invoices and balance stay.");
+            set_status(session, tenant, ("closed", true), &said).await
+        }
         BuyerVerb::Privacy { tenant, settings } => {
             let privacy = session
                 .client
@@ -118,6 +162,23 @@ pub(super) async fn run(session: &mut Session, verb: BuyerVerb) -> Outcome {
             session.done(&privacy, &said)
         }
     }
+}
+
+async fn set_status(
+    session: &mut Session,
+    tenant: String,
+    (status, end_leases): (&str, bool),
+    said: &str,
+) -> Outcome {
+    let request = SetBuyerStatusRequest {
+        request: None,
+        tenant: tenant.clone(),
+        status: status.into(),
+        end_leases,
+    };
+    let changed = session.client.set_buyer_status(request).await?;
+    changed.warnings.iter().for_each(|warning| note(&format!("warning: {warning}")));
+    session.done(&BuyerChangedView::new(&tenant, changed.index), said)
 }
 
 async fn pay(session: &mut Session, buyer: String, payment: PaymentRequest) -> Outcome {

@@ -1,9 +1,9 @@
-//! `model list`, `price`, `ration` and `reserve`: manage the models that gateways serve.
+//! `model list`, `price`, `alias`, `ration` and `reserve`: manage the models that gateways serve.
 
 use clap::{Args, Subcommand};
 use rowen_api::v1::{
     Limit, ListModelsRequest, RateLimits, RationModelRequest, ReserveThroughputRequest,
-    SetTokenPriceRequest, Throughput,
+    SetAliasRequest, SetTokenPriceRequest, Throughput,
 };
 use rowen_client::{Client, now_ms};
 use rowen_spec::requests::{TokenPriceRequest, limits};
@@ -27,6 +27,12 @@ pub(crate) enum ModelVerb {
     /// the model, including its cached price and flex discount.
     #[command(after_help = "Example:\n  rowen model price smollm2 --input 0.10 --output 0.40")]
     Price(TokenPriceArgs),
+    /// Give a model another name, or move that name to another model.
+    ///
+    /// Requests for the alias are answered, limited and billed as requests for the model. An alias hides a model with
+    /// the same name, so clients can move to new weights without a change.
+    #[command(after_help = "Example:\n  rowen model alias chat smollm2")]
+    Alias(AliasArgs),
     /// Limit each tenant's use of a model during a shortage.
     ///
     /// The limits apply to all keys of a tenant together, in addition to each key's own limits. They replace the
@@ -86,6 +92,20 @@ pub(crate) struct TokenPriceArgs {
     _format: OutputFormat,
 }
 
+/// `model alias`.
+#[derive(Debug, Args)]
+pub(crate) struct AliasArgs {
+    /// Name that clients send.
+    #[arg(value_name = "ALIAS")]
+    alias: String,
+    /// Name of the model that answers.
+    #[arg(value_name = "MODEL", required_unless_present = "off")]
+    model: Option<String>,
+    /// Remove the alias.
+    #[arg(long, conflicts_with = "model")]
+    off: bool,
+}
+
 /// `model ration`.
 #[derive(Debug, Args)]
 pub(crate) struct RationArgs {
@@ -113,6 +133,7 @@ pub(super) async fn run(session: &mut Session, verb: ModelVerb) -> Outcome {
         }
         ModelVerb::Batch(verb) => batch::run(session, verb).await,
         ModelVerb::Price(args) => price(session, args).await,
+        ModelVerb::Alias(args) => alias(session, args).await,
         ModelVerb::Ration(args) => ration(session, args).await,
         ModelVerb::Reserve(args) => reserve(session, args).await,
     }
@@ -128,6 +149,17 @@ async fn price(session: &mut Session, args: TokenPriceArgs) -> Outcome {
     let changed = session.client.set_token_price(request).await?;
     changed.warnings.iter().for_each(|warning| note(&format!("warning: {warning}")));
     session.done(&ModelChangedView::new(args.model, changed.index), &text)
+}
+
+async fn alias(session: &mut Session, AliasArgs { alias, model, .. }: AliasArgs) -> Outcome {
+    let text = match &model {
+        Some(model) => format!("Requests for {alias} now go to {model}."),
+        None => format!("Removed the alias {alias}."),
+    };
+    let request = SetAliasRequest { request: None, alias: alias.clone(), model };
+    let changed = session.client.set_alias(request).await?;
+    changed.warnings.iter().for_each(|warning| note(&format!("warning: {warning}")));
+    session.done(&ModelChangedView::new(alias, changed.index), &text)
 }
 
 async fn ration(session: &mut Session, RationArgs { model, rpm, tpm, off }: RationArgs) -> Outcome {

@@ -15,7 +15,8 @@ use crate::Problem;
 pub struct BuyerRequest {
     /// Credit limit: the most that the buyer may owe (required for a new buyer).
     ///
-    /// Leases that have not been billed yet count against the limit. Use 0 to block further purchases.
+    /// Leases that have not been billed yet count against the limit. With 0, the buyer can spend only
+    /// what it has paid. To stop a buyer, use `rowen buyer suspend`.
     #[arg(long = "credit", value_name = "DOLLARS", value_parser = crate::dollars)]
     credit_micros: Option<u64>,
     /// Kinds of leases that the buyer may buy [default: all]

@@ -44,7 +44,13 @@ pub(super) fn measure(args: &Args) -> Result<Report> {
     for hour in 1..=hours {
         let at_ms = START_MS + hour * HOUR_MS;
         seller.apply(at_ms, Command::Tick)?;
-        let report = TokenReport { gateway: "g".into(), number: hour, at_ms, lines: lines.clone() };
+        let report = TokenReport {
+            refunds: Default::default(),
+            gateway: "g".into(),
+            number: hour,
+            at_ms,
+            lines: lines.clone(),
+        };
         seller.apply(at_ms, Hosting::Report(report).into())?;
         // The size depends on how full the next segment is, so every hour of the last day is sampled.
         if hour + 24 > hours {

@@ -105,7 +105,7 @@ pub(crate) fn worker_gpus(gpus: u32, sizes: impl Iterator<Item = u32> + Clone) -
 }
 
 /// A gang that asks for nothing beside its GPUs.
-pub(crate) fn plain(workers: u32, resources: Resources) -> JobSpec {
+pub fn plain(workers: u32, resources: Resources) -> JobSpec {
     JobSpec {
         user: String::new(),
         run: Default::default(),

@@ -37,7 +37,7 @@ pub use harvest::{
     Demand, DemandError, Kind, Requests, RequestsError, Story, is_demand, read_demand,
     read_requests, run_harvest, run_story,
 };
-pub use jobs::{Options, OptionsError, filler, run_jobs, uniform_fabric};
+pub use jobs::{Options, OptionsError, filler, plain, run_jobs, uniform_fabric};
 pub use openb::{Machine, Openb, OpenbError, Single, read_openb};
 pub use queueing::{
     Peer, Policy, Published, PublishedError, Stage, UnknownPolicy, compare, read_published,

@@ -148,7 +148,12 @@ struct Task {
 impl World {
     /// A cluster with that fabric, on which all agents are up.
     pub fn new(fabric: FabricRecord, pace: Pace) -> World {
-        let mut world = World::at(Core::newest(), START_MS, pace);
+        World::on(Core::newest(), fabric, pace)
+    }
+
+    /// Like [`World::new`], with an empty core of any cluster version.
+    pub fn on(core: Core, fabric: FabricRecord, pace: Pace) -> World {
+        let mut world = World::at(core, START_MS, pace);
         world.apply("operator", Command::SetFabric(fabric));
         let nodes: Vec<NodeId> = world.cluster().nodes().iter().map(|(id, _)| id).collect();
         for node in nodes {
@@ -275,7 +280,7 @@ impl World {
     }
 
     /// Handles all events up to this time after the start, without verifying the state.
-    pub(crate) fn advance_to(&mut self, ms: u64) {
+    pub fn advance_to(&mut self, ms: u64) {
         let end_ms = self.start_ms + ms;
         while self.events.next_ms().is_some_and(|next_ms| next_ms <= end_ms) && self.step() {}
         self.now_ms = end_ms;
@@ -391,7 +396,7 @@ impl World {
     }
 
     /// Submits a job immediately. Returns its ID unless the cluster rejects it.
-    pub(crate) fn submit_now(&mut self, spec: JobSpec, duration_ms: u64) -> Option<JobId> {
+    pub fn submit_now(&mut self, spec: JobSpec, duration_ms: u64) -> Option<JobId> {
         self.stuck_ticks = 0;
         match self.answer("operator", Command::SubmitJob(spec)) {
             Ok(Reply::Job(id)) => {
@@ -446,7 +451,7 @@ impl World {
     }
 
     /// Gives a command at once.
-    pub(crate) fn ask_now(&mut self, command: Command) {
+    pub fn ask_now(&mut self, command: Command) {
         let heard = |node: NodeId| {
             let node = self.cluster().nodes().get(node);
             node.map_or((0, false), |node| (node.came, node.liveness == Liveness::Up))

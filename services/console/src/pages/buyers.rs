@@ -38,6 +38,7 @@ pub(super) async fn show(visit: &Visit, name: &str) -> Result<Page> {
         }
         (low_credit(std::slice::from_ref(&buyer)))
         (card("about", "Account", facts(&[
+            ("Status", html! { (buyer.status) }),
             ("Credit limit", figure(money(buyer.credit_micros))),
             ("Owed, with future lease time", figure(money(buyer.owed_micros))),
             ("Left to spend", figure(money(buyer.left_micros))),
@@ -65,7 +66,7 @@ fn fields(buyer: Option<v1::Buyer>) -> Vec<Field> {
     let buyer = buyer.unwrap_or_default();
     let limits = buyer.token_limits.unwrap_or_default();
     vec![
-        Field::line("Credit limit, in dollars", "credit", "0 blocks purchases")
+        Field::line("Credit limit, in dollars", "credit", "0 for a prepaid buyer")
             .editing(credit, "0"),
         Field::line("Kinds of leases", "kinds", "spot, on-demand, reserved")
             .editing(Some(buyer.kinds.join(", ")), "spot,on-demand,reserved"),

@@ -61,7 +61,7 @@ pub(super) async fn show(visit: &Visit, id: &str) -> Result<Page> {
                 a href=(url(&["submit"], &[("queue", &lease.queue)])) { "Run a job on your nodes" }
             } },
         ),
-        ("SSH keys", html! { @for key in &lease.ssh_key_fingerprints { div { (key) } } }),
+        ("SSH keys", html! { @for key in words::ssh_keys(&lease) { div { (key) } } }),
         ("SSH host key", html! { (lease.ssh_host_key_fingerprint) }),
         ("Last failure", html! { (lease.last_failure) }),
     ]);

@@ -34,12 +34,20 @@ impl Account {
     pub(crate) fn payers(&self) -> [Payer; 2] {
         [Payer::Key(self.key), Payer::Tenant(self.tenant.clone())]
     }
+
+    fn line(&self, counts: TokenCounts) -> TokenUse {
+        let (tenant, model) = (self.tenant.to_string(), self.model.to_string());
+        let (key, is_flex, priced_unix_ms) = (self.key, self.is_flex, self.priced_ms);
+        TokenUse { key, tenant, model, is_flex, counts: Some(counts), priced_unix_ms }
+    }
 }
 
 /// Use that has not been applied. Amounts are in trillionths of a dollar.
 #[derive(Debug, Default)]
 pub(crate) struct Ledger {
     open: BTreeMap<Account, (TokenCounts, u128)>,
+    /// The tokens that have turned out to be free.
+    refunds: BTreeMap<Account, TokenCounts>,
     /// The report number and the amount of each line that has been reported.
     reported: VecDeque<(u64, Account, u128)>,
     pub(crate) funds: Funds,
@@ -65,6 +73,13 @@ impl Ledger {
         }
     }
 
+    /// Takes back tokens that were added. The money is available again when the catalog shows that.
+    pub(crate) fn refund(&mut self, account: &Account, counts: TokenCounts) {
+        if counts != TokenCounts::default() {
+            add_counts(self.refunds.entry(account.clone()).or_default(), counts);
+        }
+    }
+
     /// Counts a line of a report that an earlier process has left.
     pub(crate) fn restore(&mut self, number: u64, account: Account, picos: u128) {
         account.payers().iter().for_each(|payer| self.funds.held(payer).spent += picos);
@@ -78,12 +93,18 @@ impl Ledger {
     pub(crate) fn cut(&mut self, number: u64) -> Vec<TokenUse> {
         let lines = std::iter::from_fn(|| self.open.pop_first()).take(REPORT_LINES);
         let lines = lines.map(|(account, (counts, picos))| {
-            let (tenant, model) = (account.tenant.to_string(), account.model.to_string());
-            let (key, is_flex, priced_unix_ms) = (account.key, account.is_flex, account.priced_ms);
+            let line = account.line(counts);
             self.reported.push_back((number, account, picos));
-            TokenUse { key, tenant, model, is_flex, counts: Some(counts), priced_unix_ms }
+            line
         });
         lines.collect()
+    }
+
+    /// Removes and returns the refunds of a report. Call it after [`Self::cut`], so that none precedes its tokens.
+    pub(crate) fn cut_refunds(&mut self) -> Vec<TokenUse> {
+        let refunds = std::iter::from_fn(|| self.refunds.pop_first());
+        let count = if self.open.is_empty() { REPORT_LINES } else { 0 };
+        refunds.take(count).map(|(account, counts)| account.line(counts)).collect()
     }
 
     /// Notes that the catalog includes all reports up to `number`.

@@ -37,6 +37,9 @@ pub(crate) struct Receipt {
     pub(crate) duration_ms: u64,
     #[prost(bool, tag = "12")]
     pub(crate) is_estimated: bool,
+    /// The revision of the instance that answered.
+    #[prost(string, tag = "13")]
+    pub(crate) revision: String,
 }
 
 /// The contents of one object. Two encoded segments that are concatenated form one segment.
@@ -66,6 +69,7 @@ pub(crate) struct Draft {
     pub(crate) counts: TokenCounts,
     pub(crate) ending: Ending,
     pub(crate) is_estimated: bool,
+    pub(crate) revision: Option<u64>,
     pub(crate) started: Instant,
     pub(crate) first_output: Option<Instant>,
     pub(crate) ended: Option<Instant>,
@@ -92,6 +96,7 @@ impl Draft {
             counts: TokenCounts::default(),
             ending: Ending::Disconnected,
             is_estimated: false,
+            revision: None,
             started: Instant::now(),
             first_output: None,
             ended: None,
@@ -124,6 +129,7 @@ impl Draft {
             latency_ms: until(self.first_output.unwrap_or(ended)),
             duration_ms: until(ended),
             is_estimated: self.is_estimated,
+            revision: self.revision.map(rowen_api::revision_name).unwrap_or_default(),
         }
     }
 }
@@ -141,7 +147,7 @@ impl Receipt {
     }
 
     /// The fields for clients, in the order of an export's columns. Amounts are strings, so that they stay exact.
-    pub(crate) fn fields(&self, picos: i128) -> [(&'static str, Value); 17] {
+    pub(crate) fn fields(&self, picos: i128) -> [(&'static str, Value); 18] {
         let [input, cached, output] = self.charges();
         let per_million = |(_, rate): (i64, u64)| json!(dollars(u128::from(rate) * 1_000_000));
         let time = Timestamp::from_millisecond(self.unix_ms as i64).unwrap_or_default();
@@ -164,6 +170,7 @@ impl Receipt {
             ("latency_ms", json!(self.latency_ms)),
             ("duration_ms", json!(self.duration_ms)),
             ("is_estimated", json!(self.is_estimated)),
+            ("revision", json!(self.revision)),
         ]
     }
 

@@ -88,6 +88,9 @@ impl Authenticator {
             };
             return Err(Failure::new(401, "invalid_api_key", message));
         };
+        if tenant.is_suspended {
+            return Err(Failure::suspended());
+        }
         if key.is_suspended {
             let message = "the API key is suspended after a restore; ask the operator to run `rowen key confirm`";
             return Err(Failure::new(403, "key_suspended", message));

@@ -37,7 +37,7 @@ use super::{
 use crate::{
     batches::{identity::identify, input::with_version, objects},
     buffers::Buffers,
-    catalog::live::LiveCatalog,
+    catalog::{is_confined, live::LiveCatalog},
     config::Config,
     control::{link::Link, plane::ControlPlane},
     failure::Failure,
@@ -155,6 +155,7 @@ impl Api {
     ) -> Result<Value, Failure> {
         self.require_store(key).await?;
         let mut upload = Upload::new(&self.buffers, &self.store, &key.tenant);
+        upload.file.key = key.id;
         upload.receive(self.config.client_timeout, &head.headers, body).await?;
         // A call that is interrupted or times out may still be applied.
         upload.is_kept = true;
@@ -263,9 +264,7 @@ impl Api {
             let message = format!("endpoint must be {}, like the url in the file", input.endpoint);
             return Err(Failure::invalid("endpoint", message));
         }
-        if !self.catalog.read().models.get(&input.model).is_some_and(|it| it.is_offered_to(key)) {
-            return Err(Failure::unknown_model(&input.model));
-        }
+        self.catalog.read().offer(key, &input.model)?;
         Ok(Create {
             id: id.into(),
             key: key.id,
@@ -283,14 +282,19 @@ impl Api {
             all: true,
             after: parameter(head, "after").unwrap_or_default(),
             limit: limit(head, 20, 100)?,
+            key: only_key(key),
         };
         let page = self.link(key).await?.client().read_batches(request).await.map_err(of_leader)?;
         Ok(objects::list(&Vec::from_iter(page.batches.iter().map(objects::batch)), page.has_more))
     }
 
     async fn batch(&self, key: &CatalogKey, id: &str) -> Result<Batch, Failure> {
-        let request =
-            ListBatchesRequest { tenant: key.tenant.clone(), id: id.into(), ..Default::default() };
+        let request = ListBatchesRequest {
+            tenant: key.tenant.clone(),
+            id: id.into(),
+            key: only_key(key),
+            ..Default::default()
+        };
         let mut found =
             self.link(key).await?.client().read_batches(request).await.map_err(of_leader)?;
         found
@@ -305,7 +309,8 @@ impl Api {
     }
 
     async fn files(&self, key: &CatalogKey, id: &str) -> Result<Vec<BatchFile>, Failure> {
-        let request = ListBatchFilesRequest { tenant: key.tenant.clone(), id: id.into() };
+        let request =
+            ListBatchFilesRequest { tenant: key.tenant.clone(), id: id.into(), key: only_key(key) };
         Ok(self.link(key).await?.client().read_batch_files(request).await.map_err(of_leader)?.files)
     }
 
@@ -353,6 +358,11 @@ fn idempotent_id(tenant: &str, head: &Parts) -> Option<u128> {
     let key = head.headers.get("idempotency-key").filter(|key| !key.is_empty())?;
     let hash = Sha256::digest([tenant.as_bytes(), key.as_bytes()].join(&0));
     hash.first_chunk().copied().map(u128::from_be_bytes)
+}
+
+/// The only key whose files and batches a key may see, or 0 for all keys of its tenant.
+fn only_key(key: &CatalogKey) -> u64 {
+    if is_confined(key) { key.id } else { 0 }
 }
 
 fn reused_key() -> Failure {

@@ -20,16 +20,22 @@ const COMMON_PARAMETERS: [&str; 7] =
 pub(crate) fn models(config: &Config, catalog: &Catalog, caller: &Caller) -> String {
     let none = ModelDetails::default();
     let retains = !config.keep_responses.is_zero() && Storage::is_on_for(&caller.tenant);
-    let data =
-        catalog.models.values().filter(|model| model.is_offered_to(&caller.key)).map(|model| {
-            let details = config.model_details.get(&model.row.name).unwrap_or(&none);
-            describe(model, details, catalog.engine_of(&model.row.name).1, retains)
-        });
+    let data = catalog.offers(&caller.key).into_iter().map(|(name, model)| {
+        let details =
+            [name, &model.row.name].into_iter().find_map(|it| config.model_details.get(it));
+        let context = catalog.engine_of(&model.row.name).1;
+        describe((name, model), details.unwrap_or(&none), context, retains)
+    });
     json!({"data": Value::from_iter(data)}).to_string()
 }
 
 /// `retains` is set if the gateway stores the caller's responses, which contradicts zero data retention.
-fn describe(model: &Model, details: &ModelDetails, context: Option<u64>, retains: bool) -> Value {
+fn describe(
+    (name, model): (&str, &Model),
+    details: &ModelDetails,
+    context: Option<u64>,
+    retains: bool,
+) -> Value {
     let price =
         |kind: &str, dollars: &str| json!({"type": kind, "unit": "token", "cost_usd": dollars});
     let [prompt, cached, completion] = pages::prices(model);
@@ -51,11 +57,11 @@ fn describe(model: &Model, details: &ModelDetails, context: Option<u64>, retains
         (output["type"], output["streaming"]) = ("text".into(), true.into());
         output["pricing"] = json!([price("completion", &completion)]);
     }
-    let (id, ModelDetails { name, datacenters, .. }) = (&model.row.name, details);
+    let (id, ModelDetails { name, datacenters, .. }) = (name, details);
     let members = [
         ("schema_version", json!("2.4")),
         ("id", json!(id)),
-        ("name", json!(name.as_ref().unwrap_or(id))),
+        ("name", json!(name.as_deref().unwrap_or(id))),
         ("created", json!(model.row.created_unix_ms / 1_000)),
         ("description", json!(details.description)),
         ("hugging_face_id", json!(details.hugging_face_id)),

@@ -1,4 +1,4 @@
-//! The responses that the gateway produces itself: the list of models, the health check and the metrics.
+//! The responses that the gateway produces itself: the list of models, the balance, the health check and the metrics.
 
 use std::sync::atomic::Ordering::Relaxed;
 
@@ -6,8 +6,9 @@ use rowen_api::v1::CatalogKey;
 use serde_json::{Value, json};
 
 use crate::{
+    billing::admission::budget_left_micros,
     buffers::Buffers,
-    catalog::{Catalog, Model},
+    catalog::{Caller, Catalog, Model, is_confined},
     contact::Contact,
     failure::Failure,
     metrics::Metrics,
@@ -16,8 +17,8 @@ use crate::{
 
 /// The models that a key can use. One object has the fields of both OpenAI's and Anthropic's format.
 pub(crate) fn models(catalog: &Catalog, key: &CatalogKey) -> String {
-    let offered = catalog.models.values().filter(|model| model.is_offered_to(key));
-    let data: Vec<Value> = offered.map(|model| describe(catalog, model)).collect();
+    let offered = catalog.offers(key).into_iter();
+    let data: Vec<Value> = offered.map(|(name, model)| describe(catalog, name, model)).collect();
     let id = |model: Option<&Value>| model.map(|model| model["id"].clone());
     let (first, last) = (id(data.first()), id(data.last()));
     json!({"object": "list", "data": data, "has_more": false, "first_id": first, "last_id": last})
@@ -28,14 +29,27 @@ pub(crate) fn models(catalog: &Catalog, key: &CatalogKey) -> String {
 pub(crate) fn model(catalog: &Catalog, key: &CatalogKey, name: &str) -> Result<String, Failure> {
     let query = name.replace('+', "%2B").replace('&', "%26").replace('=', "%3D");
     let name = form_urlencoded::parse(query.as_bytes()).next().unwrap_or_default().0;
-    let model = catalog.models.get(name.as_ref()).filter(|model| model.is_offered_to(key));
-    Ok(describe(catalog, model.ok_or_else(|| Failure::unknown_model(&name))?).to_string())
+    Ok(describe(catalog, &name, catalog.offer(key, &name)?).to_string())
 }
 
-fn describe(catalog: &Catalog, model: &Model) -> Value {
+/// What the caller's account and key have left, as of the last usage reports. Amounts are strings, as on receipts.
+pub(crate) fn balance(Caller { key, tenant }: &Caller, now_ms: u64) -> String {
+    let amount = |micros: u64| dollars(u128::from(micros) * 1_000_000);
+    let sign = if tenant.credit_left_micros < 0 { "-" } else { "" };
+    let credit = format!("{sign}{}", amount(tenant.credit_left_micros.unsigned_abs()));
+    let budget = key.budget.as_ref().map(|budget| {
+        let remaining = budget_left_micros(key, now_ms).map(amount);
+        json!({"limit": amount(budget.amount_micros), "remaining": remaining, "period": budget.period})
+    });
+    let remaining = (!is_confined(key)).then_some(credit);
+    json!({"object": "balance", "currency": "USD", "remaining": remaining, "budget": budget})
+        .to_string()
+}
+
+fn describe(catalog: &Catalog, name: &str, model: &Model) -> Value {
     let context = catalog.engine_of(&model.row.name).1;
     let [input, cached, output] = prices(model);
-    let (name, created) = (&model.row.name, model.row.created_unix_ms / 1_000);
+    let created = model.row.created_unix_ms / 1_000;
     let created_at = jiff::Timestamp::from_second(created as i64).unwrap_or_default().to_string();
     json!({
         "id": name, "object": "model", "created": created, "owned_by": "rowen",

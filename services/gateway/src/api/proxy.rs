@@ -242,9 +242,9 @@ impl Exchange<'_> {
         };
         let seed = xxh3_64(caller.tenant.cache_salt.as_bytes());
         let hosts = self.proxy.config.media_hosts.clone();
-        let request =
+        let mut request =
             process(body.len(), move || Request::read(route, &body, seed, &hosts)).await?;
-        let bill = self.admit(caller, &request).await?;
+        let bill = self.admit(caller, &mut request).await?;
         let mut headers = self.engine_headers();
         if request.is_stream && route != Route::Chat {
             // This asks the middleware `rowen.vllm` for the counts that these streams report only at their end.
@@ -267,13 +267,13 @@ impl Exchange<'_> {
         })
     }
 
-    async fn admit(&mut self, caller: Caller, request: &Request) -> Result<Bill, Failure> {
+    async fn admit(&mut self, caller: Caller, request: &mut Request) -> Result<Bill, Failure> {
         let (model, engine) = {
             let catalog = self.proxy.catalog.read();
-            (catalog.models.get(&request.model).cloned(), catalog.engine_of(&request.model))
+            let model = catalog.offer(&caller.key, &request.model)?.clone();
+            request.resolve(&model.row.name);
+            (model, catalog.engine_of(&request.model))
         };
-        let model = model.filter(|model| model.is_offered_to(&caller.key));
-        let model = model.ok_or_else(|| Failure::unknown_model(&request.model))?;
         self.model.clone_from(&request.model);
         Bill::open(
             &self.proxy.billing,
@@ -364,6 +364,9 @@ impl Exchange<'_> {
             ("/v1/models", _) if paths.api => {
                 let key = self.caller()?.key;
                 ("application/json", pages::models(&proxy.catalog.read(), &key))
+            }
+            ("/v1/balance", _) if paths.api => {
+                ("application/json", pages::balance(&self.caller()?, proxy.billing.clock.unix_ms()))
             }
             ("/v1/openrouter/models", _) if paths.api => {
                 let caller = self.caller()?;

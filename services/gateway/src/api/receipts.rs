@@ -17,6 +17,7 @@ use crate::{
         receipt::{Ending, Receipt},
     },
     api::reply::{Reply, segments},
+    catalog::is_confined,
     failure::Failure,
     receipts::{
         archive::{Archive, READER_BYTES},
@@ -39,7 +40,7 @@ pub(crate) async fn serve(
     head: &Parts,
 ) -> Result<Reply, Failure> {
     let mut query = Query::parse(head.uri.query().unwrap_or_default())?;
-    if key.inference_only && *query.key.get_or_insert(key.id) != key.id {
+    if is_confined(key) && *query.key.get_or_insert(key.id) != key.id {
         let message = "this API key can read only its own receipts; remove the parameter key";
         return Err(Failure::new(403, "inference_only", message));
     }

@@ -44,7 +44,7 @@ pub(super) async fn commit(
     if response.work.as_ref().is_some_and(|actual| is_applied(&expected, actual)) {
         let (file, rates) =
             (expected.input.unwrap_or_default(), rates(&expected.price.unwrap_or_default(), false));
-        let (tenant, model) = (file.tenant.into(), file.input.unwrap_or_default().model);
+        let (tenant, model) = (file.tenant.into(), expected.model);
         for draft in drafts {
             let draft = Draft { unix_ms: draft.unix_ms.max(month_ms), ..draft };
             receipts.add(&tenant, || draft.receipt(expected.key, &model, "batch", rates));

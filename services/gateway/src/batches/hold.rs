@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use crate::{
     accounts::funds::Payer,
-    billing::{Billing, admission::room},
+    billing::{Billing, admission::balances},
     catalog::Caller,
     sync::lock,
 };
@@ -27,16 +27,18 @@ impl Hold {
         let payers = [Payer::Key(caller.key.id), Payer::Tenant(caller.key.tenant.as_str().into())];
         let has_leader = billing.contact.has_leader();
         let (catalog, mut ledger) = (billing.catalog.read(), lock(&billing.ledger));
-        let (room, _) = room(billing, &catalog, &ledger.funds, caller, &payers);
+        let balances = balances(billing, &catalog, caller, &payers);
+        let room = ledger.funds.room(balances, has_leader);
         if picos > room.at_most && has_leader {
             return Err(ledger.funds.required_micros(picos));
         }
         // Beyond a first line, half of the funds stay available to the buyer's interactive requests.
-        let kept = if room.now == room.at_most { 0 } else { room.at_most / 2 };
-        if picos > room.now.saturating_sub(kept) {
+        let kept = if room.free == room.at_most { 0 } else { room.at_most / 2 };
+        if picos > room.free.saturating_sub(kept)
+            || !ledger.funds.reserve(balances, picos, has_leader)
+        {
             return Ok(None);
         }
-        payers.iter().for_each(|payer| ledger.funds.held(payer).reserved += picos);
         Ok(Some(Hold { billing: billing.clone(), payers, picos }))
     }
 

@@ -57,6 +57,8 @@ pub(super) struct Lines {
     pub(super) dispatcher: Arc<Dispatcher>,
     pub(super) billing: Arc<Billing>,
     pub(super) key: u64,
+    /// The model that answers. A line can name an alias instead.
+    pub(super) model: String,
     pub(super) route: Route,
     pub(super) rates: [u128; 3],
     /// Only a line that holds a permit looks for a slot.
@@ -88,8 +90,9 @@ impl Lines {
     ) -> Result<Option<Outcome>, Failure> {
         let (route, bytes, hosts) =
             (self.route, body.len(), self.dispatcher.config.media_hosts.clone());
-        let request =
-            Arc::new(process(bytes, move || Request::read(route, &body, 0, &hosts)).await?);
+        let mut request = process(bytes, move || Request::read(route, &body, 0, &hosts)).await?;
+        request.resolve(&self.model);
+        let request = Arc::new(request);
         if request.is_stream {
             return Err(Failure::invalid("stream", "a batch cannot stream; remove stream"));
         }
@@ -215,6 +218,7 @@ impl Lines {
             used,
             is_estimated,
             busy_ms,
+            revision: slot.instance.revision,
             hold,
         })
     }

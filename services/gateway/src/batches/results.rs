@@ -19,6 +19,7 @@ pub(super) enum Outcome {
         used: TokenCounts,
         is_estimated: bool,
         busy_ms: u64,
+        revision: u64,
         hold: Hold,
     },
     Rejected {
@@ -84,12 +85,13 @@ impl Pending {
         text.extend_from_slice(line.as_bytes());
         text.push(b'\n');
         numbers.push(number);
-        if let Outcome::Answered { used, is_estimated, busy_ms, hold, .. } = outcome {
+        if let Outcome::Answered { used, is_estimated, busy_ms, revision, hold, .. } = outcome {
             add_counts(self.commit.used.get_or_insert_default(), used);
             receipt.note_end();
             self.receipts.push(Draft {
                 counts: used,
                 is_estimated,
+                revision: Some(revision),
                 ending: Ending::Completed,
                 ..receipt
             });

@@ -86,7 +86,14 @@ impl Runner {
         let (mut link, runner) = (Link::new(&self.parts.plane), u64::from_le_bytes(random()));
         let claimed =
             link.change(Change::Claim(Claim { batch: self.batch.clone(), runner })).await?;
-        let Some(work) = claimed.work.filter(|work| work.runner == runner) else { return Ok(()) };
+        let Some(mut work) = claimed.work.filter(|work| work.runner == runner) else {
+            return Ok(());
+        };
+        // A replica of release 0.5.0 has no aliases, and names the model only in the input file.
+        if work.model.is_empty() {
+            work.model =
+                work.input.iter().flat_map(|file| &file.input).map(|it| &*it.model).collect();
+        }
         tracing::info!(batch = self.batch, finished = work.finished, "running a batch");
         let (link, (sender, receiver)) = (Arc::new(Mutex::new(link)), mpsc::channel(256));
         let result =
@@ -152,6 +159,7 @@ impl Runner {
             dispatcher: self.parts.dispatcher.clone(),
             billing: self.parts.billing.clone(),
             key: work.key,
+            model: work.model.clone(),
             route: route.ok_or_else(|| StoreError::Lost(file.id.clone()))?,
             rates: rates(&work.price.clone().unwrap_or_default(), false),
             waiting: Arc::new(Semaphore::new(WAITING_LINES)),
@@ -232,8 +240,8 @@ impl Runner {
         let task = tokio::spawn(commit::commit(reports, receipts, link, work.clone(), lines));
         let response = task.await.map_err(|_| RunError::Fenced)??;
         let after = response.work.filter(|it| (it.runner, it.finished) == (runner, work.finished));
-        let input = after.ok_or(RunError::Fenced)?.input.and_then(|file| file.input);
-        let counters = self.parts.metrics.tokens(&input.unwrap_or_default().model);
+        after.ok_or(RunError::Fenced)?;
+        let counters = self.parts.metrics.tokens(&work.model);
         for (counter, tokens) in
             counters.iter().zip([used.input_tokens, used.cached_tokens, used.output_tokens])
         {

@@ -12,7 +12,7 @@ use serde_json::{Value, json};
 use xxhash_rust::xxh3::xxh3_64;
 
 use self::{
-    engine::Mode,
+    engine::{Mode, TOKEN_MS},
     world::{BUSY_MS, Client, EARLY_BUYER, Results, Workload},
 };
 
@@ -22,7 +22,7 @@ const NEWCOMER: u64 = 5;
 const TOLERANCE: u64 = 10;
 
 type Twin = fn(Workload, &mut Random) -> bool;
-const TWINS: [(&str, Twin); 7] = [
+const TWINS: [(&str, Twin); 9] = [
     ("batches", more_batches),
     ("files", more_files),
     ("no capacity", work_without_capacity),
@@ -30,11 +30,13 @@ const TWINS: [(&str, Twin); 7] = [
     ("bad instance", bad_instance),
     ("crash", crashing_request),
     ("interruption", interruption),
+    ("burst", burst),
+    ("abandoned", abandoned_requests),
 ];
 
 #[test]
 fn twins_agree() {
-    let seeds = std::env::var("ROWEN_WORKLOADS").unwrap_or("0..14".into());
+    let seeds = std::env::var("ROWEN_WORKLOADS").unwrap_or("0..18".into());
     let (from, to) = seeds.split_once("..").unwrap();
     let failed =
         Vec::from_iter((from.parse().unwrap()..to.parse().unwrap()).filter_map(|seed: u64| {
@@ -64,7 +66,7 @@ fn body(model: &str, prompt: &str, tokens: u64) -> Value {
 }
 
 fn newcomer(at_ms: u64, body: Value) -> Client {
-    Client { buyer: NEWCOMER, at_ms, body, events: usize::MAX }
+    Client { buyer: NEWCOMER, at_ms, body, events: usize::MAX, patience_ms: u64::MAX }
 }
 
 fn workload(random: &mut Random) -> Workload {
@@ -97,6 +99,7 @@ fn workload(random: &mut Random) -> Workload {
         instances,
         batches,
         faults: Vec::new(),
+        tokens_per_minute: None,
     }
 }
 
@@ -198,4 +201,36 @@ fn interruption(mut base: Workload, random: &mut Random) -> bool {
     let [mut whole, part] = [base, twin].map(|it| it.run().bills[&NEWCOMER]);
     whole.output_tokens -= 6 - events;
     whole == part
+}
+
+/// Another buyer's long streams fill every slot. Requests within a share are served at once, as they are one by one.
+fn burst(mut base: Workload, random: &mut Random) -> bool {
+    let slots: u64 =
+        base.instances.iter().filter(|it| it.0 == "main").map(|it| u64::from(it.1)).sum();
+    let share = slots * u64::from(base.weights[NEWCOMER as usize])
+        / u64::from(base.weights[NEWCOMER as usize] + base.weights[4]);
+    let mut stream = body("main", "essay", 100);
+    stream["stream"] = true.into();
+    let streams =
+        (0..slots + random.among(0..3)).map(|_| Client { buyer: 4, ..newcomer(0, stream.clone()) });
+    (base.batches, base.requests) = (Vec::new(), streams.collect());
+    let (at_ms, tokens) = (random.among(100..3_000), random.among(1..9));
+    base.requests.push(newcomer(at_ms, body("main", "chat", tokens)));
+    let mut twin = base.clone();
+    twin.requests.extend((1..share).map(|_| newcomer(at_ms, body("main", "chat", tokens))));
+    unharmed(&base, &twin).is_some()
+}
+
+/// A client that leaves just before each answer gets no more requests through its rate limit than one that waits.
+fn abandoned_requests(mut base: Workload, random: &mut Random) -> bool {
+    let tokens = random.among(30..60);
+    base.tokens_per_minute = Some(3 * tokens);
+    let request = |at: u64| newcomer(at * 8_000, body("other", "essay", tokens));
+    (base.batches, base.requests) = (Vec::new(), (0..10).map(request).collect());
+    let mut twin = base.clone();
+    twin.requests.iter_mut().for_each(|client| client.patience_ms = (tokens - 1) * TOKEN_MS);
+    let [waiting, leaving] = [base, twin].map(|it| it.run());
+    waiting.admitted < 10
+        && leaving.admitted <= waiting.admitted
+        && leaving.bills[&NEWCOMER].output_tokens <= 10
 }

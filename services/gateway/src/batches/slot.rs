@@ -80,7 +80,10 @@ impl Waiter<'_> {
         let (catalog, now_ms) = (dispatcher.catalog.read(), dispatcher.clock.uptime_ms());
         let key = catalog.key(self.key).filter(|key| !key.is_suspended).ok_or(Lack::Instance)?;
         let tenant = catalog.tenants.get(&key.tenant).ok_or(Lack::Instance)?.clone();
-        let model = catalog.models.get(&request.model).filter(|model| model.is_offered_to(key));
+        let model = catalog
+            .models
+            .get(&request.model)
+            .filter(|model| model.is_offered_to(key, request.name()));
         let (model, caller) = (model.ok_or(Lack::Instance)?, Caller { key: key.clone(), tenant });
         let survey = Survey::new(&catalog, key, request, now_ms, |it| !it.health.has_failed());
         let traffic = &mut *lock(&model.traffic);
@@ -133,7 +136,7 @@ impl Waiter<'_> {
         instance.has_suspect.fetch_or(is_suspect, Relaxed);
         let output = request.size.output_bound(instance.engine, None).min(USUAL_OUTPUT_TOKENS);
         let estimate = request.size.prompt_estimate().min(32_768) + output * u64::from(slots);
-        spare.turns.record(&tenant, slots.into(), estimate as i64);
+        spare.turns.record(&tenant, slots.into(), estimate);
         Ok(Slot {
             caller,
             model,
@@ -164,8 +167,7 @@ impl Drop for Slot {
         let spare = &mut lock(&self.model.traffic).spare;
         self.instance.has_suspect.fetch_and(!self.is_suspect, Relaxed);
         spare.give_back(self.instance.id, &self.loan);
-        let correction = self.tokens as i64 - self.estimate as i64;
-        spare.turns.record(&self.caller.key.tenant, -i64::from(self.slots), correction);
+        spare.turns.finish(&self.caller.key.tenant, self.slots.into(), self.estimate, self.tokens);
     }
 }
 

@@ -3,11 +3,11 @@
 use std::time::Duration;
 
 use http::{HeaderMap, HeaderName, HeaderValue};
-use rowen_api::v1::{BucketId, RateLimits, TokenLimits};
+use rowen_api::v1::{BucketId, CatalogKey, RateLimits, TokenLimits};
 
 use crate::{
     accounts::{
-        funds::{Funds, Payer, Room},
+        funds::{Balances, Payer},
         ledger::period_start_ms,
         limits::Reading,
     },
@@ -32,27 +32,28 @@ static HEADERS: [[HeaderName; 3]; 2] = [
     ],
 ];
 
-/// How much a request can reserve of its key's budget and its tenant's credit, and whether the budget is the lower one.
-pub(crate) fn room(
+/// What the catalog leaves of a key's budget and of its tenant's credit.
+pub(crate) fn balances<'a>(
     billing: &Billing,
     catalog: &Catalog,
-    funds: &Funds,
     caller: &Caller,
-    [by_key, by_tenant]: &[Payer; 2],
-) -> (Room, bool) {
+    [by_key, by_tenant]: &'a [Payer; 2],
+) -> Balances<'a> {
     // The amounts and the ledger change together, and the caller's copy is as old as the start of its upload.
     let key = catalog.keys.get(&caller.key.sha256).unwrap_or(&caller.key);
     let tenant = catalog.tenants.get(&key.tenant).unwrap_or(&caller.tenant);
-    let has_leader = billing.contact.has_leader();
-    let credit =
-        funds.room(by_tenant, tenant.credit_left_micros.try_into().unwrap_or(0), has_leader);
-    let Some(budget) = &key.budget else { return (credit, false) };
-    let is_current = period_start_ms(&budget.period, billing.clock.unix_ms()) <= key.period_unix_ms;
-    let spent_micros = if is_current { key.spent_micros } else { 0 };
-    let budget = funds.room(by_key, budget.amount_micros.saturating_sub(spent_micros), has_leader);
-    let room =
-        Room { now: credit.now.min(budget.now), at_most: credit.at_most.min(budget.at_most) };
-    (room, budget.at_most <= credit.at_most)
+    let credit = u64::try_from(tenant.credit_left_micros).unwrap_or(0);
+    [
+        (by_key, budget_left_micros(key, billing.clock.unix_ms())),
+        (by_tenant, Some(credit.saturating_sub(tenant.committed_micros))),
+    ]
+}
+
+/// `None` if the key has no budget.
+pub(crate) fn budget_left_micros(key: &CatalogKey, now_ms: u64) -> Option<u64> {
+    let budget = key.budget.as_ref()?;
+    let is_current = period_start_ms(&budget.period, now_ms) <= key.period_unix_ms;
+    Some(budget.amount_micros.saturating_sub(if is_current { key.spent_micros } else { 0 }))
 }
 
 /// The error for a request that the budget or the credit cannot cover.

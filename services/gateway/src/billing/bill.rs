@@ -11,13 +11,13 @@ use tokio::time::{Instant, sleep};
 
 use crate::{
     accounts::{
-        funds::{Payer, Vacancy},
+        funds::{Ask, Grant, Payer, Vacancy},
         ledger::Account,
         receipt::{Draft, Ending},
     },
     billing::{
         Billing,
-        admission::{check_rates, room, unaffordable},
+        admission::{balances, check_rates, unaffordable},
     },
     catalog::{Audience, Caller, Demand, Model},
     failure::Failure,
@@ -26,7 +26,7 @@ use crate::{
         tariff::{Tariff, add_counts, cost, rates},
         usage::Usage,
     },
-    request::Request,
+    request::{Request, size::Size},
     request_id::RequestId,
     route::{Engine, Route},
     sync::lock,
@@ -40,6 +40,8 @@ pub(crate) const USUAL_OUTPUT_TOKENS: u64 = 256;
 const POLL: Duration = Duration::from_millis(50);
 /// How long a request that has ended at another gateway can still count here.
 const STALE: Duration = Duration::from_secs(1);
+/// A prompt is not counted if it would be too expensive even with tokens of this size.
+const MOST_BYTES_PER_TOKEN: u128 = 16;
 
 /// The open bill of a request.
 pub(crate) struct Bill {
@@ -76,6 +78,10 @@ pub(crate) struct Bill {
     pub(crate) reuse: Reuse,
     /// Whether the request ended without the client's doing.
     pub(crate) is_over: bool,
+    /// The engine and its context length, while the request waits for a count of its prompt to reserve funds.
+    pub(crate) unfunded: Option<(Engine, Option<u64>)>,
+    /// The output that an engine has probably generated for nobody. It is not billed, but counts against limits and shares.
+    pub(crate) abandoned_tokens: u64,
     /// Whether the request counts against its tenant's concurrency limit.
     has_entered: bool,
     /// Whether the request counts in the model's demand.
@@ -95,26 +101,15 @@ impl Bill {
         bill.enter().await?;
         let output = size.limit_on(engine).unwrap_or(USUAL_OUTPUT_TOKENS);
         let bound = size.output_bound(engine, context_tokens);
-        let step = bound.min(STEP_TOKENS);
-        let most = if request.is_stream { step } else { bound };
+        let most = if request.is_stream { bound.min(STEP_TOKENS) } else { bound };
         let estimate = size.prompt_estimate().min(32_768) + output.min(most) * bill.sequences;
         bill.buckets =
             check_rates(billing, &bill.caller, (&bill.model, request.route), estimate, headers)?;
         bill.limited = estimate;
-        let is_billed = request.route != Route::CountTokens;
-        let prompt = if is_billed { size.prompt_bound(context_tokens) } else { 0 };
-        let prompt = u128::from(prompt) * bill.tariff.rates[0].max(bill.tariff.rates[1]);
-        let per_token = bill.tariff.rates[2] * u128::from(bill.sequences);
-        let enough = if request.is_stream { most.min(1) } else { step };
-        let amounts =
-            [most.min(1), enough, most].map(|tokens| prompt + u128::from(tokens) * per_token);
-        bill.reserve(amounts).await?;
-        if !request.is_stream && per_token > 0 {
-            let tokens = ((bill.reserved - prompt) / per_token) as u64;
-            bill.output_cap = Some(tokens);
-            if tokens < bound {
-                headers.insert("x-rowen-max-tokens", tokens.into());
-            }
+        if bill.needs_count(size, context_tokens) {
+            bill.unfunded = Some((engine, context_tokens));
+        } else {
+            bill.fund(request, (engine, context_tokens), headers).await?;
         }
         if bill.tariff.has_cache_discount() {
             bill.reuse = lock(&bill.model.traffic).paid.reuse(&request.blocks);
@@ -127,6 +122,49 @@ impl Bill {
             demand.peak = demand.peak.max(demand.active);
         });
         Ok(bill)
+    }
+
+    /// Whether the funds may cover the prompt, but not the bound that follows from its bytes.
+    fn needs_count(&self, size: Size, context_tokens: Option<u64>) -> bool {
+        let (payers, has_leader) = (self.account.payers(), self.billing.contact.has_leader());
+        let (catalog, ledger) = (self.billing.catalog.read(), lock(&self.billing.ledger));
+        let room =
+            ledger.funds.room(balances(&self.billing, &catalog, &self.caller, &payers), has_leader);
+        let bound = self.prompt_picos(size, context_tokens);
+        size.is_worth_counting() && (bound / MOST_BYTES_PER_TOKEN..bound).contains(&room.free)
+    }
+
+    fn prompt_picos(&self, size: Size, context_tokens: Option<u64>) -> u128 {
+        let is_billed = self.receipt.route != Route::CountTokens;
+        let tokens = if is_billed { size.prompt_bound(context_tokens) } else { 0 };
+        u128::from(tokens) * self.tariff.rates[0].max(self.tariff.rates[1])
+    }
+
+    /// Reserves the cost of the prompt and of some output.
+    pub(crate) async fn fund(
+        &mut self,
+        request: &Request,
+        (engine, context_tokens): (Engine, Option<u64>),
+        headers: &mut HeaderMap,
+    ) -> Result<(), Failure> {
+        let bound = request.size.output_bound(engine, context_tokens);
+        let step = bound.min(STEP_TOKENS);
+        let (most, enough) = if request.is_stream { (step, step.min(1)) } else { (bound, step) };
+        let prompt = self.prompt_picos(request.size, context_tokens);
+        let per_token = self.tariff.rates[2] * u128::from(self.sequences);
+        let [least, enough, most] =
+            [most.min(1), enough, most].map(|tokens| prompt + u128::from(tokens) * per_token);
+        let insists = !request.is_stream && request.size.limit_on(engine).is_some();
+        self.reserve(Ask { least, enough, most, insists, own: 0 }).await?;
+        if !request.is_stream && per_token > 0 {
+            let tokens = ((self.reserved - prompt) / per_token) as u64;
+            self.output_cap = Some(tokens);
+            if tokens < bound {
+                headers.insert("x-rowen-max-tokens", tokens.into());
+            }
+        }
+        self.unfunded = None;
+        Ok(())
     }
 
     fn new(
@@ -173,6 +211,8 @@ impl Bill {
             blocks: None,
             reuse: Reuse::Tokens(0),
             is_over: false,
+            unfunded: None,
+            abandoned_tokens: 0,
             has_entered: false,
             is_active: false,
         }
@@ -208,36 +248,24 @@ impl Bill {
         Ok(())
     }
 
-    /// Reserves `most` more. If that is not available, it reserves half of the room, which leaves some for other requests.
-    /// It accepts less than `enough` only if no more can become available, and never less than `least`.
-    async fn reserve(&mut self, [least, enough, most]: [u128; 3]) -> Result<(), Failure> {
-        let mut deadline = None;
+    /// Waits until the amount is reserved.
+    async fn reserve(&mut self, ask: Ask) -> Result<(), Failure> {
+        let (payers, mut deadline) = (self.account.payers(), None);
         while self.tariff.rates != [0; 3] {
-            {
+            let grant = {
+                let has_leader = self.billing.contact.has_leader();
                 let (catalog, mut ledger) =
                     (self.billing.catalog.read(), lock(&self.billing.ledger));
-                let (room, is_budget) = room(
-                    &self.billing,
-                    &catalog,
-                    &ledger.funds,
-                    &self.caller,
-                    &self.account.payers(),
-                );
-                // Waiting does not release this request's own reservation.
-                let at_most = room.at_most.saturating_sub(self.reserved);
-                if at_most < least.max(1) {
-                    return Err(unaffordable(is_budget));
-                }
-                let needed = enough.min(at_most).max(least);
-                if room.now >= needed {
-                    let amount = if most <= room.now { most } else { needed.max(room.now / 2) };
-                    self.account
-                        .payers()
-                        .iter()
-                        .for_each(|payer| ledger.funds.held(payer).reserved += amount);
+                let balances = balances(&self.billing, &catalog, &self.caller, &payers);
+                ledger.funds.ask(balances, ask, has_leader)
+            };
+            match grant {
+                Grant::Now(amount) => {
                     self.reserved += amount;
                     break;
                 }
+                Grant::Never { is_budget } => return Err(unaffordable(is_budget)),
+                Grant::Later => {}
             }
             if !self.pause(&mut deadline).await {
                 let message = "requests in progress have reserved the remaining credit or budget; \
@@ -294,7 +322,8 @@ impl Bill {
         let Some(lacking) = self.due(bound).checked_sub(self.reserved).filter(|it| *it > 0) else {
             return Ok(());
         };
-        self.reserve([lacking, lacking, lacking + u128::from(step) * self.tariff.rates[2]]).await
+        let (most, own) = (lacking + u128::from(step) * self.tariff.rates[2], self.reserved);
+        self.reserve(Ask { least: lacking, enough: lacking, most, insists: false, own }).await
     }
 
     fn is_overdrawn(&self) -> bool {
@@ -351,9 +380,25 @@ impl Bill {
         self.billing.catalog.demand_changed.notify_one();
     }
 
-    /// Records the duration of a complete answer, for routing.
-    pub(crate) fn record_duration(&self, ms: u64) {
-        lock(&self.model.traffic).times.record(ms);
+    /// Records the duration and the output tokens of a complete answer.
+    pub(crate) fn record_duration(&self, ms: u64, output: u64) {
+        let traffic = &mut *lock(&self.model.traffic);
+        traffic.times.record(ms);
+        traffic.speed.record(output / self.sequences, ms);
+    }
+
+    /// Notes that nobody will receive what an engine has generated for `elapsed`, up to `most` tokens for each choice.
+    pub(crate) fn abandon(&mut self, elapsed: Duration, most: u64) {
+        let tokens = lock(&self.model.traffic).speed.tokens_in(elapsed.as_millis() as u64);
+        self.abandoned_tokens = tokens.min(most) * self.sequences;
+    }
+
+    /// Makes the request free, and takes back what it has been charged. It still counts against limits and shares.
+    pub(crate) fn waive(&mut self) {
+        self.abandoned_tokens = self.usage.take().unwrap_or_default().tokens();
+        // The part on a receipt of the previous month stays on that month's invoice.
+        let counts = std::mem::take(&mut self.receipt.counts);
+        lock(&self.billing.ledger).refund(&self.account, counts);
     }
 
     fn due(&self, usage: Usage) -> u128 {
@@ -388,11 +433,7 @@ impl Bill {
         let traffic = &mut *lock(&self.model.traffic);
         self.blocks.take().inspect(|blocks| traffic.paid.record(blocks));
         if let Some(served) = self.served.as_mut().filter(|served| total > **served) {
-            traffic.turns.record(
-                &self.account.tenant,
-                0,
-                (total - std::mem::replace(served, total)) as i64,
-            );
+            traffic.turns.record(&self.account.tenant, 0, total - std::mem::replace(served, total));
         }
         let demand = traffic.demand.entry(self.demand.clone()).or_default();
         demand.earned_picos =
@@ -434,7 +475,8 @@ impl Drop for Bill {
             self.billing.unmetered.inc_by(u64::from(is_estimated));
         }
         self.issue(Draft { is_estimated, ..self.receipt });
-        self.limit(usage.tokens());
+        let worked = usage.tokens() + self.abandoned_tokens;
+        self.limit(worked);
         {
             let funds = &mut lock(&self.billing.ledger).funds;
             for payer in self.account.payers() {
@@ -444,12 +486,8 @@ impl Drop for Bill {
             }
         }
         if let Some(served) = self.served {
-            let unused = served.saturating_sub(usage.tokens()) as i64;
-            lock(&self.model.traffic).turns.record(
-                &self.account.tenant,
-                -(self.sequences as i64),
-                -unused,
-            );
+            let turns = &mut lock(&self.model.traffic).turns;
+            turns.finish(&self.account.tenant, self.sequences, served, worked);
         }
         if self.is_active {
             self.with_demand(|demand| demand.active -= 1);

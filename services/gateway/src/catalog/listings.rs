@@ -70,6 +70,7 @@ impl Listings {
             });
         instance.set_unreached(row.is_unreached);
         let health = &instance.health;
+        health.is_replaced.store(row.is_replaced, Relaxed);
         health.is_preempted.store(row.is_leaving && !health.is_abandoned.load(Relaxed), Relaxed);
         self.unreached.extend(row.is_unreached.then(|| (row.id, instance.clone())));
         *self.sites.entry(row.site.clone()).or_default() += 1;

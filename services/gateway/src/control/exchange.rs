@@ -55,6 +55,7 @@ impl Exchanger {
             let buckets = lock(&self.limits).uses(self.clock.uptime_ms());
             let (demand, loads) = (self.take_demand(), self.in_use.sweep());
             let (gateway, process) = (gateway.clone(), self.plane.process);
+            let exchange = lock(&self.ledger).funds.exchange();
             let request = SyncGatewayRequest {
                 gateway,
                 process,
@@ -63,6 +64,7 @@ impl Exchanger {
                 loads,
                 url: url.clone(),
                 holdings: self.holdings(),
+                exchange,
                 failed_instances: inspector::reports(&self.in_use),
                 store_problem: self.store.as_ref().map(Store::problem).unwrap_or_default(),
                 incarnation: self.plane.replicas.incarnation(),
@@ -163,7 +165,7 @@ impl Exchanger {
         }
         let funds = &mut lock(&self.ledger).funds;
         let before = funds.gateways;
-        funds.synced(response, self.clock.uptime_ms());
+        funds.synced(response, catalog.version.map_or(0, |it| it.1), self.clock.uptime_ms());
         self.catalog.is_unsaved.fetch_or(funds.gateways != before, Relaxed);
     }
 

@@ -151,18 +151,19 @@ impl Reports {
         let mut last = lock(&self.number);
         let number = self.catalog.read().reported.max(*last) + 1;
         let month_ms = period_start_ms("month", self.clock.unix_ms() + self.lead_ms());
-        let lines = {
+        let (lines, refunds) = {
             let mut ledger = lock(&self.ledger);
             ledger.month_ms = month_ms;
-            ledger.cut(number)
+            (ledger.cut(number), ledger.cut_refunds())
         };
-        if lines.is_empty() {
+        if lines.is_empty() && refunds.is_empty() {
             return false;
         }
         *last = number;
         let is_full = lines.len() == crate::accounts::ledger::REPORT_LINES;
         let (gateway, unix_ms) = (self.id.clone(), self.clock.unix_ms());
-        let report = ReportTokensRequest { gateway, number, unix_ms, lines, incarnation: 0 };
+        let report =
+            ReportTokensRequest { gateway, number, unix_ms, lines, refunds, incarnation: 0 };
         if let Err(error) = self.spool.write(&report) {
             tracing::error!(
                 number,

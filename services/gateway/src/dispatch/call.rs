@@ -301,7 +301,7 @@ impl Call {
             Choice::Instance(id) => {
                 self.uncached_blocks = traffic.prefixes.record(request.prefix, id);
                 if let Some(tokens) = self.bill.take_turn() {
-                    traffic.turns.record(&tenant, slots as i64, tokens as i64);
+                    traffic.turns.record(&tenant, slots, tokens);
                 }
                 self.slots = if pass == Pass::Alone { 1 } else { slots.min(capacity) as u32 };
                 let listing = catalog.instances.get(id).expect("candidates are in the catalog");
@@ -340,7 +340,7 @@ impl Call {
     }
 
     fn refusal(&self, lack: Lack) -> Failure {
-        let model = &self.request.model;
+        let model = self.request.name();
         let (code, why, wait_ms) = match lack {
             Lack::Withdrawn => return Failure::unknown_model(model),
             Lack::Unsalted => {

@@ -40,6 +40,7 @@ use crate::{
 
 /// A request that an engine has not rejected after this time is assumed to use its slots.
 const REJECTION_TIME: Duration = Duration::from_millis(250);
+const COUNT_TIMEOUT: Duration = Duration::from_secs(10);
 const COST: HeaderName = HeaderName::from_static("x-rowen-cost");
 
 /// The response to a client.
@@ -77,11 +78,19 @@ struct Counts {
 }
 
 /// Bills the prompt of a request whose client leaves before the answer begins.
-struct Unanswered(Option<Call>);
+struct Unanswered {
+    call: Option<Call>,
+    /// When the latest attempt started.
+    started: Instant,
+}
 
 impl Drop for Unanswered {
     fn drop(&mut self) {
-        if let Some(call) = self.0.take_if(|call| !call.bill.is_over && call.bill.has_had_turn()) {
+        let has_run = |call: &mut Call| {
+            !call.bill.is_over && call.bill.has_had_turn() && call.bill.unfunded.is_none()
+        };
+        if let Some(mut call) = self.call.take_if(has_run) {
+            abandon(&mut call, self.started);
             recount::settle(
                 call,
                 Missing { has_prompt: false, text: String::new(), output_bound: 0, is_owed: true },
@@ -90,10 +99,34 @@ impl Drop for Unanswered {
     }
 }
 
+/// Counts the output of an unfinished attempt that is not streamed against the buyer's limits and share.
+fn abandon(call: &mut Call, started: Instant) {
+    if let Some(instance) = call.attempts.latest.as_ref().filter(|_| !call.request.is_stream) {
+        let bound =
+            call.request.size.output_bound(instance.engine, instance.context_tokens.get().copied());
+        call.bill.abandon(started.elapsed(), bound.min(call.bill.output_cap.unwrap_or(bound)));
+    }
+}
+
+/// Reserves the funds of a request whose prompt had to be counted first. Without a count, its upper bound applies.
+async fn fund(
+    call: &mut Call,
+    instance: &Arc<Instance>,
+    headers: &mut HeaderMap,
+) -> Result<(), Failure> {
+    let Some(engine) = call.bill.unfunded else { return Ok(()) };
+    let tokens =
+        timeout(COUNT_TIMEOUT, recount::count_body(call, instance)).await.ok().and_then(Result::ok);
+    if let Some(request) = Arc::get_mut(&mut call.request) {
+        request.size.body_tokens = tokens;
+    }
+    call.bill.fund(&call.request, engine, headers).await
+}
+
 /// `headers` are those of the client's response.
 pub(crate) async fn forward(call: Call, headers: &mut HeaderMap) -> Result<Answer, Failure> {
-    let mut guard = Unanswered(Some(call));
-    let call = guard.0.as_mut().expect("it was just set");
+    let mut guard = Unanswered { call: Some(call), started: Instant::now() };
+    let call = guard.call.as_mut().expect("it was just set");
     let failure = loop {
         let instance = match call.find(None).await {
             Ok(instance) => instance,
@@ -105,7 +138,13 @@ pub(crate) async fn forward(call: Call, headers: &mut HeaderMap) -> Result<Answe
             Err(failure) => break failure,
         };
         call.dispatcher.metrics.retries.inc_by(u64::from(!call.attempts.failed.is_empty()));
+        if call.bill.unfunded.is_some()
+            && let Err(failure) = Box::pin(fund(call, &instance, headers)).await
+        {
+            break failure;
+        }
         let started = Instant::now();
+        (guard.started, call.bill.receipt.revision) = (started, Some(instance.revision));
         let result = match call.unconfirmed {
             Some(chosen) => Box::pin(attempt_unconfirmed(call, &instance, chosen)).await,
             None => attempt(call, &instance).await,
@@ -119,7 +158,7 @@ pub(crate) async fn forward(call: Call, headers: &mut HeaderMap) -> Result<Answe
         match result {
             Ok(Attempt::Stream(stream)) => {
                 let (source, transcript, first) = *stream;
-                let call = guard.0.take().expect("it is taken once");
+                let call = guard.call.take().expect("it is taken once");
                 let relay = Relay::new(call, source, transcript, first, started);
                 return Ok(Answer::Stream(Box::new(relay)));
             }
@@ -130,8 +169,14 @@ pub(crate) async fn forward(call: Call, headers: &mut HeaderMap) -> Result<Answe
                     let cost = counts.cost.take().and_then(|cost| HeaderValue::try_from(cost).ok());
                     headers.extend(cost.map(|cost| (COST, cost)));
                     instance.health.note_output();
-                    call.bill.record_duration(started.elapsed().as_millis() as u64);
-                    charge(guard.0.take().expect("it is taken once"), &instance, &answer, counts);
+                    call.bill
+                        .record_duration(started.elapsed().as_millis() as u64, counts.usage.output);
+                    charge(
+                        guard.call.take().expect("it is taken once"),
+                        &instance,
+                        &answer,
+                        counts,
+                    );
                 }
                 return Ok(answer);
             }
@@ -153,6 +198,7 @@ pub(crate) async fn forward(call: Call, headers: &mut HeaderMap) -> Result<Answe
                 );
             }
             Err(why) if why.kind() == io::ErrorKind::TimedOut && is_overdue(call, started) => {
+                abandon(call, started);
                 break Failure::new(
                     504,
                     "answer_timeout",

@@ -10,6 +10,7 @@ use std::{
 };
 
 use serde::de::IgnoredAny;
+use serde_json::Value;
 use tokio::{
     runtime::Handle,
     time::{sleep, timeout},
@@ -29,6 +30,8 @@ use crate::{
 const OUTPUT_FIELDS: [&str; 6] =
     ["n", "n_cmpl", "best_of", "use_beam_search", "thinking", "thinking_token_budget"];
 const TIMEOUT: Duration = Duration::from_secs(300);
+/// The most prompts of a request that are counted one by one.
+const MOST_LISTED: u64 = 256;
 /// How often a request without output checks whether its instance has failed a test.
 const POLL: Duration = Duration::from_millis(250);
 
@@ -75,8 +78,9 @@ pub(crate) fn settle(mut call: Call, mut missing: Missing) {
         bound.output = if missing.text.is_empty() { 0 } else { missing.output_bound };
     }
     missing.has_prompt &= !needs_request;
-    // The bound stands if another request would count only the first of several prompts.
-    missing.has_prompt |= call.request.size.prompts > 1 && call.request.size.lacks_total_on(engine);
+    // The bound stands for a list that would take too many requests to count.
+    missing.has_prompt |=
+        call.request.size.prompts > MOST_LISTED && call.request.size.lacks_total_on(engine);
     if let Ok(runtime) = Handle::try_current() {
         runtime.spawn(async move {
             let counted = timeout(TIMEOUT, Box::pin(recount(&mut call, missing, &mut bound)));
@@ -137,7 +141,10 @@ async fn recount(call: &mut Call, mut missing: Missing, bound: &mut Usage) {
 
 /// Counts no tokens if the engine rejects the request, and has not started to answer it before.
 pub(crate) async fn count_prompts(call: &Call, instance: &Arc<Instance>) -> io::Result<Usage> {
-    let route = call.request.route;
+    let (route, size) = (call.request.route, call.request.size);
+    if size.prompts > 1 && size.lacks_total_on(instance.engine) {
+        return count_list(call, instance).await;
+    }
     let mut reply = call.post_with_limit(instance, 1, &OUTPUT_FIELDS).await?;
     let usage = match reply.status.as_u16() {
         400 | 422 if call.bill.usage.is_none() => return Ok(Usage::default()),
@@ -166,6 +173,51 @@ pub(crate) async fn read_stream(
         source.read(&mut transcript).await?;
     }
     Ok(transcript)
+}
+
+/// Counts the tokens in the text of the request's body, which is a close upper bound for those of its prompts.
+pub(crate) async fn count_body(call: &Call, instance: &Arc<Instance>) -> io::Result<u64> {
+    let json = call.request.to_json();
+    tokenize(call, instance, &process(json.len(), move || unquoted(json)).await).await
+}
+
+/// Turns JSON into the inside of one JSON string, by replacing its quotes and its line breaks with spaces.
+fn unquoted(mut json: Vec<u8>) -> String {
+    let (mut is_quoted, mut is_escaped) = (false, false);
+    for byte in &mut json {
+        match *byte {
+            _ if is_escaped => is_escaped = false,
+            b'\\' => is_escaped = true,
+            b'"' => (*byte, is_quoted) = (b' ', !is_quoted),
+            b',' | ..b' ' if !is_quoted => *byte = b' ',
+            _ => {}
+        }
+    }
+    String::from_utf8(json).unwrap_or_default()
+}
+
+/// Counts a list of prompts one by one, for an engine that reports only the count of the first.
+async fn count_list(call: &Call, instance: &Arc<Instance>) -> io::Result<Usage> {
+    let json = call.request.to_json();
+    let read =
+        move || serde_json::from_slice::<Object<'_>>(&json).ok()?.decode::<Vec<Value>>("prompt");
+    let size = call.request.size;
+    let Some(prompts) = process(size.prompt_estimate() as usize * 4, read).await else {
+        return Ok(Usage { prompt: size.prompt_bound(None), ..Usage::default() });
+    };
+    let mut usage = Usage::default();
+    for prompt in prompts {
+        usage.prompt += match &prompt {
+            Value::Array(ids) if ids.iter().all(Value::is_number) => ids.len() as u64,
+            Value::String(text) => {
+                let quoted = quote(text);
+                // The engine can add a token for the start.
+                1 + tokenize(call, instance, &quoted[1..quoted.len() - 1]).await?
+            }
+            _ => size.prompt_bound(None) / size.prompts,
+        };
+    }
+    Ok(usage)
 }
 
 /// Counts the tokens of the inside of a JSON string.

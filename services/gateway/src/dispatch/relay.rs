@@ -3,7 +3,7 @@
 //! The engine is read only as fast as the client reads. A stream ends with its API's last event or with an error
 //! event, and never with a part of an event.
 
-use std::{io, time::Duration};
+use std::{io, sync::atomic::Ordering::Relaxed, time::Duration};
 
 use bytes::Bytes;
 use tokio::time::{Instant, timeout};
@@ -45,6 +45,8 @@ pub(crate) struct Relay {
     is_cut_off: bool,
     /// Whether an engine has sent the whole answer.
     is_complete: bool,
+    /// Whether a rolling update has interrupted the answer, which makes it free.
+    is_free: bool,
     /// Set if the answer is a response to store.
     pub(crate) recorder: Option<Box<Recorder>>,
 }
@@ -68,6 +70,7 @@ impl Relay {
             delivered_bytes: 0,
             is_cut_off: false,
             is_complete: false,
+            is_free: false,
             recorder: None,
         }
     }
@@ -112,10 +115,11 @@ impl Relay {
         if self.transcript.delivered().usage.output > before {
             self.call.attempts.note_progress();
         }
-        if !self.call.bill.is_over && self.is_key_revoked() {
+        if !self.call.bill.is_over
+            && let Some(failure) = self.revocation()
+        {
             (self.source, self.is_cut_off) = (None, true);
             self.call.bill.receipt.ending = Ending::Interrupted;
-            let failure = Failure::new(401, "invalid_api_key", "the API key was revoked");
             return Some(failure.event(self.call.request.route, events).into());
         }
         let (produced, bound) = (self.transcript.produced(), self.transcript.upper_bound());
@@ -132,18 +136,26 @@ impl Relay {
         if let Some(mut source) = self.source.take_if(|source| source.is_done()) {
             (self.call.bill.is_over, self.is_complete) = (true, true);
             self.call.bill.receipt.ending = Ending::Completed;
-            self.call.bill.record_duration(self.started.elapsed().as_millis() as u64);
+            self.call.bill.record_duration(
+                self.started.elapsed().as_millis() as u64,
+                self.transcript.usage.output,
+            );
             _ = Box::pin(timeout(END_OF_BODY, source.reply.read())).await;
         }
         Some(out.into())
     }
 
-    fn is_key_revoked(&mut self) -> bool {
+    /// The error if the key was revoked, or its account was suspended.
+    fn revocation(&mut self) -> Option<Failure> {
         if self.key_checked.elapsed() < KEY_CHECK {
-            return false;
+            return None;
         }
         self.key_checked = Instant::now();
-        !self.call.dispatcher.catalog.read().keys.contains_key(&self.call.bill.caller.key.sha256)
+        let (catalog, key) = (self.call.dispatcher.catalog.read(), &self.call.bill.caller.key);
+        if !catalog.keys.contains_key(&key.sha256) {
+            return Some(Failure::new(401, "invalid_api_key", "the API key was revoked"));
+        }
+        catalog.tenants.get(&key.tenant)?.is_suspended.then(Failure::suspended)
     }
 
     /// Reserves the cost of the latest events.
@@ -172,6 +184,9 @@ impl Relay {
         let Relay { source, mut call, mut transcript, first, delivered_bytes, is_cut_off, .. } =
             self;
         drop(source);
+        if self.is_free {
+            return call.bill.waive();
+        }
         let has_left = !call.bill.is_over;
         if has_left && !is_cut_off {
             // The engine's count also includes the tokens that it has withheld.
@@ -230,6 +245,7 @@ impl Relay {
             }
         }
         self.call.dispatcher.metrics.interrupted.inc();
+        self.is_free = failed.health.is_replaced.load(Relaxed);
         self.call.bill.receipt.ending = Ending::Interrupted;
         let message =
             "the model's instance stopped before the answer was complete; send the request again";

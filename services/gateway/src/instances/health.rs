@@ -27,6 +27,8 @@ pub(crate) struct Health {
     pub(crate) is_abandoned: AtomicBool,
     /// Whether the control plane has stopped the instance for a reason other than its health.
     pub(crate) is_preempted: AtomicBool,
+    /// Whether a rolling update has stopped the instance.
+    pub(crate) is_replaced: AtomicBool,
     /// How the latest test has failed.
     pub(crate) report: Mutex<Option<String>>,
 }

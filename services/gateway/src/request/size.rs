@@ -26,6 +26,10 @@ const MAX_CHOICES: i64 = 1 << 16;
 pub(crate) struct Size {
     route: Route,
     body_bytes: u64,
+    /// The part of the body that a chat template can expand.
+    tool_bytes: u64,
+    /// The number of tokens in the text of the body, if an engine has counted them.
+    pub(crate) body_tokens: Option<u64>,
     /// The number of prompts in a batch.
     pub(crate) prompts: u64,
     /// The values of `n` and of llama.cpp's `n_cmpl`.
@@ -52,7 +56,17 @@ impl Size {
         let prompts =
             fields.get(route.prompt_field()).filter(|_| is_batch).map_or(1, count_prompts);
         let embeds = fields.get("prompt_embeds").filter(|_| is_batch).map_or(0, count_prompts);
-        Ok(Size { route, body_bytes: body_bytes as u64, prompts: prompts + embeds, n, limits })
+        let tools = ["tools", "functions"].map(|key| fields.get(key).map_or(0, str::len) as u64);
+        let (body_bytes, tool_bytes) = (body_bytes as u64, tools.iter().sum());
+        Ok(Size {
+            route,
+            body_bytes,
+            tool_bytes,
+            body_tokens: None,
+            prompts: prompts + embeds,
+            n,
+            limits,
+        })
     }
 
     /// Replaces numbers such as "50" with the integers that were read. llama.cpp ignores a limit that is a string.
@@ -115,7 +129,15 @@ impl Size {
         let has_template = !matches!(self.route, Route::Completions | Route::Embeddings);
         let added = if has_template { TEMPLATE_TOKENS } else { SPECIAL_TOKENS * self.prompts };
         let context = context_tokens.unwrap_or(ASSUMED_CONTEXT_TOKENS);
-        (self.body_bytes + added).min(context.saturating_mul(self.prompts))
+        // A template can split the text at other places than the count did.
+        let counted = self.body_tokens.map(|tokens| tokens + tokens / 50 + self.tool_bytes);
+        (counted.unwrap_or(u64::MAX).min(self.body_bytes) + added)
+            .min(context.saturating_mul(self.prompts))
+    }
+
+    /// Whether a count can lower [`Self::prompt_bound`] by much.
+    pub(crate) fn is_worth_counting(&self) -> bool {
+        self.body_bytes > 4 * TEMPLATE_TOKENS
     }
 
     /// The usual number of tokens in prompts of this size.

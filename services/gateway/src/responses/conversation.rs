@@ -152,7 +152,8 @@ fn with_type(item: &str) -> Option<String> {
 }
 
 fn previous_not_found() -> Failure {
-    let message = "the previous response was not stored, or has expired or been deleted; send the whole conversation as input";
+    let message = "the previous response has expired, was deleted, or was not stored, as when the account's storage quota is full; \
+                   send the whole conversation as input";
     let mut failure = Failure::invalid(PREVIOUS, message);
     failure.code = "previous_response_not_found";
     failure

@@ -16,7 +16,7 @@ use rowen_api::v1::{CatalogTenant, ListBatchFilesRequest};
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::{
-    catalog::{Caller, live::LiveCatalog},
+    catalog::{Caller, is_confined, live::LiveCatalog},
     clock::Clock,
     config::Config,
     contact::Contact,
@@ -110,7 +110,7 @@ impl Storage {
             fetched => fetched.map_err(Failure::store_unavailable)?,
         };
         let is_allowed =
-            |creator: &&[u8; 8]| !key.inference_only || **creator == key.id.to_be_bytes();
+            |creator: &&[u8; 8]| !is_confined(key) || **creator == key.id.to_be_bytes();
         Ok(bytes.first_chunk().filter(is_allowed).map(|creator| bytes.slice(creator.len()..)))
     }
 
@@ -175,7 +175,7 @@ impl Storage {
             .for_each(|it| _ = tenants.entry(it).or_default());
         for (tenant, before) in tenants {
             let responses = self.sweep_tenant(&tenant).await?;
-            let request = ListBatchFilesRequest { tenant: tenant.clone(), id: String::new() };
+            let request = ListBatchFilesRequest { tenant: tenant.clone(), ..Default::default() };
             let files = link.client().read_batch_files(request).await;
             let files =
                 files.map_or(before.files, |it| it.files.iter().map(|file| file.bytes).sum());

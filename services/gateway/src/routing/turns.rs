@@ -19,6 +19,8 @@ const ACTIVE_MS: u64 = 10_000;
 const STARVED_MS: u64 = 2_000;
 /// The most tokens by which a tenant that was idle can lag behind the others.
 const MAX_LAG_TOKENS: f64 = 8_192.0;
+/// The most tokens by which a tenant can be ahead of another, and still use its share of the slots at once.
+const MAX_LEAD_TOKENS: f64 = 8_192.0;
 
 /// A waiting request, which is notified when it may be next.
 pub(crate) type Ticket = Arc<Notify>;
@@ -38,6 +40,8 @@ struct Tenant {
     weight: u64,
     /// Tokens divided by the weight.
     served: f64,
+    /// The tokens in `served` that belong to requests in progress.
+    running: u64,
     slots: u64,
     /// Each request, and whether it can use every instance.
     waiting: VecDeque<(Ticket, bool)>,
@@ -101,7 +105,14 @@ impl Turns {
         let lacks_part = (own.slots + 1) * u64::from(self.gateways.max(1)) * weights <= share;
         let is_starved =
             own.slots == 0 && !self.elsewhere.is_empty() && now_ms >= own.moved_ms + STARVED_MS;
-        if is_only_request || (is_behind && (used * weights < share || lacks_part || is_starved)) {
+        // The requests in progress do not count, or the first of a burst would hold back the others.
+        let finished = own.served - own.running as f64 / own.weight as f64;
+        let is_within_share = (used + claim.slots) * weights <= share
+            && least.is_none_or(|least| finished <= least + MAX_LEAD_TOKENS);
+        if is_only_request
+            || is_within_share
+            || (is_behind && (used * weights < share || lacks_part || is_starved))
+        {
             Pass::Owed
         } else if self.rivals(claim.tenant).any(precedes) {
             Pass::Wait
@@ -155,15 +166,22 @@ impl Turns {
         self.wake();
     }
 
-    /// Changes the slots that a tenant uses, and the tokens that it has been served.
-    pub(crate) fn record(&mut self, tenant: &str, slots: i64, tokens: i64) {
+    /// Adds to the slots and the tokens of a tenant's requests in progress.
+    pub(crate) fn record(&mut self, tenant: &str, slots: u64, tokens: u64) {
         if let Some(own) = self.tenants.get_mut(tenant) {
-            own.slots = own.slots.saturating_add_signed(slots);
+            (own.slots, own.running) = (own.slots + slots, own.running + tokens);
             own.served += tokens as f64 / own.weight as f64;
         }
-        if slots < 0 {
-            self.wake();
+    }
+
+    /// Ends a request, and replaces its `recorded` tokens with those that it has `used`.
+    pub(crate) fn finish(&mut self, tenant: &str, slots: u64, recorded: u64, used: u64) {
+        if let Some(own) = self.tenants.get_mut(tenant) {
+            own.slots = own.slots.saturating_sub(slots);
+            own.running = own.running.saturating_sub(recorded);
+            own.served += (used as f64 - recorded as f64) / own.weight as f64;
         }
+        self.wake();
     }
 
     /// Forgets idle tenants, and returns the slots of the others.
@@ -205,7 +223,7 @@ mod tests {
 
     /// Each tenant has a weight, the tokens per request, and a backlog without end. Every request takes ten steps in a
     /// slot. Returns the first tenant's percentage of the tokens.
-    fn share(tenants: [(u64, i64); 2]) -> i64 {
+    fn share(tenants: [(u64, u64); 2]) -> u64 {
         let names: [Arc<str>; 2] = ["a".into(), "b".into()];
         let (mut turns, mut tickets) = (Turns::default(), [None, None]);
         let (mut engine, mut served) = (VecDeque::<(usize, u64)>::new(), [0; 2]);
@@ -235,7 +253,7 @@ mod tests {
             engine.iter_mut().take(CAPACITY as usize).for_each(|(_, steps)| *steps -= 1);
             while let Some(&(at, 0)) = engine.front() {
                 engine.pop_front();
-                turns.record(&names[at], -1, 0);
+                turns.finish(&names[at], 1, tenants[at].1, tenants[at].1);
                 served[at] += tenants[at].1;
             }
         }
@@ -247,7 +265,7 @@ mod tests {
         for (tenants, expected) in
             [([(1, 100), (1, 100)], 50), ([(1, 100), (1, 400)], 50), ([(3, 100), (1, 100)], 75)]
         {
-            assert!((share(tenants) - expected).abs() <= 2, "{tenants:?}: {}", share(tenants));
+            assert!(share(tenants).abs_diff(expected) <= 2, "{tenants:?}: {}", share(tenants));
         }
     }
 
@@ -264,7 +282,7 @@ mod tests {
             turns.record("a", 1, 0);
         }
         // With two slots, the part is less than one.
-        turns.record("a", -3, 0);
+        turns.finish("a", 3, 0, 0);
         let ticket = turns.join("a", true, 1);
         for (now_ms, expected) in [(STARVED_MS - 1, Pass::FreeSlot), (STARVED_MS, Pass::Owed)] {
             assert_eq!(turns.pass(&claim(&tenant, ticket.as_ref(), 2), now_ms), expected);
@@ -297,7 +315,7 @@ mod tests {
         turns.leave("b", &ticket);
         turns.join("b", true, 1);
         assert!(!is_a_next(&mut turns));
-        turns.record("b", 1, MAX_LAG_TOKENS as i64);
+        turns.record("b", 1, MAX_LAG_TOKENS as u64);
         assert!(is_a_next(&mut turns));
     }
 

@@ -443,7 +443,7 @@ impl Transcript {
             "object",
             if is_chat { "\"chat.completion.chunk\"" } else { "\"text_completion\"" },
         );
-        chunk.set("model", quote(&self.request.model));
+        chunk.set("model", quote(self.request.name()));
     }
 }
 
@@ -454,8 +454,8 @@ fn unquoted(json: &str) -> &str {
 
 /// Puts the public name of the model, and the tier that served the request, into a response.
 pub(crate) fn label(response: &mut Object<'_>, request: &Request) {
-    if response.get("model").is_some_and(|model| model.trim_matches('"') != request.model) {
-        response.set("model", quote(&request.model));
+    if response.get("model").is_some_and(|model| model.trim_matches('"') != request.name()) {
+        response.set("model", quote(request.name()));
     }
     if request.names_tier && !request.route.is_anthropic() {
         response.set("service_tier", if request.is_flex { "\"flex\"" } else { "\"default\"" });

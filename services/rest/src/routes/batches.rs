@@ -35,7 +35,7 @@ async fn list_batches(
     (): (),
 ) -> Result<Linked<Page<v1::ListBatchesResponse>>> {
     let (limit, after) = (position.limit, position.cursor.unwrap_or_default());
-    let request = v1::ListBatchesRequest { tenant, all, after, limit, id: String::new() };
+    let request = v1::ListBatchesRequest { tenant, all, after, limit, ..Default::default() };
     let list = call.models().list_batches(request).await?.into_inner();
     let next = list.batches.last().filter(|_| list.has_more).map(|last| last.id.clone());
     Ok(page(list, next))

@@ -19,7 +19,7 @@ use crate::{
     call::{Call, random},
     error::{Error, Result},
     input::{Json, Query},
-    output::Download,
+    output::{Download, Warned},
 };
 
 pub(super) fn add(api: &mut Api) {
@@ -29,6 +29,7 @@ pub(super) fn add(api: &mut Api) {
     api.add("PATCH /v1/market", "Change the market's rules, or open or close it", set_market_rules);
     api.add("GET /v1/buyers", "List buyers with their balances", list_buyers);
     api.add("PATCH /v1/buyers/{name}", "Create a buyer, or change its settings", set_buyer);
+    api.add("PUT /v1/buyers/{name}/status", "Suspend, resume or close a buyer", set_buyer_status);
     api.add("POST /v1/buyers/{name}/payments", "Record a payment", record_payment);
     api.add(
         "POST /v1/buyers/{name}/corrections",
@@ -90,6 +91,28 @@ async fn list_buyers(call: Call, (): (), (): ()) -> Result<Json<v1::ListBuyersRe
 async fn set_buyer(call: Call, (): (), Json(body): Json<BuyerRequest>) -> Changed {
     let done = call.market().set_buyer(body.message(&call.name, call.request.clone())).await?;
     Ok(Json(BuyerChangedView::new(call.name, done.get_ref().index)))
+}
+
+/// The new status of a buyer.
+#[derive(Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+struct StatusRequest {
+    /// `active`, `suspended` or `closed`. Closing is permanent, and deletes the buyer's stored content.
+    status: String,
+    /// Whether a suspension also ends the buyer's leases.
+    #[serde(default)]
+    end_leases: bool,
+}
+
+async fn set_buyer_status(
+    call: Call,
+    (): (),
+    Json(StatusRequest { status, end_leases }): Json<StatusRequest>,
+) -> Result<Warned<Json<BuyerChangedView>>> {
+    let (request, tenant) = (call.request.clone(), call.name.clone());
+    let request = v1::SetBuyerStatusRequest { request, tenant, status, end_leases };
+    let done = call.market().set_buyer_status(request).await?.into_inner();
+    Ok(Warned(Json(BuyerChangedView::new(call.name, done.index)), done.warnings))
 }
 
 /// Records a payment or a refund for a buyer.

@@ -20,6 +20,7 @@ pub(super) fn add(api: &mut Api) {
     api.add("GET /v1/models", "List hosted models", list_models);
     api.add("POST /v1/models/{model}/price", "Set a model's token prices", price_model);
     api.add("POST /v1/models/{model}/withdraw", "Stop selling a model", withdraw_model);
+    api.add("POST /v1/models/{model}/alias", "Make this name an alias, or remove it", alias_model);
     api.add("POST /v1/models/{model}/ration", "Limit each tenant's use of a model", ration_model);
     api.add(
         "POST /v1/models/{model}/reserve",
@@ -59,6 +60,21 @@ async fn set_price(call: Call, price: v1::TokenPrice) -> Priced {
     let price = Some(v1::TokenPrice { model: call.name.clone(), ..price });
     let request = v1::SetTokenPriceRequest { request: call.request.clone(), price };
     let done = call.models().set_token_price(request).await?.into_inner();
+    Ok(Warned(Json(ModelChangedView::new(call.name, done.index)), done.warnings))
+}
+
+/// The target of an alias.
+#[derive(Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+struct AliasRequest {
+    /// The model that answers. Without it, the alias is removed.
+    model: Option<String>,
+}
+
+async fn alias_model(call: Call, (): (), Json(body): Json<AliasRequest>) -> Priced {
+    let (request, alias) = (call.request.clone(), call.name.clone());
+    let request = v1::SetAliasRequest { request, alias, model: body.model };
+    let done = call.models().set_alias(request).await?.into_inner();
     Ok(Warned(Json(ModelChangedView::new(call.name, done.index)), done.warnings))
 }
 

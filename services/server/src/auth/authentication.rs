@@ -25,6 +25,8 @@ use crate::{
     },
 };
 
+const SUSPENDED: &str = "the account is suspended or closed; contact the operator";
+
 const OPERATOR: &[Right] = &[
     Join,
     ReadJobs,
@@ -63,8 +65,12 @@ pub(super) fn authenticate(
     headers: &http::HeaderMap,
 ) -> Result<Principal, &'static str> {
     let found = identify(view, caller, headers)?;
-    match headers.get(rowen_api::TASK_KEY) {
-        Some(task) if found.rights.contains(&Report) => inside_a_task(view, found, task),
+    let found = match headers.get(rowen_api::TASK_KEY) {
+        Some(task) if found.rights.contains(&Report) => inside_a_task(view, found, task)?,
+        _ => found,
+    };
+    match found.tenant().map(|tenant| view.check_buyer(tenant)) {
+        Some(Err(_)) => Err(SUSPENDED),
         _ => Ok(found),
     }
 }
@@ -99,6 +105,11 @@ fn inside_a_task(
         return Err("`rowen` does not work inside fillers, because they belong to no user");
     };
     let job = view.jobs().get(job).ok_or("the job that sent this request has ended")?;
+    if view.is_orphaned(job) {
+        return Err(
+            "the member who submitted this job has been removed, so its tasks cannot use `rowen`",
+        );
+    }
     let submitter = rowen_state::Principal::from(job.user.as_str());
     // The task knows the job by the tenant's own number, so its requests have to count as the tenant's.
     let is_tenants = submitter.is_tenant() || job.own_id != job.whole().0;
@@ -131,6 +142,10 @@ fn identify(
         ..Principal::own(&name)
     };
     let holder = |identity: &rowen_tls::Identity, proof: Proof| {
+        let is_tenant = identity.role == rowen_tls::Role::Tenant;
+        if is_tenant && view.check_buyer(&identity.name).is_err() {
+            return Err(SUSPENDED);
+        }
         if !proof.holds(view) {
             return Err("the certificate was revoked");
         }

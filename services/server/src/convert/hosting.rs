@@ -109,6 +109,7 @@ pub(crate) fn report_from_proto(report: v1::ReportTokensRequest) -> TokenReport 
         number: report.number,
         at_ms: report.unix_ms,
         lines: report.lines.into_iter().map(line).collect(),
+        refunds: Vec::from_iter(report.refunds.into_iter().map(line)).into(),
     }
 }
 

@@ -180,6 +180,7 @@ pub(crate) fn buyer_to_proto(view: &Cluster, buyer: &Buyer) -> v1::Buyer {
         low_credit_micros: money(buyer.low_below_micros()),
         is_low: *buyer.is_low,
         stores_no_responses: *buyer.stores_no_responses,
+        status: buyer.status.as_str().into(),
     }
 }
 
@@ -223,6 +224,9 @@ pub(crate) fn lease_to_proto(view: &Cluster, lease: &Lease) -> v1::Lease {
             .keys
             .iter()
             .filter_map(|key| ssh_key::fingerprint(key).ok())
+            .collect(),
+        ssh_key_owners: (lease.keys.iter().filter(|key| ssh_key::fingerprint(key).is_ok()))
+            .map(|key| lease.key_owner(key).unwrap_or_default().to_owned())
             .collect(),
     }
 }

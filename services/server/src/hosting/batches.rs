@@ -163,7 +163,7 @@ pub(crate) fn list(
     request: &v1::ListBatchesRequest,
     stranded: Option<&BTreeSet<u128>>,
 ) -> Result<v1::ListBatchesResponse, Status> {
-    let v1::ListBatchesRequest { tenant, id, all, after, limit } = request;
+    let v1::ListBatchesRequest { tenant, id, all, after, limit, key } = request;
     let order = |batch: &Batch| Reverse((batch.created_ms, batch.id));
     let after = (!after.is_empty()).then(|| find(view, tenant, after)).transpose()?.map(order);
     let mut batches: Vec<&Batch> = match id.is_empty() {
@@ -173,6 +173,10 @@ pub(crate) fn list(
             .filter(|batch| (*all || batch.ended_ms.is_none()) && Some(order(batch)) > after)
             .collect(),
     };
+    batches.retain(|batch| *key == 0 || batch.key.0 == *key);
+    if batches.is_empty() && !id.is_empty() {
+        return Err(not_found(id));
+    }
     batches.sort_by_key(|batch| order(batch));
     let limit = if *limit == 0 { PAGE } else { PAGE.min(*limit as usize) };
     let mut forecasts = BTreeMap::new();

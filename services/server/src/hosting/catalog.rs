@@ -185,7 +185,12 @@ fn add_all(parts: &mut Parts, view: &Cluster) {
 }
 
 fn add_changes(parts: &mut Parts, earlier: &Cluster, view: &Cluster) {
-    for id in view.keys().changed_since(earlier.keys()) {
+    let buyers = view.buyers().changed_since(earlier.buyers());
+    let status = |view: &Cluster, id| view.buyers().get(id).map(|buyer| *buyer.status);
+    let moved = buyers.iter().filter(|id| status(earlier, **id) != status(view, **id));
+    let mut keys = BTreeSet::from_iter(moved.flat_map(|id| view.keys_of(*id)).map(|key| key.id));
+    keys.extend(view.keys().changed_since(earlier.keys()));
+    for id in keys {
         let row = |view: &Cluster| key_row(view, view.keys().get(id)?);
         match (row(earlier), row(view)) {
             (old, new) if old == new => {}
@@ -193,7 +198,7 @@ fn add_changes(parts: &mut Parts, earlier: &Cluster, view: &Cluster) {
             (_, None) => parts.add(id.0, |part| &mut part.removed_keys),
         }
     }
-    for id in view.buyers().changed_since(earlier.buyers()) {
+    for id in buyers {
         match (earlier.buyers().get(id), view.buyers().get(id)) {
             (_, Some(buyer)) => parts.add(tenant_row(view, buyer), |part| &mut part.tenants),
             (Some(gone), None) => {
@@ -204,14 +209,15 @@ fn add_changes(parts: &mut Parts, earlier: &Cluster, view: &Cluster) {
     }
 }
 
-/// `None` if the key was revoked.
+/// `None` if the key was revoked, unless its batches continue. No secret matches it then.
 fn key_row(view: &Cluster, key: &ApiKey) -> Option<v1::CatalogKey> {
     let (period, now_ms) = (key.budget.map(|budget| budget.period), view.now_ms());
-    key.revoked_ms.is_none().then(|| v1::CatalogKey {
+    let is_live = key.revoked_ms.is_none();
+    (is_live || *key.finishes_batches).then(|| v1::CatalogKey {
         id: key.id.0,
-        sha256: key.sha256.to_vec(),
+        sha256: if is_live { key.sha256.to_vec() } else { key.id.0.to_be_bytes().into() },
         tenant: key.tenant.clone(),
-        is_suspended: key.is_suspended,
+        is_suspended: key.is_suspended || view.check_buyer(&key.tenant).is_err(),
         expires_unix_ms: key.expires_ms,
         models: key.models.clone(),
         sites: key.sites.clone(),
@@ -233,6 +239,8 @@ fn tenant_row(view: &Cluster, buyer: &Buyer) -> v1::CatalogTenant {
         // A cluster without a secret has no API keys, so it serves no request.
         cache_salt: keys::cache_salt(view, &buyer.spec.tenant).unwrap_or_default(),
         stores_no_responses: *buyer.stores_no_responses,
+        committed_micros: buyer.committed_micros().try_into().unwrap_or(u64::MAX),
+        is_suspended: !buyer.is_active(),
     }
 }
 

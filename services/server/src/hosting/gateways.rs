@@ -4,13 +4,16 @@
 use std::collections::BTreeMap;
 
 use rowen_api::v1;
-use rowen_state::{ApiKey, Autoscaler, Cluster, Demand, KeyId, Scaling};
+use rowen_state::{
+    Allocation, ApiKey, Autoscaler, Cluster, Demand, Hosting, KeyId, NoSale, Scaling, Trade,
+};
 use tonic::Status;
 
 use super::{
     batches::Runners,
     buckets::{Buckets, Requester},
     failed::FailedInstances,
+    holdings::Holdings,
     sites::{self, SiteReport},
     traffic::Traffic,
 };
@@ -19,14 +22,24 @@ use crate::convert::given;
 /// A gateway is live for this long after its last exchange.
 const LIVE_MS: u64 = 2_000;
 const MAX_GATEWAYS: usize = 1_024;
+/// By this time after its election, a leader has heard from every gateway that can reach it.
+const ROLL_CALL_MS: u64 = 3_000;
+/// A gateway lists its use for a moment after the log has billed it, so only a longer shortage of credit is real.
+const SHORTAGE_MS: u64 = 1_500;
 /// How often unused buckets are forgotten.
 const SWEEP_MS: u64 = 10_000;
 
 /// The gateways of one leader.
 #[derive(Debug, Default)]
-pub(crate) struct Gateways {
+pub struct Gateways {
+    started_ms: Option<u64>,
     live: BTreeMap<String, Session>,
     last_session: u64,
+    holdings: Holdings,
+    /// The log index of the latest purchase.
+    purchase_index: u64,
+    /// Since when the gateways have held all the credit that each tenant's running charges need.
+    shortages: BTreeMap<String, u64>,
     buckets: Buckets,
     swept_ms: u64,
     autoscaler: Autoscaler,
@@ -42,7 +55,6 @@ struct Session {
     process: u64,
     seen_ms: u64,
     loads: Vec<v1::InstanceLoad>,
-    holdings: Vec<v1::Holding>,
     url: String,
     store_problem: String,
     sites: SiteReport,
@@ -50,7 +62,7 @@ struct Session {
 
 impl Gateways {
     /// Records a gateway's use, demand and load, and returns its shares and the load of the other gateways.
-    pub(crate) fn exchange(
+    pub fn exchange(
         &mut self,
         view: &Cluster,
         request: v1::SyncGatewayRequest,
@@ -70,6 +82,7 @@ impl Gateways {
             site_address,
             unreachable_sites,
             peer_identities,
+            exchange,
             ..
         } = request;
         self.expire(now_ms);
@@ -100,24 +113,19 @@ impl Gateways {
         let sites = SiteReport { site, address: site_address, unreachable: unreachable_sites };
         self.live.insert(
             gateway,
-            Session {
-                number,
-                process,
-                seen_ms: now_ms,
-                loads,
-                holdings,
-                url,
-                store_problem,
-                sites,
-            },
+            Session { number, process, seen_ms: now_ms, loads, url, store_problem, sites },
         );
         failed_instances.iter().for_each(|one| self.failed.report(view, one, now_ms));
+        let known_exchange = self.holdings.list(number, exchange, holdings);
         let live = self.live.values().map(|one| one.number).collect();
         let member = Requester { session: number, is_new, live: &live };
         Ok(v1::SyncGatewayResponse {
             buckets: self.buckets.exchange(member, buckets, |id| limit_of(view, id), now_ms),
             other_loads: self.loads_except(number),
-            other_holdings: self.holdings_except(number),
+            other_holdings: self.holdings.except(number),
+            index: view.applied().max(self.purchase_index),
+            // A gateway that this leader has not heard from yet does not know the claims.
+            known_exchange: if self.knows_all(now_ms) { known_exchange } else { 0 },
             gateways: self.live.len() as u32,
             peers,
             revoked_gateways: peer_identities
@@ -136,6 +144,73 @@ impl Gateways {
             !self.runners.is_polled(now_ms) && self.store_problems().next().is_some();
         self.autoscaler.stranded = self.runners.stranded(view, now_ms);
         self.autoscaler.decide(view, now_ms)
+    }
+
+    /// Tells the gateways to leave the price of a purchase. Returns the number of that claim.
+    pub fn claim(&mut self, tenant: &str, micros: u64) -> u64 {
+        self.holdings.claim(tenant, micros)
+    }
+
+    /// Whether the credit covers a claim besides all reservations. `None` until the gateways have answered.
+    pub fn check_claim(
+        &mut self,
+        view: &Cluster,
+        (claim, tenant, micros): (u64, &str, u64),
+        now_ms: u64,
+    ) -> Option<Result<(), NoSale>> {
+        self.expire(now_ms);
+        let reserved_micros =
+            self.holdings.held_before(claim).filter(|_| self.knows_all(now_ms))?;
+        let free_micros = view.buyer_named(tenant).map_or(0, |buyer| buyer.free_micros());
+        let fits =
+            reserved_micros == 0 || free_micros - i128::from(reserved_micros) >= micros.into();
+        Some(if fits { Ok(()) } else { Err(NoSale::CreditReserved { reserved_micros }) })
+    }
+
+    /// Ends a claim. `index` is that of the purchase, or 0 if there was none.
+    pub fn release(&mut self, claim: u64, index: u64) {
+        self.holdings.release(claim);
+        self.purchase_index = self.purchase_index.max(index);
+    }
+
+    /// The command for a buyer whose jobs or fees have reached the credit that requests have reserved.
+    pub fn exhaustion(&mut self, view: &Cluster, now_ms: u64) -> Option<Trade> {
+        let is_short = |(tenant, held): &(&str, u64)| {
+            let buyer = view.buyer_named(tenant).filter(|buyer| buyer.committed_micros() > 0);
+            buyer.is_some_and(|buyer| buyer.free_micros() <= (*held).into())
+        };
+        let since = |tenant: &str| self.shortages.get(tenant).copied().unwrap_or(now_ms);
+        let short = self.holdings.by_tenant().into_iter().filter(is_short);
+        self.shortages = short.map(|(tenant, _)| (tenant.to_owned(), since(tenant))).collect();
+        let mut due =
+            self.shortages.extract_if(.., |_, since_ms| now_ms >= *since_ms + SHORTAGE_MS);
+        let has_charges = |tenant: &String| {
+            view.buyer_named(tenant).is_some_and(|buyer| {
+                buyer.spending.fee_hour_micros > 0
+                    || view.hourly_attempts(buyer.id).next().is_some()
+            })
+        };
+        due.find(|(tenant, _)| has_charges(tenant)).map(|(tenant, _)| Trade::Exhaust(tenant))
+    }
+
+    /// The command for the retiring instances that have received their first request or finished their last.
+    pub(crate) fn awaited_answers(&self, view: &Cluster, now_ms: u64) -> Option<Hosting> {
+        let updating = view.fillers().values().filter(|filler| !filler.former.is_empty());
+        let instances = updating.flat_map(|filler| view.instances_of(filler));
+        let mut retiring = instances
+            .filter(|one| one.stop.is_none() && one.service.retirement.is_some())
+            .peekable();
+        retiring.peek()?;
+        // No session has the number 0.
+        let loads = self.loads_except(0);
+        let change = |one: &Allocation| {
+            let at = loads.binary_search_by_key(&one.id.0, |load| load.instance);
+            let is_busy = at.is_ok_and(|at| loads[at].requests > 0);
+            let is_news = is_busy != one.service.retirement.0?.is_busy;
+            (is_news && (is_busy || self.knows_all(now_ms))).then_some((one.id, is_busy))
+        };
+        let changes: Vec<_> = retiring.filter_map(change).collect();
+        (!changes.is_empty()).then_some(Hosting::AwaitAnswers(changes))
     }
 
     /// The batches that a gateway must run. Its site comes from its exchanges, because gateways of release 0.5.0 report
@@ -177,8 +252,17 @@ impl Gateways {
         self.live.len()
     }
 
+    fn knows_all(&self, now_ms: u64) -> bool {
+        self.started_ms.is_some_and(|started_ms| now_ms >= started_ms + ROLL_CALL_MS)
+    }
+
     fn expire(&mut self, now_ms: u64) {
+        self.started_ms.get_or_insert(now_ms);
+        let before = self.live.len();
         self.live.retain(|_, session| now_ms < session.seen_ms + LIVE_MS);
+        if self.live.len() < before {
+            self.holdings.retain(|number| self.live.values().any(|one| one.number == number));
+        }
         if now_ms >= self.swept_ms + SWEEP_MS {
             self.swept_ms = now_ms;
             self.buckets.sweep(now_ms);
@@ -190,22 +274,6 @@ impl Gateways {
         all.filter(|one| !site.is_empty() && one.site != site && !one.address.is_empty())
             .map(|one| v1::PeerGateway { site: one.site.clone(), address: one.address.clone() })
             .collect()
-    }
-
-    fn holdings_except(&self, session: u64) -> Vec<v1::Holding> {
-        let mut sums = BTreeMap::new();
-        let others = self.live.values().filter(|one| one.number != session);
-        for row in others.flat_map(|one| &one.holdings) {
-            let add = |sum: &mut v1::Holding| {
-                sum.micros = sum.micros.saturating_add(row.micros);
-                sum.requests = sum.requests.saturating_add(row.requests);
-                sum.needs_no_room &= row.needs_no_room;
-            };
-            sums.entry((row.key, &row.tenant, &row.model))
-                .and_modify(add)
-                .or_insert_with(|| row.clone());
-        }
-        sums.into_values().collect()
     }
 
     fn loads_except(&self, session: u64) -> Vec<v1::InstanceLoad> {

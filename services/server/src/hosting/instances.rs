@@ -157,7 +157,9 @@ impl Instances {
             Some(Arc::new(v1::CatalogInstance {
                 id: id.0,
                 endpoint: Some(convert::endpoint(view, filler, instance)?),
-                is_leaving: !filler.lists(instance, now_ms),
+                is_leaving: !filler.lists(instance, now_ms)
+                    || instance.service.retirement.is_some(),
+                is_replaced: instance.stop.is_some() && filler.is_former(instance),
                 is_unreached: !is_routable,
                 engine: serve.engine.as_str().into(),
                 engine_key: keys::engine_key(view, instance)?,

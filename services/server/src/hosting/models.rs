@@ -90,7 +90,12 @@ impl Models {
             };
             let sites: BTreeSet<&String> = counts().map(|(site, _)| site).collect();
             let shown = fillers.iter().filter(|_| tenant.is_none());
+            let rows = fillers.iter().filter_map(members).flat_map(|members| members.rows.values());
+            let revisions: BTreeSet<u64> =
+                rows.filter(|row| !row.is_leaving).map(|row| row.revision).collect();
             Some(v1::HostedModel {
+                aliases: aliases_of(&view, &name),
+                revisions: revisions.into_iter().map(rowen_api::revision_name).collect(),
                 state: state.into(),
                 price: price.map(|price| convert::token_price_to_proto(price, "current")),
                 ration: market.rations.get(&name).copied().map(convert::limits_to_proto),
@@ -124,6 +129,7 @@ impl Models {
                 reserved: (market.throughput.iter().filter(|one| one.model == name))
                     .map(|one| (one.tenant.clone(), one.tokens_per_minute))
                     .collect(),
+                aliases: aliases_of(view, &name),
                 name: name.clone(),
                 fillers,
             };
@@ -168,6 +174,11 @@ impl Models {
         }
         models
     }
+}
+
+fn aliases_of(view: &Cluster, model: &str) -> Vec<String> {
+    let own = view.market().aliases.iter().filter(|(_, target)| *target == model);
+    own.map(|(alias, _)| alias.clone()).collect()
 }
 
 /// The models whose fillers all serve only other tenants.

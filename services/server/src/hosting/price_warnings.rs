@@ -77,6 +77,25 @@ fn normalized(model: &str) -> String {
     name.chars().filter(|c| c.is_alphanumeric()).flat_map(char::to_lowercase).collect()
 }
 
+/// What the buyers who use a name lose if it becomes an alias of `model`.
+pub(crate) fn about_alias(view: &Cluster, name: &str, model: Option<&str>) -> Vec<String> {
+    let (market, now_ms) = (view.market(), view.now_ms());
+    let old = market.resolve(name, now_ms);
+    let Some(model) = model.filter(|model| *model != old) else { return Vec::new() };
+    let mut served = view.fillers().values().filter_map(|filler| filler.serve());
+    let rates = |model| market.token_price(model, now_ms).map(|price| price.rates);
+    let all = [
+        (!served.any(|serve| serve.model == model)).then(|| format!("no filler serves {model}")),
+        rates(old)
+            .is_some_and(|old| Some(old) != rates(model))
+            .then(|| format!("requests for {name} now cost the price of {model}, which differs")),
+        market.throughput.iter().any(|one| one.model == old).then(|| {
+            format!("reserved throughput stays with {old}; move it with `rowen model reserve`")
+        }),
+    ];
+    all.into_iter().flatten().collect()
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

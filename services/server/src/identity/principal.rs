@@ -124,10 +124,15 @@ pub(crate) enum Proof {
 impl Proof {
     /// Whether it is still valid.
     pub(crate) fn holds(&self, view: &Cluster) -> bool {
+        let is_active = |tenant: Option<&str>| tenant.is_none_or(|it| view.check_buyer(it).is_ok());
         match self {
             Proof::None => true,
-            Proof::Token(secret) => valid_token(view, secret).is_some(),
-            Proof::Certificate(identity, issued_s) => !view.is_revoked(identity, *issued_s),
+            Proof::Token(secret) => {
+                valid_token(view, secret).is_some_and(|token| is_active(token.tenant.as_deref()))
+            }
+            Proof::Certificate(identity, issued_s) => {
+                !view.is_revoked(identity, *issued_s) && is_active(identity.strip_prefix("tenant/"))
+            }
             Proof::Session(secret, holder) => {
                 valid_token(view, secret).is_some() && holder.holds(view)
             }

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use rowen_api::v1;
 use rowen_raft::task;
-use rowen_state::{BatchCommand, BatchCommit, Cluster, Hosting};
+use rowen_state::{BatchCommand, BatchCommit, Cluster, Feature, Hosting};
 use tonic::{Request, Response, Status};
 
 use super::shared::sent;
@@ -82,7 +82,12 @@ impl v1::batch_service_server::BatchService for BatchApi {
     ) -> Answer<v1::ChangeBatchesResponse> {
         let (principal, request) = (principal(&request)?, request.into_inner());
         self.check_incarnation(request.incarnation)?;
-        let command = command_from_proto(sent("change", request.change)?)?;
+        let mut command = command_from_proto(sent("change", request.change)?)?;
+        if let BatchCommand::AddFile(file) = &mut command
+            && !self.0.log.view().has(Feature::MemberLimits)
+        {
+            *file.key = None;
+        }
         let id = match command {
             BatchCommand::Claim { batch, .. } | BatchCommand::Commit(BatchCommit { batch, .. }) => {
                 Some(batch)

@@ -155,6 +155,7 @@ impl DryRunApi {
             market::MarketApi, market_service_server::MarketService {
                 EndLease end_lease,
                 SetBuyer set_buyer,
+                SetBuyerStatus set_buyer_status,
                 Adjust adjust,
                 RecordPayment record_payment,
                 SetRules set_rules,

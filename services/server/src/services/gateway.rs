@@ -105,6 +105,10 @@ impl v1::gateway_service_server::GatewayService for GatewayApi {
         check_id(&request.gateway)?;
         check_incarnation(&self.0, &request.gateway, request.incarnation)?;
         check_count("lines", request.lines.len(), REPORT_LINES)?;
+        check_count("refunds", request.refunds.len(), REPORT_LINES)?;
+        if !self.0.log.view().has(Feature::ModelUpdates) {
+            request.refunds.clear();
+        }
         if !self.0.log.view().has(Feature::AdmissionPrices) {
             request.lines.iter_mut().for_each(|line| line.priced_unix_ms = 0);
         }

@@ -5,13 +5,16 @@ use std::{collections::BTreeSet, sync::Arc};
 use jiff::{Timestamp, civil::Date, tz::TimeZone};
 use rowen_api::v1::{self, preview_lease_request::Change};
 use rowen_state::{
-    Absent, Adjustment, Buyer, BuyerChange, BuyerSpec, Cluster, Command, Entry, Feature,
-    FieldError, Lease, LeaseId, LeaseKind, LeasePhase, NoSale, NodeId, Price, Reader, Refusal,
-    Remittance, Reply, Trade, User, UserKind, Windows, Words,
+    Absent, Adjustment, Buyer, BuyerChange, BuyerSpec, BuyerStatus, Cluster, Command, Entry,
+    Feature, FieldError, Lease, LeaseId, LeaseKind, LeasePhase, NoSale, NodeId, Price, Reader,
+    Refusal, Remittance, Reply, Trade, User, UserKind, Windows, Words,
 };
 use tonic::{Request, Response, Status};
 
-use super::shared::{invalid, limited, planned, sent};
+use super::{
+    purchase,
+    shared::{invalid, limited, planned, sent},
+};
 use crate::{
     consensus::log::{Done, refusal_status},
     convert::{self, given},
@@ -61,8 +64,12 @@ impl MarketApi {
         trade: Trade,
     ) -> Answer<v1::Traded> {
         let id = convert::request_id(id).map_err(invalid)?;
+        let claim = purchase::claim(&self.0, principal, (&id, &trade)).await?;
         let Done { index, reply } =
             self.0.log.propose(principal, id, Command::Trade(Box::new(trade))).await?;
+        if let Some(mut claim) = claim {
+            claim.index = index;
+        }
         let lease = if let Reply::Lease(lease) = reply { lease.0 } else { 0 };
         let index = principal.shown_index(index);
         Ok(Response::new(v1::Traded { index, lease, warnings: Vec::new() }))
@@ -104,6 +111,13 @@ fn own_lease<'v>(view: &'v Cluster, principal: &Principal, id: u64) -> Result<&'
         .get(LeaseId(id))
         .filter(|lease| principal.tenant().is_none_or(|own| own == lease.tenant));
     lease.ok_or_else(|| Status::not_found(Refusal::from(Absent::Lease(LeaseId(id))).to_string()))
+}
+
+/// The warning about a lease that outlasts a suspension.
+fn kept_lease(lease: &Lease) -> String {
+    let access =
+        if lease.removes_agent { ", and Rowen cannot lock the buyer out of its nodes" } else { "" };
+    format!("lease {} continues and is billed{access}; to end it, add --end-leases", lease.id)
 }
 
 fn extension(request: &v1::ExtendLeaseRequest) -> Trade {
@@ -269,6 +283,29 @@ impl v1::market_service_server::MarketService for MarketApi {
         self.trade(&principal, request, trade).await
     }
 
+    async fn set_buyer_status(
+        &self,
+        request: Request<v1::SetBuyerStatusRequest>,
+    ) -> Answer<v1::Traded> {
+        let principal = principal(&request)?;
+        let v1::SetBuyerStatusRequest { request, tenant, status, end_leases } =
+            request.into_inner();
+        let all = [BuyerStatus::Active, BuyerStatus::Suspended, BuyerStatus::Closed];
+        let status = all.into_iter().find(|one| one.as_str() == status).ok_or_else(|| {
+            invalid(FieldError::new("status", "is unknown", "use active, suspended or closed"))
+        })?;
+        let view = self.0.log.read().await?;
+        let keeps_leases = status == BuyerStatus::Suspended && !end_leases;
+        let kept = view
+            .leases()
+            .values()
+            .filter(|lease| keeps_leases && lease.tenant == tenant && lease.phase.promises());
+        let warnings = kept.map(kept_lease).collect();
+        let trade = Trade::SetStatus { tenant, status, ends_leases: end_leases };
+        let traded = self.trade(&principal, request, trade).await?;
+        Ok(traded.map(|traded| v1::Traded { warnings, ..traded }))
+    }
+
     async fn list_buyers(
         &self,
         request: Request<v1::ListBuyersRequest>,
@@ -312,7 +349,12 @@ impl v1::market_service_server::MarketService for MarketApi {
             let token = principal.proof.secret().and_then(|secret| view.token(secret));
             (principal.name.clone(), token.and_then(|token| *token.daily_cap_micros).unwrap_or(0))
         });
-        let trade = Trade::Remit(tenant, Remittance { micros, reason, reference, refunds, cap });
+        let remittance = Remittance { micros, reason, reference, refunds, cap };
+        // The token's request is rejected as before, but the refund must not be lost.
+        if view.has(Feature::BuyerStatus) && remittance.needs_operator(&tenant, &view) {
+            self.trade(&principal, None, Trade::Refer(tenant.clone(), remittance.clone())).await?;
+        }
+        let trade = Trade::Remit(tenant, remittance);
         let id = convert::request_id(request).map_err(invalid)?;
         let Done { index, reply } =
             self.0.log.propose(&principal, id, Command::Trade(Box::new(trade))).await?;

@@ -158,6 +158,14 @@ impl v1::model_service_server::ModelService for ModelApi {
         self.trade(&principal, request, Hosting::Ration { model, limits }).await
     }
 
+    async fn set_alias(&self, request: Request<v1::SetAliasRequest>) -> Answer<v1::Traded> {
+        let (principal, view) = (principal(&request)?, self.0.log.read().await?);
+        let v1::SetAliasRequest { request, alias, model } = request.into_inner();
+        let warnings = price_warnings::about_alias(&view, &alias, model.as_deref());
+        let traded = self.trade(&principal, request, Hosting::Alias { name: alias, model }).await?;
+        Ok(traded.map(|traded| v1::Traded { warnings, ..traded }))
+    }
+
     async fn reserve_throughput(
         &self,
         request: Request<v1::ReserveThroughputRequest>,

@@ -159,9 +159,15 @@ pub(super) fn left_behind(view: &Cluster, tenant: &str, member: &str) -> Vec<Str
     let leases = view.leases().values().filter(|lease| {
         lease.tenant == tenant && lease.phase != LeasePhase::Over && !lease.keys.is_empty()
     });
-    let leases = leases.map(|lease| {
-        let id = lease.id;
-        format!("lease {id} keeps its SSH keys; if one belongs to {member}, revoke it with `rowen lease keys {id}`")
+    let leases = leases.flat_map(|lease| {
+        let (id, owners) = (lease.id, || lease.keys.iter().map(|key| lease.key_owner(key)));
+        let unowned = owners().any(|owner| owner.is_none()).then(|| {
+            format!("lease {id} keeps its SSH keys that no member added; if one belongs to {member}, revoke it with `rowen lease keys {id}`")
+        });
+        let sessions = (lease.phase.serves() && owners().any(|owner| owner == Some(member))).then(|| {
+            format!("{member} can no longer log in to lease {id}, but its open sessions and their processes continue")
+        });
+        unowned.into_iter().chain(sessions)
     });
     let is_admin = view.access().member(tenant, member).is_some_and(|one| one.is_admin);
     let tokens = is_admin.then(|| {

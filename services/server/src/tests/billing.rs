@@ -31,7 +31,8 @@ async fn fill_segment(servers: &[Arc<Server>]) -> Vec<PathBuf> {
     };
     let (at_ms, lines) =
         (leader.log.view().now_ms(), (0..SEGMENT_RECORDS as u64).map(line).collect());
-    let report = TokenReport { gateway: "g".into(), number: 1, at_ms, lines };
+    let report =
+        TokenReport { refunds: Default::default(), gateway: "g".into(), number: 1, at_ms, lines };
     leader.log.propose(&by, None, Hosting::Report(report).into()).await.unwrap();
     set_clock::advance(&leader.log, &by, at_ms + 2 * HOUR_MS).await.unwrap();
     let mut files = Vec::new();

@@ -150,6 +150,7 @@ async fn a_follower_streams_only_the_changes_until_it_loses_the_leader() {
         number: 1,
         unix_ms: all.unix_ms,
         lines: vec![line],
+        refunds: Vec::new(),
         incarnation: 1,
     };
     let of_restored = v1::ReportTokensRequest { incarnation: 9, number: 5, ..report.clone() };

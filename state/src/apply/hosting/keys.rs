@@ -4,9 +4,9 @@
 use rowen_planted::{Bug, planted};
 
 use crate::{
-    Absent, ApiKey, Cluster, Counted, FieldError, KeyChange, KeyId, Principal, Problem, Refusal,
-    SecretHash, Standing, apply::market::may_see, cluster::clip, jobs::spec::DAY_MS, market::line,
-    rules,
+    Absent, ApiKey, Cluster, Counted, Feature, FieldError, KeyChange, KeyId, Principal, Problem,
+    Refusal, SecretHash, Standing, apply::market::may_see, cluster::clip, jobs::spec::DAY_MS,
+    market::line, rules,
 };
 
 /// The most keys of one tenant that are not revoked. At most as many revoked keys are kept.
@@ -32,7 +32,17 @@ impl Cluster {
         self.check_key_change(settings)?;
         let buyer = self.buyer_named(tenant).filter(|_| may_see(by, tenant));
         let buyer = buyer.ok_or_else(|| Absent::Buyer(clip(tenant.to_owned())))?.id;
-        let member = self.access.acting_member(by)?.map(|(name, _)| name).into();
+        self.check_buyer(tenant)?;
+        let actor = self.access.acting_member(by)?;
+        // A new key would escape the limit.
+        if let Some((name, false)) = &actor
+            && let Some(key) = self
+                .keys_of(buyer)
+                .find(|key| key.imposed.is_some() && key.member.as_ref() == Some(name))
+        {
+            return Err(Refusal::KeyLimited(key.name.clone()));
+        }
+        let member = actor.map(|(name, _)| name).into();
         let live = || self.keys_of(buyer).filter(|key| key.revoked_ms.is_none());
         if live().any(|key| key.name == name) {
             return Err(Refusal::KeyExists(name.to_owned()));
@@ -74,13 +84,30 @@ impl Cluster {
         self.unrevoked_key(id, by)?;
         self.access.check_owner(by, self.visible_key(id, by)?.member.as_deref())?;
         self.check_key_change(change)?;
+        let (actor, has_limits) = (self.access.acting_member(by)?, self.has(Feature::MemberLimits));
+        let key = self.visible_key(id, by)?;
+        match actor {
+            Some((_, false)) if !key.permits(change) => {
+                return Err(Refusal::KeyLimited(key.name.clone()));
+            }
+            // An administrator's settings for its own key do not bind it.
+            Some((name, _)) if key.member.as_ref() == Some(&name) => {}
+            _ if has_limits && key.member.is_some() => {
+                self.hosted.keys.get_mut(id).expect("looked up above").impose(change);
+            }
+            _ => {}
+        }
         self.hosted.keys.get_mut(id).expect("looked up above").change(change);
         Ok(id)
     }
 
     pub(crate) fn revoke_key(&mut self, id: KeyId, by: &Principal) -> Result<KeyId, Refusal> {
-        let &ApiKey { buyer, revoked_ms, ref member, .. } = self.visible_key(id, by)?;
+        let &ApiKey { buyer, revoked_ms, ref member, ref imposed, .. } =
+            self.visible_key(id, by)?;
         self.access.check_owner(by, member.as_deref())?;
+        if imposed.is_some() && self.access.check_owner(by, None).is_ok() {
+            *self.hosted.keys.get_mut(id).expect("looked up above").imposed = None;
+        }
         if revoked_ms.is_some() || planted(Bug::RevokeForgotten) {
             return Ok(id);
         }

@@ -9,7 +9,7 @@ use crate::{
     Cluster, HOUR_MS, REPORT_LINES, Refusal, TokenCounts, TokenReport, TokenSum, TokenUse,
     hosting::{Gateway, OpenSum, SumId, name_hash},
     jobs::spec::DAY_MS,
-    market::{line, month_start_ms},
+    market::{PICOS_PER_MICRO, line, month_start_ms},
     rules,
 };
 
@@ -26,6 +26,7 @@ impl Cluster {
         line("gateway", &report.gateway, 128)?;
         rules::range("gateway", report.gateway.len() as u64, 1, 128)?;
         rules::range("lines", report.lines.len() as u64, 0, REPORT_LINES as u64)?;
+        rules::range("refunds", report.refunds.len() as u64, 0, REPORT_LINES as u64)?;
         let (reported, now_ms) = (self.reported(&report.gateway), self.meta.now_ms);
         if report.number < reported || report.number == reported && !planted(Bug::ReportTwice) {
             return Ok(reported);
@@ -43,6 +44,7 @@ impl Cluster {
             // The invoice of an earlier month is final, so its late tokens are billed in the first hour of this month.
             let billed_ms = used_ms.max(month_start_ms(now_ms));
             self.bill_lines(&report.lines, used_ms, billed_ms, None);
+            report.refunds.iter().for_each(|line| _ = self.refund_line(line, used_ms, billed_ms));
         }
         Ok(report.number)
     }
@@ -110,6 +112,32 @@ impl Cluster {
             }
         }
         Some(picos)
+    }
+
+    /// Takes tokens out of the open sums. The tokens that are already in a record are refunded with a correction.
+    fn refund_line(&mut self, line: &TokenUse, used_ms: u64, billed_ms: u64) -> Option<()> {
+        let buyer = self.buyer_named(&line.tenant)?.id;
+        let (at, price) = self.market.billed_price(&line.model, *line.priced_ms)?;
+        let rates = price.rates_of(line.is_flex);
+        let mut rest =
+            Some(line.counts).filter(|it| it.by_type().iter().all(|n| *n <= MAX_COUNT))?;
+        let newest = SumId::of((buyer, line), at, billed_ms, self.meta.now_ms);
+        let from_ms = newest.from_ms.saturating_sub(HOUR_MS);
+        for id in [newest, SumId::of((buyer, line), at, from_ms, self.meta.now_ms)] {
+            let Some(open) = self.hosted.sums.get_mut(id) else { continue };
+            let before = open.sum.picos();
+            open.sum.counts.take(&mut rest);
+            *self.buyers.get_mut(buyer)?.open_token_picos -= before - open.sum.picos();
+            if open.sum.counts == TokenCounts::default() {
+                self.hosted.sums.remove(id);
+            }
+        }
+        if let Some(key) = self.hosted.keys.get_mut(line.key).filter(|key| key.buyer == buyer) {
+            key.refund(line.counts, rates.picos(&line.counts), used_ms);
+        }
+        let micros = rates.picos(&rest).div_ceil(PICOS_PER_MICRO) as i64;
+        let reason = format!("Answers of {:.200} that an update interrupted", line.model);
+        (micros > 0).then(|| self.book_correction(buyer, -micros, reason))
     }
 
     /// Forgets the gateways whose applied reports are all too old to be billed again. The extra hour covers a report

@@ -66,6 +66,13 @@ impl Cluster {
         self.write_fact(id, None, self.meta.now_ms, fact);
     }
 
+    pub(crate) fn book_correction(&mut self, id: BuyerId, micros: i64, reason: String) {
+        let buyer = self.buyers.get_mut(id).expect("the caller looked it up");
+        buyer.owed_micros += i128::from(micros);
+        buyer.ledger.corrected_micros += i128::from(micros);
+        self.write_fact(id, None, self.meta.now_ms, Fact::Correction(micros, reason));
+    }
+
     /// At the upgrade to [`Feature::Prepayment`]: counts each buyer's remaining credit as its latest payment.
     pub(in crate::apply) fn adopt_prepayments(&mut self) {
         for id in self.buyers.iter().map(|(id, _)| id).collect::<Vec<_>>() {

@@ -163,6 +163,7 @@ impl Cluster {
             shrinks: false.into(),
             part_of: None.into(),
             split_priced_ms: 0.into(),
+            key_owners: Default::default(),
         }
     }
 }

@@ -2,9 +2,9 @@
 //! is restarted if it stops.
 
 use crate::{
-    AllocationId, Cluster, Effect, Feature, FieldError, LeaseId, LeasePhase, Liveness, Node,
-    NodeId, NodeReport, Order, Outcome, Principal, Problem, Refusal, Since, Ssh, SshEnd, Task,
-    TaskPhase, TaskReport, TenureStage, cluster::clip, format::legacy::text,
+    AllocationId, BuyerId, Cluster, Effect, Feature, FieldError, LeaseId, LeasePhase, Liveness,
+    Node, NodeId, NodeReport, Order, Outcome, Principal, Problem, Refusal, Since, Ssh, SshEnd,
+    Task, TaskPhase, TaskReport, TenureStage, cluster::clip, format::legacy::text,
 };
 
 /// The pause before a server that has ended is started again.
@@ -34,9 +34,41 @@ impl Cluster {
             keys.push(key.clone());
             Order::check_keys(&keys)?;
         }
-        let lease = self.leases.get_mut(id).expect("looked up above");
+        let member = self.key_owner(by)?;
+        self.replace_keys(id, keys, member.as_deref(), outcome);
+        Ok(())
+    }
+
+    /// The member who owns the SSH keys that a request adds.
+    pub(super) fn key_owner(&self, by: &Principal) -> Result<Option<String>, Refusal> {
+        match self.has(Feature::MemberLimits) {
+            true => Ok(self.access.acting_member(by)?.map(|(name, _)| name)),
+            false => Ok(None),
+        }
+    }
+
+    /// Revokes the SSH keys that a member has added to its buyer's leases.
+    pub(crate) fn revoke_ssh_keys(&mut self, buyer: BuyerId, member: &str, outcome: &mut Outcome) {
+        for id in self.promising_leases(buyer) {
+            let lease = self.leases.get(id).expect("the lease indexes match the lease table");
+            let kept = lease.keys.iter().filter(|key| lease.key_owner(key) != Some(member));
+            let kept: Vec<String> = kept.cloned().collect();
+            if kept.len() < lease.keys.len() {
+                self.replace_keys(id, kept, None, outcome);
+            }
+        }
+    }
+
+    fn replace_keys(
+        &mut self,
+        id: LeaseId,
+        keys: Vec<String>,
+        member: Option<&str>,
+        outcome: &mut Outcome,
+    ) {
+        let lease = self.leases.get_mut(id).expect("the caller looked it up");
         let has_keys = !keys.is_empty();
-        lease.keys = keys;
+        lease.set_keys(keys, member);
         for node in lease.nodes.clone() {
             // Without keys, a failed server does not start again.
             if !has_keys && self.tenure(node).is_some_and(|tenure| tenure.lease == id) {
@@ -45,7 +77,6 @@ impl Cluster {
             self.nodes.touch(node);
             outcome.effects.push(Effect::Push(node));
         }
-        Ok(())
     }
 
     /// Whether the buyer cannot use a working node, because of a restore, or because its processes fail to start and no
@@ -114,6 +145,7 @@ impl Cluster {
         let is_wanted = tenure.stage == TenureStage::Held
             && lease.phase == LeasePhase::Open
             && !lease.keys.is_empty()
+            && self.check_buyer(&lease.tenant).is_ok()
             && node.liveness == Liveness::Up;
         let is_due =
             |ssh: &Ssh| ssh.ended_ms.is_some_and(|at_ms| at_ms + PAUSE_MS <= self.meta.now_ms);

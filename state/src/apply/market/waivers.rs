@@ -7,7 +7,7 @@
 use std::{collections::BTreeSet, sync::Arc};
 
 use crate::{
-    Allocation, AllocationId, BuyerId, Cluster, Command, Job, Lease, LeaseId, Node, NodeId, Role,
+    Allocation, AllocationId, BuyerId, Cluster, Command, Job, Lease, Node, NodeId, Role,
     Throughput, Token, after_restore::Waivers,
 };
 
@@ -156,7 +156,6 @@ impl Cluster {
     }
 
     fn has_lease(&self, buyer: BuyerId) -> bool {
-        let own = (buyer, LeaseId(0))..=(buyer, LeaseId(u64::MAX));
-        self.derived.market.promising.range(own).next().is_some()
+        !self.promising_leases(buyer).is_empty()
     }
 }

@@ -60,7 +60,8 @@ impl World {
         };
         let (number, at_ms) = (self.cluster.applied(), self.cluster.now_ms());
         let lines = (1..=keys).map(line).collect();
-        let report = TokenReport { gateway: "g".into(), number, at_ms, lines };
+        let report =
+            TokenReport { refunds: Default::default(), gateway: "g".into(), number, at_ms, lines };
         self.apply(0, Hosting::Report(report).into());
         let (tenant, reason) = ("acme".into(), "transfer".into());
         self.trade(Trade::Adjust(Adjustment { tenant, micros: 5, reason, is_payment: true }));

@@ -64,6 +64,13 @@ fn sentence(refusal: &Refusal, job: impl Fn(JobId) -> String) -> String {
         Refusal::NotAdministrator => {
             "only an administrator of the buyer can do this; `rowen member list` shows the administrators".into()
         }
+        Refusal::KeyLimited(key) => format!(
+            "an administrator has limited your key {key}, so you can neither lift that limit nor create keys; ask an \
+             administrator to run `rowen key set {key}`"
+        ),
+        Refusal::AliasChain(name) => format!(
+            "{name} cannot be both an alias and the model of an alias; `rowen model list` shows the aliases"
+        ),
         Refusal::MemberHasJobs(member) => format!(
             "the removed member {member} has unfinished jobs; choose another name, or run `rowen cancel --user {member}`"
         ),
@@ -306,6 +313,18 @@ fn no_sale(why: NoSale) -> String {
             "the nodes need {} between two windows to be wiped and prepared; raise --every, or ask for one long window",
             term(gap_ms)
         ),
+        NoSale::BuyerSuspended => {
+            "the buyer is suspended; an operator can run `rowen buyer resume`".into()
+        }
+        NoSale::BuyerClosed => {
+            "the buyer's account is closed, which is permanent; create a buyer with another name"
+                .into()
+        }
+        NoSale::CreditReserved { reserved_micros } => format!(
+            "requests in progress have reserved {} of the buyer's credit, and the rest does not cover the price; try \
+             again when they have ended, or add credit",
+            dollars(reserved_micros.div_ceil(10_000))
+        ),
         NoSale::CreditUsed => {
             "the buyer has no credit left; ask the operator for more credit".into()
         }
@@ -344,6 +363,9 @@ fn absent(what: &Absent) -> String {
         Absent::Buyer(name) => format!("buyer {name}"),
         Absent::Lease(id) => format!("lease {id}"),
         Absent::Key(id) => format!("key {id}"),
+        Absent::Alias(name) => {
+            format!("alias {name}; `rowen model list` shows the aliases")
+        }
         Absent::PricedModel(name) => {
             format!("price for model {name}; check the name with `rowen model list`")
         }
@@ -374,6 +396,7 @@ fn too_many(what: Counted, limit: u64) -> String {
             "the limit of {limit} faulty GPUs and links is reached; repair some, or remove them from the fabric"
         ),
         Counted::Tokens => there_are("tokens", "remove"),
+        Counted::Aliases => there_are("aliases", "remove"),
         Counted::Keys => there_are("API keys", "revoke"),
         Counted::Steps => format!(
             "the job already has {limit} waiting and running steps; wait for some to finish"

@@ -149,6 +149,9 @@ impl Words<'_> {
                 "held_without_credit",
                 "on hold because the prepaid credit ran out; after a payment, run `rowen job release`"
             ),
+            Why::OnHold(HeldBy::Suspension) => {
+                say!("held_while_suspended", "on hold until an operator resumes the buyer")
+            }
             Why::OnHold(HeldBy::Operator) => {
                 say!("held_by_operator", "on hold until an operator releases it")
             }
@@ -549,6 +552,7 @@ impl Words<'_> {
             Why::LeaseEnds(node) => {
                 say!("lease_ends", "the lease of {node} is ending", node = self.node(*node))
             }
+            Why::BuyerSuspended => say!("buyer_suspended", "an operator has suspended the buyer"),
             Why::NoCredit => say!(
                 "no_credit",
                 "the buyer has no credit left, or the GPUs are no longer for sale; the job is held until it is released"

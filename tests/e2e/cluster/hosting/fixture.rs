@@ -80,6 +80,13 @@ pub(super) fn ask(client: &Curl, model: &str) -> Reply {
     client.upload("/v1/chat/completions", "application/json", &chat.body())
 }
 
+/// A stream from the model `chat`, with this time between its tokens.
+pub(super) fn slow_chat(tokens: u64, interval_ms: u64) -> Chat {
+    let mut chat = Chat::new("chat", PROMPT, tokens);
+    chat.extra.insert("sim".into(), json!({"token_interval_ms": interval_ms}));
+    chat
+}
+
 /// Repeats [`ask`] until the response has this status.
 pub(super) fn ask_until(client: &Curl, model: &str, status: u16) -> Reply {
     let mut last = None;

@@ -1,6 +1,7 @@
 //! Tests hosted models with real replicas, agents and gateways. The engine is `rowen sim engine`.
 
 mod access;
+mod accounts;
 mod batches;
 mod billing;
 pub(super) mod fixture;

@@ -1,12 +1,14 @@
-//! Tests that clients are served throughout `filler restart` and the automatic rollback of a bad revision.
+//! Tests that clients are served throughout an update, a restart, an automatic rollback and the move of an alias.
+
+use std::thread;
 
 use rowen_lab::load::{Chat, Load};
 use serde_json::json;
 use tokio::runtime::Runtime;
 
 use super::fixture::{
-    PROMPT, ask_until, assert_all_served, connect, deploy, endpoints, engine_command, kill_engine,
-    sell_chat, wait_ready,
+    PROMPT, ask_until, assert_all_served, billed, connect, create_key, deploy, endpoints, engine,
+    engine_command, kill_engine, metric, sell_chat, set_price, slow_chat, wait_ready,
 };
 use crate::cluster::curl::Curl;
 use crate::cluster::group::Group;
@@ -46,4 +48,75 @@ fn a_rollback_and_a_restart_fail_no_request() {
     let tally = runtime.block_on(load.stop());
     assert_all_served(&tally);
     assert_eq!(tally.retried, 0);
+}
+
+#[test]
+fn an_update_waits_for_an_answer_while_gpus_are_free_and_does_not_bill_one_that_it_cuts() {
+    let (_slot, folder) = (shared(), tempfile::tempdir().unwrap());
+    let mut group = Group::start(folder.path(), 1);
+    group.start_agents(1);
+    let gateway = Curl::new(group.start_gateway("g1", &[]));
+    let client = connect(&gateway, &sell_chat(&group, &json!({})));
+    // Returns the stream during which the filler is updated to this number of GPUs.
+    let update = |gpus: u32, tokens: u64| {
+        let old = engine(&wait_ready(&group, "chat", 1)[0]);
+        let (body, before) = (slow_chat(tokens, 100).body(), billed(&group));
+        thread::scope(|scope| {
+            let stream =
+                scope.spawn(|| client.upload("/v1/chat/completions", "application/json", &body));
+            wait("the answer to be billed", 10, || (billed(&group) > before).then_some(()));
+            assert!(metric(&old, "vllm:num_requests_running") > 0.0);
+            deploy(
+                &group,
+                "chat",
+                &json!({"resources": {"gpus": gpus}, "env": {"V": gpus.to_string()}}),
+            );
+            stream.join().unwrap().body
+        })
+    };
+    // The answer outlasts the trial and the grace period of the old instance.
+    let whole = update(2, 120);
+    assert!(whole.contains("[DONE]") && !whole.contains("stream_interrupted"), "{whole}");
+    wait("the whole bill", 10, || (billed(&group) == (6, 120)).then_some(()));
+    let cut = update(8, 600);
+    assert!(cut.contains("stream_interrupted"), "{cut}");
+    wait("the refund", 10, || (billed(&group) == (6, 120)).then_some(()));
+}
+
+#[test]
+fn an_alias_moves_to_another_model_and_receipts_name_the_revision() {
+    let (_slot, folder) = (shared(), tempfile::tempdir().unwrap());
+    let mut group = Group::start(folder.path(), 1);
+    group.start_agents(1);
+    let store = folder.path().join("store");
+    let gateway = Curl::new(group.start_gateway("g1", &["--batch-store", store.to_str().unwrap()]));
+    let client = connect(&gateway, &sell_chat(&group, &json!({})));
+    deploy(&group, "next", &json!({}));
+    set_price(&group, "next");
+    let fixed = connect(&gateway, &create_key(&group, "acme", "fixed", &["--model", "gpt-4"]));
+    let receipt = |client: &Curl, name: &str| {
+        let answer = ask_until(client, name, 200);
+        assert_eq!(answer.json()["model"], name);
+        client.get(&format!("/v1/receipts/{}", answer.header("x-request-id").unwrap())).json()
+    };
+    for (at, model) in ["chat", "next"].into_iter().enumerate() {
+        group.ok(&["model", "alias", "gpt-4", model]);
+        let moved = wait("the alias", 10, || {
+            Some(receipt(&fixed, "gpt-4")).filter(|it| it["model"] == model)
+        });
+        assert_eq!(
+            json!([moved["revision"]]),
+            group.json(&["model", "list"])["models"][at]["revisions"]
+        );
+    }
+    assert_eq!(fixed.get("/v1/models").json()["data"][0]["id"], "gpt-4");
+    ask_until(&fixed, "next", 404);
+    assert_eq!(group.refusal_code(&["model", "alias", "next", "chat"]), "alias_chain");
+
+    group.ok(&["model", "alias", "chat", "next"]);
+    wait("the old name to move", 10, || {
+        (receipt(&client, "chat")["model"] == "next").then_some(())
+    });
+    group.ok(&["model", "alias", "gpt-4", "--off"]);
+    ask_until(&fixed, "gpt-4", 404);
 }

@@ -1,11 +1,12 @@
 //! Tests a buyer's members on a cluster with TLS: invitations, browser sessions, the options of keys, and removal.
 
+use rowen_lab::load::Chat;
 use serde_json::json;
 
-use super::fixture::{ask_until, connect, sell_chat};
+use super::fixture::{ask_until, connect, sell_chat, slow_chat, submit_batch};
 use crate::cluster::curl::Curl;
 use crate::cluster::group::Group;
-use crate::rig::shared;
+use crate::rig::{shared, wait};
 
 /// The text between `start` and the next `end`.
 fn between<'a>(text: &'a str, start: &str, end: char) -> &'a str {
@@ -50,6 +51,16 @@ fn a_removed_member_loses_its_token_its_browser_and_its_keys() {
     ask_until(&key, "chat", 200);
     assert_eq!([key.get("/v1/files").status, key.get("/v1/batches").status], [403; 2]);
     assert_eq!(bob.post("/v1/keys/app/revoke", &json!({})).error(), "403 not_administrator");
+    let created = bob.post("/v1/keys", &json!({"name": "limited", "models": ["chat"]})).json();
+    let limited = connect(&gateway, created["secret"].as_str().unwrap());
+    let line = Chat { stream: false, ..slow_chat(10, 50) };
+    let [foreign, own] = [(&others, 1), (&limited, 40)].map(|(client, lines)| {
+        format!("/v1/batches/{}", submit_batch(&group, client, &line, lines))
+    });
+    assert_eq!([&foreign, &own].map(|batch| limited.get(batch).status), [404, 200]);
+    let input = others.get(&foreign).json()["input_file_id"].as_str().unwrap().to_owned();
+    assert_eq!(limited.get(&format!("/v1/files/{input}/content")).status, 404);
+    assert_eq!(limited.get("/v1/balance").json()["remaining"], json!(null));
     let job = json!({"name": "left", "hold": true, "command": "true"});
     bob.post("/v1/jobs", &job).json();
 
@@ -60,6 +71,10 @@ fn a_removed_member_loses_its_token_its_browser_and_its_keys() {
     assert_eq!([bob, browser].map(|client| client.get("/v1/whoami").status), [401; 2]);
     ask_until(&key, "chat", 401);
     ask_until(&others, "chat", 200);
+    ask_until(&limited, "chat", 401);
+    wait("the removed member's batch to finish", 30, || {
+        (others.get(&own).json()["request_counts"]["completed"] == 40).then_some(())
+    });
     assert_eq!(ann.post("/v1/members", &json!({"name": "bob"})).error(), "409 member_has_jobs");
     ann.post("/v1/jobs/1/cancel", &json!({})).json();
 

@@ -20,7 +20,7 @@ pub(super) async fn export(
     (store, dir): (&Store, &Path),
     index: &mut Sink,
 ) -> Result<()> {
-    let request = ListBatchFilesRequest { tenant: tenant.to_owned(), id: String::new() };
+    let request = ListBatchFilesRequest { tenant: tenant.to_owned(), ..Default::default() };
     for file in client.export_batch_files(request).await?.files {
         let name = format!("{}.jsonl", file.id.replace('/', "_"));
         index.records([json!({

@@ -41,7 +41,7 @@ const STAGGER: Duration = Duration::from_millis(20);
 /// Both routers retry at once, and notice a stopped engine within a second.
 const RECOVERY_FLAGS: &str =
     "--retry-initial-backoff-ms 1 --health-check-interval-secs 1 --health-failure-threshold 1";
-/// The routers, with the settings that gave them the lowest time to the first token.
+/// The routers, with the flags of their cache-aware policies.
 const ROUTERS: [(Kind, &str); 2] = [
     (Kind::Smg, "--cache-threshold 0.3 --load-monitor-interval 1"),
     (Kind::VllmRouter, "--cache-threshold 0.3"),

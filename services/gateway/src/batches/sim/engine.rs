@@ -28,7 +28,8 @@ use tokio::{
     time::sleep,
 };
 
-const TOKEN: Duration = Duration::from_millis(400);
+pub(super) const TOKEN_MS: u64 = 400;
+const TOKEN: Duration = Duration::from_millis(TOKEN_MS);
 const PROMPT_TOKENS: usize = 8;
 
 thread_local! {

@@ -53,6 +53,8 @@ pub(super) struct Workload {
     /// The buyer, the body and the greatest number of lines of each batch.
     pub(super) batches: Vec<(u64, Value, usize)>,
     pub(super) requests: Vec<Client>,
+    /// The rate limit of each buyer.
+    pub(super) tokens_per_minute: Option<u64>,
 }
 
 #[derive(Clone, Debug)]
@@ -62,12 +64,16 @@ pub(super) struct Client {
     pub(super) body: Value,
     /// The client leaves after this many events.
     pub(super) events: usize,
+    /// It leaves if the answer has not begun after this time.
+    pub(super) patience_ms: u64,
 }
 
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(super) struct Results {
     /// Whether each request was answered.
     pub(super) answered: Vec<bool>,
+    /// The number of requests that their limits have admitted.
+    pub(super) admitted: usize,
     /// Each buyer's tokens in the lines that ended while all batches had a backlog.
     pub(super) tokens: BTreeMap<u64, u64>,
     /// The buyer of each line that has failed.
@@ -108,7 +114,9 @@ impl Workload {
             let (parts, results) = (parts.clone(), results.clone());
             tasks.spawn(async move {
                 let is_answered = Box::pin(client.send(parts)).await;
-                lock(&results).answered[at] = is_answered;
+                let results = &mut *lock(&results);
+                results.answered[at] = is_answered == Some(true);
+                results.admitted += usize::from(is_answered.is_some());
             });
         }
         let is_stuck = timeout(END, tasks.join_all()).await.is_err();
@@ -183,8 +191,14 @@ impl Workload {
             });
         }
         for (id, &weight) in (0..).zip(&self.weights) {
-            let (name, limits) =
-                (format!("{id}"), Some(v1::TokenLimits { weight, ..Default::default() }));
+            let (name, limits) = (
+                format!("{id}"),
+                Some(v1::TokenLimits {
+                    weight,
+                    tokens_per_minute: self.tokens_per_minute,
+                    ..Default::default()
+                }),
+            );
             update.keys.push(v1::CatalogKey {
                 id,
                 sha256: name.clone().into(),
@@ -228,6 +242,7 @@ async fn run_batch(
         dispatcher: parts.dispatcher.clone(),
         billing: parts.billing.clone(),
         key,
+        model: body["model"].as_str().unwrap().into(),
         route: Route::Completions,
         rates: [1; 3],
         waiting: Semaphore::new(WAITING_LINES).into(),
@@ -256,7 +271,8 @@ async fn run_batch(
 }
 
 impl Client {
-    async fn send(self, parts: Arc<Parts>) -> bool {
+    /// Returns whether the request was answered, or `None` if a limit has refused it.
+    async fn send(self, parts: Arc<Parts>) -> Option<bool> {
         sleep(Duration::from_millis(self.at_ms)).await;
         let request =
             Request::read(Route::Completions, &self.body.to_string().into(), self.buyer, &[])
@@ -271,10 +287,14 @@ impl Client {
         let bill =
             Bill::open(&parts.billing, parties, engine, (id, &request), &mut HeaderMap::new())
                 .await
-                .unwrap();
+                .ok()?;
         let call =
             Call::new(parts.dispatcher.clone(), request, (HeaderMap::new(), number), bill, memory);
-        match forward(call, &mut HeaderMap::new()).await {
+        let patience = Duration::from_millis(self.patience_ms).min(END);
+        let Ok(answer) = timeout(patience, forward(call, &mut HeaderMap::new())).await else {
+            return Some(false);
+        };
+        Some(match answer {
             Ok(Answer::Whole { status, .. }) => status.is_success(),
             Ok(Answer::Stream(mut relay)) => {
                 let mut events = Vec::new();
@@ -289,6 +309,6 @@ impl Client {
                     && text.matches("\" a\"").count() == self.body["max_tokens"]
             }
             Err(_) => false,
-        }
+        })
     }
 }

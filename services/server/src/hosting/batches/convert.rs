@@ -41,6 +41,7 @@ pub(crate) fn command_from_proto(change: Change) -> Result<BatchCommand, Status>
             bytes: file.bytes,
             created_ms: 0,
             kept_ms: file.kept_ms,
+            key: (file.key > 0).then_some(KeyId(file.key)).into(),
             input: file.input.map(|v1::BatchInput { model, endpoint, lines, line_ms }| {
                 BatchInput { model, endpoint, lines, line_ms }
             }),
@@ -99,6 +100,7 @@ pub(crate) fn file_to_proto(file: &BatchFile) -> v1::BatchFile {
         bytes: file.bytes,
         created_unix_ms: file.created_ms,
         kept_ms: file.kept_ms,
+        key: file.key.map_or(0, |key| key.0),
         input: file.input.clone().map(|BatchInput { model, endpoint, lines, line_ms }| {
             v1::BatchInput { model, endpoint, lines, line_ms }
         }),
@@ -142,6 +144,7 @@ pub(crate) fn work_to_proto(view: &Cluster, batch: &Batch) -> v1::BatchWork {
     let rates = view.batch_rates(batch);
     v1::BatchWork {
         key: batch.key.0,
+        model: batch.input.model.clone(),
         runner: batch.runner,
         finished: batch.counts[0] + batch.counts[1],
         done: batch.done.clone(),

@@ -3,7 +3,7 @@
 use std::cmp::Reverse;
 
 use rowen_api::v1;
-use rowen_state::{BatchFile, Cluster, Feature};
+use rowen_state::{BatchFile, Cluster, Feature, KeyId};
 use tonic::Status;
 
 use super::convert::{file_id, file_name, file_to_proto, not_found};
@@ -26,16 +26,34 @@ pub(crate) fn garbage(view: &Cluster) -> Vec<String> {
 /// The files of a tenant that have not expired, newest first.
 pub(crate) fn with_keys(
     view: &Cluster,
-    v1::ListBatchFilesRequest { tenant, id }: &v1::ListBatchFilesRequest,
+    v1::ListBatchFilesRequest { tenant, id, key }: &v1::ListBatchFilesRequest,
 ) -> Result<v1::ListBatchFilesResponse, Status> {
     let all = &view.batches().files;
-    let is_listed = |file: &&BatchFile| file.tenant == *tenant && view.now_ms() < file.expires_ms();
+    let is_listed = |file: &&BatchFile| {
+        file.tenant == *tenant
+            && view.now_ms() < file.expires_ms()
+            && (*key == 0 || belongs_to(view, file, KeyId(*key)))
+    };
     let mut files: Vec<_> = match id.is_empty() {
         true => all.values().filter(is_listed).collect(),
         false => vec![all.get(file_id(id)?).filter(is_listed).ok_or_else(|| not_found(id))?],
     };
     files.sort_by_key(|file| Reverse(file.created_ms));
     Ok(v1::ListBatchFilesResponse { files: files.into_iter().map(file_to_proto).collect() })
+}
+
+/// A file from before cluster version 7 has no key. If it is a result, its batch has one, and an input belongs to every
+/// key that may call its model.
+fn belongs_to(view: &Cluster, file: &BatchFile, key: KeyId) -> bool {
+    match (*file.key, &file.input) {
+        (Some(own), _) => own == key,
+        (None, Some(input)) => {
+            view.keys().get(key).is_some_and(|key| key.allows(&input.model, &input.model))
+        }
+        (None, None) => [1, 2].into_iter().any(|offset| {
+            view.batches().get(file.id.wrapping_sub(offset)).is_some_and(|batch| batch.key == key)
+        }),
+    }
 }
 
 pub(crate) fn store_identity(view: &Cluster) -> v1::StoreIdentity {

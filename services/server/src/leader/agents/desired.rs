@@ -155,6 +155,12 @@ fn fill_secrets(
     own: &Allocation,
     task: &mut DesiredTask,
 ) -> Result<(), String> {
+    // The secrets of a removed member are deleted, and its jobs continue without them.
+    if let Owner::Gang { job, .. } = own.owner
+        && view.jobs().get(job).is_some_and(|job| view.is_orphaned(job))
+    {
+        return Ok(());
+    }
     if let Some(refs) = convert::secrets_of(view, own) {
         task.secrets = secrets::values(config, view, refs)?;
     }

@@ -124,7 +124,7 @@ fn of_reason(why: &Why) -> Option<Wait> {
         | Cancelled { .. } | Completed | StillThere | NodeUnfit(..) | NotGuaranteed | Drained | Pauses
         | OftenEvicted { .. } | NoNodeFree { .. } | Failed { .. } | OnHold(..) | Begins { .. } | Awaits(..)
         | NeverSatisfied(..) | ArrayTurn | NoCores(..) | FreeCores(..) | Changed | Tasks(..) | Skipped | MakesRoom
-        | OtherFillers | TrialWaits | LeaseEnds(..) | NoCredit | LeasesReturn { .. } | BorrowedCores(..)
+        | OtherFillers | TrialWaits | LeaseEnds(..) | NoCredit | BuyerSuspended | LeasesReturn { .. } | BorrowedCores(..)
         | LimitReserved(..) | AwaitsMinimumRun(..) | CoresReserved(..) | NoProgress { .. } | Restored(..)
         | Roles(..) | PodFailed { .. } | Idle { .. } | AwaitsQuota | PowerLimit(..) | Shed | SitesFull
         | TooFewForSites | KeepsGpus { .. } | KeptGpus | Provisional(..) => None,

@@ -1,7 +1,7 @@
 //! Describes the effects of a dry run on leases, buyers and billing. It performs no I/O.
 
 use rowen_api::v1::DryRunEffect;
-use rowen_state::{Buyer, Cluster, Lease, LeaseKind, LeasePhase, Step, Trade};
+use rowen_state::{Buyer, BuyerStatus, Cluster, Lease, LeaseKind, LeasePhase, Step, Trade};
 use rowen_topology::hostlist;
 use rowen_views::words::{count, money, span};
 
@@ -78,6 +78,17 @@ pub(super) fn of_trade(before: &Cluster, after: &Cluster, trade: &Trade) -> Opti
         Trade::SetRules(new) if new.keep_ms < before.market().rules.keep_ms => {
             let days = count(new.keep_ms / 86_400_000, "day");
             Some(effect("billing", "", format!("discard billing records after {days}")))
+        }
+        Trade::SetStatus { tenant, status: BuyerStatus::Suspended, .. } => {
+            let message = format!("lock out the keys, tokens and SSH sessions of buyer {tenant}");
+            before.check_buyer(tenant).is_ok().then(|| effect("buyer", tenant, message))
+        }
+        Trade::SetStatus { tenant, status: BuyerStatus::Closed, .. } => {
+            let message = format!(
+                "close buyer {tenant} permanently, and delete its members, tokens, secrets, batches, files and stored \
+                 Responses"
+            );
+            Some(effect("buyer", tenant, message))
         }
         Trade::End { lease: id, waive } => {
             let lease = after.leases().get(*id)?;
