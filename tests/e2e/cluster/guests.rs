@@ -127,13 +127,15 @@ fn the_feeders_credentials_do_not_reach_a_guest() {
     // Like Slurm's own, this `sbatch` passes its whole environment to the script, which is its last argument.
     let sbatch =
         "for last; do :; done; env >submitted; SLURM_JOB_PARTITION=guest sh \"$last\"; echo 7";
+    let srun =
+        format!("tr '\\0' '\\n' </proc/$$/environ >new; mv new '{}'", site.path("step").display());
     let commands = [
         ("scontrol", &*scontrol),
         ("sinfo", "echo 'n1|guest|idle|gpu:8|gpu:0|0/8/0/8|1000|0|'"),
         ("squeue", ""),
         ("scancel", ""),
         ("sbatch", sbatch),
-        ("srun", "tr '\\0' '\\n' </proc/$$/environ >new; mv new step"),
+        ("srun", &*srun),
     ];
     fs::create_dir(site.path("bin")).unwrap();
     for (name, script) in commands {
