@@ -1,6 +1,7 @@
 //! Tests that simulate hours or days of a cluster.
 
-#[cfg(test)]
+#![expect(clippy::unwrap_used, reason = "test helpers fail the test by panicking")]
+
 mod balance;
 mod frag;
 mod guarantees;
