@@ -51,15 +51,8 @@ pub(crate) struct Args {
     /// Duration of the rate limit measurement, including the first minute, which has no target.
     #[arg(long, value_name = "N", default_value_t = 3, value_parser = clap::value_parser!(u32).range(2..=60))]
     minutes: u32,
-    /// Request trace that the part `routing` replays, in Mooncake's JSON Lines format [default: a synthetic trace]
-    #[arg(long, value_name = "FILE")]
-    trace: Option<PathBuf>,
-    /// Minutes to skip at the start of the trace.
-    #[arg(long, value_name = "N", default_value_t = 0)]
-    skip_minutes: u32,
-    /// Minutes of the trace that each round replays, at five times their speed.
-    #[arg(long, value_name = "N", default_value_t = 10, value_parser = clap::value_parser!(u32).range(2..=60))]
-    trace_minutes: u32,
+    #[command(flatten)]
+    replay: routing::Replay,
     #[command(flatten)]
     pub(super) common: Common,
 }
@@ -95,7 +88,8 @@ pub(super) async fn measure(args: &Args, folder: &Path) -> Result<Report> {
         Box::pin(receipts::measure(&mut stage, args.baseline.as_deref(), args.rounds)).await?;
     }
     if args.parts.contains(&Part::Routing) {
-        Box::pin(routing::measure(&mut stage, args, folder)).await?;
+        let programs = (args.gateway.as_deref(), args.peers.as_deref());
+Box::pin(routing::measure(&mut stage, (&args.replay, args.rounds), programs, folder)).await?;
     }
     Ok(Report::new("bench gateway", 0, stage.figures, stage.checks))
 }

@@ -13,7 +13,6 @@ use rowen_experiment::{Figure, percentile};
 use rowen_local::Gateway;
 use tokio::time::{Instant, sleep_until, timeout};
 
-use super::Args;
 use super::peers::{Kind, Peer};
 use super::stage::{FILLER, Stage, until};
 use super::trace::{self, INPUT_SCALE, OUTPUT_SCALE, Request};
@@ -46,6 +45,20 @@ const ROUTERS: [(Kind, &str); 2] = [
     (Kind::Smg, "--cache-threshold 0.3 --load-monitor-interval 1"),
     (Kind::VllmRouter, "--cache-threshold 0.3"),
 ];
+
+/// The part of a trace to replay.
+#[derive(Debug, clap::Args)]
+pub(super) struct Replay {
+    /// Request trace that the part `routing` replays, in Mooncake's JSON Lines format [default: a synthetic trace]
+    #[arg(long, value_name = "FILE")]
+    trace: Option<PathBuf>,
+    /// Minutes to skip at the start of the trace.
+    #[arg(long, value_name = "N", default_value_t = 0)]
+    skip_minutes: u32,
+    /// Minutes of the trace that each round replays, at five times their speed.
+    #[arg(long, value_name = "N", default_value_t = 10, value_parser = clap::value_parser!(u32).range(2..=60))]
+    trace_minutes: u32,
+}
 
 /// The requests of one round. The first quarter fills the caches, and the last quarter starts with the preemption.
 struct Round<'a> {
@@ -83,10 +96,10 @@ struct Results {
     tally: Tally,
 }
 
-pub(super) async fn measure(stage: &mut Stage, args: &Args, folder: &Path) -> Result<()> {
+pub(super) async fn measure(stage: &mut Stage, (args, rounds): (&Replay, u32), (gateway, peers): (Option<&Path>, Option<&Path>), folder: &Path) -> Result<()> {
     let length_ms = u64::from(args.trace_minutes) * 60_000;
     let skip_ms = u64::from(args.skip_minutes) * 60_000;
-    let end_ms = skip_ms + length_ms * u64::from(args.rounds);
+    let end_ms = skip_ms + length_ms * u64::from(rounds);
     let requests =
         args.trace.as_deref().map_or_else(|| Ok(trace::synthetic(end_ms)), trace::read)?;
     ensure!(
@@ -94,7 +107,7 @@ pub(super) async fn measure(stage: &mut Stage, args: &Args, folder: &Path) -> Re
         "the trace is shorter than {} minutes; lower --rounds, --trace-minutes or --skip-minutes",
         end_ms / 60_000
     );
-    let found = |(kind, flags): (Kind, _)| Some((kind, kind.find(args.peers.as_deref())?, flags));
+    let found = |(kind, flags): (Kind, _)| Some((kind, kind.find(peers)?, flags));
     let routers: Vec<_> = ROUTERS.into_iter().filter_map(found).collect();
     stage.figures.push(
         Figure::new("routers", "", routers.len() as f64, "programs").at_least(ROUTERS.len() as f64),
@@ -108,7 +121,7 @@ pub(super) async fn measure(stage: &mut Stage, args: &Args, folder: &Path) -> Re
         let mut sites = Vec::new();
         for router in [None].into_iter().chain(routers.iter().map(Some)) {
             let folder = folder.join(format!("routing-{start_ms}-{}", sites.len()));
-            sites.push(Box::pin(Site::start(&folder, args.gateway.as_deref(), router)).await?);
+            sites.push(Box::pin(Site::start(&folder, gateway, router)).await?);
         }
         let start = Instant::now();
         let replays = (0..).zip(&sites).map(|(at, site)| site.replay(&round, start + STAGGER * at));
