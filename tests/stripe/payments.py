@@ -220,7 +220,8 @@ def tax_is_no_credit_and_a_dispute_takes_the_rest(shop):
 def the_refund_of_an_operators_payment_is_reported(shop):
     payment, event = shop.pay(600_000, rowen_buyer="acme")
     shop.cluster.run("buyer", "paid", "acme", "6000", "--reference", payment)
-    check([shop.deliver(*it) for it in (event, shop.refund(payment, 600_000))] == [200, 503], "the token recorded the refund")
+    check(shop.deliver(*event) == 200, "the operator's record was not recognized")
+    check(shop.deliver(*shop.refund(payment, 600_000)) == 503, "the token recorded the refund")
     [problem] = [it for it in shop.cluster.json("status")["problem_details"] if it["kind"] == "refund_unrecorded"]
     shop.cluster.run(*problem["message"].split("`")[1].split()[1:])
     shop.expect(92, 15)
