@@ -29,7 +29,7 @@ REFUND_EVENTS = ("charge.refunded", "refund.created", "refund.updated", "refund.
 FAILED = ("failed", "canceled")
 DISPUTE_EVENTS = tuple(f"charge.dispute.{it}" for it in ("created", "updated", "closed", "funds_withdrawn", "funds_reinstated"))
 # In these states, the bank has taken the money. An inquiry has other states, and takes nothing.
-WITHDRAWN = ("needs_response", "under_review", "lost")
+WITHDRAWN = ("needs_response", "under_review", "lost", "appeal_needs_response", "appeal_under_review")
 
 
 class CannotRecord(Exception):
@@ -66,11 +66,20 @@ class Books:
         disputes = list(self.stripe.disputes.list(of_payment).auto_paging_iter())
         # A refund counts from its creation, and can fail even after it has succeeded.
         losses = [(it.id, it.amount, it.status not in FAILED, "Refund", "Failed refund") for it in refunds]
-        for dispute in disputes:
-            # A bank can dispute an amount that was already refunded, but the buyer has no credit for that part.
-            refunded = sum(it.amount for it in refunds if it.status not in FAILED and it.created <= dispute.created)
-            cents = min(dispute.amount, gross - refunded)
-            losses.append((dispute.id, cents, dispute.status in WITHDRAWN, "Disputed payment", "Dispute withdrawn or won"))
+        # A bank can dispute more than is left of the payment. Each part must keep its amount when a state changes later.
+        disputed = 0
+        for dispute in sorted(disputes, key=lambda it: (it.created, it.id)):
+            earlier = [it for it in reversed(refunds) if it.created <= dispute.created]
+            cents = max(0, min(dispute.amount, gross - disputed - sum(it.amount for it in earlier)))
+            parts = [(dispute.id, cents)]
+            # A refund that fails returns credit, which the dispute then takes.
+            for refund in earlier:
+                parts.append((f"{dispute.id}-{refund.id}", min(refund.amount, min(dispute.amount, gross - disputed) - cents)))
+                cents += parts[-1][1]
+                if refund.status not in FAILED:
+                    parts.pop()
+            disputed += cents
+            losses += [(*part, dispute.status in WITHDRAWN, "Disputed payment", "Dispute withdrawn or won") for part in parts]
         # Reversals come first, because the amount may have been refunded again.
         for reference, cents, stands, reason, reversal in sorted(losses, key=lambda loss: loss[2]):
             micros = cents * net // gross

@@ -184,20 +184,24 @@ def a_replay_adds_only_what_is_missing(shop):
     shop.expect(82, 5)
 
 
-def a_failed_refund_is_reversed_and_can_be_repeated(shop):
-    """localstripe's refunds cannot fail, so the example gets its list of refunds from this test."""
-    payment, _ = shop.pay(500, rowen_buyer="acme")
+def copy_with_refunds(shop, payment, statuses):
+    """localstripe's refunds cannot fail, so the example gets a refund of $4 for each status from this test."""
     script = f"""
 import types, webhook
 books = webhook.Books({KEY!r}, {shop.url!r})
-for statuses in (["pending"], ["failed"], ["failed", "failed", "succeeded"]):
-    refunds = [types.SimpleNamespace(id=f"re_{{n}}", amount=400, status=it) for n, it in enumerate(statuses)]
-    books.stripe.refunds.list = lambda _: types.SimpleNamespace(auto_paging_iter=lambda: reversed(refunds))
-    books.copy(books.stripe.payment_intents.retrieve({payment!r}).to_dict())
+refunds = [types.SimpleNamespace(id=f"re_{payment}_{{n}}", amount=400, created=0, status=it) for n, it in enumerate({statuses!r})]
+books.stripe.refunds.list = lambda _: types.SimpleNamespace(auto_paging_iter=lambda: reversed(refunds))
+books.copy(books.stripe.payment_intents.retrieve({payment!r}).to_dict())
 """
     env = shop.cluster.env | shop.variables
     path = f"{Path(__file__).parents[2] / 'examples/stripe'}:{env.get('PYTHONPATH', '')}"
     run(sys.executable, "-B", "-c", script, env=env | {"PYTHONPATH": path})
+
+
+def a_failed_refund_is_reversed_and_can_be_repeated(shop):
+    payment, _ = shop.pay(500, rowen_buyer="acme")
+    for statuses in (["pending"], ["failed"], ["failed", "failed", "succeeded"]):
+        copy_with_refunds(shop, payment, statuses)
     shop.expect(83, 9)
 
 
@@ -210,6 +214,8 @@ def tax_is_no_credit_and_a_dispute_takes_the_rest(shop):
         ("warning_needs_response", 92, 11),
         ("needs_response", 83, 12),
         ("under_review", 83, 12),
+        ("lost", 83, 12),
+        ("appeal_under_review", 83, 12),
         ("won", 92, 13),
         ("won", 92, 13),
     ]:
@@ -228,6 +234,15 @@ def the_refund_of_an_operators_payment_is_reported(shop):
     check("refund" not in shop.cluster.run("status"), "the problem remains")
 
 
+def a_dispute_takes_the_credit_of_a_refund_that_fails(shop):
+    payment, _ = shop.pay(500, rowen_buyer="acme")
+    dispute = {"id": "du_2", "object": "dispute", "payment_intent": payment, "amount": 500, "created": 1}
+    for status, refund, dollars, payments in [("lost", "pending", 92, 18), ("lost", "failed", 92, 20), ("won", "failed", 97, 22)]:
+        shop.disputes[:] = [dispute | {"status": status}]
+        copy_with_refunds(shop, payment, [refund])
+        shop.expect(dollars, payments)
+
+
 with tempfile.TemporaryDirectory() as directory:
     with Cluster(Path(directory), [free_address() for _ in range(3)], tls=True) as cluster:
         shop = Shop(cluster)
@@ -239,6 +254,7 @@ with tempfile.TemporaryDirectory() as directory:
             a_failed_refund_is_reversed_and_can_be_repeated,
             tax_is_no_credit_and_a_dispute_takes_the_rest,
             the_refund_of_an_operators_payment_is_reported,
+            a_dispute_takes_the_credit_of_a_refund_that_fails,
         ):
             test(shop)
             print("ok:", test.__name__.replace("_", " "))
