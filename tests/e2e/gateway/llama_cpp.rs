@@ -33,7 +33,7 @@ async fn a_whole_answer_with_several_choices_is_tokenized_or_costs_an_upper_boun
     for (prompt, n, status, expected) in [
         (json!("a"), 2, 200, [1, 1, 0, 6]),
         (json!("a"), 2, 404, [1, 1, 0, 8]),
-        (json!(["a", "b"]), 1, 200, [1, 14, 0, 6]),
+        (json!(["a", "b"]), 1, 200, [1, 12, 0, 6]),
     ] {
         let rig = start().await;
         let answer = json!({"choices": [{"text": "one"}, {"text": "two"}], "usage": usage(1, 4)});

@@ -42,6 +42,10 @@ impl Hold {
         Ok(Some(Hold { billing: billing.clone(), payers, picos }))
     }
 
+    pub(super) fn covers(&self, picos: u128) -> bool {
+        picos <= self.picos
+    }
+
     pub(super) fn resize(&mut self, picos: u128) {
         let funds = &mut lock(&self.billing.ledger).funds;
         for payer in &self.payers {

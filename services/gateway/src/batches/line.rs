@@ -2,6 +2,7 @@
 
 use std::{
     io,
+    pin::pin,
     sync::{
         Arc, OnceLock,
         atomic::{AtomicU64, Ordering::Relaxed},
@@ -14,7 +15,7 @@ use http::{HeaderMap, HeaderValue};
 use rowen_api::v1::TokenCounts;
 use tokio::{
     sync::{OwnedSemaphorePermit, Semaphore},
-    time::{Instant, sleep},
+    time::{Instant, sleep, timeout},
 };
 
 use super::{
@@ -45,6 +46,8 @@ use crate::{
 
 /// The memory for the requests of all batches, and the memory for their answers.
 pub(super) const BUFFER_BYTES: usize = 128 << 20;
+/// How long a line keeps its funds while it waits for a slot. Reserving them again can need another claim.
+const FUNDED_WAIT: Duration = Duration::from_secs(5);
 /// One tenant's part of that memory.
 const MAX_ANSWER_BYTES: usize = BUFFER_BYTES / 2;
 /// The lines of one batch that wait for a slot. With only one, its buyer would miss turns when many slots become free.
@@ -151,9 +154,10 @@ impl Lines {
         // When the funds have run out, the remaining lines are checked without taking turns from other buyers.
         let mut known = self.first_skipped.get().cloned();
         loop {
-            while let Some((caller, instance)) = &known {
+            let mut funded = None;
+            while let Some((caller, instance)) = known.as_ref().filter(|_| funded.is_none()) {
                 match Hold::take(&self.billing, caller, self.most_picos(request, instance)) {
-                    Ok(Some(_)) => break,
+                    Ok(Some(hold)) => funded = Some(hold),
                     Ok(None) => sleep(POLL).await,
                     Err(micros) => {
                         self.lacks_micros.fetch_min(micros, Relaxed);
@@ -162,17 +166,24 @@ impl Lines {
                     }
                 }
             }
-            let mut slot =
-                Waiter { dispatcher: &self.dispatcher, key: self.key, request, attempts }
-                    .wait()
-                    .await;
+            let waiter = Waiter { dispatcher: &self.dispatcher, key: self.key, request, attempts };
+            let mut wait = pin!(waiter.wait());
+            let mut slot = match timeout(FUNDED_WAIT, &mut wait).await {
+                Ok(slot) => slot,
+                Err(_) => {
+                    funded = None;
+                    wait.await
+                }
+            };
             if request.size.lacks_total_on(slot.instance.engine) {
                 let message =
                     "this model supports only one prompt and choice on each line of a batch";
                 return Err(Failure::invalid("n", message));
             }
-            if let Ok(Some(hold)) =
-                Hold::take(&self.billing, &slot.caller, self.most_picos(request, &slot.instance))
+            let picos = self.most_picos(request, &slot.instance);
+            let funded = funded.filter(|hold| hold.covers(picos));
+            if let Some(hold) =
+                funded.or_else(|| Hold::take(&self.billing, &slot.caller, picos).ok()?)
             {
                 return Ok(Some((slot, hold)));
             }

@@ -211,8 +211,7 @@ async fn count_list(call: &Call, instance: &Arc<Instance>) -> io::Result<Usage> 
             Value::Array(ids) if ids.iter().all(Value::is_number) => ids.len() as u64,
             Value::String(text) => {
                 let quoted = quote(text);
-                // The engine can add a token for the start.
-                1 + tokenize(call, instance, &quoted[1..quoted.len() - 1]).await?
+                count_text(call, instance, &quoted[1..quoted.len() - 1], true).await?
             }
             _ => size.prompt_bound(None) / size.prompts,
         };
@@ -222,9 +221,22 @@ async fn count_list(call: &Call, instance: &Arc<Instance>) -> io::Result<Usage> 
 
 /// Counts the tokens of the inside of a JSON string.
 pub(crate) async fn tokenize(call: &Call, instance: &Arc<Instance>, text: &str) -> io::Result<u64> {
+    count_text(call, instance, text, false).await
+}
+
+/// With `is_prompt`, the count includes the tokens that the model adds to a prompt, such as one for its start.
+async fn count_text(
+    call: &Call,
+    instance: &Arc<Instance>,
+    text: &str,
+    is_prompt: bool,
+) -> io::Result<u64> {
     let model = quote(instance.model_name(&call.request.model));
-    let field = if instance.engine == Engine::LlamaCpp { "content" } else { "prompt" };
-    let body = format!(r#"{{"model":{model},"add_special_tokens":false,"{field}":"{text}"}}"#);
+    let (field, special) = match instance.engine {
+        Engine::LlamaCpp => ("content", "add_special"),
+        _ => ("prompt", "add_special_tokens"),
+    };
+    let body = format!(r#"{{"model":{model},"{special}":{is_prompt},"{field}":"{text}"}}"#);
     let mut reply = call.post(instance, "/tokenize", &[body.into()]).await?;
     let answer = reply.read_all(&mut call.memory.another()).await?;
     let count = move || {
