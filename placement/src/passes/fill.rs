@@ -204,7 +204,12 @@ impl<'f, 'a> Filling<'f, 'a> {
             Stage::Fresh => lacks.min(room(census, filler.min_instances().max(1))),
             _ => lacks,
         };
-        let takes = tier != Tier::Owed && may_outbid(filler, revision);
+        // A trial that has replaced an instance of the minimum is no reason to take the minimum of another filler.
+        let has = self.census.has(filler);
+        let is_covered = (revision, tier) == (Revision::Fallback, Tier::Minimum)
+            && has.all() >= wanted
+            && !filler.has_lost_minimum(has);
+        let takes = tier != Tier::Owed && !is_covered && may_outbid(filler, revision);
         let lacks = lacks - self.await_watts(&request, justified(&self.census, lacks), takes);
         let lacks = lacks - self.take_warm(&request, lacks);
         let takes = takes

@@ -318,3 +318,21 @@ fn a_rollout_of_version_2_goes_on_after_the_rise() {
     world.settle();
     assert_eq!((programs(&world).as_str(), deployed(&world).rollout.stage), ("aaax", Stage::Trial));
 }
+
+#[test]
+fn an_update_on_a_full_cluster_leaves_the_minimum_of_a_cheaper_filler() {
+    let mut world = World::new("block a: n1 x2");
+    let dear = |program| FillerSpec { value_micros: 9_000_000, ..web(program, 1, 1) };
+    world.deploy(dear("a"));
+    let cheap =
+        FillerSpec { min_instances: 1, value_micros: 1, ..crate::world::filler("cheap", 1, 1) };
+    let cheap = world.deploy(cheap);
+    world.rest();
+    world.deploy(dear("b"));
+    for _ in 0..10 {
+        world.pass(2_000);
+        world.rest();
+    }
+    assert_eq!(world.cluster.filler_named("web").unwrap().last_number, 2);
+    assert_eq!(world.cluster.fillers().get(cheap).unwrap().last_number, 1);
+}

@@ -369,3 +369,37 @@ proptest! {
         prop_assert_eq!(twin(true, values, &events), twin(false, values, &events));
     }
 }
+
+/// A world with a buyer, in which instances therefore finish their answers. All eight have requests.
+fn selling_model() -> World {
+    let mut world = World::new("block a: n[1-3] x4").after_peak(model(), 1);
+    submit_batch(&mut world, "m");
+    world
+}
+
+fn update_while_busy(world: &mut World, program: &str) {
+    world.deploy(FillerSpec { command: vec![program.into()], ..model() });
+    for _ in 0..30 {
+        let busy = world.model().instances.iter().map(|id| (*id, true)).collect();
+        world.apply(Hosting::AwaitAnswers(busy).into());
+        world.agents();
+        world.pass(1_000);
+    }
+}
+
+#[test]
+fn updates_wait_for_the_answers_of_warm_instances_and_of_earlier_updates() {
+    let mut world = selling_model();
+    let serving = |world: &World| {
+        let all = world.cluster.instances_of(world.model());
+        assert_eq!(world.cluster.stopping().count(), 0);
+        all.filter(|one| one.service.retirement.is_none()).count()
+    };
+    update_while_busy(&mut world, "b");
+    assert_eq!((world.model().instances.len(), serving(&world)), (9, 1));
+    update_while_busy(&mut world, "c");
+    assert_eq!((world.model().instances.len(), serving(&world)), (10, 1));
+    world.pass(600_000);
+    world.rest();
+    assert_eq!(programs(&world), "c");
+}

@@ -2,7 +2,9 @@
 
 use std::collections::BTreeSet;
 
-use crate::{Allocation, AllocationId, Cluster, Feature, FillerId, Retirement, StopReason};
+use crate::{
+    Allocation, AllocationId, Cluster, Feature, FillerId, FillerState, Retirement, StopReason,
+};
 
 /// The time in which gateways stop using an instance, and the leader logs whether it still has requests.
 const REPORT_MS: u64 = 3_000;
@@ -25,11 +27,15 @@ impl Cluster {
         };
         let is_sold = |one: &Allocation| {
             filler.is_ready(one)
+                && filler.is_former(one)
+                && filler.state == FillerState::Active
                 && filler.spec_of(one).serving.serve.is_some()
                 && !self.keys().is_empty()
         };
+        let is_surplus =
+            |it: &&(_, _)| matches!(it.1, StopReason::Redeployed | StopReason::Withdrawn);
         let replaced: BTreeSet<AllocationId> =
-            stops.iter().filter(|it| it.1 == StopReason::Redeployed).map(|it| it.0).collect();
+            stops.iter().filter(is_surplus).map(|it| it.0).collect();
         let mut changes = Vec::new();
         let mut waiting = BTreeSet::new();
         for one in self.instances_of(filler).filter(|one| one.stop.is_none()) {

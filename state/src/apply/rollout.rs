@@ -193,6 +193,8 @@ impl Cluster {
                 );
             }
         }
+        // An instance that is already retiring stops before one that still gets requests.
+        earlier.sort_by_key(|one| one.service.retirement.is_some());
         // If there are too many instances, the unready ones stop first, and then the newest.
         let mut keep = |all: &mut Vec<&Allocation>, count: usize, reason| {
             all.sort_by_key(|one| filler.is_ready(one) == planted(Bug::ScaleKeepsUnready));
