@@ -128,6 +128,9 @@ impl Cluster {
         rules::range("credit", spec.credit_micros, 0, MAX_MICROS)?;
         rules::range("kinds", spec.kinds.len() as u64, 0, LeaseKind::ALL.len() as u64)?;
         if let Some(id) = self.buyer_named(&spec.tenant).map(|buyer| buyer.id) {
+            if self.check_buyer(&spec.tenant) == Err(NoSale::BuyerClosed) {
+                return Err(NoSale::BuyerClosed.into());
+            }
             self.buyers.get_mut(id).expect("looked up above").spec = spec.clone();
             return Ok(());
         }
@@ -463,12 +466,13 @@ impl Cluster {
             true => false,
             false => self.live_lease(id, by)?.kind == LeaseKind::Reserved && !waive,
         };
-        // The buyer's jobs receive their grace period, which is billed.
+        // The buyer's jobs receive their grace period, which is billed. A suspension has already stopped them.
         let lease = self.leases.get(id).expect("looked up above");
         let nodes = lease.nodes.iter().filter_map(|node| self.nodes.get(*node));
         let jobs = nodes.flat_map(|node| node.owners()).filter_map(|one| self.allocations.get(one));
         if lease.kind != LeaseKind::Reserved
             && lease.phase.serves()
+            && self.check_buyer(&lease.tenant).is_ok()
             && let Some(notice_ms) = jobs.map(|one| one.notice_ms.min(lease.notice_ms)).max()
         {
             self.end_within(id, notice_ms);

@@ -22,6 +22,9 @@ pub struct Spending {
     pub fee_hour_micros: u64,
     /// The fees that have accrued until the last tick, and are in no billing record yet.
     pub accrued_micros: u64,
+    /// How much debt is waived, because jobs were stopped just after their start. The scheduler does not know the
+    /// gateways' reservations, so they may have started on money that was no longer there.
+    pub waivable_micros: u64,
 }
 
 impl Buyer {

@@ -143,7 +143,7 @@ impl Cluster {
             if left_micros <= 0 && hour_micros > 0 {
                 // The last tick can be long ago, as after an outage.
                 let unpaid_micros = (before_micros.min(0) - left_micros).max(0) as u128;
-                let unpaid_ms = unpaid_micros * u128::from(HOUR_MS) / u128::from(hour_micros);
+                let unpaid_ms = (unpaid_micros * u128::from(HOUR_MS)).div_ceil(hour_micros.into());
                 self.end_unpaid_throughput(id, self.meta.now_ms.saturating_sub(unpaid_ms as u64));
             }
         }

@@ -89,7 +89,8 @@ pub(super) async fn measure(args: &Args, folder: &Path) -> Result<Report> {
     }
     if args.parts.contains(&Part::Routing) {
         let programs = (args.gateway.as_deref(), args.peers.as_deref());
-Box::pin(routing::measure(&mut stage, (&args.replay, args.rounds), programs, folder)).await?;
+        Box::pin(routing::measure(&mut stage, (&args.replay, args.rounds), programs, folder))
+            .await?;
     }
     Ok(Report::new("bench gateway", 0, stage.figures, stage.checks))
 }

@@ -326,7 +326,9 @@ impl Shop {
         let sum = |part: fn(&Gateway) -> u128| {
             (self.gateways.iter().map(part).sum::<u128>() / PICOS) as i128
         };
-        left -= sum(|gateway| gateway.unreported);
+        // The next report can waive some of its own amount.
+        left -=
+            (sum(|gateway| gateway.unreported) - i128::from(buyer.spending.waivable_micros)).max(0);
         if is_idle
             && left >= sum(|gateway| gateway.requests.iter().filter_map(|it| it.reserved).sum())
         {

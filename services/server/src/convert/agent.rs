@@ -293,7 +293,10 @@ fn ssh_task(cluster: &Cluster, id: NodeId, now_ms: u64) -> Option<v1::DesiredTas
         withdraw_ms: end_ms.saturating_sub(now_ms),
         deadline_ms: end_ms + NOTICE_MS,
         grace_ms: None,
-        reason: "the lease of the node ends".into(),
+        reason: match cluster.check_buyer(&lease.tenant) {
+            Ok(()) => "the lease of the node ends".into(),
+            Err(_) => "the buyer is suspended".into(),
+        },
         kind: v1::StopKind::Preemption.into(),
     });
     let mut task = v1::DesiredTask {

@@ -77,6 +77,12 @@ fn normalized(model: &str) -> String {
     name.chars().filter(|c| c.is_alphanumeric()).flat_map(char::to_lowercase).collect()
 }
 
+/// The warning about a setting for a name that is an alias.
+pub(crate) fn about_hidden(view: &Cluster, name: &str) -> Option<String> {
+    let model = view.market().aliases.get(name)?;
+    Some(format!("{name} is an alias, so its requests ignore this setting; set it for {model}"))
+}
+
 /// What the buyers who use a name lose if it becomes an alias of `model`.
 pub(crate) fn about_alias(view: &Cluster, name: &str, model: Option<&str>) -> Vec<String> {
     let (market, now_ms) = (view.market(), view.now_ms());

@@ -144,6 +144,7 @@ impl v1::model_service_server::ModelService for ModelApi {
         let command = Hosting::SetPrice(price.clone());
         let mut traded = self.trade(&principal, request.request, command).await?;
         let (view, warnings) = (self.0.log.view(), &mut traded.get_mut().warnings);
+        warnings.extend(price_warnings::about_hidden(&view, &price.model));
         match price.is_withdrawn {
             true => warnings.extend(sold_again(&view, &price)),
             false => warnings.extend(price_warnings::warnings(&view, &price)),
@@ -155,7 +156,9 @@ impl v1::model_service_server::ModelService for ModelApi {
         let principal = principal(&request)?;
         let v1::RationModelRequest { request, model, limits } = request.into_inner();
         let limits = limits.map(convert::limits_from_proto);
-        self.trade(&principal, request, Hosting::Ration { model, limits }).await
+        let warnings = Vec::from_iter(price_warnings::about_hidden(&self.0.log.view(), &model));
+        let traded = self.trade(&principal, request, Hosting::Ration { model, limits }).await?;
+        Ok(traded.map(|traded| v1::Traded { warnings, ..traded }))
     }
 
     async fn set_alias(&self, request: Request<v1::SetAliasRequest>) -> Answer<v1::Traded> {
@@ -187,6 +190,7 @@ impl v1::model_service_server::ModelService for ModelApi {
         let mut warnings =
             Vec::from_iter(price_warnings::about_throughput(tokens_per_minute, instances));
         if tokens_per_minute > 0 {
+            warnings.extend(price_warnings::about_hidden(&view, &new.model));
             let specs = view.fillers().values().map(|filler| filler.settings());
             let is_named = |name: &str| new.filler.is_empty() || new.filler == name;
             let specs: Vec<_> =

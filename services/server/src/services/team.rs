@@ -156,6 +156,15 @@ pub(super) fn left_behind(view: &Cluster, tenant: &str, member: &str) -> Vec<Str
             count(jobs, "unfinished job")
         )
     });
+    let batches = view.batches().active.values().filter(|batch| {
+        let key =
+            view.keys().get(batch.key).filter(|_| view.has(rowen_state::Feature::MemberLimits));
+        batch.tenant == tenant && key.is_some_and(|key| key.member.as_deref() == Some(member))
+    });
+    let batches = batches.map(|batch| {
+        let id = format!("batch_{:032x}", batch.id);
+        format!("{id} continues and is billed; to stop it, run `rowen model batch cancel {id}`")
+    });
     let leases = view.leases().values().filter(|lease| {
         lease.tenant == tenant && lease.phase != LeasePhase::Over && !lease.keys.is_empty()
     });
@@ -173,5 +182,5 @@ pub(super) fn left_behind(view: &Cluster, tenant: &str, member: &str) -> Vec<Str
     let tokens = is_admin.then(|| {
         format!("{member} may know the tokens of members whom it invited or rotated; replace those with `rowen member rotate NAME`")
     });
-    jobs.into_iter().chain(leases).chain(tokens).collect()
+    jobs.into_iter().chain(batches).chain(leases).chain(tokens).collect()
 }

@@ -21,7 +21,8 @@ impl Cluster {
         }
     }
 
-    /// Stops the jobs whose credit this entry has used up, without waiting for a tick.
+    /// Stops the jobs whose credit this entry has used up, without waiting for a tick, and waives the debt that they
+    /// could not avoid.
     pub(in crate::apply) fn stop_unpaid_jobs(&mut self, outcome: &mut Outcome) {
         for id in self.buyers.dirty() {
             let buyer = self.buyers.get(id).expect("buyers are never removed");
@@ -31,16 +32,23 @@ impl Cluster {
             {
                 self.stop_hourly_jobs(id, true, outcome);
             }
+            self.waive_debt(id);
+        }
+    }
+
+    fn waive_debt(&mut self, id: BuyerId) {
+        let buyer = self.buyers.get(id).expect("buyers are never removed");
+        let waivable = buyer.spending.waivable_micros;
+        if waivable > 0 && buyer.left_micros() < 0 {
+            let micros = (-buyer.left_micros()).min(waivable.into()) as i64;
+            let buyer = self.buyers.get_mut(id).expect("looked up above");
+            buyer.spending.waivable_micros -= micros as u64;
+            self.book_correction(id, -micros, "GPU time that started without enough credit".into());
         }
     }
 
     pub(super) fn exhaust(&mut self, tenant: &str, outcome: &mut Outcome) {
         let Some(id) = self.buyer_named(tenant).map(|buyer| buyer.id) else { return };
-        // These attempts have started on money that was already reserved.
-        let is_new = |one: &&Allocation| self.meta.now_ms < one.bound_ms + REACTION_MS;
-        for attempt in self.hourly_attempts(id).filter(is_new).cloned().collect::<Vec<_>>() {
-            self.refund_hours(&attempt, attempt.bound_ms);
-        }
         if self.hourly_attempts(id).next().is_some() {
             self.stop_hourly_jobs(id, true, outcome);
         }
@@ -59,6 +67,11 @@ impl Cluster {
         let can_pay =
             self.has(Feature::Prepayment) && buyer.spec.credit_micros == 0 && lacks_credit;
         let by = if can_pay { HeldBy::Credit } else { HeldBy::Operator };
+        let is_new = |one: &Allocation| self.meta.now_ms < one.bound_ms + REACTION_MS;
+        if can_pay && self.hourly_attempts(id).any(is_new) {
+            let buyer = self.buyers.get_mut(id).expect("looked up above");
+            buyer.spending.waivable_micros += (buyer.left_micros() - buyer.free_micros()) as u64;
+        }
         let job = |one: &Allocation| match one.owner {
             Owner::Gang { job, .. } => Some(job),
             Owner::Instance { .. } => None,

@@ -66,7 +66,7 @@ fn sentence(refusal: &Refusal, job: impl Fn(JobId) -> String) -> String {
         }
         Refusal::KeyLimited(key) => format!(
             "an administrator has limited your key {key}, so you can neither lift that limit nor create keys; ask an \
-             administrator to run `rowen key set {key}`"
+             administrator to change it with `rowen key set`"
         ),
         Refusal::AliasChain(name) => format!(
             "{name} cannot be both an alias and the model of an alias; `rowen model list` shows the aliases"

@@ -6,8 +6,7 @@ use rowen_lab::load::Chat;
 use serde_json::{Value, json};
 
 use super::fixture::{
-    PROMPT, ask_until, billed, connect, engine, metric, sell_chat, slow_chat, submit_batch,
-    wait_ready,
+    ask_until, billed, connect, engine, metric, sell_chat, slow_chat, submit_batch, wait_ready,
 };
 use crate::cluster::curl::Curl;
 use crate::cluster::group::Group;
@@ -21,7 +20,9 @@ fn a_request_and_a_lease_each_get_nearly_the_whole_balance_but_not_both() {
     let (_slot, folder) = (shared(), tempfile::tempdir().unwrap());
     let mut group = Group::start(folder.path(), 1);
     group.start_agents(2);
-    let gateways = ["g1", "g2"].map(|name| Curl::new(group.start_gateway(name, &[])));
+    let store = folder.path().join("store");
+    let flags = ["--batch-store", store.to_str().unwrap()];
+    let gateways = ["g1", "g2"].map(|name| Curl::new(group.start_gateway(name, &flags)));
     let secret = sell_chat(&group, &json!({}));
     let instance = engine(&wait_ready(&group, "chat", 1)[0]);
     group.ok(&["buyer", "set", "acme", "--credit", "1"]);
@@ -62,6 +63,14 @@ fn a_request_and_a_lease_each_get_nearly_the_whole_balance_but_not_both() {
     assert!(buy().status.success());
     wait_balance("0");
     assert_eq!(ask_until(&clients[1], "chat", 429).error(), "429 insufficient_quota");
+
+    // Each line costs $0.203, which is more than a gateway's share.
+    group.ok(&["buyer", "paid", "acme", "0.6", "--reference", "card"]);
+    wait_balance("0.6");
+    let id = submit_batch(&group, &clients[0], &Chat { stream: false, ..slow_chat(200, 0) }, 3);
+    let batch = || clients[0].get(&format!("/v1/batches/{id}")).json();
+    wait("two lines", 20, || (batch()["request_counts"]["completed"] == 2).then_some(()));
+    wait("the reason", 20, || (batch()["wait_reason"] == "insufficient_quota").then_some(()));
 }
 
 #[test]
@@ -122,10 +131,12 @@ fn a_suspension_stops_everything_reversibly_and_closing_keeps_only_the_bills() {
     };
     assert!(files() > 0);
     group.ok(&["buyer", "close", "acme", "--yes"]);
+    assert!(group.json(&["lease", "show", "1"])["state"] != "ending", "no grace period is billed");
+    assert_eq!(group.refusal_code(&["buyer", "set", "acme", "--credit", "5"]), "buyer_closed");
     ask_until(&client, "chat", 401);
     group.wait_state("1", "cancelled");
     wait("the files to be erased", 20, || (files() == 0).then_some(()));
     assert_eq!(batch(), Value::Null);
-    assert!(billed(&group).1 >= 20, "the answers to {PROMPT:?} stay on the invoice");
+    assert!(billed(&group).1 >= 20, "the answers stay on the invoice");
     assert_eq!(group.refusal_code(&["buyer", "resume", "acme"]), "buyer_closed");
 }

@@ -66,6 +66,7 @@ fn a_removed_member_loses_its_token_its_browser_and_its_keys() {
 
     let planned = group.ok(&["member", "remove", "bob", "--tenant", "acme", "--dry-run"]);
     assert!(planned.contains("1 unfinished job"), "{planned}");
+    assert!(!planned.contains("stop batch"), "{planned}");
     let removed = ann.send("DELETE", "/v1/members/bob", &json!({})).json();
     assert!(removed["warnings"][0].as_str().unwrap().contains("1 unfinished job"), "{removed}");
     assert_eq!([bob, browser].map(|client| client.get("/v1/whoami").status), [401; 2]);

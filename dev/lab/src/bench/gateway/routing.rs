@@ -96,7 +96,12 @@ struct Results {
     tally: Tally,
 }
 
-pub(super) async fn measure(stage: &mut Stage, (args, rounds): (&Replay, u32), (gateway, peers): (Option<&Path>, Option<&Path>), folder: &Path) -> Result<()> {
+pub(super) async fn measure(
+    stage: &mut Stage,
+    (args, rounds): (&Replay, u32),
+    (gateway, peers): (Option<&Path>, Option<&Path>),
+    folder: &Path,
+) -> Result<()> {
     let length_ms = u64::from(args.trace_minutes) * 60_000;
     let skip_ms = u64::from(args.skip_minutes) * 60_000;
     let end_ms = skip_ms + length_ms * u64::from(rounds);

@@ -180,7 +180,10 @@ fn keys(seen: &Seen<'_>, after: &Cluster) -> Vec<DryRunEffect> {
     revoked.retain(|id| is_live(before, *id) && !is_live(after, *id));
     let keys = revoked.iter().filter_map(|id| before.keys().get(*id));
     let keys = keys.map(|key| effect("key", &key.name, format!("revoke key {}", key.name)));
-    let stopped = before.batches().active.values().filter(|batch| revoked.contains(&batch.key));
+    let stopped = before.batches().active.values().filter(|batch| {
+        revoked.contains(&batch.key)
+            && after.keys().get(batch.key).is_none_or(|key| !*key.finishes_batches)
+    });
     let names = stopped.map(|batch| format!("batch_{:032x}", batch.id));
     keys.chain(names.map(|name| effect("batch", &name, format!("stop batch {name}")))).collect()
 }
