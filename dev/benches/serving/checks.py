@@ -60,7 +60,8 @@ def check_requests(record: Record, result: Result) -> None:
 def check_bill(record: Record, invoice: Any, result: Result) -> None:
     """Compares the invoice with the text that the clients received. The gateway's own counts play no part."""
     for request in record.requests:
-        if request.text:
+        # An answer that an update has interrupted is free.
+        if request.text and outcome(request, record) != INTERRUPTED:
             result.received["input"] += request.reference.input_tokens
             result.received["output"] += request.reference.tokens_in(request.text)
     for row in invoice["rows"]:
