@@ -60,7 +60,7 @@ pub struct ApiKey {
     pub no_wait: Since<6, bool>,
     /// Whether the key is denied files, batches and the data of other keys.
     pub inference_only: Since<6, bool>,
-    /// The restrictions that somebody other than `member` has set, which that member cannot lift.
+    /// The restrictions that an administrator or an operator has set, which `member` cannot lift.
     pub(crate) imposed: Since<7, Option<Box<KeyChange>>>,
     /// Whether the key was revoked with its member, so that its batches continue.
     pub finishes_batches: Since<7, bool>,

@@ -1,7 +1,7 @@
 //! Gives the GPUs of warm instances to any other filler that wants them, whatever its value.
 //!
 //! The limits that protect a valuable victim from a failing revision or a repeated eviction do not apply, because a
-//! filler would otherwise wait for GPUs that nobody needs.
+//! filler would otherwise wait for GPUs that no other work needs.
 
 use rowen_state::Stage;
 

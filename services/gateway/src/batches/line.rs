@@ -46,10 +46,10 @@ use crate::{
 
 /// The memory for the requests of all batches, and the memory for their answers.
 pub(super) const BUFFER_BYTES: usize = 128 << 20;
-/// How long a line keeps its funds while it waits for a slot. Reserving them again can need another claim.
-const FUNDED_WAIT: Duration = Duration::from_secs(5);
 /// One tenant's part of that memory.
 const MAX_ANSWER_BYTES: usize = BUFFER_BYTES / 2;
+/// How long a line keeps its funds while it waits for a slot. Reserving them again can need another claim.
+const FUNDED_WAIT: Duration = Duration::from_secs(5);
 /// The lines of one batch that wait for a slot. With only one, its buyer would miss turns when many slots become free.
 pub(super) const WAITING_LINES: usize = 8;
 /// The pause after a failure. It doubles each time.

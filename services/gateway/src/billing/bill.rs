@@ -80,7 +80,7 @@ pub(crate) struct Bill {
     pub(crate) is_over: bool,
     /// The engine and its context length, while the request waits for a count of its prompt to reserve funds.
     pub(crate) unfunded: Option<(Engine, Option<u64>)>,
-    /// The output that an engine has probably generated for nobody. It is not billed, but counts against limits and shares.
+    /// The estimated output that was never delivered. It is not billed, but counts against limits and shares.
     pub(crate) abandoned_tokens: u64,
     /// Whether the request counts against its tenant's concurrency limit.
     has_entered: bool,
@@ -387,7 +387,7 @@ impl Bill {
         traffic.speed.record(output / self.sequences, ms);
     }
 
-    /// Notes that nobody will receive what an engine has generated for `elapsed`, up to `most` tokens for each choice.
+    /// Estimates the undelivered output that an engine has generated in `elapsed`, up to `most` tokens for each choice.
     pub(crate) fn abandon(&mut self, elapsed: Duration, most: u64) {
         let tokens = lock(&self.model.traffic).speed.tokens_in(elapsed.as_millis() as u64);
         self.abandoned_tokens = tokens.min(most) * self.sequences;

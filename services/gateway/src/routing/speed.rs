@@ -1,4 +1,4 @@
-//! Estimates how many tokens an engine has generated for an answer that nobody received. This module reads no clock.
+//! Estimates how many tokens an engine has generated for an undelivered answer. This module reads no clock.
 
 /// The tokens per second until an answer has been measured. It is on the high side, because the request's output limit
 /// bounds the estimate.

@@ -51,7 +51,7 @@ impl Cluster {
         Ok(())
     }
 
-    /// A job that is already held keeps that hold, and nobody can release it during the suspension.
+    /// A job that is already held keeps that hold, and cannot be released during the suspension.
     fn suspend_job(&mut self, id: JobId, outcome: &mut Outcome) {
         let Some(job) = self.jobs.get_mut(id) else { return };
         job.on_hold.get_or_insert(HeldBy::Suspension);
