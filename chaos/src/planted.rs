@@ -29,6 +29,10 @@ fn breaks(bug: Bug) -> &'static [Invariant] {
         | Bug::GuestEndIgnored
         | Bug::PowerIgnored
         | Bug::ProvisionalStopsLate
+        | Bug::RunningLimitIgnored
+        | Bug::BudgetReservesNothing
+        | Bug::LaterJobTakesSlot
+        | Bug::LaterJobTakesBudget
         | Bug::QueuesByName => &[],
         Bug::SkipRecheck | Bug::HoldIgnored => &[I::OneAllocation],
         Bug::LaunchOnBusy => &[I::OneOwner, I::LastOwnerGone],

@@ -165,7 +165,8 @@ impl<'a> Cycle<'a> {
             return self.finish(false);
         }
 
-        // 7. Lend the GPUs that are idle for a backfill reservation to jobs that save a checkpoint on notice.
+        // 7. Lend the GPUs that are idle for a backfill reservation to jobs that save a checkpoint on notice, and
+        //    any idle GPUs to the jobs that may run over budget.
         if !self.start_provisional() {
             return self.finish(false);
         }
@@ -201,11 +202,11 @@ impl<'a> Cycle<'a> {
 
     /// Decides whether a job starts now. If it cannot, it may receive a backfill reservation.
     pub(crate) fn consider(&mut self, candidate: &Candidate<'_>) -> Verdict {
-        if let Some(why) = obstacle(self.ledger.view, candidate) {
-            return Verdict::wait(why);
-        }
         if let Some(verdict) = self.guarantees.verdicts.remove(&candidate.id) {
             return verdict;
+        }
+        if let Some(why) = obstacle(&self.ledger.queues, candidate) {
+            return Verdict::wait(why);
         }
         if candidate.ask.claim.gpus == 0 {
             return self.place_cpu_job(candidate);
@@ -220,6 +221,9 @@ impl<'a> Cycle<'a> {
     /// Runs the passes for one job, from the least to the most disruptive, until one succeeds. An error means that
     /// nothing was granted to the job or set aside for it.
     fn place(&mut self, candidate: &Candidate<'_>) -> Result<Verdict, Why> {
+        if let Some(why) = self.ledger.queues.lacks_slot(candidate.id, candidate.spec) {
+            return Err(request::never(&mut self.trial.draft, candidate).unwrap_or(why));
+        }
         if candidate.spec.is_replica()
             && let Some(verdict) = self.promote_surplus(candidate)
         {
@@ -367,9 +371,24 @@ impl<'a> Cycle<'a> {
     /// The gang's request, reduced to the available capacity and its queue's limit.
     fn largest_request(&mut self, candidate: &Candidate<'_>, pool: Pool) -> Ask {
         let largest = fit::largest_request(&mut self.trial.draft, &candidate.ask, pool);
-        match self.ledger.queues.refuse(candidate.spec, largest.gpus()) {
-            None => largest,
-            Some(_) => candidate.ask.with(candidate.ask.least), // The limit was checked for this size.
+        let (queues, Candidate { id, spec, ask, .. }) = (&self.ledger.queues, *candidate);
+        if queues.refuse(spec, largest.gpus()).is_some() {
+            return ask.with(ask.least); // The limit was checked for this size.
+        }
+        // An elastic gang gets as many workers as its budgets allow.
+        let is_affordable = |workers: &u32| {
+            queues.allowances.obstacle(id, spec, ask.with(*workers).gpus()).is_none()
+        };
+        let mut sizes = (ask.least + 1..=largest.workers).rev();
+        match largest.workers <= ask.least || is_affordable(&largest.workers) {
+            true => largest,
+            false => {
+                let size = sizes.find(|size| {
+                    spec.shape.admits_size(spec.workers, *size) && is_affordable(size)
+                });
+                let fewer = ask.with(size.unwrap_or(ask.least));
+                fit::largest_request(&mut self.trial.draft, &fewer, pool)
+            }
         }
     }
 
@@ -414,6 +433,17 @@ impl<'a> Cycle<'a> {
             _ if self.ledger.view.yields_to_training(candidate.spec) => return None,
             Found::QueueWaits => {
                 self.ledger.queues.give_when_released(candidate.spec, candidate.least_gpus());
+                self.ledger.queues.reserve(
+                    candidate.id,
+                    candidate.spec,
+                    0,
+                    self.ledger.view.now_ms(),
+                );
+                self.ledger.queues.allowances.reserve(
+                    candidate.id,
+                    candidate.spec,
+                    candidate.least_gpus(),
+                );
                 self.kept_for.insert(candidate.id, Grants::default());
                 Verdict::wait(why.clone())
             }

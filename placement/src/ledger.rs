@@ -39,6 +39,7 @@ pub(crate) struct Ledger<'a> {
     cpu_rooms_of_view: OnceCell<CpuRooms>,
     open: OnceCell<OpenNodes>,
     provisional_ends: OnceCell<BTreeMap<NodePos, u64>>,
+    over_budget: OnceCell<bool>,
 }
 
 impl<'a> Ledger<'a> {
@@ -56,6 +57,7 @@ impl<'a> Ledger<'a> {
             cpu_rooms_of_view: OnceCell::new(),
             open: OnceCell::new(),
             provisional_ends: OnceCell::new(),
+            over_budget: OnceCell::new(),
         }
     }
 
@@ -83,6 +85,15 @@ impl<'a> Ledger<'a> {
     /// The nodes on which a gang can start without preempting or moving another gang.
     pub(crate) fn open(&self) -> &OpenNodes {
         self.open.get_or_init(|| OpenNodes::of(self.view))
+    }
+
+    /// Whether any attempt runs over budget and is not stopping.
+    pub(crate) fn has_attempts_over_budget(&self) -> bool {
+        *self.over_budget.get_or_init(|| {
+            let mut all = rowen_state::provisional_jobs(self.view)
+                .filter_map(|job| self.view.allocations().get(job.allocation?));
+            all.any(|one| one.is_over_budget())
+        })
     }
 
     /// When the provisional attempts that are stopping have left each of their nodes.

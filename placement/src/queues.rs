@@ -1,5 +1,6 @@
 //! Tracks each queue's usage, remaining guarantee and remaining limits during one planning cycle.
 
+mod allowances;
 pub(crate) mod extras;
 mod limits;
 pub(crate) mod order;
@@ -17,7 +18,10 @@ use rowen_state::{
 };
 use rowen_topology::ModelId;
 
-use self::reservations::{Reservations, Use};
+use self::{
+    allowances::Allowances,
+    reservations::{Reservations, Use},
+};
 use crate::{
     capacity::occupant::{allocated_jobs, stopping_evictable_gpus},
     grant::{NEVER, Placement},
@@ -29,7 +33,8 @@ const GIVEN_MS: u128 = 3_600_000;
 /// The usage of all queues, including what the cycle has given them.
 #[derive(Clone)]
 pub(crate) struct Queues<'a> {
-    view: &'a Cluster,
+    pub(crate) view: &'a Cluster,
+    pub(crate) allowances: Allowances<'a>,
     /// GPUs given to each queue or to a queue below it. Those of an unknown model have an empty name.
     given: BTreeMap<QueueId, ModelGpus>,
     /// The same for each user of the queue.
@@ -55,6 +60,7 @@ impl<'a> Queues<'a> {
     pub(crate) fn new(view: &'a Cluster) -> Self {
         Queues {
             view,
+            allowances: Allowances::new(view),
             given: BTreeMap::new(),
             given_to_user: BTreeMap::new(),
             given_to_all: 0,

@@ -16,10 +16,18 @@ use crate::{
         overlay::Overlay,
     },
     fit::Holding,
+    queues::Queues,
 };
 
 /// Why a job may not start, regardless of the available resources.
-pub(crate) fn obstacle(view: &Cluster, candidate: &Candidate<'_>) -> Option<Why> {
+pub(crate) fn obstacle(queues: &Queues<'_>, candidate: &Candidate<'_>) -> Option<Why> {
+    let Candidate { id, spec, .. } = *candidate;
+    delay(queues.view, candidate)
+        .or_else(|| queues.allowances.obstacle(id, spec, candidate.least_gpus()))
+}
+
+/// Why a job may not start yet, regardless of resources and limits.
+pub(crate) fn delay(view: &Cluster, candidate: &Candidate<'_>) -> Option<Why> {
     if view.is_unsure_of(candidate.id) {
         return Some(Why::MayStillRun);
     }

@@ -120,6 +120,7 @@ impl Cluster {
         let moved = self.advance_clock(entry.at_ms);
         // The command must find the leases as they are at its time.
         self.close_due_sums();
+        crate::limits::budgets::follow_clock(self, outcome);
         self.tend_leases(outcome);
         let replan = outcome.replan;
         let answer = moved.and_then(|()| self.dispatch(entry, outcome));

@@ -77,6 +77,7 @@ pub struct Cluster {
     pub(crate) care: CareState,
     pub(crate) steps: Table<crate::StepId, crate::JobStep>,
     pub(crate) goodput: Table<(u64, u128), crate::GoodputRow>,
+    pub(crate) budgets: Table<crate::LimitScope, crate::limits::budgets::BudgetCounter>,
     pub(crate) partitions: crate::Partitions,
     pub(crate) derived: Derived,
 }
@@ -152,6 +153,7 @@ impl Cluster {
             care: CareState::from_rows(Default::default(), FIRST_VERSION),
             steps: Table::new(18),
             goodput: Table::new(25),
+            budgets: Table::new(60),
             partitions: crate::Partitions::from_rows(Default::default(), FIRST_VERSION),
             derived: Derived::empty(&fabric, FIRST_VERSION),
             fabric: Arc::new(fabric),

@@ -342,6 +342,7 @@ impl Command {
             _ if has_spec(|spec| spec.control.checkpoint_on_notice.is_some()) => {
                 Feature::CheckpointOnNotice
             }
+            Command::SetQueue(spec) if spec.limits != Default::default() => Feature::JobLimits,
             Command::SetQueue(spec) if *spec.policy.checkpoint_on_notice_gpus > 0 => {
                 Feature::CheckpointOnNotice
             }

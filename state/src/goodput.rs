@@ -2,7 +2,8 @@
 //!
 //! The time of a job alternates between attempts and waits. `period.rs` classifies one such period, `meter.rs` books it
 //! when it ends, and `ledger.rs` keeps the monthly sums. Ticks and checkpoints cost nothing, because readers classify
-//! the current period themselves. Scheduling and billing never read any of this.
+//! the current period themselves. Billing never reads any of this, and scheduling only through
+//! the GPU-hour budgets, which count the same attempts.
 
 pub(crate) mod ledger;
 mod meter;

@@ -30,6 +30,7 @@ impl Cluster {
             self.fillers.digest(),
             self.allocations.digest(),
             self.queues.digest(),
+            self.budgets.digest(),
             self.reservations.digest(),
             self.buyers.digest(),
             self.leases.digest(),
@@ -112,6 +113,9 @@ impl Cluster {
                 &mut bytes,
             );
         }
+        if self.has(Feature::JobLimits) {
+            codec::canonical(&self.budgets.digest(), &mut bytes);
+        }
         xxh3_128(&bytes)
     }
 
@@ -160,6 +164,7 @@ impl Cluster {
         self.billing.settle(version);
         self.stored_months.settle(version);
         self.goodput.settle(version);
+        self.budgets.settle(version);
         self.hosted.settle(version);
         self.care.settle(version);
         self.steps.settle(version);

@@ -29,6 +29,7 @@ mod id;
 mod identity;
 mod index;
 mod jobs;
+mod limits;
 mod market;
 mod meta;
 mod nodes;
@@ -99,6 +100,7 @@ pub use identity::binding::Binding;
 pub use identity::join::{Admits, Enrollment, JoinToken, Joining, RejoinObstacle};
 pub use identity::principal::{Principal, Standing, user_of};
 pub use identity::secret::{SECRET_BYTES, Secret, SecretId, SecretRefs, check_secret_name};
+pub use identity::user::counted_user;
 pub use identity::user::{User, UserKind};
 pub use index::counts::{Columns, Count};
 pub use index::cpu_room::CpuRoom;
@@ -125,6 +127,12 @@ pub use jobs::retry::{Blame, Retry};
 pub use jobs::shape::{Group, LabelRule, LabelTest, NodeFilter, Packing, Shape, Spread, Within};
 pub use jobs::spec::{FillerSpec, JobSpec, Probe, Resources, RunOptions};
 pub use jobs::usage::Usage;
+pub use limits::allowance::{Allowance, BudgetUse, Excess, Need};
+pub use limits::checks::check_submission;
+pub use limits::index::LimitScope;
+pub use limits::settings::{
+    Limit, LimitKind, LimitPeriod, LimitSet, MAX_LIMITED_USERS, QueueLimits,
+};
 pub use market::{
     AccountEvent, Adjustment, Billed, BillingRecord, Buyer, BuyerChange, BuyerSpec, BuyerStatus,
     Charges, Discount, Fact, Invoice, InvoiceRow, JobTime, LEASED_QUEUE, Labels, Lease, LeaseKind,

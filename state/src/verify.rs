@@ -383,10 +383,10 @@ impl Cluster {
             findings.check(has == users, Check::UserUse, || {
                 format!("{}: {has:?}, not {users:?}", queue.spec.name)
             });
-            let most = queue.spec.user_limit_gpus.unwrap_or(u64::MAX);
-            let within = users.values().all(|gpus| *gpus <= most);
+            let most = |user| queue.spec.user_limit(user).unwrap_or(u64::MAX);
+            let within = users.iter().all(|(user, gpus)| *gpus <= most(user));
             findings.check(within || queue.over, Check::UserLimit, || {
-                format!("{}: {users:?}, {most} at most", queue.spec.name)
+                format!("{}: {users:?}", queue.spec.name)
             });
             for (model, quota) in queue.spec.quotas() {
                 let within = quota.limit_gpus.is_none_or(|limit| queue.used_of(model) <= limit);
@@ -598,6 +598,7 @@ impl Cluster {
             && self.billing.fresh_digest(version) == self.billing.digest()
             && self.stored_months.fresh_digest(version) == self.stored_months.digest()
             && self.goodput.fresh_digest(version) == self.goodput.digest()
+            && self.budgets.fresh_digest(version) == self.budgets.digest()
             && self.hosted.fresh_digests(version) == self.hosted.digests()
             && self.care.nodes.fresh_digest(version) == self.care.nodes.digest()
             && self.steps.fresh_digest(version) == self.steps.digest()
@@ -629,6 +630,10 @@ impl Cluster {
             && fresh.derived.children == self.derived.children
             && fresh.derived.begins == self.derived.begins;
         findings.check(waiting, Check::QueueDerived, || "lists of waiting jobs differ".into());
+        let (counts, fresh_counts) = (&self.derived.limits.sums, &fresh.derived.limits.sums);
+        findings.check(counts == fresh_counts, Check::QueueDerived, || {
+            format!("{counts:?} differs from {fresh_counts:?}")
+        });
         let growing = fresh.derived.growing == self.derived.growing;
         findings.check(growing, Check::GrowingDerived, String::new);
         let lacking = fresh.derived.lacking == self.derived.lacking

@@ -41,6 +41,7 @@ fn spec(rng: &mut Rng) -> QueueSpec {
         max_priority: rng.chance(15).then(|| rng.between(0, 2) as u32),
         max_tolerance_ms: 0.into(),
         forbids_tolerance: false.into(),
+        limits: Default::default(),
         policy: Default::default(),
         replica_value_micros: None.into(),
         user_limit_gpus: rng.chance(20).then(|| rng.between(1, 8)),

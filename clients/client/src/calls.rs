@@ -105,6 +105,7 @@ calls! {
     queues {
         set_queue(SetQueueRequest, request) -> SetQueueResponse;
         list_queues(ListQueuesRequest) -> ListQueuesResponse;
+        list_limits(ListLimitsRequest) -> ListLimitsResponse;
         get_report(GetReportRequest) -> UsageReport;
         remove_queue(RemoveQueueRequest, request) -> RemoveQueueResponse;
     }

@@ -177,7 +177,9 @@ impl Submission {
         } else {
             "Unable to allocate resources"
         };
-        Ok(command.client.submit_job(request).await.context(failure)?.id)
+        let accepted = command.client.submit_job(request).await.context(failure)?;
+        accepted.warnings.iter().for_each(|warning| command.say(&format!("warning: {warning}")));
+        Ok(accepted.id)
     }
 
     /// Prints when the job would start, for `--test-only`.

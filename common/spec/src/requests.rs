@@ -6,6 +6,7 @@
 mod buyer;
 mod cluster;
 mod form;
+mod job_limits;
 mod key;
 pub mod limits;
 mod member;

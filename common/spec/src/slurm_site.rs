@@ -5,10 +5,12 @@
 //! cluster is never contacted.
 
 mod accounts;
+mod associations;
 mod conf;
 mod dump;
 mod entry;
 mod findings;
+mod limits;
 mod names;
 mod nodes;
 mod partitions;
@@ -28,7 +30,7 @@ pub use self::names::partition_label;
 pub use self::nodes::is_mig_type;
 pub use self::queue::SiteQueue;
 pub use self::topology::merge_fabric;
-use self::{dump::Dump, entry::file_error, findings::Findings};
+use self::{associations::Associations, dump::Dump, entry::file_error, findings::Findings};
 use crate::FileError;
 
 /// The files and partitions to convert.
@@ -66,6 +68,7 @@ pub fn convert_site(files: SiteFiles<'_>, read: ReadFile<'_>) -> Result<Site, Fi
         None => Dump::default(),
     };
     let defaults = policy::Defaults::take(&mut conf.cluster, &mut findings)?;
+    let period = limits::budget_period(&conf.cluster);
     let mut nodes = nodes::convert(conf.nodes, &mut findings)?;
     let gres_types = conf.cluster.get("GresTypes").unwrap_or_default().to_lowercase();
     if nodes.iter().any(|node| node.gpu_count > 0)
@@ -100,8 +103,16 @@ pub fn convert_site(files: SiteFiles<'_>, read: ReadFile<'_>) -> Result<Site, Fi
     let plugin = conf.cluster.get("TopologyPlugin").unwrap_or_default();
     let fabric = topology::connect(nodes, (files.conf, plugin), read, &mut findings)?;
     fabric.check_limits().map_err(|error| file_error(files.conf, error))?;
-    let mut queues = partitions::queues(partitions, defaults, &mut dump, &mut findings)?;
-    let tenants = accounts::convert(dump, defaults.policy(), &mut queues, &mut findings)?;
+    let partition_qos =
+        partitions.iter().filter_map(|one| Some(one.get("QOS")?.to_lowercase())).collect();
+    let associations = Associations::take(&mut dump, &partition_qos, period, &mut findings)?;
+    let mut queues =
+        partitions::queues(partitions, defaults, (&dump, &associations), &mut findings)?;
+    let tenants =
+        accounts::convert((dump, &associations), defaults.policy(), &mut queues, &mut findings)?;
+    if files.dump.is_some() {
+        limits::note_differences(&conf.cluster, &queues, &mut findings);
+    }
     findings.note(
         "",
         "users can raise their jobs' priority unless you set `rowen queue set --max-priority 50`",

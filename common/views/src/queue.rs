@@ -8,7 +8,7 @@ use rowen_api::v1::{
 use schemars::JsonSchema;
 use serde::Serialize;
 
-use crate::{some, some_text};
+use crate::{QueueLimitsView, some, some_text};
 
 /// A list of queues.
 #[derive(Debug, Serialize, JsonSchema)]
@@ -90,6 +90,8 @@ pub struct QueueView {
     pub policy: QueuePolicyView,
     /// The limits and defaults that apply to the queue's jobs, including those that are inherited.
     pub effective_policy: QueuePolicyView,
+    /// The limits on the number, size and GPU-hours of jobs that are set on this queue.
+    pub limits: QueueLimitsView,
     /// The users who use the queue's GPUs now or used them recently.
     pub users: Vec<QueueUserView>,
 }
@@ -135,6 +137,7 @@ impl QueueView {
             effective_policy: QueuePolicyView::new(
                 queue.effective_policy.clone().unwrap_or_default(),
             ),
+            limits: QueueLimitsView::new(&spec.limits.unwrap_or_default()),
             users: queue
                 .users
                 .iter()

@@ -374,6 +374,14 @@ bugs! {
     QueuesByName "queues_by_name",
     /// A provisional attempt is not stopped in time for a backfill reservation.
     ProvisionalStopsLate "provisional_stops_late",
+    /// Jobs start above a limit on running jobs.
+    RunningLimitIgnored "running_limit_ignored",
+    /// A running job does not reserve its time limit in its budgets.
+    BudgetReservesNothing "budget_reserves_nothing",
+    /// A later job takes the last place under a queue's limit on running jobs from a job with a reservation.
+    LaterJobTakesSlot "later_job_takes_slot",
+    /// A later job uses the budget, or the user's last running job, that a job with a reservation needs.
+    LaterJobTakesBudget "later_job_takes_budget",
     /// Jobs are placed on guest nodes.
     GuestRunsJobs "guest_runs_jobs",
     /// Preemptible work starts above a power limit.

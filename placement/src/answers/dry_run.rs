@@ -156,14 +156,17 @@ fn without_leases(basis: &Basis<'_>, spec: &JobSpec) -> DryRun {
         own && theirs > rank(spec.priority, rest)
     });
     let candidate = cycle.trial.draft.new_candidate(spec);
-    let may_borrow = verdict.lacks_room() && spec.may_run_provisionally(view);
-    let provisional = may_borrow.then(|| cycle.place_provisionally(&candidate)).flatten();
+    let is_over_budget = verdict.lacks_budget();
+    let may_borrow = is_over_budget || (verdict.lacks_room() && spec.may_run_provisionally(view));
+    let provisional =
+        may_borrow.then(|| cycle.place_provisionally(&candidate, is_over_budget)).flatten();
     match provisional.unwrap_or(verdict) {
         Verdict::Wait(mut reason) => {
             let is_limited = matches!(
                 reason.why,
                 Why::OverLimit { .. }
                     | Why::OverUserLimit { .. }
+                    | Why::AtLimit { .. }
                     | Why::NotLent { .. }
                     | Why::LimitReserved(_)
             );

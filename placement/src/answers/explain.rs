@@ -144,6 +144,7 @@ fn queued(basis: &Basis<'_>, job: &Job, base: Explanation) -> Explanation {
             cycle.trial.draft.rollback(before); // The job's own backfill reservation is not an obstacle.
             let planned = if let Start::By(start) = reason.start { Some(start) } else { None };
             let lacks_power = matches!(reason.why, rowen_state::Why::PowerLimit(_));
+            let is_at_limit = matches!(reason.why, Why::AtLimit { .. });
             let summary = match view.is_told(job, &reason) {
                 true => Summary::AsItIs,
                 false => Summary::Waits(reason),
@@ -154,6 +155,11 @@ fn queued(basis: &Basis<'_>, job: &Job, base: Explanation) -> Explanation {
             }
             if lacks_power {
                 return Explanation { summary, constraint: Some(Constraint::Power), ..base };
+            }
+            if is_at_limit {
+                let (constraint, start) =
+                    (Some(Constraint::Queue), planned.map(|start| start.by_ms));
+                return Explanation { summary, constraint, start_estimate_ms: start, ..base };
             }
             // The alternatives below are those of a single gang.
             if job.members.is_some() {

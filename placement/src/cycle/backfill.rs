@@ -34,11 +34,12 @@ impl Cycle<'_> {
         if reason::is_never(why)
             || !backfill::may_reserve(ledger, candidate)
             || (waits_for_user && ledger.queues.user_has_reservation(spec))
+            || matches!(why, Why::AtLimit { excess, .. } if excess.is_final())
             || ledger.queues.can_never_allow(spec, gpus)
         {
             return Start::Unknown;
         }
-        let from_ms = ledger.queues.allowed_from_ms(spec, gpus);
+        let from_ms = ledger.queues.allowed_from_ms(candidate.id, spec, gpus);
         let planned = if gpus == 0 && spec.roles().is_none() {
             backfill::plan_cores(ledger, &mut self.trial, candidate)
         } else if from_ms < UNKNOWN {

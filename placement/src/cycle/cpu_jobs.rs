@@ -43,6 +43,9 @@ impl<'a> Cycle<'a> {
     /// Like [`Cycle::place`], without the passes that concern only GPUs.
     pub(super) fn place_cpu_job(&mut self, job: &Candidate<'_>) -> Verdict {
         let (view, spec) = (self.ledger.view, job.spec);
+        if let Some(why) = self.ledger.queues.lacks_slot(job.id, spec) {
+            return Verdict::wait(why);
+        }
         let flags =
             [spec.resources.preemptible, view.borrowing_claim(spec).is_some(), spec.needs_port()];
         let kind = (job.ask, spec.queue.clone(), spec.time_limit_ms, spec.notice_ms, flags);

@@ -51,12 +51,7 @@ impl<'a> Cycle<'a> {
         self.close_granted_cells();
         let mut order = Order::new(self.ledger.view, &self.ledger.remaining, |_| true);
         while let Some(job) = order.next(&self.ledger.queues) {
-            let view = self.ledger.view;
-            if self.guarantees.verdicts.contains_key(&job.id)
-                || view.is_unsure_of(job.id)
-                || self.watts.restricts(&job.spec)
-                || job.pauses_until_ms(view.now_ms()).is_some()
-            {
+            if self.guarantees.verdicts.contains_key(&job.id) || self.watts.restricts(&job.spec) {
                 continue;
             }
             self.for_job(job, |cycle| cycle.place_or_keep_shape(job));
@@ -65,8 +60,12 @@ impl<'a> Cycle<'a> {
 
     fn place_or_keep_shape(&mut self, job: &'a Job) {
         let candidate = self.trial.draft.candidate(job);
+        if obstacle(&self.ledger.queues, &candidate).is_some() {
+            return;
+        }
+        let has_slot = self.ledger.queues.lacks_slot(job.id, &job.spec).is_none();
         let place = |cycle: &mut Self, job: &Candidate<'_>| {
-            let cells = &mut cycle.searches.cells;
+            let cells = has_slot.then_some(&mut cycle.searches.cells)?;
             let found = cells::place(&cycle.ledger, &mut cycle.trial, cells, job)?;
             Some(cycle.commit(job, found))
         };
@@ -122,7 +121,7 @@ impl<'a> Cycle<'a> {
     fn honor_guarantee(&mut self, job: &'a Job) -> bool {
         let candidate = self.trial.draft.candidate(job);
         if self.guarantees.verdicts.contains_key(&job.id)
-            || obstacle(self.ledger.view, &candidate).is_some()
+            || obstacle(&self.ledger.queues, &candidate).is_some()
         {
             return true;
         }

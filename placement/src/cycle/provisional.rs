@@ -12,6 +12,13 @@ impl<'a> Cycle<'a> {
     pub(super) fn confirm(&mut self, job: &Job) {
         // A job that is held, or waits for a repair, can regain its reservation at any moment.
         let view = self.ledger.view;
+        if job
+            .allocation
+            .and_then(|id| view.allocations().get(id))
+            .is_some_and(|own| own.is_over_budget())
+        {
+            return;
+        }
         let lender = job.provisional_for(view).and_then(|id| view.jobs().get(id));
         let is_paused = lender.is_some_and(|lender| {
             (lender.state == JobState::Queued && !lender.is_eligible())
@@ -39,13 +46,17 @@ impl<'a> Cycle<'a> {
     /// Starts jobs on the reserved GPUs that no other job can use. Returns false if the plan is full.
     pub(super) fn start_provisional(&mut self) -> bool {
         let mut started = BTreeSet::new();
-        for job in std::mem::take(&mut self.provisional.waiting) {
+        let within =
+            std::mem::take(&mut self.provisional.waiting).into_iter().map(|job| (job, false));
+        let over =
+            std::mem::take(&mut self.provisional.over_budget).into_iter().map(|job| (job, true));
+        for (job, is_over_budget) in within.chain(over) {
             if self.decisions.is_full() {
                 break;
             }
             self.for_job(job, |cycle| {
                 let candidate = cycle.trial.draft.candidate(job);
-                if let Some(verdict) = cycle.place_provisionally(&candidate) {
+                if let Some(verdict) = cycle.place_provisionally(&candidate, is_over_budget) {
                     cycle.decisions.add(cycle.ledger.view, job, verdict);
                     started.insert(job.id);
                 }
@@ -60,10 +71,24 @@ impl<'a> Cycle<'a> {
         !self.decisions.is_full()
     }
 
-    /// Tries a job that has found no room.
-    pub(crate) fn place_provisionally(&mut self, job: &Candidate<'_>) -> Option<Verdict> {
-        let gpus = job.spec.gpus();
-        if self.ledger.bookings.planned == 0 || self.ledger.open().max_gpus < gpus {
+    /// Tries a job that has found no room, or that would exceed a budget.
+    pub(crate) fn place_provisionally(
+        &mut self,
+        job: &Candidate<'_>,
+        is_over_budget: bool,
+    ) -> Option<Verdict> {
+        let (queues, Candidate { id, spec, .. }, gpus) =
+            (&self.ledger.queues, *job, job.spec.gpus());
+        if (self.ledger.bookings.planned == 0 && !is_over_budget)
+            || self.ledger.open().max_gpus < gpus
+        {
+            return None;
+        }
+        let is_allowed = match is_over_budget {
+            true => queues.allowances.may_borrow(id, spec, job.least_gpus()),
+            false => queues.allowances.obstacle(id, spec, gpus).is_none(),
+        };
+        if !is_allowed || queues.lacks_slot(id, spec).is_some() {
             return None;
         }
         if self.provisional.starts.is_none() {
@@ -74,9 +99,8 @@ impl<'a> Cycle<'a> {
                 return None;
             }
             let starts = cycle.provisional.starts.as_mut()?;
-            let (mut placement, reserved) =
-                starts.place(&cycle.ledger, &cycle.trial.reuse.bookings, job)?;
-            placement.why = Why::Provisional(reserved);
+            let placement =
+                starts.place(&cycle.ledger, &cycle.trial.reuse.bookings, job, is_over_budget)?;
             placement.put_on(&mut cycle.trial.draft, &job.ask.claim);
             cycle.provisional.queues.iter_mut().for_each(|queues| queues.give(job.spec, gpus));
             Some(cycle.commit(job, placement.into()))

@@ -30,6 +30,7 @@ impl<'a> Cycle<'a> {
         for one in moves {
             let (job, placement) = (one.job, one.placement);
             self.ledger.queues.give(&job.spec, one.ask.gpus());
+            self.ledger.queues.allowances.start(job.id, &job.spec, one.ask.gpus());
             job.allocation.into_iter().for_each(|own| self.ledger.evicted.moves(own));
             self.trial.timeline.periods.evict(job.id);
             self.watts.budget.take(&self.watts.cost(&job.spec, &placement));
@@ -68,6 +69,14 @@ impl<'a> Cycle<'a> {
             self.give(Given { claim, victims: std::mem::take(&mut victims), ..given });
             self.ledger.queues.give_places(spec, own);
         }
+        let gpus = placement.places.iter().map(|place| u64::from(place.gpus.count())).sum();
+        let charged = if placement.why == Why::OverBudget { 0 } else { gpus };
+        self.ledger.queues.start_job(
+            candidate.id,
+            candidate.spec,
+            charged,
+            now_ms + placement.notice_ms,
+        );
         let mut spares = Vec::new();
         let row = self.ledger.view.jobs().get(candidate.id);
         if candidate.spec.shape.spares > 0 && row.is_none_or(|job| job.spares.is_empty()) {

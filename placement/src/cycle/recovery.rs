@@ -34,7 +34,15 @@ impl<'a> Cycle<'a> {
     /// Runs the phase, the oldest job first.
     pub(super) fn recover(&mut self) {
         let view = self.ledger.view;
-        let jobs: Vec<&Job> = view.recovering().filter(|job| is_recovering(view, job)).collect();
+        let mut jobs: Vec<&Job> =
+            view.recovering().filter(|job| is_recovering(view, job)).collect();
+        // A job whose next attempt would exceed a budget keeps nothing. The others claim their budgets before any new job.
+        jobs.retain(|job| {
+            let gpus = job.spec.least_gpus();
+            let allowances = &mut self.ledger.queues.allowances;
+            let is_affordable = allowances.obstacle(job.id, &job.spec, gpus).is_none();
+            is_affordable.then(|| allowances.reserve(job.id, &job.spec, gpus)).is_some()
+        });
         if jobs.is_empty() && view.lacking().next().is_none() {
             return;
         }
@@ -76,7 +84,12 @@ impl<'a> Cycle<'a> {
         if view.queues().is_empty() {
             return Vec::new();
         }
-        let mut order = Order::of(view, remaining, view.queue().filter(|job| !job.keeps_gpus()));
+        let is_allowed = |job: &&Job| {
+            queues.allowances.obstacle(job.id, &job.spec, job.spec.least_gpus()).is_none()
+        };
+        let waiting: Vec<&Job> =
+            view.queue().filter(|job| !job.keeps_gpus()).filter(is_allowed).collect();
+        let mut order = Order::of(view, remaining, waiting.into_iter());
         std::iter::from_fn(|| order.next(queues).inspect(|_| order.skip_queue())).collect()
     }
 
@@ -135,7 +148,7 @@ impl<'a> Cycle<'a> {
                 .into_iter()
                 .any(|pool| request::place(ledger, draft, &other.smallest(), pool).is_some());
         draft.rollback(before);
-        !fits && obstacle(ledger.view, &other).is_none()
+        !fits && obstacle(&ledger.queues, &other).is_none()
     }
 
     fn place_rival(&mut self, rival: &'a Job) {
@@ -158,7 +171,7 @@ impl<'a> Cycle<'a> {
     fn restart_or_keep(&mut self, job: &'a Job, granted: &mut Granted) -> bool {
         let candidate = self.trial.draft.candidate(job);
         let is_queued = job.state == JobState::Queued && job.is_eligible();
-        if is_queued && obstacle(self.ledger.view, &candidate).is_none() {
+        if is_queued && obstacle(&self.ledger.queues, &candidate).is_none() {
             let Some(verdict) = self.restart_job(job, &candidate, granted) else {
                 granted.catch_up(&self.ledger);
                 return false;
@@ -308,10 +321,7 @@ fn could_preempt(ledger: &Ledger<'_>, other: &Job, job: &Job) -> bool {
     let is_above = |id, spec: &rowen_state::JobSpec| {
         view.queue_line(&spec.queue).iter().any(|queue| queue.id == id)
     };
-    let least = theirs.shape.min_workers.filter(|_| theirs.roles().is_none());
-    let least_gpus =
-        least.map_or(theirs.gpus(), |least| u64::from(least * theirs.resources.place_gpus()));
-    let claims = ledger.queues.guarantees(theirs, least_gpus);
+    let claims = ledger.queues.guarantees(theirs, theirs.least_gpus());
     claims.iter().any(|(id, _)| !is_above(*id, own))
         && ledger.queues.guarantees(own, gpus).iter().all(|(id, _)| is_above(*id, theirs))
 }

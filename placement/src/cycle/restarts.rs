@@ -45,7 +45,7 @@ impl<'a> Cycle<'a> {
         let (mut intact, displaced): (Vec<&Job>, Vec<&Job>) = replicas.iter().partition(|job| {
             let is_intact = self.for_job(job, |cycle| {
                 let replica = cycle.trial.draft.candidate(job);
-                if obstacle(cycle.ledger.view, &replica).is_some() {
+                if obstacle(&cycle.ledger.queues, &replica).is_some() {
                     cycle.keep_last_places(job, &replica);
                 }
                 cycle.fits_last_nodes(job, &replica)
@@ -76,7 +76,7 @@ impl<'a> Cycle<'a> {
     fn restart_replica(&mut self, job: &'a Job) {
         let replica = self.trial.draft.candidate(job);
         if self.guarantees.verdicts.contains_key(&job.id)
-            || obstacle(self.ledger.view, &replica).is_some()
+            || obstacle(&self.ledger.queues, &replica).is_some()
             || self.searches.cells.preempts_gangs()
         {
             return;

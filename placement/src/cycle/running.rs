@@ -77,6 +77,10 @@ impl<'a> Cycle<'a> {
             self.record_victims(&given.victims);
             self.give(given);
         }
+        if let Decision::Grow { places, .. } = &next.decision {
+            let gpus = places.len() as u64 * u64::from(job.spec.resources.gpus);
+            self.ledger.queues.allowances.start(job.id, &job.spec, gpus);
+        }
         if let Decision::Grow { places, .. } | Decision::Swap { places, .. } = &next.decision {
             self.watts.budget.take(&PowerDraws::cost_of_places(self.ledger.view, places, u32::MAX));
         }

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use rowen_state::{Decision, Job, JobId, NodeId, Start, Wait, Why};
+use rowen_state::{Decision, Job, JobId, LimitKind, NodeId, Start, Wait, Why};
 
 use crate::{grant::Placement, passes::provisional, queues::Queues};
 
@@ -27,6 +27,11 @@ impl Verdict {
         matches!(self, Verdict::Wait(Wait { why: Why::NoRoom { .. }, .. }))
     }
 
+    /// Whether the job waits because it would exceed a budget.
+    pub(crate) fn lacks_budget(&self) -> bool {
+        matches!(self, Verdict::Wait(Wait { why: Why::AtLimit { excess, .. }, .. }) if excess.kind == LimitKind::Budget)
+    }
+
     pub(super) fn wait(why: Why) -> Verdict {
         Verdict::Wait(Wait { why, start: Start::Unknown })
     }
@@ -49,6 +54,8 @@ pub(super) struct GuaranteePhase {
 pub(super) struct ProvisionalPhases<'a> {
     /// The jobs that found no room, and may start provisionally, in scheduling order.
     pub(super) waiting: Vec<&'a Job>,
+    /// The jobs that would exceed a budget, in scheduling order.
+    pub(super) over_budget: Vec<&'a Job>,
     /// The jobs that have been considered, and wait without a reservation.
     pub(super) unreserved: BTreeSet<JobId>,
     pub(super) reservations: provisional::Reservations,

@@ -4,7 +4,7 @@ use std::{cmp::Reverse, collections::BTreeSet};
 
 use rowen_state::{Job, JobSpec, JobState, provisional_jobs};
 
-use super::{Cycle, Selector, Verdict};
+use super::{Cycle, Selector, Verdict, obstacle};
 use crate::{queues::order::Order, remaining::Remaining};
 
 impl<'a> Cycle<'a> {
@@ -43,6 +43,9 @@ impl<'a> Cycle<'a> {
             let verdict = cycle.consider(&candidate);
             if verdict.lacks_room() && job.may_start_provisionally(cycle.ledger.view) {
                 cycle.provisional.waiting.push(job);
+            }
+            if verdict.lacks_budget() {
+                cycle.provisional.over_budget.push(job);
             }
             if has_provisional
                 && matches!(verdict, Verdict::Wait(_))
@@ -87,9 +90,13 @@ impl<'a> Cycle<'a> {
         }
         let is_first = !self.begin(is_behind).contains(spec.queue.as_str());
         let candidate = self.trial.draft.new_candidate(spec);
+        if let Some(why) = obstacle(&self.ledger.queues, &candidate) {
+            return Verdict::wait(why);
+        }
         // Later reservations would take the cores of its roles without GPUs.
         if spec.roles().is_some()
             && spec.gpus() > 0
+            && self.ledger.queues.lacks_slot(candidate.id, spec).is_none()
             && let Some(verdict) = self.place_in_shape(&candidate)
         {
             return verdict;

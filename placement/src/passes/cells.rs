@@ -146,8 +146,10 @@ fn place_gang<'a>(
         cells.unplaceable.extend(cells.claimed.is_empty().then_some(key));
         return None;
     };
-    let is_within_limit =
-        |ask: &Ask| ledger.queues.over_limit(candidate.spec, ask.gpus()).is_none();
+    let is_within_limit = |ask: &Ask| {
+        ledger.queues.over_limit(candidate.spec, ask.gpus()).is_none()
+            && ledger.queues.allowances.obstacle(candidate.id, candidate.spec, ask.gpus()).is_none()
+    };
     let (ask, spot) = if is_within_limit(&ask) {
         (ask, spot)
     } else {

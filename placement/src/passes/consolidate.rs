@@ -108,9 +108,15 @@ fn move_of<'a>(
     gang: &Gang<'a>,
 ) -> Option<Move<'a>> {
     let ask = ask_of(&mut trial.draft, gang);
-    if queues.refuse(&gang.job.spec, ask.gpus()).is_some() {
+    let (id, spec) = (gang.job.id, &gang.job.spec);
+    if queues
+        .refuse(spec, ask.gpus())
+        .or_else(|| queues.allowances.obstacle(id, spec, ask.gpus()))
+        .is_some()
+    {
         return None;
     }
+    queues.allowances.start(id, spec, ask.gpus());
     queues.give(&gang.job.spec, ask.gpus());
     let placement = coming::next_attempt(&mut trial.draft, &ask)?;
     Some(Move { job: gang.job, ask, placement })

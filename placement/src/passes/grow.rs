@@ -102,7 +102,8 @@ fn larger<'a>(
     };
     // Both attempts count in the queue until the present one has ended, except for GPUs that both have.
     let more_gpus = view.held_beside(job.id, &placement.places).values().sum();
-    if ledger.queues.refuse(&job.spec, more_gpus).is_some() {
+    let over_budget = || ledger.queues.allowances.obstacle(job.id, &job.spec, largest.gpus());
+    if ledger.queues.refuse(&job.spec, more_gpus).or_else(over_budget).is_some() {
         return None;
     }
     let candidate = Candidate::placed_before(job, ask);

@@ -103,7 +103,10 @@ impl<'a> Kept<'a> {
         let gpus = u64::from(workers) * u64::from(ask.claim.gpus);
         let narrowed = ledger.queues.without_full_models(&job.spec, gpus);
         let allowed = narrowed.as_ref().unwrap_or(&job.spec);
-        if can_grow || ledger.queues.over_limit(allowed, gpus).is_some() {
+        if can_grow
+            || ledger.queues.over_limit(allowed, gpus).is_some()
+            || ledger.queues.allowances.obstacle(job.id, &job.spec, gpus).is_some()
+        {
             return None;
         }
         let before = trial.draft.checkpoint();

@@ -1,5 +1,5 @@
 //! The provisional pass starts a job that saves a checkpoint on notice on GPUs that are idle for a backfill reservation,
-//! although its time limit is too long for that.
+//! although its time limit is too long for that. It also starts the jobs that may run over budget.
 //!
 //! Every other pass treats a provisional attempt as it treats a filler: the attempt is evictable, and the timeline counts
 //! its GPUs as free. It therefore changes no reservation, and delays no job by more than its grace period.
@@ -7,7 +7,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use rowen_planted::{Bug, planted};
-use rowen_state::{Allocation, End, GpuMask, Job, JobId, provisional_jobs};
+use rowen_state::{Allocation, End, GpuMask, Job, JobId, Why, provisional_jobs};
 use rowen_topology::NodePos;
 
 use crate::{
@@ -33,7 +33,7 @@ pub(crate) struct Starts<'a> {
     /// Has the cycle's grants but not its bookings. Other provisional attempts cannot be evicted here.
     draft: Draft<'a>,
     /// Requests that did not fit beside these bookings.
-    failed: BTreeSet<(Ask, Vec<usize>)>,
+    failed: BTreeSet<(Ask, Vec<usize>, bool)>,
 }
 
 impl<'a> Starts<'a> {
@@ -47,13 +47,15 @@ impl<'a> Starts<'a> {
         Starts { draft, failed: BTreeSet::new() }
     }
 
-    /// Places all workers of a job on free GPUs or those of fillers, and returns a job that has reserved some of them.
+    /// Places all workers of a job on free GPUs or those of fillers. Unless the job is over budget, another job has
+    /// reserved some of them.
     pub(crate) fn place(
         &mut self,
         ledger: &Ledger<'a>,
         bookings: &[Booked],
         job: &Candidate<'_>,
-    ) -> Option<(Placement, JobId)> {
+        is_over_budget: bool,
+    ) -> Option<Placement> {
         let (view, draft) = (ledger.view, &mut self.draft);
         let job = Candidate { ask: draft.ask(job.spec, job.ask.waits), ..*job };
         let end_ms = End::of_new(job.spec, view.now_ms() + COMMIT_MS).unwrap_or(NEVER);
@@ -69,7 +71,8 @@ impl<'a> Starts<'a> {
             booking.start_ms
                 < if *job == JobId::default() && !is_own(at) { end_ms } else { stay_ms }
         };
-        let key = (job.ask, (0..bookings.len()).filter(is_near).collect::<Vec<_>>());
+        let key =
+            (job.ask, (0..bookings.len()).filter(is_near).collect::<Vec<_>>(), is_over_budget);
         if self.failed.len() >= MAX_FAILURES
             || self.failed.contains(&key)
             || key.1.iter().any(is_own)
@@ -88,15 +91,18 @@ impl<'a> Starts<'a> {
         draft.rollback(before);
         let found = found.filter(|found| leaves_nothing_closed(ledger, &job, found));
         let found = found.and_then(|found| {
+            if is_over_budget {
+                return Some(Placement { why: Why::OverBudget, ..found });
+            }
             let nodes: BTreeSet<NodePos> = found.nodes().collect();
             let mut others =
                 bookings.iter().filter(|one| ![JobId::default(), job.id].contains(&one.job));
             let there =
                 others.find(|one| one.booking.on.iter().any(|on| nodes.contains(&on.pos)))?;
-            Some((found, there.job))
+            Some(Placement { why: Why::Provisional(there.job), ..found })
         });
         match &found {
-            Some((placement, _)) => placement.put_on(draft, &job.ask.claim),
+            Some(placement) => placement.put_on(draft, &job.ask.claim),
             None => drop(self.failed.insert(key)),
         }
         found

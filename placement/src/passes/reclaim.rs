@@ -1,8 +1,9 @@
-//! The reclaim pass preempts running gangs for a waiting gang. It applies in three cases:
+//! The reclaim pass preempts running gangs for a waiting gang. It applies in four cases:
 //!
 //! - A guarantee covers the waiting gang, and the victims run in queues that have borrowed GPUs.
 //! - The gang and its victims are in the same queue, which allows higher-priority or shorter gangs to preempt others.
 //! - The victims are billed by the GPU-hour, and the waiting gang is not.
+//! - The victims run over budget, and use a limit that the waiting gang needs.
 //!
 //! Gangs are preempted only if the whole waiting gang then fits, and never unnecessarily. [`Cluster::check_takes`]
 //! defines which gangs are eligible victims, and apply repeats that check.
@@ -91,7 +92,9 @@ pub(crate) fn reclaim<'a>(
         return None;
     }
     let own = (queue.map(|queue| queue.id), view.yields_to_training(spec));
-    let preempts = outranks_hourly || queue.is_some_and(|queue| queue.spec.preempts);
+    let preempts = outranks_hourly
+        || queue.is_some_and(|queue| queue.spec.preempts)
+        || victims::borrows_limit(ledger, candidate);
     let guarantees = ledger.queues.guarantees(candidate.spec, candidate.least_gpus());
     let unclaimed = guarantees.iter().all(|(_, model)| model.is_some()).then_some((None, None));
     let claims = guarantees.into_iter().map(|(queue, model)| (Some(queue), model)).chain(unclaimed);

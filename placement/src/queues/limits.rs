@@ -2,12 +2,14 @@
 //! capacity under a limit only if it finishes before the waiting job starts, or if enough capacity remains for the
 //! waiting job.
 
-use rowen_state::{End, Feature, JobId, JobSpec};
+use rowen_planted::{Bug, planted};
+use rowen_state::{End, Feature, JobId, JobSpec, Why};
 use rowen_topology::NodePos;
 
 use super::{
     Queues, accepts,
-    reservations::{Limit, Reserved},
+    allowances::at_limit,
+    reservations::{Limit, Reserved, Use},
 };
 use crate::{
     grant::{COMMIT_MS, NEVER},
@@ -21,6 +23,7 @@ impl Queues<'_> {
                 && self.view.queues().values().any(|queue| {
                     let spec = &queue.spec;
                     spec.user_limit_gpus.or(spec.lend_gpus).is_some()
+                        || !spec.limits.is_empty()
                         || spec.quotas().any(|(_, quota)| quota.limit_gpus.is_some())
                 })
         })
@@ -40,7 +43,7 @@ impl Queues<'_> {
                     unused.map(|unused| (Limit::Model(queue.id, model.to_owned()), unused)),
                 );
             }
-            if let Some(limit) = queue.spec.user_limit_gpus {
+            if let Some(limit) = queue.spec.user_limit(&spec.counted_user()) {
                 let used = queue.user(&spec.counted_user()).gpus
                     + self.given_to(queue, &spec.counted_user());
                 limits.push((
@@ -52,6 +55,35 @@ impl Queues<'_> {
         let kept = self.not_lent(spec, gpus);
         limits.extend(kept.map(|(kept, ..)| (Limit::Lent, self.open() as i64 - kept as i64)));
         limits
+    }
+
+    /// Each limit that a backfill reservation for a job includes, with its unused part and the job's.
+    fn reservable(&self, id: JobId, spec: &JobSpec, gpus: u64) -> Vec<(Limit, i64, i64)> {
+        let of_gpus =
+            self.limits(spec, gpus).into_iter().map(|(limit, unused)| (limit, unused, gpus as i64));
+        let slots = self.allowances.shared_slots(id, spec).into_iter();
+        of_gpus.chain(slots.map(|(limit, unused)| (Limit::Jobs(limit.queue), unused, 1))).collect()
+    }
+
+    /// Why a queue's limit on running jobs, or a reservation against it, keeps a job from starting now.
+    pub(crate) fn lacks_slot(&self, id: JobId, spec: &JobSpec) -> Option<Why> {
+        self.allowances.shared_slots(id, spec).into_iter().find_map(|(excess, unused)| {
+            if unused < 1 {
+                return Some(at_limit(excess, None));
+            }
+            let other =
+                self.reservations.broken(&Limit::Jobs(excess.queue), 1, self.until_ms(spec))?;
+            (other != id && !planted(Bug::LaterJobTakesSlot)).then(|| at_limit(excess, Some(other)))
+        })
+    }
+
+    /// Counts a job that this plan starts toward the limits on jobs. A borrower passes 0 GPUs.
+    pub(crate) fn start_job(&mut self, id: JobId, spec: &JobSpec, gpus: u64, from_ms: u64) {
+        if !self.allowances.shared_slots(id, spec).is_empty() {
+            let until_ms = End::of_new(spec, from_ms).unwrap_or(NEVER);
+            self.reservations.start(Use::slot(self.view, spec, until_ms));
+        }
+        self.allowances.start(id, spec, gpus);
     }
 
     /// When a job that starts now has returned its GPUs.
@@ -103,8 +135,9 @@ impl Queues<'_> {
         }
         self.view.queue_line(&spec.queue).iter().any(|queue| {
             let quotas = queue.spec.quotas().filter(|(model, _)| accepts(spec, model));
-            let mut limits =
-                quotas.filter_map(|(_, quota)| quota.limit_gpus).chain(queue.spec.user_limit_gpus);
+            let mut limits = quotas
+                .filter_map(|(_, quota)| quota.limit_gpus)
+                .chain(queue.spec.user_limit(&spec.counted_user()));
             limits.any(|limit| limit < gpus)
         }) || self.not_lent(spec, gpus).is_some_and(|(kept, ..)| {
             let index = self.view.index();
@@ -118,14 +151,14 @@ impl Queues<'_> {
 
     /// When the limits allow a job to start at the latest: 0 for now, and [`UNKNOWN`] if time limits do not determine
     /// it.
-    pub(crate) fn allowed_from_ms(&self, spec: &JobSpec, gpus: u64) -> u64 {
+    pub(crate) fn allowed_from_ms(&self, id: JobId, spec: &JobSpec, gpus: u64) -> u64 {
         if !self.has_limits() {
             return if gpus > 0 && self.refuse(spec, gpus).is_some() { UNKNOWN } else { 0 };
         }
-        let from_ms = |(limit, mut unused): (Limit, i64)| {
+        let from_ms = |(limit, mut unused, needs): (Limit, i64, i64)| {
             let reserved = self.reservations.by_limit.get(&limit).map_or(&[][..], Vec::as_slice);
             unused -= reserved.iter().map(|one| one.gpus).sum::<i64>();
-            if unused >= gpus as i64 {
+            if unused >= needs {
                 return 0;
             }
             let ends = reserved
@@ -137,11 +170,11 @@ impl Queues<'_> {
             returns.sort_unstable();
             let enough = returns.into_iter().find(|(_, returned)| {
                 unused += returned;
-                unused >= gpus as i64
+                unused >= needs
             });
             enough.map_or(UNKNOWN, |(at_ms, _)| at_ms)
         };
-        self.limits(spec, gpus).into_iter().map(from_ms).max().unwrap_or(0)
+        self.reservable(id, spec, gpus).into_iter().map(from_ms).max().unwrap_or(0)
     }
 
     /// Reserves `gpus` of each of a job's limits from `start_ms` on.
@@ -152,12 +185,13 @@ impl Queues<'_> {
         let until_ms = End::of_new(spec, start_ms.min(NEVER / 2))
             .filter(|_| start_ms < UNKNOWN)
             .unwrap_or(NEVER);
-        for (limit, unused) in self.limits(spec, gpus) {
+        self.allowances.reserve(job, spec, gpus);
+        for (limit, unused, gpus) in self.reservable(job, spec, gpus) {
             let returns = self
                 .reservations
                 .returns(self.view, &limit)
                 .filter(|(at_ms, _)| *at_ms <= start_ms);
-            let (gpus, returned) = (gpus as i64, returns.map(|(_, gpus)| gpus).sum::<i64>());
+            let returned = returns.map(|(_, gpus)| gpus).sum::<i64>();
             let all = self.reservations.by_limit.entry(limit).or_default();
             let mut spare = unused + returned - gpus;
             for other in all.iter_mut() {

@@ -2,11 +2,11 @@
 
 use std::{cell::OnceCell, collections::BTreeMap};
 
-use rowen_state::{Cluster, End, JobId, JobSpec, ModelGpus, QueueId, of_model};
+use rowen_state::{Cluster, End, JobId, JobSpec, LimitKind, ModelGpus, Queue, QueueId, of_model};
 
 use crate::{capacity::occupant::allocated_jobs, grant::NEVER};
 
-/// A number of GPUs that several jobs share.
+/// A number of GPUs or running jobs that several jobs share.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Limit {
     /// A queue's limit for one GPU model, or for all models if the name is empty.
@@ -15,6 +15,8 @@ pub(super) enum Limit {
     User(QueueId, String),
     /// The idle GPUs, without those that queues do not lend.
     Lent,
+    /// A queue's limit on running jobs. Each job counts as one GPU here.
+    Jobs(QueueId),
 }
 
 /// GPUs that a job has until a time.
@@ -23,13 +25,19 @@ pub(super) struct Use {
     pub(super) line: Vec<QueueId>,
     pub(super) user: String,
     pub(super) gpus: ModelGpus,
+    /// It stands for the job's place among the running jobs, and has no GPUs.
+    is_slot: bool,
     pub(super) until_ms: u64,
 }
 
 impl Use {
     pub(super) fn of(view: &Cluster, spec: &JobSpec, gpus: ModelGpus, until_ms: u64) -> Use {
         let line = view.queue_line(&spec.queue).iter().map(|queue| queue.id).collect();
-        Use { line, user: spec.counted_user().into_owned(), gpus, until_ms }
+        Use { line, user: spec.counted_user().into_owned(), gpus, is_slot: false, until_ms }
+    }
+
+    pub(super) fn slot(view: &Cluster, spec: &JobSpec, until_ms: u64) -> Use {
+        Use { is_slot: true, ..Use::of(view, spec, ModelGpus::new(), until_ms) }
     }
 
     pub(super) fn gpus_of(&self, limit: &Limit) -> i64 {
@@ -39,6 +47,7 @@ impl Use {
                 counted(&self.gpus, "")
             }
             Limit::Lent => counted(&self.gpus, ""),
+            Limit::Jobs(queue) if self.line.contains(queue) => self.is_slot.into(),
             _ => 0,
         };
         gpus as i64
@@ -114,5 +123,27 @@ fn running(view: &Cluster) -> Vec<Use> {
         let until_ms = End::of_new(&job.spec, hold.deadline_ms.max(soonest_ms))?;
         Some(Use::of(view, &job.spec, view.held_beside(job.id, &hold.places), until_ms))
     });
-    allocations.chain(holds).collect()
+    allocations.chain(holds).chain(slots(view)).collect()
+}
+
+/// When each job stops counting as running. A job with roles counts until the last of its replicas has ended.
+fn slots(view: &Cluster) -> impl Iterator<Item = Use> {
+    let is_limited = |queue: &Queue| queue.spec.limits.total.contains_key(&LimitKind::Running);
+    let (is_needed, soonest_ms) = (view.queues().values().any(is_limited), view.now_ms() + 1);
+    let mut ends: BTreeMap<JobId, u64> = BTreeMap::new();
+    for row in view.jobs().values().take_while(|_| is_needed) {
+        let own = row.allocation.and_then(|id| view.allocations().get(id));
+        let until_ms = match (&row.hold, own) {
+            (Some(hold), _) => End::of_new(&row.spec, hold.deadline_ms.max(soonest_ms)),
+            _ if row.keeps_gpus() => {
+                End::of_new(&row.spec, row.keeps_until_ms().unwrap_or(soonest_ms))
+            }
+            (None, Some(own)) => view.gone_by(own),
+            (None, None) => continue,
+        };
+        let end_ms = ends.entry(row.whole()).or_insert(soonest_ms);
+        *end_ms = until_ms.unwrap_or(NEVER).max(*end_ms);
+    }
+    ends.into_iter()
+        .filter_map(|(id, until_ms)| Some(Use::slot(view, &view.jobs().get(id)?.spec, until_ms)))
 }

@@ -206,6 +206,7 @@ const RULES: &[(&str, &str, Right)] = &[
     ("rowen.v1.PodService", "ChangePods", Right::OperateOrSchedulePods),
     ("rowen.v1.PodService", "GetPodState", Right::OperateOrSchedulePods),
     ("rowen.v1.QueueService", "GetReport", Right::ReadJobsOrUsage),
+    ("rowen.v1.QueueService", "ListLimits", Right::ReadJobsOrUsage),
     ("rowen.v1.QueueService", "ListQueues", ReadUsage),
     ("rowen.v1.QueueService", "RemoveQueue", Operate),
     ("rowen.v1.QueueService", "SetQueue", Operate),

@@ -15,6 +15,7 @@ mod hosting;
 mod job;
 mod job_state;
 mod lease_access;
+pub(crate) mod limits;
 mod market;
 mod node;
 mod plan;

@@ -20,6 +20,7 @@ impl Cluster {
                 self.queue_tasks(id, room, outcome);
             }
         }
+        crate::limits::index::LimitIndex::count(self, id);
         let array = self.array(id);
         let counts = array.counts(0);
         if counts.queued > 0 {

@@ -9,7 +9,7 @@ use super::Answer;
 use crate::{
     Cluster, Effect, End, Feature, FieldError, HeldBy, Job, JobChange, JobId, JobSpec, JobState,
     NewLimit, NodeId, Note, Outcome, Principal, Problem, Refusal, Reply, Settings, Signal,
-    Standing, Start, StopReason, TaskOf, Wait, Why, reasons::why::MOVED_MS,
+    Standing, Start, StopReason, TaskOf, Wait, Why, limits::checks, reasons::why::MOVED_MS,
 };
 
 /// The number of an attempt's signals that are kept for nodes that have not received them yet.
@@ -42,6 +42,14 @@ impl Cluster {
         for (task, change) in tasks.filter_map(|task| Some((task, for_task(change, task)?))) {
             self.check_change(task, &change, by)?;
             changes.push((task.id, change));
+        }
+        if let JobChange::Set(settings @ Settings { time_limit: Some(_), .. }) = change {
+            let rows = changes.iter().filter_map(|(id, _)| self.jobs.get(*id)).chain([&job]);
+            let running = rows.filter(|row| row.allocation.is_some());
+            checks::check_extension(
+                self,
+                running.map(|row| (row, new_limit_ms(&row.spec, settings))),
+            )?;
         }
         let cancels_component =
             *change == JobChange::Cancel && self.is_component(&job) && job.state.has_gpus();
@@ -175,6 +183,10 @@ impl Cluster {
             self.check_tolerance(&spec)?;
         }
         self.check_policy_change((&job.spec, &spec), settings.time_limit.is_some(), by)?;
+        if moves && settings.time_limit.is_none() {
+            self.limit_moved_job(&mut spec);
+        }
+        checks::check_change(self, job, &spec)?;
         if moves || spec.priority > job.spec.priority {
             self.check_priority(&spec, by)?;
         }
@@ -407,11 +419,15 @@ fn with(job: &Job, settings: &Settings) -> JobSpec {
     if let Some((array, tasks)) = spec.control.array.as_mut().zip(*settings.throttle) {
         array.at_once = (tasks > 0).then_some(tasks);
     }
-    spec.time_limit_ms = match settings.time_limit {
+    spec.time_limit_ms = new_limit_ms(&spec, settings);
+    spec
+}
+
+fn new_limit_ms(spec: &JobSpec, settings: &Settings) -> Option<u64> {
+    match settings.time_limit {
         None => spec.time_limit_ms,
         Some(NewLimit::To(limit_ms)) => limit_ms,
         Some(NewLimit::More(ms)) => spec.time_limit_ms.map(|limit_ms| limit_ms.saturating_add(ms)),
         Some(NewLimit::Less(ms)) => spec.time_limit_ms.map(|limit_ms| limit_ms.saturating_sub(ms)),
-    };
-    spec
+    }
 }

@@ -89,6 +89,11 @@ impl Cluster {
             self.queue_uses(&spec, &self.gpus_of(places), Charge::Taken);
         }
         self.meter_start(id, &bound);
+        if self.has(Feature::JobLimits) {
+            let spent_ms = self.jobs.get(id).map_or(0, |job| job.whole_spent_ms(self));
+            *self.jobs.get_mut(id).expect("its decision was checked").spent_ms = spent_ms;
+            crate::limits::budgets::begin_attempt(self, id);
+        }
         self.bind(bound, outcome);
         if crate::SiteRules::apply_to(self) {
             crate::SiteRules::pin(self, id);

@@ -7,7 +7,7 @@ use rowen_planted::{Bug, planted};
 use super::Answer;
 use crate::{
     Absent, Asker, Cluster, Control, Counted, Feature, FieldError, Job, JobId, JobSpec, JobState,
-    Moment, Note, Outcome, Principal, Problem, Refusal, Reply, Standing, StopReason, User, Why,
+    Moment, Note, Outcome, Principal, Problem, Refusal, Reply, Standing, StopReason, Why,
     cluster::{LIVE_JOBS, clip},
     speaks_for,
 };
@@ -21,6 +21,7 @@ impl Cluster {
     ) -> Answer {
         let (mut pooled, pool_rules) = self.accepted_spec(spec, principal)?;
         self.check_texts(&pooled)?;
+        crate::check_submission(self, &pooled)?;
         let number = self.count_job(&pooled, principal.is_tenant())?;
         self.keep_texts(&mut pooled);
         self.meta.last_job += 1;
@@ -67,14 +68,7 @@ impl Cluster {
         (*pooled.control.member_of_role, *pooled.shape.nodes.within) = (None, None);
         pooled.run.secrets = self.own_secrets(&spec.run.secrets, principal)?;
         self.own_tokens(&spec.run.cache, &mut pooled.run.secrets, principal)?;
-        pooled.user = if self.has(Feature::DistinctUsers) {
-            let tenant = principal.tenant();
-            clip(User::parse(tenant, &principal.user).in_job(tenant))
-        } else if self.has(Feature::Users) {
-            clip(principal.user.clone())
-        } else {
-            String::new()
-        };
+        pooled.user = principal.job_user(self);
         if std::mem::take(&mut *pooled.control.singleton) {
             let namesakes = self.namesakes(&pooled);
             pooled.control.after.extend(namesakes);

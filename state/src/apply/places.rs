@@ -283,7 +283,7 @@ impl Cluster {
         };
         let why = match (hold.places.first().filter(borrows), *hold.provisional_for) {
             (Some(place), _) => Why::BorrowedCores(place.node),
-            (None, Some(reserved)) => Why::Provisional(reserved),
+            (None, Some(reserved)) => Why::provisional(reserved),
             (None, None) => Why::Clear { after_ms, plan: hold.index },
         };
         self.bind_gang(id, &hold.places, &why, outcome);

@@ -6,7 +6,7 @@ use super::{Answer, instances::Shortfall, power, provisional};
 use crate::{
     AllocationId, Cluster, Decision, Feature, FillerId, Headcount, Hold, JobId, JobState, Misfit,
     MoveCause, NodeId, Note, Outcome, Owner, Place, Plan, Rejected, Reply, Revision, StopReason,
-    Why, format::stored_text::begins_again, queues::queue::Charge,
+    Why, format::stored_text::begins_again, limits::checks, queues::queue::Charge,
 };
 
 impl Cluster {
@@ -67,6 +67,10 @@ impl Cluster {
             decision
         {
             provisional::check_start(self, *job, places, why)?;
+            checks::check_start(self, *job, places, *why == Why::OverBudget)?;
+        }
+        if let Decision::Grow { job, places, .. } | Decision::Move { job, places, .. } = decision {
+            checks::check_start(self, *job, places, false)?;
         }
         match decision {
             Decision::Start { job, places, why } if self.has_roles(*job) => {
@@ -198,6 +202,7 @@ impl Cluster {
         if let Some(reserved) = why.provisional_for() {
             let hold = self.jobs.get_mut(id).and_then(|job| job.hold.as_mut());
             *hold.expect("it has just begun").provisional_for = Some(reserved);
+            self.list_job(id);
             places.iter().for_each(|place| self.nodes.touch(place.node));
         }
         self.may_be_over(id); // Its queue may exceed a limit until the victims have stopped.
@@ -334,8 +339,10 @@ impl Cluster {
         let reason = StopReason::Evicted { by };
         match self.allocations.get(id).map(|allocation| allocation.owner) {
             Some(Owner::Gang { job, .. }) => {
-                let is_provisional =
-                    self.allocations.get(id).is_some_and(|one| one.is_provisional());
+                let is_provisional = self
+                    .allocations
+                    .get(id)
+                    .is_some_and(|one| one.is_provisional() && !one.is_over_budget());
                 *self.jobs.get_mut(job).expect("it has an allocation").interruptions +=
                     u32::from(is_provisional);
                 self.stop_gang(job, reason, &Why::EvictedFor(by), outcome);

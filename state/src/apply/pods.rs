@@ -140,6 +140,11 @@ impl Cluster {
         }
         let (mut new, pool_rules) = self.accepted_spec(spec, by)?;
         (new.user, new.run) = (old.user.clone(), old.run.clone());
+        crate::limits::checks::check_change(
+            self,
+            self.jobs.get(id).expect("looked up above"),
+            &new,
+        )?;
         *new.run.pods = spec
             .run
             .pods

@@ -14,8 +14,11 @@ pub(super) fn check_start(
         return Ok(());
     }
     let job = cluster.jobs.get(id).ok_or(Misfit::JobGone(id))?;
-    let is_valid =
-        job.may_start_provisionally(cluster) && places.len() == job.spec.workers as usize;
+    let may_start = match why {
+        Why::OverBudget => job.spec.may_run_over_budget(cluster),
+        _ => job.may_start_provisionally(cluster),
+    };
+    let is_valid = may_start && places.len() == job.spec.workers as usize;
     if is_valid { Ok(()) } else { Err(Misfit::NotToMove(id)) }
 }
 
@@ -26,6 +29,9 @@ pub(super) fn confirm(
     outcome: &mut Outcome,
 ) -> Result<(), Misfit> {
     let own = attempt(cluster, id)?;
+    if cluster.allocations.get(own).is_some_and(crate::Allocation::is_over_budget) {
+        return Err(Misfit::NotToMove(id));
+    }
     cluster.change_allocation(own, |own| *own.service.provisional_for = None);
     cluster.refresh_rooms_of(own);
     cluster.list_job(id);

@@ -3,7 +3,7 @@
 use super::Answer;
 use crate::{
     Absent, Cluster, Counted, Feature, FieldError, Job, Problem, Queue, QueueId, QueueSpec,
-    Refusal, Reply, Reservation, queues::queue::QUEUES,
+    Refusal, Reply, Reservation, limits::budgets, queues::queue::QUEUES,
 };
 
 /// The queue of jobs that name none.
@@ -39,6 +39,7 @@ impl Cluster {
         }
         self.recount_queues(); // before `set_cells`, which may take spare nodes from jobs below a new parent
         self.set_cells(cells);
+        budgets::follow_queues(self);
         Ok(Reply::Done)
     }
 
@@ -104,6 +105,7 @@ impl Cluster {
         self.queues.remove(id);
         self.derived.queues_by_name.remove(name);
         self.derive_cells();
+        budgets::follow_queues(self);
         Ok(Reply::Done)
     }
 

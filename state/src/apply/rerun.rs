@@ -42,6 +42,7 @@ impl Cluster {
         let (user, by_number) =
             (old.user.clone(), old.own_id != old.id.0 || self.is_known_by_number(old));
         let pooled = self.in_its_pool(&spec);
+        crate::check_submission(self, &pooled)?;
         let number = self.count_job(&pooled, by.is_tenant())?;
         self.share_texts(&pooled);
         self.meta.last_job += 1;

@@ -27,6 +27,10 @@ impl Cluster {
             && (job.will_restart() || !self.has(Feature::Recovery));
         let own = job.allocation.and_then(|own| self.allocations.get(own));
         let Some(own) = own.filter(|own| goes_on && own.resources.gpus > 0) else { return };
+        let gpus = own.tasks.len() as u64 * u64::from(own.resources.gpus);
+        if crate::limits::checks::excess_of_attempt(self, id, gpus, false).is_some() {
+            return;
+        }
         let is_known = |batch: &Batch| batch.nothing_to_keep.contains(&own.id);
         if !self.has(Feature::HotSwap) || self.derived.batch.as_ref().is_some_and(is_known) {
             return;

@@ -71,6 +71,7 @@ impl Cluster {
         }
         self.stored_months.rise();
         self.goodput.rise();
+        self.budgets.rise();
         self.hosted.rise();
         self.care.rise(to);
         self.steps.rise();

@@ -355,6 +355,8 @@ features! {
         MemberLimits,
         /// A model can have aliases, a rolling update waits for answers, and an answer that it cuts is not billed.
         ModelUpdates,
+        /// A queue can limit the number, size and GPU-hours of its jobs.
+        JobLimits,
     }
 }
 

@@ -14,6 +14,7 @@ use crate::{
     care::{CareRows, CareState},
     codec::{self, CodecError, Row},
     hosting::{Hosted, HostedRows},
+    limits::budgets::BudgetCounter,
     meta::Meta,
     nodes::health::Parts,
     requests::{ClientRow, Requests},
@@ -50,6 +51,7 @@ pub(crate) struct Snapshot {
     pub(crate) goodput: Since<4, Vec<crate::GoodputRow>>,
     pub(crate) stored_months: Since<5, Vec<crate::market::StoredMonth>>,
     pub(crate) partitions: Since<6, crate::partitions::PartitionRows>,
+    pub(crate) budgets: Since<7, Vec<BudgetCounter>>,
 }
 
 /// Why bytes cannot be used as a snapshot.
@@ -112,6 +114,7 @@ impl Cluster {
             goodput: Since(self.goodput.values().cloned().collect()),
             stored_months: Since(self.stored_months.values().cloned().collect()),
             partitions: Since(self.partitions.rows()),
+            budgets: Since(self.budgets.values().cloned().collect()),
         };
         Ok(codec::encode(self.meta.version, snapshot)?)
     }
@@ -142,6 +145,7 @@ impl Cluster {
         fill(&mut cluster.steps, snapshot.steps.0, version, |step| step.id);
         fill(&mut cluster.goodput, snapshot.goodput.0, version, crate::GoodputRow::key);
         fill(&mut cluster.stored_months, snapshot.stored_months.0, version, |month| month.from_ms);
+        fill(&mut cluster.budgets, snapshot.budgets.0, version, BudgetCounter::key);
         cluster.hosted = Hosted::from_rows(snapshot.hosted.0, version);
         cluster.care = CareState::from_rows(snapshot.care.0, version);
         cluster.partitions = crate::Partitions::from_rows(snapshot.partitions.0, version);

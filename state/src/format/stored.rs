@@ -98,7 +98,7 @@ macro_rules! plain_rows {
 
 plain_rows! { u64, u128, &str, crate::Secret, crate::Market, crate::Buyer, crate::Lease }
 plain_rows! { crate::market::StoredMonth, crate::Policy }
-plain_rows! { crate::Membership }
+plain_rows! { crate::Membership, crate::limits::budgets::BudgetCounter }
 plain_rows! { crate::Batch, crate::BatchFile, crate::batches::SpareRow }
 plain_rows! { crate::ApiKey, crate::hosting::Gateway, crate::hosting::OpenSum, JobStep, crate::GoodputRow }
 

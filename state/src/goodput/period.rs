@@ -94,7 +94,7 @@ impl Period {
         })
     }
 
-    fn between(&self, from_ms: u64, to_ms: u64) -> Goodput {
+    pub(super) fn between(&self, from_ms: u64, to_ms: u64) -> Goodput {
         let marks_ms = self.marks_ms.map(|ms| ms.clamp(from_ms, to_ms));
         let [starting_us, productive_us, lost_us, waiting_us] = std::array::from_fn(|span| {
             u128::from(marks_ms[span + 1] - marks_ms[span]) * u128::from(self.milli)

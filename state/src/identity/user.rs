@@ -93,6 +93,18 @@ impl User {
 }
 
 impl Principal {
+    /// The [`JobSpec::user`] of the jobs that it submits.
+    pub fn job_user(&self, cluster: &Cluster) -> String {
+        let user = match self.tenant() {
+            tenant if cluster.has(Feature::DistinctUsers) => {
+                User::parse(tenant, &self.user).in_job(tenant)
+            }
+            _ if cluster.has(Feature::Users) => self.user.clone(),
+            _ => String::new(),
+        };
+        crate::cluster::clip(user)
+    }
+
     /// The tenant that it speaks for, if any.
     pub(crate) fn tenant(&self) -> Option<&str> {
         match &self.standing {
@@ -128,16 +140,21 @@ impl Token {
     }
 }
 
-impl JobSpec {
-    /// The key of the job's user in limits and fair share. A buyer's members all count as the user who has the buyer's
-    /// name, so that inviting more of them gains nothing.
-    pub fn counted_user(&self) -> Cow<'_, str> {
-        match self.user.split_once('/') {
-            Some((tenant, user)) if user.starts_with(UserKind::Member.prefix()) => {
-                format!("{tenant}/{tenant}").into()
-            }
-            _ => Cow::Borrowed(&self.user),
+/// The key of a [`JobSpec::user`] in limits and fair share. A buyer's members all count as the user who has the buyer's
+/// name, so that inviting more of them gains nothing.
+pub fn counted_user(user: &str) -> Cow<'_, str> {
+    match user.split_once('/') {
+        Some((tenant, name)) if name.starts_with(UserKind::Member.prefix()) => {
+            format!("{tenant}/{tenant}").into()
         }
+        _ => Cow::Borrowed(user),
+    }
+}
+
+impl JobSpec {
+    /// The [key](counted_user) of the job's user in limits and fair share.
+    pub fn counted_user(&self) -> Cow<'_, str> {
+        counted_user(&self.user)
     }
 }
 

@@ -20,6 +20,7 @@ use crate::{
         node_capacity::{Rooms, Rows},
         pages::Lists,
     },
+    limits::index::LimitIndex,
     market::Listed,
 };
 
@@ -133,6 +134,7 @@ pub(crate) struct Derived {
     pub(crate) batch: Option<Batch>,
     pub(crate) market: Listed,
     pub(crate) keys: KeyIndex,
+    pub(crate) limits: LimitIndex,
     pub(crate) power: crate::PowerDraws,
     /// This hash and the next five values go into the state hash. They change together with the market, the fabric, the
     /// tokens, the usage, the tenants and the secrets.
@@ -183,6 +185,7 @@ impl Cluster {
 
     /// Updates every list of jobs after a job has changed. Apart from this, only `forget_ended` and `unqueue` change them.
     pub(crate) fn list_job(&mut self, id: JobId) {
+        LimitIndex::count(self, id);
         let job = self.jobs.get(id).expect("the job exists");
         let (spec, ended) = (&job.spec, job.state.ended());
         let runs = job.state == JobState::Running;
@@ -193,9 +196,7 @@ impl Cluster {
             .then(|| self.buyer_named(&spec.tenant))
             .flatten()
             .map(|buyer| buyer.id);
-        let is_provisional = spec.saves_on_notice()
-            && job.state != JobState::Stopping
-            && job.provisional_for(self).is_some();
+        let is_provisional = job.state != JobState::Stopping && job.provisional_for(self).is_some();
         let lists = &mut self.derived;
         let (was_due_ms, due_ms) = (lists.timed.get(&id).copied(), job.due_ms());
         if was_due_ms != due_ms {
@@ -233,7 +234,7 @@ impl Cluster {
             put(&mut lists.growing, id, is_small);
             put(&mut lists.recovering, id, job.keeps_gpus());
             put(&mut lists.movable, id, runs && job.move_after_ms().is_some());
-            if spec.saves_on_notice() {
+            if is_provisional || !lists.provisional.is_empty() {
                 put(&mut lists.provisional, (spec.notice_ms, id), is_provisional);
             }
         }
@@ -374,6 +375,7 @@ impl Cluster {
         for id in self.jobs.iter().map(|(id, _)| id).collect::<Vec<_>>() {
             self.list_job(id);
         }
+        LimitIndex::rebuild(self);
         self.derive_reserved();
         self.derive_cells();
         self.rehash_derived();
@@ -444,6 +446,7 @@ impl Derived {
             gone_victims: OrdMap::new(),
             batch: None,
             keys: KeyIndex::default(),
+            limits: LimitIndex::default(),
             power: Default::default(),
             fabric_hash: fabric_hash(fabric, version),
             access_hash: Access::default().hash(version),

@@ -1,8 +1,10 @@
 //! The rights that a job gives Rowen by declaring that it saves a checkpoint on notice: to move it, and to start it
 //! provisionally on GPUs that are idle for a backfill reservation. The planner decides when either is worthwhile.
 
-use crate::{Allocation, Cluster, FieldError, Job, JobId, JobKind, JobSpec, Problem};
+use crate::{Allocation, Cluster, FieldError, Hold, Job, JobId, JobKind, JobSpec, Problem, Why};
 
+/// An attempt that runs over budget is provisional for this ID, which no job has.
+const OVER_BUDGET: JobId = JobId(0);
 /// How long an attempt runs before it can be moved, unless the job sets `move_after`.
 pub(crate) const MOVE_AFTER_MS: u64 = 1_800_000;
 /// After this many moves and preempted provisional attempts, a job is treated as if it had made no declaration.
@@ -76,8 +78,16 @@ impl Job {
 impl JobSpec {
     /// Whether an attempt would take nothing but its own GPUs, and no buyer would pay for the interruptions.
     pub fn may_run_provisionally(&self, cluster: &Cluster) -> bool {
-        self.saves_on_notice()
-            && !self.resources.is_share()
+        self.saves_on_notice() && self.is_evictable_alone(cluster)
+    }
+
+    /// Whether the job can run as a preemptible borrower, if its budgets allow that.
+    pub fn may_run_over_budget(&self, cluster: &Cluster) -> bool {
+        !self.is_replica() && self.check_interruptible().is_ok() && self.is_evictable_alone(cluster)
+    }
+
+    fn is_evictable_alone(&self, cluster: &Cluster) -> bool {
+        !self.resources.is_share()
             && self.shape.spares == 0
             && self.shape.nodes.exclusive.is_none_or(|level| level == rowen_topology::Level::Node)
             && cluster.buyer_named(&self.tenant).is_none()
@@ -85,9 +95,36 @@ impl JobSpec {
 }
 
 impl Allocation {
-    /// Whether it runs on GPUs that are reserved for a waiting job. Any other job with GPUs can preempt it.
+    /// Whether it runs on GPUs that are reserved for a waiting job, or over budget. Any other job with GPUs can preempt it.
     pub fn is_provisional(&self) -> bool {
         self.service.provisional_for.is_some()
+    }
+
+    /// Whether it is provisional because it exceeds a budget. It stays provisional, and counts against no budget.
+    pub fn is_over_budget(&self) -> bool {
+        *self.service.provisional_for == Some(OVER_BUDGET)
+    }
+}
+
+impl Hold {
+    pub(crate) fn is_over_budget(&self) -> bool {
+        *self.provisional_for == Some(OVER_BUDGET)
+    }
+}
+
+impl Why {
+    /// The reason for an attempt that is provisional for this job.
+    pub(crate) fn provisional(job: JobId) -> Why {
+        if job == OVER_BUDGET { Why::OverBudget } else { Why::Provisional(job) }
+    }
+
+    /// The job for which an attempt is provisional, if it starts for this reason.
+    pub fn provisional_for(&self) -> Option<JobId> {
+        match self {
+            Why::Provisional(job) => Some(*job),
+            Why::OverBudget => Some(OVER_BUDGET),
+            _ => None,
+        }
     }
 }
 

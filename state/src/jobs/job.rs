@@ -164,7 +164,7 @@ pub struct Job {
     pub mailed: crate::Since<5, crate::MailTypes>,
     /// The progress of a job with roles.
     pub members: crate::Since<5, Option<Box<crate::RoleReplicas>>>,
-    /// For a member: the part of its job's time limit that had passed when its latest attempt was running.
+    /// For a member: the part of its job's time limit that had passed when its latest attempt started or was running.
     pub spent_ms: crate::Since<5, u64>,
     /// The latest warning about idle GPUs.
     pub idle_warning: crate::Since<5, Option<Box<crate::IdleWarning>>>,

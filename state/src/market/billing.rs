@@ -300,6 +300,11 @@ pub(crate) fn month_start_ms(unix_ms: u64) -> u64 {
         .map_or(0, |start| start.as_millisecond() as u64)
 }
 
+/// The number of the UTC month that contains this time, from 1 to 12.
+pub(crate) fn month_number(unix_ms: u64) -> i8 {
+    TimeZone::UTC.to_datetime(time(unix_ms)).month()
+}
+
 /// When the month ends that has this moment, in UTC.
 pub(crate) fn month_end_ms(unix_ms: u64) -> u64 {
     let first = TimeZone::UTC.to_datetime(time(unix_ms)).date().first_of_month();

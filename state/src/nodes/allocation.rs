@@ -281,6 +281,7 @@ pub struct Service {
     /// The gang's grace period after a failure, if it is shorter than [`Allocation::notice_ms`]. It never changes.
     pub failure_notice_ms: crate::Since<7, Option<u64>>,
     /// Present while the attempt is provisional: the job that had a backfill reservation on its nodes when it started.
+    /// See also [`Allocation::is_over_budget`].
     pub provisional_for: crate::Since<7, Option<crate::JobId>>,
     /// Present while an instance that an update has replaced finishes its answers.
     pub retirement: crate::Since<7, Option<Retirement>>,

@@ -92,7 +92,9 @@ impl Cluster {
 
     /// When the minimum run time of a gang ends.
     pub fn protected_until_ms(&self, gang: &Allocation, spec: &JobSpec) -> u64 {
-        let queue = self.queue_named(&spec.queue).filter(|_| !planted(Bug::MinimumRunIgnored));
+        let queue = self
+            .queue_named(&spec.queue)
+            .filter(|_| !gang.is_over_budget() && !planted(Bug::MinimumRunIgnored));
         gang.bound_ms + queue.map_or(0, |queue| queue.spec.min_run_ms)
     }
 
@@ -109,6 +111,7 @@ impl Cluster {
             return false;
         }
         match gang.service.billed_to {
+            None if gang.is_over_budget() && !self.yields_to_training(spec) => return true,
             Some(_) if self.outranks_hourly_jobs(spec) => return true,
             None if self.yields_to_training(spec) => return false,
             _ => {}

@@ -116,7 +116,7 @@ pub struct QueueSpec {
     pub shapes: Vec<GuaranteedShape>,
     /// The highest priority that users other than operators can set. If absent, there is no limit.
     pub max_priority: Option<u32>,
-    /// The most GPUs for one user. If absent, only the queue's limits apply.
+    /// The most GPUs for one user. If absent, only the queue's limits apply. Read it with [`QueueSpec::user_limit`].
     pub user_limit_gpus: Option<u64>,
     /// The longest tolerance of its jobs. The queues below it do not inherit this limit. Read it with
     /// [`QueueSpec::tolerance_limit_ms`].
@@ -128,6 +128,8 @@ pub struct QueueSpec {
     pub replica_value_micros: crate::Since<5, Option<u64>>,
     /// A `max_tolerance_ms` of 0 is the operator's choice, instead of the absence of a limit.
     pub forbids_tolerance: crate::Since<7, bool>,
+    /// The limits on the number, size and GPU-hours of its jobs.
+    pub limits: crate::Since<7, std::sync::Arc<crate::QueueLimits>>,
 }
 
 impl QueueSpec {
@@ -155,6 +157,7 @@ impl QueueSpec {
             user_limit_gpus: None,
             max_tolerance_ms: 0.into(),
             forbids_tolerance: false.into(),
+            limits: Default::default(),
             policy: Default::default(),
             replica_value_micros: None.into(),
         }
@@ -196,6 +199,7 @@ impl QueueSpec {
         )?;
         rules::range("user_limit_gpus", self.user_limit_gpus.unwrap_or(0), 0, MAX_GPUS)?;
         self.policy.validate()?;
+        self.limits.validate()?;
         rules::range(
             "replica_value",
             self.replica_value_micros.unwrap_or(0),
@@ -321,7 +325,7 @@ impl Queue {
 
     /// The per-user limit, if `more_gpus` would take this user above it.
     pub fn user_limit_passed(&self, user: &str, more_gpus: u64) -> Option<u64> {
-        let limit_gpus = self.spec.user_limit_gpus?;
+        let limit_gpus = self.spec.user_limit(user)?;
         let passed = more_gpus > 0 && self.user(user).gpus + more_gpus > limit_gpus;
         (passed && !planted(Bug::UserLimitIgnored)).then_some(limit_gpus)
     }
@@ -397,8 +401,10 @@ impl Queue {
         let over = |(model, quota): (&str, Quota)| {
             quota.limit_gpus.is_some_and(|limit| self.used_of(model) > limit)
         };
-        let user_limit = self.spec.user_limit_gpus.unwrap_or(u64::MAX);
-        self.spec.quotas().any(over) || self.users.values().any(|share| share.gpus > user_limit)
+        let user_is_over = |(user, share): (&String, &UserShare)| {
+            share.gpus > 0 && self.spec.user_limit(user).is_some_and(|limit| share.gpus > limit)
+        };
+        self.spec.quotas().any(over) || self.users.iter().any(user_is_over)
     }
 }
 

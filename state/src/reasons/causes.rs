@@ -124,11 +124,6 @@ impl Why {
         }
     }
 
-    /// The job whose reserved GPUs an attempt borrows, if it starts for this reason.
-    pub fn provisional_for(&self) -> Option<crate::JobId> {
-        if let Why::Provisional(job) = self { Some(*job) } else { None }
-    }
-
     /// Why the task ended, if the reason is that a worker failed.
     pub fn end_cause(&self) -> Option<EndCause> {
         match self {
@@ -165,6 +160,7 @@ impl Why {
                 if more_gpus > limit_gpus { Never(Obstacle::Limit) } else { Neither }
             }
             NeverSatisfied(..) => Never(Obstacle::Dependency),
+            AtLimit { excess, .. } => if excess.is_final() { Never(Obstacle::Limit) } else { Neither },
             Roles(why) => why.implication(),
 
             Said(..) | MayStillRun | NotLent { .. } | OwnShapesTaken(..) | NoNodes | NoShare | NoRoom { .. }
@@ -175,7 +171,7 @@ impl Why {
             | NoCores(Lack::Taken | Lack::KeptForGpus | Lack::Ports) | FreeCores(..) | Changed | Tasks(..) | Skipped
             | MakesRoom | OtherFillers | TrialWaits | LeasesReturn { .. } | BorrowedCores(..) | LimitReserved(..)
             | AwaitsMinimumRun(..) | CoresReserved(..) | AwaitsPods | AwaitsQuota | PowerLimit(..) | SitesFull
-            | TooFewForSites | PlannerFailed | KeepsGpus { .. } | KeptGpus | Provisional(..) => Neither,
+            | TooFewForSites | PlannerFailed | KeepsGpus { .. } | KeptGpus | Provisional(..) | OverBudget => Neither,
         }
     }
 }

@@ -10,6 +10,7 @@ mod control;
 mod explained;
 mod filler;
 mod guard;
+mod limits;
 mod needs;
 mod part;
 pub(crate) mod problem;

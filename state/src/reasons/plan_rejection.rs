@@ -79,6 +79,7 @@ pub enum Misfit {
     Leased(NodeId),
     WrongWorkers(FillerId),
     PowerLimit,
+    OverJobLimit(crate::Excess),
 }
 
 impl fmt::Display for Misfit {
@@ -151,6 +152,14 @@ impl fmt::Display for Misfit {
             }
             Misfit::OverUserLimit { queue, limit_gpus } => {
                 write!(f, "queue {queue} is limited to {limit_gpus} GPUs per user")
+            }
+            Misfit::OverJobLimit(excess) => {
+                write!(
+                    f,
+                    "the job exceeds {} of queue {}",
+                    excess.kind.flag(excess.of_user),
+                    excess.queue
+                )
             }
             Misfit::Guaranteed(queue) => write!(f, "queue {queue} is within its guarantee"),
             Misfit::NotGuaranteed => write!(f, "the queue is not guaranteed all of those nodes"),

@@ -177,4 +177,7 @@ pub enum Problem {
     NoProgressDeadline,
     BelowUsedRestarts { used: u32 },
     CannotBeRequeued,
+    MisplacedLimit,
+    OverJobLimit { queue: String, kind: crate::LimitKind, of_user: bool, most: u64, needs: u64, left: u64 },
+    BudgetNeedsTimeLimit { queue: String },
 }

@@ -509,6 +509,15 @@ pub enum Why {
     Provisional(JobId),
     /// An operator has suspended the job's buyer.
     BuyerSuspended,
+    /// The job would exceed a limit on the number, size or GPU-hours of jobs.
+    AtLimit {
+        /// The limit.
+        excess: Box<crate::Excess>,
+        /// Present if the limit would allow the job, but this earlier job has reserved the rest of it.
+        reserved_for: Option<JobId>,
+    },
+    /// The attempt is provisional, because it exceeds a budget.
+    OverBudget,
 }
 
 /// Why a job without GPUs finds no cores or memory.

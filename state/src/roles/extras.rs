@@ -27,7 +27,7 @@ impl Queue {
         let share = self.user(user);
         let of_user = self
             .spec
-            .user_limit_gpus
+            .user_limit(user)
             .filter(|limit| exceeds(share.gpus + *share.extra_gpus, more_of_user, limit));
         let mut quotas = self.spec.quotas().filter(|(model, _)| of_model(gpus, model) > 0);
         of_user.or_else(|| {

@@ -249,6 +249,12 @@ impl JobSpec {
         }
     }
 
+    /// The fewest GPUs with which the job starts.
+    pub fn least_gpus(&self) -> u64 {
+        let least = self.shape.min_workers.filter(|_| self.roles().is_none());
+        least.map_or(self.gpus(), |least| u64::from(least * self.resources.place_gpus()))
+    }
+
     /// The level that contains all members of a job with roles.
     pub fn job_level(&self) -> Level {
         self.required.unwrap_or(Level::Site)

@@ -244,6 +244,7 @@ fn queue() -> QueueSpec {
         user_limit_gpus: None,
         max_tolerance_ms: 0.into(),
         forbids_tolerance: false.into(),
+        limits: Default::default(),
         policy: Default::default(),
         replica_value_micros: None.into(),
         name: "main".into(),

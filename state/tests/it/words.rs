@@ -124,6 +124,14 @@ fn causes() -> Vec<Why> {
         PodFailed { exit_code: 3 };
         Idle { idle_s: 600 };
         AwaitsQuota; Shed; SitesFull; TooFewForSites; PlannerFailed; KeptGpus; Provisional(OTHERS);
+        OverBudget;
+        AtLimit {
+            excess: Box::new(rowen_state::Excess {
+                queue: QueueId(1), kind: rowen_state::LimitKind::Budget, of_user: true, most: 1_800_000_000,
+                needs: Some(90_000_000), reset_ms: Some(1_801_440_000_000),
+            }),
+            reserved_for: Some(OTHERS)
+        };
         KeepsGpus { gpus: 16, until_ms: 1_700_000_300_000 };
         PowerLimit(Box::new(rowen_state::PowerShortage {
             domain: "power=feed-a".parse().unwrap(),

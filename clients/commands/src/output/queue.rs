@@ -2,7 +2,10 @@
 
 use rowen_spec::duration_text;
 use rowen_terminal::Printable;
-use rowen_views::{CellView, QueueListView, QueuePolicyView, QueueView, QuotaView};
+use rowen_views::{
+    CellView, GpuBudgetView, LimitListView, LimitUsageView, QueueListView, QueuePolicyView,
+    QueueView, QuotaView, words::gpu_hours_number,
+};
 
 use super::style::Style;
 use super::table::{columns, number, page, word};
@@ -131,7 +134,73 @@ pub(crate) fn show(queue: &QueueView, colour: bool) -> Printable {
     pairs.extend(settings.map(|((key, value), (_, own))| {
         (key, if value == own { value } else { format!("{value} (inherited)") })
     }));
+    let limits = &queue.limits;
+    let has_budget =
+        limits.budget.is_some() || limits.user_budget.is_some() || limits.over_budget != "wait";
+    pairs.extend([
+        ("Maximum running jobs", count(limits.max_running)),
+        ("Running jobs per user", count(limits.user_max_running)),
+        ("Maximum submitted jobs", count(limits.max_submitted)),
+        ("Submitted jobs per user", count(limits.user_max_submitted)),
+        ("GPUs per job", count(limits.max_job_gpus)),
+        ("Nodes per job", count(limits.max_job_nodes)),
+        ("GPU-hours", limits.budget.clone().unwrap_or_default()),
+        ("GPU-hours per user", limits.user_budget.clone().unwrap_or_default()),
+        ("Over budget", if has_budget { limits.over_budget.clone() } else { String::new() }),
+    ]);
+    pairs.extend(limits.user_limits.iter().map(|own| ("For user", own.clone())));
     page(&format!("Queue {}", queue.name), &pairs, colour)
+}
+
+/// `queue limits`. The times are GPU-hours.
+pub(crate) fn limits(view: &LimitListView, Style { wide, colour }: Style) -> Printable {
+    if view.limits.is_empty() {
+        return "No limits apply. To see the limits of other users, use --user or --all-users."
+            .into();
+    }
+    let mut header = vec![
+        "QUEUE",
+        "USER",
+        "GPUS",
+        "RUNNING",
+        "SUBMITTED",
+        "BUDGET",
+        "USED",
+        "RESERVED",
+        "LEFT",
+        "WASTED",
+    ];
+    header.extend(["BORROWED", "RESET", "JOB-GPUS", "JOB-NODES"].into_iter().filter(|_| wide));
+    let row = |one: &LimitUsageView| {
+        let budget = one.budget.as_ref();
+        let hours = |ms: fn(&GpuBudgetView) -> Option<u64>| {
+            number(budget.and_then(ms).map_or("-".to_owned(), gpu_hours_number))
+        };
+        let mut row = vec![word(&one.queue), word(one.user.as_deref().unwrap_or("(all)"))];
+        row.extend(one.shares().map(number));
+        row.extend([
+            number(budget.map_or("-".to_owned(), |one| {
+                format!("{}/{}", gpu_hours_number(one.gpu_ms), one.period)
+            })),
+            hours(|one| one.used_gpu_ms),
+            hours(|one| one.reserved_gpu_ms),
+            hours(|one| Some(one.left_gpu_ms)),
+            hours(|one| one.wasted_gpu_ms),
+        ]);
+        if wide {
+            let reset = budget
+                .and_then(|one| one.reset_ms)
+                .map_or("-".to_owned(), rowen_views::words::minute);
+            row.extend([
+                hours(|one| one.borrowed_gpu_ms),
+                word(reset),
+                number(or_dash(one.max_job_gpus)),
+                number(or_dash(one.max_job_nodes)),
+            ]);
+        }
+        row
+    };
+    columns(&header, view.limits.iter().map(row).collect(), colour)
 }
 
 fn policy(policy: &QueuePolicyView) -> [(&'static str, String); 11] {

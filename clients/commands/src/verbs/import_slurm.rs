@@ -41,7 +41,7 @@ pub(crate) struct SlurmArgs {
     /// Path of slurm.conf; the topology file in its directory is also read if Slurm uses it.
     #[arg(value_name = "SLURM_CONF")]
     conf: PathBuf,
-    /// File written by `sacctmgr dump`, for accounts, shares and GPU limits.
+    /// File written by `sacctmgr dump`, for accounts, shares and limits.
     #[arg(value_name = "SACCTMGR_DUMP")]
     dump: Option<PathBuf>,
     /// Import only these partitions and their nodes [default: all]

@@ -1,16 +1,16 @@
-//! `queue set`, `list`, `show` and `remove`: manage queues. Without a subcommand, `queue` lists jobs.
+//! `queue set`, `list`, `show`, `limits` and `remove`: manage queues. Without a subcommand, `queue` lists jobs.
 
 use anyhow::Context as _;
 use clap::{Args, FromArgMatches as _, Subcommand};
 use rowen_api::v1::{
-    DescribeQueuesRequest, ListQueuesRequest, Queue, QueuePolicy, QueueSpec, RemoveQueueRequest,
-    SetQueueRequest,
+    DescribeQueuesRequest, ListLimitsRequest, ListQueuesRequest, Queue, QueueLimits, QueuePolicy,
+    QueueSpec, RemoveQueueRequest, SetQueueRequest,
 };
 use rowen_client::Client;
 use rowen_spec::requests::QueueRequest;
 use rowen_state::Feature;
 use rowen_terminal::note;
-use rowen_views::{QueueChangedView, QueueListView};
+use rowen_views::{LimitListView, LimitUsageView, QueueChangedView, QueueListView};
 
 use super::job::JobListArgs;
 use super::session::{Session, WatchArgs};
@@ -36,6 +36,11 @@ pub(crate) enum QueueVerb {
     /// Show a queue's settings, including the limits and defaults that it inherits.
     #[command(after_help = "Example:\n  rowen queue show research")]
     Show(QueueNameArgs),
+    /// Show the limits on jobs and GPU-hours, and what is left of them.
+    ///
+    /// By default, this shows your own limits and those that all users share.
+    #[command(after_help = "Example:\n  rowen queue limits research --user alice")]
+    Limits(QueueLimitsArgs),
     /// Create a queue, or change an existing queue.
     ///
     /// The defaults apply to new queues. For an existing queue, settings that you omit keep their current values.
@@ -52,6 +57,20 @@ pub(crate) struct QueueNameArgs {
     /// Name of the queue.
     #[arg(value_name = "QUEUE")]
     name: String,
+}
+
+/// `queue limits`.
+#[derive(Debug, Args)]
+pub(crate) struct QueueLimitsArgs {
+    /// Show only the limits that apply to this queue's jobs [default: all queues]
+    #[arg(value_name = "QUEUE")]
+    name: Option<String>,
+    /// Show this user instead of you.
+    #[arg(long, value_name = "[TENANT/]NAME")]
+    user: Option<String>,
+    /// Show all users that have active jobs, usage or their own limits.
+    #[arg(long, conflicts_with = "user")]
+    all_users: bool,
 }
 
 /// `queue set`.
@@ -82,6 +101,7 @@ pub(super) async fn run(session: &mut Session, verb: QueueVerb) -> Outcome {
     match verb {
         QueueVerb::List(args) => list(session, args).await,
         QueueVerb::Show(args) => show(session, args).await,
+        QueueVerb::Limits(args) => limits(session, args).await,
         QueueVerb::Set(args) => set(session, *args).await,
         QueueVerb::Remove(args) => remove(session, args).await,
     }
@@ -102,6 +122,21 @@ async fn show(session: &mut Session, QueueNameArgs { name }: QueueNameArgs) -> O
     })?;
     let colour = session.out.colour;
     session.print(&found, |view| queue::show(view, colour))
+}
+
+async fn limits(session: &mut Session, args: QueueLimitsArgs) -> Outcome {
+    super::source::require(&mut session.client, Feature::JobLimits, "queue limits").await?;
+    let mine = args.user.is_none() && !args.all_users;
+    let (queue, user) = (args.name.unwrap_or_default(), args.user.unwrap_or_default());
+    let all = LimitListView::new(
+        &session.client.list_limits(ListLimitsRequest { queue, user, mine }).await?,
+    );
+    let style = session.out.style();
+    let done = session.print(&all, |view| queue::limits(view, style));
+    let warnings =
+        all.limits.iter().filter(|_| !args.all_users).filter_map(LimitUsageView::warning);
+    warnings.for_each(|warning| note(&format!("warning: {warning}")));
+    done
 }
 
 /// What is not said stays as it is.
@@ -127,6 +162,14 @@ pub(super) fn changed(spec: QueueSpec, args: &QueueSetArgs) -> QueueSpec {
 
 /// Fails if a queue has a policy that the cluster cannot store. An older replica would ignore it without an error.
 pub(super) async fn check_support(client: &mut Client, specs: &[QueueSpec]) -> anyhow::Result<()> {
+    if specs
+        .iter()
+        .filter_map(|spec| spec.limits.as_ref())
+        .any(|limits| *limits != QueueLimits::default())
+    {
+        return super::source::require(client, Feature::JobLimits, "a limit on jobs or GPU-hours")
+            .await;
+    }
     let policies = || specs.iter().filter_map(|spec| spec.policy.as_ref());
     if policies().all(|policy| *policy == QueuePolicy::default()) {
         return Ok(());

@@ -136,7 +136,9 @@ pub(super) async fn send(
         parent.job = id_of(&mut session.client, &parent.job).await?;
     }
     let request = SubmitJobRequest { request: None, spec: Some(spec) };
-    Ok(session.client.submit_job(request).await?)
+    let accepted = session.client.submit_job(request).await?;
+    accepted.warnings.iter().for_each(|warning| note(&format!("warning: {warning}")));
+    Ok(accepted)
 }
 
 /// Whether a job has fields that replicas of the first release drop without a word.

@@ -149,6 +149,7 @@ impl Record<'_> {
             (State::Pending, _) if is_throttled() => "JobArrayTaskLimit",
             (State::Pending, "over_limit" | "not_lent") => "QOSGrpGRES",
             (State::Pending, "over_user_limit") => "QOSMaxGRESPerUser",
+            (State::Pending, "job_limit") => self.limit_reason(),
             (State::Pending, "no_credit" | "held_without_credit") => "AssocGrpBillingMinutes",
             (State::Pending, "limit_reserved" | "cores_reserved" | "array_turn") => "Priority",
             (
@@ -160,6 +161,32 @@ impl Record<'_> {
             (State::Pending, "" | "submitted" | "may_start") => "None",
             (State::Pending, _) => "Resources",
             _ => "None",
+        }
+    }
+
+    /// The reason that Slurm gives for the corresponding limit of an association.
+    fn limit_reason(&self) -> &'static str {
+        let field = |name: &str| {
+            self.waiting
+                .why
+                .as_ref()?
+                .fields
+                .iter()
+                .find(|field| field.name == name)?
+                .value
+                .as_ref()
+        };
+        let text = |name| match field(name) {
+            Some(reason_field::Value::Text(text)) => text.as_str(),
+            _ => "",
+        };
+        match (text("limit"), text("scope")) {
+            _ if field("job").is_some() => "Priority",
+            ("running", "user") => "AssocMaxJobsLimit",
+            ("running", _) => "AssocGrpJobsLimit",
+            ("job-gpus", _) => "AssocMaxGRESPerJob",
+            ("job-nodes", _) => "AssocMaxNodePerJobLimit",
+            _ => "AssocGrpGRESMinutes",
         }
     }
 

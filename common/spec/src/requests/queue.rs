@@ -4,13 +4,16 @@ use std::ops::RangeInclusive;
 
 use clap::Args;
 use rowen_api::v1;
+use rowen_state::LimitKind::{Budget, JobGpus, JobNodes, Running, Submitted};
 use schemars::JsonSchema;
 use serde::Deserialize;
 
+use super::job_limits::{self, Borrows, ForUser, GpuBudget};
 use super::value::{Setting, Shape, Span, cleared, gpus, ms, text_value, without_defaults};
 use crate::units::{Size, WORKER_MIB};
 
 const POLICY: &str = "Limits and defaults for jobs";
+const LIMITS: &str = "Limits on jobs and GPU-hours";
 
 text_value!(Memory(u64), |text| memory_mib(text, WORKER_MIB));
 text_value!(CpuMemory(u64), |text| memory_mib(text, 33..=*WORKER_MIB.end()));
@@ -168,6 +171,60 @@ pub struct QueueRequest {
     #[arg(long, help_heading = POLICY, value_name = "GPUS|none")]
     #[serde(deserialize_with = "cleared")]
     checkpoint_on_notice_gpus: Option<Setting<u32>>,
+    /// Maximum number of running jobs of all users together, or `none` [default: none]
+    #[arg(long, help_heading = LIMITS, value_name = "JOBS|none")]
+    #[serde(deserialize_with = "cleared")]
+    max_running: Option<Setting<u64>>,
+    /// Maximum number of running jobs per user, or `none` [default: none]
+    #[arg(long, help_heading = LIMITS, value_name = "JOBS|none")]
+    #[serde(deserialize_with = "cleared")]
+    user_max_running: Option<Setting<u64>>,
+    /// Maximum number of waiting and running jobs of all users together, or `none` [default: none]
+    ///
+    /// Each task of an array counts as a job.
+    #[arg(long, help_heading = LIMITS, value_name = "JOBS|none")]
+    #[serde(deserialize_with = "cleared")]
+    max_submitted: Option<Setting<u64>>,
+    /// Maximum number of waiting and running jobs per user, or `none` [default: none]
+    #[arg(long, help_heading = LIMITS, value_name = "JOBS|none")]
+    #[serde(deserialize_with = "cleared")]
+    user_max_submitted: Option<Setting<u64>>,
+    /// Maximum number of GPUs of one job, or `none` [default: none]
+    #[arg(long, help_heading = LIMITS, value_name = "GPUS|none")]
+    #[serde(deserialize_with = "cleared")]
+    max_job_gpus: Option<Setting<u64>>,
+    /// Maximum number of nodes of one job, or `none` [default: none]
+    ///
+    /// Each worker counts as a node, unless the job requires all workers to be on one node.
+    #[arg(long, help_heading = LIMITS, value_name = "NODES|none")]
+    #[serde(deserialize_with = "cleared")]
+    max_job_nodes: Option<Setting<u64>>,
+    /// GPU-hours for all users together, such as 5000/month, or `none` [default: none]
+    ///
+    /// The period is `month`, `quarter` or `total`, and defaults to `total`. Jobs with GPUs then need a time limit.
+    #[arg(long, help_heading = LIMITS, value_name = "HOURS[/PERIOD]|none")]
+    #[serde(deserialize_with = "cleared")]
+    budget: Option<Setting<GpuBudget>>,
+    /// GPU-hours for each user, such as 500/month, or `none` [default: none]
+    #[arg(long, help_heading = LIMITS, value_name = "HOURS[/PERIOD]|none")]
+    #[serde(deserialize_with = "cleared")]
+    user_budget: Option<Setting<GpuBudget>>,
+    /// Whether a job over one of these budgets waits, or borrows idle GPUs until it is preempted [default: wait]
+    #[arg(long, help_heading = LIMITS, value_name = "wait|borrow")]
+    #[serde(deserialize_with = "cleared")]
+    over_budget: Option<Setting<Borrows>>,
+    /// Other limits for one user, for example alice:gpus=4,budget=500/month (repeatable).
+    ///
+    /// The limits are `gpus`, `running`, `submitted`, `job-gpus`, `job-nodes` and `budget`. The value `none` exempts the
+    /// user, and `default` restores the queue's limit. Use USER:default to restore all. USER is a name in any tenant,
+    /// TENANT/NAME, or TENANT/* for each user of a tenant.
+    #[arg(long, help_heading = LIMITS, value_name = "USER:LIMIT=VALUE,…")]
+    #[serde(deserialize_with = "cleared")]
+    for_user: Option<Vec<ForUser>>,
+    /// The users with their own limits, each as in `for_user`. The list replaces the previous one.
+    #[arg(skip)]
+    #[serde(deserialize_with = "cleared")]
+    user_limits: Option<Vec<ForUser>>,
 }
 
 #[derive(Clone, Debug, Deserialize, JsonSchema)]
@@ -221,6 +278,17 @@ impl QueueRequest {
             (
                 is_zero(self.max_time),
                 "--max-time: 0 removes the limit, like `none`; to reject all jobs, use --allow-accounts none",
+            ),
+            (
+                [
+                    self.max_running,
+                    self.user_max_running,
+                    self.max_submitted,
+                    self.user_max_submitted,
+                ]
+                .iter()
+                .any(|most| matches!(most, Some(Setting(Some(0))))),
+                "a limit of 0 jobs allows none; to remove a limit, use `none`",
             ),
             (
                 is_zero(self.idle_stop),
@@ -303,6 +371,43 @@ impl QueueRequest {
         set(&mut policy.deny_accounts, self.deny_accounts, |new| {
             accounts(&Vec::from_iter(new.into_iter().map(|name| name.0)), "none")
         });
+
+        let limits = spec.limits.get_or_insert_default();
+        let count =
+            |kind, new: Option<Setting<u64>>| (kind, new.map(|new| job_limits::count(kind, new.0)));
+        let budget = |new: Option<Setting<GpuBudget>>| {
+            (Budget, new.map(|new| new.0.map(|own| own.0).unwrap_or_default()))
+        };
+        let total = [
+            count(Running, self.max_running),
+            count(Submitted, self.max_submitted),
+            budget(self.budget),
+        ];
+        let each_user = [
+            count(Running, self.user_max_running),
+            count(Submitted, self.user_max_submitted),
+            count(JobGpus, self.max_job_gpus),
+            count(JobNodes, self.max_job_nodes),
+            budget(self.user_budget),
+        ];
+        for (all, changes) in
+            [(&mut limits.total, Vec::from(total)), (&mut limits.each_user, each_user.into())]
+        {
+            for (kind, new) in changes.into_iter().filter_map(|(kind, new)| Some((kind, new?))) {
+                job_limits::put(all, kind, new.most.is_some().then_some(new));
+            }
+        }
+        set(&mut limits.borrows_over_budget, self.over_budget, |new| {
+            new.0.is_some_and(|new| new.0)
+        });
+        if self.user_limits.is_some() {
+            limits.users.clear();
+        }
+        self.user_limits
+            .into_iter()
+            .chain(self.for_user)
+            .flatten()
+            .for_each(|change| change.0.apply(limits));
         spec
     }
 }

@@ -1,4 +1,4 @@
-//! Converts accounts to tenants, and to a tree of queues with the accounts' shares and GPU limits.
+//! Converts accounts to tenants, and to a tree of queues with the accounts' shares and limits.
 //!
 //! A Slurm job belongs to both a partition and an account, but a Rowen job belongs to one queue. The tree is therefore
 //! separate from the partitions' queues. One queue per pair of partition and account was rejected: it would multiply
@@ -9,6 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use rowen_state::{LEASED_QUEUE, QueuePolicy};
 
 use super::{
+    associations::Associations,
     dump::{Dump, ROOT},
     entry::Entry,
     findings::Findings,
@@ -39,7 +40,7 @@ pub struct Tenant {
 
 /// Appends the accounts' queues, and returns their tenants. `policy` has the cluster's default resources.
 pub(super) fn convert(
-    mut dump: Dump,
+    (mut dump, associations): (Dump, &Associations),
     policy: QueuePolicy,
     queues: &mut Vec<SiteQueue>,
     findings: &mut Findings,
@@ -48,7 +49,7 @@ pub(super) fn convert(
     let accounts = std::mem::take(&mut dump.accounts);
     let mut taken: BTreeSet<String> = queues.iter().map(|queue| queue.name.clone()).collect();
     taken.extend([DEFAULT_QUEUE, LEASED_QUEUE].map(str::to_owned));
-    let mut tree = Tree { dump: &dump, queues, findings, taken, used_qos: BTreeSet::new() };
+    let mut tree = Tree { associations, queues, findings, taken };
 
     let root = SiteQueue {
         name: ROOT_QUEUE.to_owned(),
@@ -57,7 +58,7 @@ pub(super) fn convert(
         policy,
         ..SiteQueue::default()
     };
-    let root = tree.add(root, "cluster", cluster, 1, None)?;
+    let root = tree.add(root, ROOT, cluster, 1)?;
     let mut places = BTreeMap::from([(ROOT.to_owned(), root)]);
     let (mut tenants, mut tenant_names) = (BTreeMap::new(), BTreeSet::new());
     for (parent, entry) in accounts {
@@ -75,11 +76,10 @@ pub(super) fn convert(
             ..SiteQueue::default()
         };
         let account = entry.name.clone();
-        let place = tree.add(queue, "account", entry, above.depth + 1, above.user_limit_gpus)?;
+        let place = tree.add(queue, &account, entry, above.depth + 1)?;
         places.insert(account.clone(), place);
         tenants.insert(account, Tenant { name, users: BTreeSet::new() });
     }
-    let used_qos = tree.used_qos;
 
     for (account, mut user) in dump.users {
         match tenants.get_mut(&account) {
@@ -90,19 +90,15 @@ pub(super) fn convert(
         // The users of a queue have equal shares.
         user.take_if("Fairshare", &["1"]);
         user.take_if("AdminLevel", &["none"]);
-        report(findings, "user", user);
+        report(findings, "user", &format!("{account}/{}", user.name), user);
     }
-    for mut qos in dump.qos.into_values() {
-        if used_qos.contains(&qos.name) && qos.take("MaxTRESPerUser").is_some() {
-            let note = "the MaxTRESPerUser of a default QOS applies to each queue separately";
-            findings.note(&qos.name, note);
-        }
-        report(findings, "QOS", qos);
+    for (name, qos) in dump.qos {
+        report(findings, "QOS", &name, qos);
     }
     findings.note(
         "",
-        "an account's share and limits apply only to jobs in the account's queue, and a partition's limits only to \
-         jobs in the partition's queue",
+        "an account's share and Grp limits apply only to jobs in the account's queue, and a partition's limits only to \
+         jobs in the partition's queue; a user's limits apply in each queue separately",
     );
     Ok(tenants.into_values().collect())
 }
@@ -111,16 +107,14 @@ pub(super) fn convert(
 struct Place {
     queue: String,
     depth: usize,
-    user_limit_gpus: Option<u64>,
 }
 
 struct Tree<'a> {
-    dump: &'a Dump,
+    associations: &'a Associations,
     queues: &'a mut Vec<SiteQueue>,
     findings: &'a mut Findings,
     /// The queue names that are in use or reserved.
     taken: BTreeSet<String>,
-    used_qos: BTreeSet<String>,
 }
 
 impl Tree<'_> {
@@ -128,22 +122,11 @@ impl Tree<'_> {
     fn add(
         &mut self,
         mut queue: SiteQueue,
-        kind: &'static str,
+        account: &str,
         mut entry: Entry,
         depth: usize,
-        inherited_user_limit: Option<u64>,
     ) -> Result<Place, FileError> {
-        queue.limit_by(kind, &entry, self.findings)?;
-        entry.take("GrpTRES");
-        match self.dump.default_qos(&entry) {
-            Some(qos) => {
-                queue.limit_users_by(qos, self.findings)?;
-                self.used_qos.insert(qos.name.clone());
-                entry.take("DefaultQOS");
-                entry.take_if("QOS", &[&qos.name]);
-            }
-            None => queue.user_limit_gpus = inherited_user_limit,
-        }
+        self.associations.limit_account(&mut queue, account, self.findings);
         entry.take_if("QOS", &["normal"]);
         if entry.take_if("Fairshare", &INHERITED_SHARE) {
             self.findings.note(&entry.name, "Fairshare=parent became the default weight of 1");
@@ -157,8 +140,7 @@ impl Tree<'_> {
             let note = "an account's queue has the prefix `account-`, because its name is in use";
             self.findings.note(&entry.name, note);
         }
-        let place =
-            Place { queue: queue.name.clone(), depth, user_limit_gpus: queue.user_limit_gpus };
+        let place = Place { queue: queue.name.clone(), depth };
         // The count of taken names includes the default queue, which always exists.
         if depth > MAX_DEPTH || self.taken.len() > MAX_QUEUES {
             let note = format!(
@@ -169,16 +151,16 @@ impl Tree<'_> {
             self.taken.insert(queue.name.clone());
             self.queues.push(queue);
         }
-        report(self.findings, kind, entry);
+        report(self.findings, "account", account, entry);
         Ok(place)
     }
 }
 
-fn report(findings: &mut Findings, kind: &'static str, mut entry: Entry) {
+fn report(findings: &mut Findings, kind: &'static str, name: &str, mut entry: Entry) {
     for key in DESCRIPTIVE {
         entry.take(key);
     }
-    findings.remaining(kind, &entry);
+    findings.remaining_values(kind, name, &entry);
 }
 
 fn unknown_parent(entry: &Entry, parent: &str) -> FileError {

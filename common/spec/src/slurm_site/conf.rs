@@ -165,7 +165,14 @@ impl Parser<'_> {
     fn global(&mut self, at: &Entry, key: &str, value: &str) -> Result<(), FileError> {
         match key.to_ascii_lowercase().as_str() {
             "clustername" => self.cluster = value.to_lowercase(),
-            "grestypes" | "topologyplugin" => self.conf.cluster.set(key, value),
+            "grestypes"
+            | "topologyplugin"
+            | "accountingstorageenforce"
+            | "priorityusageresetperiod" => self.conf.cluster.set(key, value),
+            "prioritydecayhalflife" => {
+                self.conf.cluster.set(key, value);
+                self.findings.global(key);
+            }
             "selecttype" if value.to_lowercase().ends_with("linear") => {
                 self.findings.global("SelectType=select/linear");
             }

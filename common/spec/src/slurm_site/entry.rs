@@ -42,6 +42,12 @@ impl Entry {
         }
     }
 
+    /// Restores the settings of `before` whose lowercase keys start with `prefix`.
+    pub(super) fn restore(&mut self, before: &Entry, prefix: &str) {
+        let settings = before.settings.iter().filter(|(key, _)| key.starts_with(prefix));
+        self.settings.extend(settings.map(|(key, setting)| (key.clone(), setting.clone())));
+    }
+
     pub(super) fn get(&self, key: &str) -> Option<&str> {
         self.settings.get(&key.to_ascii_lowercase()).map(|(_, value)| value.as_str())
     }

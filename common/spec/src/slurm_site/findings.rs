@@ -27,7 +27,7 @@ const ADVICE: [(&[&str], &str); 21] = [
         "jobs share nodes unless they are submitted with --exclusive",
     ),
     (&["oversubscribe"], "to share a GPU, request a fraction of it"),
-    (&["maxmem", "maxcpus", "maxnodes", "minnodes"], "queues do not limit the size of a job"),
+    (&["maxmem", "maxcpus", "minnodes"], "queues limit only the GPUs and nodes of a job"),
     (&["enforcepartlimits"], "a job that exceeds its queue's maximum time is always rejected"),
     (&["state", "downnodes"], "use `rowen node cordon` to keep jobs off a node"),
     (
@@ -35,7 +35,7 @@ const ADVICE: [(&[&str], &str); 21] = [
         "Rowen does not run these programs",
     ),
     (&["prolog", "epilog", "healthcheck"], "define these as checks with `rowen health set`"),
-    (&["grptres", "maxtresperuser"], "only GPU limits per queue and per user are converted"),
+    (&["grptres", "maxtres"], "only GPUs, their minutes and the nodes of a job can be limited"),
     (&["mailprog", "maildomain"], "set `mail_program` in each replica's configuration"),
     (
         &["jobrequeue"],
@@ -80,6 +80,13 @@ impl Findings {
         entry.keys().for_each(|key| self.unsupported(kind, &entry.name, key));
     }
 
+    /// Like [`Findings::remaining`], with the value of each setting.
+    pub(super) fn remaining_values(&mut self, kind: &'static str, name: &str, entry: &Entry) {
+        for key in entry.keys() {
+            self.unsupported(kind, &format!("{name}: {}", entry.get(key).unwrap_or_default()), key);
+        }
+    }
+
     pub(super) fn global(&mut self, key: &str) {
         match advice(key) {
             Some(_) => self.unsupported("slurm.conf", "", key),
@@ -89,10 +96,17 @@ impl Findings {
 
     /// The notes and the unsupported settings.
     pub(super) fn into_lines(self) -> (Vec<String>, Vec<String>) {
-        let notes = self.notes.iter().map(|(text, subjects)| format!("{text}{}", listed(subjects)));
+        let notes =
+            self.notes.iter().map(|(text, subjects)| format!("{text}{}", listed(subjects, NAMED)));
         let unsupported = self.unsupported.iter().map(|((kind, _), (key, names))| {
             let advice = advice(key).map(|text| format!(": {text}")).unwrap_or_default();
-            format!("{kind} {key}{}{advice}", listed(names))
+            // An operator has to replace each limit, so none is left out.
+            let most = if ["account", "user", "QOS"].contains(kind) && is_limit(key) {
+                usize::MAX
+            } else {
+                NAMED
+            };
+            format!("{kind} {key}{}{advice}", listed(names, most))
         });
         let globals = Vec::from_iter(self.globals).join(", ");
         let globals = (!globals.is_empty()).then(|| format!("other global settings: {globals}"));
@@ -108,11 +122,15 @@ fn advice(key: &str) -> Option<&'static str> {
     ADVICE.iter().find(|(starts, _)| matches(starts)).map(|(_, text)| *text)
 }
 
-fn listed(names: &BTreeSet<String>) -> String {
-    let first = names.iter().take(NAMED).map(String::as_str).collect::<Vec<_>>().join(", ");
+fn is_limit(key: &str) -> bool {
+    ["grp", "max", "min"].iter().any(|start| key.to_ascii_lowercase().starts_with(start))
+}
+
+fn listed(names: &BTreeSet<String>, most: usize) -> String {
+    let first = names.iter().take(most).map(String::as_str).collect::<Vec<_>>().join(", ");
     match names.len() {
         0 => String::new(),
-        1..=NAMED => format!(" ({first})"),
-        count => format!(" ({first} and {} more)", count - NAMED),
+        count if count <= most => format!(" ({first})"),
+        count => format!(" ({first} and {} more)", count - most),
     }
 }

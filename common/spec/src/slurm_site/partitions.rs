@@ -10,6 +10,7 @@ use rowen_state::LEASED_QUEUE;
 use rowen_topology::NodeRecord;
 
 use super::{
+    associations::Associations,
     dump::Dump,
     entry::{Entry, file_error},
     findings::Findings,
@@ -150,11 +151,11 @@ fn members(
     Ok(found)
 }
 
-/// One queue per partition, and the default queue. Removes the limits that were converted from the dump.
+/// One queue per partition, and the default queue.
 pub(super) fn queues(
     partitions: Vec<Entry>,
     defaults: Defaults,
-    dump: &mut Dump,
+    (dump, associations): (&Dump, &Associations),
     findings: &mut Findings,
 ) -> Result<Vec<SiteQueue>, FileError> {
     let (mut queues, mut used_qos) = (Vec::new(), BTreeSet::new());
@@ -177,31 +178,23 @@ pub(super) fn queues(
             findings.unsupported("partition", &entry.name, "OverSubscribe=EXCLUSIVE");
         }
         let qos = entry.take("QOS").map(|name| name.to_lowercase());
-        match qos.map(|name| dump.qos.get(&name)) {
-            Some(Some(qos)) => {
-                queue.limit_by("QOS", qos, findings)?;
-                queue.limit_users_by(qos, findings)?;
-                if !used_qos.insert(qos.name.clone()) {
-                    let note =
-                        "the limits of a QOS that partitions share apply to each queue separately";
-                    findings.note(&qos.name, note);
-                }
-            }
-            Some(None) => {
-                let note = "the limits of a partition's QOS were not imported, because no dump has its QOS line";
-                findings.note(&entry.name, note);
-            }
-            None => {}
+        if !associations.limit_partition(&mut queue, &entry.name, qos.as_deref(), findings) {
+            let note = "the limits of a partition's QOS were not imported, because no dump has its QOS line";
+            findings.note(&entry.name, note);
+        } else if let Some(qos) = qos.filter(|qos| !used_qos.insert(qos.clone())) {
+            findings.note(
+                &qos,
+                "the limits of a QOS that partitions share apply to each queue separately",
+            );
         }
-        if let Some(qos) = dump.cluster.as_ref().and_then(|cluster| dump.default_qos(cluster)) {
-            queue.limit_users_by(qos, findings)?;
+        if !entry.take_if("MaxNodes", &["unlimited", "infinite", "-1"]) {
+            entry.take_number("MaxNodes")?.into_iter().for_each(|nodes| queue.limit_nodes(nodes));
         }
         // As a child, the default queue has the partition's nodes and policy, and counts toward its limits.
         let default = entry.take_if("Default", &["yes"]).then(|| SiteQueue {
             name: DEFAULT_QUEUE.to_owned(),
             source: format!("default partition {}", entry.name),
             parent: Some(queue.name.clone()),
-            user_limit_gpus: queue.user_limit_gpus,
             ..SiteQueue::default()
         });
         queues.push(queue);
@@ -212,10 +205,6 @@ pub(super) fn queues(
     if queues.iter().all(|queue| queue.name != DEFAULT_QUEUE) {
         let note = "no default partition was imported, so the queue `default` is not restricted to a partition's nodes";
         findings.note("", note);
-    }
-    for qos in dump.qos.values_mut().filter(|qos| used_qos.contains(&qos.name)) {
-        qos.take("GrpTRES");
-        qos.take("MaxTRESPerUser");
     }
     Ok(queues)
 }

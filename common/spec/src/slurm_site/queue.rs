@@ -1,11 +1,10 @@
-//! The settings of an imported queue, and the conversion of Slurm's TRES limits to GPU limits.
+//! The settings of an imported queue.
 
 use std::collections::BTreeMap;
 
-use rowen_state::QueuePolicy;
+use rowen_state::{Limit, LimitKind, LimitSet, QueueLimits, QueuePolicy};
 
-use super::{entry::Entry, findings::Findings, policy};
-use crate::FileError;
+use super::{limits::Limits, policy};
 
 /// A queue that replaces a partition or an account. A setting is `None` if Slurm's files do not determine it.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -30,6 +29,8 @@ pub struct SiteQueue {
     pub weight: Option<u32>,
     /// The limits and defaults for jobs.
     pub policy: QueuePolicy,
+    /// The limits on the number, size and GPU-hours of jobs.
+    pub limits: QueueLimits,
 }
 
 impl SiteQueue {
@@ -45,57 +46,53 @@ impl SiteQueue {
         ];
         let models = self.model_limits.iter();
         let models = models.map(|(model, gpus)| ("--model", Some(format!("{model}=0:{gpus}"))));
-        let options = single.into_iter().chain(models).chain(policy::options(&self.policy));
+        let options = single
+            .into_iter()
+            .chain(models)
+            .chain(policy::options(&self.policy))
+            .chain(self.limit_options());
         options.filter_map(|(flag, value)| Some([flag.to_owned(), value?])).flatten().collect()
     }
 
-    /// Applies the `GrpTRES` of an account or a QOS.
-    pub(super) fn limit_by(
-        &mut self,
-        kind: &'static str,
-        entry: &Entry,
-        findings: &mut Findings,
-    ) -> Result<(), FileError> {
-        for (resource, count) in limits(entry, "GrpTRES")? {
-            match resource
-                .strip_prefix("gres/gpu:")
-                .filter(|model| !super::nodes::is_mig_type(model))
-            {
-                Some(model) => drop(
-                    self.model_limits.insert(model.to_owned(), entry.number("GrpTRES", count)?),
-                ),
-                None if resource == "gres/gpu" => {
-                    self.limit_gpus = Some(entry.number("GrpTRES", count)?);
-                }
-                None => findings.unsupported(kind, &entry.name, &format!("GrpTRES={resource}")),
-            }
-        }
-        Ok(())
+    fn limit_options(&self) -> impl Iterator<Item = (&'static str, Option<String>)> {
+        let QueueLimits { total, each_user, users, .. } = &self.limits;
+        let flags = |set: &LimitSet, of_user| {
+            Vec::from_iter(
+                set.iter().map(|(kind, limit)| (kind.flag(of_user), Some(text(*kind, limit)))),
+            )
+        };
+        let users = users.iter().map(|(user, own)| {
+            let own =
+                own.iter().map(|(kind, limit)| format!("{}={}", kind.as_str(), text(*kind, limit)));
+            ("--for-user", Some(format!("{user}:{}", own.collect::<Vec<_>>().join(","))))
+        });
+        flags(total, false).into_iter().chain(flags(each_user, true)).chain(users)
     }
 
-    /// Applies the `MaxTRESPerUser` of a QOS, unless the queue already has a limit per user.
-    pub(super) fn limit_users_by(
-        &mut self,
-        qos: &Entry,
-        findings: &mut Findings,
-    ) -> Result<(), FileError> {
-        const KEY: &str = "MaxTRESPerUser";
-        for (resource, count) in limits(qos, KEY)? {
-            match resource.as_str() {
-                "gres/gpu" => drop(self.user_limit_gpus.get_or_insert(qos.number(KEY, count)?)),
-                _ => findings.unsupported("QOS", &qos.name, &format!("{KEY}={resource}")),
-            }
+    /// Applies the `Grp` limits of an account or a QOS.
+    pub(super) fn limit_all(&mut self, limits: &Limits) {
+        self.limits.total.clone_from(&limits.group);
+        self.limit_gpus = self.limits.total.remove(&LimitKind::Gpus).and_then(|limit| limit.most);
+        self.model_limits.extend(limits.models.iter().cloned());
+    }
+
+    /// Applies the `MaxNodes` of a partition, which no user's own limit exceeds.
+    pub(super) fn limit_nodes(&mut self, nodes: u64) {
+        self.limits.each_user.entry(LimitKind::JobNodes).or_default();
+        let sets = self.limits.users.values_mut().chain([&mut self.limits.each_user]);
+        for limit in sets.filter_map(|set| set.get_mut(&LimitKind::JobNodes)) {
+            limit.most = Some(limit.most.map_or(nodes, |most| most.min(nodes)));
         }
-        Ok(())
+    }
+
+    pub(super) fn limit_each_user(&mut self, limits: &LimitSet) {
+        self.limits.each_user.clone_from(limits);
+        self.user_limit_gpus =
+            self.limits.each_user.remove(&LimitKind::Gpus).and_then(|limit| limit.most);
     }
 }
 
-/// The lowercase resources of a TRES list with their limits. A limit of -1 means that there is none.
-fn limits<'e>(entry: &'e Entry, key: &str) -> Result<Vec<(String, &'e str)>, FileError> {
-    let items = entry.get(key).unwrap_or_default().split(',').map(str::trim);
-    let parse = |item: &'e str| match item.split_once('=') {
-        Some((resource, count)) => Ok((resource.to_ascii_lowercase(), count)),
-        None => Err(entry.error(key, format!("{item:?} is not a limit such as gres/gpu=8"))),
-    };
-    items.filter(|item| !item.is_empty() && !item.ends_with("=-1")).map(parse).collect()
+fn text(kind: LimitKind, limit: &Limit) -> String {
+    let (name, period) = (kind.as_str().to_owned(), limit.period.as_str().to_owned());
+    rowen_views::limit_text(&rowen_api::v1::JobLimit { name, most: limit.most, period })
 }

@@ -9,6 +9,7 @@ mod charts;
 mod checkpoints;
 mod cluster;
 mod guest_mode;
+mod limits;
 mod numbers;
 mod page;
 mod period;
@@ -25,7 +26,7 @@ use clap::Args;
 use rowen_experiment::Report;
 use rowen_topology::FabricRecord;
 
-use self::{cluster::Cluster, period::Period, replay::Settings, study::Study};
+use self::{cluster::Cluster, limits::SiteLimits, period::Period, replay::Settings, study::Study};
 use super::{
     Progress,
     guests::GRACE_S,
@@ -51,6 +52,12 @@ pub struct SacctArgs {
     /// Fabric file to simulate, for example from `rowen import slurm --to`.
     #[arg(long, value_name = "FILE", conflicts_with = "nodes")]
     fabric: Option<String>,
+    /// Apply the limits of the partitions in this slurm.conf, as `rowen import slurm` converts them.
+    #[arg(long, value_name = "FILE")]
+    slurm_conf: Option<PathBuf>,
+    /// Also apply the limits of the accounts, users and QOS in this file from `sacctmgr dump`.
+    #[arg(long, value_name = "FILE", requires = "slurm_conf")]
+    sacctmgr_dump: Option<PathBuf>,
     /// Revenue per GPU-hour in which a filler serves requests.
     #[arg(long, value_name = "DOLLARS", default_value = "1.39", value_parser = price)]
     filler_price: u64,
@@ -87,6 +94,7 @@ pub(super) struct Input {
     accounting: Accounting,
     period: Period,
     cluster: Cluster,
+    limits: Option<SiteLimits>,
 }
 
 impl Input {
@@ -111,7 +119,21 @@ impl Input {
             }
             (None, None) => Cluster::infer(&accounting.runs).with_context(name)?,
         };
-        Ok(Input { accounting, period, cluster })
+        let limits = args
+            .slurm_conf
+            .as_deref()
+            .map(|conf| SiteLimits::read(conf, args.sacctmgr_dump.as_deref()))
+            .transpose()?;
+        ensure!(
+            args.sacctmgr_dump.is_none()
+                || accounting
+                    .runs
+                    .iter()
+                    .any(|run| !run.account.is_empty() && !run.user.is_empty()),
+            "{}: the limits of accounts require the columns Account and User; export with `{EXPORT_COMMAND}`",
+            name()
+        );
+        Ok(Input { accounting, period, cluster, limits })
     }
 
     /// The number of steps that a replay reports as its progress: one for each run in each scenario.
@@ -130,7 +152,8 @@ impl Input {
                 .checkpoint_on_notice_gpus
                 .unwrap_or_else(|| checkpoints::small_gpus(&self.cluster)),
         };
-        let study = Study::run(&self.accounting, self.period, &self.cluster, settings, progress)?;
+        let site = (&self.cluster, self.limits.as_ref());
+        let study = Study::run(&self.accounting, self.period, site, settings, progress)?;
         let mut text = summary::text(&study);
         let default = (!args.json).then_some(Path::new(DEFAULT_PAGE));
         if let Some(path) = args.html.as_deref().or(default) {

@@ -8,8 +8,8 @@ use rowen_placement::{MAX_DECISIONS, MAX_IDLE_MS, planned_starts};
 use rowen_server::{Answer, Core, Planner, desired_tasks};
 use rowen_state::{
     AllocationId, Cluster, Command, Effect, Entry, Epoch, FillerSpec, GpuMask, Job, JobId, JobSpec,
-    Lease, LeasePhase, Liveness, NodeId, NodeReport, Owner, Refusal, Replan, Reply, TaskPhase,
-    TaskReport, Trade, Violation, codec,
+    Lease, LeasePhase, Liveness, NodeId, NodeReport, Obstacle, Owner, Refusal, Replan, Reply,
+    TaskPhase, TaskReport, Trade, Violation, Why, codec,
 };
 use rowen_topology::FabricRecord;
 
@@ -153,13 +153,21 @@ impl World {
 
     /// Like [`World::new`], with an empty core of any cluster version.
     pub fn on(core: Core, fabric: FabricRecord, pace: Pace) -> World {
-        let mut world = World::at(core, START_MS, pace);
-        world.apply("operator", Command::SetFabric(fabric));
-        let nodes: Vec<NodeId> = world.cluster().nodes().iter().map(|(id, _)| id).collect();
+        World::at(core, START_MS, pace).with_fabric(fabric)
+    }
+
+    /// Like [`World::new`], at another time than [`START_MS`].
+    pub(crate) fn starting(start_ms: u64, fabric: FabricRecord, pace: Pace) -> World {
+        World::at(Core::newest(), start_ms, pace).with_fabric(fabric)
+    }
+
+    fn with_fabric(mut self, fabric: FabricRecord) -> World {
+        self.apply("operator", Command::SetFabric(fabric));
+        let nodes: Vec<NodeId> = self.cluster().nodes().iter().map(|(id, _)| id).collect();
         for node in nodes {
-            world.apply("agent", Command::NodeUp(hello(node)));
+            self.apply("agent", Command::NodeUp(hello(node)));
         }
-        world
+        self
     }
 
     /// A cluster that goes on from the state of `core`. Gangs that run there have `left_ms` to go.
@@ -268,7 +276,13 @@ impl World {
             told = self.ended.len();
         }
         self.close();
-        if self.unfinished() > 0 {
+        let is_limited = |job: &&Job| {
+            let why = job.reason.why().filter(|_| job.state.waits());
+            why.is_some_and(|why| {
+                matches!(why, Why::AtLimit { .. }) || why.obstacle() == Some(Obstacle::Limit)
+            })
+        };
+        if self.unfinished() > self.cluster().jobs().values().filter(is_limited).count() {
             self.wrong.push(format!("{} jobs never finished", self.unfinished()));
         }
     }
@@ -513,7 +527,9 @@ impl World {
     }
 
     fn tick(&mut self) {
-        self.stuck_ticks = if self.events.is_empty() { self.stuck_ticks + 1 } else { 0 };
+        let awaits_reset = |job: &Job| matches!(job.reason.why(), Some(Why::AtLimit { excess, .. }) if excess.reset_ms.is_some() && !excess.is_final());
+        let is_stuck = self.events.is_empty() && !self.cluster().queue().any(awaits_reset);
+        self.stuck_ticks = if is_stuck { self.stuck_ticks + 1 } else { 0 };
         self.apply("leader", Command::Tick);
         let cluster = self.core.cluster();
         if let Some(planned) = self.planned.as_mut().filter(|_| cluster.queue().next().is_some()) {

@@ -103,8 +103,8 @@ impl<'a> Filling<'_, 'a> {
                 .limit_for_extra(&job.spec, &gpus)
                 .map(|limit| Why::Roles(RoleWhy::AtLimit(limit)))
         };
-        if let why @ Some(_) =
-            reason::obstacle(view, &candidate).or_else(|| at_limit([(String::new(), gpus)].into()))
+        if let why @ Some(_) = reason::obstacle(queues, &candidate)
+            .or_else(|| at_limit([(String::new(), gpus)].into()))
         {
             return Err(why);
         }
@@ -142,6 +142,7 @@ impl<'a> Filling<'_, 'a> {
         }
         self.watts.budget.take(&self.watts.cost(&job.spec, &placement));
         queues.give_places(&job.spec, &placement);
+        queues.allowances.start(job.id, &job.spec, gpus);
         self.decide_extra(job, &placement);
         found.push((ask, placement));
         Ok(())

@@ -25,9 +25,15 @@ pub(super) fn outranked<'a>(
     let (view, spec, remaining) = (ledger.view, candidate.spec, &ledger.remaining);
     let preempts = view.queue_named(&spec.queue).is_some_and(|own| own.spec.preempts);
     let outranks_hourly = view.outranks_hourly_jobs(spec);
-    let yields = |gang: &Gang<'_>| outranks_hourly && gang.allocation.service.billed_to.is_some();
+    let yields = |gang: &Gang<'_>| {
+        gang.allocation.is_over_budget()
+            || (outranks_hourly && gang.allocation.service.billed_to.is_some())
+    };
+    let is_borrowed = borrows_limit(ledger, candidate);
     let lends = |name: &str| {
-        outranks_hourly || if name == spec.queue { preempts } else { claimant.is_some() }
+        outranks_hourly
+            || is_borrowed
+            || if name == spec.queue { preempts } else { claimant.is_some() }
     };
     let gangs = running.iter().filter(|(name, _)| lends(name)).flat_map(|(_, gangs)| gangs);
     let own_rest = remaining.of(candidate.id, spec);
@@ -69,6 +75,13 @@ pub(super) fn outranked<'a>(
         }
     }
     gangs
+}
+
+/// Whether a job is at the GPU limit of a queue while some attempts run over budget. Below its limits, the job evicts them
+/// as it evicts fillers.
+pub(super) fn borrows_limit(ledger: &Ledger<'_>, job: &Candidate<'_>) -> bool {
+    ledger.has_attempts_over_budget()
+        && ledger.queues.passed(job.spec, job.least_gpus(), &GivenBack::new()).is_some()
 }
 
 /// The first of `gangs` in each queue, until the rest of that queue is within its guarantee.

@@ -28,6 +28,7 @@ fn fields(queue: &v1::Queue) -> Vec<Field> {
         |ms: Option<u64>| ms.map(duration_text),
         |all: &[String]| Some(all.join(", ")),
     );
+    let limits = &own.limits;
     let value = queue.spec.as_ref().and_then(|spec| spec.replica_value?.micros);
     vec![
         Field::heading(
@@ -80,6 +81,25 @@ fn fields(queue: &v1::Queue) -> Vec<Field> {
             .editing(policy.default_cpus_per_gpu, "none"),
         line("Default memory per GPU", "default-mem-per-gpu", "None, or such as 64GiB")
             .editing(policy.default_memory_per_gpu_mib.map(words::memory), "none"),
+        Field::heading(
+            "Limits on jobs and GPU-hours",
+            "They include the queues below this one. With a budget, every job with GPUs needs a time limit.",
+        ),
+        line("Running jobs in total", "max-running", "Any").editing(limits.max_running, "none"),
+        line("Running jobs for each user", "user-max-running", "Any")
+            .editing(limits.user_max_running, "none"),
+        line("Submitted jobs in total", "max-submitted", "Any")
+            .editing(limits.max_submitted, "none"),
+        line("Submitted jobs for each user", "user-max-submitted", "Any")
+            .editing(limits.user_max_submitted, "none"),
+        line("GPUs of one job", "max-job-gpus", "Any").editing(limits.max_job_gpus, "none"),
+        line("Nodes of one job", "max-job-nodes", "Any").editing(limits.max_job_nodes, "none"),
+        line("GPU-hours in total", "budget", "Any, or such as 5000/month")
+            .editing(limits.budget.as_ref(), "none"),
+        line("GPU-hours for each user", "user-budget", "Any, or such as 500/month")
+            .editing(limits.user_budget.as_ref(), "none"),
+        Field::choice("Jobs over a budget", "over-budget", &["wait", "borrow"])
+            .editing(Some(&limits.over_budget), "wait"),
     ]
 }
 

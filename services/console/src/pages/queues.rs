@@ -16,6 +16,7 @@ const SHOWN: usize = 100;
 pub(super) async fn show(visit: &Visit) -> Result<Page> {
     let all = visit.call.queues().list_queues(v1::ListQueuesRequest {}).await?.into_inner().queues;
     let goodput = super::goodput::of_queues(visit).await;
+    let limits = super::limits::all(visit).await;
     let mut queues: Vec<(&v1::Queue, &v1::QueueSpec)> =
         all.iter().filter_map(|one| Some((one, one.spec.as_ref()?))).collect();
     // Fair share compares a queue with the other queues of its parent.
@@ -76,6 +77,7 @@ pub(super) async fn show(visit: &Visit) -> Result<Page> {
             (table("Queues", &["Queue", "GPUs in use", ">Limit", "Fair share", ">Running", ">Waiting", "Action"], rows, empty))
             (more(SHOWN, total, "rowen queue list"))
         }
+        (limits)
         (goodput)
     };
     Ok(Page::live("Queues", body))

@@ -43,6 +43,9 @@ pub(crate) fn request(
     for (key, value) in take_as::<Object>(&mut view, "policy")? {
         view.entry(key.replace("_memory_", "_mem_")).or_insert(value);
     }
+    for (key, value) in take_as::<Object>(&mut view, "limits")? {
+        view.entry(key).or_insert(value);
+    }
     if view.contains_key("replica_value_micros") {
         let micros: Option<u64> = take_as(&mut view, "replica_value_micros")?;
         view.entry("replica_value").or_insert(micros.map(dollars).into());

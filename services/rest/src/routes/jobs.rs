@@ -62,7 +62,7 @@ async fn submit_job(
     (): (),
     body: OrView<Upload<JobFile>>,
 ) -> Result<Warned<Created<SubmittedView>>> {
-    let ((spec, warnings), original) = read_body(&call, body).await?;
+    let ((spec, mut warnings), original) = read_body(&call, body).await?;
     let request = v1::SubmitJobRequest { request: call.request.clone(), spec: Some(spec) };
     let accepted = match original {
         Some(id) => {
@@ -74,6 +74,7 @@ async fn submit_job(
     let id = accepted.id.to_string();
     let job = timeout(DETAIL_TIMEOUT, fetch(&call, &id, false)).await.ok().and_then(Result::ok);
     let view = SubmittedView::new(&accepted, job.as_ref());
+    warnings.extend(accepted.warnings);
     Ok(Warned(Created(view, format!("/v1/jobs/{id}")), warnings))
 }
 

@@ -2,14 +2,16 @@
 
 use rowen_api::v1;
 use rowen_spec::requests::QueueRequest;
-use rowen_views::{QueueChangedView, QueueListView, QueueView};
+use rowen_views::{LimitListView, QueueChangedView, QueueListView, QueueView};
+use schemars::JsonSchema;
+use serde::Deserialize;
 use tonic::Status;
 
 use crate::{
     api::Api,
     call::Call,
     error::Result,
-    input::{Empty, Json},
+    input::{Empty, Json, Query},
     page::{Linked, Page, Paged, page},
     returned::{self, OrView},
 };
@@ -20,6 +22,11 @@ pub(super) fn add(api: &mut Api) {
     api.add("GET /v1/queues/{name}", "Show a queue", get_queue);
     api.add("PATCH /v1/queues/{name}", "Create a queue, or change its settings", set_queue);
     api.add("DELETE /v1/queues/{name}", "Remove a queue that has no jobs", remove_queue);
+    api.add(
+        "GET /v1/limits",
+        "List the limits on jobs and GPU-hours, and what is left of them",
+        list_limits,
+    );
 }
 
 async fn fetch(call: &Call) -> Result<v1::ListQueuesResponse> {
@@ -65,4 +72,26 @@ async fn remove_queue(call: Call, (): (), (): ()) -> Result<Json<QueueChangedVie
     let request = v1::RemoveQueueRequest { request: call.request.clone(), name: call.name.clone() };
     let index = call.queues().remove_queue(request).await?.get_ref().index;
     Ok(Json(QueueChangedView::new(call.name, index)))
+}
+
+#[derive(Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+struct LimitsQuery {
+    /// Only the limits that apply to this queue's jobs.
+    queue: Option<String>,
+    /// Only this user, in addition to the limits for all users together.
+    user: Option<String>,
+    /// Only the caller, in addition to the limits for all users together.
+    #[serde(default)]
+    mine: bool,
+}
+
+async fn list_limits(
+    call: Call,
+    Query(query): Query<LimitsQuery>,
+    (): (),
+) -> Result<Json<LimitListView>> {
+    let (queue, user) = (query.queue.unwrap_or_default(), query.user.unwrap_or_default());
+    let request = v1::ListLimitsRequest { queue, user, mine: query.mine };
+    Ok(Json(LimitListView::new(call.queues().list_limits(request).await?.get_ref())))
 }

@@ -1,6 +1,6 @@
 //! Converts queues and their guaranteed shapes.
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, sync::Arc};
 
 use rowen_api::v1;
 use rowen_state::{
@@ -11,6 +11,7 @@ use rowen_topology::hostlist;
 use super::{
     given,
     job::{needed_level, rule_to_proto, rules_from_proto},
+    limits::{limits_from_proto, limits_to_proto},
     on_wire,
 };
 
@@ -48,6 +49,7 @@ pub fn queue_spec_from_proto(spec: v1::QueueSpec) -> Result<QueueSpec, FieldErro
         forbids_tolerance: (max_tolerance_ms == Some(0)).into(),
         replica_value_micros: spec.replica_value.and_then(|value| value.micros).into(),
         policy: policy_from_proto(spec.policy.unwrap_or_default()).into(),
+        limits: Arc::new(limits_from_proto(spec.limits.unwrap_or_default())?).into(),
     })
 }
 
@@ -198,5 +200,6 @@ pub fn queue_spec_to_proto(spec: &QueueSpec) -> v1::QueueSpec {
         clears_max_tolerance: false,
         replica_value: Some(v1::ReplicaValue { micros: *spec.replica_value_micros }),
         policy: Some(queue_policy_to_proto(&spec.policy)),
+        limits: Some(limits_to_proto(&spec.limits)),
     }
 }

@@ -110,7 +110,9 @@ impl v1::job_service_server::JobService for JobApi {
         let view = self.0.read_for(&request).await?;
         let spec = checked(&self.0, &principal, request.into_inner().spec)?;
         view.check_queue(&spec.queue, &spec.tenant).map_err(invalid)?;
-        let spec = view.admit(&spec).map_err(invalid)?.into_owned();
+        let mut spec = view.admit(&spec).map_err(invalid)?.into_owned();
+        spec.user = principal.in_log(&view).job_user(&view);
+        rowen_state::check_submission(&view, &spec).map_err(invalid)?;
         view.check_tolerance(&spec).map_err(invalid)?;
         view.check_node_names(&spec).map_err(invalid)?;
         let spec = Arc::new(view.in_its_pool(&spec));
@@ -548,7 +550,7 @@ impl JobApi {
 
 fn submit_result(result: Result<v1::SubmitJobResponse, Status>) -> v1::SubmitJobResult {
     match result {
-        Ok(v1::SubmitJobResponse { id, index }) => {
+        Ok(v1::SubmitJobResponse { id, index, .. }) => {
             v1::SubmitJobResult { id, index, ..Default::default() }
         }
         Err(status) => v1::SubmitJobResult {

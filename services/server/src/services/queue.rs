@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use rowen_api::v1;
-use rowen_state::{Command, Feature, HALF_LIFE_MS};
+use rowen_state::{Command, Feature, HALF_LIFE_MS, counted_user};
 use tonic::{Request, Response, Status};
 
 use super::shared::{invalid, sent};
@@ -31,6 +31,7 @@ impl v1::queue_service_server::QueueService for QueueApi {
             spec.replica_value
                 .get_or_insert(v1::ReplicaValue { micros: *old.spec.replica_value_micros });
             spec.policy.get_or_insert_with(|| convert::queue_policy_to_proto(&old.spec.policy));
+            spec.limits.get_or_insert_with(|| convert::limits::limits_to_proto(&old.spec.limits));
         }
         let mut spec = convert::queue_spec_from_proto(spec).map_err(invalid)?;
         // An older cluster has no default to forbid, and cannot store the choice.
@@ -53,6 +54,26 @@ impl v1::queue_service_server::QueueService for QueueApi {
                 .await?,
             half_life_ms: HALF_LIFE_MS,
             index: view.applied(),
+        }))
+    }
+
+    async fn list_limits(
+        &self,
+        request: Request<v1::ListLimitsRequest>,
+    ) -> Result<Response<v1::ListLimitsResponse>, Status> {
+        let principal = principal(&request)?;
+        let view = self.0.read_for(&request).await?;
+        let (tenant, asked) = (principal.tenant().map(str::to_owned), request.into_inner());
+        if !asked.queue.is_empty() && view.queue_named(&asked.queue).is_none() && tenant.is_none() {
+            return Err(Status::not_found(format!("there is no queue {}", asked.queue)));
+        }
+        let own = counted_user(&principal.in_log(&view).job_user(&view)).into_owned();
+        let rows =
+            move |view: &_| convert::limits::limit_usage(view, &asked, tenant.as_deref(), &own);
+        let limits = self.0.questions.scan(&principal, &view, rows).await?;
+        Ok(view.answer(v1::ListLimitsResponse {
+            limits,
+            index: principal.shown_index(view.applied()),
         }))
     }
 

@@ -24,6 +24,7 @@ impl Cluster {
     ) -> Result<(), Misfit> {
         self.queued(id)?;
         self.may_begin(id)?;
+        crate::limits::checks::check_start(self, id, places, false)?;
         let mut victims = victims.to_vec();
         victims.sort_unstable();
         victims.dedup();

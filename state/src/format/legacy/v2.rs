@@ -104,7 +104,8 @@ frozen! {
     } later {
         texts: Vec::new(), secrets: Vec::new(), market: now::Market::default(), buyers: Vec::new(),
         leases: Vec::new(), billing: Vec::new(), hosted: Default::default(), care: Default::default(), steps: Default::default(),
-        goodput: Default::default(), stored_months: Default::default(), partitions: Default::default()
+        goodput: Default::default(), stored_months: Default::default(), partitions: Default::default(),
+        budgets: Default::default()
     }
     struct Meta {
         incarnation: u64, applied: u64, now_ms: u64, version: u32, evictions: u64,
@@ -407,7 +408,8 @@ frozen! {
         preempts: bool, min_run_ms: u64, shapes: Vec<GuaranteedShape>,
     } later {
         max_priority: None, user_limit_gpus: None, max_tolerance_ms: now::Since(0),
-        policy: Default::default(), replica_value_micros: Default::default(), forbids_tolerance: Default::default()
+        policy: Default::default(), replica_value_micros: Default::default(), forbids_tolerance: Default::default(),
+        limits: Default::default()
     }
     struct Quota { guarantee_gpus: u64, limit_gpus: Option<u64> }
     enum JobOrder { Fifo, Shortest }

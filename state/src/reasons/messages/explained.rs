@@ -33,7 +33,7 @@ impl Words<'_> {
                 )
             }
             Summary::Provisional(other) => self
-                .why(&crate::Why::Provisional(*other), Asks::Job(&job.spec))
+                .why(&crate::Why::provisional(*other), Asks::Job(&job.spec))
                 .with(|why| format!("{name} is running {why}")),
             Summary::Waits(wait) => said(self.wait(wait, Asks::Job(&job.spec)), "waits")
                 .with(|why| format!("{why}{}", used_interruptions(job))),

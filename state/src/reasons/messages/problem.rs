@@ -525,6 +525,17 @@ pub(crate) fn describe(problem: &Problem, words: Option<&Words<'_>>) -> (String,
             format!("queue {queue} allows at most {}", crate::rules::Unit::Ms.words(*limit_ms)),
             "request a shorter time limit, or use another queue",
         ),
+        Problem::MisplacedLimit => pair(
+            "this limit, period or exemption does not exist for these users",
+            "see `rowen queue set --help` for the limits",
+        ),
+        Problem::OverJobLimit { queue, kind, of_user, most, needs, left } => {
+            super::limits::refusal(queue, (*kind, *of_user), [*most, *needs, *left])
+        }
+        Problem::BudgetNeedsTimeLimit { queue } => pair(
+            format!("queue {queue} has a GPU-hour budget, so a job with GPUs needs a time limit"),
+            "set one, for example with --time 4h",
+        ),
         Problem::AccountNotAllowed { queue, account } => pair(
             format!("queue {queue} does not accept jobs of account {account}"),
             "use another queue, or submit as a tenant that the queue allows",

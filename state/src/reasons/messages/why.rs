@@ -201,6 +201,11 @@ impl Words<'_> {
                 "provisionally, on GPUs reserved for {job}; stops with its grace period when another job needs them",
                 job = self.job(*job),
             ),
+            Why::AtLimit { excess, reserved_for } => self.at_limit(excess, *reserved_for),
+            Why::OverBudget => say!(
+                "over_budget",
+                "over its GPU-hour budget, on idle GPUs; stops with its grace period when another job needs them"
+            ),
             Why::ArrayTurn => say!("array_turn", "waiting for earlier tasks of its array"),
             Why::Tasks(counts) => control::tasks(*counts),
             Why::Skipped => say!("skipped", "the array task it depends on did not complete"),

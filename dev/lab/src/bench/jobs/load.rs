@@ -173,7 +173,8 @@ type Sent = (usize, SubmitJobRequest);
 async fn send(channel: Channel, jobs: &[Sent]) -> Result<Vec<SubmitJobResult>, Status> {
     let mut client = JobServiceClient::new(channel);
     if let [(_, job)] = jobs {
-        let SubmitJobResponse { id, index } = client.submit_job(job.clone()).await?.into_inner();
+        let SubmitJobResponse { id, index, .. } =
+            client.submit_job(job.clone()).await?.into_inner();
         return Ok(vec![SubmitJobResult { id, index, ..Default::default() }]);
     }
     let jobs = jobs.iter().map(|(_, job)| job.clone()).collect();

@@ -147,7 +147,8 @@ impl Group {
         while self.submitted.len() < visible
             && let Some(Arrival { spec, duration_ms, .. }) = self.held.pop_front()
         {
-            match world.submit_now(spec, duration_ms) {
+            let is_allowed = rowen_state::check_submission(world.cluster(), &spec).is_ok();
+            match is_allowed.then(|| world.submit_now(spec, duration_ms)).flatten() {
                 Some(id) => self.submitted.push((id, duration_ms)),
                 None => self.duration_ms -= duration_ms,
             }

@@ -184,6 +184,10 @@ fn assumptions(study: &Study<'_>) -> String {
             "The export has no time limits, which restricts backfill. Add the <code>Timelimit</code> column."
         }
     };
+    let site = match study.over_limits {
+        Some(_) => "The site's limits apply, and an account with shared limits has its own queue.",
+        None => "The site's limits do not apply without <code>--slurm-conf</code>.",
+    };
     let period = match study.period.is_trimmed {
         true => {
             "The period runs from the first job's end to the last submission, because an export is incomplete \
@@ -202,7 +206,7 @@ fn assumptions(study: &Study<'_>) -> String {
             accounting.requeued, accounting.skipped
         )),
         ("Scheduling", format!(
-            "Each partition is a queue with equal weight, and its users have equal shares. {limits} Jobs have equal \
+            "Each partition is a queue with equal weight, and its users have equal shares. {site} {limits} Jobs have equal \
              priority and never preempt each other. No node fails. During a backlog, the scheduler considers \
              the first {MIN_VISIBLE_JOBS} to {MAX_VISIBLE_JOBS} waiting jobs of each user and size, and runs up to \
              {} after a change, which lengthens waits slightly.",

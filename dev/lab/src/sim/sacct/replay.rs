@@ -10,6 +10,7 @@ use rowen_state::{
 use super::{
     backlog::{Arrival, Backlog},
     cluster::{Cluster, Fit},
+    limits::SiteLimits,
     period::Period,
 };
 use crate::sim::{
@@ -68,6 +69,7 @@ pub(super) struct Replay<'a> {
     runs: &'a [Run],
     period: Period,
     cluster: &'a Cluster,
+    limits: Option<&'a SiteLimits>,
     /// The distinct fits, which are expensive to compute, and the index of each run's fit.
     fits: Vec<Option<Fit>>,
     fit_of_run: Vec<usize>,
@@ -78,6 +80,7 @@ pub(super) struct Replay<'a> {
 pub(super) struct Outcome {
     /// The wait of each run, including the time that interruptions add. `None`: the run did not complete, or became eligible before the period.
     pub(super) waits_ms: Vec<Option<u64>>,
+    pub(super) completed: usize,
     /// The GPU time that jobs used and that fillers served, from the start of the period to the end of each slice.
     pub(super) usage_gpu_ms: Vec<[u64; 2]>,
     /// The filler instances that were preempted within the period.
@@ -92,7 +95,12 @@ pub(super) struct Outcome {
 }
 
 impl<'a> Replay<'a> {
-    pub(super) fn new(runs: &'a [Run], period: Period, cluster: &'a Cluster) -> Replay<'a> {
+    pub(super) fn new(
+        runs: &'a [Run],
+        period: Period,
+        cluster: &'a Cluster,
+        limits: Option<&'a SiteLimits>,
+    ) -> Replay<'a> {
         let (mut known, mut fits) = (BTreeMap::new(), Vec::new());
         let fit_of_run = runs.iter().map(|run| {
             *known.entry((&run.partition, &run.model, run.gpus, run.nodes)).or_insert_with(|| {
@@ -101,7 +109,7 @@ impl<'a> Replay<'a> {
             })
         });
         let fit_of_run = fit_of_run.collect();
-        Replay { runs, period, cluster, fits, fit_of_run }
+        Replay { runs, period, cluster, limits, fits, fit_of_run }
     }
 
     /// The runs that the cluster can hold, each with its index.
@@ -123,7 +131,7 @@ impl<'a> Replay<'a> {
             ),
             _ => (Pace::default(), 0),
         };
-        let mut world = World::new(self.cluster.fabric.clone(), pace);
+        let mut world = World::starting(self.origin_ms(), self.cluster.fabric.clone(), pace);
         let settle_ms = match scenario {
             Scenario::Fillers => usual_settle_ms(settings.warm_up_ms),
             Scenario::JobsOnly | Scenario::Leases | Scenario::Checkpoints => 0,
@@ -176,6 +184,11 @@ impl<'a> Replay<'a> {
         self.finish(&world, outcome)
     }
 
+    /// When the simulation starts. Budgets need the real calendar.
+    fn origin_ms(&self) -> u64 {
+        if self.limits.is_some() { self.period.start_ms } else { START_MS }
+    }
+
     /// The time from the start of the period until a run is submitted.
     fn after_ms(&self, run: &Run) -> u64 {
         match run.start_ms < self.period.start_ms {
@@ -194,8 +207,14 @@ impl<'a> Replay<'a> {
         let (mut queues, mut users) = (BTreeMap::new(), BTreeMap::new());
         let mut runs: Vec<_> = self.fitting().collect();
         runs.sort_by_key(|(_, run, _)| self.after_ms(run));
-        for (_, run, _) in &runs {
-            let name = format!("partition-{}", queues.len().min(MAX_QUEUES));
+        let imported = self.limits.map_or(&[][..], |limits| &limits.queues);
+        imported.iter().for_each(|queue| world.ask_now(Command::SetQueue(queue.clone())));
+        let limited = |run| self.limits?.queue_of(run);
+        for (_, run, _) in runs.iter().filter(|(_, run, _)| limited(run).is_none()) {
+            let name = format!(
+                "partition-{}",
+                queues.len().min(MAX_QUEUES.saturating_sub(imported.len()))
+            );
             queues.entry(&run.partition).or_insert_with(|| {
                 world.ask_now(Command::SetQueue(QueueSpec::named(&name)));
                 name
@@ -204,7 +223,8 @@ impl<'a> Replay<'a> {
         let start_ms = self.period.start_ms;
         runs.into_iter().map(move |(index, run, fit)| {
             let next = users.len();
-            let user = *users.entry(&run.user).or_insert(next);
+            let account = self.limits.map(|_| &run.account);
+            let user = *users.entry((&run.user, account)).or_insert(next);
             let done_ms = start_ms.saturating_sub(run.start_ms);
             let duration_ms = run.duration_ms.saturating_sub(done_ms).max(1);
             let saves = run.gpus <= small_gpus;
@@ -213,10 +233,14 @@ impl<'a> Replay<'a> {
             let resources = Resources { gpus: fit.worker_gpus, ..Resources::default() };
             let mut spec = JobSpec {
                 name: index.to_string(),
-                user: format!("user-{user}"),
+                user: self
+                    .limits
+                    .map_or_else(|| format!("user-{user}"), |_| SiteLimits::user_of(run)),
                 tenant: format!("tenant-{}", index / TENANT_JOBS),
-                queue: queues[&run.partition].clone(),
-                time_limit_ms: run.limit_ms.map(limit_ms).filter(|ms| *ms <= MAX_LIMIT_MS),
+                queue: limited(run).unwrap_or_else(|| &queues[&run.partition]).to_owned(),
+                // A job under a budget needs a time limit.
+                time_limit_ms: (run.limit_ms.map(limit_ms).filter(|ms| *ms <= MAX_LIMIT_MS))
+                    .or(self.limits.map(|_| limit_ms(0).min(MAX_LIMIT_MS))),
                 notice_ms: NOTICE_MS,
                 shape: Shape { nodes: fit.filter.clone(), ..Shape::default() },
                 ..plain(run.gpus / fit.worker_gpus, resources)
@@ -243,10 +267,12 @@ impl<'a> Replay<'a> {
                 _ => job.ended_ms.map(|ms| ms.saturating_sub(run.duration_ms)),
             };
             if let Some(after_ms) = run.ready_ms.checked_sub(self.period.start_ms) {
-                outcome.waits_ms[index] = start_ms.map(|ms| ms.saturating_sub(START_MS + after_ms));
+                outcome.waits_ms[index] =
+                    start_ms.map(|ms| ms.saturating_sub(self.origin_ms() + after_ms));
             }
         }
-        let incomplete = world.ended().len() - completed().count();
+        outcome.completed = completed().count();
+        let incomplete = world.ended().len() - outcome.completed;
         if incomplete > 0 {
             outcome.failures.push(format!("{incomplete} jobs did not complete"));
         }

@@ -8,6 +8,7 @@ use rowen_experiment::{percentile, side_by_side};
 use super::{
     cluster::Cluster,
     guest_mode::GuestMode,
+    limits::SiteLimits,
     period::Period,
     replay::{Outcome, Replay, Scenario, Settings},
 };
@@ -27,6 +28,8 @@ pub(super) struct Study<'a> {
     pub(super) settings: Settings,
     /// The number of runs that the cluster cannot hold.
     pub(super) too_large: usize,
+    /// The number of runs that the site's limits never let start. `None`: no limits were given.
+    pub(super) over_limits: Option<usize>,
     /// The GPU-hours of the simulated runs within the period, as recorded.
     pub(super) recorded_gpu_hours: f64,
     pub(super) alone: Outcome,
@@ -70,11 +73,11 @@ impl<'a> Study<'a> {
     pub(super) fn run(
         accounting: &'a Accounting,
         period: Period,
-        cluster: &'a Cluster,
+        (cluster, limits): (&'a Cluster, Option<&'a SiteLimits>),
         settings: Settings,
         progress: Progress<'_>,
     ) -> Result<Study<'a>> {
-        let replay = Replay::new(&accounting.runs, period, cluster);
+        let replay = Replay::new(&accounting.runs, period, cluster, limits);
         let too_large = accounting.runs.len() - replay.fitting().count();
         ensure!(
             too_large < accounting.runs.len(),
@@ -94,6 +97,7 @@ impl<'a> Study<'a> {
             cluster,
             settings,
             too_large,
+            over_limits: limits.map(|_| accounting.runs.len() - too_large - alone.completed),
             recorded_gpu_hours,
             alone,
             fillers,

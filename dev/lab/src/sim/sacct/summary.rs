@@ -48,7 +48,17 @@ pub(super) fn warnings(study: &Study<'_>) -> Vec<String> {
     });
     let failures =
         study.failures().into_iter().map(|text| format!("The simulation failed: {text}"));
-    too_short.into_iter().chain(too_large).chain(truncated).chain(failures).collect()
+    let over_limits = study
+        .over_limits
+        .filter(|jobs| *jobs > 0)
+        .map(|jobs| format!("The site's limits kept {} from starting.", counted(jobs, "job")));
+    too_short
+        .into_iter()
+        .chain(too_large)
+        .chain(over_limits)
+        .chain(truncated)
+        .chain(failures)
+        .collect()
 }
 
 pub(super) fn text(study: &Study<'_>) -> String {
@@ -118,6 +128,7 @@ pub(super) fn report(study: &Study<'_>) -> Report {
         .figure("jobs_compared", simulated.0.len() as f64, "jobs")
         .figure("jobs_requeued", accounting.requeued as f64, "jobs")
         .figure("jobs_too_large", study.too_large as f64, "jobs")
+        .figure("jobs_over_limits", study.over_limits.unwrap_or(0) as f64, "jobs")
         .figure("skipped_steps", skipped.steps as f64, "rows")
         .figure("skipped_without_gpus", skipped.without_gpus as f64, "rows")
         .figure("skipped_mig", skipped.on_slices as f64, "rows")

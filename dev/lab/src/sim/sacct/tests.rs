@@ -34,7 +34,7 @@ fn replay(jobs: &[(&str, &str, u32, [u64; 3])]) -> (Report, String) {
     let cluster = Cluster::infer(&accounting.runs).unwrap();
     let steps = std::sync::Mutex::new(0);
     let progress = |more| *steps.lock().unwrap() += more;
-    let study = Study::run(&accounting, period, &cluster, SETTINGS, &progress).unwrap();
+    let study = Study::run(&accounting, period, (&cluster, None), SETTINGS, &progress).unwrap();
     assert_eq!(*steps.lock().unwrap(), 4 * jobs.len() as u64);
     (summary::report(&study), page::page(&study, "<script>.txt"))
 }
@@ -85,8 +85,9 @@ fn a_small_job_that_saves_on_notice_uses_the_node_that_waits_for_a_large_one() {
     let accounting = read_accounting(&text.replace("        ", "")).unwrap();
     let (period, cluster) =
         (Period::of(&accounting.runs).unwrap(), Cluster::infer(&accounting.runs).unwrap());
-    let report =
-        summary::report(&Study::run(&accounting, period, &cluster, SETTINGS, &|_| ()).unwrap());
+    let report = summary::report(
+        &Study::run(&accounting, period, (&cluster, None), SETTINGS, &|_| ()).unwrap(),
+    );
     let case = "checkpoint_on_notice";
     check(&report, case, "interruptions", 1.0);
     check(&report, case, "wait_mean_small", 3_600.0 + 330.0);

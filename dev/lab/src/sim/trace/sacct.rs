@@ -19,7 +19,7 @@ use self::{
 
 /// The `sacct` command whose output gives the most faithful replay.
 pub(crate) const EXPORT_COMMAND: &str = "TZ=UTC sacct -a -X -D -P -S now-30days -o \
-    JobID,User,Partition,Submit,Eligible,Start,End,Elapsed,Timelimit,AllocTRES,NodeList,State";
+    JobID,User,Account,Partition,Submit,Eligible,Start,End,Elapsed,Timelimit,AllocTRES,NodeList,State";
 
 /// The GPU jobs of an export.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

@@ -127,7 +127,7 @@ fn of_reason(why: &Why) -> Option<Wait> {
         | OtherFillers | TrialWaits | LeaseEnds(..) | NoCredit | BuyerSuspended | LeasesReturn { .. } | BorrowedCores(..)
         | LimitReserved(..) | AwaitsMinimumRun(..) | CoresReserved(..) | NoProgress { .. } | Restored(..)
         | Roles(..) | PodFailed { .. } | Idle { .. } | AwaitsQuota | PowerLimit(..) | Shed | SitesFull
-        | TooFewForSites | KeepsGpus { .. } | KeptGpus | Provisional(..) => None,
+        | TooFewForSites | KeepsGpus { .. } | KeptGpus | Provisional(..) | AtLimit { .. } | OverBudget => None,
     }
 }
 

@@ -2,7 +2,7 @@
 
 use futures::future::join_all;
 use rowen_api::v1;
-use rowen_state::{Command, Feature, Reply, Submission, Words};
+use rowen_state::{Allowance, Cluster, Command, Feature, JobSpec, Reply, Submission, Words};
 use tonic::Status;
 
 use super::{JobApi, checked, lookup, tenant::Seen};
@@ -32,13 +32,15 @@ impl JobApi {
         principal: &Principal,
         request: v1::SubmitJobRequest,
     ) -> Result<v1::SubmitJobResponse, Status> {
+        let mut warnings = Vec::new();
         let done = match self.prepare(principal, request).await? {
             Prepared::Replayed(done) => done,
             Prepared::New(job) => {
+                warnings = budget_warnings(&self.0.log.view(), principal, &job.spec);
                 self.0.log.propose(principal, job.request, Command::SubmitJob(job.spec)).await?
             }
         };
-        self.respond(principal, done).await
+        Ok(v1::SubmitJobResponse { warnings, ..self.respond(principal, done).await? })
     }
 
     /// Returns one result for each request, in their order.
@@ -157,14 +159,27 @@ impl JobApi {
     ) -> Result<v1::SubmitJobResponse, Status> {
         let Reply::Job(id) = reply else { return Err(unexpected()) };
         if principal.tenant().is_none() {
-            return Ok(v1::SubmitJobResponse { id: id.0, index });
+            return Ok(v1::SubmitJobResponse { id: id.0, index, ..Default::default() });
         }
         self.0.log.caught_up(index).await?; // the view contains the job then
         let view = self.0.log.view();
         let seen = Seen { view: &view, principal };
         let job = lookup::get(self.0.log.replica.archive(), &seen, id, "of this request")?;
-        Ok(v1::SubmitJobResponse { id: seen.number(&job), index: seen.index(index) })
+        Ok(v1::SubmitJobResponse {
+            id: seen.number(&job),
+            index: seen.index(index),
+            ..Default::default()
+        })
     }
+}
+
+/// The warnings for a job that is about to be submitted.
+fn budget_warnings(view: &Cluster, principal: &Principal, spec: &JobSpec) -> Vec<String> {
+    let Some(Ok(spec)) = Allowance::apply_in(view).then(|| view.admit(spec)) else {
+        return Vec::new();
+    };
+    let user = principal.in_log(view).job_user(view);
+    convert::limits::budget_warnings(view, &JobSpec { user, ..spec.into_owned() })
 }
 
 /// The number of leading requests in which no job names an earlier one as its parent. Names are resolved before the

@@ -40,6 +40,8 @@ pub struct Run {
     pub partition: String,
     /// The user.
     pub user: String,
+    /// The account or tenant.
+    pub account: String,
 }
 
 impl Run {
@@ -157,6 +159,7 @@ pub(super) fn parse(row: &Row<'_>, has_start: bool) -> Result<Parsed, TableError
         node_list: row.cell(Column::NodeList).to_owned(),
         partition: row.cell(Column::Partition).to_owned(),
         user: row.cell(Column::User).to_owned(),
+        account: row.cell(Column::Account).to_owned(),
     }))
 }
 

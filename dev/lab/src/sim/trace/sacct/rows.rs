@@ -25,13 +25,14 @@ pub(super) enum Column {
     NodeList,
     Partition,
     User,
+    Account,
     Gang,
     UsedGpuMillis,
     Attempt,
 }
 
 /// The names of each [`Column`], in its order. If a file has several names of a column, the first one is used.
-const NAMES: [&[&str]; 18] = [
+const NAMES: [&[&str]; 19] = [
     &["JobID", "JobIDRaw", "id"],
     &["Submit", "submitted"],
     &["Eligible"],
@@ -47,6 +48,7 @@ const NAMES: [&[&str]; 18] = [
     &["NodeList", "nodes"],
     &["Partition", "queue"],
     &["User", "UID"],
+    &["Account", "tenant"],
     &["gang"],
     &["used_gpu_ms"],
     &["attempt"],

@@ -1,0 +1,159 @@
+//! The values of a queue's limits on jobs and GPU-hours.
+
+use std::str::FromStr;
+
+use rowen_api::v1::{JobLimit, QueueLimits, UserLimits};
+use rowen_state::{LimitKind, LimitPeriod};
+
+use super::value::text_value;
+use crate::arguments::is_no_limit;
+
+/// The word that removes a user's own limit.
+const INHERIT: &str = "default";
+
+text_value!(pub(super) GpuBudget(JobLimit), |text| limit(LimitKind::Budget, text));
+text_value!(pub(super) Borrows(bool), |text| match text.trim().to_lowercase().as_str() {
+    "wait" => Ok(false),
+    "borrow" => Ok(true),
+    _ => Err(format!("{text:?} is not a valid choice; use wait or borrow")),
+});
+text_value!(pub(super) ForUser(UserChange), str::parse);
+
+/// A change of one user's own limits.
+#[derive(Clone, Debug)]
+pub(super) struct UserChange {
+    user: String,
+    /// An absent limit is removed.
+    limits: Vec<(LimitKind, Option<JobLimit>)>,
+}
+
+impl FromStr for UserChange {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<UserChange, String> {
+        let wrong =
+            || format!("{text:?} is not USER:LIMIT=VALUE,…, as in alice:gpus=4,budget=500/month");
+        // The name of a token contains a colon, but no limit does.
+        let (user, list) = text.rsplit_once(':').ok_or_else(wrong)?;
+        let (user, list) = (user.trim().to_owned(), list.trim().to_lowercase());
+        if user.is_empty() {
+            return Err(wrong());
+        }
+        if list == INHERIT {
+            return Ok(UserChange { user, limits: LimitKind::ALL.map(|kind| (kind, None)).into() });
+        }
+        let one = |item: &str| {
+            let (name, value) = item.split_once('=').ok_or_else(wrong)?;
+            let kind: LimitKind =
+                name.trim().parse().map_err(|error: rowen_state::FieldError| error.to_string())?;
+            Ok((kind, (value.trim() != INHERIT).then(|| limit(kind, value)).transpose()?))
+        };
+        Ok(UserChange { user, limits: list.split(',').map(one).collect::<Result<_, String>>()? })
+    }
+}
+
+impl UserChange {
+    pub(super) fn apply(self, all: &mut QueueLimits) {
+        let at = all.users.iter().position(|own| own.user == self.user);
+        let mut limits = at.map(|at| all.users.swap_remove(at).limits).unwrap_or_default();
+        self.limits.into_iter().for_each(|(kind, new)| put(&mut limits, kind, new));
+        all.users.extend((!limits.is_empty()).then_some(UserLimits { user: self.user, limits }));
+    }
+}
+
+/// Replaces or removes one limit of a list.
+pub(super) fn put(all: &mut Vec<JobLimit>, kind: LimitKind, new: Option<JobLimit>) {
+    all.retain(|old| old.name != kind.as_str());
+    all.extend(new);
+}
+
+pub(super) fn count(kind: LimitKind, most: Option<u64>) -> JobLimit {
+    JobLimit { name: kind.as_str().to_owned(), most, period: String::new() }
+}
+
+/// Parses a count, a budget such as `500/month`, or `none`.
+fn limit(kind: LimitKind, text: &str) -> Result<JobLimit, String> {
+    let text = text.trim().to_lowercase();
+    if is_no_limit(&text) {
+        return Ok(count(kind, None));
+    }
+    if kind != LimitKind::Budget {
+        let invalid = |_| {
+            format!(
+                "{text:?} is not a valid value for {}; use a whole number, or `none`",
+                kind.as_str()
+            )
+        };
+        return Ok(count(kind, Some(text.parse().map_err(invalid)?)));
+    }
+    let invalid = || {
+        format!(
+            "{text:?} is not a budget; use GPU-hours and a period, such as 500/month, 1500/quarter or 500/total"
+        )
+    };
+    let (hours, period) = text.split_once('/').unwrap_or((&text, "total"));
+    let period: LimitPeriod = period.trim().parse().map_err(|_| invalid())?;
+    let hours = hours.trim().trim_end_matches('h');
+    let is_plain = hours.bytes().all(|byte| byte.is_ascii_digit() || byte == b'.');
+    let millionths = crate::millionths(hours).ok().filter(|_| is_plain).ok_or_else(invalid)?;
+    // A budget that is given in minutes has no exact decimal, so hundredths of a second are rounded.
+    let gpu_ms = (u128::from(millionths) * 36 + 50) / 100 * 10;
+    Ok(JobLimit {
+        period: period.as_str().to_owned(),
+        ..count(kind, Some(gpu_ms.try_into().unwrap_or(u64::MAX)))
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+    use rowen_views::{QueueLimitsView, limit_text};
+
+    use super::*;
+
+    fn after(changes: &[&str]) -> Result<Vec<String>, String> {
+        let mut all = QueueLimits::default();
+        for change in changes {
+            change.parse::<UserChange>()?.apply(&mut all);
+        }
+        Ok(QueueLimitsView::new(&all).user_limits)
+    }
+
+    #[test]
+    fn a_change_keeps_the_other_limits_of_its_user() {
+        let changes = [
+            "token:ci:gpus=4, Budget = 500h/Month,running=2",
+            "token:ci:gpus=none,running=default",
+        ];
+        assert_eq!(after(&changes).unwrap(), ["token:ci:budget=500/month,gpus=none"]);
+        assert!(after(&["a:gpus=4", "a:default"]).unwrap().is_empty());
+    }
+
+    #[test]
+    fn mistakes_are_named() {
+        for (text, cause) in [
+            ("alice", "is not USER:LIMIT"),
+            (":gpus=1", "is not USER:LIMIT"),
+            ("alice:cpus=1", "is not a limit"),
+            ("alice:gpus=-1", "use a whole number"),
+            ("alice:budget=5/week", "is not a budget"),
+            ("alice:budget=$5", "is not a budget"),
+            ("alice:budget=1,500", "is not USER:LIMIT"),
+        ] {
+            assert!(after(&[text]).unwrap_err().contains(cause), "{text}");
+        }
+    }
+
+    proptest! {
+        #[test]
+        fn a_budget_in_minutes_survives_its_text(minutes in 0..60_000_000u64) {
+            let budget = JobLimit { period: "quarter".into(), ..count(LimitKind::Budget, Some(minutes * 60_000)) };
+            prop_assert_eq!(limit(LimitKind::Budget, &limit_text(&budget)), Ok(budget));
+        }
+
+        #[test]
+        fn no_text_panics(text in "[a-z:=,/.0-9 é-]{0,40}") {
+            let _ = after(&[&text]);
+        }
+    }
+}

@@ -1,0 +1,247 @@
+//! The limits that an operator sets on a queue.
+
+use std::{collections::BTreeMap, str::FromStr};
+
+use rowen_derive::Deserialize;
+use serde::Serialize;
+
+use crate::{
+    FieldError, HOUR_MS, Problem, QueueSpec,
+    market::billing::{month_end_ms, month_start_ms},
+    rules,
+};
+
+/// The most users of one queue that have their own limits.
+pub const MAX_LIMITED_USERS: usize = 4_096;
+const MAX_COUNT: u64 = 1 << 32;
+const MAX_BUDGET_HOURS: u64 = 1_000_000_000;
+
+/// What a limit counts.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub enum LimitKind {
+    /// The GPUs in use. Only single users have it here: see [`QueueSpec::user_limit`].
+    Gpus,
+    /// The jobs that have resources, or keep them for their next attempt.
+    Running,
+    /// The jobs that have not finished.
+    Submitted,
+    /// The GPUs of one job.
+    JobGpus,
+    /// The nodes of one job.
+    JobNodes,
+    /// GPU-milliseconds.
+    Budget,
+}
+
+impl LimitKind {
+    /// All kinds.
+    pub const ALL: [LimitKind; 6] = {
+        use LimitKind::*;
+        [Gpus, Running, Submitted, JobGpus, JobNodes, Budget]
+    };
+
+    /// The name in the API, and in `--for-user`.
+    pub fn as_str(self) -> &'static str {
+        match self {
+            LimitKind::Gpus => "gpus",
+            LimitKind::Running => "running",
+            LimitKind::Submitted => "submitted",
+            LimitKind::JobGpus => "job-gpus",
+            LimitKind::JobNodes => "job-nodes",
+            LimitKind::Budget => "budget",
+        }
+    }
+
+    /// The flag of `rowen queue set` for each user, or for all users together.
+    pub fn flag(self, of_user: bool) -> &'static str {
+        match (self, of_user) {
+            (LimitKind::Gpus, false) => "--limit",
+            (LimitKind::Gpus, true) => "--user-limit",
+            (LimitKind::Running, false) => "--max-running",
+            (LimitKind::Running, true) => "--user-max-running",
+            (LimitKind::Submitted, false) => "--max-submitted",
+            (LimitKind::Submitted, true) => "--user-max-submitted",
+            (LimitKind::JobGpus, _) => "--max-job-gpus",
+            (LimitKind::JobNodes, _) => "--max-job-nodes",
+            (LimitKind::Budget, false) => "--budget",
+            (LimitKind::Budget, true) => "--user-budget",
+        }
+    }
+}
+
+impl FromStr for LimitKind {
+    type Err = FieldError;
+
+    fn from_str(text: &str) -> Result<LimitKind, FieldError> {
+        let named = LimitKind::ALL.into_iter().find(|kind| kind.as_str() == text);
+        let fix = "use gpus, running, submitted, job-gpus, job-nodes or budget";
+        named.ok_or_else(|| FieldError::new("limits", format!("{text:?} is not a limit"), fix))
+    }
+}
+
+/// The calendar period, in UTC, after which a budget's counter is reset.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub enum LimitPeriod {
+    /// The counter is never reset.
+    #[default]
+    Total,
+    /// A month.
+    Month,
+    /// Three months from January, April, July or October.
+    Quarter,
+}
+
+impl LimitPeriod {
+    /// All periods.
+    pub const ALL: [LimitPeriod; 3] =
+        [LimitPeriod::Total, LimitPeriod::Month, LimitPeriod::Quarter];
+
+    /// The word on the command line and in the API.
+    pub fn as_str(self) -> &'static str {
+        match self {
+            LimitPeriod::Total => "total",
+            LimitPeriod::Month => "month",
+            LimitPeriod::Quarter => "quarter",
+        }
+    }
+
+    /// The start and the end of the period that contains this time.
+    pub fn around(self, at_ms: u64) -> (u64, u64) {
+        let (earlier, months) = match self {
+            LimitPeriod::Total => return (0, u64::MAX),
+            LimitPeriod::Month => (0, 1),
+            LimitPeriod::Quarter => ((crate::market::billing::month_number(at_ms) - 1) % 3, 3),
+        };
+        let previous = |ms: u64, _| month_start_ms(ms.saturating_sub(1));
+        let start_ms = (0..earlier).fold(month_start_ms(at_ms), previous);
+        (start_ms, (0..months).fold(start_ms, |ms, _| month_end_ms(ms)))
+    }
+}
+
+impl FromStr for LimitPeriod {
+    type Err = FieldError;
+
+    fn from_str(text: &str) -> Result<LimitPeriod, FieldError> {
+        let named = LimitPeriod::ALL.into_iter().find(|period| period.as_str() == text);
+        named.ok_or_else(|| {
+            FieldError::new(
+                "budget",
+                format!("{text:?} is not a period"),
+                "use month, quarter or total",
+            )
+        })
+    }
+}
+
+/// The value of a limit.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Limit {
+    /// The highest amount. If absent, a user is exempt from the queue's limit for each user.
+    pub most: Option<u64>,
+    /// Only a budget has another period than the default.
+    pub period: LimitPeriod,
+}
+
+impl From<u64> for Limit {
+    fn from(most: u64) -> Limit {
+        Limit { most: Some(most), period: LimitPeriod::Total }
+    }
+}
+
+/// Limits by kind.
+pub type LimitSet = BTreeMap<LimitKind, Limit>;
+
+/// The limits of a queue, other than those on GPUs in use. They also apply to the jobs of the queues below it.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct QueueLimits {
+    /// The limits for all users together.
+    pub total: LimitSet,
+    /// The limits for each user, and for each job.
+    pub each_user: LimitSet,
+    /// The limits that replace those in `each_user`, by `TENANT/NAME`, by `NAME` for that name in any tenant, or by
+    /// `TENANT/*`. The first of these that sets a limit applies.
+    pub users: BTreeMap<String, LimitSet>,
+    /// Whether a job that exceeds one of these budgets runs as a preemptible borrower, instead of waiting.
+    pub borrows_over_budget: bool,
+}
+
+impl QueueLimits {
+    /// Whether there is no limit.
+    pub fn is_empty(&self) -> bool {
+        self.total.is_empty() && self.each_user.is_empty() && self.users.is_empty()
+    }
+
+    /// The limit for a [counted user](crate::JobSpec::counted_user), or for all users together.
+    pub fn get(&self, user: Option<&str>, kind: LimitKind) -> Option<(u64, LimitPeriod)> {
+        let limit = match user {
+            Some(user) => self.own(user, kind).or_else(|| self.each_user.get(&kind)),
+            None => self.total.get(&kind),
+        };
+        limit.and_then(|limit| Some((limit.most?, limit.period)))
+    }
+
+    fn own(&self, user: &str, kind: LimitKind) -> Option<&Limit> {
+        let under = |name: &str| self.users.get(name)?.get(&kind);
+        under(user).or_else(|| {
+            let (tenant, name) = user.split_once('/').filter(|_| !self.users.is_empty())?;
+            under(name).or_else(|| under(&format!("{tenant}/*")))
+        })
+    }
+
+    pub(crate) fn validate(&self) -> Result<(), FieldError> {
+        use LimitKind::{Budget, Gpus, Running, Submitted};
+        check_set(&self.total, false, |kind| matches!(kind, Running | Submitted | Budget))?;
+        check_set(&self.each_user, false, |kind| kind != Gpus)?;
+        rules::range("for_user", self.users.len() as u64, 0, MAX_LIMITED_USERS as u64)?;
+        self.users.iter().try_for_each(|(user, own)| {
+            rules::label("for_user", user, u32::MAX)?;
+            check_set(own, true, |_| true)
+        })
+    }
+}
+
+fn check_set(
+    set: &LimitSet,
+    may_exempt: bool,
+    is_allowed: impl Fn(LimitKind) -> bool,
+) -> Result<(), FieldError> {
+    set.iter().try_for_each(|(kind, limit)| {
+        let (field, is_budget) = (kind.as_str(), *kind == LimitKind::Budget);
+        let has_stray_period = !is_budget && limit.period != LimitPeriod::Total;
+        if !is_allowed(*kind) || has_stray_period || (limit.most.is_none() && !may_exempt) {
+            return Err(FieldError::invalid(field, Problem::MisplacedLimit));
+        }
+        match limit.most.unwrap_or(0) {
+            ms if is_budget => rules::range(field, ms.div_ceil(HOUR_MS), 0, MAX_BUDGET_HOURS),
+            count => rules::range(field, count, 0, MAX_COUNT),
+        }
+    })
+}
+
+impl QueueSpec {
+    /// The most GPUs for a [counted user](crate::JobSpec::counted_user).
+    pub fn user_limit(&self, user: &str) -> Option<u64> {
+        self.limits.own(user, LimitKind::Gpus).map_or(self.user_limit_gpus, |own| own.most)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn periods_follow_the_calendar() {
+        let ms = |day: &str| {
+            let time: jiff::Timestamp = format!("{day}T00:00:00Z").parse().unwrap();
+            time.as_millisecond() as u64
+        };
+        for (period, day, start, end) in [
+            (LimitPeriod::Month, "2028-02-29", "2028-02-01", "2028-03-01"),
+            (LimitPeriod::Quarter, "2027-01-01", "2027-01-01", "2027-04-01"),
+            (LimitPeriod::Quarter, "2027-06-30", "2027-04-01", "2027-07-01"),
+            (LimitPeriod::Quarter, "2027-11-15", "2027-10-01", "2028-01-01"),
+        ] {
+            assert_eq!(period.around(ms(day)), (ms(start), ms(end)), "{day}");
+        }
+    }
+}
