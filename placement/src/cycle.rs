@@ -244,6 +244,11 @@ impl<'a> Cycle<'a> {
             if let Some(why) = request::never(&mut self.trial.draft, candidate) {
                 return Err(why);
             }
+            if let Why::OverUserLimit { queue, .. } = why
+                && self.ledger.has_attempts_over_budget()
+            {
+                self.interrupt_own_borrowers(candidate, queue);
+            }
             let at_limit = matches!(why, Why::OverLimit { .. });
             return at_limit.then(|| self.reclaim(candidate, &why)).flatten().ok_or(why);
         }

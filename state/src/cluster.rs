@@ -730,7 +730,10 @@ impl Cluster {
         outcome.effects.extend(nodes.iter().copied().map(Effect::Push));
         match owner {
             // The resources that the planner expects to be released there have changed.
-            Owner::Gang { job, .. } => self.touch_around(job, nodes),
+            Owner::Gang { job, .. } => {
+                self.touch_around(job, nodes);
+                crate::limits::index::LimitIndex::count(self, job);
+            }
             Owner::Instance { filler, .. } => {
                 crate::apply::warm::forget(self, filler, id);
                 self.tend_soon(filler);

@@ -55,6 +55,8 @@ pub struct Site {
     pub tenants: Vec<Tenant>,
     /// Assumptions and approximations.
     pub notes: Vec<String>,
+    /// The notes that say where the limits on jobs are stricter than in Slurm.
+    pub limit_notes: Vec<String>,
     /// Settings that have no counterpart in Rowen.
     pub unsupported: Vec<String>,
 }
@@ -110,13 +112,13 @@ pub fn convert_site(files: SiteFiles<'_>, read: ReadFile<'_>) -> Result<Site, Fi
         partitions::queues(partitions, defaults, (&dump, &associations), &mut findings)?;
     let tenants =
         accounts::convert((dump, &associations), defaults.policy(), &mut queues, &mut findings)?;
-    if files.dump.is_some() {
-        limits::note_differences(&conf.cluster, &queues, &mut findings);
-    }
+    let limit_notes =
+        files.dump.map(|_| limits::differences(&conf.cluster, &queues)).unwrap_or_default();
+    limit_notes.iter().for_each(|note| findings.note("", note));
     findings.note(
         "",
         "users can raise their jobs' priority unless you set `rowen queue set --max-priority 50`",
     );
     let (notes, unsupported) = findings.into_lines();
-    Ok(Site { fabric, queues, tenants, notes, unsupported })
+    Ok(Site { fabric, queues, tenants, notes, limit_notes, unsupported })
 }

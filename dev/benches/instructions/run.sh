@@ -2,10 +2,11 @@
 # Counts the instructions of each workload of `rowen bench apply`, and fails if one exceeds its row in `budgets` by more
 # than 5%. Unlike times, the counts are the same on a busy machine.
 #
-#   ROWEN=target/release/rowen dev/benches/instructions/run.sh [--update]
+#   ROWEN=target/release/rowen dev/benches/instructions/run.sh [--update | --limits]
 #
 # ROWEN      a binary of `cargo build --release --config profile.release.package.rowen.strip=false`
 # --update   lowers each budget to its new count. It never raises one.
+# --limits   instead compares a planning cycle with and without limits on jobs, and fails if they add more than 10%.
 set -euo pipefail
 
 here=$(cd "$(dirname "$0")" && pwd)
@@ -13,13 +14,26 @@ rowen=${ROWEN:-$here/../../../target/release/rowen}
 work=$(mktemp -d)
 trap 'rm -rf "$work"' EXIT
 
-code=0
-while read -r name budget; do
+# measure WORKLOAD: sets `count`.
+measure() {
   valgrind --tool=callgrind --callgrind-out-file="$work/profile" \
     --collect-atstart=no --toggle-collect='*bench::proc::counted*' \
-    "$rowen" bench apply --workload "$name" --json </dev/null >"$work/log" 2>&1 || { cat "$work/log"; exit 1; }
+    "$rowen" bench apply --workload "$1" --json </dev/null >"$work/log" 2>&1 || { cat "$work/log"; exit 1; }
   count=$(awk '/Collected :/ { print $4 }' "$work/log")
   [[ ${count:-0} -gt 0 ]] || { cat "$work/log"; echo "nothing was counted: is the binary stripped?"; exit 1; }
+}
+
+if [[ ${1:-} == --limits ]]; then
+  measure users
+  without=$count
+  measure users-with-limits
+  echo "$without instructions without limits, and $count with them: $((count * 1000 / without - 1000)) per mille more"
+  exit $((count > without + without / 10))
+fi
+
+code=0
+while read -r name budget; do
+  measure "$name"
   echo "$name: $count instructions, $((count * 100 / budget))% of the budget"
   echo "$name $((count < budget ? count : budget))" >>"$work/budgets"
   if ((count > budget + budget / 20)); then

@@ -2,10 +2,14 @@
 
 use std::collections::BTreeSet;
 
-use rowen_state::{Decision, Job, JobId, JobSpec, JobState, Why, provisional_jobs};
+use rowen_state::{Decision, Job, JobId, JobSpec, JobState, QueueId, Why, provisional_jobs};
 
 use super::{Cycle, Verdict};
-use crate::{ask::Candidate, passes::provisional};
+use crate::{
+    ask::Candidate,
+    capacity::counts::Pool,
+    passes::{provisional, request},
+};
 
 impl<'a> Cycle<'a> {
     /// Makes an attempt ordinary if it delays none of the jobs that precede it in the scheduling order.
@@ -40,6 +44,43 @@ impl<'a> Cycle<'a> {
                     cycle.record_victims(job.allocation.as_slice());
                 }
             });
+        }
+    }
+
+    /// Preempts the attempts over budget that keep a job above its user's GPU limit in `queue`, if the job then starts.
+    pub(super) fn interrupt_own_borrowers(&mut self, job: &Candidate<'_>, queue: QueueId) {
+        let (view, spec) = (self.ledger.view, job.spec);
+        let is_own = |other: &Job| {
+            other.spec.counted_user() == spec.counted_user()
+                && view.queue_line(&other.spec.queue).iter().any(|one| one.id == queue)
+                && other
+                    .allocation
+                    .and_then(|id| view.allocations().get(id))
+                    .is_some_and(|own| own.is_over_budget())
+        };
+        let stopping = view.stopping().filter_map(|one| view.jobs().get(one.owner.job()?));
+        let (mut gpus, mut victims) = (job.least_gpus(), Vec::new());
+        for other in stopping.chain(provisional_jobs(view)).filter(|other| is_own(other)) {
+            if self.ledger.queues.over_limit(spec, gpus).is_some() {
+                gpus = gpus.saturating_sub(other.spec.gpus());
+                let is_running = other.stopping.is_none()
+                    && other.allocation.is_some_and(|own| !self.ledger.evicted.contains(own));
+                victims.extend(is_running.then_some(other));
+            }
+        }
+        if victims.is_empty() || self.ledger.queues.over_limit(spec, gpus).is_some() {
+            return;
+        }
+        self.trial.complete_bookings(&self.ledger);
+        let (draft, smallest) = (&mut self.trial.draft, job.smallest());
+        let before = draft.checkpoint();
+        let fits = [Pool::Free, Pool::Soon]
+            .into_iter()
+            .any(|pool| request::place(&self.ledger, draft, &smallest, pool).is_some());
+        draft.rollback(before);
+        for other in victims.into_iter().filter(|_| fits) {
+            self.decisions.list.push(Decision::Interrupt { job: other.id, by: job.id });
+            self.record_victims(other.allocation.as_slice());
         }
     }
 
@@ -85,7 +126,10 @@ impl<'a> Cycle<'a> {
             return None;
         }
         let is_allowed = match is_over_budget {
-            true => queues.allowances.may_borrow(id, spec, job.least_gpus()),
+            true => queues
+                .allowances
+                .obstacle(id, spec, job.least_gpus())
+                .is_some_and(|why| why.may_borrow()),
             false => queues.allowances.obstacle(id, spec, gpus).is_none(),
         };
         if !is_allowed || queues.lacks_slot(id, spec).is_some() {

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use rowen_state::{Decision, Job, JobId, LimitKind, NodeId, Start, Wait, Why};
+use rowen_state::{Decision, Job, JobId, NodeId, Start, Wait, Why};
 
 use crate::{grant::Placement, passes::provisional, queues::Queues};
 
@@ -27,9 +27,9 @@ impl Verdict {
         matches!(self, Verdict::Wait(Wait { why: Why::NoRoom { .. }, .. }))
     }
 
-    /// Whether the job waits because it would exceed a budget.
+    /// Whether the job would exceed a budget, and may run over it.
     pub(crate) fn lacks_budget(&self) -> bool {
-        matches!(self, Verdict::Wait(Wait { why: Why::AtLimit { excess, .. }, .. }) if excess.kind == LimitKind::Budget)
+        matches!(self, Verdict::Wait(wait) if wait.why.may_borrow())
     }
 
     pub(super) fn wait(why: Why) -> Verdict {

@@ -9,7 +9,7 @@
 use std::{cell::RefCell, collections::BTreeMap, rc::Rc};
 
 use rowen_planted::{Bug, planted};
-use rowen_state::{Allowance, Cluster, Excess, JobId, JobSpec, LimitScope, Need, Why};
+use rowen_state::{Allowance, Cluster, Excess, JobId, JobSpec, LimitKind, LimitScope, Need, Why};
 
 /// What the cycle has claimed of one scope's limits.
 #[derive(Clone, Copy, Default)]
@@ -70,16 +70,12 @@ impl<'a> Allowances<'a> {
 
     /// Why a job is not eligible for an attempt with `gpus`.
     pub(crate) fn obstacle(&self, id: JobId, spec: &JobSpec, gpus: u64) -> Option<Why> {
-        self.obstacle_unless(id, spec, gpus, |_| false)
-    }
-
-    /// Whether only budgets keep a job from being eligible, and all of them let it run as a borrower.
-    pub(crate) fn may_borrow(&self, id: JobId, spec: &JobSpec, least_gpus: u64) -> bool {
-        self.of(spec).is_some_and(|all| all.iter().any(|one| one.borrows))
-            && spec.time_limit_ms.is_some()
-            && spec.may_run_over_budget(self.view)
-            && self.obstacle(id, spec, least_gpus).is_some()
+        let (mut excess, reserved_for) = self.obstacle_unless(id, spec, gpus, |_| false)?;
+        excess.may_borrow = excess.kind == LimitKind::Budget
+            && excess.needs.is_some()
             && self.obstacle_unless(id, spec, spec.gpus(), |one| one.borrows).is_none()
+            && spec.may_run_over_budget(self.view);
+        Some(at_limit(excess, reserved_for))
     }
 
     fn obstacle_unless(
@@ -88,7 +84,7 @@ impl<'a> Allowances<'a> {
         spec: &JobSpec,
         gpus: u64,
         waives: fn(&Allowance) -> bool,
-    ) -> Option<Why> {
+    ) -> Option<(Excess, Option<JobId>)> {
         let (all, need) = (self.of(spec)?, self.unclaimed(id, spec, gpus));
         let of_new = |one: &Allowance| {
             let claims = self.claims(one);
@@ -103,10 +99,9 @@ impl<'a> Allowances<'a> {
             let excess = one.over_budget(need.gpu_us, claims.gpu_us).filter(|_| !waives(one))?;
             Some((excess, claims.waiting.filter(|_| one.over_budget(need.gpu_us, 0).is_none())))
         };
-        let found = all.iter().find_map(|one| {
+        all.iter().find_map(|one| {
             need.takes_slot.then(|| of_new(one)).flatten().or_else(|| of_budget(one))
-        });
-        found.map(|(excess, reserved_for)| at_limit(excess, reserved_for))
+        })
     }
 
     /// Claims a job's part of its limits, because it has a backfill reservation or keeps its GPUs.

@@ -4,7 +4,11 @@
 //! share at each level of the queue tree. Within a queue, jobs are ordered by priority, then by the user's recent
 //! usage, then by age. A queue with the order `shortest` sorts by priority and then by remaining GPU time.
 
-use std::{borrow::Cow, cmp::Reverse, collections::BTreeMap};
+use std::{
+    borrow::Cow,
+    cmp::Reverse,
+    collections::{BTreeMap, BinaryHeap},
+};
 
 use rowen_planted::{Bug, planted};
 use rowen_state::{Cluster, Job, JobId, Queue};
@@ -50,7 +54,12 @@ struct Lane<'a> {
     below: Vec<Level<'a>>,
     /// The users, who take turns. If the shortest jobs run first, all jobs are in one entry.
     users: Vec<User<'a>>,
+    /// The users who have jobs left, each with a rank that it once had. A rank never falls during a cycle.
+    turns: BinaryHeap<Reverse<(Rank, usize)>>,
 }
+
+/// The priority of a user's next job, the user's recent usage, and the job's age. The lowest rank goes first.
+type Rank = (Reverse<u32>, u128, JobId);
 
 /// One user's waiting jobs and recent usage in a queue.
 struct User<'a> {
@@ -109,11 +118,15 @@ impl<'a> Order<'a> {
             let line = view.queue_line(name).into_iter().rev().map(level).collect();
             let below =
                 view.queues().values().filter(|queue| queue.spec.parent.as_deref() == Some(name));
+            let turns = (0..users.len())
+                .map(|at| Reverse(((Reverse(u32::MAX), 0, JobId(0)), at)))
+                .collect();
             Lane {
                 name,
                 line,
                 below: below.map(level).collect(),
                 users: users.into_values().collect(),
+                turns,
             }
         });
         let mut lanes: Vec<Lane<'a>> = lanes.collect();
@@ -134,7 +147,7 @@ impl<'a> Order<'a> {
     /// Skips the remaining jobs in the queue of the job that was returned last.
     pub(crate) fn skip_queue(&mut self) {
         if let Order::Fair(Fair { lanes, turn: Some((at, _)) }) = self {
-            lanes[*at].users.clear();
+            lanes[*at].turns.clear();
         }
     }
 }
@@ -185,14 +198,11 @@ impl<'a> Lane<'a> {
     }
 
     fn is_empty(&self) -> bool {
-        self.users.iter().all(|user| user.jobs.is_empty())
+        self.turns.is_empty()
     }
 
     /// The job with the highest priority. Ties go to the user with the lowest recent usage.
     fn next(&mut self, queues: &Queues<'_>) -> Option<&'a Job> {
-        if let [only] = &mut self.users[..] {
-            return only.jobs.pop();
-        }
         let own = self.line.last().map(|level| level.queue);
         let rank = |user: &User<'_>| {
             let first = user.jobs.last()?;
@@ -204,8 +214,19 @@ impl<'a> Lane<'a> {
             let had = u128::from(user.spent_gpu_ms) + new_ms;
             Some((Reverse(first.spec.priority), had, first.turn()))
         };
-        let ranks = self.users.iter().enumerate().filter_map(|(at, user)| Some((rank(user)?, at)));
-        let (_, at) = ranks.min()?;
-        self.users[at].jobs.pop()
+        while self.turns.len() > 1 {
+            let mut first = self.turns.peek_mut()?;
+            let Reverse((known, at)) = *first;
+            match rank(&self.users[at])? {
+                new if new == known => break,
+                new => *first = Reverse((new, at)),
+            }
+        }
+        let Reverse((_, at)) = *self.turns.peek()?;
+        let jobs = &mut self.users[at].jobs;
+        if jobs.len() == 1 {
+            self.turns.pop();
+        }
+        jobs.pop()
     }
 }

@@ -25,6 +25,7 @@ mod instance_gangs;
 mod inventories;
 mod lease_agents;
 mod leases;
+mod limits;
 mod links;
 mod mixed;
 mod month;

@@ -5,6 +5,7 @@
 
 #![expect(clippy::unwrap_used, reason = "test helpers fail the test by panicking")]
 
+mod limits;
 mod model;
 mod pools;
 mod repairs;
@@ -30,6 +31,7 @@ use crate::{
 
 /// The workloads that run by default.
 const SAMPLE: std::ops::Range<u64> = 0..200;
+const LIMIT_SAMPLE: std::ops::Range<u64> = 0..40;
 const NO_PANIC: &str = "nothing panics";
 
 #[test]
@@ -44,6 +46,32 @@ fn random_workloads_follow_the_rules() {
         repairs::run(seed, rowen_state::Cluster::newest(), &mut checker);
         checker
     });
+}
+
+#[test]
+fn random_workloads_with_limits_follow_the_rules() {
+    let flags = settings::LIMIT_FLAGS.iter().map(|(flag, _)| *flag);
+    let rules = [limits::RUNNING, limits::BUDGET, limits::REJECTED].into_iter();
+    check_in(seeds_or(LIMIT_SAMPLE), rules.chain(flags), World::run_with_limits);
+}
+
+#[cfg(rowen_chaos)]
+#[test]
+fn the_rules_catch_planted_bugs_in_limits() {
+    use rowen_planted::Bug;
+    if !is_alone("the_rules_catch_planted_bugs_in_limits") {
+        return;
+    }
+    for (bug, rule) in [
+        (Bug::RunningLimitIgnored, limits::RUNNING),
+        (Bug::BudgetReservesNothing, limits::BUDGET),
+        (Bug::LaterJobTakesSlot, rules::BACKFILL),
+        (Bug::LaterJobTakesBudget, rules::BACKFILL),
+    ] {
+        rowen_planted::choose(Some(bug));
+        let catches = |seed| World::run_with_limits(seed).report.violations.contains_key(rule);
+        assert!(SAMPLE.into_iter().any(catches), "{bug:?} was not caught");
+    }
 }
 
 #[test]
@@ -120,17 +148,28 @@ fn is_alone(test: &str) -> bool {
 }
 
 fn seeds() -> std::ops::Range<u64> {
-    std::env::var("ROWEN_WORKLOADS").map_or(SAMPLE, |range| {
+    seeds_or(SAMPLE)
+}
+
+fn seeds_or(sample: std::ops::Range<u64>) -> std::ops::Range<u64> {
+    std::env::var("ROWEN_WORKLOADS").map_or(sample, |range| {
         let (first, end) =
             range.split_once("..").expect("ROWEN_WORKLOADS is a range such as 0..2000");
         first.parse().unwrap()..end.parse().unwrap()
     })
 }
 
+fn check(expected: impl Iterator<Item = &'static str>, run: impl FnMut(u64) -> Checker) {
+    check_in(seeds(), expected, run);
+}
+
 /// Fails if a workload violates a rule, or if a full sample never checks one of `expected`.
 #[expect(clippy::print_stdout, reason = "the counts are the report of a test")]
-fn check(expected: impl Iterator<Item = &'static str>, mut run: impl FnMut(u64) -> Checker) {
-    let seeds = seeds();
+fn check_in(
+    seeds: std::ops::Range<u64>,
+    expected: impl Iterator<Item = &'static str>,
+    mut run: impl FnMut(u64) -> Checker,
+) {
     let (mut counts, mut violations) =
         (BTreeMap::<&str, u64>::new(), BTreeMap::<&str, Vec<(u64, String)>>::new());
     for seed in seeds.clone() {

@@ -3,11 +3,12 @@
 use std::{cmp::Reverse, fmt};
 
 use rowen_state::{
-    Allocation, Cluster, Job, JobId, JobOrder, JobState, Lease, LeaseKind, Node, NodeId, Owner,
-    QueueSpec,
+    Allocation, Cluster, Job, JobId, JobOrder, JobState, Lease, LeaseKind, LimitKind, Node, NodeId,
+    Owner, QueueSpec,
 };
 
 use crate::{
+    limits,
     workload::{GRACE_MS, HOURLY_BUYER},
     world::HOOK_MS,
 };
@@ -156,6 +157,7 @@ impl<'a> Model<'a> {
                 && job.array.is_none()
                 && !job.blocked
                 && !self.backs_off(job)
+                && limits::is_eligible(self.cluster, job)
         })
     }
 
@@ -218,7 +220,15 @@ impl<'a> Model<'a> {
                     )
                 })
         });
-        has_room.then_some(models)
+        (has_room && self.has_slot(job, counts)).then_some(models)
+    }
+
+    /// Whether the queues' limits on running jobs allow one more, if only the runs that `counts` selects remain.
+    pub(crate) fn has_slot(&self, job: &Job, counts: impl Fn(&Run<'_>) -> bool) -> bool {
+        limits::scopes(self.cluster, &job.spec).filter(|scope| scope.user.is_none()).all(|scope| {
+            let running = self.runs.iter().filter(|run| counts(run) && scope.has(run.job));
+            scope.limit(LimitKind::Running).is_none_or(|most| (running.count() as u64) < most)
+        })
     }
 
     /// How many workers of a job fit on the nodes of `models`, if each node has the GPUs that `room` returns.
@@ -391,6 +401,7 @@ impl fmt::Display for Model<'_> {
                 order,
                 preempts,
                 min_run_ms,
+                limits,
                 ..
             } = queue;
             let quotas: Vec<_> = by_model
@@ -400,7 +411,7 @@ impl fmt::Display for Model<'_> {
                 .collect();
             writeln!(
                 f,
-                "  {name} under {parent:?} {quotas:?} lend {lend_gpus:?} user {user_limit_gpus:?} {order:?} preempts {preempts} min {min_run_ms}"
+                "  {name} under {parent:?} {quotas:?} lend {lend_gpus:?} user {user_limit_gpus:?} {order:?} preempts {preempts} min {min_run_ms} {limits:?}"
             )?;
         }
         writeln!(

@@ -8,6 +8,7 @@ use rowen_state::{
 };
 
 use crate::{
+    limits,
     model::{Model, NEVER, Run, gpus, is_buyers},
     workload::{GRACE_MS, MINUTE_MS},
     world::{HOOK_MS, STEP_MS},
@@ -19,7 +20,7 @@ const LENDING: &str = "0. queues lend no more than they allow";
 const VICTIMS: &str =
     "0. only borrowers and outranked jobs are preempted, after their minimum run time";
 const GUARANTEES: &str = "1. a guarantee is honored in time";
-const BACKFILL: &str = "2. a later job does not postpone the first";
+pub(crate) const BACKFILL: &str = "2. a later job does not postpone the first";
 const FAIR_SHARE: &str = "2. the queue with the smaller share goes first";
 const GPUS_IDLE: &str = "3. GPUs do not stay idle";
 const ARRAYS: &str = "3. backoff blocks no other array task";
@@ -104,6 +105,7 @@ impl Checker {
     pub(crate) fn start(&mut self, before: &Model<'_>, after: &Model<'_>, id: JobId) {
         let job = before.job(id);
         let describe = || format!("job {id} starts in\n{before}which gives\n{after}");
+        limits::check_start(after.cluster, after.job(id), self, describe);
         if gpus(job) == 0 {
             self.has_had_cpu_jobs = true;
             return;
@@ -321,7 +323,10 @@ impl Checker {
             let first_ms = ends.chain(leases).min().unwrap_or(0);
             let until_ms =
                 job.spec.time_limit_ms.map(|ms| model.now_ms + STARTUP_MS + ms + GRACE_MS);
-            if others == 0 || until_ms.is_some_and(|until_ms| until_ms <= first_ms) {
+            let is_claimed =
+                model.eligible().any(|other| limits::compete(model.cluster, job, other));
+            if !is_claimed && (others == 0 || until_ms.is_some_and(|until_ms| until_ms <= first_ms))
+            {
                 self.check(GPUS_IDLE, !could_start(model, job, NEVER), || describe(job));
                 if model.leases().any(|lease| lease.phase == LeasePhase::Planned)
                     && !could_start(model, job, NEVER)
@@ -342,7 +347,9 @@ impl Checker {
                 array.outcome(index).is_none()
                     && row.is_none_or(|task| task.state.waits() && !model.backs_off(task))
             };
-            if tasks.iter().any(|task| model.backs_off(task)) && array.spec.indexes().any(is_ready)
+            if tasks.iter().any(|task| model.backs_off(task))
+                && array.spec.indexes().any(is_ready)
+                && limits::is_eligible(model.cluster, job)
             {
                 let is_throttled = array.spec.at_once.is_some_and(|most| running >= most as usize);
                 self.check(ARRAYS, is_throttled || !could_start(model, job, NEVER), || {
@@ -352,6 +359,7 @@ impl Checker {
         }
         if let [job] = model.eligible().collect::<Vec<_>>()[..]
             && gpus(job) == 0
+            && model.has_slot(job, |_| true)
         {
             let has_room = |node: &Node| {
                 let tasks =
@@ -434,6 +442,7 @@ fn is_predictable(model: &Model<'_>, job: &Job) -> bool {
 /// would have come free.
 fn is_postponed(before: &Model<'_>, after: &Model<'_>, job: &Job) -> bool {
     match before.earliest_ms(job) {
+        _ if !limits::is_eligible(after.cluster, job) => true,
         NEVER => after.workers_at(job, NEVER - 1) < before.workers_at(job, NEVER - 1),
         at_ms => after.earliest_ms(job) > at_ms + STARTUP_MS,
     }

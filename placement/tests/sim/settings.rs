@@ -1,7 +1,11 @@
 //! Finds the *decisive* queue settings. A setting is decisive if the next plan would start different jobs without it.
 
 use rowen_placement::plan;
-use rowen_state::{Cluster, Command, Decision, Entry, JobId, JobOrder, QueueSpec};
+use rowen_state::{
+    Cluster, Command, Decision, Entry, JobId, JobOrder,
+    LimitKind::{Budget, Running},
+    QueueLimits, QueueSpec,
+};
 
 /// A flag of `rowen queue set`, and how to reset it to its default.
 pub(crate) type Flag = (&'static str, fn(&mut QueueSpec));
@@ -24,6 +28,20 @@ pub(crate) const QUEUE_FLAGS: [Flag; 11] = [
     ("queue set --user-limit", |spec| spec.user_limit_gpus = None),
 ];
 
+pub(crate) const LIMIT_FLAGS: [Flag; 5] = [
+    ("queue set --max-running", |spec| limits(spec).total.retain(|kind, _| *kind != Running)),
+    ("queue set --budget", |spec| limits(spec).total.retain(|kind, _| *kind != Budget)),
+    ("queue set --user-max-running", |spec| {
+        limits(spec).each_user.retain(|kind, _| *kind != Running)
+    }),
+    ("queue set --user-budget", |spec| limits(spec).each_user.retain(|kind, _| *kind != Budget)),
+    ("queue set --for-user", |spec| limits(spec).users.clear()),
+];
+
+fn limits(spec: &mut QueueSpec) -> &mut QueueLimits {
+    std::sync::Arc::make_mut(&mut spec.limits)
+}
+
 /// The flags that decide which jobs the next plan starts.
 pub(crate) fn decisive(cluster: &Cluster) -> Vec<&'static str> {
     let with = starts(cluster);
@@ -41,7 +59,7 @@ pub(crate) fn decisive(cluster: &Cluster) -> Vec<&'static str> {
         }
         without.applied() > cluster.applied() && starts(&without) != with
     };
-    QUEUE_FLAGS.iter().filter(decides).map(|(flag, _)| *flag).collect()
+    QUEUE_FLAGS.iter().chain(&LIMIT_FLAGS).filter(decides).map(|(flag, _)| *flag).collect()
 }
 
 fn starts(cluster: &Cluster) -> Vec<JobId> {

@@ -5,6 +5,7 @@ mod compare;
 mod features;
 mod generate;
 mod guests;
+mod limits;
 mod picture;
 pub(super) mod provisional;
 mod recovery;
@@ -77,6 +78,27 @@ fn random_workloads_agree_with_their_twins() {
     println!("{pairs}");
     let missing = pairs.missing();
     assert!(seeds().count() < SAMPLE.count() || missing.is_empty(), "never combined: {missing:?}");
+}
+
+#[test]
+fn random_workloads_with_limits_agree_with_their_twins() {
+    let expected = [limits::INELIGIBLE, limits::OF_ROLES, limits::OF_PODS, limits::OVER_BUDGET];
+    crate::check_in(crate::seeds_or(crate::LIMIT_SAMPLE), expected.into_iter(), |seed| {
+        let (mut checker, mut generator) = (Checker::default(), Generator::new(seed));
+        generator.job_limits = Some(crate::workload::Workload::new(seed.rotate_left(32) ^ 3));
+        let mut compare = |sim: &Sim, generator: &mut Generator, checker: &mut Checker| {
+            sim.verify(checker);
+            compare::all(sim, generator, checker);
+            limits::without_ineligible_jobs(sim, generator, checker);
+        };
+        simulate(
+            generator,
+            Sim::new(Cluster::newest(), seed.is_multiple_of(2)),
+            &mut checker,
+            &mut compare,
+        );
+        checker
+    });
 }
 
 #[test]

@@ -4,12 +4,13 @@ use std::collections::BTreeMap;
 
 use rowen_placement::{delays_a_run, plan, quote};
 use rowen_state::{
-    Allocation, AllocationId, BuyerSpec, Cluster, Command, Decision, Entry, GpuMask, LeaseKind,
-    LeasePhase, MarketRules, NodeId, NodeReport, Order, Owner, Plan, Price, Refusal, Reply,
-    TaskPhase, TaskReport, Trade,
+    Allocation, AllocationId, BuyerSpec, Cluster, Command, Decision, Entry, GpuMask, JobSpec,
+    LeaseKind, LeasePhase, MarketRules, NodeId, NodeReport, Order, Owner, Plan, Price, Principal,
+    Refusal, Reply, TaskPhase, TaskReport, Trade,
 };
 
 use crate::{
+    limits,
     model::Model,
     rules::Checker,
     settings,
@@ -34,9 +35,18 @@ pub(crate) struct World {
 
 impl World {
     pub(crate) fn run(seed: u64) -> Checker {
-        let (cluster, workload) = (Cluster::newest(), Workload::new(seed));
+        World::run_workload(seed, Workload::new(seed))
+    }
+
+    pub(crate) fn run_with_limits(seed: u64) -> Checker {
+        let (mut workload, mut rng) = (Workload::new(seed), Workload::new(!seed));
+        workload.queues.iter_mut().for_each(|queue| limits::draw(&mut rng, queue, false));
+        World::run_workload(seed, workload)
+    }
+
+    fn run_workload(seed: u64, workload: Workload) -> Checker {
         let mut world = World {
-            cluster,
+            cluster: Cluster::newest(),
             now_ms: 1_800_000_000_000,
             workload,
             checker: Checker::default(),
@@ -132,7 +142,13 @@ impl World {
             let (spec, user) = self.workload.job();
             let is_unpaid =
                 spec.tenant == HOURLY_BUYER && spec.queue == "q0" && spec.resources.gpus == 0;
-            assert_eq!(self.try_apply(user, Command::SubmitJob(spec)).is_err(), is_unpaid);
+            let stored =
+                JobSpec { user: Principal::from(user).job_user(&self.cluster), ..spec.clone() };
+            let is_over = limits::rejects(&self.cluster, &stored);
+            let answer = self.try_apply(user, Command::SubmitJob(spec));
+            self.checker.check(limits::REJECTED, answer.is_err() == (is_unpaid || is_over), || {
+                format!("{answer:?} for {stored:?}")
+            });
         }
         if self.workload.has_calendar && self.workload.chance(2) {
             let spec = self.workload.reservation(self.now_ms);

@@ -83,7 +83,11 @@ impl JobSpec {
 
     /// Whether the job can run as a preemptible borrower, if its budgets allow that.
     pub fn may_run_over_budget(&self, cluster: &Cluster) -> bool {
-        !self.is_replica() && self.check_interruptible().is_ok() && self.is_evictable_alone(cluster)
+        let leaves_soon = self.notice_ms <= cluster.market.rules.longest_notice_ms();
+        leaves_soon
+            && !self.is_replica()
+            && self.check_interruptible().is_ok()
+            && self.is_evictable_alone(cluster)
     }
 
     fn is_evictable_alone(&self, cluster: &Cluster) -> bool {
@@ -116,6 +120,11 @@ impl Why {
     /// The reason for an attempt that is provisional for this job.
     pub(crate) fn provisional(job: JobId) -> Why {
         if job == OVER_BUDGET { Why::OverBudget } else { Why::Provisional(job) }
+    }
+
+    /// Whether a job waits for a budget, and may run over it.
+    pub fn may_borrow(&self) -> bool {
+        matches!(self, Why::AtLimit { excess, .. } if excess.may_borrow)
     }
 
     /// The job for which an attempt is provisional, if it starts for this reason.

@@ -10,6 +10,9 @@ use serde::Serialize;
 use super::index::{LimitScope, scope, scopes};
 use crate::{Cluster, Job, JobId, JobSpec, LimitKind, LimitPeriod, Queue, QueueId, WHOLE_MILLI};
 
+/// The default grace period. It is not reserved, so that a job fits a budget that equals its time limit.
+pub(super) const UNRESERVED_GRACE_MS: u64 = 120_000;
+
 /// A limit that a job would exceed. It contains no current usage, because a reason is logged whenever it changes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Excess {
@@ -23,14 +26,18 @@ pub struct Excess {
     pub most: u64,
     /// What the job needs of it. If absent, the job has no time limit, so its GPU time is unknown.
     pub needs: Option<u64>,
-    /// When a budget is reset.
+    /// The period of a budget.
+    pub period: LimitPeriod,
+    /// When that period ends.
     pub reset_ms: Option<u64>,
+    /// Whether the job starts over budget as soon as GPUs are idle.
+    pub may_borrow: bool,
 }
 
 impl Excess {
     /// Whether the job exceeds the limit even if no other job counts.
     pub fn is_final(&self) -> bool {
-        self.needs.is_none_or(|needs| needs > self.most)
+        !self.may_borrow && self.needs.is_none_or(|needs| needs > self.most)
     }
 }
 
@@ -92,7 +99,14 @@ impl Need {
         let own_us =
             running.map_or(0, |_| cluster.derived.limits.reserved_us(id, cluster.now_ms()));
         let need_us = |limit_ms: u64| milli * u128::from(limit_ms.saturating_sub(spent_ms));
-        Need { takes_slot, gpu_us: spec.time_limit_ms.map(|ms| need_us(ms).saturating_sub(own_us)) }
+        Need { takes_slot, gpu_us: spec.budgeted_ms().map(|ms| need_us(ms).saturating_sub(own_us)) }
+    }
+}
+
+impl JobSpec {
+    /// The time that an attempt reserves: its time limit, and the part of its grace period beyond the usual one.
+    pub fn budgeted_ms(&self) -> Option<u64> {
+        Some(self.time_limit_ms? + self.notice_ms.saturating_sub(UNRESERVED_GRACE_MS))
     }
 }
 
@@ -198,7 +212,9 @@ impl Allowance {
             of_user: self.is_of_user(),
             most,
             needs,
+            period: LimitPeriod::Total,
             reset_ms: None,
+            may_borrow: false,
         }
     }
 
@@ -218,6 +234,7 @@ impl Allowance {
         let budget = self.budget.as_ref()?;
         let ms = |us: u128| us.div_ceil(WHOLE_MILLI.into()) as u64;
         gpu_us.is_none_or(|us| us > budget.left_us().saturating_sub(claimed_us)).then(|| Excess {
+            period: budget.period,
             reset_ms: budget.reset_ms,
             ..self.excess(LimitKind::Budget, ms(budget.most_us), gpu_us.map(ms))
         })

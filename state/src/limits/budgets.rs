@@ -108,13 +108,21 @@ pub(crate) fn follow_clock(cluster: &mut Cluster, outcome: &mut Outcome) {
 
 /// Removes the outdated counters, and creates those that running attempts lack.
 fn renew(cluster: &mut Cluster, since_ms: u64) {
-    let is_outdated = |counter: &&BudgetCounter| {
-        counter.reset_ms <= cluster.now_ms()
-            || period_of(cluster, counter.queue, counter.user.as_deref()) != Some(counter.period)
-    };
-    let outdated = cluster.budgets.values().filter(is_outdated).map(BudgetCounter::key);
-    for key in outdated.collect::<Vec<_>>() {
-        cluster.budgets.remove(key);
+    let now_ms = cluster.now_ms();
+    let changed = cluster.budgets.values().filter_map(|counter| {
+        let period = period_of(cluster, counter.queue, counter.user.as_deref())
+            .filter(|_| now_ms < counter.reset_ms);
+        (period != Some(counter.period)).then(|| (counter.key(), period))
+    });
+    for (key, period) in changed.collect::<Vec<_>>() {
+        let counter = cluster.budgets.get_mut(key).expect("it was just listed");
+        // A counter continues under another period if all its usage lies in that period.
+        match period.map(|period| (period, period.around(now_ms))) {
+            Some((period, (start_ms, reset_ms))) if start_ms <= counter.since_ms => {
+                (counter.period, counter.reset_ms) = (period, reset_ms)
+            }
+            _ => drop(cluster.budgets.remove(key)),
+        }
     }
     let has_limits = cluster.queues.values().any(|queue| !queue.spec.limits.is_empty());
     let attempts = cluster.allocations.values().take_while(|_| has_limits);

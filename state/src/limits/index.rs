@@ -6,7 +6,8 @@ use std::sync::Arc;
 use imbl::OrdMap;
 use xxhash_rust::xxh3::xxh3_128;
 
-use crate::{Cluster, Job, JobId, JobSpec, JobState, Queue, QueueId, ReplicasPhase};
+use super::allowance::UNRESERVED_GRACE_MS;
+use crate::{Cluster, Job, JobId, JobSpec, Queue, QueueId, ReplicasPhase};
 
 /// A queue, and the hash of a user, or 0 for all users together. A hash keeps the key small and copyable.
 pub type LimitScope = (QueueId, u128);
@@ -91,12 +92,16 @@ impl Share {
             share.milli = own.tasks.len() as u64 * worker_milli;
             (share.from_ms, share.is_over_budget) = (own.bound_ms, own.is_over_budget());
             let from_ms = job.limit_from_ms().unwrap_or(own.bound_ms.saturating_sub(*job.spent_ms));
-            let reserves = job.state != JobState::Stopping && !share.is_over_budget;
-            share.until_ms = job.spec.time_limit_ms.filter(|_| reserves).map(|ms| from_ms + ms);
+            let until_ms = match own.stop {
+                Some(stop) => Some(stop.deadline_ms.saturating_sub(UNRESERVED_GRACE_MS))
+                    .filter(|ms| *ms > stop.since_ms),
+                None => job.spec.budgeted_ms().map(|ms| from_ms + ms),
+            };
+            share.until_ms = until_ms.filter(|_| !share.is_over_budget);
         }
         if let Some(hold) = job.hold.as_ref().filter(|hold| !hold.is_over_budget()) {
             let milli = (hold.places.len() as u64 + u64::from(hold.lacks)) * worker_milli;
-            let left_ms = job.spec.time_limit_ms.unwrap_or(0).saturating_sub(*job.spent_ms);
+            let left_ms = job.spec.budgeted_ms().unwrap_or(0).saturating_sub(*job.spent_ms);
             share.held_us = u128::from(milli) * u128::from(left_ms);
         }
         share

@@ -13,6 +13,7 @@ use crate::{
 
 /// The most users of one queue that have their own limits.
 pub const MAX_LIMITED_USERS: usize = 4_096;
+const MAX_USER_BYTES: usize = 256;
 const MAX_COUNT: u64 = 1 << 32;
 const MAX_BUDGET_HOURS: u64 = 1_000_000_000;
 
@@ -194,7 +195,14 @@ impl QueueLimits {
         check_set(&self.each_user, false, |kind| kind != Gpus)?;
         rules::range("for_user", self.users.len() as u64, 0, MAX_LIMITED_USERS as u64)?;
         self.users.iter().try_for_each(|(user, own)| {
-            rules::label("for_user", user, u32::MAX)?;
+            rules::length("for_user", user.len(), MAX_USER_BYTES)?;
+            let is_odd = |c: char| c.is_control() || c.is_whitespace();
+            if user.split('/').count() > 2
+                || user.split('/').any(str::is_empty)
+                || user.contains(is_odd)
+            {
+                return Err(FieldError::invalid("for_user", Problem::InvalidLimitedUser));
+            }
             check_set(own, true, |_| true)
         })
     }

@@ -178,6 +178,7 @@ pub enum Problem {
     BelowUsedRestarts { used: u32 },
     CannotBeRequeued,
     MisplacedLimit,
+    InvalidLimitedUser,
     OverJobLimit { queue: String, kind: crate::LimitKind, of_user: bool, most: u64, needs: u64, left: u64 },
     BudgetNeedsTimeLimit { queue: String },
 }

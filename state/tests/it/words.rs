@@ -129,6 +129,7 @@ fn causes() -> Vec<Why> {
             excess: Box::new(rowen_state::Excess {
                 queue: QueueId(1), kind: rowen_state::LimitKind::Budget, of_user: true, most: 1_800_000_000,
                 needs: Some(90_000_000), reset_ms: Some(1_801_440_000_000),
+                period: rowen_state::LimitPeriod::Month, may_borrow: false,
             }),
             reserved_for: Some(OTHERS)
         };

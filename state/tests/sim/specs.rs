@@ -232,6 +232,7 @@ pub(crate) fn queue(rng: &mut Rng, version: u32) -> QueueSpec {
         user_limit_gpus: None,
         max_tolerance_ms: 0.into(),
         forbids_tolerance: false.into(),
+        limits: Default::default(),
         replica_value_micros: None.into(),
         policy: Default::default(),
         name: rng.pick(&QUEUES).expect("not empty").into(),

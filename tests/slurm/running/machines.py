@@ -164,18 +164,19 @@ def accounting(cluster: Cluster) -> None:
     cluster.output("sacctmgr", "-i", "modify", "user", "root", "set", "defaultaccount=default", "qos+=high")
 
 
-def slurm(directory: Path) -> Cluster:
+def slurm(directory: Path, gpus: int = GPUS, settings: str = "") -> Cluster:
+    """Starts Slurm with `gpus` on each node, and further `settings` in slurm.conf."""
     directory.mkdir()
     cluster = Cluster(Path("/usr/bin"), directory, ENV | {"SLURM_CONF": f"{directory}/slurm.conf"})
-    conf = SLURM_CONF.format(dir=directory, first_job=FIRST_JOB)
+    conf = SLURM_CONF.format(dir=directory, first_job=FIRST_JOB) + settings
     for port, (name, addr) in enumerate(NODES.items(), 15011):
         conf += f"NodeName={name} NodeAddr={addr} Port={port} Sockets=1 CoresPerSocket={CPUS} ThreadsPerCore=1"
-        conf += f" RealMemory={MEMORY_MIB} Gres=gpu:h100:{GPUS} Features={features(name)}\n"
+        conf += f" RealMemory={MEMORY_MIB} Gres=gpu:h100:{gpus} Features={features(name)}\n"
         (directory / name).mkdir()
     (directory / "slurm.conf").write_text(conf)
-    for gpu in range(GPUS):
+    for gpu in range(gpus):
         os.mknod(directory / f"gpu{gpu}", 0o20600, os.makedev(1, 3))
-    gres = f"Name=gpu Type=h100 File={directory}/gpu[0-{GPUS - 1}] Flags=nvidia_gpu_env\n"
+    gres = f"Name=gpu Type=h100 File={directory}/gpu[0-{gpus - 1}] Flags=nvidia_gpu_env\n"
     (directory / "gres.conf").write_text(gres)
     accounting(cluster)
     start(cluster, "slurmctld", "/usr/sbin/slurmctld", "-D", "-c")
@@ -189,14 +190,14 @@ def features(node: str) -> str:
     return "fast" if node in ("n3", "n4") else "slow"
 
 
-def rowen(directory: Path) -> Cluster:
+def rowen(directory: Path, gpus: int = GPUS) -> Cluster:
     directory.mkdir()
     setup, commands = testbed.Cluster(directory, ["127.0.0.1:15021"], env=ENV), directory / "bin"
     setup.run("slurm", "install", commands)
     (commands / "rowen").symlink_to(ROWEN)
     cluster = Cluster(commands, directory, setup.env | {"PATH": f"{commands}:{ENV['PATH']}"})
     node = {"rack": "rack", "leafs": "leaf", "cpus": CPUS, "memory_mib": MEMORY_MIB}
-    node["gpu"] = {"model": "h100", "count": GPUS, "memory_mib": 81_920}
+    node["gpu"] = {"model": "h100", "count": gpus, "memory_mib": 81_920}
     nodes = [node | {"names": name, "labels": {features(name): "true"}} for name in NODES]
     setup.write("fabric.json", {"site": "site", "leafs": [{"names": "leaf"}], "nodes": nodes})
     setup.start("serve", *setup.prepare_replica("serve", setup.addresses[0], "[timing]\nnode_lease_ms = 60000\n"))
@@ -208,6 +209,6 @@ def rowen(directory: Path) -> Cluster:
         cluster.output("sbatch", "--hold", "--wrap=true")
     cluster.output("scancel", "--me")
     for name, own in NODES.items():
-        start(cluster, name, ROWEN, *setup.prepare_agent(name, GPUS, own), "--simulate-model", "h100")
+        start(cluster, name, ROWEN, *setup.prepare_agent(name, gpus, own), "--simulate-model", "h100")
     wait_for_nodes(cluster)
     return cluster

@@ -31,8 +31,11 @@ impl FromStr for UserChange {
     type Err = String;
 
     fn from_str(text: &str) -> Result<UserChange, String> {
-        let wrong =
-            || format!("{text:?} is not USER:LIMIT=VALUE,…, as in alice:gpus=4,budget=500/month");
+        let wrong = || {
+            format!(
+                "{text:?} is not USER:LIMIT=VALUE,…, as in alice:gpus=4,budget=1500/month, without a thousands separator"
+            )
+        };
         // The name of a token contains a colon, but no limit does.
         let (user, list) = text.rsplit_once(':').ok_or_else(wrong)?;
         let (user, list) = (user.trim().to_owned(), list.trim().to_lowercase());
@@ -56,15 +59,28 @@ impl UserChange {
     pub(super) fn apply(self, all: &mut QueueLimits) {
         let at = all.users.iter().position(|own| own.user == self.user);
         let mut limits = at.map(|at| all.users.swap_remove(at).limits).unwrap_or_default();
-        self.limits.into_iter().for_each(|(kind, new)| put(&mut limits, kind, new));
+        for (kind, mut new) in self.limits {
+            new.iter_mut().for_each(|new| keep_period(new, limits.iter().chain(&all.each_user)));
+            put(&mut limits, kind, new);
+        }
         all.users.extend((!limits.is_empty()).then_some(UserLimits { user: self.user, limits }));
     }
 }
 
 /// Replaces or removes one limit of a list.
-pub(super) fn put(all: &mut Vec<JobLimit>, kind: LimitKind, new: Option<JobLimit>) {
+pub(super) fn put(all: &mut Vec<JobLimit>, kind: LimitKind, mut new: Option<JobLimit>) {
+    new.iter_mut().for_each(|new| keep_period(new, all.iter()));
     all.retain(|old| old.name != kind.as_str());
     all.extend(new);
+}
+
+/// Gives a budget without a period that of the budget which it replaces, so that raising it keeps its usage.
+fn keep_period<'a>(new: &mut JobLimit, mut old: impl Iterator<Item = &'a JobLimit>) {
+    if let Some(old) =
+        old.find(|old| old.name == new.name && old.most.is_some()).filter(|_| new.period.is_empty())
+    {
+        new.period.clone_from(&old.period);
+    }
 }
 
 pub(super) fn count(kind: LimitKind, most: Option<u64>) -> JobLimit {
@@ -91,15 +107,18 @@ fn limit(kind: LimitKind, text: &str) -> Result<JobLimit, String> {
             "{text:?} is not a budget; use GPU-hours and a period, such as 500/month, 1500/quarter or 500/total"
         )
     };
-    let (hours, period) = text.split_once('/').unwrap_or((&text, "total"));
-    let period: LimitPeriod = period.trim().parse().map_err(|_| invalid())?;
+    let (hours, period) = text.split_once('/').unwrap_or((&text, ""));
+    let period = period.trim().trim_end_matches("ly");
+    if !period.is_empty() {
+        period.parse::<LimitPeriod>().map_err(|_| invalid())?;
+    }
     let hours = hours.trim().trim_end_matches('h');
-    let is_plain = hours.bytes().all(|byte| byte.is_ascii_digit() || byte == b'.');
+    let is_plain = hours.bytes().all(|byte| byte.is_ascii_digit() || b".,".contains(&byte));
     let millionths = crate::millionths(hours).ok().filter(|_| is_plain).ok_or_else(invalid)?;
     // A budget that is given in minutes has no exact decimal, so hundredths of a second are rounded.
     let gpu_ms = (u128::from(millionths) * 36 + 50) / 100 * 10;
     Ok(JobLimit {
-        period: period.as_str().to_owned(),
+        period: period.to_owned(),
         ..count(kind, Some(gpu_ms.try_into().unwrap_or(u64::MAX)))
     })
 }
@@ -127,6 +146,18 @@ mod tests {
         ];
         assert_eq!(after(&changes).unwrap(), ["token:ci:budget=500/month,gpus=none"]);
         assert!(after(&["a:gpus=4", "a:default"]).unwrap().is_empty());
+    }
+
+    #[test]
+    fn a_budget_without_a_period_keeps_the_period() {
+        assert_eq!(
+            after(&["lab/*:budget=5/quarterly", "lab/*:budget=6"]).unwrap(),
+            ["lab/*:budget=6/quarter"]
+        );
+        assert_eq!(
+            limit(LimitKind::Budget, "1,000.00/month"),
+            limit(LimitKind::Budget, "1000/month")
+        );
     }
 
     #[test]

@@ -201,7 +201,8 @@ pub struct QueueRequest {
     max_job_nodes: Option<Setting<u64>>,
     /// GPU-hours for all users together, such as 5000/month, or `none` [default: none]
     ///
-    /// The period is `month`, `quarter` or `total`, and defaults to `total`. Jobs with GPUs then need a time limit.
+    /// The period is `month`, `quarter` or `total`. By default, it stays as it is, or is `total` for a new budget.
+    /// Jobs with GPUs then need a time limit.
     #[arg(long, help_heading = LIMITS, value_name = "HOURS[/PERIOD]|none")]
     #[serde(deserialize_with = "cleared")]
     budget: Option<Setting<GpuBudget>>,
@@ -285,10 +286,18 @@ impl QueueRequest {
                     self.user_max_running,
                     self.max_submitted,
                     self.user_max_submitted,
+                    self.max_job_gpus,
+                    self.max_job_nodes,
                 ]
                 .iter()
                 .any(|most| matches!(most, Some(Setting(Some(0))))),
-                "a limit of 0 jobs allows none; to remove a limit, use `none`",
+                "a limit of 0 allows no job; to remove a limit, use `none`",
+            ),
+            (
+                [&self.budget, &self.user_budget].iter().any(
+                    |budget| matches!(budget, Some(Setting(Some(own))) if own.0.most == Some(0)),
+                ),
+                "a budget of 0 allows no job with GPUs; to remove a budget, use `none`",
             ),
             (
                 is_zero(self.idle_stop),

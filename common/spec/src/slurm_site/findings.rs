@@ -35,7 +35,10 @@ const ADVICE: [(&[&str], &str); 21] = [
         "Rowen does not run these programs",
     ),
     (&["prolog", "epilog", "healthcheck"], "define these as checks with `rowen health set`"),
-    (&["grptres", "maxtres"], "only GPUs, their minutes and the nodes of a job can be limited"),
+    (
+        &["grptres", "maxtres"],
+        "only the limits on gres/gpu and node that `rowen queue set --help` lists are converted",
+    ),
     (&["mailprog", "maildomain"], "set `mail_program` in each replica's configuration"),
     (
         &["jobrequeue"],

@@ -2,7 +2,7 @@
 
 use rowen_state::{Limit, LimitKind, LimitPeriod, LimitSet};
 
-use super::{entry::Entry, findings::Findings};
+use super::{entry::Entry, queue::SiteQueue};
 use crate::FileError;
 
 const MINUTE_MS: u64 = 60_000;
@@ -132,33 +132,36 @@ pub(super) fn budget_period(conf: &Entry) -> LimitPeriod {
     }
 }
 
-/// Notes where the converted limits are stricter than at the Slurm site.
-pub(super) fn note_differences(conf: &Entry, queues: &[super::SiteQueue], findings: &mut Findings) {
+/// Says where the converted limits are stricter than at the Slurm site.
+pub(super) fn differences(conf: &Entry, queues: &[SiteQueue]) -> Vec<String> {
     let setting = |key| conf.get(key).unwrap_or_default().to_lowercase();
     let is_enforced = setting("AccountingStorageEnforce")
         .split(',')
         .any(|word| ["limits", "safe", "all"].contains(&word.trim()));
-    if !is_enforced && queues.iter().any(|queue| !queue.limits.is_empty()) {
-        findings.note("", "imported the limits on jobs, although Slurm ignores them without AccountingStorageEnforce=limits");
-    }
-    let has_budget = |queue: &super::SiteQueue| {
-        let mut sets = queue.limits.users.values().chain([&queue.limits.total]);
-        sets.any(|set| set.contains_key(&LimitKind::Budget))
-    };
-    if !queues.iter().any(has_budget) {
-        return;
-    }
-    findings.note(
-        "",
-        "each GrpTRESMins became a budget that starts unused, and jobs under it need a time limit",
-    );
-    let reset = setting("PriorityUsageResetPeriod");
-    if ["daily", "weekly", "yearly"].contains(&reset.as_str()) {
-        findings.note("", format!("budgets are never reset, although PriorityUsageResetPeriod is {reset}; give them a period with `rowen queue set --budget`"));
-    }
+    let mut sets =
+        queues.iter().flat_map(|queue| queue.limits.users.values().chain([&queue.limits.total]));
+    let has_budget = sets.any(|set| set.contains_key(&LimitKind::Budget));
     let half_life = setting("PriorityDecayHalfLife");
-    if half_life.is_empty() || half_life.contains(|c| ('1'..='9').contains(&c)) {
-        findings
-            .note("", "the usage of a budget does not decay, unlike with PriorityDecayHalfLife");
-    }
+    let all = [
+        (
+            !is_enforced && queues.iter().any(|queue| !queue.limits.is_empty()),
+            "imported the limits on jobs, although Slurm ignores them without AccountingStorageEnforce=limits",
+        ),
+        (
+            has_budget,
+            "each GrpTRESMins became a budget that starts unused, and jobs under it need a time limit",
+        ),
+        (
+            has_budget
+                && ["daily", "weekly", "yearly"]
+                    .contains(&setting("PriorityUsageResetPeriod").as_str()),
+            "budgets are never reset, because PriorityUsageResetPeriod is neither MONTHLY nor QUARTERLY; give them a period with `rowen queue set --budget`",
+        ),
+        (
+            has_budget
+                && (half_life.is_empty() || half_life.contains(|c| ('1'..='9').contains(&c))),
+            "the usage of a budget does not decay, unlike with PriorityDecayHalfLife",
+        ),
+    ];
+    all.into_iter().filter(|(applies, _)| *applies).map(|(_, note)| note.to_owned()).collect()
 }

@@ -94,5 +94,7 @@ impl SiteQueue {
 
 fn text(kind: LimitKind, limit: &Limit) -> String {
     let (name, period) = (kind.as_str().to_owned(), limit.period.as_str().to_owned());
-    rowen_views::limit_text(&rowen_api::v1::JobLimit { name, most: limit.most, period })
+    let text = rowen_views::limit_text(&rowen_api::v1::JobLimit { name, most: limit.most, period });
+    // Without a period, a repeated import keeps the one that the operator has chosen.
+    text.trim_end_matches("/total").to_owned()
 }

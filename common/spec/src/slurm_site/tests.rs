@@ -55,25 +55,25 @@ fn the_example_is_converted() {
             h02 10.0.1.2 128 1024000 8xh100 ["leaf2"] ib,nvlink,open-partition,partition.gpu,partition.vision-h100
             cpu1 - 128 256000 0x ["leaf1"] open-partition,partition.debug
             cpu2 - 128 256000 0x ["leaf1"] open-partition,partition.debug
-            gpu --nodes partition.gpu --limit 24 --user-limit 16 --max-time 2d
-            default --parent gpu --user-limit 16
-            debug --nodes partition.debug --max-time 30m
+            gpu --nodes partition.gpu --limit 24 --user-limit 16 --max-time 2d --for-user teaching/*:running=4
+            default --parent gpu
+            debug --nodes partition.debug --max-time 30m --for-user teaching/*:running=4
             vision-h100 --tenant vision --nodes partition.vision-h100 --max-time 2d --allow-accounts vision
             accounts --nodes open-partition
             research --parent accounts --tenant research --weight 60 --limit 24
-            teaching --parent accounts --tenant teaching --weight 10
+            teaching --parent accounts --tenant teaching --weight 10 --user-max-running 4
             vision --parent research --tenant vision --weight 2 --limit 16 --model h100=0:8
             tenant research {}
             tenant teaching {"eve"}
             tenant vision {"ann", "bob"}
-            an account's share and limits apply only to jobs in the account's queue, and a partition's limits only to jobs in the partition's queue
+            an account's share and Grp limits apply only to jobs in the account's queue, and a partition's limits only to jobs in the partition's queue; a user's limits apply in each queue separately
+            imported the limits on jobs, although Slurm ignores them without AccountingStorageEnforce=limits
             the Gres type does not state the GPU's memory, so the fabric has 1 MiB, which matches no constraint (a100, h100)
             users can raise their jobs' priority unless you set `rowen queue set --max-priority 50`
-            QOS MaxTRESPerUser=cpu (gpu): only GPU limits per queue and per user are converted
-            account MaxJobs (teaching)
+            QOS MaxTRESPerUser (gpu: cpu=256): only GPUs, their minutes and the nodes of a job can be limited
             slurm.conf Epilog: define these as checks with `rowen health set`
             slurm.conf PriorityType: jobs are ordered by guarantee, fair share, job priority and age
-            user AdminLevel (root): grant roles with `rowen token create --role`
+            user AdminLevel (root/root: Administrator): grant roles with `rowen token create --role`
             other global settings: SlurmctldHost"#]],
     );
 
@@ -106,27 +106,27 @@ fn unusual_syntax_is_accepted() {
             b host-b 4 16384 3x2080ti [] old,partition.all
             empty --nodes partition.empty --user-limit 2
             all --nodes partition.all --user-limit 2
-            default --parent all --user-limit 2
-            accounts --nodes open-partition --user-limit 2
+            default --parent all
+            accounts --nodes open-partition
             account-all --parent accounts --tenant all --user-limit 2
             tenant all {}
             Fairshare=parent became the default weight of 1 (all)
             a node has one GPU model, so only the most numerous Gres type was imported (b)
             an account's queue has the prefix `account-`, because its name is in use (all)
-            an account's share and limits apply only to jobs in the account's queue, and a partition's limits only to jobs in the partition's queue
+            an account's share and Grp limits apply only to jobs in the account's queue, and a partition's limits only to jobs in the partition's queue; a user's limits apply in each queue separately
             assumed 4096 MiB per CPU without RealMemory (b)
             found no topology.conf next to slurm.conf, so the fabric has no switches
             imported the GPUs in Gres, although Slurm does not use them without GresTypes=gpu
             read a missing included file from the directory of slurm.conf instead (/etc/slurm/lab.conf)
             the GPU model is `unknown`, because Gres has no type (a)
             the Gres type does not state the GPU's memory, so the fabric has 1 MiB, which matches no constraint (2080ti, unknown)
-            the MaxTRESPerUser of a default QOS applies to each queue separately (low)
             the accounts' queues cannot use nodes that are only in restricted partitions (a, b, c)
+            the limits of a default QOS apply to each queue separately (low)
             the limits of a partition's QOS were not imported, because no dump has its QOS line (All)
             users can raise their jobs' priority unless you set `rowen queue set --max-priority 50`
-            QOS MaxWall (low): limit the time of a queue's jobs with `rowen queue set --max-time`
-            QOS Priority (low): jobs are ordered by guarantee, fair share, job priority and age
-            account GrpTRES=cpu (all): only GPU limits per queue and per user are converted
+            QOS MaxWall (low: 1-00:00:00): limit the time of a queue's jobs with `rowen queue set --max-time`
+            QOS Priority (low: 1): jobs are ordered by guarantee, fair share, job priority and age
+            account GrpTRES (all: cpu=4): only GPUs, their minutes and the nodes of a job can be limited
             node Gres=shard (a)
             node State (b): use `rowen node cordon` to keep jobs off a node
             partition AllowGroups (All): not enforced, so restrict the queue with `rowen queue set --allow-accounts`"#]],
@@ -159,7 +159,7 @@ fn partition_settings_follow_slurms_precedence() {
             sub --parent top --tenant sub
             tenant sub {}
             tenant top {}
-            an account's share and limits apply only to jobs in the account's queue, and a partition's limits only to jobs in the partition's queue
+            an account's share and Grp limits apply only to jobs in the account's queue, and a partition's limits only to jobs in the partition's queue; a user's limits apply in each queue separately
             found no topology.conf next to slurm.conf, so the fabric has no switches
             ignored DefMemPerCPU where DefMemPerNode is also set, as Slurm does (node)
             ignored DenyAccounts where AllowAccounts is also set, as Slurm does (gpu)
@@ -290,9 +290,55 @@ fn mig_slices_and_a_denied_keyword_are_reported_instead_of_imported() {
         PartitionName=p Nodes=a DenyAccounts=ALL QOS=q";
     let dump = "Cluster - c\nQOS - q:GrpTRES=gres/gpu:1g.10gb=7\n";
     let site = convert(&[("slurm.conf", conf), ("dump", dump)], &[]).unwrap();
-    assert!(site.unsupported.concat().contains("GrpTRES=gres/gpu:1g.10gb"));
+    assert!(site.unsupported.concat().contains("GrpTRES (q: gres/gpu:1g.10gb=7)"));
     assert_eq!(site.fabric.nodes[0].gpu_count, 3);
     assert!(site.notes.concat().contains("omitted MIG slices"));
     assert!(site.queues[0].policy.deny_accounts.is_empty());
     assert!(site.unsupported.concat().contains("DenyAccounts=ALL"));
+}
+
+#[test]
+fn limits_resolve_as_in_slurm() {
+    let conf = "PriorityUsageResetPeriod=MONTHLY\nPriorityDecayHalfLife=0\nAccountingStorageEnforce=safe\nGresTypes=gpu
+        NodeName=n1 CPUs=8 RealMemory=1000 Gres=gpu:h100_80gb:4\nPartitionName=gpu Nodes=n1 QOS=part MaxNodes=2 Default=YES";
+    let dump = "Cluster - 'c':MaxJobs=10
+        QOS - 'part':GrpJobs=50:MaxSubmitJobsPerUser=100
+        QOS - 'long':MaxJobsPerUser=1:GrpTRESMins=gres/gpu=60
+        Account - 'science':GrpTRESMins=cpu=5,gres/gpu=30001:MaxJobs=4:MaxWall=1-00:00:00
+        Parent - 'science'
+        Account - 'bio':MaxJobs=6:MaxSubmitJobs=8:GrpSubmitJobs=20:MaxTRESPerJob=gres/gpu=2,node=4
+        User - 'ann':MaxJobs=2
+        Parent - 'bio'
+        User - 'bob':GrpJobs=9:GrpTRES=gres/gpu=4:GrpTRESMins=gres/gpu=600:MaxTRESPerJob=mem=5
+        User - 'eve':Partition='gpu':MaxJobs=1";
+    for queue in convert(&[("slurm.conf", conf), ("dump", dump)], &[]).unwrap().queues {
+        rowen_state::QueueSpec {
+            limits: std::sync::Arc::new(queue.limits).into(),
+            ..rowen_state::QueueSpec::named("q")
+        }
+        .validate()
+        .unwrap();
+    }
+    check(
+        &[("slurm.conf", conf), ("dump", dump)],
+        &expect![[r#"
+        n1 - 8 1000 4xh100_80gb [] open-partition,partition.gpu
+        gpu --nodes partition.gpu --max-running 50 --user-max-running 10 --user-max-submitted 100 --max-job-nodes 2 --for-user bio/*:running=6,job-gpus=2,job-nodes=2 --for-user bio/bob:gpus=4,budget=10/month --for-user bio/eve:running=1 --for-user science/*:running=4 --for-user science/ann:running=2
+        default --parent gpu
+        accounts --nodes open-partition
+        science --parent accounts --tenant science --budget 500.016667/month --for-user science/*:running=4 --for-user science/ann:running=2
+        bio --parent science --tenant bio --max-submitted 20 --user-max-running 6 --user-max-submitted 8 --max-job-gpus 2 --max-job-nodes 4 --for-user bio/bob:gpus=4,budget=10/month
+        tenant bio {"bob", "eve"}
+        tenant science {"ann"}
+        an account's share and Grp limits apply only to jobs in the account's queue, and a partition's limits only to jobs in the partition's queue; a user's limits apply in each queue separately
+        each GrpTRESMins became a budget that starts unused, and jobs under it need a time limit
+        found no topology.conf next to slurm.conf, so the fabric has no switches
+        users can raise their jobs' priority unless you set `rowen queue set --max-priority 50`
+        QOS GrpTRESMins (long: gres/gpu=60): only GPUs, their minutes and the nodes of a job can be limited
+        QOS MaxJobsPerUser (long: 1)
+        account GrpTRESMins (science: cpu=5): only GPUs, their minutes and the nodes of a job can be limited
+        account MaxWall (science: 1-00:00:00): limit the time of a queue's jobs with `rowen queue set --max-time`
+        slurm.conf PriorityDecayHalfLife: jobs are ordered by guarantee, fair share, job priority and age
+        user MaxTRESPerJob (bio/bob: mem=5): only GPUs, their minutes and the nodes of a job can be limited"#]],
+    );
 }

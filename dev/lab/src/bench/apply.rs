@@ -53,6 +53,10 @@ enum Workload {
     Backlog,
     /// Preview a drain behind those jobs.
     Preview,
+    /// Plan 100,000 waiting jobs of 1,000 users again.
+    Users,
+    /// The same, in queues that have every limit on jobs and GPU-hours.
+    UsersWithLimits,
     /// Read and rewrite 1,000 inference requests.
     Requests,
     /// Relay 100 streams of 50 tokens.
@@ -68,6 +72,8 @@ pub(super) async fn measure(args: &Args) -> Result<Report> {
         Workload::Victims => planner::victims,
         Workload::Backlog => planner::backlog,
         Workload::Preview => planner::preview,
+        Workload::Users => || planner::users(false),
+        Workload::UsersWithLimits => || planner::users(true),
         Workload::Requests => gateway::requests,
         Workload::Streams => gateway::streams,
     };

@@ -6,8 +6,8 @@
 use rowen_placement::plan;
 use rowen_state::{
     Allocation, AllocationId, Cluster, Command, Decision, Job, JobChange, JobId, JobSpec, JobState,
-    Lack, Liveness, NewLimit, Node, Note, Owner, Place, Queue, QueueSpec, Quota, RoleWhy, Settings,
-    Start, StopReason, Trade, Wait, Why,
+    Lack, LimitKind, Liveness, NewLimit, Node, Note, Owner, Place, Queue, QueueSpec, Quota,
+    RoleWhy, Settings, Start, StopReason, Trade, Wait, Why,
 };
 
 use super::{
@@ -50,21 +50,21 @@ pub(super) fn all(sim: &Sim, generator: &mut Generator, checker: &mut Checker) {
 }
 
 /// A job that was added to a copy of a state, and the next plan.
-struct Probe {
+pub(super) struct Probe {
     id: JobId,
-    before: Sim,
+    pub(super) before: Sim,
     decisions: Vec<Decision>,
     after: Sim,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq)]
-enum Fate {
+pub(super) enum Fate {
     Starts { victims: usize },
     Waits { until_ms: Option<u64> },
 }
 
 impl Probe {
-    fn new(sim: &Sim, spec: &JobSpec, checker: &mut Checker) -> Option<Probe> {
+    pub(super) fn new(sim: &Sim, spec: &JobSpec, checker: &mut Checker) -> Option<Probe> {
         let mut before = sim.fork();
         let id = before.submit(spec)?;
         let mut after = before.fork();
@@ -77,7 +77,7 @@ impl Probe {
         first.is_none_or(|job| job.id == self.id).then(|| self.fate_of(self.id))
     }
 
-    fn fate_of(&self, id: JobId) -> Fate {
+    pub(super) fn fate_of(&self, id: JobId) -> Fate {
         let placed = self.decisions.iter().filter_map(placement).find(|(job, ..)| *job == id);
         match (placed, self.after.cluster.jobs().get(id).map(|job| &job.reason)) {
             (Some((_, _, victims)), _) => Fate::Starts { victims: victims.len() },
@@ -99,7 +99,7 @@ impl Probe {
         Some(matches!(self.fate()?, Fate::Starts { .. }))
     }
 
-    fn beside(&self, twin: &Probe, id: JobId) -> String {
+    pub(super) fn beside(&self, twin: &Probe, id: JobId) -> String {
         let title =
             format!("job {id} {:?}, but in the twin {:?}", self.fate_of(id), twin.fate_of(id));
         picture::twins(&title, &self.before.cluster, &twin.before.cluster)
@@ -111,7 +111,11 @@ fn with_other_forms(sim: &Sim, gang: &JobSpec, checker: &mut Checker) -> Option<
     let plain = Probe::new(sim, gang, checker)?;
     let role = Probe::new(sim, &with_roles(gang, vec![role_of(gang)]), checker)?;
     // Only a role can keep the cores that are set aside for GPUs, so it may start where a plain job waits.
+    let may_borrow = |queue: &&Queue| queue.spec.limits.borrows_over_budget;
+    let lacks_budget = matches!(role.after.job(role.id).reason.why(), Some(Why::AtLimit { .. }));
     let holds = match gang.gpus() {
+        // A job with roles never runs over budget.
+        _ if lacks_budget && sim.cluster.queue_line(&gang.queue).iter().any(may_borrow) => true,
         0 => role.starts()? || !plain.starts()?,
         _ => role.fate()? == plain.fate()?,
     };
@@ -261,6 +265,8 @@ fn says_never(why: &Why) -> bool {
     match why {
         Why::Roles(RoleWhy::Member { why, .. }) => says_never(why),
         Why::Roles(RoleWhy::NotTogether { is_never, .. }) => *is_never,
+        // The job is checked against the cluster once it is eligible.
+        Why::AtLimit { .. } => true,
         Why::OverLimit { limit_gpus, more_gpus, .. }
         | Why::OverUserLimit { limit_gpus, more_gpus, .. } => more_gpus > limit_gpus,
         _ => matches!(why, Why::TooLarge { .. } | Why::NoSuchHost | Why::NoCores(Lack::Never)),
@@ -278,7 +284,11 @@ fn without_fillers(sim: &Sim, checker: &mut Checker) -> Option<()> {
         }
     }
     (twin.cluster.applied() > sim.cluster.applied()).then_some(())?;
-    let blocked = starts_despite(&twin, GRACE_MS).filter(|job| !starts_alone(sim, job));
+    // An extra replica keeps the budget that it has reserved.
+    let lacks_budget = |job: &Job| matches!(job.reason.why(), Some(Why::AtLimit { excess, .. }) if excess.kind == LimitKind::Budget);
+    let blocked = starts_despite(&twin, GRACE_MS).filter(|job| {
+        !(starts_alone(sim, job) || lacks_budget(job) && sim.cluster.has_running_extras())
+    });
     checker.check(FILLERS, blocked.is_none(), || only_in_twin(blocked, sim, &twin));
     Some(())
 }

@@ -15,6 +15,7 @@ use super::{
     sites,
 };
 use crate::{
+    limits,
     workload::{HOURLY_BUYER, MINUTE_MS, Workload},
     world::{node_up, open_market},
 };
@@ -42,6 +43,8 @@ pub(super) struct Generator {
     has_long_runs: bool,
     /// Draws the jobs that save a checkpoint on notice. `None` if no job does.
     pub(super) declarations: Option<Workload>,
+    /// Draws the limits on jobs and GPU-hours, and the jobs that run pods. `None` if there are none.
+    pub(super) job_limits: Option<Workload>,
 }
 
 impl Generator {
@@ -62,6 +65,7 @@ impl Generator {
             faults: Workload::new(seed.rotate_left(32) ^ 2),
             has_long_runs: has_long_runs(seed),
             declarations: None,
+            job_limits: None,
         }
     }
 
@@ -95,6 +99,9 @@ impl Generator {
         for node in sim.cluster.clone().nodes().values() {
             sim.apply(Command::NodeUp(hello(node))).unwrap();
         }
+        if self.job_limits.is_some() {
+            super::limits::accept_pods(sim);
+        }
         if self.has_long_runs {
             set_timing(sim);
         }
@@ -113,6 +120,7 @@ impl Generator {
                 spec.labels.push(LabelRule { key: "pool".into(), test: LabelTest::Exists });
             }
             *spec.replica_value_micros = self.uses(15).then_some(9_000_000);
+            self.job_limits.iter_mut().for_each(|rng| limits::draw(rng, &mut spec, true));
             self.queues.push(spec.name.clone());
             sim.apply(Command::SetQueue(spec.clone())).unwrap();
             if self.uses(10) {
@@ -170,6 +178,7 @@ impl Generator {
             *spec.control.any_site = sim.cluster.has(Feature::Sites) && self.sites.chance(20);
             self.add_recovery(&sim.cluster, &mut spec);
             self.declarations.iter_mut().for_each(|rng| provisional::declare(&mut spec, rng));
+            self.job_limits.iter_mut().for_each(|rng| super::limits::adapt(&mut spec, rng));
             sim.submit(&spec);
         }
         for one in cluster.allocations().values().filter(|one| one.tasks[0].phase.up()) {

@@ -6,7 +6,7 @@ use rowen_state::{
     TaskPhase, Trade,
 };
 
-use super::{ACCEPTED, IDLE_NAMES, NAMES, SETTLES, VERIFIED, guests, picture, sites};
+use super::{ACCEPTED, IDLE_NAMES, NAMES, SETTLES, VERIFIED, guests, limits, picture, sites};
 use crate::{rules::Checker, world::reports};
 
 pub(super) struct Sim {
@@ -136,6 +136,7 @@ impl Sim {
         let is_accepted = reply.as_ref().is_some_and(|reply| reply.rejected().is_empty());
         checker.check(ACCEPTED, is_accepted, || picture::one(&format!("{reply:?}"), &before));
         guests::check(&before, &self.cluster, checker);
+        limits::check(&before, &self.cluster, &decisions, checker);
         self.check_sites(checker);
         decisions
     }
@@ -192,6 +193,11 @@ pub(super) fn waits(job: &Job) -> bool {
 }
 
 fn rename(mut command: Command) -> Command {
+    if let Command::SetQueue(spec) = &mut command {
+        let users = &mut std::sync::Arc::make_mut(&mut spec.limits).users;
+        let renamed = |(user, own): (String, _)| (user.replace("bob", &mirror("bob")), own);
+        *users = std::mem::take(users).into_iter().map(renamed).collect();
+    }
     let names = match &mut command {
         Command::SetQueue(spec) => [Some(&mut spec.name), spec.parent.as_mut()],
         Command::SubmitJob(spec) => {

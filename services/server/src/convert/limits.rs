@@ -169,7 +169,7 @@ fn usage(view: &Cluster, queue: &Queue, user: Option<&str>) -> Option<v1::LimitU
 pub(crate) fn budget_warnings(view: &Cluster, spec: &JobSpec) -> Vec<String> {
     let tasks = spec.control.array.as_ref().map_or(1, |array| array.count());
     let milli = spec.least_gpus() * u64::from(spec.resources.taken_milli()) * u64::from(tasks);
-    let needs_us = u128::from(milli) * u128::from(spec.time_limit_ms.unwrap_or(0));
+    let needs_us = u128::from(milli) * u128::from(spec.budgeted_ms().unwrap_or(0));
     let warning = |one: &Allowance| {
         let budget = one.budget.filter(|budget| {
             BudgetUse { reserved_us: budget.reserved_us + needs_us, ..*budget }.is_low()
@@ -178,10 +178,10 @@ pub(crate) fn budget_warnings(view: &Cluster, spec: &JobSpec) -> Vec<String> {
             if one.is_of_user() { "your" } else { "the shared" },
             &view.queues().get(one.scope.0)?.spec.name,
         );
-        let [left, most, needs] = [budget.left_us(), budget.most_us, needs_us]
-            .map(|us| words::gpu_hours_number(gpu_ms(us)));
+        let [left, most, needs] =
+            [budget.left_us(), budget.most_us, needs_us].map(|us| words::gpu_time(gpu_ms(us)));
         Some(format!(
-            "{whose} budget in queue {queue} has {left} of {most} GPU-hours left, and this job can use {needs}; see `rowen queue limits`"
+            "{whose} budget in queue {queue} is running low: this job can use {needs}, and {left} of {most} are left; see `rowen queue limits`"
         ))
     };
     Allowance::all_for(view, spec).iter().filter(|_| needs_us > 0).filter_map(warning).collect()

@@ -21,7 +21,11 @@ impl Words<'_> {
                 all = job.spec.workers,
                 worth = *worth,
                 after_s = *after_s,
-            ),
+            )
+            .with(|text| {
+                let has_budget = crate::Allowance::all_for(self.view, &job.spec).iter().any(|one| one.budget.is_some());
+                if has_budget { format!("{text}, and its budget allows them") } else { text.to_string() }
+            }),
             Summary::GoesNext(Some(why)) => said(
                 self.why(why, Asks::Job(&job.spec)),
                 "will be placed in the next scheduling cycle",

@@ -1,26 +1,30 @@
 //! Messages about the limits on the number, size and GPU-hours of jobs. Each names the flag that sets its limit.
 
 use super::{AsField, Field, Told, Words, say, why::time};
-use crate::{Excess, HOUR_MS, JobId, LimitKind};
+use crate::{Excess, HOUR_MS, JobId, LimitKind, LimitPeriod};
 
-/// GPU-milliseconds as GPU-hours, with up to two decimals.
+/// GPU-milliseconds as GPU-hours with up to two decimals, or as GPU-seconds if they are less than an hour.
 fn gpu_hours(gpu_ms: u64) -> String {
+    if gpu_ms < HOUR_MS {
+        return format!("{} GPU-seconds", gpu_ms.div_ceil(1_000));
+    }
     let hundredths = (u128::from(gpu_ms) * 100).div_ceil(HOUR_MS.into());
     let text = format!("{}.{:02}", hundredths / 100, hundredths % 100);
     format!("{} GPU-hours", text.trim_end_matches('0').trim_end_matches('.'))
 }
 
 /// For example, `2 running jobs for this user (--user-max-running)`.
-fn limit(kind: LimitKind, of_user: bool, most: u64) -> String {
+fn limit((kind, of_user): (LimitKind, bool), most: u64, period: LimitPeriod) -> String {
     let (plural, whose) =
-        (if most == 1 { "" } else { "s" }, if of_user { "for this user" } else { "in total" });
+        (if most == 1 { "" } else { "s" }, if of_user { "for this user" } else { "for all users" });
     let amount = match kind {
         LimitKind::Gpus => format!("{most} GPU{plural} {whose}"),
         LimitKind::Running => format!("{most} running job{plural} {whose}"),
         LimitKind::Submitted => format!("{most} submitted job{plural} {whose}"),
         LimitKind::JobGpus => format!("{most} GPU{plural} per job"),
         LimitKind::JobNodes => format!("{most} node{plural} per job"),
-        LimitKind::Budget => format!("{} {whose}", gpu_hours(most)),
+        LimitKind::Budget if period == LimitPeriod::Total => format!("{} {whose}", gpu_hours(most)),
+        LimitKind::Budget => format!("{} a {} {whose}", gpu_hours(most), period.as_str()),
     };
     format!("{amount} ({})", kind.flag(of_user))
 }
@@ -51,24 +55,40 @@ pub(super) fn refusal(
             "request less time, or ask an operator to raise the budget",
         ),
     };
-    (format!("queue {queue} allows {}{detail}", limit(kind, of_user, most)), fix.to_owned())
+    (
+        format!(
+            "queue {queue} allows {}{detail}",
+            limit((kind, of_user), most, LimitPeriod::Total)
+        ),
+        fix.to_owned(),
+    )
 }
 
 impl Words<'_> {
     pub(super) fn at_limit(&self, excess: &Excess, reserved_for: Option<JobId>) -> Told {
         let Excess { kind, of_user, most, needs, reset_ms, .. } = *excess;
         let detail = match (kind, needs, reserved_for) {
-            (_, _, Some(job)) => format!("; the rest is reserved for {}", self.job(job)),
+            (_, _, Some(job)) if !excess.may_borrow => {
+                format!("; the rest is reserved for {}", self.job(job))
+            }
             (_, None, _) => {
-                "; the job needs a time limit, so set one with `rowen job set --time`".to_owned()
+                "; the job needs a time limit, so set one with `rowen job set --time-limit`"
+                    .to_owned()
             }
             (LimitKind::Budget, Some(needs), _) => {
-                let reset = reset_ms
-                    .filter(|_| needs <= most)
-                    .map(|ms| format!(", or wait for the reset at {}", time(ms)));
-                let (needs, reset) = (gpu_hours(needs), reset.unwrap_or_default());
+                let remedy = match reset_ms {
+                    _ if excess.may_borrow => "so it waits for idle GPUs to borrow".to_owned(),
+                    _ if needs > most => {
+                        "so shorten it with `rowen job set --time-limit`".to_owned()
+                    }
+                    Some(ms) => {
+                        format!("until jobs finish early or the budget is reset at {}", time(ms))
+                    }
+                    None => "unless jobs finish early".to_owned(),
+                };
                 format!(
-                    "; the job's time limit needs {needs}, which is more than is left; shorten it{reset}"
+                    "; the job's time limit needs {}, which is more than is left, {remedy}",
+                    gpu_hours(needs)
                 )
             }
             (LimitKind::JobGpus | LimitKind::JobNodes, Some(needs), _) => {
@@ -77,7 +97,7 @@ impl Words<'_> {
             _ => String::new(),
         };
         let mut told = say!("job_limit", "{queue} allows ", queue = self.queue(excess.queue));
-        told.sentence += &(limit(kind, of_user, most) + &detail);
+        told.sentence += &(limit((kind, of_user), most, excess.period) + &detail);
         let scope = if of_user { "user" } else { "queue" };
         told.fields.extend([
             ("limit", Field::Text(kind.as_str().to_owned())),

@@ -525,6 +525,10 @@ pub(crate) fn describe(problem: &Problem, words: Option<&Words<'_>>) -> (String,
             format!("queue {queue} allows at most {}", crate::rules::Unit::Ms.words(*limit_ms)),
             "request a shorter time limit, or use another queue",
         ),
+        Problem::InvalidLimitedUser => pair(
+            "a user's name is empty, or has a space or a second /",
+            "use NAME, TENANT/NAME or TENANT/*",
+        ),
         Problem::MisplacedLimit => pair(
             "this limit, period or exemption does not exist for these users",
             "see `rowen queue set --help` for the limits",
@@ -534,7 +538,7 @@ pub(crate) fn describe(problem: &Problem, words: Option<&Words<'_>>) -> (String,
         }
         Problem::BudgetNeedsTimeLimit { queue } => pair(
             format!("queue {queue} has a GPU-hour budget, so a job with GPUs needs a time limit"),
-            "set one, for example with --time 4h",
+            "set one, for example with -t 4h",
         ),
         Problem::AccountNotAllowed { queue, account } => pair(
             format!("queue {queue} does not accept jobs of account {account}"),

@@ -1,8 +1,12 @@
 //! The planner's slowest cases, on a cluster that is small enough for an instruction counter.
 
+use std::sync::Arc;
+
 use anyhow::{Context as _, Result, ensure};
 use rowen_placement::{Basis, Planner, plan, what_if};
-use rowen_state::{Command, Decision, Replan, Start};
+use rowen_state::{
+    Command, Decision, Entry, JobSpec, LimitKind, QueueLimits, QueueSpec, Replan, Start,
+};
 use rowen_topology::NodePos;
 
 use crate::bench::placement::{
@@ -45,6 +49,50 @@ pub(super) fn preview() -> Result<f64> {
         let drain = vec![Command::DrainNode { node, reason: "repair".into() }];
         let found = what_if(Basis::new(&world.cluster, planner.waiting()), drain).ok();
         found.filter(|found| !found.jobs.is_empty()).map(drop).context("the drain affects no job")
+    })
+}
+
+/// No limit is reached, because a job at a limit skips the rest of the planner's work.
+pub(super) fn users(has_limits: bool) -> Result<f64> {
+    const JOBS: u32 = 100_000;
+    const USERS: u32 = 1_000;
+    const QUEUES: u32 = 10;
+    use LimitKind::{Budget, JobGpus, JobNodes, Running, Submitted};
+    let mut world = World::new(64, Load::Empty)?;
+    let set = |kinds: &[LimitKind]| {
+        let most = |kind| if kind == Budget { 1 << 50 } else { u64::from(JOBS) };
+        kinds.iter().filter(|_| has_limits).map(|kind| (*kind, most(*kind).into())).collect()
+    };
+    let limits = QueueLimits {
+        total: set(&[Running, Submitted, Budget]),
+        each_user: set(&[Running, Submitted, JobGpus, JobNodes, Budget]),
+        ..QueueLimits::default()
+    };
+    for queue in 0..QUEUES {
+        let spec = QueueSpec {
+            limits: Arc::new(limits.clone()).into(),
+            ..QueueSpec::named(&format!("q{queue}"))
+        };
+        world.apply(Command::SetQueue(spec))?;
+    }
+    for number in 0..JOBS {
+        let gpus = NODE_GPUS << (number % 3);
+        let (queue, time_limit_ms) = (format!("q{}", number % QUEUES), Some(3_600_000));
+        let spec = JobSpec { queue, time_limit_ms, ..gang(gpus, NODE_GPUS, None) };
+        let principal = format!("operator/user-{}", number % USERS).as_str().into();
+        let entry = Entry {
+            at_ms: world.cluster.now_ms(),
+            principal,
+            request: None,
+            command: Command::SubmitJob(spec),
+        };
+        let answer = world.cluster.apply(world.cluster.applied() + 1, &entry).answer;
+        ensure!(matches!(answer, Some(Ok(_))), "{answer:?}");
+    }
+    world.settle()?;
+    counted(&mut || {
+        ensure!(plan(&world.cluster).decisions.is_empty(), "the plan is not empty");
+        Ok(())
     })
 }
 

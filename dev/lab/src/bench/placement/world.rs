@@ -103,7 +103,7 @@ impl World {
     }
 
     /// Plans, and carries out the plans, until there is nothing left to decide.
-    pub(super) fn settle(&mut self) -> Result<()> {
+    pub(crate) fn settle(&mut self) -> Result<()> {
         loop {
             let plan = rowen_placement::plan(&self.cluster);
             if plan.decisions.is_empty() {

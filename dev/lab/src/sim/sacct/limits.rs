@@ -1,12 +1,17 @@
 //! Applies a site's limits to a replay, as `rowen import slurm` converts them.
 
-use std::{collections::BTreeMap, path::Path, sync::Arc};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    path::Path,
+    sync::Arc,
+};
 
-use anyhow::Result;
+use anyhow::{Context as _, Result};
 use rowen_spec::{SiteFiles, SiteQueue, convert_site, sbatch::site_name};
 use rowen_state::{LimitKind, QueueSpec, Quota};
 use rowen_topology::import::MAX_BYTES;
 
+use super::numbers::counted;
 use crate::sim::trace::Run;
 
 /// The imported queues, with only their limits.
@@ -16,6 +21,9 @@ pub(super) struct SiteLimits {
     pub(super) queues: Vec<QueueSpec>,
     /// The queue of each account that has, or is below, a limit that its users share.
     of_account: BTreeMap<String, String>,
+    tenants: BTreeSet<String>,
+    /// The notes of the import that concern limits.
+    notes: Vec<String>,
 }
 
 impl SiteLimits {
@@ -24,7 +32,28 @@ impl SiteLimits {
             rowen_text::read(&path.to_string_lossy(), MAX_BYTES as u64)
                 .map(rowen_text::without_fences)
         };
-        Ok(SiteLimits::of(&convert_site(SiteFiles { conf, dump, partitions: &[] }, &read)?.queues))
+        let site = convert_site(SiteFiles { conf, dump, partitions: &[] }, &read)?;
+        let tenants = site.tenants.into_iter().map(|tenant| tenant.name).collect();
+        let all = SiteLimits { tenants, notes: site.limit_notes, ..SiteLimits::of(&site.queues) };
+        for queue in &all.queues {
+            queue
+                .validate()
+                .with_context(|| format!("cannot convert the limits of {}", queue.name))?;
+        }
+        Ok(all)
+    }
+
+    /// Where the replay may apply other limits than Slurm did.
+    pub(super) fn warnings(&self, runs: &[Run]) -> Vec<String> {
+        let lacks_account = |run: &Run| {
+            !self.tenants.is_empty() && !self.tenants.contains(&site_name(&run.account))
+        };
+        let unknown =
+            runs.iter().filter(|run| self.queue_of(run).is_none() || lacks_account(run)).count();
+        let unknown = (unknown > 0).then(|| {
+            format!("Slurm's files lack the partition or the account of {}, so some limits do not apply.", counted(unknown, "job"))
+        });
+        self.notes.iter().map(|note| format!("Limits: {note}.")).chain(unknown).collect()
     }
 
     pub(super) fn of(queues: &[SiteQueue]) -> SiteLimits {

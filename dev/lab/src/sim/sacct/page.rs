@@ -81,8 +81,9 @@ fn wait_section(study: &Study<'_>, all: &Comparison) -> String {
         let rows = partitions.iter().take(LISTED).map(|(name, waits)| (*name, waits));
         tables += &wait_table(title, rows);
     }
+    let limits = if study.over_limits.is_some() { "" } else { "limits, " };
     format!(
-        "<section><h2>Wait times</h2>\n<p>The recorded waits include the effects of limits, reservations, outages, \
+        "<section><h2>Wait times</h2>\n<p>The recorded waits include the effects of {limits}reservations, outages, \
          CPUs and memory, which the replay omits. Part of any difference is therefore not due to the scheduler.</p>\n\
          {}{tables}</section>\n",
         charts::wait_histogram(all)

@@ -30,6 +30,7 @@ pub(super) struct Study<'a> {
     pub(super) too_large: usize,
     /// The number of runs that the site's limits never let start. `None`: no limits were given.
     pub(super) over_limits: Option<usize>,
+    pub(super) limit_warnings: Vec<String>,
     /// The GPU-hours of the simulated runs within the period, as recorded.
     pub(super) recorded_gpu_hours: f64,
     pub(super) alone: Outcome,
@@ -97,6 +98,9 @@ impl<'a> Study<'a> {
             cluster,
             settings,
             too_large,
+            limit_warnings: limits
+                .map(|limits| limits.warnings(&accounting.runs))
+                .unwrap_or_default(),
             over_limits: limits.map(|_| accounting.runs.len() - too_large - alone.completed),
             recorded_gpu_hours,
             alone,

@@ -56,6 +56,7 @@ pub(super) fn warnings(study: &Study<'_>) -> Vec<String> {
         .into_iter()
         .chain(too_large)
         .chain(over_limits)
+        .chain(study.limit_warnings.clone())
         .chain(truncated)
         .chain(failures)
         .collect()
@@ -113,7 +114,7 @@ pub(super) fn text(study: &Study<'_>) -> String {
         study.guest_mode.delays(),
         String::new(),
         study.guest_mode.packing().to_owned(),
-        "The replay omits limits, reservations, outages, CPUs and memory, which add to recorded waits.".to_owned(),
+        format!("The replay omits {}reservations, outages, CPUs and memory, which add to recorded waits.", if study.over_limits.is_some() { "" } else { "limits, " }),
         "Fillers, leases and guests are alternatives. Their revenue assumes demand for all idle GPU time.".to_owned(),
     ]);
     lines.join("\n")

@@ -198,3 +198,47 @@ fn compared_durations_share_a_unit() {
     assert_eq!(numbers::durations([7_200.0, 9_000.0]), ["2.0 h", "2.5 h"]);
     assert_eq!(numbers::durations([300.0, 90_000.0]), ["5 min", "1,500 min"]);
 }
+
+#[test]
+fn a_replay_applies_the_imported_limits_by_the_real_calendar() {
+    use rowen_state::{Limit, LimitKind, LimitPeriod, QueueLimits};
+    // All jobs arrive ten hours before April 2027. Each runs for one hour, and has a time limit of two.
+    let mut text =
+        "JobID|Account|User|Partition|NodeList|AllocTRES|Submit|Start|ElapsedRaw|TimelimitRaw\n"
+            .to_owned();
+    for (id, (account, gpus)) in
+        [("a", 1), ("a", 1), ("a", 4), ("b", 1), ("b", 1)].into_iter().enumerate()
+    {
+        text += &format!(
+            "{id}|{account}|ann|gpu|n1|gres/gpu={gpus},node=1|1806501600|1806501600|3600|120\n"
+        );
+    }
+    let accounting = read_accounting(&text).unwrap();
+    let each_user = [(LimitKind::Running, 1.into()), (LimitKind::JobGpus, 2.into())].into();
+    let total =
+        [(LimitKind::Budget, Limit { most: Some(2 * HOUR_S * 1_000), period: LimitPeriod::Month })]
+            .into();
+    let queue = |name: &str, limits| rowen_spec::SiteQueue {
+        name: name.into(),
+        limits,
+        ..Default::default()
+    };
+    let account = queue("b", QueueLimits { total, ..Default::default() });
+    let limits = limits::SiteLimits::of(&[
+        queue("gpu", QueueLimits { each_user, ..Default::default() }),
+        queue("accounts", QueueLimits::default()),
+        rowen_spec::SiteQueue {
+            parent: Some("accounts".into()),
+            tenant: Some("b".into()),
+            ..account
+        },
+    ]);
+    let (period, cluster) =
+        (Period::of(&accounting.runs).unwrap(), Cluster::infer(&accounting.runs).unwrap());
+    let study =
+        Study::run(&accounting, period, (&cluster, Some(&limits)), SETTINGS, &|_| ()).unwrap();
+    let hours: Vec<_> =
+        study.alone.waits_ms.iter().map(|ms| ms.map(|ms| ms / 1_000 / HOUR_S)).collect();
+    assert_eq!(hours, [Some(0), Some(1), None, Some(0), Some(10)]);
+    assert_eq!((study.over_limits, study.failures()), (Some(1), Vec::new()));
+}

@@ -90,6 +90,7 @@ pub enum AccountingError {
 }
 
 /// The meaning of a row.
+#[expect(clippy::large_enum_variant, reason = "most rows are runs")]
 pub(super) enum Parsed {
     Run(Run),
     Step,
