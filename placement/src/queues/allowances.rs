@@ -60,8 +60,7 @@ impl<'a> Allowances<'a> {
     }
 
     /// The part of a job's need that it has not claimed yet.
-    fn unclaimed(&self, id: JobId, spec: &JobSpec, gpus: u64) -> Need {
-        let all = Need::of(self.view, id, spec, gpus);
+    fn unclaimed(&self, id: JobId, all: Need) -> Need {
         self.claimed.get(&id).map_or(all, |own| Need {
             takes_slot: all.takes_slot && !own.takes_slot,
             gpu_us: all.gpu_us.map(|us| us.saturating_sub(own.gpu_us.unwrap_or(0))),
@@ -85,7 +84,7 @@ impl<'a> Allowances<'a> {
         gpus: u64,
         waives: fn(&Allowance) -> bool,
     ) -> Option<(Excess, Option<JobId>)> {
-        let (all, need) = (self.of(spec)?, self.unclaimed(id, spec, gpus));
+        let (all, need) = (self.of(spec)?, self.unclaimed(id, Need::of(self.view, id, spec, gpus)));
         let of_new = |one: &Allowance| {
             let claims = self.claims(one);
             let of_user = |jobs| one.over_running(jobs).filter(|_| one.is_of_user());
@@ -121,7 +120,7 @@ impl<'a> Allowances<'a> {
 
     fn claim(&mut self, id: JobId, spec: &JobSpec, gpus: u64, note: impl Fn(&mut Claims)) {
         let Some(all) = self.of(spec) else { return };
-        let new = self.unclaimed(id, spec, gpus);
+        let new = self.unclaimed(id, Need::reserved(self.view, id, spec, gpus));
         for one in all.iter() {
             let claims = self.claims.entry(one.scope).or_default();
             claims.jobs += u64::from(new.takes_slot);

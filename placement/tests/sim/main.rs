@@ -70,7 +70,7 @@ fn the_rules_catch_planted_bugs_in_limits() {
     ] {
         rowen_planted::choose(Some(bug));
         let catches = |seed| World::run_with_limits(seed).report.violations.contains_key(rule);
-        assert!(SAMPLE.into_iter().any(catches), "{bug:?} was not caught");
+        assert!((0..2_000).any(catches), "{bug:?} was not caught");
     }
 }
 

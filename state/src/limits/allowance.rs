@@ -85,12 +85,17 @@ impl Need {
     /// The need of an attempt with `gpus`, which replaces the job's running attempt if it has one. `id` is the default
     /// for a job that is not submitted yet.
     pub fn of(cluster: &Cluster, id: JobId, spec: &JobSpec, gpus: u64) -> Need {
+        // A required replica that waited for the budget would stop its running job.
+        let has_run = || cluster.jobs.get(id).is_some_and(|job| job.attempt > 0);
+        let resumes = spec.is_replica() && !spec.is_extra() && has_run();
+        Need::reserved(cluster, id, spec, if resumes { 0 } else { gpus })
+    }
+
+    /// What such an attempt takes from later ones, even if it starts regardless of the budget.
+    pub fn reserved(cluster: &Cluster, id: JobId, spec: &JobSpec, gpus: u64) -> Need {
         let job = cluster.jobs.get(id);
         let takes_slot = !spec.is_replica() && !job.is_some_and(Job::counts_as_running);
-        // A required replica that waited for the budget would stop its running job.
-        let resumes =
-            spec.is_replica() && !spec.is_extra() && job.is_some_and(|job| job.attempt > 0);
-        if gpus == 0 || resumes {
+        if gpus == 0 {
             return Need { takes_slot, gpu_us: Some(0) };
         }
         let milli = u128::from(gpus) * u128::from(spec.resources.taken_milli());

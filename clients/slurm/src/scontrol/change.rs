@@ -20,6 +20,8 @@ use crate::{
 
 /// The first cluster version that can change a job's dependencies, start time and Slurm attributes.
 const CONDITIONS_VERSION: u32 = 5;
+/// How often `requeuehold` stops a job again that has restarted before it was held.
+const RESTARTS: u32 = 3;
 
 /// The jobs for a change that always applies to all components. A later component is accepted only together with its job.
 fn targets(words: &[String]) -> anyhow::Result<Vec<String>> {
@@ -103,35 +105,51 @@ pub(super) async fn requeue(command: &mut Command, words: &[String], holds: bool
     let _ignored =
         crate::variable("SLURM_JOB_ID").map(|_| signal(SignalKind::terminate())).transpose()?;
     for id in targets(words)? {
-        let request = RequeueJobRequest { id: id.clone(), finished: !holds, ..Default::default() };
-        match command.client.requeue_job(request).await {
-            Ok(done) if done.new_id > 0 => command
-                .say(&format!("job {id} had finished, and runs again as job {}", done.new_id)),
-            Ok(_) => {}
-            Err(error) if error.is_not_found() => bail!("{INVALID_ID} for job {id}"),
-            Err(error) => {
-                // A program that is warned of a preemption asks for a requeue that is already under way.
-                let job = command
-                    .client
-                    .get_job(GetJobRequest { id: id.clone(), at_leader: true })
-                    .await?;
-                let code = job.why.as_ref().map_or("", |why| &why.code);
-                let is_final =
-                    ["cancelled", "completed", "time_limit", "worker_failed"].contains(&code);
-                let restarts = job.spec.as_ref().is_some_and(|spec| {
-                    (!spec.no_requeue || code == "requeued") && spec.kind != "interactive"
-                });
-                let is_denied = matches!(&error, rowen_client::CallError::Refused { status } if status.code() == tonic::Code::PermissionDenied);
-                if job.state() != JobState::Stopping || is_final || !restarts || is_denied {
-                    return Err(error.into());
-                }
-            }
+        requeue_one(command, &id, !holds).await?;
+        if !holds {
+            continue;
         }
-        if holds && apply(command, &[id], Change::Hold(true)).await? != 0 {
+        let ids = [id];
+        // The job can stop and restart between the two calls.
+        for _ in 0..RESTARTS {
+            let failures = scancel::apply(&mut command.client, &ids, Change::Hold(true)).await?;
+            if !failures.iter().any(|failure| failure.reason_code == "job_started") {
+                break;
+            }
+            requeue_one(command, &ids[0], false).await?;
+        }
+        if apply(command, &ids, Change::Hold(true)).await? != 0 {
             return Ok(1);
         }
     }
     Ok(0)
+}
+
+async fn requeue_one(command: &mut Command, id: &str, finished: bool) -> anyhow::Result<()> {
+    let request = RequeueJobRequest { id: id.into(), finished, ..Default::default() };
+    match command.client.requeue_job(request).await {
+        Ok(done) if done.new_id > 0 => {
+            command.say(&format!("job {id} had finished, and runs again as job {}", done.new_id))
+        }
+        Ok(_) => {}
+        Err(error) if error.is_not_found() => bail!("{INVALID_ID} for job {id}"),
+        Err(error) => {
+            // A program that is warned of a preemption asks for a requeue that is already under way.
+            let job =
+                command.client.get_job(GetJobRequest { id: id.into(), at_leader: true }).await?;
+            let code = job.why.as_ref().map_or("", |why| &why.code);
+            let is_final =
+                ["cancelled", "completed", "time_limit", "worker_failed"].contains(&code);
+            let restarts = job.spec.as_ref().is_some_and(|spec| {
+                (!spec.no_requeue || code == "requeued") && spec.kind != "interactive"
+            });
+            let is_denied = matches!(&error, rowen_client::CallError::Refused { status } if status.code() == tonic::Code::PermissionDenied);
+            if job.state() != JobState::Stopping || is_final || !restarts || is_denied {
+                return Err(error.into());
+            }
+        }
+    }
+    Ok(())
 }
 
 pub(super) async fn update(command: &mut Command, words: &[String]) -> Outcome {

@@ -182,7 +182,11 @@ fn add_exceptions(
         let of_qos = user.of_qos.as_ref().unwrap_or(&account.of_qos);
         let max = or(first, &or(of_qos, &or(&user.limits.each_user, &account.limits.each_user)));
         all.retain(|(other, _)| *other != user.name);
-        all.push((&user.name, differences(&lowest(&max, &user.limits.group), &of_account)));
+        let own = lowest(&max, &user.limits.group);
+        // A limit that equals the account's is listed too, so that it replaces the value of an earlier import.
+        let mut limits = own.clone();
+        limits.retain(|kind, _| user.limits.each_user.contains_key(kind));
+        all.push((&user.name, or(&differences(&own, &of_account), &limits)));
     }
     for (user, limits) in all.into_iter().filter(|(_, limits)| !limits.is_empty()) {
         if queue.limits.users.len() < MAX_LIMITED_USERS {

@@ -285,7 +285,6 @@ fn without_fillers(sim: &Sim, checker: &mut Checker) -> Option<()> {
     }
     (twin.cluster.applied() > sim.cluster.applied()).then_some(())?;
     // An extra replica keeps the budget that it has reserved.
-    let lacks_budget = |job: &Job| matches!(job.reason.why(), Some(Why::AtLimit { excess, .. }) if excess.kind == LimitKind::Budget);
     let blocked = starts_despite(&twin, GRACE_MS).filter(|job| {
         !(starts_alone(sim, job) || lacks_budget(job) && sim.cluster.has_running_extras())
     });
@@ -303,11 +302,16 @@ fn without_spot_leases(sim: &Sim, checker: &mut Checker) -> Option<()> {
     // That tick can also move a guaranteed shape off a drained node.
     let mut queues = sim.cluster.queues().values().zip(twin.cluster.queues().values());
     queues.all(|(old, new)| old.cells == new.cells).then_some(())?;
-    // Neither a job without GPUs nor a buyer's job ends a lease.
+    // Neither a job without GPUs, nor a buyer's job, nor one over its budget ends a lease.
     let blocked = starts_despite(&twin, GRACE_MS + HOOK_MS)
+        .filter(|job| !lacks_budget(job))
         .filter(|job| job.spec.gpus() > 0 && job.spec.tenant == "lab" && !starts_alone(sim, job));
     checker.check(SPOT, blocked.is_none(), || only_in_twin(blocked, sim, &twin));
     Some(())
+}
+
+fn lacks_budget(job: &Job) -> bool {
+    matches!(job.reason.why(), Some(Why::AtLimit { excess, .. }) if excess.kind == LimitKind::Budget)
 }
 
 /// Whether jobs wait, but none for resources that are already being released. Such a job would start sooner in the twin.

@@ -91,7 +91,12 @@ pub(super) fn without_ineligible_jobs(
         let Some(Why::AtLimit { excess, reserved_for: None }) = job.reason.why() else {
             return false;
         };
-        (excess.of_user || excess.kind == LimitKind::Budget) && !job.spec.is_replica()
+        // Holding a task passes its turn under the array's own limit to another task.
+        let takes_turn =
+            |other: &Job| other.task_of.is_some() && other.reason.why() == Some(&Why::ArrayTurn);
+        (excess.of_user || excess.kind == LimitKind::Budget)
+            && !job.spec.is_replica()
+            && !(job.task_of.is_some() && sim.cluster.jobs().values().any(takes_turn))
     };
     let held: Vec<_> = sim
         .cluster

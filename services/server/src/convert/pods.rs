@@ -5,9 +5,10 @@ use std::{collections::BTreeMap, sync::Arc};
 use rowen_api::v1::{self, change_pods_request as change};
 use rowen_state::{
     Allocation, AllocationId, Cluster, Duty, Feature, FieldError, Filler, FillerState, GpuMask,
-    Job, Lack, Liveness, Node, NodeId, Note, Pod, PodAssignment, PodClass, PodCommand, PodGroup,
-    PodMarks, PodNode, Queue, Reader, RoleWhy, Start, StopReason, Wait, Why, Words,
+    Job, Lack, LimitKind, Liveness, Node, NodeId, Note, Pod, PodAssignment, PodClass, PodCommand,
+    PodGroup, PodMarks, PodNode, Queue, Reader, RoleWhy, Start, StopReason, Wait, Why, Words,
 };
+use serde_json::{Value, json};
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::{
@@ -40,11 +41,15 @@ pub(crate) fn state(cluster: &Cluster, runs_pods: &BTreeMap<NodeId, bool>) -> v1
 
 /// Hashes the settings that decide whether a job is too wide for a queue.
 fn hash_of_limits(cluster: &Cluster, queue: &str) -> u64 {
-    let limits = cluster.queue_line(queue).into_iter().map(|Queue { spec, .. }| {
+    let line = cluster.queue_line(queue);
+    let limits = line.iter().map(|Queue { spec, .. }| {
         let by_model = spec.quotas().filter_map(|(model, quota)| Some((model, quota.limit_gpus?)));
-        (Vec::from_iter(by_model), spec.user_limit_gpus, &spec.labels)
+        json!((Vec::from_iter(by_model), spec.user_limit_gpus, &spec.labels))
     });
-    xxh3_64(&serde_json::to_vec(&Vec::from_iter(limits)).expect("lists always serialize"))
+    let of_users = line.iter().flat_map(|queue| &queue.spec.limits.users);
+    let of_users =
+        of_users.filter_map(|(user, own)| Some(json!((user, own.get(&LimitKind::Gpus)?.most))));
+    xxh3_64(limits.chain(of_users).collect::<Value>().to_string().as_bytes())
 }
 
 fn node(cluster: &Cluster, node: &Node, runs_pods: Option<bool>) -> v1::PodNodeStatus {

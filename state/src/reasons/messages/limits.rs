@@ -10,7 +10,8 @@ fn gpu_hours(gpu_ms: u64) -> String {
     }
     let hundredths = (u128::from(gpu_ms) * 100).div_ceil(HOUR_MS.into());
     let text = format!("{}.{:02}", hundredths / 100, hundredths % 100);
-    format!("{} GPU-hours", text.trim_end_matches('0').trim_end_matches('.'))
+    let plural = if hundredths == 100 { "" } else { "s" };
+    format!("{} GPU-hour{plural}", text.trim_end_matches('0').trim_end_matches('.'))
 }
 
 /// For example, `2 running jobs for this user (--user-max-running)`.
@@ -36,6 +37,9 @@ pub(super) fn refusal(
     [most, needs, left]: [u64; 3],
 ) -> (String, String) {
     let (detail, fix) = match kind {
+        LimitKind::Submitted | LimitKind::Running if most == 0 => {
+            (String::new(), "use another queue, or ask an operator to raise the limit")
+        }
         LimitKind::Submitted | LimitKind::Running if needs > 1 => (
             format!(", and has room for {left} of these {needs} tasks"),
             "submit a smaller array, or wait until jobs finish",
