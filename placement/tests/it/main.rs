@@ -11,6 +11,7 @@ mod bookings;
 mod care;
 mod cells;
 mod changes;
+mod choices;
 mod coming;
 mod conditions;
 mod cpu_jobs;
