@@ -83,6 +83,11 @@ pub(crate) struct Progress {
 
 impl<'a> Membership<'a> {
     pub(crate) fn of(pod: &'a Pod, objects: &'a Objects) -> Result<Self, String> {
+        if let Some(field) = pod.native_group {
+            return Err(format!(
+                "spec.{field} is not supported; remove it, and use a Job, a JobSet or a scheduling.x-k8s.io PodGroup"
+            ));
+        }
         let chain = objects.owners(pod)?;
         let owner =
             |kind: &str| chain.iter().find(|(own, _)| own.1 == kind).map(|(_, object)| *object);

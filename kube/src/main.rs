@@ -71,7 +71,8 @@ async fn run(args: Args) -> anyhow::Result<()> {
 }
 
 async fn check_idle(rowen: rowen_client::Options) -> anyhow::Result<()> {
-    let state = rowen_client::Client::new(rowen).get_pod_state(v1::GetPodStateRequest {}).await;
+    let state =
+        rowen_client::Client::new(rowen).get_pod_state(v1::GetPodStateRequest::default()).await;
     let workloads = state.context("cannot check for running jobs")?.workloads;
     let owners =
         workloads.iter().filter(|one| !one.allocations.is_empty()).flat_map(|one| &one.owner);

@@ -29,7 +29,10 @@ pub(crate) const JOB: Kind = Kind("batch/v1", "Job");
 pub(crate) const JOB_SET: Kind = Kind("jobset.x-k8s.io/v1alpha2", "JobSet");
 pub(crate) const LEADER_WORKER_SET: Kind = Kind("leaderworkerset.x-k8s.io/v1", "LeaderWorkerSet");
 pub(crate) const LIMIT_RANGE: Kind = Kind("v1", "LimitRange");
+pub(crate) const MPI_JOB: Kind = Kind("kubeflow.org/v2beta1", "MPIJob");
 pub(crate) const POD_GROUP: Kind = Kind("scheduling.x-k8s.io/v1alpha1", "PodGroup");
+const POLICY_BINDING: Kind =
+    Kind("admissionregistration.k8s.io/v1", "ValidatingAdmissionPolicyBinding");
 pub(crate) const STORAGE_CLASS: Kind = Kind("storage.k8s.io/v1", "StorageClass");
 pub(crate) const QUOTA: Kind = Kind("v1", "ResourceQuota");
 pub(crate) const RAY_JOB: Kind = Kind("ray.io/v1", "RayJob");
@@ -43,7 +46,7 @@ pub(crate) const KUBEFLOW_JOBS: [Kind; 6] = [
     Kind("kubeflow.org/v1", "PyTorchJob"),
     Kind("kubeflow.org/v1", "TFJob"),
     Kind("kubeflow.org/v1", "XGBoostJob"),
-    Kind("kubeflow.org/v2beta1", "MPIJob"),
+    MPI_JOB,
 ];
 /// The owners of which only the metadata is needed.
 pub(crate) const OTHER_OWNERS: [Kind; 6] = [
@@ -84,6 +87,14 @@ pub(crate) fn summarize_claim(claim: ResourceClaim) -> DynamicObject {
 }
 
 impl Objects {
+    /// Whether the chart's policy against privileged pods is enforced. Returns `None` until the bindings are loaded.
+    pub(crate) fn has_gpu_policy(&self) -> Option<bool> {
+        let binding = self.get(POLICY_BINDING, "", "rowen-gpu-access").ok();
+        let actions = binding.and_then(|one| one.data["spec"]["validationActions"].as_array());
+        let denies = actions.is_some_and(|all| all.iter().any(|action| action == "Deny"));
+        self.others.contains_key(&POLICY_BINDING).then_some(denies)
+    }
+
     /// Whether a claim has Rowen's GPUs, and lets this pod use them.
     pub(crate) fn is_reserved_for(&self, claim: &str, pod: &Pod) -> bool {
         let claim = self.get(CLAIM, &pod.namespace, claim).ok();

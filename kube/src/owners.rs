@@ -91,8 +91,12 @@ impl<'a> Owner<'a> {
 
     /// Whether no other controller would undo a suspension.
     pub(crate) fn can_suspend(&self) -> bool {
-        controller(&self.object.metadata).is_none_or(|parent| parent.kind == "CronJob")
+        (controller(&self.object.metadata).is_none() || self.is_of_cron_job())
             && (self.kind != RAY_JOB || self.policy()["shutdownAfterJobFinishes"] == true)
+    }
+
+    pub(crate) fn is_of_cron_job(&self) -> bool {
+        controller(&self.object.metadata).is_some_and(|parent| parent.kind == "CronJob")
     }
 
     pub(crate) fn has_deadline(&self) -> bool {
@@ -246,10 +250,22 @@ fn admitted(pod: &Pod) -> Value {
     })
 }
 
+const SUCCESSES: [&str; 4] = ["Complete", "Completed", "Succeeded", "SuccessCriteriaMet"];
+const FAILURES: [&str; 2] = ["Failed", "FailureTarget"];
+
 fn has_ended(object: &DynamicObject) -> bool {
-    let ends =
-        ["Complete", "Completed", "Succeeded", "SuccessCriteriaMet", "Failed", "FailureTarget"];
-    object.metadata.deletion_timestamp.is_some() || has_condition(object, &ends)
+    object.metadata.deletion_timestamp.is_some()
+        || has_condition(object, &SUCCESSES)
+        || has_condition(object, &FAILURES)
+}
+
+/// Returns `None` while a workload has no result. A RayJob has no conditions.
+pub(crate) fn has_succeeded(object: &DynamicObject) -> Option<bool> {
+    let status = &object.data["status"];
+    if has_condition(object, &SUCCESSES) || status["jobStatus"] == "SUCCEEDED" {
+        return Some(true);
+    }
+    (has_condition(object, &FAILURES) || status["jobDeploymentStatus"] == "Failed").then_some(false)
 }
 
 fn has_condition(object: &DynamicObject, types: &[&str]) -> bool {

@@ -10,6 +10,7 @@ mod nodes;
 mod output;
 mod owners;
 mod quotas;
+mod results;
 mod running;
 mod slots;
 mod splits;
@@ -114,23 +115,22 @@ pub(crate) fn plan(input: Input<'_>) -> Plan {
     round.add_deferred(&mut groups);
     round.count_progress(&groups);
     round.defer_waiting(&groups);
-    // Groups come first, because their surplus pods are scheduled alone.
-    let (mut singles, groups): (BTreeMap<_, _>, _) =
-        groups.into_iter().partition(|(key, _)| key.1.starts_with(SINGLE));
+    // Pods that their group leaves over are scheduled alone, so they must be known before the quotas are divided.
+    let (started, mut groups): (BTreeMap<_, _>, BTreeMap<_, _>) =
+        groups.into_iter().partition(|(key, group)| round.can_leave_pods(key, group));
     let mut submissions = Vec::new();
-    round.divide_quotas(&groups);
-    for (key, group) in groups {
+    for (key, group) in started {
         for member in round.advance(&key, group, &mut submissions) {
             let of = member.of.alone(member.pod);
-            singles
+            groups
                 .entry((key.0.clone(), of.key.clone()))
                 .or_default()
                 .waiting
                 .push(WaitingPod { of, ..member });
         }
     }
-    round.divide_quotas(&singles);
-    for (key, group) in singles {
+    round.divide_quotas(&groups);
+    for (key, group) in groups {
         round.advance(&key, group, &mut submissions);
     }
     round.delete_unused_claims();
@@ -324,6 +324,13 @@ impl<'a> Round<'a> {
             None => least == 1 || has_enough,
             Some(job) => job.allocations.is_empty() && !job.is_held && has_enough,
         }
+    }
+
+    /// Whether the group needs no turn for a quota, and may have no slot for some of its waiting pods.
+    fn can_leave_pods(&self, key: &Key, group: &Group<'_>) -> bool {
+        !key.1.starts_with(SINGLE)
+            && (self.starts_singly(key, group)
+                || group.workload.is_some_and(|job| !slots::is_unused(job)))
     }
 
     fn progress(&self, key: &Key, set: &str) -> Progress {

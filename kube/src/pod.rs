@@ -3,12 +3,14 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use k8s_openapi::{
+    Metadata, Resource,
     api::core::v1::{self as core, Container, PodSpec, PodStatus, ResourceRequirements},
     apimachinery::pkg::{
         api::resource::Quantity,
         apis::meta::v1::{ObjectMeta, OwnerReference, Time},
     },
 };
+use serde::{Deserialize, de::IgnoredAny};
 
 use crate::quantity;
 
@@ -33,11 +35,55 @@ pub(crate) struct Pod {
     pub(crate) spec: PodSpec,
     pub(crate) status: PodStatus,
     pub(crate) requests: Amounts,
+    /// The field that puts the pod into one of Kubernetes' own scheduling groups.
+    pub(crate) native_group: Option<&'static str>,
 }
 
-impl From<core::Pod> for Pod {
-    fn from(pod: core::Pod) -> Self {
-        let (mut meta, mut spec) = (pod.metadata, pod.spec.unwrap_or_default());
+/// A pod or a pod template as the API server sends it.
+#[derive(Clone, Debug, Default, Deserialize)]
+#[serde(default)]
+pub(crate) struct PodObject {
+    metadata: ObjectMeta,
+    spec: Spec,
+    status: Option<PodStatus>,
+}
+
+/// Adds the fields that affect scheduling, and that are newer than the types of `k8s_openapi`.
+#[derive(Clone, Debug, Default, Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct Spec {
+    workload_ref: Option<IgnoredAny>,
+    scheduling_group: Option<IgnoredAny>,
+    #[serde(flatten)]
+    known: PodSpec,
+}
+
+impl Resource for PodObject {
+    type Scope = <core::Pod as Resource>::Scope;
+
+    const API_VERSION: &str = core::Pod::API_VERSION;
+    const GROUP: &str = core::Pod::GROUP;
+    const KIND: &str = core::Pod::KIND;
+    const URL_PATH_SEGMENT: &str = core::Pod::URL_PATH_SEGMENT;
+    const VERSION: &str = core::Pod::VERSION;
+}
+
+impl Metadata for PodObject {
+    type Ty = ObjectMeta;
+
+    fn metadata(&self) -> &ObjectMeta {
+        &self.metadata
+    }
+
+    fn metadata_mut(&mut self) -> &mut ObjectMeta {
+        &mut self.metadata
+    }
+}
+
+impl From<PodObject> for Pod {
+    fn from(pod: PodObject) -> Self {
+        let (mut meta, Spec { workload_ref, scheduling_group, known: mut spec }) =
+            (pod.metadata, pod.spec);
         meta.managed_fields = None;
         for container in spec.containers.iter_mut().chain(spec.init_containers.iter_mut().flatten())
         {
@@ -49,6 +95,9 @@ impl From<core::Pod> for Pod {
             namespace: meta.namespace.clone().unwrap_or_default(),
             name: meta.name.clone().unwrap_or_default(),
             requests: requests(&spec),
+            native_group: workload_ref
+                .map(|_| "workloadRef")
+                .or(scheduling_group.map(|_| "schedulingGroup")),
             status: pod.status.unwrap_or_default(),
             meta,
             spec,
@@ -62,10 +111,9 @@ impl Pod {
         template: serde_json::Value,
         namespace: &str,
     ) -> serde_json::Result<Pod> {
-        let core::PodTemplateSpec { metadata, spec } = serde_json::from_value(template)?;
-        let namespace = Some(namespace.to_owned());
-        let metadata = ObjectMeta { namespace, name: None, ..metadata.unwrap_or_default() };
-        Ok(Pod::from(core::Pod { metadata, spec, status: None }))
+        let mut pod: PodObject = serde_json::from_value(template)?;
+        (pod.metadata.namespace, pod.metadata.name) = (Some(namespace.to_owned()), None);
+        Ok(Pod::from(PodObject { status: None, ..pod }))
     }
 
     pub(crate) fn get(&self, key: &str) -> Option<&str> {

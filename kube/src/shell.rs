@@ -117,7 +117,8 @@ impl<'a> Term<'a> {
     async fn round(&mut self) -> Result<(), CallError> {
         self.watches.load().await;
         let began = Instant::now();
-        let state = self.rowen.get_pod_state(v1::GetPodStateRequest {}).await?;
+        let has_gpu_policy = self.watches.objects.has_gpu_policy();
+        let state = self.rowen.get_pod_state(v1::GetPodStateRequest { has_gpu_policy }).await?;
         self.watches.catch_up();
         self.writer
             .collect()

@@ -113,7 +113,7 @@ impl World {
     fn pod(&mut self, name: &str, patches: impl IntoIterator<Item = Value>) {
         let base =
             merged(gpus(1), json!({"metadata": {"namespace": "lab", "name": name, "uid": name}}));
-        let pod: k8s_openapi::api::core::v1::Pod =
+        let pod: crate::pod::PodObject =
             serde_json::from_value(patches.into_iter().fold(base, merged)).unwrap();
         self.objects.pods.insert(format!("lab/{name}"), Arc::new(pod.into()));
     }
@@ -151,11 +151,14 @@ impl World {
         nodes.set
     }
 
-    fn check(&self, expect: Expect) {
+    fn lines(&self) -> String {
         let Plan { requests, writes, .. } = self.plan();
-        let lines: Vec<_> =
-            requests.iter().filter_map(request).chain(writes.iter().map(write)).collect();
-        expect.assert_eq(&lines.join("\n"));
+        let lines = requests.iter().filter_map(request).chain(writes.iter().map(write));
+        lines.collect::<Vec<_>>().join("\n")
+    }
+
+    fn check(&self, expect: Expect) {
+        expect.assert_eq(&self.lines());
     }
 }
 
@@ -214,7 +217,9 @@ fn write(write: &Write) -> String {
                 all.pods.iter().map(|pod| format!("evict {} in {} s", pod.name, all.grace_s));
             all.suspension.iter().map(patch).chain(pods).collect::<Vec<_>>().join("\n")
         }
-        Write::Report { pod, message } => format!("{}: {message}", pod.name),
+        Write::Report { pod, message, needs_nodes } => {
+            format!("{}{}: {message}", pod.name, if *needs_nodes { " needs nodes" } else { "" })
+        }
         Write::NodeCondition { node, reason, .. } => format!("{node} is {reason}"),
         Write::Patch(one) => patch(one),
         Write::Explain(one) => {

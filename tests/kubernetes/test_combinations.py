@@ -12,12 +12,13 @@ from manifests import (
     job,
     kueue_group,
     labeled,
+    owned,
     pod,
     template,
 )
 from programs import wait
 
-from api import ApiError, path_of, resource
+from api import ApiError, condition, path_of, resource
 
 ADMISSION = "admissionregistration.k8s.io/v1"
 NAMESPACES = [
@@ -204,3 +205,29 @@ def test_kubelet_mounts_a_local_volume_that_waited_for_its_pod(team, api, tmp_pa
     pods = template(containers=[writer], volumes=[{"name": "data", "ephemeral": claim}])
     team.succeeded(team.create(job("train", 1, pods)))
     assert (tmp_path / "result").exists()
+
+
+def test_the_time_limit_ends_the_job_of_a_cron_job(team, api):
+    spec = {"schedule": "0 0 1 1 *", "suspend": True, "jobTemplate": {"spec": job("", 1, template())["spec"]}}
+    cron = team.create(resource("batch/v1", "CronJob", "nightly", spec=spec))
+    limited = team.create(owned(labeled(job("limited", 1, template()), {"rowen.dev/time-limit-seconds": "8"}), cron))
+    wait("the Job to fail", lambda: condition(api.get(limited), "Failed"), 40)
+
+
+def test_a_job_that_succeeds_before_all_its_pods_is_completed(team, rowen):
+    policy = {"rules": [{"succeededIndexes": "0"}]}
+    created = team.start(job("train", 2, template(), completionMode="Indexed", successPolicy=policy), 2)
+    (number,) = team.job_ids()
+    team.journal.finish("train-0")
+    team.succeeded(created)
+    wait("the job to end", lambda: not rowen.jobs())
+    assert rowen.get(f"jobs/{number}")["state"] == "completed"
+
+
+def test_only_a_wait_for_capacity_is_unschedulable(team, rowen):
+    reason = lambda name: condition(team.pods(name)[0], "PodScheduled").get("reason")
+    team.start(pod("other", 8))
+    team.create(pod("next"))
+    wait("the wait for capacity", lambda: reason("next") == "Unschedulable", 30)
+    rowen.run("job", "hold", f"{team.name}.next")
+    wait("the hold", lambda: reason("next") == "Waiting", 30)

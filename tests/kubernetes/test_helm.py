@@ -22,6 +22,7 @@ import grpc
 import pytest
 import yaml
 from cluster import BUSYBOX, CRI_SOCKET, NODE, NODE_IP, start_kubernetes
+from manifests import required
 from programs import Program, run, wait
 
 from api import PORT, ApiError, condition, resource
@@ -183,6 +184,32 @@ def test_install_creates_a_cluster(site):
     assert site.query("node", "show", NODE)["state"] == "up"
     assert not list(HOST_DIR.rglob("ca.key"))
     assert (HOST_DIR / "token").stat().st_mode & 0o077 == 0
+
+
+def test_the_gpu_access_policy_is_off_by_default_and_exempts_named_namespaces(site):
+    is_reported = lambda: site.query("cluster", "status")["has_gpu_policy"]
+    site.api.create(resource("node.k8s.io/v1", "RuntimeClass", "nvidia", handler="nvidia"))
+    privileged = [{"name": "root", "image": BUSYBOX, "securityContext": {"privileged": True}}]
+    elsewhere = {"matchExpressions": [{"key": "rowen.dev/agent", "operator": "NotIn", "values": ["true"]}]}
+    anywhere = {"matchExpressions": [{"key": "zone", "operator": "DoesNotExist"}]}
+    affinity = lambda *terms: {"nodeAffinity": required({"nodeSelectorTerms": terms})}
+
+    def is_admitted(namespace="default", **fields):
+        pod = gpu_pod("probe", **fields)
+        pod["metadata"]["namespace"] = namespace
+        try:
+            return bool(site.kubernetes.kubectl("create", "--dry-run=server", "--filename=-", stdin=json.dumps(pod)))
+        except AssertionError as error:
+            assert "rowen-gpu-access" in str(error)
+            return False
+
+    assert is_admitted(containers=privileged) and is_reported() is False
+    site.deploy("upgrade", "--set=gpuAccessPolicy.enabled=true")
+    wait("the policy", lambda: is_reported() and not is_admitted(containers=privileged))
+    assert not is_admitted(initContainers=privileged) and not is_admitted(runtimeClassName="nvidia")
+    assert not is_admitted(containers=privileged, affinity=affinity(elsewhere, anywhere))
+    assert is_admitted() and is_admitted(containers=privileged, affinity=affinity(elsewhere))
+    assert is_admitted("kube-system", containers=privileged) and is_admitted(NAMESPACE, containers=privileged)
 
 
 def test_a_batch_job_runs_on_the_host(site):

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
 use crate::hostlist::{compress, expand};
-use crate::{Fabric, Health, LinkKind, VertexId, VertexKind};
+use crate::{Fabric, FabricRecord, Health, LinkKind, VertexId, VertexKind};
 
 /// A component that is unused, or that is connected differently from similar components.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -103,6 +103,11 @@ pub enum Irregularity {
         /// The link's health.
         health: Health,
     },
+    /// The names of sites or failure domains differ only in letter case, or in `-` and `_`, so a limit for one misses the other.
+    SimilarDomains {
+        /// Each spelling as `KIND=NAME`, with its nodes as a host list.
+        spellings: Vec<(String, String)>,
+    },
 }
 
 impl Irregularity {
@@ -184,7 +189,33 @@ impl fmt::Display for Irregularity {
                 };
                 write!(f, "the link from leaf {leaf} to {others} is {health}")
             }
+            Irregularity::SimilarDomains { spellings } => {
+                let all = spellings.iter().map(|(name, nodes)| format!("{name} ({nodes})"));
+                let all = all.collect::<Vec<_>>().join(" and ");
+                write!(f, "{all} are separate domains, although their names are nearly the same")
+            }
         }
+    }
+}
+
+impl FabricRecord {
+    /// The irregularities of names, which the graph does not contain.
+    pub fn similar_domains(&self) -> Vec<Irregularity> {
+        let mut nodes: BTreeMap<(&str, &str), Vec<String>> = BTreeMap::new();
+        for node in &self.nodes {
+            let written = node.failure_domains.iter().map(|(kind, name)| (&**kind, &**name));
+            for domain in written.chain([("site", &*node.site)]) {
+                nodes.entry(domain).or_default().push(node.name.clone());
+            }
+        }
+        let mut similar: BTreeMap<String, Vec<(String, String)>> = BTreeMap::new();
+        for ((kind, name), nodes) in nodes {
+            let spelling = format!("{kind}={name}");
+            let key = spelling.to_lowercase().replace('_', "-");
+            similar.entry(key).or_default().push((spelling, compress(&nodes)));
+        }
+        let several = similar.into_values().filter(|spellings| spellings.len() > 1);
+        several.map(|spellings| Irregularity::SimilarDomains { spellings }).collect()
     }
 }
 

@@ -80,13 +80,13 @@ impl Context {
         ensure!(!self.addrs.is_empty(), "it has no address; use `rowen context set` with --addr");
         for addr in &self.addrs {
             let (host, port) = addr.rsplit_once(':').unwrap_or_default();
-            let is_host = !host.is_empty() && !host.contains(['/', '@', ' ']);
+            let is_host = !host.is_empty() && !host.contains(['/', '@', ' ', ';', ',']);
             ensure!(is_host && port.parse::<u16>().is_ok(), "address {addr:?} is not HOST:PORT");
         }
         let token = self.token_file.as_ref().map(|path| {
             let file = path.display();
             let text = read_text(path).with_context(|| format!("cannot read {file}"))?;
-            let token = text.trim();
+            let token = text.trim().trim_matches(['"', '\'']);
             let is_token = !token.is_empty() && token.bytes().all(|byte| byte.is_ascii_graphic());
             ensure!(is_token, "{file} must contain a token and nothing else");
             Ok(token.to_owned())

@@ -77,7 +77,7 @@ pub fn slurm_site(bytes: &[u8]) {
 #[inline]
 pub fn power_limit(bytes: &[u8]) {
     if let Ok(request) = serde_json::from_slice::<crate::requests::PowerLimitRequest>(bytes) {
-        request.message(None);
+        let _ = request.message(None);
     }
 }
 

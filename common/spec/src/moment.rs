@@ -35,6 +35,21 @@ impl Moment {
         Moment::parse_in(text, now_ms, &TimeZone::UTC, Origin::Local)
     }
 
+    /// Parses the start and the end of a period. By default, the end is in the zone of the start, and follows it.
+    pub(crate) fn parse_period(start: &str, end: &str, now_ms: u64) -> Result<[u64; 2], String> {
+        let (start, rules) = Moment::with_rules(start, now_ms, &TimeZone::UTC, Origin::Local)?;
+        let is_relative =
+            delay_ms(end.trim())?.is_some() || end.to_lowercase().contains("tomorrow");
+        let from_ms = if is_relative { now_ms } else { now_ms.max(start.unix_ms) };
+        Ok([start.unix_ms, Moment::parse_in(end, from_ms, &rules, Origin::Local)?.unix_ms])
+    }
+
+    /// Whether a time of day with a UTC offset could also be a range, as `09:00-12:00` could.
+    pub(crate) fn resembles_range(text: &str) -> bool {
+        let clock = |text: &str| time_of_day(text.trim(), Day::Next, "");
+        text.split_once('-').and_then(|(from, to)| Some(clock(from)? < clock(to)?)) == Some(true)
+    }
+
     /// Parses a time whose default zone is `default`.
     pub(crate) fn parse_in(
         text: &str,
@@ -42,13 +57,23 @@ impl Moment {
         default: &TimeZone,
         origin: Origin,
     ) -> Result<Moment, String> {
+        Moment::with_rules(text, now_ms, default, origin).map(|(moment, _)| moment)
+    }
+
+    /// Also returns the zone or the offset in which the time was read.
+    fn with_rules(
+        text: &str,
+        now_ms: u64,
+        default: &TimeZone,
+        origin: Origin,
+    ) -> Result<(Moment, TimeZone), String> {
         let text = text.trim();
         let invalid = || format!("{text:?} is not a time; {FIX}");
         let timestamp = |ms: u64| Timestamp::from_millisecond(ms.try_into().ok()?).ok();
         if let Some(later_ms) = delay_ms(text)? {
             let unix_ms = now_ms.checked_add(later_ms).filter(|ms| timestamp(*ms).is_some());
             let unix_ms = unix_ms.ok_or_else(|| format!("{text:?} is too far in the future"))?;
-            return Ok(Moment { unix_ms, zone: None });
+            return Ok((Moment { unix_ms, zone: None }, default.clone()));
         }
         let (time, zone) = split_zone(text, origin)?;
         let (day, clock) = split_day(&time);
@@ -64,7 +89,8 @@ impl Moment {
         };
         let at = timestamp(now_ms).and_then(|now| resolve(day, clock, &rules, now));
         let unix_ms = at.and_then(|at| u64::try_from(at.as_millisecond()).ok());
-        Ok(Moment { unix_ms: unix_ms.ok_or_else(invalid)?, zone })
+        let rules = zone.clone().unwrap_or(rules);
+        Ok((Moment { unix_ms: unix_ms.ok_or_else(invalid)?, zone }, rules))
     }
 }
 

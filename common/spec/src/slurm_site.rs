@@ -81,6 +81,9 @@ pub fn convert_site(files: SiteFiles<'_>, read: ReadFile<'_>) -> Result<Site, Fi
             "imported the GPUs in Gres, although Slurm does not use them without GresTypes=gpu",
         );
     }
+    if read(&files.conf.with_file_name("gres.conf")).is_ok() {
+        findings.note("", "gres.conf was not read; the GPUs come from Gres in slurm.conf");
+    }
     let partitions = partitions::select(conf.partitions, files.partitions, files.conf)?;
     partitions::label(&partitions, &conf.node_sets, files.dump.is_some(), &mut nodes)?;
     if files.dump.is_some() {

@@ -65,7 +65,11 @@ impl Millis {
     /// Parses a duration; the error says what is wrong and what to write.
     pub(crate) fn parse(text: &str) -> Result<Millis, String> {
         let text = text.trim();
-        let ms = if text.contains(':') { clock_ms(text) } else { units_ms(text) };
+        let ms = if text.contains(':') {
+            clock_ms(text)
+        } else {
+            units_ms(text).or_else(|| iso_ms(text))
+        };
         ms.map(Millis).ok_or_else(|| match text.split_once(':') {
             None if scaled(text, 1).is_some() => {
                 format!("{text} has no unit; write {text}s, {text}m or {text}h")
@@ -101,6 +105,13 @@ fn units_ms(text: &str) -> Option<u64> {
             return Some(total);
         }
     }
+}
+
+/// Parses ISO 8601's `PT3H` or `P1DT30M`. Months and years have no fixed length, so they are refused.
+fn iso_ms(text: &str) -> Option<u64> {
+    let text = text.strip_prefix('P')?.to_ascii_lowercase();
+    let (date, time) = text.split_once('t').unwrap_or((&text, ""));
+    units_ms(&format!("{date}{time}")).filter(|_| !date.contains(['m', 'y']))
 }
 
 /// Splits a string after its leading digits and decimal points.
@@ -172,6 +183,11 @@ impl MicroDollars {
         let digits = |text: &str| text.bytes().all(|b| b.is_ascii_digit());
         if whole.starts_with('-') {
             return Err(format!("{text} is negative; {MONEY_FIX}"));
+        }
+        if plain.contains(',') && plain.split([',', '.']).all(digits) {
+            return Err(format!(
+                "{text} has a comma; use a decimal point and no thousands separator, as in 12500.75"
+            ));
         }
         let empty = whole.is_empty() && part.is_empty() || plain.ends_with('.');
         if empty || !digits(whole) || !digits(part) {
@@ -383,6 +399,14 @@ schema_of!(Command, "Command", {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn values_from_other_programs_are_read_or_explained() {
+        let ms =
+            ["PT3H", "P1DT30M", "P1M", "P"].map(|text| Millis::parse(text).ok().map(|ms| ms.0));
+        assert_eq!(ms, [Some(10_800_000), Some(88_200_000), None, None]);
+        assert!(MicroDollars::parse("$12,500.00").unwrap_err().contains("comma"));
+    }
 
     #[test]
     fn durations() {

@@ -27,6 +27,8 @@ pub struct ClusterView {
     pub timing: TimingView,
     /// The latest log index at which a majority of replicas had the same state hash.
     pub checkpoint_index: Option<u64>,
+    /// Whether Kubernetes keeps privileged pods away from Rowen's nodes. Null without `rowen-kube`, or if a follower responded.
+    pub has_gpu_policy: Option<bool>,
     /// The members of the Raft group.
     pub replicas: Vec<ReplicaView>,
 }
@@ -45,6 +47,7 @@ impl ClusterView {
             state_hash: status.state_hash.clone(),
             checkpoint_index: status.checkpoint,
             timing: timing(status),
+            has_gpu_policy: status.has_gpu_policy,
             replicas: status
                 .replicas
                 .iter()

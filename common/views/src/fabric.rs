@@ -61,7 +61,7 @@ impl FoundView {
         let record = inventory.expand()?;
         let fabric = inventory.fabric()?;
         let index = FlatIndex::build(&record)?;
-        let found = fabric.irregularities();
+        let found = [fabric.irregularities(), record.similar_domains()].concat();
         let odd: BTreeSet<String> = found.iter().flat_map(|found| found.nodes()).collect();
         let is_odd = |at: &usize| odd.contains(&record.nodes[*at].name);
         let row = |row: &RackRow| (row.rack.clone(), row.nodes.iter().map(is_odd).collect());

@@ -106,3 +106,10 @@ admissionPolicy:
   # Rejects pods that name both Rowen's scheduler and a node, and keeps pods from sharing a claim for Rowen's GPUs.
   # Also warns about pods that request GPUs without naming a scheduler.
   enabled: true
+
+# Keeps privileged pods and NVIDIA's runtime, which reach every GPU of a node, away from the nodes that have an agent.
+gpuAccessPolicy:
+  enabled: false
+  # List the namespaces of your node plugins, such as those for networks and storage. The chart's own is always exempt.
+  exemptNamespaces: [kube-system, gpu-operator]
+  runtimeClasses: [nvidia, nvidia-cdi, nvidia-legacy]

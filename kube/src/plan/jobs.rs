@@ -22,6 +22,8 @@ use crate::{
 const CREATION_MS: u64 = 60_000;
 /// How long a requeued job keeps its place for a controller that backs off for up to 10 minutes after failures.
 const BACKOFF_MS: u64 = 11 * 60_000;
+/// How far the API server's clock may be behind Rowen's.
+const SKEW_MS: u64 = 30_000;
 
 pub(super) type Job<'a> = (&'a v1::PodWorkload, &'a v1::Owner);
 
@@ -183,8 +185,7 @@ impl<'a> Round<'a> {
     fn fits_slots(&self, key: &Key, job: &'a v1::PodWorkload, waiting: &[WaitingPod<'a>]) -> bool {
         let sets = self.sets(key, &waiting[0].of);
         let mut left: std::collections::VecDeque<_> = slots::all(job).collect();
-        // Creation times have whole seconds.
-        job.allocations.iter().all(|own| own.bound_ms < waiting[0].pod.created_ms() + 1_000)
+        job.allocations.iter().all(|own| own.bound_ms < waiting[0].pod.created_ms() + SKEW_MS)
             && self.owners.contains_key(key)
             && sets.iter().map(|set| set.size).sum::<u64>() == left.len() as u64
             && sets.iter().flat_map(|set| gang(waiting, set)).all(|member| {

@@ -30,6 +30,8 @@ pub(crate) enum Write {
     Report {
         pod: Arc<Pod>,
         message: String,
+        /// Whether more nodes could end the wait.
+        needs_nodes: bool,
     },
     NodeCondition {
         node: String,

@@ -14,7 +14,7 @@ use serde_json::{Value, json};
 use super::{Group, Input, Key, Patch, Round, Write, slots};
 use crate::{
     groups::{Membership, is_launcher},
-    objects::{JOB, RAY_JOB},
+    objects::{JOB, MPI_JOB, RAY_JOB},
     owners::{Owner, REASON, Template},
     pod::Pod,
     quotas,
@@ -212,14 +212,16 @@ impl<'a> Round<'a> {
         stop: &rowen_api::v1::PodStop,
     ) -> Option<Patch> {
         if !stop.is_disruption {
-            let event = Some((
-                "Stopped",
-                format!("Rowen has suspended the workload until you resume it: {}", stop.reason),
-            ));
-            return self
-                .owners
-                .get(key)
-                .map(|one| Patch { event, ..one.patch(one.owner.set_suspended(true)) });
+            let one = self.owners.get(key)?;
+            // A suspended Job stays active, and would keep its CronJob from starting the next one.
+            let (patch, action) = match one.owner.kind == JOB && one.owner.is_of_cron_job() {
+                true => (json!({"spec": {"activeDeadlineSeconds": 0}}), "ended the Job"),
+                false => {
+                    (one.owner.set_suspended(true), "suspended the workload until you resume it")
+                }
+            };
+            let event = Some(("Stopped", format!("Rowen has {action}: {}", stop.reason)));
+            return Some(Patch { event, ..one.patch(patch) });
         }
         let one = self.owners.get(key).copied().or_else(|| {
             let (_, top) = self
@@ -251,12 +253,21 @@ impl<'a> Round<'a> {
 
     pub(super) fn resume(&mut self, one: &Managed<'_>, why: &str) {
         // The Job controller checks the deadline before it resets the start time.
-        let has_started = !one.owner.object.data["status"]["startTime"].is_null();
-        if one.owner.kind == JOB && one.owner.has_deadline() && has_started {
-            return self
-                .plan
-                .writes
-                .push(Write::Patch(one.patch(json!({"status": {"startTime": null}}))));
+        let job = match one.owner.kind {
+            JOB => Some(one.owner.object),
+            MPI_JOB => {
+                let name = format!("{}-launcher", one.owner.object.name_any());
+                self.input.objects.get(JOB, one.owner.namespace(), &name).ok()
+            }
+            _ => None,
+        };
+        if let Some(job) = job
+            && job.data["spec"]["suspend"] == true
+            && !job.data["spec"]["activeDeadlineSeconds"].is_null()
+            && !job.data["status"]["startTime"].is_null()
+        {
+            let patch = Patch::new(JOB, &job.metadata, json!({"status": {"startTime": null}}));
+            return self.plan.writes.push(Write::Patch(patch));
         }
         let event = Some(("Admitted", format!("Rowen has resumed the workload, {why}")));
         self.plan

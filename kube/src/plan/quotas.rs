@@ -37,7 +37,6 @@ impl<'a> Round<'a> {
             } else if let (Some(first), Ok(rule)) =
                 (group.waiting.first(), self.input.config.rule(&key.0))
                 && !matches!(first.of.source, Source::Filler)
-                && !self.starts_singly(key, group)
             {
                 line.push((
                     (Reverse(priority(rule, &group.waiting)), age(first.pod), first.of.name),

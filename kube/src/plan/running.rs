@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use rowen_api::v1::change_pods_request::{Change, Finish, Mark};
+use rowen_api::v1::change_pods_request::Mark;
 
 use super::{
     Key, Request, Round,
@@ -24,6 +24,7 @@ impl<'a> Round<'a> {
         (job, owner): Job<'a>,
         waiting: Vec<WaitingPod<'a>>,
     ) -> Vec<WaitingPod<'a>> {
+        self.remember_result((job, owner));
         let occupants: Vec<&Pod> =
             slots::all(job).filter_map(|slot| self.occupant(&slot)).map(|pod| &**pod).collect();
         let refused: Vec<_> = occupants
@@ -31,7 +32,7 @@ impl<'a> Round<'a> {
             .filter(|pod| pod.node().is_none() && self.claim(key, pod).is_err())
             .collect();
         if !refused.is_empty() && refused.len() == occupants.len() {
-            self.end((job, owner));
+            self.end(key, (job, owner));
             return Vec::new();
         }
         let is_original =
@@ -43,7 +44,7 @@ impl<'a> Round<'a> {
             self.plan.requests.push(Request::Requeue(owner.id));
             return Vec::new();
         }
-        if self.release_sweep((job, owner), occupants.is_empty()) {
+        if self.release_sweep(key, (job, owner), occupants.is_empty()) {
             return waiting;
         }
         let Matching { pairs, blocked, mut surplus, vacant } = self.match_slots(job, waiting);
@@ -70,7 +71,7 @@ impl<'a> Round<'a> {
     }
 
     /// Gives up the slots of a sweep's completed pods, so that its next pods wait for their turn. Returns whether there are any.
-    fn release_sweep(&mut self, (job, owner): Job<'a>, is_empty: bool) -> bool {
+    fn release_sweep(&mut self, key: &Key, (job, owner): Job<'a>, is_empty: bool) -> bool {
         let is_done = |slot: &Slot<'_>| {
             let pod = self.pods.get(slot.task.pod.as_str()).filter(|pod| pod.has_succeeded());
             pod.and_then(|pod| Membership::of(pod, self.input.objects).ok()?.partial_minimum())
@@ -86,7 +87,7 @@ impl<'a> Round<'a> {
             .collect();
         match (marks.is_empty(), is_empty) {
             (true, _) => return false,
-            (false, true) => self.end((job, owner)),
+            (false, true) => self.end(key, (job, owner)),
             (false, false) => self.marks.extend(marks),
         }
         true
@@ -161,7 +162,7 @@ impl<'a> Round<'a> {
         }
         match (is_empty, is_overdue, is_kept) {
             (true, true, _) => self.plan.requests.push(Request::Requeue(owner.id)),
-            (true, false, false) => self.end((job, owner)),
+            (true, false, false) => self.end(key, (job, owner)),
             _ => self.marks.extend(released.into_iter().map(|(allocation, release)| Mark {
                 allocation,
                 release,
@@ -213,24 +214,5 @@ impl<'a> Round<'a> {
 
     pub(super) fn replacement_ms(&self, key: &Key) -> u64 {
         self.input.config.rule(&key.0).map_or(0, |rule| rule.replacement_seconds * 1_000)
-    }
-
-    /// Ends a job with the result of its last pods. It is canceled if they were all deleted.
-    fn end(&mut self, (job, owner): Job<'a>) {
-        let tasks = job.allocations.iter().flat_map(|own| &own.slots);
-        let codes = tasks.filter_map(|task| {
-            self.pods
-                .get(task.pod.as_str())?
-                .exit_code()
-                .filter(|code| *code != 0 || !task.is_released)
-        });
-        self.plan.requests.push(match codes.min_by_key(|code| *code == 0) {
-            Some(exit_code) => Request::Change(Change::Finish(Finish {
-                job: owner.id,
-                attempt: owner.part as u32,
-                exit_code,
-            })),
-            None => Request::Cancel(owner.id),
-        });
     }
 }

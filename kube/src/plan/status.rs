@@ -22,8 +22,13 @@ const REPEAT_MS: u64 = 30 * 60_000;
 const MESSAGE_BYTES: usize = 1_024;
 
 impl<'a> Round<'a> {
-    /// For an expected pod, the first message of the round goes to its owner.
+    /// Reports a wait that more nodes would not end.
     pub(super) fn report(&mut self, pod: &Arc<Pod>, message: &str) {
+        self.report_wait(pod, message, false);
+    }
+
+    /// For an expected pod, the first message of the round goes to its owner.
+    fn report_wait(&mut self, pod: &Arc<Pod>, message: &str, needs_nodes: bool) {
         let message = &message[..message.floor_char_boundary(MESSAGE_BYTES)];
         if pod.uid.is_empty() {
             let owner = controller(&pod.meta).map(|owner| owner.uid.clone());
@@ -40,7 +45,8 @@ impl<'a> Round<'a> {
             }
         };
         if due_ms <= self.input.now_ms {
-            self.plan.writes.push(Write::Report { pod: pod.clone(), message: message.into() });
+            let (pod, message) = (pod.clone(), message.into());
+            self.plan.writes.push(Write::Report { pod, message, needs_nodes });
         }
     }
 
@@ -70,7 +76,7 @@ impl<'a> Round<'a> {
                 .into_iter()
                 .flatten()
                 .collect();
-            self.report(pod, &parts.join("; "));
+            self.report_wait(pod, &parts.join("; "), workload.needs_nodes.unwrap_or(true));
         }
     }
 

@@ -12,7 +12,10 @@ use kube::{
 use serde::de::DeserializeOwned;
 use tokio::{sync::mpsc, task::JoinSet, time::sleep};
 
-use crate::objects::{CLAIM, Kind, OTHER_OWNERS, Objects, Table, key, summarize_claim};
+use crate::{
+    objects::{CLAIM, Kind, OTHER_OWNERS, Objects, Table, key, summarize_claim},
+    pod::PodObject,
+};
 
 pub(super) const POD: Kind = Kind("v1", "Pod");
 pub(super) const NODE: Kind = Kind("v1", "Node");
@@ -57,7 +60,7 @@ impl Watches {
             node.status.iter_mut().for_each(|status| status.images = None);
             node
         };
-        all.watch(POD, Api::<core::Pod>::all(client.clone()), Into::into, |objects, _| {
+        all.watch(POD, Api::<PodObject>::all(client.clone()), Into::into, |objects, _| {
             &mut objects.pods
         });
         all.watch(NODE, Api::all(client), without_images, |objects, _| &mut objects.nodes);

@@ -136,7 +136,9 @@ async fn perform(calls: &Calls, write: Write) -> anyhow::Result<()> {
         Write::Bind(all) => bind::bind(calls, &all).await,
         Write::Evict(all) => calls.evict(&all).await,
         Write::Nudge(pod) => calls.run(calls.nudge(&pod)).await,
-        Write::Report { pod, message } => calls.run(calls.report(&pod, &message)).await,
+        Write::Report { pod, message, needs_nodes } => {
+            calls.run(calls.report(&pod, &message, needs_nodes)).await
+        }
         Write::NodeCondition { node, status, reason, message } => {
             calls.run(calls.set_node_condition(&node, status, &reason, &message)).await
         }

@@ -127,9 +127,11 @@ impl Calls {
         self.event((POD, &pod.meta), "Normal", reason, message).await
     }
 
-    pub(super) async fn report(&self, pod: &Pod, message: &str) -> Result<()> {
+    pub(super) async fn report(&self, pod: &Pod, message: &str, needs_nodes: bool) -> Result<()> {
+        // Node autoscalers add nodes for every pod that is `Unschedulable`.
+        let reason = if needs_nodes { "Unschedulable" } else { "Waiting" };
         let condition = json!({
-            "type": "PodScheduled", "status": "False", "reason": "Unschedulable", "message": message,
+            "type": "PodScheduled", "status": "False", "reason": reason, "message": message,
             "lastProbeTime": now(), "lastTransitionTime": pod.meta.creation_timestamp,
         });
         // The version keeps a late report from changing a pod that has been bound.

@@ -3,7 +3,7 @@
 use expect_test::expect;
 
 use super::*;
-use crate::objects::{CLAIM, JOB_SET, summarize_claim};
+use crate::objects::{CLAIM, JOB_SET, MPI_JOB, summarize_claim};
 
 impl World {
     /// The Job `j` has one slot on each node, with these pods.
@@ -100,7 +100,66 @@ fn a_job_without_pods_waits_for_replacements_until_its_owner_has_ended() {
     );
     world.check(expect!["Change(Finish(Finish { job: 1, attempt: 1, exit_code: 1 }))"]);
     world.objects.pods.clear();
+    world.check(expect!["Change(Finish(Finish { job: 1, attempt: 1, exit_code: 1 }))"]);
+    world.objects.others.insert(JOB, Ok(Default::default()));
     world.check(expect!["Cancel(1)"]);
+}
+
+#[test]
+fn a_successful_workload_has_succeeded_although_its_pods_and_then_it_are_deleted() {
+    let success = || expect!["Change(Finish(Finish { job: 1, attempt: 1, exit_code: 0 }))"];
+    let status = |name| json!({"status": {"conditions": [{"type": name, "status": "True"}]}});
+    for (kind, key, condition) in [
+        (JOB, "job.j", "SuccessCriteriaMet"),
+        (JOB_SET, "jobset.j.0", "Completed"),
+        (MPI_JOB, "podgroup.j", "Succeeded"),
+    ] {
+        let mut world = World::running();
+        world.rowen.workloads[0].group.as_mut().unwrap().key = key.into();
+        world.objects.others.insert(JOB, Ok(Default::default()));
+        world.object(kind, "lab/j", status(condition));
+        (0..2).for_each(|rank| world.change(rank, owned_by(kind, "j")));
+        let timers = world.plan().timers;
+        world.objects.pods.clear();
+        success().assert_eq(&world.lines());
+        world.objects.others.insert(kind, Ok(Default::default()));
+        world.timers = timers;
+        success().assert_eq(&world.lines());
+    }
+}
+
+#[test]
+fn only_a_wait_for_nodes_is_shown_to_autoscalers() {
+    let mut world = World::placed(["", ""]);
+    let job = &mut world.rowen.workloads[0];
+    (job.allocations, job.reason, job.needs_nodes) = (Vec::new(), "why".into(), Some(false));
+    world.check(expect![[r#"
+        p0: job 1: why
+        p1: job 1: why"#]]);
+    world.rowen.workloads[0].needs_nodes = Some(true);
+    world.check(expect![[r#"
+        p0 needs nodes: job 1: why
+        p1 needs nodes: job 1: why"#]]);
+}
+
+#[test]
+fn the_time_limit_ends_the_job_of_a_cron_job() {
+    let mut world = World::running();
+    world.object(JOB, "lab/j", owned_by(Kind("batch/v1", "CronJob"), "nightly"));
+    world.rowen.workloads[0].allocations[0].stop =
+        Some(v1::PodStop { deadline_ms: 120_000, ..Default::default() });
+    world.check(expect![[r#"
+        patch j {"metadata":{},"spec":{"activeDeadlineSeconds":0}}
+        evict p0 in 20 s
+        evict p1 in 20 s"#]]);
+}
+
+#[test]
+fn a_resumed_workload_starts_although_the_api_servers_clock_is_behind() {
+    let mut world = World::placed(["", ""]);
+    world.rowen.workloads[0].group.as_mut().unwrap().digest += 1;
+    world.rowen.workloads[0].allocations[0].bound_ms = 10_000;
+    world.check(expect!["assign 0=p0 1=p1"]);
 }
 
 #[test]

@@ -3,7 +3,7 @@
 use expect_test::expect;
 
 use super::*;
-use crate::objects::{JOB_SET, KUBEFLOW_JOBS, LIMIT_RANGE, QUOTA, RAY_JOB, TRAIN_JOB};
+use crate::objects::{JOB_SET, KUBEFLOW_JOBS, LIMIT_RANGE, MPI_JOB, QUOTA, RAY_JOB, TRAIN_JOB};
 
 const PYTORCH_JOB: Kind = KUBEFLOW_JOBS[2];
 
@@ -122,7 +122,7 @@ fn a_partly_finished_workload_is_queued_without_its_completed_pods() {
 
 #[test]
 fn a_late_launcher_does_not_count_as_a_worker() {
-    let (mut world, kind) = (World::new(), KUBEFLOW_JOBS[5]);
+    let (mut world, kind) = (World::new(), MPI_JOB);
     let specs =
         json!({"Launcher": {"template": gpus(1)}, "Worker": {"replicas": 2, "template": gpus(1)}});
     world.object(kind, "lab/t", json!({"spec": {"launcherCreationPolicy": "WaitForWorkersReady", "mpiReplicaSpecs": specs}}));
@@ -144,4 +144,64 @@ fn a_workload_for_kueue_is_resumed_unless_its_user_has_taken_it_back() {
     world.object(RAY_JOB, "lab/r", merged(new.clone(), ray));
     world.object(JOB, "lab/j", merged(new, json!({"metadata": {"annotations": {"rowen.dev/reason": "queued"}}, "spec": {"template": gpus(1)}})));
     world.check(expect!["resume r"]);
+}
+
+#[test]
+fn a_single_pod_and_a_group_take_turns_for_a_quota_by_priority_and_age() {
+    let winner = |pod: Value, job: Value| {
+        let mut world = World::new();
+        world.config = Config::parse("namespaces: [{match: lab, priorities: {high: 80}}]").unwrap();
+        let hard = json!({"gpu.rowen.dev.deviceclass.resource.k8s.io/devices": "2"});
+        world.object(QUOTA, "lab/q", json!({"status": {"hard": hard}}));
+        world.object(
+            JOB,
+            "lab/j",
+            merged(
+                merged(deferred(), job),
+                json!({"spec": {"parallelism": 2, "template": gpus(1)}}),
+            ),
+        );
+        world.pod("p", [pod]);
+        world.wait(1);
+        let Some(Spec::Job(job)) = world.submission().spec else { panic!("not a job") };
+        assert_eq!(world.lines().matches("submit").count(), 1);
+        job.name
+    };
+    let young = || json!({"metadata": {"creationTimestamp": "1970-01-01T00:00:05Z"}});
+    let high = || merged(young(), labels(json!({"kueue.x-k8s.io/priority-class": "high"})));
+    assert_eq!([winner(json!({}), young()), winner(high(), json!({}))], ["lab.p"; 2]);
+    assert_eq!([winner(young(), json!({})), winner(json!({}), high())], ["lab.j"; 2]);
+}
+
+#[test]
+fn the_deadline_of_a_launcher_starts_again() {
+    let mut world = World::new();
+    world.object(MPI_JOB, "lab/t", deferred());
+    let launcher = merged(
+        owned_by(MPI_JOB, "t"),
+        json!({"spec": {"suspend": true, "activeDeadlineSeconds": 60}}),
+    );
+    world.object(
+        JOB,
+        "lab/t-launcher",
+        merged(launcher.clone(), json!({"status": {"startTime": "1970-01-01T00:00:00Z"}})),
+    );
+    world.check(expect![[r#"patch t-launcher {"metadata":{},"status":{"startTime":null}}"#]]);
+    world.object(JOB, "lab/t-launcher", launcher);
+    world.check(expect!["resume t"]);
+}
+
+#[test]
+fn a_scheduling_group_of_kubernetes_is_refused_in_pods_and_templates() {
+    let mut world = World::new();
+    world.pod("a", [json!({"spec": {"workloadRef": {"name": "w", "podGroup": "g"}}})]);
+    world.pod("b", [json!({"spec": {"schedulingGroup": {"podGroupName": "g"}}})]);
+    world.pod("c", [json!({"spec": {"schedulingGroup": null, "newerField": 1}})]);
+    let template = merged(gpus(1), json!({"spec": {"schedulingGroup": {"podGroupName": "g"}}}));
+    world.object(JOB, "lab/j", merged(deferred(), json!({"spec": {"template": template}})));
+    world.check(expect![[r#"
+        submit lab.c to a: 1x1
+        a: spec.workloadRef is not supported; remove it, and use a Job, a JobSet or a scheduling.x-k8s.io PodGroup
+        b: spec.schedulingGroup is not supported; remove it, and use a Job, a JobSet or a scheduling.x-k8s.io PodGroup
+        resume j"#]]);
 }

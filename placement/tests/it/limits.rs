@@ -88,7 +88,7 @@ fn a_user_at_the_limit_delays_no_other_user() {
     // Once it has a reservation, its user's later jobs cannot make it ineligible again.
     world.finish(first, 0);
     let small = start(&mut world, "operator/ann", job(1, 1));
-    expect![[r#""#]].assert_eq(&world.said(small));
+    expect!["queue default allows 1 running job for this user (--user-max-running); the rest is reserved for job 2"].assert_eq(&world.said(small));
 }
 
 #[test]
@@ -99,7 +99,7 @@ fn the_last_running_job_of_a_queue_is_lent_only_until_the_reservation() {
     let short = start(&mut world, "operator/bob", job(1, 1));
     let full = start(&mut world, "operator/bob", job(1, 1));
     assert_eq!(states(&world, [first, short]), [JobState::Queued, JobState::Running]);
-    expect!["queue default allows 2 running jobs in total (--max-running); starts by 2027-03-31 23:05:00 UTC at the latest, when job 2 reaches its time limit"].assert_eq(&world.said(full));
+    expect!["queue default allows 2 running jobs for all users (--max-running); starts by 2027-03-31 23:05:00 UTC at the latest, when job 2 reaches its time limit"].assert_eq(&world.said(full));
 }
 
 #[test]
@@ -114,7 +114,7 @@ fn submissions_and_changes_respect_the_limits() {
     expect![[r#"
         field: queue: queue default allows 5 submitted jobs for this user (--user-max-submitted), and has room for 1 of these 2 tasks; submit a smaller array, or wait until jobs finish
         field: queue: queue default allows 8 GPUs per job (--max-job-gpus), and the job can use 12; request fewer GPUs, or use another queue
-        field: time_limit: queue default has a GPU-hour budget, so a job with GPUs needs a time limit; set one, for example with --time 4h"#]].assert_eq(&errors.join("\n"));
+        field: time_limit: queue default has a GPU-hour budget, so a job with GPUs needs a time limit; set one, for example with -t 4h"#]].assert_eq(&errors.join("\n"));
     world.finish_task(id, 1, 0);
     world.submit(tasks("1-2"));
 
@@ -123,7 +123,7 @@ fn submissions_and_changes_respect_the_limits() {
         .map(|limit| set_time(&mut world, id, limit).unwrap_err());
     expect![[r#"
         field: time_limit: queue default allows 10 GPU-hours for this user (--user-budget); the extension needs 9 GPU-hours, and 7 GPU-hours are left; request less time, or ask an operator to raise the budget
-        field: time_limit: queue default has a GPU-hour budget, so a job with GPUs needs a time limit; set one, for example with --time 4h"#]].assert_eq(&errors.join("\n"));
+        field: time_limit: queue default has a GPU-hour budget, so a job with GPUs needs a time limit; set one, for example with -t 4h"#]].assert_eq(&errors.join("\n"));
     set_time(&mut world, id, NewLimit::More(2 * HOUR_MS)).unwrap();
 
     world.apply(Command::SetQueue(QueueSpec::named("open")));
@@ -191,7 +191,7 @@ fn a_new_budget_counts_from_now_and_stops_no_job() {
     wait(&mut world, 1);
     world.run();
     assert_eq!((spent(&world.cluster), world.job(unbounded).state), ([12, 0], JobState::Running));
-    expect!["queue default allows 5 GPU-hours in total (--budget); the job needs a time limit, so set one with `rowen job set --time-limit`"].assert_eq(&world.said(waiting));
+    expect!["queue default allows 5 GPU-hours for all users (--budget); the job needs a time limit, so set one with `rowen job set --time-limit`"].assert_eq(&world.said(waiting));
     world.finish(unbounded, 0);
     world.apply(Command::SetQueue(queue(total(hours(50, LimitPeriod::Total)))));
     assert_eq!(spent(&world.cluster), [12, 0]);
@@ -224,7 +224,7 @@ fn a_restart_reserves_again_and_the_lost_work_is_wasted() {
     let lost_us =
         world.cluster.goodput_of(world.job(id)).unwrap().sums.setback(Culprit::Node).lost_us;
     assert_eq!((budget(&world.cluster).wasted_us, lost_us), (8 * HOUR_US, 8 * HOUR_US));
-    expect!["queue default allows 30 GPU-hours in total (--budget); the job's time limit needs 24 GPU-hours, which is more than is left; shorten it"].assert_eq(&world.said(id));
+    expect!["queue default allows 30 GPU-hours for all users (--budget); the job's time limit needs 24 GPU-hours, which is more than is left, unless jobs finish early"].assert_eq(&world.said(id));
 
     // It keeps no GPUs while it waits for the budget.
     let other = start(&mut world, "operator/bob", job(2, 1));

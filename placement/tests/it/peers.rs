@@ -75,3 +75,29 @@ fn later_replicas_use_the_channel_of_their_job_in_every_domain() {
     let channels: BTreeSet<_> = pairs.iter().map(|(_, channel)| channel).collect();
     assert_eq!((all.len(), pairs.len(), channels.len()), (8, 3, 3));
 }
+
+#[test]
+fn a_completed_replica_keeps_only_the_nodes_of_its_peers() {
+    let mut world = World::with_ports("block a: n1 x6 + n2 x4");
+    let id = world.submit(job([role("a", 2, 4), role("b", 1, 2)]));
+    world.run();
+    let [a, b] = [0, 1].map(|role| world.member(id, role, 0).id);
+    assert_eq!(world.nodes_of(b), [world.node("n1")]);
+    world.finish(a, 0);
+    let other = world.submit(gang(1, 4, None));
+    world.run();
+    assert_eq!(world.nodes_of(other), [world.node("n2")]);
+    let (node, came) = world.came("n2");
+    world.apply(Command::NodeLost { node, came });
+    world.settle();
+    assert!(world.job(b).stopping.is_none());
+    world.finish(b, 0);
+    assert_eq!((world.job(id).state, world.job(id).attempt), (JobState::Completed, 1));
+}
+
+#[test]
+fn a_job_with_roles_counts_once_in_the_report() {
+    let (world, _) = start(role("b", 1, 4));
+    let rows = world.cluster.goodput_rows().into_iter();
+    assert_eq!(rows.map(|row| row.sums.started_jobs).sum::<u64>(), 1);
+}

@@ -326,3 +326,28 @@ fn a_drain_replaces_a_relocation_as_the_cause_of_a_move() {
     crate::rollouts::say(&mut world, &[2], rowen_state::TaskPhase::Exited { code: 1 }, None);
     assert_eq!(cause(&world), Some(MoveCause::NodeDrained), "a drain is never canceled");
 }
+
+#[test]
+fn a_start_that_hangs_is_tried_in_another_site_that_the_requests_allow() {
+    for (only_in, expect) in [("", "a a"), ("east west", "a a"), ("west", " a")] {
+        let (mut world, mut autoscaler) = (local(), Autoscaler::default());
+        world.deploy(served("a", "m", 1, 3));
+        let only_in = only_in.split_whitespace().map(String::from).collect();
+        let demand = Demand {
+            model: "m".into(),
+            active: 1,
+            site: "west".into(),
+            only_in,
+            ..Demand::default()
+        };
+        let lines = [10, 15].map(|ticks| {
+            for _ in 0..ticks {
+                autoscaler.report("gateway", vec![demand.clone()], world.now_ms);
+                world.apply(Hosting::Scale(autoscaler.decide(&world.cluster, world.now_ms)).into());
+                crate::rollouts::after(&mut world, 10_000);
+            }
+            world.line().replace('.', "")
+        });
+        assert_eq!(lines, [" a", expect]);
+    }
+}

@@ -223,8 +223,8 @@ class Api:
     def get_cluster(self) -> t.ClusterView:
         """Show the replicas.
 
-        Result: applied_index, checkpoint_index, cluster_version, incarnation, replicas, state_hash, term, timing,
-          version.
+        Result: applied_index, checkpoint_index, cluster_version, has_gpu_policy, incarnation, replicas, state_hash,
+          term, timing, version.
         """
         return cast(t.ClusterView, self._http.get(path("cluster"), {}))
 
@@ -826,9 +826,9 @@ class Api:
 
         Query: all, tenant, cursor, limit.
         Result: amount_micros, billed_micros, breaches, credit_only, end_unix_ms, every_ms, failures, gpu_model, gpus,
-          id, kind, last_end_unix_ms, last_failure, missing_gpus, name, nodes, notice_ms, part_of, partition_key, queue,
-          shares_network, shrinks, ssh_host_key, ssh_host_key_fingerprint, ssh_key_fingerprints, ssh_key_owners,
-          start_unix_ms, state, tags, taken_back, tenant.
+          id, kind, last_end_unix_ms, last_failure, missing_gpus, name, nodes, notice_ms, part_of, partition_key,
+          power_limit_unix_ms, queue, shares_network, shrinks, ssh_host_key, ssh_host_key_fingerprint,
+          ssh_key_fingerprints, ssh_key_owners, start_unix_ms, state, tags, taken_back, tenant.
         """
         return self._http.pages(path("leases"), "leases", query)
 
@@ -839,9 +839,9 @@ class Api:
 
         Body: credit_only, name, quote, request, shrink, ssh_keys, tags, tenant.
         Result: amount_micros, billed_micros, breaches, credit_only, end_unix_ms, every_ms, failures, gpu_model, gpus,
-          id, kind, last_end_unix_ms, last_failure, missing_gpus, name, nodes, notice_ms, part_of, partition_key, queue,
-          shares_network, shrinks, ssh_host_key, ssh_host_key_fingerprint, ssh_key_fingerprints, ssh_key_owners,
-          start_unix_ms, state, tags, taken_back, tenant.
+          id, kind, last_end_unix_ms, last_failure, missing_gpus, name, nodes, notice_ms, part_of, partition_key,
+          power_limit_unix_ms, queue, shares_network, shrinks, ssh_host_key, ssh_host_key_fingerprint,
+          ssh_key_fingerprints, ssh_key_owners, start_unix_ms, state, tags, taken_back, tenant.
         """
         return cast(t.Lease, self._http.write("POST", path("leases"), body_of(body), idempotency_key, {}))
 
@@ -852,9 +852,9 @@ class Api:
 
         Body: credit_only, name, quote, request, shrink, ssh_keys, tags, tenant.
         Result: amount_micros, billed_micros, breaches, credit_only, end_unix_ms, every_ms, failures, gpu_model, gpus,
-          id, kind, last_end_unix_ms, last_failure, missing_gpus, name, nodes, notice_ms, part_of, partition_key, queue,
-          shares_network, shrinks, ssh_host_key, ssh_host_key_fingerprint, ssh_key_fingerprints, ssh_key_owners,
-          start_unix_ms, state, tags, taken_back, tenant.
+          id, kind, last_end_unix_ms, last_failure, missing_gpus, name, nodes, notice_ms, part_of, partition_key,
+          power_limit_unix_ms, queue, shares_network, shrinks, ssh_host_key, ssh_host_key_fingerprint,
+          ssh_key_fingerprints, ssh_key_owners, start_unix_ms, state, tags, taken_back, tenant.
         """
         return cast(t.Lease, self._http.write("POST", path("leases", "preview"), body_of(body), idempotency_key, {}))
 
@@ -862,9 +862,9 @@ class Api:
         """Show a lease.
 
         Result: amount_micros, billed_micros, breaches, credit_only, end_unix_ms, every_ms, failures, gpu_model, gpus,
-          id, kind, last_end_unix_ms, last_failure, missing_gpus, name, nodes, notice_ms, part_of, partition_key, queue,
-          shares_network, shrinks, ssh_host_key, ssh_host_key_fingerprint, ssh_key_fingerprints, ssh_key_owners,
-          start_unix_ms, state, tags, taken_back, tenant.
+          id, kind, last_end_unix_ms, last_failure, missing_gpus, name, nodes, notice_ms, part_of, partition_key,
+          power_limit_unix_ms, queue, shares_network, shrinks, ssh_host_key, ssh_host_key_fingerprint,
+          ssh_key_fingerprints, ssh_key_owners, start_unix_ms, state, tags, taken_back, tenant.
         """
         return cast(t.Lease, self._http.get(path("leases", lease), {}))
 
@@ -873,9 +873,9 @@ class Api:
 
         Body: waive.
         Result: amount_micros, billed_micros, breaches, credit_only, end_unix_ms, every_ms, failures, gpu_model, gpus,
-          id, kind, last_end_unix_ms, last_failure, missing_gpus, name, nodes, notice_ms, part_of, partition_key, queue,
-          shares_network, shrinks, ssh_host_key, ssh_host_key_fingerprint, ssh_key_fingerprints, ssh_key_owners,
-          start_unix_ms, state, tags, taken_back, tenant.
+          id, kind, last_end_unix_ms, last_failure, missing_gpus, name, nodes, notice_ms, part_of, partition_key,
+          power_limit_unix_ms, queue, shares_network, shrinks, ssh_host_key, ssh_host_key_fingerprint,
+          ssh_key_fingerprints, ssh_key_owners, start_unix_ms, state, tags, taken_back, tenant.
         """
         return cast(t.Lease, self._http.write("POST", path("leases", lease, "end"), body_of(body), idempotency_key, {}))
 
@@ -886,9 +886,9 @@ class Api:
 
         Body: dry_run, duration, max_gpu_hour_micros.
         Result: amount_micros, billed_micros, breaches, credit_only, end_unix_ms, every_ms, failures, gpu_model, gpus,
-          id, kind, last_end_unix_ms, last_failure, missing_gpus, name, nodes, notice_ms, part_of, partition_key, queue,
-          shares_network, shrinks, ssh_host_key, ssh_host_key_fingerprint, ssh_key_fingerprints, ssh_key_owners,
-          start_unix_ms, state, tags, taken_back, tenant.
+          id, kind, last_end_unix_ms, last_failure, missing_gpus, name, nodes, notice_ms, part_of, partition_key,
+          power_limit_unix_ms, queue, shares_network, shrinks, ssh_host_key, ssh_host_key_fingerprint,
+          ssh_key_fingerprints, ssh_key_owners, start_unix_ms, state, tags, taken_back, tenant.
         """
         return cast(t.Lease, self._http.write(
             "POST", path("leases", lease, "extend"), body_of(body), idempotency_key, {}
@@ -901,13 +901,21 @@ class Api:
 
         Body: add, revoke.
         Result: amount_micros, billed_micros, breaches, credit_only, end_unix_ms, every_ms, failures, gpu_model, gpus,
-          id, kind, last_end_unix_ms, last_failure, missing_gpus, name, nodes, notice_ms, part_of, partition_key, queue,
-          shares_network, shrinks, ssh_host_key, ssh_host_key_fingerprint, ssh_key_fingerprints, ssh_key_owners,
-          start_unix_ms, state, tags, taken_back, tenant.
+          id, kind, last_end_unix_ms, last_failure, missing_gpus, name, nodes, notice_ms, part_of, partition_key,
+          power_limit_unix_ms, queue, shares_network, shrinks, ssh_host_key, ssh_host_key_fingerprint,
+          ssh_key_fingerprints, ssh_key_owners, start_unix_ms, state, tags, taken_back, tenant.
         """
         return cast(t.Lease, self._http.write(
             "POST", path("leases", lease, "keys"), body_of(body), idempotency_key, {}
         ))
+
+    def list_limits(self, **query: Unpack[t.ListLimitsQuery]) -> t.LimitListView:
+        """List the limits on jobs and GPU-hours, and what is left of them.
+
+        Query: mine, queue, user.
+        Result: index, limits.
+        """
+        return cast(t.LimitListView, self._http.get(path("limits"), query))
 
     def log_out(self, body: t.EmptyInput | File | None = None, *, idempotency_key: Key = None) -> t.LogoutResponse:
         """Revoke the token of this request.
@@ -1245,9 +1253,9 @@ class Api:
 
         Query: cursor, limit.
         Result: by_model, cells, effective_policy, extra_gpus, forbids_tolerance, guarantee_gpus, guaranteed_shapes,
-          jobs_queued, jobs_running, lend_gpus, limit_gpus, max_priority, max_tolerance_ms, min_run_ms, name, nodes,
-          order, over, parent, policy, preempts, replica_value_micros, spent_gpu_ms, tenant, used_by_model, used_gpus,
-          user_limit_gpus, users, weight.
+          jobs_queued, jobs_running, lend_gpus, limit_gpus, limits, max_priority, max_tolerance_ms, min_run_ms, name,
+          nodes, order, over, parent, policy, preempts, replica_value_micros, spent_gpu_ms, tenant, used_by_model,
+          used_gpus, user_limit_gpus, users, weight.
         """
         return self._http.pages(path("queues"), "queues", query)
 
@@ -1266,9 +1274,9 @@ class Api:
         """Show a queue.
 
         Result: by_model, cells, effective_policy, extra_gpus, forbids_tolerance, guarantee_gpus, guaranteed_shapes,
-          jobs_queued, jobs_running, lend_gpus, limit_gpus, max_priority, max_tolerance_ms, min_run_ms, name, nodes,
-          order, over, parent, policy, preempts, replica_value_micros, spent_gpu_ms, tenant, used_by_model, used_gpus,
-          user_limit_gpus, users, weight.
+          jobs_queued, jobs_running, lend_gpus, limit_gpus, limits, max_priority, max_tolerance_ms, min_run_ms, name,
+          nodes, order, over, parent, policy, preempts, replica_value_micros, spent_gpu_ms, tenant, used_by_model,
+          used_gpus, user_limit_gpus, users, weight.
         """
         return cast(t.QueueView, self._http.get(path("queues", name), {}))
 
@@ -1277,10 +1285,12 @@ class Api:
     ) -> t.QueueChangedView:
         """Create a queue, or change its settings.
 
-        Body: allow_accounts, by_model, checkpoint_on_notice_gpus, default_cpus_per_gpu, default_mem_per_cpu,
-          default_mem_per_gpu, default_mem_per_node, default_time, deny_accounts, guarantee_gpus, guaranteed_shapes,
-          idle_stop, idle_warn, lend_gpus, limit_gpus, max_priority, max_time, max_tolerance, min_run, nodes, order,
-          parent, preempts, replica_value, tenant, user_limit_gpus, weight.
+        Body: allow_accounts, budget, by_model, checkpoint_on_notice_gpus, default_cpus_per_gpu, default_mem_per_cpu,
+          default_mem_per_gpu, default_mem_per_node, default_time, deny_accounts, for_user, guarantee_gpus,
+          guaranteed_shapes, idle_stop, idle_warn, lend_gpus, limit_gpus, max_job_gpus, max_job_nodes, max_priority,
+          max_running, max_submitted, max_time, max_tolerance, min_run, nodes, order, over_budget, parent, preempts,
+          replica_value, tenant, user_budget, user_limit_gpus, user_limits, user_max_running, user_max_submitted,
+          weight.
         Result: index, queue.
         """
         return cast(t.QueueChangedView, self._http.write(
@@ -1516,6 +1526,7 @@ class AsyncApi:
         self.end_lease = awaitable(api.end_lease)
         self.extend_lease = awaitable(api.extend_lease)
         self.change_lease_keys = awaitable(api.change_lease_keys)
+        self.list_limits = awaitable(api.list_limits)
         self.log_out = awaitable(api.log_out)
         self.get_market_rules = awaitable(api.get_market_rules)
         self.set_market_rules = awaitable(api.set_market_rules)

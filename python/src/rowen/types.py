@@ -548,6 +548,8 @@ class ClusterView(TypedDict):
     applied_index: The index of the last applied Raft log entry.
     checkpoint_index: The latest log index at which a majority of replicas had the same state hash.
     cluster_version: The version of the state format, which every replica can read.
+    has_gpu_policy: Whether Kubernetes keeps privileged pods away from Rowen's nodes. Null without `rowen-kube`, or if a
+      follower responded.
     incarnation: A counter that increases with each restore from a backup.
     replicas: The members of the Raft group.
     state_hash: The hexadecimal hash of the state at `applied_index`. It is the same on every replica.
@@ -559,6 +561,7 @@ class ClusterView(TypedDict):
     applied_index: int
     checkpoint_index: int | None
     cluster_version: int
+    has_gpu_policy: bool | None
     incarnation: int
     replicas: list[ReplicaView]
     state_hash: str
@@ -1273,6 +1276,31 @@ class GetReportQuery(_GetReportQueryOptional, total=False):
     to: The last month. The default is the current month.
     user: Include only this user's jobs.
     """
+
+
+class GpuBudgetView(TypedDict):
+    """A GPU-hour budget in its current period.
+
+    borrowed_gpu_ms: The usage of jobs that ran over budget, which is not charged.
+    gpu_ms: The budget.
+    is_low: Whether at most a fifth is left.
+    left_gpu_ms: The part that is neither used nor reserved.
+    period: `month`, `quarter` or `total`.
+    reserved_gpu_ms: The rest of the time limits of the jobs that are running or about to start.
+    reset_ms: When the period ends, in Unix time. Null for a total budget.
+    used_gpu_ms: The usage, including that of running jobs.
+    wasted_gpu_ms: The part of the usage that was lost to preemptions, node faults and outages.
+    """
+
+    borrowed_gpu_ms: int | None
+    gpu_ms: int
+    is_low: bool
+    left_gpu_ms: int
+    period: str
+    reserved_gpu_ms: int | None
+    reset_ms: int | None
+    used_gpu_ms: int | None
+    wasted_gpu_ms: int | None
 
 
 class GpuKind(TypedDict):
@@ -2633,6 +2661,8 @@ class Lease(TypedDict):
     part_of: The ID of the lease from which these nodes were reclaimed, or 0.
     partition_key: The key of the buyer's InfiniBand partition, or 0 if the network is shared or the lease has no nodes
       now.
+    power_limit_unix_ms: When an announced power limit would end or shrink a spot lease, given the current work. Not set
+      in a list of leases.
     queue: The queue for the buyer's jobs.
     shares_network: Whether the nodes share the network with other workloads, because the cluster has no private
       partitions.
@@ -2669,6 +2699,7 @@ class Lease(TypedDict):
     notice_ms: int
     part_of: int
     partition_key: int
+    power_limit_unix_ms: int | None
     queue: str
     shares_network: bool
     shrinks: bool
@@ -2749,6 +2780,47 @@ class Limit(TypedDict):
     """
 
     value: int | None
+
+
+class LimitListView(TypedDict):
+    """A list of limits and their usage.
+
+    index: The Raft log index of the state that was read.
+    limits: For each queue, the row for all users together, and then one for each user.
+    """
+
+    index: int
+    limits: list[LimitUsageView]
+
+
+class LimitUsageView(TypedDict):
+    """The limits of one user in a queue, or of all users together. A limit is null if there is none. The usage is null
+      if it includes other tenants than the caller's.
+
+    budget: The GPU-hour budget.
+    gpus: The GPUs in use.
+    max_gpus: The most GPUs in use.
+    max_job_gpus: The most GPUs of one job.
+    max_job_nodes: The most nodes of one job.
+    max_running: The most running jobs.
+    max_submitted: The most unfinished jobs.
+    queue: The queue that has the limits.
+    running: The running jobs. They are counted only in queues with limits on jobs or GPU-hours.
+    submitted: The unfinished jobs, counted like `running`.
+    user: The user. Null for all users together.
+    """
+
+    budget: GpuBudgetView | None
+    gpus: int | None
+    max_gpus: int | None
+    max_job_gpus: int | None
+    max_job_nodes: int | None
+    max_running: int | None
+    max_submitted: int | None
+    queue: str
+    running: int | None
+    submitted: int | None
+    user: str | None
 
 
 _LinkGroupOptional = TypedDict("_LinkGroupOptional", {
@@ -2935,6 +3007,19 @@ class ListLeasesQuery(TypedDict, total=False):
     tenant: Text | Sequence[Text] | None
     cursor: Text | Sequence[Text] | None
     limit: int | None
+
+
+class ListLimitsQuery(TypedDict, total=False):
+    """The query of `list_limits`.
+
+    mine: Only the caller, in addition to the limits for all users together.
+    queue: Only the limits that apply to this queue's jobs.
+    user: Only this user, in addition to the limits for all users together.
+    """
+
+    mine: bool | None
+    queue: Text | Sequence[Text] | None
+    user: Text | Sequence[Text] | None
 
 
 class ListMembersQuery(TypedDict, total=False):
@@ -3719,7 +3804,7 @@ class PowerLimitRequest(_PowerLimitRequestOptional):
 
     domain: Site or failure domain, for example site=east or power=feed-a.
     duration: Duration of the period, instead of its end.
-    end: End of the period [default: never]
+    end: End of the period, by default in the time zone of its start [default: never]
     limit: Limit, for example 800kW or 6MW, or `none` to remove the limit for the period.
     name: Name of the limit, by default `api`. Where limits with different names overlap, the lowest applies.
     ramp: Time over which preemptible work returns after the limit has ended [default: 10m]
@@ -3985,6 +4070,33 @@ class QueueChangedView(TypedDict):
     queue: str
 
 
+class QueueLimitsView(TypedDict):
+    """The limits that are set on a queue. Each value is written as for `rowen queue set`, and is null without a limit.
+
+    budget: The GPU-hours of all users together, for example `5000/month`.
+    max_job_gpus: The most GPUs of one job.
+    max_job_nodes: The most nodes of one job.
+    max_running: The most running jobs of all users together.
+    max_submitted: The most unfinished jobs of all users together.
+    over_budget: What a job over a budget does: `wait` or `borrow`.
+    user_budget: The GPU-hours of each user.
+    user_limits: The users with their own limits, for example `alice:gpus=4,budget=500/month`.
+    user_max_running: The most running jobs of each user.
+    user_max_submitted: The most unfinished jobs of each user.
+    """
+
+    budget: str | None
+    max_job_gpus: int | None
+    max_job_nodes: int | None
+    max_running: int | None
+    max_submitted: int | None
+    over_budget: str
+    user_budget: str | None
+    user_limits: list[str]
+    user_max_running: int | None
+    user_max_submitted: int | None
+
+
 class QueuePolicyView(TypedDict):
     """The limits and defaults for a queue's jobs. A setting that is absent is null or empty.
 
@@ -4019,6 +4131,9 @@ class QueueRequest(TypedDict, total=False):
 
     allow_accounts: Accept only the jobs of these tenants, or `all` [default: all] The list replaces the previous one.
       Jobs without a tenant have the account `default`.
+    budget: GPU-hours for all users together, such as 5000/month, or `none` [default: none] The period is `month`,
+      `quarter` or `total`. By default, it stays as it is, or is `total` for a new budget. Jobs with GPUs then need a
+      time limit.
     by_model: Guarantees and limits for GPU models. The list replaces the previous one.
     checkpoint_on_notice_gpus: Assume that new jobs with at most this many GPUs save a checkpoint on notice, or `none`
       [default: none] Rowen may then move them, or start them early on GPUs that are reserved for another job. A job can
@@ -4032,6 +4147,10 @@ class QueueRequest(TypedDict, total=False):
     default_time: Time limit of a job that has none, or `none` [default: the maximum time]
     deny_accounts: Reject the jobs with these tenants or accounting labels, or `none` [default: none] The list replaces
       the previous one.
+    for_user: Other limits for one user, for example alice:gpus=4,budget=500/month (repeatable). The limits are `gpus`,
+      `running`, `submitted`, `job-gpus`, `job-nodes` and `budget`. The value `none` exempts the user, and `default`
+      restores the queue's limit. Use USER:default to restore all. USER is a name in any tenant, TENANT/NAME, or
+      TENANT/* for each user of a tenant.
     guarantee_gpus: Number of GPUs guaranteed to the queue's jobs [default: 0]
     guaranteed_shapes: Whole topology domains guaranteed to the queue's jobs, or `none` [default: none] For example:
       2xnvlink, 1xblock, or 1xblock:16 for 16 nodes in one block. The list replaces all previously guaranteed shapes.
@@ -4040,7 +4159,13 @@ class QueueRequest(TypedDict, total=False):
     idle_warn: Warn a job when all of its GPUs have been idle for this long, or `none` [default: half of the idle limit]
     lend_gpus: Number of unused guaranteed GPUs that other queues may borrow, or `all` [default: all]
     limit_gpus: Maximum number of GPUs that the queue's jobs may use, or `none` [default: none]
+    max_job_gpus: Maximum number of GPUs of one job, or `none` [default: none]
+    max_job_nodes: Maximum number of nodes of one job, or `none` [default: none] Each worker counts as a node, unless
+      the job requires all workers to be on one node.
     max_priority: Highest priority that users may set, or `none`; operators may exceed it [default: none]
+    max_running: Maximum number of running jobs of all users together, or `none` [default: none]
+    max_submitted: Maximum number of waiting and running jobs of all users together, or `none` [default: none] Each task
+      of an array counts as a job.
     max_time: Longest time limit that a job may request, or `none` [default: none]
     max_tolerance: Longest `--tolerance` that a job may have; the cluster's default tolerance replaces the default
       [default: 0s] A value, even 0s, also caps the cluster's default tolerance. Use `none` to remove the value. A
@@ -4051,6 +4176,8 @@ class QueueRequest(TypedDict, total=False):
     order: Scheduling order of jobs with equal priority [default: fifo] `fifo` starts the earliest submitted job first.
       `shortest` starts the job with the least remaining GPU time first, estimated from time limits and the run times of
       earlier jobs.
+    over_budget: Whether a job over one of these budgets waits, or borrows idle GPUs until it is preempted [default:
+      wait]
     parent: Parent queue, or `none` [default: none]
     preempts: Whether jobs may preempt other jobs in this queue [default: false] A job may preempt jobs of lower
       priority. With `--order shortest`, it may also preempt longer jobs of equal priority that write checkpoints.
@@ -4059,11 +4186,16 @@ class QueueRequest(TypedDict, total=False):
       one.
     tenant: Accept only this tenant's jobs, or `none` for no restriction [default: none] A queue without a tenant
       inherits its parent's tenant.
+    user_budget: GPU-hours for each user, such as 500/month, or `none` [default: none]
     user_limit_gpus: Maximum number of GPUs per user in this queue, or `none` [default: none]
+    user_limits: The users with their own limits, each as in `for_user`. The list replaces the previous one.
+    user_max_running: Maximum number of running jobs per user, or `none` [default: none]
+    user_max_submitted: Maximum number of waiting and running jobs per user, or `none` [default: none]
     weight: Fair-share weight for GPUs that are not guaranteed to any queue [default: 1]
     """
 
     allow_accounts: Sequence[Text] | None
+    budget: Text | None
     by_model: Sequence[ModelQuotaInput] | None
     checkpoint_on_notice_gpus: int | None
     default_cpus_per_gpu: int | None
@@ -4072,23 +4204,33 @@ class QueueRequest(TypedDict, total=False):
     default_mem_per_node: Text | None
     default_time: Text | None
     deny_accounts: Sequence[Text] | None
+    for_user: Sequence[Text] | None
     guarantee_gpus: int | None
     guaranteed_shapes: Sequence[Text] | None
     idle_stop: Text | None
     idle_warn: Text | None
     lend_gpus: int | None
     limit_gpus: int | None
+    max_job_gpus: int | None
+    max_job_nodes: int | None
     max_priority: int | None
+    max_running: int | None
+    max_submitted: int | None
     max_time: Text | None
     max_tolerance: Text | None
     min_run: Text | None
     nodes: Sequence[Text] | None
     order: Text | None
+    over_budget: Text | None
     parent: Text | None
     preempts: bool | None
     replica_value: Text | None
     tenant: Text | None
+    user_budget: Text | None
     user_limit_gpus: int | None
+    user_limits: Sequence[Text] | None
+    user_max_running: int | None
+    user_max_submitted: int | None
     weight: int | None
 
 
@@ -4124,6 +4266,7 @@ class QueueView(_QueueViewOptional):
     jobs_running: The number of running jobs.
     lend_gpus: The maximum number of unused guaranteed GPUs that other queues may borrow. Null if there is no limit.
     limit_gpus: The maximum number of GPUs. Null if there is no limit.
+    limits: The limits on the number, size and GPU-hours of jobs that are set on this queue.
     max_priority: The highest priority that users may give their jobs. Null if there is no limit.
     max_tolerance_ms: The longest tolerance that a job may have. If 0, the cluster's default tolerance is the limit,
       unless `forbids_tolerance` is set.
@@ -4156,6 +4299,7 @@ class QueueView(_QueueViewOptional):
     jobs_running: int
     lend_gpus: int | None
     limit_gpus: int | None
+    limits: QueueLimitsView
     max_priority: int | None
     max_tolerance_ms: int
     min_run_ms: int

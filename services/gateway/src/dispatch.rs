@@ -3,6 +3,7 @@
 pub(crate) mod attempts;
 pub(crate) mod call;
 pub(crate) mod forward;
+pub(crate) mod quarantine;
 mod recount;
 pub(crate) mod relay;
 mod resume;
@@ -23,6 +24,7 @@ pub(crate) struct Dispatcher {
     pub(crate) catalog: Arc<LiveCatalog>,
     pub(crate) in_use: Arc<InUse>,
     pub(crate) inspector: Arc<Inspector>,
+    pub(crate) quarantine: quarantine::Quarantine,
     /// Makes gateways decide differently between equal instances.
     pub(crate) process: u64,
 }

@@ -50,6 +50,7 @@ mod trouble;
 pub use api::cors::parse_origin;
 pub use config::{Config, StartError};
 pub use gateway::Gateway;
+pub use request::media::parse_media_host;
 
 /// The parts that the simulation of a buyer's balance uses.
 #[doc(hidden)]

@@ -12,12 +12,22 @@ pub struct ModelDetails {
     pub(crate) quantization: Option<Quantization>,
     /// Used until an instance has reported its own.
     pub(crate) context_length: Option<u32>,
+    #[serde(deserialize_with = "parameter_names")]
     pub(crate) supported_parameters: Option<Vec<String>>,
     pub(crate) datacenters: Vec<Datacenter>,
     /// Zero data retention.
     pub(crate) zdr: Option<bool>,
     /// Whether the model returns embeddings instead of text.
     pub(crate) embeddings: bool,
+    /// How clients can send images. If empty, the model accepts none.
+    pub(crate) image_sources: Vec<ImageSource>,
+}
+
+#[derive(Clone, Copy, Debug, Deserialize, Serialize)]
+#[serde(rename_all = "lowercase")]
+pub(crate) enum ImageSource {
+    Base64,
+    Url,
 }
 
 #[derive(Clone, Copy, Debug, Deserialize, Serialize)]
@@ -43,6 +53,16 @@ pub(crate) struct Datacenter {
     country_code: String,
     #[serde(skip_serializing_if = "Option::is_none")]
     region: Option<String>,
+}
+
+/// Accepts any letter case, and several names in one string.
+fn parameter_names<'de, D: serde::Deserializer<'de>>(
+    deserializer: D,
+) -> Result<Option<Vec<String>>, D::Error> {
+    Ok(Option::<Vec<String>>::deserialize(deserializer)?.map(|all| {
+        let names = all.iter().flat_map(|text| text.split([',', ' ']));
+        names.filter(|name| !name.is_empty()).map(str::to_lowercase).collect()
+    }))
 }
 
 fn country_code<'de, D: serde::Deserializer<'de>>(deserializer: D) -> Result<String, D::Error> {

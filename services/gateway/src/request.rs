@@ -1,6 +1,6 @@
 //! Reads the few fields of a request that the gateway needs, and splices in the fields for an engine.
 
-mod media;
+pub(crate) mod media;
 pub(crate) mod size;
 
 use std::sync::Arc;
@@ -125,6 +125,13 @@ pub(crate) struct Target<'a> {
 }
 
 impl Request {
+    /// Identifies what a tenant asks of a model.
+    pub(crate) fn hash(&self, tenant: &str) -> u64 {
+        let parts = self.members.iter().map(|member| &**member);
+        let all = [tenant.as_bytes(), self.model.as_bytes()].into_iter().chain(parts);
+        all.fold(0, |seed, part| xxhash_rust::xxh3::xxh3_64_with_seed(part, seed))
+    }
+
     /// Validates a body. `seed` identifies the tenant in the prefix hashes.
     pub(crate) fn read(
         route: Route,

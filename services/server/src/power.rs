@@ -3,7 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use rowen_api::v1;
-use rowen_state::{Cluster, DomainDraw, LeaseKind, NodeId, Order, PowerDraws, WHOLE_MILLI};
+use rowen_state::{
+    Cluster, DomainDraw, Lease, LeaseKind, NodeId, Order, PowerBudget, PowerDraws, WHOLE_MILLI,
+};
 use rowen_views::words;
 
 /// The measured and the declared watts of the GPUs that report their draw, by the position of a limited domain.
@@ -94,6 +96,23 @@ pub(crate) fn limits(view: &Cluster) -> Vec<v1::PowerLimit> {
         }
     })
     .collect()
+}
+
+/// The start of the first announced limit that would end a spot lease, or take nodes from it.
+pub(crate) fn ends_lease_ms(view: &Cluster, lease: &Lease) -> Option<u64> {
+    (lease.kind == LeaseKind::Spot && lease.phase.promises()).then_some(())?;
+    let budget = PowerBudget::of(view);
+    let starts = view.power().iter().filter_map(|draw| {
+        let mut within = draw.limits(view).iter().filter(|limit| {
+            limit.start_ms > view.now_ms()
+                && lease.windows.within(limit.start_ms, limit.end_ms).next().is_some()
+        });
+        within.find(|limit| {
+            let shed = budget.forecast(&draw.domain, limit.watts).nodes;
+            shed.iter().any(|node| lease.nodes.contains(node))
+        })
+    });
+    starts.map(|limit| limit.start_ms).min()
 }
 
 /// Describes the lowest limit of an order's nodes during its term. Buyers do not see the domain or the watts.

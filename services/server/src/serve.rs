@@ -221,6 +221,7 @@ pub(crate) async fn hand_over(server: &Server) {
     if !leadership.borrow().is_leader {
         return;
     }
+    server.log.peers.probe(replica).await; // A follower may have frozen since the last call.
     let Some(to) = server.log.peers.survey(replica).replacement() else { return };
     if replica.transfer_leadership(to).await.is_ok() {
         let gone = leadership.wait_for(|state| !state.is_leader);

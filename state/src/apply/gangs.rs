@@ -232,6 +232,8 @@ impl Cluster {
         }
         if is_over {
             self.finish_if_decided(job_id, false, outcome);
+        } else if !live {
+            self.release_unshared(id, outcome);
         }
     }
 

@@ -22,12 +22,13 @@ impl Cluster {
 
     /// Whether all tasks of an allocation have ended, but a peer can still open its GPUs.
     pub(crate) fn awaits_peers(&self, own: &Allocation) -> bool {
-        let is_open = |node| {
-            let mut tasks = self.peers_on(own, node).flat_map(|peer| self.tasks_at(peer, node));
-            tasks.any(|task| task.phase.live())
-        };
         self.is_exited_peer(own)
-            && own.tasks.iter().any(|task| !task.released && is_open(task.node))
+            && own.tasks.iter().any(|task| !task.released && self.has_live_peer(own, task.node))
+    }
+
+    fn has_live_peer(&self, own: &Allocation, node: NodeId) -> bool {
+        let mut tasks = self.peers_on(own, node).flat_map(|peer| self.tasks_at(peer, node));
+        tasks.any(|task| task.phase.live())
     }
 
     /// Whether a member has exited, and keeps its GPUs only for its peers.
@@ -44,6 +45,19 @@ impl Cluster {
         };
         let ended = job.members.as_ref().map_or(0, |all| all.ended(role, JobState::Completed));
         ended + self.replicas_of(job, role).filter(has_succeeded).count() as u32
+    }
+
+    /// Releases the GPUs of a completed replica on the nodes where no peer can open them any more.
+    pub(super) fn release_unshared(&mut self, id: AllocationId, outcome: &mut Outcome) {
+        let Some(own) = self.allocations.get(id) else { return };
+        let has_completed = own.stop.is_none() && self.is_exited_peer(own);
+        if !has_completed || !self.has(Feature::EarlyRelease) {
+            return;
+        }
+        let ranks = (0..).zip(&own.tasks).filter(|(_, task)| !self.has_live_peer(own, task.node));
+        for rank in ranks.map(|(rank, _)| rank).collect::<Vec<_>>() {
+            self.release_task(id, rank, outcome);
+        }
     }
 
     /// Finishes the attempts that were waiting only for this task to end.

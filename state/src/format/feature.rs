@@ -357,6 +357,10 @@ features! {
         ModelUpdates,
         /// A queue can limit the number, size and GPU-hours of its jobs.
         JobLimits,
+        /// A completed replica keeps its GPUs only on the nodes where a peer runs.
+        EarlyRelease,
+        /// Goodput counts a job with roles as one job, instead of one for each required replica.
+        WholeStarts,
     }
 }
 

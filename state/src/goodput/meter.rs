@@ -68,6 +68,17 @@ impl Cluster {
         job.spec.is_leased() || self.pays_by_the_hour(&job.spec).is_some()
     }
 
+    /// Whether a row counts as a job. The first replica with GPUs stands for a job with roles.
+    fn is_counted(&self, row: &Job) -> bool {
+        let Some(own) = row.replica_index().filter(|_| self.has(Feature::WholeStarts)) else {
+            return !row.spec.is_extra();
+        };
+        let roles = self.role_of(row).and_then(|(whole, _)| whole.spec.roles());
+        let first =
+            roles.and_then(|all| all.all.iter().position(|role| role.min > 0 && role.gpus() > 0));
+        own.replica == 0 && Some(own.role) == first
+    }
+
     /// Ends a job's wait and begins its attempt.
     pub(crate) fn meter_start(&mut self, id: JobId, attempt: &Allocation) {
         if !self.has(Feature::Goodput) || attempt.resources.place_gpus() == 0 {
@@ -91,7 +102,7 @@ impl Cluster {
                 now_ms.saturating_sub(held_ms) * self.meter_mut(id).milli / 1_000;
             self.book_goodput(id, [(month_start_ms(now_ms), sums)]);
         }
-        if let Some(job) = self.jobs.get(id).filter(|job| job.attempt == 1 && !job.spec.is_extra())
+        if let Some(job) = self.jobs.get(id).filter(|job| job.attempt == 1 && self.is_counted(job))
         {
             let queued_ms = now_ms.saturating_sub(self.eligible_ms(job));
             let sums = Goodput {

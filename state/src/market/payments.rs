@@ -92,6 +92,14 @@ impl Remittance {
         }
     }
 
+    /// An earlier reference of the buyer that differs from this one only in letter case.
+    pub fn similar_reference<'c>(&self, tenant: &str, cluster: &'c Cluster) -> Option<&'c str> {
+        let buyer = cluster.buyer_named(tenant)?.id;
+        let all = cluster.derived.market.billing.payments.numbers.range((buyer, String::new())..);
+        let mut own = all.take_while(|(key, _)| key.0 == buyer).map(|(key, _)| key.1.as_str());
+        own.find(|old| *old != self.reference && old.eq_ignore_ascii_case(&self.reference))
+    }
+
     fn find<'c>(cluster: &'c Cluster, buyer: BuyerId, reference: &str) -> Option<&'c Remittance> {
         let index = &cluster.derived.market.billing.payments;
         cluster.billing.get(*index.numbers.get(&(buyer, reference.to_owned()))?)?.fact.remittance()

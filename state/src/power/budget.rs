@@ -9,7 +9,10 @@ use std::{
 use rowen_planted::{Bug, planted};
 use rowen_topology::NodePos;
 
-use super::{DomainDraw, PowerLimit, PowerLoad, PowerShortage, ShedClass, Shedding, loads::Loads};
+use super::{
+    DomainDraw, PowerDomain, PowerLimit, PowerLoad, PowerShortage, ShedClass, Shedding,
+    loads::Loads,
+};
 use crate::{Allocation, AllocationId, Cluster, FillerId, NoSale, NodeId, WHOLE_MILLI, Windows};
 
 /// Work receives its notice this much earlier than its grace period requires, to cover planning and the exit.
@@ -220,6 +223,21 @@ impl<'a> PowerBudget<'a> {
                 .filter_map(|(is_soon, load)| load.allocation.filter(|_| *is_soon))
                 .collect(),
         )
+    }
+
+    /// The current work that a limit would stop if nothing else changed until its start.
+    pub fn forecast(&self, domain: &PowerDomain, watts: u64) -> Shedding {
+        self.loads(); // The copies share them.
+        let at = self.draws.iter().position(|draw| *draw.domain == *domain);
+        let mut shedding = Shedding::default();
+        for load in at.into_iter().flat_map(|at| self.clone().relieve(at, watts * 1_000, &|_| true))
+        {
+            match load.allocation {
+                Some(one) => shedding.allocations.push(one.id),
+                None => shedding.nodes.push(self.view.rooms().node(load.pos)),
+            }
+        }
+        shedding
     }
 
     fn check_term(&self, cost: &PowerCost, until_ms: u64) -> Result<(), NoSale> {

@@ -8,7 +8,7 @@ use crate::rig::shared;
 
 /// Shell functions for the scripts. `verdicts COMMAND...` runs a command that stops the buyer's running job, and prints
 /// what the dry run, `sacct`, the error file and goodput call the stop.
-const PRELUDE: &str = r#"
+pub(super) const PRELUDE: &str = r#"
     rowen price set H100 --kind on-demand --per-gpu-hour 3 >/dev/null
     rowen buyer set acme --credit 5000 >/dev/null
     token=$(rowen token create acme --role buyer --tenant acme 2>/dev/null)
@@ -24,7 +24,7 @@ const PRELUDE: &str = r#"
 "#;
 const PREEMPTED: &str = "preempt running job\nDUE TO PREEMPTION\n\"cause\": \"preemption\"";
 
-fn start(folder: &Path) -> Group {
+pub(super) fn start(folder: &Path) -> Group {
     let mut group = Group::start(folder, 1);
     group.start_agents(1);
     group.ok(&["slurm", "install", &folder.join("bin").display().to_string()]);
@@ -66,8 +66,13 @@ fn signals_missing_commands_and_impossible_jobs_are_recognized() {
         srun sh -c 'kill -64 $$' 2>/dev/null; echo $?
         srun no-such-program 2>/dev/null; echo $?
         rowen submit -g 64 -- true >/dev/null 2>&1; echo $?
+        rowen submit -g 64 --hold -- true >/dev/null 2>&1; echo $?
         scontrol update JobId=99 Priority=1 2>&1 | grep -ci 'invalid job id'"#;
-    check(&start(folder.path()), script, "FAILED|0:9\nFAILED|137:0\nFAILED|0:35\n192\n127\n3\n1");
+    check(
+        &start(folder.path()),
+        script,
+        "FAILED|0:9\nFAILED|137:0\nFAILED|0:35\n192\n127\n3\n3\n1",
+    );
 }
 
 #[test]

@@ -40,3 +40,4 @@ mod swap;
 mod tenants;
 mod users;
 mod version;
+mod warnings;

@@ -365,6 +365,8 @@ fn same(what: &str, then: &Value, now: &Value) {
                 same(&format!("{what} {at}"), then, now);
             });
         }
+        // Releases up to 0.5.0 showed the variables of a finished job as empty.
+        _ if what.contains(", env, ") && then == "" && now == "(hidden)" => {}
         _ => assert_eq!(then, now, "{what}"),
     }
 }

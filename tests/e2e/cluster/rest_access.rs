@@ -22,6 +22,7 @@ const POLICY: &[(&str, &str)] = &[
     ("viewer submitter auditor buyer", "get_job_gpus list_idle_jobs"),
     ("submitter buyer", "list_secrets set_secret remove_secret signal_step dry_run"),
     ("viewer submitter auditor billing", "get_cluster"),
+    ("viewer submitter auditor billing buyer", "list_limits"),
     ("viewer submitter auditor", "get_fabric diff_fabric stream_occupancy list_faults what_if"),
     (
         "auditor billing buyer",

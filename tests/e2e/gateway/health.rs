@@ -106,3 +106,32 @@ fn removed_instances_count_until_they_are_replaced() {
         assert_eq!(limit.admit(size, size, 1), size > 1);
     }
 }
+
+#[tokio::test]
+async fn a_request_that_has_crashed_two_instances_reaches_no_further_ones() {
+    let rig = start().await;
+    rig.engines.iter().for_each(|engine| engine.then([Act::Die]));
+    assert_eq!(rig.post(CHAT, chat(json!({}))).await.status, 502);
+    rig.change(|catalog| filler(catalog).instances.iter_mut().for_each(|one| one.id += 2)).await;
+    let again = rig.post(CHAT, chat(json!({}))).await;
+    assert_eq!((again.status, &again.headers["x-should-retry"]), (502, &"false".parse().unwrap()));
+    assert!(rig.engines.iter().all(|engine| engine.state().seen.len() == 1));
+    assert_eq!(rig.post(CHAT, chat(json!({"seed": 1}))).await.status, 200);
+}
+
+#[tokio::test]
+async fn a_request_is_not_blamed_if_its_instances_are_announced_as_leaving_after_both_have_exited()
+{
+    let rig = start().await;
+    rig.engines.iter().for_each(|engine| engine.then([Act::Die]));
+    let announce = async {
+        until(async || rig.engines.iter().all(|engine| engine.state().seen.len() == 1)).await;
+        rig.change(|catalog| {
+            let all = &mut filler(catalog).instances;
+            all.push(all[0].clone());
+            (all[0].is_leaving, all[1].is_leaving, all[2].id) = (true, true, 3);
+        })
+        .await;
+    };
+    assert_eq!(tokio::join!(rig.post(CHAT, chat(json!({}))), announce).0.status, 200);
+}

@@ -12,7 +12,7 @@ use super::{
 
 #[tokio::test]
 async fn zero_data_retention_is_declared_only_to_buyers_whose_responses_are_not_stored() {
-    let details = json!({"m": {"name": "M", "zdr": true, "supported_parameters": ["tools"]}});
+    let details = json!({"m": {"name": "M", "zdr": true, "supported_parameters": ["Tools, tools"], "image_sources": ["base64"]}});
     let rig =
         Rig::with_store(|config| config.model_details = serde_json::from_value(details).unwrap())
             .await;
@@ -21,6 +21,10 @@ async fn zero_data_retention_is_declared_only_to_buyers_whose_responses_are_not_
         let model = &rig.call(key, "GET /v1/openrouter/models", "").await.json()["data"][0];
         assert_eq!([&model["name"], &model["compliance"]["zdr"]], [&json!("M"), &json!(zdr)]);
         assert_eq!(model["input_modalities"][0]["pricing"][0]["cost_usd"], "0.000001");
+        assert_eq!(
+            model["input_modalities"][1]["supported_inputs"]["sources"]["values"],
+            json!(["base64"])
+        );
         assert_eq!(
             model["output_modalities"][0]["supported_parameters"],
             json!({"tools": {"type": "boolean"}})

@@ -167,3 +167,10 @@ async fn stored_input_counts_toward_the_quota_the_body_limit_and_the_credit() {
     assert_eq!(expanded.error(), (429, "insufficient_quota".into()));
     assert_eq!(respond(&rig, "a", json!({"input": "hi"})).await.status, 200);
 }
+
+#[tokio::test]
+async fn a_stored_response_cannot_be_streamed() {
+    let rig = Rig::with_store(|_| ()).await;
+    let reply = rig.call("a", "GET /v1/responses/resp_1?stream=true", "").await;
+    assert_eq!(reply.error(), (400, "invalid_value".into()));
+}

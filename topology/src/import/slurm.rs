@@ -18,9 +18,9 @@ const EXAMPLE: &str = "use SwitchName=leaf1 Nodes=node[1-8] or BlockName=b1 Node
 
 pub(super) fn import(text: &str, options: &Options) -> Result<Imported, ImportError> {
     let mut remarks = Vec::new();
-    let file = match slurm_yaml::is_yaml(text) {
+    let (file, racks) = match slurm_yaml::is_yaml(text) {
         true => slurm_yaml::read(text, &mut remarks)?,
-        false => File::read(text)?,
+        false => (File::read(text)?, None),
     };
     let mut record = match (file.switches.is_empty(), file.blocks.is_empty()) {
         (false, true) => {
@@ -38,6 +38,14 @@ pub(super) fn import(text: &str, options: &Options) -> Result<Imported, ImportEr
             return Err(ImportError::at(line, "BlockName", problem, fix));
         }
     };
+    if let Some(racks) = racks {
+        let nodes = blocks(&racks, options, &mut remarks)?.nodes.into_iter();
+        let mut domains: BTreeMap<_, _> =
+            nodes.map(|node| (node.name, node.nvlink_domain)).collect();
+        for node in &mut record.nodes {
+            node.nvlink_domain = domains.remove(&node.name).flatten();
+        }
+    }
     keep_wanted(&mut record, options)?;
     let inventory = Inventory::from_record(&record);
     Ok(Imported { inventory, remarks, assumed: options.hardware.assumed(), inside: None })

@@ -58,14 +58,16 @@ pub(super) fn is_yaml(text: &str) -> bool {
 }
 
 /// Reads the cluster's default topology. If that has no switches or blocks, reads the first tree topology, or otherwise
-/// the first block topology.
-pub(super) fn read(text: &str, remarks: &mut Vec<Remark>) -> Result<File, ImportError> {
+/// the first block topology. Beside a tree, the first block topology is returned too, because it has the NVLink domains.
+pub(super) fn read(
+    text: &str,
+    remarks: &mut Vec<Remark>,
+) -> Result<(File, Option<File>), ImportError> {
     let all: Vec<Topology> =
         serde_saphyr::from_str(text).map_err(|error| yaml_error(&error, FIX))?;
     let rank = |one: &&Topology| {
         let has_tree = one.tree.as_ref().is_some_and(|tree| !tree.switches.is_empty());
-        let has_blocks = one.block.as_ref().is_some_and(|block| !block.blocks.is_empty());
-        (has_tree || has_blocks).then_some((!one.cluster_default, !has_tree))
+        (has_tree || one.has_blocks()).then_some((!one.cluster_default, !has_tree))
     };
     let ranked = all.iter().filter_map(|one| Some((rank(&one)?, one)));
     let Some((_, chosen)) = ranked.min_by_key(|(rank, _)| *rank) else {
@@ -76,12 +78,22 @@ pub(super) fn read(text: &str, remarks: &mut Vec<Remark>) -> Result<File, Import
         return Err(ImportError::whole(problem, fix));
     };
     let others = all.iter().filter(|one| one.topology != chosen.topology);
+    let racks =
+        others.clone().find(|one| one.has_blocks() && one.tree.is_none() && !chosen.has_blocks());
+    let others = others.filter(|one| racks.is_none_or(|racks| racks.topology != one.topology));
     remarks.extend(others.map(|one| {
-        Remark::new(
-            &one.topology,
-            format!("was skipped; only topology {} was imported", chosen.topology),
-        )
+        Remark::new(&one.topology, format!("was skipped in favor of topology {}", chosen.topology))
     }));
+    Ok((file_of(chosen)?, racks.map(file_of).transpose()?))
+}
+
+impl Topology {
+    fn has_blocks(&self) -> bool {
+        self.block.as_ref().is_some_and(|block| !block.blocks.is_empty())
+    }
+}
+
+fn file_of(chosen: &Topology) -> Result<File, ImportError> {
     let mut file = File::default();
     for Spanned { value, referenced, .. } in chosen.tree.iter().flat_map(|tree| &tree.switches) {
         let line = referenced.line();

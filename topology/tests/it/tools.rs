@@ -43,6 +43,25 @@ fn all_slurm_syntax_variants_are_imported() {
 }
 
 #[test]
+fn blocks_beside_a_tree_become_nvlink_domains() {
+    let text =
+        "- {topology: net, cluster_default: true, tree: {switches: [{switch: a, nodes: 'n[1-3]'}]}}
+- {topology: racks, block: {blocks: [{block: a, nodes: 'n[1-2]'}]}}";
+    let nodes = read(Format::Slurm, text).1.inventory.expand().unwrap().nodes;
+    let places = nodes.iter().map(|node| (&*node.leafs[0], node.nvlink_domain.as_deref()));
+    assert_eq!(Vec::from_iter(places), [("a", Some("a")), ("a", Some("a")), ("a", None)]);
+}
+
+#[test]
+fn domains_with_nearly_the_same_name_are_reported() {
+    let text = "block a: n[1-4] x1\npower feed-a: n[1-2]\npower Feed_A: n3\npower feed-b: n4";
+    let found = rowen_topology::drawing::parse(text).unwrap().similar_domains();
+    assert!(
+        matches!(&found[..], [one] if one.to_string().starts_with("power=Feed_A (n3) and power=feed-a (n[1-2])"))
+    );
+}
+
+#[test]
 fn the_default_topology_is_imported() {
     let tree = |name: &str, is_default: bool| {
         format!(
@@ -53,7 +72,7 @@ fn the_default_topology_is_imported() {
     let two = tree("old", false) + &tree("new", true);
     assert_eq!(places(Format::Slurm, &two), ["n1 on new-leaf"]);
     let (_, imported) = read(Format::Slurm, &two);
-    assert_eq!(imported.remarks[0].to_string(), "old was skipped; only topology new was imported");
+    assert_eq!(imported.remarks[0].to_string(), "old was skipped in favor of topology new");
     assert_eq!(places(Format::Slurm, &(flat.to_owned() + &tree("old", false))), ["n1 on old-leaf"]);
     let error = import(Format::Slurm, flat, &Options::default()).unwrap_err().to_string();
     assert!(error.starts_with("no switches or blocks are defined in all; flat,"), "{error}");

@@ -8,6 +8,7 @@ pub(crate) mod finding;
 pub(crate) mod fuzz;
 pub(crate) mod isolation;
 pub(crate) mod node;
+pub(crate) mod policies;
 pub(crate) mod replicas;
 pub(crate) mod report;
 pub(crate) mod search;

@@ -64,7 +64,7 @@ mod tests {
     /// All other commands, by the reason why they need no guard. `NAME *` stands for all subcommands of NAME.
     const HARMLESS: &[&str] = &[
         // They only read.
-        "plan, queue, queue list, queue show, why, whatif, logs, job plan, job validate, job list, job show, job script, \
+        "plan, queue, queue limits, queue list, queue show, why, whatif, logs, job plan, job validate, job list, job show, job script, \
          job history, job replicas, job idle, job why, job logs, job schema, node list, node show, node history, health status, health get, \
          fabric show, fabric check, fabric get, fabric diff, fabric health list, fabric schema, filler endpoints, \
          filler story, filler validate, filler list, filler show, filler logs, filler schema, calendar, inventory, \

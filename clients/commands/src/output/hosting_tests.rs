@@ -99,7 +99,7 @@ fn keys() {
         }),
         ..ApiKey::default()
     };
-    let limits = "Limits: 60 requests and 100000 tokens per minute. Budget: $50.00/day.";
+    let limits = "Rate limits: 60 requests and 100000 tokens per minute. Budget: $50.00/day.";
     assert!(key::created(&limited).to_string().contains(limits));
     check("key-show.txt", &key::show(&limited, false));
     check("key-list-wide.txt", &key::list(&[limited], WIDE));

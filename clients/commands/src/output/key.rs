@@ -21,7 +21,13 @@ pub(crate) fn created(key: &ApiKey) -> Printable {
             key.tenant,
             until.unwrap_or_default()
         ),
-        format!("Limits: {}. Budget: {}.", limits(key), budget(key).as_deref().unwrap_or("none")),
+        format!(
+            "Models: {}. Sites: {}. Rate limits: {}. Budget: {}.",
+            names(&key.models),
+            names(&key.sites),
+            limits(key),
+            budget(key).as_deref().unwrap_or("none")
+        ),
         "Set OPENAI_API_KEY to the secret and OPENAI_BASE_URL to the gateway's URL followed by /v1,"
             .to_owned(),
         "or set ANTHROPIC_API_KEY to the secret and ANTHROPIC_BASE_URL to the gateway's URL.".to_owned(),

@@ -51,6 +51,12 @@ pub(crate) fn show(lease: &Lease, colour: bool) -> Printable {
         ("From", moment::both(lease.start_unix_ms)),
         ("Until", moment::both(lease.end_unix_ms)),
         (
+            "Power limit",
+            lease.power_limit_unix_ms.map_or_else(String::new, |at_ms| {
+                format!("expected to reclaim nodes at {}", moment::both(at_ms))
+            }),
+        ),
+        (
             "Repeats",
             if_so(
                 lease.every_ms > 0,

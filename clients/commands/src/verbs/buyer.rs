@@ -188,6 +188,7 @@ async fn pay(session: &mut Session, buyer: String, payment: PaymentRequest) -> O
         PaymentMessage::Plain(request) => (session.client.adjust(request).await?.index, false),
         PaymentMessage::Referenced(request) => {
             let recorded = session.client.record_payment(request).await?;
+            recorded.warnings.iter().for_each(|warning| note(&format!("warning: {warning}")));
             (recorded.index, recorded.is_repeated)
         }
     };

@@ -96,7 +96,7 @@ pub(crate) struct GatewayArgs {
     #[arg(long, value_name = "ORIGIN", value_parser = rowen_gateway::parse_origin)]
     cors_origin: Vec<String>,
     /// Host from which engines may fetch images, audio and video, or `*` (repeatable) [default: only `data:` URLs]
-    #[arg(long, value_name = "HOST")]
+    #[arg(long, value_name = "HOST", value_parser = rowen_gateway::parse_media_host)]
     media_host: Vec<String>,
     /// Directory or `s3://BUCKET/PREFIX` for batch files, receipts and stored Responses [default: batches are off]
     ///

@@ -88,6 +88,7 @@ pub(super) async fn run(session: &mut Session, verb: KeyVerb) -> Outcome {
         KeyVerb::Create(new) => {
             let request = new.message(None).map_err(UsageError::of_flag)?;
             request.settings.iter().for_each(warn_if_short);
+            warn_of_unknown_models(session, request.settings.as_ref()).await;
             let created = session.client.create_key(request).await?;
             if let Some(key) = created.key.as_ref().filter(|_| session.out.is_text()) {
                 note(&output::created(key));
@@ -111,6 +112,7 @@ pub(super) async fn run(session: &mut Session, verb: KeyVerb) -> Outcome {
                     "nothing to change; use --model, --site, --rpm, --tpm, --budget or --expires";
                 return Err(UsageError(text.into()).into());
             }
+            warn_of_unknown_models(session, Some(&settings)).await;
             let (key, settings) = (Some(key.selector()?), Some(settings));
             let key =
                 session.client.set_key(SetKeyRequest { request: None, key, settings }).await?;
@@ -148,6 +150,22 @@ impl KeyArgs {
             Ok(id @ 1..) => KeySelector { id, tenant, name: String::new() },
             _ => KeySelector { id: 0, tenant, name: self.key },
         })
+    }
+}
+
+/// A key can name a model that is deployed later, so this is not an error.
+async fn warn_of_unknown_models(session: &mut Session, settings: Option<&KeySettings>) {
+    let names = settings.and_then(|all| all.models.as_ref()).filter(|all| !all.names.is_empty());
+    let Some(names) = names else { return };
+    let Ok(listed) = session.client.list_models(Default::default()).await else { return };
+    let known = listed.models.iter().flat_map(|one| one.aliases.iter().chain([&one.name]));
+    let known = known.map(String::as_str).chain(["none"]);
+    for name in names.names.iter().filter(|name| !known.clone().any(|one| one == *name)) {
+        let advice = match known.clone().find(|one| one.eq_ignore_ascii_case(name)) {
+            Some(similar) => format!("did you mean {similar}?"),
+            None => "see `rowen model list`".into(),
+        };
+        note(&format!("warning: there is no model {name}, so the key cannot call it; {advice}"));
     }
 }
 

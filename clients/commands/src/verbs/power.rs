@@ -5,6 +5,7 @@ use rowen_api::v1::{GetPowerRequest, SetPowerLimitRequest};
 use rowen_client::{Client, now_ms};
 use rowen_spec::requests::{PowerLimitRequest, PowerRatingRequest};
 use rowen_terminal::note;
+use rowen_views::words;
 
 use super::session::{Session, WatchArgs};
 use crate::exit::{Outcome, UsageError};
@@ -49,7 +50,7 @@ pub(super) async fn run(session: &mut Session, args: PowerArgs) -> Outcome {
             session.client.declare_power(rating.message(None).map_err(UsageError::of_flag)?).await?
         }
         Some(PowerVerb::Set(limit)) => {
-            let request = limit.message(None);
+            let request = limit.message(None).map_err(UsageError::of_flag)?;
             warn_of_period(&request);
             before = Some(fetch(&mut session.client).await?.limits);
             session.client.set_power_limit(request).await?
@@ -65,11 +66,12 @@ pub(super) async fn run(session: &mut Session, args: PowerArgs) -> Outcome {
 /// A time of day means its next occurrence, which surprises an operator who enters an event that has begun.
 fn warn_of_period(request: &SetPowerLimitRequest) {
     const DAY_MS: u64 = 86_400_000;
-    let from_ms = request.start_unix_ms.saturating_sub(DAY_MS);
-    if request
-        .duration_ms
-        .is_some_and(|ms| (from_ms..from_ms.saturating_add(ms)).contains(&now_ms()) && ms < DAY_MS)
-    {
+    let (start_ms, now_ms) = (request.start_unix_ms, now_ms());
+    let length = |ms| if start_ms == 0 { now_ms } else { start_ms }.saturating_add(ms);
+    let Some(end_ms) = request.end_unix_ms.or(request.duration_ms.map(length)) else { return };
+    if end_ms <= now_ms {
+        note(&format!("warning: the period ended at {}; check its date", words::utc(end_ms)));
+    } else if (start_ms..end_ms).contains(&(now_ms + DAY_MS)) && end_ms - start_ms < DAY_MS {
         note(
             "the period starts at the next occurrence of that time; if it has already begun, add the date",
         );

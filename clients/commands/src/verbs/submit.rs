@@ -58,6 +58,8 @@ pub(crate) struct PlanArgs {
 
 /// How long to wait for a scheduling cycle before asking the planner directly. A cycle usually takes milliseconds.
 const DECISION_TIMEOUT: Duration = Duration::from_secs(10);
+/// A busy planner must not slow down a script that submits a pipeline.
+const PLAN_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// `job submit`.
 pub(super) async fn submit(session: &mut Session, args: SubmitArgs) -> Outcome {
@@ -83,12 +85,17 @@ pub(super) async fn submit(session: &mut Session, args: SubmitArgs) -> Outcome {
         ));
     }
     let is_meant_to_wait = is_put_off(&spec) || !spec.array.is_empty();
-    let runs = runs(&spec);
+    let (runs, put_off) = (runs(&spec), is_put_off(&spec).then(|| spec.clone()));
     let accepted = match send(session, spec).await {
         Ok(accepted) => accepted,
         Err(error) if waits => return blame(error, session.format),
         Err(error) => return Err(error),
     };
+    let obstacle = match put_off {
+        Some(spec) => lasting_obstacle(session, spec).await,
+        None => None,
+    };
+    obstacle.iter().for_each(|why| note(&format!("job {} can never start: {why}", accepted.id)));
     args.source.warn_of_unused_input(waits);
     if args.parsable {
         line(&accepted.id.to_string())?;
@@ -97,6 +104,9 @@ pub(super) async fn submit(session: &mut Session, args: SubmitArgs) -> Outcome {
         if !args.parsable && session.out.is_text() {
             note(&format!("Submitted job {}.{runs}", accepted.id));
         }
+        if obstacle.is_some() {
+            return Ok(ExitCode::from(WAITS));
+        }
         return follow::to_end(session, accepted.id, args.follow, args.timeout)
             .await
             .or_else(|error| blame(error, session.format));
@@ -104,7 +114,7 @@ pub(super) async fn submit(session: &mut Session, args: SubmitArgs) -> Outcome {
     let job = decision(session, accepted.id).await;
     let is_queued = report(session.out, &accepted, job.as_ref(), args.parsable, &runs)?;
     // A script that builds a pipeline must go on when a job waits as it was told to.
-    let is_stuck = job.as_ref().is_some_and(never_starts);
+    let is_stuck = obstacle.is_some() || job.as_ref().is_some_and(never_starts);
     Ok(ExitCode::from(if is_stuck || is_queued && !is_meant_to_wait { WAITS } else { DONE }))
 }
 
@@ -163,6 +173,14 @@ fn is_new(spec: &JobSpec) -> bool {
 /// Whether a job asks not to start at once.
 fn is_put_off(spec: &JobSpec) -> bool {
     spec.held || spec.begin_ms > 0 || !spec.after.is_empty()
+}
+
+/// Why a job could not start even if it were eligible. The planner considers only eligible jobs by itself.
+async fn lasting_obstacle(session: &mut Session, spec: JobSpec) -> Option<String> {
+    let request = PlanJobRequest { spec: Some(rowen_spec::plan_spec(spec)) };
+    let plan =
+        tokio::time::timeout(PLAN_TIMEOUT, session.client.plan_job(request)).await.ok()?.ok()?;
+    plan.why.is_some_and(|why| why.never_starts()).then_some(plan.reason)
 }
 
 /// The job once the planner has considered it. An error must not fail the command, since the job is submitted.

@@ -136,6 +136,12 @@ impl PaymentRequest {
         request: Option<v1::RequestId>,
     ) -> Result<PaymentMessage, Problem> {
         let (tenant, amount_micros) = (tenant.to_owned(), self.amount_micros);
+        if amount_micros == 0 {
+            return Err(Problem::new(
+                "amount",
+                "is 0; use a positive amount, or a negative one for a refund",
+            ));
+        }
         // A space that was pasted with a reference must not make it another one.
         let [reference, refunds] =
             [self.reference, self.refunds].map(|id| Some(id?.trim().to_owned()));

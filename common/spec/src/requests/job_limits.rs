@@ -113,7 +113,12 @@ fn limit(kind: LimitKind, text: &str) -> Result<JobLimit, String> {
         period.parse::<LimitPeriod>().map_err(|_| invalid())?;
     }
     let hours = hours.trim().trim_end_matches('h');
-    let is_plain = hours.bytes().all(|byte| byte.is_ascii_digit() || b".,".contains(&byte));
+    if hours.contains(',') {
+        return Err(format!(
+            "{text:?} has a comma; use a decimal point, and no thousands separator"
+        ));
+    }
+    let is_plain = hours.bytes().all(|byte| byte.is_ascii_digit() || byte == b'.');
     let millionths = crate::millionths(hours).ok().filter(|_| is_plain).ok_or_else(invalid)?;
     // A budget that is given in minutes has no exact decimal, so hundredths of a second are rounded.
     let gpu_ms = (u128::from(millionths) * 36 + 50) / 100 * 10;
@@ -154,10 +159,7 @@ mod tests {
             after(&["lab/*:budget=5/quarterly", "lab/*:budget=6"]).unwrap(),
             ["lab/*:budget=6/quarter"]
         );
-        assert_eq!(
-            limit(LimitKind::Budget, "1,000.00/month"),
-            limit(LimitKind::Budget, "1000/month")
-        );
+        assert!(limit(LimitKind::Budget, "1,000.00/month").unwrap_err().contains("comma"));
     }
 
     #[test]

@@ -5,10 +5,15 @@ use rowen_api::v1;
 use schemars::JsonSchema;
 use serde::Deserialize;
 
-use super::value::{Span, Time, text_value, unix_ms};
-use crate::Problem;
+use super::value::{Span, text_value};
+use crate::{Moment, Problem};
+
+/// Several times the draw of any GPU. A higher value has the wrong unit.
+const MAX_GPU_WATTS: u64 = 20_000;
 
 text_value!(Watts(u64), watts);
+// The end of a period depends on its start, so both are kept as text.
+text_value!(Time(String), |text| crate::moment(text).map(|_| text.to_owned()));
 text_value!(Limit(Option<u64>), |text| (!text.trim().eq_ignore_ascii_case("none"))
     .then(|| watts(text))
     .transpose());
@@ -40,6 +45,9 @@ impl PowerRatingRequest {
         let has_gpus = self.gpu_model != "none";
         let of_gpu = |field, value: Option<Watts>| match value {
             None if has_gpus => Err(Problem::new(field, "is required for nodes with GPUs")),
+            Some(Watts(MAX_GPU_WATTS..)) => {
+                Err(Problem::new(field, "is far more than one GPU draws; check the unit"))
+            }
             value => Ok(value.map_or(0, |watts| watts.0)),
         };
         let rating = v1::PowerRating {
@@ -48,6 +56,9 @@ impl PowerRatingRequest {
             idle_gpu_watts: of_gpu("idle_gpu", self.idle_gpu)?,
             busy_gpu_watts: of_gpu("busy_gpu", self.busy_gpu)?,
         };
+        if has_gpus && rating.idle_gpu_watts >= rating.busy_gpu_watts {
+            return Err(Problem::new("idle_gpu", "must be less than the draw of a busy GPU"));
+        }
         Ok(v1::DeclarePowerRequest { request, rating: Some(rating) })
     }
 }
@@ -65,7 +76,7 @@ pub struct PowerLimitRequest {
     /// Start of the period, for example 16:00 (UTC), 16:00[America/Phoenix] or +2h [default: now]
     #[arg(long, value_name = "TIME")]
     start: Option<Time>,
-    /// End of the period [default: never]
+    /// End of the period, by default in the time zone of its start [default: never]
     #[arg(long, value_name = "TIME")]
     end: Option<Time>,
     /// Duration of the period, instead of its end.
@@ -90,18 +101,40 @@ pub struct PowerLimitRequest {
 
 impl PowerLimitRequest {
     /// Converts the request.
-    pub fn message(self, request: Option<v1::RequestId>) -> v1::SetPowerLimitRequest {
-        v1::SetPowerLimitRequest {
+    pub fn message(
+        self,
+        request: Option<v1::RequestId>,
+    ) -> Result<v1::SetPowerLimitRequest, Problem> {
+        let (start_unix_ms, end_unix_ms) = self.period(crate::now_ms())?;
+        Ok(v1::SetPowerLimitRequest {
             request,
             domain: self.domain,
             name: self.name,
             watts: self.limit.0,
-            start_unix_ms: unix_ms(self.start),
-            end_unix_ms: self.end.map(|end| end.0.unix_ms),
+            start_unix_ms,
+            end_unix_ms,
             duration_ms: self.duration.map(|span| span.0),
             ramp_ms: self.ramp.map(|span| span.0),
             replace: self.replace,
-        }
+        })
+    }
+
+    fn period(&self, now_ms: u64) -> Result<(u64, Option<u64>), Problem> {
+        let at = |Time(text): &Time| Moment::parse(text, now_ms).map(|moment| moment.unix_ms);
+        let period = match (&self.start, &self.end) {
+            (Some(Time(start)), None)
+                if self.duration.is_none() && Moment::resembles_range(start) =>
+            {
+                let problem = "looks like a range; specify the end separately, or add a date if this is a UTC offset";
+                return Err(Problem::new("start", problem));
+            }
+            (Some(Time(start)), Some(Time(end))) => {
+                Moment::parse_period(start, end, now_ms).map(|[start, end]| (start, Some(end)))
+            }
+            (Some(start), None) => at(start).map(|start_ms| (start_ms, None)),
+            (None, end) => end.as_ref().map(at).transpose().map(|end_ms| (0, end_ms)),
+        };
+        period.map_err(|problem| Problem::new("end", problem))
     }
 }
 
@@ -118,6 +151,11 @@ fn watts(text: &str) -> Result<u64, String> {
         "gw" | "gigawatt" => 9,
         _ => return Err(invalid()),
     };
+    if number.contains(',') {
+        return Err(format!(
+            "{text:?} has a comma; use a decimal point, and no thousands separator"
+        ));
+    }
     let (whole, fraction) = number.trim().split_once('.').unwrap_or((number.trim(), "0"));
     if [whole, fraction]
         .iter()
@@ -125,11 +163,18 @@ fn watts(text: &str) -> Result<u64, String> {
     {
         return Err(invalid());
     }
+    if digits == 0 && fraction.len() == 3 && fraction != "000" {
+        return Err(format!(
+            "{text:?} is ambiguous; omit a thousands separator, or use whole watts"
+        ));
+    }
     format!("{whole}{fraction:0<digits$.digits$}").parse().map_err(|_| invalid())
 }
 
 #[cfg(test)]
 mod tests {
+    use serde_json::json;
+
     use super::*;
 
     #[test]
@@ -141,6 +186,41 @@ mod tests {
         {
             assert!(watts(text).is_err(), "{text}");
         }
+    }
+
+    #[test]
+    fn a_value_with_a_likely_mistake_names_it() {
+        assert!(watts("2,4kW").unwrap_err().contains("comma"));
+        assert!(watts("2.400W").unwrap_err().contains("thousands"));
+        for (idle, busy, cause) in [("80W", "700kW", "unit"), ("700W", "80W", "less than")] {
+            let body =
+                json!({"gpu_model": "H100", "host": "2kW", "idle_gpu": idle, "busy_gpu": busy});
+            let rating: PowerRatingRequest = serde_json::from_value(body).unwrap();
+            assert!(format!("{:?}", rating.message(None).unwrap_err()).contains(cause));
+        }
+    }
+
+    #[test]
+    fn the_end_of_a_period_follows_its_start_in_the_same_zone() {
+        const HOUR_MS: u64 = 3_600_000;
+        let hours = |start: &str, end: Option<&str>| {
+            let body = json!({"domain": "site=a", "limit": "1kW", "start": start, "end": end});
+            let limit: PowerLimitRequest = serde_json::from_value(body).unwrap();
+            let (start_ms, end_ms) = limit.period(17 * HOUR_MS).ok()?;
+            Some(end_ms.map_or(0, |end_ms| (end_ms - start_ms) / HOUR_MS))
+        };
+        for (start, end, expected) in [
+            ("2030-01-08T09:00-08:00", "2030-01-08T18:00", 9),
+            ("2030-01-08T09:00-08:00", "2030-01-08T18:00Z", 1),
+            ("2030-01-08 09:00[America/Phoenix]", "18:00", 9),
+            ("16:00", "19:00", 3),
+            ("22:00", "06:00", 8),
+            ("22:00", "tomorrow 06:00", 8),
+            ("+1h", "+3h", 2),
+        ] {
+            assert_eq!(hours(start, Some(end)), Some(expected), "{start} to {end}");
+        }
+        assert_eq!([hours("09:00-12:00", None), hours("09:00-08:00", None)], [None, Some(0)]);
     }
 
     #[test]

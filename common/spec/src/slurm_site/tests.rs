@@ -70,7 +70,7 @@ fn the_example_is_converted() {
             imported the limits on jobs, although Slurm ignores them without AccountingStorageEnforce=limits
             the Gres type does not state the GPU's memory, so the fabric has 1 MiB, which matches no constraint (a100, h100)
             users can raise their jobs' priority unless you set `rowen queue set --max-priority 50`
-            QOS MaxTRESPerUser (gpu: cpu=256): only GPUs, their minutes and the nodes of a job can be limited
+            QOS MaxTRESPerUser (gpu: cpu=256): only the limits on gres/gpu and node that `rowen queue set --help` lists are converted
             slurm.conf Epilog: define these as checks with `rowen health set`
             slurm.conf PriorityType: jobs are ordered by guarantee, fair share, job priority and age
             user AdminLevel (root/root: Administrator): grant roles with `rowen token create --role`
@@ -126,7 +126,7 @@ fn unusual_syntax_is_accepted() {
             users can raise their jobs' priority unless you set `rowen queue set --max-priority 50`
             QOS MaxWall (low: 1-00:00:00): limit the time of a queue's jobs with `rowen queue set --max-time`
             QOS Priority (low: 1): jobs are ordered by guarantee, fair share, job priority and age
-            account GrpTRES (all: cpu=4): only GPUs, their minutes and the nodes of a job can be limited
+            account GrpTRES (all: cpu=4): only the limits on gres/gpu and node that `rowen queue set --help` lists are converted
             node Gres=shard (a)
             node State (b): use `rowen node cordon` to keep jobs off a node
             partition AllowGroups (All): not enforced, so restrict the queue with `rowen queue set --allow-accounts`"#]],
@@ -322,23 +322,23 @@ fn limits_resolve_as_in_slurm() {
     check(
         &[("slurm.conf", conf), ("dump", dump)],
         &expect![[r#"
-        n1 - 8 1000 4xh100_80gb [] open-partition,partition.gpu
-        gpu --nodes partition.gpu --max-running 50 --user-max-running 10 --user-max-submitted 100 --max-job-nodes 2 --for-user bio/*:running=6,job-gpus=2,job-nodes=2 --for-user bio/bob:gpus=4,budget=10/month --for-user bio/eve:running=1 --for-user science/*:running=4 --for-user science/ann:running=2
-        default --parent gpu
-        accounts --nodes open-partition
-        science --parent accounts --tenant science --budget 500.016667/month --for-user science/*:running=4 --for-user science/ann:running=2
-        bio --parent science --tenant bio --max-submitted 20 --user-max-running 6 --user-max-submitted 8 --max-job-gpus 2 --max-job-nodes 4 --for-user bio/bob:gpus=4,budget=10/month
-        tenant bio {"bob", "eve"}
-        tenant science {"ann"}
-        an account's share and Grp limits apply only to jobs in the account's queue, and a partition's limits only to jobs in the partition's queue; a user's limits apply in each queue separately
-        each GrpTRESMins became a budget that starts unused, and jobs under it need a time limit
-        found no topology.conf next to slurm.conf, so the fabric has no switches
-        users can raise their jobs' priority unless you set `rowen queue set --max-priority 50`
-        QOS GrpTRESMins (long: gres/gpu=60): only GPUs, their minutes and the nodes of a job can be limited
-        QOS MaxJobsPerUser (long: 1)
-        account GrpTRESMins (science: cpu=5): only GPUs, their minutes and the nodes of a job can be limited
-        account MaxWall (science: 1-00:00:00): limit the time of a queue's jobs with `rowen queue set --max-time`
-        slurm.conf PriorityDecayHalfLife: jobs are ordered by guarantee, fair share, job priority and age
-        user MaxTRESPerJob (bio/bob: mem=5): only GPUs, their minutes and the nodes of a job can be limited"#]],
+            n1 - 8 1000 4xh100_80gb [] open-partition,partition.gpu
+            gpu --nodes partition.gpu --max-running 50 --user-max-running 10 --user-max-submitted 100 --max-job-nodes 2 --for-user bio/*:running=6,job-gpus=2,job-nodes=2 --for-user bio/bob:gpus=4,budget=10/month --for-user bio/eve:running=1 --for-user science/*:running=4 --for-user science/ann:running=2
+            default --parent gpu
+            accounts --nodes open-partition
+            science --parent accounts --tenant science --budget 500.016667/month --for-user science/*:running=4 --for-user science/ann:running=2
+            bio --parent science --tenant bio --max-submitted 20 --user-max-running 6 --user-max-submitted 8 --max-job-gpus 2 --max-job-nodes 4 --for-user bio/bob:gpus=4,budget=10/month
+            tenant bio {"bob", "eve"}
+            tenant science {"ann"}
+            an account's share and Grp limits apply only to jobs in the account's queue, and a partition's limits only to jobs in the partition's queue; a user's limits apply in each queue separately
+            each GrpTRESMins became a budget that starts unused, and jobs under it need a time limit
+            found no topology.conf next to slurm.conf, so the fabric has no switches
+            users can raise their jobs' priority unless you set `rowen queue set --max-priority 50`
+            QOS GrpTRESMins (long: gres/gpu=60): only the limits on gres/gpu and node that `rowen queue set --help` lists are converted
+            QOS MaxJobsPerUser (long: 1)
+            account GrpTRESMins (science: cpu=5): only the limits on gres/gpu and node that `rowen queue set --help` lists are converted
+            account MaxWall (science: 1-00:00:00): limit the time of a queue's jobs with `rowen queue set --max-time`
+            slurm.conf PriorityDecayHalfLife: jobs are ordered by guarantee, fair share, job priority and age
+            user MaxTRESPerJob (bio/bob: mem=5): only the limits on gres/gpu and node that `rowen queue set --help` lists are converted"#]],
     );
 }

@@ -75,8 +75,12 @@ fn topology(
         }
         let imported = import(Format::Slurm, &text, &Options::default())
             .map_err(|error| file_error(&path, error))?;
+        let mut members = BTreeMap::<&str, Vec<String>>::new();
         for remark in &imported.remarks {
-            findings.note(&remark.member, format!("topology: {}", remark.text));
+            members.entry(&remark.text).or_default().push(remark.member.clone());
+        }
+        for (text, members) in members {
+            findings.note("", format!("topology: {} {text}", compress(&members)));
         }
         return imported.inventory.expand().map(Some).map_err(|error| file_error(&path, error));
     }

@@ -27,6 +27,8 @@ rules:
   # Since Kubernetes 1.36, allocating a claim also needs resourceclaims/binding.
   - {apiGroups: [resource.k8s.io], resources: [resourceclaims/status, resourceclaims/binding], verbs: [patch]}
   - {apiGroups: [resource.k8s.io], resources: [deviceclasses, resourceclaimtemplates], verbs: [list, watch]}
+  # `rowen doctor --cluster` warns if the policy against privileged pods is missing.
+  - {apiGroups: [admissionregistration.k8s.io], resources: [validatingadmissionpolicybindings], verbs: [list, watch]}
   # The owners of pods determine their groups and settings.
   - {apiGroups: [apps], resources: [replicasets, deployments, statefulsets], verbs: [list, watch]}
   - {apiGroups: [batch], resources: [jobs, cronjobs], verbs: [list, watch]}

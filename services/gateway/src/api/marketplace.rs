@@ -57,6 +57,9 @@ fn describe(
         (output["type"], output["streaming"]) = ("text".into(), true.into());
         output["pricing"] = json!([price("completion", &completion)]);
     }
+    let sources = json!({"type": "enum", "values": details.image_sources});
+    let image = (!details.image_sources.is_empty())
+        .then(|| json!({"type": "image", "supported_inputs": {"sources": sources}}));
     let (id, ModelDetails { name, datacenters, .. }) = (name, details);
     let members = [
         ("schema_version", json!("2.4")),
@@ -66,7 +69,7 @@ fn describe(
         ("description", json!(details.description)),
         ("hugging_face_id", json!(details.hugging_face_id)),
         ("quantization", json!(details.quantization)),
-        ("input_modalities", json!([input])),
+        ("input_modalities", [input].into_iter().chain(image).collect()),
         ("output_modalities", json!([output])),
         ("datacenters", json!(Some(datacenters).filter(|it| !it.is_empty()))),
         ("compliance", json!(details.zdr.map(|zdr| json!({"zdr": zdr && !retains})))),

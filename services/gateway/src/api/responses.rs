@@ -27,6 +27,12 @@ pub(crate) async fn serve(
     else {
         return Err(Failure::unknown_url(head));
     };
+    if head.uri.query().is_some_and(|query| query.split('&').any(|pair| pair == "stream=true")) {
+        return Err(Failure::invalid(
+            "stream",
+            "a stored response cannot be streamed; omit `stream`",
+        ));
+    }
     let missing = || {
         Failure::new(
             404,

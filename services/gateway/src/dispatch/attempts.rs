@@ -23,7 +23,7 @@ pub(crate) struct Attempts {
     /// The instances that have failed the request since it last made progress.
     pub(crate) failed: Vec<u64>,
     /// The instances whose failure the request may have caused. After progress, one counts only if it has not survived.
-    victims: Vec<Arc<Instance>>,
+    pub(super) victims: Vec<Arc<Instance>>,
     /// The instance of the latest attempt.
     pub(crate) latest: Option<Arc<Instance>>,
     /// Whether that instance had already failed its test.
@@ -97,11 +97,6 @@ impl Attempts {
 
     /// Whether a client's automatic retry could break further instances.
     pub(crate) fn may_be_harmful(&self) -> bool {
-        let is_down = |it: &Instance| {
-            it.is_gone.load(Relaxed)
-                || it.health.has_failed()
-                || it.health.is_unreachable.load(Relaxed)
-        };
         self.victims.iter().filter(|it| self.failed.contains(&it.id) || is_down(it)).count()
             >= MAX_VICTIMS
     }
@@ -125,6 +120,18 @@ impl Attempts {
             false => failure,
         }
     }
+}
+
+fn is_down(instance: &Instance) -> bool {
+    instance.is_gone.load(Relaxed)
+        || instance.health.has_failed()
+        || instance.health.is_unreachable.load(Relaxed)
+}
+
+/// Whether enough of a request's victims have stopped working, and not because of a preemption.
+pub(super) fn have_crashed(victims: &[Arc<Instance>]) -> bool {
+    let crashed = victims.iter().filter(|it| is_down(it) && !it.health.is_preempted.load(Relaxed));
+    crashed.count() >= MAX_VICTIMS
 }
 
 /// The error for an engine's status code. An engine that is only busy has not failed.

@@ -247,6 +247,38 @@ impl Call {
         self.attempts.fail(&self.dispatcher, id.unwrap_or_default(), why);
     }
 
+    /// Whether the request may be sent to another instance after a broken connection. Instances that leave together can
+    /// exit before the catalog announces that, so this waits for the catalog before it blames the request.
+    pub(crate) async fn may_try_again(&mut self) -> bool {
+        let (dispatcher, until) =
+            (self.dispatcher.clone(), tokio::time::Instant::now() + CATALOG_DELAY);
+        while self.attempts.may_be_harmful() {
+            let changed = dispatcher.catalog.instances_changed.notified();
+            self.attempts.excuse_preemptions();
+            if self.attempts.may_be_harmful()
+                && tokio::time::timeout_at(until, changed).await.is_err()
+            {
+                self.quarantine();
+                break;
+            }
+        }
+        !self.attempts.are_used_up()
+    }
+
+    /// Keeps the same request away from further instances, if those that have failed it turn out to have crashed.
+    pub(crate) fn quarantine(&self) {
+        let Dispatcher { quarantine, clock, .. } = &*self.dispatcher;
+        quarantine.add(self.hash(), self.attempts.victims.clone(), clock.uptime_ms());
+    }
+
+    pub(crate) fn is_quarantined(&self) -> bool {
+        self.dispatcher.quarantine.refuses(|| self.hash(), self.dispatcher.clock.uptime_ms())
+    }
+
+    fn hash(&self) -> u64 {
+        self.request.hash(&self.bill.caller.key.tenant)
+    }
+
     fn choose(&mut self, like: Option<&Instance>) -> Result<Arc<Instance>, Lack> {
         let instance = self.route(like)?;
         self.attempts.start(&instance);

@@ -128,6 +128,11 @@ pub(crate) async fn forward(call: Call, headers: &mut HeaderMap) -> Result<Answe
     let mut guard = Unanswered { call: Some(call), started: Instant::now() };
     let call = guard.call.as_mut().expect("it was just set");
     let failure = loop {
+        if call.is_quarantined() {
+            let why =
+                "two of the model's instances recently crashed on the same request; change it";
+            break call.attempts.failure().without_retry(why.into());
+        }
         let instance = match call.find(None).await {
             Ok(instance) => instance,
             Err(failure)
@@ -183,6 +188,7 @@ pub(crate) async fn forward(call: Call, headers: &mut HeaderMap) -> Result<Answe
             Ok(Attempt::Refused(answer, status)) => {
                 call.give_up(&status_error(status.as_u16()));
                 if call.attempts.may_be_harmful() {
+                    call.quarantine();
                     headers.insert("x-should-retry", HeaderValue::from_static("false"));
                 }
                 if call.attempts.are_used_up()
@@ -212,7 +218,7 @@ pub(crate) async fn forward(call: Call, headers: &mut HeaderMap) -> Result<Answe
                 call.give_up(&why);
             }
         }
-        if call.attempts.are_used_up() {
+        if !Box::pin(call.may_try_again()).await {
             break call.attempts.failure();
         }
     };

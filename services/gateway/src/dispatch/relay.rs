@@ -228,7 +228,7 @@ impl Relay {
         let can_move = self.transcript.trace.is_some()
             || self.transcript.journal.is_some()
             || self.transcript.is_blank();
-        while can_move && !self.call.attempts.are_used_up() {
+        while can_move && self.call.may_try_again().await {
             let Ok(instance) = self.call.find(Some(&failed)).await else { break };
             match resume(&self.call, &instance, &self.transcript).await {
                 Ok(Some((reply, start))) if reply.status.is_success() => {

@@ -91,6 +91,7 @@ impl Parts {
             catalog: catalog.clone(),
             in_use: in_use.clone(),
             inspector: inspector.clone(),
+            quarantine: Default::default(),
             process,
         });
         let replicas = Arc::new(Replicas::open(&config));

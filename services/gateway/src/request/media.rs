@@ -36,6 +36,17 @@ static HINTS: LazyLock<[Finder<'static>; 9]> = LazyLock::new(|| {
     .map(Finder::new)
 });
 
+/// Returns the `HOST[:PORT]` of a value of `--media-host`, which may also have a scheme, or `*`.
+pub fn parse_media_host(text: &str) -> Result<String, &'static str> {
+    let host = text.trim().to_ascii_lowercase();
+    let host = host.strip_prefix("https://").or(host.strip_prefix("http://")).unwrap_or(&host);
+    let host = host.trim_end_matches('/');
+    let is_valid = host == "*" || !(host.is_empty() || host.contains(['*', '/', ',', ' ', '@']));
+    is_valid
+        .then(|| host.to_owned())
+        .ok_or("expected one host without a path, such as images.example.com, or `*` for all hosts")
+}
+
 /// Checks the JSON text of one of [`FIELDS`]. Returns the text to send instead, if it must change.
 pub(crate) fn check(
     field: &'static str,
@@ -130,6 +141,19 @@ mod tests {
     use serde_json::{Value, json};
 
     use super::*;
+
+    #[test]
+    fn a_configured_host_matches_or_is_rejected() {
+        for text in ["img.example:8443", "https://Img.example:8443/", " * "] {
+            assert!(is_allowed(
+                "https://img.example:8443/a.png",
+                &[parse_media_host(text).unwrap()]
+            ));
+        }
+        for text in ["", "*.example", "a.example,b.example", "https://a.example/images"] {
+            assert!(parse_media_host(text).is_err(), "{text}");
+        }
+    }
 
     fn checked(json: &str) -> Result<Option<String>, Failure> {
         check("messages", json, &["cdn.example".into()])

@@ -87,7 +87,7 @@ async fn set_power_limit(
     (): (),
     Json(body): Json<PowerLimitRequest>,
 ) -> Result<Json<v1::PowerChanged>> {
-    let mut request = body.message(call.request.clone());
+    let mut request = body.message(call.request.clone())?;
     // A script must not replace or lift an operator's permanent limit by accident.
     request.name.get_or_insert_with(|| "api".into());
     Ok(Json(call.calendar().set_power_limit(request).await?.into_inner()))

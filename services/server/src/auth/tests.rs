@@ -64,6 +64,7 @@ const POLICY: &[(&str, &[&str])] = &[
 
 const SEE_JOBS: &[&str] = &[
     "QueueService/GetReport",
+    "QueueService/ListLimits",
     "ConsoleService/GetJobGpus",
     "ConsoleService/ListIdleJobs",
     "JobService/GetJob",
@@ -96,6 +97,7 @@ const SUBMIT_JOBS: &[&str] = &[
 /// Shows how much of the cluster is used and reserved, and by whom, but no jobs.
 const SEE_USAGE: &[&str] = &[
     "QueueService/GetReport",
+    "QueueService/ListLimits",
     "QueueService/ListQueues",
     "CalendarService/ListReservations",
     "CalendarService/GetInventory",

@@ -178,12 +178,19 @@ pub(crate) fn job_to_proto(cluster: &Cluster, job: &Job, words: Words<'_>) -> v1
             cancelled,
         },
     );
+    let mut spec = job_spec_to_proto(cluster, &job.spec, words);
+    if job.state.ended() {
+        // The row of a finished job has no values, but an empty one would look like the real one.
+        let of_roles = spec.roles.iter_mut().flat_map(|role| &mut role.replica);
+        let values = of_roles.flat_map(|one| one.env.values_mut()).chain(spec.env.values_mut());
+        values.for_each(|value| crate::identity::rights::HIDDEN.clone_into(value));
+    }
     v1::Job {
         denies_changes: false,
         denies_entry: false,
         tolerance_ms: tolerance_ms(cluster, job),
         id: job.id.0,
-        spec: Some(job_spec_to_proto(cluster, &job.spec, words)),
+        spec: Some(spec),
         state: job_state_to_proto(cluster.shown_state(job)).into(),
         why: reason_to_proto(&reason),
         reason: reason.sentence,

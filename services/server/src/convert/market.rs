@@ -204,6 +204,7 @@ pub(crate) fn lease_to_proto(view: &Cluster, lease: &Lease) -> v1::Lease {
         last_end_unix_ms: until(lease.windows.end_ms()),
         notice_ms: lease.notice_ms,
         amount_micros: lease.amount_micros,
+        power_limit_unix_ms: None,
         billed_micros: money(lease.ledger.micros()),
         missing_gpus: lease.missing_gpus(),
         breaches: lease.breaches,

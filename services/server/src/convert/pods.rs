@@ -5,8 +5,9 @@ use std::{collections::BTreeMap, sync::Arc};
 use rowen_api::v1::{self, change_pods_request as change};
 use rowen_state::{
     Allocation, AllocationId, Cluster, Duty, Feature, FieldError, Filler, FillerState, GpuMask,
-    Job, Lack, LimitKind, Liveness, Node, NodeId, Note, Pod, PodAssignment, PodClass, PodCommand,
-    PodGroup, PodMarks, PodNode, Queue, Reader, RoleWhy, Start, StopReason, Wait, Why, Words,
+    Job, Lack, LimitKind, Liveness, Node, NodeId, Note, Obstacle, Pod, PodAssignment, PodClass,
+    PodCommand, PodGroup, PodMarks, PodNode, Queue, Reader, RoleWhy, Start, StopReason, Wait, Why,
+    Words,
 };
 use serde_json::{Value, json};
 use xxhash_rust::xxh3::xxh3_64;
@@ -113,6 +114,7 @@ fn job(cluster: &Cluster, job: &Job) -> v1::PodWorkload {
             .why()
             .is_some_and(|why| is_too_wide(why, job.spec.resources.gpus.into())),
         can_never_start: Some(job.reason.why().and_then(Why::obstacle).is_some()),
+        needs_nodes: Some(job.reason.why().is_some_and(needs_nodes)),
         is_held: job.on_hold.is_some(),
         allocations: cluster.tasks_of(job.id).chain([job]).filter_map(of_row).collect(),
     }
@@ -133,6 +135,20 @@ fn is_too_wide(why: &Why, worker_gpus: u64) -> bool {
     }
 }
 
+/// Whether the job lacks capacity, rather than a turn or a share of a limit.
+fn needs_nodes(why: &Why) -> bool {
+    match why {
+        Why::Roles(RoleWhy::Member { why, .. }) => needs_nodes(why),
+        Why::Roles(RoleWhy::NotTogether { .. })
+        | Why::NoNodes
+        | Why::NoRoom { .. }
+        | Why::ComesFree(_)
+        | Why::NoCores(_)
+        | Why::CoresReserved(_) => true,
+        _ => why.obstacle() == Some(Obstacle::Size),
+    }
+}
+
 fn filler(cluster: &Cluster, filler: &Filler) -> v1::PodWorkload {
     let (spec, kind) = (&filler.spec, v1::OwnerKind::Filler.into());
     let instances = cluster.instances_of(filler).filter(|own| cluster.pod_group(own).is_some());
@@ -141,6 +157,8 @@ fn filler(cluster: &Cluster, filler: &Filler) -> v1::PodWorkload {
         group: spec.serving.pods.as_deref().map(group_to_proto),
         reason: Words::new(cluster, Reader::Tenant(&spec.tenant)).unfilled(filler).sentence,
         can_never_start: Some(false),
+        // A filler is meant for GPUs that are idle anyway.
+        needs_nodes: Some(false),
         max_instances: if filler.state == FillerState::Removing { 0 } else { spec.max_instances },
         allocations: instances
             .map(|own| allocation(cluster, own, *spec.serving.pod_class))

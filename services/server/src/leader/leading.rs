@@ -40,6 +40,8 @@ pub(crate) struct Leading {
     pub(super) has_waiting_updates: AtomicBool,
     /// How often `rowen-kube` has read the state, which it does at least once a second.
     pub(crate) pod_rounds: AtomicU64,
+    /// What `rowen-kube` has last reported about the admission policy for privileged pods.
+    pub(crate) has_gpu_policy: Mutex<Option<bool>>,
     /// Read the view after locking this, so that it never sees an older state after a newer one.
     pub(crate) watch: Mutex<Watch>,
     pub(crate) sessions: Sessions,
@@ -69,6 +71,7 @@ impl Leading {
             roll_call: tokio::sync::watch::Sender::new(false),
             has_waiting_updates: AtomicBool::new(false),
             pod_rounds: AtomicU64::new(0),
+            has_gpu_policy: Mutex::default(),
             watch: Mutex::new(Watch::new(configured, view, boot_ms())),
             sessions: Sessions::new(fence),
             heartbeats: Mailbox::default(),

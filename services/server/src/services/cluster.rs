@@ -259,6 +259,10 @@ fn status(server: &Server, view: &Cluster, of_state: v1::ClusterStatus) -> v1::C
         checkpoint: server.log.feed.state_hashes.agreed(),
         timing: Some(convert::timing_to_proto(timing::in_force(&server.log, view))),
         upkeep: crate::problems::upkeep(&server.monitor, view),
+        has_gpu_policy: server
+            .leader
+            .leading()
+            .and_then(|own| *crate::mutex::lock(&own.has_gpu_policy)),
         ..of_state
     }
 }

@@ -35,7 +35,8 @@ impl v1::fabric_service_server::FabricService for FabricApi {
             convert::fabric_from_proto(sent("fabric", request.fabric)?).map_err(invalid)?;
         let graph = Fabric::from_record(&record)
             .map_err(|error| Status::invalid_argument(error.to_string()))?;
-        let irregularities = graph.irregularities().iter().map(ToString::to_string).collect();
+        let found = [graph.irregularities(), record.similar_domains()].concat();
+        let irregularities = found.iter().map(ToString::to_string).collect();
         let command = match request.keep_nodes && self.0.log.view().has(Feature::JoinTokens) {
             true => Command::ExtendFabric(record),
             false => Command::SetFabric(record),

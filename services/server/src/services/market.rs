@@ -354,6 +354,11 @@ impl v1::market_service_server::MarketService for MarketApi {
         if view.has(Feature::BuyerStatus) && remittance.needs_operator(&tenant, &view) {
             self.trade(&principal, None, Trade::Refer(tenant.clone(), remittance.clone())).await?;
         }
+        let similar = remittance.similar_reference(&tenant, &view).map(|old| {
+            format!(
+                "the reference {old} differs only in letter case, and counts as another payment"
+            )
+        });
         let trade = Trade::Remit(tenant, remittance);
         let id = convert::request_id(request).map_err(invalid)?;
         let Done { index, reply } =
@@ -361,6 +366,7 @@ impl v1::market_service_server::MarketService for MarketApi {
         Ok(Response::new(v1::RecordPaymentResponse {
             index,
             is_repeated: reply == Reply::Count(0),
+            warnings: similar.into_iter().collect(),
         }))
     }
 
@@ -481,6 +487,7 @@ impl v1::market_service_server::MarketService for MarketApi {
             nodes,
             ssh_host_key,
             ssh_host_key_fingerprint,
+            power_limit_unix_ms: crate::power::ends_lease_ms(&view, lease),
             ..convert::lease_to_proto(&view, lease)
         }))
     }

@@ -37,6 +37,8 @@ impl v1::pod_service_server::PodService for PodApi {
         let view = self.0.log.read().await?;
         if let Some(leading) = self.0.leader.leading() {
             leading.pod_rounds.fetch_add(1, Relaxed);
+            let mut known = crate::mutex::lock(&leading.has_gpu_policy);
+            *known = request.get_ref().has_gpu_policy.or(*known);
         }
         let agents =
             self.0.leader.leading().map(|leading| leading.sessions.runs_pods()).unwrap_or_default();

@@ -1,11 +1,17 @@
 //! Divides the demand for a model between sites, and turns it into the targets of the model's fillers.
 
-use std::{collections::BTreeMap, sync::Arc};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
 
 use rowen_topology::{FabricRecord, NodeRecord};
 
 use super::{History, Load, ServedFiller, is_autoscaled};
 use crate::{Cluster, FillerId, FillerSpec, SiteCounts, SiteTarget, SiteTargets};
+
+/// The least time after which a start counts as stalled.
+const STALL_MS: u64 = 120_000;
 
 /// Where requests come from.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -75,6 +81,18 @@ impl SiteDemand {
                     *left -= requests;
                 }
             }
+            // Requests must not wait for a start that hangs, so they also count for the other sites that they allow.
+            let stalled = stalled_sites(view, member, now_ms);
+            for ((is_optional, sites), requests) in taken.clone() {
+                let allowed = if is_optional { &needs.suitable } else { &sites };
+                let others = Vec::from_iter(
+                    allowed.iter().filter(|site| !stalled.contains(&site.as_str())).cloned(),
+                );
+                let is_stalled = sites.iter().any(|site| stalled.contains(&site.as_str()));
+                if is_stalled && !others.is_empty() && (!is_optional || unrestricted > 0) {
+                    taken.entry((is_optional, others)).or_insert(requests.min(1));
+                }
+            }
             let instances = |requests: u64| requests.div_ceil(slots).min(member.most.into()) as u32;
             for (key, requests) in taken {
                 needs.targets.entry(key).or_default().need(instances(requests), now_ms);
@@ -83,6 +101,23 @@ impl SiteDemand {
             member.sites = needs.decide(member, SiteTargets::reserved(view, filler), now_ms);
         }
     }
+}
+
+/// The sites in which a filler has no ready instance, although one has had far more than its warm-up.
+fn stalled_sites<'v>(
+    view: &'v Cluster,
+    member: &ServedFiller<'_>,
+    now_ms: u64,
+) -> BTreeSet<&'v str> {
+    if member.has.staying == member.has.ready {
+        return BTreeSet::new();
+    }
+    let (filler, site) = (member.filler, |one| SiteCounts::site_of(view, one));
+    let staying = || view.instances_of(filler).filter(|one| one.stays());
+    let patience_ms = STALL_MS.max(3 * filler.warm_up_ms());
+    let old = staying().filter(|one| one.bound_ms + patience_ms <= now_ms).map(site);
+    let ready: BTreeSet<&str> = staying().filter(|one| filler.is_ready(one)).map(site).collect();
+    old.filter(|site| !ready.contains(site)).collect()
 }
 
 /// The requests by target and tenant. A request counts both for its key's sites and for its gateway's site.

@@ -234,7 +234,13 @@ impl Words<'_> {
             ),
             Why::NoRoom { nearest, has_gpus, needs_gpus, taken, for_level } => {
                 let wait = if *for_level { " until its locality wait expires" } else { "" };
-                let of = |(what, gpus): &(Taken, u64)| format!("{gpus} {}", taken_words(*what).0);
+                let is_leased = matches!(asks, Asks::Job(spec) if spec.is_leased());
+                let of = |(what, gpus): &(Taken, u64)| match what {
+                    Taken::Down if is_leased && !self.is_stored() => {
+                        format!("{gpus} being prepared, being returned or out of service")
+                    }
+                    _ => format!("{gpus} {}", taken_words(*what).0),
+                };
                 let parts: Vec<String> = taken.iter().map(of).collect();
                 let rest = if parts.is_empty() {
                     String::new()

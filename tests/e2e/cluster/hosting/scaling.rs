@@ -83,9 +83,11 @@ fn a_model_keeps_warm_instances_by_default_until_another_filler_wants_them() {
     assert_eq!(warm(), 0);
     wait("two instances", 15, || (endpoints(&group, "chat").len() == 2).then_some(()));
     deploy_chat(1, json!({"idle": "1s", "keep_warm": true}));
-    wait("a warm instance", 15, || (warm() == 1).then_some(()));
+    // The autoscaler can want the earlier minimum for one more idle time, so a second read may differ from the first.
+    let is_warm =
+        || group.ok(&["filler", "show", "chat"]).contains("1 instance wanted, 1 kept warm");
+    wait("a warm instance", 15, || (warm() == 1 && is_warm()).then_some(()));
     assert_eq!(endpoints(&group, "chat").len(), 2);
-    assert!(group.ok(&["filler", "show", "chat"]).contains("1 instance wanted, 1 kept warm"));
 
     let changes = json!({
         "resources": {"gpus": 4}, "instances": {"min": 0, "max": 2}, "value_per_gpu_hour": 0,

@@ -239,12 +239,15 @@ impl Test<'_> {
                     crate::doctor::replicas::findings(&status),
                     crate::doctor::sites::findings(&status),
                     crate::doctor::defaults::findings(&status),
+                    crate::doctor::policies::of_pods(&status),
                 ]
                 .concat(),
                 Err(error) if error.is::<Interrupted>() => return Err(error),
                 Err(_) => vec![fabric::CHECK.skipped("cannot read the problems of `rowen status`")],
             },
         );
+        let queues = self.jobs.call(|client| client.list_queues(Default::default())).await?.queues;
+        self.report.findings.extend(crate::doctor::policies::of_queues(&queues));
         Ok(())
     }
 

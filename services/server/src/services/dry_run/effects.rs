@@ -5,6 +5,7 @@
 
 mod item;
 mod market;
+mod power;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -38,6 +39,7 @@ pub(super) fn list(
         [jobs(&seen, after, commands), market::leases(&seen, after), keys(&seen, after)].concat();
     if caller.tenant().is_none() {
         of_state.extend(instances(before, after));
+        of_state.extend(power::shedding(after, commands));
         of_state.extend(disconnected_nodes(before, after));
         of_state.extend(removed_nodes(before, after));
         of_state.extend(market::buyers(before, after));

@@ -36,7 +36,10 @@ impl JobApi {
         let done = match self.prepare(principal, request).await? {
             Prepared::Replayed(done) => done,
             Prepared::New(job) => {
-                warnings = budget_warnings(&self.0.log.view(), principal, &job.spec);
+                let view = self.0.log.view();
+                warnings = budget_warnings(&view, principal, &job.spec);
+                warnings.extend(lease_warning(&view, &job.spec));
+                drop(view);
                 self.0.log.propose(principal, job.request, Command::SubmitJob(job.spec)).await?
             }
         };
@@ -180,6 +183,20 @@ fn budget_warnings(view: &Cluster, principal: &Principal, spec: &JobSpec) -> Vec
     };
     let user = principal.in_log(view).job_user(view);
     convert::limits::budget_warnings(view, &JobSpec { user, ..spec.into_owned() })
+}
+
+/// Warns if a job in a lease could reach its time limit only after the buyer's last lease has ended.
+fn lease_warning(view: &Cluster, spec: &JobSpec) -> Option<String> {
+    let limit_ms = spec.time_limit_ms.filter(|_| spec.is_leased())?;
+    let own =
+        view.leases().values().filter(|one| one.tenant == spec.tenant && one.phase.promises());
+    let end_ms = own.map(|lease| lease.windows.end_ms()).max()?;
+    (view.now_ms().saturating_add(limit_ms) > end_ms).then(|| {
+        format!(
+            "the last lease ends at {}, before the job's time limit; extend the lease, or the job will be stopped then",
+            rowen_views::words::utc(end_ms)
+        )
+    })
 }
 
 /// The number of leading requests in which no job names an earlier one as its parent. Names are resolved before the
