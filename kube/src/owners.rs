@@ -262,10 +262,20 @@ fn has_ended(object: &DynamicObject) -> bool {
 /// Returns `None` while a workload has no result. A RayJob has no conditions.
 pub(crate) fn has_succeeded(object: &DynamicObject) -> Option<bool> {
     let status = &object.data["status"];
-    if has_condition(object, &SUCCESSES) || status["jobStatus"] == "SUCCEEDED" {
+    if has_condition(object, &SUCCESSES) {
         return Some(true);
     }
-    (has_condition(object, &FAILURES) || status["jobDeploymentStatus"] == "Failed").then_some(false)
+    match status["jobDeploymentStatus"].as_str() {
+        Some("Complete") => Some(status["jobStatus"] == "SUCCEEDED"),
+        Some("Failed") => Some(false),
+        // An MPIJob can still succeed after it has reported an evicted worker.
+        _ if object.data["spec"]["mpiReplicaSpecs"].is_object()
+            && status["completionTime"].is_null() =>
+        {
+            None
+        }
+        _ => has_condition(object, &FAILURES).then_some(false),
+    }
 }
 
 fn has_condition(object: &DynamicObject, types: &[&str]) -> bool {

@@ -229,5 +229,12 @@ def test_only_a_wait_for_capacity_is_unschedulable(team, rowen):
     team.start(pod("other", 8))
     team.create(pod("next"))
     wait("the wait for capacity", lambda: reason("next") == "Unschedulable", 30)
+    rowen.run("queue", "set", "default", "--limit=9")
+    try:
+        team.create(pod("over"))
+        wait("the wait for the limit", lambda: reason("over") == "Waiting", 30)
+        assert reason("next") == "Unschedulable"
+    finally:
+        rowen.run("queue", "set", "default", "--limit=none")
     rowen.run("job", "hold", f"{team.name}.next")
     wait("the hold", lambda: reason("next") == "Waiting", 30)

@@ -34,6 +34,7 @@ pub(crate) struct UsageError(pub(crate) String);
 impl UsageError {
     /// The error for a problem whose field is the name of a flag, or is empty.
     pub(crate) fn of_flag(problem: rowen_spec::Problem) -> UsageError {
+        let problem = rowen_spec::Problem { field: problem.field.replace('_', "-"), ..problem };
         UsageError(if problem.field.is_empty() { problem.text } else { format!("--{problem}") })
     }
 }

@@ -40,14 +40,15 @@ impl Moment {
         let (start, rules) = Moment::with_rules(start, now_ms, &TimeZone::UTC, Origin::Local)?;
         let is_relative =
             delay_ms(end.trim())?.is_some() || end.to_lowercase().contains("tomorrow");
-        let from_ms = if is_relative { now_ms } else { now_ms.max(start.unix_ms) };
+        let from_ms = if is_relative { now_ms } else { start.unix_ms };
         Ok([start.unix_ms, Moment::parse_in(end, from_ms, &rules, Origin::Local)?.unix_ms])
     }
 
     /// Whether a time of day with a UTC offset could also be a range, as `09:00-12:00` could.
     pub(crate) fn resembles_range(text: &str) -> bool {
-        let clock = |text: &str| time_of_day(text.trim(), Day::Next, "");
-        text.split_once('-').and_then(|(from, to)| Some(clock(from)? < clock(to)?)) == Some(true)
+        let clock = |text: &str| time_of_day(text, Day::Next, "").filter(|_| text.len() <= 5);
+        let last = text.split_whitespace().next_back().and_then(|last| last.split_once('-'));
+        last.and_then(|(from, to)| Some(clock(from)? < clock(to)?)) == Some(true)
     }
 
     /// Parses a time whose default zone is `default`.

@@ -115,8 +115,9 @@ pub fn convert_site(files: SiteFiles<'_>, read: ReadFile<'_>) -> Result<Site, Fi
         partitions::queues(partitions, defaults, (&dump, &associations), &mut findings)?;
     let tenants =
         accounts::convert((dump, &associations), defaults.policy(), &mut queues, &mut findings)?;
+    let all_limits = Vec::from_iter(queues.iter().map(|queue| &queue.limits));
     let limit_notes =
-        files.dump.map(|_| limits::differences(&conf.cluster, &queues)).unwrap_or_default();
+        files.dump.map(|_| limits::differences(&conf.cluster, &all_limits)).unwrap_or_default();
     limit_notes.iter().for_each(|note| findings.note("", note));
     findings.note(
         "",

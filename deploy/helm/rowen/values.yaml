@@ -111,5 +111,5 @@ admissionPolicy:
 gpuAccessPolicy:
   enabled: false
   # List the namespaces of your node plugins, such as those for networks and storage. The chart's own is always exempt.
-  exemptNamespaces: [kube-system, gpu-operator]
+  exemptNamespaces: [kube-system, gpu-operator, nvidia-dra-driver-gpu]
   runtimeClasses: [nvidia, nvidia-cdi, nvidia-legacy]

@@ -1,13 +1,16 @@
 //! Decides whether a job that has no pods left has succeeded, has failed, or was canceled.
 
 use kube::ResourceExt as _;
-use rowen_api::v1::change_pods_request::{Change, Finish};
+use rowen_api::v1::{
+    PodSlot,
+    change_pods_request::{Change, Finish},
+};
 
 use super::{Key, Request, Round, jobs::Job, slots};
 use crate::{
     demand::hash,
     groups::{self, SINGLE},
-    objects::{JOB, JOB_SET, KUBEFLOW_JOBS, OTHER_OWNERS},
+    objects::{JOB, JOB_SET, KUBEFLOW_JOBS, OTHER_OWNERS, TRAIN_JOB},
     owners::has_succeeded,
 };
 
@@ -31,14 +34,16 @@ impl<'a> Round<'a> {
     }
 
     /// The result of a group's workload, which remains when the pods are gone.
-    fn result_of_group(&self, (namespace, key): &Key) -> Option<bool> {
+    fn result_of_group(&self, (namespace, key): &Key, job_name: &str) -> Option<bool> {
         let objects = self.input.objects;
         let with_uid = |kind, uid: &str| {
             objects.in_namespace(kind, namespace).find(|one| one.uid().as_deref() == Some(uid))
         };
         has_succeeded(match *key.split('.').collect::<Vec<_>>() {
             ["job", uid] => with_uid(JOB, uid)?,
-            ["jobset", uid, _] => with_uid(JOB_SET, uid)?,
+            // At its deadline, a TrainJob deletes its JobSet, which has the same name.
+            ["jobset", uid, _] => with_uid(JOB_SET, uid)
+                .or_else(|| objects.get(TRAIN_JOB, namespace, job_name.split_once('.')?.1).ok())?,
             _ => {
                 let all = KUBEFLOW_JOBS
                     .into_iter()
@@ -51,16 +56,17 @@ impl<'a> Round<'a> {
 
     /// Ends a job with the result of its workload, or else of its last pods. It is canceled if neither is known.
     pub(super) fn end(&mut self, key: &Key, (job, owner): Job<'a>) {
-        let code = |slot: &slots::Slot<'_>| self.pods.get(slot.task.pod.as_str())?.exit_code();
-        let codes = slots::all(job)
-            .filter_map(|slot| code(&slot).filter(|code| *code != 0 || !slot.task.is_released));
+        let code = |task: &PodSlot| self.pods.get(task.pod.as_str())?.exit_code();
+        // A released slot counts too if its pod has failed.
+        let tasks = || job.allocations.iter().flat_map(|own| &own.slots);
+        let codes =
+            tasks().filter_map(|task| code(task).filter(|code| *code != 0 || !task.is_released));
         let of_pods = codes.min_by_key(|code| *code == 0);
-        let was_cut = slots::all(job).any(|slot| !slot.task.is_released && code(&slot).is_none());
         let result = self.remembered((job, owner), &self.plan.timers);
-        let exit_code = match result.or_else(|| self.result_of_group(key)) {
-            _ if key.1.starts_with(SINGLE) && !was_cut => of_pods,
+        let exit_code = match result.or_else(|| self.result_of_group(key, &owner.name)) {
+            _ if key.1.starts_with(SINGLE) && of_pods.is_some() => of_pods,
             Some(true) => Some(0),
-            Some(false) if was_cut => of_pods.filter(|code| *code != 0).or(Some(1)),
+            Some(false) => of_pods.filter(|code| *code != 0).or(Some(1)),
             _ => of_pods,
         };
         self.plan.requests.push(match exit_code {

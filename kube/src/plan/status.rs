@@ -37,7 +37,9 @@ impl<'a> Round<'a> {
         }
         let last = pod.condition("PodScheduled");
         let due_ms = match last.and_then(|last| {
-            Some((unix_ms(last.last_probe_time.as_ref()?), last.message.as_deref()))
+            let has_reason = (last.reason.as_deref() == Some("Unschedulable")) == needs_nodes;
+            let message = last.message.as_deref().filter(|_| has_reason);
+            Some((unix_ms(last.last_probe_time.as_ref()?), message))
         }) {
             None => pod.created_ms() + QUIET_MS,
             Some((at_ms, last)) => {

@@ -3,7 +3,7 @@
 use expect_test::expect;
 
 use super::*;
-use crate::objects::{CLAIM, JOB_SET, MPI_JOB, summarize_claim};
+use crate::objects::{CLAIM, JOB_SET, MPI_JOB, TRAIN_JOB, summarize_claim};
 
 impl World {
     /// The Job `j` has one slot on each node, with these pods.
@@ -113,6 +113,7 @@ fn a_successful_workload_has_succeeded_although_its_pods_and_then_it_are_deleted
         (JOB, "job.j", "SuccessCriteriaMet"),
         (JOB_SET, "jobset.j.0", "Completed"),
         (MPI_JOB, "podgroup.j", "Succeeded"),
+        (TRAIN_JOB, "jobset.gone.0", "Complete"),
     ] {
         let mut world = World::running();
         world.rowen.workloads[0].group.as_mut().unwrap().key = key.into();
@@ -126,6 +127,22 @@ fn a_successful_workload_has_succeeded_although_its_pods_and_then_it_are_deleted
         world.timers = timers;
         success().assert_eq(&world.lines());
     }
+}
+
+#[test]
+fn a_job_fails_with_the_code_of_a_pod_whose_slot_was_released() {
+    let mut world = World::running();
+    let failed = json!([{"state": {"terminated": {"exitCode": 3}}}]);
+    world.change(0, json!({"status": {"phase": "Failed", "containerStatuses": failed}}));
+    world.rowen.workloads[0].allocations[0].slots[0].is_released = true;
+    world.change(1, json!({"status": {"phase": "Succeeded"}}));
+    let status = json!({"succeeded": 1, "failedIndexes": "0"});
+    world.object(
+        JOB,
+        "lab/j",
+        json!({"spec": {"parallelism": 2, "completions": 2}, "status": status}),
+    );
+    world.check(expect!["Change(Finish(Finish { job: 1, attempt: 1, exit_code: 3 }))"]);
 }
 
 #[test]

@@ -186,6 +186,46 @@ proptest! {
         }
     }
 
+    #[test]
+    fn a_minimum_that_is_raised_stays_spread(first in 1u32..6, more in 1u32..6) {
+        let mut world = pods(&[2; 12]);
+        for count in [first, first + more] {
+            let mut spec = FillerSpec { min_instances: count, ..filler("web", 1, count) };
+            spec.serving.spread = Some("block".into());
+            world.deploy(spec);
+            world.run();
+        }
+        let mut counts = [0u32; 4];
+        world.cluster.allocations().values().for_each(|one| counts[world.number(one.tasks[0].node) / 3] += 1);
+        prop_assert_eq!(counts.into_iter().max(), Some((first + more).div_ceil(4)));
+    }
+
+    #[test]
+    fn a_gang_restarts_to_grow_only_if_it_doubles_or_is_complete(first in 1usize..6, more in 1usize..6) {
+        let (mut world, mut spec) = (pods(&[2; 12]), gang(7, 2, None));
+        (spec.shape.min_workers, spec.shape.grow_after_ms) = (Some(1), Some(60_000));
+        world.open_only(|node| node < first);
+        let id = world.submit(spec);
+        world.run();
+        world.open_only(|node| node < first + more);
+        world.after(60_000);
+        (0..3).for_each(|_| world.run());
+        let grows = more >= first || first + more >= 7;
+        prop_assert_eq!(world.numbers_of(id).len(), if grows { 7.min(first + more) } else { first });
+    }
+
+    #[test]
+    fn an_extra_replica_takes_the_gpus_only_of_a_cheaper_filler(own in 1u64..4, other in 1u64..4) {
+        let mut world = World::with_ports("block b: n0 x2");
+        let replica_value_micros = Some(own * 1_000_000).into();
+        world.apply(Command::SetQueue(QueueSpec { replica_value_micros, ..queue("default", 0, None) }));
+        world.deploy(FillerSpec { value_micros: other * 1_000_000, ..filler("web", 1, 2) });
+        world.run();
+        let id = world.submit(roles::job([roles::replicas(1, 2, 1)]));
+        (0..4).for_each(|_| world.run());
+        prop_assert_eq!(world.numbers_of(id).len(), if own > other { 2 } else { 1 });
+    }
+
     /// The alternative is the same cluster without the crash.
     #[test]
     fn a_crashed_replica_loses_its_gpus_only_to_a_job_that_could_have_preempted_it(

@@ -25,8 +25,9 @@ fn a_spot_lease_that_a_limit_will_end_and_a_job_that_outlasts_it_are_announced()
           rowen power set site=default $limit --start +1h >/dev/null
           buyer rowen lease show 1 | grep -c 'expected to reclaim'
         done
+        rowen power set site=default 1kW --start +1d --dry-run | grep -c 'spot lease'
         rowen power set site=default 1kW --start 2020-01-01T16:00 --for 1h 2>&1 | grep -c 'period ended'"#;
-    check(&start(folder.path()), &format!("{PRELUDE}{script}"), "0\n1\n0\n0\n1\n1\n1");
+    check(&start(folder.path()), &format!("{PRELUDE}{script}"), "0\n1\n0\n0\n1\n1\n0\n1");
 }
 
 #[test]

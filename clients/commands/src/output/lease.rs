@@ -53,7 +53,10 @@ pub(crate) fn show(lease: &Lease, colour: bool) -> Printable {
         (
             "Power limit",
             lease.power_limit_unix_ms.map_or_else(String::new, |at_ms| {
-                format!("expected to reclaim nodes at {}", moment::both(at_ms))
+                format!(
+                    "expected to reclaim nodes at {}, unless the load changes",
+                    moment::both(at_ms)
+                )
             }),
         ),
         (

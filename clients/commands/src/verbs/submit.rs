@@ -95,7 +95,7 @@ pub(super) async fn submit(session: &mut Session, args: SubmitArgs) -> Outcome {
         Some(spec) => lasting_obstacle(session, spec).await,
         None => None,
     };
-    obstacle.iter().for_each(|why| note(&format!("job {} can never start: {why}", accepted.id)));
+    obstacle.iter().for_each(|why| note(&format!("job {}: {why}", accepted.id)));
     args.source.warn_of_unused_input(waits);
     if args.parsable {
         line(&accepted.id.to_string())?;

@@ -125,7 +125,7 @@ impl PowerLimitRequest {
             (Some(Time(start)), None)
                 if self.duration.is_none() && Moment::resembles_range(start) =>
             {
-                let problem = "looks like a range; specify the end separately, or add a date if this is a UTC offset";
+                let problem = "looks like a range; specify the end separately, or add seconds before a UTC offset, as in 09:00:00-11:00";
                 return Err(Problem::new("start", problem));
             }
             (Some(Time(start)), Some(Time(end))) => {
@@ -217,10 +217,12 @@ mod tests {
             ("22:00", "06:00", 8),
             ("22:00", "tomorrow 06:00", 8),
             ("+1h", "+3h", 2),
+            ("1970-01-01 09:00", "11:00", 2),
         ] {
             assert_eq!(hours(start, Some(end)), Some(expected), "{start} to {end}");
         }
-        assert_eq!([hours("09:00-12:00", None), hours("09:00-08:00", None)], [None, Some(0)]);
+        let starts = ["09:00-12:00", "2030-01-08 09:00-12:00", "09:00-08:00", "09:00:00-11:00"];
+        assert_eq!(starts.map(|start| hours(start, None)), [None, None, Some(0), Some(0)]);
     }
 
     #[test]

@@ -1,8 +1,8 @@
 //! Converts the limits of Slurm's associations and QOS on the number, size and GPU time of jobs.
 
-use rowen_state::{Limit, LimitKind, LimitPeriod, LimitSet};
+use rowen_state::{Limit, LimitKind, LimitPeriod, LimitSet, QueueLimits};
 
-use super::{entry::Entry, queue::SiteQueue};
+use super::entry::Entry;
 use crate::FileError;
 
 const MINUTE_MS: u64 = 60_000;
@@ -133,18 +133,17 @@ pub(super) fn budget_period(conf: &Entry) -> LimitPeriod {
 }
 
 /// Says where the converted limits are stricter than at the Slurm site.
-pub(super) fn differences(conf: &Entry, queues: &[SiteQueue]) -> Vec<String> {
+pub(super) fn differences(conf: &Entry, queues: &[&QueueLimits]) -> Vec<String> {
     let setting = |key| conf.get(key).unwrap_or_default().to_lowercase();
     let is_enforced = setting("AccountingStorageEnforce")
         .split(',')
         .any(|word| ["limits", "safe", "all"].contains(&word.trim()));
-    let mut sets =
-        queues.iter().flat_map(|queue| queue.limits.users.values().chain([&queue.limits.total]));
+    let mut sets = queues.iter().flat_map(|queue| queue.users.values().chain([&queue.total]));
     let has_budget = sets.any(|set| set.contains_key(&LimitKind::Budget));
     let half_life = setting("PriorityDecayHalfLife");
     let all = [
         (
-            !is_enforced && queues.iter().any(|queue| !queue.limits.is_empty()),
+            !is_enforced && queues.iter().any(|queue| !queue.is_empty()),
             "imported the limits on jobs, although Slurm ignores them without AccountingStorageEnforce=limits",
         ),
         (

@@ -48,5 +48,5 @@ spec:
       matchExpressions:
         - key: kubernetes.io/metadata.name
           operator: NotIn
-          values: {{ append (dig "exemptNamespaces" (list "kube-system" "gpu-operator") $policy) .Release.Namespace | uniq | toJson }}
+          values: {{ append (dig "exemptNamespaces" (list "kube-system" "gpu-operator" "nvidia-dra-driver-gpu") $policy) .Release.Namespace | uniq | toJson }}
 {{- end }}

@@ -6,15 +6,16 @@ use std::{
 };
 
 use crate::{
-    dispatch::Dispatcher,
+    dispatch::{
+        Dispatcher,
+        quarantine::{MAX_VICTIMS, is_down},
+    },
     failure::Failure,
     instances::{instance::Instance, tunnel::LINK_FAULT},
 };
 
 /// How long other instances are preferred after a failed connection.
 const AVOID_MS: u64 = 1_000;
-/// A request that has failed on this many working instances may be what breaks them.
-const MAX_VICTIMS: usize = 2;
 /// The limit if instances are only busy, or if a line keeps returning to the only instance.
 const MAX_FAILURES: u32 = 6;
 
@@ -120,18 +121,6 @@ impl Attempts {
             false => failure,
         }
     }
-}
-
-fn is_down(instance: &Instance) -> bool {
-    instance.is_gone.load(Relaxed)
-        || instance.health.has_failed()
-        || instance.health.is_unreachable.load(Relaxed)
-}
-
-/// Whether enough of a request's victims have stopped working, and not because of a preemption.
-pub(super) fn have_crashed(victims: &[Arc<Instance>]) -> bool {
-    let crashed = victims.iter().filter(|it| is_down(it) && !it.health.is_preempted.load(Relaxed));
-    crashed.count() >= MAX_VICTIMS
 }
 
 /// The error for an engine's status code. An engine that is only busy has not failed.

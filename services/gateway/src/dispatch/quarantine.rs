@@ -2,11 +2,13 @@
 
 use std::{
     collections::BTreeMap,
-    sync::{Arc, Mutex},
+    sync::{Arc, Mutex, atomic::Ordering::Relaxed},
 };
 
-use crate::{dispatch::attempts, instances::instance::Instance, sync::lock};
+use crate::{instances::instance::Instance, sync::lock};
 
+/// A request that has failed on this many working instances may be what breaks them.
+pub(super) const MAX_VICTIMS: usize = 2;
 /// How long a request is refused at first. It may have met two unrelated failures.
 const FIRST_MS: u64 = 10 * 60_000;
 /// How long a request is remembered, and is refused after it has crashed instances again.
@@ -28,7 +30,7 @@ impl Quarantine {
     pub(crate) fn add(&self, hash: u64, victims: Vec<Arc<Instance>>, now_ms: u64) {
         let mut all = lock(&self.0);
         all.retain(|_, one| now_ms < one.since_ms + KEPT_MS);
-        let is_repeated = all.remove(&hash).is_some_and(|old| attempts::have_crashed(&old.victims));
+        let is_repeated = all.remove(&hash).is_some_and(|old| have_crashed(&old.victims));
         if all.len() >= MAX_REQUESTS
             && let Some((&oldest, _)) = all.iter().min_by_key(|(_, one)| one.since_ms)
         {
@@ -48,7 +50,19 @@ impl Quarantine {
             .map(|one| one.remove());
         all.get(&hash).is_some_and(|one| {
             now_ms < one.since_ms + if one.is_repeated { KEPT_MS } else { FIRST_MS }
-                && attempts::have_crashed(&one.victims)
+                && have_crashed(&one.victims)
         })
     }
+}
+
+pub(super) fn is_down(instance: &Instance) -> bool {
+    instance.is_gone.load(Relaxed)
+        || instance.health.has_failed()
+        || instance.health.is_unreachable.load(Relaxed)
+}
+
+/// Whether enough of a request's victims have stopped working, and not because of a preemption.
+fn have_crashed(victims: &[Arc<Instance>]) -> bool {
+    let crashed = victims.iter().filter(|it| is_down(it) && !it.health.is_preempted.load(Relaxed));
+    crashed.count() >= MAX_VICTIMS
 }

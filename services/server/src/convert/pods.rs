@@ -6,8 +6,8 @@ use rowen_api::v1::{self, change_pods_request as change};
 use rowen_state::{
     Allocation, AllocationId, Cluster, Duty, Feature, FieldError, Filler, FillerState, GpuMask,
     Job, Lack, LimitKind, Liveness, Node, NodeId, Note, Obstacle, Pod, PodAssignment, PodClass,
-    PodCommand, PodGroup, PodMarks, PodNode, Queue, Reader, RoleWhy, Start, StopReason, Wait, Why,
-    Words,
+    PodCommand, PodGroup, PodMarks, PodNode, Queue, QueueId, Reader, RoleWhy, Start, StopReason,
+    Wait, Why, Words,
 };
 use serde_json::{Value, json};
 use xxhash_rust::xxh3::xxh3_64;
@@ -23,7 +23,12 @@ const MAX_REQUESTS: usize = 32;
 
 /// `runs_pods` has an entry for each connected agent.
 pub(crate) fn state(cluster: &Cluster, runs_pods: &BTreeMap<NodeId, bool>) -> v1::PodState {
-    let jobs = cluster.pod_jobs().map(|one| job(cluster, one));
+    let mut claimed = BTreeMap::new();
+    let jobs = cluster.pod_jobs().map(|one| {
+        let lacks_room = one.reason.why().is_some_and(needs_nodes);
+        let needs_nodes = Some(lacks_room && claim_limits(cluster, one, &mut claimed));
+        v1::PodWorkload { needs_nodes, ..job(cluster, one) }
+    });
     let fillers = cluster.fillers().values().filter(|one| one.spec.serving.pods.is_some());
     let queues = cluster.queues().values().map(|queue| &queue.spec.name);
     v1::PodState {
@@ -114,7 +119,7 @@ fn job(cluster: &Cluster, job: &Job) -> v1::PodWorkload {
             .why()
             .is_some_and(|why| is_too_wide(why, job.spec.resources.gpus.into())),
         can_never_start: Some(job.reason.why().and_then(Why::obstacle).is_some()),
-        needs_nodes: Some(job.reason.why().is_some_and(needs_nodes)),
+        needs_nodes: None,
         is_held: job.on_hold.is_some(),
         allocations: cluster.tasks_of(job.id).chain([job]).filter_map(of_row).collect(),
     }
@@ -142,11 +147,22 @@ fn needs_nodes(why: &Why) -> bool {
         Why::Roles(RoleWhy::NotTogether { .. })
         | Why::NoNodes
         | Why::NoRoom { .. }
-        | Why::ComesFree(_)
+        | Why::AwaitsMinimumRun(_)
         | Why::NoCores(_)
         | Why::CoresReserved(_) => true,
         _ => why.obstacle() == Some(Obstacle::Size),
     }
+}
+
+/// Adds a waiting job to `claimed`, if its queues' limits would let it start on new nodes beside the jobs already added.
+fn claim_limits(cluster: &Cluster, job: &Job, claimed: &mut BTreeMap<QueueId, u64>) -> bool {
+    let (line, gpus) = (cluster.queue_line(&job.spec.queue), job.spec.gpus());
+    let fits = line.iter().all(|queue| {
+        let total = queue.used_of("") + claimed.get(&queue.id).unwrap_or(&0) + gpus;
+        gpus == 0 || queue.spec.quota.limit_gpus.is_none_or(|limit| total <= limit)
+    });
+    line.iter().filter(|_| fits).for_each(|queue| *claimed.entry(queue.id).or_default() += gpus);
+    fits
 }
 
 fn filler(cluster: &Cluster, filler: &Filler) -> v1::PodWorkload {

@@ -191,7 +191,7 @@ fn lease_warning(view: &Cluster, spec: &JobSpec) -> Option<String> {
     let own =
         view.leases().values().filter(|one| one.tenant == spec.tenant && one.phase.promises());
     let end_ms = own.map(|lease| lease.windows.end_ms()).max()?;
-    (view.now_ms().saturating_add(limit_ms) > end_ms).then(|| {
+    (view.now_ms().max(spec.control.begin_ms.unwrap_or(0)).saturating_add(limit_ms) > end_ms).then(|| {
         format!(
             "the last lease ends at {}, before the job's time limit; extend the lease, or the job will be stopped then",
             rowen_views::words::utc(end_ms)

@@ -6,7 +6,7 @@ use rowen_api::v1::DryRunEffect;
 use rowen_state::{Cluster, Command, LimitChange, Owner, PowerBudget, PowerCommand};
 use rowen_views::words::{count, utc};
 
-use super::effect;
+use super::item::effect;
 
 /// Covers only limits that start later, because the others change the state at once.
 pub(super) fn shedding(after: &Cluster, commands: &[Command]) -> Vec<DryRunEffect> {
@@ -20,6 +20,7 @@ pub(super) fn shedding(after: &Cluster, commands: &[Command]) -> Vec<DryRunEffec
     for (domain, watts, start_ms) in announced {
         let (shed, at) = (PowerBudget::of(after).forecast(domain, watts), utc(start_ms));
         let leases = shed.nodes.iter().filter_map(|id| after.lease_on(after.nodes().get(*id)?));
+        let leases = leases.filter(|lease| lease.windows.end_ms() > start_ms);
         for id in leases.map(|lease| lease.id).collect::<BTreeSet<_>>() {
             let message = format!("reclaim nodes of spot lease {id} at {at}");
             effects.push(effect("lease", id, message));
