@@ -25,6 +25,7 @@ Keys = dict[int, int]
 # The `smpquery pkeys` arguments for the tables of each connected port: its own, and that of its switch port.
 Routes = dict[int, list[list[str]]]
 
+UFM_CONFIG = "/opt/ufm/files/conf/gv.cfg"
 FULL, DEFAULT = 0x8000, 0x7FFF
 # Each file puts the subnet manager's port into the next of these partitions. When that port shows the key, OpenSM has
 # parsed this file and has finished with all earlier files, which could otherwise still overwrite a verified table.
@@ -292,6 +293,9 @@ def main() -> int:
     parser.add_argument("--standby", action="store_true", help="only write the file, for a standby subnet manager")
     options = parser.parse_args()
     try:
+        # UFM keeps gv.cfg in the directory above that of the partition file.
+        if Path(options.file).resolve().parent.parent.joinpath("gv.cfg").exists() or Path(UFM_CONFIG).exists():
+            raise HookError("UFM manages this subnet, and would overwrite the partitions; use a hook for UFM's API")
         request = json.load(sys.stdin)
         # The kernel releases the lock of a killed run.
         with open(f"{options.file}.lock", "w") as lock:

@@ -180,10 +180,19 @@ class Scenario:
             check(("Mkey" in answer) == is_answered, f"unexpected answer: {answer!r}")
 
 
+def refuses_ufm(directory: Path) -> None:
+    (directory / "opensm").mkdir(parents=True)
+    (directory / "gv.cfg").touch()
+    command = [str(HOOK), f"--file={directory}/opensm/partitions.conf"]
+    done = subprocess.run(command, input="{}", capture_output=True, text=True, check=False)
+    check(done.returncode == 1 and "UFM manages" in done.stderr, f"the hook ran under UFM: {done.stderr}")
+
+
 if __name__ == "__main__":
     with tempfile.TemporaryDirectory(prefix="rowen-opensm-") as work, Cluster(Path(work)) as processes:
         scenario = Scenario(processes)
         scenario.run()
         scenario.other_ports()
         scenario.management_keys()
+        refuses_ufm(Path(work, "ufm"))
     print("ok")

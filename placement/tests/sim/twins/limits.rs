@@ -29,7 +29,7 @@ const POD_CLASS: u64 = 7;
 pub(super) fn accept_pods(sim: &mut Sim) {
     let node = Arc::new(PodNode {
         classes: [POD_CLASS].into(),
-        cpus: CORES.into(),
+        cpus: CORES,
         memory_mib: 1 << 30,
         is_cordoned: false,
     });
