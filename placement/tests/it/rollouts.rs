@@ -336,3 +336,22 @@ fn an_update_on_a_full_cluster_leaves_the_minimum_of_a_cheaper_filler() {
     assert_eq!(world.cluster.filler_named("web").unwrap().last_number, 2);
     assert_eq!(world.cluster.fillers().get(cheap).unwrap().last_number, 1);
 }
+
+#[test]
+fn a_filler_that_changes_its_gpu_count_reaches_its_minimum() {
+    for (old, new) in [(1, 2), (2, 1), (1, 4), (4, 1), (2, 4), (4, 2), (3, 2), (2, 3)] {
+        for is_full in [false, true] {
+            let sized = |program, gpus: u32| {
+                let most = 2 * (4 / gpus);
+                let mut spec = web(program, if is_full { most } else { most / 2 }, most);
+                spec.resources.gpus = gpus;
+                spec
+            };
+            let mut world = serving("block a: n[1-2] x4\n", sized("a", old));
+            soak(&mut world);
+            deploy(&mut world, sized("b", new));
+            (0..30).for_each(|_| soak(&mut world));
+            assert_eq!(programs(&world), "b".repeat(2 * (4 / new as usize)), "{old} to {new}");
+        }
+    }
+}
