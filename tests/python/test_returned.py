@@ -75,9 +75,10 @@ def test_hidden_and_discarded_values_are_not_submitted_silently(dev, client):
     assert client.job(client.submit({**spec, "env": {"A": ""}}))["spec"]["env"] == {"A": ""}
     job.cancel()
     spec = job.wait()["spec"]
-    assert spec["env"] == {"A": ""} and client.job(client.submit(spec))["spec"]["env"] == {"A": "real"}
+    assert spec["env"] == {"A": "(hidden)"} and client.job(client.submit(spec))["spec"]["env"] == {"A": "real"}
+    assert "hidden" in rejection(client.submit, without_origin(spec))
     with pytest.warns(rowen.RowenWarning, match="A is empty"):
-        client.submit(without_origin(spec))
+        client.submit({**without_origin(spec), "env": {"A": ""}})
 
 
 def test_a_queue_can_be_sent_back_edited_and_copied(client):

@@ -115,8 +115,8 @@ fn take_slot(config: &mut Config, name: &str) -> Result<(File, Option<UnixDatagr
             })?,
         }
         let dir = config.dir.join(&name);
-        let key =
-            [&b"rowen-guest-"[..], &Sha256::digest(dir.as_os_str().as_encoded_bytes())].concat();
+        let hash = Sha256::digest(std::path::absolute(&dir)?.as_os_str().as_encoded_bytes());
+        let key = [&b"rowen-guest-"[..], &hash].concat();
         let socket = match UnixDatagram::bind_addr(&SocketAddr::from_abstract_name(key)?) {
             Err(error) if error.kind() == std::io::ErrorKind::AddrInUse => continue,
             result => result.ok(),
