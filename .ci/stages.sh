@@ -181,6 +181,11 @@ cargo_test() {
     }'
 }
 
+# as_released COMMAND...: runs a command without the compiler settings of CI, so that it builds what a release contains.
+as_released() {
+  env -u RUSTFLAGS -u RUSTC_WORKSPACE_WRAPPER "$@"
+}
+
 # With --oldest, runs the failed stages and then the oldest, each after the stages that it needs. It never interrupts a
 # stage, which would waste its work, but it passes over those whose last duration exceeds the remaining time.
 run_oldest() {

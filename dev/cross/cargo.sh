@@ -18,9 +18,12 @@ if [[ ! -e $tools/installed ]]; then
   touch "$tools/installed"
 fi
 
-export CC_aarch64_unknown_linux_gnu=$tools/bin/aarch64-conda-linux-gnu-gcc
-export AR_aarch64_unknown_linux_gnu=$tools/bin/aarch64-conda-linux-gnu-ar
-export CARGO_TARGET_AARCH64_UNKNOWN_LINUX_GNU_LINKER=$CC_aarch64_unknown_linux_gnu
+# cargo-zigbuild supplies its own C compiler and linker, but only if these variables are unset.
+if [[ ${1:-} != zigbuild ]]; then
+  export CC_aarch64_unknown_linux_gnu=$tools/bin/aarch64-conda-linux-gnu-gcc
+  export AR_aarch64_unknown_linux_gnu=$tools/bin/aarch64-conda-linux-gnu-ar
+  export CARGO_TARGET_AARCH64_UNKNOWN_LINUX_GNU_LINKER=$CC_aarch64_unknown_linux_gnu
+fi
 export CARGO_TARGET_X86_64_UNKNOWN_LINUX_GNU_LINKER=cc
 export CARGO_BUILD_TARGET=$target CARGO_TARGET_DIR=$cache/target CARGO_INCREMENTAL=0
 unset RUSTC_WORKSPACE_WRAPPER RUSTFLAGS

@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
-# Packages an existing binary, and installs and upgrades it in temporary root directories. Needs root.
-# Usage: ROWEN=path/to/rowen tests/package/run.sh
+# Packages an existing binary, and installs, upgrades and removes it in temporary root directories. Needs root and
+# micromamba. Usage: ROWEN=path/to/rowen tests/package/run.sh
 set -euo pipefail
 rowen=$(realpath "$ROWEN")
 cd "$(dirname "$0")/../.."
@@ -10,12 +10,20 @@ cd "$(dirname "$0")/../.."
 . tests/needs.sh
 need_root
 command -v systemd-sysusers >/dev/null || need_packages systemd-standalone-sysusers
+need_packages cpio python3-venv rpm
+helm=${ROWEN_CI_CACHE:-/tmp/rowen-ci-cache}/helm
+[[ -x $helm/bin/helm ]] ||
+  MAMBA_ROOT_PREFIX=$helm-cache micromamba create --yes --quiet --prefix "$helm" --channel conda-forge kubernetes-helm
 work=$(mktemp -d)
 trap 'rm -rf "$work"' EXIT
 
 strip -o "$work/rowen" "$rowen"
-packages=$(umask 077 && ${XTASK:-cargo xtask} package --binary "$work/rowen")
-deb=$(grep '\.deb$' <<<"$packages") tarball=$(grep '\.tar\.gz$' <<<"$packages")
+xtask=${XTASK:-$(cargo build --quiet --package xtask && realpath "${CARGO_TARGET_DIR:-target}/debug/xtask")}
+# A directory of its own keeps the packages of a real release intact.
+out="$work/50% of a target/package"
+(umask 077 && CARGO_TARGET_DIR=${out%/*} $xtask package --binary "$work/rowen")
+deb=$(echo "$out"/*.deb) tarball=$(echo "$out"/*.tar.gz) rpm=$(echo "$out"/*.rpm)
+check "five files match their checksums" 5 "$(cd "$out" && sha256sum --check SHA256SUMS | grep -c ': OK$')"
 
 # install_in ROOT PACKAGE
 install_in() {
@@ -52,7 +60,42 @@ done
 mkdir "$work/usr"
 tar -xzf "$tarball" -C "$work/usr" --strip-components=1
 check "the tarball has the same files" "" "$(diff -r "$work/usr" "$work/new/usr" 2>&1)"
+
+# contents DIR
+contents() { find "$1" -mindepth 1 -printf '%P %M %u:%g %l\n' | sort; }
+mkdir "$work/unpacked"
+rpm2cpio "$rpm" | (cd "$work/unpacked" && cpio --quiet --extract --make-directories)
+check "the RPM has the same files" "" "$(diff -r "$work/unpacked/usr" "$work/new/usr" 2>&1)"
+check "with the same modes and links" "$(contents "$work/new/usr")" "$(contents "$work/unpacked/usr")"
+
+# rpm runs a package's scripts inside the root directory, so their programs must be there.
+mkdir -p "$work/rpm"/{dev,etc}
+for program in /bin/sh "$(type -P install)" "$(type -P systemd-sysusers)"; do
+  { echo "$program" && ldd "$program" | grep -o '/[^ ]*'; } | xargs cp -L --parents -t "$work/rpm"
+done
+in_rpm_root() { rpm --root "$work/rpm" --nodeps "$@"; }
+in_rpm_root --install "$rpm"
+check "the RPM gives a new node the shipped settings" "$(cat deploy/systemd/agent.env)" "$(settings rpm)"
+check "only root can read them" 600 "$(stat -c %a "$work/rpm/etc/rowen/agent.env")"
+check "the RPM creates the users" 2 "$(grep -c ^rowen "$work/rpm/etc/passwd")"
+rm "$work/rpm/etc/rowen/agent.env"
+in_rpm_root --upgrade --force "$rpm"
+check "an upgrade of the RPM adds no settings" none "$(settings rpm)"
+in_rpm_root --erase rowen
+echo ROWEN_TASK_USER=nobody >"$work/rpm/etc/rowen/agent.env"
+in_rpm_root --install "$rpm"
+
+in_rpm_root --erase rowen
+dpkg --root="$work/new" --log=/dev/null --force-script-chrootless --remove rowen >/dev/null
+(cd "$work/usr" && eval "$(grep -o 'rm -rf bin/[^`]*' "$OLDPWD/docs/getting-started/install.md")")
+check "removal leaves no file" "" "$(find "$work"/{rpm/usr,new/usr,usr} -name '*rowen*' 2>/dev/null)"
+check "removal keeps the settings" "ROWEN_TASK_USER=nobody ROWEN_TASK_USER=nobody" "$(settings rpm) $(settings new)"
+
+render() { "$helm/bin/helm" template rowen "$1" --kube-version 1.34 --set image.repository=example.com/rowen; }
+chart=$(render deploy/helm/rowen)
+check "the packaged chart renders like its source" "$chart" "$(render "$out"/*.tgz)"
+
 [[ $(uname -m) == x86_64 ]] && other=aarch64 || other=x86_64
 check "a binary for another CPU is rejected" 1 \
-  "$(${XTASK:-cargo xtask} package --target $other --binary "$rowen" 2>&1 | grep -c 'is not built for')"
-((failed == 0))
+  "$($xtask package --target $other --binary "$rowen" 2>&1 | grep -c 'is not built for')"
+summarize

@@ -1,0 +1,100 @@
+//! The files that the archive, the Debian package and the RPM install below `/usr`.
+
+use std::{
+    fs,
+    os::unix::fs::{PermissionsExt as _, symlink},
+    path::Path,
+    process::Command,
+};
+
+use anyhow::Context;
+
+use super::{binary::Binary, tools::output};
+use crate::repo;
+
+/// Each file or directory of the repository, and its destination. A destination that ends with a slash is the directory
+/// that receives it.
+const FILES: [(&str, &str); 18] = [
+    ("deploy/systemd/rowen.service", "lib/systemd/system/"),
+    ("deploy/systemd/rowen-agent.service", "lib/systemd/system/"),
+    ("deploy/systemd/rowen-gateway.service", "lib/systemd/system/"),
+    ("deploy/systemd/rowen-guest@.service", "lib/systemd/user/"),
+    ("deploy/systemd/rowen.sysusers", "lib/sysusers.d/rowen.conf"),
+    // Minimal systems do not install /usr/share/doc.
+    ("deploy/systemd/agent.env", "share/rowen/"),
+    ("deploy/apparmor/rowen-unshare", "share/rowen/"),
+    ("deploy/prometheus/alerts.yml", MANUAL),
+    ("deploy/prometheus/gateway-alerts.yml", MANUAL),
+    ("deploy/grafana/rowen.json", MANUAL),
+    ("deploy/grafana/rowen-gateway.json", MANUAL),
+    ("LICENSE-APACHE", MANUAL),
+    ("LICENSE-MIT", MANUAL),
+    ("README.md", MANUAL),
+    ("CHANGELOG.md", MANUAL),
+    ("SECURITY.md", MANUAL),
+    ("docs", MANUAL),
+    ("examples", MANUAL),
+];
+const MANUAL: &str = "share/doc/rowen/";
+
+/// The guides that operators also find directly in `share/doc/rowen`.
+const LINKED_GUIDES: &str = "backups deployment doctor emergencies monitoring operations replace-ca scheduler-emergencies security site-emergencies";
+
+/// Writes the directory `usr` in `stage`.
+pub(super) fn write(binary: &Binary, stage: &Path) -> anyhow::Result<()> {
+    let usr = stage.join("usr");
+    for (file, name) in &binary.files {
+        install_program(file, &usr.join("bin").join(name))?;
+    }
+    for (source, destination) in FILES {
+        let name = if destination.ends_with('/') { source.rsplit('/').next() } else { None };
+        let destination = format!("{destination}{}", name.unwrap_or_default());
+        copy(&repo::root().join(source), &usr.join(destination))?;
+    }
+    for name in LINKED_GUIDES.split(' ') {
+        symlink(format!("docs/guides/{name}.md"), usr.join(format!("{MANUAL}{name}.md")))?;
+    }
+    normalize_modes(stage)
+}
+
+pub(super) fn install_program(source: &Path, destination: &Path) -> anyhow::Result<()> {
+    copy(source, destination)?;
+    Ok(fs::set_permissions(destination, fs::Permissions::from_mode(0o755))?)
+}
+
+/// Copies a file or a directory, without the caches and hidden files that tools leave in a checkout.
+pub(super) fn copy(source: &Path, destination: &Path) -> anyhow::Result<()> {
+    if !source.is_dir() {
+        destination.parent().map(fs::create_dir_all).transpose()?;
+        fs::copy(source, destination)
+            .with_context(|| format!("cannot copy {}", source.display()))?;
+        return Ok(());
+    }
+    for entry in fs::read_dir(source)? {
+        let name = entry?.file_name();
+        if name != "__pycache__" && !name.as_encoded_bytes().starts_with(b".") {
+            copy(&source.join(&name), &destination.join(&name))?;
+        }
+    }
+    Ok(())
+}
+
+/// Makes the modes independent of the umask.
+pub(super) fn normalize_modes(directory: &Path) -> anyhow::Result<()> {
+    output(Command::new("chmod").args(["-R", "u=rwX,go=rX,g-s"]).arg(directory)).map(drop)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_packaged_file_exists() {
+        for name in LINKED_GUIDES.split(' ') {
+            assert!(repo::root().join(format!("docs/guides/{name}.md")).is_file(), "{name}");
+        }
+        for (source, _) in FILES {
+            assert!(repo::root().join(source).exists(), "{source}");
+        }
+    }
+}
