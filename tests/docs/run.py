@@ -1,10 +1,11 @@
 #!/usr/bin/env python3
-"""Runs the `sh` blocks of the README and the getting-started pages, and checks all relative Markdown links.
+"""Runs the commands in the README and the getting-started pages, and checks all relative Markdown links.
 
 Usage: ROWEN=path/to/rowen tests/docs/run.py [--links-only]
 
 A command must exit with 0, unless it has a comment with "exit code N". Variables and the working directory carry over
-to the next command on the same page, as in a terminal.
+to the next command on the same page, as in a terminal. In a `console` block, a command follows `$ `, and must also print
+the lines below it.
 """
 
 import contextlib
@@ -26,11 +27,13 @@ ROOT = Path(__file__).resolve().parents[2]
 KUBERNETES = ROOT / "docs/getting-started/kubernetes.md"
 # tests/slurm/guests.py runs this page beside Slurm.
 GUESTS = ROOT / "docs/getting-started/guest-mode.md"
-PAGES = [ROOT / "README.md", *sorted(set(ROOT.glob("docs/getting-started/*.md")) - {KUBERNETES, GUESTS})]
+PLANNING = ROOT / "docs/getting-started/planning.md"  # It has no commands.
+PAGES = [ROOT / "README.md", *sorted(set(ROOT.glob("docs/getting-started/*.md")) - {KUBERNETES, GUESTS, PLANNING})]
 TIMEOUT_S = 60
 FENCE = re.compile(r"^ *```(\w*)\n(.*?)^ *```$", re.M | re.S)
 # A command with a here-document, or a line with its continuation lines.
 COMMAND = re.compile(r"^[^\n]*<<'(\w+)'\n.*?^\1$|^ *[^#\s](?:\\\n|[^\n])*", re.M | re.S)
+SESSION = re.compile(r"^\$ (.*)\n((?:(?!\$ ).*\n)*)", re.M)
 SKIPPED = re.compile(r"(sudo |\w+=\S+ )?(cargo|apt-get) ")
 DAEMON = re.compile(r"(?:\w+=\S+ )*rowen (dev|serve|agent)\b")
 # The ports that the pages use for replicas.
@@ -85,6 +88,20 @@ class Terminal:
             raise Failure(f"exited with {code}, expected {expected}")
         self.env = dict(entry.split("=", 1) for entry in (self.home / "env").read_text().split("\0") if entry)
 
+    def expect(self, command, shown):
+        """Runs a command of a session. It ignores the order of words, because timing decides which nodes a job gets."""
+        printed = self.home / "printed"
+
+        def matches():
+            self.run(f"{command} >{printed} 2>&1")
+            return sorted(printed.read_text().split()) == sorted(shown.split())
+
+        # A reader looks at the cluster after the previous command has taken effect.
+        if " show" in command:
+            with contextlib.suppress(Failure):
+                wait("the output", matches, TIMEOUT_S)
+        check(matches(), f"printed:\n{printed.read_text()}")
+
     def start(self, kind, command):
         if kind == "dev":
             command += f" --listen 127.0.0.1:{self.port} --ready-file ~/ready"
@@ -98,16 +115,23 @@ class Terminal:
 
 def check_page(page):
     name = page.relative_to(ROOT)
-    blocks = [body for language, body in FENCE.findall(page.read_text()) if language == "sh"]
-    commands = [match[0].strip() for block in blocks for match in COMMAND.finditer(block)]
-    commands = [command for command in commands if not SKIPPED.match(command)]
+    commands = []
+    for language, block in FENCE.findall(page.read_text()):
+        if language == "sh":
+            commands += [(match[0].strip(), "") for match in COMMAND.finditer(block)]
+        elif language == "console":
+            commands += SESSION.findall(block)
+    commands = [(command, shown) for command, shown in commands if not SKIPPED.match(command)]
     if not commands:
         return [f"{name}: no command to run"]
     with tempfile.TemporaryDirectory(prefix="rowen-docs-") as home, contextlib.ExitStack() as cleanup:
         terminal = Terminal(Path(home), cleanup)
-        for command in commands:
+        for command, shown in commands:
             try:
-                terminal.run(command)
+                if shown:
+                    terminal.expect(command, shown)
+                else:
+                    terminal.run(command)
             except (Failure, subprocess.TimeoutExpired) as error:
                 logs = [Path(home, "output"), *Path(terminal.env["PWD"]).glob("*.log")]
                 tails = [line for log in logs for line in log.read_text().splitlines()[-10:]]
