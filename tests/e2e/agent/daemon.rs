@@ -268,6 +268,22 @@ async fn the_agent_kills_a_task_whose_shim_and_guard_are_stopped() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_launch_failure_names_a_binary_that_was_moved() {
+    let mut server = Server::start().await;
+    let mut agent = Agent { dir: TempDir::new().unwrap(), running: None };
+    let shim = agent.dir.path().join("rowen");
+    std::os::unix::fs::symlink(crate::rig::ROWEN, &shim).unwrap();
+    agent.run(rowen_agent::Config { shim: shim.clone(), ..config(agent.dir.path(), &server.addr) });
+    let (mut leader, _) = server.welcomed().await;
+    leader.beat().await;
+    fs::remove_file(&shim).unwrap();
+    leader.want(1, vec![job(1, "sleep 300")]).await;
+    let report = leader.phase(TaskPhase::Lost).await;
+    assert_eq!(report.cause(), v1::EndCause::NotLaunched);
+    assert!(report.message.contains(shim.to_str().unwrap()), "{}", report.message);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_launch_failure_caused_by_the_node_does_not_fail_the_job() {
     let mut server = Server::start().await;
     let agent = Agent::start(&server);

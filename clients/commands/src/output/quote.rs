@@ -99,7 +99,7 @@ fn one(quote: &Quote, colour: bool) -> Printable {
         (
             "Holds until",
             format!(
-                "{}, unless another buyer purchases the nodes first",
+                "{}, unless a job or another buyer takes the nodes first",
                 moment::both(quote.holds_until_unix_ms)
             ),
         ),

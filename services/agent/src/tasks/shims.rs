@@ -319,6 +319,11 @@ async fn start(
         let (ids, host) = (user::ids(spec.user.as_ref()), nix::unistd::gethostname()?);
         crate::env::add_identity(&mut spec.processes, ids, &host.to_string_lossy());
         job_dirs.prepare(&mut spec, &dir)?;
+        anyhow::ensure!(
+            shim.exists(),
+            "cannot start the shim: {} has been moved or deleted; restart the agent from its new path",
+            shim.display()
+        );
         let stream = start_shim(&shim, &dir, &spec, &secrets, scope, &lease)
             .context("cannot start the shim")?;
         if let Some(turn) = turn {

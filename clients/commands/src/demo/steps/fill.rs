@@ -68,7 +68,11 @@ async fn serve(demo: &mut Demo<'_>) -> Result<()> {
     let answer = get(&embed.address, "/").await;
     let expected = format!("embed instance {}\n", embed.id);
     let ok = answer.as_ref().is_ok_and(|answer| *answer == (200, expected));
-    demo.check("an instance of embed serves", ok, format!("{} answered {answer:?}", embed.address));
+    let detail = match answer {
+        Ok((status, body)) => format!("answered {:?} with status {status}", body.trim_end()),
+        Err(error) => format!("did not answer: {error:#}"),
+    };
+    demo.check("an instance of embed serves", ok, format!("{} {detail}", embed.address));
     let (status, _) = get(&chat.address, "/v1/models").await?;
     let detail = format!("{} answered with status {status}", chat.address);
     demo.check("an instance of chat rejects a request without its key", status == 401, detail);
