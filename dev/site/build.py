@@ -119,13 +119,12 @@ def main() -> None:
         source = Path(work, "src")
         pages = copy_linked(source, tracked)
         (source / "SUMMARY.md").write_text(summary(source, pages, tracked))
-        for name in ["book.toml", "site.css"]:
+        for name in ["book.toml", "site.css", "mermaid-init.js"]:
             shutil.copy(HERE / name, work)
         run("mdbook-mermaid", "install", work)
         run("mdbook", "build", work, "--dest-dir", out)
-    # The page for missing files has absolute links, because a server shows it at any path.
     run("lychee", "--offline", "--include-fragments", "--index-files", "index.html", "--no-progress",
-        "--exclude-path", r"404\.html$", "--extensions", "html", "--no-ignore", out)
+        "--extensions", "html", "--no-ignore", out)
     print(f"{len(pages)} pages; open {out / 'index.html'}")
 
 
