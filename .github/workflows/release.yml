@@ -49,7 +49,6 @@ jobs:
           if-no-files-found: error
 
   draft:
-    if: github.ref_type == 'tag'
     needs: package
     runs-on: ubuntu-24.04
     timeout-minutes: 15
@@ -68,6 +67,7 @@ jobs:
           cd release
           sha256sum --check SHA256SUMS
       - name: Create a draft release
+        if: github.ref_type == 'tag'
         env:
           GH_TOKEN: ${{ github.token }}
           GH_REPO: ${{ github.repository }}

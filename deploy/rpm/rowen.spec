@@ -31,6 +31,7 @@ One binary contains the control plane, the node agent and the command line.
 %build
 
 %install
+mkdir -p %{buildroot}
 cp -a %{_topdir}/usr/ %{buildroot}/
 
 %post
@@ -53,4 +54,5 @@ fi
 /usr/lib/systemd/user/*
 /usr/lib/sysusers.d/rowen.conf
 /usr/share/rowen
+%license /usr/share/licenses/rowen
 %doc /usr/share/doc/rowen

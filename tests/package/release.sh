@@ -20,8 +20,8 @@ chmod 755 "$work"
 
 packages=$(${XTASK:-cargo xtask} package)
 xargs -d '\n' cp -t "$work" <<<"$packages"
-findings=$(rpmlint --rpmlintrc deploy/rpm/rpmlintrc "$work"/*.rpm 2>&1 | grep -E ': [EW]: |Traceback' || true)
-check "rpmlint finds only what rpmlintrc explains" "" "$findings"
+report=$(rpmlint --rpmlintrc deploy/rpm/rpmlintrc "$work"/*.rpm 2>&1) || echo "$report"
+check "rpmlint finds only what rpmlintrc explains" "0 errors, 0 warnings" "$(grep -oE '[0-9]+ errors, [0-9]+ warnings' <<<"$report")"
 cd "$work"
 install -d -o nobody home
 

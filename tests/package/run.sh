@@ -60,6 +60,15 @@ done
 mkdir "$work/usr"
 tar -xzf "$tarball" -C "$work/usr" --strip-components=1
 check "the tarball has the same files" "" "$(diff -r "$work/usr" "$work/new/usr" 2>&1)"
+check "the manual's links lead to packaged files" "" "$(
+  cd "$work/usr/share/doc/rowen"
+  grep -roP --include='*.md' '\]\((?![a-z]+:|#)\K[^)# ]+' . | while IFS=: read -r page link; do
+    [[ -e ${page%/*}/$link ]] || echo "$page: $link"
+  done
+)"
+check "the notices have the licenses of the C libraries" 2 \
+  "$(grep -oE '^========.* (aws-lc-sys|libmimalloc-sys)' "$work/usr/share/licenses/rowen/THIRD-PARTY-NOTICES" | grep -o '[^ ]*$' | sort -u | wc -l)"
+check "the wheel has the notices" 1 "$(python3 -m zipfile --list "$out"/*.whl | grep -c THIRD-PARTY-NOTICES)"
 
 # contents DIR
 contents() { find "$1" -mindepth 1 -printf '%P %M %u:%g %l\n' | sort; }
@@ -87,7 +96,7 @@ in_rpm_root --install "$rpm"
 
 in_rpm_root --erase rowen
 dpkg --root="$work/new" --log=/dev/null --force-script-chrootless --remove rowen >/dev/null
-(cd "$work/usr" && eval "$(grep -o 'rm -rf bin/[^`]*' "$OLDPWD/docs/getting-started/install.md")")
+(cd "$work/usr" && grep -o 'rm -rf bin/[^`]*' "$OLDPWD/docs/getting-started/install.md" | sh)
 check "removal leaves no file" "" "$(find "$work"/{rpm/usr,new/usr,usr} -name '*rowen*' 2>/dev/null)"
 check "removal keeps the settings" "ROWEN_TASK_USER=nobody ROWEN_TASK_USER=nobody" "$(settings rpm) $(settings new)"
 

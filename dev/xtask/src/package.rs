@@ -5,6 +5,7 @@
 
 mod binary;
 mod formats;
+mod notices;
 mod tools;
 mod tree;
 

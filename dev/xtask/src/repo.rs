@@ -132,7 +132,7 @@ fn crates(root: &Path) -> anyhow::Result<Vec<Crate>> {
 
 /// The packages that a crate links with the features that it asks for. Other crates may turn on more features of the
 /// packages that they share with it.
-fn links(name: &str) -> anyhow::Result<BTreeSet<String>> {
+pub(crate) fn links(name: &str) -> anyhow::Result<BTreeSet<String>> {
     let tree = tree(&["--package", name, "--edges", "normal"])?;
     // The first line is the crate itself.
     let packages = tree.lines().skip(1).filter_map(|line| line.split(' ').next());

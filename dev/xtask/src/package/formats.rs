@@ -131,6 +131,8 @@ fn wheel(release: &Release) -> anyhow::Result<PathBuf> {
     for (file, program) in &release.binary.files {
         tree::install_program(file, &root.join(format!("{name}.data/scripts/{program}")))?;
     }
+    let licenses = release.stage.join("usr").join(tree::LICENSES);
+    tree::copy(&licenses, &root.join(format!("{name}.dist-info/licenses")))?;
     let tag = format!("py3-none-manylinux_2_{}_{}", release.binary.glibc, release.target.rust);
     let metadata =
         format!("Wheel-Version: 1.0\nGenerator: xtask\nRoot-Is-Purelib: false\nTag: {tag}\n");

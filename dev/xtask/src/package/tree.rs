@@ -9,12 +9,12 @@ use std::{
 
 use anyhow::Context;
 
-use super::{binary::Binary, tools::output};
+use super::{binary::Binary, notices, tools::output};
 use crate::repo;
 
 /// Each file or directory of the repository, and its destination. A destination that ends with a slash is the directory
 /// that receives it.
-const FILES: [(&str, &str); 18] = [
+const FILES: [(&str, &str); 30] = [
     ("deploy/systemd/rowen.service", "lib/systemd/system/"),
     ("deploy/systemd/rowen-agent.service", "lib/systemd/system/"),
     ("deploy/systemd/rowen-gateway.service", "lib/systemd/system/"),
@@ -29,12 +29,26 @@ const FILES: [(&str, &str); 18] = [
     ("deploy/grafana/rowen-gateway.json", MANUAL),
     ("LICENSE-APACHE", MANUAL),
     ("LICENSE-MIT", MANUAL),
+    ("deploy/debian/copyright", MANUAL),
+    ("LICENSE-APACHE", LICENSES),
+    ("LICENSE-MIT", LICENSES),
+    // The manual, and the files that it links to.
     ("README.md", MANUAL),
+    ("ARCHITECTURE.md", MANUAL),
+    ("CONTRIBUTING.md", MANUAL),
     ("CHANGELOG.md", MANUAL),
     ("SECURITY.md", MANUAL),
     ("docs", MANUAL),
     ("examples", MANUAL),
+    ("deploy", MANUAL),
+    ("tools", MANUAL),
+    ("api/openapi.json", "share/doc/rowen/api/"),
+    ("common/spec/schemas", "share/doc/rowen/common/spec/"),
+    ("dev/benches/figures.csv", "share/doc/rowen/dev/benches/"),
+    ("dev/benches/results.csv", "share/doc/rowen/dev/benches/"),
+    ("services/agent/src/discover/xids.txt", "share/doc/rowen/services/agent/src/discover/"),
 ];
+pub(super) const LICENSES: &str = "share/licenses/rowen/";
 const MANUAL: &str = "share/doc/rowen/";
 
 /// The guides that operators also find directly in `share/doc/rowen`.
@@ -51,6 +65,7 @@ pub(super) fn write(binary: &Binary, stage: &Path) -> anyhow::Result<()> {
         let destination = format!("{destination}{}", name.unwrap_or_default());
         copy(&repo::root().join(source), &usr.join(destination))?;
     }
+    fs::write(usr.join(LICENSES).join(notices::FILE), notices::text()?)?;
     for name in LINKED_GUIDES.split(' ') {
         symlink(format!("docs/guides/{name}.md"), usr.join(format!("{MANUAL}{name}.md")))?;
     }
