@@ -17,34 +17,14 @@ use std::{
 
 use anyhow::{Context, bail, ensure};
 
-use self::{binary::Binary, tools::output};
+use self::{
+    binary::{Binary, TARGETS},
+    formats::{Release, VERSION},
+    tools::output,
+};
 use crate::repo;
 
 const USAGE: &str = "usage: cargo xtask package [--target x86_64|aarch64] [--binary FILE]";
-const VERSION: &str = env!("CARGO_PKG_VERSION");
-
-/// A CPU architecture, as Rust, Debian and `readelf` name it. RPM and Python use Rust's name.
-struct Target {
-    rust: &'static str,
-    debian: &'static str,
-    elf: &'static str,
-}
-
-const TARGETS: [Target; 2] = [
-    Target { rust: "x86_64", debian: "amd64", elf: "X86-64" },
-    Target { rust: "aarch64", debian: "arm64", elf: "AArch64" },
-];
-
-/// The inputs of every format.
-struct Release<'a> {
-    target: &'a Target,
-    binary: Binary,
-    /// A temporary directory. Its subdirectory `usr` has the files to install.
-    stage: PathBuf,
-    out: PathBuf,
-    /// The modification time of the packaged files, in seconds since 1970.
-    time_s: String,
-}
 
 /// Prints the path of each file that it writes.
 pub(crate) fn run(args: &[String]) -> anyhow::Result<ExitCode> {

@@ -4,14 +4,23 @@ use std::{env, path::PathBuf, process::Command};
 
 use anyhow::{bail, ensure};
 
-use super::{
-    Target,
-    tools::{self, output},
-};
+use super::tools::{self, output};
 use crate::repo;
 
 /// The minor version of the glibc 2 of RHEL 8 and Debian 10.
 const OLDEST_GLIBC: u32 = 28;
+
+/// A CPU architecture, as Rust, Debian and `readelf` name it. RPM and Python use Rust's name.
+pub(super) struct Target {
+    pub(super) rust: &'static str,
+    pub(super) debian: &'static str,
+    elf: &'static str,
+}
+
+pub(super) const TARGETS: [Target; 2] = [
+    Target { rust: "x86_64", debian: "amd64", elf: "X86-64" },
+    Target { rust: "aarch64", debian: "arm64", elf: "AArch64" },
+];
 
 /// The binaries of a release, and the libraries that they need together.
 pub(super) struct Binary {

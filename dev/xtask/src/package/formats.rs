@@ -7,11 +7,24 @@ use std::{
 };
 
 use super::{
-    Release, VERSION,
+    binary::{Binary, Target},
     tools::{self, output},
     tree,
 };
 use crate::repo;
+
+pub(super) const VERSION: &str = env!("CARGO_PKG_VERSION");
+
+/// The inputs of every format.
+pub(super) struct Release<'a> {
+    pub(super) target: &'a Target,
+    pub(super) binary: Binary,
+    /// A temporary directory. Its subdirectory `usr` has the files to install.
+    pub(super) stage: PathBuf,
+    pub(super) out: PathBuf,
+    /// The modification time of the packaged files, in seconds since 1970.
+    pub(super) time_s: String,
+}
 
 /// One file of a release.
 pub(super) struct Format {
