@@ -4,16 +4,17 @@ use std::sync::Arc;
 
 use rowen_api::v1;
 use rowen_raft::task;
-use rowen_state::{BatchCommand, BatchCommit, Cluster, Feature, Hosting};
-use tonic::{Request, Response, Status};
+use rowen_state::{BatchCommand, BatchCommit, Cluster, Feature, Hosting, Words};
+use tonic::{Code, Request, Response, Status};
 
 use super::shared::sent;
 use crate::{
+    consensus::log::refusal_status,
     hosting::batches::{
         self,
         convert::{command_from_proto, work_to_proto},
     },
-    identity::principal::principal,
+    identity::principal::{Principal, principal},
     mutex::lock,
     server::Server,
     system_time::boot_ms,
@@ -31,6 +32,19 @@ impl BatchApi {
         let view = self.0.log.read().await?;
         let result = task::blocking(move || work(&view)).await;
         result.map_err(|error| Status::internal(error.to_string()))?.map(Response::new)
+    }
+
+    /// Apply rejects a suspended buyer as if its batches were turned off, and that reason is part of the state hash. The
+    /// status code stays, because older gateways would take another for an outage.
+    fn explain(&self, status: Status, buyer: Option<String>, principal: &Principal) -> Status {
+        let view = self.0.log.view();
+        match buyer.map(|buyer| view.check_buyer(&buyer)) {
+            Some(Err(why)) if status.code() == Code::InvalidArgument => {
+                let cause = refusal_status(&why.into(), Words::new(&view, principal.reader()));
+                Status::with_metadata(status.code(), cause.message(), cause.metadata().clone())
+            }
+            _ => status,
+        }
     }
 
     /// A cluster from before a restore must neither accept results nor have files deleted.
@@ -94,8 +108,15 @@ impl v1::batch_service_server::BatchService for BatchApi {
             }
             _ => None,
         };
-        let index =
-            self.0.log.propose(&principal, None, Hosting::Batch(command).into()).await?.index;
+        let buyer = match &command {
+            BatchCommand::AddFile(file) => Some(file.tenant.clone()),
+            BatchCommand::Create(new) => {
+                self.0.log.view().keys().get(new.key).map(|key| key.tenant.clone())
+            }
+            _ => None,
+        };
+        let applied = self.0.log.propose(&principal, None, Hosting::Batch(command).into()).await;
+        let index = applied.map_err(|status| self.explain(status, buyer, &principal))?.index;
         self.0.log.caught_up(index).await?;
         let view = self.0.log.view();
         let work = id.and_then(|id| view.batches().get(id)).map(|one| work_to_proto(&view, one));

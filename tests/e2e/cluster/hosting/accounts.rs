@@ -1,6 +1,11 @@
 //! Tests that all purchases share one balance, and that a seller can suspend and close a buyer.
 
-use std::{fs, thread};
+use std::{
+    fs,
+    io::{Read as _, Write as _},
+    net::TcpStream,
+    thread,
+};
 
 use rowen_lab::load::Chat;
 use serde_json::{Value, json};
@@ -14,6 +19,39 @@ use crate::cluster::leases::{Buyer, key, reachable, ssh};
 use crate::rig::{shared, text, wait};
 
 const CHAT: &str = "/v1/chat/completions";
+
+#[test]
+fn an_upload_that_a_suspension_overtakes_names_the_suspension() {
+    let (_slot, folder) = (shared(), tempfile::tempdir().unwrap());
+    let mut group = Group::start(folder.path(), 1);
+    group.start_agents(1);
+    let store = folder.path().join("store");
+    let url = group.start_gateway("g1", &["--batch-store", store.to_str().unwrap()]);
+    let secret = sell_chat(&group, &json!({}));
+    connect(&Curl::new(url.clone()), &secret);
+    let line = json!({"custom_id": "1", "body": {"model": "chat", "messages": [{"role": "user", "content": "Hi"}]}});
+    let part = "--b\r\nContent-Disposition: form-data; name=";
+    let form = format!(
+        "{part}\"purpose\"\r\n\r\nbatch\r\n{part}\"file\"; filename=\"in.jsonl\"\r\n\r\n{line}\r\n--b--\r\n"
+    );
+
+    // The gateway asks for the body only after it has admitted the request.
+    let mut upload = TcpStream::connect(url.trim_start_matches("http://")).unwrap();
+    let head = format!(
+        "POST /v1/files HTTP/1.1\r\nHost: g1\r\nAuthorization: Bearer {secret}\r\nConnection: close\r\n\
+         Content-Type: multipart/form-data; boundary=b\r\nContent-Length: {}\r\nExpect: 100-continue\r\n\r\n",
+        form.len()
+    );
+    upload.write_all(head.as_bytes()).unwrap();
+    let mut interim = [0; 12];
+    upload.read_exact(&mut interim).unwrap();
+    assert_eq!(text(&interim), "HTTP/1.1 100");
+    group.ok(&["buyer", "suspend", "acme", "--yes"]);
+    upload.write_all(form.as_bytes()).unwrap();
+    let mut answer = String::new();
+    upload.read_to_string(&mut answer).unwrap();
+    assert!(answer.contains("HTTP/1.1 403") && answer.contains("account_suspended"), "{answer}");
+}
 
 #[test]
 fn a_request_and_a_lease_each_get_nearly_the_whole_balance_but_not_both() {

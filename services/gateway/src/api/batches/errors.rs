@@ -11,6 +11,8 @@ pub(super) fn of_leader(error: CallError) -> Failure {
     let CallError::Refused { status } = &error else { return unavailable(error) };
     match status.code() {
         Code::NotFound => Failure::new(404, "not_found", status.message()),
+        // The suspension came after this gateway had admitted the request.
+        _ if rowen_api::reason(status) == "buyer_suspended" => Failure::suspended(),
         Code::InvalidArgument => Failure::new(400, "invalid_value", status.message()),
         _ => unavailable(error),
     }
