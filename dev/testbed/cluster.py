@@ -22,6 +22,8 @@ class Cluster:
     wait_s: float = 60
     stop_s: float | None = 30
     good: Container[int] | None = (0,)
+    # The binary of later commands and processes.
+    binary: str = ROWEN
 
     def __init__(
         self, directory: Path, addresses: Sequence[str] = (), *, tls: bool = False, env: Mapping[str, str] | None = None
@@ -44,7 +46,7 @@ class Cluster:
     def run(self, *words: object, **options: Unpack[Options]) -> str:
         """Runs a `rowen` command as the operator, and returns its output."""
         defaults: Options = {"env": self.env, "cwd": self.directory, "timeout_s": self.command_s, "good": self.good}
-        return output(ROWEN, *words, **(defaults | options))
+        return output(self.binary, *words, **(defaults | options))
 
     def json(self, *words: object) -> Any:
         return json.loads(self.run("-o", "json", *words))
@@ -109,7 +111,7 @@ class Cluster:
     def start(self, name: str, *words: object, **variables: str) -> None:
         """Starts `rowen` in the background. Without `words`, uses the previous arguments of this name."""
         self.commands[name] = words or self.commands[name]
-        self.spawn(name, ROWEN, *self.commands[name], **variables)
+        self.spawn(name, self.binary, *self.commands[name], **variables)
 
     def spawn(self, name: str, *words: object, **variables: str) -> None:
         """Starts any program in the background, with further environment variables."""

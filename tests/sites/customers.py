@@ -16,37 +16,44 @@ from pathlib import Path
 from network import address
 from run import GATEWAY, OPENER
 
-from dev.testbed import check
+from dev.testbed import ACCEPTED, check, run
 
 SITES = ["east", "west"]
 BUYERS = ["acme", "prepaid"]
 CHAT = {"model": "sim-1", "messages": [{"role": "user", "content": "Hello"}], "ignore_eos": True}
 BATCH_LINES = 10
-LEASE_GPUS, LEASE_S = 2, 40
+LEASE_GPUS = 2
 GPU_HOUR_MICROS = {"spot": 1_500_000, "on-demand": 3_000_000}
 # The errors in docs/reference/gateway.md that these faults can cause. Status 200 means an error event in a stream.
 NO_INSTANCE = {(503, "model_starting"), (503, "model_unavailable"), (529, "overloaded_error")}
 NO_CREDIT = {(429, "insufficient_quota"), (200, "insufficient_quota")}
 NO_LEADER = {(503, "batches_unavailable")}
+SUSPENDED = {(403, "account_suspended"), (200, "account_suspended")}
 
 
 class Customers:
     def __init__(self, fleet, seed):
         self.fleet, self.random, self.numbers = fleet, random.Random(seed), itertools.count()
         self.is_over = threading.Event()
+        # An earlier release has neither budgets nor declared jobs.
+        self.queues, self.can_declare = ["research", "default"], False
+        # Until this time, the requests of the buyer `acme` may be rejected because it is suspended.
+        self.suspended_until = 0
         self.jobs, self.leases, self.batches, self.unanswered = [], [], [], Counter()
         # The output tokens of each complete answer, by its request ID.
         self.answers = {}
         self.keys = {buyer: fleet.run("key", "create", "app", "--tenant", buyer) for buyer in BUYERS}
 
     @contextlib.contextmanager
-    def active(self):
+    def active(self, only_asks=False):
         """Creates new tokens, because a restore revokes them."""
         token = self.fleet.run("token", "create", self.name("buyer"), "--role", "buyer", "--tenant", "acme")
         self.buyer = {**self.fleet.env, "ROWEN_TOKEN": token}
         self.guest_token = self.fleet.run("join-token", "create", "--role", "guest")
         self.is_over.clear()
-        habits = [(self.train, 5), (self.lease, 5), (self.send_batch, 30), (self.visit, 5), (self.ask, 1), (self.ask, 1)]
+        habits = [(self.ask, 1), (self.ask, 1)]
+        if not only_asks:
+            habits += [(self.train, 5), (self.lease, 5), (self.send_batch, 30), (self.visit, 5)]
         with ThreadPoolExecutor(len(habits)) as pool:
             threads = [pool.submit(self.repeat, *habit) for habit in habits]
             try:
@@ -67,9 +74,20 @@ class Customers:
     def journaled(self, name, *command):
         return [str(word) for word in (Path(__file__).resolve().with_name("task.sh"), self.fleet.directory, name, *command)]
 
+    def request(self, *words, env=None):
+        """Runs a command. Returns its answer, or nothing if it was rejected, for which it must give a reason."""
+        done = run(self.fleet.binary, "-o", "json", *words, env=env or self.fleet.env, good=None)
+        if done.returncode in ACCEPTED and done.stdout:
+            return json.loads(done.stdout)
+        errors = [json.loads(line)["error"] for line in done.stderr.splitlines() if line.startswith('{"error"')]
+        error = errors[0] if errors else {}
+        self.unanswered[f"{words[0]} {error.get('code')}"] += 1
+        self.fleet.expect(error.get("code") and error.get("message"), f"`{words[0]}` failed without a reason: {done.stderr}")
+        return {}
+
     def submit(self, name, seconds, keys, env=None):
-        spec = {"name": name, "command": self.journaled(name, "sleep", seconds), "notice": "2s", **keys}
-        return self.fleet.run("submit", "--parsable", self.fleet.write(f"{name}.json", spec), good=None, env=env or self.fleet.env)
+        spec = {"name": name, "command": self.journaled(name, "sleep", seconds), **keys}
+        return self.request("submit", self.fleet.write(f"{name}.json", spec), env=env)
 
     def train(self, seconds=None):
         shapes = {
@@ -78,19 +96,21 @@ class Customers:
             "roles": {"roles": [{"name": "head"}, {"name": "work", "replicas": 2, "max_replicas": 4}]},
         }
         kind = self.random.choice(list(shapes))
-        name, keys = self.name(kind), {"queue": self.random.choice(["research", "default"]), **shapes[kind]}
+        name, keys = self.name(kind), {"queue": self.random.choice(self.queues), **shapes[kind]}
+        if self.can_declare and kind != "roles" and self.random.random() < 0.5:
+            keys["checkpoint_on_notice"] = True
         if len(self.fleet.json("queue").get("jobs", [])) < 6 and self.submit(name, seconds or self.random.randint(2, 10), keys):
             self.jobs.append(name)
 
     def lease(self):
         """Its job may be too late for a reclaimed lease, so it counts only in the journal."""
-        call = lambda *words: json.loads(self.fleet.run("-o", "json", *words, good=None, env=self.buyer) or "{}")
+        call = lambda *words: self.request(*words, env=self.buyer)
         kind = self.random.choice(list(GPU_HOUR_MICROS))
-        quote = call("quote", "--gpus", LEASE_GPUS, "--for", f"{LEASE_S}s", "--kind", kind).get("quote")
+        quote = call("quote", "--gpus", LEASE_GPUS, "--for", f"{self.fleet.lease_s}s", "--kind", kind).get("quote")
         if quote and (bought := call("lease", "buy", quote["body"]["quote"])):
             self.leases.append(bought)
             self.submit(self.name("leased"), 15, {"resources": {"gpus": LEASE_GPUS}}, self.buyer)
-            self.is_over.wait(LEASE_S)
+            self.is_over.wait(self.fleet.lease_s)
 
     def visit(self):
         """Starts and preempts a guest as Slurm would. tests/slurm/guests.py does so with Slurm itself."""
@@ -105,14 +125,17 @@ class Customers:
         guest.terminate()
         guest.wait(30)
 
-    def call(self, buyer, path, body=None, kind="application/json"):
-        url = f"http://{address(self.random.choice(SITES), GATEWAY)}:8000/v1/{path}"
+    def call(self, buyer, path, body=None, kind="application/json", site=None):
+        url = f"http://{address(site or self.random.choice(SITES), GATEWAY)}:8000/v1/{path}"
         headers = {"Authorization": f"Bearer {self.keys[buyer]}", "Content-Type": kind}
         return OPENER.open(urllib.request.Request(url, body and body.encode(), headers), timeout=60)
 
     def count_error(self, allowed, status, error):
         self.unanswered[f"{status} {error['code']}"] += 1
-        self.fleet.expect((status, error["code"]) in allowed, f"unexpected error with status {status}: {error}")
+        if time.monotonic() < self.suspended_until:
+            allowed = allowed | SUSPENDED
+        is_explained = (status, error["code"]) in allowed and error["message"]
+        self.fleet.expect(is_explained, f"unexpected error with status {status}: {error}")
 
     @contextlib.contextmanager
     def allowing(self, allowed):
@@ -124,10 +147,10 @@ class Customers:
         except (OSError, http.client.HTTPException) as error:
             self.fleet.expect(False, f"a connection to a gateway failed: {error!r}")
 
-    def ask(self):
-        tokens, buyer, lines = self.random.randint(1, 30), self.random.choice(BUYERS), None
+    def ask(self, model="sim-1", buyer=None, tokens=None):
+        tokens, buyer, lines = tokens or self.random.randint(1, 30), buyer or self.random.choice(BUYERS), None
         allowed = NO_INSTANCE | NO_CREDIT if buyer == "prepaid" else NO_INSTANCE
-        body = json.dumps({**CHAT, "stream": True, "max_tokens": tokens})
+        body = json.dumps({**CHAT, "model": model, "stream": True, "max_tokens": tokens})
         with self.allowing(allowed), self.call(buyer, "chat/completions", body) as answer:
             lines = [line[6:].strip() for line in answer if line.startswith(b"data: ")]
         if lines is None:

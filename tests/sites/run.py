@@ -40,7 +40,7 @@ OPENER = urllib.request.build_opener(urllib.request.ProxyHandler({}))
 class Fleet(testbed.Cluster):
     """The name of each process begins with its site."""
 
-    settings = ""
+    settings = "[timing]\ndefault_tolerance_ms = 0\n"
 
     def __init__(self, work, round_trip_ms):
         super().__init__(work, [f"{address(site, REPLICA)}:7077" for site in SITES], tls=True)
@@ -49,8 +49,7 @@ class Fleet(testbed.Cluster):
         self.received = []
         self.failures = set()
         for count, (site, listen) in enumerate(zip(SITES, self.addresses), 1):
-            settings = self.settings + "[timing]\ndefault_tolerance_ms = 0\n"
-            self.start(f"{site}-replica", *self.prepare_replica(f"{site}-replica", listen, settings))
+            self.start(f"{site}-replica", *self.prepare_replica(f"{site}-replica", listen, self.settings))
             self.until("the replica to vote", lambda count=count: len(self.voters()) == count)
         self.add_nodes()
         self.host_model()

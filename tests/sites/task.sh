@@ -7,6 +7,6 @@ for gpu in ${ROWEN_GPUS//,/ }; do
   # The lock lasts until the last process that has inherited it exits.
   exec {lock}>"$directory/$ROWEN_NODE.$gpu.lock"
   if flock -n "$lock"; then event=start; else event=conflict; fi
-  echo "$event $name $ROWEN_NODE $gpu $EPOCHREALTIME" >>"$directory/journal"
+  echo "$event $name $ROWEN_NODE $gpu $EPOCHREALTIME ${ROWEN_ATTEMPT:-1}" >>"$directory/journal"
 done
 exec "$@"
