@@ -9,11 +9,11 @@ use crate::{failure::Failure, store::StoreError};
 
 pub(super) fn of_leader(error: CallError) -> Failure {
     let CallError::Refused { status } = &error else { return unavailable(error) };
-    match status.code() {
-        Code::NotFound => Failure::new(404, "not_found", status.message()),
+    match (status.code(), rowen_api::reason(status)) {
         // The suspension came after this gateway had admitted the request.
-        _ if rowen_api::reason(status) == "buyer_suspended" => Failure::suspended(),
-        Code::InvalidArgument => Failure::new(400, "invalid_value", status.message()),
+        (_, "buyer_suspended") => Failure::suspended(),
+        (Code::NotFound, _) => Failure::new(404, "not_found", status.message()),
+        (Code::InvalidArgument, _) => Failure::new(400, "invalid_value", status.message()),
         _ => unavailable(error),
     }
 }
