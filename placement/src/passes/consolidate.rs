@@ -29,6 +29,8 @@ use crate::{
 const MOST: usize = 64;
 /// The most searches in one cycle. Each search tries many drafts.
 const SEARCHES: u32 = 8;
+/// The most sets of gangs that one search tries to move.
+const TRIES: u32 = 4;
 
 /// Places the gang on the draft, if moves make room for it. `searches` counts those of the cycle.
 pub(crate) fn consolidate<'a>(
@@ -45,26 +47,45 @@ pub(crate) fn consolidate<'a>(
     {
         return None;
     }
-    let may = movable(ledger, trial);
+    let mut may = movable(ledger, trial);
     if may.is_empty() {
         *searches = SEARCHES; // Capacity only decreases during a cycle, so no gang can move later either.
         return None;
     }
     *searches += 1;
     trial.complete_bookings(ledger);
-    let (mut placement, movers) =
-        reclaim::make_room(ledger, &mut trial.draft, &candidate.smallest(), &may)?;
+    for _ in 0..TRIES {
+        let (placement, movers) =
+            reclaim::make_room(ledger, &mut trial.draft, &candidate.smallest(), &may)?;
+        match move_all(ledger, trial, candidate, placement, &movers) {
+            Ok(proposal) => return Some(proposal),
+            // Gangs with another request may still have room, for example because they are bound to another site.
+            Err(stuck) => {
+                let stuck = ask_of(&mut trial.draft, stuck);
+                may.retain(|gang| ask_of(&mut trial.draft, gang) != stuck);
+            }
+        }
+    }
+    None
+}
+
+/// Puts the placement and the moves on the draft, or returns the first gang that cannot move.
+fn move_all<'a, 'g>(
+    ledger: &Ledger<'a>,
+    trial: &mut Trial<'a>,
+    candidate: &Candidate<'_>,
+    mut placement: Placement,
+    movers: &'g [Gang<'a>],
+) -> Result<Proposal<'a>, &'g Gang<'a>> {
     let before = trial.draft.checkpoint();
-    placement.put_on(&mut trial.draft, &ask.claim);
+    placement.put_on(&mut trial.draft, &candidate.ask.claim);
     let mut queues = ledger.queues.clone();
     queues.give(candidate.spec, candidate.least_gpus());
-    let moves = movers.iter().map(|gang| move_of(trial, &mut queues, gang));
-    let Some(moves) = moves.collect::<Option<Vec<Move<'a>>>>() else {
-        trial.draft.rollback(before);
-        return None;
-    };
+    let moves = movers.iter().map(|gang| move_of(trial, &mut queues, gang).ok_or(gang));
+    let moves: Result<Vec<Move<'a>>, _> = moves.collect();
+    let moves = moves.inspect_err(|_| trial.draft.rollback(before))?;
     placement.why = why(&trial.draft, &moves, &placement);
-    Some(Proposal { moves, ..placement.into() })
+    Ok(Proposal { moves, ..placement.into() })
 }
 
 /// The running gangs that may move now and fit elsewhere, ordered by the work that they would lose.

@@ -1,7 +1,7 @@
 //! Tests defragmentation: movable gangs make room for a gang when the free GPUs are scattered.
 
 use expect_test::expect;
-use rowen_state::{Command, JobId, JobSpec, JobState};
+use rowen_state::{Command, JobId, JobSpec, JobState, SiteRules};
 
 use crate::told::explain;
 use crate::world::{World, filler, gang};
@@ -94,4 +94,18 @@ fn a_filler_that_leaves_for_a_gang_starts_elsewhere_before_it_has_gone() {
         b1  CCCC
     "#]]
     .assert_eq(&world.picture());
+}
+
+#[test]
+fn other_gangs_move_if_the_cheapest_ones_have_no_room_in_their_site() {
+    let sites = "site east\npod e\nblock e: e[1-2] x2\nsite west\npod w\nblock w: w[1-4] x2";
+    let mut world = World::new(sites);
+    world.apply(Command::Sites(SiteRules::LOCAL));
+    let small: Vec<JobId> = (0..12).map(|_| world.submit(movable(1, 1))).collect();
+    world.rest();
+    small.iter().skip(1).step_by(2).for_each(|job| world.finish(*job, 0));
+    world.pass(60_000);
+    let large = world.submit(gang(2, 2, None));
+    world.rest();
+    assert_eq!(state(&world, large), JobState::Running, "{}", world.picture());
 }
