@@ -23,6 +23,7 @@ mod offline;
 mod pack;
 mod period;
 mod periods;
+mod predecessor;
 #[cfg(test)]
 mod tests;
 

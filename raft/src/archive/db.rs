@@ -14,7 +14,7 @@ use std::{
 
 use sled::IVec;
 
-use super::ArchiveError;
+use super::{ArchiveError, predecessor};
 use crate::disk::{Disk, RealDisk};
 
 /// How long to wait for the lock of a database that this process has just closed.
@@ -173,7 +173,7 @@ impl Db {
     /// Returns the last item whose key is less than or equal to `key`.
     pub(super) fn last_up_to(&self, key: &[u8]) -> sled::Result<Option<(IVec, IVec)>> {
         match self {
-            Db::Sled(db) => db.range(..=key).next_back().transpose(),
+            Db::Sled(db) => predecessor::last_up_to(db, key),
             Db::Simulated(db) => Ok(db.map().range(..=key.to_vec()).next_back().map(shared)),
         }
     }
