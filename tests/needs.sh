@@ -11,6 +11,15 @@ need_packages() {
     apt-get install --quiet --yes --no-install-recommends "$@"' apt "$@"
 }
 
+# conda_create PREFIX ARGUMENT...: creates an environment with packages from conda-forge.
+conda_create() {
+  local packages=${ROWEN_CI_CACHE:-/tmp/rowen-ci-cache}/micromamba output
+  mkdir -p "$packages"
+  # Concurrent installations fail in a shared package cache, and `--quiet` would hide the error.
+  output=$(MAMBA_ROOT_PREFIX=$packages flock --close "$packages" \
+    micromamba create --yes --channel conda-forge --prefix "$@" 2>&1) || { echo "$output" >&2 && return 1; }
+}
+
 need_root() {
   ((EUID == 0)) || skip_suite root "needs root"
 }

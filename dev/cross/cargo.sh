@@ -5,6 +5,8 @@
 # A standard library works only with the compiler that built it, so both come from conda-forge.
 set -euo pipefail
 cd "$(dirname "$0")/../.."
+# shellcheck source=tests/needs.sh
+. tests/needs.sh
 
 target=aarch64-unknown-linux-gnu
 rust=1.94.0
@@ -13,8 +15,7 @@ tools=$cache/rust-$rust
 
 if [[ ! -e $tools/installed ]]; then
   rm -rf "$tools"
-  MAMBA_ROOT_PREFIX=$cache/micromamba micromamba create --yes --quiet --prefix "$tools" --channel conda-forge \
-    "rust=$rust" "rust-std-$target=$rust" gcc_impl_linux-aarch64
+  conda_create "$tools" "rust=$rust" "rust-std-$target=$rust" gcc_impl_linux-aarch64
   touch "$tools/installed"
 fi
 

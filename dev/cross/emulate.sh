@@ -5,6 +5,8 @@
 # script registers it in a private user namespace, which needs Linux 6.7.
 set -euo pipefail
 cd "$(dirname "$0")/../.."
+# shellcheck source=tests/needs.sh
+. tests/needs.sh
 cache=${ROWEN_CI_CACHE:-/tmp/rowen-ci-cache}/cross
 rowen=$cache/target/aarch64-unknown-linux-gnu/debug/rowen
 qemu=$cache/qemu/bin/qemu-execve-aarch64
@@ -16,8 +18,7 @@ if [[ ${1:-} != --inside ]]; then
     exit 0
   fi
   # Debian 12 has QEMU 7, which rejects the PR_SET_CHILD_SUBREAPER call of the shim.
-  [[ -x $qemu ]] || MAMBA_ROOT_PREFIX=$cache/micromamba micromamba create --yes --quiet --prefix "$cache/qemu" \
-    --channel conda-forge qemu-execve-aarch64=10
+  [[ -x $qemu ]] || conda_create "$cache/qemu" qemu-execve-aarch64=10
   dev/cross/cargo.sh build --locked --package rowen
   exec "${private[@]}" dev/cross/emulate.sh --inside
 fi

@@ -10,9 +10,7 @@ here=$(dirname "$(realpath "$0")")
 need_namespaces
 runtimes=${ROWEN_CI_CACHE:-/tmp/rowen-ci-cache}/containers
 
-if [[ ! -x $runtimes/bin/podman ]]; then
-  micromamba create --yes --quiet --prefix "$runtimes" --channel conda-forge podman=5.8 apptainer=1.4 crun=1.23
-fi
+[[ -x $runtimes/bin/podman ]] || conda_create "$runtimes" podman=5.8 apptainer=1.4 crun=1.23
 need_packages busybox-static catatonit iproute2 libopenmpi-dev uidmap
 [[ ${1:-} != --install ]] || exit 0
 

@@ -59,8 +59,7 @@ with_pip() {
 
 with_micromamba() {
   local name=$1 folder=$2
-  MAMBA_ROOT_PREFIX=$cache/micromamba micromamba create --yes --quiet --prefix "$folder" \
-    --file "$root/tests/frameworks/needs/$name.yaml" >/dev/null
+  conda_create "$folder" --file "$root/tests/frameworks/needs/$name.yaml"
   [[ -e $root/tests/frameworks/needs/$name.txt ]] || return 0
   # DeepSpeed's installation looks at the PyTorch that is there.
   "$folder/bin/pip" install --quiet --disable-pip-version-check --root-user-action ignore \

@@ -38,8 +38,8 @@ unpack_runtime() (
 )
 
 install_missing() {
-  [[ -x $cache/env/bin/kubelet ]] || micromamba create --yes --quiet --prefix "$cache/env" --channel conda-forge \
-    kubernetes-server=1.34 kubernetes-client=1.34 etcd=3.4.16 kubernetes-helm
+  [[ -x $cache/env/bin/kubelet ]] ||
+    conda_create "$cache/env" kubernetes-server=1.34 kubernetes-client=1.34 etcd=3.4.16 kubernetes-helm
   need_packages iproute2 libseccomp2 openssl
   [[ -d $cache/runtime ]] || unpack_runtime
   if ! cmp --silent "$here/requirements.txt" "$cache/python/requirements.txt"; then

@@ -12,8 +12,7 @@ cd "$(dirname "$0")/../.."
 need_namespaces
 need_packages python3-venv rpm rpmlint
 glibc=${ROWEN_CI_CACHE:-/tmp/rowen-ci-cache}/glibc-2.28
-[[ -d $glibc/conda-meta ]] || MAMBA_ROOT_PREFIX=$glibc-cache micromamba create --yes --quiet --prefix "$glibc" \
-  --channel conda-forge "sysroot_linux-$(uname -m | sed s/x86_//)=2.28"
+[[ -d $glibc/conda-meta ]] || conda_create "$glibc" "sysroot_linux-$(uname -m | sed s/x86_//)=2.28"
 work=$(mktemp -d)
 trap 'rm -rf --one-file-system "$work"' EXIT
 chmod 755 "$work"

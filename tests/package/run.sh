@@ -12,8 +12,7 @@ need_root
 command -v systemd-sysusers >/dev/null || need_packages systemd-standalone-sysusers
 need_packages cpio python3-venv rpm
 helm=${ROWEN_CI_CACHE:-/tmp/rowen-ci-cache}/helm
-[[ -x $helm/bin/helm ]] ||
-  MAMBA_ROOT_PREFIX=$helm-cache micromamba create --yes --quiet --prefix "$helm" --channel conda-forge kubernetes-helm
+[[ -x $helm/bin/helm ]] || conda_create "$helm" kubernetes-helm
 work=$(mktemp -d)
 trap 'rm -rf "$work"' EXIT
 

@@ -43,8 +43,7 @@ main() {
 
 # with_wheels FOLDER: installs SkyPilot, and keeps what it would download on each node: uv, Python 3.10 and wheels.
 with_wheels() {
-  MAMBA_ROOT_PREFIX=$cache/micromamba micromamba create --yes --quiet --prefix "$1" --channel conda-forge \
-    python=3.10 pip uv >/dev/null
+  conda_create "$1" python=3.10 pip uv
   "$1/bin/pip" download --quiet --disable-pip-version-check --no-deps --dest "$1/wheels" -r "$(needs_of skypilot)"
   "$1/bin/uv" pip install --quiet --no-cache --python "$1/bin/python" --no-index --find-links "$1/wheels" \
     -r "$(needs_of skypilot)"
