@@ -96,6 +96,8 @@ export RUSTC_WORKSPACE_WRAPPER=clippy-driver CLIPPY_ARGS=-D__CLIPPY_HACKERY__war
 if (($(du -sm "$CARGO_TARGET_DIR" | cut -f1) > 40000)); then
   rm -rf "$CARGO_TARGET_DIR"
 fi
+# Tests that kill a node leave empty cgroups behind. With thousands of them, a kubelet times out while it starts.
+find /sys/fs/cgroup -depth -type d -path '*/rowen-tasks-*' -mmin +30 -delete 2>/dev/null || true
 
 logs=$(mktemp -d)
 names=()
