@@ -227,7 +227,7 @@ impl<'a> Census<'a> {
     }
 
     fn count_eviction(&mut self, instance: &Allocation) {
-        if let Some((_, filler)) = self.view.instance_with_filler(instance.id) {
+        if let Some(filler) = instance.owner.filler().and_then(|id| self.view.fillers().get(id)) {
             self.row_mut(filler.id).evictions += u64::from(!filler.is_kept_warm(instance));
         }
     }
