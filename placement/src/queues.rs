@@ -52,6 +52,8 @@ pub(crate) struct Queues<'a> {
     reservations: Reservations,
     /// GPUs that are free or that fillers have.
     open: OnceCell<u64>,
+    /// Whether any queue limits the GPUs that it lends.
+    limits_lending: OnceCell<bool>,
     /// The GPUs of provisional attempts in each queue or below it.
     provisional: OnceCell<BTreeMap<QueueId, u64>>,
 }
@@ -70,6 +72,7 @@ impl<'a> Queues<'a> {
             changes: 0,
             reservations: Reservations::default(),
             open: OnceCell::new(),
+            limits_lending: OnceCell::new(),
             provisional: OnceCell::new(),
         }
     }
@@ -345,7 +348,8 @@ impl<'a> Queues<'a> {
     /// The idle GPUs that other queues do not lend to a job: their number, and the largest part with its queue. `None`
     /// if there are none, or a guarantee covers the job.
     fn not_lent(&self, spec: &JobSpec, gpus: u64) -> Option<(u64, u64, QueueId)> {
-        self.view.queues().values().find(|queue| queue.spec.lend_gpus.is_some())?;
+        let any = || self.view.queues().values().any(|queue| queue.spec.lend_gpus.is_some());
+        self.limits_lending.get_or_init(any).then_some(())?;
         let line = self.view.queue_line(&spec.queue);
         let kept = self.view.queues().values().filter_map(|queue| {
             let kept = queue.spec.quota.guarantee_gpus.saturating_sub(queue.spec.lend_gpus?);

@@ -6,7 +6,11 @@
 //!
 //! A queue's own limit on running jobs is different, because all users wait for it. [`super::limits`] reserves it.
 
-use std::{cell::RefCell, collections::BTreeMap, rc::Rc};
+use std::{
+    cell::{OnceCell, RefCell},
+    collections::BTreeMap,
+    rc::Rc,
+};
 
 use rowen_planted::{Bug, planted};
 use rowen_state::{Allowance, Cluster, Excess, JobId, JobSpec, LimitKind, LimitScope, Need, Why};
@@ -23,36 +27,42 @@ struct Claims {
     waiting: Option<JobId>,
 }
 
-type ByUser = BTreeMap<String, Rc<[Allowance]>>;
-
 /// The limits of all scopes, including what the cycle has claimed.
 #[derive(Clone)]
 pub(crate) struct Allowances<'a> {
     view: &'a Cluster,
     /// By queue and user, because many jobs have the same. They are looked up on first use.
-    known: Rc<RefCell<BTreeMap<String, ByUser>>>,
+    known: Rc<RefCell<BTreeMap<u128, Rc<[Allowance]>>>>,
     claims: BTreeMap<LimitScope, Claims>,
+    /// An upper bound of the claims of any scope.
+    all_claims: Claims,
+    /// The fewest jobs that a queue's limit on running jobs still allows in the view.
+    fewest_slots: OnceCell<u64>,
     /// What each job has claimed.
     claimed: BTreeMap<JobId, Need>,
 }
 
 impl<'a> Allowances<'a> {
     pub(super) fn new(view: &'a Cluster) -> Self {
-        Allowances { view, known: Rc::default(), claims: BTreeMap::new(), claimed: BTreeMap::new() }
+        Allowances {
+            view,
+            known: Rc::default(),
+            claims: BTreeMap::new(),
+            all_claims: Claims::default(),
+            fewest_slots: OnceCell::new(),
+            claimed: BTreeMap::new(),
+        }
     }
 
     fn of(&self, spec: &JobSpec) -> Option<Rc<[Allowance]>> {
         if !Allowance::apply_in(self.view) {
             return None;
         }
-        let (mut known, user) = (self.known.borrow_mut(), spec.counted_user());
-        let found = known.get(&spec.queue).and_then(|users| users.get(&*user)).cloned();
-        let all = found.unwrap_or_else(|| {
-            let all: Rc<[Allowance]> = Allowance::all_for(self.view, spec).into();
-            known.entry(spec.queue.clone()).or_default().insert(user.into_owned(), all.clone());
-            all
-        });
-        Some(all).filter(|all| !all.is_empty())
+        let mut known = self.known.borrow_mut();
+        let all = known
+            .entry(Allowance::key_for(spec))
+            .or_insert_with(|| Allowance::all_for(self.view, spec).into());
+        (!all.is_empty()).then(|| all.clone())
     }
 
     fn claims(&self, one: &Allowance) -> Claims {
@@ -69,38 +79,19 @@ impl<'a> Allowances<'a> {
 
     /// Why a job is not eligible for an attempt with `gpus`.
     pub(crate) fn obstacle(&self, id: JobId, spec: &JobSpec, gpus: u64) -> Option<Why> {
-        let (mut excess, reserved_for) = self.obstacle_unless(id, spec, gpus, |_| false)?;
+        let all = self.of(spec)?;
+        // For a job that is far from its limits, upper bounds suffice, and they need no lookups.
+        excess(&all, spec, Need::at_most(spec, gpus), false, |_| self.all_claims)?;
+        let exactly = |gpus, borrows| {
+            let need = self.unclaimed(id, Need::of(self.view, id, spec, gpus));
+            excess(&all, spec, need, borrows, |one| self.claims(one))
+        };
+        let (mut excess, reserved_for) = exactly(gpus, false)?;
         excess.may_borrow = excess.kind == LimitKind::Budget
             && excess.needs.is_some()
-            && self.obstacle_unless(id, spec, spec.gpus(), |one| one.borrows).is_none()
+            && exactly(spec.gpus(), true).is_none()
             && spec.may_run_over_budget(self.view);
         Some(at_limit(excess, reserved_for))
-    }
-
-    fn obstacle_unless(
-        &self,
-        id: JobId,
-        spec: &JobSpec,
-        gpus: u64,
-        waives: fn(&Allowance) -> bool,
-    ) -> Option<(Excess, Option<JobId>)> {
-        let (all, need) = (self.of(spec)?, self.unclaimed(id, Need::of(self.view, id, spec, gpus)));
-        let of_new = |one: &Allowance| {
-            let claims = self.claims(one);
-            let of_user = |jobs| one.over_running(jobs).filter(|_| one.is_of_user());
-            let excess = one.over_size(spec).or_else(|| of_user(claims.started));
-            excess
-                .map(|excess| (excess, None))
-                .or_else(|| Some((of_user(claims.jobs)?, claims.waiting)))
-        };
-        let of_budget = |one: &Allowance| {
-            let claims = self.claims(one);
-            let excess = one.over_budget(need.gpu_us, claims.gpu_us).filter(|_| !waives(one))?;
-            Some((excess, claims.waiting.filter(|_| one.over_budget(need.gpu_us, 0).is_none())))
-        };
-        all.iter().find_map(|one| {
-            need.takes_slot.then(|| of_new(one)).flatten().or_else(|| of_budget(one))
-        })
     }
 
     /// Claims a job's part of its limits, because it has a backfill reservation or keeps its GPUs.
@@ -113,7 +104,7 @@ impl<'a> Allowances<'a> {
     /// Claims the part of a job whose next attempt this plan starts. A borrower passes 0 GPUs.
     pub(crate) fn start(&mut self, id: JobId, spec: &JobSpec, gpus: u64) {
         if Allowance::apply_in(self.view) {
-            let slots = u64::from(Need::of(self.view, id, spec, 0).takes_slot);
+            let slots = u64::from(self.takes_slot(id, spec));
             self.claim(id, spec, gpus, |claims| claims.started += slots);
         }
     }
@@ -121,6 +112,8 @@ impl<'a> Allowances<'a> {
     fn claim(&mut self, id: JobId, spec: &JobSpec, gpus: u64, note: impl Fn(&mut Claims)) {
         let Some(all) = self.of(spec) else { return };
         let new = self.unclaimed(id, Need::reserved(self.view, id, spec, gpus));
+        self.all_claims.jobs += 1;
+        self.all_claims.gpu_us += new.gpu_us.unwrap_or(0);
         for one in all.iter() {
             let claims = self.claims.entry(one.scope).or_default();
             claims.jobs += u64::from(new.takes_slot);
@@ -132,18 +125,67 @@ impl<'a> Allowances<'a> {
         own.gpu_us = Some(own.gpu_us.unwrap_or(0) + new.gpu_us.unwrap_or(0));
     }
 
-    /// Each limit on running jobs that a job shares with all users, and how many more jobs it allows now.
-    pub(super) fn shared_slots(&self, id: JobId, spec: &JobSpec) -> Vec<(Excess, i64)> {
-        let Some(all) = self.of(spec) else { return Vec::new() };
-        let shared = all.iter().filter(|one| !one.is_of_user()).filter_map(|one| {
-            let most = one.most_running?;
-            Some((
-                one.over_running(most)?,
-                most as i64 - (one.running + self.claims(one).started) as i64,
-            ))
-        });
-        shared.filter(|_| Need::of(self.view, id, spec, 0).takes_slot).collect()
+    /// Each limit on running jobs that a job shares with all users, and how many more jobs it allows now. It applies only
+    /// if the job [takes a slot](Allowances::takes_slot).
+    pub(super) fn shared_slots(&self, spec: &JobSpec) -> impl Iterator<Item = (Excess, i64)> {
+        let all = self.of(spec);
+        (0..all.as_ref().map_or(0, |all| all.len())).filter_map(move |position| {
+            let one = &all.as_ref()?[position];
+            let most = one.most_running.filter(|_| !one.is_of_user())?;
+            let unused = most as i64 - (one.running + self.claims(one).started) as i64;
+            Some((one.over_running(most)?, unused))
+        })
     }
+
+    /// Whether each queue's limit on running jobs allows another job, beside all that this cycle has started or reserved.
+    pub(super) fn has_ample_slots(&self) -> bool {
+        let fewest = self.fewest_slots.get_or_init(|| {
+            let queues = self.view.queues().values().take_while(|_| Allowance::apply_in(self.view));
+            let limited =
+                queues.filter(|one| one.spec.limits.total.contains_key(&LimitKind::Running));
+            let unused = limited
+                .map(|queue| Allowance::of(self.view, queue, None))
+                .filter_map(|one| Some(one.most_running?.saturating_sub(one.running)));
+            unused.min().unwrap_or(u64::MAX)
+        });
+        self.all_claims.jobs < *fewest
+    }
+
+    /// Whether a job does not count as running yet.
+    pub(super) fn takes_slot(&self, id: JobId, spec: &JobSpec) -> bool {
+        Need::of(self.view, id, spec, 0).takes_slot
+    }
+}
+
+/// The first limit that `need` exceeds, and the waiting job whose claim is the cause.
+fn excess(
+    all: &[Allowance],
+    spec: &JobSpec,
+    need: Need,
+    borrows: bool,
+    claims: impl Fn(&Allowance) -> Claims,
+) -> Option<(Excess, Option<JobId>)> {
+    for one in all {
+        let claims = claims(one);
+        if need.takes_slot {
+            if let Some(excess) = one.over_size(spec) {
+                return Some((excess, None));
+            }
+            if one.is_of_user()
+                && let Some(excess) = one.over_running(claims.jobs.max(claims.started))
+            {
+                let is_claimed = one.over_running(claims.started).is_none();
+                return Some((excess, claims.waiting.filter(|_| is_claimed)));
+            }
+        }
+        if !(borrows && one.borrows)
+            && let Some(excess) = one.over_budget(need.gpu_us, claims.gpu_us)
+        {
+            let is_claimed = one.over_budget(need.gpu_us, 0).is_none();
+            return Some((excess, claims.waiting.filter(|_| is_claimed)));
+        }
+    }
+    None
 }
 
 pub(super) fn at_limit(excess: Excess, reserved_for: Option<JobId>) -> Why {

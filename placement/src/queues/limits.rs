@@ -61,25 +61,32 @@ impl Queues<'_> {
     fn reservable(&self, id: JobId, spec: &JobSpec, gpus: u64) -> Vec<(Limit, i64, i64)> {
         let of_gpus =
             self.limits(spec, gpus).into_iter().map(|(limit, unused)| (limit, unused, gpus as i64));
-        let slots = self.allowances.shared_slots(id, spec).into_iter();
+        let slots =
+            self.allowances.shared_slots(spec).filter(|_| self.allowances.takes_slot(id, spec));
         of_gpus.chain(slots.map(|(limit, unused)| (Limit::Jobs(limit.queue), unused, 1))).collect()
     }
 
     /// Why a queue's limit on running jobs, or a reservation against it, keeps a job from starting now.
     pub(crate) fn lacks_slot(&self, id: JobId, spec: &JobSpec) -> Option<Why> {
-        self.allowances.shared_slots(id, spec).into_iter().find_map(|(excess, unused)| {
+        if self.allowances.has_ample_slots() {
+            return None;
+        }
+        let why = self.allowances.shared_slots(spec).find_map(|(excess, unused)| {
             if unused < 1 {
                 return Some(at_limit(excess, None));
             }
             let other =
                 self.reservations.broken(&Limit::Jobs(excess.queue), 1, self.until_ms(spec))?;
             (other != id && !planted(Bug::LaterJobTakesSlot)).then(|| at_limit(excess, Some(other)))
-        })
+        });
+        why.filter(|_| self.allowances.takes_slot(id, spec))
     }
 
     /// Counts a job that this plan starts toward the limits on jobs. A borrower passes 0 GPUs.
     pub(crate) fn start_job(&mut self, id: JobId, spec: &JobSpec, gpus: u64, from_ms: u64) {
-        if !self.allowances.shared_slots(id, spec).is_empty() {
+        if self.allowances.shared_slots(spec).next().is_some()
+            && self.allowances.takes_slot(id, spec)
+        {
             let until_ms = End::of_new(spec, from_ms).unwrap_or(NEVER);
             self.reservations.start(Use::slot(self.view, spec, until_ms));
         }
@@ -93,7 +100,7 @@ impl Queues<'_> {
 
     /// The waiting job that would be delayed if a job got `gpus` now.
     pub(super) fn reserved_for(&self, spec: &JobSpec, gpus: u64) -> Option<JobId> {
-        if self.reservations.by_limit.is_empty() {
+        if !self.reservations.has_gpus() {
             return None;
         }
         let (limits, until_ms) = (self.limits(spec, gpus), self.until_ms(spec));

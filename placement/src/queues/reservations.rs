@@ -94,6 +94,11 @@ impl Reservations {
         self.started.push(new);
     }
 
+    /// Whether any reservation is for GPUs. Those for running jobs sort last.
+    pub(super) fn has_gpus(&self) -> bool {
+        self.by_limit.first_key_value().is_some_and(|(limit, _)| !matches!(limit, Limit::Jobs(_)))
+    }
+
     /// The job whose reservation would be broken by `gpus` that are in use until `until_ms`.
     pub(super) fn broken(&self, limit: &Limit, gpus: u64, until_ms: u64) -> Option<JobId> {
         let mut all = self.by_limit.get(limit)?.iter();

@@ -6,6 +6,7 @@ use rowen_derive::Deserialize;
 use rowen_planted::{Bug, planted};
 use rowen_topology::Level;
 use serde::Serialize;
+use xxhash_rust::xxh3::{xxh3_64, xxh3_128_with_seed};
 
 use super::index::{LimitScope, scope, scopes};
 use crate::{Cluster, Job, JobId, JobSpec, LimitKind, LimitPeriod, Queue, QueueId, WHOLE_MILLI};
@@ -91,6 +92,12 @@ impl Need {
         Need::reserved(cluster, id, spec, if resumes { 0 } else { gpus })
     }
 
+    /// An upper bound of that need, which is known without looking up the job.
+    pub fn at_most(spec: &JobSpec, gpus: u64) -> Need {
+        let milli = u128::from(gpus) * u128::from(spec.resources.taken_milli());
+        Need { takes_slot: true, gpu_us: spec.budgeted_ms().map(|ms| milli * u128::from(ms)) }
+    }
+
     /// What such an attempt takes from later ones, even if it starts regardless of the budget.
     pub fn reserved(cluster: &Cluster, id: JobId, spec: &JobSpec, gpus: u64) -> Need {
         let job = cluster.jobs.get(id);
@@ -156,6 +163,11 @@ impl Allowance {
         scopes(cluster, &spec.queue, &user)
             .map(|(queue, user)| Allowance::of(cluster, queue, user))
             .collect()
+    }
+
+    /// A key that is equal for jobs with the same queue and user, and faster to compare than their names.
+    pub fn key_for(spec: &JobSpec) -> u128 {
+        xxh3_128_with_seed(spec.user.as_bytes(), xxh3_64(spec.queue.as_bytes()))
     }
 
     /// The users that have active jobs or a budget counter in a queue with limits.
