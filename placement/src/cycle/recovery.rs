@@ -3,7 +3,7 @@
 //!
 //! Such a job has the same rights as while it ran. It precedes every job, except for those that could have preempted it.
 
-use std::{cmp::Reverse, ops::Range};
+use std::{cmp::Reverse, collections::BTreeSet, ops::Range};
 
 use rowen_state::{Cluster, Feature, Job, JobState, ReplicasPhase, Why};
 
@@ -52,14 +52,14 @@ impl<'a> Cycle<'a> {
         let claimed: Vec<_> = jobs.iter().map(|job| self.claim_kept([*job], &granted)).collect();
         let (protected, borrowers) = self.restarting_replicas();
         let replicas = protected.into_iter().chain(borrowers);
-        let of_replicas =
-            self.claim_kept(replicas.filter(|_| view.has(Feature::Recovery)), &granted);
+        let replicas: Vec<_> = replicas.filter(|_| view.has(Feature::Recovery)).collect();
+        let of_replicas = self.claim_kept(replicas.iter().copied(), &granted);
         granted.skip(&self.ledger);
         self.swap_lost_nodes();
 
         self.guarantees.is_active = true;
         let has_rivals = jobs.iter().any(|job| job.is_eligible());
-        let first_jobs = if has_rivals { self.first_jobs() } else { Vec::new() };
+        let first_jobs = if has_rivals { self.first_jobs(&replicas) } else { Vec::new() };
         let mut stuck = Vec::new();
         for (job, claimed) in jobs.into_iter().zip(claimed) {
             let others = first_jobs.iter().copied().filter(|_| job.is_eligible());
@@ -78,8 +78,9 @@ impl<'a> Cycle<'a> {
         self.give_back(of_replicas, &mut granted);
     }
 
-    /// The first waiting job of each queue, which is the most likely to preempt another job.
-    fn first_jobs(&self) -> Vec<&'a Job> {
+    /// The first waiting job of each queue, which is the most likely to preempt another job. The `replicas` do not count,
+    /// because they restart on the resources that they keep.
+    fn first_jobs(&self, replicas: &[&Job]) -> Vec<&'a Job> {
         let Ledger { view, remaining, queues, .. } = &self.ledger;
         if view.queues().is_empty() {
             return Vec::new();
@@ -87,8 +88,9 @@ impl<'a> Cycle<'a> {
         let is_allowed = |job: &&Job| {
             queues.allowances.obstacle(job.id, &job.spec, job.spec.least_gpus()).is_none()
         };
-        let waiting: Vec<&Job> =
-            view.queue().filter(|job| !job.keeps_gpus()).filter(is_allowed).collect();
+        let replicas: BTreeSet<_> = replicas.iter().map(|job| job.id).collect();
+        let needs_room = |job: &&Job| !job.keeps_gpus() && !replicas.contains(&job.id);
+        let waiting: Vec<&Job> = view.queue().filter(needs_room).filter(is_allowed).collect();
         let mut order = Order::of(view, remaining, waiting.into_iter());
         std::iter::from_fn(|| order.next(queues).inspect(|_| order.skip_queue())).collect()
     }

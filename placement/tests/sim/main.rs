@@ -122,7 +122,10 @@ fn rare_states_follow_the_rules() {
         ("a job with roles may not borrow, but has a model's guarantee", with_twins(30305)),
         ("a GPU-hour job under a power limit fits only before a reservation", with_twins(31822)),
         ("a plan promotes an extra replica that it would also shed", with_twins(50737)),
+        ("a replica's backoff ends while another job has no replacement", with_twins(678)),
+        ("a replica could have preempted a job that has no replacement", with_twins(806)),
         ("a lease costs more than its quote, and needs approval", with_sales(11455)),
+        ("a GPU-hour job reclaims its guaranteed shape", twins::provisional::run(5362)),
         ("a declared job waits in a lease", twins::provisional::run(5498)),
     ];
     // A plan preempts a job that has waiting extra replicas, preempts a replica both for a limit and for a filler, or
