@@ -176,7 +176,9 @@ fn with_guests(
     // Guests draw power, for which a job that is billed by the GPU-hour may have to wait.
     (sim.cluster.power().is_empty() || !sim.cluster.yields_to_training(&probe.before.job(id).spec))
         .then_some(())?;
-    checker.check(GUESTS, twin.start_ms(id) <= probe.start_ms(id), || probe.beside(&twin, id));
+    // A task of an array can start while the twin settles, and then takes the probe's ID.
+    let in_twin = if id == probe.id { twin.id } else { id };
+    checker.check(GUESTS, twin.start_ms(in_twin) <= probe.start_ms(id), || probe.beside(&twin, id));
     Some(())
 }
 

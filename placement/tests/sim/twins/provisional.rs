@@ -61,7 +61,17 @@ fn check_state(cluster: &Cluster, checker: &mut Checker) {
             let by = cluster.jobs().get(by).and_then(|by| cluster.jobs().get(by.whole()));
             let is_training =
                 |by: &Job| by.spec.gpus() > 0 && !cluster.yields_to_training(&by.spec);
-            checker.check(FOR_TRAINING, by.is_none_or(is_training), show);
+            // Every job can reclaim its queue's guaranteed shape.
+            let own = job.allocation.and_then(|id| cluster.allocations().get(id));
+            let reclaims = |by: &Job| {
+                own.is_some_and(|own| {
+                    own.nodes().any(|node| {
+                        cluster.is_home(&by.spec.queue, node)
+                            && !cluster.is_home(&job.spec.queue, node)
+                    })
+                })
+            };
+            checker.check(FOR_TRAINING, by.is_none_or(|by| is_training(by) || reclaims(by)), show);
         }
     }
 }
