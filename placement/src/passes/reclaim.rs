@@ -179,6 +179,11 @@ fn search<'a>(
         let placement = coming::after_release(draft, &leavers, |draft| {
             replace_at_limit(ledger, draft, job, &may)
         })?;
+        // Apply lets a job exceed its limit only if it preempts a gang that is still running.
+        let mut victims = may.iter().filter(|gang| placement.victims.contains(&gang.allocation.id));
+        if victims.all(|gang| ledger.evicted.stops_job_of(gang.job)) {
+            return Some(Found::QueueWaits);
+        }
         let placement = coming::awaiting(draft, &job.ask.claim, placement, &leavers);
         return request::is_accepted(ledger, job, &placement).then_some(Found::Place(placement));
     }

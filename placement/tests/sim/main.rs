@@ -124,6 +124,7 @@ fn rare_states_follow_the_rules() {
         ("a plan promotes an extra replica that it would also shed", with_twins(50737)),
         ("a replica's backoff ends while another job has no replacement", with_twins(678)),
         ("a replica could have preempted a job that has no replacement", with_twins(806)),
+        ("at a limit, two replicas preempt those of one job", with_roles(700_359)),
         ("a lease costs more than its quote, and needs approval", with_sales(11455)),
         ("a GPU-hour job reclaims its guaranteed shape", twins::provisional::run(5362)),
         ("a declared job waits in a lease", twins::provisional::run(5498)),
