@@ -90,9 +90,7 @@ impl<'a> Ledger<'a> {
     /// Whether any attempt runs over budget and is not stopping.
     pub(crate) fn has_attempts_over_budget(&self) -> bool {
         *self.over_budget.get_or_init(|| {
-            let mut all = rowen_state::provisional_jobs(self.view)
-                .filter_map(|job| self.view.allocations().get(job.allocation?));
-            all.any(|one| one.is_over_budget())
+            rowen_state::provisional_jobs(self.view).any(|job| job.runs_over_budget(self.view))
         })
     }
 

@@ -16,11 +16,7 @@ impl<'a> Cycle<'a> {
     pub(super) fn confirm(&mut self, job: &Job) {
         // A job that is held, or waits for a repair, can regain its reservation at any moment.
         let view = self.ledger.view;
-        if job
-            .allocation
-            .and_then(|id| view.allocations().get(id))
-            .is_some_and(|own| own.is_over_budget())
-        {
+        if job.runs_over_budget(view) {
             return;
         }
         let lender = job.provisional_for(view).and_then(|id| view.jobs().get(id));
@@ -53,10 +49,7 @@ impl<'a> Cycle<'a> {
         let is_own = |other: &Job| {
             other.spec.counted_user() == spec.counted_user()
                 && view.queue_line(&other.spec.queue).iter().any(|one| one.id == queue)
-                && other
-                    .allocation
-                    .and_then(|id| view.allocations().get(id))
-                    .is_some_and(|own| own.is_over_budget())
+                && other.runs_over_budget(view)
         };
         let stopping = view.stopping().filter_map(|one| view.jobs().get(one.owner.job()?));
         let (mut gpus, mut victims) = (job.least_gpus(), Vec::new());

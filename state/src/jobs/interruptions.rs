@@ -70,6 +70,11 @@ impl Job {
         *self.attempt_in(cluster)?.service.provisional_for
     }
 
+    /// Whether the job's attempt runs over budget.
+    pub fn runs_over_budget(&self, cluster: &Cluster) -> bool {
+        self.attempt_in(cluster).is_some_and(Allocation::is_over_budget)
+    }
+
     fn attempt_in<'c>(&self, cluster: &'c Cluster) -> Option<&'c Allocation> {
         cluster.allocations().get(self.allocation?)
     }
