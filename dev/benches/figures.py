@@ -67,7 +67,7 @@ def quantity(value: float, unit: str) -> str:
         value, unit = value / 1e6, "MB"
     value, scale = (value / 1e6, " million") if value >= 1e6 else (value, "")
     # Percentages and counts are often compared by their last digits.
-    number = f"{value if unit in ('%', '') else float(short(value, 3)):,g}{scale}"
+    number = f"{round(value, 3) if unit in ('%', '') else float(short(value, 3)):,g}{scale}"
     return {"$": f"${number}", "%": f"{number}%", "×": f"{number}×", "": number}.get(unit, f"{number} {unit}")
 
 
