@@ -77,7 +77,6 @@ pub struct Body {
 impl Body {
     /// Returns the record with `shape` as its body.
     pub(crate) fn put<T: Serialize>(mut self, shape: &T) -> Result<Vec<u8>, CodecError> {
-        self.bytes.reserve(HASHED_BYTES);
         match in_version(self.version, || write(shape, &mut self.bytes)) {
             (Ok(()), _) if self.bytes.len() - HEADER_BYTES > self.limit_bytes => {
                 Err(CodecError::Body(bincode::ErrorKind::SizeLimit.to_string()))
@@ -151,7 +150,8 @@ fn write<T: Serialize + ?Sized>(value: &T, into: &mut Vec<u8>) -> bincode::Resul
 /// Writes `value` as a record of a cluster of `version`.
 pub fn encode<T: Stored>(version: u32, value: T) -> Result<Vec<u8>, CodecError> {
     let schema = value.schema(version);
-    let bytes = vec![MAGIC, T::KIND as u8, schema, RESERVED];
+    let mut bytes = Vec::with_capacity(HASHED_BYTES);
+    bytes.extend([MAGIC, T::KIND as u8, schema, RESERVED]);
     let limit_bytes = T::KIND.limit_bytes() - HEADER_BYTES;
     value.write(schema, Body { bytes, version: schema.into(), limit_bytes })
 }

@@ -15,7 +15,7 @@ pub(super) enum Limit {
     User(QueueId, String),
     /// The idle GPUs, without those that queues do not lend.
     Lent,
-    /// A queue's limit on running jobs. Each job counts as one GPU here.
+    /// A queue's limit on running jobs. Each job counts as one GPU here. [`Reservations::has_gpus`] needs it to sort last.
     Jobs(QueueId),
 }
 
@@ -94,7 +94,7 @@ impl Reservations {
         self.started.push(new);
     }
 
-    /// Whether any reservation is for GPUs. Those for running jobs sort last.
+    /// Whether any reservation is for GPUs.
     pub(super) fn has_gpus(&self) -> bool {
         self.by_limit.first_key_value().is_some_and(|(limit, _)| !matches!(limit, Limit::Jobs(_)))
     }

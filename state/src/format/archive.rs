@@ -13,9 +13,9 @@ impl Cluster {
         }
         let what = self.worded(id, what, true);
         let event = crate::JobEvent { index: self.meta.applied, at_ms: self.meta.now_ms, what };
-        let mut key = Cluster::story_prefix(id);
-        key.extend_from_slice(&self.meta.applied.to_be_bytes());
-        key.extend_from_slice(&(outcome.records.len() as u32).to_be_bytes());
+        let (index, number) = (self.meta.applied, outcome.records.len() as u32);
+        let key =
+            [&Cluster::story_prefix(id)[..], &index.to_be_bytes(), &number.to_be_bytes()].concat();
         outcome.records.push(self.record(key, event));
     }
 
@@ -27,16 +27,12 @@ impl Cluster {
 
     /// The archive key prefix of a job's history. The log index and the event's number follow it.
     pub fn story_prefix(id: JobId) -> Vec<u8> {
-        let mut key = b"story/".to_vec();
-        key.extend_from_slice(&id.0.to_be_bytes());
-        key
+        [b"story/", &id.0.to_be_bytes()[..]].concat()
     }
 
     /// The archive's key of an ended job. The value is a [`crate::Job`].
     pub fn job_key(id: JobId) -> Vec<u8> {
-        let mut key = b"job/".to_vec();
-        key.extend_from_slice(&id.0.to_be_bytes());
-        key
+        [b"job/", &id.0.to_be_bytes()[..]].concat()
     }
 
     /// The archive's key of the nodes on which an earlier attempt ran. The value is [`crate::AttemptNodes`]. For the
