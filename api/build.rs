@@ -97,7 +97,7 @@ fn main() -> Result<(), Box<dyn Error>> {
     fs::write(out.join("descriptors.bin"), prost::Message::encode_to_vec(&descriptors))?;
     let mut builder = generator();
     // Every agent has a queue of messages, whose entries are as large as the largest message.
-    builder.boxed(".rowen.v1.ReadLog.repository");
+    builder.boxed(".rowen.v1.ReadLog.repository").boxed(".rowen.v1.AgentMessage.kind.hello");
     // An empty column would move the released columns of token prices in `price list -o csv`.
     builder.field_attribute(
         ".rowen.v1.Price.site",

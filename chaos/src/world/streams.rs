@@ -228,7 +228,7 @@ fn from_agent(message: ToLeader, machine: MachineAt, gpus: u32, node: String) ->
                 healthy: healthy.contains(ordinal),
                 ..v1::Gpu::default()
             };
-            agent_message::Kind::Hello(v1::Hello {
+            agent_message::Kind::Hello(Box::new(v1::Hello {
                 runs_pods: false,
                 enforces_failure_notices,
                 peer_access: None,
@@ -258,7 +258,7 @@ fn from_agent(message: ToLeader, machine: MachineAt, gpus: u32, node: String) ->
                 witness_port: 1,
                 cluster_ms: cluster_ms.unwrap_or(0),
                 buyer_access: v1::BuyerAccess::Unprivileged.into(),
-            })
+            }))
         }
         ToLeader::Heartbeat { seq, generation, testimony, progress, visit, .. } => {
             agent_message::Kind::Heartbeat(v1::Heartbeat {

@@ -257,7 +257,7 @@ impl Shell {
                 self.tasks.warm.set_stream(Some(outbox.control.clone()));
                 self.leader.connected(outbox);
                 let hello = self.hello();
-                self.leader.send(agent_message::Kind::Hello(hello));
+                self.leader.send(agent_message::Kind::Hello(Box::new(hello)));
             }
             Event::Link(Link::Rejected) => self.core.outage.rejected(),
             Event::Asked(answer) => drop(answer.send(self.core.outage.vouch(clock::boottime_ms()))),

@@ -78,7 +78,7 @@ impl World {
             highest_term: (shell.view().meta().incarnation + 1) << 32,
             ..Default::default()
         };
-        let hello = v1::AgentMessage { kind: Some(agent_message::Kind::Hello(hello)) };
+        let hello = v1::AgentMessage { kind: Some(agent_message::Kind::Hello(Box::new(hello))) };
         let (shell, seat) = (shell.clone(), &self.group.seats[leader]);
         let (life, process) = (seat.life, seat.process.clone()?);
         let response = process

@@ -370,7 +370,7 @@ impl Shell {
                 self.leader.connected(outbox);
                 self.reports.clear(); // The new connection reports everything again.
                 let hello = self.hello();
-                self.leader.send(agent_message::Kind::Hello(hello));
+                self.leader.send(agent_message::Kind::Hello(Box::new(hello)));
             }
             Link::Rejected => self.core.outage.rejected(),
             Link::Down => {

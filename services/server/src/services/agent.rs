@@ -43,7 +43,7 @@ impl AgentApi {
                 let agent_message::Kind::Hello(hello) = hello::next(&mut incoming).await? else {
                     return None;
                 };
-                Some(hello::register(server, (hello, certificate), &mut incoming, &sender).await)
+                Some(hello::register(server, (*hello, certificate), &mut incoming, &sender).await)
             });
             let begun = begun.await;
             let refused = match begun {

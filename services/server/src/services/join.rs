@@ -261,12 +261,11 @@ fn reason_to_wait(
 
 /// The message that updates the replica addresses of a node, if they differ from the `known` ones.
 pub(super) fn new_replicas(
-    server: &Server,
+    view: &Cluster,
     node: &str,
     remembers: bool,
     known: &mut Vec<String>,
 ) -> Option<v1::server_message::Kind> {
-    let view = server.log.view();
     let addrs = || view.replicas().values().map(|replica| &replica.addr);
     // A node that has found the only replica needs no second address for it.
     let is_wanted = view.enrollment(node).is_some() || (remembers && addrs().count() > 1);
@@ -279,14 +278,14 @@ pub(super) fn new_replicas(
 /// The replicas to which the agent of `node` should keep streams, unless they are the `known` ones.
 pub(super) fn new_standbys(
     server: &Server,
+    view: &Cluster,
     node: &str,
     known: &mut Vec<String>,
 ) -> Option<v1::server_message::Kind> {
-    let view = server.log.view();
     let addrs = || view.replicas().values().map(|replica| &replica.addr);
     (view.has(rowen_state::Feature::Standbys) && !addrs().eq(known.iter())).then(|| {
         *known = addrs().cloned().collect();
-        let pause_ms = 2 * crate::consensus::timing::in_force(&server.log, &view)
+        let pause_ms = 2 * crate::consensus::timing::in_force(&server.log, view)
             .heartbeat_interval_ms(view.nodes().len());
         v1::server_message::Kind::Standbys(v1::Standbys {
             addrs: known.clone(),

@@ -23,7 +23,7 @@ impl Agent {
         let (sender, incoming) = mpsc::unbounded();
         let messages = AgentApi(server.clone()).serve(Box::pin(incoming), None);
         let mut agent = Agent { sender, messages };
-        agent.send(agent_message::Kind::Hello(hello));
+        agent.send(agent_message::Kind::Hello(Box::new(hello)));
         let first = agent.next().await;
         assert!(matches!(first, Some(Kind::Welcome(_))), "{first:?}");
         agent

@@ -64,7 +64,7 @@ fn attach(replica: &RunningReplica, node: &str) -> Agent {
         ..wire::capabilities()
     };
     let (sender, later) = mpsc::unbounded();
-    let kinds = futures::stream::iter([agent_message::Kind::Hello(hello)]).chain(later);
+    let kinds = futures::stream::iter([agent_message::Kind::Hello(Box::new(hello))]).chain(later);
     (sender, replica.attach(kinds.map(|kind| Ok(v1::AgentMessage { kind: Some(kind) }))))
 }
 

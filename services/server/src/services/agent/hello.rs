@@ -60,7 +60,8 @@ pub(super) async fn register(
         // An agent that has never reached the leader needs its standby streams to show which replicas it can reach.
         if hello.keeps_standbys
             && !refused.leader.is_empty()
-            && let Some(list) = join::new_standbys(&server, &hello.node, &mut Vec::new())
+            && let Some(list) =
+                join::new_standbys(&server, &server.log.view(), &hello.node, &mut Vec::new())
         {
             let _ = outgoing.try_send(Item::Message(list));
         }

@@ -122,15 +122,16 @@ impl Session {
                     // Each heartbeat gives the readers only the time until the next one, so delays do not add up.
                     patience = (patience + Duration::from_millis(heartbeat_ms)).min(all);
                     self.heartbeat(&heartbeat);
+                    let view = self.server.log.view();
                     let remembers = self.connection.machine.remembers_replicas;
                     if let Some(new) =
-                        join::new_replicas(&self.server, &self.name, remembers, &mut replicas)
+                        join::new_replicas(&view, &self.name, remembers, &mut replicas)
                     {
                         self.connection.send(new);
                     }
                     if self.connection.machine.keeps_standbys
                         && let Some(new) =
-                            join::new_standbys(&self.server, &self.name, &mut standbys)
+                            join::new_standbys(&self.server, &view, &self.name, &mut standbys)
                     {
                         self.connection.send(new);
                     }
