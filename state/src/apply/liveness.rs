@@ -31,6 +31,11 @@ impl Cluster {
         Ok(Reply::Done)
     }
 
+    /// Whether the current entry declares the node unreachable, possibly in a later change.
+    pub(super) fn fails_in_this_entry(&self, node: NodeId) -> bool {
+        self.derived.batch.as_ref().is_some_and(|batch| batch.failing.contains(&node))
+    }
+
     pub(super) fn node_change(&mut self, change: &NodeChange, outcome: &mut Outcome) -> Answer {
         match *change {
             NodeChange::Up(ref report) => self.node_up(report, outcome),

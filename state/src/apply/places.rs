@@ -298,7 +298,8 @@ impl Cluster {
         let unfit = hold.places.iter().find_map(|place| {
             let node = self.nodes.get(place.node)?;
             let sick = place.gpus.without(node.mask(|slot| slot.healthy));
-            (!self.is_open_to(node, &job.spec) || !sick.is_empty())
+            let is_failing = self.has(Feature::LateNodes) && self.fails_in_this_entry(node.id);
+            (!self.is_open_to(node, &job.spec) || !sick.is_empty() || is_failing)
                 .then_some(Why::NodeUnfit(node.id))
         });
         let unsure = || self.is_unsure_of(id).then_some(Why::UnknownAttempt(id));

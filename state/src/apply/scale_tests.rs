@@ -84,6 +84,26 @@ fn a_gang_loses_many_nodes_at_once_in_linear_work() {
 }
 
 #[test]
+fn a_gang_does_not_start_on_a_node_that_fails_later_in_the_entry() {
+    for (fails, expected) in [(false, (JobState::Starting, 1)), (true, (JobState::Queued, 0))] {
+        let mut world = World::new(2);
+        let (node, why) = (NodeId(2), Why::NotReplaced);
+        world.run(Command::DeployFiller(filler()));
+        let place = Place { node, gpus: GpuMask(1) };
+        world.plan(vec![Decision::StartInstance { filler: FILLER, place }]);
+        world.report_instances(TaskPhase::Running);
+        let (places, victims) = (world.places(), world.instances());
+        world.plan(vec![Decision::Hold { job: JOB, places, victims, why }]);
+        // The agent reconnects without the victim.
+        let mut changes = vec![NodeChange::Up(Box::new(agent(node)))];
+        let came = world.cluster.nodes.get(NodeId(1)).unwrap().came;
+        changes.extend(fails.then_some(NodeChange::Unreachable(NodeId(1), came)));
+        world.run(Command::Nodes(changes));
+        assert_eq!(world.state(), expected);
+    }
+}
+
+#[test]
 fn a_tick_ignores_jobs_whose_time_limit_is_not_due() {
     let tick = |size| {
         let mut world = World::new(size);

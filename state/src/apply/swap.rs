@@ -72,7 +72,7 @@ impl Cluster {
         let usable =
             node.mask(|slot| slot.healthy && slot.held.is_none() && slot.owner == Some(own));
         task.phase != TaskPhase::Lost
-            && !self.derived.batch.as_ref().is_some_and(|batch| batch.failing.contains(&node.id))
+            && !self.fails_in_this_entry(node.id)
             && !self.fails_checks(node.id)
             && task.gpus.without(usable).is_empty()
     }

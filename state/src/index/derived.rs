@@ -43,7 +43,7 @@ fn put<T: Ord + Clone>(list: &mut OrdSet<T>, row: T, belongs: bool) -> bool {
 /// Lets an entry with many reports or node changes examine a gang's placement once, instead of once for each item.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Batch {
-    /// The nodes that the entry declares unreachable. No gang keeps its GPUs there for its next attempt.
+    /// The nodes that the entry declares unreachable. No gang starts there, or keeps its GPUs for its next attempt.
     pub(crate) failing: BTreeSet<NodeId>,
     /// The attempts of which no GPU could be kept, since a pending placement last changed.
     pub(crate) nothing_to_keep: BTreeSet<AllocationId>,
