@@ -22,9 +22,8 @@ use crate::{
     },
 };
 
-/// A change that persists for this long must have been sent. A stream can need three seconds to detect whether its
-/// replica is cut off.
-const LASTS_MS: u64 = 4_000;
+/// A change that persists for this long must have been sent, even while the stream checks whether its replica is cut off.
+const LASTS_MS: u64 = 1_000;
 /// The percentage of jobs that a client watches.
 const WATCHED_PERCENT: u64 = 40;
 

@@ -448,13 +448,17 @@ async fn watch(
     views.mark_changed();
     let mut last = None;
     loop {
+        // Either nothing happens, or this replica is cut off from the others and the job may have ended long ago.
+        // In the second case the client gets an error, and watches at another replica.
+        let confirmation = async {
+            tokio::time::sleep(CONFIRM_PERIOD).await;
+            server.log.linear().await
+        };
         tokio::select! {
             changed = views.changed() => if changed.is_err() { return },
             () = sender.closed() => return,
-            // Either nothing happens, or this replica is cut off from the others and the job may have ended long ago.
-            // In the second case the client gets an error, and watches at another replica.
-            () = tokio::time::sleep(CONFIRM_PERIOD) => {
-                if let Err(status) = server.log.linear().await {
+            confirmed = confirmation => {
+                if let Err(status) = confirmed {
                     let _ = sender.send(Err(status)).await;
                     return;
                 }
