@@ -273,10 +273,15 @@ def running_counts_with_a_stream_interval(engine, route):
 @expect(CHAT, True, vllm=[1, 2], llama_cpp=[1])
 @expect(COMPLETIONS, 1, both=[1, 2])
 def withheld_tokens_are_counted(engine, route, logprobs):
-    """Returns the running counts of the events that have log probabilities but no text."""
+    """Returns the running count at each token that has log probabilities but no text."""
     stop = "".join(map(text, stream(engine, route, 2))) + "#" * 40
-    events = stream(engine, route, 3, stop=[stop], logprobs=logprobs)
-    return [counts(it)[2] for it in events if at(it, "choices", 0, "logprobs") and not text(it)]
+    found = []
+    for event in stream(engine, route, 3, stop=[stop], logprobs=logprobs):
+        if own := at(event, "choices", 0, "logprobs"):
+            # vLLM merges the tokens that it has not sent yet. Text then comes only with the last of them.
+            tokens, count = len(own.get("tokens") or own["content"]), counts(event)[2]
+            found += range(count - tokens + 1, count + (not text(event)))
+    return found
 
 
 @expect(both=(True, ["stop"], 3))
