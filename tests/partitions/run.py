@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
 """Tests outages, partitions and disk faults with three replicas, nine nodes and a gateway, each in a network namespace.
 
-Usage: ROWEN=target/debug/rowen tests/partitions/run.py [OUTAGE_SECONDS [CASE...]]
+Usage: ROWEN=target/debug/rowen tests/partitions/run.py [OUTAGE_SECONDS [CASE... | --except CASE...]]
 
 The test needs root, and changes nothing outside its own namespaces. Timing settings have their defaults. Each worker
 holds a lock that is named after its job and rank, so a second attempt that starts too early finds the lock taken.
@@ -361,7 +361,10 @@ def main():
         "long cut with a tolerance": lambda: tolerated(cluster, "long", 90),
         "disk faults": lambda: disk_faults(cluster),
     }
-    for name in sys.argv[2:] or cases:
+    names = sys.argv[2:] or list(cases)
+    if names[0] == "--except":
+        names = [name for name in cases if name not in names]
+    for name in names:
         print(f"{name}: {cases[name]()}", flush=True)
     assert cluster.json("status")["violations"] == []
 
