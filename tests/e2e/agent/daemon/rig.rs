@@ -116,7 +116,7 @@ impl Server {
             health: Vec::new(),
         };
         let Said::Hello(hello) = leader.hear().await else { panic!("hello comes first") };
-        (leader, hello)
+        (leader, *hello)
     }
 
     /// Accepts the agent, with a node lease that is long enough for a slow machine.
@@ -140,7 +140,7 @@ impl Server {
             saved_witnesses: Default::default(),
         };
         leader.say(Kind::Welcome(welcome)).await;
-        (leader, hello)
+        (leader, *hello)
     }
 }
 
