@@ -140,7 +140,7 @@ impl Server {
             saved_witnesses: Default::default(),
         };
         leader.say(Kind::Welcome(welcome)).await;
-        (leader, *hello)
+        (leader, hello)
     }
 }
 
