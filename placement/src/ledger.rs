@@ -76,7 +76,7 @@ impl<'a> Ledger<'a> {
         Cow::Owned(rooms)
     }
 
-    /// Like [`Ledger::cpu_rooms`], but keeps the result. No job with GPUs may be placed afterward.
+    /// Like [`Ledger::cpu_rooms`], but keeps the result. Only provisional attempts may receive GPUs afterward.
     pub(crate) fn cpu_rooms_mut(&mut self, draft: &Overlay<'_>) -> &mut CpuRooms {
         let rooms = self.cpu_rooms.take().unwrap_or_else(|| self.cpu_rooms(draft).into_owned());
         self.cpu_rooms.insert(rooms)

@@ -63,8 +63,10 @@ impl<'a> Cycle<'a> {
         let whole = (candidate.spec, candidate.ask.claim, &placement);
         for (spec, claim, own) in parts.chain(placement.parts.is_empty().then_some(whole)) {
             let given = Given::kept(candidate, own.on.clone(), now_ms + placement.notice_ms);
-            if let Some(rooms) = &mut self.ledger.cpu_rooms {
-                rooms.take(spec, own, given.until_ms);
+            match &mut self.ledger.cpu_rooms {
+                Some(rooms) if claim.gpus == 0 => rooms.take(spec, own, given.until_ms),
+                Some(rooms) => rooms.note(&claim, &own.on),
+                None => {}
             }
             self.give(Given { claim, victims: std::mem::take(&mut victims), ..given });
             self.ledger.queues.give_places(spec, own);

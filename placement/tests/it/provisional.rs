@@ -71,6 +71,17 @@ fn only_a_declared_job_starts_on_reserved_nodes() {
 }
 
 #[test]
+fn it_starts_in_the_same_plan_as_a_job_without_gpus() {
+    let mut world = reserved(|_| ());
+    let resources = Resources { cpus: 1, preemptible: true, ..Resources::default() };
+    let other = world.submit(JobSpec { resources, ..limited(1, MINUTE_MS) });
+    let small = world.submit(declared(limited(2, 9 * HOUR_MS)));
+    world.cycle();
+    assert_eq!([other, small].map(|id| world.job(id).state), [JobState::Starting; 2]);
+    assert!(is_provisional(&world, small));
+}
+
+#[test]
 fn the_reserved_job_preempts_it_as_soon_as_it_fits_despite_a_minimum_run_time() {
     let mut world = reserved(|world| {
         world.apply(Command::SetQueue(QueueSpec {
