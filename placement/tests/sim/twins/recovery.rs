@@ -396,7 +396,8 @@ impl Event<'_> {
             Fault::Crash => {
                 let exits = reports(self.attempt, TaskPhase::Exited { code: 1 });
                 // Only the script can fail a batch job.
-                let script = sim.job(self.attempt.owner.job().unwrap()).spec.runs_once();
+                let row = cluster.jobs().get(self.attempt.owner.job().unwrap());
+                let script = row.is_some_and(|row| row.spec.runs_once());
                 Command::Report(exits.skip(if script { 0 } else { self.rank }).take(1).collect())
             }
             Fault::Hang => Command::Hang(self.attempt.id, HangStage::Detected),
