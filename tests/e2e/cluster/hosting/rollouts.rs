@@ -118,7 +118,7 @@ fn an_alias_moves_to_another_model_and_receipts_name_the_revision() {
         (receipt(&client, "chat")["model"] == "next").then_some(())
     });
     let warning = group.rowen(&["model", "ration", "chat", "--tpm", "1000"]).stderr;
-    assert!(crate::rig::text(&warning).contains("chat is an alias"));
+    assert!(crate::rig::text(&warning).contains("next"), "the warning must name the alias's model");
     group.ok(&["model", "alias", "gpt-4", "--off"]);
     ask_until(&fixed, "gpt-4", 404);
 }

@@ -83,10 +83,10 @@ fn a_model_keeps_warm_instances_by_default_until_another_filler_wants_them() {
     assert_eq!(warm(), 0);
     wait("two instances", 15, || (endpoints(&group, "chat").len() == 2).then_some(()));
     deploy_chat(1, json!({"idle": "1s", "keep_warm": true}));
-    // The autoscaler can want the earlier minimum for one more idle time, so a second read may differ from the first.
-    let is_warm =
-        || group.ok(&["filler", "show", "chat"]).contains("1 instance wanted, 1 kept warm");
-    wait("a warm instance", 15, || (warm() == 1 && is_warm()).then_some(()));
+    wait("a warm instance", 15, || {
+        let chat = group.poll().filler("chat");
+        (chat["wanted_instances"] == 1 && chat["warm_instances"] == 1).then_some(())
+    });
     assert_eq!(endpoints(&group, "chat").len(), 2);
 
     let changes = json!({
