@@ -170,7 +170,21 @@ pub(crate) const RELEASES: [Release; 5] = [
         version: "0.5.0",
         commit: "f8fa9df1e015764e7f88fdff21c69242c7e7d2af",
         cluster_version: 6,
-        test_edits: &[NEWER_BACKUP, NEWER_DATA, NEWER_STATUS, NEW_ROUTES],
+        test_edits: &[
+            NEWER_BACKUP,
+            NEWER_DATA,
+            NEWER_STATUS,
+            NEW_ROUTES,
+            // An interrupted job keeps its healthy GPUs while it waits for a node.
+            ("cluster/checks.rs", r#"["probation_gpus"] == 8"#, r#"["code"] == "keeps_gpus""#),
+            // The variables of a finished job are no longer shown as empty.
+            (
+                "cluster/released.rs",
+                r#"_ => assert_eq!(then, now, "{what}"),"#,
+                r#"_ if what.contains(", env, ") && then == "" && now == "(hidden)" => {}
+                _ => assert_eq!(then, now, "{what}"),"#,
+            ),
+        ],
         reworded: &[],
         skipped_tests: &[],
     },

@@ -14,8 +14,12 @@ pub(super) fn run(rowen: &Path, args: &[String]) -> anyhow::Result<ExitCode> {
     let (release, filters) = releases::select(args)?;
     println!("running the end-to-end tests of {}", release.version);
     let mut tests = release.e2e()?;
-    let _ = fs::remove_file(release.tested()); // An earlier run may have left it.
-    std::os::unix::fs::symlink(rowen, release.tested())?;
+    // The tests look for the stand-in for NVML beside the binary.
+    let examples = [rowen, &release.tested()].map(|binary| binary.with_file_name("examples"));
+    for [target, link] in [[rowen.to_owned(), release.tested()], examples] {
+        let _ = fs::remove_file(&link); // An earlier run may have left it.
+        std::os::unix::fs::symlink(target, link)?;
+    }
     let skipped = release.skipped_tests.iter().copied().chain([UPGRADE_TEST]);
     tests.arg("--").args(skipped.flat_map(|name| ["--skip", name])).args(filters);
     let status = tests.status().context("cannot run cargo")?;
