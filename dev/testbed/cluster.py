@@ -48,8 +48,8 @@ class Cluster:
         defaults: Options = {"env": self.env, "cwd": self.directory, "timeout_s": self.command_s, "good": self.good}
         return output(self.binary, *words, **(defaults | options))
 
-    def json(self, *words: object) -> Any:
-        return json.loads(self.run("-o", "json", *words))
+    def json(self, *words: object, **options: Unpack[Options]) -> Any:
+        return json.loads(self.run("-o", "json", *words, **options))
 
     def write(self, name: str, content: object) -> str:
         """Writes a string as it is and anything else as JSON, and returns the file's path."""

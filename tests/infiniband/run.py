@@ -105,7 +105,8 @@ class Shop:
     def buy(self, buyer: str, gpus: int) -> int | None:
         """Returns the ID of the new lease, or None if too few nodes are free."""
         idle = len(NODES) - sum(map(len, self.leases.values()))
-        quote = gpus <= idle and self.cluster.json("quote", "--gpus", gpus, "--for", "1h")["quote"]
+        # A new leader does not sell an idle node whose agent is still looking for it. The exit code is then 3.
+        quote = gpus <= idle and self.cluster.json("quote", "--gpus", gpus, "--for", "1h", good=(0, 3))["quote"]
         if not quote:
             return None
         if any(node in nodes for nodes in self.leases.values() for node in quote["nodes"]):
