@@ -24,7 +24,9 @@ def earlier(cluster, ago):
     (cluster.directory / "ready.json").unlink(missing_ok=True)
     cluster.env = present
     cluster.start_dev("--node-lease-ms", 30000)
-    cluster.run("cluster", "set-clock", "--at-most", "40d")
+    # The clock advances by at most 7 days at a time.
+    for _ in range(ago.days // 6 + 1):
+        cluster.run("cluster", "set-clock", "--at-most", "6d")
 
 
 def test_last_months_usage_is_shown_by_team_and_user_and_downloaded(new_tab, tmp_path):
