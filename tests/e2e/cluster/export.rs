@@ -6,8 +6,8 @@ use std::path::Path;
 
 use serde_json::Value;
 
+use super::buyer::Buyer;
 use super::group::Group;
-use super::leases::Buyer;
 use crate::rig::{shared, text};
 
 /// Returns the number of records in each included part, and the text of all files.

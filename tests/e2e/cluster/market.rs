@@ -8,8 +8,9 @@ use std::process::{Command, Stdio};
 use nix::sys::signal::Signal;
 use serde_json::{Value, json};
 
+use super::buyer::{Buyer, key, reachable, ssh};
 use super::group::Group;
-use super::leases::{Buyer, key, lines, reachable, ssh};
+use super::leases::lines;
 use crate::rig::{ROWEN, error_code, shared, skip, text, wait};
 
 /// Restarts a replica with more lines in its `serve.toml`.

@@ -1,6 +1,7 @@
 //! Tests that set up three replicas and their agents as an operator would, and then inject failures.
 
 mod backup;
+mod buyer;
 mod causes;
 mod checkpoints;
 mod checks;
@@ -15,7 +16,6 @@ mod goodput;
 mod group;
 mod guests;
 mod hosting;
-mod hung;
 mod join;
 mod leases;
 mod market;

@@ -109,7 +109,7 @@ fn only_the_user_of_a_lease_adds_keys_to_it() {
     let mut group = Group::start_secure(folder.path(), 1);
     group.agent_flags.push("--allow-root-buyers");
     group.start_agents(1);
-    let Some(key) = super::leases::key(folder.path()) else { return };
+    let Some(key) = super::buyer::key(folder.path()) else { return };
     group.ok(&["price", "set", "H100", "--kind", "reserved", "--per-gpu-hour", "1"]);
     group.ok(&["buyer", "set", "acme", "--credit", "1000"]);
     let buyer =

@@ -7,8 +7,8 @@ use nix::sys::signal::Signal;
 use serde_json::json;
 
 use super::fixture::{deploy, wait_ready};
+use crate::cluster::buyer::Buyer;
 use crate::cluster::group::Group;
-use crate::cluster::leases::Buyer;
 use crate::rig::{shared, text, wait};
 
 const PRIVATE: &str = "proprietary-weights";

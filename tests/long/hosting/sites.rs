@@ -6,8 +6,8 @@ use serde_json::{Value, json};
 use super::fixture::{
     PROMPT, add_sites, connect, create_key, metric, sell_chat, submit_batch, wait_ready,
 };
-use crate::cluster::curl::Curl;
-use crate::cluster::group::Group;
+use crate::curl::Curl;
+use crate::group::Group;
 use crate::rig::{shared, wait};
 
 /// Starts one instance in the site `fra`. Returns the secrets of an unlimited key, and of the key `local` for that site.

@@ -9,8 +9,8 @@ use super::fixture::{
     PROMPT, ask, ask_until, billed, connect, create_key, engine, engine_pid, kill_engine, metric,
     sell_chat, wait_ready,
 };
-use crate::cluster::curl::Curl;
-use crate::cluster::group::Group;
+use crate::curl::Curl;
+use crate::group::Group;
 use crate::rig::{ROWEN, shared, wait};
 
 #[test]

@@ -10,8 +10,8 @@ use super::fixture::{
     PROMPT, ask_until, assert_all_served, billed, connect, create_key, deploy, endpoints, engine,
     engine_command, kill_engine, metric, sell_chat, set_price, slow_chat, wait_ready,
 };
-use crate::cluster::curl::Curl;
-use crate::cluster::group::Group;
+use crate::curl::Curl;
+use crate::group::Group;
 use crate::rig::{shared, wait};
 
 #[test]

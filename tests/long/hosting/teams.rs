@@ -4,8 +4,8 @@ use rowen_lab::load::Chat;
 use serde_json::json;
 
 use super::fixture::{ask_until, connect, sell_chat, slow_chat, submit_batch};
-use crate::cluster::curl::Curl;
-use crate::cluster::group::Group;
+use crate::curl::Curl;
+use crate::group::Group;
 use crate::rig::{shared, wait};
 
 /// The text between `start` and the next `end`.

@@ -13,9 +13,9 @@ use serde_json::{Value, json};
 use super::fixture::{
     ask_until, billed, connect, engine, metric, sell_chat, slow_chat, submit_batch, wait_ready,
 };
-use crate::cluster::curl::Curl;
-use crate::cluster::group::Group;
-use crate::cluster::leases::{Buyer, key, reachable, ssh};
+use crate::buyer::{Buyer, key, reachable, ssh};
+use crate::curl::Curl;
+use crate::group::Group;
 use crate::rig::{shared, text, wait};
 
 const CHAT: &str = "/v1/chat/completions";

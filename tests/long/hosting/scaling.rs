@@ -7,8 +7,8 @@ use tokio::runtime::Runtime;
 use super::fixture::{
     PROMPT, ask, assert_all_served, connect, create_key, deploy, endpoints, set_price, wait_ready,
 };
-use crate::cluster::curl::Curl;
-use crate::cluster::group::Group;
+use crate::curl::Curl;
+use crate::group::Group;
 use crate::rig::{shared, wait};
 
 #[test]
