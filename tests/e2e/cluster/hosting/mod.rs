@@ -3,6 +3,7 @@
 mod access;
 mod batches;
 mod billing;
+#[expect(dead_code, reason = "`tests/long` uses the rest of the fixture")]
 pub(super) mod fixture;
 mod limits;
 mod private_files;
