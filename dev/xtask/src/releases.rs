@@ -177,6 +177,12 @@ pub(crate) const RELEASES: [Release; 5] = [
             NEW_ROUTES,
             // An interrupted job keeps its healthy GPUs while it waits for a node.
             ("cluster/checks.rs", r#"["probation_gpus"] == 8"#, r#"["code"] == "keeps_gpus""#),
+            // An XID fault lasts at least eight seconds.
+            (
+                "agent/nvml.rs",
+                r#"assert_eq!(next(), ["", ""], "no program is left on it");"#,
+                r#"while next() != ["", ""] {}"#,
+            ),
             // The variables of a finished job are no longer shown as empty.
             (
                 "cluster/released.rs",
