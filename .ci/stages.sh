@@ -170,10 +170,15 @@ meet() {
   wait
 }
 
-# cargo_test ARGUMENT...: runs `cargo test --workspace`, and ends with the total of all test programs, because Cargo
-# prints only a count for each. Fails if no test ran, for example because a filter names a test that was renamed.
+# cargo_test ARGUMENT...: runs `cargo test --workspace`.
 cargo_test() {
-  cargo test --workspace --no-fail-fast "$@" 2>&1 | awk '
+  count_tests cargo test --workspace --no-fail-fast "$@"
+}
+
+# count_tests COMMAND...: runs Rust tests, and ends with the total of all test programs, because Cargo prints only a
+# count for each. Fails if no test ran, for example because a filter names a test that was renamed.
+count_tests() {
+  "$@" 2>&1 | awk '
     { print; fflush() }
     /^test result: / { passed += $4; failed += $6; ignored += $8 }
     END {
