@@ -181,7 +181,10 @@ pub(crate) const RELEASES: [Release; 5] = [
             (
                 "agent/nvml.rs",
                 r#"assert_eq!(next(), ["", ""], "no program is left on it");"#,
-                r#"while next() != ["", ""] {}"#,
+                r#"let start = std::time::Instant::now();
+                while next() != ["", ""] {
+                    assert!(start.elapsed().as_secs() < 30, "the fault does not clear");
+                }"#,
             ),
             // The variables of a finished job are no longer shown as empty.
             (
