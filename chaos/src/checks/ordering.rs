@@ -11,7 +11,7 @@ use rowen_state::{
     Allocation, AllocationId, Cluster, Decision, Filler, FillerId, FillerState, Job, JobId,
     JobOrder, JobState, Node, Owner, Place, Plan, Queue, ReplicaDecision, Resources, Shape, Why,
 };
-use rowen_topology::Level;
+use rowen_topology::{Domain, Level, NodePos};
 
 use crate::checks::{
     guests,
@@ -117,8 +117,12 @@ fn fits_without_preemptible(cluster: &Cluster, job: &Job) -> bool {
             && !cluster.is_taken_whole(node, &[])
             && claim.gpu_model.as_ref().is_none_or(|model| *model == node.gpu_model)
     };
-    is_plain
-        && cluster.nodes().values().filter(will_do).map(workers_on).sum::<u32>() >= spec.workers
+    // A gang stays within one site.
+    let fits_in = |site: &Domain| {
+        let nodes = site.nodes.clone().map(|pos| cluster.node_at(NodePos(pos)));
+        nodes.filter(will_do).map(workers_on).sum::<u32>() >= spec.workers
+    };
+    is_plain && cluster.index().domains(Level::Site).iter().any(fits_in)
 }
 
 /// Finds attempts that are grown or moved before the delay that their job specifies, and gangs that are preempted
@@ -264,7 +268,9 @@ impl<'a> Turns<'a> {
         if !self.cluster.reservations().is_empty() {
             return false; // The job may be placed on nodes that are reserved for its queue.
         }
-        let above = |queue: &Queue| queue.used_of("") >= queue.spec.quota.guarantee_gpus;
+        let above = |queue: &Queue| {
+            queue.spec.quotas().all(|(model, quota)| queue.used_of(model) >= quota.guarantee_gpus)
+        };
         own.is_some_and(|own| own.spec.parent.is_none() && above(own)) && self.is_below(other)
     }
 

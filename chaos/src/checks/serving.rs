@@ -188,7 +188,11 @@ impl<'a> Served<'a> {
                 Some("is evicted from guaranteed GPUs")
             }
             StopReason::Outbid { by } => {
-                let pays = self.after.fillers().get(by)?.value_micros() > now.value_micros();
+                // A trial that ends in this entry changes a filler's value, before or after the preemption.
+                let pays = [(self.before, was), (self.after, now)].iter().any(|(cluster, own)| {
+                    let other = cluster.fillers().get(by);
+                    other.is_some_and(|other| other.value_micros() > own.value_micros())
+                });
                 (!pays).then_some("is preempted by a filler that has no higher value")
             }
             StopReason::Redeployed if served && !self.makes_room(old) && was.spec == now.spec => {
