@@ -27,8 +27,8 @@ pub fn plan_new(view: &Cluster, previous: &Waiting) -> (Plan, Waiting) {
         return (plan, Waiting { searches: waiting.searches + next.searches, ..next });
     }
     let is_new = |job| considered.is_none_or(|considered| !considered.contains(job));
-    if let Some(recall) = recall(view, &waiting, &decisions, is_new) {
-        return (Plan { based_on: view.applied(), decisions: vec![recall] }, waiting);
+    if let Some(decisions) = recall(view, &waiting, &decisions, is_new) {
+        return (Plan { based_on: view.applied(), decisions }, waiting);
     }
     for buyer in view.waiting_buyers() {
         if decisions.len() < MAX_DECISIONS {

@@ -5,19 +5,18 @@
 use rowen_state::{Cluster, Decision, Feature, JobId, LeaseId, LeasePhase, NodeId};
 
 use crate::{
-    cycle::{Cycle, Verdict},
-    grant::Placement,
+    cycle::{Cycle, Placed, Verdict},
     waiting::Waiting,
 };
 
-/// The decision for the first such gang. Gangs that `decisions` place without preempting other gangs need none. `is_new`
+/// The plan for the first such gang. Gangs that `decisions` place without preempting other gangs need none. `is_new`
 /// selects the jobs that no earlier cycle has considered for the same capacity.
 pub(crate) fn recall(
     view: &Cluster,
     waiting: &Waiting,
     decisions: &[Decision],
     is_new: impl Fn(JobId) -> bool,
-) -> Option<Decision> {
+) -> Option<Vec<Decision>> {
     if view.leases().is_empty() || view.queue_len() == 0 {
         return None;
     }
@@ -56,7 +55,7 @@ pub(crate) fn recall(
         |job| placed.binary_search(&job).is_err(),
         may_preempt,
     )?;
-    let preempts = evicts_gangs(view, &found.victims);
+    let preempts = evicts_gangs(view, &found.placement.victims);
     let place = |leases: &[LeaseId], kept: &[NodeId]| {
         Some(first(view, waiting, (leases, kept), |other| other == job, |_| preempts)?.1)
     };
@@ -67,11 +66,17 @@ pub(crate) fn recall(
     let mut nodes: Vec<NodeId> = shrinking.flat_map(|lease| &lease.nodes).copied().collect();
     nodes.sort_by_key(|id| view.nodes().get(*id).is_some_and(|node| !node.owners().is_empty()));
     fewest(nodes.len(), &mut found, |count| place(leases, &nodes[count..]));
-    Some(Decision::Recall { job, places: found.places, victims: found.victims })
+    Some(plan_for(job, &found))
+}
+
+/// The recall, after any moves of other jobs that the gang also needs.
+fn plan_for(job: JobId, placed: &Placed) -> Vec<Decision> {
+    let (places, victims) = (placed.placement.places.clone(), placed.placement.victims.clone());
+    placed.before.iter().cloned().chain([Decision::Recall { job, places, victims }]).collect()
 }
 
 /// Bisects for the smallest count at which `place` succeeds. `found` is the placement for `most`, and is updated.
-fn fewest(most: usize, found: &mut Placement, place: impl Fn(usize) -> Option<Placement>) -> usize {
+fn fewest(most: usize, found: &mut Placed, place: impl Fn(usize) -> Option<Placed>) -> usize {
     let (mut low, mut high) = (0, most);
     while low < high {
         let middle = (low + high) / 2;
@@ -90,17 +95,17 @@ fn first(
     (leases, kept): (&[LeaseId], &[NodeId]),
     wanted: impl Fn(JobId) -> bool,
     may_preempt: impl Fn(JobId) -> bool,
-) -> Option<(JobId, Placement)> {
+) -> Option<(JobId, Placed)> {
     let (then, mut found) = (view.with_returned(leases, kept), None);
     Cycle::new(&then, Some(&waiting.for_all_jobs())).walk(|cycle, job| {
         let candidate = cycle.trial.draft.candidate(job);
         if let Verdict::Placed(placed) = cycle.consider(&candidate)
             && wanted(job.id)
-            && placed.before.is_empty()
             && (!evicts_gangs(&then, &placed.placement.victims) || may_preempt(job.id))
-            && view.admits_recall(job.id, &placed.placement.places, &placed.placement.victims)
+            // This plan replaces all other decisions, so it would stop all planning if apply kept rejecting it.
+            && view.accepts(&plan_for(job.id, &placed))
         {
-            found = Some((job.id, placed.placement));
+            found = Some((job.id, placed));
         }
         found.is_none()
     });

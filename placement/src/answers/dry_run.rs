@@ -63,8 +63,7 @@ impl DryRun {
     }
 }
 
-/// Predicts the result of a submission. A queued job precedes the new job if it has a higher priority. With equal
-/// priorities it also does, unless the queue runs short jobs first and the new job is shorter.
+/// Predicts the result of a submission. The new job is considered at its place in the scheduling order.
 pub fn dry_run<'a>(basis: impl Into<Basis<'a>>, spec: &JobSpec) -> DryRun {
     let basis = basis.into();
     let found = basis.unless_failed(|| dry_run_on(&basis, spec));
@@ -119,7 +118,7 @@ fn recalling(mut basis: Basis<'_>, spec: &JobSpec) -> Option<DryRun> {
     // A plan reclaims leases for at most one job, and earlier jobs take precedence.
     for _ in 0..MAX_RECALLS {
         let (before, plan) = (copy.clone(), basis.plan(&copy));
-        let [Decision::Recall { job, .. }] = plan.decisions[..] else { return None };
+        let [.., Decision::Recall { job, .. }] = plan.decisions[..] else { return None };
         apply(&mut copy, Command::CommitPlan(plan))?;
         if job == id {
             let hold = copy.pending_placement(copy.jobs().get(id)?)?;

@@ -1,6 +1,6 @@
 //! Tests leases: quotes, node provisioning and deprovisioning, the buyer's jobs, and gangs that reclaim spot leases.
 
-use rowen_placement::{Begin, Differs, Inquiry, Quoted, offers, plan, quote};
+use rowen_placement::{Begin, Differs, Inquiry, Quoted, dry_run, offers, plan, quote};
 use rowen_state::{
     Adjustment, Billed, BuyerSpec, Cluster, Command, Decision, Entry, Fact, GuaranteedShape,
     HOUR_MS, JobChange, JobId, JobSpec, JobState, LEASED_QUEUE, Lease, LeaseId, LeaseKind,
@@ -248,6 +248,35 @@ fn a_gang_takes_back_the_cheapest_spot_lease_that_is_enough() {
     world.hand(Step::HandBack);
     assert_eq!(world.job(job).state, JobState::Starting);
     assert_eq!(world.december()[1], (Billed::Usage, 8 * 12, 2_224_000));
+}
+
+#[test]
+fn a_gang_takes_back_a_spot_lease_and_moves_a_job_in_one_plan() {
+    let mut world = World::selling("block a: a[1-3] x4\n");
+    let lease = world.buy(&ask(LeaseKind::Spot, 1, 600));
+    world.hand(Step::HandOver);
+    let mut movable = gang(1, 2, None);
+    movable.shape.move_after_ms = Some(MINUTE_MS);
+    let small = [(); 4].map(|()| world.submit(movable.clone()));
+    world.pass(0);
+    world.agents();
+    [small[1], small[3]].into_iter().for_each(|job| world.finish(job, 0));
+    world.pass(MINUTE_MS);
+
+    let preview = dry_run(&world.cluster, &gang(2, 4, None));
+    assert!(preview.fits_by_eviction && preview.leases.len() == 1, "{preview:?}");
+    let large = world.submit(gang(2, 4, None));
+    let decisions = plan(&world.cluster).decisions;
+    assert!(matches!(decisions[..], [Decision::Move { .. }, Decision::Recall { .. }]));
+    world.pass(0);
+    assert_eq!(world.lease(lease).phase, LeasePhase::Ending);
+    world.agents();
+    world.pass(NOTICE_MS);
+    world.hand(Step::HandBack);
+    world.agents();
+    for job in [large, small[0], small[2]] {
+        assert_eq!(world.job(job).state, JobState::Running, "job {job}");
+    }
 }
 
 #[test]

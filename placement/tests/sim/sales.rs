@@ -389,9 +389,9 @@ impl Market<'_> {
     fn plan(&mut self) {
         for _ in 0..16 {
             let (before, plan) = (self.cluster.clone(), plan(&self.cluster));
-            let is_recall = matches!(plan.decisions[..], [Decision::Recall { .. }]);
+            let is_recall = matches!(plan.decisions[..], [.., Decision::Recall { .. }]);
             let wanted: BTreeSet<NodeId> = match &plan.decisions[..] {
-                [Decision::Recall { places, .. }] => {
+                [.., Decision::Recall { places, .. }] => {
                     places.iter().map(|place| place.node).collect()
                 }
                 _ => BTreeSet::new(),

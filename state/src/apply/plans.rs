@@ -10,6 +10,13 @@ use crate::{
 };
 
 impl Cluster {
+    /// Whether apply would carry out all decisions of a plan now.
+    pub fn accepts(&self, decisions: &[Decision]) -> bool {
+        let (mut copy, mut outcome) = (self.clone(), Outcome::default());
+        let mut headcounts = BTreeMap::new();
+        decisions.iter().all(|one| copy.decide(one, &mut headcounts, &mut outcome).is_ok())
+    }
+
     pub(super) fn commit_plan(&mut self, plan: &Plan, outcome: &mut Outcome) -> Answer {
         let mut rejected = Vec::new();
         let (mut headcounts, before) = (BTreeMap::new(), self.power().clone());

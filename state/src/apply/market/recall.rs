@@ -9,12 +9,6 @@ use crate::{
 };
 
 impl Cluster {
-    /// Whether apply would carry out [`crate::Decision::Recall`] now. A plan has nothing beside a recall, so one that is
-    /// always refused would stop all planning.
-    pub fn admits_recall(&self, id: JobId, places: &[Place], victims: &[AllocationId]) -> bool {
-        self.clone().recall(id, places, victims, &mut Outcome::default()).is_ok()
-    }
-
     pub(in crate::apply) fn recall(
         &mut self,
         id: JobId,
@@ -99,7 +93,7 @@ impl Cluster {
             Note::Holds { others, why: Why::LeasesReturn { within_ms: deadline_ms - since_ms } },
             outcome,
         );
-        // A plan with a recall has no other decision, so the next plan must follow immediately.
+        // A plan with a recall places no other job, so the next plan must follow immediately.
         outcome.replan = Replan::All;
         Ok(())
     }
