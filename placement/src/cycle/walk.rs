@@ -81,9 +81,10 @@ impl<'a> Cycle<'a> {
 
     /// Considers a job that has not been submitted. `is_behind` selects the jobs that it would precede.
     pub(crate) fn consider_new(&mut self, spec: &JobSpec, is_behind: &Selector<'_>) -> Verdict {
+        let view = self.ledger.view;
         if spec.resources.is_cpu_only() {
             self.gangs_before(|_, _| false);
-            let order = self.begin_cpu_jobs();
+            let order = self.begin_cpu_jobs().until_new(view, &self.ledger.remaining, spec);
             self.consider_before(order, is_behind);
             let candidate = self.trial.draft.new_candidate(spec);
             return self.consider(&candidate);
@@ -109,7 +110,7 @@ impl<'a> Cycle<'a> {
                 return verdict;
             }
         }
-        self.consider_before(self.order(), is_behind);
+        self.consider_before(self.order().until_new(view, &self.ledger.remaining, spec), is_behind);
         self.consider(&candidate)
     }
 

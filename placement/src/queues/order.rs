@@ -11,7 +11,7 @@ use std::{
 };
 
 use rowen_planted::{Bug, planted};
-use rowen_state::{Cluster, Job, JobId, Queue};
+use rowen_state::{Cluster, Job, JobId, JobSpec, Queue, QueueId};
 
 use super::{GIVEN_MS, Queues};
 use crate::remaining::Remaining;
@@ -56,6 +56,8 @@ struct Lane<'a> {
     users: Vec<User<'a>>,
     /// The users who have jobs left, each with a rank that it once had. A rank never falls during a cycle.
     turns: BinaryHeap<Reverse<(Rank, usize)>>,
+    /// The user and the priority of a job that has not been submitted. The order ends at its turn.
+    newcomer: Option<(User<'a>, u32)>,
 }
 
 /// The priority of a user's next job, the user's recent usage, and the job's age. The lowest rank goes first.
@@ -96,45 +98,34 @@ impl<'a> Order<'a> {
         for job in jobs {
             by_queue.entry(&job.spec.queue).or_default().push(job);
         }
-        let lanes = by_queue.into_iter().map(|(name, mut jobs)| {
-            let shortest = remaining.count_in(name);
-            if shortest {
-                jobs.sort_by_cached_key(|job| {
-                    (Reverse(job.spec.priority), remaining.of(job.id, &job.spec))
-                });
-            }
-            let queue = view.queue_named(name);
-            let mut users: BTreeMap<Cow<'a, str>, User<'a>> = BTreeMap::new();
-            for job in jobs.into_iter().rev() {
-                let name = if shortest { "".into() } else { job.spec.counted_user() };
-                let new = || {
-                    let share = queue.map(|queue| queue.user(&name).spent_at(view.now_ms()));
-                    User { name: name.clone(), spent_gpu_ms: share.unwrap_or(0), jobs: Vec::new() }
-                };
-                users.entry(name.clone()).or_insert_with(new).jobs.push(job);
-            }
-            let level =
-                |queue: &'a Queue| Level { queue, spent_gpu_ms: queue.spent_at(view.now_ms()) };
-            let line = view.queue_line(name).into_iter().rev().map(level).collect();
-            let below =
-                view.queues().values().filter(|queue| queue.spec.parent.as_deref() == Some(name));
-            let turns = (0..users.len())
-                .map(|at| Reverse(((Reverse(u32::MAX), 0, JobId(0)), at)))
-                .collect();
-            Lane {
-                name,
-                line,
-                below: below.map(level).collect(),
-                users: users.into_values().collect(),
-                turns,
-            }
-        });
+        let lanes = by_queue.into_iter().map(|(name, jobs)| Lane::new(view, remaining, name, jobs));
         let mut lanes: Vec<Lane<'a>> = lanes.collect();
         // Ties go to the oldest queue.
         if !planted(Bug::QueuesByName) {
-            lanes.sort_by_key(|lane| lane.line.last().map(|own| own.queue.id));
+            lanes.sort_by_key(Lane::queue_id);
         }
         Order::Fair(Fair { lanes, turn: None })
+    }
+
+    /// Ends the order where fair share would reach a new job.
+    pub(crate) fn until_new(
+        mut self,
+        view: &'a Cluster,
+        remaining: &Remaining<'_>,
+        spec: &JobSpec,
+    ) -> Self {
+        if let Order::Fair(Fair { lanes, .. }) = &mut self
+            && let Some(queue) = view.queue_named(&spec.queue)
+        {
+            let at = lanes.partition_point(|lane| lane.queue_id() < Some(queue.id));
+            if lanes.get(at).is_none_or(|lane| lane.name != spec.queue) {
+                lanes.insert(at, Lane::new(view, remaining, &queue.spec.name, Vec::new()));
+            }
+            let is_shortest = remaining.count_in(&spec.queue);
+            let name = if is_shortest { String::new() } else { spec.counted_user().into_owned() };
+            lanes[at].newcomer = Some((User::new(view, Some(queue), name.into()), spec.priority));
+        }
+        self
     }
 
     pub(crate) fn next(&mut self, queues: &Queues<'_>) -> Option<&'a Job> {
@@ -169,7 +160,56 @@ impl<'a> Fair<'a> {
     }
 }
 
+impl<'a> User<'a> {
+    fn new(view: &Cluster, queue: Option<&Queue>, name: Cow<'a, str>) -> Self {
+        let spent_gpu_ms = queue.map_or(0, |queue| queue.user(&name).spent_at(view.now_ms()));
+        User { name, spent_gpu_ms, jobs: Vec::new() }
+    }
+}
+
 impl<'a> Lane<'a> {
+    fn new(
+        view: &'a Cluster,
+        remaining: &Remaining<'_>,
+        name: &'a str,
+        mut jobs: Vec<&'a Job>,
+    ) -> Self {
+        let shortest = remaining.count_in(name);
+        if shortest {
+            jobs.sort_by_cached_key(|job| {
+                (Reverse(job.spec.priority), remaining.of(job.id, &job.spec))
+            });
+        }
+        let queue = view.queue_named(name);
+        let mut users: BTreeMap<Cow<'a, str>, User<'a>> = BTreeMap::new();
+        for job in jobs.into_iter().rev() {
+            let name = if shortest { "".into() } else { job.spec.counted_user() };
+            users
+                .entry(name.clone())
+                .or_insert_with(|| User::new(view, queue, name))
+                .jobs
+                .push(job);
+        }
+        let level = |queue: &'a Queue| Level { queue, spent_gpu_ms: queue.spent_at(view.now_ms()) };
+        let line = view.queue_line(name).into_iter().rev().map(level).collect();
+        let below =
+            view.queues().values().filter(|queue| queue.spec.parent.as_deref() == Some(name));
+        let turns =
+            (0..users.len()).map(|at| Reverse(((Reverse(u32::MAX), 0, JobId(0)), at))).collect();
+        Lane {
+            name,
+            line,
+            below: below.map(level).collect(),
+            users: users.into_values().collect(),
+            turns,
+            newcomer: None,
+        }
+    }
+
+    fn queue_id(&self) -> Option<QueueId> {
+        self.line.last().map(|own| own.queue.id)
+    }
+
     /// The lane with the lowest rank goes first.
     fn rank(&self, queues: &Queues<'_>) -> (Turn, Vec<(bool, u128)>) {
         let is_owed = |queue: &Queue| queues.goes_first(queue) && !planted(Bug::GuaranteeIgnored);
@@ -198,21 +238,23 @@ impl<'a> Lane<'a> {
     }
 
     fn is_empty(&self) -> bool {
-        self.turns.is_empty()
+        self.turns.is_empty() && self.newcomer.is_none()
     }
 
     /// The job with the highest priority. Ties go to the user with the lowest recent usage.
     fn next(&mut self, queues: &Queues<'_>) -> Option<&'a Job> {
         let own = self.line.last().map(|level| level.queue);
-        let rank = |user: &User<'_>| {
-            let first = user.jobs.last()?;
+        let had = |user: &User<'_>| {
             let new_ms = own.map_or(0, |queue| {
                 let host_ms =
                     queues.host_ms.get(&queue.id).and_then(|(_, users)| users.get(&*user.name));
                 u128::from(queues.given_to(queue, &user.name)) * GIVEN_MS + host_ms.unwrap_or(&0)
             });
-            let had = u128::from(user.spent_gpu_ms) + new_ms;
-            Some((Reverse(first.spec.priority), had, first.turn()))
+            u128::from(user.spent_gpu_ms) + new_ms
+        };
+        let rank = |user: &User<'_>| {
+            let first = user.jobs.last()?;
+            Some((Reverse(first.spec.priority), had(user), first.turn()))
         };
         while self.turns.len() > 1 {
             let mut first = self.turns.peek_mut()?;
@@ -223,6 +265,11 @@ impl<'a> Lane<'a> {
             }
         }
         let Reverse((_, at)) = *self.turns.peek()?;
+        if let Some((user, priority)) = &self.newcomer
+            && (Reverse(*priority), had(user), JobId(u64::MAX)) < rank(&self.users[at])?
+        {
+            return None;
+        }
         let jobs = &mut self.users[at].jobs;
         if jobs.len() == 1 {
             self.turns.pop();

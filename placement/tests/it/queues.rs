@@ -401,3 +401,30 @@ fn gpus_that_a_queue_and_its_parent_both_keep_idle_count_once() {
     world.run();
     assert_eq!(jobs.map(|job| world.job(job).state.has_gpus()), [true, false]);
 }
+
+#[test]
+fn a_preview_follows_the_fair_share_of_queues_and_users() {
+    for (name, user, starts) in [("old", "ann", false), ("old", "bob", true), ("new", "ann", true)]
+    {
+        let mut world = World::new("block a: a[1-4] x8\n");
+        for name in ["old", "new"] {
+            world.apply(Command::SetQueue(queue(name, 0, None)));
+        }
+        let timed = |spec, minutes: u64| JobSpec { time_limit_ms: Some(minutes * 60_000), ..spec };
+        world.principal = "operator/ann";
+        world.submit(timed(job("old", 2, 8, 0), 20));
+        world.run();
+        world.submit(timed(job("old", 4, 8, 0), 10));
+        world.now_ms += 60_000;
+        world.apply(Command::Tick);
+        world.settle();
+
+        let spec = timed(job(name, 1, 8, 0), 60);
+        let preview = dry_run(&world.cluster, &JobSpec { user: user.into(), ..spec.clone() });
+        world.principal = if user == "bob" { "operator/bob" } else { "operator/ann" };
+        let id = world.submit(spec);
+        world.run();
+        let runs = world.job(id).state == JobState::Running;
+        assert_eq!((preview.fits_now, runs), (starts, starts), "{user} in {name}");
+    }
+}
