@@ -1,9 +1,12 @@
 //! Tests the recovery of interrupted jobs: their grace period, the GPUs that they keep, the cause that is recorded, and
 //! their replacements.
 
+use std::sync::Arc;
+
 use rowen_state::{
-    Command, Culprit, FillerSpec, Group, HangStage, JobId, JobSpec, JobState, NodeId, Part,
-    PartReport, ProgressDeadline, QueueSpec, Seer, Shape, TaskPhase, Timing, Why,
+    Command, Culprit, FillerSpec, Group, HangStage, JobChange, JobId, JobSpec, JobState, LimitKind,
+    NodeId, Part, PartReport, ProgressDeadline, QueueLimits, QueueSpec, Seer, Settings, Shape,
+    TaskPhase, Timing, Why,
 };
 use rowen_topology::Level;
 
@@ -632,5 +635,58 @@ fn a_gpu_that_was_cordoned_just_before_a_crash_is_its_cause() {
         world.wait(before_ms);
         world.crash(job, 0);
         assert_eq!((world.job(job).attempt, world.job(job).failures), (2, failures));
+    }
+}
+
+/// A queue in which one job can run.
+fn single(name: &str) -> Command {
+    let total = [(LimitKind::Running, 1.into())].into();
+    let limits = Arc::new(QueueLimits { total, ..QueueLimits::default() }).into();
+    Command::SetQueue(QueueSpec { limits, ..queue(name, 0, None) })
+}
+
+/// Crashes a job until it has to wait for its restart delay.
+fn back_off(world: &mut World, job: JobId) {
+    while world.job(job).state == JobState::Running {
+        world.crash(job, 0);
+        world.agents();
+    }
+    assert!(world.job(job).keeps_gpus());
+}
+
+#[test]
+fn a_job_that_changes_its_queue_after_a_crash_waits_for_that_queues_limit() {
+    let mut world = cluster(RACKS, 0);
+    world.apply(single("full"));
+    world.start(JobSpec { queue: "full".into(), ..run(1) });
+    let job = world.start(run(2));
+    back_off(&mut world, job);
+    let change = JobChange::Set(Settings { queue: Some("full".into()), ..Settings::default() });
+    world.change(job, None, change).unwrap();
+    world.wait(KEEP_MS / 2);
+    assert!(matches!(world.job(job).reason.why(), Some(Why::AtLimit { .. })));
+}
+
+#[test]
+fn a_job_that_is_held_or_postponed_after_a_crash_does_not_count_as_running() {
+    let postpone = JobChange::Set(Settings {
+        begin_ms: Some(4_000_000_000_000).into(),
+        ..Settings::default()
+    });
+    for (change, is_stopping) in
+        [(JobChange::Hold, true), (JobChange::Hold, false), (postpone, false)]
+    {
+        let mut world = cluster(RACKS, 0);
+        world.apply(single("run"));
+        let [job, next] = [run(2), run(1)].map(|spec| world.start(spec));
+        match is_stopping {
+            true => world.exit(job, 0, 1),
+            false => back_off(&mut world, job),
+        }
+        world.change(job, None, change.clone()).unwrap();
+        world.agents();
+        world.wait(EVIDENCE_MS);
+        world.run();
+        assert_eq!(world.job(next).state, JobState::Running, "{change:?}, {is_stopping}");
     }
 }

@@ -179,7 +179,8 @@ impl Recovery {
         };
         let promised_ms = Recovery::promised_ms(cluster, job).unwrap_or(u64::MAX);
         let until_ms = promised_ms.min(cluster.now_ms() + KEEP_MS);
-        let keep = (keeps && cluster.now_ms() < until_ms).then_some(Keep::Until(until_ms));
+        let keeps = keeps && job.on_hold.is_none() && cluster.now_ms() < until_ms;
+        let keep = keeps.then_some(Keep::Until(until_ms));
         let job = cluster.jobs.get_mut(id).expect("looked up above");
         let recovery = job.recovery.get_or_insert_default();
         (recovery.keep, recovery.ended_ms) = (keep, cluster.meta.now_ms);
@@ -191,12 +192,19 @@ impl Recovery {
         let is_due = job.state == JobState::Queued
             && job.keeps_until_ms().is_some_and(|until_ms| until_ms <= cluster.now_ms());
         if is_due {
+            Recovery::release(cluster, id);
+        }
+        is_due
+    }
+
+    /// Releases the GPUs that a waiting job keeps, and with them its place under the limits on running jobs.
+    pub(crate) fn release(cluster: &mut Cluster, id: JobId) {
+        if cluster.jobs.get(id).is_some_and(|job| job.keeps_until_ms().is_some()) {
             let job = cluster.jobs.get_mut(id).expect("looked up above");
             job.recovery.get_or_insert_default().keep = None;
             cluster.set_spares(id, Vec::new());
             cluster.list_job(id);
         }
-        is_due
     }
 
     /// Ends the recovery, because the next attempt starts on `places`. The job keeps the spare nodes that are still useful.
