@@ -105,6 +105,23 @@ async fn a_stream_without_running_counts_is_cut_off_by_its_tokens_and_not_its_by
 }
 
 #[tokio::test]
+async fn a_stream_does_not_spend_the_reservation_of_a_prompt_that_is_counted_last() {
+    let mut rig = with_credit(500).await;
+    let delta = event(json!({"type": "response.output_text.delta", "delta": "a"}));
+    let usage = json!({"usage": {"input_tokens": 200, "output_tokens": 400}});
+    let last = event(json!({"type": "response.completed", "response": usage}));
+    let resume = std::sync::Arc::new(tokio::sync::Notify::new());
+    rig.engines[0].then([vec![delta; 400], vec![Act::Await(resume.clone()), last]].concat());
+    let request = json!({"model": "m", "input": "a".repeat(200), "stream": true});
+    let response = rig.send("POST", "/v1/responses", &[KEY], request).await;
+    resume.notify_one();
+    let text = collect(response).await.text;
+    assert!(text.contains("insufficient_quota"), "{text}");
+    let [.., output] = rig.billed().await;
+    assert!(output <= 500 - 200, "{output} tokens leave no credit for the prompt");
+}
+
+#[tokio::test]
 async fn the_limits_of_a_buyer_apply() {
     let rig = Rig::start().await;
     let limits =

@@ -55,6 +55,8 @@ pub(crate) struct Bill {
     sequences: u64,
     /// The amount that is reserved and not spent yet.
     reserved: u128,
+    /// The upper bound of the prompts' tokens, for which funds were reserved.
+    pub(crate) prompt_bound: u64,
     /// The token buckets with their limits, and the tokens that they have been charged.
     buckets: Vec<(BucketId, u64)>,
     limited: u64,
@@ -163,6 +165,7 @@ impl Bill {
                 headers.insert("x-rowen-max-tokens", tokens.into());
             }
         }
+        self.prompt_bound = request.size.prompt_bound(context_tokens);
         self.unfunded = None;
         Ok(())
     }
@@ -202,6 +205,7 @@ impl Bill {
             buckets: Vec::new(),
             limited: 0,
             served: None,
+            prompt_bound: 0,
             usage: None,
             billed: TokenCounts::default(),
             fallback: Usage::default(),

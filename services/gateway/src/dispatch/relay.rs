@@ -122,7 +122,8 @@ impl Relay {
             self.call.bill.receipt.ending = Ending::Interrupted;
             return Some(failure.event(self.call.request.route, events).into());
         }
-        let (produced, bound) = (self.transcript.produced(), self.transcript.upper_bound());
+        let produced = self.transcript.produced();
+        let bound = self.transcript.upper_bound(self.call.bill.prompt_bound);
         if !self.call.bill.is_over && !self.call.bill.covers(produced, bound) {
             self.is_cut_off = true;
             if let Err(failure) = Box::pin(self.cover()).await {
@@ -161,7 +162,8 @@ impl Relay {
     /// Reserves the cost of the latest events.
     async fn cover(&mut self) -> Result<(), Failure> {
         let Relay { call, transcript, source, .. } = self;
-        let result = call.bill.cover(transcript.produced(), transcript.upper_bound()).await;
+        let prompt = call.bill.prompt_bound;
+        let result = call.bill.cover(transcript.produced(), transcript.upper_bound(prompt)).await;
         // Output without a count is reserved by its bytes, which are several times its tokens.
         if result.is_err()
             && !transcript.uncounted.is_empty()
@@ -170,7 +172,7 @@ impl Relay {
                 recount::tokenize(call, &source.instance, &transcript.uncounted).await
         {
             transcript.tokenized = (transcript.uncounted.len(), tokens);
-            return call.bill.cover(transcript.produced(), transcript.upper_bound()).await;
+            return call.bill.cover(transcript.produced(), transcript.upper_bound(prompt)).await;
         }
         result
     }
@@ -198,7 +200,7 @@ impl Relay {
         if first.is_none() {
             transcript.uncounted.truncate(delivered_bytes);
         }
-        let output_bound = transcript.upper_bound().output;
+        let output_bound = transcript.upper_bound(0).output;
         if let Some((cached, _)) = transcript.early_counts {
             call.bill.reuse = Reuse::Tokens(cached);
         }

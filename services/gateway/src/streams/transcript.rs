@@ -212,8 +212,8 @@ impl Transcript {
         Usage { output: output.max(self.usage.output), ..self.usage }
     }
 
-    /// The most that the client pays if it leaves now, apart from prompts that are not counted yet.
-    pub(crate) fn upper_bound(&self) -> Usage {
+    /// The most that the client pays if it leaves now. `prompt_bound` stands for prompts that are not counted yet.
+    pub(crate) fn upper_bound(&self, prompt_bound: u64) -> Usage {
         let (usage, size) = (self.produced(), self.request.size);
         let limit = size
             .limit_on(self.engine)
@@ -221,7 +221,8 @@ impl Transcript {
         let limit = self.early_counts.map_or(limit, |(_, output)| output.min(limit));
         let (bytes, tokens) = self.tokenized;
         let uncounted = tokens + self.uncounted.len().saturating_sub(bytes) as u64;
-        Usage { output: usage.output.max(limit.min(uncounted)), ..usage }
+        let prompt = if self.has_prompt { usage.prompt } else { usage.prompt.max(prompt_bound) };
+        Usage { prompt, output: usage.output.max(limit.min(uncounted)), ..usage }
     }
 
     /// The text to tokenize after an interruption.

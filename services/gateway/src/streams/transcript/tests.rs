@@ -179,6 +179,6 @@ fn a_word_that_a_stop_string_has_split_costs_no_extra_tokens() {
     feed(&mut plain, &deltas);
     let mut counted = plain.clone();
     counted.relay(b": rowen-counts 0 2\n\n", &mut out);
-    assert_eq!((counted.upper_bound().output, out.len()), (2, 0));
+    assert_eq!((counted.upper_bound(0).output, out.len()), (2, 0));
     assert_eq!([plain, counted].map(Transcript::into_uncounted), ["The ", "The lighthou"]);
 }
