@@ -5,7 +5,7 @@ import sys
 
 PROGRAM = """
 import multiprocessing, os, signal, subprocess, sys
-from rowen import _data_workers
+from rowen import preemption
 
 REPORT = "import signal; print(signal.SIGTERM in signal.pthread_sigmask(signal.SIG_BLOCK, []), flush=True)"
 
@@ -20,12 +20,12 @@ def _worker_loop():
     exec(REPORT)
     run(preexec_fn=os.setsid)
 
-_data_workers.protect()
-run(preexec_fn=os.setsid)
-for target in (other, _worker_loop):
-    process = multiprocessing.get_context("fork").Process(target=target)
-    process.start()
-    process.join()
+with preemption.defer_sigterm():
+    run(preexec_fn=os.setsid)
+    for target in (other, _worker_loop):
+        process = multiprocessing.get_context("fork").Process(target=target)
+        process.start()
+        process.join()
 """
 
 

@@ -14,25 +14,24 @@ import multiprocessing.util
 import os
 import signal
 import threading
-
-from . import preemption
+from collections.abc import Callable
 
 
 @functools.cache
-def protect() -> None:
-    """Protects the workers that are forked from now on. Does nothing outside a task."""
+def protect(notice: Callable[[], object]) -> None:
+    """Protects the workers that are forked from now on, while `notice` returns a notice. Does nothing outside a task."""
     if os.environ.get("ROWEN_NOTICE_FILE"):
         # The first argument only keeps the registration alive.
-        multiprocessing.util.register_after_fork(protect, lambda _: _protect_if_worker())
+        multiprocessing.util.register_after_fork(protect, lambda _: _protect_if_worker(notice))
 
 
-def _protect_if_worker() -> None:
+def _protect_if_worker(notice: Callable[[], object]) -> None:
     # `get_worker_info` is not set yet. The loaders of PyTorch and TorchData both use this name.
     target = getattr(multiprocessing.current_process(), "_target", None)
     if getattr(target, "__name__", None) != "_worker_loop":
         return
     signal.pthread_sigmask(signal.SIG_BLOCK, {signal.SIGTERM})
-    threading.Thread(target=_receive_sigterm, name="rowen-sigterm", daemon=True).start()
+    threading.Thread(target=_receive_sigterm, args=(notice,), name="rowen-sigterm", daemon=True).start()
     os.register_at_fork(after_in_child=_unblock_sigterm)
 
 
@@ -40,12 +39,12 @@ def _unblock_sigterm() -> None:
     signal.pthread_sigmask(signal.SIG_UNBLOCK, {signal.SIGTERM})
 
 
-def _receive_sigterm() -> None:
+def _receive_sigterm(notice: Callable[[], object]) -> None:
     while True:
         if signal.sigwaitinfo({signal.SIGTERM}).si_pid == os.getppid():
             # This is how a data loader stops its workers, and how PyTorch's own handler responds.
             os._exit(0)
-        if preemption.notice() is None:
+        if notice() is None:
             _unblock_sigterm()
             signal.raise_signal(signal.SIGTERM)
             signal.pthread_sigmask(signal.SIG_BLOCK, {signal.SIGTERM})

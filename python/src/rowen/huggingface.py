@@ -13,7 +13,7 @@ import torch
 import torch.distributed
 from transformers import TrainerCallback, TrainerControl, TrainerState, TrainingArguments
 
-from . import _data_workers, preemption
+from . import preemption
 
 __all__ = ["PreemptionCallback", "latest_checkpoint"]
 
@@ -38,7 +38,6 @@ class PreemptionCallback(TrainerCallback):
         if args.save_only_model:
             raise ValueError("PreemptionCallback cannot resume without the optimizer's state; unset save_only_model")
         self._must_stop = False
-        _data_workers.protect()
         self._signals.enter_context(preemption.defer_sigterm())
 
     def on_step_end(self, args: TrainingArguments, state: TrainerState, control: TrainerControl, **kwargs: Any) -> None:

@@ -48,7 +48,7 @@ class PreemptionCheckpoint(Checkpoint):
         if isinstance(trainer.strategy.checkpoint_io, AsyncCheckpointIO):
             raise ValueError("PreemptionCheckpoint requires synchronous checkpoints; remove AsyncCheckpointIO")
         # Lightning starts the workers before `on_train_start`.
-        _data_workers.protect()
+        _data_workers.protect(preemption.notice)
 
     def on_train_start(self, trainer: Trainer, pl_module: LightningModule) -> None:
         self._step = trainer.global_step

@@ -19,6 +19,7 @@ from pathlib import Path
 from types import FrameType
 from urllib.parse import urlsplit
 
+from . import _data_workers
 from ._errors import RowenError
 
 __all__ = ["EXIT_CODE", "Notice", "checkpointed", "defer_sigterm", "heartbeat", "notice", "release", "wait"]
@@ -71,8 +72,10 @@ def wait(timeout: float | None = None) -> Notice | None:
 def defer_sigterm() -> Iterator[None]:
     """Ignores the SIGTERM that follows a notice, so that this process can save its work and then exit by itself.
 
-    A SIGTERM without a notice has its previous effect. Python allows this only in the main thread.
+    So do the workers of PyTorch's data loaders that are forked from now on. A SIGTERM without a notice has its previous
+    effect. Python allows this only in the main thread.
     """
+    _data_workers.protect(notice)
     previous = signal.getsignal(signal.SIGTERM) or signal.SIG_DFL
 
     def handle(number: int, frame: FrameType | None) -> None:
