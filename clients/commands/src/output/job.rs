@@ -220,7 +220,7 @@ fn state_line(job: &JobView, now_ms: u64, colour: bool) -> Printable {
         ("failed", Some(code), None) if code != 0 => {
             format!(" with exit code {code}, before all its tasks had started")
         }
-        (_, Some(_), Some(_)) => format!(", ran {time}"),
+        (_, Some(_), Some(_)) | ("stopping", _, Some(_)) => format!(", ran {time}"),
         (_, Some(_), None) if job.gpu_ms > 0 && job.attempt > 0 => {
             ", while waiting to start".to_owned()
         }
