@@ -4167,9 +4167,9 @@ class QueueRequest(TypedDict, total=False):
     max_submitted: Maximum number of waiting and running jobs of all users together, or `none` [default: none] Each task
       of an array counts as a job.
     max_time: Longest time limit that a job may request, or `none` [default: none]
-    max_tolerance: Longest `--tolerance` that a job may have, or `none` for the cluster's default tolerance [default:
-      none] A value, even 0s, also caps the cluster's default tolerance. A tolerance delays the release of a job's GPUs
-      on an unreachable node, and therefore other queues' guarantees.
+    max_tolerance: Longest `--tolerance` that a job may have; the cluster's default tolerance replaces the default
+      [default: 0s] A value, even 0s, also caps the cluster's default tolerance. Use `none` to remove the value. A
+      tolerance delays the release of a job's GPUs on an unreachable node, and therefore other queues' guarantees.
     min_run: Minimum time that a job runs before another job may preempt it [default: 0s]
     nodes: Run the queue's jobs only on nodes with these labels, or `none` for all nodes [default: none] For example,
       site=fra matches one value, zone=a|b matches either value, and ssd matches any value.

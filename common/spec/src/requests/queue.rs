@@ -104,9 +104,9 @@ pub struct QueueRequest {
     #[arg(long, value_name = "TIME")]
     #[serde(deserialize_with = "cleared")]
     min_run: Option<Span>,
-    /// Longest `--tolerance` that a job may have, or `none` for the cluster's default tolerance [default: none]
+    /// Longest `--tolerance` that a job may have; the cluster's default tolerance replaces the default [default: 0s]
     ///
-    /// A value, even 0s, also caps the cluster's default tolerance.
+    /// A value, even 0s, also caps the cluster's default tolerance. Use `none` to remove the value.
     ///
     /// A tolerance delays the release of a job's GPUs on an unreachable node, and therefore other queues' guarantees.
     #[arg(long, value_name = "TIME|none")]
