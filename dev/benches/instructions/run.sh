@@ -13,6 +13,8 @@ here=$(cd "$(dirname "$0")" && pwd)
 rowen=${ROWEN:-$here/../../../target/release/rowen}
 work=$(mktemp -d)
 trap 'rm -rf "$work"' EXIT
+# The allocator returns freed memory on a timer, so the cleanup of a workload's setup would sometimes be counted.
+export MIMALLOC_PURGE_DELAY=-1
 
 # measure WORKLOAD: sets `count`.
 measure() {
