@@ -92,7 +92,8 @@ fn explain_on(basis: &Basis<'_>, job: &Job) -> Explanation {
         JobState::Queued => (basis.unless_failed(|| queued(basis, job, base.clone())))
             .unwrap_or(Explanation { summary: Summary::Waits(skipped_wait()), ..base }),
         JobState::Holding | JobState::Stopping if job.hold.is_some() => holding(view, job, base),
-        JobState::Starting | JobState::Running if let Some(other) = job.provisional_for(view) => {
+        JobState::Starting | JobState::Running if job.provisional_for(view).is_some() => {
+            let other = job.provisional_for(view).expect("the guard has checked it");
             Explanation { summary: Summary::Provisional(other), ..base }
         }
         JobState::Running if view.growing().any(|small| small.id == job.id) => {

@@ -111,14 +111,13 @@ impl Cluster {
             {
                 Err(Refusal::JobStarted(job.id))
             }
-            JobChange::Release if let Err(why) = self.check_buyer(&job.spec.tenant) => {
-                Err(why.into())
-            }
-            JobChange::Release if job.on_hold == Some(HeldBy::Operator) && !is_operator => {
-                Err(Refusal::HeldByOperator(job.id))
-            }
-            JobChange::Release if job.on_hold == Some(HeldBy::Credit) && !is_operator => {
-                self.check_hours(&job.spec)
+            JobChange::Release => {
+                self.check_buyer(&job.spec.tenant)?;
+                match job.on_hold.filter(|_| !is_operator) {
+                    Some(HeldBy::Operator) => Err(Refusal::HeldByOperator(job.id)),
+                    Some(HeldBy::Credit) => self.check_hours(&job.spec),
+                    _ => Ok(()),
+                }
             }
             JobChange::Signal(_) if !self.shown_state(job).has_gpus() => {
                 Err(Refusal::JobWaits(job.id))
