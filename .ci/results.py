@@ -23,7 +23,7 @@ SUITES = ("long", "bench")
 OUTCOMES = ("passed", "failed", "could not run", "never run")
 RESULT_FILES = (".ci/results.csv", "dev/benches/figures.csv")
 # A benchmark rewrites the figures on these pages, which must not keep the next run from being recorded.
-GENERATED_PAGES = ("README.md", "docs/reference/benchmarks.md", "docs/reference/trace-studies.md")
+GENERATED_PAGES = ("README.md", "docs/reference/*benchmarks.md", "docs/reference/trace-studies.md")
 
 
 class Result(NamedTuple):
