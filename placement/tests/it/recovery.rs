@@ -690,3 +690,13 @@ fn a_job_that_is_held_or_postponed_after_a_crash_does_not_count_as_running() {
         assert_eq!(world.job(next).state, JobState::Running, "{change:?}, {is_stopping}");
     }
 }
+
+#[test]
+fn a_start_time_that_has_passed_releases_no_gpus() {
+    let mut world = cluster(RACKS, 0);
+    let job = world.start(run(2));
+    back_off(&mut world, job);
+    let change = JobChange::Set(Settings { begin_ms: Some(1).into(), ..Settings::default() });
+    world.change(job, None, change).unwrap();
+    assert!(world.job(job).keeps_gpus());
+}

@@ -66,8 +66,12 @@ impl Cluster {
             }
             Some(why) if job.blocked && job.reason.why() == Some(&why) => return,
             Some(why) => {
-                self.meter_wait(id, !matches!(why, Why::OnHold(_) | Why::Begins { .. }));
+                let is_postponed = matches!(why, Why::OnHold(_) | Why::Begins { .. });
+                self.meter_wait(id, !is_postponed);
                 self.let_go(id, &why, outcome);
+                if is_postponed {
+                    crate::Recovery::release(self, id);
+                }
                 self.jobs.get_mut(id).expect("looked up above").blocked = true;
                 self.say(id, Note::Waits(Wait { why, start: Start::Unknown }), outcome);
             }

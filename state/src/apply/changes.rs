@@ -256,7 +256,6 @@ impl Cluster {
                 let is_others = by.standing == Standing::RunsIt && by.user != job.spec.user;
                 let held = if is_others { HeldBy::Operator } else { HeldBy::User };
                 job.hold_for(held);
-                crate::Recovery::release(self, id);
             }
             JobChange::Release => self.jobs.get_mut(id).expect("it was checked").on_hold = None,
             JobChange::Signal(_) if planted(Bug::SignalLost) => {}
@@ -301,12 +300,11 @@ impl Cluster {
         {
             self.let_go(id, &Why::Changed, outcome);
         }
-        let has_conditions = settings.after.is_some() || settings.begin_ms.is_some();
-        // A job that keeps its GPUs counts as running, so it would bypass its new queue's limits, or block its own queue.
-        if spec.queue != old.queue || has_conditions {
+        // A job that keeps its GPUs counts as running, so it would bypass its new queue's limits.
+        if spec.queue != old.queue {
             crate::Recovery::release(self, id);
         }
-        if has_conditions {
+        if settings.after.is_some() || settings.begin_ms.is_some() {
             self.unlist_conditions(id);
         }
         self.unqueue(id);

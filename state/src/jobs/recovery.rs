@@ -179,8 +179,7 @@ impl Recovery {
         };
         let promised_ms = Recovery::promised_ms(cluster, job).unwrap_or(u64::MAX);
         let until_ms = promised_ms.min(cluster.now_ms() + KEEP_MS);
-        let keeps = keeps && job.on_hold.is_none() && cluster.now_ms() < until_ms;
-        let keep = keeps.then_some(Keep::Until(until_ms));
+        let keep = (keeps && cluster.now_ms() < until_ms).then_some(Keep::Until(until_ms));
         let job = cluster.jobs.get_mut(id).expect("looked up above");
         let recovery = job.recovery.get_or_insert_default();
         (recovery.keep, recovery.ended_ms) = (keep, cluster.meta.now_ms);
