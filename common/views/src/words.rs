@@ -4,10 +4,11 @@ use jiff::Timestamp;
 
 use crate::OwnerView;
 
-/// `job 7 train` or `filler chat/3`.
+/// `job 7 train` or `filler chat/3`. It is `other work` for a tenant that may not see the owner.
 pub fn owner(owner: &OwnerView) -> String {
     match owner.kind {
         "filler" => format!("filler {}/{}", owner.name, owner.part),
+        "unknown" => "other work".into(),
         _ => format!("job {} {}", owner.label.clone().unwrap_or(owner.id.to_string()), owner.name),
     }
 }

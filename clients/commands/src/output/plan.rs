@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use rowen_spec::duration_text;
 use rowen_terminal::Printable;
-use rowen_views::{OwnerView, PlanView, VictimView, WhyLevelView, WhyView};
+use rowen_views::{PlanView, VictimView, WhyLevelView, WhyView};
 
 use super::job::gang;
 use super::style::Style;
@@ -14,11 +14,6 @@ use super::words::{self, count, span};
 /// The allocation's GPUs, in thousandths.
 fn milli(victim: &VictimView) -> u64 {
     victim.all_gpus * victim.gpu_milli.unwrap_or(1_000)
-}
-
-/// A tenant does not see who owns other allocations.
-fn victim_name(owner: &OwnerView) -> String {
-    if owner.kind == "unknown" { "other work".into() } else { words::owner(owner) }
 }
 
 /// A row for each owner among the victims.
@@ -34,7 +29,7 @@ fn by_owner(view: &PlanView) -> Vec<Vec<Value>> {
         vec![
             word(match owner.kind {
                 "filler" => format!("filler {}", owner.name),
-                "job" | "unknown" => victim_name(owner),
+                "job" | "unknown" => words::owner(owner),
                 kind => format!("{kind} {} {}", owner.id, owner.name),
             }),
             number(victims.len()),
@@ -133,7 +128,7 @@ pub(crate) fn plan(view: &PlanView, Style { wide, colour }: Style) -> Printable 
         .map(|task| vec![number(task.rank), word(&task.node), word(words::ordinals(&task.gpus))]);
     let victims = view.victims.iter().map(|victim| {
         vec![
-            word(victim_name(&victim.owner)),
+            word(words::owner(&victim.owner)),
             word(words::host_list(&victim.all_nodes)),
             word(words::ordinals(&victim.gpus)),
             number(span(victim.notice_ms)),
