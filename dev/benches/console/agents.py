@@ -1,8 +1,8 @@
 """Stands in for thousands of agents: registers their nodes, and reports their tasks as running.
 
 Each call uses one short `AgentService.Attach` stream of api/proto/rowen/v1/agent.proto. A stream sends only one
-heartbeat, so the cluster needs a heartbeat timeout that is longer than the benchmark. The few frames and fields are
-encoded here, so that the benchmark needs no gRPC library.
+heartbeat, so two heartbeat intervals must outlast the benchmark, or the node gets no work. The few frames and fields
+are encoded here, so that the benchmark needs no gRPC library.
 """
 
 import socket

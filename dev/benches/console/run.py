@@ -266,7 +266,7 @@ def main() -> None:
     with ExitStack() as stack:
         first_node = Path(stack.enter_context(tempfile.TemporaryDirectory()), "fabric.json")
         first_node.write_text(fabric(1))
-        timing = ["--node-lease-ms", str(HOUR_MS), "--heartbeat-ms", "1000"]
+        timing = ["--node-lease-ms", str(HOUR_MS), "--heartbeat-ms", str(HOUR_MS // 4)]
         cluster = stack.enter_context(start_cluster("--fabric", str(first_node), *timing))
         ids = populate(cluster, args.gpus // GPUS, args.jobs)
         live = live_pages(ids)
