@@ -5,7 +5,7 @@
 //! timeouts. An agent's hellos at other replicas, and its responses to their probes, prove that the node is alive and
 //! that another replica could serve it.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use rowen_planted::{Bug, planted};
 use rowen_raft::ReplicaId;
@@ -27,6 +27,8 @@ const MINORITY_PAUSE_MS: u64 = 120_000;
 const FRESH_MS: u64 = 4_000;
 /// How long a follower must be better, unless most nodes cannot reach the leader. Fewer nodes are less urgent.
 const CONFIRMED_MS: u64 = 2_000;
+/// How long a new leader may be too busy with connections to serve all agents.
+const SETTLING_MS: u64 = 120_000;
 /// A follower is clearly better if it adds at least one in this many nodes.
 const CLEARLY: usize = 50;
 
@@ -67,8 +69,10 @@ pub(crate) enum Cause {
 /// One replica's memory of its handovers, which outlasts its terms.
 #[derive(Debug, Default)]
 pub(crate) struct Handover {
-    /// Since when every observation has shown a better follower, and how many nodes the leader reached then.
-    suspected: Option<(u64, usize)>,
+    /// When its latest term as the leader began.
+    began_ms: u64,
+    /// Since when every observation has shown a better follower, and the nodes that the leader reached then.
+    suspected: Option<(u64, BTreeSet<u32>)>,
     /// The last confirmed isolation.
     pub(crate) isolation: Option<Isolation>,
     turns: Turns,
@@ -176,16 +180,24 @@ impl Handover {
     }
 
     /// Forgets the observations of an earlier term.
-    pub(crate) fn begin_term(&mut self) {
-        self.suspected = None;
+    pub(crate) fn begin_term(&mut self, now_ms: u64) {
+        (self.began_ms, self.suspected) = (now_ms, None);
     }
 
     /// Whether a follower has been better for long enough. The time starts again while agents are still reconnecting.
     fn confirm(&mut self, leader: &Observation, best: Option<&Follower>, now_ms: u64) -> bool {
-        let (reached, earlier) = (leader.reached.len(), self.suspected.take());
+        let earlier = self.suspected.take();
         let Some(best) = best else { return false };
-        let earlier = earlier.filter(|(_, then)| !is_clear(reached.saturating_sub(*then), *then));
-        let (since_ms, _) = *self.suspected.insert(earlier.unwrap_or((now_ms, reached)));
+        // An overloaded leader loses agents as fast as others arrive, and a successor would have to connect them all again.
+        // Only a new leader is excused, because an older one may have become slower than the other replicas.
+        let arrivals = |then: &BTreeSet<u32>| match now_ms < self.began_ms + SETTLING_MS {
+            true => leader.reached.iter().filter(|node| !then.contains(node)).count(),
+            false => leader.reached.len().saturating_sub(then.len()),
+        };
+        let suspected = earlier.filter(|(_, then)| !is_clear(arrivals(then), then.len()));
+        let suspected =
+            suspected.unwrap_or_else(|| (now_ms, leader.reached.iter().copied().collect()));
+        let since_ms = self.suspected.insert(suspected).0;
         let is_majority = leader.is_outnumbered_at(best);
         let is_confirmed = now_ms >= since_ms + if is_majority { MARGIN_MS } else { CONFIRMED_MS };
         if is_confirmed {
@@ -309,6 +321,20 @@ mod tests {
         };
         assert!((0..20).all(|second| at(second, 20 * second as u32).is_none()));
         assert_eq!([at(20, 380), at(21, 380)], [None, Some((ReplicaId(2), Cause::Isolated))]);
+    }
+
+    #[test]
+    fn a_new_leader_stays_while_it_loses_as_many_agents_as_arrive() {
+        let mut handover = Handover::default();
+        handover.begin_term(1_000_000);
+        let hands_over = |second: &u32| {
+            let (reached, silent): (Vec<u32>, Vec<u32>) =
+                (0..500).partition(|node| (node + 20 * second) % 500 < 200);
+            let silent = silent.into_iter().map(|node| (node, 5_000)).collect();
+            let seen = Observation { reached, silent, write_blocked_ms: 0 };
+            handover.decide(&seen, &[follower(2, 500, 300)], u64::from(*second) * 1_000).is_some()
+        };
+        assert_eq!((1_000..2_000).find(hands_over), Some(1_120));
     }
 
     #[test]

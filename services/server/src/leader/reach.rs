@@ -28,7 +28,7 @@ const SLOW_PERIOD: Duration = Duration::from_secs(2);
 /// Runs until it is aborted at the end of the term.
 pub(super) async fn run(leader: Arc<Leader>, leading: Arc<Leading>) {
     let (began_ms, mut period, mut probes_all) = (boot_ms(), PERIOD, false);
-    lock(&leader.handover).begin_term();
+    lock(&leader.handover).begin_term(began_ms);
     loop {
         sleep(period).await;
         let (mut seen, mut answers) = (observe(&leader, &leading, began_ms), Vec::new());
