@@ -285,20 +285,15 @@ pub(super) fn new_standbys(
     let addrs = || view.replicas().values().map(|replica| &replica.addr);
     (view.has(rowen_state::Feature::Standbys) && !addrs().eq(known.iter())).then(|| {
         *known = addrs().cloned().collect();
-        let timing = crate::consensus::timing::in_force(&server.log, view);
+        let pause_ms = 2 * crate::consensus::timing::in_force(&server.log, view)
+            .heartbeat_interval_ms(view.nodes().len());
         v1::server_message::Kind::Standbys(v1::Standbys {
             addrs: known.clone(),
             sender: server.config.address(),
             node: node.to_owned(),
-            pause_ms: standby_pause_ms(timing, view.nodes().len()),
+            pause_ms,
         })
     })
-}
-
-/// Agents dial in the second half of this pause, so a restarted replica receives about 500 handshakes per second. Agents
-/// wait no longer than 30 seconds, which raises that rate above 7,500 nodes.
-fn standby_pause_ms(timing: rowen_state::Timing, nodes: usize) -> u64 {
-    (2 * timing.heartbeat_interval_ms(nodes)).max(4 * nodes as u64)
 }
 
 fn replicas(server: &Server) -> Vec<String> {
