@@ -211,7 +211,7 @@ fn hardware_cells(gpu: Option<&HardwareView>) -> [Value; 6] {
 
 #[cfg(test)]
 mod tests {
-    use rowen_api::v1::{Node, Owner, UnenforcedLimits};
+    use rowen_api::v1::{Node, Owner, OwnerKind, UnenforcedLimits};
 
     use super::*;
 
@@ -236,8 +236,8 @@ mod tests {
     fn jobs_without_gpus_are_seen_on_their_node() {
         let mut node = Node { state: "up".into(), ..Node::default() };
         assert_eq!(summary(&NodeView::new(&node)), "idle");
-        node.cpu_tasks =
-            [7, 7, 9].map(|id| Owner { id, name: "prep".into(), ..Owner::default() }).to_vec();
+        let task = |id| Owner { id, name: "prep".into(), kind: OwnerKind::Job.into(), part: 1 };
+        node.cpu_tasks = [7, 7, 9].map(task).to_vec();
         let view = NodeView::new(&node);
         assert_eq!(summary(&view), "mixed");
         assert!(show(&view, false).contains("job 7 prep (2 tasks), job 9 prep"));
