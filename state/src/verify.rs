@@ -435,8 +435,14 @@ impl Cluster {
             for node in one.nodes() {
                 let mut others = self.reserved(node).filter(|other| other.id != id);
                 let alone = others.all(|other| !other.spec.meets(&one.spec));
+                // Older versions open a missed window for one tick, even if the next one opens too.
+                let has_missed = !self.has(Feature::MissedWindows)
+                    && self
+                        .reserved(node)
+                        .any(|any| any.is_open() && any.end_ms() <= self.now_ms());
                 let home = queue.is_none()
                     || !one.is_open()
+                    || has_missed
                     || self.derived.cells.get(&node) == queue.as_ref();
                 findings.check(alone && home, Check::PromisedOnce, || {
                     format!("node {node} of {}", found())

@@ -3,7 +3,7 @@
 use expect_test::expect;
 use proptest::prelude::*;
 use rowen_state::{
-    Command, GpuMask, GuaranteedShape, JobId, JobSpec, JobState, Owner, Phase, QueueSpec,
+    Command, Duty, GpuMask, GuaranteedShape, JobId, JobSpec, JobState, Owner, Phase, QueueSpec,
     Reservation, ReservationSpec,
 };
 use rowen_topology::Level;
@@ -197,6 +197,24 @@ fn a_window_may_follow_maintenance_at_once() {
     assert_eq!(reservation(&world, "fans").phase, Phase::Over);
     let launched = reservation(&world, "launch");
     assert_eq!((launched.phase, &launched.missing), (Phase::Open, &None));
+}
+
+/// No tick happens from before the first maintenance window until after the start of the second.
+#[test]
+fn a_window_that_passes_during_an_outage_does_not_end_the_next_one() {
+    let mut world = world();
+    let node = world.node("a1");
+    for (name, minutes) in [("fans", 1), ("cables", 3)] {
+        let (name, nodes, block) = (name.into(), vec![node], block_in(&world, minutes));
+        let spec = ReservationSpec { name, queue: None, shape: None, nodes, ..block };
+        world.apply(Command::Reserve(spec));
+    }
+    world.now_ms += 4 * MINUTE_MS;
+    pass(&mut world, 2);
+    let missed = reservation(&world, "fans");
+    assert_eq!((missed.phase, missed.windows, missed.breaches), (Phase::Over, 1, 1));
+    assert_eq!(reservation(&world, "cables").phase, Phase::Open);
+    assert_eq!(world.cluster.nodes().get(node).unwrap().duty, Duty::Cordoned);
 }
 
 #[test]

@@ -88,7 +88,10 @@ impl Cluster {
         let ids: Vec<ReservationId> = self.reservations.iter().map(|(id, _)| id).collect();
         if self.has(Feature::OrderedWindows) {
             // A window can open at the moment when another closes. The closing window must release its nodes first.
-            let ends = |one: &Reservation| one.is_open() && self.meta.now_ms >= one.end_ms();
+            let skips = self.has(Feature::MissedWindows);
+            let ends = |one: &Reservation| {
+                (one.is_open() || (skips && one.is_on())) && self.meta.now_ms >= one.end_ms()
+            };
             let ended: Vec<ReservationId> =
                 self.reservations.values().filter(|one| ends(one)).map(|one| one.id).collect();
             ended.into_iter().for_each(|id| self.close_window(id));
@@ -214,7 +217,15 @@ impl Cluster {
         })
     }
 
+    /// Ends a window. One that has never opened counts as a breach.
     fn close_window(&mut self, id: ReservationId) {
+        let one = self.reservations.get(id).expect("listed");
+        if !one.is_open() {
+            let late_ms = self.meta.now_ms - one.start_ms;
+            let missing = Some(self.missing_in_words(Missing::Late { late_ms }));
+            let one = self.reservations.get_mut(id).expect("listed");
+            (one.windows, one.breaches, one.missing) = (one.windows + 1, one.breaches + 1, missing);
+        }
         let one = self.reservations.get(id).expect("listed");
         let next_ms = one.spec.windows().after(self.meta.now_ms.max(one.end_ms()));
         if one.spec.queue.is_none() {

@@ -361,6 +361,8 @@ features! {
         EarlyRelease,
         /// Goodput counts a job with roles as one job, instead of one for each required replica.
         WholeStarts,
+        /// A calendar window that has passed during a control plane outage is recorded as a breach, and does not open.
+        MissedWindows,
     }
 }
 
