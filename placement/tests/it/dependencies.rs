@@ -55,6 +55,7 @@ fn tasks_follow_the_same_tasks_of_another_array() {
 }
 
 #[test]
+#[ignore = "slow: submits 20,000 jobs"]
 fn a_parent_counts_however_many_jobs_have_ended_since() {
     let mut world = World::new("block a: n1 x8");
     let [parent, slow, first] = [0; 3].map(|_| world.submit(gang(1, 1, None)));

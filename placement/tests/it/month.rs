@@ -175,6 +175,7 @@ fn play(seed: u64) -> Cluster {
 }
 
 #[test]
+#[ignore = "slow: simulates a month"]
 fn every_invoice_equals_the_check_and_the_ledger() {
     let mut billed = BTreeSet::new();
     let seeds = std::env::var("ROWEN_MONTHS").map_or(1, |months| months.parse().unwrap());

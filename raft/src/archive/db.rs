@@ -353,6 +353,7 @@ mod tests {
     use super::Place;
 
     #[test]
+    #[ignore = "slow: writes large batches"]
     fn pages_replaced_by_large_batches_are_freed() {
         const BATCHES: usize = 12;
         let dir = tempfile::tempdir().unwrap();

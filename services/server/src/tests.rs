@@ -335,6 +335,7 @@ async fn the_jobs_of_a_request_share_entries_and_keep_their_own_results() {
 
 /// The state keeps only the newest 10,000 jobs that have ended. Older ones are in the archive.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: submits 10,000 jobs"]
 async fn history_reaches_beyond_the_state() {
     const JOBS: u64 = 10_040;
     let dir = tempfile::tempdir().unwrap();

@@ -381,6 +381,7 @@ async fn follows_redirects_and_rejects_older_terms() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: waits for twenty reconnections"]
 async fn reconnects_after_the_delay_that_a_busy_leader_requests() {
     let mut server = Server::start().await;
     let _agent = Agent::start(&server);

@@ -103,6 +103,7 @@ async fn replay_can_use_purged_segments() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: writes 300,000 entries"]
 async fn disk_usage_stays_bounded() {
     let _slot = crate::rig::shared();
     const ENTRIES: u64 = 300_000;

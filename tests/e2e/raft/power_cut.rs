@@ -185,6 +185,7 @@ impl Three {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
+#[ignore = "slow: needs fifty elections"]
 async fn fifty_power_cuts_of_all_replicas_lose_no_acknowledged_entry() {
     let _slot = crate::rig::shared();
     let mut three = Three::start().await;

@@ -48,9 +48,10 @@ fn a_fabric_of_131072_gpus() {
     assert_eq!(index.counts(site, None), want);
 }
 
-/// Measures the importers without enforcing a limit. Use `-- --nocapture` to see the results.
+/// Measures the importers without enforcing a limit. Use `-- --ignored --nocapture` to see the results.
 #[test]
 #[expect(clippy::disallowed_methods, reason = "a test may look at the clock; the crate may not")]
+#[ignore = "slow: imports 131,072 GPUs"]
 fn importing_131072_gpus() {
     let uplinks = vec![vec![true; 8]];
     let plan = Plan { racks: 512, nodes: 32, rails: 8, spines: 8, uplinks, lacking: false };
