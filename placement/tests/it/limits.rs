@@ -282,3 +282,18 @@ fn a_borrower_is_not_charged_and_yields_its_gpus_and_limits() {
         assert_eq!((again.state, again.attempt, *again.interruptions), (JobState::Running, 2, 0));
     }
 }
+
+#[test]
+fn a_job_that_waits_for_its_budget_after_a_failure_does_not_count_as_running() {
+    let mut limits = total((Running, 1));
+    limits.each_user = total(hours(10, LimitPeriod::Total)).total;
+    let mut world = limited(limits);
+    let failed = start(&mut world, "ann", JobSpec { restarts: 1, ..job(1, 2) });
+    wait(&mut world, 1);
+    world.finish(failed, 1);
+    world.now_ms += 60_000;
+    world.apply(Command::Tick);
+    world.run();
+    let next = start(&mut world, "bob", job(1, 1));
+    assert_eq!(states(&world, [failed, next]), [JobState::Queued, JobState::Running]);
+}

@@ -4,9 +4,10 @@ use std::collections::BTreeMap;
 
 use super::{Answer, instances::Shortfall, power, provisional};
 use crate::{
-    AllocationId, Cluster, Decision, Feature, FillerId, Headcount, Hold, JobId, JobState, Misfit,
-    MoveCause, NodeId, Note, Outcome, Owner, Place, Plan, Rejected, Reply, Revision, StopReason,
-    Why, format::stored_text::begins_again, limits::checks, queues::queue::Charge,
+    AllocationId, Cluster, Decision, Feature, FillerId, Headcount, Hold, JobId, JobState,
+    LimitKind, Misfit, MoveCause, NodeId, Note, Outcome, Owner, Place, Plan, Recovery, Rejected,
+    Reply, Revision, StopReason, Why, format::stored_text::begins_again, limits::checks,
+    queues::queue::Charge,
 };
 
 impl Cluster {
@@ -118,6 +119,11 @@ impl Cluster {
                     return Ok(());
                 }
                 self.queued(*job)?;
+                if let Why::AtLimit { excess, .. } = &reason.why
+                    && excess.kind == LimitKind::Budget
+                {
+                    Recovery::release(self, *job);
+                }
                 self.say(*job, Note::Waits(reason.clone()), outcome);
             }
             Decision::Grow { job, places, victims, why } => {
