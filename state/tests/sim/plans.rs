@@ -649,7 +649,10 @@ pub(crate) fn garbage(rng: &mut Rng, cluster: &Cluster) -> Option<(&'static str,
             )
         }
         9 => {
-            let job = job.filter(|job| job.spec.workers == 1)?;
+            // A job that wants a whole domain may evict from that domain's other nodes.
+            let wants_domain =
+                |job: &Job| job.spec.shape.nodes.exclusive.is_some_and(|level| level < Level::Node);
+            let job = job.filter(|job| job.spec.workers == 1 && !wants_domain(job))?;
             let place = free_place(&job);
             let innocent = cluster.allocations().values().find(|allocation| {
                 matches!(allocation.owner, Owner::Instance { .. })
