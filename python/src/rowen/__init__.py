@@ -10,7 +10,7 @@ from ._errors import RowenError, RowenWarning, WaitTimeout
 from ._job import Job, SubmittedJob
 from .preemption import checkpointed, heartbeat
 
-__version__ = "0.6.0"
+__version__ = "0.7.0"
 __all__ = [
     "AsyncClient",
     "Client",

@@ -9,7 +9,7 @@
 pub const READS_VERSION: u32 = VERSIONS[VERSIONS.len() - 1];
 
 /// The newest cluster version that a release writes. This version and all earlier ones are frozen.
-pub const RELEASED_VERSION: u32 = 6;
+pub const RELEASED_VERSION: u32 = 7;
 
 macro_rules! features {
     ($($version:literal => { $($(#[$doc:meta])+ $name:ident,)* })+) => {
@@ -363,6 +363,8 @@ features! {
         WholeStarts,
         /// A calendar window that has passed during a control plane outage is recorded as a breach, and does not open.
         MissedWindows,
+    }
+    8 => {
     }
 }
 
