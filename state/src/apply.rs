@@ -159,6 +159,7 @@ impl Cluster {
         }
         self.credit_outage(at_ms);
         self.waive_unserved_throughput(at_ms);
+        self.waive_missing_instances(at_ms);
         self.note_log_gap(at_ms);
         crate::GuestTotals::skip_outage(self, at_ms);
         self.meta.now_ms = now_ms.max(at_ms);

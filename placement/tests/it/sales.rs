@@ -41,7 +41,19 @@ impl World {
             .sum()
     }
 
+    /// The buyer's corrections, as GPU time at the first lease's price.
+    fn corrected_gpu_s(&self) -> u64 {
+        let lease = self.cluster.leases().get(LeaseId(1)).unwrap();
+        let hour_micros = lease.micros_an_hour(self.cluster.now_ms()) / u64::from(lease.gpus);
+        let micros = -self.cluster.buyer_named("acme").unwrap().ledger.corrected_micros as u64;
+        (micros * 3_600).div_ceil(hour_micros)
+    }
+
     fn ssh_reports(&mut self, phase: TaskPhase) {
+        self.ssh_reports_at(phase, None);
+    }
+
+    fn ssh_reports_at(&mut self, phase: TaskPhase, ended_ms: Option<u64>) {
         let node = self.cluster.nodes().get(self.node("n1")).unwrap();
         let ssh = node.sold.as_ref().unwrap().live_ssh().unwrap();
         let (node, allocation, epoch, message) =
@@ -56,7 +68,7 @@ impl World {
             message,
             usage: None,
             instance: None,
-            ended_ms: Default::default(),
+            ended_ms: ended_ms.into(),
             steps: Default::default(),
             cause: None.into(),
         };
@@ -161,6 +173,43 @@ fn an_outage_is_credited_unless_the_buyer_could_work_through_it() {
         }
         assert_eq!(world.credited_gpu_s(), 8 * credited_s, "{kind:?}");
     }
+}
+
+#[test]
+fn a_billed_outage_is_credited_if_the_tasks_turn_out_to_have_ended_in_it() {
+    // The time between the outage and the report, how long before the outage's end the server was lost, and the credit.
+    for (after_s, early_s, credited_s) in
+        [(5, Some(240), 240), (5, Some(0), 0), (5, None, 600), (60, None, 0)]
+    {
+        let mut world = World::selling("block a: n1 x8");
+        world.apply(Command::SetTiming { timing: TIMING, granted: Some(TIMING) });
+        world.lease_now(&ask(LeaseKind::OnDemand, 1, 60), |order| order.keys.push(KEY.into()));
+        world.ssh_reports(TaskPhase::Running);
+        world.pass(10 * MINUTE_MS);
+        let end_ms = world.cluster.now_ms();
+        (0..after_s / 5).for_each(|_| world.pass(5_000));
+        world.ssh_reports_at(TaskPhase::Lost, early_s.map(|seconds| end_ms - seconds * 1_000));
+        assert_eq!(world.corrected_gpu_s(), 8 * credited_s, "{after_s} {early_s:?}");
+    }
+}
+
+#[test]
+fn a_billed_outage_is_credited_once_if_the_node_never_returns() {
+    let mut world = World::selling("block a: n1 x8");
+    world.apply(Command::SetTiming { timing: TIMING, granted: Some(TIMING) });
+    world.lease_now(&ask(LeaseKind::OnDemand, 1, 60), |_| {});
+    for _ in 0..2 {
+        let (tenant, queue) = ("acme".into(), rowen_state::LEASED_QUEUE.into());
+        world.submit(rowen_state::JobSpec { tenant, queue, ..gang(1, 4, None) });
+    }
+    world.run();
+    world.pass(10 * MINUTE_MS);
+    let (node, came) = world.came("n1");
+    world.apply(Command::NodeLost { node, came });
+    (0..24).for_each(|_| world.pass(5_000));
+    assert_eq!(world.corrected_gpu_s(), 0, "the jobs may still be running");
+    world.apply(Command::ForgetNode(node));
+    assert_eq!(world.corrected_gpu_s(), 8 * 600);
 }
 
 #[test]

@@ -155,6 +155,7 @@ impl Cluster {
         let filler = owner.filler().and_then(|filler| self.fillers.get(filler));
         let served = filler.is_some_and(|filler| filler.serves(allocation, now_ms));
         let task = &allocation.tasks[rank];
+        let node = task.node;
         let has_finished =
             allocation.has_finished(rank) && matches!(phase, TaskPhase::Exited { .. });
         let phase = if has_finished { TaskPhase::Exited { code: 0 } } else { phase };
@@ -185,6 +186,10 @@ impl Cluster {
         match owner {
             Owner::Gang { .. } => self.gang_changed(id, rank, outcome),
             Owner::Instance { .. } => self.instance_changed(id, rank, before, outcome),
+        }
+        if !phase.live() {
+            let is_end_known = ended_ms.is_some() || phase != TaskPhase::Lost;
+            self.correct_outage_bill(node, is_end_known.then_some(since_ms));
         }
     }
 }

@@ -365,6 +365,10 @@ features! {
         MissedWindows,
     }
     8 => {
+        /// Reserved throughput has no fee while its filler lacks the reserved instances.
+        UnservedThroughput,
+        /// An outage is credited afterward if a leased node's tasks turn out to have ended during it.
+        LateOutageCredits,
     }
 }
 

@@ -382,6 +382,8 @@ pub struct Tenure {
     /// The SSH server or a job has failed to start through no fault of the buyer. The fault counts as repaired at this
     /// time, unless it happens again.
     pub fault_until_ms: Since<4, Option<u64>>,
+    /// The part of the latest control plane outage that was billed without evidence that the buyer's tasks still ran.
+    pub billed_outage: Since<8, Option<(u64, u64)>>,
 }
 
 impl Tenure {

@@ -1,7 +1,8 @@
 //! Reserved throughput: tokens per minute that gateways serve first, for an hourly fee. The fee counts against
 //! the credit at each tick, and is written to a billing record once a day.
 //!
-//! A reservation does not start instances. It prevents changes that would lower its filler's minimum too far.
+//! A reservation does not start instances. It prevents changes that would lower its filler's minimum too far, and it
+//! is free while the instances are missing.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -14,7 +15,7 @@ use serde::Serialize;
 use super::{AccountEvent, Billed, DAY_MS, Fact, micros, tokens::MAX_PER_MINUTE};
 use crate::{
     Absent, BuyerId, Cluster, Counted, Feature, FieldError, FillerSpec, FillerState, HOUR_MS,
-    NoSale, Problem, Refusal,
+    Liveness, NoSale, Node, Problem, Refusal,
     cluster::clip,
     jobs::spec::MAX_VALUE_MICROS,
     rules::{self, Unit},
@@ -102,7 +103,7 @@ impl Cluster {
             let mut nodes = self.instances_of(filler).flat_map(crate::Allocation::nodes);
             if !self.rooms().guests().is_empty()
                 && (self.rooms().own_nodes() == 0
-                    || nodes.any(|id| self.nodes.get(id).is_some_and(crate::Node::is_guest)))
+                    || nodes.any(|id| self.nodes.get(id).is_some_and(Node::is_guest)))
             {
                 return Err(FieldError::invalid("filler", Problem::RunsOnGuests).into());
             }
@@ -221,6 +222,40 @@ impl Cluster {
             one.billed_ms = one.billed_ms.max(until_ms);
         }
         self.derived.market_hash = self.market.hash(self.meta.version);
+    }
+
+    /// Waives the fees of the reservations whose filler has fewer ready instances than they need together. Call it before
+    /// the clock moves to `at_ms`. It decides for whole seconds, so that most entries do not visit the reservations.
+    pub(crate) fn waive_missing_instances(&mut self, at_ms: u64) {
+        let until_ms = at_ms.next_multiple_of(1_000);
+        if until_ms <= self.meta.now_ms.next_multiple_of(1_000)
+            || !self.has(Feature::UnservedThroughput)
+        {
+            return;
+        }
+        let mut needed: BTreeMap<&str, usize> = BTreeMap::new();
+        for one in self.market.throughput.iter() {
+            *needed.entry(&one.filler).or_default() += one.instances as usize;
+        }
+        let lacking: BTreeSet<String> = needed
+            .into_iter()
+            .filter(|(name, count)| !self.has_serving_instances(name, *count))
+            .map(|(name, _)| name.to_owned())
+            .collect();
+        if !lacking.is_empty() {
+            self.skip_throughput_until(until_ms, |one| lacking.contains(&one.filler));
+        }
+    }
+
+    /// Whether gateways can send requests to at least `count` instances of a filler.
+    fn has_serving_instances(&self, name: &str, count: usize) -> bool {
+        let Some(filler) = self.filler_named(name) else { return false };
+        let may_answer = |node: &Node| node.liveness == Liveness::Up || node.witnessing.is_awaited;
+        let serving = self.instances_of(filler).filter(|one| {
+            filler.lists(one, self.meta.now_ms)
+                && one.nodes().filter_map(|id| self.nodes.get(id)).all(may_answer)
+        });
+        serving.take(count).count() == count
     }
 
     /// Bills the reservations of buyers with suspended keys until now. Call it before a change to the keys of `buyer`

@@ -5,7 +5,10 @@
 
 use std::collections::BTreeSet;
 
-use crate::{BuyerId, Cluster, Feature, LeaseId, Node, NodeId, Task, Tenure};
+use crate::{BuyerId, Cluster, Feature, Lease, LeaseId, Node, NodeId, Task, Tenure};
+
+/// A node that failed during an outage is found unreachable within this many heartbeat timeouts after it.
+const DETECTION_TIMEOUTS: u64 = 3;
 
 impl Cluster {
     /// Call this before the clock moves to `at_ms`. It marks the nodes that were unusable in the gap as out of service
@@ -31,18 +34,47 @@ impl Cluster {
             self.derived.market.promising.iter().map(|(_, id)| *id).collect();
         for id in promising {
             let lease = self.leases.get(id).expect("the lease indexes match the lease table");
-            let was_unusable = |node: &&Node| {
-                node.sold.as_deref().is_some_and(|tenure| {
-                    tenure.lease == id && tenure.is_sound && !self.outlasts_outage(node, tenure)
-                })
-            };
-            let nodes =
-                lease.nodes.iter().filter_map(|node| self.nodes.get(*node)).filter(was_unusable);
-            let nodes: Vec<NodeId> = nodes.map(|node| node.id).collect();
-            if !nodes.is_empty() && !lease.removes_agent {
-                nodes.into_iter().for_each(|node| self.set_sound(node, false));
+            let (mut billed, mut unusable) = (Vec::new(), Vec::new());
+            let nodes = lease.nodes.iter().filter_map(|node| self.nodes.get(*node));
+            for node in nodes.filter(|_| !lease.removes_agent) {
+                match node.sold.as_deref().filter(|tenure| tenure.lease == id && tenure.is_sound) {
+                    Some(tenure) if self.outlasts_outage(node, tenure) => billed.push(node.id),
+                    Some(_) => unusable.push(node.id),
+                    None => {}
+                }
+            }
+            if lease.phase.serves() && self.has(Feature::LateOutageCredits) {
+                let outage = Some((self.meta.now_ms, at_ms));
+                billed.into_iter().for_each(|node| *self.tenure_mut(node).billed_outage = outage);
+            }
+            if !unusable.is_empty() {
+                unusable.into_iter().for_each(|node| self.set_sound(node, false));
                 self.write_breach(id);
             }
+        }
+    }
+
+    /// Handles the end of a task or an SSH server, which ran until `ended_ms` if that is known. After the last one on a
+    /// leased node, it credits the part of the billed outage in which none of them is known to have run.
+    pub(in crate::apply) fn correct_outage_bill(&mut self, id: NodeId, ended_ms: Option<u64>) {
+        let Some(tenure) = self.tenure(id) else { return };
+        let Some((from_ms, to_ms)) = *tenure.billed_outage else { return };
+        let timeout_ms = self.meta.timing.map_or(0, |timing| timing.widest().node_lease_ms);
+        // The tasks of a node that was still in service well after the outage have outlasted it.
+        let in_service_ms = tenure.failed_ms.unwrap_or(self.meta.now_ms);
+        let has_outlasted = in_service_ms > to_ms + DETECTION_TIMEOUTS * timeout_ms;
+        let from_ms = from_ms.max(ended_ms.unwrap_or(if has_outlasted { to_ms } else { 0 }));
+        let node = self.nodes.get(id).expect("the node is assigned to a lease");
+        let is_empty = tenure.live_ssh().is_none() && !self.runs_something(node);
+        let lease = self.leases.get(tenure.lease).expect("a lease outlives its node assignments");
+        let micros = cost(lease, node.gpus.len() as u32, from_ms, to_ms) as i64;
+        let (buyer, lease) = (lease.buyer, lease.id);
+        *self.tenure_mut(id).billed_outage =
+            Some((from_ms, to_ms)).filter(|_| !is_empty && from_ms < to_ms);
+        if is_empty && micros > 0 {
+            // This text is stored, and is part of the state hash.
+            let reason = format!("a node of lease {lease} was unusable during an outage");
+            self.book_correction(buyer, -micros, reason);
         }
     }
 
@@ -51,4 +83,14 @@ impl Cluster {
         (tenure.is_firm || node.witnessing.protects())
             && (tenure.live_ssh().is_some() || self.runs_something(node))
     }
+}
+
+/// The price of some of a lease's GPUs for a span of time.
+fn cost(lease: &Lease, gpus: u32, from_ms: u64, to_ms: u64) -> u128 {
+    let ends = lease.tariffs.iter().skip(1).map(|(since_ms, _)| *since_ms).chain([u64::MAX]);
+    let parts = lease.tariffs.iter().zip(ends).filter_map(|((since_ms, tariff), until_ms)| {
+        let (from_ms, to_ms) = (from_ms.max(*since_ms), to_ms.min(until_ms));
+        (from_ms < to_ms).then(|| tariff.cost(gpus, lease.windows.within(from_ms, to_ms)).0)
+    });
+    parts.sum()
 }

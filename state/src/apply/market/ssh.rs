@@ -170,6 +170,10 @@ impl Cluster {
         if !self.tenure(report.node).and_then(|tenure| tenure.live_ssh()).is_some_and(is_it) {
             return;
         }
+        // `end_ssh` does not receive the time, so record it first.
+        if let Some(ended_ms) = report.ended_ms.filter(|_| !report.phase.live()) {
+            self.correct_outage_bill(report.node, Some(ended_ms));
+        }
         match report.phase {
             TaskPhase::Bound => {}
             TaskPhase::Running | TaskPhase::Ready => {
@@ -221,6 +225,7 @@ impl Cluster {
             {
                 *self.tenure_mut(id).fault_until_ms = Some(u64::MAX);
             }
+            let is_lost = matches!(end, SshEnd::Lost | SshEnd::NodeLost | SshEnd::NodeRestarted);
             let (end, said) = match self.has(Feature::ErrorCodes) {
                 true => (Some(end), message.to_owned()),
                 false => (None, text::ssh_end(end, message)),
@@ -228,6 +233,7 @@ impl Cluster {
             let ssh = self.tenure_mut(id).ssh.as_mut().expect("looked up above");
             (ssh.ended_ms, ssh.port, ssh.end) = (Some(now_ms), None, Since(end));
             ssh.said = clip(said.trim_end().to_owned());
+            self.correct_outage_bill(id, (!is_lost).then_some(now_ms));
             outcome.effects.push(Effect::Push(id));
         }
     }

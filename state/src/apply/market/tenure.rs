@@ -143,6 +143,7 @@ impl Cluster {
             is_late: false,
             ssh,
             fault_until_ms: None.into(),
+            billed_outage: None.into(),
         };
         self.nodes.get_mut(id).expect("looked up above").sold = Some(Box::new(tenure));
         self.change_lease(lease, |this| {
