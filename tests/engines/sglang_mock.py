@@ -31,7 +31,8 @@ def events(path):
 
 class Handler(BaseHTTPRequestHandler):
     def do_GET(self):
-        self.reply({"version": VERSION, "data": [{"id": "weights", "max_model_len": 4096}]})
+        models = [{"id": "weights", "max_model_len": 4096}]
+        self.reply({"version": VERSION, "disable_radix_cache": True, "data": models})
 
     def do_POST(self):
         body = json.loads(self.rfile.read(int(self.headers["Content-Length"])))

@@ -53,6 +53,9 @@ class Continuation:
         _COUNTS.set([0, 0] if b"x-rowen-counts" in dict(scope.get("headers", [])) else None)
 
         async def send_with_comments(message: Any) -> None:
+            if message["type"] == "http.response.start":
+                # Without this header, a gateway distrusts the Responses that end during a shutdown.
+                message = {**message, "headers": [*message.get("headers", []), (b"x-rowen-middleware", b"1")]}
             if comments and message.get("more_body"):
                 message = {**message, "body": "".join(comments).encode() + message["body"]}
                 comments.clear()

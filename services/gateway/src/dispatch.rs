@@ -12,8 +12,12 @@ mod source;
 use std::sync::Arc;
 
 use crate::{
-    catalog::live::LiveCatalog, clock::Clock, config::Config, inspector::Inspector,
-    instances::instance::InUse, metrics::Metrics,
+    catalog::live::LiveCatalog,
+    clock::Clock,
+    config::Config,
+    inspector::Inspector,
+    instances::instance::{InUse, Instance},
+    metrics::Metrics,
 };
 
 /// The parts that choose instances for requests and for the lines of batches, and that send them there.
@@ -27,4 +31,14 @@ pub(crate) struct Dispatcher {
     pub(crate) quarantine: quarantine::Quarantine,
     /// Makes gateways decide differently between equal instances.
     pub(crate) process: u64,
+}
+
+impl Dispatcher {
+    /// Whether an instance may have received SIGTERM.
+    pub(crate) fn is_terminating(&self, instance: &Instance) -> bool {
+        self.catalog.read().instances.get(instance.id).is_none_or(|it| {
+            let sigterm_ms = it.row.endpoint.as_ref().and_then(|endpoint| endpoint.sigterm_unix_ms);
+            sigterm_ms.is_some_and(|at_ms| at_ms <= self.clock.unix_ms())
+        })
+    }
 }

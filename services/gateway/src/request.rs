@@ -54,6 +54,9 @@ const RESERVED: &[&str] = &[
 /// The field with which a client asks for tool calls and structured output as they are generated.
 const HOLD_BACK: &str = "rowen_hold_back";
 
+/// The field with which a client confirms that the token IDs to embed come from the model's own tokenizer.
+const TOKEN_IDS: &str = "rowen_token_ids";
+
 /// The engines' own fields for structured output.
 const GRAMMARS: &[&str] = &[
     "grammar",
@@ -109,6 +112,7 @@ pub(crate) struct Request {
     pub(crate) holds_back: bool,
     is_plain_text: bool,
     pub(crate) has_stop: bool,
+    has_unconfirmed_ids: bool,
     /// The client's other members, with their original values.
     members: Vec<Bytes>,
     /// The stream options to send, which always ask for running totals.
@@ -189,6 +193,9 @@ impl Request {
             holds_back: holds_back(&fields)?,
             is_plain_text: can_move && !has_grammar && is_plain_text(&fields, route),
             has_stop: fields.is_set("stop"),
+            has_unconfirmed_ids: route == Route::Embeddings
+                && fields.get(TOKEN_IDS) != Some("true")
+                && fields.get("input").is_some_and(is_token_ids),
             members: Vec::new(),
             stream_options: (is_stream && route.has_choices()).then(|| with_totals(options)),
         };
@@ -201,7 +208,7 @@ impl Request {
         }
         size.normalize(&mut fields);
         fields.remove(RESERVED);
-        fields.remove(&["model", HOLD_BACK]);
+        fields.remove(&["model", HOLD_BACK, TOKEN_IDS]);
         if request.stream_options.is_some() {
             fields.remove(&["stream_options", "timings_per_token"]);
         }
@@ -210,6 +217,19 @@ impl Request {
         }
         request.members = pieces(&fields, body);
         Ok(request)
+    }
+
+    /// Rejects token IDs that may belong to another tokenizer. LangChain sends OpenAI's by default, and any other model
+    /// would return wrong vectors without an error. The lines of batches are exempt, because it does not write those.
+    pub(crate) fn check_token_ids(&self) -> Result<(), Failure> {
+        if !self.has_unconfirmed_ids {
+            return Ok(());
+        }
+        let message = format!(
+            "input contains token IDs, which may belong to another model; send text (in LangChain, set \
+             check_embedding_ctx_length=False), or set {TOKEN_IDS} to true if they come from this model's tokenizer"
+        );
+        Err(Failure::invalid("input", message))
     }
 
     /// Directs the request to the model that its name stands for.
@@ -371,6 +391,12 @@ fn with_totals(mut options: Object<'_>) -> String {
     options.set("include_usage", "true");
     options.set("continuous_usage_stats", "true");
     options.text()
+}
+
+/// Whether the input of an embedding is a list of numbers, or a list of such lists.
+fn is_token_ids(json: &str) -> bool {
+    let first = json.trim_start_matches(|it: char| it == '[' || it.is_ascii_whitespace());
+    json.starts_with('[') && first.starts_with(|it: char| it.is_ascii_digit())
 }
 
 fn holds_back(fields: &Object<'_>) -> Result<bool, Failure> {

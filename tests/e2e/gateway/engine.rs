@@ -53,6 +53,7 @@ pub(crate) struct State {
     /// Whether the model list omits the context length.
     pub(crate) hides_context: bool,
     pub(crate) version: &'static str,
+    pub(crate) disables_radix_cache: bool,
     pub(crate) seen: Vec<Seen>,
     /// The response to the gateway's test requests, if they do not succeed.
     pub(crate) fault: Option<Act>,
@@ -128,7 +129,9 @@ impl Engine {
             let acts = if !head.contains("authorization: Bearer engine-key\r\n") {
                 vec![Act::Json(if self.state().is_unprotected { 400 } else { 401 }, "{}".into())]
             } else if head.starts_with("GET /server_info") {
-                vec![Act::Json(200, json!({"version": self.state().version}).to_string())]
+                let State { version, disables_radix_cache, .. } = *self.state();
+                let info = json!({"version": version, "disable_radix_cache": disables_radix_cache});
+                vec![Act::Json(200, info.to_string())]
             } else if head.starts_with("GET /v1/models") {
                 let context = (!self.state().hides_context).then_some(CONTEXT_TOKENS);
                 let model = json!({"id": "weights", "max_model_len": context});

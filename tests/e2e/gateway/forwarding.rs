@@ -51,6 +51,38 @@ async fn sglang_serves_messages_only_for_one_tenant_or_with_a_salt() {
 }
 
 #[tokio::test]
+async fn sglang_serves_embeddings_only_for_one_tenant_or_without_its_cache() {
+    let mut rig = Rig::with("sglang", |_| {}).await;
+    let request = json!({"model": "m", "input": "hi"});
+    let refused = rig.post("/v1/embeddings", &request).await;
+    assert_eq!(refused.error(), (400, "invalid_value".into()));
+    assert!(rig.engines.iter().all(|engine| engine.state().seen.is_empty()));
+    rig.change(|catalog| super::rig::filler(catalog).tenant = "a".into()).await;
+    assert_eq!(rig.post("/v1/embeddings", &request).await.status, 200);
+    rig.change(|catalog| super::rig::filler(catalog).tenant.clear()).await;
+    rig.engines.iter().for_each(|engine| engine.state().disables_radix_cache = true);
+    rig.restart().await;
+    assert_eq!(rig.post("/v1/embeddings", &request).await.status, 200);
+}
+
+#[tokio::test]
+async fn token_ids_are_embedded_only_if_the_client_confirms_their_tokenizer() {
+    let rig = Rig::start().await;
+    for (fields, status) in [
+        (r#""input": [1, 2]"#, 400),
+        (r#""input": [ [1, 2], [3]]"#, 400),
+        (r#""input": [[1]], "rowen_token_ids": false"#, 400),
+        (r#""input": ["1", "2"]"#, 200),
+        (r#""input": [[1]], "rowen_token_ids": true"#, 200),
+    ] {
+        let reply = rig.post("/v1/embeddings", format!(r#"{{"model": "m", {fields}}}"#)).await;
+        assert_eq!(reply.status, status, "{fields}");
+    }
+    let seen = rig.engines[0].state().seen.clone();
+    assert_eq!((seen.len(), seen[1].body.get("rowen_token_ids")), (2, None));
+}
+
+#[tokio::test]
 async fn anthropic_headers_pass_and_credentials_do_not() {
     let rig = Rig::start().await;
     let headers = [

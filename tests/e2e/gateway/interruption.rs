@@ -403,3 +403,42 @@ async fn a_whole_answer_may_outlast_the_stall_timeout() {
     assert_eq!(tokio::join!(rig.post(CHAT, chat(json!({}))), wait).0.status, 200);
     assert!(rig.engines[1].state().seen.is_empty());
 }
+
+#[tokio::test]
+async fn a_response_that_vllm_ends_during_its_shutdown_is_never_passed_on_as_completed() {
+    let response = |id: &str| json!({"id": id, "status": "completed", "usage": {"input_tokens": 3, "output_tokens": 1}});
+    let created = event(json!({"type": "response.created", "response": {"id": "r"}}));
+    let completed = |id| event(json!({"type": "response.completed", "response": response(id)}));
+    for (is_stream, has_middleware) in [(false, false), (true, false), (true, true)] {
+        let (rig, resume) = (Rig::start().await, Arc::new(Notify::new()));
+        let pause = Act::Await(resume.clone());
+        if is_stream {
+            let comment = if has_middleware { ": rowen-counts 0 1\n\n" } else { ": \n\n" };
+            rig.engines[0].then([
+                created.clone(),
+                Act::Send(comment.into()),
+                pause,
+                completed("first"),
+            ]);
+            rig.engines[1].then([created.clone(), completed("second")]);
+        } else {
+            rig.engines[0].then([pause, Act::Json(200, response("first").to_string())]);
+            rig.engines[1].then([Act::Json(200, response("second").to_string())]);
+        }
+        let stop = async {
+            until(async || !rig.engines[0].state().seen.is_empty()).await;
+            rig.change(|catalog| {
+                let instance = &mut filler(catalog).instances[0];
+                instance.endpoint.as_mut().unwrap().sigterm_unix_ms = Some(1);
+                instance.is_leaving = true;
+            })
+            .await;
+            resume.notify_one();
+        };
+        let request = json!({"model": "m", "input": "hi", "stream": is_stream});
+        let (reply, ()) = tokio::join!(rig.post("/v1/responses", request), stop);
+        assert!(reply.text.contains("completed"), "{}", reply.text);
+        assert_eq!(reply.text.contains("first"), has_middleware, "{}", reply.text);
+        assert_eq!(rig.engines[1].state().seen.is_empty(), has_middleware);
+    }
+}

@@ -244,6 +244,7 @@ impl Exchange<'_> {
         let hosts = self.proxy.config.media_hosts.clone();
         let mut request =
             process(body.len(), move || Request::read(route, &body, seed, &hosts)).await?;
+        request.check_token_ids()?;
         let bill = self.admit(caller, &mut request).await?;
         let mut headers = self.engine_headers();
         if request.is_stream && route != Route::Chat {

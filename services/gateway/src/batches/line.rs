@@ -206,7 +206,10 @@ impl Lines {
         let (started, mut memory) = (Instant::now(), self.answers.another());
         let body = match self.post(request, id, slot, &mut memory).await? {
             // vLLM reports a response that its shutdown has cut short as completed.
-            (200, _) if self.route == Route::Responses && self.is_terminating(&slot.instance) => {
+            (200, _)
+                if self.route == Route::Responses
+                    && self.dispatcher.is_terminating(&slot.instance) =>
+            {
                 return Err(io::Error::other("the answer may be incomplete"));
             }
             (200, body) => body,
@@ -268,13 +271,6 @@ impl Lines {
             sleep(POLL).await;
         }
         Ok((reply.status.as_u16(), reply.read_all(memory).await?))
-    }
-
-    fn is_terminating(&self, instance: &Instance) -> bool {
-        self.dispatcher.catalog.read().instances.get(instance.id).is_none_or(|it| {
-            let sigterm_ms = it.row.endpoint.as_ref().and_then(|endpoint| endpoint.sigterm_unix_ms);
-            sigterm_ms.is_some_and(|at_ms| at_ms <= self.dispatcher.clock.unix_ms())
-        })
     }
 }
 

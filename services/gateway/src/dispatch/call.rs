@@ -376,9 +376,15 @@ impl Call {
         let (code, why, wait_ms) = match lack {
             Lack::Withdrawn => return Failure::unknown_model(model),
             Lack::Unsalted => {
+                let route = self.request.route;
+                let fix = match route {
+                    Route::Embeddings => "ask the operator to start it with --disable-radix-cache",
+                    _ => "use /v1/chat/completions",
+                };
                 let message = format!(
-                    "the model {model} does not support /v1/messages, because its engine would share \
-                     a prompt cache between tenants; use /v1/chat/completions"
+                    "the model {model} does not support {}, because its engine would share \
+                     a prompt cache between tenants; {fix}",
+                    route.path()
                 );
                 return Failure::invalid("model", message);
             }

@@ -332,6 +332,9 @@ async fn attempt(call: &Call, instance: &Arc<Instance>) -> io::Result<Attempt> {
     }
     let mut memory = call.memory.another();
     let (mut body, mut counts) = (reply.read_all(&mut memory).await?, None);
+    if status.is_success() && reply.hides_abort && call.dispatcher.is_terminating(instance) {
+        return Err(io::Error::other("the answer may be incomplete"));
+    }
     if status.is_success() {
         let (request, engine, tariff) = (call.request.clone(), instance.engine, call.bill.tariff);
         (body, counts) =

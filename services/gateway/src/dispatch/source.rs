@@ -6,7 +6,7 @@ use bytes::Bytes;
 
 use crate::{
     buffers::{LARGE_BYTES, Reservation, process},
-    dispatch::call::Call,
+    dispatch::{Dispatcher, call::Call},
     instances::instance::{Instance, Reply},
     streams::{
         sse::Splitter,
@@ -22,6 +22,8 @@ const KEPT_UNIT_BYTES: usize = 16 << 10;
 pub(crate) struct Source {
     pub(crate) instance: Arc<Instance>,
     pub(crate) reply: Reply,
+    /// Set if the engine hides an abort, so that the catalog must show whether the answer can be trusted.
+    dispatcher: Option<Arc<Dispatcher>>,
     splitter: Splitter,
     memory: Reservation,
     /// Covers the transcript's journal and held events.
@@ -33,13 +35,24 @@ pub(crate) struct Source {
 impl Source {
     pub(crate) fn new(call: &Call, instance: Arc<Instance>, reply: Reply) -> Source {
         let (memory, kept) = (call.memory.another(), call.memory.another());
-        Source { instance, reply, splitter: Splitter::default(), memory, kept, step: Step::More }
+        let dispatcher = reply.hides_abort.then(|| call.dispatcher.clone());
+        Source {
+            instance,
+            reply,
+            dispatcher,
+            splitter: Splitter::default(),
+            memory,
+            kept,
+            step: Step::More,
+        }
     }
 
     /// Returns the client's version of the next events. It is empty if they are held back, or at the end of the answer.
     pub(crate) async fn read(&mut self, transcript: &mut Transcript) -> io::Result<Vec<u8>> {
         let (mut out, held_bytes) = (Vec::new(), transcript.held_bytes());
         loop {
+            transcript.may_be_cut =
+                self.dispatcher.as_ref().is_some_and(|it| it.is_terminating(&self.instance));
             while self.step == Step::More
                 && let Some(event) = self.splitter.next_event()
             {

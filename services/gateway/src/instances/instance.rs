@@ -61,6 +61,8 @@ pub(crate) struct Instance {
     pub(crate) is_exposed: AtomicBool,
     /// Whether the engine's Messages API has a field for a cache salt. SGLang has one from version 1.0.1 on.
     salts_messages: AtomicBool,
+    /// Whether the engine keeps the prompts of embeddings in a cache that it cannot divide, as SGLang does by default.
+    shares_embeddings: AtomicBool,
     /// After a failed connection, other instances are preferred until this time.
     pub(crate) avoided_until_ms: AtomicU64,
     /// The engine's names for its models. Set when the instance has passed the probe.
@@ -106,6 +108,7 @@ impl Instance {
             is_unprotected: AtomicBool::new(false),
             is_exposed: AtomicBool::new(false),
             salts_messages: AtomicBool::new(true),
+            shares_embeddings: AtomicBool::new(false),
             avoided_until_ms: AtomicU64::new(0),
             model_names: OnceLock::new(),
             context_tokens: OnceLock::new(),
@@ -170,7 +173,12 @@ impl Instance {
 
     /// Whether tenants have separate prompt caches on a route.
     pub(crate) fn separates_tenants_on(&self, route: Route) -> bool {
-        self.has_one_tenant || route != Route::Messages || self.salts_messages.load(Relaxed)
+        self.has_one_tenant
+            || match route {
+                Route::Messages => self.salts_messages.load(Relaxed),
+                Route::Embeddings => !self.shares_embeddings.load(Relaxed),
+                _ => true,
+            }
     }
 
     /// The slots that this gateway's interactive requests are known to use.
@@ -227,8 +235,12 @@ impl Instance {
         let (connection, response) = silence.limit(self, exchange).await?;
         let (head, body) = response.into_parts();
         let content_type = head.headers.get(header::CONTENT_TYPE).cloned();
+        let hides_abort = self.engine == Engine::Vllm
+            && path == Route::Responses.path()
+            && !head.headers.contains_key("x-rowen-middleware");
         Ok(Reply {
             status: head.status,
+            hides_abort,
             content_type,
             body,
             connection: Some(connection),
@@ -251,10 +263,9 @@ impl Instance {
                 self.is_exposed.store(!matches!(status, 401 | 403 | 404), Relaxed);
             } else if self.engine == Engine::Sglang {
                 let (_, info) = self.ask("/server_info", None).await?;
-                let version: String = Object::parse(&info)
-                    .ok()
-                    .and_then(|it| it.decode("version"))
-                    .unwrap_or_default();
+                let info = Object::parse(&info).unwrap_or_default();
+                self.shares_embeddings.store(!info.is_set("disable_radix_cache"), Relaxed);
+                let version: String = info.decode("version").unwrap_or_default();
                 let numbers = version.split('.').map_while(|part| part.parse::<u32>().ok());
                 self.salts_messages.store(numbers.ge([1, 0, 1]), Relaxed);
             }
@@ -460,6 +471,9 @@ impl Drop for Backlog {
 /// An engine's response. Dropping it before its end closes the connection.
 pub(crate) struct Reply {
     pub(crate) status: StatusCode,
+    /// Whether the engine reports the answer as completed even if its shutdown cuts it short. vLLM does so with
+    /// Responses, unless it has the middleware `rowen.vllm`.
+    pub(crate) hides_abort: bool,
     pub(crate) content_type: Option<HeaderValue>,
     body: Incoming,
     /// `None` after the end of the body.

@@ -73,6 +73,8 @@ pub(crate) struct Transcript {
     pub(crate) tokenized: (usize, u64),
     /// The cached tokens and the generated tokens so far, if the middleware `rowen.vllm` reports them.
     pub(crate) early_counts: Option<(u64, u64)>,
+    /// Whether the current instance is shutting down, and would report an aborted answer as completed.
+    pub(crate) may_be_cut: bool,
     /// The counts of the current instance.
     meter: Meter,
     /// The index of the latest choice.
@@ -103,6 +105,7 @@ impl Transcript {
             uncounted: String::new(),
             tokenized: (0, 0),
             early_counts: None,
+            may_be_cut: false,
             meter: Meter::new(request.size.prompts, request.size.choices_on(engine)),
             last_index: 0,
             trace: request.is_traced_on(engine).then(Trace::default),

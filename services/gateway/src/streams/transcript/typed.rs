@@ -20,6 +20,8 @@ impl Transcript {
         let inner = original.object(key);
         let is_abandoned = match kind {
             "message_delta" => !original.object("delta").is_some_and(|it| it.is_set("stop_reason")),
+            // For 0.6.0: its middleware sends counts, but no header that identifies it.
+            "response.completed" if self.may_be_cut && self.early_counts.is_none() => true,
             "response.completed" => {
                 inner.as_ref().and_then(|it| it.get("status")) == Some("\"cancelled\"")
             }
