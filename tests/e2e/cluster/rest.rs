@@ -102,6 +102,8 @@ fn lists_have_pages_and_bulk_changes_report_each_job() {
         json!({"filter": []}),
         json!({"filter": {}, "jobs": []}),
         json!({"filter": {"user": ""}}),
+        json!({"filter": {"name": null}}),
+        json!({"filter": {"name": "b", "state": null}}),
         json!({"filter": {"state": ""}}),
         json!({"jobs": []}),
         json!({"jobs": [2, ""]}),

@@ -229,9 +229,12 @@ struct JobFilter {
     queue: Option<String>,
 }
 
-/// serde would read an empty array as an empty filter, which selects every job.
+/// serde would read an empty array as an empty filter, which selects every job, and would omit a null condition.
 fn object<'de, D: Deserializer<'de>>(field: D) -> std::result::Result<Option<JobFilter>, D::Error> {
     let fields = Option::<Map<String, Value>>::deserialize(field)?;
+    if let Some((key, _)) = fields.iter().flatten().find(|(_, value)| value.is_null()) {
+        return Err(de::Error::custom(format!("{key} is null; give it a value, or omit it")));
+    }
     fields
         .map(|fields| JobFilter::deserialize(Value::Object(fields)).map_err(de::Error::custom))
         .transpose()
