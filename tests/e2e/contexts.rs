@@ -49,6 +49,13 @@ fn contexts_switch_between_clusters() {
         assert!(output.contains(job) && !output.contains("ignored"), "{line}: {output}");
     }
     run(home, 1, "scancel -M typo 1");
+    let script = home.join("for-b.sh");
+    fs::write(&script, "#!/bin/sh\n#SBATCH --clusters=b\ntrue\n").unwrap();
+    let submit = format!("rowen submit --hold {}", script.display());
+    run(home, 2, &submit);
+    ok(&format!("{submit} --context b"));
+    ok(&format!("ROWEN_CONTEXT=b {submit}"));
+    assert!(!ok("rowen queue").contains("for-b"));
     run(home, 2, "rowen cancel 1 --context typo");
 
     // The clusters reject this login, which shows where it is sent.

@@ -162,7 +162,7 @@ impl Script {
         let unused: &[&str] = match (self.is_from_slurm, self.is_batch) {
             (true, _) => &[],
             (false, true) => &["parsable", "propagate", "wait"],
-            (false, false) => &["nice", "no-requeue", "parsable", "propagate", "wait"],
+            (false, false) => &["nice", "parsable", "propagate", "wait"],
         };
         notes.extend(self.components.iter().filter_map(|options| options.ignored(unused)));
         notes.dedup();
@@ -177,7 +177,7 @@ impl Script {
         is_overridden: impl Fn(&str) -> bool,
     ) {
         spec.script.clone_from(&self.text);
-        spec.no_requeue = self.is_batch && self.options().has("no-requeue");
+        spec.no_requeue = self.options().has("no-requeue");
         spec.begin_ms = spec.begin_ms.max(self.not_before_ms);
         // The time limit can come from a flag, so it is known only now.
         if let Some(term) =

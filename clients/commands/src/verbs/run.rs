@@ -38,8 +38,7 @@ pub(crate) struct RunJobArgs {
 
 /// `run`.
 pub(super) async fn run(session: &mut Session, args: RunJobArgs) -> Outcome {
-    let spec =
-        JobSpec { kind: "interactive".into(), ..spec(&mut session.client, &args.source).await? };
+    let spec = JobSpec { kind: "interactive".into(), ..spec(session, &args.source).await? };
     let id = match send(session, spec).await {
         Ok(accepted) => accepted.id,
         Err(error) => return blame(error, session.format),

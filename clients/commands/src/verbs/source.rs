@@ -8,12 +8,13 @@ use std::os::{fd::AsFd, unix::fs::FileTypeExt as _};
 use clap::{Args, ValueEnum as _};
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use rowen_api::v1::JobSpec;
-use rowen_client::Client;
+use rowen_client::{Client, Contexts};
+use rowen_slurm::OWN_CLUSTER_NAMES;
 use rowen_spec::{Flags, JobFile, Source};
-use rowen_terminal::note;
+use rowen_terminal::{ClusterArgs, note};
 use serde_json::Value;
 
-use super::file::format_parser;
+use super::{file::format_parser, session::Session};
 use crate::exit::UsageError;
 use crate::output::OutputFormat;
 
@@ -208,7 +209,8 @@ fn gpus(text: &str) -> Result<u32, String> {
 }
 
 /// The job that the arguments describe: a file, flags, or a file changed by flags.
-pub(super) async fn spec(client: &mut Client, args: &JobSource) -> anyhow::Result<JobSpec> {
+pub(super) async fn spec(session: &mut Session, args: &JobSource) -> anyhow::Result<JobSpec> {
+    let client = &mut session.client;
     let mut source = match &args.file {
         Some(file) => Source::of_job(file, args.format, flags(args))?,
         None if args.command.is_empty() => {
@@ -222,6 +224,7 @@ pub(super) async fn spec(client: &mut Client, args: &JobSource) -> anyhow::Resul
             source
         }
     };
+    check_cluster(&session.cluster, &source)?;
     fit(client, &mut source).await?;
     let is_script = source.script().is_some();
     if let (false, [first, ..]) = (is_script, &args.args[..]) {
@@ -255,6 +258,20 @@ pub(super) async fn spec(client: &mut Client, args: &JobSource) -> anyhow::Resul
     rowen_spec::review(&source, &spec).iter().for_each(note);
     spec.environment = environment(args, &source);
     Ok(spec)
+}
+
+/// Fails if a script's `--clusters` names another context than the one in use. A flag overrides the script.
+fn check_cluster(cluster: &ClusterArgs, source: &Source) -> anyhow::Result<()> {
+    let name = source.script().and_then(|script| script.options().text("clusters"));
+    let Some(name) = name.filter(|name| !OWN_CLUSTER_NAMES.contains(name)) else { return Ok(()) };
+    let is_overridden = cluster.context.is_some() || !cluster.addr.is_empty();
+    let is_selected = cluster.selected.as_ref().is_some_and(|selected| selected.name == name);
+    // Without contexts there is only one cluster, and scripts may call it by its name under Slurm.
+    if is_overridden || is_selected || Contexts::read()?.contexts.is_empty() {
+        return Ok(());
+    }
+    let text = format!("the script is for the cluster {name}; select a cluster with --context");
+    Err(UsageError(text).into())
 }
 
 /// Fails if the cluster lacks the feature that `setting` needs. An older replica would ignore it without an error.

@@ -70,7 +70,7 @@ pub(super) async fn submit(session: &mut Session, args: SubmitArgs) -> Outcome {
     if let Some(format) = args.source.format() {
         (session.out, session.format) = (Output::new(format), format);
     }
-    let spec = match spec(&mut session.client, &args.source).await {
+    let spec = match spec(session, &args.source).await {
         Err(error) if waits && error.is::<CallError>() => return blame(error, session.format),
         spec => spec?,
     };
@@ -247,7 +247,7 @@ fn sentence(id: u64, job: Option<&Job>) -> String {
 
 /// `job plan`.
 pub(super) async fn plan(session: &mut Session, args: PlanArgs) -> Outcome {
-    let spec = spec(&mut session.client, &args.source).await?;
+    let spec = spec(session, &args.source).await?;
     if is_put_off(&spec) || !spec.array.is_empty() {
         note("this plan assumes a single job that is eligible to start now");
     }

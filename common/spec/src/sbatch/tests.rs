@@ -201,6 +201,14 @@ fn a_script_without_srun_stays_a_gang() {
 }
 
 #[test]
+fn no_requeue_also_applies_to_a_script_that_runs_as_a_gang() {
+    let (_, script) = convert("-G 1 --no-requeue", Flags::default(), false).unwrap();
+    let mut spec = JobSpec::default();
+    script.complete(&mut spec, Path::new("/"), |_| false);
+    assert!(spec.no_requeue && !script.is_batch && script.notes().is_empty());
+}
+
+#[test]
 fn only_the_whole_option_declares_checkpoints_on_notice() {
     let declared =
         |lines: &str| sbatch(lines).map(|(keys, _)| keys["checkpoint_on_notice"].clone());
