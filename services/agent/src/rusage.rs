@@ -40,7 +40,7 @@ pub(crate) struct StepTask {
 }
 
 /// A measurement of one worker's script and steps.
-#[derive(Debug, Default)]
+#[derive(Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Sample {
     pub(crate) script: ProcessUsage,
     /// The tasks of each step, by session and local rank.

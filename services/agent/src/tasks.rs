@@ -252,6 +252,7 @@ impl Tasks {
             self.notices.serve(url, key, &found.dir, stops);
         }
         self.meters.begin(key, &found.dir, &found.spec, clock::boottime_ms());
+        self.meters.resume(key, &found.dir);
         let mut handle = Handle { stops, ..Handle::new(found.dir.clone(), &found.spec, ports) };
         if handle.stops.is_none() {
             let is_this_boot = found.spec.boot_id == self.dir.boot_id;

@@ -59,6 +59,17 @@ impl StepMeters {
         }
     }
 
+    /// The highest figures so far.
+    pub(super) fn highest(&self) -> Sample {
+        Sample { script: self.script.unwrap_or_default(), steps: self.steps.clone() }
+    }
+
+    /// Continues from an earlier agent's figures.
+    pub(super) fn resume(&mut self, highest: Sample, now: u64) {
+        self.raise(highest);
+        self.started_ms = Some(now);
+    }
+
     pub(super) fn script(&self) -> Option<v1::ProcessUsage> {
         self.script.as_ref().filter(|usage| **usage != ProcessUsage::default()).map(to_proto)
     }

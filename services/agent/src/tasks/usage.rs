@@ -1,14 +1,16 @@
 //! Accumulates the resource usage of this node's tasks.
 //!
-//! Processes are sampled periodically, and GPUs are sampled at every health query to the driver. An agent restart
-//! resets all figures except CPU time.
+//! Processes are sampled periodically, and GPUs are sampled at every health query to the driver. The figures are saved
+//! in the task's directory at each sample of the processes, so that a restarted agent continues from them.
 
 use std::{
     collections::BTreeMap,
     path::{Path, PathBuf},
+    sync::{Arc, Mutex},
 };
 
 use rowen_api::v1::{DesiredStep, LogChunk, ReadLog, StepPartUsage, TaskUsage, ThrottledGpu};
+use serde::{Deserialize, Serialize};
 use tokio::sync::mpsc;
 
 use super::{gpu_samples::GpuSamples, step_usage::StepMeters, task_dir};
@@ -32,6 +34,8 @@ const IDLE_MS: u64 = 3_600_000;
 const SAMPLE_MS: u64 = 90_000;
 /// A process with terabytes of memory can take many seconds to exit. Slurm waits equally long.
 const UNKILLABLE_MS: u64 = 60_000;
+/// The file in a task's directory that contains its [`Saved`] figures.
+const SAVED_FILE: &str = "figures.json";
 
 /// The resource usage of all tasks.
 #[derive(Default)]
@@ -49,6 +53,18 @@ pub(crate) struct Meters {
     sample_expires_ms: u64,
     /// The GPUs with any throttle reason in the latest sample.
     slowed: Vec<u32>,
+    /// Locked while figures are saved, so that a stalled disk blocks only one thread.
+    saving: Arc<Mutex<()>>,
+}
+
+/// The figures of a task that a restarted agent cannot measure again.
+#[derive(Serialize, Deserialize)]
+struct Saved {
+    peak_memory_mib: u64,
+    gpu_samples: u64,
+    gpu_load_sum: u64,
+    peak_gpu_memory_mib: u64,
+    parts: Sample,
 }
 
 struct Meter {
@@ -69,6 +85,16 @@ impl Meter {
     fn raise(&mut self, (cpu_ms, memory_mib): (u64, u64)) {
         self.usage.cpu_ms = self.usage.cpu_ms.max(cpu_ms);
         self.usage.peak_memory_mib = self.usage.peak_memory_mib.max(memory_mib);
+    }
+
+    /// The file and its contents, while the task is running.
+    fn to_save(&self) -> Option<(PathBuf, Saved)> {
+        let TaskUsage { peak_memory_mib, gpu_samples, gpu_load_sum, peak_gpu_memory_mib, .. } =
+            self.usage;
+        let parts = self.parts.highest();
+        let saved =
+            Saved { peak_memory_mib, gpu_samples, gpu_load_sum, peak_gpu_memory_mib, parts };
+        Some((self.dir.as_ref()?.join(SAVED_FILE), saved))
     }
 }
 
@@ -102,6 +128,30 @@ impl Meters {
                 busy_ms,
             },
         );
+    }
+
+    /// Continues from the figures that an earlier agent has saved for an adopted task.
+    pub(crate) fn resume(&mut self, key: TaskKey, dir: &Path) {
+        let Some(meter) = self.tasks.get_mut(&key) else { return };
+        let Ok(saved) = json_file::read::<Saved>(&dir.join(SAVED_FILE)) else { return };
+        meter.usage.peak_memory_mib = saved.peak_memory_mib;
+        meter.usage.gpu_samples = saved.gpu_samples;
+        meter.usage.gpu_load_sum = saved.gpu_load_sum;
+        meter.usage.peak_gpu_memory_mib = saved.peak_gpu_memory_mib;
+        meter.parts.resume(saved.parts, meter.since_ms);
+    }
+
+    /// Saves the figures of the running tasks on another thread.
+    fn save(&self) {
+        let files: Vec<_> = self.tasks.values().filter_map(Meter::to_save).collect();
+        let saving = self.saving.clone();
+        tokio::task::spawn_blocking(move || {
+            let Ok(_saving) = saving.try_lock() else { return };
+            for (file, saved) in files {
+                // The next sample repeats a failed write.
+                let _ = json_file::write(&file, &saved);
+            }
+        });
     }
 
     /// Stops measuring a task.
@@ -213,6 +263,7 @@ impl Meters {
             self.tasks.entry(key).and_modify(|meter| meter.raise(used));
         }
         self.has_news = true;
+        self.save();
     }
 
     /// Records the draw of a node with this many GPUs. A sample lacks the GPUs that are in MIG mode.
@@ -302,6 +353,32 @@ mod tests {
             meters.throttled(0).len()
         });
         assert_eq!(reported, [0, 0, 0, 1, 0, 1]);
+    }
+
+    #[test]
+    fn a_restarted_agent_continues_from_the_saved_figures() {
+        let dir = tempfile::tempdir().unwrap();
+        let key = TaskKey { allocation: 1, rank: 0, epoch: Epoch::default() };
+        let agent = |memory_mib: u64| {
+            let mut meters = Meters::default();
+            meters.insert(key, dir.path(), &[0], StepMeters::new(true, 0), 0);
+            meters.resume(key, dir.path());
+            meters.saw_gpus(&[(0, Load { percent: 40, memory_mib, ..Load::default() })].into(), 0);
+            let used = crate::rusage::ProcessUsage { memory_kib: memory_mib, ..Default::default() };
+            meters
+                .saw_steps(key, Sample { script: used, steps: [("s".into(), vec![used])].into() });
+            let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
+            runtime.block_on(async {
+                meters.saw_processes(vec![(key, (0, memory_mib))]);
+                while !dir.path().join(SAVED_FILE).exists() {
+                    std::thread::yield_now();
+                }
+            });
+            (meters.of(&key).unwrap(), meters.steps_of(&key))
+        };
+        let ((before, steps_before), (after, steps_after)) = (agent(900), agent(100));
+        assert_eq!(after, TaskUsage { gpu_samples: 2, gpu_load_sum: 80, ..before });
+        assert_eq!(steps_after, steps_before);
     }
 
     #[test]
