@@ -98,6 +98,7 @@ fn main() -> Result<(), Box<dyn Error>> {
     let mut builder = generator();
     // Every agent has a queue of messages, whose entries are as large as the largest message.
     builder.boxed(".rowen.v1.ReadLog.repository").boxed(".rowen.v1.AgentMessage.kind.hello");
+    builder.boxed(".rowen.v1.LogChunk.version");
     // An empty column would move the released columns of token prices in `price list -o csv`.
     builder.field_attribute(
         ".rowen.v1.Price.site",

@@ -6,7 +6,7 @@ name: qwen-vllm
 model: Qwen3-8B
 serve: {model: qwen3-8b, engine: vllm, autoscale: true, concurrency: 32}
 cache:
-  # Append @COMMIT to give every node the same version. For a gated or private repository, also set `token_secret`.
+  # Append @COMMIT to keep one version in later deployments. For a gated or private repository, also set `token_secret`.
   from: hf://Qwen/Qwen3-8B
   name: model
   include: ["*.safetensors", "*.json", "*.txt", "*.jinja"]

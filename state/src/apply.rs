@@ -51,6 +51,7 @@ mod rollout;
 mod scale_tests;
 mod secrets;
 mod shapes;
+mod sources;
 mod steps;
 mod submissions;
 mod swap;
@@ -63,6 +64,7 @@ mod witnesses;
 pub use probes::CACHED_FILES;
 
 pub use rerun::Rerun;
+pub use sources::SourceReport;
 
 use crate::{
     Cluster, Command, Entry, Feature, Guest, Hosting, JobId, Meta, NodeChange, Outcome, Partitions,
@@ -183,6 +185,7 @@ impl Cluster {
             | Command::RevokeCertificates { .. }
             | Command::EndsTold(_)
             | Command::MailSent(_)
+            | Command::Sources(_)
             | Command::Step(_)
             | Command::SetSecret { .. }
             | Command::RemoveSecret(_)
@@ -226,6 +229,10 @@ impl Cluster {
             Command::Team(command) => command.apply(self, &entry.principal, outcome),
             Command::Partitions(command) => {
                 command.apply(self);
+                Ok(Reply::Done)
+            }
+            Command::Sources(report) => {
+                report.apply(self, outcome);
                 Ok(Reply::Done)
             }
             Command::Sites(rules) => {

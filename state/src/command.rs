@@ -253,6 +253,8 @@ pub enum Command {
     SetDefaults(crate::ClusterDefaults),
     /// Advances the wait after a restore.
     Restore(crate::RestoreCommand),
+    /// An agent has resolved the sources of a task's cached files.
+    Sources(crate::SourceReport),
 }
 
 /// One job of [`Command::SubmitJobs`].
@@ -328,6 +330,16 @@ impl Command {
             _ => submits(test),
         };
         Some(match self {
+            Command::Sources(_)
+            | Command::ChangeFiller { edit: FillerEdit::RestartWith(_), .. } => {
+                Feature::SourceVersions
+            }
+            Command::DeployFiller(spec) if spec.serving.has_versions() => Feature::SourceVersions,
+            Command::ChangeFiller { edit: FillerEdit::Canary(spec), .. }
+                if spec.serving.has_versions() =>
+            {
+                Feature::SourceVersions
+            }
             Command::Report(tasks) | Command::NodeUp(NodeReport { tasks, .. })
                 if tasks.iter().any(|task| task.cause.is_some()) =>
             {

@@ -44,6 +44,7 @@ mod requests;
 mod roles;
 mod rules;
 mod sites;
+mod sources;
 mod steps;
 mod teams;
 mod timing;
@@ -57,6 +58,7 @@ pub use accounting::tenant::{Tenant, speaks_for};
 pub use after_restore::wait::{RestoreCommand, RestoreWait};
 pub use apply::CACHED_FILES;
 pub use apply::Rerun;
+pub use apply::SourceReport;
 pub use audit::{AuditError, AuditHead, AuditLine, ReadableAction, check_audit};
 pub use batches::{
     Batch, BatchCommand, BatchCommit, BatchFile, BatchForecast, BatchInput, BatchStop, Batches,
@@ -186,6 +188,7 @@ pub use roles::{
 };
 pub use rules::{FieldError, Unit, Wrong};
 pub use sites::{SiteCounts, SiteRules, SiteTarget, SiteTargets};
+pub use sources::{ResolvedSource, ResolvedSources, SourceVersion};
 pub use steps::usage::{Extreme, ProcessUsage, StepUsage};
 pub use steps::workers::{Worker, Workers};
 pub use steps::{

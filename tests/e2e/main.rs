@@ -11,6 +11,7 @@
 
 mod agent;
 mod agent_restart;
+mod cached_files;
 mod calendar;
 mod cluster;
 mod contexts;

@@ -142,7 +142,10 @@ fn tasks_get_secrets_and_files_and_no_disk_has_the_secret() {
     let more = json!({"env": env, "cache": {"from": model, "size": 8}});
     deploy(&dev, dir, &serve, &more);
     let served = first_ready(&dev);
-    fs::remove_file(&model).unwrap();
+    // The node must not read the source again while its size and its time stay the same.
+    let modified = fs::metadata(&model).unwrap().modified().unwrap();
+    fs::write(&model, "garbage\n").unwrap();
+    fs::File::open(&model).unwrap().set_modified(modified).unwrap();
     deploy(&dev, dir, &format!("true; {serve}"), &more);
     assert!(ready(&endpoints_after(&dev, &served)).contains(&2), "the node has kept the file");
     let log = text(&dev.rowen(&["filler", "logs", "web", "--instance", "2"]).stdout);

@@ -23,6 +23,7 @@ class Origin(ThreadingHTTPServer):
         self.hashes = {name: hashlib.sha256(data).hexdigest() for name, data in self.files.items()}
         self.sent_bytes = 0
         self.commit = "a" * 40
+        self.is_down = False
         self.listed_commits: list[str] = []
         # No file is sent beyond this position.
         self.pause_at = math.inf
@@ -39,6 +40,8 @@ class Handler(BaseHTTPRequestHandler):
         files, hashes = self.server.files, self.server.hashes
         if self.headers["Authorization"] != f"Bearer {TOKEN}":
             self.send_error(401)
+        elif self.server.is_down:
+            self.send_error(503)
         elif "/revision/" in self.path:
             self.send_json({"sha": self.path.rsplit("/", 1)[1].replace("main", self.server.commit)})
         elif "/tree/" in self.path:

@@ -55,10 +55,26 @@ def commits(cluster: Cluster, origin: Origin) -> None:
     cluster.run("filler", "scale", "model", "2")
     check_models(cluster, origin, 1)
     assert origin.listed_commits == [first] * 2
-    origin.commit = "invalid"
+    origin.is_down = True
     assert deploy(2) == first
-    origin.commit = "b" * 40
+    origin.is_down = False
     assert deploy(2) == origin.commit
+    origin.commit = "c" * 40
+    cluster.run("filler", "restart", "model")
+    assert cluster.json("filler", "show", "model")["commits"][MODEL["from"]] == origin.commit
+
+
+def attempts(cluster: Cluster, origin: Origin) -> None:
+    """After a push, a job's next attempt on another node uses the commit of its first attempt."""
+    start(cluster, 2, "--no-peers")
+    origin.listed_commits.clear()
+    first = origin.commit
+    job = cluster.submit(f"touch {cluster.results}/$ROWEN_NODE.done; exec sleep 900", cache=MODEL)
+    (node,) = cluster.take_results(1)
+    origin.commit = "d" * 40
+    cluster.run("node", "drain", node, "--reason", "test")
+    assert node not in cluster.take_results(1) and origin.listed_commits == [first] * 2
+    cluster.run("cancel", job)
 
 
 def peers(cluster: Cluster, origin: Origin) -> None:
@@ -159,6 +175,13 @@ def jobs(cluster: Cluster, origin: Origin) -> None:
 def users(cluster: Cluster, _: Origin) -> None:
     """An unprivileged instance finds its kernels again, another tenant does not, and a filler's own variables win."""
     start(cluster, 1, "--task-user", "nobody")
+    (cluster.directory / "weights").write_text("private")
+    modes = "echo $(stat -c %a:%u $ROWEN_CACHE $ROWEN_KERNEL_CACHE | uniq) $(id -u)"
+    cluster.deploy(1, modes, cache=str(cluster.directory / "weights"))
+    mode, uid = cluster.take_results(1)["n0"].split()
+    assert mode == f"700:{uid}", "only the instance's user can reach its files and kernels"
+    cluster.run("filler", "remove", "model", "--yes")
+    cluster.until("the filler is removed", lambda: '"model"' not in cluster.run("filler", "list", "-o", "json"))
     command = "cd $ROWEN_KERNEL_CACHE && printf x >> starts && echo $(cat starts) $TRITON_CACHE_DIR"
     for saves, (tenant, expect) in enumerate([("a", "x /own"), ("b", "x /own"), ("a", "xx /own")]):
         cluster.deploy(1, command, tenant=tenant, env={"TRITON_CACHE_DIR": "/own"}, readiness=PROBE)
@@ -193,7 +216,8 @@ def torch(cluster: Cluster, _: Origin) -> None:
 
 
 def main() -> None:
-    scenarios = {one.__name__: one for one in (baseline, commits, peers, faults, prefetch, leases, jobs, users, torch)}
+    every = (baseline, commits, attempts, peers, faults, prefetch, leases, jobs, users, torch)
+    scenarios = {one.__name__: one for one in every}
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("names", nargs="*", help=f"scenarios to run (default: {' '.join(scenarios)})")
     args = parser.parse_args()

@@ -60,7 +60,9 @@ impl<'a> Served<'a> {
                 self.done,
                 Command::DeployFiller(_)
                     | Command::ChangeFiller {
-                        edit: FillerEdit::Rollback | FillerEdit::Restart,
+                        edit: FillerEdit::Rollback
+                            | FillerEdit::Restart
+                            | FillerEdit::RestartWith(_),
                         ..
                     }
             );

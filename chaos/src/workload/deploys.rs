@@ -45,6 +45,11 @@ pub(crate) fn draw(cluster: &Cluster, rng: &mut Rng) -> Command {
         4 | 5 => FillerEdit::Canary(Box::new(next)),
         6 => FillerEdit::Promote,
         7 => FillerEdit::Rollback,
+        8 if cluster.has(Feature::SourceVersions) && !filler.spec.serving.cache.is_empty() => {
+            let version = rowen_state::SourceVersion::Pending(cluster.applied());
+            let files = filler.spec.serving.cache.iter();
+            FillerEdit::RestartWith(files.map(|file| file.at(version.clone())).collect())
+        }
         8 if cluster.has(Feature::SafeRollouts) => FillerEdit::Restart,
         _ => FillerEdit::Scale { max: rng.between(1, 6) as u32, min: None },
     };

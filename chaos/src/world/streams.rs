@@ -233,6 +233,7 @@ fn from_agent(message: ToLeader, machine: MachineAt, gpus: u32, node: String) ->
                 enforces_failure_notices,
                 peer_access: None,
                 takes_cache_plans: false,
+                resolves_sources: false,
                 remembers_replicas: false,
                 keeps_standbys: false,
                 protocol: rowen_api::AGENT_PROTOCOL,

@@ -21,5 +21,6 @@ pub(crate) fn file_from_proto(file: v1::CachedFile) -> CachedFile {
         token_secret: Since(given(file.token_secret)),
         include: Since(file.include),
         commit: Since(None),
+        version: Since(None),
     }
 }

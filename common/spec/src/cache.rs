@@ -24,7 +24,7 @@ struct CacheFile {
     name: String,
     /// Expected size in bytes.
     size: Option<u64>,
-    /// Expected SHA-256 checksum. By default, the file is not verified, and a node never fetches the same `from` twice.
+    /// Expected SHA-256 checksum. By default, each job and each deployment checks whether the source has changed.
     #[serde(default)]
     sha256: String,
     /// For a repository, the patterns that select its files, such as `*.safetensors`. Default: all files.

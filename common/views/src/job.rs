@@ -55,6 +55,9 @@ pub struct JobView {
     /// The spare nodes that are reserved for the job. Omitted if there are none.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub spare_nodes: Vec<String>,
+    /// A warning for each cached file of which the job uses an older copy. Omitted if there are none.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub cache_warnings: Vec<String>,
     /// The tolerance of the current attempt, after the cluster's default and the queue's limit. Omitted if there is none.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(with = "u64")]
@@ -146,6 +149,7 @@ impl JobView {
             failures: job.failures,
             nodes: job.tasks.iter().map(|task| task.node.clone()).collect(),
             spare_nodes: job.spare_nodes.clone(),
+            cache_warnings: job.cache_warnings.clone(),
             tolerance_ms: crate::some(job.tolerance_ms),
             tasks: job.tasks.iter().map(TaskView::new).collect(),
             user: some_text(&job.user),

@@ -3,7 +3,7 @@
 
 use rowen_state::{
     BuyerSpec, CachedFile, Command, FillerEdit, FillerSpec, JobSpec, LeaseKind, MarketRules, Price,
-    SecretId, SecretRefs, Since, TaskPhase, Trade,
+    ResolvedSource, SecretId, SecretRefs, Since, SourceReport, SourceVersion, TaskPhase, Trade,
 };
 
 use crate::fillers::{deployed, listed};
@@ -148,6 +148,35 @@ fn a_new_url_for_the_same_checksum_replaces_no_instance() {
         assert_eq!(listed(&world), expect);
         assert!(deployed(&world).spec.serving.cache[0].from.ends_with("tuesday"));
     }
+}
+
+#[test]
+fn the_first_valid_report_resolves_a_revision_and_only_a_new_version_replaces_instances() {
+    let stamp = |tag: &str| SourceVersion::Stamp { validator: tag.into(), size_bytes: None };
+    let file = CachedFile { from: "/m".into(), name: "m".into(), ..Default::default() };
+    let with = |file: CachedFile| {
+        let mut spec = web("a", 2, 2);
+        spec.serving.cache.push(file);
+        spec
+    };
+    let mut world = serving("block a: n1 x4\n", with(file.clone()));
+    let own = world.cluster.instances_of(deployed(&world)).next().unwrap().clone();
+    let commit = SourceVersion::Commit("a".repeat(40));
+    for (at, version) in [(1, stamp("x")), (0, commit), (0, stamp("1")), (0, stamp("2"))] {
+        let sources = [(at, ResolvedSource { version, outage: None })].into();
+        let (node, allocation, epoch) = (own.tasks[0].node, own.id, own.epoch);
+        world.apply(Command::Sources(SourceReport { node, allocation, epoch, sources }));
+    }
+    assert_eq!(deployed(&world).spec.serving.cache, [file.at(stamp("1"))]);
+    for (tag, expect) in [("1", "1 2"), ("2", "3 4")] {
+        deploy(&mut world, with(file.at(stamp(tag))));
+        finish(&mut world);
+        assert_eq!(listed(&world), expect);
+    }
+    edit(&mut world, FillerEdit::RestartWith(vec![file.at(stamp("3"))])).unwrap();
+    assert_eq!(deployed(&world).spec.serving.cache, [file.at(stamp("3"))]);
+    edit(&mut world, FillerEdit::Rollback).unwrap();
+    assert_eq!(deployed(&world).spec.serving.cache, [file.at(stamp("2"))]);
 }
 
 #[test]

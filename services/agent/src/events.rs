@@ -64,6 +64,8 @@ pub(crate) enum Event {
     Fence(FenceFile, io::Result<()>),
     /// A shim has reported the end of its task, with the resources that the task used.
     Exited(TaskKey, Box<Status>),
+    /// A task proposes versions for its cached files.
+    Sources(v1::SourceReport),
     /// A task was sent SIGKILL, and has not exited yet.
     Killed(TaskKey),
 }

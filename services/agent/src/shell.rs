@@ -329,6 +329,10 @@ impl Shell {
             Event::Processes(used) => self.tasks.meters.saw_processes(used),
             Event::Fence(file, result) => self.fence.written(file, result),
             Event::Exited(key, status) => self.tasks.meters.saw_exit(key, &status),
+            Event::Sources(report) if self.leader.welcome().is_some() => {
+                self.leader.send(agent_message::Kind::SourceReport(report));
+            }
+            Event::Sources(_) => {}
             Event::Killed(key) => self.tasks.meters.saw_kill(key, clock::boottime_ms()),
         }
         Ok(())
@@ -384,7 +388,11 @@ impl Shell {
                 let way = self.leader.way_of_log(&self.config.connector);
                 let Some(way) = way else { return Ok(()) };
                 if let Some(repository) = read.repository {
-                    tokio::spawn(way.send_commit(read.read, self.tasks.cache.clone(), *repository));
+                    tokio::spawn(way.send_version(
+                        read.read,
+                        self.tasks.cache.clone(),
+                        *repository,
+                    ));
                 } else if let Err(refusal) = self.reads.start(&self.dir.tasks, read, way) {
                     self.leader.send(agent_message::Kind::Log(*refusal));
                 }
@@ -624,6 +632,7 @@ impl Shell {
             highest_term: self.core.term(),
             remembers_replicas: true,
             takes_cache_plans: true,
+            resolves_sources: true,
             peer_access: self.tasks.warm.peer_access(),
             runs_pods: self.config.kubernetes.is_some(),
             ports: self.tasks.ports.offered(),

@@ -20,6 +20,7 @@ mod progress;
 mod result;
 mod retention;
 mod shims;
+mod sources;
 pub(crate) mod task_dir;
 mod turns;
 mod warm;
@@ -105,6 +106,7 @@ pub(crate) struct Tasks {
     pub(crate) warm: warm::Warm,
     pub(crate) checks: Checks,
     privacy: Privacy,
+    sources: sources::Waiting,
     job_dirs: JobDirs,
     monitors: BTreeMap<TaskKey, progress::Monitor>,
     turns: Option<turns::Turns>,
@@ -202,6 +204,7 @@ impl Tasks {
             warm: warm::Warm::open(&config, &mut cache, &dir.path)?,
             cache,
             privacy: Privacy::default(),
+            sources: sources::Waiting::default(),
             job_dirs: JobDirs::new(config.private_shm, &dir.id),
             checks: Checks::open(&config, &dir.path, &cgroups, events.clone())
                 .context("dir: cannot prepare the directory for health checks")?,
@@ -236,6 +239,12 @@ impl Tasks {
         let key = wire::key_of(&found.spec);
         let stops = found.follow(self.events.clone());
         self.job_dirs.adopt(&found.spec, stops.is_some());
+        // For 0.6.0: it let the group of an instance's user read the instance's files.
+        if stops.is_some()
+            && let Err(error) = cache::restrict(&found.dir, found.spec.user.as_ref())
+        {
+            tracing::warn!(?key, %error, "cannot make a task's cached files private");
+        }
         let kernels =
             found.spec.processes.first().and_then(|env| env.get(cache::kernels::VARIABLE));
         if let Some(path) =
@@ -279,6 +288,7 @@ impl Tasks {
         self.texts.forget_others(&tasks);
         self.revoke_claims(&tasks);
         self.wanted = tasks.into_iter().map(|task| (wire::key(&task), task)).collect();
+        self.sources.want(&self.wanted);
         self.wanted.keys().for_each(|key| self.forward_orders(key));
         self.wanted.keys().for_each(|key| self.update_lease_files(key));
     }
@@ -336,7 +346,7 @@ impl Tasks {
     /// Starts a desired task, and returns the port on which it serves, or 0. If the launch fails, the task is reported
     /// to the main loop as lost.
     pub(crate) fn launch(&mut self, key: TaskKey, core: &Core, gpus: &Gpus) -> u16 {
-        let (dir, spec, files, ports) = match self.prepare(key, core, gpus) {
+        let (dir, mut spec, files, ports) = match self.prepare(key, core, gpus) {
             Ok(prepared) => prepared,
             Err(error) => {
                 self.fail_launch(key, &error);
@@ -348,6 +358,7 @@ impl Tasks {
         self.meters.begin(key, &dir, &spec, clock::boottime_ms());
         let (port, handle) = (spec.port, Handle::new(dir.clone(), &spec, ports));
         let (shim, needs) = (self.config.shim.clone(), self.needs(key, core));
+        self.warm.add_kernel_cache(&mut spec, &files.task, &gpus.discovered, needs.user.as_ref());
         let (failures, events) = (self.failures.clone(), self.events.clone());
         let (stops, orders) = mpsc::unbounded_channel();
         // The task may use its URL before this thread runs again.

@@ -189,7 +189,7 @@ pub(crate) fn checkpoint(key: &TaskKey) -> v1::WorkSaved {
     v1::WorkSaved { allocation: key.allocation, epoch: Some(epoch(key)) }
 }
 
-fn epoch(key: &TaskKey) -> v1::Epoch {
+pub(crate) fn epoch(key: &TaskKey) -> v1::Epoch {
     v1::Epoch { incarnation: key.epoch.incarnation, index: key.epoch.index }
 }
 

@@ -25,6 +25,7 @@ mod queue;
 mod quote;
 mod reason;
 mod roles;
+pub(crate) mod sources;
 mod step;
 mod step_usage;
 mod unix_user;

@@ -79,11 +79,20 @@ impl Cluster {
                 self.refresh_rooms_of_filler(id);
                 Happened::RolledBack { by }
             }
-            FillerEdit::Restart if filler.rollout.stage == Stage::Canary => {
+            FillerEdit::Restart | FillerEdit::RestartWith(_)
+                if filler.rollout.stage == Stage::Canary =>
+            {
                 return Err(Refusal::HasCanary(name));
             }
-            FillerEdit::Restart => {
+            FillerEdit::Restart | FillerEdit::RestartWith(_) => {
                 let mut spec = FillerSpec::clone(&filler.spec);
+                if let FillerEdit::RestartWith(files) = edit {
+                    // A file differs if a deployment has replaced it meanwhile, and has resolved it itself.
+                    let pairs = spec.serving.cache.iter_mut().zip(files);
+                    pairs
+                        .filter(|(file, new)| file.without_version() == new.without_version())
+                        .for_each(|(file, new)| file.clone_from(new));
+                }
                 *spec.serving.restarted = self.meta.applied;
                 self.revise(id, spec, outcome);
                 Happened::Restarted { by }

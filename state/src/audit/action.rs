@@ -49,6 +49,7 @@ impl Command {
             Command::Reserve(spec) => format!("reserve {}", spec.name),
             Command::CancelReservation(name) => format!("cancel reservation {name}"),
             Command::Checkpoint { allocation, .. } => format!("checkpoint of {allocation}"),
+            Command::Sources(report) => format!("resolve the sources of {}", report.allocation),
             Command::Hang(allocation, _) => format!("hang of {allocation}"),
             Command::AddToken { token, .. } => {
                 let tenant = token.tenant.as_deref().unwrap_or_default();
@@ -64,7 +65,9 @@ impl Command {
                 FillerEdit::Canary(_) => format!("deploy a canary of filler {filler}"),
                 FillerEdit::Promote => format!("promote filler {filler}"),
                 FillerEdit::Rollback => format!("roll back filler {filler}"),
-                FillerEdit::Restart => format!("restart filler {filler}"),
+                FillerEdit::Restart | FillerEdit::RestartWith(_) => {
+                    format!("restart filler {filler}")
+                }
                 FillerEdit::Scale { max, .. } => format!("scale filler {filler} to {max}"),
             },
             Command::SetSecret { name, .. } => format!("set secret {name}"),

@@ -90,6 +90,8 @@ pub enum FillerEdit {
     },
     /// Replaces every instance with a rolling update. From version 4 on.
     Restart,
+    /// Like `Restart`, with new versions of the filler's files.
+    RestartWith(Vec<crate::CachedFile>),
 }
 
 /// An instance that ended by itself.

@@ -6,7 +6,8 @@ use serde::Serialize;
 use sha2::{Digest, Sha256};
 
 use crate::{
-    Feature, FieldError, LabelRule, Problem, SecretId, SecretRefs, Serve, Since, check_secret_name,
+    Feature, FieldError, LabelRule, Problem, SecretId, SecretRefs, Serve, Since, SourceVersion,
+    check_secret_name,
     jobs::spec::{DAY_MS, MAX_PATH_BYTES},
     rules::{Problems, length, name, range, time},
 };
@@ -80,6 +81,8 @@ pub struct CachedFile {
     pub include: Since<4, Vec<String>>,
     /// The commit that a repository's branch or tag pointed to when its filler was deployed.
     pub commit: Since<6, Option<String>>,
+    /// The version of any other source that has no checksum.
+    pub version: Since<8, Option<SourceVersion>>,
 }
 
 impl Serving {
@@ -106,6 +109,10 @@ impl Serving {
     /// See [`crate::Autoscale::keep_warm`].
     pub fn keep_warm(&self) -> Option<bool> {
         *self.serve.as_ref()?.autoscale?.keep_warm
+    }
+
+    pub(crate) fn has_versions(&self) -> bool {
+        self.cache.iter().any(|file| file.version.is_some())
     }
 
     pub(crate) fn has_commits(&self) -> bool {
@@ -158,13 +165,17 @@ impl Patience {
 impl CachedFile {
     /// Whether `from` names a branch or a tag of a repository, whose files can change.
     pub fn follows_branch(&self) -> bool {
-        self.from.starts_with("hf://")
+        self.is_repository()
             && !self.from.split_once('@').is_some_and(|(_, revision)| Self::is_commit(revision))
     }
 
     /// Whether a revision is the full hash of a commit.
     pub fn is_commit(revision: &str) -> bool {
         revision.len() == 40 && revision.bytes().all(|byte| byte.is_ascii_hexdigit())
+    }
+
+    pub(crate) fn is_sha256(hash: &str) -> bool {
+        hash.len() == 64 && hash.bytes().all(|byte| matches!(byte, b'0'..=b'9' | b'a'..=b'f'))
     }
 
     /// The source that agents download.
@@ -175,7 +186,7 @@ impl CachedFile {
             .map_or_else(|| self.from.clone(), |commit| format!("{repository}@{commit}"))
     }
 
-    /// The number under which nodes keep the file. It follows from the checksum, or from the source if there is none.
+    /// The number under which nodes keep the file. It follows from the checksum, or else from the source and its version.
     /// `private` is not part of it, so that marking a file as private also applies to the copies that nodes already have.
     pub fn key(&self) -> u128 {
         let mut hasher =
@@ -188,6 +199,11 @@ impl CachedFile {
         if let Some(secret) = self.token_secret.as_ref().filter(|_| self.sha256.is_none()) {
             hasher.update(b"\0\0");
             hasher.update(secret);
+        }
+        if let Some(version) = &*self.version {
+            let mut bytes = b"\0\0\0".to_vec();
+            crate::codec::canonical(version, &mut bytes);
+            hasher.update(bytes);
         }
         let digest = hasher.finalize();
         u128::from_be_bytes(digest[..16].try_into().expect("a SHA-256 has 32 bytes"))
@@ -216,8 +232,7 @@ impl CachedFile {
         if earlier.iter().any(|other| other.name == self.name) {
             return fail("name", Problem::DuplicateFileName { name: self.name.clone() });
         }
-        let is_digit = |byte: u8| matches!(byte, b'0'..=b'9' | b'a'..=b'f');
-        if self.sha256.as_ref().is_some_and(|hex| hex.len() != 64 || !hex.bytes().all(is_digit)) {
+        if self.sha256.as_ref().is_some_and(|hex| !Self::is_sha256(hex)) {
             return fail("sha256", Problem::InvalidChecksum);
         }
         if let Some(name) = &*self.token_secret {

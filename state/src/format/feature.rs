@@ -369,6 +369,8 @@ features! {
         UnservedThroughput,
         /// An outage is credited afterward if a leased node's tasks turn out to have ended during it.
         LateOutageCredits,
+        /// A job and a revision of a filler record the versions of the sources of their cached files.
+        SourceVersions,
     }
 }
 

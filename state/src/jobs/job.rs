@@ -176,6 +176,8 @@ pub struct Job {
     pub recovery: crate::Since<7, Option<Box<crate::Recovery>>>,
     /// How often it was moved, or its provisional attempt was preempted, because it saves a checkpoint on notice.
     pub interruptions: crate::Since<7, u32>,
+    /// The versions of its cached files, from its first start on. See [`crate::Cluster::source_owner`].
+    pub sources: crate::Since<8, crate::ResolvedSources>,
 }
 
 /// The nodes on which the workers of an earlier attempt ran, by rank. Their logs are still there.
@@ -286,6 +288,7 @@ impl Job {
             most_workers: 0.into(),
             recovery: None.into(),
             interruptions: 0.into(),
+            sources: Default::default(),
             inputs: None.into(),
             steps: 0.into(),
             goodput: None.into(),

@@ -435,6 +435,7 @@ fn commands() -> Vec<(&'static str, Command)> {
         Command::Sites(_) => "sites",
         Command::SetDefaults(_) => "set-defaults",
         Command::Restore(_) => "restore",
+        Command::Sources(_) => "sources",
         Command::Power(_) => "power",
         Command::MailSent(_) => "mail-sent",
         Command::Pods(_) => "pods",

@@ -189,6 +189,7 @@ pub(crate) fn show(job: &JobView, now_ms: u64, colour: bool) -> Printable {
         ),
         ("Warning", unused(job).unwrap_or_default()),
     ];
+    pairs.extend(job.cache_warnings.iter().map(|warning| ("Warning", warning.clone())));
     pairs.extend(super::progress::pairs(job));
     pairs.splice(2..2, spec.control.iter().flat_map(control_pairs));
     let pairs = with_state(state_line(job, now_ms, colour), pairs);

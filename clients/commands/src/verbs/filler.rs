@@ -40,7 +40,7 @@ pub(crate) enum FillerVerb {
     Rollback(FillerNameArgs),
     /// Replace all of a filler's instances with a rolling update.
     ///
-    /// Use this command after you change a secret, or when a container image changes under the same tag.
+    /// Use this command after you change a secret or a cached file, or when a container image changes under the same tag.
     #[command(after_help = "Example:\n  rowen filler restart chat")]
     Restart(FillerNameArgs),
     /// Change a filler's instance limits without restarting any instance.
@@ -284,8 +284,9 @@ fn is_new(spec: &FillerSpec) -> bool {
 async fn change(session: &mut Session, name: &str, change: Change, done: &str) -> Outcome {
     let request =
         ChangeFillerRequest { request: None, name: name.to_owned(), change: Some(change) };
-    let index = session.client.change_filler(request).await?.index;
-    session.done(&FillerChangedView::new(name, index), &format!("{done} filler {name}."))
+    let changed = session.client.change_filler(request).await?;
+    changed.warnings.iter().for_each(|warning| note(&format!("warning: {warning}")));
+    session.done(&FillerChangedView::new(name, changed.index), &format!("{done} filler {name}."))
 }
 
 async fn story(session: &mut Session, args: StoryArgs) -> Outcome {

@@ -271,6 +271,7 @@ fn play(
             | Command::RaiseVersion { .. }
             | Command::SetTiming { .. }
             | Command::Restore(_)
+            | Command::Sources(_)
             | Command::SettleTiming { .. } => {}
             // The tasks of a silent node end when its lease has run out.
             Command::NodeSilent { node, came } => {

@@ -15,12 +15,15 @@ mod offers;
 mod peers;
 mod prefetch;
 mod room;
+mod stamps;
 mod store;
 mod user_files;
+mod versions;
 
 use std::{
     collections::BTreeMap,
     fs, io,
+    os::unix::fs::{PermissionsExt, lchown},
     path::{Path, PathBuf},
     pin::pin,
     sync::Arc,
@@ -40,6 +43,7 @@ use self::{
     store::{Claim, Sealed, Store},
 };
 pub(crate) use self::{http::cause, peers::server::PeerServer, store::FOLDER};
+use crate::user::TaskUser;
 
 /// The name of the file in the partial download of an entry that is not a repository.
 const SINGLE_FILE: &str = "file";
@@ -62,8 +66,9 @@ pub(crate) struct Cache {
     hub: String,
     /// Limits the data that is received from peers.
     throttle: Arc<Throttle>,
-    /// The sources that a job's user has opened, by key.
-    opened: Arc<BTreeMap<String, fs::File>>,
+    opened: Arc<job_files::Opened>,
+    /// The keys of a task's drafts, by the keys of its files. See [`versions`].
+    drafts: Arc<BTreeMap<String, String>>,
 }
 
 impl Cache {
@@ -81,6 +86,7 @@ impl Cache {
             hub: hub::endpoint(),
             throttle: Arc::new(Throttle::new(u64::MAX)),
             opened: Arc::default(),
+            drafts: Arc::default(),
         })
     }
 
@@ -114,43 +120,35 @@ impl Cache {
         let mut stop = pin!(stop);
         let mut missing = Vec::new();
         // Files that are linked first cannot be evicted to make room for the others.
-        for KeyedFile { key, file, token } in files {
-            let file = file.as_ref().context("cache: the leader sent an entry without a file")?;
+        for keyed in files {
+            let file = file_of(keyed)?;
             let link = task_dir.join(FOLDER).join(&file.name);
-            let linked = self.link(key, file, link.clone()).await;
+            let linked = self.link(keyed, link.clone()).await;
             if !linked.with_context(|| format!("cache: {}", file.name))? {
-                missing.push((key, file, token, link));
+                missing.push((keyed, file, link));
             }
         }
-        for (key, file, token, link) in missing {
+        for (keyed, file, link) in missing {
             let context = || format!("cache: {}", file.name);
             // Linking is never interrupted, so no link can appear after the task's directory has been deleted.
             let _claim = tokio::select! {
-                claim = Box::pin(self.fetch(key, file, token)) => claim.with_context(context)?,
-                () = self.store.is_forbidden(key) => return Err(Sealed).with_context(context),
+                claim = Box::pin(self.fetch(keyed)) => claim.with_context(context)?,
+                () = self.store.is_forbidden(&keyed.key) => return Err(Sealed).with_context(context),
                 () = &mut stop => bail!("the task was stopped while its files were being downloaded"),
             };
-            if !self.link(key, file, link).await.with_context(context)? {
+            if !self.link(keyed, link).await.with_context(context)? {
                 bail!("{}: the file was deleted immediately after its download", context());
             }
         }
-        Ok(())
-    }
-
-    /// The commit that a repository's revision points to now.
-    pub(crate) async fn commit(
-        &self,
-        KeyedFile { file, token, .. }: KeyedFile,
-    ) -> anyhow::Result<String> {
-        let from = file.unwrap_or_default().from;
-        let repository = hub::Repository::new(&self.hub, from.trim_start_matches(hub::SCHEME))?;
-        let session = Session::new(&self.network, &repository.endpoint, &token)?;
-        repository.commit(&session).await
+        let task_dir = task_dir.to_owned();
+        spawn_blocking(move || restrict(&task_dir, None)).await?.context("cache")?;
+        self.delete_drafts().await.context("cache")
     }
 
     /// Returns false if the cache does not have the file.
-    async fn link(&self, key: &str, file: &CachedFile, link: PathBuf) -> anyhow::Result<bool> {
-        let (store, key, file) = (self.store.clone(), key.to_owned(), file.clone());
+    async fn link(&self, keyed: &KeyedFile, link: PathBuf) -> anyhow::Result<bool> {
+        let (store, file) = (self.store.clone(), file_of(keyed)?.clone());
+        let KeyedFile { key, source_key, version, .. } = keyed.clone();
         spawn_blocking(move || {
             if file.private {
                 store.mark_private(&key)?;
@@ -162,22 +160,26 @@ impl Cache {
             {
                 store.delete(&key)?;
             }
-            store.link(&key, &link)
+            let is_linked = store.link(&key, &link)?;
+            if let Some(version) = version.filter(|_| is_linked && !source_key.is_empty()) {
+                store.record_version(&key, source_key, version);
+            }
+            Ok(is_linked)
         })
         .await?
     }
 
     /// Downloads an entry, unless another task has done so meanwhile. The claim protects the entry from eviction.
-    async fn fetch(&self, key: &str, file: &CachedFile, token: &str) -> anyhow::Result<Arc<Claim>> {
-        let claim = self.store.claim(key).await;
-        if file.private {
+    async fn fetch(&self, keyed: &KeyedFile) -> anyhow::Result<Arc<Claim>> {
+        let claim = self.store.claim(&keyed.key).await;
+        if file_of(keyed)?.private {
             // A deletion for a buyer may have removed the marker while this task waited. The claim now protects it.
             claim.run(|claim| claim.store.mark_private(&claim.key)).await?;
         }
         if claim.run(|claim| claim.store.path(&claim.key).try_exists()).await? {
             return Ok(claim);
         }
-        let Err(error) = self.download(&claim, file, token).await else { return Ok(claim) };
+        let Err(error) = self.download(&claim, keyed).await else { return Ok(claim) };
         let is_full = room::is_disk_full(&error);
         let keeps_progress = !is_full && !error.is::<NoRoom>();
         let clean_up = move |claim: &Claim| match keeps_progress {
@@ -188,12 +190,8 @@ impl Cache {
         Err(if is_full { error.context(room::DISK_FULL) } else { error })
     }
 
-    async fn download(
-        &self,
-        claim: &Arc<Claim>,
-        file: &CachedFile,
-        token: &str,
-    ) -> anyhow::Result<()> {
+    async fn download(&self, claim: &Arc<Claim>, keyed: &KeyedFile) -> anyhow::Result<()> {
+        let (file, token, version) = (file_of(keyed)?, &keyed.token, keyed.version.as_ref());
         claim.run(Claim::create_partial).await?;
         if let Some(name) = file.from.strip_prefix(hub::SCHEME) {
             let repository = hub::Repository::new(&self.hub, name)?;
@@ -204,23 +202,38 @@ impl Cache {
         }
         let (url, session);
         let source = if file.from.starts_with('/') {
-            Source::Path(&file.from, self.opened.get(&claim.key))
+            match self.opened.get(&claim.key) {
+                Some(Err(why)) => Source::PeersOnly(why),
+                Some(Ok(opened)) => Source::Path(&file.from, Some(opened)),
+                None => Source::Path(&file.from, None),
+            }
         } else {
             url = file.from.parse().context("the source is not a valid URL")?;
             session = Session::new(&self.network, &url, token)?;
             Source::Url(&session, &url)
         };
-        // Without a checksum, nothing shows that a filler's path has the same content on all nodes.
-        let is_local = matches!(source, Source::Path(_, None)) && file.sha256.is_empty();
+        // For 0.6.0: without a checksum or a version, a filler's path may differ between nodes.
+        let is_local =
+            matches!(source, Source::Path(_, None)) && file.sha256.is_empty() && version.is_none();
         let route = (!is_local).then(|| self.route(&claim.key, claim.key.clone()));
+        let target = claim.partial().join(SINGLE_FILE);
+        let changed = format!("its checksum when it was resolved; {}", stamps::CHANGED_ADVICE);
+        let (sha256, stated_by) = match version.filter(|version| !version.sha256.is_empty()) {
+            Some(version) => {
+                self.take_draft(claim, &version.sha256, &target).await?;
+                (&version.sha256, changed.as_str())
+            }
+            None => (&file.sha256, "`sha256`"),
+        };
         let download = Download {
             route: route.as_ref(),
             source,
             name: &file.name,
-            size_bytes: file.size_bytes,
-            checksum: (!file.sha256.is_empty()).then(|| Checksum::Sha256(file.sha256.clone())),
-            stated_by: ("`size`", "`sha256`"),
-            target: claim.partial().join(SINGLE_FILE),
+            size_bytes: file.size_bytes.or(version.and_then(|version| version.size_bytes)),
+            checksum: (!sha256.is_empty()).then(|| Checksum::Sha256(sha256.clone())),
+            version,
+            stated_by: ("`size`", stated_by),
+            target,
         };
         download.run(claim).await?;
         let target = download.target;
@@ -229,7 +242,7 @@ impl Cache {
 
     /// Marks the private files of a running task, whose spec may have changed since the task started.
     pub(crate) fn protect(&self, files: &[KeyedFile]) {
-        for KeyedFile { key, file, .. } in files {
+        for KeyedFile { key, file, .. } in files.iter().filter(|keyed| !keyed.is_unresolved) {
             if file.as_ref().is_some_and(|file| file.private) && !self.store.is_private(key) {
                 let (store, key) = (self.store.clone(), key.clone());
                 spawn_blocking(move || match store.mark_private(&key) {
@@ -267,6 +280,20 @@ impl Cache {
         }
         Ok(())
     }
+}
+
+fn file_of(keyed: &KeyedFile) -> anyhow::Result<&CachedFile> {
+    keyed.file.as_ref().context("cache: the leader sent an entry without a file")
+}
+
+/// Lets only `user` reach the links of a task, if it has any. The user's whole group can traverse the task's directory.
+pub(crate) fn restrict(task_dir: &Path, user: Option<&TaskUser>) -> io::Result<()> {
+    let links = task_dir.join(FOLDER);
+    if !fs::symlink_metadata(&links).is_ok_and(|links| links.is_dir()) {
+        return Ok(());
+    }
+    fs::set_permissions(&links, fs::Permissions::from_mode(0o700))?;
+    lchown(links, user.map(|user| user.uid), user.map(|user| user.gid))
 }
 
 /// Deletes the links of a task that has ended, so that its files count as unused.

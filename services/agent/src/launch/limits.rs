@@ -26,25 +26,30 @@ pub(crate) fn set_for_tasks() {
     );
 }
 
+/// The variable that carries the agent's warnings to the standard error of a task.
+pub(crate) const WARNINGS: &str = "ROWEN_LAUNCH_WARNINGS";
+
 /// The submitter's settings that a process receives.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Propagated {
     limits: Limits,
     umask: Option<u32>,
+    warnings: String,
 }
 
 impl Propagated {
-    /// Reads the settings from a process's environment, and removes the variable that carries the limits.
+    /// Reads the settings from a process's environment, and removes the variables that only carry them.
     pub(crate) fn take(env: &mut BTreeMap<String, String>) -> Propagated {
         let text = env.remove(rowen_session::limits::VARIABLE).unwrap_or_default();
-        Propagated { limits: Limits::parse(&text), umask: umask(env) }
+        let warnings = env.remove(WARNINGS).unwrap_or_default();
+        Propagated { limits: Limits::parse(&text), umask: umask(env), warnings }
     }
 
     /// Applies the settings just before `command` starts. Hard limits never change.
     ///
     /// Call this after selecting the user, because `exec` fails if `setuid` has exceeded the limit on processes.
     pub(crate) fn apply(&self, command: &mut Command) {
-        let (mut limits, mut warnings, umask) = (Vec::new(), String::new(), self.umask);
+        let (mut limits, mut warnings, umask) = (Vec::new(), self.warnings.clone(), self.umask);
         for &(name, resource, soft) in &self.limits.soft {
             let Ok((_, hard)) = getrlimit(resource) else { continue };
             if soft > hard && self.limits.is_requested {

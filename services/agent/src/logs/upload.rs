@@ -23,11 +23,16 @@ pub(crate) struct Way {
 }
 
 impl Way {
-    /// Responds to a request for the commit of a repository.
-    pub(crate) async fn send_commit(self, read: u64, cache: Cache, repository: KeyedFile) {
+    /// Responds to a request for the version of a source.
+    pub(crate) async fn send_version(self, read: u64, cache: Cache, source: KeyedFile) {
         let mut chunk = LogChunk { read, stream: "commit".into(), end: true, ..Default::default() };
-        match Box::pin(cache.commit(repository)).await {
-            Ok(commit) => chunk.data = commit.into(),
+        match Box::pin(cache.version_for_leader(&source)).await {
+            Ok(None) => {}
+            Ok(Some(version)) => {
+                // For 0.6.0: its replicas read only these two fields.
+                (chunk.data, chunk.error) = (version.commit.clone().into(), version.outage.clone());
+                chunk.version = Some(Box::new(version));
+            }
             Err(error) => chunk.error = format!("{error:#}"),
         }
         _ = self.among_others.send(AgentMessage { kind: Some(Kind::Log(chunk)) }).await;

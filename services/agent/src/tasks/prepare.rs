@@ -139,7 +139,6 @@ impl Tasks {
         spec.processes.iter_mut().for_each(crate::driver_root::extend_paths);
         env::add_adapters(&mut spec, task);
         self.add_container(&mut spec, task, &open, gpus);
-        self.warm.add_kernel_cache(&mut spec, task, &gpus.discovered);
         let files = LaunchFiles {
             task: task.clone(),
             is_ssh,
@@ -191,7 +190,7 @@ impl Tasks {
             working_dir_is_default: task.working_dir_is_default,
             account_env: env::account_overrides(task),
             secrets: task.secrets.clone(),
-            files: task.cache.clone(),
+            files: self.sources.watch(task),
             cache: self.cache.clone(),
             kernels: self.warm.kernels.clone(),
             cached: self.cached.clone(),

@@ -27,7 +27,7 @@ use tokio::{
 use super::{
     failures::{self, Failures},
     launch_files::LaunchFiles,
-    task_dir,
+    sources, task_dir,
     turns::{Turn, Turns},
 };
 use crate::{
@@ -40,9 +40,9 @@ use crate::{
     fencing::lease::MemoryLease,
     json_file,
     launch::{
-        cache::{Cache, kernels::Kernels},
+        cache::{self, Cache, kernels::Kernels},
         job_dirs::JobDirs,
-        root_buyers,
+        limits, root_buyers,
     },
     process,
     released::AccountError,
@@ -87,7 +87,7 @@ pub(super) struct Needs {
     /// Its secrets, by variable.
     pub(super) secrets: BTreeMap<String, String>,
     /// The files that the task needs from the cache.
-    pub(super) files: Vec<rowen_api::v1::KeyedFile>,
+    pub(super) files: sources::Files,
     pub(super) cache: Cache,
     pub(super) kernels: Kernels,
     /// The keys in the cache, which are updated after the task's files have been fetched.
@@ -106,7 +106,7 @@ pub(super) struct Needs {
 pub(super) fn launch(
     shim: PathBuf,
     dir: PathBuf,
-    (spec, files): (Spec, LaunchFiles),
+    (mut spec, files): (Spec, LaunchFiles),
     needs: Needs,
     failures: Failures,
     events: mpsc::Sender<Event>,
@@ -124,7 +124,10 @@ pub(super) fn launch(
         }
         let ready = async {
             pass_checks(needs.checks.clone(), &mut orders).await?;
-            fetch(&needs, spec.owner.kind, &dir, &mut orders).await?;
+            let warnings = fetch(&needs, &spec, &dir, &events, &mut orders).await?;
+            if let Some(env) = spec.processes.first_mut().filter(|_| !warnings.is_empty()) {
+                env.insert(limits::WARNINGS.to_owned(), warnings);
+            }
             fetch_kernels(&needs.kernels, key, &mut orders).await?;
             turn(needs.turns.clone(), &mut orders).await
         };
@@ -207,33 +210,52 @@ async fn stopped(orders: &mut mpsc::UnboundedReceiver<Order>) {
     {}
 }
 
-/// Links a task's cached files into its directory. The error is the task's final phase. An unavailable file counts as
-/// a failure of the task, so that an instance is retried on another node.
+/// Links a task's cached files into its directory, and returns the warnings for its log. The error is the task's final
+/// phase. An unavailable file counts as a failure of the task, so that an instance is retried on another node.
 async fn fetch(
     needs: &Needs,
-    owner: spec::OwnerKind,
+    spec: &Spec,
     dir: &Path,
+    events: &mpsc::Sender<Event>,
     orders: &mut mpsc::UnboundedReceiver<Order>,
-) -> Result<(), Phase> {
-    if needs.files.is_empty() {
-        return Ok(());
+) -> Result<String, Phase> {
+    if needs.files.borrow().is_empty() {
+        return Ok(String::new());
     }
-    let (files, stop) = (&needs.files, stopped(orders));
-    let provided = match owner {
-        // Downloads use the agent's network access and proxy, which a buyer may not have.
-        _ if needs.is_buyers => Err(anyhow::anyhow!(
-            "cache: a buyer's job cannot use the cache; download the files in the job"
-        )),
-        spec::OwnerKind::Job => {
-            needs.cache.provide_to_job(files.clone(), needs.user.clone(), dir, stop).await
-        }
-        _ => needs.cache.provide(files, dir, stop).await,
-    };
+    let provided = Box::pin(provide(needs, spec, dir, events, orders)).await;
     let cache = needs.cache.clone();
     if let Ok(keys) = spawn_blocking(move || cache.keys()).await {
         *needs.cached.lock().unwrap_or_else(PoisonError::into_inner) = keys;
     }
     provided.map_err(|error| Phase::exited(LAUNCH_FAILED, format!("{error:#}")))
+}
+
+async fn provide(
+    needs: &Needs,
+    spec: &Spec,
+    dir: &Path,
+    events: &mpsc::Sender<Event>,
+    orders: &mut mpsc::UnboundedReceiver<Order>,
+) -> anyhow::Result<String> {
+    // Downloads use the agent's network access and proxy, which a buyer may not have.
+    anyhow::ensure!(
+        !needs.is_buyers,
+        "cache: a buyer's job cannot use the cache; download the files in the job"
+    );
+    let is_job = spec.owner.kind == spec::OwnerKind::Job;
+    let task = (wire::key_of(spec), needs.user.as_ref().filter(|_| is_job));
+    let (cache, files) = tokio::select! {
+        biased;
+        agreed = sources::agree(&needs.cache, needs.files.clone(), task, events) => agreed?,
+        () = stopped(orders) => anyhow::bail!("the task was stopped while its sources were being resolved"),
+    };
+    let warned = files.iter().filter(|file| !file.warning.is_empty());
+    let warnings = warned.map(|file| format!("rowen: warning: {}\n", file.warning)).collect();
+    match is_job {
+        true => cache.provide_to_job(files, needs.user.clone(), dir, stopped(orders)).await?,
+        false => cache.provide(&files, dir, stopped(orders)).await?,
+    }
+    Ok(warnings)
 }
 
 /// Copies an instance's compiled kernels from a peer. As in [`create`], only a slow copy is interrupted by a stop.
@@ -324,6 +346,7 @@ async fn start(
             "cannot start the shim: {} has been moved or deleted; restart the agent from its new path",
             shim.display()
         );
+        cache::restrict(&dir, spec.user.as_ref()).context("cannot hand over the cached files")?;
         let stream = start_shim(&shim, &dir, &spec, &secrets, scope, &lease)
             .context("cannot start the shim")?;
         if let Some(turn) = turn {

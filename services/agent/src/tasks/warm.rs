@@ -14,7 +14,7 @@ use crate::{
         kernels::{self, Kernels},
     },
     spec::Spec,
-    wire,
+    user, wire,
 };
 
 pub(crate) struct Warm {
@@ -86,7 +86,13 @@ impl Warm {
     }
 
     /// Points the compilers of an instance at its kernel cache, except where the filler sets their variables itself.
-    pub(super) fn add_kernel_cache(&self, spec: &mut Spec, task: &DesiredTask, gpus: &[Gpu]) {
+    pub(super) fn add_kernel_cache(
+        &self,
+        spec: &mut Spec,
+        task: &DesiredTask,
+        gpus: &[Gpu],
+        user: Option<&user::Name>,
+    ) {
         let is_set = |name: &str| task.env.contains_key(name) || task.secrets.contains_key(name);
         let is_hidden =
             spec.container.as_ref().is_some_and(|container| !container.mounts_folders());
@@ -94,7 +100,7 @@ impl Warm {
             return;
         }
         let gpu = gpus.iter().find(|gpu| task.gpus.contains(&gpu.ordinal));
-        let key = kernels::local_key(&task.kernel_key, gpu);
+        let key = kernels::local_key(&task.kernel_key, gpu, user);
         self.kernels.acquire(wire::key(task), &key);
         let dir = self.kernels.path(&key).display().to_string();
         for env in &mut spec.processes {

@@ -58,7 +58,7 @@ async fn deploy_filler(
     Query(options): Query<DeployOptions>,
     file: Upload<FillerFile>,
 ) -> Result<Warned<Json<FillerChangedView>>> {
-    let (spec, warnings) = file
+    let (spec, mut warnings) = file
         .read(&call, |source, directory| {
             Ok((FillerFile::spec(source, directory)?, rowen_spec::review_filler(source)))
         })
@@ -69,8 +69,9 @@ async fn deploy_filler(
         spec: Some(spec),
         canary: options.canary,
     };
-    let index = call.fillers().deploy_filler(request).await?.get_ref().index;
-    Ok(Warned(Json(FillerChangedView::new(name, index)), warnings))
+    let deployed = call.fillers().deploy_filler(request).await?.into_inner();
+    warnings.extend(deployed.warnings);
+    Ok(Warned(Json(FillerChangedView::new(name, deployed.index)), warnings))
 }
 
 async fn list_fillers(
@@ -141,18 +142,25 @@ async fn roll_back_filler(call: Call, (): (), (): ()) -> Changed {
     change(call, Change::Rollback(Rollback {})).await
 }
 
-async fn restart_filler(call: Call, (): (), (): ()) -> Changed {
-    change(call, Change::Restart(Restart {})).await
+async fn restart_filler(call: Call, (): (), (): ()) -> Result<Warned<Json<FillerChangedView>>> {
+    change_with_warnings(call, Change::Restart(Restart {})).await
 }
 
 async fn change(call: Call, change: Change) -> Changed {
+    Ok(change_with_warnings(call, change).await?.0)
+}
+
+async fn change_with_warnings(
+    call: Call,
+    change: Change,
+) -> Result<Warned<Json<FillerChangedView>>> {
     let request = v1::ChangeFillerRequest {
         request: call.request.clone(),
         name: call.name.clone(),
         change: Some(change),
     };
-    let index = call.fillers().change_filler(request).await?.get_ref().index;
-    Ok(Json(FillerChangedView::new(call.name, index)))
+    let changed = call.fillers().change_filler(request).await?.into_inner();
+    Ok(Warned(Json(FillerChangedView::new(call.name, changed.index)), changed.warnings))
 }
 
 async fn drain_filler(call: Call, (): (), (): ()) -> Changed {

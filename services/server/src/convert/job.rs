@@ -188,6 +188,7 @@ pub(crate) fn job_to_proto(cluster: &Cluster, job: &Job, words: Words<'_>) -> v1
     v1::Job {
         denies_changes: false,
         denies_entry: false,
+        cache_warnings: super::sources::warnings(cluster, job),
         tolerance_ms: tolerance_ms(cluster, job),
         id: job.id.0,
         spec: Some(spec),

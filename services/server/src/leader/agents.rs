@@ -137,6 +137,7 @@ pub(crate) struct Machine {
     pub(crate) buyer_access: BuyerAccess,
     pub(crate) runs_pods: bool,
     pub(crate) takes_cache_plans: bool,
+    pub(crate) resolves_sources: bool,
     pub(crate) peer_access: Option<PeerAccess>,
     pub(crate) certificate: Option<Arc<Certificate>>,
 }

@@ -11,9 +11,9 @@ use rowen_state::{AllocationId, Cluster, NodeId};
 
 use crate::core::desired_tasks;
 
-/// What an agent has to do about a task: the allocation and the rank of the task, whether it must end, and
-/// the number of a step to start in it.
-type Act = (AllocationId, usize, bool, Option<u32>);
+/// What an agent has to do about a task: the allocation and the rank of the task, whether it must end,
+/// the number of a step to start in it, and whether its sources are unresolved.
+type Act = (AllocationId, usize, bool, Option<u32>, bool);
 
 /// Remembers what each node was last sent.
 #[derive(Debug, Default)]
@@ -38,7 +38,9 @@ impl PushFilter {
                 .flat_map(|(allocation, rank)| {
                     let steps = view.steps_on(allocation, rank as u32);
                     let steps = steps.map(|(step, _)| Some(step.id.number)).chain([None]);
-                    steps.map(move |step| (allocation.id, rank, allocation.stop.is_some(), step))
+                    let (id, stops) = (allocation.id, allocation.stop.is_some());
+                    let is_unresolved = view.unresolved_files(allocation).next().is_some();
+                    steps.map(move |step| (id, rank, stops, step, is_unresolved))
                 })
                 .chain(ssh(view, node))
                 .collect();
@@ -68,7 +70,13 @@ impl PushFilter {
 
 fn ssh(view: &Cluster, node: NodeId) -> Option<Act> {
     let node = view.nodes().get(node).filter(|_| !view.leases().is_empty())?;
-    Some((node.sold.as_ref()?.live_ssh()?.allocation, 0, view.ssh_ends_ms(node).is_some(), None))
+    Some((
+        node.sold.as_ref()?.live_ssh()?.allocation,
+        0,
+        view.ssh_ends_ms(node).is_some(),
+        None,
+        false,
+    ))
 }
 
 #[cfg(test)]

@@ -1,14 +1,14 @@
 //! `FillerService`: deploys fillers (inference services on idle GPUs), lists them, and reads their logs.
 
-mod commits;
+mod sources;
 mod story;
 
 use std::sync::Arc;
 
 use rowen_api::v1;
 use rowen_state::{
-    Allocation, AttemptNodes, Cluster, Command, Feature, Filler, FillerEdit, FillerId, NodeId,
-    Reply, codec,
+    Allocation, AttemptNodes, Cluster, Command, Feature, Filler, FillerEdit, FillerId, FillerSpec,
+    NodeId, Reply, codec,
 };
 use tonic::{Request, Response, Status};
 
@@ -61,7 +61,8 @@ impl v1::filler_service_server::FillerService for FillerApi {
         if spec.serving.serve.is_some() {
             market_secret::prepare_hosting(&self.0.log).await?;
         }
-        let warnings = commits::pin(&self.0, &principal, &mut spec).await?;
+        let secret_owner = principal.in_log(&self.0.log.view()).secret_owner();
+        let warnings = sources::resolve(&self.0, &secret_owner, &mut spec).await?;
         let command = match request.canary {
             false => Command::DeployFiller(spec),
             true => {
@@ -138,16 +139,20 @@ impl v1::filler_service_server::FillerService for FillerApi {
         let principal = principal(&request)?;
         let request = request.into_inner();
         let id = convert::request_id(request.request).map_err(invalid)?;
-        let edit = match sent("change", request.change)? {
+        let mut edit = match sent("change", request.change)? {
             Change::Promote(_) => FillerEdit::Promote,
             Change::Rollback(_) => FillerEdit::Rollback,
             Change::Restart(_) => FillerEdit::Restart,
             Change::Scale(to) => FillerEdit::Scale { max: to.max_instances, min: to.min_instances },
         };
         let filler = self.named(&request.name).await?;
+        let mut warnings = Vec::new();
+        if edit == FillerEdit::Restart {
+            (edit, warnings) = self.restart(filler).await?;
+        }
         let done =
             self.0.log.propose(&principal, id, Command::ChangeFiller { filler, edit }).await?;
-        Ok(Response::new(v1::ChangeFillerResponse { index: done.index }))
+        Ok(Response::new(v1::ChangeFillerResponse { index: done.index, warnings }))
     }
 
     async fn get_endpoints(
@@ -278,6 +283,22 @@ fn sources(
 }
 
 impl FillerApi {
+    /// A restart that resolves the filler's sources again, and its warnings.
+    async fn restart(&self, id: FillerId) -> Result<(FillerEdit, Vec<String>), Status> {
+        let spec = {
+            let view = self.0.log.view();
+            // For 0.6.0: its cluster version cannot store new versions in a restart.
+            let filler = view.fillers().get(id).filter(|_| view.has(Feature::SourceVersions));
+            filler.map(|filler| FillerSpec::clone(&filler.spec))
+        };
+        let Some(mut spec) = spec.filter(|spec| !spec.serving.cache.is_empty()) else {
+            return Ok((FillerEdit::Restart, Vec::new()));
+        };
+        let secret_owner = spec.serving.secrets.owner.clone();
+        let warnings = sources::resolve(&self.0, &secret_owner, &mut spec).await?;
+        Ok((FillerEdit::RestartWith(spec.serving.cache), warnings))
+    }
+
     async fn named(&self, name: &str) -> Result<FillerId, Status> {
         let view = self.0.log.read().await?;
         view.filler_named(name).map(|filler| filler.id).ok_or_else(|| no_filler(name))

@@ -63,7 +63,7 @@ frozen! {
         Witness(Vec<Witnessed>),
     } later { ChangeJob, EndsTold, ChangeFiller, SetSecret, RemoveSecret, Trade, BindUser, ReleaseUser,
         SetReplicaSettings, RerunJob, Hosting, Vouching, Step, Care, Joining, ExtendFabric, Hang, Nodes, SubmitJobs,
-        MailSent, Pods, Idle, Visit, Team, Partitions, Sites, Power, SetDefaults, Restore }
+        MailSent, Pods, Idle, Visit, Team, Partitions, Sites, Power, SetDefaults, Restore, Sources }
     struct NodeReport {
         node: NodeId, boot_id: String, addr: String, ports: Vec<u16>, healthy: GpuMask,
         simulated: bool, version: String, folder: String, said_ms: u64, tasks: Vec<TaskReport>,
@@ -351,6 +351,7 @@ frozen! {
         hang: Default::default(), members: Default::default(), spent_ms: Default::default(),
         idle_warning: Default::default(), is_held_for_sales: Default::default(),
         most_workers: Default::default(), recovery: Default::default(), interruptions: Default::default(),
+        sources: Default::default(),
         retry: None, array: None, task_of: None, blocked: false, on_hold: None, pool_rules: 0,
         signals: None, used: now::Usage::default(), inputs: Default::default(), steps: Default::default(),
         goodput: Default::default(), mailed: Default::default()

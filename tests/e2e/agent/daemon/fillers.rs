@@ -20,7 +20,7 @@ fn private_instance(sources: &Path) -> DesiredTask {
     let from = sources.join("weights").display().to_string();
     fs::write(&from, "secret").unwrap();
     let file = CachedFile { from, name: "model".into(), private: true, ..CachedFile::default() };
-    let cache = vec![KeyedFile { key: "ab".into(), file: Some(file), token: String::new() }];
+    let cache = vec![KeyedFile { key: "ab".into(), file: Some(file), ..KeyedFile::default() }];
     DesiredTask { cache, ..instance(1, "exec sleep 300") }
 }
 

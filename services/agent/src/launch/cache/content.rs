@@ -1,8 +1,17 @@
 //! Checks that downloaded bytes are the requested file.
 
-use std::{fs::File, io::Read, path::Path};
+use std::{
+    fs::File,
+    io::{self, Read},
+    path::{Path, PathBuf},
+    sync::Arc,
+};
 
 use aws_lc_rs::digest::{Context, SHA1_FOR_LEGACY_USE_ONLY, SHA256};
+
+use super::store::Claim;
+
+const HASH_STEP_BYTES: usize = 1 << 20;
 
 /// The number of leading bytes that identify a web page.
 pub(super) const HEAD_BYTES: usize = 256;
@@ -27,6 +36,27 @@ impl Checksum {
             }
         }
     }
+}
+
+/// Hashing takes minutes for a large model, so it proceeds in steps that can be interrupted.
+pub(super) async fn hash_file(
+    claim: &Arc<Claim>,
+    path: PathBuf,
+    mut hasher: Context,
+) -> io::Result<String> {
+    let file = Arc::new(claim.run(move |_| File::open(path)).await?);
+    let mut bytes = HASH_STEP_BYTES;
+    while bytes == HASH_STEP_BYTES {
+        let file = file.clone();
+        let step = move |_: &Claim| {
+            let mut chunk = Vec::with_capacity(HASH_STEP_BYTES);
+            (&*file).take(HASH_STEP_BYTES as u64).read_to_end(&mut chunk)?;
+            hasher.update(&chunk);
+            io::Result::Ok((hasher, chunk.len()))
+        };
+        (hasher, bytes) = claim.run(step).await?;
+    }
+    Ok(hex::encode(hasher.finish()))
 }
 
 /// Describes a response that is evidently not the file called `name`. The content type alone does not decide, because

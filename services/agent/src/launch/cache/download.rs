@@ -8,7 +8,7 @@ mod from_url;
 
 use std::{
     fs::{self, File},
-    io::{self, Read, Seek, SeekFrom, Write},
+    io::{self, Seek, SeekFrom, Write},
     path::PathBuf,
     sync::Arc,
 };
@@ -16,6 +16,7 @@ use std::{
 use anyhow::{Context, anyhow, bail, ensure};
 use axum::body::Bytes;
 use reqwest::Url;
+use rowen_api::v1::SourceVersion;
 use serde::{Deserialize, Serialize};
 use tokio::{
     io::{AsyncReadExt, AsyncSeekExt},
@@ -24,10 +25,10 @@ use tokio::{
 
 use super::{
     chunks::Chunks,
-    content::Checksum,
+    content::{self, Checksum},
     http::{IDLE_TIMEOUT, Session, Transient},
     peers::route::Route,
-    room,
+    room, stamps,
     store::{self, Claim},
 };
 use crate::json_file;
@@ -44,7 +45,8 @@ const RESERVE_STEP_BYTES: u64 = 64 << 20;
 pub(super) enum Source<'a> {
     /// A path, and the open file if the agent must not open the path itself.
     Path(&'a str, Option<&'a File>),
-    PeersOnly,
+    /// The reason why only peers can supply the file.
+    PeersOnly(&'a str),
     Url(&'a Session, &'a Url),
 }
 
@@ -56,8 +58,10 @@ pub(super) struct Download<'a> {
     pub(super) name: &'a str,
     pub(super) size_bytes: Option<u64>,
     pub(super) checksum: Option<Checksum>,
+    /// The version that the source must have.
+    pub(super) version: Option<&'a SourceVersion>,
     /// Where the expected size and checksum come from, for error messages.
-    pub(super) stated_by: (&'static str, &'static str),
+    pub(super) stated_by: (&'a str, &'a str),
     pub(super) target: PathBuf,
 }
 
@@ -129,7 +133,7 @@ impl Download<'_> {
             failures = if progress.furthest_bytes > before { 1 } else { failures + 1 };
             let retried = match self.source {
                 Source::Url(session, _) => session.retry(error, failures).await,
-                Source::Path(..) | Source::PeersOnly => Err(error),
+                Source::Path(..) | Source::PeersOnly(_) => Err(error),
             };
             if retried.is_err() {
                 if !matches!(self.resumable(claim).await, Ok(Some(_))) {
@@ -143,7 +147,7 @@ impl Download<'_> {
     async fn attempt(&self, claim: &Arc<Claim>, progress: &mut Progress) -> anyhow::Result<()> {
         let output = match self.source {
             Source::Path(path, opened) => self.copy(claim, path, opened, progress).await?,
-            Source::PeersOnly => bail!("no peer can supply the file"),
+            Source::PeersOnly(why) => bail!("{why}"),
             Source::Url(session, url) => loop {
                 if let Some(output) = self.receive(claim, session, url, progress).await? {
                     break output;
@@ -188,11 +192,15 @@ impl Download<'_> {
         };
         file.rewind().await?;
         let metadata = read_in_time(path, file.metadata()).await?;
+        stamps::check(self.version, &stamps::of_file(&metadata))?;
         let mut output = self.open(claim, 0, Some(metadata.len())).await?;
         self.chunks(claim).describe(self.name, "", Some(metadata.len()), None);
         loop {
             let mut chunk = Vec::with_capacity(CHUNK_BYTES);
             if read_in_time(path, file.read_buf(&mut chunk)).await? == 0 {
+                // A write during the copy would mix two versions.
+                let metadata = read_in_time(path, file.metadata()).await?;
+                stamps::check(self.version, &stamps::of_file(&metadata))?;
                 return Ok(output);
             }
             self.append(claim, &mut output, chunk.into(), progress).await?;
@@ -201,7 +209,8 @@ impl Download<'_> {
 
     /// The length and version of the partial download, if it can be resumed safely.
     async fn resumable(&self, claim: &Arc<Claim>) -> io::Result<Option<(u64, Version)>> {
-        let (data, path, has_checksum) = (self.data(), self.version(), self.checksum.is_some());
+        let (data, path, has_checksum) =
+            (self.data(), self.version_file(), self.checksum.is_some());
         let read = move |claim: &Claim| {
             let bytes = fs::metadata(data).map_or(0, |data| data.len());
             let version = json_file::read::<Version>(&path).ok().filter(|version| {
@@ -246,7 +255,7 @@ impl Download<'_> {
         copy: Option<u64>,
     ) -> io::Result<()> {
         self.chunks(claim).describe(self.name, validator, size_bytes, copy);
-        let (path, boot_id) = (self.version(), claim.store.boot_id.clone());
+        let (path, boot_id) = (self.version_file(), claim.store.boot_id.clone());
         let version = Version { validator: validator.to_owned(), size_bytes, boot_id };
         claim.run(move |_| json_file::write(&path, &version)).await
     }
@@ -295,21 +304,8 @@ impl Download<'_> {
     async fn verify(&self, claim: &Arc<Claim>, bytes: u64) -> anyhow::Result<()> {
         self.check_size(bytes)?;
         let Some(checksum) = &self.checksum else { return Ok(()) };
-        let (algorithm, expected, mut hasher) = checksum.start(bytes);
-        let data = self.data();
-        let file = Arc::new(claim.run(move |_| File::open(data)).await?);
-        // Hashing takes minutes for a large model, so it proceeds in steps that can be interrupted.
-        for _ in 0..bytes.div_ceil(CHUNK_BYTES as u64) {
-            let file = file.clone();
-            let step = move |_: &Claim| {
-                let mut chunk = Vec::with_capacity(CHUNK_BYTES);
-                (&*file).take(CHUNK_BYTES as u64).read_to_end(&mut chunk)?;
-                hasher.update(&chunk);
-                io::Result::Ok(hasher)
-            };
-            hasher = claim.run(step).await?;
-        }
-        let found = hex::encode(hasher.finish());
+        let (algorithm, expected, hasher) = checksum.start(bytes);
+        let found = content::hash_file(claim, self.data(), hasher).await?;
         ensure!(
             found == expected,
             "the file's {algorithm} is {found}, which does not match {}",
@@ -329,7 +325,7 @@ impl Download<'_> {
 
     async fn discard(&self, claim: &Arc<Claim>) -> io::Result<()> {
         self.chunks(claim).clear();
-        let paths = [self.version(), self.data()];
+        let paths = [self.version_file(), self.data()];
         claim.run(move |_| paths.iter().try_for_each(|path| store::remove(path))).await
     }
 
@@ -344,7 +340,7 @@ impl Download<'_> {
         self.target.with_extension("data")
     }
 
-    fn version(&self) -> PathBuf {
+    fn version_file(&self) -> PathBuf {
         self.target.with_extension("json")
     }
 }
@@ -357,12 +353,4 @@ async fn read_in_time<T>(
     let stalled = |_| anyhow!("{path} returned no data for {} s", IDLE_TIMEOUT.as_secs());
     let read = timeout(IDLE_TIMEOUT, work).await.map_err(stalled)?;
     read.with_context(|| format!("cannot read {path}"))
-}
-
-/// Parses `bytes FIRST-LAST/TOTAL` into the first position and the total.
-pub(super) fn content_range(value: &str) -> Option<(u64, u64)> {
-    let (range, total) = value.strip_prefix("bytes ")?.split_once('/')?;
-    let (first, last) = range.split_once('-')?;
-    let [first, last, total] = [first, last, total].map(|number| number.parse::<u64>().ok());
-    (first? <= last? && last? < total?).then_some((first?, total?))
 }

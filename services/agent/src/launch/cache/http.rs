@@ -36,6 +36,11 @@ const MAX_RETRY_AFTER: Duration = Duration::from_secs(3600);
 #[error("{0}")]
 pub(super) struct Transient(pub(super) String);
 
+/// A timeout or a server error. It is retried like [`Transient`], and is the only failure that permits an older copy.
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
+pub(super) struct Outage(String);
+
 /// Status 400, with which the Hugging Face Hub's CDN rejects a request for a whole file that is too large.
 #[derive(Debug, thiserror::Error)]
 #[error("{0}")]
@@ -120,7 +125,7 @@ impl Session {
 
     /// Pauses before the next attempt, or returns the error if there should be none. `failures` includes this one.
     pub(super) async fn retry(&self, error: anyhow::Error, failures: u32) -> anyhow::Result<()> {
-        if !error.is::<Transient>() || failures >= MAX_ATTEMPTS {
+        if !(error.is::<Transient>() || error.is::<Outage>()) || failures >= MAX_ATTEMPTS {
             return Err(error);
         }
         tracing::warn!(error = format!("{error:#}"), "retrying a download");
@@ -137,12 +142,14 @@ impl Session {
         work: impl Future<Output = reqwest::Result<T>>,
     ) -> anyhow::Result<T> {
         let limit = self.network.idle_timeout;
-        let message = match timeout(limit, work).await {
-            Ok(Ok(done)) => return Ok(done),
-            Ok(Err(error)) => redacted(error).to_string(),
-            Err(_) => format!("the source sent no data for {} s", limit.as_secs_f32()),
-        };
-        Err(Transient(message).into())
+        match timeout(limit, work).await {
+            Ok(Ok(done)) => Ok(done),
+            Ok(Err(error)) if error.is_timeout() => bail!(Outage(redacted(error).to_string())),
+            Ok(Err(error)) => bail!(Transient(redacted(error).to_string())),
+            Err(_) => {
+                bail!(Outage(format!("the source sent no data for {} s", limit.as_secs_f32())))
+            }
+        }
     }
 
     /// Honors an earlier `Retry-After`, even if another task received it.
@@ -172,7 +179,10 @@ impl Session {
                 let until = Instant::now() + wait.min(MAX_RETRY_AFTER);
                 busy.unwrap_or_else(PoisonError::into_inner).insert(origin(url), until);
             }
-            return Transient(message).into();
+            return match status {
+                StatusCode::TOO_MANY_REQUESTS => Transient(message).into(),
+                _ => Outage(message).into(),
+            };
         }
         if status == StatusCode::BAD_REQUEST {
             return BadRequest(message).into();
@@ -231,6 +241,28 @@ fn is_loopback(url: &Url) -> bool {
 /// The value of a header. It is empty if the header is absent or is not ASCII.
 pub(super) fn text(headers: &HeaderMap, name: impl AsHeaderName) -> &str {
     headers.get(name).and_then(|value| value.to_str().ok()).unwrap_or_default()
+}
+
+/// The value for `If-Range`, which must not be a weak entity tag.
+pub(super) fn validator(headers: &HeaderMap) -> &str {
+    match text(headers, header::ETAG) {
+        "" => text(headers, header::LAST_MODIFIED),
+        tag if tag.starts_with("W/") => "",
+        tag => tag,
+    }
+}
+
+/// The first position and the total in the `Content-Range` header.
+pub(super) fn content_range(headers: &HeaderMap) -> Option<(u64, u64)> {
+    parse_range(text(headers, header::CONTENT_RANGE))
+}
+
+/// Parses `bytes FIRST-LAST/TOTAL` into the first position and the total.
+pub(super) fn parse_range(value: &str) -> Option<(u64, u64)> {
+    let (range, total) = value.strip_prefix("bytes ")?.split_once('/')?;
+    let (first, last) = range.split_once('-')?;
+    let [first, last, total] = [first, last, total].map(|number| number.parse::<u64>().ok());
+    (first? <= last? && last? < total?).then_some((first?, total?))
 }
 
 /// Reads `Retry-After`, or else the Hugging Face Hub's `RateLimit: "api";r=0;t=55`.

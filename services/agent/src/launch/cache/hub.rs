@@ -125,6 +125,7 @@ impl<'a> Repository<'a> {
             name: &file.path,
             size_bytes: Some(file.size),
             checksum: Some(file.checksum()),
+            version: None,
             stated_by: ("its size in the repository", "its checksum in the repository"),
             target: claim.partial().join(file.partial_name()),
         };

@@ -1,20 +1,15 @@
 //! Provides cached files to a job. Any user can submit a job, so the agent never reads a path with its own permissions.
 
-use std::{
-    collections::BTreeMap,
-    fs::{self, Permissions},
-    os::unix::fs::{MetadataExt, PermissionsExt, chown},
-    path::Path,
-    pin::pin,
-    sync::Arc,
-};
+use std::{collections::BTreeMap, fs, path::Path, pin::pin, sync::Arc};
 
 use anyhow::{Context, bail};
 use rowen_api::v1::KeyedFile;
-use tokio::{task::spawn_blocking, time::timeout};
 
-use super::{Cache, FOLDER, http::IDLE_TIMEOUT, user_files};
-use crate::user::{self, TaskUser};
+use super::{Cache, stamps, user_files};
+use crate::user;
+
+/// The sources that a job's user has opened, or the reasons why the user could not, by key.
+pub(super) type Opened = BTreeMap<String, Result<fs::File, String>>;
 
 impl Cache {
     /// Like [`Cache::provide`], for a job that runs as `user`.
@@ -26,46 +21,35 @@ impl Cache {
         stop: impl Future<Output = ()>,
     ) -> anyhow::Result<()> {
         let mut stop = pin!(stop);
-        let open = spawn_blocking(move || {
-            let user = user.as_ref().map(user::find).transpose()?.map(|account| account.ids());
-            let opened = user_files::run_as(user.as_ref(), || open_paths(&mut files))?;
-            anyhow::Ok((files, opened, user))
-        });
-        let (files, opened, user) = tokio::select! {
-            done = timeout(IDLE_TIMEOUT, open) => done.context("cache: timed out opening the files")???,
+        let open = user_files::access_as(user, move || Ok((open_paths(&mut files)?, files)));
+        let (opened, files) = tokio::select! {
+            done = open => done.context("cache")?,
             () = &mut stop => bail!("the task was stopped while its files were being opened"),
         };
-        Cache { opened: Arc::new(opened), ..self.clone() }.provide(&files, task_dir, stop).await?;
-        let links = task_dir.join(FOLDER);
-        Ok(spawn_blocking(move || user.map_or(Ok(()), |user| restrict(&links, &user))).await??)
+        Cache { opened: Arc::new(opened), ..self.clone() }.provide(&files, task_dir, stop).await
     }
 }
 
-/// Opens the sources that are paths. Their keys change with the files, because jobs overwrite their checkpoints.
-fn open_paths(files: &mut [KeyedFile]) -> anyhow::Result<BTreeMap<String, fs::File>> {
+/// Opens the sources that are paths. A resolved source may be gone, because a copy of its version suffices.
+fn open_paths(files: &mut [KeyedFile]) -> anyhow::Result<Opened> {
     let mut opened = BTreeMap::new();
-    for KeyedFile { key, file, .. } in files {
+    for KeyedFile { key, file, version, .. } in files {
         let Some(file) = file.as_mut().filter(|file| file.from.starts_with('/')) else { continue };
         let source = user_files::open(Path::new(&file.from));
-        let source =
-            source.with_context(|| format!("cache: {}: cannot read {}", file.name, file.from))?;
+        let source = source.with_context(|| format!("cannot read {}", file.from));
+        if version.is_some() {
+            opened.insert(key.clone(), source.map_err(|error| format!("{error:#}")));
+            continue;
+        }
+        let source = source.with_context(|| file.name.clone())?;
         let metadata = source.metadata()?;
         file.size_bytes.get_or_insert(metadata.len());
+        // For 0.6.0: its cluster version stores no versions, so the key must change with the file.
         if file.sha256.is_empty() {
-            *key = format!(
-                "{key}-{:x}-{:x}-{:x}",
-                metadata.len(),
-                metadata.mtime(),
-                metadata.mtime_nsec()
-            );
+            let stamp = stamps::of_file(&metadata).validator.replace('.', "-");
+            *key = format!("{key}-{}-{stamp}", metadata.len());
         }
-        opened.insert(key.clone(), source);
+        opened.insert(key.clone(), Ok(source));
     }
     Ok(opened)
-}
-
-/// The user's whole group can traverse the task's directory.
-fn restrict(links: &Path, user: &TaskUser) -> std::io::Result<()> {
-    fs::set_permissions(links, Permissions::from_mode(0o700))?;
-    chown(links, Some(user.uid), Some(user.gid))
 }

@@ -26,7 +26,11 @@ use super::{
     Cache,
     store::{self, Claim, Sealed},
 };
-use crate::{core::TaskKey, discover::Gpu, user::TaskUser};
+use crate::{
+    core::TaskKey,
+    discover::Gpu,
+    user::{self, TaskUser},
+};
 
 /// The variable that contains the directory.
 pub(crate) const VARIABLE: &str = "ROWEN_KERNEL_CACHE";
@@ -66,11 +70,13 @@ struct Dir {
     saved: Size,
 }
 
-/// Adds the hardware for which kernels are compiled to the leader's key.
-pub(crate) fn local_key(key: &str, gpu: Option<&Gpu>) -> String {
+/// Adds the hardware for which kernels are compiled to the leader's key. It also adds the task's Unix user, because a
+/// directory belongs to one user, and kernels that another user could write must not run.
+pub(crate) fn local_key(key: &str, gpu: Option<&Gpu>, user: Option<&user::Name>) -> String {
+    let account = format!("{user:?}");
     let model = gpu.map_or("", |gpu| &gpu.model);
     let driver = gpu.and_then(|gpu| gpu.driver_version.as_deref()).unwrap_or_default();
-    let hardware = Sha256::digest([model, driver, std::env::consts::ARCH].join("\0"));
+    let hardware = Sha256::digest([model, driver, std::env::consts::ARCH, &account].join("\0"));
     format!("{key}-{}", hex::encode(&hardware[..8]))
 }
 

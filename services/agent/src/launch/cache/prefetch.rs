@@ -7,10 +7,10 @@ use super::Cache;
 impl Cache {
     /// Fetches the files without linking them, so they remain evictable. A failure is left for the instance to retry.
     pub(crate) async fn prefetch(self, files: Vec<KeyedFile>) {
-        for KeyedFile { key, file, token } in &files {
+        for keyed @ KeyedFile { key, file, .. } in &files {
             let Some(file) = file else { continue };
             let fetched = tokio::select! {
-                claim = Box::pin(self.fetch(key, file, token)) => claim,
+                claim = Box::pin(self.fetch(keyed)) => claim,
                 () = self.store.is_forbidden(key) => return,
             };
             match fetched {

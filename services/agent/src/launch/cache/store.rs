@@ -5,6 +5,7 @@
 //! | `KEY` | A complete file, or the directory of a complete repository. |
 //! | `KEY.part/` | An unfinished download. |
 //! | `KEY.index` | The hashes of the chunks of an entry that is offered to peers. |
+//! | `KEY.version` | The source and the version of a job's entry, which can serve as an older copy. |
 //! | `KEY.private` | A marker. It is durable before the first private byte is written, and is deleted after the last. |
 //! | `KEY.trash` | An entry that is being deleted. |
 
@@ -20,7 +21,10 @@ use std::{
 
 use anyhow::ensure;
 use prost::Message;
-use rowen_api::peers::COMPLETE;
+use rowen_api::{
+    peers::COMPLETE,
+    v1::{KeyedFile, SourceVersion},
+};
 use tokio::{sync::watch, task::spawn_blocking};
 
 use super::offers::{Index, Offers};
@@ -30,6 +34,7 @@ pub(crate) const FOLDER: &str = "cache";
 pub(super) const PARTIAL: &str = ".part";
 const PRIVATE: &str = ".private";
 const INDEX: &str = ".index";
+const VERSION: &str = ".version";
 const TRASH: &str = ".trash";
 /// The unfinished download of an earlier release.
 const OLD_PARTIAL: &str = "part";
@@ -81,6 +86,8 @@ impl Store {
         limit_bytes: Option<u64>,
     ) -> io::Result<Store> {
         let dir = agent_dir.join(FOLDER);
+        // The entries are readable by all accounts, because tasks receive links to them.
+        or_absent(fs::set_permissions(&dir, Permissions::from_mode(0o700)))?;
         let mut keys = BTreeSet::new();
         let offers = Offers::default();
         for name in names(&dir)? {
@@ -158,6 +165,29 @@ impl Store {
         Ok(true)
     }
 
+    /// Records the version of an entry that is in use. Without the record, the entry merely cannot bridge an outage.
+    pub(super) fn record_version(&self, key: &str, source_key: String, version: SourceVersion) {
+        let (_disk, path) = (self.lock(), self.with_suffix(key, VERSION));
+        if !path.exists() && self.path(key).exists() {
+            let record = KeyedFile { source_key, version: Some(version), ..KeyedFile::default() };
+            let _ = fs::write(path, record.encode_to_vec());
+        }
+    }
+
+    /// The version that was fetched last, for each source key.
+    pub(super) fn newest_versions(&self) -> io::Result<BTreeMap<String, SourceVersion>> {
+        let read = |name: &String| {
+            let path = self.path(name);
+            let record = KeyedFile::decode(&fs::read(&path).ok()?[..]).ok()?;
+            Some((path.metadata().ok()?.modified().ok()?, (record.source_key, record.version?)))
+        };
+        let names = names(&self.dir)?;
+        let mut records: Vec<_> =
+            names.iter().filter(|name| name.ends_with(VERSION)).filter_map(read).collect();
+        records.sort_by_key(|(at, _)| *at);
+        Ok(records.into_iter().map(|(_, record)| record).collect())
+    }
+
     /// Deletes a complete entry.
     pub(super) fn delete(&self, key: &str) -> io::Result<()> {
         self.delete_locked(key, &self.lock())
@@ -167,6 +197,7 @@ impl Store {
     pub(super) fn delete_locked(&self, name: &str, _disk: &MutexGuard<'_, ()>) -> io::Result<()> {
         self.offers.withdraw(name);
         remove(&self.with_suffix(name, INDEX))?;
+        remove(&self.with_suffix(name, VERSION))?;
         let (entry, trash) = (self.path(name), self.with_suffix(name, TRASH));
         if name.ends_with(PARTIAL) || !entry.is_dir() {
             return remove(&entry);

@@ -8,6 +8,7 @@ mod private;
 mod ranges;
 mod repositories;
 mod server;
+mod versions;
 
 use std::{
     env,
@@ -25,7 +26,7 @@ const ABC: &str = "ba7816bf8f01cfea414140de5dae2223b00361a396177a9cb410ff61f2001
 
 fn file(key: &str, from: &str) -> KeyedFile {
     let file = CachedFile { from: from.into(), name: format!("model/{key}"), ..Default::default() };
-    KeyedFile { key: key.into(), file: Some(file), token: String::new() }
+    KeyedFile { key: key.into(), file: Some(file), ..KeyedFile::default() }
 }
 
 /// Starts a server and returns its port.

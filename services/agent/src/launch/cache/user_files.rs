@@ -6,10 +6,24 @@ use std::{
     path::Path,
 };
 
-use anyhow::ensure;
+use anyhow::{Context, ensure};
 use nix::{libc, unistd::Uid};
+use tokio::{task::spawn_blocking, time::timeout};
 
-use crate::user::TaskUser;
+use super::http::IDLE_TIMEOUT;
+use crate::user::{self, TaskUser};
+
+/// Looks up `user`, and runs blocking work as that user. A network file system can hang like a server.
+pub(super) async fn access_as<T: Send + 'static>(
+    user: Option<user::Name>,
+    work: impl FnOnce() -> anyhow::Result<T> + Send + 'static,
+) -> anyhow::Result<T> {
+    let access = spawn_blocking(move || {
+        let user = user.as_ref().map(user::find).transpose()?.map(|account| account.ids());
+        run_as(user.as_ref(), work)
+    });
+    timeout(IDLE_TIMEOUT, access).await.context("timed out opening the source")??
+}
 
 /// Runs blocking work as `user`. `None` is the agent's own user.
 pub(super) fn run_as<T: Send>(

@@ -3,8 +3,9 @@
 use std::sync::Arc;
 
 use rowen_api::v1::{CachePlan, KeyedFile};
-use rowen_state::{CachedFile, Cluster, FillerId, Node, Serving};
+use rowen_state::{CachedFile, Cluster, FillerId, Node, SecretId};
 
+use super::Machine;
 use crate::{
     config::Config,
     convert,
@@ -35,7 +36,7 @@ impl SentPlan {
         config: &Config,
         leading: &Leading,
         view: &Cluster,
-        node: &Node,
+        (node, machine): (&Node, &Machine),
     ) -> Option<CachePlan> {
         let state = (node.generation, node.sold.is_some());
         if std::mem::replace(&mut self.checked, state) == state && view.now_ms() < self.review_at_ms
@@ -62,7 +63,13 @@ impl SentPlan {
             return None;
         }
         (self.seq, self.for_buyer, self.files) = (self.seq + 1, for_buyer, files.to_vec());
-        let prefetch = files.iter().filter_map(|file| with_token(config, view, serving?, file));
+        let prefetch = files.iter().filter_map(|file| {
+            let resolves = machine.resolves_sources;
+            let keyed = convert::cache::filler_file(view, filler?.id, file, resolves);
+            // Only a task can resolve a source.
+            (!keyed.is_unresolved).then_some(())?;
+            with_token(config, view, serving?.token_of(file), keyed)
+        });
         Some(CachePlan { seq: self.seq, for_buyer, prefetch: prefetch.collect() })
     }
 }
@@ -70,11 +77,10 @@ impl SentPlan {
 fn with_token(
     config: &Config,
     view: &Cluster,
-    serving: &Serving,
-    file: &CachedFile,
+    secret: Option<SecretId>,
+    mut keyed: KeyedFile,
 ) -> Option<KeyedFile> {
-    let mut keyed = convert::cache::keyed_file(file.key(), file);
-    if let Some(id) = serving.token_of(file) {
+    if let Some(id) = secret {
         keyed.token = secrets::Key::read(config).ok()?.value(view, &id).ok()?;
     }
     Some(keyed)

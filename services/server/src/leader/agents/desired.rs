@@ -55,7 +55,9 @@ impl<'a> Draft<'a> {
         let mut last_key = None;
         for task in &mut desired.tasks {
             // An older agent would read a job's files with its own permissions.
-            if convert::cache::add_keys(view, task, &mut last_key) && !machine.takes_cache_plans {
+            if convert::cache::add_keys(view, task, machine.resolves_sources, &mut last_key)
+                && !machine.takes_cache_plans
+            {
                 fail(task, "the agent of this node does not cache files for jobs; upgrade it");
             }
         }

@@ -146,7 +146,12 @@ impl Updater {
         }
         // The first plan permits queries for peers, so it is sent only when the keys of the node's tasks are known.
         if let Some(row) = row.filter(|_| connection.machine.takes_cache_plans)
-            && let Some(plan) = self.cache_plan.update(&leader.config, &self.leading, &view, row)
+            && let Some(plan) = self.cache_plan.update(
+                &leader.config,
+                &self.leading,
+                &view,
+                (row, &connection.machine),
+            )
         {
             let mut observed = lock(&connection.observed);
             observed.private_files.plan(&plan);

@@ -108,6 +108,7 @@ pub(super) async fn register(
         buyer_access: hello.buyer_access(),
         runs_pods: hello.runs_pods,
         takes_cache_plans: hello.takes_cache_plans,
+        resolves_sources: hello.resolves_sources,
         peer_access: hello
             .peer_access
             .filter(|access| access.certificate.len() + access.secret.len() <= 4_096),

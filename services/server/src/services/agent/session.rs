@@ -142,6 +142,7 @@ impl Session {
                 Kind::PeerQuery(query) => {
                     peers::answer(&self.leading, &self.server.log.view(), &self.connection, &query)
                 }
+                Kind::SourceReport(report) => self.sources(report),
                 Kind::Report(report) => self.report(report),
                 Kind::Log(chunk) => self.connection.log_chunk(chunk, &mut patience).await,
                 Kind::GpuHealth(health) => self.gpu_health(&health, permit.await.ok()?),
@@ -211,6 +212,16 @@ impl Session {
                     connection.send(v1::server_message::Kind::Departed(true));
                 }
             });
+        }
+    }
+
+    /// Logs the versions of a task's sources, unless another task was first. The agent repeats a report that is dropped.
+    fn sources(&self, said: v1::SourceReport) {
+        let report = convert::sources::report(self.node, said);
+        if report.is_news(&self.server.log.view())
+            && let Ok(permit) = self.busy.clone().try_acquire_owned()
+        {
+            task::spawn(self.write_down(Command::Sources(report), permit));
         }
     }
 

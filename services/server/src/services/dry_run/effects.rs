@@ -258,9 +258,10 @@ fn of_command(seen: &Seen<'_>, after: &Cluster, command: &Command) -> Option<Dry
             named("cordon and repair", "node", &node_name(view, *node))
         }
         Command::RemoveFiller(id) => named("remove", "filler", filler(id)?),
-        Command::ChangeFiller { filler: id, edit: FillerEdit::Restart | FillerEdit::Promote } => {
-            named("replace the old instances of", "filler", filler(id)?)
-        }
+        Command::ChangeFiller {
+            filler: id,
+            edit: FillerEdit::Restart | FillerEdit::RestartWith(_) | FillerEdit::Promote,
+        } => named("replace the old instances of", "filler", filler(id)?),
         Command::RemoveQueue(name) => named("remove", "queue", name),
         Command::CancelReservation(name) => named("cancel", "reservation", name),
         Command::RemoveSecret(name) => named("remove", "secret", name),

@@ -8,10 +8,11 @@ use reqwest::{
     header::{self, HeaderMap},
 };
 
-use super::{Download, Output, Progress, Version, content_range};
+use super::{Download, Output, Progress, Version};
 use crate::launch::cache::{
     content,
-    http::{self, BadRequest, Session, Transient},
+    http::{self, BadRequest, Session, Transient, validator},
+    stamps,
     store::Claim,
 };
 
@@ -63,6 +64,7 @@ impl Download<'_> {
         let total = self.continues(&response, offset, &known);
         let (mut output, size_bytes);
         if response.status() == StatusCode::OK || offset == 0 && total.is_some() {
+            stamps::check(self.version, &stamps::of_response(&response))?;
             progress.is_resumed = false;
             size_bytes = total.or(response.content_length());
             // The response is checked first, so that an error page does not replace a large partial download.
@@ -133,20 +135,11 @@ impl Download<'_> {
     /// Returns the size of the whole file if the response continues the partial download. The validator is compared
     /// here too, because some servers ignore `If-Range`.
     fn continues(&self, response: &Response, offset: u64, known: &Version) -> Option<u64> {
-        let (start, total) = content_range(http::text(response.headers(), header::CONTENT_RANGE))?;
+        let (start, total) = http::content_range(response.headers())?;
         let found = validator(response.headers());
         let is_same =
             offset == 0 || self.checksum.is_some() || found.is_empty() || found == known.validator;
         let fits = start == offset && known.size_bytes.is_none_or(|known| known == total);
         (response.status() == StatusCode::PARTIAL_CONTENT && is_same && fits).then_some(total)
-    }
-}
-
-/// The value for `If-Range`, which must not be a weak entity tag.
-fn validator(headers: &HeaderMap) -> &str {
-    match http::text(headers, header::ETAG) {
-        "" => http::text(headers, header::LAST_MODIFIED),
-        tag if tag.starts_with("W/") => "",
-        tag => tag,
     }
 }

@@ -30,11 +30,12 @@ pub(super) async fn fetch(cache: &Cache, key: &str) -> anyhow::Result<()> {
     }
     let target = claim.run(begin).await?;
     let download = Download {
-        source: Source::PeersOnly,
+        source: Source::PeersOnly("no peer can supply the file"),
         route: Some(&cache.route(key, key.to_owned())),
         name: SINGLE_FILE,
         size_bytes: None,
         checksum: None,
+        version: None,
         stated_by: Default::default(),
         target: target.clone(),
     };

@@ -8,7 +8,7 @@ use std::{
 use proptest::{prelude::*, test_runner::RngSeed};
 use reqwest::header::{HeaderMap, HeaderName};
 
-use crate::launch::cache::{content, download::content_range, http, hub, room::Space};
+use crate::launch::cache::{content, http, hub, room::Space};
 
 fn retry_after(fields: &[(&'static str, &str)]) -> Option<u64> {
     let field = |(name, value): &(&'static str, &str)| {
@@ -55,12 +55,12 @@ proptest! {
     #[test]
     fn a_content_range_must_lie_within_the_file(first in 0..9_u64, last in 0..9_u64, total in 0..9_u64) {
         let expected = (first <= last && last < total).then_some((first, total));
-        prop_assert_eq!(content_range(&format!("bytes {first}-{last}/{total}")), expected);
+        prop_assert_eq!(http::parse_range(&format!("bytes {first}-{last}/{total}")), expected);
     }
 
     #[test]
     fn no_header_causes_a_panic(text in r#"(bytes |rel=|next|r=0|t=|[<>;,"/ 0-9é-]){0,24}"#) {
-        content_range(&text);
+        http::parse_range(&text);
         retry_after(&[("retry-after", &text), ("ratelimit", &text)]);
         let link = hub::next_link(&text).map(|url| format!("<{url}>"));
         prop_assert!(link.is_none_or(|link| text.contains(&link)));

@@ -37,7 +37,7 @@ pub(super) fn open(dir: &Path, limit_bytes: Option<u64>) -> Cache {
 pub(super) fn entry(key: &str, from: &str, edit: impl FnOnce(&mut CachedFile)) -> KeyedFile {
     let mut file = CachedFile { from: from.into(), name: "model".into(), ..Default::default() };
     edit(&mut file);
-    KeyedFile { key: key.into(), file: Some(file), token: String::new() }
+    KeyedFile { key: key.into(), file: Some(file), ..KeyedFile::default() }
 }
 
 /// Every position has different content, so a misplaced range changes the result.

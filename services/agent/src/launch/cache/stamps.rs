@@ -1,0 +1,91 @@
+//! Reads the metadata that identifies a version of a path or a URL, and compares it with the version that a task needs.
+
+use std::{
+    fs::Metadata,
+    os::unix::fs::MetadataExt,
+    time::{Duration, SystemTime},
+};
+
+use anyhow::ensure;
+use reqwest::{
+    Response, StatusCode, Url,
+    header::{self, HeaderMap, HeaderValue},
+};
+use rowen_api::v1::SourceVersion;
+use tokio::time::sleep;
+
+use super::http::{self, BadRequest, Session};
+
+/// The leader stores no longer validator.
+const MAX_VALIDATOR_BYTES: usize = 256;
+/// The resolution of HTTP dates.
+const DATE_STEP: Duration = Duration::from_secs(1);
+
+/// The advice for a source that no longer has the required version.
+pub(super) const CHANGED_ADVICE: &str = "to use its new contents, submit the job again or run `rowen \
+    filler restart`; if nodes see separate copies of one file, set `sha256`";
+
+pub(super) fn of_file(file: &Metadata) -> SourceVersion {
+    let validator = format!("{}.{:09}", file.mtime(), file.mtime_nsec());
+    SourceVersion { validator, size_bytes: Some(file.len()), ..SourceVersion::default() }
+}
+
+pub(super) fn of_response(response: &Response) -> SourceVersion {
+    let size_bytes = match response.status() {
+        StatusCode::OK => response.content_length(),
+        _ => http::content_range(response.headers()).map(|(_, total)| total),
+    };
+    let validator = http::validator(response.headers()).to_owned();
+    SourceVersion { validator, size_bytes, ..SourceVersion::default() }
+}
+
+/// Fails if a stamp is required, and the source has another.
+pub(super) fn check(required: Option<&SourceVersion>, found: &SourceVersion) -> anyhow::Result<()> {
+    let Some(required) = required.filter(|it| !it.validator.is_empty()) else { return Ok(()) };
+    let sizes = required.size_bytes.zip(found.size_bytes);
+    ensure!(
+        required.validator == found.validator && sizes.is_none_or(|(one, other)| one == other),
+        "the source has changed since it was resolved; {CHANGED_ADVICE}"
+    );
+    Ok(())
+}
+
+/// Returns `None` if the headers would not reveal every change of the contents.
+pub(super) async fn of_url(session: &Session, url: &Url) -> anyhow::Result<Option<SourceVersion>> {
+    let Some(mut response) = first_byte(session, url).await? else { return Ok(None) };
+    // The file could change again within the same second. Many servers also derive the ETag from that second.
+    if is_just_modified(response.headers()) {
+        drop(response);
+        sleep(DATE_STEP).await;
+        let Some(again) = first_byte(session, url).await? else { return Ok(None) };
+        response = again;
+    }
+    let (headers, stamp) = (response.headers(), of_response(&response));
+    // A redirect can move to another file of the same date.
+    let is_date_reliable = !is_just_modified(headers) && response.url().path() == url.path();
+    let is_reliable = (headers.contains_key(header::ETAG) || is_date_reliable)
+        && (1..=MAX_VALIDATOR_BYTES).contains(&stamp.validator.len())
+        && stamp.size_bytes.is_none_or(|bytes| bytes > 0)
+        && response.status() != StatusCode::RANGE_NOT_SATISFIABLE;
+    Ok(is_reliable.then_some(stamp))
+}
+
+/// Returns `None` if the server rejects the range. `HEAD` would be simpler, but a signed URL permits only one method.
+async fn first_byte(session: &Session, url: &Url) -> anyhow::Result<Option<Response>> {
+    let headers = HeaderMap::from_iter([(header::RANGE, HeaderValue::from_static("bytes=0-0"))]);
+    let mut failures = 0;
+    loop {
+        failures += 1;
+        match session.get(url, headers.clone()).await {
+            Ok(response) => return Ok(Some(response)),
+            Err(error) if error.is::<BadRequest>() => return Ok(None),
+            Err(error) => session.retry(error, failures).await?,
+        }
+    }
+}
+
+fn is_just_modified(headers: &HeaderMap) -> bool {
+    let date = |name| httpdate::parse_http_date(http::text(headers, name)).ok();
+    let now = date(header::DATE).unwrap_or_else(SystemTime::now);
+    date(header::LAST_MODIFIED).is_some_and(|modified| modified + DATE_STEP > now)
+}
