@@ -486,3 +486,48 @@ ask "context use" none
 ask "context remove" lab
 ask "context use" nowhere
 ask "guest status"
+
+# Limits and budgets, since 0.6.0.
+ask "queue set" students --user-limit 4 --max-running 8 --user-max-running 1 --max-submitted 50 --user-max-submitted 5 \
+  --max-job-gpus 4 --max-job-nodes 1 --budget 100/quarter --user-budget 20/month --over-budget borrow \
+  --for-user alice:gpus=2,running=2,submitted=3,job-gpus=2,job-nodes=1,budget=5/total --checkpoint-on-notice-gpus 2
+ask "queue show" students
+ask "submit" --queue students -g 8 -t 1h -- true
+ask "submit" --name counted --queue students -g 1 -t 1h --failure-notice 1s --checkpoint-resets-restarts \
+  --checkpoint-on-notice --progress-timeout 1h -- sleep 600
+wait_until "a running job" is job counted '"state": *"running"'
+"$rowen" submit --name limited --queue students -g 1 -t 1h -- true >/dev/null 2>>errors
+wait_until "a job at its limit" is job limited job_limit
+ask "job show" limited
+ask "queue limits" students --all-users
+ask "queue limits" students --user alice
+ask "queue limits" nowhere
+get /v1/limits >"answers/GET limits"
+get /metrics >>metrics
+
+# Recovery and the cluster's defaults, since 0.6.0.
+ask "job set" counted --restarts 3 --hang-restarts 2
+ask "job show" counted
+ask "cancel" limited counted
+ask "queue set" policy --max-tolerance none
+ask "cluster set-timing" --default-tolerance 30s --default-failure-notice 5s --default-keep-warm on
+ask "cluster status"
+ask "cluster confirm-restore" --i-checked
+ask "guest stop" --dir nowhere
+mkdir 0.6.0
+sed 's/^\[timing\]/&\ndefault_tolerance_ms = 0/' 0.5.0/replica.toml >0.6.0/replica.toml
+(cd 0.6.0 && "$rowen" cluster init --config replica.toml >/dev/null 2>>../errors)
+echo "cluster init with the keys of 0.6.0 -> $?" >>exits
+
+# Aliases, the balance and the status of buyers, since 0.6.0.
+ask "model alias" latest tiny
+ask "model list"
+ask "model alias" latest --off
+call "GET balance" balance >/dev/null
+ask "buyer suspend" acme --dry-run
+ask "buyer suspend" acme --end-leases --yes
+ask "buyer list"
+ask "buyer resume" acme
+ask "buyer suspend" nobody --yes
+ask "buyer close" acme --yes
+ask "buyer resume" acme

@@ -69,7 +69,7 @@ pub(crate) struct Release {
 }
 
 /// All releases, oldest first.
-pub(crate) const RELEASES: [Release; 5] = [
+pub(crate) const RELEASES: [Release; 6] = [
     Release {
         version: "0.1.0",
         commit: "c771be8209f4b69d8cb27260c8e0e9049b0651be",
@@ -194,6 +194,14 @@ pub(crate) const RELEASES: [Release; 5] = [
                 _ => assert_eq!(then, now, "{what}"),"#,
             ),
         ],
+        reworded: &[],
+        skipped_tests: &[],
+    },
+    Release {
+        version: "0.6.0",
+        commit: "20d1c590ccb5586359352617190d487b9c4b54e8",
+        cluster_version: 7,
+        test_edits: &[NEWER_BACKUP, NEWER_DATA, NEWER_STATUS, NEW_ROUTES],
         reworded: &[],
         skipped_tests: &[],
     },
