@@ -182,6 +182,7 @@ impl Cluster {
             | Command::AddToken { .. }
             | Command::RemoveToken(_)
             | Command::Team(_)
+            | Command::ShareLogs(_)
             | Command::RevokeCertificates { .. }
             | Command::EndsTold(_)
             | Command::MailSent(_)
@@ -239,6 +240,7 @@ impl Cluster {
                 rules.apply(self);
                 Ok(Reply::Done)
             }
+            Command::ShareLogs(change) => Ok(change.apply(self).map(|()| Reply::Done)?),
             Command::SetDefaults(new) => Ok(new.apply(&mut self.meta).map(|()| Reply::Done)?),
             Command::Restore(command) => command.apply(self).map(|()| Reply::Done),
             Command::Power(command) => Ok(command.apply(self).map(|()| Reply::Done)?),
@@ -266,7 +268,11 @@ impl Cluster {
             Command::ForgetNode(node) => self.forget_node(*node, outcome),
             Command::AdmitReplica { id, addr } => self.admit_replica(*id, addr),
             Command::RemoveReplica(id) => self.remove_replica(*id),
-            Command::RaiseVersion { to, asked } => self.raise_version(*to, asked),
+            Command::RaiseVersion { to, asked } => {
+                let answer = self.raise_version(*to, asked)?;
+                self.replace_due_peer_keys(outcome);
+                Ok(answer)
+            }
             Command::SetTiming { timing, granted } => self.set_timing(*timing, *granted),
             Command::SettleTiming { since } => self.settle_timing(*since),
             Command::SetHealth(reports) => self.set_health(reports, outcome),

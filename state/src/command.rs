@@ -255,6 +255,8 @@ pub enum Command {
     Restore(crate::RestoreCommand),
     /// An agent has resolved the sources of a task's cached files.
     Sources(crate::SourceReport),
+    /// Changes whether a tenant or the cluster shares logs.
+    ShareLogs(crate::ShareLogs),
 }
 
 /// One job of [`Command::SubmitJobs`].
@@ -340,6 +342,8 @@ impl Command {
             {
                 Feature::SourceVersions
             }
+            Command::ShareLogs(_) => Feature::SharedLogs,
+            _ if has_spec(|spec| *spec.control.shares_logs) => Feature::SharedLogs,
             Command::Report(tasks) | Command::NodeUp(NodeReport { tasks, .. })
                 if tasks.iter().any(|task| task.cause.is_some()) =>
             {

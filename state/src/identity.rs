@@ -3,6 +3,7 @@
 pub(crate) mod access;
 pub(crate) mod binding;
 pub(crate) mod join;
+pub(crate) mod log_sharing;
 pub(crate) mod principal;
 pub(crate) mod secret;
 mod secret_use;

@@ -100,6 +100,7 @@ pub use id::{
 pub use identity::access::{Access, Role, SecretHash, Token};
 pub use identity::binding::Binding;
 pub use identity::join::{Admits, Enrollment, JoinToken, Joining, RejoinObstacle};
+pub use identity::log_sharing::{LogSharing, ShareLogs};
 pub use identity::principal::{Principal, Standing, user_of};
 pub use identity::secret::{SECRET_BYTES, Secret, SecretId, SecretRefs, check_secret_name};
 pub use identity::user::counted_user;
@@ -144,6 +145,7 @@ pub use market::{
     ThroughputCharge, TokenCharge, TokenCounts, TokenLimits, TokenPrice, TokenRates, TokenSum,
     TokenType, Trade, Wish, micros, tier_name,
 };
+pub use market::{FormerSecret, LeaseSecrets};
 pub use meta::{Ends, FailureCounts, Meta};
 pub use nodes::allocation::{
     Allocation, Failing, Owner, Retirement, Service, Stop, StopReason, Task, TaskPhase,

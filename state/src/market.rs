@@ -12,6 +12,7 @@ mod payments;
 mod price;
 mod promises;
 mod sale_rules;
+mod secrets;
 mod segment;
 mod spending;
 mod store;
@@ -35,6 +36,7 @@ pub use price::{Discount, LeaseKind, Price, Tariff, micros};
 pub(crate) use promises::Listed;
 pub use promises::{Promise, Wish};
 pub use sale_rules::SaleRules;
+pub use secrets::{FormerSecret, LeaseSecrets};
 pub use segment::{MissingRecords, ReadSegment, Segment, SegmentFile};
 pub(crate) use spending::REACTION_MS;
 pub use spending::Spending;
@@ -139,12 +141,15 @@ pub enum Trade {
     Exhaust(String),
     /// Keeps a refund for an operator, because the token that received it may not record it.
     Refer(String, Remittance),
+    /// Replaces [`Market::secret`], and the internal SSH keys of all leases.
+    ReplaceSecret([u8; 32]),
 }
 
 impl Trade {
     /// The feature that a cluster needs to store this trade.
     pub(crate) fn needs(&self) -> Feature {
         match self {
+            Trade::ReplaceSecret(_) => Feature::KeyReplacement,
             Trade::SetPrice(price) if !price.site.is_empty() => Feature::Sites,
             Trade::SetPrice(price) if *price.set_ms > 0 || *price.voids_quotes => {
                 Feature::AnnouncedPrices
@@ -285,6 +290,8 @@ pub struct Market {
     pub throughput: Since<5, Vec<Throughput>>,
     /// The model that each alias stands for. An alias hides a model with the same name.
     pub aliases: Since<7, BTreeMap<String, String>>,
+    /// The secrets that were replaced, oldest first.
+    pub former_secrets: Since<8, Vec<FormerSecret>>,
 }
 
 impl Market {

@@ -102,6 +102,7 @@ def test_only_the_owner_sees_a_jobs_buttons_and_uses_its_terminal(ask, replicate
     until(lambda: b">Terminal<" in ask("submitter", "GET", page).read())
     assert not re.search(b">(Terminal|Cancel|Requeue|Edit|Copy)<|hunter2", ask("other", "GET", page).read())
     for role, status in (("other", 403), ("viewer", 403), ("buyer", 404)):
+        assert ask(role, "GET", f"{page}/log").status == status, role
         assert [ask(role, method, f"{page}/terminal").status for method in ("GET", "POST")] == [status] * 2, role
 
     with ask("submitter", "POST", f"{page}/terminal") as screens:

@@ -364,6 +364,7 @@ pub(crate) fn server_config(id: u64, addr: &str, timing: &Timing) -> Config {
         repair: timing.has_repairs.then(|| "power-cycle".into()),
         on_lease_event: None,
         public_offers: false,
+        trust_local_users: false,
         on_job_end: None,
         mail_program: None,
         secret_key: None,

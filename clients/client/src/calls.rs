@@ -133,6 +133,7 @@ calls! {
         set_price(SetPriceRequest, request) -> Traded;
         list_prices(ListPricesRequest) -> ListPricesResponse;
         set_rules(SetRulesRequest, request) -> Traded;
+        replace_market_secret(ReplaceMarketSecretRequest, request) -> MarketSecretReplaced;
         get_rules(GetRulesRequest) -> MarketRules;
         set_buyer(SetBuyerRequest, request) -> Traded;
         set_buyer_status(SetBuyerStatusRequest, request) -> Traded;
@@ -208,6 +209,8 @@ calls! {
         remove_secret(RemoveSecretRequest, request) -> RemoveSecretResponse;
         list_users(ListUsersRequest) -> ListUsersResponse;
         release_user(ReleaseUserRequest, request) -> ReleaseUserResponse;
+        get_log_sharing(GetLogSharingRequest) -> LogSharing;
+        set_log_sharing(SetLogSharingRequest, request) -> LogSharing;
     }
 }
 

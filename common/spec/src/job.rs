@@ -133,6 +133,9 @@ pub struct JobFile {
     /// `progress.restarts` limit only the restarts without progress.
     #[serde(default)]
     checkpoint_resets_restarts: bool,
+    /// Let everybody who can view the job read its logs. By default, only you and operators can.
+    #[serde(default)]
+    share_logs: bool,
     /// The job saves a checkpoint within its grace period, and resumes from it. Rowen may then move it, or start it early on
     /// GPUs that are reserved for another job. The default depends on the queue, and is usually false.
     #[serde(default)]
@@ -309,6 +312,7 @@ impl JobFile {
             failure_notice_ms: self.failure_notice.map(|notice| notice.0),
             uses_default_failure_notice: self.failure_notice.is_none() && !has_own_notice,
             no_tolerance: self.tolerance.is_some_and(|tolerance| tolerance.0 == 0),
+            share_logs: self.share_logs,
             checkpoint_resets_restarts: self.checkpoint_resets_restarts,
             checkpoint_on_notice: self.checkpoint_on_notice,
             tolerance_ms: self.tolerance.map_or(0, |tolerance| tolerance.0),

@@ -64,6 +64,9 @@ pub struct JobSpecView {
     /// Whether each checkpoint resets the counts of failures and hangs. Omitted if false.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub checkpoint_resets_restarts: bool,
+    /// Whether everybody who can view the job can read its logs. Omitted if false.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub share_logs: bool,
     /// Whether the job saves a checkpoint on notice. Omitted if neither the job nor its queue has set it.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(with = "bool")]
@@ -146,6 +149,7 @@ impl JobSpecView {
             no_tolerance,
             failure_notice_ms,
             checkpoint_resets_restarts,
+            share_logs,
             checkpoint_on_notice,
             cache,
             restarts,
@@ -220,6 +224,7 @@ impl JobSpecView {
             notice_ms: *notice_ms,
             failure_notice_ms: *failure_notice_ms,
             tolerance_ms: some(*tolerance_ms).or(no_tolerance.then_some(0)),
+            share_logs: *share_logs,
             checkpoint_resets_restarts: *checkpoint_resets_restarts,
             checkpoint_on_notice: *checkpoint_on_notice,
             cache: cache.clone(),

@@ -14,6 +14,15 @@ const KEY: &str =
 
 /// An agent with this directory and no tasks connects. Returns the error code if it is rejected.
 fn connect(world: &mut World, node: NodeId, folder: &str, boot_id: &str) -> Option<&'static str> {
+    connect_release(world, node, (folder, boot_id), "test")
+}
+
+fn connect_release(
+    world: &mut World,
+    node: NodeId,
+    (folder, boot_id): (&str, &str),
+    version: &str,
+) -> Option<&'static str> {
     let command = Command::NodeUp(NodeReport {
         node,
         boot_id: boot_id.into(),
@@ -21,7 +30,7 @@ fn connect(world: &mut World, node: NodeId, folder: &str, boot_id: &str) -> Opti
         ports: vec![29_500],
         healthy: GpuMask::first(8),
         simulated: true,
-        version: "test".into(),
+        version: version.into(),
         folder: Some(folder.into()),
         said_ms: None,
         tasks: Vec::new(),
@@ -80,4 +89,25 @@ fn the_released_version_keeps_its_behavior() {
     let released = Cluster::at_version(Feature::LeasedNodeFencing.since() - 1);
     let (mut world, node) = lost(released, LeaseKind::OnDemand, false);
     assert_eq!(connect(&mut world, node, "second", "boot"), None);
+}
+
+#[test]
+fn the_upgrade_replaces_the_internal_key_once_the_agents_can_install_it() {
+    let released = Cluster::at_version(Feature::KeyReplacement.since() - 1);
+    let mut world = World::of(released, DECEMBER_MS, "block a: n1 x8").with_market();
+    let node = world.node("n1");
+    assert_eq!(connect_release(&mut world, node, ("first", "boot"), "0.6.0"), None);
+    let order = world.order("acme", &ask(LeaseKind::OnDemand, 1, 600)).unwrap();
+    world.buy_order(Order { keys: vec![KEY.to_owned()], ..order }).unwrap();
+    world.hand(Step::HandOver);
+    world.pass(0);
+    let replacements =
+        |world: &World| world.cluster.leases().values().next().unwrap().secrets.peer_replacements;
+
+    world.apply(Command::RaiseVersion { to: Feature::KeyReplacement.since(), asked: Vec::new() });
+    assert_eq!(replacements(&world), 0);
+    for _ in 0..2 {
+        assert_eq!(connect_release(&mut world, node, ("first", "boot"), "0.7.0"), None);
+        assert_eq!(replacements(&world), 1);
+    }
 }

@@ -1,12 +1,15 @@
 #!/bin/sh
 # Runs OpenSSH's server for the buyer of a node. It reads no configuration of the machine, and admits only one user.
-# The agent keeps the authorized keys and the lease's nodes up to date in the directory $1.
+# The agent keeps the authorized keys and the lease's nodes up to date in the directory $1. It also replaces peer_key,
+# and reads the server's log to find the sessions of a revoked key.
 set -eu
 files=$1
 cd "$ROWEN_TASK_DIR"
 sshd=$(PATH=$PATH:/usr/sbin:/usr/local/sbin command -v sshd) || { echo "sshd is not installed on this node; install the OpenSSH server" >&2; exit 127; }
 if [ -n "${ROWEN_HOST_KEY:-}" ]; then
-  (umask 077 && printf '%s\n' "$ROWEN_HOST_KEY" >host_key && printf '%s\n' "$ROWEN_PEER_KEY" >peer_key)
+  (umask 077 && printf '%s\n' "$ROWEN_HOST_KEY" >host_key)
+  # The agent may have written a newer key already.
+  (umask 077 && set -C && printf '%s\n' "$ROWEN_PEER_KEY" >peer_key) 2>/dev/null || [ -s peer_key ]
   unset ROWEN_HOST_KEY ROWEN_PEER_KEY
 else
   ssh-keygen -q -t ed25519 -N '' -f host_key

@@ -14,6 +14,7 @@ mod found;
 mod gpu_samples;
 mod launch_files;
 mod lease_files;
+mod lease_sessions;
 mod prepare;
 mod privacy;
 mod progress;
@@ -312,6 +313,7 @@ impl Tasks {
                 }
                 _ => {}
             }
+            lease_sessions::enforce(dir, task.lease_access.unwrap_or_default());
         });
     }
 

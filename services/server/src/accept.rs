@@ -7,6 +7,7 @@ mod caller;
 mod closer;
 mod connection;
 mod greeting;
+mod local_user;
 mod strangers;
 mod turns;
 
@@ -230,7 +231,10 @@ impl Acceptor {
             TcpStream::from_std(stream)?
         };
         let mut caller = Caller::new(addr, self.credentials.is_some());
-        let Some(credentials) = &self.credentials else { return Ok((Box::new(stream), caller)) };
+        let Some(credentials) = &self.credentials else {
+            caller.is_owner = local_user::is_owner(addr, stream.local_addr()?);
+            return Ok((Box::new(stream), caller));
+        };
         ensure!(is_raft || self.turns.wait(&stream).await, "the client has left");
         let acceptor = TlsAcceptor::from(credentials.server()?);
         let accepted = timeout(PATIENCE, acceptor.accept(stream)).await?;

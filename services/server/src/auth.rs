@@ -58,6 +58,7 @@ const RULES: &[(&str, &str, Right)] = &[
     ("rowen.raft.v1.RaftTransport", "TransferLeader", Replicate),
     ("rowen.raft.v1.RaftTransport", "Vote", Replicate),
     ("rowen.v1.AccessService", "AddToken", Operate),
+    ("rowen.v1.AccessService", "GetLogSharing", ReadJobs),
     ("rowen.v1.AccessService", "GetLogin", Ask),
     ("rowen.v1.AccessService", "ListSecrets", SubmitJobs),
     ("rowen.v1.AccessService", "ListTokens", Operate),
@@ -69,6 +70,7 @@ const RULES: &[(&str, &str, Right)] = &[
     ("rowen.v1.AccessService", "RemoveSecret", SubmitJobs),
     ("rowen.v1.AccessService", "RemoveToken", Operate),
     ("rowen.v1.AccessService", "RevokeCertificates", Operate),
+    ("rowen.v1.AccessService", "SetLogSharing", SubmitJobs),
     ("rowen.v1.AccessService", "SetSecret", SubmitJobs),
     ("rowen.v1.AccessService", "WhoAmI", Ask),
     ("rowen.v1.AgentService", "Attach", Report),
@@ -165,6 +167,7 @@ const RULES: &[(&str, &str, Right)] = &[
     ("rowen.v1.MarketService", "PreviewLease", Buy),
     ("rowen.v1.MarketService", "ReadBilling", ReadMarket),
     ("rowen.v1.MarketService", "RecordPayment", Right::RecordPayments),
+    ("rowen.v1.MarketService", "ReplaceMarketSecret", Operate),
     ("rowen.v1.MarketService", "SetBuyer", Operate),
     ("rowen.v1.MarketService", "SetBuyerStatus", Operate),
     ("rowen.v1.MarketService", "SetPrice", Operate),
@@ -401,6 +404,9 @@ impl<S> Authorized<S> {
     /// The other end of the connection, or the caller whose request another replica has forwarded.
     fn caller(&self, request: &http::Request<Body>) -> Option<Caller> {
         let peer = request.extensions().get::<Caller>()?;
+        if !peer.is_secure && self.server.config.trust_local_users {
+            return Some(peer.clone().trusted());
+        }
         let Some((replica, caller)) =
             forwarded::original(&self.server.log.view(), peer, request.headers())
         else {

@@ -52,6 +52,9 @@ pub struct Config {
     /// Whether `GET /offers` is answered without a token or a certificate.
     #[serde(default)]
     pub public_offers: bool,
+    /// Without TLS: whether every Unix user of this machine has full access, instead of only root and the replica's user.
+    #[serde(default)]
+    pub trust_local_users: bool,
     /// A file with the key that encrypts secrets. It has to be the same on all replicas. Left out: no secret can be set.
     pub secret_key: Option<PathBuf>,
     /// Whether `GET /v1/fillers/NAME/endpoints` is answered without a token or a certificate.

@@ -24,6 +24,7 @@ mod node;
 mod pod;
 mod purchase;
 mod queue;
+mod replace_secret;
 mod replica;
 mod session;
 mod shared;

@@ -95,6 +95,7 @@ async fn group_with_peers<M: StateMachine>(
             repair: None,
             on_lease_event: None,
             public_offers: false,
+            trust_local_users: false,
             on_job_end: None,
             mail_program: None,
             secret_key: None,

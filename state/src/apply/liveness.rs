@@ -132,6 +132,7 @@ impl Cluster {
         }
         outcome.effects.push(Effect::Push(report.node));
         self.check_ssh_known(report, outcome);
+        self.replace_due_peer_key_on(report.node, outcome);
 
         if planted(Bug::EndedRunsAgain) {
             self.restart_ended(report.node);

@@ -7,6 +7,7 @@ mod outage;
 mod recall;
 mod replace;
 mod restore;
+mod secrets;
 mod shrink;
 mod ssh;
 mod status;
@@ -85,6 +86,7 @@ impl Cluster {
                 Arc::make_mut(&mut self.market).secret.get_or_insert(*secret);
                 self.derived.market_hash = self.market.hash(self.meta.version);
             }
+            Trade::ReplaceSecret(secret) => self.replace_secret(*secret, outcome),
             Trade::EventsDelivered(number) => {
                 *self.meta.events_delivered =
                     (*number).clamp(*self.meta.events_delivered, self.meta.last_billing)
@@ -287,6 +289,7 @@ impl Cluster {
             labels: order.labels.clone(),
             keys: Vec::new(),
             key_owners: Since::default(),
+            secrets: Since(crate::LeaseSecrets::new(&self.market)),
             windows,
             lead_ms,
             notice_ms: if order.kind == LeaseKind::Spot { order.notice_ms } else { firm_notice_ms },

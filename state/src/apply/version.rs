@@ -115,6 +115,9 @@ impl Cluster {
         if introduces(Feature::RestoreWaits) {
             crate::RestoreWait::adopt(self);
         }
+        if introduces(Feature::KeyReplacement) {
+            self.expire_peer_keys();
+        }
         self.note_redundancy();
     }
 }

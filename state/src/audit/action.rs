@@ -97,6 +97,7 @@ impl Command {
             Command::Team(command) => command.summary(),
             Command::Partitions(command) => command.summary(),
             Command::Sites(rules) => rules.summary(),
+            Command::ShareLogs(change) => change.summary(),
             Command::SetDefaults(new) => new.summary(),
             Command::Restore(command) => command.summary().into(),
             Command::Power(command) => command.summary(),
@@ -245,6 +246,7 @@ fn trade(trade: &Trade) -> String {
                 if low_micros.is_some() { ", set its low-credit threshold" } else { "" },
             )
         }
+        Trade::ReplaceSecret(_) => "replace the secret of the market".into(),
         Trade::SetSecret(_) => "set the secret of the market".into(),
         Trade::EventsDelivered(number) => format!("lease events are delivered up to {number}"),
         Trade::Handed { lease, step, .. } => format!("{} of lease {lease}", step_name(*step)),

@@ -371,6 +371,10 @@ features! {
         LateOutageCredits,
         /// A job and a revision of a filler record the versions of the sources of their cached files.
         SourceVersions,
+        /// A job, a tenant or the cluster can share logs.
+        SharedLogs,
+        /// The market's secret and the internal SSH key of a lease can be replaced.
+        KeyReplacement,
     }
 }
 

@@ -88,8 +88,7 @@ pub struct Token {
     pub tenant: Option<String>,
     /// When it ceases to be valid, unix time.
     pub expires_ms: u64,
-    /// The user who owns the token. If absent, the token is its own user, and can cancel all jobs that its role and its
-    /// tenant allow.
+    /// The user who owns the token. If absent, the token is its own user.
     pub user: Option<String>,
     /// Whether the user is a member of the buyer `tenant`.
     pub is_member: Since<6, bool>,
@@ -151,6 +150,7 @@ pub struct Access {
     pub(crate) bindings: Since<4, Bindings>,
     pub(crate) joins: Since<4, super::join::Joins>,
     pub(crate) teams: Since<6, crate::teams::Teams>,
+    pub(crate) log_sharing: Since<8, super::log_sharing::LogSharing>,
 }
 
 impl Access {

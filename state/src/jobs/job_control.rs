@@ -70,6 +70,8 @@ pub struct Control {
     pub no_tolerance: Since<7, bool>,
     /// Whether the job saves a checkpoint on notice. If `None`, its queue's default applies when it is submitted.
     pub checkpoint_on_notice: Since<7, Option<bool>>,
+    /// Everybody who can view the job can read its logs.
+    pub shares_logs: Since<8, bool>,
 }
 
 /// A signal for the tasks of a job.

@@ -233,12 +233,21 @@ pub struct Lease {
     pub split_priced_ms: Since<4, u128>,
     /// The member who added each of `keys`, if a member did. See [`Lease::key_owner`].
     pub(crate) key_owners: Since<7, BTreeMap<String, String>>,
+    /// Selects its host key and its internal key.
+    pub secrets: Since<8, super::LeaseSecrets>,
 }
 
 impl Lease {
     /// The member who added an SSH key, and whose removal revokes it.
     pub fn key_owner(&self, key: &str) -> Option<&str> {
         self.key_owners.get(without_comment(key)).map(String::as_str)
+    }
+
+    /// Whether one of its SSH keys is not among `keys`.
+    pub(crate) fn loses_key(&self, keys: &[String]) -> bool {
+        let is_kept =
+            |old: &String| keys.iter().any(|key| without_comment(key) == without_comment(old));
+        !self.keys.iter().all(is_kept)
     }
 
     /// Replaces the SSH keys. The keys that are new belong to `member`.

@@ -315,6 +315,7 @@ impl JobSpec {
                 no_tolerance: self.control.no_tolerance,
                 failure_notice_ms: self.control.failure_notice_ms,
                 checkpoint_resets_restarts: self.control.checkpoint_resets_restarts,
+                shares_logs: self.control.shares_logs,
                 member_of_role: Some(role.name.as_str().into()).into(),
                 ..Control::default()
             }),

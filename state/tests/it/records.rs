@@ -433,6 +433,7 @@ fn commands() -> Vec<(&'static str, Command)> {
         Command::Partitions(_) => "partitions",
         Command::Team(_) => "team",
         Command::Sites(_) => "sites",
+        Command::ShareLogs(_) => "share-logs",
         Command::SetDefaults(_) => "set-defaults",
         Command::Restore(_) => "restore",
         Command::Sources(_) => "sources",

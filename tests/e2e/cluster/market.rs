@@ -14,14 +14,14 @@ use super::leases::lines;
 use crate::rig::{ROWEN, error_code, shared, skip, text, wait};
 
 /// Restarts a replica with more lines in its `serve.toml`.
-fn configure(group: &mut Group, number: usize, settings: &str) {
+pub(super) fn configure(group: &mut Group, number: usize, settings: &str) {
     let config = fs::read_to_string(group.config(number)).unwrap();
     fs::write(group.config(number), format!("{settings}\n{config}")).unwrap();
     group.end(number, Signal::SIGTERM);
     group.serve(number);
 }
 
-fn open_market(group: &mut Group, nodes: u32) -> Buyer {
+pub(super) fn open_market(group: &mut Group, nodes: u32) -> Buyer {
     group.start_agents(nodes);
     group.ok(&["price", "set", "H100", "--kind", "spot", "--per-gpu-hour", "1", "--notice", "2s"]);
     group.ok(&["price", "set", "H100", "--kind", "on-demand", "--per-gpu-hour", "100"]);

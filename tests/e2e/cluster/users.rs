@@ -92,12 +92,16 @@ fn a_user_has_his_jobs_to_himself() {
     assert_eq!((&ended["person"], &ended["why"]["by"]), (&"ann".into(), &"submitter/a2".into()));
     assert_eq!(ended["why"]["code"], "cancelled", "{ended}");
 
-    // A token without a user may do all that its role allows, as it could before there were users.
-    assert_eq!(program.asks(&["job", "cancel", "train"]).0, 0);
+    // A token without a user changes only its own jobs.
+    let denied = viewer.asks(&["token", "list"]).0;
+    for verb in ["cancel", "requeue", "hold"] {
+        assert_eq!(program.asks(&["job", verb, &own]).0, denied, "{verb}");
+    }
+    assert_eq!(program.asks(&["job", "cancel", &program.submits("nightly")]).0, 0);
+    assert_eq!(ben.asks(&["job", "cancel", &own]).0, 0);
     group.wait_state(&own, "cancelled");
 
     // Running a finished job again uses its owner's identity.
-    let denied = viewer.asks(&["token", "list"]).0;
     assert_eq!(program.asks(&["job", "requeue", &own]).0, denied);
     assert_eq!(ben.asks(&["job", "requeue", &own]).0, 0);
 }

@@ -119,6 +119,22 @@ async fn another_buyer_or_a_limited_key_cannot_read_a_response() {
 }
 
 #[tokio::test]
+async fn a_response_stays_readable_with_a_former_key() {
+    let rig = Rig::with_store(|_| {}).await;
+    let old = respond(&rig, "a", json!({"input": "hi"})).await.json();
+    rig.change(|catalog| {
+        let tenant = &mut catalog.tenants[0];
+        let former = std::mem::replace(&mut tenant.responses_key, vec![1; 32]);
+        tenant.former_responses_keys = vec![vec![2; 32], former];
+    })
+    .await;
+    let new = respond(&rig, "a", json!({"input": "hi"})).await.json();
+    assert_eq!([reads(&rig, "a", &old).await, reads(&rig, "a", &new).await], [FOUND, FOUND]);
+    rig.change(|catalog| catalog.tenants[0].former_responses_keys.clear()).await;
+    assert_eq!([reads(&rig, "a", &old).await, reads(&rig, "a", &new).await], [NOT_FOUND, FOUND]);
+}
+
+#[tokio::test]
 async fn a_response_ends_with_its_lifetime_or_its_buyers_consent() {
     let rig = Rig::with_store(|_| {}).await;
     let old = respond(&rig, "a", json!({"input": "hi"})).await.json();

@@ -78,7 +78,10 @@ mod tests {
         "job hold, job release, node cordon, node undrain, node test, node trust, lease keys, model price, \
          model ration, model reserve, key create, key set, key confirm, price set, buyer paid, \
          cluster transfer-leader, token create, join-token create, secret set, login, logout, console, checkpoint, \
-         heartbeat, member invite, member rotate, member set, buyer privacy, buyer resume, model alias",
+         heartbeat, member invite, member rotate, member set, buyer privacy, buyer resume, model alias, \
+         cluster share-logs, tenant share-logs",
+        // Its rolling restart lets running answers finish.
+        "market replace-secret",
         // It stops no work, and requires a confirmation of its own.
         "cluster confirm-restore",
         // They have a dry run of their own.

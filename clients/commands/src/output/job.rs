@@ -177,6 +177,7 @@ pub(crate) fn show(job: &JobView, now_ms: u64, colour: bool) -> Printable {
                 (limit, false) => format!("up to {limit}"),
             },
         ),
+        ("Logs", if spec.share_logs { "shared".into() } else { String::new() }),
         ("Attempt", attempts),
         ("Used", words::gpu_time(job.gpu_ms)),
         ("CPU time", job.usage.as_ref().map(|usage| span(usage.cpu_ms)).unwrap_or_default()),

@@ -51,6 +51,7 @@ const CASES: &str = r#"
 "tolerance": "60s" | /tolerance_ms | 60000
 "tolerance": "0s" | /tolerance_ms | 0
 "failure_notice": "5s" | /failure_notice_ms | 5000
+"share_logs": true | /share_logs | true
 "checkpoint_resets_restarts": true | /checkpoint_resets_restarts | true
 "checkpoint_on_notice": true | /checkpoint_on_notice | true
 "cache": "/data/a" | /cache/0/from | "/data/a"

@@ -23,6 +23,7 @@ use super::replace_ca::{self, ReplaceCaArgs};
 use super::runtime::on_all_cores;
 use super::serve::{self, ServeArgs};
 use super::session::{Session, WatchArgs, client};
+use super::share_logs::{self, ShareLogsArgs};
 use crate::exit::{DONE, Outcome};
 use crate::global::GlobalArgs;
 use crate::output::Output;
@@ -58,6 +59,9 @@ pub(crate) enum ClusterVerb {
     /// Settings that you omit keep their current values.
     #[command(after_help = "Example:\n  rowen cluster set-timing --node-lease 30s --heartbeat 3s")]
     SetTiming(TimingRequest),
+    /// Let everybody who can view a job or a filler read its logs.
+    #[command(after_help = "Example:\n  rowen cluster share-logs on")]
+    ShareLogs(ShareLogsArgs),
     /// Advance the cluster's clock to the current time.
     ///
     /// The cluster's clock can lag after a long outage that no agent outlasted. It advances only as far as the system clocks of this machine and of most replicas agree. The skipped time counts against the time limits of running jobs, and the change cannot be undone.
@@ -144,6 +148,9 @@ pub(super) fn run(global: &GlobalArgs, verb: ClusterVerb) -> Outcome {
             client(global, async |s| transfer(s, args.to.unwrap_or(0)).await)
         }
         ClusterVerb::SetTiming(args) => client(global, async |s| set_timing(s, args).await),
+        ClusterVerb::ShareLogs(args) => {
+            client(global, async |s| share_logs::run(s, None, args).await)
+        }
         ClusterVerb::SetClock(args) => client(global, async |s| set_clock(s, args).await),
         ClusterVerb::ConfirmRestore(args) => {
             client(global, async |s| backup::confirm(s, args).await)

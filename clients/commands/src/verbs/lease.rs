@@ -68,7 +68,7 @@ pub(crate) enum LeaseVerb {
         #[command(flatten)]
         consent: ConsentArgs,
     },
-    /// Add or revoke a lease's SSH keys; open sessions continue.
+    /// Add or revoke a lease's SSH keys; revoking ends their sessions.
     #[command(group = clap::ArgGroup::new("change").required(true).multiple(true), after_help = "Example:\n  rowen lease keys 7 --add teammate.pub")]
     Keys {
         /// ID of the lease.

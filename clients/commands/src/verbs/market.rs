@@ -1,7 +1,7 @@
 //! `market` and its subcommands: show and change the rules that apply to all sales.
 
 use clap::{Args, Subcommand};
-use rowen_api::v1::{GetRulesRequest, MarketRules, SetRulesRequest};
+use rowen_api::v1::{GetRulesRequest, MarketRules, ReplaceMarketSecretRequest, SetRulesRequest};
 use rowen_spec::requests::RulesRequest;
 
 use super::session::Session;
@@ -32,9 +32,15 @@ enum MarketVerb {
     /// Stop all purchases and extensions; existing leases continue.
     #[command(after_help = "Example:\n  rowen market close")]
     Close,
+    /// Replace the secret from which Rowen derives keys, for example after the Raft log or a backup was exposed.
+    ///
+    /// Leases get new internal SSH keys, open quotes become invalid, and hosted models get new engine keys through a
+    /// rolling restart. Stored Responses stay readable, and existing leases keep their host keys.
+    #[command(after_help = "Example:\n  rowen market replace-secret")]
+    ReplaceSecret,
 }
 
-/// `market …`. All subcommands print the rules.
+/// `market …`. All subcommands but `replace-secret` print the rules.
 pub(super) async fn run(session: &mut Session, args: MarketArgs) -> Outcome {
     if let Some(verb) = args.verb {
         let closed = |closed| SetRulesRequest {
@@ -45,9 +51,27 @@ pub(super) async fn run(session: &mut Session, args: MarketArgs) -> Outcome {
             MarketVerb::Set(args) => args.message(None),
             MarketVerb::Open => closed(false),
             MarketVerb::Close => closed(true),
+            MarketVerb::ReplaceSecret => return replace_secret(session).await,
         };
         session.client.set_rules(request).await?;
     }
     let rules = session.client.get_rules(GetRulesRequest {}).await?;
     session.print(&rules, |rules| output::rules(rules, session.out.colour))
+}
+
+async fn replace_secret(session: &mut Session) -> Outcome {
+    let replaced =
+        session.client.replace_market_secret(ReplaceMarketSecretRequest::default()).await?;
+    replaced
+        .warnings
+        .iter()
+        .for_each(|warning| rowen_terminal::note(&format!("warning: {warning}")));
+    let mut text = "The market has a new secret.".to_owned();
+    if !replaced.restarted_fillers.is_empty() {
+        let names = replaced.restarted_fillers.join(", ");
+        text += &format!(
+            " A rolling restart replaces the engine keys of {names}; see `rowen filler list`."
+        );
+    }
+    session.done(&replaced, &text)
 }

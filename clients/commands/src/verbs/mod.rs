@@ -67,6 +67,7 @@ pub(crate) mod schema;
 pub(crate) mod secret;
 pub(crate) mod serve;
 pub(crate) mod session;
+mod share_logs;
 mod sim;
 pub(crate) mod slurm;
 mod source;

@@ -81,6 +81,9 @@ pub(crate) struct JobSource {
     /// Reset the counts of failures and hangs whenever the job reports a checkpoint.
     #[arg(long)]
     checkpoint_resets_restarts: bool,
+    /// Let everybody who can view the job read its logs [default: only you and operators]
+    #[arg(long)]
+    share_logs: bool,
     /// Declare that the job saves a checkpoint in its grace period, so that Rowen may move it or start it early
     /// [default: set by the queue, otherwise false]
     #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true", value_parser = clap::builder::BoolishValueParser::new(), hide_possible_values = true)]
@@ -252,6 +255,9 @@ pub(super) async fn spec(session: &mut Session, args: &JobSource) -> anyhow::Res
     if spec.checkpoint_on_notice == Some(true) {
         require(client, rowen_state::Feature::CheckpointOnNotice, "checkpoint_on_notice").await?;
     }
+    if spec.share_logs {
+        require(client, rowen_state::Feature::SharedLogs, "share_logs").await?;
+    }
     if spec.checkpoint_resets_restarts {
         require(client, rowen_state::Feature::RestartLimits, "checkpoint_resets_restarts").await?;
     }
@@ -351,6 +357,7 @@ fn overrides(args: &JobSource) -> Vec<(&'static str, Value)> {
     put("any_site", args.any_site.then_some(Value::from(true)));
     put("tolerance", args.tolerance.clone().map(Value::from));
     put("failure_notice", args.failure_notice.clone().map(Value::from));
+    put("share_logs", args.share_logs.then_some(Value::Bool(true)));
     put("checkpoint_resets_restarts", args.checkpoint_resets_restarts.then_some(Value::Bool(true)));
     put("checkpoint_on_notice", args.checkpoint_on_notice.map(Value::Bool));
     put("progress.timeout", args.progress_timeout.clone().map(Value::from));

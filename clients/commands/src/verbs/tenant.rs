@@ -1,4 +1,4 @@
-//! `tenant export`: writes all data of one tenant to a directory, with a manifest.
+//! `tenant` and its subcommands. `tenant export` writes all data of one tenant to a directory, with a manifest.
 //!
 //! The export uses the ordinary RPCs with the caller's own permissions, so it can never read more than the caller can.
 
@@ -22,6 +22,7 @@ use tonic::{Code, Status};
 use self::parts::{Kind, NOT_INCLUDED, PARTS, Part, Reader};
 use self::sink::Sink;
 use super::session::Session;
+use super::share_logs::{self, ShareLogsArgs};
 use crate::exit::{Outcome, UsageError};
 use crate::output::export as output;
 
@@ -45,15 +46,38 @@ pub(crate) enum TenantVerb {
         #[arg(long, value_name = "LOCATION")]
         batch_store: Option<String>,
     },
+    /// Let a tenant's users read the logs of all its jobs and fillers.
+    #[command(after_help = "Example:\n  rowen tenant share-logs on --tenant lab")]
+    ShareLogs {
+        #[command(flatten)]
+        args: ShareLogsArgs,
+        /// Tenant [default: your own tenant]
+        #[arg(long, value_name = "TENANT", value_parser = NonEmptyStringValueParser::new())]
+        tenant: Option<String>,
+    },
 }
 
 /// `tenant …`.
-pub(super) async fn run(
-    session: &mut Session,
-    TenantVerb::Export { tenant, to, batch_store }: TenantVerb,
-) -> Outcome {
+pub(super) async fn run(session: &mut Session, verb: TenantVerb) -> Outcome {
     let caller = session.client.who_am_i(WhoAmIRequest {}).await?;
-    let tenant = tenant_of(&caller, tenant)?;
+    match verb {
+        TenantVerb::Export { tenant, to, batch_store } => {
+            let tenant = tenant_of(&caller, tenant, "export")?;
+            export_all(session, caller, tenant, to, batch_store).await
+        }
+        TenantVerb::ShareLogs { args, tenant } => {
+            share_logs::run(session, Some(tenant_of(&caller, tenant, "configure")?), args).await
+        }
+    }
+}
+
+async fn export_all(
+    session: &mut Session,
+    caller: WhoAmIResponse,
+    tenant: String,
+    to: PathBuf,
+    batch_store: Option<String>,
+) -> Outcome {
     let store = batch_store.as_deref().map(Store::open).transpose()?;
     create_empty(&to)?;
     let started_unix_ms = now_ms();
@@ -86,18 +110,18 @@ pub(super) async fn run(
     session.print(&view, |view| output::show(view, &to, session.out.colour))
 }
 
-fn tenant_of(caller: &WhoAmIResponse, named: Option<String>) -> anyhow::Result<String> {
+fn tenant_of(caller: &WhoAmIResponse, named: Option<String>, verb: &str) -> anyhow::Result<String> {
     let denied = |text: String| Err(CallError::from(Status::permission_denied(text)).into());
     match (caller.tenant.as_str(), named) {
         _ if caller.rights.is_empty() => {
             denied("you have no permissions; sign in, or use a valid token or certificate".into())
         }
         ("", None) => {
-            Err(UsageError("you do not belong to a tenant; specify the tenant to export".into())
+            Err(UsageError(format!("you do not belong to a tenant; specify the tenant to {verb}"))
                 .into())
         }
         ("", Some(named)) => Ok(named),
-        (own, Some(named)) if named != own => denied(format!("you can export only tenant {own}")),
+        (own, Some(named)) if named != own => denied(format!("you can {verb} only tenant {own}")),
         (own, _) => Ok(own.to_owned()),
     }
 }

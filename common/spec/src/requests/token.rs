@@ -28,8 +28,8 @@ pub struct TokenRequest {
     pub tenant: Option<String>,
     /// User to issue the token to [default: none]
     ///
-    /// A user can cancel only their own jobs, and owns the same jobs across all of their tokens and logins. A token
-    /// without a user is intended for programs, and can access all jobs that its role and tenant allow.
+    /// A user owns the same jobs across all of their tokens and logins. A token without a user is intended for
+    /// programs, and owns the jobs that it submits.
     #[arg(long, value_name = "USER")]
     pub user: Option<String>,
     /// Most that a token with the role payments may record in a UTC day (in JSON, millionths of a dollar).

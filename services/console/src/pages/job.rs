@@ -57,7 +57,9 @@ pub(super) async fn show(visit: &Visit, id: &str) -> Result<Page> {
         @if job.ended_unix_ms.is_none() { label.check { input #notify type="checkbox"; span aria-live="polite" { "Notify me when the job ends, if this tab is still open" } } }
         (card("about", "Summary", about(visit, &message, &job)))
         @if !job.spec.roles.is_empty() { (card("roles", "Roles", replicas::tables(&message, &job))) }
-        @if job.array.is_some() { (card("tasks", "Running and failed tasks", tasks)) } @else {
+        @if job.array.is_some() { (card("tasks", "Running and failed tasks", tasks)) } @else if message.denies_logs {
+            (card("private-log", "Log", html! { p.muted { "Only the job's user and operators can read its log." } }))
+        } @else {
             (super::logs::panes(visit, &job, rank))
         }
         (card("events", "Events", events(&message)))

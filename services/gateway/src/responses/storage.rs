@@ -103,7 +103,15 @@ impl Storage {
         }
         let fetch = async {
             self.store.require().await?;
-            self.store.clone().fetch(path(tenant, id, part), tenant.responses_key.clone()).await
+            let fetch =
+                |key: &Vec<u8>| self.store.clone().fetch(path(tenant, id, part), key.clone());
+            let mut fetched = fetch(&tenant.responses_key).await;
+            for key in &tenant.former_responses_keys {
+                if matches!(fetched, Err(StoreError::Lost(_))) {
+                    fetched = fetch(key).await;
+                }
+            }
+            fetched
         };
         let bytes = match timeout(TIMEOUT, fetch).await.map_err(Failure::store_unavailable)? {
             Err(StoreError::Lost(_)) => return Ok(None),

@@ -35,6 +35,8 @@ pub(super) fn add(api: &mut Api) {
     api.add("GET /v1/users", "List the users who have signed in", list_users);
     api.add("DELETE /v1/users/{name}", "Release a user name, and end its logins", release_user);
     api.add("POST /v1/revocations", "Revoke an identity's certificates", revoke_certificates);
+    api.add("GET /v1/log-sharing", "Show who shares logs", get_log_sharing);
+    api.add("PUT /v1/log-sharing", "Share the logs of a tenant or of the cluster", set_log_sharing);
     api.add("GET /v1/audit", "Export the audit log as JSON lines", export_audit_log);
 }
 
@@ -221,4 +223,33 @@ async fn export_audit_log(
         kind: "application/x-ndjson",
         body: Body::from_stream(text),
     })
+}
+
+async fn get_log_sharing(call: Call, (): (), (): ()) -> Result<Json<v1::LogSharing>> {
+    Ok(Json(call.access().get_log_sharing(v1::GetLogSharingRequest {}).await?.into_inner()))
+}
+
+/// Whether a tenant or the whole cluster shares logs.
+#[derive(Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+struct LogSharingRequest {
+    /// The tenant whose users may read each other's logs. If omitted, the setting of the whole cluster changes.
+    tenant: Option<String>,
+    /// Whether the logs are shared.
+    shared: bool,
+}
+
+async fn set_log_sharing(
+    call: Call,
+    (): (),
+    Json(body): Json<LogSharingRequest>,
+) -> Result<Json<v1::LogSharing>> {
+    // An unset variable must not share the logs of the whole cluster.
+    body.tenant.iter().try_for_each(|tenant| reject_empty("tenant", tenant))?;
+    let request = v1::SetLogSharingRequest {
+        request: call.request.clone(),
+        tenant: body.tenant.unwrap_or_default(),
+        is_shared: body.shared,
+    };
+    Ok(Json(call.access().set_log_sharing(request).await?.into_inner()))
 }

@@ -27,6 +27,11 @@ pub(super) fn add(api: &mut Api) {
     api.add("POST /v1/prices", "Set the price of a GPU model", set_price);
     api.add("GET /v1/market", "Show the market's rules", get_market_rules);
     api.add("PATCH /v1/market", "Change the market's rules, or open or close it", set_market_rules);
+    api.add(
+        "POST /v1/market/replace-secret",
+        "Replace the secret from which keys derive",
+        replace_market_secret,
+    );
     api.add("GET /v1/buyers", "List buyers with their balances", list_buyers);
     api.add("PATCH /v1/buyers/{name}", "Create a buyer, or change its settings", set_buyer);
     api.add("PUT /v1/buyers/{name}/status", "Suspend, resume or close a buyer", set_buyer_status);
@@ -82,6 +87,15 @@ async fn set_market_rules(
 ) -> Result<Json<v1::MarketRules>> {
     call.market().set_rules(body.message(call.request.clone())).await?;
     get_market_rules(call, (), ()).await
+}
+
+async fn replace_market_secret(
+    call: Call,
+    (): (),
+    (): (),
+) -> Result<Json<v1::MarketSecretReplaced>> {
+    let request = v1::ReplaceMarketSecretRequest { request: call.request.clone() };
+    Ok(Json(call.market().replace_market_secret(request).await?.into_inner()))
 }
 
 async fn list_buyers(call: Call, (): (), (): ()) -> Result<Json<v1::ListBuyersResponse>> {

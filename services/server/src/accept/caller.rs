@@ -44,6 +44,8 @@ pub(crate) struct Caller {
     /// Already checked by the TLS handshake. `None`: the caller has shown none, or the replica runs without TLS.
     pub(crate) certificate: Option<Arc<Certificate>>,
     pub(crate) is_secure: bool,
+    /// Without TLS: whether the caller is on this machine, and is root or the replica's own Unix user.
+    pub(crate) is_owner: bool,
     known: Arc<Mutex<Known>>,
 }
 
@@ -61,7 +63,7 @@ struct Known {
 impl Caller {
     /// A caller that has not presented a certificate.
     pub(crate) fn new(addr: SocketAddr, is_secure: bool) -> Caller {
-        Caller { addr, certificate: None, is_secure, known: Arc::default() }
+        Caller { addr, certificate: None, is_secure, is_owner: false, known: Arc::default() }
     }
 
     /// A caller without a connection.
@@ -73,6 +75,11 @@ impl Caller {
             expires_s: u64::MAX,
         });
         Caller { certificate: certificate.map(Arc::new), ..Caller::new(addr, is_secure) }
+    }
+
+    /// Counts a caller on this machine as the replica's owner.
+    pub(crate) fn trusted(self) -> Caller {
+        Caller { is_owner: self.addr.ip().to_canonical().is_loopback(), ..self }
     }
 
     /// Takes note of a request that is allowed. Fails if the principal has too many connections.

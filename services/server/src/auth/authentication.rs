@@ -1,7 +1,7 @@
 //! Determines a caller's identity and permissions.
 //!
 //! A certificate or token identifies the caller, and its role determines the permissions. A replica that runs without
-//! certificates accepts only requests from its own machine, and grants them all permissions.
+//! certificates accepts only requests from its own machine, and grants all permissions to its own Unix user and to root.
 
 use rowen_state::{
     Allocation, AllocationId, Cluster, Epoch, Feature, Owner, SecretHash, User, UserKind,
@@ -41,7 +41,7 @@ const OPERATOR: &[Right] = &[
 ];
 /// A tenant reaches its own jobs alone.
 pub(super) const TENANT: &[Right] = &[ReadJobs, PlanJobs, SubmitJobs];
-/// For every caller on the machine of a replica that runs without certificates.
+/// For the owner of a replica that runs without certificates.
 const LOCAL: &[Right] = &[
     Report,
     ServeModels,
@@ -200,7 +200,13 @@ fn identify(
     }
     let Some(certificate) = &caller.certificate else {
         return match is_local && !is_secure {
-            true => Ok(principal("local".into(), LOCAL, Scope::All, Proof::None)),
+            true if caller.is_owner => {
+                Ok(principal("local".into(), LOCAL, Scope::All, Proof::None))
+            }
+            true => Err(
+                "this replica runs without TLS, and belongs to another Unix user; start your own \
+                 cluster, or set ROWEN_TOKEN to a token from that user",
+            ),
             false if is_secure => Err(
                 "there is neither a certificate nor a token; run `rowen login`, or set ROWEN_TOKEN",
             ),

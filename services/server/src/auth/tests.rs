@@ -56,6 +56,7 @@ const POLICY: &[(&str, &[&str])] = &[
     ("token operator", &["operate"]),
     ("on this machine, without TLS", &["operate", "machines"]),
     ("nobody", &[]),
+    ("another Unix user, without TLS", &[]),
     ("elsewhere, without TLS", &[]),
     ("a revoked certificate", &[]),
     ("an unknown token", &[]),
@@ -63,6 +64,7 @@ const POLICY: &[(&str, &[&str])] = &[
 ];
 
 const SEE_JOBS: &[&str] = &[
+    "AccessService/GetLogSharing",
     "QueueService/GetReport",
     "QueueService/ListLimits",
     "ConsoleService/GetJobGpus",
@@ -77,6 +79,7 @@ const SEE_JOBS: &[&str] = &[
     "FillerService/GetEndpoints",
 ];
 const SUBMIT_JOBS: &[&str] = &[
+    "AccessService/SetLogSharing",
     "ConsoleService/CopyJob",
     "ConsoleService/GetJobTemplate",
     "JobService/DescribeQueues",
@@ -249,7 +252,8 @@ fn caller(who: &str) -> (Caller, Option<String>) {
     let token = |name: &str| Some(format!("Bearer rowen_{name}"));
     match who {
         "nobody" => (Caller::test(there, None, true), None),
-        "on this machine, without TLS" => (Caller::test(here, None, false), None),
+        "on this machine, without TLS" => (Caller::test(here, None, false).trusted(), None),
+        "another Unix user, without TLS" => (Caller::test(here, None, false), None),
         "elsewhere, without TLS" => (Caller::test(there, None, false), token("operator")),
         "a revoked certificate" => (Caller::test(there, Some("operator/eve"), true), None),
         // A bad token is refused even if the certificate of the connection is good.

@@ -235,6 +235,7 @@ fn tenant_row(view: &Cluster, buyer: &Buyer) -> v1::CatalogTenant {
         name: buyer.spec.tenant.clone(),
         credit_left_micros: convert::money(buyer.left_micros()),
         responses_key: keys::responses_key(view, buyer).unwrap_or_default(),
+        former_responses_keys: keys::former_responses_keys(view, buyer),
         limits: Some(convert::token_limits_to_proto(*buyer.token_limits)),
         // A cluster without a secret has no API keys, so it serves no request.
         cache_salt: keys::cache_salt(view, &buyer.spec.tenant).unwrap_or_default(),

@@ -137,6 +137,15 @@ impl Backend {
                 status.message()
             )));
         }
+        // Without TLS, the leader would take a call without a token for one of this replica's Unix user.
+        let is_known = caller.is_secure
+            || caller.is_owner
+            || (self.server.config.trust_local_users && caller.clone().trusted().is_owner)
+            || call.headers.contains_key(header::AUTHORIZATION);
+        if !is_known {
+            let why = format!("this replica cannot forward your request; send it to {leader}");
+            return Ok(Status::failed_precondition(why).into_http());
+        }
         let mut request = call.request();
         request.headers_mut().insert(forwarded::HEADER, forwarded::describe(caller)?);
         tokio::select! {

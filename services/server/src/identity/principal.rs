@@ -19,7 +19,7 @@ pub(crate) enum Right {
     Replicate,
     /// To add a replica to the cluster.
     Join,
-    /// To see jobs and their logs.
+    /// To see jobs, and the logs that `rights.rs` allows.
     ReadJobs,
     /// To ask where a job would be placed.
     PlanJobs,
@@ -161,7 +161,7 @@ pub(crate) struct Principal {
     pub(crate) name: String,
     /// The person or the program that jobs belong to which this principal submits.
     pub(crate) user: User,
-    /// A person may cancel only his own jobs.
+    /// Whether `user` is a person, and not a token or a certificate.
     pub(crate) is_person: bool,
     /// For a request from inside a task: the tenant that an operator has given to the task's job.
     pub(crate) granted_tenant: Option<String>,

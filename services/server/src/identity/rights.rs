@@ -2,7 +2,7 @@
 //! use at all.
 
 use rowen_planted::{Bug, planted};
-use rowen_state::{Cluster, Job};
+use rowen_state::{Cluster, Job, UserKind};
 
 use crate::identity::principal::{Principal, Right};
 
@@ -12,8 +12,10 @@ pub(crate) const HIDDEN: &str = "(hidden)";
 /// What can be done with a job.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Deed {
-    /// See the job, what happened to it, and its logs.
+    /// See the job, and what happened to it.
     See,
+    /// Read its logs, which often contain credentials.
+    ReadLogs,
     /// See its script and the values of its environment variables, which may hold secrets.
     SeeEnv,
     /// Cancel, requeue, change or signal it.
@@ -29,9 +31,11 @@ pub(crate) enum Kind {
     Operator,
     /// A person who has signed in, or who has a personal token.
     User,
-    /// A token or a certificate that names no person. It may also cancel other users' jobs, as far as its role and its
-    /// tenant reach.
+    /// A token or a certificate that names no person.
     Program,
+    /// A tenant's certificate, a buyer's administrator or the pod scheduler. It may also cancel other users' jobs, as far
+    /// as its role and its tenant reach. [`Principal::kind`] counts it as a user or a program.
+    Manager,
 }
 
 /// Whose job it is, as the caller sees it.
@@ -52,10 +56,10 @@ impl Deed {
             (Deed::See, _, Whose::Hidden) => planted(Bug::TenantSeesAll),
             (_, _, Whose::Hidden) => false,
             (_, Kind::Operator, _) | (_, _, Whose::Own) | (Deed::See, _, Whose::Others) => true,
-            (Deed::SeeEnv, Kind::User | Kind::Program, Whose::Others) => planted(Bug::EnvShown),
-            (Deed::Enter, _, Whose::Others) => false,
-            (Deed::End, Kind::Program, Whose::Others) => true,
-            (Deed::End, Kind::User, Whose::Others) => planted(Bug::UserEndsOthers),
+            (Deed::SeeEnv, _, Whose::Others) => planted(Bug::EnvShown),
+            (Deed::ReadLogs | Deed::Enter, _, Whose::Others) => false,
+            (Deed::End, Kind::Manager, Whose::Others) => true,
+            (Deed::End, Kind::User | Kind::Program, Whose::Others) => planted(Bug::UserEndsOthers),
         }
     }
 }
@@ -65,15 +69,26 @@ impl Principal {
     pub(crate) fn may(&self, view: &Cluster, deed: Deed, job: &Job) -> bool {
         // A job that ended before the cluster had tenants has no number, and no tenant may see it.
         let is_known = |tenant| job.spec.tenant == tenant && job.number > 0;
-        // A buyer's administrator must be able to stop the jobs of a member that it has removed.
-        let kind =
-            if self.rights.contains(&Right::ManageMembers) { Kind::Program } else { self.kind() };
+        let kind = if self.is_manager() { Kind::Manager } else { self.kind() };
+        let is_shared = || *job.spec.control.shares_logs || self.reads_all_logs(view);
+        let deed = if deed == Deed::ReadLogs && is_shared() { Deed::See } else { deed };
         let allows = |whose| deed.is_allowed(kind, whose);
         let is_outside_role = self.is_pod_scheduler() && job.spec.run.pods.is_none();
         if is_outside_role || !self.tenant().is_none_or(is_known) {
             return allows(Whose::Hidden);
         }
         allows(Whose::Others) || (allows(Whose::Own) && self.owns(view, job))
+    }
+
+    /// Whether this caller may read the logs of every job and filler that it can view.
+    pub(crate) fn reads_all_logs(&self, view: &Cluster) -> bool {
+        self.kind() == Kind::Operator || view.log_sharing().includes(self.tenant())
+    }
+
+    /// See [`Kind::Manager`]. A buyer's administrator must be able to stop the jobs of a member that it has removed.
+    pub(crate) fn is_manager(&self) -> bool {
+        self.rights.contains(&Right::ManageMembers)
+            || (self.kind() == Kind::Program && self.user.kind == UserKind::Certificate)
     }
 
     /// The column of the table for this caller.
@@ -103,24 +118,27 @@ mod tests {
     #[test]
     fn who_may_do_what_with_whose_jobs() {
         let mut text = String::new();
-        for kind in [Kind::Operator, Kind::User, Kind::Program] {
+        for kind in [Kind::Operator, Kind::User, Kind::Program, Kind::Manager] {
             for whose in [Whose::Own, Whose::Others, Whose::Hidden] {
-                let deeds = [Deed::See, Deed::SeeEnv, Deed::End, Deed::Enter];
+                let deeds = [Deed::See, Deed::ReadLogs, Deed::SeeEnv, Deed::End, Deed::Enter];
                 let may = deeds.into_iter().filter(|deed| deed.is_allowed(kind, whose));
                 let may: Vec<String> = may.map(|deed| format!("{deed:?}")).collect();
                 text += &format!("{kind:?} {whose:?}: {}\n", may.join(" "));
             }
         }
         expect![[r#"
-            Operator Own: See SeeEnv End Enter
-            Operator Others: See SeeEnv End Enter
+            Operator Own: See ReadLogs SeeEnv End Enter
+            Operator Others: See ReadLogs SeeEnv End Enter
             Operator Hidden: 
-            User Own: See SeeEnv End Enter
+            User Own: See ReadLogs SeeEnv End Enter
             User Others: See
             User Hidden: 
-            Program Own: See SeeEnv End Enter
-            Program Others: See End
+            Program Own: See ReadLogs SeeEnv End Enter
+            Program Others: See
             Program Hidden: 
+            Manager Own: See ReadLogs SeeEnv End Enter
+            Manager Others: See End
+            Manager Hidden: 
         "#]]
         .assert_eq(&text);
     }

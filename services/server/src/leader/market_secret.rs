@@ -11,11 +11,15 @@ pub(crate) async fn ensure_secret(log: &Log) -> Result<(), Status> {
     if view.market().secret.is_some() || !view.has(Feature::SaleRules) {
         return Ok(());
     }
+    let command = Command::Trade(Box::new(Trade::SetSecret(generate()?)));
+    log.propose(&Principal::own("leader"), None, command).await.map(drop)
+}
+
+pub(crate) fn generate() -> Result<[u8; 32], Status> {
     let mut secret = [0; 32];
     aws_lc_rs::rand::fill(&mut secret)
         .map_err(|_| Status::internal("cannot generate random bytes"))?;
-    let command = Command::Trade(Box::new(Trade::SetSecret(secret)));
-    log.propose(&Principal::own("leader"), None, command).await.map(drop)
+    Ok(secret)
 }
 
 /// Ensures that engine keys and cache salts can be derived before the first served filler or API key exists.

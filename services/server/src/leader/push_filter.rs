@@ -12,7 +12,8 @@ use rowen_state::{AllocationId, Cluster, NodeId};
 use crate::core::desired_tasks;
 
 /// What an agent has to do about a task: the allocation and the rank of the task, whether it must end,
-/// the number of a step to start in it, and whether its sources are unresolved.
+/// the number of a step to start in it, and whether its sources are unresolved. For an SSH server, the number counts
+/// revocations and new internal keys.
 type Act = (AllocationId, usize, bool, Option<u32>, bool);
 
 /// Remembers what each node was last sent.
@@ -70,13 +71,10 @@ impl PushFilter {
 
 fn ssh(view: &Cluster, node: NodeId) -> Option<Act> {
     let node = view.nodes().get(node).filter(|_| !view.leases().is_empty())?;
-    Some((
-        node.sold.as_ref()?.live_ssh()?.allocation,
-        0,
-        view.ssh_ends_ms(node).is_some(),
-        None,
-        false,
-    ))
+    let allocation = node.sold.as_ref()?.live_ssh()?.allocation;
+    let secrets = view.lease_on(node).map(|lease| *lease.secrets);
+    let changes = secrets.map(|own| own.revocations.wrapping_add(own.peer_replacements));
+    Some((allocation, 0, view.ssh_ends_ms(node).is_some(), changes, false))
 }
 
 #[cfg(test)]

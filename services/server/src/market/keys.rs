@@ -1,7 +1,8 @@
 //! Derives keys from the market's secret: the signatures of quotes, the SSH keys of leases, the keys of inference
 //! engines, the salts of their prompt caches, and the keys of stored Responses.
 //!
-//! Every replica derives the same keys, so they survive a change of leader and are not stored.
+//! Every replica derives the same keys, so they survive a change of leader and are not stored. After an operator has
+//! replaced the secret, an earlier one is used only where a new key would break something that exists.
 
 use aws_lc_rs::{
     hmac,
@@ -11,12 +12,15 @@ use base64::{Engine as _, engine::general_purpose::STANDARD};
 use rowen_state::{Allocation, Buyer, Cluster, Lease};
 
 const KIND: &str = "ssh-ed25519";
+/// Stored Responses stay readable for this many replacements of the secret.
+const FORMER_RESPONSES_KEYS: usize = 8;
 
 /// The bearer token that the engine of a served instance requires. The epoch distinguishes allocations that get the same
 /// ID after a restore.
 pub(crate) fn engine_key(view: &Cluster, instance: &Allocation) -> Option<String> {
     let (id, epoch) = (instance.id.0, instance.epoch);
-    derive(view, &format!("engine key {id} {} {}", epoch.incarnation, epoch.index)).map(hex::encode)
+    let purpose = format!("engine key {id} {} {}", epoch.incarnation, epoch.index);
+    derive_from(view, view.market().secret_number_of(instance.id), &purpose).map(hex::encode)
 }
 
 /// The value that separates a tenant's prompt cache from those of other tenants.
@@ -26,17 +30,32 @@ pub(crate) fn cache_salt(view: &Cluster, tenant: &str) -> Option<String> {
 
 /// The key with which gateways encrypt a tenant's stored Responses. Unlike the cache salt, it never reaches an engine.
 pub(crate) fn responses_key(view: &Cluster, buyer: &Buyer) -> Option<Vec<u8>> {
-    let (tenant, epoch) = (&buyer.spec.tenant, *buyer.responses_epoch);
-    derive(view, &format!("stored responses {epoch} {tenant}")).map(|tag| tag.as_ref().to_vec())
+    responses_key_from(view, view.market().secret_number(), buyer)
 }
 
-/// The cluster's name in the identity of its batch store.
+/// The keys that gateways use only to read Responses, newest first.
+pub(crate) fn former_responses_keys(view: &Cluster, buyer: &Buyer) -> Vec<Vec<u8>> {
+    let numbers = (0..view.market().secret_number()).rev().take(FORMER_RESPONSES_KEYS);
+    numbers.filter_map(|number| responses_key_from(view, number, buyer)).collect()
+}
+
+fn responses_key_from(view: &Cluster, secret: u32, buyer: &Buyer) -> Option<Vec<u8>> {
+    let purpose = format!("stored responses {} {}", *buyer.responses_epoch, buyer.spec.tenant);
+    derive_from(view, secret, &purpose).map(|tag| tag.as_ref().to_vec())
+}
+
+/// The cluster's name in the identity of its batch store. It grants no access, and must never change.
 pub(crate) fn store_owner(view: &Cluster) -> Option<String> {
-    derive(view, "batch store").map(|tag| hex::encode(&tag.as_ref()[..8]))
+    derive_from(view, 0, "batch store").map(|tag| hex::encode(&tag.as_ref()[..8]))
 }
 
 fn derive(view: &Cluster, purpose: &str) -> Option<hmac::Tag> {
-    let key = hmac::Key::new(hmac::HMAC_SHA256, view.market().secret.as_ref()?);
+    derive_from(view, view.market().secret_number(), purpose)
+}
+
+/// `secret` is the number of a current or replaced secret.
+fn derive_from(view: &Cluster, secret: u32, purpose: &str) -> Option<hmac::Tag> {
+    let key = hmac::Key::new(hmac::HMAC_SHA256, view.market().numbered_secret(secret)?);
     Some(hmac::sign(&key, purpose.as_bytes()))
 }
 
@@ -64,16 +83,20 @@ pub(crate) struct SshKey {
 impl SshKey {
     /// The host key of all nodes of a lease.
     pub(crate) fn host(view: &Cluster, lease: &Lease) -> Option<SshKey> {
-        SshKey::derive(view, &format!("host key {}", lease.original()))
+        SshKey::derive(view, lease.secrets.host_secret, &format!("host key {}", lease.original()))
     }
 
     /// The key with which the nodes of a lease log in to each other.
     pub(crate) fn peer(view: &Cluster, lease: &Lease) -> Option<SshKey> {
-        SshKey::derive(view, &format!("peer key {}", lease.original()))
+        let purpose = match lease.secrets.peer_replacements {
+            0 => format!("peer key {}", lease.original()),
+            count => format!("peer key {} {count}", lease.original()),
+        };
+        SshKey::derive(view, lease.secrets.peer_secret, &purpose)
     }
 
-    fn derive(view: &Cluster, purpose: &str) -> Option<SshKey> {
-        let seed = derive(view, purpose)?;
+    fn derive(view: &Cluster, secret: u32, purpose: &str) -> Option<SshKey> {
+        let seed = derive_from(view, secret, purpose)?;
         let pair =
             Ed25519KeyPair::from_seed_unchecked(seed.as_ref()).expect("the seed has 32 bytes");
         Some(SshKey { seed, public: pair.public_key().as_ref().to_vec() })
@@ -121,6 +144,16 @@ mod tests {
             (Cluster::newest(), Command::Trade(Box::new(Trade::SetSecret([byte; 32]))));
         cluster.apply(1, &Entry { at_ms: 1, principal: "leader".into(), request: None, command });
         cluster
+    }
+
+    #[test]
+    fn a_new_secret_voids_quotes_and_salts_but_keeps_the_name_of_the_batch_store() {
+        let (before, mut after) = (with_secret(1), with_secret(1));
+        let command = Command::Trade(Box::new(Trade::ReplaceSecret([2; 32])));
+        after.apply(2, &Entry { at_ms: 2, principal: "leader".into(), request: None, command });
+        assert_eq!(verify_quote(&after, &sign_quote(&before, "spot")), None);
+        assert_eq!(cache_salt(&after, "acme"), cache_salt(&with_secret(2), "acme"));
+        assert_eq!(store_owner(&after), store_owner(&before));
     }
 
     #[test]

@@ -1,10 +1,10 @@
-//! `AccessService`: tokens, secrets, users, logins, certificate revocation and the audit log.
+//! `AccessService`: tokens, secrets, users, logins, shared logs, certificate revocation and the audit log.
 
 use std::sync::Arc;
 
 use rowen_api::v1;
 use rowen_raft::{Archive, task};
-use rowen_state::{Cluster, Command, Feature, SecretHash, SecretId, Token, codec};
+use rowen_state::{Cluster, Command, Feature, SecretHash, SecretId, ShareLogs, Token, codec};
 use tokio::sync::mpsc;
 use tonic::{Request, Response, Status};
 
@@ -14,6 +14,7 @@ use crate::{
     identity::{
         login::replaced_by,
         principal::{Principal, principal},
+        rights::Kind,
         session::{Session, old_session_name},
     },
     server::Server,
@@ -74,6 +75,35 @@ impl v1::access_service_server::AccessService for AccessApi {
         let expires_unix_ms = token.expires_ms;
         let done = self.0.log.propose(&principal, id, Command::AddToken { secret, token }).await?;
         Ok(Response::new(v1::AddTokenResponse { index: done.index, expires_unix_ms }))
+    }
+
+    async fn get_log_sharing(
+        &self,
+        request: Request<v1::GetLogSharingRequest>,
+    ) -> Result<Response<v1::LogSharing>, Status> {
+        let view = self.0.read_for(&request).await?;
+        Ok(view.answer(log_sharing(&view, &principal(&request)?)))
+    }
+
+    async fn set_log_sharing(
+        &self,
+        request: Request<v1::SetLogSharingRequest>,
+    ) -> Result<Response<v1::LogSharing>, Status> {
+        let principal = principal(&request)?;
+        let v1::SetLogSharingRequest { request, tenant, is_shared } = request.into_inner();
+        let id = convert::request_id(request).map_err(invalid)?;
+        let is_own = principal.is_manager() && principal.tenant() == Some(tenant.as_str());
+        if principal.kind() != Kind::Operator && !is_own {
+            self.0.audit.denied(principal.to_string(), "change the sharing of logs".into());
+            return Err(Status::permission_denied(
+                "only an operator, or a tenant's certificate or administrator, can share the logs of others; \
+                 to share those of your own job, submit it with --share-logs",
+            ));
+        }
+        let change = ShareLogs { tenant: convert::given(tenant), is_on: is_shared };
+        self.0.log.propose(&principal, id, Command::ShareLogs(change)).await?;
+        let view = self.0.log.read().await?;
+        Ok(Response::new(log_sharing(&view, &principal)))
     }
 
     async fn set_secret(
@@ -347,6 +377,15 @@ fn revoke_until_s(issued_before_ms: u64, asked_ms: u64, now_s: u64) -> Result<u6
             Err("issued_before: is in the future; use a past Unix time in milliseconds")
         }
         before_ms => Ok((before_ms / 1_000).saturating_sub(1)),
+    }
+}
+
+fn log_sharing(view: &Cluster, principal: &Principal) -> v1::LogSharing {
+    let sharing = view.log_sharing();
+    let is_shown = |tenant: &&String| principal.tenant().is_none_or(|own| own == *tenant);
+    v1::LogSharing {
+        is_cluster_wide: sharing.is_cluster_wide,
+        tenants: sharing.tenants.iter().filter(is_shown).cloned().collect(),
     }
 }
 

@@ -178,7 +178,7 @@ impl v1::filler_service_server::FillerService for FillerApi {
 
     type ReadInstanceLogsStream = Answers<v1::LogLine>;
 
-    /// A tenant can read the logs of its own fillers.
+    /// Only operators deploy fillers, so others can read their logs only if the cluster or the tenant shares logs.
     async fn read_instance_logs(
         &self,
         request: Request<v1::ReadInstanceLogsRequest>,
@@ -190,6 +190,12 @@ impl v1::filler_service_server::FillerService for FillerApi {
             |filler: &&Filler| principal.tenant().is_none_or(|tenant| tenant == filler.spec.tenant);
         let filler = view.filler_named(&asked.name).filter(is_own);
         let filler = filler.ok_or_else(|| no_filler(&asked.name))?;
+        if !principal.reads_all_logs(&view) {
+            self.0.audit.denied(principal.to_string(), "read the logs of a filler".into());
+            return Err(Status::permission_denied(
+                "only operators can read the logs of a filler; a tenant can share them with `rowen tenant share-logs on`",
+            ));
+        }
         Ok(Response::new(logs::read(
             &self.0,
             &principal,

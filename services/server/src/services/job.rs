@@ -202,6 +202,7 @@ impl v1::job_service_server::JobService for JobApi {
         add_usage(&self.0, seen.view, &job, &mut answer);
         answer.denies_changes = !principal.may(&view, Deed::End, &job);
         answer.denies_entry = !principal.may(&view, Deed::Enter, &job);
+        answer.denies_logs = !principal.may(&view, Deed::ReadLogs, &job);
         if let Some(meter) = view.goodput_of(&job) {
             let rows = self.0.questions.recent_goodput(&view).await?;
             answer.goodput =
@@ -354,6 +355,7 @@ impl v1::job_service_server::JobService for JobApi {
         let request = request.into_inner();
         let seen = Seen { view: &view, principal: &principal };
         let job = self.find(&seen, &request.id)?;
+        logs::authorize(&self.0, &seen, &job)?;
         if job.members.is_some() || (job.spec.is_replica() && request.step.is_some()) {
             return Ok(Response::new(member_logs::read(&self.0, &seen, job.whole(), request)?));
         }

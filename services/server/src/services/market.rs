@@ -227,6 +227,15 @@ impl v1::market_service_server::MarketService for MarketApi {
         self.trade(&principal, id, Trade::SetRules(rules)).await
     }
 
+    async fn replace_market_secret(
+        &self,
+        request: Request<v1::ReplaceMarketSecretRequest>,
+    ) -> Answer<v1::MarketSecretReplaced> {
+        let principal = principal(&request)?;
+        let id = convert::request_id(request.into_inner().request).map_err(invalid)?;
+        super::replace_secret::run(&self.0.log, &principal, id).await.map(Response::new)
+    }
+
     async fn get_rules(&self, request: Request<v1::GetRulesRequest>) -> Answer<v1::MarketRules> {
         let view = self.0.read_for(&request).await?;
         Ok(view.answer(convert::rules_to_proto(&view.market().rules)))

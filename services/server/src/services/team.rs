@@ -168,13 +168,15 @@ pub(super) fn left_behind(view: &Cluster, tenant: &str, member: &str) -> Vec<Str
     let leases = view.leases().values().filter(|lease| {
         lease.tenant == tenant && lease.phase != LeasePhase::Over && !lease.keys.is_empty()
     });
+    // For 0.6.0: its replicas and agents end no sessions.
+    let is_too_old = !view.has(rowen_state::Feature::KeyReplacement);
     let leases = leases.flat_map(|lease| {
         let (id, owners) = (lease.id, || lease.keys.iter().map(|key| lease.key_owner(key)));
         let unowned = owners().any(|owner| owner.is_none()).then(|| {
             format!("lease {id} keeps its SSH keys that no member added; if one belongs to {member}, revoke it with `rowen lease keys {id}`")
         });
-        let sessions = (lease.phase.serves() && owners().any(|owner| owner == Some(member))).then(|| {
-            format!("{member} can no longer log in to lease {id}, but its open sessions and their processes continue")
+        let sessions = (is_too_old || view.awaits_agent_upgrade(lease)).then(|| {
+            format!("{member} keeps its open sessions and the internal key of lease {id}; upgrade all replicas and agents first")
         });
         unowned.into_iter().chain(sessions)
     });

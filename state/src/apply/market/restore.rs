@@ -164,6 +164,7 @@ impl Cluster {
             part_of: None.into(),
             split_priced_ms: 0.into(),
             key_owners: Default::default(),
+            secrets: Default::default(),
         }
     }
 }

@@ -35,7 +35,11 @@ impl Cluster {
             Order::check_keys(&keys)?;
         }
         let member = self.key_owner(by)?;
+        let is_revocation = lease.loses_key(&keys);
         self.replace_keys(id, keys, member.as_deref(), outcome);
+        if is_revocation {
+            self.revoke_access(id, outcome);
+        }
         Ok(())
     }
 
@@ -56,6 +60,8 @@ impl Cluster {
             if kept.len() < lease.keys.len() {
                 self.replace_keys(id, kept, None, outcome);
             }
+            // A member without a key of its own may have read the internal key from a job.
+            self.revoke_access(id, outcome);
         }
     }
 

@@ -63,7 +63,8 @@ frozen! {
         Witness(Vec<Witnessed>),
     } later { ChangeJob, EndsTold, ChangeFiller, SetSecret, RemoveSecret, Trade, BindUser, ReleaseUser,
         SetReplicaSettings, RerunJob, Hosting, Vouching, Step, Care, Joining, ExtendFabric, Hang, Nodes, SubmitJobs,
-        MailSent, Pods, Idle, Visit, Team, Partitions, Sites, Power, SetDefaults, Restore, Sources }
+        MailSent, Pods, Idle, Visit, Team, Partitions, Sites, Power, SetDefaults, Restore, Sources,
+        ShareLogs }
     struct NodeReport {
         node: NodeId, boot_id: String, addr: String, ports: Vec<u16>, healthy: GpuMask,
         simulated: bool, version: String, folder: String, said_ms: u64, tasks: Vec<TaskReport>,
@@ -123,7 +124,8 @@ frozen! {
     struct AuditHead { number: u64, hash: [u8; 32] }
     struct Replica { id: ReplicaId, addr: String, admitted_ms: u64 } later { settings: Default::default() }
     struct Access { tokens: BTreeMap<[u8; 32], Token>, revoked: BTreeMap<String, u64> }
-        later { bindings: Default::default(), joins: Default::default(), teams: Default::default() }
+        later { bindings: Default::default(), joins: Default::default(), teams: Default::default(),
+            log_sharing: Default::default() }
     struct Token { name: String, role: Role, tenant: String, expires_ms: u64 }
         later { user: None, is_member: Default::default(), daily_cap_micros: Default::default() }
     enum Role { Viewer, Submitter, Operator, Auditor, Billing } later { Buyer, Payments }

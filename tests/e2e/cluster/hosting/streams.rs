@@ -63,3 +63,34 @@ fn streams_survive_a_preemption_an_engine_crash_and_a_leader_change() {
     assert_eq!(billed(&group), (2 * CLIENTS * 7, 2 * CLIENTS * TOKENS));
     assert_eq!(group.json(&["status"])["violations"], json!([]));
 }
+
+#[test]
+fn streams_survive_the_replacement_of_the_markets_secret() {
+    let (_slot, folder) = (shared(), tempfile::tempdir().unwrap());
+    let mut group = Group::start(folder.path(), 1);
+    group.start_agents(1);
+    let url = group.start_gateway("g1", &[]);
+    let secret = sell_chat(&group, &json!({"instances": {"min": 0, "max": 1}}));
+    connect(&Curl::new(url.clone()), &secret);
+    let old = wait_ready(&group, "chat", 1).remove(0);
+    let generated = || metric(&engine(&old), "vllm:generation_tokens_total");
+    let (before, runtime) = (generated(), Runtime::new().unwrap());
+    let load = |tokens| {
+        let (urls, secret, mut chat) =
+            ([url.clone()], secret.clone(), Chat::new("chat", PROMPT, tokens));
+        chat.extra.insert("sim".into(), json!({"token_interval_ms": 25}));
+        runtime
+            .spawn(async move { Load::run(&urls, &secret, &chat, CLIENTS as usize, CLIENTS).await })
+    };
+    let running = load(TOKENS);
+    wait("answers to be in progress", 10, || (generated() > before + 40.0).then_some(()));
+
+    let replaced = group.json(&["market", "replace-secret"]);
+    assert_eq!(replaced["restarted_fillers"], json!(["chat"]), "{replaced}");
+    assert_all_served(&runtime.block_on(load(2)).unwrap());
+    let tally = runtime.block_on(running).unwrap();
+    assert_all_served(&tally);
+    assert_eq!(tally.received_tokens, CLIENTS * TOKENS);
+    wait("a new instance", 30, || (wait_ready(&group, "chat", 1)[0] != old).then_some(()));
+    assert_all_served(&runtime.block_on(load(2)).unwrap());
+}

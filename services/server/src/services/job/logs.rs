@@ -6,10 +6,23 @@ use tonic::Status;
 
 use super::tenant::Seen;
 use crate::{
+    identity::rights::Deed,
     server::Server,
     services::logs::{Source, check_stream},
     storage::archive::archive_status,
 };
+
+/// Fails unless the caller may read the job's logs.
+pub(super) fn authorize(server: &Server, seen: &Seen<'_>, job: &Job) -> Result<(), Status> {
+    if seen.principal.may(seen.view, Deed::ReadLogs, job) {
+        return Ok(());
+    }
+    server.audit.denied(seen.principal.to_string(), "read the logs of another user's job".into());
+    let (label, user) = (seen.label(job), seen.view.user_of_job(job).name);
+    Err(Status::permission_denied(format!(
+        "only {user} and operators can read the logs of job {label}; to share a job's logs, submit it with --share-logs"
+    )))
+}
 
 /// The logs that a request asks for.
 pub(super) fn sources(
