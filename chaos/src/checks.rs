@@ -452,7 +452,13 @@ fn unfilled(cluster: &Cluster) -> Option<String> {
     let beside_free_gpus = lacking.find_map(|filler| {
         let wanted = &filler.spec.resources;
         let mut nodes = cluster.nodes().values().filter(|node| {
-            let has_room = |milli| node.shared().any(|(_, room_milli)| room_milli >= milli);
+            let may_join = |gpu: u32| {
+                let mut others = cluster.sharing(&node.gpus[gpu as usize]);
+                others
+                    .all(|one| cluster.may_share(rowen_state::Sharer::of_filler(&filler.spec), one))
+            };
+            let has_room =
+                |milli| node.shared().any(|(gpu, room_milli)| room_milli >= milli && may_join(gpu));
             let beside = wanted.gpu_milli.is_some_and(has_room);
             let labels = cluster
                 .fabric()

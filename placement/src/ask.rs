@@ -7,8 +7,8 @@ use std::collections::BTreeMap;
 
 use rowen_planted::{Bug, planted};
 use rowen_state::{
-    Cluster, FillerSpec, Group, Host, Job, JobId, JobSpec, LabelRule, LabelTest, NodeFilter,
-    Packing, Resources, Retry, Risk, Spread,
+    Beside, Cluster, Feature, FillerSpec, Group, Host, Job, JobId, JobSpec, LabelRule, LabelTest,
+    NodeFilter, Packing, Resources, Retry, Risk, Sharer, Sharers, Spread,
 };
 use rowen_topology::{FlatIndex, Level, ModelId, NodePos};
 
@@ -27,6 +27,8 @@ pub(crate) struct Claim {
     pub(crate) gpus: u32,
     /// The requested fraction of one GPU, in thousandths, or 0 for whole GPUs.
     pub(crate) share_milli: u32,
+    /// Decides which shared GPUs a share can join. Empty for whole GPUs, so that all tenants' claims are equal.
+    pub(crate) sharer: Sharers,
     pub(crate) cpus: u64,
     pub(crate) memory_mib: u64,
     pub(crate) model: Model,
@@ -66,6 +68,7 @@ impl Claim {
     pub(crate) const ONE_GPU: Claim = Claim {
         gpus: 1,
         share_milli: 0,
+        sharer: Sharers::NONE,
         cpus: 0,
         memory_mib: 0,
         model: Model::Any,
@@ -83,6 +86,7 @@ impl Claim {
         Claim {
             gpus: resources.place_gpus(),
             share_milli: resources.gpu_milli.unwrap_or(0),
+            sharer: Sharers::NONE,
             cpus: resources.cpus.into(),
             memory_mib: resources.memory_mib,
             model,
@@ -91,6 +95,12 @@ impl Claim {
             way: None,
             max_risk: None,
         }
+    }
+
+    /// The same claim for a specific workload.
+    fn by_sharer(self, sharer: Sharer<'_>, view: &Cluster) -> Claim {
+        let is_separate = self.is_share() && view.has(Feature::SeparateShares);
+        if is_separate { Claim { sharer: sharer.into(), ..self } } else { self }
     }
 
     /// Whether the claim includes cores or memory.
@@ -117,6 +127,11 @@ impl Claim {
     /// The number of these shares that fit in `room_milli` thousandths of a GPU.
     pub(crate) fn shares_in(&self, room_milli: u32) -> u32 {
         room_milli / self.share_milli.max(1)
+    }
+
+    /// The number of these shares that can join a shared GPU.
+    pub(crate) fn shares_on(&self, gpu: Beside) -> u32 {
+        if gpu.sharers.admit(self.sharer) { self.shares_in(gpu.room_milli) } else { 0 }
     }
 
     /// Whether the claim requests exclusive use of whole NVLink domains.
@@ -149,7 +164,7 @@ impl Claim {
 
     /// The same claim with a whole GPU instead of a share.
     pub(crate) fn whole(&self) -> Claim {
-        Claim { share_milli: 0, ..*self }
+        Claim { share_milli: 0, sharer: Sharers::NONE, ..*self }
     }
 
     /// The same claim with exclusive nodes instead of exclusive NVLink domains.
@@ -323,7 +338,7 @@ impl Catalog {
     /// A job's request. While `waits` is set, the preferred level counts as required.
     pub(crate) fn ask(&mut self, spec: &JobSpec, waits: bool, view: &Cluster) -> Ask {
         let mut ask = Ask {
-            claim: Claim::new(&spec.resources, view.index()),
+            claim: Claim::new(&spec.resources, view.index()).by_sharer(Sharer::of_job(spec), view),
             workers: spec.workers,
             least: spec.workers,
             required: spec.required.unwrap_or(Level::Site),
@@ -370,7 +385,8 @@ impl Catalog {
         });
         let nodes = NodeFilter { within: within.into(), ..spec.serving.node_filter() };
         let filter = self.filter(&nodes, labels, bars_guests, view);
-        Claim { filter, ..Claim::new(&spec.resources, view.index()) }
+        let claim = Claim { filter, ..Claim::new(&spec.resources, view.index()) };
+        claim.by_sharer(Sharer::of_filler(spec), view)
     }
 
     fn form(&mut self, form: Form) -> u32 {

@@ -154,6 +154,7 @@ pub use nodes::changes::NodeChange;
 pub use nodes::health::{Health, Part, PartReport, Seer, WHOLE_MILLI};
 pub use nodes::launch::LaunchFailure;
 pub use nodes::node::{Duty, GpuSlot, Liveness, Node, Share};
+pub use nodes::sharing::{Sharer, Sharers};
 pub use nodes::tasks::{TaskIter, Tasks};
 pub use nodes::witnesses::{Vouching, Witness, WitnessChange, WitnessSet, Witnessing};
 pub use partitions::{BUYER_KEYS, Membership, OWNER_KEY, PartitionCommand, Partitions, PortReport};

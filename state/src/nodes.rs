@@ -7,5 +7,6 @@ pub(crate) mod holds;
 pub(crate) mod launch;
 pub(crate) mod node;
 pub(crate) mod pools;
+pub(crate) mod sharing;
 pub(crate) mod tasks;
 pub(crate) mod witnesses;

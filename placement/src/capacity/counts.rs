@@ -276,7 +276,7 @@ fn beside(draft: &Overlay<'_>, fits: &Fits, pool: Pool, pos: NodePos) -> u16 {
     let claim = &fits.claim;
     if pool == Pool::Free {
         let room = draft.room(pos);
-        let beside: u32 = draft.beside(pos).map(|one| claim.shares_in(one.room_milli)).sum();
+        let beside: u32 = draft.beside(pos).map(|one| claim.shares_on(one)).sum();
         let free = u32::from(fits.by_gpus(room.free.count() as u8));
         return fits.by_host((free + beside).into(), room.host).min(u16::MAX.into()) as u16;
     }

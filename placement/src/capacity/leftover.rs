@@ -5,7 +5,7 @@
 //!
 //! The currently running jobs ([`Mix`]) serve as the prediction of future jobs.
 
-use rowen_state::{Beside, Host, Mix, Room, WHOLE_MILLI};
+use rowen_state::{Beside, Host, Mix, Room, Sharers, WHOLE_MILLI};
 use rowen_topology::{FlatIndex, Level, ModelId, NodePos};
 
 use super::{counts::Counts, domains::domains, overlay::Overlay};
@@ -97,8 +97,12 @@ impl Valuation {
             after.holes_worth += self.part(rest) - self.part(hole);
             (self.of(before) - self.of(after) + hole * HOLE_PERCENT, on.gpu)
         };
-        let free = room.free.iter().next().map(|gpu| Beside { gpu, room_milli: WHOLE as u32 });
-        let fits = beside.filter(|one| one.room_milli >= claim.share_milli);
+        let free = room.free.iter().next().map(|gpu| Beside {
+            gpu,
+            room_milli: WHOLE as u32,
+            sharers: Sharers::NONE,
+        });
+        let fits = beside.filter(|one| claim.shares_on(*one) > 0);
         fits.chain(free).map(loss).min()
     }
 

@@ -4,7 +4,7 @@
 use std::ops::RangeInclusive;
 
 use rowen_state::{
-    AllocationId, Beside, Cluster, Evictable, GpuMask, Host, Node, Room, WHOLE_MILLI,
+    AllocationId, Beside, Cluster, Evictable, GpuMask, Host, Node, Room, Sharers, WHOLE_MILLI,
 };
 
 use super::occupant::{Fate, Leaving, Occupant, Share, occupant};
@@ -18,6 +18,15 @@ pub(crate) struct Shared {
     pub(crate) room_milli: u32,
     /// The number of sharers, including those of this draft.
     staying: u32,
+    /// All sharers, and those among them that this draft has added.
+    sharers: Sharers,
+    added: Sharers,
+}
+
+impl Shared {
+    pub(crate) fn beside(&self) -> Beside {
+        Beside { gpu: self.gpu, room_milli: self.room_milli, sharers: self.sharers }
+    }
 }
 
 /// A node with the moves of a draft.
@@ -46,6 +55,8 @@ impl DraftNode {
             gpu: one.gpu,
             room_milli: one.room_milli,
             staying: occupants.iter().filter(|occupant| occupant.shares(one.gpu)).count() as u32,
+            sharers: one.sharers,
+            added: Sharers::NONE,
         });
         DraftNode { free: room.free, shared: shared.collect(), occupants, host: room.host }
     }
@@ -93,9 +104,8 @@ impl DraftNode {
     /// The GPU for a share after `victims` have stopped. It prefers a shared GPU, then a victim's GPU, then a free one.
     pub(crate) fn spot_of_share(&self, claim: &Claim, victims: &[AllocationId]) -> Option<u32> {
         let gone = |occupant: &&Occupant| victims.contains(&occupant.allocation);
-        let rest = self.without(self.occupants.iter().filter(gone));
-        let beside = rest.shared.iter().filter(|one| one.staying > 0);
-        let beside = beside.filter(|one| one.room_milli >= claim.share_milli);
+        let rest = self.without(claim, self.occupants.iter().filter(gone));
+        let beside = rest.joinable().filter(|one| one.room_milli >= claim.share_milli);
         let tightest = beside.min_by_key(|one| (one.room_milli, one.gpu)).map(|one| one.gpu);
         tightest
             .or_else(|| self.gpus_of_these(victims).iter().next())
@@ -104,7 +114,7 @@ impl DraftNode {
 
     /// The number of workers that fit without the occupants that `gone` selects.
     pub(crate) fn holds(&self, claim: &Claim, gone: impl Fn(&Occupant) -> bool) -> u32 {
-        self.without(self.occupants.iter().filter(|occupant| gone(occupant))).holds(claim)
+        self.without(claim, self.occupants.iter().filter(|occupant| gone(occupant))).holds(claim)
     }
 
     /// The number of workers that fit without `victims`.
@@ -157,7 +167,7 @@ impl DraftNode {
         workers: u32,
         order: &[&'t Occupant],
     ) -> Option<Vec<&'t Occupant>> {
-        let mut rest = self.without(order.iter().copied());
+        let mut rest = self.without(claim, order.iter().copied());
         if rest.holds(claim) < workers {
             return None;
         }
@@ -173,11 +183,26 @@ impl DraftNode {
         Some(needed)
     }
 
-    fn without<'t>(&self, gone: impl Iterator<Item = &'t Occupant>) -> Remainder {
-        let (gpus, host, shared) = (self.free.count(), self.host, self.shared.clone());
-        let mut rest = Remainder { gpus, host, shared };
+    fn without<'t>(&self, claim: &Claim, gone: impl Iterator<Item = &'t Occupant>) -> Remainder {
+        let sharer = claim.sharer;
+        let rest_of = |one: &Shared| {
+            let excluding = match one.sharers.admit(sharer) {
+                true => 0,
+                false => self.sharers_on(one).filter(|other| !other.admit(sharer)).count() as u32,
+            };
+            SharedRest { gpu: one.gpu, room_milli: one.room_milli, staying: one.staying, excluding }
+        };
+        let shared = self.shared.iter().map(rest_of).collect();
+        let mut rest = Remainder { gpus: self.free.count(), host: self.host, shared, sharer };
         gone.for_each(|occupant| rest.leaves(occupant));
         rest
+    }
+
+    /// Each allocation on a shared GPU, and then all that this draft has added.
+    fn sharers_on(&self, shared: &Shared) -> impl Iterator<Item = Sharers> {
+        let shares = self.occupants.iter().filter_map(|occupant| occupant.share);
+        let theirs = shares.filter(|share| share.gpu == shared.gpu);
+        theirs.map(|share| share.sharer).chain([shared.added])
     }
 
     /// GPUs of these allocations.
@@ -271,7 +296,9 @@ impl DraftNode {
         if let Some(share) = occupant.share
             && let Some(at) = self.shared.iter().position(|one| one.gpu == share.gpu)
         {
+            let sharers = self.sharers_on(&self.shared[at]).fold(Sharers::NONE, Sharers::and);
             let one = &mut self.shared[at];
+            one.sharers = sharers;
             (one.staying, one.room_milli) = (one.staying - 1, one.room_milli + share.milli);
             if one.staying == 0 {
                 self.shared.remove(at);
@@ -312,14 +339,22 @@ impl DraftNode {
     /// Assigns a share on a shared GPU with enough capacity, or else on a free GPU.
     fn share(&mut self, gpus: GpuMask, claim: &Claim) -> bool {
         let mut found = self.shared.iter_mut().find(|one| gpus.contains(one.gpu));
-        if let Some(one) = found.as_mut().filter(|one| one.room_milli >= claim.share_milli) {
+        if let Some(one) = found.as_mut().filter(|one| claim.shares_on(one.beside()) > 0) {
+            one.sharers = one.sharers.and(claim.sharer);
+            one.added = one.added.and(claim.sharer);
             (one.staying, one.room_milli) = (one.staying + 1, one.room_milli - claim.share_milli);
             return true;
         }
         let Some(gpu) = gpus.and(self.free).iter().next() else { return false };
         self.free = self.free.without(GpuMask::one(gpu));
         let room_milli = u32::from(WHOLE_MILLI) - claim.share_milli;
-        self.shared.push(Shared { gpu, room_milli, staying: 1 });
+        self.shared.push(Shared {
+            gpu,
+            room_milli,
+            staying: 1,
+            sharers: claim.sharer,
+            added: claim.sharer,
+        });
         true
     }
 
@@ -349,20 +384,39 @@ pub(crate) struct Offer<'t> {
 struct Remainder {
     gpus: u32,
     host: Host,
-    shared: Vec<Shared>,
+    shared: Vec<SharedRest>,
+    /// Whose workers they are.
+    sharer: Sharers,
+}
+
+/// A shared GPU in a [`Remainder`].
+#[derive(Clone, Copy)]
+struct SharedRest {
+    gpu: u32,
+    room_milli: u32,
+    staying: u32,
+    /// The staying sharers that the workers may not join.
+    excluding: u32,
 }
 
 impl Remainder {
+    /// The GPUs that remain shared, and that the workers may join.
+    fn joinable(&self) -> impl Iterator<Item = &SharedRest> {
+        self.shared.iter().filter(|one| one.staying > 0 && one.excluding == 0)
+    }
+
     fn leaves(&mut self, occupant: &Occupant) {
         self.gpus += occupant.gpus.count();
         self.host = self.host.plus(occupant.cpus as i64, occupant.memory_mib as i64);
+        let sharer = self.sharer;
         if let Some((share, one)) = self.shared_with(occupant) {
+            one.excluding -= u32::from(!share.sharer.admit(sharer));
             (one.staying, one.room_milli) = (one.staying - 1, one.room_milli + share.milli);
             self.gpus += u32::from(one.staying == 0);
         }
     }
 
-    fn shared_with(&mut self, occupant: &Occupant) -> Option<(Share, &mut Shared)> {
+    fn shared_with(&mut self, occupant: &Occupant) -> Option<(Share, &mut SharedRest)> {
         let share = occupant.share?;
         let one = self.shared.iter_mut().find(|one| one.gpu == share.gpu)?;
         Some((share, one))
@@ -371,7 +425,9 @@ impl Remainder {
     fn stays(&mut self, occupant: &Occupant) {
         self.gpus -= occupant.gpus.count();
         self.host = self.host.plus(-(occupant.cpus as i64), -(occupant.memory_mib as i64));
+        let sharer = self.sharer;
         if let Some((share, one)) = self.shared_with(occupant) {
+            one.excluding += u32::from(!share.sharer.admit(sharer));
             let was_whole = one.staying == 0;
             (one.staying, one.room_milli) = (one.staying + 1, one.room_milli - share.milli);
             self.gpus -= u32::from(was_whole);
@@ -382,8 +438,7 @@ impl Remainder {
         let by_gpus = match claim.is_share() {
             false => self.gpus.checked_div(claim.gpus).unwrap_or(u32::MAX),
             true => {
-                let beside = self.shared.iter().filter(|one| one.staying > 0);
-                let beside: u32 = beside.map(|one| claim.shares_in(one.room_milli)).sum();
+                let beside: u32 = self.joinable().map(|one| claim.shares_in(one.room_milli)).sum();
                 self.gpus * claim.shares_in(WHOLE_MILLI.into()) + beside
             }
         };

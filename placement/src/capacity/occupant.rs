@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use rowen_planted::{Bug, planted};
 use rowen_state::{
     Allocation, AllocationId, Cluster, GpuMask, Job, JobId, JobRole, Node, Owner,
-    PROVISIONAL_VALUE_MICROS, RESUME_MS, ReplicasPhase, Stop, StopReason,
+    PROVISIONAL_VALUE_MICROS, RESUME_MS, ReplicasPhase, Sharers, Stop, StopReason,
 };
 use rowen_topology::{Level, NodePos};
 
@@ -60,6 +60,7 @@ pub(crate) struct Occupant {
 pub(crate) struct Share {
     pub(crate) gpu: u32,
     pub(crate) milli: u32,
+    pub(crate) sharer: Sharers,
 }
 
 impl Occupant {
@@ -79,7 +80,7 @@ pub(super) fn occupant(view: &Cluster, node: &Node, allocation: &Allocation) -> 
     let gpus = node.mask(|slot| slot.owner == Some(allocation.id) && usable(slot));
     let share = allocation.resources.gpu_milli.map(|milli| {
         let on = node.mask(|slot| usable(slot) && slot.has(allocation.id)).iter().next()?;
-        Some(Share { gpu: on, milli })
+        Some(Share { gpu: on, milli, sharer: view.sharer(allocation).into() })
     });
     let tasks = u64::from(view.frees_on(node, allocation));
     let loss_micros = match view.extra_replica(allocation) {

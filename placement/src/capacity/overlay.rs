@@ -17,7 +17,7 @@ use rowen_state::{
 use rowen_topology::{DomainId, FlatIndex, Level, NodePos};
 
 use super::{
-    node::DraftNode,
+    node::{DraftNode, Shared},
     occupant::{self, Leaving},
     sparse::Sparse,
 };
@@ -424,8 +424,7 @@ impl<'a> Overlay<'a> {
             Some(node) => (&[][..], &node.shared[..]),
             None => (self.rooms().shared(pos), &[][..]),
         };
-        let loaded = loaded.iter().map(|one| Beside { gpu: one.gpu, room_milli: one.room_milli });
-        seen.iter().copied().chain(loaded)
+        seen.iter().copied().chain(loaded.iter().map(Shared::beside))
     }
 
     /// The other nodes of the NVLink domains of these nodes.

@@ -1,7 +1,7 @@
 //! Tests the placement of fractional GPU requests, and reclaiming whole GPUs from them.
 
 use expect_test::{Expect, expect};
-use rowen_state::{FillerSpec, JobSpec, Resources};
+use rowen_state::{Cluster, Command, Decision, FillerSpec, JobSpec, Reply, Resources};
 
 use crate::world::{World, filler, gang};
 
@@ -117,7 +117,7 @@ fn nobody_joins_a_sharer_who_leaves_for_a_gang() {
         world.plan(),
         expect![[r#"
             hold 1 on n1:{0}, evicting [1] (node n1: evicts 1 filler instance within 5000 ms, losing $0.01)
-            wait 2: needs 0.1 of a GPU inside one site; no free, shared or filler GPU has room
+            wait 2: needs 0.1 of a GPU inside one site; no free GPU, filler GPU or GPU that it may share has room
             unfilled 1: no node has 0.7 of a GPU free
         "#]],
     );
@@ -185,7 +185,76 @@ fn why_says_what_a_share_lacks() {
     check(
         world.plan(),
         expect![[r#"
-            wait 2: needs 0.4 of a GPU inside one site; no free, shared or filler GPU has room
+            wait 2: needs 0.4 of a GPU inside one site; no free GPU, filler GPU or GPU that it may share has room
         "#]],
+    );
+}
+
+fn notebook_of(tenant: &str) -> JobSpec {
+    JobSpec { tenant: tenant.into(), ..notebook(250) }
+}
+
+fn hosted(max: u32) -> FillerSpec {
+    FillerSpec { resources: share(250), ..crate::autoscaling::served("model", "model", max, max) }
+}
+
+/// A job that finds no GPU of its tenant does not block another tenant's equal job.
+#[test]
+fn only_one_tenant_shares_a_gpu() {
+    let mut world = World::new("block b0: n1 x2\n");
+    for tenant in ["ant", "bee", "cat", "bee", "ant"] {
+        world.submit(notebook_of(tenant));
+    }
+    world.deploy(small("embed", 250, 4));
+    world.settle();
+    check(
+        world.picture(),
+        expect![[r#"
+        n1  {15}{24}
+    "#]],
+    );
+}
+
+#[test]
+fn a_job_evicts_all_instances_of_a_hosted_model_from_its_gpu() {
+    let mut world = World::new("block b0: n1 x1\n");
+    let mut model = hosted(2);
+    model.tenant = "lab".into();
+    world.deploy(model);
+    world.settle();
+    check(
+        world.picture(),
+        expect![[r#"
+        n1  {mm}
+    "#]],
+    );
+    world.submit(notebook(250));
+    world.settle();
+    check(
+        world.picture(),
+        expect![[r#"
+        n1  {1}
+    "#]],
+    );
+}
+
+#[test]
+fn mixed_shares_outlast_the_upgrade_and_apply_rejects_new_ones() {
+    let mut world = World::of(Cluster::new(1), 1_000_000, "block b0: n1 x1\n");
+    (2..=7).for_each(|to| drop(world.apply(Command::RaiseVersion { to, asked: Vec::new() })));
+    world.submit(notebook_of("ant"));
+    world.submit(notebook_of("bee"));
+    world.settle();
+    world.submit(notebook_of("ant"));
+    let stale = rowen_placement::plan(&world.cluster);
+    assert!(matches!(stale.decisions[..], [Decision::Start { .. }]));
+    world.apply(Command::RaiseVersion { to: 8, asked: Vec::new() });
+    assert!(matches!(world.apply(Command::CommitPlan(stale)), Reply::Planned { accepted: 0, .. }));
+    world.settle();
+    check(
+        world.picture(),
+        expect![[r#"
+        n1  {12}
+    "#]],
     );
 }

@@ -54,6 +54,7 @@ mod sales;
 mod sample;
 mod serving;
 mod shapes;
+mod sharing;
 mod shifts;
 mod singles;
 mod sites;

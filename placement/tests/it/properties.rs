@@ -9,6 +9,7 @@ use rowen_state::{
 };
 use rowen_topology::{DomainId, Level, NodePos};
 
+use crate::sharing::Who;
 use crate::told::{explain, planned, reason};
 use crate::{
     validator,
@@ -153,6 +154,7 @@ pub(crate) fn some_gang(a: u32, b: u32, c: u32) -> rowen_state::JobSpec {
     spec.resources = resources(a, b);
     if a >> 16 & 3 == 0 {
         (spec.workers, spec.resources) = (1, share(a, b));
+        spec.tenant = ["lab", "lab", "other"][(a >> 20) as usize % 3].into();
     }
     spec.preferred = level(c >> 4).filter(|level| spec.required.is_none_or(|r| *level >= r));
     spec.priority = (c >> 8) % 3;
@@ -166,6 +168,7 @@ fn some_filler(a: u32, b: u32, c: u32) -> rowen_state::FillerSpec {
     spec.resources = resources(a, b);
     if a >> 16 & 1 == 0 {
         spec.resources = share(a, b);
+        spec.tenant = ["lab", "lab", "other"][c as usize % 5 % 3].into();
     } else if a >> 17 & 1 == 0 {
         let required = if a >> 19 & 1 == 0 { Level::Site } else { Level::Block };
         *spec.serving.gang =
@@ -188,7 +191,7 @@ enum Gone {
 }
 
 /// How many workers a node can take, at most.
-fn workers_on(cluster: &Cluster, node: &Node, claim: &Resources, gone: Gone) -> u32 {
+fn workers_on(cluster: &Cluster, node: &Node, claim: (&Resources, &Who), gone: Gone) -> u32 {
     let has_gone = |id: &AllocationId| {
         let allocation = cluster.allocations().get(*id).unwrap();
         match allocation.stop {
@@ -204,7 +207,14 @@ fn workers_on(cluster: &Cluster, node: &Node, claim: &Resources, gone: Gone) -> 
 fn holds(cluster: &Cluster, job: &Job, domain: DomainId, gone: Gone) -> bool {
     let nodes = cluster.index().domain(domain).nodes.clone();
     let room: u32 = nodes
-        .map(|pos| workers_on(cluster, cluster.node_at(NodePos(pos)), &job.spec.resources, gone))
+        .map(|pos| {
+            workers_on(
+                cluster,
+                cluster.node_at(NodePos(pos)),
+                (&job.spec.resources, &Who::job(&job.spec.tenant)),
+                gone,
+            )
+        })
         .sum();
     room >= job.spec.workers
 }
@@ -305,7 +315,16 @@ fn every_victim_is_needed(cluster: &Cluster, plan: &Plan) {
             let room = domains.map(|ordinal| {
                 let nodes = world.index().domain(DomainId { level, ordinal }).nodes.clone();
                 let nodes = nodes.map(|pos| world.node_at(NodePos(pos)));
-                nodes.map(|node| room_without(&world, node, &job_now.spec.resources, &fewer)).sum()
+                nodes
+                    .map(|node| {
+                        room_without(
+                            &world,
+                            node,
+                            (&job_now.spec.resources, &Who::job(&job_now.spec.tenant)),
+                            &fewer,
+                        )
+                    })
+                    .sum()
             });
             assert!(
                 room.max() < Some(job_now.spec.workers),
@@ -338,13 +357,16 @@ fn leaving(cluster: &Cluster, within_ms: u64) -> Vec<AllocationId> {
 fn room_without(
     cluster: &Cluster,
     node: &Node,
-    claim: &Resources,
+    (claim, who): (&Resources, &Who),
     victims: &[AllocationId],
 ) -> u32 {
     if !node.schedulable() || claim.gpu_model.as_ref().is_some_and(|m| *m != node.gpu_model) {
         return 0;
     }
-    let room_milli = |slot: &GpuSlot| match slot.healthy && slot.held.is_none() {
+    let room_milli = |slot: &GpuSlot| match slot.healthy
+        && slot.held.is_none()
+        && who.may_join(cluster, slot, victims)
+    {
         true => 1_000 - slot.taken_milli(|owner| victims.contains(&owner)),
         false => 0,
     };
@@ -410,7 +432,12 @@ fn nothing_is_left_idle(cluster: &Cluster) {
             && filler.instances.len() < filler.spec.max_instances as usize;
         let has_room = |node: &&Node| {
             !filler.rollout.backoff.pauses(node.id, cluster.now_ms())
-                && workers_on(cluster, node, &filler.spec.resources, Gone::Nobody) > 0
+                && workers_on(
+                    cluster,
+                    node,
+                    (&filler.spec.resources, &Who::filler(&filler.spec)),
+                    Gone::Nobody,
+                ) > 0
         };
         let level = filler.spec.serving.gang.map_or(Level::Site, |gang| gang.required);
         let fits = may

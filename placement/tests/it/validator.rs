@@ -9,7 +9,10 @@ use rowen_state::{
 };
 use rowen_topology::Level;
 
-use crate::shapes::{near, taken_whole};
+use crate::{
+    shapes::{near, taken_whole},
+    sharing::Who,
+};
 
 /// Panics, and says why, where a plan does what it must not.
 pub(crate) fn check(cluster: &Cluster, plan: &Plan) {
@@ -32,6 +35,8 @@ struct Seen<'a> {
     promised: BTreeMap<NodeId, GpuMask>,
     /// Thousandths of GPUs given as shares.
     shares: BTreeMap<(NodeId, u32), u32>,
+    /// Who has received them.
+    sharers: BTreeMap<(NodeId, u32), Vec<Who>>,
     /// Cores and memory.
     claimed: BTreeMap<NodeId, (u64, u64)>,
     victims: BTreeSet<AllocationId>,
@@ -55,6 +60,7 @@ impl<'a> Seen<'a> {
             jobs: BTreeSet::new(),
             promised: BTreeMap::new(),
             shares: BTreeMap::new(),
+            sharers: BTreeMap::new(),
             claimed: BTreeMap::new(),
             victims: BTreeSet::new(),
             moving: BTreeSet::new(),
@@ -271,6 +277,7 @@ impl<'a> Seen<'a> {
             }
         }
         places.iter().for_each(|place| self.place(*place, &spec.resources, gone, Some(job)));
+        places.iter().for_each(|place| self.share(*place, Who::job(&spec.tenant), gone));
     }
 
     fn victims_leave(&mut self, job: JobId, places: &[Place], victims: &[AllocationId]) {
@@ -329,10 +336,23 @@ impl<'a> Seen<'a> {
         assert!(instances <= most + beside, "{filler} has {instances} instances");
         let resources = spec.resources.clone();
         for place in places {
+            self.share(*place, Who::filler(spec), &[]);
             assert!(!backoff.pauses(place.node, self.cluster.now_ms()), "{filler} pauses there");
             let alone = self.alone.get(&place.node).is_some_and(|(_, whole)| *whole);
             assert!(!alone, "{filler} beside a gang that wants to be alone");
             self.place(*place, &resources, &[], None);
+        }
+    }
+
+    /// Checks that a worker may be on a GPU with the others that stay there.
+    fn share(&mut self, place: Place, new: Who, victims: &[AllocationId]) {
+        let node = self.cluster.nodes().get(place.node).expect("the node exists");
+        for gpu in place.gpus.iter() {
+            let given = self.sharers.entry((node.id, gpu)).or_default();
+            let fits = new.may_join(self.cluster, &node.gpus[gpu as usize], victims)
+                && given.iter().all(|other| new.may_meet(self.cluster, other));
+            assert!(fits, "{new:?} may not share GPU {gpu} of {}", node.name);
+            given.push(new.clone());
         }
     }
 

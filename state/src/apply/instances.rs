@@ -81,6 +81,7 @@ impl Cluster {
             let before = if fallback { filler.rollout.tried_beside } else { 0 };
             filler.rollout.tried_beside = has.earlier.max(before);
         }
+        let must_guard = Feature::GuardedEngines.is_in(version) && spec.serving.serve.is_some();
         let bound = Allocation {
             id: allocation,
             owner: Owner::Instance { filler: id, number: filler.last_number },
@@ -92,7 +93,7 @@ impl Cluster {
             tasks: places.iter().map(|place| new_task(*place, now_ms)).collect::<Vec<_>>().into(),
             port,
             stop: None,
-            service: Default::default(),
+            service: crate::Service { must_guard: must_guard.into(), ..Default::default() },
         };
         self.tell_instance(&bound, Happened::Started { fallback }, outcome);
         self.bind(bound, outcome);
@@ -112,7 +113,7 @@ impl Cluster {
         if [nodes.len(), places.len()] != [spec.workers() as usize; 2] {
             return Err(Misfit::WrongWorkers(id));
         }
-        self.check_places(&spec.resources, places, &[], None)?;
+        self.check_places((&spec.resources, crate::Sharer::of_filler(spec)), places, &[], None)?;
         for node in nodes {
             let is_labelled = spec.serving.labels.iter().all(|rule| self.has_label(node, rule));
             let accepts = self.nodes.get(node).is_some_and(|row| {

@@ -8,7 +8,7 @@ use rowen_topology::Level;
 
 use crate::{
     AllocationId, Cluster, End, Feature, GpuMask, GpuSlot, Hold, Host, Job, JobId, JobState,
-    Misfit, NodeId, Out, Outcome, Owner, Place, Resources, WHOLE_MILLI, Why,
+    Misfit, NodeId, Out, Outcome, Owner, Place, Resources, Sharer, WHOLE_MILLI, Why,
 };
 
 /// An extra replica yields to a calendar reservation, and starts on its nodes only if it can run for this long.
@@ -51,7 +51,7 @@ impl Cluster {
         if !spec.shape.admits_size(spec.workers, count) {
             return Err(Misfit::WrongSize { places: count, job: id });
         }
-        self.check_places(claim, places, victims, Some(id))?;
+        self.check_places((claim, Sharer::of_job(spec)), places, victims, Some(id))?;
         self.check_sold(id, places)?;
         self.check_reserved(id, places)?;
         if let Some(level) = spec.required {
@@ -103,7 +103,7 @@ impl Cluster {
     /// to gangs, but not to fillers.
     pub(super) fn check_places(
         &self,
-        claim: &Resources,
+        (claim, sharer): (&Resources, Sharer<'_>),
         places: &[Place],
         victims: &[AllocationId],
         gang: Option<JobId>,
@@ -144,6 +144,7 @@ impl Cluster {
                 slot.healthy
                     && slot.held.is_none()
                     && slot.taken_milli(gone) + claim.taken_milli() <= WHOLE_MILLI.into()
+                    && self.sharing(slot).all(|one| gone(one.id) || self.may_share(sharer, one))
             };
             let room = node.mask(has_room);
             let mut usable = if is_open { node.free().or(room) } else { GpuMask::NONE };

@@ -375,6 +375,10 @@ features! {
         SharedLogs,
         /// The market's secret and the internal SSH key of a lease can be replaced.
         KeyReplacement,
+        /// Only the tasks of one tenant share a GPU, and a hosted model shares it with no job.
+        SeparateShares,
+        /// An instance of a hosted model must require its key on every route that runs the model.
+        GuardedEngines,
     }
 }
 

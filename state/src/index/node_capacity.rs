@@ -63,6 +63,8 @@ pub struct Beside {
     pub gpu: u32,
     /// The remainder in thousandths, which can be 0.
     pub room_milli: u32,
+    /// The tasks on the GPU.
+    pub sharers: crate::Sharers,
 }
 
 /// The capacity that preempting a node's fillers would free, and bounds on its cost.
@@ -351,8 +353,8 @@ impl Rows {
         let claimed = || cluster.claimed_with(node, owners.iter().copied());
         let (room, evictable, shared) = match schedulable {
             true if is_open => {
-                let shared = node.shared().map(|(gpu, room_milli)| Beside { gpu, room_milli });
-                (room_of(node, claimed()), evictable_on(cluster, node, &owners), shared.collect())
+                let shared = cluster.shared_gpus(node);
+                (room_of(node, claimed()), evictable_on(cluster, node, &owners), shared)
             }
             // The node is closed to others, because it is exclusive to a gang or is a spare node. Its cores still
             // count, for gangs that can start when it opens again.

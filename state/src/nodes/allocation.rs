@@ -285,6 +285,9 @@ pub struct Service {
     pub provisional_for: crate::Since<7, Option<crate::JobId>>,
     /// Present while an instance that an update has replaced finishes its answers.
     pub retirement: crate::Since<7, Option<Retirement>>,
+    /// It serves a hosted model, and is stopped if its engine answers without its key. An instance from before
+    /// [`crate::Feature::GuardedEngines`] keeps running.
+    pub must_guard: crate::Since<8, bool>,
 }
 
 /// The state of an instance that gets no new requests from gateways. It is not stopping yet, so it can be preempted like

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use rowen_state::{
     AllocationId, Cluster, Decision, FillerId, FillerState, GpuMask, GpuSlot, Job, JobId, JobState,
-    Node, NodeId, Owner, Place, Plan, Resources, Revision, Start, Wait, Why,
+    Node, NodeId, Owner, Place, Plan, Resources, Revision, Sharer, Start, Wait, Why,
 };
 use rowen_topology::Level;
 
@@ -77,7 +77,9 @@ pub(crate) fn sensible(rng: &mut Rng, cluster: &Cluster) -> Plan {
                 };
                 let mut nodes = cluster.nodes().values().filter(|node| fits(node));
                 if wanted.is_share() {
-                    let Some(place) = nodes.find_map(|node| draft.beside(node, wanted)) else {
+                    let Some(place) =
+                        nodes.find_map(|node| draft.beside(node, wanted, Sharer::of_filler(spec)))
+                    else {
                         break;
                     };
                     draft.share(place, wanted);
@@ -119,7 +121,7 @@ impl Draft<'_> {
     }
 
     /// A GPU of the node that has room for a share. The GPU with the most sharers comes first.
-    fn beside(&self, node: &Node, wanted: &Resources) -> Option<Place> {
+    fn beside(&self, node: &Node, wanted: &Resources, sharer: Sharer<'_>) -> Option<Place> {
         if taken_whole(self.cluster, node, None) || !node.schedulable() {
             return None;
         }
@@ -127,7 +129,11 @@ impl Draft<'_> {
         let open = |gpu: &u32, slot: &GpuSlot| {
             let more = self.shares.get(&(node.id, *gpu)).copied().unwrap_or(0);
             let milli = slot.taken_milli(|_| false) + more + wanted.taken_milli();
-            slot.healthy && slot.held.is_none() && !taken.contains(*gpu) && milli <= 1_000
+            slot.healthy
+                && slot.held.is_none()
+                && !taken.contains(*gpu)
+                && milli <= 1_000
+                && self.cluster.sharing(slot).all(|one| self.cluster.may_share(sharer, one))
         };
         let slots = (0u32..).zip(&node.gpus).filter(|(gpu, slot)| open(gpu, slot));
         let (gpu, _) = slots.max_by_key(|(_, slot)| slot.sharers.len())?;
@@ -144,7 +150,9 @@ impl Draft<'_> {
     fn notebook(&mut self, job: &Job, evict: bool) -> Option<Decision> {
         let wanted = &job.spec.resources;
         let nodes = || self.cluster.nodes().values().filter(|node| self.open_to(job, node));
-        if let Some(place) = nodes().find_map(|node| self.beside(node, wanted)) {
+        if let Some(place) =
+            nodes().find_map(|node| self.beside(node, wanted, Sharer::of_job(&job.spec)))
+        {
             self.share(place, wanted);
             let (places, why) = (vec![place], said("fits"));
             return Some(Decision::Start { job: job.id, places, why });

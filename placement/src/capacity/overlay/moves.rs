@@ -3,7 +3,7 @@
 
 use std::cell::OnceCell;
 
-use rowen_state::{AllocationId, Beside, GpuMask, Room};
+use rowen_state::{AllocationId, GpuMask, Room};
 use rowen_topology::{Level, NodePos};
 
 use super::{Before, Gone, Moved, Overlay};
@@ -162,8 +162,7 @@ impl Overlay<'_> {
         if self.is_reserved(pos) {
             return;
         }
-        let beside: Vec<Beside> =
-            node.shared().map(|(gpu, room_milli)| Beside { gpu, room_milli }).collect();
+        let beside = self.view.shared_gpus(node);
         if !beside.is_empty() {
             self.sharing.insert(pos);
         }

@@ -18,7 +18,7 @@ fn shared_rooms(draft: &Overlay<'_>, claim: &Claim) -> Vec<(u32, NodePos, u32)> 
     for pos in draft.nodes_with_shares().filter(|pos| draft.admits(claim, *pos)) {
         let node = draft.node(pos);
         if node.has_host(claim) {
-            let fits = node.shared.iter().filter(|one| one.room_milli >= claim.share_milli);
+            let fits = node.shared.iter().filter(|one| claim.shares_on(one.beside()) > 0);
             rooms.extend(fits.map(|one| (one.room_milli, pos, one.gpu)));
         }
     }

@@ -229,7 +229,7 @@ impl Words<'_> {
             Why::NoNodes => say!("no_nodes", "the fabric has no nodes yet"),
             Why::NoShare => say!(
                 "no_share",
-                "needs {needs}; no free, shared or filler GPU has room",
+                "needs {needs}; no free GPU, filler GPU or GPU that it may share has room",
                 needs = asks.for_all(false),
             ),
             Why::NoRoom { nearest, has_gpus, needs_gpus, taken, for_level } => {
