@@ -59,3 +59,32 @@ fn imported_partitions_run_jobs_on_their_own_nodes() {
     assert!(!other.status.success(), "{}", text(&other.stdout));
     dev.stop();
 }
+
+#[test]
+fn a_restricted_partition_stays_closed_until_the_operator_opens_it() {
+    let _slot = shared();
+    let directory = tempfile::tempdir().unwrap();
+    let dev = Dev::start(&directory.path().join("data"), 2);
+    let nodes = dev.json(&["node", "list"]);
+    let [secret, open] = [0, 1].map(|at| nodes["nodes"][at]["name"].as_str().unwrap());
+    let conf = directory.path().join("slurm.conf");
+    let lines = format!(
+        "PrivateData=jobs\nNodeName={secret},{open} Gres=gpu:a100:4\n\
+         PartitionName=secret Nodes={secret} AllowGroups=staff\nPartitionName=open Nodes={open}\n"
+    );
+    std::fs::write(&conf, lines).unwrap();
+    let check = |state: &str, is_accepted: bool| {
+        let report = dev.json(&["import", "slurm", conf.to_str().unwrap()]);
+        assert!(report["restricted"][0].as_str().unwrap().contains(state), "{report:#}");
+        assert!(report["unsupported"].to_string().contains("PrivateData=jobs: not enforced"));
+        let submitted = dev.rowen(&["submit", "--queue", "secret", "--", "true"]);
+        assert_eq!(submitted.status.success(), is_accepted, "{}", text(&submitted.stderr));
+    };
+    check("is closed", false);
+    check("is closed", false);
+    let job = dev.submit(0, &["-g", "1", "--", "sleep", "600"]);
+    assert_eq!(dev.wait_state(&job, "running")["tasks"][0]["node"], open);
+    dev.done(&["queue", "set", "secret", "--allow-accounts", "all"]);
+    check("is open to all accounts", true);
+    dev.stop();
+}

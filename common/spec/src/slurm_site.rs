@@ -4,6 +4,7 @@
 //! Every setting is either converted or reported. Files are read through a function that the caller provides, and the
 //! cluster is never contacted.
 
+mod access;
 mod accounts;
 mod associations;
 mod conf;
@@ -26,7 +27,7 @@ use rowen_topology::FabricRecord;
 
 pub use self::accounts::Tenant;
 pub use self::conf::ReadFile;
-pub use self::names::partition_label;
+pub use self::names::{CLOSED_LABEL, partition_label};
 pub use self::nodes::is_mig_type;
 pub use self::queue::SiteQueue;
 pub use self::topology::merge_fabric;

@@ -20,6 +20,8 @@ pub struct SlurmImportView {
     pub notes: Vec<String>,
     /// The Slurm settings that have no counterpart in Rowen.
     pub unsupported: Vec<String>,
+    /// Whether the queue of each partition with restrictions that Rowen cannot enforce is closed or open.
+    pub restricted: Vec<String>,
 }
 
 /// A queue that was converted from a partition or an account.

@@ -39,6 +39,7 @@ pub(crate) fn show(view: &SlurmImportView, colour: bool) -> Printable {
         columns_if_any(&["TENANT", "USERS"], tenants.collect(), colour),
         section("Notes:", &view.notes),
         section("No counterpart in Rowen:", &view.unsupported),
+        section("Restricted partitions:", &view.restricted),
         Printable::lines(result),
     ])
 }

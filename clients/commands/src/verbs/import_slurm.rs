@@ -9,11 +9,11 @@ use std::process::ExitCode;
 use anyhow::{Context as _, Result};
 use clap::{Args, Subcommand};
 use rowen_api::v1::{
-    GetFabricRequest, ListQueuesRequest, QueueSpec, SetFabricRequest, SetQueueRequest,
+    GetFabricRequest, LabelRule, ListQueuesRequest, QueueSpec, SetFabricRequest, SetQueueRequest,
 };
 use rowen_client::Client;
 use rowen_server::convert::{fabric_from_proto, fabric_to_proto, queue_spec_from_proto};
-use rowen_spec::{Site, SiteFiles, SiteQueue, convert_site, merge_fabric};
+use rowen_spec::{CLOSED_LABEL, Site, SiteFiles, SiteQueue, convert_site, merge_fabric};
 use rowen_topology::{FabricRecord, Inventory, import::MAX_BYTES};
 use rowen_views::{FoundView, ImportedQueueView, ImportedTenantView, SlurmImportView};
 
@@ -22,6 +22,8 @@ use super::session::client;
 use crate::exit::{DONE, Outcome};
 use crate::global::GlobalArgs;
 use crate::output::{Output, slurm_import};
+
+const DEFAULT_QUEUE: &str = "default";
 
 /// Subcommands of `rowen import`.
 #[derive(Debug, Subcommand)]
@@ -62,30 +64,30 @@ pub(super) fn run(global: &GlobalArgs, ImportVerb::Slurm(args): ImportVerb) -> O
     let read = |path: &Path| {
         rowen_text::read(&path.to_string_lossy(), MAX_BYTES as u64).map(rowen_text::without_fences)
     };
-    let site = convert_site(files, &read)?;
+    let mut site = convert_site(files, &read)?;
     // A dry run must find the same invalid settings as a real import.
     queue_specs(&site.queues, BTreeMap::new())?;
     let inventory = Inventory::from_record(&site.fabric);
-    let view = view(&site, &inventory, args.dry_run)?;
+    let preview = view(&site, &inventory, true)?;
     if let Some(path) = &args.to {
         std::fs::write(path, serde_saphyr::to_string(&inventory)?)
             .with_context(|| format!("cannot write {}", path.display()))?;
     }
     let out = Output::new(global.output);
-    let print = || {
-        out.emit(&view, |view| slurm_import::show(view, out.colour))?;
+    let print = |view: &SlurmImportView| {
+        out.emit(view, |view| slurm_import::show(view, out.colour))?;
         Ok(ExitCode::from(DONE))
     };
     if args.dry_run {
-        return print();
+        return print(&preview);
     }
     client(global, async |session| {
-        apply(&mut session.client, &site).await?;
-        print()
+        apply(&mut session.client, &mut site).await?;
+        print(&view(&site, &inventory, false)?)
     })
 }
 
-async fn apply(client: &mut Client, site: &Site) -> Result<()> {
+async fn apply(client: &mut Client, site: &mut Site) -> Result<()> {
     let current = client.get_fabric(GetFabricRequest {}).await?.fabric;
     let current = match current.filter(|fabric| !fabric.nodes.is_empty()) {
         Some(fabric) => fabric_from_proto(fabric)?,
@@ -93,7 +95,14 @@ async fn apply(client: &mut Client, site: &Site) -> Result<()> {
     };
     let existing = client.list_queues(ListQueuesRequest {}).await?.queues.into_iter();
     let existing = existing.filter_map(|queue| queue.spec).map(|spec| (spec.name.clone(), spec));
-    let specs = queue_specs(&site.queues, existing.collect())?;
+    let existing: BTreeMap<String, QueueSpec> = existing.collect();
+    for queue in &mut site.queues {
+        if let Some(spec) = existing.get(&queue.name) {
+            queue.keep_access(spec.policy.as_ref().map_or(&[], |policy| &policy.allow_accounts));
+        }
+    }
+    let default = confined_default(site, &existing)?;
+    let specs = [Vec::from_iter(default), queue_specs(&site.queues, existing)?].concat();
     check_support(client, &specs).await?;
     let fabric = merge_fabric(current.clone(), &site.fabric);
     if fabric != current {
@@ -106,6 +115,30 @@ async fn apply(client: &mut Client, site: &Site) -> Result<()> {
         client.set_queue(request).await.context(context)?;
     }
     Ok(())
+}
+
+/// Keeps the queue `default` off the nodes of newly closed partitions, unless it already selects its nodes. Jobs could
+/// otherwise reach those nodes by naming no queue.
+fn confined_default(
+    site: &mut Site,
+    existing: &BTreeMap<String, QueueSpec>,
+) -> Result<Option<QueueSpec>> {
+    let is_closing =
+        |queue: &SiteQueue| queue.restriction.is_some() && !existing.contains_key(&queue.name);
+    let spec = existing.get(DEFAULT_QUEUE).cloned().unwrap_or_default();
+    let is_confined = !spec.parent.is_empty()
+        || !spec.labels.is_empty()
+        || site.queues.iter().any(|queue| queue.name == DEFAULT_QUEUE);
+    if is_confined || !site.queues.iter().any(is_closing) {
+        return Ok(None);
+    }
+    site.notes.push(format!(
+        "the queue `default` does not use nodes with the label {CLOSED_LABEL}; to change that, run \
+         `rowen queue set default --nodes none`"
+    ));
+    let rule = LabelRule { key: CLOSED_LABEL.into(), test: "missing".into(), values: Vec::new() };
+    let spec = changed(spec, &QueueSetArgs::parse(vec![DEFAULT_QUEUE.to_owned()])?);
+    Ok(Some(QueueSpec { labels: vec![rule], ..spec }))
 }
 
 /// The validated settings of each queue. Existing queues keep the settings that the import does not determine.
@@ -142,5 +175,6 @@ fn view(site: &Site, inventory: &Inventory, dry_run: bool) -> Result<SlurmImport
         tenants: tenants.collect(),
         notes: site.notes.clone(),
         unsupported: site.unsupported.clone(),
+        restricted: site.queues.iter().filter_map(SiteQueue::access_warning).collect(),
     })
 }

@@ -173,6 +173,8 @@ impl Parser<'_> {
                 self.conf.cluster.set(key, value);
                 self.findings.global(key);
             }
+            "privatedata" if value.is_empty() || value.eq_ignore_ascii_case("none") => {}
+            "privatedata" => self.findings.global(&format!("PrivateData={value}")),
             "selecttype" if value.to_lowercase().ends_with("linear") => {
                 self.findings.global("SelectType=select/linear");
             }

@@ -9,13 +9,12 @@ use super::entry::Entry;
 const NAMED: usize = 6;
 
 /// Advice for unsupported settings, by the start of the lowercase key. The first match applies.
-const ADVICE: [(&[&str], &str); 21] = [
-    (&["maxtime=0"], "the queue accepts jobs until you run `rowen queue set --limit 0`"),
+const ADVICE: [(&[&str], &str); 20] = [
     (&["defaulttime=0"], "the queue also accepts jobs without a time limit"),
     (&["maxwall"], "limit the time of a queue's jobs with `rowen queue set --max-time`"),
     (
-        &["allowgroups", "allowqos", "denyqos", "rootonly"],
-        "not enforced, so restrict the queue with `rowen queue set --allow-accounts`",
+        &["privatedata"],
+        "not enforced: users without a tenant see each other's jobs and usage, so create tokens with --tenant",
     ),
     (
         &["preempt", "prioritytier"],

@@ -8,6 +8,8 @@ use crate::{FileError, sbatch::site_name};
 const PARTITION_PREFIX: &str = "partition.";
 /// The label of the nodes that belong to a partition without access restrictions.
 pub(super) const OPEN_LABEL: &str = "open-partition";
+/// The label of the nodes whose partitions all have restrictions that Rowen cannot enforce.
+pub const CLOSED_LABEL: &str = "closed-partition";
 
 /// The key of the label that marks the nodes of a partition. A node has one such label per partition.
 pub fn partition_label(partition: &str) -> String {

@@ -10,11 +10,12 @@ use rowen_state::LEASED_QUEUE;
 use rowen_topology::NodeRecord;
 
 use super::{
+    access::{self, NO, UNENFORCED},
     associations::Associations,
     dump::Dump,
     entry::{Entry, file_error},
     findings::Findings,
-    names::{self, OPEN_LABEL, partition_label},
+    names::{self, CLOSED_LABEL, OPEN_LABEL, partition_label},
     policy::{self, Defaults},
     queue::SiteQueue,
 };
@@ -26,21 +27,14 @@ pub(super) const DEFAULT_QUEUE: &str = "default";
 /// The maximum number of queues in a cluster.
 pub(super) const MAX_QUEUES: usize = 1_024;
 const MAX_LABELS: usize = 64;
-/// The spellings of Slurm's Boolean values.
+/// The spellings of Slurm's Boolean true.
 const YES: &[&str] = &["yes", "up", "true", "1"];
-const NO: &[&str] = &["no", "down", "false", "0"];
 
-/// Settings that restrict access, with the values that do not.
-const RESTRICTIONS: [(&str, &[&str]); 6] = [
-    ("AllowAccounts", &["all", ""]),
-    ("AllowGroups", &["all", ""]),
-    ("AllowQos", &["all", ""]),
-    ("DenyAccounts", &[""]),
-    ("DenyQos", &[""]),
-    ("RootOnly", NO),
-];
+/// The restrictions that queues enforce, with the values that restrict nothing.
+const ACCOUNT_LISTS: [(&str, &[&str]); 2] =
+    [("AllowAccounts", &["all", ""]), ("DenyAccounts", &[""])];
 /// Other settings, with the values that describe how every queue behaves.
-const NEUTRAL: [(&str, &[&str]); 9] = [
+const NEUTRAL: [(&str, &[&str]); 8] = [
     ("Default", NO),
     ("Exclusive", NO),
     ("ExclusiveUser", NO),
@@ -49,7 +43,6 @@ const NEUTRAL: [(&str, &[&str]); 9] = [
     ("MinNodes", &["0", "1"]),
     ("OverSubscribe", &["no"]),
     ("PreemptMode", &["off"]),
-    ("State", &["up"]),
 ];
 
 /// Checks the names of the partitions, and returns the requested ones without their neutral settings.
@@ -68,7 +61,7 @@ pub(super) fn select(
         if taken.len() > MAX_QUEUES {
             return Err(entry.error("PartitionName", format!("more than {MAX_QUEUES} queues")));
         }
-        for (key, values) in RESTRICTIONS.iter().chain(&NEUTRAL) {
+        for (key, values) in ACCOUNT_LISTS.iter().chain(&UNENFORCED).chain(&NEUTRAL) {
             entry.take_if(key, values);
         }
     }
@@ -100,11 +93,15 @@ pub(super) fn label(
     let by_name: BTreeMap<String, usize> =
         nodes.iter().map(|node| node.name.clone()).zip(0..).collect();
     let sets: BTreeMap<&str, &Entry> = node_sets.iter().map(|set| (&*set.name, set)).collect();
+    let mut is_closed_at: BTreeMap<usize, bool> = BTreeMap::new();
     for partition in partitions {
-        let is_open = RESTRICTIONS.iter().all(|(key, _)| partition.get(key).is_none());
+        let is_closed = !access::unenforced(partition).is_empty();
+        let is_open =
+            !is_closed && ACCOUNT_LISTS.iter().all(|(key, _)| partition.get(key).is_none());
         let mut keys = vec![partition_label(&partition.name)];
         keys.extend((is_open && mark_open).then(|| OPEN_LABEL.to_owned()));
         for index in members(partition, &sets, &by_name, nodes)? {
+            *is_closed_at.entry(index).or_insert(true) &= is_closed;
             let node = &mut nodes[index];
             node.labels.extend(keys.iter().map(|key| (key.clone(), "true".to_owned())));
             if node.labels.len() > MAX_LABELS {
@@ -115,6 +112,9 @@ pub(super) fn label(
                 return Err(partition.error("Nodes", text));
             }
         }
+    }
+    for (index, _) in is_closed_at.into_iter().filter(|(_, is_closed)| *is_closed) {
+        nodes[index].labels.insert(CLOSED_LABEL.to_owned(), "true".to_owned());
     }
     Ok(())
 }
@@ -164,6 +164,7 @@ pub(super) fn queues(
         children.entry(parent.clone()).or_default().push(account.name.clone());
     }
     for mut entry in partitions {
+        let unenforced = access::unenforced(&entry);
         let mut queue = SiteQueue {
             name: site_name(&entry.name),
             source: format!("partition {}", entry.name),
@@ -197,9 +198,12 @@ pub(super) fn queues(
             parent: Some(queue.name.clone()),
             ..SiteQueue::default()
         });
+        queue.close_for(&unenforced);
         queues.push(queue);
         queues.extend(default);
-        entry.take("Nodes");
+        for key in UNENFORCED.map(|(key, _)| key).into_iter().chain(["Nodes"]) {
+            entry.take(key);
+        }
         findings.remaining("partition", &entry);
     }
     if queues.iter().all(|queue| queue.name != DEFAULT_QUEUE) {

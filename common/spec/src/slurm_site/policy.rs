@@ -81,9 +81,7 @@ pub(super) fn convert(
     }
     policy.allow_accounts = take_accounts(entry, "AllowAccounts", children, findings)?;
     policy.deny_accounts = take_accounts(entry, "DenyAccounts", children, findings)?;
-    if policy.deny_accounts.remove("all") {
-        findings.unsupported("partition", &entry.name, "DenyAccounts=ALL");
-    }
+    policy.deny_accounts.remove("all"); // The queue is closed instead.
     Ok(policy)
 }
 
@@ -126,8 +124,8 @@ fn take_mib(entry: &mut Entry, key: &str) -> Result<Option<u64>, FileError> {
 fn take_ms(entry: &mut Entry, key: &str, findings: &mut Findings) -> Result<u64, FileError> {
     let Some(text) = entry.take(key) else { return Ok(0) };
     let seconds = values::seconds(&text).map_err(|problem| entry.error(key, problem))?;
-    // For a job, 0 means no limit. For a partition, it rejects jobs.
-    if seconds.is_none() && text.starts_with('0') {
+    // For a job, 0 means no limit. For a partition, it rejects jobs, and `MaxTime=0` closes the queue.
+    if key != "MaxTime" && seconds.is_none() && text.starts_with('0') {
         findings.unsupported("partition", &entry.name, &format!("{key}=0"));
     }
     let ms = seconds.unwrap_or(0).next_multiple_of(60).saturating_mul(1_000);

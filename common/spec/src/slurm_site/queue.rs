@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use rowen_state::{Limit, LimitKind, LimitSet, QueueLimits, QueuePolicy};
 
-use super::{limits::Limits, policy};
+use super::{access::Restriction, limits::Limits, policy};
 
 /// A queue that replaces a partition or an account. A setting is `None` if Slurm's files do not determine it.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -31,6 +31,8 @@ pub struct SiteQueue {
     pub policy: QueuePolicy,
     /// The limits on the number, size and GPU-hours of jobs.
     pub limits: QueueLimits,
+    /// The partition's restrictions that Rowen cannot enforce.
+    pub restriction: Option<Restriction>,
 }
 
 impl SiteQueue {

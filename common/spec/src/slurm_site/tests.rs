@@ -134,6 +134,26 @@ fn unusual_syntax_is_accepted() {
 }
 
 #[test]
+fn every_restriction_without_a_counterpart_closes_the_queue() {
+    let check = |settings: &str, is_closed: bool| {
+        let conf = format!("NodeName=a\nPartitionName=p Nodes=a {settings}\n");
+        let site = convert(&[("slurm.conf", &conf)], &[]).unwrap();
+        let options = site.queues[0].options().join(" ");
+        assert_eq!(options.contains("--allow-accounts none"), is_closed, "{settings}");
+        assert_eq!(site.fabric.nodes[0].labels.contains_key(CLOSED_LABEL), is_closed);
+    };
+    let closing = "AllowGroups=staff AllowQos=high DenyQos=low RootOnly=YES AllocNodes=login1 ReqResv=YES \
+        State=DOWN MaxTime=0 DenyAccounts=ALL";
+    closing.split(' ').for_each(|setting| check(setting, true));
+    check("AllowAccounts=lab AllowGroups=staff", true);
+    check("AllowAccounts=lab DenyAccounts=ALL", false);
+    check(
+        "AllowGroups=ALL AllowQos=ALL AllocNodes=ALL RootOnly=NO State=UP MaxTime=01:00:00",
+        false,
+    );
+}
+
+#[test]
 fn partition_settings_follow_slurms_precedence() {
     let conf = "NodeName=a RealMemory=1\n\
         PartitionName=plain\n\
