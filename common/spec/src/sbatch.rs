@@ -54,6 +54,8 @@ pub struct Script {
     component_notes: Vec<Problem>,
     flags: Flags,
     is_batch: bool,
+    /// Whether the script looks like one for Slurm, which runs it once, but would run on every node.
+    is_ambiguous: bool,
     /// Whether one of Slurm's commands submits the job.
     is_from_slurm: bool,
     asked: Asked,
@@ -69,7 +71,8 @@ impl Script {
         arguments: Option<Vec<Options>>,
     ) -> Result<Script, Vec<Problem>> {
         let words = words::words(&text).map_err(|(line, text)| vec![at_line(line, text)])?;
-        check(&text, !words.is_empty()).map_err(|problem| vec![problem])?;
+        let has_directives = !words.is_empty();
+        check(&text, has_directives).map_err(|problem| vec![problem])?;
         let mut components = options::directives(words)?;
         let is_from_slurm = arguments.is_some();
         let arguments = arguments.unwrap_or_default();
@@ -90,6 +93,7 @@ impl Script {
             components::complete(&mut components).map_err(|problem| vec![problem])?;
         let needs_steps = || components.len() > 1 || calls::calls_srun(&text);
         let is_batch = is_from_slurm || flags.is_batch.unwrap_or_else(needs_steps);
+        let is_ambiguous = has_directives && !is_batch && flags.is_batch.is_none();
         let asked = Asked::default();
         Ok(Script {
             text,
@@ -97,6 +101,7 @@ impl Script {
             component_notes,
             flags,
             is_batch,
+            is_ambiguous,
             is_from_slurm,
             asked,
             not_before_ms: 0,
@@ -121,6 +126,17 @@ impl Script {
         self.asked = job::asked(&self.request(), cluster)?;
         self.not_before_ms = cluster.map_or(0, |cluster| cluster.reserved_from_ms);
         let mut keys = std::mem::take(&mut self.asked.keys);
+        // Unless an option states the number of nodes, only the cluster's node sizes determine it.
+        let is_known =
+            cluster.is_some() || self.flags.workers.is_some() || self.options().has("nodes");
+        let nodes = keys.get("workers").and_then(Value::as_u64).filter(|_| is_known);
+        if let Some(nodes) = nodes.filter(|nodes| self.is_ambiguous && *nodes > 1) {
+            let text = format!(
+                "the script requests {nodes} nodes but does not call srun; add --batch to run it once, as Slurm does, \
+                 or --no-batch to run it on every node (in the API, batch=true or batch=false)"
+            );
+            return Err(vec![Problem::new("", text)]);
+        }
         keys.entry("name").or_insert_with(|| Value::from(label(name)));
         keys.insert("kind".to_owned(), Value::from(if self.is_batch { "batch" } else { "gang" }));
         keys.insert("command".to_owned(), Value::Array(Vec::new())); // the script's arguments

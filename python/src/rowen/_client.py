@@ -67,13 +67,19 @@ class Client:
         """Returns your identity and permissions."""
         return cast(Identity, self._transport.get(path("whoami")))
 
-    def submit(self, spec: JobInput | JobSpecView | File, *, idempotency_key: str | None = None) -> SubmittedJob:
-        """Submits a job from a mapping, a job file or a batch script. A job that cannot start yet is also accepted."""
-        return SubmittedJob(self._transport.write("POST", path("jobs"), body_of(spec), idempotency_key))._of(self)
+    def submit(
+        self, spec: JobInput | JobSpecView | File, *, batch: bool | None = None, idempotency_key: str | None = None
+    ) -> SubmittedJob:
+        """Submits a job from a mapping, a job file or a batch script. A job that cannot start yet is also accepted.
 
-    def plan(self, spec: JobInput | JobSpecView | File) -> Plan:
+        `batch` chooses whether a script runs once or on every node.
+        """
+        answer = self._transport.write("POST", path("jobs"), body_of(spec), idempotency_key, {"batch": batch})
+        return SubmittedJob(answer)._of(self)
+
+    def plan(self, spec: JobInput | JobSpecView | File, *, batch: bool | None = None) -> Plan:
         """Previews a job's placement and preemptions without submitting the job."""
-        return cast(Plan, self._transport.write("POST", path("plan"), body_of(spec), None))
+        return cast(Plan, self._transport.write("POST", path("plan"), body_of(spec), None, {"batch": batch}))
 
     def job(self, job: JobId) -> Job:
         """Returns an active or finished job."""

@@ -165,6 +165,7 @@ pub(crate) struct Upload<K> {
     bytes: Bytes,
     /// `None` for a batch script.
     format: Option<Format>,
+    flags: Flags,
     kind: PhantomData<fn() -> K>,
 }
 
@@ -202,7 +203,7 @@ impl<K: FileKind> Input for Upload<K> {
                 "the file has no line breaks; with curl, use --data-binary instead of -d",
             ));
         }
-        Ok(Upload { bytes, format, kind: PhantomData })
+        Ok(Upload { bytes, format, flags: Flags::default(), kind: PhantomData })
     }
 
     fn describe(schemas: &mut SchemaGenerator) -> Value {
@@ -223,8 +224,17 @@ impl<K> Upload<K> {
         Upload {
             format: (!text.starts_with("#!")).then_some(format),
             bytes: text.into(),
+            flags: Flags::default(),
             kind: PhantomData,
         }
+    }
+
+    /// Chooses whether a batch script runs once or on every node.
+    pub(crate) fn with_batch(self, is_batch: Option<bool>) -> Result<Self> {
+        if is_batch.is_some() && self.format.is_some() {
+            return Err(Error::invalid("batch", "applies only to a script; set `kind` instead"));
+        }
+        Ok(Upload { flags: Flags { is_batch, ..self.flags }, ..self })
     }
 
     /// Parses the file on a blocking thread, because a large one takes too long for an async task. `convert` also
@@ -234,10 +244,10 @@ impl<K> Upload<K> {
         call: &Call,
         convert: fn(&Source, &Path) -> std::result::Result<T, FileError>,
     ) -> Result<T> {
-        let Upload { bytes, format, .. } = self;
+        let Upload { bytes, format, flags, .. } = self;
         let parse = tokio::task::spawn_blocking(move || match format {
             Some(format) => Source::from_bytes("body", &bytes, format),
-            None => Source::script_from_bytes("script", &bytes, Flags::default()),
+            None => Source::script_from_bytes("script", &bytes, flags),
         });
         let mut source = parse.await.map_err(Error::internal)??;
         let cluster = match source.script() {

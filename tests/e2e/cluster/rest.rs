@@ -70,6 +70,14 @@ fn a_job_runs_from_submission_to_history_through_a_follower() {
     assert_eq!(reused.error(), "422 idempotency_key_reused");
     assert_eq!(curl.upload("/v1/jobs", "text/x-shellscript", script).json()["id"], 2);
     assert_eq!(curl.post("/v1/jobs/script/cancel", &json!({})).json()["job"], "script");
+
+    let wide = "#!/bin/sh\n#SBATCH --nodes=2 --hold\ntrue\n";
+    assert!(curl.upload("/v1/jobs", "text/x-shellscript", wide).body.contains("batch=true"));
+    for (batch, kind) in [(true, "batch"), (false, "gang")] {
+        let job =
+            curl.upload(&format!("/v1/jobs?batch={batch}"), "text/x-shellscript", wide).json();
+        assert_eq!(curl.get(&format!("/v1/jobs/{}", job["id"])).json()["spec"]["kind"], kind);
+    }
 }
 
 #[test]

@@ -1,4 +1,4 @@
 #!/bin/bash
 #SBATCH -N 2
 #SBATCH -G 4
-python train.py
+srun python train.py

@@ -42,6 +42,8 @@ pub(crate) struct JobSource {
     #[arg(long)]
     batch: bool,
     /// Run a batch script on every worker, even if it calls srun.
+    ///
+    /// A script with #SBATCH lines, several nodes and no srun needs this flag or --batch.
     #[arg(long, conflicts_with = "batch")]
     no_batch: bool,
     /// Queue to submit to [default: default]

@@ -190,8 +190,29 @@ fn a_gang_has_all_listed_nodes_and_receives_sigterm_early() {
 }
 
 #[test]
-fn a_script_without_srun_stays_a_gang() {
-    let flags = Flags { workers: Some(4), ..Flags::default() };
+fn a_script_for_several_nodes_without_srun_needs_a_choice() {
+    let check = |body: &str, flags: Flags, expect: Option<&str>| {
+        let mut script = Script::parse(format!("#!/bin/sh\n{body}\n"), flags, None).unwrap();
+        match script.resolve("job.sh", Some(&cluster())) {
+            Ok(keys) => assert_eq!(keys["kind"].as_str(), expect, "{body}"),
+            Err(problems) => assert!(expect.is_none() && problems[0].text.contains("--no-batch")),
+        }
+    };
+    let choice = |is_batch| Flags { is_batch: Some(is_batch), ..Flags::default() };
+    let two_workers = || Flags { workers: Some(2), ..Flags::default() };
+    check("#SBATCH -N 2\ntrain", Flags::default(), None);
+    check("#SBATCH -G 16\ntrain", Flags::default(), None);
+    check("#SBATCH -t 5\ntrain", two_workers(), None);
+    check("#SBATCH -N 2\ntrain", choice(true), Some("batch"));
+    check("#SBATCH -N 2\ntrain", choice(false), Some("gang"));
+    check("#SBATCH -N 2\nsrun train", Flags::default(), Some("batch"));
+    check("#SBATCH -N 1\ntrain", Flags::default(), Some("gang"));
+    check("train", two_workers(), Some("gang"));
+}
+
+#[test]
+fn a_script_on_every_node_is_a_gang() {
+    let flags = Flags { workers: Some(4), is_batch: Some(false), ..Flags::default() };
     let (keys, _) = convert("-N 2 --gpus=32 --signal=B:TERM@300 --mem=0", flags, false).unwrap();
     let expect = json!({
         "name": "job.sh", "kind": "gang", "command": [], "queue": "long", "workers": 4,

@@ -58,6 +58,7 @@ async fn form(visit: &Visit, error: Option<&Error>, result: Markup) -> Result<Pa
             details open[!visit.field("file").is_empty()] {
                 summary { "Use a job file or a batch script instead" }
                 label { "YAML, JSON, or a script that starts with #!" textarea name="file" rows="12" spellcheck="false" { (visit.field("file")) } }
+                (select("Run a script", "batch", visit.field("batch"), &[("", "Automatically"), ("true", "Once (--batch)"), ("false", "On every node (--no-batch)")]))
             }
             p.muted { "Relative paths start in the home directory of the task's user." }
             (prices)
@@ -175,7 +176,8 @@ pub(super) async fn send(visit: &Visit) -> Result<Reply> {
 }
 
 async fn attempt(visit: &Visit) -> Result<Reply> {
-    let (mut spec, warnings) = rowen_rest::read_job(&visit.call, file(visit)?).await?;
+    let is_batch = visit.field("batch").parse().ok();
+    let (mut spec, warnings) = rowen_rest::read_job(&visit.call, file(visit)?, is_batch).await?;
     visit.parsed("mail", |recipients| rowen_spec::request_mail(&mut spec, recipients))?;
     let notes = html! { @for warning in &warnings { p.notice { "Warning: " (warning) } } };
     if visit.field("action") != "submit" {

@@ -49,7 +49,7 @@ pub(crate) async fn read(
     if has_no_arguments {
         view.insert("command".into(), json!(["script"]));
     }
-    let (mut spec, mut warnings) = read_job(call, job_file(view)?.to_string()).await?;
+    let (mut spec, mut warnings) = read_job(call, job_file(view)?.to_string(), None).await?;
     (spec.script, spec.no_requeue) = (script, no_requeue);
     spec.begin_ms = rowen_views::some(spec.begin_ms).unwrap_or(begin_ms);
     spec.command.retain(|_| !has_no_arguments);

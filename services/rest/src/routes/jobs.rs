@@ -42,27 +42,43 @@ fn reviewed(
     Ok((spec, warnings))
 }
 
-/// Reads a job from YAML, JSON or a batch script, and returns it with its warnings.
-pub async fn read_job(call: &Call, text: String) -> Result<(v1::JobSpec, Vec<String>)> {
-    Upload::<JobFile>::detect(text).read(call, reviewed).await
+/// Reads a job from YAML, JSON or a batch script, and returns it with its warnings. `is_batch` is whether a script runs
+/// only once.
+pub async fn read_job(
+    call: &Call,
+    text: String,
+    is_batch: Option<bool>,
+) -> Result<(v1::JobSpec, Vec<String>)> {
+    Upload::<JobFile>::detect(text).with_batch(is_batch)?.read(call, reviewed).await
+}
+
+#[derive(Clone, Copy, Default, Deserialize, JsonSchema)]
+#[serde(default, deny_unknown_fields)]
+struct ScriptOptions {
+    /// Whether a batch script runs once, as in Slurm, instead of on every node. A script with `#SBATCH` lines, several
+    /// nodes and no `srun` requires this.
+    batch: Option<bool>,
 }
 
 async fn read_body(
     call: &Call,
+    options: ScriptOptions,
     body: OrView<Upload<JobFile>>,
 ) -> Result<((v1::JobSpec, Vec<String>), Option<String>)> {
     match body {
-        OrView::Request(file) => Ok((file.read(call, reviewed).await?, None)),
+        OrView::Request(file) => {
+            Ok((file.with_batch(options.batch)?.read(call, reviewed).await?, None))
+        }
         OrView::View(view) => Box::pin(returned::job::read(call, view)).await,
     }
 }
 
 async fn submit_job(
     call: Call,
-    (): (),
+    options: ScriptOptions,
     body: OrView<Upload<JobFile>>,
 ) -> Result<Warned<Created<SubmittedView>>> {
-    let ((spec, mut warnings), original) = read_body(&call, body).await?;
+    let ((spec, mut warnings), original) = read_body(&call, options, body).await?;
     let request = v1::SubmitJobRequest { request: call.request.clone(), spec: Some(spec) };
     let accepted = match original {
         Some(id) => {
@@ -80,10 +96,10 @@ async fn submit_job(
 
 async fn plan_job(
     call: Call,
-    (): (),
+    options: ScriptOptions,
     body: OrView<Upload<JobFile>>,
 ) -> Result<Warned<Json<PlanView>>> {
-    let ((spec, warnings), _) = read_body(&call, body).await?;
+    let ((spec, warnings), _) = read_body(&call, options, body).await?;
     let view = JobSpecView::new(&spec);
     let request = v1::PlanJobRequest { spec: Some(rowen_spec::plan_spec(spec)) };
     let plan = call.jobs().plan_job(request).await?.into_inner();

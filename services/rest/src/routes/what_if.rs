@@ -38,7 +38,7 @@ async fn what_if(call: Call, (): (), Json(body): Json<WhatIfRequest>) -> Result<
     kinds.extend(body.undrain.into_iter().map(Kind::Undrain));
     kinds.extend(body.cancel.into_iter().map(Kind::Cancel));
     for job in body.submit {
-        kinds.push(Kind::Submit(super::jobs::read_job(&call, job.to_string()).await?.0));
+        kinds.push(Kind::Submit(super::jobs::read_job(&call, job.to_string(), None).await?.0));
     }
     if kinds.is_empty() {
         return Err(Error::invalid("body", "specify `drain`, `undrain`, `cancel` or `submit`"));
