@@ -21,8 +21,9 @@ withdraw: 5s
 sigterm: main
 readiness: {http: /health, period: 5s, timeout: 25s}
 # --dist-timeout lets one worker wait while the other downloads the model.
-command: >-
-  exec sglang serve --model-path "$ROWEN_CACHE/model" --served-model-name deepseek-r1 --host 0.0.0.0 --port "$ROWEN_PORT"
-  --max-running-requests 32 --api-key "$ROWEN_API_KEY" --enable-cache-report --enable-metrics
-  --reasoning-parser deepseek-r1 --dist-timeout 3600 --tp-size "$((8 * ROWEN_WORKERS))"
-  --nnodes "$ROWEN_WORKERS" --node-rank "$ROWEN_RANK" --dist-init-addr "$MASTER_ADDR:$MASTER_PORT"
+command: |
+  (umask 077 && echo "api-key: '$ROWEN_API_KEY'" >"$ROWEN_TASK_DIR/key.yaml") || exit
+  exec sglang serve --model-path "$ROWEN_CACHE/model" --served-model-name deepseek-r1 --host 0.0.0.0 --port "$ROWEN_PORT" \
+    --max-running-requests 32 --config "$ROWEN_TASK_DIR/key.yaml" --enable-cache-report --enable-metrics \
+    --reasoning-parser deepseek-r1 --dist-timeout 3600 --tp-size "$((8 * ROWEN_WORKERS))" \
+    --nnodes "$ROWEN_WORKERS" --node-rank "$ROWEN_RANK" --dist-init-addr "$MASTER_ADDR:$MASTER_PORT"

@@ -21,8 +21,9 @@ withdraw: 5s
 sigterm: main
 # /health generates a token, and waits up to 20 s for it on a busy instance.
 readiness: {http: /health, period: 5s, timeout: 25s}
-# SGLang accepts its API key only as an argument, which other users of the node can see in the process list.
+# The API key is in a private file, because other users of the node could read an argument with ps.
 # Without --enable-cache-report, cached tokens are billed as input tokens.
-command: >-
-  exec sglang serve --model-path "$ROWEN_CACHE/model" --served-model-name qwen3-8b --host 0.0.0.0 --port "$ROWEN_PORT"
-  --max-running-requests 32 --api-key "$ROWEN_API_KEY" --enable-cache-report --enable-metrics
+command: |
+  (umask 077 && echo "api-key: '$ROWEN_API_KEY'" >"$ROWEN_TASK_DIR/key.yaml") || exit
+  exec sglang serve --model-path "$ROWEN_CACHE/model" --served-model-name qwen3-8b --host 0.0.0.0 --port "$ROWEN_PORT" \
+    --max-running-requests 32 --config "$ROWEN_TASK_DIR/key.yaml" --enable-cache-report --enable-metrics

@@ -21,7 +21,7 @@ withdraw: 5s
 sigterm: main
 readiness: {http: /health}
 # vLLM reads its API key from VLLM_API_KEY, which Rowen sets. It does not check the key on routes such as /invocations,
-# so a middleware requires it everywhere except on /health and /metrics.
+# so a middleware requires it everywhere except on /health and /metrics. Rowen stops an instance that lacks it.
 # Without --shutdown-timeout, SIGTERM aborts all requests.
 # Without --enable-prompt-tokens-details, cached tokens are billed as input tokens.
 # rowen.vllm lets streams with reasoning and tools move to another instance. Install Rowen's Python package beside vLLM.

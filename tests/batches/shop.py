@@ -27,9 +27,11 @@ class Shop:
         self.data = cluster.directory / "store"
         self.store = self.start_s3() if options.store == "s3" else str(self.data)
         self.addresses = {name: free_address() for name in GATEWAYS}
+        self.metrics = {name: free_address() for name in GATEWAYS}
         cluster.kill("gateway")
         for name, address in self.addresses.items():
             flags = ["--listen", address, "--data-dir", f"{name}/data", "--threads", "2"]
+            flags += ["--metrics-listen", self.metrics[name]]
             flags += ["--batch-store", self.store, "--batch-fill", options.batch_fill]
             cluster.start(name, "--tls", cluster.certificate("gateway", name), "gateway", *flags)
 
@@ -100,7 +102,7 @@ class Shop:
         return clients
 
     def metric(self, gateway, name):
-        with suppress(OSError), urllib.request.urlopen(f"http://{self.addresses[gateway]}/metrics", timeout=9) as page:
+        with suppress(OSError), urllib.request.urlopen(f"http://{self.metrics[gateway]}/metrics", timeout=9) as page:
             return next(int(line.split()[1]) for line in page if line.startswith(f"rowen_gateway_{name} ".encode()))
         return 0
 

@@ -29,7 +29,13 @@ def arguments(spec, rank):
         own = {"TASK_DIR": directory, "CACHE": directory, "PORT": 8000, "API_KEY": "key", "RANK": rank}
         env = {f"ROWEN_{name}": str(value) for name, value in (own | {"WORKERS": spec.get("workers", 1)}).items()}
         env |= {"PATH": f"{directory}:{os.defpath}", "MASTER_ADDR": "127.0.0.1", "MASTER_PORT": "29500"}
-        return subprocess.check_output(["sh", "-uc", spec["command"]], env=env, text=True).splitlines()
+        words = subprocess.check_output(["sh", "-uc", spec["command"]], env=env, text=True).splitlines()
+        assert "key" not in words, "other users could read the key with ps"
+        # SGLang turns each entry of its configuration file into an argument.
+        for file in Path(directory).glob("*.yaml"):
+            assert str(file) in words and file.stat().st_mode & 0o077 == 0
+            words += [f"--{name}={value}" for name, value in yaml.safe_load(file.read_text()).items()]
+        return words
 
 
 def parse_vllm(words):
@@ -54,6 +60,7 @@ def parse_sglang(words):
     parser = argparse.ArgumentParser(allow_abbrev=False)
     ServerArgs.add_cli_args(parser)
     parsed = parser.parse_args(words[1:])
+    assert parsed.api_key == "key"
     return parsed.nnodes, parsed.node_rank, parsed.tp_size * parsed.pp_size
 
 

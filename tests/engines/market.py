@@ -24,11 +24,17 @@ class Market(Cluster):
     def __init__(self, directory):
         super().__init__(directory)
         self.gateways = []
+        self.metrics = []
 
     def add_gateway(self):
         name = f"gateway{len(self.gateways)}"
-        self.start(name, "gateway", "--listen", free_address(), "--data-dir", self.directory / name)
+        flags = ["--listen", free_address(), self.metrics_flag(), "--data-dir", self.directory / name]
+        self.start(name, "gateway", *flags)
         self.note_gateway(self.directory / name)
+
+    def metrics_flag(self):
+        self.metrics.append(free_address())
+        return f"--metrics-listen={self.metrics[-1]}"
 
     def note_gateway(self, data):
         self.until("the gateway listens", (data / "address").exists)
@@ -64,7 +70,7 @@ class Market(Cluster):
 
     def metric(self, name):
         """Returns the sum of a gateway metric over all labels and gateways."""
-        return sum(metric(url, f"rowen_gateway_{name}") for url in self.gateways)
+        return sum(metric(f"http://{at}", f"rowen_gateway_{name}") for at in self.metrics)
 
     def invoice(self, tenant):
         """Returns the invoice when it has stopped changing."""
@@ -104,7 +110,7 @@ def running():
     """Yields a started market. If the body fails, the directory with the logs is kept."""
     market = Market(Path(tempfile.mkdtemp(prefix="rowen-market-")))
     try:
-        market.start_dev("--nodes", 1, "--gpus", GPUS, "--node-lease-ms", 30000)
+        market.start_dev("--nodes", 1, "--gpus", GPUS, "--node-lease-ms", 30000, f"--gateway-arg={market.metrics_flag()}")
         market.note_gateway(market.directory / "data/gateways/dev")
         yield market
     except BaseException:

@@ -93,7 +93,8 @@ def admission_policy(kubernetes: Kubernetes) -> Iterator[None]:
         return False
 
     chart = Path(__file__).parents[2] / "deploy/helm/rowen"
-    policy = output("helm", "template", chart, "--set=image.repository=rowen", "-stemplates/admission-policy.yaml")
+    values = "--set=image.repository=rowen,gateway.count=0"
+    policy = output("helm", "template", chart, values, "-stemplates/admission-policy.yaml")
     kubernetes.kubectl("create", "--validate=false", "-f-", stdin=policy)
     wait("the policy to apply", is_enforced)
     yield

@@ -39,7 +39,7 @@ VALUES = {
     "controlPlane": {"allowOnAgentNodes": True},
     # The machine may be too busy for the default heartbeat timeout.
     "replicas": SMALL | {"config": "[timing]\nnode_lease_ms = 20000"},
-    "gateway": SMALL,
+    "gateway": SMALL | {"allowHttp": True},
     "kube": SMALL,
     "agent": {"extraArgs": ["--simulate-gpus=8", "--no-cgroup"]},
 }
@@ -605,7 +605,7 @@ def start_replica(logs, directory, address):
 
 
 def render(values=""):
-    text = run("helm", "template", CHART, "--set=image.repository=rowen", f"--set={values}")
+    text = run("helm", "template", CHART, "--set=image.repository=rowen,gateway.allowHttp=true", f"--set={values}")
     return [item for item in yaml.safe_load_all(text) if item]
 
 

@@ -99,7 +99,7 @@ dpkg --root="$work/new" --log=/dev/null --force-script-chrootless --remove rowen
 check "removal leaves no file" "" "$(find "$work"/{rpm/usr,new/usr,usr} -name '*rowen*' 2>/dev/null)"
 check "removal keeps the settings" "ROWEN_TASK_USER=nobody ROWEN_TASK_USER=nobody" "$(settings rpm) $(settings new)"
 
-render() { "$helm/bin/helm" template rowen "$1" --kube-version 1.34 --set image.repository=example.com/rowen; }
+render() { "$helm/bin/helm" template rowen "$1" --kube-version 1.34 --set image.repository=example.com/rowen,gateway.httpsSecret=api; }
 chart=$(render deploy/helm/rowen)
 check "the packaged chart renders like its source" "$chart" "$(render "$out"/*.tgz)"
 

@@ -72,7 +72,7 @@ class Cluster(testbed.Cluster):
         self.run("filler", "deploy", self.write("sim.json", filler))
         self.run("buyer", "set", "acme", "--credit", "100")
         self.key = self.run("key", "create", "app", "--tenant", "acme")
-        flags = ["--listen", f"{address('gw')}:8000", "--data-dir", f"{self.directory}/gw"]
+        flags = ["--listen", f"{address('gw')}:8000", "--data-dir", f"{self.directory}/gw", "--allow-http"]
         self.start("gw", "gateway", *flags, "--tls", self.certificate("gateway", "gw"))
 
     def connect(self):

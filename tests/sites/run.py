@@ -106,6 +106,7 @@ class Fleet(testbed.Cluster):
         if name in self.processes:
             self.terminate(name)
         listen = ["--listen", f"{address(site, GATEWAY)}:8000", "--data-dir", self.directory / name]
+        listen += ["--allow-http", "--metrics-listen", f"{address(site, GATEWAY)}:9464"]
         self.start(name, "gateway", *listen, "--tls", self.certificate("gateway", name), *flags)
 
     def start_gateways(self, have_sites=True):
@@ -142,7 +143,7 @@ class Fleet(testbed.Cluster):
 
     def metric(self, name):
         """Returns the sum over all gateways."""
-        pages = [OPENER.open(f"http://{address(site, GATEWAY)}:8000/metrics", timeout=10).read() for site in SITES]
+        pages = [OPENER.open(f"http://{address(site, GATEWAY)}:9464/metrics", timeout=10).read() for site in SITES]
         lines = b"".join(pages).decode().splitlines()
         return sum(int(line.split()[1]) for line in lines if line.startswith(f"rowen_gateway_{name} "))
 

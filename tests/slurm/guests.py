@@ -27,6 +27,8 @@ from dev import testbed
 # Lists the live processes of the guests' user on the node where it runs.
 LEFTOVERS = "pgrep -a -u nobody -r R,S,D,T --ns $$ --nslist uts"
 
+METRICS = "--gateway-arg=--metrics-listen=127.0.0.1:9464"
+
 
 def stream(site, model, tokens):
     """Returns the text and the usage of a complete stream."""
@@ -44,7 +46,7 @@ def stream(site, model, tokens):
 
 
 def continuations():
-    metrics = urllib.request.urlopen("http://127.0.0.1:8080/metrics").read().decode()
+    metrics = urllib.request.urlopen("http://127.0.0.1:9464/metrics").read().decode()
     return sum(map(int, re.findall(r"(?m)^rowen_gateway_continuations_total\S* (\d+)", metrics)))
 
 
@@ -98,7 +100,7 @@ def tutorial(site):
     blocks = re.findall(r"(?s)```sh\n(.*?)```", page.partition("## Serve a model")[2].partition("\n## ")[0])
     first, *others = "".join(blocks).replace("\\\n", "").splitlines()
     assert len(others) <= 4
-    site.start(*first.split()[2:])
+    site.start(*first.split()[2:], METRICS)
     assert site.shell("\n".join(others)).endswith("data: [DONE]")
     site.rowen("filler deploy model.yaml --set resources.gpus=8 --set instances.min=2 --set instances.max=2")
     is_updated = lambda: [len(one["gpus"]) for one in site.rowen("filler show chat")["instances"]] == [8, 8]
@@ -113,7 +115,7 @@ def tutorial(site):
 
 def preemptions(site):
     """Preempts two of four guests at a time under load. The last 30 preemptions have no grace time."""
-    site.start("--poll=1s")
+    site.start("--poll=1s", METRICS)
     site.deploy(4)
     site.until("guests serve", lambda: len(site.serving()) == 4)
     answers, times, done = [stream(site, "sim", 200)], {GRACE_S: [], 0: []}, threading.Event()

@@ -43,8 +43,10 @@ replicas:
 gateway:
   # Set this to 0 if you host no models.
   count: 2
-  # A Secret with `tls.crt` and `tls.key`. Without it, gateways serve their clients over plain HTTP.
+  # A Secret with `tls.crt` and `tls.key`. Gateways need either this or `allowHttp`.
   httpsSecret: ""
+  # Serve clients over plain HTTP, for example behind an Ingress that provides TLS.
+  allowHttp: false
   service: {type: ClusterIP, port: 8080, annotations: {}}
   extraArgs: []
   # To serve batches, set `url` or `claim`. See docs/reference/gateway.md.

@@ -27,7 +27,9 @@ pub struct Config {
     pub renew_certificate: Option<String>,
     /// The PEM files with the certificate chain and its key. `None` serves plain HTTP.
     pub https: Option<(PathBuf, PathBuf)>,
-    /// If set, `/metrics` is served only at this address.
+    /// Whether plain HTTP may be served on an address other than loopback.
+    pub allow_http: bool,
+    /// The only address that serves `/metrics`. Not even a loopback `listen` does, because a proxy may publish it.
     pub metrics_listen: Option<String>,
     /// The maximum size of a request body.
     pub max_body_bytes: usize,
@@ -90,6 +92,7 @@ impl Config {
             ignore_incarnation: None,
             renew_certificate: None,
             https: None,
+            allow_http: false,
             metrics_listen: None,
             listener: None,
             max_body_bytes: 32 << 20,
@@ -123,6 +126,12 @@ pub enum StartError {
     /// An address cannot be bound.
     #[error("cannot listen on {0}: {1}; choose another address")]
     Listen(String, io::Error),
+    /// Clients on other machines would use plain HTTP.
+    #[error(
+        "refusing to serve plain HTTP on {0}, because API keys and prompts would be unencrypted; \
+         set --https-cert and --https-key, or add --allow-http if a proxy provides TLS"
+    )]
+    PlainHttp(std::net::SocketAddr),
     /// The data directory cannot be read or written.
     #[error("cannot use the data directory {0}: {1}")]
     DataDir(PathBuf, io::Error),

@@ -45,6 +45,7 @@ const SPARE_FILES: u64 = 128;
 /// A running gateway. Dropping it stops it at once, without a last report.
 pub struct Gateway {
     url: String,
+    metrics_address: Option<std::net::SocketAddr>,
     config: Arc<Config>,
     proxy: Arc<Proxy>,
     reports: Arc<Reports>,
@@ -74,8 +75,11 @@ impl Gateway {
             }
             None => listen(&config.listen).await?,
         };
+        if https.is_none() && !config.allow_http && !address.ip().to_canonical().is_loopback() {
+            return Err(StartError::PlainHttp(address));
+        }
         let url = format!("{}://{address}", if https.is_some() { "https" } else { "http" });
-        let paths = Paths { api: true, metrics: config.metrics_listen.is_none(), stored: None };
+        let paths = Paths { api: true, metrics: false, stored: None };
         let links =
             config.site.clone().map(|site| Links::new(site, connector.credentials().cloned()));
         let for_sites = listen_for_sites(&mut config, &connector).await?;
@@ -98,9 +102,11 @@ impl Gateway {
                 site: site.clone(),
             });
         }
+        let mut metrics_address = None;
         if let Some(address) = &config.metrics_listen {
-            let (socket, paths) =
-                (listen(address).await?.0, Paths { api: false, metrics: true, stored: None });
+            let (socket, address) = listen(address).await?;
+            metrics_address = Some(address);
+            let paths = Paths { api: false, metrics: true, stored: None };
             listeners.push(Listener {
                 socket,
                 https: None,
@@ -139,12 +145,27 @@ impl Gateway {
             let renew = config.renew_certificate.clone();
             tasks.spawn(rowen_tls::keep_valid(credentials.clone(), renew));
         }
-        Ok(Gateway { url, config, proxy, reports, receipts, workers, tasks, stopping })
+        Ok(Gateway {
+            url,
+            metrics_address,
+            config,
+            proxy,
+            reports,
+            receipts,
+            workers,
+            tasks,
+            stopping,
+        })
     }
 
     /// The base URL, without `/v1`.
     pub fn url(&self) -> &str {
         &self.url
+    }
+
+    /// The address that serves `/metrics`, if there is one.
+    pub fn metrics_address(&self) -> Option<std::net::SocketAddr> {
+        self.metrics_address
     }
 
     /// Stops accepting connections, lets the requests in progress finish, and sends the last usage report and receipts.

@@ -38,6 +38,8 @@ const SLOTS_INTERVAL: Duration = Duration::from_secs(3);
 const TOKEN_MS: u64 = 100;
 /// The output that is assumed for a request of another gateway.
 const OTHER_TOKENS: u64 = 256;
+/// The most instances with open routes in one exchange. The others follow when these have stopped.
+const EXPOSED_REPORTS: usize = 256;
 
 /// Tests instances, and decides which of them stay in service.
 pub(crate) struct Inspector {
@@ -115,9 +117,15 @@ pub(crate) fn reports(in_use: &InUse) -> Vec<FailedInstance> {
             instance: it.id,
             cause,
             is_removed: it.health.is_abandoned.load(Relaxed),
+            is_exposed: false,
         })
     };
-    failed.into_iter().filter_map(row).collect()
+    let exposed = in_use.matching(|it| it.fatal_route().is_some());
+    let exposed = exposed.into_iter().take(EXPOSED_REPORTS).filter_map(|it| {
+        let cause = format!("it answers {} without its key", it.fatal_route()?);
+        Some(FailedInstance { instance: it.id, cause, is_removed: true, is_exposed: true })
+    });
+    failed.into_iter().filter_map(row).chain(exposed).collect()
 }
 
 struct Test {

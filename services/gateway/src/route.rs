@@ -62,6 +62,15 @@ pub(crate) enum Engine {
 }
 
 impl Engine {
+    /// The routes that run the model and that gateways do not use. An empty JSON object changes nothing on any of them.
+    pub(crate) fn other_routes(self) -> &'static [&'static str] {
+        match self {
+            Engine::LlamaCpp => &["/completion"],
+            Engine::Vllm => &["/invocations", "/pooling", "/inference/v1/generate"],
+            Engine::Sglang => &["/generate", "/invocations"],
+        }
+    }
+
     pub(crate) fn of_name(name: &str) -> Option<Engine> {
         match name {
             "llama.cpp" => Some(Engine::LlamaCpp),

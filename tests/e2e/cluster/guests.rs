@@ -144,12 +144,19 @@ fn the_feeders_credentials_do_not_reach_a_guest() {
         fs::set_permissions(file, fs::Permissions::from_mode(0o755)).unwrap();
     }
     deploy(&site, "chat", "");
-    let mut feeder = site.command("guest --connect --dir feeder --poll 1s");
+    let mut feeder = site.command("guest --connect --dir feeder --poll 1s --pass-env SITE_PROJECT");
     feeder.arg("--node-dir").arg(site.path("node"));
     feeder.env("PATH", format!("{}:{}", site.path("bin").display(), env::var("PATH").unwrap()));
-    let secrets =
-        ["SLURM_JWT", "HF_TOKEN", "AWS_SECRET_ACCESS_KEY", "SSH_AUTH_SOCK", "db_password"];
+    let secrets = [
+        "SLURM_JWT",
+        "HF_TOKEN",
+        "AWS_SECRET_ACCESS_KEY",
+        "SSH_AUTH_SOCK",
+        "GITHUB_PAT",
+        "MYSQL_PWD",
+    ];
     feeder.envs(secrets.map(|name| (name, "marked"))).env("HF_ENDPOINT", "marked");
+    feeder.env("SITE_PROJECT", "marked").env("https_proxy", "http://ann:word@127.0.0.1:1/?=marked");
     feeder.stderr(fs::File::create(site.path("feeder.log")).unwrap());
     site.running.insert("feeder", feeder.spawn().unwrap());
     let marked = |file: &str| {
@@ -159,8 +166,11 @@ fn the_feeders_credentials_do_not_reach_a_guest() {
         names.sort_unstable();
         names.join(" ")
     };
-    assert_eq!(marked("step"), "HF_ENDPOINT");
-    assert_eq!(marked("submitted"), "HF_ENDPOINT SLURM_JWT");
+    assert_eq!(marked("step"), "HF_ENDPOINT SITE_PROJECT");
+    assert_eq!(marked("submitted"), "HF_ENDPOINT SITE_PROJECT SLURM_JWT");
+    assert!(
+        fs::read_to_string(site.path("feeder.log")).unwrap().contains("--pass-env https_proxy")
+    );
 }
 
 #[test]

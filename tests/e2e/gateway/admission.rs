@@ -117,3 +117,16 @@ async fn a_gateway_without_a_leader_spends_only_its_share_of_a_budget() {
     until(async || rig.metric("has_leader").await == 0).await;
     assert_eq!(admitted().await, 2);
 }
+
+#[tokio::test]
+async fn the_address_for_clients_has_no_metrics_and_needs_a_flag_for_public_http() {
+    let mut rig = Rig::with("vllm", |config| config.metrics_listen = None).await;
+    assert_eq!(rig.send("GET", "/metrics", &[], "").await.status(), 404);
+    let (dir, listen) = (tempfile::tempdir().unwrap(), "0.0.0.0:0".to_owned());
+    let public =
+        rowen_gateway::Config { listen, data_dir: dir.path().into(), ..rig.config.clone() };
+    let refused = rowen_gateway::Gateway::start(public).await;
+    assert!(matches!(refused, Err(rowen_gateway::StartError::PlainHttp(_))));
+    (rig.config.listen, rig.config.allow_http) = ("0.0.0.0:0".into(), true);
+    rig.kill_and_start().await;
+}

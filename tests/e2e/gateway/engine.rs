@@ -48,6 +48,8 @@ type Script = Box<dyn FnOnce(Vec<Act>) -> Vec<Act> + Send>;
 #[derive(Default)]
 pub(crate) struct State {
     pub(crate) is_unprotected: bool,
+    /// Whether only the routes below `/v1` require the key, as in vLLM without a middleware.
+    pub(crate) guards_only_v1: bool,
     /// Whether the next connection is the last that the engine accepts.
     pub(crate) stops_listening: bool,
     /// Whether the model list omits the context length.
@@ -127,7 +129,10 @@ impl Engine {
             let mut body = vec![0; length.map_or(0, |length| length.parse().unwrap())];
             socket.read_exact(&mut body).await.ok()?;
             let acts = if !head.contains("authorization: Bearer engine-key\r\n") {
-                vec![Act::Json(if self.state().is_unprotected { 400 } else { 401 }, "{}".into())]
+                let state = self.state();
+                let is_open = state.is_unprotected
+                    || (state.guards_only_v1 && !head.starts_with("POST /v1/"));
+                vec![Act::Json(if is_open { 400 } else { 401 }, "{}".into())]
             } else if head.starts_with("GET /server_info") {
                 let State { version, disables_radix_cache, .. } = *self.state();
                 let info = json!({"version": version, "disable_radix_cache": disables_radix_cache});

@@ -53,6 +53,7 @@ impl Rig {
         let mut config = Config::new("127.0.0.1:0".into(), dir.path().into(), options);
         (config.threads, config.report_interval) = (1, Duration::from_millis(100));
         config.sync_interval = Duration::from_millis(50);
+        config.metrics_listen = Some("127.0.0.1:0".into());
         configure(&mut config);
         let mut rig = Rig { engines, config, gateway: None, cluster, _dir: dir };
         rig.cluster().catalog = catalog(engine, &rig.engines);
@@ -178,7 +179,9 @@ impl Rig {
     }
 
     pub(crate) async fn metric(&self, name: &str) -> u64 {
-        let text = collect(self.send("GET", "/metrics", &[], "").await).await.text;
+        let address = self.gateway.as_ref().unwrap().metrics_address().unwrap().to_string();
+        let get = tokio::task::spawn_blocking(move || crate::rig::http_get(&address, "/metrics"));
+        let text = get.await.unwrap().unwrap();
         let prefix = format!("rowen_gateway_{name} ");
         text.lines().find_map(|line| line.strip_prefix(&prefix)).unwrap().parse().unwrap()
     }

@@ -114,3 +114,33 @@ async fn an_engine_that_needs_no_key_gets_no_traffic() {
     rig.post(CHAT, chat(json!({}))).await;
     assert_eq!((open.state().seen.len(), served(&rig)), (0, [0, 1]));
 }
+
+#[tokio::test]
+async fn an_open_route_is_fatal_unless_the_instance_predates_the_upgrade() {
+    for must_guard in [true, false] {
+        let (rig, open) = (Rig::start().await, Engine::start().await);
+        open.state().guards_only_v1 = true;
+        rig.change(|it| {
+            let row = &mut filler(it).instances[0];
+            row.endpoint.as_mut().unwrap().port = open.port.into();
+            row.must_guard = must_guard;
+        })
+        .await;
+        until(async || rig.metric("exposed_instances").await == 1).await;
+        let reports = || rig.cluster().syncs.last().unwrap().failed_instances.clone();
+        if must_guard {
+            until(async || !reports().is_empty()).await;
+            assert!(reports()[0].is_exposed && reports()[0].cause.contains("/invocations"));
+            rig.post(CHAT, chat(json!({}))).await;
+            assert_eq!((open.state().seen.len(), served(&rig)), (0, [0, 1]));
+        } else {
+            until(async || {
+                rig.post(CHAT, chat(json!({}))).await;
+                !open.state().seen.is_empty()
+            })
+            .await;
+            rig.synced().await;
+            assert_eq!(reports(), []);
+        }
+    }
+}

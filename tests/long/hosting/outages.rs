@@ -73,7 +73,9 @@ fn a_request_finds_the_last_running_engine_before_the_catalog_changes() {
     group.start_agents(1);
     let secret = sell_chat(&group, &json!({"instances": {"min": 8, "max": 8}}));
     let ready = wait_ready(&group, "chat", 8);
-    let url = group.start_gateway("g1", &[]);
+    let metrics = crate::rig::free_addr();
+    let url = group.start_gateway("g1", &["--metrics-listen", &metrics]);
+    let metrics = Curl::new(format!("http://{metrics}"));
     let client = connect(&Curl::new(url.clone()), &secret);
     // The gateway uses an instance only after probing it, and never tries an instance that was killed before that.
     let (runtime, short) = (Runtime::new().unwrap(), Chat::new("chat", PROMPT, 10));
@@ -102,7 +104,7 @@ fn a_request_finds_the_last_running_engine_before_the_catalog_changes() {
         }
         assert_eq!(request.join().unwrap().status, 200);
     });
-    assert!(metric(&client, "rowen_gateway_retries_total") > 4.0);
+    assert!(metric(&metrics, "rowen_gateway_retries_total") > 4.0);
 }
 
 #[test]

@@ -60,14 +60,17 @@ fn a_batch_follows_the_sites_of_its_key_even_after_a_revocation() {
     let (_slot, folder) = (shared(), tempfile::tempdir().unwrap());
     let mut group = Group::start(folder.path(), 1);
     let secrets = start(&mut group);
-    let gateway = start_gateway(&mut group, "fra", &["--site", "fra"]);
+    let metrics = crate::rig::free_addr();
+    let gateway =
+        start_gateway(&mut group, "fra", &["--site", "fra", "--metrics-listen", &metrics]);
+    let metrics = Curl::new(format!("http://{metrics}"));
     let [unlimited, local] = secrets.map(|secret| connect(&gateway, &secret));
     let chat = Chat { stream: false, ..Chat::new("chat", PROMPT, 20) };
     let long = submit_batch(&group, &local, &chat, 20_000);
     let batch = |id: &str| unlimited.get(&format!("/v1/batches/{id}")).json();
     let runs = |count: f64| {
         wait(&format!("{count} runners"), 30, || {
-            (metric(&gateway, "rowen_gateway_running_batches") == count).then_some(())
+            (metric(&metrics, "rowen_gateway_running_batches") == count).then_some(())
         })
     };
     runs(1.0);

@@ -43,6 +43,9 @@ pub(crate) struct Args {
     /// Address that the gateway listens on [default: a free port on 127.0.0.1]
     #[arg(long, value_name = "ADDR")]
     gateway_listen: Option<SocketAddr>,
+    /// Further option for `rowen gateway`, such as --allow-http (repeatable).
+    #[arg(long, value_name = "OPTION", allow_hyphen_values = true)]
+    gateway_arg: Vec<String>,
     /// Store the prompts and answers of `/v1/responses` for this long [default: they are not stored]
     #[arg(long, value_name = "DURATION", value_parser = rowen_spec::duration)]
     keep_responses: Option<Duration>,
@@ -101,11 +104,19 @@ pub(crate) async fn run(args: Args) -> Result<ExitCode> {
 }
 
 async fn start(args: &Args, data: PathBuf) -> Result<(Cluster, Gateway)> {
+    let is_refused = |at: SocketAddr| {
+        crate::doctor::new_defaults::is_refused_http(&at.to_string(), &args.gateway_arg)
+    };
+    anyhow::ensure!(
+        !args.gateway_listen.is_some_and(is_refused),
+        "--gateway-listen: API keys and prompts would be unencrypted; use a loopback address, or add --gateway-arg=--allow-http"
+    );
     let cluster = Cluster::start(options(args, data)?).await?;
     let mut gateway = cluster.gateway("dev")?.with_batches();
     if let Some(listen) = args.gateway_listen {
         gateway = gateway.listen(listen);
     }
+    gateway = gateway.args(&Vec::from_iter(args.gateway_arg.iter().map(String::as_str)));
     if let Some(keep) = args.keep_responses {
         gateway = gateway.args(&["--keep-responses", &format!("{}ms", keep.as_millis())]);
     }

@@ -7,6 +7,7 @@ pub(crate) mod fabric;
 pub(crate) mod finding;
 pub(crate) mod fuzz;
 pub(crate) mod isolation;
+pub(crate) mod new_defaults;
 pub(crate) mod node;
 pub(crate) mod policies;
 pub(crate) mod replicas;

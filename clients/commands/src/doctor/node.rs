@@ -1,5 +1,6 @@
 //! Checks whether a machine is ready to be a node. Each check reads a [`Machine`] and changes nothing.
 
+mod gateways;
 mod gpus;
 mod machine;
 mod network;
@@ -45,6 +46,7 @@ pub(crate) fn check(machine: &Machine) -> NodeReport {
             system::container_runtime(machine, &settings),
         ],
         settings.findings(),
+        super::new_defaults::of_machine(&gateways::flags(machine)),
     ]
     .concat();
     NodeReport { passed: passed(&findings), findings }

@@ -56,7 +56,10 @@ pub(crate) struct GatewayArgs {
     /// PEM file with the private key for HTTPS.
     #[arg(long, value_name = "FILE", requires = "https_cert")]
     https_key: Option<PathBuf>,
-    /// Serve `/metrics` on this address, over plain HTTP [default: the address of `--listen`]
+    /// Serve plain HTTP on an address other than loopback, for example behind a proxy that provides TLS.
+    #[arg(long)]
+    allow_http: bool,
+    /// Serve `/metrics` on this address, over plain HTTP [default: no metrics]
     #[arg(long, value_name = "ADDR")]
     metrics_listen: Option<String>,
     /// Maximum size of a request body.
@@ -175,6 +178,7 @@ fn config(args: GatewayArgs, cluster: Options) -> anyhow::Result<Config> {
         renew_certificate: args.renew_certificate,
         ignore_incarnation: args.ignore_incarnation,
         https: args.https_cert.zip(args.https_key),
+        allow_http: args.allow_http,
         metrics_listen: args.metrics_listen,
         max_body_bytes: body_bytes.try_into()?,
         max_buffered_bytes: buffered_bytes.try_into()?,

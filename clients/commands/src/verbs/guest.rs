@@ -5,6 +5,7 @@ pub(super) mod allocation;
 mod args;
 mod control;
 mod directory;
+mod environment;
 mod feeder;
 mod jobs;
 mod launch;
@@ -44,7 +45,7 @@ pub(super) fn run(global: &GlobalArgs, args: GuestArgs) -> Outcome {
         });
     }
     without_context(global, async |session| {
-        let slurm = Slurm::find()?;
+        let slurm = Slurm::find(&args.pass_env)?;
         match &args.verb {
             Some(GuestVerb::Stop { dir, keep_guests }) => {
                 control::stop(dir.dir.as_ref().unwrap_or(&args.dir), *keep_guests, &slurm).await?;

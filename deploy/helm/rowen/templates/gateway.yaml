@@ -37,6 +37,10 @@ spec:
             {{- if $https }}
             - --https-cert=/etc/rowen/public/tls.crt
             - --https-key=/etc/rowen/public/tls.key
+            {{- else if .Values.gateway.allowHttp }}
+            - --allow-http
+            {{- else }}
+            {{- fail "gateways would serve API keys and prompts over plain HTTP; set gateway.httpsSecret, gateway.allowHttp=true if a proxy or mesh provides TLS, or gateway.count=0" }}
             {{- end }}
           args: {{ toStrings .Values.gateway.extraArgs | toJson }}
           env:

@@ -90,7 +90,7 @@ pub(crate) fn metrics(
 ) -> String {
     let unprotected = catalog.instances.all().filter(|it| it.instance.is_unprotected.load(Relaxed));
     metrics.unprotected_instances.set(unprotected.count() as i64);
-    let exposed = catalog.instances.all().filter(|it| it.instance.is_exposed.load(Relaxed));
+    let exposed = catalog.instances.all().filter(|it| it.instance.open_route.get().is_some());
     metrics.exposed_instances.set(exposed.count() as i64);
     metrics.buffered_bytes.set(buffers.used_bytes() as i64);
     metrics.has_leader.set(contact.has_leader().into());

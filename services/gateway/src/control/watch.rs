@@ -141,7 +141,8 @@ impl Watcher {
         self.catalog.update(parts, &self.metrics, |number| lock(&self.ledger).applied(number))
     }
 
-    /// Probes a new instance until it requires its key. Until then, it gets no requests.
+    /// Probes a new instance until it requires its key. Until then, it gets no requests. An instance with an
+    /// open route is reported, so that the leader stops it.
     async fn probe(self: Arc<Self>, instance: Arc<Instance>, turns: Arc<Semaphore>) {
         let mut trouble = Trouble::default();
         while let Ok(turn) = turns.acquire().await
@@ -153,20 +154,23 @@ impl Watcher {
                 Ok(is_protected) => {
                     instance.is_unprotected.store(!is_protected, Relaxed);
                     self.catalog.instances_changed.notify_waiters();
-                    if instance.is_exposed.load(Relaxed) {
-                        tracing::warn!(
+                    if let Some(route) = instance.open_route.get() {
+                        tracing::error!(
                             instance = instance.id,
-                            "anyone who reaches the instance can use /invocations without paying; \
-                         add the middleware of examples/engines/vllm.yaml"
+                            "the instance answers {route} without its key; make the engine require \
+                             the key on all routes, as the files in examples/engines do"
                         );
+                    }
+                    if instance.fatal_route().is_some() {
+                        return self.inspector.in_use.add(&instance);
                     }
                     if is_protected {
                         return self.inspector.welcome(&instance);
                     }
                     tracing::error!(
                         instance = instance.id,
-                        "the instance gets no traffic, because it accepts requests without its key; \
-                     start the engine with --api-key \"$ROWEN_API_KEY\""
+                        "the instance gets no traffic, because it does not reject requests without its key; \
+                         make the engine require $ROWEN_API_KEY"
                     );
                     sleep(WARNING_INTERVAL * 6).await;
                 }

@@ -56,9 +56,12 @@ pub(crate) struct Instance {
     pub(crate) has_suspect: AtomicBool,
     pub(crate) health: Health,
     pub(crate) is_gone: AtomicBool,
+    /// Whether the instance gets no traffic, because it has not shown that it requires its key.
     pub(crate) is_unprotected: AtomicBool,
-    /// Whether the engine requires its key on the gateway's routes, but not on all others.
-    pub(crate) is_exposed: AtomicBool,
+    /// A route that the engine has answered without its key.
+    pub(crate) open_route: OnceLock<&'static str>,
+    /// Whether an open route stops the instance. For 0.6.0: an instance from before the upgrade keeps serving.
+    must_guard: bool,
     /// Whether the engine's Messages API has a field for a cache salt. SGLang has one from version 1.0.1 on.
     salts_messages: AtomicBool,
     /// Whether the engine keeps the prompts of embeddings in a cache that it cannot divide, as SGLang does by default.
@@ -106,7 +109,8 @@ impl Instance {
             health: Health::default(),
             is_gone: AtomicBool::new(false),
             is_unprotected: AtomicBool::new(false),
-            is_exposed: AtomicBool::new(false),
+            open_route: OnceLock::new(),
+            must_guard: row.must_guard,
             salts_messages: AtomicBool::new(true),
             shares_embeddings: AtomicBool::new(false),
             avoided_until_ms: AtomicU64::new(0),
@@ -253,15 +257,14 @@ impl Instance {
     /// Checks that the engine requires its key, and reads its model list. Returns whether the key is required.
     pub(crate) async fn probe(&self) -> io::Result<bool> {
         let probe = async {
-            match self.status_without_key(Route::Chat.path()).await? {
-                StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN => {}
-                StatusCode::SERVICE_UNAVAILABLE => return Err(io::Error::other("still loading")),
-                _ => return Ok(false),
+            let chat = self.try_without_key(Route::Chat.path()).await?;
+            for path in self.engine.other_routes() {
+                self.try_without_key(path).await?;
             }
-            if self.engine == Engine::Vllm {
-                let status = self.status_without_key("/invocations").await?.as_u16();
-                self.is_exposed.store(!matches!(status, 401 | 403 | 404), Relaxed);
-            } else if self.engine == Engine::Sglang {
+            if !matches!(chat, 401 | 403) || self.fatal_route().is_some() {
+                return Ok(false);
+            }
+            if self.engine == Engine::Sglang {
                 let (_, info) = self.ask("/server_info", None).await?;
                 let info = Object::parse(&info).unwrap_or_default();
                 self.shares_embeddings.store(!info.is_set("disable_radix_cache"), Relaxed);
@@ -285,10 +288,22 @@ impl Instance {
         timeout(PROBE_TIMEOUT, Box::pin(probe)).await?
     }
 
-    async fn status_without_key(&self, path: &'static str) -> io::Result<StatusCode> {
+    /// The open route for which the instance must be stopped.
+    pub(crate) fn fatal_route(&self) -> Option<&'static str> {
+        self.open_route.get().copied().filter(|_| self.must_guard && !self.is_gone.load(Relaxed))
+    }
+
+    /// Returns the status of a request without the key, and records the route if its handler has received the request.
+    async fn try_without_key(&self, path: &'static str) -> io::Result<u16> {
         let request =
             self.request(Method::POST, path, HeaderMap::new(), vec![Bytes::from_static(b"{}")]);
-        Ok(self.connect().await?.send(request).await?.status())
+        let status = self.connect().await?.send(request).await?.status().as_u16();
+        match status {
+            401 | 403 | 404 | 405 | 501 => {}
+            502..=504 => return Err(io::Error::other("still loading")),
+            _ => _ = self.open_route.set(path),
+        }
+        Ok(status)
     }
 
     /// Sends a request of the gateway's own, which does not count as load. Returns the first MiB of the response.
@@ -414,7 +429,7 @@ impl InUse {
             if requests > 0 && !instance.is_gone.load(Relaxed) {
                 loads.push(InstanceLoad { instance: instance.id, requests });
             }
-            instance.close_idle() || is_busy
+            instance.close_idle() || is_busy || instance.fatal_route().is_some()
         });
         loads
     }

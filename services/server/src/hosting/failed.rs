@@ -38,6 +38,8 @@ struct Failed {
     /// Until when a gateway asks for a replacement.
     removed_until_ms: u64,
     is_replaced: bool,
+    /// Whether it answers requests without its key.
+    is_exposed: bool,
 }
 
 impl FailedInstances {
@@ -58,9 +60,11 @@ impl FailedInstances {
                 seen_ms: 0,
                 removed_until_ms: 0,
                 is_replaced: false,
+                is_exposed: false,
             }
         });
         (failed.cause, failed.seen_ms) = (format!("{:.200}", report.cause), now_ms);
+        failed.is_exposed |= report.is_exposed;
         if report.is_removed {
             failed.removed_until_ms = now_ms + REPORT_MS;
         }
@@ -95,7 +99,7 @@ impl FailedInstances {
             };
             // A trial can end within seconds, and the earlier revision serves meanwhile.
             let is_trial = filler.rollout.stage == Stage::Trial && !filler.is_former(row);
-            if is_trial || (now_ms < one.removed_until_ms && may_leave()) {
+            if is_trial || one.is_exposed || (now_ms < one.removed_until_ms && may_leave()) {
                 one.is_replaced = true;
                 return Some(Hosting::ReplaceInstance { instance, cause: one.sentence() });
             }
@@ -137,7 +141,11 @@ impl FailedInstances {
 
     /// One sentence for each instance, newest first.
     pub(crate) fn messages(&self) -> impl Iterator<Item = String> {
-        self.all.values().rev().map(|Failed { name, cause, is_replaced, .. }| match is_replaced {
+        self.all.values().rev().map(|Failed { name, cause, is_replaced, is_exposed, .. }| match is_replaced {
+            _ if *is_exposed => format!(
+                "{name} gets no traffic and is stopped, because {cause}; make the engine require \
+                 $ROWEN_API_KEY on all routes, as the files in examples/engines do"
+            ),
             true => format!(
                 "{name} failed a gateway's test ({cause}), and was stopped for a replacement; \
                  if this recurs, run `rowen node drain`"

@@ -161,6 +161,7 @@ impl Instances {
                     || instance.service.retirement.is_some(),
                 is_replaced: instance.stop.is_some() && filler.is_former(instance),
                 is_unreached: !is_routable,
+                must_guard: *instance.service.must_guard,
                 engine: serve.engine.as_str().into(),
                 engine_key: keys::engine_key(view, instance)?,
                 site: view.fabric().nodes[node].site.clone(),

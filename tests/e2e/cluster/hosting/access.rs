@@ -15,7 +15,7 @@ use tonic::transport::Endpoint;
 use super::fixture::{ask, ask_until, connect, deploy, sell_chat, set_price};
 use crate::cluster::curl::Curl;
 use crate::cluster::group::Group;
-use crate::rig::{ROWEN, shared, text};
+use crate::rig::{ROWEN, shared, text, wait};
 
 #[test]
 fn with_tls_each_role_has_only_its_own_permissions() {
@@ -109,4 +109,18 @@ fn watch_catalog(group: &Group, certificate: &Path) -> Result<(), Code> {
         let stream = GatewayServiceClient::new(channel).watch_catalog(request).await;
         stream.map(drop).map_err(|status| status.code())
     })
+}
+
+#[test]
+fn the_only_instance_is_stopped_if_it_answers_without_its_key() {
+    let (_slot, folder) = (shared(), tempfile::tempdir().unwrap());
+    let mut group = Group::start_secure(folder.path(), 1);
+    group.start_agents(1);
+    start_https_gateway(&mut group);
+    sell_chat(&group, &json!({"command": format!("ROWEN_API_KEY= exec '{ROWEN}' sim engine")}));
+    let cause = "answers /v1/chat/completions without its key";
+    wait("the stop", 30, || {
+        group.json(&["filler", "show", "chat"]).to_string().contains(cause).then_some(())
+    });
+    assert!(group.json(&["status"])["problems"].to_string().contains(cause));
 }

@@ -21,7 +21,9 @@ fn streams_survive_a_preemption_an_engine_crash_and_a_leader_change() {
     let (_slot, folder) = (shared(), tempfile::tempdir().unwrap());
     let mut group = Group::start(folder.path(), 3);
     group.start_agents(2);
-    let url = group.start_gateway("g1", &[]);
+    let metrics = crate::rig::free_addr();
+    let url = group.start_gateway("g1", &["--metrics-listen", &metrics]);
+    let metrics = Curl::new(format!("http://{metrics}"));
     let two_nodes = json!({"resources": {"gpus": 8}, "instances": {"min": 0, "max": 2}});
     let secret = sell_chat(&group, &two_nodes);
     let gateway = connect(&Curl::new(url.clone()), &secret);
@@ -31,7 +33,7 @@ fn streams_survive_a_preemption_an_engine_crash_and_a_leader_change() {
 
     for is_crash in [false, true] {
         let (ready, leader) = (wait_ready(&group, "chat", 2), group.leader());
-        let continued = metric(&gateway, "rowen_gateway_continuations_total");
+        let continued = metric(&metrics, "rowen_gateway_continuations_total");
         let generated = |endpoint| metric(&engine(endpoint), "vllm:generation_tokens_total");
         let before: Vec<f64> = ready.iter().map(generated).collect();
         let (urls, secret, chat) = ([url.clone()], secret.clone(), chat.clone());
@@ -57,7 +59,7 @@ fn streams_survive_a_preemption_an_engine_crash_and_a_leader_change() {
         assert_eq!((tally.served, tally.received_tokens), (CLIENTS, CLIENTS * TOKENS));
         let usage = (tally.usage.prompt_tokens, tally.usage.completion_tokens);
         assert_eq!(usage, (CLIENTS * 7, CLIENTS * TOKENS), "a continuation is not new input");
-        assert!(metric(&gateway, "rowen_gateway_continuations_total") > continued);
+        assert!(metric(&metrics, "rowen_gateway_continuations_total") > continued);
     }
     group.end_gateway("g1", Signal::SIGTERM);
     assert_eq!(billed(&group), (2 * CLIENTS * 7, 2 * CLIENTS * TOKENS));

@@ -373,3 +373,23 @@ fn efa_is_not_taken_for_a_missing_driver() {
         .with("sys/class/infiniband/rdmap16s27/device/uevent", "DRIVER=efa\nPCI_CLASS=20000\n")
         .finds(&[]);
 }
+
+#[test]
+fn gateways_that_will_refuse_plain_http_are_named() {
+    let unit = |flags: &str| {
+        let running = "/usr/bin/rowen\0gateway\0--listen\x000.0.0.0:80\0";
+        healthy()
+            .with("etc/rowen/gateway.env", &format!("ROWEN_GATEWAY_FLAGS={flags}\n"))
+            .with("proc/800/cmdline", running)
+            .with("proc/800/cgroup", "0::/system.slice/rowen-gateway.service\n")
+    };
+    unit("--listen 0.0.0.0:80").finds(&[("new-defaults", Failed, "gateway.env")]);
+    unit("--listen=[::]:80").finds(&[("new-defaults", Failed, "gateway.env")]);
+    unit("--listen 0.0.0.0:80 \\\n --https-cert a --https-key b").finds(&[]);
+    unit("--listen 127.0.0.1:80 --metrics-listen 0.0.0.0:90").finds(&[]);
+    unit("--listen 0.0.0.0:80 --allow-http").finds(&[]).without("proc/800/cgroup").finds(&[(
+        "new-defaults",
+        Failed,
+        "process 800",
+    )]);
+}

@@ -248,6 +248,9 @@ impl Test<'_> {
         );
         let queues = self.jobs.call(|client| client.list_queues(Default::default())).await?.queues;
         self.report.findings.extend(crate::doctor::policies::of_queues(&queues));
+        let request = rowen_api::v1::ListFillersRequest { brief: true };
+        let fillers = self.jobs.call(|client| client.list_fillers(request)).await?.fillers;
+        self.report.findings.extend(crate::doctor::new_defaults::of_cluster(&fillers));
         Ok(())
     }
 

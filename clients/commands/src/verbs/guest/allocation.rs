@@ -91,7 +91,7 @@ async fn time_left_s(job: &str) -> Result<u64> {
     if let Some(end_s) = number("SLURM_JOB_END_TIME") {
         return Ok(end_s.saturating_sub(clock::unix_ms().div_ceil(1_000)));
     }
-    let left = Slurm::find()?
+    let left = Slurm::find(&[])?
         .run("squeue", &["--all", "--noheader", "--format=%L", "--jobs", job])
         .await?;
     let seconds =

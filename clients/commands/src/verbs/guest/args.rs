@@ -56,6 +56,9 @@ pub(crate) struct GuestArgs {
     /// Further option for `rowen agent`, such as --cache-size=500GiB (repeatable).
     #[arg(long, value_name = "OPTION", allow_hyphen_values = true)]
     pub(super) agent_arg: Vec<String>,
+    /// Further variables that guest jobs receive, and that their tasks can read.
+    #[arg(long, value_name = "NAME,…", value_delimiter = ',', value_parser = super::environment::name)]
+    pub(super) pass_env: Vec<String>,
     /// GPUs of each guest job [default: a whole node]
     #[arg(long, value_name = "N", value_parser = value_parser!(u32).range(1..=64))]
     pub(super) gpus: Option<u32>,

@@ -33,8 +33,13 @@ pub(super) async fn validate(args: &GuestArgs, slurm: &Slurm) -> Result<()> {
         args.sbatch
             .iter()
             .all(|word| !word.starts_with("--export") || word.starts_with("--export=ALL")),
-        "guests need this command's environment; use --export=ALL,NAME=VALUE to add a variable"
+        "guests need this command's paths; use --pass-env or --export=ALL,NAME=VALUE to add a variable"
     );
+    for name in super::environment::withheld_addresses(&args.pass_env) {
+        rowen_terminal::note(&format!(
+            "warning: guests do not receive {name}, because their tasks could read its password; to pass it, add --pass-env {name}"
+        ));
+    }
     // An invalid option is reported before a later `--help` takes effect.
     for (verb, options) in [("agent", &args.agent_arg), ("gateway", &args.gateway_arg)] {
         if !options.is_empty() {
@@ -45,6 +50,12 @@ pub(super) async fn validate(args: &GuestArgs, slurm: &Slurm) -> Result<()> {
             .await?;
         }
     }
+    // The gateway would refuse too, but only after `--restart` has stopped its predecessor.
+    ensure!(
+        !crate::doctor::new_defaults::is_refused_http(&args.gateway_listen, &args.gateway_arg),
+        "--gateway-listen: API keys and prompts would be unencrypted; add --gateway-arg=--https-cert=FILE and \
+         --gateway-arg=--https-key=FILE, or --gateway-arg=--allow-http"
+    );
     if let Some(addr) = &args.advertise {
         ensure!(
             addr.rsplit_once(':').is_some_and(|(_, port)| port.parse::<u16>().is_ok()),

@@ -269,10 +269,6 @@ fn gateway_options(
     if given("--store").or(given("--batch-store")).is_none() {
         options.push(format!("--store={}", dir.join("batches").display()));
     }
-    // The metrics need no key, and name the buyers.
-    if !address.ip().is_loopback() && given("--metrics-listen").is_none() {
-        options.push("--metrics-listen=127.0.0.1:0".into());
-    }
     let mut url = given("--public-url").map(|url| url.trim_end_matches('/').to_owned());
     if url.is_none() && address.ip().is_unspecified() {
         let scheme = if given("--https-cert").is_some() { "https" } else { "http" };

@@ -8,6 +8,7 @@ use tokio::{process::Command, sync::OnceCell, time::timeout};
 
 use super::{
     accounting::{ASSOCIATION_FIELDS, NEWER_QOS_FIELDS, QOS_FIELDS},
+    environment,
     snapshot::{
         EXCLUSIVE_FIELD, JOB_FIELDS, Job, NODE_FIELDS, Settings, Snapshot, number, parse_jobs,
         parse_nodes, parse_reservations,
@@ -16,30 +17,13 @@ use super::{
 
 const ALL_JOBS: [&str; 4] = ["--all", "--local", "--noheader", "--states=all"];
 const COMMAND_LIMIT: Duration = Duration::from_secs(90);
-/// These variables would change a command's selection or format, or would carry credentials into Slurm's job records.
-const DROPPED: [&str; 10] = [
-    "ROWEN_",
-    "SLURM_",
-    "SBATCH_",
-    "SRUN_",
-    "SQUEUE_",
-    "SCANCEL_",
-    "SINFO_",
-    "SCONTROL_",
-    "SLURMD_",
-    "CUDA_VISIBLE_DEVICES",
-];
-const KEPT: [&str; 4] = ["SLURM_CONF", "SLURM_CONF_SERVER", "SLURM_JWT", "SBATCH_ACCOUNT"];
-/// `sbatch` does not receive the variables whose names contain one of these words, because it copies its environment into
-/// the job, where every task could read it from `/proc`. A list of allowed names would break the sites' plugins.
-///
-/// `SLURM_JWT` is an exception, which `job.sh` removes: no option of `sbatch` omits it and still authenticates with it.
-const CREDENTIALS: [&str; 7] = ["AUTH", "CREDENTIAL", "JWT", "KEY", "PASS", "SECRET", "TOKEN"];
 
 /// The site's Slurm.
 pub(super) struct Slurm {
     /// The path of this program.
     pub(super) rowen: PathBuf,
+    /// The further variables that guests receive.
+    passed: Vec<String>,
     /// The year and the month of the release of Slurm's commands.
     version: OnceCell<(u64, u64)>,
 }
@@ -63,9 +47,9 @@ pub(super) struct Site {
 }
 
 impl Slurm {
-    pub(super) fn find() -> Result<Slurm> {
+    pub(super) fn find(passed: &[String]) -> Result<Slurm> {
         let rowen = env::current_exe().context("cannot find the rowen executable")?;
-        Ok(Slurm { rowen, version: OnceCell::new() })
+        Ok(Slurm { rowen, passed: passed.to_vec(), version: OnceCell::new() })
     }
 
     /// The first program with this name in `PATH` that is not Rowen.
@@ -93,13 +77,7 @@ impl Slurm {
         args: &[impl AsRef<std::ffi::OsStr>],
     ) -> Result<String> {
         let mut command = Command::new(self.program(name)?);
-        for variable in env::vars_os().filter_map(|(name, _)| name.into_string().ok()) {
-            let is_dropped = DROPPED.iter().any(|prefix| variable.starts_with(prefix))
-                || (name == "sbatch" && is_credential(&variable));
-            if is_dropped && !KEPT.contains(&&*variable) {
-                command.env_remove(variable);
-            }
-        }
+        command.env_clear().envs(environment::of_command(name, &self.passed));
         // `sbatch` fails in a directory that has been deleted.
         if env::current_dir().is_err() {
             command.current_dir("/");
@@ -220,11 +198,6 @@ impl Slurm {
         let (name, user) = (format!("--name={name}"), format!("--user={}", getuid()));
         self.run(command, &[&[&*name, &*user], options].concat()).await
     }
-}
-
-fn is_credential(variable: &str) -> bool {
-    let variable = variable.to_ascii_uppercase();
-    CREDENTIALS.iter().any(|word| variable.contains(word))
 }
 
 /// Runs a command with a time limit. Ctrl-C does not reach it, so that the result of a submission is known.

@@ -250,6 +250,7 @@ fn check(gateway: &Gateway, view: &Cluster, now_ms: u64) {
                     id: one.id.0,
                     endpoint,
                     is_unreached: !is_routable(one),
+                    must_guard: *one.service.must_guard,
                     is_leaving: !filler.lists(one, now_ms) || one.service.retirement.is_some(),
                     is_replaced: one.stop.is_some() && filler.is_former(one),
                     engine: "vllm".into(),
