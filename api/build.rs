@@ -37,6 +37,7 @@ const KUBERNETES: &[&str] =
 /// The messages that users see as JSON. They and the messages that they contain derive `JsonSchema`, so their comments
 /// become API documentation.
 const PUBLIC: &[&str] = &[
+    "Accounts",
     "CachedFile",
     "ClusterDefaults",
     "CreatedKey",

@@ -3,6 +3,7 @@
 //! This crate defines only the types that processes exchange. It contains no validation. `server`
 //! and `agent` convert these types to domain types.
 
+pub mod accounts;
 mod error_parts;
 pub mod host_list;
 mod job;

@@ -158,6 +158,8 @@ tests:
       - {series: 'rowen_problems{instance="a",kind="refund_unrecorded"}', values: 1x190}
       - {series: 'rowen_problems{instance="a",kind="sales_unlimited"}', values: 1x190}
       - {series: 'rowen_problems{instance="a",kind="root_buyers"}', values: 1x190}
+      - {series: 'rowen_problems{instance="a",kind="account_unusable"}', values: 1x190}
+      - {series: 'rowen_problems{instance="a",kind="root_jobs"}', values: 1x190}
       - {series: 'rowen_problems{instance="a",kind="partition_wrong"}', values: 1x190}
       - {series: 'rowen_problems{instance="a",kind="ports_unknown"}', values: 1x190}
       - {series: 'rowen_problems{instance="a",kind="power_misdeclared"}', values: 1x190}
@@ -248,6 +250,8 @@ tests:
           - {labels: '{alertname="RowenRestoreUnfinished"}', value: 1}
           - {labels: '{alertname="RowenRefundUnrecorded"}', value: 1}
           - {labels: '{alertname="RowenRootBuyers"}', value: 1}
+          - {labels: '{alertname="RowenAccountUnusable"}', value: 1}
+          - {labels: '{alertname="RowenRootJobs"}', value: 1}
           - {labels: '{alertname="RowenSalesUnlimited"}', value: 1}
           - {labels: '{alertname="RowenSettingsDiffer"}', value: 1}
           - {labels: '{alertname="RowenSnapshotLarge"}', value: 1}

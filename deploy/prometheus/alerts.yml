@@ -614,8 +614,24 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: Buyers are root on some nodes, or those nodes refuse buyers for that reason.
-          fix: Find the nodes with `rowen status`, and restart their agents with an unprivileged `--task-user`.
+          fix: Find the nodes with `rowen status`, and restart their agents as root without `--task-user root`.
           runbook: docs/guides/emergencies.md#sales-are-unsafe
+      - alert: RowenAccountUnusable
+        expr: max(rowen_problems{kind="account_unusable"}) > 0
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: Jobs cannot start, because a Unix account is missing or belongs to another tenant.
+          fix: Find the account and the nodes with `rowen status`, and create the account or change its tenant.
+          runbook: docs/guides/isolation.md#unix-users-of-tasks
+      - alert: RowenRootJobs
+        expr: max(rowen_problems{kind="root_jobs"}) > 0
+        for: 1h
+        labels: {severity: info}
+        annotations:
+          summary: Jobs from before the upgrade still run as root.
+          fix: Find the jobs with `rowen status`, and let them finish or submit them again.
+          runbook: docs/guides/isolation.md#unix-users-of-tasks
       - alert: RowenPartitionWrong
         expr: max(rowen_problems{kind="partition_wrong"}) > 0
         for: 2m

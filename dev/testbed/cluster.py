@@ -1,6 +1,8 @@
 """Starts and stops the processes of a cluster. Every command names its cluster, so no test can reach another one."""
 
 import json
+import os
+import pwd
 import subprocess
 from collections.abc import Callable, Container, Mapping, Sequence
 from pathlib import Path
@@ -32,6 +34,8 @@ class Cluster:
         # The operator's certificate and environment.
         self.tls = directory / "tls/operator" if tls else None
         self.env = {**(clean_env() if env is None else env), "ROWEN_ADDR": ",".join(self.addresses)}
+        # Most suites' users have no accounts, and their tasks write to `directory`. An empty value selects the default.
+        self.env.setdefault("ROWEN_TASK_USER", pwd.getpwuid(os.geteuid()).pw_name)
         if self.tls:
             self.env["ROWEN_TLS"] = str(self.tls)
         self.processes: dict[str, subprocess.Popen[bytes]] = {}

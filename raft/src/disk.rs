@@ -6,7 +6,7 @@ use std::{
     any::Any,
     fs::{self, File, OpenOptions, TryLockError},
     io,
-    os::unix::fs::FileExt,
+    os::unix::fs::{DirBuilderExt, FileExt, OpenOptionsExt},
     path::Path,
     sync::{
         Arc,
@@ -129,7 +129,7 @@ impl Disk for RealDisk {
         };
         if !dir.is_dir() {
             self.create_dir(parent)?;
-            match fs::create_dir(dir) {
+            match fs::DirBuilder::new().mode(0o700).create(dir) {
                 Err(error) if !dir.is_dir() => return Err(error),
                 _ => {}
             }
@@ -158,7 +158,9 @@ impl Disk for RealDisk {
 
     fn create(&self, path: &Path) -> io::Result<Arc<dyn DiskFile>> {
         let mut options = OpenOptions::new();
-        Ok(self.wrap(options.read(true).write(true).create(true).truncate(true).open(path)?))
+        Ok(self.wrap(
+            options.read(true).write(true).create(true).truncate(true).mode(0o600).open(path)?,
+        ))
     }
 
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {

@@ -195,6 +195,7 @@ impl Cluster {
             | Command::Vouching(Vouching::Update(_) | Vouching::SetEnabled(_))
             | Command::Restore(crate::RestoreCommand::Waited { .. })
             | Command::Partitions(_)
+            | Command::Accounts(_)
             | Command::Witness(_) => Replan::No,
             // A new price can change the values of fillers.
             Command::Hosting(command) if !matches!(**command, Hosting::SetPrice(_)) => Replan::No,
@@ -244,6 +245,7 @@ impl Cluster {
             Command::SetDefaults(new) => Ok(new.apply(&mut self.meta).map(|()| Reply::Done)?),
             Command::Restore(command) => command.apply(self).map(|()| Reply::Done),
             Command::Power(command) => Ok(command.apply(self).map(|()| Reply::Done)?),
+            Command::Accounts(command) => Ok(command.apply(self).map(|()| Reply::Done)?),
             Command::Idle(report) => self.report_idle(report, outcome),
             Command::MailSent(number) => self.mail_sent(*number),
             Command::DeployFiller(spec) => self.deploy_filler(spec, &entry.principal, outcome),

@@ -257,6 +257,8 @@ pub enum Command {
     Sources(crate::SourceReport),
     /// Changes whether a tenant or the cluster shares logs.
     ShareLogs(crate::ShareLogs),
+    /// Records the Unix accounts of tasks.
+    Accounts(crate::AccountCommand),
 }
 
 /// One job of [`Command::SubmitJobs`].
@@ -344,6 +346,7 @@ impl Command {
             }
             Command::ShareLogs(_) => Feature::SharedLogs,
             _ if has_spec(|spec| *spec.control.shares_logs) => Feature::SharedLogs,
+            Command::Accounts(_) => Feature::Accounts,
             Command::Report(tasks) | Command::NodeUp(NodeReport { tasks, .. })
                 if tasks.iter().any(|task| task.cause.is_some()) =>
             {

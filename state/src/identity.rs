@@ -1,6 +1,7 @@
 //! Users, their credentials and their secrets.
 
 pub(crate) mod access;
+pub(crate) mod accounts;
 pub(crate) mod binding;
 pub(crate) mod join;
 pub(crate) mod log_sharing;

@@ -98,6 +98,7 @@ pub use id::{
     ReplicaId, ReservationId,
 };
 pub use identity::access::{Access, Role, SecretHash, Token};
+pub use identity::accounts::{AccountClaim, AccountCommand, Accounts};
 pub use identity::binding::Binding;
 pub use identity::join::{Admits, Enrollment, JoinToken, Joining, RejoinObstacle};
 pub use identity::log_sharing::{LogSharing, ShareLogs};

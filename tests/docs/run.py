@@ -30,6 +30,8 @@ GUESTS = ROOT / "docs/getting-started/guest-mode.md"
 PLANNING = ROOT / "docs/getting-started/planning.md"  # It has no commands.
 PAGES = [ROOT / "README.md", *sorted(set(ROOT.glob("docs/getting-started/*.md")) - {KUBERNETES, GUESTS, PLANNING})]
 TIMEOUT_S = 60
+# The pages are for an ordinary user.
+READER = {"user": 65534, "group": 65534, "extra_groups": []} if os.geteuid() == 0 else {}
 FENCE = re.compile(r"^ *```(\w*)\n(.*?)^ *```$", re.M | re.S)
 # A command with a here-document, or a line with its continuation lines.
 COMMAND = re.compile(r"^[^\n]*<<'(\w+)'\n.*?^\1$|^ *[^#\s](?:\\\n|[^\n])*", re.M | re.S)
@@ -58,7 +60,10 @@ class Terminal:
         self.port = self.ports[PORTS[0]]
         shutil.copytree(ROOT / "examples", home / "examples")
         (home / "bin").mkdir()
-        (home / "bin/rowen").symlink_to(Path(ROWEN).resolve(strict=True))
+        # That user may be unable to enter the directory of the binary.
+        shutil.copy(ROWEN, home / "bin/rowen")
+        for path in [home, *home.rglob("*")] if READER else []:
+            os.chown(path, READER["user"], READER["group"])
         self.env = {
             "PATH": f"{home}/bin:{os.environ['PATH']}",
             "HOME": str(home),
@@ -70,7 +75,7 @@ class Terminal:
         with open(self.home / "output", "a") as output:
             return subprocess.Popen(
                 ["bash", "-a", "-o", "pipefail", "-c", script], cwd=self.env["PWD"], env=self.env,
-                stdin=subprocess.DEVNULL, stdout=output, stderr=output, start_new_session=True,
+                stdin=subprocess.DEVNULL, stdout=output, stderr=output, start_new_session=True, **READER,
             )
 
     def run(self, command):

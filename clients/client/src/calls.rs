@@ -211,6 +211,8 @@ calls! {
         release_user(ReleaseUserRequest, request) -> ReleaseUserResponse;
         get_log_sharing(GetLogSharingRequest) -> LogSharing;
         set_log_sharing(SetLogSharingRequest, request) -> LogSharing;
+        get_accounts(GetAccountsRequest) -> Accounts;
+        set_accounts(SetAccountsRequest, request) -> Accounts;
     }
 }
 

@@ -16,6 +16,7 @@ mod identity;
 mod issuers;
 mod join_token;
 mod key_dir;
+pub mod private;
 mod unverified;
 mod validity;
 

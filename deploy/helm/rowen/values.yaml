@@ -77,8 +77,9 @@ kube:
 # An agent runs on each node with the label rowen.dev/agent=true.
 agent:
   enabled: true
-  # The Unix user of tasks other than pods, which must exist on the nodes. Use "{user}" for each job's own user.
-  taskUser: nobody
+  # The agent's --task-user, for tasks other than pods. By default, a job runs as its user, who must exist on the nodes,
+  # and a filler, tenant or buyer without an account receives its own user ID.
+  taskUser: ""
   # Lets a reimaged machine take over the name of a node that is down. See docs/guides/join-tokens.md for the risk.
   rejoin: false
   # For the agent's executable, key, tasks and logs. It must not be mounted with noexec. You cannot change it later.

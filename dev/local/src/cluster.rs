@@ -68,7 +68,8 @@ impl Cluster {
         if listen.port() == 0 {
             listen.set_port(free_address()?.port());
         }
-        fs::create_dir_all(data.join("logs"))
+        rowen_tls::private::create(&data)
+            .and_then(|()| fs::create_dir_all(data.join("logs")))
             .with_context(|| format!("cannot create {}", data.display()))?;
         // Processes are found again by this path in their arguments, so it must not have two forms.
         let data = data.canonicalize()?;

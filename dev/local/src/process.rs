@@ -84,6 +84,9 @@ impl Process {
         let mut command = Command::new(exe);
         // The folder is named in a variable, because `exe` may be an older build that would refuse the flag.
         command.arg("agent").args(args.as_flattened()).env("ROWEN_AGENT_TURNS", data.join("turns"));
+        // A local cluster belongs to one user, and only that user can enter its directory.
+        let own = nix::unistd::User::from_uid(nix::unistd::geteuid())?;
+        command.env("ROWEN_TASK_USER", own.map(|user| user.name).unwrap_or_default());
         let tmp = data.join("tmp");
         if tmp.is_dir() {
             command.env("TMPDIR", tmp);

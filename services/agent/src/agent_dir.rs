@@ -13,6 +13,7 @@ use std::{
 
 use anyhow::Context;
 use nix::fcntl::{Flock, FlockArg};
+use rowen_tls::private;
 use tempfile::NamedTempFile;
 
 use crate::{clock, fencing::lease::LeaseFile};
@@ -49,6 +50,7 @@ impl AgentDir {
             .with_context(|| format!("dir: cannot create {}", tasks.display()))?;
         let path = fs::canonicalize(path)?;
         let lock = lock(&path)?;
+        make_private(&path).context("dir: cannot change the permissions")?;
         check(&path, &Machine { id: known(MACHINE_ID), product: known(PRODUCT_UUID) })?;
         let id = folder_id(&path).context("dir: cannot write the directory ID")?;
         let boot_id = clock::boot_id().context("cannot read the machine's boot ID")?;
@@ -64,6 +66,15 @@ impl AgentDir {
     pub(crate) fn write_endless_lease(dir: &Path) -> io::Result<()> {
         LeaseFile::open(&dir.join(ENDLESS_LEASE))?.write(ENDLESS_MS)
     }
+}
+
+/// Closes the directory to other users. The tasks of a root agent must still reach their own directories and files.
+fn make_private(dir: &Path) -> io::Result<()> {
+    let others = if nix::unistd::geteuid().is_root() { 0o011 } else { 0 };
+    private::restrict(dir, others)?;
+    private::restrict(&dir.join("tasks"), others)?;
+    private::restrict(&dir.join("lock"), 0)?;
+    private::restrict_all(&dir.join("tls"))
 }
 
 fn lock(dir: &Path) -> anyhow::Result<Flock<File>> {

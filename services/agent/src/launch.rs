@@ -1,6 +1,8 @@
 //! Prepares the files, ports and limits that a task needs before it starts.
 
+pub(crate) mod accounts;
 pub(crate) mod blobs;
+pub(crate) mod buyer_dirs;
 pub(crate) mod cache;
 pub(crate) mod job_dirs;
 pub(crate) mod limits;

@@ -94,9 +94,9 @@ pub struct Config {
     pub simulate: Option<Simulate>,
     /// The executable to run as `<shim> shim <task dir>` and `<shim> probe-gpus`.
     pub shim: PathBuf,
-    /// A rule for the user that each task runs as: see [`user::Name::of`].
+    /// A rule for the user that each task runs as: see [`user::Name::of`]. If it is empty, the leader decides.
     pub task_user: String,
-    /// Run the jobs and SSH shells of buyers even if their user is root.
+    /// Run the jobs and SSH shells of buyers even if their user is root or the agent's user.
     pub allow_root_buyers: bool,
     /// Names of programs that may use a GPU between two owners, if they run as root.
     pub gpu_services: Vec<String>,
@@ -114,8 +114,8 @@ pub struct Config {
     pub cpusets: bool,
     /// The systemd scope for those cgroups. By default, they are created below the agent's cgroup.
     pub systemd_scope: Option<String>,
-    /// Give each job its own `/dev/shm`.
-    pub private_shm: bool,
+    /// Give each job its own `/dev/shm`. By default, the agent does so if it can.
+    pub private_shm: Option<bool>,
     /// Give tasks with GPUs the node's IMEX channels instead of their job's channel.
     pub keep_imex_channels: bool,
     /// The directory to which the logs of finished tasks are copied.

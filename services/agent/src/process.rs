@@ -315,7 +315,13 @@ pub fn power_off(dir: &Path) -> usize {
         }
         std::thread::sleep(Duration::from_millis(5));
     }
-    folders.iter().for_each(|folder| remove_cgroups(folder));
+    for folder in &folders {
+        remove_cgroups(folder);
+        let spec = json_file::read::<spec::Spec>(&folder.join(spec::SPEC_FILE)).ok();
+        if let Some(shm) = spec.and_then(|spec| spec.isolation.shm) {
+            let _ = crate::launch::job_dirs::remove_shm(&shm); // The agent may have removed it.
+        }
+    }
     killed
 }
 

@@ -39,6 +39,15 @@ pub(crate) enum AccountError {
     Timeout,
     #[error("task-user: cannot create a directory for {name}")]
     Directory { name: String },
+    #[error("task-user: {name} cannot enter {}; allow all users to traverse the parents of --dir", dir.display())]
+    Unreachable { name: String, dir: std::path::PathBuf },
+    #[error(
+        "task-user: the assigned ID {id} belongs to {name} on this node; run `rowen user set-accounts --ids`"
+    )]
+    IdInUse { id: u32, name: String },
+    /// The leader's reason.
+    #[error("task-user: {0}")]
+    Refused(String),
 }
 
 /// The cause of a stop that has only a `reason`. `None` if the reason is empty, because the task ends by itself.

@@ -643,6 +643,7 @@ impl Shell {
             witness_port: self.witnesses.port.into(),
             cluster_ms: self.core.outage.cluster_ms(clock::boottime_ms()).unwrap_or(0),
             buyer_access: self.buyer_access.into(),
+            accounts: Some(self.tasks.account_policy()),
             unlimited: unlimited(self.tasks.cgroups.unlimited, self.gpus.open_to_all()),
             unenforced: Some(v1::UnenforcedLimits {
                 cores_and_memory: self.tasks.cgroups.unlimited.unwrap_or_default().into(),

@@ -18,6 +18,7 @@ mod guard;
 mod inside;
 mod log_file;
 mod output_file;
+pub(crate) mod passwd;
 mod pod;
 mod program;
 mod pump;
@@ -45,7 +46,7 @@ use nix::{
 };
 
 pub(crate) use cgroup::Parents;
-pub(crate) use devices::{Mounts, device_controller, gpu_minor, obstacle};
+pub(crate) use devices::{Mounts, can_hide_processes, device_controller, gpu_minor, obstacle};
 pub(crate) use log_file::{segments, sizes};
 pub(crate) use scope::{SHIM_CGROUP, Scope};
 pub use session::{run as run_session, run_pmix_server};

@@ -12,7 +12,7 @@ use std::{
 
 use serde::{Deserialize, Serialize};
 
-pub use self::isolation::{Imex, Isolation};
+pub use self::isolation::{Bind, Imex, Isolation};
 use crate::{
     binding::Binding,
     cause::{EndCause, StopCause},

@@ -20,6 +20,7 @@ mod privacy;
 mod progress;
 mod result;
 mod retention;
+mod separation;
 mod shims;
 mod sources;
 pub(crate) mod task_dir;
@@ -41,7 +42,7 @@ use tokio::{
     task::{AbortHandle, JoinHandle, spawn_blocking},
 };
 
-use self::{binder::Binder, failures::Failures, privacy::Privacy};
+use self::{binder::Binder, failures::Failures, privacy::Privacy, separation::NodeMounts};
 pub(crate) use self::{
     claims::kill_stray_pods,
     found::{Found, find},
@@ -60,11 +61,11 @@ use crate::{
     gpus::Gpus,
     json_file,
     launch::{
+        accounts::{self, Policy},
         blobs::Texts,
         cache::{self, Cache},
-        job_dirs::JobDirs,
         ports::Ports,
-        tmp_dir,
+        script, tmp_dir,
     },
     shim,
     spec::{self, Order, Spec, StopLine},
@@ -108,7 +109,10 @@ pub(crate) struct Tasks {
     pub(crate) checks: Checks,
     privacy: Privacy,
     sources: sources::Waiting,
-    job_dirs: JobDirs,
+    accounts: Policy,
+    /// For 0.6.0: the default account of the tasks that were found at startup.
+    earlier_user: v1::EarlierUser,
+    mounts: NodeMounts,
     monitors: BTreeMap<TaskKey, progress::Monitor>,
     turns: Option<turns::Turns>,
     handles: BTreeMap<TaskKey, Handle>,
@@ -186,13 +190,6 @@ impl Tasks {
             .context("cannot listen on the loopback interface to serve preemption notices")?;
         let ports = Ports::reserve(&config.addr, gpus.len(), port_seed(&config.node));
         let turns = config.turns.as_deref().map(turns::Turns::open).transpose();
-        if let Some(why) = config.private_shm.then(shim::obstacle).flatten() {
-            anyhow::bail!("--private-shm: {why}");
-        }
-        anyhow::ensure!(
-            !(config.private_shm && dir.path.starts_with("/dev/shm")),
-            "--private-shm: tasks could not see a --dir in /dev/shm; choose another directory"
-        );
         let mut cgroups = cgroups(&config, &dir);
         let mut cache = Cache::open(&dir.path, &dir.tasks, &dir.boot_id, config.cache_bytes)
             .context("dir: cannot read the cache directory")?;
@@ -206,7 +203,9 @@ impl Tasks {
             cache,
             privacy: Privacy::default(),
             sources: sources::Waiting::default(),
-            job_dirs: JobDirs::new(config.private_shm, &dir.id),
+            accounts: Policy::new(&config),
+            earlier_user: accounts::earlier_user(found.iter().map(|found| &found.spec)),
+            mounts: NodeMounts::open(&config, &dir)?,
             checks: Checks::open(&config, &dir.path, &cgroups, events.clone())
                 .context("dir: cannot prepare the directory for health checks")?,
             cgroups,
@@ -239,12 +238,19 @@ impl Tasks {
     fn adopt(&mut self, mut found: Found) {
         let key = wire::key_of(&found.spec);
         let stops = found.follow(self.events.clone());
-        self.job_dirs.adopt(&found.spec, stops.is_some());
         // For 0.6.0: it let the group of an instance's user read the instance's files.
         if stops.is_some()
             && let Err(error) = cache::restrict(&found.dir, found.spec.user.as_ref())
         {
             tracing::warn!(?key, %error, "cannot make a task's cached files private");
+        }
+        self.mounts.job_dirs.adopt(&found.spec, stops.is_some());
+        self.mounts.buyer_dirs.adopt(&found.spec);
+        // For 0.6.0: its scripts can be read by the whole group of their user.
+        if let Some(Err(error)) =
+            found.spec.user.as_ref().map(|user| script::restrict(&found.dir, user.uid))
+        {
+            tracing::warn!(task = %found.dir.display(), %error, "cannot make a task's script private");
         }
         let kernels =
             found.spec.processes.first().and_then(|env| env.get(cache::kernels::VARIABLE));
@@ -284,7 +290,9 @@ impl Tasks {
     }
 
     /// Replaces the desired tasks. `for_buyer` is set if the node is being leased to a buyer.
-    pub(crate) fn want(&mut self, tasks: Vec<v1::DesiredTask>, for_buyer: bool) {
+    pub(crate) fn want(&mut self, mut tasks: Vec<v1::DesiredTask>, for_buyer: bool) {
+        tasks.iter_mut().for_each(|task| accounts::complete(task, self.earlier_user));
+        self.mounts.buyer_dirs.want(&tasks, for_buyer);
         self.privacy.want(&self.cache, &tasks, for_buyer);
         self.texts.forget_others(&tasks);
         self.revoke_claims(&tasks);
@@ -294,9 +302,15 @@ impl Tasks {
         self.wanted.keys().for_each(|key| self.update_lease_files(key));
     }
 
+    /// How this agent selects accounts.
+    pub(crate) fn account_policy(&self) -> v1::AccountPolicy {
+        self.accounts.report(self.earlier_user)
+    }
+
     /// Applies the leader's plan for the cache.
     pub(crate) fn plan_cache(&mut self, plan: v1::CachePlan) {
         self.privacy.plan(&self.cache, plan.for_buyer);
+        self.mounts.buyer_dirs.want(&[], plan.for_buyer);
         self.warm.follow(plan);
     }
 
@@ -534,7 +548,10 @@ impl Tasks {
         self.meters.look(now, &self.events);
         let lives = |key: &TaskKey| self.handles.get(key).is_some_and(|task| task.stops.is_some());
         self.privacy.enforce(&self.cache, |key| self.wanted.contains_key(key) || lives(key));
-        self.job_dirs.sweep(|task| self.has_unfinished_peer(task) || core.group_lives(*task));
+        self.mounts.buyer_dirs.sweep(|key| self.wanted.contains_key(key) || lives(key));
+        self.mounts
+            .job_dirs
+            .sweep(|task| self.has_unfinished_peer(task) || core.group_lives(*task));
         if now < self.tidy_at_ms {
             return;
         }

@@ -16,12 +16,14 @@ use nix::{
     errno::Errno,
     libc::{SYS_setgroups, syscall},
     unistd::{
-        Gid, Uid, User, chdir, chown, getgrouplist, setfsgid, setfsuid, setgid, setgroups, setuid,
+        Gid, Group, Uid, User, chdir, chown, getgrouplist, setfsgid, setfsuid, setgid, setgroups,
+        setuid,
     },
 };
+use rowen_api::v1::TaskAccount;
 use serde::{Deserialize, Serialize};
 
-use crate::released::AccountError;
+use crate::{launch::script, released::AccountError};
 
 /// The only variables that tasks inherit from the agent.
 const INHERITED: [&str; 9] =
@@ -33,9 +35,6 @@ pub(crate) const FOLDER: &str = "work";
 
 /// Lower UIDs belong to system accounts (`UID_MIN` in login.defs).
 const FIRST_PERSON: u32 = 1_000;
-
-/// The value of `{user}` for filler instances, which belong to no person.
-const OF_FILLERS: &str = "rowen-filler";
 
 /// A user, identified by numeric IDs because a name may resolve to another user by the time the shim starts.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -50,13 +49,17 @@ pub struct TaskUser {
 }
 
 /// The name of the user that a task runs as, and the restrictions on the account that it may resolve to.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Name {
     name: String,
     /// Whether the user is the person who owns the task. If so, the task gets that person's groups and home directory.
     is_person: bool,
     /// Accounts with a lower UID are rejected.
     first_uid: u32,
+    /// The ID and the login name to use if the node has no such account.
+    assigned: Option<(u32, String)>,
+    /// Why the task may use no account.
+    refusal: Option<String>,
 }
 
 impl Name {
@@ -64,16 +67,33 @@ impl Name {
     /// user. Returns `None` if the task runs as the agent's own user.
     pub fn of(rule: &str, tenant: &str, user: &str) -> Option<Name> {
         let is_person = rule.contains("{user}") && !user.is_empty();
-        let user = if user.is_empty() { OF_FILLERS } else { user };
         let first_uid = match rule.contains("{tenant}") || rule.contains("{user}") {
             _ if is_person => FIRST_PERSON,
             true => 1, // A tenant could be named `root`.
             false => 0,
         };
-        // Replace both placeholders in one pass, so that `{user}` in a tenant's name is not expanded.
-        let parts = rule.split("{tenant}").map(|part| part.replace("{user}", user));
-        let name = parts.collect::<Vec<_>>().join(tenant);
-        (!name.is_empty()).then_some(Name { name, is_person, first_uid })
+        let name = rowen_api::accounts::expand(rule, tenant, user);
+        (!name.is_empty()).then_some(Name { name, is_person, first_uid, ..Name::default() })
+    }
+
+    /// The account that the leader has chosen. A buyer's login name does not depend on whether the account exists.
+    /// Any other assigned ID has a name of its own, because programs create paths such as `/tmp/$USER`.
+    pub(crate) fn decided(account: &TaskAccount, is_buyers: bool, is_filler: bool) -> Name {
+        let TaskAccount { name, id, .. } = account;
+        let login =
+            if is_buyers && !name.is_empty() { name.clone() } else { format!("rowen-{id}") };
+        Name {
+            name: name.clone(),
+            is_person: !is_filler,
+            first_uid: if name.starts_with("rowen-") { 1 } else { FIRST_PERSON },
+            assigned: (*id != 0).then_some((*id, login)),
+            refusal: None,
+        }
+    }
+
+    /// A name for which [`find`] fails with the leader's reason.
+    pub(crate) fn refused(refusal: String) -> Name {
+        Name { refusal: Some(refusal), ..Name::default() }
     }
 
     /// Whether [`find`] would accept UID 0.
@@ -85,7 +105,11 @@ impl Name {
 /// The login name for a buyer whose tasks run as this user. `None` means the agent's own user.
 pub(crate) fn login(name: Option<Name>) -> String {
     let own = || User::from_uid(Uid::effective()).ok().flatten().map(|user| user.name);
-    name.map(|name| name.name).or_else(own).unwrap_or_default()
+    let login = |Name { name, assigned, .. }| match assigned {
+        Some((_, login)) if name.is_empty() => login,
+        _ => name,
+    };
+    name.map(login).or_else(own).unwrap_or_default()
 }
 
 /// The UID and GID of a task that runs as `user`. `None` means the agent's own user.
@@ -123,9 +147,31 @@ pub struct Account {
     /// Empty unless the user is a person.
     groups: Vec<Gid>,
     is_person: bool,
+    /// Whether the ID is one that the cluster has assigned, which the node's user database lacks.
+    is_assigned: bool,
 }
 
 impl Account {
+    fn assigned(id: u32, name: &str) -> anyhow::Result<Account> {
+        let (uid, gid) = (Uid::from_raw(id), Gid::from_raw(id));
+        let user = User::from_uid(uid)?.map(|user| user.name);
+        if let Some(name) = user.or(Group::from_gid(gid)?.map(|group| group.name)) {
+            return Err(AccountError::IdInUse { id, name }.into());
+        }
+        let shell = if Path::new("/bin/bash").exists() { "/bin/bash" } else { "/bin/sh" }.into();
+        let (passwd, gecos, dir) = Default::default();
+        let user = User { name: name.to_owned(), passwd, uid, gid, gecos, dir, shell };
+        Ok(Account { user, groups: Vec::new(), is_person: true, is_assigned: true })
+    }
+
+    /// Gives an assigned ID its home directory, and returns its lines in `/etc/passwd` and `/etc/group`.
+    pub(crate) fn register(&mut self, home: PathBuf) -> Option<[String; 2]> {
+        let User { name, uid, gid, dir, shell, .. } = self.is_assigned.then_some(&mut self.user)?;
+        *dir = home;
+        let user = format!("{name}:*:{uid}:{gid}::{}:{}", dir.display(), shell.display());
+        Some([user, format!("{name}:*:{gid}:")])
+    }
+
     pub(crate) fn ids(&self) -> TaskUser {
         let groups = self.groups.iter().map(|group| group.as_raw()).collect();
         TaskUser { uid: self.user.uid.as_raw(), gid: self.user.gid.as_raw(), groups }
@@ -149,8 +195,18 @@ impl Account {
 }
 
 /// Looks up the account with this name. This can block for a long time, because the name service may be remote.
-pub fn find(Name { name, is_person, first_uid }: &Name) -> anyhow::Result<Account> {
-    let user = User::from_name(name)?;
+pub fn find(
+    Name { name, is_person, first_uid, assigned, refusal }: &Name,
+) -> anyhow::Result<Account> {
+    if let Some(refusal) = refusal {
+        return Err(AccountError::Refused(refusal.clone()).into());
+    }
+    let user = if name.is_empty() { None } else { User::from_name(name)? };
+    if let Some((id, login)) = assigned
+        && user.as_ref().is_none_or(|user| user.uid.as_raw() < *first_uid && name != login)
+    {
+        return Account::assigned(*id, login);
+    }
     let user = user.ok_or_else(|| AccountError::Missing { name: name.clone() })?;
     let uid = user.uid.as_raw();
     ensure!(
@@ -161,7 +217,7 @@ pub fn find(Name { name, is_person, first_uid }: &Name) -> anyhow::Result<Accoun
         true => getgrouplist(&CString::new(name.as_str())?, user.gid)?,
         false => Vec::new(),
     };
-    Ok(Account { user, groups, is_person: *is_person })
+    Ok(Account { user, groups, is_person: *is_person, is_assigned: false })
 }
 
 /// The user's subdirectory of a task's directory.
@@ -182,6 +238,7 @@ pub fn prepare(
         fs::create_dir_all(&own)?;
         chown(&own, Some(user.uid), Some(user.gid))?;
         fs::set_permissions(&own, Permissions::from_mode(0o700))?;
+        script::restrict(task, user.uid.as_raw())?;
         // The user can traverse the task's directory, and read its group-readable files. See `json_file::share`.
         chown(task, None, Some(user.gid))?;
         fs::set_permissions(task, Permissions::from_mode(0o2710))

@@ -6,6 +6,7 @@
 
 use std::{
     io,
+    os::unix::fs::MetadataExt as _,
     path::PathBuf,
     sync::{Arc, Mutex},
     time::Duration,
@@ -105,6 +106,25 @@ impl Store {
             objects: Arc::new(PrefixStore::new(self.base.clone(), prefix)),
             root: self.root.as_ref().map(|root| root.with_file_name(prefix)),
             ..self.clone()
+        }
+    }
+
+    /// Closes the areas of a directory to other users, unless the operator shares one with a group of gateways.
+    pub(crate) async fn make_private(&self) {
+        let areas = [PREFIX, crate::receipts::archive::AREA, crate::responses::storage::AREA];
+        let dirs: Vec<PathBuf> = areas.iter().filter_map(|area| self.area(area).root).collect();
+        let restrict = move || {
+            for dir in dirs {
+                let is_shared = dir.metadata().is_ok_and(|dir| dir.mode() & 0o020 != 0);
+                if let Err(error) =
+                    rowen_tls::private::restrict(&dir, if is_shared { 0o070 } else { 0 })
+                {
+                    tracing::warn!(dir = %dir.display(), %error, "cannot make the store private");
+                }
+            }
+        };
+        if self.root.is_some() {
+            let _ = tokio::task::spawn_blocking(restrict).await;
         }
     }
 

@@ -62,6 +62,8 @@ const RULES: &[(&str, &str, Right)] = &[
     ("rowen.v1.AccessService", "GetLogin", Ask),
     ("rowen.v1.AccessService", "ListSecrets", SubmitJobs),
     ("rowen.v1.AccessService", "ListTokens", Operate),
+    ("rowen.v1.AccessService", "GetAccounts", Operate),
+    ("rowen.v1.AccessService", "SetAccounts", Operate),
     ("rowen.v1.AccessService", "ListUsers", Operate),
     ("rowen.v1.AccessService", "Login", Ask),
     ("rowen.v1.AccessService", "Logout", Ask),

@@ -28,7 +28,7 @@ mod roles;
 pub(crate) mod sources;
 mod step;
 mod step_usage;
-mod unix_user;
+pub(crate) mod unix_user;
 
 pub(crate) use cluster::cluster_defaults;
 pub(crate) use job::{apply_defaults, tolerance_ms};

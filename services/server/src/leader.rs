@@ -4,6 +4,7 @@
 //! A replica discards its [`Term`] and its [`Leading`] state when it loses the leadership, and the next leader rebuilds
 //! them from the replicated state.
 
+pub(crate) mod accounts;
 pub(crate) mod admission;
 pub(crate) mod agents;
 pub(crate) mod bridges;

@@ -101,6 +101,8 @@ kinds! {
 
     PlannerFailed "planner_failed" "RowenPlannerFailed" "The scheduler has failed",
     PlannerSkipsWork "planner_skips_work" "RowenPlannerSkipsWork" "The scheduler has failed",
+    AccountUnusable "account_unusable" "RowenAccountUnusable" "Unix users of tasks",
+    RootJobs "root_jobs" "RowenRootJobs" "Unix users of tasks",
     WaitOverdue "wait_overdue" "RowenWaitOverdue" "A wait is overdue",
     NoPodScheduler "no_pod_scheduler" "RowenPodSchedulerMissing" "Pods are not scheduled",
     NoGateway "no_gateway" "RowenGatewayMissing" "A wait is overdue",
@@ -153,6 +155,7 @@ impl Kind {
             | Kind::PowerLimitExceeded
             | Kind::PowerMisdeclared => "docs/guides/site-emergencies.md",
             Kind::PlannerFailed | Kind::PlannerSkipsWork => "docs/guides/scheduler-emergencies.md",
+            Kind::AccountUnusable | Kind::RootJobs => "docs/guides/isolation.md",
             _ => "docs/guides/emergencies.md",
         }
     }

@@ -1,5 +1,6 @@
 //! Lists what needs an operator's attention, for `rowen status`, the console and the metrics.
 
+mod accounts;
 pub(crate) mod certificates;
 mod checks;
 mod clocks;
@@ -116,6 +117,7 @@ fn of_state(view: &Cluster, expired: &BTreeSet<String>) -> Vec<Problem> {
         sites::without_nodes(view),
         of_nodes(view, expired),
         sites::of_power(view),
+        accounts::unusable(view),
         of_fillers(view),
         serving::of_updates(view),
         of_buyers(view),
@@ -195,7 +197,13 @@ fn of_fillers(view: &Cluster) -> Vec<Problem> {
             && filler.failures > 0
             && !states.any(|state| state == "ready")
     });
-    let names: Vec<&str> = failing.map(|filler| filler.spec.name.as_str()).collect();
+    let described = |filler: &rowen_state::Filler| match &filler.failure {
+        Some(failure) if !failure.message.is_empty() => {
+            format!("{} ({})", filler.spec.name, failure.message)
+        }
+        _ => filler.spec.name.clone(),
+    };
+    let names: Vec<String> = failing.map(described).collect();
     Vec::from_iter((!names.is_empty()).then(|| {
         let count = words::count(names.len() as u64, "filler");
         let list = words::shortened(&names.join(", "), LIST_CHARS);

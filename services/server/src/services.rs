@@ -2,6 +2,7 @@
 //! command.
 
 mod access;
+mod accounts;
 mod activity;
 pub(crate) mod agent;
 mod backup;

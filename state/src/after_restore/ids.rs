@@ -62,6 +62,7 @@ impl Cluster {
         let skipped_jobs = peak_s * PEAK_JOBS_PER_S + (age_s - peak_s) * SUSTAINED_JOBS_PER_S;
         let (frequent, rare) = (age_s * FREQUENT_PER_S, age_s * RARE_PER_S);
         self.skip_job_numbers(skipped_jobs);
+        crate::Accounts::skip_lost_ids(self, age_s);
 
         let meta = &mut self.meta;
         let restore = Restore { index: meta.applied, age_s, last_job: meta.last_job, skipped_jobs };

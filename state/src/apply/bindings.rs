@@ -4,7 +4,8 @@ use std::sync::Arc;
 
 use super::Answer;
 use crate::{
-    Absent, Binding, Cluster, Counted, Refusal, Reply, cluster::clip, identity::binding::BINDINGS,
+    Absent, Access, Binding, Cluster, Counted, Feature, Refusal, Reply, cluster::clip,
+    identity::binding::BINDINGS,
 };
 
 impl Cluster {
@@ -17,7 +18,14 @@ impl Cluster {
         if bound.len() >= BINDINGS && !bound.contains_key(&key) {
             return Err(Refusal::too_many(Counted::Bindings, BINDINGS));
         }
-        let bindings = &mut Arc::make_mut(&mut self.access).bindings;
+        let is_new = !bound.contains_key(&key) && !self.is_earlier_login(binding);
+        let is_checked = self.has(Feature::Accounts);
+        let Access { bindings, accounts, .. } = Arc::make_mut(&mut self.access);
+        if binding.unix_user.is_some() {
+            accounts.unverified.remove(&key);
+        } else if is_new && is_checked {
+            accounts.unverified.insert(key.clone());
+        }
         bindings.earlier.remove(&key);
         bindings.bound.insert(key, binding.clone());
         self.derived.access_hash = self.access.hash(self.meta.version);
@@ -32,6 +40,7 @@ impl Cluster {
         }
         let access = Arc::make_mut(&mut self.access);
         access.bindings.bound.remove(&key);
+        access.accounts.unverified.remove(&key);
         access.tokens.retain(|secret, token| {
             token.tenant != *tenant || token.login_name(secret) != Some(user)
         });

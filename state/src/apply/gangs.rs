@@ -22,6 +22,7 @@ impl Cluster {
         outcome: &mut Outcome,
     ) {
         self.keep_attempt(id, outcome);
+        crate::Accounts::note_start(self, id, places);
         Recovery::finish(self, id, places);
         let (now_ms, epoch) = (self.meta.now_ms, self.epoch());
         self.meta.last_allocation += 1;

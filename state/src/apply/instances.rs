@@ -6,9 +6,10 @@ use rowen_planted::{Bug, planted};
 
 use super::gangs::new_task;
 use crate::{
-    Allocation, AllocationId, AttemptNodes, Cluster, Effect, Failure, Feature, Filler, FillerId,
-    FillerSpec, Guest, GuestTotals, Happened, Headcount, Misfit, NodeId, Outcome, Owner, Place,
-    Revision, StopReason, TaskPhase, fillers::rollout::FIRST_PAUSE_MS, jobs::retry::pause_ms,
+    Allocation, AllocationId, AttemptNodes, Cluster, Effect, EndCause, Failure, Feature, Filler,
+    FillerId, FillerSpec, Guest, GuestTotals, Happened, Headcount, Misfit, NodeId, Outcome, Owner,
+    Place, Revision, StopReason, TaskPhase, fillers::rollout::FIRST_PAUSE_MS,
+    jobs::retry::pause_ms,
 };
 
 /// The exit of an instance that ran for at least this long does not count toward its filler's backoff.
@@ -27,6 +28,9 @@ pub(super) struct Shortfall {
     /// The instances that were evicted just now, newest first, each with how long it can serve on.
     evicted: Vec<(AllocationId, u64)>,
 }
+
+/// The exit code of a task that could not be launched.
+const NOT_LAUNCHED: i32 = 125;
 
 impl Cluster {
     /// `headcounts` caches the counts of fillers between consecutive starts.
@@ -369,7 +373,10 @@ impl Cluster {
         let task = allocation.tasks[rank].clone();
         let (now_ms, node, message) = (self.meta.now_ms, task.node, task.message.clone());
         let code = if let TaskPhase::Exited { code } = task.phase { Some(code) } else { None };
-        let failure = code.filter(|_| allocation.stop.is_none());
+        // Another instance would lack the account too, so the filler backs off and shows the cause.
+        let lacks_account = self.has(Feature::Accounts) && *task.cause == Some(EndCause::NoAccount);
+        let failure = code.or(lacks_account.then_some(NOT_LAUNCHED));
+        let failure = failure.filter(|_| allocation.stop.is_none());
         let failure =
             failure.map(|exit_code| Failure { number, node, exit_code, message, at_ms: now_ms });
         if self.has(Feature::Rollouts) {

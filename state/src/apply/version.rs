@@ -118,6 +118,9 @@ impl Cluster {
         if introduces(Feature::KeyReplacement) {
             self.expire_peer_keys();
         }
+        if introduces(Feature::Accounts) {
+            crate::Accounts::adopt(self);
+        }
         self.note_redundancy();
     }
 }

@@ -98,6 +98,7 @@ impl Command {
             Command::Partitions(command) => command.summary(),
             Command::Sites(rules) => rules.summary(),
             Command::ShareLogs(change) => change.summary(),
+            Command::Accounts(command) => command.summary(),
             Command::SetDefaults(new) => new.summary(),
             Command::Restore(command) => command.summary().into(),
             Command::Power(command) => command.summary(),

@@ -151,6 +151,7 @@ pub struct Access {
     pub(crate) joins: Since<4, super::join::Joins>,
     pub(crate) teams: Since<6, crate::teams::Teams>,
     pub(crate) log_sharing: Since<8, super::log_sharing::LogSharing>,
+    pub(crate) accounts: Since<8, crate::Accounts>,
 }
 
 impl Access {
@@ -166,6 +167,11 @@ impl Access {
     /// The token with this name, and the hash of its secret.
     pub fn token_named(&self, name: &str) -> Option<(&SecretHash, &Token)> {
         self.tokens.iter().find(|(_, token)| token.name == name)
+    }
+
+    /// All tokens, and the users that they act as.
+    pub fn token_users(&self) -> impl Iterator<Item = (&Token, crate::User)> {
+        self.tokens.iter().map(|(secret, token)| (token, token.acts_as(secret)))
     }
 
     /// The tokens that logins have issued, and their users.

@@ -178,6 +178,8 @@ pub struct Job {
     pub interruptions: crate::Since<7, u32>,
     /// The versions of its cached files, from its first start on. See [`crate::Cluster::source_owner`].
     pub sources: crate::Since<8, crate::ResolvedSources>,
+    /// Whether release 0.6.0 has started the job, so that later attempts run under the same Unix account.
+    pub keeps_account: crate::Since<8, bool>,
 }
 
 /// The nodes on which the workers of an earlier attempt ran, by rank. Their logs are still there.
@@ -286,6 +288,7 @@ impl Job {
             idle_warning: None.into(),
             is_held_for_sales: false.into(),
             most_workers: 0.into(),
+            keeps_account: false.into(),
             recovery: None.into(),
             interruptions: 0.into(),
             sources: Default::default(),

@@ -8,6 +8,7 @@ use std::process::{Child, Command, Output, Stdio};
 
 use nix::sys::signal::{SigHandler, Signal, kill, signal};
 use nix::unistd::Pid;
+use nix::unistd::{User, getuid};
 use rowen_client::Options;
 use serde_json::{Value, json};
 
@@ -379,6 +380,8 @@ impl Group {
         command
             .args(args)
             .env("RUST_LOG", "info,openraft=warn")
+            // The users of these tests have no accounts, and their tasks write to the test's directory.
+            .env("ROWEN_TASK_USER", User::from_uid(getuid()).unwrap().unwrap().name)
             .stdin(Stdio::null())
             .stdout(log.try_clone().unwrap())
             .stderr(log);

@@ -3,7 +3,9 @@
 
 use std::{collections::BTreeSet, net::ToSocketAddrs as _};
 
-use rowen_api::v1::{Filler, FillerSpec};
+use rowen_api::v1::{AccountUpgrade, Accounts, Filler, FillerSpec};
+
+use rowen_views::words::shortened;
 
 use super::finding::{Check, Finding};
 
@@ -22,10 +24,62 @@ pub(super) fn of_machine(gateways: &[GatewayFlags]) -> Vec<Finding> {
 }
 
 /// Checks a cluster.
-pub(crate) fn of_cluster(fillers: &[Filler]) -> Vec<Finding> {
+pub(crate) fn of_cluster(fillers: &[Filler], accounts: Option<&Accounts>) -> Vec<Finding> {
     let specs = fillers.iter().filter_map(|filler| filler.spec.as_ref());
-    let problems = specs.filter_map(unguarded_engine).collect();
+    let mut problems: Vec<Finding> = specs.filter_map(unguarded_engine).collect();
+    match accounts {
+        Some(accounts) => problems.extend(accounts.upgrade.iter().flat_map(refused_users)),
+        None => {
+            problems.push(CHECK.skipped(
+                "accounts are checked only for an operator, after the replicas are upgraded",
+            ))
+        }
+    }
     CHECK.or_ok(problems, "this release refuses none of the cluster's settings")
+}
+
+/// For 0.6.0: its agents report neither their accounts nor `--task-user`, so each finding states its condition.
+fn refused_users(upgrade: &AccountUpgrade) -> Vec<Finding> {
+    let AccountUpgrade { root_nodes, other_nodes, .. } = upgrade;
+    let list = |names: &[String]| shortened(&names.join(", "), 2_000);
+    let mut problems = Vec::new();
+    if !root_nodes.is_empty() && !upgrade.needed_accounts.is_empty() {
+        problems.push(CHECK.warning(
+            format!(
+                "new jobs on {root_nodes} will no longer run as root, and will wait unless these accounts exist: {}",
+                list(&upgrade.needed_accounts)
+            ),
+            "Create the accounts before the agents restart, or set ROWEN_TASK_USER=root.",
+        ));
+    }
+    if !other_nodes.is_empty() && !upgrade.submitters.is_empty() {
+        problems.push(CHECK.warning(
+            format!(
+                "if an agent on {other_nodes} is not root, it will refuse these users, except the one with its own name: {}",
+                list(&upgrade.submitters)
+            ),
+            "Run the agent as root, or set ROWEN_TASK_USER to its own user.",
+        ));
+    }
+    if !other_nodes.is_empty() && upgrade.tenants.len() > 1 {
+        problems.push(CHECK.warning(
+            format!(
+                "if --task-user on {other_nodes} is a fixed name, it will refuse all but one of these tenants: {}",
+                list(&upgrade.tenants)
+            ),
+            "Remove the setting, so that each tenant has its own accounts.",
+        ));
+    }
+    if !upgrade.namesakes.is_empty() {
+        problems.push(CHECK.warning(
+            format!(
+                "only one tenant's user will keep each of these accounts: {}",
+                list(&upgrade.namesakes)
+            ),
+            "Rename the users, or use --task-user '{tenant}-{user}'.",
+        ));
+    }
+    problems
 }
 
 /// Whether a gateway with these further flags refuses to listen on an address.

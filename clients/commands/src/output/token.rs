@@ -1,6 +1,6 @@
 //! Formats tokens, users, members and secrets.
 
-use rowen_api::v1::{JoinToken, Member, Secret, Token, User};
+use rowen_api::v1::{Accounts, JoinToken, Member, Secret, Token, User};
 use rowen_terminal::Printable;
 use rowen_views::SecretRemovedView;
 
@@ -52,6 +52,19 @@ pub(crate) fn users(users: &[User], colour: bool) -> Printable {
     };
     let heads = ["USER", "TENANT", "UNIX USER", "ISSUER", "SUBJECT"];
     columns(&heads, users.iter().map(row).collect(), colour)
+}
+
+/// One line for each Unix account and each assigned ID, and the range of IDs.
+pub(crate) fn accounts(all: &Accounts, colour: bool) -> Printable {
+    let named = all.accounts.iter().map(|account| match account.tenant.as_str() {
+        "" => [account.name.clone(), "users without a tenant".into()],
+        tenant => [account.name.clone(), format!("tenant {tenant}")],
+    });
+    let assigned = all.ids.iter().map(|one| [one.id.to_string(), one.holder.clone()]);
+    let next = all.next_id.map_or("none is left".into(), |id| format!("{id} is next"));
+    let range = [format!("{}-{}", all.first_id, all.last_id), format!("(assigned IDs: {next})")];
+    let rows = named.chain(assigned).chain([range]).map(|row| row.map(word).into());
+    columns(&["ACCOUNT OR ID", "USED BY"], rows.collect(), colour)
 }
 
 /// One line for each member of a buyer.

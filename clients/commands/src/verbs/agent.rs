@@ -56,15 +56,21 @@ pub(crate) struct AgentArgs {
     /// Memory of each simulated GPU, in MiB.
     #[arg(long, value_name = "MIB", default_value_t = 81_920, requires = "simulate_gpus")]
     simulate_memory_mib: u64,
-    /// User to run tasks as [default: the agent's user]
+    /// User to run tasks as [default: the job's user for a root agent with TLS, or else the agent's user]
     ///
-    /// The user must exist on this node. `{user}` expands to the job's user and `{tenant}` to the job's tenant. Tasks
-    /// that run as the agent's user can read the agent's key.
-    #[arg(long, value_name = "USER", default_value = "", hide_default_value = true)]
+    /// The user must exist on this node. `{user}` expands to the job's user and `{tenant}` to the job's tenant. Name
+    /// the agent's own user, such as `root`, to run all jobs without separating them.
+    #[arg(
+        long,
+        value_name = "USER",
+        env = "ROWEN_TASK_USER",
+        default_value = "",
+        hide_default_value = true
+    )]
     task_user: String,
-    /// Allow buyers' jobs and SSH shells to run as root.
+    /// Allow buyers' jobs and SSH shells to run as the agent's user, which may be root.
     ///
-    /// By default, an agent with `--tls` refuses to run them as root, and its node then cannot be leased.
+    /// By default, a node with TLS cannot be leased unless buyers have their own user and `/tmp`.
     #[arg(long)]
     allow_root_buyers: bool,
     /// Name of a program that runs as root and may use a GPU between tasks (repeatable).
@@ -117,11 +123,18 @@ pub(crate) struct AgentArgs {
     /// Without a scope, systemd 258 or later cannot restart the agent while tasks run. The agent must run as root.
     #[arg(long, value_name = "NAME", env = "ROWEN_AGENT_SYSTEMD_SCOPE")]
     systemd_scope: Option<String>,
-    /// Give each job its own `/dev/shm`, which is removed after the job.
-    ///
-    /// The tasks, steps and sessions of a job on this node share it. The agent must run as root.
-    #[arg(long, env = "ROWEN_AGENT_PRIVATE_SHM", value_parser = clap::builder::BoolishValueParser::new())]
-    private_shm: bool,
+    /// Give each job its own `/dev/shm`, which is removed after the job [default: true if the agent is root]
+    #[arg(
+        long,
+        env = "ROWEN_AGENT_PRIVATE_SHM",
+        value_name = "BOOL",
+        num_args = 0..=1,
+        require_equals = true,
+        default_missing_value = "true",
+        hide_possible_values = true,
+        value_parser = clap::builder::BoolishValueParser::new()
+    )]
+    private_shm: Option<bool>,
     /// Let all jobs and fillers use the node's own IMEX channels, instead of a separate channel each.
     ///
     /// They can then share GPU memory across nodes. Set this on all nodes of an NVLink domain, or on none.
@@ -189,6 +202,9 @@ pub(super) fn run(args: AgentArgs, tls: Option<&Path>) -> Outcome {
 fn config(args: AgentArgs) -> anyhow::Result<Config> {
     if args.peer_bandwidth.bytes == 0 {
         bail!("--peer-bandwidth: must be at least 1MiB; to turn transfers off, use --no-peers");
+    }
+    if args.task_user.len() > 128 {
+        bail!("--task-user: must have at most 128 bytes");
     }
     let simulate = args.simulate_gpus.map(|gpus| Simulate {
         gpus,

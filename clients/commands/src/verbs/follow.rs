@@ -2,6 +2,7 @@
 //!
 //! After a leader change, the watch is reopened and each log resumes after the last printed line.
 
+use std::collections::BTreeSet;
 use std::process::ExitCode;
 use std::time::Duration;
 
@@ -79,7 +80,7 @@ pub(super) fn ending(job: &Job) -> String {
 
 async fn watch(session: &mut Session, id: u64, logs: bool) -> anyhow::Result<Job> {
     let mut tail: Option<LogTail> = None;
-    let mut told = String::new();
+    let mut told = Told::default();
     loop {
         let mut changes = open(session, id).await?;
         loop {
@@ -99,13 +100,14 @@ async fn watch(session: &mut Session, id: u64, logs: bool) -> anyhow::Result<Job
                 Err(status) => return Err(CallError::from(status).into()),
             };
             tell(session.out, &job, &mut told);
-            if logs && job.attempt > 0 && started(&job) {
-                turn_to_attempt(session, &job, &mut tail).await?;
+            let logs = logs && job.attempt > told.unlaunched;
+            if logs && started(&job) {
+                turn_to_attempt(session, &job, told.unlaunched, &mut tail).await?;
             }
             if has_ended(job.state()) || never_starts(&job) {
                 // The last attempt may have ended before anything was heard of it.
-                if logs && job.attempt > 0 && job.bound_ms > 0 {
-                    turn_to_attempt(session, &job, &mut tail).await?;
+                if logs && job.bound_ms > 0 {
+                    turn_to_attempt(session, &job, told.unlaunched, &mut tail).await?;
                 }
                 drain(session, &mut tail).await?;
                 return Ok(job);
@@ -116,7 +118,7 @@ async fn watch(session: &mut Session, id: u64, logs: bool) -> anyhow::Result<Job
 
 /// Reports the job's progress until it runs, has ended, or can never start.
 pub(super) async fn to_start(session: &mut Session, id: u64) -> Result<Job, CallError> {
-    let (out, mut told) = (session.out, String::new());
+    let (out, mut told) = (session.out, Told::default());
     let is_settled =
         |job: &Job| job.state() == JobState::Running || has_ended(job.state()) || never_starts(job);
     session
@@ -133,16 +135,18 @@ async fn open(session: &mut Session, id: u64) -> Result<Streaming<Job>, CallErro
     session.client.watch_job(WatchJobRequest { id: id.to_string() }).await
 }
 
-/// Follows the log of the job's current attempt. Those of all earlier attempts are read to their ends first.
+/// Follows the log of the job's current attempt. Those of all earlier attempts are read to their ends first, except
+/// those up to `unlaunched`, which have no logs.
 async fn turn_to_attempt(
     session: &mut Session,
     job: &Job,
+    unlaunched: u32,
     tail: &mut Option<LogTail>,
 ) -> anyhow::Result<()> {
     if tail.as_ref().is_some_and(|tail| tail.attempt() == job.attempt) {
         return Ok(());
     }
-    let unseen = tail.as_ref().map_or(0, LogTail::attempt) + 1..job.attempt;
+    let unseen = tail.as_ref().map_or(0, LogTail::attempt).max(unlaunched) + 1..job.attempt;
     drain(session, tail).await?;
     let workers =
         job.spec.as_ref().filter(|spec| spec.kind.is_empty()).map_or(1, super::logs::most_workers);
@@ -205,9 +209,31 @@ async fn drain(session: &mut Session, tail: &mut Option<LogTail>) -> anyhow::Res
     }
 }
 
-/// A line of progress where the state or its reason changed.
-fn tell(out: Output, job: &Job, told: &mut String) {
-    if !out.is_text() || has_ended(job.state()) {
+/// The progress that has been reported.
+#[derive(Default)]
+struct Told {
+    last: String,
+    /// The errors of the launches that have failed since the job last ran.
+    launch_errors: BTreeSet<String>,
+    /// The latest attempt that could not be launched, or 0.
+    unlaunched: u32,
+}
+
+/// A line of progress where the state or its reason changed. Attempts that fail to launch repeat all their states, so
+/// only each new error is reported.
+fn tell(out: Output, job: &Job, told: &mut Told) {
+    if job.state() == JobState::Running {
+        told.launch_errors.clear();
+    } else if !job.launch_error.is_empty() {
+        told.unlaunched = job.attempt;
+        if told.launch_errors.insert(job.launch_error.clone())
+            && out.is_text()
+            && !has_ended(job.state())
+        {
+            note(&format!("job {} waits and tries again, because {}", job.id, job.launch_error));
+        }
+    }
+    if !out.is_text() || has_ended(job.state()) || !told.launch_errors.is_empty() {
         return;
     }
     let state = job_state(job.state());
@@ -228,9 +254,9 @@ fn tell(out: Output, job: &Job, told: &mut String) {
         "stops" | "queued_again" => format!("job {} is {}{attempt}", job.id, job.reason),
         _ => format!("job {} {state}{attempt}{detail}", job.id),
     };
-    if text != *told {
+    if text != told.last {
         note(&text);
-        *told = text;
+        told.last = text;
     }
 }
 

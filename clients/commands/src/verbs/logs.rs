@@ -1,7 +1,7 @@
 //! `job logs` and `filler logs`: print task logs. The tasks' standard error is written to this command's standard
 //! error.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::process::ExitCode;
 use std::time::Duration;
 
@@ -170,8 +170,8 @@ pub(super) struct LogTail {
     broke: bool,
     /// Times it was opened again since the last line.
     tries: u32,
-    /// What the control plane last said about the log itself.
-    remark: String,
+    /// The control plane's messages about the log itself. Each is printed once.
+    remarks: BTreeSet<String>,
     /// How many lines of each rank and stream were printed.
     printed: BTreeMap<(u32, String), u64>,
     /// How many lines of each a log that was opened again repeats.
@@ -196,8 +196,8 @@ impl LogTail {
     async fn begin(client: &mut Client, log: Log, sink: Sink) -> Result<LogTail, CallError> {
         let lines = Some(log.open(client).await?);
         let (printed, skip) = (BTreeMap::new(), BTreeMap::new());
-        let (broke, tries, remark) = (false, 0, String::new());
-        Ok(LogTail { log, sink, lines, broke, tries, remark, printed, skip })
+        let (broke, tries, remarks) = (false, 0, BTreeSet::new());
+        Ok(LogTail { log, sink, lines, broke, tries, remarks, printed, skip })
     }
 
     pub(super) fn attempt(&self) -> u32 {
@@ -221,7 +221,7 @@ impl LogTail {
 
     /// Whether the whole log was read.
     fn is_whole(&self) -> bool {
-        !self.broke && (self.log.follows() || self.remark.is_empty())
+        !self.broke && (self.log.follows() || self.remarks.is_empty())
     }
 
     /// Whether the person who reads takes his time.
@@ -295,9 +295,8 @@ impl LogTail {
     /// log is opened again.
     fn remark(&mut self, line: &LogLine) {
         let text = String::from_utf8_lossy(&line.text);
-        if self.remark != text {
+        if self.remarks.insert(text.to_string()) {
             self.sink.note(&text);
-            self.remark = text.into_owned();
         }
         self.broke = self.log.follows();
     }

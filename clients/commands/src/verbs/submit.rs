@@ -145,6 +145,8 @@ pub(super) async fn send(
     for parent in spec.after.iter_mut().filter(|parent| parent.job == spec.name) {
         parent.job = id_of(&mut session.client, &parent.job).await?;
     }
+    // The agent reads the mask from the same variable for the jobs of `sbatch`.
+    spec.environment.insert("SLURM_UMASK".into(), rowen_attach::current_umask());
     let request = SubmitJobRequest { request: None, spec: Some(spec) };
     let accepted = session.client.submit_job(request).await?;
     accepted.warnings.iter().for_each(|warning| note(&format!("warning: {warning}")));

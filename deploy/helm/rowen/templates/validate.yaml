@@ -13,7 +13,6 @@
 {{- else if and .replicas.addresses (ne (len .replicas.addresses) (int .replicas.count)) }}
   {{- fail "replicas.addresses must have one address for each replica" }}
 {{- end }}
-{{- $_ = required "agent.taskUser is required; name a Unix user of the nodes" .agent.taskUser }}
 {{- if not (regexMatch "^(/[A-Za-z0-9_][A-Za-z0-9._-]*)+$" .agent.hostDir) }}
   {{- fail "agent.hostDir must be an absolute path without spaces or a final slash" }}
 {{- end }}

@@ -272,6 +272,7 @@ fn play(
             | Command::SetTiming { .. }
             | Command::Restore(_)
             | Command::Sources(_)
+            | Command::Accounts(_)
             | Command::SettleTiming { .. } => {}
             // The tasks of a silent node end when its lease has run out.
             Command::NodeSilent { node, came } => {

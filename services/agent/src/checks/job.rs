@@ -64,10 +64,7 @@ impl Job {
             ("SLURM_JOB_NUM_NODES", nodes.len().to_string()),
             ("SLURM_JOB_PARTITION", task.queue.clone()),
             ("SLURM_JOB_RESTART_COUNT", owner.part.saturating_sub(1).to_string()),
-            (
-                "SLURM_JOB_USER",
-                user::login(user::Name::of(&runner.task_user, &task.tenant, &task.user)),
-            ),
+            ("SLURM_JOB_USER", user::login(runner.accounts.select(task))),
             ("SLURM_JOB_WORK_DIR", task.working_dir.clone()),
         ];
         env.extend(variables.map(|(name, value)| (name.to_owned(), value)));

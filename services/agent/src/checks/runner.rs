@@ -62,7 +62,7 @@ impl Cancel {
 
 pub(super) struct Runner {
     pub(super) dir: PathBuf,
-    pub(super) task_user: String,
+    pub(super) accounts: crate::launch::accounts::Policy,
     env: BTreeMap<String, String>,
     /// One lock per check, because NHC and DCGM fail if they are already running. Only prologs and epilogs can have
     /// concurrent runs.
@@ -102,7 +102,7 @@ impl Runner {
         Ok(Runner {
             enclosures: Arc::new(Enclosures::open(&dir, cgroups)),
             dir,
-            task_user: config.task_user.clone(),
+            accounts: crate::launch::accounts::Policy::new(config),
             env,
             locks: Mutex::default(),
             events,

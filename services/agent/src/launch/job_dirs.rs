@@ -35,8 +35,9 @@ const SHM_ROOT: &str = "/run/rowen-shm";
 /// The directories of the jobs on this node. No I/O happens while the list is locked.
 #[derive(Clone)]
 pub(crate) struct JobDirs {
-    /// The ID of the agent's directory, if jobs get a private `/dev/shm`.
-    shm_prefix: Option<String>,
+    /// The ID of the agent's directory.
+    agent_id: String,
+    is_shm_private: bool,
     dirs: Arc<Mutex<BTreeMap<PathBuf, Entry>>>,
 }
 
@@ -56,16 +57,22 @@ enum Kind {
 }
 
 impl JobDirs {
-    pub(crate) fn new(private_shm: bool, agent_id: &str) -> Self {
-        JobDirs { shm_prefix: private_shm.then(|| agent_id.to_owned()), dirs: Arc::default() }
+    pub(crate) fn new(is_shm_private: bool, agent_id: &str) -> Self {
+        JobDirs { agent_id: agent_id.to_owned(), is_shm_private, dirs: Arc::default() }
     }
 
     /// Creates the directories of the task in `task_dir` unless they exist, and records them in `spec`. This call blocks.
-    pub(crate) fn prepare(&self, spec: &mut Spec, task_dir: &Path) -> anyhow::Result<()> {
-        // The buyer of a lease has the whole node, and may run services that share memory with an SSH shell.
-        if let Some(prefix) =
-            self.shm_prefix.as_ref().filter(|_| spec.owner.kind != OwnerKind::Lease)
-        {
+    pub(crate) fn prepare(
+        &self,
+        spec: &mut Spec,
+        task_dir: &Path,
+        is_buyers: bool,
+    ) -> anyhow::Result<()> {
+        // A buyer who is root has the whole node, and may run services that share memory with an SSH shell.
+        let is_root_shell = spec.owner.kind == OwnerKind::Lease && spec.user.is_none();
+        // The opt-out is for the operator's own jobs.
+        if (self.is_shm_private || is_buyers) && !is_root_shell {
+            let prefix = &self.agent_id;
             let group = spec.isolation.peer_group.unwrap_or(spec.allocation);
             let name = format!("{prefix}-{}-{}-{group}", spec.incarnation, spec.index);
             spec.isolation.shm = Some(Path::new(SHM_ROOT).join(name));
@@ -129,12 +136,15 @@ fn mount_shm(dir: &Path) -> io::Result<()> {
     Ok(())
 }
 
+/// Unmounts a job's `/dev/shm`, which frees its memory.
+pub(crate) fn remove_shm(dir: &Path) -> io::Result<()> {
+    let _ = umount2(dir, MntFlags::MNT_DETACH);
+    fs::remove_dir(dir)
+}
+
 fn remove(dir: &Path, kind: Kind) -> io::Result<()> {
     match kind {
-        Kind::Shm => {
-            let _ = umount2(dir, MntFlags::MNT_DETACH);
-            fs::remove_dir(dir)
-        }
+        Kind::Shm => remove_shm(dir),
         Kind::Scratch { uid, lock } => {
             // A process that the agent is starting may still have a copy of the descriptor, so closing it is not enough.
             if let Some(lock) = lock {

@@ -33,8 +33,17 @@ pub(crate) fn link_commands(program: &Path, dir: &Path) -> io::Result<()> {
 pub(crate) fn write(script: &str, dir: &Path) -> io::Result<()> {
     let path = dir.join(FILE);
     fs::write(&path, script)?;
-    // Only the task's user can reach the directory.
-    fs::set_permissions(&path, Permissions::from_mode(0o755))
+    fs::set_permissions(&path, Permissions::from_mode(0o700))
+}
+
+/// Gives the script, if there is one, to the task's user alone. The user's whole group can traverse `dir`.
+pub(crate) fn restrict(dir: &Path, uid: u32) -> io::Result<()> {
+    let path = dir.join(FILE);
+    if path.exists() {
+        std::os::unix::fs::chown(&path, Some(uid), None)?;
+        rowen_tls::private::restrict(&path, 0)?;
+    }
+    Ok(())
 }
 
 /// The command that runs the script in a task's directory with these arguments. The interpreter is started explicitly

@@ -32,8 +32,13 @@ type Env = BTreeMap<String, String>;
 pub(crate) fn prepare(spec: &mut Spec, task_dir: &Path) -> io::Result<()> {
     let parent = Some(std::env::temp_dir()).filter(|dir| dir.is_absolute());
     let parent = parent.unwrap_or_else(|| "/tmp".into());
-    let dir = choose(spec, &parent, task_dir)?;
-    let is_scratch = spec.owner.kind == OwnerKind::Job && dir != parent;
+    // The shim creates the directory of a task that has its own `/tmp`, and it is deleted with that.
+    let own = spec.isolation.binds.iter().find(|bind| parent.starts_with(&bind.target));
+    let dir = match own {
+        Some(bind) => bind.target.join(name(spec, user::ids(spec.user.as_ref()).0)),
+        None => choose(spec, &parent, task_dir)?,
+    };
+    let is_scratch = spec.owner.kind == OwnerKind::Job && dir != parent && own.is_none();
     spec.isolation.scratch = is_scratch.then(|| dir.clone());
     for env in &mut spec.processes {
         env.insert(DEFAULT_TMPDIR.to_owned(), dir.display().to_string());
@@ -94,7 +99,7 @@ fn choose(spec: &Spec, parent: &Path, task_dir: &Path) -> io::Result<PathBuf> {
 }
 
 /// Creates a directory with the agent's permissions, and gives it to a user. It never changes an existing file.
-fn create_for(dir: &Path, uid: u32, gid: u32) -> io::Result<()> {
+pub(super) fn create_for(dir: &Path, uid: u32, gid: u32) -> io::Result<()> {
     create(dir)?;
     let flags = libc::O_DIRECTORY | libc::O_NOFOLLOW;
     fchown(fs::File::options().read(true).custom_flags(flags).open(dir)?, Some(uid), Some(gid))

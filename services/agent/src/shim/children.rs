@@ -158,6 +158,7 @@ impl Children {
             self.note(&main, 0);
         }
         self.pump = Some(Pump::start(pipes).map_err(|error| format!("logs: {error}"))?);
+        super::passwd::keep_mounted(spec);
         Ok(())
     }
 

@@ -21,7 +21,7 @@ use nix::unistd::{AccessFlags, access};
 
 pub(crate) use self::{
     controller::{device_controller, gpu_minor},
-    mounts::{Mounts, obstacle},
+    mounts::{Mounts, can_hide_processes, obstacle},
 };
 use crate::spec::Spec;
 

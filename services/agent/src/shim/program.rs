@@ -100,11 +100,17 @@ pub(super) fn find(spec: &Spec, local: usize) -> Result<Program, StartError> {
         dir => expand_home(dir, env)
             .ok_or("working_dir: cannot expand ~ because HOME is not set; use an absolute path")?,
     };
-    let look = || match &spec.container {
+    let look = || {
+        match &spec.container {
         Some(container) => contained(spec, container, env, here, dir, propagated),
         None if !dir.is_dir() => {
             Err(format!("working_dir: {} does not exist on this node", dir.display()).into())
         }
+        None if !dir.join(".").is_dir() => Err(format!(
+            "working_dir: the task's user cannot enter {}; submit from another directory, or set working_dir",
+            dir.display()
+        )
+        .into()),
         None => {
             let name = spec.command.first().ok_or_else(empty_command)?;
             let file = resolve(name, env.get("PATH").map_or("", String::as_str), &dir)?;
@@ -116,6 +122,7 @@ pub(super) fn find(spec: &Spec, local: usize) -> Result<Program, StartError> {
             }
             Ok(Program { file, words: spec.command.clone(), env, dir, propagated })
         }
+    }
     };
     match &spec.user {
         Some(user) => user.sees(look).map_err(task_user_error)?,

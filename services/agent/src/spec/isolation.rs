@@ -18,6 +18,21 @@ pub struct Isolation {
     pub shm: Option<PathBuf>,
     /// The job's scratch directory, which the agent removes after the job.
     pub scratch: Option<PathBuf>,
+    /// Whether the task has its own `/proc`, which lists only its user's processes.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub hides_processes: bool,
+    /// Further mounts, in order.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub binds: Vec<Bind>,
+}
+
+/// A file or directory that the task sees instead of the node's.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Bind {
+    /// The replacement.
+    pub source: PathBuf,
+    /// The path at which the task sees it.
+    pub target: PathBuf,
 }
 
 /// The IMEX channel that a task can open.

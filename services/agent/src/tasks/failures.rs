@@ -48,8 +48,17 @@ impl Failures {
 /// The message and the cause of a task that is lost because its launch failed with `error`.
 pub(super) fn describe(error: &anyhow::Error) -> (String, EndCause) {
     let cause = match error.downcast_ref() {
-        Some(AccountError::Missing { .. } | AccountError::System { .. }) => EndCause::NoAccount,
-        Some(AccountError::Timeout | AccountError::Directory { .. }) => EndCause::AccountFailed,
+        Some(
+            AccountError::Missing { .. }
+            | AccountError::System { .. }
+            | AccountError::IdInUse { .. }
+            | AccountError::Refused(_),
+        ) => EndCause::NoAccount,
+        Some(
+            AccountError::Timeout
+            | AccountError::Directory { .. }
+            | AccountError::Unreachable { .. },
+        ) => EndCause::AccountFailed,
         None => EndCause::NotLaunched,
     };
     (format!("{NOT_LAUNCHED}{error:#}"), cause)

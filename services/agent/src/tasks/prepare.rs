@@ -3,9 +3,9 @@
 use std::path::PathBuf;
 
 use anyhow::Context as _;
-use rowen_api::v1;
+use rowen_api::{accounts::is_buyers, v1};
 
-use super::{Tasks, launch_files::LaunchFiles, shims, task_dir};
+use super::{Tasks, launch_files::LaunchFiles, separation::Separation, shims, task_dir};
 use crate::{
     agent_dir::ENDLESS_LEASE,
     binding, container,
@@ -122,9 +122,7 @@ impl Tasks {
             port,
             probe: wire::probe(task),
             found: match is_ssh {
-                true => {
-                    user::login(user::Name::of(&self.config.task_user, &task.tenant, &task.user))
-                }
+                true => user::login(self.accounts.select(task)),
                 false => self.found(&task.gpus, core, gpus),
             },
             hidden: hidden.unwrap_or_default(),
@@ -179,14 +177,18 @@ impl Tasks {
         let task = &self.wanted[&key];
         // Kubernetes decides which user a pod runs as.
         let has_user = task.pod_namespace.is_empty();
+        // For 0.6.0: the jobs and shells of a lease from before the upgrade already share the node's `/tmp`.
+        let is_earlier = task.account.as_ref().is_some_and(|account| account.is_earlier);
         shims::Needs {
-            user: user::Name::of(&self.config.task_user, &task.tenant, &task.user)
-                .filter(|_| has_user),
-            refuses_root: has_user
-                && root_buyers::is_forbidden(&self.config)
-                && root_buyers::is_buyers(task),
+            user: self.accounts.select(task).filter(|_| has_user),
+            separation: Separation {
+                is_required: has_user && is_buyers(task) && root_buyers::is_forbidden(&self.config),
+                is_earlier,
+                is_buyers: is_buyers(task),
+                node: self.mounts.clone(),
+            },
             scope: self.cgroups.scope.clone(),
-            is_buyers: root_buyers::is_buyers(task),
+            is_buyers: is_buyers(task),
             working_dir_is_default: task.working_dir_is_default,
             account_env: env::account_overrides(task),
             secrets: task.secrets.clone(),
@@ -195,7 +197,6 @@ impl Tasks {
             kernels: self.warm.kernels.clone(),
             cached: self.cached.clone(),
             lease: self.lease.clone(),
-            job_dirs: self.job_dirs.clone(),
             turns: self.turns.clone(),
             checks: self.checks.gate(&key, task, core),
         }

@@ -2,14 +2,10 @@
 
 use std::{collections::BTreeSet, time::Duration};
 
-use rowen_api::v1::DesiredTask;
+use rowen_api::{accounts::is_buyers, v1::DesiredTask};
 use tokio::{task::JoinHandle, time::sleep};
 
-use crate::{
-    core::TaskKey,
-    launch::{cache::Cache, root_buyers},
-    wire,
-};
+use crate::{core::TaskKey, launch::cache::Cache, wire};
 
 /// The pause after a failed deletion. Heartbeats keep reporting the files, so no buyer receives the node in the
 /// meantime.
@@ -27,7 +23,7 @@ impl Privacy {
     /// Applies a new desired state. Call this before its tasks are launched.
     pub(super) fn want(&mut self, cache: &Cache, tasks: &[DesiredTask], for_buyer: bool) {
         self.for_buyer = for_buyer;
-        self.buyers.extend(tasks.iter().filter(|task| root_buyers::is_buyers(task)).map(wire::key));
+        self.buyers.extend(tasks.iter().filter(|task| is_buyers(task)).map(wire::key));
         cache.seal(self.has_buyer());
         tasks.iter().for_each(|task| cache.protect(&task.cache));
     }

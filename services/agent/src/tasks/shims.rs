@@ -27,6 +27,7 @@ use tokio::{
 use super::{
     failures::{self, Failures},
     launch_files::LaunchFiles,
+    separation::Separation,
     sources, task_dir,
     turns::{Turn, Turns},
 };
@@ -41,7 +42,6 @@ use crate::{
     json_file,
     launch::{
         cache::{self, Cache, kernels::Kernels},
-        job_dirs::JobDirs,
         limits, root_buyers,
     },
     process,
@@ -76,8 +76,7 @@ pub(crate) type Stops = mpsc::UnboundedSender<Order>;
 pub(super) struct Needs {
     /// The user that the task runs as. `None` means the agent's own user.
     pub(super) user: Option<user::Name>,
-    /// Whether the launch must fail if that user is root.
-    pub(super) refuses_root: bool,
+    pub(super) separation: Separation,
     /// Whether the node's private files must be deleted before the task starts.
     pub(super) is_buyers: bool,
     /// Whether the task runs in its own directory if its working directory does not exist.
@@ -93,7 +92,6 @@ pub(super) struct Needs {
     /// The keys in the cache, which are updated after the task's files have been fetched.
     pub(super) cached: Arc<Mutex<Vec<String>>>,
     pub(super) lease: Arc<MemoryLease>,
-    pub(super) job_dirs: JobDirs,
     /// The systemd scope in which its shim runs.
     pub(super) scope: Option<Scope>,
     /// The launch slots. `None` if the agent does not share its machine with other agents.
@@ -293,7 +291,7 @@ async fn start(
     mut spec: Spec,
     Needs {
         user,
-        refuses_root,
+        separation,
         is_buyers,
         working_dir_is_default,
         account_env,
@@ -302,7 +300,6 @@ async fn start(
         cache,
         scope,
         lease,
-        job_dirs,
         ..
     }: Needs,
     turn: Option<Turn>,
@@ -314,9 +311,7 @@ async fn start(
         let who = timeout(START_LIMIT, who).await;
         found = Some(who.context(AccountError::Timeout)???);
     }
-    if refuses_root && root_buyers::is_root(found.as_ref()) {
-        return Err(root_buyers::Refused.into());
-    }
+    separation.check(found.as_ref())?;
     if spec.owner.kind == crate::spec::OwnerKind::Lease {
         found.iter().try_for_each(user::Account::check_shell)?;
     }
@@ -327,11 +322,11 @@ async fn start(
     kernels.restore(wire::key_of(&spec), ids).await.context("cannot create the kernel cache")?;
     anyhow::ensure!(!events.is_closed(), "the agent has shut down");
     let start = move || {
-        if working_dir_is_default && is_missing(&spec) {
+        if working_dir_is_default && is_missing(&spec, found.as_ref()) {
             spec.working_dir.clear();
         }
-        if let Some(user) = found {
-            spec.user = Some(user::prepare(&user, &dir, &mut spec.processes)?);
+        separation.apply(found, &mut spec, &dir)?;
+        if spec.user.is_some() {
             // The runtime of a step's own image runs as this user too, and cannot use the agent's home directory.
             if let Some(template) = &mut spec.container_template {
                 template.outer.insert("HOME".to_owned(), spec.processes[0]["HOME"].clone());
@@ -340,7 +335,6 @@ async fn start(
         }
         let (ids, host) = (user::ids(spec.user.as_ref()), nix::unistd::gethostname()?);
         crate::env::add_identity(&mut spec.processes, ids, &host.to_string_lossy());
-        job_dirs.prepare(&mut spec, &dir)?;
         anyhow::ensure!(
             shim.exists(),
             "cannot start the shim: {} has been moved or deleted; restart the agent from its new path",
@@ -357,10 +351,14 @@ async fn start(
     spawn_blocking(start).await?
 }
 
-/// Whether the task's working directory is known not to exist. Only the shim can expand `~`.
-fn is_missing(spec: &Spec) -> bool {
+/// Whether the task's working directory is known not to exist, or is closed to its user. Only the shim can expand `~`.
+fn is_missing(spec: &Spec, account: Option<&user::Account>) -> bool {
+    use io::ErrorKind::{NotFound, PermissionDenied};
     let dir = Path::new(&spec.working_dir);
-    dir.is_absolute() && dir.try_exists().is_ok_and(|exists| !exists)
+    let look = || dir.join(".").metadata();
+    let found = account.map_or_else(look, |account| account.ids().sees(look).flatten());
+    dir.is_absolute()
+        && found.is_err_and(|error| [NotFound, PermissionDenied].contains(&error.kind()))
 }
 
 /// Starts the shim. The agent binds the task's socket, connects to it, and passes it to the shim as standard input, so

@@ -34,6 +34,7 @@ pub(crate) async fn identify(link: &mut Link, store: &Store) -> Result<Vec<Strin
                 Some(marker(&wanted, number))
             }
         };
+        store.make_private().await;
         let status = &mut *lock(&store.status);
         (status.is_identified, status.marker) = (true, marker);
         return Ok(polled.garbage);

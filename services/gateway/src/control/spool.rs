@@ -36,6 +36,7 @@ impl Spool {
     pub(crate) fn open(dir: &Path) -> Result<(Spool, Backlog), StartError> {
         let failed = |error| StartError::DataDir(dir.to_owned(), error);
         let reports = dir.join("reports");
+        rowen_tls::private::create(dir).map_err(failed)?;
         fs::create_dir_all(&reports).map_err(failed)?;
         let lock = File::create(dir.join("lock")).map_err(failed)?;
         lock.try_lock().map_err(|error| match error {

@@ -31,7 +31,7 @@ use crate::{
     trouble::Trouble,
 };
 
-const AREA: &str = "rowen-receipts";
+pub(crate) const AREA: &str = "rowen-receipts";
 const HOUR_MS: u64 = 60 * MINUTE_MS;
 const WRITES_AT_ONCE: usize = 32;
 const READ_AHEAD: usize = 8;

@@ -29,7 +29,7 @@ use crate::{
     trouble::Trouble,
 };
 
-const AREA: &str = "rowen-responses";
+pub(crate) const AREA: &str = "rowen-responses";
 /// The quota of a buyer for which the operator has set none.
 const DEFAULT_QUOTA_MIB: u64 = 100 << 10;
 const TIMEOUT: Duration = Duration::from_secs(10);

@@ -26,6 +26,8 @@ const EXCEPTIONS: [&str; 19] = [
     "SubmitJobs",
     // The keys are useless without the batch store. Gateways serve the files.
     "ExportBatchFiles",
+    // These belong to the setup of the nodes' user database, like the flags of agents.
+    "GetAccounts", "SetAccounts",
 ];
 
 #[test]

@@ -204,6 +204,7 @@ fn task(cluster: &Cluster, allocation: &Allocation, rank: usize, now_ms: u64) ->
     let keyed = |file: &rowen_state::CachedFile| super::cache::keyed_file(file.key(), file);
     v1::DesiredTask {
         lease_access: None,
+        account: None,             // filled in when it is sent
         kernel_key: String::new(), // filled in when it is sent
         first_rank: 0,
         pod_namespace: on_wire(program.run.pods.as_ref().map(|group| group.namespace.clone())),
@@ -440,6 +441,10 @@ fn check_limits(hello: &v1::Hello) -> Result<(), FieldError> {
     text("version", &hello.version, 0, 64)?;
     text("folder", &hello.folder, 0, 128)?;
     text("unlimited", &hello.unlimited, 0, 255)?;
+    if let Some(policy) = &hello.accounts {
+        text("accounts.rule", &policy.rule, 0, 128)?;
+        text("accounts.own_user", &policy.own_user, 0, 256)?;
+    }
     count("gpus", hello.gpus.len(), 1_024)?;
     count("ports", hello.ports.len(), 1_024)?;
     count("running", hello.running.len(), 65_536)

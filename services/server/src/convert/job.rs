@@ -161,6 +161,7 @@ pub(crate) fn job_to_proto(cluster: &Cluster, job: &Job, words: Words<'_>) -> v1
     let reason = words.reason(job);
     let allocation = job.allocation.and_then(|id| cluster.allocations().get(id));
     let tasks = allocation.map_or(&job.last_tasks, |allocation| &allocation.tasks);
+    let unlaunched = tasks.iter().find(|task| task.cause.is_some_and(|one| one.is_failed_launch()));
     let tasks = (0..).zip(tasks).chain(roles::tasks(cluster, job));
     // A job stands for its array tasks or members.
     let rows =
@@ -191,6 +192,7 @@ pub(crate) fn job_to_proto(cluster: &Cluster, job: &Job, words: Words<'_>) -> v1
         denies_entry: false,
         cache_warnings: super::sources::warnings(cluster, job),
         denies_logs: false,
+        launch_error: unlaunched.map(|task| task.message.clone()).unwrap_or_default(),
         tolerance_ms: tolerance_ms(cluster, job),
         id: job.id.0,
         spec: Some(spec),

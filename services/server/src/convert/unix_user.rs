@@ -9,14 +9,21 @@ use rowen_state::{Cluster, User, UserKind};
 /// runs as `rowen-TENANT`. A buyer's member runs as the user who has the buyer's name. Its own name still
 /// replaces `%u` in the names of output files.
 pub(super) fn set(cluster: &Cluster, user: &User, task: &mut v1::DesiredTask) {
+    task.user = name(cluster, user, &task.tenant);
     if user.is_program() || user.kind == UserKind::Member {
-        let prefix = if user.is_program() { "rowen-" } else { "" };
-        task.user = format!("{prefix}{}", task.tenant);
         task.output = with_user(&task.output, &user.name);
         task.error = with_user(&task.error, &user.name);
-    } else {
-        let bound = cluster.binding_of(user).map(|binding| binding.unix_name());
-        task.user = bound.unwrap_or(&user.name).to_owned();
+    }
+}
+
+/// The value of `{user}` for the tasks that `user` submits for `tenant`.
+pub(crate) fn name(cluster: &Cluster, user: &User, tenant: &str) -> String {
+    match user.kind {
+        UserKind::Token | UserKind::Certificate => format!("rowen-{tenant}"),
+        UserKind::Member => tenant.to_owned(),
+        UserKind::Person | UserKind::Operator => {
+            cluster.binding_of(user).map_or(&*user.name, |binding| binding.unix_name()).to_owned()
+        }
     }
 }
 

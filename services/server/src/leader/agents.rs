@@ -135,6 +135,7 @@ pub(crate) struct Machine {
     pub(crate) remembers_replicas: bool,
     pub(crate) keeps_standbys: bool,
     pub(crate) buyer_access: BuyerAccess,
+    pub(crate) accounts: Option<rowen_api::v1::AccountPolicy>,
     pub(crate) runs_pods: bool,
     pub(crate) takes_cache_plans: bool,
     pub(crate) resolves_sources: bool,
@@ -361,6 +362,13 @@ impl Sessions {
     /// Whether buyers would be root, for each node whose agent is connected.
     pub(crate) fn buyer_access(&self) -> BTreeMap<NodeId, BuyerAccess> {
         self.table().nodes.iter().map(|(node, one)| (*node, one.machine.buyer_access)).collect()
+    }
+
+    /// For 0.6.0: the connected agents of that release.
+    pub(crate) fn without_account_policy(&self) -> Vec<(NodeId, BuyerAccess)> {
+        let table = self.table();
+        let earlier = table.nodes.values().filter(|one| one.machine.accounts.is_none());
+        earlier.map(|one| (one.node, one.machine.buyer_access)).collect()
     }
 
     /// Whether each connected agent can run Kubernetes pods.

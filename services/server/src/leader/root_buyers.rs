@@ -9,19 +9,26 @@ use rowen_topology::hostlist;
 use tonic::Status;
 
 use crate::{
-    audit::outbox::AuditOutbox, convert::node_name, identity::principal::Principal,
-    leader::state::Leader,
+    audit::outbox::AuditOutbox,
+    convert::node_name,
+    identity::principal::Principal,
+    leader::{
+        accounts::{self, Subject},
+        state::Leader,
+    },
 };
 
 const FIX: &str =
-    "restart the agents with an unprivileged --task-user, or with --allow-root-buyers";
+    "restart the agents as root without `--task-user root`, or with --allow-root-buyers";
+const FIX_MOUNTS: &str =
+    "allow the agents to create mounts, or restart them with --allow-root-buyers";
 
 /// Checks the nodes of a lease that is about to be bought or extended. Returns warnings for the caller.
 pub(crate) async fn check_sale(
     leader: &Leader,
     audit: &AuditOutbox,
     buyer: &Principal,
-    nodes: &[NodeId],
+    (tenant, nodes): (&str, &[NodeId]),
 ) -> Result<Vec<String>, Status> {
     let view = leader.log.read().await?;
     if view.market().rules.removes_agent {
@@ -32,9 +39,15 @@ pub(crate) async fn check_sale(
     if let Some(nodes) = having(BuyerAccess::RootRefused) {
         audit.denied(buyer.to_string(), format!("lease {nodes} with root access"));
         return Err(Status::failed_precondition(format!(
-            "cannot lease {nodes}: the buyer would be root there; an operator must {FIX}"
+            "cannot lease {nodes}: the buyer would be root or the agent's user there; an operator must {FIX}"
         )));
     }
+    if let Some(nodes) = having(BuyerAccess::Unisolated) {
+        return Err(Status::failed_precondition(format!(
+            "cannot lease {nodes}: the buyer would share /tmp with earlier users; an operator must {FIX_MOUNTS}"
+        )));
+    }
+    check_accounts(leader, &view, tenant, nodes)?;
     // After a change of leader, agents need a moment to reconnect. Clients retry this status.
     let is_awaited = |id: &&NodeId| {
         let node = view.nodes().get(**id).filter(|_| !access.contains_key(id));
@@ -52,6 +65,27 @@ pub(crate) async fn check_sale(
     Ok(tolerated.into_iter().chain(unknown).collect())
 }
 
+/// Rejects a sale of nodes on which the buyer's account belongs to another tenant.
+fn check_accounts(
+    leader: &Leader,
+    view: &Cluster,
+    tenant: &str,
+    nodes: &[NodeId],
+) -> Result<(), Status> {
+    let Some(leading) = leader.leading() else { return Ok(()) };
+    let subject = Subject::of_buyer(tenant);
+    for agent in nodes.iter().filter_map(|node| leading.sessions.get(*node)) {
+        let policy = agent.machine.accounts.as_ref();
+        let account = policy.and_then(|policy| accounts::decide(view, policy, &subject).ok());
+        if let Some(account) = account.filter(|account| !account.refusal.is_empty()) {
+            let node = node_name(view, agent.node);
+            let why = format!("cannot lease {node}: {}", account.refusal);
+            return Err(Status::failed_precondition(why));
+        }
+    }
+    Ok(())
+}
+
 fn buyer_access(leader: &Leader) -> std::collections::BTreeMap<NodeId, BuyerAccess> {
     leader.leading().map(|leading| leading.sessions.buyer_access()).unwrap_or_default()
 }
@@ -62,11 +96,15 @@ pub(crate) fn check_job(leader: &Leader, spec: &JobSpec) -> Result<(), Status> {
         return Ok(());
     }
     let access = buyer_access(leader);
-    if access.is_empty() || access.values().any(|one| *one != BuyerAccess::RootRefused) {
+    if access.is_empty()
+        || access
+            .values()
+            .any(|one| !matches!(one, BuyerAccess::RootRefused | BuyerAccess::Unisolated))
+    {
         return Ok(());
     }
     Err(Status::failed_precondition(format!(
-        "cannot run a buyer's job: it would run as root on every node; an operator must {FIX}"
+        "cannot run a buyer's job: no node can separate it from the agent and from other users; an operator must {FIX}"
     )))
 }
 
@@ -78,11 +116,15 @@ pub(crate) fn warnings(leader: &Leader, view: &Cluster) -> Vec<String> {
     let access = buyer_access(leader);
     let having =
         |kind| names(view, access.iter().filter(|(_, one)| **one == kind).map(|(node, _)| node));
-    let refused = having(BuyerAccess::RootRefused)
-        .map(|nodes| format!("{nodes} cannot serve buyers, who would be root there; {FIX}"));
+    let refused = having(BuyerAccess::RootRefused).map(|nodes| {
+        format!("{nodes} cannot serve buyers, who would be root or the agent's user there; {FIX}")
+    });
+    let unisolated = having(BuyerAccess::Unisolated).map(|nodes| {
+        format!("{nodes} cannot serve buyers, who would share /tmp there; {FIX_MOUNTS}")
+    });
     let unknown = having(BuyerAccess::Unspecified).map(|nodes| unknown(&nodes));
     let tolerated = having(BuyerAccess::RootTolerated).map(|nodes| tolerated(&nodes));
-    [refused, tolerated, unknown].into_iter().flatten().collect()
+    [refused, unisolated, tolerated, unknown].into_iter().flatten().collect()
 }
 
 fn unknown(nodes: &str) -> String {

@@ -215,7 +215,8 @@ pub(crate) fn agent_warnings(leader: &Leader, view: &Cluster) -> Vec<Problem> {
         ))
     });
     let root = root_buyers::warnings(leader, view).into_iter();
-    root.map(|message| Kind::RootBuyers.problem(message)).chain(lacking).collect()
+    let root = root.map(|message| Kind::RootBuyers.problem(message));
+    root.chain(super::accounts::root_jobs(leader, view)).chain(lacking).collect()
 }
 
 /// Agents connect to the leader, so a follower asks it for its [`agent_warnings`]. Empty if the leader does not answer.

@@ -215,6 +215,46 @@ impl v1::access_service_server::AccessService for AccessApi {
         Ok(Response::new(v1::ReleaseUserResponse { index: done.index }))
     }
 
+    async fn get_accounts(
+        &self,
+        request: Request<v1::GetAccountsRequest>,
+    ) -> Result<Response<v1::Accounts>, Status> {
+        let principal = principal(&request)?;
+        let view = self.0.log.read().await?;
+        let leading = self.0.leader.leading().ok_or_else(|| self.0.log.not_leading())?;
+        let agents = leading.sessions.without_account_policy();
+        let describe = move |view: &rowen_state::Cluster| super::accounts::describe(view, &agents);
+        Ok(Response::new(self.0.leader.questions.scan(&principal, &view, describe).await?))
+    }
+
+    async fn set_accounts(
+        &self,
+        request: Request<v1::SetAccountsRequest>,
+    ) -> Result<Response<v1::Accounts>, Status> {
+        use rowen_state::{AccountCommand, JobSpec};
+        use v1::set_accounts_request::Change;
+        let principal = principal(&request)?;
+        let v1::SetAccountsRequest { request, change } = request.into_inner();
+        let id = convert::request_id(request).map_err(invalid)?;
+        let command = match change {
+            Some(Change::Ids(ids)) => AccountCommand::SetIds(ids.first, ids.last),
+            Some(Change::Account(v1::UsedAccount { name, tenant })) => {
+                let view = self.0.log.read().await?;
+                if !rowen_state::Accounts::of(&view).tenants().contains_key(&name) {
+                    let why =
+                        format!("account: no task has used {name:?}; see `rowen user accounts`");
+                    return Err(Status::not_found(why));
+                }
+                let tenant = convert::given(tenant).unwrap_or(JobSpec::NO_TENANT.into());
+                AccountCommand::Give { account: name, tenant }
+            }
+            None => return Err(Status::invalid_argument("change: set `ids` or `account`")),
+        };
+        command.validate().map_err(invalid)?;
+        self.0.log.propose(&principal, id, Command::Accounts(command)).await?;
+        Ok(Response::new(super::accounts::describe(&*self.0.log.read().await?, &[])))
+    }
+
     async fn get_login(
         &self,
         _: Request<v1::GetLoginRequest>,

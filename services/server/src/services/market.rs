@@ -461,9 +461,13 @@ impl v1::market_service_server::MarketService for MarketApi {
             Windows { first_ms, ..order.windows }.end_ms(),
         )
         .await?;
-        let warnings =
-            root_buyers::check_sale(&self.0.leader, &self.0.audit, &principal, &order.nodes)
-                .await?;
+        let warnings = root_buyers::check_sale(
+            &self.0.leader,
+            &self.0.audit,
+            &principal,
+            (&order.tenant, &order.nodes),
+        )
+        .await?;
         let traded = self.trade(&principal, id, Trade::Buy(order)).await?;
         Ok(traded.map(|traded| v1::Traded { warnings, ..traded }))
     }
@@ -506,9 +510,13 @@ impl v1::market_service_server::MarketService for MarketApi {
         let view = self.0.log.view();
         let mut warnings = Vec::new();
         if let Ok(lease) = own_lease(&view, &principal, request.id) {
-            warnings =
-                root_buyers::check_sale(&self.0.leader, &self.0.audit, &principal, &lease.nodes)
-                    .await?;
+            warnings = root_buyers::check_sale(
+                &self.0.leader,
+                &self.0.audit,
+                &principal,
+                (&lease.tenant, &lease.nodes),
+            )
+            .await?;
             let end_ms = lease.windows.end_ms().saturating_add(request.more_ms);
             self.spare_runs(&principal, (lease.kind, lease.nodes.clone()), end_ms).await?;
         }

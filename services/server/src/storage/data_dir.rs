@@ -3,9 +3,8 @@
 
 use std::{
     collections::VecDeque,
-    fs::{self, File, Permissions},
+    fs::{self, File},
     io::Write as _,
-    os::unix::fs::PermissionsExt as _,
     path::Path,
     sync::Arc,
     time::{Duration, Instant},
@@ -78,11 +77,10 @@ impl Identity {
 
     /// Writes the identity atomically and durably, so that a crash never leaves a partial file.
     pub(crate) fn save(self, dir: &Path) -> anyhow::Result<()> {
-        fs::create_dir_all(dir)
+        rowen_tls::private::create(dir)
             .with_context(|| format!("data: cannot create {}", dir.display()))?;
         let mut file = tempfile::Builder::new()
             .prefix(FILE)
-            .permissions(Permissions::from_mode(0o666)) // reduced by the umask
             .tempfile_in(dir)
             .with_context(|| format!("data: cannot write to {}", dir.display()))?;
         file.write_all(toml::to_string(&self)?.as_bytes())?;
@@ -164,6 +162,9 @@ pub(crate) async fn open(
     let replica = Replica::open_on(raft, machine, disk, dial)
         .await
         .with_context(|| format!("data: cannot open {}", config.data.display()))?;
+    // The log contains the variables of jobs. Release 0.6.0 and sled create files that others can read.
+    rowen_tls::private::restrict_all(&config.data)
+        .with_context(|| format!("data: cannot make {} private", config.data.display()))?;
     if identity.founder && !replica.is_initialized().await? {
         replica.initialize(vec![RaftMember { id, addr: config.address() }]).await?;
     }

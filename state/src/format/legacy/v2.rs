@@ -64,7 +64,7 @@ frozen! {
     } later { ChangeJob, EndsTold, ChangeFiller, SetSecret, RemoveSecret, Trade, BindUser, ReleaseUser,
         SetReplicaSettings, RerunJob, Hosting, Vouching, Step, Care, Joining, ExtendFabric, Hang, Nodes, SubmitJobs,
         MailSent, Pods, Idle, Visit, Team, Partitions, Sites, Power, SetDefaults, Restore, Sources,
-        ShareLogs }
+        ShareLogs, Accounts }
     struct NodeReport {
         node: NodeId, boot_id: String, addr: String, ports: Vec<u16>, healthy: GpuMask,
         simulated: bool, version: String, folder: String, said_ms: u64, tasks: Vec<TaskReport>,
@@ -125,7 +125,7 @@ frozen! {
     struct Replica { id: ReplicaId, addr: String, admitted_ms: u64 } later { settings: Default::default() }
     struct Access { tokens: BTreeMap<[u8; 32], Token>, revoked: BTreeMap<String, u64> }
         later { bindings: Default::default(), joins: Default::default(), teams: Default::default(),
-            log_sharing: Default::default() }
+            log_sharing: Default::default(), accounts: Default::default() }
     struct Token { name: String, role: Role, tenant: String, expires_ms: u64 }
         later { user: None, is_member: Default::default(), daily_cap_micros: Default::default() }
     enum Role { Viewer, Submitter, Operator, Auditor, Billing } later { Buyer, Payments }
@@ -354,6 +354,7 @@ frozen! {
         idle_warning: Default::default(), is_held_for_sales: Default::default(),
         most_workers: Default::default(), recovery: Default::default(), interruptions: Default::default(),
         sources: Default::default(),
+        keeps_account: Default::default(),
         retry: None, array: None, task_of: None, blocked: false, on_hold: None, pool_rules: 0,
         signals: None, used: now::Usage::default(), inputs: Default::default(), steps: Default::default(),
         goodput: Default::default(), mailed: Default::default()

@@ -310,7 +310,7 @@ pub(crate) fn config(dir: &Path, server: &str) -> Config {
         cgroup: true,
         guest: None,
         turns: None,
-        private_shm: false,
+        private_shm: Some(false),
         keep_imex_channels: false,
         kubernetes: None,
         copy_logs: None,

@@ -9,10 +9,11 @@ use crate::doctor::finding::{Check, Finding};
 
 pub(super) const FILE: &str = "/etc/rowen/agent.env";
 
-/// A setting that is off by default, because it changes what existing jobs see.
+/// A setting that can be on or off.
 pub(super) struct Switch {
     variable: &'static str,
     flag: &'static str,
+    is_default: bool,
     /// The consequence of leaving it off.
     without: &'static str,
 }
@@ -20,11 +21,13 @@ pub(super) struct Switch {
 pub(super) const CPUSETS: Switch = Switch {
     variable: "ROWEN_AGENT_CPUSETS",
     flag: "--cpusets",
+    is_default: false,
     without: "tasks are not bound to the cores and memory near their GPUs",
 };
 pub(super) const PRIVATE_SHM: Switch = Switch {
     variable: "ROWEN_AGENT_PRIVATE_SHM",
     flag: "--private-shm",
+    is_default: true,
     without: "all jobs share /dev/shm",
 };
 
@@ -43,8 +46,11 @@ impl Settings {
     }
 
     pub(super) fn is_on(&self, switch: &Switch) -> bool {
-        self.flag(switch.flag).is_some()
-            || assigned(&self.text, switch.variable).is_some_and(|value| is_true(&value))
+        match self.flag(switch.flag) {
+            Some(next) => next.is_empty() || next.starts_with('-') || is_true(&next),
+            None => assigned(&self.text, switch.variable)
+                .map_or(switch.is_default, |value| is_true(&value)),
+        }
     }
 
     /// The word after a flag in `ROWEN_AGENT_FLAGS`, which is empty if the flag is last.
@@ -56,7 +62,7 @@ impl Settings {
     }
 
     pub(super) fn runs_as_root(&self) -> bool {
-        assigned(&self.text, "ROWEN_TASK_USER").is_none_or(|user| ["", "root"].contains(&&*user))
+        assigned(&self.text, "ROWEN_TASK_USER").is_some_and(|user| user == "root")
     }
 
     pub(super) fn findings(&self) -> Vec<Finding> {
@@ -81,8 +87,11 @@ impl Settings {
             .collect();
         if self.runs_as_root() {
             let message = "tasks run as root, so they can undo their isolation";
-            problems.push(check.warning(message, set("ROWEN_TASK_USER={user}")));
+            problems.push(check.warning(
+                message,
+                format!("Remove ROWEN_TASK_USER from {FILE}, and restart the agent."),
+            ));
         }
-        check.or_ok(problems, "cpusets, a private /dev/shm and a task user are set")
+        check.or_ok(problems, "tasks have cpusets, a private /dev/shm and their own users")
     }
 }

@@ -337,14 +337,16 @@ fn the_container_runtime_must_be_usable() {
 #[test]
 fn the_settings_of_an_older_node_get_recommendations() {
     healthy()
-        .with(ENV, "ROWEN_AGENT_FLAGS=--private-shm --container-runtime apptainer")
+        .with(
+            ENV,
+            "ROWEN_TASK_USER=root\nROWEN_AGENT_FLAGS=--private-shm --container-runtime apptainer",
+        )
         .finds(&[
             ("agent-settings", Warning, "CPUSETS=true"),
             ("agent-settings", Warning, "TASK_USER"),
         ])
         .without(ENV)
         .finds(&[
-            ("remove-ipc", Warning, ""),
             ("container-runtime", Warning, ""),
             ("agent-settings", Warning, "/usr/share/rowen/agent.env"),
         ]);

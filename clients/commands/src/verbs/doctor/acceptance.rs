@@ -87,7 +87,13 @@ pub(super) async fn run(session: &mut Session, args: AcceptanceArgs) -> Outcome 
     };
     let (nodes, left_out) =
         available(selected_nodes(&mut session.client, args.nodes.as_deref()).await?);
+    let new_defaults = new_defaults(&mut session.client).await?;
     if nodes.is_empty() {
+        // An upgrade does not wait for free nodes.
+        let out = session.out;
+        if out.is_text() {
+            out.emit(&new_defaults, |all| output::doctor::findings(all, out.style()))?;
+        }
         let reasons: String = left_out.iter().map(|one| format!("; {}", one.message)).collect();
         bail!("no node is available for the test{reasons}; see `rowen node list`");
     }
@@ -99,7 +105,7 @@ pub(super) async fn run(session: &mut Session, args: AcceptanceArgs) -> Outcome 
     let nodes: BTreeMap<_, _> = nodes.into_iter().map(|node| (node.name.clone(), node)).collect();
     let tested: Group = nodes.keys().cloned().collect();
     let domains = fabric.nodes.iter().map(|node| (node.name.as_str(), node.nvlink_domain.as_str()));
-    report.findings = left_out;
+    report.findings = [left_out, new_defaults].concat();
     report.findings.extend(fabric::lone_nodes(domains, &tested));
 
     let jobs = Jobs::new(&mut session.client, template, args.wait)?;
@@ -143,6 +149,13 @@ pub(super) async fn run(session: &mut Session, args: AcceptanceArgs) -> Outcome 
         Err(error) if error.is::<Interrupted>() => Ok(ExitCode::from(INTERRUPTED)),
         Err(error) => Err(error),
     }
+}
+
+/// Only an operator can read the accounts, and only from replicas of this release.
+async fn new_defaults(client: &mut Client) -> anyhow::Result<Vec<Finding>> {
+    let fillers = client.list_fillers(rowen_api::v1::ListFillersRequest { brief: true }).await?;
+    let accounts = client.get_accounts(rowen_api::v1::GetAccountsRequest {}).await.ok();
+    Ok(crate::doctor::new_defaults::of_cluster(&fillers.fillers, accounts.as_ref()))
 }
 
 async fn selected_nodes(client: &mut Client, list: Option<&str>) -> anyhow::Result<Vec<Node>> {
@@ -248,9 +261,6 @@ impl Test<'_> {
         );
         let queues = self.jobs.call(|client| client.list_queues(Default::default())).await?.queues;
         self.report.findings.extend(crate::doctor::policies::of_queues(&queues));
-        let request = rowen_api::v1::ListFillersRequest { brief: true };
-        let fillers = self.jobs.call(|client| client.list_fillers(request)).await?.fillers;
-        self.report.findings.extend(crate::doctor::new_defaults::of_cluster(&fillers));
         Ok(())
     }
 

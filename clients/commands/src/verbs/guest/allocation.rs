@@ -27,7 +27,7 @@ pub(crate) struct VisitArgs {
     /// Run as a guest in a Slurm job: use only the job's resources, accept only fillers, and leave at SIGTERM.
     ///
     /// `rowen guest` submits such jobs. The node is named `guest-NODE` by default, and uses a subdirectory of --dir.
-    #[arg(long, conflicts_with_all = ["kubelet_dir", "task_user"])]
+    #[arg(long, conflicts_with = "kubelet_dir")]
     pub(crate) guest: bool,
     /// With --guest: the time from SIGTERM until all tasks must have exited.
     #[arg(long, value_name = "DURATION", default_value = "10s", requires = "guest", value_parser = rowen_spec::duration)]
@@ -54,7 +54,8 @@ pub(crate) async fn run(
     let host = variable("SLURMD_NODENAME").unwrap_or(config.node.clone());
     let _slot = take_slot(&mut config, &node.unwrap_or(format!("guest-{host}")))?;
     // Slurm limits the job, and monitors the node's network.
-    (config.cgroup, config.cpusets, config.private_shm) = (false, false, false);
+    (config.cgroup, config.cpusets, config.private_shm) = (false, false, Some(false));
+    config.task_user.clear(); // The node's ROWEN_TASK_USER is meant for a resident agent.
     (config.links, config.systemd_scope) = (None, None);
     let (cpus, gpu_count) = (
         number("SLURM_CPUS_ON_NODE").unwrap_or(1),

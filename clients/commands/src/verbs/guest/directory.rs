@@ -83,7 +83,7 @@ impl Directory {
     pub(super) fn open(path: &Path, restart_error: String) -> Result<Directory> {
         let (path, id_path) = (std::path::absolute(path)?, path.join(ID_FILE));
         let foreign = foreign_entries(&path)?;
-        let file = fs::create_dir_all(&path)
+        let file = rowen_tls::private::create(&path)
             .and_then(|()| File::options().create(true).append(true).open(&id_path));
         let mut lock =
             file.with_context(|| format!("--dir: cannot write {}", id_path.display()))?;

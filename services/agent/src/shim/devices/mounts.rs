@@ -1,10 +1,11 @@
-//! Builds a task's mount namespace, with blocked device files, its IMEX channel and its job's `/dev/shm`.
+//! Builds a task's mount namespace, with blocked device files, its IMEX channel, its `/proc` and its temporary directories.
 //!
 //! The task sees all other files as before, including file systems that the node mounts later, such as a user's home.
 
 use std::{
     fs::File,
     io,
+    os::unix::fs::MetadataExt as _,
     path::{Path, PathBuf},
     thread,
 };
@@ -18,7 +19,7 @@ use nix::{
     unistd::mkdir,
 };
 
-use crate::spec::{Imex, Isolation};
+use crate::spec::{Bind, Imex, Isolation};
 
 const NONE: Option<&str> = None;
 
@@ -30,6 +31,8 @@ pub(crate) struct Mounts {
     /// The path and device number of the task's only IMEX channel.
     channel: Option<(PathBuf, u64)>,
     shm: Option<PathBuf>,
+    hides_processes: bool,
+    binds: Vec<Bind>,
 }
 
 impl Mounts {
@@ -40,7 +43,8 @@ impl Mounts {
             Some((file, makedev(major.into(), channel?.into())))
         });
         let (replaces_channels, shm) = (isolation.imex.is_some(), isolation.shm.clone());
-        Mounts { hidden, replaces_channels, channel, shm }
+        let (hides_processes, binds) = (isolation.hides_processes, isolation.binds.clone());
+        Mounts { hidden, replaces_channels, channel, shm, hides_processes, binds }
     }
 
     /// The mounts that only block these device files.
@@ -63,6 +67,14 @@ impl Mounts {
         }
         if let Some(shm) = &self.shm {
             mount(Some(shm), "/dev/shm", NONE, MsFlags::MS_BIND, NONE)?;
+        }
+        for Bind { source, target } in &self.binds {
+            mount(Some(source), target, NONE, MsFlags::MS_BIND | MsFlags::MS_REC, NONE)?;
+        }
+        if self.hides_processes {
+            // A PID namespace would also hide them, but NVML reports the node's process IDs.
+            let flags = MsFlags::MS_NOSUID | MsFlags::MS_NODEV | MsFlags::MS_NOEXEC;
+            mount(Some("proc"), "/proc", Some("proc"), flags, Some("hidepid=invisible"))?;
         }
         Ok(())
     }
@@ -108,4 +120,15 @@ pub(crate) fn obstacle() -> Option<String> {
         Ok(Err(error)) => Some(format!("mounting failed: {error}")),
         _ => Some("the kernel does not block device files on a nodev mount".to_owned()),
     }
+}
+
+/// Whether tasks can have a `/proc` that hides other users. Before Linux 5.8, all mounts of `/proc` share their options.
+pub(crate) fn can_hide_processes() -> bool {
+    let is_separate = || -> io::Result<bool> {
+        let device = || Path::new("/proc").metadata().map(|dir| dir.dev());
+        let shared = device()?;
+        Mounts { hides_processes: true, ..Mounts::default() }.enter()?;
+        Ok(device()? != shared)
+    };
+    matches!(thread::spawn(is_separate).join(), Ok(Ok(true)))
 }

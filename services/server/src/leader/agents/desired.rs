@@ -8,7 +8,8 @@ use std::{
 
 use rowen_api::v1::{Desired, DesiredTask, Rendezvous, Text, server_message::Kind};
 use rowen_state::{
-    Allocation, AllocationId, Cluster, Engine, Owner, SecretId, Serving, TaskPhase, TextId,
+    AccountClaim, Allocation, AllocationId, Cluster, Engine, Owner, SecretId, Serving, TaskPhase,
+    TextId,
 };
 
 use super::{Connection, Machine, pacer};
@@ -42,6 +43,8 @@ pub(super) struct Draft<'a> {
     desired: Desired,
     /// The tasks that need their gang's host list, by position.
     launches: Vec<(usize, Arc<Gang>)>,
+    /// The accounts that must be in the log before this state is sent.
+    pub(super) claims: BTreeSet<AccountClaim>,
 }
 
 impl<'a> Draft<'a> {
@@ -61,6 +64,8 @@ impl<'a> Draft<'a> {
                 fail(task, "the agent of this node does not cache files for jobs; upgrade it");
             }
         }
+        let assign = |task| leading.claims.assign(view, machine, task).err();
+        let claims = desired.tasks.iter_mut().filter_map(assign).collect();
         desired.tasks.retain_mut(|task| add_secrets(config, view, task));
         let (mut launches, mut gangs) = (Vec::new(), BTreeMap::new());
         for (at, task) in desired.tasks.iter_mut().enumerate() {
@@ -87,7 +92,7 @@ impl<'a> Draft<'a> {
                 launches.push((at, gang.clone()));
             }
         }
-        Draft { view, machine, desired, launches }
+        Draft { view, machine, desired, launches, claims }
     }
 
     /// The cost of the parts that grow with the size of a gang or a lease.

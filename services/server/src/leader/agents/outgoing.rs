@@ -98,6 +98,7 @@ enum Pace {
 
 impl Updater {
     fn new(leading: Arc<Leading>, connection: Weak<Connection>) -> Updater {
+        connection.upgrade().inspect(|connection| leading.claims.observe(&connection.machine));
         Updater {
             leading,
             connection,
@@ -129,6 +130,12 @@ impl Updater {
         let mut next = None;
         if must_delete || self.generation != Some(row.map_or(0, |row| row.generation)) {
             let draft = Draft::new(&leader.config, &self.leading, &view, &connection);
+            if !draft.claims.is_empty() {
+                let claims = draft.claims.into_iter();
+                return claims.for_each(|one| {
+                    self.leading.claims.propose(&leader.log, one, &self.connection)
+                });
+            }
             if !is_permitted && let Some(at) = self.leading.pacer.reserve(draft.cost(&self.data)) {
                 self.pace = Pace::Waiting;
                 let connection = self.connection.clone();

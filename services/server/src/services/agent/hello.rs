@@ -106,6 +106,7 @@ pub(super) async fn register(
     };
     let machine = Machine {
         buyer_access: hello.buyer_access(),
+        accounts: hello.accounts,
         runs_pods: hello.runs_pods,
         takes_cache_plans: hello.takes_cache_plans,
         resolves_sources: hello.resolves_sources,
