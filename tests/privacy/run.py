@@ -54,8 +54,9 @@ def prepare_machine():
     run("install", "-m", "755", f"/proc/{os.getpid()}/fd/{binary}", WORK / "rowen")
     (WORK / "signals").mkdir()
     users = "".join(f"{name}:x:{uid}:100::/mnt/home/{name}:/bin/sh\n" for name, uid in COLLEAGUES.items())
-    (WORK / "passwd").write_text(Path("/etc/passwd").read_text() + users)
-    run("mount", "--bind", WORK / "passwd", "/etc/passwd")
+    run("cp", "-a", "/etc", WORK / "etc")
+    run("mount", "--bind", WORK / "etc", "/etc")
+    Path("/etc/passwd").write_text(Path("/etc/passwd").read_text() + users)
     for name, uid in COLLEAGUES.items():
         run("install", "-d", "-m", "700", "-o", uid, "-g", "100", WORK / "home" / name)
     return re.search(r"^ *taskUser: *\"?([^\"\s]*)", values, re.M)[1]
@@ -78,10 +79,12 @@ class Site(Cluster):
     def add(self, owner, *flags):
         self.tokens[owner] = self.run("token", "create", owner, *flags).strip()
 
+    def env_of(self, owner):
+        """The credentials of `owner`. The filler belongs to the operator."""
+        return {"ROWEN_TLS": str(WORK / "ca"), "ROWEN_TOKEN": self.tokens[owner]} if owner in self.tokens else {}
+
     def ask(self, owner, *words, **options):
-        """Runs a command as `owner`, or as the operator for the filler."""
-        env = self.env | ({"ROWEN_TLS": str(WORK / "ca"), "ROWEN_TOKEN": self.tokens[owner]} if owner in self.tokens else {})
-        return self.run(*words, env=env, **options)
+        return self.run(*words, env=self.env | self.env_of(owner), **options)
 
     def log(self, name):
         return WORK / "signals" / f".{name}.log"
@@ -135,10 +138,10 @@ class Site(Cluster):
     def end(self, owner):
         (WORK / f"signals/end-{owner}").touch()
 
-    def buy(self, buyer):
+    def buy(self, buyer, *flags):
         def is_bought():
             quote = re.search(r"lease buy (\S+)", self.ask(buyer, "quote", "--gpus", 8, "--for", "1h", good=None))
-            return quote and self.ask(buyer, "lease", "buy", quote[1], good=None)
+            return quote and self.ask(buyer, "lease", "buy", quote[1], *flags, good=None)
 
         self.until(f"{buyer} has the node", is_bought)
 
