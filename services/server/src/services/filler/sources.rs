@@ -61,7 +61,11 @@ pub(super) async fn resolve(
         if let Some(name) = file.token_secret.0.clone() {
             let id = SecretId { owner: secret_owner.to_owned(), name };
             match view.secret(&id) {
-                Some(_) => keyed.token = secrets::Key::read(&server.config)?.value(&view, &id)?,
+                Some(_) => {
+                    let token =
+                        secrets::Key::read(&server.config).and_then(|key| key.value(&view, &id));
+                    keyed.token = token.map_err(Status::failed_precondition)?;
+                }
                 None => nodes = &[], // Apply rejects an unknown secret with its own error.
             }
         }
