@@ -35,13 +35,25 @@ impl Failures {
 
     /// Counts a failure, and reports the task as lost to the main loop after the backoff.
     pub(super) fn tell(&self, key: TaskKey, error: &anyhow::Error, events: mpsc::Sender<Event>) {
+        let loss = self.loss(key, error);
+        tokio::spawn(async move {
+            let _ = events.send(Event::Task(key, loss.await)).await;
+        });
+    }
+
+    /// Counts a failure, and resolves to the task's final phase after the backoff.
+    pub(super) fn loss(
+        &self,
+        key: TaskKey,
+        error: &anyhow::Error,
+    ) -> impl Future<Output = Phase> + use<> {
         let (message, cause) = describe(error);
         let pause_ms = pause_ms(self.0.fetch_add(1, Ordering::Relaxed));
         tracing::warn!(?key, %message, "a launch failed");
-        tokio::spawn(async move {
+        async move {
             sleep(Duration::from_millis(pause_ms)).await;
-            let _ = events.send(Event::Task(key, Phase::Lost { message, cause })).await;
-        });
+            Phase::Lost { message, cause }
+        }
     }
 }
 

@@ -122,7 +122,7 @@ pub(super) fn launch(
         }
         let ready = async {
             pass_checks(needs.checks.clone(), &mut orders).await?;
-            let warnings = fetch(&needs, &spec, &dir, &events, &mut orders).await?;
+            let warnings = fetch(&needs, &spec, &dir, (&events, &failures), &mut orders).await?;
             if let Some(env) = spec.processes.first_mut().filter(|_| !warnings.is_empty()) {
                 env.insert(limits::WARNINGS.to_owned(), warnings);
             }
@@ -214,7 +214,7 @@ async fn fetch(
     needs: &Needs,
     spec: &Spec,
     dir: &Path,
-    events: &mpsc::Sender<Event>,
+    (events, failures): (&mpsc::Sender<Event>, &Failures),
     orders: &mut mpsc::UnboundedReceiver<Order>,
 ) -> Result<String, Phase> {
     if needs.files.borrow().is_empty() {
@@ -225,7 +225,11 @@ async fn fetch(
     if let Ok(keys) = spawn_blocking(move || cache.keys()).await {
         *needs.cached.lock().unwrap_or_else(PoisonError::into_inner) = keys;
     }
-    provided.map_err(|error| Phase::exited(LAUNCH_FAILED, format!("{error:#}")))
+    match provided.map_err(anyhow::Error::downcast::<AccountError>) {
+        Ok(warnings) => Ok(warnings),
+        Err(Ok(no_account)) => Err(failures.loss(wire::key_of(spec), &no_account.into()).await),
+        Err(Err(error)) => Err(Phase::exited(LAUNCH_FAILED, format!("{error:#}"))),
+    }
 }
 
 async fn provide(
