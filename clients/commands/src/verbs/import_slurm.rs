@@ -98,7 +98,8 @@ async fn apply(client: &mut Client, site: &mut Site) -> Result<()> {
     let existing: BTreeMap<String, QueueSpec> = existing.collect();
     for queue in &mut site.queues {
         if let Some(spec) = existing.get(&queue.name) {
-            queue.keep_access(spec.policy.as_ref().map_or(&[], |policy| &policy.allow_accounts));
+            queue
+                .keep_access(spec.policy.as_ref().map_or(&[][..], |policy| &policy.allow_accounts));
         }
     }
     let default = confined_default(site, &existing)?;

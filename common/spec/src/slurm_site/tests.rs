@@ -101,11 +101,11 @@ fn unusual_syntax_is_accepted() {
     check(
         &[("slurm.conf", conf), ("lab.conf", included), ("dump", dump)],
         &expect![[r#"
-            c - 12 10 0x [] partition.all
-            a - 4 800 2xunknown [] a#1,partition.all
-            b host-b 4 16384 3x2080ti [] old,partition.all
+            c - 12 10 0x [] closed-partition,partition.all
+            a - 4 800 2xunknown [] a#1,closed-partition,partition.all
+            b host-b 4 16384 3x2080ti [] closed-partition,old,partition.all
             empty --nodes partition.empty --user-limit 2
-            all --nodes partition.all --user-limit 2
+            all --nodes partition.all --user-limit 2 --allow-accounts none
             default --parent all
             accounts --nodes open-partition
             account-all --parent accounts --tenant all --user-limit 2
@@ -128,8 +128,7 @@ fn unusual_syntax_is_accepted() {
             QOS Priority (low: 1): jobs are ordered by guarantee, fair share, job priority and age
             account GrpTRES (all: cpu=4): only the limits on gres/gpu and node that `rowen queue set --help` lists are converted
             node Gres=shard (a)
-            node State (b): use `rowen node cordon` to keep jobs off a node
-            partition AllowGroups (All): not enforced, so restrict the queue with `rowen queue set --allow-accounts`"#]],
+            node State (b): use `rowen node cordon` to keep jobs off a node"#]],
     );
 }
 

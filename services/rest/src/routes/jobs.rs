@@ -14,7 +14,7 @@ use crate::{
     api::Api,
     call::Call,
     error::{Error, Result},
-    input::{Json, Upload, ago_unix_ms},
+    input::{Json, Query, Upload, ago_unix_ms},
     output::{Created, Warned},
     page::{Linked, Page, Paged, page},
     returned::{self, OrView},
@@ -75,7 +75,7 @@ async fn read_body(
 
 async fn submit_job(
     call: Call,
-    options: ScriptOptions,
+    Query(options): Query<ScriptOptions>,
     body: OrView<Upload<JobFile>>,
 ) -> Result<Warned<Created<SubmittedView>>> {
     let ((spec, mut warnings), original) = read_body(&call, options, body).await?;
@@ -96,7 +96,7 @@ async fn submit_job(
 
 async fn plan_job(
     call: Call,
-    options: ScriptOptions,
+    Query(options): Query<ScriptOptions>,
     body: OrView<Upload<JobFile>>,
 ) -> Result<Warned<Json<PlanView>>> {
     let ((spec, warnings), _) = read_body(&call, options, body).await?;
