@@ -126,16 +126,17 @@ impl Script {
         self.asked = job::asked(&self.request(), cluster)?;
         self.not_before_ms = cluster.map_or(0, |cluster| cluster.reserved_from_ms);
         let mut keys = std::mem::take(&mut self.asked.keys);
-        // Unless an option states the number of nodes, only the cluster's node sizes determine it.
-        let is_known =
-            cluster.is_some() || self.flags.workers.is_some() || self.options().has("nodes");
-        let nodes = keys.get("workers").and_then(Value::as_u64).filter(|_| is_known);
+        let nodes = keys.get("workers").and_then(Value::as_u64);
         if let Some(nodes) = nodes.filter(|nodes| self.is_ambiguous && *nodes > 1) {
             let text = format!(
                 "the script requests {nodes} nodes but does not call srun; add --batch to run it once, as Slurm does, \
                  or --no-batch to run it on every node (in the API, batch=true or batch=false)"
             );
-            return Err(vec![Problem::new("", text)]);
+            // Without a cluster, the number of nodes can be a guess, and a validation has no flags.
+            if cluster.is_some() {
+                return Err(vec![Problem::new("", text)]);
+            }
+            self.asked.notes.push(Problem::new("", text));
         }
         keys.entry("name").or_insert_with(|| Value::from(label(name)));
         keys.insert("kind".to_owned(), Value::from(if self.is_batch { "batch" } else { "gang" }));

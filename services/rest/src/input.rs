@@ -96,7 +96,7 @@ fn boolean_fields<T: JsonSchema + 'static>() -> Arc<[String]> {
         let schema = T::json_schema(&mut SchemaGenerator::default()).to_value();
         let fields = schema["properties"].as_object().into_iter().flatten();
         fields
-            .filter(|(_, field)| field["type"] == "boolean")
+            .filter(|(_, field)| field["type"] == "boolean" || field["type"][0] == "boolean")
             .map(|(name, _)| name.clone())
             .collect()
     };
