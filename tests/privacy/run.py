@@ -70,7 +70,8 @@ class Site(Cluster):
         self.tokens, self.uids = {}, {}
         self.start("c1", *self.prepare_replica("c1", self.addresses[0]))
         self.run("cluster", "wait")
-        node = {"names": "n1", "leafs": "l1", "gpu": {"model": "H100", "count": 8, "memory_mib": 81920}}
+        gpu = {"model": "H100", "count": 8, "memory_mib": 81920}
+        node = {"names": "n1", "leafs": "l1", "gpu": gpu, "cpus": 64, "memory_mib": 65536}
         self.run("fabric", "set", self.write("fabric.json", {"leafs": [{"names": "l1"}], "nodes": [node]}))
         self.start("n1", *self.prepare_agent("n1", 8), *flags)
         self.run("cluster", "wait", "--nodes", 1)
