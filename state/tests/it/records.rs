@@ -550,6 +550,7 @@ fn archive() {
         most_workers: 0.into(),
         keeps_account: false.into(),
         interruptions: 0.into(),
+        sources: Default::default(),
         recovery: None.into(),
         hang: Default::default(),
         inputs: None.into(),
