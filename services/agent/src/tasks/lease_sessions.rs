@@ -54,7 +54,10 @@ pub(super) fn enforce(dir: PathBuf, access: LeaseAccess) {
             end_revoked(&dir, &access)?;
             anyhow::Ok(fs::write(dir.join(ENFORCED), count.to_string())?)
         };
-        if dir.join(spec::STATUS_FILE).exists()
+        // If the file could not be written, or has changed again, the next update repeats this.
+        let written = fs::read_to_string(dir.join("authorized_keys")).unwrap_or_default();
+        if written.lines().eq(&access.authorized_keys)
+            && dir.join(spec::STATUS_FILE).exists()
             && is_due(&dir)
             && let Err(error) = run()
         {
@@ -75,8 +78,7 @@ fn end_revoked(dir: &Path, access: &LeaseAccess) -> anyhow::Result<()> {
         thread::sleep(LOGIN_TIME);
         logins = read_logins(dir, &open)?;
     }
-    // The keys may have changed again since `access` arrived.
-    let authorized = fingerprints(&fs::read_to_string(dir.join("authorized_keys"))?);
+    let authorized = fingerprints(&access.authorized_keys.join("\n"));
     let retired = fingerprints(&fs::read_to_string(dir.join(RETIRED_KEYS)).unwrap_or_default());
     let key_of = |one: &TcpNetEntry| logins.get(&client(one));
     open.retain(|one| key_of(one).is_none_or(|key| !authorized.contains(key)));
