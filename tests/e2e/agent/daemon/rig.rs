@@ -174,6 +174,7 @@ impl Leader {
             Said::CheckReport(_) => panic!("these tests define no checks"),
             Said::CacheOffers(_) | Said::PeerQuery(_) => panic!("this leader names no peers"),
             Said::StepExit(_) => panic!("these tests start no steps"),
+            Said::SourceReport(_) => panic!("this leader sends no unresolved files"),
             Said::Heartbeat(beat) if self.lease => {
                 self.say(Kind::HeartbeatAck(v1::HeartbeatAck {
                     seq: beat.seq,
