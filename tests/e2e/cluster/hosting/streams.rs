@@ -26,7 +26,7 @@ fn streams_survive_a_preemption_an_engine_crash_and_a_leader_change() {
     let metrics = Curl::new(format!("http://{metrics}"));
     let two_nodes = json!({"resources": {"gpus": 8}, "instances": {"min": 0, "max": 2}});
     let secret = sell_chat(&group, &two_nodes);
-    let gateway = connect(&Curl::new(url.clone()), &secret);
+    connect(&Curl::new(url.clone()), &secret);
     let runtime = Runtime::new().unwrap();
     let mut chat = Chat::new("chat", PROMPT, TOKENS);
     chat.extra.insert("sim".into(), json!({"token_interval_ms": 25}));
