@@ -234,6 +234,7 @@ fn from_agent(message: ToLeader, machine: MachineAt, gpus: u32, node: String) ->
                 peer_access: None,
                 takes_cache_plans: false,
                 resolves_sources: false,
+                accounts: Default::default(),
                 remembers_replicas: false,
                 keeps_standbys: false,
                 protocol: rowen_api::AGENT_PROTOCOL,
@@ -286,6 +287,7 @@ fn from_agent(message: ToLeader, machine: MachineAt, gpus: u32, node: String) ->
                 goes_on: false,
                 gap: None,
                 gpu_samples: Default::default(),
+                version: Default::default(),
             })
         }
         ToLeader::Checkpoint { key } => {
