@@ -87,6 +87,13 @@ def a_buyer_without_an_account_logs_in(site):
     site.ask("buyer", "submit", "--follow", "--gpus", 1, "--", "sh", "-c", "ls ~/kept /tmp/kept")
 
 
+def logs_are_copied_below_a_private_directory(site):
+    def copies():
+        return [path.stat().st_uid for path in (WORK / "home/bob/copies").glob("1*/*.stdout.log")]
+
+    site.until("the copies of the first job", lambda: copies() == [4003, 4003])
+
+
 def modes_are_corrected_at_startup(site):
     for name in ("n1", "c1"):
         site.terminate(name)
@@ -103,16 +110,17 @@ def modes_are_corrected_at_startup(site):
 def main():
     require_namespaces()
     if os.getpid() != 1:
-        os.execvp(UNSHARE[0], [*UNSHARE, sys.executable, *sys.argv])
+        os.execvp(UNSHARE[0], [*UNSHARE, "--ipc", sys.executable, *sys.argv])
     prepare_machine()
     tests = [
         a_missing_account_is_reported_once,
         the_umask_is_passed,
         a_tenant_has_one_account_until_the_operator_moves_it,
         a_buyer_without_an_account_logs_in,
+        logs_are_copied_below_a_private_directory,
         modes_are_corrected_at_startup,
     ]
-    with Site([]) as site:
+    with Site(["--copy-logs", WORK / "home/bob/copies"]) as site:
         for test in tests:
             test(site)
             print(f"ok {test.__name__}")

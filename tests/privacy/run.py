@@ -20,7 +20,7 @@ ROOT = Path(__file__).resolve().parents[2]
 WORK = Path("/mnt")
 COLLEAGUES = {"ann": 4001, "bob": 4002}
 TENANTS, BUYERS = ("lab", "ads"), ("acme", "beta")
-PLACES = ("variable", "argument", "script", "output", "scratch", "shm")
+PLACES = ("variable", "argument", "script", "output", "scratch", "shm", "segment")
 MARKER = re.compile(r"marker-(\w+)-(\w+)")
 
 # The first argument is the owner, and the second the argument's marker. Only buyers have their own /tmp.
@@ -30,10 +30,12 @@ echo "marker-$1-output"
 echo "marker-$1-scratch" >"$TMPDIR/planted"
 echo "marker-$1-shm" >/dev/shm/planted-$1
 case $1 in acme | beta) for dir in /tmp /var/tmp /run/lock "$HOME"; do echo "marker-$1-tmp" >"$dir/planted-$1"; done ;; esac
+perl -e 'shmwrite(shmget(0, 64, 01644), "marker-$ARGV[0]-segment", 0, 64)' "$1"
 echo "planted as $(id -u) $(id -un)"
 while [ ! -e /mnt/signals/search-$1 ]; do sleep 0.2; done
 {
   ps axeww
+  ipcs -m | awk '/^0x/ { print $2 }' | perl -ne 'shmread($_, $text, 0, 64) and print "$text\\n"'
   cat /proc/[0-9]*/cmdline /proc/[0-9]*/environ
   # A directory that cannot be listed can still be entered by name.
   find /tmp /var/tmp /dev/shm /run /mnt/home /mnt/c1 /mnt/n1 /mnt/tls $(cat /mnt/signals/paths) -type f -exec cat {} +
@@ -150,7 +152,7 @@ class Site(Cluster):
 def main():
     require_namespaces()
     if os.getpid() != 1:
-        os.execvp(UNSHARE[0], [*UNSHARE, sys.executable, *sys.argv])
+        os.execvp(UNSHARE[0], [*UNSHARE, "--ipc", sys.executable, *sys.argv])
     task_user = prepare_machine()
     with Site([f"--task-user={task_user}"] if "--chart" in sys.argv else []) as site:
         for name in COLLEAGUES:

@@ -34,6 +34,7 @@ if [ ! -w "$(getent passwd "$(id -u)" | cut -d: -f6)" ]; then
 fi
 # Debian maps the host's own name to 127.0.1.1, which no buyer can reach.
 case $(getent hosts "$ROWEN_SSH_ADDR") in 127.0.1.1\ *) [ "$ROWEN_SSH_ADDR" = 127.0.1.1 ] || ROWEN_SSH_ADDR=0.0.0.0 ;; esac
+umask 022 # Shells would inherit the agent's.
 exec "$sshd" -D -e -f /dev/null -h "$PWD/host_key" -p "$ROWEN_PORT" -o "ListenAddress=$ROWEN_SSH_ADDR" \
   -o "AllowUsers=$(id -un)" -o "AuthorizedKeysFile=\"$files/authorized_keys\"" -o StrictModes=no \
   -o AuthenticationMethods=publickey -o UsePAM=no -o PidFile=none -o "Subsystem=sftp $sftp" \

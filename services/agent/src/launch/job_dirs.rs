@@ -11,6 +11,7 @@ use std::{
     os::unix::fs::{DirBuilderExt as _, MetadataExt as _, OpenOptionsExt as _},
     path::{Path, PathBuf},
     sync::{Arc, Mutex, MutexGuard, PoisonError},
+    thread,
 };
 
 use anyhow::Context as _;
@@ -18,6 +19,7 @@ use nix::{
     fcntl::{FcntlArg, fcntl},
     libc,
     mount::{MntFlags, MsFlags, mount, umount2},
+    sched::{CloneFlags, unshare},
     unistd::geteuid,
 };
 use tokio::task::spawn_blocking;
@@ -75,12 +77,15 @@ impl JobDirs {
             let prefix = &self.agent_id;
             let group = spec.isolation.peer_group.unwrap_or(spec.allocation);
             let name = format!("{prefix}-{}-{}-{group}", spec.incarnation, spec.index);
-            spec.isolation.shm = Some(Path::new(SHM_ROOT).join(name));
+            let shm = Path::new(SHM_ROOT).join(name);
+            spec.isolation.ipc = spec.user.as_ref().map(|_| ipc_file(&shm));
+            spec.isolation.shm = Some(shm);
         }
         tmp_dir::prepare(spec, task_dir).context("cannot create the directory for TMPDIR")?;
         self.adopt(spec, true);
         let shm = spec.isolation.shm.as_deref();
-        shm.map_or(Ok(()), mount_shm).context("cannot create the job's /dev/shm")
+        shm.map_or(Ok(()), |shm| mount_shm(shm, spec.isolation.ipc.as_deref()))
+            .context("cannot create the job's /dev/shm")
     }
 
     /// Takes responsibility for the directories of a task. This call blocks if the task `lives`.
@@ -124,8 +129,8 @@ impl JobDirs {
     }
 }
 
-/// Mounts a tmpfs, unless another task of the job has done so.
-fn mount_shm(dir: &Path) -> io::Result<()> {
+/// Mounts a tmpfs and an IPC namespace, unless another task of the job has done so.
+fn mount_shm(dir: &Path, ipc: Option<&Path>) -> io::Result<()> {
     static ONE_AT_A_TIME: Mutex<()> = Mutex::new(());
     let _turn = ONE_AT_A_TIME.lock();
     fs::DirBuilder::new().mode(0o700).recursive(true).create(dir)?;
@@ -133,11 +138,25 @@ fn mount_shm(dir: &Path) -> io::Result<()> {
         let flags = MsFlags::MS_NOSUID | MsFlags::MS_NODEV;
         mount(Some("tmpfs"), dir, Some("tmpfs"), flags, Some("mode=1777"))?;
     }
-    Ok(())
+    let Some(file) = ipc.filter(|file| !file.exists()) else { return Ok(()) };
+    File::create(file)?;
+    // The mount keeps the namespace after this thread has ended.
+    let create = || {
+        unshare(CloneFlags::CLONE_NEWIPC)?;
+        mount(Some("/proc/thread-self/ns/ipc"), file, None::<&str>, MsFlags::MS_BIND, None::<&str>)
+    };
+    let created = thread::scope(|scope| scope.spawn(create).join().expect("it does not panic"));
+    Ok(created.inspect_err(|_| drop(fs::remove_file(file)))?)
 }
 
-/// Unmounts a job's `/dev/shm`, which frees its memory.
+fn ipc_file(shm: &Path) -> PathBuf {
+    shm.with_extension("ipc")
+}
+
+/// Unmounts a job's `/dev/shm` and its IPC namespace, which frees their memory.
 pub(crate) fn remove_shm(dir: &Path) -> io::Result<()> {
+    let _ = umount2(&ipc_file(dir), MntFlags::MNT_DETACH);
+    crate::json_file::remove(&ipc_file(dir))?;
     let _ = umount2(dir, MntFlags::MNT_DETACH);
     fs::remove_dir(dir)
 }

@@ -7,11 +7,15 @@ use std::{
     collections::BTreeSet,
     fs::{self, DirBuilder, File},
     io::{self, Write},
-    os::unix::fs::{DirBuilderExt, OpenOptionsExt, lchown},
+    os::{
+        fd::AsRawFd,
+        unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt, lchown},
+    },
     path::{Path, PathBuf},
     time::Duration,
 };
 
+use nix::libc;
 use rowen_api::v1::LogGap;
 use tokio::time::sleep;
 
@@ -99,34 +103,38 @@ fn copy(dir: &Path, folder: &Path) -> io::Result<()> {
         return Ok(());
     }
     fs::create_dir_all(folder)?;
-    let own = own_folder(folder, &of, &spec)?;
+    // The user may be unable to traverse the parents, so the files are reached through the open directory.
+    let open = own_folder(folder, &of, &spec)?;
+    let own = PathBuf::from(format!("/proc/self/fd/{}", open.as_raw_fd()));
     streams.into_iter().try_for_each(|stream| {
         let log = Log::open(dir, stream.clone(), 0)?;
         write(log, &own.join(format!("{prefix}.{stream}.log")), &spec)
     })
 }
 
-/// Finds or creates the directory for a job's copies, which the task's user owns.
-fn own_folder(folder: &Path, name: &str, spec: &Spec) -> io::Result<PathBuf> {
+/// Opens the directory for a job's copies, which the task's user owns, and creates it if necessary.
+fn own_folder(folder: &Path, name: &str, spec: &Spec) -> io::Result<File> {
+    let (uid, gid) = crate::user::ids(spec.user.as_ref());
     for again in 1..=SAME_NAME_MAX {
         let own = match again {
             1 => folder.join(name),
             _ => folder.join(format!("{name}.{again}")),
         };
-        match DirBuilder::new().mode(0o700).create(&own) {
-            Ok(()) => {
-                if let Some(user) = &spec.user {
-                    lchown(&own, Some(user.uid), Some(user.gid))
-                        .inspect_err(|_| drop(fs::remove_dir(&own)))?;
-                }
-                return Ok(own);
-            }
-            Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {}
+        let is_new = match DirBuilder::new().mode(0o700).create(&own) {
+            Ok(()) => true,
+            Err(error) if error.kind() == io::ErrorKind::AlreadyExists => false,
             Err(error) => return Err(error),
+        };
+        if is_new && spec.user.is_some() {
+            lchown(&own, Some(uid), Some(gid)).inspect_err(|_| drop(fs::remove_dir(&own)))?;
         }
-        // A directory that belongs to another user contains the logs of another job.
-        if as_task_user(spec, || fs::read_dir(&own).map(drop)).is_ok() {
-            return Ok(own);
+        let flags = libc::O_DIRECTORY | libc::O_NOFOLLOW;
+        match File::options().read(true).custom_flags(flags).open(&own) {
+            Ok(dir) if is_new || spec.user.is_none() || dir.metadata()?.uid() == uid => {
+                return Ok(dir);
+            }
+            Err(error) if is_new => return Err(error),
+            _ => {} // A directory that belongs to another user contains the logs of another job.
         }
     }
     Err(io::Error::other(format!("too many directories named {name}")))

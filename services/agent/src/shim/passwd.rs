@@ -6,19 +6,25 @@
 use std::{
     fs::{self, Permissions},
     io,
-    os::unix::fs::{MetadataExt as _, PermissionsExt as _},
+    os::{
+        fd::AsFd as _,
+        unix::fs::{MetadataExt as _, PermissionsExt as _},
+    },
     path::Path,
     thread,
-    time::Duration,
 };
 
-use nix::mount::{MsFlags, mount};
+use nix::{
+    mount::{MsFlags, mount},
+    poll::{PollFd, PollFlags, poll},
+};
 
 use crate::spec::{Bind, Spec};
 
 /// The socket through which the C library would ask the node's cache instead of reading the files.
 const NSCD: &str = "/var/run/nscd/socket";
-const CHECK_PERIOD: Duration = Duration::from_secs(1);
+/// The time until a mount that has failed is tried again.
+const RETRY_MS: u16 = 10_000;
 
 /// Writes the two files into the task's directory, and records their mounts in `spec`.
 pub(crate) fn prepare(spec: &mut Spec, dir: &Path, [user, group]: [String; 2]) -> io::Result<()> {
@@ -42,9 +48,11 @@ pub(super) fn keep_mounted(spec: &Spec) {
         return;
     }
     thread::spawn(move || {
+        let Ok(mounts) = fs::File::open("/proc/thread-self/mountinfo") else { return };
         loop {
-            thread::sleep(CHECK_PERIOD);
-            binds.iter().for_each(|bind| _ = restore(bind)); // The next check repeats a failure.
+            binds.iter().for_each(|bind| _ = restore(bind));
+            // The kernel signals every change of the mounts.
+            let _ = poll(&mut [PollFd::new(mounts.as_fd(), PollFlags::POLLPRI)], RETRY_MS);
         }
     });
 }

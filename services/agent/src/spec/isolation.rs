@@ -16,6 +16,9 @@ pub struct Isolation {
     pub peer_group: Option<u64>,
     /// The job's tmpfs, which the task sees as `/dev/shm`.
     pub shm: Option<PathBuf>,
+    /// The file of the job's IPC namespace, which has its System V segments and its message queues.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub ipc: Option<PathBuf>,
     /// The job's scratch directory, which the agent removes after the job.
     pub scratch: Option<PathBuf>,
     /// Whether the task has its own `/proc`, which lists only its user's processes.

@@ -20,13 +20,19 @@ use super::http::{self, BadRequest, Session};
 const MAX_VALIDATOR_BYTES: usize = 256;
 /// The resolution of HTTP dates.
 const DATE_STEP: Duration = Duration::from_secs(1);
+/// Reproducible builds, such as Nix's, give all files one time in 1970 or 1980. This is the start of 1981.
+const FIRST_REAL_TIME: Duration = Duration::from_secs(347_155_200);
 
 /// The advice for a source that no longer has the required version.
 pub(super) const CHANGED_ADVICE: &str = "to use its new contents, submit the job again or run `rowen \
     filler restart`; if nodes see separate copies of one file, set `sha256`";
 
 pub(super) fn of_file(file: &Metadata) -> SourceVersion {
-    let validator = format!("{}.{:09}", file.mtime(), file.mtime_nsec());
+    let mut validator = format!("{}.{:09}", file.mtime(), file.mtime_nsec());
+    // Otherwise the inode is omitted, because it differs between the nodes on some shared file systems.
+    if file.modified().is_ok_and(is_constant) {
+        validator += &format!(".{}", file.ino());
+    }
     SourceVersion { validator, size_bytes: Some(file.len()), ..SourceVersion::default() }
 }
 
@@ -64,6 +70,7 @@ pub(super) async fn of_url(session: &Session, url: &Url) -> anyhow::Result<Optio
     // A redirect can move to another file of the same date.
     let is_date_reliable = !is_just_modified(headers) && response.url().path() == url.path();
     let is_reliable = (headers.contains_key(header::ETAG) || is_date_reliable)
+        && !date(headers, header::LAST_MODIFIED).is_some_and(is_constant)
         && (1..=MAX_VALIDATOR_BYTES).contains(&stamp.validator.len())
         && stamp.size_bytes.is_none_or(|bytes| bytes > 0)
         && response.status() != StatusCode::RANGE_NOT_SATISFIABLE;
@@ -85,7 +92,33 @@ async fn first_byte(session: &Session, url: &Url) -> anyhow::Result<Option<Respo
 }
 
 fn is_just_modified(headers: &HeaderMap) -> bool {
-    let date = |name| httpdate::parse_http_date(http::text(headers, name)).ok();
-    let now = date(header::DATE).unwrap_or_else(SystemTime::now);
-    date(header::LAST_MODIFIED).is_some_and(|modified| modified + DATE_STEP > now)
+    let now = date(headers, header::DATE).unwrap_or_else(SystemTime::now);
+    date(headers, header::LAST_MODIFIED).is_some_and(|modified| modified + DATE_STEP > now)
+}
+
+fn date(headers: &HeaderMap, name: header::HeaderName) -> Option<SystemTime> {
+    httpdate::parse_http_date(http::text(headers, name)).ok()
+}
+
+/// Whether a modification time says nothing about the contents.
+fn is_constant(modified: SystemTime) -> bool {
+    modified < SystemTime::UNIX_EPOCH + FIRST_REAL_TIME
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn files_of_a_reproducible_build_have_different_stamps() {
+        let files = [(); 2].map(|()| tempfile::tempfile().unwrap());
+        let stamps_at = |seconds| {
+            files.each_ref().map(|file| {
+                file.set_modified(SystemTime::UNIX_EPOCH + Duration::from_secs(seconds)).unwrap();
+                of_file(&file.metadata().unwrap())
+            })
+        };
+        let ([one, other], [copy, same]) = (stamps_at(1), stamps_at(1_800_000_000));
+        assert!(one != other && copy == same);
+    }
 }

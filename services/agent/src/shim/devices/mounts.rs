@@ -12,9 +12,9 @@ use std::{
 
 use nix::{
     errno::Errno,
-    fcntl::AT_FDCWD,
+    fcntl::{AT_FDCWD, OFlag, open},
     mount::{MsFlags, mount},
-    sched::{CloneFlags, unshare},
+    sched::{CloneFlags, setns, unshare},
     sys::stat::{FchmodatFlags, Mode, SFlag, fchmodat, makedev, mknod},
     unistd::mkdir,
 };
@@ -31,6 +31,7 @@ pub(crate) struct Mounts {
     /// The path and device number of the task's only IMEX channel.
     channel: Option<(PathBuf, u64)>,
     shm: Option<PathBuf>,
+    ipc: Option<PathBuf>,
     hides_processes: bool,
     binds: Vec<Bind>,
 }
@@ -44,7 +45,15 @@ impl Mounts {
         });
         let (replaces_channels, shm) = (isolation.imex.is_some(), isolation.shm.clone());
         let (hides_processes, binds) = (isolation.hides_processes, isolation.binds.clone());
-        Mounts { hidden, replaces_channels, channel, shm, hides_processes, binds }
+        Mounts {
+            hidden,
+            replaces_channels,
+            channel,
+            shm,
+            ipc: isolation.ipc.clone(),
+            hides_processes,
+            binds,
+        }
     }
 
     /// The mounts that only block these device files.
@@ -67,6 +76,13 @@ impl Mounts {
         }
         if let Some(shm) = &self.shm {
             mount(Some(shm), "/dev/shm", NONE, MsFlags::MS_BIND, NONE)?;
+        }
+        if let Some(ipc) = &self.ipc {
+            setns(open(ipc, OFlag::O_CLOEXEC, Mode::empty())?, CloneFlags::CLONE_NEWIPC)?;
+            match mount(Some("mqueue"), "/dev/mqueue", Some("mqueue"), MsFlags::empty(), NONE) {
+                Err(Errno::ENOENT | Errno::ENODEV) => {} // The node has no such directory either.
+                mounted => mounted?,
+            }
         }
         for Bind { source, target } in &self.binds {
             mount(Some(source), target, NONE, MsFlags::MS_BIND | MsFlags::MS_REC, NONE)?;
