@@ -9,7 +9,7 @@ const INTERNAL: [&str; 5] =
     ["AgentService", "BatchService", "GatewayService", "PodService", "ReplicaService"];
 
 #[rustfmt::skip]
-const EXCEPTIONS: [&str; 19] = [
+const EXCEPTIONS: [&str; 21] = [
     // Machines call these to join the cluster.
     "AdmitReplica", "GetAuthority", "JoinNode", "JoinReplica", "RenewCertificate", "ReportFeeder",
     // These precede authentication, which every route requires.
