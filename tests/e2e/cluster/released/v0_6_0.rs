@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 
 use super::{
     check_audit_and_invariants, check_records, extract, open, open_snapshot, read_json, restore,
-    same,
+    same, start_without_witnesses,
 };
 use crate::cluster::hosting::fixture::{connect, deploy, wait_ready};
 use crate::cluster::{curl::Curl, group::Group};
@@ -37,7 +37,7 @@ fn a_backup_is_restored() {
     continues(&mut group, &seen);
 }
 
-/// No replica is started, because it would release the GPUs of a job that was interrupted so long ago.
+/// No replica is started, because a job keeps its GPUs for only five minutes.
 #[test]
 fn an_interrupted_job_keeps_its_gpus() {
     let (_slot, dir) = (shared(), tempfile::tempdir().unwrap());
@@ -74,7 +74,7 @@ fn an_agent_directory_opens() {
     // The file's origin is gone, so it can only come from the cache.
     let file = group.folder.join("cached.json");
     fs::write(&file, seen["cached"].to_string()).unwrap();
-    let again = group.submit(&[file.to_str().unwrap(), "--nodes", "n1"]);
+    let again = group.submit(&[file.to_str().unwrap(), "--name", "again", "--nodes", "n1"]);
     group.wait_state(&again, "completed");
     assert_eq!(group.ok(&["logs", &again]), "the weights");
 
@@ -90,7 +90,7 @@ fn start_agent(group: &mut Group) {
     fs::rename(group.folder.join("agent"), &dir).unwrap();
     fs::write(dir.join("path"), dir.to_str().unwrap()).unwrap();
     let id = fs::read(dir.join("folder")).unwrap();
-    group.start_agent("n1");
+    start_without_witnesses(group, "n1");
     wait("the new agent of n1", 20, || {
         (group.poll().node("n1")["agent_version"] != VERSION).then_some(())
     });
