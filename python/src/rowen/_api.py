@@ -513,10 +513,10 @@ class Api:
         """List finished jobs, newest first.
 
         Query: me, name, queue, since, state, tasks, tenant, user, cursor, limit.
-        Result: account, array, attempt, bound_unix_ms, checkpoint_unix_ms, ended_unix_ms, events, exit_code, failures,
-          goodput, gpu_ms, gpus, held_unix_ms, id, nodes, person, queued_unix_ms, reason, replica_of, replicas,
-          running_unix_ms, spare_nodes, spec, state, steps, submitted_unix_ms, task_of, tasks, tolerance_ms, usage,
-          user, why.
+        Result: account, array, attempt, bound_unix_ms, cache_warnings, checkpoint_unix_ms, ended_unix_ms, events,
+          exit_code, failures, goodput, gpu_ms, gpus, held_unix_ms, id, nodes, person, queued_unix_ms, reason,
+          replica_of, replicas, running_unix_ms, spare_nodes, spec, state, steps, submitted_unix_ms, task_of, tasks,
+          tolerance_ms, usage, user, why.
         """
         return self._http.pages(path("history"), "", query)
 
@@ -566,34 +566,35 @@ class Api:
         """List jobs, oldest first.
 
         Query: all, me, name, queue, state, tasks, tenant, user, cursor, limit.
-        Result: account, array, attempt, bound_unix_ms, checkpoint_unix_ms, ended_unix_ms, events, exit_code, failures,
-          goodput, gpu_ms, gpus, held_unix_ms, id, nodes, person, queued_unix_ms, reason, replica_of, replicas,
-          running_unix_ms, spare_nodes, spec, state, steps, submitted_unix_ms, task_of, tasks, tolerance_ms, usage,
-          user, why.
+        Result: account, array, attempt, bound_unix_ms, cache_warnings, checkpoint_unix_ms, ended_unix_ms, events,
+          exit_code, failures, goodput, gpu_ms, gpus, held_unix_ms, id, nodes, person, queued_unix_ms, reason,
+          replica_of, replicas, running_unix_ms, spare_nodes, spec, state, steps, submitted_unix_ms, task_of, tasks,
+          tolerance_ms, usage, user, why.
         """
         return self._http.pages(path("jobs"), "jobs", query)
 
     def submit_job(
-        self, body: t.JobInput | t.JobSpecView | File | None = None, *, idempotency_key: Key = None
+        self, body: t.JobInput | t.JobSpecView | File | None = None, *, idempotency_key: Key = None, **query: Unpack[t.SubmitJobQuery]
     ) -> t.SubmittedView:
         """Submit a job file or a batch script.
 
         Body: after, any_site, array, begin, below_min, cache, checkpoint_interval, checkpoint_on_notice,
           checkpoint_resets_restarts, command, container, env, error, failure_notice, grow_after, hold, keep_waiting,
           kind, min_workers, move_after, name, nodes, notice, on_time_limit, output, preemptible, priority,
-          processes_per_worker, progress, queue, ranks, resources, restarts, roles, signal, tenant, time_limit,
-          tolerance, topology, until, workers, working_dir.
+          processes_per_worker, progress, queue, ranks, resources, restarts, roles, share_logs, signal, tenant,
+          time_limit, tolerance, topology, until, workers, working_dir.
+        Query: batch.
         Result: id, index, reason, state.
         """
-        return cast(t.SubmittedView, self._http.write("POST", path("jobs"), body_of(body), idempotency_key, {}))
+        return cast(t.SubmittedView, self._http.write("POST", path("jobs"), body_of(body), idempotency_key, query))
 
     def get_job(self, job: JobId) -> t.JobView:
         """Show a job.
 
-        Result: account, array, attempt, bound_unix_ms, checkpoint_unix_ms, ended_unix_ms, events, exit_code, failures,
-          goodput, gpu_ms, gpus, held_unix_ms, id, nodes, person, queued_unix_ms, reason, replica_of, replicas,
-          running_unix_ms, spare_nodes, spec, state, steps, submitted_unix_ms, task_of, tasks, tolerance_ms, usage,
-          user, why.
+        Result: account, array, attempt, bound_unix_ms, cache_warnings, checkpoint_unix_ms, ended_unix_ms, events,
+          exit_code, failures, goodput, gpu_ms, gpus, held_unix_ms, id, nodes, person, queued_unix_ms, reason,
+          replica_of, replicas, running_unix_ms, spare_nodes, spec, state, steps, submitted_unix_ms, task_of, tasks,
+          tolerance_ms, usage, user, why.
         """
         return cast(t.JobView, self._http.get(path("jobs", job), {}))
 
@@ -702,10 +703,10 @@ class Api:
     def watch_job(self, job: JobId) -> Iterator[t.JobView]:
         """Stream a job whenever its state changes, until it finishes.
 
-        Result: account, array, attempt, bound_unix_ms, checkpoint_unix_ms, ended_unix_ms, events, exit_code, failures,
-          goodput, gpu_ms, gpus, held_unix_ms, id, nodes, person, queued_unix_ms, reason, replica_of, replicas,
-          running_unix_ms, spare_nodes, spec, state, steps, submitted_unix_ms, task_of, tasks, tolerance_ms, usage,
-          user, why.
+        Result: account, array, attempt, bound_unix_ms, cache_warnings, checkpoint_unix_ms, ended_unix_ms, events,
+          exit_code, failures, goodput, gpu_ms, gpus, held_unix_ms, id, nodes, person, queued_unix_ms, reason,
+          replica_of, replicas, running_unix_ms, spare_nodes, spec, state, steps, submitted_unix_ms, task_of, tasks,
+          tolerance_ms, usage, user, why.
         """
         return self._http.stream(path("jobs", job, "watch"), {})
 
@@ -917,6 +918,23 @@ class Api:
         """
         return cast(t.LimitListView, self._http.get(path("limits"), query))
 
+    def get_log_sharing(self) -> t.LogSharing:
+        """Show who shares logs.
+
+        Result: is_cluster_wide, tenants.
+        """
+        return cast(t.LogSharing, self._http.get(path("log-sharing"), {}))
+
+    def set_log_sharing(
+        self, body: t.LogSharingRequest | File | None = None, *, idempotency_key: Key = None
+    ) -> t.LogSharing:
+        """Share the logs of a tenant or of the cluster.
+
+        Body: shared, tenant.
+        Result: is_cluster_wide, tenants.
+        """
+        return cast(t.LogSharing, self._http.write("PUT", path("log-sharing"), body_of(body), idempotency_key, {}))
+
     def log_out(self, body: t.EmptyInput | File | None = None, *, idempotency_key: Key = None) -> t.LogoutResponse:
         """Revoke the token of this request.
 
@@ -946,6 +964,17 @@ class Api:
           nodes, payment_term_ms, queue, removes_agent, replace_after_ms, seller, seller_address, uses_forecast.
         """
         return cast(t.MarketRules, self._http.write("PATCH", path("market"), body_of(body), idempotency_key, {}))
+
+    def replace_market_secret(
+        self, body: t.EmptyInput | File | None = None, *, idempotency_key: Key = None
+    ) -> t.MarketSecretReplaced:
+        """Replace the secret from which keys derive.
+
+        Result: index, restarted_fillers, warnings.
+        """
+        return cast(t.MarketSecretReplaced, self._http.write(
+            "POST", path("market", "replace-secret"), body_of(body), idempotency_key, {}
+        ))
 
     def list_members(self, **query: Unpack[t.ListMembersQuery]) -> t.ListMembersResponse:
         """List the members of a buyer.
@@ -1185,19 +1214,20 @@ class Api:
         return cast(t.ListOffersResponse, self._http.get(path("offers"), {}))
 
     def plan_job(
-        self, body: t.JobInput | t.JobSpecView | File | None = None, *, idempotency_key: Key = None
+        self, body: t.JobInput | t.JobSpecView | File | None = None, *, idempotency_key: Key = None, **query: Unpack[t.PlanJobQuery]
     ) -> t.PlanView:
         """Preview a job's placement without submitting it.
 
         Body: after, any_site, array, begin, below_min, cache, checkpoint_interval, checkpoint_on_notice,
           checkpoint_resets_restarts, command, container, env, error, failure_notice, grow_after, hold, keep_waiting,
           kind, min_workers, move_after, name, nodes, notice, on_time_limit, output, preemptible, priority,
-          processes_per_worker, progress, queue, ranks, resources, restarts, roles, signal, tenant, time_limit,
-          tolerance, topology, until, workers, working_dir.
+          processes_per_worker, progress, queue, ranks, resources, restarts, roles, share_logs, signal, tenant,
+          time_limit, tolerance, topology, until, workers, working_dir.
+        Query: batch.
         Result: fits_by_eviction, fits_now, index, leases, planned_start_unix_ms, preempted_unix_ms, reason, span,
           spare_nodes, spec, start_in_ms, tasks, victims, why.
         """
-        return cast(t.PlanView, self._http.write("POST", path("plan"), body_of(body), idempotency_key, {}))
+        return cast(t.PlanView, self._http.write("POST", path("plan"), body_of(body), idempotency_key, query))
 
     def get_power(self) -> t.PowerStatus:
         """Show the power limits and the draw.
@@ -1527,9 +1557,12 @@ class AsyncApi:
         self.extend_lease = awaitable(api.extend_lease)
         self.change_lease_keys = awaitable(api.change_lease_keys)
         self.list_limits = awaitable(api.list_limits)
+        self.get_log_sharing = awaitable(api.get_log_sharing)
+        self.set_log_sharing = awaitable(api.set_log_sharing)
         self.log_out = awaitable(api.log_out)
         self.get_market_rules = awaitable(api.get_market_rules)
         self.set_market_rules = awaitable(api.set_market_rules)
+        self.replace_market_secret = awaitable(api.replace_market_secret)
         self.list_members = awaitable(api.list_members)
         self.invite_member = awaitable(api.invite_member)
         self.remove_member = awaitable(api.remove_member)

@@ -375,8 +375,7 @@ class CachedFileInput(_CachedFileInputRequired, _CachedFileInputOptional):
     include: For a repository, the patterns that select its files, such as `*.safetensors`. Default: all files.
     name: Name of the file, or of the repository's directory, in $ROWEN_CACHE. Default: the last component of `from`.
     private: Delete the files from a node before the node is leased to a buyer.
-    sha256: Expected SHA-256 checksum. By default, the file is not verified, and a node never fetches the same `from`
-      twice.
+    sha256: Expected SHA-256 checksum. By default, each job and each deployment checks whether the source has changed.
     size: Expected size in bytes.
     token_secret: Name of the secret that contains the bearer token for the download. See `rowen secret set`.
     """
@@ -2115,6 +2114,7 @@ _JobInputOptional = TypedDict("_JobInputOptional", {
     "resources": 'ResourcesInput',
     "restarts": 'int',
     "roles": 'Sequence[RoleInput]',
+    "share_logs": 'bool',
     "signal": 'Text | None',
     "tenant": 'Text',
     "time_limit": 'Text | None',
@@ -2180,6 +2180,7 @@ class JobInput(_JobInputOptional):
     resources: Resources for each worker.
     restarts: Number of times to restart the job after it fails. Preemptions do not count.
     roles: Parts of the job that have their own sizes and commands. They replace `workers` and `resources`.
+    share_logs: Let everybody who can view the job read its logs. By default, only you and operators can.
     signal: Signal to send before the time limit so that the command can save its work, for example `USR1@120s`. Use
       `children:USR1@120s` to send it to the command's child processes.
     tenant: Tenant that the job is billed to.
@@ -2282,6 +2283,7 @@ _JobSpecViewOptional = TypedDict("_JobSpecViewOptional", {
     "script": 'str',
     "secrets": 'dict[str, str]',
     "shape": 'ShapeView',
+    "share_logs": 'bool',
     "signal": 'str | None',
     "tolerance_ms": 'int',
 }, total=False)
@@ -2339,6 +2341,7 @@ class JobSpecView(_JobSpecViewOptional):
     script: The batch script, which receives `command` as its arguments. Omitted in lists and after the job has ended.
     secrets: The name of the secret for each environment variable. Omitted if there are none.
     shape: Additional placement constraints. Omitted if there are none.
+    share_logs: Whether everybody who can view the job can read its logs. Omitted if false.
     signal: The signal that is sent before the time limit, for example `SIGUSR1@2m`. The prefix `children:` sends it to
       the command's child processes instead.
     tenant: The tenant that the job belongs to.
@@ -2370,6 +2373,7 @@ class JobSpecView(_JobSpecViewOptional):
 _JobViewOptional = TypedDict("_JobViewOptional", {
     "account": 'str',
     "array": 'ArrayView',
+    "cache_warnings": 'list[str]',
     "events": 'list[JobEventView]',
     "goodput": 'JobGoodputView',
     "replica_of": 'ReplicaOf',
@@ -2389,6 +2393,7 @@ class JobView(_JobViewOptional):
     array: The number of array tasks in each state. Present only for a job array.
     attempt: The number of times that the job has been started.
     bound_unix_ms: When the current attempt was allocated its GPUs.
+    cache_warnings: A warning for each cached file of which the job uses an older copy. Omitted if there are none.
     checkpoint_unix_ms: When the job last reported a checkpoint.
     ended_unix_ms: When the job reached a final state.
     events: The event history, oldest first. Omitted in lists.
@@ -3155,6 +3160,32 @@ class LogLineView(_LogLineViewOptional):
     text: str
 
 
+class LogSharing(TypedDict):
+    """Who shares logs. Otherwise, only a job's user and operators can read its logs, unless the job sets `share_logs`.
+
+    is_cluster_wide: Whether everybody who can view a job or a filler can read its logs.
+    tenants: The tenants whose users can read the logs of all the tenant's jobs and fillers. A tenant sees only itself.
+    """
+
+    is_cluster_wide: bool
+    tenants: list[str]
+
+
+_LogSharingRequestOptional = TypedDict("_LogSharingRequestOptional", {
+    "tenant": 'Text | None',
+}, total=False)
+
+
+class LogSharingRequest(_LogSharingRequestOptional):
+    """Whether a tenant or the whole cluster shares logs.
+
+    shared: Whether the logs are shared.
+    tenant: The tenant whose users may read each other's logs. If omitted, the setting of the whole cluster changes.
+    """
+
+    shared: bool
+
+
 class LogoutResponse(TypedDict):
     """The name of the token that was revoked.
 
@@ -3212,6 +3243,19 @@ class MarketRules(TypedDict):
     seller: str | None
     seller_address: str | None
     uses_forecast: bool | None
+
+
+class MarketSecretReplaced(TypedDict):
+    """The result of replacing the market's secret.
+
+    index: The Raft log index of the change.
+    restarted_fillers: The fillers whose instances are being replaced, so that their engines get new keys.
+    warnings: The keys that still derive from an earlier secret, and what replaces them.
+    """
+
+    index: int
+    restarted_fillers: list[str]
+    warnings: list[str]
 
 
 class Member(TypedDict):
@@ -3695,6 +3739,16 @@ class PaymentRequest(_PaymentRequestOptional):
     """
 
     amount_micros: int
+
+
+class PlanJobQuery(TypedDict, total=False):
+    """The query of `plan_job`.
+
+    batch: Whether a batch script runs once, as in Slurm, instead of on every node. A script with `#SBATCH` lines,
+      several nodes and no `srun` requires this.
+    """
+
+    batch: bool | None
 
 
 _PlanViewOptional = TypedDict("_PlanViewOptional", {
@@ -5510,6 +5564,16 @@ class StreamOccupancyQuery(TypedDict, total=False):
     follow: bool | None
 
 
+class SubmitJobQuery(TypedDict, total=False):
+    """The query of `submit_job`.
+
+    batch: Whether a batch script runs once, as in Slurm, instead of on every node. A script with `#SBATCH` lines,
+      several nodes and no `srun` requires this.
+    """
+
+    batch: bool | None
+
+
 class SubmittedView(TypedDict):
     """The result of submitting a job.
 
@@ -5903,9 +5967,8 @@ class TokenRequest(_TokenRequestOptional):
     name: Name of the token.
     role: Role to grant: viewer, submitter, operator, billing, auditor, buyer or payments.
     tenant: Restrict the token to this tenant's jobs.
-    user: User to issue the token to [default: none] A user can cancel only their own jobs, and owns the same jobs
-      across all of their tokens and logins. A token without a user is intended for programs, and can access all jobs
-      that its role and tenant allow.
+    user: User to issue the token to [default: none] A user owns the same jobs across all of their tokens and logins. A
+      token without a user is intended for programs, and owns the jobs that it submits.
     valid_for: Validity period, at most one year [default: 30d]
     """
 
@@ -6222,6 +6285,8 @@ if TYPE_CHECKING:
         def __getitem__(self, key: Literal["attempt"]) -> int: ...
         @overload
         def __getitem__(self, key: Literal["bound_unix_ms"]) -> int | None: ...
+        @overload
+        def __getitem__(self, key: Literal["cache_warnings"]) -> list[str]: ...
         @overload
         def __getitem__(self, key: Literal["checkpoint_unix_ms"]) -> int | None: ...
         @overload
