@@ -7,7 +7,7 @@ use rowen_state::{
 };
 
 use crate::{
-    leases::{DECEMBER_MS, MINUTE_MS, ask},
+    leases::{DECEMBER_MS, MINUTE_MS, ask, own_job},
     world::{World, gang},
 };
 
@@ -199,10 +199,10 @@ fn a_billed_outage_is_credited_once_if_the_node_never_returns() {
     world.apply(Command::SetTiming { timing: TIMING, granted: Some(TIMING) });
     world.lease_now(&ask(LeaseKind::OnDemand, 1, 60), |_| {});
     for _ in 0..2 {
-        let (tenant, queue) = ("acme".into(), rowen_state::LEASED_QUEUE.into());
-        world.submit(rowen_state::JobSpec { tenant, queue, ..gang(1, 4, None) });
+        world.submit(own_job("acme", 1, 4));
     }
-    world.run();
+    world.pass(0);
+    world.agents();
     world.pass(10 * MINUTE_MS);
     let (node, came) = world.came("n1");
     world.apply(Command::NodeLost { node, came });
