@@ -73,7 +73,7 @@ async fn a_changed_url_is_never_taken_for_its_earlier_version() {
         let files = [at(&draft, resolve(&first.node, &draft).await.unwrap())];
         let (file, cache) = (&files[0], first.node.cache.with_drafts(&[draft], &files));
         cache.provide(&files, &first.node.dir.path().join("task"), never()).await.unwrap();
-        assert_eq!(server.requests().len(), if has_etag { 2 } else { 1 });
+        assert_eq!(server.requests().len(), 2, "one request for the headers, and one download");
         assert_eq!(first.node.cache.keys(), [file.key.as_str()], "the draft is gone");
 
         seed.store(2, Relaxed);
