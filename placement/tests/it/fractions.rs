@@ -233,7 +233,7 @@ fn a_job_evicts_all_instances_of_a_hosted_model_from_its_gpu() {
     check(
         world.picture(),
         expect![[r#"
-        n1  {1}
+        n1  {MM}+
     "#]],
     );
 }

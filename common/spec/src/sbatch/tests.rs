@@ -34,6 +34,10 @@ fn convert(lines: &str, flags: Flags, by_sbatch: bool) -> Result<(Value, Script)
     Ok((Value::Object(keys), script))
 }
 
+fn on_every_node() -> Flags {
+    Flags { is_batch: Some(false), ..Flags::default() }
+}
+
 fn sbatch(lines: &str) -> Result<(Value, Script), String> {
     convert(lines, Flags::default(), true)
 }
@@ -163,7 +167,7 @@ fn an_error_names_the_option_and_its_line() {
 #[test]
 fn a_difference_from_slurm_produces_a_note() {
     let notes = |lines, by_sbatch| {
-        let notes = convert(lines, Flags::default(), by_sbatch).unwrap().1.notes();
+        let notes = convert(lines, on_every_node(), by_sbatch).unwrap().1.notes();
         notes.iter().map(ToString::to_string).collect::<Vec<_>>().join("\n")
     };
     assert_eq!(notes("--gres=gpu:1 --wckey=a --oversubscribe", true), "");
@@ -180,7 +184,7 @@ fn a_difference_from_slurm_produces_a_note() {
 
 #[test]
 fn a_gang_has_all_listed_nodes_and_receives_sigterm_early() {
-    let (keys, script) = convert("-w n[1-3] --signal=B:TERM@8", Flags::default(), false).unwrap();
+    let (keys, script) = convert("-w n[1-3] --signal=B:TERM@8", on_every_node(), false).unwrap();
     assert_eq!(keys["workers"], 3);
     for (time_limit_ms, expect) in [(0, None), (10_000, Some(8_000)), (6_000, Some(3_000))] {
         let mut spec = JobSpec { time_limit_ms, ..JobSpec::default() };

@@ -313,7 +313,7 @@ fn mig_slices_and_a_denied_keyword_are_reported_instead_of_imported() {
     assert_eq!(site.fabric.nodes[0].gpu_count, 3);
     assert!(site.notes.concat().contains("omitted MIG slices"));
     assert!(site.queues[0].policy.deny_accounts.is_empty());
-    assert!(site.unsupported.concat().contains("DenyAccounts=ALL"));
+    assert!(site.queues[0].access_warning().unwrap().contains("DenyAccounts=ALL"));
 }
 
 #[test]
