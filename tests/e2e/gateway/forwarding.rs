@@ -58,7 +58,7 @@ async fn sglang_serves_embeddings_only_for_one_tenant_or_without_its_cache() {
     assert_eq!(refused.error(), (400, "invalid_value".into()));
     assert!(rig.engines.iter().all(|engine| engine.state().seen.is_empty()));
     rig.change(|catalog| super::rig::filler(catalog).tenant = "b".into()).await;
-    assert_eq!(rig.call("sk-b", "POST /v1/embeddings", &request).await.status, 200);
+    assert_eq!(rig.call("b", "POST /v1/embeddings", &request).await.status, 200);
     rig.change(|catalog| super::rig::filler(catalog).tenant.clear()).await;
     rig.engines.iter().for_each(|engine| engine.state().disables_radix_cache = true);
     rig.restart().await;
