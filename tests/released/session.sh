@@ -94,9 +94,16 @@ ask "version"
 ask "submit" --nonsense
 ask "status" --addr 127.0.0.1:1
 
+# Since 0.7.0, a gateway serves its metrics only on a separate address.
+gateway_metrics=
+if "$rowen" dev -h | grep -q -- --gateway-arg; then
+  gateway_metrics=127.0.0.1:$(python3 -c 'import socket; print(socket.create_server(("127.0.0.1", 0)).getsockname()[1])')
+fi
+
 # The cluster. Nothing of the caller's environment gets into its tasks.
 env -i PATH="$PATH" HOME="$PWD" "$rowen" dev --fabric fabric.yaml --data data --listen 127.0.0.1:0 \
-  --node-lease-ms 4000 --keep-responses 1h --ready-file ready >dev.log 2>&1 &
+  --node-lease-ms 4000 --keep-responses 1h --ready-file ready \
+  ${gateway_metrics:+"--gateway-arg=--metrics-listen=$gateway_metrics"} >dev.log 2>&1 &
 dev=$!
 trap 'kill $dev; wait $dev' EXIT
 wait_until "a cluster" test -e ready
@@ -315,7 +322,7 @@ ask "key list" --all
 ask "key show" app --tenant acme
 ask "key confirm" --all
 ask "filler show" served
-ROWEN_ADDR=$gateway get /metrics >>metrics
+ROWEN_ADDR=${gateway_metrics:-$gateway} get /metrics >>metrics
 ask "filler restart" served
 ask "filler remove" served
 ask "tenant export" acme --to export
@@ -401,7 +408,7 @@ ask "model batch list" --all --tenant acme
 ask "model batch cancel" nothing
 ask "model reserve" tiny --tenant acme --off
 ask "invoice" --tenant acme
-ROWEN_ADDR=$gateway get /metrics >>metrics
+ROWEN_ADDR=${gateway_metrics:-$gateway} get /metrics >>metrics
 
 # Receipts, stored Responses and batch files, since 0.5.0.
 call "POST responses" responses --header 'Content-Type: application/json' --dump-header headers \
@@ -465,7 +472,7 @@ is_measured() { "$rowen" -o json power | grep -q '"measured_watts": *[0-9]'; }
 wait_until "a measured draw" is_measured
 ask "power"
 get /metrics >>metrics
-ROWEN_ADDR=$gateway get /metrics >>metrics
+ROWEN_ADDR=${gateway_metrics:-$gateway} get /metrics >>metrics
 ask "power set" site=lab none
 
 # Settings and contexts, since 0.5.0.

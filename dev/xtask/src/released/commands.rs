@@ -49,6 +49,10 @@ fn promises(flag: &Entry) -> Vec<String> {
     promises.extend(flag.noted("possible values").map(|value| format!("{long} {value}")));
     promises.extend(flag.noted("default").map(|value| format!("{long} {value} unless said")));
     promises.extend(flag.noted("env").map(|name| format!("{long} from {name}")));
+    // A flag with an optional value also keeps the promises of a plain switch.
+    let plain = promises.iter().filter(|promise| promise.contains("[=<BOOL>]"));
+    let plain: Vec<String> = plain.map(|promise| promise.replace("[=<BOOL>]", "")).collect();
+    promises.extend(plain);
     promises
 }
 
