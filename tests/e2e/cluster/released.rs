@@ -323,7 +323,9 @@ fn check_guests(group: &Group, seen: &Value) {
 /// A gateway returns the receipts and the stored Responses, and continues their conversation.
 fn check_receipts_and_responses(group: &mut Group, seen: &Value, month: &str) {
     group.ok(&["node", "cordon", "e1"]); // It has no agent, but is not yet known to be down.
-    start_without_witnesses(group, "w1");
+    // The recorded port of e1 may belong to any program now, so the new agent must not probe it.
+    group.ok(&["cluster", "set-timing", "--witnesses", "off"]);
+    group.start_agent("w1");
     // The leader refuses an agent with a new directory once its node has a task.
     wait("the new agent of w1", 20, || {
         (group.poll().node("w1")["agent_version"] != "0.5.0").then_some(())
@@ -363,12 +365,6 @@ fn check_receipts_and_responses(group: &mut Group, seen: &Value, month: &str) {
     for field in ["/output/0/content/0/text", "/usage/input_tokens"] {
         assert_eq!(answer.pointer(field).unwrap(), seen["third"].pointer(field).unwrap());
     }
-}
-
-/// Starts an agent. The ports of the fixture's other agents may belong to any program now, so it must not probe them.
-fn start_without_witnesses(group: &mut Group, node: &str) {
-    group.ok(&["cluster", "set-timing", "--witnesses", "off"]);
-    group.start_agent(node);
 }
 
 /// The buyer's billing records begin with those that the release exported.

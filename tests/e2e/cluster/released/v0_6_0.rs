@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 
 use super::{
     check_audit_and_invariants, check_records, extract, open, open_snapshot, read_json, restore,
-    same, start_without_witnesses,
+    same,
 };
 use crate::cluster::hosting::fixture::{connect, deploy, wait_ready};
 use crate::cluster::{curl::Curl, group::Group};
@@ -90,7 +90,7 @@ fn start_agent(group: &mut Group) {
     fs::rename(group.folder.join("agent"), &dir).unwrap();
     fs::write(dir.join("path"), dir.to_str().unwrap()).unwrap();
     let id = fs::read(dir.join("folder")).unwrap();
-    start_without_witnesses(group, "n1");
+    group.start_agent("n1");
     wait("the new agent of n1", 20, || {
         (group.poll().node("n1")["agent_version"] != VERSION).then_some(())
     });

@@ -26,6 +26,8 @@ wait_until ok cluster wait
 hardware='gpu: { model: H100, count: 8, memory_mib: 81920 }, cpus: 8, memory_mib: 8192'
 echo "nodes: [{ names: n1, $hardware, labels: { pool: models } }, { names: 'n[2-3]', $hardware }]" >fabric.yaml
 ok fabric set fabric.yaml
+# A test's agent would probe the recorded ports of its witnesses, which may belong to any program by then.
+ok cluster set-timing --witnesses off
 # Each agent has its own boot ID, so that a test on this machine never takes the recorded process IDs for live ones.
 boot='cat /proc/sys/kernel/random/uuid >"$0.boot" && mount --bind "$0.boot" /proc/sys/kernel/random/boot_id && "$@"; exit'
 for node in n1 n2 n3; do
