@@ -5,7 +5,10 @@
 
 use std::collections::BTreeSet;
 
-use super::{entry::Entry, queue::SiteQueue};
+use super::{
+    entry::Entry,
+    queue::{Restriction, SiteQueue},
+};
 use crate::sbatch::values;
 
 /// The spellings of Slurm's Boolean false.
@@ -21,15 +24,6 @@ pub(super) const UNENFORCED: [(&str, &[&str]); 7] = [
     ("State", &["up"]),
 ];
 const NOBODY: &str = "none";
-
-/// The restrictions of a partition that its queue cannot enforce.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Restriction {
-    /// The settings as they are written in `slurm.conf`.
-    settings: String,
-    /// The accounts that the partition allows, or none if it allows all.
-    accounts: BTreeSet<String>,
-}
 
 /// The settings of a partition that require a closed queue. Its neutral settings must have been removed.
 pub(super) fn unenforced(partition: &Entry) -> Vec<String> {

@@ -1,10 +1,10 @@
 //! The settings of an imported queue.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use rowen_state::{Limit, LimitKind, LimitSet, QueueLimits, QueuePolicy};
 
-use super::{access::Restriction, limits::Limits, policy};
+use super::{limits::Limits, policy};
 
 /// A queue that replaces a partition or an account. A setting is `None` if Slurm's files do not determine it.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -33,6 +33,15 @@ pub struct SiteQueue {
     pub limits: QueueLimits,
     /// The partition's restrictions that Rowen cannot enforce.
     pub restriction: Option<Restriction>,
+}
+
+/// The restrictions of a partition that its queue cannot enforce.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Restriction {
+    /// The settings as they are written in `slurm.conf`.
+    pub(super) settings: String,
+    /// The accounts that the partition allows, or none if it allows all.
+    pub(super) accounts: BTreeSet<String>,
 }
 
 impl SiteQueue {
