@@ -73,7 +73,7 @@ fn a_job_runs_from_submission_to_history_through_a_follower() {
 
     let wide = "#!/bin/sh\n#SBATCH --nodes=2 --hold\ntrue\n";
     assert!(curl.upload("/v1/jobs", "text/x-shellscript", wide).body.contains("batch=true"));
-    for (batch, kind) in [(true, "batch"), (false, "gang")] {
+    for (batch, kind) in [(true, json!("batch")), (false, json!(null))] {
         let job =
             curl.upload(&format!("/v1/jobs?batch={batch}"), "text/x-shellscript", wide).json();
         assert_eq!(curl.get(&format!("/v1/jobs/{}", job["id"])).json()["spec"]["kind"], kind);
