@@ -168,6 +168,18 @@ fn a_job_without_a_unix_account_leaves_its_gpus_to_later_jobs() {
 }
 
 #[test]
+fn an_interactive_job_without_an_account_tries_the_other_nodes_and_then_fails() {
+    let mut world = World::new("block b0: n[1-2] x1\n");
+    let mut spec = gang(1, 1, None);
+    *spec.run.kind = rowen_state::JobKind::Interactive;
+    let id = world.submit(spec);
+    for has_ended in [false, false, true] {
+        fails_with(&mut world, id, NO_ACCOUNT);
+        assert_eq!(world.job(id).state.ended(), has_ended);
+    }
+}
+
+#[test]
 fn the_cause_of_a_failed_launch_decides_and_not_its_message() {
     let missing = "it could not be launched: task-user: this node has no user ann";
     for (cause, message, failures) in [

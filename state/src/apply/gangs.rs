@@ -331,7 +331,8 @@ impl Cluster {
         job.used = used.fold(job.used, |sum, one| sum.and(*one));
         job.last_tasks = allocation.tasks;
         self.keep_last_tasks(job_id);
-        let has_recovery = self.has(Feature::Recovery);
+        let (has_recovery, has_accounts) =
+            (self.has(Feature::Recovery), self.has(Feature::Accounts));
         let stopped_ms = allocation.stop.map_or(ended_ms, |stop| stop.since_ms);
         let job = self.jobs.get_mut(job_id).expect("an allocation's owner exists");
         let why = job.reason.cause();
@@ -348,6 +349,18 @@ impl Cluster {
         }
         let goes_on = job.spec.control.requeue_at_limit && !planted(Bug::ChainBreaks);
         match job.stopping.take().filter(|reason| *reason != StopReason::Finished) {
+            // The client is still waiting for the first start, and another node may have the account.
+            Some(StopReason::NodeLost)
+                if has_accounts
+                    && *job.spec.run.kind == JobKind::Interactive
+                    && job.pauses_until_ms(self.meta.now_ms).is_none()
+                    && job
+                        .last_tasks
+                        .iter()
+                        .any(|task| *task.cause == Some(crate::EndCause::NoAccount)) =>
+            {
+                nodes.extend(self.next_attempt(job_id, why, outcome));
+            }
             // Another attempt would have no client.
             Some(reason)
                 if *job.spec.run.kind == JobKind::Interactive

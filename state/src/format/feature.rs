@@ -380,7 +380,7 @@ features! {
         /// An instance of a hosted model must require its key on every route that runs the model.
         GuardedEngines,
         /// A Unix account belongs to one tenant, user IDs are assigned, a name from a login needs an explicit claim to
-        /// select an account, and an instance without an account counts as failed.
+        /// select an account, an instance without an account counts as failed, and an interactive job tries other nodes.
         Accounts,
     }
 }

@@ -97,7 +97,14 @@ fn open_file(
         Some(user) => user.sees(open).and_then(|opened| opened),
         None => open(),
     };
-    let failed = |error| format!("{field}: {} cannot be written: {error}", path.display());
+    let user = spec.user.as_ref().map(|user| format!("; the job runs with user ID {}", user.uid));
+    let failed = |error| {
+        format!(
+            "{field}: {} cannot be written: {error}{}",
+            path.display(),
+            user.unwrap_or_default()
+        )
+    };
     opened.map(Some).map_err(failed)
 }
 

@@ -232,6 +232,11 @@ impl v1::job_service_server::JobService for JobApi {
         let found = planned(&self.0, &principal, (&view, Cost::Short), explain);
         let mut found = convert::explanation_to_proto(&explained, found.await?, seen.words());
         found.id = job.id.0;
+        let mut tasks = job.last_tasks.iter().filter(|_| job.state.waits());
+        if let Some(task) = tasks.find(|task| task.cause.is_some_and(|one| one.is_failed_launch()))
+        {
+            found.summary = format!("{}; in its last attempt, {}", found.summary, task.message);
+        }
         found.awaited_nodes =
             view.nodes_awaited_by(&job).iter().map(|node| node.name.clone()).collect();
         if job.state.waits() && view.is_unsure_of(job.id) {
