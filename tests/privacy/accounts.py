@@ -65,6 +65,17 @@ def a_tenant_has_one_account_until_the_operator_moves_it(site):
     check(uids() == [3000000, 4004], site.run("user", "accounts"))
 
 
+def a_new_filler_with_an_old_name_has_another_id(site):
+    spec = {"name": "chat", "resources": {"gpus": 1}, "instances": {"min": 1, "max": 1}, "notice": "1s"}
+    ids = set()
+    for _ in range(2):
+        site.run("filler", "deploy", site.write("chat.json", spec | {"command": "echo id=$(id -u); exec sleep 600"}))
+        ids.add(site.until("its ID", lambda: re.search(r"id=\d+", site.run("filler", "logs", "chat", good=None)))[0])
+        site.run("filler", "remove", "chat", "--yes")
+        site.until("its removal", lambda: "chat" not in site.run("filler", "list"))
+    check(len(ids) == 2, ids)
+
+
 def a_buyer_without_an_account_logs_in(site):
     run("ssh-keygen", "-q", "-t", "ed25519", "-N", "", "-f", WORK / "key")
     site.run("price", "set", "H100", "--kind", "on-demand", "--per-gpu-hour", 1)
@@ -116,6 +127,7 @@ def main():
         a_missing_account_is_reported_once,
         the_umask_is_passed,
         a_tenant_has_one_account_until_the_operator_moves_it,
+        a_new_filler_with_an_old_name_has_another_id,
         a_buyer_without_an_account_logs_in,
         logs_are_copied_below_a_private_directory,
         modes_are_corrected_at_startup,

@@ -240,7 +240,10 @@ pub(crate) fn strays(tasks: &Path, known: &[&Path]) -> Vec<i32> {
     // Search for the known tasks last, so that a process that one of them forks in the meantime is not mistaken for a
     // stray.
     let mut found = marked(tasks, true);
-    let known: Vec<i32> = known.iter().flat_map(|dir| marked(dir, false)).collect();
+    let values = known.iter().flat_map(|dir| [dir.to_path_buf(), dir.join(FOLDER)]);
+    let variables: BTreeSet<Vec<u8>> =
+        values.map(|dir| [b"ROWEN_TASK_DIR=", dir.as_os_str().as_bytes()].concat()).collect();
+    let known = with_variable(|variable| variables.contains(variable));
     found.retain(|pid| !known.contains(pid));
     found
 }

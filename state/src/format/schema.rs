@@ -85,7 +85,7 @@ fn schema(version: u32) -> Registry {
                 trace!(tracer, crate: Keep);
             }
             trace!(tracer, crate: BatchCommand PartitionCommand PowerCommand RestoreCommand Revision TeamChange VisitStage);
-            trace!(tracer, crate: LimitKind LimitPeriod);
+            trace!(tracer, crate: AccountCommand LimitKind LimitPeriod SourceVersion);
             trace!(tracer, crate: Admits HangStage Joining NodeChange PodCommand ReplicaDecision RoleProblem RoleWhy);
             tracer.trace_simple_type::<Result<crate::Reply, crate::Refusal>>().expect("answers");
         }

@@ -70,8 +70,10 @@ mod tests {
          filler story, filler validate, filler list, filler show, filler logs, filler schema, calendar, inventory, \
          report, offers, quote, lease list, lease show, model list, key list, key show, tenant export, invoice, \
          usage export, price list, buyer list, market, status, cluster status, cluster backup, cert show, token list, \
-         join-token list, user list, secret list, whoami, audit export, audit verify, debug bundle, replay, schema, \
+         join-token list, user list, user accounts, secret list, whoami, audit export, audit verify, debug bundle, replay, schema, \
          completion, version, model batch list, model batch files, cluster wait, member list, power",
+        // Running tasks keep their accounts.
+        "user set-accounts",
         // They add work. Any preemption follows the scheduling policy, and `rowen plan` shows it.
         "submit, job submit, run, exec, step, cp, port-forward, ssh-proxy, doctor",
         // They add something, or change a setting that stops no work and can be changed back.

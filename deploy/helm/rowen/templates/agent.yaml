@@ -28,7 +28,7 @@ spec:
             - --node=$(NODE_NAME)
             - --addr=$(NODE_IP)
             - --witness-port={{ $agent.witnessPort }}
-            - {{ print "--task-user=" $agent.taskUser | quote }}
+            - {{ print "--task-user=" (default "" $agent.taskUser) | quote }}
             - {{ print "--kubelet-dir=" $agent.kubeletDir | quote }}
             - {{ print "--cri-socket=" $agent.criSocket | quote }}
             - {{ print "--cdi-dir=" $agent.cdiDir | quote }}

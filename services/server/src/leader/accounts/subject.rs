@@ -43,11 +43,12 @@ impl Subject {
                 view.jobs().get(job).expect("an owner outlives its allocation"),
             ),
             Some(Owner::Instance { filler, .. }) => {
+                // A later filler with this name, or another tenant, must not find this one's files.
                 let name = view.fillers().get(filler).map_or("", |filler| &filler.spec.name);
                 Subject {
                     party: JobSpec::NO_TENANT.into(),
                     user_party: JobSpec::NO_TENANT.into(),
-                    holder: Some(format!("filler:{name}")),
+                    holder: Some(format!("filler:{}/{name}#{}", task.tenant, filler.0)),
                     is_operators: true,
                     ..Subject::default()
                 }
