@@ -60,18 +60,18 @@ impl CachedFile {
     }
 
     /// The file at this version.
-    pub fn at(&self, version: SourceVersion) -> CachedFile {
+    pub fn at(&self, resolved: SourceVersion) -> CachedFile {
         let mut file = self.without_version();
-        match version {
+        match resolved {
             SourceVersion::Commit(commit) => *file.commit = Some(commit),
-            version => *file.version = Some(version),
+            other => *file.version = Some(other),
         }
         file
     }
 
     /// Whether an agent's answer is a possible version of this source.
-    pub fn can_have(&self, version: &SourceVersion) -> bool {
-        match version {
+    pub fn can_have(&self, answer: &SourceVersion) -> bool {
+        match answer {
             SourceVersion::Pending(_) => false,
             SourceVersion::Commit(commit) => self.is_repository() && Self::is_commit(commit),
             _ if self.is_repository() => false,

@@ -16,7 +16,7 @@ const MESSAGES: [&str; 9] =
 /// The searches in text that is not one of Rowen's messages: the origin of the text, the file and the patterns.
 #[rustfmt::skip]
 const FOREIGN: &[(&str, &str, &[&str])] = &[
-    ("HTTP", "services/agent/src/launch/cache/download.rs", &["bytes "]),
+    ("HTTP", "services/agent/src/launch/cache/http.rs", &["bytes "]),
     ("HTTP", "services/agent/src/task_api/relay.rs", &["Bearer "]),
     ("HTTP", "services/console/src/visit.rs", &["Bearer "]),
     ("HTTP", "services/server/src/services/console.rs", &["Bearer "]),

@@ -57,6 +57,9 @@ pub struct Peers {
     pub bytes_per_s: u64,
 }
 
+/// The sources that a job's user has opened, or the reasons why the user could not, by key.
+type Opened = BTreeMap<String, Result<fs::File, String>>;
+
 /// The cache of one agent.
 #[derive(Clone)]
 pub(crate) struct Cache {
@@ -66,7 +69,7 @@ pub(crate) struct Cache {
     hub: String,
     /// Limits the data that is received from peers.
     throttle: Arc<Throttle>,
-    opened: Arc<job_files::Opened>,
+    opened: Arc<Opened>,
     /// The keys of a task's drafts, by the keys of its files. See [`versions`].
     drafts: Arc<BTreeMap<String, String>>,
 }

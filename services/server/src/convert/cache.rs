@@ -90,9 +90,14 @@ pub(crate) fn filler_file(
     }
 }
 
-fn with_version(key: u128, file: &CachedFile, version: SourceVersion, resolves: bool) -> KeyedFile {
+fn with_version(
+    key: u128,
+    file: &CachedFile,
+    resolved: SourceVersion,
+    resolves: bool,
+) -> KeyedFile {
     // For 0.6.0: its agents verify checksums and commits. Their other downloads must never pass for a version.
-    match version {
+    match resolved {
         SourceVersion::Sha256(hash) if !resolves => {
             keyed_file(key, &CachedFile { sha256: Some(hash), ..file.clone() })
         }
@@ -153,24 +158,5 @@ pub(crate) fn file_to_proto(file: &CachedFile) -> v1::CachedFile {
 
 /// A file as users see it. Only agents get the password or the signature of its URL.
 pub(super) fn shown_file(file: &CachedFile) -> v1::CachedFile {
-    v1::CachedFile { from: without_credentials(&file.from), ..file_to_proto(file) }
-}
-
-pub(crate) fn without_credentials(from: &str) -> String {
-    let Some((scheme, rest)) = from.split_once("://").filter(|_| !from.starts_with('/')) else {
-        return from.to_owned();
-    };
-    let (place, query) = rest.split_once('?').map_or((rest, ""), |(place, _)| (place, "?(hidden)"));
-    let (host, path) = place.split_at(place.find('/').unwrap_or(place.len()));
-    format!("{scheme}://{}{path}{query}", host.rsplit('@').next().unwrap_or(host))
-}
-
-#[cfg(test)]
-mod tests {
-    #[test]
-    fn users_see_no_signature_of_a_url() {
-        let shown = super::without_credentials("https://ann:pw@hub.example/a@1/m.gguf?sig=1");
-        assert_eq!(shown, "https://hub.example/a@1/m.gguf?(hidden)");
-        assert_eq!(super::without_credentials("/models/what?.gguf"), "/models/what?.gguf");
-    }
+    v1::CachedFile { from: sources::without_credentials(&file.from), ..file_to_proto(file) }
 }

@@ -1,15 +1,12 @@
 //! Provides cached files to a job. Any user can submit a job, so the agent never reads a path with its own permissions.
 
-use std::{collections::BTreeMap, fs, path::Path, pin::pin, sync::Arc};
+use std::{collections::BTreeMap, path::Path, pin::pin, sync::Arc};
 
 use anyhow::{Context, bail};
 use rowen_api::v1::KeyedFile;
 
-use super::{Cache, stamps, user_files};
+use super::{Cache, Opened, stamps, user_files};
 use crate::user;
-
-/// The sources that a job's user has opened, or the reasons why the user could not, by key.
-pub(super) type Opened = BTreeMap<String, Result<fs::File, String>>;
 
 impl Cache {
     /// Like [`Cache::provide`], for a job that runs as `user`.

@@ -96,7 +96,7 @@ fn set_versions(
     });
     let mut warnings = Vec::new();
     for (file, answer) in answers {
-        let from = convert::cache::without_credentials(&file.from);
+        let from = convert::sources::without_credentials(&file.from);
         let older = known(file).filter(|_| may_keep);
         let why = match answer {
             Answer::Version(version) => {
@@ -180,12 +180,12 @@ async fn ask(
 }
 
 fn answer(file: &CachedFile, chunk: v1::LogChunk) -> Answer {
-    let version = match chunk.version {
+    let version = match chunk.version.map(|boxed| *boxed) {
         Some(version) if !version.outage.is_empty() => {
             return Answer::Outage(format!("{:.500}", version.outage));
         }
         _ if !chunk.error.is_empty() => return Answer::Failed(format!("{:.500}", chunk.error)),
-        Some(version) => convert::sources::version_from_proto(*version),
+        Some(version) => convert::sources::version_from_proto(version),
         None if chunk.data.is_empty() => return Answer::NoValidator,
         // For 0.6.0: its agents send the commit as data.
         None => SourceVersion::Commit(String::from_utf8_lossy(&chunk.data).into_owned()),
