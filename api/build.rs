@@ -19,6 +19,7 @@ const FILES: &[&str] = &[
     "rowen/v1/goodput.proto",
     "rowen/v1/guest.proto",
     "rowen/v1/job.proto",
+    "rowen/v1/job_steps.proto",
     "rowen/v1/join.proto",
     "rowen/v1/market.proto",
     "rowen/v1/model.proto",

@@ -27,6 +27,10 @@ use crate::{buffers::process, contact::Contact, sync::lock};
 pub(crate) const SEGMENT_BYTES: usize = 1 << 20;
 /// All objects of batches are below this prefix, so that a sweep cannot delete other data in the same location.
 pub(crate) const PREFIX: &str = "rowen-batches";
+/// The prefix of archived receipts.
+pub(crate) const RECEIPTS: &str = "rowen-receipts";
+/// The prefix of stored Responses.
+pub(crate) const RESPONSES: &str = "rowen-responses";
 /// The directory of the empty objects whose names say which cluster the store belongs to.
 pub(crate) const MARKERS: &str = "identity";
 /// No file uses a segment for this long: a batch runs for a day, and a file is kept for 30 days.
@@ -111,7 +115,7 @@ impl Store {
 
     /// Closes the areas of a directory to other users, unless the operator shares one with a group of gateways.
     pub(crate) async fn make_private(&self) {
-        let areas = [PREFIX, crate::receipts::archive::AREA, crate::responses::storage::AREA];
+        let areas = [PREFIX, RECEIPTS, RESPONSES];
         let dirs: Vec<PathBuf> = areas.iter().filter_map(|area| self.area(area).root).collect();
         let restrict = move || {
             for dir in dirs {

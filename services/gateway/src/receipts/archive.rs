@@ -27,11 +27,10 @@ use crate::{
     config::Config,
     contact::Contact,
     control::{link::Link, plane::ControlPlane},
-    store::{Store, StoreError},
+    store::{RECEIPTS, Store, StoreError},
     trouble::Trouble,
 };
 
-pub(crate) const AREA: &str = "rowen-receipts";
 const HOUR_MS: u64 = 60 * MINUTE_MS;
 const WRITES_AT_ONCE: usize = 32;
 const READ_AHEAD: usize = 8;
@@ -76,7 +75,7 @@ impl Archive {
                 contact: contact.clone(),
                 receipts: receipts.clone(),
                 process: plane.process,
-                store: store.area(AREA),
+                store: store.area(RECEIPTS),
                 readers: Buffers::new(ALL_READERS_BYTES),
                 link: Link::new(plane).into(),
                 flushing: Mutex::default(),
@@ -232,6 +231,6 @@ async fn objects(
 async fn read(store: Store, minute_ms: u64, path: Path) -> Found {
     let segment = Segment::decode(store.get(&path).await?);
     let segment = segment
-        .inspect_err(|error| tracing::warn!("skipping the receipts in {AREA}/{path}: {error}"));
+        .inspect_err(|error| tracing::warn!("skipping the receipts in {RECEIPTS}/{path}: {error}"));
     Ok((minute_ms, segment.unwrap_or_default().receipts))
 }

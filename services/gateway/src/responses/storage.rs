@@ -24,12 +24,11 @@ use crate::{
     failure::Failure,
     metrics::Metrics,
     request_id::RequestId,
-    store::{Store, StoreError},
+    store::{RESPONSES, Store, StoreError},
     sync::lock,
     trouble::Trouble,
 };
 
-pub(crate) const AREA: &str = "rowen-responses";
 /// The quota of a buyer for which the operator has set none.
 const DEFAULT_QUOTA_MIB: u64 = 100 << 10;
 const TIMEOUT: Duration = Duration::from_secs(10);
@@ -80,7 +79,7 @@ impl Storage {
             clock: clock.clone(),
             contact: contact.clone(),
             catalog: catalog.clone(),
-            store: store.area(AREA),
+            store: store.area(RESPONSES),
             used: Mutex::default(),
         };
         (!config.keep_responses.is_zero()).then(storage).map(Arc::new)
