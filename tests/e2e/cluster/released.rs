@@ -111,7 +111,11 @@ fn a_snapshot_of_0_5_0_opens() {
 
 /// Replays the fixture's whole log, and starts a replica on its data directory.
 fn open(version: &str, dir: &Path) -> (Group, Value) {
-    let (mut group, seen) = unpack(version, dir);
+    open_in(version, Group::start(dir, 1))
+}
+
+fn open_in(version: &str, group: Group) -> (Group, Value) {
+    let (mut group, seen) = unpack_in(version, group);
     assert!(seen["replay"]["snapshot_index"].is_null(), "the replay must apply every entry");
     configure(&group, "replica-1");
     open_data(&mut group, &seen);
@@ -149,7 +153,10 @@ fn restore(version: &str, dir: &Path) -> (Group, Value) {
 
 /// Returns a group whose only replica is stopped, with the fixture's files in its directory, and `seen.json`.
 fn unpack(version: &str, dir: &Path) -> (Group, Value) {
-    let mut group = Group::start(dir, 1);
+    unpack_in(version, Group::start(dir, 1))
+}
+
+fn unpack_in(version: &str, mut group: Group) -> (Group, Value) {
     group.end(1, Signal::SIGTERM);
     extract(version, "data.tar.xz", &group.folder);
     (group, read_json(version, "seen.json"))

@@ -6,11 +6,11 @@ use rowen_state::Cluster;
 use serde_json::{Value, json};
 
 use super::{
-    check_audit_and_invariants, check_records, extract, open, open_snapshot, read_json, restore,
-    same,
+    check_audit_and_invariants, check_records, extract, open, open_in, open_snapshot, read_json,
+    restore, same,
 };
 use crate::cluster::hosting::fixture::{connect, deploy, wait_ready};
-use crate::cluster::{curl::Curl, group::Group};
+use crate::cluster::{curl::Curl, group::Group, users::Asker};
 use crate::rig::{shared, wait};
 
 const VERSION: &str = "0.6.0";
@@ -59,7 +59,7 @@ fn an_interrupted_job_keeps_its_gpus() {
 #[test]
 fn an_agent_directory_opens() {
     let (_slot, dir) = (shared(), tempfile::tempdir().unwrap());
-    let (mut group, seen) = open(VERSION, dir.path());
+    let (mut group, seen) = open_in(VERSION, Group::start_secure(dir.path(), 1));
     let [first, second, running] = [0, 1, 2].map(|at| seen["jobs"][at]["id"].to_string());
     start_agent(&mut group);
 
@@ -71,12 +71,23 @@ fn an_agent_directory_opens() {
     assert_eq!(group.ok(&["logs", &running, "--attempt", "1"]), "attempt 1");
     assert_eq!(group.ok(&["logs", &first]), "the weights");
 
-    // The file's origin is gone, so it can only come from the cache.
+    // The file's origin is gone, so it can only come from the cache, which keeps it for its user.
     let file = group.folder.join("cached.json");
     fs::write(&file, seen["cached"].to_string()).unwrap();
-    let again = group.submit(&[file.to_str().unwrap(), "--name", "again", "--nodes", "n1"]);
-    group.wait_state(&again, "completed");
-    assert_eq!(group.ok(&["logs", &again]), "the weights");
+    let alice = Asker::new(&group, "alice-2", &["--role", "submitter", "--user", "alice"]);
+    let (code, said) = alice.asks(&[
+        "submit",
+        "--parsable",
+        file.to_str().unwrap(),
+        "--name",
+        "again",
+        "--nodes",
+        "n1",
+    ]);
+    assert!([0, 3].contains(&code), "{said}");
+    let again = said.lines().next().unwrap();
+    group.wait_state(again, "completed");
+    assert_eq!(group.ok(&["logs", again]), "the weights");
 
     group.ok(&["queue", "set", "students", "--for-user", "alice:budget=2"]);
     group.wait_state(&second, "completed");
