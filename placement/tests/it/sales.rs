@@ -2,8 +2,8 @@
 
 use rowen_placement::{Inquiry, LeaseLoss, dry_run, offers, what_if};
 use rowen_state::{
-    Billed, Cluster, Command, Fact, HOUR_MS, JobState, LeaseId, LeaseKind, MarketRules, NoSale,
-    Order, SaleRules, Step, TaskPhase, TaskReport, Timing, Trade,
+    Billed, Cluster, Command, Fact, Feature, HOUR_MS, JobState, LeaseId, LeaseKind, MarketRules,
+    NoSale, Order, SaleRules, Step, TaskPhase, TaskReport, Timing, Trade,
 };
 
 use crate::{
@@ -77,7 +77,25 @@ impl World {
 }
 
 #[test]
-fn only_a_new_cluster_gets_the_recommended_rules() {
+fn an_upgrade_limits_sales_unless_the_operator_has_set_a_rule() {
+    let rules_after = |sales: SaleRules| {
+        let to = Feature::UpgradedSaleRules.since();
+        let mut world = World::of(Cluster::at_version(to - 1), 1_000_000, "block b0: n1 x1\n");
+        let mut rules = world.cluster.market().rules.clone();
+        *rules.sales = sales;
+        world.apply(Command::Trade(Box::new(Trade::SetRules(rules))));
+        world.apply(Command::AdmitReplica { id: None, addr: "r1:7077".into() });
+        world.apply(Command::RaiseVersion { to, asked: vec![rowen_state::ReplicaId(1)] });
+        world.cluster.sale_rules().clone()
+    };
+    let closed = |rules| SaleRules { is_closed: true, ..rules };
+    assert_eq!(rules_after(closed(SaleRules::default())), closed(SaleRules::recommended()));
+    let own = SaleRules { min_term_ms: 1, ..SaleRules::default() };
+    assert_eq!(rules_after(own.clone()), own);
+}
+
+#[test]
+fn at_version_4_only_a_new_cluster_gets_the_recommended_rules() {
     let rules_after = |mut cluster: Cluster, commands: Vec<Command>| {
         let raise = Command::RaiseVersion { to: 4, asked: vec![rowen_state::ReplicaId(1)] };
         for (index, command) in (1..).zip(commands.into_iter().chain([raise])) {

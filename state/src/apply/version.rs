@@ -42,9 +42,12 @@ impl Cluster {
         if self.is_new() && self.has(Feature::Sites) {
             *self.meta.sites = crate::SiteRules::LOCAL;
         }
-        if self.is_new() && self.has(Feature::SaleRules) {
+        let is_unset =
+            to == Feature::UpgradedSaleRules.since() && self.sale_rules().are_unlimited();
+        if is_unset || (self.is_new() && self.has(Feature::SaleRules)) {
+            let is_closed = is_unset && self.sale_rules().is_closed;
             *std::sync::Arc::make_mut(&mut self.market).rules.sales =
-                crate::SaleRules::recommended();
+                crate::SaleRules { is_closed, ..crate::SaleRules::recommended() };
             self.derived.market_hash = self.market.hash(to);
         }
         Ok(Reply::Done)

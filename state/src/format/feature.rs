@@ -382,6 +382,8 @@ features! {
         /// A Unix account belongs to one tenant, user IDs are assigned, a name from a login needs an explicit claim to
         /// select an account, an instance without an account counts as failed, and an interactive job tries other nodes.
         Accounts,
+        /// An upgraded cluster that has no sales rules receives those of a new cluster.
+        UpgradedSaleRules,
     }
 }
 

@@ -12,7 +12,7 @@ use crate::{
     NodeId, Queue, Windows, rules,
 };
 
-/// Restrictions on sales. The default has none, and is what a cluster has after an upgrade.
+/// Restrictions on sales. The default has none.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SaleRules {
     /// Nothing can be bought or extended. A restore closes the market.
@@ -44,6 +44,11 @@ impl SaleRules {
             uses_forecast: true,
             ..SaleRules::default()
         }
+    }
+
+    /// Whether nothing restricts the sales of an open market.
+    pub fn are_unlimited(&self) -> bool {
+        *self == SaleRules { is_closed: self.is_closed, ..SaleRules::default() }
     }
 
     pub(super) fn validate(&self) -> Result<(), FieldError> {
