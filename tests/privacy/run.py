@@ -176,6 +176,8 @@ def main():
             site.plant(buyer)
             site.search(buyer)
             site.end(buyer)
+            # A lease with a running job would last for the job's whole grace period.
+            site.until(f"the job of {buyer} has ended", lambda buyer=buyer: "completed" in site.ask(buyer, "why", buyer))
             site.ask(buyer, "lease", "end", BUYERS.index(buyer) + 1, "--yes")
         site.until("the buyers' files are deleted", lambda: not list((WORK / "n1/buyers").iterdir()))
         check(not list(Path("/tmp").glob("planted-*")), "a buyer has written to the node's /tmp")
