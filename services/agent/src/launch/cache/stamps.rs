@@ -29,9 +29,9 @@ pub(super) const CHANGED_ADVICE: &str = "to use its new contents, submit the job
 
 pub(super) fn of_file(file: &Metadata) -> SourceVersion {
     let mut validator = format!("{}.{:09}", file.mtime(), file.mtime_nsec());
-    // Otherwise the inode is omitted, because it differs between the nodes on some shared file systems.
+    // Otherwise these are omitted, because they differ between copies, and between nodes on some shared file systems.
     if file.modified().is_ok_and(is_constant) {
-        validator += &format!(".{}", file.ino());
+        validator += &format!(".{}.{}.{:09}", file.ino(), file.ctime(), file.ctime_nsec());
     }
     SourceVersion { validator, size_bytes: Some(file.len()), ..SourceVersion::default() }
 }
@@ -120,5 +120,7 @@ mod tests {
         };
         let ([one, other], [copy, same]) = (stamps_at(1), stamps_at(1_800_000_000));
         assert!(one != other && copy == same);
+        std::thread::sleep(Duration::from_millis(20)); // The kernel's file times advance in ticks.
+        assert_ne!(stamps_at(1)[0], one, "a file that is rewritten in place");
     }
 }
