@@ -28,6 +28,8 @@ pub(super) struct LogFile {
     all: Size,
     /// The user's output file, which receives the same text and is never rotated.
     output: Option<File>,
+    /// The log already says that the output file is incomplete.
+    has_warned: bool,
 }
 
 /// An amount of log output.
@@ -41,8 +43,8 @@ impl LogFile {
     pub(super) fn open(path: &Path, max_bytes: u64, keep: u32) -> io::Result<Self> {
         let file = json_file::private_file(path)?;
         let path = path.to_path_buf();
-        let (all, output) = (Size::default(), None);
-        Ok(LogFile { path, file, bytes: 0, max_bytes, keep, number: 1, all, output })
+        let (all, output, has_warned) = (Size::default(), None, false);
+        Ok(LogFile { path, file, bytes: 0, max_bytes, keep, number: 1, all, output, has_warned })
     }
 
     /// Makes the log also copy all text to `output`.
@@ -50,10 +52,14 @@ impl LogFile {
         LogFile { output, ..self }
     }
 
-    /// Ignores errors, because a full disk must not stop the task.
+    /// Returns no errors, because a full disk must not stop the task.
     pub(super) fn append(&mut self, data: &[u8]) {
-        if let Some(output) = &mut self.output {
-            let _ = output.write_all(data);
+        if let Some(Err(error)) = self.output.as_mut().map(|output| output.write_all(data))
+            && !std::mem::replace(&mut self.has_warned, true)
+        {
+            self.write(
+                format!("rowen: warning: the output file is incomplete: {error}\n").as_bytes(),
+            );
         }
         let mut rest = data;
         while self.bytes + rest.len() as u64 > self.max_bytes {
@@ -177,5 +183,18 @@ mod tests {
             assert_eq!(text.lines().next(), Some(&*sizes[&number].lines.to_string()));
         }
         assert_eq!(sizes.len() as u64, last + 1, "the current segment is counted, too");
+    }
+
+    #[test]
+    fn a_failed_write_to_the_output_file_is_reported_once() {
+        let dir = tempfile::tempdir().unwrap();
+        let (path, full) = (dir.path().join("log"), File::options().write(true).open("/dev/full"));
+        let mut log = LogFile::open(&path, 1000, 1).unwrap().and_into(Some(full.unwrap()));
+        log.append(b"one\n");
+        log.append(b"two\n");
+        assert_eq!(
+            fs::read_to_string(path).unwrap(),
+            "rowen: warning: the output file is incomplete: No space left on device (os error 28)\none\ntwo\n"
+        );
     }
 }
