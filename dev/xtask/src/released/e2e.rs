@@ -1,6 +1,10 @@
 //! Runs the end-to-end tests of a release against the current binary.
 
-use std::{fs, path::Path, process::ExitCode};
+use std::{
+    fs,
+    path::Path,
+    process::{Command, ExitCode},
+};
 
 use anyhow::{Context, ensure};
 
@@ -20,6 +24,9 @@ pub(super) fn run(rowen: &Path, args: &[String]) -> anyhow::Result<ExitCode> {
         let _ = fs::remove_file(&link); // An earlier run may have left it.
         std::os::unix::fs::symlink(target, link)?;
     }
+    // The users of the tests have no accounts, and their tasks write to the test's directory.
+    let user = Command::new("id").arg("-un").output().context("cannot run id")?.stdout;
+    tests.env("ROWEN_TASK_USER", String::from_utf8(user)?.trim());
     let skipped = release.skipped_tests.iter().copied().chain([UPGRADE_TEST]);
     tests.arg("--").args(skipped.flat_map(|name| ["--skip", name])).args(filters);
     let status = tests.status().context("cannot run cargo")?;
