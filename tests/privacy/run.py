@@ -101,6 +101,7 @@ class Site(Cluster):
         if owner == "filler":
             command = ["sh", "-c", script, "sh", owner, "marker-filler-argument"]
             spec = {"name": owner, "resources": {"gpus": 1}, "instances": {"min": 1, "max": 1}, "notice": "1s"}
+            spec["readiness"] = {"exec": ["true", "marker-filler-probe"]}
             self.run("filler", "deploy", self.write("filler.json", spec | {"command": command, "env": {"PLANTED": env}}))
         else:
             words = ["--name", owner, "--gpus", 1, "--env", f"PLANTED={env}", self.write("plant.sh", script)]

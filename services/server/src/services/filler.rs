@@ -204,12 +204,15 @@ impl v1::filler_service_server::FillerService for FillerApi {
     }
 }
 
-/// A filler as the caller may see it. Only operators deploy fillers, so only they see its command and its variables' values.
+/// A filler as the caller may see it. Only operators deploy fillers, so only they see its commands and its variables' values.
 fn shown(view: &Cluster, kind: Kind, filler: &Filler, brief: bool) -> v1::Filler {
     let mut shown = convert::filler_to_proto(view, filler, brief);
     if let Some(spec) = shown.spec.as_mut().filter(|_| kind != Kind::Operator) {
         spec.env.values_mut().for_each(|value| HIDDEN.clone_into(value));
         spec.command = vec![HIDDEN.into()];
+        if let Some(probe) = spec.readiness.as_mut().filter(|probe| !probe.exec.is_empty()) {
+            probe.exec = vec![HIDDEN.into()];
+        }
     }
     shown
 }
