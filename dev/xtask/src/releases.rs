@@ -201,7 +201,35 @@ pub(crate) const RELEASES: [Release; 6] = [
         version: "0.6.0",
         commit: "20d1c590ccb5586359352617190d487b9c4b54e8",
         cluster_version: 7,
-        test_edits: &[NEWER_BACKUP, NEWER_DATA, NEWER_STATUS, NEW_ROUTES],
+        test_edits: &[
+            NEWER_BACKUP,
+            NEWER_DATA,
+            NEWER_STATUS,
+            NEW_ROUTES,
+            // A token without a user changes only its own jobs.
+            (
+                "cluster/users.rs",
+                r#"program.asks(&["job", "cancel", "train"])"#,
+                r#"ben.asks(&["job", "cancel", &own])"#,
+            ),
+            // A gateway serves its metrics on a separate address.
+            (
+                "cluster/hosting/streams.rs",
+                r#"let url = group.start_gateway("g1", &[]);"#,
+                r#"let metrics = crate::rig::free_addr();
+                let url = group.start_gateway("g1", &["--metrics-listen", &metrics]);
+                let metrics = Curl::new(format!("http://{metrics}"));"#,
+            ),
+            ("cluster/hosting/streams.rs", "metric(&gateway, ", "metric(&metrics, "),
+            // A deployment fails if its source is gone.
+            (
+                "serving.rs",
+                "fs::remove_file(&model).unwrap();",
+                r#"let modified = fs::metadata(&model).unwrap().modified().unwrap();
+                fs::write(&model, "garbage\n").unwrap();
+                fs::File::open(&model).unwrap().set_modified(modified).unwrap();"#,
+            ),
+        ],
         reworded: &[],
         skipped_tests: &[],
     },
