@@ -36,6 +36,9 @@ impl NodeMounts {
             is_covered
                 .then(|| "tasks could not see a --dir in /dev/shm; choose another directory".into())
         });
+        let is_missing = !std::path::Path::new("/dev/shm").exists();
+        let shm_obstacle = shm_obstacle
+            .or_else(|| is_missing.then(|| "the node has no /dev/shm; create it".into()));
         if let (Some(true), Some(why)) = (config.private_shm, &shm_obstacle) {
             anyhow::bail!("--private-shm: {why}");
         }
