@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use rowen_state::{
     AllocationId, Cluster, Decision, FillerId, FillerState, GpuMask, GpuSlot, Job, JobId, JobState,
-    Node, NodeId, Owner, Place, Plan, Resources, Revision, Sharer, Start, Wait, Why,
+    Node, NodeId, Owner, Place, Plan, Resources, Revision, Sharer, Sharers, Start, Wait, Why,
 };
 use rowen_topology::Level;
 
@@ -15,8 +15,8 @@ use crate::rng::Rng;
 struct Draft<'a> {
     cluster: &'a Cluster,
     taken: BTreeMap<NodeId, GpuMask>,
-    /// Thousandths of GPUs that are shared, in the state or by the plan.
-    shares: BTreeMap<(NodeId, u32), u32>,
+    /// The thousandths of each GPU that the plan has given away, and to whom.
+    shares: BTreeMap<(NodeId, u32), (u32, Sharers)>,
     victims: Vec<AllocationId>,
 }
 
@@ -77,12 +77,12 @@ pub(crate) fn sensible(rng: &mut Rng, cluster: &Cluster) -> Plan {
                 };
                 let mut nodes = cluster.nodes().values().filter(|node| fits(node));
                 if wanted.is_share() {
-                    let Some(place) =
-                        nodes.find_map(|node| draft.beside(node, wanted, Sharer::of_filler(spec)))
+                    let sharer = Sharer::of_filler(spec);
+                    let Some(place) = nodes.find_map(|node| draft.beside(node, wanted, sharer))
                     else {
                         break;
                     };
-                    draft.share(place, wanted);
+                    draft.share(place, wanted, sharer);
                     decisions.push(start(place));
                     continue;
                 }
@@ -127,12 +127,13 @@ impl Draft<'_> {
         }
         let taken = self.taken(node);
         let open = |gpu: &u32, slot: &GpuSlot| {
-            let more = self.shares.get(&(node.id, *gpu)).copied().unwrap_or(0);
+            let (more, planned) = self.shares.get(&(node.id, *gpu)).copied().unwrap_or_default();
             let milli = slot.taken_milli(|_| false) + more + wanted.taken_milli();
             slot.healthy
                 && slot.held.is_none()
                 && !taken.contains(*gpu)
                 && milli <= 1_000
+                && planned.admit(sharer.into())
                 && self.cluster.sharing(slot).all(|one| self.cluster.may_share(sharer, one))
         };
         let slots = (0u32..).zip(&node.gpus).filter(|(gpu, slot)| open(gpu, slot));
@@ -140,9 +141,11 @@ impl Draft<'_> {
         Some(Place { node: node.id, gpus: GpuMask::one(gpu) })
     }
 
-    fn share(&mut self, place: Place, wanted: &Resources) {
+    fn share(&mut self, place: Place, wanted: &Resources, sharer: Sharer<'_>) {
         for gpu in place.gpus.iter() {
-            *self.shares.entry((place.node, gpu)).or_default() += wanted.taken_milli();
+            let (milli, sharers) = self.shares.entry((place.node, gpu)).or_default();
+            *milli += wanted.taken_milli();
+            *sharers = sharers.and(sharer.into());
         }
     }
 
@@ -150,22 +153,26 @@ impl Draft<'_> {
     fn notebook(&mut self, job: &Job, evict: bool) -> Option<Decision> {
         let wanted = &job.spec.resources;
         let nodes = || self.cluster.nodes().values().filter(|node| self.open_to(job, node));
-        if let Some(place) =
-            nodes().find_map(|node| self.beside(node, wanted, Sharer::of_job(&job.spec)))
-        {
-            self.share(place, wanted);
+        let sharer = Sharer::of_job(&job.spec);
+        if let Some(place) = nodes().find_map(|node| self.beside(node, wanted, sharer)) {
+            self.share(place, wanted, sharer);
             let (places, why) = (vec![place], said("fits"));
             return Some(Decision::Start { job: job.id, places, why });
         }
         let (place, victims) =
-            nodes().filter(|_| evict).find_map(|node| self.cleared(node, wanted))?;
+            nodes().filter(|_| evict).find_map(|node| self.cleared(node, wanted, sharer))?;
         self.take(place);
         self.victims.extend(&victims);
         let (places, why) = (vec![place], said("fits after evictions"));
         Some(Decision::Hold { job: job.id, places, victims, why })
     }
 
-    fn cleared(&self, node: &Node, wanted: &Resources) -> Option<(Place, Vec<AllocationId>)> {
+    fn cleared(
+        &self,
+        node: &Node,
+        wanted: &Resources,
+        sharer: Sharer<'_>,
+    ) -> Option<(Place, Vec<AllocationId>)> {
         if taken_whole(self.cluster, node, None) || !node.schedulable() {
             return None;
         }
@@ -178,7 +185,10 @@ impl Draft<'_> {
             for owner in slot.owners().filter(|owner| self.may_go(*owner)) {
                 victims.push(owner);
                 let stays_milli = slot.taken_milli(|owner| victims.contains(&owner));
-                if stays_milli + wanted.taken_milli() <= 1_000 {
+                let mut stay = self.cluster.sharing(slot).filter(|one| !victims.contains(&one.id));
+                if stays_milli + wanted.taken_milli() <= 1_000
+                    && stay.all(|one| self.cluster.may_share(sharer, one))
+                {
                     return Some((Place { node: node.id, gpus: GpuMask::one(gpu) }, victims));
                 }
             }
