@@ -14,7 +14,7 @@ use bincode::Options;
 use serde::{Serialize, de::DeserializeOwned};
 use xxhash_rust::xxh3::xxh3_128;
 
-pub use crate::format::feature::{READS_VERSION, RELEASED_VERSION};
+pub use crate::format::feature::{READS_VERSION, RELEASED_VERSION, SERVED_VERSION};
 use crate::format::since::in_version;
 
 /// The initial size of a buffer. It is enough for most rows and records, so that the buffer does not have to grow.

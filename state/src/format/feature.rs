@@ -8,6 +8,9 @@
 /// The newest cluster version that this build reads and writes.
 pub const READS_VERSION: u32 = VERSIONS[VERSIONS.len() - 1];
 
+/// The oldest cluster version at which a replica serves requests. It replays older versions, and then upgrades them.
+pub const SERVED_VERSION: u32 = 7;
+
 /// The newest cluster version that a release writes. This version and all earlier ones are frozen.
 pub const RELEASED_VERSION: u32 = 7;
 
