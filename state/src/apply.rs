@@ -211,9 +211,11 @@ impl Cluster {
             }
             Command::Joining(command) => self.joining(command, outcome),
             Command::SubmitJob(spec) => self.submit_job(spec, &entry.principal, outcome),
-            Command::SubmitJobs(_) => {
-                unreachable!("`apply` splits a batch, and older versions reject it")
-            }
+            // In every version that has batches, `apply` has already split this one.
+            Command::SubmitJobs(_) => Err(Refusal::OldVersion {
+                version: self.meta.version,
+                needs: Feature::BatchedSubmissions.since(),
+            }),
             Command::CancelJob(id) => self.cancel_job(*id, &entry.principal, outcome),
             Command::RequeueJob(id) => self.requeue_job(*id, &entry.principal, outcome),
             Command::ChangeJob { job, index, change } => {

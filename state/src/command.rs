@@ -7,9 +7,12 @@ use serde::Serialize;
 use crate::{
     AllocationId, Binding, Epoch, Feature, FillerEdit, FillerId, FillerSpec, Hosting, JobChange,
     JobId, JobSpec, KeyId, LeaseId, NodeId, PartReport, Plan, Principal, QueueSpec, Refusal,
-    Rejected, ReplicaId, ReservationSpec, Role, SecretHash, Since, TaskPhase, Timing, Token, Trade,
+    Rejected, ReplicaId, ReservationSpec, SecretHash, Since, TaskPhase, Timing, Token, Trade,
     Usage, Vouching, Witness,
 };
+
+/// The oldest cluster version at which this build proposes ordinary commands. It only replays those of earlier versions.
+const OLDEST_PROPOSED: u32 = 7;
 
 /// One entry of the log. Variants are only ever appended to the enums in it, because the encoding numbers them.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -297,13 +300,14 @@ impl From<Hosting> for Command {
 }
 
 impl Command {
-    /// The first cluster version whose format has this command with all its fields. In an older cluster some replica
-    /// may not be able to read it, so it is refused there.
+    /// The first cluster version at which a leader may propose this command. Below version 7, it can only change
+    /// the replicas and raise the version.
     pub fn since(&self) -> u32 {
         match self {
             // The upgrade itself is allowed one version earlier, because all replicas can already read the new version.
             Command::RaiseVersion { to, .. } => to.saturating_sub(1),
-            command => command.needs().map_or(1, Feature::since),
+            Command::AdmitReplica { .. } | Command::RemoveReplica(_) => 1,
+            command => command.needs().map_or(OLDEST_PROPOSED, Feature::since),
         }
     }
 
@@ -322,17 +326,10 @@ impl Command {
         }
     }
 
-    /// The newest feature that the command needs, if any. Newer features must come first in the match.
-    fn needs(&self) -> Option<Feature> {
-        let submits = |test: fn(&JobSpec) -> bool| match self {
-            Command::SubmitJob(spec) => test(spec),
-            Command::SubmitJobs(all) => all.iter().any(|one| test(&one.spec)),
-            _ => false,
-        };
-        let has_spec = |test: fn(&JobSpec) -> bool| match self {
-            Command::Pods(crate::PodCommand::Replace(_, spec)) => test(spec),
-            _ => submits(test),
-        };
+    /// For 0.6.0: the feature of the open version that the command needs, if any. Replicas of that release cannot read
+    /// such a command. Earlier features need no entry, because no release wrote a command that its cluster lacked.
+    pub(crate) fn needs(&self) -> Option<Feature> {
+        let shares_logs = |spec: &JobSpec| *spec.control.shares_logs;
         Some(match self {
             Command::Sources(_)
             | Command::ChangeFiller { edit: FillerEdit::RestartWith(_), .. } => {
@@ -345,215 +342,20 @@ impl Command {
                 Feature::SourceVersions
             }
             Command::ShareLogs(_) => Feature::SharedLogs,
-            _ if has_spec(|spec| *spec.control.shares_logs) => Feature::SharedLogs,
+            Command::SubmitJob(spec) if shares_logs(spec) => Feature::SharedLogs,
+            Command::SubmitJobs(all) if all.iter().any(|one| shares_logs(&one.spec)) => {
+                Feature::SharedLogs
+            }
+            Command::Pods(crate::PodCommand::Replace(_, spec)) if shares_logs(spec) => {
+                Feature::SharedLogs
+            }
             Command::Accounts(_) => Feature::Accounts,
-            Command::Report(tasks) | Command::NodeUp(NodeReport { tasks, .. })
-                if tasks.iter().any(|task| task.cause.is_some()) =>
-            {
-                Feature::TypedCauses
-            }
-            Command::Restore(_) => Feature::RestoreWaits,
-            Command::Nodes(changes)
-                if changes.iter().any(|one| matches!(one, crate::NodeChange::Late(..))) =>
-            {
-                Feature::LateNodes
-            }
-            _ if has_spec(|spec| spec.control.checkpoint_on_notice.is_some()) => {
-                Feature::CheckpointOnNotice
-            }
-            Command::SetQueue(spec) if spec.limits != Default::default() => Feature::JobLimits,
-            Command::SetQueue(spec) if *spec.policy.checkpoint_on_notice_gpus > 0 => {
-                Feature::CheckpointOnNotice
-            }
-            _ if has_spec(|spec| spec.control.failure_notice_ms.is_some()) => {
-                Feature::FailureNotices
-            }
-            _ if has_spec(|spec| *spec.control.no_tolerance) => Feature::DefaultTolerance,
-            Command::SetQueue(spec) if *spec.forbids_tolerance => Feature::DefaultTolerance,
-            Command::SetDefaults(new) if new.keep_warm.is_some() => Feature::WarmInstances,
-            Command::DeployFiller(spec) if spec.serving.keep_warm().is_some() => {
-                Feature::WarmInstances
-            }
-            Command::ChangeFiller { edit: FillerEdit::Canary(spec), .. }
-                if spec.serving.keep_warm().is_some() =>
-            {
-                Feature::WarmInstances
-            }
-            Command::SetDefaults(_) => Feature::DefaultTolerance,
-            _ if has_spec(|spec| *spec.control.checkpoint_resets_restarts) => {
-                Feature::RestartLimits
-            }
-            Command::ChangeJob { change: JobChange::Set(new), .. }
-                if new.restarts.is_some() || new.hang_restarts.is_some() =>
-            {
-                Feature::RestartLimits
-            }
-            _ if submits(|spec| spec.run.slurm.contains_key(crate::MAIL_ONLY)) => {
-                Feature::NativeMail
-            }
-            _ if submits(JobSpec::has_role_settings) => Feature::RoleSettings,
-            Command::Sites(_) => Feature::Sites,
-            _ if submits(|spec| *spec.control.any_site) => Feature::Sites,
-            Command::ChangeJob { change: JobChange::Set(new), .. } if new.any_site.is_some() => {
-                Feature::Sites
-            }
-            Command::Power(_) => Feature::PowerLimits,
-            Command::Visit(_) => Feature::Guests,
-            Command::Team(_) => Feature::Members,
-            Command::AddToken { token, .. } if *token.is_member => Feature::Members,
-            Command::AddToken { token, .. }
-                if token.role == Role::Payments || token.daily_cap_micros.is_some() =>
-            {
-                Feature::Prepayment
-            }
-            Command::Partitions(_) => Feature::Partitions,
-            Command::Pods(
-                crate::PodCommand::Replace(..)
-                | crate::PodCommand::Block { .. }
-                | crate::PodCommand::Mark(_),
-            ) => Feature::ManagedPods,
-            Command::Pods(_) => Feature::Pods,
-            Command::SubmitJob(spec) if spec.run.pods.is_some() => Feature::Pods,
-            Command::DeployFiller(spec) if spec.serving.pods.is_some() => Feature::Pods,
-            Command::Nodes(changes)
-                if changes
-                    .iter()
-                    .any(|one| matches!(one, crate::NodeChange::UpWithFailureNotices(_))) =>
-            {
-                Feature::FailureNotices
-            }
-            Command::Nodes(_) => Feature::NodeBatches,
-            Command::Step(crate::StepCommand::EndMeasured(..)) => Feature::StepUsage,
-            Command::Report(tasks) | Command::NodeUp(NodeReport { tasks, .. })
-                if tasks.iter().any(has_step_usage) =>
-            {
-                Feature::StepUsage
-            }
-            Command::SubmitJobs(_) => Feature::BatchedSubmissions,
-            Command::Idle(_) => Feature::IdleLimits,
-            Command::MailSent(_) => Feature::Mail,
-            Command::SubmitJob(spec) if !spec.run.cache.is_empty() => Feature::JobFiles,
-            Command::SubmitJob(spec) if spec.roles().is_some() => Feature::Roles,
-            Command::SetQueue(spec) if spec.replica_value_micros.is_some() => Feature::Roles,
-            Command::ChangeJob { change: JobChange::Set(new), .. } if new.replicas.is_some() => {
-                Feature::Roles
-            }
-            Command::ChangeJob { change: JobChange::Set(new), .. } if new.changes_conditions() => {
-                Feature::ConditionChanges
-            }
-            Command::SubmitJob(spec) if *spec.control.tolerance_ms > 0 => Feature::Tolerance,
-            Command::SetQueue(spec) if *spec.max_tolerance_ms > 0 => Feature::Tolerance,
-            Command::SetQueue(spec) if spec.policy != Default::default() => Feature::QueuePolicies,
-            Command::SubmitJob(spec) if spec.uses_slurm_features() => Feature::SlurmJobs,
-            Command::Step(_) => Feature::Steps,
-            Command::SubmitJob(spec) if spec.runs_once() => Feature::Steps,
-            Command::Hang(..) => Feature::ProgressDeadlines,
-            Command::SubmitJob(spec) if spec.control.progress.is_some() => {
-                Feature::ProgressDeadlines
-            }
-            Command::Vouching(_) => Feature::Witnesses,
-            Command::NodeUp(report) if report.witness.is_some() || has_late_end(&report.tasks) => {
-                Feature::Witnesses
-            }
-            Command::Report(tasks) if has_late_end(tasks) => Feature::Witnesses,
-            Command::Care(_) => Feature::NodeCare,
-            Command::Joining(command) => command.needs(),
-            Command::ExtendFabric(_) => Feature::JoinTokens,
-            Command::Hosting(command) => command.needs(),
-            Command::DeployFiller(spec) if spec.serving.has_commits() => Feature::PinnedWeights,
-            Command::ChangeFiller { edit: FillerEdit::Canary(spec), .. }
-                if spec.serving.has_commits() =>
-            {
-                Feature::PinnedWeights
-            }
-            Command::DeployFiller(spec) if spec.serving.gang.is_some() => Feature::InstanceGangs,
-            Command::ChangeFiller { edit: FillerEdit::Canary(spec), .. }
-                if spec.serving.gang.is_some() =>
-            {
-                Feature::InstanceGangs
-            }
-            Command::DeployFiller(spec) if *spec.serving.signals_main_only => {
-                Feature::MainProcessSignals
-            }
-            Command::ChangeFiller { edit: FillerEdit::Canary(spec), .. }
-                if *spec.serving.signals_main_only =>
-            {
-                Feature::MainProcessSignals
-            }
-            Command::DeployFiller(spec) if spec.serving.is_hosted() => Feature::HostedModels,
-            Command::ChangeFiller { edit: FillerEdit::Canary(spec), .. }
-                if spec.serving.is_hosted() =>
-            {
-                Feature::HostedModels
-            }
-            Command::ChangeFiller { edit: FillerEdit::Restart, .. } => Feature::SafeRollouts,
-            Command::BindUser(_) | Command::ReleaseUser { .. } => Feature::LoginBindings,
-            Command::SubmitJob(spec) if spec.account.is_some() => Feature::AccountLabels,
-            Command::SubmitJob(spec) if *spec.control.never_preemptible => Feature::BorrowedCores,
-            Command::SetReplicaSettings { .. } => Feature::ReplicaSettings,
-            Command::RerunJob { .. } => Feature::Reruns,
-            Command::ChangeJob { change: JobChange::Set(new), .. } if new.throttle.is_some() => {
-                Feature::ArrayThrottle
-            }
-
-            Command::ChangeJob { .. } => Feature::JobControl,
-            Command::EndsTold(_) => Feature::JobEndHook,
-            Command::ChangeFiller { .. } => Feature::Rollouts,
-            Command::SetSecret { .. } | Command::RemoveSecret(_) => Feature::Secrets,
-            Command::Trade(trade) => trade.needs(),
-            Command::SubmitJob(spec) if spec.is_new() => Feature::JobControl,
-            Command::DeployFiller(spec)
-                if spec.ranks
-                    || spec.container.is_some()
-                    || *spec.serving != Default::default() =>
-            {
-                Feature::Rollouts
-            }
-            Command::SetFabric(fabric)
-                if fabric
-                    .nodes
-                    .iter()
-                    .any(|node| node.gpu_count == 0 && node.gpu_model.is_empty()) =>
-            {
-                Feature::CpuJobs
-            }
-            Command::SetQueue(spec) if spec.is_new() => Feature::Users,
-            Command::AddToken { token, .. } if token.user.is_some() => Feature::Users,
-            Command::AddToken { token, .. } if token.role == Role::Buyer => Feature::Market,
-
-            Command::SetTiming { .. } | Command::SettleTiming { .. } => Feature::ClusterTiming,
-            Command::SetHealth(all)
-                if all.iter().any(|one| one.seer == crate::Seer::AgentCordon) =>
-            {
-                Feature::GpuCordons
-            }
-            Command::SetHealth(_) => Feature::PartHealth,
-            Command::SetQueue(_) | Command::RemoveQueue(_) => Feature::Queues,
-            Command::Reserve(_) | Command::CancelReservation(_) => Feature::Calendar,
-            Command::Checkpoint { .. } => Feature::Checkpoints,
-            Command::AddToken { .. }
-            | Command::RemoveToken(_)
-            | Command::RevokeCertificates { .. } => Feature::Tokens,
-            Command::Witness(_) => Feature::Audit,
-            Command::SubmitJob(spec) if !spec.shape.is_plain() => Feature::JobShapes,
-            Command::SubmitJob(spec) if spec.resources.is_share() => Feature::SharedGpus,
-            Command::DeployFiller(spec) if spec.is_new() => Feature::FillerSettling,
-
-            Command::CommitPlan(plan) => {
-                let needed = plan.decisions.iter().filter_map(crate::Decision::needs);
-                needed.max_by_key(|feature| feature.since())?
+            Command::Trade(trade) if matches!(**trade, Trade::ReplaceSecret(_)) => {
+                Feature::KeyReplacement
             }
             _ => return None,
         })
     }
-}
-
-fn has_step_usage(task: &TaskReport) -> bool {
-    !task.steps.is_empty() || task.usage.as_ref().is_some_and(|usage| usage.script.is_some())
-}
-
-fn has_late_end(tasks: &[TaskReport]) -> bool {
-    tasks.iter().any(|task| task.ended_ms.is_some())
 }
 
 /// An agent's report when it connects.

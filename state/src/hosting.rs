@@ -17,8 +17,8 @@ pub(crate) use usage::{Gateway, OpenSum, SumId, name_hash};
 pub use usage::{REPORT_LINES, TokenReport, TokenUse};
 
 use crate::{
-    AllocationId, BatchCommand, Batches, BuyerId, Cluster, Feature, KeyId, RateLimits, SecretHash,
-    Since, Table, Throughput, TokenPrice, batches::BatchRows,
+    AllocationId, BatchCommand, Batches, BuyerId, Cluster, KeyId, RateLimits, SecretHash, Since,
+    Table, Throughput, TokenPrice, batches::BatchRows,
 };
 
 /// A command about hosted models.
@@ -96,38 +96,6 @@ impl Hosting {
         match self {
             Hosting::Batch(command) => command.is_routine(),
             command => matches!(command, Hosting::Report(_) | Hosting::AwaitAnswers(_)),
-        }
-    }
-
-    /// The feature that a cluster needs to store this command.
-    pub(crate) fn needs(&self) -> Feature {
-        match self {
-            Hosting::Alias { .. } | Hosting::AwaitAnswers(_) => Feature::ModelUpdates,
-            Hosting::Report(report) if !report.refunds.is_empty() => Feature::ModelUpdates,
-            Hosting::Batch(BatchCommand::AddFile(file)) if file.key.is_some() => {
-                Feature::MemberLimits
-            }
-            Hosting::CreateKey { settings: change, .. } | Hosting::SetKey { change, .. }
-                if change.no_wait.or(*change.inference_only).is_some() =>
-            {
-                Feature::Members
-            }
-            Hosting::ReplaceInstance { .. } | Hosting::RollBack { .. } => Feature::InstanceTests,
-            Hosting::Batch(BatchCommand::AdoptStore(_) | BatchCommand::AwaitFunds { .. }) => {
-                Feature::SharedBatches
-            }
-            Hosting::Batch(_) => Feature::Batches,
-            Hosting::Scale(all) if all.iter().any(|one| one.sites != Since::default()) => {
-                Feature::Sites
-            }
-            Hosting::Scale(all) if all.iter().any(|one| one.spare != Since::default()) => {
-                Feature::Batches
-            }
-            Hosting::Reserve(_) => Feature::FairTokens,
-            Hosting::Report(report) if report.lines.iter().any(|line| *line.priced_ms > 0) => {
-                Feature::AdmissionPrices
-            }
-            _ => Feature::HostedModels,
         }
     }
 }

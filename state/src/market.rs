@@ -50,7 +50,7 @@ pub use tokens::{
 };
 
 use crate::{
-    BuyerId, Cluster, Feature, FieldError, LeaseId, NoSale, NodeId, Problem, Since, Table, codec,
+    BuyerId, Cluster, FieldError, LeaseId, NoSale, NodeId, Problem, Since, Table, codec,
     jobs::spec::{DAY_MS, MAX_NOTICE_MS},
     rules,
 };
@@ -143,42 +143,6 @@ pub enum Trade {
     Refer(String, Remittance),
     /// Replaces [`Market::secret`], and the internal SSH keys of all leases.
     ReplaceSecret([u8; 32]),
-}
-
-impl Trade {
-    /// The feature that a cluster needs to store this trade.
-    pub(crate) fn needs(&self) -> Feature {
-        match self {
-            Trade::ReplaceSecret(_) => Feature::KeyReplacement,
-            Trade::SetPrice(price) if !price.site.is_empty() => Feature::Sites,
-            Trade::SetPrice(price) if *price.set_ms > 0 || *price.voids_quotes => {
-                Feature::AnnouncedPrices
-            }
-            Trade::SetRules(rules) if rules.max_notice_ms.is_some() => Feature::PaidResources,
-            Trade::SetRules(rules)
-                if *rules.sales != SaleRules::default()
-                    || !rules.seller_address.is_empty()
-                    || rules.payment_term_ms.is_some() =>
-            {
-                Feature::SaleRules
-            }
-            Trade::Buy(order) if *order.shrinks => Feature::ShrinkingLeases,
-            Trade::SetAccount { .. } | Trade::SetSecret(_) => Feature::SaleRules,
-            Trade::SetStatus { .. } | Trade::Refer(..) => Feature::BuyerStatus,
-            Trade::Exhaust(_) => Feature::OneBalance,
-            Trade::Remit(..) => Feature::Prepayment,
-            Trade::ChangeBuyer(change) if change.low_micros.is_some() => Feature::Prepayment,
-            Trade::ChangeBuyer(BuyerChange { limits: Some(limits), .. })
-                if limits.storage_mib.is_some() || *limits.batches_are_off =>
-            {
-                Feature::SharedBatches
-            }
-            Trade::ChangeBuyer(_) => Feature::FairTokens,
-            Trade::ChangeKeys { .. } => Feature::LeaseAccess,
-            Trade::EventsDelivered(_) => Feature::LeaseEvents,
-            _ => Feature::Market,
-        }
-    }
 }
 
 /// The operator's settings for all sales. A lease keeps the times that applied when it was bought.

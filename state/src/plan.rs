@@ -4,7 +4,7 @@
 use rowen_derive::Deserialize;
 use serde::Serialize;
 
-use crate::{AllocationId, Feature, FillerId, GpuMask, JobId, NodeId, Wait, Why};
+use crate::{AllocationId, FillerId, GpuMask, JobId, NodeId, Wait, Why};
 
 /// GPUs of one node, for one task.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -186,27 +186,6 @@ pub enum ReplicaDecision {
         /// The replica.
         extra: JobId,
     },
-}
-
-impl Decision {
-    /// The feature that this decision needs, if any.
-    pub(crate) fn needs(&self) -> Option<Feature> {
-        match self {
-            Decision::Grow { .. }
-            | Decision::Swap { .. }
-            | Decision::Spare { .. }
-            | Decision::Move { .. }
-            | Decision::Yield { .. } => Some(Feature::JobShapes),
-            Decision::StartFallback { .. } | Decision::MakeRoom { .. } => Some(Feature::Rollouts),
-            Decision::Recall { .. } => Some(Feature::Market),
-            Decision::StartWorkers { .. } => Some(Feature::InstanceGangs),
-            Decision::Replica(_) => Some(Feature::Roles),
-            Decision::Shed(_) => Some(Feature::PowerLimits),
-            Decision::Relocate(_) => Some(Feature::Sites),
-            Decision::Confirm(_) | Decision::Interrupt { .. } => Some(Feature::CheckpointOnNotice),
-            _ => None,
-        }
-    }
 }
 
 /// Everything that one planning cycle proposes.

@@ -10,9 +10,15 @@ use crate::{
 impl Cluster {
     /// Refuses a command that the cluster's version does not have yet: some replica could neither read nor store it.
     pub(super) fn since_passed(&self, command: &Command) -> Result<(), Refusal> {
-        let (version, needs) = (self.meta.version, command.since());
-        let founds = self.is_new() && matches!(command, Command::RaiseVersion { .. });
-        if needs <= version || founds {
+        let version = self.meta.version;
+        let needs = match command {
+            Command::RaiseVersion { .. } if self.is_new() => return Ok(()),
+            Command::RaiseVersion { .. } => command.since(),
+            // A leader that bootstraps a cluster writes this entry in the new version, even if the upgrade was rejected.
+            Command::SetDefaults(_) => Feature::DefaultTolerance.since(),
+            _ => command.needs().map_or(1, Feature::since),
+        };
+        if needs <= version {
             return Ok(());
         }
         Err(Refusal::OldVersion { version, needs })

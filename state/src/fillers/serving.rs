@@ -115,21 +115,6 @@ impl Serving {
         self.cache.iter().any(|file| file.version.is_some())
     }
 
-    pub(crate) fn has_commits(&self) -> bool {
-        self.cache.iter().any(|file| file.commit.is_some())
-    }
-
-    /// Whether it has fields that need [`Feature::HostedModels`].
-    pub(crate) fn is_hosted(&self) -> bool {
-        let is_new = |file: &CachedFile| {
-            *file.private || file.token_secret.is_some() || !file.include.is_empty()
-        };
-        self.serve.is_some()
-            || *self.working_dir_is_default
-            || *self.restarted > 0
-            || self.cache.iter().any(is_new)
-    }
-
     pub(crate) fn check(&self, version: u32, found: &mut Problems) {
         LabelRule::check_all("nodes.labels", &self.labels, found);
         found.check(length("spread", self.spread.as_ref().map_or(0, String::len), 63));

@@ -136,10 +136,11 @@ impl Stored for Entry {
         }
     }
 
+    /// The formats of older versions reject the fields that they lack, so no version drops a part of a command.
     fn write(self, schema: u8, body: Body) -> Result<Vec<u8>, CodecError> {
-        let (version, needs) = (u32::from(schema), self.command.since());
-        if needs > version {
-            return Err(CodecError::Older { version, needs });
+        let version = u32::from(schema);
+        if let Some(feature) = self.command.needs().filter(|feature| !feature.is_in(version)) {
+            return Err(CodecError::Older { version, needs: feature.since() });
         }
         self.put(schema, body)
     }

@@ -8,7 +8,7 @@ use rowen_planted::{Bug, planted};
 use rowen_topology::NodeRecord;
 use serde::Serialize;
 
-use crate::{Cluster, Feature, Liveness, SecretHash};
+use crate::{Cluster, Liveness, SecretHash};
 
 /// A machine that has joined has this long to connect, before another one can take its name.
 const CONNECT_S: u64 = 15;
@@ -86,17 +86,6 @@ pub(crate) struct Joins {
 }
 
 impl Joining {
-    /// The feature that a cluster needs for the command.
-    pub(crate) fn needs(&self) -> Feature {
-        match self {
-            Joining::AddToken(_, JoinToken { admits: Admits::ReturningNodes, .. }) => {
-                Feature::RejoinTokens
-            }
-            Joining::AddToken(_, JoinToken { admits: Admits::Guests, .. }) => Feature::Guests,
-            _ => Feature::JoinTokens,
-        }
-    }
-
     /// The command as the audit log records it. This text is part of the state hash.
     pub(crate) fn summary(&self) -> String {
         match self {

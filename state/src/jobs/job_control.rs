@@ -183,18 +183,6 @@ pub struct ReplicaRange {
     pub max: u32,
 }
 
-impl Settings {
-    /// Whether the change needs [`crate::Feature::ConditionChanges`].
-    pub(crate) fn changes_conditions(&self) -> bool {
-        self.after.is_some()
-            || self.begin_ms.is_some()
-            || self.exclude.is_some()
-            || self.nice.is_some()
-            || self.comment.is_some()
-            || matches!(self.time_limit, Some(NewLimit::Less(_)))
-    }
-}
-
 /// The dependencies that replace those of a job. The default removes them all.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NewDependencies {

@@ -328,27 +328,9 @@ impl JobSpec {
         1 + ((texts + self.shape.nodes.len_bytes() + self.control.len_bytes()) / USUAL_BYTES) as u64
     }
 
-    /// Whether it has fields that version 2 cannot store.
-    pub(crate) fn is_new(&self) -> bool {
-        self.is_leased()
-            || *self.control != Control::default()
-            || *self.run != RunOptions::default()
-            || self.resources.preemptible
-            || self.shape.nodes.names().next().is_some()
-    }
-
     /// Whether only the first worker runs the command.
     pub fn runs_once(&self) -> bool {
         *self.run.kind != crate::JobKind::Gang
-    }
-
-    /// Whether the job needs [`Feature::SlurmJobs`].
-    pub(crate) fn uses_slurm_features(&self) -> bool {
-        let control = &self.control;
-        !self.run.slurm.is_empty()
-            || *control.singleton
-            || *control.any_dependency
-            || *control.no_requeue
     }
 
     /// Whether a signal reaches either the batch script or the steps, and never both.
@@ -481,11 +463,6 @@ pub struct FillerSpec {
 }
 
 impl FillerSpec {
-    /// Whether the spec uses a setting that version 1 does not support.
-    pub(crate) fn is_new(&self) -> bool {
-        self.resources.is_share() || self.settle_ms > 0 || self.evictions_per_h.is_some()
-    }
-
     /// Whether instances have to be replaced when the filler is deployed again with the other specification.
     pub(crate) fn runs_differently(&self, other: &FillerSpec) -> bool {
         self.command != other.command

@@ -163,11 +163,6 @@ impl QueueSpec {
         }
     }
 
-    /// Whether it has settings that version 2 does not support.
-    pub(crate) fn is_new(&self) -> bool {
-        self.max_priority.is_some() || self.user_limit_gpus.is_some()
-    }
-
     /// Validates each setting without regard to other queues, and returns the first error.
     pub fn validate(&self) -> Result<(), FieldError> {
         rules::name("name", &self.name)?;

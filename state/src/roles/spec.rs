@@ -217,12 +217,6 @@ impl JobSpec {
             || self.run.slurm.contains_key(JobSpec::SEPARATE_NODES)
     }
 
-    /// Whether the job needs [`crate::Feature::RoleSettings`].
-    pub(crate) fn has_role_settings(&self) -> bool {
-        let mut all = self.roles().into_iter().flat_map(|roles| &roles.all);
-        all.any(|role| role.ready_timeout_ms.is_some() || role.pool.is_some())
-    }
-
     /// The other queues whose nodes the job's roles use.
     pub(crate) fn pools(&self) -> impl Iterator<Item = &str> {
         self.roles()

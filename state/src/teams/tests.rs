@@ -313,8 +313,6 @@ fn credit_that_was_prepaid_before_the_upgrade_gets_a_warning() {
     let payment =
         Adjustment { tenant: "acme".into(), micros: 50, is_payment: true, reason: String::new() };
     shop.trade(Trade::Adjust(payment)).unwrap();
-    assert_eq!(shop.pay("acme", 1, "pi_1", None), Err("old_version"));
-    assert_eq!(shop.invite("", "ann", true, 1), Err("old_version"));
     shop.run("", raise(Feature::Prepayment.since())).unwrap();
     shop.spend(46);
     assert_eq!(shop.warnings(), 1);

@@ -2,6 +2,7 @@
 //! `UPDATE_GOLDEN=1` writes missing files and never changes existing ones.
 
 mod invalid;
+mod versions;
 
 use std::{fmt::Debug, fs, path::PathBuf};
 
@@ -12,7 +13,7 @@ use rowen_state::{
     PartReport, Place, Plan, Probe, QueueSpec, Quota, Refusal, Rejected, ReplicaId, Reply,
     RequestId, ReservationSpec, Resources, Role, Seer, Shape, Spread, Start, StopReason, Task,
     TaskPhase, TaskReport, Timing, Token, Wait, Why, Witnessed,
-    codec::{self, CodecError, READS_VERSION, RELEASED_VERSION, Stored},
+    codec::{self, READS_VERSION, RELEASED_VERSION, Stored},
 };
 use rowen_topology::{FaultyLink, Level, drawing};
 
@@ -465,14 +466,16 @@ fn entry(command: Command) -> Entry {
     Entry { at_ms: 1_795_000_000_000, principal: "operator".into(), request, command }
 }
 
+/// The first version that has a golden file for the command, or else the first in which it can be proposed.
+fn first_version(name: &str, command: &Command) -> u32 {
+    let is_recorded = |version: &u32| path(&format!("entry-{name}.v{version}")).exists();
+    (1..=RELEASED_VERSION).find(is_recorded).unwrap_or_else(|| command.since())
+}
+
 #[test]
 fn entries() {
     for (name, command) in commands() {
-        let since = match command {
-            Command::RaiseVersion { to, .. } => to, // the first entry of that version
-            _ => command.since(),
-        };
-        check(&format!("entry-{name}"), since, &entry(command));
+        check(&format!("entry-{name}"), first_version(name, &command), &entry(command));
     }
     check("entry-submit-shaped-job", 2, &entry(Command::SubmitJob(shaped_job())));
     check("entry-submit-notebook", 2, &entry(notebook()));
@@ -480,31 +483,6 @@ fn entries() {
     check("entry-commit-growth", 2, &entry(growth()));
     let bare = Entry { request: None, ..entry(Command::Tick) };
     check("entry-without-request", 1, &bare);
-}
-
-/// Older replicas would treat the job as a Slurm job.
-#[test]
-fn mail_for_a_native_job_needs_version_6() {
-    let mut spec = shaped_job();
-    spec.run.slurm.insert(rowen_state::MAIL_ONLY.into(), "1".into());
-    assert_eq!(Command::SubmitJob(spec).since(), 6);
-}
-
-/// An older version refuses to write what it has no word for.
-#[test]
-fn an_older_version_gets_nothing_of_a_newer_one() {
-    let shaped = ("submit-shaped-job", Command::SubmitJob(shaped_job()));
-    let (notebook, filler) = (("notebook", notebook()), ("small filler", small_filler()));
-    let newer = [shaped, ("growth", growth()), notebook, filler];
-    for (name, command) in commands().into_iter().chain(newer) {
-        let since = command.since();
-        if since > 1 {
-            let error = codec::encode(since - 1, entry(command)).unwrap_err();
-            assert_eq!(error, CodecError::Older { version: since - 1, needs: since }, "{name}");
-        }
-    }
-    let error = CodecError::Older { version: 1, needs: 2 }.to_string();
-    assert_eq!(error, "cluster version is 1; upgrade every replica first (this needs version 2)");
 }
 
 #[test]
@@ -615,7 +593,7 @@ fn archive() {
 fn words_of_the_audit() {
     let lines: Vec<String> = commands()
         .iter()
-        .filter(|(_, command)| command.since() <= 2)
+        .filter(|(name, command)| first_version(name, command) <= 2)
         .map(|(name, command)| format!("{name}: {}\n", command.summary()))
         .collect();
     let lines = lines.concat();

@@ -7,6 +7,7 @@ use rowen_state::{
     AllocationId, Cluster, Code, Command, Decision, Entry, Epoch, GpuMask, Liveness, NodeId,
     NodeReport, Outcome, Owner, Part, PartReport, Phase, Plan, QueueSpec, ReplicaId, RequestId,
     ReservationSpec, Role, Seer, TaskPhase, TaskReport, Timing, Token, Witnessed,
+    codec::{self, CodecError},
 };
 use rowen_topology::FaultyLink;
 
@@ -171,7 +172,7 @@ impl Generator {
 
     pub(crate) fn next(&mut self, cluster: &Cluster, number: usize) -> Step {
         let drawn = loop {
-            if let Some(drawn) = self.draw(cluster) {
+            if let Some(drawn) = self.draw(cluster).filter(|drawn| is_writable(cluster, &drawn.1)) {
                 break drawn;
             }
         };
@@ -219,23 +220,11 @@ impl Generator {
         Some(match self.rng.below(100) {
             0..=2 => {
                 let spec = specs::shaped_job(&mut self.rng, self.host_claims);
-                match cluster.meta().version {
-                    1 => {
-                        let refused = Expect::Refused(Code::Conflict);
-                        ("a shape in an old version", Command::SubmitJob(spec), refused)
-                    }
-                    _ => ("submit a shape", Command::SubmitJob(spec), Expect::Any),
-                }
+                ("submit a shape", Command::SubmitJob(spec), Expect::Any)
             }
             3..=4 => {
                 let spec = specs::notebook(&mut self.rng, self.host_claims);
-                match cluster.meta().version {
-                    1 => {
-                        let refused = Expect::Refused(Code::Conflict);
-                        ("a share in an old version", Command::SubmitJob(spec), refused)
-                    }
-                    _ => ("submit a notebook", Command::SubmitJob(spec), Expect::Any),
-                }
+                ("submit a notebook", Command::SubmitJob(spec), Expect::Any)
             }
             5..=8 => {
                 let spec = specs::job(&mut self.rng, self.host_claims);
@@ -243,17 +232,13 @@ impl Generator {
             }
             9 => {
                 let spec = specs::invalid_job(&mut self.rng);
-                let submit = Command::SubmitJob(spec);
-                let code = invalid(cluster, &submit);
-                ("invalid job", submit, Expect::Refused(code))
+                ("invalid job", Command::SubmitJob(spec), Expect::Refused(Code::Invalid))
             }
             10..=14 => self.draw_job_command(cluster)?,
             15..=20 => self.draw_filler_command(cluster)?,
             21..=29 => self.draw_node_command(cluster)?,
             30..=35 => ("tick", Command::Tick, Expect::Any),
-            36..=43 if cluster.has(rowen_state::Feature::ConditionChanges) => {
-                self.draw_change(cluster)?
-            }
+            36..=43 if cluster.meta().version >= 5 => self.draw_change(cluster)?,
             36..=64 => self.draw_reports(cluster)?,
             65..=70 => self.draw_stale_report(cluster)?,
             71..=90 => self.draw_plan(cluster),
@@ -285,10 +270,6 @@ impl Generator {
         let spec = specs::queue(&mut self.rng, cluster.meta().version);
         let name = spec.name.clone();
         match self.rng.below(10) {
-            _ if cluster.meta().version < 2 => {
-                let refused = Expect::Refused(Code::Conflict);
-                ("queue in an old version", Command::SetQueue(spec), refused)
-            }
             0 => {
                 let spec = QueueSpec { weight: 0, ..spec };
                 ("invalid queue", Command::SetQueue(spec), Expect::Refused(Code::Invalid))
@@ -317,10 +298,6 @@ impl Generator {
         let expires_ms = cluster.now_ms() + self.rng.between(1, 600) * 1_000;
         let token = Token::new(&name, role, expires_ms);
         match self.rng.below(8) {
-            _ if cluster.meta().version < 2 => {
-                let refused = Expect::Refused(Code::Conflict);
-                ("token in an old version", Command::AddToken { secret, token }, refused)
-            }
             0 => {
                 let token = Token { expires_ms: 0, ..token };
                 let refused = Expect::Refused(Code::Invalid);
@@ -349,10 +326,6 @@ impl Generator {
         let spec = specs::reservation(&mut self.rng, cluster);
         let name = spec.name.clone();
         match self.rng.below(10) {
-            _ if cluster.meta().version < 2 => {
-                let refused = Expect::Refused(Code::Conflict);
-                ("reserve in an old version", Command::Reserve(spec), refused)
-            }
             0 => {
                 let spec = ReservationSpec { duration_ms: 0, ..spec };
                 ("invalid reservation", Command::Reserve(spec), Expect::Refused(Code::Invalid))
@@ -399,9 +372,6 @@ impl Generator {
         let refused = |code| Expect::Refused(code);
         let set = |timing, granted| Command::SetTiming { timing, granted };
         let Some(in_force) = cluster.meta().timing else {
-            if cluster.meta().version < 2 {
-                return ("timing in an old version", set(drawn, None), refused(Code::Conflict));
-            }
             let granted = Timing { node_lease_ms: 40_000, ..drawn };
             return ("first timing", set(drawn, Some(granted)), Expect::Any);
         };
@@ -422,12 +392,10 @@ impl Generator {
 
     /// Parts get worse and better, in the words of agents and operators.
     fn draw_health(&mut self, cluster: &Cluster) -> Option<Drawn> {
-        let old = cluster.meta().version < 2;
         let count = self.rng.between(1, 4);
         let mut reports: Vec<_> = (0..count).filter_map(|_| self.part_report(cluster)).collect();
         let first = reports.first_mut()?;
         let (what, expect) = match self.rng.below(10) {
-            _ if old => ("health in an old version", Expect::Refused(Code::Conflict)),
             0 => {
                 first.part = Part::Gpu { node: first_node(cluster)?, gpu: 64 };
                 first.left_milli = 0;
@@ -473,7 +441,7 @@ impl Generator {
             (false, true) => 0,
             (false, false) => drawn,
         };
-        let may_cordon = is_gpu && !whole && cluster.has(rowen_state::Feature::GpuCordons);
+        let may_cordon = is_gpu && !whole && cluster.meta().version >= 5;
         let seer = match self.rng.chance(50) {
             true => Seer::Operator,
             false if may_cordon && drawn.is_multiple_of(2) => Seer::AgentCordon,
@@ -515,15 +483,7 @@ impl Generator {
         Some(match self.rng.below(12) {
             0..=2 => {
                 let spec = specs::small_filler(&mut self.rng, self.host_claims);
-                let deploy = Command::DeployFiller(spec);
-                match cluster.meta().version {
-                    1 => (
-                        "a small filler in an old version",
-                        deploy,
-                        Expect::Refused(Code::Conflict),
-                    ),
-                    _ => ("deploy a small filler", deploy, Expect::Any),
-                }
+                ("deploy a small filler", Command::DeployFiller(spec), Expect::Any)
             }
             3..=6 => {
                 let spec = specs::filler(&mut self.rng, self.host_claims);
@@ -531,9 +491,7 @@ impl Generator {
             }
             7 => {
                 let spec = specs::invalid_filler(&mut self.rng);
-                let deploy = Command::DeployFiller(spec);
-                let code = invalid(cluster, &deploy);
-                ("invalid filler", deploy, Expect::Refused(code))
+                ("invalid filler", Command::DeployFiller(spec), Expect::Refused(Code::Invalid))
             }
             8 => ("drain filler", Command::DrainFiller(self.rng.pick(&fillers)?), Expect::Any),
             9..=10 => {
@@ -731,8 +689,11 @@ fn beside_calendar(cluster: &Cluster) -> Expect {
     if over { Expect::AllAccepted } else { Expect::Any }
 }
 
-/// The code with which an invalid command is refused. An older version refuses what it does not know without looking
-/// at it.
-fn invalid(cluster: &Cluster, command: &Command) -> Code {
-    if command.since() > cluster.meta().version { Code::Conflict } else { Code::Invalid }
+/// Whether the log can contain the command at the cluster's version. An upgrade is written in its new version, which
+/// some steps choose wrongly on purpose.
+fn is_writable(cluster: &Cluster, command: &Command) -> bool {
+    let entry =
+        Entry { at_ms: 0, principal: "leader".into(), request: None, command: command.clone() };
+    matches!(command, Command::RaiseVersion { .. })
+        || !matches!(codec::encode(cluster.meta().version, entry), Err(CodecError::Older { .. }))
 }

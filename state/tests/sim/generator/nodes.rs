@@ -10,7 +10,7 @@ impl Generator {
         let out: Vec<_> = nodes.iter().filter(|n| n.duty != rowen_state::Duty::InService).collect();
         let reason = String::from("a test");
         Some(match self.rng.below(45) {
-            0..=3 if cluster.has(rowen_state::Feature::NodeBatches) => {
+            0..=3 if cluster.meta().version >= 5 => {
                 let mut commands = Vec::new();
                 for _ in 0..self.rng.between(2, 6) {
                     let node = self.rng.pick(&nodes)?;
