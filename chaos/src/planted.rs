@@ -1,7 +1,7 @@
 //! Tests the checks themselves: every planted bug must be detected and reported under the invariant that it violates.
 //!
 //! This module defines which invariants each bug violates and how many seeds its detection may take.
-//! `dev/planted/src/lib.rs` lists the bugs. Each bug is an `if planted(Bug::…)` branch in the production code, at the point
+//! `common/planted/src/lib.rs` lists the bugs. Each bug is an `if planted(Bug::…)` branch in the production code, at the point
 //! where the mistake could be made.
 
 use std::{collections::BTreeMap, fmt, time::Duration};

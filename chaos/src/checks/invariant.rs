@@ -11,7 +11,7 @@
 //!
 //! Report the result with `Context::check`, which also counts how often the check ran. For a new invariant, append a
 //! variant with the next number, and add it to `ALL` and `meaning`. Then plant a bug that violates it
-//! (`dev/planted/src/lib.rs` and `planted.rs`), to demonstrate that the check can fail.
+//! (`common/planted/src/lib.rs` and `planted.rs`), to demonstrate that the check can fail.
 //!
 //! This module defines the numbers, descriptions and counters. It performs no checks itself.
 

@@ -43,7 +43,9 @@ pub(crate) fn programs(files: &[File]) -> Vec<&File> {
     let is_program = |file: &&File| {
         let Some(module) = file.path.strip_suffix(".rs").map(Path::new) else { return false };
         file.path.contains("/src/")
-            && !["chaos", "dev", "tests"].iter().any(|tool| module.starts_with(tool))
+            && !["chaos", "common/derive", "common/planted", "dev", "tests"]
+                .iter()
+                .any(|tool| module.starts_with(tool))
             && !test_modules.iter().any(|test| module.starts_with(test))
     };
     files.iter().filter(is_program).collect()

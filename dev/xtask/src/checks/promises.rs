@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use crate::repo::Repo;
 
 const PAGE: &str = "docs/concepts/promises.md";
-const BUGS: &str = "dev/planted/src/lib.rs";
+const BUGS: &str = "common/planted/src/lib.rs";
 
 pub(crate) fn check(repo: &Repo) -> Vec<String> {
     let planted: BTreeSet<&str> = repo.text(BUGS).lines().filter_map(planted).collect();
