@@ -40,7 +40,7 @@ targets! {
     agent_host_list "../services/agent/fuzz/fuzz_targets/host_list.rs"
     agent_links "../services/agent/fuzz/fuzz_targets/links.rs"
     commands_doctor "../clients/commands/fuzz/fuzz_targets/doctor.rs"
-    commands_guest "../clients/commands/fuzz/fuzz_targets/guest.rs"
+    feeder_guest "../services/feeder/fuzz/fuzz_targets/guest.rs"
     gateway_batch "../services/gateway/fuzz/fuzz_targets/batch.rs"
     gateway_events "../services/gateway/fuzz/fuzz_targets/events.rs"
     gateway_json "../services/gateway/fuzz/fuzz_targets/json.rs"

@@ -28,7 +28,6 @@ use std::process::ExitCode;
 
 pub use crate::doctor::fuzz::fuzz_doctor;
 use crate::output::OutputFormat;
-pub use crate::verbs::guest::fuzz_guest;
 use crate::verbs::report::report;
 
 /// The exit code that a shell gives a process which SIGPIPE ended.

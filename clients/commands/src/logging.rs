@@ -9,7 +9,6 @@ mod queued;
 use std::{env, io, io::IsTerminal as _};
 
 use escaped::Escaped;
-pub(crate) use limited::UNLIMITED;
 use limited::{Limited, SUMS, Within};
 use opentelemetry::trace::TracerProvider as _;
 use opentelemetry_sdk::{Resource, trace::SdkTracerProvider};

@@ -20,8 +20,6 @@ use super::limit::{Limit, Sum};
 
 /// The target of the lines that are sums themselves.
 pub(super) const SUMS: &str = "rowen::repeated";
-/// The target of lines that are each needed, and whose rate their writer limits.
-pub(crate) const UNLIMITED: &str = "rowen::record";
 const LOOK: Duration = Duration::from_secs(5);
 
 /// The limit, and where its sums are written. Clones share the counts.
@@ -48,7 +46,7 @@ impl Limited {
     }
 
     fn admits(&self, event: &Event<'_>) -> bool {
-        if [SUMS, UNLIMITED].contains(&event.metadata().target()) {
+        if [SUMS, rowen_feeder::UNLIMITED].contains(&event.metadata().target()) {
             return true;
         }
         let mut line = Line::default();

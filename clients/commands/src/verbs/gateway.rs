@@ -149,7 +149,7 @@ pub(super) fn run(args: GatewayArgs, cluster: Options) -> Outcome {
 }
 
 /// The listening socket that this process has received as its standard input.
-pub(super) fn stdin_listener() -> std::io::Result<std::net::TcpListener> {
+fn stdin_listener() -> std::io::Result<std::net::TcpListener> {
     std::os::fd::AsFd::as_fd(&std::io::stdin()).try_clone_to_owned().map(Into::into)
 }
 

@@ -36,6 +36,7 @@ const CRATES: &[&str] = &[
     "dev/xtask",
     "placement",
     "services/agent",
+    "services/feeder",
     "services/gateway",
     "services/rest",
     "services/server",

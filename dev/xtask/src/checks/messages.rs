@@ -32,10 +32,10 @@ const FOREIGN: &[(&str, &str, &[&str])] = &[
     ("NVIDIA", "topology/src/import/ib/cabling.rs", &["Aggregation Node"]),
     ("NHC", "services/agent/src/checks/output.rs", &["Health check failed:"]),
     ("podman", "services/agent/src/shim/session/pmix/environment.rs", &["podman run"]),
-    ("Slurm", "clients/commands/src/verbs/guest/accounting.rs", &["Min", "Wall"]),
-    ("Slurm", "clients/commands/src/verbs/guest/feeder.rs", &["SubmitJob"]),
-    ("Slurm", "clients/commands/src/verbs/guest/jobs.rs", &["nodes", "reqnode", "runminutes"]),
-    ("Slurm", "clients/commands/src/verbs/guest/way.rs", &["Nodes required", "ReqNodeNotAvail", "maintenance"]),
+    ("Slurm", "services/feeder/src/accounting.rs", &["Min", "Wall"]),
+    ("Slurm", "services/feeder/src/feeder.rs", &["SubmitJob"]),
+    ("Slurm", "services/feeder/src/jobs.rs", &["nodes", "reqnode", "runminutes"]),
+    ("Slurm", "services/feeder/src/way.rs", &["Nodes required", "ReqNodeNotAvail", "maintenance"]),
     ("Slurm", "clients/slurm/src/record.rs", &["Dependency", "DependencyNeverSatisfied", "JobHeld"]),
     ("Slurm", "clients/slurm/src/sprio.rs", &["BeginTime"]),
     ("clap", "clients/commands/src/verbs/queue.rs", &["error: "]),
@@ -60,7 +60,7 @@ const FOREIGN: &[(&str, &str, &[&str])] = &[
     ("a script's output", "clients/commands/src/doctor/isolation.rs", &["reach "]),
     ("a stream's comments", "services/gateway/src/streams/transcript.rs", &[": rowen-"]),
     ("doc comments", "services/rest/src/states.rs", &[" or `"]),
-    ("a log, quoted", "clients/commands/src/verbs/guest/services.rs", &["error: "]),
+    ("a log, quoted", "services/feeder/src/services.rs", &["error: "]),
     // The one exception: `doctor` shows the advice of a GPU's fault on its own line, and decides nothing by it.
     ("a GPU's fault", "clients/commands/src/doctor/finding.rs", &["; "]),
 ];

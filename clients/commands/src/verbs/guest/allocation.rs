@@ -1,21 +1,19 @@
 //! `agent --guest`: reads the Slurm job that the agent runs in, and confines the agent to it.
 
 use std::{
-    fs::{DirBuilder, File, TryLockError},
+    fs::{File, TryLockError},
     os::linux::net::SocketAddrExt as _,
-    os::unix::fs::{DirBuilderExt as _, MetadataExt as _},
     os::unix::net::{SocketAddr, UnixDatagram},
-    path::Path,
     time::Duration,
 };
 
 use anyhow::{Context as _, Result, bail, ensure};
 use clap::Args;
 use rowen_agent::{Config, clock, guest::Guest};
+use rowen_feeder::{Slurm, private_dir};
 use rowen_terminal::variable;
 use sha2::{Digest as _, Sha256};
 
-use super::slurm::Slurm;
 use crate::verbs::join::{TokenSource, prepare_guest};
 
 /// The length of a visit whose job has no time limit.
@@ -126,27 +124,6 @@ fn take_slot(config: &mut Config, name: &str) -> Result<(File, Option<UnixDatagr
         return Ok((lock, socket));
     }
     bail!("64 guests are already using {}", config.dir.display())
-}
-
-/// Creates a directory that only this user can enter. Other users of the machine may have created it first.
-pub(super) fn private_dir(dir: &Path) -> Result<()> {
-    DirBuilder::new()
-        .recursive(true)
-        .mode(0o700)
-        .create(dir)
-        .with_context(|| format!("cannot create {}", dir.display()))?;
-    let owners = [dir.symlink_metadata()?.uid(), dir.metadata()?.uid()];
-    ensure!(
-        owners == [nix::unistd::getuid().as_raw(); 2],
-        "{} belongs to another user; choose another directory",
-        dir.display()
-    );
-    ensure!(
-        dir.metadata()?.mode() & 0o002 == 0,
-        "all users can write to {}; choose another directory",
-        dir.display()
-    );
-    Ok(())
 }
 
 /// Slurm writes 0 for an unlimited amount.

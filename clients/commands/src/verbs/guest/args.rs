@@ -3,79 +3,80 @@
 use std::{net::SocketAddr, path::PathBuf, time::Duration};
 
 use clap::{Args, Subcommand, value_parser};
+use rowen_feeder::Config;
 
 use crate::verbs::session::WatchArgs;
 
 /// `guest`.
-#[derive(Debug, Default, Args)]
+#[derive(Debug, Args)]
 pub(crate) struct GuestArgs {
     #[command(subcommand)]
-    pub(super) verb: Option<GuestVerb>,
+    verb: Option<GuestVerb>,
     /// Slurm partition for the guest jobs, which all other jobs must be able to preempt.
     #[arg(short, long, value_name = "NAME", default_value = "guest")]
-    pub(super) partition: String,
+    partition: String,
     /// QOS for the guest jobs; required if Slurm uses preempt/qos.
     #[arg(long, value_name = "NAME")]
-    pub(super) qos: Option<String>,
+    qos: Option<String>,
     /// Only check the partition, the account and the QOS, and print the missing lines of slurm.conf.
     #[arg(long)]
-    pub(super) check: bool,
+    check: bool,
     /// Create the cluster even if an exempt time, a priority or a shared limit lets guests delay other jobs.
     #[arg(long)]
-    pub(super) allow_conflicts: bool,
+    allow_conflicts: bool,
     /// Also start guests on nodes that Slurm has powered down, which can launch billed cloud instances.
     #[arg(long)]
-    pub(super) wake_nodes: bool,
+    wake_nodes: bool,
     /// Make the running `rowen guest` of --dir continue with this program and these options, and keep its guests.
     #[arg(long, conflicts_with = "check")]
-    pub(super) restart: bool,
+    restart: bool,
     /// Directory for the cluster's data, keys and logs.
     #[arg(long, value_name = "DIR", default_value = "rowen-guest")]
-    pub(super) dir: PathBuf,
+    dir: PathBuf,
     /// Directory for the guests' script and token, which the nodes must be able to read [default: `jobs` in --dir]
     #[arg(long, value_name = "DIR")]
-    pub(super) shared_dir: Option<PathBuf>,
+    shared_dir: Option<PathBuf>,
     /// Directory on each node below which guests keep weights and logs; the site's epilog must not clean it.
     #[arg(long, value_name = "DIR", default_value = "/var/tmp")]
-    pub(super) node_dir: PathBuf,
+    node_dir: PathBuf,
     /// Use the cluster that --addr and --tls select, instead of starting a replica and a gateway.
     #[arg(long, conflicts_with_all = ["listen", "advertise", "gateway_listen", "gateway_arg"])]
-    pub(super) connect: bool,
+    connect: bool,
     /// Address on which the replica listens [default: 0.0.0.0:7077]
     #[arg(long, value_name = "IP:PORT")]
-    pub(super) listen: Option<SocketAddr>,
+    listen: Option<SocketAddr>,
     /// Address at which the nodes reach the replica [default: --listen, with the host name instead of 0.0.0.0]
     #[arg(long, value_name = "HOST:PORT")]
-    pub(super) advertise: Option<String>,
+    advertise: Option<String>,
     /// Address on which the gateway serves clients.
     #[arg(long, value_name = "ADDR", default_value = "127.0.0.1:8080")]
-    pub(super) gateway_listen: String,
+    gateway_listen: String,
     /// Further option for `rowen gateway`, such as --hold=5m (repeatable).
     #[arg(long, value_name = "OPTION", allow_hyphen_values = true)]
-    pub(super) gateway_arg: Vec<String>,
+    gateway_arg: Vec<String>,
     /// Further option for `rowen agent`, such as --cache-size=500GiB (repeatable).
     #[arg(long, value_name = "OPTION", allow_hyphen_values = true)]
-    pub(super) agent_arg: Vec<String>,
+    agent_arg: Vec<String>,
     /// Further variables that guest jobs receive, and that their tasks can read.
-    #[arg(long, value_name = "NAME,…", value_delimiter = ',', value_parser = super::environment::name)]
-    pub(super) pass_env: Vec<String>,
+    #[arg(long, value_name = "NAME,…", value_delimiter = ',', value_parser = rowen_feeder::variable_name)]
+    pass_env: Vec<String>,
     /// GPUs of each guest job [default: a whole node]
     #[arg(long, value_name = "N", value_parser = value_parser!(u32).range(1..=64))]
-    pub(super) gpus: Option<u32>,
+    gpus: Option<u32>,
     /// Time limit of each guest job, up to the partition's MaxTime.
     #[arg(long, value_name = "DURATION", default_value = "4h", value_parser = rowen_spec::duration)]
-    pub(super) time: Duration,
+    time: Duration,
     /// Maximum number of pending and running guest jobs.
     #[arg(long, value_name = "N", default_value_t = 100, value_parser = value_parser!(u32).range(1..))]
-    pub(super) max_jobs: u32,
+    max_jobs: u32,
     /// Time between two readings of Slurm's jobs and nodes, from 1s to 2m.
     #[arg(long, value_name = "DURATION", default_value = "30s", value_parser = poll)]
-    pub(super) poll: Duration,
+    poll: Duration,
     /// Further options for sbatch, such as --account=NAME.
     #[arg(last = true, value_name = "SBATCH_OPTION")]
-    pub(super) sbatch: Vec<String>,
+    sbatch: Vec<String>,
     #[arg(skip = rowen_terminal::variable("SBATCH_ACCOUNT"))]
-    pub(super) account: Option<String>,
+    account: Option<String>,
 }
 
 /// Subcommands of `rowen guest`.
@@ -113,42 +114,34 @@ pub(super) struct DirArgs {
 }
 
 impl GuestArgs {
-    pub(super) fn sbatch_option(&self, long: &str, short: &str) -> Option<&str> {
-        option(&self.sbatch, long, short)
+    /// Separates the subcommand from the feeder's settings.
+    pub(super) fn split(self) -> (Option<GuestVerb>, Config) {
+        let config = Config {
+            partition: self.partition,
+            qos: self.qos,
+            check: self.check,
+            allow_conflicts: self.allow_conflicts,
+            wake_nodes: self.wake_nodes,
+            restart: self.restart,
+            dir: self.dir,
+            shared_dir: self.shared_dir,
+            node_dir: self.node_dir,
+            connect: self.connect,
+            listen: self.listen,
+            advertise: self.advertise,
+            gateway_listen: self.gateway_listen,
+            gateway_arg: self.gateway_arg,
+            agent_arg: self.agent_arg,
+            pass_env: self.pass_env,
+            gpus: self.gpus,
+            time: self.time,
+            max_jobs: self.max_jobs,
+            poll: self.poll,
+            sbatch: self.sbatch,
+            account: self.account,
+        };
+        (self.verb, config)
     }
-
-    /// The part of [`GuestArgs::placement_options`] that selects no nodes. It ends with the partition.
-    pub(super) fn owner_options(&self) -> Vec<String> {
-        let names = [("--account", "-A"), ("--qos", "-q"), ("--wckey", ""), ("--comment", "")];
-        let given = names.into_iter().filter_map(|(long, short)| {
-            Some(format!("{long}={}", self.sbatch_option(long, short)?))
-        });
-        let account = self.account.iter().map(|name| format!("--account={name}"));
-        account.chain(given).chain(self.placement_options().split_off(self.sbatch.len())).collect()
-    }
-
-    /// The options for sbatch that select where and for whom a job runs.
-    pub(super) fn placement_options(&self) -> Vec<String> {
-        let qos = self.qos.iter().map(|qos| format!("--qos={qos}"));
-        self.sbatch
-            .iter()
-            .cloned()
-            .chain(qos)
-            .chain([format!("--partition={}", self.partition)])
-            .collect()
-    }
-}
-
-/// The last value of an option for another program, in any of its spellings. `short` can be empty.
-pub(super) fn option<'a>(words: &'a [String], long: &str, short: &str) -> Option<&'a str> {
-    words.iter().enumerate().rev().find_map(|(at, word)| {
-        let of_short = word.strip_prefix(short).filter(|_| !short.is_empty());
-        match (word.strip_prefix(long), of_short) {
-            (Some(""), _) | (_, Some("")) => words.get(at + 1).map(String::as_str),
-            (Some(rest), _) => rest.strip_prefix('='),
-            (None, rest) => rest,
-        }
-    })
 }
 
 /// Slurm forgets a finished job after five minutes by default.

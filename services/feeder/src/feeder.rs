@@ -13,8 +13,8 @@ use rowen_client::Client;
 use rowen_views::words;
 use tokio::time::{sleep, timeout};
 
-use super::{
-    args::GuestArgs,
+use crate::{
+    config::Config,
     directory::Directory,
     jobs::Jobs,
     launch::Launcher,
@@ -24,17 +24,18 @@ use super::{
     snapshot::{Job, Snapshot},
     waits::Waits,
 };
-use crate::logging::UNLIMITED;
 
+/// The target of log lines that are each needed, and whose rate the feeder limits itself.
+pub const UNLIMITED: &str = "rowen::record";
 /// The interval at which the cluster is asked for its demand. Slurm is asked less often.
-pub(super) const TURN: Duration = Duration::from_secs(1);
+pub(crate) const TURN: Duration = Duration::from_secs(1);
 /// The longest wait for the cluster. Guests must give way even if it does not answer.
 const CALL_LIMIT: Duration = Duration::from_secs(3);
 /// The interval at which the settings of Slurm are read again.
 const CHECK_MS: u64 = 600_000;
 
-pub(super) struct Feeder<'a> {
-    args: &'a GuestArgs,
+pub(crate) struct Feeder<'a> {
+    args: &'a Config,
     slurm: Slurm,
     client: Client,
     directory: &'a mut Directory,
@@ -67,7 +68,7 @@ async fn limited<T, E: Into<anyhow::Error>>(call: impl Future<Output = Result<T,
 }
 
 impl<'a> Feeder<'a> {
-    pub(super) fn new(
+    pub(crate) fn new(
         slurm: Slurm,
         client: Client,
         directory: &'a mut Directory,
@@ -109,7 +110,7 @@ impl<'a> Feeder<'a> {
         Ok(guests)
     }
 
-    pub(super) async fn turn(&mut self) {
+    pub(crate) async fn turn(&mut self) {
         let has_demand = self.guests().await.is_ok_and(|guests| !guests.demand.is_empty());
         let is_idle = !has_demand
             && self.jobs.is_empty()
@@ -346,7 +347,7 @@ impl<'a> Feeder<'a> {
     }
 
     /// SIGINT drains a guest as a preemption does, but is not counted as one.
-    pub(super) async fn stop(&mut self) -> Result<()> {
+    pub(crate) async fn stop(&mut self) -> Result<()> {
         tracing::info!("canceling the guest jobs");
         let name = self.launcher.name.clone();
         let limit =

@@ -1,7 +1,7 @@
 //! Tests of which guests give way to the site, and of the waits that are reported.
 
 use super::{NOW_S, args, checked, guest, running, site, waiting};
-use crate::verbs::guest::{
+use crate::{
     partition::Partition,
     snapshot::{Job, Snapshot, parse_reservations},
     waits::Waits,

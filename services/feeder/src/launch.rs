@@ -12,33 +12,33 @@ use rowen_tls::{JoinToken, write_secret};
 use rowen_views::words;
 use sha2::{Digest, Sha256};
 
-use super::{
-    allocation::private_dir, args::GuestArgs, offers::Request, partition::Partition, slurm::Slurm,
+use crate::{
+    config::Config, directory::private_dir, offers::Request, partition::Partition, slurm::Slurm,
 };
 
 /// A token is replaced after half of this time.
 const TOKEN_MS: u64 = 24 * 3_600_000;
 
 /// The files of one feeder in the shared directory.
-pub(super) struct Launcher<'a> {
-    pub(super) args: &'a GuestArgs,
+pub(crate) struct Launcher<'a> {
+    pub(crate) args: &'a Config,
     /// The name of its jobs, and the prefix of its tokens' names.
-    pub(super) name: String,
-    pub(super) shared: PathBuf,
+    pub(crate) name: String,
+    pub(crate) shared: PathBuf,
     /// The address of the feeder's own replica, which the cluster may not have recorded yet.
-    pub(super) addr: Option<String>,
+    pub(crate) addr: Option<String>,
     /// The name of the current token.
-    pub(super) token: String,
+    pub(crate) token: String,
 }
 
 impl Launcher<'_> {
     /// The directory of the guests on each node.
-    pub(super) fn node_dir(&self) -> PathBuf {
+    pub(crate) fn node_dir(&self) -> PathBuf {
         self.args.node_dir.join(&self.name)
     }
 
     /// The operator's options come before those that keep a guest preemptible and recognizable, which therefore win.
-    pub(super) fn options(
+    pub(crate) fn options(
         &self,
         request: &Request,
         partition: &Partition,
@@ -77,7 +77,7 @@ impl Launcher<'_> {
     }
 
     /// Writes the script unless it is current, and renews the token. Sites purge old files from shared directories.
-    pub(super) async fn prepare(
+    pub(crate) async fn prepare(
         &mut self,
         client: &mut Client,
         slurm: &Slurm,
@@ -123,7 +123,7 @@ impl Launcher<'_> {
     }
 
     /// Replaces a token that is old or revoked. Jobs read the file when they start.
-    pub(super) async fn renew_token(&mut self, client: &mut Client) -> Result<()> {
+    pub(crate) async fn renew_token(&mut self, client: &mut Client) -> Result<()> {
         let (tokens, file) = (self.tokens(client).await?, self.shared.join("token"));
         if read(&file).await.is_some()
             && tokens
@@ -155,7 +155,7 @@ impl Launcher<'_> {
     }
 
     /// Revokes all tokens of this feeder but one.
-    pub(super) async fn revoke_tokens(&self, client: &mut Client, kept: &str) -> Result<()> {
+    pub(crate) async fn revoke_tokens(&self, client: &mut Client, kept: &str) -> Result<()> {
         for v1::JoinToken { name, .. } in
             self.tokens(client).await?.into_iter().filter(|one| one.name != kept)
         {

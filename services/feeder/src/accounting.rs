@@ -4,30 +4,30 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use rowen_spec::sbatch::values::seconds;
 
-use super::snapshot::{Job, Settings, Tres, lists, parse_tres, rows};
+use crate::snapshot::{Job, Settings, Tres, lists, parse_tres, rows};
 
 /// In both lists, the limits on the sum of several jobs start at [`FIRST_LIMIT`].
-pub(super) const ASSOCIATION_FIELDS: &str = "Account,User,Partition,ParentName,DefaultQOS,QOS,MaxWall,\
+pub(crate) const ASSOCIATION_FIELDS: &str = "Account,User,Partition,ParentName,DefaultQOS,QOS,MaxWall,\
     GrpTRES,GrpJobs,GrpSubmit,GrpTRESMins,GrpTRESRunMins,GrpWall,MaxJobs,MaxSubmit";
-pub(super) const QOS_FIELDS: &str = "Name,Preempt,GraceTime,PreemptMode,PreemptExemptTime,Flags,MaxWall,\
+pub(crate) const QOS_FIELDS: &str = "Name,Preempt,GraceTime,PreemptMode,PreemptExemptTime,Flags,MaxWall,\
     GrpTRES,GrpJobs,GrpSubmit,GrpTRESMins,GrpTRESRunMins,GrpWall,MaxTRESPU,MaxJobsPU,MaxSubmitPU,MaxTRESPA,MaxJobsPA,MaxSubmitPA,\
     UsageFactor,MaxTRESRunMinsPU,MaxTRESRunMinsPA";
 /// The end of that list, which Slurm 22.05 lacks.
-pub(super) const NEWER_QOS_FIELDS: &str = ",MaxTRESRunMinsPU,MaxTRESRunMinsPA";
+pub(crate) const NEWER_QOS_FIELDS: &str = ",MaxTRESRunMinsPU,MaxTRESRunMinsPA";
 const FIRST_LIMIT: usize = 7;
 
-pub(super) type AssociationRow<'a> = [&'a str; 15];
-pub(super) type QosRow<'a> = [&'a str; 22];
+pub(crate) type AssociationRow<'a> = [&'a str; 15];
+pub(crate) type QosRow<'a> = [&'a str; 22];
 
 /// A limit that guests count toward.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Limit {
+pub(crate) struct Limit {
     /// Such as `GrpTRES=gres/gpu=4 of account lab`.
-    pub(super) text: String,
+    pub(crate) text: String,
     /// Whether jobs other than guests can count toward it.
-    pub(super) is_shared: bool,
+    pub(crate) is_shared: bool,
     /// The most that running jobs may have. Empty for limits on submissions and on time.
-    pub(super) most: Tres,
+    pub(crate) most: Tres,
     /// A part of the reason of a job that waits for it, and whether it limits time, unless that is unknown.
     reason: (&'static str, Option<bool>),
     /// The jobs that count toward it. An empty field selects all.
@@ -39,32 +39,32 @@ pub(super) struct Limit {
 }
 
 /// The records of Slurm's accounting, as far as this user may read them.
-pub(super) struct Accounting<'a> {
+pub(crate) struct Accounting<'a> {
     associations: Vec<AssociationRow<'a>>,
-    pub(super) all_qos: Vec<QosRow<'a>>,
+    pub(crate) all_qos: Vec<QosRow<'a>>,
     user: &'a str,
-    pub(super) account: String,
+    pub(crate) account: String,
     /// The association of guests.
     own: Option<AssociationRow<'a>>,
     /// The QOS of guest jobs.
-    pub(super) qos: Option<QosRow<'a>>,
+    pub(crate) qos: Option<QosRow<'a>>,
     /// That QOS and the partition's, in Slurm's order of precedence.
-    pub(super) ordered: Vec<QosRow<'a>>,
+    pub(crate) ordered: Vec<QosRow<'a>>,
     /// Whether the guests' QOS is not the association's default.
     has_own_qos: bool,
 }
 
 /// Who submits guests, and where.
-pub(super) struct Submitter<'a> {
-    pub(super) user: &'a str,
-    pub(super) account: &'a str,
-    pub(super) qos: Option<&'a str>,
-    pub(super) partition: &'a str,
-    pub(super) partition_qos: &'a str,
+pub(crate) struct Submitter<'a> {
+    pub(crate) user: &'a str,
+    pub(crate) account: &'a str,
+    pub(crate) qos: Option<&'a str>,
+    pub(crate) partition: &'a str,
+    pub(crate) partition_qos: &'a str,
 }
 
 impl Limit {
-    pub(super) fn covers(&self, job: &Job) -> bool {
+    pub(crate) fn covers(&self, job: &Job) -> bool {
         let has_qos =
             job.qos == self.qos || job.partitions.iter().any(|own| self.partitions.contains(own));
         (self.accounts.is_empty() || self.accounts.contains(&job.account))
@@ -73,7 +73,7 @@ impl Limit {
     }
 
     /// Whether a job may be waiting for this limit.
-    pub(super) fn explains(&self, job: &Job) -> bool {
+    pub(crate) fn explains(&self, job: &Job) -> bool {
         let (part, is_time) = self.reason;
         let waits_for_time = job.reason.contains("Min") || job.reason.contains("Wall");
         job.reason.contains(part)
@@ -83,7 +83,7 @@ impl Limit {
 }
 
 impl<'a> Accounting<'a> {
-    pub(super) fn new(associations: &'a str, all_qos: &'a str, by: &Submitter<'a>) -> Self {
+    pub(crate) fn new(associations: &'a str, all_qos: &'a str, by: &Submitter<'a>) -> Self {
         let associations: Vec<AssociationRow<'a>> = rows(associations).collect();
         let all_qos: Vec<QosRow<'a>> = rows(all_qos).collect();
         let account = by.account.to_lowercase();
@@ -108,27 +108,27 @@ impl<'a> Accounting<'a> {
     }
 
     /// The QOS that sets the guests' `PreemptExemptTime`, and its value.
-    pub(super) fn exempt_time(&self) -> Option<(&'a str, &'a str)> {
+    pub(crate) fn exempt_time(&self) -> Option<(&'a str, &'a str)> {
         self.ordered.iter().map(|row| (row[0], row[4])).find(|(_, time)| !time.is_empty())
     }
 
-    pub(super) fn max_wall_s(&self) -> Option<u64> {
+    pub(crate) fn max_wall_s(&self) -> Option<u64> {
         let mut all = self.ordered.iter().map(|row| row[6]).chain(self.own.map(|row| row[6]));
         all.find_map(|time| seconds(time).ok().flatten())
     }
 
     /// `PrivateData` in `slurmdbd.conf` hides all associations but the user's own.
-    pub(super) fn sees_root(&self) -> bool {
+    pub(crate) fn sees_root(&self) -> bool {
         self.associations.iter().any(|row| row[..2] == ["root", ""])
     }
 
     /// Slurm takes the factor only from the job's own QOS.
-    pub(super) fn has_no_usage(&self) -> bool {
+    pub(crate) fn has_no_usage(&self) -> bool {
         self.qos.is_some_and(|row| row[19].parse() == Ok(0.0))
     }
 
     /// A QOS can exempt guests from an association's limit, but they still count toward it for every other job.
-    pub(super) fn limits(
+    pub(crate) fn limits(
         &self,
         partitions: &BTreeMap<&str, Settings<'_>>,
         partition: &str,

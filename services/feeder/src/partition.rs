@@ -9,15 +9,15 @@ use anyhow::{Context as _, Result, bail, ensure};
 use rowen_spec::sbatch::values::seconds;
 use rowen_views::words;
 
-use super::{
+use crate::{
     accounting::{Accounting, Limit, Submitter},
-    args::GuestArgs,
+    config::Config,
     slurm::Site,
     snapshot::{Job, Node, Settings, lists, number, parse_nodes},
 };
 
 /// The effects of guests that no setting removes.
-pub(super) const REMAINING: &str = "\
+pub(crate) const REMAINING: &str = "\
 The site can still notice guests:
 - A job starts later by up to the grace time, one --poll and two scheduling intervals.
 - A heterogeneous job can be requeued once.
@@ -29,31 +29,31 @@ const NO_USAGE: &str = "TRESBillingWeights=CPU=0";
 
 /// The guests' partition, and the settings of Slurm that apply to them.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Partition {
-    pub(super) name: String,
+pub struct Partition {
+    pub(crate) name: String,
     /// The time from Slurm's signal until a guest must have exited.
-    pub(super) grace_ms: u64,
-    pub(super) time_limit_ms: u64,
+    pub(crate) grace_ms: u64,
+    pub(crate) time_limit_ms: u64,
     /// The interval of the backfill scheduler.
-    pub(super) interval_s: u64,
+    pub(crate) interval_s: u64,
     /// `MaxCPUsPerNode`.
-    pub(super) max_cpus: u64,
+    pub(crate) max_cpus: u64,
     /// `MaxMemPerNode` and `MaxMemPerCPU`, or 0.
-    pub(super) max_memory_mib: (u64, u64),
+    pub(crate) max_memory_mib: (u64, u64),
     /// The guests' QOS, if Slurm preempts by QOS.
-    pub(super) preemptible_qos: Option<String>,
+    pub(crate) preemptible_qos: Option<String>,
     /// Whether an exempt time or a priority can keep any job from preempting a guest.
-    pub(super) is_protected: bool,
+    pub(crate) is_protected: bool,
     /// Whether Slurm's billing for a guest is 0.
-    pub(super) is_free: bool,
+    pub(crate) is_free: bool,
     /// The name of the cluster, if it is in a federation.
-    pub(super) cluster: Option<String>,
+    pub(crate) cluster: Option<String>,
     /// The `PriorityTier` of every partition.
-    pub(super) tiers: BTreeMap<String, u64>,
-    pub(super) limits: Vec<Limit>,
+    pub(crate) tiers: BTreeMap<String, u64>,
+    pub(crate) limits: Vec<Limit>,
     /// The settings with which guests can delay or displace the site's jobs, each with its remedy.
-    pub(super) conflicts: Vec<String>,
-    pub(super) warnings: Vec<String>,
+    pub(crate) conflicts: Vec<String>,
+    pub(crate) warnings: Vec<String>,
     /// The description that was checked, if Slurm enforces limits.
     enforced: Option<Arc<Site>>,
 }
@@ -63,16 +63,16 @@ pub(super) struct Partition {
 #[error(
     "partition {partition} is not ready for guests; add the settings above to slurm.conf, and restart slurmctld"
 )]
-pub(super) struct Unprepared {
+pub struct Unprepared {
     partition: String,
     /// The settings of an existing partition belong on its existing line.
-    pub(super) lines: Vec<String>,
+    pub lines: Vec<String>,
 }
 
 /// The parsed description of a site.
 struct Check<'a> {
     site: &'a Site,
-    args: &'a GuestArgs,
+    args: &'a Config,
     config: Settings<'a>,
     partitions: BTreeMap<&'a str, Settings<'a>>,
     /// The nodes with GPUs that guests use, or would use in a new partition.
@@ -83,7 +83,7 @@ struct Check<'a> {
 
 impl Partition {
     /// Fails with [`Unprepared`] if `slurm.conf` lacks settings.
-    pub(super) fn check(site: &Site, args: &GuestArgs) -> Result<Partition> {
+    pub(crate) fn check(site: &Site, args: &Config) -> Result<Partition> {
         let (check, name) = (Check::new(site, args), &*args.partition);
         let config = &check.config;
         ensure!(
@@ -153,7 +153,7 @@ impl Partition {
     }
 
     /// The limits of another user's job.
-    pub(super) fn limits_of(&self, job: &Job) -> Vec<Limit> {
+    pub(crate) fn limits_of(&self, job: &Job) -> Vec<Limit> {
         let Some(site) = &self.enforced else { return Vec::new() };
         let (partitions, partition) = (parse_partitions(site), &*job.partitions[0]);
         let partition_qos = partitions.get(partition).map_or("", |own| own.get("QoS"));
@@ -168,11 +168,11 @@ impl Partition {
     }
 
     /// All conflicts and warnings.
-    pub(super) fn notes(&self) -> impl Iterator<Item = &String> {
+    pub(crate) fn notes(&self) -> impl Iterator<Item = &String> {
         self.conflicts.iter().chain(&self.warnings)
     }
 
-    pub(super) fn summary(&self) -> String {
+    pub(crate) fn summary(&self) -> String {
         let (limit, grace) = (words::span(self.time_limit_ms), words::span(self.grace_ms));
         format!(
             "Partition {} is ready. A guest runs for up to {limit}, and exits within {grace} of Slurm's signal.",
@@ -182,7 +182,7 @@ impl Partition {
 }
 
 impl<'a> Check<'a> {
-    fn new(site: &'a Site, args: &'a GuestArgs) -> Self {
+    fn new(site: &'a Site, args: &'a Config) -> Self {
         let (config, name) = (Settings::parse(site.config.lines()), &*args.partition);
         let partitions = parse_partitions(site);
         let mut nodes = parse_nodes(&site.nodes);

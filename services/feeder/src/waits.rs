@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use rowen_api::v1::SlurmWaits;
 use serde::{Deserialize, Serialize};
 
-use super::{
+use crate::{
     partition::Partition,
     snapshot::{Job, Snapshot},
     way::{Memory, Way},
@@ -16,15 +16,15 @@ const DOUBT_S: u64 = 600;
 
 /// The waits that have ended.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Totals {
+pub(crate) struct Totals {
     jobs: u64,
     total_s: u64,
     longest_s: u64,
 }
 
 #[derive(Default)]
-pub(super) struct Waits {
-    pub(super) totals: Totals,
+pub(crate) struct Waits {
+    pub(crate) totals: Totals,
     /// The jobs that could start without guests, by [`Job::group`].
     claims: BTreeMap<String, Claim>,
     /// The jobs that are ignored, each until a time.
@@ -42,17 +42,17 @@ struct Claim {
 }
 
 impl Waits {
-    pub(super) fn new(totals: Totals) -> Waits {
+    pub(crate) fn new(totals: Totals) -> Waits {
         Waits { totals, ..Waits::default() }
     }
 
     /// Whether a job that guests have delayed has not started yet.
-    pub(super) fn is_watching(&self) -> bool {
+    pub(crate) fn is_watching(&self) -> bool {
         self.claims.values().any(|claim| claim.is_delayed)
     }
 
     /// Counts the jobs that have started since the last poll, and returns what guests must leave to the others.
-    pub(super) fn observe(&mut self, site: &Snapshot, partition: &Partition, poll_s: u64) -> Way {
+    pub(crate) fn observe(&mut self, site: &Snapshot, partition: &Partition, poll_s: u64) -> Way {
         let started = site.others.iter().filter(|job| has_started(job));
         let ids = started.clone().map(|job| job.id.clone()).collect();
         let (last_s, known) = self
@@ -89,7 +89,7 @@ impl Waits {
         way
     }
 
-    pub(super) fn report(&self) -> SlurmWaits {
+    pub(crate) fn report(&self) -> SlurmWaits {
         let now_s = self.last.as_ref().map_or(0, |(now_s, _)| *now_s);
         let waiting = self.claims.values().filter(|claim| claim.is_delayed);
         let current_s = waiting.clone().map(|claim| now_s.saturating_sub(claim.since_s));

@@ -10,7 +10,7 @@ use std::{
     collections::{BTreeMap, BTreeSet},
 };
 
-use super::{
+use crate::{
     accounting::Limit,
     partition::Partition,
     snapshot::{Job, Node, Size, Snapshot, Tres},
@@ -23,27 +23,27 @@ const MAX_MISSES: usize = 100;
 
 /// What guests must leave to the site.
 #[derive(Debug, Default)]
-pub(super) struct Way {
+pub(crate) struct Way {
     /// The guest jobs to cancel, each with the reason.
-    pub(super) withdraw: BTreeMap<String, String>,
+    pub(crate) withdraw: BTreeMap<String, String>,
     /// The nodes on which no guest may start.
-    pub(super) closed: BTreeSet<String>,
+    pub(crate) closed: BTreeSet<String>,
     /// The jobs that could start, by [`Job::group`], each with whether a guest is in its way.
-    pub(super) claims: BTreeMap<String, bool>,
+    pub(crate) claims: BTreeMap<String, bool>,
     /// For each of [`Partition::limits`], the part that is left for guests, and the part that they have.
     limits: Vec<(Tres, Tres)>,
     /// The last limit that has kept a guest from starting.
-    pub(super) reached: Option<String>,
+    pub(crate) reached: Option<String>,
 }
 
 /// What earlier polls have shown.
-pub(super) struct Memory<'a> {
+pub(crate) struct Memory<'a> {
     /// The jobs that could start at the last poll.
-    pub(super) claimed: &'a dyn Fn(&str) -> bool,
+    pub(crate) claimed: &'a dyn Fn(&str) -> bool,
     /// The jobs that have not started although no guest was in their way.
-    pub(super) doubted: &'a dyn Fn(&str) -> bool,
+    pub(crate) doubted: &'a dyn Fn(&str) -> bool,
     /// A guest that is withdrawn at the next poll has left by this time.
-    pub(super) horizon_s: u64,
+    pub(crate) horizon_s: u64,
 }
 
 /// A node that a job could use if it had no guests.
@@ -79,7 +79,7 @@ struct Imitation<'a> {
 }
 
 impl Way {
-    pub(super) fn find(site: &Snapshot, partition: &Partition, memory: &Memory<'_>) -> Way {
+    pub(crate) fn find(site: &Snapshot, partition: &Partition, memory: &Memory<'_>) -> Way {
         let mut imitation = Imitation::new(site, partition, memory);
         for guest in imitation.guests.clone() {
             let reserved_s = site.reserved_from_s(guest.node(), &guest.reservation);
@@ -96,7 +96,7 @@ impl Way {
     }
 
     /// Counts a new guest toward the limits, unless it exceeds one.
-    pub(super) fn admit(&mut self, guest: &Tres, limits: &[Limit]) -> bool {
+    pub(crate) fn admit(&mut self, guest: &Tres, limits: &[Limit]) -> bool {
         let is_full = |((left, held), _): &(&(Tres, Tres), &Limit)| exceeds(left, &[held, guest]);
         if let Some((_, limit)) = self.limits.iter().zip(limits).find(is_full) {
             self.reached = Some(limit.text.clone());

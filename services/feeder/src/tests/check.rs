@@ -1,7 +1,7 @@
 //! Tests of `rowen guest --check`.
 
 use super::{args, checked};
-use crate::verbs::guest::{GuestArgs, partition::Unprepared};
+use crate::{Config, partition::Unprepared};
 
 const BY_QOS: (&str, &str) = ("partition_prio", "qos");
 const EXEMPT: (&str, &str) = ("= 00:00:00", "= 00:05:00");
@@ -9,7 +9,7 @@ const EXEMPT: (&str, &str) = ("= 00:00:00", "= 00:05:00");
 /// The missing lines, the error, or the grace time and the time limit followed by all conflicts and warnings.
 fn result(edits: &[(&str, &str)]) -> String {
     let qos = edits.contains(&BY_QOS).then(|| "low".into());
-    match checked(edits, &GuestArgs { qos, ..args() }) {
+    match checked(edits, &Config { qos, ..args() }) {
         Ok(it) => {
             format!("{} {} {:?} {:?}", it.grace_ms, it.time_limit_ms, it.conflicts, it.warnings)
         }

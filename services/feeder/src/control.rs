@@ -7,8 +7,12 @@ use std::{
     env,
     ffi::OsString,
     fs::{self, File, TryLockError},
+    io,
     net::TcpListener,
-    os::{fd::OwnedFd, unix::process::CommandExt as _},
+    os::{
+        fd::{AsFd as _, OwnedFd},
+        unix::process::CommandExt as _,
+    },
     path::{Path, PathBuf},
     process::Command,
     time::Duration,
@@ -23,7 +27,7 @@ use rowen_terminal::note;
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep};
 
-use super::{
+use crate::{
     directory::{Directory, ID_FILE, Owner, RESTART_FILE, host_name},
     slurm::Slurm,
 };
@@ -39,21 +43,21 @@ const PAUSE: Duration = Duration::from_millis(100);
 
 /// The command with which a running `rowen guest` continues.
 #[derive(Serialize, Deserialize)]
-pub(super) struct Restart {
+pub(crate) struct Restart {
     program: PathBuf,
     args: Vec<OsString>,
     cwd: PathBuf,
 }
 
 impl Restart {
-    pub(super) fn take(dir: &Path) -> Option<Restart> {
+    pub(crate) fn take(dir: &Path) -> Option<Restart> {
         let bytes = fs::read(dir.join(RESTART_FILE)).ok()?;
         let _ = fs::remove_file(dir.join(RESTART_FILE));
         serde_json::from_slice(&bytes).ok()
     }
 
     /// The command of this process.
-    pub(super) fn own(slurm: &Slurm) -> Result<Restart> {
+    pub(crate) fn own(slurm: &Slurm) -> Result<Restart> {
         Ok(Restart {
             program: slurm.rowen.clone(),
             args: env::args_os().skip(1).collect(),
@@ -62,12 +66,12 @@ impl Restart {
     }
 
     /// Replaces this process, whose command is `own`. Returns only if that fails.
-    pub(super) fn replace(&self, own: &Restart, listener: Option<TcpListener>) -> anyhow::Error {
+    pub(crate) fn replace(&self, own: &Restart, listener: Option<TcpListener>) -> anyhow::Error {
         self.exec(listener, (EARLIER, &serde_json::to_string(own).unwrap_or_default()))
     }
 
     /// Returns to the command from before a restart. Returns `error` if there is none.
-    pub(super) fn undo(error: anyhow::Error, listener: Option<TcpListener>) -> anyhow::Error {
+    pub(crate) fn undo(error: anyhow::Error, listener: Option<TcpListener>) -> anyhow::Error {
         match env::var(EARLIER).ok().and_then(|text| serde_json::from_str::<Restart>(&text).ok()) {
             Some(earlier) => earlier.exec(listener, (ERROR, &format!("{error:#}"))),
             None => error,
@@ -88,26 +92,26 @@ impl Restart {
     }
 }
 
-pub(super) fn restart_error() -> String {
+pub(crate) fn restart_error() -> String {
     env::var(ERROR).unwrap_or_default()
 }
 
-pub(super) fn is_restarted() -> bool {
+pub(crate) fn is_restarted() -> bool {
     env::var_os(RESTARTED).is_some()
 }
 
 /// The gateway's socket from before a restart. Call this once, because it closes standard input.
-pub(super) fn take_listener() -> Result<Option<TcpListener>> {
+pub(crate) fn take_listener() -> Result<Option<TcpListener>> {
     if env::var_os(RESTARTED).is_none_or(|value| value != "listener") {
         return Ok(None);
     }
-    let listener = crate::verbs::gateway::stdin_listener()?;
+    let listener = io::stdin().as_fd().try_clone_to_owned()?.into();
     nix::unistd::dup2_stdin(File::open("/dev/null")?)?;
     Ok(Some(listener))
 }
 
 /// Makes the running process continue with this command line, and waits until it serves again.
-pub(super) async fn restart(dir: &Path, slurm: &Slurm) -> Result<()> {
+pub async fn restart(dir: &Path, slurm: &Slurm) -> Result<()> {
     let old = running(dir)?.with_context(|| {
         format!(
             "no `rowen guest` on this host is using {}; start it without --restart",
@@ -143,8 +147,13 @@ pub(super) async fn restart(dir: &Path, slurm: &Slurm) -> Result<()> {
     bail!("`rowen guest` has not restarted; see {}, and start it again", log.display())
 }
 
+/// Stops the feeder that is using `dir`, if there is one.
+pub async fn stop(dir: &Path, keep_guests: bool, slurm: &Slurm) -> Result<()> {
+    take_over(dir, keep_guests, slurm).await.map(drop)
+}
+
 /// Stops the process, if there is one, and returns the directory with its lock.
-pub(super) async fn stop(dir: &Path, keep_guests: bool, slurm: &Slurm) -> Result<Directory> {
+pub(crate) async fn take_over(dir: &Path, keep_guests: bool, slurm: &Slurm) -> Result<Directory> {
     if let Some(owner) = running(dir)? {
         signal_and_wait(dir, &owner, keep_guests).await?;
     }

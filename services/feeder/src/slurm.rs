@@ -6,7 +6,7 @@ use anyhow::{Context as _, Result, ensure};
 use nix::unistd::{AccessFlags, Group, User, access, getgid, getuid};
 use tokio::{process::Command, sync::OnceCell, time::timeout};
 
-use super::{
+use crate::{
     accounting::{ASSOCIATION_FIELDS, NEWER_QOS_FIELDS, QOS_FIELDS},
     environment,
     snapshot::{
@@ -19,9 +19,9 @@ const ALL_JOBS: [&str; 4] = ["--all", "--local", "--noheader", "--states=all"];
 const COMMAND_LIMIT: Duration = Duration::from_secs(90);
 
 /// The site's Slurm.
-pub(super) struct Slurm {
+pub struct Slurm {
     /// The path of this program.
-    pub(super) rowen: PathBuf,
+    pub(crate) rowen: PathBuf,
     /// The further variables that guests receive.
     passed: Vec<String>,
     /// The year and the month of the release of Slurm's commands.
@@ -30,30 +30,31 @@ pub(super) struct Slurm {
 
 /// The output of the commands that describe a site.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Site {
-    pub(super) config: String,
-    pub(super) partitions: String,
+pub(crate) struct Site {
+    pub(crate) config: String,
+    pub(crate) partitions: String,
     /// Rows of [`NODE_FIELDS`].
-    pub(super) nodes: String,
+    pub(crate) nodes: String,
     /// Rows of [`QOS_FIELDS`] and of [`ASSOCIATION_FIELDS`]. Empty without accounting.
-    pub(super) qos: String,
-    pub(super) associations: String,
-    pub(super) default_account: String,
-    pub(super) cgroup_conf: String,
-    pub(super) is_federated: bool,
+    pub(crate) qos: String,
+    pub(crate) associations: String,
+    pub(crate) default_account: String,
+    pub(crate) cgroup_conf: String,
+    pub(crate) is_federated: bool,
     /// The names of this user and of its primary group.
-    pub(super) user: String,
-    pub(super) group: String,
+    pub(crate) user: String,
+    pub(crate) group: String,
 }
 
 impl Slurm {
-    pub(super) fn find(passed: &[String]) -> Result<Slurm> {
+    /// `passed` has the names of the further variables that guests receive.
+    pub fn find(passed: &[String]) -> Result<Slurm> {
         let rowen = env::current_exe().context("cannot find the rowen executable")?;
         Ok(Slurm { rowen, passed: passed.to_vec(), version: OnceCell::new() })
     }
 
     /// The first program with this name in `PATH` that is not Rowen.
-    pub(super) fn program(&self, name: &str) -> Result<PathBuf> {
+    pub(crate) fn program(&self, name: &str) -> Result<PathBuf> {
         let path = env::var_os("PATH").unwrap_or_default();
         let mut files =
             env::split_paths(&path).filter_map(|dir| std::path::absolute(dir.join(name)).ok());
@@ -71,11 +72,7 @@ impl Slurm {
     }
 
     /// Returns the command's standard output.
-    pub(super) async fn run(
-        &self,
-        name: &str,
-        args: &[impl AsRef<std::ffi::OsStr>],
-    ) -> Result<String> {
+    pub async fn run(&self, name: &str, args: &[impl AsRef<std::ffi::OsStr>]) -> Result<String> {
         let mut command = Command::new(self.program(name)?);
         command.env_clear().envs(environment::of_command(name, &self.passed));
         // `sbatch` fails in a directory that has been deleted.
@@ -108,7 +105,7 @@ impl Slurm {
         Ok(if self.version().await? >= (26, 5) { format.replace(old, new) } else { format })
     }
 
-    pub(super) async fn describe(&self) -> Result<Site> {
+    pub(crate) async fn describe(&self) -> Result<Site> {
         let config = self.run("scontrol", &["show", "config"]).await?;
         let settings = Settings::parse(config.lines());
         let user = User::from_uid(getuid()).ok().flatten().map(|user| user.name);
@@ -146,7 +143,7 @@ impl Slurm {
     }
 
     /// Reads the nodes after the jobs, so that a job which starts in between is not missed on its node.
-    pub(super) async fn snapshot(&self, name: &str) -> Result<Snapshot> {
+    pub(crate) async fn snapshot(&self, name: &str) -> Result<Snapshot> {
         let own = self.jobs(name).await?;
         let format = self.job_format("Feature").await?;
         let mut others =
@@ -162,7 +159,7 @@ impl Slurm {
         })
     }
 
-    pub(super) async fn nodes(&self) -> Result<String> {
+    pub(crate) async fn nodes(&self) -> Result<String> {
         self.run(
             "sinfo",
             &["--all", "--local", "--noheader", "--Node", &format!("--Format={NODE_FIELDS}")],
@@ -171,7 +168,7 @@ impl Slurm {
     }
 
     /// This user's jobs with this name, including those that have ended recently.
-    pub(super) async fn jobs(&self, name: &str) -> Result<Vec<Job>> {
+    pub(crate) async fn jobs(&self, name: &str) -> Result<Vec<Job>> {
         let format = self.job_format("Comment").await?;
         Ok(parse_jobs(
             &self.on_own_jobs("squeue", name, &[&ALL_JOBS[..], &[&*format]].concat()).await?,
@@ -179,7 +176,7 @@ impl Slurm {
     }
 
     /// Returns the ID of the new job.
-    pub(super) async fn submit(&self, options: &[String]) -> Result<String> {
+    pub(crate) async fn submit(&self, options: &[String]) -> Result<String> {
         let answer = self.run("sbatch", &[&["--parsable".to_owned()], options].concat()).await?;
         let mut ids = answer.lines().filter_map(|line| line.trim().split(';').next());
         Ok(ids
@@ -189,7 +186,7 @@ impl Slurm {
     }
 
     /// Runs a command that can affect only this user's jobs with this name.
-    pub(super) async fn on_own_jobs(
+    pub(crate) async fn on_own_jobs(
         &self,
         command: &str,
         name: &str,
@@ -201,7 +198,7 @@ impl Slurm {
 }
 
 /// Runs a command with a time limit. Ctrl-C does not reach it, so that the result of a submission is known.
-pub(super) async fn output(name: &str, command: &mut Command) -> Result<String> {
+pub(crate) async fn output(name: &str, command: &mut Command) -> Result<String> {
     let running = command.stdin(Stdio::null()).process_group(0).kill_on_drop(true).output();
     let done = timeout(COMMAND_LIMIT, running)
         .await

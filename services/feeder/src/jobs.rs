@@ -6,8 +6,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use rowen_api::v1::{GuestDemand, Guests};
 use rowen_views::words;
 
-use super::{
-    args::GuestArgs,
+use crate::{
+    config::Config,
     offers::{Offers, Request, model_key, per_job},
     partition::Partition,
     snapshot::{Job, Size, Snapshot},
@@ -39,7 +39,7 @@ const OBSTACLES: [&str; 12] = [
 
 /// The jobs of one feeder, and their recent failures.
 #[derive(Default)]
-pub(super) struct Jobs {
+pub(crate) struct Jobs {
     /// The active jobs, each with whether its agent has connected.
     active: BTreeMap<String, bool>,
     /// The jobs that were submitted after the last failure.
@@ -57,12 +57,12 @@ pub(super) struct Jobs {
 
 /// The decisions of one round.
 #[derive(Debug, Default)]
-pub(super) struct Round {
-    pub(super) submit: Vec<Request>,
-    pub(super) cancel: Vec<String>,
+pub(crate) struct Round {
+    pub(crate) submit: Vec<Request>,
+    pub(crate) cancel: Vec<String>,
     /// Describes the pending jobs.
-    pub(super) queue: String,
-    pub(super) problems: Vec<String>,
+    pub(crate) queue: String,
+    pub(crate) problems: Vec<String>,
 }
 
 /// A guest that has no instance yet.
@@ -77,24 +77,24 @@ struct Coming<'a> {
 }
 
 impl Jobs {
-    pub(super) fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.active.is_empty()
     }
 
-    pub(super) fn contains(&self, id: &str) -> bool {
+    pub(crate) fn contains(&self, id: &str) -> bool {
         self.active.contains_key(id)
     }
 
-    pub(super) fn has_connected(&self, id: &str) -> bool {
+    pub(crate) fn has_connected(&self, id: &str) -> bool {
         self.active.get(id) == Some(&true)
     }
 
-    pub(super) fn ids(&self) -> BTreeSet<String> {
+    pub(crate) fn ids(&self) -> BTreeSet<String> {
         self.active.keys().cloned().collect()
     }
 
     /// Follows a job whose end is not a failure, because it is from an earlier run or is being canceled.
-    pub(super) fn excuse(&mut self, id: &str) {
+    pub(crate) fn excuse(&mut self, id: &str) {
         self.active.insert(id.to_owned(), true);
     }
 
@@ -103,13 +103,13 @@ impl Jobs {
         self.avoided.insert(node.to_owned(), (now_ms, why));
     }
 
-    pub(super) fn submitted(&mut self, id: &str) {
+    pub(crate) fn submitted(&mut self, id: &str) {
         self.active.insert(id.to_owned(), false);
         self.trials.insert(id.to_owned());
     }
 
     /// Notes the guests that are connected. A guest that serves ends a series of failures.
-    pub(super) fn see(&mut self, guests: &Guests, now_ms: u64) {
+    pub(crate) fn see(&mut self, guests: &Guests, now_ms: u64) {
         for node in &guests.nodes {
             self.active.entry(node.job.clone()).and_modify(|has_connected| *has_connected = true);
             if node.ready > 0
@@ -122,7 +122,7 @@ impl Jobs {
     }
 
     /// Returns the jobs that have ended since the last call, each with whether it has failed.
-    pub(super) fn take_ended(&mut self, queue: &[Job]) -> Vec<(Job, bool)> {
+    pub(crate) fn take_ended(&mut self, queue: &[Job]) -> Vec<(Job, bool)> {
         let mut before = std::mem::take(&mut self.active);
         let mut ended = Vec::new();
         for job in queue {
@@ -148,7 +148,7 @@ impl Jobs {
     }
 
     /// Records a job that has failed on `node`, or a failed submission. Simultaneous failures count once.
-    pub(super) fn fail(&mut self, node: &str, why: String, now_ms: u64) {
+    pub(crate) fn fail(&mut self, node: &str, why: String, now_ms: u64) {
         if now_ms > self.retry_at_ms() + LONGEST_BACKOFF_MS {
             self.failures = 0;
         }
@@ -158,11 +158,11 @@ impl Jobs {
         self.failed_nodes.insert(node.to_owned(), now_ms);
     }
 
-    pub(super) fn plan(
+    pub(crate) fn plan(
         &mut self,
         (site, way): (&Snapshot, &mut Way),
         guests: &Guests,
-        (partition, args): (&Partition, &GuestArgs),
+        (partition, args): (&Partition, &Config),
         now_ms: u64,
     ) -> Round {
         self.learn(site, guests, partition, now_ms);

@@ -5,37 +5,38 @@
 
 use std::{
     collections::BTreeSet,
-    fs::{self, File, TryLockError},
+    fs::{self, DirBuilder, File, TryLockError},
     io::Write as _,
+    os::unix::fs::{DirBuilderExt as _, MetadataExt as _},
     path::{Path, PathBuf},
     sync::mpsc::{self, RecvTimeoutError},
     thread::{self, JoinHandle},
     time::Duration,
 };
 
-use anyhow::{Context as _, Result, bail};
+use anyhow::{Context as _, Result, bail, ensure};
 use rowen_client::random_id;
 use rowen_tls::write_secret;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 
-use super::{snapshot::GUEST_PREFIX, waits::Totals};
+use crate::{snapshot::GUEST_PREFIX, waits::Totals};
 
-pub(super) const ID_FILE: &str = "feeder";
-pub(super) const OWNER_FILE: &str = "owner";
-pub(super) const RECORD_FILE: &str = "feeder.json";
-pub(super) const RESTART_FILE: &str = "restart";
+pub(crate) const ID_FILE: &str = "feeder";
+pub(crate) const OWNER_FILE: &str = "owner";
+pub(crate) const RECORD_FILE: &str = "feeder.json";
+pub(crate) const RESTART_FILE: &str = "restart";
 const BEAT: Duration = Duration::from_secs(4);
 /// An owner that has missed this many updates is taken to be dead.
 const MISSED_BEATS: u32 = 5;
 const LOG_BYTES: u64 = 16 << 20;
 
 /// A directory that this process has locked.
-pub(super) struct Directory {
-    pub(super) path: PathBuf,
+pub(crate) struct Directory {
+    pub(crate) path: PathBuf,
     /// The name of all its jobs, and the prefix of its tokens' names. A copy of the directory has another name.
-    pub(super) name: String,
-    pub(super) record: Record,
+    pub(crate) name: String,
+    pub(crate) record: Record,
     /// A thread writes both files, so that a stalled file system does not keep guests from giving way.
     writer: Option<(mpsc::Sender<Record>, JoinHandle<()>)>,
     saved: Option<Record>,
@@ -45,42 +46,42 @@ pub(super) struct Directory {
 /// What a restart and `rowen guest remove` need to know.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-pub(super) struct Record {
+pub(crate) struct Record {
     /// The directory in which this record was written.
     path: PathBuf,
     /// The address of the replica, which running guests have.
-    pub(super) addr: String,
+    pub(crate) addr: String,
     /// The active jobs.
-    pub(super) jobs: BTreeSet<String>,
-    pub(super) waits: Totals,
+    pub(crate) jobs: BTreeSet<String>,
+    pub(crate) waits: Totals,
     /// The nodes that guests have run on. `None` if release 0.5.0 has used the directory, which kept no list.
-    pub(super) nodes: Option<BTreeSet<String>>,
+    pub(crate) nodes: Option<BTreeSet<String>>,
     /// The directories that guests have used on the nodes, and on the shared file system.
-    pub(super) node_dirs: BTreeSet<PathBuf>,
-    pub(super) shared_dirs: BTreeSet<PathBuf>,
+    pub(crate) node_dirs: BTreeSet<PathBuf>,
+    pub(crate) shared_dirs: BTreeSet<PathBuf>,
     /// The account, the QOS and the partition of the last run, as options for sbatch.
-    pub(super) options: Vec<String>,
+    pub(crate) options: Vec<String>,
     /// The entries that the directory had before its first run.
-    pub(super) foreign: BTreeSet<String>,
+    pub(crate) foreign: BTreeSet<String>,
 }
 
 /// The content of the file `owner`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Owner {
-    pub(super) host: String,
-    pub(super) pid: i32,
+pub(crate) struct Owner {
+    pub(crate) host: String,
+    pub(crate) pid: i32,
     /// Changes at each restart, which keeps the process ID.
-    pub(super) run: String,
+    pub(crate) run: String,
     /// 0 until the run has started its servers.
-    pub(super) saves: u64,
+    pub(crate) saves: u64,
     beats: u64,
     /// Why a restart was undone.
-    pub(super) error: String,
+    pub(crate) error: String,
 }
 
 impl Directory {
     /// Creates and locks the directory. Fails if another process is using it, on any host.
-    pub(super) fn open(path: &Path, restart_error: String) -> Result<Directory> {
+    pub(crate) fn open(path: &Path, restart_error: String) -> Result<Directory> {
         let (path, id_path) = (std::path::absolute(path)?, path.join(ID_FILE));
         let foreign = foreign_entries(&path)?;
         let file = rowen_tls::private::create(&path)
@@ -150,7 +151,7 @@ impl Directory {
     }
 
     /// Writes the record in the background, if it has changed.
-    pub(super) fn save(&mut self) {
+    pub(crate) fn save(&mut self) {
         if let Some((sender, _)) =
             self.writer.as_ref().filter(|_| self.saved.as_ref() != Some(&self.record))
         {
@@ -159,7 +160,7 @@ impl Directory {
     }
 
     /// Finishes all writes. The file `owner` remains until this value is dropped.
-    pub(super) fn flush(&mut self) {
+    pub(crate) fn flush(&mut self) {
         if let Some((sender, thread)) = self.writer.take() {
             drop(sender);
             let _ = thread.join();
@@ -175,7 +176,7 @@ impl Drop for Directory {
 }
 
 impl Owner {
-    pub(super) fn read(dir: &Path) -> Option<Owner> {
+    pub(crate) fn read(dir: &Path) -> Option<Owner> {
         serde_json::from_slice(&fs::read(dir.join(OWNER_FILE)).ok()?).ok()
     }
 
@@ -220,22 +221,43 @@ fn foreign_entries(dir: &Path) -> Result<BTreeSet<String>> {
     }
 }
 
-pub(super) fn has_cluster(dir: &Path) -> bool {
+/// Creates a directory that only this user can enter. Other users of the machine may have created it first.
+pub fn private_dir(dir: &Path) -> Result<()> {
+    DirBuilder::new()
+        .recursive(true)
+        .mode(0o700)
+        .create(dir)
+        .with_context(|| format!("cannot create {}", dir.display()))?;
+    let owners = [dir.symlink_metadata()?.uid(), dir.metadata()?.uid()];
+    ensure!(
+        owners == [nix::unistd::getuid().as_raw(); 2],
+        "{} belongs to another user; choose another directory",
+        dir.display()
+    );
+    ensure!(
+        dir.metadata()?.mode() & 0o002 == 0,
+        "all users can write to {}; choose another directory",
+        dir.display()
+    );
+    Ok(())
+}
+
+pub(crate) fn has_cluster(dir: &Path) -> bool {
     dir.join("replica/data/identity.toml").exists()
 }
 
 /// Whether `rowen guest` has run in a directory.
-pub(super) fn is_used(dir: &Path) -> bool {
+pub(crate) fn is_used(dir: &Path) -> bool {
     let id = fs::read(dir.join(ID_FILE)).unwrap_or_default();
     id.len() == random_id().len() && id.iter().all(u8::is_ascii_hexdigit)
 }
 
-pub(super) fn host_name() -> Result<String> {
+pub(crate) fn host_name() -> Result<String> {
     Ok(nix::unistd::gethostname()?.to_string_lossy().into_owned())
 }
 
 /// Opens a log for appending. A large one is first renamed, and replaces its predecessor.
-pub(super) fn open_log(path: &Path) -> Result<File> {
+pub(crate) fn open_log(path: &Path) -> Result<File> {
     if fs::metadata(path).is_ok_and(|log| log.len() > LOG_BYTES) {
         fs::rename(path, path.with_extension("log.1"))?;
     }

@@ -5,124 +5,124 @@ use std::collections::{BTreeMap, BTreeSet};
 use rowen_spec::sbatch::values::{mib, seconds};
 
 /// The name of every guest job starts with this. [`JOB_FIELDS`] prints no more, so that a name cannot forge a row.
-pub(super) const GUEST_PREFIX: &str = "rowen-guest-";
+pub(crate) const GUEST_PREFIX: &str = "rowen-guest-";
 /// The caller appends `Feature` or `Comment`, which can contain the separator.
-pub(super) const JOB_FIELDS: &str = "JobID:|,ArrayJobID:|,HetJobID:|,ArrayTaskID:|,State:|,Partition:|,UserName:|,Account:|,QOS:|,\
+pub(crate) const JOB_FIELDS: &str = "JobID:|,ArrayJobID:|,HetJobID:|,ArrayTaskID:|,State:|,Partition:|,UserName:|,Account:|,QOS:|,\
     PriorityLong:|,NodeList:|,ReqNodes:|,SchedNodes:|,NumNodes:|,NumTasks:|,OverSubscribe:|,EligibleTime:|,StartTime:|,\
     EndTime:|,PreemptTime:|,TimeLimit:|,Reservation:|,tres-alloc:|,tres-per-node:|,tres-per-job:|,tres-per-task:|,Reason:|,Name:12|,";
 /// From Slurm 26.05, `OverSubscribe` is `NO` for ordinary jobs too. The mark tells the values of its replacement apart.
-pub(super) const EXCLUSIVE_FIELD: (&str, &str) = ("OverSubscribe:|", "Exclusive:!|");
-pub(super) const NODE_FIELDS: &str = "NodeList:|,PartitionName:|,StateComplete:|,Gres:|,GresUsed:|,CPUsState:|,Memory:|,AllocMem:|,Features:";
+pub(crate) const EXCLUSIVE_FIELD: (&str, &str) = ("OverSubscribe:|", "Exclusive:!|");
+pub(crate) const NODE_FIELDS: &str = "NodeList:|,PartitionName:|,StateComplete:|,Gres:|,GresUsed:|,CPUsState:|,Memory:|,AllocMem:|,Features:";
 
 /// Amounts of trackable resources by Slurm's names, and `jobs`. Memory is in MiB.
-pub(super) type Tres = BTreeMap<String, u64>;
+pub(crate) type Tres = BTreeMap<String, u64>;
 
 /// The state of the site at one poll.
 #[derive(Default)]
-pub(super) struct Snapshot {
-    pub(super) now_s: u64,
+pub(crate) struct Snapshot {
+    pub(crate) now_s: u64,
     /// This feeder's jobs, including those that have ended recently.
-    pub(super) own: Vec<Job>,
+    pub(crate) own: Vec<Job>,
     /// All other jobs that this user can see.
-    pub(super) others: Vec<Job>,
-    pub(super) nodes: BTreeMap<String, Node>,
-    pub(super) reservations: Vec<Reservation>,
+    pub(crate) others: Vec<Job>,
+    pub(crate) nodes: BTreeMap<String, Node>,
+    pub(crate) reservations: Vec<Reservation>,
 }
 
 /// Resources on one node.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct Size {
-    pub(super) gpus: u64,
-    pub(super) cpus: u64,
-    pub(super) memory_mib: u64,
+pub(crate) struct Size {
+    pub(crate) gpus: u64,
+    pub(crate) cpus: u64,
+    pub(crate) memory_mib: u64,
 }
 
 /// A row of `squeue`.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Job {
-    pub(super) id: String,
+pub(crate) struct Job {
+    pub(crate) id: String,
     /// The ID of its heterogeneous job or array, or its own.
-    pub(super) group: String,
-    pub(super) is_heterogeneous: bool,
+    pub(crate) group: String,
+    pub(crate) is_heterogeneous: bool,
     /// The number of array tasks that this row stands for, and the most that may run at once.
-    pub(super) copies: (u64, u64),
-    pub(super) state: String,
-    pub(super) reason: String,
-    pub(super) is_guest: bool,
-    pub(super) partitions: Vec<String>,
-    pub(super) user: String,
-    pub(super) account: String,
-    pub(super) qos: String,
-    pub(super) priority: u64,
-    pub(super) reservation: String,
-    pub(super) nodes: Vec<String>,
-    pub(super) required_nodes: Vec<String>,
+    pub(crate) copies: (u64, u64),
+    pub(crate) state: String,
+    pub(crate) reason: String,
+    pub(crate) is_guest: bool,
+    pub(crate) partitions: Vec<String>,
+    pub(crate) user: String,
+    pub(crate) account: String,
+    pub(crate) qos: String,
+    pub(crate) priority: u64,
+    pub(crate) reservation: String,
+    pub(crate) nodes: Vec<String>,
+    pub(crate) required_nodes: Vec<String>,
     /// The nodes that the backfill scheduler has chosen for `start_s`.
-    pub(super) planned_nodes: Vec<String>,
-    pub(super) node_count: u64,
-    pub(super) size: Size,
-    pub(super) gpu_type: String,
-    pub(super) is_exclusive: bool,
-    pub(super) tres: Tres,
-    pub(super) eligible_s: Option<u64>,
+    pub(crate) planned_nodes: Vec<String>,
+    pub(crate) node_count: u64,
+    pub(crate) size: Size,
+    pub(crate) gpu_type: String,
+    pub(crate) is_exclusive: bool,
+    pub(crate) tres: Tres,
+    pub(crate) eligible_s: Option<u64>,
     /// For a pending job, Slurm's estimate.
-    pub(super) start_s: Option<u64>,
-    pub(super) end_s: Option<u64>,
-    pub(super) preempt_s: Option<u64>,
-    pub(super) limit_s: Option<u64>,
+    pub(crate) start_s: Option<u64>,
+    pub(crate) end_s: Option<u64>,
+    pub(crate) preempt_s: Option<u64>,
+    pub(crate) limit_s: Option<u64>,
     /// The comment of this feeder's job, or the constraint of another job.
-    pub(super) last_field: String,
+    pub(crate) last_field: String,
 }
 
 /// The rows of `sinfo` for one node.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Node {
-    pub(super) partitions: BTreeSet<String>,
+pub(crate) struct Node {
+    pub(crate) partitions: BTreeSet<String>,
     /// The state and its flags.
     states: Vec<String>,
     /// The number of GPUs of each type. The type can be empty.
-    pub(super) gpus: Vec<(String, u64)>,
-    pub(super) features: Vec<String>,
-    pub(super) total: Size,
-    pub(super) free: Size,
+    pub(crate) gpus: Vec<(String, u64)>,
+    pub(crate) features: Vec<String>,
+    pub(crate) total: Size,
+    pub(crate) free: Size,
 }
 
-pub(super) struct Reservation {
-    pub(super) name: String,
-    pub(super) nodes: BTreeSet<String>,
-    pub(super) start_s: u64,
-    pub(super) end_s: u64,
+pub(crate) struct Reservation {
+    pub(crate) name: String,
+    pub(crate) nodes: BTreeSet<String>,
+    pub(crate) start_s: u64,
+    pub(crate) end_s: u64,
 }
 
 /// The `KEY=VALUE` items of the cluster, a partition or a reservation.
 #[derive(Default)]
-pub(super) struct Settings<'a>(BTreeMap<&'a str, &'a str>);
+pub(crate) struct Settings<'a>(BTreeMap<&'a str, &'a str>);
 
 impl Snapshot {
     /// The start of the first reservation that closes a node to a job in the reservation `own`.
-    pub(super) fn reserved_from_s(&self, node: &str, own: &str) -> Option<u64> {
+    pub(crate) fn reserved_from_s(&self, node: &str, own: &str) -> Option<u64> {
         let others =
             self.reservations.iter().filter(|one| one.name != own && one.end_s > self.now_s);
         others.filter(|one| one.nodes.contains(node)).map(|one| one.start_s).min()
     }
 
     /// Whether a job in the reservation `own` is confined to other nodes.
-    pub(super) fn is_outside(&self, node: &str, own: &str) -> bool {
+    pub(crate) fn is_outside(&self, node: &str, own: &str) -> bool {
         let mut all = self.reservations.iter();
         all.any(|one| one.name == own && !one.nodes.is_empty() && !one.nodes.contains(node))
     }
 }
 
 impl Size {
-    pub(super) fn covers(self, other: Size) -> bool {
+    pub(crate) fn covers(self, other: Size) -> bool {
         other.minus(self) == Size::default()
     }
 
-    pub(super) fn minus(self, other: Size) -> Size {
+    pub(crate) fn minus(self, other: Size) -> Size {
         self.combine(other, u64::saturating_sub)
     }
 
-    pub(super) fn combine(self, other: Size, with: fn(u64, u64) -> u64) -> Size {
+    pub(crate) fn combine(self, other: Size, with: fn(u64, u64) -> u64) -> Size {
         Size {
             gpus: with(self.gpus, other.gpus),
             cpus: with(self.cpus, other.cpus),
@@ -132,17 +132,17 @@ impl Size {
 }
 
 impl Job {
-    pub(super) fn is_pending(&self) -> bool {
+    pub(crate) fn is_pending(&self) -> bool {
         self.state == "PENDING"
     }
 
     /// Whether the job has an allocation that counts toward limits.
-    pub(super) fn is_running(&self) -> bool {
+    pub(crate) fn is_running(&self) -> bool {
         ["RUNNING", "CONFIGURING"].contains(&&*self.state)
     }
 
     /// The node of a guest. A pending guest names the node that it asks for.
-    pub(super) fn node(&self) -> &str {
+    pub(crate) fn node(&self) -> &str {
         self.nodes.first().or(self.required_nodes.first()).map_or("", String::as_str)
     }
 }
@@ -153,31 +153,31 @@ impl Node {
     }
 
     /// Whether an administrator is waiting for the node to become empty.
-    pub(super) fn is_draining(&self) -> bool {
+    pub(crate) fn is_draining(&self) -> bool {
         self.has(&["drain", "fail", "reboot_requested", "power_down"])
     }
 
     /// Whether the node accepts jobs now, or will as soon as it responds.
-    pub(super) fn is_in_service(&self) -> bool {
+    pub(crate) fn is_in_service(&self) -> bool {
         self.has(&["idle", "mixed", "allocated"])
             && !self.is_draining()
             && !self.has(&["powering_down", "invalid_reg"])
     }
 
-    pub(super) fn accepts_jobs(&self) -> bool {
+    pub(crate) fn accepts_jobs(&self) -> bool {
         self.is_in_service() && !self.has(&["not_responding", "reboot_issued"])
     }
 
-    pub(super) fn is_asleep(&self) -> bool {
+    pub(crate) fn is_asleep(&self) -> bool {
         self.has(&["powered_down", "powering_up"])
     }
 
-    pub(super) fn is_completing(&self) -> bool {
+    pub(crate) fn is_completing(&self) -> bool {
         self.has(&["completing"])
     }
 
     /// Evaluates a constraint such as `ib&a100|h100`. One with counts or brackets accepts every node.
-    pub(super) fn satisfies(&self, constraint: &str) -> bool {
+    pub(crate) fn satisfies(&self, constraint: &str) -> bool {
         let has = |feature: &str| self.features.iter().any(|own| own == feature);
         constraint.is_empty()
             || constraint.contains(['[', '(', '*'])
@@ -186,32 +186,32 @@ impl Node {
 }
 
 impl<'a> Settings<'a> {
-    pub(super) fn parse(items: impl Iterator<Item = &'a str>) -> Self {
+    pub(crate) fn parse(items: impl Iterator<Item = &'a str>) -> Self {
         let pairs = items.filter_map(|item| item.split_once('='));
         Settings(pairs.map(|(key, value)| (key.trim(), value.trim())).collect())
     }
 
-    pub(super) fn get(&self, key: &str) -> &'a str {
+    pub(crate) fn get(&self, key: &str) -> &'a str {
         self.0.get(key).copied().unwrap_or("")
     }
 
     /// Ignores a unit, as in `30 sec`.
-    pub(super) fn number(&self, key: &str) -> u64 {
+    pub(crate) fn number(&self, key: &str) -> u64 {
         number(self.get(key))
     }
 
     /// Whether a list such as `jobs,users` contains a word.
-    pub(super) fn lists(&self, key: &str, word: &str) -> bool {
+    pub(crate) fn lists(&self, key: &str, word: &str) -> bool {
         lists(self.get(key), word)
     }
 }
 
-pub(super) fn lists(list: &str, word: &str) -> bool {
+pub(crate) fn lists(list: &str, word: &str) -> bool {
     list.split(',').any(|own| own.eq_ignore_ascii_case(word))
 }
 
 /// The lines that have `N` fields, without Slurm's placeholders. Sites' wrappers add other lines.
-pub(super) fn rows<const N: usize>(text: &str) -> impl Iterator<Item = [&str; N]> {
+pub(crate) fn rows<const N: usize>(text: &str) -> impl Iterator<Item = [&str; N]> {
     fn field(text: &str) -> &str {
         Some(text.trim()).filter(|text| !["(null)", "N/A"].contains(text)).unwrap_or("")
     }
@@ -219,7 +219,7 @@ pub(super) fn rows<const N: usize>(text: &str) -> impl Iterator<Item = [&str; N]
         .filter_map(|line| line.splitn(N, '|').map(field).collect::<Vec<_>>().try_into().ok())
 }
 
-pub(super) fn parse_jobs(text: &str) -> Vec<Job> {
+pub(crate) fn parse_jobs(text: &str) -> Vec<Job> {
     rows(text).filter(|row: &[&str; 29]| number(row[0]) > 0).map(parse_job).collect()
 }
 
@@ -272,7 +272,7 @@ fn parse_job(row: [&str; 29]) -> Job {
     }
 }
 
-pub(super) fn parse_nodes(text: &str) -> BTreeMap<String, Node> {
+pub(crate) fn parse_nodes(text: &str) -> BTreeMap<String, Node> {
     let mut nodes = BTreeMap::<String, Node>::new();
     for [name, partition, state, gres, used, cpus, memory, used_memory, features] in rows(text) {
         let node = nodes.entry(name.into()).or_insert_with(|| {
@@ -299,7 +299,7 @@ pub(super) fn parse_nodes(text: &str) -> BTreeMap<String, Node> {
     nodes
 }
 
-pub(super) fn parse_reservations(text: &str) -> Vec<Reservation> {
+pub(crate) fn parse_reservations(text: &str) -> Vec<Reservation> {
     let all = text.lines().map(|line| Settings::parse(line.split_whitespace()));
     all.map(|one| Reservation {
         name: one.get("ReservationName").into(),
@@ -312,19 +312,19 @@ pub(super) fn parse_reservations(text: &str) -> Vec<Reservation> {
 }
 
 /// Parses a list such as `cpu=8,mem=1.50G,gres/gpu=2`.
-pub(super) fn parse_tres(text: &str) -> Tres {
+pub(crate) fn parse_tres(text: &str) -> Tres {
     let pairs = text.split(',').filter_map(|item| item.split_once('='));
     let amount = |text: &str| mib(text).unwrap_or(number(text)).min(1 << 40);
     pairs.map(|(name, text)| (name.to_owned(), amount(text))).collect()
 }
 
-pub(super) fn hosts(list: &str) -> Vec<String> {
+pub(crate) fn hosts(list: &str) -> Vec<String> {
     let list = Some(list).filter(|list| !["", "(null)"].contains(list));
     list.and_then(|list| rowen_topology::hostlist::expand(list).ok()).unwrap_or_default()
 }
 
 /// The digits at the start of a text, or 0. The limit keeps sums and products far from an overflow.
-pub(super) fn number(text: &str) -> u64 {
+pub(crate) fn number(text: &str) -> u64 {
     let digits = text.split(|c: char| !c.is_ascii_digit()).next().unwrap_or("");
     digits.parse::<u32>().map_or(0, u64::from)
 }

@@ -3,8 +3,8 @@
 use rowen_api::v1::{GuestDemand, GuestNode, Guests};
 
 use super::{NOW_S, args, checked, guest, running, site, waiting};
-use crate::verbs::guest::{
-    GuestArgs,
+use crate::{
+    Config,
     jobs::{Jobs, Round},
     snapshot::{Job, Snapshot, parse_reservations},
     waits::Waits,
@@ -29,7 +29,7 @@ fn round_with(
     jobs: &mut Jobs,
     site: &Snapshot,
     guests: &Guests,
-    (args, limit): (&GuestArgs, &str),
+    (args, limit): (&Config, &str),
     now_s: u64,
 ) -> Round {
     let partition =
@@ -132,9 +132,9 @@ fn guests_use_only_nodes_that_nothing_else_wants() {
     let check =
         |args, limit| nodes(&round_with(&mut Jobs::default(), &site, &guests, (&args, limit), 0));
     assert_eq!(check(args(), ""), "n6");
-    assert_eq!(check(GuestArgs { wake_nodes: true, ..args() }, ""), "n6 n1");
+    assert_eq!(check(Config { wake_nodes: true, ..args() }, ""), "n6 n1");
     assert_eq!(
-        check(GuestArgs { wake_nodes: true, sbatch: vec!["-x".into(), "n6".into()], ..args() }, ""),
+        check(Config { wake_nodes: true, sbatch: vec!["-x".into(), "n6".into()], ..args() }, ""),
         "n1"
     );
     assert_eq!(check(args(), "gres/gpu=16"), "", "the two jobs leave seven GPUs of the limit");

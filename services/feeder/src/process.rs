@@ -1,86 +1,58 @@
 //! The life of a `rowen guest` process: it starts the servers and the feeder, and ends or restarts them at a signal.
 
-use std::{net::TcpListener, path::absolute};
+use std::{any::Any, fs::File, net::TcpListener, path::absolute};
 
-use anyhow::{Context as _, Result, ensure};
+use anyhow::{Context as _, Result};
+use futures::future::{BoxFuture, LocalBoxFuture};
 use rowen_client::Client;
 use rowen_terminal::ClusterArgs;
 use tokio::{
-    process::Command,
     signal::unix::{SignalKind, signal},
     time::sleep,
 };
 
-use super::{
-    args::GuestArgs,
+use crate::{
+    config::Config,
     control::{self, Restart},
-    directory::{Directory, open_log},
+    directory::{Directory, open_log, private_dir},
     feeder::{Feeder, TURN},
     launch::Launcher,
     partition::Partition,
     services::Services,
-    slurm::{Slurm, output},
-};
-use crate::{
-    logging,
-    verbs::{runtime::interrupted, serve::survive_hangups},
+    slurm::Slurm,
 };
 
-/// Rejects the options with which no guest could run.
-pub(super) async fn validate(args: &GuestArgs, slurm: &Slurm) -> Result<()> {
-    ensure!(args.node_dir.is_absolute(), "--node-dir: must be an absolute path");
-    ensure!(
-        args.sbatch
-            .iter()
-            .all(|word| !word.starts_with("--export") || word.starts_with("--export=ALL")),
-        "guests need this command's paths; use --pass-env or --export=ALL,NAME=VALUE to add a variable"
-    );
-    for name in super::environment::withheld_addresses(&args.pass_env) {
-        rowen_terminal::note(&format!(
-            "warning: guests do not receive {name}, because their tasks could read its password; to pass it, add --pass-env {name}"
-        ));
-    }
-    // An invalid option is reported before a later `--help` takes effect.
-    for (verb, options) in [("agent", &args.agent_arg), ("gateway", &args.gateway_arg)] {
-        if !options.is_empty() {
-            output(
-                &format!("--{verb}-arg"),
-                Command::new(&slurm.rowen).arg(verb).args(options).arg("--help"),
-            )
-            .await?;
-        }
-    }
-    // The gateway would refuse too, but only after `--restart` has stopped its predecessor.
-    ensure!(
-        !crate::doctor::new_defaults::is_refused_http(&args.gateway_listen, &args.gateway_arg),
-        "--gateway-listen: API keys and prompts would be unencrypted; add --gateway-arg=--https-cert=FILE and \
-         --gateway-arg=--https-key=FILE, or --gateway-arg=--allow-http"
-    );
-    if let Some(addr) = &args.advertise {
-        ensure!(
-            addr.rsplit_once(':').is_some_and(|(_, port)| port.parse::<u16>().is_ok()),
-            "--advertise: must be HOST:PORT"
-        );
-        let _ = tokio::net::lookup_host(addr)
-            .await
-            .with_context(|| format!("--advertise: cannot resolve {addr}"))?;
-    }
-    Ok(())
+/// The parts of a daemon that all of Rowen's daemons share, which the binary provides.
+pub struct Shell<'a> {
+    /// Selects the cluster, if the feeder starts none.
+    pub cluster: &'a ClusterArgs,
+    /// Completes at SIGTERM or SIGINT.
+    pub interrupted: BoxFuture<'static, ()>,
+    /// Starts logging, with a copy in the file. Logging ends when the result is dropped.
+    pub start_log: fn(File) -> Box<dyn Any>,
 }
 
 /// Runs until a signal arrives. `partition` is `None` if the check is still to be made.
-pub(super) async fn run(
-    args: &GuestArgs,
+pub fn run<'a>(
+    args: &'a Config,
     slurm: Slurm,
     partition: Option<Partition>,
-    cluster: &ClusterArgs,
+    shell: Shell<'a>,
+) -> LocalBoxFuture<'a, Result<()>> {
+    Box::pin(serve(args, slurm, partition, shell))
+}
+
+async fn serve(
+    args: &Config,
+    slurm: Slurm,
+    partition: Option<Partition>,
+    shell: Shell<'_>,
 ) -> Result<()> {
-    let (mut interrupted, mut released) = (interrupted()?, signal(SignalKind::user_defined1())?);
-    survive_hangups()?;
+    let Shell { cluster, mut interrupted, start_log } = shell;
+    let mut released = signal(SignalKind::user_defined1())?;
     let mut directory = Directory::open(&args.dir, control::restart_error())?;
     let path = directory.path.clone();
-    let _logging =
-        logging::start_with_copy("rowen-guest", Some(open_log(&path.join("feeder.log"))?));
+    let _logging = start_log(open_log(&path.join("feeder.log"))?);
     let _ = Restart::take(&path); // It was meant for an earlier run.
     let (mut services, earlier) = (Services::default(), control::take_listener()?);
     let started = start(args, &slurm, cluster, (&directory, &mut services), earlier.as_ref()).await;
@@ -118,7 +90,7 @@ pub(super) async fn run(
 }
 
 async fn start<'a>(
-    args: &'a GuestArgs,
+    args: &'a Config,
     slurm: &Slurm,
     cluster: &ClusterArgs,
     (directory, services): (&Directory, &mut Services),
@@ -129,7 +101,7 @@ async fn start<'a>(
         .shared_dir
         .as_ref()
         .map_or(Ok(directory.path.join("jobs")), |shared| absolute(shared.join(&name)))?;
-    super::allocation::private_dir(&shared)?;
+    private_dir(&shared)?;
     let mut client = match args.connect {
         true => cluster.client(),
         false => {

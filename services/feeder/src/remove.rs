@@ -13,17 +13,12 @@ use rowen_terminal::note;
 use rowen_views::words;
 use tokio::time::{Instant, sleep};
 
-use super::{
-    args::GuestArgs,
+use crate::{
+    config::Config,
     control,
     directory::{Directory, ID_FILE, OWNER_FILE, RECORD_FILE, RESTART_FILE, has_cluster, is_used},
     slurm::Slurm,
     snapshot::{GUEST_PREFIX, parse_nodes},
-};
-use crate::{
-    global::GlobalArgs,
-    guard::{self, flags::GuardArgs},
-    output::Output,
 };
 
 /// What `rowen guest` creates in its directory, apart from the cluster's data and its own records.
@@ -42,34 +37,21 @@ const ENTRIES: [&str; 11] = [
 ];
 const POLL: Duration = Duration::from_secs(2);
 
-pub(super) async fn run(
-    global: &GlobalArgs,
-    args: &GuestArgs,
+/// Stops the feeder of `dir`, and deletes its cluster if `confirm` succeeds. `wait` limits the jobs that clean the nodes.
+pub async fn remove(
+    args: &Config,
     dir: &Path,
     wait: Duration,
     slurm: &Slurm,
+    confirm: &dyn Fn() -> Result<()>,
 ) -> Result<()> {
     ensure!(
         is_used(dir),
         "{} is not a directory of `rowen guest`; name one with --dir",
         dir.display()
     );
-    ensure!(
-        global.guard != GuardArgs::Confirm || global.guard.asks(),
-        "this command deletes the cluster in {}, and cannot ask without a terminal; add --yes",
-        dir.display()
-    );
-    guard::review_local(global.guard, Output::new(global.output), || {
-        Ok(vec![
-            "stop `rowen guest`, and cancel its guests".into(),
-            format!(
-                "delete the cluster in {}, with its models, keys, invoices, batches and backups",
-                dir.display()
-            ),
-            "delete its weights and logs on the nodes, with one Slurm job for each".into(),
-        ])
-    })?;
-    let mut directory = control::stop(dir, false, slurm).await?;
+    confirm()?;
+    let mut directory = control::take_over(dir, false, slurm).await?;
     let record = &mut directory.record;
     if record.options.is_empty() {
         record.options = args.owner_options();

@@ -23,9 +23,9 @@ use tokio::{
     time::{Instant, sleep, timeout},
 };
 
-use super::{
-    args::{GuestArgs, option},
-    directory::{Directory, host_name, open_log},
+use crate::{
+    config::{Config, option},
+    directory::{Directory, host_name, open_log, private_dir},
     slurm::output,
 };
 
@@ -36,12 +36,12 @@ const CERTIFICATE_AGE: Duration = Duration::from_secs(30 * 86_400);
 
 /// The running processes, in the order of their start.
 #[derive(Default)]
-pub(super) struct Services {
+pub(crate) struct Services {
     all: Vec<Service>,
     /// The CA's directory, and when it last issued the certificates of the gateway and the operator.
     issued: Option<(PathBuf, Instant)>,
     /// The address of the replica.
-    pub(super) addr: Option<String>,
+    pub(crate) addr: Option<String>,
     /// The gateway's socket. While no gateway is running, clients wait in its queue instead of being refused.
     listener: Option<TcpListener>,
 }
@@ -56,9 +56,9 @@ struct Service {
 impl Services {
     /// Starts or resumes the cluster in `dir`, writes its file `env`, and returns the operator's client. `listener`
     /// is the gateway's socket from before a restart.
-    pub(super) async fn start(
+    pub(crate) async fn start(
         &mut self,
-        args: &GuestArgs,
+        args: &Config,
         rowen: &Path,
         directory: &Directory,
         listener: Option<TcpListener>,
@@ -85,7 +85,7 @@ impl Services {
         TcpListener::bind(listen).with_context(|| {
             format!("cannot listen on {listen}; choose another address with --listen")
         })?;
-        super::allocation::private_dir(&dir.join("replica"))?;
+        private_dir(&dir.join("replica"))?;
         let listener =
             listen_for_clients(&args.gateway_listen, listener).await.with_context(|| {
                 format!(
@@ -211,7 +211,7 @@ impl Services {
     }
 
     /// Restarts the processes that have exited, and renews the certificates.
-    pub(super) fn revive(&mut self) {
+    pub(crate) fn revive(&mut self) {
         for one in self.all.iter_mut().filter(|one| one.started.elapsed() >= RESTART_PAUSE) {
             if let Ok(Some(status)) = one.child.try_wait() {
                 tracing::warn!("restarting a server after {status}; see {}", one.log.display());
@@ -230,7 +230,7 @@ impl Services {
     }
 
     /// Stops the gateway first, so that it can report its last usage. Returns its socket if the caller keeps that.
-    pub(super) async fn stop(self, keeps_listener: bool) -> Option<TcpListener> {
+    pub(crate) async fn stop(self, keeps_listener: bool) -> Option<TcpListener> {
         let listener = self.listener.filter(|_| keeps_listener);
         for Service { mut child, command, .. } in self.all.into_iter().rev() {
             drop(command); // It has a copy of the socket.
@@ -260,7 +260,7 @@ async fn listen_for_clients(address: &str, earlier: Option<TcpListener>) -> Resu
 
 /// The gateway's options, and the URL for clients if it differs from the address of the socket.
 fn gateway_options(
-    args: &GuestArgs,
+    args: &Config,
     dir: &Path,
     address: std::net::SocketAddr,
 ) -> Result<(Vec<String>, Option<String>)> {

@@ -8,27 +8,27 @@ use std::time::Duration;
 
 use proptest::{prelude::*, test_runner::RngSeed};
 
-use super::{
-    args::GuestArgs,
-    parse_text,
+use crate::{
+    config::Config,
+    fuzz::parse_text,
     partition::Partition,
     snapshot::{Job, Size, Snapshot, parse_nodes, parse_tres},
 };
 
-const SITE: &str = include_str!("../../../fuzz/corpus/guest/site");
+const SITE: &str = include_str!("../fuzz/corpus/guest/site");
 const NOW_S: u64 = 1_000;
 
-fn args() -> GuestArgs {
-    GuestArgs {
+fn args() -> Config {
+    Config {
         partition: "guest".into(),
         time: Duration::from_secs(4 * 3_600),
         max_jobs: 100,
-        ..GuestArgs::default()
+        ..Config::default()
     }
 }
 
 /// Checks [`SITE`] after replacing some of its text.
-fn checked(edits: &[(&str, &str)], args: &GuestArgs) -> anyhow::Result<Partition> {
+fn checked(edits: &[(&str, &str)], args: &Config) -> anyhow::Result<Partition> {
     let text = edits.iter().fold(SITE.to_owned(), |text, (old, new)| {
         assert!(text.contains(old), "{old}");
         text.replace(old, new)

@@ -9,8 +9,8 @@ use rowen_agent::core::Visit;
 use rowen_api::v1::GuestDemand;
 use rowen_views::words;
 
-use super::{
-    args::GuestArgs,
+use crate::{
+    config::Config,
     partition::Partition,
     snapshot::{Job, Node, Size, Snapshot, Tres, hosts},
 };
@@ -20,31 +20,31 @@ const ARRIVAL_MS: u64 = 20_000;
 
 /// The options of a new guest job.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Request {
-    pub(super) node: String,
-    pub(super) gpu_type: String,
+pub(crate) struct Request {
+    pub(crate) node: String,
+    pub(crate) gpu_type: String,
     /// Its cores and memory are 0 where Slurm's defaults apply.
-    pub(super) size: Size,
-    pub(super) is_whole_node: bool,
-    pub(super) minutes: u64,
+    pub(crate) size: Size,
+    pub(crate) is_whole_node: bool,
+    pub(crate) minutes: u64,
 }
 
 /// The nodes of the guests' partition at one poll.
-pub(super) struct Offers<'a> {
+pub(crate) struct Offers<'a> {
     site: &'a Snapshot,
     partition: &'a Partition,
-    args: &'a GuestArgs,
+    args: &'a Config,
     /// The GPU models that guests have found, by [`model_key`].
     models: &'a BTreeMap<String, String>,
     /// The nodes that the operator's options allow.
-    pub(super) nodes: Vec<(&'a str, &'a Node)>,
+    pub(crate) nodes: Vec<(&'a str, &'a Node)>,
     /// The first start that Slurm has planned on each node.
     planned_s: BTreeMap<&'a str, u64>,
 }
 
 impl Request {
     /// What the job counts toward limits.
-    pub(super) fn tres(&self, partition: &Partition) -> Tres {
+    pub(crate) fn tres(&self, partition: &Partition) -> Tres {
         let Size { gpus, cpus, memory_mib } = self.size;
         let (typed, billing) =
             (format!("gres/gpu:{}", self.gpu_type), if partition.is_free { 0 } else { cpus });
@@ -63,10 +63,10 @@ impl Request {
 }
 
 impl<'a> Offers<'a> {
-    pub(super) fn new(
+    pub(crate) fn new(
         site: &'a Snapshot,
         partition: &'a Partition,
-        args: &'a GuestArgs,
+        args: &'a Config,
         models: &'a BTreeMap<String, String>,
     ) -> Self {
         let option = |long, short| args.sbatch_option(long, short).unwrap_or("");
@@ -96,7 +96,7 @@ impl<'a> Offers<'a> {
     }
 
     /// The request for a filler on a node, whether or not the node is free. `all` is the demand of every filler.
-    pub(super) fn request(
+    pub(crate) fn request(
         &self,
         name: &str,
         demand: &GuestDemand,
@@ -149,7 +149,7 @@ impl<'a> Offers<'a> {
     }
 
     /// Whether a guest with these GPUs could run a worker.
-    pub(super) fn suits(
+    pub(crate) fn suits(
         &self,
         name: &str,
         gpu_type: &str,
@@ -167,7 +167,7 @@ impl<'a> Offers<'a> {
     }
 
     /// Whether a node has the filler's GPU model. `None` if only a visit can tell.
-    pub(super) fn has_model(
+    pub(crate) fn has_model(
         &self,
         name: &str,
         gpu_type: &str,
@@ -188,12 +188,12 @@ impl<'a> Offers<'a> {
     }
 
     /// Whether a new job could start on a node now.
-    pub(super) fn is_open(&self, node: &Node) -> bool {
+    pub(crate) fn is_open(&self, node: &Node) -> bool {
         node.accepts_jobs() && !node.is_completing() && (self.args.wake_nodes || !node.is_asleep())
     }
 
     /// Whether a pending guest still fits into the time before a reservation or a planned job.
-    pub(super) fn has_time_for(&self, job: &Job) -> bool {
+    pub(crate) fn has_time_for(&self, job: &Job) -> bool {
         self.site.now_s + job.limit_s.unwrap_or(0) <= self.closes_s(job.node())
     }
 
@@ -207,12 +207,12 @@ impl<'a> Offers<'a> {
     }
 
     /// The shortest job in which a filler can start.
-    pub(super) fn needed_ms(&self, demand: &GuestDemand) -> u64 {
+    pub(crate) fn needed_ms(&self, demand: &GuestDemand) -> u64 {
         Visit::length_ms(demand.stay_ms, self.partition.grace_ms) + ARRIVAL_MS
     }
 
     /// Why no guest can ever run a filler.
-    pub(super) fn misfit(&self, demand: &GuestDemand) -> Option<String> {
+    pub(crate) fn misfit(&self, demand: &GuestDemand) -> Option<String> {
         let (name, model, needed_ms) = (&demand.filler, &demand.gpu_model, self.needed_ms(demand));
         if needed_ms > self.partition.time_limit_ms {
             return Some(format!(
@@ -246,7 +246,7 @@ impl<'a> Offers<'a> {
 }
 
 /// Nodes whose type names a model have the same model. Of others, each visit tells only about its own node.
-pub(super) fn model_key(node: &str, gpu_type: &str) -> String {
+pub(crate) fn model_key(node: &str, gpu_type: &str) -> String {
     if gpu_type.contains(|c: char| c.is_ascii_digit()) {
         format!("gpu:{gpu_type}")
     } else {
@@ -255,7 +255,7 @@ pub(super) fn model_key(node: &str, gpu_type: &str) -> String {
 }
 
 /// The number of a filler's workers that fit into one job.
-pub(super) fn per_job(demand: &GuestDemand, gpus: u64) -> u64 {
+pub(crate) fn per_job(demand: &GuestDemand, gpus: u64) -> u64 {
     if demand.spans_nodes { 1 } else { gpus * 1_000 / u64::from(demand.gpu_milli.max(1)) }
 }
 

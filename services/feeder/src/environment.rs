@@ -39,7 +39,7 @@ const DROPPED: [&str; 10] = [
 ];
 
 /// The environment of one of Slurm's commands. `passed` has the further names that the operator allows.
-pub(super) fn of_command(command: &str, passed: &[String]) -> Vec<(OsString, OsString)> {
+pub(crate) fn of_command(command: &str, passed: &[String]) -> Vec<(OsString, OsString)> {
     let is_kept = |(name, value): &(OsString, OsString)| {
         let name = &*name.to_string_lossy();
         match command {
@@ -56,14 +56,14 @@ pub(super) fn of_command(command: &str, passed: &[String]) -> Vec<(OsString, OsS
 }
 
 /// The addresses that guests do not receive because of their passwords.
-pub(super) fn withheld_addresses(passed: &[String]) -> Vec<String> {
+pub(crate) fn withheld_addresses(passed: &[String]) -> Vec<String> {
     let names = env::vars_os().filter(|(_, value)| has_password(value));
     let names = names.filter_map(|(name, _)| name.into_string().ok());
     names.filter(|name| is_address(name) && !passed.contains(name)).collect()
 }
 
 /// Parses the value of `--pass-env`.
-pub(super) fn name(text: &str) -> Result<String, &'static str> {
+pub fn variable_name(text: &str) -> Result<String, &'static str> {
     let is_name = !text.is_empty() && text.chars().all(|c| c.is_ascii_alphanumeric() || c == '_');
     is_name.then(|| text.to_owned()).ok_or("use the name of a variable, without a value")
 }

@@ -1,5 +1,0 @@
-//! Fuzzes the parsing of the output of Slurm's commands.
-
-#![no_main]
-
-libfuzzer_sys::fuzz_target!(|text: &str| rowen::fuzz_guest(text));
