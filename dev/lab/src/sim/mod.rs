@@ -25,6 +25,7 @@ mod queueing;
 pub(crate) mod read;
 mod sacct;
 mod spans;
+mod table;
 mod trace;
 mod verbs;
 mod world;
@@ -44,6 +45,7 @@ pub use queueing::{
 };
 pub use sacct::SacctArgs;
 pub use spans::run_spans;
+pub use table::TableError;
 pub use trace::{
     Accounting, AccountingError, Run, Skipped, TraceError, TraceJob, Unit, read_accounting,
     read_jobs,

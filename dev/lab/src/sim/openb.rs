@@ -3,7 +3,7 @@
 //! Columns are identified by name. Nodes have `cpu_milli, memory_mib, gpu, model`. Jobs have
 //! `cpu_milli, memory_mib, num_gpu, gpu_milli`, plus `gpu_spec` if some jobs require specific GPU models.
 
-use rowen_text::{Row, Table, TableError};
+use crate::sim::table::{Row, Table, TableError};
 
 /// The most GPUs of a node, as many as `rowen_state::GpuMask` holds.
 const MAX_GPUS: u32 = 64;

@@ -5,9 +5,10 @@ use std::path::Path;
 use anyhow::{Context as _, Result, bail};
 use lzma_rust2::XzReader;
 use rowen_terminal::note;
-use rowen_text::{Lossy, Table, TextError};
+use rowen_text::{Lossy, TextError};
 
 use super::trace::{accounted_jobs, assumed_unit, is_accounting};
+use crate::sim::table::Table;
 use crate::sim::{Published, TraceJob, Unit, read_jobs, read_published};
 
 /// A file's name without its endings.

@@ -11,7 +11,7 @@ mod sacct;
 
 use std::str::FromStr;
 
-use rowen_text::{Row, Table, TableError};
+use crate::sim::table::{Row, Table, TableError};
 
 pub use self::job::{TraceError, TraceJob};
 pub use self::sacct::{Accounting, AccountingError, Run, Skipped, read_accounting};

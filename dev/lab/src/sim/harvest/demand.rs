@@ -3,10 +3,10 @@
 use std::collections::VecDeque;
 
 use rowen_experiment::percentile;
-use rowen_text::{Table, TableError};
 
 use super::requests::unix_ms;
 use crate::sim::TraceJob;
+use crate::sim::table::{Table, TableError};
 
 /// GPUs of a node at most.
 pub(super) const NODE_GPUS: u32 = 8;

@@ -1,9 +1,11 @@
 //! Reads traces of inference requests, and sums their input and output tokens for each minute.
 
 use jiff::{Timestamp, civil::DateTime, tz::TimeZone};
-use rowen_text::{Row, Table, TableError, is_fence};
+use rowen_text::is_fence;
 use serde::Deserialize;
 use serde_json::Value;
+
+use crate::sim::table::{Row, Table, TableError};
 
 const MINUTE_MS: u64 = 60_000;
 /// A trace is no longer than a year, in minutes.

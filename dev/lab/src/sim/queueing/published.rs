@@ -4,9 +4,9 @@
 //! The metrics are `JCT_s`, `99JCT_s` and `Makespan_s`, in seconds.
 
 use rowen_experiment::ReportMaker;
-use rowen_text::{Table, TableError};
 
 use super::outcome::figures;
+use crate::sim::table::{Table, TableError};
 
 /// Policies that run several gangs on one GPU at once, with which whole GPUs cannot compete.
 const SHARE_GPUS: [&str; 3] = ["muri-s", "muri-l", "antman"];

@@ -1,6 +1,6 @@
 //! The format-independent representation of a job in a trace, and trace parsing errors.
 
-use rowen_text::TableError;
+use crate::sim::table::TableError;
 
 /// One job of a trace.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -102,7 +102,7 @@ pub fn read_accounting(text: &str) -> Result<Accounting, AccountingError> {
             }
             Skipped { never_ran: 1.., .. } => AccountingError::NoRuns,
             Skipped { steps: 1.., .. } => AccountingError::OnlySteps,
-            _ => rowen_text::TableError::Empty.into(),
+            _ => crate::sim::table::TableError::Empty.into(),
         });
     }
     let mut accounting = Accounting {

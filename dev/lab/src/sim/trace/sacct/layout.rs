@@ -5,9 +5,10 @@
 
 use std::ops::Range;
 
-use rowen_text::{TableError, is_fence};
+use rowen_text::is_fence;
 
 use super::values;
+use crate::sim::table::TableError;
 
 /// The header must be within this many lines of the start.
 const HEADER_LINES: usize = 20;

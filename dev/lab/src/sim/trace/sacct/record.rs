@@ -1,12 +1,12 @@
 //! Converts one row of an accounting export to a run of a GPU job, and defines the errors of the parser.
 
-use rowen_text::TableError;
 use rowen_topology::hostlist;
 
 use super::{
     rows::{Column, Row, Rows},
     values::{self, Resources},
 };
+use crate::sim::table::TableError;
 
 const TIME: &str =
     "a time such as 2026-03-01T08:00:00, or Unix seconds; export again without SLURM_TIME_FORMAT";

@@ -3,9 +3,8 @@
 //! `sacct` never quotes a cell, so a job name can contain a quote or the separator. Its own formats are therefore split by
 //! [`Layout`]. Files that Rowen or a spreadsheet wrote are CSV, and are split by [`Table`].
 
-use rowen_text::{Table, TableError};
-
 use super::layout::Layout;
+use crate::sim::table::{Table, TableError};
 
 /// The columns that are read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -1,9 +1,13 @@
 //! Reads CSV tables as Excel, pandas and R write them. The header may follow title rows. Columns are matched by
 //! normalized name, so `Num GPU` matches `num_gpu`.
 
-use csv::{ReaderBuilder, StringRecord};
+mod decimal;
+mod quotes;
 
-use crate::{decimal, is_fence, quotes::QuotesFirst};
+use csv::{ReaderBuilder, StringRecord};
+use rowen_text::is_fence;
+
+use self::quotes::QuotesFirst;
 
 /// The separators that are in use. Where several would do, the first does.
 const SEPARATORS: [u8; 4] = [b',', b';', b'\t', b'|'];
@@ -67,7 +71,7 @@ pub enum TableError {
 
 /// A table with its header.
 #[derive(Clone, Debug)]
-pub struct Table<'t> {
+pub(crate) struct Table<'t> {
     text: &'t str,
     separator: u8,
     /// Columns by the names that the reader gave them, with their places.
@@ -87,7 +91,7 @@ pub struct Table<'t> {
 
 /// One row of the data.
 #[derive(Clone, Debug)]
-pub struct Row<'a, 't> {
+pub(crate) struct Row<'a, 't> {
     table: &'a Table<'t>,
     line: u64,
     cells: StringRecord,
@@ -95,7 +99,7 @@ pub struct Row<'a, 't> {
 
 impl<'t> Table<'t> {
     /// Finds the header of a table that has some of the `known` columns.
-    pub fn find(text: &'t str, known: &[&str]) -> Result<Table<'t>, TableError> {
+    pub(crate) fn find(text: &'t str, known: &[&str]) -> Result<Table<'t>, TableError> {
         let mut best: Option<(usize, Table<'t>)> = None;
         for separator in SEPARATORS {
             for (skipped, Record { line, cells, .. }) in
@@ -129,12 +133,12 @@ impl<'t> Table<'t> {
     }
 
     /// Whether the header names a column.
-    pub fn has(&self, column: &str) -> bool {
+    pub(crate) fn has(&self, column: &str) -> bool {
         self.columns.iter().any(|(name, _)| *name == column)
     }
 
     /// An error unless the header names all of these columns.
-    pub fn need(&self, columns: &[&str]) -> Result<(), TableError> {
+    pub(crate) fn need(&self, columns: &[&str]) -> Result<(), TableError> {
         let missing = columns.iter().find(|column| !self.has(column));
         missing.map_or(Ok(()), |column| {
             let (column, wanted) = ((*column).to_owned(), compared(columns, &self.header));
@@ -143,7 +147,7 @@ impl<'t> Table<'t> {
     }
 
     /// What the user should know if rows are longer than the header. That is no error, because the cells that are too many may be the last.
-    pub fn doubt(&self) -> Option<String> {
+    pub(crate) fn doubt(&self) -> Option<String> {
         if self.row_names {
             let text = "each row has one more cell than the header, so the first cell is read as an R row name";
             return Some(text.to_owned());
@@ -157,7 +161,7 @@ impl<'t> Table<'t> {
     }
 
     /// The rows below the header that are not empty.
-    pub fn rows<'a>(&'a self) -> impl Iterator<Item = Result<Row<'a, 't>, TableError>> + 'a {
+    pub(crate) fn rows<'a>(&'a self) -> impl Iterator<Item = Result<Row<'a, 't>, TableError>> + 'a {
         self.data().map(|Record { line, begin, cells }| {
             let first = cells.iter().find(|cell| !cell.is_empty()).unwrap_or_default();
             if SUMS.contains(&plain(first).as_str()) {
@@ -171,7 +175,7 @@ impl<'t> Table<'t> {
     }
 
     /// All rows, made by `row`. At least one must be there.
-    pub fn read<T, E: From<TableError>>(
+    pub(crate) fn read<T, E: From<TableError>>(
         &self,
         mut row: impl FnMut(&Row<'_, 't>) -> Result<T, E>,
     ) -> Result<Vec<T>, E> {
@@ -225,18 +229,18 @@ impl<'t> Table<'t> {
 
 impl Row<'_, '_> {
     /// Its line in the file, from 1.
-    pub fn line(&self) -> u64 {
+    pub(crate) fn line(&self) -> u64 {
         self.line
     }
 
     /// A cell. It is empty where the row or the header has none.
-    pub fn text(&self, column: &str) -> &str {
+    pub(crate) fn text(&self, column: &str) -> &str {
         let place = self.table.columns.iter().find(|(name, _)| *name == column);
         place.and_then(|(_, at)| self.cells.get(*at)).unwrap_or_default()
     }
 
     /// A whole number that `will_do`. `wanted` says what that is.
-    pub fn whole(
+    pub(crate) fn whole(
         &self,
         column: &str,
         wanted: &'static str,
@@ -247,12 +251,12 @@ impl Row<'_, '_> {
     }
 
     /// Milliseconds of a number of seconds.
-    pub fn seconds_ms(&self, column: &str) -> Result<u64, TableError> {
+    pub(crate) fn seconds_ms(&self, column: &str) -> Result<u64, TableError> {
         decimal::scaled(&self.number(column)?, 3).ok_or_else(|| self.bad(column, "seconds"))
     }
 
     /// The error that a value is not what was wanted.
-    pub fn bad(&self, column: &str, wanted: &'static str) -> TableError {
+    pub(crate) fn bad(&self, column: &str, wanted: &'static str) -> TableError {
         let (column, value) = (column.to_owned(), self.text(column).to_owned());
         TableError::Value { line: self.line, column, value, wanted }
     }
