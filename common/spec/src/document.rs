@@ -376,7 +376,7 @@ fn with_no_break_space(mut error: FileError, text: &str) -> FileError {
 fn remote_text(name: &str, bytes: &[u8]) -> Result<String, FileError> {
     let text = match bytes.len() as u64 > MAX_REMOTE_BYTES {
         true => Err(TextError::TooLarge { most_bytes: MAX_REMOTE_BYTES }),
-        false => rowen_text::decode(bytes.to_vec()),
+        false => rowen_text::decode(bytes),
     };
     text.map_err(|error| unreadable(name, &error))
 }

@@ -65,7 +65,7 @@ pub fn slurm_site(bytes: &[u8]) {
     let names = ["slurm.conf", "dump", "topology.conf"].map(Path::new);
     let files: Vec<_> = names.into_iter().zip(bytes.split(|byte| *byte == b'\x0c')).collect();
     let read = |path: &Path| match files.iter().find(|(name, _)| *name == path) {
-        Some((_, bytes)) => rowen_text::decode(bytes.to_vec()),
+        Some((_, bytes)) => rowen_text::decode(bytes),
         None => Err(rowen_text::TextError::Io(std::io::ErrorKind::NotFound.into())),
     };
     let dump = files.get(1).map(|(name, _)| *name);

@@ -244,7 +244,7 @@ pub fn text_of(path: &str) -> Result<String, Problem> {
             "larger than 1 MiB; move data to separate files, or run the script as a command after --"
                 .to_owned()
         }
-        TextError::Encoding { .. } | TextError::NoText { .. } if is_program(path) => {
+        TextError::Encoding { .. } | TextError::NoText if is_program(path) => {
             "this is a binary program, not a script; put -- before it".to_owned()
         }
         error => error.to_string(),

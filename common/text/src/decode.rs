@@ -1,9 +1,11 @@
-//! Decodes a file's bytes into text, handling byte-order marks, UTF-16 and line endings.
+//! Decodes files into text. A file is UTF-8 unless a byte-order mark says that it is UTF-16. Nothing is guessed.
 
 use std::{
     fs::File,
-    io::{self, Read},
+    io::{self, BufRead as _, BufReader, Read},
 };
+
+use encoding_rs::{DecoderResult, UTF_8};
 
 /// Why there is no text.
 #[derive(Debug, thiserror::Error)]
@@ -17,14 +19,9 @@ pub enum TextError {
         /// The most that the reader takes.
         most_bytes: u64,
     },
-    /// It begins like a file of another kind.
-    #[error("it is {what}; {fix}")]
-    NoText {
-        /// What it is.
-        what: &'static str,
-        /// What to do with it.
-        fix: &'static str,
-    },
+    /// It contains a NUL, as binary files and UTF-16 without a byte-order mark do.
+    #[error("not a text file; save it as uncompressed UTF-8 text")]
+    NoText,
     /// It is in an older encoding, such as Windows-1252, or damaged.
     #[error("line {line}: not UTF-8; save it as UTF-8")]
     Encoding {
@@ -33,17 +30,8 @@ pub enum TextError {
     },
 }
 
-/// How files begin that people take for text, what they are, and what to do.
-const OTHERS: [(&[u8], &str, &str); 5] = [
-    (b"PK\x03\x04", "a zip archive or an Excel workbook", "save its sheet as CSV"),
-    (b"\xd0\xcf\x11\xe0", "an old Excel workbook", "save its sheet as CSV"),
-    (b"\x1f\x8b", "compressed with gzip", "decompress it first"),
-    (b"\x28\xb5\x2f\xfd", "compressed with zstd", "decompress it first"),
-    (b"%PDF", "a PDF", "use the original text file"),
-];
-
-/// This many bytes are checked before the rest of a file is read.
-const START_BYTES: usize = 64 << 10;
+/// Files are decoded in chunks of this size, so that reading stops soon after the first error.
+const CHUNK_BYTES: usize = 8 << 10;
 
 /// The text of a file; `-` is standard input. A file that is too large is refused before it is read.
 pub fn read(path: &str, most_bytes: u64) -> Result<String, TextError> {
@@ -64,7 +52,12 @@ pub fn open(path: &str, most_bytes: u64) -> Result<Box<dyn Read>, TextError> {
 
 /// The text of a stream. If its start is not text, the rest is not read.
 pub fn read_from(input: &mut dyn Read, most_bytes: u64) -> Result<String, TextError> {
-    read_with(input, most_bytes, decode)
+    read_with(input, most_bytes, Invalid::Reject).map(|valid| valid.text)
+}
+
+/// The text of these bytes, without a byte-order mark, and with line ends as Unix has them.
+pub fn decode(bytes: &[u8]) -> Result<String, TextError> {
+    read_from(&mut &*bytes, bytes.len() as u64)
 }
 
 /// Text in which `?` replaces each byte that is not UTF-8, so that fixed-width columns stay aligned.
@@ -78,91 +71,60 @@ pub struct Lossy {
 
 /// Like [`read_from`], for files that mix encodings because a program copied its users' bytes into them.
 pub fn read_lossy(input: &mut dyn Read, most_bytes: u64) -> Result<Lossy, TextError> {
-    read_with(input, most_bytes, decode_lossy)
+    read_with(input, most_bytes, Invalid::Replace)
 }
 
-fn decode_lossy(mut bytes: Vec<u8>) -> Result<Lossy, TextError> {
-    if str::from_utf8(&bytes).is_ok() {
-        return decode(bytes).map(|text| Lossy { text, error: None });
-    }
-    let error = match decode(bytes.clone()) {
-        Err(error @ TextError::Encoding { .. }) => error,
-        other => return other.map(|text| Lossy { text, error: None }),
-    };
-    let (mut at, mut replaced) = (0, 0);
-    while let Err(invalid) = str::from_utf8(&bytes[at..]) {
-        at += invalid.valid_up_to();
-        bytes[at] = b'?';
-        replaced += 1;
-    }
-    // Binary data and damaged UTF-16 are not repaired.
-    if replaced > bytes.len() / 2 || bytes.contains(&0) {
-        return Err(error);
-    }
-    Ok(Lossy { text: decode(bytes)?, error: Some(error) })
+/// What happens to bytes that are not valid in the file's encoding.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Invalid {
+    Reject,
+    Replace,
 }
 
-fn read_with<T>(
-    input: &mut dyn Read,
-    most_bytes: u64,
-    decode: fn(Vec<u8>) -> Result<T, TextError>,
-) -> Result<T, TextError> {
-    let (mut input, mut bytes) = (input.take(most_bytes + 1), Vec::new());
-    (&mut input).take(START_BYTES as u64).read_to_end(&mut bytes).map_err(TextError::Io)?;
-    if bytes.len() == START_BYTES {
-        // The start can end inside a character, which has up to four bytes.
-        let start = |cut: usize| decode(bytes[..START_BYTES - cut].to_vec());
-        (1..4).fold(start(0), |text, cut| text.or_else(|_| start(cut)))?;
-        input.read_to_end(&mut bytes).map_err(TextError::Io)?;
-    }
-    match bytes.len() as u64 > most_bytes {
-        true => Err(TextError::TooLarge { most_bytes }),
-        false => decode(bytes),
-    }
-}
-
-/// The text of these bytes, without a byte-order mark, and with line ends as Unix has them.
-pub fn decode(mut bytes: Vec<u8>) -> Result<String, TextError> {
-    if let Some((_, what, fix)) = OTHERS.iter().find(|(begin, ..)| bytes.starts_with(begin)) {
-        return Err(TextError::NoText { what, fix });
-    }
-    let text = match &bytes[..] {
-        [0xff, 0xfe, rest @ ..] => utf16(rest, u16::from_le_bytes)?,
-        [0xfe, 0xff, rest @ ..] => utf16(rest, u16::from_be_bytes)?,
-        // UTF-16 without its mark: the first character is one of ASCII.
-        [first, 0, ..] if *first > 0 => utf16(&bytes, u16::from_le_bytes)?,
-        [0, second, ..] if *second > 0 => utf16(&bytes, u16::from_be_bytes)?,
-        [0xef, 0xbb, 0xbf, ..] => {
-            bytes.drain(..3);
-            utf8(bytes)?
+fn read_with(input: &mut dyn Read, most_bytes: u64, invalid: Invalid) -> Result<Lossy, TextError> {
+    let mut input = BufReader::with_capacity(CHUNK_BYTES, input.take(most_bytes + 1));
+    let mut decoder = UTF_8.new_decoder(); // A byte-order mark overrides this encoding.
+    let mut chunk = " ".repeat(CHUNK_BYTES);
+    let mut text = String::new();
+    let mut error = None;
+    loop {
+        let is_end = match input.fill_buf() {
+            Err(error) if error.kind() == io::ErrorKind::Interrupted => continue,
+            bytes => bytes.map_err(TextError::Io)?.is_empty(),
+        };
+        if input.get_ref().limit() == 0 {
+            return Err(TextError::TooLarge { most_bytes });
         }
-        _ => utf8(bytes)?,
-    };
-    Ok(match (text.contains('\r'), text.contains('\n')) {
+        let (result, read, written) =
+            decoder.decode_to_str_without_replacement(input.buffer(), &mut chunk, is_end);
+        input.consume(read);
+        if chunk[..written].contains('\0') {
+            return Err(TextError::NoText);
+        }
+        text.push_str(&chunk[..written]);
+        match result {
+            DecoderResult::InputEmpty if is_end => {
+                return Ok(Lossy { text: with_unix_line_ends(text), error });
+            }
+            DecoderResult::InputEmpty | DecoderResult::OutputFull => {}
+            DecoderResult::Malformed(bytes, _) => {
+                let here = || TextError::Encoding { line: 1 + text.matches('\n').count() };
+                if invalid == Invalid::Reject {
+                    return Err(here());
+                }
+                error.get_or_insert_with(here);
+                text.extend(std::iter::repeat_n('?', bytes.into()));
+            }
+        }
+    }
+}
+
+fn with_unix_line_ends(text: String) -> String {
+    match (text.contains('\r'), text.contains('\n')) {
         (false, _) => text,
         (true, true) => text.replace("\r\n", "\n"),
         (true, false) => text.replace('\r', "\n"),
-    })
-}
-
-fn utf8(bytes: Vec<u8>) -> Result<String, TextError> {
-    if bytes.contains(&0) {
-        return Err(TextError::NoText { what: "not a text file", fix: "save it as text" });
     }
-    String::from_utf8(bytes).map_err(|error| {
-        let before = &error.as_bytes()[..error.utf8_error().valid_up_to()];
-        TextError::Encoding { line: 1 + before.iter().filter(|byte| **byte == b'\n').count() }
-    })
-}
-
-fn utf16(bytes: &[u8], unit: fn([u8; 2]) -> u16) -> Result<String, TextError> {
-    let units = bytes.chunks_exact(2).map(|pair| unit([pair[0], pair[1]]));
-    let mut text = String::with_capacity(bytes.len() / 2);
-    for decoded in char::decode_utf16(units) {
-        let line = || 1 + text.matches('\n').count();
-        text.push(decoded.map_err(|_| TextError::Encoding { line: line() })?);
-    }
-    Ok(text)
 }
 
 #[cfg(test)]
@@ -176,27 +138,30 @@ mod tests {
         let marked = format!("\u{feff}{windows}");
         let little = |text: &str| text.encode_utf16().flat_map(u16::to_le_bytes).collect();
         let big = |text: &str| text.encode_utf16().flat_map(u16::to_be_bytes).collect();
-        let saved: [Vec<u8>; 7] = [
+        let saved: [Vec<u8>; 6] = [
             text.into(),
             windows.clone().into(),
             marked.clone().into(),
             little(&marked),
             big(&marked),
-            little(text),
             text.replace('\n', "\r").into(),
         ];
         for bytes in saved {
-            assert_eq!(decode(bytes.clone()).unwrap(), text, "{bytes:?}");
+            assert_eq!(decode(&bytes).unwrap(), text, "{bytes:?}");
         }
     }
 
     #[test]
-    fn what_is_no_text_is_named() {
-        let error = |bytes: &[u8]| decode(bytes.to_vec()).unwrap_err().to_string();
-        assert_eq!(error(b"a: b\nc: caf\xe9\n"), "line 2: not UTF-8; save it as UTF-8");
-        assert!(error(b"PK\x03\x04...").contains("Excel workbook"));
-        assert!(error(b"\x1f\x8b\x08").contains("decompress it first"));
-        assert_eq!(error(b"\0\0\0"), "it is not a text file; save it as text");
+    fn an_error_says_how_to_save_the_file() {
+        let check =
+            |bytes: &[u8], expect| assert_eq!(decode(bytes).unwrap_err().to_string(), expect);
+        check(b"a: b\nc: caf\xe9\n", "line 2: not UTF-8; save it as UTF-8");
+        check(b"\xef\xbb\xbfa\ncaf\xc3", "line 2: not UTF-8; save it as UTF-8");
+        check(b"\xff\xfea\0\n\0\0\xd8a\0", "line 2: not UTF-8; save it as UTF-8");
+        check(b"\x1f\x8b\x08", "line 1: not UTF-8; save it as UTF-8");
+        for bytes in [&b"\0\0\0"[..], b"a\0:\0", b"\0a\0:", b"PK\x03\x04\x14\0"] {
+            check(bytes, "not a text file; save it as uncompressed UTF-8 text");
+        }
     }
 
     #[test]
@@ -206,8 +171,29 @@ mod tests {
         assert!(matches!(lossy.error, Some(TextError::Encoding { line: 2 })));
         let utf16 = read_lossy(&mut &b"\xff\xfe\xe9\0"[..], 100).unwrap();
         assert!(utf16.text == "é" && utf16.error.is_none());
-        assert!(read_lossy(&mut &b"\x1f\x8b\x08"[..], 100).is_err());
-        assert!(read_lossy(&mut &[0x80; 9][..], 100).is_err());
+        assert!(read_lossy(&mut &b"\x1f\x8b\x08\0"[..], 100).is_err());
+    }
+
+    #[test]
+    fn lossy_columns_stay_aligned_wherever_a_cell_is_cut() {
+        let name = ["é日\u{1f680}".as_bytes(), b"\xe8\xf0\x9f\xff\xed\xa0\x80"].concat();
+        for start in CHUNK_BYTES - name.len()..=CHUNK_BYTES {
+            for width in 0..=name.len() {
+                let row = [&vec![b' '; start], &name[..width], b"+ gpu"].concat();
+                let text = read_lossy(&mut &row[..], 1 << 20).unwrap().text;
+                assert_eq!(text.find("+ gpu"), Some(start + width));
+            }
+        }
+    }
+
+    #[test]
+    fn a_stream_may_reach_its_limit_but_not_exceed_it() {
+        assert_eq!(read_from(&mut "aé".as_bytes(), 3).unwrap(), "aé");
+        assert_eq!(decode(b"").unwrap(), "");
+        for most_bytes in [1, 2] {
+            let result = read_from(&mut "aé".as_bytes(), most_bytes);
+            assert!(matches!(result, Err(TextError::TooLarge { .. })));
+        }
     }
 
     #[test]
@@ -225,15 +211,16 @@ mod tests {
         for byte in [0, 0x80] {
             let mut input = io::repeat(byte).take(1 << 24);
             assert!(read_from(&mut input, 1 << 30).is_err());
-            assert_eq!(input.limit(), (1 << 24) - START_BYTES as u64);
+            assert_eq!(input.limit(), (1 << 24) - CHUNK_BYTES as u64);
         }
     }
 
     #[test]
-    fn a_character_can_cross_the_end_of_the_start() {
+    fn a_character_can_cross_the_end_of_a_chunk() {
         for shift in 1..=4 {
-            let text = "a".repeat(shift) + &"\u{1f680}".repeat(START_BYTES / 2);
-            let utf16: Vec<u8> = text.encode_utf16().flat_map(u16::to_le_bytes).collect();
+            let text = "a".repeat(shift) + &"\u{1f680}".repeat(CHUNK_BYTES / 2);
+            let utf16: Vec<u8> =
+                format!("\u{feff}{text}").encode_utf16().flat_map(u16::to_le_bytes).collect();
             for mut bytes in [text.as_bytes(), &utf16] {
                 assert!(read_from(&mut bytes, 1 << 20).unwrap() == text, "{shift}");
             }

@@ -163,6 +163,22 @@ fn xids_take_a_gpu_out_of_service() {
     child.wait().unwrap();
 }
 
+#[test]
+fn the_xid_catalog_can_be_utf16() {
+    let folder = TempDir::new().unwrap();
+    let file = folder.path().join("xids");
+    let text = "\u{feff}31 RESTART_BM from the catalog\r\n";
+    let bytes: Vec<u8> = text.encode_utf16().flat_map(u16::to_le_bytes).collect();
+    std::fs::write(&file, bytes).unwrap();
+    let answers = json!({ "gpus": [gpu(1, json!({}))], "xids": [(0, 31)] });
+    let mut command = probe(&folder, &answers, &["watch", file.to_str().unwrap()]);
+    let mut child = command.stdout(Stdio::piped()).spawn().unwrap();
+    let line = BufReader::new(child.stdout.take().unwrap()).lines().next().unwrap().unwrap();
+    child.kill().unwrap();
+    child.wait().unwrap();
+    assert!(line.contains("from the catalog"), "{line}");
+}
+
 /// The first line that `probe-gpus watch` prints.
 fn first_sample(gpus: &[Value]) -> Value {
     let folder = TempDir::new().unwrap();

@@ -215,7 +215,7 @@ fn config(args: AgentArgs) -> anyhow::Result<Config> {
         Some(addr) => addr,
         None => host_name()?,
     };
-    let xids = args.xids.map(|file| catalogue(file, &args.dir)).transpose().context("--xids")?;
+    args.xids.as_deref().map(check_catalogue).transpose().context("--xids")?;
     let runtime =
         args.container_runtime.map(|name| Runtime::open_with(&name, plain_text)).transpose();
     let container_runtime = runtime.context("--container-runtime")?;
@@ -243,7 +243,7 @@ fn config(args: AgentArgs) -> anyhow::Result<Config> {
         task_user: args.task_user,
         allow_root_buyers: args.allow_root_buyers,
         gpu_services: args.gpu_services,
-        xids,
+        xids: args.xids,
         links: sysfs.map(|sysfs| Links { sysfs, ports: args.ib_ports }),
         container_runtime,
         shim,
@@ -273,20 +273,12 @@ fn config(args: AgentArgs) -> anyhow::Result<Config> {
     })
 }
 
-/// Checks a catalogue of XIDs, and returns the file that the agent is to read. The agent knows only UTF-8 and would pass over anything else, so
-/// it gets a copy in its own folder `dir` where the file was saved in another way.
-fn catalogue(file: PathBuf, dir: &Path) -> anyhow::Result<PathBuf> {
-    let text = plain_text(&file)?;
-    if let Err(error) = Catalogue::parse(&text) {
+/// Checks an XID catalog, because the process that watches the GPUs would ignore an invalid file.
+fn check_catalogue(file: &Path) -> anyhow::Result<()> {
+    if let Err(error) = Catalogue::parse(&plain_text(file)?) {
         bail!("{}, {error}", file.display());
     }
-    if std::fs::read_to_string(&file).is_ok_and(|saved| saved == text) {
-        return Ok(file);
-    }
-    let copy = dir.join("xids.utf8");
-    let written = std::fs::create_dir_all(dir).and_then(|()| std::fs::write(&copy, text));
-    written.with_context(|| format!("cannot write {}", copy.display()))?;
-    Ok(copy)
+    Ok(())
 }
 
 fn plain_text(path: &Path) -> anyhow::Result<String> {
@@ -316,7 +308,6 @@ mod tests {
         let runtime = Runtime::open_with(file.to_str().unwrap(), plain_text).unwrap();
         assert_eq!(runtime.lines, ["run {image} {command}"]);
         save("79 RESTART_BM gone\r\n");
-        let copy = catalogue(file.clone(), &folder.path().join("agent")).unwrap();
-        assert_eq!(std::fs::read_to_string(copy).unwrap(), "79 RESTART_BM gone\n");
+        check_catalogue(&file).unwrap();
     }
 }

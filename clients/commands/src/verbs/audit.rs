@@ -120,7 +120,7 @@ fn read_export(input: impl Read) -> anyhow::Result<String> {
         );
         Ok(())
     })?;
-    Ok(rowen_text::decode(bytes)?)
+    Ok(rowen_text::decode(&bytes)?)
 }
 
 #[cfg(test)]

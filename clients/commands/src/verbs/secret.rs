@@ -89,7 +89,7 @@ fn piped() -> anyhow::Result<String> {
         bytes.len() as u64 <= most,
         "the secret is too large; the limit is {SECRET_BYTES} bytes"
     );
-    let text = rowen_text::decode(bytes).context("cannot read standard input as text")?;
+    let text = rowen_text::decode(&bytes).context("cannot read standard input as text")?;
     Ok(text.strip_suffix('\n').unwrap_or(&text).to_owned())
 }
 

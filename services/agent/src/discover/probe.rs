@@ -45,7 +45,9 @@ pub fn probe_main() -> ExitCode {
 
 fn watch() -> ExitCode {
     // The agent has already validated the file.
-    let named = std::env::args_os().nth(3).and_then(|file| fs::read_to_string(file).ok());
+    let named = std::env::args_os().nth(3).and_then(|file| {
+        rowen_text::read_from(&mut fs::File::open(file).ok()?, u64::from(u32::MAX)).ok()
+    });
     let catalogue = named.and_then(|text| Catalogue::parse(&text).ok()).unwrap_or_default();
     let mut xids = XidFaults::new(catalogue);
     let ended = nvml::watch(|event, gpus| {
