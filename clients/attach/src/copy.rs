@@ -13,6 +13,7 @@ use std::{
 
 use nix::sys::signal::Signal;
 use rowen_api::v1::Launch;
+use rowen_atomic::{Draft, Flush};
 use rowen_client::{CallError, Client};
 use rowen_session::CHUNK_BYTES;
 use rowen_terminal::note;
@@ -167,15 +168,13 @@ fn receive(mut download: Download, path: &Path) -> io::Result<Finish> {
             b"p" => 0o600,
             _ => 0o666,
         };
-        let mut builder = tempfile::Builder::new();
-        builder.prefix(".rowen-cp.").permissions(Permissions::from_mode(mode));
-        let mut file = builder.tempfile_in(path.parent().unwrap_or(&path))?;
+        let mut file = Draft::with_prefix(path.parent().unwrap_or(&path), ".rowen-cp.", mode)?;
         if let Ok(existing) = path.metadata() {
-            file.as_file()
+            file.file()
                 .set_permissions(Permissions::from_mode(existing.permissions().mode() & 0o777))?;
         }
         io::copy(&mut download, &mut file)?;
-        return Ok(Box::new(move || Ok(file.persist(path).map(drop)?)));
+        return Ok(Box::new(move || file.commit(&path, Flush::Nothing)));
     }
     Ok(Box::new(|| Ok(())))
 }

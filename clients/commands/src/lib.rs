@@ -4,7 +4,6 @@
 //! crates that it depends on.
 
 mod args;
-mod atomic;
 mod doctor;
 mod empty;
 mod exit;

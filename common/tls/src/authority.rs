@@ -1,9 +1,9 @@
 //! The cluster's certificate authority (CA), which signs all of the cluster's certificates.
 
 use std::{
-    fs::{self, File, Permissions},
+    fs,
     io::Write,
-    os::unix::fs::{MetadataExt, PermissionsExt, fchown},
+    os::unix::fs::{MetadataExt, fchown},
     path::Path,
     sync::Arc,
     time::{Duration, SystemTime},
@@ -15,6 +15,7 @@ use rcgen::{
     DistinguishedName, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair, KeyUsagePurpose,
     PublicKey, PublicKeyData, SanType,
 };
+use rowen_atomic::{Draft, Flush};
 use rustls::{
     RootCertStore,
     client::{WebPkiServerVerifier, danger::ServerCertVerifier as _},
@@ -209,20 +210,17 @@ pub fn write_secret(path: &Path, contents: &(impl AsRef<[u8]> + ?Sized)) -> anyh
 
 /// Replaces a file atomically and durably. The new file has `mode`, less the umask, from the moment it is created.
 fn replace(path: &Path, bytes: &[u8], mode: u32) -> anyhow::Result<()> {
-    let dir = path.parent().filter(|dir| *dir != Path::new("")).unwrap_or(Path::new("."));
+    let dir = rowen_atomic::directory(path);
     let write = || -> std::io::Result<()> {
-        let permissions = Permissions::from_mode(mode);
-        let mut file = tempfile::Builder::new().permissions(permissions).tempfile_in(dir)?;
+        let mut file = Draft::new(dir, mode)?;
         // A service must still be able to read its key after root has replaced it. Other users cannot change owners.
         if let Ok(old) = fs::metadata(path)
             && fs::metadata(dir)?.uid() == old.uid()
         {
-            let _ = fchown(&file, Some(old.uid()), Some(old.gid()));
+            let _ = fchown(file.file(), Some(old.uid()), Some(old.gid()));
         }
         file.write_all(bytes)?;
-        file.as_file().sync_all()?;
-        file.persist(path)?;
-        File::open(dir)?.sync_all()
+        file.commit(path, Flush::FileAndDirectory)
     };
     write().with_context(|| format!("cannot write {}", path.display()))
 }

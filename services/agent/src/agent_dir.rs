@@ -7,14 +7,14 @@
 
 use std::{
     fs::{self, File},
-    io::{self, Write},
+    io,
     path::{Path, PathBuf},
 };
 
 use anyhow::Context;
 use nix::fcntl::{Flock, FlockArg};
+use rowen_atomic::Flush;
 use rowen_tls::private;
-use tempfile::NamedTempFile;
 
 use crate::{clock, fencing::lease::LeaseFile};
 
@@ -168,11 +168,7 @@ fn read(path: &Path) -> io::Result<Option<String>> {
 
 /// Replaces a file atomically and durably. Only its owner can read it.
 fn write(dir: &Path, name: &str, text: &str) -> io::Result<()> {
-    let mut file = NamedTempFile::new_in(dir)?;
-    file.write_all(text.as_bytes())?;
-    file.as_file().sync_all()?;
-    file.persist(dir.join(name))?;
-    File::open(dir)?.sync_all()
+    rowen_atomic::replace(&dir.join(name), text.as_bytes(), 0o600, Flush::FileAndDirectory)
 }
 
 #[cfg(test)]

@@ -7,6 +7,7 @@ use std::{
     path::Path,
 };
 
+use rowen_atomic::{Draft, Flush};
 use serde::{Serialize, de::DeserializeOwned};
 
 /// Reads and parses a JSON file.
@@ -35,16 +36,14 @@ fn replace<T: Serialize>(path: &Path, value: &T, mode: u32) -> io::Result<()> {
     let mut bytes = serde_json::to_vec(value)?;
     bytes.push(b'\n');
     // The name is fixed rather than random, because shims are often killed and must not leave files that accumulate.
-    let temporary = path.with_extension("tmp");
     let write = || {
-        let mut file = private_file(&temporary)?;
-        file.set_permissions(Permissions::from_mode(mode))?;
-        file.write_all(&bytes)?;
-        fs::rename(&temporary, path)
+        let mut draft = Draft::reusing(path.with_extension("tmp"), 0o600)?;
+        draft.file().set_permissions(Permissions::from_mode(mode))?;
+        draft.write_all(&bytes)?;
+        draft.commit(path, Flush::Nothing)
     };
     let full = [io::ErrorKind::StorageFull, io::ErrorKind::QuotaExceeded];
     write().or_else(|error| {
-        let _ = fs::remove_file(&temporary);
         match File::options().write(true).open(path) {
             // The disk has no space for a second file, but the new text fits into the old file's blocks. Readers may
             // briefly see invalid content.

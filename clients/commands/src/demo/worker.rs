@@ -8,6 +8,7 @@ use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail, ensure};
+use rowen_atomic::Flush;
 use rowen_client::boottime_ns;
 use rowen_terminal::note;
 use tokio::signal::unix::{SignalKind, signal};
@@ -63,7 +64,12 @@ impl Work {
     fn run(self, started_ns: u64) -> Result<ExitCode> {
         if let Some(folder) = &self.stamp {
             let name = std::env::var("ROWEN_JOB_ID").unwrap_or_else(|_| "bare".into());
-            crate::atomic::replace(&folder.join(name), &started_ns.to_string())?;
+            rowen_atomic::replace(
+                &folder.join(name),
+                started_ns.to_string().as_bytes(),
+                0o666,
+                Flush::Nothing,
+            )?;
             return Ok(ExitCode::SUCCESS);
         }
         let journal = Journal::begin()?;

@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result};
 use rowen_api::v1::Fabric;
+use rowen_atomic::Flush;
 use rowen_local::{Cluster, Gateway, Options, Timing, fabric, free_address, interrupted};
 use rowen_server::convert::fabric_to_proto;
 use rowen_spec::{Source, read_fabric};
@@ -197,7 +198,7 @@ fn write_ready(cluster: &Cluster, gateway: &Gateway, path: &Path) -> Result<()> 
         server_pid: server,
         simulated: true,
     };
-    crate::atomic::replace(path, &serde_json::to_string(&ready)?)
+    rowen_atomic::replace(path, &serde_json::to_vec(&ready)?, 0o666, Flush::Nothing)
         .with_context(|| format!("--ready-file: cannot write {}", path.display()))
 }
 

@@ -8,11 +8,11 @@ use std::time::Duration;
 use anyhow::Context as _;
 use clap::Args;
 use rowen_api::v1::BackupRequest;
+use rowen_atomic::{Draft, Flush};
 use rowen_client::{CallError, now_ms};
 use rowen_server::{Passphrase, Restore, backup::BackupError};
 use rowen_terminal::note;
 use rowen_views::BackupView;
-use tempfile::NamedTempFile;
 
 use super::file::read_checked;
 use super::serve::ServeArgs;
@@ -20,7 +20,7 @@ use super::session::Session;
 use crate::exit::{Outcome, UsageError};
 use crate::global::GlobalArgs;
 use crate::output::{Output, words};
-use crate::{atomic, guard, moment};
+use crate::{guard, moment};
 
 /// `cluster backup`.
 #[derive(Debug, Args)]
@@ -135,17 +135,16 @@ pub(super) async fn take(session: &mut Session, args: BackupArgs) -> Outcome {
         return Err(UsageError(text).into());
     }
     let cannot = || format!("cannot write {}", file.display());
-    // A backup contains the environment variables of jobs, so it keeps tempfile's mode 0600.
-    let mut temporary = NamedTempFile::new_in(atomic::directory(&file)).with_context(cannot)?;
-    let missing_keys = download(session, request, temporary.as_file_mut(), &file).await?;
+    // A backup contains the environment variables of jobs, so only its owner may read it.
+    let mut temporary = Draft::new(rowen_atomic::directory(&file), 0o600).with_context(cannot)?;
+    let missing_keys = download(session, request, &mut temporary, &file).await?;
     let view = BackupView { missing_keys, ..check(temporary.path(), &file)? };
     if passphrase_file.is_some() && !view.has_keys {
         anyhow::bail!(
             "the replica is too old to include its keys; upgrade it, or omit --passphrase-file"
         );
     }
-    temporary.persist(&file).with_context(cannot)?;
-    File::open(atomic::directory(&file)).and_then(|dir| dir.sync_all()).with_context(cannot)?;
+    temporary.commit(&file, Flush::FileAndDirectory).with_context(cannot)?;
     if !view.missing_keys.is_empty() {
         note(&format!(
             "the backup lacks these keys of the replica, which a restore needs: {}. Keep a private copy of them, or \
@@ -156,11 +155,11 @@ pub(super) async fn take(session: &mut Session, args: BackupArgs) -> Outcome {
     session.print(&view, sentence)
 }
 
-/// Writes the backup to `out` and syncs it. Errors name the final `file`. Returns the keys that the backup lacks.
+/// Writes the backup to `out`. Errors name the final `file`. Returns the keys that the backup lacks.
 async fn download(
     session: &mut Session,
     request: BackupRequest,
-    out: &mut File,
+    out: &mut Draft,
     file: &Path,
 ) -> anyhow::Result<Vec<String>> {
     let cannot = || format!("cannot write {}", file.display());
@@ -175,7 +174,6 @@ async fn download(
             );
         }
     }
-    out.sync_all().with_context(cannot)?;
     Ok(missing_keys)
 }
 

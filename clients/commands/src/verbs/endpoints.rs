@@ -7,12 +7,12 @@ use std::time::Duration;
 use anyhow::{Context as _, ensure};
 use clap::Args;
 use rowen_api::v1::{Endpoints, GetEndpointsRequest};
+use rowen_atomic::Flush;
 use rowen_client::{CallError, now_ms};
 use rowen_terminal::{Printable, note};
 use tokio::process::Command;
 
 use super::session::Session;
-use crate::atomic;
 use crate::exit::{DONE, Outcome};
 use crate::output::endpoints::{self, Router};
 
@@ -104,7 +104,8 @@ async fn publish(
     written.iter_mut().for_each(String::clear);
     match &args.file {
         // Envoy detects only a file that is moved into place.
-        Some(file) => atomic::replace(file, &text)
+        // Other users, such as a router, may need to read the file.
+        Some(file) => rowen_atomic::replace(file, text.as_bytes(), 0o666, Flush::Nothing)
             .with_context(|| format!("--file: cannot write {}", file.display()))?,
         None if args.exec.is_some() => {}
         None => session.out.emit(all, |all| match args.router {

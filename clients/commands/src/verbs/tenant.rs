@@ -13,6 +13,7 @@ use std::path::{Path, PathBuf};
 use anyhow::Context as _;
 use clap::{Subcommand, builder::NonEmptyStringValueParser};
 use rowen_api::v1::{WhoAmIRequest, WhoAmIResponse};
+use rowen_atomic::Flush;
 use rowen_client::{CallError, Client, now_ms};
 use rowen_gateway::batches::store::Store;
 use rowen_terminal::{Printable, note};
@@ -105,7 +106,7 @@ async fn export_all(
     };
     let manifest = format!("{}\n", Printable::document(&serde_json::to_string_pretty(&view)?));
     let path = to.join("manifest.json");
-    crate::atomic::replace(&path, &manifest)
+    rowen_atomic::replace(&path, manifest.as_bytes(), 0o666, Flush::Nothing)
         .with_context(|| format!("cannot write {}", path.display()))?;
     session.print(&view, |view| output::show(view, &to, session.out.colour))
 }

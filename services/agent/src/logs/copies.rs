@@ -17,6 +17,7 @@ use std::{
 
 use nix::libc;
 use rowen_api::v1::LogGap;
+use rowen_atomic::{Draft, Flush};
 use tokio::time::sleep;
 
 use crate::{
@@ -145,9 +146,7 @@ fn own_folder(folder: &Path, name: &str, spec: &Spec) -> io::Result<File> {
 fn write(mut log: Log, path: &Path, spec: &Spec) -> io::Result<()> {
     as_task_user(spec, || {
         // The name is fixed, so that the next attempt replaces a partial copy left by a killed agent.
-        let temporary = path.with_extension("part");
-        let _ = fs::remove_file(&temporary);
-        let mut file = File::options().write(true).create_new(true).mode(0o600).open(&temporary)?;
+        let mut file = Draft::named(path.with_extension("part"), 0o600)?;
         while let Some(part) = log.next(true) {
             match part {
                 Part::Text(text) => file.write_all(&text)?,
@@ -159,7 +158,7 @@ fn write(mut log: Log, path: &Path, spec: &Spec) -> io::Result<()> {
                 }
             }
         }
-        fs::rename(&temporary, path)
+        file.commit(path, Flush::Nothing)
     })
 }
 

@@ -2,7 +2,7 @@
 
 use std::{
     fs,
-    io::{ErrorKind, Write as _},
+    io::ErrorKind,
     os::unix::{fs::symlink, net::UnixStream},
     path::Path,
     time::Duration,
@@ -11,6 +11,7 @@ use std::{
 use anyhow::{Context as _, ensure};
 use prost::Message as _;
 use rowen_api::v1::{Frame, SessionSpec, session_spec::Kind};
+use rowen_atomic::Flush;
 use tokio::{
     io::{AsyncReadExt as _, AsyncWriteExt as _},
     net::unix::{OwnedReadHalf, OwnedWriteHalf},
@@ -86,9 +87,8 @@ fn request(entrance: &Entrance, session: String, start: Option<SessionSpec>) -> 
     }
     let write = || -> anyhow::Result<()> {
         session_dir::create(&dir)?;
-        let mut file = tempfile::NamedTempFile::new_in(&dir)?;
-        file.write_all(&SessionSpec { node_addr: entrance.addr.clone(), ..start }.encode_to_vec())?;
-        file.persist(dir.join(session_dir::SPEC))?;
+        let spec = SessionSpec { node_addr: entrance.addr.clone(), ..start }.encode_to_vec();
+        rowen_atomic::replace(&dir.join(session_dir::SPEC), &spec, 0o600, Flush::Nothing)?;
         Ok(())
     };
     write().context("cannot write to the task's directory")?;

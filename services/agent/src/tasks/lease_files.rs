@@ -12,7 +12,7 @@ use std::{
 };
 
 use rowen_api::v1::{DesiredTask, LeaseAccess};
-use tempfile::NamedTempFile;
+use rowen_atomic::{Draft, Flush};
 
 use crate::{spec, user};
 
@@ -61,11 +61,10 @@ fn install_peer_key(dir: &Path, key: &str) -> io::Result<()> {
         return Ok(());
     }
     let owner = fs::metadata(&own)?;
-    let mut file = NamedTempFile::new_in(dir)?;
+    let mut file = Draft::new(dir, 0o600)?;
     writeln!(file, "{key}")?;
-    fchown(file.as_file(), Some(owner.uid()), None)?;
-    file.persist(own.join("peer_key"))?;
-    Ok(())
+    fchown(file.file(), Some(owner.uid()), None)?;
+    file.commit(&own.join("peer_key"), Flush::Nothing)
 }
 
 fn replace(dir: &Path, name: &str, lines: impl Iterator<Item = String>) -> io::Result<()> {
@@ -74,9 +73,8 @@ fn replace(dir: &Path, name: &str, lines: impl Iterator<Item = String>) -> io::R
     if fs::read_to_string(&path).is_ok_and(|old| old == text) {
         return Ok(());
     }
-    let mut file = NamedTempFile::new_in(dir)?;
+    let mut file = Draft::new(dir, 0o600)?;
     file.write_all(text.as_bytes())?;
-    file.as_file().set_permissions(Permissions::from_mode(0o644))?;
-    file.persist(path)?;
-    Ok(())
+    file.file().set_permissions(Permissions::from_mode(0o644))?;
+    file.commit(&path, Flush::Nothing)
 }

@@ -5,7 +5,6 @@
 use std::{
     fs,
     io::{self, Write as _},
-    os::unix::fs::OpenOptionsExt as _,
     path::{Path, PathBuf},
     sync::{Arc, Mutex, atomic::Ordering::Relaxed},
     time::Duration,
@@ -13,6 +12,7 @@ use std::{
 
 use prost::Message as _;
 use rowen_api::v1::{CatalogUpdate, SyncGatewayResponse};
+use rowen_atomic::{Draft, Flush};
 use tokio::{
     task::spawn_blocking,
     time::{Instant, sleep},
@@ -73,13 +73,10 @@ impl Saver {
         let links = self.links.as_ref().map(|links| links.to_response()).unwrap_or_default();
         let mut bytes = SyncGatewayResponse { gateways, ..links }.encode_length_delimited_to_vec();
         bytes.extend(catalog.encode_length_delimited_to_vec());
-        let new = dir.join(FILE).with_extension("new");
         // The catalog contains the keys of the engines.
-        let mut file =
-            fs::File::options().write(true).create(true).truncate(true).mode(0o600).open(&new)?;
-        file.write_all(&bytes)?;
-        file.sync_data()?;
-        fs::rename(new, dir.join(FILE))
+        let mut draft = Draft::reusing(dir.join(FILE).with_extension("new"), 0o600)?;
+        draft.write_all(&bytes)?;
+        draft.commit(&dir.join(FILE), Flush::File)
     }
 }
 

@@ -12,6 +12,7 @@ use std::{
 
 use prost::Message as _;
 use rowen_api::v1::ReportTokensRequest;
+use rowen_atomic::{Draft, Flush};
 use xxhash_rust::xxh3::xxh3_64;
 
 use crate::config::StartError;
@@ -94,11 +95,9 @@ fn decode(bytes: &[u8]) -> Option<ReportTokensRequest> {
 
 /// Replaces a file with one line, so that readers see all of it or none.
 pub(crate) fn replace(path: &Path, line: &str) -> io::Result<()> {
-    let new = path.with_extension("new");
-    let mut file = File::create(&new)?;
-    writeln!(file, "{line}")?;
-    file.sync_data()?;
-    fs::rename(new, path)
+    let mut draft = Draft::reusing(path.with_extension("new"), 0o666)?;
+    writeln!(draft, "{line}")?;
+    draft.commit(path, Flush::File)
 }
 
 #[cfg(test)]

@@ -3,7 +3,7 @@
 
 use std::{
     collections::VecDeque,
-    fs::{self, File},
+    fs,
     io::Write as _,
     path::Path,
     sync::Arc,
@@ -13,6 +13,7 @@ use std::{
 use anyhow::{Context, bail};
 use futures::future::BoxFuture;
 use rowen_api::v1::{self, cluster_service_client::ClusterServiceClient};
+use rowen_atomic::{Draft, Flush};
 use rowen_raft::{
     ClusterId, RaftMember, Replica, ReplicaConfig, ReplicaId, dial_by, disk::RealDisk,
 };
@@ -79,15 +80,10 @@ impl Identity {
     pub(crate) fn save(self, dir: &Path) -> anyhow::Result<()> {
         rowen_tls::private::create(dir)
             .with_context(|| format!("data: cannot create {}", dir.display()))?;
-        let mut file = tempfile::Builder::new()
-            .prefix(FILE)
-            .tempfile_in(dir)
+        let mut file = Draft::with_prefix(dir, FILE, 0o600)
             .with_context(|| format!("data: cannot write to {}", dir.display()))?;
         file.write_all(toml::to_string(&self)?.as_bytes())?;
-        file.as_file().sync_all()?;
-        file.persist(dir.join(FILE))?;
-        File::open(dir)?.sync_all()?;
-        Ok(())
+        Ok(file.commit(&dir.join(FILE), Flush::FileAndDirectory)?)
     }
 }
 

@@ -1,7 +1,7 @@
 //! Writes a backup every hour to the configured directory, and keeps the most recent backups.
 
 use std::{
-    fs::{self, File},
+    fs,
     io::Write as _,
     path::{Path, PathBuf},
     sync::{
@@ -12,6 +12,7 @@ use std::{
 };
 
 use jiff::Timestamp;
+use rowen_atomic::{Draft, Flush};
 use rowen_raft::{Replica, task};
 use rowen_state::{Cluster, ReplicaId};
 use tokio::time::{sleep, timeout};
@@ -162,20 +163,15 @@ fn write(
 ) -> anyhow::Result<Coverage> {
     fs::create_dir_all(folder)?;
     // The name is fixed so that partial backups left by crashes do not accumulate.
-    let unfinished = format!("{own}unfinished");
-    let _ = fs::remove_file(folder.join(&unfinished));
-    // A backup contains every job's `env` values, so it keeps tempfile's mode 0600.
-    let mut file =
-        tempfile::Builder::new().prefix(&unfinished).rand_bytes(0).tempfile_in(folder)?;
+    // A backup contains every job's `env` values, so only its owner may read it.
+    let mut file = Draft::named(folder.join(format!("{own}unfinished")), 0o600)?;
     let coverage = backup::write(view, replica, keys, |chunk| Ok(file.write_all(&chunk)?))?;
     let extension = match coverage {
         Coverage::Whole => ".backup",
         Coverage::WithGap => PARTIAL,
     };
     let name = stem(own, unix_s()) + extension;
-    file.as_file().sync_all()?;
-    file.persist(folder.join(name))?;
-    File::open(folder)?.sync_all()?;
+    file.commit(&folder.join(name), Flush::FileAndDirectory)?;
     let files = list(folder, own)?;
     for old in expired(&files, KEPT) {
         fs::remove_file(folder.join(old))?;

@@ -1,9 +1,10 @@
 //! Marks a data directory whose cluster a restore has replaced. The mark keeps the old replicas from forming a quorum
 //! while the restored cluster is down.
 
-use std::{fs, io::Write as _, path::Path};
+use std::{fs, path::Path};
 
 use anyhow::{Context as _, bail};
+use rowen_atomic::Flush;
 
 use crate::consensus::incarnation::Superseded;
 
@@ -11,11 +12,8 @@ const FILE: &str = "superseded";
 
 /// Records the incarnation of the restored cluster.
 pub(crate) fn mark(dir: &Path, incarnation: u64) -> std::io::Result<()> {
-    let mut file = tempfile::NamedTempFile::new_in(dir)?;
-    writeln!(file, "{incarnation}")?;
-    file.as_file().sync_all()?;
-    file.persist(dir.join(FILE))?;
-    fs::File::open(dir)?.sync_all()
+    let line = format!("{incarnation}\n");
+    rowen_atomic::replace(&dir.join(FILE), line.as_bytes(), 0o600, Flush::FileAndDirectory)
 }
 
 /// Refuses a marked directory. If the operator ignores the incarnation in the mark, the mark is removed.

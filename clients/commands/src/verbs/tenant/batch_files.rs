@@ -6,10 +6,10 @@ use std::path::Path;
 use anyhow::Result;
 use futures::TryStreamExt as _;
 use rowen_api::v1::ListBatchFilesRequest;
+use rowen_atomic::{Draft, Flush};
 use rowen_client::Client;
 use rowen_gateway::batches::store::Store;
 use serde_json::json;
-use tempfile::NamedTempFile;
 
 use super::sink::Sink;
 
@@ -27,11 +27,11 @@ pub(super) async fn export(
             "id": file.id, "filename": file.name, "bytes": file.bytes, "path": name,
             "created_unix_ms": file.created_unix_ms,
         })])?;
-        let (mut copy, mut segments) = (NamedTempFile::new_in(dir)?, store.read(file, 8));
+        let (mut copy, mut segments) = (Draft::new(dir, 0o600)?, store.read(file, 8));
         while let Some(segment) = segments.try_next().await? {
             copy.write_all(&segment)?;
         }
-        copy.persist(dir.join(name))?;
+        copy.commit(&dir.join(name), Flush::Nothing)?;
     }
     Ok(())
 }

@@ -3,25 +3,21 @@
 use std::io::{self, BufWriter, Write as _};
 use std::path::Path;
 
+use rowen_atomic::{Draft, Flush};
 use rowen_terminal::escape;
 use serde::Serialize;
 use sha2::{Digest as _, Sha256};
-use tempfile::NamedTempFile;
 
 /// A file that only its owner can read, because job environments can contain credentials.
 pub(super) struct Sink {
-    file: BufWriter<NamedTempFile>,
+    file: BufWriter<Draft>,
     hash: Sha256,
     lines: u64,
 }
 
 impl Sink {
     pub(super) fn new(dir: &Path) -> io::Result<Sink> {
-        Ok(Sink {
-            file: BufWriter::new(NamedTempFile::new_in(dir)?),
-            hash: Sha256::new(),
-            lines: 0,
-        })
+        Ok(Sink { file: BufWriter::new(Draft::new(dir, 0o600)?), hash: Sha256::new(), lines: 0 })
     }
 
     /// Writes each record as one line.
@@ -42,7 +38,7 @@ impl Sink {
 
     /// Renames the file to `path`, and returns its number of lines and its hash.
     pub(super) fn finish(self, path: &Path) -> io::Result<(u64, String)> {
-        self.file.into_inner()?.persist(path)?;
+        self.file.into_inner()?.commit(path, Flush::Nothing)?;
         Ok((self.lines, self.hash.finalize().iter().map(|byte| format!("{byte:02x}")).collect()))
     }
 }
