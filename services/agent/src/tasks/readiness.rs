@@ -11,6 +11,7 @@ use nix::{
     sys::signal::{Signal, killpg},
     unistd::Pid,
 };
+use percent_encoding::{AsciiSet, CONTROLS, utf8_percent_encode};
 use reqwest::{Client, header, redirect::Policy};
 use tokio::{
     net::TcpStream,
@@ -148,12 +149,17 @@ async fn answers(target: &Target, port: u16) -> anyhow::Result<()> {
 
 /// Percent-encodes the characters that users write in a path but that a URL must escape, such as `"` and spaces.
 fn escaped(path: &str) -> String {
-    let escape = |byte: u8| match byte {
-        b' ' | b'"' | b'#' | b'\\' | b'<' | b'>' | b'`' | b'{' | b'}' => format!("%{byte:02X}"),
-        b'!'..=b'~' => char::from(byte).to_string(),
-        _ => format!("%{byte:02X}"),
-    };
-    path.bytes().map(escape).collect()
+    const ESCAPED: &AsciiSet = &CONTROLS
+        .add(b' ')
+        .add(b'"')
+        .add(b'#')
+        .add(b'\\')
+        .add(b'<')
+        .add(b'>')
+        .add(b'`')
+        .add(b'{')
+        .add(b'}');
+    utf8_percent_encode(path, ESCAPED).to_string()
 }
 
 async fn runs(target: &Target, limit: Duration) -> Result<(), String> {
