@@ -12,7 +12,7 @@ use std::{
     time::Duration,
 };
 
-use futures::{StreamExt as _, stream::FuturesUnordered};
+use futures::{StreamExt as _, future::Either, stream::FuturesUnordered};
 use hyper::service::service_fn;
 use hyper_util::{
     rt::{TokioExecutor, TokioIo},
@@ -30,6 +30,7 @@ use tokio_rustls::TlsAcceptor;
 use self::{https::Https, site::Site};
 use crate::api::{
     activity::Activity,
+    cors,
     proxy::{Paths, Proxy, handle},
 };
 
@@ -126,8 +127,14 @@ impl Client<'_> {
         peer: IpAddr,
     ) {
         let activity = Activity::new(peer);
+        let has_cors = self.paths.api && !self.proxy.config.cors_origins.is_empty();
         let service = service_fn(|request| {
-            Box::pin(handle(self.proxy.clone(), activity.clone(), self.paths.clone(), request))
+            let (proxy, activity, paths) =
+                (self.proxy.clone(), activity.clone(), self.paths.clone());
+            match has_cors {
+                true => Either::Left(cors::handle(proxy, activity, paths, request)),
+                false => Either::Right(Box::pin(handle(proxy, activity, paths, request))),
+            }
         });
         let mut builder = auto::Builder::new(TokioExecutor::new());
         builder.http1().max_buf_size(BUFFER_BYTES);

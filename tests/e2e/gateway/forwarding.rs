@@ -203,12 +203,16 @@ async fn a_connection_that_the_engine_has_closed_causes_no_error() {
 async fn only_listed_origins_pass_a_preflight() {
     let rig =
         Rig::with("vllm", |config| config.cors_origins = vec!["https://app.example".into()]).await;
-    for (origin, status) in [("https://app.example", 204), ("https://other.example", 405)] {
+    for (origin, is_listed) in [("https://app.example", true), ("https://other.example", false)] {
         let headers = [("origin", origin), ("access-control-request-headers", "authorization")];
         let reply = rig.send("OPTIONS", CHAT, &headers, "").await;
-        assert_eq!(reply.status(), status);
-        assert_eq!(reply.headers().contains_key("access-control-allow-origin"), status == 204);
-        assert_eq!(reply.headers().contains_key("access-control-allow-headers"), status == 204);
+        assert_eq!(reply.status(), 204);
+        assert_eq!(reply.headers().contains_key("access-control-allow-origin"), is_listed);
+        assert_eq!(reply.headers()["access-control-allow-headers"], "authorization");
+        // A page must also be able to read an error.
+        let reply = rig.send("POST", CHAT, &[("origin", origin)], chat(json!({}))).await;
+        assert_eq!(reply.status(), 401);
+        assert_eq!(reply.headers().contains_key("access-control-allow-origin"), is_listed);
     }
 }
 

@@ -1,6 +1,18 @@
 //! Lets web pages from the configured origins call the gateway. Browsers send no cookies, because keys are headers.
 
-use http::{HeaderMap, HeaderValue, header};
+use std::{convert::Infallible, sync::Arc, time::Duration};
+
+use futures::{TryFutureExt as _, future::BoxFuture};
+use http::{Method, StatusCode};
+use http_body_util::{Either, Full};
+use hyper::body::Incoming;
+use tower::{Layer as _, ServiceExt as _, service_fn};
+use tower_http::cors::{AllowHeaders, AllowOrigin, Any, CorsLayer};
+
+use crate::api::{
+    activity::Activity,
+    proxy::{self, Paths, Proxy, Response},
+};
 
 /// Returns an origin in the form in which browsers send it, or `*`.
 pub fn parse_origin(text: &str) -> Result<String, &'static str> {
@@ -17,33 +29,35 @@ pub fn parse_origin(text: &str) -> Result<String, &'static str> {
     }
 }
 
-/// Adds the response headers for the request's origin. Returns whether the origin is allowed.
-pub(crate) fn allow(origins: &[String], request: &HeaderMap, response: &mut HeaderMap) -> bool {
-    if origins.is_empty() {
-        return false;
-    }
-    response.insert(header::VARY, HeaderValue::from_static("origin"));
-    let is_listed = |origin: &&HeaderValue| {
+/// Like [`proxy::handle`], but also adds the CORS headers and answers preflight requests.
+pub(crate) fn handle(
+    proxy: Arc<Proxy>,
+    activity: Arc<Activity>,
+    paths: Paths,
+    request: http::Request<Incoming>,
+) -> BoxFuture<'static, Result<Response, Infallible>> {
+    let config = proxy.config.clone();
+    let is_listed = AllowOrigin::predicate(move |origin, _| {
         let matches = |listed: &str| origin.as_bytes().eq_ignore_ascii_case(listed.as_bytes());
-        origins.iter().any(|listed| listed == "*" || matches(listed))
-    };
-    let Some(origin) = request.get(header::ORIGIN).filter(is_listed) else { return false };
-    response.insert(header::ACCESS_CONTROL_ALLOW_ORIGIN, origin.clone());
-    response.insert(header::ACCESS_CONTROL_EXPOSE_HEADERS, HeaderValue::from_static("*"));
-    true
-}
-
-/// Adds the headers that answer a preflight request.
-pub(crate) fn preflight(request: &HeaderMap, response: &mut HeaderMap) {
-    response.insert(
-        header::ACCESS_CONTROL_ALLOW_METHODS,
-        HeaderValue::from_static("GET, POST, DELETE"),
-    );
-    response.insert(header::ACCESS_CONTROL_MAX_AGE, HeaderValue::from_static("7200"));
-    // A wildcard would not cover `Authorization`.
-    if let Some(names) = request.get(header::ACCESS_CONTROL_REQUEST_HEADERS) {
-        response.insert(header::ACCESS_CONTROL_ALLOW_HEADERS, names.clone());
-    }
+        config.cors_origins.iter().any(|listed| listed == "*" || matches(listed))
+    });
+    let cors = CorsLayer::new()
+        .allow_origin(is_listed)
+        .allow_methods([Method::GET, Method::POST, Method::DELETE])
+        .allow_headers(AllowHeaders::mirror_request()) // A wildcard would not cover `Authorization`.
+        .expose_headers(Any)
+        .max_age(Duration::from_secs(7_200));
+    // The layer answers a preflight request with the default body, which is `None`.
+    let routes = service_fn(move |request| {
+        let response = proxy::handle(proxy.clone(), activity.clone(), paths.clone(), request);
+        response.map_ok(|response| response.map(Some))
+    });
+    Box::pin(cors.layer(routes).oneshot(request).map_ok(|mut response| {
+        if response.body().is_none() {
+            *response.status_mut() = StatusCode::NO_CONTENT;
+        }
+        response.map(|body| body.unwrap_or_else(|| Either::Left(Full::default())))
+    }))
 }
 
 #[cfg(test)]

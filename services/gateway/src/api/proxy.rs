@@ -22,7 +22,7 @@ use crate::{
         activity::Activity,
         auth::Authenticator,
         batches::Api,
-        body, cors, marketplace, pages, receipts,
+        body, marketplace, pages, receipts,
         reply::{Chunks, Reply},
         responses,
     },
@@ -129,21 +129,11 @@ pub(crate) async fn handle(
         headers,
         model,
     };
-    let is_cors = paths.api
-        && cors::allow(&proxy.config.cors_origins, &exchange.head.headers, &mut exchange.headers);
     let mut download = None;
     if exchange.head.uri.path().starts_with("/v1/") {
         proxy.authenticator.await_catalog().await;
     }
     let result = match route {
-        _ if is_cors && exchange.head.method == Method::OPTIONS => {
-            cors::preflight(&exchange.head.headers, &mut exchange.headers);
-            Ok(Answer::Whole {
-                status: StatusCode::NO_CONTENT,
-                content_type: None,
-                body: Bytes::new(),
-            })
-        }
         Some(route) => exchange.infer(route, &paths).await,
         None if paths.api
             && matches!(exchange.collection(), "files" | "batches" | "receipts" | "responses") =>
