@@ -1,5 +1,5 @@
 //! A rolling upgrade: replicas of two builds share a cluster, while clients submit jobs and send commands that are
-//! rejected. If the release has them, a job with roles, a `rowen exec` session, gateway streams and a batch also run
+//! rejected. A job with roles, a `rowen exec` session, gateway streams and a batch also run
 //! throughout. The order is that of `docs/guides/upgrade.md`: the replicas, the agents, and then the gateway.
 //!
 //! `cargo xtask upgrade` runs this test. It sets `ROWEN_OLD` to the release's binary,
@@ -44,7 +44,7 @@ use std::time::{Duration, Instant};
 
 use nix::sys::signal::Signal;
 use rowen_api::v1::{RemoveQueueRequest, queue_service_client::QueueServiceClient};
-use rowen_state::{Feature, codec::READS_VERSION};
+use rowen_state::codec::READS_VERSION;
 use serde_json::{Value, json};
 
 use crate::group::Group;
@@ -83,10 +83,8 @@ fn replicas_of_two_builds_share_a_cluster() {
     group.ok(&["queue", "set", "default"]);
     group.ok(&["queue", "set", "lab"]);
     group.ok(&["queue", "set", "team", "--parent", "lab"]);
-    let has_streams = Feature::HostedModels.is_in(old_version);
-    let on_n2: &[&str] = if has_streams { &["--nodes", "n2"] } else { &[] };
-    let mut long = LongJob::start(&group, old_version, on_n2);
-    let streams = has_streams.then(|| Streams::start(&mut group, old_version, &long.id));
+    let mut long = LongJob::start(&group);
+    let streams = Streams::start(&mut group, &long.id);
     let mut figures = Figures::new();
 
     let stop = AtomicBool::new(false);
@@ -113,9 +111,9 @@ fn replicas_of_two_builds_share_a_cluster() {
 
     // A gang spans agents of both builds. The old agent starts its task with the binary that has replaced its own.
     // Beside the engines, each node has room for only one worker with two GPUs.
-    run_gang(&group, if has_streams { "2" } else { "7" });
+    run_gang(&group, "2");
     upgrade_agent(&mut group, "n1", Signal::SIGTERM);
-    figures.extend(streams.into_iter().flat_map(|streams| streams.finish(&mut group)));
+    figures.extend(streams.finish(&mut group));
     run_gang(&group, "7");
     long.restart_replica(&group);
     figures.push(("restarts of one replica in a job with roles".to_owned(), json!(long.restarts)));
@@ -332,7 +330,6 @@ fn old_binary_refuses_new_data(group: &mut Group, old: &Path, version: u32) {
         .unwrap();
     let ended = wait("the old binary to refuse", 30, || child.try_wait().unwrap());
     assert!(!ended.success());
-    // The releases word the rest of this message differently.
     let said = std::io::read_to_string(child.stderr.take().unwrap()).unwrap();
     assert!(said.contains(&format!(" up to {version}; ")), "{said}");
     group.serve(3);

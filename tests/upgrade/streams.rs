@@ -11,7 +11,6 @@ use std::time::Duration;
 use nix::sys::signal::Signal;
 use rowen_lab::load::{Chat, Load};
 use rowen_lab::sim::engine::expected_answer;
-use rowen_state::Feature;
 use serde_json::{Value, json};
 use tokio::runtime::Runtime;
 
@@ -35,7 +34,7 @@ pub(super) struct Streams {
     gateway: Curl,
     /// The instances that the release started, one on each node.
     instances: Vec<u64>,
-    batch: Option<Batch>,
+    batch: Batch,
     /// Dropping this ends the session.
     stop_session: Sender<()>,
     session: JoinHandle<u64>,
@@ -43,9 +42,8 @@ pub(super) struct Streams {
 
 impl Streams {
     /// Serves a model on every node, starts its clients, and opens a session in `job`.
-    pub(super) fn start(group: &mut Group, version: u32, job: &str) -> Streams {
-        let has_batches = Feature::Batches.is_in(version);
-        let url = start_gateway(group, has_batches);
+    pub(super) fn start(group: &mut Group, job: &str) -> Streams {
+        let url = start_gateway(group);
         let command = format!("exec '{}' sim engine", group.exe.display());
         // Each engine takes more than half of a node, and the two leave room for the test's jobs.
         let filler = json!({
@@ -58,7 +56,7 @@ impl Streams {
         let runtime = Runtime::new().unwrap();
         let urls = [url.clone()];
         let load = runtime.block_on(async { Load::start(&urls, &secret, &chat(), CLIENTS) });
-        let batch = has_batches.then(|| Batch::start(group, &gateway));
+        let batch = Batch::start(group, &gateway);
 
         let mut client = Client::start(group, &["exec", job, "--", "cat"]);
         echo(&mut client, 0);
@@ -81,9 +79,7 @@ impl Streams {
 
     /// Checks that nothing was lost or repeated, upgrades the gateway, and removes the model.
     pub(super) fn finish(self, group: &mut Group) -> Figures {
-        if let Some(batch) = &self.batch {
-            batch.wait_progress(&self.gateway);
-        }
+        self.batch.wait_progress(&self.gateway);
         drop(self.stop_session);
         let lines = self.session.join().unwrap();
         let old = self.runtime.block_on(self.load.stop());
@@ -93,12 +89,11 @@ impl Streams {
         assert_eq!(instances(group), self.instances, "an engine was replaced");
 
         let last_input = stop_gateway_during_stream(group, &self.url, &self.secret);
-        let url = start_gateway(group, self.batch.is_some());
+        let url = start_gateway(group);
         let gateway = connect(&Curl::new(url.clone()), &self.secret);
         let new = self.runtime.block_on(Load::run(&[url], &self.secret, &chat(), CLIENTS, 4));
         assert_all_served(&new);
-        let (batched, batch_input) =
-            self.batch.map_or((0, 0), |batch| batch.finish(group, &gateway));
+        let (batched, batch_input) = self.batch.finish(group, &gateway);
         group.end_gateway("g1", Signal::SIGTERM);
 
         let answers = old.served + 1 + new.served;
@@ -141,10 +136,9 @@ fn stop_gateway_during_stream(group: &mut Group, url: &str, secret: &str) -> u64
     events.last().unwrap()["usage"]["prompt_tokens"].as_u64().unwrap()
 }
 
-fn start_gateway(group: &mut Group, has_batches: bool) -> String {
+fn start_gateway(group: &mut Group) -> String {
     let store = group.folder.join("batches");
-    let flags = ["--batch-store", store.to_str().unwrap()];
-    group.start_gateway("g1", if has_batches { &flags } else { &[] })
+    group.start_gateway("g1", &["--batch-store", store.to_str().unwrap()])
 }
 
 /// A request whose answer takes three seconds, so that every restart happens during some answers.
