@@ -10,6 +10,7 @@ pub(crate) mod isolation;
 pub(crate) mod new_defaults;
 pub(crate) mod node;
 pub(crate) mod policies;
+pub(crate) mod releases;
 pub(crate) mod replicas;
 pub(crate) mod report;
 pub(crate) mod search;

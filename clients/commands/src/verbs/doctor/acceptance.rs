@@ -85,14 +85,15 @@ pub(super) async fn run(session: &mut Session, args: AcceptanceArgs) -> Outcome 
         tolerance: f64::from(args.tolerance) / 100.0,
         min_gbs: args.min_bandwidth.unwrap_or(0.0),
     };
-    let (nodes, left_out) =
-        available(selected_nodes(&mut session.client, args.nodes.as_deref()).await?);
-    let new_defaults = new_defaults(&mut session.client).await?;
+    let nodes = selected_nodes(&mut session.client, args.nodes.as_deref()).await?;
+    let mut of_upgrade = new_defaults(&mut session.client).await?;
+    of_upgrade.extend(crate::doctor::releases::findings(&nodes));
+    let (nodes, left_out) = available(nodes);
     if nodes.is_empty() {
         // An upgrade does not wait for free nodes.
         let out = session.out;
         if out.is_text() {
-            out.emit(&new_defaults, |all| output::doctor::findings(all, out.style()))?;
+            out.emit(&of_upgrade, |all| output::doctor::findings(all, out.style()))?;
         }
         let reasons: String = left_out.iter().map(|one| format!("; {}", one.message)).collect();
         bail!("no node is available for the test{reasons}; see `rowen node list`");
@@ -105,7 +106,7 @@ pub(super) async fn run(session: &mut Session, args: AcceptanceArgs) -> Outcome 
     let nodes: BTreeMap<_, _> = nodes.into_iter().map(|node| (node.name.clone(), node)).collect();
     let tested: Group = nodes.keys().cloned().collect();
     let domains = fabric.nodes.iter().map(|node| (node.name.as_str(), node.nvlink_domain.as_str()));
-    report.findings = [left_out, new_defaults].concat();
+    report.findings = [left_out, of_upgrade].concat();
     report.findings.extend(fabric::lone_nodes(domains, &tested));
 
     let jobs = Jobs::new(&mut session.client, template, args.wait)?;
