@@ -36,7 +36,7 @@ class Agent:
         return messages.Hello(
             protocol=1,
             **dict.fromkeys(("node", "boot_id", "instance", "folder"), self.node),
-            **dict.fromkeys(("simulated", "takes_texts", "takes_host_lists", "has_sessions", "runs_pods"), True),
+            **dict.fromkeys(("simulated", "enforces_failure_notices", "runs_pods"), True),
             addr="127.0.0.1",
             gpus=[gpu | {"ordinal": index, "uuid": f"GPU-{self.node}-{index}"} for index in range(8)],
             ports=range(14500, 14532),

@@ -23,7 +23,7 @@ use tracing::{Instrument as _, instrument::Instrumented};
 use crate::{
     accept::Caller,
     config::Config,
-    consensus::membership_check,
+    consensus::{floor, membership_check},
     identity::{
         limits::{Limited, Permit},
         principal::{
@@ -482,6 +482,12 @@ where
         {
             return refuse(Status::unavailable(why), request); // the client asks the next replica
         }
+        let path = request.uri().path();
+        if (floor::refuses(path) || is_endpoints(path) || path == OFFERS_PATH)
+            && let Err(status) = self.server.log.check_served()
+        {
+            return refuse(status, request);
+        }
         let permit = match self.permit(caller.as_ref(), &principal, request.uri().path()) {
             Ok(permit) => permit,
             Err(status) => return refuse(status, request),
@@ -550,7 +556,10 @@ fn refusal(status: Status, protocol: Protocol) -> http::Response<Body> {
             http::StatusCode::UNAUTHORIZED
         }
         tonic::Code::ResourceExhausted => http::StatusCode::TOO_MANY_REQUESTS,
-        tonic::Code::Unavailable if matches!(protocol, Protocol::Rest) => {
+        tonic::Code::Unavailable
+            if matches!(protocol, Protocol::Rest)
+                || status.metadata().contains_key(rowen_api::NOT_PROPOSED_KEY) =>
+        {
             http::StatusCode::SERVICE_UNAVAILABLE
         }
         _ => http::StatusCode::FORBIDDEN,

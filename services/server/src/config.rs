@@ -87,7 +87,7 @@ fn archive_retain() -> u64 {
     rowen_raft::ARCHIVE_RETAIN
 }
 
-/// Leases, heartbeats and so on. From cluster version 2 on, the state has them, and operators change them with `rowen
+/// Leases, heartbeats and so on. The state has them, and operators change them with `rowen
 /// cluster set-timing`. Then the values here are only those that the cluster began with, except for `tick_ms` and
 /// the settings of Raft.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]

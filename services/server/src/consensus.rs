@@ -2,6 +2,7 @@
 
 pub(crate) mod claims;
 pub(crate) mod clock;
+pub(crate) mod floor;
 pub(crate) mod hash_history;
 pub(crate) mod health;
 pub mod incarnation;

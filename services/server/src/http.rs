@@ -23,7 +23,7 @@ use tonic_health::{ServingStatus, server::HealthReporter};
 
 use crate::{
     auth::OFFERS_PATH,
-    consensus::{health::STALLED, membership_check},
+    consensus::{floor, health::STALLED, membership_check},
     identity::principal::Principal,
     monitoring::{Disk, ServerLatencies},
     mutex::lock,
@@ -98,8 +98,10 @@ pub(crate) async fn watch_health(server: Arc<Server>, reporter: HealthReporter) 
     let mut leadership = server.log.replica.leadership();
     loop {
         leadership.mark_unchanged();
+        let is_served = floor::is_served(&server.log.view());
         let mut why = unready(&server).await;
         membership_check::look(&server.log, &server.readiness, why.is_some()).await;
+        why = why.or_else(|| Some(server.log.check_served().err()?.message().to_owned()));
         if let Some(outside) = server.readiness.outside.get() {
             why = Some(outside.clone());
         }
@@ -110,6 +112,7 @@ pub(crate) async fn watch_health(server: Arc<Server>, reporter: HealthReporter) 
         tokio::select! {
             () = tokio::time::sleep(LOOK) => {}
             Ok(()) = leadership.changed() => {}
+            () = server.log.served(), if !is_served => {}
         }
     }
 }

@@ -40,6 +40,7 @@ mod swarms;
 pub(crate) mod testimony;
 pub(crate) mod transfer;
 pub(crate) mod unkillable;
+mod upgrade;
 mod witness_choice;
 mod witnesses;
 
@@ -51,9 +52,7 @@ use std::{
 };
 
 use rowen_raft::task;
-use rowen_state::{
-    Cluster, Command, Effect, Feature, Hosting, NodeChange, NodeId, Rejected, Replan, Reply,
-};
+use rowen_state::{Cluster, Command, Effect, Hosting, NodeChange, NodeId, Rejected, Replan, Reply};
 use tokio::{
     task::JoinHandle,
     time::{Instant, MissedTickBehavior, interval, sleep_until},
@@ -95,17 +94,7 @@ pub(crate) async fn run(leader: Arc<Leader>) {
         let state = leadership.borrow_and_update().clone();
         if state.ready {
             tracing::info!(term = state.term, "this replica is now the leader");
-            versions::found(&leader.log).await;
-            let catch_up_ms = match pace.expect(boot_ms()) {
-                Some(_) => 0,
-                None => start_time::allowed_ms(&leader.log).await,
-            };
-            let clock =
-                Clock::start(leader.log.view().now_ms(), pace.expect(boot_ms()), catch_up_ms);
-            let term = Term::begin(leader.clone(), state.term, clock);
-            let leading = term.leading.clone();
-            let ended = term.run(&mut leadership).await;
-            pace.led(leading.clock.now_ms(), boot_ms());
+            let ended = lead(&leader, state.term, &mut leadership, &mut pace).await;
             tracing::info!(term = state.term, "this replica is no longer the leader");
             if ended.is_break() {
                 return;
@@ -121,7 +110,48 @@ pub(crate) async fn run(leader: Arc<Leader>) {
     }
 }
 
-/// One term in which this replica leads. It begins when the first entry of the term is applied.
+/// Leads until the term ends. Returns `Break` if the replica stops.
+async fn lead(
+    leader: &Arc<Leader>,
+    term: u64,
+    leadership: &mut Leadership,
+    pace: &mut Pace,
+) -> ControlFlow<()> {
+    let log = &leader.log;
+    while !versions::found(log).await {
+        tokio::select! {
+            ended = term_end(leadership, term) => return ended,
+            () = tokio::time::sleep(TEND_PERIOD) => {}
+        }
+    }
+    let catch_up_ms = match pace.expect(boot_ms()) {
+        Some(_) => 0,
+        None => start_time::allowed_ms(log).await,
+    };
+    let clock = Arc::new(Clock::start(log.view().now_ms(), pace.expect(boot_ms()), catch_up_ms));
+    let interrupted = tokio::select! {
+        biased;
+        () = upgrade::run(log, &clock) => None,
+        ended = term_end(leadership, term) => Some(ended),
+    };
+    let ended = match interrupted {
+        Some(ended) => ended,
+        None => Term::begin(leader.clone(), term, clock.clone()).run(leadership).await,
+    };
+    pace.led(clock.now_ms(), boot_ms());
+    ended
+}
+
+/// Returns when this replica no longer leads in `term`, with `Break` if it stops.
+async fn term_end(leadership: &mut Leadership, term: u64) -> ControlFlow<()> {
+    match leadership.wait_for(|now| now.term != term || !now.ready).await {
+        Ok(_) => ControlFlow::Continue(()),
+        Err(_) => ControlFlow::Break(()),
+    }
+}
+
+/// One term in which this replica leads. It begins when the first entry of the term is applied, and the cluster has
+/// reached the version floor.
 struct Term {
     leader: Arc<Leader>,
     number: u64,
@@ -156,7 +186,7 @@ struct Term {
 type Leadership = tokio::sync::watch::Receiver<rowen_raft::Leadership>;
 
 impl Term {
-    fn begin(leader: Arc<Leader>, number: u64, clock: Clock) -> Self {
+    fn begin(leader: Arc<Leader>, number: u64, clock: Arc<Clock>) -> Self {
         let view = leader.log.view();
         let configured = leader.log.timing().initial();
         let leading = Arc::new(Leading::new(leader.log.fence(number), clock, configured, &view));
@@ -294,9 +324,7 @@ impl Term {
 
     /// Lets planning and sales begin when every node has reached this leader or is marked as late.
     fn call_roll(&self) {
-        if !*self.leading.roll_call.borrow()
-            && lock(&self.leading.watch).has_called_roll(&self.leader.log.view())
-        {
+        if !*self.leading.roll_call.borrow() && lock(&self.leading.watch).has_called_roll() {
             self.leading.roll_call.send_replace(true);
         }
     }
@@ -355,7 +383,7 @@ impl Term {
         watch.wake(boot_ms());
         let commands = watch.due(&view, boot_ms());
         drop(watch);
-        let can_batch = commands.len() > 1 && view.has(Feature::NodeBatches);
+        let can_batch = commands.len() > 1;
         let mut changes = Vec::new();
         for command in commands {
             match NodeChange::of(&command).filter(|_| can_batch) {
@@ -377,7 +405,7 @@ impl Term {
         let view = self.leader.log.view();
         let changes = watch.late_changes(&view, boot_ms());
         drop(watch);
-        if view.has(Feature::LateNodes) && !changes.is_empty() {
+        if !changes.is_empty() {
             let logged = self.propose(Command::Nodes(changes));
             self.marking = Some(task::spawn(async move {
                 let _ = tokio::join!(logged, tokio::time::sleep(LATE_PAUSE));

@@ -122,7 +122,7 @@ kinds! {
     PartitionWrong "partition_wrong" "RowenPartitionWrong" "Sales are unsafe",
     PortsUnknown "ports_unknown" "RowenPortsUnknown" "Sales are unsafe",
 
-    // During a rolling upgrade, a replica of another release reports no kind, or a kind that is not in this list.
+    // During a rolling upgrade, a replica of another release can report a kind that is not in this list.
     Unclassified "unclassified" "RowenUnclassifiedProblem" "Settings differ",
 }
 

@@ -151,7 +151,7 @@ async fn run(
 fn spawn_loops(server: &Arc<Server>, reporter: HealthReporter) -> JoinSet<()> {
     let compared = server.log.clone();
     let (moved, addr) = (server.log.clone(), server.config.address());
-    let loops = [
+    let serving = [
         async move { timing::compare(&compared).await }.boxed(),
         async move { crate::consensus::members::move_only_replica(&moved, addr).await }.boxed(),
         delivery::run(server.log.clone(), server.audit.clone()).boxed(),
@@ -165,15 +165,26 @@ fn spawn_loops(server: &Arc<Server>, reporter: HealthReporter) -> JoinSet<()> {
         problems::waits::run(server.monitor.clone()).boxed(),
         overview::sample(server.overviews.clone(), server.log.clone(), server.questions.clone())
             .boxed(),
-        billing::run(server.log.replica.clone(), server.log.feed.views.clone()).boxed(),
         unkillable::run(server.leader.clone()).boxed(),
         idle::enforce(server.leader.clone()).boxed(),
+        hourly_backups::run(server.backups.clone()).boxed(),
+    ];
+    let once_served = |work: BoxFuture<'static, ()>| {
+        let log = server.log.clone();
+        async move {
+            log.served().await;
+            work.await;
+        }
+        .boxed()
+    };
+    // These loops propose nothing, and `cluster status` and `cluster remove` need them below the version floor.
+    let always = [
+        billing::run(server.log.replica.clone(), server.log.feed.views.clone()).boxed(),
         problems::refresh(server.monitor.clone()).boxed(),
         problems::local::sample_disk(server.monitor.clone()).boxed(),
-        hourly_backups::run(server.backups.clone()).boxed(),
         http::watch_health(server.clone(), reporter).boxed(),
     ];
-    loops.into_iter().collect()
+    serving.into_iter().map(once_served).chain(always).collect()
 }
 
 /// Stops the replica when a restored cluster has replaced its own. It refuses requests while it shuts down.

@@ -282,14 +282,7 @@ async fn the_jobs_of_a_request_share_entries_and_keep_their_own_results() {
     let dir = tempfile::tempdir().unwrap();
     let servers = group(configs(dir.path()).map(patient), |_, machine| machine).await;
     let begins = async {
-        while servers[0]
-            .log
-            .require_version(rowen_state::Feature::BatchedSubmissions.since())
-            .await
-            .is_err()
-            || !servers[0].log.view().has(rowen_state::Feature::BatchedSubmissions)
-            || servers[0].leader.leading().is_none()
-        {
+        while servers[0].leader.leading().is_none() {
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
     };

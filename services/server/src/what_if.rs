@@ -85,7 +85,7 @@ fn read(
                 if let Some(caller) = caller {
                     account::assign(caller, &mut spec);
                 }
-                account::validate(view, &mut spec).map_err(invalid)?;
+                spec.validate().map_err(invalid)?;
                 asked.commands.push(Command::SubmitJob(spec));
             }
             Kind::Cancel(job) => asked.commands.push(Command::CancelJob(find(view, &job)?)),

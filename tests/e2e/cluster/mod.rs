@@ -10,6 +10,7 @@ mod curl;
 mod cut;
 mod escapes;
 mod export;
+mod floor;
 mod forget;
 mod freeze;
 mod goodput;

@@ -75,6 +75,7 @@ impl World {
         let hello = v1::Hello {
             protocol: rowen_api::AGENT_PROTOCOL,
             node: self.names[0].clone(),
+            enforces_failure_notices: true,
             highest_term: (shell.view().meta().incarnation + 1) << 32,
             ..Default::default()
         };

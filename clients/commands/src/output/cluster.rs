@@ -1,5 +1,6 @@
 //! Formats the status of the control plane replicas.
 
+use rowen_state::codec::SERVED_VERSION;
 use rowen_terminal::Printable;
 use rowen_views::{ClusterView, ReplicaView};
 
@@ -63,13 +64,27 @@ pub(crate) fn show(view: &ClusterView, colour: bool) -> Printable {
         ("Version", format!("{}, cluster version {}", view.version, view.cluster_version)),
     ];
     let replicas = columns(&head, view.replicas.iter().map(row).collect(), colour);
-    let parts =
-        [Some(replicas), redundancy(view).map(Printable::from), Some(page("Log", &pairs, colour))];
-    paragraphs(parts.into_iter().flatten())
+    let remarks = [pending_upgrade(view), redundancy(view)].into_iter().flatten();
+    let log = page("Log", &pairs, colour);
+    paragraphs([replicas].into_iter().chain(remarks.map(Printable::from)).chain([log]))
 }
 
 fn milliseconds(us: u64) -> String {
     format!("{:.1}ms", us as f64 / 1e3)
+}
+
+/// A remark if replicas keep the cluster at a version at which it serves no requests.
+fn pending_upgrade(view: &ClusterView) -> Option<String> {
+    let is_awaited = |replica: &&ReplicaView| replica.reads_version < Some(SERVED_VERSION);
+    let awaited = view.replicas.iter().filter(is_awaited);
+    let awaited: Vec<String> = awaited.map(|replica| format!("replica {}", replica.id)).collect();
+    (view.cluster_version < SERVED_VERSION && !awaited.is_empty()).then(|| {
+        format!(
+            "The cluster serves no requests until it reaches cluster version {SERVED_VERSION}. It is waiting for {}. \
+             Start each with this release, or remove it with `rowen cluster remove ID`.",
+            awaited.join(" and ")
+        )
+    })
 }
 
 /// A remark if there is only one voter, or an even number of them.
@@ -138,8 +153,8 @@ mod tests {
             }),
         };
         let status = ClusterStatus {
-            version: "0.1.0".into(),
-            cluster_version: 1,
+            version: "0.7.0".into(),
+            cluster_version: 6,
             incarnation: 1,
             term: 7,
             applied: 5000,
@@ -153,19 +168,21 @@ mod tests {
             }),
             timing_since: 3,
             replicas: vec![
-                replica(1, false, true, Some(4998), Some(2)),
-                replica(2, true, true, Some(5000), Some(2)),
-                replica(4, false, false, Some(17), Some(1)),
+                replica(1, false, true, Some(4998), Some(8)),
+                replica(2, true, true, Some(5000), Some(8)),
+                replica(4, false, false, Some(17), Some(6)),
                 replica(5, false, false, Some(4990), None),
             ],
             ..Default::default()
         };
         expect![[r#"
             ID  ADDRESS        ROLE     MATCHED   LAG  READS    RTT   SYNC    CLOCK  PENDING
-             1  10.0.0.1:7077  voter       4998     2      2  0.5ms  1.2ms  -0.001s  -
-             2  10.0.0.2:7077  leader      5000     0      2  0.9ms  1.2ms  +0.000s  -
-             4  10.0.0.4:7077  learner       17  4983      1  1.8ms  1.2ms  +0.002s  joining
+             1  10.0.0.1:7077  voter       4998     2      8  0.5ms  1.2ms  -0.001s  -
+             2  10.0.0.2:7077  leader      5000     0      8  0.9ms  1.2ms  +0.000s  -
+             4  10.0.0.4:7077  learner       17  4983      6  1.8ms  1.2ms  +0.002s  joining
              5  10.0.0.5:7077  down           -     -      -      -      -        -  joining
+
+            The cluster serves no requests until it reaches cluster version 7. It is waiting for replica 4 and replica 5. Start each with this release, or remove it with `rowen cluster remove ID`.
 
             2 voters tolerate 0 failures, the same as 1. Add or remove a voter.
 
@@ -177,7 +194,7 @@ mod tests {
               Incarnation  1
               Timing       node lease 10000 ms, heartbeat 1000 ms, kill 2000 ms, drift 1000 ppm; since index 3
               Witnesses    off
-              Version      0.1.0, cluster version 1"#]]
+              Version      0.7.0, cluster version 6"#]]
         .assert_eq(&show(&ClusterView::new(&status), false));
     }
 }

@@ -1,7 +1,7 @@
 //! Recognizes Raft's connections by their first bytes, without consuming them.
 //!
 //! With TLS, Raft offers an additional application protocol. Without TLS, it announces an unusual HTTP/2 window. Anyone
-//! can imitate both, so the result never grants a permission. Older replicas send neither, and are served like clients.
+//! can imitate both, so the result never grants a permission.
 
 use std::{io, os::fd::AsRawFd as _, time::Duration};
 

@@ -3,9 +3,7 @@
 //! A certificate or token identifies the caller, and its role determines the permissions. A replica that runs without
 //! certificates accepts only requests from its own machine, and grants all permissions to its own Unix user and to root.
 
-use rowen_state::{
-    Allocation, AllocationId, Cluster, Epoch, Feature, Owner, SecretHash, User, UserKind,
-};
+use rowen_state::{Allocation, AllocationId, Cluster, Epoch, Owner, SecretHash, User, UserKind};
 use sha2::{Digest as _, Sha256};
 use tonic::codegen::http;
 
@@ -81,10 +79,6 @@ fn inside_a_task(
     agent: Principal,
     task: &http::HeaderValue,
 ) -> Result<Principal, &'static str> {
-    if !view.has(Feature::Users) {
-        // Jobs have no users before version 3.
-        return Err("`rowen` is unavailable inside tasks until all replicas are upgraded");
-    }
     let numbers = task.to_str().unwrap_or_default().split('.').map(str::parse);
     let numbers: Result<Vec<u64>, _> = numbers.collect();
     let Ok([id, incarnation, index]) = numbers.as_deref() else {
@@ -163,13 +157,6 @@ fn identify(
         let kind = if is_operator { UserKind::Operator } else { UserKind::Certificate };
         Ok(Principal { user: User::new(found.tenant(), kind, &identity.name), ..found })
     };
-    let is_tenant = |role| role == rowen_tls::Role::Tenant;
-    if caller.certificate.as_ref().is_some_and(|certificate| is_tenant(certificate.identity.role))
-        && !view.has(Feature::Tenants)
-    {
-        // The jobs of tenants have no numbers before version 2.
-        return Err("tenant certificates are unavailable until all replicas are upgraded");
-    }
     if let Some(text) = bearer(headers).filter(|_| is_secure || is_local) {
         let secret: SecretHash = Sha256::digest(text).into();
         let token = valid_token(view, &secret).ok_or("the token is unknown, or has expired")?;

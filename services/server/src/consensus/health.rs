@@ -29,6 +29,8 @@ pub(crate) struct Sample {
     pub(crate) contact: Contact,
     /// When the last answer arrived, on this machine's boot clock.
     pub(crate) answered_ms: Option<u64>,
+    /// The newest cluster version that the replica reads.
+    pub(crate) reads_version: u32,
     round_trips: [Option<Duration>; 2],
     /// The replica's system time minus this machine's boot clock. A jump of this machine's system clock therefore
     /// shows even if it has broken the connection.
@@ -45,6 +47,7 @@ impl Sample {
         *self = Sample {
             contact: Contact::Answered,
             answered_ms: Some(boot_ms),
+            reads_version: answer.reads_version,
             round_trips: [self.round_trips[1], Some(round_trip)],
             epoch_ms: (answer.system_unix_ms > 0).then(|| answer.system_unix_ms as i64 - read_ms),
             sync: answer.sync_us.map(Duration::from_micros),

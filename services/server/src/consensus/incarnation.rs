@@ -11,7 +11,7 @@ use std::{
 
 use rowen_planted::{Bug, planted};
 use rowen_raft::restored_incarnation;
-use rowen_state::{Feature, Liveness, Node};
+use rowen_state::{Liveness, Node};
 use rowen_topology::hostlist;
 use rowen_views::words;
 
@@ -101,11 +101,8 @@ fn held_hooks(log: &Log, config: &Config) -> Option<Problem> {
 
 fn absent_nodes(log: &Log, config: &Config) -> Option<Problem> {
     let view = log.view();
-    let is_forgotten = |node: &Node| {
-        view.has(Feature::RestoreWaits)
-            && node.liveness == Liveness::Lost
-            && !*node.witnessing.is_unreported
-    };
+    let is_forgotten =
+        |node: &Node| node.liveness == Liveness::Lost && !*node.witnessing.is_unreported;
     let absent = view
         .nodes()
         .values()

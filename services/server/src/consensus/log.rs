@@ -1,5 +1,5 @@
 //! [`Log`] is a replica's handle for the replicated log. It proposes commands and reads the cluster state;
-//! `versions.rs` and `read.rs` extend these two functions.
+//! `floor.rs`, `versions.rs` and `read.rs` extend these two functions.
 
 use std::sync::{Arc, Mutex};
 
@@ -7,10 +7,7 @@ use futures::future::BoxFuture;
 use rowen_api::{LEADER_KEY, REASON_KEY, v1::ErrorParts};
 use rowen_planted::{Bug, planted};
 use rowen_raft::{Histogram, ProposeError, RaftMember, Replica};
-use rowen_state::{
-    Cluster, Code, Command, Entry, Feature, NodeReport, Refusal, Reply, RequestId, Told, Words,
-    codec,
-};
+use rowen_state::{Cluster, Code, Command, Entry, Refusal, Reply, RequestId, Told, Words, codec};
 use tokio::sync::watch;
 use tonic::{Status, metadata::MetadataValue};
 use tracing::Instrument as _;
@@ -97,37 +94,11 @@ impl Log {
         at_ms: u64,
         principal: &'a Principal,
         request: Option<RequestId>,
-        mut command: Command,
+        command: Command,
     ) -> BoxFuture<'a, Result<Done, Status>> {
         Box::pin(async move {
+            self.check_floor(&command)?;
             let version = self.view().meta().version;
-            if !Feature::TaskUsage.is_in(version)
-                && let Command::Report(tasks) | Command::NodeUp(NodeReport { tasks, .. }) =
-                    &mut command
-            {
-                // Older versions have no place for these.
-                tasks.iter_mut().for_each(|task| (task.usage, task.instance) = (None, None));
-            }
-            if !Feature::StepUsage.is_in(version)
-                && let Command::Report(tasks) | Command::NodeUp(NodeReport { tasks, .. }) =
-                    &mut command
-            {
-                for task in tasks {
-                    task.steps.clear();
-                    task.usage.iter_mut().for_each(|usage| *usage.script = None);
-                }
-            }
-            if !Feature::Witnesses.is_in(version) {
-                if let Command::NodeUp(report) = &mut command {
-                    *report.witness = None;
-                }
-                if let Command::Report(tasks) | Command::NodeUp(NodeReport { tasks, .. }) =
-                    &mut command
-                {
-                    tasks.iter_mut().for_each(|task| *task.ended_ms = None);
-                }
-            }
-            command.fit_causes(version);
             let request =
                 request.map(|id| idempotency::scoped(&self.view(), principal, id)).transpose()?;
             let asked =

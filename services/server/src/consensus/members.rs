@@ -293,8 +293,7 @@ pub(crate) async fn move_only_replica(log: &Log, addr: String) {
     while matches!(&log.replica.members()[..], [only] if only.member.addr != member.addr) {
         tokio::time::sleep(POLL).await;
         // These fail until this replica leads. Raft's address changes last, so that a crash repeats both steps.
-        if log.view().has(rowen_state::Feature::ReplicaMoves)
-            && log.view().replicas().len() <= 1
+        if log.view().replicas().len() <= 1
             && record_one(log, member.clone()).await.is_ok()
             && log.replica.set_address(member.clone()).await.is_ok()
         {

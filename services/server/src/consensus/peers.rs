@@ -123,7 +123,7 @@ impl Peers {
         let answers = group.iter().map(|MemberStatus { member, .. }| async move {
             let reads = match member.id == own {
                 true => Some(self.reads_version()),
-                false => self.about(member, 0).await.ok().map(|about| reads(about.reads_version)),
+                false => self.about(member, 0).await.ok().map(|about| about.reads_version),
             };
             (ReplicaId(member.id.0), reads)
         });
@@ -277,12 +277,6 @@ pub(crate) async fn distrust(connector: Connector, views: Views) {
         connector.distrust(&views.borrow().revoked_replicas());
         sleep(LOOK).await;
     }
-}
-
-/// The newest cluster version that a build reads, by what it `said`. Builds that are too old to say it send 0, and read
-/// version 1.
-pub(crate) fn reads(said: u32) -> u32 {
-    said.max(1)
 }
 
 async fn within<T>(

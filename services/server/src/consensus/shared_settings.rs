@@ -5,7 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use rowen_state::{Cluster, Feature, Replica};
+use rowen_state::{Cluster, Replica};
 use sha2::{Digest, Sha256};
 
 use crate::{config::Config, consensus::log::Log};
@@ -46,8 +46,7 @@ pub(crate) fn differs(view: &Cluster, name: &str) -> bool {
 
 /// The replicas whose settings are known.
 fn reported(view: &Cluster) -> impl Iterator<Item = &Replica> {
-    let is_marked = view.has(Feature::ReportedSettings);
-    view.replicas().values().filter(move |replica| !(is_marked && replica.settings.is_empty()))
+    view.replicas().values().filter(|replica| !replica.settings.is_empty())
 }
 
 /// Whether a replica other than this one has a setting.

@@ -8,13 +8,16 @@ use std::sync::{
 };
 
 use rowen_raft::{Applied, ArchiveRecord, Blob, StateMachine};
-use rowen_state::{Cluster, Effect, Feature, Replan, codec};
+use rowen_state::{Cluster, Effect, Replan, codec};
 use tokio::sync::{Notify, watch};
 
 use crate::{consensus::hash_history::HashHistory, core::Core, mutex::lock};
 
 /// The shortest time between two views of a background task.
 const VIEW_PAUSE: std::time::Duration = std::time::Duration::from_millis(20);
+
+/// The only cluster version whose archive digest is not a sum, so that no archive can be checked against it.
+const UNSUMMED_VERSION: u32 = 1;
 
 /// Always has the state after the last batch, and wakes its readers when there is a new one.
 pub(crate) type Views = watch::Receiver<Arc<Cluster>>;
@@ -169,7 +172,7 @@ impl StateMachine for ClusterStateMachine {
 
     fn archive_digest(&self) -> Option<u128> {
         let meta = self.core.cluster().meta();
-        (Feature::ArchiveDigest.is_in(meta.version)).then_some(meta.archive_digest)
+        (meta.version != UNSUMMED_VERSION).then_some(meta.archive_digest)
     }
 
     fn record_digest(&self) -> fn(&ArchiveRecord) -> u128 {

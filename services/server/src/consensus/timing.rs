@@ -1,12 +1,11 @@
 //! Determines the effective timing settings, such as the heartbeat timeout (node lease) and the heartbeat interval.
-//! From cluster version 2 onward, they are stored in the state. In earlier versions, each replica uses its own
-//! configuration.
+//! They are stored in the state. Until a leader has stored them, each replica uses its own configuration.
 //!
 //! This module writes the initial settings to the state and warns if the configuration differs from them. `leader/liveness.rs`
 //! uses the settings.
 
 use rowen_raft::RaftMember;
-use rowen_state::{Cluster, Command, Feature, Timing};
+use rowen_state::{Cluster, Command, Timing};
 use tonic::Status;
 
 use crate::{consensus::log::Log, convert, identity::principal::Principal};
@@ -39,8 +38,7 @@ pub(crate) async fn begin_now(log: &Log) -> Result<(), Status> {
 }
 
 fn is_due(log: &Log) -> bool {
-    let view = log.view();
-    view.has(Feature::ClusterTiming) && view.meta().timing.is_none()
+    log.view().meta().timing.is_none()
 }
 
 /// The longest times that any replica may have granted. Fails if a replica does not answer, because it may have granted

@@ -1,6 +1,6 @@
 //! Manages the cluster version, which determines the format of log entries. A new cluster starts at the latest version.
 //! An older cluster upgrades by one version once every replica supports the next version. Until then, commands that
-//! require that version are rejected.
+//! require that version are rejected. `floor.rs` has the rules for the versions that are too old to be served.
 //!
 //! All members of the Raft group are queried, including learners. As a result, no replica receives entries that its
 //! build cannot read, and every replica can be rolled back to its previous build until the version upgrade.
@@ -8,7 +8,7 @@
 use futures::future::BoxFuture;
 use rowen_state::{
     Command, Entry, RequestId,
-    codec::{self, CodecError},
+    codec::{self, CodecError, SERVED_VERSION},
 };
 use tonic::Status;
 
@@ -16,7 +16,6 @@ use crate::{
     consensus::{
         log::{Done, Log},
         members,
-        peers::reads,
     },
     identity::principal::Principal,
 };
@@ -31,23 +30,17 @@ impl Log {
         command: Command,
     ) -> BoxFuture<'a, Result<Done, Status>> {
         Box::pin(async move {
-            self.require_version(command.since()).await?;
-            self.commit(principal, request, command).await
-        })
-    }
-
-    /// Upgrades the cluster to version `needs`, or fails if a replica does not support it.
-    pub(crate) fn require_version(&self, needs: u32) -> BoxFuture<'_, Result<(), Status>> {
-        Box::pin(async move {
-            let leads = self.is_leading(); // if not, `commit` says which replica does
-            if leads && needs > self.view().meta().version {
-                rise_to(self, needs).await?;
+            self.check_floor(&command)?;
+            // For 0.6.0: its cluster version lacks some commands. On a follower, `commit` names the leader.
+            if self.is_leading() {
+                rise_to(self, command.since()).await?;
             }
-            Ok(())
+            self.commit(principal, request, command).await
         })
     }
 }
 
+/// Upgrades the cluster to version `needs`, or fails if a replica does not support it.
 async fn rise_to(log: &Log, needs: u32) -> Result<(), Status> {
     let mut version = log.view().meta().version;
     while needs > version {
@@ -64,13 +57,14 @@ async fn rise_to(log: &Log, needs: u32) -> Result<(), Status> {
 }
 
 /// Begins the log of a new cluster with the newest version that all its members read, before anything else is proposed.
-/// If a member does not answer, the cluster begins at version 1 and rises later, step by step.
-pub(crate) async fn found(log: &Log) {
+/// A member that does not answer counts as one of the oldest supported release. Returns false if the log is still empty.
+pub(crate) async fn found(log: &Log) -> bool {
     if log.view().applied() > 0 {
-        return;
+        return true;
     }
     let answers = log.peers.versions_read(log.replica.id(), &log.replica.members()).await;
-    let Some(to) = answers.iter().map(|(_, reads)| *reads).min().flatten() else { return };
+    let oldest = answers.iter().map(|(_, reads)| reads.unwrap_or(0)).min();
+    let to = oldest.unwrap_or(0).max(SERVED_VERSION);
     let command = Command::RaiseVersion { to, asked: answers.iter().map(|(id, _)| *id).collect() };
     let propose = async |command| {
         // This leader's clock does not run yet. A later entry sets the state's clock.
@@ -80,16 +74,16 @@ pub(crate) async fn found(log: &Log) {
         log.replica.propose(bytes).await.map(drop)
     };
     if let Err(error) = propose(command).await {
-        return tracing::warn!(%error, "the new cluster starts at version 1 and will be upgraded");
+        tracing::warn!(%error, "cannot bootstrap the new cluster; retrying");
+        return false;
     }
     tracing::info!(version = to, "bootstrapped a new cluster");
     // The defaults depend on the configuration, so apply cannot set them with the version.
     let defaults = Command::SetDefaults(log.timing().initial_defaults());
-    if defaults.since() <= to
-        && let Err(error) = propose(defaults).await
-    {
+    if let Err(error) = propose(defaults).await {
         tracing::warn!(%error, "the new cluster has no defaults; run `rowen doctor --cluster`");
     }
+    true
 }
 
 /// Raises the cluster version by one if every member reads the next. Does nothing on a replica that does not lead.
@@ -130,9 +124,9 @@ pub(crate) async fn step(log: &Log) {
     }
 }
 
-/// Refuses a new replica that could not read what the cluster writes. `said`: the newest version that it reads.
-pub(crate) fn admits(log: &Log, said: u32) -> Result<(), Status> {
-    let (version, reads) = (log.view().meta().version, reads(said));
+/// Refuses a new replica that could not read what the cluster writes. `reads`: the newest version that it reads.
+pub(crate) fn admits(log: &Log, reads: u32) -> Result<(), Status> {
+    let version = log.view().meta().version;
     if reads < version {
         return Err(Status::failed_precondition(format!(
             "cluster version is {version}, but the joining replica supports only up to {reads}; \

@@ -12,20 +12,18 @@ use super::{on_wire, sources};
 pub(crate) type LastKey<'a> = Option<(&'a FillerSpec, [u32; 3], String)>;
 
 /// Adds the files of a task, and the kernel key of an instance's task. `resolves` is whether the agent resolves sources.
-/// Returns whether the task is a job's, and has files.
 pub(crate) fn add_keys<'a>(
     view: &'a Cluster,
     task: &mut DesiredTask,
     resolves: bool,
     last: &mut LastKey<'a>,
-) -> bool {
-    let Some(own) = view.allocations().get(AllocationId(task.allocation)) else { return false };
+) {
+    let Some(own) = view.allocations().get(AllocationId(task.allocation)) else { return };
     match own.owner {
         Owner::Gang { job, .. } => {
-            let Some(job) = view.jobs().get(job) else { return false };
+            let Some(job) = view.jobs().get(job) else { return };
             let files = (0..).zip(job.spec.run.cache.iter());
             task.cache = files.map(|file| job_file(view, job, file, resolves)).collect();
-            !task.cache.is_empty()
         }
         Owner::Instance { filler, .. } => {
             if let Some(filler) =
@@ -40,7 +38,6 @@ pub(crate) fn add_keys<'a>(
                 task.cache =
                     files.map(|file| filler_file(view, filler.id, file, resolves)).collect();
             }
-            false
         }
     }
 }

@@ -3,7 +3,7 @@
 use rowen_api::v1::{self, part::Kind};
 use rowen_convert::narrow;
 use rowen_state::{
-    Cluster, Feature, FieldError, GpuMask, Health, Node, Part, PartReport, Seer, WHOLE_MILLI,
+    Cluster, FieldError, GpuMask, Health, Node, Part, PartReport, Seer, WHOLE_MILLI,
 };
 use rowen_topology::{DomainId, FaultyLink, Level};
 
@@ -112,16 +112,13 @@ fn domains(view: &Cluster) -> Vec<v1::DomainHealth> {
 /// The changes in an agent's report on its GPUs. An agent cannot clear a fault that an operator has reported.
 pub(crate) fn gpu_reports(view: &Cluster, node: &str, said: &v1::GpuHealth) -> Vec<PartReport> {
     let Some(row) = view.node_named(node) else { return Vec::new() };
-    let has_cordons = view.has(Feature::GpuCordons);
     let news = |gpu: &v1::GpuTrouble| {
         let ordinal = u16::try_from(gpu.ordinal).ok()?;
-        let slot = row.gpus.get(usize::from(ordinal))?;
+        row.gpus.get(usize::from(ordinal))?;
         let left_milli = if gpu.trouble.is_empty() { WHOLE_MILLI } else { 0 };
         let seer = match gpu.lets_tasks_finish && left_milli == 0 {
-            true if has_cordons => Seer::AgentCordon,
-            // An older cluster version would stop the tasks. The agent repeats its report after they have finished.
-            true if !slot.is_unowned() => return None,
-            _ => Seer::Agent,
+            true => Seer::AgentCordon,
+            false => Seer::Agent,
         };
         let reason = &gpu.trouble[..gpu.trouble.floor_char_boundary(AGENT_REASON_BYTES)];
         let part = Part::Gpu { node: node.to_owned(), gpu: ordinal };
@@ -129,9 +126,7 @@ pub(crate) fn gpu_reports(view: &Cluster, node: &str, said: &v1::GpuHealth) -> V
             None => left_milli == 0,
             Some(known) if known.seer == Seer::Operator => left_milli < known.said_milli,
             Some(known) if known.said_milli != left_milli => true,
-            Some(known) => {
-                has_cordons && left_milli == 0 && (known.seer, &*known.reason) != (seer, reason)
-            }
+            Some(known) => left_milli == 0 && (known.seer, &*known.reason) != (seer, reason),
         };
         let reason = reason.to_owned();
         is_new.then_some(PartReport { part, left_milli, mended: false, seer, reason })

@@ -77,16 +77,11 @@ pub(crate) fn job_spec_to_proto(
     }
 }
 
-/// Adapts a submitted spec to the cluster's defaults. Unlike a user's value, a client's request for a default never makes
-/// an older cluster reject the job.
+/// Adapts a submitted spec to the cluster's defaults.
 pub(crate) fn apply_defaults(meta: &rowen_state::Meta, spec: &mut v1::JobSpec) {
     if spec.uses_default_failure_notice {
         spec.failure_notice_ms = spec.failure_notice_ms.or(meta.defaults.failure_notice_ms);
     }
-    // An older cluster has no default to decline, and cannot store the choice.
-    spec.no_tolerance &= rowen_state::Feature::DefaultTolerance.is_in(meta.version);
-    let has_default = rowen_state::Feature::CheckpointOnNotice.is_in(meta.version);
-    spec.checkpoint_on_notice = spec.checkpoint_on_notice.filter(|saves| *saves || has_default);
 }
 
 /// The tolerance of a job's current attempt, or the longest of its parts.
@@ -334,12 +329,12 @@ pub(super) fn rule_to_proto(rule: &LabelRule) -> v1::LabelRule {
 
 #[cfg(test)]
 mod tests {
-    use rowen_state::{ClusterDefaults, Command};
+    use rowen_state::ClusterDefaults;
 
     use super::*;
 
     #[test]
-    fn a_request_for_a_default_needs_no_newer_cluster() {
+    fn only_a_request_for_the_default_receives_it() {
         let sent = v1::JobSpec {
             uses_default_failure_notice: true,
             no_tolerance: true,
@@ -349,10 +344,6 @@ mod tests {
             apply_defaults(meta, &mut spec);
             rowen_convert::job_spec_from_proto(spec).unwrap()
         };
-        assert!(
-            Command::SubmitJob(stored(Cluster::at_version(6).meta(), sent.clone())).since() <= 6
-        );
-
         let mut meta = Cluster::newest().meta().clone();
         let notice_ms = |meta: &_, spec| *stored(meta, spec).control.failure_notice_ms;
         let own = v1::JobSpec { failure_notice_ms: Some(3_000), ..sent.clone() };
@@ -361,6 +352,6 @@ mod tests {
         *meta.defaults = ClusterDefaults::recommended(10_000);
         assert_eq!(notice_ms(&meta, sent), Some(10_000));
         assert_eq!(notice_ms(&meta, own), Some(3_000));
-        assert_eq!(notice_ms(&meta, v1::JobSpec::default()), None, "a released client");
+        assert_eq!(notice_ms(&meta, v1::JobSpec::default()), None, "no request for the default");
     }
 }

@@ -4,10 +4,10 @@ use std::{collections::BTreeMap, sync::Arc};
 
 use rowen_api::v1::{self, change_pods_request as change};
 use rowen_state::{
-    Allocation, AllocationId, Cluster, Duty, Feature, FieldError, Filler, FillerState, GpuMask,
-    Job, Lack, LimitKind, Liveness, Node, NodeId, Note, Obstacle, Pod, PodAssignment, PodClass,
-    PodCommand, PodGroup, PodMarks, PodNode, Queue, QueueId, Reader, RoleWhy, Start, StopReason,
-    Wait, Why, Words,
+    Allocation, AllocationId, Cluster, Duty, FieldError, Filler, FillerState, GpuMask, Job, Lack,
+    LimitKind, Liveness, Node, NodeId, Note, Obstacle, Pod, PodAssignment, PodClass, PodCommand,
+    PodGroup, PodMarks, PodNode, Queue, QueueId, Reader, RoleWhy, Start, StopReason, Wait, Why,
+    Words,
 };
 use serde_json::{Value, json};
 use xxhash_rust::xxh3::xxh3_64;
@@ -34,7 +34,7 @@ pub(crate) fn state(cluster: &Cluster, runs_pods: &BTreeMap<NodeId, bool>) -> v1
     v1::PodState {
         index: cluster.applied(),
         now_ms: cluster.now_ms(),
-        manages_workloads: cluster.has(Feature::ManagedPods),
+        manages_workloads: true,
         nodes: cluster
             .nodes()
             .values()

@@ -4,7 +4,7 @@
 //! other link.
 
 use rowen_api::v1::PortStatus;
-use rowen_state::{Cluster, Feature, Part, PartReport, Seer, WHOLE_MILLI};
+use rowen_state::{Cluster, Part, PartReport, Seer, WHOLE_MILLI};
 use rowen_topology::{FaultyLink, NodeRecord};
 
 const REASON_CHARS: usize = 200;
@@ -58,9 +58,6 @@ impl Rails {
 
     /// Returns the reports that would change the state.
     pub(crate) fn reports(&self, view: &Cluster, node: &NodeRecord) -> Vec<PartReport> {
-        if !view.has(Feature::OperatorFaults) {
-            return Vec::new();
-        }
         let report = |(leaf, (left_milli, reason)): (&String, Rail)| {
             let part = Part::Link(FaultyLink::Rail { node: node.name.clone(), leaf: leaf.clone() });
             let is_changed = match view.health_of(&part) {

@@ -62,12 +62,11 @@ fn end_cause_to_proto(cause: EndCause) -> v1::EndCause {
     }
 }
 
-/// Why a task in `phase` ended. An agent up to 0.5.0 sends only a message.
+/// Why a task in `phase` ended.
 pub(super) fn end_cause_from_proto(report: &v1::TaskReport, phase: TaskPhase) -> Option<EndCause> {
     let cause = match report.cause() {
         _ if phase.live() => return None,
-        v1::EndCause::Unspecified => EndCause::of_message(phase, &report.message),
-        v1::EndCause::Other => EndCause::Other,
+        v1::EndCause::Unspecified | v1::EndCause::Other => EndCause::Other,
         v1::EndCause::Signal => EndCause::Signal,
         v1::EndCause::OutOfMemory => EndCause::OutOfMemory,
         v1::EndCause::NotLaunched => EndCause::NotLaunched,
@@ -83,9 +82,8 @@ mod tests {
 
     use super::*;
 
-    /// A client must reach the same answers with a replica that sends only a code and its fields.
     #[test]
-    fn the_codes_of_released_replicas_have_the_same_meaning() {
+    fn a_reason_carries_the_kind_of_its_stop_and_whether_the_job_can_start() {
         let (view, node) = (Cluster::newest(), NodeId(1));
         let over = |more_gpus| Why::OverUserLimit { queue: QueueId(1), limit_gpus: 4, more_gpus };
         for (why, kind, never_starts) in [
@@ -106,15 +104,8 @@ mod tests {
             (over(4), v1::StopKind::Other, false),
         ] {
             let told = Words::new(&view, Reader::Everything).why(&why, Asks::Forgotten);
-            let typed = reason_to_proto(&told).unwrap();
-            let (code, fields) = (typed.code.clone(), typed.fields.clone());
-            for reason in [typed, v1::Reason { code, fields, ..Default::default() }] {
-                assert_eq!(
-                    (reason.stop_kind(), reason.never_starts()),
-                    (kind, never_starts),
-                    "{reason:?}"
-                );
-            }
+            let reason = reason_to_proto(&told).unwrap();
+            assert_eq!((reason.stop(), reason.can_never_start), (kind, never_starts), "{reason:?}");
         }
     }
 }

@@ -1,6 +1,6 @@
 //! Chooses the name that replaces `{user}` in an agent's `--task-user`.
 //!
-//! The server decides this, so the rule also holds for agents of earlier releases.
+//! The server decides this, so the rule is the same on all nodes.
 
 use rowen_api::v1;
 use rowen_state::{Cluster, User, UserKind};

@@ -7,7 +7,7 @@ use std::{sync::Arc, time::Duration};
 
 use rowen_api::v1;
 use rowen_planted::{Bug, planted};
-use rowen_state::{Cluster, Command, Ends, Feature, Job, Reader, Words};
+use rowen_state::{Cluster, Command, Ends, Job, Reader, Words};
 use tokio::time::{Instant, sleep};
 use tonic::Status;
 
@@ -43,8 +43,7 @@ pub(crate) async fn tell_all<F: Future<Output = ()>>(log: &Log, tell: impl Fn(v1
     let mut views = log.feed.views.clone();
     loop {
         let view = views.borrow_and_update().clone();
-        let is_due = view.has(Feature::JobEndHook)
-            && view.meta().ends.is_none_or(|ends| ends.told < ends.last);
+        let is_due = view.meta().ends.is_none_or(|ends| ends.told < ends.last);
         if !is_due || !log.is_leading() {
             let Ok(()) = next_view(&mut views).await else { return };
         } else if let Err(status) = tell_some(log, &view, &tell).await {

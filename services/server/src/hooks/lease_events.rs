@@ -5,7 +5,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use rowen_state::{BillingRecord, Command, Feature, Trade};
+use rowen_state::{BillingRecord, Command, Trade};
 use tokio::time::sleep;
 
 use crate::{
@@ -24,8 +24,7 @@ pub(crate) async fn run(hooks: Arc<Hooks>) {
     loop {
         let view = hooks.log.view();
         let (delivered, last) = (*view.meta().events_delivered, view.meta().last_billing);
-        if delivered >= last || !view.has(Feature::LeaseEvents) || hooks.leader.leading().is_none()
-        {
+        if delivered >= last || hooks.leader.leading().is_none() {
             drop(view);
             sleep(POLL).await;
             continue;

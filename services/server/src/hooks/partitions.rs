@@ -9,9 +9,7 @@ use std::{
     time::Duration,
 };
 
-use rowen_state::{
-    Cluster, Command, Feature, Membership, Node, NodeId, OWNER_KEY, PartitionCommand,
-};
+use rowen_state::{Cluster, Command, Membership, Node, NodeId, OWNER_KEY, PartitionCommand};
 use rowen_topology::hostlist;
 use rowen_views::words;
 use serde_json::json;
@@ -49,9 +47,7 @@ pub(crate) async fn run(hooks: Arc<Hooks>) {
 
 async fn lead(hooks: &Hooks) {
     let mut views = hooks.log.feed.views.clone();
-    let trigger = |view: &Cluster| {
-        (view.partitions().changed_index(), view.meta().version, view.holds_lease_hooks())
-    };
+    let trigger = |view: &Cluster| (view.partitions().changed_index(), view.holds_lease_hooks());
     let (mut failures, mut is_review) = (0, false);
     loop {
         let seen = trigger(&hooks.log.view());
@@ -76,7 +72,7 @@ async fn lead(hooks: &Hooks) {
 async fn attempt(hooks: &Hooks, is_review: bool) -> Result<bool, Status> {
     let (program, view) = (hooks.config.partitions.as_ref(), hooks.log.view());
     let is_enabled = view.partitions().is_enabled();
-    if !view.has(Feature::Partitions) || program.is_none() && !is_enabled {
+    if program.is_none() && !is_enabled {
         return Ok(true);
     }
     let is_wanted = program.is_some()

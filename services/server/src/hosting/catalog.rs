@@ -1,8 +1,7 @@
 //! Computes the updates that bring one gateway's catalog from one state to the next. It performs no I/O.
 //!
 //! An update costs as much as the rows that changed. Keys and tenants are compared by the structure that the two states
-//! share, and the changes of instances come from the log that all gateways share. Gateways from 0.3.0 can only replace
-//! a whole model, so they receive all its instances again.
+//! share, and the changes of instances come from the log that all gateways share.
 
 use std::{
     collections::BTreeSet,
@@ -78,7 +77,7 @@ impl Catalog {
             (part.index, part.incarnation) = (view.applied(), view.meta().incarnation);
             (part.is_reset, part.has_more) = (earlier.is_none() && number == 0, number < last);
             (part.unix_ms, part.reported) = (now_ms, reported);
-            part.separate_instances = self.request.separate_instances;
+            part.separate_instances = true; // For 0.6.0: its gateways also accept whole models.
         }
         if view.replicas().len() > 1 {
             all[last].replicas = view.replicas().values().map(|one| one.addr.clone()).collect();
@@ -106,17 +105,12 @@ impl Catalog {
         for (id, group) in logged.into_iter().flatten() {
             match instances.row(id).filter(is_shown) {
                 _ if !(known.contains_key(&group.model) && priced.contains_key(&group.model)) => {}
-                _ if !self.request.separate_instances => {
-                    _ = changes.models.insert(group.model.clone())
-                }
                 Some(row) => changes.instances.push((group.clone(), row.clone())),
                 None => changes.removed_instances.push(id.0),
             }
         }
-        let needs_all = |model: &String| {
-            changes.models.contains(model)
-                && !(self.request.separate_instances && known.contains_key(model))
-        };
+        let needs_all =
+            |model: &String| changes.models.contains(model) && !known.contains_key(model);
         for (group, members) in
             instances.groups().iter().filter(|(group, _)| needs_all(&group.model))
         {
@@ -127,24 +121,13 @@ impl Catalog {
     }
 
     fn add_models(&self, parts: &mut Parts, changes: Changes) {
-        let mut instances = changes.instances.into_iter().peekable();
         for name in &changes.models {
-            let mut model = self.models[name].clone();
-            // The fillers and the instances are both ordered by group.
-            for filler in model.fillers.iter_mut().filter(|_| !self.request.separate_instances) {
-                let is_own = |(group, _): &(Arc<Group>, Row)| {
-                    (&group.model, group.filler.0, &group.tenant)
-                        == (name, filler.id, &filler.tenant)
-                };
-                let rows = std::iter::from_fn(|| instances.next_if(is_own));
-                filler.instances = rows.map(|(_, row)| Arc::unwrap_or_clone(row)).collect();
-            }
-            parts.add(model, |part| &mut part.models);
+            parts.add(self.models[name].clone(), |part| &mut part.models);
         }
         for name in changes.removed_models {
             parts.add(name, |part| &mut part.removed_models);
         }
-        for (group, row) in instances {
+        for (group, row) in changes.instances {
             let (model, tenant) = (group.model.clone(), group.tenant.clone());
             let row =
                 v1::ServedInstance { model, tenant, instance: Some(Arc::unwrap_or_clone(row)) };

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use rowen_api::{RemovalLimit, v1};
-use rowen_state::{AllocationId, Cluster, Demand, Feature, Filler, Hosting, Serve, Stage};
+use rowen_state::{AllocationId, Cluster, Demand, Filler, Hosting, Serve, Stage};
 use rowen_views::words;
 
 use crate::convert;
@@ -75,7 +75,7 @@ impl FailedInstances {
         self.all.retain(|_, one| {
             now_ms < one.seen_ms + if one.is_replaced { SHOWN_MS } else { REPORT_MS }
         });
-        if now_ms < self.paused_until_ms || !view.has(Feature::InstanceTests) {
+        if now_ms < self.paused_until_ms {
             return None;
         }
         let mut updated = view

@@ -213,8 +213,7 @@ impl Gateways {
         (!changes.is_empty()).then_some(Hosting::AwaitAnswers(changes))
     }
 
-    /// The batches that a gateway must run. Its site comes from its exchanges, because gateways of release 0.5.0 report
-    /// it only there.
+    /// The batches that a gateway must run. Its site comes from its exchanges.
     pub(crate) fn poll_batches(
         &mut self,
         view: &Cluster,

@@ -41,7 +41,7 @@ impl Holdings {
         let heard = others.map(|(_, other)| other.heard).min().unwrap_or(u64::MAX);
         let own = self.gateways.entry(session).or_default();
         // A gateway repeats its number if it has lost the response.
-        if exchange == 0 || exchange > own.latest.0 {
+        if exchange > own.latest.0 {
             own.heard = own.latest.1;
         }
         (own.rows, own.latest) = (rows, (exchange, self.step));

@@ -16,7 +16,6 @@ use axum::{
 use futures::{StreamExt as _, stream};
 use http_body_util::{BodyExt as _, Full, StreamBody};
 use rowen_raft::Leadership;
-use rowen_state::Feature;
 use rowen_tls::Connector;
 use tokio::time::{Instant, sleep, timeout_at};
 use tonic::{
@@ -130,13 +129,8 @@ impl Backend {
         let (Some(leader), Some(caller)) = (rowen_api::leader(&status), &call.caller) else {
             return Err(status);
         };
-        // An older leader would neither recognize the caller's certificate nor scope its idempotency key.
-        if !self.server.log.view().has(Feature::RestForwarding) {
-            return Err(Status::unavailable(format!(
-                "requests cannot be forwarded until all replicas are upgraded; {}",
-                status.message()
-            )));
-        }
+        // Below the version floor, the leader may be too old to recognize the caller's certificate.
+        self.server.log.check_served()?;
         // Without TLS, the leader would take a call without a token for one of this replica's Unix user.
         let is_known = caller.is_secure
             || caller.is_owner

@@ -3,7 +3,7 @@
 //! Queues, leases, credit, limits, visibility and Unix users all depend on `JobSpec::tenant`. Every path that accepts a
 //! job from a caller must therefore pass it through [`assign`].
 
-use rowen_state::{Cluster, Feature, FieldError, JobSpec, LEASED_QUEUE};
+use rowen_state::{Cluster, JobSpec, LEASED_QUEUE};
 use tonic::Status;
 
 use crate::identity::{principal::Principal, rights::Kind};
@@ -15,21 +15,6 @@ pub(crate) fn assign(principal: &Principal, spec: &mut JobSpec) {
     let named = std::mem::replace(&mut spec.tenant, tenant);
     *spec.account =
         Some(named).filter(|named| *named != spec.tenant && named != JobSpec::NO_TENANT);
-}
-
-/// Validates a job after [`assign`]. A cluster that cannot store labels yet accepts the job without its label.
-pub(crate) fn validate(view: &Cluster, spec: &mut JobSpec) -> Result<(), FieldError> {
-    spec.validate()?;
-    if !view.has(Feature::AccountLabels) {
-        *spec.account = None;
-    }
-    // No job borrows cores in such a cluster, so none needs to opt out.
-    *spec.control.never_preemptible &= view.has(Feature::BorrowedCores);
-    // Scripts then receive the variables of the previous version.
-    if !view.has(Feature::SlurmJobs) {
-        spec.run.slurm.clear();
-    }
-    Ok(())
 }
 
 /// The tenant that [`assign`] gives to a job that names `named`.

@@ -228,7 +228,7 @@ mod tests {
             let groups = groups.iter().map(|group| (*group).to_owned()).collect();
             let person = SignedIn { groups: Some(groups), ..person("1", "Ann.Lee@example.com") };
             let rule = login.role_of(&person)?;
-            Some(login.token(&person.user_name(), rule, [0x3f; 32], 1_000).unwrap())
+            Some(login.token(&names::plain(&person.name), rule, [0x3f; 32], 1_000).unwrap())
         };
         let ann = token(&["lab", "gpu-admins"]).unwrap();
         assert_eq!((ann.name.as_str(), ann.role), ("ann.lee.example.com-3f3f3f3f", Role::Operator));
@@ -248,7 +248,7 @@ mod tests {
         assert!(
             refused(None).ends_with("which groups ann is in; set it up to send the claim groups")
         );
-        assert_eq!(person("1", "??").user_name().len(), 8, "of a name in another script");
+        assert_eq!(names::plain("??").len(), 8, "of a name in another script");
         assert_eq!(ann.login_name(&[0x3f; 32]), Some("ann.lee.example.com"));
     }
 

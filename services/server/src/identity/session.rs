@@ -110,7 +110,7 @@ impl<'v> Session<'v> {
     }
 }
 
-/// The name of the token with which a leader older than 0.5.0 signs in a certificate's holder. Nothing else ties that token
+/// The name of the token that releases before 0.5.0 stored for a certificate's holder. Nothing else ties that token
 /// to the certificate.
 pub(crate) fn old_session_name(identity: &str) -> String {
     format!("console-{}", hex::encode(&Sha256::digest(identity)[..6]))

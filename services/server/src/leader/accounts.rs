@@ -60,6 +60,7 @@ impl Claims {
     ) -> Result<(), AccountClaim> {
         let policy = machine.accounts.as_ref().filter(|one| one.mode() != AccountMode::Unchecked);
         let Some(policy) = policy.filter(|_| task.pod_namespace.is_empty()) else { return Ok(()) };
+        // For 0.6.0: its cluster version stores no accounts.
         let mut account = match view.has(Feature::Accounts) {
             true => decide(view, policy, &Subject::of_task(view, task))?,
             false => TaskAccount { is_earlier: true, ..Default::default() },

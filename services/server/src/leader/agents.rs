@@ -121,23 +121,15 @@ struct Observed {
 /// The description of a machine in its agent's hello.
 #[derive(Debug, Default)]
 pub(crate) struct Machine {
-    /// Identifies the agent's directory, and thus the machine. Old agents leave it empty.
+    /// Identifies the agent's directory, and thus the machine.
     pub(crate) folder: String,
     pub(crate) hardware: Vec<Gpu>,
     /// Why the cores and memory of tasks are not limited. Empty if they are.
     pub(crate) unlimited: String,
     pub(crate) unenforced: Option<rowen_api::v1::UnenforcedLimits>,
-    /// Whether the agent receives scripts and environments separately from its tasks.
-    pub(crate) takes_texts: bool,
-    pub(crate) takes_host_lists: bool,
-    pub(crate) runs_checks: bool,
-    pub(crate) has_sessions: bool,
-    pub(crate) remembers_replicas: bool,
-    pub(crate) keeps_standbys: bool,
     pub(crate) buyer_access: BuyerAccess,
     pub(crate) accounts: Option<rowen_api::v1::AccountPolicy>,
     pub(crate) runs_pods: bool,
-    pub(crate) takes_cache_plans: bool,
     pub(crate) resolves_sources: bool,
     pub(crate) peer_access: Option<PeerAccess>,
     pub(crate) certificate: Option<Arc<Certificate>>,
@@ -378,18 +370,12 @@ impl Sessions {
 
     /// Whether an agent with another directory is connected as this node.
     pub(crate) fn is_anothers(&self, node: NodeId, folder: &str) -> bool {
-        let differs = |known: &str| !known.is_empty() && known != folder;
-        !folder.is_empty() && self.get(node).is_some_and(|one| differs(&one.machine.folder))
+        self.get(node).is_some_and(|one| one.machine.folder != folder)
     }
 
     /// Sends a message only if the agent's queue is at most half full, so that clients cannot make it overflow.
     pub(crate) fn offer(&self, node: NodeId, kind: Kind) -> bool {
         self.get(node).is_some_and(|one| one.outgoing.capacity() > QUEUE / 2 && one.send(kind))
-    }
-
-    /// Whether the node's agent is connected, but too old for sessions.
-    pub(crate) fn lacks_sessions(&self, node: NodeId) -> bool {
-        self.get(node).is_some_and(|one| !one.machine.has_sessions)
     }
 
     /// The GPUs that the agent found when it connected, and why it does not limit its tasks.

@@ -64,10 +64,15 @@ pub(crate) struct Leading {
 
 impl Leading {
     /// `configured` is the timing that applies until the state has one.
-    pub(super) fn new(fence: u64, clock: Clock, configured: Timing, view: &Cluster) -> Leading {
+    pub(super) fn new(
+        fence: u64,
+        clock: Arc<Clock>,
+        configured: Timing,
+        view: &Cluster,
+    ) -> Leading {
         Leading {
             fence,
-            clock: Arc::new(clock),
+            clock,
             awaits_plan: AtomicBool::new(false),
             roll_call: tokio::sync::watch::Sender::new(false),
             has_waiting_updates: AtomicBool::new(false),

@@ -13,8 +13,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use rowen_planted::{Bug, planted};
 use rowen_state::{
-    Allocation, Cluster, Command, Feature, Liveness, Node, NodeChange, NodeId, RestoreWait,
-    SiteRules, Table, Timing, Vouching,
+    Allocation, Cluster, Command, Liveness, Node, NodeChange, NodeId, RestoreWait, SiteRules,
+    Table, Timing, Vouching,
 };
 
 use self::{
@@ -264,8 +264,8 @@ impl Watch {
     }
 
     /// Whether every node on which the state permits new work has reached this leader.
-    pub(crate) fn has_called_roll(&self, cluster: &Cluster) -> bool {
-        self.late.has_reached_all() || !cluster.has(Feature::LateNodes)
+    pub(crate) fn has_called_roll(&self) -> bool {
+        self.late.has_reached_all()
     }
 
     /// The changes for the nodes that have begun or ceased to miss heartbeats.
@@ -368,10 +368,8 @@ fn fenced(
     has_passed: impl Fn(u64) -> bool,
     has_exited: impl Fn(u64) -> bool,
 ) -> Option<NodeChange> {
-    let is_urgent = |own: &Allocation| {
-        *own.service.tolerance_ms > 0
-            || own.owner.filler().is_none() && cluster.has(Feature::FailureNotices)
-    };
+    let is_urgent =
+        |own: &Allocation| *own.service.tolerance_ms > 0 || own.owner.filler().is_none();
     owners(cluster, node).find(|own| is_urgent(own) && !node.is_firm())?;
     let must_stop = |own: &&Allocation| {
         own.stop.is_none() && *own.service.tolerance_ms > 0 && has_passed(*own.service.tolerance_ms)

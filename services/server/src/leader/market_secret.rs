@@ -1,14 +1,13 @@
 //! Creates the market's secret, from which `market/keys.rs` derives all keys.
 
-use rowen_state::{Command, Feature, Hosting, Trade};
+use rowen_state::{Command, Trade};
 use tonic::Status;
 
 use crate::{consensus::log::Log, identity::principal::Principal};
 
-/// Gives the market its secret, unless it has one or the cluster version cannot store it.
+/// Gives the market its secret, unless it has one.
 pub(crate) async fn ensure_secret(log: &Log) -> Result<(), Status> {
-    let view = log.view();
-    if view.market().secret.is_some() || !view.has(Feature::SaleRules) {
+    if log.view().market().secret.is_some() {
         return Ok(());
     }
     let command = Command::Trade(Box::new(Trade::SetSecret(generate()?)));
@@ -20,10 +19,4 @@ pub(crate) fn generate() -> Result<[u8; 32], Status> {
     aws_lc_rs::rand::fill(&mut secret)
         .map_err(|_| Status::internal("cannot generate random bytes"))?;
     Ok(secret)
-}
-
-/// Ensures that engine keys and cache salts can be derived before the first served filler or API key exists.
-pub(crate) async fn prepare_hosting(log: &Log) -> Result<(), Status> {
-    log.require_version(Command::from(Hosting::Scale(Vec::new())).since()).await?;
-    ensure_secret(log).await
 }

@@ -9,7 +9,7 @@ use std::sync::{Arc, atomic::Ordering::Relaxed};
 
 use futures::future::join_all;
 use rowen_api::v1::{ReportAck, server_message::Kind};
-use rowen_state::{Command, Feature, NodeChange, NodeId, TaskReport};
+use rowen_state::{Command, NodeChange, NodeId, TaskReport};
 use tokio::time::timeout;
 
 use super::{
@@ -54,10 +54,8 @@ pub(super) async fn run(leader: Arc<Leader>, leading: Arc<Leading>) {
         let exits = tasks.filter(|task| !task.phase.live()).map(|task| task.allocation);
         let due = checkpoints.take_due(exits, boot_ms());
         join_all(due.into_iter().map(|(node, command)| save(&leader, node, command))).await;
-        let can_batch = leader.log.view().has(Feature::NodeBatches);
-        let size = |Registration { report, .. }: &Registration| match can_batch {
-            true => NODE_BYTES + 3 * report.ports.len() + bytes(&report.tasks),
-            false => ENTRY_BYTES,
+        let size = |Registration { report, .. }: &Registration| {
+            NODE_BYTES + 3 * report.ports.len() + bytes(&report.tasks)
         };
         let entries = batches::by_size(registrations, ENTRY_BYTES, |one| size(one));
         join_all(entries.into_iter().map(|batch| register(&leader, batch))).await;
@@ -83,7 +81,7 @@ async fn register(leader: &Leader, batch: impl IntoIterator<Item = Box<Registrat
         Starting::among(&leader.log.view(), batch.iter().flat_map(|one| &one.report.tasks));
     let (mut changes, waiting): (Vec<NodeChange>, Vec<_>) = batch
         .into_iter()
-        .map(|one| (NodeChange::up(one.report, one.enforces_failure_notices), one.logged))
+        .map(|one| (NodeChange::UpWithFailureNotices(Box::new(one.report)), one.logged))
         .unzip();
     let command = match changes.len() {
         1 => changes.remove(0).into(),

@@ -35,7 +35,6 @@ pub(crate) enum ToLog {
 
 pub(crate) struct Registration {
     pub(crate) report: NodeReport,
-    pub(crate) enforces_failure_notices: bool,
     /// Receives the index of the entry. Apply may still have skipped the registration.
     pub(crate) logged: oneshot::Sender<Result<u64, Status>>,
 }

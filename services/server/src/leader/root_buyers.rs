@@ -60,9 +60,7 @@ pub(crate) async fn check_sale(
             "cannot lease {nodes} yet: waiting for the agents to connect"
         )));
     }
-    let tolerated = having(BuyerAccess::RootTolerated).map(|nodes| tolerated(&nodes));
-    let unknown = having(BuyerAccess::Unspecified).map(|nodes| unknown(&nodes));
-    Ok(tolerated.into_iter().chain(unknown).collect())
+    Ok(Vec::from_iter(having(BuyerAccess::RootTolerated).map(|nodes| tolerated(&nodes))))
 }
 
 /// Rejects a sale of nodes on which the buyer's account belongs to another tenant.
@@ -122,15 +120,8 @@ pub(crate) fn warnings(leader: &Leader, view: &Cluster) -> Vec<String> {
     let unisolated = having(BuyerAccess::Unisolated).map(|nodes| {
         format!("{nodes} cannot serve buyers, who would share /tmp there; {FIX_MOUNTS}")
     });
-    let unknown = having(BuyerAccess::Unspecified).map(|nodes| unknown(&nodes));
     let tolerated = having(BuyerAccess::RootTolerated).map(|nodes| tolerated(&nodes));
-    [refused, unisolated, tolerated, unknown].into_iter().flatten().collect()
-}
-
-fn unknown(nodes: &str) -> String {
-    format!(
-        "buyers may be root on {nodes}; upgrade the agents, and check that their --task-user exists"
-    )
+    [refused, unisolated, tolerated].into_iter().flatten().collect()
 }
 
 fn tolerated(nodes: &str) -> String {

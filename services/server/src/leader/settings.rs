@@ -3,7 +3,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use rowen_state::{Command, Feature, ReplicaId};
+use rowen_state::{Command, ReplicaId};
 use tokio::time::sleep;
 
 use super::market_secret;
@@ -22,7 +22,7 @@ const PERIOD: Duration = Duration::from_secs(1);
 pub(crate) async fn run(log: Arc<Log>, config: Arc<Config>) {
     let mut logged = Vec::new();
     loop {
-        if log.is_leading() && log.view().has(Feature::ReplicaSettings) {
+        if log.is_leading() {
             record(&log, &config).await;
             // A cluster that was upgraded with prices has no secret yet.
             if !log.view().market().prices.is_empty() {
@@ -45,7 +45,7 @@ async fn record(log: &Log, config: &Config) {
                 Err(_) => continue, // Its last report stays.
             },
         };
-        if settings.is_empty() && log.view().has(Feature::ReportedSettings) {
+        if settings.is_empty() {
             settings.insert(ALL_DEFAULTS.to_owned(), 0);
         }
         let id = ReplicaId(member.id.0);

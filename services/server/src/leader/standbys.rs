@@ -35,11 +35,6 @@ impl Standbys {
         notices
     }
 
-    /// Whether the node has had a stream since this replica started. Agents up to 0.5.0 never have one.
-    pub(crate) fn knows(&self, node: NodeId) -> bool {
-        lock(&self.0).contains_key(&node)
-    }
-
     pub(crate) fn is_open(&self, node: NodeId) -> bool {
         lock(&self.0).get(&node).is_some_and(|streams| streams.iter().any(|one| !one.is_closed()))
     }
@@ -85,6 +80,5 @@ mod tests {
         assert_eq!(oldest.recv().await, None);
         assert!(older.recv().await.unwrap().is_probe && newest.recv().await.unwrap().is_probe);
         assert_eq!([newest.recv().await.unwrap().term, other.recv().await.unwrap().term], [7, 7]);
-        assert!(standbys.knows(NodeId(2)) && !standbys.knows(NodeId(3)));
     }
 }

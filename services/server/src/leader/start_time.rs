@@ -44,8 +44,6 @@ async fn ask_voters(log: &Log, wanted_ms: u64) -> Option<u64> {
             return agreed_ms;
         }
         match answers.next().await {
-            // A replica of an older release does not report its clock, and must not keep the cluster clock behind.
-            Some(Ok(about)) if about.system_unix_ms == 0 => clocks_ms.push(wall_ms()),
             Some(Ok(about)) => clocks_ms.push(about.system_unix_ms),
             Some(Err(_)) => {}
             None => return agreed_ms,

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use rowen_api::v1;
 use rowen_planted::{Bug, planted};
 use rowen_state::{
-    AllocationId, Cluster, Command, Feature, NodeId, StepCommand, StepId, StepPart, StepUsage,
+    AllocationId, Cluster, Command, NodeId, StepCommand, StepId, StepPart, StepUsage,
 };
 
 use crate::convert;
@@ -66,7 +66,7 @@ impl StepExits {
         (exits.ended == step.parts.len() && now_ms >= exits.retry_at_ms).then(|| {
             let code = step.parts.iter().filter_map(code_of).fold(0, i32::max);
             exits.retry_at_ms = now_ms + RETRY_MS;
-            Command::Step(if exits.usage.tasks > 0 && view.has(Feature::StepUsage) {
+            Command::Step(if exits.usage.tasks > 0 {
                 StepCommand::EndMeasured(step.id, code, Box::new(exits.usage))
             } else {
                 StepCommand::End(step.id, code)

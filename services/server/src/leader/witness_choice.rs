@@ -33,8 +33,6 @@ pub(crate) struct Ring {
     loads: Vec<usize>,
     /// The highest number of eligible nodes in this term.
     most_eligible: usize,
-    /// Whether a connected agent does not support witnesses.
-    pub(crate) has_older_agents: bool,
     /// The sum of the log indexes at which the eligible nodes connected. An agent's key and address can change only then.
     connections: u64,
 }
@@ -49,18 +47,17 @@ impl Ring {
             self.loads = vec![0; self.places.len()];
             self.place_of = self.places.iter().enumerate().map(|(at, (id, _))| (*id, at)).collect();
         }
-        let (mut count, mut connections, mut has_older_agents) = (0, 0, false);
+        let (mut count, mut connections) = (0, 0);
         for node in view.nodes().values().filter(|node| node.liveness == Liveness::Up) {
-            has_older_agents |= node.witnessing.own.is_none() && !node.is_guest();
             if node.as_witness().is_some() {
                 (count, connections) = (count + 1, connections + node.came);
             }
         }
-        let known = (self.eligible.len(), self.connections, self.has_older_agents);
-        if !is_new && known == (count, connections, has_older_agents) {
+        let known = (self.eligible.len(), self.connections);
+        if !is_new && known == (count, connections) {
             return false;
         }
-        (self.connections, self.has_older_agents) = (connections, has_older_agents);
+        self.connections = connections;
         let eligible = view.nodes().values().filter(|node| node.as_witness().is_some());
         self.eligible = eligible.filter_map(|node| self.place_of.get(&node.id).copied()).collect();
         self.eligible.sort_unstable();

@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use rowen_state::{
-    Cluster, Command, Feature, Liveness, Node, NodeId, SiteRules, Table, Vouching, WitnessChange,
+    Cluster, Command, Liveness, Node, NodeId, SiteRules, Table, Vouching, WitnessChange,
 };
 
 use super::{leading::Leading, liveness::Contact, witness_choice::Ring};
@@ -41,9 +41,6 @@ impl Round {
         leading: &Leading,
         now_ms: u64,
     ) -> Option<Command> {
-        if !view.has(Feature::Witnesses) {
-            return None;
-        }
         if self.left.is_empty() {
             self.left = view.nodes().iter().map(|(id, _)| id).collect();
             let settings = (
@@ -130,14 +127,12 @@ impl Round {
         }
         let chosen =
             view.uses_witnesses().then(|| self.ring.choose(view, node.id, &of.saved.witnesses));
-        // A node without witnesses is lost only when it is forgotten. Other agents may still be about to connect, and
-        // among older agents it is better to keep their rule.
+        // A node without witnesses is lost only when it is forgotten. Other agents may still be about to connect.
         let is_alone = chosen.as_ref().is_some_and(Vec::is_empty);
         let is_new = contact.last_ms < contact.first_ms + timing.node_lease_ms;
         if is_alone && is_new && view.nodes().len() > 1 {
             return None;
         }
-        let chosen = chosen.filter(|_| !(is_alone && self.ring.has_older_agents));
         let timeout_ms = chosen.is_some().then_some(timing.node_lease_ms);
         let is_same = of.saved.timeout_ms == timeout_ms
             && of.saved.witnesses == chosen.as_deref().unwrap_or_default();

@@ -59,7 +59,7 @@ fn derive_from(view: &Cluster, secret: u32, purpose: &str) -> Option<hmac::Tag> 
     Some(hmac::sign(&key, purpose.as_bytes()))
 }
 
-/// Appends a signature to the text of a quote. Without a secret, as in cluster version 3, the text stays as it is.
+/// Appends a signature to the text of a quote. Until the market has a secret, the text stays as it is.
 pub(crate) fn sign_quote(view: &Cluster, text: &str) -> String {
     let Some(tag) = derive(view, &format!("quote {text}")) else { return text.to_owned() };
     format!("{text}.{}", hex::encode(&tag.as_ref()[..12]))
@@ -169,6 +169,6 @@ mod tests {
                 None
             );
         }
-        assert_eq!(verify_quote(&Cluster::at_version(3), text), Some(text));
+        assert_eq!(verify_quote(&Cluster::newest(), text), Some(text));
     }
 }

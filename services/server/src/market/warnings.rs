@@ -1,6 +1,6 @@
 //! The warnings about the market in `rowen status`.
 
-use rowen_state::{Cluster, Feature};
+use rowen_state::Cluster;
 use rowen_topology::hostlist;
 use rowen_views::words;
 
@@ -38,7 +38,7 @@ pub(crate) fn warnings(view: &Cluster) -> Vec<Problem> {
             words::shortened(&tenants.join(", "), 200)
         )));
     }
-    if view.has(Feature::SaleRules) && rules.are_unlimited() {
+    if rules.are_unlimited() {
         warnings.push(Kind::SalesUnlimited.problem(
             "sales have no limits on term, start or amount, and ignore the demand forecast; run \
              `rowen market set --recommended`",

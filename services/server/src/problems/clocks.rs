@@ -13,9 +13,8 @@ pub(super) struct Clocks {
 }
 
 impl Clocks {
-    /// Ignores the time 0, which replicas of older releases report.
     pub(super) fn new(cluster_ms: u64, replicas: impl Iterator<Item = (u64, u64)>) -> Clocks {
-        let mut system_ms: Vec<_> = replicas.filter(|(_, unix_ms)| *unix_ms > 0).collect();
+        let mut system_ms: Vec<_> = replicas.collect();
         system_ms.sort_unstable_by_key(|(_, unix_ms)| *unix_ms);
         Clocks { cluster_ms, system_ms }
     }
@@ -93,6 +92,5 @@ mod tests {
         // The cluster clock is behind, or one replica is.
         check(100, &[500, 501, 499], &[]);
         check(500, &[500, 100, 500], &[2]);
-        check(500, &[500, 0, 0], &[]);
     }
 }

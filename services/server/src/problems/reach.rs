@@ -15,8 +15,6 @@ use crate::{
 /// An agent that is running contacts each replica that it can reach within this time, because the problems are listed
 /// every two seconds.
 const CALLING_MS: u64 = 6_000;
-/// Agents up to 0.5.0 do not contact a follower, so their isolation is reported for this long.
-const UNVERIFIED_MS: u64 = 300_000;
 
 /// The nodes that are not up, although their agents contact this replica.
 pub(super) fn calling_nodes(leader: &Leader, view: &Cluster) -> Vec<u32> {
@@ -55,9 +53,7 @@ pub(super) fn isolation(leader: &Leader, view: &Cluster) -> Option<Problem> {
     let hellos = lock(&leader.hellos);
     nodes.retain(|id| hellos.last_ms(*id).is_none_or(|ms| ms < isolation.at_ms));
     drop(hellos);
-    let is_expired = boot_ms() > isolation.at_ms + UNVERIFIED_MS
-        && !nodes.iter().any(|id| leader.standbys.knows(*id));
-    if is_expired || 2 * nodes.len() < isolation.nodes.len() {
+    if 2 * nodes.len() < isolation.nodes.len() {
         lock(&leader.handover).isolation = None;
         return None;
     }

@@ -1,6 +1,6 @@
 //! Describes the wait of a restored backup's jobs: what it needs, and when it ends.
 
-use rowen_state::{Cluster, Feature, Liveness, RestoreWait, SiteRules};
+use rowen_state::{Cluster, Liveness, RestoreWait, SiteRules};
 use rowen_topology::hostlist;
 use rowen_views::words;
 
@@ -54,8 +54,7 @@ pub(super) fn problems(view: &Cluster) -> Vec<Problem> {
 /// How an operator can shorten the wait, if that is possible.
 pub(crate) fn shortcut(view: &Cluster, waits: Waits) -> Option<String> {
     let frees_sites = SiteRules::apply_to(view) && view.unknown_nodes().next().is_some();
-    let helps = view.has(Feature::RestoreWaits)
-        && RestoreWait::of(view).confirmed_ms.is_none()
+    let helps = RestoreWait::of(view).confirmed_ms.is_none()
         && (waits.confirmed_ms < waits.left_ms(view) || frees_sites);
     let sites = match SiteRules::apply_to(view) {
         true => ", with `--all-sites` if a job may have moved to another site since the backup",

@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use rowen_api::v1;
-use rowen_state::{Cluster, Feature, Job, JobId, Table};
+use rowen_state::{Cluster, Job, JobId, Table};
 
 use crate::convert;
 
@@ -16,7 +16,7 @@ const FEW_CANDIDATES: usize = 256;
 /// A value by which jobs can be found.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Key {
-    /// The job's submitter or its owner. This key requires [`Feature::DistinctUsers`].
+    /// The job's submitter or its owner.
     User(String),
     /// The job's tenant or its accounting label.
     Tenant(String),
@@ -44,8 +44,8 @@ pub(crate) struct NameSearch<'a> {
 
 #[derive(Default)]
 pub(crate) struct JobIndex {
-    /// The indexed jobs and their cluster version.
-    indexed: Option<(Table<JobId, Job>, u32)>,
+    /// The indexed jobs.
+    indexed: Option<Table<JobId, Job>>,
     by_key: BTreeMap<Key, BTreeSet<JobId>>,
     /// Names are often unique, so a set for each name would waste memory.
     by_name: BTreeSet<(String, JobId)>,
@@ -87,25 +87,25 @@ impl JobIndex {
 
     /// Makes the index describe `view`, which may also be older than the previous one. Returns how many jobs it visited.
     fn update(&mut self, view: &Cluster) -> usize {
-        let (jobs, version) = (view.jobs(), view.meta().version);
+        let jobs = view.jobs();
         // If this method panics, `indexed` stays empty and the next search starts over.
-        let before = self.indexed.take().filter(|(_, indexed)| *indexed == version);
+        let before = self.indexed.take();
         let changed = match &before {
-            Some((before, _)) => jobs.changed_since(before),
+            Some(before) => jobs.changed_since(before),
             None => {
                 *self = JobIndex::default();
                 jobs.iter().map(|(id, _)| id).collect()
             }
         };
         for id in &changed {
-            if let Some(old) = before.as_ref().and_then(|(before, _)| before.get(*id)) {
+            if let Some(old) = before.as_ref().and_then(|before| before.get(*id)) {
                 self.remove(view, old);
             }
             if let Some(new) = jobs.get(*id) {
                 self.insert(view, new);
             }
         }
-        self.indexed = Some((jobs.clone(), version));
+        self.indexed = Some(jobs.clone());
         changed.len()
     }
 
@@ -126,7 +126,7 @@ impl JobIndex {
     }
 }
 
-/// The keys depend only on the job's row and the cluster version.
+/// The keys depend only on the job's row.
 fn keys(view: &Cluster, job: &Job) -> Vec<Key> {
     let state = match job.has_parts() {
         true => Key::Array,
@@ -136,9 +136,7 @@ fn keys(view: &Cluster, job: &Job) -> Vec<Key> {
         vec![state, Key::Queue(job.spec.queue.clone()), Key::Tenant(job.spec.tenant.clone())];
     keys.extend(job.spec.account.iter().cloned().map(Key::Tenant));
     keys.extend(job.task_of.map(|task| Key::Id(task.array)));
-    if view.has(Feature::DistinctUsers) {
-        keys.extend([job.user.clone(), view.user_of_job(job).name].map(Key::User));
-    }
+    keys.extend([job.user.clone(), view.user_of_job(job).name].map(Key::User));
     keys
 }
 

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use rowen_api::v1;
 use rowen_raft::{Archive, task};
-use rowen_state::{Cluster, Command, Feature, SecretHash, SecretId, ShareLogs, Token, codec};
+use rowen_state::{Cluster, Command, SecretHash, SecretId, ShareLogs, Token, codec};
 use tokio::sync::mpsc;
 use tonic::{Request, Response, Status};
 
@@ -65,13 +65,6 @@ impl v1::access_service_server::AccessService for AccessApi {
             )
         };
         token.validate(now_ms).map_err(invalid)?;
-        if view.would_inherit_secrets(&token.acts_as(&secret)) {
-            return Err(Status::failed_precondition(format!(
-                "cannot create token {}: until every replica is upgraded, it would get the secrets \
-                 of a user with that name; choose another name, or add --user",
-                token.name
-            )));
-        }
         let expires_unix_ms = token.expires_ms;
         let done = self.0.log.propose(&principal, id, Command::AddToken { secret, token }).await?;
         Ok(Response::new(v1::AddTokenResponse { index: done.index, expires_unix_ms }))
@@ -290,17 +283,12 @@ impl v1::access_service_server::AccessService for AccessApi {
         let why = login.refused(&person);
         let view = self.0.log.read().await?;
         let rule = login.role_of(&person).ok_or_else(|| denied(why.clone(), &why))?;
-        let binding =
-            view.has(Feature::LoginBindings).then(|| login.binding(&view, &person, rule.tenant()));
-        let user = binding.as_ref().map_or_else(|| person.user_name(), |one| one.user.clone());
-        let mut token = login.token(&user, rule, secret, now_ms(&view)).map_err(invalid)?;
-        if !view.has(Feature::Users) {
-            token.user = None; // entries of older versions have no such field
-        }
+        let binding = login.binding(&view, &person, rule.tenant());
+        let token = login.token(&binding.user, rule, secret, now_ms(&view)).map_err(invalid)?;
         let by =
             Principal { from: caller.from, ..Principal::own(&format!("login/{}", token.name)) };
         let user = token.acts_as(&secret);
-        if let Some(binding) = binding.filter(|new| view.binding_of(&user) != Some(new)) {
+        if view.binding_of(&user) != Some(&binding) {
             self.0.log.propose(&by, None, Command::BindUser(binding)).await?;
         }
         let oldest = replaced_by(&view, &token, &user).map(str::to_owned);

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use rowen_api::v1;
 use rowen_raft::task;
-use rowen_state::{BatchCommand, BatchCommit, Cluster, Feature, Hosting, Words};
+use rowen_state::{BatchCommand, BatchCommit, Cluster, Hosting, Words};
 use tonic::{Code, Request, Response, Status};
 
 use super::shared::sent;
@@ -35,7 +35,7 @@ impl BatchApi {
     }
 
     /// Apply rejects a suspended buyer as if its batches were turned off, and that reason is part of the state hash. The
-    /// status code stays, because older gateways would take another for an outage.
+    /// status code stays, because gateways would take another for an outage.
     fn explain(&self, status: Status, buyer: Option<String>, principal: &Principal) -> Status {
         let view = self.0.log.view();
         match buyer.map(|buyer| view.check_buyer(&buyer)) {
@@ -96,12 +96,7 @@ impl v1::batch_service_server::BatchService for BatchApi {
     ) -> Answer<v1::ChangeBatchesResponse> {
         let (principal, request) = (principal(&request)?, request.into_inner());
         self.check_incarnation(request.incarnation)?;
-        let mut command = command_from_proto(sent("change", request.change)?)?;
-        if let BatchCommand::AddFile(file) = &mut command
-            && !self.0.log.view().has(Feature::MemberLimits)
-        {
-            *file.key = None;
-        }
+        let command = command_from_proto(sent("change", request.change)?)?;
         let id = match command {
             BatchCommand::Claim { batch, .. } | BatchCommand::Commit(BatchCommit { batch, .. }) => {
                 Some(batch)

@@ -169,8 +169,7 @@ impl v1::cluster_service_server::ClusterService for ClusterApi {
         let change = change.unwrap_or_default();
         let timing = convert::changed_timing(timing, &change);
         timing.validate().map_err(invalid)?;
-        // A rejected request must change no setting. Only the cluster version can reject the switches, so the version
-        // is checked first and the switches are proposed last.
+        // A rejected request must change no setting, so everything is validated before the first proposal.
         let switch = change.witnesses.map(|is_on| Command::Vouching(Vouching::SetEnabled(is_on)));
         let sites = rowen_state::SiteRules {
             local_witnesses: change.local_witnesses,
@@ -184,11 +183,9 @@ impl v1::cluster_service_server::ClusterService for ClusterApi {
         };
         defaults.validate().map_err(invalid)?;
         let defaults = (defaults != Default::default()).then_some(Command::SetDefaults(defaults));
-        let switches: Vec<Command> = switch.into_iter().chain(sites).chain(defaults).collect();
-        self.0.log.require_version(switches.iter().map(Command::since).max().unwrap_or(0)).await?;
         let command = Command::SetTiming { timing, granted: None };
         let mut index = self.0.log.propose(&principal, id, command).await?.index;
-        for switch in switches {
+        for switch in switch.into_iter().chain(sites).chain(defaults) {
             index = self.0.log.propose(&principal, None, switch).await?.index;
         }
         let timing = Some(convert::timing_to_proto(timing));
@@ -247,7 +244,9 @@ fn status(server: &Server, view: &Cluster, of_state: v1::ClusterStatus) -> v1::C
         let pending = members::pending(view, &member).filter(|_| replica.id == member.member.id.0);
         replica.pending = pending.map_or("", members::Pending::name).to_owned();
     }
-    if server.leader.leading().is_none() {
+    let upgrade = server.log.pending_upgrade();
+    let is_blocked = upgrade.is_some() && !server.log.awaited_replicas().is_empty();
+    if server.leader.leading().is_none() && !is_blocked {
         // Raft may have elected it a moment ago, but it takes no commands yet.
         replicas.iter_mut().filter(|one| one.id == id).for_each(|one| one.leader = false);
     }
@@ -258,7 +257,7 @@ fn status(server: &Server, view: &Cluster, of_state: v1::ClusterStatus) -> v1::C
         wal_syncs: metrics.sync_count,
         checkpoint: server.log.feed.state_hashes.agreed(),
         timing: Some(convert::timing_to_proto(timing::in_force(&server.log, view))),
-        upkeep: crate::problems::upkeep(&server.monitor, view),
+        upkeep: upgrade.into_iter().chain(crate::problems::upkeep(&server.monitor, view)).collect(),
         has_gpu_policy: server
             .leader
             .leading()

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use rowen_api::{INVITATION_PREFIX, v1};
-use rowen_state::{Cluster, Command, Feature, SecretHash, TeamChange, TeamCommand, Token};
+use rowen_state::{Cluster, Command, SecretHash, TeamChange, TeamCommand, Token};
 use sha2::{Digest as _, Sha256};
 use tonic::{Request, Response, Status};
 
@@ -231,10 +231,6 @@ impl v1::console_service_server::ConsoleService for ConsoleApi {
         if !matches!(principal.proof, Proof::Token(_)) {
             return Err(Status::unauthenticated("only a valid access token can open a session"));
         }
-        // An older replica would accept the session after its token has been revoked.
-        if !self.0.log.view().has(Feature::Members) {
-            return Ok(Response::new(v1::RedeemLinkResponse::default()));
-        }
         Ok(Response::new(v1::RedeemLinkResponse { token: self.session_for(&principal).await? }))
     }
 }
@@ -270,8 +266,7 @@ impl ConsoleApi {
         let (invitation, stored) = self.invitation(caller, view, code)?;
         let text = new_secret("rowen_")?;
         let secret = Sha256::digest(&text).into();
-        let joins =
-            view.has(Feature::Members) && stored.is_invitation() && stored.member().is_some();
+        let joins = stored.is_invitation() && stored.member().is_some();
         let commands = match stored.tenant.clone().filter(|_| joins) {
             Some(tenant) => {
                 vec![Command::Team(TeamCommand {

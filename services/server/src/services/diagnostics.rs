@@ -73,7 +73,7 @@ async fn local_with_audit(server: Arc<Server>, may_read_audit: bool) -> v1::Diag
 async fn of_peer(server: Arc<Server>, peer: RaftMember) -> v1::Diagnostics {
     let found = within(2 * STEP, server.log.peers.diagnostics(&peer, 2 * STEP)).await;
     let found = found.unwrap_or_else(|why| v1::Diagnostics {
-        errors: vec![format!("the replica is down, unreachable or older than 0.4.0: {why}")],
+        errors: vec![format!("the replica is down or unreachable: {why}")],
         ..Default::default()
     });
     v1::Diagnostics { replica: peer.id.0, addr: peer.addr, ..found }

@@ -22,6 +22,7 @@ use super::{
 };
 use crate::{
     auth,
+    consensus::floor,
     identity::{
         principal::{Principal, principal},
         rights,
@@ -50,6 +51,9 @@ impl v1::dryrun_service_server::DryRunService for DryRunApi {
             return Err(Status::invalid_argument(why));
         }
         let view = server.log.read().await?;
+        if !floor::is_served(&view) {
+            return self.rehearse_removals(&caller, &view, requests).await.map(Response::new);
+        }
         let leading = server.leader.require_leading()?;
         if requests.is_empty() {
             // Clients send this to find the leader.
@@ -63,20 +67,7 @@ impl v1::dryrun_service_server::DryRunService for DryRunApi {
         let rehearsal = Rehearsal::new(before.clone());
         let actor = Principal { rehearsal: Some(rehearsal.clone()), ..caller.clone() };
         let changes_queue = requests.iter().any(|one| matches!(one.kind, Some(Kind::SetQueue(_))));
-        let mut rejections = Vec::new();
-        for request in requests {
-            match self.rehearse(&actor, sent("kind", request.kind)?, &mut rejections).await {
-                Ok(()) => {}
-                Err(status) if status.code() == Code::Unavailable => return Err(status),
-                Err(status) => rejections.push(v1::DryRunRejection {
-                    code: status.code().into(),
-                    message: status.message().to_owned(),
-                    reason_code: rowen_api::reason(&status).to_owned(),
-                    parts: Some(v1::ErrorParts::of(&status)),
-                }),
-            }
-            rejections.truncate(MAX_LISTED);
-        }
+        let rejections = self.rehearse_all(&actor, requests).await?;
         let agents = leading.sessions.certificates();
         let compare = move |basis: Basis<'_>| {
             let (after, commands) = rehearsal.finish();
@@ -97,6 +88,49 @@ impl v1::dryrun_service_server::DryRunService for DryRunApi {
 }
 
 impl DryRunApi {
+    /// The dry run below the version floor, where only replicas can be removed, and no planner reacts.
+    async fn rehearse_removals(
+        &self,
+        caller: &Principal,
+        view: &Cluster,
+        requests: Vec<v1::GuardedRequest>,
+    ) -> Result<v1::DryRunResponse, Status> {
+        self.0.log.clock()?;
+        if !requests.iter().all(|one| matches!(one.kind, Some(Kind::RemoveReplica(_)))) {
+            self.0.log.check_served()?;
+            return Err(rowen_api::try_again("the cluster has just been upgraded"));
+        }
+        let rehearsal = Rehearsal::new(view.clone());
+        let actor = Principal { rehearsal: Some(rehearsal.clone()), ..caller.clone() };
+        let rejections = self.rehearse_all(&actor, requests).await?;
+        let (_, commands) = rehearsal.finish();
+        let effects = effects::list(&actor, view, view, &commands);
+        Ok(v1::DryRunResponse { effects, omitted: 0, rejections })
+    }
+
+    /// Calls the handlers of all requests, and returns their rejections.
+    async fn rehearse_all(
+        &self,
+        actor: &Principal,
+        requests: Vec<v1::GuardedRequest>,
+    ) -> Result<Vec<v1::DryRunRejection>, Status> {
+        let mut rejections = Vec::new();
+        for request in requests {
+            match self.rehearse(actor, sent("kind", request.kind)?, &mut rejections).await {
+                Ok(()) => {}
+                Err(status) if status.code() == Code::Unavailable => return Err(status),
+                Err(status) => rejections.push(v1::DryRunRejection {
+                    code: status.code().into(),
+                    message: status.message().to_owned(),
+                    reason_code: rowen_api::reason(&status).to_owned(),
+                    parts: Some(v1::ErrorParts::of(&status)),
+                }),
+            }
+            rejections.truncate(MAX_LISTED);
+        }
+        Ok(rejections)
+    }
+
     /// Calls the handler of one request. A request for many jobs adds its failed results to `rejections`.
     async fn rehearse(
         &self,

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use rowen_api::v1;
-use rowen_state::{Command, Feature};
+use rowen_state::Command;
 use rowen_topology::Fabric;
 use tonic::{Request, Response, Status};
 
@@ -37,7 +37,7 @@ impl v1::fabric_service_server::FabricService for FabricApi {
             .map_err(|error| Status::invalid_argument(error.to_string()))?;
         let found = [graph.irregularities(), record.similar_domains()].concat();
         let irregularities = found.iter().map(ToString::to_string).collect();
-        let command = match request.keep_nodes && self.0.log.view().has(Feature::JoinTokens) {
+        let command = match request.keep_nodes {
             true => Command::ExtendFabric(record),
             false => Command::SetFabric(record),
         };

@@ -42,24 +42,16 @@ impl v1::filler_service_server::FillerService for FillerApi {
         let id = convert::request_id(request.request).map_err(invalid)?;
         let mut spec = sent("spec", request.spec)?;
         convert::spell_models(&self.0.log.view(), spec.resources.as_mut(), []);
-        let is_usual = spec.settle_ms.is_none();
         // The state cannot tell an `idle` of five minutes from the default, but the user expects instances to stop then.
         if let Some(autoscale) = spec.serve.as_mut().and_then(|serve| serve.autoscale.as_mut())
             && autoscale.idle_ms > 0
-            && self.0.log.view().has(Feature::WarmInstances)
         {
             autoscale.keep_warm.get_or_insert(false);
         }
         let mut spec = convert::filler_spec_from_proto(spec).map_err(invalid)?;
-        if is_usual && !self.0.log.view().has(Feature::FillerSettling) {
-            spec.settle_ms = 0; // entries of version 1 have no such field, and the client did not ask for it
-        }
-        if !self.0.log.view().has(Feature::HostedModels) {
-            *spec.serving.working_dir_is_default = false; // older versions have no such field
-        }
         spec.validate().map_err(invalid)?;
         if spec.serving.serve.is_some() {
-            market_secret::prepare_hosting(&self.0.log).await?;
+            market_secret::ensure_secret(&self.0.log).await?;
         }
         let secret_owner = principal.in_log(&self.0.log.view()).secret_owner();
         let warnings = sources::resolve(&self.0, &secret_owner, &mut spec).await?;

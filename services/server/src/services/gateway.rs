@@ -7,7 +7,7 @@ use std::{
 
 use rowen_api::v1;
 use rowen_raft::task;
-use rowen_state::{Feature, Hosting, REPORT_LINES, Reply};
+use rowen_state::{Hosting, REPORT_LINES, Reply};
 use tokio::{
     sync::mpsc,
     time::{Instant, sleep, timeout, timeout_at},
@@ -55,6 +55,9 @@ impl v1::gateway_service_server::GatewayService for GatewayApi {
     ) -> Result<Response<Self::WatchCatalogStream>, Status> {
         let (principal, request) = (principal(&request)?, request.into_inner());
         check_id(&request.gateway)?;
+        if !request.separate_instances {
+            return Err(too_old());
+        }
         if !matches!(timeout(CONTACT, self.0.log.linear()).await, Ok(Ok(()))) {
             return Err(no_contact());
         }
@@ -77,6 +80,9 @@ impl v1::gateway_service_server::GatewayService for GatewayApi {
         let request = request.into_inner();
         check_id(&request.gateway)?;
         check_incarnation(&self.0, &request.gateway, request.incarnation)?;
+        if request.exchange == 0 {
+            return Err(too_old());
+        }
         check_count("buckets", request.buckets.len(), MAX_ROWS)?;
         check_count("loads", request.loads.len(), MAX_ROWS)?;
         check_count("holdings", request.holdings.len(), MAX_ROWS)?;
@@ -101,17 +107,11 @@ impl v1::gateway_service_server::GatewayService for GatewayApi {
         &self,
         request: Request<v1::ReportTokensRequest>,
     ) -> Result<Response<v1::ReportTokensResponse>, Status> {
-        let (principal, mut request) = (principal(&request)?, request.into_inner());
+        let (principal, request) = (principal(&request)?, request.into_inner());
         check_id(&request.gateway)?;
         check_incarnation(&self.0, &request.gateway, request.incarnation)?;
         check_count("lines", request.lines.len(), REPORT_LINES)?;
         check_count("refunds", request.refunds.len(), REPORT_LINES)?;
-        if !self.0.log.view().has(Feature::ModelUpdates) {
-            request.refunds.clear();
-        }
-        if !self.0.log.view().has(Feature::AdmissionPrices) {
-            request.lines.iter_mut().for_each(|line| line.priced_unix_ms = 0);
-        }
         let command = Hosting::Report(convert::report_from_proto(request));
         let Reply::Count(reported) =
             self.0.log.propose(&principal, None, command.into()).await?.reply
@@ -133,6 +133,13 @@ impl v1::gateway_service_server::GatewayService for GatewayApi {
         rows.iter_mut().for_each(|row| row.records.clear());
         Ok(Response::new(v1::ReadTokenChargesResponse { rows }))
     }
+}
+
+/// The error for a gateway that omits a field that 0.6.0 always sends. Its usage reports are still accepted and billed.
+fn too_old() -> Status {
+    Status::failed_precondition(
+        "this gateway is older than 0.6.0, which the cluster no longer supports; restart it with the replicas' release",
+    )
 }
 
 /// Sends the catalog and its changes. Returns the reason why the stream has to end.

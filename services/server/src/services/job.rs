@@ -605,7 +605,7 @@ pub(super) fn checked(
         }
         spec.queue = LEASED_QUEUE.into();
     }
-    account::validate(&view, &mut spec).map_err(invalid)?;
+    spec.validate().map_err(invalid)?;
     change::check_name(&spec.name)?;
     Ok(spec)
 }

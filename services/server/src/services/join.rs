@@ -263,12 +263,11 @@ fn reason_to_wait(
 pub(super) fn new_replicas(
     view: &Cluster,
     node: &str,
-    remembers: bool,
     known: &mut Vec<String>,
 ) -> Option<v1::server_message::Kind> {
     let addrs = || view.replicas().values().map(|replica| &replica.addr);
     // A node that has found the only replica needs no second address for it.
-    let is_wanted = view.enrollment(node).is_some() || (remembers && addrs().count() > 1);
+    let is_wanted = view.enrollment(node).is_some() || addrs().count() > 1;
     (is_wanted && !addrs().eq(known.iter())).then(|| {
         *known = addrs().cloned().collect();
         v1::server_message::Kind::Replicas(v1::ReplicaAddresses { addrs: known.clone() })
@@ -283,7 +282,7 @@ pub(super) fn new_standbys(
     known: &mut Vec<String>,
 ) -> Option<v1::server_message::Kind> {
     let addrs = || view.replicas().values().map(|replica| &replica.addr);
-    (view.has(rowen_state::Feature::Standbys) && !addrs().eq(known.iter())).then(|| {
+    (!addrs().eq(known.iter())).then(|| {
         *known = addrs().cloned().collect();
         let pause_ms = 2 * crate::consensus::timing::in_force(&server.log, view)
             .heartbeat_interval_ms(view.nodes().len());

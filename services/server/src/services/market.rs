@@ -6,8 +6,8 @@ use jiff::{Timestamp, civil::Date, tz::TimeZone};
 use rowen_api::v1::{self, preview_lease_request::Change};
 use rowen_state::{
     Absent, Adjustment, Buyer, BuyerChange, BuyerSpec, BuyerStatus, Cluster, Command, Entry,
-    Feature, FieldError, Lease, LeaseId, LeaseKind, LeasePhase, NoSale, NodeId, Price, Reader,
-    Refusal, Remittance, Reply, Trade, User, UserKind, Windows, Words,
+    FieldError, Lease, LeaseId, LeaseKind, LeasePhase, NoSale, NodeId, Price, Reader, Refusal,
+    Remittance, Reply, Trade, User, UserKind, Windows, Words,
 };
 use tonic::{Request, Response, Status};
 
@@ -274,19 +274,13 @@ impl v1::market_service_server::MarketService for MarketApi {
             view.buyer_named(&request.tenant).map(|old| *old.token_limits).unwrap_or_default();
         let limits = Some(convert::changed_token_limits(old, &request)).filter(|new| *new != old);
         let low_micros = request.low_credit_micros.map(|limit| limit.value).into();
-        let v1::SetBuyerRequest { request, tenant, approved_micros, address, .. } = request;
+        let v1::SetBuyerRequest { request, approved_micros, address, .. } = request;
         let has_account = approved_micros.is_some() || address.is_some();
         let change = BuyerChange { spec, approved_micros, address, limits, low_micros };
         change.validate().map_err(invalid)?;
         let trade = match limits {
             _ if change.low_micros.is_some() => Trade::ChangeBuyer(change),
             None if !has_account => Trade::SetBuyer(change.spec),
-            // This version needs two entries. The second is valid if the first is, and it carries the request ID
-            // because an approval cannot be repeated safely.
-            None if view.has(Feature::SaleRules) && !view.has(Feature::FairTokens) => {
-                self.trade(&principal, None, Trade::SetBuyer(change.spec)).await?;
-                Trade::SetAccount { tenant, approved_micros, address: change.address }
-            }
             _ => Trade::ChangeBuyer(change),
         };
         self.trade(&principal, request, trade).await
@@ -360,7 +354,7 @@ impl v1::market_service_server::MarketService for MarketApi {
         });
         let remittance = Remittance { micros, reason, reference, refunds, cap };
         // The token's request is rejected as before, but the refund must not be lost.
-        if view.has(Feature::BuyerStatus) && remittance.needs_operator(&tenant, &view) {
+        if remittance.needs_operator(&tenant, &view) {
             self.trade(&principal, None, Trade::Refer(tenant.clone(), remittance.clone())).await?;
         }
         let similar = remittance.similar_reference(&tenant, &view).map(|old| {

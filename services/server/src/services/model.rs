@@ -220,7 +220,7 @@ impl v1::model_service_server::ModelService for ModelApi {
         let v1::CreateKeyRequest { request, tenant, name, settings } = request.into_inner();
         let tenant = one_tenant(&principal, &tenant)?;
         let settings = convert::key_change_from_proto(settings).map_err(invalid)?;
-        market_secret::prepare_hosting(&self.0.log).await?;
+        market_secret::ensure_secret(&self.0.log).await?;
         let leading = self.0.leader.require_leading()?;
         let generated = lock(&leading.key_secrets).generate(boot_ms());
         let new = generated.map_err(|_| Status::internal("cannot generate random bytes"))?;

@@ -127,9 +127,7 @@ impl PodApi {
                 self.check_billed(&spec.tenant, Some(&spec.queue))?;
                 // A rejection would leave the pods pending for a value that their namespace's rule has chosen.
                 self.0.log.view().cap_to_queue(&mut spec);
-                if !submit.outlives_pods
-                    && self.0.log.view().has(rowen_state::Feature::CheckpointOnNotice)
-                {
+                if !submit.outlives_pods {
                     spec.control.checkpoint_on_notice.get_or_insert(false);
                 }
                 if spec.roles().is_none() {

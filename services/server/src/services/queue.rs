@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use rowen_api::v1;
-use rowen_state::{Command, Feature, HALF_LIFE_MS, counted_user};
+use rowen_state::{Command, HALF_LIFE_MS, counted_user};
 use tonic::{Request, Response, Status};
 
 use super::shared::{invalid, sent};
@@ -25,7 +25,7 @@ impl v1::queue_service_server::QueueService for QueueApi {
         let mut spec = sent("spec", request.spec)?;
         let models = spec.by_model.iter_mut().map(|quota| &mut quota.gpu_model);
         convert::spell_models(&self.0.log.view(), None, models);
-        // An older client omits these fields when it changes another setting.
+        // An existing queue keeps the fields that the request omits.
         if let Some(old) = self.0.log.view().queue_named(&spec.name) {
             spec.max_tolerance_ms = spec.max_tolerance_ms.or(old.spec.tolerance_limit_ms());
             spec.replica_value
@@ -33,9 +33,7 @@ impl v1::queue_service_server::QueueService for QueueApi {
             spec.policy.get_or_insert_with(|| convert::queue_policy_to_proto(&old.spec.policy));
             spec.limits.get_or_insert_with(|| convert::limits::limits_to_proto(&old.spec.limits));
         }
-        let mut spec = convert::queue_spec_from_proto(spec).map_err(invalid)?;
-        // An older cluster has no default to forbid, and cannot store the choice.
-        *spec.forbids_tolerance &= self.0.log.view().has(rowen_state::Feature::DefaultTolerance);
+        let spec = convert::queue_spec_from_proto(spec).map_err(invalid)?;
         spec.validate().map_err(invalid)?;
         let done = self.0.log.propose(&principal, id, Command::SetQueue(spec)).await?;
         Ok(Response::new(v1::SetQueueResponse { index: done.index }))
@@ -83,11 +81,6 @@ impl v1::queue_service_server::QueueService for QueueApi {
     ) -> Result<Response<v1::UsageReport>, Status> {
         let principal = principal(&request)?;
         let view = self.0.read_for(&request).await?;
-        if !view.has(Feature::Goodput) {
-            return Err(Status::failed_precondition(
-                "goodput is not measured yet; upgrade all replicas first",
-            ));
-        }
         let request = request.into_inner();
         let rows = if request.cached {
             self.0.questions.recent_goodput(&view).await?

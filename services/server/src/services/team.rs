@@ -157,8 +157,7 @@ pub(super) fn left_behind(view: &Cluster, tenant: &str, member: &str) -> Vec<Str
         )
     });
     let batches = view.batches().active.values().filter(|batch| {
-        let key =
-            view.keys().get(batch.key).filter(|_| view.has(rowen_state::Feature::MemberLimits));
+        let key = view.keys().get(batch.key);
         batch.tenant == tenant && key.is_some_and(|key| key.member.as_deref() == Some(member))
     });
     let batches = batches.map(|batch| {

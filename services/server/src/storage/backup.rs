@@ -9,7 +9,7 @@
 use std::{collections::BTreeSet, ops::Range};
 
 use rowen_raft::{ArchiveError, ArchiveRecord, Replica};
-use rowen_state::{Cluster, Feature, Segment, SnapshotError};
+use rowen_state::{Cluster, Segment, SnapshotError};
 use xxhash_rust::xxh3::Xxh3;
 
 use crate::storage::billing;
@@ -82,8 +82,7 @@ pub(crate) fn write(
     });
     let writer = write_frames(view, segments, archive.scan_until(view.applied())?, keys, send)?;
     has_gap |= archive.has_gap()?;
-    // Earlier releases reject the frame, and they must be able to restore the backups of their cluster versions.
-    writer.finish(has_gap && view.has(Feature::SafeRestores))?;
+    writer.finish(has_gap)?;
     if has_gap || lacks_segment {
         tracing::warn!(
             "the backup lacks archive or billing records that this replica does not have"

@@ -5,7 +5,7 @@ use rowen_api::{
     host_list,
     v1::{self, AgentMessage, agent_message, server_message::Kind},
 };
-use rowen_state::{Feature, JobState, NodeId};
+use rowen_state::{JobState, NodeId};
 
 use super::*;
 use crate::{leader::agents::outgoing::Outgoing, services::AgentApi};
@@ -50,7 +50,6 @@ impl Agent {
     }
 }
 
-/// The agent of `n1` does not support host lists.
 fn hello(node: u32, said_ms: u64, running: &[v1::TaskReport]) -> v1::Hello {
     let gpu = |ordinal| v1::Gpu { ordinal, healthy: true, ..Default::default() };
     v1::Hello {
@@ -60,7 +59,7 @@ fn hello(node: u32, said_ms: u64, running: &[v1::TaskReport]) -> v1::Hello {
         addr: format!("10.0.0.{node}"),
         gpus: (0..2).map(gpu).collect(),
         ports: vec![29_500],
-        takes_host_lists: node > 1,
+        enforces_failure_notices: true,
         running: running.to_vec(),
         said_ms,
         ..Default::default()
@@ -73,12 +72,26 @@ async fn until(server: &Server, what: &str, holds: impl Fn(&rowen_state::Cluster
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_agent_of_an_unsupported_release_is_refused_as_in_an_outage() {
+    let dir = tempfile::tempdir().unwrap();
+    let servers = group(configs(dir.path()).map(patient), |_, machine| machine).await;
+    let hello =
+        v1::Hello { version: "0.5.0".into(), enforces_failure_notices: false, ..hello(1, 10, &[]) };
+    let message = AgentMessage { kind: Some(agent_message::Kind::Hello(Box::new(hello))) };
+    let incoming = Box::pin(futures::stream::iter([Ok(message)]));
+    let mut messages = AgentApi(servers[0].clone()).serve(incoming, None);
+    let first = in_time("a message", messages.next()).await.unwrap().unwrap().kind;
+    let Some(Kind::Refused(refused)) = first else { panic!("{first:?}") };
+    assert!(refused.why.contains("n1 runs Rowen 0.5.0"), "{refused:?}");
+    assert_eq!((refused.r#final, refused.until_mended), (false, false));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_gang_gets_its_host_list_once_and_its_agents_resume_without_an_entry() {
     let dir = tempfile::tempdir().unwrap();
     let servers = group(configs(dir.path()).map(patient), |_, machine| machine).await;
     let (first, operator) = (&servers[0], Principal::own("test"));
-    until(first, "a leader", |view| view.has(Feature::NodeBatches) && view.meta().timing.is_some())
-        .await;
+    until(first, "a leader", |view| view.meta().timing.is_some()).await;
     let fabric = rowen_topology::drawing::parse(&format!("block a: n[1-{NODES}] x2")).unwrap();
     first.log.propose(&operator, None, Command::SetFabric(fabric)).await.unwrap();
     let connecting = (1..=NODES).map(|node| Agent::connect(first, hello(node, 10, &[])));
@@ -96,13 +109,11 @@ async fn a_gang_gets_its_host_list_once_and_its_agents_resume_without_an_entry()
     let mut running = Vec::new();
     for (node, agent) in (1..).zip(&mut agents) {
         let (tasks, lists) = agent.desired(2).await;
-        assert_eq!(lists.len(), usize::from(node > 1));
+        assert_eq!(lists.len(), 1);
         let report = |task: v1::DesiredTask| {
-            let mut rendezvous = task.rendezvous.unwrap();
-            if let Some(list) = lists.first() {
-                assert_eq!((&rendezvous.host_list, rendezvous.hosts.len()), (&list.key, 0));
-                rendezvous = host_list::decompress(&list.deflated).unwrap();
-            }
+            let named = task.rendezvous.unwrap();
+            assert_eq!((&named.host_list, named.hosts.len()), (&lists[0].key, 0));
+            let rendezvous = host_list::decompress(&lists[0].deflated).unwrap();
             assert_eq!(rendezvous.nodes.len(), 2 * NODES as usize);
             assert_eq!(rendezvous.hosts[task.rank as usize], format!("10.0.0.{node}"));
             let v1::DesiredTask { allocation, rank, epoch, .. } = task;

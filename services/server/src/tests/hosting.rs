@@ -170,7 +170,14 @@ async fn a_follower_streams_only_the_changes_until_it_loses_the_leader() {
     let revoked = next_rows(&mut updates).await;
     assert_eq!((revoked.removed_keys, revoked.tenants.len()), (vec![id], 0));
 
-    let sync = v1::SyncGatewayRequest { gateway: "g".into(), ..Default::default() };
+    let old = v1::SyncGatewayRequest { gateway: "g".into(), ..Default::default() };
+    assert_eq!(
+        leader.sync_gateway(old.clone()).await.unwrap_err().code(),
+        Code::FailedPrecondition
+    );
+    let sync = v1::SyncGatewayRequest { exchange: 1, ..old };
+    let old = v1::WatchCatalogRequest { separate_instances: false, ..watch.clone() };
+    assert_eq!(leader.watch_catalog(old).await.unwrap_err().code(), Code::FailedPrecondition);
     assert_eq!(leader.sync_gateway(sync.clone()).await.unwrap().get_ref().gateways, 1);
     assert!(rowen_api::leader(&follower.sync_gateway(sync).await.unwrap_err()).is_some());
 

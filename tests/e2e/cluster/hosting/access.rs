@@ -105,7 +105,11 @@ fn watch_catalog(group: &Group, certificate: &Path) -> Result<(), Code> {
     Runtime::new().unwrap().block_on(async {
         let endpoint = Endpoint::from_shared(format!("http://{}", group.addrs[0])).unwrap();
         let channel = Connector::open(Some(certificate)).unwrap().connect_lazy(&endpoint);
-        let request = WatchCatalogRequest { gateway: "test".into(), ..Default::default() };
+        let request = WatchCatalogRequest {
+            gateway: "test".into(),
+            separate_instances: true,
+            ..Default::default()
+        };
         let stream = GatewayServiceClient::new(channel).watch_catalog(request).await;
         stream.map(drop).map_err(|status| status.code())
     })

@@ -3,7 +3,7 @@
 use std::cmp::Reverse;
 
 use rowen_api::v1;
-use rowen_state::{BatchFile, Cluster, Feature, KeyId};
+use rowen_state::{BatchFile, Cluster, KeyId};
 use tonic::Status;
 
 use super::convert::{file_id, file_name, file_to_proto, not_found};
@@ -65,7 +65,7 @@ pub(crate) fn store_identity(view: &Cluster) -> v1::StoreIdentity {
     v1::StoreIdentity {
         cluster: keys::store_owner(view).unwrap_or_default(),
         store: *view.meta().batch_store,
-        can_adopt: view.has(Feature::SharedBatches),
+        can_adopt: true,
         files: files.into_iter().take(SAMPLES).map(sample).collect(),
     }
 }

@@ -167,10 +167,10 @@ struct Gateway {
 }
 
 impl Gateway {
-    fn new(separate_instances: bool) -> Gateway {
+    fn new() -> Gateway {
         let catalog = Catalog::new(v1::WatchCatalogRequest {
             gateway: "g".into(),
-            separate_instances,
+            separate_instances: true,
             site: String::new(),
         });
         Gateway { catalog, models: BTreeMap::new(), instances: Served::new() }
@@ -183,24 +183,12 @@ impl Gateway {
             if part.is_reset {
                 (self.models, self.instances) = Default::default();
             }
-            let replaced = part.models.iter().filter(|_| !part.separate_instances);
-            for name in part.removed_models.iter().chain(replaced.map(|model| &model.name)) {
+            for name in &part.removed_models {
                 self.models.remove(name);
                 self.instances.retain(|_, (model, ..)| model != name);
             }
-            for mut model in part.models {
-                for filler in &mut model.fillers {
-                    for row in std::mem::take(&mut filler.instances) {
-                        self.instances
-                            .insert(row.id, (model.name.clone(), filler.tenant.clone(), row));
-                    }
-                }
-                self.models.insert(model.name.clone(), model);
-            }
-            assert!(
-                part.separate_instances
-                    || part.instances.is_empty() && part.removed_instances.is_empty()
-            );
+            self.models.extend(part.models.into_iter().map(|model| (model.name.clone(), model)));
+            assert!(part.separate_instances);
             self.instances.retain(|id, _| !part.removed_instances.contains(id));
             for v1::ServedInstance { model, tenant, instance } in part.instances {
                 let row = instance.unwrap();
@@ -277,7 +265,7 @@ fn applying_the_changes_gives_the_whole_catalog() {
     for seed in 0..12 {
         let (mut world, shared) = (World::new("block b: n[1-4] x2", seed), Mutex::default());
         world.deploy("a", 5, 0);
-        let mut gateways = [true, true, false, true].map(Gateway::new);
+        let mut gateways = [(); 4].map(|()| Gateway::new());
         gateways[1].catalog.request.site = "site1".into();
         let mut listings = BTreeMap::new();
         for step in 0..300 {
@@ -338,7 +326,7 @@ fn one_replaced_instance_costs_the_same_in_any_model() {
         world.plan();
         world.report(v1::TaskPhase::Ready, |_| true);
     }
-    let mut gateway = Gateway::new(true);
+    let mut gateway = Gateway::new();
     gateway.follow(&shared, &world);
     let full = world.view();
     world.now_ms += 1_000;
@@ -368,7 +356,7 @@ fn a_large_model_is_split_without_losing_instances() {
         |id| Arc::new(v1::CatalogInstance { id, engine_key: "k".repeat(64), ..Default::default() });
     let instances = (0..131_072).map(|id| (group.clone(), row(id))).collect();
     let mut parts = Parts::default();
-    Gateway::new(true).catalog.add_models(&mut parts, Changes { instances, ..Changes::default() });
+    Gateway::new().catalog.add_models(&mut parts, Changes { instances, ..Changes::default() });
     assert!(parts.all.iter().all(|part| part.encoded_len() < PART_BYTES + PART_BYTES / 10));
     let ids = parts.all.iter().flat_map(|part| &part.instances).flat_map(|it| &it.instance);
     assert!(ids.map(|row| row.id).eq(0..131_072));

@@ -10,13 +10,6 @@ use super::{Login, SignedIn};
 /// The maximum length of a name, which leaves room for the suffix of a token's name.
 const NAME_CHARS: usize = 48;
 
-impl SignedIn {
-    /// The user name in a cluster that cannot store bindings yet.
-    pub(crate) fn user_name(&self) -> String {
-        plain(&self.name)
-    }
-}
-
 impl Login {
     /// The binding that `person` has, or should get, in `tenant`.
     pub(crate) fn binding(
@@ -93,7 +86,7 @@ fn fingerprint(text: &str) -> String {
 
 #[cfg(test)]
 mod tests {
-    use rowen_state::{Command, Entry, Feature, Principal, Refusal, Reply};
+    use rowen_state::{Command, Entry, Principal, Refusal, Reply};
 
     use super::*;
     use crate::identity::login::tests::{login, person};
@@ -180,7 +173,7 @@ mod tests {
 
     #[test]
     fn existing_users_keep_their_names() {
-        let to = Feature::LoginBindings.since();
+        let to = 4; // The first cluster version that binds names to subjects.
         let mut world = World::new(Cluster::new(1));
         world.run("leader", Command::RaiseVersion { to: to - 1, asked: Vec::new() }).unwrap();
         for by in ["submitter/ann.example.com", "tenant/lab/ben", "tenant/fab/ben"] {

@@ -12,7 +12,7 @@ use rowen_state::{
     TextId,
 };
 
-use super::{Connection, Machine, pacer};
+use super::{Connection, pacer};
 use crate::{
     config::Config,
     consensus::shared_settings,
@@ -21,10 +21,6 @@ use crate::{
     market::keys,
     secrets,
 };
-
-/// Why a task fails whose agent is too old for it.
-const TOO_OLD: &str = "the agent of this node is older than the control plane, and knows no scripts, containers, \
-                       output files, cached files and secrets yet; update it";
 
 /// The variables that contain the key of a served instance. llama.cpp and vLLM read theirs without a flag.
 const ENGINE_KEY_VARIABLES: [&str; 3] = ["ROWEN_API_KEY", "LLAMA_API_KEY", "VLLM_API_KEY"];
@@ -39,7 +35,6 @@ pub(super) struct SentData {
 /// A desired state without its host lists.
 pub(super) struct Draft<'a> {
     view: &'a Cluster,
-    machine: &'a Machine,
     desired: Desired,
     /// The tasks that need their gang's host list, by position.
     launches: Vec<(usize, Arc<Gang>)>,
@@ -57,27 +52,13 @@ impl<'a> Draft<'a> {
         let mut desired = convert::desired(view, *node, leading.fence, leading.clock.now_ms());
         let mut last_key = None;
         for task in &mut desired.tasks {
-            // An older agent would read a job's files with its own permissions.
-            if convert::cache::add_keys(view, task, machine.resolves_sources, &mut last_key)
-                && !machine.takes_cache_plans
-            {
-                fail(task, "the agent of this node does not cache files for jobs; upgrade it");
-            }
+            convert::cache::add_keys(view, task, machine.resolves_sources, &mut last_key);
         }
         let assign = |task| leading.claims.assign(view, machine, task).err();
         let claims = desired.tasks.iter_mut().filter_map(assign).collect();
         desired.tasks.retain_mut(|task| add_secrets(config, view, task));
         let (mut launches, mut gangs) = (Vec::new(), BTreeMap::new());
         for (at, task) in desired.tasks.iter_mut().enumerate() {
-            if !machine.takes_texts && is_new(task) {
-                fail(task, TOO_OLD);
-            }
-            if !machine.has_sessions && !task.kind.is_empty() {
-                fail(
-                    task,
-                    "the agent of this node does not support batch and interactive jobs; upgrade it",
-                );
-            }
             let own = view.allocations().get(AllocationId(task.allocation));
             let Some(own) = own.filter(|_| task.rendezvous.is_some()) else { continue };
             let gang: &Arc<Gang> =
@@ -92,7 +73,7 @@ impl<'a> Draft<'a> {
                 launches.push((at, gang.clone()));
             }
         }
-        Draft { view, machine, desired, launches, claims }
+        Draft { view, desired, launches, claims }
     }
 
     /// The cost of the parts that grow with the size of a gang or a lease.
@@ -102,7 +83,7 @@ impl<'a> Draft<'a> {
         let (mut new_lists, mut bytes) = (BTreeMap::new(), 0);
         for (_, gang) in &self.launches {
             let Rendezvous { hosts, nodes, distinct_hosts, .. } = &gang.rendezvous;
-            match gang.host_list.as_ref().filter(|_| self.machine.takes_host_lists) {
+            match &gang.host_list {
                 Some(list) if sent.host_lists.contains(&list.key) => {}
                 Some(list) => drop(new_lists.insert(&list.key, list.deflated.len())),
                 None => {
@@ -120,8 +101,7 @@ impl<'a> Draft<'a> {
         let known_lists = std::mem::take(&mut sent.host_lists);
         for (at, gang) in &self.launches {
             let rendezvous = self.desired.tasks[*at].rendezvous.get_or_insert_default();
-            let Some(list) = gang.host_list.as_ref().filter(|_| self.machine.takes_host_lists)
-            else {
+            let Some(list) = &gang.host_list else {
                 rendezvous.clone_from(&gang.rendezvous);
                 continue;
             };
@@ -132,7 +112,7 @@ impl<'a> Draft<'a> {
         }
         let keys = self.desired.tasks.iter().flat_map(|task| [&task.script, &task.environment]);
         let named: BTreeSet<Vec<u8>> = keys.filter(|key| !key.is_empty()).cloned().collect();
-        let new = named.difference(&sent.texts).filter(|_| self.machine.takes_texts);
+        let new = named.difference(&sent.texts);
         messages.extend(new.filter_map(|key| {
             let id = TextId(key.as_slice().try_into().ok()?);
             Some(Kind::Text(Text { key: key.clone(), text: self.view.text(id)?.to_string() }))
@@ -210,14 +190,4 @@ fn fail(task: &mut DesiredTask, why: &str) {
         ["sh", "-c", r#"echo "rowen: $0" >&2; exit 125"#, why].map(str::to_owned).to_vec();
     (task.script, task.container, task.cache, task.secrets) = Default::default();
     task.kind.clear();
-}
-
-/// Whether the first release's agent would run something else than was asked for.
-fn is_new(task: &DesiredTask) -> bool {
-    let names = [&task.container, &task.output, &task.error];
-    let keys = [&task.script, &task.environment];
-    names.iter().any(|name| !name.is_empty())
-        || keys.iter().any(|key| !key.is_empty())
-        || !task.cache.is_empty()
-        || !task.secrets.is_empty()
 }

@@ -66,7 +66,7 @@ impl Sessions {
 }
 
 impl Connection {
-    /// Forwards a chunk that an older agent has sent on its stream. That blocks the stream, so a reader that takes longer
+    /// Forwards a chunk that an agent has sent on its stream. That blocks the stream, so a reader that takes longer
     /// than `patience` loses its log.
     pub(crate) async fn log_chunk(&self, chunk: LogChunk, patience: &mut Duration) {
         let read = chunk.read;

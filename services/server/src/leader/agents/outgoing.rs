@@ -121,7 +121,7 @@ impl Updater {
         connection.is_update_due.store(false, SeqCst);
         let (view, node) = (leader.log.view(), connection.node);
         let row = view.nodes().get(node);
-        if let Some(row) = row.filter(|_| connection.machine.runs_checks) {
+        if let Some(row) = row {
             messages.extend(self.checks.update(&view, row).map(Kind::Checks));
         }
         // A lease that takes an idle node changes no task, so the generation stays the same.
@@ -152,7 +152,7 @@ impl Updater {
             next = Some(Kind::Desired(desired));
         }
         // The first plan permits queries for peers, so it is sent only when the keys of the node's tasks are known.
-        if let Some(row) = row.filter(|_| connection.machine.takes_cache_plans)
+        if let Some(row) = row
             && let Some(plan) = self.cache_plan.update(
                 &leader.config,
                 &self.leading,

@@ -52,7 +52,6 @@ fn two_machines_with_one_name_are_told_apart() {
     assert!(!sessions.is_anothers(NODE, "first"), "none is connected");
     assert!(sessions.attach(&first));
     assert!(!sessions.is_anothers(NODE, "first") && sessions.is_anothers(NODE, "second"));
-    assert!(!sessions.is_anothers(NODE, ""), "an old agent does not identify its machine");
     sessions.detach(&first);
     assert!(!sessions.is_anothers(NODE, "second"));
 }

@@ -10,7 +10,7 @@
 //! site since the backup, so a site's jobs start before the others only after a confirmation.
 
 use rowen_planted::{Bug, planted};
-use rowen_state::{Cluster, Command, Feature, Node, RestoreCommand, RestoreWait, SiteRules};
+use rowen_state::{Cluster, Command, Node, RestoreCommand, RestoreWait, SiteRules};
 use rowen_topology::{Level, NodePos};
 
 use super::margins::{longest_exit_ms, until_lost_ms};
@@ -95,7 +95,7 @@ impl Countdown {
             self.log_at_ms = now_ms + LOG_MS;
             self.waits = Waits::of(view).unwrap_or(self.waits);
             let is_logged = RestoreWait::of(view).waited_ms > self.waits.unconfirmed_ms;
-            if view.has(Feature::RestoreWaits) && !is_logged {
+            if !is_logged {
                 commands.push(Command::Restore(RestoreCommand::Waited {
                     since,
                     waited_ms,

@@ -25,7 +25,7 @@ struct World(Cluster);
 
 impl World {
     fn new() -> World {
-        World::from(Cluster::default())
+        World::from(Cluster::newest())
     }
 
     fn from(cluster: Cluster) -> World {
@@ -58,7 +58,7 @@ impl World {
             folder: None,
             said_ms: None,
             tasks: vec![],
-            witness: self.0.has(rowen_state::Feature::Witnesses).then_some(witness).into(),
+            witness: crate::consensus::floor::is_served(&self.0).then_some(witness).into(),
         };
         self.apply(NodeChange::up(report, enforces_failure_notices).into()).unwrap();
     }
@@ -203,7 +203,7 @@ fn a_restored_cluster_waits_for_the_longest_lease_but_hears_at_once_who_is_silen
     let mut newest = World::from(Cluster::newest());
     in_force(&mut newest, 9_000);
     // The second backup is of a version that had no timing in the state, so the configured one counts.
-    for (backup, lease_ms) in [(newest, 9_000), (World::new(), 6_000)] {
+    for (backup, lease_ms) in [(newest, 9_000), (World::from(Cluster::default()), 6_000)] {
         let (restored, ..) = backup.0.reincarnate("a:1", 1, configured, 60_000);
         let mut restored = World(restored);
         assert!(restored.0.verify().is_empty());

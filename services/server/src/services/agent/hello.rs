@@ -11,7 +11,7 @@ use rowen_api::{
     AGENT_PROTOCOL,
     v1::{self, agent_message, server_message},
 };
-use rowen_state::{Cluster, Feature, Liveness, NodeId, NodeReport, Reader, Timing, Words};
+use rowen_state::{Cluster, Liveness, NodeId, NodeReport, Reader, Timing, Words};
 use rowen_tls::Certificate;
 use tokio::sync::{mpsc, oneshot};
 use tonic::Code;
@@ -49,6 +49,7 @@ pub(super) async fn register(
     outgoing: &mpsc::Sender<Item>,
 ) -> Result<(Session, Option<agent_message::Kind>), v1::Refused> {
     check_identity(&server, &hello.node, certificate.as_deref())?;
+    check_release(&hello)?;
     if let Some(node) = server.log.view().node_named(&hello.node) {
         lock(&server.leader.hellos).record(node.id, boot_ms());
         if node.is_guest() {
@@ -58,8 +59,7 @@ pub(super) async fn register(
     }
     let leading = lead(&server, &hello).inspect_err(|refused| {
         // An agent that has never reached the leader needs its standby streams to show which replicas it can reach.
-        if hello.keeps_standbys
-            && !refused.leader.is_empty()
+        if !refused.leader.is_empty()
             && let Some(list) =
                 join::new_standbys(&server, &server.log.view(), &hello.node, &mut Vec::new())
         {
@@ -82,33 +82,21 @@ pub(super) async fn register(
     let welcome = Item::Message(server_message::Kind::Welcome(welcome));
     outgoing.try_send(welcome).map_err(|_| disconnected())?;
 
-    let view = server.log.view();
-    let offered = [
-        (Feature::Witnesses, report.witness.is_some()),
-        (Feature::FailureNotices, hello.enforces_failure_notices),
-    ];
-    let registers_later = offered
-        .into_iter()
-        .find_map(|(feature, is_offered)| (is_offered && !view.has(feature)).then_some(feature));
-    let enforces_failure_notices =
-        hello.enforces_failure_notices && view.has(Feature::FailureNotices);
-    drop(view);
     let mut first = None;
-    let came = match resume(&server, &leading, &report, enforces_failure_notices) {
+    let came = match resume(&server, &leading, &report) {
         Some(came) => came,
         None => {
             if may_have_resumed(&server.log.view(), &report) {
                 // A response to the welcome proves that the agent has not used another stream with an earlier leader.
                 first = Some(next(incoming).await.ok_or_else(disconnected)?);
             }
-            log(&server, &leading, report, enforces_failure_notices).await?
+            log(&server, &leading, report).await?
         }
     };
     let machine = Machine {
         buyer_access: hello.buyer_access(),
         accounts: hello.accounts,
         runs_pods: hello.runs_pods,
-        takes_cache_plans: hello.takes_cache_plans,
         resolves_sources: hello.resolves_sources,
         peer_access: hello
             .peer_access
@@ -119,12 +107,6 @@ pub(super) async fn register(
         unenforced: hello
             .unenforced
             .filter(|why| why.cores_and_memory.len() + why.gpus.len() <= 1_024),
-        takes_texts: hello.takes_texts,
-        takes_host_lists: hello.takes_host_lists,
-        runs_checks: hello.runs_checks,
-        has_sessions: hello.has_sessions,
-        remembers_replicas: hello.remembers_replicas,
-        keeps_standbys: hello.keeps_standbys,
         certificate,
     };
     let stream = (node, number, came);
@@ -134,14 +116,8 @@ pub(super) async fn register(
     }
     connection.push(Item::Registered(Arc::downgrade(&connection), leading.fence));
     tracing::info!(node = hello.node, "agent attached");
-    let session = Session::new(
-        server,
-        leading,
-        connection,
-        outgoing.clone(),
-        (hello.node, hello.boot_id),
-        registers_later,
-    );
+    let session =
+        Session::new(server, leading, connection, outgoing.clone(), (hello.node, hello.boot_id));
     Ok((session, first))
 }
 
@@ -156,6 +132,24 @@ pub(super) fn check_identity(
     Err(permanent(format!(
         "the certificate belongs to agent/{only}; issue a certificate for agent/{node}"
     )))
+}
+
+/// Refuses an agent older than 0.6.0, the first release that enforces failure grace periods.
+///
+/// Its node then counts as cut off. The refusal is neither permanent nor `until_mended`, so the agent keeps its tasks as
+/// it does in an outage. The state has never recorded that it enforces the short period, so the leader waits for the whole
+/// grace period of each task before it frees the GPUs.
+fn check_release(hello: &v1::Hello) -> Result<(), v1::Refused> {
+    if hello.enforces_failure_notices {
+        return Ok(());
+    }
+    let why = format!(
+        "the agent of {:.64} runs Rowen {:.32}, but the cluster needs 0.6.0 or later; restart the agent with Rowen {}",
+        hello.node,
+        hello.version,
+        env!("CARGO_PKG_VERSION")
+    );
+    Err(v1::Refused { why, ..Default::default() })
 }
 
 /// Fails unless this replica leads, and the agent has not seen a newer leader.
@@ -236,38 +230,27 @@ fn welcome(view: &Cluster, node: NodeId, term: u64, timing: Timing) -> v1::Welco
 }
 
 /// Continues the node's existing registration, and returns its log index.
-fn resume(
-    server: &Server,
-    leading: &Leading,
-    report: &NodeReport,
-    enforces_failure_notices: bool,
-) -> Option<u64> {
+fn resume(server: &Server, leading: &Leading, report: &NodeReport) -> Option<u64> {
     let mut watch = lock(&leading.watch);
     let view = server.log.view();
     let node = view.nodes().get(report.node)?;
-    // An older agent must be in the log before it can launch a task. Otherwise, the leader would not wait long enough.
-    let is_same = node.failure_notices_since.is_some() == enforces_failure_notices;
-    (is_same && view.is_resumable(report) && watch.resume(node, boot_ms())).then_some(node.came)
+    // If an older release has registered the node, the log must record that its agent now enforces failure grace periods.
+    let is_recorded = node.failure_notices_since.is_some();
+    (is_recorded && view.is_resumable(report) && watch.resume(node, boot_ms())).then_some(node.came)
 }
 
 /// Whether the agent may have sent a newer hello that is not in the log.
 fn may_have_resumed(view: &Cluster, report: &NodeReport) -> bool {
-    view.has(Feature::NodeBatches)
-        && view.nodes().get(report.node).is_some_and(|node| node.boot_id == report.boot_id)
+    view.nodes().get(report.node).is_some_and(|node| node.boot_id == report.boot_id)
 }
 
 /// Logs a registration, and returns its log index.
-async fn log(
-    server: &Server,
-    leading: &Leading,
-    report: NodeReport,
-    enforces_failure_notices: bool,
-) -> Result<u64, v1::Refused> {
+async fn log(server: &Server, leading: &Leading, report: NodeReport) -> Result<u64, v1::Refused> {
     let summary = NodeReport { tasks: Vec::new(), ..report.clone() };
     let known_addr = server.log.view().nodes().get(report.node).map(|node| node.addr.clone());
     let (logged, index) = oneshot::channel();
     let enqueue = |report| {
-        let registration = Box::new(Registration { report, enforces_failure_notices, logged });
+        let registration = Box::new(Registration { report, logged });
         leading.reports.push(ToLog::Registration(registration));
     };
     leading.sessions.if_newest(report, enqueue).ok_or_else(disconnected)?;

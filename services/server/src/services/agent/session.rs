@@ -11,7 +11,7 @@ use std::{
 use futures::{StreamExt as _, stream::BoxStream};
 use rowen_api::v1::{self, AgentMessage, agent_message::Kind};
 use rowen_raft::task;
-use rowen_state::{AllocationId, Command, Feature, NodeId, PartitionCommand};
+use rowen_state::{AllocationId, Command, NodeId, PartitionCommand};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 use tonic::Status;
 
@@ -47,8 +47,6 @@ pub(super) struct Session {
     node: NodeId,
     name: String,
     boot_id: String,
-    /// The agent supports this feature, but the cluster version could not record that when it connected.
-    registers_later: Option<Feature>,
     heartbeats: Arc<Semaphore>,
     reports: Arc<Semaphore>,
     /// Limits the other messages.
@@ -64,7 +62,6 @@ impl Session {
         connection: Arc<Connection>,
         outgoing: mpsc::Sender<Item>,
         (name, boot_id): (String, String),
-        registers_later: Option<Feature>,
     ) -> Session {
         let [heartbeats, reports, busy] = [(); 3].map(|()| Arc::new(Semaphore::new(BUSY)));
         Session {
@@ -75,7 +72,6 @@ impl Session {
             outgoing,
             name,
             boot_id,
-            registers_later,
             heartbeats,
             reports,
             busy,
@@ -105,8 +101,8 @@ impl Session {
 
     /// Handles messages until the stream ends, or until the agent violates the protocol.
     async fn serve(&mut self, mut first: Option<Kind>, mut incoming: Incoming) -> Option<()> {
-        // An older agent's heartbeats wait behind its log chunks. This is how long all readers of the node's logs may
-        // delay them together.
+        // If an agent cannot open a connection for a log, its heartbeats wait behind the chunks. This is how long all
+        // readers of the node's logs may delay them together.
         let Connection { heartbeat_ms, timing, .. } = *self.connection;
         let all = Duration::from_millis((3 * heartbeat_ms).min(timing.node_lease_ms / 3));
         let (mut patience, mut replicas, mut standbys) = (all, Vec::new(), Vec::new());
@@ -123,15 +119,11 @@ impl Session {
                     patience = (patience + Duration::from_millis(heartbeat_ms)).min(all);
                     self.heartbeat(&heartbeat);
                     let view = self.server.log.view();
-                    let remembers = self.connection.machine.remembers_replicas;
-                    if let Some(new) =
-                        join::new_replicas(&view, &self.name, remembers, &mut replicas)
-                    {
+                    if let Some(new) = join::new_replicas(&view, &self.name, &mut replicas) {
                         self.connection.send(new);
                     }
-                    if self.connection.machine.keeps_standbys
-                        && let Some(new) =
-                            join::new_standbys(&self.server, &view, &self.name, &mut standbys)
+                    if let Some(new) =
+                        join::new_standbys(&self.server, &view, &self.name, &mut standbys)
                     {
                         self.connection.send(new);
                     }
@@ -155,9 +147,6 @@ impl Session {
     }
 
     fn heartbeat(&self, heartbeat: &v1::Heartbeat) {
-        if self.registers_later.is_some_and(|feature| self.server.log.view().has(feature)) {
-            return self.connection.close();
-        }
         if let Some(visit) = &heartbeat.visit {
             self.visit(visit);
             if visit.stage() == v1::VisitStage::Departed {
@@ -261,7 +250,6 @@ impl Session {
         self.connection.keep_measured(known);
         // If the replica is busy now, the next measurement brings the change again.
         if !changed.is_empty()
-            && view.has(Feature::TaskUsage)
             && let Ok(permit) = self.busy.clone().try_acquire_owned()
         {
             task::spawn(self.write_down(Command::Report(changed), permit));
@@ -288,11 +276,10 @@ impl Session {
         self.connection.observe_gpus(said);
         let view = self.server.log.view();
         let reports = convert::gpu_reports(&view, &self.name, said);
-        let command = Command::SetHealth(reports);
-        let none = matches!(&command, Command::SetHealth(reports) if reports.is_empty());
-        if none || view.meta().version < command.since() {
+        if reports.is_empty() {
             return;
         }
+        let command = Command::SetHealth(reports);
         tracing::warn!(node = self.name, ?command, "GPU health changed on this node");
         task::spawn(self.write_down(command, permit));
     }
@@ -304,7 +291,6 @@ impl Session {
         let guids = port_report(self.node, &said.ports);
         // The list is empty while the ports are starting. If the replica is busy, the next report repeats the GUIDs.
         if !said.ports.is_empty()
-            && view.has(Feature::Partitions)
             && guids.is_news(&view)
             && let Ok(permit) = self.busy.clone().try_acquire_owned()
         {
@@ -328,7 +314,7 @@ impl Session {
                 && own.epoch == convert::epoch_from_proto(said.epoch)
                 && view.tasks_at(own, self.node).any(|task| task.phase.live())
         });
-        if is_valid && view.has(Feature::Checkpoints) {
+        if is_valid {
             let command = convert::checkpoint(self.node, said);
             let checkpoint = Checkpoint { node: self.node, allocation, command, _permit };
             self.leading.reports.push(ToLog::Checkpoint(Box::new(checkpoint)));

@@ -149,7 +149,7 @@ fn nodes(
     };
     let usable = (with(true).chain(with(false).filter(|_| is_repository)).map(|node| node.id))
         .filter(|id| can_answer(*id) && !convert::is_for_buyer(view, *id));
-    usable.take(if view.has(Feature::PinnedWeights) { AGENTS } else { 0 }).collect()
+    usable.take(AGENTS).collect()
 }
 
 /// Returns the first success. Among errors, a failure outranks an outage, which would permit an older version.

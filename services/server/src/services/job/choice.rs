@@ -1,7 +1,7 @@
 //! Filters jobs by user, name or state, or selects the caller's own jobs.
 
 use rowen_api::v1;
-use rowen_state::{Cluster, Feature, Job, JobId};
+use rowen_state::{Cluster, Job, JobId};
 use wildmatch::WildMatch;
 
 use super::tenant::Seen;
@@ -61,13 +61,11 @@ impl Choice {
         if !asked.ids.is_empty() && caller.tenant().is_none() {
             all.push(asked.ids.iter().map(|id| Key::Id(JobId(*id))).collect());
         }
-        if seen.view.has(Feature::DistinctUsers) {
-            if !asked.user.is_empty() {
-                all.push(vec![Key::User(asked.user.clone())]);
-            }
-            if asked.mine {
-                all.push(vec![Key::User(caller.name.clone()), Key::User(caller.user.name.clone())]);
-            }
+        if !asked.user.is_empty() {
+            all.push(vec![Key::User(asked.user.clone())]);
+        }
+        if asked.mine {
+            all.push(vec![Key::User(caller.name.clone()), Key::User(caller.user.name.clone())]);
         }
         all
     }

@@ -212,7 +212,6 @@ impl Reader<'_> {
             owner: Some(owner),
             rank,
             tenant: self.tenant.to_owned(),
-            // An older agent finds no log of this name, and so responds without data.
             stream: "gpus".into(),
             gpu_span_ms: self.span_ms,
             ..Default::default()

@@ -2,7 +2,7 @@
 
 use futures::future::join_all;
 use rowen_api::v1;
-use rowen_state::{Allowance, Cluster, Command, Feature, JobSpec, Reply, Submission, Words};
+use rowen_state::{Allowance, Cluster, Command, JobSpec, Reply, Submission, Words};
 use tonic::Status;
 
 use super::{JobApi, checked, lookup, tenant::Seen};
@@ -79,10 +79,8 @@ impl JobApi {
                 Err(status) => Some(Err(status)),
             });
         }
-        let limit_bytes =
-            if self.0.log.view().has(Feature::BatchedSubmissions) { BATCH_BYTES } else { 0 };
         // All entries are proposed at once, in their order, so that they share one write to the disk.
-        let entries = batches::by_size(new, limit_bytes, Submission::size_bytes)
+        let entries = batches::by_size(new, BATCH_BYTES, Submission::size_bytes)
             .into_iter()
             .map(|jobs| self.commit(principal, jobs));
         let mut committed = join_all(entries).await.into_iter().flatten();

@@ -89,14 +89,6 @@ fn target(
         });
         return Err(format!("the job has stopped on this node{}", why.unwrap_or_default()));
     };
-    if entry
-        .server
-        .leader
-        .leading()
-        .is_some_and(|leading| leading.sessions.lacks_sessions(task.node))
-    {
-        return Err("the agent of this node does not support sessions; upgrade it".into());
-    }
     let target = v1::BridgeTarget {
         allocation: allocation.id.0,
         rank,

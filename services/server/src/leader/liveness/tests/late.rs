@@ -8,7 +8,7 @@ fn step(world: &mut World, watch: &mut Watch, now_ms: u64) -> (bool, bool) {
     let changes = watch.late_changes(&world.0, now_ms);
     world.apply(Command::Nodes(changes)).unwrap();
     assert_eq!(watch.late_changes(&world.0, now_ms), []);
-    (*world.0.nodes().get(NODE).unwrap().is_late, watch.has_called_roll(&world.0))
+    (*world.0.nodes().get(NODE).unwrap().is_late, watch.has_called_roll())
 }
 
 #[test]
