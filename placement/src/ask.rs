@@ -99,6 +99,7 @@ impl Claim {
 
     /// The same claim for a specific workload.
     fn by_sharer(self, sharer: Sharer<'_>, view: &Cluster) -> Claim {
+        // For 0.6.0: during a rolling upgrade, tenants still share GPUs.
         let is_separate = self.is_share() && view.has(Feature::SeparateShares);
         if is_separate { Claim { sharer: sharer.into(), ..self } } else { self }
     }

@@ -62,7 +62,7 @@ impl CpuRooms {
             rooms: (0..view.index().node_count()).map(room).collect(),
             ..CpuRooms::default()
         };
-        // In cluster version 5, the pending placement of a replica without GPUs sets no cores aside.
+        // A replica's pending placement from cluster version 5 sets no cores aside, and can outlast an upgrade.
         for row in view.pending_jobs_with_roles().flat_map(|job| view.tasks_of(job.id)) {
             let places = row.hold.iter().flat_map(|hold| &hold.places);
             let nodes = places.filter_map(|place| view.pos_of(place.node));

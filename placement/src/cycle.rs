@@ -23,7 +23,7 @@ use std::{
 };
 
 use rowen_planted::panic_for;
-use rowen_state::{Cluster, Decision, End, Feature, Job, JobId, Wait, Why};
+use rowen_state::{Cluster, Decision, End, Job, JobId, Wait, Why};
 use rowen_topology::NodePos;
 
 pub(crate) use self::verdict::{Placed, Verdict};
@@ -401,8 +401,7 @@ impl<'a> Cycle<'a> {
     fn elsewhere(&mut self, candidate: &Candidate<'_>) -> Option<Placement> {
         let (view, draft, ask) = (self.ledger.view, &mut self.trial.draft, &candidate.ask);
         let all = self.searches.leased.get_or_insert_with(|| {
-            let promised = window::promised(view);
-            let mut all: Vec<_> = promised.filter(|_| view.has(Feature::LeasePreemption)).collect();
+            let mut all: Vec<_> = window::promised(view).collect();
             all.sort_unstable();
             all
         });

@@ -6,7 +6,7 @@ use std::{
     panic::{AssertUnwindSafe, catch_unwind, resume_unwind},
 };
 
-use rowen_state::{Cluster, Decision, Feature, FillerId, JobId, JobState, Start, Wait, Why};
+use rowen_state::{Cluster, Decision, FillerId, JobId, JobState, Start, Wait, Why};
 
 /// A skipped subject is tried again after this time, because a panic usually depends on the rest of the state too.
 const RETRY_MS: u64 = 60_000;
@@ -64,7 +64,7 @@ impl Panics {
                     .then_some(Decision::Unfilled { filler: id, reason })
             }
         };
-        self.skipped().filter(|_| view.has(Feature::PlannerFailures)).filter_map(reason)
+        self.skipped().filter_map(reason)
     }
 
     /// The panics that the next cycle must avoid. It retries only one subject, so that many cannot slow every cycle.

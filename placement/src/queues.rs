@@ -13,8 +13,7 @@ use std::{
 
 use rowen_planted::{Bug, planted};
 use rowen_state::{
-    Cluster, End, Feature, GivenBack, JobSpec, ModelGpus, Queue, QueueId, WHOLE_MILLI, Why,
-    of_model,
+    Cluster, End, GivenBack, JobSpec, ModelGpus, Queue, QueueId, WHOLE_MILLI, Why, of_model,
 };
 use rowen_topology::ModelId;
 
@@ -214,12 +213,10 @@ impl<'a> Queues<'a> {
     /// The guarantees that cover `gpus` more for a job. Each is the innermost such queue, and the GPU model to which the
     /// job must keep in order to claim it.
     pub(crate) fn guarantees(&self, spec: &JobSpec, gpus: u64) -> Vec<(QueueId, Option<ModelId>)> {
-        let mut line = self.view.queue_line(&spec.queue);
+        let line = self.view.queue_line(&spec.queue);
         if planted(Bug::GuaranteeIgnored) {
             return Vec::new();
         }
-        let is_nested = self.view.has(Feature::NestedGuarantees);
-        line.truncate(if is_nested { usize::MAX } else { 1 });
         let claimant = |model: &str| {
             let covers = |queue: &&&Queue| {
                 queue.covers([model].into_iter(), |of| self.used_of(queue, of) + gpus)
@@ -228,8 +225,7 @@ impl<'a> Queues<'a> {
         };
         let any = claimant("");
         let models = line.iter().flat_map(|queue| queue.spec.by_model.keys());
-        let models: BTreeSet<&String> =
-            models.filter(|model| is_nested && accepts(spec, model)).collect();
+        let models: BTreeSet<&String> = models.filter(|model| accepts(spec, model)).collect();
         let of_models = models.into_iter().filter_map(|model| {
             let queue = claimant(model).filter(|queue| Some(*queue) != any)?;
             Some((queue, Some(self.view.index().model_id(model)?)))

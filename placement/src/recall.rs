@@ -2,7 +2,7 @@
 //!
 //! The passes do not handle leases. They run on a view of the cluster in which the leased nodes have been returned.
 
-use rowen_state::{Cluster, Decision, Feature, JobId, LeaseId, LeasePhase, NodeId};
+use rowen_state::{Cluster, Decision, JobId, LeaseId, LeasePhase, NodeId};
 
 use crate::{
     cycle::{Cycle, Placed, Verdict},
@@ -47,7 +47,7 @@ pub(crate) fn recall(
     let holds = |id: JobId| {
         decisions.iter().any(|one| matches!(one, Decision::Hold { job, .. } if *job == id))
     };
-    let may_preempt = |id| view.has(Feature::NestedGuarantees) && !holds(id);
+    let may_preempt = |id| !holds(id);
     let (job, mut found) = first(
         view,
         waiting,

@@ -1,6 +1,6 @@
 //! Records the backfill reservations of waiting jobs, and the bookings for the calendar.
 
-use rowen_state::{End, Feature, JobId, Start, Wait, Why};
+use rowen_state::{End, JobId, Start, Wait, Why};
 
 use super::{Cycle, Verdict};
 use crate::{
@@ -49,8 +49,7 @@ impl Cycle<'_> {
             backfill::plan_start(ledger, &mut self.trial, candidate, (from_ms, opens_ms), among)
         } else {
             // No nodes are booked, because the jobs that return GPUs to the limit also leave their nodes.
-            let is_kept = ledger.view.has(Feature::LimitReservations)
-                && (waits_for_user || !ledger.bookings.has_unknown_start(candidate))
+            let is_kept = (waits_for_user || !ledger.bookings.has_unknown_start(candidate))
                 && request::never(&mut self.trial.draft, candidate).is_none();
             is_kept.then_some(Planned { start: Start::Kept, reserved: Reserved::Nothing })
         };

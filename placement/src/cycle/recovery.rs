@@ -5,7 +5,7 @@
 
 use std::{cmp::Reverse, collections::BTreeSet, ops::Range};
 
-use rowen_state::{Cluster, Feature, Job, JobState, ReplicasPhase, Why};
+use rowen_state::{Cluster, Job, JobState, ReplicasPhase, Why};
 
 use super::{Cycle, Verdict, obstacle};
 use crate::{
@@ -51,8 +51,7 @@ impl<'a> Cycle<'a> {
         let mut granted = Granted::default();
         let claimed: Vec<_> = jobs.iter().map(|job| self.claim_kept([*job], &granted)).collect();
         let (protected, borrowers) = self.restarting_replicas();
-        let replicas = protected.into_iter().chain(borrowers);
-        let replicas: Vec<_> = replicas.filter(|_| view.has(Feature::Recovery)).collect();
+        let replicas: Vec<_> = protected.into_iter().chain(borrowers).collect();
         let of_replicas = self.claim_kept(replicas.iter().copied(), &granted);
         granted.skip(&self.ledger);
         self.swap_lost_nodes();

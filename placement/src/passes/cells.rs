@@ -95,7 +95,6 @@ pub(crate) fn place<'a>(
     let view = ledger.view;
     let line = view.queue_line(&job.spec.queue);
     if cells.load_line(view, &line).is_empty()
-        || !request::may_displace(view, job)
         || ledger.queues.over_limit(job.spec, job.least_gpus()).is_some()
     {
         return None;
@@ -247,9 +246,9 @@ pub(crate) fn opens_ms(
 /// that can never start.
 fn as_one_request(draft: &mut Draft<'_>, job: &Candidate<'_>) -> Option<Ask> {
     match RequiredReplicas::of(draft, job.spec) {
-        Some(replicas) => replicas.as_one_request().filter(|_| {
-            request::may_displace(draft.view, job) && request::never(draft, job).is_none()
-        }),
+        Some(replicas) => {
+            replicas.as_one_request().filter(|_| request::never(draft, job).is_none())
+        }
         None => Some(job.smallest().ask),
     }
 }

@@ -12,9 +12,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use rowen_planted::{Bug, planted};
-use rowen_state::{
-    Allocation, AllocationId, Cluster, Feature, GpuMask, Node, Owner, Why, provisional_jobs,
-};
+use rowen_state::{Allocation, AllocationId, Cluster, GpuMask, Node, Owner, Why, provisional_jobs};
 use rowen_topology::{Level, NodePos};
 
 use crate::{
@@ -110,11 +108,7 @@ pub(crate) fn longest_notice_ms(view: &Cluster) -> u64 {
 /// All stopping allocations, including the draft's victims, sorted by ID. With a claim, only those on nodes where it
 /// could gain capacity.
 pub(crate) fn leavers(draft: &Overlay<'_>, waits: Waits, claim: Option<&Claim>) -> Vec<Leaver> {
-    // Cluster version 1 does not support a pending placement that waits for an allocation that is already stopping.
-    if !draft.view.has(Feature::GangPreemption)
-        || planted(Bug::EvictsAgain)
-        || !draft.may_be_releasing()
-    {
+    if planted(Bug::EvictsAgain) || !draft.may_be_releasing() {
         return Vec::new();
     }
     let mut found: BTreeMap<(AllocationId, u64), bool> = BTreeMap::new();

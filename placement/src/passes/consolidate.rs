@@ -12,7 +12,6 @@ use rowen_state::{Cluster, Job, Why};
 use super::{
     coming,
     reclaim::{self, Gang},
-    request,
 };
 use crate::{
     ask::{Ask, Candidate},
@@ -41,7 +40,6 @@ pub(crate) fn consolidate<'a>(
 ) -> Option<Proposal<'a>> {
     let ask = &candidate.ask;
     if *searches >= SEARCHES
-        || !request::may_displace(ledger.view, candidate)
         || ask.claim.is_share()
         || ledger.view.yields_to_training(candidate.spec)
     {

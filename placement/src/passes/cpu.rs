@@ -10,9 +10,7 @@ use std::{
 };
 
 use rowen_planted::{Bug, planted};
-use rowen_state::{
-    Class, Cluster, CpuRoom, End, Feature, GpuMask, Host, Lack, Node, Place, Resources, Why,
-};
+use rowen_state::{Class, Cluster, CpuRoom, End, GpuMask, Host, Lack, Node, Place, Resources, Why};
 use rowen_topology::NodePos;
 
 use crate::{
@@ -41,11 +39,10 @@ pub(super) enum Rights {
 
 impl Rights {
     /// The rights of a whole job in a pass that uses `pool`.
-    pub(super) fn of(view: &Cluster, job: &Candidate<'_>, pool: Pool) -> Rights {
+    pub(super) fn of(job: &Candidate<'_>, pool: Pool) -> Rights {
         match job.ask.claim.gpus {
             _ if pool == Pool::Free || planted(Bug::FillersKeepCores) => Rights::None,
-            0 if view.has(Feature::PendingCores) => Rights::Fillers,
-            0 => Rights::None,
+            0 => Rights::Fillers,
             _ => Rights::OfGang,
         }
     }
@@ -181,11 +178,7 @@ fn without_fillers(
     pos: NodePos,
     node: &Node,
 ) -> Option<CpuRoom> {
-    Some(Rights::of(draft.view, job, Pool::Soon).widen(
-        draft,
-        pos,
-        rooms.room(draft, job.spec, pos, node)?,
-    ))
+    Some(Rights::of(job, Pool::Soon).widen(draft, pos, rooms.room(draft, job.spec, pos, node)?))
 }
 
 /// Whether the workers would not fit even if the cluster were empty.
@@ -213,13 +206,11 @@ pub(super) fn why_not(rooms: &CpuRooms, draft: &Draft<'_>, job: &Candidate<'_>) 
         job.spec.needs_port() && find(draft, job, &claim, room, |_| 0).is_some()
     };
     let found = fit(&claim);
-    if found.is_none() && draft.view.has(Feature::ExtraReasons) && fits_with_ports() {
+    if found.is_none() && fits_with_ports() {
         return Why::NoCores(Lack::Ports);
     }
     match found.into_iter().flatten().find_map(|grant| rooms.reserved(grant.pos).first()) {
-        Some(reserved) if draft.view.has(Feature::BorrowedCores) => {
-            Why::CoresReserved(reserved.job)
-        }
+        Some(reserved) => Why::CoresReserved(reserved.job),
         None if !claim.preemptible && fit(&Resources { preemptible: true, ..claim }).is_some() => {
             Why::NoCores(Lack::KeptForGpus)
         }

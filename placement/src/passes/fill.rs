@@ -27,8 +27,8 @@ use std::{
 
 use rowen_planted::{Bug, planted};
 use rowen_state::{
-    Decision, Feature, Filler, FillerId, FillerState, Place, PowerShortage, Revision, ShedClass,
-    SiteCounts, Stage, Why,
+    Decision, Filler, FillerId, FillerState, Place, PowerShortage, Revision, ShedClass, SiteCounts,
+    Stage, Why,
 };
 use rowen_topology::{Level, NodePos};
 
@@ -196,7 +196,7 @@ impl<'f, 'a> Filling<'f, 'a> {
             return;
         };
         let lacks = count - self.start(&request, count);
-        if lacks == 0 || !self.draft.view.has(Feature::Rollouts) {
+        if lacks == 0 {
             return;
         }
         // Limit the evictions for a revision that has never served.
@@ -460,7 +460,7 @@ impl<'f, 'a> Filling<'f, 'a> {
         {
             return Why::SitesFull;
         }
-        if has < request.filler.min_instances().max(1) && view.has(Feature::Rollouts) {
+        if has < request.filler.min_instances().max(1) {
             let mut fit = |pool| {
                 if let Some(gang) = request.gang {
                     return nodes::gang_capacity(self.draft, &request.claim, gang, pool);

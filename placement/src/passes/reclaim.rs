@@ -19,8 +19,7 @@ use std::{
 
 use rowen_planted::{Bug, planted};
 use rowen_state::{
-    Allocation, AllocationId, Choice, Cluster, Feature, Job, JobState, Queue, QueueId, StopReason,
-    Why,
+    Allocation, AllocationId, Choice, Cluster, Job, JobState, Queue, QueueId, StopReason, Why,
 };
 use rowen_topology::NodePos;
 
@@ -214,7 +213,7 @@ fn search<'a>(
     }
     let mut later = victims::borrowers(ledger, spec, outranked);
     later.retain(|gang| is_mature(gang) || gang.job.spec.queue != spec.queue);
-    if later.iter().all(is_mature) || !view.has(Feature::NestedGuarantees) {
+    if later.iter().all(is_mature) {
         return None;
     }
     later.sort_by_key(|gang| if is_mature(gang) { 0 } else { gang.leaves_by_ms(view) });
@@ -238,8 +237,7 @@ fn by_queue(view: &Cluster) -> BTreeMap<&str, Vec<Gang<'_>>> {
     let mut gangs: BTreeMap<&str, Vec<Gang<'_>>> = BTreeMap::new();
     for (job, allocation) in occupant::allocated_jobs(view) {
         // Preemptible jobs without GPUs are evicted like fillers.
-        let may_lose_cores = view.has(Feature::PendingCores)
-            && !allocation.resources.preemptible
+        let may_lose_cores = !allocation.resources.preemptible
             && (job.spec.is_replica() || !*job.spec.control.never_preemptible)
             && !planted(Bug::CoresBlockGuarantee);
         if allocation.stop.is_none()

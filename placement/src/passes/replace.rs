@@ -9,9 +9,7 @@ use std::{
     ops::Range,
 };
 
-use rowen_state::{
-    AllocationId, Cluster, Feature, Job, NodeId, Place, Task, TaskPhase, Tasks, Why, Within,
-};
+use rowen_state::{AllocationId, Cluster, Job, NodeId, Place, Task, TaskPhase, Tasks, Why, Within};
 use rowen_topology::{DomainId, FlatIndex, Level, NodePos};
 
 use crate::{
@@ -111,9 +109,6 @@ impl<'j> Gang<'j> {
         let beside_gangs = |draft: &mut Draft<'_>, moves_groups| {
             beside_fillers(draft, &self.ask, |draft| self.find(draft, moves_groups))
         };
-        if !ledger.view.has(Feature::Recovery) {
-            return beside_gangs(&mut trial.draft, false);
-        }
         let job = Candidate::placed_before(self.job, self.ask);
         let can_move = self.groups(0).next().is_some();
         [false, true].into_iter().take(1 + usize::from(can_move)).find_map(|moves_groups| {

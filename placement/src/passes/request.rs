@@ -1,7 +1,7 @@
 //! Applies a pass to a job of any form: one gang, workers without GPUs, or the replicas of a job with roles. The passes
 //! choose resources and victims through this module, so that a job's form does not change its rights.
 
-use rowen_state::{Cluster, Feature, JobId, Why};
+use rowen_state::{JobId, Why};
 
 use crate::{
     ask::Candidate,
@@ -54,9 +54,7 @@ pub(crate) fn each_gang(
     match job.spec.roles() {
         Some(_) => roles::place(ledger, draft, job, pool, &mut pass),
         None if job.is_one_gang() => pass(draft, job, true),
-        None => {
-            cpu::place(&ledger.cpu_rooms(draft), draft, job, cpu::Rights::of(draft.view, job, pool))
-        }
+        None => cpu::place(&ledger.cpu_rooms(draft), draft, job, cpu::Rights::of(job, pool)),
     }
 }
 
@@ -88,7 +86,7 @@ pub(crate) fn if_accepted(
 /// A job that is billed by the GPU-hour preempts no provisional attempt.
 ///
 /// Asks apply about a job with roles where its rules are stricter: the planner knows the quotas of GPU models only for
-/// the largest role, and cluster version 5 checks the limits and victims of each replica separately.
+/// the largest role.
 pub(super) fn is_accepted(ledger: &Ledger<'_>, job: &Candidate<'_>, placement: &Placement) -> bool {
     let view = ledger.view;
     let is_provisional = |id: &_| {
@@ -99,13 +97,8 @@ pub(super) fn is_accepted(ledger: &Ledger<'_>, job: &Candidate<'_>, placement: &
     }
     placement.parts.is_empty()
         || job.id == JobId::default()
-        || (ledger.view.has(Feature::PendingCores) && !ledger.queues.counts_models(job.spec))
+        || !ledger.queues.counts_models(job.spec)
         || ledger.view.check_replicas(job.id, &placement.places, &placement.victims).is_ok()
-}
-
-/// Whether the job can use the passes that move gangs or revoke pending placements, which [`is_accepted`] does not see.
-pub(super) fn may_displace(view: &Cluster, job: &Candidate<'_>) -> bool {
-    job.is_one_gang() || view.has(Feature::PendingCores)
 }
 
 /// Why a job with GPUs or roles would not fit even if the cluster were empty.

@@ -5,7 +5,7 @@
 
 use std::{borrow::Cow, cmp::Reverse, collections::BTreeSet, rc::Rc};
 
-use rowen_state::{Feature, JobSpec, Lack, RoleWhy, Why, Within};
+use rowen_state::{JobSpec, Lack, RoleWhy, Why, Within};
 use rowen_topology::{DomainId, Level, NodePos};
 
 use crate::{
@@ -139,12 +139,9 @@ impl Attempt<'_, '_> {
             for _ in 0..role.replicas {
                 let replica = Candidate { spec: &spec, ask: draft.ask(&spec, false), ..*self.job };
                 let placement = match &rooms {
-                    Some(rooms) => cpu::place(
-                        rooms,
-                        draft,
-                        &replica,
-                        Rights::of(draft.view, self.job, self.pool),
-                    ),
+                    Some(rooms) => {
+                        cpu::place(rooms, draft, &replica, Rights::of(self.job, self.pool))
+                    }
                     None => pass(draft, &replica, std::mem::take(&mut is_first)),
                 };
                 let (placement, claim) = (placement.ok_or(role)?, replica.ask.claim);
@@ -242,7 +239,7 @@ pub(super) fn why_not(
             return replicas.about(role, reason::why_not(draft, ask));
         }
     }
-    if draft.view.has(Feature::ExtraReasons) && lacks_ports(ledger, draft, replicas) {
+    if lacks_ports(ledger, draft, replicas) {
         let last = replicas.roles.last().expect("a role needs ports");
         return replicas.about(last, Why::NoCores(Lack::Ports));
     }

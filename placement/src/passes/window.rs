@@ -6,7 +6,7 @@
 
 use std::collections::BTreeMap;
 
-use rowen_state::{Cluster, Feature, GpuMask};
+use rowen_state::{Cluster, GpuMask};
 use rowen_topology::NodePos;
 
 use crate::{
@@ -44,10 +44,7 @@ fn leased(view: &Cluster) -> impl Iterator<Item = (Booking, u64)> {
             workers: 0,
         });
         for promise in view.promises(pos).iter().filter(|promise| promise.take_ms < horizon_ms) {
-            *until_ms = (*until_ms).max(match view.has(Feature::LeasePreemption) {
-                true => promise.take_ms + promise.span.duration_ms,
-                false => promise.span.end_ms(),
-            });
+            *until_ms = (*until_ms).max(promise.take_ms + promise.span.duration_ms);
         }
     }
     by_time.into_iter().map(|(start_ms, (on, until_ms))| {
@@ -66,9 +63,6 @@ pub(crate) fn promised(view: &Cluster) -> impl Iterator<Item = (u64, NodePos)> {
 
 /// The time by which any gang that this cycle could place can be preempted again for a lease.
 fn horizon_ms(view: &Cluster) -> u64 {
-    if !view.has(Feature::LeasePreemption) {
-        return NEVER;
-    }
     let jobs = view.queue().chain(view.growing()).chain(view.lacking()).chain(view.movable());
     let leaves_ms = jobs.map(|job| view.leaves_for_lease_ms(&job.spec)).max();
     leaves_ms.unwrap_or(view.now_ms()) + view.longest_clear_ms() + COMMIT_MS

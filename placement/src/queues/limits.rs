@@ -3,7 +3,7 @@
 //! waiting job.
 
 use rowen_planted::{Bug, planted};
-use rowen_state::{End, Feature, JobId, JobSpec, Why};
+use rowen_state::{End, JobId, JobSpec, Why};
 use rowen_topology::NodePos;
 
 use super::{
@@ -19,13 +19,12 @@ use crate::{
 impl Queues<'_> {
     pub(super) fn has_limits(&self) -> bool {
         *self.reservations.has_limits.get_or_init(|| {
-            self.view.has(Feature::LimitReservations)
-                && self.view.queues().values().any(|queue| {
-                    let spec = &queue.spec;
-                    spec.user_limit_gpus.or(spec.lend_gpus).is_some()
-                        || !spec.limits.is_empty()
-                        || spec.quotas().any(|(_, quota)| quota.limit_gpus.is_some())
-                })
+            self.view.queues().values().any(|queue| {
+                let spec = &queue.spec;
+                spec.user_limit_gpus.or(spec.lend_gpus).is_some()
+                    || !spec.limits.is_empty()
+                    || spec.quotas().any(|(_, quota)| quota.limit_gpus.is_some())
+            })
         })
     }
 

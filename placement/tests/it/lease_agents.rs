@@ -85,9 +85,8 @@ fn a_spot_lease_accepts_a_new_agent_because_its_tasks_have_stopped() {
 }
 
 #[test]
-fn the_released_version_keeps_its_behavior() {
-    let released = Cluster::at_version(Feature::LeasedNodeFencing.since() - 1);
-    let (mut world, node) = lost(released, LeaseKind::OnDemand, false);
+fn version_3_keeps_its_behavior() {
+    let (mut world, node) = lost(Cluster::at_version(3), LeaseKind::OnDemand, false);
     assert_eq!(connect(&mut world, node, "second", "boot"), None);
 }
 

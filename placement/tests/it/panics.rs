@@ -3,7 +3,7 @@
 use rowen_placement::{Basis, Planner, Subject, Waiting, dry_run, explain, what_if};
 use rowen_planted::PANICS;
 use rowen_state::{
-    Cluster, Command, JobChange, JobId, JobSpec, JobState, QueueSpec, Replan, Settings, Summary,
+    Command, Decision, JobChange, JobId, JobSpec, JobState, QueueSpec, Replan, Settings, Summary,
     Why,
 };
 
@@ -110,13 +110,18 @@ fn a_follower_previews_changes_beside_a_skipped_filler() {
     assert_eq!(found.idle_gpus, [16, 12]);
 }
 
-/// Version 6 cannot store the reason, and a follower has no planner.
+/// A follower has no planner, and the log does not have the reason yet.
 #[test]
-fn a_follower_explains_all_jobs_during_an_upgrade() {
-    let mut world = World::of(Cluster::at_version(6), 1_000_000, FABRIC);
+fn a_follower_explains_all_jobs_before_the_reason_is_stored() {
+    let mut world = World::new(FABRIC);
     let bad = world.submit(panicking(gang(1, 4, None)));
     let [_, last] = [0; 2].map(|_| world.submit(gang(4, 4, None)));
-    settle(&mut world, &mut Planner::default());
+    let Some(Command::CommitPlan(mut plan)) = Planner::default().plan(&world.cluster, Replan::All)
+    else {
+        panic!("the other jobs have no plan");
+    };
+    plan.decisions.retain(|one| !matches!(one, Decision::Wait { job, .. } if *job == bad));
+    assert_eq!(world.apply(Command::CommitPlan(plan)).rejected(), []);
     assert!(!is_skipped(&world, bad));
     let waiting = Basis::new(&world.cluster, &Waiting::default()).reservations();
     let why = |job| explain(Basis::new(&world.cluster, &waiting), world.job(job));

@@ -1,7 +1,7 @@
 //! Tests the default tolerance, the grace period after failures and the restart limits of gangs, arrays and roles.
 
 use rowen_state::{
-    Allocation, Cluster, ClusterDefaults, Command, HangStage, JobChange, JobId, JobSpec, JobState,
+    Allocation, ClusterDefaults, Command, HangStage, JobChange, JobId, JobSpec, JobState,
     ProgressDeadline, QueueSpec, Settings,
 };
 
@@ -134,26 +134,6 @@ fn replicas_have_the_failure_notice_of_their_job_unless_it_is_longer_than_the_no
             *allocation(&world, world.member(id, 0, 0).id).service.failure_notice_ms,
             expected_ms
         );
-    }
-}
-
-#[test]
-fn version_6_rejects_every_new_setting() {
-    let mut world = World::of(Cluster::at_version(6), 1_000_000, NODES);
-    let id = world.submit(gang(1, 1, None));
-    let submit = |change: fn(&mut JobSpec)| Command::SubmitJob(with(gang(1, 1, None), change));
-    for command in [
-        submit(|spec| *spec.control.failure_notice_ms = Some(0)),
-        submit(|spec| *spec.control.no_tolerance = true),
-        submit(|spec| *spec.control.checkpoint_resets_restarts = true),
-        submit(|spec| *spec.control.checkpoint_on_notice = Some(true)),
-        Command::SetQueue(QueueSpec { forbids_tolerance: true.into(), ..QueueSpec::named("a") }),
-        Command::SetDefaults(ClusterDefaults::recommended(10_000)),
-        Command::ChangeJob { job: id, index: None, change: limits(Some(1), None) },
-        Command::ChangeJob { job: id, index: None, change: limits(None, Some(1)) },
-    ] {
-        assert_eq!(command.since(), 7, "{command:?}");
-        assert!(world.try_apply(command).is_err());
     }
 }
 

@@ -1,9 +1,7 @@
 //! Tests retries: a failed gang backs off and then prefers other nodes. A node on which several users' gangs have
 //! failed is used only if no other node fits.
 
-use rowen_state::{
-    Cluster, Command, Duty, EndCause, Feature, JobId, JobSpec, JobState, NodeId, TaskPhase,
-};
+use rowen_state::{Cluster, Command, Duty, EndCause, JobId, JobSpec, JobState, NodeId, TaskPhase};
 
 use crate::world::{World, gang};
 
@@ -153,7 +151,7 @@ fn a_missing_unix_account_is_no_fault_of_the_node() {
     check(Cluster::newest(), NO_ACCOUNT, Duty::InService);
     check(Cluster::newest(), "task-user: daemon has UID 1 on this node", Duty::InService);
     check(Cluster::newest(), "task-user: cannot create a directory for ann", Duty::Draining);
-    check(Cluster::at_version(Feature::MissingAccounts.since() - 1), NO_ACCOUNT, Duty::Draining);
+    check(Cluster::at_version(5), NO_ACCOUNT, Duty::Draining);
 }
 
 #[test]
@@ -207,17 +205,16 @@ fn the_cause_of_a_failed_launch_decides_and_not_its_message() {
 
 #[test]
 fn a_failed_job_keeps_the_cause_of_its_worker_in_every_version() {
-    for (version, message) in [(6, "out of memory: 8 MiB"), (7, "reworded")] {
+    for (version, cause, message) in
+        [(6, None, "out of memory: 8 MiB"), (7, Some(EndCause::OutOfMemory), "reworded")]
+    {
         let cluster = Cluster::at_version(version);
         let mut world = World::of(cluster, 1_000_000, "block b0: n1 x1\n");
         let id = world.submit(JobSpec { restarts: 0, ..gang(1, 1, None) });
         world.run();
         let mut reports = world.task_reports(|_, _| Some(TaskPhase::Exited { code: 137 }));
-        (reports[0].cause, reports[0].message) =
-            (Some(EndCause::OutOfMemory).into(), message.into());
-        let mut command = Command::Report(reports);
-        command.fit_causes(version);
-        world.apply(command);
+        (reports[0].cause, reports[0].message) = (cause.into(), message.into());
+        world.apply(Command::Report(reports));
         assert_eq!(world.job(id).reason.why().unwrap().end_cause(), Some(EndCause::OutOfMemory));
     }
 }

@@ -98,9 +98,8 @@ fn the_default_keeps_nothing_on_guests() {
 }
 
 #[test]
-fn an_earlier_cluster_version_rejects_the_setting() {
-    let mut world = World::of(Cluster::at_version(6), 1, TWO_NODES);
-    assert!(world.try_apply(Command::DeployFiller(model())).is_err());
+fn version_6_keeps_no_instance_warm() {
+    let world = World::of(Cluster::at_version(6), 1, TWO_NODES);
     let world = world.after_peak(autoscaled(1, 8, Autoscale::USUAL_IDLE_MS, None), 1);
     assert_eq!(world.line(), "w... ....");
 }

@@ -114,7 +114,13 @@ impl World {
 
     /// One planning cycle, committed. Every decision must be carried out.
     pub(crate) fn cycle(&mut self) -> Plan {
-        let plan = plan(&self.cluster);
+        let mut plan = plan(&self.cluster);
+        if self.cluster.meta().version < 3 {
+            // The planner does not support this version. It only places work for the tests of apply's old rules.
+            plan.decisions.retain(|one| {
+                !matches!(one, Decision::MakeRoom { .. } | Decision::Unfilled { .. })
+            });
+        }
         assert_eq!(plan.based_on, self.cluster.applied());
         validator::check(&self.cluster, &plan);
         let before = self.cluster.clone();

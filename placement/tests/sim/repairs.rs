@@ -5,9 +5,9 @@
 
 use rowen_placement::{Begin, Inquiry, delays_a_run, plan, quote};
 use rowen_state::{
-    BuyerSpec, Care, Cluster, Command, Entry, Feature, FillerSpec, GuaranteedShape, HOUR_MS, JobId,
-    JobSpec, LeaseId, LeaseKind, MarketRules, NodeId, Order, Part, PartReport, Policy, Price,
-    QueueSpec, Quota, Reply, Resources, Seer, TaskPhase, Trade, Windows,
+    BuyerSpec, Care, Cluster, Command, Entry, FillerSpec, GuaranteedShape, HOUR_MS, JobId, JobSpec,
+    LeaseId, LeaseKind, MarketRules, NodeId, Order, Part, PartReport, Policy, Price, QueueSpec,
+    Quota, Reply, Resources, Seer, TaskPhase, Trade, Windows,
 };
 use rowen_topology::{Level, drawing};
 
@@ -71,7 +71,11 @@ pub(crate) fn run(seed: u64, cluster: Cluster, checker: &mut Checker) {
     world.waiting_for_repairs(rng, checker);
 }
 
-/// Version 4 selects the rules of release 0.3.0.
+/// Version 4 selects apply's rules of release 0.3.0. The planner does not support them, so they only test the checker.
+fn has_old_rules(cluster: &Cluster) -> bool {
+    cluster.meta().version == 4
+}
+
 #[test]
 fn the_checker_finds_the_faults_of_cluster_version_4() {
     let mut checker = Checker::default();
@@ -236,8 +240,7 @@ impl World {
         let [first, second, buyers_queue] =
             rng.pick(&[["default"; 3], ["lab", "vision", "hourly"], ["lab", "vision", "lab"]]);
         let mut world = World {
-            max_notice_ms: (rng.chance(30) && cluster.has(Feature::PaidResources))
-                .then_some(MINUTE_MS),
+            max_notice_ms: (rng.chance(30) && !has_old_rules(&cluster)).then_some(MINUTE_MS),
             cluster,
             now_ms: 1 << 40,
             h100_nodes: rng.pick(&[3, 4, 5]),
@@ -310,7 +313,8 @@ impl World {
                 self.trade(Trade::Handed { lease, step, done: vec![node], error: None });
             }
             let reply = self.apply(Command::CommitPlan(plan(&self.cluster)));
-            assert!(reply.rejected().is_empty(), "{reply:?}\n{}", self.describe());
+            let is_accepted = reply.rejected().is_empty();
+            assert!(is_accepted || has_old_rules(&self.cluster), "{reply:?}\n{}", self.describe());
             if self.cluster.planning_digest() == before {
                 return;
             }

@@ -14,12 +14,12 @@ mod sites;
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
-use rowen_state::Cluster;
+use rowen_state::{Cluster, codec::SERVED_VERSION};
 
 use self::{features::Pairs, generate::Generator, sim::Sim};
 use crate::{NO_PANIC, SAMPLE, check, rules::Checker, seeds, workload::GRACE_MS};
 
-// The kinds of violations. Only the first three apply to a cluster at version 5.
+// The kinds of violations. Only the first three apply to a cluster during a rolling upgrade.
 const ACCEPTED: &str = "apply accepts every decision";
 const VERIFIED: &str = "the state passes verify";
 const SETTLES: &str = "planning settles";
@@ -106,7 +106,7 @@ fn provisional_attempts_delay_no_job() {
     check(provisional::RULES.into_iter(), provisional::run);
 }
 
-/// Version 6 selects the rules of release 0.5.0.
+/// Version 6 selects apply's rules of release 0.5.0. The planner does not support them, so they only test the twin.
 #[test]
 fn the_recovery_twin_finds_the_faults_of_cluster_version_6() {
     let mut failed = [KEEPS, RESTARTS_FIRST].map(|kind| (kind, 0));
@@ -162,7 +162,7 @@ fn twins_catch_planted_bugs() {
 pub(crate) fn run(seed: u64, pairs: &mut Pairs) -> Checker {
     let mut checker = Checker::default();
     let has_twins = seed % 8 != 7;
-    let cluster = if has_twins { Cluster::newest() } else { Cluster::at_version(5) };
+    let cluster = if has_twins { Cluster::newest() } else { Cluster::at_version(SERVED_VERSION) };
     // The renamed twin doubles the cost of every command.
     let sim = Sim::new(cluster, seed.is_multiple_of(2));
     let mut compare = |sim: &Sim, generator: &mut Generator, checker: &mut Checker| {

@@ -75,7 +75,7 @@ pub fn run_back_test(
 ) -> Result<Report, BackTestError> {
     let (begin, entries) = &after_upgrades(begin, entries);
     let recorded = Recorded::read(begin, entries);
-    let begin = &at_first_entry(begin, entries);
+    let begin = &upgraded(at_first_entry(begin, entries));
     let changed = changed(begin, entries, changes)?;
     let plain = play(begin, entries, &recorded, &[]);
     let other = play(&changed, entries, &recorded, changes);
@@ -115,6 +115,21 @@ fn at_first_entry(begin: &Core, entries: &[(u64, Entry)]) -> Core {
         let (at_ms, command) = (entry.at_ms, Command::Tick);
         core.apply_entry(
             *index,
+            &Entry { at_ms, principal: "leader".into(), request: None, command },
+        );
+    }
+    core
+}
+
+/// Raises the version of an old cluster's state to the oldest one that the planner supports.
+fn upgraded(mut core: Core) -> Core {
+    for to in core.cluster().meta().version + 1..=codec::SERVED_VERSION {
+        let cluster = core.cluster();
+        let (index, at_ms) = (cluster.applied() + 1, cluster.now_ms());
+        let asked = cluster.replicas().iter().map(|(id, _)| id).collect();
+        let command = Command::RaiseVersion { to, asked };
+        core.apply_entry(
+            index,
             &Entry { at_ms, principal: "leader".into(), request: None, command },
         );
     }

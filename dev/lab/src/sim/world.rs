@@ -151,7 +151,7 @@ impl World {
         World::on(Core::newest(), fabric, pace)
     }
 
-    /// Like [`World::new`], with an empty core of any cluster version.
+    /// Like [`World::new`], on this empty core.
     pub fn on(core: Core, fabric: FabricRecord, pace: Pace) -> World {
         World::at(core, START_MS, pace).with_fabric(fabric)
     }

@@ -226,6 +226,7 @@ impl Shop {
 
     fn lead(&mut self) {
         let exhaustion = self.leader.exhaustion(self.world.cluster(), self.now_ms);
+        let exhaustion = exhaustion.filter(|_| !self.is_released);
         exhaustion.into_iter().for_each(|trade| self.trade(trade));
         let Some((claim, micros, trade, until_ms)) = self.purchase.clone() else { return };
         match self.leader.check_claim(self.world.cluster(), (claim, TENANT, micros), self.now_ms) {

@@ -9,8 +9,8 @@ use std::{
 };
 
 use rowen_state::{
-    AllocationId, Cluster, Decision, Feature, Job, JobSpec, ModelGpus, Place, ReplicaDecision,
-    RoleWhy, ShedClass, Start, Wait, Why,
+    AllocationId, Cluster, Decision, Job, JobSpec, ModelGpus, Place, ReplicaDecision, RoleWhy,
+    ShedClass, Start, Wait, Why,
 };
 
 use super::{Filling, waiting::Extras};
@@ -162,7 +162,7 @@ impl<'a> Filling<'_, 'a> {
     fn tell_extra(&mut self, job: &Job, why: Option<Why>) {
         let why = Why::Roles(why.map_or(RoleWhy::AwaitsIdleGpus, |why| RoleWhy::Extra(why.into())));
         let (view, reason) = (self.draft.view, Wait { why, start: Start::Unknown });
-        if view.has(Feature::ExtraReasons) && !view.is_told(job, &reason) {
+        if !view.is_told(job, &reason) {
             self.decisions.push(Decision::Wait { job: job.id, reason });
         }
     }

@@ -6,7 +6,7 @@
 
 use std::{cmp::Reverse, collections::BTreeMap};
 
-use rowen_state::{Cluster, Feature, Filler};
+use rowen_state::{Cluster, Filler};
 
 use super::{
     Filling, for_filler, main, may_outbid,
@@ -49,8 +49,7 @@ impl<'a> Filling<'_, 'a> {
             lacks -= self.await_watts(&request, lacks, false);
             lacks -= self.take_warm(&request, lacks);
         }
-        let may_evict = may_outbid(filler, revision) && view.has(Feature::SharedBatches);
-        if lacks > 0 && has_rivals && may_evict {
+        if lacks > 0 && has_rivals && may_outbid(filler, revision) {
             let lacks = lacks - self.await_leavers(&request, lacks);
             if !self.census.awaits(filler) {
                 self.evict(&request, lacks, Victims::Spare);

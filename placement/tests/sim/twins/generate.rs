@@ -2,10 +2,9 @@
 
 use rowen_placement::{delays_a_run, quote};
 use rowen_state::{
-    Cluster, Command, Condition, Dependency, Duty, Feature, FillerSpec, GpuMask, Group,
-    GuaranteedShape, InstanceGang, JobKind, JobRole, JobSpec, LEASED_QUEUE, LabelRule, LabelTest,
-    LeaseKind, Liveness, Node, NodeReport, Order, ProgressDeadline, Resources, Roles, Spread,
-    Timing, Trade,
+    Cluster, Command, Condition, Dependency, Duty, FillerSpec, GpuMask, Group, GuaranteedShape,
+    InstanceGang, JobKind, JobRole, JobSpec, LEASED_QUEUE, LabelRule, LabelTest, LeaseKind,
+    Liveness, Node, NodeReport, Order, ProgressDeadline, Resources, Roles, Spread, Timing, Trade,
 };
 use rowen_topology::{Level, NodeRecord, drawing};
 
@@ -105,7 +104,7 @@ impl Generator {
         if self.has_long_runs {
             set_timing(sim);
         }
-        if let Some(rng) = self.visits.as_mut().filter(|_| sim.cluster.has(Feature::Guests)) {
+        if let Some(rng) = &mut self.visits {
             for like in &["a1", "b1"][..rng.pick(&[1, 2])] {
                 guests::add(sim, like, rng.pick(&guests::VISITS_MS));
             }
@@ -148,7 +147,7 @@ impl Generator {
         if let Some(rng) = &mut self.visits {
             guests::act(sim, rng);
         }
-        if self.has_limits && sim.cluster.has(Feature::PowerLimits) && self.sites.chance(50) {
+        if self.has_limits && self.sites.chance(50) {
             sites::limit(sim, &mut self.sites);
         }
         let cluster = sim.cluster.clone();
@@ -175,7 +174,7 @@ impl Generator {
             if !cluster.leases().is_empty() && self.uses(6) {
                 (spec.tenant, spec.queue) = ("beta".into(), LEASED_QUEUE.into());
             }
-            *spec.control.any_site = sim.cluster.has(Feature::Sites) && self.sites.chance(20);
+            *spec.control.any_site = self.sites.chance(20);
             self.add_recovery(&sim.cluster, &mut spec);
             self.declarations.iter_mut().for_each(|rng| provisional::declare(&mut spec, rng));
             self.job_limits.iter_mut().for_each(|rng| super::limits::adapt(&mut spec, rng));
@@ -208,7 +207,8 @@ impl Generator {
             diagnostic_timeout_ms: MINUTE_MS,
         };
         *spec.control.progress = Some(progress.into());
-        if cluster.has(Feature::Recovery) && rng.chance(70) {
+        // The recovery twin tests itself on version 6, which cannot store this setting.
+        if cluster.meta().version != 6 && rng.chance(70) {
             *spec.control.failure_notice_ms = Some(10_000);
         }
         if !self.has_long_runs || spec.resources.is_share() || spec.gpus() == 0 {
