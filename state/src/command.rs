@@ -8,11 +8,8 @@ use crate::{
     AllocationId, Binding, Epoch, Feature, FillerEdit, FillerId, FillerSpec, Hosting, JobChange,
     JobId, JobSpec, KeyId, LeaseId, NodeId, PartReport, Plan, Principal, QueueSpec, Refusal,
     Rejected, ReplicaId, ReservationSpec, SecretHash, Since, TaskPhase, Timing, Token, Trade,
-    Usage, Vouching, Witness,
+    Usage, Vouching, Witness, codec::SERVED_VERSION,
 };
-
-/// The oldest cluster version at which this build proposes ordinary commands. It only replays those of earlier versions.
-const OLDEST_PROPOSED: u32 = 7;
 
 /// One entry of the log. Variants are only ever appended to the enums in it, because the encoding numbers them.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -300,29 +297,14 @@ impl From<Hosting> for Command {
 }
 
 impl Command {
-    /// The first cluster version at which a leader may propose this command. Below version 7, it can only change
-    /// the replicas and raise the version.
+    /// The first cluster version at which a leader may propose this command. Below [`SERVED_VERSION`], it can only
+    /// change the replicas and raise the version.
     pub fn since(&self) -> u32 {
         match self {
             // The upgrade itself is allowed one version earlier, because all replicas can already read the new version.
             Command::RaiseVersion { to, .. } => to.saturating_sub(1),
             Command::AdmitReplica { .. } | Command::RemoveReplica(_) => 1,
-            command => command.needs().map_or(OLDEST_PROPOSED, Feature::since),
-        }
-    }
-
-    /// Removes the causes from task reports, if cluster version `version` cannot store them.
-    pub fn fit_causes(&mut self, version: u32) {
-        let clear = |tasks: &mut [TaskReport]| tasks.iter_mut().for_each(|task| *task.cause = None);
-        match self {
-            _ if Feature::TypedCauses.is_in(version) => {}
-            Command::Report(tasks) | Command::NodeUp(NodeReport { tasks, .. }) => clear(tasks),
-            Command::Nodes(changes) => changes.iter_mut().for_each(|change| {
-                if let crate::NodeChange::Up(report) = change {
-                    clear(&mut report.tasks);
-                }
-            }),
-            _ => {}
+            command => command.needs().map_or(SERVED_VERSION, Feature::since),
         }
     }
 

@@ -14,7 +14,7 @@ impl Cluster {
         let needs = match command {
             Command::RaiseVersion { .. } if self.is_new() => return Ok(()),
             Command::RaiseVersion { .. } => command.since(),
-            // A leader that bootstraps a cluster writes this entry in the new version, even if the upgrade was rejected.
+            // A bootstrapping leader writes this entry in the new version, even if the upgrade was rejected.
             Command::SetDefaults(_) => Feature::DefaultTolerance.since(),
             _ => command.needs().map_or(1, Feature::since),
         };

@@ -2,7 +2,7 @@
 
 use rowen_state::{
     Cluster, Command, Entry, Refusal, ReplicaId, Submission, Trade,
-    codec::{self, CodecError, READS_VERSION, RELEASED_VERSION},
+    codec::{self, CodecError, READS_VERSION, RELEASED_VERSION, SERVED_VERSION},
 };
 
 use super::{commands, entry, growth, job_spec, notebook, shaped_job, small_filler};
@@ -26,7 +26,7 @@ fn no_version_drops_a_part_of_a_command() {
 fn an_old_cluster_only_changes_its_replicas_and_its_version() {
     for (name, command) in commands() {
         let is_allowed = matches!(name, "admit-replica" | "remove-replica" | "raise-version");
-        assert_eq!(command.since() < 7, is_allowed, "{name}");
+        assert_eq!(command.since() < SERVED_VERSION, is_allowed, "{name}");
     }
     for version in 1..READS_VERSION {
         let mut cluster = Cluster::at_version(version);
