@@ -61,9 +61,7 @@ fn breaks(bug: Bug) -> &'static [Invariant] {
         | Bug::UnreachableStopsGang
         | Bug::DeadlineIgnored => &[I::OutlastsOutage],
         Bug::RenewWithoutQuorum => &[I::NotTooEarly, I::OneOwner, I::Witnessed],
-        Bug::ToleranceNotAwaited | Bug::ShortWaitForOldAgent | Bug::RestoreIgnoresTolerance => {
-            &[I::NotTooEarly, I::Witnessed]
-        }
+        Bug::ToleranceNotAwaited | Bug::RestoreIgnoresTolerance => &[I::NotTooEarly, I::Witnessed],
         Bug::ToleranceStopsGang | Bug::AgentIgnoresTolerance | Bug::ToleranceUncapped => {
             &[I::Tolerated]
         }

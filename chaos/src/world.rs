@@ -27,8 +27,7 @@ use std::{
     time::Duration,
 };
 
-use rowen_state::{Command, Feature, NodeId, Part, codec::READS_VERSION};
-use rowen_topology::FabricRecord;
+use rowen_state::{Command, NodeId, Part, codec::READS_VERSION};
 use tokio::time::{Instant, sleep_until};
 
 use crate::{
@@ -297,18 +296,9 @@ impl World {
         let cpu_node = is_new && world.context.rng.chance(40);
         let fabric = setup::fabric(&mut world.context.rng, cpu_node, drill == Drill::SiteCut);
         world.names = fabric.nodes.iter().map(|node| node.name.clone()).collect();
-        world.set_fabric(Box::new(fabric));
+        world.begin(Command::SetFabric(fabric));
         world.context.later(2_000, Event::Tend);
         world
-    }
-
-    /// Sets the cluster's fabric. A fabric that has a node without GPUs must wait for cluster version 3.
-    fn set_fabric(&mut self, fabric: Box<FabricRecord>) {
-        let has_cpu_node = fabric.nodes.iter().any(|node| node.gpu_count == 0);
-        if has_cpu_node && !self.control.core.cluster().has(Feature::CpuJobs) {
-            return self.context.later(200, Event::SetFabric(fabric));
-        }
-        self.begin(Command::SetFabric(*fabric));
     }
 
     /// Starts the machines, clients and faults, once the state has its fabric.
@@ -320,13 +310,11 @@ impl World {
             (node.id, node.gpus.len() as u32, node.is_guest())
         });
         let nodes: Vec<(NodeId, u32, bool)> = nodes.collect();
-        let older_percent = if self.context.rng.chance(15) { 40 } else { 0 };
         for (at, (node, gpus, is_guest)) in nodes.into_iter().enumerate() {
             let drift_ppm = self.context.rng.between(0, 2 * half_ppm) as i64 - half_ppm as i64;
             let mut machine = Machine::new(at, node, gpus, drift_ppm);
             machine.booted(&self.context);
             machine.visits = is_guest.then_some(Visits::Short);
-            machine.is_older = !is_guest && self.context.rng.chance(older_percent);
             self.machines.push(machine);
             self.context.later(10, Event::StartAgent { machine: at });
         }
@@ -551,7 +539,6 @@ impl World {
                     self.group.net().split(None);
                 }
             }
-            Event::SetFabric(fabric) => self.set_fabric(fabric),
             Event::Tend => self.tend(),
             Event::Operate => self.operate(),
             Event::Ask { operation, replica } => self.asked(operation, replica),

@@ -2,7 +2,7 @@
 //! retried. Usage reports and all other entries must not produce a line, and each line must continue the chain.
 
 use rowen_server::Step;
-use rowen_state::{Cluster, Command, Entry, Feature, check_audit, codec};
+use rowen_state::{Cluster, Command, Entry, check_audit, codec};
 
 use crate::checks::tokens::report_in;
 
@@ -26,7 +26,6 @@ impl Audit {
         let lines: Vec<String> = lines.collect();
         let is_from_outside = entry.principal.from.is_some();
         let wanted = match &entry.command {
-            _ if !cluster.has(Feature::Audit) => 0,
             command if report_in(command).is_some() => 0,
             Command::Witness(all) => all.len(),
             _ => usize::from(is_from_outside && !repeats),

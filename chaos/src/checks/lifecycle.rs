@@ -5,8 +5,8 @@
 use std::collections::BTreeMap;
 
 use rowen_state::{
-    Allocation, Cluster, Command, Condition, Dependency, Feature, Job, JobChange, JobId, JobState,
-    NewLimit, Owner, Parent, ParentEnd, ReplicasPhase, Why, codec,
+    Allocation, Cluster, Command, Condition, Dependency, Job, JobChange, JobId, JobState, NewLimit,
+    Owner, Parent, ParentEnd, ReplicasPhase, Why, codec,
 };
 
 /// The state before and after an entry, and the archive after the entry.
@@ -230,7 +230,6 @@ impl Course<'_> {
             |job: &Job| matches!(job.reason.why(), Some(Why::NeverSatisfied(_) | Why::Skipped));
         match (&one.ended, one.parent.index) {
             (Some(end), _) => *end == ParentEnd::Whole(true),
-            _ if !self.after.has(Feature::SkippedParents) => false,
             (None, None) => is_skipped(parent),
             (None, Some(index)) => parent
                 .task(index)

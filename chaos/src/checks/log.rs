@@ -5,8 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use rowen_server::{Core, Step};
 use rowen_state::{
-    AllocationId, Cluster, Command, Entry, Feature, Job, JobId, JobSpec, JobState, Owner, Refusal,
-    Rejected, Reply, RequestId, StopReason, codec,
+    AllocationId, Cluster, Command, Entry, Job, JobId, JobSpec, JobState, Owner, Refusal, Rejected,
+    Reply, RequestId, StopReason, codec,
 };
 
 use crate::{
@@ -351,8 +351,7 @@ impl World {
         let cluster = control.core.cluster();
         let ended = |job: &&Job| job.state.ended() && job.reason_index == index;
         let says = |job: &&Job| job.spec.env.values().any(|value| !value.is_empty());
-        let has_values = cluster.jobs().values().filter(ended).find(says);
-        if let Some(job) = has_values.filter(|_| cluster.has(Feature::SharedTexts)) {
+        if let Some(job) = cluster.jobs().values().filter(ended).find(says) {
             let what =
                 format!("the archive contains environment variable values of job {}", job.id);
             context.finding(Invariant::OwnAlone, what);

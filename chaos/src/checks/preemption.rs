@@ -33,18 +33,9 @@ pub(crate) fn check(cluster: &Cluster, plan: &Plan) -> (u64, Vec<String>) {
     (checked, found)
 }
 
-/// Whether GPUs are reserved for a waiting job. Cluster version 2 stores the reason only as text, which is searched
-/// instead.
+/// Whether GPUs are reserved for a waiting job.
 pub(crate) fn has_gpus_kept(job: &Job) -> bool {
-    match &job.reason {
-        Note::Waits(wait) => wait.keeps(),
-        Note::Said(words) => {
-            ["waiting for stopping tasks to exit", "; starts by ", "GPUs are reserved for it"]
-                .iter()
-                .any(|phrase| words.contains(phrase))
-        }
-        _ => false,
-    }
+    matches!(&job.reason, Note::Waits(wait) if wait.keeps())
 }
 
 /// Whether some free GPUs may be withheld from jobs and fillers. Ignores GPUs that are reserved for the job `but`.

@@ -4,8 +4,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use rowen_state::{
-    Allocation, Cluster, Command, Decision, Feature, Filler, FillerEdit, FillerEvent, FillerState,
-    Happened, Liveness, Node, Stage, StopReason, TaskPhase, codec,
+    Allocation, Cluster, Command, Decision, Filler, FillerEdit, FillerEvent, FillerState, Happened,
+    Liveness, Node, Stage, StopReason, TaskPhase, codec,
 };
 
 use crate::checks::{guests, lifecycle::first, preemption::has_gpus_kept};
@@ -22,7 +22,7 @@ pub(crate) struct Served<'a> {
 impl<'a> Served<'a> {
     /// Describes the first violation.
     pub(crate) fn check(&self) -> Option<String> {
-        let fillers = self.after.fillers().values().filter(|_| self.before.has(Feature::Rollouts));
+        let fillers = self.after.fillers().values();
         let mut fillers = fillers.filter_map(|now| Some((self.before.fillers().get(now.id)?, now)));
         fillers.find_map(|(was, now)| {
             let of_instance = |one: &Allocation| {
@@ -304,8 +304,7 @@ pub(crate) fn outbid_in_vain(cluster: &Cluster, now_ms: u64) -> Option<String> {
             && rollout.backoff.streak == 0
             && filler.backoff_until_ms <= cluster.now_ms()
             && !filler.is_halted(cluster.now_ms());
-        let is_plain =
-            filler.is_steady() && spec.serving.labels.is_empty() && cluster.has(Feature::Rollouts);
+        let is_plain = filler.is_steady() && spec.serving.labels.is_empty();
         filler.state == FillerState::Active
             && filler.instances.len() < spec.min_instances as usize
             && has_not_failed

@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use futures::StreamExt as _;
 use rowen_api::v1::{self, job_service_server::JobService as _};
 use rowen_server::RunningReplica;
-use rowen_state::{Feature, Job};
+use rowen_state::Job;
 use tonic::{Code, Status};
 
 use crate::{
@@ -144,7 +144,7 @@ impl World {
         }
         let tenant = rng.pick(&TENANTS).expect("the list is not empty");
         let jobs: Vec<&Job> = cluster.jobs().values().filter(|job| job.task_of.is_none()).collect();
-        let job = rng.pick(&jobs).filter(|_| cluster.has(Feature::Tenants))?;
+        let job = rng.pick(&jobs)?;
         let is_own = job.spec.tenant == tenant;
         let by_number = is_own && rng.chance(50);
         let id = if by_number { job.number.to_string() } else { job.spec.name.clone() };

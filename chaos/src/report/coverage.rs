@@ -43,7 +43,6 @@ milestones! {
     CutRestarted "tolerant gang restarted after a long cut",
     FailureGraceEnded "task killed after its failure grace period",
     ShortFence "gang left a node that was cut off after its failure grace period",
-    LongFence "gang with an older agent restarted after a long cut",
     SiteCutSurvived "gang survived a cut of its site",
     RolesStarted "job with roles started",
     ExtraReplicaStarted "extra replica started",

@@ -450,18 +450,14 @@ impl World {
         Some(match rng.between(0, 99) {
             0..=49 => {
                 self.jobs += 1;
-                let spec = setup::job(self.jobs, rng, cluster.meta().version);
-                let spec = steps::job(job_control::job(spec, cluster, rng), cluster, rng);
+                let spec = setup::job(self.jobs, rng);
+                let spec = steps::job(job_control::job(spec, cluster, rng), rng);
                 let spec = JobSpec { queue: queues::of_job(cluster, rng), ..spec };
-                Command::SubmitJob(tolerance::job(
-                    super::roles::job(spec, cluster, rng),
-                    cluster,
-                    rng,
-                ))
+                Command::SubmitJob(tolerance::job(super::roles::job(spec, rng), cluster, rng))
             }
             50..=57 => Command::CancelJob(rng.pick(&live)?),
             58..=60 => Command::RequeueJob(rng.pick(&live)?),
-            61..=63 => queues::draw(cluster, rng)?,
+            61..=63 => queues::draw(cluster, rng),
             64..=65 => calendar::draw(cluster, rng)?,
             66..=75 => crate::workload::deploys::draw(cluster, rng),
             76..=78 => Command::DrainFiller(rng.pick(&fillers)?),
@@ -498,8 +494,7 @@ impl World {
         self.context.note(format_args!("a flood of requests"));
         for _ in 0..rng.between(8, 16) {
             self.jobs += 1;
-            let version = self.control.core.cluster().meta().version;
-            let mut spec = setup::job(self.jobs, rng, version);
+            let mut spec = setup::job(self.jobs, rng);
             spec.workers = 0;
             spec.env.insert("DATA".into(), "x".repeat(rng.between(8, 24) as usize * 1_024));
             self.begin(Command::SubmitJob(spec));

@@ -17,11 +17,7 @@ pub(crate) const DEAF: &str = "deaf";
 
 /// Generates a deployment, or a change to an existing filler.
 pub(crate) fn draw(cluster: &Cluster, rng: &mut Rng) -> Command {
-    let version = cluster.meta().version;
-    let mut spec = setup::filler(rng, version);
-    if !Feature::Rollouts.is_in(version) {
-        return Command::DeployFiller(spec);
-    }
+    let mut spec = setup::filler(rng);
     let all: Vec<&Filler> = cluster.fillers().values().collect();
     let Some(filler) = rng.pick(&all).filter(|_| rng.chance(55)) else {
         spec.warm_up_ms /= 10;
@@ -50,7 +46,7 @@ pub(crate) fn draw(cluster: &Cluster, rng: &mut Rng) -> Command {
             let files = filler.spec.serving.cache.iter();
             FillerEdit::RestartWith(files.map(|file| file.at(version.clone())).collect())
         }
-        8 if cluster.has(Feature::SafeRollouts) => FillerEdit::Restart,
+        8 => FillerEdit::Restart,
         _ => FillerEdit::Scale { max: rng.between(1, 6) as u32, min: None },
     };
     Command::ChangeFiller { filler: filler.id, edit }

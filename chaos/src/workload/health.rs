@@ -4,8 +4,8 @@
 use std::collections::BTreeMap;
 
 use rowen_state::{
-    Care, CheckFormat, Cluster, Command, Feature, HealthCheck, NodeId, NodeLimit, OnFailure,
-    Policy, RepairStage, Trigger,
+    Care, CheckFormat, Cluster, Command, HealthCheck, NodeId, NodeLimit, OnFailure, Policy,
+    RepairStage, Trigger,
 };
 
 use crate::world::{World, machine::MOUNT_CHECK, rng::Rng, setup::Timing};
@@ -35,7 +35,7 @@ impl World {
         let (cluster, Caretaker { rng, last, is_paused }) =
             (self.control.core.cluster(), &mut self.caretaker);
         let is_free = !*is_paused && last.is_none_or(|at| self.operations[at].is_over());
-        let Some(rng) = rng.as_mut().filter(|_| is_free && cluster.has(Feature::NodeCare)) else {
+        let Some(rng) = rng.as_mut().filter(|_| is_free) else {
             return;
         };
         if let Some(command) = if self.healed { cleanup(cluster) } else { draw(cluster, rng) } {

@@ -2,9 +2,9 @@
 //! fillers, and gateways send numbered usage reports. `checks/tokens.rs` checks the bills.
 
 use rowen_state::{
-    BuyerChange, BuyerSpec, Cluster, Command, Feature, Hosting, KeyChange, KeyId, LeaseKind,
-    RateLimits, Scaling, Throughput, TokenCounts, TokenLimits, TokenPrice, TokenRates, TokenReport,
-    TokenUse, Trade,
+    BuyerChange, BuyerSpec, Cluster, Command, Hosting, KeyChange, KeyId, LeaseKind, RateLimits,
+    Scaling, Throughput, TokenCounts, TokenLimits, TokenPrice, TokenRates, TokenReport, TokenUse,
+    Trade,
 };
 
 use crate::world::{World, rng::Rng};
@@ -44,7 +44,7 @@ impl Host {
 impl World {
     /// Runs once a second.
     pub(crate) fn host_models(&mut self) {
-        if self.healed || !self.control.core.cluster().has(Feature::HostedModels) {
+        if self.healed {
             return;
         }
         let Some(mut rng) = self.host.rng.take() else { return };
@@ -136,7 +136,7 @@ fn operate(cluster: &Cluster, rng: &mut Rng) -> Option<Command> {
             spare: Default::default(),
             value_micros: rng.chance(30).then(|| rng.between(1, 4) * 1_000_000),
         }]),
-        12 if cluster.has(Feature::FairTokens) => {
+        12 => {
             let weight = rng.between(0, 3) as u32; // 0 is invalid.
             let change = BuyerChange {
                 spec: cluster.buyer_named(TENANT)?.spec.clone(),
@@ -148,7 +148,7 @@ fn operate(cluster: &Cluster, rng: &mut Rng) -> Option<Command> {
             return Some(Command::Trade(Box::new(Trade::ChangeBuyer(change))));
         }
         // There is no fee, because the check of the bills requires that only reports change the balance.
-        13 if cluster.has(Feature::FairTokens) => {
+        13 => {
             let served = cluster.fillers().values().filter(|one| one.spec.serving.serve.is_some());
             let served: Vec<_> = served.map(|filler| filler.spec.name.clone()).collect();
             Hosting::Reserve(Throughput {
@@ -160,7 +160,7 @@ fn operate(cluster: &Cluster, rng: &mut Rng) -> Option<Command> {
                 ..Throughput::default()
             })
         }
-        14 if cluster.has(Feature::InstanceTests) => {
+        14 => {
             let served = cluster.fillers().values().filter(|one| one.serve().is_some());
             let instances: Vec<_> = served.flat_map(|filler| filler.instances.clone()).collect();
             Hosting::ReplaceInstance { instance: rng.pick(&instances)?, cause: "errors".into() }

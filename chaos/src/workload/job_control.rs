@@ -2,7 +2,7 @@
 //! checks the outcomes.
 
 use rowen_state::{
-    Cluster, Command, Condition, Dependency, Feature, Job, JobChange, JobSpec, JobState, NewLimit,
+    Cluster, Command, Condition, Dependency, Job, JobChange, JobSpec, JobState, NewLimit,
     Resources, Settings, Shape, Signal, Warning,
 };
 
@@ -10,11 +10,8 @@ use crate::{workload::queues, world::rng::Rng};
 
 const USR1: Signal = Signal { number: 10, to_children: false };
 
-/// Adds random job control options to `spec`, if the cluster version supports them.
+/// Adds random job control options to `spec`.
 pub(crate) fn job(mut spec: JobSpec, cluster: &Cluster, rng: &mut Rng) -> JobSpec {
-    if !cluster.has(Feature::JobControl) {
-        return spec;
-    }
     if rng.chance(15) {
         let cpus = if rng.chance(30) { 0 } else { rng.between(1, 40) as u32 };
         let preemptible = rng.chance(50);
@@ -55,9 +52,6 @@ pub(crate) fn job(mut spec: JobSpec, cluster: &Cluster, rng: &mut Rng) -> JobSpe
 
 /// Generates a change to a waiting or running job.
 pub(crate) fn change(cluster: &Cluster, rng: &mut Rng) -> Option<Command> {
-    if !cluster.has(Feature::JobControl) {
-        return None;
-    }
     let set = JobChange::Set;
     let (change, suits): (_, fn(&Job) -> bool) = match rng.between(0, 9) {
         0 => (JobChange::Hold, |job| job.state.waits()),

@@ -2,7 +2,7 @@
 //! expired. The commands go directly to the log, because `JoinService` needs a certificate authority on a real disk.
 
 use rowen_state::{
-    Admits, Cluster, Command, Enrollment, Feature, JoinToken, Joining, Liveness, Node, SecretHash,
+    Admits, Cluster, Command, Enrollment, JoinToken, Joining, Liveness, Node, SecretHash,
 };
 
 use crate::world::{World, rng::Rng};
@@ -23,7 +23,7 @@ impl Joiners {
     }
 
     fn draw(&mut self, cluster: &Cluster) -> Option<Joining> {
-        let rng = self.rng.as_mut().filter(|_| cluster.has(Feature::JoinTokens))?;
+        let rng = self.rng.as_mut()?;
         let nodes: Vec<_> = cluster.nodes().values().collect();
         // A diskless node tries to rejoin as soon as it has rebooted, which may be before it is declared lost.
         let shared = self.created.iter().rfind(|(_, token)| token.admits == Admits::ReturningNodes);
@@ -51,9 +51,7 @@ impl Joiners {
             kinds.extend(nodes.iter().any(|node| node.is_guest()).then_some(Admits::Guests));
             let token = JoinToken {
                 name: format!("token-{}", self.created.len()),
-                admits: rng.pick(&kinds).filter(|kind| {
-                    *kind != Admits::ReturningNodes || cluster.has(Feature::RejoinTokens)
-                })?,
+                admits: rng.pick(&kinds)?,
                 expires_ms: cluster.now_ms() + rng.between(20_000, 300_000),
                 joins: 0,
             };

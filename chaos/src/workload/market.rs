@@ -2,8 +2,7 @@
 //! not for sale, and the operator's provisioning hooks are slow or fail. `Cluster::verify` checks the outcomes.
 
 use rowen_state::{
-    BuyerSpec, Cluster, Command, Feature, Labels, LeaseKind, MarketRules, Order, Price, Trade,
-    Windows,
+    BuyerSpec, Cluster, Command, Labels, LeaseKind, MarketRules, Order, Price, Trade, Windows,
 };
 use rowen_topology::Level;
 
@@ -35,9 +34,7 @@ impl World {
     pub(crate) fn trade(&mut self) {
         let cluster = self.control.core.cluster();
         let is_free = self.trader.last.is_none_or(|at| self.operations[at].is_over());
-        let Some(rng) =
-            self.trader.rng.as_mut().filter(|_| is_free && cluster.has(Feature::Market))
-        else {
+        let Some(rng) = self.trader.rng.as_mut().filter(|_| is_free) else {
             return;
         };
         let trade = match self.healed {

@@ -2,7 +2,7 @@
 //! While no queue exists, a job may use any queue name.
 
 use rowen_state::{
-    Cluster, Command, Feature, GuaranteedShape, JobOrder, LabelRule, LabelTest, QueueSpec, Quota,
+    Cluster, Command, GuaranteedShape, JobOrder, LabelRule, LabelTest, QueueSpec, Quota,
 };
 use rowen_topology::Level;
 
@@ -10,17 +10,13 @@ use crate::{checks::tenants::TENANTS, world::rng::Rng};
 
 const NAMES: [&str; 4] = ["main", "research", "vision", "night"];
 
-/// Generates a command that creates, updates or removes a queue. Returns `None` if the cluster version does not support
-/// queues.
-pub(crate) fn draw(cluster: &Cluster, rng: &mut Rng) -> Option<Command> {
-    if !cluster.has(Feature::Queues) {
-        return None;
-    }
+/// Generates a command that creates, updates or removes a queue.
+pub(crate) fn draw(cluster: &Cluster, rng: &mut Rng) -> Command {
     let names = names(cluster);
-    Some(match rng.pick(&names).filter(|_| rng.chance(25)) {
+    match rng.pick(&names).filter(|_| rng.chance(25)) {
         Some(name) => Command::RemoveQueue(name), // Rejected while jobs or other queues depend on it.
         None => Command::SetQueue(spec(rng)),
-    })
+    }
 }
 
 /// Picks a queue name for a job. Occasionally, the queue does not exist.

@@ -1,8 +1,8 @@
 //! Gives some jobs roles, and changes the ranges of their replicas. `checks/roles.rs` checks the outcomes.
 
 use rowen_state::{
-    Cluster, Command, Feature, Job, JobChange, JobRole, JobSpec, ReplicaRange, Resources, Roles,
-    Settings, Shape,
+    Cluster, Command, Job, JobChange, JobRole, JobSpec, ReplicaRange, Resources, Roles, Settings,
+    Shape,
 };
 
 use crate::world::rng::Rng;
@@ -10,12 +10,8 @@ use crate::world::rng::Rng;
 const ELASTIC_ROLE: &str = "train";
 
 /// Occasionally turns a gang into a job with a small first role and a role of replicas.
-pub(crate) fn job(mut spec: JobSpec, cluster: &Cluster, rng: &mut Rng) -> JobSpec {
-    if !cluster.has(Feature::Roles)
-        || spec.resources.gpus == 0
-        || spec.control.array.is_some()
-        || !rng.chance(20)
-    {
+pub(crate) fn job(mut spec: JobSpec, rng: &mut Rng) -> JobSpec {
+    if spec.resources.gpus == 0 || spec.control.array.is_some() || !rng.chance(20) {
         return spec;
     }
     let role = |name: &str, gpus: u32| JobRole {

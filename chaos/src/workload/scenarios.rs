@@ -10,8 +10,8 @@
 //! - A gang arrives while an instance is being preempted for another gang that has since been canceled.
 
 use rowen_state::{
-    Allocation, CachedFile, Cluster, Command, Feature, Filler, FillerSpec, JobSpec, LabelRule,
-    LabelTest, Probe, Resources,
+    Allocation, CachedFile, Cluster, Command, Filler, FillerSpec, JobSpec, LabelRule, LabelTest,
+    Probe, Resources,
 };
 
 use crate::{
@@ -37,9 +37,6 @@ impl World {
     /// Runs randomly selected scenarios, and returns whether any ran. If so, the cluster must converge again.
     pub(crate) async fn may_squeeze(&mut self) -> bool {
         let cluster = self.control.core.cluster();
-        if !cluster.has(Feature::Rollouts) {
-            return false;
-        }
         if !self.context.rng.chance(PLAYED_PERCENT) {
             return match self.context.rng.chance(PLAYED_PERCENT) {
                 true => self.leave_a_file().await,
@@ -175,7 +172,7 @@ impl World {
             max_instances: max,
             value_micros,
             readiness: Some(Probe { period_ms: 100, ..Probe::default() }),
-            ..setup::filler(&mut self.own_rng(), 1)
+            ..setup::plain_filler(&mut self.own_rng())
         }
     }
 }

@@ -1,16 +1,14 @@
 //! Turns some jobs into batch jobs, and starts and signals steps in running jobs.
 
-use rowen_state::{
-    Cluster, Command, Feature, JobKind, JobSpec, Roles, StepCommand, StepId, StepSpec,
-};
+use rowen_state::{Command, JobKind, JobSpec, Roles, StepCommand, StepId, StepSpec};
 
 use crate::world::{World, rng::Rng};
 
 const SIGNALS: [u32; 3] = [9, 10, 15];
 
 /// Occasionally turns a job into a batch job.
-pub(crate) fn job(mut spec: JobSpec, cluster: &Cluster, rng: &mut Rng) -> JobSpec {
-    if cluster.has(Feature::Steps) && rng.chance(25) {
+pub(crate) fn job(mut spec: JobSpec, rng: &mut Rng) -> JobSpec {
+    if rng.chance(25) {
         *spec.run.kind = JobKind::Batch;
     }
     spec
@@ -27,8 +25,7 @@ impl World {
                 (job.id, job.attempt, job.spec.roles().map_or(job.spec.workers, Roles::workers))
             })
             .collect();
-        let Some((job, attempt, workers)) = rng.pick(&jobs).filter(|_| cluster.has(Feature::Steps))
-        else {
+        let Some((job, attempt, workers)) = rng.pick(&jobs) else {
             return;
         };
         let steps: Vec<StepId> = cluster.steps_of(job).map(|step| step.id).collect();

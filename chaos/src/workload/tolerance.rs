@@ -1,7 +1,7 @@
 //! Gives jobs a failure grace period, and a tolerance in some simulations. It keeps changing the limit of their queue, and
 //! the cluster's default.
 
-use rowen_state::{Cluster, ClusterDefaults, Command, Feature, JobSpec, QueueSpec};
+use rowen_state::{Cluster, ClusterDefaults, Command, JobSpec, QueueSpec};
 
 use crate::world::{World, rng::Rng};
 
@@ -13,7 +13,7 @@ pub(crate) fn job(mut spec: JobSpec, cluster: &Cluster, rng: &mut Rng) -> JobSpe
     if limit_ms > 0 && rng.chance(70) {
         *spec.control.tolerance_ms = limit_ms.min(rng.between(1, 2 * limit_ms));
     }
-    if cluster.has(Feature::FailureNotices) && rng.chance(70) {
+    if rng.chance(70) {
         *spec.control.failure_notice_ms = Some(rng.between(0, 3) * 1_000);
     }
     spec
@@ -37,10 +37,10 @@ impl World {
     pub(crate) fn change_tolerance(&mut self) {
         let (cluster, rng) = (self.control.core.cluster(), &mut self.context.rng);
         let percent = if limit_ms(cluster, QUEUE) == 0 { 10 } else { 2 };
-        if !self.healed && cluster.has(Feature::Tolerance) && rng.chance(percent) {
+        if !self.healed && rng.chance(percent) {
             let ms = rng.between(0, 5) * 5_000;
             let defaults = ClusterDefaults { tolerance_ms: Some(ms), ..Default::default() };
-            let command = match cluster.has(Feature::DefaultTolerance) && rng.chance(30) {
+            let command = match rng.chance(30) {
                 true => Command::SetDefaults(defaults),
                 false => set_limit(cluster, QUEUE, ms),
             };

@@ -19,7 +19,7 @@
 
 use std::collections::BTreeSet;
 
-use rowen_state::{Command, Feature, GpuMask, Part, PartReport, Seer};
+use rowen_state::{Command, GpuMask, Part, PartReport, Seer};
 use rowen_topology::FaultyLink;
 
 use crate::{
@@ -138,8 +138,9 @@ impl World {
     /// Submits many small jobs at once. Some may receive a share of a GPU that a blocked task still occupies after its
     /// node was lost.
     pub(crate) fn submit_notebooks(&mut self) {
-        let on = !self.healed && self.control.core.cluster().has(Feature::SharedGpus);
-        (0..if on { NOTEBOOKS } else { 0 }).for_each(|_| self.submit_small(400));
+        if !self.healed {
+            (0..NOTEBOOKS).for_each(|_| self.submit_small(400));
+        }
     }
 
     /// Temporarily cuts a machine's link for outgoing (`up`) messages, incoming (`down`) messages, or both.

@@ -1,8 +1,8 @@
 //! Adds guest nodes to a cluster, and injects the faults that only guests have. All other faults also affect them.
 
 use rowen_state::{
-    Admits, Cluster, Command, Enrollment, Feature, FillerSpec, Guest, JoinToken, Joining,
-    LabelRule, LabelTest, SecretHash,
+    Admits, Cluster, Command, Enrollment, FillerSpec, Guest, JoinToken, Joining, LabelRule,
+    LabelTest, SecretHash,
 };
 use rowen_topology::NodeRecord;
 
@@ -17,7 +17,6 @@ impl World {
     /// Joins the guests, and deploys a filler that keeps them busy. This precedes all faults, so every backup lists the
     /// guests.
     pub(super) async fn admit_guests(&mut self) {
-        self.await_state(|cluster| cluster.has(Feature::Guests)).await;
         let (mut rng, now_ms) = (self.own_rng(), self.control.core.cluster().now_ms());
         let token = JoinToken {
             name: "guests".into(),

@@ -50,8 +50,6 @@ const RESEND_MS: u64 = 1_000;
 const CONNECT_MS: u64 = 2_000;
 /// The percentage of desired states that are delivered twice.
 const AGAIN_PERCENT: u64 = 4;
-/// The percentage of agent starts that run a release without failure grace periods, so that nodes are upgraded and downgraded.
-const RELEASED_PERCENT: u64 = 30;
 
 /// A simulated machine with GPUs.
 #[derive(Debug)]
@@ -62,10 +60,6 @@ pub(crate) struct Machine {
     pub(crate) link: Link,
     pub(crate) powered: bool,
     pub(crate) agent: Option<Agent>,
-    /// Whether the agent is from a release without witnesses.
-    pub(crate) is_older: bool,
-    /// Whether the latest agent supports failure grace periods.
-    pub(crate) enforces_failure_notices: bool,
     /// `None` unless the machine is a guest.
     pub(crate) visits: Option<Visits>,
     slurm_job: Option<visits::SlurmJob>,
@@ -191,8 +185,6 @@ impl Machine {
             link: Link { up: true, down: true, keeps_peers: false, up_last_ms: 0, down_last_ms: 0 },
             powered: true,
             agent: None,
-            is_older: false,
-            enforces_failure_notices: false,
             visits: None,
             slurm_job: None,
             record: Record::default(),
@@ -348,7 +340,6 @@ impl Machine {
         }
         self.begin_visit(context);
         self.lives += 1;
-        self.enforces_failure_notices = !self.is_older && !context.rng.chance(RELEASED_PERCENT);
         let tasks = self.shims.iter().map(|(key, shim)| (*key, found(shim))).collect();
         let mut core = Core::new(self.disk.fence.clone(), tasks, self.disk.lease_ms);
         core.resume(self.disk.witnesses.clone(), self.local_ms(context.now_ms));
@@ -389,9 +380,7 @@ impl Machine {
             term: agent.core.term(),
             boot: self.boot,
             said_ms,
-            cluster_ms: agent.core.outage.cluster_ms(said_ms).filter(|_| !self.is_older),
-            is_older: self.is_older,
-            enforces_failure_notices: self.enforces_failure_notices,
+            cluster_ms: agent.core.outage.cluster_ms(said_ms),
             healthy,
             tasks: tasks
                 .map(|(key, task)| {
@@ -508,12 +497,9 @@ impl Machine {
                 self.disk.acked.extend(agent.core.report_ack(seq));
                 None
             }
-            ToAgent::Desired { generation, term, awaits_witnesses, mut tasks, steps } => {
+            ToAgent::Desired { generation, term, awaits_witnesses, tasks, steps } => {
                 if awaits_witnesses {
                     agent.core.await_witnesses(local_ms);
-                }
-                for task in tasks.iter_mut().filter(|_| !self.enforces_failure_notices) {
-                    (task.failure_notice_ms, task.stop_grace_ms) = (task.notice_ms, None);
                 }
                 let wanted = tasks.iter().map(|task| (task.key, wanted(task, local_ms))).collect();
                 match agent.core.desire(Desired { generation, term, tasks: wanted }) {

@@ -26,8 +26,6 @@ pub(crate) enum ToLeader {
         boot: u32,
         said_ms: u64,
         cluster_ms: Option<u64>,
-        is_older: bool,
-        enforces_failure_notices: bool,
         healthy: GpuMask,
         tasks: Vec<TaskReport>,
     },
@@ -274,8 +272,6 @@ pub(crate) enum Event {
     },
     /// The operator maintains the Raft group.
     Tend,
-    /// The operator tries to set the fabric.
-    SetFabric(Box<rowen_topology::FabricRecord>),
     // Clients and faults
     /// The next client sends a request.
     Operate,

@@ -10,9 +10,7 @@ use std::collections::BTreeSet;
 use rowen_agent::core::{Epoch, TaskKey};
 use rowen_raft::sim::Process;
 use rowen_server::{RunningReplica, backup};
-use rowen_state::{
-    Allocation, Cluster, Code, Command, Feature, Job, JobId, JobSpec, Owner, Resources,
-};
+use rowen_state::{Allocation, Cluster, Code, Command, Job, JobId, JobSpec, Owner, Resources};
 
 use crate::{
     checks::{
@@ -110,8 +108,7 @@ impl World {
     /// Submits jobs without GPUs. They are placed at once, so the backup lists them as starting. Some finish before the
     /// restore, and must not run again.
     fn submit_cpu_jobs(&mut self) {
-        let is_on = self.control.core.cluster().has(Feature::CpuJobs);
-        for _ in 0..if is_on { 8 } else { 0 } {
+        for _ in 0..8 {
             let spec = self.small_job(Resources::default());
             self.begin(Command::SubmitJob(spec));
         }
@@ -121,7 +118,7 @@ impl World {
     pub(crate) fn small_job(&mut self, resources: Resources) -> JobSpec {
         self.jobs += 1;
         let mut rng = self.own_rng();
-        let drawn = setup::job(self.jobs, &mut rng, 1);
+        let drawn = setup::plain_job(self.jobs, &mut rng);
         let queue = queues::of_job(self.control.core.cluster(), &mut rng);
         JobSpec { workers: 1, resources, queue, ..drawn }
     }

@@ -5,8 +5,7 @@ use std::collections::BTreeMap;
 
 use rowen_api::v1;
 use rowen_state::{
-    Feature, FillerSpec, Group, JobSpec, Owner, Probe, ProgressDeadline, Resources, Shape, Spread,
-    Text,
+    FillerSpec, Group, JobSpec, Owner, Probe, ProgressDeadline, Resources, Shape, Spread, Text,
 };
 use rowen_topology::{FabricRecord, Level, drawing};
 
@@ -223,10 +222,10 @@ pub(crate) fn fabric(rng: &mut Rng, cpu_node: bool, has_sites: bool) -> FabricRe
     drawing::parse(&text).expect("a generated fabric is valid")
 }
 
-/// Generates a job, which may request more than the fabric has.
-pub(crate) fn job(number: usize, rng: &mut Rng, version: u32) -> JobSpec {
+/// Generates a job of whole GPUs without a shape, which may request more than the fabric has.
+pub(crate) fn plain_job(number: usize, rng: &mut Rng) -> JobSpec {
     let levels = [None, None, None, Some(Level::Site), Some(Level::Block), Some(Level::Node)];
-    let spec = JobSpec {
+    let mut spec = JobSpec {
         user: String::new(),
         run: Default::default(),
         name: format!("job-{number}"),
@@ -249,26 +248,28 @@ pub(crate) fn job(number: usize, rng: &mut Rng, version: u32) -> JobSpec {
         control: Box::default(),
         account: None.into(),
     };
-    let mut spec = if Feature::JobShapes.is_in(version) {
-        JobSpec { shape: shape(spec.workers, rng), ..spec }
-    } else {
-        spec
-    };
-    if spec.workers == 1 && spec.shape.nodes.exclusive.is_none() && spec.shape.spares == 0 {
-        spec.resources = share_or(spec.resources, 60, rng, version); // A notebook needs only part of a GPU.
+    if rng.chance(20) {
+        // A node has 16 cores for each GPU, so some jobs leave GPUs without cores.
+        spec.resources.cpus = rng.between(1, 40) as u32;
+        spec.resources.memory_mib = u64::from(spec.resources.cpus) << 12;
     }
-    if Feature::SharedTexts.is_in(version) && rng.chance(30) {
+    spec
+}
+
+/// Generates a job that may also have a shape, a share of a GPU, a script or a progress deadline.
+pub(crate) fn job(number: usize, rng: &mut Rng) -> JobSpec {
+    let mut spec = plain_job(number, rng);
+    spec.shape = shape(spec.workers, rng);
+    if spec.workers == 1 && spec.shape.nodes.exclusive.is_none() && spec.shape.spares == 0 {
+        spec.resources = share_or(spec.resources, 60, rng); // A notebook needs only part of a GPU.
+    }
+    if rng.chance(30) {
         // There are few distinct scripts, so that jobs share them.
         let text = |rng: &mut Rng| Text::Whole(format!("#!/bin/sh\n# {}", rng.between(1, 3)));
         spec.run.script = Some(text(rng));
         spec.run.environment = rng.chance(50).then(|| text(rng));
     }
     if rng.chance(20) {
-        // A node has 16 cores for each GPU, so some jobs leave GPUs without cores.
-        spec.resources.cpus = rng.between(1, 40) as u32;
-        spec.resources.memory_mib = u64::from(spec.resources.cpus) << 12;
-    }
-    if Feature::ProgressDeadlines.is_in(version) && rng.chance(20) {
         *spec.control.progress = Some(Box::new(ProgressDeadline {
             timeout_ms: rng.between(5_000, 15_000),
             restarts: 100,
@@ -282,7 +283,7 @@ pub(crate) fn job(number: usize, rng: &mut Rng, version: u32) -> JobSpec {
     if spec.validate().is_err() {
         (spec.shape.groups, spec.shape.spread) = (Vec::new(), Vec::new()); // These conflict with some levels.
     }
-    if Feature::CheckpointOnNotice.is_in(version) && number.is_multiple_of(3) {
+    if number.is_multiple_of(3) {
         *spec.control.checkpoint_on_notice = Some(true);
         *spec.control.checkpoint_on_notice = spec.validate().is_ok().then_some(true);
     }
@@ -312,12 +313,11 @@ fn shape(workers: u32, rng: &mut Rng) -> Shape {
     shape
 }
 
-/// Generates a filler with one of three names.
-pub(crate) fn filler(rng: &mut Rng, version: u32) -> FillerSpec {
+/// Generates a filler of whole GPUs on single nodes, with one of three names.
+pub(crate) fn plain_filler(rng: &mut Rng) -> FillerSpec {
     let notice_ms = rng.between(0, 10) * 1_000;
     let resources = resources(rng, 2);
-    let resources = share_or(resources, 50, rng, version);
-    let mut spec = FillerSpec {
+    FillerSpec {
         name: format!("filler-{}", rng.between(1, 3)),
         tenant: "serving".into(),
         model: String::new(),
@@ -328,13 +328,8 @@ pub(crate) fn filler(rng: &mut Rng, version: u32) -> FillerSpec {
         warm_up_ms: rng.between(0, 60_000),
         notice_ms,
         withdraw_ms: notice_ms / 3,
-        settle_ms: if Feature::FillerSettling.is_in(version) && notice_ms.is_multiple_of(3_000) {
-            notice_ms
-        } else {
-            0
-        },
-        evictions_per_h: Some((notice_ms / 1_000 % 4) as u32)
-            .filter(|times| Feature::FillerSettling.is_in(version) && *times > 0),
+        settle_ms: 0,
+        evictions_per_h: None,
         readiness: rng.chance(50).then(|| Probe { period_ms: 100, ..Probe::default() }),
         command: vec!["serve".into()],
         env: BTreeMap::new(),
@@ -342,11 +337,18 @@ pub(crate) fn filler(rng: &mut Rng, version: u32) -> FillerSpec {
         ranks: false,
         container: None,
         serving: Box::default(),
-    };
-    if Feature::InstanceGangs.is_in(version)
-        && !spec.resources.is_share()
-        && spec.max_instances.is_multiple_of(2)
-    {
+    }
+}
+
+/// Generates a filler that may also share GPUs, wait for them to settle, limit its evictions or span nodes.
+pub(crate) fn filler(rng: &mut Rng) -> FillerSpec {
+    let mut spec = plain_filler(rng);
+    spec.resources = share_or(spec.resources, 50, rng);
+    if spec.notice_ms.is_multiple_of(3_000) {
+        spec.settle_ms = spec.notice_ms;
+    }
+    spec.evictions_per_h = Some((spec.notice_ms / 1_000 % 4) as u32).filter(|times| *times > 0);
+    if !spec.resources.is_share() && spec.max_instances.is_multiple_of(2) {
         let workers = 2 + spec.max_instances / 16;
         *spec.serving.gang =
             Some(rowen_state::InstanceGang { workers, required: rowen_topology::Level::Site });
@@ -368,9 +370,9 @@ fn resources(rng: &mut Rng, most: u64) -> Resources {
 }
 
 /// Replaces `resources` with a share of one GPU in `chance` percent of calls.
-fn share_or(resources: Resources, chance: u64, rng: &mut Rng, version: u32) -> Resources {
+fn share_or(resources: Resources, chance: u64, rng: &mut Rng) -> Resources {
     let sizes = [100, 250, 400, 500, 700, 999];
-    match Feature::SharedGpus.is_in(version) && rng.chance(chance) {
+    match rng.chance(chance) {
         true => Resources { gpus: 0, gpu_milli: rng.pick(&sizes), ..resources },
         false => resources,
     }

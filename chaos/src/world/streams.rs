@@ -213,16 +213,7 @@ impl World {
 
 fn from_agent(message: ToLeader, machine: MachineAt, gpus: u32, node: String) -> AgentMessage {
     let kind = match message {
-        ToLeader::Hello {
-            term,
-            boot,
-            said_ms,
-            cluster_ms,
-            is_older,
-            enforces_failure_notices,
-            healthy,
-            tasks,
-        } => {
+        ToLeader::Hello { term, boot, said_ms, cluster_ms, healthy, tasks } => {
             let gpu = |ordinal| v1::Gpu {
                 ordinal,
                 healthy: healthy.contains(ordinal),
@@ -230,7 +221,7 @@ fn from_agent(message: ToLeader, machine: MachineAt, gpus: u32, node: String) ->
             };
             agent_message::Kind::Hello(Box::new(v1::Hello {
                 runs_pods: false,
-                enforces_failure_notices,
+                enforces_failure_notices: true,
                 peer_access: None,
                 takes_cache_plans: false,
                 resolves_sources: false,
@@ -256,7 +247,7 @@ fn from_agent(message: ToLeader, machine: MachineAt, gpus: u32, node: String) ->
                 takes_host_lists: true,
                 has_sessions: true,
                 runs_checks: true,
-                witness_key: vec![machine as u8; if is_older { 0 } else { 32 }],
+                witness_key: vec![machine as u8; 32],
                 witness_port: 1,
                 cluster_ms: cluster_ms.unwrap_or(0),
                 buyer_access: v1::BuyerAccess::Unprivileged.into(),

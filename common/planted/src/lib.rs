@@ -306,8 +306,6 @@ bugs! {
     UnreachableStopsGang "unreachable_stops_gang",
     /// The leader does not wait for a job's tolerance before it declares the job's tasks lost.
     ToleranceNotAwaited "tolerance_not_awaited",
-    /// The leader waits only for the failure grace period, although the node's agent does not enforce it.
-    ShortWaitForOldAgent "short_wait_for_old_agent",
     /// A gang with a tolerance is stopped as soon as the heartbeat timeout of one of its nodes expires.
     ToleranceStopsGang "tolerance_stops_gang",
     /// An agent stops a task at the heartbeat timeout, although the task has a tolerance.

@@ -1,7 +1,6 @@
 //! Allocations: the GPUs assigned to one owner, and the tasks that run on them.
 
 use rowen_derive::Deserialize;
-use rowen_planted::{Bug, planted};
 use serde::Serialize;
 
 use crate::{
@@ -328,7 +327,6 @@ impl Allocation {
     pub fn fencing_notice_ms(&self, node: &crate::Node, incarnation: u64) -> u64 {
         let is_enforced = self.epoch.incarnation == incarnation
             && node.failure_notices_since.is_some_and(|since| since <= self.epoch);
-        let is_enforced = is_enforced || planted(Bug::ShortWaitForOldAgent);
         self.service.failure_notice_ms.filter(|_| is_enforced).unwrap_or(self.notice_ms)
     }
 

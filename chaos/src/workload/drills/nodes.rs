@@ -1,6 +1,6 @@
 //! Drills in which a node under a gang is cut off or reboots.
 
-use rowen_state::{Feature, JobSpec, JobState};
+use rowen_state::{JobSpec, JobState};
 
 use super::{START_MS, TIMEOUT_MS};
 use crate::{
@@ -18,20 +18,14 @@ impl World {
     pub(super) async fn tolerated_cut(&mut self) -> Option<()> {
         self.use_default_timing().await?;
         let tolerant = self.allow_tolerance(TOLERANCE_MS).await?;
-        let has_two_periods = self.control.core.cluster().has(Feature::FailureNotices);
         let adjust = |spec: &mut JobSpec| {
             tolerant(spec);
-            if has_two_periods {
-                *spec.control.failure_notice_ms = Some(spec.notice_ms);
-                spec.notice_ms = PREEMPTION_NOTICE_MS;
-            }
+            *spec.control.failure_notice_ms = Some(spec.notice_ms);
+            spec.notice_ms = PREEMPTION_NOTICE_MS;
         };
         let gang = self.start_gang(adjust).await?;
-        let is_older = |at: &usize| !self.machines[*at].enforces_failure_notices;
-        let is_slow = has_two_periods && gang.machines.iter().any(is_older);
         let short_ms = TOLERANCE_MS;
-        let long_ms =
-            TIMEOUT_MS + TOLERANCE_MS + 12_000 + if is_slow { PREEMPTION_NOTICE_MS } else { 0 };
+        let long_ms = TIMEOUT_MS + TOLERANCE_MS + 12_000;
         self.count("cut link", Some(gang.machines[0]));
         self.cut_for(gang.machines[0], (true, true), short_ms);
         self.go_on_for(short_ms + TIMEOUT_MS + 5_000).await;
@@ -49,9 +43,7 @@ impl World {
         self.require(Invariant::Tolerated, !remains, "a gang kept its GPUs beyond its tolerance")?;
         self.await_gang(gang.job, START_MS).await?;
         self.context.reach(Milestone::CutRestarted);
-        if has_two_periods {
-            self.context.reach(if is_slow { Milestone::LongFence } else { Milestone::ShortFence });
-        }
+        self.context.reach(Milestone::ShortFence);
         Some(())
     }
 

@@ -110,8 +110,7 @@ impl Machine {
     pub(super) fn testify(&mut self, seq: u64, context: &mut Context) -> Option<v1::Testimony> {
         let local_ms = self.local_ms(context.now_ms);
         self.record.heartbeats.insert(seq, local_ms);
-        let said =
-            wire::testimony(&self.agent.as_ref()?.core, local_ms).filter(|_| !self.is_older)?;
+        let said = wire::testimony(&self.agent.as_ref()?.core, local_ms)?;
         let is_true = self.record.vouched_ms.is_none_or(|at_ms| at_ms + said.quiet_ms <= local_ms);
         self.check(is_true, "denied one of its vouches", context);
         if said.saved_index > 0 && said.saved_index != self.record.confirmed_index {
