@@ -168,10 +168,11 @@ fn receive(mut download: Download, path: &Path) -> io::Result<Finish> {
             b"p" => 0o600,
             _ => 0o666,
         };
-        let mut file = Draft::with_prefix(path.parent().unwrap_or(&path), ".rowen-cp.", mode)?;
-        if let Ok(existing) = path.metadata() {
-            file.file()
-                .set_permissions(Permissions::from_mode(existing.permissions().mode() & 0o777))?;
+        let existing = path.metadata().ok().map(|file| file.permissions().mode() & 0o777);
+        let dir = path.parent().unwrap_or(&path);
+        let mut file = Draft::with_prefix(dir, ".rowen-cp.", existing.unwrap_or(mode))?;
+        if let Some(mode) = existing {
+            file.file().set_permissions(Permissions::from_mode(mode))?; // The umask must not apply.
         }
         io::copy(&mut download, &mut file)?;
         return Ok(Box::new(move || file.commit(&path, Flush::Nothing)));
