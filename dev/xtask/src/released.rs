@@ -1,6 +1,6 @@
-//! `cargo xtask released` checks that programs written against any release still work with this build.
+//! `cargo xtask released` checks that programs written against a supported release still work with this build.
 //!
-//! `tests/released/VERSION` lists the interface of each release. This module generates the same lists from a binary, and
+//! `tests/released/VERSION` lists the interface of that release. This module generates the same lists from a binary, and
 //! reports every line that is missing or has changed. Additions are allowed.
 
 mod commands;
@@ -53,26 +53,12 @@ fn read(path: &Path) -> anyhow::Result<String> {
     fs::read_to_string(path).with_context(|| format!("cannot read {}", path.display()))
 }
 
-/// Writes the lists of a release. Where an older release differs, the newer one wins and the older line is removed.
+/// Writes the lists of a release.
 fn write(release: &Release) -> anyhow::Result<ExitCode> {
     for (name, lines) in generate(&release.source()?, &release.binary()?)? {
         let path = list_path(release, name);
         fs::create_dir_all(path.with_file_name(""))?;
         fs::write(path, lines.iter().map(|line| format!("{line}\n")).collect::<String>())?;
-        for older in RELEASES.iter().take_while(|older| older.version != release.version) {
-            let path = list_path(older, name);
-            if !path.exists() {
-                continue;
-            }
-            let text = read(&path)?;
-            let replaced = gone(&text, &lines);
-            replaced
-                .iter()
-                .for_each(|line| println!("removed from {}/{name}: {line}", older.version));
-            let kept =
-                text.split_inclusive('\n').filter(|line| !replaced.contains(&line.trim_end()));
-            fs::write(path, kept.collect::<String>())?;
-        }
     }
     Ok(ExitCode::SUCCESS)
 }

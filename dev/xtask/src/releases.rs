@@ -3,8 +3,6 @@
 //! Sources are unpacked and built in `target/releases`. Binaries are kept in `$ROWEN_CI_CACHE/releases/COMMIT`, so that
 //! they outlive the target directory.
 
-mod reworded;
-
 use std::{
     fs,
     path::{Path, PathBuf},
@@ -17,18 +15,8 @@ use crate::repo;
 
 const CARGO_CONFIG: &str = ".cargo/config.toml";
 
-/// The test of a release that runs older binaries, whose messages cannot change.
-const UPGRADE_TEST: &str = "tests/e2e/cluster/upgrade.rs";
-
 /// A file below `tests/e2e`, the old text and the new text.
 type TestEdit = (&'static str, &'static str, &'static str);
-
-/// Agents have many links to the `rowen` binary, and searching each for secrets would take minutes.
-const SKIP_LINKS: TestEdit = (
-    "cluster/security.rs",
-    "true => files_below(&path),",
-    "_ if path.is_symlink() => vec![], true => files_below(&path),",
-);
 
 // Restored, reopened and new clusters have a newer cluster version than the release reads.
 const NEWER_BACKUP: TestEdit =
@@ -44,14 +32,6 @@ const NEW_ROUTES: TestEdit = (
     "let Some((allowed, _)) = rule else { continue };",
 );
 
-/// Tests of 0.1.0 and 0.2.0 that expect tasks to stop when the control plane is down, or jobs to restart when the leader
-/// reaches almost no node.
-const WITHOUT_WITNESSES: &[&str] = &[
-    "ends_its_tasks_before_others_begin",
-    "demo_with_a_crash_longer_than_the_node_lease_holds",
-    "nothing_of_a_reserved_lease_ends_while_the_control_plane_is_away",
-];
-
 /// A release that this build must stay compatible with.
 #[derive(Debug)]
 pub(crate) struct Release {
@@ -62,178 +42,43 @@ pub(crate) struct Release {
     pub(crate) cluster_version: u32,
     /// Expectations of its end-to-end tests that later releases changed on purpose.
     pub(crate) test_edits: &'static [TestEdit],
-    /// Messages that its end-to-end tests expect and that later releases reworded.
-    pub(crate) reworded: reworded::Reworded,
-    /// Its end-to-end tests that are not run against this build.
-    pub(crate) skipped_tests: &'static [&'static str],
 }
 
-/// All releases, oldest first.
-pub(crate) const RELEASES: [Release; 6] = [
-    Release {
-        version: "0.1.0",
-        commit: "c771be8209f4b69d8cb27260c8e0e9049b0651be",
-        cluster_version: 2,
-        test_edits: &[
-            SKIP_LINKS,
-            // New clusters start at a newer cluster version.
-            ("rig.rs", r#"_version"] == version"#, r#"_version"].as_u64() >= Some(version)"#),
-            ("cluster/backup.rs", r#"_version"], 2"#, r#"_version"].as_u64() >= Some(2), true"#),
-            ("cluster/version.rs", r#"_version"] == 2"#, r#"_version"].as_u64() >= Some(2)"#),
-            ("cluster/version.rs", r#"_version"], 2"#, r#"_version"].as_u64() >= Some(2), true"#),
-            // The measured memory of a task differs between runs.
-            (
-                "cluster/tenants.rs",
-                r#"[&str; 1] = ["_ms"]"#,
-                r#"[&str; 2] = ["_ms", "peak_memory_mib"]"#,
-            ),
-            // The logs of ended instances are kept.
-            ("harvest.rs", "neither runs nor is the last that failed", "no weights"),
-        ],
-        reworded: reworded::V0_1_0,
-        skipped_tests: WITHOUT_WITNESSES,
-    },
-    Release {
-        version: "0.2.0",
-        commit: "1490021ed3cb1235a92baf7882c8deeb128a9f18",
-        cluster_version: 3,
-        test_edits: &[
-            SKIP_LINKS,
-            // New clusters start at a newer cluster version.
-            ("cluster/backup.rs", r#"_version"], 3"#, r#"_version"].as_u64() >= Some(3), true"#),
-            // A gang no longer waits for a future lease, so another job has to be in its way.
-            (
-                "cluster/leases.rs",
-                r#"let gang = group.submit(&["--workers", "2""#,
-                r#"group.submit(&["--nodes", "n2", "--time-limit", "3h", "--", "sleep", "600"]);
-                let gang = group.submit(&["--workers", "2""#,
-            ),
-            // The measured memory of a task differs between runs.
-            (
-                "cluster/tenants.rs",
-                r#"[&str; 1] = ["_ms"]"#,
-                r#"[&str; 2] = ["_ms", "peak_memory_mib"]"#,
-            ),
-            ("cluster/released.rs", r#"_version"] == 3"#, r#"_version"].as_u64() >= Some(3)"#),
-            ("cluster/version.rs", r#"_version"], 3"#, r#"_version"].as_u64() >= Some(3), true"#),
-        ],
-        reworded: reworded::V0_2_0,
-        skipped_tests: WITHOUT_WITNESSES,
-    },
-    Release {
-        version: "0.3.0",
-        commit: "2a14606005d7a9ac8707470ec433a6c6a983d6e3",
-        cluster_version: 4,
-        test_edits: &[
-            // The test guesses a job ID, but each component of an earlier heterogeneous job now uses one.
-            ("cluster/slurm.rs", "slurm-5.out", "slurm-7.out"),
-            NEWER_BACKUP,
-            NEWER_DATA,
-            NEWER_STATUS,
-            NEW_ROUTES,
-            // The test expected a request to exceed a budget and a credit limit. Requests now reserve their cost.
-            ("cluster/hosting/limits.rs", r#""0.05/day""#, r#""0.40/day""#),
-            ("cluster/hosting/limits.rs", r#""0.05"]"#, r#""0.40"]"#),
-            (
-                "cluster/hosting/limits.rs",
-                r#"ask(&budgeted, "chat").error()"#,
-                r#"ask_until(&budgeted, "chat", 429).error()"#,
-            ),
-            (
-                "cluster/hosting/limits.rs",
-                r#"ask(&first, "chat").error()"#,
-                r#"ask_until(&first, "chat", 429).error()"#,
-            ),
-            // The import converts MaxTime, instead of reporting it as unsupported.
-            (
-                "slurm_import.rs",
-                r#"["unsupported"].to_string().contains("MaxTime (GPU)")"#,
-                r#"["queues"].to_string().contains("--max-time")"#,
-            ),
-        ],
-        reworded: &[],
-        // These tests have races, and sometimes fail with 0.3.0 itself. The current suite has corrected versions.
-        skipped_tests: &[
-            "a_filler_that_moves_loses_no_request",
-            "a_typo_ends_nothing_and_routers_follow_the_probe",
-        ],
-    },
-    Release {
-        version: "0.4.0",
-        commit: "7b56eac042af5e6e2eae7d35c016e52e6fd19ccb",
-        cluster_version: 5,
-        test_edits: &[NEWER_BACKUP, NEWER_DATA, NEWER_STATUS, NEW_ROUTES],
-        reworded: &[],
-        skipped_tests: &[],
-    },
-    Release {
-        version: "0.5.0",
-        commit: "f8fa9df1e015764e7f88fdff21c69242c7e7d2af",
-        cluster_version: 6,
-        test_edits: &[
-            NEWER_BACKUP,
-            NEWER_DATA,
-            NEWER_STATUS,
-            NEW_ROUTES,
-            // An interrupted job keeps its healthy GPUs while it waits for a node.
-            ("cluster/checks.rs", r#"["probation_gpus"] == 8"#, r#"["code"] == "keeps_gpus""#),
-            // An XID fault lasts at least eight seconds.
-            (
-                "agent/nvml.rs",
-                r#"assert_eq!(next(), ["", ""], "no program is left on it");"#,
-                r#"let start = std::time::Instant::now();
-                while next() != ["", ""] {
-                    assert!(start.elapsed().as_secs() < 30, "the fault does not clear");
-                }"#,
-            ),
-            // The variables of a finished job are no longer shown as empty.
-            (
-                "cluster/released.rs",
-                r#"_ => assert_eq!(then, now, "{what}"),"#,
-                r#"_ if what.contains(", env, ") && then == "" && now == "(hidden)" => {}
-                _ => assert_eq!(then, now, "{what}"),"#,
-            ),
-        ],
-        reworded: &[],
-        skipped_tests: &[],
-    },
-    Release {
-        version: "0.6.0",
-        commit: "20d1c590ccb5586359352617190d487b9c4b54e8",
-        cluster_version: 7,
-        test_edits: &[
-            NEWER_BACKUP,
-            NEWER_DATA,
-            NEWER_STATUS,
-            NEW_ROUTES,
-            // A token without a user changes only its own jobs.
-            (
-                "cluster/users.rs",
-                r#"program.asks(&["job", "cancel", "train"])"#,
-                r#"ben.asks(&["job", "cancel", &own])"#,
-            ),
-            // A gateway serves its metrics on a separate address.
-            (
-                "cluster/hosting/streams.rs",
-                r#"let url = group.start_gateway("g1", &[]);"#,
-                r#"let metrics = crate::rig::free_addr();
+/// The releases whose programs this build supports, oldest first.
+pub(crate) const RELEASES: [Release; 1] = [Release {
+    version: "0.6.0",
+    commit: "20d1c590ccb5586359352617190d487b9c4b54e8",
+    cluster_version: 7,
+    test_edits: &[
+        NEWER_BACKUP,
+        NEWER_DATA,
+        NEWER_STATUS,
+        NEW_ROUTES,
+        // A token without a user changes only its own jobs.
+        (
+            "cluster/users.rs",
+            r#"program.asks(&["job", "cancel", "train"])"#,
+            r#"ben.asks(&["job", "cancel", &own])"#,
+        ),
+        // A gateway serves its metrics on a separate address.
+        (
+            "cluster/hosting/streams.rs",
+            r#"let url = group.start_gateway("g1", &[]);"#,
+            r#"let metrics = crate::rig::free_addr();
                 let url = group.start_gateway("g1", &["--metrics-listen", &metrics]);
                 let metrics = Curl::new(format!("http://{metrics}"));"#,
-            ),
-            ("cluster/hosting/streams.rs", "metric(&gateway, ", "metric(&metrics, "),
-            // A deployment fails if its source is gone.
-            (
-                "serving.rs",
-                "fs::remove_file(&model).unwrap();",
-                r#"let modified = fs::metadata(&model).unwrap().modified().unwrap();
+        ),
+        ("cluster/hosting/streams.rs", "metric(&gateway, ", "metric(&metrics, "),
+        // A deployment fails if its source is gone.
+        (
+            "serving.rs",
+            "fs::remove_file(&model).unwrap();",
+            r#"let modified = fs::metadata(&model).unwrap().modified().unwrap();
                 fs::write(&model, "garbage\n").unwrap();
                 fs::File::open(&model).unwrap().set_modified(modified).unwrap();"#,
-            ),
-        ],
-        reworded: &[],
-        skipped_tests: &[],
-    },
-];
+        ),
+    ],
+}];
 
 /// Runs `cargo xtask releases`, which builds the binary and the end-to-end tests of a release.
 pub(crate) fn run(args: &[String]) -> anyhow::Result<ExitCode> {
@@ -326,7 +171,6 @@ impl Release {
         copy_profiles(&repo::root().join("Cargo.toml"), &partial.join("Cargo.toml"))?;
         // Borrowed dependencies are accepted only with the same compiler flags.
         fs::copy(repo::root().join(CARGO_CONFIG), partial.join(CARGO_CONFIG))?;
-        disable_simulation(&partial)?;
         fs::rename(&partial, &source)?;
         Ok(source)
     }
@@ -339,11 +183,10 @@ impl Release {
         Ok(())
     }
 
-    /// Applies `test_edits` and `reworded`, and points the tests at [`Self::tested`]. Unchanged files are not rewritten,
-    /// so that cargo does not rebuild them.
+    /// Applies `test_edits`, and points the tests at [`Self::tested`]. Unchanged files are not rewritten, so that
+    /// cargo does not rebuild them.
     fn edit_tests(&self, source: &Path) -> anyhow::Result<()> {
         let files = self.git(&["ls-tree", "-r", "--name-only", self.commit, "tests/e2e"])?;
-        let mut unused: Vec<&str> = self.reworded.iter().map(|(old, _)| *old).collect();
         for path in String::from_utf8(files)?.lines().filter(|path| path.ends_with(".rs")) {
             let original = self.git(&["show", &format!("{}:{path}", self.commit)])?;
             let mut text = String::from_utf8(original)?;
@@ -353,19 +196,11 @@ impl Release {
                     text = text.replace(old, new);
                 }
             }
-            for (old, new) in self.reworded {
-                let literal = format!("\"{old}\"");
-                if path != UPGRADE_TEST && text.contains(&literal) {
-                    text = text.replace(&literal, &format!("\"{new}\""));
-                    unused.retain(|other| other != old);
-                }
-            }
             text = text.replace("CARGO_BIN_EXE_rowen", "ROWEN_TESTED");
             if fs::read_to_string(source.join(path))? != text {
                 fs::write(source.join(path), text)?;
             }
         }
-        ensure!(unused.is_empty(), "the tests of {} lack the strings {unused:?}", self.version);
         Ok(())
     }
 
@@ -398,16 +233,6 @@ fn copy_profiles(from: &Path, to: &Path) -> anyhow::Result<()> {
     manifest.truncate(manifest.find(PROFILES).unwrap_or(manifest.len()));
     manifest.push_str(&current[profiles..]);
     fs::write(to, manifest)?;
-    Ok(())
-}
-
-/// Keeps a release's Raft on the real runtime. CI sets `tokio_unstable` for all builds, so that they share dependencies.
-/// Up to 0.3.0, that flag also selected the simulated runtime, with which a replica panics when it starts.
-fn disable_simulation(source: &Path) -> anyhow::Result<()> {
-    for file in ["types.rs", "sim.rs", "sim/process.rs"] {
-        let path = source.join("raft/src").join(file);
-        fs::write(&path, fs::read_to_string(&path)?.replace("(tokio_unstable)", "(any())"))?;
-    }
     Ok(())
 }
 
@@ -461,8 +286,8 @@ mod tests {
     fn the_latest_release_is_the_default() {
         let latest = RELEASES.last().unwrap().version;
         assert_eq!(check("--json"), Some((latest, "--json".into())));
-        assert_eq!(check("a --from 0.1.0 b"), Some(("0.1.0", "a b".into())));
+        assert_eq!(check("a --from 0.6.0 b"), Some(("0.6.0", "a b".into())));
         assert_eq!(check("--from"), None);
-        assert_eq!(check("--from 0.0.1"), None);
+        assert_eq!(check("--from 0.5.0"), None);
     }
 }

@@ -10,7 +10,7 @@ use anyhow::{Context, ensure};
 
 use crate::releases;
 
-/// `cargo xtask upgrade` replaces this test of every release.
+/// `cargo xtask upgrade` replaces this test of a release.
 const UPGRADE_TEST: &str = "cluster::upgrade::";
 
 /// Passes the arguments other than `--from`, for example test names, to the test program.
@@ -27,8 +27,7 @@ pub(super) fn run(rowen: &Path, args: &[String]) -> anyhow::Result<ExitCode> {
     // The users of the tests have no accounts, and their tasks write to the test's directory.
     let user = Command::new("id").arg("-un").output().context("cannot run id")?.stdout;
     tests.env("ROWEN_TASK_USER", String::from_utf8(user)?.trim());
-    let skipped = release.skipped_tests.iter().copied().chain([UPGRADE_TEST]);
-    tests.arg("--").args(skipped.flat_map(|name| ["--skip", name])).args(filters);
+    tests.args(["--", "--skip", UPGRADE_TEST]).args(filters);
     let status = tests.status().context("cannot run cargo")?;
     ensure!(status.success(), "the tests of {} fail with {}", release.version, rowen.display());
     Ok(ExitCode::SUCCESS)
