@@ -9,6 +9,7 @@ pub mod host_list;
 mod job;
 pub mod kubernetes;
 pub mod peers;
+mod reason;
 pub mod released;
 mod removal_limit;
 mod rpc;

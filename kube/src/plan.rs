@@ -420,7 +420,7 @@ impl<'a> Round<'a> {
                 .chunks(BATCH)
                 .map(|some| Change::Assign(Assign { assignments: some.into() })),
         );
-        let marks = self.marks.chunks(BATCH).filter(|_| self.input.rowen.manages_workloads);
+        let marks = self.marks.chunks(BATCH);
         changes.extend(marks.map(|some| Change::Marks(Marks { marks: some.into() })));
         order(&mut submissions);
         self.plan.requests.splice(..0, changes.into_iter().map(Request::Change));

@@ -54,7 +54,7 @@ fn labels(all: Value) -> Value {
 impl World {
     fn new() -> World {
         let config = "namespaces: [{match: lab, tenant: t, queues: [a, b], queue_aliases: {local: b}, filler_value: 1}]";
-        let rowen = v1::PodState { now_ms: 100_000, manages_workloads: true, ..Default::default() };
+        let rowen = v1::PodState { now_ms: 100_000, ..Default::default() };
         let mut world = World {
             config: Config::parse(config).unwrap(),
             objects: Objects::default(),

@@ -2,7 +2,7 @@
 # Uses a small cluster as a script would. `cargo xtask released` runs this in an empty directory and reads the files that
 # it leaves: answers/COMMAND, exits, environment-of-* and metrics. $1 is the binary, and $2 is this file's directory.
 #
-# The lists of every release depend on these commands. Add commands, but do not change or remove any.
+# The release's lists depend on these commands. Add commands, but do not change or remove any.
 set -u
 rowen=$1
 mkdir answers
@@ -140,7 +140,7 @@ ask "node show" n1
 ask "node cordon" n3 -m fans
 ask "node drain" n3 -m fans
 ask "node undrain" n3
-ask "what-if" --drain n1 --submit job.yaml
+ask "whatif" --drain n1 --submit job.yaml
 ask "whatif" --drain n1
 ask "fabric show"
 ask "fabric health set" down gpu:n3/7 --reason XID

@@ -41,6 +41,7 @@ calls! {
         submit_job(SubmitJobRequest, request) -> SubmitJobResponse;
         plan_job(PlanJobRequest) -> PlanJobResponse;
         what_if(WhatIfRequest) -> WhatIfResponse;
+        describe_queues(DescribeQueuesRequest) -> DescribeQueuesResponse;
         get_job(GetJobRequest) -> Job;
         why_job(WhyJobRequest) -> WhyJobResponse;
         cancel_job(CancelJobRequest, request) -> CancelJobResponse;
@@ -237,22 +238,6 @@ impl Client {
         let send =
             |channel, request| async move { services::cluster(channel).set_clock(request).await };
         self.change(request, |_| None, send)
-    }
-
-    /// Describes the nodes of queues, with retries. Returns `None` if the cluster runs a build without this RPC.
-    pub async fn describe_queues(
-        &mut self,
-        request: DescribeQueuesRequest,
-    ) -> Result<Option<DescribeQueuesResponse>, CallError> {
-        let send = |channel, request| async move {
-            services::jobs(channel).describe_queues(request).await
-        };
-        match self.call(request, send).await {
-            Err(CallError::Refused { status }) if status.code() == tonic::Code::Unimplemented => {
-                Ok(None)
-            }
-            result => result.map(Some),
-        }
     }
 
     /// Watches a job across leader changes, and returns its first state that satisfies `is_reached`.

@@ -21,7 +21,7 @@ use crate::error::{CallError, ConnectFailure, PATIENCE, may_pass, wants_tls};
 use crate::headers::{Channel, Headers, is_local};
 use crate::logins::{self, Login};
 use crate::review::{Review, Reviewer};
-use crate::services;
+use crate::{released, services};
 
 /// How long the first replica may take to answer: one that is frozen, or cut off from the others,
 /// takes requests and says nothing. Doubles with each try, for requests that take their time.
@@ -75,6 +75,10 @@ pub struct Client {
     review: Option<Review>,
     /// Whether an attempt of the current call may have been executed although it has failed.
     is_uncertain: bool,
+    /// Whether each attempt of the current call first checks the replica's release.
+    checks_release: bool,
+    /// Whether a call has succeeded after that check.
+    is_supported: bool,
     /// The replicas that have failed the current call since all of them were last tried.
     tried: Vec<String>,
 }
@@ -101,6 +105,8 @@ impl Client {
             on_index: None,
             review: None,
             is_uncertain: false,
+            checks_release: false,
+            is_supported: false,
             tried: Vec::new(),
         }
     }
@@ -266,6 +272,7 @@ impl Client {
     where
         F: Future<Output = Result<Response<T>, Status>> + Send + 'static,
     {
+        self.checks_release = !self.is_supported && released::has_settings(&request);
         let answer = self.retry_boxed(
             patience,
             Box::new(move |channel| {
@@ -303,10 +310,18 @@ impl Client {
                 Ok(Open { addr, channel }) => {
                     let (addr, channel) = (addr.clone(), channel.clone());
                     let until = deadline.min(Instant::now() + longest);
-                    let answer = timeout_at(until, send(channel)).await;
+                    let checks_release = self.checks_release;
+                    let attempt = async {
+                        if checks_release {
+                            released::check(channel.clone()).await?;
+                        }
+                        send(channel).await
+                    };
+                    let answer = timeout_at(until, attempt).await;
                     match answer {
                         Ok(Ok(response)) => {
                             self.answered = true;
+                            self.is_supported |= checks_release;
                             self.report_index(&response);
                             return Ok(response.into_inner());
                         }
@@ -330,7 +345,7 @@ impl Client {
                             if self.seq == 1 {
                                 (self.id, self.seq) = (random_id(), 0);
                             }
-                            return Err(status.into());
+                            return Err(released::explain(status).into());
                         }
                         // What was said before says more than that it took too long to say it again.
                         Err(_) => {

@@ -6,8 +6,6 @@ use std::time::Duration;
 use rowen_api::v1::ErrorParts;
 use tonic::{Code, Status};
 
-use crate::released;
-
 /// How long a call is retried while a cluster that answered before is without a leader.
 pub(crate) const PATIENCE: Duration = Duration::from_secs(15);
 
@@ -146,14 +144,6 @@ fn reworded(status: &Status, message: String) -> CallError {
     Status::with_metadata(Code::Unavailable, message, status.metadata().clone()).into()
 }
 
-/// Whether the replica runs a release without the RPC that was called.
-pub fn is_unsupported(error: &CallError) -> bool {
-    let CallError::Refused { status } = error else { return false };
-    status.code() == Code::Unimplemented
-        || ErrorParts::of(status).is_unknown_rpc
-        || released::is_unknown_rpc(status)
-}
-
 impl From<Status> for CallError {
     fn from(status: Status) -> CallError {
         CallError::Refused { status: Box::new(status) }
@@ -217,13 +207,6 @@ mod tests {
         let status = ErrorParts::temporary("busy").attach(Status::unavailable("busy, so wait"));
         let message = CallError::from(status).with_outcome(false, true).to_string();
         assert!(message.contains("busy") && !message.contains("so wait"), "{message}");
-    }
-
-    #[test]
-    fn an_unknown_rpc_is_recognized_whatever_its_message() {
-        let parts = ErrorParts { is_unknown_rpc: true, ..ErrorParts::default() };
-        assert!(is_unsupported(&parts.attach(Status::permission_denied("?")).into()));
-        assert!(!is_unsupported(&Status::permission_denied("?").into()));
     }
 
     #[test]

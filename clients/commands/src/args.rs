@@ -99,7 +99,6 @@ pub(crate) enum Verb {
     /// The cluster is not changed. Drains are applied first, then undrains, cancellations and submissions.
     #[command(
         name = "whatif",
-        alias = "what-if",
         after_help = "Example:\n  rowen whatif --drain node7 --submit train.yaml"
     )]
     WhatIf(WhatIfArgs),

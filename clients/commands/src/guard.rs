@@ -11,7 +11,7 @@ use std::io;
 use rowen_api::v1::{
     DryRunEffect, DryRunRejection, DryRunResponse, GuardedRequest, guarded_request::Kind,
 };
-use rowen_client::{CallError, Reviewer, is_unsupported, may_pass};
+use rowen_client::{CallError, Reviewer, may_pass};
 use rowen_terminal::{Printable, note};
 use serde::Serialize;
 use tonic::{Code, Status};
@@ -39,13 +39,7 @@ struct DryRunView<'a> {
 /// `None` if the command sends its changes without a review, as it does in scripts.
 pub(crate) fn reviewer(guard: GuardArgs, out: Output) -> Option<Reviewer> {
     if guard.is_dry_run() {
-        return Some(Box::new(move |_, result| match result {
-            Err(error) if is_unsupported(&error) => anyhow::bail!(
-                "--dry-run is not available, because the cluster runs an older release or this command runs inside a \
-                 task; nothing was changed"
-            ),
-            result => report(out, &result?),
-        }));
+        return Some(Box::new(move |_, result| report(out, &result?)));
     }
     guard.asks().then(|| -> Reviewer {
         Box::new(|requests, result| question(requests, result)?.map_or(Ok(()), |text| ask(&text)))
@@ -168,8 +162,8 @@ mod tests {
             (|| Kind::CancelJob(Default::default()), || Kind::DrainNode(Default::default()));
         assert!(asked(drain(), effects(0)).is_none() && asked(drain(), effects(1)).is_some());
         assert!(asked(cancel(), effects(1)).is_none() && asked(cancel(), effects(2)).is_some());
-        let older = || Err(Status::unimplemented("").into());
-        assert!(asked(cancel(), older()).is_none() && asked(drain(), older()).is_some());
+        let failed = || Err(Status::internal("").into());
+        assert!(asked(cancel(), failed()).is_none() && asked(drain(), failed()).is_some());
     }
 
     #[test]

@@ -15,7 +15,6 @@ mod logging;
 mod moment;
 mod otlp;
 mod output;
-mod released;
 mod suggestions;
 mod verbs;
 

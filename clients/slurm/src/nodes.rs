@@ -106,11 +106,7 @@ impl Cluster {
 
     /// The partitions with nameless nodes, for a caller who cannot list nodes.
     async fn summary(client: &mut Client) -> Result<Cluster, CallError> {
-        let queues = client
-            .describe_queues(DescribeQueuesRequest::default())
-            .await?
-            .unwrap_or_default()
-            .queues;
+        let queues = client.describe_queues(DescribeQueuesRequest::default()).await?.queues;
         let mut machines = Vec::new();
         for queue in &queues {
             for class in queue.classes.iter().cloned() {
@@ -181,7 +177,7 @@ impl Machine {
             };
             let used = *usage.get(name).with_context(missing)?;
             let request = DescribeQueuesRequest { only_nodes: name.clone(), ..Default::default() };
-            let mut queues = client.describe_queues(request).await?.unwrap_or_default().queues;
+            let mut queues = client.describe_queues(request).await?.queues;
             queues.retain(|queue| !queue.classes.is_empty());
             let class = queues.first().with_context(missing)?.classes[0].clone();
             machines.push(Machine {

@@ -16,8 +16,6 @@ use crate::{
     variable,
 };
 
-/// The first cluster version that stores Slurm's attributes.
-const SLURM_VERSION: u32 = 4;
 /// How long a submission waits for the scheduler to check whether the job can ever start.
 const PLAN_LIMIT: Duration = Duration::from_secs(2);
 
@@ -126,11 +124,7 @@ impl Submission {
             .select_cluster(source.script().and_then(|script| script.options().text("clusters")))?;
         let question = source.script().map(|script| script.question()).unwrap_or_default();
         let cluster = command.client.describe_queues(question).await?;
-        ensure!(
-            cluster.as_ref().is_some_and(|cluster| cluster.cluster_version >= SLURM_VERSION),
-            "the cluster runs an older build, which does not support Slurm's commands; upgrade it first"
-        );
-        source.fit(cluster.as_ref()).map_err(plain)?;
+        source.fit(&cluster).map_err(plain)?;
         let mut spec = JobFile::spec(&source, &env::current_dir()?).map_err(plain)?;
         let script = source.script().context("the source is a script")?;
         let (environment, warnings) = exported(script.export());
@@ -150,7 +144,7 @@ impl Submission {
             ("SLURM_SUBMIT_HOST".into(), host),
             ("SLURM_UMASK".into(), umask()),
         ]);
-        let has_one_site = cluster.is_some_and(|cluster| cluster.has_one_site);
+        let has_one_site = cluster.has_one_site;
         Ok(Submission { spec, options: script.options().clone(), has_one_site })
     }
 

@@ -80,17 +80,11 @@ impl Source {
         Source::of_script(name, text, Flags::default(), Some(arguments))
     }
 
-    /// Resolves a script's options against the response to [`Script::question`], which is absent if the cluster does
-    /// not support that request. Call this before setting any key.
-    pub fn fit(&mut self, cluster: Option<&DescribeQueuesResponse>) -> Result<(), FileError> {
+    /// Resolves a script's options against the response to [`Script::question`]. Call this before setting any key.
+    pub fn fit(&mut self, cluster: &DescribeQueuesResponse) -> Result<(), FileError> {
         let Some(script) = &mut self.script else { return Ok(()) };
         let fail = |problems| FileError::new(&self.name, problems);
-        match cluster {
-            Some(_) => {
-                self.tree = Value::Object(script.resolve(&self.name, cluster).map_err(fail)?)
-            }
-            None => script.check_without_cluster().map_err(|problem| fail(vec![problem]))?,
-        }
+        self.tree = Value::Object(script.resolve(&self.name, Some(cluster)).map_err(fail)?);
         Ok(())
     }
 

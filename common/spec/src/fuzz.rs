@@ -54,9 +54,7 @@ pub fn script(bytes: &[u8]) {
         vec![QueueNodes { queue: "default".into(), classes: vec![class], ..Default::default() }];
     let cluster = DescribeQueuesResponse { queues, ..Default::default() };
     let source = Source::of_slurm("script", String::from_utf8_lossy(bytes).into(), Vec::new());
-    check(
-        source.and_then(|mut source| source.fit(Some(&cluster)).and_then(|()| job_notes(&source))),
-    );
+    check(source.and_then(|mut source| source.fit(&cluster).and_then(|()| job_notes(&source))));
 }
 
 /// Converts a Slurm site. Form feeds separate `slurm.conf`, the accounting dump and `topology.conf`.

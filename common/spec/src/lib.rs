@@ -61,7 +61,7 @@ pub use job::{JobFile, plan_spec};
 pub use kind::Kind;
 pub use lints::begins_with_home;
 pub use moment::Moment;
-pub use review::{appends_to_shared_file, job_warnings, review, review_filler};
+pub use review::{job_warnings, review, review_filler};
 pub use sbatch::{Flags, Script, is_slurm_job, label, request_mail};
 pub use schemas::schema;
 pub use slurm_site::{

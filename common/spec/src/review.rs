@@ -34,11 +34,6 @@ pub fn job_warnings(source: &Source, spec: &JobSpec) -> Vec<Problem> {
     notes
 }
 
-/// Whether the job appends to a file that other jobs write, which a cluster without `Feature::SlurmJobs` would truncate.
-pub fn appends_to_shared_file(spec: &JobSpec) -> bool {
-    appends(spec) && (is_shared(spec, &spec.output) || is_shared(spec, &spec.error))
-}
-
 fn appends(spec: &JobSpec) -> bool {
     spec.slurm.get("SLURM_OPEN_MODE").is_some_and(|mode| mode == "a")
 }

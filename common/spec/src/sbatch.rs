@@ -159,15 +159,6 @@ impl Script {
         self.request().question()
     }
 
-    /// The error for a job that cannot be submitted without a description of the cluster.
-    pub(super) fn check_without_cluster(&self) -> Result<(), Problem> {
-        let text =
-            "the cluster runs an older build, which does not support this option; upgrade it first";
-        self.request()
-            .needs_cluster()
-            .map_or(Ok(()), |option| Err(self.options().problem(option, text)))
-    }
-
     /// The warnings for the user, one line each.
     pub(super) fn notes(&self) -> Vec<Problem> {
         let mut notes: Vec<Problem> =

@@ -109,9 +109,9 @@ pub struct TimingView {
     pub settling: bool,
     /// Whether nodes are assigned witnesses, which keep tasks running during a control plane outage.
     pub witnesses: bool,
-    /// The settings for sites. Null if an older replica responded.
+    /// The settings for sites.
     pub sites: Option<rowen_api::v1::SiteSettings>,
-    /// The defaults for jobs and fillers. Null if an older replica responded.
+    /// The defaults for jobs and fillers.
     pub defaults: Option<rowen_api::v1::ClusterDefaults>,
 }
 
@@ -179,9 +179,9 @@ pub struct TimingChangedView {
     pub drift_ppm: u64,
     /// Whether nodes are assigned witnesses, which keep tasks running during a control plane outage.
     pub witnesses: bool,
-    /// The settings for sites. Null if an older replica responded.
+    /// The settings for sites.
     pub sites: Option<rowen_api::v1::SiteSettings>,
-    /// The defaults for jobs and fillers. Null if an older replica responded.
+    /// The defaults for jobs and fillers.
     pub defaults: Option<rowen_api::v1::ClusterDefaults>,
 }
 

@@ -156,7 +156,6 @@ impl JobView {
             person: some_text(&job.person),
             account: some_text(&job.account),
             submitted_unix_ms: job.submitted_ms,
-            // Older replicas do not send `queued_ms`.
             queued_unix_ms: job.queued_ms.max(job.submitted_ms),
             held_unix_ms: some(job.held_ms),
             bound_unix_ms: some(job.bound_ms),

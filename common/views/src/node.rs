@@ -61,7 +61,7 @@ pub struct NodeView {
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(with = "String")]
     pub unlimited: Option<String>,
-    /// The reasons in `unlimited`, by resource. Releases up to 0.5.0 do not send them.
+    /// The reasons in `unlimited`, by resource.
     #[serde(skip)]
     pub unenforced: Option<UnenforcedLimits>,
     /// Whether the agent simulates the GPUs.

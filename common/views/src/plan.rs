@@ -53,13 +53,8 @@ impl PlanView {
                 owner: OwnerView::new(&owner, &plan.job_labels),
                 node: victim.node.clone(),
                 gpus: victim.gpus.clone(),
-                // Replicas of release 0.2.0 send only the first worker.
-                all_nodes: if victim.all_nodes.is_empty() {
-                    vec![victim.node.clone()]
-                } else {
-                    victim.all_nodes.clone()
-                },
-                all_gpus: u64::from(victim.all_gpus).max(victim.gpus.len() as u64),
+                all_nodes: victim.all_nodes.clone(),
+                all_gpus: victim.all_gpus.into(),
                 gpu_milli: some(victim.gpu_milli.into()),
                 notice_ms: victim.notice_ms,
             }

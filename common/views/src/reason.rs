@@ -32,7 +32,7 @@ pub enum ReasonValue {
 }
 
 impl ReasonView {
-    /// Returns `None` if there is no reason. Older replicas never send one.
+    /// Returns `None` if there is no reason.
     pub fn new(reason: Option<&Reason>) -> Option<ReasonView> {
         let Reason { code, event, fields, .. } = reason?.clone();
         let fields = fields.into_iter().filter_map(|field| {

@@ -43,7 +43,7 @@ pub struct StatusView {
     pub upkeep: Vec<String>,
     /// Everything that needs attention, including `upkeep`. Every replica returns the same list.
     pub problems: Vec<String>,
-    /// The entries of `problems`, with their kinds. Empty if a replica older than 0.4.0 responded.
+    /// The entries of `problems`, with their kinds.
     pub problem_details: Vec<ProblemView>,
     /// The number of times that the replica has synced its write-ahead log.
     pub wal_syncs: u64,
@@ -88,9 +88,7 @@ impl StatusView {
                 .collect(),
             violations: status.violations.clone(),
             upkeep: status.upkeep.clone(),
-            // An older replica sends only `upkeep`.
-            problems: if status.problems.is_empty() { &status.upkeep } else { &status.problems }
-                .clone(),
+            problems: status.problems.clone(),
             problem_details: status
                 .problem_details
                 .iter()

@@ -75,8 +75,7 @@ impl WhatIfJobView {
     fn new(job: &WhatIfJob) -> WhatIfJobView {
         WhatIfJobView {
             id: job.id,
-            // An older control plane sends no label.
-            label: some_text(&job.label).unwrap_or_else(|| job.id.to_string()),
+            label: job.label.clone(),
             name: job.name.clone(),
             new: job.new,
             becomes: job.becomes.clone(),

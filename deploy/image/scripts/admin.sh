@@ -44,10 +44,7 @@ while true; do
   # The container must stay up during an outage, because operators run their commands in it.
   until rowen join-token list >/dev/null; do pause 2; done
   renew_join_token "$@"
-  # Replicas of 0.4.0 reject the role `kube`. From cluster version 6 on, none of them remains or can return.
-  until version=$(rowen cluster status -o json | jq -e .cluster_version); do pause 2; done
-  if ((version >= 6)); then role=kube pause_s=3600; else role=operator pause_s=10; fi
-  renew_certificate "$role" rowen-kube
+  renew_certificate kube rowen-kube
   : >/tmp/ready
-  pause "$pause_s"
+  pause 3600
 done

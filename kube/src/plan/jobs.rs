@@ -57,13 +57,12 @@ impl<'a> Round<'a> {
     }
 
     fn advance_queued(&mut self, key: &Key, (job, owner): Job<'a>, waiting: &[WaitingPod<'a>]) {
-        let (id, attempt, can_change) =
-            (owner.id, owner.part as u32, self.input.rowen.manages_workloads);
+        let (id, attempt) = (owner.id, owner.part as u32);
         let change = match self.request(key, waiting, 0) {
             // A new job would not be held.
             _ if job.is_held && !waiting.is_empty() => None,
             Err(why) if self.expects_pods(key, job) => return self.report_all(waiting, &why),
-            Ok(_) if can_change && self.lacks_quota(key, waiting) => {
+            Ok(_) if self.lacks_quota(key, waiting) => {
                 let block = Request::Change(Change::Block(Block { job: id, attempt }));
                 return self.plan.requests.extend((!job.lacks_quota).then_some(block));
             }
@@ -77,9 +76,9 @@ impl<'a> Round<'a> {
                 (job.awaits_pods || job.lacks_quota)
                     .then_some(Change::Complete(Complete { job: id, attempt }))
             }
-            Ok(submit) if can_change => Some(Change::Submit(Submit { replaces: id, ..submit })),
+            Ok(submit) => Some(Change::Submit(Submit { replaces: id, ..submit })),
             // If the group still exists, a later round submits it again.
-            _ => return self.plan.requests.push(Request::Cancel(id)),
+            Err(_) => return self.plan.requests.push(Request::Cancel(id)),
         };
         self.plan.requests.extend(change.map(Request::Change));
         self.report_queued(waiting, &format!("job {id}"), job);

@@ -71,9 +71,10 @@ impl<'a> Round<'a> {
         let (objects, pods) = (self.input.objects, self.starting(key, &group.waiting));
         let first = *pods.first()?;
         // A group that cannot start must not hold up the others.
-        let is_stuck =
-            group.workload.is_some_and(|job| job.is_held || job.is_too_wide || job.never_starts())
-                || self.input.rejections.contains_key(key);
+        let is_stuck = group
+            .workload
+            .is_some_and(|job| job.is_held || job.is_too_wide || job.can_never_start == Some(true))
+            || self.input.rejections.contains_key(key);
         if let Some(shortage) = self.admission.ledger.shortage(objects, &pods) {
             if shortage.is_too_wide {
                 self.split(key, first, None, &shortage.message);

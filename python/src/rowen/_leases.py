@@ -34,9 +34,7 @@ class Leases:
         site: str | None = None,
     ) -> Quotes:
         """Requests a price. If the nodes are not available, `quote` is None and `why_not` contains the reason."""
-        nodes = {"gpus": gpus, "shape": shape, "gpu_model": gpu_model}
-        if site is not None:  # Older servers reject the key.
-            nodes["site"] = site
+        nodes = {"gpus": gpus, "shape": shape, "gpu_model": gpu_model, "site": site}
         period = {"duration": duration, "start": start, "before": before, "every": every, "times": times}
         terms = {"kind": kind, "notice": notice, "max_gpu_hour_micros": max_gpu_hour_micros}
         return cast(Quotes, self._transport.write("POST", path("quotes"), Body.of({**nodes, **period, **terms}), None))

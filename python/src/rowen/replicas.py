@@ -40,7 +40,7 @@ def watch(role: str | None = None, *, timeout: float | None = None) -> Generator
                 connection.request("GET", f"{url.path}/replicas/{job}")
                 response = connection.getresponse()
                 if response.status == http.client.NOT_FOUND:
-                    cause = response.read().decode(errors="replace").strip() or "the node's agent is too old"
+                    cause = response.read().decode(errors="replace").strip()
                     raise RowenError("not_found", f"cannot list replicas: {cause}")
                 for line in response if response.status == http.client.OK else ():
                     replicas = [replica for replica in json.loads(line) if role in (None, replica["role"])]

@@ -5414,7 +5414,7 @@ class StatusView(TypedDict):
     incarnation: A counter that increases with each restore from a backup.
     jobs_queued: The number of queued jobs.
     jobs_running: The number of running jobs.
-    problem_details: The entries of `problems`, with their kinds. Empty if a replica older than 0.4.0 responded.
+    problem_details: The entries of `problems`, with their kinds.
     problems: Everything that needs attention, including `upkeep`. Every replica returns the same list.
     replica: The ID of the replica that responded.
     replicas: The members of the Raft group.
@@ -5728,13 +5728,13 @@ class ThroughputRequest(_ThroughputRequestOptional):
 class TimingChangedView(TypedDict):
     """The result of changing the timing settings.
 
-    defaults: The defaults for jobs and fillers. Null if an older replica responded.
+    defaults: The defaults for jobs and fillers.
     drift_ppm: The maximum clock drift between two machines, in parts per million.
     heartbeat_ms: The interval between heartbeats.
     index: The Raft log index at which the change was committed.
     kill_ms: The time allowed for processes to exit after SIGKILL.
     node_lease_ms: The heartbeat timeout: how long an agent may run tasks without confirmation from a leader.
-    sites: The settings for sites. Null if an older replica responded.
+    sites: The settings for sites.
     witnesses: Whether nodes are assigned witnesses, which keep tasks running during a control plane outage.
     """
 
@@ -5785,14 +5785,14 @@ class TimingRequest(TypedDict, total=False):
 class TimingView(TypedDict):
     """The settings for detecting node failures.
 
-    defaults: The defaults for jobs and fillers. Null if an older replica responded.
+    defaults: The defaults for jobs and fillers.
     drift_ppm: The maximum clock drift between two machines, in parts per million.
     heartbeat_ms: The interval between heartbeats.
     kill_ms: The time allowed for processes to exit after SIGKILL.
     node_lease_ms: The heartbeat timeout: how long an agent may run tasks without confirmation from a leader.
     settling: Whether some agents may still use earlier settings. The earlier fencing delay then also applies.
     since_index: The log index at which the settings took effect, or 0 if they come from the leader's configuration.
-    sites: The settings for sites. Null if an older replica responded.
+    sites: The settings for sites.
     witnesses: Whether nodes are assigned witnesses, which keep tasks running during a control plane outage.
     """
 

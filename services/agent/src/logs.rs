@@ -41,16 +41,9 @@ const QUEUE: usize = 16;
 /// The polling interval for a log that is being followed.
 const FOLLOW: Duration = Duration::from_millis(40);
 
-/// The log requests in progress, by request number.
+/// The log requests in progress, by request number. Each has a flag that is set when the read is canceled.
 #[derive(Default)]
-pub(crate) struct Reads(BTreeMap<u64, Reading>);
-
-struct Reading {
-    /// Set when the read is canceled.
-    stopped: Arc<AtomicBool>,
-    /// Whether the read has its own connection.
-    is_apart: bool,
-}
+pub(crate) struct Reads(BTreeMap<u64, Arc<AtomicBool>>);
 
 impl Reads {
     /// Starts serving `request` on its own thread, so that a slow reader blocks only that thread and not the main loop.
@@ -62,7 +55,7 @@ impl Reads {
         way: Way,
     ) -> Result<(), Box<LogChunk>> {
         // The thread holds the other reference, and drops it when it finishes.
-        self.0.retain(|_, reading| Arc::strong_count(&reading.stopped) > 1);
+        self.0.retain(|_, stopped| Arc::strong_count(stopped) > 1);
         if self.0.len() >= READS_MAX {
             let error =
                 format!("this node is already serving {READS_MAX} log streams; try again later");
@@ -74,8 +67,7 @@ impl Reads {
             }));
         }
         let stopped = Arc::new(AtomicBool::new(false));
-        let is_apart = way.apart.is_some();
-        self.0.insert(request.read, Reading { stopped: stopped.clone(), is_apart });
+        self.0.insert(request.read, stopped.clone());
         let tasks = tasks.to_path_buf();
         let (out, chunks) = mpsc::channel(QUEUE);
         tokio::spawn(way.send(chunks));
@@ -89,22 +81,14 @@ impl Reads {
 
     /// Cancels a read at the leader's request.
     pub(crate) fn stop(&mut self, read: u64) {
-        if let Some(reading) = self.0.remove(&read) {
-            reading.stopped.store(true, Ordering::Relaxed);
+        if let Some(stopped) = self.0.remove(&read) {
+            stopped.store(true, Ordering::Relaxed);
         }
-    }
-
-    /// Cancels the reads that used the heartbeat stream, after that stream has closed.
-    pub(crate) fn disconnected(&mut self) {
-        self.0.retain(|_, reading| {
-            reading.stopped.fetch_or(!reading.is_apart, Ordering::Relaxed);
-            reading.is_apart
-        });
     }
 
     /// Cancels all reads when the agent stops.
     pub(crate) fn stop_all(&mut self) {
-        self.0.values().for_each(|reading| reading.stopped.store(true, Ordering::Relaxed));
+        self.0.values().for_each(|stopped| stopped.store(true, Ordering::Relaxed));
         self.0.clear();
     }
 }
@@ -223,11 +207,10 @@ mod tests {
     #[tokio::test]
     async fn the_number_of_concurrent_reads_is_limited() {
         let (among_others, _logs) = mpsc::channel(1);
-        let way = || Way { apart: None, among_others: among_others.clone() };
+        let apart = (String::new(), rowen_tls::Connector::open(None).unwrap());
+        let way = || Way { apart: apart.clone(), among_others: among_others.clone() };
         let under_way: Vec<Arc<AtomicBool>> = (0..READS_MAX).map(|_| Arc::default()).collect();
-        let reading =
-            |stopped: &Arc<AtomicBool>| Reading { stopped: stopped.clone(), is_apart: false };
-        let mut reads = Reads((0..).zip(under_way.iter().map(reading)).collect());
+        let mut reads = Reads((0..).zip(under_way.iter().cloned()).collect());
         let request = ReadLog { read: 1_000, ..ReadLog::default() };
         let refusal = reads.start(Path::new("/"), request.clone(), way()).unwrap_err();
         let expect = "this node is already serving 256 log streams; try again later";

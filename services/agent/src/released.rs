@@ -1,13 +1,9 @@
-//! The phrases that releases up to 0.5.0 parse or write, and their conversion to typed causes.
+//! The phrases in the files of agents and shims up to 0.5.0, and their conversion to typed causes.
 //!
-//! The text in this file is frozen. Replicas of 0.5.0, and all replicas up to cluster version 6, classify a failed launch
-//! by its message in the apply step. Released clients search a job's reason for a signal and for a lack of memory.
-//! Agents, shims and GPU probes of different releases read each other's output during an upgrade.
-//!
-//! Call a conversion only where a file or a peer lacks the typed field.
+//! The text in this file is frozen, because an agent's directory can still contain such files. Call a conversion only
+//! where a file lacks the typed field.
 
 pub(crate) use rowen_api::released::NOT_LAUNCHED;
-use rowen_api::v1;
 
 use crate::cause::{EndCause, GpuFault, StopCause, StopKind};
 
@@ -51,7 +47,7 @@ pub(crate) enum AccountError {
 }
 
 /// The cause of a stop that has only a `reason`. `None` if the reason is empty, because the task ends by itself.
-pub(crate) fn stop_cause(reason: &str) -> Option<StopCause> {
+fn stop_cause(reason: &str) -> Option<StopCause> {
     let kind = match reason {
         "" => return None,
         "the node lease ran out"
@@ -64,7 +60,24 @@ pub(crate) fn stop_cause(reason: &str) -> Option<StopCause> {
 
 /// The kind of a stop or a deadline that has only the leader's `reason`.
 pub(crate) fn leader_stop_kind(reason: &str) -> StopKind {
-    rowen_api::released::stop_kind(v1::StopKind::Unspecified, reason).into()
+    const PHRASES: [(&str, StopKind); 14] = [
+        ("needs the GPUs", StopKind::Preemption),
+        ("lease of the node", StopKind::Preemption),
+        ("a reservation of the node", StopKind::Preemption),
+        ("a power limit", StopKind::Preemption),
+        ("restored from a backup", StopKind::Preemption),
+        ("the Slurm job of its guest node ends", StopKind::Preemption),
+        ("time limit", StopKind::TimeLimit),
+        ("requeued", StopKind::Requeue),
+        ("cancelled", StopKind::Cancellation),
+        ("nodes was lost", StopKind::NodeFailure),
+        ("the node is being drained", StopKind::NodeFailure),
+        ("GPUs is down", StopKind::NodeFailure),
+        ("a worker failed", StopKind::JobFailure),
+        ("stopped making progress", StopKind::JobFailure),
+    ];
+    let known = PHRASES.iter().find(|(phrase, _)| reason.contains(phrase));
+    known.map_or(StopKind::Other, |(_, kind)| *kind)
 }
 
 /// Like [`stop_cause`], for the `reason` in a preemption notice.

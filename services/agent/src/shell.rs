@@ -265,7 +265,6 @@ impl Shell {
             Event::Link(Link::Down) => {
                 self.tasks.warm.set_stream(None);
                 self.leader.disconnected();
-                self.reads.disconnected();
             }
             Event::Link(Link::Message(message)) => match self.on_message(message.kind) {
                 Err(stale) if stale.is::<StaleTerm>() => {
@@ -357,7 +356,7 @@ impl Shell {
                 wire::acknowledged(&mut self.core, &ack, clock::boottime_ms());
                 self.tasks.cache.offers().set_time(ack.cluster_ms);
                 self.is_extended = false;
-                if self.leader.welcome().is_some_and(|welcome| welcome.tells_revoked) {
+                if self.leader.welcome().is_some() {
                     self.distrust(&ack.revoked);
                 }
             }
@@ -572,10 +571,8 @@ impl Shell {
         if self.leader.is_health_due(now) {
             let gpus = self.gpus.now().into_iter().map(discover::trouble_of).collect();
             self.leader.send(agent_message::Kind::GpuHealth(v1::GpuHealth { gpus }));
-            if self.leader.welcome().is_some_and(|welcome| welcome.accepts_port_health) {
-                let ports = self.ports.clone();
-                self.leader.send(agent_message::Kind::PortHealth(v1::PortHealth { ports }));
-            }
+            let ports = self.ports.clone();
+            self.leader.send(agent_message::Kind::PortHealth(v1::PortHealth { ports }));
         }
         self.tasks.tidy(&self.core, now);
     }
@@ -598,13 +595,13 @@ impl Shell {
     }
 
     fn report(&mut self, now: u64) {
-        let Some(welcome) = self.leader.welcome() else { return };
-        if welcome.hears_checkpoints {
-            // The leader ignores a checkpoint that follows the task's exit.
-            let lives = |key: &TaskKey| self.core.task(key).is_some_and(Task::lives);
-            for key in self.tasks.notices.take_saved(lives) {
-                self.leader.send(agent_message::Kind::WorkSaved(wire::checkpoint(&key)));
-            }
+        if self.leader.welcome().is_none() {
+            return;
+        }
+        // The leader ignores a checkpoint that follows the task's exit.
+        let lives = |key: &TaskKey| self.core.task(key).is_some_and(Task::lives);
+        for key in self.tasks.notices.take_saved(lives) {
+            self.leader.send(agent_message::Kind::WorkSaved(wire::checkpoint(&key)));
         }
         for (key, code) in self.sessions.steps.reports(now) {
             let usage = self.tasks.meters.of_step(&key);

@@ -64,7 +64,7 @@ use crate::{
     core::LAUNCH_FAILED,
     fencing::lease::{LeaseReader, LeaseWatch},
     json_file, process,
-    released::{self, COMMAND_EXITED, OUT_OF_MEMORY},
+    released::{COMMAND_EXITED, OUT_OF_MEMORY},
     spec::{self, Notice, Order, ProcessId, ShimPhase, Spec, Status, StopLine},
 };
 
@@ -260,10 +260,7 @@ impl Shim {
                     Order::PodDeleted { .. } => {
                         self.pod.iter().for_each(PodSupervisor::mark_deleted)
                     }
-                    Order::Stop(line) => {
-                        let cause = line.cause.or_else(|| released::stop_cause(&line.reason));
-                        self.stop(StopLine { cause, ..line });
-                    }
+                    Order::Stop(line) => self.stop(line),
                     Order::Session { session } => self.children.supervisors.start(session),
                     Order::Signal { seq, number, to_children } => {
                         self.children.signal(seq, number, to_children)

@@ -364,7 +364,7 @@ pub struct StopLine {
     pub kill_at_ms: u64,
     /// The reason to include in the preemption notice.
     pub reason: String,
-    /// The cause that `reason` describes. `None` if the task ends by itself, and from agents up to 0.5.0.
+    /// The cause that `reason` describes. `None` if the task ends by itself.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cause: Option<StopCause>,
 }

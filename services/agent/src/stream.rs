@@ -64,8 +64,9 @@ pub enum Link {
     Down,
 }
 
-/// The queues for messages to the server. Older servers receive log chunks on the same stream, so these have a separate
-/// queue. The stream alternates between the queues, so that a backlog of logs cannot delay heartbeats or reports.
+/// The queues for messages to the server. Log chunks use this stream if they cannot have their own connection, so they
+/// have a separate queue. The stream alternates between the queues, so that a backlog of logs cannot delay
+/// heartbeats or reports.
 #[derive(Clone, Debug)]
 pub struct Outbox {
     /// The server's address.

@@ -91,7 +91,7 @@ fn wanted(task: &v1::DesiredTask, now: u64) -> Wanted {
         term_at_ms: now + stop.withdraw_ms.min(stop.remaining_ms),
         kill_at_ms: now + stop.remaining_ms,
         reason: stop.reason.clone(),
-        cause: StopKind::from(stop.stop_kind()).into(),
+        cause: StopKind::from(stop.kind()).into(),
     });
     let gpus = task.gpus.iter().copied().map(Ordinal).collect();
     Wanted {
@@ -129,7 +129,7 @@ pub fn briefing(message: v1::Briefing) -> Briefing {
     let deadline = |deadline: v1::Deadline| Deadline {
         allocation: deadline.allocation,
         cluster_ms: deadline.cluster_ms,
-        kind: deadline.stop_kind().into(),
+        kind: deadline.kind().into(),
         reason: deadline.reason,
     };
     let set = message.witnesses.map(|set| WitnessSet {

@@ -44,7 +44,7 @@ pub(crate) async fn form(visit: &Visit, problem: Option<&str>) -> Result<Page> {
             Err(status) if status.code() == tonic::Code::Unauthenticated => {
                 problem = Some(status.message().to_owned())
             }
-            // A leader of an earlier release can accept the invitation, but cannot describe it.
+            // After a temporary error, the invitation can still be accepted.
             Err(_) => {}
         }
     }

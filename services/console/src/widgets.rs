@@ -89,12 +89,6 @@ pub(crate) fn parts(why: Option<&v1::Reason>) -> &[v1::MessagePart] {
     why.map_or(&[], |why| &why.parts)
 }
 
-/// Why a log cannot be read, from a line of the stream `rowen`. Releases up to 0.5.0 send only the line's text.
-pub(crate) fn log_failure(line: &v1::LogLine) -> String {
-    rowen_views::some_text(&line.failure)
-        .unwrap_or_else(|| String::from_utf8_lossy(&line.text).into_owned())
-}
-
 /// A time in UTC, which the script converts to the browser's time zone.
 pub(crate) fn time(unix_ms: u64) -> Markup {
     html! { time datetime=(words::utc(unix_ms)) { (words::minute(unix_ms)) " UTC" } }

@@ -190,15 +190,7 @@ impl Catalog {
                 self.models.remove(name);
                 self.instances.remove_model(name);
             }
-            for mut row in part.models {
-                if !part.separate_instances {
-                    self.instances.remove_model(&row.name);
-                }
-                for filler in &mut row.fillers {
-                    for instance in std::mem::take(&mut filler.instances) {
-                        self.instances.insert(row.name.clone(), filler.tenant.clone(), instance);
-                    }
-                }
+            for row in part.models {
                 let known = self.models.get(&row.name).or_else(|| earlier.get(&row.name));
                 let traffic = known.map(|model| model.traffic.clone()).unwrap_or_default();
                 let tokens = metrics.tokens(&row.name);
@@ -255,40 +247,35 @@ mod tests {
         CatalogInstance { id, endpoint, concurrency, engine: "vllm".into(), ..Default::default() }
     }
 
-    /// An update that replaces whole models, as from 0.3.0, or one that lists only the changed instances.
-    fn update(old: &Rows, new: &Rows, is_reset: bool, separate_instances: bool) -> CatalogUpdate {
+    /// An update that lists only the changed instances.
+    fn update(old: &Rows, new: &Rows, is_reset: bool) -> CatalogUpdate {
         let model = |name: &str| {
-            let own = new.iter().filter(|(id, _)| !separate_instances && model_of(**id) == name);
-            let instances = own.map(|(id, it)| row(*id, *it)).collect();
-            let fillers = vec![CatalogFiller { instances, ..Default::default() }];
+            let fillers = vec![CatalogFiller::default()];
             CatalogModel { name: name.into(), fillers, ..Default::default() }
         };
         let models = MODELS.map(model).into();
-        let mut update =
-            CatalogUpdate { is_reset, separate_instances, models, ..Default::default() };
-        if separate_instances {
-            for (id, it) in new.iter().filter(|(id, it)| is_reset || old.get(id) != Some(it)) {
-                let (model, instance) = (model_of(*id).into(), Some(row(*id, *it)));
-                update.instances.push(ServedInstance { model, tenant: String::new(), instance });
-            }
-            update.removed_instances =
-                old.keys().filter(|id| !is_reset && !new.contains_key(id)).copied().collect();
+        let mut update = CatalogUpdate { is_reset, models, ..Default::default() };
+        for (id, it) in new.iter().filter(|(id, it)| is_reset || old.get(id) != Some(it)) {
+            let (model, instance) = (model_of(*id).into(), Some(row(*id, *it)));
+            update.instances.push(ServedInstance { model, tenant: String::new(), instance });
         }
+        update.removed_instances =
+            old.keys().filter(|id| !is_reset && !new.contains_key(id)).copied().collect();
         update
     }
 
     proptest! {
         #[test]
-        fn both_kinds_of_update_keep_exactly_the_instances_that_still_run(
+        fn updates_keep_exactly_the_instances_that_still_run(
             steps in prop::collection::vec(
-                (prop::collection::btree_map(0..6_u64, (1..3_u32, 1..3_u32), 0..6), any::<[bool; 2]>()),
+                (prop::collection::btree_map(0..6_u64, (1..3_u32, 1..3_u32), 0..6), any::<bool>()),
                 1..8,
             ),
         ) {
             let (mut catalog, metrics, mut old) = (Catalog::default(), Metrics::new(), Rows::new());
-            for (new, [is_reset, is_separate]) in steps {
+            for (new, is_reset) in steps {
                 let before: Vec<_> = catalog.instances.all().map(|it| it.instance.clone()).collect();
-                let added = catalog.apply(vec![update(&old, &new, is_reset, is_separate)], &metrics);
+                let added = catalog.apply(vec![update(&old, &new, is_reset)], &metrics);
                 let stays = |id: &u64| old.get(id).zip(new.get(id)).is_some_and(|(a, b)| a.0 == b.0);
                 let mut added: Vec<u64> = added.iter().map(|it| it.id).collect();
                 added.sort_unstable();

@@ -257,7 +257,9 @@ impl<K> Upload<K> {
             None => None,
         };
         let read = tokio::task::spawn_blocking(move || {
-            source.fit(cluster.as_ref())?;
+            if let Some(cluster) = &cluster {
+                source.fit(cluster)?;
+            }
             convert(&source, Path::new("~"))
         });
         Ok(read.await.map_err(Error::internal)??)

@@ -359,13 +359,7 @@ async fn follows_redirects_and_rejects_older_terms() {
             node_lease_ms: 1,
             heartbeat_ms: 50,
             kill_ms: 1,
-            hears_gpu_health: false,
-            accepts_port_health: false,
-            hears_checkpoints: false,
-            tells_revoked: false,
-            takes_logs: false,
-            next_witnesses: Default::default(),
-            saved_witnesses: Default::default(),
+            ..Default::default()
         }))
         .await;
     leader.say(Kind::Desired(v1::Desired { generation: 1, term: 4, ..Default::default() })).await;
@@ -457,10 +451,14 @@ async fn logs_are_read_from_the_end_and_followed() {
             tenant: String::new(),
         })
     };
-    leader.say(read(1, 2, true)).await;
+    let mut open = async |request| {
+        leader.say(request).await;
+        timeout(LIMIT, server.logs.recv()).await.unwrap().unwrap()
+    };
+    let mut followed = open(read(1, 2, true)).await;
     let mut text = String::new();
     loop {
-        let chunk = leader.log().await;
+        let chunk = logs::next(&mut followed).await;
         assert_eq!((chunk.read, chunk.error.as_str()), (1, ""));
         text.push_str(std::str::from_utf8(&chunk.data).unwrap());
         if text.ends_with("l5\n") {
@@ -472,13 +470,11 @@ async fn logs_are_read_from_the_end_and_followed() {
         assert_eq!(chunk.stream, "stdout");
     }
     assert_eq!(text, "l4\nl5\nl6\nl7");
-    leader.say(read(2, 0, false)).await;
-    assert_eq!(leader.log().await.data, b"l1\nl2\nl3\nl4\nl5\nl6\n");
+    let mut whole = open(read(2, 0, false)).await;
+    assert_eq!(logs::next(&mut whole).await.data, b"l1\nl2\nl3\nl4\nl5\nl6\n");
     let missing = Some(Owner { id: 99, ..task.owner.clone().unwrap() });
-    leader.log().await;
-    leader.log().await;
-    leader.say(Kind::ReadLog(ReadLog { read: 3, owner: missing, ..ReadLog::default() })).await;
-    let chunk = leader.log().await;
+    let request = Kind::ReadLog(ReadLog { read: 3, owner: missing, ..ReadLog::default() });
+    let chunk = logs::next(&mut open(request).await).await;
     assert!(chunk.end && chunk.error.contains("no such task"), "{chunk:?}");
 }
 

@@ -69,7 +69,7 @@ impl GatewayService for Cluster {
                 // The index becomes visible to the test as the creation time of the model.
                 state.catalog.models[0].created_unix_ms = state.updates * 1_000;
                 let (index, unix_ms) = (state.updates, rowen_client::now_ms() + state.ahead_ms);
-                CatalogUpdate { index, unix_ms, is_reset: true, ..state.catalog.clone() }
+                separate(CatalogUpdate { index, unix_ms, is_reset: true, ..state.catalog.clone() })
             });
             Some((update, cluster))
         });
@@ -140,4 +140,20 @@ impl BatchService for Cluster {
     ) -> Result<Response<ListBatchFilesResponse>, Status> {
         Ok(Response::new(Default::default()))
     }
+}
+
+/// Moves the instances, which tests edit inside their fillers, to the list in which a replica sends them.
+fn separate(mut update: CatalogUpdate) -> CatalogUpdate {
+    for model in &mut update.models {
+        for filler in &mut model.fillers {
+            for instance in std::mem::take(&mut filler.instances) {
+                update.instances.push(rowen_api::v1::ServedInstance {
+                    model: model.name.clone(),
+                    tenant: filler.tenant.clone(),
+                    instance: Some(instance),
+                });
+            }
+        }
+    }
+    CatalogUpdate { separate_instances: true, ..update }
 }

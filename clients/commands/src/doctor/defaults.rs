@@ -2,16 +2,15 @@
 
 use rowen_api::v1::ClusterStatus;
 use rowen_spec::duration_text;
-use rowen_state::{ClusterDefaults, Feature};
+use rowen_state::ClusterDefaults;
 
 use super::finding::{Check, Finding};
 
 const CHECK: Check = Check("defaults");
 
-/// Warns if the operator has not chosen the defaults, and the cluster version allows that.
+/// Warns if the operator has not chosen the defaults.
 pub(crate) fn findings(status: &ClusterStatus) -> Vec<Finding> {
-    let can_choose = Feature::DefaultTolerance.is_in(status.cluster_version);
-    let Some(own) = status.defaults.filter(|_| can_choose) else { return Vec::new() };
+    let Some(own) = status.defaults else { return Vec::new() };
     let new = ClusterDefaults::recommended(status.timing.unwrap_or_default().node_lease_ms);
     let (mut flags, mut effects) = (String::new(), Vec::new());
     for (own_ms, new_ms, flag, effect) in [
@@ -49,9 +48,8 @@ mod tests {
 
     #[test]
     fn only_an_open_choice_has_advice() {
-        let text = |cluster_version, tolerance_ms, failure_notice_ms, keep_warm| {
+        let text = |tolerance_ms, failure_notice_ms, keep_warm| {
             let status = ClusterStatus {
-                cluster_version,
                 timing: Some(v1::Timing { node_lease_ms: 10_000, ..Default::default() }),
                 defaults: Some(v1::ClusterDefaults { tolerance_ms, failure_notice_ms, keep_warm }),
                 ..Default::default()
@@ -59,11 +57,10 @@ mod tests {
             format!("{:?}", findings(&status))
         };
         let flags = "--default-tolerance 45s --default-failure-notice 10s --default-keep-warm on";
-        assert!(text(7, None, None, None).contains(&format!("set-timing {flags}`")));
-        let only_notice = text(7, Some(0), None, Some(true));
+        assert!(text(None, None, None).contains(&format!("set-timing {flags}`")));
+        let only_notice = text(Some(0), None, Some(true));
         assert!(only_notice.contains("set-timing --default-failure-notice 10s`"));
-        assert!(text(7, Some(0), Some(0), None).contains("set-timing --default-keep-warm on`"));
-        assert_eq!(text(6, None, None, None), "[]");
-        assert_eq!(text(7, Some(0), Some(120_000), Some(false)), "[]");
+        assert!(text(Some(0), Some(0), None).contains("set-timing --default-keep-warm on`"));
+        assert_eq!(text(Some(0), Some(120_000), Some(false)), "[]");
     }
 }

@@ -12,7 +12,6 @@ use super::{
     finding::{Check, Finding, summary_and_fix},
     search::Group,
 };
-use crate::released;
 
 pub(crate) const CHECK: Check = Check("fabric");
 
@@ -24,14 +23,13 @@ pub(crate) fn problems(all: &[Problem], tested: &Group) -> Vec<Finding> {
             "ports_unmatched" => false,
             _ => return None,
         };
-        let (problem, is_complete) = released::fabric_problem(problem);
-        let (message, fix) = summary_and_fix(&problem);
+        let (message, fix) = summary_and_fix(problem);
         let is_tested = hostlist::expand(&problem.nodes)
             .into_iter()
             .flatten()
             .any(|name| tested.contains(&name));
         let report = if is_fault && is_tested { Check::failed } else { Check::warning };
-        (is_tested || !is_complete).then(|| report(CHECK, message, fix))
+        is_tested.then(|| report(CHECK, message, fix))
     };
     CHECK.or_ok(all.iter().filter_map(finding).collect(), "no port or NVLink problem is reported")
 }
@@ -60,7 +58,7 @@ pub(crate) fn lone_nodes<'a>(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::doctor::finding::Status::{self, Failed, Warning};
+    use crate::doctor::finding::Status::{self, Warning};
 
     #[test]
     fn only_problems_of_tested_nodes_are_repeated() {
@@ -79,21 +77,6 @@ mod tests {
         assert_eq!(finding("port_faulty", "n[7-60]").status, Status::Ok);
         assert_eq!(finding("ports_unmatched", "m1,n6").status, Warning);
         assert_eq!(finding("node_disk_full", "n6").status, Status::Ok);
-    }
-
-    #[test]
-    fn a_released_replica_names_the_nodes_in_its_message() {
-        let status = |kind: &str, message: &str| {
-            let problem =
-                Problem { kind: kind.into(), message: message.into(), ..Problem::default() };
-            problems(&[problem], &["n6".to_owned()].into())[0].status
-        };
-        assert_eq!(status("port_faulty", "ports: n1: a is DOWN; n6: b is DOWN; check"), Failed);
-        assert_eq!(status("port_faulty", "ports: n60: a is DOWN; check"), Status::Ok);
-        assert_eq!(status("port_faulty", "ports: n1: a is DOWN; n2…; check"), Warning);
-        assert_eq!(status("ports_unmatched", "the rails of m1,n[5-7] are not; list"), Warning);
-        assert_eq!(status("nvlink_domains_differ", "a on n[1-5] and b on n6; correct"), Failed);
-        assert_eq!(status("node_disk_full", "n6"), Status::Ok);
     }
 
     #[test]

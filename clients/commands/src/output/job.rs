@@ -70,7 +70,6 @@ fn unused(job: &JobView) -> Option<String> {
 
 /// The user or program that owns the job.
 pub(super) fn whose(job: &JobView) -> &str {
-    // An older replica does not send `person`.
     job.person.as_deref().or(job.user.as_deref()).unwrap_or("-")
 }
 

@@ -167,8 +167,7 @@ pub(crate) fn buyers(buyers: &[Buyer], colour: bool) -> Printable {
                 .collect(),
         )
     };
-    // A replica of release 0.5.0 sends no status.
-    let stopped = buyers.iter().filter(|one| !matches!(&*one.status, "" | "active"));
+    let stopped = buyers.iter().filter(|one| one.status != "active");
     let stopped = stopped.map(|one| vec![word(&one.tenant), word(&one.status)]);
     let reserved = buyers.iter().flat_map(|buyer| {
         buyer.reserved.iter().map(|one| {

@@ -163,9 +163,7 @@ pub(crate) fn show(node: &NodeView, colour: bool) -> Printable {
 
 /// The limits that the node does not enforce, and why.
 fn limits(node: &NodeView) -> String {
-    let of_text =
-        || crate::released::unenforced_limits(node.unlimited.as_deref().unwrap_or_default());
-    let unenforced = node.unenforced.clone().unwrap_or_else(of_text);
+    let Some(unenforced) = &node.unenforced else { return String::new() };
     let sentence = |what: &str, why: &str| match why.is_empty() {
         true => String::new(),
         false => format!("tasks may use {what}: {why}"),
@@ -223,9 +221,6 @@ mod tests {
             let unenforced = UnenforcedLimits { cores_and_memory: cores.into(), gpus: gpus.into() };
             limits(&NodeView::new(&Node { unenforced: Some(unenforced), ..Node::default() }))
         };
-        let unlimited = "--no-cgroup; GPUs: it is not root".into();
-        let released = NodeView::new(&Node { unlimited, ..Node::default() });
-        assert_eq!(limits(&released), shown("--no-cgroup", "it is not root"));
         assert_eq!(shown("", ""), "");
         assert_eq!(shown("--no-cgroup", ""), cores);
         assert_eq!(shown("", "it is not root"), gpus);

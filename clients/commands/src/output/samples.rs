@@ -282,8 +282,9 @@ pub(crate) fn health() -> ListHealthResponse {
 
 /// A rack is drained and a gang submitted.
 pub(crate) fn what_if() -> WhatIfResponse {
-    let job = |id, name: &str, becomes: &str, reason: &str| WhatIfJob {
+    let job = |id: u64, name: &str, becomes: &str, reason: &str| WhatIfJob {
         id,
+        label: id.to_string(),
         name: name.into(),
         becomes: becomes.into(),
         reason: reason.into(),

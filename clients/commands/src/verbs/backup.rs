@@ -141,7 +141,7 @@ pub(super) async fn take(session: &mut Session, args: BackupArgs) -> Outcome {
     let view = BackupView { missing_keys, ..check(temporary.path(), &file)? };
     if passphrase_file.is_some() && !view.has_keys {
         anyhow::bail!(
-            "the replica is too old to include its keys; upgrade it, or omit --passphrase-file"
+            "the backup lacks the keys that were requested; try again, or omit --passphrase-file"
         );
     }
     temporary.commit(&file, Flush::FileAndDirectory).with_context(cannot)?;

@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use rowen_api::v1::{ChangeJobResult, ChangeJobsRequest, change_jobs_request::Change};
-use rowen_client::{CallError, Client, is_unsupported, may_pass};
+use rowen_client::{CallError, Client, may_pass};
 use rowen_terminal::note;
 use rowen_views::JobChangedView;
 use tonic::{Code, Status};
@@ -26,28 +26,19 @@ const MAX_ATTEMPTS: u32 = 50;
 
 /// Applies `action` to the selected jobs and prints one result per job.
 pub(super) async fn apply(session: &mut Session, jobs: JobIdsArgs, action: Action) -> Outcome {
-    let selection = match jobs.selection()? {
-        Selection::Named(ids) => Selection::Named(expand_ranges(&mut session.client, ids).await?),
-        filter @ Selection::Filter(_) => filter,
+    let (ids, filter) = match jobs.selection()? {
+        Selection::Named(ids) => (expand_ranges(&mut session.client, ids).await?, None),
+        Selection::Filter(filter) => (Vec::new(), Some(filter)),
     };
-    let (ids, filter) = match &selection {
-        Selection::Named(ids) if !suits_bulk(ids, &action.change) => {
-            return one_by_one::apply(session, selection, &action).await;
-        }
-        Selection::Named(ids) => (ids.clone(), None),
-        Selection::Filter(filter) => (Vec::new(), Some(filter.clone())),
-    };
+    if filter.is_none() && !suits_bulk(&ids, &action.change) {
+        return one_by_one::apply(session, ids, &action).await;
+    }
     let change = Some(action.change.clone());
     // The log records an ID for each job instead of this one, so it must not use up a number of the session's client.
     let request = Some(rowen_api::v1::RequestId { client: rowen_client::random_id(), seq: 1 });
     let request = ChangeJobsRequest { request, ids, filter, change };
     let mut results = Vec::new();
-    let received = match receive(&mut session.client, &request, &mut results).await {
-        Err(error) if results.is_empty() && is_unsupported(&error) => {
-            return one_by_one::apply(session, selection, &action).await;
-        }
-        received => received,
-    };
+    let received = receive(&mut session.client, &request, &mut results).await;
     if received.is_ok() && results.is_empty() && request.filter.is_some() {
         note(NO_MATCH);
     }
@@ -128,14 +119,6 @@ fn rejection(result: &ChangeJobResult) -> Option<Status> {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn only_a_missing_rpc_causes_the_fallback() {
-        let check = |status: Status| is_unsupported(&status.into());
-        assert!(check(Status::unimplemented("")));
-        assert!(check(Status::permission_denied("this replica has no call /x; use a client")));
-        assert!(!check(Status::permission_denied("a viewer may not cancel jobs")));
-    }
 
     #[test]
     fn a_failed_result_keeps_its_code_and_reason() {

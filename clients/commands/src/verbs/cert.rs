@@ -170,10 +170,7 @@ fn revoke(global: &GlobalArgs, identity: &Identity, except: Option<PathBuf>) -> 
             asked_unix_ms: now_ms(),
         };
         let answer = session.client.revoke_certificates(request).await?;
-        let from_ms = match answer.holds_from_unix_ms {
-            0 if kept.is_none() => (now_ms() / 1_000 + 1) * 1_000, // an older build of the replica does not say it
-            from_ms => from_ms,
-        };
+        let from_ms = answer.holds_from_unix_ms;
         if kept.is_some_and(|kept| kept.issued_unix_ms < from_ms) {
             let from = moment::both(from_ms);
             anyhow::bail!(

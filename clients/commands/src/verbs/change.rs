@@ -96,11 +96,6 @@ pub(super) async fn set(session: &mut Session, args: SetArgs) -> Outcome {
         hang_restarts,
         choice,
     } = args;
-    if restarts.or(hang_restarts).is_some() {
-        let flag = if restarts.is_some() { "--restarts" } else { "--hang-restarts" };
-        super::source::require(&mut session.client, rowen_state::Feature::RestartLimits, flag)
-            .await?;
-    }
     let settings = Change::Set(JobSettings {
         name,
         queue,

@@ -1,12 +1,10 @@
 //! Filters jobs by owner, name and state, for all commands that accept multiple jobs.
 
 use clap::Args;
-use rowen_api::v1::{GetJobRequest, JobChoice, JobFilter, JobState, ListJobsRequest};
+use rowen_api::v1::{GetJobRequest, JobChoice, JobFilter, JobState};
 use rowen_client::{CallError, Client};
 use rowen_spec::TaskRange;
-use rowen_state::Feature;
 use rowen_views::has_ended;
-use tonic::Status;
 
 use crate::exit::UsageError;
 
@@ -96,15 +94,6 @@ impl ChoiceArgs {
     }
 }
 
-/// Rejects filters that a cluster of the first release would ignore.
-pub(super) fn check_filters(choice: &JobChoice, cluster_version: u32) -> Result<(), CallError> {
-    if cluster_version > 0 || *choice == JobChoice::default() {
-        return Ok(());
-    }
-    let why = "the cluster runs an older build, which cannot filter jobs by user, name or state";
-    Err(Status::unimplemented(why).into())
-}
-
 /// The id of the job with this name. A request that gives or takes away that name must use the id: if it is sent again, the
 /// name means something else.
 pub(super) async fn id_of(client: &mut Client, name: &str) -> Result<String, CallError> {
@@ -142,27 +131,6 @@ pub(super) async fn expand_ranges(
         all.extend(range.tasks(&existing));
     }
     Ok(all)
-}
-
-/// The cluster version. It is 0 if a replica of the first release answers.
-pub(super) async fn cluster_version(client: &mut Client) -> Result<u32, CallError> {
-    // No queue can have this name, so the list is empty.
-    let request = ListJobsRequest { queue: "-".to_owned(), ..ListJobsRequest::default() };
-    Ok(client.list_jobs(request).await?.cluster_version)
-}
-
-/// Refuses a request with new fields until all replicas are upgraded. Until then the leader may be one that drops them.
-pub(super) async fn needs_version_3(client: &mut Client, what: &str) -> anyhow::Result<()> {
-    needs(client, Feature::JobControl, what).await
-}
-
-/// Fails unless the cluster's version has `feature`.
-pub(super) async fn needs(client: &mut Client, feature: Feature, what: &str) -> anyhow::Result<()> {
-    anyhow::ensure!(
-        feature.is_in(cluster_version(client).await?),
-        "the cluster runs an older build, which would ignore some settings of {what}; upgrade it first"
-    );
-    Ok(())
 }
 
 /// Several jobs.

@@ -195,9 +195,6 @@ async fn status(session: &mut Session, args: WatchArgs) -> Outcome {
 async fn remove(session: &mut Session, args: RemoveArgs) -> Outcome {
     let request = RemoveReplicaRequest { request: None, id: args.id };
     let removed = session.client.remove_replica(request).await?;
-    if !removed.has_left {
-        wait_until_left(&mut session.client, args.id).await?;
-    }
     let text = format!(
         "Removed replica {} from the cluster. Its ID is never reused, and you can delete its data \
          directory.",
@@ -206,21 +203,6 @@ async fn remove(session: &mut Session, args: RemoveArgs) -> Outcome {
     session.done(
         &ReplicaChangedView { replica: args.id, index: Some(removed.index), leader: None },
         &text,
-    )
-}
-
-/// Waits for a removal that a leader older than 0.5.0 has only begun.
-async fn wait_until_left(client: &mut Client, id: u64) -> anyhow::Result<()> {
-    for _ in 0..40 {
-        let request = GetStatusRequest { skip_invariants: true, ..GetStatusRequest::default() };
-        if client.get_status(request).await?.replicas.iter().all(|replica| replica.id != id) {
-            return Ok(());
-        }
-        tokio::time::sleep(Duration::from_millis(250)).await;
-    }
-    anyhow::bail!(
-        "replica {id} is marked for removal, but has not left yet; keep it and its data directory until \
-         `rowen cluster status` no longer lists it"
     )
 }
 
@@ -249,8 +231,7 @@ async fn wait_for_election(
     for _ in 0..40 {
         let request = GetStatusRequest { skip_invariants: true, ..GetStatusRequest::default() };
         let status = client.get_status(request).await.ok()?;
-        // A leader older than 0.5.0 sends no term.
-        let is_later = transfer.term > 0 && status.term > transfer.term;
+        let is_later = status.term > transfer.term;
         if let Some(leader) =
             status.replicas.iter().find(|one| one.leader && (is_later || one.id == transfer.to))
         {
@@ -262,17 +243,7 @@ async fn wait_for_election(
 }
 
 async fn set_timing(session: &mut Session, args: TimingRequest) -> Outcome {
-    let request = args.message(None);
-    let change = request.change.unwrap_or_default();
-    if change.default_tolerance_ms.or(change.default_failure_notice_ms).is_some() {
-        let feature = rowen_state::Feature::DefaultTolerance;
-        super::source::require(&mut session.client, feature, "the defaults for recovery").await?;
-    }
-    if change.default_keep_warm.is_some() {
-        let feature = rowen_state::Feature::WarmInstances;
-        super::source::require(&mut session.client, feature, "--default-keep-warm").await?;
-    }
-    let answer = session.client.set_timing(request).await?;
+    let answer = session.client.set_timing(args.message(None)).await?;
     let view = TimingChangedView::new(&answer);
     let text = format!(
         "In effect since log index {}: node lease {} ms, heartbeat {} ms, kill time {} ms, drift \
@@ -292,7 +263,7 @@ async fn set_timing(session: &mut Session, args: TimingRequest) -> Outcome {
 
 async fn set_clock(session: &mut Session, args: ClockArgs) -> Outcome {
     let mut now_ms = now_ms();
-    // The client applies the limit, so that it also holds with an older leader and when the request is retried.
+    // The client applies the limit, so that it also holds when the request is retried.
     if let Some(limit) = args.at_most {
         let request = GetStatusRequest { skip_invariants: true, ..GetStatusRequest::default() };
         let cluster_ms = session.client.get_status(request).await?.now_ms;

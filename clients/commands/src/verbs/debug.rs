@@ -145,12 +145,10 @@ async fn all_jobs(
         let after_id = all.jobs.last().map_or(0, |job| job.id);
         let request =
             ListJobsRequest { all: true, after_id, limit: JOBS_PER_CALL, ..Default::default() };
-        let mut page = match list(request).await {
+        let page = match list(request).await {
             Ok(page) => page,
             Err(error) => return (all, Some(error)),
         };
-        // An older replica ignores the cursor and the limit.
-        page.jobs.retain(|job| job.id > after_id);
         let is_last = page.jobs.len() != JOBS_PER_CALL as usize;
         (all.index, all.cluster_version) = (page.index, page.cluster_version);
         all.jobs.extend(page.jobs);
@@ -183,15 +181,14 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn every_job_is_listed_once_whether_or_not_the_replica_supports_pages() {
+    async fn every_job_is_listed_once() {
         let size = u64::from(JOBS_PER_CALL);
         for count in [0, size, 2 * size + 1] {
             let paged = all_jobs(async |asked| {
                 page((asked.after_id + 1..=count).take(asked.limit as usize))
             });
-            for (list, error) in [paged.await, all_jobs(async |_| page(1..=count)).await] {
-                assert!(error.is_none() && list.jobs.iter().map(|job| job.id).eq(1..=count));
-            }
+            let (list, error) = paged.await;
+            assert!(error.is_none() && list.jobs.iter().map(|job| job.id).eq(1..=count));
         }
     }
 

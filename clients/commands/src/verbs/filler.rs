@@ -3,18 +3,16 @@
 
 use clap::{Args, Subcommand};
 use rowen_api::v1::{
-    CachedFile, ChangeFillerRequest, DeployFillerRequest, DrainFillerRequest, FillerSpec,
-    GetFillerRequest, ListFillersRequest, ListModelsRequest, Probe, ReadFillerStoryRequest,
-    ReadInstanceLogsRequest, RemoveFillerRequest,
+    ChangeFillerRequest, DeployFillerRequest, DrainFillerRequest, FillerSpec, GetFillerRequest,
+    ListFillersRequest, ListModelsRequest, ReadFillerStoryRequest, ReadInstanceLogsRequest,
+    RemoveFillerRequest,
     change_filler_request::{Change, Promote, Restart, Rollback, Scale},
 };
 use rowen_client::{Client, now_ms};
 use rowen_spec::{FillerFile, Kind, Source};
-use rowen_state::Feature;
 use rowen_terminal::note;
 use rowen_views::{FillerChangedView, FillerListView, FillerSpecView, FillerView};
 
-use super::choice::{cluster_version, needs_version_3};
 use super::endpoints::{self, EndpointsArgs};
 use super::file::{FileArgs, ValidateArgs, check_each};
 use super::log_sink::Sink;
@@ -206,19 +204,6 @@ async fn deploy(session: &mut Session, args: DeployArgs) -> Outcome {
     }
     let spec = reviewed(&source, &std::env::current_dir()?)?;
     let name = spec.name.clone();
-    if args.canary || is_new(&spec) {
-        needs_version_3(&mut session.client, "this deployment").await?;
-    }
-    if needs_hosted_models(&spec) {
-        anyhow::ensure!(
-            Feature::HostedModels.is_in(cluster_version(&mut session.client).await?),
-            "the cluster runs an older build, which would ignore `serve` or settings of `cache`; upgrade it first"
-        );
-    }
-    if spec.serve.as_ref().and_then(|serve| serve.autoscale?.keep_warm).is_some() {
-        let setting = "serve.autoscale.keep_warm";
-        super::source::require(&mut session.client, Feature::WarmInstances, setting).await?;
-    }
     let (model, has_secrets) =
         (spec.serve.as_ref().map(|serve| serve.model.clone()), !spec.secrets.is_empty());
     let request = DeployFillerRequest { request: None, spec: Some(spec), canary: args.canary };
@@ -260,25 +245,6 @@ async fn warn_if_unpriced(client: &mut Client, model: &str) {
              `rowen model price {model} --input DOLLARS --output DOLLARS`"
         ));
     }
-}
-
-/// Whether a filler has settings that replicas of release 0.2.0 would silently drop.
-fn needs_hosted_models(spec: &FillerSpec) -> bool {
-    let is_new = |file: &CachedFile| {
-        file.private || !file.token_secret.is_empty() || file.from.starts_with("hf://")
-    };
-    spec.serve.is_some() || spec.cache.iter().any(is_new)
-}
-
-/// Whether a filler has fields that replicas of the first release drop without a word.
-fn is_new(spec: &FillerSpec) -> bool {
-    let is_patient = |probe: &Probe| {
-        [probe.failures.into(), probe.timeout_ms, probe.replace_after_ms, probe.start_limit_ms]
-            != [0; 4]
-    };
-    [&spec.queue, &spec.spread, &spec.container].iter().any(|text| !text.is_empty())
-        || !(spec.node_labels.is_empty() && spec.cache.is_empty() && spec.secrets.is_empty())
-        || spec.readiness.as_ref().is_some_and(is_patient)
 }
 
 async fn change(session: &mut Session, name: &str, change: Change, done: &str) -> Outcome {

@@ -17,7 +17,7 @@ use rowen_spec::{CLOSED_LABEL, Site, SiteFiles, SiteQueue, convert_site, merge_f
 use rowen_topology::{FabricRecord, Inventory, import::MAX_BYTES};
 use rowen_views::{FoundView, ImportedQueueView, ImportedTenantView, SlurmImportView};
 
-use super::queue::{QueueSetArgs, changed, check_support};
+use super::queue::{QueueSetArgs, changed};
 use super::session::client;
 use crate::exit::{DONE, Outcome};
 use crate::global::GlobalArgs;
@@ -104,7 +104,6 @@ async fn apply(client: &mut Client, site: &mut Site) -> Result<()> {
     }
     let default = confined_default(site, &existing)?;
     let specs = [Vec::from_iter(default), queue_specs(&site.queues, existing)?].concat();
-    check_support(client, &specs).await?;
     let fabric = merge_fabric(current.clone(), &site.fabric);
     if fabric != current {
         let fabric = Some(fabric_to_proto(&fabric));

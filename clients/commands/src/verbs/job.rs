@@ -16,7 +16,7 @@ use rowen_views::{JobListView, JobView, WhyView};
 use super::action::Action;
 use super::bulk;
 use super::change::{self, SetArgs, SignalArgs};
-use super::choice::{ChoiceArgs, JobIdsArgs, check_filters, cluster_version};
+use super::choice::{ChoiceArgs, JobIdsArgs};
 use super::file::ValidateArgs;
 use super::idle::{self, IdleArgs};
 use super::logs::{self, LogsArgs};
@@ -223,7 +223,6 @@ pub(super) async fn list(session: &mut Session, args: JobListArgs) -> Outcome {
         && (columns.iter().any(|column| column.is_usage()) || (out.is_csv() && columns.is_empty()));
     let fetch = async |client: &mut Client| {
         let answer = listed(client, &request, shows_usage).await?;
-        check_filters(&choice.choice(), answer.cluster_version)?;
         Ok(JobListView::new(&answer))
     };
     let text = |view: &JobListView| match out.is_csv() {
@@ -251,14 +250,9 @@ async fn listed(
 /// `job history`.
 pub(super) async fn history(session: &mut Session, args: HistoryArgs) -> Outcome {
     let (out, columns) = (session.out, args.shown.columns);
-    // Replicas of the first release choose by ROLE/NAME, and by nothing else.
-    let mut choice = args.choice;
-    let version = cluster_version(&mut session.client).await?;
-    let user = if version == 0 { choice.user.take().unwrap_or_default() } else { String::new() };
-    check_filters(&choice.choice(), version)?;
+    let choice = args.choice;
     let request = ListEndedJobsRequest {
         since_ms: now_ms().saturating_sub(args.since.as_millis() as u64),
-        user,
         steps: args.steps,
         tasks: args.shown.tasks,
         tenant: choice.tenant(),

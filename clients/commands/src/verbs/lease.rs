@@ -11,7 +11,6 @@ use rowen_api::v1::{
 };
 use rowen_client::{CallError, Client};
 use rowen_terminal::note;
-use tonic::Code;
 
 use super::session::{Session, WatchArgs};
 use crate::exit::{Outcome, UsageError};
@@ -253,16 +252,7 @@ async fn review(
         Change::Extend(extend) => get(&mut session.client, extend.id).await?.amount_micros,
         Change::Buy(_) => 0,
     };
-    let lease =
-        match session.client.preview_lease(PreviewLeaseRequest { change: Some(change) }).await {
-            // Replicas of release 0.2.0 have no preview.
-            Err(CallError::Refused { status })
-                if status.code() == Code::Unimplemented && !consent.dry_run =>
-            {
-                return Ok(None);
-            }
-            answer => answer?,
-        };
+    let lease = session.client.preview_lease(PreviewLeaseRequest { change: Some(change) }).await?;
     let micros = lease.amount_micros.saturating_sub(before_micros);
     match consent.dry_run {
         true => return session.done(&lease, &output::preview(&lease, micros)).map(Some),

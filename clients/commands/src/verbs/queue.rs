@@ -3,12 +3,10 @@
 use anyhow::Context as _;
 use clap::{Args, FromArgMatches as _, Subcommand};
 use rowen_api::v1::{
-    DescribeQueuesRequest, ListLimitsRequest, ListQueuesRequest, Queue, QueueLimits, QueuePolicy,
-    QueueSpec, RemoveQueueRequest, SetQueueRequest,
+    ListLimitsRequest, ListQueuesRequest, Queue, QueueSpec, RemoveQueueRequest, SetQueueRequest,
 };
 use rowen_client::Client;
 use rowen_spec::requests::QueueRequest;
-use rowen_state::Feature;
 use rowen_terminal::note;
 use rowen_views::{LimitListView, LimitUsageView, QueueChangedView, QueueListView};
 
@@ -125,7 +123,6 @@ async fn show(session: &mut Session, QueueNameArgs { name }: QueueNameArgs) -> O
 }
 
 async fn limits(session: &mut Session, args: QueueLimitsArgs) -> Outcome {
-    super::source::require(&mut session.client, Feature::JobLimits, "queue limits").await?;
     let mine = args.user.is_none() && !args.all_users;
     let (queue, user) = (args.name.unwrap_or_default(), args.user.unwrap_or_default());
     let all = LimitListView::new(
@@ -146,7 +143,6 @@ async fn set(session: &mut Session, args: QueueSetArgs) -> Outcome {
     let before = specs.into_iter().find(|spec| spec.name == args.name);
     let new = before.is_none();
     let spec = changed(before.unwrap_or_default(), &args);
-    check_support(&mut session.client, std::slice::from_ref(&spec)).await?;
     let name = args.name.as_str();
     let request = SetQueueRequest { request: None, spec: Some(spec) };
     let index = session.client.set_queue(request).await?.index;
@@ -158,38 +154,6 @@ async fn set(session: &mut Session, args: QueueSetArgs) -> Outcome {
 /// The settings of a queue after `queue set`.
 pub(super) fn changed(spec: QueueSpec, args: &QueueSetArgs) -> QueueSpec {
     args.settings.clone().apply(&args.name, spec)
-}
-
-/// Fails if a queue has a policy that the cluster cannot store. An older replica would ignore it without an error.
-pub(super) async fn check_support(client: &mut Client, specs: &[QueueSpec]) -> anyhow::Result<()> {
-    if specs
-        .iter()
-        .filter_map(|spec| spec.limits.as_ref())
-        .any(|limits| *limits != QueueLimits::default())
-    {
-        return super::source::require(client, Feature::JobLimits, "a limit on jobs or GPU-hours")
-            .await;
-    }
-    let policies = || specs.iter().filter_map(|spec| spec.policy.as_ref());
-    if policies().all(|policy| *policy == QueuePolicy::default()) {
-        return Ok(());
-    }
-    if policies().any(|policy| policy.checkpoint_on_notice_gpus > 0) {
-        return super::source::require(
-            client,
-            Feature::CheckpointOnNotice,
-            "--checkpoint-on-notice-gpus",
-        )
-        .await;
-    }
-    let request = DescribeQueuesRequest { queues: vec!["default".into()], ..Default::default() };
-    let cluster = client.describe_queues(request).await?;
-    anyhow::ensure!(
-        cluster.is_some_and(|cluster| Feature::QueuePolicies.is_in(cluster.cluster_version)),
-        "the cluster runs an older build, whose queues have no time limits, defaults or account lists; \
-         upgrade all replicas first"
-    );
-    Ok(())
 }
 
 async fn remove(session: &mut Session, QueueNameArgs { name }: QueueNameArgs) -> Outcome {

@@ -251,17 +251,8 @@ pub(super) async fn spec(session: &mut Session, args: &JobSource) -> anyhow::Res
         source.set("command", Value::from(words))?;
     }
     let mut spec = JobFile::spec(&source, &std::env::current_dir()?)?;
-    if spec.failure_notice_ms.is_some() {
-        require(client, rowen_state::Feature::FailureNotices, "failure_notice").await?;
-    }
-    if spec.checkpoint_on_notice == Some(true) {
-        require(client, rowen_state::Feature::CheckpointOnNotice, "checkpoint_on_notice").await?;
-    }
     if spec.share_logs {
         require(client, rowen_state::Feature::SharedLogs, "share_logs").await?;
-    }
-    if spec.checkpoint_resets_restarts {
-        require(client, rowen_state::Feature::RestartLimits, "checkpoint_resets_restarts").await?;
     }
     rowen_spec::review(&source, &spec).iter().for_each(note);
     spec.environment = environment(args, &source);
@@ -282,8 +273,8 @@ fn check_cluster(cluster: &ClusterArgs, source: &Source) -> anyhow::Result<()> {
     Err(UsageError(text).into())
 }
 
-/// Fails if the cluster lacks the feature that `setting` needs. An older replica would ignore it without an error.
-pub(super) async fn require(
+/// For 0.6.0: fails if the cluster lacks the feature that `setting` needs. Its replicas would ignore the setting.
+async fn require(
     client: &mut Client,
     feature: rowen_state::Feature,
     setting: &str,
@@ -292,7 +283,7 @@ pub(super) async fn require(
     let request = rowen_api::v1::DescribeQueuesRequest { queues, ..Default::default() };
     let cluster = client.describe_queues(request).await?;
     anyhow::ensure!(
-        cluster.is_some_and(|cluster| feature.is_in(cluster.cluster_version)),
+        feature.is_in(cluster.cluster_version),
         "{setting}: needs cluster version {}; upgrade all replicas first",
         feature.since()
     );
@@ -303,7 +294,7 @@ pub(super) async fn require(
 pub(super) async fn fit(client: &mut Client, source: &mut Source) -> anyhow::Result<()> {
     let Some(script) = source.script() else { return Ok(()) };
     let cluster = client.describe_queues(script.question()).await?;
-    Ok(source.fit(cluster.as_ref())?)
+    Ok(source.fit(&cluster)?)
 }
 
 /// The name and value that an `--env` option sets.

@@ -1,6 +1,6 @@
 //! Determines whether a job has started or can never start, and waits for either.
 
-use rowen_api::v1::{Job, JobState, Reason};
+use rowen_api::v1::{Job, JobState};
 use rowen_client::CallError;
 use rowen_terminal::note;
 use rowen_views::has_ended;
@@ -26,5 +26,5 @@ pub(super) fn started(job: &Job) -> bool {
 
 /// Whether a job cannot start, however long it waits.
 pub(super) fn never_starts(job: &Job) -> bool {
-    job.why.as_ref().is_some_and(Reason::never_starts)
+    job.why.as_ref().is_some_and(|why| why.can_never_start)
 }

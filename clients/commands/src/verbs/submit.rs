@@ -11,11 +11,10 @@ use rowen_api::v1::{
 };
 use rowen_client::CallError;
 use rowen_spec::{Flags, JobFile, Source};
-use rowen_state::Feature;
 use rowen_terminal::{line, note};
 use rowen_views::{JobSpecView, PlanView, SubmittedView};
 
-use super::choice::{id_of, needs, needs_version_3};
+use super::choice::id_of;
 use super::file::{ValidateArgs, check_each};
 use super::follow::{self, is_undecided};
 use super::session::Session;
@@ -133,15 +132,6 @@ pub(super) async fn send(
     session: &mut Session,
     mut spec: JobSpec,
 ) -> anyhow::Result<SubmitJobResponse> {
-    if spec.any_dependency || rowen_spec::appends_to_shared_file(&spec) {
-        needs(&mut session.client, Feature::SlurmJobs, "this job").await?;
-    } else if spec.progress.is_some() {
-        needs(&mut session.client, Feature::ProgressDeadlines, "a progress deadline").await?;
-    } else if !spec.kind.is_empty() {
-        needs(&mut session.client, Feature::Steps, "this job").await?;
-    } else if is_new(&spec) {
-        needs_version_3(&mut session.client, "this job").await?;
-    }
     for parent in spec.after.iter_mut().filter(|parent| parent.job == spec.name) {
         parent.job = id_of(&mut session.client, &parent.job).await?;
     }
@@ -151,25 +141,6 @@ pub(super) async fn send(
     let accepted = session.client.submit_job(request).await?;
     accepted.warnings.iter().for_each(|warning| note(&format!("warning: {warning}")));
     Ok(accepted)
-}
-
-/// Whether a job has fields that replicas of the first release drop without a word.
-fn is_new(spec: &JobSpec) -> bool {
-    let texts = [
-        &spec.script,
-        &spec.container,
-        &spec.output,
-        &spec.error,
-        &spec.array,
-        &spec.only_nodes,
-        &spec.exclude_nodes,
-    ];
-    texts.iter().any(|text| !text.is_empty())
-        || !spec.environment.is_empty()
-        || !spec.secrets.is_empty()
-        || spec.signal.is_some()
-        || spec.requeue_at_limit
-        || is_put_off(spec)
 }
 
 /// Whether a job asks not to start at once.
@@ -182,7 +153,7 @@ async fn lasting_obstacle(session: &mut Session, spec: JobSpec) -> Option<String
     let request = PlanJobRequest { spec: Some(rowen_spec::plan_spec(spec)) };
     let plan =
         tokio::time::timeout(PLAN_TIMEOUT, session.client.plan_job(request)).await.ok()?.ok()?;
-    plan.why.is_some_and(|why| why.never_starts()).then_some(plan.reason)
+    plan.why.is_some_and(|why| why.can_never_start).then_some(plan.reason)
 }
 
 /// The job once the planner has considered it. An error must not fail the command, since the job is submitted.

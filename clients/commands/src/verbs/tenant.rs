@@ -164,9 +164,6 @@ async fn export(
             Some(CallError::Refused { status }) if status.code() == Code::PermissionDenied => {
                 Ok(omitted(part.name, "not-permitted", status.message()))
             }
-            Some(CallError::Refused { status }) if status.code() == Code::Unimplemented => Ok(
-                omitted(part.name, "not-stored", "the cluster's version does not have this data"),
-            ),
             _ => Err(error),
         };
     }

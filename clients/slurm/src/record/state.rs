@@ -74,11 +74,11 @@ fn code(job: &Job) -> &str {
 }
 
 fn stop_kind(job: &Job) -> StopKind {
-    job.why.as_ref().map_or(StopKind::Other, Reason::stop_kind)
+    job.why.as_ref().map_or(StopKind::Other, Reason::stop)
 }
 
 fn end_cause(job: &Job) -> EndCause {
-    job.why.as_ref().map_or(EndCause::Other, |why| why.worker_cause(&job.reason))
+    job.why.as_ref().map_or(EndCause::Other, Reason::end_cause)
 }
 
 impl Record<'_> {

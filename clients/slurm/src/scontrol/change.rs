@@ -4,9 +4,8 @@ use std::collections::BTreeSet;
 
 use anyhow::{Context as _, bail, ensure};
 use rowen_api::v1::{
-    ChangeJobRequest, CordonNodeRequest, DescribeQueuesRequest, DrainNodeRequest, GetJobRequest,
-    JobSettings, JobState, RequeueJobRequest, UndrainNodeRequest, change_job_request,
-    change_jobs_request::Change,
+    ChangeJobRequest, CordonNodeRequest, DrainNodeRequest, GetJobRequest, JobSettings, JobState,
+    RequeueJobRequest, UndrainNodeRequest, change_job_request, change_jobs_request::Change,
 };
 use tokio::signal::unix::{SignalKind, signal};
 
@@ -18,8 +17,6 @@ use crate::{
     scancel,
 };
 
-/// The first cluster version that can change a job's dependencies, start time and Slurm attributes.
-const CONDITIONS_VERSION: u32 = 5;
 /// How often `requeuehold` stops a job again that has restarted before it was held.
 const RESTARTS: u32 = 3;
 
@@ -201,15 +198,6 @@ pub(super) async fn update(command: &mut Command, words: &[String]) -> Outcome {
 }
 
 async fn update_jobs(command: &mut Command, ids: &[String], new: JobSettings) -> Outcome {
-    if settings::are_recent(&new) {
-        let request =
-            DescribeQueuesRequest { queues: vec!["default".into()], ..Default::default() };
-        let cluster = command.client.describe_queues(request).await?;
-        ensure!(
-            cluster.is_some_and(|cluster| cluster.cluster_version >= CONDITIONS_VERSION),
-            "the cluster runs an older build, which does not support this change; upgrade it first"
-        );
-    }
     if new.after.is_none() {
         return apply(command, ids, Change::Set(new)).await;
     }

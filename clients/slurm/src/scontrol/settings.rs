@@ -60,14 +60,3 @@ fn time_limit(text: &str) -> Result<TimeLimit, String> {
         _ => TimeLimit::TimeLimitMs(ms(text)?),
     })
 }
-
-/// Whether the settings need a cluster of version 5. An older server would ignore them.
-pub(super) fn are_recent(settings: &JobSettings) -> bool {
-    let JobSettings { after, begin_ms, exclude_nodes, nice, comment, time_limit, .. } = settings;
-    after.is_some()
-        || begin_ms.is_some()
-        || exclude_nodes.is_some()
-        || nice.is_some()
-        || comment.is_some()
-        || matches!(time_limit, Some(TimeLimit::LessTimeMs(_)))
-}

@@ -2,7 +2,7 @@
 
 use rowen_api::v1::{DescribeQueuesRequest, DescribeQueuesResponse, NodeClass, QueueNodes};
 use rowen_convert::expand_names;
-use rowen_state::{Feature, MAX_ROLES};
+use rowen_state::MAX_ROLES;
 
 use super::{
     features::{self, Selection},
@@ -93,12 +93,11 @@ impl Request<'_> {
     }
 
     /// Whether the job has several components, and nothing that only a single gang supports.
-    fn may_have_roles(&self, cluster: Option<&DescribeQueuesResponse>) -> bool {
+    fn may_have_roles(&self) -> bool {
         self.components.len() > 1
             && self.is_batch
             && self.flags.workers.or(self.flags.gpus).is_none()
             && !self.first().has("array")
-            && cluster.is_none_or(|cluster| Feature::Roles.is_in(cluster.cluster_version))
     }
 
     /// Each component as a job of its own.
@@ -134,7 +133,7 @@ impl Request<'_> {
     }
 
     /// The option that has no effect unless the cluster is described.
-    pub(super) fn needs_cluster(&self) -> Option<&'static str> {
+    fn needs_cluster(&self) -> Option<&'static str> {
         let has_features = self.constraint().is_ok_and(|constraint| !constraint.is_empty());
         let option =
             ["reservation", "constraint"].into_iter().find(|one| self.first().text(one).is_some());
@@ -150,7 +149,7 @@ impl Request<'_> {
         // A job with too many different components for roles remains a single gang.
         let kind = |part: Request<'_>| (part.wanted(&mut Vec::new()).ok(), part.own_question());
         let kinds = || Vec::from_iter(self.parts().map(kind)).chunk_by(|a, b| a == b).count();
-        if !self.may_have_roles(cluster) || kinds() > MAX_ROLES {
+        if !self.may_have_roles() || kinds() > MAX_ROLES {
             return self.choose_gang(cluster, "", notes);
         }
         let answers =
@@ -161,9 +160,6 @@ impl Request<'_> {
             let (mut parts, mut own_notes, mut answers) = (Vec::new(), Vec::new(), answers());
             for alike in requests.chunk_by(|a, b| a.own_question() == b.own_question()) {
                 let answer = answers.next();
-                if answer.is_none() && cluster.is_some() {
-                    return self.choose_gang(cluster, "", notes); // The server runs an older build.
-                }
                 for request in alike {
                     parts.push(request.choose_gang(answer, preferred, &mut own_notes)?);
                 }

@@ -45,7 +45,7 @@ pub fn is_slurm_job(spec: &JobSpec) -> bool {
     RunOptions::marks_slurm_job(&spec.slurm)
 }
 
-/// Adds a message at the end of any kind of job. Requires cluster version 6.
+/// Adds a message at the end of any kind of job.
 pub fn request_mail(spec: &mut JobSpec, recipients: &str) -> Result<(), String> {
     let earlier = spec.slurm.get(MAIL_USER).into_iter().flat_map(|list| list.split(','));
     let all: BTreeSet<&str> = earlier.chain(recipients.split(',')).map(str::trim).collect();

@@ -67,14 +67,15 @@ fn sizes_are_those_of_slurm() {
     check("-O -n 8 -c 2 -N 2 -G 2", [2, 1, 2, 0]);
     check("-N 2 -c 2 --mem=1G", [2, 0, 0, 0]);
     check("--tres-per-task=cpu=3,gres/gpu=2 -n 2", [1, 4, 6, 0]);
-    check("-N 1 -c 2;hetjob;-N 1 --gres=gpu:1", [2, 1, 2, 0]);
+    // An array cannot have roles, so it remains one gang.
+    check("-N 1 -c 2 --array=1-2;hetjob;-N 1 --gres=gpu:1", [2, 1, 2, 0]);
 }
 
 #[test]
 fn components_become_roles() {
     let roles = |lines: &str| {
         let (_, mut script) = sbatch(lines).unwrap();
-        let mut cluster = DescribeQueuesResponse { cluster_version: 5, ..cluster() };
+        let mut cluster = cluster();
         cluster.queues.remove(0);
         script.resolve("job.sh", Some(&cluster)).unwrap().remove("roles")
     };
@@ -159,7 +160,7 @@ fn an_error_names_the_option_and_its_line() {
     check("--gres=nvme:1", "--gres: Invalid feature specification");
     check("--mem=1G --mem-per-cpu=1G", "mutually exclusive");
     check("-N 2 -n 9 --ntasks-per-node=4", "--ntasks: exceeds");
-    check("-p a;hetjob;-p b", "line 4: --partition: must be the same");
+    check("-p a --array=1-2;hetjob;-p b", "line 4: --partition: must be the same");
     check("-t 1x", "--time: \"1x\" is not a time");
     check("--open-mode=keep", "use append or truncate");
 }
@@ -177,7 +178,7 @@ fn a_difference_from_slurm_produces_a_note() {
         "these options are ignored: --nice, --propagate"
     );
     assert!(notes("-N 2 -G 3", true).contains("receives 4"));
-    assert!(notes("-c 1;hetjob;-c 2", true).contains("largest request"));
+    assert!(notes("-c 1 --array=1-2;hetjob;-c 2", true).contains("largest request"));
     assert!(notes("-o $USER.out", true).contains("used as written"));
     assert!(notes("-N 2 --ntasks-per-node=4", false).contains("processes_per_worker=4"));
 }

@@ -7,7 +7,7 @@ use tokio::time::timeout;
 
 use super::{
     allocation,
-    gpu::{Discovery, Gpu, Usage},
+    gpu::{Discovery, Usage},
 };
 use crate::process;
 
@@ -18,9 +18,7 @@ pub(crate) const PROBE_LIMIT: Duration = Duration::from_secs(60);
 pub async fn discover(exe: &Path) -> Discovery {
     let none = |why| Discovery { note: Some(format!("no GPU: {why}")), ..Discovery::default() };
     crate::driver_root::refresh().await;
-    let mut found = ask(exe, &[]).await.unwrap_or_else(none);
-    found.gpus.iter_mut().for_each(Gpu::convert_released);
-    found
+    ask(exe, &[]).await.unwrap_or_else(none)
 }
 
 /// Hides all GPUs from this process except those in `list`, which is the `CUDA_VISIBLE_DEVICES` of a Slurm job.

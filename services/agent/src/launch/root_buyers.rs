@@ -1,7 +1,7 @@
 //! Whether this node can separate a buyer's jobs and SSH shells from the agent and from earlier users.
 //!
 //! The agent reports its policy so that the leader can reject a sale, and enforces it at every launch. Enforcement does
-//! not depend on the leader, which may be of an older release or may move a lease to this node after the sale.
+//! not depend on the leader, which may move a lease to this node after the sale.
 
 use std::time::Duration;
 

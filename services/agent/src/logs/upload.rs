@@ -15,9 +15,8 @@ use crate::{launch::cache::Cache, stream};
 
 /// The route by which a log reaches the replica.
 pub(crate) struct Way {
-    /// The replica's address and connector. `None` if the replica is an older build, which accepts logs only on the
-    /// heartbeat stream.
-    pub(crate) apart: Option<(String, Connector)>,
+    /// The replica's address and connector.
+    pub(crate) apart: (String, Connector),
     /// The queue for logs that are sent on the heartbeat stream.
     pub(crate) among_others: mpsc::Sender<AgentMessage>,
 }
@@ -40,22 +39,17 @@ impl Way {
 
     /// Sends chunks until the channel closes or the replica cancels the read.
     pub(crate) async fn send(self, mut chunks: mpsc::Receiver<LogChunk>) {
-        if let Some((server, connector)) = &self.apart {
-            match stream::dial::connect(server, connector).await {
-                Ok(channel) => {
-                    let chunks = ReceiverStream::new(chunks);
-                    if let Err(status) = AgentServiceClient::new(channel).send_log(chunks).await {
-                        tracing::debug!(
-                            server,
-                            why = status.message(),
-                            "a log upload was interrupted"
-                        );
-                    }
-                    return;
+        let (server, connector) = &self.apart;
+        match stream::dial::connect(server, connector).await {
+            Ok(channel) => {
+                let chunks = ReceiverStream::new(chunks);
+                if let Err(status) = AgentServiceClient::new(channel).send_log(chunks).await {
+                    tracing::debug!(server, why = status.message(), "a log upload was interrupted");
                 }
-                Err(error) => tracing::debug!(
-                    "sending a log over the heartbeat connection instead: {error:#}"
-                ),
+                return;
+            }
+            Err(error) => {
+                tracing::debug!("sending a log over the heartbeat connection instead: {error:#}")
             }
         }
         while let Some(chunk) = chunks.recv().await {

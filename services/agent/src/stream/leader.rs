@@ -67,8 +67,7 @@ impl Leader {
 
     /// Whether GPU health must be sent now. If so, this schedules the next report.
     pub fn is_health_due(&mut self, now: u64) -> bool {
-        let hears = self.welcome.is_some_and(|welcome| welcome.hears_gpu_health);
-        let is_due = hears && now >= self.health_at_ms;
+        let is_due = self.welcome.is_some() && now >= self.health_at_ms;
         if is_due {
             self.health_at_ms = now + HEALTH_MS;
         }
@@ -88,8 +87,7 @@ impl Leader {
     /// The route for sending a log to the leader.
     pub(crate) fn way_of_log(&self, connector: &Connector) -> Option<Way> {
         let outbox = self.outbox.as_ref()?;
-        let takes_logs = self.welcome.as_ref().is_some_and(|welcome| welcome.takes_logs);
-        let apart = takes_logs.then(|| (outbox.server.clone(), connector.clone()));
+        let apart = (outbox.server.clone(), connector.clone());
         Some(Way { apart, among_others: outbox.logs.clone() })
     }
 
@@ -128,7 +126,7 @@ mod tests {
         assert!(!leader.is_heartbeat_due(5_000));
         leader.welcomed(Welcome { heartbeat_ms: 1_000, ..Welcome::default() });
         assert!(leader.is_heartbeat_due(5_000) && !leader.is_heartbeat_due(5_999));
-        assert!(leader.is_heartbeat_due(6_000) && !leader.is_health_due(6_000));
+        assert!(leader.is_heartbeat_due(6_000) && leader.is_health_due(6_000));
         leader.disconnected();
         assert!(!leader.is_heartbeat_due(9_000));
     }

@@ -86,18 +86,13 @@ fn pause_ms(before: u32) -> u64 {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{released, user};
+    use crate::user;
 
-    /// Replicas up to cluster version 6 classify the message, and later ones use the cause.
     #[test]
-    fn the_cause_of_a_failed_launch_agrees_with_its_message() {
+    fn a_failed_launch_has_a_cause() {
         let check = |error: anyhow::Error, expect: EndCause| {
             let (message, cause) = describe(&error);
-            assert_eq!(
-                (cause, released::end_causes(&message, true).0),
-                (expect, expect),
-                "{message}"
-            );
+            assert_eq!(cause, expect, "{message}");
         };
         let find = |rule, name| user::find(&user::Name::of(rule, "lab", name).unwrap());
         check(find("{user}", "no-such-user").unwrap_err(), EndCause::NoAccount);

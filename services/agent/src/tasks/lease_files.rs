@@ -21,12 +21,8 @@ pub(super) const RETIRED_KEYS: &str = "retired_keys";
 
 /// Brings the files in `dir` up to date.
 pub(super) fn write(dir: &Path, task: &DesiredTask) -> io::Result<()> {
-    // A leader of release 0.2.0 sends only the keys, in a variable.
     let LeaseAccess { authorized_keys, peers, peer_key, .. } =
-        task.lease_access.clone().unwrap_or_else(|| LeaseAccess {
-            authorized_keys: task.env.get("ROWEN_SSH_KEYS").into_iter().cloned().collect(),
-            ..LeaseAccess::default()
-        });
+        task.lease_access.clone().unwrap_or_default();
     let reachable = peers.iter().filter(|peer| peer.ssh_port > 0);
     let hosts = reachable.map(|peer| {
         format!(

@@ -21,7 +21,7 @@ pub(crate) struct Warm {
     cache: Cache,
     pub(super) kernels: Kernels,
     server: Option<PeerServer>,
-    /// A stream that has not delivered a plan yet. An older leader would close it after a message about peers.
+    /// A stream that has not delivered a plan yet. Messages about peers wait for the first plan.
     new_stream: Option<mpsc::Sender<AgentMessage>>,
     /// The number of the last plan on the current stream.
     pub(crate) plan_seq: u64,

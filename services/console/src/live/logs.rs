@@ -12,7 +12,6 @@ use tonic::Status;
 use crate::{
     pages::logs::shown_rank,
     visit::{Result, Visit},
-    widgets::log_failure,
 };
 
 const TAIL_LINES: u32 = 500;
@@ -80,7 +79,7 @@ async fn send_attempt(
             let line = line?;
             let text = String::from_utf8_lossy(&line.text);
             if line.stream == "rowen" {
-                return Err(Status::unavailable(log_failure(&line)).into());
+                return Err(Status::unavailable(line.failure.clone()).into());
             }
             lines.push(json!({ "stream": line.stream, "text": text, "goes_on": line.goes_on }));
         }

@@ -104,10 +104,7 @@ pub(super) async fn reset(visit: &Visit) -> Result<Reply> {
 /// The failures that lead the page of a node, and the cards further down.
 pub(super) async fn of_node(visit: &Visit, name: &str) -> Result<(Markup, Markup)> {
     let request = v1::GetNodeHealthRequest { name: name.to_owned() };
-    let node = match visit.call.nodes().get_node_health(request).await {
-        Err(status) if status.code() == tonic::Code::Unimplemented => return Ok(Default::default()), // The leader is older.
-        answer => answer?.into_inner(),
-    };
+    let node = visit.call.nodes().get_node_health(request).await?.into_inner();
     let failing = node.failing.iter().map(
         |one| html! { td { (one.name) } td { (badge(&one.status)) } td.wrap { (one.message) } },
     );

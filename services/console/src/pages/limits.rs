@@ -36,7 +36,7 @@ pub(super) async fn all(visit: &Visit) -> Markup {
     html! { @if !all.is_empty() { (card("limits", "Limits and budgets", rows(&all))) } }
 }
 
-/// An older replica has no limits, and its error must not hide the rest of the page.
+/// An error must not hide the rest of the page.
 async fn list(visit: &Visit, mine: bool) -> Vec<LimitUsageView> {
     let list =
         visit.call.queues().list_limits(v1::ListLimitsRequest { mine, ..Default::default() }).await;

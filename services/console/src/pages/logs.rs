@@ -12,7 +12,7 @@ use tokio::time::{Instant, timeout_at};
 use super::jobs::label;
 use crate::{
     visit::{Page, Reply, Result, Visit, url},
-    widgets::{hidden, input, link_button, log_failure, prose, sentence, table},
+    widgets::{hidden, input, link_button, prose, sentence, table},
 };
 
 const MAX_MATCHES: usize = 200;
@@ -171,7 +171,7 @@ async fn scan(
         let number = numbers.entry((line.rank, line.stream.clone())).or_insert(0);
         *number += line.gap.map_or(1, |gap| gap.lines);
         if line.stream == "rowen" {
-            found.caveat = Some(log_failure(&line));
+            found.caveat = Some(line.failure.clone());
         } else if line.gap.is_some() {
             found.caveat = Some(format!(
                 "the middle of worker {}'s log was truncated, and cannot be searched",

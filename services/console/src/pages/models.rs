@@ -93,11 +93,7 @@ fn hosted(visit: &Visit, models: &[v1::HostedModel], traffic: &v1::Traffic) -> M
 
 fn fillers(all: &[v1::Filler]) -> Markup {
     let row = |filler: &v1::Filler| {
-        let count = |state: &str| {
-            // A replica of an earlier release lists the instances instead of counting them.
-            let listed = || filler.instances.iter().filter(|one| one.state == state).count();
-            filler.instance_counts.get(state).map_or_else(listed, |count| *count as usize)
-        };
+        let count = |state: &str| filler.instance_counts.get(state).copied().unwrap_or(0);
         let (name, most) =
             filler.spec.as_ref().map_or(("", 0), |spec| (&spec.name, spec.max_instances));
         html! {

@@ -17,9 +17,6 @@ use crate::{
 /// The fields that are keys of a job file with the same name.
 const TEXT_FIELDS: [&str; 5] = ["time_limit", "queue", "container", "working_dir", "array"];
 
-/// From this cluster version on, mail does not make a job behave like a Slurm job.
-const MAIL_VERSION: u32 = 6;
-
 pub(super) async fn show(visit: &Visit) -> Result<Page> {
     form(visit, None, Markup::default()).await
 }
@@ -27,10 +24,9 @@ pub(super) async fn show(visit: &Visit) -> Result<Page> {
 async fn form(visit: &Visit, error: Option<&Error>, result: Markup) -> Result<Page> {
     // The user's input must survive an unavailable cluster, so the choices are optional.
     let described = visit.call.jobs().describe_queues(v1::DescribeQueuesRequest::default()).await;
-    let v1::DescribeQueuesResponse { queues, sends_mail, cluster_version, .. } =
+    let v1::DescribeQueuesResponse { queues, sends_mail, .. } =
         described.map(tonic::Response::into_inner).unwrap_or_default();
-    let offers_mail =
-        sends_mail && cluster_version >= MAIL_VERSION || !visit.field("mail").is_empty();
+    let offers_mail = sends_mail || !visit.field("mail").is_empty();
     let models =
         queues.iter().flat_map(|queue| &queue.classes).map(|class| &*class.gpu_model).collect();
     let names = queues.iter().map(|queue| &*queue.queue).collect();

@@ -17,26 +17,21 @@ use crate::{
 pub(crate) async fn identify(link: &mut Link, store: &Store) -> Result<Vec<String>, RunError> {
     loop {
         let polled = link.poll(true).await?;
-        let marker = match polled.store {
-            // Replicas of release 0.4.0 know no identities.
-            None => None,
-            // The cluster has no API keys yet.
-            Some(wanted) if wanted.cluster.is_empty() => return Ok(Vec::new()),
-            Some(wanted) => {
-                let number = recognize(store, &wanted)
-                    .await
-                    .inspect_err(|_| lock(&store.status).is_identified = false)?;
-                if wanted.store == 0 && wanted.can_adopt {
-                    // Another gateway may adopt another store first.
-                    link.change(Change::AdoptStore(number)).await?;
-                    continue;
-                }
-                Some(marker(&wanted, number))
-            }
+        // Without a name, the cluster has no API keys yet.
+        let Some(wanted) = polled.store.filter(|wanted| !wanted.cluster.is_empty()) else {
+            return Ok(Vec::new());
         };
+        let number = recognize(store, &wanted)
+            .await
+            .inspect_err(|_| lock(&store.status).is_identified = false)?;
+        if wanted.store == 0 {
+            // Another gateway may adopt another store first.
+            link.change(Change::AdoptStore(number)).await?;
+            continue;
+        }
         store.make_private().await;
         let status = &mut *lock(&store.status);
-        (status.is_identified, status.marker) = (true, marker);
+        (status.is_identified, status.marker) = (true, Some(marker(&wanted, number)));
         return Ok(polled.garbage);
     }
 }

@@ -86,14 +86,9 @@ impl Runner {
         let (mut link, runner) = (Link::new(&self.parts.plane), u64::from_le_bytes(random()));
         let claimed =
             link.change(Change::Claim(Claim { batch: self.batch.clone(), runner })).await?;
-        let Some(mut work) = claimed.work.filter(|work| work.runner == runner) else {
+        let Some(work) = claimed.work.filter(|work| work.runner == runner) else {
             return Ok(());
         };
-        // A replica of release 0.5.0 has no aliases, and names the model only in the input file.
-        if work.model.is_empty() {
-            work.model =
-                work.input.iter().flat_map(|file| &file.input).map(|it| &*it.model).collect();
-        }
         tracing::info!(batch = self.batch, finished = work.finished, "running a batch");
         let (link, (sender, receiver)) = (Arc::new(Mutex::new(link)), mpsc::channel(256));
         let result =
@@ -107,7 +102,7 @@ impl Runner {
         let (micros, ()) = result?;
         if micros < u64::MAX {
             let wait = Change::AwaitFunds(AwaitFunds { batch: self.batch.clone(), micros });
-            // A cluster that is not fully upgraded cannot record the wait, and assigns the batch again.
+            // A cluster that has not recorded the wait assigns the batch again.
             if link.change(wait).await.is_err() {
                 sleep(FUNDS_POLL).await;
             }

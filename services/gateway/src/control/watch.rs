@@ -88,6 +88,7 @@ impl Watcher {
         let (mut probes, mut trouble) = (JoinSet::new(), Trouble::default());
         let site = self.config.site.clone().unwrap_or_default();
         let gateway = self.reports.id.clone();
+        // For 0.6.0: its replicas nest the instances in their models without `separate_instances`.
         let request = WatchCatalogRequest { gateway, site, separate_instances: true };
         loop {
             self.plane.replicas.inform(&mut client);

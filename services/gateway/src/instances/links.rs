@@ -81,7 +81,7 @@ impl Links {
         lock(&self.trust.seen).extend(response.revoked_gateways.keys().cloned());
         let has_revoked = self.trust.revoked.send_if_modified(|known| {
             let before = known.clone();
-            // A leader of an earlier release sends no answers, which must not undo the known ones.
+            // A response that lacks an answer must not undo the known one.
             known.extend(response.revoked_gateways.clone());
             *known != before
         });

@@ -20,7 +20,7 @@ use super::rig::{Agent, LIMIT, Server, config, job};
 /// Enough lines to overflow all buffers between an agent and a reader.
 const LINES: u64 = 300_000;
 
-async fn next(log: &mut Streaming<LogChunk>) -> LogChunk {
+pub(super) async fn next(log: &mut Streaming<LogChunk>) -> LogChunk {
     timeout(LIMIT, log.message()).await.expect("the log comes").unwrap().unwrap()
 }
 
@@ -41,7 +41,7 @@ async fn rest(log: &mut Streaming<LogChunk>) -> u64 {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn paused_readers_block_neither_heartbeats_nor_other_readers() {
-    let mut server = Server { takes_logs: true, ..Server::start().await };
+    let mut server = Server::start().await;
     let _agent = Agent::start(&server);
     let (mut leader, _) = server.welcomed().await;
     leader.beat().await;

@@ -89,8 +89,6 @@ pub(crate) struct Server {
     pub(crate) links: mpsc::Receiver<Link>,
     /// The logs that arrive on separate connections.
     pub(crate) logs: mpsc::Receiver<Streaming<LogChunk>>,
-    /// Whether the welcome announces support for those connections.
-    pub(crate) takes_logs: bool,
 }
 
 impl Server {
@@ -102,7 +100,7 @@ impl Server {
         let service = AgentServiceServer::new(Service { links: links_in, logs: logs_in });
         let router = tonic::transport::Server::builder().tcp_nodelay(true).add_service(service);
         tokio::spawn(router.serve_with_incoming(TcpListenerStream::new(listener)));
-        Server { addr, links, logs, takes_logs: false }
+        Server { addr, links, logs }
     }
 
     pub(crate) async fn attached(&mut self) -> (Leader, Hello) {
@@ -132,10 +130,10 @@ impl Server {
             heartbeat_ms: 50,
             kill_ms: 100,
             hears_gpu_health: true,
-            accepts_port_health: false,
+            accepts_port_health: true,
             hears_checkpoints: true,
             tells_revoked: true,
-            takes_logs: self.takes_logs,
+            takes_logs: true,
             next_witnesses: Default::default(),
             saved_witnesses: Default::default(),
         };
@@ -191,7 +189,7 @@ impl Leader {
             }
             Said::Log(chunk) => self.logs.push_back(chunk),
             Said::WorkSaved(said) => self.checkpoints.push(said.allocation),
-            Said::PortHealth(_) => panic!("this leader does not accept port health"),
+            Said::PortHealth(_) => {}
             Said::GpuHealth(health) => {
                 self.health = health.gpus.into_iter().map(|gpu| gpu.trouble).collect();
             }
@@ -221,13 +219,6 @@ impl Leader {
             assert!(Instant::now() < deadline, "no report of {phase:?}");
             self.turn().await;
         }
-    }
-
-    pub(crate) async fn log(&mut self) -> LogChunk {
-        while self.logs.is_empty() {
-            self.turn().await;
-        }
-        self.logs.pop_front().unwrap()
     }
 }
 

@@ -246,7 +246,7 @@ impl<'a> Jobs<'a> {
         let choice = JobChoice { mine: true, name: self.name.clone(), ..Default::default() };
         let request = ListJobsRequest { choice: Some(choice), brief: true, ..Default::default() };
         let mut jobs = self.call(|client| client.list_jobs(request.clone())).await?.jobs;
-        // The first release ignores the filter, and other jobs must never be canceled.
+        // Other jobs must never be canceled, so the names are compared here too.
         jobs.retain(|job| job.spec.as_ref().is_some_and(|spec| spec.name == self.name));
         Ok(jobs)
     }
