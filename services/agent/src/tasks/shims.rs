@@ -416,15 +416,18 @@ pub(super) async fn follow(
     let mut given_up = None;
     if let Ok(stream) = stream {
         let (reader, mut writer) = stream.into_split();
-        let mut lines = BufReader::new(reader).lines();
+        let mut lines = BufReader::new(reader).split(b'\n');
         let mut late = Late { begun: Some(Instant::now()), start_limit, kill_at_ms: u64::MAX };
         while given_up.is_none() {
             tokio::select! {
-                line = lines.next_line(), if unsaid.is_none() => {
+                line = lines.next_segment(), if unsaid.is_none() => {
                     let Ok(Some(line)) = line else { break };
-                    let Ok(status) = serde_json::from_str::<Status>(&line) else { break };
                     late.begun = None;
-                    unsaid = Some(status);
+                    // A shim of another release may still be running its task, so only a closed socket ends the wait.
+                    match serde_json::from_slice(&line) {
+                        Ok(status) => unsaid = Some(status),
+                        Err(error) => tracing::warn!(task = %dir.display(), %error, "cannot read a shim's status; its GPUs stay in use until it exits"),
+                    }
                 }
                 // Orders are still forwarded during this wait, because a full queue must not delay a stop.
                 places = events.reserve_many(2), if unsaid.is_some() => {
@@ -576,6 +579,29 @@ mod tests {
         assert!(matches!(&told, Some(Event::Task(_, phase)) if *phase == expect), "{told:?}");
         assert_eq!(task_dir::end_of(&task), Some(expect));
         assert!(process::strays(dir.path(), &[]).is_empty(), "it is gone");
+    }
+
+    #[tokio::test]
+    async fn a_task_with_an_unreadable_status_ends_only_with_its_shim() {
+        let dir = TempDir::new().unwrap();
+        fs::write(dir.path().join(spec::STATUS_FILE), r#"{"phase":"unknown"}"#).unwrap();
+        let (events, mut queue) = events::queue();
+        let (ours, shim) = UnixStream::pair().unwrap();
+        shim.set_nonblocking(true).unwrap();
+        let mut shim = tokio::net::UnixStream::from_std(shim).unwrap();
+        shim.write_all(b"{\"phase\":\"unknown\"}\n\xff\n").await.unwrap();
+        let (stops, orders) = mpsc::unbounded_channel();
+        let key = TaskKey { allocation: 1, rank: 0, epoch: Epoch::default() };
+        tokio::spawn(follow(key, dir.path().into(), ours, orders, events, START_LIMIT));
+        assert!(timeout(LOOK, queue.recv()).await.is_err(), "the task keeps its GPUs");
+
+        stops.send(Order::Signal { seq: 1, number: 10, to_children: false }).unwrap();
+        let order = BufReader::new(shim).lines().next_line().await.unwrap();
+        assert!(order.is_some(), "the shim still receives orders");
+        // The socket is closed now.
+        let told = queue.recv().await;
+        let expect = Phase::lost(SHIM_DIED);
+        assert!(matches!(&told, Some(Event::Task(_, phase)) if *phase == expect), "{told:?}");
     }
 
     #[tokio::test]
