@@ -62,12 +62,13 @@ start_replica plain
 echo 'nodes: [{names: "n[1-2]", cpus: 4, memory_mib: 4096, gpu: {model: H100, count: 3, memory_mib: 81559}}]' >fabric.yaml
 rowen fabric set fabric.yaml --remove-nodes >/dev/null
 declare -A agents
+export ROWEN_AGENT_PRIVATE_SHM=1
 # start_agent NODE [LIBRARY DIRECTORY]: replaces the node's agent.
 start_agent() {
   [[ -z ${agents[$1]:-} ]] || { kill "${agents[$1]}"; wait "${agents[$1]}"; }
   local gpu='{"uuid": "GPU-'$1'-#", "pci": "00000000:0#:00.0", "minor": #, "memory_mib": [81559, 4]}'
   echo "{\"gpus\": [${gpu//\#/0}, ${gpu//\#/1}, ${gpu//\#/2}]}" >"$1.json"
-  NVML_ANSWERS=$work/$1.json LD_LIBRARY_PATH=$work/${2:-bin} TMPDIR=$work/tmp ROWEN_AGENT_PRIVATE_SHM=1 \
+  NVML_ANSWERS=$work/$1.json LD_LIBRARY_PATH=$work/${2:-bin} TMPDIR=$work/tmp \
     rowen agent --server "$ROWEN_ADDR" --node "$1" --dir "$work/$1" --addr 127.0.0.1 --ib-ports none --task-user nobody \
     "${flags[@]}" >"$work/$1.log" 2>&1 &
   agents[$1]=$!
@@ -161,6 +162,14 @@ else
   check "a file with another device's number is blocked alone" "EACCES open $blocked" \
     "$(run 'try nvidia7 null nvidia0' --gpus 0)"
 fi
+
+umount --lazy /dev/shm
+rmdir /dev/shm
+unset ROWEN_AGENT_PRIVATE_SHM
+start_agent n1
+queues='tail -n +2 /proc/sysvipc/msg | wc -l'
+check "a job on a node without /dev/shm can create a message queue" 1 "$(run "ipcmk -Q >/dev/null; $queues" --gpus 0 --nodes n1)"
+check "neither another job nor the node sees that queue" "0 0" "$(run "$queues" --gpus 0 --nodes n1) $(sh -c "$queues")"
 # The agents remove their cgroups when they stop.
 kill "${agents[@]}"
 wait "${agents[@]}"

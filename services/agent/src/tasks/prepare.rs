@@ -188,7 +188,6 @@ impl Tasks {
                 node: self.mounts.clone(),
             },
             scope: self.cgroups.scope.clone(),
-            is_buyers: is_buyers(task),
             working_dir_is_default: task.working_dir_is_default,
             account_env: env::account_overrides(task),
             secrets: task.secrets.clone(),

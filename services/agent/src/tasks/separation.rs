@@ -31,21 +31,23 @@ impl NodeMounts {
     pub(super) fn open(config: &Config, dir: &AgentDir) -> anyhow::Result<NodeMounts> {
         let obstacle = shim::obstacle();
         let can_mount = obstacle.is_none();
-        let is_covered = dir.path.starts_with("/dev/shm");
         let shm_obstacle = obstacle.or_else(|| {
-            is_covered
-                .then(|| "tasks could not see a --dir in /dev/shm; choose another directory".into())
+            let why = "tasks could not see a --dir in /dev/shm; choose another directory";
+            dir.path.starts_with("/dev/shm").then(|| why.into())
         });
-        let is_missing = !std::path::Path::new("/dev/shm").exists();
-        let shm_obstacle = shm_obstacle
-            .or_else(|| is_missing.then(|| "the node has no /dev/shm; create it".into()));
         if let (Some(true), Some(why)) = (config.private_shm, &shm_obstacle) {
             anyhow::bail!("--private-shm: {why}");
+        }
+        // Jobs have their own IPC namespaces even without this directory.
+        if !Path::new("/dev/shm").exists() {
+            let why = "the node has no /dev/shm; create it";
+            anyhow::ensure!(config.private_shm != Some(true), "--private-shm: {why}");
+            tracing::warn!(why, "jobs cannot use POSIX shared memory");
         }
         let hides_processes = can_mount && shim::can_hide_processes();
         if nix::unistd::geteuid().is_root() {
             if let (None, Some(why)) = (config.private_shm, &shm_obstacle) {
-                tracing::warn!(why, "jobs share /dev/shm");
+                tracing::warn!(why, "jobs share /dev/shm and System V IPC");
             }
             if !hides_processes {
                 tracing::warn!(

@@ -77,8 +77,6 @@ pub(super) struct Needs {
     /// The user that the task runs as. `None` means the agent's own user.
     pub(super) user: Option<user::Name>,
     pub(super) separation: Separation,
-    /// Whether the node's private files must be deleted before the task starts.
-    pub(super) is_buyers: bool,
     /// Whether the task runs in its own directory if its working directory does not exist.
     pub(super) working_dir_is_default: bool,
     /// The job's own values of the variables that describe its user.
@@ -241,7 +239,7 @@ async fn provide(
 ) -> anyhow::Result<String> {
     // Downloads use the agent's network access and proxy, which a buyer may not have.
     anyhow::ensure!(
-        !needs.is_buyers,
+        !needs.separation.is_buyers,
         "cache: a buyer's job cannot use the cache; download the files in the job"
     );
     let is_job = spec.owner.kind == spec::OwnerKind::Job;
@@ -296,7 +294,6 @@ async fn start(
     Needs {
         user,
         separation,
-        is_buyers,
         working_dir_is_default,
         account_env,
         secrets,
@@ -319,7 +316,7 @@ async fn start(
     if spec.owner.kind == crate::spec::OwnerKind::Lease {
         found.iter().try_for_each(user::Account::check_shell)?;
     }
-    if is_buyers {
+    if separation.is_buyers {
         cache.delete_private_files().await?;
     }
     let ids = found.as_ref().map(user::Account::ids);

@@ -43,7 +43,10 @@ impl Mounts {
             let file = Path::new(Imex::DIR).join(format!("channel{}", channel?));
             Some((file, makedev(major.into(), channel?.into())))
         });
-        let (replaces_channels, shm) = (isolation.imex.is_some(), isolation.shm.clone());
+        let replaces_channels = isolation.imex.is_some();
+        // A node without the directory has nothing to cover, but the task still enters its job's IPC namespace.
+        let has_shm = || Path::new("/dev/shm").try_exists().unwrap_or(true);
+        let shm = isolation.shm.clone().filter(|_| has_shm());
         let (hides_processes, binds) = (isolation.hides_processes, isolation.binds.clone());
         Mounts {
             hidden,
