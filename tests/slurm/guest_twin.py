@@ -4,7 +4,7 @@
 Usage: guest_twin.py [--default-timers] [SCENARIO]...
 
 With guests, an event may be later by at most the grace time, one poll and two backfill intervals, plus one requeue for a
-heterogeneous job. The guests' engines ignore SIGTERM. ROWEN and NVML are as in guests.py; ROWEN can be release 0.5.0.
+heterogeneous job. The guests' engines ignore SIGTERM. ROWEN and NVML are as in guests.py.
 """
 
 import sys
