@@ -2,7 +2,7 @@
 
 use std::{cell::LazyCell, collections::BTreeMap, env, fs, time::Duration};
 
-use anyhow::{Context as _, ensure};
+use anyhow::Context as _;
 use rowen_api::v1::{JobSpec, PlanJobRequest, SubmitJobRequest};
 use rowen_spec::{
     JobFile, Problem, Source,
