@@ -29,13 +29,15 @@ fn a_killed_replica_of_version_2_replays_its_log_tail_and_runs_a_job() {
     let (_slot, dir) = (shared(), tempfile::tempdir().unwrap());
     let mut group = old_cluster(dir.path(), 1);
     let before = replay(&group);
-    assert!(before["snapshot_index"].is_u64() && before["entries"] != 0, "{before:#}");
+    let [snapshot, last] =
+        ["snapshot_index", "last_index"].map(|key| before[key].as_u64().unwrap());
+    assert!(snapshot < last, "{before:#}");
 
     group.serve(1);
     runs_a_job(&mut group);
     group.end(1, Signal::SIGTERM);
     let after = replay(&group);
-    assert!(after["snapshot_index"].as_u64() > before["index"].as_u64(), "{after:#}");
+    assert!(after["snapshot_index"].as_u64() > Some(last), "{after:#}");
 }
 
 #[test]

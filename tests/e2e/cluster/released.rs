@@ -33,12 +33,19 @@ use crate::rig::{shared, wait};
 const FIXTURES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../tests/e2e/released");
 
 #[test]
-fn a_data_directory_of_0_1_0_opens() {
+fn a_data_directory_of_0_1_0_opens_and_runs_a_job() {
     let (_slot, dir) = (shared(), tempfile::tempdir().unwrap());
     let (mut group, seen) = unpack("0.1.0", dir.path());
     open_data(&mut group, &seen);
     same("history", &seen["history"], &group.json(&["job", "history", "--since", "36500d"]));
-    let next = group.submit(&["--name", "next", "-g", "1", "--", "true"]);
+    group.ok(&["cancel", "whole"]); // It waits for both nodes.
+    group.start_agent("n2");
+    // The leader refuses an agent with a new directory once its node has a task.
+    wait("the new agent of n2", 20, || {
+        (group.poll().node("n2")["agent_version"] == env!("CARGO_PKG_VERSION")).then_some(())
+    });
+    let next = group.submit(&["--name", "next", "-g", "1", "--nodes", "n2", "--", "true"]);
+    group.wait_state(&next, "completed");
     assert_eq!(next.parse(), Ok(seen["jobs"][5]["id"].as_u64().unwrap() + 1));
     assert_eq!(group.json(&["status"])["violations"], json!([]));
 }
