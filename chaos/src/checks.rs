@@ -34,8 +34,18 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use rowen_server::{Core, desired_tasks};
 use rowen_state::{
-    AllocationId, Cluster, Command, Entry, FillerState, Group, Hosting, Job, JobSpec, JobState,
-    Note, StopReason, Why,
+    Cluster,
+    command::{Command, Entry},
+    commerce::hosting::Hosting,
+    model::{
+        AllocationId,
+        reasons::{Note, Why},
+    },
+    scheduler::{
+        fillers::FillerState,
+        jobs::{Group, Job, JobSpec, JobState},
+        nodes::{Sharer, StopReason},
+    },
 };
 use rowen_topology::{DomainId, Level};
 
@@ -206,7 +216,7 @@ fn nothing_acknowledged_is_lost(world: &mut World, findings: &mut Vec<Finding>) 
             }
             Command::Hosting(hosting) if answer.is_ok() => {
                 if let Hosting::RevokeKey(id) = **hosting
-                    && cluster.keys().get(id).is_some_and(|key| key.revoked_ms.is_none())
+                    && cluster.commerce().keys().get(id).is_some_and(|key| key.revoked_ms.is_none())
                 {
                     let what = format!("key {} was revoked and still works", id.0);
                     findings.push(Finding::new(Invariant::NothingLost, what));
@@ -454,8 +464,7 @@ fn unfilled(cluster: &Cluster) -> Option<String> {
         let mut nodes = cluster.nodes().values().filter(|node| {
             let may_join = |gpu: u32| {
                 let mut others = cluster.sharing(&node.gpus[gpu as usize]);
-                others
-                    .all(|one| cluster.may_share(rowen_state::Sharer::of_filler(&filler.spec), one))
+                others.all(|one| cluster.may_share(Sharer::of_filler(&filler.spec), one))
             };
             let has_room =
                 |milli| node.shared().any(|(gpu, room_milli)| room_milli >= milli && may_join(gpu));

@@ -27,7 +27,10 @@ use std::{
     time::Duration,
 };
 
-use rowen_state::{Command, NodeId, Part, codec::READS_VERSION};
+use rowen_state::{
+    command::Command,
+    model::{NodeId, Part, READS_VERSION},
+};
 use tokio::time::{Instant, sleep_until};
 
 use crate::{
@@ -497,7 +500,7 @@ impl World {
             }
             Event::LinkUp { part } => self.link_is(part, 1_000, self.healed),
             Event::Repaired { machine } => {
-                machines[machine].sick = rowen_state::GpuMask::default();
+                machines[machine].sick = rowen_state::model::GpuMask::default();
                 machines[machine].say_health(context);
                 self.rediscover(machine);
             }

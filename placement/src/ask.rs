@@ -7,8 +7,18 @@ use std::collections::BTreeMap;
 
 use rowen_planted::{Bug, planted};
 use rowen_state::{
-    Beside, Cluster, Feature, FillerSpec, Group, Host, Job, JobId, JobSpec, LabelRule, LabelTest,
-    NodeFilter, Packing, Resources, Retry, Risk, Sharer, Sharers, Spread,
+    Cluster,
+    model::{Feature, JobId},
+    scheduler::{
+        care::Risk,
+        guests::Guest,
+        index::{Beside, Host},
+        jobs::{
+            FillerSpec, Group, Job, JobSpec, LabelRule, LabelTest, NodeFilter, Packing, Resources,
+            Retry, Spread, Within,
+        },
+        nodes::{Sharer, Sharers},
+    },
 };
 use rowen_topology::{FlatIndex, Level, ModelId, NodePos};
 
@@ -379,11 +389,9 @@ impl Catalog {
     pub(crate) fn claim(&mut self, spec: &FillerSpec, site: Option<&str>, view: &Cluster) -> Claim {
         let labels =
             if planted(Bug::LabelsIgnored) { Vec::new() } else { spec.serving.labels.clone() };
-        let bars_guests =
-            !view.rooms().guests().is_empty() && !rowen_state::Guest::may_run(view, spec);
-        let within = site.map(|name| {
-            Box::new(rowen_state::Within { level: Level::Site, name: name.to_owned() })
-        });
+        let bars_guests = !view.rooms().guests().is_empty() && !Guest::may_run(view, spec);
+        let within =
+            site.map(|name| Box::new(Within { level: Level::Site, name: name.to_owned() }));
         let nodes = NodeFilter { within: within.into(), ..spec.serving.node_filter() };
         let filter = self.filter(&nodes, labels, bars_guests, view);
         let claim = Claim { filter, ..Claim::new(&spec.resources, view.index()) };

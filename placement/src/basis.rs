@@ -5,7 +5,7 @@ use std::{
     sync::{Arc, OnceLock},
 };
 
-use rowen_state::{Cluster, JobId, Plan};
+use rowen_state::{Cluster, model::JobId, scheduler::plans::Plan};
 
 use crate::{cycle::Cycle, panics::Subject, plan::plan_new, waiting::Waiting};
 

@@ -6,7 +6,15 @@ use std::{
     ops::Range,
 };
 
-use rowen_state::{Cluster, CpuRoom, End, Host, JobId, JobSpec, Node, Resources, Why};
+use rowen_state::{
+    Cluster,
+    model::{JobId, reasons::Why},
+    scheduler::{
+        index::{CpuRoom, End, Host},
+        jobs::{JobSpec, Resources},
+        nodes::Node,
+    },
+};
 use rowen_topology::NodePos;
 
 use crate::{

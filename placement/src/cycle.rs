@@ -23,7 +23,15 @@ use std::{
 };
 
 use rowen_planted::panic_for;
-use rowen_state::{Cluster, Decision, End, Job, JobId, Wait, Why};
+use rowen_state::{
+    Cluster,
+    commerce::Commerce,
+    model::{
+        JobId,
+        reasons::{Wait, Why},
+    },
+    scheduler::{index::End, jobs::Job, plans::Decision},
+};
 use rowen_topology::NodePos;
 
 pub(crate) use self::verdict::{Placed, Verdict};
@@ -434,7 +442,7 @@ impl<'a> Cycle<'a> {
         Some(match reclaim::reclaim(ledger, trial, &mut self.searches.reclaim, candidate)? {
             Found::Place(placement) => self.commit(candidate, placement.into()),
             // Nothing is set aside for a buyer, who pays only while the job runs.
-            _ if self.ledger.view.yields_to_training(candidate.spec) => return None,
+            _ if Commerce::yields_to_training(self.ledger.view, candidate.spec) => return None,
             Found::QueueWaits => {
                 self.ledger.queues.give_when_released(candidate.spec, candidate.least_gpus());
                 self.ledger.queues.reserve(

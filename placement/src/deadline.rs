@@ -3,7 +3,14 @@
 //! A pass that waits for a time must list that time here. Times at which a tick changes the state need no entry, such
 //! as time limits, begin times and the phases of reservations and leases.
 
-use rowen_state::{Cluster, Filler, FillerState, JobState, PowerBudget, Revision};
+use rowen_state::{
+    Cluster,
+    scheduler::{
+        fillers::{Filler, FillerState, Revision},
+        jobs::JobState,
+        power::PowerBudget,
+    },
+};
 use rowen_topology::NodePos;
 
 use crate::capacity::overlay::waits_until_ms;

@@ -2,7 +2,10 @@
 
 use std::{collections::BTreeSet, ops::Deref, rc::Rc, sync::Arc};
 
-use rowen_state::{AllocationId, End, GpuMask, JobId, JobSpec, NodeId, Place, Why};
+use rowen_state::{
+    model::{AllocationId, GpuMask, JobId, NodeId, Place, reasons::Why},
+    scheduler::{index::End, jobs::JobSpec},
+};
 use rowen_topology::NodePos;
 
 use crate::{

@@ -8,7 +8,11 @@ use std::{
     sync::Arc,
 };
 
-use rowen_state::{AllocationId, Cluster, Job, JobId, Owner, Start};
+use rowen_state::{
+    Cluster,
+    model::{AllocationId, JobId, reasons::Start},
+    scheduler::{jobs::Job, nodes::Owner},
+};
 use rowen_topology::NodePos;
 
 use crate::{
@@ -90,7 +94,8 @@ impl<'a> Ledger<'a> {
     /// Whether any attempt runs over budget and is not stopping.
     pub(crate) fn has_attempts_over_budget(&self) -> bool {
         *self.over_budget.get_or_init(|| {
-            rowen_state::provisional_jobs(self.view).any(|job| job.runs_over_budget(self.view))
+            rowen_state::scheduler::jobs::provisional_jobs(self.view)
+                .any(|job| job.runs_over_budget(self.view))
         })
     }
 

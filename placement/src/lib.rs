@@ -111,5 +111,5 @@ pub use market::{
 pub use panics::{Panics, Subject};
 pub use plan::{plan, plan_new, planned_starts};
 pub use planner::Planner;
-pub use rowen_state::Forecast;
+pub use rowen_state::scheduler::accounting::Forecast;
 pub use waiting::{MAX_DECISIONS, Waiting};

@@ -6,7 +6,14 @@ use std::{
     panic::{AssertUnwindSafe, catch_unwind, resume_unwind},
 };
 
-use rowen_state::{Cluster, Decision, FillerId, JobId, JobState, Start, Wait, Why};
+use rowen_state::{
+    Cluster,
+    model::{
+        FillerId, JobId,
+        reasons::{Start, Wait, Why},
+    },
+    scheduler::{jobs::JobState, plans::Decision},
+};
 
 /// A skipped subject is tried again after this time, because a panic usually depends on the rest of the state too.
 const RETRY_MS: u64 = 60_000;

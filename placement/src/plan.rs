@@ -2,7 +2,15 @@
 
 use std::{collections::BTreeMap, sync::Arc};
 
-use rowen_state::{Cluster, Decision, JobId, Plan, PlannedStart, Start, Wait};
+use rowen_state::{
+    Cluster,
+    commerce::Commerce,
+    model::{
+        JobId,
+        reasons::{PlannedStart, Start, Wait},
+    },
+    scheduler::plans::{Decision, Plan},
+};
 
 use crate::{
     cycle::{Cycle, Finished, Verdict},
@@ -30,9 +38,9 @@ pub fn plan_new(view: &Cluster, previous: &Waiting) -> (Plan, Waiting) {
     if let Some(decisions) = recall(view, &waiting, &decisions, is_new) {
         return (Plan { based_on: view.applied(), decisions }, waiting);
     }
-    for buyer in view.waiting_buyers() {
+    for buyer in view.commerce().waiting_buyers() {
         if decisions.len() < MAX_DECISIONS {
-            let own = view.of_buyer(buyer);
+            let own = Commerce::of_buyer(view, buyer);
             let mut cycle = Cycle::new(&own, None);
             cycle.ledger.panics = previous.panics.clone();
             decisions.extend(cycle.run().decisions);

@@ -2,7 +2,7 @@
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
-use rowen_state::{Cluster, Command, Replan};
+use rowen_state::{Cluster, command::Command, model::Replan};
 
 use crate::{deadline::next_deadline_ms, plan::plan_new, waiting::Waiting};
 

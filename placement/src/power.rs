@@ -6,7 +6,14 @@ use std::{
 };
 
 use rowen_state::{
-    Allocation, Cluster, JobSpec, PowerBudget, PowerCost, PowerDraws, ShedClass, Shedding, Why,
+    Cluster,
+    commerce::Commerce,
+    model::reasons::Why,
+    scheduler::{
+        jobs::JobSpec,
+        nodes::Allocation,
+        power::{PowerBudget, PowerCost, PowerDraws, ShedClass, Shedding},
+    },
 };
 use rowen_topology::NodePos;
 
@@ -96,7 +103,7 @@ impl<'a> Watts<'a> {
 
     /// Whether a job is billed by the GPU-hour, and might exceed a limit somewhere.
     pub(crate) fn restricts(&self, spec: &JobSpec) -> bool {
-        self.view.yields_to_training(spec)
+        Commerce::yields_to_training(self.view, spec)
             && self.budget.short_nodes(milli(spec, spec.gpus()), spec.notice_ms).next().is_some()
     }
 

@@ -13,7 +13,14 @@ use std::{
 
 use rowen_planted::{Bug, planted};
 use rowen_state::{
-    Cluster, End, GivenBack, JobSpec, ModelGpus, Queue, QueueId, WHOLE_MILLI, Why, of_model,
+    Cluster,
+    model::{QueueId, reasons::Why},
+    scheduler::{
+        index::End,
+        jobs::JobSpec,
+        nodes::WHOLE_MILLI,
+        queues::{GivenBack, ModelGpus, Queue, of_model},
+    },
 };
 use rowen_topology::ModelId;
 
@@ -180,7 +187,7 @@ impl<'a> Queues<'a> {
     fn goes_first(&self, queue: &Queue) -> bool {
         let provisional = self.provisional.get_or_init(|| {
             let mut gpus = BTreeMap::new();
-            for job in rowen_state::provisional_jobs(self.view) {
+            for job in rowen_state::scheduler::jobs::provisional_jobs(self.view) {
                 for queue in self.view.queue_line(&job.spec.queue) {
                     *gpus.entry(queue.id).or_default() += job.spec.gpus();
                 }
@@ -387,7 +394,7 @@ impl<'a> Queues<'a> {
         let open = self.open.get_or_init(|| {
             let sum = |gpus: &[u8]| gpus.iter().map(|gpus| u64::from(*gpus)).sum::<u64>();
             let unsold = self.view.rooms().columns().map(|run| sum(run.free) + sum(run.evictable));
-            let leased = self.view.spot_leases().flat_map(|lease| &lease.nodes);
+            let leased = self.view.commerce().spot_leases().flat_map(|lease| &lease.nodes);
             let ends = leased
                 .filter_map(|node| self.view.pos_of(*node))
                 .flat_map(|pos| self.view.rooms().ends(pos));

@@ -4,7 +4,15 @@
 //! and it counts GPUs as free if fillers use them or if they are being released.
 
 use rowen_planted::{Bug, planted};
-use rowen_state::{AllocationId, Cluster, DomainOf, JobId, Obstacle, Owner, Why, level_word};
+use rowen_state::{
+    Cluster,
+    messages::level_word,
+    model::{
+        AllocationId, JobId,
+        reasons::{DomainOf, Obstacle, Why},
+    },
+    scheduler::nodes::Owner,
+};
 use rowen_topology::{DomainId, FlatIndex, Level, NodePos};
 
 use crate::{

@@ -2,7 +2,12 @@
 //!
 //! The passes do not handle leases. They run on a view of the cluster in which the leased nodes have been returned.
 
-use rowen_state::{Cluster, Decision, JobId, LeaseId, LeasePhase, NodeId};
+use rowen_state::{
+    Cluster,
+    commerce::{Commerce, market::LeasePhase},
+    model::{AllocationId, JobId, LeaseId, NodeId},
+    scheduler::plans::Decision,
+};
 
 use crate::{
     cycle::{Cycle, Placed, Verdict},
@@ -17,7 +22,7 @@ pub(crate) fn recall(
     decisions: &[Decision],
     is_new: impl Fn(JobId) -> bool,
 ) -> Option<Vec<Decision>> {
-    if view.leases().is_empty() || view.queue_len() == 0 {
+    if view.commerce().leases().is_empty() || view.queue_len() == 0 {
         return None;
     }
     let mut placed: Vec<JobId> = decisions
@@ -30,13 +35,15 @@ pub(crate) fn recall(
         .collect();
     placed.sort_unstable();
     view.queue_of(is_new).find(|job| placed.binary_search(&job.id).is_err())?;
-    let mut leases: Vec<(u64, LeaseId)> =
-        view.spot_leases().map(|lease| (lease.micros_an_hour(view.now_ms()), lease.id)).collect();
+    let mut leases: Vec<(u64, LeaseId)> = view
+        .commerce()
+        .spot_leases()
+        .map(|lease| (lease.micros_an_hour(view.now_ms()), lease.id))
+        .collect();
     if hand_backs_fail(view) {
         leases.clear();
     }
-    let returns = view
-        .moving_nodes()
+    let returns = Commerce::moving_nodes(view)
         .any(|node| node.sold.as_ref().is_some_and(|tenure| tenure.returns() && !tenure.is_late));
     if leases.is_empty() && !returns {
         return None;
@@ -61,7 +68,7 @@ pub(crate) fn recall(
     };
     let leases = &leases[..fewest(leases.len(), &mut found, |count| place(&leases[..count], &[]))];
     // Leases that can shrink give up as few nodes as possible, and idle nodes first.
-    let shrinking = leases.iter().filter_map(|id| view.leases().get(*id));
+    let shrinking = leases.iter().filter_map(|id| view.commerce().leases().get(*id));
     let shrinking = shrinking.filter(|lease| *lease.shrinks && lease.phase != LeasePhase::Ending);
     let mut nodes: Vec<NodeId> = shrinking.flat_map(|lease| &lease.nodes).copied().collect();
     nodes.sort_by_key(|id| view.nodes().get(*id).is_some_and(|node| !node.owners().is_empty()));
@@ -96,7 +103,7 @@ fn first(
     wanted: impl Fn(JobId) -> bool,
     may_preempt: impl Fn(JobId) -> bool,
 ) -> Option<(JobId, Placed)> {
-    let (then, mut found) = (view.with_returned(leases, kept), None);
+    let (then, mut found) = (Commerce::with_returned(view, leases, kept), None);
     Cycle::new(&then, Some(&waiting.for_all_jobs())).walk(|cycle, job| {
         let candidate = cycle.trial.draft.candidate(job);
         if let Verdict::Placed(placed) = cycle.consider(&candidate)
@@ -115,14 +122,14 @@ fn first(
 /// Whether the nodes of several leases are overdue because the operator's command fails. Ending more leases would then
 /// cost buyers their nodes and start no job.
 fn hand_backs_fail(view: &Cluster) -> bool {
-    let late =
-        view.moving_nodes().filter(|node| node.sold.as_ref().is_some_and(|tenure| tenure.is_late));
+    let late = Commerce::moving_nodes(view)
+        .filter(|node| node.sold.as_ref().is_some_and(|tenure| tenure.is_late));
     let mut failing =
-        late.filter_map(|node| view.lease_on(node)).filter(|lease| lease.failures > 0);
+        late.filter_map(|node| view.commerce().lease_on(node)).filter(|lease| lease.failures > 0);
     failing.next().is_some_and(|first| failing.any(|other| other.id != first.id))
 }
 
-fn evicts_gangs(view: &Cluster, victims: &[rowen_state::AllocationId]) -> bool {
+fn evicts_gangs(view: &Cluster, victims: &[AllocationId]) -> bool {
     let stays = |id| {
         view.allocations().get(id).is_some_and(|one| one.stop.is_none() && !one.is_provisional())
     };

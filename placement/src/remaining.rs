@@ -6,7 +6,14 @@
 
 use std::{cell::OnceCell, collections::BTreeMap};
 
-use rowen_state::{Cluster, Job, JobId, JobOrder, JobSpec, JobState, QueueId};
+use rowen_state::{
+    Cluster,
+    model::{JobId, QueueId},
+    scheduler::{
+        jobs::{Job, JobSpec, JobState},
+        queues::JobOrder,
+    },
+};
 
 /// Run times are sorted into octaves, powers of two from a minute to half a year.
 const OCTAVES: usize = 20;

@@ -4,7 +4,13 @@
 use std::{cmp::Reverse, rc::Rc};
 
 use rowen_planted::{Bug, planted};
-use rowen_state::{CpuRoom, Host, JobSpec, RoleWhy, Why};
+use rowen_state::{
+    model::reasons::{RoleWhy, Why},
+    scheduler::{
+        index::{CpuRoom, Host},
+        jobs::JobSpec,
+    },
+};
 use rowen_topology::{DomainId, Level, NodePos};
 
 use crate::{

@@ -6,7 +6,7 @@
 
 use std::{collections::BTreeMap, sync::Arc};
 
-use rowen_state::{JobId, Shape};
+use rowen_state::{model::JobId, scheduler::jobs::Shape};
 
 use crate::{
     ask::{Ask, Claim},

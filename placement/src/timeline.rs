@@ -20,7 +20,11 @@ use std::{
     collections::{BTreeMap, BTreeSet},
 };
 
-use rowen_state::{AllocationId, Cluster, GpuMask, Host, Owner};
+use rowen_state::{
+    Cluster,
+    model::{AllocationId, GpuMask},
+    scheduler::{index::Host, nodes::Owner},
+};
 use rowen_topology::{DomainId, Level, NodePos};
 
 use self::{

@@ -4,7 +4,11 @@
 //! leaves the gang on the draft and returns a [`Proposal`]. Otherwise it leaves the draft unchanged. The cycle records
 //! the consequences of a proposal, so a pass changes nothing else, except that it may cache its own failed searches.
 
-use rowen_state::{AllocationId, Cluster, Decision, Job, JobId, Owner};
+use rowen_state::{
+    Cluster,
+    model::{AllocationId, JobId},
+    scheduler::{jobs::Job, nodes::Owner, plans::Decision},
+};
 use rowen_topology::NodePos;
 
 use crate::{

@@ -10,7 +10,11 @@ use std::{
     sync::Arc,
 };
 
-use rowen_state::{Cluster, Decision, JobId, Plan};
+use rowen_state::{
+    Cluster,
+    model::JobId,
+    scheduler::plans::{Decision, Plan},
+};
 
 use crate::{
     grant::{Grant, Grants},

@@ -1,82 +1,34 @@
 //! Applies one log entry to the state and returns its outcome. No other code changes the state.
 //!
-//! Each submodule handles one command or a few related commands. A handler performs all checks before it modifies the
-//! state, so a rejected command has no effect.
+//! This module dispatches each command to its handler, which is beside its data in a lower layer, and lists the steps
+//! that follow every entry.
 
-mod access;
-mod arrays;
-mod bindings;
-mod blocked;
-mod calendar;
-mod care;
-mod changes;
-mod conditions;
-mod evidence;
-mod fabric;
-mod fillers;
-mod gangs;
-mod grow;
-mod guarantees;
-mod hangs;
-mod health;
-mod hosting;
-mod idle;
-mod imex;
-mod instances;
-mod jobs;
-mod join;
-mod late_ends;
-mod liveness;
-mod mail;
-mod market;
-mod nodes;
-mod old_rollout;
-mod peers;
-mod places;
-mod plans;
-mod pods;
-mod power;
-mod probes;
-mod provisional;
-mod queues;
-mod replicas;
-mod reports;
-mod rerun;
-mod resume;
-mod retirement;
-mod revisions;
-mod roles;
-mod rollout;
+mod claims;
 #[cfg(test)]
 mod scale_tests;
-mod secrets;
-mod shapes;
-mod sources;
-mod steps;
 mod submissions;
-mod swap;
 mod tick;
-mod timing;
 mod version;
-pub(crate) mod warm;
-mod witnesses;
-
-pub use probes::CACHED_FILES;
-
-pub use rerun::Rerun;
-pub use sources::SourceReport;
 
 use crate::{
-    Cluster, Command, Entry, Feature, Guest, Hosting, JobId, Meta, NodeChange, Outcome, Partitions,
-    Refusal, Replan, Reply, Standing, Vouching, cluster::ENDED_JOBS, reasons::messages::NoMessages,
-    requests::Seen,
+    Cluster,
+    cluster::Meta,
+    command::{Command, Entry},
+    commerce::{Commerce, hosting::Hosting, partitions::Partitions},
+    model::{
+        Answer, Earlier, Outcome, Replan, Reply, Standing, guard::NoMessages, reasons::Refusal,
+        requests::Seen,
+    },
+    scheduler::{
+        guests::{Guest, GuestTotals},
+        nodes::{NodeChange, Vouching},
+        restored::RestoreCommand,
+    },
 };
 
 /// The furthest that one entry can advance the clock. Without this limit, a leader whose clock is far ahead would
 /// expire every time limit.
 const MAX_JUMP_MS: u64 = 7 * 86_400_000;
-
-type Answer = Result<Reply, Refusal>;
 
 impl Cluster {
     /// Applies the entry at `index` of the log. Indices rise, but not always by one:
@@ -90,16 +42,17 @@ impl Cluster {
         self.meta.applied = index;
         let mut outcome = Outcome::default();
         let answer = match &entry.command {
-            Command::SubmitJobs(jobs) if self.has(Feature::BatchedSubmissions) => {
+            Command::SubmitJobs(jobs) if self.has(Earlier::BatchedSubmissions) => {
                 Ok(self.submit_jobs(entry, jobs, &mut outcome))
             }
             _ => self.answer(entry, &mut outcome),
         };
         outcome.answer = Some(answer);
-        self.verify_restored_nodes(&mut outcome);
-        self.review_waivers(&entry.command);
-        self.stop_unpaid_jobs(&mut outcome);
-        self.tend_leases(&mut outcome);
+        Commerce::verify_restored_nodes(self, &mut outcome);
+        let is_periodic = matches!(entry.command, Command::Tick | Command::SettleTiming { .. });
+        Commerce::review_waivers(self, is_periodic);
+        Commerce::stop_unpaid_jobs(self, &mut outcome);
+        Commerce::tend_leases(self, &mut outcome);
         self.review_due(&mut outcome);
         self.tend_fillers(&mut outcome);
         Partitions::follow_leases(self);
@@ -111,7 +64,7 @@ impl Cluster {
     fn answer(&mut self, entry: &Entry, outcome: &mut Outcome) -> Answer {
         if let Some(request) = &entry.request {
             let runs_it = entry.principal.standing == Standing::RunsIt;
-            let is_first = self.has(Feature::RequestReserve) && runs_it;
+            let is_first = self.has(Earlier::RequestReserve) && runs_it;
             match self.requests.look_up(request, self.meta.now_ms, is_first) {
                 Seen::New => {}
                 Seen::Answered(answer) => return answer,
@@ -121,9 +74,9 @@ impl Cluster {
         }
         let moved = self.advance_clock(entry.at_ms);
         // The command must find the leases as they are at its time.
-        self.close_due_sums();
-        crate::limits::budgets::follow_clock(self, outcome);
-        self.tend_leases(outcome);
+        Commerce::close_due_sums(self);
+        crate::scheduler::limits::budgets::follow_clock(self, outcome);
+        Commerce::tend_leases(self, outcome);
         let replan = outcome.replan;
         let answer = moved.and_then(|()| self.dispatch(entry, outcome));
         let answer = answer.map_err(|refusal| self.stored_refusal(refusal));
@@ -159,13 +112,13 @@ impl Cluster {
         if now_ms > 0 && at_ms > now_ms + MAX_JUMP_MS {
             return Err(Refusal::ClockJumps { by_s: (at_ms - now_ms) / 1000 });
         }
-        self.credit_outage(at_ms);
-        self.waive_unserved_throughput(at_ms);
-        self.waive_missing_instances(at_ms);
+        Commerce::credit_outage(self, at_ms);
+        Commerce::waive_unserved_throughput(self, at_ms);
+        Commerce::waive_missing_instances(self, at_ms);
         self.note_log_gap(at_ms);
-        crate::GuestTotals::skip_outage(self, at_ms);
+        GuestTotals::skip_outage(self, at_ms);
         self.meta.now_ms = now_ms.max(at_ms);
-        self.waive_unconfirmed_hours(now_ms);
+        Commerce::waive_unconfirmed_hours(self, now_ms);
         Ok(())
     }
 
@@ -193,7 +146,7 @@ impl Cluster {
             | Command::BindUser(_)
             | Command::ReleaseUser { .. }
             | Command::Vouching(Vouching::Update(_) | Vouching::SetEnabled(_))
-            | Command::Restore(crate::RestoreCommand::Waited { .. })
+            | Command::Restore(RestoreCommand::Waited { .. })
             | Command::Partitions(_)
             | Command::Accounts(_)
             | Command::Witness(_) => Replan::No,
@@ -214,7 +167,7 @@ impl Cluster {
             // In every version that has batches, `apply` has already split this one.
             Command::SubmitJobs(_) => Err(Refusal::OldVersion {
                 version: self.meta.version,
-                needs: Feature::BatchedSubmissions.since(),
+                needs: Earlier::BatchedSubmissions.since(),
             }),
             Command::CancelJob(id) => self.cancel_job(*id, &entry.principal, outcome),
             Command::RequeueJob(id) => self.requeue_job(*id, &entry.principal, outcome),
@@ -222,8 +175,8 @@ impl Cluster {
                 self.change_job((*job, *index), change, &entry.principal, outcome)
             }
             Command::Care(command) => self.care_command(command, outcome),
-            Command::Trade(trade) => self.trade(trade, &entry.principal, outcome),
-            Command::Hosting(command) => self.host(command, &entry.principal, outcome),
+            Command::Trade(trade) => Commerce::trade(self, trade, &entry.principal, outcome),
+            Command::Hosting(command) => Commerce::host(self, command, &entry.principal, outcome),
             Command::Vouching(command) => self.vouching(command, outcome),
             Command::Step(command) => self.step_command(command, outcome),
             Command::Hang(allocation, stage) => self.hang(*allocation, *stage, outcome),
@@ -274,7 +227,7 @@ impl Cluster {
             Command::RemoveReplica(id) => self.remove_replica(*id),
             Command::RaiseVersion { to, asked } => {
                 let answer = self.raise_version(*to, asked)?;
-                self.replace_due_peer_keys(outcome);
+                Commerce::replace_due_peer_keys(self, outcome);
                 Ok(answer)
             }
             Command::SetTiming { timing, granted } => self.set_timing(*timing, *granted),
@@ -289,7 +242,9 @@ impl Cluster {
                 self.checkpoint(*node, *allocation, *epoch)
             }
             Command::CommitPlan(plan) => self.commit_plan(plan, outcome),
-            Command::AddToken { secret, token } => self.add_token(*secret, token),
+            Command::AddToken { secret, token } => {
+                self.add_token(*secret, token).inspect(|_| Commerce::end_token_waiver(self, token))
+            }
             Command::BindUser(binding) => self.bind_user(binding),
             Command::ReleaseUser { tenant, user } => self.release_user(tenant, user),
             Command::SetReplicaSettings { id, settings } => {
@@ -304,30 +259,5 @@ impl Cluster {
             }
             Command::Witness(_) => Ok(Reply::Done), // the audit has taken its lines from the entry
         }
-    }
-
-    /// Removes the oldest finished jobs when there are too many. From version 2, a job with a large spec counts as
-    /// several. Array tasks are removed immediately. All of them remain in the archive.
-    fn forget_ended(&mut self) {
-        for id in std::mem::take(&mut self.derived.ended_tasks) {
-            self.jobs.remove(id);
-        }
-        let by_weight = self.has(Feature::WeightedHistory);
-        while self.derived.ended.len() > ENDED_JOBS
-            || by_weight && self.derived.ended_weight > ENDED_JOBS as u64
-        {
-            let Some((_, id)) = self.derived.ended.remove_min() else { return };
-            self.drop_inputs(id);
-            let job = self.jobs.remove(id).expect("the list of ended jobs is derived");
-            self.derived.ended_weight -= job.spec.weight();
-        }
-    }
-
-    fn live_job(&self, id: JobId) -> Result<&crate::Job, Refusal> {
-        let job = self.jobs.get(id).ok_or(Refusal::JobGone(id))?;
-        if job.state.ended() {
-            return Err(Refusal::JobEnded(id));
-        }
-        Ok(job)
     }
 }

@@ -5,10 +5,30 @@ use rowen_topology::FabricRecord;
 use serde::Serialize;
 
 use crate::{
-    AllocationId, Binding, Epoch, Feature, FillerEdit, FillerId, FillerSpec, Hosting, JobChange,
-    JobId, JobSpec, KeyId, LeaseId, NodeId, PartReport, Plan, Principal, QueueSpec, Refusal,
-    Rejected, ReplicaId, ReservationSpec, SecretHash, Since, TaskPhase, Timing, Token, Trade,
-    Usage, Vouching, Witness, codec::SERVED_VERSION,
+    access::{AccountCommand, Binding, SecretHash, Token},
+    commerce::{
+        hosting::Hosting, market::Trade, members::TeamCommand, partitions::PartitionCommand,
+    },
+    model::{
+        AllocationId, Epoch, Feature, FillerId, JobChange, JobId, NodeId, Principal, ReplicaId,
+        RequestId, SERVED_VERSION,
+    },
+    scheduler::{
+        defaults::ClusterDefaults,
+        fillers::FillerEdit,
+        guests::VisitReport,
+        jobs::{FillerSpec, HangStage, IdleReport, JobSpec, Rerun},
+        nodes::{NodeChange, NodeReport, PartReport, TaskReport, Vouching},
+        plans::Plan,
+        pods::PodCommand,
+        power::PowerCommand,
+        queues::{QueueSpec, ReservationSpec},
+        restored::RestoreCommand,
+        sites::SiteRules,
+        sources::SourceReport,
+        steps::StepCommand,
+        timing::Timing,
+    },
 };
 
 /// One entry of the log. Variants are only ever appended to the enums in it, because the encoding numbers them.
@@ -23,15 +43,6 @@ pub struct Entry {
     pub request: Option<RequestId>,
     /// The command.
     pub command: Command,
-}
-
-/// A client's own number for a request.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub struct RequestId {
-    /// Chosen by the client, unique to it.
-    pub client: String,
-    /// The client numbers its requests 1, 2, 3 and so on.
-    pub seq: u64,
 }
 
 /// The change that a log entry requests.
@@ -76,7 +87,7 @@ pub enum Command {
     NodeSilent {
         /// The node.
         node: NodeId,
-        /// The value of [`crate::Node::came`] when the leader decided.
+        /// The value of [`crate::scheduler::nodes::Node::came`] when the leader decided.
         came: u64,
     },
     /// A node was silent for longer than its margin, so no task that was started there can still run. The command is
@@ -84,7 +95,7 @@ pub enum Command {
     NodeLost {
         /// The node.
         node: NodeId,
-        /// The value of [`crate::Node::came`] when the leader decided.
+        /// The value of [`crate::scheduler::nodes::Node::came`] when the leader decided.
         came: u64,
     },
     /// Agents report what has become of their tasks.
@@ -121,7 +132,7 @@ pub enum Command {
     },
     /// Every lease that was granted under an earlier timing has run out.
     SettleTiming {
-        /// [`crate::InForce::since`] of the timing in force. The command is refused if another timing was set since
+        /// [`crate::scheduler::timing::InForce::since`] of the timing in force. The command is refused if another timing was set since
         /// then.
         since: u64,
     },
@@ -172,7 +183,7 @@ pub enum Command {
         /// The change.
         change: JobChange,
     },
-    /// The operator's program has been run for the ends of jobs up to this number: see [`crate::Ends`].
+    /// The operator's program has been run for the ends of jobs up to this number: see [`crate::cluster::Ends`].
     EndsTold(u64),
     /// Changes a filler.
     ChangeFiller {
@@ -205,7 +216,7 @@ pub enum Command {
     SetReplicaSettings {
         /// The replica.
         id: ReplicaId,
-        /// See [`crate::Replica::settings`].
+        /// See [`crate::scheduler::replicas::Replica::settings`].
         settings: std::collections::BTreeMap<String, u64>,
     },
     /// Runs a finished job, or finished tasks of an array, again as a new job.
@@ -213,52 +224,52 @@ pub enum Command {
         /// The job or the array.
         job: JobId,
         /// Which part of it.
-        part: crate::Rerun,
+        part: Rerun,
     },
     /// Manages or bills hosted models.
     Hosting(Box<Hosting>),
     /// Manages the witnesses that keep tasks running during a control plane outage.
     Vouching(Vouching),
     /// Manages the steps of a job.
-    Step(crate::StepCommand),
+    Step(StepCommand),
     /// Manages health checks, repairs and probation.
-    Care(crate::Care),
+    Care(crate::scheduler::care::Care),
     /// Manages join tokens, or admits a machine that has presented one.
-    Joining(crate::Joining),
+    Joining(crate::access::Joining),
     /// Like [`Command::SetFabric`], but fails if the new fabric omits a node.
     ExtendFabric(FabricRecord),
     /// A gang has missed its progress deadline.
-    Hang(AllocationId, crate::HangStage),
+    Hang(AllocationId, HangStage),
     /// Changes the liveness of several nodes. A change that would be rejected on its own is skipped.
-    Nodes(Vec<crate::NodeChange>),
+    Nodes(Vec<NodeChange>),
     /// Adds several jobs. Each is deduplicated, answered and audited as if it were an entry of its own.
     SubmitJobs(Vec<Submission>),
     /// The leader has sent all mail up to this number.
     MailSent(u64),
     /// Manages the pods of jobs and fillers.
-    Pods(crate::PodCommand),
+    Pods(PodCommand),
     /// All GPUs of a job have been idle for longer than its queue allows.
-    Idle(crate::IdleReport),
+    Idle(IdleReport),
     /// The visit of a guest node has advanced.
-    Visit(crate::VisitReport),
+    Visit(VisitReport),
     /// Changes a buyer's members or its privacy.
-    Team(crate::TeamCommand),
+    Team(TeamCommand),
     /// Manages the InfiniBand partitions of leases.
-    Partitions(crate::PartitionCommand),
+    Partitions(PartitionCommand),
     /// Changes the settings for sites.
-    Sites(crate::SiteRules),
+    Sites(SiteRules),
     /// Changes the declared watts or a power limit.
-    Power(crate::PowerCommand),
+    Power(PowerCommand),
     /// Changes the defaults for the recovery of jobs.
-    SetDefaults(crate::ClusterDefaults),
+    SetDefaults(ClusterDefaults),
     /// Advances the wait after a restore.
-    Restore(crate::RestoreCommand),
+    Restore(RestoreCommand),
     /// An agent has resolved the sources of a task's cached files.
-    Sources(crate::SourceReport),
+    Sources(SourceReport),
     /// Changes whether a tenant or the cluster shares logs.
-    ShareLogs(crate::ShareLogs),
+    ShareLogs(crate::access::ShareLogs),
     /// Records the Unix accounts of tasks.
-    Accounts(crate::AccountCommand),
+    Accounts(AccountCommand),
 }
 
 /// One job of [`Command::SubmitJobs`].
@@ -273,7 +284,7 @@ pub struct Submission {
 impl Submission {
     /// How many bytes it adds to an entry.
     pub fn size_bytes(&self) -> usize {
-        crate::codec::size_bytes(self)
+        crate::model::codec::size_bytes(self)
     }
 }
 
@@ -328,9 +339,7 @@ impl Command {
             Command::SubmitJobs(all) if all.iter().any(|one| shares_logs(&one.spec)) => {
                 Feature::SharedLogs
             }
-            Command::Pods(crate::PodCommand::Replace(_, spec)) if shares_logs(spec) => {
-                Feature::SharedLogs
-            }
+            Command::Pods(PodCommand::Replace(_, spec)) if shares_logs(spec) => Feature::SharedLogs,
             Command::Accounts(_) => Feature::Accounts,
             Command::Trade(trade) if matches!(**trade, Trade::ReplaceSecret(_)) => {
                 Feature::KeyReplacement
@@ -340,162 +349,34 @@ impl Command {
     }
 }
 
-/// An agent's report when it connects.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct NodeReport {
-    /// The agent's node.
-    pub node: NodeId,
-    /// The boot id of the machine.
-    pub boot_id: String,
-    /// Where other nodes reach its tasks.
-    pub addr: String,
-    /// Ports on the node that the agent has reserved, so that the workers of a gang can find each other.
-    pub ports: Vec<u16>,
-    /// The GPUs that the agent found to be healthy.
-    pub healthy: crate::GpuMask,
-    /// Whether the agent only simulates its GPUs.
-    pub simulated: bool,
-    /// The version of the agent.
-    pub version: String,
-    /// Identifies the directory in which the agent keeps its tasks. An agent with another directory cannot find the
-    /// tasks that an earlier agent started.
-    pub folder: Option<String>,
-    /// When the agent made this report, on the boot clock of the machine. A report that is not newer than the last one
-    /// of the same boot is refused.
-    pub said_ms: Option<u64>,
-    /// All of the agent's tasks.
-    pub tasks: Vec<TaskReport>,
-    /// The agent as a witness, if it supports that.
-    pub witness: Since<4, Option<Witness>>,
-}
-
-/// An agent's report about a task.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct TaskReport {
-    /// The agent's node.
-    pub node: NodeId,
-    /// The allocation of the task.
-    pub allocation: AllocationId,
-    /// The rank of the task.
-    pub rank: u32,
-    /// The allocation's epoch according to the agent. The report is ignored if the epoch differs.
-    pub epoch: Epoch,
-    /// How far the task is.
-    pub phase: TaskPhase,
-    /// The port on which an instance serves. 0: there is none.
-    pub port: u16,
-    /// The agent's message about the task's exit. For a starting task, it describes any leftovers that were found on
-    /// the GPUs.
-    pub message: String,
-    /// The task's usage, from version 3.
-    pub usage: Option<Box<Usage>>,
-    /// Additional details of an instance, from version 3.
-    pub instance: Option<Box<InstanceReport>>,
-    /// When the task ended, if that was long before the report.
-    pub ended_ms: Since<4, Option<u64>>,
-    /// The usage of the task's active steps, by session.
-    pub steps: Since<5, std::collections::BTreeMap<u128, crate::StepUsage>>,
-    /// Why the task ended. `None` while it lives, and in entries that were written for an older version.
-    pub cause: Since<7, Option<crate::EndCause>>,
-}
-
-impl TaskReport {
-    /// Why the task ended. `None` while it lives.
-    pub(crate) fn end_cause(&self) -> Option<crate::EndCause> {
-        let of_message = || crate::EndCause::of_message(self.phase, &self.message);
-        (!self.phase.live()).then(|| self.cause.unwrap_or_else(of_message))
-    }
-}
-
-/// The details that an agent reports about an instance, in addition to its phase.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct InstanceReport {
-    /// The error of its readiness probe, while the probe is failing.
-    pub probe_got: Option<String>,
-    /// The keys of all files that the node keeps, if the instance needs any: see [`crate::CachedFile::key`].
-    pub cached: Option<Vec<u128>>,
-}
-
-/// The result of applying an entry.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Outcome {
-    /// The answer to the proposer of the entry.
-    pub answer: Option<Result<Reply, Refusal>>,
-    /// Lines that every replica adds to its archive.
-    pub records: Vec<Record>,
-    /// A file that every replica adds to its billing store. It must be on disk before the entry is discarded.
-    pub segment: Option<crate::SegmentFile>,
-    /// Actions for the leader. Followers ignore them, and a new leader can derive them from the state.
-    pub effects: Vec<Effect>,
-    /// Which waiting jobs the entry may let start.
-    pub replan: Replan,
-}
-
-/// The waiting jobs that a state change may allow to start. The planner skips the others.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Replan {
-    /// No job.
-    #[default]
-    No,
-    /// Only the jobs that were submitted since the last planning cycle.
-    New,
-    /// Time has passed. Any job may start if a deadline of the planner has passed, or if the state has changed in any
-    /// way since the planner last considered all jobs.
-    Tick,
-    /// Any job.
-    All,
-}
-
-/// The answer to a command that was carried out.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Reply {
-    /// The command succeeded, and has no result.
-    Done,
-    /// The id of the new job.
-    Job(JobId),
-    /// The id of the filler.
-    Filler(FillerId),
-    /// The results of a plan's decisions.
-    Planned {
-        /// How many were carried out.
-        accepted: u32,
-        /// Those that did not fit the state any more, and why.
-        rejected: Vec<Rejected>,
-    },
-    /// The id of the replica.
-    Replica(ReplicaId),
-    /// The id of the new lease.
-    Lease(LeaseId),
-    /// The ID of the API key.
-    Key(KeyId),
-    /// The number of confirmed keys, of new payments, of a gateway's last applied report, or of a new step.
-    Count(u64),
-    /// The result of each job of [`Command::SubmitJobs`]. `None`: its request ID was already used for another command.
-    Jobs(Vec<Result<Option<JobId>, Refusal>>),
-}
-
-impl Reply {
-    /// The decisions of a plan that were not carried out. Empty for other replies.
-    pub fn rejected(&self) -> &[Rejected] {
-        match self {
-            Reply::Planned { rejected, .. } => rejected,
-            _ => &[],
+impl From<NodeChange> for Command {
+    fn from(change: NodeChange) -> Command {
+        match change {
+            NodeChange::Up(report) => Command::NodeUp(*report),
+            NodeChange::Unreachable(node, came) => {
+                Command::Vouching(Vouching::Unreachable { node, came })
+            }
+            NodeChange::Silent(node, came) => Command::NodeSilent { node, came },
+            NodeChange::Lost(node, came) => Command::NodeLost { node, came },
+            NodeChange::Fenced { .. }
+            | NodeChange::UpWithFailureNotices(_)
+            | NodeChange::Late(..) => Command::Nodes(vec![change]),
         }
     }
 }
 
-/// A line for the archive.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Record {
-    /// The archive sorts its lines by this key: by kind, then by id and index.
-    pub key: Vec<u8>,
-    /// The line as a record of [`crate::codec::Kind::Archive`].
-    pub value: Vec<u8>,
-}
-
-/// An action that a change requires of the leader.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Effect {
-    /// Send a node its whole desired state.
-    Push(NodeId),
+impl NodeChange {
+    /// The change that has the same effect as a command, if there is one.
+    pub fn of(command: &Command) -> Option<NodeChange> {
+        Some(match *command {
+            Command::NodeUp(ref report) => NodeChange::Up(Box::new(report.clone())),
+            Command::Vouching(Vouching::Unreachable { node, came }) => {
+                NodeChange::Unreachable(node, came)
+            }
+            Command::NodeSilent { node, came } => NodeChange::Silent(node, came),
+            Command::NodeLost { node, came } => NodeChange::Lost(node, came),
+            Command::Nodes(ref changes) if changes.len() == 1 => changes[0].clone(),
+            _ => return None,
+        })
+    }
 }

@@ -8,8 +8,14 @@
 use std::fmt::Debug;
 
 use crate::{
-    Cluster, Command, Entry, Job, JobEvent, Refusal, Reply,
-    codec::{self, Stored},
+    Cluster,
+    command::{Command, Entry},
+    model::{
+        Reply,
+        codec::{self, Stored},
+        reasons::Refusal,
+    },
+    scheduler::jobs::{Job, JobEvent},
 };
 
 /// Reading an input may use at most this many times its length in memory, plus [`MOST_BYTES`].

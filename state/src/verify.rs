@@ -1,27 +1,36 @@
 //! Checks every invariant of the state from scratch. Used by tests, the chaos simulation and operators.
 
+pub(crate) mod care;
+pub(crate) mod check;
+pub(crate) mod control;
+pub(crate) mod hosting;
+pub(crate) mod market;
+pub(crate) mod roles;
+pub(crate) mod steps;
+#[cfg(test)]
+pub(crate) mod tests;
+
+pub use self::check::Check;
+
 use std::collections::{BTreeMap, BTreeSet};
 
 use rowen_topology::DomainId;
 
 use crate::{
-    Allocation, AllocationId, Cell, Class, Cluster, Feature, FillerId, FillerState, GpuSlot, Job,
-    JobId, JobState, Liveness, Node, NodeId, Owner, Part, Queue, QueueId, StopReason, TaskPhase,
-    Text, TextId, WHOLE_MILLI, accounting::ledger::UsageKey, codec::READS_VERSION,
-    nodes::health::Parts,
+    Cluster,
+    commerce::market::LeasePhase,
+    model::{AllocationId, Earlier, FillerId, JobId, NodeId, Part, QueueId, READS_VERSION},
+    scheduler::{
+        accounting::{Class, UsageKey},
+        fillers::FillerState,
+        jobs::{Job, JobState, Text, TextId},
+        nodes::{
+            Allocation, GpuSlot, Liveness, Node, Owner, StopReason, TaskPhase, WHOLE_MILLI,
+            health::Parts,
+        },
+        queues::{Cell, Queue},
+    },
 };
-
-mod care;
-mod check;
-mod control;
-mod hosting;
-mod market;
-mod roles;
-mod steps;
-#[cfg(test)]
-pub(crate) mod tests;
-
-pub use check::Check;
 
 /// An invariant that does not hold.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -79,14 +88,14 @@ impl Cluster {
     fn verify_health(&self, findings: &mut Findings) {
         let version = self.meta.version;
         for (part, health) in self.health.rows() {
-            let known = Feature::PartHealth.is_in(version) && self.check_part(part).is_ok();
+            let known = Earlier::PartHealth.is_in(version) && self.check_part(part).is_ok();
             findings.check(known, Check::FaultsInFabric, || format!("{part}"));
             let worst = health.left_milli <= health.said_milli
                 && health.left_milli < WHOLE_MILLI
                 && health.since_ms <= health.said_ms;
             findings.check(worst, Check::WorstCounts, || format!("{part}: {health:?}"));
         }
-        for node in self.nodes.values().filter(|_| Feature::PartHealth.is_in(version)) {
+        for node in self.nodes.values().filter(|_| Earlier::PartHealth.is_in(version)) {
             for (gpu, slot) in (0u16..).zip(&node.gpus) {
                 let part = Part::Gpu { node: node.name.clone(), gpu };
                 let counts = self.health.counts_milli(&part) >= WHOLE_MILLI;
@@ -124,7 +133,7 @@ impl Cluster {
     /// A GPU has one owner, or sharers with 1000 thousandths at most, and its meter counts just these.
     fn verify_slot(
         &self,
-        node: &crate::Node,
+        node: &Node,
         slot: &GpuSlot,
         owners: &[AllocationId],
         findings: &mut Findings,
@@ -151,7 +160,7 @@ impl Cluster {
                 .iter()
                 .all(|class| metered[*class as usize] == split_milli[*class as usize]);
         findings.check(follows, Check::MeterFollows, at);
-        let versioned = slot.sharers.is_empty() || self.has(Feature::SharedGpus);
+        let versioned = slot.sharers.is_empty() || self.has(Earlier::SharedGpus);
         findings.check(versioned, Check::SharesVersioned, at);
     }
 
@@ -263,11 +272,13 @@ impl Cluster {
             });
             let victims = job.hold.iter().flat_map(|hold| &hold.victims);
             let returns = |node: &Node| {
-                self.lease_on(node).zip(node.sold.as_ref()).is_some_and(|(lease, tenure)| {
-                    (tenure.returns() || lease.phase == crate::LeasePhase::Ending)
-                        && !tenure.is_late
-                        && !job.spec.is_leased()
-                })
+                self.commerce.lease_on(node).zip(node.sold.as_ref()).is_some_and(
+                    |(lease, tenure)| {
+                        (tenure.returns() || lease.phase == LeasePhase::Ending)
+                            && !tenure.is_late
+                            && !job.spec.is_leased()
+                    },
+                )
             };
             let wanted = job.hold.iter().flat_map(|hold| self.wanted(id, &hold.places));
             let waits = victims.filter(|id| self.allocations.contains(**id)).count() > 0
@@ -398,7 +409,7 @@ impl Cluster {
             let above = self.check_parent(&queue.spec).is_ok();
             findings.check(above, Check::QueueTree, found);
         }
-        let versioned = self.queues.is_empty() || self.has(Feature::Queues);
+        let versioned = self.queues.is_empty() || self.has(Earlier::Queues);
         findings.check(versioned, Check::QueuesVersioned, String::new);
     }
 
@@ -436,7 +447,7 @@ impl Cluster {
                 let mut others = self.reserved(node).filter(|other| other.id != id);
                 let alone = others.all(|other| !other.spec.meets(&one.spec));
                 // Older versions open a missed window for one tick, even if the next one opens too.
-                let has_missed = !self.has(Feature::MissedWindows)
+                let has_missed = !self.has(Earlier::MissedWindows)
                     && self
                         .reserved(node)
                         .any(|any| any.is_open() && any.end_ms() <= self.now_ms());
@@ -449,7 +460,7 @@ impl Cluster {
                 });
             }
         }
-        let versioned = self.reservations.is_empty() || self.has(Feature::Calendar);
+        let versioned = self.reservations.is_empty() || self.has(Earlier::Calendar);
         findings.check(versioned, Check::ReservationsVersioned, String::new);
     }
 
@@ -488,7 +499,7 @@ impl Cluster {
         let counted = self.tenants().filter(|(_, tenant)| tenant.live_jobs > 0);
         let counted: BTreeMap<&str, u64> =
             counted.map(|(name, tenant)| (name, tenant.live_jobs)).collect();
-        let live = if !self.has(Feature::Tenants) { BTreeMap::new() } else { self.live_jobs() };
+        let live = if !self.has(Earlier::Tenants) { BTreeMap::new() } else { self.live_jobs() };
         findings.check(counted == live, Check::TenantJobs, || {
             format!("counted {counted:?}, found {live:?}")
         });
@@ -541,7 +552,7 @@ impl Cluster {
         });
         let Some(in_force) = self.meta.timing else { return };
         let found = || format!("{in_force:?}");
-        findings.check(self.has(Feature::ClusterTiming), Check::TimingVersioned, found);
+        findings.check(self.has(Earlier::ClusterTiming), Check::TimingVersioned, found);
         findings.check(in_force.timing.validate().is_ok(), Check::TimingKept, found);
         let past = in_force.since <= self.meta.applied;
         findings.check(past, Check::TimingFromLog, found);
@@ -560,7 +571,7 @@ impl Cluster {
             }
         }
         let (had, said) = (self.had_milli(self.allocations.values()), self.last_load_milli());
-        let recorded = !self.has(Feature::LoadHistory) || had == said;
+        let recorded = !self.has(Earlier::LoadHistory) || had == said;
         findings
             .check(recorded, Check::LoadRecorded, || format!("in use {had:?}, recorded {said:?}"));
         let metered = self.gpu_time_us();
@@ -599,16 +610,17 @@ impl Cluster {
             && self.reservations.fresh_digest(version) == self.reservations.digest()
             && self.loads.fresh_digest(version) == self.loads.digest()
             && self.texts.fresh_digest(version) == self.texts.digest()
-            && self.buyers.fresh_digest(version) == self.buyers.digest()
-            && self.leases.fresh_digest(version) == self.leases.digest()
-            && self.billing.fresh_digest(version) == self.billing.digest()
-            && self.stored_months.fresh_digest(version) == self.stored_months.digest()
+            && self.commerce.buyers.fresh_digest(version) == self.commerce.buyers.digest()
+            && self.commerce.leases.fresh_digest(version) == self.commerce.leases.digest()
+            && self.commerce.billing.fresh_digest(version) == self.commerce.billing.digest()
+            && self.commerce.stored_months.fresh_digest(version)
+                == self.commerce.stored_months.digest()
             && self.goodput.fresh_digest(version) == self.goodput.digest()
             && self.budgets.fresh_digest(version) == self.budgets.digest()
-            && self.hosted.fresh_digests(version) == self.hosted.digests()
+            && self.commerce.hosted.fresh_digests(version) == self.commerce.hosted.digests()
             && self.care.nodes.fresh_digest(version) == self.care.nodes.digest()
             && self.steps.fresh_digest(version) == self.steps.digest()
-            && fresh.derived.market_hash == self.derived.market_hash
+            && fresh.commerce.market_hash == self.commerce.market_hash
             && fresh.derived.fabric_hash == self.derived.fabric_hash
             && fresh.derived.access_hash == self.derived.access_hash
             && fresh.derived.secrets_digest == self.derived.secrets_digest
@@ -679,7 +691,7 @@ impl Cluster {
             && fresh.derived.reserved == self.derived.reserved;
         findings.check(homes, Check::HomesDerived, String::new);
         findings.check(
-            fresh.derived.market == self.derived.market,
+            fresh.commerce.listed == self.commerce.listed,
             Check::MarketDerived,
             String::new,
         );

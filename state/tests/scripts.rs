@@ -56,12 +56,34 @@ use std::{collections::BTreeMap, fs, path::Path};
 
 use expect_test::expect_file;
 use rowen_state::{
-    AllocationId, BudgetPeriod, BuyerSpec, Cluster, Command, Control, Decision, Entry, FillerId,
-    FillerSpec, GpuMask, Hosting, JobChange, JobId, JobKind, JobSpec, KeyChange, KeyId, LeaseKind,
-    NodeId, NodeReport, Outcome, Part, PartReport, Place, Plan, Price, QueueSpec, RateLimits,
-    Resources, RunOptions, Seer, Shape, StepCommand, StepId, StepSpec, TaskPhase, TaskReport,
-    Timing, TokenCounts, TokenPrice, TokenRates, TokenReport, TokenUse, Trade, Vouching, Why,
-    Witness, WitnessChange, tier_name,
+    Cluster,
+    command::{Command, Entry},
+    commerce::{
+        Commerce,
+        hosting::{BudgetPeriod, Hosting, KeyChange, TokenReport, TokenUse},
+        market::{
+            BuyerSpec, Price, RateLimits, Throughput, TokenCounts, TokenPrice, TokenRates, Trade,
+            tier_name,
+        },
+    },
+    model::{
+        AllocationId, FillerId, GpuMask, JobChange, JobId, KeyId, LeaseKind, NodeId, Outcome, Part,
+        Place, reasons::Why,
+    },
+    scheduler::{
+        fillers::{Engine, Serve, Serving},
+        jobs::{
+            Control, FillerSpec, HangStage, JobSpec, Probe, ProgressDeadline, Resources,
+            RunOptions, Shape,
+        },
+        nodes::{
+            NodeReport, PartReport, Seer, TaskPhase, TaskReport, Vouching, Witness, WitnessChange,
+        },
+        plans::{Decision, Plan},
+        queues::QueueSpec,
+        steps::{JobKind, ProcessUsage, StepCommand, StepId, StepSpec, StepUsage},
+        timing::Timing,
+    },
 };
 use rowen_topology::{FaultyLink, drawing};
 
@@ -187,12 +209,8 @@ impl World {
             "submit" => Command::SubmitJob(policy::job(job_spec(words[0], &options), &options)),
             "policy" | "idle" | "set-job" | "rerun" => policy::command(verb, words[0], &options),
             "filler" => Command::DeployFiller(filler_spec(words[0], &options)),
-            "hung" => {
-                Command::Hang(AllocationId(number(words[0])), rowen_state::HangStage::Detected)
-            }
-            "diagnosed" => {
-                Command::Hang(AllocationId(number(words[0])), rowen_state::HangStage::Diagnosed)
-            }
+            "hung" => Command::Hang(AllocationId(number(words[0])), HangStage::Detected),
+            "diagnosed" => Command::Hang(AllocationId(number(words[0])), HangStage::Diagnosed),
             "cancel" => Command::CancelJob(job()),
             "requeue" => Command::RequeueJob(job()),
             "checkpoint" => {
@@ -249,7 +267,7 @@ impl World {
                 Command::Trade(Box::new(Trade::SetPrice(price)))
             }
             "handed-back" => {
-                let (lease, step, node) = (self.cluster.awaited_steps())
+                let (lease, step, node) = Commerce::awaited_steps(&self.cluster)
                     .find(|(.., id)| *id == node(self))
                     .expect("the node waits for a hook");
                 Command::Trade(Box::new(Trade::Handed {
@@ -305,7 +323,7 @@ impl World {
                 let keys: Vec<_> = words.iter().map(|word| KeyId(number(word))).collect();
                 Hosting::ConfirmKeys(Some(keys).filter(|keys| !keys.is_empty()))
             }
-            "reserve" => Hosting::Reserve(rowen_state::Throughput {
+            "reserve" => Hosting::Reserve(Throughput {
                 tenant: words[0].into(),
                 filler: words[1].into(),
                 model: "m".into(),
@@ -516,10 +534,14 @@ impl World {
 /// The token rows and the balance of an invoice.
 fn invoice(cluster: &Cluster, arguments: &str) -> Vec<String> {
     let (tenant, day) = arguments.split_once(" day=").unwrap_or((arguments, "0"));
-    let buyer = cluster.buyer_named(tenant).expect("a buyer").id;
-    let invoice = cluster
-        .invoice(buyer, BudgetPeriod::Month.start_ms(number(day) * 86_400_000), &|_, _| None)
-        .expect("no segments");
+    let buyer = cluster.commerce().buyer_named(tenant).expect("a buyer").id;
+    let invoice = Commerce::invoice(
+        cluster,
+        buyer,
+        BudgetPeriod::Month.start_ms(number(day) * 86_400_000),
+        &|_, _| None,
+    )
+    .expect("no segments");
     let mut lines =
         vec![format!("invoice: final {}, balance {}", invoice.is_final, invoice.balance_micros)];
     for row in &invoice.rows {
@@ -595,7 +617,7 @@ fn mask(text: &str) -> GpuMask {
 fn job_spec(name: &str, options: &Options<'_>) -> JobSpec {
     let kind = if options.text("batch").is_some() { JobKind::Batch } else { JobKind::Gang };
     let progress = options.text("hangs").map(|restarts| {
-        Box::new(rowen_state::ProgressDeadline {
+        Box::new(ProgressDeadline {
             timeout_ms: 60_000,
             restarts: number(restarts) as u32,
             diagnostic: Vec::from_iter(options.text("diagnostic").map(Into::into)),
@@ -636,15 +658,14 @@ fn job_spec(name: &str, options: &Options<'_>) -> JobSpec {
 }
 
 fn filler_spec(name: &str, options: &Options<'_>) -> FillerSpec {
-    let serve = options.text("serve").map(|model| rowen_state::Serve {
+    let serve = options.text("serve").map(|model| Serve {
         model: model.into(),
-        engine: rowen_state::Engine::Vllm,
+        engine: Engine::Vllm,
         autoscale: None,
         concurrency: 1,
         tenant: None,
     });
-    let readiness =
-        serve.is_some().then(|| rowen_state::Probe { period_ms: 1_000, ..Default::default() });
+    let readiness = serve.is_some().then(|| Probe { period_ms: 1_000, ..Default::default() });
     FillerSpec {
         name: name.into(),
         tenant: "serving".into(),
@@ -660,7 +681,7 @@ fn filler_spec(name: &str, options: &Options<'_>) -> FillerSpec {
         evictions_per_h: None,
         ranks: false,
         container: None,
-        serving: Box::new(rowen_state::Serving {
+        serving: Box::new(Serving {
             serve: serve.into(),
             queue: options.text("queue").map(Into::into),
             ..Default::default()
@@ -679,8 +700,7 @@ fn resources(options: &Options<'_>) -> Resources {
     }
 }
 
-fn step_usage(rank: u32, options: &Options<'_>) -> rowen_state::StepUsage {
-    let task =
-        rowen_state::ProcessUsage { user_ms: options.number("cpu", 0), ..Default::default() };
-    rowen_state::StepUsage::of_worker(rank, [task].into_iter())
+fn step_usage(rank: u32, options: &Options<'_>) -> StepUsage {
+    let task = ProcessUsage { user_ms: options.number("cpu", 0), ..Default::default() };
+    StepUsage::of_worker(rank, [task].into_iter())
 }

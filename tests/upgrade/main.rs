@@ -44,7 +44,7 @@ use std::time::{Duration, Instant};
 
 use nix::sys::signal::Signal;
 use rowen_api::v1::{RemoveQueueRequest, queue_service_client::QueueServiceClient};
-use rowen_state::codec::READS_VERSION;
+use rowen_state::model::READS_VERSION;
 use serde_json::{Value, json};
 
 use crate::group::Group;

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use rowen_state::{Cluster, UsageKey};
+use rowen_state::{Cluster, scheduler::accounting::UsageKey};
 
 /// The expected GPU time for each ledger row.
 #[derive(Debug, Default)]

@@ -4,7 +4,12 @@
 use std::ops::Range;
 
 use rowen_api::v1;
-use rowen_state::{Cluster, JobEvent, JobId, Reader, Words, codec};
+use rowen_state::{
+    Cluster,
+    messages::{Reader, Words},
+    model::{JobId, codec},
+    scheduler::jobs::JobEvent,
+};
 
 use crate::{
     checks::{invariant::Invariant, log::Control},

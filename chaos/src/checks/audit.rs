@@ -2,7 +2,11 @@
 //! retried. Usage reports and all other entries must not produce a line, and each line must continue the chain.
 
 use rowen_server::Step;
-use rowen_state::{Cluster, Command, Entry, check_audit, codec};
+use rowen_state::{
+    Cluster,
+    command::{Command, Entry},
+    model::{check_audit, codec},
+};
 
 use crate::checks::tokens::report_in;
 

@@ -1,6 +1,6 @@
 //! Checks that the wrong system clocks of replicas do not use up the time limits of running jobs.
 
-use rowen_state::{Cluster, JobState};
+use rowen_state::{Cluster, scheduler::jobs::JobState};
 
 use crate::{
     checks::invariant::Invariant,

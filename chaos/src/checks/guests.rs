@@ -1,7 +1,14 @@
 //! Checks the rules of `docs/reference/guests.md` after each log entry. `world/machine/visits.rs` checks the deadlines of
 //! a guest that is leaving.
 
-use rowen_state::{Cluster, Filler, Guest, Node, VisitStage};
+use rowen_state::{
+    Cluster,
+    scheduler::{
+        fillers::Filler,
+        guests::{Guest, VisitStage},
+        nodes::Node,
+    },
+};
 
 use crate::{
     checks::{invariant::Invariant, lifecycle::first},

@@ -1,6 +1,6 @@
 //! Compares the leader's detection of hung jobs with the true progress of their workers.
 
-use rowen_state::{Cluster, Command, HangStage};
+use rowen_state::{Cluster, command::Command, scheduler::jobs::HangStage};
 
 use crate::{checks::invariant::Invariant, report::coverage::Milestone, world::World};
 

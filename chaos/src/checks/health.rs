@@ -3,7 +3,15 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use rowen_state::{Care, Cluster, Command, Duty, NodeId, RepairStage};
+use rowen_state::{
+    Cluster,
+    command::Command,
+    model::NodeId,
+    scheduler::{
+        care::{Care, RepairStage},
+        nodes::Duty,
+    },
+};
 
 use crate::{checks::invariant::Invariant, report::coverage::Milestone, world::World};
 

@@ -6,8 +6,13 @@ use std::io::{BufRead, Write};
 
 use anyhow::Context as _;
 use rowen_state::{
-    Cluster, Code, Command, Duty, FillerId, FillerState, JobId, JobState, NodeId, Note, Refusal,
-    Reply, Why,
+    Cluster,
+    command::Command,
+    model::{
+        FillerId, JobId, NodeId, Reply,
+        reasons::{Code, Note, Refusal, Why},
+    },
+    scheduler::{fillers::FillerState, jobs::JobState, nodes::Duty},
 };
 use serde::{Deserialize, Serialize};
 

@@ -45,8 +45,8 @@ fn highest(cluster: &Cluster) -> [u64; KINDS.len()] {
         cluster.fillers().values().next_back().map(|row| row.id.0),
         cluster.queues().values().next_back().map(|row| row.id.0),
         cluster.reservations().values().next_back().map(|row| row.id.0),
-        cluster.leases().values().next_back().map(|row| row.id.0),
-        cluster.keys().values().next_back().map(|row| row.id.0),
+        cluster.commerce().leases().values().next_back().map(|row| row.id.0),
+        cluster.commerce().keys().values().next_back().map(|row| row.id.0),
         cluster.replicas().values().next_back().map(|row| row.id.0),
     ]
     .map(Option::unwrap_or_default)

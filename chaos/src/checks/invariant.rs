@@ -17,7 +17,7 @@
 
 use std::{collections::BTreeMap, fmt};
 
-use rowen_state::Check;
+use rowen_state::verify::Check;
 use serde::Serialize;
 
 /// A property that must hold in every simulation. [`Invariant::meaning`] describes each one.

@@ -2,7 +2,12 @@
 
 use std::collections::BTreeMap;
 
-use rowen_state::{Admits, Cluster, Command, JoinToken, Joining, Liveness, SecretHash};
+use rowen_state::{
+    Cluster,
+    access::{Admits, JoinToken, Joining, SecretHash},
+    command::Command,
+    scheduler::nodes::Liveness,
+};
 
 use crate::{checks::invariant::Invariant, report::coverage::Milestone, world::World};
 

@@ -4,7 +4,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use rowen_agent::core::{Epoch, TaskKey};
-use rowen_state::{GpuMask, JobId, Owner};
+use rowen_state::{
+    model::{GpuMask, JobId},
+    scheduler::nodes::Owner,
+};
 
 use crate::{
     checks::invariant::{Finding, Invariant},
@@ -227,6 +230,7 @@ impl Journal {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use rowen_state::model::FillerId;
 
     fn key(allocation: u64) -> TaskKey {
         let epoch = Epoch { incarnation: 1, index: allocation };
@@ -244,7 +248,7 @@ mod tests {
     #[test]
     fn a_gpu_has_one_owner_at_a_time() {
         let mut journal = Journal::default();
-        let filler = Owner::Instance { filler: rowen_state::FillerId(1), number: 1 };
+        let filler = Owner::Instance { filler: FillerId(1), number: 1 };
         assert_eq!(journal.begin(0, (GpuMask::first(4), 0), key(1), filler), []);
         let wrong = journal.begin(0, (GpuMask::one(3), 0), key(2), filler);
         assert_eq!(invariants(&wrong), [Invariant::OneOwner, Invariant::LastOwnerGone]);
@@ -253,7 +257,7 @@ mod tests {
     #[test]
     fn only_sharers_can_use_a_gpu_at_the_same_time() {
         let mut journal = Journal::default();
-        let filler = Owner::Instance { filler: rowen_state::FillerId(1), number: 1 };
+        let filler = Owner::Instance { filler: FillerId(1), number: 1 };
         let gpu = GpuMask::one(3);
         assert_eq!(journal.begin(0, (gpu, 600), key(9), filler), []);
         assert_eq!(journal.begin(0, (gpu, 400), key(7), filler), [], "sharers have no order");

@@ -5,8 +5,16 @@
 use std::collections::BTreeMap;
 
 use rowen_state::{
-    Allocation, Cluster, Command, Condition, Dependency, Job, JobChange, JobId, JobState, NewLimit,
-    Owner, Parent, ParentEnd, ReplicasPhase, Why, codec,
+    Cluster,
+    command::Command,
+    model::{
+        Condition, Dependency, JobChange, JobId, NewLimit, Parent, ParentEnd, codec, reasons::Why,
+    },
+    scheduler::{
+        jobs::{Job, JobState},
+        nodes::{Allocation, Owner},
+        roles::ReplicasPhase,
+    },
 };
 
 /// The state before and after an entry, and the archive after the entry.

@@ -5,8 +5,16 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use rowen_server::{Core, Step};
 use rowen_state::{
-    AllocationId, Cluster, Command, Entry, Job, JobId, JobSpec, JobState, Owner, Refusal, Rejected,
-    Reply, RequestId, StopReason, codec,
+    Cluster,
+    command::{Command, Entry},
+    model::{
+        AllocationId, JobId, Reply, RequestId, codec,
+        reasons::{Code, Refusal, Rejected},
+    },
+    scheduler::{
+        jobs::{Job, JobSpec, JobState},
+        nodes::{Owner, StopReason},
+    },
 };
 
 use crate::{
@@ -463,7 +471,7 @@ fn word(command: &Command) -> String {
 }
 
 /// Returns the job ID in a response, if it has one.
-pub(crate) fn job_of(answer: &Result<Reply, rowen_state::Code>) -> Option<JobId> {
+pub(crate) fn job_of(answer: &Result<Reply, Code>) -> Option<JobId> {
     match answer {
         Ok(Reply::Job(id)) => Some(*id),
         _ => None,

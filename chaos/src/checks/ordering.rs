@@ -8,8 +8,15 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use rowen_state::{
-    Allocation, AllocationId, Cluster, Decision, Filler, FillerId, FillerState, Job, JobId,
-    JobOrder, JobState, Node, Owner, Place, Plan, Queue, ReplicaDecision, Resources, Shape, Why,
+    Cluster,
+    model::{AllocationId, FillerId, JobId, Place, reasons::Why},
+    scheduler::{
+        fillers::{Filler, FillerState},
+        jobs::{Job, JobState, Resources, Shape},
+        nodes::{Allocation, Node, Owner},
+        plans::{Decision, Plan, ReplicaDecision},
+        queues::{JobOrder, Queue},
+    },
 };
 use rowen_topology::{Domain, Level, NodePos};
 

@@ -7,8 +7,14 @@
 use std::collections::BTreeSet;
 
 use rowen_state::{
-    Allocation, AllocationId, Cluster, Command, Decision, Entry, GpuSlot, Job, JobId, Node, Note,
-    Owner, Place, Plan,
+    Cluster,
+    command::{Command, Entry},
+    model::{AllocationId, JobId, Place, reasons::Note},
+    scheduler::{
+        jobs::Job,
+        nodes::{Allocation, GpuSlot, Node, Owner},
+        plans::{Decision, Plan},
+    },
 };
 use rowen_topology::{DomainId, Level, NodePos};
 

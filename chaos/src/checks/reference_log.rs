@@ -10,7 +10,7 @@ use std::{
 use fnv::FnvHasher;
 use rowen_raft::{Applied, StateMachine};
 use rowen_server::SimulatedStateMachine;
-use rowen_state::{Entry, codec};
+use rowen_state::{command::Entry, model::codec};
 
 use crate::{
     checks::invariant::{Finding, Invariant},

@@ -5,7 +5,13 @@
 use std::collections::BTreeMap;
 
 use rowen_state::{
-    Allocation, Cluster, Command, JobId, JobSpec, NodeId, Owner, Refusal, Reply, Text,
+    Cluster,
+    command::Command,
+    model::{JobId, NodeId, Reply, reasons::Refusal},
+    scheduler::{
+        jobs::{JobSpec, Text},
+        nodes::{Allocation, Owner},
+    },
 };
 use rowen_topology::{DomainId, Level};
 

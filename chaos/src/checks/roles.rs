@@ -2,7 +2,14 @@
 //! waits for, and that only the replicas that may do so restart alone. A replica keeps the GPUs that its peers can open.
 
 use rowen_server::desired_tasks;
-use rowen_state::{Cluster, Job, JobRole, JobState, Roles, TaskPhase};
+use rowen_state::{
+    Cluster,
+    scheduler::{
+        jobs::{Job, JobState},
+        nodes::TaskPhase,
+        roles::{JobRole, Roles},
+    },
+};
 
 use crate::{checks::invariant::Invariant, report::coverage::Milestone, world::World};
 

@@ -4,8 +4,14 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use rowen_state::{
-    Allocation, Cluster, Command, Decision, Filler, FillerEdit, FillerEvent, FillerState, Happened,
-    Liveness, Node, Stage, StopReason, TaskPhase, codec,
+    Cluster,
+    command::Command,
+    model::codec,
+    scheduler::{
+        fillers::{Filler, FillerEdit, FillerEvent, FillerState, Happened, Stage},
+        nodes::{Allocation, Liveness, Node, StopReason, TaskPhase},
+        plans::Decision,
+    },
 };
 
 use crate::checks::{guests, lifecycle::first, preemption::has_gpus_kept};

@@ -5,7 +5,11 @@
 use std::collections::BTreeMap;
 
 use rowen_agent::core::{Epoch, StepKey, TaskKey};
-use rowen_state::{Cluster, Command, StepCommand, Worker};
+use rowen_state::{
+    Cluster,
+    command::Command,
+    scheduler::steps::{StepCommand, Worker},
+};
 
 use crate::{checks::invariant::Invariant, world::World};
 

@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use futures::StreamExt as _;
 use rowen_api::v1::{self, job_service_server::JobService as _};
 use rowen_server::RunningReplica;
-use rowen_state::Job;
+use rowen_state::scheduler::jobs::Job;
 use tonic::{Code, Status};
 
 use crate::{

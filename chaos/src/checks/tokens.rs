@@ -3,7 +3,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use rowen_state::{Cluster, Command, Hosting, TokenReport};
+use rowen_state::{
+    Cluster,
+    command::Command,
+    commerce::hosting::{Hosting, TokenReport},
+};
 
 use crate::workload::{
     clients::Operation,
@@ -29,8 +33,9 @@ impl Bills {
         after: &Cluster,
         command: &Command,
     ) -> Option<String> {
-        let owed =
-            |cluster: &Cluster| cluster.buyer_named(TENANT).map_or(0, |buyer| buyer.owes_micros());
+        let owed = |cluster: &Cluster| {
+            cluster.commerce().buyer_named(TENANT).map_or(0, |buyer| buyer.owes_micros())
+        };
         let (billed, index) = (owed(after) - owed(before), after.applied());
         let Some(report) = report_in(command) else {
             return (billed != 0)
@@ -78,7 +83,8 @@ fn id_of(report: &TokenReport) -> (String, u64) {
 
 /// Returns the cost at the price that applied when the tokens were used. The workload's flex tier costs half.
 fn cost_micros(cluster: &Cluster, report: &TokenReport) -> Option<i128> {
-    let rates = cluster.market().token_price(MODEL, report.at_ms.min(cluster.now_ms()))?.rates;
+    let rates =
+        cluster.commerce().market().token_price(MODEL, report.at_ms.min(cluster.now_ms()))?.rates;
     let costs = report.lines.iter().map(|line| {
         let picos = line.counts.input_tokens * rates.input_micros
             + line.counts.cached_tokens * rates.cached_micros

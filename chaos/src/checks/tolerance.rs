@@ -1,6 +1,6 @@
 //! Checks the tolerance that each new attempt receives. The journal checks that attempts never overlap.
 
-use rowen_state::Owner;
+use rowen_state::scheduler::nodes::Owner;
 
 use crate::{
     checks::invariant::Invariant, report::coverage::Milestone, workload::tolerance::limit_ms,

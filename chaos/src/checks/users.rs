@@ -1,7 +1,7 @@
 //! Checks user isolation. Two users and an operator submit jobs, and each user tries to stop the other's jobs and read
 //! their environments.
 
-use rowen_state::{Cluster, Command, Job};
+use rowen_state::{Cluster, command::Command, scheduler::jobs::Job};
 use tonic::Code;
 
 use crate::world::{rng::Rng, setup::SECRET};

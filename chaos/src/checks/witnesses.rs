@@ -1,7 +1,13 @@
 //! Checks the leader's decisions about nodes that have witnesses against what happened on the machines.
 
 use rowen_state::{
-    AllocationId, Cluster, Command, Node, NodeChange, NodeId, RestoreCommand, RestoreWait,
+    Cluster,
+    command::Command,
+    model::{AllocationId, NodeId},
+    scheduler::{
+        nodes::{Node, NodeChange},
+        restored::{RestoreCommand, RestoreWait},
+    },
 };
 
 use crate::{

@@ -6,7 +6,14 @@
 
 use std::collections::BTreeMap;
 
-use rowen_state::{Cluster, JobState, NodeId, TaskPhase};
+use rowen_state::{
+    Cluster,
+    model::NodeId,
+    scheduler::{
+        jobs::JobState,
+        nodes::{Task, TaskPhase},
+    },
+};
 
 macro_rules! milestones {
     ($($milestone:ident $name:literal,)*) => {
@@ -97,7 +104,7 @@ pub(crate) const PHASES: [&str; 5] = ["idle", "running", "starting", "holding", 
 pub(crate) fn phase(cluster: &Cluster, node: Option<NodeId>) -> &'static str {
     let mut busiest = 0;
     for allocation in cluster.allocations().values() {
-        let here = |task: &&rowen_state::Task| node.is_none_or(|node| task.node == node);
+        let here = |task: &&Task| node.is_none_or(|node| task.node == node);
         for task in allocation.tasks.iter().filter(here) {
             let at = match task.phase {
                 _ if allocation.stop.is_some() => 4,

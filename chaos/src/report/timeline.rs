@@ -5,7 +5,7 @@
 use std::{collections::BTreeMap, fmt::Write as _};
 
 use rowen_experiment::escape;
-use rowen_state::{GpuMask, Owner};
+use rowen_state::{model::GpuMask, scheduler::nodes::Owner};
 
 use crate::world::message::MachineAt;
 
@@ -164,7 +164,7 @@ fn name(lane: Lane) -> String {
 
 #[cfg(test)]
 mod tests {
-    use rowen_state::JobId;
+    use rowen_state::model::JobId;
 
     use super::*;
 

@@ -4,7 +4,13 @@
 use std::collections::BTreeSet;
 
 use rowen_state::{
-    Cluster, Command, GuaranteedShape, Owner, Phase, Reservation, ReservationId, ReservationSpec,
+    Cluster,
+    command::Command,
+    model::{GuaranteedShape, ReservationId},
+    scheduler::{
+        nodes::Owner,
+        queues::{Phase, Reservation, ReservationSpec},
+    },
 };
 use rowen_topology::Level;
 

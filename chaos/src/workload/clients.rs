@@ -11,8 +11,12 @@ use rowen_api::v1::{
 };
 use rowen_server::RunningReplica;
 use rowen_state::{
-    Code, Command, Duty, FillerId, JobId, JobSpec, JobState, NodeId, ReplicaId, Reply, RequestId,
-    Text, codec::READS_VERSION,
+    command::Command,
+    model::{FillerId, JobId, NodeId, READS_VERSION, ReplicaId, Reply, RequestId, reasons::Code},
+    scheduler::{
+        jobs::{JobSpec, JobState, Text},
+        nodes::Duty,
+    },
 };
 use tonic::Status;
 

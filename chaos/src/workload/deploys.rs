@@ -1,8 +1,14 @@
 //! Generates random filler operations and readiness probe results. `checks/serving.rs` checks the outcomes.
 
 use rowen_state::{
-    Autoscale, CachedFile, Cluster, Command, Engine, Feature, Filler, FillerEdit, FillerSpec,
-    Patience, Serve, Serving,
+    Cluster,
+    command::Command,
+    model::Feature,
+    scheduler::{
+        fillers::{Autoscale, CachedFile, Engine, Filler, FillerEdit, Patience, Serve, Serving},
+        jobs::FillerSpec,
+        sources::SourceVersion,
+    },
 };
 
 use crate::{
@@ -27,7 +33,10 @@ pub(crate) fn draw(cluster: &Cluster, rng: &mut Rng) -> Command {
         }
         spec.serving = Box::new(serving(cluster, rng));
         // Engine keys are derived from the secret, which only simulations with hosted models have.
-        if cluster.market().secret.is_some() && spec.readiness.is_some() && rng.chance(80) {
+        if cluster.commerce().market().secret.is_some()
+            && spec.readiness.is_some()
+            && rng.chance(80)
+        {
             *spec.serving.serve = Some(serve(rng));
         }
         return Command::DeployFiller(spec);
@@ -42,7 +51,7 @@ pub(crate) fn draw(cluster: &Cluster, rng: &mut Rng) -> Command {
         6 => FillerEdit::Promote,
         7 => FillerEdit::Rollback,
         8 if cluster.has(Feature::SourceVersions) && !filler.spec.serving.cache.is_empty() => {
-            let version = rowen_state::SourceVersion::Pending(cluster.applied());
+            let version = SourceVersion::Pending(cluster.applied());
             let files = filler.spec.serving.cache.iter();
             FillerEdit::RestartWith(files.map(|file| file.at(version.clone())).collect())
         }

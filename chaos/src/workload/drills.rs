@@ -13,7 +13,14 @@ mod restores;
 mod sites;
 
 use rowen_state::{
-    Allocation, Command, JobId, JobSpec, JobState, QueueSpec, Resources, Spread, Timing,
+    command::Command,
+    model::{JobId, Reply},
+    scheduler::{
+        jobs::{JobSpec, JobState, Resources, Spread},
+        nodes::Allocation,
+        queues::QueueSpec,
+        timing::Timing,
+    },
 };
 use rowen_topology::Level;
 
@@ -155,7 +162,7 @@ impl World {
     }
 
     /// Sends a command and waits for the response. Returns `None` unless the command was accepted.
-    async fn execute(&mut self, command: Command) -> Option<rowen_state::Reply> {
+    async fn execute(&mut self, command: Command) -> Option<Reply> {
         let operation = self.operations.len();
         self.begin(command);
         self.wait_until(START_MS, |world| world.operations[operation].is_over()).await;

@@ -4,8 +4,12 @@
 use std::collections::BTreeMap;
 
 use rowen_state::{
-    Care, CheckFormat, Cluster, Command, HealthCheck, NodeId, NodeLimit, OnFailure, Policy,
-    RepairStage, Trigger,
+    Cluster,
+    command::Command,
+    model::NodeId,
+    scheduler::care::{
+        Care, CheckFormat, HealthCheck, NodeLimit, OnFailure, Policy, RepairStage, Trigger,
+    },
 };
 
 use crate::world::{World, machine::MOUNT_CHECK, rng::Rng, setup::Timing};

@@ -2,9 +2,16 @@
 //! fillers, and gateways send numbered usage reports. `checks/tokens.rs` checks the bills.
 
 use rowen_state::{
-    BuyerChange, BuyerSpec, Cluster, Command, Hosting, KeyChange, KeyId, LeaseKind, RateLimits,
-    Scaling, Throughput, TokenCounts, TokenLimits, TokenPrice, TokenRates, TokenReport, TokenUse,
-    Trade,
+    Cluster,
+    command::Command,
+    commerce::{
+        hosting::{Hosting, KeyChange, Scaling, TokenReport, TokenUse},
+        market::{
+            BuyerChange, BuyerSpec, RateLimits, Throughput, TokenCounts, TokenLimits, TokenPrice,
+            TokenRates, Trade,
+        },
+    },
+    model::{KeyId, LeaseKind},
 };
 
 use crate::world::{World, rng::Rng};
@@ -70,7 +77,7 @@ impl World {
         let waiting = copies.iter().filter(|copy| !self.operations[**copy].is_over()).count();
         if report.is_none() || (waiting < copies.len() && rng.chance(75)) {
             let cluster = self.control.core.cluster();
-            let keys: Vec<KeyId> = cluster.keys().values().map(|key| key.id).collect();
+            let keys: Vec<KeyId> = cluster.commerce().keys().values().map(|key| key.id).collect();
             if keys.is_empty() {
                 return;
             }
@@ -93,10 +100,10 @@ impl World {
 
 /// Returns the next setup command that is required to serve a filler and bill tokens.
 fn prepare(cluster: &Cluster, rng: &mut Rng) -> Option<Command> {
-    if cluster.market().secret.is_none() {
+    if cluster.commerce().market().secret.is_none() {
         return Some(Command::Trade(Box::new(Trade::SetSecret([7; 32]))));
     }
-    if cluster.buyer_named(TENANT).is_none() {
+    if cluster.commerce().buyer_named(TENANT).is_none() {
         let buyer = BuyerSpec {
             tenant: TENANT.into(),
             credit_micros: 1_000_000_000,
@@ -104,14 +111,14 @@ fn prepare(cluster: &Cluster, rng: &mut Rng) -> Option<Command> {
         };
         return Some(Command::Trade(Box::new(Trade::SetBuyer(buyer))));
     }
-    if cluster.market().token_price(MODEL, cluster.now_ms()).is_none() {
+    if cluster.commerce().market().token_price(MODEL, cluster.now_ms()).is_none() {
         return Some(price(rng).into());
     }
-    cluster.keys().is_empty().then(|| key(rng).into())
+    cluster.commerce().keys().is_empty().then(|| key(rng).into())
 }
 
 fn operate(cluster: &Cluster, rng: &mut Rng) -> Option<Command> {
-    let keys: Vec<KeyId> = cluster.keys().values().map(|key| key.id).collect();
+    let keys: Vec<KeyId> = cluster.commerce().keys().values().map(|key| key.id).collect();
     let scaled = cluster.fillers().values().filter(|filler| filler.wanted_instances().is_some());
     let scaled: Vec<_> = scaled.map(|filler| filler.id).collect();
     let limit = Some(rng.between(1, 1_000_000));
@@ -139,7 +146,7 @@ fn operate(cluster: &Cluster, rng: &mut Rng) -> Option<Command> {
         12 => {
             let weight = rng.between(0, 3) as u32; // 0 is invalid.
             let change = BuyerChange {
-                spec: cluster.buyer_named(TENANT)?.spec.clone(),
+                spec: cluster.commerce().buyer_named(TENANT)?.spec.clone(),
                 approved_micros: limit,
                 address: None,
                 low_micros: Default::default(),

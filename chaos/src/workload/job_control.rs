@@ -2,8 +2,10 @@
 //! checks the outcomes.
 
 use rowen_state::{
-    Cluster, Command, Condition, Dependency, Job, JobChange, JobSpec, JobState, NewLimit,
-    Resources, Settings, Shape, Signal, Warning,
+    Cluster,
+    command::Command,
+    model::{Condition, Dependency, JobChange, NewLimit, Settings, Signal},
+    scheduler::jobs::{Job, JobSpec, JobState, Resources, Shape, Warning},
 };
 
 use crate::{workload::queues, world::rng::Rng};

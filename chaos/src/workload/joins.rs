@@ -2,7 +2,10 @@
 //! expired. The commands go directly to the log, because `JoinService` needs a certificate authority on a real disk.
 
 use rowen_state::{
-    Admits, Cluster, Command, Enrollment, JoinToken, Joining, Liveness, Node, SecretHash,
+    Cluster,
+    access::{Admits, Enrollment, JoinToken, Joining, SecretHash},
+    command::Command,
+    scheduler::nodes::{Liveness, Node},
 };
 
 use crate::world::{World, rng::Rng};

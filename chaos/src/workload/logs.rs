@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use futures::StreamExt as _;
 use rowen_api::v1::{self, job_service_server::JobService as _};
 use rowen_server::RunningReplica;
-use rowen_state::{JobId, Owner};
+use rowen_state::{model::JobId, scheduler::nodes::Owner};
 use tonic::Status;
 
 use crate::{

@@ -2,7 +2,14 @@
 //! not for sale, and the operator's provisioning hooks are slow or fail. `Cluster::verify` checks the outcomes.
 
 use rowen_state::{
-    BuyerSpec, Cluster, Command, Labels, LeaseKind, MarketRules, Order, Price, Trade, Windows,
+    Cluster,
+    command::Command,
+    commerce::{
+        Commerce,
+        market::{BuyerSpec, Labels, MarketRules, Order, Price, Trade},
+    },
+    model::LeaseKind,
+    scheduler::queues::Windows,
 };
 use rowen_topology::Level;
 
@@ -27,7 +34,7 @@ impl Trader {
 
 /// Whether any node is leased or is committed to a future lease.
 pub(crate) fn is_on(cluster: &Cluster) -> bool {
-    cluster.has_promises() || cluster.moving_nodes().next().is_some()
+    cluster.commerce().has_promises() || Commerce::moving_nodes(cluster).next().is_some()
 }
 
 impl World {
@@ -60,14 +67,19 @@ fn open(cluster: &Cluster) -> Option<Trade> {
         cluster.nodes().values().map(|node| &node.gpu_model).filter(|model| !model.is_empty());
     let unpriced = models.find_map(|model| {
         let has = |kind| {
-            cluster.market().prices.iter().any(|price| (&price.model, price.kind) == (model, kind))
+            cluster
+                .commerce()
+                .market()
+                .prices
+                .iter()
+                .any(|price| (&price.model, price.kind) == (model, kind))
         };
         LeaseKind::ALL.into_iter().find(|kind| !has(*kind)).map(|kind| (model.clone(), kind))
     });
     if let Some((model, kind)) = unpriced {
         return Some(Trade::SetPrice(Price::flat(model, kind, notice_ms(kind), 1_390_000)));
     }
-    if cluster.market().rules != rules {
+    if cluster.commerce().market().rules != rules {
         return Some(Trade::SetRules(rules));
     }
     let buyer = || BuyerSpec {
@@ -75,7 +87,7 @@ fn open(cluster: &Cluster) -> Option<Trade> {
         credit_micros: 1_000_000_000,
         kinds: LeaseKind::ALL.to_vec(),
     };
-    cluster.buyers().is_empty().then(|| Trade::SetBuyer(buyer()))
+    cluster.commerce().buyers().is_empty().then(|| Trade::SetBuyer(buyer()))
 }
 
 fn notice_ms(kind: LeaseKind) -> u64 {
@@ -84,7 +96,7 @@ fn notice_ms(kind: LeaseKind) -> u64 {
 
 /// Generates the success or failure of a provisioning or deprovisioning hook.
 fn hand(cluster: &Cluster, rng: &mut Rng) -> Option<Trade> {
-    let waiting: Vec<_> = cluster.awaited_steps().collect();
+    let waiting: Vec<_> = Commerce::awaited_steps(cluster).collect();
     let (lease, step, node) = rng.pick(&waiting).filter(|_| rng.chance(70))?;
     let fails = rng.chance(20);
     Some(Trade::Handed {
@@ -97,6 +109,7 @@ fn hand(cluster: &Cluster, rng: &mut Rng) -> Option<Trade> {
 
 fn deal(cluster: &Cluster, rng: &mut Rng) -> Option<Trade> {
     let leases: Vec<_> = cluster
+        .commerce()
         .leases()
         .values()
         .filter(|lease| lease.phase.promises())
@@ -129,8 +142,15 @@ fn order(cluster: &Cluster, rng: &mut Rng) -> Option<Order> {
     };
     let (gpus, notice_ms) =
         (nodes.iter().map(|node| node.gpus.len() as u32).sum(), notice_ms(kind));
-    let (_, amount_micros, _) =
-        cluster.priced((&nodes[0].gpu_model, kind, notice_ms), "", gpus, windows, now_ms).ok()?;
+    let (_, amount_micros, _) = Commerce::priced(
+        cluster,
+        (&nodes[0].gpu_model, kind, notice_ms),
+        "",
+        gpus,
+        windows,
+        now_ms,
+    )
+    .ok()?;
     Some(Order {
         tenant: TENANT.into(),
         kind,

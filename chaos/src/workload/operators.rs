@@ -5,7 +5,10 @@ use std::{collections::BTreeSet, path::PathBuf, sync::Arc};
 
 use rowen_raft::{RaftMember, ReplicaId, sim_disk::SimDisk};
 use rowen_server::RunningReplica;
-use rowen_state::{Code, Command, Reply, codec::READS_VERSION};
+use rowen_state::{
+    command::Command,
+    model::{READS_VERSION, Reply, reasons::Code},
+};
 
 use crate::{
     checks::invariant::Invariant,

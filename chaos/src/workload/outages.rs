@@ -4,7 +4,15 @@
 //! - A job stops at its time limit.
 //! - Afterward, a node that is cut off is lost about as quickly as it would be without witnesses.
 
-use rowen_state::{Allocation, Command, JobId, JobSpec, JobState, Liveness, Resources, Timing};
+use rowen_state::{
+    command::Command,
+    model::JobId,
+    scheduler::{
+        jobs::{JobSpec, JobState, Resources},
+        nodes::{Allocation, Liveness},
+        timing::Timing,
+    },
+};
 
 use crate::{
     checks::invariant::Invariant,

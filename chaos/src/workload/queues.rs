@@ -2,7 +2,13 @@
 //! While no queue exists, a job may use any queue name.
 
 use rowen_state::{
-    Cluster, Command, GuaranteedShape, JobOrder, LabelRule, LabelTest, QueueSpec, Quota,
+    Cluster,
+    command::Command,
+    model::GuaranteedShape,
+    scheduler::{
+        jobs::{LabelRule, LabelTest},
+        queues::{JobOrder, QueueSpec, Quota},
+    },
 };
 use rowen_topology::Level;
 

@@ -1,8 +1,13 @@
 //! Gives some jobs roles, and changes the ranges of their replicas. `checks/roles.rs` checks the outcomes.
 
 use rowen_state::{
-    Cluster, Command, Job, JobChange, JobRole, JobSpec, ReplicaRange, Resources, Roles, Settings,
-    Shape,
+    Cluster,
+    command::Command,
+    model::{JobChange, ReplicaRange, Settings},
+    scheduler::{
+        jobs::{Job, JobSpec, Resources, Shape},
+        roles::{JobRole, Roles},
+    },
 };
 
 use crate::world::rng::Rng;

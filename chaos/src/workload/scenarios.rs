@@ -10,8 +10,13 @@
 //! - A gang arrives while an instance is being preempted for another gang that has since been canceled.
 
 use rowen_state::{
-    Allocation, CachedFile, Cluster, Command, Filler, FillerSpec, JobSpec, LabelRule, LabelTest,
-    Probe, Resources,
+    Cluster,
+    command::Command,
+    scheduler::{
+        fillers::{CachedFile, Filler},
+        jobs::{FillerSpec, JobSpec, LabelRule, LabelTest, Probe, Resources},
+        nodes::Allocation,
+    },
 };
 
 use crate::{

@@ -1,6 +1,13 @@
 //! Turns some jobs into batch jobs, and starts and signals steps in running jobs.
 
-use rowen_state::{Command, JobKind, JobSpec, Roles, StepCommand, StepId, StepSpec};
+use rowen_state::{
+    command::Command,
+    scheduler::{
+        jobs::JobSpec,
+        roles::Roles,
+        steps::{JobKind, StepCommand, StepId, StepSpec},
+    },
+};
 
 use crate::world::{World, rng::Rng};
 

@@ -1,7 +1,11 @@
 //! Gives jobs a failure grace period, and a tolerance in some simulations. It keeps changing the limit of their queue, and
 //! the cluster's default.
 
-use rowen_state::{Cluster, ClusterDefaults, Command, JobSpec, QueueSpec};
+use rowen_state::{
+    Cluster,
+    command::Command,
+    scheduler::{defaults::ClusterDefaults, jobs::JobSpec, queues::QueueSpec},
+};
 
 use crate::world::{World, rng::Rng};
 

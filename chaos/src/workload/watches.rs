@@ -7,7 +7,12 @@
 use futures::StreamExt as _;
 use rowen_api::v1::{self, job_service_server::JobService as _};
 use rowen_server::{RunningReplica, convert};
-use rowen_state::{Cluster, Job, JobId, Reader, Words};
+use rowen_state::{
+    Cluster,
+    messages::{Reader, Words},
+    model::JobId,
+    scheduler::jobs::Job,
+};
 use tokio::task::AbortHandle;
 use tonic::Code;
 

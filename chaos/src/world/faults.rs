@@ -19,7 +19,14 @@
 
 use std::collections::BTreeSet;
 
-use rowen_state::{Command, GpuMask, Part, PartReport, Seer};
+use rowen_state::{
+    command::Command,
+    model::{GpuMask, Part},
+    scheduler::{
+        nodes::{PartReport, Seer},
+        sites::SiteRules,
+    },
+};
 use rowen_topology::FaultyLink;
 
 use crate::{
@@ -319,7 +326,7 @@ impl World {
                     hosts.into_iter().filter(|_| rng.chance(40)).collect();
                 let machines: Vec<_> =
                     (0..self.machines.len()).filter(|_| rng.chance(40)).collect();
-                if rowen_state::SiteRules::apply_to(self.control.core.cluster()) && rng.chance(70) {
+                if SiteRules::apply_to(self.control.core.cluster()) && rng.chance(70) {
                     island.extend(rng.pick(&machines).into_iter().flat_map(|at| self.site_of(at)));
                 } else {
                     island.extend(machines.into_iter().map(Host::Machine));

@@ -10,7 +10,7 @@ use rowen_raft::{
     sim_disk::SimDisk,
 };
 use rowen_server::{Config, PeerCalls, RunningReplica, SimulatedStateMachine};
-use rowen_state::codec::READS_VERSION;
+use rowen_state::model::READS_VERSION;
 use tonic::Status;
 
 use crate::{

@@ -1,8 +1,13 @@
 //! Adds guest nodes to a cluster, and injects the faults that only guests have. All other faults also affect them.
 
 use rowen_state::{
-    Admits, Cluster, Command, Enrollment, FillerSpec, Guest, JoinToken, Joining, LabelRule,
-    LabelTest, SecretHash,
+    Cluster,
+    access::{Admits, Enrollment, JoinToken, Joining, SecretHash},
+    command::Command,
+    scheduler::{
+        guests::Guest,
+        jobs::{FillerSpec, LabelRule, LabelTest},
+    },
 };
 use rowen_topology::NodeRecord;
 

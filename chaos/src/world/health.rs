@@ -3,7 +3,7 @@
 use std::{sync::Arc, time::Duration};
 
 use rowen_server::RepairCommand;
-use rowen_state::NodeId;
+use rowen_state::model::NodeId;
 
 use crate::{
     checks::invariant::Invariant,

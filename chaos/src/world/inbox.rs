@@ -8,6 +8,7 @@ use std::{
 
 use rowen_api::v1;
 use rowen_server::RunningReplica;
+use rowen_state::model::NodeId;
 use tokio::sync::Notify;
 use tonic::Status;
 
@@ -40,7 +41,7 @@ pub(crate) enum Arrived {
     /// A replica has granted its vote, and is about to send the response.
     Voted { voter: u64, term: u64, candidate: u64 },
     /// A leader has started the repair command.
-    Repair { node: rowen_state::NodeId },
+    Repair { node: NodeId },
     /// A replica has produced a backup.
     BackedUp { bytes: Vec<u8>, coverage: rowen_server::backup::Coverage },
     /// A backup has been restored to a replica's disk. `made` contains the replica's ID or the error.

@@ -16,7 +16,10 @@ use rowen_agent::{
     stream::patience_ms,
     wire,
 };
-use rowen_state::{GpuMask, NodeId, Owner};
+use rowen_state::{
+    model::{GpuMask, NodeId},
+    scheduler::nodes::Owner,
+};
 
 pub(crate) use self::{
     health::{Health, MOUNT_CHECK},

@@ -5,7 +5,10 @@ use std::collections::BTreeSet;
 
 use rowen_agent::core::{Request, StepKey, TaskKey};
 use rowen_api::v1;
-use rowen_state::{GpuMask, Owner, Part, TaskReport};
+use rowen_state::{
+    model::{GpuMask, Part},
+    scheduler::nodes::{Owner, TaskReport},
+};
 
 use crate::{
     workload::{clients::Told, logs::Writer, watches::Shown},

@@ -10,7 +10,16 @@ use std::collections::BTreeSet;
 use rowen_agent::core::{Epoch, TaskKey};
 use rowen_raft::sim::Process;
 use rowen_server::{RunningReplica, backup};
-use rowen_state::{Allocation, Cluster, Code, Command, Job, JobId, JobSpec, Owner, Resources};
+use rowen_state::{
+    Cluster,
+    command::Command,
+    model::{JobId, reasons::Code},
+    scheduler::{
+        jobs::{Job, JobSpec, Resources},
+        nodes::{Allocation, Owner},
+        restored::RestoreCommand,
+    },
+};
 
 use crate::{
     checks::{
@@ -220,7 +229,7 @@ impl World {
         }
         // The old replicas are destroyed, and neither the fabric nor the site of a job changes, so the confirmation is true.
         if rng.chance(50) {
-            self.begin(Command::Restore(rowen_state::RestoreCommand::Confirm { is_by_site: true }));
+            self.begin(Command::Restore(RestoreCommand::Confirm { is_by_site: true }));
         }
     }
 

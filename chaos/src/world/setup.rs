@@ -4,8 +4,10 @@
 use std::collections::BTreeMap;
 
 use rowen_api::v1;
-use rowen_state::{
-    FillerSpec, Group, JobSpec, Owner, Probe, ProgressDeadline, Resources, Shape, Spread, Text,
+use rowen_state::scheduler::{
+    fillers::InstanceGang,
+    jobs::{FillerSpec, Group, JobSpec, Probe, ProgressDeadline, Resources, Shape, Spread, Text},
+    nodes::Owner,
 };
 use rowen_topology::{FabricRecord, Level, drawing};
 
@@ -108,9 +110,9 @@ pub(crate) const LONGEST_LEASE_MS: u64 = 36_000;
 
 impl Timing {
     /// The timing with which the cluster is bootstrapped.
-    pub(crate) fn initial(&self) -> rowen_state::Timing {
+    pub(crate) fn initial(&self) -> rowen_state::scheduler::timing::Timing {
         let Timing { node_lease_ms, heartbeat_ms, kill_ms, drift_ppm, .. } = *self;
-        rowen_state::Timing { node_lease_ms, heartbeat_ms, kill_ms, drift_ppm }
+        rowen_state::scheduler::timing::Timing { node_lease_ms, heartbeat_ms, kill_ms, drift_ppm }
     }
 
     /// Generates an operator's change of the timing. The kill time and the drift never fall below their initial values,
@@ -350,8 +352,7 @@ pub(crate) fn filler(rng: &mut Rng) -> FillerSpec {
     spec.evictions_per_h = Some((spec.notice_ms / 1_000 % 4) as u32).filter(|times| *times > 0);
     if !spec.resources.is_share() && spec.max_instances.is_multiple_of(2) {
         let workers = 2 + spec.max_instances / 16;
-        *spec.serving.gang =
-            Some(rowen_state::InstanceGang { workers, required: rowen_topology::Level::Site });
+        *spec.serving.gang = Some(InstanceGang { workers, required: rowen_topology::Level::Site });
     }
     spec.validate().expect("a generated filler is valid");
     spec

@@ -11,7 +11,10 @@ use rowen_agent::{
     wire,
 };
 use rowen_api::v1::{self, AgentMessage, agent_message, server_message};
-use rowen_state::{FillerId, GpuMask, JobId, Owner, TaskPhase, TaskReport};
+use rowen_state::{
+    model::{FillerId, GpuMask, JobId},
+    scheduler::nodes::{Owner, TaskPhase, TaskReport},
+};
 use tokio::sync::mpsc;
 use tonic::Status;
 

@@ -65,7 +65,8 @@ impl Draft {
     /// Like [`Draft::named`], but truncates a leftover file, which keeps its mode. This follows links, so use it only
     /// in a directory that no other user can modify.
     pub fn reusing(path: PathBuf, mode: u32) -> io::Result<Draft> {
-        let file = File::options().write(true).create(true).truncate(true).mode(mode).open(&path)?;
+        let file =
+            File::options().write(true).create(true).truncate(true).mode(mode).open(&path)?;
         Ok(Draft { file, path, is_committed: false })
     }
 
@@ -117,7 +118,8 @@ mod tests {
 
     fn drafts(dir: &Path) -> [Draft; 3] {
         let named = Draft::named(dir.join("named"), 0o600);
-        [Draft::new(dir, 0o600), named, Draft::reusing(dir.join("reused"), 0o600)].map(Result::unwrap)
+        [Draft::new(dir, 0o600), named, Draft::reusing(dir.join("reused"), 0o600)]
+            .map(Result::unwrap)
     }
 
     #[test]

@@ -1,7 +1,7 @@
 //! Converts the cached files of jobs and fillers.
 
 use rowen_api::v1;
-use rowen_state::{CachedFile, Since};
+use rowen_state::{model::Since, scheduler::fillers::CachedFile};
 
 use crate::{given, or_default};
 

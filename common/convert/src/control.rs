@@ -1,7 +1,10 @@
 //! Converts job control options: arrays, dependencies and signals.
 
 use rowen_api::v1;
-use rowen_state::{ArraySpec, Condition, Control, FieldError, ProgressDeadline, Signal, Warning};
+use rowen_state::{
+    model::{ArraySpec, Condition, FieldError, Signal},
+    scheduler::jobs::{Control, ProgressDeadline, Warning},
+};
 
 use crate::given;
 

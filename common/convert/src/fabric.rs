@@ -1,7 +1,7 @@
 //! Converts the fabric: nodes, switches, and how they are connected.
 
 use rowen_api::v1;
-use rowen_state::FieldError;
+use rowen_state::model::FieldError;
 use rowen_topology::{FabricRecord, LeafRecord, NodeRecord};
 
 /// The fabric as the protocol has it.

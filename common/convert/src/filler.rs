@@ -2,8 +2,12 @@
 
 use rowen_api::{usual_settle_ms, v1};
 use rowen_state::{
-    Autoscale, Engine, FieldError, FillerSpec, InstanceGang, Patience, SecretRefs, Serve, Serving,
-    Since,
+    model::{FieldError, Since},
+    scheduler::{
+        fillers::{Autoscale, Engine, InstanceGang, Patience, Serve, Serving},
+        jobs::FillerSpec,
+        secrets::SecretRefs,
+    },
 };
 use rowen_topology::Level;
 

@@ -4,7 +4,10 @@ use std::collections::BTreeSet;
 
 use rowen_api::v1;
 use rowen_state::{
-    CheckFormat, FieldError, HealthCheck, NodeLimit, OnFailure, Policy, RepairPolicy, Trigger,
+    model::FieldError,
+    scheduler::care::{
+        CheckFormat, HealthCheck, NodeLimit, OnFailure, Policy, RepairPolicy, Trigger,
+    },
 };
 
 const MINUTE_MS: u64 = 60_000;

@@ -4,8 +4,16 @@ use std::{collections::BTreeSet, sync::Arc};
 
 use rowen_api::v1;
 use rowen_state::{
-    FieldError, Group, JobKind, JobRole, JobSpec, LabelRule, LabelTest, MAX_ROLES, NodeFilter,
-    Packing, Resources, Roles, RunOptions, Shape, Spread, Text,
+    model::{FieldError, Since},
+    scheduler::{
+        jobs::{
+            Group, JobSpec, LabelRule, LabelTest, NodeFilter, Packing, Resources, RunOptions,
+            Shape, Spread, Text,
+        },
+        roles::{JobRole, MAX_ROLES, Roles},
+        secrets::SecretRefs,
+        steps::JobKind,
+    },
 };
 use rowen_topology::{Level, hostlist};
 
@@ -109,13 +117,13 @@ fn gang_from_proto(spec: v1::JobSpec) -> Result<JobSpec, FieldError> {
             kind: kind.into(),
             slurm: spec.slurm.into(),
             pods: None.into(),
-            cache: rowen_state::Since(spec.cache.into_iter().map(file_from_proto).collect()),
+            cache: Since(spec.cache.into_iter().map(file_from_proto).collect()),
             container: given(spec.container),
             output: given(spec.output),
             error: given(spec.error),
             script: given(spec.script).map(Text::Whole),
             environment: given(environment).map(Text::Whole),
-            secrets: rowen_state::SecretRefs { owner: String::new(), names: spec.secrets },
+            secrets: SecretRefs { owner: String::new(), names: spec.secrets },
         }),
         name: spec.name,
         tenant: or_default(spec.tenant, JobSpec::NO_TENANT),

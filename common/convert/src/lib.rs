@@ -13,7 +13,10 @@ mod probe;
 use std::collections::BTreeMap;
 
 use rowen_api::v1;
-use rowen_state::{FieldError, Resources};
+use rowen_state::{
+    model::FieldError,
+    scheduler::{jobs::Resources, roles::MAX_ROLES},
+};
 
 pub use control::{SINGLETON, check_alternatives, condition_from_proto, signal_from_proto};
 pub use fabric::{fabric_from_proto, fabric_to_proto, narrow};
@@ -57,7 +60,7 @@ fn or_default(text: String, default: &str) -> String {
 pub fn unknown_role(name: &str, roles: &[&str]) -> Option<String> {
     (!roles.contains(&name)).then(|| {
         // The roles of a file have not been validated yet.
-        let listed = roles.iter().take(rowen_state::MAX_ROLES).map(|role| format!("{role:.64}"));
+        let listed = roles.iter().take(MAX_ROLES).map(|role| format!("{role:.64}"));
         format!(
             "{name:.64} is not a role of this job; its roles are {}",
             Vec::from_iter(listed).join(", ")

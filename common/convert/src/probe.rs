@@ -1,7 +1,7 @@
 //! Converts the readiness probe of a filler or a role.
 
 use rowen_api::v1;
-use rowen_state::{FieldError, Probe};
+use rowen_state::{model::FieldError, scheduler::jobs::Probe};
 
 use crate::given;
 

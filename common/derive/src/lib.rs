@@ -2,7 +2,7 @@
 //!
 //! serde's own macro generates a visitor for maps and for field names, and a separate visitor for each variant. bincode
 //! calls none of that code, but it was the largest cost of compiling the crate. This macro only lists the fields, and
-//! `state/src/format/positional.rs` has the visitors that all types share.
+//! `state/src/model/positional.rs` has the visitors that all types share.
 
 use proc_macro2::TokenStream;
 use quote::quote;
@@ -29,7 +29,7 @@ fn expand(input: &DeriveInput) -> Result<TokenStream> {
     };
     Ok(quote! {
         const _: () = {
-            use crate::format::positional as p;
+            use crate::model::positional as p;
 
             #[automatically_derived]
             impl<'de> serde::Deserialize<'de> for #ident {

@@ -6,7 +6,7 @@ use std::cell::LazyCell;
 use std::{io, path::Path};
 
 use rowen_api::v1::DescribeQueuesResponse;
-use rowen_state::FieldError;
+use rowen_state::model::FieldError;
 use rowen_text::{Lookalike, TextError};
 use schemars::JsonSchema;
 use serde::de::DeserializeOwned;

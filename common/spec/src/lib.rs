@@ -43,7 +43,7 @@ mod variables;
 
 use std::fmt;
 
-use rowen_state::FieldError;
+use rowen_state::model::FieldError;
 use rowen_text::Lookalike;
 
 pub use arguments::{

@@ -1,6 +1,6 @@
 //! Parses a selection of array tasks, such as `12_[0-40:20,55]`. It never asks a cluster which tasks exist.
 
-use rowen_state::ArraySpec;
+use rowen_state::model::ArraySpec;
 
 /// Some tasks of a job array. The indexes have the syntax of `--array`.
 #[derive(Debug)]

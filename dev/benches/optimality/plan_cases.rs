@@ -1,12 +1,21 @@
 //! Plans small scheduling cases for `run.py`. Reads a JSON array of cases from standard input and writes a JSON array
 //! of results to standard output. Uses real commands and the real planner, and has no access to the optimal solution.
 
-use std::collections::BTreeMap;
-use std::io::{Write, stdin, stdout};
+use std::{
+    collections::BTreeMap,
+    io::{Write, stdin, stdout},
+};
 
 use rowen_state::{
-    Asks, Cluster, Command, Decision, Entry, GpuMask, JobId, JobSpec, NodeReport, Place, Plan,
-    Reader, Reply, Resources, Why, Words,
+    Cluster,
+    command::{Command, Entry},
+    messages::{Asks, Reader, Words},
+    model::{GpuMask, JobId, NodeId, Place, Reply, reasons::Why},
+    scheduler::{
+        jobs::{JobSpec, Resources},
+        nodes::NodeReport,
+        plans::{Decision, Plan},
+    },
 };
 use rowen_topology::{Inventory, Level};
 use serde::{Deserialize, Serialize};
@@ -116,7 +125,7 @@ fn commit(cluster: &mut Cluster, decisions: Vec<Decision>) -> usize {
     apply(cluster, Command::CommitPlan(Plan { based_on, decisions })).rejected().len()
 }
 
-fn up(node: rowen_state::NodeId) -> NodeReport {
+fn up(node: NodeId) -> NodeReport {
     NodeReport {
         node,
         boot_id: "boot".into(),

@@ -54,9 +54,16 @@ pub(crate) fn programs(files: &[File]) -> Vec<&File> {
 /// Whether a file's text never changes: that of released versions, the audit log, and the labels of derived keys.
 pub(crate) fn is_frozen(path: &str) -> bool {
     path.ends_with("/released.rs")
-        || ["state/src/format/", "state/src/audit", "services/server/src/market/keys.rs"]
-            .iter()
-            .any(|dir| path.starts_with(dir))
+        || [
+            "state/src/past/",
+            "state/src/audit",
+            "state/src/messages/stored.rs",
+            "state/src/model/audit_chain.rs",
+            "state/src/model/reasons/old_causes.rs",
+            "services/server/src/market/keys.rs",
+        ]
+        .iter()
+        .any(|dir| path.starts_with(dir))
 }
 
 /// Calls `visit` for each string. If that returns a text for a literal, the result has that text in its place.

@@ -35,9 +35,9 @@ pub(crate) fn run(args: &[String]) -> anyhow::Result<ExitCode> {
     Ok(ExitCode::SUCCESS)
 }
 
-/// In `state`, any text outside `reasons/messages` may be stored by apply, and is then part of the state hash.
+/// In `state`, any text outside `messages` may be stored by apply, and is then part of the state hash.
 fn has_messages(path: &str) -> bool {
-    let is_stored = path.starts_with("state/") && !path.starts_with("state/src/reasons/messages");
+    let is_stored = path.starts_with("state/") && !path.starts_with("state/src/messages");
     !literals::is_frozen(path) && !is_stored
 }
 

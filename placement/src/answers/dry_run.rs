@@ -3,8 +3,19 @@
 use std::{cmp::Reverse, collections::BTreeSet};
 
 use rowen_state::{
-    AllocationId, Cluster, Command, Control, Decision, End, Entry, JobId, JobSpec, NodeId, Owner,
-    Place, Principal, Reply, Standing, Start, Wait, Why,
+    Cluster,
+    command::{Command, Entry},
+    commerce::Commerce,
+    model::{
+        AllocationId, JobId, NodeId, Place, Principal, Reply, Standing,
+        reasons::{Start, Wait, Why},
+    },
+    scheduler::{
+        index::End,
+        jobs::{Control, JobSpec},
+        nodes::Owner,
+        plans::Decision,
+    },
 };
 
 use super::leases::{LeaseChange, lease_changes};
@@ -80,10 +91,10 @@ pub fn never_fits<'a>(basis: impl Into<Basis<'a>>, spec: &JobSpec) -> Option<Why
 
 fn dry_run_on(basis: &Basis<'_>, spec: &JobSpec) -> DryRun {
     let view = basis.view();
-    if let Some(buyer) = view.buyer_named(&spec.tenant).filter(|_| spec.is_leased()) {
+    if let Some(buyer) = view.commerce().buyer_named(&spec.tenant).filter(|_| spec.is_leased()) {
         let mut spec = JobSpec { queue: "default".into(), ..spec.clone() };
         *spec.control.checkpoint_on_notice = None; // A buyer's job never starts provisionally.
-        return dry_run(&view.of_buyer(buyer.id), &spec);
+        return dry_run(&Commerce::of_buyer(view, buyer.id), &spec);
     }
     let mut found = without_leases(basis, spec);
     if !found.fits_now
@@ -103,7 +114,9 @@ fn dry_run_on(basis: &Basis<'_>, spec: &JobSpec) -> DryRun {
 /// The outcome if the job would reclaim leased nodes. The job is submitted to a copy of the state, which is then planned.
 fn recalling(mut basis: Basis<'_>, spec: &JobSpec) -> Option<DryRun> {
     let view = basis.view();
-    if view.spot_leases().next().is_none() && view.moving_nodes().next().is_none() {
+    if view.commerce().spot_leases().next().is_none()
+        && Commerce::moving_nodes(view).next().is_none()
+    {
         return None;
     }
     let apply = |cluster: &mut Cluster, command| {

@@ -1,8 +1,16 @@
 //! Implements `rowen why`, which explains why a job is waiting or where it runs.
 
 use rowen_state::{
-    Change, Cluster, Constraint, Decision, Job, JobId, JobState, Note, PlannedStart, Start,
-    Summary, Wait, Why,
+    Cluster,
+    commerce::Commerce,
+    model::{
+        JobId,
+        reasons::{Change, Constraint, Note, PlannedStart, Start, Summary, Wait, Why},
+    },
+    scheduler::{
+        jobs::{Job, JobState},
+        plans::Decision,
+    },
 };
 use rowen_topology::{DomainId, Level};
 
@@ -62,8 +70,10 @@ pub fn explain<'a>(basis: impl Into<Basis<'a>>, job: &Job) -> Explanation {
 
 fn explain_on(basis: &Basis<'_>, job: &Job) -> Explanation {
     let view = basis.view();
-    if let Some(buyer) = view.buyer_named(&job.spec.tenant).filter(|_| job.spec.is_leased()) {
-        let own = view.of_buyer(buyer.id);
+    if let Some(buyer) =
+        view.commerce().buyer_named(&job.spec.tenant).filter(|_| job.spec.is_leased())
+    {
+        let own = Commerce::of_buyer(view, buyer.id);
         return own
             .jobs()
             .get(job.id)
@@ -144,7 +154,7 @@ fn queued(basis: &Basis<'_>, job: &Job, base: Explanation) -> Explanation {
         Verdict::Wait(reason) => {
             cycle.trial.draft.rollback(before); // The job's own backfill reservation is not an obstacle.
             let planned = if let Start::By(start) = reason.start { Some(start) } else { None };
-            let lacks_power = matches!(reason.why, rowen_state::Why::PowerLimit(_));
+            let lacks_power = matches!(reason.why, Why::PowerLimit(_));
             let is_at_limit = matches!(reason.why, Why::AtLimit { .. });
             let summary = match view.is_told(job, &reason) {
                 true => Summary::AsItIs,

@@ -1,7 +1,15 @@
 //! Reports which GPUs can be sold now, for how long, and in which shapes. A GPU is for sale if it is not assigned to a
 //! gang, not reserved, and not needed by a waiting gang or by the demand forecast.
 
-use rowen_state::{Forecast, GpuMask, HOUR_MS, Node, Reservation};
+use rowen_state::{
+    model::GpuMask,
+    scheduler::{
+        accounting::{Forecast, HOUR_MS},
+        nodes::{Node, WHOLE_MILLI},
+        power::PowerBudget,
+        queues::Reservation,
+    },
+};
 use rowen_topology::{Level, ModelId, NodePos};
 
 use crate::{
@@ -65,7 +73,7 @@ fn inventory_on(basis: &Basis<'_>, times_ms: &[u64], notice_ms: u64) -> Vec<Surp
         draft,
         open: draft.positions().map(|pos| open(draft, pos)).collect(),
         in_service: draft.positions().map(|pos| in_service(view.node_at(pos))).collect(),
-        power: rowen_state::PowerBudget::for_spot(view),
+        power: PowerBudget::for_spot(view),
         bookings: cycle.trial.reuse.gang_bookings().collect(),
     };
     let models = (0..view.index().model_count()).map(ModelId);
@@ -85,7 +93,7 @@ fn open(draft: &Overlay<'_>, pos: NodePos) -> GpuMask {
             .get(id)
             .is_some_and(|one| one.is_provisional() && one.stop.is_none())
     };
-    let provisional = match rowen_state::provisional_jobs(draft.view).next() {
+    let provisional = match rowen_state::scheduler::jobs::provisional_jobs(draft.view).next() {
         Some(_) => draft.view.node_at(pos).mask(|slot| slot.owner.is_some_and(is_provisional)),
         None => GpuMask::NONE,
     };
@@ -109,7 +117,7 @@ struct Capacity<'c> {
     in_service: Vec<u32>,
     /// The backfill reservations of waiting gangs.
     bookings: Vec<&'c Booking>,
-    power: rowen_state::PowerBudget<'c>,
+    power: PowerBudget<'c>,
 }
 
 impl Capacity<'_> {
@@ -138,7 +146,7 @@ impl Capacity<'_> {
             for pos in nodes() {
                 let gpus =
                     power.spare_gpus(pos, stay_ms).unwrap_or(0).min(free[pos.0 as usize].into());
-                power.take(&view.power().cost([(pos, gpus * u64::from(rowen_state::WHOLE_MILLI))]));
+                power.take(&view.power().cost([(pos, gpus * u64::from(WHOLE_MILLI))]));
                 powered += gpus as u32;
             }
             let powered_gpus = (powered < shapes[0].open).then_some(powered);

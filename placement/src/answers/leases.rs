@@ -1,6 +1,6 @@
 //! Finds the leases that a preview affects, by comparing the state with a modified copy.
 
-use rowen_state::{Cluster, Lease, LeaseId};
+use rowen_state::{Cluster, commerce::market::Lease, model::LeaseId};
 
 /// How a lease loses GPUs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -26,7 +26,7 @@ pub struct LeaseChange {
 
 pub(super) fn lease_changes(before: &Cluster, after: &Cluster) -> Vec<LeaseChange> {
     let change = |is: &Lease| {
-        let was = before.leases().get(is.id);
+        let was = before.commerce().leases().get(is.id);
         let missing = is.missing_gpus().saturating_sub(was.map_or(0, Lease::missing_gpus));
         let (loss, gpus) = match was {
             None if is.is_recalled => (LeaseLoss::Shrinks, is.gpus),
@@ -36,5 +36,5 @@ pub(super) fn lease_changes(before: &Cluster, after: &Cluster) -> Vec<LeaseChang
         };
         Some(LeaseChange { id: is.original(), loss, gpus })
     };
-    after.leases().values().filter_map(change).collect()
+    after.commerce().leases().values().filter_map(change).collect()
 }

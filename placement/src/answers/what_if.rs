@@ -6,8 +6,18 @@
 use std::collections::BTreeMap;
 
 use rowen_state::{
-    AllocationId, Cluster, Command, Decision, Entry, Filler, FillerId, Job, JobId, JobState, Owner,
-    Plan, Reader, Refusal, ReplicasPhase, Reply, Step, TaskPhase, TaskReport, Told, Trade, Words,
+    Cluster,
+    command::{Command, Entry},
+    commerce::{market::Trade, partitions::PartitionCommand},
+    messages::{Reader, Told, Words},
+    model::{AllocationId, FillerId, JobId, Reply, Step, reasons::Refusal},
+    scheduler::{
+        fillers::Filler,
+        jobs::{Job, JobState},
+        nodes::{Owner, TaskPhase, TaskReport},
+        plans::{Decision, Plan},
+        roles::ReplicasPhase,
+    },
 };
 
 use super::leases::{LeaseChange, lease_changes};
@@ -167,7 +177,7 @@ impl Simulation {
         let nodes =
             held.flat_map(|hold| &hold.places).filter_map(|place| cluster.nodes().get(place.node));
         let steps = nodes.filter_map(|node| {
-            let (tenure, lease) = node.sold.as_deref().zip(cluster.lease_on(node))?;
+            let (tenure, lease) = node.sold.as_deref().zip(cluster.commerce().lease_on(node))?;
             let at_ms = if tenure.returns() {
                 tenure.left_ms + lease.hand_back_ms - 1
             } else {
@@ -180,16 +190,17 @@ impl Simulation {
         let Some(&(at_ms, lease, _)) = steps.first() else { return Ok(false) };
         let done =
             steps.iter().filter(|step| (step.0, step.1) == (at_ms, lease)).map(|step| step.2);
-        let has_left = cluster.leases().get(lease).is_some_and(|lease| !lease.phase.serves());
+        let has_left =
+            cluster.commerce().leases().get(lease).is_some_and(|lease| !lease.phase.serves());
         let done: Vec<_> = done.collect();
         let handed = Trade::Handed { lease, step: Step::HandBack, done: done.clone(), error: None };
         self.apply_at(at_ms, Command::Tick)?;
         if has_left {
             self.apply(Command::Trade(Box::new(handed)))?;
         }
-        if self.cluster.partitions().is_enabled() {
+        if self.cluster.commerce().partitions().is_enabled() {
             let index = self.cluster.applied();
-            self.apply(Command::Partitions(rowen_state::PartitionCommand::Applied {
+            self.apply(Command::Partitions(PartitionCommand::Applied {
                 index,
                 done,
                 error: None,

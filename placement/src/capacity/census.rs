@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use rowen_state::{Cluster, Taken};
+use rowen_state::{Cluster, model::reasons::Taken};
 use rowen_topology::{DomainId, NodePos};
 
 use super::{counts::Counts, overlay::Overlay};
@@ -63,8 +63,8 @@ impl Census {
         let gpus = u32::from(draft.index().gpu_count(pos));
         let count = draft.rooms().count(pos);
         if !count.schedulable {
-            let is_leased =
-                !draft.view.leases().is_empty() && draft.view.node_at(pos).sold.is_some();
+            let is_leased = !draft.view.commerce().leases().is_empty()
+                && draft.view.node_at(pos).sold.is_some();
             census.add(if is_leased { Taken::Leased } else { Taken::Down }, gpus);
             return census;
         }

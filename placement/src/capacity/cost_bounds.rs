@@ -3,7 +3,7 @@
 //! The bounds let the search for the cheapest victims inspect the fillers of only a few nodes. They are computed from
 //! the view's dense per-node rows, so the actual cost may be higher.
 
-use rowen_state::{Evictable, Rooms};
+use rowen_state::scheduler::index::{Evictable, Rooms};
 use rowen_topology::{FlatIndex, Level, NodePos};
 
 use super::{

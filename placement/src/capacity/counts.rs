@@ -5,7 +5,10 @@
 
 use std::ops::Range;
 
-use rowen_state::{Host, Rooms, WHOLE_MILLI};
+use rowen_state::scheduler::{
+    index::{Host, Rooms},
+    nodes::WHOLE_MILLI,
+};
 use rowen_topology::{DomainId, FlatIndex, Level, NodePos};
 
 use super::{occupant::Fate, overlay::Overlay};
@@ -446,7 +449,14 @@ impl Fits {
 #[cfg(test)]
 pub(crate) mod tests {
     use rowen_state::{
-        Cluster, Command, Decision, Entry, FillerSpec, GpuMask, NodeReport, Place, Plan, Resources,
+        Cluster,
+        command::{Command, Entry},
+        model::{GpuMask, Place},
+        scheduler::{
+            jobs::{FillerSpec, Resources},
+            nodes::NodeReport,
+            plans::{Decision, Plan},
+        },
     };
     use rowen_topology::{GpuKind, Inventory, NodeGroup};
 

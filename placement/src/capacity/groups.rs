@@ -8,7 +8,7 @@
 
 use std::cmp::Reverse;
 
-use rowen_state::{Packing, Spread};
+use rowen_state::scheduler::jobs::{Packing, Spread};
 use rowen_topology::{DomainId, FlatIndex, Level, NodePos};
 
 use super::{counts::Counts, overlay::Overlay};

@@ -5,7 +5,10 @@
 //!
 //! The currently running jobs ([`Mix`]) serve as the prediction of future jobs.
 
-use rowen_state::{Beside, Host, Mix, Room, Sharers, WHOLE_MILLI};
+use rowen_state::scheduler::{
+    index::{Beside, Host, Mix, Room},
+    nodes::{Sharers, WHOLE_MILLI},
+};
 use rowen_topology::{FlatIndex, Level, ModelId, NodePos};
 
 use super::{counts::Counts, domains::domains, overlay::Overlay};

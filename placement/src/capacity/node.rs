@@ -4,7 +4,12 @@
 use std::ops::RangeInclusive;
 
 use rowen_state::{
-    AllocationId, Beside, Cluster, Evictable, GpuMask, Host, Node, Room, Sharers, WHOLE_MILLI,
+    Cluster,
+    model::{AllocationId, GpuMask},
+    scheduler::{
+        index::{Beside, Evictable, Host, Room},
+        nodes::{Node, Sharers, WHOLE_MILLI},
+    },
 };
 
 use super::occupant::{Fate, Leaving, Occupant, Share, occupant};

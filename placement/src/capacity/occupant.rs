@@ -5,8 +5,13 @@ use std::collections::BTreeMap;
 
 use rowen_planted::{Bug, planted};
 use rowen_state::{
-    Allocation, AllocationId, Cluster, GpuMask, Job, JobId, JobRole, Node, Owner,
-    PROVISIONAL_VALUE_MICROS, RESUME_MS, ReplicasPhase, Sharers, Stop, StopReason,
+    Cluster,
+    model::{AllocationId, GpuMask, JobId},
+    scheduler::{
+        jobs::{Job, PROVISIONAL_VALUE_MICROS, RESUME_MS},
+        nodes::{Allocation, GpuSlot, Node, Owner, Sharers, Stop, StopReason},
+        roles::{JobRole, ReplicasPhase},
+    },
 };
 use rowen_topology::{Level, NodePos};
 
@@ -76,7 +81,7 @@ impl Occupant {
 
 pub(super) fn occupant(view: &Cluster, node: &Node, allocation: &Allocation) -> Occupant {
     // A pending placement on a faulty GPU would be released again.
-    let usable = |slot: &rowen_state::GpuSlot| slot.healthy && slot.held.is_none();
+    let usable = |slot: &GpuSlot| slot.healthy && slot.held.is_none();
     let gpus = node.mask(|slot| slot.owner == Some(allocation.id) && usable(slot));
     let share = allocation.resources.gpu_milli.map(|milli| {
         let on = node.mask(|slot| usable(slot) && slot.has(allocation.id)).iter().next()?;
@@ -178,7 +183,7 @@ pub(crate) fn keeps_its_place(view: &Cluster, job: &Job) -> bool {
     };
     view.role_of(job).is_some_and(is_active)
         && !job.spec.is_extra()
-        && view.pays_by_the_hour(&job.spec).is_none()
+        && view.commerce().pays_by_the_hour(&job.spec).is_none()
         && !planted(Bug::ReplicaLosesPlace)
 }
 

@@ -12,7 +12,13 @@ use std::{
 };
 
 use rowen_state::{
-    AllocationId, Beside, Cluster, Evictable, GpuMask, Job, JobSpec, Risk, Room, Rooms,
+    Cluster,
+    model::{AllocationId, GpuMask},
+    scheduler::{
+        care::Risk,
+        index::{Beside, Evictable, Room, Rooms},
+        jobs::{FillerSpec, Job, JobSpec},
+    },
 };
 use rowen_topology::{DomainId, FlatIndex, Level, NodePos};
 
@@ -152,7 +158,7 @@ impl<'a> Overlay<'a> {
     }
 
     /// The claim of one filler instance.
-    pub(crate) fn claim_of(&mut self, spec: &rowen_state::FillerSpec, site: Option<&str>) -> Claim {
+    pub(crate) fn claim_of(&mut self, spec: &FillerSpec, site: Option<&str>) -> Claim {
         self.catalog.claim(spec, site, self.view)
     }
 
@@ -440,7 +446,7 @@ impl<'a> Overlay<'a> {
     pub(crate) fn is_reserved(&self, pos: NodePos) -> bool {
         let mut windows = self.view.reserved(self.rooms().node(pos));
         windows.any(|one| one.gone_by_ms(self.view.now_ms()).is_some())
-            || !self.view.promises(pos).is_empty()
+            || !self.view.commerce().promises(pos).is_empty()
     }
 
     /// The nodes of an allocation, each once.

@@ -1,6 +1,12 @@
 //! Records the backfill reservations of waiting jobs, and the bookings for the calendar.
 
-use rowen_state::{End, JobId, Start, Wait, Why};
+use rowen_state::{
+    model::{
+        JobId,
+        reasons::{Start, Wait, Why},
+    },
+    scheduler::index::End,
+};
 
 use super::{Cycle, Verdict};
 use crate::{

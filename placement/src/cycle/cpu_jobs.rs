@@ -1,6 +1,6 @@
 //! The phase of a planning cycle that places jobs without GPUs.
 
-use rowen_state::{Start, Wait, Why};
+use rowen_state::model::reasons::{Start, Wait, Why};
 
 use super::{Cycle, Verdict};
 use crate::{

@@ -2,7 +2,17 @@
 
 use std::collections::BTreeMap;
 
-use rowen_state::{Cluster, Decision, Job, JobId, NodeId, ReplicaDecision, RoleWhy, Why};
+use rowen_state::{
+    Cluster,
+    model::{
+        JobId, NodeId,
+        reasons::{RoleWhy, Why},
+    },
+    scheduler::{
+        jobs::Job,
+        plans::{Decision, ReplicaDecision},
+    },
+};
 
 use super::verdict::{Placed, Verdict};
 use crate::{grant::Placement, waiting::MAX_DECISIONS};

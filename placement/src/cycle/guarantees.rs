@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use rowen_state::{Job, JobId};
+use rowen_state::{commerce::Commerce, model::JobId, scheduler::jobs::Job};
 
 use super::{Cycle, Selector, Verdict, obstacle};
 use crate::{
@@ -104,7 +104,7 @@ impl<'a> Cycle<'a> {
                 order.skip_queue();
                 continue;
             }
-            let yields = self.ledger.view.yields_to_training(&job.spec);
+            let yields = Commerce::yields_to_training(self.ledger.view, &job.spec);
             if yields && borrowers_restart {
                 continue;
             }

@@ -1,6 +1,6 @@
 //! Keeps the jobs that are billed by the GPU-hour within the power limits. No other gang waits for power.
 
-use rowen_state::{ShedClass, Why};
+use rowen_state::{commerce::Commerce, model::reasons::Why, scheduler::power::ShedClass};
 use rowen_topology::NodePos;
 
 use super::{Cycle, Verdict};
@@ -17,7 +17,7 @@ impl Cycle<'_> {
     /// Runs the passes for one job, on the nodes that have the watts for it.
     pub(super) fn place_within_power(&mut self, job: &Candidate<'_>) -> Result<Verdict, Why> {
         let (view, spec) = (self.ledger.view, job.spec);
-        if view.power().is_empty() || !view.yields_to_training(spec) {
+        if view.power().is_empty() || !Commerce::yields_to_training(view, spec) {
             return self.place(job);
         }
         let key = job.is_one_gang().then(|| {

@@ -2,7 +2,7 @@
 
 use std::collections::VecDeque;
 
-use rowen_state::{Cluster, Job, JobId};
+use rowen_state::{Cluster, model::JobId, scheduler::jobs::Job};
 
 /// The progress of one role's promotions. Without it, each waiting replica would visit all replicas of its role again.
 pub(super) struct Promotions<'a> {

@@ -2,7 +2,13 @@
 
 use std::collections::BTreeSet;
 
-use rowen_state::{Decision, Job, JobId, JobSpec, JobState, QueueId, Why, provisional_jobs};
+use rowen_state::{
+    model::{JobId, QueueId, reasons::Why},
+    scheduler::{
+        jobs::{Job, JobSpec, JobState, provisional_jobs},
+        plans::Decision,
+    },
+};
 
 use super::{Cycle, Verdict};
 use crate::{

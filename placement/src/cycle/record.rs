@@ -1,6 +1,10 @@
 //! Records the placements that passes find in the ledger and the timeline.
 
-use rowen_state::{AllocationId, Decision, JobId, Why};
+use rowen_state::{
+    commerce::Commerce,
+    model::{AllocationId, JobId, reasons::Why},
+    scheduler::{plans::Decision, power::PowerDraws},
+};
 use rowen_topology::NodePos;
 
 use super::{Cycle, Placed, Verdict};
@@ -49,7 +53,7 @@ impl<'a> Cycle<'a> {
             && candidate.is_one_gang()
             && !in_own_shape
             && (self.ledger.view.power().is_empty()
-                || !self.ledger.view.yields_to_training(candidate.spec))
+                || !Commerce::yields_to_training(self.ledger.view, candidate.spec))
             && !self.guarantees.is_active
             && !self.ledger.queues.counts_models(candidate.spec)
             && candidate.spec.shape.spares == 0
@@ -112,7 +116,7 @@ impl<'a> Cycle<'a> {
     /// Replaces the placement of a gang that starts earlier in this plan.
     fn record_shift(&mut self, Shifted { at, elsewhere }: Shifted) {
         let given = &mut self.ledger.given[at];
-        self.watts.budget.take(&rowen_state::PowerDraws::cost_of_places(
+        self.watts.budget.take(&PowerDraws::cost_of_places(
             self.ledger.view,
             &elsewhere.places,
             u32::MAX,

@@ -5,7 +5,15 @@
 
 use std::{cmp::Reverse, collections::BTreeSet, ops::Range};
 
-use rowen_state::{Cluster, Job, JobState, ReplicasPhase, Why};
+use rowen_state::{
+    Cluster,
+    commerce::Commerce,
+    model::reasons::Why,
+    scheduler::{
+        jobs::{Job, JobSpec, JobState},
+        roles::ReplicasPhase,
+    },
+};
 
 use super::{Cycle, Verdict, obstacle};
 use crate::{
@@ -309,7 +317,7 @@ fn could_preempt(ledger: &Ledger<'_>, other: &Job, job: &Job) -> bool {
         return true;
     }
     if is_at_home
-        || view.yields_to_training(theirs)
+        || Commerce::yields_to_training(view, theirs)
         || view.now_ms() < since_ms + queue.map_or(0, |queue| queue.spec.min_run_ms)
     {
         return false;
@@ -319,9 +327,8 @@ fn could_preempt(ledger: &Ledger<'_>, other: &Job, job: &Job) -> bool {
         return queue.is_some_and(|queue| queue.spec.may_evict(theirs, own))
             && (theirs.priority > own.priority || rest(other) < rest(job));
     }
-    let is_above = |id, spec: &rowen_state::JobSpec| {
-        view.queue_line(&spec.queue).iter().any(|queue| queue.id == id)
-    };
+    let is_above =
+        |id, spec: &JobSpec| view.queue_line(&spec.queue).iter().any(|queue| queue.id == id);
     let claims = ledger.queues.guarantees(theirs, theirs.least_gpus());
     claims.iter().any(|(id, _)| !is_above(*id, own))
         && ledger.queues.guarantees(own, gpus).iter().all(|(id, _)| is_above(*id, theirs))

@@ -3,7 +3,11 @@
 
 use std::{cell::LazyCell, cmp::Reverse, collections::BTreeSet};
 
-use rowen_state::{Cluster, GpuMask, Job, Queue, QueueId};
+use rowen_state::{
+    Cluster,
+    model::{GpuMask, QueueId},
+    scheduler::{jobs::Job, queues::Queue},
+};
 
 use super::{Cycle, obstacle};
 use crate::{

@@ -2,7 +2,16 @@
 
 use std::collections::BTreeSet;
 
-use rowen_state::{Decision, Job, JobId, ReplicaDecision, RoleWhy, Why};
+use rowen_state::{
+    model::{
+        JobId,
+        reasons::{RoleWhy, Why},
+    },
+    scheduler::{
+        jobs::Job,
+        plans::{Decision, ReplicaDecision},
+    },
+};
 
 use super::{Cycle, Verdict, promotions::Promotions};
 use crate::{

@@ -3,7 +3,10 @@
 
 use std::collections::BTreeMap;
 
-use rowen_state::{Decision, Job, NodeId, PowerDraws};
+use rowen_state::{
+    model::NodeId,
+    scheduler::{jobs::Job, plans::Decision, power::PowerDraws},
+};
 use rowen_topology::NodePos;
 
 use super::Cycle;

@@ -2,7 +2,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use rowen_state::{Decision, Job, JobId, NodeId, Start, Wait, Why};
+use rowen_state::{
+    model::{
+        JobId, NodeId,
+        reasons::{Start, Wait, Why},
+    },
+    scheduler::{jobs::Job, plans::Decision},
+};
 
 use crate::{grant::Placement, passes::provisional, queues::Queues};
 

@@ -2,7 +2,7 @@
 
 use std::{cmp::Reverse, collections::BTreeSet};
 
-use rowen_state::{Job, JobSpec, JobState, provisional_jobs};
+use rowen_state::scheduler::jobs::{Job, JobSpec, JobState, provisional_jobs};
 
 use super::{Cycle, Selector, Verdict, obstacle};
 use crate::{queues::order::Order, remaining::Remaining};

@@ -3,7 +3,14 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use rowen_state::{GuaranteedShape, LeaseKind, Tariff, Windows, Wish};
+use rowen_state::{
+    commerce::{
+        Commerce,
+        market::{Tariff, Wish},
+    },
+    model::{GuaranteedShape, LeaseKind},
+    scheduler::{power::PowerCost, queues::Windows},
+};
 use rowen_topology::{Level, NodePos, NodeRecord};
 
 use super::{
@@ -83,8 +90,8 @@ pub fn offers<'a>(basis: impl Into<Basis<'a>>) -> (Vec<Offered<'a>>, BTreeMap<St
 
 fn offers_on<'a>(basis: &Basis<'a>) -> (Vec<Offered<'a>>, BTreeMap<String, u64>) {
     let view = basis.view();
-    let rules = &view.market().rules;
-    let prices = view.market().prices_at(view.now_ms());
+    let rules = &view.commerce().market().rules;
+    let prices = view.commerce().market().prices_at(view.now_ms());
     let sold: BTreeSet<_> =
         prices.iter().map(|price| (&*price.model, price.kind, price.notice_ms)).collect();
     let sites = || view.index().domains(Level::Site).iter().map(|site| &*site.name);
@@ -103,7 +110,7 @@ fn offers_on<'a>(basis: &Basis<'a>) -> (Vec<Offered<'a>>, BTreeMap<String, u64>)
     }
     let stock = Stock::new(basis);
     // Kinds get the same nodes unless a limit, a guarantee, the forecast or a waiting gang treats them differently.
-    let sales = view.sale_rules();
+    let sales = view.commerce().sale_rules();
     let spot_differs = view.queue_len() > 0
         || !view.queues().is_empty()
         || sales.uses_forecast
@@ -152,10 +159,10 @@ fn offers_of<'a>(
         .filter_map(|pos| Some((gap(stock, pos, like, now_ms)?, pos)));
     let mut gaps: Vec<_> = gaps.collect();
     gaps.sort_unstable_by_key(|((start_ms, end_ms), pos)| (*start_ms, NEVER - end_ms, *pos));
-    let mut left = view.gpus_under_limits(like);
+    let mut left = view.commerce().gpus_under_limits(like);
     let (mut blocks, mut now) = (BTreeMap::new(), BTreeMap::new());
     let (mut unguaranteed, mut offered) = (BTreeMap::new(), BTreeMap::new());
-    let mut watts = rowen_state::PowerCost::new();
+    let mut watts = PowerCost::new();
     for (window, pos) in gaps {
         let (model, gpus) = (index.model_name(index.model(pos)), index.gpu_count(pos));
         let Some(rest) = left.checked_sub(gpus.into()) else { break };
@@ -163,7 +170,7 @@ fn offers_of<'a>(
             let span = Windows::once(window.0, window.1.min(NEVER / 2) - window.0);
             let room = *unguaranteed
                 .entry((window, model))
-                .or_insert_with(|| view.firm_room_gpus(model, &span));
+                .or_insert_with(|| Commerce::firm_room_gpus(view, model, &span));
             let offered = offered.entry(model).or_insert(0);
             if room < *offered + u64::from(gpus) {
                 continue;
@@ -195,10 +202,12 @@ fn offers_of<'a>(
                     LeaseKind::Reserved => start_ms.max(reserved_ms),
                     _ => Some(start_ms).filter(|start_ms| *start_ms == now_ms)?,
                 };
-                let shortest =
-                    Windows::once(start_ms, view.sale_rules().min_term_ms.max(notice_ms + 1));
-                (shortest.end_ms() <= end_ms && view.check_term(kind, &shortest).is_ok()).then(
-                    || Offered {
+                let shortest = Windows::once(
+                    start_ms,
+                    view.commerce().sale_rules().min_term_ms.max(notice_ms + 1),
+                );
+                (shortest.end_ms() <= end_ms && Commerce::check_term(view, kind, &shortest).is_ok())
+                    .then(|| Offered {
                         model: model.to_owned(),
                         kind,
                         notice_ms,
@@ -208,8 +217,7 @@ fn offers_of<'a>(
                         start_ms,
                         end_ms: (end_ms != NEVER).then_some(end_ms),
                         price_micros,
-                    },
-                )
+                    })
             })
     });
     (all.take(MAX_OFFERS).collect(), now)
@@ -217,12 +225,12 @@ fn offers_of<'a>(
 
 /// The first window that a lease could have on a node. A lease that is bought now starts at `now_start_ms`.
 fn gap(stock: &Stock<'_>, pos: NodePos, kind: LeaseKind, now_start_ms: u64) -> Option<(u64, u64)> {
-    let (view, rules) = (stock.view, &stock.view.market().rules);
+    let (view, rules) = (stock.view, &stock.view.commerce().market().rules);
     let mut take_ms = stock.clear_of_gangs_ms(pos)?;
     let node = view.node_at(pos);
     let taken = || {
         let reserved = view.reserved(node.id).map(|one| one.spec.windows());
-        view.promises(pos).iter().map(|promise| promise.span).chain(reserved)
+        view.commerce().promises(pos).iter().map(|promise| promise.span).chain(reserved)
     };
     for _ in 0..MAX_SKIPPED {
         let next = taken()
@@ -246,7 +254,7 @@ fn gap(stock: &Stock<'_>, pos: NodePos, kind: LeaseKind, now_start_ms: u64) -> O
         if start_ms + MIN_GAP_MS <= end_ms {
             let wish =
                 Wish { span: Windows::once(take_ms, MIN_GAP_MS), take_ms, is_punctual: false };
-            return view.is_for_sale(node, &wish).then_some((start_ms, end_ms));
+            return Commerce::is_for_sale(view, node, &wish).then_some((start_ms, end_ms));
         }
         take_ms = next?.1;
     }

@@ -4,8 +4,13 @@
 use std::collections::BTreeSet;
 
 use rowen_state::{
-    Cluster, GuaranteedShape, HOUR_MS, Labels, LeaseKind, NoSale, NodeId, Order, Price, QUOTE_MS,
-    Windows, Wish,
+    Cluster,
+    commerce::{
+        Commerce,
+        market::{Labels, Order, Price, QUOTE_MS, Wish},
+    },
+    model::{GuaranteedShape, LeaseKind, NodeId, reasons::NoSale},
+    scheduler::{accounting::HOUR_MS, queues::Windows},
 };
 
 use super::stock::{Selection, Stock, single_nodes};
@@ -100,11 +105,11 @@ pub fn quote<'a>(basis: impl Into<Basis<'a>>, inquiry: &Inquiry) -> Quoted {
 
 fn quote_on(basis: &Basis<'_>, inquiry: &Inquiry) -> Quoted {
     let view = basis.view();
-    let mut prices = view.market().prices_at(view.now_ms());
+    let mut prices = view.commerce().market().prices_at(view.now_ms());
     // A reserved lease can start after an announced price has taken effect.
     let is_coming =
         |price: &&Price| price.kind == LeaseKind::Reserved && price.from_ms > view.now_ms();
-    prices.extend(view.market().prices.iter().filter(is_coming));
+    prices.extend(view.commerce().market().prices.iter().filter(is_coming));
     let sold: BTreeSet<Terms<'_>> =
         prices.iter().map(|price| (&*price.model, price.kind, price.notice_ms)).collect();
     let search = Search {
@@ -170,7 +175,7 @@ pub fn delays_a_run<'a>(
 ) -> bool {
     let stock = Stock::new(&basis.into());
     let view = stock.view;
-    let until_ms = end_ms.saturating_add(view.market().rules.hand_back_ms);
+    let until_ms = end_ms.saturating_add(view.commerce().market().rules.hand_back_ms);
     nodes
         .iter()
         .filter_map(|node| view.pos_of(*node))
@@ -181,7 +186,7 @@ pub fn delays_a_run<'a>(
 pub(super) fn handed_over_ms(view: &Cluster) -> u64 {
     view.now_ms()
         + view.longest_clear_ms().max(view.longest_job_clear_ms())
-        + view.market().rules.hand_over_ms
+        + view.commerce().market().rules.hand_over_ms
 }
 
 /// The first start of a reserved lease that leaves a minute to buy it.
@@ -246,8 +251,9 @@ impl Search<'_> {
     fn free_times(&self, after_ms: u64, until_ms: u64) -> Vec<u64> {
         let view = self.stock.view;
         let reserved = view.reservations().values().map(|one| one.end_ms());
-        let start_ms =
-            |free_ms: u64| (free_ms + view.market().rules.hand_over_ms).next_multiple_of(MINUTE_MS);
+        let start_ms = |free_ms: u64| {
+            (free_ms + view.commerce().market().rules.hand_over_ms).next_multiple_of(MINUTE_MS)
+        };
         let all = self.stock.ends_ms().chain(reserved).map(start_ms);
         let mut all: Vec<u64> =
             all.filter(|at_ms| (after_ms + 1..=until_ms).contains(at_ms)).collect();
@@ -267,7 +273,8 @@ impl Search<'_> {
         below_micros: u64,
     ) -> Result<Quote, NoSale> {
         let view = self.stock.view;
-        let coming = view.market().prices.iter().filter(|price| price.from_ms > view.now_ms());
+        let coming =
+            view.commerce().market().prices.iter().filter(|price| price.from_ms > view.now_ms());
         let prices = self
             .prices
             .iter()
@@ -330,7 +337,7 @@ impl Search<'_> {
     ) -> Result<(u64, u64), NoSale> {
         let view = self.stock.view;
         let (_, amount_micros, highest_micros) =
-            view.priced(terms, zone.0, gpus, windows, view.now_ms())?;
+            Commerce::priced(view, terms, zone.0, gpus, windows, view.now_ms())?;
         if self.inquiry.max_micros.is_some_and(|most| highest_micros > most) {
             return Err(NoSale::AboveMax);
         }
@@ -347,7 +354,7 @@ impl Search<'_> {
     ) -> Result<Quote, NoSale> {
         let (view, (model, kind, notice_ms)) = (self.stock.view, terms);
         let (now_ms, rules, is_reserved) =
-            (view.now_ms(), &view.market().rules, kind == LeaseKind::Reserved);
+            (view.now_ms(), &view.commerce().market().rules, kind == LeaseKind::Reserved);
         if self.inquiry.windows.duration_ms <= notice_ms {
             return Err(NoSale::AllNotice);
         }
@@ -355,7 +362,7 @@ impl Search<'_> {
             return Err(NoSale::TooSoon { least_s: (self.soonest_ms - now_ms).div_ceil(1_000) });
         }
         let windows = Windows { first_ms, ..self.inquiry.windows };
-        view.check_term(kind, &windows)?;
+        Commerce::check_term(view, kind, &windows)?;
         let span = windows.padded(
             if is_reserved { rules.hand_over_ms } else { first_ms - now_ms },
             rules.hand_back_ms,
@@ -376,7 +383,7 @@ impl Search<'_> {
             nodes = pick(Some(windows.end_ms())).ok_or(why)?;
         }
         // The usual start leaves no time to stop extra replicas or to shed work, because most nodes need neither.
-        let ready_ms = now_ms + view.lease_lead_ms(kind, &nodes);
+        let ready_ms = now_ms + Commerce::lease_lead_ms(view, kind, &nodes);
         if ready_ms > first_ms {
             return self.quote_at(zone, shape, terms, ready_ms);
         }
@@ -386,10 +393,10 @@ impl Search<'_> {
             .filter_map(|node| view.nodes().get(*node))
             .map(|node| node.gpus.len() as u32)
             .sum();
-        if u64::from(gpus) > view.gpus_under_limits(kind) {
+        if u64::from(gpus) > view.commerce().gpus_under_limits(kind) {
             return Err(NoSale::SoldOut);
         }
-        view.check_room((model, kind), (&nodes, gpus), &span)?;
+        Commerce::check_room(view, (model, kind), (&nodes, gpus), &span)?;
         let (amount_micros, highest_micros) = self.price(zone, terms, gpus, windows)?;
         let last_ms =
             if is_reserved { wish.take_ms.saturating_sub(view.clear_ms(&nodes)) } else { u64::MAX };

@@ -4,7 +4,13 @@
 use std::{cell::OnceCell, collections::BTreeSet, sync::Arc};
 
 use rowen_state::{
-    Cluster, GuaranteedShape, LeaseKind, NodeId, PowerBudget, PowerCost, Promise, Wish,
+    Cluster,
+    commerce::{Commerce, market::Wish},
+    model::{GuaranteedShape, LeaseKind, NodeId},
+    scheduler::{
+        claims::Promise,
+        power::{PowerBudget, PowerCost},
+    },
 };
 use rowen_topology::{Level, ModelId, NodePos};
 
@@ -60,7 +66,7 @@ fn mark_needed(mut cycle: Cycle<'_>, given_ms: u64, runs_ms: &mut [u64]) {
     cycle.ledger.is_for_sales = true;
     cycle.walk(|cycle, job| {
         // A buyer's job keeps nodes from sale only if it starts now.
-        if given_ms == 0 || !cycle.ledger.view.yields_to_training(&job.spec) {
+        if given_ms == 0 || !Commerce::yields_to_training(cycle.ledger.view, &job.spec) {
             let candidate = cycle.trial.draft.candidate(job);
             cycle.consider(&candidate);
         }
@@ -85,7 +91,7 @@ fn find_needed(basis: &Basis<'_>) -> Arc<[u64]> {
     let mut runs_ms = vec![NEVER; view.index().node_count() as usize];
     mark_needed(basis.cycle(), 0, &mut runs_ms);
     // A gang that waits for a repair has no reservation, but may need its nodes at any moment.
-    if let Some(repaired) = view.after_repairs() {
+    if let Some(repaired) = Commerce::after_repairs(view) {
         mark_needed(basis.cycle_on(&repaired), 1, &mut runs_ms);
     }
     runs_ms.into()
@@ -134,7 +140,7 @@ impl<'a> Stock<'a> {
                 let is_all = ends.iter().map(|end| end.gpus.count()).sum::<u32>() >= busy;
                 ends.iter().map(|end| end.at_ms(now_ms)).max().filter(|_| is_all)
             }
-            (false, _) => (!self.view.promises(pos).is_empty()).then_some(now_ms),
+            (false, _) => (!self.view.commerce().promises(pos).is_empty()).then_some(now_ms),
         }
     }
 
@@ -143,7 +149,7 @@ impl<'a> Stock<'a> {
         let row = |pos| Row {
             model: view.index().model(pos),
             site: view.index().domain_of(pos, Level::Site).ordinal,
-            promises: view.promises(pos),
+            promises: view.commerce().promises(pos),
             run_ms: self.run_ms(pos),
             clear_ms: self.clear_of_gangs_ms(pos),
         };
@@ -244,7 +250,7 @@ impl<'a> Stock<'a> {
                 (first..end).filter(|pos| before[*pos as usize + 1] > before[*pos as usize]);
             let nodes = nodes
                 .map(|pos| self.view.node_at(NodePos(pos)))
-                .filter(|node| self.view.is_for_sale(node, wish));
+                .filter(|node| Commerce::is_for_sale(self.view, node, wish));
             let mut cost = spent.clone();
             let has_power = |node: &NodeId| {
                 power_until_ms

@@ -1,6 +1,9 @@
 //! The allocate pass starts a gang on free GPUs, without disturbing running work.
 
-use rowen_state::{Choice, GpuMask, Why};
+use rowen_state::model::{
+    GpuMask,
+    reasons::{Choice, Why},
+};
 use rowen_topology::Level;
 
 use crate::{

@@ -14,7 +14,11 @@ use std::{
     collections::{BTreeMap, BTreeSet},
 };
 
-use rowen_state::{End, JobSpec, PlannedStart, Start, Windows};
+use rowen_state::{
+    commerce::Commerce,
+    model::reasons::{PlannedStart, Start},
+    scheduler::{index::End, jobs::JobSpec, queues::Windows},
+};
 use rowen_topology::NodePos;
 
 use crate::{
@@ -156,7 +160,7 @@ pub(crate) enum Reserved {
 /// Whether a waiting job is early enough in its queue to receive a backfill reservation. A buyer would not pay for the
 /// GPUs that a reservation keeps idle.
 pub(crate) fn may_reserve(ledger: &Ledger<'_>, candidate: &Candidate<'_>) -> bool {
-    if ledger.view.yields_to_training(candidate.spec) {
+    if Commerce::yields_to_training(ledger.view, candidate.spec) {
         return false;
     }
     let planned = ledger.bookings.count_like(candidate);
@@ -218,7 +222,9 @@ pub(crate) fn plan_start(
         None if ledger.bookings.has_unknown_start(candidate) => return None,
         None => nearest(ledger, trial, candidate.spec, &ask, among)?,
     };
-    if ledger.view.pays_by_the_hour(candidate.spec).is_some() && reclaim_ms(ledger, &booking) > 0 {
+    if ledger.view.commerce().pays_by_the_hour(candidate.spec).is_some()
+        && reclaim_ms(ledger, &booking) > 0
+    {
         return None; // A buyer's job cannot end a spot lease.
     }
     let until_ms = booking.until_ms(candidate.spec);
@@ -237,7 +243,7 @@ fn between_leases(
 ) -> Option<Booking> {
     let (mut booking, mut closed) =
         (earliest_or_saved(ledger, trial, spec, ask, from_ms)?, Vec::new());
-    if !ledger.view.has_promises() {
+    if !ledger.view.commerce().has_promises() {
         return Some(booking);
     }
     for _ in 0..MAX_LEASES_SKIPPED {
@@ -246,6 +252,7 @@ fn between_leases(
         let leased_until_ms = |pos| {
             let promises = ledger
                 .view
+                .commerce()
                 .promises(pos)
                 .iter()
                 .filter(|one| one.is_firm && one.span.meets(&needed));
@@ -394,7 +401,7 @@ pub(crate) fn expected_start(ledger: &Ledger<'_>, booking: &Booking) -> Option<P
 
 /// How long it takes to reclaim the booked nodes from spot leases.
 fn reclaim_ms(ledger: &Ledger<'_>, booking: &Booking) -> u64 {
-    if ledger.view.leases().is_empty() {
+    if ledger.view.commerce().leases().is_empty() {
         return 0;
     }
     let ends = booking.on.iter().flat_map(|grant| ledger.view.rooms().ends(grant.pos));

@@ -15,8 +15,13 @@ mod node;
 use std::collections::{BTreeMap, BTreeSet};
 
 use rowen_state::{
-    AllocationId, Cell, Cluster, End, GpuMask, JobId, Owner, Phase, Queue, QueueId, Reservation,
-    Why,
+    Cluster,
+    model::{AllocationId, GpuMask, JobId, QueueId, reasons::Why},
+    scheduler::{
+        index::End,
+        nodes::Owner,
+        queues::{Cell, Phase, Queue, Reservation},
+    },
 };
 use rowen_topology::{Level, NodePos};
 

@@ -7,7 +7,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use rowen_state::{AllocationId, GpuMask, Why};
+use rowen_state::model::{AllocationId, GpuMask, reasons::Why};
 use rowen_topology::{DomainId, NodePos};
 
 use crate::{

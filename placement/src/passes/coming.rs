@@ -12,7 +12,14 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use rowen_planted::{Bug, planted};
-use rowen_state::{Allocation, AllocationId, Cluster, GpuMask, Node, Owner, Why, provisional_jobs};
+use rowen_state::{
+    Cluster,
+    model::{AllocationId, GpuMask, reasons::Why},
+    scheduler::{
+        jobs::provisional_jobs,
+        nodes::{Allocation, Node, Owner},
+    },
+};
 use rowen_topology::{Level, NodePos};
 
 use crate::{

@@ -7,7 +7,7 @@
 
 use std::collections::BTreeMap;
 
-use rowen_state::{Cluster, Job, Why};
+use rowen_state::{Cluster, commerce::Commerce, model::reasons::Why, scheduler::jobs::Job};
 
 use super::{
     coming,
@@ -41,7 +41,7 @@ pub(crate) fn consolidate<'a>(
     let ask = &candidate.ask;
     if *searches >= SEARCHES
         || ask.claim.is_share()
-        || ledger.view.yields_to_training(candidate.spec)
+        || Commerce::yields_to_training(ledger.view, candidate.spec)
     {
         return None;
     }

@@ -10,7 +10,19 @@ use std::{
 };
 
 use rowen_planted::{Bug, planted};
-use rowen_state::{Class, Cluster, CpuRoom, End, GpuMask, Host, Lack, Node, Place, Resources, Why};
+use rowen_state::{
+    Cluster,
+    model::{
+        GpuMask, Place,
+        reasons::{Lack, Why},
+    },
+    scheduler::{
+        accounting::Class,
+        index::{CpuRoom, End, Host},
+        jobs::Resources,
+        nodes::Node,
+    },
+};
 use rowen_topology::NodePos;
 
 use crate::{

@@ -3,7 +3,7 @@
 //! Otherwise, a later gang or a filler would take the first of these GPUs while the last is still in use. Earmarks are
 //! not written to the log. Each cycle recomputes them until the gang starts or has a pending placement.
 
-use rowen_state::{GpuMask, Why};
+use rowen_state::model::{GpuMask, reasons::Why};
 
 use crate::{
     ask::{Ask, Candidate, Claim},

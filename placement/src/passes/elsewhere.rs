@@ -4,7 +4,7 @@
 
 use std::collections::BTreeSet;
 
-use rowen_state::{GpuMask, Risk};
+use rowen_state::{model::GpuMask, scheduler::care::Risk};
 use rowen_topology::NodePos;
 
 use crate::{

@@ -27,8 +27,13 @@ use std::{
 
 use rowen_planted::{Bug, planted};
 use rowen_state::{
-    Decision, Filler, FillerId, FillerState, Place, PowerShortage, Revision, ShedClass, SiteCounts,
-    Stage, Why,
+    model::{FillerId, Place, PowerShortage, reasons::Why},
+    scheduler::{
+        fillers::{Filler, FillerState, Revision, Stage},
+        plans::Decision,
+        power::ShedClass,
+        sites::SiteCounts,
+    },
 };
 use rowen_topology::{Level, NodePos};
 
@@ -154,7 +159,7 @@ impl<'f, 'a> Filling<'f, 'a> {
     /// has one. After a failure, it gets the instance last.
     fn beyond_minimum(&mut self, filler: &'a Filler) {
         let with_spares = self.census.may_have(filler);
-        let most = with_spares.min(self.draft.view.demanded_instances(filler));
+        let most = with_spares.min(self.draft.view.commerce().demanded_instances(filler));
         if filler.is_on_trial() {
             let first = if filler.rollout.backoff.streak == 0 { most.min(1) } else { most };
             self.grow(filler, Revision::Fallback, Tier::Beyond, first);

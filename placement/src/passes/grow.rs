@@ -4,7 +4,14 @@
 //! specifies. To justify the restart, the new attempt must have at least twice as many workers or all requested workers,
 //! unless the gang regains workers that it has lost. Such a gang can also preempt what it could preempt when it started.
 
-use rowen_state::{AllocationId, Cluster, Decision, Job, JobId, Recovery, Why};
+use rowen_state::{
+    Cluster,
+    model::{AllocationId, JobId, reasons::Why},
+    scheduler::{
+        jobs::{Job, Recovery},
+        plans::Decision,
+    },
+};
 
 use super::{
     allocate, coming,

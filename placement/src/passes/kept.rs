@@ -2,7 +2,15 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use rowen_state::{Cluster, GpuMask, Job, JobSpec, NodeId, Place, Recovery, Task, Why, Within};
+use rowen_state::{
+    Cluster,
+    model::{GpuMask, NodeId, Place, reasons::Why},
+    scheduler::{
+        care::Risk,
+        jobs::{Job, JobSpec, Recovery, Retry, Within},
+        nodes::Task,
+    },
+};
 use rowen_topology::NodePos;
 
 use crate::{
@@ -231,12 +239,12 @@ fn is_available(view: &Cluster, pos: NodePos, gpus: GpuMask, ended_ms: u64) -> b
 /// The nodes that a gang leaves if it can, the most suspicious first, and whether that is worth preempting fillers.
 fn avoided(draft: &Draft<'_>, job: &Job, ask: &Ask) -> (Vec<NodeId>, bool) {
     let (view, retry) = (draft.view, job.retry.as_ref());
-    let mut nodes = retry.map_or(Vec::new(), rowen_state::Retry::avoided);
+    let mut nodes = retry.map_or(Vec::new(), Retry::avoided);
     let own = job.last_tasks.iter().filter_map(|task| view.pos_of(task.node));
-    let risky = own.filter(|pos| draft.risk(&ask.claim, *pos) > Some(rowen_state::Risk::NONE));
+    let risky = own.filter(|pos| draft.risk(&ask.claim, *pos) > Some(Risk::NONE));
     let others: BTreeSet<NodePos> = draft.suspects().iter().copied().chain(risky).collect();
     nodes.extend(others.into_iter().map(|pos| draft.rooms().node(pos)));
-    (nodes, retry.is_some_and(rowen_state::Retry::is_repeated))
+    (nodes, retry.is_some_and(Retry::is_repeated))
 }
 
 /// The placement of an elastic gang on what it keeps.

@@ -9,7 +9,7 @@ mod choose;
 mod gangs;
 mod search;
 
-use rowen_state::{AllocationId, GpuMask, Why};
+use rowen_state::model::{AllocationId, GpuMask, reasons::Why};
 use rowen_topology::{DomainId, Level, NodePos};
 
 use self::{

@@ -7,7 +7,14 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use rowen_planted::{Bug, planted};
-use rowen_state::{Allocation, End, GpuMask, Job, JobId, Why, provisional_jobs};
+use rowen_state::{
+    model::{GpuMask, JobId, reasons::Why},
+    scheduler::{
+        index::End,
+        jobs::{Job, provisional_jobs},
+        nodes::Allocation,
+    },
+};
 use rowen_topology::NodePos;
 
 use crate::{

@@ -19,7 +19,17 @@ use std::{
 
 use rowen_planted::{Bug, planted};
 use rowen_state::{
-    Allocation, AllocationId, Choice, Cluster, Job, JobState, Queue, QueueId, StopReason, Why,
+    Cluster,
+    commerce::Commerce,
+    model::{
+        AllocationId, QueueId,
+        reasons::{Choice, Why},
+    },
+    scheduler::{
+        jobs::{Job, JobState},
+        nodes::{Allocation, StopReason},
+        queues::Queue,
+    },
 };
 use rowen_topology::NodePos;
 
@@ -86,11 +96,12 @@ pub(crate) fn reclaim<'a>(
 ) -> Option<Found> {
     let ask = candidate.ask.with(candidate.ask.least);
     let (view, spec) = (ledger.view, candidate.spec);
-    let (queue, outranks_hourly) = (view.queue_named(&spec.queue), view.outranks_hourly_jobs(spec));
+    let (queue, outranks_hourly) =
+        (view.queue_named(&spec.queue), Commerce::outranks_hourly_jobs(view, spec));
     if queue.is_none() && !(outranks_hourly && view.queues().is_empty()) {
         return None;
     }
-    let own = (queue.map(|queue| queue.id), view.yields_to_training(spec));
+    let own = (queue.map(|queue| queue.id), Commerce::yields_to_training(view, spec));
     let preempts = outranks_hourly
         || queue.is_some_and(|queue| queue.spec.preempts)
         || victims::borrows_limit(ledger, candidate);

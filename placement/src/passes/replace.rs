@@ -9,7 +9,14 @@ use std::{
     ops::Range,
 };
 
-use rowen_state::{AllocationId, Cluster, Job, NodeId, Place, Task, TaskPhase, Tasks, Why, Within};
+use rowen_state::{
+    Cluster,
+    model::{AllocationId, NodeId, Place, reasons::Why},
+    scheduler::{
+        jobs::{Job, JobSpec, Within},
+        nodes::{Task, TaskPhase, Tasks},
+    },
+};
 use rowen_topology::{DomainId, FlatIndex, Level, NodePos};
 
 use crate::{
@@ -236,7 +243,7 @@ impl<'j> Gang<'j> {
         group: &Group,
         taken: &mut Taken,
     ) -> Option<()> {
-        let mut spec = rowen_state::JobSpec::clone(&self.job.spec);
+        let mut spec = JobSpec::clone(&self.job.spec);
         (spec.workers, spec.required) = (group.ranks.len() as u32, Some(group.level));
         (spec.preferred, spec.shape.min_workers) = (None, None);
         spec.shape.groups.retain(|inner| inner.workers <= spec.workers);

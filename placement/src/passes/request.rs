@@ -1,7 +1,10 @@
 //! Applies a pass to a job of any form: one gang, workers without GPUs, or the replicas of a job with roles. The passes
 //! choose resources and victims through this module, so that a job's form does not change its rights.
 
-use rowen_state::{JobId, Why};
+use rowen_state::{
+    commerce::Commerce,
+    model::{JobId, reasons::Why},
+};
 
 use crate::{
     ask::Candidate,
@@ -92,7 +95,8 @@ pub(super) fn is_accepted(ledger: &Ledger<'_>, job: &Candidate<'_>, placement: &
     let is_provisional = |id: &_| {
         view.allocations().get(*id).is_some_and(|one| one.is_provisional() && one.stop.is_none())
     };
-    if view.yields_to_training(job.spec) && placement.victims.iter().any(is_provisional) {
+    if Commerce::yields_to_training(view, job.spec) && placement.victims.iter().any(is_provisional)
+    {
         return false;
     }
     placement.parts.is_empty()

@@ -5,7 +5,10 @@
 
 use std::{borrow::Cow, cmp::Reverse, collections::BTreeSet, rc::Rc};
 
-use rowen_state::{JobSpec, Lack, RoleWhy, Why, Within};
+use rowen_state::{
+    model::reasons::{Lack, RoleWhy, Why},
+    scheduler::jobs::{JobSpec, Within},
+};
 use rowen_topology::{DomainId, Level, NodePos};
 
 use crate::{

@@ -1,7 +1,7 @@
 //! The share pass assigns a fraction of a GPU to a single-worker job. It chooses the GPU that costs future jobs the
 //! least capacity ([`crate::capacity::leftover`]). If no GPU has room, it evicts only as many fillers as necessary.
 
-use rowen_state::{AllocationId, GpuMask, Place, Why};
+use rowen_state::model::{AllocationId, GpuMask, Place, reasons::Why};
 use rowen_topology::{Level, NodePos};
 
 use super::preempt::delay_micros;

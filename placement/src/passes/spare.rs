@@ -8,7 +8,13 @@
 
 use std::{cmp::Reverse, collections::BTreeMap};
 
-use rowen_state::{AllocationId, GpuMask, Job, JobSpec, NodeId, Queue};
+use rowen_state::{
+    model::{AllocationId, GpuMask, NodeId},
+    scheduler::{
+        jobs::{Job, JobSpec},
+        queues::Queue,
+    },
+};
 use rowen_topology::{DomainId, FlatIndex, Level, NodePos};
 
 use crate::{

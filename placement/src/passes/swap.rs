@@ -6,7 +6,14 @@
 
 use std::collections::BTreeSet;
 
-use rowen_state::{Cluster, Decision, Job, Place, Start, Wait, Why};
+use rowen_state::{
+    Cluster,
+    model::{
+        Place,
+        reasons::{Start, Wait, Why},
+    },
+    scheduler::{jobs::Job, plans::Decision},
+};
 use rowen_topology::NodePos;
 
 use crate::{

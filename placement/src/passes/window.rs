@@ -6,7 +6,7 @@
 
 use std::collections::BTreeMap;
 
-use rowen_state::{Cluster, GpuMask};
+use rowen_state::{Cluster, model::GpuMask};
 use rowen_topology::NodePos;
 
 use crate::{
@@ -43,7 +43,9 @@ fn leased(view: &Cluster) -> impl Iterator<Item = (Booking, u64)> {
             gpus: GpuMask::first(view.index().gpu_count(pos).into()),
             workers: 0,
         });
-        for promise in view.promises(pos).iter().filter(|promise| promise.take_ms < horizon_ms) {
+        for promise in
+            view.commerce().promises(pos).iter().filter(|promise| promise.take_ms < horizon_ms)
+        {
             *until_ms = (*until_ms).max(promise.take_ms + promise.span.duration_ms);
         }
     }
@@ -54,9 +56,9 @@ fn leased(view: &Cluster) -> impl Iterator<Item = (Booking, u64)> {
 
 /// The open nodes that a lease will take, each with the time at which it does.
 pub(crate) fn promised(view: &Cluster) -> impl Iterator<Item = (u64, NodePos)> {
-    let count = if view.has_promises() { view.index().node_count() } else { 0 };
+    let count = if view.commerce().has_promises() { view.index().node_count() } else { 0 };
     (0..count).map(NodePos).filter_map(|pos| {
-        let take_ms = view.promises(pos).iter().map(|promise| promise.take_ms).min()?;
+        let take_ms = view.commerce().promises(pos).iter().map(|promise| promise.take_ms).min()?;
         view.rooms().count(pos).schedulable.then_some((take_ms, pos))
     })
 }

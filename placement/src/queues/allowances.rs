@@ -13,7 +13,14 @@ use std::{
 };
 
 use rowen_planted::{Bug, planted};
-use rowen_state::{Allowance, Cluster, Excess, JobId, JobSpec, LimitKind, LimitScope, Need, Why};
+use rowen_state::{
+    Cluster,
+    model::{Excess, JobId, LimitKind, reasons::Why},
+    scheduler::{
+        jobs::JobSpec,
+        limits::{Allowance, LimitScope, Need},
+    },
+};
 
 /// What the cycle has claimed of one scope's limits.
 #[derive(Clone, Copy, Default)]

@@ -2,7 +2,14 @@
 
 use std::collections::BTreeMap;
 
-use rowen_state::{Cluster, JobSpec, ModelGpus, QueueId, of_model};
+use rowen_state::{
+    Cluster,
+    model::QueueId,
+    scheduler::{
+        jobs::JobSpec,
+        queues::{ModelGpus, of_model},
+    },
+};
 
 use super::Queues;
 

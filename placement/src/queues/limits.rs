@@ -3,7 +3,10 @@
 //! waiting job.
 
 use rowen_planted::{Bug, planted};
-use rowen_state::{End, JobId, JobSpec, Why};
+use rowen_state::{
+    model::{JobId, reasons::Why},
+    scheduler::{index::End, jobs::JobSpec},
+};
 use rowen_topology::NodePos;
 
 use super::{

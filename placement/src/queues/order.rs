@@ -11,7 +11,14 @@ use std::{
 };
 
 use rowen_planted::{Bug, planted};
-use rowen_state::{Cluster, Job, JobId, JobSpec, Queue, QueueId};
+use rowen_state::{
+    Cluster,
+    model::{JobId, QueueId},
+    scheduler::{
+        jobs::{Job, JobSpec},
+        queues::Queue,
+    },
+};
 
 use super::{GIVEN_MS, Queues};
 use crate::remaining::Remaining;

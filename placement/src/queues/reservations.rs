@@ -2,7 +2,15 @@
 
 use std::{cell::OnceCell, collections::BTreeMap};
 
-use rowen_state::{Cluster, End, JobId, JobSpec, LimitKind, ModelGpus, Queue, QueueId, of_model};
+use rowen_state::{
+    Cluster,
+    model::{JobId, LimitKind, QueueId},
+    scheduler::{
+        index::End,
+        jobs::JobSpec,
+        queues::{ModelGpus, Queue, of_model},
+    },
+};
 
 use crate::{capacity::occupant::allocated_jobs, grant::NEVER};
 

@@ -3,7 +3,14 @@
 
 use std::{borrow::Cow, cell::OnceCell, collections::BTreeSet, ops::Range};
 
-use rowen_state::{Cluster, End, GpuMask, Host, JobId, JobSpec};
+use rowen_state::{
+    Cluster,
+    model::{GpuMask, JobId},
+    scheduler::{
+        index::{End, Host},
+        jobs::JobSpec,
+    },
+};
 use rowen_topology::NodePos;
 
 use crate::{

@@ -3,7 +3,10 @@
 
 use std::borrow::Cow;
 
-use rowen_state::{End, Evictable, GpuMask, Host, JobId, Room};
+use rowen_state::{
+    model::{GpuMask, JobId},
+    scheduler::index::{End, Evictable, Host, Room},
+};
 
 use super::periods::{Period, UNKNOWN};
 use crate::{ask::Claim, capacity::occupant::Leaving, grant::NEVER};

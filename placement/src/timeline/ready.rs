@@ -1,7 +1,7 @@
 //! Computes when each node can run workers of a request. The times are computed in one pass over the dense per-node
 //! rows, and then updated only for the nodes that change.
 
-use rowen_state::{Cluster, GpuMask, Host};
+use rowen_state::{Cluster, model::GpuMask, scheduler::index::Host};
 use rowen_topology::{DomainId, Level, NodePos};
 
 use crate::{

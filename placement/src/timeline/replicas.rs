@@ -5,7 +5,10 @@ use std::{
     collections::{BTreeMap, BTreeSet},
 };
 
-use rowen_state::{GpuMask, Host, JobId};
+use rowen_state::{
+    model::{GpuMask, JobId},
+    scheduler::index::Host,
+};
 use rowen_topology::NodePos;
 
 use super::{

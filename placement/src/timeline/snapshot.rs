@@ -4,7 +4,11 @@
 
 use std::{collections::BTreeMap, sync::Arc};
 
-use rowen_state::{Cluster, NodeId, Risk, Rooms};
+use rowen_state::{
+    Cluster,
+    model::NodeId,
+    scheduler::{care::Risk, index::Rooms},
+};
 use rowen_topology::{FabricRecord, Impaired, NodePos};
 
 use super::prospect::Prospect;

@@ -1,7 +1,14 @@
 //! Tests that quotes and leases use the prices announced for the leased period.
 
 use rowen_placement::{Begin, Inquiry, quote};
-use rowen_state::{HOUR_MS, LeaseKind, Price, Step, Trade};
+use rowen_state::{
+    commerce::{
+        Commerce,
+        market::{Price, Trade},
+    },
+    model::{LeaseKind, Step},
+    scheduler::accounting::HOUR_MS,
+};
 
 use crate::{
     leases::{DECEMBER_MS, ask, price},
@@ -38,8 +45,8 @@ fn each_hour_costs_its_announced_price_and_later_announcements_change_no_lease()
     world.hand(Step::HandOver);
     world.pass(30_000);
     world.pass(4 * HOUR_MS);
-    let buyer = world.cluster.buyer_named("acme").unwrap().id;
-    let rows = world.cluster.invoice(buyer, DECEMBER_MS, &|_, _| None).unwrap().rows;
+    let buyer = world.cluster.commerce().buyer_named("acme").unwrap().id;
+    let rows = Commerce::invoice(&world.cluster, buyer, DECEMBER_MS, &|_, _| None).unwrap().rows;
     assert_eq!(rows.iter().map(|row| row.amount_micros).sum::<i128>(), 11_000_000);
 }
 
@@ -71,5 +78,5 @@ fn a_quoted_start_includes_the_grace_period_of_an_extra_replica() {
     let order = world.order("acme", &ask(LeaseKind::OnDemand, 1, 60)).unwrap();
     let quoted_ms = order.windows.first_ms;
     let lease = world.buy_order(order).unwrap();
-    assert_eq!(world.cluster.leases().get(lease).unwrap().start_ms, quoted_ms);
+    assert_eq!(world.cluster.commerce().leases().get(lease).unwrap().start_ms, quoted_ms);
 }

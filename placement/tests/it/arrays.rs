@@ -1,6 +1,11 @@
 //! Tests job arrays: their concurrency limit, their scheduling order, and the space that they use in the state.
 
-use rowen_state::{Cluster, Command, JobChange, JobSpec, JobState, Settings};
+use rowen_state::{
+    Cluster,
+    command::Command,
+    model::{JobChange, Settings},
+    scheduler::jobs::{JobSpec, JobState},
+};
 
 use crate::world::{World, array, filler, gang};
 

@@ -1,13 +1,25 @@
 //! Tests autoscaling from the demand that gateways report to the instances that the planner starts and stops.
 
 use rowen_state::{
-    Autoscale, Autoscaler, Command, Demand, Engine, FillerSpec, Hosting, Serve, StopReason,
-    TokenPrice,
+    command::Command,
+    commerce::{
+        Commerce,
+        hosting::{Autoscaler, Demand, Hosting},
+        market::TokenPrice,
+    },
+    scheduler::{
+        accounting::HOUR_MS,
+        fillers::{Autoscale, Engine, FillerEdit, Serve},
+        jobs::FillerSpec,
+        nodes::StopReason,
+    },
 };
 
-use crate::fillers::up;
-use crate::rollouts::{after, web};
-use crate::world::{World, gang};
+use crate::{
+    fillers::up,
+    rollouts::{after, web},
+    world::{World, gang},
+};
 
 const IDLE_S: u64 = 20;
 
@@ -203,11 +215,17 @@ fn without_free_gpus_the_more_valuable_tokens_win_also_from_zero() {
 }
 
 pub(crate) fn submit_batch(world: &mut World, model: &str) {
-    use rowen_state::{BatchCommand, BatchFile, BatchInput, BuyerSpec, KeyId, NewBatch, Trade};
-    let (tenant, kept_ms) = (|| "acme".to_owned(), rowen_state::HOUR_MS);
+    use rowen_state::{
+        commerce::{
+            batches::{BatchCommand, BatchFile, BatchInput, NewBatch},
+            market::{BuyerSpec, Trade},
+        },
+        model::KeyId,
+    };
+    let (tenant, kept_ms) = (|| "acme".to_owned(), HOUR_MS);
     let buyer = BuyerSpec { tenant: tenant(), credit_micros: 9, kinds: Vec::new() };
     world.apply(Command::Trade(Box::new(Trade::SetBuyer(buyer))));
-    let id = world.cluster.keys().len() as u128 + 1;
+    let id = world.cluster.commerce().keys().len() as u128 + 1;
     let (name, hint, settings) = (model.into(), String::new(), Default::default());
     let input = Some(BatchInput { model: model.into(), lines: 3_000, ..Default::default() });
     let file = BatchFile { id, tenant: tenant(), bytes: 1, input, ..Default::default() };
@@ -233,7 +251,8 @@ pub(crate) fn submit_batch(world: &mut World, model: &str) {
 fn a_batch_that_no_gateway_may_run_starts_no_instance() {
     let mut leader = Leader::new("block a: n1 x2\n", [served("web", "m", 0, 2)]);
     submit_batch(&mut leader.world, "m");
-    leader.autoscaler.stranded = leader.world.cluster.runnable_batches().map(|it| it.id).collect();
+    leader.autoscaler.stranded =
+        Commerce::runnable_batches(&leader.world.cluster).map(|it| it.id).collect();
     leader.run(2 * IDLE_S, &[]);
     assert_eq!(leader.world.cluster.allocations().len(), 0);
     leader.autoscaler.stranded.clear();
@@ -298,11 +317,7 @@ fn requests_take_spare_gpus_without_a_value_and_beside_a_canary() {
         leader.run(2 * IDLE_S, &[]);
         if has_canary {
             batched.command = vec!["b".into()];
-            crate::rollouts::edit(
-                &mut leader.world,
-                rowen_state::FillerEdit::Canary(batched.into()),
-            )
-            .unwrap();
+            crate::rollouts::edit(&mut leader.world, FillerEdit::Canary(batched.into())).unwrap();
         }
         leader.run(5, &[]);
         assert_eq!(leader.counts(), [4, 0]);

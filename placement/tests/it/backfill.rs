@@ -7,13 +7,21 @@ use expect_test::expect;
 use proptest::prelude::*;
 use rowen_placement::{plan, planned_starts};
 use rowen_state::{
-    Cluster, Command, Decision, Group, Job, JobId, JobSpec, JobState, Node, Plan, PlannedStart,
-    TaskPhase,
+    Cluster,
+    command::Command,
+    model::{JobId, reasons::PlannedStart},
+    scheduler::{
+        jobs::{Group, Job, JobSpec, JobState},
+        nodes::{GpuSlot, Node, Owner, TaskPhase},
+        plans::{Decision, Plan},
+    },
 };
 use rowen_topology::{DomainId, Level, NodePos};
 
-use crate::told::{dry_run, explain};
-use crate::world::{World, filler, gang};
+use crate::{
+    told::{dry_run, explain},
+    world::{World, filler, gang},
+};
 
 /// Planning takes a gang to run this long after it was bound.
 const START_MS: u64 = 60_000;
@@ -184,11 +192,11 @@ fn room(cluster: &Cluster, node: &Node, job: &Job, at_ms: u64) -> u32 {
         let limit_ms = job.spec.time_limit_ms;
         limit_ms.map_or(u64::MAX, |limit_ms| from_ms + limit_ms + job.spec.notice_ms)
     };
-    let stays = |slot: &rowen_state::GpuSlot| match slot.owner {
+    let stays = |slot: &GpuSlot| match slot.owner {
         None => false,
         Some(owner) => match cluster.allocations().get(owner).unwrap().owner {
-            rowen_state::Owner::Gang { job, .. } => ends_ms(job) > at_ms,
-            rowen_state::Owner::Instance { .. } => false,
+            Owner::Gang { job, .. } => ends_ms(job) > at_ms,
+            Owner::Instance { .. } => false,
         },
     };
     let claim = &job.spec.resources;
@@ -208,7 +216,7 @@ fn room(cluster: &Cluster, node: &Node, job: &Job, at_ms: u64) -> u32 {
     let alone = near(Level::Nvlink).any(|other| {
         other.owners().into_iter().any(|owner| {
             let owner = cluster.allocations().get(owner).unwrap().owner;
-            let rowen_state::Owner::Gang { job, .. } = owner else { return false };
+            let Owner::Gang { job, .. } = owner else { return false };
             let exclusive = cluster.jobs().get(job).unwrap().spec.shape.nodes.exclusive;
             let reaches = exclusive.is_some_and(|level| level < Level::Node || other.id == node.id);
             reaches && ends_ms(job) > at_ms

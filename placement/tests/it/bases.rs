@@ -4,7 +4,7 @@ use proptest::prelude::*;
 use rowen_placement::{
     Basis, Waiting, dry_run, explain, inventory, offers, plan_new, quote, what_if,
 };
-use rowen_state::{Command, JobSpec, LeaseKind};
+use rowen_state::{command::Command, model::LeaseKind, scheduler::jobs::JobSpec};
 
 use crate::{
     backfill::some_gang,

@@ -1,7 +1,14 @@
 //! Tests backfill reservations beside leases, and beside roles without GPUs.
 
 use rowen_placement::{Begin, Inquiry, planned_starts};
-use rowen_state::{Command, HOUR_MS, JobSpec, JobState, LeaseKind, Step};
+use rowen_state::{
+    command::Command,
+    model::{LeaseKind, Step},
+    scheduler::{
+        accounting::HOUR_MS,
+        jobs::{JobSpec, JobState},
+    },
+};
 
 use crate::{
     leases::{MINUTE_MS, ask},

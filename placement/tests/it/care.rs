@@ -2,9 +2,18 @@
 
 use proptest::{prelude::*, test_runner::RngSeed};
 use rowen_state::{
-    Care, CheckFormat, CheckReport, CheckStatus, CheckStatus::Critical, Cluster, Command, Duty,
-    FillerSpec, GpuMask, HealthCheck, JobChange, JobId, JobSpec, JobState, LeaseKind, NodeId,
-    NodeLimit, OnFailure, Part, PartReport, Policy, RepairStage, Seer, Step, Trigger,
+    Cluster,
+    command::Command,
+    model::{GpuMask, JobChange, JobId, LeaseKind, NodeId, Part, Step},
+    scheduler::{
+        care::{
+            Care, CheckFormat, CheckReport,
+            CheckStatus::{self, Critical},
+            HealthCheck, NodeLimit, OnFailure, Policy, RepairStage, Trigger,
+        },
+        jobs::{FillerSpec, JobSpec, JobState},
+        nodes::{Duty, Node, PartReport, Seer},
+    },
 };
 use rowen_topology::FaultyLink;
 
@@ -570,7 +579,7 @@ proptest! {
                     prop_assert!(cluster.repair_of(node).is_none() && !cluster.runs_idle_checks(node));
                 }
             }
-            let is_out = |node: &&rowen_state::Node| node.duty != Duty::InService;
+            let is_out = |node: &&Node| node.duty != Duty::InService;
             prop_assert_eq!(cluster.nodes().values().filter(is_out).count(), cluster.repairs().count());
             prop_assert!(cluster.breaker_load().0 <= 2);
         }

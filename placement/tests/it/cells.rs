@@ -4,14 +4,20 @@
 use expect_test::expect;
 use proptest::prelude::*;
 use rowen_state::{
-    Command, Decision, GpuMask, GuaranteedShape, JobId, JobSpec, JobState, Place, Plan, QueueSpec,
-    Resources, Shape, TaskPhase, Why,
+    command::Command,
+    model::{GpuMask, GuaranteedShape, JobId, Place, reasons::Why},
+    scheduler::{
+        jobs::{Job, JobSpec, JobState, Resources, Shape},
+        nodes::{Owner, TaskPhase},
+        plans::{Decision, Plan},
+        queues::{Cell, QueueSpec},
+    },
 };
 use rowen_topology::Level;
 
-use crate::told::{dry_run, explain, reason};
 use crate::{
     queues::{job, queue},
+    told::{dry_run, explain, reason},
     world::{World, filler, gang},
 };
 
@@ -54,9 +60,8 @@ fn state(world: &World, job: JobId) -> JobState {
 fn cells(world: &World, name: &str) -> String {
     let queue = world.cluster.queue_named(name).unwrap();
     let name = |node| world.cluster.nodes().get(node).unwrap().name.clone();
-    let cell = |cell: &rowen_state::Cell| {
-        cell.nodes.iter().map(|node| name(*node)).collect::<Vec<_>>().join(" ")
-    };
+    let cell =
+        |cell: &Cell| cell.nodes.iter().map(|node| name(*node)).collect::<Vec<_>>().join(" ");
     queue.cells.iter().map(cell).collect::<Vec<_>>().join(", ")
 }
 
@@ -352,14 +357,14 @@ fn happen(world: &mut World, (what, a, b): Event) {
 fn unused(world: &World, name: &str) -> usize {
     let below = |queue: &str| queue == name || (name == "lab" && queue == "vision");
     let queue = world.cluster.queue_named(name).unwrap();
-    let used = |cell: &&rowen_state::Cell| {
+    let used = |cell: &&Cell| {
         let spares = cell.nodes.iter().filter_map(|id| world.cluster.spare_of(*id));
         let slots = cell.nodes.iter().flat_map(|id| &world.cluster.nodes().get(*id).unwrap().gpus);
         let jobs = slots.flat_map(|slot| {
             let owners = slot.owners().map(|id| world.cluster.allocations().get(id).unwrap().owner);
             let jobs = owners.filter_map(|owner| match owner {
-                rowen_state::Owner::Gang { job, .. } => Some(job),
-                rowen_state::Owner::Instance { .. } => None,
+                Owner::Gang { job, .. } => Some(job),
+                Owner::Instance { .. } => None,
             });
             jobs.chain(slot.held).collect::<Vec<_>>()
         });
@@ -387,7 +392,7 @@ proptest! {
             world.cycle();
         }
         // A gang of the same queue that has waited long keeps nodes of the shape for itself.
-        let waits = |job: &&rowen_state::Job| {
+        let waits = |job: &&Job| {
             job.state == JobState::Queued && job.spec.queue != "batch"
         };
         let waiting: Vec<JobId> = world.cluster.jobs().values().filter(waits).map(|job| job.id).collect();

@@ -1,8 +1,12 @@
 //! Tests holding jobs, changing their settings, and enforcing their time limits.
 
 use rowen_state::{
-    Command, JobChange, JobSpec, JobState, LabelRule, LabelTest, NewLimit, QueueSpec,
-    ReservationSpec, Settings, Signal, Warning,
+    command::Command,
+    model::{JobChange, NewLimit, Settings, Signal},
+    scheduler::{
+        jobs::{JobSpec, JobState, LabelRule, LabelTest, Warning},
+        queues::{QueueSpec, ReservationSpec},
+    },
 };
 
 use crate::world::{World, gang};

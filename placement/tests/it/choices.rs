@@ -5,8 +5,15 @@ use std::cmp::Reverse;
 
 use proptest::{collection::vec, prelude::*};
 use rowen_state::{
-    Command, FillerSpec, InstanceGang, JobId, JobRole, JobSpec, MarketRules, NodeId, QueueSpec,
-    Trade,
+    command::Command,
+    commerce::market::{MarketRules, Trade},
+    model::{JobId, NodeId},
+    scheduler::{
+        fillers::InstanceGang,
+        jobs::{FillerSpec, JobSpec},
+        queues::QueueSpec,
+        roles::JobRole,
+    },
 };
 use rowen_topology::{Level, NodePos};
 

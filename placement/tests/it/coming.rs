@@ -3,8 +3,12 @@
 
 use expect_test::{Expect, expect};
 use rowen_state::{
-    Command, FillerSpec, GpuMask, Group, GuaranteedShape, JobId, JobSpec, JobState, NodeFilter,
-    QueueSpec, Resources, Shape, Spread,
+    command::Command,
+    model::{GpuMask, GuaranteedShape, JobId},
+    scheduler::{
+        jobs::{FillerSpec, Group, JobSpec, JobState, NodeFilter, Resources, Shape, Spread},
+        queues::QueueSpec,
+    },
 };
 use rowen_topology::Level;
 

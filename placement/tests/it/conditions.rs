@@ -3,8 +3,10 @@
 use std::sync::Arc;
 
 use rowen_state::{
-    Cluster, Command, Condition, Dependency, JobChange, JobId, JobState, NewDependencies, NewLimit,
-    Reply, Settings,
+    Cluster,
+    command::Command,
+    model::{Condition, Dependency, JobChange, JobId, NewDependencies, NewLimit, Reply, Settings},
+    scheduler::jobs::{JobSpec, JobState},
 };
 
 use crate::world::{World, array, gang};
@@ -75,7 +77,7 @@ fn an_array_starts_at_its_new_time_on_the_remaining_nodes() {
 #[test]
 fn the_nice_value_moves_the_priority_by_its_difference() {
     let mut world = World::new("block a: n1 x8");
-    let mut spec = rowen_state::JobSpec { priority: 20, ..gang(1, 1, None) };
+    let mut spec = JobSpec { priority: 20, ..gang(1, 1, None) };
     let native = world.submit(spec.clone());
     assert!(set(&mut world, native, |new| *new.nice = Some(1)).is_err());
     spec.run.slurm.insert("nice".into(), "100".into());
@@ -93,8 +95,7 @@ fn a_job_can_be_requeued_at_its_time_limit_unless_it_is_canceled() {
     {
         let mut world = World::of(Cluster::new(1), 1_000_000, "block a: n1 x8");
         world.apply(Command::RaiseVersion { to: version, asked: Vec::new() });
-        let id =
-            world.submit(rowen_state::JobSpec { time_limit_ms: Some(9_000), ..gang(1, 1, None) });
+        let id = world.submit(JobSpec { time_limit_ms: Some(9_000), ..gang(1, 1, None) });
         world.run();
         tick(&mut world, 9_000);
         if cancels {
@@ -109,7 +110,7 @@ fn a_job_can_be_requeued_at_its_time_limit_unless_it_is_canceled() {
 #[test]
 fn a_reduction_leaves_some_time() {
     let mut world = World::new("block a: n1 x8");
-    let id = world.submit(rowen_state::JobSpec { time_limit_ms: Some(9_000), ..gang(1, 1, None) });
+    let id = world.submit(JobSpec { time_limit_ms: Some(9_000), ..gang(1, 1, None) });
     world.run();
     assert!(set(&mut world, id, |new| new.time_limit = Some(NewLimit::Less(9_000))).is_err());
     set(&mut world, id, |new| new.time_limit = Some(NewLimit::Less(8_000))).unwrap();

@@ -2,7 +2,16 @@
 
 use rowen_placement::explain;
 use rowen_state::{
-    Command, JobId, JobOrder, JobRole, JobSpec, JobState, Note, QueueSpec, Resources, Start, Wait,
+    command::Command,
+    model::{
+        JobId,
+        reasons::{Note, Start, Wait},
+    },
+    scheduler::{
+        jobs::{JobSpec, JobState, Resources},
+        queues::{JobOrder, QueueSpec},
+        roles::JobRole,
+    },
 };
 use rowen_topology::Level;
 

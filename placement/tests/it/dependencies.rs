@@ -1,6 +1,10 @@
 //! Tests dependencies between jobs.
 
-use rowen_state::{Command, Condition, Dependency, JobId, JobSpec, JobState};
+use rowen_state::{
+    command::Command,
+    model::{Condition, Dependency, JobId},
+    scheduler::jobs::{JobSpec, JobState},
+};
 
 use crate::world::{World, array, gang};
 

@@ -1,7 +1,17 @@
 //! Tests jobs with an exclusive NVLink domain beside allocations that are stopping.
 
 use rowen_placement::plan;
-use rowen_state::{Command, Decision, GpuMask, JobSpec, JobState, Note, Start, Wait};
+use rowen_state::{
+    command::Command,
+    model::{
+        GpuMask,
+        reasons::{Note, Start, Wait},
+    },
+    scheduler::{
+        jobs::{JobSpec, JobState},
+        plans::Decision,
+    },
+};
 use rowen_topology::Level;
 
 use crate::world::{World, gang};

@@ -1,7 +1,7 @@
 //! Tests dry runs and the explanations of `rowen why`.
 
 use expect_test::expect;
-use rowen_state::{Command, JobId};
+use rowen_state::{command::Command, model::JobId};
 use rowen_topology::Level;
 
 use crate::told::{dry_run, explain};
@@ -277,7 +277,7 @@ fn a_plan_and_a_submission_reject_the_same_node_names() {
         for (field, spec) in [("nodes.only", only), ("nodes.exclude", exclude)] {
             let rejected = world.cluster.check_node_names(&spec).err().map(|error| error.field);
             assert_eq!(rejected.as_deref(), (!exists).then_some(field), "{name}");
-            let submitted = world.try_apply(rowen_state::Command::SubmitJob(spec));
+            let submitted = world.try_apply(Command::SubmitJob(spec));
             assert_eq!(submitted.is_ok(), exists, "{name}");
         }
     }

@@ -2,7 +2,14 @@
 //! cluster version 2.
 
 use rowen_state::{
-    AllocationId, Command, Decision, Filler, FillerSpec, GpuMask, Place, Plan, TaskPhase, Why,
+    command::Command,
+    model::{AllocationId, GpuMask, Place, reasons::Why},
+    scheduler::{
+        fillers::Filler,
+        jobs::FillerSpec,
+        nodes::TaskPhase,
+        plans::{Decision, Plan},
+    },
 };
 use rowen_topology::Level;
 

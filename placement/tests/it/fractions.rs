@@ -1,7 +1,15 @@
 //! Tests the placement of fractional GPU requests, and reclaiming whole GPUs from them.
 
 use expect_test::{Expect, expect};
-use rowen_state::{Cluster, Command, Decision, FillerSpec, JobSpec, Reply, Resources};
+use rowen_state::{
+    Cluster,
+    command::Command,
+    model::Reply,
+    scheduler::{
+        jobs::{FillerSpec, JobSpec, Resources},
+        plans::Decision,
+    },
+};
 
 use crate::world::{World, filler, gang};
 

@@ -1,7 +1,10 @@
 //! Tests the totals of guests. The twins in `tests/sim` check which work guests receive.
 
 use rowen_state::{
-    Admits, Command, Enrollment, GpuMask, GuestTotals, JoinToken, Joining, VisitReport, VisitStage,
+    access::{Admits, Enrollment, JoinToken, Joining},
+    command::Command,
+    model::GpuMask,
+    scheduler::guests::{GuestTotals, VisitReport, VisitStage},
 };
 use rowen_topology::NodeRecord;
 

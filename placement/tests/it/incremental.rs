@@ -3,8 +3,15 @@
 use proptest::prelude::*;
 use rowen_placement::{MAX_IDLE_MS, Planner, plan};
 use rowen_state::{
-    Command, Entry, FillerSpec, JobId, JobSpec, JobState, LeaseKind, Plan, QueueSpec, Replan, Step,
-    TaskPhase, Trade,
+    command::{Command, Entry},
+    commerce::market::Trade,
+    model::{JobId, LeaseKind, Replan, Step},
+    scheduler::{
+        jobs::{FillerSpec, JobSpec, JobState},
+        nodes::TaskPhase,
+        plans::Plan,
+        queues::QueueSpec,
+    },
 };
 use rowen_topology::Level;
 

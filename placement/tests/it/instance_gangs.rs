@@ -1,7 +1,16 @@
 //! Tests filler instances that have workers on several nodes.
 
 use proptest::prelude::*;
-use rowen_state::{Command, FillerSpec, GpuMask, InstanceGang, QueueSpec, Quota, TaskPhase};
+use rowen_state::{
+    command::Command,
+    model::GpuMask,
+    scheduler::{
+        fillers::InstanceGang,
+        jobs::FillerSpec,
+        nodes::TaskPhase,
+        queues::{QueueSpec, Quota},
+    },
+};
 use rowen_topology::Level;
 
 use crate::fillers::{deployed, listed};

@@ -4,7 +4,10 @@ use std::fmt::Write;
 
 use expect_test::{Expect, expect};
 use rowen_placement::inventory;
-use rowen_state::{Command, JobSpec, ReservationSpec};
+use rowen_state::{
+    command::Command,
+    scheduler::{jobs::JobSpec, queues::ReservationSpec},
+};
 use rowen_topology::Level;
 
 use crate::{

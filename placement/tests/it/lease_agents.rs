@@ -1,7 +1,11 @@
 //! Tests connecting a second agent for a leased node whose first agent may have left tasks running.
 
 use rowen_state::{
-    Cluster, Command, Entry, Feature, GpuMask, JobState, LeaseKind, NodeId, NodeReport, Order, Step,
+    Cluster,
+    command::{Command, Entry},
+    commerce::market::Order,
+    model::{Feature, GpuMask, LeaseKind, NodeId, Step},
+    scheduler::{jobs::JobState, nodes::NodeReport},
 };
 
 use crate::{
@@ -100,8 +104,9 @@ fn the_upgrade_replaces_the_internal_key_once_the_agents_can_install_it() {
     world.buy_order(Order { keys: vec![KEY.to_owned()], ..order }).unwrap();
     world.hand(Step::HandOver);
     world.pass(0);
-    let replacements =
-        |world: &World| world.cluster.leases().values().next().unwrap().secrets.peer_replacements;
+    let replacements = |world: &World| {
+        world.cluster.commerce().leases().values().next().unwrap().secrets.peer_replacements
+    };
 
     world.apply(Command::RaiseVersion { to: Feature::KeyReplacement.since(), asked: Vec::new() });
     assert_eq!(replacements(&world), 0);

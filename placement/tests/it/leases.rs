@@ -2,10 +2,27 @@
 
 use rowen_placement::{Begin, Differs, Inquiry, Quoted, dry_run, offers, plan, quote};
 use rowen_state::{
-    Adjustment, Billed, BuyerSpec, Cluster, Command, Decision, Entry, Fact, GuaranteedShape,
-    HOUR_MS, JobChange, JobId, JobSpec, JobState, LEASED_QUEUE, Lease, LeaseId, LeaseKind,
-    LeasePhase, MarketRules, NoSale, Order, Price, Replan, Reply, ReservationSpec, Step, Trade,
-    Windows,
+    Cluster,
+    command::{Command, Entry},
+    commerce::{
+        Commerce,
+        market::{
+            Adjustment, Billed, BuyerSpec, Fact, Lease, LeasePhase, MarketRules, Order, Price,
+            Trade,
+        },
+    },
+    model::{
+        GpuMask, GuaranteedShape, JobChange, JobId, LeaseId, LeaseKind, NodeId, Replan, Reply,
+        Step, reasons::NoSale,
+    },
+    scheduler::{
+        accounting::HOUR_MS,
+        claims::LEASED_QUEUE,
+        goodput::Culprit,
+        jobs::{JobSpec, JobState},
+        plans::Decision,
+        queues::{ReservationSpec, Windows},
+    },
 };
 use rowen_topology::Level;
 
@@ -82,13 +99,13 @@ impl World {
     }
 
     pub(crate) fn lease(&self, id: LeaseId) -> &Lease {
-        self.cluster.leases().get(id).unwrap()
+        self.cluster.commerce().leases().get(id).unwrap()
     }
 
     /// The operator's command succeeds for all nodes that wait for it.
     pub(crate) fn hand(&mut self, step: Step) {
         let waiting: Vec<_> =
-            self.cluster.awaited_steps().filter(|(_, own, _)| *own == step).collect();
+            Commerce::awaited_steps(&self.cluster).filter(|(_, own, _)| *own == step).collect();
         for (lease, _, node) in waiting {
             self.trade(Trade::Handed { lease, step, done: vec![node], error: None }).unwrap();
         }
@@ -112,10 +129,13 @@ impl World {
 
     /// The rows of December: what is billed, in GPU-minutes and micro-dollars.
     fn december(&self) -> Vec<(Billed, u64, i128)> {
-        let invoice = self
-            .cluster
-            .invoice(self.cluster.buyer_named("acme").unwrap().id, DECEMBER_MS, &|_, _| None)
-            .unwrap();
+        let invoice = Commerce::invoice(
+            &self.cluster,
+            self.cluster.commerce().buyer_named("acme").unwrap().id,
+            DECEMBER_MS,
+            &|_, _| None,
+        )
+        .unwrap();
         invoice
             .rows
             .iter()
@@ -123,7 +143,7 @@ impl World {
             .collect()
     }
 
-    pub(crate) fn nodes_of(&self, job: JobId) -> Vec<rowen_state::NodeId> {
+    pub(crate) fn nodes_of(&self, job: JobId) -> Vec<NodeId> {
         let allocation = self.cluster.allocations().get(self.job(job).allocation.unwrap()).unwrap();
         allocation.tasks.iter().map(|task| task.node).collect()
     }
@@ -161,7 +181,7 @@ fn on_demand_is_billed_from_the_hand_over_and_the_next_owner_waits_for_the_hand_
     world.hand(Step::HandBack);
     assert_eq!(world.job(job).state, JobState::Starting);
     assert_eq!(world.december(), [(Billed::Usage, 8 * 60, 8 * 3_670_000)]);
-    assert_eq!(world.cluster.buyer_named("acme").unwrap().owed_micros, 8 * 3_670_000);
+    assert_eq!(world.cluster.commerce().buyer_named("acme").unwrap().owed_micros, 8 * 3_670_000);
 }
 
 #[test]
@@ -196,7 +216,7 @@ fn a_buyers_jobs_run_on_his_nodes_alone_and_end_with_the_lease() {
         JobState::Running,
         "a firm lease ends nothing on a node that is cut off"
     );
-    world.node_up(node, rowen_state::GpuMask::first(8));
+    world.node_up(node, GpuMask::first(8));
     world.pass(58 * MINUTE_MS);
     assert_eq!((world.job(own).state, world.code(own)), (JobState::Stopping, "lease_ends"));
     world.agents();
@@ -208,7 +228,7 @@ fn a_buyers_jobs_run_on_his_nodes_alone_and_end_with_the_lease() {
     // The job waits to restart only while its buyer has a lease.
     let waiting_us = |world: &World| {
         let goodput = world.cluster.goodput_of(world.job(own)).unwrap();
-        goodput.sums.setback(rowen_state::Culprit::Preemption).waiting_us
+        goodput.sums.setback(Culprit::Preemption).waiting_us
     };
     world.pass(HOUR_MS);
     assert_eq!(waiting_us(&world), 0);
@@ -295,9 +315,7 @@ fn a_gang_gets_another_node_for_one_that_is_late() {
     world.pass(1);
     assert_eq!(world.job(job).state, JobState::Starting);
     assert!(
-        world
-            .cluster
-            .moving_nodes()
+        Commerce::moving_nodes(&world.cluster)
             .all(|node| !node.schedulable() && !world.nodes_of(job).contains(&node.id))
     );
 }
@@ -361,7 +379,7 @@ fn a_failed_node_is_a_breach_and_a_credit_and_is_replaced() {
     let (node, came) = world.came("a1");
     world.apply(Command::NodeSilent { node, came });
     assert_eq!(
-        world.cluster.billing(None, 0).last().unwrap().fact,
+        world.cluster.commerce().billing(None, 0).last().unwrap().fact,
         Fact::Breach(8),
         "in the same entry"
     );
@@ -382,7 +400,7 @@ fn a_failed_node_is_a_breach_and_a_credit_and_is_replaced() {
         (Billed::Credit, 120, -6_000_000),
     ];
     assert_eq!(world.december(), rows);
-    assert_eq!(world.cluster.buyer_named("acme").unwrap().owed_micros, 42_000_000);
+    assert_eq!(world.cluster.commerce().buyer_named("acme").unwrap().owed_micros, 42_000_000);
 }
 
 #[test]
@@ -532,7 +550,7 @@ fn jobs_are_billed_by_the_gpu_hour_until_the_credit_is_used() {
     world.agents();
     world.pass(48 * HOUR_MS);
     assert_eq!([job, waiting].map(|job| world.job(job).state), [JobState::Queued; 2]);
-    assert_eq!(world.cluster.buyer_named("acme").unwrap().owed_micros, 200_015_000);
+    assert_eq!(world.cluster.commerce().buyer_named("acme").unwrap().owed_micros, 200_015_000);
     assert!(world.try_apply(Command::SubmitJob(spec)).unwrap_err().starts_with("credit_used:"));
 }
 
@@ -583,7 +601,7 @@ fn of_two_thousand_buyers_as_many_get_a_node_as_there_are() {
         });
         assert_eq!(waiting.len(), before - 1);
     }
-    assert_eq!((waiting.len(), world.cluster.sold_gpus()), (2_000 - 64, 64 * 8));
+    assert_eq!((waiting.len(), world.cluster.commerce().sold_gpus()), (2_000 - 64, 64 * 8));
     assert_eq!(world.cluster.verify(), []);
 }
 

@@ -4,10 +4,20 @@ use std::sync::Arc;
 
 use expect_test::expect;
 use rowen_state::{
-    Allowance, BudgetUse, Cluster, Command, Culprit, HOUR_MS, JobChange, JobId, JobSpec, JobState,
-    Limit,
-    LimitKind::{self, Budget, JobGpus, Running, Submitted},
-    LimitPeriod, NewLimit, QueueLimits, QueueSpec, Quota, Settings,
+    Cluster,
+    command::{Command, Entry},
+    model::{
+        JobChange, JobId,
+        LimitKind::{self, Budget, JobGpus, Running, Submitted},
+        LimitPeriod, NewLimit, Settings,
+    },
+    scheduler::{
+        accounting::HOUR_MS,
+        goodput::Culprit,
+        jobs::{JobSpec, JobState},
+        limits::{Allowance, BudgetUse, Limit, QueueLimits},
+        queues::{QueueSpec, Quota},
+    },
 };
 
 use crate::world::{World, array, gang};
@@ -156,7 +166,7 @@ fn a_budget_is_reset_with_its_period_and_agrees_with_the_report() {
         // A replica that restores a snapshot before the reset gets the same counters.
         let mut restored = Cluster::from_snapshot(&world.cluster.to_snapshot().unwrap()).unwrap();
         wait(&mut world, 5);
-        let tick = rowen_state::Entry {
+        let tick = Entry {
             at_ms: world.now_ms,
             principal: world.principal.into(),
             request: None,

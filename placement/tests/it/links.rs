@@ -1,7 +1,11 @@
 //! Tests faulty links: a gang avoids slow nodes if possible, and otherwise its reason reports them.
 
 use expect_test::{Expect, expect};
-use rowen_state::{Command, Part, PartReport, Seer};
+use rowen_state::{
+    command::Command,
+    model::Part,
+    scheduler::nodes::{PartReport, Seer},
+};
 use rowen_topology::{FaultyLink, Level};
 
 use crate::told::explain;

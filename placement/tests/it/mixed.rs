@@ -3,8 +3,13 @@
 use proptest::prelude::*;
 use rowen_placement::{dry_run, explain, plan};
 use rowen_state::{
-    Cluster, Command, Condition, Dependency, GuaranteedShape, Job, JobChange, JobSpec, NewLimit,
-    QueueSpec, Resources, Settings,
+    Cluster,
+    command::Command,
+    model::{Condition, Dependency, GuaranteedShape, JobChange, NewLimit, Settings},
+    scheduler::{
+        jobs::{Job, JobSpec, Resources},
+        queues::QueueSpec,
+    },
 };
 use rowen_topology::Level;
 

@@ -13,8 +13,14 @@ use rand_xoshiro::{
 };
 use rowen_placement::{Begin, Inquiry};
 use rowen_state::{
-    Adjustment, Billed, Cluster, Command, Discount, GpuMask, HOUR_MS, JobSpec, LeaseKind, Liveness,
-    MarketRules, Order, Price, Step, Trade, Windows,
+    Cluster,
+    command::Command,
+    commerce::{
+        Commerce,
+        market::{Adjustment, Billed, Discount, MarketRules, Order, Price, Trade},
+    },
+    model::{GpuMask, LeaseKind, Step},
+    scheduler::{accounting::HOUR_MS, jobs::JobSpec, nodes::Liveness, queues::Windows},
 };
 
 use crate::{
@@ -64,8 +70,15 @@ fn purchase(world: &mut World, dice: &mut Dice, tenant: &str) {
 
 fn step(world: &mut World, dice: &mut Dice) {
     let tenant = dice.pick(TENANTS).unwrap();
-    let lease = dice
-        .pick(world.cluster.leases().values().filter(|one| one.phase.promises()).map(|one| one.id));
+    let lease = dice.pick(
+        world
+            .cluster
+            .commerce()
+            .leases()
+            .values()
+            .filter(|one| one.phase.promises())
+            .map(|one| one.id),
+    );
     let (node, came) =
         dice.pick(world.cluster.nodes().values().map(|node| (node.id, node.came))).unwrap();
     let limited = |spec, dice: &mut Dice| JobSpec {
@@ -163,7 +176,7 @@ fn play(seed: u64) -> Cluster {
         if world.now_ms < JANUARY_MS + 24 * HOUR_MS {
             step(&mut world, &mut dice);
         }
-        let is_hurry = world.cluster.moving_nodes().next().is_some() && dice.below(4) > 0;
+        let is_hurry = Commerce::moving_nodes(&world.cluster).next().is_some() && dice.below(4) > 0;
         world.pass(1 + dice.below(if is_hurry { MINUTE_MS } else { 3 * HOUR_MS }));
         world.agents();
         [Step::HandOver, Step::HandBack]
@@ -184,22 +197,25 @@ fn every_invoice_equals_the_check_and_the_ledger() {
             Cluster::from_snapshot(&cluster.to_snapshot().unwrap()).unwrap().state_hash(),
             cluster.state_hash()
         );
-        let tenant = |id| &cluster.buyers().get(id).unwrap().spec.tenant;
+        let tenant = |id| &cluster.commerce().buyers().get(id).unwrap().spec.tenant;
         let events: String = cluster
+            .commerce()
             .billing(None, 0)
             .map(|record| record.event(tenant(record.buyer)) + "\n")
             .collect();
-        for buyer in cluster.buyers().values() {
+        for buyer in cluster.commerce().buyers().values() {
             let (mut priced_ms, mut corrected_micros) = ([0; 3], 0);
             for (month, from_ms) in [("2026-12", DECEMBER_MS), ("2027-01", JANUARY_MS)] {
-                let invoice = cluster.invoice(buyer.id, from_ms, &|_, _| None).unwrap();
+                let invoice = Commerce::invoice(&cluster, buyer.id, from_ms, &|_, _| None).unwrap();
                 assert_eq!(
                     invoice.total_micros(),
                     checked(&events, &buyer.spec.tenant, month),
                     "{month} of {buyer:?}"
                 );
                 // The invoice rounds each row.
-                let earned = cluster.charges(Some(&buyer.spec.tenant), from_ms)[0].1.total_micros();
+                let earned = Commerce::charges(&cluster, Some(&buyer.spec.tenant), from_ms)[0]
+                    .1
+                    .total_micros();
                 assert!(
                     earned.abs_diff(invoice.total_micros()) <= invoice.rows.len() as u128,
                     "{month} of {buyer:?}"
@@ -221,7 +237,7 @@ fn every_invoice_equals_the_check_and_the_ledger() {
             );
         }
         let leases: BTreeSet<_> =
-            cluster.billing(None, 0).filter_map(|record| record.lease).collect();
+            cluster.commerce().billing(None, 0).filter_map(|record| record.lease).collect();
         println!("{} leases, {} billing records", leases.len(), events.lines().count());
     }
     assert_eq!(

@@ -1,7 +1,14 @@
 //! Tests defragmentation: movable gangs make room for a gang when the free GPUs are scattered.
 
 use expect_test::expect;
-use rowen_state::{Command, JobId, JobSpec, JobState, SiteRules};
+use rowen_state::{
+    command::Command,
+    model::JobId,
+    scheduler::{
+        jobs::{JobSpec, JobState},
+        sites::SiteRules,
+    },
+};
 
 use crate::told::explain;
 use crate::world::{World, filler, gang};

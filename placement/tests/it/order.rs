@@ -1,6 +1,13 @@
 //! Tests queues that run the shortest jobs first: how jobs are ranked, and which jobs are preempted.
 
-use rowen_state::{Command, JobId, JobOrder, JobSpec, JobState, QueueSpec};
+use rowen_state::{
+    command::Command,
+    model::JobId,
+    scheduler::{
+        jobs::{JobSpec, JobState},
+        queues::{JobOrder, QueueSpec},
+    },
+};
 
 use crate::{
     queues::{job, queue},

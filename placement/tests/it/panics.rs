@@ -3,8 +3,16 @@
 use rowen_placement::{Basis, Planner, Subject, Waiting, dry_run, explain, what_if};
 use rowen_planted::PANICS;
 use rowen_state::{
-    Command, Decision, JobChange, JobId, JobSpec, JobState, QueueSpec, Replan, Settings, Summary,
-    Why,
+    command::Command,
+    model::{
+        JobChange, JobId, Replan, Settings,
+        reasons::{Summary, Why},
+    },
+    scheduler::{
+        jobs::{JobSpec, JobState},
+        plans::Decision,
+        queues::QueueSpec,
+    },
 };
 
 use crate::{

@@ -1,8 +1,15 @@
 //! Tests the InfiniBand partitions of leases: their order relative to the hooks, the keys, and the agents' reports.
 
 use rowen_state::{
-    Cluster, Command, GpuMask, JobState, LeaseId, LeaseKind, LeasePhase, NoSale, NodeId, OWNER_KEY,
-    Order, PartitionCommand, PortReport, Step, TenureStage, Timing, Trade,
+    Cluster,
+    command::Command,
+    commerce::{
+        Commerce,
+        market::{LeasePhase, Order, Trade},
+        partitions::{OWNER_KEY, PartitionCommand, PortReport},
+    },
+    model::{GpuMask, LeaseId, LeaseKind, NodeId, Step, TenureStage, reasons::NoSale},
+    scheduler::{jobs::JobState, timing::Timing},
 };
 
 use crate::{
@@ -35,7 +42,7 @@ impl World {
 
     /// The result of a hook that starts now and succeeds.
     fn hook_result(&self) -> PartitionCommand {
-        let done = self.cluster.partitions().pending().collect();
+        let done = self.cluster.commerce().partitions().pending().collect();
         PartitionCommand::Applied { index: self.cluster.applied(), done, error: None }
     }
 
@@ -60,11 +67,20 @@ impl World {
     }
 
     fn key(&self, node: NodeId) -> Option<u16> {
-        self.cluster.partitions().members().get(node).unwrap().key
+        self.cluster.commerce().partitions().members().get(node).unwrap().key
     }
 
     fn guids(&self, node: NodeId) -> Vec<u64> {
-        self.cluster.partitions().members().get(node).unwrap().guids.iter().copied().collect()
+        self.cluster
+            .commerce()
+            .partitions()
+            .members()
+            .get(node)
+            .unwrap()
+            .guids
+            .iter()
+            .copied()
+            .collect()
     }
 
     fn stage(&self, node: NodeId) -> Option<TenureStage> {
@@ -72,7 +88,10 @@ impl World {
     }
 
     fn buyers_key(&self, tenant: &str) -> Option<u16> {
-        self.cluster.partitions().key_of(self.cluster.buyer_named(tenant).unwrap().id)
+        self.cluster
+            .commerce()
+            .partitions()
+            .key_of(self.cluster.commerce().buyer_named(tenant).unwrap().id)
     }
 }
 
@@ -82,7 +101,10 @@ fn a_node_has_the_buyers_key_from_before_provisioning_until_after_deprovisioning
     world.submit(gang(1, 8, None));
     world.run();
     let (lease, node) = world.buy_node("acme", LeaseKind::Spot);
-    assert_eq!((world.key(node), world.cluster.awaited_steps().count()), (Some(0x1000), 0));
+    assert_eq!(
+        (world.key(node), Commerce::awaited_steps(&world.cluster).count()),
+        (Some(0x1000), 0)
+    );
     world.provision();
     assert_eq!(world.lease(lease).phase, LeasePhase::Open);
 
@@ -98,7 +120,7 @@ fn a_node_has_the_buyers_key_from_before_provisioning_until_after_deprovisioning
     assert_eq!(world.job(job).state, JobState::Holding);
     world.program();
     assert_eq!((world.job(job).state, world.buyers_key("acme")), (JobState::Starting, None));
-    assert!(!world.cluster.partitions().is_due());
+    assert!(!world.cluster.commerce().partitions().is_due());
 }
 
 #[test]
@@ -108,7 +130,10 @@ fn a_buyer_has_one_key_until_its_last_node_has_returned() {
     assert_eq!(bought.map(|(_, node)| world.key(node)), [0x1000, 0x1001, 0x1000].map(Some));
     world.provision();
     world.partitions(PartitionCommand::SetEnabled(false));
-    assert!(world.cluster.partitions().is_enabled(), "the buyers were promised their partitions");
+    assert!(
+        world.cluster.commerce().partitions().is_enabled(),
+        "the buyers were promised their partitions"
+    );
     for (at, expect) in [(0, Some(0x1000)), (2, None)] {
         world.give_up(bought[at].0);
         world.hand(Step::HandBack);
@@ -128,7 +153,7 @@ fn a_late_result_does_not_confirm_the_return_of_a_lease_that_ended_during_provis
     world.hand(Step::HandBack);
     world.partitions(late);
     assert_eq!(world.stage(node), Some(TenureStage::Rejoining));
-    assert!(world.cluster.partitions().is_due());
+    assert!(world.cluster.commerce().partitions().is_due());
     world.program();
     assert_eq!((world.stage(node), world.key(node)), (None, OWNER));
 }
@@ -200,14 +225,14 @@ fn guids_change_only_on_a_cordoned_node_without_a_buyer() {
     let check = |world: &mut World, reported: &[u64], recorded: &[u64], is_for_sale: bool| {
         world.report_ports(node, reported);
         assert_eq!(world.guids(node), recorded);
-        assert_eq!(world.cluster.partitions().cannot_isolate(node), !is_for_sale);
+        assert_eq!(world.cluster.commerce().partitions().cannot_isolate(node), !is_for_sale);
     };
     check(&mut world, &[7], &[own], false);
     check(&mut world, &[own], &[own], true);
     world.apply(Command::CordonNode { node, reason: "new adapter".into() });
     check(&mut world, &[7, foreign], &[7], false);
     check(&mut world, &[7], &[7], true);
-    assert_eq!(world.cluster.partitions().pending().collect::<Vec<_>>(), [node]);
+    assert_eq!(world.cluster.commerce().partitions().pending().collect::<Vec<_>>(), [node]);
 }
 
 #[test]
@@ -241,12 +266,12 @@ fn a_restore_reuses_no_key_and_trusts_no_table() {
         Timing { node_lease_ms: 10_000, heartbeat_ms: 1_000, kill_ms: 2_000, drift_ppm: 1_000 };
     let backup = Cluster::from_snapshot(&backup).unwrap();
     world.cluster = backup.reincarnate("r1:7077", world.now_ms / 1_000 + 60, timing, 10_000).0;
-    assert_eq!(world.cluster.partitions().pending().count(), 3);
+    assert_eq!(world.cluster.commerce().partitions().pending().count(), 3);
     assert_eq!([kept, lost].map(|node| world.key(node)), [Some(0x1000), None]);
 
     world.node_up(lost, GpuMask::first(8));
     world.report_ports(lost, &[7]);
-    let mut rules = world.cluster.market().rules.clone();
+    let mut rules = world.cluster.commerce().market().rules.clone();
     rules.sales.is_closed = false;
     world.trade(Trade::SetRules(rules)).unwrap();
     world.pass(MINUTE_MS);
@@ -263,7 +288,7 @@ fn a_restore_reuses_no_key_and_trusts_no_table() {
 fn a_table_must_start_with_its_key_and_reach_no_other_tenant() {
     let mut world = World::partitioned(2);
     let (_, node) = world.buy_node("acme", LeaseKind::OnDemand);
-    let member = world.cluster.partitions().members().get(node).unwrap();
+    let member = world.cluster.commerce().partitions().members().get(node).unwrap();
     for (table, expect) in [
         (&[0x9000, 0x7fff][..], true),
         (&[0x9000, 0x7fff, 0x0020], true),

@@ -2,7 +2,11 @@
 
 use std::collections::BTreeSet;
 
-use rowen_state::{Command, JobId, JobRole, JobState};
+use rowen_state::{
+    command::Command,
+    model::JobId,
+    scheduler::{jobs::JobState, roles::JobRole},
+};
 
 use crate::{
     roles::{job, role},

@@ -1,7 +1,11 @@
 //! Tests plans for small example clusters against expected diagrams and messages.
 
 use expect_test::{Expect, expect};
-use rowen_state::{Command, GpuMask, JobSpec, JobState};
+use rowen_state::{
+    command::Command,
+    model::GpuMask,
+    scheduler::jobs::{JobSpec, JobState},
+};
 use rowen_topology::Level;
 
 use crate::world::{World, filler, gang};

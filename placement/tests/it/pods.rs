@@ -4,8 +4,13 @@ use std::sync::Arc;
 
 use proptest::prelude::*;
 use rowen_state::{
-    Allocation, Command, Duty, FillerSpec, GpuMask, JobId, JobSpec, JobState, Pod, PodAssignment,
-    PodCommand, PodGroup, PodMarks, PodNode, TaskPhase,
+    command::Command,
+    model::{GpuMask, JobId},
+    scheduler::{
+        jobs::{FillerSpec, JobSpec, JobState},
+        nodes::{Allocation, Duty, StopReason, TaskPhase},
+        pods::{Pod, PodAssignment, PodCommand, PodGroup, PodMarks, PodNode},
+    },
 };
 
 use crate::{
@@ -320,9 +325,8 @@ fn a_job_that_lacks_quota_takes_no_gpus() {
 
 #[test]
 fn a_disruption_budget_is_kept_unless_the_gang_would_wait_longer() {
-    let is_preempted = |one: &&Allocation| {
-        matches!(one.stop.unwrap().reason, rowen_state::StopReason::Evicted { .. })
-    };
+    let is_preempted =
+        |one: &&Allocation| matches!(one.stop.unwrap().reason, StopReason::Evicted { .. });
     for fabric in ["block a: n1 x4", "block a: n[1-2] x2"] {
         for (other_notice_ms, is_kept) in [(10_000, true), (11_000, false)] {
             let mut world = World::new(fabric);

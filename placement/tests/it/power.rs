@@ -2,9 +2,19 @@
 
 use rowen_placement::{inventory, offers};
 use rowen_state::{
-    Autoscaler, Command, FillerSpec, HOUR_MS, Hosting, InstanceGang, JobSpec, JobState, KeyChange,
-    LeaseKind, LeasePhase, LimitChange, MarketRules, NoSale, Order, PowerCommand, PowerRating,
-    Step, Throughput, Trade,
+    command::Command,
+    commerce::{
+        hosting::{Autoscaler, Hosting, KeyChange},
+        market::{LeasePhase, MarketRules, Order, Throughput, Trade},
+    },
+    model::{LeaseKind, Step, reasons::NoSale},
+    scheduler::{
+        accounting::HOUR_MS,
+        fillers::InstanceGang,
+        jobs::{FillerSpec, JobSpec, JobState},
+        power::{LimitChange, PowerCommand, PowerRating},
+        queues::{QueueSpec, Quota},
+    },
 };
 use rowen_topology::Level;
 
@@ -406,11 +416,11 @@ fn a_changing_signal_leaves_few_records() {
 #[test]
 fn shed_fillers_count_as_gpus_that_a_queue_can_borrow() {
     let mut world = rated(FEEDS);
-    let quota = rowen_state::Quota { guarantee_gpus: 4, ..Default::default() };
-    world.apply(Command::SetQueue(rowen_state::QueueSpec {
+    let quota = Quota { guarantee_gpus: 4, ..Default::default() };
+    world.apply(Command::SetQueue(QueueSpec {
         quota,
         lend_gpus: Some(0),
-        ..rowen_state::QueueSpec::named("owner")
+        ..QueueSpec::named("owner")
     }));
     world.deploy(filler("web", 4, 4));
     world.rest();

@@ -4,14 +4,24 @@
 use proptest::prelude::*;
 use rowen_placement::plan;
 use rowen_state::{
-    Allocation, AllocationId, Cluster, Command, Decision, FillerState, GpuMask, GpuSlot, Job, Node,
-    NodeId, Note, Owner, Place, Plan, Reply, Resources, TaskPhase, Wait, Why,
+    Cluster,
+    command::{Command, Entry},
+    model::{
+        AllocationId, GpuMask, NodeId, Place, Reply,
+        reasons::{Note, Wait, Why},
+    },
+    scheduler::{
+        fillers::{FillerState, InstanceGang},
+        jobs::{FillerSpec, Job, JobSpec, Resources},
+        nodes::{Allocation, GpuSlot, Node, Owner, TaskPhase},
+        plans::{Decision, Plan},
+    },
 };
 use rowen_topology::{DomainId, Level, NodePos};
 
-use crate::sharing::Who;
-use crate::told::{explain, planned, reason};
 use crate::{
+    sharing::Who,
+    told::{explain, planned, reason},
     validator,
     world::{World, filler, gang},
 };
@@ -148,7 +158,7 @@ fn share(a: u32, b: u32) -> Resources {
     Resources { gpus: 0, gpu_milli: Some(gpu_milli), ..resources(a, b) }
 }
 
-pub(crate) fn some_gang(a: u32, b: u32, c: u32) -> rowen_state::JobSpec {
+pub(crate) fn some_gang(a: u32, b: u32, c: u32) -> JobSpec {
     let level = |n: u32| Level::ALL.get(n as usize % 7).copied();
     let mut spec = gang(1 + (a >> 8) % 6, 1, level(c));
     spec.resources = resources(a, b);
@@ -163,7 +173,7 @@ pub(crate) fn some_gang(a: u32, b: u32, c: u32) -> rowen_state::JobSpec {
     spec
 }
 
-fn some_filler(a: u32, b: u32, c: u32) -> rowen_state::FillerSpec {
+fn some_filler(a: u32, b: u32, c: u32) -> FillerSpec {
     let mut spec = filler(&format!("f{}", c % 5), 1, 1 + (c >> 4) % 20);
     spec.resources = resources(a, b);
     if a >> 16 & 1 == 0 {
@@ -171,8 +181,7 @@ fn some_filler(a: u32, b: u32, c: u32) -> rowen_state::FillerSpec {
         spec.tenant = ["lab", "lab", "other"][c as usize % 5 % 3].into();
     } else if a >> 17 & 1 == 0 {
         let required = if a >> 19 & 1 == 0 { Level::Site } else { Level::Block };
-        *spec.serving.gang =
-            Some(rowen_state::InstanceGang { workers: 2 + (a >> 18 & 1), required });
+        *spec.serving.gang = Some(InstanceGang { workers: 2 + (a >> 18 & 1), required });
     }
     spec.min_instances = (c >> 9) % (spec.max_instances + 1);
     spec.value_micros = u64::from(c >> 14) % 4 * 1_000_000;
@@ -405,7 +414,7 @@ pub(crate) fn span(cluster: &Cluster, places: &[Place]) -> DomainId {
 }
 
 fn commit(cluster: &mut Cluster, plan: Plan) -> Reply {
-    let entry = rowen_state::Entry {
+    let entry = Entry {
         at_ms: cluster.now_ms(),
         principal: "planner".into(),
         request: None,

@@ -3,8 +3,13 @@
 use expect_test::expect;
 use rowen_placement::planned_starts;
 use rowen_state::{
-    Command, JobChange, JobId, JobKind, JobSpec, JobState, MAX_INTERRUPTIONS, NewLimit, QueueSpec,
-    Quota, Resources, Settings,
+    command::Command,
+    model::{JobChange, JobId, NewLimit, Settings},
+    scheduler::{
+        jobs::{JobSpec, JobState, MAX_INTERRUPTIONS, Resources},
+        queues::{QueueSpec, Quota},
+        steps::JobKind,
+    },
 };
 use rowen_topology::Level;
 

@@ -4,11 +4,23 @@ use expect_test::expect;
 use proptest::prelude::*;
 use rowen_placement::plan;
 use rowen_state::{
-    Command, Decision, JobId, JobSpec, JobState, Owner, Plan, QueueSpec, Quota, Shape, Why,
+    command::{Command, Entry},
+    model::{
+        JobId, Place,
+        reasons::{Constraint, Why},
+    },
+    scheduler::{
+        jobs::{JobSpec, JobState, Shape},
+        nodes::Owner,
+        plans::{Decision, Plan},
+        queues::{QueueSpec, Quota},
+    },
 };
 
-use crate::told::{dry_run, explain, reason};
-use crate::world::{World, gang};
+use crate::{
+    told::{dry_run, explain, reason},
+    world::{World, gang},
+};
 
 pub(crate) fn queue(name: &str, guarantee_gpus: u64, limit_gpus: Option<u64>) -> QueueSpec {
     QueueSpec { quota: Quota { guarantee_gpus, limit_gpus }, ..QueueSpec::named(name) }
@@ -58,10 +70,10 @@ fn a_queue_keeps_to_its_limit_and_to_that_of_its_parent() {
     .assert_eq(&world.plan());
     settle(&mut world);
     let why = explain(&world.cluster, JobId(2));
-    assert_eq!(why.binding_constraint, rowen_state::Constraint::Queue.words());
+    assert_eq!(why.binding_constraint, Constraint::Queue.words());
     assert_eq!(world.plan(), "", "it is not said again");
     // Apply refuses to exceed the limit, even if a plan asks for it.
-    let places = vec![rowen_state::Place {
+    let places = vec![Place {
         node: world.node("a2"),
         gpus: world.cluster.node_named("a2").unwrap().free().lowest(2).unwrap(),
     }];
@@ -276,7 +288,7 @@ fn nobody_leaves_in_vain(world: &World, plan: &Plan) {
         let Decision::Hold { job, places, victims, why } = decision else { continue };
         let earlier = Plan { based_on: 0, decisions: plan.decisions[..at].to_vec() };
         let apply = |cluster: &mut rowen_state::Cluster, plan| {
-            let entry = rowen_state::Entry {
+            let entry = Entry {
                 at_ms: cluster.now_ms(),
                 principal: "planner".into(),
                 request: None,
@@ -389,11 +401,7 @@ fn jobs_of_a_parent_come_after_what_its_children_are_guaranteed() {
 fn gpus_that_a_queue_and_its_parent_both_keep_idle_count_once() {
     let mut world = World::new("block a: n[1-4] x8\n");
     for (name, parent) in [("org", None), ("team", Some("org".to_owned()))] {
-        let mut spec = rowen_state::QueueSpec {
-            parent,
-            lend_gpus: Some(0),
-            ..rowen_state::QueueSpec::named(name)
-        };
+        let mut spec = QueueSpec { parent, lend_gpus: Some(0), ..QueueSpec::named(name) };
         spec.quota.guarantee_gpus = 16;
         world.apply(Command::SetQueue(spec));
     }

@@ -4,9 +4,16 @@
 use std::sync::Arc;
 
 use rowen_state::{
-    Command, Culprit, FillerSpec, Group, HangStage, JobChange, JobId, JobSpec, JobState, LimitKind,
-    NodeId, Part, PartReport, ProgressDeadline, QueueLimits, QueueSpec, Seer, Settings, Shape,
-    TaskPhase, Timing, Why,
+    command::Command,
+    model::{GpuMask, JobChange, JobId, LimitKind, NodeId, Part, Settings, reasons::Why},
+    scheduler::{
+        goodput::Culprit,
+        jobs::{FillerSpec, Group, HangStage, JobSpec, JobState, ProgressDeadline, Shape},
+        limits::QueueLimits,
+        nodes::{Allocation, PartReport, Seer, TaskPhase},
+        queues::QueueSpec,
+        timing::Timing,
+    },
 };
 use rowen_topology::Level;
 
@@ -51,7 +58,7 @@ impl World {
 
     fn exit(&mut self, job: JobId, rank: usize, code: i32) {
         let own = self.job(job).allocation;
-        let exits = |one: &rowen_state::Allocation, at| Some(one.id) == own && at == rank;
+        let exits = |one: &Allocation, at| Some(one.id) == own && at == rank;
         let phase = TaskPhase::Exited { code };
         let reports = self.task_reports(|one, at| exits(one, at).then_some(phase));
         self.apply(Command::Report(reports));
@@ -362,7 +369,7 @@ fn a_crash_during_a_tolerated_network_fault_is_free_and_preempts_nobody() {
     world.apply(Command::NodeSilent { node, came });
     world.exit(job, 0, 1);
     world.wait(20_000);
-    world.node_up(node, rowen_state::GpuMask::first(64));
+    world.node_up(node, GpuMask::first(64));
     world.agents();
     world.run();
     assert_eq!((world.job(job).attempt, world.nodes_of(job)), (2, nodes));

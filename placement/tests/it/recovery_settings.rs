@@ -1,8 +1,15 @@
 //! Tests the default tolerance, the grace period after failures and the restart limits of gangs, arrays and roles.
 
 use rowen_state::{
-    Allocation, ClusterDefaults, Command, HangStage, JobChange, JobId, JobSpec, JobState,
-    ProgressDeadline, QueueSpec, Settings,
+    command::Command,
+    model::{JobChange, JobId, Settings},
+    scheduler::{
+        defaults::ClusterDefaults,
+        jobs::{HangStage, JobSpec, JobState, ProgressDeadline},
+        nodes::Allocation,
+        queues::QueueSpec,
+        roles::JobRole,
+    },
 };
 
 use crate::{
@@ -155,7 +162,7 @@ fn a_running_job_can_receive_more_restarts() {
 #[test]
 fn new_limits_reach_array_tasks_and_replicas() {
     let mut world = adopted();
-    let server = rowen_state::JobRole { must_finish: false, ..role("server", 1, 1) };
+    let server = JobRole { must_finish: false, ..role("server", 1, 1) };
     for spec in [array("0-1"), job([replicas(2, 2, 1), server])] {
         let id = start(&mut world, watched(spec, 0));
         world.change(id, None, limits(Some(7), Some(5))).unwrap();

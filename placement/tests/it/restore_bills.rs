@@ -2,8 +2,14 @@
 
 use rowen_placement::{Begin, Inquiry};
 use rowen_state::{
-    Billed, Command, GpuMask, HOUR_MS, JobId, JobState, LeaseKind, LeasePhase, Role, Step, Token,
-    Trade,
+    access::{Role, Token},
+    command::Command,
+    commerce::{
+        Commerce,
+        market::{Billed, LeasePhase, Trade},
+    },
+    model::{GpuMask, JobId, LeaseKind, Step},
+    scheduler::{accounting::HOUR_MS, jobs::JobState, restored::RestoreWait},
 };
 
 use crate::{
@@ -65,12 +71,12 @@ impl World {
 
     /// Ends all leases, and returns the seconds for which the buyer pays for the node.
     fn paid_s(mut self) -> i64 {
-        for lease in self.cluster.leases().iter().map(|(id, _)| id).collect::<Vec<_>>() {
+        for lease in self.cluster.commerce().leases().iter().map(|(id, _)| id).collect::<Vec<_>>() {
             // The lease may be over already.
             let _ = self.trade(Trade::End { lease, waive: true });
         }
-        let buyer = self.cluster.buyer_named("acme").unwrap().id;
-        let rows = self.cluster.invoice(buyer, DECEMBER_MS, &|_, _| None).unwrap().rows;
+        let buyer = self.cluster.commerce().buyer_named("acme").unwrap().id;
+        let rows = Commerce::invoice(&self.cluster, buyer, DECEMBER_MS, &|_, _| None).unwrap().rows;
         let sign = |billed| if billed == Billed::Credit { -1 } else { 1 };
         rows.iter().map(|row| sign(row.of.unwrap().2) * row.gpu_ms as i64).sum::<i64>() / 8_000
     }
@@ -80,9 +86,12 @@ impl World {
 fn a_lease_that_expires_after_the_backup_is_billed_only_until_the_backup() {
     for kind in LeaseKind::ALL {
         let mut world = World::leased(kind, false);
-        let hour_micros = world.cluster.buyer_named("acme").unwrap().owes_micros();
+        let hour_micros = world.cluster.commerce().buyer_named("acme").unwrap().owes_micros();
         world.restore_and_catch_up(120);
-        assert_eq!(world.cluster.buyer_named("acme").unwrap().owes_micros(), hour_micros / 60);
+        assert_eq!(
+            world.cluster.commerce().buyer_named("acme").unwrap().owes_micros(),
+            hour_micros / 60
+        );
         assert_eq!(world.paid_s(), 60, "{kind:?}");
     }
 }
@@ -151,10 +160,10 @@ fn an_idle_node_without_ssh_is_free_until_its_buyer_has_a_new_token() {
         let expires_ms = world.cluster.now_ms() + 86_400_000;
         let token = Token { tenant, ..Token::new(name, Role::Buyer, expires_ms) };
         world.apply(Command::AddToken { secret: [99; 32], token });
-        assert!(world.cluster.tenants_without_tokens().eq(["acme"]));
+        assert!(Commerce::tenants_without_tokens(&world.cluster).eq(["acme"]));
         world.add_token(Role::Buyer);
         world.pass_minute();
-        assert_eq!(world.cluster.tenants_without_tokens().count(), 0);
+        assert_eq!(Commerce::tenants_without_tokens(&world.cluster).count(), 0);
         assert_eq!(world.paid_s(), paid_s, "{has_ssh}");
     }
 }
@@ -169,7 +178,7 @@ fn gpu_hours_are_free_from_the_backup_until_the_agent_confirms_the_job() {
     world.pass_minute();
     world.reconnect();
     world.pass_minute();
-    let owed_micros = world.cluster.buyer_named("acme").unwrap().owes_micros();
+    let owed_micros = world.cluster.commerce().buyer_named("acme").unwrap().owes_micros();
     // Each of the two minutes is rounded down.
     assert_eq!(owed_micros, 2 * (8 * 3_670_000 / 60));
 }
@@ -182,11 +191,11 @@ fn a_job_that_waits_after_a_restore_keeps_its_nodes_from_sale() {
     world.submit(crate::world::gang(1, 8, None));
     world.restore_and_catch_up(1);
     world.reconnect();
-    let mut rules = world.cluster.market().rules.clone();
+    let mut rules = world.cluster.commerce().market().rules.clone();
     rules.sales.is_closed = false;
     world.apply(Command::Trade(Box::new(Trade::SetRules(rules))));
     world.hand(Step::HandBack);
-    assert!(rowen_state::RestoreWait::is_pending(&world.cluster));
+    assert!(RestoreWait::is_pending(&world.cluster));
     assert!(rowen_placement::delays_a_run(
         &world.cluster,
         LeaseKind::OnDemand,

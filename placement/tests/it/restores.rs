@@ -1,8 +1,18 @@
 //! Tests that a restored cluster runs no job twice, reuses no identifier, and repeats no outside effect.
 
 use rowen_state::{
-    Care, Command, GpuMask, JobId, JobSpec, JobState, Loss, NodeId, NodeLimit, Note, Policy,
-    RepairStage, Timing, Trade, Why,
+    command::Command,
+    commerce::{Commerce, market::Trade},
+    model::{
+        GpuMask, JobId, NodeId,
+        reasons::{Loss, Note, Why},
+    },
+    scheduler::{
+        care::{Care, NodeLimit, Policy, RepairStage},
+        jobs::{JobSpec, JobState},
+        nodes::TaskPhase,
+        timing::Timing,
+    },
 };
 
 use crate::world::{World, gang};
@@ -117,7 +127,7 @@ fn a_node_for_sale_keeps_its_running_job_and_is_otherwise_wiped_after_the_market
     world.restore_after(60);
     assert_eq!(jobs.map(|job| world.job(job).state), [JobState::Running; 2]);
 
-    let mut running = world.task_reports(|_, _| Some(rowen_state::TaskPhase::Running));
+    let mut running = world.task_reports(|_, _| Some(TaskPhase::Running));
     running.retain(|task| task.node == kept);
     world.node_says(kept, GpuMask::first(8), running);
     world.node_says(ended, GpuMask::first(8), Vec::new());
@@ -130,12 +140,12 @@ fn a_node_for_sale_keeps_its_running_job_and_is_otherwise_wiped_after_the_market
     world.apply(Command::CancelJob(jobs[0]));
     world.agents();
     world.pass(1_000);
-    assert!(world.cluster.awaited_steps().map(|(.., node)| node).eq([ended]));
+    assert!(Commerce::awaited_steps(&world.cluster).map(|(.., node)| node).eq([ended]));
 
-    let mut rules = world.cluster.market().rules.clone();
+    let mut rules = world.cluster.commerce().market().rules.clone();
     for is_closed in [true, false] {
         rules.sales.is_closed = is_closed;
         world.apply(Command::Trade(Box::new(Trade::SetRules(rules.clone()))));
-        assert_eq!(world.cluster.holds_lease_hooks(), is_closed);
+        assert_eq!(Commerce::holds_lease_hooks(&world.cluster), is_closed);
     }
 }

@@ -1,7 +1,16 @@
 //! Tests retries: a failed gang backs off and then prefers other nodes. A node on which several users' gangs have
 //! failed is used only if no other node fits.
 
-use rowen_state::{Cluster, Command, Duty, EndCause, JobId, JobSpec, JobState, NodeId, TaskPhase};
+use rowen_state::{
+    Cluster,
+    command::Command,
+    model::{JobId, NodeId, reasons::EndCause},
+    scheduler::{
+        jobs::{JobSpec, JobState},
+        nodes::{Duty, TaskPhase},
+        steps::JobKind,
+    },
+};
 
 use crate::world::{World, gang};
 
@@ -125,7 +134,7 @@ fn a_job_that_launches_nowhere_drains_no_node() {
 #[test]
 fn a_buyer_without_a_unix_user_drains_no_node() {
     let mut world = World::selling("block b0: n1 x1\n");
-    let id = world.submit(rowen_state::JobSpec { tenant: "acme".into(), ..gang(1, 1, None) });
+    let id = world.submit(JobSpec { tenant: "acme".into(), ..gang(1, 1, None) });
     for _ in 0..10 {
         world.now_ms += 300_000;
         fails_with(&mut world, id, "task-user: this node has no user rowen-acme");
@@ -169,7 +178,7 @@ fn a_job_without_a_unix_account_leaves_its_gpus_to_later_jobs() {
 fn an_interactive_job_without_an_account_tries_the_other_nodes_and_then_fails() {
     let mut world = World::new("block b0: n[1-2] x1\n");
     let mut spec = gang(1, 1, None);
-    *spec.run.kind = rowen_state::JobKind::Interactive;
+    *spec.run.kind = JobKind::Interactive;
     let id = world.submit(spec);
     for has_ended in [false, false, true] {
         fails_with(&mut world, id, NO_ACCOUNT);

@@ -2,13 +2,26 @@
 //! if they would run differently.
 
 use rowen_state::{
-    BuyerSpec, CachedFile, Command, FillerEdit, FillerSpec, JobSpec, LeaseKind, MarketRules, Price,
-    ResolvedSource, SecretId, SecretRefs, Since, SourceReport, SourceVersion, TaskPhase, Trade,
+    command::Command,
+    commerce::{
+        hosting::Hosting,
+        market::{BuyerSpec, MarketRules, Price, Trade},
+    },
+    model::{LeaseKind, Since},
+    scheduler::{
+        fillers::{CachedFile, FillerEdit},
+        jobs::{FillerSpec, JobSpec},
+        nodes::TaskPhase,
+        secrets::{SecretId, SecretRefs},
+        sources::{ResolvedSource, SourceReport, SourceVersion},
+    },
 };
 
-use crate::fillers::{deployed, listed};
-use crate::rollouts::{FAILED, after, deploy, edit, programs, say, serving, soak, web};
-use crate::world::{World, gang};
+use crate::{
+    fillers::{deployed, listed},
+    rollouts::{FAILED, after, deploy, edit, programs, say, serving, soak, web},
+    world::{World, gang},
+};
 
 /// Lets a rolling update run to its end.
 fn finish(world: &mut World) {
@@ -313,9 +326,7 @@ fn failed_tests_on_one_node_replace_instances_but_roll_nothing_back() {
     finish(&mut world);
     let instance = *deployed(&world).instances.get_min().unwrap();
     for _ in 0..2 {
-        world.apply(
-            rowen_state::Hosting::ReplaceInstance { instance, cause: "errors".into() }.into(),
-        );
+        world.apply(Hosting::ReplaceInstance { instance, cause: "errors".into() }.into());
     }
     finish(&mut world);
     assert_eq!(
@@ -332,7 +343,7 @@ fn gateways_can_roll_back_only_a_recent_update() {
         finish(&mut world);
         after(&mut world, after_ms);
         let instance = *deployed(&world).instances.get_min().unwrap();
-        world.apply(rowen_state::Hosting::RollBack { instance, cause: "errors".into() }.into());
+        world.apply(Hosting::RollBack { instance, cause: "errors".into() }.into());
         finish(&mut world);
         assert_eq!(programs(&world), expect);
     }

@@ -2,7 +2,13 @@
 
 use rowen_placement::{Becomes, dry_run, planned_starts, what_if};
 use rowen_state::{
-    Command, JobRole, JobSpec, JobState, QueueSpec, Quota, ReservationSpec, TaskPhase,
+    command::Command,
+    scheduler::{
+        jobs::{JobSpec, JobState},
+        nodes::TaskPhase,
+        queues::{QueueSpec, Quota, ReservationSpec},
+        roles::JobRole,
+    },
 };
 use rowen_topology::Level;
 

@@ -1,10 +1,21 @@
 //! Tests jobs with roles: how they start, finish and restart, and how their extra replicas yield.
 
 use rowen_state::{
-    Cluster, Command, FillerSpec, HangStage, IdleReport, Job, JobChange, JobId, JobKind, JobRole,
-    JobSpec, JobState, LabelRule, LabelTest, Probe, ProgressDeadline, QueueSpec, Quota,
-    ReplicaIndex, ReplicaRange, ReservationSpec, Resources, Roles, Settings, StepCommand, StepSpec,
-    TaskPhase, Timing,
+    Cluster,
+    command::Command,
+    model::{GpuMask, JobChange, JobId, ReplicaRange, Reply, Settings},
+    scheduler::{
+        goodput::Culprit,
+        jobs::{
+            FillerSpec, HangStage, IdleReport, Job, JobSpec, JobState, LabelRule, LabelTest, Probe,
+            ProgressDeadline, Rerun, Resources,
+        },
+        nodes::TaskPhase,
+        queues::{QueueSpec, Quota, ReservationSpec},
+        roles::{JobRole, ReplicaIndex, Roles},
+        steps::{JobKind, StepCommand, StepSpec},
+        timing::Timing,
+    },
 };
 use rowen_topology::Level;
 
@@ -45,7 +56,7 @@ impl World {
     pub(crate) fn with_ports(drawing: &str) -> World {
         let mut world = World { ports: 16, ..World::new(drawing) };
         for node in world.cluster.nodes().iter().map(|(id, _)| id).collect::<Vec<_>>() {
-            world.node_up(node, rowen_state::GpuMask::first(64));
+            world.node_up(node, GpuMask::first(64));
         }
         world
     }
@@ -146,8 +157,7 @@ fn a_role_is_launched_when_the_one_before_it_is_ready() {
     };
     assert!(is_deferred(&world) && world.gpus_of(id) == 8);
     let head = world.member(id, 0, 0).allocation.unwrap();
-    let reports =
-        world.task_reports(|own, _| (own.id == head).then_some(rowen_state::TaskPhase::Running));
+    let reports = world.task_reports(|own, _| (own.id == head).then_some(TaskPhase::Running));
     world.apply(Command::Report(reports));
     assert!(!is_deferred(&world));
 }
@@ -552,9 +562,7 @@ fn a_finished_job_keeps_no_variables_and_survives_a_snapshot() {
     world.run();
     let value = |world: &World, id| world.job(id).spec.roles().unwrap().all[0].env["KEY"].clone();
     assert_eq!((world.shown(id), value(&world, id)), (JobState::Cancelled, String::new()));
-    let rowen_state::Reply::Job(again) =
-        world.apply(Command::RerunJob { job: id, part: rowen_state::Rerun::Whole })
-    else {
+    let Reply::Job(again) = world.apply(Command::RerunJob { job: id, part: Rerun::Whole }) else {
         panic!()
     };
     assert_eq!(value(&world, again), "value");
@@ -590,6 +598,6 @@ fn a_preemption_of_one_role_is_predicted_and_counted_for_the_whole_job() {
     world.submit(urgent);
     world.after(0);
     let sums = world.cluster.goodput_of(world.job(id)).unwrap().sums;
-    assert_eq!(sums.setback(rowen_state::Culprit::Preemption).count, 1);
-    assert_eq!(sums.setback(rowen_state::Culprit::Job), Default::default());
+    assert_eq!(sums.setback(Culprit::Preemption).count, 1);
+    assert_eq!(sums.setback(Culprit::Job), Default::default());
 }

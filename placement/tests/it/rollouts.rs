@@ -2,8 +2,14 @@
 //! favor of a replacement that is not serving.
 
 use rowen_state::{
-    Allocation, Cluster, Command, FillerEdit, FillerSpec, InstanceReport, JobId, Probe, Stage,
-    StopReason, TaskPhase, Why,
+    Cluster,
+    command::Command,
+    model::{JobId, reasons::Why},
+    scheduler::{
+        fillers::{FillerEdit, Stage},
+        jobs::{FillerSpec, Probe},
+        nodes::{Allocation, InstanceReport, StopReason, TaskPhase},
+    },
 };
 
 use crate::fillers::{deployed, down, drain, listed, up};

@@ -2,8 +2,20 @@
 
 use rowen_placement::{Inquiry, LeaseLoss, dry_run, offers, what_if};
 use rowen_state::{
-    Billed, Cluster, Command, Fact, Feature, HOUR_MS, JobState, LeaseId, LeaseKind, MarketRules,
-    NoSale, Order, SaleRules, Step, TaskPhase, TaskReport, Timing, Trade,
+    Cluster,
+    command::{Command, Entry},
+    commerce::{
+        Commerce,
+        market::{Billed, Fact, MarketRules, Order, SaleRules, Trade},
+    },
+    model::{Feature, JobId, LeaseId, LeaseKind, ReplicaId, Step, reasons::NoSale},
+    scheduler::{
+        accounting::HOUR_MS,
+        jobs::{JobSpec, JobState, LabelRule, LabelTest},
+        nodes::{TaskPhase, TaskReport},
+        queues::{QueueSpec, Windows},
+        timing::Timing,
+    },
 };
 
 use crate::{
@@ -30,11 +42,14 @@ impl World {
     }
 
     fn credited_gpu_s(&self) -> u64 {
-        let rows = self
-            .cluster
-            .invoice(self.cluster.buyer_named("acme").unwrap().id, DECEMBER_MS, &|_, _| None)
-            .unwrap()
-            .rows;
+        let rows = Commerce::invoice(
+            &self.cluster,
+            self.cluster.commerce().buyer_named("acme").unwrap().id,
+            DECEMBER_MS,
+            &|_, _| None,
+        )
+        .unwrap()
+        .rows;
         rows.iter()
             .filter(|row| row.of.unwrap().2 == Billed::Credit)
             .map(|row| row.gpu_ms / 1_000)
@@ -43,9 +58,10 @@ impl World {
 
     /// The buyer's corrections, as GPU time at the first lease's price.
     fn corrected_gpu_s(&self) -> u64 {
-        let lease = self.cluster.leases().get(LeaseId(1)).unwrap();
+        let lease = self.cluster.commerce().leases().get(LeaseId(1)).unwrap();
         let hour_micros = lease.micros_an_hour(self.cluster.now_ms()) / u64::from(lease.gpus);
-        let micros = -self.cluster.buyer_named("acme").unwrap().ledger.corrected_micros as u64;
+        let micros =
+            -self.cluster.commerce().buyer_named("acme").unwrap().ledger.corrected_micros as u64;
         (micros * 3_600).div_ceil(hour_micros)
     }
 
@@ -81,12 +97,12 @@ fn an_upgrade_limits_sales_unless_the_operator_has_set_a_rule() {
     let rules_after = |sales: SaleRules| {
         let to = Feature::UpgradedSaleRules.since();
         let mut world = World::of(Cluster::at_version(to - 1), 1_000_000, "block b0: n1 x1\n");
-        let mut rules = world.cluster.market().rules.clone();
+        let mut rules = world.cluster.commerce().market().rules.clone();
         *rules.sales = sales;
         world.apply(Command::Trade(Box::new(Trade::SetRules(rules))));
         world.apply(Command::AdmitReplica { id: None, addr: "r1:7077".into() });
-        world.apply(Command::RaiseVersion { to, asked: vec![rowen_state::ReplicaId(1)] });
-        world.cluster.sale_rules().clone()
+        world.apply(Command::RaiseVersion { to, asked: vec![ReplicaId(1)] });
+        world.cluster.commerce().sale_rules().clone()
     };
     let closed = |rules| SaleRules { is_closed: true, ..rules };
     assert_eq!(rules_after(closed(SaleRules::default())), closed(SaleRules::recommended()));
@@ -97,13 +113,12 @@ fn an_upgrade_limits_sales_unless_the_operator_has_set_a_rule() {
 #[test]
 fn at_version_4_only_a_new_cluster_gets_the_recommended_rules() {
     let rules_after = |mut cluster: Cluster, commands: Vec<Command>| {
-        let raise = Command::RaiseVersion { to: 4, asked: vec![rowen_state::ReplicaId(1)] };
+        let raise = Command::RaiseVersion { to: 4, asked: vec![ReplicaId(1)] };
         for (index, command) in (1..).zip(commands.into_iter().chain([raise])) {
-            let entry =
-                rowen_state::Entry { at_ms: 1, principal: "leader".into(), request: None, command };
+            let entry = Entry { at_ms: 1, principal: "leader".into(), request: None, command };
             cluster.apply(index, &entry).answer.unwrap().unwrap();
         }
-        cluster.sale_rules().clone()
+        cluster.commerce().sale_rules().clone()
     };
     assert_eq!(rules_after(Cluster::new(1), Vec::new()), SaleRules::recommended());
     let admit = Command::AdmitReplica { id: None, addr: "r1:7077".into() };
@@ -156,17 +171,17 @@ fn a_shrinking_lease_loses_only_the_needed_nodes_and_pays_for_what_it_had() {
     let job = world.submit(gang(1, 8, None));
     world.pass(0);
     assert_eq!(
-        world.cluster.leases().get(LeaseId(2)).unwrap().amount_micros,
+        world.cluster.commerce().leases().get(LeaseId(2)).unwrap().amount_micros,
         8 * 2 * 1_390_000 / 60
     );
     world.pass(2 * MINUTE_MS);
     world.hand(Step::HandBack);
     assert_eq!(world.job(job).state, JobState::Starting);
-    assert_eq!(world.cluster.leases().get(id).unwrap().gpus, 16);
+    assert_eq!(world.cluster.commerce().leases().get(id).unwrap().gpus, 16);
     world.pass(48 * MINUTE_MS);
-    let buyer = world.cluster.buyer_named("acme").unwrap();
+    let buyer = world.cluster.commerce().buyer_named("acme").unwrap();
     let (invoice, due) = (
-        world.cluster.invoice(buyer.id, DECEMBER_MS, &|_, _| None).unwrap(),
+        Commerce::invoice(&world.cluster, buyer.id, DECEMBER_MS, &|_, _| None).unwrap(),
         (16 * 60 + 8 * 12) * 1_390_000 / 60,
     );
     for micros in [invoice.total_micros(), invoice.balance_micros, buyer.owes_micros()] {
@@ -245,7 +260,7 @@ fn a_failed_ssh_server_is_credited_as_one_breach_but_a_killed_one_is_not() {
         world.pass(2_000);
         world.pass(MINUTE_MS);
         assert_eq!(
-            (world.credited_gpu_s(), world.cluster.leases().get(id).unwrap().breaches),
+            (world.credited_gpu_s(), world.cluster.commerce().leases().get(id).unwrap().breaches),
             (8 * credited_s, breaches)
         );
     }
@@ -259,6 +274,7 @@ fn low_credit_is_recorded_once_until_the_buyer_pays() {
     world.lease_now(&ask(LeaseKind::OnDemand, 1, 1), |_| {});
     let low = world
         .cluster
+        .commerce()
         .billing(None, 0)
         .filter(|record| matches!(record.fact, Fact::LowCredit { .. }));
     assert_eq!(
@@ -291,8 +307,9 @@ fn a_restore_closes_the_market_skips_numbers_and_wipes_nodes_without_a_known_buy
     world.agents();
     world.pass(1_000);
     assert!(world.job(job).state.waits());
-    let wiped: Vec<_> = world.cluster.awaited_steps().map(|(_, step, node)| (step, node)).collect();
-    let kept = world.cluster.leases().get(known).unwrap().nodes[0];
+    let wiped: Vec<_> =
+        Commerce::awaited_steps(&world.cluster).map(|(_, step, node)| (step, node)).collect();
+    let kept = world.cluster.commerce().leases().get(known).unwrap().nodes[0];
     assert!(
         wiped.len() == 2
             && wiped.iter().all(|(step, node)| *step == Step::HandBack && *node != kept),
@@ -306,11 +323,8 @@ fn a_restore_closes_the_market_skips_numbers_and_wipes_nodes_without_a_known_buy
 #[test]
 fn windows_that_are_too_close_to_be_bought_are_not_quoted() {
     let (world, once) = (World::selling("block a: n1 x8"), ask(LeaseKind::Reserved, 1, 60));
-    let every = |minutes| rowen_state::Windows {
-        every_ms: Some(minutes * MINUTE_MS),
-        times: Some(3),
-        ..once.windows
-    };
+    let every =
+        |minutes| Windows { every_ms: Some(minutes * MINUTE_MS), times: Some(3), ..once.windows };
     let order = |minutes| world.order("acme", &Inquiry { windows: every(minutes), ..once.clone() });
     assert_eq!(order(61), Err(NoSale::WindowsTooClose { gap_ms: 2 * MINUTE_MS }));
     assert!(order(62).is_ok());
@@ -325,7 +339,7 @@ fn a_job_takes_unleased_nodes_first_and_then_the_idle_nodes_of_a_shrinking_lease
     world.agents();
     world.submit(gang(3, 8, None));
     world.pass(0);
-    let lease = world.cluster.leases().get(id).unwrap();
+    let lease = world.cluster.commerce().leases().get(id).unwrap();
     assert_eq!(
         (lease.gpus, lease.is_recalled, world.job(own).state),
         (8, false, JobState::Running)
@@ -335,7 +349,7 @@ fn a_job_takes_unleased_nodes_first_and_then_the_idle_nodes_of_a_shrinking_lease
 #[test]
 fn a_node_that_is_out_of_service_leaves_no_room_for_a_guarantee() {
     let mut world = World::selling("block a: n[1-2] x8");
-    let mut queue = rowen_state::QueueSpec::named("lab");
+    let mut queue = QueueSpec::named("lab");
     queue.quota.guarantee_gpus = 8;
     world.apply(Command::SetQueue(queue));
     let inquiry = ask(LeaseKind::OnDemand, 1, 60);
@@ -350,9 +364,8 @@ fn a_sale_leaves_a_guarantee_inside_its_node_pool() {
     let mut fabric = rowen_topology::FabricRecord::clone(world.cluster.fabric());
     fabric.nodes[0].labels.insert("zone".into(), "x".into());
     world.apply(Command::SetFabric(fabric));
-    let pool = rowen_state::LabelRule { key: "zone".into(), test: rowen_state::LabelTest::Exists };
-    let mut queue =
-        rowen_state::QueueSpec { labels: vec![pool], ..rowen_state::QueueSpec::named("lab") };
+    let pool = LabelRule { key: "zone".into(), test: LabelTest::Exists };
+    let mut queue = QueueSpec { labels: vec![pool], ..QueueSpec::named("lab") };
     queue.quota.guarantee_gpus = 8;
     let order = world.order("acme", &ask(LeaseKind::OnDemand, 1, 60)).unwrap();
     world.apply(Command::SetQueue(queue));
@@ -372,20 +385,20 @@ fn a_buyer_pays_nothing_for_jobs_that_cannot_launch() {
         crate::retries::fails_with(&mut world, job, cause);
     }
     assert_eq!(
-        (world.credited_gpu_s(), &*world.cluster.leases().get(id).unwrap().last_failure),
+        (world.credited_gpu_s(), &*world.cluster.commerce().leases().get(id).unwrap().last_failure),
         (8 * 30, cause)
     );
 
     let (mut world, job) = hourly();
     world.now_ms += 5_000;
     crate::retries::fails_with(&mut world, job, cause);
-    assert_eq!(world.cluster.buyer_named("acme").unwrap().owes_micros(), 0);
+    assert_eq!(world.cluster.commerce().buyer_named("acme").unwrap().owes_micros(), 0);
 
     let (mut world, job) = hourly();
     world.now_ms += 5_000;
     world.apply(Command::CancelJob(job));
     crate::retries::fails_with(&mut world, job, cause);
-    assert_eq!(world.cluster.buyer_named("acme").unwrap().owes_micros(), 0);
+    assert_eq!(world.cluster.commerce().buyer_named("acme").unwrap().owes_micros(), 0);
 }
 
 #[test]
@@ -396,13 +409,13 @@ fn a_job_that_is_billed_by_the_hour_is_not_billed_during_an_outage() {
         world.pass(ms);
     }
     assert_eq!(
-        world.cluster.buyer_named("acme").unwrap().owes_micros(),
+        world.cluster.commerce().buyer_named("acme").unwrap().owes_micros(),
         8 * 18 * 3_670_000 / 3_600
     );
 }
 
 /// A buyer's job that has just got 8 GPUs by the hour.
-pub(crate) fn hourly() -> (World, rowen_state::JobId) {
+pub(crate) fn hourly() -> (World, JobId) {
     let mut world = World::selling("block a: n1 x8");
     world
         .trade(Trade::SetRules(MarketRules {
@@ -410,7 +423,7 @@ pub(crate) fn hourly() -> (World, rowen_state::JobId) {
             ..MarketRules::default()
         }))
         .unwrap();
-    let job = world.submit(rowen_state::JobSpec { tenant: "acme".into(), ..gang(1, 8, None) });
+    let job = world.submit(JobSpec { tenant: "acme".into(), ..gang(1, 8, None) });
     world.pass(0);
     (world, job)
 }
@@ -427,9 +440,9 @@ fn a_restore_wipes_the_nodes_of_a_lease_that_has_expired_since_the_backup() {
     assert_eq!(world.cluster.verify(), []);
     world.agents();
     world.pass(1_000);
-    let leases = world.cluster.leases();
+    let leases = world.cluster.commerce().leases();
     assert!(leases.get(id).is_none_or(|lease| !lease.phase.takes()));
-    let steps = world.cluster.awaited_steps();
+    let steps = Commerce::awaited_steps(&world.cluster);
     let steps = steps.map(|(lease, step, _)| (leases.get(lease).unwrap().tenant.as_str(), step));
     assert_eq!(steps.collect::<Vec<_>>(), [("", Step::HandBack)]);
 }

@@ -2,8 +2,13 @@
 //! nodes, filler values, guarantees, spread, labels and files.
 
 use rowen_state::{
-    CachedFile, Command, FillerEdit, FillerSpec, InstanceReport, LabelRule, LabelTest, QueueSpec,
-    Quota, TaskPhase,
+    command::Command,
+    scheduler::{
+        fillers::{CachedFile, FillerEdit},
+        jobs::{FillerSpec, LabelRule, LabelTest},
+        nodes::{InstanceReport, TaskPhase},
+        queues::{QueueSpec, Quota},
+    },
 };
 use rowen_topology::Level;
 

@@ -5,13 +5,24 @@ use expect_test::{Expect, expect};
 use proptest::prelude::*;
 use rowen_placement::plan;
 use rowen_state::{
-    AllocationId, Cluster, Command, Decision, Group, Job, JobId, JobSpec, JobState, LabelRule,
-    LabelTest, Node, NodeFilter, NodeId, Owner, Packing, Place, Resources, Shape, Spread, Why,
+    Cluster,
+    command::Command,
+    model::{AllocationId, GpuMask, JobId, NodeId, Place, Reply, reasons::Why},
+    scheduler::{
+        jobs::{
+            Group, Job, JobSpec, JobState, LabelRule, LabelTest, NodeFilter, Packing, Resources,
+            Shape, Spread,
+        },
+        nodes::{Node, Owner},
+        plans::{Decision, Plan},
+    },
 };
 use rowen_topology::{Level, NodePos};
 
-use crate::told::explain;
-use crate::world::{World, filler, gang, lines};
+use crate::{
+    told::explain,
+    world::{World, filler, gang, lines},
+};
 
 const TWO_BLOCKS: &str = "
 pod p
@@ -261,13 +272,13 @@ fn apply_checks_every_shape_again() {
     let mut world = World::new(TWO_BLOCKS);
     let place = |world: &World, name: &str, gpus: u64| Place {
         node: world.node(name),
-        gpus: rowen_state::GpuMask(gpus),
+        gpus: GpuMask(gpus),
     };
     let mut refuse = |spec: JobSpec, on: &[(&str, u64)]| {
         let job = world.submit(spec);
         let places = on.iter().map(|(name, gpus)| place(&world, name, *gpus)).collect();
         let start = Decision::Start { job, places, why: Why::NotReplaced };
-        let plan = rowen_state::Plan { based_on: world.cluster.applied(), decisions: vec![start] };
+        let plan = Plan { based_on: world.cluster.applied(), decisions: vec![start] };
         let reply = world.apply(Command::CommitPlan(plan));
         assert_eq!(reply.rejected().len(), 1);
         world.apply(Command::CancelJob(job));
@@ -300,7 +311,7 @@ proptest! {
             crowd_in(&mut world, what, a, b);
         }
         let Some(spec) = some_shaped(job) else { return Ok(()) };
-        let Ok(rowen_state::Reply::Job(id)) = world.try_apply(Command::SubmitJob(spec)) else {
+        let Ok(Reply::Job(id)) = world.try_apply(Command::SubmitJob(spec)) else {
             panic!("a valid job");
         };
         served(&mut world, id);
@@ -360,7 +371,7 @@ fn lose_or_find(world: &mut World, what: u8, node: NodeId) {
         21 | 22 => world.try_apply(Command::NodeSilent { node, came }),
         23 => world.try_apply(Command::NodeLost { node, came }),
         _ => {
-            world.node_up(node, rowen_state::GpuMask::first(64));
+            world.node_up(node, GpuMask::first(64));
             world.try_apply(Command::UndrainNode(node))
         }
     };

@@ -1,6 +1,10 @@
 //! The rule for who may share a GPU, as the manual states it. It shares no code with apply or the planner.
 
-use rowen_state::{AllocationId, Cluster, Feature, FillerSpec, GpuSlot};
+use rowen_state::{
+    Cluster,
+    model::{AllocationId, Feature},
+    scheduler::{jobs::FillerSpec, nodes::GpuSlot},
+};
 
 #[derive(Clone, Debug)]
 pub(crate) struct Who {

@@ -1,7 +1,7 @@
 //! Tests relocating a gang within a plan to make room for another gang in the same plan.
 
 use expect_test::{Expect, expect};
-use rowen_state::{JobSpec, LabelRule, LabelTest, NodeFilter, Shape};
+use rowen_state::scheduler::jobs::{JobSpec, LabelRule, LabelTest, NodeFilter, Shape};
 use rowen_topology::Level;
 
 use crate::world::{World, gang};

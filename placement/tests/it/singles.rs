@@ -1,7 +1,10 @@
 //! Tests that single-worker jobs are placed where they leave the most room for future jobs.
 
 use expect_test::{Expect, expect};
-use rowen_state::{Command, JobSpec, Resources};
+use rowen_state::{
+    command::Command,
+    scheduler::jobs::{JobSpec, Resources},
+};
 use rowen_topology::drawing;
 
 use crate::world::{World, gang};

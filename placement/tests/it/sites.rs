@@ -2,9 +2,22 @@
 
 use rowen_placement::{Inquiry, offers, quote};
 use rowen_state::{
-    Autoscaler, Cluster, Command, Demand, FillerSpec, GpuMask, HOUR_MS, Hosting, JobChange, JobId,
-    JobState, LeaseKind, MoveCause, NodeChange, Price, RestoreCommand, Settings, SiteCounts,
-    SiteRules, Timing, Trade, Vouching,
+    Cluster,
+    command::Command,
+    commerce::{
+        hosting::{Autoscaler, Demand, Hosting},
+        market::{Price, Trade},
+    },
+    model::{GpuMask, GuaranteedShape, JobChange, JobId, LeaseKind, ReplicaId, Settings, Step},
+    scheduler::{
+        accounting::HOUR_MS,
+        fillers::MoveCause,
+        jobs::{FillerSpec, JobState},
+        nodes::{NodeChange, TaskPhase, Vouching},
+        restored::RestoreCommand,
+        sites::{SiteCounts, SiteRules},
+        timing::Timing,
+    },
 };
 use rowen_topology::drawing;
 
@@ -54,7 +67,7 @@ pub(crate) fn serve(
 fn only_a_new_cluster_has_the_settings() {
     let mut new = World::of(Cluster::new(1), 1, SITES);
     let mut old = World::of(Cluster::at_version(5), 1, SITES);
-    let id = rowen_state::ReplicaId(1);
+    let id = ReplicaId(1);
     old.apply(Command::AdmitReplica { id: Some(id), addr: "host:1".into() });
     for world in [&mut new, &mut old] {
         world.apply(Command::RaiseVersion { to: 6, asked: vec![id] });
@@ -145,11 +158,7 @@ fn a_site_can_have_its_own_price() {
     {
         world.trade(Trade::SetPrice(own(&world, micros))).unwrap();
         assert_eq!([rate(&world, None), rate(&world, Some("west"))], expect);
-        let shape = rowen_state::GuaranteedShape {
-            count: 2,
-            level: rowen_topology::Level::Block,
-            nodes: None,
-        };
+        let shape = GuaranteedShape { count: 2, level: rowen_topology::Level::Block, nodes: None };
         let spans =
             |kind| quote(&world.cluster, &Inquiry { shape, ..ask(kind, 2, 60) }).quote.is_ok();
         assert_eq!([LeaseKind::OnDemand, LeaseKind::Spot].map(spans), [micros == 0, true]);
@@ -175,7 +184,7 @@ fn a_lease_keeps_its_node_while_its_site_reconnects() {
         world.apply(Command::Sites(SiteRules::LOCAL));
         let lease =
             world.buy(&Inquiry { site: Some("east".into()), ..ask(LeaseKind::OnDemand, 1, 600) });
-        world.hand(rowen_state::Step::HandOver);
+        world.hand(Step::HandOver);
         world.pass(HOUR_MS);
         for (node, came) in ["e1", "e2"].map(|name| world.came(name)) {
             world.apply(Command::Vouching(Vouching::Unreachable { node, came }));
@@ -308,7 +317,7 @@ fn an_instance_stays_if_its_successor_fails_in_the_other_site() {
         if is_cordoned {
             world.apply(Command::CordonNode { node: world.node("e1"), reason: String::new() });
         }
-        crate::rollouts::say(&mut world, &[2], rowen_state::TaskPhase::Exited { code: 1 }, None);
+        crate::rollouts::say(&mut world, &[2], TaskPhase::Exited { code: 1 }, None);
         world.pass(0);
         assert_eq!(world.line().replace('x', "."), "w... ....");
         assert!(world.cluster.allocations().values().all(|one| one.stays()));
@@ -323,7 +332,7 @@ fn a_drain_replaces_a_relocation_as_the_cause_of_a_move() {
     };
     assert_eq!(cause(&world), Some(MoveCause::Relocation));
     world.apply(Command::DrainNode { node: world.node("e1"), reason: String::new() });
-    crate::rollouts::say(&mut world, &[2], rowen_state::TaskPhase::Exited { code: 1 }, None);
+    crate::rollouts::say(&mut world, &[2], TaskPhase::Exited { code: 1 }, None);
     assert_eq!(cause(&world), Some(MoveCause::NodeDrained), "a drain is never canceled");
 }
 

@@ -6,12 +6,20 @@ use rand_xoshiro::{
     rand_core::{RngCore, SeedableRng},
 };
 use rowen_placement::{Waiting, plan, plan_new};
-use rowen_state::{Command, Decision, JobSpec, JobState, Plan, Start, TaskPhase, Wait, Why};
+use rowen_state::{
+    command::Command,
+    model::reasons::{Start, Wait, Why},
+    scheduler::{
+        jobs::{FillerSpec, JobSpec, JobState},
+        nodes::TaskPhase,
+        plans::{Decision, Plan},
+    },
+};
 use rowen_topology::Level;
 
-use crate::told::{dry_run, explain, reason};
 use crate::{
     backfill::some_gang,
+    told::{dry_run, explain, reason},
     world::{World, filler, gang},
 };
 
@@ -56,7 +64,7 @@ fn waits(plan: &Plan) -> usize {
     plan.decisions.iter().filter(waits).count()
 }
 
-fn some_filler(number: usize) -> rowen_state::FillerSpec {
+fn some_filler(number: usize) -> FillerSpec {
     let mut spec = filler(&format!("f{number}"), [1, 2, 3, 4, 8, 1][number], 20);
     spec.resources.cpus = [0, 16, 0, 40, 100, 60][number];
     spec.resources.memory_mib = [0, 0, 100, 0, 200, 300][number] << 10;
@@ -85,7 +93,7 @@ fn too_large(job: u32) -> JobSpec {
     spec
 }
 
-fn happen(world: &mut World, what: u64, spec: &rowen_state::FillerSpec) {
+fn happen(world: &mut World, what: u64, spec: &FillerSpec) {
     world.now_ms += what % 2_000;
     let id = world.cluster.filler_named(&spec.name).map(|filler| filler.id);
     match (what % 7, id) {

@@ -3,8 +3,16 @@
 
 use expect_test::{Expect, expect};
 use rowen_state::{
-    Command, Decision, GpuMask, JobId, JobSpec, JobState, Misfit, Place, Plan, Shape, TaskPhase,
-    Why,
+    command::Command,
+    model::{
+        GpuMask, JobId, Place,
+        reasons::{Misfit, Why},
+    },
+    scheduler::{
+        jobs::{JobSpec, JobState, Shape},
+        nodes::TaskPhase,
+        plans::{Decision, Plan},
+    },
 };
 use rowen_topology::Level;
 
@@ -37,7 +45,7 @@ fn others_end(world: &mut World, dead: &str) {
     let reports = world.task_reports(|allocation, rank| {
         let task = &allocation.tasks[rank];
         let ends = allocation.stop.is_some() && task.phase.live() && task.node != dead;
-        ends.then_some(rowen_state::TaskPhase::Exited { code: 143 })
+        ends.then_some(TaskPhase::Exited { code: 143 })
     });
     world.apply(Command::Report(reports));
     assert_eq!(world.cluster.verify(), []);

@@ -1,8 +1,13 @@
 //! Test helpers that render the planner's results as the text that users see.
 
 use rowen_state::{
-    AllocationId, Asks, Cluster, Constraint, Decision, Filler, JobId, JobSpec, Place, PlannedStart,
-    Reader, Start, Words,
+    Cluster,
+    messages::{Asks, Reader, Words},
+    model::{
+        AllocationId, JobId, Place,
+        reasons::{Constraint, PlannedStart, Start},
+    },
+    scheduler::{fillers::Filler, jobs::JobSpec, plans::Decision},
 };
 use rowen_topology::Level;
 

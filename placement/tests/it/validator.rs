@@ -4,8 +4,14 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use rowen_state::{
-    AllocationId, Cluster, Decision, FillerId, FillerState, GpuMask, GpuSlot, JobId, JobState,
-    NodeId, Owner, Place, Plan, Resources, Revision,
+    Cluster,
+    model::{AllocationId, FillerId, GpuMask, JobId, NodeId, Place},
+    scheduler::{
+        fillers::{FillerState, Revision},
+        jobs::{JobState, Resources},
+        nodes::{Allocation, GpuSlot, Owner},
+        plans::{Decision, Plan},
+    },
 };
 use rowen_topology::Level;
 
@@ -216,7 +222,7 @@ impl<'a> Seen<'a> {
         let node = self.cluster.nodes().get(id).expect("the node exists");
         assert!(node.schedulable() && node.holders().is_empty(), "{} is no spare", node.name);
         let owners = node.owners().into_iter().map(|id| self.cluster.allocations().get(id));
-        let gang = |one: &rowen_state::Allocation| {
+        let gang = |one: &Allocation| {
             matches!(one.owner, Owner::Gang { .. }) && !one.resources.preemptible
         };
         assert!(!owners.into_iter().any(|one| gang(one.unwrap())), "a gang on {}", node.name);
@@ -311,7 +317,8 @@ impl<'a> Seen<'a> {
                 (fillers.get(id).unwrap(), fillers.get(one.owner.filler().unwrap()).unwrap());
             let is_cheaper = theirs.value_micros() < own.value_micros() && one.is_evictable();
             let is_own = theirs.id == id && (own.is_former(one) || own.gives_way(one));
-            let is_spare = self.cluster.spare_instances(theirs).is_running && one.is_evictable();
+            let is_spare =
+                self.cluster.commerce().spare_instances(theirs).is_running && one.is_evictable();
             let is_warm = theirs.id != id && theirs.is_kept_warm(one) && one.is_evictable();
             assert!(is_cheaper || is_own || is_spare || is_warm, "{victim} may stay");
             assert!(one.stop.is_none() && self.victims.insert(*victim), "{victim} leaves already");

@@ -3,8 +3,18 @@
 use proptest::prelude::*;
 use rowen_placement::offers;
 use rowen_state::{
-    Autoscale, Autoscaler, Cluster, ClusterDefaults, Command, Filler, FillerEdit, FillerSpec,
-    HOUR_MS, Hosting, InstanceGang, JobState, LeaseKind, QueueSpec, Quota, Scaling, SiteRules,
+    Cluster,
+    command::Command,
+    commerce::hosting::{Autoscaler, Hosting, Scaling},
+    model::{FillerId, LeaseKind},
+    scheduler::{
+        accounting::HOUR_MS,
+        defaults::ClusterDefaults,
+        fillers::{Autoscale, Filler, FillerEdit, InstanceGang},
+        jobs::{FillerSpec, JobState},
+        queues::{QueueSpec, Quota},
+        sites::SiteRules,
+    },
 };
 use rowen_topology::Level;
 
@@ -108,7 +118,7 @@ fn version_6_keeps_no_instance_warm() {
 fn lower_settings_stop_warm_instances() {
     let usual = |keep_warm| autoscaled(1, 8, Autoscale::USUAL_IDLE_MS, keep_warm);
     let scale = |min, max| Command::ChangeFiller {
-        filler: rowen_state::FillerId(1),
+        filler: FillerId(1),
         edit: FillerEdit::Scale { max, min: Some(min) },
     };
     let off = ClusterDefaults { keep_warm: Some(false), ..Default::default() };
@@ -118,7 +128,7 @@ fn lower_settings_stop_warm_instances() {
         (Command::SetDefaults(off), "ww.. ...."),
         (Command::DeployFiller(usual(Some(false))), "ww.. ...."),
         (Command::DeployFiller(usual(None)), "wwww wwww"),
-        (Command::DrainFiller(rowen_state::FillerId(1)), ".... ...."),
+        (Command::DrainFiller(FillerId(1)), ".... ...."),
     ] {
         let mut world = World::new(TWO_NODES);
         world.keep_warm_by_default(Some(true));

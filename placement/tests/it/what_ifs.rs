@@ -2,7 +2,10 @@
 
 use expect_test::{Expect, expect};
 use rowen_placement::{WhatIf, what_if};
-use rowen_state::{Code, Command, JobId};
+use rowen_state::{
+    command::Command,
+    model::{JobId, reasons::Code},
+};
 
 use crate::world::{World, filler, gang};
 

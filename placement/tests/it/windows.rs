@@ -3,8 +3,13 @@
 use expect_test::expect;
 use proptest::prelude::*;
 use rowen_state::{
-    Command, Duty, GpuMask, GuaranteedShape, JobId, JobSpec, JobState, Owner, Phase, QueueSpec,
-    Reservation, ReservationSpec,
+    command::Command,
+    model::{GpuMask, GuaranteedShape, JobId},
+    scheduler::{
+        jobs::{JobSpec, JobState},
+        nodes::{Duty, Owner},
+        queues::{Phase, QueueSpec, Reservation, ReservationSpec},
+    },
 };
 use rowen_topology::Level;
 

@@ -2,9 +2,15 @@
 
 use rowen_placement::plan;
 use rowen_state::{
-    Allocation, AllocationId, Asks, Cluster, Command, Decision, Entry, FillerId, FillerSpec,
-    GpuMask, Job, JobChange, JobId, JobSpec, NodeId, NodeReport, Owner, Place, Plan, Reply,
-    Resources, TaskPhase, TaskReport,
+    Cluster,
+    command::{Command, Entry},
+    messages::Asks,
+    model::{AllocationId, FillerId, GpuMask, JobChange, JobId, NodeId, Place, Reply},
+    scheduler::{
+        jobs::{FillerSpec, Job, JobSpec, Resources},
+        nodes::{Allocation, NodeReport, Owner, TaskPhase, TaskReport},
+        plans::{Decision, Plan},
+    },
 };
 use rowen_topology::{Level, NodePos, drawing};
 

@@ -3,7 +3,15 @@
 
 use std::{collections::BTreeSet, sync::Arc};
 
-use rowen_state::{Cluster, Job, JobSpec, Limit, LimitKind, LimitSet, QueueLimits, QueueSpec};
+use rowen_state::{
+    Cluster,
+    model::LimitKind,
+    scheduler::{
+        jobs::{Job, JobSpec},
+        limits::{Limit, LimitSet, QueueLimits},
+        queues::QueueSpec,
+    },
+};
 
 use crate::{
     rules::Checker,

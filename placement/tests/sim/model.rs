@@ -3,8 +3,14 @@
 use std::{cmp::Reverse, fmt};
 
 use rowen_state::{
-    Allocation, Cluster, Job, JobId, JobOrder, JobState, Lease, LeaseKind, LimitKind, Node, NodeId,
-    Owner, QueueSpec,
+    Cluster,
+    commerce::market::Lease,
+    model::{JobId, LeaseKind, LimitKind, NodeId},
+    scheduler::{
+        jobs::{Job, JobState},
+        nodes::{Allocation, GpuSlot, Node, Owner},
+        queues::{JobOrder, QueueSpec},
+    },
 };
 
 use crate::{
@@ -132,7 +138,7 @@ impl<'a> Model<'a> {
 
     /// The leases that have their nodes now, or will have them.
     pub(crate) fn leases(&self) -> impl Iterator<Item = &'a Lease> + use<'a> {
-        self.cluster.leases().values().filter(|lease| lease.phase.promises())
+        self.cluster.commerce().leases().values().filter(|lease| lease.phase.promises())
     }
 
     /// When provisioning begins for the next lease of a node.
@@ -143,7 +149,7 @@ impl<'a> Model<'a> {
 
     /// The lease that has a node now.
     pub(crate) fn lease_on(&self, node: &Node) -> Option<&'a Lease> {
-        self.cluster.leases().get(node.sold.as_ref()?.lease)
+        self.cluster.commerce().leases().get(node.sold.as_ref()?.lease)
     }
 
     /// The eligible jobs that wait for GPUs.
@@ -244,7 +250,7 @@ impl<'a> Model<'a> {
 
     /// The GPUs of a node that none of the runs that `counts` selects has.
     pub(crate) fn free(&self, node: &Node, counts: impl Fn(&Run<'_>) -> bool) -> u64 {
-        let has = |run: &Run<'_>, slot: &rowen_state::GpuSlot| match run.allocation {
+        let has = |run: &Run<'_>, slot: &GpuSlot| match run.allocation {
             Some(one) => slot.owner == Some(one.id),
             None => slot.held == Some(run.job.id),
         };

@@ -3,8 +3,14 @@
 
 use rowen_placement::plan;
 use rowen_state::{
-    Cluster, Command, Entry, GuaranteedShape, JobId, JobSpec, LabelRule, LabelTest, NodeId, Owner,
-    Principal, QueueSpec, Reply, Standing, TaskPhase,
+    Cluster,
+    command::{Command, Entry},
+    model::{GuaranteedShape, JobId, NodeId, Principal, Reply, Standing},
+    scheduler::{
+        jobs::{JobSpec, LabelRule, LabelTest},
+        nodes::{Owner, TaskPhase},
+        queues::QueueSpec,
+    },
 };
 use rowen_topology::{Level, drawing};
 

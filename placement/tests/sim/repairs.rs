@@ -5,9 +5,20 @@
 
 use rowen_placement::{Begin, Inquiry, delays_a_run, plan, quote};
 use rowen_state::{
-    BuyerSpec, Care, Cluster, Command, Entry, FillerSpec, GuaranteedShape, HOUR_MS, JobId, JobSpec,
-    LeaseId, LeaseKind, MarketRules, NodeId, Order, Part, PartReport, Policy, Price, QueueSpec,
-    Quota, Reply, Resources, Seer, TaskPhase, Trade, Windows,
+    Cluster,
+    command::{Command, Entry},
+    commerce::{
+        Commerce,
+        market::{BuyerSpec, MarketRules, Order, Price, Trade},
+    },
+    model::{GuaranteedShape, JobId, LeaseId, LeaseKind, NodeId, Part, Reply},
+    scheduler::{
+        accounting::HOUR_MS,
+        care::{Care, Policy},
+        jobs::{FillerSpec, JobSpec, Resources},
+        nodes::{PartReport, Seer, TaskPhase},
+        queues::{QueueSpec, Quota, Windows},
+    },
 };
 use rowen_topology::{Level, drawing};
 
@@ -172,8 +183,9 @@ impl World {
         let rule = rng.pick(&[ON_DEMAND, RESERVED, EXTENDED, YIELDS]);
         let lease = (rule == EXTENDED)
             .then(|| self.buy("H100", LeaseKind::OnDemand, 15 * MINUTE_MS).unwrap());
-        let leased =
-            lease.map_or(Vec::new(), |id| self.cluster.leases().get(id).unwrap().nodes.clone());
+        let leased = lease.map_or(Vec::new(), |id| {
+            self.cluster.commerce().leases().get(id).unwrap().nodes.clone()
+        });
         let out = self.break_nodes(rng, 40, &leased);
         let first = rng.between(2, self.h100_nodes.into()) as u32;
         let second = if self.queues[0] == self.queues[1] {
@@ -309,7 +321,7 @@ impl World {
                 )
             });
             self.apply(Command::Report(all.collect()));
-            for (lease, step, node) in self.cluster.awaited_steps().collect::<Vec<_>>() {
+            for (lease, step, node) in Commerce::awaited_steps(self.cluster).collect::<Vec<_>>() {
                 self.trade(Trade::Handed { lease, step, done: vec![node], error: None });
             }
             let reply = self.apply(Command::CommitPlan(plan(&self.cluster)));
@@ -431,7 +443,7 @@ impl World {
 
     /// Extends a lease if the check that the server makes allows it.
     fn extend(&mut self, id: LeaseId) {
-        let lease = self.cluster.leases().get(id).unwrap();
+        let lease = self.cluster.commerce().leases().get(id).unwrap();
         if !delays_a_run(&self.cluster, lease.kind, &lease.nodes, lease.end_ms() + TERM_MS) {
             self.trade(Trade::Extend { lease: id, more_ms: TERM_MS, max_micros: None });
         }
@@ -447,6 +459,7 @@ impl World {
         });
         let leases = self
             .cluster
+            .commerce()
             .leases()
             .values()
             .map(|lease| format!("lease of {:?}: {:?}\n", lease.nodes, lease.phase));

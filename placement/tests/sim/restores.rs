@@ -2,7 +2,15 @@
 //! tests never produce one. It takes two restores of one backup, on machines whose clocks are behind it.
 
 use rowen_placement::plan;
-use rowen_state::{Allocation, Cluster, Command, Entry, NodeId, TaskPhase, Timing};
+use rowen_state::{
+    Cluster,
+    command::{Command, Entry},
+    model::NodeId,
+    scheduler::{
+        nodes::{Allocation, TaskPhase},
+        timing::Timing,
+    },
+};
 use rowen_topology::drawing;
 
 use crate::{
@@ -22,7 +30,7 @@ fn restore(backup: &Cluster, unix_s: u64) -> (Cluster, Allocation) {
         Timing { node_lease_ms: 10_000, heartbeat_ms: 1_000, kill_ms: 2_000, drift_ppm: 1_000 };
     let (mut cluster, ..) = backup.clone().reincarnate("r1:7077", unix_s, timing, 10_000);
     apply(&mut cluster, node_up(NodeId(1)));
-    let spec = rowen_state::JobSpec { workers: 1, ..Workload::new(1).plain_job() };
+    let spec = rowen_state::scheduler::jobs::JobSpec { workers: 1, ..Workload::new(1).plain_job() };
     apply(&mut cluster, Command::SubmitJob(spec));
     let plan = plan(&cluster);
     apply(&mut cluster, Command::CommitPlan(plan));

@@ -6,9 +6,17 @@ use std::collections::BTreeMap;
 
 use rowen_placement::{plan, quote};
 use rowen_state::{
-    AllocationId, Cluster, Command, Decision, Entry, Job, JobChange, JobId, JobRole, JobSpec,
-    JobState, LeaseKind, MarketRules, Owner, Plan, Price, QueueSpec, Quota, ReplicaRange, Reply,
-    Resources, Roles, Settings, TaskPhase, Trade,
+    Cluster,
+    command::{Command, Entry},
+    commerce::market::{MarketRules, Price, Trade},
+    model::{AllocationId, JobChange, JobId, LeaseKind, NodeId, ReplicaRange, Reply, Settings},
+    scheduler::{
+        jobs::{Job, JobSpec, JobState, Resources},
+        nodes::{Owner, Task, TaskPhase},
+        plans::{Decision, Plan},
+        queues::{QueueSpec, Quota},
+        roles::{JobRole, Roles},
+    },
 };
 use rowen_topology::{Level, drawing};
 
@@ -126,8 +134,7 @@ impl World<'_> {
             let of_role = |(at, role): (usize, &JobRole)| {
                 vec![(at, role.workers, role.resources.gpus); role.min as usize]
             };
-            let block =
-                |task: &rowen_state::Task| after.nodes().get(task.node).unwrap().name.as_bytes()[0];
+            let block = |task: &Task| after.nodes().get(task.node).unwrap().name.as_bytes()[0];
             let blocks: Vec<u8> = own().flat_map(|(_, own)| &own.tasks).map(block).collect();
             let is_inside =
                 job.spec.required.is_none() || blocks.iter().all(|block| *block == blocks[0]);
@@ -279,8 +286,8 @@ impl World<'_> {
                 let min = self.rng.pick(&[1, 2, 3]);
                 set_replicas(self.rng.pick(&active).id, "r0", min, min + self.rng.pick(&[0, 3]))
             }
-            34..=35 => Command::DrainNode { node: rowen_state::NodeId(1), reason: String::new() },
-            36..=45 => Command::UndrainNode(rowen_state::NodeId(1)),
+            34..=35 => Command::DrainNode { node: NodeId(1), reason: String::new() },
+            36..=45 => Command::UndrainNode(NodeId(1)),
             _ => return,
         };
         self.apply(command); // The job may be in the wrong state, or have no such role.
@@ -410,7 +417,7 @@ impl World<'_> {
         let inquiry = self.rng.inquiry(self.now_ms);
         // A lease that begins as soon as possible waits for the grace period, and then ends that much later.
         let mut longer = inquiry.clone();
-        if inquiry.kind != rowen_state::LeaseKind::Reserved {
+        if inquiry.kind != LeaseKind::Reserved {
             let nodes: Vec<_> = cluster.nodes().iter().map(|(id, _)| id).collect();
             longer.windows.duration_ms += cluster.clear_ms(&nodes);
         }

@@ -4,7 +4,13 @@
 use std::collections::BTreeMap;
 
 use rowen_state::{
-    Job, JobId, JobOrder, LeaseId, LeaseKind, LeasePhase, Node, QueueSpec, StopReason,
+    commerce::market::LeasePhase,
+    model::{JobId, LeaseId, LeaseKind},
+    scheduler::{
+        jobs::Job,
+        nodes::{Node, StopReason},
+        queues::{JobOrder, QueueSpec},
+    },
 };
 
 use crate::{
@@ -138,7 +144,7 @@ impl Checker {
         });
         self.check(LIMITS, is_within, describe);
         let recalled = |model: &Model<'_>| {
-            model.cluster.leases().values().filter(|lease| lease.is_recalled).count()
+            model.cluster.commerce().leases().values().filter(|lease| lease.is_recalled).count()
         };
         let has_spot = before
             .leases()
@@ -230,7 +236,7 @@ impl Checker {
 
     /// Checks the purchase or the extension of a lease.
     pub(crate) fn sale(&mut self, before: &Model<'_>, after: &Model<'_>, id: LeaseId) {
-        let lease = after.cluster.leases().get(id).unwrap();
+        let lease = after.cluster.commerce().leases().get(id).unwrap();
         let describe = || format!("lease {id} is sold in\n{before}which gives\n{after}");
         if lease.kind == LeaseKind::Spot {
             return;

@@ -5,9 +5,16 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use rowen_placement::{Begin, Inquiry, dry_run, plan, quote, what_if};
 use rowen_state::{
-    BuyerSpec, Cluster, Command, Decision, Discount, Entry, Fact, HOUR_MS, JobSpec, Lease, LeaseId,
-    LeaseKind, MarketRules, NodeId, Order, Price, Principal, Reply, SaleRules, Standing, Step,
-    TaskPhase, Trade, Windows,
+    Cluster,
+    command::{Command, Entry},
+    commerce::{
+        Commerce,
+        market::{BuyerSpec, Discount, Fact, Lease, MarketRules, Order, Price, SaleRules, Trade},
+    },
+    model::{LeaseId, LeaseKind, NodeId, Principal, Reply, Standing, Step},
+    scheduler::{
+        accounting::HOUR_MS, jobs::JobSpec, nodes::TaskPhase, plans::Decision, queues::Windows,
+    },
 };
 
 use crate::{
@@ -254,7 +261,8 @@ impl Market<'_> {
         market.set_up();
         script.iter().for_each(|action| market.act(action));
         assert_eq!(market.cluster.verify(), []);
-        let bills = market.cluster.billing(None, 0).map(|record| format!("{:?}", record.fact));
+        let bills =
+            market.cluster.commerce().billing(None, 0).map(|record| format!("{:?}", record.fact));
         market.outcome.extend(bills);
         market.check_invoice();
         market.check_retention();
@@ -263,10 +271,13 @@ impl Market<'_> {
 
     fn check_invoice(&mut self) {
         let Settings { rules, address, .. } = self.settings;
-        let invoice = self
-            .cluster
-            .invoice(self.cluster.buyer_named("acme").unwrap().id, START_MS, &|_, _| None)
-            .expect("no segments");
+        let invoice = Commerce::invoice(
+            &self.cluster,
+            self.cluster.commerce().buyer_named("acme").unwrap().id,
+            START_MS,
+            &|_, _| None,
+        )
+        .expect("no segments");
         let is = (invoice.seller, invoice.seller_address, invoice.buyer_address, invoice.due_ms);
         let due_ms = START_MS + 30 * DAY_MS + rules.payment_term_ms.unwrap_or(30 * DAY_MS);
         let set = (rules.seller.clone(), rules.seller_address.0.clone(), address.clone(), due_ms);
@@ -275,10 +286,12 @@ impl Market<'_> {
     }
 
     fn check_retention(&mut self) {
-        let (end_ms, first) = (self.now_ms, self.cluster.billing(None, 0).next().cloned());
+        let (end_ms, first) =
+            (self.now_ms, self.cluster.commerce().billing(None, 0).next().cloned());
         let Some(first) = first else { return };
         (0..20).for_each(|_| self.wait(5 * DAY_MS, true)); // The clock cannot jump by more than a week.
-        let is_kept = self.cluster.billing(None, 0).any(|record| record.number == first.number);
+        let is_kept =
+            self.cluster.commerce().billing(None, 0).any(|record| record.number == first.number);
         let is_recent = first.at_ms + self.settings.rules.keep_ms >= end_ms + 100 * DAY_MS;
         self.checker.check(RETENTION, is_kept == is_recent, || format!("{first:?}"));
         self.outcome.push(format!("{is_kept}"));
@@ -368,8 +381,8 @@ impl Market<'_> {
         let exits =
             self.cluster.stopping().flat_map(|one| reports(one, TaskPhase::Exited { code: 143 }));
         self.apply(Command::Report(exits.collect()));
-        for (lease, step, node) in self.cluster.awaited_steps().collect::<Vec<_>>() {
-            let original = self.cluster.leases().get(lease).unwrap().original();
+        for (lease, step, node) in Commerce::awaited_steps(&self.cluster).collect::<Vec<_>>() {
+            let original = self.cluster.commerce().leases().get(lease).unwrap().original();
             match step {
                 Step::HandOver => {
                     let earlier = self.dirty.insert(node, original);
@@ -398,6 +411,7 @@ impl Market<'_> {
             };
             self.apply(Command::CommitPlan(plan));
             before
+                .commerce()
                 .spot_leases()
                 .filter(|_| is_recall)
                 .for_each(|lease| self.check_reclaim(lease, &wanted));
@@ -417,11 +431,11 @@ impl Market<'_> {
     }
 
     fn check_reclaim(&mut self, was: &Lease, wanted: &BTreeSet<NodeId>) {
-        let is = self.cluster.leases().get(was.id).unwrap();
+        let is = self.cluster.commerce().leases().get(was.id).unwrap();
         let kept: Vec<NodeId> =
             was.nodes.iter().copied().filter(|node| !wanted.contains(node)).collect();
         let promised_ms = was.end_ms().min(self.now_ms + self.settings.notice_ms);
-        let mut parts = self.cluster.leases().values().filter(|one| {
+        let mut parts = self.cluster.commerce().leases().values().filter(|one| {
             one.id == was.id || (*one.part_of == Some(was.id) && one.start_ms == self.now_ms)
         });
         let has_notice = !was.phase.serves() || parts.all(|one| one.end_ms() >= promised_ms);
@@ -442,12 +456,13 @@ impl Market<'_> {
         if answer.is_err() || before.jobs().values().any(|job| job.state.waits()) {
             return;
         }
-        let reclaims = self.cluster.billing(None, before.meta().last_billing).filter_map(
-            |record| match record.fact {
-                Fact::Reclaim { gpus, .. } => Some((record.lease?, gpus)),
-                _ => None,
-            },
-        );
+        let reclaims =
+            self.cluster.commerce().billing(None, before.meta().last_billing).filter_map(
+                |record| match record.fact {
+                    Fact::Reclaim { gpus, .. } => Some((record.lease?, gpus)),
+                    _ => None,
+                },
+            );
         let happened: BTreeSet<(LeaseId, u32)> = reclaims.collect();
         let planned: BTreeSet<_> =
             dry_run(&before, spec).leases.iter().map(|one| (one.id, one.gpus)).collect();
@@ -493,13 +508,13 @@ impl Market<'_> {
                 !is_void && (asked..asked + 4).contains(&quoted.gpus),
                 || format!("{order:?}"),
             );
-            self.check_sale(&self.cluster.leases().get(id).unwrap().clone());
+            self.check_sale(&self.cluster.commerce().leases().get(id).unwrap().clone());
         }
     }
 
     fn check_sale(&mut self, lease: &Lease) {
         let (Settings { rules, buyer, .. }, term_ms) = (self.settings, lease.windows.duration_ms);
-        let live = || self.cluster.leases().values().filter(|one| one.phase.promises());
+        let live = || self.cluster.commerce().leases().values().filter(|one| one.phase.promises());
         let gpus = |kind: Option<LeaseKind>| {
             live()
                 .filter(|one| kind.is_none_or(|own| own == one.kind))
@@ -526,7 +541,7 @@ impl Market<'_> {
         let needs_approval = !within(lease.amount_micros, rules.sales.approval_micros);
         let is_approved =
             !needs_approval || lease.amount_micros <= std::mem::take(&mut self.approved_micros);
-        let account = self.cluster.buyer_named("acme").unwrap();
+        let account = self.cluster.commerce().buyer_named("acme").unwrap();
         let unbilled: i128 =
             live().map(|one| i128::from(one.amount_micros) - one.ledger.micros()).sum();
         let has_credit =

@@ -2,9 +2,17 @@
 
 use rowen_placement::plan;
 use rowen_state::{
-    Cluster, Command, Decision, Entry, JobId, JobOrder,
-    LimitKind::{Budget, Running},
-    QueueLimits, QueueSpec,
+    Cluster,
+    command::{Command, Entry},
+    model::{
+        JobId,
+        LimitKind::{Budget, Running},
+    },
+    scheduler::{
+        limits::QueueLimits,
+        plans::Decision,
+        queues::{JobOrder, QueueSpec},
+    },
 };
 
 /// A flag of `rowen queue set`, and how to reset it to its default.

@@ -14,7 +14,7 @@ mod sites;
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
-use rowen_state::{Cluster, codec::SERVED_VERSION};
+use rowen_state::{Cluster, model::SERVED_VERSION};
 
 use self::{features::Pairs, generate::Generator, sim::Sim};
 use crate::{NO_PANIC, SAMPLE, check, rules::Checker, seeds, workload::GRACE_MS};

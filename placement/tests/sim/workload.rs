@@ -6,8 +6,11 @@ use rand_xoshiro::{
 };
 use rowen_placement::{Begin, Inquiry};
 use rowen_state::{
-    FillerSpec, GuaranteedShape, JobOrder, JobSpec, LeaseKind, QueueSpec, Quota, ReservationSpec,
-    Resources, Windows,
+    model::{GuaranteedShape, LeaseKind},
+    scheduler::{
+        jobs::{FillerSpec, JobSpec, Resources},
+        queues::{JobOrder, QueueSpec, Quota, ReservationSpec, Windows},
+    },
 };
 use rowen_topology::{FabricRecord, Level, drawing};
 

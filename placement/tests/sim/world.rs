@@ -4,9 +4,18 @@ use std::collections::BTreeMap;
 
 use rowen_placement::{delays_a_run, plan, quote};
 use rowen_state::{
-    Allocation, AllocationId, BuyerSpec, Cluster, Command, Decision, Entry, GpuMask, JobSpec,
-    LeaseKind, LeasePhase, MarketRules, NodeId, NodeReport, Order, Owner, Plan, Price, Principal,
-    Refusal, Reply, TaskPhase, TaskReport, Trade,
+    Cluster,
+    command::{Command, Entry},
+    commerce::{
+        Commerce,
+        market::{BuyerSpec, LeasePhase, MarketRules, Order, Price, Trade},
+    },
+    model::{AllocationId, GpuMask, LeaseKind, NodeId, Principal, Reply, reasons::Refusal},
+    scheduler::{
+        jobs::JobSpec,
+        nodes::{Allocation, NodeReport, Owner, TaskPhase, TaskReport},
+        plans::{Decision, Plan},
+    },
 };
 
 use crate::{
@@ -122,7 +131,7 @@ impl World {
         if !reports.is_empty() {
             self.apply(Command::Report(reports));
         }
-        for (lease, step, node) in self.cluster.awaited_steps().collect::<Vec<_>>() {
+        for (lease, step, node) in Commerce::awaited_steps(&self.cluster).collect::<Vec<_>>() {
             self.trade(Trade::Handed { lease, step, done: vec![node], error: None }).unwrap();
         }
     }

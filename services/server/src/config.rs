@@ -2,6 +2,7 @@
 
 use std::{net::SocketAddr, path::PathBuf};
 
+use rowen_state::scheduler::defaults::ClusterDefaults;
 use serde::Deserialize;
 
 use crate::identity::login::Login;
@@ -192,15 +193,15 @@ impl Config {
 
 impl Timing {
     /// The defaults with which a new cluster is created.
-    pub(crate) fn initial_defaults(&self) -> rowen_state::ClusterDefaults {
-        let mut defaults = rowen_state::ClusterDefaults::recommended(self.node_lease_ms);
+    pub(crate) fn initial_defaults(&self) -> ClusterDefaults {
+        let mut defaults = ClusterDefaults::recommended(self.node_lease_ms);
         defaults.tolerance_ms = self.default_tolerance_ms.or(defaults.tolerance_ms);
         defaults
     }
 
     /// The timing of a cluster whose state has none yet.
-    pub(crate) fn initial(&self) -> rowen_state::Timing {
-        rowen_state::Timing {
+    pub(crate) fn initial(&self) -> rowen_state::scheduler::timing::Timing {
+        rowen_state::scheduler::timing::Timing {
             node_lease_ms: self.node_lease_ms,
             heartbeat_ms: self.heartbeat_ms,
             kill_ms: self.kill_ms,

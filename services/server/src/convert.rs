@@ -79,8 +79,13 @@ use std::collections::BTreeMap;
 
 use rowen_api::v1;
 use rowen_state::{
-    Allocation, AllocationId, Cluster, Epoch, FieldError, GpuMask, JobId, NodeId, Owner, Reader,
-    RequestId, Resources, Words,
+    Cluster,
+    messages::{Reader, Words},
+    model::{AllocationId, Epoch, FieldError, GpuMask, JobId, NodeId, RequestId},
+    scheduler::{
+        jobs::Resources,
+        nodes::{Allocation, Owner},
+    },
 };
 
 /// Longest id of a client, in bytes.

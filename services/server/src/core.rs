@@ -3,9 +3,15 @@
 
 pub use rowen_placement::Planner;
 use rowen_state::{
-    Allocation, Cluster, Command, Effect, Entry, NodeId, Record, Refusal, Replan, Reply,
-    SnapshotError,
-    codec::{self, CodecError},
+    Cluster,
+    command::{Command, Entry},
+    model::{
+        Effect, NodeId, Record, Replan, Reply, SegmentFile,
+        codec::{self, CodecError},
+        reasons::Refusal,
+    },
+    scheduler::nodes::Allocation,
+    snapshot::SnapshotError,
 };
 
 /// The answer to a command.
@@ -25,7 +31,7 @@ pub struct Step {
     /// For the archive. Every replica writes them.
     pub records: Vec<Record>,
     /// For the billing store. Every replica writes it.
-    pub segment: Option<rowen_state::SegmentFile>,
+    pub segment: Option<SegmentFile>,
     /// What has to be done outside the state. Only the leader does it.
     pub effects: Vec<Effect>,
     /// Which waiting jobs may be able to start now.

@@ -4,8 +4,15 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use rowen_api::v1;
 use rowen_state::{
-    Cluster, Command, Filler, Guest, GuestTotals, Liveness, Node, NodeId, Revision, VisitReport,
-    VisitStage, gpu_ms,
+    Cluster,
+    command::Command,
+    model::NodeId,
+    scheduler::{
+        fillers::{Filler, Revision},
+        guests::{Guest, GuestTotals, VisitReport, VisitStage},
+        nodes::{Liveness, Node},
+        queries::gpu_ms,
+    },
 };
 
 /// A feeder repeats its problems after each round, which a slow Slurm can delay.

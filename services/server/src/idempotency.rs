@@ -1,7 +1,10 @@
 //! Scopes request IDs to their sender, and detects the reuse of an idempotency key for a different request.
 
 use rowen_api::{IDEMPOTENCY_PREFIX, REASON_KEY};
-use rowen_state::{Cluster, Refusal, Reply, RequestId};
+use rowen_state::{
+    Cluster,
+    model::{Reply, RequestId, reasons::Refusal},
+};
 use sha2::{Digest as _, Sha256};
 use tonic::{Status, metadata::MetadataValue};
 

@@ -52,7 +52,13 @@ use std::{
 };
 
 use rowen_raft::task;
-use rowen_state::{Cluster, Command, Effect, Hosting, NodeChange, NodeId, Rejected, Replan, Reply};
+use rowen_state::{
+    Cluster,
+    command::Command,
+    commerce::hosting::Hosting,
+    model::{Effect, NodeId, Replan, Reply, reasons::Rejected},
+    scheduler::nodes::NodeChange,
+};
 use tokio::{
     task::JoinHandle,
     time::{Instant, MissedTickBehavior, interval, sleep_until},
@@ -355,7 +361,8 @@ impl Term {
         // Other entries move the clock too, but only a tick ends jobs that have reached their time limits.
         // Buyers are credited for a gap in the log that exceeds the node lease, so ticks must come sooner than that.
         let timing = self.leader.log.timing();
-        let bills = view.has_promises() || view.market().rules.queue.is_some();
+        let bills =
+            view.commerce().has_promises() || view.commerce().market().rules.queue.is_some();
         let most_ms = if bills { timing.node_lease_ms / 3 } else { u64::MAX };
         let tick = Duration::from_millis(timing.tick_ms.min(most_ms));
         if self.ticked.elapsed() >= tick

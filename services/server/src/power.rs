@@ -4,7 +4,13 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use rowen_api::v1;
 use rowen_state::{
-    Cluster, DomainDraw, Lease, LeaseKind, NodeId, Order, PowerBudget, PowerDraws, WHOLE_MILLI,
+    Cluster,
+    commerce::market::{Lease, Order},
+    model::{LeaseKind, NodeId},
+    scheduler::{
+        nodes::WHOLE_MILLI,
+        power::{DomainDraw, PowerBudget, PowerDraws},
+    },
 };
 use rowen_views::words;
 

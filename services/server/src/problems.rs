@@ -19,7 +19,15 @@ pub(crate) mod waits;
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
-use rowen_state::{Cluster, Duty, FillerState, Liveness, Node, Remittance, SiteRules};
+use rowen_state::{
+    Cluster,
+    commerce::{Commerce, market::Remittance},
+    scheduler::{
+        fillers::{Filler, FillerState},
+        nodes::{Duty, Liveness, Node},
+        sites::SiteRules,
+    },
+};
 use rowen_topology::hostlist;
 use rowen_views::words;
 
@@ -177,7 +185,7 @@ fn of_nodes(view: &Cluster, expired: &BTreeSet<String>) -> Vec<Problem> {
 pub(crate) fn is_down(view: &Cluster, node: &Node) -> bool {
     matches!(node.liveness, Liveness::Silent | Liveness::Lost)
         && !node.is_absent()
-        && !view.lease_on(node).is_some_and(|lease| lease.removes_agent)
+        && !view.commerce().lease_on(node).is_some_and(|lease| lease.removes_agent)
 }
 
 /// The maintenance tasks that this replica knows of.
@@ -197,7 +205,7 @@ fn of_fillers(view: &Cluster) -> Vec<Problem> {
             && filler.failures > 0
             && !states.any(|state| state == "ready")
     });
-    let described = |filler: &rowen_state::Filler| match &filler.failure {
+    let described = |filler: &Filler| match &filler.failure {
         Some(failure) if !failure.message.is_empty() => {
             format!("{} ({})", filler.spec.name, failure.message)
         }
@@ -215,12 +223,12 @@ fn of_fillers(view: &Cluster) -> Vec<Problem> {
 
 /// The leases and API keys that do not work for their buyers, and the refunds that wait for an operator.
 fn of_buyers(view: &Cluster) -> Vec<Problem> {
-    let short = view.leases().values().filter(|lease| lease.missing_gpus() > 0);
+    let short = view.commerce().leases().values().filter(|lease| lease.missing_gpus() > 0);
     let mut all: Vec<Problem> = short
         .map(|lease| {
             let missing = words::count(lease.missing_gpus().into(), "GPU");
             let mut nodes = lease.nodes.iter().filter_map(|id| view.nodes().get(*id));
-            let is_withheld = nodes.any(|node| view.is_withheld_by_restore(node));
+            let is_withheld = nodes.any(|node| Commerce::is_withheld_by_restore(view, node));
             let cause = if is_withheld { " because of the restore" } else { "" };
             Kind::LeaseLacksGpus.problem(format!(
                 "lease {} of {} lacks {missing}{cause}, and is being credited",
@@ -228,16 +236,19 @@ fn of_buyers(view: &Cluster) -> Vec<Problem> {
             ))
         })
         .collect();
-    let suspended =
-        view.keys().values().filter(|key| key.is_suspended && key.revoked_ms.is_none()).count()
-            as u64;
+    let suspended = view
+        .commerce()
+        .keys()
+        .values()
+        .filter(|key| key.is_suspended && key.revoked_ms.is_none())
+        .count() as u64;
     all.extend((suspended > 0).then(|| {
         Kind::KeysSuspended.problem(format!(
             "a restore suspended {}; review them, and run `rowen key confirm`",
             words::count(suspended, "API key")
         ))
     }));
-    for buyer in view.buyers().values() {
+    for buyer in view.commerce().buyers().values() {
         all.extend(buyer.open_referrals(view).map(|(_, one)| unrecorded(&buyer.spec.tenant, one)));
     }
     all

@@ -5,7 +5,10 @@
 
 use std::sync::{Arc, Mutex};
 
-use rowen_state::{Cluster, Command, Entry};
+use rowen_state::{
+    Cluster,
+    command::{Command, Entry},
+};
 
 use crate::{core::Answer, mutex::lock};
 

@@ -12,7 +12,11 @@ use rowen_api::v1::{
     job_service_server::JobService, replica_service_server::ReplicaService,
 };
 use rowen_raft::{Replica, ReplicaConfig, sim_disk::SimDisk, task};
-use rowen_state::{Cluster, Command, Reply, RequestId, User, UserKind};
+use rowen_state::{
+    Cluster,
+    command::Command,
+    model::{Reply, RequestId, User, UserKind},
+};
 use tokio::{sync::watch, task::JoinHandle};
 use tonic::{Request, Status};
 

@@ -6,7 +6,10 @@
 use std::{collections::BTreeMap, fs};
 
 use aws_lc_rs::aead::{AES_256_GCM, Aad, NONCE_LEN, Nonce, RandomizedNonceKey};
-use rowen_state::{Cluster, SecretId, SecretRefs};
+use rowen_state::{
+    Cluster,
+    scheduler::secrets::{SecretId, SecretRefs},
+};
 use sha2::{Digest, Sha256};
 
 use crate::config::Config;

@@ -3,7 +3,11 @@
 use std::{sync::Arc, time::Duration};
 
 use rowen_raft::{RaftMember, Replica, ReplicaConfig, ReplicaId};
-use rowen_state::{Cluster, Command, Entry, JobId, Reply, codec};
+use rowen_state::{
+    Cluster,
+    command::{Command, Entry},
+    model::{JobId, Reply, codec},
+};
 use tempfile::TempDir;
 
 use crate::{

@@ -24,7 +24,10 @@ use rowen_raft::{
     Applied, ClusterId, OpenError, RaftMember, Replica, ReplicaConfig, ReplicaId, StateMachine,
     dial_by, disk::RealDisk,
 };
-use rowen_state::{Command, Entry, JobId, codec};
+use rowen_state::{
+    command::{Command, Entry},
+    model::{JobId, codec},
+};
 use rowen_tls::{Authority, Connector, Credentials, Identity, Role};
 use tokio::{
     io::{AsyncReadExt as _, AsyncWriteExt as _},

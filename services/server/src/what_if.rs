@@ -3,7 +3,13 @@
 
 use rowen_api::v1::{self, change::Kind};
 use rowen_placement::{self as placement, Basis};
-use rowen_state::{Cluster, Command, Job, JobId, NodeId, Reader, Words};
+use rowen_state::{
+    Cluster,
+    command::Command,
+    messages::{Reader, Words},
+    model::{FieldError, JobId, NodeId},
+    scheduler::jobs::Job,
+};
 use rowen_topology::{Level, NodePos, NodeRecord, hostlist};
 use tonic::Status;
 
@@ -76,9 +82,8 @@ fn read(
                 asked.commands.extend(nodes.map(|(node, _)| Command::UndrainNode(node)));
             }
             Kind::Submit(mut spec) => {
-                let invalid = |error: rowen_state::FieldError| {
-                    Status::invalid_argument(format!("changes[{at}]: {error}"))
-                };
+                let invalid =
+                    |error: FieldError| Status::invalid_argument(format!("changes[{at}]: {error}"));
                 convert::spell_job_models(view, &mut spec);
                 convert::apply_defaults(view.meta(), &mut spec);
                 let mut spec = convert::job_spec_from_proto(spec).map_err(invalid)?;

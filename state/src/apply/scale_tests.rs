@@ -4,10 +4,19 @@
 use rowen_topology::drawing;
 
 use crate::{
-    AllocationId, Cluster, Command, Decision, Entry, FillerId, FillerSpec, GpuMask, JobId, JobSpec,
-    JobState, NodeChange, NodeId, Place, Plan, Probe, QueueSpec, Quota, Reply, Resources,
-    StepCommand, StepSpec, TaskPhase, TaskReport, Why, codec,
-    index::work,
+    Cluster,
+    command::{Command, Entry},
+    model::{
+        AllocationId, FillerId, GpuMask, JobId, NodeId, Place, READS_VERSION, Reply, codec,
+        reasons::Why, work,
+    },
+    scheduler::{
+        jobs::{FillerSpec, JobSpec, JobState, Probe, Resources},
+        nodes::{NodeChange, NodeReport, TaskPhase, TaskReport},
+        plans::{Decision, Plan},
+        queues::{QueueSpec, Quota},
+        steps::{StepCommand, StepSpec},
+    },
     verify::tests::{agent, filler, gang_of_two},
 };
 
@@ -26,7 +35,7 @@ fn a_gang_preempts_fillers_swaps_a_node_and_stops_in_linear_work() {
                 let ranks =
                     world.cluster.ranks_on(world.cluster.allocations.get(own).unwrap(), node);
                 let tasks = ranks.map(|rank| world.report(own, rank, TaskPhase::Running)).collect();
-                world.run(Command::NodeUp(crate::NodeReport { tasks, ..agent(node) }));
+                world.run(Command::NodeUp(NodeReport { tasks, ..agent(node) }));
             }
         });
         world.phase("swap", |world| {
@@ -132,7 +141,7 @@ fn the_plan_for_the_largest_gang_over_the_largest_filler_fits_in_an_entry() {
     let decisions = vec![Decision::Hold { job: JOB, places, victims, why: Why::NotReplaced }];
     let command = Command::CommitPlan(Plan { based_on: 0, decisions });
     let entry = Entry { at_ms: 0, principal: "planner".into(), request: None, command };
-    assert!(codec::encode(codec::READS_VERSION, entry).unwrap().len() < 2 << 20);
+    assert!(codec::encode(READS_VERSION, entry).unwrap().len() < 2 << 20);
 }
 
 /// Runs a scenario at two sizes, and compares the work of each phase.

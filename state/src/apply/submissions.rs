@@ -1,6 +1,10 @@
 //! Applies a batch of submissions. It adds no rule: each job takes the path of a single submission.
 
-use crate::{Cluster, Command, Entry, Outcome, Reply, Submission};
+use crate::{
+    Cluster,
+    command::{Command, Entry, Submission},
+    model::{Outcome, Reply},
+};
 
 impl Cluster {
     pub(super) fn submit_jobs(

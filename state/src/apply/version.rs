@@ -1,10 +1,14 @@
 //! Upgrades the cluster version one step at a time, after every replica has confirmed that it can read the next
 //! version.
 
-use super::Answer;
 use crate::{
-    Cluster, Command, Feature, Refusal, ReplicaId, Reply, codec::READS_VERSION,
-    queues::queue::Charge,
+    Cluster,
+    access::Accounts,
+    cluster::FIRST_VERSION,
+    command::Command,
+    commerce::market::SaleRules,
+    model::{Answer, Earlier, Feature, READS_VERSION, ReplicaId, Reply, reasons::Refusal},
+    scheduler::{queues::queue::Charge, restored::RestoreWait, sites::SiteRules},
 };
 
 impl Cluster {
@@ -15,7 +19,7 @@ impl Cluster {
             Command::RaiseVersion { .. } if self.is_new() => return Ok(()),
             Command::RaiseVersion { .. } => command.since(),
             // A bootstrapping leader writes this entry in the new version, even if the upgrade was rejected.
-            Command::SetDefaults(_) => Feature::DefaultTolerance.since(),
+            Command::SetDefaults(_) => Earlier::DefaultTolerance.since(),
             _ => command.needs().map_or(1, Feature::since),
         };
         if needs <= version {
@@ -45,16 +49,13 @@ impl Cluster {
             "this build supports cluster versions up to {READS_VERSION}, not {to}"
         );
         (version + 1..=to).for_each(|next| self.rise(next));
-        if self.is_new() && self.has(Feature::Sites) {
-            *self.meta.sites = crate::SiteRules::LOCAL;
+        if self.is_new() && self.has(Earlier::Sites) {
+            *self.meta.sites = SiteRules::LOCAL;
         }
-        let is_unset =
-            to == Feature::UpgradedSaleRules.since() && self.sale_rules().are_unlimited();
-        if is_unset || (self.is_new() && self.has(Feature::SaleRules)) {
-            let is_closed = is_unset && self.sale_rules().is_closed;
-            *std::sync::Arc::make_mut(&mut self.market).rules.sales =
-                crate::SaleRules { is_closed, ..crate::SaleRules::recommended() };
-            self.derived.market_hash = self.market.hash(to);
+        if to == Feature::UpgradedSaleRules.since() && self.commerce.sale_rules().are_unlimited() {
+            self.commerce.adopt_sale_rules(to);
+        } else if self.is_new() && self.has(Earlier::SaleRules) {
+            self.commerce.set_sale_rules(SaleRules::recommended(), to);
         }
         Ok(Reply::Done)
     }
@@ -71,65 +72,80 @@ impl Cluster {
         self.reservations.rise();
         self.loads.rise();
         self.texts.rise();
-        self.buyers.rise();
-        self.leases.rise();
+        self.commerce.buyers.rise();
+        self.commerce.leases.rise();
         // Before the billing store, the state can have millions of records, which one entry must not rehash. Their bytes
         // are the same in both versions.
-        if Feature::BillingStore.since() != to {
-            self.billing.rise();
+        if Earlier::BillingStore.since() != to {
+            self.commerce.billing.rise();
         }
-        self.stored_months.rise();
+        self.commerce.stored_months.rise();
         self.goodput.rise();
         self.budgets.rise();
-        self.hosted.rise();
+        self.commerce.hosted.rise();
         self.care.rise(to);
         self.steps.rise();
-        self.partitions.members.rise();
+        self.commerce.partitions.members.rise();
         self.health.rise(to);
         self.rehash_derived();
-        let introduces = |feature: Feature| feature.since() == to;
-        if introduces(Feature::PartHealth) {
+        self.commerce.rehash(to);
+        let introduces = |feature: Earlier| feature.since() == to;
+        if introduces(Earlier::PartHealth) {
             self.adopt_sick_gpus();
         }
-        if introduces(Feature::Tenants) {
+        if introduces(Earlier::Tenants) {
             self.number_jobs();
         }
-        if introduces(Feature::LoadHistory) {
+        if introduces(Earlier::LoadHistory) {
             self.write_load(self.had_milli(self.allocations.values()), Charge::Taken);
         }
-        if introduces(Feature::StructuredReasons) {
+        if introduces(Earlier::StructuredReasons) {
             self.adopt_set_aside();
         }
-        if introduces(Feature::Users) {
+        if introduces(Earlier::Users) {
             self.name_users();
         }
-        if introduces(Feature::NodePools) {
+        if introduces(Earlier::NodePools) {
             self.count_pool_rules();
         }
-        if introduces(Feature::Rollouts) {
+        if introduces(Earlier::Rollouts) {
             self.adopt_rollouts();
         }
-        if introduces(Feature::DistinctUsers) {
+        if introduces(Earlier::DistinctUsers) {
             self.separate_users();
         }
-        if introduces(Feature::Goodput) {
+        if introduces(Earlier::Goodput) {
             self.adopt_goodput();
         }
-        if introduces(Feature::LoginBindings) {
+        if introduces(Earlier::LoginBindings) {
             self.reserve_earlier_logins();
         }
-        if introduces(Feature::Prepayment) {
-            self.adopt_prepayments();
+        if introduces(Earlier::Prepayment) {
+            self.commerce.adopt_prepayments();
         }
-        if introduces(Feature::RestoreWaits) {
-            crate::RestoreWait::adopt(self);
+        if introduces(Earlier::RestoreWaits) {
+            RestoreWait::adopt(self);
         }
-        if introduces(Feature::KeyReplacement) {
-            self.expire_peer_keys();
+        if Feature::KeyReplacement.since() == to {
+            self.commerce.expire_peer_keys();
         }
-        if introduces(Feature::Accounts) {
-            crate::Accounts::adopt(self);
+        if Feature::Accounts.since() == to {
+            Accounts::adopt(self);
         }
         self.note_redundancy();
+    }
+}
+
+impl Cluster {
+    /// An empty cluster at the given version.
+    pub fn at_version(version: u32) -> Self {
+        let mut cluster = Cluster::new(1);
+        (FIRST_VERSION + 1..=version).for_each(|next| cluster.rise(next));
+        cluster
+    }
+
+    /// An empty cluster at the newest version: what a new log gives after its first entry.
+    pub fn newest() -> Self {
+        Cluster::at_version(READS_VERSION)
     }
 }

@@ -1,11 +1,19 @@
 //! The `what` field of the audit log.
 //!
 //! This text is a stored format, not a message: it is part of the state hash, and programs filter on it. Changing it for
-//! an existing command needs a [`crate::Feature`].
+//! an existing command needs a [`crate::model::Feature`].
 
 use crate::{
-    Adjustment, BuyerChange, Care, Command, FillerEdit, Hosting, JobChange, NewLimit, PodCommand,
-    Settings, Step, StepCommand, Trade, Vouching,
+    access::Binding,
+    command::Command,
+    commerce::{
+        hosting::Hosting,
+        market::{Adjustment, BuyerChange, Trade},
+    },
+    model::{JobChange, NewLimit, Settings, tenure::step_name},
+    scheduler::{
+        care::Care, fillers::FillerEdit, nodes::Vouching, pods::PodCommand, steps::StepCommand,
+    },
 };
 
 impl Command {
@@ -72,7 +80,7 @@ impl Command {
             },
             Command::SetSecret { name, .. } => format!("set secret {name}"),
             Command::RemoveSecret(name) => format!("remove secret {name}"),
-            Command::BindUser(crate::Binding { user, subject, issuer, .. }) => {
+            Command::BindUser(Binding { user, subject, issuer, .. }) => {
                 format!("bind user {user} to subject {subject} of {issuer}")
             }
             Command::ReleaseUser { tenant: None, user } => format!("release user {user}"),
@@ -292,13 +300,5 @@ fn hosting(command: &Hosting) -> String {
             format!("roll back the revision of failed instance {}", instance.0)
         }
         Hosting::Scale(all) => format!("autoscale {} fillers", all.len()),
-    }
-}
-
-/// The name of a provisioning step in the audit log and in a lease's last failure.
-pub(crate) fn step_name(step: Step) -> &'static str {
-    match step {
-        Step::HandOver => "hand-over",
-        Step::HandBack => "hand-back",
     }
 }

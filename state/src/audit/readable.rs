@@ -1,6 +1,9 @@
 //! Rewrites the `what` field of the audit log for people. This is the only parser of the frozen text of `action.rs`.
 
-use crate::{Cluster, FillerId, JobId, NodeId};
+use crate::{
+    Cluster,
+    model::{FillerId, JobId, NodeId},
+};
 
 /// The `what` field of an audit line, with names and dollar amounts.
 #[derive(Debug)]

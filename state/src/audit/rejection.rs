@@ -2,7 +2,10 @@
 
 use serde_json::{Map, Value, json};
 
-use crate::{Absent, Counted, FieldError, NoSale, Refusal, Unit, Wrong};
+use crate::model::{
+    FieldError, Unit, Wrong,
+    reasons::{Absent, Counted, NoSale, Refusal},
+};
 
 /// The most bytes that are kept of each field that has a user's text, so that the other fields still fit in the line.
 const VALUE_BYTES: usize = 128;

@@ -1,7 +1,10 @@
 //! The invariants of node care.
 
-use super::{Check, Findings};
-use crate::{Cluster, Duty, RepairStage};
+use crate::{
+    Cluster,
+    scheduler::{care::RepairStage, nodes::Duty},
+    verify::{Check, Findings},
+};
 
 impl Cluster {
     pub(super) fn verify_care(&self, findings: &mut Findings) {

@@ -1,7 +1,10 @@
 //! The invariants of arrays, dependencies and jobs without GPUs.
 
-use super::{Check, Findings};
-use crate::{Cluster, Job};
+use crate::{
+    Cluster,
+    scheduler::jobs::Job,
+    verify::{Check, Findings},
+};
 
 impl Cluster {
     pub(super) fn verify_control(&self, findings: &mut Findings) {

@@ -2,15 +2,22 @@
 
 use std::collections::BTreeMap;
 
-use super::{Check, Findings};
 use crate::{
-    Billed, Cluster, Fact, Lease, LeaseId, LeasePhase, Node, NodeId, OWNER_KEY, TenureStage,
+    Cluster,
+    commerce::{
+        Commerce,
+        market::{Billed, Fact, Lease, LeasePhase},
+        partitions::OWNER_KEY,
+    },
+    model::{LeaseId, NodeId, TenureStage},
+    scheduler::nodes::Node,
+    verify::{Check, Findings},
 };
 
 impl Cluster {
     pub(super) fn verify_market(&self, findings: &mut Findings) {
         let mut promised: BTreeMap<NodeId, Vec<&Lease>> = BTreeMap::new();
-        for lease in self.leases.values().filter(|lease| lease.phase.promises()) {
+        for lease in self.commerce.leases.values().filter(|lease| lease.phase.promises()) {
             for node in &lease.nodes {
                 let (span, others) = (lease.span(), promised.entry(*node).or_default());
                 let is_alone = others.iter().all(|other| !other.span().meets(&span))
@@ -30,14 +37,14 @@ impl Cluster {
             let is_its =
                 |lease: &&Lease| lease.id == tenure.lease && node.works(lease.removes_agent);
             let serves = tenure.stage == TenureStage::Held
-                && !self.locks_buyer_out(node)
+                && !Commerce::locks_buyer_out(self, node)
                 && promised.get(&node.id).is_some_and(|all| all.iter().any(is_its));
             let (tenures, gpus) = had.entry(tenure.lease).or_default();
             (*tenures, *gpus) =
                 (*tenures + 1, *gpus + if serves { node.gpus.len() as u32 } else { 0 });
         }
         let said = self.last_breaches();
-        for lease in self.leases.values() {
+        for lease in self.commerce.leases.values() {
             let (tenures, gpus) = had.remove(&lease.id).unwrap_or_default();
             let found =
                 || format!("lease {} has {gpus} GPUs on {tenures} nodes: {lease:?}", lease.id);
@@ -56,7 +63,7 @@ impl Cluster {
             findings.check(is_billed_once(lease), Check::BilledOnce, found);
         }
         findings.check(had.is_empty(), Check::TenuresCounted, || format!("{had:?} have no lease"));
-        let is_consistent = self.partitions.is_consistent(self.meta.version);
+        let is_consistent = self.commerce.partitions.is_consistent(self.meta.version);
         findings.check(is_consistent, Check::PartitionsDistinct, String::new);
     }
 
@@ -64,11 +71,12 @@ impl Cluster {
     fn has_own_tasks(&self, node: &Node) -> bool {
         let stage = node.sold.as_ref().map(|tenure| tenure.stage);
         let tenant = self
+            .commerce
             .lease_on(node)
             .filter(|_| stage != Some(TenureStage::Clearing))
             .map(|lease| &lease.tenant);
         let mut owners = node.owners().into_iter().filter_map(|id| self.allocations.get(id));
-        if self.lease_on(node).is_some_and(Lease::is_unknown) {
+        if self.commerce.lease_on(node).is_some_and(Lease::is_unknown) {
             return owners.all(|one| one.stop.is_some());
         }
         owners.all(|one| self.is_leased(one).then_some(&one.tenant) == tenant)
@@ -76,7 +84,7 @@ impl Cluster {
 
     /// The missing GPUs that the newest billing record about a breach has for each lease.
     fn last_breaches(&self) -> BTreeMap<LeaseId, u32> {
-        let breaches = self.billing.values().filter_map(|record| match record.fact {
+        let breaches = self.commerce.billing.values().filter_map(|record| match record.fact {
             Fact::Breach(gpus) => Some((record.lease?, gpus)),
             _ => None,
         });
@@ -86,14 +94,19 @@ impl Cluster {
 
 /// Whether a node is in its occupant's partition, or in none.
 fn has_occupants_key(view: &Cluster, node: &Node) -> bool {
-    let Some(key) = view.partitions.members.get(node.id).and_then(|one| one.key) else {
+    let Some(key) = view.commerce.partitions.members.get(node.id).and_then(|one| one.key) else {
         return true;
     };
-    match node.sold.as_deref().zip(view.lease_on(node)).filter(|_| view.partitions.is_enabled()) {
+    match node
+        .sold
+        .as_deref()
+        .zip(view.commerce.lease_on(node))
+        .filter(|_| view.commerce.partitions.is_enabled())
+    {
         Some((tenure, lease))
             if !matches!(tenure.stage, TenureStage::Clearing | TenureStage::Rejoining) =>
         {
-            Some(key) == view.partitions.key_of(lease.buyer)
+            Some(key) == view.commerce.partitions.key_of(lease.buyer)
         }
         _ => key == OWNER_KEY,
     }

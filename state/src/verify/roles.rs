@@ -1,7 +1,14 @@
 //! The invariants of jobs with roles.
 
-use super::{Check, Findings};
-use crate::{Cluster, Job, JobState, ReplicasPhase, RoleReplicas};
+use crate::{
+    Cluster,
+    scheduler::{
+        jobs::{Job, JobState},
+        queues::Queue,
+        roles::{ReplicasPhase, RoleReplicas},
+    },
+    verify::{Check, Findings},
+};
 
 impl Cluster {
     pub(super) fn verify_roles(&self, findings: &mut Findings) {
@@ -16,9 +23,8 @@ impl Cluster {
             let mut counted = self.clone();
             counted.recount_extras();
             for (queue, again) in self.queues.values().zip(counted.queues.values()) {
-                let users = |queue: &crate::Queue| {
-                    queue.users().map(|(_, share)| *share.extra_gpus).sum::<u64>()
-                };
+                let users =
+                    |queue: &Queue| queue.users().map(|(_, share)| *share.extra_gpus).sum::<u64>();
                 let agrees = queue.extra == again.extra && users(queue) == users(again);
                 findings.check(agrees, Check::MembersTogether, || {
                     format!("extra replicas of queue {}", queue.spec.name)
@@ -45,7 +51,8 @@ impl Cluster {
                     job.spec.runs_once() && member.end == Some(JobState::Cancelled)
                 });
                 holding + canceled.count() == required
-                    && (victims.any(|id| self.allocations.contains(*id)) || !self.leases.is_empty())
+                    && (victims.any(|id| self.allocations.contains(*id))
+                        || !self.commerce.leases.is_empty())
                     && rows().all(|row| row.state == JobState::Holding || is_parked(row))
             }
             ReplicasPhase::Active => rows().all(|row| {

@@ -2,8 +2,11 @@
 
 use std::collections::BTreeMap;
 
-use super::{Check, Findings};
-use crate::{Cluster, steps::fit::Unused};
+use crate::{
+    Cluster,
+    scheduler::steps::fit::Unused,
+    verify::{Check, Findings},
+};
 
 impl Cluster {
     pub(super) fn verify_steps(&self, findings: &mut Findings) {

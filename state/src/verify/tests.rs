@@ -5,15 +5,34 @@ use std::sync::Arc;
 use rowen_topology::{Impaired, Level, NodePos, drawing};
 
 use crate::{
-    AllocationId, BuyerSpec, Cell, Class, Cluster, Command, Decision, Duty, Entry, Epoch, FillerId,
-    FillerSpec, FillerState, GpuMask, GuaranteedShape, HOUR_MS, Health, InForce, JobId, JobSpec,
-    LEASED_QUEUE, Lease, LeaseId, LeaseKind, Liveness, NodeId, NodeReport, Order, Part, Phase,
-    Place, Plan, Price, Queue, QueueId, QueueSpec, Quota, Reply, Reservation, ReservationId,
-    ReservationSpec, Resources, Seer, Stop, StopReason, TaskPhase, TaskReport, Timing, Trade, Why,
-    Windows, accounting::ledger::UsageKey,
+    Cluster,
+    command::{Command, Entry},
+    commerce::{
+        hosting::ApiKey,
+        market::{BuyerSpec, Lease, Order, Price, Trade},
+        partitions::{Membership, PartitionCommand, PortReport},
+    },
+    model::{
+        AllocationId, Epoch, FillerId, GpuMask, GuaranteedShape, JobId, KeyId, LeaseId, LeaseKind,
+        NodeId, Part, Place, QueueId, READS_VERSION, Reply, ReservationId, reasons::Why,
+    },
+    scheduler::{
+        accounting::{Class, HOUR_MS, UsageKey},
+        care::Care,
+        claims::LEASED_QUEUE,
+        fillers::FillerState,
+        jobs::{FillerSpec, Job, JobSpec, Resources, TaskOf, Text, TextId},
+        nodes::{
+            Allocation, Duty, GpuSlot, Health, Liveness, Node, NodeReport, Seer, Share, Stop,
+            StopReason, TaskPhase, TaskReport,
+        },
+        plans::{Decision, Plan},
+        queues::{Cell, Phase, Queue, QueueSpec, Quota, Reservation, ReservationSpec, Windows},
+        steps::{StepCommand, StepSpec},
+        timing::{InForce, Timing},
+    },
+    verify::Check,
 };
-
-use super::Check;
 
 type Fault = fn(&mut Cluster);
 
@@ -24,18 +43,18 @@ const FAULTS: &[(Check, Fault)] = &[
     (Check::StepInside, |c| {
         c.meta.version = 4;
         let (attempt, spec) =
-            (job(c, 1).attempt, crate::StepSpec { tasks: vec![1], ..Default::default() });
-        run(c, Command::Step(crate::StepCommand::Start { job: JobId(1), attempt, spec }));
+            (job(c, 1).attempt, StepSpec { tasks: vec![1], ..Default::default() });
+        run(c, Command::Step(StepCommand::Start { job: JobId(1), attempt, spec }));
         job(c, 1).attempt += 1;
     }),
     (Check::RepairOutOfService, |c| {
         c.meta.version = 4;
-        run(c, Command::Care(crate::Care::Test(NodeId(1))));
+        run(c, Command::Care(Care::Test(NodeId(1))));
         node(c, 1).duty = Duty::InService;
     }),
     (Check::BlockedWaits, |c| job(c, 1).blocked = true),
     (Check::TasksOfArray, |c| {
-        job(c, 1).task_of = Some(crate::TaskOf { array: JobId(9), number: 9, index: 0 })
+        job(c, 1).task_of = Some(TaskOf { array: JobId(9), number: 9, index: 0 })
     }),
     (Check::MembersTogether, |c| *job(c, 1).members = Some(Box::default())),
     (Check::ParentKept, |c| c.derived.children.extend([(JobId(9), JobId(1))])),
@@ -43,7 +62,7 @@ const FAULTS: &[(Check, Fault)] = &[
     (Check::SlotsAgree, |c| slot(c, 1, 0).owner = None),
     (Check::MeterFollows, |c| slot(c, 1, 0).meter.split_milli = [0, 0, 0, 1_000]),
     (Check::SharesVersioned, |c| {
-        slot(c, 1, 0).sharers.push(crate::Share { allocation: AllocationId(1), milli: 1 });
+        slot(c, 1, 0).sharers.push(Share { allocation: AllocationId(1), milli: 1 });
     }),
     (Check::ShareAsAsked, |c| instance(c).resources.gpu_milli = Some(250)),
     (Check::OnNodes, |c| gang(c).tasks[0].node = NodeId(99)),
@@ -224,11 +243,11 @@ const FAULTS: &[(Check, Fault)] = &[
     }),
     (Check::TextsShared, |c| {
         let spec = std::sync::Arc::make_mut(&mut job(c, 3).spec);
-        spec.run.script = Some(crate::Text::Stored(crate::TextId([7; 32])));
+        spec.run.script = Some(Text::Stored(TextId([7; 32])));
     }),
     (Check::SoldOnce, |c| {
         let lease = Lease { id: LeaseId(2), ..leased(c).clone() };
-        c.leases.insert(lease.id, lease);
+        c.commerce.leases.insert(lease.id, lease);
     }),
     (Check::BuyerAlone, |c| {
         job(c, 1).spec = Arc::new(JobSpec { queue: LEASED_QUEUE.into(), ..gang_of_two() })
@@ -239,8 +258,8 @@ const FAULTS: &[(Check, Fault)] = &[
     (Check::KeyOfOccupant, |c| with_port(c).key = Some(0x1000)),
     (Check::PartitionsDistinct, |c| with_port(c).guids = [8].into()),
     (Check::KeysUnique, |c| {
-        let key = crate::ApiKey { id: crate::KeyId(2), ..used_key(c).clone() };
-        c.hosted.keys.insert(key.id, key);
+        let key = ApiKey { id: KeyId(2), ..used_key(c).clone() };
+        c.commerce.hosted.keys.insert(key.id, key);
     }),
     (Check::KeyOfBuyer, |c| used_key(c).tenant = "other".into()),
     (Check::KeysDerived, |c| used_key(c).revoked_ms = Some(1)),
@@ -250,9 +269,9 @@ const FAULTS: &[(Check, Fault)] = &[
     }),
     (Check::TokensOwed, |c| {
         let buyer = used_key(c).buyer;
-        *c.buyers.get_mut(buyer).expect("it has a key").open_token_picos -= 1;
+        *c.commerce.buyers.get_mut(buyer).expect("it has a key").open_token_picos -= 1;
     }),
-    (Check::MarketDerived, |c| c.derived.market.sold_gpus[0] = 8),
+    (Check::MarketDerived, |c| c.commerce.listed.sold_gpus[0] = 8),
     (Check::TextsCounted, |c| c.count_text("lab", |bytes| bytes + 1)),
     (Check::ImpairedDerived, |c| {
         let slow = Impaired { pos: NodePos(0), left_milli: [500; 5] };
@@ -275,7 +294,7 @@ fn fault(c: &mut Cluster, node: &str, left_milli: u16, said_milli: u16) {
 
 /// Raises the scene to the newest version, adds a node, and sells it for next week.
 fn leased(c: &mut Cluster) -> &mut Lease {
-    (2..=crate::codec::READS_VERSION).for_each(|version| c.rise(version));
+    (2..=READS_VERSION).for_each(|version| c.rise(version));
     run(c, Command::SetFabric(drawing::parse("block a: n[1-4] x8").expect("a drawing")));
     run(c, Command::NodeUp(agent(NodeId(4))));
     let (kind, model, tenant) =
@@ -300,20 +319,26 @@ fn leased(c: &mut Cluster) -> &mut Lease {
     for trade in [Trade::SetBuyer(buyer), Trade::Buy(order)] {
         run(c, Command::Trade(Box::new(trade)));
     }
-    c.leases.get_mut(LeaseId(1)).expect("it was just bought")
+    c.commerce.leases.get_mut(LeaseId(1)).expect("it was just bought")
 }
 
 /// Records a port of a node in the leased scene.
-fn with_port(c: &mut Cluster) -> &mut crate::Membership {
+fn with_port(c: &mut Cluster) -> &mut Membership {
     let node = leased(c).nodes[0];
-    let report = crate::PortReport { node, guids: [7].into(), has_other_port: false };
-    run(c, Command::Partitions(crate::PartitionCommand::Ports(report)));
-    c.partitions.members.get_mut(node).expect("it was just recorded")
+    let report = PortReport { node, guids: [7].into(), has_other_port: false };
+    run(c, Command::Partitions(PartitionCommand::Ports(report)));
+    c.commerce.partitions.members.get_mut(node).expect("it was just recorded")
 }
 
 /// Adds an API key to the leased scene, and bills some tokens to it.
-fn used_key(c: &mut Cluster) -> &mut crate::ApiKey {
-    use crate::{Hosting, KeyId, TokenCounts, TokenPrice, TokenRates, TokenReport, TokenUse};
+fn used_key(c: &mut Cluster) -> &mut ApiKey {
+    use crate::{
+        commerce::{
+            hosting::{Hosting, TokenReport, TokenUse},
+            market::{TokenCounts, TokenPrice, TokenRates},
+        },
+        model::KeyId,
+    };
     let (tenant, model, key) = (leased(c).tenant.clone(), String::from("m"), KeyId(1));
     let rates = TokenRates { output_micros: 7, ..TokenRates::default() };
     run(
@@ -342,7 +367,7 @@ fn used_key(c: &mut Cluster) -> &mut crate::ApiKey {
         lines,
     };
     run(c, Hosting::Report(report).into());
-    c.hosted.keys.get_mut(key).expect("it was just created")
+    c.commerce.hosted.keys.get_mut(key).expect("it was just created")
 }
 
 fn in_force() -> InForce {
@@ -357,15 +382,15 @@ fn every_planted_fault_is_named() {
         let mut cluster = scene();
         plant(&mut cluster);
         cluster.nodes.settle(cluster.meta.version);
-        cluster.partitions.members.settle(cluster.meta.version);
+        cluster.commerce.partitions.members.settle(cluster.meta.version);
         cluster.jobs.settle(cluster.meta.version);
         cluster.fillers.settle(cluster.meta.version);
         cluster.allocations.settle(cluster.meta.version);
         cluster.queues.settle(cluster.meta.version);
         cluster.reservations.settle(cluster.meta.version);
-        cluster.leases.settle(cluster.meta.version);
-        cluster.buyers.settle(cluster.meta.version);
-        cluster.hosted.settle(cluster.meta.version);
+        cluster.commerce.leases.settle(cluster.meta.version);
+        cluster.commerce.buyers.settle(cluster.meta.version);
+        cluster.commerce.hosted.settle(cluster.meta.version);
         let found: Vec<_> = cluster.verify().iter().map(|v| v.check).collect();
         assert!(found.contains(invariant), "fault {number}, {invariant}: found {found:?}");
     }
@@ -384,23 +409,23 @@ fn the_scene_is_sound() {
     assert_eq!(Cluster::default().verify(), []);
 }
 
-fn node(c: &mut Cluster, id: u32) -> &mut crate::Node {
+fn node(c: &mut Cluster, id: u32) -> &mut Node {
     c.nodes.get_mut(NodeId(id)).expect("of the scene")
 }
 
-fn slot(c: &mut Cluster, id: u32, ordinal: usize) -> &mut crate::GpuSlot {
+fn slot(c: &mut Cluster, id: u32, ordinal: usize) -> &mut GpuSlot {
     &mut node(c, id).gpus[ordinal]
 }
 
-fn job(c: &mut Cluster, id: u64) -> &mut crate::Job {
+fn job(c: &mut Cluster, id: u64) -> &mut Job {
     c.jobs.get_mut(JobId(id)).expect("of the scene")
 }
 
-fn gang(c: &mut Cluster) -> &mut crate::Allocation {
+fn gang(c: &mut Cluster) -> &mut Allocation {
     c.allocations.get_mut(AllocationId(1)).expect("of the scene")
 }
 
-fn instance(c: &mut Cluster) -> &mut crate::Allocation {
+fn instance(c: &mut Cluster) -> &mut Allocation {
     c.allocations.get_mut(AllocationId(2)).expect("of the scene")
 }
 

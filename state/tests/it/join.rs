@@ -1,7 +1,11 @@
 //! Tests which machines a join token admits.
 
 use rowen_state::{
-    Admits, Cluster, Command, Enrollment, Entry, JoinToken, Joining, NodeReport, Refusal,
+    Cluster,
+    access::{Admits, Enrollment, JoinToken, Joining},
+    command::{Command, Entry},
+    model::reasons::Refusal,
+    scheduler::nodes::NodeReport,
 };
 use rowen_topology::{FabricRecord, drawing};
 

@@ -7,13 +7,31 @@ mod versions;
 use std::{fmt::Debug, fs, path::PathBuf};
 
 use rowen_state::{
-    AllocationId, AttemptNodes, Cluster, Code, Command, Decision, Entry, Epoch, FillerId,
-    FillerSpec, GpuMask, Group, GuaranteedShape, Hold, Job, JobEvent, JobId, JobOrder, JobSpec,
-    JobState, LabelRule, LabelTest, Misfit, NodeFilter, NodeId, NodeReport, Note, Packing, Part,
-    PartReport, Place, Plan, Probe, QueueSpec, Quota, Refusal, Rejected, ReplicaId, Reply,
-    RequestId, ReservationSpec, Resources, Role, Seer, Shape, Spread, Start, StopReason, Task,
-    TaskPhase, TaskReport, Timing, Token, Wait, Why, Witnessed,
-    codec::{self, READS_VERSION, RELEASED_VERSION, Stored},
+    Cluster,
+    access::{Binding, Joining, Role, Token},
+    command::{Command, Entry, Submission, Witnessed},
+    commerce::hosting::Hosting,
+    model::{
+        AllocationId, Epoch, FillerId, GpuMask, GuaranteedShape, JobId, KeyId, NodeId, Part, Place,
+        READS_VERSION, RELEASED_VERSION, ReplicaId, Reply, RequestId,
+        codec::{self, Stored},
+        reasons::{Code, Misfit, Note, Refusal, Rejected, Start, Wait, Why},
+    },
+    scheduler::{
+        care::Care,
+        jobs::{
+            AttemptNodes, FillerSpec, Group, HangStage, Hold, Job, JobEvent, JobSpec, JobState,
+            LabelRule, LabelTest, NodeFilter, Packing, Probe, Rerun, Resources, Shape, Spread,
+        },
+        nodes::{
+            NodeChange, NodeReport, PartReport, Seer, StopReason, Task, TaskPhase, TaskReport,
+            Vouching,
+        },
+        plans::{Decision, Plan},
+        queues::{JobOrder, QueueSpec, Quota, ReservationSpec},
+        steps::{StepCommand, StepId},
+        timing::Timing,
+    },
 };
 use rowen_topology::{FaultyLink, Level, drawing};
 
@@ -323,7 +341,7 @@ fn commands() -> Vec<(&'static str, Command)> {
         Command::Tick,
         Command::SetFabric(fabric.expect("a drawing")),
         Command::SubmitJob(job_spec()),
-        Command::SubmitJobs(vec![rowen_state::Submission { request: None, spec: job_spec() }]),
+        Command::SubmitJobs(vec![Submission { request: None, spec: job_spec() }]),
         Command::CancelJob(JobId(3)),
         Command::RequeueJob(JobId(3)),
         Command::DeployFiller(filler_spec()),
@@ -334,10 +352,10 @@ fn commands() -> Vec<(&'static str, Command)> {
         Command::UndrainNode(node),
         Command::NodeUp(node_report()),
         Command::Nodes(vec![
-            rowen_state::NodeChange::Up(Box::new(node_report())),
-            rowen_state::NodeChange::Unreachable(node, 12),
-            rowen_state::NodeChange::Silent(node, 12),
-            rowen_state::NodeChange::Lost(node, 12),
+            NodeChange::Up(Box::new(node_report())),
+            NodeChange::Unreachable(node, 12),
+            NodeChange::Silent(node, 12),
+            NodeChange::Lost(node, 12),
         ]),
         Command::NodeSilent { node, came: 12 },
         Command::NodeLost { node, came: 12 },
@@ -368,9 +386,9 @@ fn commands() -> Vec<(&'static str, Command)> {
             outcome: "denied".into(),
             times: 3,
         }]),
-        Command::Joining(rowen_state::Joining::Replica([7; 32], "c2:7077".into())),
+        Command::Joining(Joining::Replica([7; 32], "c2:7077".into())),
         Command::ExtendFabric(Default::default()),
-        Command::BindUser(rowen_state::Binding {
+        Command::BindUser(Binding {
             tenant: Some("lab".into()),
             user: "ann.example.com".into(),
             unix_user: Some("alee".into()),
@@ -379,18 +397,15 @@ fn commands() -> Vec<(&'static str, Command)> {
         }),
         Command::ReleaseUser { tenant: Some("lab".into()), user: "ann.example.com".into() },
         Command::SetReplicaSettings {
-            id: rowen_state::ReplicaId(2),
+            id: ReplicaId(2),
             settings: [("hand_back".into(), 7)].into(),
         },
-        Command::Care(rowen_state::Care::SetPolicy(Default::default())),
-        Command::RerunJob { job: JobId(3), part: rowen_state::Rerun::Task(2) },
-        rowen_state::Hosting::RevokeKey(rowen_state::KeyId(4)).into(),
-        Command::Hang(rowen_state::AllocationId(5), rowen_state::HangStage::Detected),
-        Command::Vouching(rowen_state::Vouching::Unreachable { node, came: 12 }),
-        Command::Step(rowen_state::StepCommand::End(
-            rowen_state::StepId { job: JobId(3), number: 1 },
-            2,
-        )),
+        Command::Care(Care::SetPolicy(Default::default())),
+        Command::RerunJob { job: JobId(3), part: Rerun::Task(2) },
+        Hosting::RevokeKey(KeyId(4)).into(),
+        Command::Hang(AllocationId(5), HangStage::Detected),
+        Command::Vouching(Vouching::Unreachable { node, came: 12 }),
+        Command::Step(StepCommand::End(StepId { job: JobId(3), number: 1 }, 2)),
     ];
     let name = |command: &Command| match command {
         Command::Tick => "tick",

@@ -2,7 +2,13 @@
 //! `Exhausted`.
 
 use rowen_state::{
-    Cluster, Code, Command, Entry, FillerSpec, JobId, JobSpec, Refusal, Reply, RequestId, Resources,
+    Cluster,
+    command::{Command, Entry},
+    model::{
+        JobId, Replan, Reply, RequestId,
+        reasons::{Code, Refusal},
+    },
+    scheduler::jobs::{FillerSpec, JobSpec, Resources},
 };
 
 fn job(name: &str) -> JobSpec {
@@ -231,7 +237,10 @@ fn a_job_with_a_long_command_counts_as_several() {
 
 #[test]
 fn a_batch_has_the_results_and_records_of_separate_entries() {
-    use rowen_state::{AuditLine, Record, Submission, codec};
+    use rowen_state::{
+        command::Submission,
+        model::{AuditLine, Record, codec},
+    };
 
     let submission = |client: &str, seq, spec| Submission {
         request: Some(RequestId { client: client.into(), seq }),
@@ -271,7 +280,7 @@ fn a_batch_has_the_results_and_records_of_separate_entries() {
     let mut cluster = Cluster::newest();
     let outcome = apply(&mut cluster, None, Command::SubmitJobs(jobs.clone()));
     assert_eq!(outcome.answer, Some(Ok(Reply::Jobs(expected.clone()))));
-    assert_eq!(outcome.replan, rowen_state::Replan::New);
+    assert_eq!(outcome.replan, Replan::New);
     assert_eq!(audit(&outcome.records), audit(&records));
     let keys: std::collections::BTreeSet<_> = outcome.records.iter().map(|one| &one.key).collect();
     assert_eq!(keys.len(), records.len());

@@ -2,12 +2,23 @@
 
 use expect_test::expect_file;
 use rowen_state::{
-    Absent, Asker, Asks, Barred, Choice, Cluster, Code, Command, Condition, Counted, DomainOf,
-    Entry, FieldError, FillerId, FillerSpec, GpuMask, GuaranteedShape, HeldBy, JobChange, JobId,
-    JobSpec, KeyId, Lack, LeaseId, LeaseKind, Loss, Missing, Moment, NoSale, NodeId, NodeReport,
-    Note, Out, Parent, PlannedStart, QueueId, QueueSpec, Reader, Refusal, ReplicaId, Reply,
-    ReservationId, ReservationSpec, Resources, RoleWhy, Start, Taken, TaskCounts, Told, Wait, Why,
-    Words,
+    Cluster,
+    command::{Command, Entry},
+    messages::{Asks, Reader, Told, Words},
+    model::{
+        Condition, Excess, FieldError, FillerId, GpuMask, GuaranteedShape, HeldBy, JobChange,
+        JobId, KeyId, LeaseId, LeaseKind, LimitKind, LimitPeriod, NodeId, Parent, PowerShortage,
+        QueueId, ReplicaId, Reply, ReservationId, TaskCounts,
+        reasons::{
+            Absent, Asker, Barred, Choice, Code, Counted, DomainOf, Lack, Loss, Missing, Moment,
+            NoSale, Note, Out, PlannedStart, Refusal, RoleWhy, Start, Taken, Wait, Why,
+        },
+    },
+    scheduler::{
+        jobs::{FillerSpec, JobSpec, Resources},
+        nodes::NodeReport,
+        queues::{QueueSpec, ReservationSpec},
+    },
 };
 use rowen_topology::{Level, drawing};
 
@@ -126,17 +137,17 @@ fn causes() -> Vec<Why> {
         AwaitsQuota; Shed; SitesFull; TooFewForSites; PlannerFailed; KeptGpus; Provisional(OTHERS);
         OverBudget;
         AtLimit {
-            excess: Box::new(rowen_state::Excess {
-                queue: QueueId(1), kind: rowen_state::LimitKind::Budget, of_user: true, most: 1_800_000_000,
+            excess: Box::new(Excess {
+                queue: QueueId(1), kind: LimitKind::Budget, of_user: true, most: 1_800_000_000,
                 needs: Some(90_000_000), reset_ms: Some(1_801_440_000_000),
-                period: rowen_state::LimitPeriod::Month, may_borrow: false,
+                period: LimitPeriod::Month, may_borrow: false,
             }),
             reserved_for: Some(OTHERS)
         };
         KeepsGpus { gpus: 16, until_ms: 1_700_000_300_000 };
-        PowerLimit(Box::new(rowen_state::PowerShortage {
+        PowerLimit(Box::new(PowerShortage {
             domain: "power=feed-a".parse().unwrap(),
-            limit: rowen_state::PowerLimit { name: "event".into(), watts: 6_000, start_ms: 0, end_ms: 1_800_000_000_000, ramp_ms: 600_000 },
+            limit: rowen_state::model::PowerLimit { name: "event".into(), watts: 6_000, start_ms: 0, end_ms: 1_800_000_000_000, ramp_ms: 600_000 },
         }));
     };
     all.into_iter().chain(of_roles.into_iter().map(Why::Roles)).collect()

@@ -1,11 +1,16 @@
 //! The `goodput JOB`, `waits JOB`, `months` and `sales` queries of the scripts. Times are printed in GPU-seconds.
 
-use rowen_state::{Cluster, Culprit, Goodput, JobId};
+use rowen_state::{
+    Cluster,
+    commerce::hosting::BudgetPeriod,
+    model::JobId,
+    scheduler::goodput::{Culprit, Goodput},
+};
 
 /// The output of a line, if it is one of these queries.
 pub(crate) fn query(cluster: &Cluster, line: &str) -> Option<Vec<String>> {
     if line == "sales" {
-        let month_ms = rowen_state::BudgetPeriod::Month.start_ms(cluster.now_ms());
+        let month_ms = BudgetPeriod::Month.start_ms(cluster.now_ms());
         return Some(vec![format!("{:?}", cluster.sales_cost(month_ms))]);
     }
     if let Some(id) = line.strip_prefix("waits ") {

@@ -3,8 +3,11 @@
 use std::collections::BTreeMap;
 
 use rowen_state::{
-    AuditLine, BudgetPeriod, Cluster, Effect, Fact, JobEvent, JobId, Outcome, Reader, Rejected,
-    Reply, Words, codec,
+    Cluster,
+    commerce::{hosting::BudgetPeriod, market::Fact},
+    messages::{Reader, Words},
+    model::{AuditLine, Effect, JobId, Outcome, Reply, codec, reasons::Rejected},
+    scheduler::{jobs::JobEvent, steps::JobStep},
 };
 
 /// The lines for an outcome: its answer unless that is `Done`, its records and its effects.
@@ -35,7 +38,7 @@ pub(crate) fn told(cluster: &Cluster, outcome: &Outcome) -> Vec<String> {
         } else if let Some(key) = record.key.strip_prefix(b"job/") {
             lines.push(format!("archived: job {}", number(key)));
         } else if record.key.starts_with(b"step/") {
-            let step: rowen_state::JobStep = codec::decode(&record.value).expect("a step");
+            let step: JobStep = codec::decode(&record.value).expect("a step");
             let (number, tasks, ms) = (step.id.number, step.usage.tasks, step.usage.total.user_ms);
             lines.extend(
                 (tasks > 0).then(|| format!("archived: step {number}, {ms} ms in {tasks} tasks")),
@@ -113,7 +116,7 @@ pub(crate) fn lines(cluster: &Cluster) -> BTreeMap<String, String> {
         let line = format!("{part}: {}, said {}{flaps}", health.left_milli, health.said_milli);
         lines.insert(format!("4{part}"), line);
     }
-    for key in cluster.keys().values() {
+    for key in cluster.commerce().keys().values() {
         let [day, month] =
             BudgetPeriod::ALL.map(|period| key.spent_micros(period, cluster.now_ms()));
         let (id, state) = (key.id, key.state(cluster.now_ms()).as_str());
@@ -123,17 +126,17 @@ pub(crate) fn lines(cluster: &Cluster) -> BTreeMap<String, String> {
         );
         lines.insert(format!("6key {id}"), line);
     }
-    for buyer in cluster.buyers().values() {
+    for buyer in cluster.commerce().buyers().values() {
         let tenant = &buyer.spec.tenant;
         lines.insert(format!("7buyer {tenant}"), format!("{tenant} owes {}", buyer.owes_micros()));
     }
-    for (model, limits) in cluster.market().rations.iter() {
+    for (model, limits) in cluster.commerce().market().rations.iter() {
         lines.insert(
             format!("8ration of {model}"),
             format!("ration of {model}: {:?}", limits.requests_per_minute),
         );
     }
-    for record in cluster.billing(None, 0) {
+    for record in cluster.commerce().billing(None, 0) {
         let line = match record.fact {
             Fact::Tokens(_) => {
                 let mut event: serde_json::Value =

@@ -8,7 +8,13 @@
 //! ```
 
 use rowen_state::{
-    Cluster, Command, JobChange, JobId, JobSpec, NewLimit, QueuePolicy, QueueSpec, Rerun, Settings,
+    Cluster,
+    command::Command,
+    model::{JobChange, JobId, NewLimit, Settings},
+    scheduler::{
+        jobs::{IdleReport, JobSpec, Rerun},
+        queues::{QueuePolicy, QueueSpec},
+    },
 };
 
 use super::{Options, number};
@@ -34,7 +40,7 @@ pub(super) fn command(verb: &str, name: &str, options: &Options<'_>) -> Command 
             let parent = options.text("parent").map(Into::into);
             Command::SetQueue(QueueSpec { parent, policy: policy.into(), ..QueueSpec::named(name) })
         }
-        "idle" => Command::Idle(rowen_state::IdleReport {
+        "idle" => Command::Idle(IdleReport {
             job: JobId(number(name)),
             attempt: options.number("attempt", 1) as u32,
             idle_ms: ms("for").unwrap_or(0),

@@ -3,10 +3,18 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use rowen_state::{
-    AllocationId, Cluster, Command, Decision, Effect, Entry, Epoch, NodeId, Outcome, Owner, Record,
-    Reply, Stop, TaskPhase,
-    codec::{self, CodecError, READS_VERSION},
-    record_digest,
+    Cluster,
+    cluster::record_digest,
+    command::{Command, Entry},
+    model::{
+        AllocationId, Effect, Epoch, NodeId, Outcome, READS_VERSION, Record, Reply,
+        codec::{self, CodecError},
+        reasons::Refusal,
+    },
+    scheduler::{
+        nodes::{NodeChange, Owner, Stop, TaskPhase},
+        plans::Decision,
+    },
 };
 
 use crate::{
@@ -14,7 +22,7 @@ use crate::{
     generator::{Expect, Step},
 };
 
-type Answer = Result<Reply, rowen_state::Refusal>;
+type Answer = Result<Reply, Refusal>;
 
 /// What earlier steps were answered, and the newest epoch on every GPU.
 #[derive(Default)]
@@ -208,8 +216,8 @@ fn check_ends(before: &Cluster, command: &Command, after: &Cluster) -> Result<()
                 Command::NodeLost { node, .. } | Command::ForgetNode(node) => *node == task.node,
                 Command::NodeUp(report) => report.node == task.node,
                 Command::Nodes(changes) => changes.iter().any(|change| match change {
-                    rowen_state::NodeChange::Up(report) => report.node == task.node,
-                    rowen_state::NodeChange::Lost(node, _) => *node == task.node,
+                    NodeChange::Up(report) => report.node == task.node,
+                    NodeChange::Lost(node, _) => *node == task.node,
                     _ => false,
                 }),
                 Command::Report(reports) => {

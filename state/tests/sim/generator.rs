@@ -4,10 +4,20 @@ mod changes;
 mod nodes;
 
 use rowen_state::{
-    AllocationId, Cluster, Code, Command, Decision, Entry, Epoch, GpuMask, Liveness, NodeId,
-    NodeReport, Outcome, Owner, Part, PartReport, Phase, Plan, QueueSpec, ReplicaId, RequestId,
-    ReservationSpec, Role, Seer, TaskPhase, TaskReport, Timing, Token, Witnessed,
-    codec::{self, CodecError},
+    Cluster,
+    access::{Role, Token},
+    command::{Command, Entry, Witnessed},
+    model::{
+        AllocationId, Epoch, FillerId, GpuMask, JobId, NodeId, Outcome, Part, ReplicaId, RequestId,
+        codec::{self, CodecError},
+        reasons::Code,
+    },
+    scheduler::{
+        nodes::{Liveness, NodeReport, Owner, PartReport, Seer, TaskPhase, TaskReport},
+        plans::{Decision, Plan},
+        queues::{Phase, QueueSpec, ReservationSpec},
+        timing::Timing,
+    },
 };
 use rowen_topology::FaultyLink;
 
@@ -459,7 +469,7 @@ impl Generator {
     fn draw_job_command(&mut self, cluster: &Cluster) -> Option<Drawn> {
         let live: Vec<_> = cluster.jobs().values().filter(|job| !job.state.ended()).collect();
         let ended: Vec<_> = cluster.jobs().values().filter(|job| job.state.ended()).collect();
-        let unknown = rowen_state::JobId(9_999);
+        let unknown = JobId(9_999);
         Some(match self.rng.below(12) {
             0..=4 => ("cancel", Command::CancelJob(self.rng.pick(&live)?.id), Expect::Any),
             5..=8 => {
@@ -498,7 +508,7 @@ impl Generator {
                 ("remove filler", Command::RemoveFiller(self.rng.pick(&fillers)?), Expect::Any)
             }
             _ => {
-                let id = rowen_state::FillerId(9_999);
+                let id = FillerId(9_999);
                 ("drain nothing", Command::DrainFiller(id), Expect::Refused(Code::NotFound))
             }
         })

@@ -1,6 +1,6 @@
 //! Checks goodput against the usage of jobs, and the monthly sums against the sums of the jobs.
 
-use rowen_state::{Cluster, Goodput};
+use rowen_state::{Cluster, scheduler::goodput::Goodput};
 
 pub(crate) fn adds_up(cluster: &Cluster) -> Result<(), String> {
     let (mut of_jobs, mut of_months) = (Goodput::default(), Goodput::default());

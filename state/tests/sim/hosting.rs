@@ -3,8 +3,14 @@
 use std::collections::BTreeMap;
 
 use rowen_state::{
-    BudgetPeriod, BuyerSpec, Cluster, Command, Entry, Hosting, Invoice, KeyChange, KeyId,
-    RateLimits, TokenCounts, TokenPrice, TokenRates, TokenReport, TokenUse, Trade, codec,
+    Cluster,
+    command::{Command, Entry},
+    commerce::{
+        Commerce,
+        hosting::{BudgetPeriod, Hosting, KeyChange, TokenReport, TokenUse},
+        market::{BuyerSpec, Invoice, RateLimits, TokenCounts, TokenPrice, TokenRates, Trade},
+    },
+    model::{KeyId, codec},
 };
 
 use crate::rng::Rng;
@@ -136,12 +142,12 @@ fn check(seed: u64) -> usize {
         if apply(&mut cluster, now_ms, command.clone().into()) {
             model.accept(&command, now_ms);
         } else {
-            assert_eq!(cluster.market(), before.market(), "seed {seed}");
-            assert!(cluster.keys().values().eq(before.keys().values()), "seed {seed}");
+            assert_eq!(cluster.commerce().market(), before.market(), "seed {seed}");
+            assert!(cluster.commerce().keys().values().eq(before.keys().values()), "seed {seed}");
         }
-        let differs = |id: &KeyId| cluster.keys().get(*id) != before.keys().get(*id);
+        let differs = |id: &KeyId| cluster.commerce().keys().get(*id) != before.keys().get(*id);
         let changed: Vec<KeyId> = (0..=80).map(KeyId).filter(differs).collect();
-        assert_eq!(cluster.keys().changed_since(before.keys()), changed, "seed {seed}");
+        assert_eq!(cluster.commerce().keys().changed_since(before.keys()), changed, "seed {seed}");
         if step % 8 == 7 {
             assert_eq!(cluster.verify(), [], "seed {seed}");
             cluster = Cluster::from_snapshot(&cluster.to_snapshot().expect("writable"))
@@ -160,13 +166,17 @@ fn check_invoices(
 ) {
     let mut owed: BTreeMap<&str, u128> = BTreeMap::new();
     for (month @ (tenant, from_ms), picos) in &model.billed {
-        let invoice = cluster
-            .invoice(cluster.buyer_named(tenant).expect("a buyer").id, *from_ms, &|_, _| None)
-            .expect("no segments");
+        let invoice = Commerce::invoice(
+            cluster,
+            cluster.commerce().buyer_named(tenant).expect("a buyer").id,
+            *from_ms,
+            &|_, _| None,
+        )
+        .expect("no segments");
         let charges = invoice.rows.iter().filter_map(|row| row.tokens.as_ref());
         let exact: u128 = charges.map(|one| u128::from(one.count * one.million_micros)).sum();
         assert_eq!(exact, *picos, "seed {seed}");
-        let earned = cluster.charges(Some(tenant), *from_ms)[0].1.total_micros();
+        let earned = Commerce::charges(cluster, Some(tenant), *from_ms)[0].1.total_micros();
         assert!(
             earned.abs_diff(invoice.total_micros()) <= invoice.rows.len() as u128,
             "seed {seed}"
@@ -182,7 +192,7 @@ fn check_invoices(
             );
         }
     }
-    for buyer in cluster.buyers().values() {
+    for buyer in cluster.commerce().buyers().values() {
         let picos = owed.get(buyer.spec.tenant.as_str()).unwrap_or(&0);
         assert_eq!(buyer.owes_micros(), (picos / 1_000_000) as i128, "seed {seed}");
     }

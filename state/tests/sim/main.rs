@@ -16,7 +16,10 @@ mod tasks;
 use checks::Memory;
 use coverage::Coverage;
 use generator::{Generator, Step};
-use rowen_state::{Cluster, Outcome, check_audit, codec};
+use rowen_state::{
+    Cluster,
+    model::{Outcome, READS_VERSION, check_audit, codec},
+};
 
 /// The default number of sequences. `.ci/long` sets `ROWEN_SEQUENCES` and `ROWEN_FIRST_SEQUENCE` to run others.
 const SEQUENCES: u64 = 1_000;
@@ -162,7 +165,7 @@ struct Log {
 }
 
 fn run(seed: u64, coverage: &mut Coverage) -> Result<(), String> {
-    let log = record(seed, codec::READS_VERSION, coverage)?;
+    let log = record(seed, READS_VERSION, coverage)?;
     let mut replayed = Cluster::new(1);
     replay(&mut replayed, &log.steps)?;
     same_hash("replay", replayed.state_hash(), log.hash)?;

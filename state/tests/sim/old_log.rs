@@ -13,8 +13,9 @@
 use std::{fs, path::PathBuf};
 
 use rowen_state::{
-    Cluster, Command, Entry, ReplicaId,
-    codec::{self, READS_VERSION, RELEASED_VERSION},
+    Cluster,
+    command::{Command, Entry},
+    model::{READS_VERSION, RELEASED_VERSION, ReplicaId, codec},
 };
 
 use crate::coverage::Coverage;

@@ -4,8 +4,17 @@
 use std::collections::BTreeMap;
 
 use rowen_state::{
-    AllocationId, Cluster, Decision, FillerId, FillerState, GpuMask, GpuSlot, Job, JobId, JobState,
-    Node, NodeId, Owner, Place, Plan, Resources, Revision, Sharer, Sharers, Start, Wait, Why,
+    Cluster,
+    model::{
+        AllocationId, FillerId, GpuMask, JobId, NodeId, Place,
+        reasons::{Start, Wait, Why},
+    },
+    scheduler::{
+        fillers::{FillerState, Revision},
+        jobs::{Job, JobState, Resources},
+        nodes::{GpuSlot, Node, Owner, Sharer, Sharers},
+        plans::{Decision, Plan},
+    },
 };
 use rowen_topology::Level;
 

@@ -1,8 +1,12 @@
 //! Generates random fabrics, jobs and fillers, both valid and invalid.
 
 use rowen_state::{
-    Cluster, FillerSpec, Group, GuaranteedShape, JobOrder, JobSpec, NodeFilter, Packing, Probe,
-    QueueSpec, Quota, ReservationSpec, Resources, Shape, Spread,
+    Cluster,
+    model::GuaranteedShape,
+    scheduler::{
+        jobs::{FillerSpec, Group, JobSpec, NodeFilter, Packing, Probe, Resources, Shape, Spread},
+        queues::{JobOrder, QueueSpec, Quota, ReservationSpec},
+    },
 };
 use rowen_topology::{FabricRecord, Level, drawing};
 

@@ -1,6 +1,6 @@
 //! Generates the task reports that agents would send in the current state.
 
-use rowen_state::{AllocationId, Cluster, TaskReport};
+use rowen_state::{Cluster, model::AllocationId, scheduler::nodes::TaskReport};
 
 /// A report for each live task, as its agent would make it now.
 pub(crate) fn live_tasks(cluster: &Cluster) -> Vec<TaskReport> {

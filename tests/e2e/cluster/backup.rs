@@ -3,7 +3,7 @@
 use std::fs;
 
 use nix::sys::signal::Signal;
-use rowen_state::codec::READS_VERSION;
+use rowen_state::model::READS_VERSION;
 use serde_json::{Value, json};
 
 use super::group::Group;

@@ -3,16 +3,16 @@
 //! The recorded directories of `released.rs` have one replica each, because Raft stores the addresses of its members.
 //! These tests therefore write their own logs, in the format of cluster version 2.
 
-use std::fs;
-use std::path::Path;
-use std::process::Command as Program;
-use std::time::Duration;
+use std::{fs, path::Path, process::Command as Program, time::Duration};
 
 use nix::sys::signal::Signal;
 use rowen_raft::{RaftMember, Replica, ReplicaConfig, ReplicaId};
 use rowen_server::{Answer, SimulatedStateMachine};
-use rowen_state::codec::{self, READS_VERSION};
-use rowen_state::{Command, Entry, QueueSpec};
+use rowen_state::{
+    command::{Command, Entry},
+    model::{READS_VERSION, codec},
+    scheduler::queues::QueueSpec,
+};
 use serde_json::{Value, json};
 use tokio::runtime::Runtime;
 use tonic::transport::{Server, server::TcpIncoming};
@@ -121,7 +121,7 @@ async fn write_old_data(group: &Group) {
 
     commit(&replicas, Command::RaiseVersion { to: OLD_VERSION, asked: Vec::new() }).await;
     for RaftMember { id, addr } in members {
-        let id = Some(rowen_state::ReplicaId(id.0));
+        let id = Some(rowen_state::model::ReplicaId(id.0));
         commit(&replicas, Command::AdmitReplica { id, addr }).await;
     }
     let index = commit(&replicas, Command::SetQueue(QueueSpec::named("snapshot"))).await;

@@ -23,7 +23,7 @@ use std::process::{Command, Stdio};
 
 use lzma_rust2::XzReader;
 use nix::sys::signal::Signal;
-use rowen_state::codec::READS_VERSION;
+use rowen_state::model::READS_VERSION;
 use serde_json::{Value, json};
 
 use super::hosting::fixture::{connect, deploy, wait_ready};

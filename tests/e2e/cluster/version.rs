@@ -1,6 +1,6 @@
 //! Tests a new cluster's version and the timing settings that it stores.
 
-use rowen_state::codec::READS_VERSION;
+use rowen_state::model::READS_VERSION;
 use serde_json::json;
 
 use super::group::{Group, NODE_LEASE_MS};

@@ -4,7 +4,10 @@
 //! occur before any operation. The model applies such a transition when a response reveals it. The model ignores
 //! timestamps.
 
-use rowen_state::{Code, Duty, FillerId, FillerState, JobState};
+use rowen_state::{
+    model::{FillerId, reasons::Code},
+    scheduler::{fillers::FillerState, jobs::JobState, nodes::Duty},
+};
 
 use super::partition::Part;
 use crate::checks::history::{Answer, Op, Operation};

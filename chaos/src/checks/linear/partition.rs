@@ -5,7 +5,7 @@
 
 use std::{collections::BTreeMap, fmt};
 
-use rowen_state::{FillerId, JobId, NodeId};
+use rowen_state::model::{FillerId, JobId, NodeId};
 
 use super::Violation;
 use crate::checks::history::{Answer, Op, Operation};

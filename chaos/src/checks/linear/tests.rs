@@ -2,7 +2,10 @@
 //! histories with one altered response.
 
 use proptest::prelude::*;
-use rowen_state::{Code, Duty, FillerId, FillerState, JobId, JobState, NodeId};
+use rowen_state::{
+    model::{FillerId, JobId, NodeId, reasons::Code},
+    scheduler::{fillers::FillerState, jobs::JobState, nodes::Duty},
+};
 
 use super::{model, partition::Part, search, *};
 use crate::{

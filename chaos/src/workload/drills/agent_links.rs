@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use futures::StreamExt as _;
 use rowen_api::v1::StandbyMessage;
-use rowen_state::Liveness;
+use rowen_state::scheduler::nodes::Liveness;
 use tokio::{sync::mpsc, task::AbortHandle};
 
 use crate::{

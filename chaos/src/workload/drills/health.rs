@@ -1,6 +1,12 @@
 //! Drills for health checks and repairs.
 
-use rowen_state::{Care, Command, Duty, NodeLimit};
+use rowen_state::{
+    command::Command,
+    scheduler::{
+        care::{Care, NodeLimit},
+        nodes::Duty,
+    },
+};
 
 use crate::{
     checks::invariant::Invariant,

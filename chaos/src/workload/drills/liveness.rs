@@ -5,7 +5,7 @@
 
 use std::time::Duration;
 
-use rowen_state::{Command, JobId};
+use rowen_state::{command::Command, model::JobId};
 
 use super::POLL_MS;
 use crate::{

@@ -1,6 +1,6 @@
 //! Drills in which a node under a gang is cut off or reboots.
 
-use rowen_state::{JobSpec, JobState};
+use rowen_state::scheduler::jobs::{JobSpec, JobState};
 
 use super::{START_MS, TIMEOUT_MS};
 use crate::{

@@ -2,7 +2,11 @@
 
 use futures::StreamExt as _;
 use rowen_api::v1::{self, agent_message, server_message};
-use rowen_state::{Admits, Care, Command, JoinToken, Joining, SecretHash, Vouching};
+use rowen_state::{
+    access::{Admits, JoinToken, Joining, SecretHash},
+    command::Command,
+    scheduler::{care::Care, nodes::Vouching},
+};
 
 use super::{START_MS, TIMEOUT_MS};
 use crate::{

@@ -1,6 +1,9 @@
 //! The drill in which a whole site is cut off.
 
-use rowen_state::{Command, SiteRules, Vouching};
+use rowen_state::{
+    command::Command,
+    scheduler::{nodes::Vouching, sites::SiteRules},
+};
 
 use super::TIMEOUT_MS;
 use crate::{

@@ -2,7 +2,7 @@
 
 use rowen_agent::core::{Phase, TaskKey};
 use rowen_api::v1;
-use rowen_state::Owner;
+use rowen_state::scheduler::nodes::Owner;
 
 use super::Machine;
 use crate::world::{message::DesiredTask, rng::Rng, setup::HANGS};

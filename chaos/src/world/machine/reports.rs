@@ -3,7 +3,10 @@
 use std::collections::BTreeMap;
 
 use rowen_agent::core::{Phase, Task, TaskKey};
-use rowen_state::{AllocationId, Epoch, InstanceReport, NodeId, TaskPhase, TaskReport};
+use rowen_state::{
+    model::{AllocationId, Epoch, NodeId},
+    scheduler::nodes::{InstanceReport, TaskPhase, TaskReport},
+};
 
 use super::{Agent, Disk, Shim};
 

@@ -5,7 +5,7 @@ use rowen_agent::{
     cause::StopKind,
     core::{LAUNCH_FAILED, Ordinal, Phase, StopAt, Task, TaskKey, Wanted},
 };
-use rowen_state::Owner;
+use rowen_state::scheduler::nodes::Owner;
 
 use super::{Machine, Shim};
 use crate::{

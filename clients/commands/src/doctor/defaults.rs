@@ -2,7 +2,7 @@
 
 use rowen_api::v1::ClusterStatus;
 use rowen_spec::duration_text;
-use rowen_state::ClusterDefaults;
+use rowen_state::scheduler::defaults::ClusterDefaults;
 
 use super::finding::{Check, Finding};
 

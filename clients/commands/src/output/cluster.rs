@@ -1,6 +1,6 @@
 //! Formats the status of the control plane replicas.
 
-use rowen_state::codec::SERVED_VERSION;
+use rowen_state::model::SERVED_VERSION;
 use rowen_terminal::Printable;
 use rowen_views::{ClusterView, ReplicaView};
 

@@ -10,7 +10,7 @@ use anyhow::{Context as _, ensure};
 use clap::Subcommand;
 use rowen_api::v1::ReadAuditRequest;
 use rowen_client::CallError;
-use rowen_state::{AuditLine, check_audit};
+use rowen_state::model::{AuditLine, check_audit};
 use rowen_terminal::{Exact, Printable, note};
 use rowen_views::AuditVerifiedView;
 

@@ -1,9 +1,11 @@
 //! `cluster backup` and `cluster restore`.
 
-use std::fs::{self, File};
-use std::io::Write as _;
-use std::path::{Path, PathBuf};
-use std::time::Duration;
+use std::{
+    fs::{self, File},
+    io::Write as _,
+    path::{Path, PathBuf},
+    time::Duration,
+};
 
 use anyhow::Context as _;
 use clap::Args;
@@ -14,13 +16,13 @@ use rowen_server::{Passphrase, Restore, backup::BackupError};
 use rowen_terminal::note;
 use rowen_views::BackupView;
 
-use super::file::read_checked;
-use super::serve::ServeArgs;
-use super::session::Session;
-use crate::exit::{Outcome, UsageError};
-use crate::global::GlobalArgs;
-use crate::output::{Output, words};
-use crate::{guard, moment};
+use super::{file::read_checked, serve::ServeArgs, session::Session};
+use crate::{
+    exit::{Outcome, UsageError},
+    global::GlobalArgs,
+    guard, moment,
+    output::{Output, words},
+};
 
 /// `cluster backup`.
 #[derive(Debug, Args)]
@@ -85,7 +87,7 @@ pub(super) fn restore(
     guard::review_local(global.guard, Output::new(global.output), || {
         let state = restore.state();
         let (index, time) = (state.applied(), moment::both(state.now_ms()));
-        let sold = (!state.market().prices.is_empty()).then(|| {
+        let sold = (!state.commerce().market().prices.is_empty()).then(|| {
             "stop the fillers on the unleased nodes that were for sale, and keep those nodes out of service until \
              `rowen market open` has wiped them"
                 .to_owned()
@@ -99,7 +101,7 @@ pub(super) fn restore(
                 .to_owned(),
             "stop the old replicas that reach the restored cluster".to_owned(),
         ];
-        let teams = state.buyers().values().next().map(|_| {
+        let teams = state.commerce().buyers().values().next().map(|_| {
             "undo the buyers' later changes to their members and privacy; check both before you confirm API keys"
                 .to_owned()
         });

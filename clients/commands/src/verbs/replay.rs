@@ -5,7 +5,7 @@ use std::process::ExitCode;
 
 use clap::Args;
 use rowen_server::Replay;
-use rowen_state::JobId;
+use rowen_state::model::JobId;
 use rowen_terminal::Printable;
 use rowen_views::{JobEventView, ReasonView, ReplayView};
 

@@ -7,7 +7,7 @@ use clap::Subcommand;
 use crossterm::event::{self, Event, KeyCode, KeyEvent, KeyModifiers};
 use crossterm::terminal::{disable_raw_mode, enable_raw_mode};
 use rowen_api::v1::{ListSecretsRequest, RemoveSecretRequest, Secret, SetSecretRequest};
-use rowen_state::SECRET_BYTES;
+use rowen_state::scheduler::secrets::SECRET_BYTES;
 use rowen_terminal::note;
 use rowen_views::{SecretChangedView, SecretRemovedView};
 
@@ -50,7 +50,7 @@ pub(crate) enum SecretVerb {
 pub(super) async fn run(session: &mut Session, verb: SecretVerb) -> Outcome {
     match verb {
         SecretVerb::Set { name } => {
-            rowen_state::check_secret_name("name", &name)?;
+            rowen_state::scheduler::secrets::check_secret_name("name", &name)?;
             ensure!(
                 session.client.is_private(),
                 "secrets are sent only over TLS or to this machine; add --tls"

@@ -46,7 +46,7 @@ fn change(line: &str) -> Result<QueueChange> {
 
 #[cfg(test)]
 mod tests {
-    use rowen_state::QueueSpec;
+    use rowen_state::scheduler::queues::QueueSpec;
 
     use super::*;
 

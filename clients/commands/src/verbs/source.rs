@@ -11,6 +11,7 @@ use rowen_api::v1::JobSpec;
 use rowen_client::{Client, Contexts};
 use rowen_slurm::OWN_CLUSTER_NAMES;
 use rowen_spec::{Flags, JobFile, Source};
+use rowen_state::model::Feature;
 use rowen_terminal::{ClusterArgs, note};
 use serde_json::Value;
 
@@ -252,7 +253,7 @@ pub(super) async fn spec(session: &mut Session, args: &JobSource) -> anyhow::Res
     }
     let mut spec = JobFile::spec(&source, &std::env::current_dir()?)?;
     if spec.share_logs {
-        require(client, rowen_state::Feature::SharedLogs, "share_logs").await?;
+        require(client, Feature::SharedLogs, "share_logs").await?;
     }
     rowen_spec::review(&source, &spec).iter().for_each(note);
     spec.environment = environment(args, &source);
@@ -274,11 +275,7 @@ fn check_cluster(cluster: &ClusterArgs, source: &Source) -> anyhow::Result<()> {
 }
 
 /// For 0.6.0: fails if the cluster lacks the feature that `setting` needs. Its replicas would ignore the setting.
-async fn require(
-    client: &mut Client,
-    feature: rowen_state::Feature,
-    setting: &str,
-) -> anyhow::Result<()> {
+async fn require(client: &mut Client, feature: Feature, setting: &str) -> anyhow::Result<()> {
     let queues = vec!["default".into()];
     let request = rowen_api::v1::DescribeQueuesRequest { queues, ..Default::default() };
     let cluster = client.describe_queues(request).await?;

@@ -3,7 +3,7 @@
 use std::str::FromStr;
 
 use rowen_api::v1::{JobLimit, QueueLimits, UserLimits};
-use rowen_state::{LimitKind, LimitPeriod};
+use rowen_state::model::{FieldError, LimitKind, LimitPeriod};
 
 use super::value::text_value;
 use crate::arguments::is_no_limit;
@@ -48,7 +48,7 @@ impl FromStr for UserChange {
         let one = |item: &str| {
             let (name, value) = item.split_once('=').ok_or_else(wrong)?;
             let kind: LimitKind =
-                name.trim().parse().map_err(|error: rowen_state::FieldError| error.to_string())?;
+                name.trim().parse().map_err(|error: FieldError| error.to_string())?;
             Ok((kind, (value.trim() != INHERIT).then(|| limit(kind, value)).transpose()?))
         };
         Ok(UserChange { user, limits: list.split(',').map(one).collect::<Result<_, String>>()? })

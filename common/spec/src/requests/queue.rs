@@ -4,12 +4,20 @@ use std::ops::RangeInclusive;
 
 use clap::Args;
 use rowen_api::v1;
-use rowen_state::LimitKind::{Budget, JobGpus, JobNodes, Running, Submitted};
+use rowen_state::{
+    model::{
+        FieldError,
+        LimitKind::{Budget, JobGpus, JobNodes, Running, Submitted},
+    },
+    scheduler::queues::JobOrder,
+};
 use schemars::JsonSchema;
 use serde::Deserialize;
 
-use super::job_limits::{self, Borrows, ForUser, GpuBudget};
-use super::value::{Setting, Shape, Span, cleared, gpus, ms, text_value, without_defaults};
+use super::{
+    job_limits::{self, Borrows, ForUser, GpuBudget},
+    value::{Setting, Shape, Span, cleared, gpus, ms, text_value, without_defaults},
+};
 use crate::units::{Size, WORKER_MIB};
 
 const POLICY: &str = "Limits and defaults for jobs";
@@ -456,8 +464,8 @@ fn memory_mib(text: &str, plausible_mib: RangeInclusive<u64>) -> Result<u64, Str
     size.missing_unit(plausible_mib).map_or(Ok(size.bytes >> 20), Err)
 }
 
-fn order(text: &str) -> Result<String, rowen_state::FieldError> {
-    Ok(text.parse::<rowen_state::JobOrder>()?.as_str().to_owned())
+fn order(text: &str) -> Result<String, FieldError> {
+    Ok(text.parse::<JobOrder>()?.as_str().to_owned())
 }
 
 fn cpus(text: &str) -> Result<Setting<u32>, String> {

@@ -2,6 +2,10 @@
 
 use clap::Args;
 use rowen_api::v1;
+use rowen_state::{
+    access::{Role, Token},
+    model::FieldError,
+};
 use schemars::JsonSchema;
 use serde::Deserialize;
 use sha2::{Digest as _, Sha256};
@@ -59,7 +63,7 @@ impl TokenRequest {
 /// The request that invites a buyer for a week. `code` must start with [`rowen_api::INVITATION_PREFIX`].
 pub fn invitation(tenant: &str, code: &str, request: Option<v1::RequestId>) -> v1::AddTokenRequest {
     let hash = Sha256::digest(rowen_api::invitation_secret(code));
-    let prefix = rowen_state::Token::invitation_prefix(tenant);
+    let prefix = Token::invitation_prefix(tenant);
     let name = format!("{prefix}{:02x}{:02x}{:02x}", hash[0], hash[1], hash[2]);
     v1::AddTokenRequest {
         request,
@@ -121,6 +125,6 @@ impl JoinTokenRequest {
     }
 }
 
-fn role(text: &str) -> Result<String, rowen_state::FieldError> {
-    Ok(text.parse::<rowen_state::Role>()?.as_str().to_owned())
+fn role(text: &str) -> Result<String, FieldError> {
+    Ok(text.parse::<Role>()?.as_str().to_owned())
 }

@@ -3,6 +3,7 @@
 use std::{fmt::Display, str::FromStr};
 
 use rowen_api::v1;
+use rowen_state::model::LeaseKind;
 use schemars::JsonSchema;
 use serde::{Deserialize, Deserializer};
 
@@ -107,7 +108,7 @@ pub(super) fn rate(text: &str) -> Result<Setting<u64>, String> {
 }
 
 pub(super) fn lease_kind(text: &str) -> Result<String, String> {
-    let kind = text.parse::<rowen_state::LeaseKind>();
+    let kind = text.parse::<LeaseKind>();
     kind.map(|kind| kind.as_str().to_owned()).map_err(|error| error.to_string())
 }
 

@@ -2,7 +2,7 @@
 
 use rowen_api::v1::{DescribeQueuesRequest, DescribeQueuesResponse, NodeClass, QueueNodes};
 use rowen_convert::expand_names;
-use rowen_state::MAX_ROLES;
+use rowen_state::scheduler::roles::MAX_ROLES;
 
 use super::{
     features::{self, Selection},

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use nix::sys::signal::Signal;
 use rowen_api::v1::DescribeQueuesResponse;
 use rowen_convert::expand_names;
-use rowen_state::{JobSpec, LEASED_QUEUE, MAX_ROLES};
+use rowen_state::scheduler::{claims::LEASED_QUEUE, jobs::JobSpec, roles::MAX_ROLES};
 use serde_json::{Map, Value, json};
 
 use super::{
@@ -475,7 +475,11 @@ impl Reader<'_> {
         if self.request.is_batch
             && let Some(nice) = self.options.read("nice", nice)?
         {
-            self.put("priority", "nice", PRIORITY - rowen_state::nice_penalty(nice));
+            self.put(
+                "priority",
+                "nice",
+                PRIORITY - rowen_state::scheduler::jobs::nice_penalty(nice),
+            );
             self.asked.attributes.insert("nice".into(), nice.to_string());
         }
         Ok(())

@@ -3,7 +3,9 @@
 use std::collections::BTreeSet;
 
 use rowen_api::v1::{DescribeQueuesResponse, JobSpec};
-use rowen_state::{MAIL_ONLY, MAIL_USER, MailTypes, RunOptions, is_recipient_list};
+use rowen_state::scheduler::jobs::{
+    MAIL_ONLY, MAIL_USER, MailTypes, RunOptions, is_recipient_list,
+};
 
 use super::{attributes::Attributes, options::Options};
 use crate::Problem;

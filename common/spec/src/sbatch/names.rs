@@ -1,11 +1,13 @@
 //! Converts a site's names to names that Rowen accepts.
 
+use rowen_state::scheduler::claims::LEASED_QUEUE;
+
 const MAX_NAME_CHARS: usize = 63;
 
 /// The name of the queue, tenant or reservation that stands for a Slurm name. For example, `abc@H100` becomes `abc-h100`.
 pub fn site_name(name: &str) -> String {
     match name {
-        rowen_state::LEASED_QUEUE => name.to_owned(),
+        LEASED_QUEUE => name.to_owned(),
         _ => replace_others(&name.to_ascii_lowercase(), "._-"),
     }
 }

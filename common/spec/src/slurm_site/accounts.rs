@@ -6,7 +6,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use rowen_state::{LEASED_QUEUE, QueuePolicy};
+use rowen_state::scheduler::{claims::LEASED_QUEUE, queues::QueuePolicy};
 
 use super::{
     associations::Associations,

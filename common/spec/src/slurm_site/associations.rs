@@ -5,7 +5,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use rowen_state::{LimitKind, LimitPeriod, LimitSet, MAX_LIMITED_USERS};
+use rowen_state::{
+    model::{LimitKind, LimitPeriod},
+    scheduler::limits::{LimitSet, MAX_LIMITED_USERS},
+};
 
 use super::{
     dump::{Dump, ROOT},

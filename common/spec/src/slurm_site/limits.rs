@@ -1,6 +1,9 @@
 //! Converts the limits of Slurm's associations and QOS on the number, size and GPU time of jobs.
 
-use rowen_state::{Limit, LimitKind, LimitPeriod, LimitSet, QueueLimits};
+use rowen_state::{
+    model::{LimitKind, LimitPeriod},
+    scheduler::limits::{Limit, LimitSet, QueueLimits},
+};
 
 use super::entry::Entry;
 use crate::FileError;

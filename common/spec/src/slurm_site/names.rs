@@ -1,6 +1,6 @@
 //! Converts the names of Slurm partitions and accounts to queue names, tenant names and node labels.
 
-use rowen_state::QueueSpec;
+use rowen_state::scheduler::queues::QueueSpec;
 
 use super::entry::Entry;
 use crate::{FileError, sbatch::site_name};

@@ -6,7 +6,7 @@ use std::{
     path::Path,
 };
 
-use rowen_state::LEASED_QUEUE;
+use rowen_state::scheduler::claims::LEASED_QUEUE;
 use rowen_topology::NodeRecord;
 
 use super::{

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use rowen_state::QueuePolicy;
+use rowen_state::scheduler::queues::QueuePolicy;
 
 use super::{entry::Entry, findings::Findings, names};
 use crate::{FileError, duration_text, sbatch::values};

@@ -2,7 +2,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use rowen_state::{Limit, LimitKind, LimitSet, QueueLimits, QueuePolicy};
+use rowen_state::{
+    model::LimitKind,
+    scheduler::{
+        limits::{Limit, LimitSet, QueueLimits},
+        queues::QueuePolicy,
+    },
+};
 
 use super::{limits::Limits, policy};
 

@@ -4,6 +4,7 @@ use std::io;
 
 use expect_test::{Expect, expect};
 use proptest::{prelude::*, test_runner::RngSeed};
+use rowen_state::scheduler::queues::QueueSpec;
 
 use super::*;
 
@@ -331,12 +332,9 @@ fn limits_resolve_as_in_slurm() {
         User - 'bob':GrpJobs=9:GrpTRES=gres/gpu=4:GrpTRESMins=gres/gpu=600:MaxTRESPerJob=mem=5
         User - 'eve':Partition='gpu':MaxJobs=1";
     for queue in convert(&[("slurm.conf", conf), ("dump", dump)], &[]).unwrap().queues {
-        rowen_state::QueueSpec {
-            limits: std::sync::Arc::new(queue.limits).into(),
-            ..rowen_state::QueueSpec::named("q")
-        }
-        .validate()
-        .unwrap();
+        QueueSpec { limits: std::sync::Arc::new(queue.limits).into(), ..QueueSpec::named("q") }
+            .validate()
+            .unwrap();
     }
     check(
         &[("slurm.conf", conf), ("dump", dump)],

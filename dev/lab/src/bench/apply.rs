@@ -13,7 +13,10 @@ use clap::ValueEnum;
 use rowen_experiment::{Check, Figure, Report};
 use rowen_server::{Core, Planner};
 
-use rowen_state::{Command, Entry, Replan, codec};
+use rowen_state::{
+    command::{Command, Entry},
+    model::{Replan, codec},
+};
 
 use super::common::Common;
 use super::placement::world::{NODE_GPUS, fabric, gang};

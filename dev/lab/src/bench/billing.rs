@@ -8,8 +8,14 @@ use anyhow::{Context, Result, anyhow};
 use rowen_experiment::{Check, Figure, Report};
 use rowen_server::Core;
 use rowen_state::{
-    BudgetPeriod, BuyerSpec, Command, Entry, HOUR_MS, Hosting, KeyChange, KeyId, REPORT_LINES,
-    TokenCounts, TokenPrice, TokenRates, TokenReport, TokenUse, Trade,
+    command::{Command, Entry},
+    commerce::{
+        Commerce,
+        hosting::{BudgetPeriod, Hosting, KeyChange, REPORT_LINES, TokenReport, TokenUse},
+        market::{BuyerSpec, TokenCounts, TokenPrice, TokenRates, Trade},
+    },
+    model::KeyId,
+    scheduler::accounting::HOUR_MS,
 };
 
 use super::common::Common;
@@ -119,11 +125,11 @@ impl Seller {
             Some(self.store.get(&first)?.get(range)?.to_vec())
         };
         let mut total = 0;
-        for (buyer, _) in cluster.buyers().iter() {
+        for (buyer, _) in cluster.commerce().buyers().iter() {
             let mut from_ms = BudgetPeriod::Month.start_ms(START_MS);
             while from_ms <= cluster.now_ms() {
-                let invoice =
-                    cluster.invoice(buyer, from_ms, &read).context("an invoice failed")?;
+                let invoice = Commerce::invoice(cluster, buyer, from_ms, &read)
+                    .context("an invoice failed")?;
                 total += invoice.total_micros();
                 from_ms = invoice.to_ms;
             }

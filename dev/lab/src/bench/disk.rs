@@ -23,7 +23,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result};
 use rowen_experiment::{Check, Figure, Report, percentile};
 use rowen_raft::{RaftMember, Replica, ReplicaConfig, ReplicaId};
-use rowen_state::{Cluster, JobId};
+use rowen_state::{Cluster, model::JobId};
 use rowen_terminal::note;
 
 use self::traffic::{Machine, Pace, Traffic};

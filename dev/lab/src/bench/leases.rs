@@ -8,8 +8,10 @@ use anyhow::{Context, Result, anyhow};
 use rowen_experiment::{Check, Figure, Report, percentile};
 use rowen_placement::{Begin, Inquiry, offers, plan, quote};
 use rowen_state::{
-    BuyerSpec, Command, GuaranteedShape, HOUR_MS, LeaseKind, Order, Price, Reply, Step, Trade,
-    Windows,
+    command::Command,
+    commerce::market::{BuyerSpec, Order, Price, Trade},
+    model::{GuaranteedShape, LeaseKind, Reply, Step},
+    scheduler::{accounting::HOUR_MS, queues::Windows},
 };
 use rowen_topology::{Level, NodePos};
 

@@ -14,7 +14,11 @@ use std::hint::black_box;
 
 use anyhow::{Result, ensure};
 use rowen_experiment::{Check, Figure, Report, percentile};
-use rowen_state::{Cluster, Decision, JobId, Plan};
+use rowen_state::{
+    Cluster,
+    model::JobId,
+    scheduler::plans::{Decision, Plan},
+};
 use rowen_terminal::note;
 
 use self::span::Spans;

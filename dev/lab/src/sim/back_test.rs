@@ -10,7 +10,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use rowen_experiment::{Line, Plot, Report, ReportMaker, percentile};
 use rowen_server::Core;
 use rowen_state::{
-    Cluster, Command, Entry, Job, JobId, JobState, NodeChange, QueueSpec, Reply, codec,
+    Cluster,
+    command::{Command, Entry},
+    model::{JobId, Reply, SERVED_VERSION, codec},
+    scheduler::{
+        jobs::{Job, JobState},
+        nodes::NodeChange,
+        queues::QueueSpec,
+    },
 };
 
 use crate::sim::{
@@ -123,7 +130,7 @@ fn at_first_entry(begin: &Core, entries: &[(u64, Entry)]) -> Core {
 
 /// Raises the version of an old cluster's state to the oldest one that the planner supports.
 fn upgraded(mut core: Core) -> Core {
-    for to in core.cluster().meta().version + 1..=codec::SERVED_VERSION {
+    for to in core.cluster().meta().version + 1..=SERVED_VERSION {
         let cluster = core.cluster();
         let (index, at_ms) = (cluster.applied() + 1, cluster.now_ms());
         let asked = cluster.replicas().iter().map(|(id, _)| id).collect();

@@ -4,7 +4,10 @@ use std::collections::BTreeSet;
 
 use rowen_placement::{Begin, Inquiry, offers, quote};
 use rowen_state::{
-    BuyerSpec, Command, GuaranteedShape, HOUR_MS, LeaseKind, Order, Price, Trade, Windows,
+    command::Command,
+    commerce::market::{BuyerSpec, Order, Price, Trade},
+    model::{GuaranteedShape, LeaseKind},
+    scheduler::{accounting::HOUR_MS, queues::Windows},
 };
 use rowen_topology::Level;
 

@@ -3,7 +3,7 @@
 //! By default, every change is followed by a cycle. A server instead handles all changes during one cycle together in
 //! the next one, and a long replay can do the same with a minimum interval.
 
-use rowen_state::Replan;
+use rowen_state::model::Replan;
 
 /// The limits on how often the planner runs.
 #[derive(Clone, Copy, Debug, Default)]

@@ -11,7 +11,11 @@ use std::{
 
 use anyhow::{Context as _, Result, ensure};
 use rowen_spec::{Format, JobFile, Source};
-use rowen_state::{Allocation, AllocationId, Command, JobId};
+use rowen_state::{
+    command::Command,
+    model::{AllocationId, JobId, NodeId},
+    scheduler::nodes::Allocation,
+};
 use rowen_topology::FabricRecord;
 use serde::Deserialize;
 use serde_json::{Value, json};
@@ -88,7 +92,7 @@ impl Driven {
         Ok(())
     }
 
-    fn node(&self, name: &str) -> Result<rowen_state::NodeId> {
+    fn node(&self, name: &str) -> Result<NodeId> {
         let node = self.world.cluster().node_named(name);
         node.map(|node| node.id).with_context(|| format!("the fabric has no node {name:?}"))
     }

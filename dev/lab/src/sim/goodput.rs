@@ -12,7 +12,16 @@ use anyhow::{Result, ensure};
 use clap::{Args, value_parser};
 use rowen_experiment::{Report, ReportMaker, side_by_side};
 use rowen_server::CHECKPOINT_WRITE_MS;
-use rowen_state::{Care, Command, Culprit, Goodput, HOUR_MS, JobSpec, NodeId, Policy, Resources};
+use rowen_state::{
+    command::Command,
+    model::NodeId,
+    scheduler::{
+        accounting::HOUR_MS,
+        care::{Care, Policy},
+        goodput::{Culprit, Goodput},
+        jobs::{JobSpec, Resources},
+    },
+};
 
 use self::{
     faults::Faults,

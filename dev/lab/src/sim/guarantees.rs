@@ -8,7 +8,14 @@
 use std::{collections::BTreeMap, num::NonZeroUsize, thread};
 
 use rowen_experiment::{Report, ReportMaker, side_by_side};
-use rowen_state::{Command, GuaranteedShape, JobSpec, QueueSpec, Quota};
+use rowen_state::{
+    command::Command,
+    model::GuaranteedShape,
+    scheduler::{
+        jobs::JobSpec,
+        queues::{QueueSpec, Quota},
+    },
+};
 use rowen_topology::Level;
 
 use crate::sim::{

@@ -25,7 +25,15 @@ use std::{
 };
 
 use rowen_experiment::{Line, Plot, Report, ReportMaker, percentile, side_by_side};
-use rowen_state::{Command, FillerSpec, InstanceGang, JobSpec, NodeId, Resources};
+use rowen_state::{
+    command::Command,
+    model::NodeId,
+    scheduler::{
+        fillers::InstanceGang,
+        jobs::{FillerSpec, JobSpec, Resources},
+        nodes::Allocation,
+    },
+};
 use rowen_topology::Level;
 
 use crate::sim::{
@@ -202,14 +210,14 @@ impl Play<'_> {
 fn gangs_percent(cluster: &rowen_state::Cluster) -> f64 {
     let used_ms = |least_workers| {
         let fillers = cluster.fillers().values().filter(|one| one.spec.workers() >= least_workers);
-        let running_us = |one: &rowen_state::Allocation| -> u128 {
+        let running_us = |one: &Allocation| -> u128 {
             one.tasks
                 .iter()
                 .filter(|task| !task.released)
                 .map(|task| one.task_us(task, cluster.now_ms()))
                 .sum()
         };
-        rowen_state::gpu_ms(
+        rowen_state::scheduler::queries::gpu_ms(
             fillers
                 .map(|one| one.gpu_us + cluster.instances_of(one).map(running_us).sum::<u128>())
                 .sum(),

@@ -3,7 +3,10 @@
 use std::collections::BTreeMap;
 
 use rowen_experiment::{Line, Plot, Report, ReportMaker, percentile};
-use rowen_state::{FillerSpec, Job, JobSpec, JobState, Resources};
+use rowen_state::scheduler::{
+    jobs::{FillerSpec, Job, JobSpec, JobState, Resources},
+    roles::{JobRole, Roles},
+};
 use rowen_topology::{FabricRecord, drawing};
 
 use crate::sim::{Pace, Progress, TraceJob, World, spans::Spans};
@@ -274,7 +277,7 @@ fn percent(part: u64, whole: u64) -> f64 {
 /// A job with one role, whose replicas are like `gang` and restart alone. It waits for a missing replica indefinitely.
 pub(crate) fn replicated(mut gang: JobSpec, replicas: std::ops::RangeInclusive<u32>) -> JobSpec {
     const YEAR_MS: u64 = 365 * 86_400_000;
-    let role = rowen_state::JobRole {
+    let role = JobRole {
         name: "train".into(),
         min: *replicas.start(),
         max: *replicas.end(),
@@ -285,7 +288,6 @@ pub(crate) fn replicated(mut gang: JobSpec, replicas: std::ops::RangeInclusive<u
         resources: gang.resources.clone(),
         ..Default::default()
     };
-    *gang.control.roles =
-        Some(rowen_state::Roles { all: vec![role], below_min_ms: YEAR_MS }.into());
+    *gang.control.roles = Some(Roles { all: vec![role], below_min_ms: YEAR_MS }.into());
     gang
 }

@@ -5,7 +5,7 @@
 
 use crate::sim::table::{Row, Table, TableError};
 
-/// The most GPUs of a node, as many as `rowen_state::GpuMask` holds.
+/// The most GPUs of a node, as many as `rowen_state::model::GpuMask` holds.
 const MAX_GPUS: u32 = 64;
 /// The most GPU models, as many as [`Single::models`] holds.
 const MAX_MODELS: usize = 64;

@@ -7,9 +7,22 @@ use rowen_experiment::Events;
 use rowen_placement::{MAX_DECISIONS, MAX_IDLE_MS, planned_starts};
 use rowen_server::{Answer, Core, Planner, desired_tasks};
 use rowen_state::{
-    AllocationId, Cluster, Command, Effect, Entry, Epoch, FillerSpec, GpuMask, Job, JobId, JobSpec,
-    Lease, LeasePhase, Liveness, NodeId, NodeReport, Obstacle, Owner, Refusal, Replan, Reply,
-    TaskPhase, TaskReport, Trade, Violation, Why, codec,
+    Cluster,
+    command::{Command, Entry},
+    commerce::{
+        Commerce,
+        market::{Lease, LeasePhase, Trade},
+    },
+    model::{
+        AllocationId, Effect, Epoch, GpuMask, JobId, NodeId, Replan, Reply, codec,
+        reasons::{Obstacle, Refusal, Why},
+    },
+    scheduler::{
+        care::Care,
+        jobs::{FillerSpec, Job, JobSpec},
+        nodes::{Liveness, NodeReport, Owner, TaskPhase, TaskReport},
+    },
+    verify::Violation,
 };
 use rowen_topology::FabricRecord;
 
@@ -486,7 +499,7 @@ impl World {
             Command::SetQueue(_)
                 | Command::Reserve(_)
                 | Command::Trade(_)
-                | Command::Care(rowen_state::Care::SetPolicy(_))
+                | Command::Care(Care::SetPolicy(_))
         );
         if let Err(refusal) = self.answer("operator", command)
             && must_be
@@ -512,7 +525,7 @@ impl World {
 
     fn hand(&mut self) {
         let mut due: BTreeMap<_, Vec<NodeId>> = BTreeMap::new();
-        for (lease, step, node) in self.cluster().awaited_steps() {
+        for (lease, step, node) in Commerce::awaited_steps(self.cluster()) {
             due.entry((lease, step)).or_default().push(node);
         }
         for ((lease, step), done) in due {
@@ -596,8 +609,8 @@ impl World {
         self.wake_planner(step.replan);
         let ends = |lease: &Lease| lease.phase == LeasePhase::Ending;
         if !self.hands
-            && (self.cluster().moving_nodes().next().is_some()
-                || self.cluster().spot_leases().any(ends))
+            && (Commerce::moving_nodes(self.cluster()).next().is_some()
+                || self.cluster().commerce().spot_leases().any(ends))
         {
             self.hands = true;
             self.events.add(self.now_ms + HAND_MS, Event::Hand);

@@ -3,7 +3,13 @@
 use rowen_experiment::Report;
 use rowen_lab::sim::{Pace, QueueChange, World, run_back_test, uniform_fabric};
 use rowen_server::Core;
-use rowen_state::{Command, Entry, JobOrder, JobSpec, QueueSpec, Resources, Submission};
+use rowen_state::{
+    command::{Command, Entry, Submission},
+    scheduler::{
+        jobs::{JobSpec, Resources},
+        queues::{JobOrder, QueueSpec},
+    },
+};
 
 /// It wants the whole node and says how long it needs.
 fn job(limit_ms: u64) -> JobSpec {

@@ -138,7 +138,7 @@ impl Shop {
     }
 
     fn buyer(&self) -> &Buyer {
-        self.world.cluster().buyer_named(TENANT).unwrap()
+        self.world.cluster().commerce().buyer_named(TENANT).unwrap()
     }
 
     fn pay(&mut self, micros: i64) {
@@ -175,7 +175,8 @@ impl Shop {
             }
             16..28 if self.purchase.is_none() => self.begin_purchase(10_000 + cents * 300),
             28 => {
-                let lease = self.world.cluster().leases().values().last().map(|lease| lease.id);
+                let lease =
+                    self.world.cluster().commerce().leases().values().last().map(|lease| lease.id);
                 lease.into_iter().for_each(|lease| self.trade(Trade::End { lease, waive: false }));
             }
             29..120 => {
@@ -194,7 +195,7 @@ impl Shop {
 
     fn begin_purchase(&mut self, ms: u64) {
         let view = self.world.cluster();
-        let open = view.leases().values().find(|lease| lease.phase == LeasePhase::Open);
+        let open = view.commerce().leases().values().find(|lease| lease.phase == LeasePhase::Open);
         let (trade, micros) = match open.filter(|_| ms % 600 == 100) {
             Some(lease) => {
                 let micros = ms * u64::from(lease.gpus) * GPU_HOUR_MICROS / HOUR_MS;
@@ -258,7 +259,7 @@ impl Shop {
                     index: view.applied(),
                     spendable_micros: (buyer.left_micros() - buyer.committed_micros()).max(0)
                         as u64,
-                    reported: view.reported(&format!("g{at}")),
+                    reported: view.commerce().reported(&format!("g{at}")),
                 };
                 self.gateways[at].receive(catalog);
             }
@@ -312,7 +313,7 @@ impl Shop {
         let (view, buyer) = (self.world.cluster(), self.buyer().clone());
         let mut left = buyer.left_micros() + i128::from(buyer.spending.accrued_micros);
         let mut is_idle = true;
-        for one in view.market().throughput.iter() {
+        for one in view.commerce().market().throughput.iter() {
             left -=
                 i128::from(view.now_ms().saturating_sub(one.billed_ms) * one.hour_micros / HOUR_MS);
             let minute = &mut self.allowance.fee_minute_micros;

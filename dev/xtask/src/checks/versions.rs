@@ -13,7 +13,7 @@ const SOURCES: [&str; 6] = [
 ];
 
 /// These files select a format by its number.
-const FORMATS: [&str; 2] = ["state/src/format/schema.rs", "state/src/format/stored.rs"];
+const FORMATS: [&str; 2] = ["state/src/past/schema.rs", "state/src/past/stored.rs"];
 
 /// Finds comparisons such as `version >= 3`, and matches on the version.
 pub(crate) fn check(repo: &Repo) -> Vec<String> {
@@ -33,7 +33,7 @@ fn comparisons(repo: &Repo) -> Vec<String> {
             compares(line) || (!is_format && line.contains("match ") && line.ends_with("version {"))
         };
         for (number, _) in (1..).zip(file.text.lines()).filter(|(_, line)| is_bare(line)) {
-            found.push(format!("{}:{number}: use a row of state/src/format/feature.rs", file.path));
+            found.push(format!("{}:{number}: use a row of state/src/model/feature.rs", file.path));
         }
     }
     found
@@ -56,14 +56,14 @@ mod tests {
     fn a_comparison_with_a_number_is_found() {
         let code = "if reads < version {}\nif version == needs {}\nif self.meta.version >= 3 {}\n";
         let found = comparisons(&repo(&[("state/src/a.rs", code), ("docs/a.md", code)]));
-        assert_eq!(found, ["state/src/a.rs:3: use a row of state/src/format/feature.rs"]);
+        assert_eq!(found, ["state/src/a.rs:3: use a row of state/src/model/feature.rs"]);
     }
 
     #[test]
     fn a_match_on_the_version_is_found_outside_the_formats() {
         let code = "match self.meta.version {\n";
         let found =
-            comparisons(&repo(&[("state/src/a.rs", code), ("state/src/format/stored.rs", code)]));
-        assert_eq!(found, ["state/src/a.rs:1: use a row of state/src/format/feature.rs"]);
+            comparisons(&repo(&[("state/src/a.rs", code), ("state/src/past/stored.rs", code)]));
+        assert_eq!(found, ["state/src/a.rs:1: use a row of state/src/model/feature.rs"]);
     }
 }

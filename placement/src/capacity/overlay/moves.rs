@@ -3,7 +3,10 @@
 
 use std::cell::OnceCell;
 
-use rowen_state::{AllocationId, GpuMask, Room};
+use rowen_state::{
+    model::{AllocationId, GpuMask},
+    scheduler::index::Room,
+};
 use rowen_topology::{Level, NodePos};
 
 use super::{Before, Gone, Moved, Overlay};

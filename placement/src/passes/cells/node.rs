@@ -3,7 +3,15 @@
 
 use std::{cmp::Reverse, collections::BTreeSet};
 
-use rowen_state::{AllocationId, Cluster, GpuMask, Host, JobId, Node, Owner, Reservation};
+use rowen_state::{
+    Cluster,
+    model::{AllocationId, GpuMask, JobId},
+    scheduler::{
+        index::Host,
+        nodes::{Node, Owner},
+        queues::Reservation,
+    },
+};
 
 use crate::{
     ask::Claim,

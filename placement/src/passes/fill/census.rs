@@ -4,7 +4,12 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use rowen_planted::{Bug, planted};
 use rowen_state::{
-    Allocation, AllocationId, Cluster, Filler, FillerId, Headcount, Revision, StopReason,
+    Cluster,
+    model::{AllocationId, FillerId},
+    scheduler::{
+        fillers::{Filler, Headcount, Revision},
+        nodes::{Allocation, StopReason},
+    },
 };
 
 pub(super) struct Census<'a> {
@@ -176,8 +181,8 @@ impl<'a> Census<'a> {
     pub(super) fn beyond_minimum(&mut self, filler: &'a Filler) -> (u32, u32) {
         let all = self.has(filler).all();
         // The value of 0 applies only to the spare instances.
-        let least = match self.view.spare_instances(filler).is_running {
-            true => self.view.demanded_instances(filler),
+        let least = match self.view.commerce().spare_instances(filler).is_running {
+            true => self.view.commerce().demanded_instances(filler),
             false => filler.min_instances(),
         };
         if least == 0 {

@@ -9,8 +9,17 @@ use std::{
 };
 
 use rowen_state::{
-    AllocationId, Cluster, Decision, Job, JobSpec, ModelGpus, Place, ReplicaDecision, RoleWhy,
-    ShedClass, Start, Wait, Why,
+    Cluster,
+    model::{
+        AllocationId, Place,
+        reasons::{RoleWhy, Start, Wait, Why},
+    },
+    scheduler::{
+        jobs::{Job, JobSpec},
+        plans::{Decision, ReplicaDecision},
+        power::ShedClass,
+        queues::ModelGpus,
+    },
 };
 
 use super::{Filling, waiting::Extras};

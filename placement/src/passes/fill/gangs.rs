@@ -8,7 +8,7 @@ use std::{
     collections::{BTreeMap, BTreeSet, BinaryHeap, VecDeque},
 };
 
-use rowen_state::{AllocationId, FillerId, GpuMask, Place};
+use rowen_state::model::{AllocationId, FillerId, GpuMask, Place};
 use rowen_topology::{Level, NodePos};
 
 use super::{

@@ -2,8 +2,13 @@
 
 use rowen_planted::{Bug, planted};
 use rowen_state::{
-    Allocation, Backoff, CachedFile, Cluster, Filler, GpuMask, InstanceGang, PowerCost, Revision,
-    WHOLE_MILLI,
+    Cluster,
+    model::GpuMask,
+    scheduler::{
+        fillers::{Backoff, CachedFile, Filler, InstanceGang, Revision},
+        nodes::{Allocation, WHOLE_MILLI},
+        power::PowerCost,
+    },
 };
 use rowen_topology::{Level, NodePos};
 
@@ -117,7 +122,7 @@ impl<'a> InstanceRequest<'a> {
             claim: draft.claim_of(spec, None),
             gang: *spec.serving.gang,
             stay,
-            reserved: draft.view.market().reserved_instances(filler),
+            reserved: draft.view.commerce().market().reserved_instances(filler),
             backoff,
             files,
         })
@@ -188,7 +193,7 @@ impl Residency {
     pub(super) fn is_kept_from_some(self, view: &Cluster) -> bool {
         let mut all = view.reservations().values();
         all.any(|one| one.keeps_empty(view.now_ms(), self.least_ms))
-            || view.has_promises()
+            || view.commerce().has_promises()
             || view.node_care().iter().any(|(node, _)| view.runs_idle_checks(node))
     }
 }

@@ -8,7 +8,15 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use rowen_planted::{Bug, planted};
-use rowen_state::{Allocation, AllocationId, Decision, Filler, GpuMask, Job, Revision, Stage};
+use rowen_state::{
+    model::{AllocationId, GpuMask},
+    scheduler::{
+        fillers::{Filler, Revision, Stage},
+        jobs::Job,
+        nodes::Allocation,
+        plans::Decision,
+    },
+};
 use rowen_topology::NodePos;
 
 use super::{
@@ -174,7 +182,7 @@ impl<'a> Filling<'_, 'a> {
             }
             let theirs = theirs.filter(|theirs| match who {
                 Victims::Cheaper => is_open && request.filler.outbids(theirs),
-                Victims::Spare => is_open && view.spare_instances(theirs).is_running,
+                Victims::Spare => is_open && view.commerce().spare_instances(theirs).is_running,
                 _ => {
                     let is_own = theirs.id == request.filler.id && who.has_own(theirs, one);
                     is_own && (is_open || one.service.guaranteed.is_some())

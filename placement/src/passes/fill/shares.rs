@@ -3,7 +3,10 @@
 //! Each instance uses the fullest shared GPU that fits it, or else a free GPU on the node with the fewest free GPUs.
 //! This keeps whole GPUs, nodes and blocks free.
 
-use rowen_state::{GpuMask, Place, WHOLE_MILLI};
+use rowen_state::{
+    model::{GpuMask, Place},
+    scheduler::nodes::WHOLE_MILLI,
+};
 use rowen_topology::NodePos;
 
 use super::nodes::{InstanceRequest, candidates};

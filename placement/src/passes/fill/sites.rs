@@ -1,6 +1,15 @@
 //! Starts the instances of an autoscaled filler in the sites that have its demand, and moves instances there.
 
-use rowen_state::{Allocation, Decision, Filler, Revision, SiteCounts, SiteTargets, Why};
+use rowen_state::{
+    commerce::Commerce,
+    model::reasons::Why,
+    scheduler::{
+        fillers::{Filler, Revision},
+        nodes::Allocation,
+        plans::Decision,
+        sites::{SiteCounts, SiteTargets},
+    },
+};
 
 use super::{
     Filling,
@@ -54,7 +63,7 @@ impl<'a> Filling<'_, 'a> {
         wanted: u32,
         counts: &mut SiteCounts<'a>,
     ) {
-        let reserved = SiteTargets::reserved(self.draft.view, filler);
+        let reserved = Commerce::reserved_sites(self.draft.view, filler);
         // A single site comes first, because its instances also count toward the wider targets.
         let (single, wider): (Vec<_>, Vec<_>) =
             targets.all.iter().partition(|target| target.sites.len() == 1);

@@ -6,7 +6,7 @@
 
 use std::{cmp::Reverse, collections::BTreeMap};
 
-use rowen_state::{Cluster, Filler};
+use rowen_state::{Cluster, scheduler::fillers::Filler};
 
 use super::{
     Filling, for_filler, main, may_outbid,
@@ -19,9 +19,10 @@ type Rank = (u128, Reverse<u64>);
 impl<'a> Filling<'_, 'a> {
     pub(super) fn start_spares(&mut self, mut fillers: Vec<&'a Filler>) {
         let view = self.draft.view;
-        let is_any_running = fillers.iter().any(|filler| view.spare_instances(filler).is_running);
+        let is_any_running =
+            fillers.iter().any(|filler| view.commerce().spare_instances(filler).is_running);
         fillers.retain(|filler| {
-            view.spare_instances(filler).instances > 0
+            view.commerce().spare_instances(filler).instances > 0
                 || (is_any_running && self.has_waiting_requests(filler))
         });
         let entry = |this: &Self, filler: &'a Filler| ((this.next_rank(filler), filler.id), filler);
@@ -78,18 +79,21 @@ impl<'a> Filling<'_, 'a> {
     /// Whether the last spare instance of `theirs` ranks after the next one of `filler`.
     pub(super) fn has_later_spare(&self, theirs: &Filler, filler: &Filler) -> bool {
         let (view, last) = (self.draft.view, self.spares(theirs).checked_sub(1));
-        view.spare_instances(theirs).is_running
+        view.commerce().spare_instances(theirs).is_running
             && last.is_some_and(|last| rank(view, theirs, last) > self.next_rank(filler))
     }
 
     /// Requests come before batches even if their filler has no value with which to outbid.
     fn has_waiting_requests(&self, filler: &Filler) -> bool {
         filler.wanted_instances().is_some()
-            && self.census.has(filler).all() < self.draft.view.demanded_instances(filler)
+            && self.census.has(filler).all() < self.draft.view.commerce().demanded_instances(filler)
     }
 
     fn spares(&self, filler: &Filler) -> u32 {
-        self.census.has(filler).all().saturating_sub(self.draft.view.demanded_instances(filler))
+        self.census
+            .has(filler)
+            .all()
+            .saturating_sub(self.draft.view.commerce().demanded_instances(filler))
     }
 
     fn next_rank(&self, filler: &Filler) -> Rank {
@@ -102,7 +106,7 @@ impl<'a> Filling<'_, 'a> {
 
 /// The rank of the spare instance that follows `before` others.
 fn rank(view: &Cluster, filler: &Filler, before: u32) -> Rank {
-    let (spec, value) = (filler.settings(), view.batches().usual_value_micros(filler));
+    let (spec, value) = (filler.settings(), view.commerce().batches().usual_value_micros(filler));
     let milli =
         u128::from(before) * u128::from(spec.instance_gpus() * spec.resources.taken_milli());
     ((milli << 64) / u128::from(value.max(1)), Reverse(value))

@@ -5,7 +5,7 @@ use std::{
     collections::{BTreeMap, BTreeSet},
 };
 
-use rowen_state::Job;
+use rowen_state::scheduler::jobs::Job;
 
 use crate::{ledger::Ledger, panics::Subject, queues::Queues};
 

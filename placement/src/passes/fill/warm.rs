@@ -3,7 +3,7 @@
 //! The limits that protect a valuable victim from a failing revision or a repeated eviction do not apply, because a
 //! filler would otherwise wait for GPUs that no other work needs.
 
-use rowen_state::Stage;
+use rowen_state::scheduler::fillers::Stage;
 
 use super::{
     Filling,

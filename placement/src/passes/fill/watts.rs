@@ -2,7 +2,15 @@
 //!
 //! As for GPUs, the state sets nothing aside. Each cycle withholds the watts of stopping work from the later fillers.
 
-use rowen_state::{Allocation, Filler, GpuMask, PowerLoad, Revision, ShedClass, SiteCounts};
+use rowen_state::{
+    model::GpuMask,
+    scheduler::{
+        fillers::{Filler, Revision},
+        nodes::Allocation,
+        power::{PowerLoad, ShedClass},
+        sites::SiteCounts,
+    },
+};
 use rowen_topology::NodePos;
 
 use super::{

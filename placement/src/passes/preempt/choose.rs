@@ -9,7 +9,7 @@ use std::{
     collections::{BTreeMap, BTreeSet, BinaryHeap, btree_map::Entry},
 };
 
-use rowen_state::AllocationId;
+use rowen_state::model::AllocationId;
 use rowen_topology::{DomainId, NodePos};
 
 use super::{gangs::GangVictims, search::Search};

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeSet;
 
-use rowen_state::AllocationId;
+use rowen_state::model::AllocationId;
 use rowen_topology::{DomainId, NodePos};
 
 use super::search::Search;

@@ -1,6 +1,12 @@
 //! A running gang that is a candidate for preemption or a move, and the work that it would lose.
 
-use rowen_state::{Allocation, Cluster, Job, RESUME_MS};
+use rowen_state::{
+    Cluster,
+    scheduler::{
+        jobs::{Job, RESUME_MS},
+        nodes::Allocation,
+    },
+};
 
 /// A running gang.
 #[derive(Clone, Copy)]

@@ -2,7 +2,14 @@
 
 use std::{cmp::Reverse, collections::BTreeMap};
 
-use rowen_state::{GivenBack, Job, JobSpec, QueueId};
+use rowen_state::{
+    commerce::Commerce,
+    model::QueueId,
+    scheduler::{
+        jobs::{Job, JobSpec},
+        queues::GivenBack,
+    },
+};
 
 use super::Gang;
 use crate::{ask::Candidate, capacity::occupant, ledger::Ledger};
@@ -24,7 +31,7 @@ pub(super) fn outranked<'a>(
 ) -> Vec<Gang<'a>> {
     let (view, spec, remaining) = (ledger.view, candidate.spec, &ledger.remaining);
     let preempts = view.queue_named(&spec.queue).is_some_and(|own| own.spec.preempts);
-    let outranks_hourly = view.outranks_hourly_jobs(spec);
+    let outranks_hourly = Commerce::outranks_hourly_jobs(view, spec);
     let yields = |gang: &Gang<'_>| {
         gang.allocation.is_over_budget()
             || (outranks_hourly && gang.allocation.service.billed_to.is_some())

@@ -5,9 +5,19 @@
 
 use rowen_placement::plan;
 use rowen_state::{
-    Allocation, AllocationId, Cluster, Command, Decision, Job, JobChange, JobId, JobSpec, JobState,
-    Lack, LimitKind, Liveness, NewLimit, Node, Note, Owner, Place, Queue, QueueSpec, Quota,
-    RoleWhy, Settings, Start, StopReason, Trade, Wait, Why,
+    Cluster,
+    command::Command,
+    commerce::{Commerce, market::Trade},
+    model::{
+        AllocationId, JobChange, JobId, LimitKind, NewLimit, Place, Settings,
+        reasons::{Lack, Note, RoleWhy, Start, Wait, Why},
+    },
+    scheduler::{
+        jobs::{Job, JobSpec, JobState},
+        nodes::{Allocation, Liveness, Node, Owner, StopReason},
+        plans::Decision,
+        queues::{Queue, QueueSpec, Quota},
+    },
 };
 
 use super::{
@@ -174,8 +184,9 @@ fn with_guests(
     };
     let id = first_placed(&probe.before.cluster, &probe.decisions).map_or(probe.id, |job| job.id);
     // Guests draw power, for which a job that is billed by the GPU-hour may have to wait.
-    (sim.cluster.power().is_empty() || !sim.cluster.yields_to_training(&probe.before.job(id).spec))
-        .then_some(())?;
+    (sim.cluster.power().is_empty()
+        || !Commerce::yields_to_training(sim.cluster, &probe.before.job(id).spec))
+    .then_some(())?;
     // A task of an array can start while the twin settles, and then takes the probe's ID.
     let in_twin = if id == probe.id { twin.id } else { id };
     checker.check(GUESTS, twin.start_ms(in_twin) <= probe.start_ms(id), || probe.beside(&twin, id));
@@ -192,8 +203,10 @@ fn with_power_limit(
 ) -> Option<()> {
     let (cluster, mut twin) = (&probe.before.cluster, sim.fork());
     let job = first_placed(cluster, &probe.decisions).unwrap_or(probe.before.job(probe.id));
-    (cluster.power().is_empty() && !cluster.yields_to_training(&job.spec) && !job.spec.is_leased())
-        .then_some(())?;
+    (cluster.power().is_empty()
+        && !Commerce::yields_to_training(cluster, &job.spec)
+        && !job.spec.is_leased())
+    .then_some(())?;
     sites::limit(&mut twin, &mut rng);
     if rng.chance(50) {
         twin.decide(checker);
@@ -213,7 +226,7 @@ fn with_power_limit(
             .is_some_and(|new| matches!(new.reason, Note::Holds { .. }));
         (other.spec.priority, job.id) > (job.spec.priority, other.id)
             && matches!(other.reason, Note::Waits(_))
-            && !cluster.yields_to_training(&other.spec)
+            && !Commerce::yields_to_training(cluster, &other.spec)
             && (is_placed || twin.start_ms(other.id) < probe.start_ms(other.id))
     };
     (!cluster.jobs().values().any(gains)).then_some(())?;
@@ -295,9 +308,9 @@ fn without_fillers(sim: &Sim, checker: &mut Checker) -> Option<()> {
 }
 
 fn without_spot_leases(sim: &Sim, checker: &mut Checker) -> Option<()> {
-    sim.cluster.spot_leases().next()?;
+    sim.cluster.commerce().spot_leases().next()?;
     let mut twin = is_comparable(&sim.cluster).then(|| sim.fork())?;
-    for lease in sim.cluster.spot_leases() {
+    for lease in sim.cluster.commerce().spot_leases() {
         twin.trade(Trade::End { lease: lease.id, waive: true })?;
     }
     twin.advance(0);
@@ -374,7 +387,7 @@ fn with_crash(sim: &Sim, choice: usize, checker: &mut Checker) -> Option<()> {
             quota.limit_gpus.is_some_and(|limit| queue.used_of(model) > limit)
         })
     };
-    if cluster.pays_by_the_hour(&row.spec).is_some()
+    if cluster.commerce().pays_by_the_hour(&row.spec).is_some()
         || cluster.queue_line(&row.spec.queue).iter().any(is_over)
     {
         return None;

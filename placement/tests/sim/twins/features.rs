@@ -4,7 +4,14 @@
 use std::{collections::BTreeMap, fmt};
 
 use rowen_state::{
-    Cluster, Duty, FillerSpec, JobOrder, JobSpec, LeaseKind, Liveness, Node, Phase, QueueSpec,
+    Cluster,
+    model::LeaseKind,
+    scheduler::{
+        jobs::{FillerSpec, JobSpec},
+        nodes::{Duty, Liveness, Node},
+        queues::{JobOrder, Phase, QueueSpec},
+        sites::SiteRules,
+    },
 };
 
 use self::Test::{Filler, Job, Lease, Machine, Queue, State};
@@ -60,7 +67,7 @@ const FEATURES: &[(&str, Test)] = &[
     ("filler workers", Filler(|filler| filler.workers() > 1)),
     ("spot lease", Lease(|kind| kind == LeaseKind::Spot)),
     ("firm lease", Lease(|kind| kind != LeaseKind::Spot)),
-    ("sites", State(rowen_state::SiteRules::apply_to)),
+    ("sites", State(SiteRules::apply_to)),
     ("power limit", State(|all| !all.power().is_empty())),
     ("extra replica", State(Cluster::has_running_extras)),
     ("calendar", State(|all| all.reservations().values().any(|one| one.phase != Phase::Over))),
@@ -79,9 +86,11 @@ impl Pairs {
             Machine(has) => cluster.nodes().values().any(has),
             Job(has) => jobs.iter().any(|job| has(&job.spec)),
             Filler(has) => cluster.fillers().values().any(|filler| has(&filler.spec)),
-            Lease(has) => {
-                cluster.leases().values().any(|one| one.phase.promises() && has(one.kind))
-            }
+            Lease(has) => cluster
+                .commerce()
+                .leases()
+                .values()
+                .any(|one| one.phase.promises() && has(one.kind)),
             State(has) => has(cluster),
         });
         *self.0.entry(found.rfold(0, |mask, has| mask << 1 | u64::from(has))).or_default() += 1;

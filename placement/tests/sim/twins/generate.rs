@@ -2,9 +2,22 @@
 
 use rowen_placement::{delays_a_run, quote};
 use rowen_state::{
-    Cluster, Command, Condition, Dependency, Duty, FillerSpec, GpuMask, Group, GuaranteedShape,
-    InstanceGang, JobKind, JobRole, JobSpec, LEASED_QUEUE, LabelRule, LabelTest, LeaseKind,
-    Liveness, Node, NodeReport, Order, ProgressDeadline, Resources, Roles, Spread, Timing, Trade,
+    Cluster,
+    command::Command,
+    commerce::market::{Order, Trade},
+    model::{Condition, Dependency, GpuMask, GuaranteedShape, LeaseKind},
+    scheduler::{
+        claims::LEASED_QUEUE,
+        fillers::InstanceGang,
+        jobs::{
+            FillerSpec, Group, JobSpec, LabelRule, LabelTest, ProgressDeadline, Resources, Spread,
+        },
+        nodes::{Duty, Liveness, Node, NodeReport},
+        roles::{JobRole, Roles},
+        sites::SiteRules,
+        steps::JobKind,
+        timing::Timing,
+    },
 };
 use rowen_topology::{Level, NodeRecord, drawing};
 
@@ -75,8 +88,8 @@ impl Generator {
     pub(super) fn set_up(&mut self, sim: &mut Sim) {
         let (a, b) = (self.rng.between(2, 4), self.rng.between(2, 3));
         let model = self.rng.models().last().unwrap();
-        let has_sites = self.sites.chance(25)
-            && sim.apply(Command::Sites(rowen_state::SiteRules::LOCAL)).is_some();
+        let has_sites =
+            self.sites.chance(25) && sim.apply(Command::Sites(SiteRules::LOCAL)).is_some();
         let site = if has_sites { "site far\npod far\n" } else { "" };
         let text = format!(
             "block a: a[1-{a}] x4\n{site}block b: b[1-{b}] x4 {model}\nlabel pool=a: a[1-{a}]\npower one: a[1-2],b1"
@@ -171,7 +184,7 @@ impl Generator {
             if spec.roles().is_none() && self.uses(10) {
                 spec.control.array = Some(self.rng.pick(&["1-2", "1-4%2"]).parse().unwrap());
             }
-            if !cluster.leases().is_empty() && self.uses(6) {
+            if !cluster.commerce().leases().is_empty() && self.uses(6) {
                 (spec.tenant, spec.queue) = ("beta".into(), LEASED_QUEUE.into());
             }
             *spec.control.any_site = self.sites.chance(20);

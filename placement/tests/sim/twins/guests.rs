@@ -1,8 +1,14 @@
 //! Simulates the visits of guest nodes, and checks each plan against the rules of `docs/reference/guests.md`.
 
 use rowen_state::{
-    Admits, Cluster, Command, Enrollment, Guest, JoinToken, Joining, Node, NodeId, NodeReport,
-    VisitReport, VisitStage,
+    Cluster,
+    access::{Admits, Enrollment, JoinToken, Joining},
+    command::Command,
+    model::NodeId,
+    scheduler::{
+        guests::{Guest, VisitReport, VisitStage},
+        nodes::{Node, NodeReport},
+    },
 };
 use rowen_topology::NodeRecord;
 
@@ -93,7 +99,7 @@ fn has_other_work(cluster: &Cluster, node: &Node) -> bool {
     allocations.any(|one| one.nodes().any(|id| id == node.id))
         || holds.any(|hold| hold.places.iter().any(|place| place.node == node.id))
         || cells.any(|cell| cell.nodes.contains(&node.id))
-        || cluster.leases().values().any(|lease| lease.nodes.contains(&node.id))
+        || cluster.commerce().leases().values().any(|lease| lease.nodes.contains(&node.id))
         || cluster.reserved(node.id).next().is_some()
         || cluster.spare_of(node.id).is_some()
 }

@@ -4,7 +4,14 @@
 use std::sync::Arc;
 
 use rowen_state::{
-    Cluster, Command, Decision, Job, JobChange, JobSpec, LimitKind, PodCommand, PodNode, Why,
+    Cluster,
+    command::Command,
+    model::{JobChange, LimitKind, reasons::Why},
+    scheduler::{
+        jobs::{Job, JobSpec},
+        plans::Decision,
+        pods::{PodCommand, PodNode},
+    },
 };
 
 use super::{

@@ -3,7 +3,14 @@
 use std::fmt::Debug;
 
 use rowen_placement::plan;
-use rowen_state::{Allocation, Cluster, Job, JobSpec, Node, Owner, QueueSpec, Resources};
+use rowen_state::{
+    Cluster,
+    scheduler::{
+        jobs::{Job, JobSpec, Resources},
+        nodes::{Allocation, Node, Owner},
+        queues::QueueSpec,
+    },
+};
 
 pub(super) fn one(title: &str, cluster: &Cluster) -> String {
     format!("{title}\n{}{}", lines(cluster).concat(), next_plan(cluster))
@@ -38,7 +45,7 @@ fn lines(cluster: &Cluster) -> Vec<String> {
         format!("queue {} {spec} uses {:?} {:?}", queue.id, queue.used, queue.cells)
     }));
     all.extend(cluster.nodes().values().map(|one| node(cluster, one)));
-    all.extend(cluster.leases().values().map(|one| {
+    all.extend(cluster.commerce().leases().values().map(|one| {
         format!(
             "lease {:?} {:?} {:?} {}..{}",
             one.kind,

@@ -3,7 +3,13 @@
 
 use rowen_placement::{explain, planned_starts};
 use rowen_state::{
-    Cluster, Job, JobId, JobSpec, JobState, MAX_INTERRUPTIONS, Resources, StopReason,
+    Cluster,
+    commerce::Commerce,
+    model::JobId,
+    scheduler::{
+        jobs::{Job, JobSpec, JobState, MAX_INTERRUPTIONS, Resources},
+        nodes::StopReason,
+    },
 };
 
 use super::{generate::Generator, picture, sim::Sim, simulate};
@@ -60,7 +66,7 @@ fn check_state(cluster: &Cluster, checker: &mut Checker) {
         if let Some(StopReason::Evicted { by }) = job.stopping {
             let by = cluster.jobs().get(by).and_then(|by| cluster.jobs().get(by.whole()));
             let is_training =
-                |by: &Job| by.spec.gpus() > 0 && !cluster.yields_to_training(&by.spec);
+                |by: &Job| by.spec.gpus() > 0 && !Commerce::yields_to_training(cluster, &by.spec);
             // Every job can reclaim its queue's guaranteed shape.
             let own = job.allocation.and_then(|id| cluster.allocations().get(id));
             let reclaims = |by: &Job| {

@@ -4,9 +4,19 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use rowen_state::{
-    Allocation, Cluster, Command, GpuMask, HangStage, Job, JobChange, JobId, JobOrder, JobSpec,
-    JobState, Node, NodeId, Note, Part, PartReport, Queue, QueueSpec, ReplicasPhase, Resources,
-    Seer, TaskPhase, Why,
+    Cluster,
+    command::Command,
+    commerce::Commerce,
+    model::{
+        GpuMask, JobChange, JobId, NodeId, Part,
+        reasons::{Note, Why},
+    },
+    scheduler::{
+        jobs::{HangStage, Job, JobSpec, JobState, Resources},
+        nodes::{Allocation, Node, PartReport, Seer, TaskPhase},
+        queues::{JobOrder, Queue, QueueSpec},
+        roles::ReplicasPhase,
+    },
 };
 
 use super::{
@@ -333,7 +343,7 @@ impl<'a> Run<'a> {
         }
         let (line, theirs) = (cluster.queue_line(&own.queue), cluster.queue_line(&other.queue));
         let queue = &line[0].spec;
-        if cluster.yields_to_training(other)
+        if Commerce::yields_to_training(cluster, other)
             || cluster.now_ms() < self.since_ms() + queue.min_run_ms
         {
             return false;
@@ -448,7 +458,7 @@ fn keeps_gpus(cluster: &Cluster, job: &Job) -> bool {
     is_running
         && spec.gpus() > 0
         && !(spec.is_replica() || spec.is_leased() || spec.resources.is_share())
-        && cluster.pays_by_the_hour(spec).is_none()
+        && cluster.commerce().pays_by_the_hour(spec).is_none()
         && attempts(cluster, job).any(|one| stops_whole_job(cluster, one))
 }
 

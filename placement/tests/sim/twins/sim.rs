@@ -2,8 +2,17 @@
 
 use rowen_placement::plan;
 use rowen_state::{
-    Allocation, Cluster, Command, Decision, Entry, Job, JobId, JobSpec, Plan, ReplicasPhase, Reply,
-    TaskPhase, Trade,
+    Cluster,
+    command::{Command, Entry},
+    commerce::{Commerce, market::Trade},
+    model::{JobId, Reply},
+    scheduler::{
+        jobs::{Job, JobSpec},
+        nodes::{Allocation, TaskPhase},
+        plans::{Decision, Plan},
+        roles::ReplicasPhase,
+        sites::SiteRules,
+    },
 };
 
 use super::{ACCEPTED, IDLE_NAMES, NAMES, SETTLES, VERIFIED, guests, limits, picture, sites};
@@ -56,7 +65,7 @@ impl Sim {
         if let Some(renamed) = &mut self.renamed {
             apply(renamed, &mirror(user), rename(command.clone()));
         }
-        if !self.cluster.power().is_empty() || rowen_state::SiteRules::apply_to(&self.cluster) {
+        if !self.cluster.power().is_empty() || SiteRules::apply_to(&self.cluster) {
             self.unchecked.push(self.cluster.clone());
         }
         apply(&mut self.cluster, user, command)
@@ -85,7 +94,7 @@ impl Sim {
         self.report(TaskPhase::Exited { code: 143 }, |one| {
             one.stop.is_some_and(|stop| stop.deadline_ms <= now_ms)
         });
-        for (lease, step, node) in self.cluster.awaited_steps().collect::<Vec<_>>() {
+        for (lease, step, node) in Commerce::awaited_steps(&self.cluster).collect::<Vec<_>>() {
             self.trade(Trade::Handed { lease, step, done: vec![node], error: None });
         }
     }

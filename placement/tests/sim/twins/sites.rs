@@ -1,8 +1,15 @@
 //! Sets power limits, and checks them and the sites of restarts. It adds up the watts without the state's help.
 
 use rowen_state::{
-    Allocation, Cluster, Command, LimitChange, Node, NodeId, Owner, PowerCommand, PowerDomain,
-    PowerRating, StopReason, TenureStage,
+    Cluster,
+    command::Command,
+    commerce::{Commerce, market::LeasePhase},
+    model::{NodeId, PowerDomain, TenureStage},
+    scheduler::{
+        nodes::{Allocation, Node, Owner, StopReason},
+        power::{LimitChange, PowerCommand, PowerRating},
+        sites::SiteRules,
+    },
 };
 
 use super::{HOME, SHED, WITHIN_POWER, picture, sim::Sim};
@@ -68,22 +75,22 @@ pub(super) fn check(before: &Cluster, after: &Cluster, checker: &mut Checker) {
             && let Some(old) = before.jobs().get(job)
             && let Some(task) = old.last_tasks.first()
             && !before.jobs().get(old.whole()).is_some_and(|whole| *whole.spec.control.any_site)
-            && rowen_state::SiteRules::apply_to(after)
+            && SiteRules::apply_to(after)
         {
             let site = |node| after.failure_domain(node, "site");
             checker.check(HOME, site(task.node) == site(one.tasks[0].node), show);
         }
     }
     for lease in after
+        .commerce()
         .spot_leases()
         .filter(|lease| !before.leases().contains(lease.id) && lease.part_of.is_none())
     {
         let stays = |other: &Allocation| {
             other.stop.is_none() && !other.is_evictable() && other.owner.filler().is_none()
         };
-        let is_settled =
-            before.leases().values().all(|one| one.phase != rowen_state::LeasePhase::Ending)
-                && before.moving_nodes().next().is_none();
+        let is_settled = before.leases().values().all(|one| one.phase != LeasePhase::Ending)
+            && Commerce::moving_nodes(before).next().is_none();
         for is_above in exceeds(after, lease.nodes.iter().copied(), &stays).filter(|_| is_settled) {
             checker.check(WITHIN_POWER, !is_above, || {
                 picture::twins("a spot lease was sold", before, after)

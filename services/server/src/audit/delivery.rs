@@ -3,7 +3,10 @@
 
 use std::{sync::Arc, time::Duration};
 
-use rowen_state::{Command, RequestId, Witnessed};
+use rowen_state::{
+    command::{Command, Witnessed},
+    model::RequestId,
+};
 use tonic::{Code, Status};
 
 use crate::{

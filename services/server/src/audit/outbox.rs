@@ -3,7 +3,7 @@
 
 use std::{collections::BTreeMap, sync::Mutex};
 
-use rowen_state::Witnessed;
+use rowen_state::command::Witnessed;
 
 use crate::{identity::principal::Principal, mutex::lock};
 

@@ -3,7 +3,13 @@
 //! A certificate or token identifies the caller, and its role determines the permissions. A replica that runs without
 //! certificates accepts only requests from its own machine, and grants all permissions to its own Unix user and to root.
 
-use rowen_state::{Allocation, AllocationId, Cluster, Epoch, Owner, SecretHash, User, UserKind};
+use rowen_state::{
+    Cluster,
+    access::{Role, SecretHash},
+    commerce::Commerce,
+    model::{AllocationId, Epoch, User, UserKind},
+    scheduler::nodes::{Allocation, Owner},
+};
 use sha2::{Digest as _, Sha256};
 use tonic::codegen::http;
 
@@ -67,7 +73,7 @@ pub(super) fn authenticate(
         Some(task) if found.rights.contains(&Report) => inside_a_task(view, found, task)?,
         _ => found,
     };
-    match found.tenant().map(|tenant| view.check_buyer(tenant)) {
+    match found.tenant().map(|tenant| view.commerce().check_buyer(tenant)) {
         Some(Err(_)) => Err(SUSPENDED),
         _ => Ok(found),
     }
@@ -99,12 +105,12 @@ fn inside_a_task(
         return Err("`rowen` does not work inside fillers, because they belong to no user");
     };
     let job = view.jobs().get(job).ok_or("the job that sent this request has ended")?;
-    if view.is_orphaned(job) {
+    if Commerce::is_orphaned(view, job) {
         return Err(
             "the member who submitted this job has been removed, so its tasks cannot use `rowen`",
         );
     }
-    let submitter = rowen_state::Principal::from(job.user.as_str());
+    let submitter = rowen_state::model::Principal::from(job.user.as_str());
     // The task knows the job by the tenant's own number, so its requests have to count as the tenant's.
     let is_tenants = submitter.is_tenant() || job.own_id != job.whole().0;
     let (name, scope) = match job.spec.tenant.as_str() {
@@ -137,7 +143,7 @@ fn identify(
     };
     let holder = |identity: &rowen_tls::Identity, proof: Proof| {
         let is_tenant = identity.role == rowen_tls::Role::Tenant;
-        if is_tenant && view.check_buyer(&identity.name).is_err() {
+        if is_tenant && view.commerce().check_buyer(&identity.name).is_err() {
             return Err(SUSPENDED);
         }
         if !proof.holds(view) {
@@ -223,22 +229,18 @@ fn rights_of_certificate(role: rowen_tls::Role) -> &'static [Right] {
     }
 }
 
-fn rights_of_token(role: rowen_state::Role, of_tenant: bool) -> &'static [Right] {
+fn rights_of_token(role: Role, of_tenant: bool) -> &'static [Right] {
     match (role, of_tenant) {
-        (rowen_state::Role::Viewer, true) => &[ReadJobs],
-        (rowen_state::Role::Viewer, false) => &[ReadJobs, ReadUsage, ReadCluster],
-        (rowen_state::Role::Submitter, true) => TENANT,
-        (rowen_state::Role::Submitter, false) => {
-            &[ReadJobs, PlanJobs, SubmitJobs, ReadUsage, ReadCluster]
-        }
-        (rowen_state::Role::Buyer, true) => &[ReadJobs, PlanJobs, SubmitJobs, ReadMarket, Buy],
+        (Role::Viewer, true) => &[ReadJobs],
+        (Role::Viewer, false) => &[ReadJobs, ReadUsage, ReadCluster],
+        (Role::Submitter, true) => TENANT,
+        (Role::Submitter, false) => &[ReadJobs, PlanJobs, SubmitJobs, ReadUsage, ReadCluster],
+        (Role::Buyer, true) => &[ReadJobs, PlanJobs, SubmitJobs, ReadMarket, Buy],
         // The state refuses to store such a token.
-        (_, true) | (rowen_state::Role::Buyer, false) => &[],
-        (rowen_state::Role::Operator, false) => OPERATOR,
-        (rowen_state::Role::Auditor, false) => {
-            &[ReadJobs, ReadUsage, ReadCluster, ReadAudit, ReadMarket]
-        }
-        (rowen_state::Role::Billing, false) => &[ReadUsage, ReadMarket],
-        (rowen_state::Role::Payments, false) => &[RecordPayments],
+        (_, true) | (Role::Buyer, false) => &[],
+        (Role::Operator, false) => OPERATOR,
+        (Role::Auditor, false) => &[ReadJobs, ReadUsage, ReadCluster, ReadAudit, ReadMarket],
+        (Role::Billing, false) => &[ReadUsage, ReadMarket],
+        (Role::Payments, false) => &[RecordPayments],
     }
 }

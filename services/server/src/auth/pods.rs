@@ -4,7 +4,7 @@ use rowen_api::v1::{
     FillerSpec,
     change_pods_request::{Change, Submit, submit::Spec},
 };
-use rowen_state::{Filler, FillerId};
+use rowen_state::{model::FillerId, scheduler::fillers::Filler};
 use tonic::Status;
 
 use crate::{identity::principal::Principal, server::Server};

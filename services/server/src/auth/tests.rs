@@ -4,7 +4,13 @@ use std::collections::BTreeMap;
 
 use prost::Message as _;
 use rowen_state::{
-    BuyerSpec, Command, Entry, Role, SecretHash, TeamChange, TeamCommand, Token, Trade,
+    access::{Role, SecretHash, Token},
+    command::{Command, Entry},
+    commerce::{
+        market::{BuyerSpec, Trade},
+        members::{TeamChange, TeamCommand},
+    },
+    model::NodeId,
 };
 use sha2::{Digest as _, Sha256};
 
@@ -424,7 +430,7 @@ fn the_log_says_who_and_from_where() {
 fn two_jobs() -> Cluster {
     let mut view = Cluster::newest();
     let mut run = |principal: &str, command| {
-        let mut principal = rowen_state::Principal::from(principal);
+        let mut principal = rowen_state::model::Principal::from(principal);
         if principal.name == "submitter/laptop" {
             principal.user = "ann".into();
         }
@@ -439,7 +445,7 @@ fn two_jobs() -> Cluster {
         let gpu = |ordinal| rowen_api::v1::Gpu { ordinal, healthy: true, ..Default::default() };
         let (boot_id, gpus) = ("boot".into(), (0..2).map(gpu).collect());
         let hello = rowen_api::v1::Hello { boot_id, gpus, ..Default::default() };
-        let node = rowen_state::NodeId(node);
+        let node = NodeId(node);
         run("test", Command::NodeUp(crate::convert::node_report(node, &hello).unwrap()));
     }
     for (who, tenant) in [("submitter/laptop", ""), ("tenant/lab", "lab")] {

@@ -6,7 +6,10 @@
 use std::sync::Mutex;
 
 use rowen_planted::{Bug, planted};
-use rowen_state::{Cluster, Liveness, Node};
+use rowen_state::{
+    Cluster,
+    scheduler::nodes::{Liveness, Node},
+};
 
 use crate::{
     mutex::lock,

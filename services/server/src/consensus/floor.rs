@@ -5,7 +5,7 @@
 //! module raises no version: `leader/upgrade.rs` does.
 
 use rowen_api::{LEADER_KEY, REASON_KEY, v1::ErrorParts};
-use rowen_state::{Cluster, Command, codec::SERVED_VERSION};
+use rowen_state::{Cluster, command::Command, model::SERVED_VERSION};
 use tonic::{Status, metadata::MetadataValue};
 
 use super::{health::Contact, log::Log};

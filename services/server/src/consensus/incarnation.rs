@@ -11,7 +11,7 @@ use std::{
 
 use rowen_planted::{Bug, planted};
 use rowen_raft::restored_incarnation;
-use rowen_state::{Liveness, Node};
+use rowen_state::scheduler::nodes::{Liveness, Node};
 use rowen_topology::hostlist;
 use rowen_views::words;
 

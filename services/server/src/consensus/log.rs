@@ -7,7 +7,15 @@ use futures::future::BoxFuture;
 use rowen_api::{LEADER_KEY, REASON_KEY, v1::ErrorParts};
 use rowen_planted::{Bug, planted};
 use rowen_raft::{Histogram, ProposeError, RaftMember, Replica};
-use rowen_state::{Cluster, Code, Command, Entry, Refusal, Reply, RequestId, Told, Words, codec};
+use rowen_state::{
+    Cluster,
+    command::{Command, Entry},
+    messages::{Told, Words},
+    model::{
+        Reply, RequestId, codec,
+        reasons::{Code, Refusal},
+    },
+};
 use tokio::sync::watch;
 use tonic::{Status, metadata::MetadataValue};
 use tracing::Instrument as _;
@@ -241,7 +249,7 @@ pub(super) fn describe_leader(leader: Option<&RaftMember>) -> String {
 
 #[cfg(test)]
 mod tests {
-    use rowen_state::{Counted, Reader};
+    use rowen_state::{messages::Reader, model::reasons::Counted};
 
     use super::*;
 

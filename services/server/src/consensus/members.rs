@@ -7,7 +7,11 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use rowen_raft::{MemberStatus, RaftError, RaftMember};
-use rowen_state::{Cluster, Command, ReplicaId, RequestId};
+use rowen_state::{
+    Cluster,
+    command::Command,
+    model::{ReplicaId, RequestId},
+};
 use tokio::time::{Instant, sleep, timeout};
 use tonic::{Code, Status};
 
@@ -222,7 +226,9 @@ fn awaited_learner(wanted: &Cluster, group: &[MemberStatus], gone: ReplicaId) ->
 async fn check_billing_store(log: &Log, view: &Cluster, gone: ReplicaId) -> Result<(), Status> {
     let group = log.replica.members();
     let leaving = group.iter().find(|status| status.member.id.0 == gone.0);
-    let Some(leaving) = leaving.filter(|_| view.segments().next().is_some()) else { return Ok(()) };
+    let Some(leaving) = leaving.filter(|_| view.commerce().segments().next().is_some()) else {
+        return Ok(());
+    };
     let mut staying = other_voters(&group, gone);
     staying.retain(|status| view.replicas().contains(ReplicaId(status.member.id.0)));
     let mut missing = Vec::new();
@@ -335,7 +341,7 @@ pub(crate) async fn step(log: &Log) {
 
 #[cfg(test)]
 mod tests {
-    use rowen_state::{Entry, codec};
+    use rowen_state::{command::Entry, model::codec};
 
     use super::*;
     use crate::core::Core;

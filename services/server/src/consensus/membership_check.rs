@@ -2,7 +2,7 @@
 //! was removed, or if it bootstrapped a new cluster at an address that an older cluster still lists as a member. Any
 //! request that such a replica accepted would be lost.
 
-use rowen_state::ReplicaId;
+use rowen_state::model::ReplicaId;
 
 use crate::consensus::{log::Log, readiness::Readiness};
 

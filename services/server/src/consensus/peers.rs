@@ -10,7 +10,11 @@ use std::{
 
 use rowen_api::v1::{self, replica_service_client::ReplicaServiceClient};
 use rowen_raft::{ClusterId, FromCluster, MemberStatus, RaftMember, Replica};
-use rowen_state::{Cluster, ReplicaId, Segment, codec::READS_VERSION};
+use rowen_state::{
+    Cluster,
+    commerce::market::Segment,
+    model::{READS_VERSION, ReplicaId},
+};
 use rowen_tls::{Connector, Credentials};
 use tokio::time::{Instant, sleep};
 use tonic::{
@@ -268,7 +272,11 @@ pub(crate) fn measurements(replica: &Replica) -> v1::Checkpoint {
 
 /// The segments of the billing store that `view` lists and this replica lacks.
 pub(crate) fn missing_segments(replica: &Replica, view: &Cluster) -> Vec<Segment> {
-    view.segments().filter(|segment| !replica.blobs().contains(segment.first)).copied().collect()
+    view.commerce()
+        .segments()
+        .filter(|segment| !replica.blobs().contains(segment.first))
+        .copied()
+        .collect()
 }
 
 /// Keeps `connector` from connecting to replicas whose certificates were revoked: somebody else may have them.

@@ -5,7 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use rowen_state::{Cluster, Replica};
+use rowen_state::{Cluster, scheduler::replicas::Replica};
 use sha2::{Digest, Sha256};
 
 use crate::{config::Config, consensus::log::Log};
@@ -82,7 +82,10 @@ pub(crate) fn warnings(view: &Cluster) -> Vec<String> {
 
 #[cfg(test)]
 mod tests {
-    use rowen_state::{Command, Entry, ReplicaId};
+    use rowen_state::{
+        command::{Command, Entry},
+        model::ReplicaId,
+    };
 
     use super::*;
 

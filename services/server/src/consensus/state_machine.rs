@@ -8,7 +8,10 @@ use std::sync::{
 };
 
 use rowen_raft::{Applied, ArchiveRecord, Blob, StateMachine};
-use rowen_state::{Cluster, Effect, Replan, codec};
+use rowen_state::{
+    Cluster,
+    model::{Effect, Replan, codec},
+};
 use tokio::sync::{Notify, watch};
 
 use crate::{consensus::hash_history::HashHistory, core::Core, mutex::lock};
@@ -176,6 +179,6 @@ impl StateMachine for ClusterStateMachine {
     }
 
     fn record_digest(&self) -> fn(&ArchiveRecord) -> u128 {
-        |record| rowen_state::record_digest(&record.key, &record.value)
+        |record| rowen_state::cluster::record_digest(&record.key, &record.value)
     }
 }

@@ -5,7 +5,7 @@
 //! uses the settings.
 
 use rowen_raft::RaftMember;
-use rowen_state::{Cluster, Command, Timing};
+use rowen_state::{Cluster, command::Command, scheduler::timing::Timing};
 use tonic::Status;
 
 use crate::{consensus::log::Log, convert, identity::principal::Principal};

@@ -7,8 +7,11 @@
 
 use futures::future::BoxFuture;
 use rowen_state::{
-    Command, Entry, RequestId,
-    codec::{self, CodecError, SERVED_VERSION},
+    command::{Command, Entry},
+    model::{
+        RequestId, SERVED_VERSION,
+        codec::{self, CodecError},
+    },
 };
 use tonic::Status;
 

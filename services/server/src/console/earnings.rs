@@ -1,7 +1,11 @@
 //! Sums one month's sales, and the time that they cost the cluster's own jobs.
 
 use rowen_api::v1;
-use rowen_state::{Charges, Cluster, SalesCost};
+use rowen_state::{
+    Cluster,
+    commerce::{Commerce, market::Charges},
+    scheduler::goodput::SalesCost,
+};
 
 use crate::convert::money;
 
@@ -11,7 +15,7 @@ pub(crate) fn describe(
     tenant: Option<&str>,
     (month, from_ms): (String, u64),
 ) -> v1::Earnings {
-    let mut all = view.charges(tenant, from_ms);
+    let mut all = Commerce::charges(view, tenant, from_ms);
     all.retain(|(_, charges)| *charges != Charges::default());
     let sum =
         |part: fn(&Charges) -> i128| money(all.iter().map(|(_, charges)| part(charges)).sum());

@@ -3,7 +3,7 @@
 use std::{collections::BTreeSet, ops::Range};
 
 use rowen_api::v1;
-use rowen_state::{Cluster, Part};
+use rowen_state::{Cluster, model::Part};
 use rowen_topology::{DomainId, FaultyLink, Level, NodePos};
 use tonic::Status;
 

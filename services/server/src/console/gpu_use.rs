@@ -3,7 +3,14 @@
 use std::collections::BTreeMap;
 
 use rowen_api::v1;
-use rowen_state::{AllocationId, Class, Cluster, GpuMask, Liveness, Node, NodeId};
+use rowen_state::{
+    Cluster,
+    model::{AllocationId, GpuMask, NodeId},
+    scheduler::{
+        accounting::Class,
+        nodes::{Liveness, Node},
+    },
+};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Use {
@@ -40,7 +47,8 @@ impl<'v> Classifier<'v> {
         node: &'a Node,
     ) -> impl Iterator<Item = Use> + use<'a, 'v> {
         // The buyer's tasks keep their GPUs when a leased node is lost.
-        let has_no_agent = self.view.lease_on(node).is_some_and(|lease| lease.removes_agent);
+        let has_no_agent =
+            self.view.commerce().lease_on(node).is_some_and(|lease| lease.removes_agent);
         let is_dead_lease = node.sold.is_some() && node.liveness != Liveness::Up && !has_no_agent;
         (0..).zip(&node.gpus).map(move |(ordinal, slot)| {
             let has = |class: Class| slot.meter.split_milli[class as usize] > 0;

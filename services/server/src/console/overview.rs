@@ -83,13 +83,13 @@ fn summarize(overviews: &Overviews, view: &Cluster) -> v1::Overview {
 
 fn revenue(view: &Cluster) -> v1::Revenue {
     let (mut billed, mut closed_picos, mut open_picos) = (0, 0, 0);
-    for buyer in view.buyers().values() {
+    for buyer in view.commerce().buyers().values() {
         billed += buyer.ledger.micros();
         closed_picos += *buyer.ledger.token_picos;
         open_picos += *buyer.open_token_picos;
     }
     let micros = |picos: u128| (picos / 1_000_000) as i128;
-    let active = view.leases().values().filter(|lease| lease.phase.serves());
+    let active = view.commerce().leases().values().filter(|lease| lease.phase.serves());
     let rates = active.map(|lease| {
         let per_gpu = lease.micros_an_hour(view.now_ms()) / u64::from(lease.gpus.max(1));
         per_gpu * u64::from(lease.gpus - lease.missing_gpus())

@@ -1,7 +1,13 @@
 //! Groups the problems of nodes by node, whereas `rowen status` groups them by kind.
 
 use rowen_api::v1;
-use rowen_state::{Cluster, Duty, Liveness, Node, RepairStage};
+use rowen_state::{
+    Cluster,
+    scheduler::{
+        care::RepairStage,
+        nodes::{Duty, Liveness, Node},
+    },
+};
 
 use crate::{hooks::repairs, problem_kind::Kind, problems::is_down};
 

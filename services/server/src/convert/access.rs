@@ -1,7 +1,11 @@
 //! Converts tokens and the audit events that replicas exchange.
 
 use rowen_api::v1;
-use rowen_state::{Binding, RequestId, Token, Witnessed};
+use rowen_state::{
+    access::{Binding, Token},
+    command::Witnessed,
+    model::RequestId,
+};
 
 use super::on_wire;
 

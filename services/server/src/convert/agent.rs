@@ -4,9 +4,21 @@ use std::collections::BTreeMap;
 
 use rowen_api::v1;
 use rowen_state::{
-    Allocation, AllocationId, Cluster, Command, FieldError, GpuMask, Group, InstanceReport, Job,
-    Node, NodeId, NodeReport, Owner, Probe, Reader, Roles, RunOptions, SecretRefs, Serving,
-    StopReason, TaskPhase, TaskReport, Text, TextId, User, Words,
+    Cluster,
+    command::Command,
+    commerce::Commerce,
+    messages::{Reader, Words},
+    model::{AllocationId, FieldError, GpuMask, NodeId, Since, User, reasons::Why},
+    scheduler::{
+        fillers::{CACHED_FILES, CachedFile, Serving},
+        jobs::{Group, Job, Probe, RunOptions, Text, TextId},
+        nodes::{
+            Allocation, InstanceReport, Node, NodeReport, Owner, StopReason, TaskPhase, TaskReport,
+        },
+        roles::Roles,
+        secrets::SecretRefs,
+        steps::LIVE_STEPS,
+    },
 };
 
 use super::{
@@ -187,7 +199,7 @@ fn program<'a>(cluster: &'a Cluster, allocation: &Allocation) -> Option<Program<
 
 fn stops_for_idleness(cluster: &Cluster, gang: &Allocation) -> bool {
     let why = cluster.job_of_gang(gang).and_then(|(job, _)| job.reason.why());
-    matches!(why, Some(rowen_state::Why::Idle { .. }))
+    matches!(why, Some(Why::Idle { .. }))
 }
 
 fn stop_kind(cluster: &Cluster, allocation: &Allocation, reason: StopReason) -> v1::StopKind {
@@ -201,7 +213,7 @@ fn task(cluster: &Cluster, allocation: &Allocation, rank: usize, now_ms: u64) ->
     let probe = program.probe.cloned().unwrap_or_default();
     let patience = program.serving.map(|serving| serving.patience).unwrap_or_default();
     let files = program.serving.into_iter().flat_map(|serving| &serving.cache);
-    let keyed = |file: &rowen_state::CachedFile| super::cache::keyed_file(file.key(), file);
+    let keyed = |file: &CachedFile| super::cache::keyed_file(file.key(), file);
     v1::DesiredTask {
         lease_access: None,
         account: None,             // filled in when it is sent
@@ -286,15 +298,15 @@ fn task(cluster: &Cluster, allocation: &Allocation, rank: usize, now_ms: u64) ->
 /// The SSH server of a leased node. It runs until the lease ends, and has the lease's notice in its notice file.
 fn ssh_task(cluster: &Cluster, id: NodeId, now_ms: u64) -> Option<v1::DesiredTask> {
     const NOTICE_MS: u64 = 1_000;
-    let node = cluster.nodes().get(id).filter(|_| !cluster.leases().is_empty())?;
-    let (tenure, lease) = node.sold.as_deref().zip(cluster.lease_on(node))?;
+    let node = cluster.nodes().get(id).filter(|_| !cluster.commerce().leases().is_empty())?;
+    let (tenure, lease) = node.sold.as_deref().zip(cluster.commerce().lease_on(node))?;
     let ssh = tenure.live_ssh()?;
-    let stop = cluster.ssh_ends_ms(node).map(|end_ms| v1::Stop {
+    let stop = Commerce::ssh_ends_ms(cluster, node).map(|end_ms| v1::Stop {
         remaining_ms: end_ms.saturating_sub(now_ms) + NOTICE_MS,
         withdraw_ms: end_ms.saturating_sub(now_ms),
         deadline_ms: end_ms + NOTICE_MS,
         grace_ms: None,
-        reason: match cluster.check_buyer(&lease.tenant) {
+        reason: match cluster.commerce().check_buyer(&lease.tenant) {
             Ok(()) => "the lease of the node ends".into(),
             Err(_) => "the buyer is suspended".into(),
         },
@@ -458,7 +470,7 @@ pub(crate) fn checkpoint(node: NodeId, said: v1::WorkSaved) -> Command {
 
 /// What an agent reports of a task. An unknown phase becomes `Bound`, which changes nothing.
 pub(crate) fn task_report(node: NodeId, report: &v1::TaskReport) -> TaskReport {
-    let steps = report.steps.iter().take(rowen_state::LIVE_STEPS).filter_map(|(session, part)| {
+    let steps = report.steps.iter().take(LIVE_STEPS).filter_map(|(session, part)| {
         let usage = super::step_usage::step_usage_from_proto(report.rank, part);
         Some((super::step::session_from_proto(session)?, usage))
     });
@@ -471,7 +483,7 @@ pub(crate) fn task_report(node: NodeId, report: &v1::TaskReport) -> TaskReport {
     };
     TaskReport {
         node,
-        allocation: rowen_state::AllocationId(report.allocation),
+        allocation: AllocationId(report.allocation),
         rank: report.rank,
         epoch: epoch_from_proto(report.epoch),
         phase,
@@ -479,11 +491,11 @@ pub(crate) fn task_report(node: NodeId, report: &v1::TaskReport) -> TaskReport {
         port: u16::try_from(report.port).unwrap_or(0),
         message: report.message.chars().take(500).collect(),
         ended_ms: given(report.ended_ms).into(),
-        steps: rowen_state::Since(steps.collect()),
+        steps: Since(steps.collect()),
         usage: report.usage.as_ref().map(|usage| Box::new(usage_from_proto(usage))),
         instance: (!report.probe_got.is_empty() || report.cached.is_some()).then(|| {
             let keys = |cached: &v1::CachedKeys| {
-                let keys = cached.keys.iter().take(rowen_state::CACHED_FILES);
+                let keys = cached.keys.iter().take(CACHED_FILES);
                 keys.filter_map(|key| u128::from_str_radix(key, 16).ok()).collect()
             };
             let probe_got = given(report.probe_got.chars().take(500).collect::<String>());

@@ -1,7 +1,11 @@
 //! Builds the briefing that lets an agent run its tasks without a leader: its witnesses and its tasks' deadlines.
 
 use rowen_api::v1;
-use rowen_state::{Cluster, Node, NodeId, Owner, Witness, WitnessSet};
+use rowen_state::{
+    Cluster,
+    model::NodeId,
+    scheduler::nodes::{Node, Owner, Witness, WitnessSet},
+};
 
 /// The briefing with a node's newest set.
 pub(crate) fn briefing(
@@ -37,7 +41,7 @@ pub(super) fn witness(node: NodeId, hello: &v1::Hello) -> Option<Witness> {
 pub(crate) fn deadlines(view: &Cluster, node: &Node) -> Vec<v1::Deadline> {
     const LEASE_ENDS: (v1::StopKind, &str) =
         (v1::StopKind::Preemption, "the lease of the node ends");
-    let lease = view.lease_on(node).filter(|lease| lease.phase.serves());
+    let lease = view.commerce().lease_on(node).filter(|lease| lease.phase.serves());
     let mut all = Vec::new();
     let mut add = |allocation: u64, cluster_ms: u64, (kind, reason): (v1::StopKind, &str)| {
         all.push(v1::Deadline { allocation, cluster_ms, reason: reason.into(), kind: kind.into() });

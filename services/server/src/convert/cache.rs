@@ -2,7 +2,14 @@
 
 use rowen_api::v1::{self, DesiredTask, KeyedFile};
 use rowen_state::{
-    AllocationId, CachedFile, Cluster, Feature, FillerId, FillerSpec, Job, Owner, SourceVersion,
+    Cluster,
+    model::{AllocationId, Feature, FillerId},
+    scheduler::{
+        fillers::CachedFile,
+        jobs::{FillerSpec, Job},
+        nodes::Owner,
+        sources::SourceVersion,
+    },
 };
 use sha2::{Digest, Sha256};
 

@@ -3,7 +3,10 @@
 use rowen_api::v1;
 use rowen_placement::{Available, Basis, Forecast, Offer, Surplus};
 use rowen_state::{
-    Cluster, FieldError, NodeId, Phase, Reader, Reservation, ReservationSpec, Words,
+    Cluster,
+    messages::{Reader, Words},
+    model::{FieldError, NodeId},
+    scheduler::queues::{Cell, Phase, Reservation, ReservationSpec},
 };
 use rowen_topology::Level;
 
@@ -54,7 +57,7 @@ pub(crate) fn reservation_to_proto(view: &Cluster, one: &Reservation) -> v1::Res
         Phase::Open => "open",
         Phase::Over => "over",
     };
-    let used = |cell: &rowen_state::Cell| {
+    let used = |cell: &Cell| {
         let queue = spec.queue.as_ref().and_then(|queue| view.queue_named(queue));
         one.is_open() && queue.is_some_and(|queue| view.is_used(queue.id, cell))
     };
@@ -115,8 +118,8 @@ pub(crate) fn inventory_to_proto(
     asked: &v1::GetInventoryRequest,
 ) -> Vec<v1::Surplus> {
     let view = basis.view();
-    let for_sale =
-        (!view.market().prices.is_empty()).then(|| rowen_placement::offers(basis.clone()).1);
+    let for_sale = (!view.commerce().market().prices.is_empty())
+        .then(|| rowen_placement::offers(basis.clone()).1);
     let sale = |model: &str| {
         let for_sale = for_sale.as_ref()?.get(model).copied().unwrap_or(0);
         let nodes = || view.nodes().values().filter(|node| node.gpu_model == model);

@@ -3,8 +3,15 @@
 use rowen_api::v1;
 use rowen_convert::named;
 use rowen_state::{
-    AllocationId, CheckReport, CheckStatus, Cluster, HealthCheck, Node, NodeEvent, NodeId,
-    NodeLimit, Part, Policy, Reader, Trigger, Words,
+    Cluster,
+    messages::{Reader, Words},
+    model::{AllocationId, NodeId, Part},
+    scheduler::{
+        care::{
+            CheckReport, CheckStatus, HealthCheck, NodeEvent, NodeLimit, Policy, Risk, Trigger,
+        },
+        nodes::{Duty, Node},
+    },
 };
 use rowen_views::{some_text, words::shortened};
 
@@ -65,8 +72,8 @@ pub(crate) fn node_checks(view: &Cluster, node: &Node) -> v1::NodeChecks {
 
 /// Whether a node's agent must detach from the GPU driver. The GPU Operator cordons a node before it unloads the driver.
 pub(crate) fn releases_driver(view: &Cluster, node: &Node) -> bool {
-    let is_cordoned = node.duty == rowen_state::Duty::Cordoned
-        && node.pods.as_ref().is_some_and(|pods| pods.is_cordoned);
+    let is_cordoned =
+        node.duty == Duty::Cordoned && node.pods.as_ref().is_some_and(|pods| pods.is_cordoned);
     view.pauses_gpu_monitor(node)
         || (is_cordoned && node.is_vacant() && view.repair_of(node.id).is_none())
 }
@@ -98,7 +105,7 @@ pub(crate) fn health_word(view: &Cluster, node: NodeId) -> Option<&'static str> 
     match &row.repair {
         Some(repair) => Some(repair.stage.as_str()),
         None if row.probation_until_ms.is_some() => Some("probation"),
-        None => (row.risk(view.health_policy()) > rowen_state::Risk::NONE).then_some("suspect"),
+        None => (row.risk(view.health_policy()) > Risk::NONE).then_some("suspect"),
     }
 }
 

@@ -2,7 +2,17 @@
 
 use rowen_api::v1;
 use rowen_raft::Replica;
-use rowen_state::{Class, Cluster, Timing, gpu_ms};
+use rowen_state::{
+    Cluster,
+    scheduler::{
+        accounting::Class,
+        defaults::ClusterDefaults,
+        jobs::{Job, JobState},
+        queries::gpu_ms,
+        sites::SiteRules,
+        timing::Timing,
+    },
+};
 
 /// The part of the status that is in the state. The caller adds that of the replica itself. Walks the whole state.
 pub(crate) fn cluster_to_proto(view: &Cluster) -> v1::ClusterStatus {
@@ -51,13 +61,12 @@ pub(crate) fn cluster_to_proto(view: &Cluster) -> v1::ClusterStatus {
 }
 
 pub(crate) fn cluster_defaults(view: &Cluster) -> v1::ClusterDefaults {
-    let rowen_state::ClusterDefaults { tolerance_ms, failure_notice_ms, keep_warm } =
-        *view.meta().defaults;
+    let ClusterDefaults { tolerance_ms, failure_notice_ms, keep_warm } = *view.meta().defaults;
     v1::ClusterDefaults { tolerance_ms, failure_notice_ms, keep_warm }
 }
 
 pub(crate) fn site_settings(view: &Cluster) -> v1::SiteSettings {
-    let rowen_state::SiteRules { local_witnesses, local_restarts } = *view.meta().sites;
+    let SiteRules { local_witnesses, local_restarts } = *view.meta().sites;
     let count = view.index().domains(rowen_topology::Level::Site).len() as u32;
     v1::SiteSettings { count, local_witnesses, local_restarts }
 }
@@ -107,10 +116,7 @@ pub(crate) fn job_counts(view: &Cluster) -> (u32, u32) {
 }
 
 /// The state in which a job counts. A job with roles counts once, and its replicas do not.
-pub(super) fn counted_state(
-    view: &Cluster,
-    job: &rowen_state::Job,
-) -> Option<rowen_state::JobState> {
+pub(super) fn counted_state(view: &Cluster, job: &Job) -> Option<JobState> {
     let state = if job.spec.roles().is_some() { view.shown_state(job) } else { job.state };
     (!job.spec.is_replica()).then_some(state)
 }

@@ -5,8 +5,9 @@ use std::sync::Arc;
 use rowen_api::v1::{self, change_job_request::Change, job_settings::TimeLimit};
 use rowen_convert::{hosts, signal_from_proto};
 use rowen_state::{
-    Dependency, FieldError, JobChange, NewLimit, ProgressDeadline, ReplicaRange, Settings, Signal,
-    Usage, Words,
+    messages::Words,
+    model::{Dependency, FieldError, JobChange, NewLimit, ReplicaRange, Settings, Signal},
+    scheduler::jobs::{ProgressDeadline, Usage},
 };
 
 use super::{

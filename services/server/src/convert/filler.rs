@@ -4,8 +4,14 @@ use std::collections::BTreeMap;
 
 use rowen_api::v1;
 use rowen_state::{
-    Allocation, Cluster, Filler, FillerSpec, FillerState, Liveness, MoveCause, Reader, Serve,
-    Stage, TaskPhase, Words, gpu_ms,
+    Cluster,
+    messages::{Reader, Words},
+    scheduler::{
+        fillers::{Filler, FillerState, MoveCause, Serve, Stage},
+        jobs::FillerSpec,
+        nodes::{Allocation, Liveness, TaskPhase},
+        queries::gpu_ms,
+    },
 };
 
 use super::{

@@ -3,7 +3,9 @@
 use rowen_api::v1::{self, part::Kind};
 use rowen_convert::narrow;
 use rowen_state::{
-    Cluster, FieldError, GpuMask, Health, Node, Part, PartReport, Seer, WHOLE_MILLI,
+    Cluster,
+    model::{FieldError, GpuMask, Part},
+    scheduler::nodes::{Health, Node, PartReport, Seer, WHOLE_MILLI},
 };
 use rowen_topology::{DomainId, FaultyLink, Level};
 

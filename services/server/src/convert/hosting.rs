@@ -2,8 +2,11 @@
 
 use rowen_api::v1;
 use rowen_state::{
-    ApiKey, Budget, BudgetPeriod, FieldError, KeyChange, KeyId, RateLimits, TokenCharge,
-    TokenCounts, TokenPrice, TokenRates, TokenReport, TokenUse, tier_name,
+    commerce::{
+        hosting::{ApiKey, Budget, BudgetPeriod, KeyChange, TokenReport, TokenUse},
+        market::{RateLimits, TokenCharge, TokenCounts, TokenPrice, TokenRates, tier_name},
+    },
+    model::{FieldError, KeyId},
 };
 
 pub(crate) fn token_price_from_proto(price: v1::TokenPrice) -> TokenPrice {

@@ -5,8 +5,16 @@ use std::collections::{BTreeMap, BTreeSet};
 use rowen_api::v1;
 pub(super) use rowen_convert::{needed_level, rules_from_proto};
 use rowen_state::{
-    Cluster, Group, Job, JobRole, JobSpec, LabelRule, LabelTest, Packing, Probe, Roles, Shape,
-    Spread, Task, TaskCounts, TaskPhase, Words, gpu_ms,
+    Cluster,
+    cluster::Meta,
+    messages::Words,
+    model::TaskCounts,
+    scheduler::{
+        jobs::{Group, Job, JobSpec, LabelRule, LabelTest, Packing, Probe, Shape, Spread},
+        nodes::{Task, TaskPhase},
+        queries::gpu_ms,
+        roles::{JobRole, Roles},
+    },
 };
 use rowen_topology::{Level, hostlist};
 
@@ -78,7 +86,7 @@ pub(crate) fn job_spec_to_proto(
 }
 
 /// Adapts a submitted spec to the cluster's defaults.
-pub(crate) fn apply_defaults(meta: &rowen_state::Meta, spec: &mut v1::JobSpec) {
+pub(crate) fn apply_defaults(meta: &Meta, spec: &mut v1::JobSpec) {
     if spec.uses_default_failure_notice {
         spec.failure_notice_ms = spec.failure_notice_ms.or(meta.defaults.failure_notice_ms);
     }
@@ -329,7 +337,7 @@ pub(super) fn rule_to_proto(rule: &LabelRule) -> v1::LabelRule {
 
 #[cfg(test)]
 mod tests {
-    use rowen_state::ClusterDefaults;
+    use rowen_state::scheduler::defaults::ClusterDefaults;
 
     use super::*;
 
@@ -340,7 +348,7 @@ mod tests {
             no_tolerance: true,
             ..Default::default()
         };
-        let stored = |meta: &rowen_state::Meta, mut spec: v1::JobSpec| {
+        let stored = |meta: &Meta, mut spec: v1::JobSpec| {
             apply_defaults(meta, &mut spec);
             rowen_convert::job_spec_from_proto(spec).unwrap()
         };

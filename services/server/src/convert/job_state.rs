@@ -1,7 +1,7 @@
 //! Converts the state of a job or a replica.
 
 use rowen_api::v1;
-use rowen_state::JobState;
+use rowen_state::scheduler::jobs::JobState;
 
 /// The state of a job as the protocol has it.
 pub fn job_state_to_proto(state: JobState) -> v1::JobState {

@@ -3,7 +3,7 @@
 use std::net::IpAddr;
 
 use rowen_api::v1;
-use rowen_state::{Cluster, Lease, Node};
+use rowen_state::{Cluster, commerce::market::Lease, scheduler::nodes::Node};
 
 use crate::market::keys::SshKey;
 

@@ -4,8 +4,14 @@ use std::collections::BTreeSet;
 
 use rowen_api::v1;
 use rowen_state::{
-    Allowance, BudgetUse, Cluster, FieldError, JobSpec, Limit, LimitKind, LimitPeriod, LimitSet,
-    Queue, QueueLimits, gpu_ms,
+    Cluster,
+    model::{FieldError, LimitKind, LimitPeriod},
+    scheduler::{
+        jobs::JobSpec,
+        limits::{Allowance, BudgetUse, Limit, LimitSet, QueueLimits},
+        queries::gpu_ms,
+        queues::Queue,
+    },
 };
 use rowen_views::words;
 

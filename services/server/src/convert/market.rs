@@ -2,9 +2,17 @@
 
 use rowen_api::v1;
 use rowen_state::{
-    Billed, Buyer, Cluster, Discount, FieldError, Invoice, InvoiceRow, LEASED_QUEUE, Lease,
-    LeasePhase, MarketRules, Node, Price, RateLimits, Reader, SaleRules, TenureStage, TokenLimits,
-    Words,
+    Cluster,
+    commerce::{
+        Commerce,
+        market::{
+            Billed, Buyer, Discount, Invoice, InvoiceRow, Lease, LeasePhase, MarketRules, Price,
+            RateLimits, SaleRules, TokenLimits,
+        },
+    },
+    messages::{Reader, Words},
+    model::{FieldError, TenureStage},
+    scheduler::{claims::LEASED_QUEUE, nodes::Node},
 };
 
 use rowen_topology::hostlist;
@@ -159,7 +167,8 @@ pub(crate) fn changed_token_limits(old: TokenLimits, new: &v1::SetBuyerRequest) 
 }
 
 pub(crate) fn buyer_to_proto(view: &Cluster, buyer: &Buyer) -> v1::Buyer {
-    let reserved = view.market().throughput.iter().filter(|one| one.tenant == buyer.spec.tenant);
+    let reserved =
+        view.commerce().market().throughput.iter().filter(|one| one.tenant == buyer.spec.tenant);
     let reserved = reserved.map(|one| v1::Throughput {
         model: one.model.clone(),
         tokens_per_minute: one.tokens_per_minute,
@@ -186,7 +195,7 @@ pub(crate) fn buyer_to_proto(view: &Cluster, buyer: &Buyer) -> v1::Buyer {
 
 /// A lease without its nodes.
 pub(crate) fn lease_to_proto(view: &Cluster, lease: &Lease) -> v1::Lease {
-    let key = view.partitions().key_of(lease.buyer).filter(|_| lease.tenures > 0);
+    let key = view.commerce().partitions().key_of(lease.buyer).filter(|_| lease.tenures > 0);
     let until = |end_ms: u64| {
         if lease.phase == LeasePhase::Over { end_ms.min(lease.billed_ms) } else { end_ms }
     };
@@ -214,7 +223,7 @@ pub(crate) fn lease_to_proto(view: &Cluster, lease: &Lease) -> v1::Lease {
         last_failure: lease.last_failure.clone(),
         tags: lease.labels.tags.clone(),
         queue: LEASED_QUEUE.into(),
-        shares_network: !view.partitions().is_enabled(),
+        shares_network: !view.commerce().partitions().is_enabled(),
         partition_key: key.unwrap_or(0).into(),
         nodes: Vec::new(),
         ssh_host_key: String::new(),
@@ -277,7 +286,7 @@ pub(crate) fn leased_nodes(view: &Cluster, lease: &Lease) -> Vec<v1::LeasedNode>
             ),
         }
     };
-    promised.chain(view.moving_nodes().filter(is_replaced)).map(row).collect()
+    promised.chain(Commerce::moving_nodes(view).filter(is_replaced)).map(row).collect()
 }
 
 pub(crate) fn invoice_to_proto(

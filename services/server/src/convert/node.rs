@@ -1,7 +1,12 @@
 //! Converts nodes, with the owner of each GPU.
 
 use rowen_api::v1;
-use rowen_state::{Cluster, Duty, Liveness, Node, Part, Reader, Words};
+use rowen_state::{
+    Cluster,
+    messages::{Reader, Words},
+    model::Part,
+    scheduler::nodes::{Duty, Liveness, Node},
+};
 use rowen_topology::Level;
 
 use super::{holder_to_proto, job_labels, on_wire, owner_to_proto};

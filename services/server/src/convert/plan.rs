@@ -2,7 +2,12 @@
 
 use rowen_api::v1;
 use rowen_placement::{Becomes, DryRun, Explanation, LeaseChange, LeaseLoss, WhatIf};
-use rowen_state::{Asks, Cluster, Constraint, Job, JobSpec, Reader, Start, Words};
+use rowen_state::{
+    Cluster,
+    messages::{Asks, Reader, Words},
+    model::reasons::{Constraint, Start},
+    scheduler::jobs::{Job, JobSpec},
+};
 
 use super::{
     job_labels, job_state_to_proto, node_name, on_wire, ordinals, owner_to_proto, reason_to_proto,

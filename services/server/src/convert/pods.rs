@@ -4,10 +4,19 @@ use std::{collections::BTreeMap, sync::Arc};
 
 use rowen_api::v1::{self, change_pods_request as change};
 use rowen_state::{
-    Allocation, AllocationId, Cluster, Duty, FieldError, Filler, FillerState, GpuMask, Job, Lack,
-    LimitKind, Liveness, Node, NodeId, Note, Obstacle, Pod, PodAssignment, PodClass, PodCommand,
-    PodGroup, PodMarks, PodNode, Queue, QueueId, Reader, RoleWhy, Start, StopReason, Wait, Why,
-    Words,
+    Cluster,
+    messages::{Reader, Words},
+    model::{
+        AllocationId, FieldError, GpuMask, LimitKind, NodeId, QueueId,
+        reasons::{Lack, Note, Obstacle, RoleWhy, Start, Wait, Why},
+    },
+    scheduler::{
+        fillers::{Filler, FillerState},
+        jobs::Job,
+        nodes::{Allocation, Duty, Liveness, Node, StopReason},
+        pods::{Pod, PodAssignment, PodClass, PodCommand, PodGroup, PodMarks, PodNode},
+        queues::Queue,
+    },
 };
 use serde_json::{Value, json};
 use xxhash_rust::xxh3::xxh3_64;

@@ -4,7 +4,11 @@
 //! other link.
 
 use rowen_api::v1::PortStatus;
-use rowen_state::{Cluster, Part, PartReport, Seer, WHOLE_MILLI};
+use rowen_state::{
+    Cluster,
+    model::Part,
+    scheduler::nodes::{PartReport, Seer, WHOLE_MILLI},
+};
 use rowen_topology::{FaultyLink, NodeRecord};
 
 const REASON_CHARS: usize = 200;

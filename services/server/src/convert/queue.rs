@@ -4,7 +4,9 @@ use std::{collections::BTreeMap, sync::Arc};
 
 use rowen_api::v1;
 use rowen_state::{
-    Cell, Cluster, FieldError, GuaranteedShape, JobOrder, Queue, QueuePolicy, QueueSpec, Quota,
+    Cluster,
+    model::{FieldError, GuaranteedShape},
+    scheduler::queues::{Cell, JobOrder, Queue, QueuePolicy, QueueSpec, Quota},
 };
 use rowen_topology::hostlist;
 

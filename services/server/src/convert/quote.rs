@@ -8,7 +8,10 @@ use std::collections::BTreeSet;
 use rowen_api::v1;
 use rowen_placement::{Basis, Begin, Differs, Inquiry, NodeType, Offered, Quote};
 use rowen_state::{
-    Cluster, FieldError, GuaranteedShape, Labels, LeaseKind, NodeId, Order, Windows,
+    Cluster,
+    commerce::market::{Labels, Order},
+    model::{FieldError, GuaranteedShape, LeaseKind, NodeId},
+    scheduler::queues::Windows,
 };
 use rowen_topology::Level;
 

@@ -1,7 +1,11 @@
 //! Converts reasons, for example why a job is waiting or has ended.
 
 use rowen_api::v1::{self, reason_field::Value};
-use rowen_state::{EndCause, Field, Meaning, MessagePart, StopKind, TaskPhase, Told};
+use rowen_state::{
+    messages::{Field, Meaning, MessagePart, Told},
+    model::reasons::{EndCause, StopKind},
+    scheduler::nodes::TaskPhase,
+};
 
 /// The code and the values of a reason, for programs. `None`: there is no reason to give.
 pub(crate) fn reason_to_proto(told: &Told) -> Option<v1::Reason> {
@@ -78,7 +82,14 @@ pub(super) fn end_cause_from_proto(report: &v1::TaskReport, phase: TaskPhase) ->
 
 #[cfg(test)]
 mod tests {
-    use rowen_state::{Asks, Cluster, JobId, Loss, NodeId, Out, QueueId, Reader, Why, Words};
+    use rowen_state::{
+        Cluster,
+        messages::{Asks, Reader, Words},
+        model::{
+            JobId, NodeId, QueueId,
+            reasons::{Loss, Out, Why},
+        },
+    };
 
     use super::*;
 

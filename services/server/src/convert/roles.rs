@@ -3,7 +3,15 @@
 use std::collections::BTreeMap;
 
 use rowen_api::v1;
-use rowen_state::{Allocation, Cluster, Job, JobState, ReplicaIndex, RoleReplica, Task, Words};
+use rowen_state::{
+    Cluster,
+    messages::{Told, Words},
+    scheduler::{
+        jobs::{Job, JobState},
+        nodes::{Allocation, Task},
+        roles::{ReplicaIndex, RoleReplica},
+    },
+};
 
 use super::on_wire;
 
@@ -52,7 +60,7 @@ pub(super) fn replicas_to_proto(
             allocation(cluster, member),
             row.map(|row| row.state).or(member.end).unwrap_or(JobState::Queued),
         );
-        let said = |sentence| rowen_state::Told { sentence, ..Default::default() };
+        let said = |sentence| Told { sentence, ..Default::default() };
         let reason = match row {
             _ if own.is_some_and(|own| *own.service.is_deferred && own.stop.is_none()) => {
                 said(format!("waiting for {} to be ready", roles.all[role].after.join(", ")))

@@ -2,7 +2,12 @@
 
 use rowen_api::v1;
 use rowen_state::{
-    AllocationId, Cluster, Job, NodeId, ResolvedSource, SourceReport, SourceVersion,
+    Cluster,
+    model::{AllocationId, NodeId},
+    scheduler::{
+        jobs::Job,
+        sources::{ResolvedSource, SourceReport, SourceVersion},
+    },
 };
 
 use super::epoch_from_proto;

@@ -4,7 +4,15 @@ use std::collections::BTreeSet;
 
 use rowen_api::v1;
 use rowen_convert::hosts;
-use rowen_state::{Allocation, Cluster, FieldError, Job, JobStep, StepPart, StepSpec, Workers};
+use rowen_state::{
+    Cluster,
+    model::FieldError,
+    scheduler::{
+        jobs::{Job, JobSpec},
+        nodes::Allocation,
+        steps::{JobStep, StepPart, StepSpec, Workers},
+    },
+};
 use rowen_topology::hostlist;
 
 use super::{given, node::distinct_host, node_name, on_wire, ordinals};
@@ -164,7 +172,7 @@ pub(crate) fn session_from_proto(text: &str) -> Option<u128> {
 }
 
 /// The kind of a job, which is empty for a gang.
-pub(super) fn kind_to_proto(spec: &rowen_state::JobSpec) -> String {
+pub(super) fn kind_to_proto(spec: &JobSpec) -> String {
     if spec.runs_once() { spec.run.kind.as_str().into() } else { String::new() }
 }
 

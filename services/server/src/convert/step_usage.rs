@@ -1,7 +1,10 @@
 //! Converts the resource usage of steps and of batch scripts.
 
 use rowen_api::v1;
-use rowen_state::{Cluster, Extreme, JobStep, ProcessUsage, STEP_TASKS_PER_WORKER, StepUsage};
+use rowen_state::{
+    Cluster,
+    scheduler::steps::{Extreme, JobStep, ProcessUsage, STEP_TASKS_PER_WORKER, StepUsage},
+};
 
 use super::node_name;
 

@@ -3,7 +3,10 @@
 //! The server decides this, so the rule is the same on all nodes.
 
 use rowen_api::v1;
-use rowen_state::{Cluster, User, UserKind};
+use rowen_state::{
+    Cluster,
+    model::{User, UserKind},
+};
 
 /// Sets the user of a task. A token or certificate without a user must not run as the person who has its name, so it
 /// runs as `rowen-TENANT`. A buyer's member runs as the user who has the buyer's name. Its own name still

@@ -1,7 +1,14 @@
 //! Describes the goodput of one job, and recommends a checkpoint interval.
 
 use rowen_api::v1;
-use rowen_state::{Cluster, Culprit, GoodputRow, Interruption, JobGoodput, Reader, Words, gpu_ms};
+use rowen_state::{
+    Cluster,
+    messages::{Reader, Words},
+    scheduler::{
+        goodput::{Culprit, GoodputRow, Interruption, JobGoodput},
+        queries::gpu_ms,
+    },
+};
 
 use super::wire::{cost_to_proto, sums_to_proto};
 use crate::convert::node_name;

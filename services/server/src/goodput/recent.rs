@@ -2,7 +2,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use rowen_state::GoodputRow;
+use rowen_state::scheduler::goodput::GoodputRow;
 use tokio::time::Instant;
 
 const MAX_AGE: Duration = Duration::from_secs(10);

@@ -4,7 +4,10 @@ use std::collections::BTreeMap;
 
 use jiff::{civil::Date, tz::TimeZone};
 use rowen_api::v1;
-use rowen_state::{FieldError, Goodput, GoodputRow};
+use rowen_state::{
+    model::FieldError,
+    scheduler::goodput::{Goodput, GoodputRow},
+};
 use rowen_views::words;
 
 use super::wire::sums_to_proto;

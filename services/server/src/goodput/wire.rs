@@ -1,7 +1,10 @@
 //! Converts goodput sums to protocol types.
 
 use rowen_api::v1;
-use rowen_state::{Culprit, Goodput, Setback, gpu_ms};
+use rowen_state::scheduler::{
+    goodput::{Culprit, Goodput, Setback},
+    queries::gpu_ms,
+};
 
 pub(super) fn sums_to_proto(sums: &Goodput) -> v1::Goodput {
     let cost = |culprit| Some(cost_to_proto(sums.setback(culprit)));

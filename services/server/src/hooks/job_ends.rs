@@ -7,7 +7,13 @@ use std::{sync::Arc, time::Duration};
 
 use rowen_api::v1;
 use rowen_planted::{Bug, planted};
-use rowen_state::{Cluster, Command, Ends, Job, Reader, Words};
+use rowen_state::{
+    Cluster,
+    cluster::Ends,
+    command::Command,
+    messages::{Reader, Words},
+    scheduler::jobs::Job,
+};
 use tokio::time::{Instant, sleep};
 use tonic::Status;
 

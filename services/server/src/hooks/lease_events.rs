@@ -5,7 +5,10 @@
 
 use std::{sync::Arc, time::Duration};
 
-use rowen_state::{BillingRecord, Command, Trade};
+use rowen_state::{
+    command::Command,
+    commerce::market::{BillingRecord, Trade},
+};
 use tokio::time::sleep;
 
 use crate::{
@@ -32,9 +35,10 @@ pub(crate) async fn run(hooks: Arc<Hooks>) {
         let is_due = |one: &&BillingRecord| {
             one.fact.is_lease_event() && one.at_ms + hooks::OLDEST_EVENT_MS > view.now_ms()
         };
-        let next = view.billing(None, delivered).find(is_due).cloned();
+        let next = view.commerce().billing(None, delivered).find(is_due).cloned();
         if let Some(record) = &next {
-            let tenant = view.buyers().get(record.buyer).map_or("", |buyer| &buyer.spec.tenant);
+            let tenant =
+                view.commerce().buyers().get(record.buyer).map_or("", |buyer| &buyer.spec.tenant);
             let (event, input) = (format!("record {}", record.number), record.event(tenant) + "\n");
             hooks::notify(program, &input, &hooks.lease_events, |attempt, error| {
                 let of = hooks::HOOK_TRIES;

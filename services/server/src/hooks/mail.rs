@@ -7,7 +7,7 @@ mod message;
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use futures::future::join_all;
-use rowen_state::{Cluster, Command, Ends, JobId, Mail};
+use rowen_state::{Cluster, cluster::Ends, command::Command, model::JobId, scheduler::jobs::Mail};
 use tokio::time::{Instant, sleep};
 use tonic::Status;
 

@@ -9,7 +9,16 @@ use std::{
     time::Duration,
 };
 
-use rowen_state::{Cluster, Command, Membership, Node, NodeId, OWNER_KEY, PartitionCommand};
+use rowen_state::{
+    Cluster,
+    command::Command,
+    commerce::{
+        Commerce,
+        partitions::{Membership, OWNER_KEY, PartitionCommand},
+    },
+    model::NodeId,
+    scheduler::nodes::Node,
+};
 use rowen_topology::hostlist;
 use rowen_views::words;
 use serde_json::json;
@@ -47,7 +56,9 @@ pub(crate) async fn run(hooks: Arc<Hooks>) {
 
 async fn lead(hooks: &Hooks) {
     let mut views = hooks.log.feed.views.clone();
-    let trigger = |view: &Cluster| (view.partitions().changed_index(), view.holds_lease_hooks());
+    let trigger = |view: &Cluster| {
+        (view.commerce().partitions().changed_index(), Commerce::holds_lease_hooks(view))
+    };
     let (mut failures, mut is_review) = (0, false);
     loop {
         let seen = trigger(&hooks.log.view());
@@ -71,22 +82,24 @@ async fn lead(hooks: &Hooks) {
 /// Makes the state follow the configuration, and the fabric follow the state. Returns whether nothing has failed.
 async fn attempt(hooks: &Hooks, is_review: bool) -> Result<bool, Status> {
     let (program, view) = (hooks.config.partitions.as_ref(), hooks.log.view());
-    let is_enabled = view.partitions().is_enabled();
+    let is_enabled = view.commerce().partitions().is_enabled();
     if program.is_none() && !is_enabled {
         return Ok(true);
     }
     let is_wanted = program.is_some()
         || shared_settings::is_set_elsewhere(&hooks.log, &view, SETTING)
-        || !view.partitions().is_unused();
+        || !view.commerce().partitions().is_unused();
     if is_wanted != is_enabled {
         return propose(&hooks.log, PartitionCommand::SetEnabled(is_wanted)).await.map(|()| true);
     }
     let suspects = if is_review { wrong_tables(&hooks.leader, &view) } else { Vec::new() };
-    if is_held(&hooks.config, &view) || !view.partitions().is_due() && suspects.is_empty() {
+    if is_held(&hooks.config, &view)
+        || !view.commerce().partitions().is_due() && suspects.is_empty()
+    {
         return Ok(true);
     }
     let view = hooks.log.read().await?;
-    let ids: BTreeSet<NodeId> = view.partitions().pending().chain(suspects).collect();
+    let ids: BTreeSet<NodeId> = view.commerce().partitions().pending().chain(suspects).collect();
     let nodes: Vec<&Node> = ids.iter().filter_map(|id| view.nodes().get(*id)).collect();
     let (done, error) = match program {
         Some(program) => {
@@ -95,7 +108,7 @@ async fn attempt(hooks: &Hooks, is_review: bool) -> Result<bool, Status> {
             let write = move |view: &Cluster| input(view, &to_verify);
             let input =
                 hooks.leader.questions.scan(&Principal::own("leader"), &view, write).await?;
-            call(program, &input, view.market().rules.hand_over_ms, &nodes).await
+            call(program, &input, view.commerce().market().rules.hand_over_ms, &nodes).await
         }
         None => (Vec::new(), Some(format!("the leader's serve.toml lacks `{SETTING}`"))),
     };
@@ -135,24 +148,25 @@ fn input(view: &Cluster, to_verify: &BTreeMap<NodeId, Links>) -> String {
     let all = json!({
         "version": [view.meta().incarnation, view.applied()],
         "owner_pkey": key(OWNER_KEY),
-        "nodes": view.partitions().members().values().filter_map(node).collect::<Vec<_>>(),
+        "nodes": view.commerce().partitions().members().values().filter_map(node).collect::<Vec<_>>(),
     });
     format!("{all}\n")
 }
 
 /// The connected nodes whose agents contradict the confirmed partitions. Only the leader has these reports.
 pub(crate) fn wrong_tables(leader: &Leader, view: &Cluster) -> Vec<NodeId> {
-    let Some(leading) = leader.leading().filter(|_| view.partitions().is_enabled()) else {
+    let Some(leading) = leader.leading().filter(|_| view.commerce().partitions().is_enabled())
+    else {
         return Vec::new();
     };
-    let mut nodes = lock(&leading.ports).with_wrong_tables(view.partitions());
+    let mut nodes = lock(&leading.ports).with_wrong_tables(view.commerce().partitions());
     nodes.retain(|node| leading.sessions.get(*node).is_some());
     nodes
 }
 
 /// The hook's failure, and the nodes that cannot be leased for lack of GUIDs. This visits all nodes.
 pub(crate) fn problems(view: &Cluster) -> Vec<Problem> {
-    let all = view.partitions();
+    let all = view.commerce().partitions();
     let list = |nodes: &mut dyn Iterator<Item = NodeId>| {
         let names: Vec<String> = nodes.map(|node| convert::node_name(view, node)).collect();
         (!names.is_empty()).then(|| words::shortened(&hostlist::compress(&names), LIST_CHARS))
@@ -165,7 +179,8 @@ pub(crate) fn problems(view: &Cluster) -> Vec<Problem> {
         ))
     });
     let is_affected = |node: &&Node| {
-        let is_offered = view.sale_rules().sells(node) && !node.gpus.is_empty() && node.came > 0;
+        let is_offered =
+            view.commerce().sale_rules().sells(node) && !node.gpus.is_empty() && node.came > 0;
         all.cannot_isolate(node.id)
             && node.takes_jobs()
             && (is_offered || node.sold.is_some() || all.members().contains(node.id))

@@ -9,7 +9,13 @@ use std::{
     time::Duration,
 };
 
-use rowen_state::{Cluster, Command, LeaseId, Node, NodeId, Step, Trade};
+use rowen_state::{
+    Cluster,
+    command::Command,
+    commerce::{Commerce, market::Trade},
+    model::{LeaseId, NodeId, Step},
+    scheduler::nodes::Node,
+};
 use serde_json::json;
 use tokio::{
     task::{AbortHandle, JoinSet},
@@ -70,7 +76,7 @@ pub(crate) async fn run(hooks: Arc<Hooks>) {
         let mut awaits_agent = false;
         let may_run = leads && !is_held(&hooks.config, &view);
         for (lease, step, node) in
-            view.awaited_steps().filter(|(.., node)| may_run && !busy.contains(node))
+            Commerce::awaited_steps(&view).filter(|(.., node)| may_run && !busy.contains(node))
         {
             let has_private_files = |node| {
                 hooks
@@ -104,7 +110,7 @@ pub(crate) async fn run(hooks: Arc<Hooks>) {
 /// Whether the hooks wait for an operator after a restore or its reversal. Without hooks, there is no outside effect
 /// to hold back.
 pub(super) fn is_held(config: &Config, view: &Cluster) -> bool {
-    (view.holds_lease_hooks() || incarnation::is_undoing(config))
+    (Commerce::holds_lease_hooks(view) || incarnation::is_undoing(config))
         && (config.hand_over.is_some() || config.hand_back.is_some() || config.partitions.is_some())
 }
 
@@ -118,12 +124,13 @@ async fn until_done(hooks: Arc<Hooks>, batch: Batch) {
         // A leader that was replaced must not wipe a node that has its next owner by now.
         let Ok(view) = hooks.log.read().await else { return };
         let nodes = batch.waiting(&view);
-        let Some(lease) = view.leases().get(batch.lease).filter(|_| !nodes.is_empty()) else {
+        let Some(lease) = view.commerce().leases().get(batch.lease).filter(|_| !nodes.is_empty())
+        else {
             return;
         };
         let (setting, program, limit_ms) = match batch.step {
             Step::HandOver => {
-                ("hand_over", &hooks.config.hand_over, view.market().rules.hand_over_ms)
+                ("hand_over", &hooks.config.hand_over, view.commerce().market().rules.hand_over_ms)
             }
             Step::HandBack => ("hand_back", &hooks.config.hand_back, lease.hand_back_ms),
         };
@@ -199,7 +206,7 @@ fn input(view: &Cluster, batch: &Batch, nodes: &[&Node]) -> String {
             json!({ "name": node.name, "addr": node.addr, "labels": record.labels, "ports": ports }),
         )
     };
-    let lease = view.leases().get(batch.lease).expect("the caller looked it up");
+    let lease = view.commerce().leases().get(batch.lease).expect("the caller looked it up");
     let all = json!({
         "step": batch.step.as_str(),
         "lease": lease.original().0,

@@ -5,7 +5,15 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use futures::future::BoxFuture;
 use rowen_raft::task;
-use rowen_state::{Care, Cluster, Command, NodeId, RepairStage};
+use rowen_state::{
+    Cluster,
+    command::Command,
+    model::NodeId,
+    scheduler::{
+        care::{Care, RepairStage},
+        nodes::Liveness,
+    },
+};
 use serde_json::json;
 use tokio::{task::JoinHandle, time::sleep};
 
@@ -67,10 +75,8 @@ pub(crate) async fn supervise(leader: Arc<Leader>, command: RepairCommand) {
             });
         }
         // After a restore, a node that looks empty may still be stopping tasks that the backup lacks.
-        let is_stopping = |id| {
-            view.unknown_nodes()
-                .any(|node| node.id == id && node.liveness == rowen_state::Liveness::Up)
-        };
+        let is_stopping =
+            |id| view.unknown_nodes().any(|node| node.id == id && node.liveness == Liveness::Up);
         let due: Vec<NodeId> =
             view.due_repairs().filter(|id| may_run && !is_stopping(*id)).collect();
         for node in due {

@@ -13,7 +13,13 @@ use std::{
 };
 
 use rowen_api::v1;
-use rowen_state::{Batch, BatchForecast, Cluster};
+use rowen_state::{
+    Cluster,
+    commerce::{
+        Commerce,
+        batches::{Batch, BatchForecast},
+    },
+};
 use tonic::Status;
 
 use self::convert::{batch_id, batch_to_proto, not_found};
@@ -51,7 +57,7 @@ impl Runners {
         let is_stranded = |batch: &&Batch| {
             !may_run(view, batch, "") && !sites.iter().any(|site| may_run(view, batch, site))
         };
-        view.runnable_batches().filter(is_stranded).map(|batch| batch.id).collect()
+        Commerce::runnable_batches(view).filter(is_stranded).map(|batch| batch.id).collect()
     }
 
     /// Returns the batches that a process must run. `site` is `None` while the gateway's exchanges are interrupted.
@@ -65,6 +71,7 @@ impl Runners {
         let poller = self.pollers.entry(process).or_default();
         *poller = (site.unwrap_or(&poller.0).to_owned(), now_ms);
         let due: Vec<_> = view
+            .commerce()
             .batches()
             .active
             .values()
@@ -116,7 +123,7 @@ impl Runners {
 /// Whether a gateway in `site` may run a batch. This also applies to a stopped batch, such as that of a revoked key,
 /// because its runner reads the input to list the unfinished lines.
 fn may_run(view: &Cluster, batch: &Batch, site: &str) -> bool {
-    view.keys().get(batch.key).is_some_and(|key| sites::allows(key, site))
+    view.commerce().keys().get(batch.key).is_some_and(|key| sites::allows(key, site))
 }
 
 /// The models that have an instance.
@@ -153,7 +160,7 @@ fn interleave<'a, G: Ord>(
 
 /// Another tenant's batch is reported as not found. An empty `tenant` matches all.
 pub(crate) fn find<'v>(view: &'v Cluster, tenant: &str, id: &str) -> Result<&'v Batch, Status> {
-    let batch = view.batches().get(batch_id(id)?);
+    let batch = view.commerce().batches().get(batch_id(id)?);
     batch.filter(|batch| tenant.is_empty() || batch.tenant == tenant).ok_or_else(|| not_found(id))
 }
 
@@ -168,7 +175,7 @@ pub(crate) fn list(
     let after = (!after.is_empty()).then(|| find(view, tenant, after)).transpose()?.map(order);
     let mut batches: Vec<&Batch> = match id.is_empty() {
         false => vec![find(view, tenant, id)?],
-        true => (view.batches().all())
+        true => (view.commerce().batches().all())
             .filter(|batch| tenant.is_empty() || batch.tenant == *tenant)
             .filter(|batch| (*all || batch.ended_ms.is_none()) && Some(order(batch)) > after)
             .collect(),
@@ -183,7 +190,8 @@ pub(crate) fn list(
     let rows = batches.iter().take(limit).map(|batch| {
         let (model, tenant) = (&batch.input.model, &batch.tenant);
         let mut row = batch_to_proto(view, batch);
-        let has_sites = || view.keys().get(batch.key).is_some_and(|key| !key.sites.is_empty());
+        let has_sites =
+            || view.commerce().keys().get(batch.key).is_some_and(|key| !key.sites.is_empty());
         if stranded.is_some_and(|all| all.contains(&batch.id)) {
             row.wait_reason = Some("no_gateway".into());
         } else if batch.ended_ms.is_none() && (stranded.is_some() || !has_sites()) {

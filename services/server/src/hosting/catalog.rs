@@ -10,7 +10,10 @@ use std::{
 
 use prost::Message;
 use rowen_api::v1;
-use rowen_state::{ApiKey, Buyer, Cluster};
+use rowen_state::{
+    Cluster,
+    commerce::{hosting::ApiKey, market::Buyer},
+};
 
 use super::{
     instances::{Group, Row},
@@ -59,7 +62,7 @@ impl Catalog {
             (models.advance(view, now_ms), self.take_changes(&models))
         };
         let earlier = self.view.take().filter(|_| !changes.is_reset);
-        let reported = view.reported(&self.request.gateway);
+        let reported = view.commerce().reported(&self.request.gateway);
         let mut parts = Parts::default();
         match &earlier {
             Some(earlier) => add_changes(&mut parts, earlier, &view),
@@ -67,9 +70,9 @@ impl Catalog {
         }
         self.add_models(&mut parts, changes);
         let is_news = !parts.all.is_empty()
-            || earlier
-                .as_ref()
-                .is_none_or(|earlier| earlier.reported(&self.request.gateway) != reported);
+            || earlier.as_ref().is_none_or(|earlier| {
+                earlier.commerce().reported(&self.request.gateway) != reported
+            });
         let mut all = parts.all;
         all.resize_with(all.len().max(1), Default::default);
         let last = all.len() - 1;
@@ -159,22 +162,23 @@ impl Parts {
 }
 
 fn add_all(parts: &mut Parts, view: &Cluster) {
-    for key in view.keys().values().filter_map(|key| key_row(view, key)) {
+    for key in view.commerce().keys().values().filter_map(|key| key_row(view, key)) {
         parts.add(key, |part| &mut part.keys);
     }
-    for buyer in view.buyers().values() {
+    for buyer in view.commerce().buyers().values() {
         parts.add(tenant_row(view, buyer), |part| &mut part.tenants);
     }
 }
 
 fn add_changes(parts: &mut Parts, earlier: &Cluster, view: &Cluster) {
-    let buyers = view.buyers().changed_since(earlier.buyers());
-    let status = |view: &Cluster, id| view.buyers().get(id).map(|buyer| *buyer.status);
+    let buyers = view.commerce().buyers().changed_since(earlier.commerce().buyers());
+    let status = |view: &Cluster, id| view.commerce().buyers().get(id).map(|buyer| *buyer.status);
     let moved = buyers.iter().filter(|id| status(earlier, **id) != status(view, **id));
-    let mut keys = BTreeSet::from_iter(moved.flat_map(|id| view.keys_of(*id)).map(|key| key.id));
-    keys.extend(view.keys().changed_since(earlier.keys()));
+    let mut keys =
+        BTreeSet::from_iter(moved.flat_map(|id| view.commerce().keys_of(*id)).map(|key| key.id));
+    keys.extend(view.commerce().keys().changed_since(earlier.commerce().keys()));
     for id in keys {
-        let row = |view: &Cluster| key_row(view, view.keys().get(id)?);
+        let row = |view: &Cluster| key_row(view, view.commerce().keys().get(id)?);
         match (row(earlier), row(view)) {
             (old, new) if old == new => {}
             (_, Some(key)) => parts.add(key, |part| &mut part.keys),
@@ -182,7 +186,7 @@ fn add_changes(parts: &mut Parts, earlier: &Cluster, view: &Cluster) {
         }
     }
     for id in buyers {
-        match (earlier.buyers().get(id), view.buyers().get(id)) {
+        match (earlier.commerce().buyers().get(id), view.commerce().buyers().get(id)) {
             (_, Some(buyer)) => parts.add(tenant_row(view, buyer), |part| &mut part.tenants),
             (Some(gone), None) => {
                 parts.add(gone.spec.tenant.clone(), |part| &mut part.removed_tenants)
@@ -200,7 +204,7 @@ fn key_row(view: &Cluster, key: &ApiKey) -> Option<v1::CatalogKey> {
         id: key.id.0,
         sha256: if is_live { key.sha256.to_vec() } else { key.id.0.to_be_bytes().into() },
         tenant: key.tenant.clone(),
-        is_suspended: key.is_suspended || view.check_buyer(&key.tenant).is_err(),
+        is_suspended: key.is_suspended || view.commerce().check_buyer(&key.tenant).is_err(),
         expires_unix_ms: key.expires_ms,
         models: key.models.clone(),
         sites: key.sites.clone(),

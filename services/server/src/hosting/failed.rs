@@ -3,7 +3,12 @@
 use std::collections::BTreeMap;
 
 use rowen_api::{RemovalLimit, v1};
-use rowen_state::{AllocationId, Cluster, Demand, Filler, Hosting, Serve, Stage};
+use rowen_state::{
+    Cluster,
+    commerce::hosting::{Demand, Hosting},
+    model::AllocationId,
+    scheduler::fillers::{Filler, Serve, Stage},
+};
 use rowen_views::words;
 
 use crate::convert;

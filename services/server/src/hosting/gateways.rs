@@ -5,7 +5,14 @@ use std::collections::BTreeMap;
 
 use rowen_api::v1;
 use rowen_state::{
-    Allocation, ApiKey, Autoscaler, Cluster, Demand, Hosting, KeyId, NoSale, Scaling, Trade,
+    Cluster,
+    commerce::{
+        Commerce,
+        hosting::{ApiKey, Autoscaler, Demand, Hosting, Scaling},
+        market::Trade,
+    },
+    model::{KeyId, reasons::NoSale},
+    scheduler::nodes::Allocation,
 };
 use tonic::Status;
 
@@ -101,8 +108,9 @@ impl Gateways {
         let is_new = known.is_none();
         self.last_session += u64::from(is_new);
         let number = known.map_or(self.last_session, |known| known.number);
-        let priced =
-            demand.iter().filter(|one| view.market().token_prices.contains_key(&one.model));
+        let priced = demand
+            .iter()
+            .filter(|one| view.commerce().market().token_prices.contains_key(&one.model));
         priced.for_each(|one| self.traffic.record(one, now_ms));
         self.autoscaler.report(
             &gateway,
@@ -161,7 +169,8 @@ impl Gateways {
         self.expire(now_ms);
         let reserved_micros =
             self.holdings.held_before(claim).filter(|_| self.knows_all(now_ms))?;
-        let free_micros = view.buyer_named(tenant).map_or(0, |buyer| buyer.free_micros());
+        let free_micros =
+            view.commerce().buyer_named(tenant).map_or(0, |buyer| buyer.free_micros());
         let fits =
             reserved_micros == 0 || free_micros - i128::from(reserved_micros) >= micros.into();
         Some(if fits { Ok(()) } else { Err(NoSale::CreditReserved { reserved_micros }) })
@@ -176,7 +185,8 @@ impl Gateways {
     /// The command for a buyer whose jobs or fees have reached the credit that requests have reserved.
     pub fn exhaustion(&mut self, view: &Cluster, now_ms: u64) -> Option<Trade> {
         let is_short = |(tenant, held): &(&str, u64)| {
-            let buyer = view.buyer_named(tenant).filter(|buyer| buyer.committed_micros() > 0);
+            let buyer =
+                view.commerce().buyer_named(tenant).filter(|buyer| buyer.committed_micros() > 0);
             buyer.is_some_and(|buyer| buyer.free_micros() <= (*held).into())
         };
         let since = |tenant: &str| self.shortages.get(tenant).copied().unwrap_or(now_ms);
@@ -185,9 +195,9 @@ impl Gateways {
         let mut due =
             self.shortages.extract_if(.., |_, since_ms| now_ms >= *since_ms + SHORTAGE_MS);
         let has_charges = |tenant: &String| {
-            view.buyer_named(tenant).is_some_and(|buyer| {
+            view.commerce().buyer_named(tenant).is_some_and(|buyer| {
                 buyer.spending.fee_hour_micros > 0
-                    || view.hourly_attempts(buyer.id).next().is_some()
+                    || Commerce::hourly_attempts(view, buyer.id).next().is_some()
             })
         };
         due.find(|(tenant, _)| has_charges(tenant)).map(|(tenant, _)| Trade::Exhaust(tenant))
@@ -296,13 +306,16 @@ fn revocation(view: &Cluster, identity: String) -> Option<(String, u64)> {
 fn limit_of(view: &Cluster, id: &v1::BucketId) -> Option<u64> {
     let limits = match id.key {
         0 if id.is_reserved => {
-            let mut all = view.market().throughput.iter();
+            let mut all = view.commerce().market().throughput.iter();
             let own = all.find(|one| one.tenant == id.tenant && one.model == id.model);
             return own.map(|one| one.tokens_per_minute);
         }
-        0 if id.model.is_empty() => view.buyer_named(&id.tenant)?.token_limits.rates,
-        0 => *view.buyer_named(&id.tenant).and(view.market().rations.get(&id.model))?,
-        key => view.keys().get(KeyId(key))?.limits,
+        0 if id.model.is_empty() => view.commerce().buyer_named(&id.tenant)?.token_limits.rates,
+        0 => *view
+            .commerce()
+            .buyer_named(&id.tenant)
+            .and(view.commerce().market().rations.get(&id.model))?,
+        key => view.commerce().keys().get(KeyId(key))?.limits,
     };
     if id.counts_tokens { limits.tokens_per_minute } else { limits.requests_per_minute }
 }

@@ -8,7 +8,15 @@ use std::{
 };
 
 use rowen_api::v1;
-use rowen_state::{AllocationId, Cluster, FillerId, FillerSpec, Serve, TaskPhase};
+use rowen_state::{
+    Cluster,
+    model::{AllocationId, FillerId},
+    scheduler::{
+        fillers::{CachedFile, Serve},
+        jobs::FillerSpec,
+        nodes::TaskPhase,
+    },
+};
 use xxhash_rust::xxh3::xxh3_64;
 
 use crate::{convert, market::keys};
@@ -243,7 +251,7 @@ fn ready_range(
 
 /// Hashes the fields that select the weights and the tokenizer. Instance counts and time limits do not.
 pub(super) fn revision(spec: &FillerSpec, serve: &Serve) -> u64 {
-    let files: Vec<u128> = spec.serving.cache.iter().map(rowen_state::CachedFile::key).collect();
+    let files: Vec<u128> = spec.serving.cache.iter().map(CachedFile::key).collect();
     let program = (&spec.command, &spec.env, &spec.container, files, serve.engine.as_str());
     xxh3_64(&serde_json::to_vec(&program).expect("strings and numbers can be encoded"))
 }

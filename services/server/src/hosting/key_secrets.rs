@@ -5,7 +5,7 @@
 
 use std::collections::VecDeque;
 
-use rowen_state::SecretHash;
+use rowen_state::access::SecretHash;
 use sha2::{Digest as _, Sha256};
 
 const PREFIX: &str = "sk-rowen-";

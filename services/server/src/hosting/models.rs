@@ -7,7 +7,11 @@ use std::{
 };
 
 use rowen_api::v1;
-use rowen_state::{Cluster, Filler, FillerId, FillerState, Why};
+use rowen_state::{
+    Cluster,
+    model::{FillerId, reasons::Why},
+    scheduler::fillers::{Filler, FillerState},
+};
 
 use super::instances::{Group, Instances};
 use crate::convert;
@@ -33,7 +37,7 @@ impl Models {
         let view = self.view.clone().filter(|own| order(own) > order(&view)).unwrap_or(view);
         let earlier = self.view.replace(view.clone()).filter(|earlier| {
             earlier.meta().incarnation == view.meta().incarnation
-                && earlier.market().secret == view.market().secret
+                && earlier.commerce().market().secret == view.commerce().market().secret
         });
         let earlier = earlier.unwrap_or_else(|| {
             self.instances.clear();
@@ -58,7 +62,7 @@ impl Models {
     ) -> Vec<v1::HostedModel> {
         let now_ms = view.now_ms();
         let view = self.advance(view, now_ms);
-        let (market, now_ms) = (view.market(), self.now_ms);
+        let (market, now_ms) = (view.commerce().market(), self.now_ms);
         let mut models = self.fillers_by_model(&view);
         for name in
             market.token_prices.keys().filter(|name| market.token_price(name, now_ms).is_some())
@@ -117,7 +121,7 @@ impl Models {
     }
 
     fn update_prices(&mut self, view: &Cluster) {
-        let market = view.market();
+        let market = view.commerce().market();
         let model = |(name, fillers): (String, Vec<v1::CatalogFiller>)| {
             let model = v1::CatalogModel {
                 price: Some(convert::token_price_to_proto(
@@ -152,9 +156,11 @@ impl Models {
             // A filler that lacks GPUs for the instances that it already wants can start more only if others make room.
             let can_scale_up = filler.state == FillerState::Active
                 && (filler.reason == Some(Why::MakesRoom)
-                    || (filler.instances.len() >= view.demanded_instances(filler) as usize
+                    || (filler.instances.len()
+                        >= view.commerce().demanded_instances(filler) as usize
                         && serve.autoscale.is_some()
-                        && view.demanded_instances(filler) < filler.settings().max_instances));
+                        && view.commerce().demanded_instances(filler)
+                            < filler.settings().max_instances));
             groups.insert(Group::new(filler.id, serve), can_scale_up);
         }
         let mut models: BTreeMap<String, Vec<v1::CatalogFiller>> = BTreeMap::new();
@@ -177,7 +183,7 @@ impl Models {
 }
 
 fn aliases_of(view: &Cluster, model: &str) -> Vec<String> {
-    let own = view.market().aliases.iter().filter(|(_, target)| *target == model);
+    let own = view.commerce().market().aliases.iter().filter(|(_, target)| *target == model);
     own.map(|(alias, _)| alias.clone()).collect()
 }
 

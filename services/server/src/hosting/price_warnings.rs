@@ -1,6 +1,10 @@
 //! Warns about token prices and reserved throughput that are valid, but probably not intended. It rejects nothing.
 
-use rowen_state::{Cluster, Filler, TokenPrice, TokenRates};
+use rowen_state::{
+    Cluster,
+    commerce::market::{TokenPrice, TokenRates},
+    scheduler::fillers::Filler,
+};
 use rowen_views::words::{dollars, money};
 
 /// A lower price per million tokens is more likely a price per token, of a model that costs less than $1,000 per million.
@@ -10,7 +14,7 @@ const MAX_PLAUSIBLE_TOKENS_PER_MINUTE: u64 = 60_000_000;
 
 /// The warnings for a new price.
 pub(crate) fn warnings(view: &Cluster, price: &TokenPrice) -> Vec<String> {
-    let market = view.market();
+    let market = view.commerce().market();
     let served: Vec<&str> = view
         .fillers()
         .values()
@@ -79,13 +83,13 @@ fn normalized(model: &str) -> String {
 
 /// The warning about a setting for a name that is an alias.
 pub(crate) fn about_hidden(view: &Cluster, name: &str) -> Option<String> {
-    let model = view.market().aliases.get(name)?;
+    let model = view.commerce().market().aliases.get(name)?;
     Some(format!("{name} is an alias, so its requests ignore this setting; set it for {model}"))
 }
 
 /// What the buyers who use a name lose if it becomes an alias of `model`.
 pub(crate) fn about_alias(view: &Cluster, name: &str, model: Option<&str>) -> Vec<String> {
-    let (market, now_ms) = (view.market(), view.now_ms());
+    let (market, now_ms) = (view.commerce().market(), view.now_ms());
     let old = market.resolve(name, now_ms);
     let Some(model) = model.filter(|model| *model != old) else { return Vec::new() };
     let mut served = view.fillers().values().filter_map(|filler| filler.serve());

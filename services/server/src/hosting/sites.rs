@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use rowen_api::v1;
-use rowen_state::{ApiKey, Cluster, Liveness};
+use rowen_state::{Cluster, commerce::hosting::ApiKey, scheduler::nodes::Liveness};
 
 /// A broken link is reported after this time. By then, a site that is cut off as a whole has its own problem.
 const UNREACHABLE_MS: u64 = 20_000;

@@ -13,7 +13,7 @@ use axum::{
 };
 use prost::Message as _;
 use rowen_api::v1;
-use rowen_state::{Cluster, Filler, FillerId};
+use rowen_state::{Cluster, model::FillerId, scheduler::fillers::Filler};
 use serde::Deserialize;
 use tokio::time::{Instant, sleep, timeout_at};
 use tonic::Status;

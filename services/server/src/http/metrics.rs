@@ -15,8 +15,19 @@ use prometheus_client::{
 };
 use rowen_raft::ReplicaMetrics;
 use rowen_state::{
-    Allowance, Billed, BudgetUse, Class, Cluster, Duty, Filler, FillerState, Lease, LeaseKind,
-    Liveness, Node,
+    Cluster,
+    commerce::{
+        Commerce,
+        market::{Billed, Lease},
+    },
+    model::{LeaseKind, NodeId},
+    scheduler::{
+        accounting::Class,
+        care::RepairStage,
+        fillers::{Filler, FillerState},
+        limits::{Allowance, BudgetUse},
+        nodes::{Duty, Liveness, Node},
+    },
 };
 
 use crate::{
@@ -47,7 +58,7 @@ pub(crate) struct Own {
     pub(crate) latencies: ServerLatencies,
     pub(crate) upkeep: Upkeep,
     pub(crate) disk: Option<Disk>,
-    pub(crate) node_disks: Vec<(rowen_state::NodeId, rowen_api::v1::DiskStatus)>,
+    pub(crate) node_disks: Vec<(NodeId, rowen_api::v1::DiskStatus)>,
     pub(crate) hooks: Vec<HookStatus>,
 }
 
@@ -325,6 +336,7 @@ impl Metrics {
         let by_kind = |value: &dyn Fn(&Lease) -> f64| {
             let label = |kind: LeaseKind| vec![("kind", kind.as_str().to_owned())];
             let each = view
+                .commerce()
                 .leases()
                 .values()
                 .filter(|lease| lease.phase.serves())
@@ -349,11 +361,15 @@ impl Metrics {
             by_kind(&rate),
         );
         let billed = [Billed::Usage, Billed::Shortfall, Billed::Credit].map(|billed| {
-            let priced_ms =
-                view.buyers().values().map(|buyer| buyer.ledger.priced_ms[billed as usize]).sum();
+            let priced_ms = view
+                .commerce()
+                .buyers()
+                .values()
+                .map(|buyer| buyer.ledger.priced_ms[billed as usize])
+                .sum();
             (
                 vec![("charge", billed.as_str().to_owned())],
-                rowen_state::micros(priced_ms) as f64 / 1e6,
+                rowen_state::commerce::market::micros(priced_ms) as f64 / 1e6,
             )
         });
         self.counter(
@@ -361,8 +377,7 @@ impl Metrics {
             "Total amount in billing records; credits are deducted from invoices",
             billed,
         );
-        let late = view
-            .moving_nodes()
+        let late = Commerce::moving_nodes(view)
             .filter(|node| node.sold.as_ref().is_some_and(|tenure| tenure.is_late));
         self.gauge(
             "nodes_late",
@@ -377,7 +392,7 @@ impl Metrics {
         let help = "Number of usage reports from gateways that this replica has committed";
         self.counter("token_reports", help, [(Labels::new(), own.token_reports as f64)]);
         let mut keys: BTreeMap<&str, f64> = BTreeMap::new();
-        for key in view.keys().values() {
+        for key in view.commerce().keys().values() {
             *keys.entry(key.state(view.now_ms()).as_str()).or_default() += 1.0;
         }
         let rows =
@@ -393,7 +408,7 @@ impl Metrics {
             "1 if the circuit breaker has tripped",
             [(Labels::new(), is_tripped)],
         );
-        let stages = rowen_state::RepairStage::NAMED.iter().map(|(name, _)| *name);
+        let stages = RepairStage::NAMED.iter().map(|(name, _)| *name);
         let rows = stages.chain(["probation", "suspect"]).map(|health| {
             let nodes = status.nodes.iter().filter(|node| node.health == health).count();
             (vec![("health", health.to_owned())], nodes as f64)
@@ -547,7 +562,11 @@ mod tests {
     use std::collections::BTreeSet;
 
     use rowen_api::v1;
-    use rowen_state::{Command, Entry, NodeId, QueueSpec, ReservationSpec};
+    use rowen_state::{
+        command::{Command, Entry},
+        model::NodeId,
+        scheduler::queues::{QueueSpec, ReservationSpec},
+    };
     use rowen_topology::drawing;
 
     use super::*;
@@ -609,7 +628,7 @@ mod tests {
                 token_reports: 5,
                 disk: Some(Disk { free_bytes: 1, size_bytes: 8 }),
                 node_disks: vec![(
-                    rowen_state::NodeId(1),
+                    NodeId(1),
                     rowen_api::v1::DiskStatus { total_bytes: 8, ..Default::default() },
                 )],
                 hooks: vec![HookStatus {

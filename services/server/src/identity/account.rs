@@ -3,7 +3,10 @@
 //! Queues, leases, credit, limits, visibility and Unix users all depend on `JobSpec::tenant`. Every path that accepts a
 //! job from a caller must therefore pass it through [`assign`].
 
-use rowen_state::{Cluster, JobSpec, LEASED_QUEUE};
+use rowen_state::{
+    Cluster,
+    scheduler::{claims::LEASED_QUEUE, jobs::JobSpec},
+};
 use tonic::Status;
 
 use crate::identity::{principal::Principal, rights::Kind};
@@ -33,7 +36,7 @@ pub(crate) fn check_queue(
 ) -> Result<(), Status> {
     let own = own_tenant(principal);
     let is_open = match queue {
-        LEASED_QUEUE => view.buyer_named(own).is_some(),
+        LEASED_QUEUE => view.commerce().buyer_named(own).is_some(),
         queue => view.tenant_of_queue(queue).is_none_or(|owner| owner == own),
     };
     if is_open {

@@ -7,7 +7,7 @@ use std::{
 };
 
 use nix::sys::resource::{Resource, getrlimit, setrlimit};
-use rowen_state::NodeId;
+use rowen_state::model::NodeId;
 use tonic::Status;
 
 use crate::{identity::principal::Principal, mutex::lock};

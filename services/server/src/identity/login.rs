@@ -5,7 +5,11 @@
 
 use std::{pin::Pin, sync::Arc};
 
-use rowen_state::{Cluster, FieldError, Role, SecretHash, Token, User};
+use rowen_state::{
+    Cluster,
+    access::{Role, SecretHash, Token},
+    model::{FieldError, User},
+};
 use serde::Deserialize;
 
 mod names;

@@ -3,7 +3,12 @@
 
 use std::{fmt, net::IpAddr};
 
-use rowen_state::{Cluster, Reader, SecretHash, Standing, Token, User, UserKind, user_of};
+use rowen_state::{
+    Cluster,
+    access::{SecretHash, Token},
+    messages::Reader,
+    model::{Standing, User, UserKind, user_of},
+};
 use tonic::{Request, Status};
 
 use crate::{rehearsal::Rehearsal, system_time::unix_s};
@@ -124,7 +129,8 @@ pub(crate) enum Proof {
 impl Proof {
     /// Whether it is still valid.
     pub(crate) fn holds(&self, view: &Cluster) -> bool {
-        let is_active = |tenant: Option<&str>| tenant.is_none_or(|it| view.check_buyer(it).is_ok());
+        let is_active =
+            |tenant: Option<&str>| tenant.is_none_or(|it| view.commerce().check_buyer(it).is_ok());
         match self {
             Proof::None => true,
             Proof::Token(secret) => {
@@ -214,16 +220,16 @@ impl Principal {
     }
 
     /// The form in which the log keeps it.
-    pub(crate) fn in_log(&self, view: &Cluster) -> rowen_state::Principal {
+    pub(crate) fn in_log(&self, view: &Cluster) -> rowen_state::model::Principal {
         let runs_it =
             [Right::Replicate, Right::Operate].iter().any(|right| self.rights.contains(right));
         let standing = match &self.scope {
             Scope::Tenant(tenant) => Standing::Tenant(tenant.clone()),
             _ if runs_it => Standing::RunsIt,
-            _ => rowen_state::Principal::from(self.to_string()).standing,
+            _ => rowen_state::model::Principal::from(self.to_string()).standing,
         };
         let (name, user) = (self.name.clone(), view.logged_user(&self.user, self.tenant()));
-        rowen_state::Principal {
+        rowen_state::model::Principal {
             name,
             standing,
             user,

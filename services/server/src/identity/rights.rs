@@ -2,7 +2,7 @@
 //! use at all.
 
 use rowen_planted::{Bug, planted};
-use rowen_state::{Cluster, Job, UserKind};
+use rowen_state::{Cluster, model::UserKind, scheduler::jobs::Job};
 
 use crate::identity::principal::{Principal, Right};
 

@@ -5,7 +5,10 @@
 //! cannot serve instead: it names a person, who is a different user from a certificate or a token with the same name.
 
 use rowen_api::CONSOLE_TOKEN_PREFIX;
-use rowen_state::{Cluster, Role, SecretHash, Token};
+use rowen_state::{
+    Cluster,
+    access::{Role, SecretHash, Token},
+};
 use rowen_tls::Identity;
 use sha2::{Digest as _, Sha256};
 
@@ -118,7 +121,7 @@ pub(crate) fn old_session_name(identity: &str) -> String {
 
 #[cfg(test)]
 mod tests {
-    use rowen_state::{Command, Entry};
+    use rowen_state::command::{Command, Entry};
 
     use super::*;
     use crate::system_time::unix_s;

@@ -17,7 +17,13 @@ use rowen_api::{
     v1::{AccountMode, AccountPolicy, BuyerAccess, DesiredTask, EarlierUser, TaskAccount},
 };
 use rowen_raft::task;
-use rowen_state::{AccountClaim, AccountCommand, Accounts, Cluster, Command, Feature, JobSpec};
+use rowen_state::{
+    Cluster,
+    access::{AccountClaim, AccountCommand, Accounts},
+    command::Command,
+    model::Feature,
+    scheduler::jobs::JobSpec,
+};
 
 pub(crate) use self::subject::Subject;
 use super::agents::{Connection, Machine};

@@ -6,7 +6,7 @@
 
 use std::{collections::BTreeMap, sync::Arc};
 
-use rowen_state::NodeId;
+use rowen_state::model::NodeId;
 
 /// How many agents may connect at once after a quiet time.
 const BURST: u64 = 64;

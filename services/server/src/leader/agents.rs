@@ -27,7 +27,14 @@ use rowen_api::v1::{
     BuyerAccess, Deadline, DiskStatus, Gpu, Heartbeat, HeartbeatAck, LogChunk, PeerAccess,
     ThrottledGpu, server_message::Kind,
 };
-use rowen_state::{Cluster, Node, NodeId, NodeReport, TaskReport, Timing};
+use rowen_state::{
+    Cluster,
+    model::NodeId,
+    scheduler::{
+        nodes::{Node, NodeReport, TaskReport},
+        timing::Timing,
+    },
+};
 use rowen_tls::Certificate;
 use tokio::sync::{Notify, mpsc};
 

@@ -3,7 +3,7 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
-use rowen_state::AllocationId;
+use rowen_state::model::AllocationId;
 
 /// The longest delay. It is short, because a checkpoint is recorded with the time of its log entry.
 const PERIOD_MS: u64 = 1_000;

@@ -6,7 +6,7 @@ use std::{
 };
 
 use rowen_api::{host_list, v1};
-use rowen_state::{Allocation, AllocationId, Cluster};
+use rowen_state::{Cluster, model::AllocationId, scheduler::nodes::Allocation};
 use xxhash_rust::xxh3::xxh3_128;
 
 use crate::{convert, mutex::lock};

@@ -1,7 +1,7 @@
 //! Records when each node's agent last sent a hello or a standby message to this replica, whether or not the replica was the
 //! leader. `handover.rs` uses these as proof that a node is alive. Time is passed as an argument.
 
-use rowen_state::{Cluster, Node, NodeId};
+use rowen_state::{Cluster, model::NodeId, scheduler::nodes::Node};
 use rowen_topology::NodePos;
 
 use super::handover::{Ages, RECENT_MS};

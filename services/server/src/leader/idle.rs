@@ -5,7 +5,15 @@
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
-use rowen_state::{Cluster, Command, IdleReport, Job, JobState, TaskPhase, Worker};
+use rowen_state::{
+    Cluster,
+    command::Command,
+    scheduler::{
+        jobs::{IdleReport, Job, JobState},
+        nodes::TaskPhase,
+        steps::Worker,
+    },
+};
 
 use super::leading::Leading;
 use crate::{identity::principal::Principal, leader::state::Leader};

@@ -6,7 +6,14 @@
 use std::{collections::BTreeMap, time::Duration};
 
 use rowen_raft::Histogram;
-use rowen_state::{Cluster, JobId, JobState, Owner, TaskReport};
+use rowen_state::{
+    Cluster,
+    model::JobId,
+    scheduler::{
+        jobs::JobState,
+        nodes::{Owner, TaskReport},
+    },
+};
 
 /// The attempts that some reports may bring to `Running`, with the times at which they received their GPUs.
 pub(crate) struct Starting(BTreeMap<(JobId, u32), u64>);

@@ -5,7 +5,7 @@ use std::sync::{
     atomic::{AtomicBool, AtomicU64},
 };
 
-use rowen_state::{Cluster, Timing};
+use rowen_state::{Cluster, scheduler::timing::Timing};
 
 use super::{
     agents::{Sessions, pacer::Pacer},

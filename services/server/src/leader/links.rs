@@ -1,6 +1,6 @@
 //! The one-time sign-in links that the leader has issued. Time is passed as an argument.
 
-use rowen_state::SecretHash;
+use rowen_state::access::SecretHash;
 use sha2::{Digest as _, Sha256};
 
 use crate::identity::principal::Principal;

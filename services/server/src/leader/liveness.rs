@@ -13,8 +13,15 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use rowen_planted::{Bug, planted};
 use rowen_state::{
-    Allocation, Cluster, Command, Liveness, Node, NodeChange, NodeId, RestoreWait, SiteRules,
-    Table, Timing, Vouching,
+    Cluster,
+    command::Command,
+    model::{NodeId, Table},
+    scheduler::{
+        nodes::{Allocation, Liveness, Node, NodeChange, Vouching},
+        restored::RestoreWait,
+        sites::SiteRules,
+        timing::Timing,
+    },
 };
 
 use self::{

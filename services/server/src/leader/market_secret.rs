@@ -1,13 +1,13 @@
 //! Creates the market's secret, from which `market/keys.rs` derives all keys.
 
-use rowen_state::{Command, Trade};
+use rowen_state::{command::Command, commerce::market::Trade};
 use tonic::Status;
 
 use crate::{consensus::log::Log, identity::principal::Principal};
 
 /// Gives the market its secret, unless it has one.
 pub(crate) async fn ensure_secret(log: &Log) -> Result<(), Status> {
-    if log.view().market().secret.is_some() {
+    if log.view().commerce().market().secret.is_some() {
         return Ok(());
     }
     let command = Command::Trade(Box::new(Trade::SetSecret(generate()?)));

@@ -6,7 +6,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use rowen_api::v1::PortStatus;
-use rowen_state::{Cluster, NodeId, PartReport, Partitions, PortReport};
+use rowen_state::{
+    Cluster,
+    commerce::partitions::{Partitions, PortReport},
+    model::NodeId,
+    scheduler::nodes::PartReport,
+};
 use rowen_topology::{Level, NodePos, NodeRecord};
 
 use crate::convert::Rails;

@@ -5,7 +5,15 @@ use std::{
     sync::{Arc, Weak},
 };
 
-use rowen_state::{Cluster, Filler, FillerId, FillerSpec, FillerState, Node, Owner};
+use rowen_state::{
+    Cluster,
+    model::FillerId,
+    scheduler::{
+        fillers::{Filler, FillerState},
+        jobs::FillerSpec,
+        nodes::{Node, Owner},
+    },
+};
 
 /// How long before GPUs become free their node starts to fetch.
 const LEAD_MS: u64 = 15 * 60_000;

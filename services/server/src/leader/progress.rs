@@ -8,7 +8,15 @@ use std::collections::BTreeMap;
 
 use rowen_api::v1;
 use rowen_planted::{Bug, planted};
-use rowen_state::{Allocation, AllocationId, Cluster, Command, HangStage, JobState, NodeId, Owner};
+use rowen_state::{
+    Cluster,
+    command::Command,
+    model::{AllocationId, NodeId},
+    scheduler::{
+        jobs::{HangStage, JobState},
+        nodes::{Allocation, Owner},
+    },
+};
 
 use crate::convert;
 
@@ -143,7 +151,7 @@ impl Progress {
 
 #[cfg(test)]
 mod tests {
-    use rowen_state::{Entry, TaskPhase};
+    use rowen_state::{command::Entry, scheduler::nodes::TaskPhase};
     use rowen_topology::drawing;
 
     use super::*;

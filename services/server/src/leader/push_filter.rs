@@ -7,7 +7,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use rowen_state::{AllocationId, Cluster, NodeId};
+use rowen_state::{
+    Cluster,
+    commerce::Commerce,
+    model::{AllocationId, NodeId},
+};
 
 use crate::core::desired_tasks;
 
@@ -70,16 +74,20 @@ impl PushFilter {
 }
 
 fn ssh(view: &Cluster, node: NodeId) -> Option<Act> {
-    let node = view.nodes().get(node).filter(|_| !view.leases().is_empty())?;
+    let node = view.nodes().get(node).filter(|_| !view.commerce().leases().is_empty())?;
     let allocation = node.sold.as_ref()?.live_ssh()?.allocation;
-    let secrets = view.lease_on(node).map(|lease| *lease.secrets);
+    let secrets = view.commerce().lease_on(node).map(|lease| *lease.secrets);
     let changes = secrets.map(|own| own.revocations.wrapping_add(own.peer_replacements));
-    Some((allocation, 0, view.ssh_ends_ms(node).is_some(), changes, false))
+    Some((allocation, 0, Commerce::ssh_ends_ms(view, node).is_some(), changes, false))
 }
 
 #[cfg(test)]
 mod tests {
-    use rowen_state::{Command, Entry, JobId, TaskPhase, TaskReport};
+    use rowen_state::{
+        command::{Command, Entry},
+        model::JobId,
+        scheduler::nodes::{TaskPhase, TaskReport},
+    };
 
     use super::*;
     use crate::{convert, core::Core};

@@ -5,7 +5,7 @@ use std::{sync::Arc, time::Duration};
 
 use rowen_api::v1::GetCheckpointRequest;
 use rowen_raft::MemberStatus;
-use rowen_state::NodeId;
+use rowen_state::model::NodeId;
 use tokio::time::sleep;
 
 use super::{

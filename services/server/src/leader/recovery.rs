@@ -3,7 +3,7 @@
 
 use std::collections::BTreeSet;
 
-use rowen_state::NodeId;
+use rowen_state::model::NodeId;
 
 /// The number of agents that must connect within each heartbeat timeout. Fewer do not delay each other.
 const STEP: usize = 32;

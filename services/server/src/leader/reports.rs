@@ -9,7 +9,11 @@ use std::sync::{Arc, atomic::Ordering::Relaxed};
 
 use futures::future::join_all;
 use rowen_api::v1::{ReportAck, server_message::Kind};
-use rowen_state::{Command, NodeChange, NodeId, TaskReport};
+use rowen_state::{
+    command::Command,
+    model::NodeId,
+    scheduler::nodes::{InstanceReport, NodeChange, TaskReport},
+};
 use tokio::time::timeout;
 
 use super::{
@@ -66,7 +70,7 @@ pub(super) async fn run(leader: Arc<Leader>, leading: Arc<Leading>) {
 }
 
 fn bytes(tasks: &[TaskReport]) -> usize {
-    let more = |instance: &rowen_state::InstanceReport| {
+    let more = |instance: &InstanceReport| {
         instance.probe_got.as_ref().map_or(0, String::len)
             + instance.cached.as_ref().map_or(0, |keys| 20 * keys.len())
     };
@@ -131,7 +135,11 @@ fn principal(log: &Log, mut nodes: impl Iterator<Item = NodeId>) -> Principal {
 
 #[cfg(test)]
 mod tests {
-    use rowen_state::{AllocationId, Epoch, TaskPhase};
+    use rowen_state::{
+        command::Entry,
+        model::{AllocationId, Epoch},
+        scheduler::nodes::TaskPhase,
+    };
     use tokio::sync::{Semaphore, mpsc};
 
     use super::*;
@@ -181,9 +189,9 @@ mod tests {
     #[test]
     fn the_largest_message_still_encodes_within_the_bound() {
         let tasks = vec![report(1, 1, 500).tasks.remove(0); 100];
-        let bytes = rowen_state::codec::encode(
+        let bytes = rowen_state::model::codec::encode(
             1,
-            rowen_state::Entry {
+            Entry {
                 at_ms: 1,
                 principal: "agents".into(),
                 request: None,

@@ -2,7 +2,11 @@
 
 use std::sync::{Arc, atomic::AtomicU64};
 
-use rowen_state::{AllocationId, Command, NodeId, NodeReport, TaskReport};
+use rowen_state::{
+    command::Command,
+    model::{AllocationId, NodeId},
+    scheduler::nodes::{NodeReport, TaskReport},
+};
 use tokio::sync::{OwnedSemaphorePermit, mpsc, oneshot};
 use tonic::Status;
 

@@ -4,7 +4,11 @@
 //! keep a buyer from paying for an unusable node. The agent is the security boundary.
 
 use rowen_api::v1::BuyerAccess;
-use rowen_state::{Cluster, JobSpec, Liveness, NodeId};
+use rowen_state::{
+    Cluster,
+    model::NodeId,
+    scheduler::{jobs::JobSpec, nodes::Liveness},
+};
 use rowen_topology::hostlist;
 use tonic::Status;
 
@@ -31,7 +35,7 @@ pub(crate) async fn check_sale(
     (tenant, nodes): (&str, &[NodeId]),
 ) -> Result<Vec<String>, Status> {
     let view = leader.log.read().await?;
-    if view.market().rules.removes_agent {
+    if view.commerce().market().rules.removes_agent {
         return Ok(Vec::new()); // no agent runs the buyer's processes
     }
     let access = buyer_access(leader);
@@ -90,7 +94,7 @@ fn buyer_access(leader: &Leader) -> std::collections::BTreeMap<NodeId, BuyerAcce
 
 /// Rejects a job that is billed by the GPU-hour if every agent would refuse it.
 pub(crate) fn check_job(leader: &Leader, spec: &JobSpec) -> Result<(), Status> {
-    if leader.log.view().pays_by_the_hour(spec).is_none() {
+    if leader.log.view().commerce().pays_by_the_hour(spec).is_none() {
         return Ok(());
     }
     let access = buyer_access(leader);
@@ -108,7 +112,7 @@ pub(crate) fn check_job(leader: &Leader, spec: &JobSpec) -> Result<(), Status> {
 
 /// Warnings for `rowen status`. A cluster that has never set a price has none.
 pub(crate) fn warnings(leader: &Leader, view: &Cluster) -> Vec<String> {
-    if view.market().prices.is_empty() {
+    if view.commerce().market().prices.is_empty() {
         return Vec::new();
     }
     let access = buyer_access(leader);

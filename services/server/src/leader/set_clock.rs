@@ -5,7 +5,7 @@
 
 use rowen_api::v1;
 use rowen_planted::{Bug, planted};
-use rowen_state::Command;
+use rowen_state::command::Command;
 use tonic::Status;
 
 use crate::{consensus::log::Log, identity::principal::Principal, system_time::wall_ms};

@@ -3,7 +3,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use rowen_state::{Command, ReplicaId};
+use rowen_state::{command::Command, model::ReplicaId};
 use tokio::time::sleep;
 
 use super::market_secret;
@@ -25,7 +25,7 @@ pub(crate) async fn run(log: Arc<Log>, config: Arc<Config>) {
         if log.is_leading() {
             record(&log, &config).await;
             // A cluster that was upgraded with prices has no secret yet.
-            if !log.view().market().prices.is_empty() {
+            if !log.view().commerce().market().prices.is_empty() {
                 let _ = market_secret::ensure_secret(&log).await; // The next round tries again.
             }
         }

@@ -7,7 +7,7 @@ use std::{
 };
 
 use rowen_api::v1::StandbyNotice;
-use rowen_state::NodeId;
+use rowen_state::model::NodeId;
 use tokio::sync::mpsc;
 
 use crate::mutex::lock;

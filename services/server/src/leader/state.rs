@@ -3,7 +3,7 @@
 use std::sync::{Arc, Mutex, atomic::AtomicU64};
 
 use rowen_raft::Histogram;
-use rowen_state::NodeId;
+use rowen_state::model::NodeId;
 use tonic::Status;
 
 use super::{handover::Handover, hellos::Hellos, leading::Leading, standbys::Standbys};

@@ -7,7 +7,10 @@ use std::collections::BTreeMap;
 use rowen_api::v1;
 use rowen_planted::{Bug, planted};
 use rowen_state::{
-    AllocationId, Cluster, Command, NodeId, StepCommand, StepId, StepPart, StepUsage,
+    Cluster,
+    command::Command,
+    model::{AllocationId, NodeId},
+    scheduler::steps::{StepCommand, StepId, StepPart, StepUsage},
 };
 
 use crate::convert;

@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use rowen_api::peers::{COMPLETE, UNNUMBERED};
-use rowen_state::NodeId;
+use rowen_state::model::NodeId;
 
 /// The number of nodes that receive an entry from one node, and share its bandwidth.
 const FAN_OUT: usize = 2;

@@ -9,7 +9,10 @@ use std::collections::BTreeMap;
 
 use rowen_api::v1;
 use rowen_planted::{Bug, planted};
-use rowen_state::{NodeId, WitnessSet, Witnessing};
+use rowen_state::{
+    model::NodeId,
+    scheduler::nodes::{WitnessSet, Witnessing},
+};
 
 /// Covers the rounding of the clock readings on three machines.
 const ROUNDING_MS: u64 = 3;
@@ -95,7 +98,7 @@ pub(crate) fn with_drift(ms: u64, drift_ppm: u64) -> u64 {
 
 #[cfg(test)]
 mod tests {
-    use rowen_state::Witness;
+    use rowen_state::scheduler::nodes::Witness;
 
     use super::*;
 

@@ -3,7 +3,12 @@
 use std::{sync::Arc, time::Duration};
 
 use rowen_api::released::SURVIVED_SIGKILL;
-use rowen_state::{Cluster, Command, Duty, JobId, Node, Owner};
+use rowen_state::{
+    Cluster,
+    command::Command,
+    model::JobId,
+    scheduler::nodes::{Duty, Node, Owner},
+};
 
 use crate::{identity::principal::Principal, leader::state::Leader};
 

@@ -7,7 +7,14 @@
 use std::{collections::BTreeMap, sync::Arc};
 
 use rowen_planted::{Bug, planted};
-use rowen_state::{Cluster, Liveness, NodeId, SiteRules, Witness};
+use rowen_state::{
+    Cluster,
+    model::NodeId,
+    scheduler::{
+        nodes::{Liveness, Witness},
+        sites::SiteRules,
+    },
+};
 use rowen_topology::{FabricRecord, Level};
 
 /// The number of witnesses of a node, if the cluster is large enough.
@@ -161,7 +168,13 @@ fn places(view: &Cluster) -> Vec<(NodeId, Vec<u32>)> {
 #[cfg(test)]
 pub(super) mod tests {
     use rowen_api::v1;
-    use rowen_state::{Command, Entry, Timing, Vouching, WitnessChange};
+    use rowen_state::{
+        command::{Command, Entry},
+        scheduler::{
+            nodes::{Vouching, WitnessChange},
+            timing::Timing,
+        },
+    };
 
     use super::*;
     use crate::convert;

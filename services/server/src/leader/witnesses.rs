@@ -6,7 +6,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use rowen_state::{
-    Cluster, Command, Liveness, Node, NodeId, SiteRules, Table, Vouching, WitnessChange,
+    Cluster,
+    command::Command,
+    model::{NodeId, Table},
+    scheduler::{
+        nodes::{Liveness, Node, Vouching, WitnessChange},
+        sites::SiteRules,
+    },
 };
 
 use super::{leading::Leading, liveness::Contact, witness_choice::Ring};
@@ -146,7 +152,7 @@ impl Round {
 
 #[cfg(test)]
 mod tests {
-    use rowen_state::Timing;
+    use rowen_state::scheduler::timing::Timing;
 
     use super::*;
     use crate::leader::witness_choice::tests::{apply, boot, connected};

@@ -9,7 +9,11 @@ use aws_lc_rs::{
     signature::{Ed25519KeyPair, KeyPair},
 };
 use base64::{Engine as _, engine::general_purpose::STANDARD};
-use rowen_state::{Allocation, Buyer, Cluster, Lease};
+use rowen_state::{
+    Cluster,
+    commerce::market::{Buyer, Lease},
+    scheduler::nodes::Allocation,
+};
 
 const KIND: &str = "ssh-ed25519";
 /// Stored Responses stay readable for this many replacements of the secret.
@@ -20,7 +24,8 @@ const FORMER_RESPONSES_KEYS: usize = 8;
 pub(crate) fn engine_key(view: &Cluster, instance: &Allocation) -> Option<String> {
     let (id, epoch) = (instance.id.0, instance.epoch);
     let purpose = format!("engine key {id} {} {}", epoch.incarnation, epoch.index);
-    derive_from(view, view.market().secret_number_of(instance.id), &purpose).map(hex::encode)
+    derive_from(view, view.commerce().market().secret_number_of(instance.id), &purpose)
+        .map(hex::encode)
 }
 
 /// The value that separates a tenant's prompt cache from those of other tenants.
@@ -30,12 +35,12 @@ pub(crate) fn cache_salt(view: &Cluster, tenant: &str) -> Option<String> {
 
 /// The key with which gateways encrypt a tenant's stored Responses. Unlike the cache salt, it never reaches an engine.
 pub(crate) fn responses_key(view: &Cluster, buyer: &Buyer) -> Option<Vec<u8>> {
-    responses_key_from(view, view.market().secret_number(), buyer)
+    responses_key_from(view, view.commerce().market().secret_number(), buyer)
 }
 
 /// The keys that gateways use only to read Responses, newest first.
 pub(crate) fn former_responses_keys(view: &Cluster, buyer: &Buyer) -> Vec<Vec<u8>> {
-    let numbers = (0..view.market().secret_number()).rev().take(FORMER_RESPONSES_KEYS);
+    let numbers = (0..view.commerce().market().secret_number()).rev().take(FORMER_RESPONSES_KEYS);
     numbers.filter_map(|number| responses_key_from(view, number, buyer)).collect()
 }
 
@@ -50,12 +55,12 @@ pub(crate) fn store_owner(view: &Cluster) -> Option<String> {
 }
 
 fn derive(view: &Cluster, purpose: &str) -> Option<hmac::Tag> {
-    derive_from(view, view.market().secret_number(), purpose)
+    derive_from(view, view.commerce().market().secret_number(), purpose)
 }
 
 /// `secret` is the number of a current or replaced secret.
 fn derive_from(view: &Cluster, secret: u32, purpose: &str) -> Option<hmac::Tag> {
-    let key = hmac::Key::new(hmac::HMAC_SHA256, view.market().numbered_secret(secret)?);
+    let key = hmac::Key::new(hmac::HMAC_SHA256, view.commerce().market().numbered_secret(secret)?);
     Some(hmac::sign(&key, purpose.as_bytes()))
 }
 
@@ -67,7 +72,8 @@ pub(crate) fn sign_quote(view: &Cluster, text: &str) -> String {
 
 /// Removes the signature from a quote. `None`: this cluster did not issue the quote.
 pub(crate) fn verify_quote<'q>(view: &Cluster, quote: &'q str) -> Option<&'q str> {
-    let text = if view.market().secret.is_some() { quote.rsplit_once('.')?.0 } else { quote };
+    let text =
+        if view.commerce().market().secret.is_some() { quote.rsplit_once('.')?.0 } else { quote };
     let expected = sign_quote(view, text);
     aws_lc_rs::constant_time::verify_slices_are_equal(expected.as_bytes(), quote.as_bytes())
         .ok()?;
@@ -135,7 +141,10 @@ fn fields(all: &[&[u8]]) -> Vec<u8> {
 
 #[cfg(test)]
 mod tests {
-    use rowen_state::{Command, Entry, Trade};
+    use rowen_state::{
+        command::{Command, Entry},
+        commerce::market::Trade,
+    };
 
     use super::*;
 

@@ -7,7 +7,7 @@ use base64::{
     Engine as _,
     engine::general_purpose::{STANDARD, STANDARD_NO_PAD},
 };
-use rowen_state::FieldError;
+use rowen_state::model::FieldError;
 use sha2::{Digest, Sha256};
 
 /// OpenSSH rejects RSA keys with a modulus below 1,024 bits.

@@ -1,6 +1,6 @@
 //! The warnings about the market in `rowen status`.
 
-use rowen_state::Cluster;
+use rowen_state::{Cluster, commerce::Commerce};
 use rowen_topology::hostlist;
 use rowen_views::words;
 
@@ -8,20 +8,20 @@ use crate::problem_kind::{Kind, Problem};
 
 /// A cluster that has never set a price has no warnings.
 pub(crate) fn warnings(view: &Cluster) -> Vec<Problem> {
-    let (rules, mut warnings) = (view.sale_rules(), Vec::new());
-    if view.holds_lease_hooks() && view.awaited_steps().next().is_some() {
+    let (rules, mut warnings) = (view.commerce().sale_rules(), Vec::new());
+    if Commerce::holds_lease_hooks(view) && Commerce::awaited_steps(view).next().is_some() {
         warnings.push(Kind::MarketClosed.problem(
             "after the restore, `hand_over` and `hand_back` wait for `rowen market open`; first save the data of any \
              buyer that the backup does not list",
         ));
     }
-    if view.holds_lease_hooks() && view.partitions().is_due() {
+    if Commerce::holds_lease_hooks(view) && view.commerce().partitions().is_due() {
         warnings.push(Kind::MarketClosed.problem(
             "after the restore, the `partitions` hook waits for `rowen market open`; first end the leases that had \
              already ended",
         ));
     }
-    if view.market().prices.is_empty() {
+    if view.commerce().market().prices.is_empty() {
         return warnings;
     }
     if rules.is_closed {
@@ -30,7 +30,7 @@ pub(crate) fn warnings(view: &Cluster) -> Vec<Problem> {
              the backup, then run `rowen market open`",
         ));
     }
-    let tenants: Vec<&str> = view.tenants_without_tokens().collect();
+    let tenants: Vec<&str> = Commerce::tenants_without_tokens(view).collect();
     if !tenants.is_empty() {
         warnings.push(Kind::RestoreUnfinished.problem(format!(
             "the restore revoked the tokens of {}, so their idle leased nodes are not billed; run `rowen token \
@@ -44,15 +44,20 @@ pub(crate) fn warnings(view: &Cluster) -> Vec<Problem> {
              `rowen market set --recommended`",
         ));
     }
-    let late =
-        view.moving_nodes().filter(|node| node.sold.as_ref().is_some_and(|tenure| tenure.is_late));
+    let late = Commerce::moving_nodes(view)
+        .filter(|node| node.sold.as_ref().is_some_and(|tenure| tenure.is_late));
     let (names, leases): (Vec<String>, Vec<_>) =
-        late.map(|node| (node.name.clone(), view.lease_on(node))).unzip();
+        late.map(|node| (node.name.clone(), view.commerce().lease_on(node))).unzip();
     // A hook that waits for the operator is not late.
-    if let Some(lease) = leases.into_iter().flatten().next().filter(|_| !view.holds_lease_hooks()) {
+    if let Some(lease) =
+        leases.into_iter().flatten().next().filter(|_| !Commerce::holds_lease_hooks(view))
+    {
         let (nodes, id) = (hostlist::compress(&names), lease.id);
-        let hook =
-            if view.partitions().is_due() { "`hand_back` or `partitions`" } else { "`hand_back`" };
+        let hook = if view.commerce().partitions().is_due() {
+            "`hand_back` or `partitions`"
+        } else {
+            "`hand_back`"
+        };
         warnings.push(Kind::DeprovisioningOverdue.problem(format!(
             "{hook} is overdue on {nodes}, which stay out of service; see `rowen lease show {id}`"
         )));
@@ -62,7 +67,12 @@ pub(crate) fn warnings(view: &Cluster) -> Vec<Problem> {
 
 #[cfg(test)]
 mod tests {
-    use rowen_state::{Command, Entry, HOUR_MS, LeaseKind, Price, Timing, Trade};
+    use rowen_state::{
+        command::{Command, Entry},
+        commerce::market::{Price, Trade},
+        model::LeaseKind,
+        scheduler::{accounting::HOUR_MS, timing::Timing},
+    };
     use rowen_topology::drawing;
 
     use super::*;
@@ -88,7 +98,7 @@ mod tests {
         };
         assert!(!is_overdue(&view));
 
-        let mut rules = view.market().rules.clone();
+        let mut rules = view.commerce().market().rules.clone();
         rules.sales.is_closed = false;
         apply(&mut view, 3 * HOUR_MS, Command::Trade(Box::new(Trade::SetRules(rules))));
         assert!(is_overdue(&view));

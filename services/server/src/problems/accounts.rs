@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use rowen_api::v1::EarlierUser;
-use rowen_state::{Cluster, EndCause, JobState};
+use rowen_state::{Cluster, model::reasons::EndCause, scheduler::jobs::JobState};
 use rowen_views::words;
 
 use crate::{

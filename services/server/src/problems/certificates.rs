@@ -6,7 +6,10 @@
 
 use std::{collections::BTreeSet, net::IpAddr, sync::Arc};
 
-use rowen_state::{Cluster, Liveness, Node};
+use rowen_state::{
+    Cluster,
+    scheduler::nodes::{Liveness, Node},
+};
 use rowen_tls::{Certificate, Failure, Presented, Role};
 use rowen_topology::hostlist;
 use rowen_views::words;

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use rowen_state::{Cluster, RepairStage};
+use rowen_state::{Cluster, scheduler::care::RepairStage};
 use rowen_topology::hostlist;
 use rowen_views::words;
 

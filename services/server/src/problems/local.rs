@@ -8,7 +8,7 @@ use std::{
 use nix::sys::statvfs::statvfs;
 use rowen_api::v1;
 use rowen_raft::task;
-use rowen_state::{Cluster, NodeId};
+use rowen_state::{Cluster, model::NodeId};
 
 use crate::{
     consensus::{health::STALLED, incarnation, log::Log, peers::missing_segments},
@@ -150,7 +150,7 @@ pub(crate) fn hooks(hooks: &Hooks, view: &Cluster) -> Vec<HookStatus> {
         health: lock(&hooks.job_ends).clone(),
     });
     let leases = hooks.config.on_lease_event.as_ref().map(|_| {
-        let waiting = view.billing(None, *view.meta().events_delivered);
+        let waiting = view.commerce().billing(None, *view.meta().events_delivered);
         HookStatus {
             name: "on_lease_event",
             backlog: waiting.filter(|record| record.fact.is_lease_event()).count() as u64,

@@ -7,7 +7,7 @@ use std::{
 };
 
 use rowen_raft::Leadership;
-use rowen_state::Cluster;
+use rowen_state::{Cluster, scheduler::sites::SiteRules};
 use rowen_tls::{Certificate, Role};
 use rowen_topology::hostlist;
 
@@ -90,7 +90,7 @@ impl Upkeep {
             awaited: view
                 .awaited_nodes()
                 .filter({
-                    let is_reported = rowen_state::SiteRules::in_unreachable_site(view);
+                    let is_reported = SiteRules::in_unreachable_site(view);
                     move |node| !is_reported(node.id) && !unknown.contains(&node.id)
                 })
                 .map(|node| node.name.clone())

@@ -1,7 +1,7 @@
 //! Judges the state of the nodes' disks, which agents report in their heartbeats. Only the leader has these reports.
 
 use rowen_api::v1::DiskStatus;
-use rowen_state::{Cluster, NodeId};
+use rowen_state::{Cluster, model::NodeId};
 use rowen_topology::hostlist;
 use rowen_views::words;
 

@@ -1,7 +1,7 @@
 //! Detects nodes that reach some replicas but not others. The evidence is the agents' hellos and their responses to probes.
 
 use rowen_api::v1;
-use rowen_state::{Cluster, Liveness, NodeId};
+use rowen_state::{Cluster, model::NodeId, scheduler::nodes::Liveness};
 use rowen_topology::hostlist;
 
 use crate::{

@@ -1,6 +1,9 @@
 //! Describes the wait of a restored backup's jobs: what it needs, and when it ends.
 
-use rowen_state::{Cluster, Liveness, RestoreWait, SiteRules};
+use rowen_state::{
+    Cluster,
+    scheduler::{nodes::Liveness, restored::RestoreWait, sites::SiteRules},
+};
 use rowen_topology::hostlist;
 use rowen_views::words;
 

@@ -1,7 +1,7 @@
 //! Lists the failed instances of fillers, the gateways that cannot use their batch store or another site,
 //! and failing guest jobs.
 
-use rowen_state::{Cluster, FillerState};
+use rowen_state::{Cluster, scheduler::fillers::FillerState};
 
 use crate::{
     convert,

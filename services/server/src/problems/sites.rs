@@ -2,7 +2,10 @@
 
 use std::collections::BTreeSet;
 
-use rowen_state::{Cluster, Liveness, SiteRules};
+use rowen_state::{
+    Cluster,
+    scheduler::{nodes::Liveness, sites::SiteRules},
+};
 use rowen_topology::{Domain, Level, NodePos, hostlist};
 use rowen_views::words;
 

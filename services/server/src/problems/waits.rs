@@ -10,7 +10,7 @@ use std::{
     time::Duration,
 };
 
-use rowen_state::Cluster;
+use rowen_state::{Cluster, commerce::Commerce};
 use rowen_views::words;
 
 use self::list::{Wait, Waiting};
@@ -66,7 +66,7 @@ fn of_control_plane(leader: &Leader, view: &Cluster) -> Vec<Waiting> {
         all.push(Wait::PodScheduler.of("all pods", leading.pod_rounds.load(Relaxed)));
     }
     for node in partitions::wrong_tables(leader, view) {
-        let key = view.partitions().members().get(node).and_then(|member| member.key);
+        let key = view.commerce().partitions().members().get(node).and_then(|member| member.key);
         all.push(Wait::PartitionTable.of(node_name(view, node), key.unwrap_or(0).into()));
     }
     if !view.power().is_empty() {
@@ -80,11 +80,15 @@ fn of_control_plane(leader: &Leader, view: &Cluster) -> Vec<Waiting> {
     if gateways.count() == 0 && list::needs_gateway(view) {
         all.push(Wait::Gateway.of("all models that are for sale", 0));
     }
-    if !gateways.runners.is_polled(boot_ms()) && view.runnable_batches().next().is_some() {
+    if !gateways.runners.is_polled(boot_ms()) && Commerce::runnable_batches(view).next().is_some() {
         all.push(Wait::BatchRunner.of("all batches", 0));
     }
     for id in gateways.runners.stranded(view, boot_ms()) {
-        let key = view.batches().get(id).and_then(|batch| view.keys().get(batch.key));
+        let key = view
+            .commerce()
+            .batches()
+            .get(id)
+            .and_then(|batch| view.commerce().keys().get(batch.key));
         let sites = key.map(|key| key.sites.join(" or ")).unwrap_or_default();
         all.push(Wait::BatchSite.of(format!("batch_{id:032x} in {sites:.200}"), 0));
     }

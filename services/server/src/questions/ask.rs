@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use rowen_placement::Basis;
-use rowen_state::{Cluster, GoodputRow};
+use rowen_state::{Cluster, scheduler::goodput::GoodputRow};
 use tonic::Status;
 
 use super::{Questions, pool::Cost};

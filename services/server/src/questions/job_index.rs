@@ -6,7 +6,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use rowen_api::v1;
-use rowen_state::{Cluster, Job, JobId, Table};
+use rowen_state::{
+    Cluster,
+    model::{JobId, Table},
+    scheduler::jobs::Job,
+};
 
 use crate::convert;
 
@@ -142,7 +146,10 @@ fn keys(view: &Cluster, job: &Job) -> Vec<Key> {
 
 #[cfg(test)]
 pub(crate) mod tests {
-    use rowen_state::{Command, Entry, JobSpec};
+    use rowen_state::{
+        command::{Command, Entry},
+        scheduler::jobs::JobSpec,
+    };
 
     use super::*;
 

@@ -61,7 +61,10 @@ impl LastPlan {
 
 #[cfg(test)]
 mod tests {
-    use rowen_state::{Command, JobId, LeaseKind};
+    use rowen_state::{
+        command::Command,
+        model::{JobId, LeaseKind},
+    };
 
     use super::*;
     use crate::questions::job_index::tests::{apply, cluster};

@@ -4,7 +4,13 @@ use std::sync::Arc;
 
 use rowen_api::v1;
 use rowen_raft::{Archive, task};
-use rowen_state::{Cluster, Command, SecretHash, SecretId, ShareLogs, Token, codec};
+use rowen_state::{
+    Cluster,
+    access::{Accounts, SecretHash, ShareLogs, Token},
+    command::Command,
+    model::codec,
+    scheduler::secrets::{SECRET_BYTES, SecretId},
+};
 use tokio::sync::mpsc;
 use tonic::{Request, Response, Status};
 
@@ -106,8 +112,8 @@ impl v1::access_service_server::AccessService for AccessApi {
         let principal = principal(&request)?;
         let v1::SetSecretRequest { request, name, value } = request.into_inner();
         let request = convert::request_id(request).map_err(invalid)?;
-        rowen_state::check_secret_name("name", &name).map_err(invalid)?;
-        let most = rowen_state::SECRET_BYTES;
+        rowen_state::scheduler::secrets::check_secret_name("name", &name).map_err(invalid)?;
+        let most = SECRET_BYTES;
         if value.is_empty() || value.len() > most || value.contains('\0') {
             let why = format!("value: must be 1 to {most} bytes and contain no NUL character");
             return Err(Status::invalid_argument(why));
@@ -140,7 +146,8 @@ impl v1::access_service_server::AccessService for AccessApi {
         let principal = principal(&request)?;
         let request = request.into_inner();
         let id = convert::request_id(request.request).map_err(invalid)?;
-        rowen_state::check_secret_name("name", &request.name).map_err(invalid)?;
+        rowen_state::scheduler::secrets::check_secret_name("name", &request.name)
+            .map_err(invalid)?;
         let view = self.0.log.read().await?;
         let secret = SecretId { owner: principal.in_log(&view).secret_owner(), name: request.name };
         let used_by = users_of(&view, &principal, &secret);
@@ -224,7 +231,7 @@ impl v1::access_service_server::AccessService for AccessApi {
         &self,
         request: Request<v1::SetAccountsRequest>,
     ) -> Result<Response<v1::Accounts>, Status> {
-        use rowen_state::{AccountCommand, JobSpec};
+        use rowen_state::{access::AccountCommand, scheduler::jobs::JobSpec};
         use v1::set_accounts_request::Change;
         let principal = principal(&request)?;
         let v1::SetAccountsRequest { request, change } = request.into_inner();
@@ -233,7 +240,7 @@ impl v1::access_service_server::AccessService for AccessApi {
             Some(Change::Ids(ids)) => AccountCommand::SetIds(ids.first, ids.last),
             Some(Change::Account(v1::UsedAccount { name, tenant })) => {
                 let view = self.0.log.read().await?;
-                if !rowen_state::Accounts::of(&view).tenants().contains_key(&name) {
+                if !Accounts::of(&view).tenants().contains_key(&name) {
                     let why =
                         format!("account: no task has used {name:?}; see `rowen user accounts`");
                     return Err(Status::not_found(why));

@@ -3,7 +3,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use rowen_api::v1::{self, BuyerAccess};
-use rowen_state::{Accounts, Cluster, JobSpec, NodeId, Role, User};
+use rowen_state::{
+    Cluster,
+    access::{Accounts, Role},
+    model::{NodeId, User},
+    scheduler::jobs::JobSpec,
+};
 use rowen_topology::hostlist;
 
 use crate::{convert, leader::accounts::Subject};

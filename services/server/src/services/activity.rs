@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use rowen_api::v1;
 use rowen_raft::Archive;
-use rowen_state::{AuditLine, Cluster, ReadableAction};
+use rowen_state::{Cluster, audit::ReadableAction, model::AuditLine};
 use tonic::Status;
 
 use super::access::{first_kept, line};

@@ -4,7 +4,14 @@ use std::sync::Arc;
 
 use rowen_api::v1;
 use rowen_raft::task;
-use rowen_state::{BatchCommand, BatchCommit, Cluster, Hosting, Words};
+use rowen_state::{
+    Cluster,
+    commerce::{
+        batches::{BatchCommand, BatchCommit},
+        hosting::Hosting,
+    },
+    messages::Words,
+};
 use tonic::{Code, Request, Response, Status};
 
 use super::shared::sent;
@@ -38,7 +45,7 @@ impl BatchApi {
     /// status code stays, because gateways would take another for an outage.
     fn explain(&self, status: Status, buyer: Option<String>, principal: &Principal) -> Status {
         let view = self.0.log.view();
-        match buyer.map(|buyer| view.check_buyer(&buyer)) {
+        match buyer.map(|buyer| view.commerce().check_buyer(&buyer)) {
             Some(Err(why)) if status.code() == Code::InvalidArgument => {
                 let cause = refusal_status(&why.into(), Words::new(&view, principal.reader()));
                 Status::with_metadata(status.code(), cause.message(), cause.metadata().clone())
@@ -106,7 +113,7 @@ impl v1::batch_service_server::BatchService for BatchApi {
         let buyer = match &command {
             BatchCommand::AddFile(file) => Some(file.tenant.clone()),
             BatchCommand::Create(new) => {
-                self.0.log.view().keys().get(new.key).map(|key| key.tenant.clone())
+                self.0.log.view().commerce().keys().get(new.key).map(|key| key.tenant.clone())
             }
             _ => None,
         };
@@ -114,7 +121,9 @@ impl v1::batch_service_server::BatchService for BatchApi {
         let index = applied.map_err(|status| self.explain(status, buyer, &principal))?.index;
         self.0.log.caught_up(index).await?;
         let view = self.0.log.view();
-        let work = id.and_then(|id| view.batches().get(id)).map(|one| work_to_proto(&view, one));
+        let work = id
+            .and_then(|id| view.commerce().batches().get(id))
+            .map(|one| work_to_proto(&view, one));
         Ok(Response::new(v1::ChangeBatchesResponse { index, work }))
     }
 

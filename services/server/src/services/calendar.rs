@@ -4,7 +4,10 @@ use std::sync::Arc;
 
 use rowen_api::v1;
 use rowen_placement::Basis;
-use rowen_state::{Command, LimitChange, PowerCommand, PowerRating};
+use rowen_state::{
+    command::Command,
+    scheduler::power::{LimitChange, PowerCommand, PowerRating},
+};
 use tonic::{Request, Response, Status};
 
 use super::shared::{invalid, planned, sent};

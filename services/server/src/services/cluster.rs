@@ -4,7 +4,14 @@ use std::{sync::Arc, time::Duration};
 
 use rowen_api::v1;
 use rowen_raft::task;
-use rowen_state::{Cluster, Command, ReplicaId, Reply, Vouching};
+use rowen_state::{
+    Cluster,
+    command::Command,
+    model::{ReplicaId, Reply},
+    scheduler::{
+        defaults::ClusterDefaults, nodes::Vouching, restored::RestoreCommand, sites::SiteRules,
+    },
+};
 use tokio::sync::mpsc;
 use tonic::{Request, Response, Status};
 
@@ -47,7 +54,7 @@ impl v1::cluster_service_server::ClusterService for ClusterApi {
             status.problem_details = problems.all.iter().map(Problem::to_proto).collect();
             (status.problems, status.upkeep) =
                 (messages(&problems.all), messages(&problems.upkeep));
-        } else if !asked.skip_invariants || !view.market().prices.is_empty() {
+        } else if !asked.skip_invariants || !view.commerce().market().prices.is_empty() {
             status.upkeep.extend(maintenance::agent_warnings_of_leader(&self.0.log).await);
         }
         if asked.ask_replicas {
@@ -171,12 +178,12 @@ impl v1::cluster_service_server::ClusterService for ClusterApi {
         timing.validate().map_err(invalid)?;
         // A rejected request must change no setting, so everything is validated before the first proposal.
         let switch = change.witnesses.map(|is_on| Command::Vouching(Vouching::SetEnabled(is_on)));
-        let sites = rowen_state::SiteRules {
+        let sites = SiteRules {
             local_witnesses: change.local_witnesses,
             local_restarts: change.local_restarts,
         };
         let sites = (sites != Default::default()).then_some(Command::Sites(sites));
-        let defaults = rowen_state::ClusterDefaults {
+        let defaults = ClusterDefaults {
             tolerance_ms: change.default_tolerance_ms,
             failure_notice_ms: change.default_failure_notice_ms,
             keep_warm: change.default_keep_warm,
@@ -211,8 +218,7 @@ impl v1::cluster_service_server::ClusterService for ClusterApi {
         let principal = principal(&request)?;
         let v1::ConfirmRestoreRequest { request, all_sites } = request.into_inner();
         let id = convert::request_id(request).map_err(invalid)?;
-        let command =
-            Command::Restore(rowen_state::RestoreCommand::Confirm { is_by_site: !all_sites });
+        let command = Command::Restore(RestoreCommand::Confirm { is_by_site: !all_sites });
         let index = self.0.log.propose(&principal, id, command).await?.index;
         let describe = move |view: &Cluster| v1::ConfirmRestoreResponse {
             index,

@@ -3,7 +3,12 @@
 use std::sync::Arc;
 
 use rowen_api::{INVITATION_PREFIX, v1};
-use rowen_state::{Cluster, Command, SecretHash, TeamChange, TeamCommand, Token};
+use rowen_state::{
+    Cluster,
+    access::{SecretHash, Token},
+    command::Command,
+    commerce::members::{TeamChange, TeamCommand},
+};
 use sha2::{Digest as _, Sha256};
 use tonic::{Request, Response, Status};
 
@@ -73,7 +78,7 @@ impl v1::console_service_server::ConsoleService for ConsoleApi {
     ) -> Result<Response<v1::Traffic>, Status> {
         let (principal, view) = (principal(&request)?, self.0.log.view());
         let sha256 = SecretHash::try_from(&request.get_ref().key_sha256[..]).ok();
-        let key = sha256.and_then(|sha256| view.key_with_hash(&sha256));
+        let key = sha256.and_then(|sha256| view.commerce().key_with_hash(&sha256));
         let mut traffic = lock(&self.0.leader.require_leading()?.gateways).traffic(key, boot_ms());
         traffic.models.retain(|_| principal.tenant().is_none());
         Ok(Response::new(traffic))
@@ -213,7 +218,7 @@ impl v1::console_service_server::ConsoleService for ConsoleApi {
             one.tenant == token.tenant && one.member() == token.member() && !one.is_invitation()
         };
         Ok(Response::new(v1::Invitation {
-            seller: view.market().rules.seller.clone(),
+            seller: view.commerce().market().rules.seller.clone(),
             user: token.user.clone().unwrap_or_default(),
             is_admin: view.access().is_admin(token)
                 || (token.member().is_some() && !*token.is_member),

@@ -11,7 +11,10 @@ use std::sync::Arc;
 use futures::{FutureExt as _, StreamExt as _};
 use rowen_api::v1::{self, guarded_request::Kind, job_service_server::JobService as _};
 use rowen_placement::Basis;
-use rowen_state::{Cluster, Command, Entry};
+use rowen_state::{
+    Cluster,
+    command::{Command, Entry},
+};
 use rowen_tls::Certificate;
 use tonic::{Code, Request, Response, Status};
 

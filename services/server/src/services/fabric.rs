@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use rowen_api::v1;
-use rowen_state::Command;
+use rowen_state::command::Command;
 use rowen_topology::Fabric;
 use tonic::{Request, Response, Status};
 

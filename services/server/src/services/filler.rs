@@ -7,8 +7,14 @@ use std::sync::Arc;
 
 use rowen_api::v1;
 use rowen_state::{
-    Allocation, AttemptNodes, Cluster, Command, Feature, Filler, FillerEdit, FillerId, FillerSpec,
-    NodeId, Reply, codec,
+    Cluster,
+    command::Command,
+    model::{Feature, FillerId, NodeId, Reply, codec},
+    scheduler::{
+        fillers::{Filler, FillerEdit},
+        jobs::{AttemptNodes, FillerSpec},
+        nodes::Allocation,
+    },
 };
 use tonic::{Request, Response, Status};
 

@@ -7,7 +7,10 @@ use std::{
 
 use rowen_api::v1;
 use rowen_raft::task;
-use rowen_state::{Hosting, REPORT_LINES, Reply};
+use rowen_state::{
+    commerce::hosting::{Hosting, REPORT_LINES},
+    model::Reply,
+};
 use tokio::{
     sync::mpsc,
     time::{Instant, sleep, timeout, timeout_at},

@@ -1,7 +1,7 @@
 //! Lists the CA of each certificate that is in use, from the handshakes that the replicas have seen since they started.
 
 use rowen_api::v1::{self, issuers};
-use rowen_state::Liveness;
+use rowen_state::scheduler::nodes::Liveness;
 use rowen_tls::Role;
 use tonic::Status;
 

@@ -8,8 +8,13 @@ use rowen_placement::{self as placement, Basis};
 use rowen_planted::{Bug, planted};
 use rowen_raft::task;
 use rowen_state::{
-    Cluster, Dependency, Job, JobChange, JobId, JobSpec, LEASED_QUEUE, MAX_PARENTS,
-    NewDependencies, Text, Usage, Workers,
+    Cluster,
+    model::{Dependency, JobChange, JobId, NewDependencies},
+    scheduler::{
+        claims::LEASED_QUEUE,
+        jobs::{Job, JobSpec, MAX_PARENTS, Text, Usage},
+        steps::Workers,
+    },
 };
 use tokio::sync::mpsc;
 use tonic::{Code, Request, Response, Status};
@@ -112,7 +117,7 @@ impl v1::job_service_server::JobService for JobApi {
         view.check_queue(&spec.queue, &spec.tenant).map_err(invalid)?;
         let mut spec = view.admit(&spec).map_err(invalid)?.into_owned();
         spec.user = principal.in_log(&view).job_user(&view);
-        rowen_state::check_submission(&view, &spec).map_err(invalid)?;
+        rowen_state::scheduler::limits::check_submission(&view, &spec).map_err(invalid)?;
         view.check_tolerance(&spec).map_err(invalid)?;
         view.check_node_names(&spec).map_err(invalid)?;
         let spec = Arc::new(view.in_its_pool(&spec));
@@ -593,6 +598,7 @@ pub(super) fn checked(
     if is_closed_to_buyer(&view, principal, &spec.tenant, &spec.queue) {
         if spec.queue != "default" {
             let hours = view
+                .commerce()
                 .market()
                 .rules
                 .queue

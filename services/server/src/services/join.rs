@@ -6,7 +6,10 @@ use std::sync::Arc;
 
 use rowen_api::v1;
 use rowen_state::{
-    Admits, Cluster, Command, Enrollment, JoinToken, Joining, RejoinObstacle, SecretHash,
+    Cluster,
+    access::{Admits, Enrollment, JoinToken, Joining, RejoinObstacle, SecretHash},
+    command::Command,
+    scheduler::guests::Guest,
 };
 use rowen_tls::{Authority, DEFAULT_DAYS, Identity, Role, SigningRequest};
 use rowen_topology::{DEFAULT_SITE, NodeRecord};
@@ -353,10 +356,7 @@ fn describe(
         memory_mib: hardware.memory_mib,
         addr: None,
         failure_domains: Default::default(),
-        labels: is_guest
-            .then(|| (rowen_state::Guest::LABEL.into(), "true".into()))
-            .into_iter()
-            .collect(),
+        labels: is_guest.then(|| (Guest::LABEL.into(), "true".into())).into_iter().collect(),
     })
 }
 

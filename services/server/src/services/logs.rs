@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use rowen_api::v1;
 use rowen_raft::task;
-use rowen_state::{Cluster, NodeId};
+use rowen_state::{Cluster, model::NodeId};
 use tokio::sync::mpsc;
 use tonic::Status;
 

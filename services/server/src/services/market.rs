@@ -5,9 +5,21 @@ use std::{collections::BTreeSet, sync::Arc};
 use jiff::{Timestamp, civil::Date, tz::TimeZone};
 use rowen_api::v1::{self, preview_lease_request::Change};
 use rowen_state::{
-    Absent, Adjustment, Buyer, BuyerChange, BuyerSpec, BuyerStatus, Cluster, Command, Entry,
-    FieldError, Lease, LeaseId, LeaseKind, LeasePhase, NoSale, NodeId, Price, Reader, Refusal,
-    Remittance, Reply, Trade, User, UserKind, Windows, Words,
+    Cluster,
+    command::{Command, Entry},
+    commerce::{
+        Commerce,
+        market::{
+            Adjustment, Buyer, BuyerChange, BuyerSpec, BuyerStatus, Lease, LeasePhase, Price,
+            Remittance, Trade,
+        },
+    },
+    messages::{Reader, Words},
+    model::{
+        FieldError, LeaseId, LeaseKind, NodeId, Reply, User, UserKind,
+        reasons::{Absent, NoSale, Refusal},
+    },
+    scheduler::{queues::Windows, sites::SiteRules},
 };
 use tonic::{Request, Response, Status};
 
@@ -100,13 +112,15 @@ pub(super) fn one_tenant(principal: &Principal, named: &str) -> Result<String, S
 }
 
 pub(super) fn buyer<'v>(view: &'v Cluster, tenant: &str) -> Result<&'v Buyer, Status> {
-    view.buyer_named(tenant)
+    view.commerce()
+        .buyer_named(tenant)
         .ok_or_else(|| Status::not_found(Refusal::from(Absent::Buyer(tenant.into())).to_string()))
 }
 
 /// A lease that the caller may see.
 fn own_lease<'v>(view: &'v Cluster, principal: &Principal, id: u64) -> Result<&'v Lease, Status> {
     let lease = view
+        .commerce()
         .leases()
         .get(LeaseId(id))
         .filter(|lease| principal.tenant().is_none_or(|own| own == lease.tenant));
@@ -152,7 +166,7 @@ fn month(view: &Cluster, text: &str) -> Result<(String, u64), Status> {
 /// Like [`month`], but fails if some of the billing records have expired.
 pub(super) fn retained_month(view: &Cluster, text: &str) -> Result<(String, u64), Status> {
     let (month, from_ms) = month(view, text)?;
-    let keep_ms = view.market().rules.keep_ms;
+    let keep_ms = view.commerce().market().rules.keep_ms;
     if from_ms + keep_ms < view.now_ms() {
         let days = keep_ms / 86_400_000;
         return Err(Status::not_found(format!(
@@ -173,7 +187,8 @@ pub(super) async fn invoice(
 ) -> Result<v1::Invoice, Status> {
     let (buyer, (month, from_ms)) = (buyer(&view, tenant)?.id, retained_month(&view, month)?);
     let replica = server.log.replica.clone();
-    let invoice = move || billing::query(&replica, |read| view.invoice(buyer, from_ms, read));
+    let invoice =
+        move || billing::query(&replica, |read| Commerce::invoice(&view, buyer, from_ms, read));
     let invoice = limited(server, principal, Cost::Long, invoice).await??;
     Ok(convert::invoice_to_proto(tenant, (&month, from_ms), invoice))
 }
@@ -192,7 +207,7 @@ impl v1::market_service_server::MarketService for MarketApi {
         request: Request<v1::ListPricesRequest>,
     ) -> Answer<v1::ListPricesResponse> {
         let view = self.0.read_for(&request).await?;
-        let (market, now_ms) = (view.market(), view.now_ms());
+        let (market, now_ms) = (view.commerce().market(), view.now_ms());
         let current: BTreeSet<*const Price> =
             market.prices_at(now_ms).into_iter().map(std::ptr::from_ref).collect();
         let prices = market.prices.iter().filter_map(|price| {
@@ -211,7 +226,7 @@ impl v1::market_service_server::MarketService for MarketApi {
             .filter(|(_, state)| request.get_ref().all || *state != "past")
             .map(|(price, state)| convert::token_price_to_proto(price, state))
             .collect();
-        let hourly_queue = view.market().rules.queue.clone().unwrap_or_default();
+        let hourly_queue = view.commerce().market().rules.queue.clone().unwrap_or_default();
         Ok(view.answer(v1::ListPricesResponse {
             prices: prices.collect(),
             token_prices,
@@ -222,8 +237,9 @@ impl v1::market_service_server::MarketService for MarketApi {
     async fn set_rules(&self, request: Request<v1::SetRulesRequest>) -> Answer<v1::Traded> {
         let (principal, mut request) = (principal(&request)?, request.into_inner());
         let id = request.request.take();
-        let rules = convert::changed_rules(&self.0.log.read().await?.market().rules, request)
-            .map_err(invalid)?;
+        let rules =
+            convert::changed_rules(&self.0.log.read().await?.commerce().market().rules, request)
+                .map_err(invalid)?;
         self.trade(&principal, id, Trade::SetRules(rules)).await
     }
 
@@ -238,13 +254,19 @@ impl v1::market_service_server::MarketService for MarketApi {
 
     async fn get_rules(&self, request: Request<v1::GetRulesRequest>) -> Answer<v1::MarketRules> {
         let view = self.0.read_for(&request).await?;
-        Ok(view.answer(convert::rules_to_proto(&view.market().rules)))
+        Ok(view.answer(convert::rules_to_proto(&view.commerce().market().rules)))
     }
 
     async fn set_buyer(&self, request: Request<v1::SetBuyerRequest>) -> Answer<v1::Traded> {
         let (principal, request) = (principal(&request)?, request.into_inner());
-        let old =
-            self.0.log.read().await?.buyer_named(&request.tenant).map(|buyer| buyer.spec.clone());
+        let old = self
+            .0
+            .log
+            .read()
+            .await?
+            .commerce()
+            .buyer_named(&request.tenant)
+            .map(|buyer| buyer.spec.clone());
         let kinds: BTreeSet<LeaseKind> = request
             .kinds
             .iter()
@@ -270,8 +292,11 @@ impl v1::market_service_server::MarketService for MarketApi {
             kinds,
         };
         let view = self.0.log.view();
-        let old =
-            view.buyer_named(&request.tenant).map(|old| *old.token_limits).unwrap_or_default();
+        let old = view
+            .commerce()
+            .buyer_named(&request.tenant)
+            .map(|old| *old.token_limits)
+            .unwrap_or_default();
         let limits = Some(convert::changed_token_limits(old, &request)).filter(|new| *new != old);
         let low_micros = request.low_credit_micros.map(|limit| limit.value).into();
         let v1::SetBuyerRequest { request, approved_micros, address, .. } = request;
@@ -300,6 +325,7 @@ impl v1::market_service_server::MarketService for MarketApi {
         let view = self.0.log.read().await?;
         let keeps_leases = status == BuyerStatus::Suspended && !end_leases;
         let kept = view
+            .commerce()
             .leases()
             .values()
             .filter(|lease| keeps_leases && lease.tenant == tenant && lease.phase.promises());
@@ -315,6 +341,7 @@ impl v1::market_service_server::MarketService for MarketApi {
     ) -> Answer<v1::ListBuyersResponse> {
         let (principal, view) = (principal(&request)?, self.0.read_for(&request).await?);
         let seen = view
+            .commerce()
             .buyers()
             .values()
             .filter(|buyer| principal.tenant().is_none_or(|own| own == buyer.spec.tenant));
@@ -407,7 +434,7 @@ impl v1::market_service_server::MarketService for MarketApi {
         .await?;
         let why_not = match quoted.quote {
             Ok(_) => String::new(),
-            Err(NoSale::Taken) if rowen_state::SiteRules::apply_to(&view) => {
+            Err(NoSale::Taken) if SiteRules::apply_to(&view) => {
                 "no site has enough nodes of that shape free at that time; run `rowen offers` to see \
                  available capacity".into()
             }
@@ -438,7 +465,7 @@ impl v1::market_service_server::MarketService for MarketApi {
             quote: quoted.quote.ok().map(|one| convert::quote_to_proto(&view, None, one)),
             why_not,
             others: others.collect(),
-            shares_network: !view.partitions().is_enabled(),
+            shares_network: !view.commerce().partitions().is_enabled(),
         }))
     }
 
@@ -448,7 +475,8 @@ impl v1::market_service_server::MarketService for MarketApi {
         self.0.leader.await_roll_call().await;
         let view = self.0.log.read().await?;
         let order = convert::order_from_proto(&view, tenant, request).map_err(invalid)?;
-        let first_ms = order.windows.first_ms.max(view.now_ms() + view.market().rules.hand_over_ms);
+        let first_ms =
+            order.windows.first_ms.max(view.now_ms() + view.commerce().market().rules.hand_over_ms);
         self.spare_runs(
             &principal,
             (order.kind, order.nodes.clone()),
@@ -478,6 +506,7 @@ impl v1::market_service_server::MarketService for MarketApi {
                 && (all || lease.phase != LeasePhase::Over || lease.tenures > 0)
         };
         let leases = view
+            .commerce()
             .leases()
             .values()
             .filter(is_asked)
@@ -612,9 +641,11 @@ impl v1::market_service_server::MarketService for MarketApi {
         let (seen, replica, after) =
             (view.clone(), self.0.log.replica.clone(), request.get_ref().after);
         let page = self.0.questions.ask(&principal, Cost::Long, move || {
-            let records =
-                billing::query(&replica, |read| seen.billing_page(only, after, PAGE, read))?;
-            let tenant = |id| seen.buyers().get(id).map_or("", |buyer| &buyer.spec.tenant);
+            let records = billing::query(&replica, |read| {
+                Commerce::billing_page(&seen, only, after, PAGE, read)
+            })?;
+            let tenant =
+                |id| seen.commerce().buyers().get(id).map_or("", |buyer| &buyer.spec.tenant);
             Ok::<_, Status>(v1::ReadBillingResponse {
                 events: records.iter().map(|record| record.event(tenant(record.buyer))).collect(),
                 last: records.last().map_or(after, |record| record.number),

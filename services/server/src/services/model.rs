@@ -3,7 +3,15 @@
 use std::sync::Arc;
 
 use rowen_api::v1;
-use rowen_state::{ApiKey, BatchCommand, Cluster, Hosting, KeyId, KeyState, Reply, TokenPrice};
+use rowen_state::{
+    Cluster,
+    commerce::{
+        batches::BatchCommand,
+        hosting::{ApiKey, Hosting, KeyState},
+        market::{Throughput, TokenPrice},
+    },
+    model::{KeyId, Reply},
+};
 use tonic::{Request, Response, Status};
 
 use super::{
@@ -60,7 +68,7 @@ impl ModelApi {
         };
         self.0.log.caught_up(index).await?;
         let view = self.0.log.view();
-        let key = view.keys().get(key).ok_or_else(|| no_key(&key.0.to_string()))?;
+        let key = view.commerce().keys().get(key).ok_or_else(|| no_key(&key.0.to_string()))?;
         Ok((key.clone(), view.now_ms()))
     }
 }
@@ -80,15 +88,20 @@ fn select<'v>(
     if id > 0 {
         let is_visible = |key: &&ApiKey| tenant.as_ref().is_none_or(|own| *own == key.tenant);
         return view
+            .commerce()
             .keys()
             .get(KeyId(id))
             .filter(is_visible)
             .ok_or_else(|| no_key(&id.to_string()));
     }
     if let Some(tenant) = tenant {
-        return view.key_named(&tenant, &name).ok_or_else(|| no_key(&name));
+        return view.commerce().key_named(&tenant, &name).ok_or_else(|| no_key(&name));
     }
-    let named = view.buyers().values().filter_map(|one| view.key_named(&one.spec.tenant, &name));
+    let named = view
+        .commerce()
+        .buyers()
+        .values()
+        .filter_map(|one| view.commerce().key_named(&one.spec.tenant, &name));
     match named.take(2).collect::<Vec<_>>()[..] {
         [] => Err(no_key(&name)),
         [key] => Ok(key),
@@ -100,10 +113,11 @@ fn select<'v>(
 
 /// A warning if a scheduled price ends a withdrawal.
 fn sold_again(view: &Cluster, withdrawal: &TokenPrice) -> Option<String> {
-    let later = view.market().token_price_list(view.now_ms()).filter(|(price, state)| {
-        (&price.model, *state, price.is_withdrawn) == (&withdrawal.model, "coming", false)
-            && price.from_ms > withdrawal.from_ms
-    });
+    let later =
+        view.commerce().market().token_price_list(view.now_ms()).filter(|(price, state)| {
+            (&price.model, *state, price.is_withdrawn) == (&withdrawal.model, "coming", false)
+                && price.from_ms > withdrawal.from_ms
+        });
     let from_ms = later.map(|(price, _)| price.from_ms).min()?;
     let from = jiff::Timestamp::from_millisecond(from_ms.try_into().ok()?).ok()?;
     Some(format!(
@@ -178,7 +192,7 @@ impl v1::model_service_server::ModelService for ModelApi {
             request.into_inner();
         let v1::Throughput { model, tokens_per_minute, instances, hour_micros } =
             throughput.unwrap_or_default();
-        let mut new = rowen_state::Throughput {
+        let mut new = Throughput {
             tenant,
             model,
             filler,
@@ -259,8 +273,8 @@ impl v1::model_service_server::ModelService for ModelApi {
         let list = move || {
             let now_ms = state.now_ms();
             let mut keys: Vec<&ApiKey> = match only {
-                Some(buyer) => state.keys_of(buyer).collect(),
-                None => state.keys().values().collect(),
+                Some(buyer) => state.commerce().keys_of(buyer).collect(),
+                None => state.commerce().keys().values().collect(),
             };
             keys.retain(|key| {
                 all || matches!(key.state(now_ms), KeyState::Active | KeyState::Suspended)

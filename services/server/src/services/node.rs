@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use rowen_api::v1;
-use rowen_state::{Care, Cluster, Command, NodeId};
+use rowen_state::{Cluster, command::Command, model::NodeId, scheduler::care::Care};
 use tonic::{Request, Response, Status};
 
 use super::shared::invalid;

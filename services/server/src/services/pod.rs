@@ -9,7 +9,11 @@ use rowen_api::v1::{
     self,
     change_pods_request::{Block, Change, Complete, Finish, Resize, Submit, submit::Spec},
 };
-use rowen_state::{AllocationId, Command, FillerId, JobId, PodCommand};
+use rowen_state::{
+    command::Command,
+    model::{AllocationId, FillerId, JobId},
+    scheduler::pods::PodCommand,
+};
 use tonic::{Request, Response, Status};
 
 use super::{
@@ -107,7 +111,7 @@ impl PodApi {
     /// The caller acts for a tenant. A buyer's pods are limited like the buyer's own jobs.
     fn check_billed(&self, tenant: &str, queue: Option<&str>) -> Result<(), Status> {
         let view = self.0.log.view();
-        if view.buyer_named(tenant).is_none()
+        if view.commerce().buyer_named(tenant).is_none()
             || queue.is_some_and(|queue| job::is_open_to_buyer(&view, tenant, queue))
         {
             return Ok(());

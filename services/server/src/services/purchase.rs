@@ -2,7 +2,13 @@
 
 use std::{sync::Arc, time::Duration};
 
-use rowen_state::{Cluster, Command, Entry, RequestId, Trade, Words};
+use rowen_state::{
+    Cluster,
+    command::{Command, Entry},
+    commerce::market::Trade,
+    messages::Words,
+    model::RequestId,
+};
 use tokio::time::{Instant, sleep};
 use tonic::Status;
 
@@ -66,14 +72,16 @@ fn price(
     (request, trade): (&Option<RequestId>, &Trade),
 ) -> Option<(String, u64)> {
     let buyer = match trade {
-        Trade::Buy(order) => view.buyer_named(&order.tenant)?,
-        Trade::Extend { lease, .. } => view.buyers().get(view.leases().get(*lease)?.buyer)?,
+        Trade::Buy(order) => view.commerce().buyer_named(&order.tenant)?,
+        Trade::Extend { lease, .. } => {
+            view.commerce().buyers().get(view.commerce().leases().get(*lease)?.buyer)?
+        }
         _ => return None,
     };
-    view.keys_of(buyer.id).next()?;
+    view.commerce().keys_of(buyer.id).next()?;
     let (mut copy, command) = (view.clone(), Command::Trade(Box::new(trade.clone())));
     let (at_ms, principal) = (view.now_ms(), principal.in_log(view));
     copy.apply(view.applied() + 1, &Entry { at_ms, principal, request: request.clone(), command });
-    let micros = buyer.left_micros() - copy.buyers().get(buyer.id)?.left_micros();
+    let micros = buyer.left_micros() - copy.commerce().buyers().get(buyer.id)?.left_micros();
     Some((buyer.spec.tenant.clone(), u64::try_from(micros).ok().filter(|it| *it > 0)?))
 }

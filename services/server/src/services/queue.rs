@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use rowen_api::v1;
-use rowen_state::{Command, HALF_LIFE_MS, counted_user};
+use rowen_state::{command::Command, model::counted_user, scheduler::queues::HALF_LIFE_MS};
 use tonic::{Request, Response, Status};
 
 use super::shared::{invalid, sent};

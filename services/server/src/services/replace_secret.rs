@@ -1,7 +1,12 @@
 //! Replaces the market's secret, and restarts the hosted models, because an engine reads its key only when it starts.
 
 use rowen_api::v1;
-use rowen_state::{Command, Filler, FillerEdit, FillerState, RequestId, Trade};
+use rowen_state::{
+    command::Command,
+    commerce::market::Trade,
+    model::RequestId,
+    scheduler::fillers::{Filler, FillerEdit, FillerState},
+};
 use tonic::Status;
 
 use crate::{consensus::log::Log, identity::principal::Principal, leader::market_secret};
@@ -14,7 +19,7 @@ pub(super) async fn run(
     let command = Command::Trade(Box::new(Trade::ReplaceSecret(market_secret::generate()?)));
     let index = log.propose(principal, id, command).await?.index;
     let view = log.read().await?;
-    let market = view.market();
+    let market = view.commerce().market();
     let has_former_key = |filler: &&Filler| {
         filler.state != FillerState::Removing
             && view.instances_of(filler).any(|one| {
@@ -36,8 +41,11 @@ pub(super) async fn run(
         }
     }
     // For 0.6.0: its agents cannot install a new internal key.
-    let waiting =
-        view.leases().values().filter(|lease| lease.phase.serves() && lease.secrets.is_peer_due);
+    let waiting = view
+        .commerce()
+        .leases()
+        .values()
+        .filter(|lease| lease.phase.serves() && lease.secrets.is_peer_due);
     replaced.warnings.extend(waiting.map(|lease| {
         format!(
             "lease {} keeps its internal SSH key until the agents of its nodes are upgraded",

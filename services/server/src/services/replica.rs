@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use rowen_api::v1;
+use rowen_state::model::NodeId;
 use tonic::{Request, Response, Status};
 
 use super::shared::{invalid, sent};
@@ -29,10 +30,10 @@ impl v1::replica_service_server::ReplicaService for ReplicaApi {
         if is_chosen {
             lock(&self.0.leader.handover).end_pauses();
         }
-        self.0.leader.probe(probed_nodes.into_iter().take(SAMPLE).map(rowen_state::NodeId));
+        self.0.leader.probe(probed_nodes.into_iter().take(SAMPLE).map(NodeId));
         let (index, state_hash) = self.0.log.feed.state_hashes.at(index).unwrap_or_default();
         let hello_ages_ms = lock(&self.0.leader.hellos).recent(&self.0.log.view(), boot_ms());
-        let has_standby = |node: &u32| self.0.leader.standbys.is_open(rowen_state::NodeId(*node));
+        let has_standby = |node: &u32| self.0.leader.standbys.is_open(NodeId(*node));
         Ok(Response::new(v1::Checkpoint {
             standby_nodes: hello_ages_ms.keys().copied().filter(has_standby).collect(),
             hello_ages_ms,

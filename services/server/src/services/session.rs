@@ -11,7 +11,10 @@ use std::{sync::Arc, time::Duration};
 
 use rowen_api::v1::{self, enter_request};
 use rowen_raft::task;
-use rowen_state::{Command, StepCommand, StepId};
+use rowen_state::{
+    command::Command,
+    scheduler::steps::{StepCommand, StepId},
+};
 use tokio::{sync::mpsc, time::timeout};
 use tonic::{Request, Response, Status, Streaming};
 

@@ -5,7 +5,7 @@ use std::{pin::Pin, sync::Arc};
 use futures::Stream;
 use rowen_api::field_error;
 use rowen_placement::Basis;
-use rowen_state::{Cluster, FieldError};
+use rowen_state::{Cluster, model::FieldError};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Code, Status};

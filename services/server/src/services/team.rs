@@ -3,7 +3,18 @@
 use std::sync::Arc;
 
 use rowen_api::v1;
-use rowen_state::{Cluster, Command, LeasePhase, Refusal, TeamChange, TeamCommand, Token, Words};
+use rowen_state::{
+    Cluster,
+    access::Token,
+    command::Command,
+    commerce::{
+        Commerce,
+        market::LeasePhase,
+        members::{TeamChange, TeamCommand},
+    },
+    messages::Words,
+    model::{Feature, reasons::Refusal},
+};
 use rowen_views::words::count;
 use tonic::{Request, Response, Status};
 
@@ -149,32 +160,32 @@ impl v1::team_service_server::TeamService for TeamApi {
 
 /// The access and the costs that can outlast a member's removal.
 pub(super) fn left_behind(view: &Cluster, tenant: &str, member: &str) -> Vec<String> {
-    let jobs = view.unfinished_jobs_of(tenant, member) as u64;
+    let jobs = Commerce::unfinished_jobs_of(view, tenant, member) as u64;
     let jobs = (jobs > 0).then(|| {
         format!(
             "{member} still has {}; to stop the work, run `rowen cancel --user {member}`",
             count(jobs, "unfinished job")
         )
     });
-    let batches = view.batches().active.values().filter(|batch| {
-        let key = view.keys().get(batch.key);
+    let batches = view.commerce().batches().active.values().filter(|batch| {
+        let key = view.commerce().keys().get(batch.key);
         batch.tenant == tenant && key.is_some_and(|key| key.member.as_deref() == Some(member))
     });
     let batches = batches.map(|batch| {
         let id = format!("batch_{:032x}", batch.id);
         format!("{id} continues and is billed; to stop it, run `rowen model batch cancel {id}`")
     });
-    let leases = view.leases().values().filter(|lease| {
+    let leases = view.commerce().leases().values().filter(|lease| {
         lease.tenant == tenant && lease.phase != LeasePhase::Over && !lease.keys.is_empty()
     });
     // For 0.6.0: its replicas and agents end no sessions.
-    let is_too_old = !view.has(rowen_state::Feature::KeyReplacement);
+    let is_too_old = !view.has(Feature::KeyReplacement);
     let leases = leases.flat_map(|lease| {
         let (id, owners) = (lease.id, || lease.keys.iter().map(|key| lease.key_owner(key)));
         let unowned = owners().any(|owner| owner.is_none()).then(|| {
             format!("lease {id} keeps its SSH keys that no member added; if one belongs to {member}, revoke it with `rowen lease keys {id}`")
         });
-        let sessions = (is_too_old || view.awaits_agent_upgrade(lease)).then(|| {
+        let sessions = (is_too_old || Commerce::awaits_agent_upgrade(view, lease)).then(|| {
             format!("{member} keeps its open sessions and the internal key of lease {id}; upgrade all replicas and agents first")
         });
         unowned.into_iter().chain(sessions)

@@ -4,8 +4,12 @@ use std::fmt::Display;
 
 use rowen_raft::Archive;
 use rowen_state::{
-    Cluster, Job, JobId,
-    codec::{self, Stored},
+    Cluster,
+    model::{
+        JobId,
+        codec::{self, Stored},
+    },
+    scheduler::jobs::Job,
 };
 use tonic::Status;
 

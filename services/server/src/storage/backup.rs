@@ -9,7 +9,7 @@
 use std::{collections::BTreeSet, ops::Range};
 
 use rowen_raft::{ArchiveError, ArchiveRecord, Replica};
-use rowen_state::{Cluster, Segment, SnapshotError};
+use rowen_state::{Cluster, commerce::market::Segment, snapshot::SnapshotError};
 use xxhash_rust::xxh3::Xxh3;
 
 use crate::storage::billing;
@@ -75,7 +75,7 @@ pub(crate) fn write(
     // A gap can close while the archive is read, and reading can find a new one.
     let archive = replica.archive();
     let (mut has_gap, mut lacks_segment) = (archive.has_gap()?, false);
-    let segments = view.segments().filter_map(|segment| {
+    let segments = view.commerce().segments().filter_map(|segment| {
         let file = billing::read(replica, segment);
         lacks_segment |= file.is_none();
         Some((segment.first, file?))
@@ -175,7 +175,12 @@ impl Backup {
     /// The segments that the state lists but the backup lacks.
     pub(crate) fn missing_segments(&self) -> Vec<Segment> {
         let present: BTreeSet<u64> = self.segments.iter().map(|one| one.0).collect();
-        self.cluster.segments().filter(|one| !present.contains(&one.first)).copied().collect()
+        self.cluster
+            .commerce()
+            .segments()
+            .filter(|one| !present.contains(&one.first))
+            .copied()
+            .collect()
     }
 }
 

@@ -6,7 +6,13 @@
 use std::{ops::Range, time::Duration};
 
 use rowen_raft::{Replica, task};
-use rowen_state::{Cluster, MissingRecords, ReadSegment, Segment};
+use rowen_state::{
+    Cluster,
+    commerce::{
+        Commerce,
+        market::{MissingRecords, ReadSegment, Segment},
+    },
+};
 use tokio::time::{Instant, sleep};
 use tonic::Status;
 
@@ -63,9 +69,9 @@ pub(crate) async fn run(replica: Replica, views: Views) {
         let mut expired = None;
         if unverified.is_empty() && Instant::now() >= next_pass {
             next_pass = Instant::now() + PASS_EVERY;
-            unverified = view.segments().copied().collect();
+            unverified = view.commerce().segments().copied().collect();
             // Deletion lags by one pass, because a query or a backup may still be reading an older state.
-            expired = Some(std::mem::replace(&mut first_kept, view.first_kept_segment()));
+            expired = Some(std::mem::replace(&mut first_kept, Commerce::first_kept_segment(&view)));
         }
         drop(view);
         repair(&replica, missing).await;

@@ -17,7 +17,7 @@ use rowen_atomic::{Draft, Flush};
 use rowen_raft::{
     ClusterId, RaftMember, Replica, ReplicaConfig, ReplicaId, dial_by, disk::RealDisk,
 };
-use rowen_state::codec::READS_VERSION;
+use rowen_state::model::READS_VERSION;
 use rowen_tls::{Authority, Connector};
 use serde::{Deserialize, Serialize};
 use tonic::{Code, Response, Status, transport::Endpoint};

@@ -14,7 +14,7 @@ use std::{
 use jiff::Timestamp;
 use rowen_atomic::{Draft, Flush};
 use rowen_raft::{Replica, task};
-use rowen_state::{Cluster, ReplicaId};
+use rowen_state::{Cluster, model::ReplicaId};
 use tokio::time::{sleep, timeout};
 
 use crate::{
@@ -276,7 +276,7 @@ mod tests {
 
     #[test]
     fn a_former_replica_keeps_only_its_last_backup() {
-        use rowen_state::{Command, Entry};
+        use rowen_state::command::{Command, Entry};
         let (folder, mut view) = (tempfile::tempdir().unwrap(), Cluster::newest());
         let command = Command::AdmitReplica { id: Some(ReplicaId(2)), addr: "c1:7077".into() };
         view.apply(1, &Entry { at_ms: 1, principal: "test".into(), request: None, command });

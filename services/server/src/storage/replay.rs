@@ -7,7 +7,14 @@ use std::{collections::BTreeMap, path::Path};
 use anyhow::{Context, bail};
 use rowen_api::v1;
 use rowen_raft::{OfflineLog, OfflineReplay, read_offline};
-use rowen_state::{Cluster, Entry, JobEvent, JobId, Reader, Violation, Words, codec};
+use rowen_state::{
+    Cluster,
+    command::Entry,
+    messages::{Reader, Words},
+    model::{JobId, codec},
+    scheduler::jobs::JobEvent,
+    verify::Violation,
+};
 
 use crate::{
     convert::reason_to_proto,
@@ -194,7 +201,7 @@ impl Lines {
 
 #[cfg(test)]
 mod tests {
-    use rowen_state::Command;
+    use rowen_state::command::Command;
 
     use super::*;
     use crate::test_replica::TestReplica;

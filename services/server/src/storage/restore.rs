@@ -6,7 +6,10 @@ use std::{path::Path, sync::Arc, time::Duration};
 use anyhow::{Context as _, bail};
 use nix::unistd::{AccessFlags, access};
 use rowen_raft::{ArchiveRecord, RaftMember, ReplicaConfig, ReplicaId, disk::Disk};
-use rowen_state::{Cluster, MAX_NODE_LEASE_MS, Timing};
+use rowen_state::{
+    Cluster,
+    scheduler::timing::{MAX_NODE_LEASE_MS, Timing},
+};
 
 use super::{
     backup::{self, Backup},

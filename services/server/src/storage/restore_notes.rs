@@ -1,6 +1,6 @@
 //! The warnings that precede a restore, and the steps that it leaves to the operator.
 
-use rowen_state::{Cluster, NodeCare};
+use rowen_state::{Cluster, scheduler::care::NodeCare};
 use rowen_topology::hostlist;
 
 use super::backup::Backup;
@@ -109,7 +109,7 @@ pub(super) fn next_steps(backup: &Cluster) -> Vec<String> {
         )
     }));
     let mut market = "The market is closed until you run `rowen market open`.".to_owned();
-    if !backup.market().prices.is_empty() {
+    if !backup.commerce().market().prices.is_empty() {
         market += " That command also lets `hand_back` wipe the nodes that may have been leased since the backup.";
     }
     notes.push(market);

@@ -5,7 +5,7 @@ use rowen_api::{
     host_list,
     v1::{self, AgentMessage, agent_message, server_message::Kind},
 };
-use rowen_state::{JobState, NodeId};
+use rowen_state::{model::NodeId, scheduler::jobs::JobState};
 
 use super::*;
 use crate::{leader::agents::outgoing::Outgoing, services::AgentApi};

@@ -4,8 +4,12 @@ use std::{fs, path::PathBuf};
 
 use rowen_api::v1::market_service_client::MarketServiceClient;
 use rowen_state::{
-    HOUR_MS, Hosting, KeyId, ReplicaId as MemberId, SEGMENT_RECORDS, TokenCounts, TokenReport,
-    TokenUse,
+    commerce::{
+        hosting::{Hosting, TokenReport, TokenUse},
+        market::{SEGMENT_RECORDS, TokenCounts},
+    },
+    model::{KeyId, ReplicaId as MemberId},
+    scheduler::accounting::HOUR_MS,
 };
 use tonic::{Code, transport::Channel};
 
@@ -38,7 +42,9 @@ async fn fill_segment(servers: &[Arc<Server>]) -> Vec<PathBuf> {
     let mut files = Vec::new();
     for server in servers {
         let mut views = server.log.feed.views.clone();
-        in_time("a segment", views.wait_for(|view| view.segments().count() == 1)).await.unwrap();
+        in_time("a segment", views.wait_for(|view| view.commerce().segments().count() == 1))
+            .await
+            .unwrap();
         files.push(server.config.data.join("blobs/00000000000000000001"));
     }
     files

@@ -4,7 +4,10 @@ use rowen_api::v1::{
     gateway_service_client::GatewayServiceClient, market_service_server::MarketService as _,
     model_service_server::ModelService as _,
 };
-use rowen_state::{BuyerSpec, LeaseKind, Trade};
+use rowen_state::{
+    commerce::market::{BuyerSpec, Trade},
+    model::LeaseKind,
+};
 use sha2::{Digest as _, Sha256};
 use tonic::{Code, Streaming, transport::Channel};
 
@@ -49,7 +52,7 @@ async fn a_buyer_is_changed_in_one_entry_or_not_at_all() {
     let dir = tempfile::tempdir().unwrap();
     let (servers, _) = market(dir.path()).await;
     let (api, buyer) = (MarketApi(servers[0].clone()), || {
-        servers[0].log.view().buyer_named("acme").cloned().unwrap()
+        servers[0].log.view().commerce().buyer_named("acme").cloned().unwrap()
     });
     let set = async |approved_micros, weight| {
         let request = v1::SetBuyerRequest {

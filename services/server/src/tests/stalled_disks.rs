@@ -26,7 +26,7 @@ impl PeerCalls for SecondIsStalled {
     }
 
     fn reads_version(&self) -> u32 {
-        codec::READS_VERSION
+        rowen_state::model::READS_VERSION
     }
 }
 

@@ -1,8 +1,13 @@
 //! Tests that invalid and oversized records are rejected.
 
 use rowen_state::{
-    Cluster, Command, Entry, SnapshotError,
-    codec::{self, CodecError, Kind, READS_VERSION},
+    Cluster,
+    command::{Command, Entry},
+    model::{
+        READS_VERSION,
+        codec::{self, CodecError, Kind},
+    },
+    snapshot::SnapshotError,
 };
 
 use super::{entry, story};

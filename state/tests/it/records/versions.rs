@@ -1,8 +1,14 @@
 //! Tests which commands a cluster accepts at each version.
 
 use rowen_state::{
-    Cluster, Command, Entry, Refusal, ReplicaId, Submission, Trade,
-    codec::{self, CodecError, READS_VERSION, RELEASED_VERSION, SERVED_VERSION},
+    Cluster,
+    command::{Command, Entry, Submission},
+    commerce::market::Trade,
+    model::{
+        READS_VERSION, RELEASED_VERSION, ReplicaId, SERVED_VERSION,
+        codec::{self, CodecError},
+        reasons::Refusal,
+    },
 };
 
 use super::{commands, entry, growth, job_spec, notebook, shaped_job, small_filler};

@@ -3,7 +3,8 @@
 use std::sync::Arc;
 
 use rowen_state::{
-    Condition, Dependency, Job, JobChange, JobId, NewDependencies, NewLimit, Settings, StopReason,
+    model::{Condition, Dependency, JobChange, JobId, NewDependencies, NewLimit, Settings},
+    scheduler::{jobs::Job, nodes::StopReason},
 };
 
 use super::*;

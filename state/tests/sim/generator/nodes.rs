@@ -1,13 +1,14 @@
 //! Draws the commands about nodes and replicas.
 
 use super::*;
+use rowen_state::scheduler::nodes::{Duty, Node, NodeChange};
 
 impl Generator {
     pub(super) fn draw_node_command(&mut self, cluster: &Cluster) -> Option<Drawn> {
         let nodes: Vec<_> = cluster.nodes().values().collect();
         let node = self.rng.pick(&nodes)?;
         let idle: Vec<_> = nodes.iter().filter(|node| node.liveness != Liveness::Up).collect();
-        let out: Vec<_> = nodes.iter().filter(|n| n.duty != rowen_state::Duty::InService).collect();
+        let out: Vec<_> = nodes.iter().filter(|n| n.duty != Duty::InService).collect();
         let reason = String::from("a test");
         Some(match self.rng.below(45) {
             0..=3 if cluster.meta().version >= 5 => {
@@ -21,7 +22,7 @@ impl Generator {
                         _ => self.node_up(cluster, id),
                     });
                 }
-                let changes = commands.iter().filter_map(rowen_state::NodeChange::of).collect();
+                let changes = commands.iter().filter_map(NodeChange::of).collect();
                 ("several nodes", Command::Nodes(changes), Expect::Any)
             }
             0..=14 => {
@@ -70,7 +71,7 @@ impl Generator {
     }
 
     /// The index at which a leader believes that the node's agent last connected. Sometimes it is too old.
-    pub(super) fn came(&mut self, node: &rowen_state::Node) -> u64 {
+    pub(super) fn came(&mut self, node: &Node) -> u64 {
         if self.rng.chance(90) { node.came } else { node.came.saturating_sub(1) }
     }
 

@@ -11,7 +11,7 @@ use jiff::{ToSpan as _, civil::Date};
 use rowen_api::v1::{self, WhoAmIResponse};
 use rowen_client::{CallError, Client};
 use rowen_gateway::batches::store::Store;
-use rowen_state::{AuditLine, speaks_for};
+use rowen_state::{model::AuditLine, scheduler::accounting::speaks_for};
 use rowen_views::{CalendarView, FillerView, JobView, QueueListView, StatusView};
 use serde_json::{Value, json};
 

@@ -5,7 +5,9 @@ use std::sync::Arc;
 use anyhow::{Context as _, Result, ensure};
 use rowen_placement::{Basis, Planner, plan, what_if};
 use rowen_state::{
-    Command, Decision, Entry, JobSpec, LimitKind, QueueLimits, QueueSpec, Replan, Start,
+    command::{Command, Entry},
+    model::{LimitKind, Replan, reasons::Start},
+    scheduler::{jobs::JobSpec, limits::QueueLimits, plans::Decision, queues::QueueSpec},
 };
 use rowen_topology::NodePos;
 

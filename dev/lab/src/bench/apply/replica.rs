@@ -8,15 +8,20 @@ use rowen_agent::{Simulate, discover, wire};
 use rowen_api::v1::{self, agent_message, server_message::Kind};
 use rowen_raft::{RaftMember, Replica, ReplicaConfig, ReplicaId, sim_disk::SimDisk};
 use rowen_server::{Config, PeerCalls, RunningReplica, SimulatedStateMachine};
-use rowen_state::{Command, NodeId, RequestId};
+use rowen_state::{
+    command::Command,
+    model::{NodeId, READS_VERSION, RequestId},
+};
 use tokio::{
     runtime::{Builder, Runtime},
     time::{Duration, sleep},
 };
 use tonic::Status;
 
-use crate::bench::placement::world::{NODE_GPUS, fabric, filler};
-use crate::bench::proc::counted;
+use crate::bench::{
+    placement::world::{NODE_GPUS, fabric, filler},
+    proc::counted,
+};
 
 const NODES: u32 = 256;
 
@@ -128,6 +133,6 @@ impl PeerCalls for NoPeers {
     }
 
     fn reads_version(&self) -> u32 {
-        rowen_state::codec::READS_VERSION
+        READS_VERSION
     }
 }

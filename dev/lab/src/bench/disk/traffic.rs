@@ -2,17 +2,23 @@
 //! canceled or fail. The commands are the ones that a real cluster's services and agents propose, and each is derived
 //! from the state after the previous command.
 
-use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::{
+    collections::BTreeMap,
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
+};
 
 use anyhow::{Context, Result, ensure};
 use futures::future::try_join_all;
 use rowen_raft::{Applied, ArchiveRecord, Replica, StateMachine};
 use rowen_server::{Core, desired_tasks};
-use rowen_state::codec;
 use rowen_state::{
-    Cluster, Command, Entry, GpuMask, JobSpec, NodeId, NodeReport, RequestId, Resources, TaskPhase,
-    TaskReport,
+    Cluster,
+    command::{Command, Entry},
+    model::{GpuMask, NodeId, READS_VERSION, RequestId, codec},
+    scheduler::{
+        jobs::{JobSpec, Resources},
+        nodes::{NodeReport, TaskPhase, TaskReport},
+    },
 };
 
 /// GPUs of each node.
@@ -108,7 +114,7 @@ impl Traffic {
         let step_ms = pace.step_ms;
         let mut traffic = Traffic { replica, machine, now_ms: BEGIN_MS, step_ms, round: 0 };
         // The first leader of a new cluster does the same, so that the newest records are written.
-        let newest = Command::RaiseVersion { to: codec::READS_VERSION, asked: Vec::new() };
+        let newest = Command::RaiseVersion { to: READS_VERSION, asked: Vec::new() };
         traffic.propose("leader", vec![(None, newest)]).await?;
         let fabric = crate::sim::uniform_fabric(pace.nodes, GPUS);
         traffic.propose("operator", vec![(None, Command::SetFabric(fabric))]).await?;

@@ -3,7 +3,14 @@
 use anyhow::{Result, ensure};
 use rowen_experiment::{Figure, percentile};
 use rowen_placement::Planner;
-use rowen_state::{Command, JobSpec, JobState, QueueSpec, Replan};
+use rowen_state::{
+    command::Command,
+    model::Replan,
+    scheduler::{
+        jobs::{JobSpec, JobState},
+        queues::QueueSpec,
+    },
+};
 
 use super::world::{Load, NODE_GPUS, World, gang};
 use crate::bench::proc::cpu_us;

@@ -6,7 +6,11 @@
 use std::collections::BTreeSet;
 
 use rowen_experiment::Figure;
-use rowen_state::{Cluster, Decision, JobId, Place, Plan};
+use rowen_state::{
+    Cluster,
+    model::{JobId, Place},
+    scheduler::plans::{Decision, Plan},
+};
 use rowen_topology::{DomainId, Level, NodePos};
 
 /// Sums over the decisions of one case.

@@ -6,8 +6,14 @@ use rand_xoshiro::{
     rand_core::{RngCore, SeedableRng},
 };
 use rowen_state::{
-    Cluster, Command, Decision, Entry, FillerSpec, GpuMask, JobId, JobSpec, NodeId, NodeReport,
-    Place, Plan, Reply, Resources, TaskPhase, TaskReport, Why,
+    Cluster,
+    command::{Command, Entry},
+    model::{GpuMask, JobId, NodeId, Place, Reply, reasons::Why},
+    scheduler::{
+        jobs::{FillerSpec, JobSpec, Resources},
+        nodes::{NodeReport, Task, TaskPhase, TaskReport},
+        plans::{Decision, Plan},
+    },
 };
 use rowen_topology::{FabricRecord, GpuKind, Inventory, LeafGroup, Level, NodeGroup, NodePos};
 
@@ -133,7 +139,7 @@ impl World {
         let Some(allocation) = allocation.and_then(|id| self.cluster.allocations().get(id)) else {
             return self.apply(Command::CancelJob(job)).map(drop);
         };
-        let report = |(rank, task): (u32, &rowen_state::Task)| TaskReport {
+        let report = |(rank, task): (u32, &Task)| TaskReport {
             allocation: allocation.id,
             epoch: allocation.epoch,
             node: task.node,

@@ -1,6 +1,6 @@
 //! Tracks each node's free resources independently of the policies, so that no policy can allocate more than exists.
 
-use rowen_state::GpuMask;
+use rowen_state::model::GpuMask;
 
 use crate::sim::{Machine, Single};
 

@@ -1,6 +1,6 @@
 //! The interface of a placement policy, which chooses where a single-worker job runs.
 
-use rowen_state::GpuMask;
+use rowen_state::model::GpuMask;
 
 use super::books::Node;
 use crate::sim::Single;

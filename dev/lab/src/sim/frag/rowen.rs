@@ -2,7 +2,9 @@
 
 use rowen_server::Core;
 use rowen_state::{
-    Command, Control, Entry, JobId, JobSpec, NodeFilter, NodeId, Reply, Resources, Shape,
+    command::{Command, Entry},
+    model::{JobId, NodeId, Reply},
+    scheduler::jobs::{Control, JobSpec, NodeFilter, Resources, Shape},
 };
 use rowen_topology::{FabricRecord, NodeRecord};
 

@@ -5,7 +5,7 @@
 
 use clap::ValueEnum;
 use rowen_server::Timing;
-use rowen_state::ClusterDefaults;
+use rowen_state::scheduler::defaults::ClusterDefaults;
 
 use crate::sim::Pace;
 

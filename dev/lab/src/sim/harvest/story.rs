@@ -12,10 +12,19 @@ use rand_xoshiro::{
     rand_core::{RngCore, SeedableRng},
 };
 use rowen_experiment::{Line, Plot, Report, ReportMaker, percentile, side_by_side};
-use rowen_state::{Command, Fact, FillerSpec, Job, JobSpec, QueueSpec, ReservationSpec, Resources};
+use rowen_state::{
+    command::Command,
+    commerce::market::{Fact, MarketRules},
+    scheduler::{
+        jobs::{FillerSpec, Job, JobSpec, Resources},
+        queues::{QueueSpec, ReservationSpec},
+    },
+};
 
-use super::demand::NODE_GPUS;
-use super::served::{PACE, Served, share};
+use super::{
+    demand::NODE_GPUS,
+    served::{PACE, Served, share},
+};
 use crate::sim::{
     Progress, World, buyer,
     jobs::{filler, plain, seconds, uniform_fabric, waits_ms},
@@ -156,7 +165,7 @@ impl Story {
             waits_ms(world.ended().iter().filter(own))
         });
         let cluster = world.cluster();
-        let facts = || cluster.billing(None, 0).map(|record| &record.fact);
+        let facts = || cluster.commerce().billing(None, 0).map(|record| &record.fact);
         let gpu_ms = facts()
             .map(|fact| if let Fact::Time { gpu_ms, .. } = fact { *gpu_ms } else { 0 })
             .sum();
@@ -165,7 +174,7 @@ impl Story {
             leased: (
                 leases,
                 gpu_ms,
-                cluster.buyers().values().map(|buyer| buyer.ledger.micros()).sum(),
+                cluster.commerce().buyers().values().map(|buyer| buyer.ledger.micros()).sum(),
             ),
             evenings,
             delays_ms,
@@ -271,7 +280,7 @@ impl Story {
         let (leases, gpu_ms, billed_micros) = leased.leased;
         let all_gpu_ms = self.weeks * FREE_DAYS * DAY_MS * u64::from(self.gpus());
         let last_s = |played: &Played, of: usize| seconds(percentile(&played.delays_ms[of], 100));
-        let promised_s = seconds(NOTICE_MS + rowen_state::MarketRules::default().hand_back_ms);
+        let promised_s = seconds(NOTICE_MS + MarketRules::default().hand_back_ms);
         report
             .case("spot leases")
             .figure(

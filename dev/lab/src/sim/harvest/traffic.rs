@@ -8,7 +8,13 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use rowen_gateway::routing::choice::{Candidate, Choice, Pass, PrefixCache, Request, choose};
-use rowen_state::{Autoscale, Autoscaler, Engine, FillerSpec, Hosting, Probe, Resources, Serve};
+use rowen_state::{
+    commerce::hosting::{Autoscaler, Hosting},
+    scheduler::{
+        fillers::{Autoscale, Engine, Serve},
+        jobs::{FillerSpec, Probe, Resources},
+    },
+};
 
 use super::demand::Demand;
 use super::requests::Requests;
@@ -107,7 +113,11 @@ pub(super) fn host(
         let now_ms = minute * MINUTE_MS + 1_000;
         world.advance_to(now_ms);
         let active = traffic.minute(arrivals, world.warm_instances());
-        let demand = rowen_state::Demand { model: MODEL.into(), active, ..Default::default() };
+        let demand = rowen_state::commerce::hosting::Demand {
+            model: MODEL.into(),
+            active,
+            ..Default::default()
+        };
         autoscaler.report("gateway", vec![demand], now_ms);
         let decisions = autoscaler.decide(world.cluster(), now_ms);
         if !decisions.is_empty() {

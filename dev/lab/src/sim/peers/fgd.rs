@@ -9,7 +9,7 @@
 
 use std::{cmp::Reverse, collections::BTreeMap};
 
-use rowen_state::GpuMask;
+use rowen_state::model::GpuMask;
 
 use super::score::{Score, of_hundred};
 use crate::sim::{Single, frag::Node};

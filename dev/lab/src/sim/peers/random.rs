@@ -1,6 +1,6 @@
 //! Random fit: selects a random node and GPU on which the job fits.
 
-use rowen_state::GpuMask;
+use rowen_state::model::GpuMask;
 
 use crate::sim::{
     Single,

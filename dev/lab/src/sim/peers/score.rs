@@ -4,7 +4,7 @@
 //! cluster's node order, which is shuffled for each run. The tie-breaking rule is part of the policies: with a
 //! different rule, FGD leaves a fifth more GPUs unused.
 
-use rowen_state::GpuMask;
+use rowen_state::model::GpuMask;
 
 use crate::sim::{
     Single,

@@ -1,6 +1,12 @@
 //! Rowen's policy: the production core in virtual time, with queue settings that an operator could configure.
 
-use rowen_state::{Command, JobOrder, JobSpec, JobState, QueueSpec, Shape};
+use rowen_state::{
+    command::Command,
+    scheduler::{
+        jobs::{JobSpec, JobState, Shape},
+        queues::{JobOrder, QueueSpec},
+    },
+};
 
 use super::outcome::{Ended, Outcome, Stage};
 use crate::sim::{

@@ -9,7 +9,10 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use rowen_state::{JobId, JobSpec, JobState};
+use rowen_state::{
+    model::JobId,
+    scheduler::jobs::{JobSpec, JobState},
+};
 
 use crate::sim::World;
 
@@ -147,7 +150,8 @@ impl Group {
         while self.submitted.len() < visible
             && let Some(Arrival { spec, duration_ms, .. }) = self.held.pop_front()
         {
-            let is_allowed = rowen_state::check_submission(world.cluster(), &spec).is_ok();
+            let is_allowed =
+                rowen_state::scheduler::limits::check_submission(world.cluster(), &spec).is_ok();
             match is_allowed.then(|| world.submit_now(spec, duration_ms)).flatten() {
                 Some(id) => self.submitted.push((id, duration_ms)),
                 None => self.duration_ms -= duration_ms,

@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::{Result, ensure};
 use rowen_spec::partition_label;
-use rowen_state::{LabelRule, LabelTest, NodeFilter};
+use rowen_state::scheduler::jobs::{LabelRule, LabelTest, NodeFilter};
 use rowen_topology::{FabricRecord, NodeRecord};
 
 use crate::sim::{

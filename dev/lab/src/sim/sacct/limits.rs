@@ -8,7 +8,10 @@ use std::{
 
 use anyhow::{Context as _, Result};
 use rowen_spec::{SiteFiles, SiteQueue, convert_site, sbatch::site_name};
-use rowen_state::{LimitKind, QueueSpec, Quota};
+use rowen_state::{
+    model::LimitKind,
+    scheduler::queues::{QueueSpec, Quota},
+};
 use rowen_topology::import::MAX_BYTES;
 
 use super::numbers::counted;

@@ -3,6 +3,7 @@
 use std::cmp::Reverse;
 
 use rowen_experiment::escape;
+use rowen_state::scheduler::jobs::RESUME_MS;
 
 use super::{
     backlog::{MAX_INTERVAL_MS, MAX_VISIBLE_JOBS, MIN_VISIBLE_JOBS},
@@ -217,7 +218,7 @@ fn assumptions(study: &Study<'_>) -> String {
             "Each interruption of a small job (<code>--checkpoint-on-notice-gpus</code>) costs a grace period of {} and \
              {} to resume, which count as its wait. An export has no topology constraints, so the replay omits the gain \
              from freeing whole racks.",
-            seconds(NOTICE_MS), seconds(rowen_state::RESUME_MS)
+            seconds(NOTICE_MS), seconds(RESUME_MS)
         )),
         ("Fillers", format!(
             "Each instance uses one GPU, earns nothing during a warm-up of {} (<code>--warm-up</code>), and has a \

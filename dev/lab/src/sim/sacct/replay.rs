@@ -4,7 +4,12 @@ use std::collections::BTreeMap;
 
 use rowen_api::usual_settle_ms;
 use rowen_state::{
-    Command, Fact, FillerSpec, JobSpec, JobState, QueueSpec, RESUME_MS, Resources, Shape,
+    command::Command,
+    commerce::market::Fact,
+    scheduler::{
+        jobs::{FillerSpec, JobSpec, JobState, RESUME_MS, Resources, Shape},
+        queues::QueueSpec,
+    },
 };
 
 use super::{
@@ -277,12 +282,13 @@ impl<'a> Replay<'a> {
             outcome.failures.push(format!("{incomplete} jobs did not complete"));
         }
         let cluster = world.cluster();
-        for record in cluster.billing(None, 0) {
+        for record in cluster.commerce().billing(None, 0) {
             if let Fact::Time { gpu_ms, .. } = record.fact {
                 outcome.leased_gpu_ms += gpu_ms;
             }
         }
-        outcome.billed_micros = cluster.buyers().values().map(|buyer| buyer.ledger.micros()).sum();
+        outcome.billed_micros =
+            cluster.commerce().buyers().values().map(|buyer| buyer.ledger.micros()).sum();
         outcome.state_hash = cluster.state_hash();
         outcome
     }

@@ -1,6 +1,6 @@
 //! Tests replays of exports that are small enough to calculate by hand.
 
-use rowen_state::Resources;
+use rowen_state::scheduler::jobs::Resources;
 
 use super::{
     backlog::{Arrival, Backlog, MAX_VISIBLE_JOBS},
@@ -201,7 +201,10 @@ fn compared_durations_share_a_unit() {
 
 #[test]
 fn a_replay_applies_the_imported_limits_by_the_real_calendar() {
-    use rowen_state::{Limit, LimitKind, LimitPeriod, QueueLimits};
+    use rowen_state::{
+        model::{LimitKind, LimitPeriod},
+        scheduler::limits::{Limit, QueueLimits},
+    };
     // All jobs arrive ten hours before April 2027. Each runs for one hour, and has a time limit of two.
     let mut text =
         "JobID|Account|User|Partition|NodeList|AllocTRES|Submit|Start|ElapsedRaw|TimelimitRaw\n"

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use rowen_experiment::ReportMaker;
-use rowen_state::{Cluster, Job};
+use rowen_state::{Cluster, scheduler::jobs::Job};
 use rowen_topology::{FlatIndex, Level, NodePos};
 
 use crate::sim::peers::fewest_parts;

@@ -3,7 +3,12 @@
 use std::collections::BTreeSet;
 
 use rowen_state::{
-    Cluster, Job, JobId, JobState, MAIL_USER, Mail, MailEvent, UserKind, Why, is_recipient_list,
+    Cluster,
+    model::{JobId, UserKind, reasons::Why},
+    scheduler::{
+        jobs::{Job, JobState, MAIL_USER, Mail, MailEvent, is_recipient_list},
+        roles::Roles,
+    },
 };
 use rowen_topology::hostlist;
 
@@ -47,7 +52,7 @@ impl Message {
             ("SLURM_JOB_NODELIST", nodes(view, job)),
             (
                 "SLURM_JOB_NUM_NODES",
-                job.spec.roles().map_or(job.spec.workers, rowen_state::Roles::workers).to_string(),
+                job.spec.roles().map_or(job.spec.workers, Roles::workers).to_string(),
             ),
             ("SLURM_JOB_PARTITION", job.spec.queue.clone()),
             ("SLURM_JOB_RESTART_COUNT", mail.attempt.saturating_sub(1).to_string()),

@@ -2,7 +2,12 @@
 
 use rowen_api::v1::{self, change_batches_request::Change};
 use rowen_state::{
-    Batch, BatchCommand, BatchCommit, BatchFile, BatchInput, Cluster, KeyId, NewBatch, TokenCounts,
+    Cluster,
+    commerce::{
+        batches::{Batch, BatchCommand, BatchCommit, BatchFile, BatchInput, NewBatch},
+        market::TokenCounts,
+    },
+    model::KeyId,
 };
 use tonic::Status;
 
@@ -113,7 +118,7 @@ pub(crate) fn batch_to_proto(view: &Cluster, batch: &Batch) -> v1::Batch {
     let [output_file, error_file] = [0, 1].map(|at| {
         (batch.ended_ms.is_some() && batch.counts[at] > 0).then(|| file_name(batch.results[at].id))
     });
-    let micros = view.batch_rates(batch).picos(&batch.used) / 1_000_000;
+    let micros = view.commerce().batch_rates(batch).picos(&batch.used) / 1_000_000;
     v1::Batch {
         id: format!("batch_{:032x}", batch.id),
         tenant: batch.tenant.clone(),
@@ -141,14 +146,14 @@ pub(crate) fn batch_to_proto(view: &Cluster, batch: &Batch) -> v1::Batch {
 }
 
 pub(crate) fn work_to_proto(view: &Cluster, batch: &Batch) -> v1::BatchWork {
-    let rates = view.batch_rates(batch);
+    let rates = view.commerce().batch_rates(batch);
     v1::BatchWork {
         key: batch.key.0,
         model: batch.input.model.clone(),
         runner: batch.runner,
         finished: batch.counts[0] + batch.counts[1],
         done: batch.done.clone(),
-        input: view.batches().files.get(batch.input_file).map(file_to_proto),
+        input: view.commerce().batches().files.get(batch.input_file).map(file_to_proto),
         results: batch.results.iter().map(file_to_proto).collect(),
         price: Some(v1::TokenPrice {
             input_micros: rates.input_micros,

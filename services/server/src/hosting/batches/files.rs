@@ -3,7 +3,7 @@
 use std::cmp::Reverse;
 
 use rowen_api::v1;
-use rowen_state::{BatchFile, Cluster, KeyId};
+use rowen_state::{Cluster, commerce::batches::BatchFile, model::KeyId};
 use tonic::Status;
 
 use super::convert::{file_id, file_name, file_to_proto, not_found};
@@ -18,7 +18,7 @@ const SAMPLES: usize = 8;
 
 /// The IDs of files whose objects can be deleted.
 pub(crate) fn garbage(view: &Cluster) -> Vec<String> {
-    let all = view.batches();
+    let all = view.commerce().batches();
     let files = all.files.values().filter(|file| all.is_garbage(file, view.now_ms()));
     files.take(GARBAGE).map(|file| file_name(file.id)).collect()
 }
@@ -28,7 +28,7 @@ pub(crate) fn with_keys(
     view: &Cluster,
     v1::ListBatchFilesRequest { tenant, id, key }: &v1::ListBatchFilesRequest,
 ) -> Result<v1::ListBatchFilesResponse, Status> {
-    let all = &view.batches().files;
+    let all = &view.commerce().batches().files;
     let is_listed = |file: &&BatchFile| {
         file.tenant == *tenant
             && view.now_ms() < file.expires_ms()
@@ -47,17 +47,22 @@ pub(crate) fn with_keys(
 fn belongs_to(view: &Cluster, file: &BatchFile, key: KeyId) -> bool {
     match (*file.key, &file.input) {
         (Some(own), _) => own == key,
-        (None, Some(input)) => {
-            view.keys().get(key).is_some_and(|key| key.allows(&input.model, &input.model))
-        }
+        (None, Some(input)) => view
+            .commerce()
+            .keys()
+            .get(key)
+            .is_some_and(|key| key.allows(&input.model, &input.model)),
         (None, None) => [1, 2].into_iter().any(|offset| {
-            view.batches().get(file.id.wrapping_sub(offset)).is_some_and(|batch| batch.key == key)
+            view.commerce()
+                .batches()
+                .get(file.id.wrapping_sub(offset))
+                .is_some_and(|batch| batch.key == key)
         }),
     }
 }
 
 pub(crate) fn store_identity(view: &Cluster) -> v1::StoreIdentity {
-    let all = view.batches();
+    let all = view.commerce().batches();
     let mut files: Vec<_> =
         all.files.values().filter(|file| !all.is_garbage(file, view.now_ms())).collect();
     files.sort_by_key(|file| Reverse(file.created_ms));
@@ -77,7 +82,7 @@ pub(crate) fn list(
 ) -> Result<v1::ListStoredFilesResponse, Status> {
     let after = (!after.is_empty()).then(|| file_id(after)).transpose()?;
     let limit = if *limit == 0 { PAGE } else { PAGE.min(*limit as usize) };
-    let mut rest = view.batches().files.values().filter(|file| {
+    let mut rest = view.commerce().batches().files.values().filter(|file| {
         Some(file.id) > after && is_owned(file, tenant) && view.now_ms() < file.expires_ms()
     });
     let files = rest.by_ref().take(limit).map(shown).collect();
@@ -90,7 +95,8 @@ pub(crate) fn find(
     tenant: &str,
     id: &str,
 ) -> Result<(u128, v1::StoredFile), Status> {
-    let file = view.batches().files.get(file_id(id)?).filter(|file| is_owned(file, tenant));
+    let file =
+        view.commerce().batches().files.get(file_id(id)?).filter(|file| is_owned(file, tenant));
     file.map(|file| (file.id, shown(file))).ok_or_else(|| not_found(id))
 }
 

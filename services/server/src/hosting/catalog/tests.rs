@@ -3,7 +3,16 @@
 use std::collections::BTreeMap;
 
 use rowen_state::{
-    Allocation, Command, Entry, Hosting, NodeId, TaskPhase, TokenPrice, Trade, Vouching,
+    command::{Command, Entry},
+    commerce::{
+        hosting::Hosting,
+        market::{TokenPrice, Trade},
+    },
+    model::{FillerId, NodeId},
+    scheduler::{
+        fillers::Serve,
+        nodes::{Allocation, Liveness, TaskPhase, Vouching},
+    },
 };
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
@@ -215,8 +224,8 @@ impl Gateway {
 fn check(gateway: &Gateway, view: &Cluster, now_ms: u64) {
     let (mut served, mut next_ready) = (Served::new(), BTreeMap::new());
     for filler in view.fillers().values() {
-        let group = |serve: &rowen_state::Serve| {
-            view.market().token_price(&serve.model, now_ms)?;
+        let group = |serve: &Serve| {
+            view.commerce().market().token_price(&serve.model, now_ms)?;
             Some((serve.model.clone(), filler.id.0, serve.tenant.clone().unwrap_or_default()))
         };
         next_ready.extend(filler.serve().and_then(group).map(|group| (group, None)));
@@ -254,7 +263,7 @@ fn check(gateway: &Gateway, view: &Cluster, now_ms: u64) {
     assert_eq!(gateway.instances, served);
     assert_eq!(gateway.next_ready(), next_ready);
     for (name, model) in &gateway.models {
-        let price = view.market().token_price(name, now_ms).unwrap();
+        let price = view.commerce().market().token_price(name, now_ms).unwrap();
         assert_eq!(model.price, Some(convert::token_price_to_proto(price, "current")));
     }
 }
@@ -283,8 +292,7 @@ fn applying_the_changes_gives_the_whole_catalog() {
             seen.extend(has_unreached.then_some("an instance that only its own site uses"));
             for (_, tenant, row) in gateways[0].instances.values() {
                 let endpoint = row.endpoint.as_ref().unwrap();
-                let is_up =
-                    view.node_named(&endpoint.node).unwrap().liveness == rowen_state::Liveness::Up;
+                let is_up = view.node_named(&endpoint.node).unwrap().liveness == Liveness::Up;
                 let cases = [
                     (row.is_leaving, "a leaving instance"),
                     (
@@ -347,11 +355,7 @@ fn one_replaced_instance_costs_the_same_in_any_model() {
 
 #[test]
 fn a_large_model_is_split_without_losing_instances() {
-    let group = Arc::new(Group {
-        model: "m".into(),
-        filler: rowen_state::FillerId(1),
-        tenant: String::new(),
-    });
+    let group = Arc::new(Group { model: "m".into(), filler: FillerId(1), tenant: String::new() });
     let row =
         |id| Arc::new(v1::CatalogInstance { id, engine_key: "k".repeat(64), ..Default::default() });
     let instances = (0..131_072).map(|id| (group.clone(), row(id))).collect();

@@ -2,7 +2,7 @@
 //!
 //! The values are gauges, because an interruption moves time that was productive to the lost time.
 
-use rowen_state::{Cluster, Goodput};
+use rowen_state::{Cluster, scheduler::goodput::Goodput};
 
 use super::Metrics;
 

@@ -2,7 +2,7 @@
 //!
 //! A person with an existing binding keeps the bound name. Anyone else receives the first valid name that is not taken.
 
-use rowen_state::{Binding, Cluster};
+use rowen_state::{Cluster, access::Binding};
 use sha2::{Digest as _, Sha256};
 
 use super::{Login, SignedIn};
@@ -86,7 +86,10 @@ fn fingerprint(text: &str) -> String {
 
 #[cfg(test)]
 mod tests {
-    use rowen_state::{Command, Entry, Principal, Refusal, Reply};
+    use rowen_state::{
+        command::{Command, Entry},
+        model::{Principal, Reply, reasons::Refusal},
+    };
 
     use super::*;
     use crate::identity::login::tests::{login, person};

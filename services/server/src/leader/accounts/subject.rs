@@ -1,7 +1,15 @@
 //! Describes whose work a task is, as far as its Unix account depends on that.
 
 use rowen_api::{accounts::is_buyers, v1::DesiredTask};
-use rowen_state::{Accounts, AllocationId, Cluster, Job, JobSpec, LeaseId, Owner, User, UserKind};
+use rowen_state::{
+    Cluster,
+    access::Accounts,
+    model::{AllocationId, LeaseId, User, UserKind},
+    scheduler::{
+        jobs::{Job, JobSpec},
+        nodes::Owner,
+    },
+};
 
 use crate::convert::unix_user;
 
@@ -34,8 +42,11 @@ impl Subject {
             Some(own) => view
                 .nodes()
                 .get(own.tasks[task.rank as usize].node)
-                .and_then(|node| view.lease_on(node)),
-            None => task.owner.as_ref().and_then(|owner| view.leases().get(LeaseId(owner.id))),
+                .and_then(|node| view.commerce().lease_on(node)),
+            None => task
+                .owner
+                .as_ref()
+                .and_then(|owner| view.commerce().leases().get(LeaseId(owner.id))),
         };
         let mut subject = match own.map(|own| own.owner) {
             Some(Owner::Gang { job, .. }) => Subject::of_job(
@@ -63,8 +74,8 @@ impl Subject {
         };
         if is_buyers(task) {
             let Subject { user_party, is_unverified, is_earlier, .. } = subject;
-            let is_earlier =
-                is_earlier || lease.is_some_and(|lease| Accounts::of(view).is_earlier_lease(lease));
+            let is_earlier = is_earlier
+                || lease.is_some_and(|lease| Accounts::of(view).is_earlier_lease(lease.original()));
             subject = Subject {
                 user_party,
                 is_unverified,

@@ -1,6 +1,10 @@
 //! Tests which account each kind of owner receives under each policy.
 
-use rowen_state::{Binding, Entry, Role, Token, User};
+use rowen_state::{
+    access::{Binding, Role, Token},
+    command::Entry,
+    model::User,
+};
 
 use super::*;
 

@@ -3,7 +3,11 @@
 use std::sync::Arc;
 
 use rowen_api::v1::{CachePlan, KeyedFile};
-use rowen_state::{CachedFile, Cluster, FillerId, Node, SecretId};
+use rowen_state::{
+    Cluster,
+    model::FillerId,
+    scheduler::{fillers::CachedFile, nodes::Node, secrets::SecretId},
+};
 
 use super::Machine;
 use crate::{

@@ -3,7 +3,10 @@
 use std::sync::Arc;
 
 use rowen_api::v1::NodeChecks;
-use rowen_state::{Cluster, Node, Policy};
+use rowen_state::{
+    Cluster,
+    scheduler::{care::Policy, nodes::Node},
+};
 
 use crate::convert::care;
 

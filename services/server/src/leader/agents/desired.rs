@@ -8,8 +8,16 @@ use std::{
 
 use rowen_api::v1::{Desired, DesiredTask, Rendezvous, Text, server_message::Kind};
 use rowen_state::{
-    AccountClaim, Allocation, AllocationId, Cluster, Engine, Owner, SecretId, Serving, TaskPhase,
-    TextId,
+    Cluster,
+    access::AccountClaim,
+    commerce::Commerce,
+    model::AllocationId,
+    scheduler::{
+        fillers::{Engine, Serving},
+        jobs::TextId,
+        nodes::{Allocation, Owner, TaskPhase},
+        secrets::SecretId,
+    },
 };
 
 use super::{Connection, pacer};
@@ -144,7 +152,7 @@ fn fill_secrets(
 ) -> Result<(), String> {
     // The secrets of a removed member are deleted, and its jobs continue without them.
     if let Owner::Gang { job, .. } = own.owner
-        && view.jobs().get(job).is_some_and(|job| view.is_orphaned(job))
+        && view.jobs().get(job).is_some_and(|job| Commerce::is_orphaned(view, job))
     {
         return Ok(());
     }

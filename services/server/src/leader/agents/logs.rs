@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use futures::{Stream, StreamExt as _};
 use rowen_api::v1::{LogChunk, ReadLog, StopLog, server_message::Kind};
-use rowen_state::NodeId;
+use rowen_state::model::NodeId;
 use tokio::{sync::mpsc, time::Instant};
 use tonic::Status;
 

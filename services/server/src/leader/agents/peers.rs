@@ -5,7 +5,7 @@ use rowen_api::{
     peers,
     v1::{CacheOffers, Peer, PeerAnswer, PeerQuery, PeerTicket, server_message::Kind},
 };
-use rowen_state::{Cluster, NodeId};
+use rowen_state::{Cluster, model::NodeId};
 use rowen_topology::Level;
 
 use super::Connection;

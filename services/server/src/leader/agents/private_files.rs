@@ -2,7 +2,13 @@
 //! agent has deleted them. Agents also delete the files before they start any task of a buyer.
 
 use rowen_api::v1::{CachePlan, Desired, Heartbeat};
-use rowen_state::{Cluster, Filler, Liveness, Node};
+use rowen_state::{
+    Cluster,
+    scheduler::{
+        fillers::Filler,
+        nodes::{Liveness, Node},
+    },
+};
 
 /// What one agent's stream has shown about its private files.
 #[derive(Clone, Copy, Debug, Default)]
@@ -52,7 +58,7 @@ impl PrivateFiles {
 pub(super) fn may_be_present(files: Option<PrivateFiles>, view: &Cluster, node: &Node) -> bool {
     files.and_then(|files| files.are_present).unwrap_or_else(|| {
         // An earlier attempt to provision the node may have removed its agent, which then never reports again.
-        let is_removed = view.lease_on(node).is_some_and(|lease| lease.removes_agent);
+        let is_removed = view.commerce().lease_on(node).is_some_and(|lease| lease.removes_agent);
         // Cached files outlive their filler, so a node that is up must report first.
         node.liveness == Liveness::Up
             || (!is_removed && view.fillers().values().any(has_private_files))

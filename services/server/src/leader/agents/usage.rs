@@ -4,7 +4,15 @@
 use std::collections::BTreeMap;
 
 use rowen_api::v1;
-use rowen_state::{Allocation, Cluster, Job, NodeId, StepId, StepUsage, TaskReport, Usage, Worker};
+use rowen_state::{
+    Cluster,
+    model::NodeId,
+    scheduler::{
+        jobs::{Job, Usage},
+        nodes::{Allocation, TaskReport},
+        steps::{StepId, StepUsage, Worker},
+    },
+};
 
 use super::{Connection, Sessions};
 use crate::{convert, leader::leading::Leading, mutex::lock, system_time::boot_ms};

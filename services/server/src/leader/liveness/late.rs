@@ -3,7 +3,14 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use rowen_state::{Cluster, Liveness, Node, NodeChange, NodeId, Timing};
+use rowen_state::{
+    Cluster,
+    model::NodeId,
+    scheduler::{
+        nodes::{Liveness, Node, NodeChange},
+        timing::Timing,
+    },
+};
 
 use super::heard::Heard;
 

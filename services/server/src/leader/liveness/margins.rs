@@ -1,7 +1,13 @@
 //! Calculates how long tasks can outlive the last contact with their node.
 
 use rowen_planted::{Bug, planted};
-use rowen_state::{Allocation, Cluster, Node, Timing};
+use rowen_state::{
+    Cluster,
+    scheduler::{
+        nodes::{Allocation, Node},
+        timing::Timing,
+    },
+};
 
 use crate::leader::testimony::with_drift;
 

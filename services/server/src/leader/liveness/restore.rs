@@ -10,7 +10,15 @@
 //! site since the backup, so a site's jobs start before the others only after a confirmation.
 
 use rowen_planted::{Bug, planted};
-use rowen_state::{Cluster, Command, Node, RestoreCommand, RestoreWait, SiteRules};
+use rowen_state::{
+    Cluster,
+    command::Command,
+    scheduler::{
+        nodes::Node,
+        restored::{RestoreCommand, RestoreWait},
+        sites::SiteRules,
+    },
+};
 use rowen_topology::{Level, NodePos};
 
 use super::margins::{longest_exit_ms, until_lost_ms};

@@ -3,7 +3,11 @@
 mod late;
 mod restore;
 
-use rowen_state::{Entry, JobId, NodeReport};
+use rowen_state::{
+    command::Entry,
+    model::{GpuMask, JobId},
+    scheduler::nodes::{NodeReport, Witness},
+};
 
 use super::*;
 
@@ -46,13 +50,13 @@ impl World {
     }
 
     fn come_as(&mut self, enforces_failure_notices: bool) {
-        let witness = rowen_state::Witness { node: NODE, key: KEY, addr: "n1:1".into() };
+        let witness = Witness { node: NODE, key: KEY, addr: "n1:1".into() };
         let report = NodeReport {
             node: NODE,
             boot_id: "boot".into(),
             addr: "n1".into(),
             ports: vec![],
-            healthy: rowen_state::GpuMask::first(2),
+            healthy: GpuMask::first(2),
             simulated: true,
             version: String::new(),
             folder: None,
@@ -261,7 +265,13 @@ fn a_longer_lease_is_granted_and_waited_for_at_once() {
 /// Starts one job per tolerance on the node, each with a grace period of 1 s.
 fn start_jobs(world: &mut World, tolerances_ms: &[u64]) {
     use rowen_api::v1;
-    use rowen_state::{Decision, GpuMask, Place, Plan, QueueSpec, Why};
+    use rowen_state::{
+        model::{GpuMask, Place, reasons::Why},
+        scheduler::{
+            plans::{Decision, Plan},
+            queues::QueueSpec,
+        },
+    };
     let queue = QueueSpec { max_tolerance_ms: 90_000.into(), ..QueueSpec::named("default") };
     world.apply(Command::SetQueue(queue)).unwrap();
     for (gpu, tolerance_ms) in (0..).zip(tolerances_ms) {
@@ -315,7 +325,7 @@ fn a_tolerance_delays_only_its_own_job() {
 
 #[test]
 fn a_tolerance_counts_from_the_expiry_that_the_witnesses_prove() {
-    use rowen_state::WitnessChange::{Assign, Confirm};
+    use rowen_state::scheduler::nodes::WitnessChange::{Assign, Confirm};
     let mut world = World::from(Cluster::newest());
     in_force(&mut world, 10_000);
     for confirms in [false, true] {
@@ -355,7 +365,13 @@ fn the_wait_after_a_restore_includes_the_largest_limit() {
 /// Starts a job on one GPU, with a grace period of 120 s.
 fn start_trainer(world: &mut World, tolerance_ms: u64, failure_notice_ms: Option<u64>) {
     use rowen_api::v1;
-    use rowen_state::{Decision, GpuMask, Place, Plan, QueueSpec, Why};
+    use rowen_state::{
+        model::{GpuMask, Place, reasons::Why},
+        scheduler::{
+            plans::{Decision, Plan},
+            queues::QueueSpec,
+        },
+    };
     let queue = QueueSpec { max_tolerance_ms: 45_000.into(), ..QueueSpec::named("default") };
     world.apply(Command::SetQueue(queue)).unwrap();
     let spec = v1::JobSpec {
@@ -399,7 +415,7 @@ fn the_failure_grace_period_counts_beside_a_longer_one() {
 
 #[test]
 fn the_failure_grace_period_counts_from_the_expiry_that_the_witnesses_prove() {
-    use rowen_state::WitnessChange::{Assign, Confirm};
+    use rowen_state::scheduler::nodes::WitnessChange::{Assign, Confirm};
     let mut world = World::from(Cluster::newest());
     world.come_as(true);
     in_force(&mut world, 10_000);

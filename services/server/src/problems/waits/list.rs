@@ -5,8 +5,18 @@
 use std::collections::BTreeMap;
 
 use rowen_state::{
-    Cluster, FillerState, Job, JobState, KeyState, Liveness, Node, Note, Owner, RepairStage,
-    TaskPhase, TenureStage, Why,
+    Cluster,
+    commerce::{Commerce, hosting::KeyState},
+    model::{
+        TenureStage,
+        reasons::{Note, Why},
+    },
+    scheduler::{
+        care::RepairStage,
+        fillers::FillerState,
+        jobs::{Job, JobState},
+        nodes::{Liveness, Node, Owner, TaskPhase},
+    },
 };
 
 use crate::{hooks::repairs, hosting::batches::served_models, problem_kind::Kind};
@@ -80,7 +90,7 @@ impl Wait {
 /// The waits that follow from the replicated state. This visits all jobs, tasks and nodes.
 pub(super) fn of_state(view: &Cluster) -> Vec<Waiting> {
     let jobs = view.jobs().values().filter_map(of_job);
-    let leases = view.moving_nodes().filter_map(|node| of_lease(view, node));
+    let leases = Commerce::moving_nodes(view).filter_map(|node| of_lease(view, node));
     jobs.chain(of_tasks(view))
         .chain(of_repairs(view))
         .chain(leases)
@@ -183,7 +193,9 @@ fn of_repairs(view: &Cluster) -> impl Iterator<Item = Waiting> {
 fn of_batches(view: &Cluster) -> impl Iterator<Item = Waiting> {
     let served = served_models(view);
     let mut remaining = BTreeMap::<&String, u64>::new();
-    for batch in view.runnable_batches().filter(|batch| served.contains(&*batch.input.model)) {
+    for batch in
+        Commerce::runnable_batches(view).filter(|batch| served.contains(&*batch.input.model))
+    {
         *remaining.entry(&batch.input.model).or_default() += u64::from(batch.remaining());
     }
     remaining.into_iter().map(|(model, lines)| Wait::BatchLine.of(format!("model {model}"), lines))
@@ -211,8 +223,10 @@ fn of_lease(view: &Cluster, node: &Node) -> Option<Waiting> {
         TenureStage::Isolating | TenureStage::HandingOver => {
             let waiting =
                 Wait::Provisioning.of(format!("lease {} on {}", tenure.lease.0, node.name), 0);
-            (!view.holds_lease_hooks())
-                .then_some(Waiting { allowed_ms: view.market().rules.hand_over_ms, ..waiting })
+            (!Commerce::holds_lease_hooks(view)).then_some(Waiting {
+                allowed_ms: view.commerce().market().rules.hand_over_ms,
+                ..waiting
+            })
         }
         // These nodes wait for tasks to exit.
         TenureStage::Clearing | TenureStage::Leaving => None,
@@ -229,6 +243,6 @@ pub(super) fn has_pods(view: &Cluster) -> bool {
 
 /// Whether a buyer could send a request.
 pub(super) fn needs_gateway(view: &Cluster) -> bool {
-    !view.market().token_prices.is_empty()
-        && view.keys().values().any(|key| key.state(view.now_ms()) == KeyState::Active)
+    !view.commerce().market().token_prices.is_empty()
+        && view.commerce().keys().values().any(|key| key.state(view.now_ms()) == KeyState::Active)
 }

@@ -11,7 +11,15 @@ use rowen_api::{
     AGENT_PROTOCOL,
     v1::{self, agent_message, server_message},
 };
-use rowen_state::{Cluster, Liveness, NodeId, NodeReport, Reader, Timing, Words};
+use rowen_state::{
+    Cluster,
+    messages::{Reader, Words},
+    model::NodeId,
+    scheduler::{
+        nodes::{Liveness, NodeReport},
+        timing::Timing,
+    },
+};
 use rowen_tls::Certificate;
 use tokio::sync::{mpsc, oneshot};
 use tonic::Code;

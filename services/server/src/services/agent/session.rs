@@ -11,7 +11,15 @@ use std::{
 use futures::{StreamExt as _, stream::BoxStream};
 use rowen_api::v1::{self, AgentMessage, agent_message::Kind};
 use rowen_raft::task;
-use rowen_state::{AllocationId, Command, NodeId, PartitionCommand};
+use rowen_state::{
+    command::Command,
+    commerce::partitions::PartitionCommand,
+    model::{AllocationId, NodeId},
+    scheduler::{
+        care::Care,
+        nodes::{TaskPhase, TaskReport},
+    },
+};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 use tonic::Status;
 
@@ -242,8 +250,8 @@ impl Session {
                 .is_some_and(|usage| usage.idle_gpus.and(task.gpus) != task.idle_gpus())
             {
                 // The phase Ready would claim that the probe passes, which a measurement does not show.
-                let phase = rowen_state::TaskPhase::Running;
-                changed.push(rowen_state::TaskReport { phase, instance: None, ..report.clone() });
+                let phase = TaskPhase::Running;
+                changed.push(TaskReport { phase, instance: None, ..report.clone() });
             }
             known.push(report);
         }
@@ -331,7 +339,7 @@ impl Session {
         task::spawn(async move {
             let _permit = permit;
             if let Some(report) = news {
-                let command = Command::Care(rowen_state::Care::Report(report));
+                let command = Command::Care(Care::Report(report));
                 let Ok(_) = server.log.propose(&principal, None, command).await else { return };
             }
             connection.push(Item::CheckAck(seq));

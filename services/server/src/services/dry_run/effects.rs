@@ -11,8 +11,22 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use rowen_api::v1::DryRunEffect;
 use rowen_state::{
-    Care, Cluster, Command, FillerEdit, FillerId, Hosting, Job, JobChange, JobId, Joining,
-    Liveness, Owner, StopKind, TeamChange, TeamCommand, Vouching,
+    Cluster,
+    access::Joining,
+    command::Command,
+    commerce::{
+        batches::BatchCommand,
+        hosting::Hosting,
+        members::{TeamChange, TeamCommand},
+    },
+    model::{FillerId, JobChange, JobId, reasons::StopKind},
+    scheduler::{
+        care::Care,
+        fillers::FillerEdit,
+        jobs::Job,
+        nodes::{Liveness, Owner, Vouching},
+        sites::SiteRules,
+    },
 };
 use rowen_topology::hostlist;
 use rowen_views::words::count;
@@ -176,15 +190,17 @@ fn fate(before: &Cluster, after: &Cluster, old: &Job) -> Option<Fate> {
 
 /// The keys that are revoked, and the batches that stop as a result.
 fn keys(seen: &Seen<'_>, after: &Cluster) -> Vec<DryRunEffect> {
-    let (before, mut revoked) = (seen.view, after.keys().changed_since(seen.view.keys()));
-    let is_live =
-        |view: &Cluster, id| view.keys().get(id).is_some_and(|key| key.revoked_ms.is_none());
+    let (before, mut revoked) =
+        (seen.view, after.commerce().keys().changed_since(seen.view.commerce().keys()));
+    let is_live = |view: &Cluster, id| {
+        view.commerce().keys().get(id).is_some_and(|key| key.revoked_ms.is_none())
+    };
     revoked.retain(|id| is_live(before, *id) && !is_live(after, *id));
-    let keys = revoked.iter().filter_map(|id| before.keys().get(*id));
+    let keys = revoked.iter().filter_map(|id| before.commerce().keys().get(*id));
     let keys = keys.map(|key| effect("key", &key.name, format!("revoke key {}", key.name)));
-    let stopped = before.batches().active.values().filter(|batch| {
+    let stopped = before.commerce().batches().active.values().filter(|batch| {
         revoked.contains(&batch.key)
-            && after.keys().get(batch.key).is_none_or(|key| !*key.finishes_batches)
+            && after.commerce().keys().get(batch.key).is_none_or(|key| !*key.finishes_batches)
     });
     let names = stopped.map(|batch| format!("batch_{:032x}", batch.id));
     keys.chain(names.map(|name| effect("batch", &name, format!("stop batch {name}")))).collect()
@@ -279,12 +295,12 @@ fn of_command(seen: &Seen<'_>, after: &Cluster, command: &Command) -> Option<Dry
         }
         Command::RemoveReplica(id) => named("permanently remove", "replica", &id.to_string()),
         Command::Hosting(hosting) => match **hosting {
-            Hosting::Batch(rowen_state::BatchCommand::Cancel(id))
-                if view.batches().active.contains(id) =>
+            Hosting::Batch(BatchCommand::Cancel(id))
+                if view.commerce().batches().active.contains(id) =>
             {
                 named("cancel", "batch", &format!("batch_{id:032x}"))
             }
-            Hosting::Batch(rowen_state::BatchCommand::DeleteFile(id)) => {
+            Hosting::Batch(BatchCommand::DeleteFile(id)) => {
                 named("delete", "file", &format!("file-{id:032x}"))
             }
             _ => None,
@@ -299,8 +315,7 @@ fn of_command(seen: &Seen<'_>, after: &Cluster, command: &Command) -> Option<Dry
             of_cluster("turn witnesses off, so that an outage of the replicas stops tasks".into())
         }
         Command::Sites(rules)
-            if rules.local_witnesses == Some(false)
-                && rowen_state::SiteRules::survive_cuts(view) =>
+            if rules.local_witnesses == Some(false) && SiteRules::survive_cuts(view) =>
         {
             of_cluster(
                 "turn local witnesses off, so that a site that is cut off stops its tasks".into(),

@@ -1,8 +1,9 @@
 //! Tests the effects that a dry run lists, on a state without replicas.
 
 use rowen_state::{
-    BuyerSpec, HOUR_MS, JobId, LeaseId, LeaseKind, NodeId, Order, Price, Step, Timing, Trade,
-    Windows,
+    commerce::market::{BuyerSpec, Order, Price, Trade},
+    model::{Dependency, JobId, LeaseId, LeaseKind, NodeId, Step},
+    scheduler::{accounting::HOUR_MS, claims::LEASED_QUEUE, queues::Windows, timing::Timing},
 };
 use rowen_topology::Level;
 
@@ -79,7 +80,7 @@ fn submit(state: &mut Cluster, queue: &str, parent: Option<u64>) {
     spec.notice_ms = 90_000;
     if let Some(parent) = parent.and_then(|id| state.jobs().get(JobId(id))) {
         let condition = convert::condition_from_proto("ok").unwrap();
-        spec.control.after.push(rowen_state::Dependency::on(condition, parent, "acme"));
+        spec.control.after.push(Dependency::on(condition, parent, "acme"));
     }
     run(state, Command::SubmitJob(spec));
     if let Some(plan) = Core::plan(state) {
@@ -104,7 +105,10 @@ fn leased(kind: LeaseKind) -> Cluster {
         notice_ms: 0,
         nodes: vec![node],
         level: Level::Node,
-        windows: Windows::once(state.now_ms() + state.market().rules.hand_over_ms, HOUR_MS),
+        windows: Windows::once(
+            state.now_ms() + state.commerce().market().rules.hand_over_ms,
+            HOUR_MS,
+        ),
         quoted_ms: state.now_ms(),
         amount_micros: 60 * DOLLAR,
         replaces: false,
@@ -113,13 +117,13 @@ fn leased(kind: LeaseKind) -> Cluster {
         shrinks: false.into(),
     };
     run(&mut state, trade(Trade::Buy(order)));
-    let take_ms = state.leases().get(LEASE).unwrap().take_ms();
+    let take_ms = state.commerce().leases().get(LEASE).unwrap().take_ms();
     state = applied(state, take_ms, Command::Tick);
     run(
         &mut state,
         trade(Trade::Handed { lease: LEASE, step: Step::HandOver, done: vec![node], error: None }),
     );
-    let start_ms = state.leases().get(LEASE).unwrap().start_ms;
+    let start_ms = state.commerce().leases().get(LEASE).unwrap().start_ms;
     applied(state, start_ms, Command::Tick)
 }
 
@@ -156,7 +160,7 @@ fn ending_an_on_demand_lease_shows_the_price_of_the_grace_period_only_if_a_job_r
     let mut state = leased(LeaseKind::OnDemand);
     let end = || trade(Trade::End { lease: LEASE, waive: false });
     check(&state, end(), &["end on-demand lease 1 of acme (2 GPUs)"]);
-    submit(&mut state, rowen_state::LEASED_QUEUE, None);
+    submit(&mut state, LEASED_QUEUE, None);
     let effects = effects_with(&state, &[], end());
     assert_eq!(effects[0], "still bill lease 1 for the grace period of its jobs (1m30s, $1.50)");
     assert_eq!(effects.len(), 3, "the job and the lease end: {effects:?}");
@@ -184,7 +188,7 @@ fn a_lower_credit_limit_is_listed_only_if_it_leaves_no_credit() {
 #[test]
 fn opening_the_market_lists_the_wipes_that_have_waited_since_a_restore() {
     let set_closed = |state: &Cluster, is_closed| {
-        let mut rules = state.market().rules.clone();
+        let mut rules = state.commerce().market().rules.clone();
         rules.sales.is_closed = is_closed;
         trade(Trade::SetRules(rules))
     };

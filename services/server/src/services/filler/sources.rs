@@ -7,7 +7,14 @@ use std::time::Duration;
 
 use futures::{StreamExt as _, stream, stream::FuturesUnordered};
 use rowen_api::v1;
-use rowen_state::{CachedFile, Cluster, Feature, FillerSpec, NodeId, SecretId, SourceVersion};
+use rowen_state::{
+    Cluster,
+    model::{Feature, NodeId},
+    scheduler::{
+        fillers::CachedFile, guests::Guest, jobs::FillerSpec, secrets::SecretId,
+        sources::SourceVersion,
+    },
+};
 use tokio::time::{Instant, timeout_at};
 use tonic::Status;
 
@@ -136,7 +143,7 @@ fn nodes(
     spec: &FillerSpec,
     is_repository: bool,
 ) -> Vec<NodeId> {
-    let asks_guests = view.rooms().own_nodes() == 0 && rowen_state::Guest::may_run(view, spec);
+    let asks_guests = view.rooms().own_nodes() == 0 && Guest::may_run(view, spec);
     let with = |fits: bool| {
         view.nodes()
             .values()

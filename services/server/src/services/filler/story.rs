@@ -1,7 +1,12 @@
 //! Reads a filler's event history from the archive, newest event first.
 
 use rowen_api::v1;
-use rowen_state::{Cluster, FillerEvent, FillerId, Happened, Reader, Words, codec};
+use rowen_state::{
+    Cluster,
+    messages::{Reader, Words},
+    model::{FillerId, codec},
+    scheduler::fillers::{FillerEvent, Happened},
+};
 use tonic::Status;
 
 use crate::{convert::node_name, server::Server, storage::archive::archive_status};

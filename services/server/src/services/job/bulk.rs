@@ -10,7 +10,12 @@ use rowen_api::v1::{
     self, change_job_request, change_jobs_request::Change, job_settings::TimeLimit,
 };
 use rowen_raft::task;
-use rowen_state::{Cluster, Command, Job, JobChange, JobId, RequestId};
+use rowen_state::{
+    Cluster,
+    command::Command,
+    model::{JobChange, JobId, RequestId},
+    scheduler::jobs::Job,
+};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::UnboundedReceiverStream;
 use tonic::{Code, Status};

@@ -3,7 +3,10 @@
 use rowen_api::field_error;
 use rowen_placement::never_fits;
 use rowen_state::{
-    Cluster, Command, Job, JobChange, JobSpec, MAX_COMMENT_BYTES, ReplicaRange, Settings,
+    Cluster,
+    command::Command,
+    model::{JobChange, ReplicaRange, Settings},
+    scheduler::jobs::{Job, JobSpec, MAX_COMMENT_BYTES},
 };
 use tonic::{Code, Status, metadata::MetadataValue};
 

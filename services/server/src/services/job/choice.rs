@@ -1,7 +1,7 @@
 //! Filters jobs by user, name or state, or selects the caller's own jobs.
 
 use rowen_api::v1;
-use rowen_state::{Cluster, Job, JobId};
+use rowen_state::{Cluster, model::JobId, scheduler::jobs::Job};
 use wildmatch::WildMatch;
 
 use super::tenant::Seen;

@@ -3,7 +3,10 @@
 use std::{collections::BTreeMap, sync::Arc};
 
 use rowen_api::v1;
-use rowen_state::{Cluster, JobSpec, Text};
+use rowen_state::{
+    Cluster,
+    scheduler::jobs::{JobSpec, Text},
+};
 use tonic::Status;
 
 use super::{JobApi, lookup, tenant::Seen};

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use rowen_api::v1;
-use rowen_state::{Cluster, Job, JobId};
+use rowen_state::{Cluster, model::JobId, scheduler::jobs::Job};
 use tonic::Status;
 
 use super::{choice::Choice, tenant::Seen};
@@ -69,7 +69,7 @@ fn keys(seen: &Seen<'_>, asked: &v1::ListJobsRequest, choice: &Choice) -> Vec<Ve
 #[cfg(test)]
 mod tests {
     use rowen_api::v1::{JobChoice, JobOrder, JobState};
-    use rowen_state::Command;
+    use rowen_state::command::Command;
 
     use super::{super::order, *};
     use crate::{

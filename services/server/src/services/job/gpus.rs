@@ -9,7 +9,15 @@ use std::{
 use futures::future::{join, join_all};
 use rowen_api::v1;
 use rowen_raft::Archive;
-use rowen_state::{AttemptNodes, Cluster, Job, JobId, NodeId, Task, Worker, codec};
+use rowen_state::{
+    Cluster,
+    model::{JobId, NodeId, codec},
+    scheduler::{
+        jobs::{AttemptNodes, Job},
+        nodes::Task,
+        steps::Worker,
+    },
+};
 use tokio::time::timeout;
 
 use crate::{convert::node_name, leader::leading::Leading};

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use rowen_api::v1;
-use rowen_state::{Job, JobId};
+use rowen_state::{model::JobId, scheduler::jobs::Job};
 use tokio::sync::mpsc;
 use tonic::Status;
 

@@ -3,7 +3,7 @@
 use std::cmp::Reverse;
 
 use rowen_api::v1;
-use rowen_state::{Cluster, IdleReport};
+use rowen_state::{Cluster, scheduler::jobs::IdleReport};
 
 use super::tenant::Seen;
 use crate::leader::{

@@ -1,7 +1,14 @@
 //! Locates a job's logs. Each worker has one log, on the node where it runs or ran.
 
 use rowen_api::v1;
-use rowen_state::{AttemptNodes, Cluster, Job, JobStep, NodeId, StepId, codec};
+use rowen_state::{
+    Cluster,
+    model::{NodeId, codec},
+    scheduler::{
+        jobs::{AttemptNodes, Job},
+        steps::{JobStep, StepId},
+    },
+};
 use tonic::Status;
 
 use super::tenant::Seen;

@@ -3,7 +3,15 @@
 
 use rowen_api::v1;
 use rowen_raft::Archive;
-use rowen_state::{Cluster, Job, JobEvent, JobId, JobStep, ReplicaIndex, StepId, codec};
+use rowen_state::{
+    Cluster,
+    model::{JobId, codec},
+    scheduler::{
+        jobs::{Job, JobEvent},
+        roles::ReplicaIndex,
+        steps::{JobStep, StepId},
+    },
+};
 use tonic::Status;
 
 use super::tenant::Seen;

@@ -12,7 +12,15 @@ use std::{
 use futures::{StreamExt as _, stream::FuturesUnordered};
 use rowen_api::v1;
 use rowen_raft::task;
-use rowen_state::{Cluster, Job, JobId, JobRole, JobStep, ReplicaIndex, RoleReplica};
+use rowen_state::{
+    Cluster,
+    model::JobId,
+    scheduler::{
+        jobs::Job,
+        roles::{JobRole, ReplicaIndex, RoleReplica},
+        steps::JobStep,
+    },
+};
 use tokio::sync::mpsc;
 use tonic::Status;
 

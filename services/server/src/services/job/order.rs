@@ -3,7 +3,7 @@
 use std::{cmp::Reverse, collections::BTreeMap};
 
 use rowen_api::v1::JobOrder;
-use rowen_state::{Cluster, Job, JobId};
+use rowen_state::{Cluster, model::JobId, scheduler::jobs::Job};
 
 /// The jobs in an order. The orders by ID continue after `cursor`, unless it is 0. Jobs that are not among the sorted
 /// `candidates` may be omitted.

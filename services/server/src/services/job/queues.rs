@@ -4,7 +4,14 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use rowen_api::v1;
 use rowen_convert::hosts;
-use rowen_state::{Cluster, JobSpec, LEASED_QUEUE, LabelRule, MAX_ROLES, NodeFilter};
+use rowen_state::{
+    Cluster,
+    scheduler::{
+        claims::LEASED_QUEUE,
+        jobs::{JobSpec, LabelRule, NodeFilter},
+        roles::MAX_ROLES,
+    },
+};
 use rowen_topology::Level;
 use tonic::Status;
 

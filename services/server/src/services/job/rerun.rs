@@ -1,7 +1,12 @@
 //! Handles a request to requeue a finished job or the failed tasks of an array.
 
 use rowen_api::v1;
-use rowen_state::{Cluster, Command, Job, JobSpec, Reply, Rerun};
+use rowen_state::{
+    Cluster,
+    command::Command,
+    model::Reply,
+    scheduler::jobs::{Job, JobSpec, Rerun},
+};
 use tonic::Status;
 
 use super::{

@@ -2,7 +2,13 @@
 
 use futures::future::join_all;
 use rowen_api::v1;
-use rowen_state::{Allowance, Cluster, Command, JobSpec, Reply, Submission, Words};
+use rowen_state::{
+    Cluster,
+    command::{Command, Submission},
+    messages::Words,
+    model::Reply,
+    scheduler::{jobs::JobSpec, limits::Allowance},
+};
 use tonic::Status;
 
 use super::{JobApi, checked, lookup, tenant::Seen};
@@ -186,8 +192,11 @@ fn budget_warnings(view: &Cluster, principal: &Principal, spec: &JobSpec) -> Vec
 /// Warns if a job in a lease could reach its time limit only after the buyer's last lease has ended.
 fn lease_warning(view: &Cluster, spec: &JobSpec) -> Option<String> {
     let limit_ms = spec.time_limit_ms.filter(|_| spec.is_leased())?;
-    let own =
-        view.leases().values().filter(|one| one.tenant == spec.tenant && one.phase.promises());
+    let own = view
+        .commerce()
+        .leases()
+        .values()
+        .filter(|one| one.tenant == spec.tenant && one.phase.promises());
     let end_ms = own.map(|lease| lease.windows.end_ms()).max()?;
     (view.now_ms().max(spec.control.begin_ms.unwrap_or(0)).saturating_add(limit_ms) > end_ms).then(|| {
         format!(

@@ -3,7 +3,16 @@
 //! activity.
 
 use rowen_api::v1;
-use rowen_state::{Cluster, Job, JobEvent, JobId, LEASED_QUEUE, Words, speaks_for};
+use rowen_state::{
+    Cluster,
+    messages::Words,
+    model::JobId,
+    scheduler::{
+        accounting::speaks_for,
+        claims::LEASED_QUEUE,
+        jobs::{Job, JobEvent, MAIL_USER},
+    },
+};
 
 use crate::{
     convert,
@@ -77,7 +86,7 @@ impl Seen<'_> {
                 .chain([&mut spec.env])
                 .flat_map(|env| env.values_mut())
                 .for_each(|value| HIDDEN.clone_into(value));
-            if let Some(address) = spec.slurm.get_mut(rowen_state::MAIL_USER) {
+            if let Some(address) = spec.slurm.get_mut(MAIL_USER) {
                 HIDDEN.clone_into(address);
             }
         }
@@ -139,8 +148,8 @@ pub(super) fn is_closed_to_buyer(
 
 /// Whether a buyer pays for the jobs in a queue, or owns the queue.
 pub(crate) fn is_open_to_buyer(view: &Cluster, tenant: &str, queue: &str) -> bool {
-    let is_hourly =
-        view.market().rules.queue.as_deref() == Some(queue) && view.buyer_named(tenant).is_some();
+    let is_hourly = view.commerce().market().rules.queue.as_deref() == Some(queue)
+        && view.commerce().buyer_named(tenant).is_some();
     queue == LEASED_QUEUE
         || is_hourly
         || view.tenant_of_queue(queue).is_some_and(|owner| owner == tenant)
@@ -148,7 +157,8 @@ pub(crate) fn is_open_to_buyer(view: &Cluster, tenant: &str, queue: &str) -> boo
 
 /// A token with the role `buyer` counts even before its tenant may buy anything.
 pub(super) fn is_buyer(view: &Cluster, principal: &Principal) -> bool {
-    let buys =
-        |tenant| principal.rights.contains(&Right::Buy) || view.buyer_named(tenant).is_some();
+    let buys = |tenant| {
+        principal.rights.contains(&Right::Buy) || view.commerce().buyer_named(tenant).is_some()
+    };
     principal.tenant().is_some_and(buys)
 }

@@ -4,8 +4,14 @@ use std::sync::Arc;
 
 use rowen_api::v1::{self, open_session::Start, session_spec::Kind};
 use rowen_state::{
-    Cluster, Command, Job, JobId, JobKind, Liveness, Reply, StepCommand, StepId, Witnessed, Worker,
-    Workers,
+    Cluster,
+    command::{Command, Witnessed},
+    model::{JobId, Reply},
+    scheduler::{
+        jobs::Job,
+        nodes::Liveness,
+        steps::{JobKind, StepCommand, StepId, Worker, Workers},
+    },
 };
 use tonic::Status;
 

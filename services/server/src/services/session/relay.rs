@@ -8,7 +8,10 @@ use std::{
 
 use futures::future::join_all;
 use rowen_api::v1::{self, Frame, enter_request, enter_response, frame::Body};
-use rowen_state::{Command, StepCommand};
+use rowen_state::{
+    command::Command,
+    scheduler::steps::{JobStep, StepCommand},
+};
 use tokio::time::sleep;
 use tonic::{Status, Streaming};
 
@@ -100,7 +103,7 @@ async fn report(entry: &Entry, responses: &Responses) -> Result<v1::SessionOpene
 ///
 /// Steps can run for weeks, and thousands of them must not wake up for every log entry. The longer the wait, the less
 /// often the state is checked.
-async fn until(entry: &Entry, is_reached: impl Fn(&rowen_state::JobStep) -> bool) {
+async fn until(entry: &Entry, is_reached: impl Fn(&JobStep) -> bool) {
     let (mut views, begun) = (entry.server.log.feed.views.clone(), tokio::time::Instant::now());
     while entry
         .step

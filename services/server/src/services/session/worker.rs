@@ -5,7 +5,10 @@ use std::{sync::Mutex, time::Duration};
 use rowen_api::v1::{
     self, BridgeMessage, Frame, bridge_message::Kind, enter_response, frame::Body, server_message,
 };
-use rowen_state::{AllocationId, NodeId, Words};
+use rowen_state::{
+    messages::Words,
+    model::{AllocationId, NodeId},
+};
 use tokio::{
     sync::mpsc,
     time::{Instant, sleep, timeout},
@@ -79,7 +82,7 @@ fn target(
         worker.task.phase.live()
             && *first.get_or_insert(worker.allocation.id) == worker.allocation.id
     });
-    let Some(rowen_state::Worker { allocation, rank, task }) = worker else {
+    let Some(rowen_state::scheduler::steps::Worker { allocation, rank, task }) = worker else {
         let job =
             archive::known(entry.server.log.replica.archive(), &view, entry.job).ok().flatten();
         // The reason of a job that restarts already describes its next attempt.

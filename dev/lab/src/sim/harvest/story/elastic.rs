@@ -2,7 +2,13 @@
 //! worth more than the fillers. Its speed is proportional to the number of replicas that have joined.
 
 use rowen_experiment::{Report, ReportMaker, percentile, side_by_side};
-use rowen_state::{Command, JobSpec, JobState, QueueSpec};
+use rowen_state::{
+    command::Command,
+    scheduler::{
+        jobs::{JobSpec, JobState},
+        queues::QueueSpec,
+    },
+};
 
 use super::{
     DAY_MS, FREE_DAYS, HOUR_MS, MINUTE_MS, NODE_GPUS, NOTICE_MS, PRICES, Rest, Story, compare_uses,

@@ -2,7 +2,11 @@
 //! announced an hour ahead. The same days without cuts are the baseline.
 
 use rowen_experiment::{ReportMaker, percentile, side_by_side};
-use rowen_state::{Command, LimitChange, PowerCommand, PowerRating};
+use rowen_state::{
+    command::Command,
+    model::PowerDomain,
+    scheduler::power::{LimitChange, PowerCommand, PowerRating},
+};
 
 use super::{DAY_MS, FREE_DAYS, HOUR_MS, NODE_GPUS, PRICES, Rest, Story};
 use crate::sim::{
@@ -74,7 +78,7 @@ fn play(story: Story, has_cuts: bool) -> Played {
         if has_cuts {
             world.ask_now(Command::Power(PowerCommand::Limit(LimitChange {
                 replaces: false,
-                domain: rowen_state::PowerDomain { kind: "site".into(), name: node.site.clone() },
+                domain: PowerDomain { kind: "site".into(), name: node.site.clone() },
                 name: None,
                 watts: Some(watts),
                 start_ms: START_MS + from_ms,

@@ -1,6 +1,6 @@
 //! Tests when the wait after a restore ends.
 
-use rowen_state::{RestoreCommand, WitnessChange};
+use rowen_state::scheduler::{nodes::WitnessChange, restored::RestoreCommand};
 
 use super::*;
 

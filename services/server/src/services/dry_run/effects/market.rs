@@ -1,7 +1,14 @@
 //! Describes the effects of a dry run on leases, buyers and billing. It performs no I/O.
 
 use rowen_api::v1::DryRunEffect;
-use rowen_state::{Buyer, BuyerStatus, Cluster, Lease, LeaseKind, LeasePhase, Step, Trade};
+use rowen_state::{
+    Cluster,
+    commerce::{
+        Commerce,
+        market::{Buyer, BuyerStatus, Lease, LeasePhase, Trade},
+    },
+    model::{LeaseKind, Step},
+};
 use rowen_topology::hostlist;
 use rowen_views::words::{count, money, span};
 
@@ -15,9 +22,9 @@ pub(super) fn leases(seen: &Seen<'_>, after: &Cluster) -> Vec<DryRunEffect> {
     };
     let is_visible = |lease: &&Lease| seen.principal.tenant().is_none_or(|own| own == lease.tenant);
     let describe = |id| {
-        let old = seen.view.leases().get(id).filter(is_live).filter(is_visible)?;
+        let old = seen.view.commerce().leases().get(id).filter(is_live).filter(is_visible)?;
         let lease = format!("{} lease {id} of {}", old.kind.as_str(), old.tenant);
-        let message = match after.leases().get(id).filter(is_live) {
+        let message = match after.commerce().leases().get(id).filter(is_live) {
             None => format!("end {lease} ({})", count(old.gpus.into(), "GPU")),
             Some(new) if new.missing_gpus() > old.missing_gpus() => {
                 let gpus = count((new.missing_gpus() - old.missing_gpus()).into(), "GPU");
@@ -30,14 +37,20 @@ pub(super) fn leases(seen: &Seen<'_>, after: &Cluster) -> Vec<DryRunEffect> {
         };
         Some(effect("lease", id, message))
     };
-    after.leases().changed_since(seen.view.leases()).into_iter().filter_map(describe).collect()
+    after
+        .commerce()
+        .leases()
+        .changed_since(seen.view.commerce().leases())
+        .into_iter()
+        .filter_map(describe)
+        .collect()
 }
 
 /// The buyers that lose the last of their credit.
 pub(super) fn buyers(before: &Cluster, after: &Cluster) -> Vec<DryRunEffect> {
     let has_credit = |buyer: &Buyer| buyer.owes_micros() < buyer.spec.credit_micros.into();
     let describe = |id| {
-        let (old, new) = (before.buyers().get(id)?, after.buyers().get(id)?);
+        let (old, new) = (before.commerce().buyers().get(id)?, after.commerce().buyers().get(id)?);
         (has_credit(old) && !has_credit(new)).then(|| {
             let (tenant, owes) = (&new.spec.tenant, money(new.owes_micros()));
             let message = format!(
@@ -48,13 +61,20 @@ pub(super) fn buyers(before: &Cluster, after: &Cluster) -> Vec<DryRunEffect> {
             effect("buyer", tenant, message)
         })
     };
-    after.buyers().changed_since(before.buyers()).into_iter().filter_map(describe).collect()
+    after
+        .commerce()
+        .buyers()
+        .changed_since(before.commerce().buyers())
+        .into_iter()
+        .filter_map(describe)
+        .collect()
 }
 
 /// The `hand_back` hooks that have waited since a restore.
 pub(super) fn wipes(before: &Cluster, after: &Cluster) -> Option<DryRunEffect> {
-    let is_released = before.holds_lease_hooks() && !after.holds_lease_hooks();
-    let steps = after.awaited_steps().filter(|(_, step, _)| is_released && *step == Step::HandBack);
+    let is_released = Commerce::holds_lease_hooks(before) && !Commerce::holds_lease_hooks(after);
+    let steps = Commerce::awaited_steps(after)
+        .filter(|(_, step, _)| is_released && *step == Step::HandBack);
     let names: Vec<String> = steps.map(|(_, _, node)| node_name(after, node)).collect();
     let list = hostlist::compress(&names);
     let message = format!("run `hand_back`, which wipes the buyers' data, on {list}");
@@ -62,10 +82,14 @@ pub(super) fn wipes(before: &Cluster, after: &Cluster) -> Option<DryRunEffect> {
 }
 
 pub(super) fn discarded_records(before: &Cluster, after: &Cluster) -> Option<DryRunEffect> {
-    let kept = after.billing(None, 0).next().map_or(u64::MAX, |record| record.number);
-    let expired_ms = after.now_ms().saturating_sub(after.market().rules.keep_ms);
-    let old = before.billing(None, 0).take_while(|one| one.number < kept && one.at_ms < expired_ms);
-    let files = before.segments().filter(|one| one.first < after.first_kept_segment());
+    let kept = after.commerce().billing(None, 0).next().map_or(u64::MAX, |record| record.number);
+    let expired_ms = after.now_ms().saturating_sub(after.commerce().market().rules.keep_ms);
+    let old = before
+        .commerce()
+        .billing(None, 0)
+        .take_while(|one| one.number < kept && one.at_ms < expired_ms);
+    let files =
+        before.commerce().segments().filter(|one| one.first < Commerce::first_kept_segment(after));
     let (records, files) = (old.count() as u64, files.count() as u64);
     let (in_state, stored) = (count(records, "billing record"), count(files, "file"));
     let message = format!("discard {in_state}, and {stored} of token records");
@@ -75,13 +99,13 @@ pub(super) fn discarded_records(before: &Cluster, after: &Cluster) -> Option<Dry
 /// The effect of an accepted market command on billing.
 pub(super) fn of_trade(before: &Cluster, after: &Cluster, trade: &Trade) -> Option<DryRunEffect> {
     match trade {
-        Trade::SetRules(new) if new.keep_ms < before.market().rules.keep_ms => {
+        Trade::SetRules(new) if new.keep_ms < before.commerce().market().rules.keep_ms => {
             let days = count(new.keep_ms / 86_400_000, "day");
             Some(effect("billing", "", format!("discard billing records after {days}")))
         }
         Trade::SetStatus { tenant, status: BuyerStatus::Suspended, .. } => {
             let message = format!("lock out the keys, tokens and SSH sessions of buyer {tenant}");
-            before.check_buyer(tenant).is_ok().then(|| effect("buyer", tenant, message))
+            before.commerce().check_buyer(tenant).is_ok().then(|| effect("buyer", tenant, message))
         }
         Trade::SetStatus { tenant, status: BuyerStatus::Closed, .. } => {
             let message = format!(
@@ -91,7 +115,7 @@ pub(super) fn of_trade(before: &Cluster, after: &Cluster, trade: &Trade) -> Opti
             Some(effect("buyer", tenant, message))
         }
         Trade::End { lease: id, waive } => {
-            let lease = after.leases().get(*id)?;
+            let lease = after.commerce().leases().get(*id)?;
             let rest = remainder(lease, after.now_ms());
             let message = match lease.kind {
                 LeaseKind::Reserved if *waive => {

@@ -3,7 +3,14 @@
 use std::collections::BTreeSet;
 
 use rowen_api::v1::DryRunEffect;
-use rowen_state::{Cluster, Command, LimitChange, Owner, PowerBudget, PowerCommand};
+use rowen_state::{
+    Cluster,
+    command::Command,
+    scheduler::{
+        nodes::Owner,
+        power::{LimitChange, PowerBudget, PowerCommand},
+    },
+};
 use rowen_views::words::{count, utc};
 
 use super::item::effect;
@@ -19,7 +26,8 @@ pub(super) fn shedding(after: &Cluster, commands: &[Command]) -> Vec<DryRunEffec
     let mut effects = Vec::new();
     for (domain, watts, start_ms) in announced {
         let (shed, at) = (PowerBudget::of(after).forecast(domain, watts), utc(start_ms));
-        let leases = shed.nodes.iter().filter_map(|id| after.lease_on(after.nodes().get(*id)?));
+        let leases =
+            shed.nodes.iter().filter_map(|id| after.commerce().lease_on(after.nodes().get(*id)?));
         let leases = leases.filter(|lease| lease.windows.end_ms() > start_ms);
         for id in leases.map(|lease| lease.id).collect::<BTreeSet<_>>() {
             let message = format!("reclaim nodes of spot lease {id} at {at}");

@@ -1,0 +1,124 @@
+//! The checks that apply makes against the limits when a job is submitted, changed or started.
+
+use crate::{
+    Cluster,
+    model::{
+        Excess, FieldError, JobId, Place,
+        reasons::{Misfit, Problem},
+    },
+    scheduler::{
+        jobs::{Job, JobSpec},
+        limits::{Allowance, Need},
+    },
+};
+
+fn refusal(cluster: &Cluster, field: &str, excess: Excess, left: u64) -> FieldError {
+    let queue =
+        cluster.queues.get(excess.queue).expect("the limit was just read").spec.name.clone();
+    let Excess { kind, of_user, most, needs, .. } = excess;
+    let problem = match needs {
+        Some(needs) => Problem::OverJobLimit { queue, kind, of_user, most, needs, left },
+        None => Problem::BudgetNeedsTimeLimit { queue },
+    };
+    FieldError::invalid(if needs.is_some() { field } else { "time_limit" }, problem)
+}
+
+/// Checks a new job, whose user is set, against the limits on submitted jobs and on the size of a job.
+pub fn check_submission(cluster: &Cluster, spec: &JobSpec) -> Result<(), FieldError> {
+    let jobs = spec.control.array.as_ref().map_or(1, |array| array.count().into());
+    Allowance::all_for(cluster, spec)
+        .iter()
+        .try_for_each(|one| check_entry(cluster, one, spec, jobs))
+}
+
+fn check_entry(
+    cluster: &Cluster,
+    one: &Allowance,
+    spec: &JobSpec,
+    jobs: u64,
+) -> Result<(), FieldError> {
+    let is_unbounded = spec.time_limit_ms.is_none() && spec.gangs().any(|gang| gang.gpus() > 0);
+    let excess = (one.over_size(spec))
+        .or_else(|| one.over_submitted(jobs).filter(|_| jobs > 0))
+        .or_else(|| one.over_budget(None, 0).filter(|_| is_unbounded));
+    let left = one.most_submitted.unwrap_or(0).saturating_sub(one.submitted);
+    excess.map_or(Ok(()), |excess| Err(refusal(cluster, "queue", excess, left)))
+}
+
+/// Checks the new settings of a job. A limit that the job already exceeds prevents no change, unless the job grows.
+pub(crate) fn check_change(cluster: &Cluster, job: &Job, new: &JobSpec) -> Result<(), FieldError> {
+    let before = Allowance::all_for(cluster, &job.spec);
+    for one in Allowance::all_for(cluster, new).iter().filter(|_| !new.is_replica()) {
+        if before.iter().all(|old| old.scope != one.scope) {
+            let jobs = cluster.task_counts(job).map_or(1, |counts| counts.queued.into());
+            check_entry(cluster, one, new, jobs)?;
+        }
+        let needs = |spec| one.over_size(spec).and_then(|excess| excess.needs);
+        let grows = one.over_size(new).filter(|_| needs(new) > needs(&job.spec));
+        let loses_limit =
+            new.time_limit_ms.is_none() && job.spec.time_limit_ms.is_some() && new.gpus() > 0;
+        if let Some(excess) = grows.or_else(|| one.over_budget(None, 0).filter(|_| loses_limit)) {
+            return Err(refusal(cluster, "queue", excess, 0));
+        }
+    }
+    Ok(())
+}
+
+/// Checks that the budgets allow the running attempts of these rows to have their new time limits.
+pub(crate) fn check_extension<'j>(
+    cluster: &Cluster,
+    rows: impl Iterator<Item = (&'j Job, Option<u64>)>,
+) -> Result<(), FieldError> {
+    let mut added: Vec<(Allowance, u128)> = Vec::new();
+    for (row, new_ms) in rows.filter(|(row, _)| row.stopping.is_none()) {
+        let own = row.allocation.and_then(|id| cluster.allocations.get(id));
+        let Some(own) = own.filter(|own| !own.is_over_budget()) else { continue };
+        let more_ms =
+            new_ms.zip(row.spec.time_limit_ms).map_or(0, |(new, old)| new.saturating_sub(old));
+        let milli = own.tasks.len() as u64
+            * u64::from(own.resources.place_gpus() * own.resources.taken_milli());
+        for one in Allowance::all_for(cluster, &row.spec) {
+            let more_us = u128::from(milli) * u128::from(more_ms);
+            match added.iter_mut().find(|(other, _)| other.scope == one.scope) {
+                Some((_, sum_us)) => *sum_us += more_us,
+                None => added.push((one, more_us)),
+            }
+        }
+    }
+    added.iter().try_for_each(|(one, more_us)| match one.over_budget(Some(*more_us), 0) {
+        Some(excess) => {
+            let left_ms =
+                one.budget.map_or(0, |budget| crate::scheduler::queries::gpu_ms(budget.left_us()));
+            Err(refusal(cluster, "time_limit", excess, left_ms))
+        }
+        None => Ok(()),
+    })
+}
+
+/// Checks that a job's next attempt may have `places`. `borrows` is whether it is to run over budget.
+pub(crate) fn check_start(
+    cluster: &Cluster,
+    id: JobId,
+    places: &[Place],
+    borrows: bool,
+) -> Result<(), Misfit> {
+    let gpus = places.iter().map(|place| u64::from(place.gpus.count())).sum();
+    excess_of_attempt(cluster, id, gpus, borrows)
+        .map_or(Ok(()), |excess| Err(Misfit::OverJobLimit(excess)))
+}
+
+/// The limit that a job's next attempt would exceed with `gpus`.
+pub(crate) fn excess_of_attempt(
+    cluster: &Cluster,
+    id: JobId,
+    gpus: u64,
+    borrows: bool,
+) -> Option<Excess> {
+    let spec = &cluster.jobs.get(id).filter(|_| Allowance::apply_in(cluster))?.spec;
+    let need = Need::of(cluster, id, spec, gpus);
+    Allowance::all_for(cluster, spec).iter().find_map(|one| {
+        let of_new = || one.over_size(spec).or_else(|| one.over_running(0));
+        let of_budget = || one.over_budget(need.gpu_us, 0).filter(|_| !(borrows && one.borrows));
+        need.takes_slot.then(of_new).flatten().or_else(of_budget)
+    })
+}
