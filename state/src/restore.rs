@@ -9,7 +9,7 @@ use crate::{
     Cluster,
     access::Accounts,
     commerce::{Commerce, partitions::Partitions},
-    model::{NodeId, Outcome, READS_VERSION, Record, ReplicaId},
+    model::{Feature, NodeId, Outcome, READS_VERSION, Record, ReplicaId},
     scheduler::{
         nodes::Witnessing,
         replicas::Replica,
@@ -43,8 +43,13 @@ impl Cluster {
         // 2106.
         let unix_s = unix_s.min(u32::MAX.into());
         self.meta.incarnation = (self.meta.incarnation + 1).max(unix_s);
+        let lacks_rules =
+            !self.has(Feature::UpgradedSaleRules) && self.commerce.sale_rules().are_unlimited();
         // The only replica is of this build, so it can read the newest version. And the timing below needs version 2.
         (self.meta.version + 1..=READS_VERSION).for_each(|version| self.rise(version));
+        if lacks_rules {
+            self.commerce.adopt_sale_rules(READS_VERSION);
+        }
         let last_job = self.meta.last_job;
         self.skip_ids(unix_s);
         let age_s =
@@ -145,6 +150,8 @@ mod tests {
         assert_eq!((new.meta().version, id), (READS_VERSION, ReplicaId(3_608)));
         let again = Cluster::from_snapshot(&new.to_snapshot().unwrap()).unwrap();
         assert_eq!(again.state_hash(), new.state_hash());
+        let rules = new.commerce.sale_rules();
+        assert!(rules.is_closed && !rules.are_unlimited(), "{rules:?}");
         assert!(new.verify().is_empty(), "{:?}", new.verify());
     }
 }
