@@ -4,7 +4,7 @@ use std::process::ExitCode;
 
 use crate::{
     checks::{
-        blobs, circles, features, glossary, heads, imports, kube, lengths, lints, messages,
+        blobs, circles, features, glossary, heads, imports, kube, layers, lengths, lints, messages,
         promises, purity, runbooks, unit_tests, versions,
     },
     repo::Repo,
@@ -13,9 +13,10 @@ use crate::{
 type Check = fn(&Repo) -> Vec<String>;
 
 /// All checks by name. Each returns one line for every mistake, with its place and what to do.
-const CHECKS: [(&str, Check); 15] = [
+const CHECKS: [(&str, Check); 16] = [
     ("imports as in ARCHITECTURE.md", imports::check),
     ("modules without circles", circles::check),
+    ("the layers of state", layers::check),
     ("pure crates stay pure", purity::check),
     ("cluster versions are compared by feature", versions::check),
     ("no program parses a message", messages::check),

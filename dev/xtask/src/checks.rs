@@ -8,6 +8,7 @@ pub(crate) mod glossary;
 pub(crate) mod heads;
 pub(crate) mod imports;
 pub(crate) mod kube;
+pub(crate) mod layers;
 pub(crate) mod lengths;
 pub(crate) mod lints;
 pub(crate) mod messages;

@@ -5,7 +5,7 @@
 //! A layered crate also has no cycle between its top-level modules, where a directory counts as its top-level module.
 //! That rule has no exceptions, and it also counts re-exports and `impl` blocks for another module's type.
 
-mod graph;
+pub(super) mod graph;
 mod reader;
 
 use std::{

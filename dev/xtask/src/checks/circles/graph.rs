@@ -13,14 +13,17 @@ const MAX_REEXPORTS: usize = 8;
 /// The modules that each module imports.
 pub(super) type Imports = BTreeMap<Path, BTreeSet<Path>>;
 
+/// The pairs of top-level modules of which the first uses the second, each with a description of every file that does.
+type Uses = BTreeMap<(Path, Path), BTreeSet<String>>;
+
 /// The modules of one crate, without those that only tests use.
-pub(super) struct Graph {
+pub(crate) struct Graph {
     modules: BTreeMap<Path, Reader>,
 }
 
 impl Graph {
     /// Reads the crate in the directory `name`.
-    pub(super) fn read(repo: &Repo, name: &str) -> Graph {
+    pub(crate) fn read(repo: &Repo, name: &str) -> Graph {
         let sources = format!("{name}/src/");
         let mut files: BTreeMap<Path, (&str, Vec<Item>)> = BTreeMap::new();
         for file in &repo.files {
@@ -66,14 +69,58 @@ impl Graph {
         imports.collect()
     }
 
-    /// The imports between top-level modules, each with a description of every file that has it.
-    pub(super) fn between_top_modules(&self) -> BTreeMap<(Path, Path), BTreeSet<String>> {
-        let mut imports: BTreeMap<_, BTreeSet<String>> = BTreeMap::new();
-        let mut add = |from: &Path, to: &Path, example: String| {
-            if top(from) != top(to) {
-                imports.entry((top(from), top(to))).or_default().insert(example);
+    /// The imports between top-level modules. A type also depends on each module that has an `impl` block for it.
+    pub(super) fn between_top_modules(&self) -> Uses {
+        let mut uses = self.imports_of_top_modules();
+        for (path, reader) in &self.modules {
+            for block in &reader.impls {
+                if let Some(owner) = self.extended_module(path, block) {
+                    let name = block.of.last().map_or("", String::as_str);
+                    let example = format!("{}, which has an impl block for {name}", reader.file);
+                    add(&mut uses, &owner, path, example);
+                }
             }
-        };
+        }
+        uses
+    }
+
+    /// The imports between top-level modules, and the calls of methods that one of them adds to another's type. A call
+    /// is found by the method's name, unless another top-level module has a function of that name too.
+    pub(crate) fn imports_and_calls(&self) -> Uses {
+        let mut homes: BTreeMap<&String, BTreeSet<Path>> = BTreeMap::new();
+        let mut added = BTreeSet::new();
+        for (path, reader) in &self.modules {
+            for name in &reader.functions {
+                homes.entry(name).or_default().insert(top(path));
+            }
+            let is_foreign = |block: &&Impl| {
+                self.extended_module(path, block).is_some_and(|owner| top(&owner) != top(path))
+            };
+            let inherent = reader.impls.iter().filter(|block| block.in_trait.is_empty());
+            added.extend(inherent.filter(is_foreign).flat_map(|block| &block.methods));
+        }
+        let mut uses = self.imports_of_top_modules();
+        for (path, reader) in &self.modules {
+            let by_path =
+                reader.written.iter().filter(|it| it.len() > 1).filter_map(|it| it.last());
+            for name in reader.called.iter().chain(by_path).filter(|name| added.contains(name)) {
+                if let [home] = Vec::from_iter(&homes[name])[..] {
+                    add(&mut uses, path, home, format!("{}, which calls {name}", reader.file));
+                }
+            }
+        }
+        uses
+    }
+
+    /// The files that have an `impl` block for a type of this name.
+    pub(crate) fn files_that_extend(&self, name: &str) -> impl Iterator<Item = &str> {
+        let is_for_type = move |block: &Impl| block.of.last().is_some_and(|of| of == name);
+        let all = self.modules.values().filter(move |it| it.impls.iter().any(is_for_type));
+        all.map(|reader| reader.file.as_str())
+    }
+
+    fn imports_of_top_modules(&self) -> Uses {
+        let mut uses = Uses::new();
         for (path, reader) in &self.modules {
             let mut names = self.used(reader, reader.written.iter());
             // The re-exports of lib.rs are the crate's interface, and say nothing about its layers.
@@ -84,20 +131,10 @@ impl Graph {
                 let trail = self.trail(&name);
                 // A re-export in any other module is that module's own import.
                 let target = trail.iter().find(|module| !module.is_empty()).or(trail.last());
-                target.into_iter().for_each(|to| add(path, to, reader.file.clone()));
-            }
-            for block in &reader.impls {
-                if let Some(owner) = self.extended_module(path, block) {
-                    let name = block.of.last().map_or("", String::as_str);
-                    add(
-                        &owner,
-                        path,
-                        format!("{}, which has an impl block for {name}", reader.file),
-                    );
-                }
+                target.into_iter().for_each(|to| add(&mut uses, path, to, reader.file.clone()));
             }
         }
-        imports
+        uses
     }
 
     /// The module of the type that an `impl` block extends. Any user of the type can call the block's methods without an
@@ -163,6 +200,12 @@ impl Graph {
             name = [&from, rest].concat();
         }
         trail
+    }
+}
+
+fn add(uses: &mut Uses, from: &Path, to: &Path, example: String) {
+    if top(from) != top(to) {
+        uses.entry((top(from), top(to))).or_default().insert(example);
     }
 }
 

@@ -3,8 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use syn::{
-    Attribute, Ident, Item, ItemImpl, ItemMod, ItemUse, LitStr, Macro, MetaList, Token, Type,
-    UseTree, Visibility, braced, bracketed,
+    Attribute, Expr, ExprMethodCall, Ident, ImplItem, Item, ItemImpl, ItemMod, ItemUse, LitStr,
+    Macro, MetaList, Signature, Token, Type, UseTree, Visibility, braced, bracketed,
     ext::IdentExt as _,
     parenthesized,
     parse::ParseStream,
@@ -13,7 +13,7 @@ use syn::{
 };
 
 /// The names that lead from the root of a crate to an item. The root itself has none.
-pub(super) type Path = Vec<String>;
+pub(crate) type Path = Vec<String>;
 
 /// The names that one file defines and uses.
 #[derive(Default)]
@@ -36,6 +36,10 @@ pub(super) struct Reader {
     /// The paths outside `use` declarations. A path starts with `crate` if it can be resolved without the imports.
     pub(super) written: BTreeSet<Path>,
     pub(super) impls: Vec<Impl>,
+    /// The names of all its functions and methods, including those that a trait declares.
+    pub(super) functions: BTreeSet<String>,
+    /// The methods that it calls on a variable.
+    pub(super) called: BTreeSet<String>,
     /// The modules that it declares with `#[cfg(test)]`.
     pub(super) test_modules: Vec<Path>,
 }
@@ -45,6 +49,7 @@ pub(super) struct Impl {
     pub(super) of: Path,
     /// The trait and its arguments.
     pub(super) in_trait: BTreeSet<Path>,
+    pub(super) methods: Vec<String>,
 }
 
 pub(super) fn is_for_tests(attributes: &[Attribute]) -> bool {
@@ -209,9 +214,26 @@ impl Visit<'_> for Reader {
             let others = std::mem::take(&mut self.written);
             item.trait_.iter().for_each(|(_, path, _)| self.visit_path(path));
             let in_trait = std::mem::replace(&mut self.written, others);
-            self.impls.push(Impl { of: self.anchored(names(&of.path)), in_trait });
+            let methods = item.items.iter().filter_map(|item| match item {
+                ImplItem::Fn(method) => Some(method.sig.ident.to_string()),
+                _ => None,
+            });
+            let of = self.anchored(names(&of.path));
+            self.impls.push(Impl { of, in_trait, methods: methods.collect() });
         }
         visit::visit_item_impl(self, item);
+    }
+
+    fn visit_signature(&mut self, signature: &Signature) {
+        self.functions.insert(signature.ident.to_string());
+        visit::visit_signature(self, signature);
+    }
+
+    fn visit_expr_method_call(&mut self, call: &ExprMethodCall) {
+        if let Expr::Path(_) = *call.receiver {
+            self.called.insert(call.method.to_string());
+        }
+        visit::visit_expr_method_call(self, call);
     }
 
     /// `pub(crate)` and `pub(in path)` import nothing.
