@@ -16,8 +16,8 @@ use crate::{
     command::{Command, Entry},
     commerce::{Commerce, hosting::Hosting, partitions::Partitions},
     model::{
-        Answer, Earlier, Outcome, Replan, Reply, Standing, guard::NoMessages, reasons::Refusal,
-        requests::Seen,
+        Answer, Earlier, Outcome, Replan, Reply, RequestId, Standing, guard::NoMessages,
+        reasons::Refusal, requests::Seen,
     },
     scheduler::{
         guests::{Guest, GuestTotals},
@@ -259,5 +259,18 @@ impl Cluster {
             }
             Command::Witness(_) => Ok(Reply::Done), // the audit has taken its lines from the entry
         }
+    }
+
+    /// The remembered response to a request that was already applied.
+    pub fn response_to(&self, request: &RequestId) -> Option<Result<Reply, Refusal>> {
+        match self.requests.look_up(request, 0, false) {
+            Seen::Answered(answer) => Some(answer),
+            Seen::New | Seen::Expired | Seen::Full => None,
+        }
+    }
+
+    /// The first remembered client whose ID starts with `prefix`.
+    pub fn request_client(&self, prefix: &str) -> Option<&str> {
+        self.requests.client(prefix)
     }
 }

@@ -134,9 +134,7 @@ impl Cluster {
         }
         self.note_redundancy();
     }
-}
 
-impl Cluster {
     /// An empty cluster at the given version.
     pub fn at_version(version: u32) -> Self {
         let mut cluster = Cluster::new(1);

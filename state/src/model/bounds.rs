@@ -13,6 +13,10 @@ use crate::model::{
     rules,
 };
 
+/// How many cells one queue may have.
+pub(crate) const MAX_CELLS: u64 = 1_024;
+const MAX_SHAPES: usize = 16;
+
 /// What a limit counts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum LimitKind {
@@ -157,11 +161,6 @@ impl Excess {
         !self.may_borrow && self.needs.is_none_or(|needs| needs > self.most)
     }
 }
-
-/// How many cells one queue may have.
-pub(crate) const MAX_CELLS: u64 = 1_024;
-
-const MAX_SHAPES: usize = 16;
 
 /// Domains that a queue is guaranteed, whole or in part.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]

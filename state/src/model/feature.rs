@@ -20,7 +20,8 @@ pub trait Gate: Copy {
     fn version(self) -> u32;
 }
 
-const _: () = assert!(READS_VERSION - RELEASED_VERSION <= 1, "at most one version is open");
+// At most one version is open.
+const _: () = assert!(READS_VERSION - RELEASED_VERSION <= 1);
 
 macro_rules! features {
     ($(#[$about:meta])+ $vis:vis enum $table:ident { $($version:literal => { $($(#[$doc:meta])+ $name:ident,)* })+ }) => {

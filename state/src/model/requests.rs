@@ -7,10 +7,7 @@ use rowen_derive::Deserialize;
 use rowen_planted::{Bug, planted};
 use serde::Serialize;
 
-use crate::{
-    Cluster,
-    model::{Reply, codec, reasons::Refusal},
-};
+use crate::model::{Reply, codec, reasons::Refusal};
 
 /// A client sends a request again for at most this long, so its answers are kept until then.
 const RETRY_MS: u64 = 120_000;
@@ -154,23 +151,13 @@ pub(crate) enum Seen {
     Full,
 }
 
-impl Cluster {
-    /// The remembered response to a request that was already applied.
-    pub fn response_to(&self, request: &RequestId) -> Option<Result<Reply, Refusal>> {
-        match self.requests.look_up(request, 0, false) {
-            Seen::Answered(answer) => Some(answer),
-            Seen::New | Seen::Expired | Seen::Full => None,
-        }
-    }
-
-    /// The first remembered client whose ID starts with `prefix`.
-    pub fn request_client(&self, prefix: &str) -> Option<&str> {
-        let (name, _) = self.requests.clients.range(Arc::<str>::from(prefix)..).next()?;
+impl Requests {
+    /// The first client whose ID starts with `prefix`.
+    pub(crate) fn client(&self, prefix: &str) -> Option<&str> {
+        let (name, _) = self.clients.range(Arc::<str>::from(prefix)..).next()?;
         Some(&**name).filter(|name| name.starts_with(prefix))
     }
-}
 
-impl Requests {
     /// Looks up a request before it is applied. `is_first` means that it comes from an operator or the cluster itself,
     /// for which room is reserved.
     pub(crate) fn look_up(&self, request: &RequestId, now_ms: u64, is_first: bool) -> Seen {

@@ -11,6 +11,9 @@ use serde::Serialize;
 
 use crate::model::{Earlier, guard::assert_outside_apply, reasons::Problem};
 
+/// The most bytes that are kept of a text that an agent, an operator or a client has sent. One row must not outgrow the
+/// limit of the archive.
+const TEXT_BYTES: usize = 512;
 /// The longest name, in bytes: that of a DNS label.
 const NAME_BYTES: usize = 63;
 const MODEL_NAME_BYTES: usize = 256;
@@ -258,10 +261,6 @@ pub(crate) fn process(
         found.check(fail("working_dir", Problem::RelativePath { path: working_dir.to_owned() }));
     }
 }
-
-/// The most bytes that are kept of a text that an agent, an operator or a client has sent. One row must not outgrow the
-/// limit of the archive.
-const TEXT_BYTES: usize = 512;
 
 /// Truncates external text to [`TEXT_BYTES`].
 pub(crate) fn clip(mut text: String) -> String {

@@ -72,9 +72,7 @@ impl Cluster {
     pub fn audit_key(number: u64) -> Vec<u8> {
         [b"audit/", &number.to_be_bytes()[..]].concat()
     }
-}
 
-impl Cluster {
     /// Adds a line to the audit, except in version 1, which has none.
     pub(crate) fn audit_line(
         &mut self,

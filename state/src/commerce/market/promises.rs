@@ -249,9 +249,7 @@ impl Commerce {
             lease.nodes.iter().for_each(|node| Self::set_promise(cluster, lease.id, *node, true));
         }
     }
-}
 
-impl Commerce {
     /// Pauses or resumes the waits of a buyer's jobs, after one of its leases has opened or closed.
     pub(crate) fn meter_buyers_waits(cluster: &mut Cluster, buyer: BuyerId) {
         if !cluster.has(Earlier::GoodputCauses) {

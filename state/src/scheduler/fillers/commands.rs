@@ -18,6 +18,9 @@ use crate::{
     },
 };
 
+/// The most fillers.
+pub(crate) const FILLERS: usize = 4_096;
+
 impl Cluster {
     pub(crate) fn deploy_filler(
         &mut self,
@@ -367,6 +370,3 @@ impl Cluster {
         }
     }
 }
-
-/// The most fillers.
-pub(crate) const FILLERS: usize = 4_096;

@@ -20,6 +20,11 @@ use crate::{
     },
 };
 
+/// How many ended jobs the state keeps. Older ones are only in the archive.
+pub(crate) const ENDED_JOBS: usize = 10_000;
+/// The most active jobs.
+pub(crate) const LIVE_JOBS: usize = 100_000;
+
 impl Cluster {
     pub(crate) fn submit_job(
         &mut self,
@@ -298,15 +303,7 @@ impl Cluster {
         ends.told = number.clamp(ends.told, ends.last);
         Ok(Reply::Done)
     }
-}
 
-/// How many ended jobs the state keeps. Older ones are only in the archive.
-pub(crate) const ENDED_JOBS: usize = 10_000;
-
-/// The most active jobs.
-pub(crate) const LIVE_JOBS: usize = 100_000;
-
-impl Cluster {
     /// Removes the oldest finished jobs when there are too many. From version 2, a job with a large spec counts as
     /// several. Array tasks are removed immediately. All of them remain in the archive.
     pub(crate) fn forget_ended(&mut self) {

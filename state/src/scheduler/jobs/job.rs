@@ -335,9 +335,7 @@ impl Job {
             retry: None,
         }
     }
-}
 
-impl Job {
     /// The class of the stop of the current attempt, if it is stopping.
     pub fn stop_kind(&self) -> Option<StopKind> {
         let reason = self.stopping?;

@@ -6,7 +6,7 @@ use crate::{
     Cluster,
     model::{
         AllocationId, Answer, Effect, FillerId, JobId, NodeId, Outcome, Principal, Replan, Reply,
-        reasons::{Note, Refusal, Start, Wait, Why},
+        reasons::{Note, Refusal, Start, Wait, Why, old_causes::CORDONED},
     },
     scheduler::{
         fillers::FillerEdit,
@@ -232,6 +232,3 @@ impl Cluster {
         Ok(())
     }
 }
-
-/// The reason of a cordon that follows Kubernetes. Apply stores and compares it in every version, so never reword it.
-pub(crate) const CORDONED: &str = "cordoned in Kubernetes";

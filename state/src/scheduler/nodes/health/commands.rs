@@ -224,9 +224,7 @@ impl Cluster {
             }
         }
     }
-}
 
-impl Cluster {
     /// Records the GPUs that agents had reported as unhealthy as faulty parts, during the upgrade to version 2.
     pub(crate) fn adopt_sick_gpus(&mut self) {
         let sick = |node: &Node| {
