@@ -321,7 +321,7 @@ impl World {
                 )
             });
             self.apply(Command::Report(all.collect()));
-            for (lease, step, node) in Commerce::awaited_steps(self.cluster).collect::<Vec<_>>() {
+            for (lease, step, node) in Commerce::awaited_steps(&self.cluster).collect::<Vec<_>>() {
                 self.trade(Trade::Handed { lease, step, done: vec![node], error: None });
             }
             let reply = self.apply(Command::CommitPlan(plan(&self.cluster)));

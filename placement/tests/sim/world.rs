@@ -168,7 +168,8 @@ impl World {
     /// Buys and extends leases, with the check that the server makes before it proposes a sale.
     fn buyers(&mut self) {
         let (before, trade) = (self.cluster.clone(), self.workload.between(1, 100));
-        let open = before.leases().values().find(|lease| lease.phase == LeasePhase::Open);
+        let open =
+            before.commerce().leases().values().find(|lease| lease.phase == LeasePhase::Open);
         // Sales are most likely to break a rule while a job waits.
         if trade <= 6 || (trade > 70 && Model::of(&before).only_first().is_some()) {
             let Ok(quoted) = quote(&before, &self.workload.inquiry(self.now_ms)).quote else {

@@ -142,12 +142,20 @@ fn check(seed: u64) -> usize {
         if apply(&mut cluster, now_ms, command.clone().into()) {
             model.accept(&command, now_ms);
         } else {
-            assert_eq!(cluster.commerce().market(), before.market(), "seed {seed}");
-            assert!(cluster.commerce().keys().values().eq(before.keys().values()), "seed {seed}");
+            assert_eq!(cluster.commerce().market(), before.commerce().market(), "seed {seed}");
+            assert!(
+                cluster.commerce().keys().values().eq(before.commerce().keys().values()),
+                "seed {seed}"
+            );
         }
-        let differs = |id: &KeyId| cluster.commerce().keys().get(*id) != before.keys().get(*id);
+        let differs =
+            |id: &KeyId| cluster.commerce().keys().get(*id) != before.commerce().keys().get(*id);
         let changed: Vec<KeyId> = (0..=80).map(KeyId).filter(differs).collect();
-        assert_eq!(cluster.commerce().keys().changed_since(before.keys()), changed, "seed {seed}");
+        assert_eq!(
+            cluster.commerce().keys().changed_since(before.commerce().keys()),
+            changed,
+            "seed {seed}"
+        );
         if step % 8 == 7 {
             assert_eq!(cluster.verify(), [], "seed {seed}");
             cluster = Cluster::from_snapshot(&cluster.to_snapshot().expect("writable"))

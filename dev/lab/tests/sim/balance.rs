@@ -14,7 +14,24 @@ use rowen_gateway::internals::{Ask, Funds, Grant, Payer};
 use rowen_lab::sim::{Pace, World, filler, plain, uniform_fabric};
 use rowen_placement::{Begin, Inquiry, quote};
 use rowen_server::{Core, Gateways};
-use rowen_state::*;
+use rowen_state::{
+    Cluster,
+    command::Command,
+    commerce::{
+        hosting::{Hosting, TokenReport, TokenUse},
+        market::{
+            Adjustment, Buyer, BuyerSpec, LeasePhase, MarketRules, Order, Price, Throughput,
+            TokenCounts, TokenPrice, TokenRates, Trade,
+        },
+    },
+    model::{AllocationId, GuaranteedShape, KeyId, LeaseKind, Since},
+    scheduler::{
+        accounting::HOUR_MS,
+        fillers::{Engine, Serve},
+        jobs::{FillerSpec, JobSpec, Probe, Resources},
+        queues::Windows,
+    },
+};
 use rowen_topology::Level;
 
 const TENANT: &str = "acme";

@@ -185,7 +185,7 @@ fn with_guests(
     let id = first_placed(&probe.before.cluster, &probe.decisions).map_or(probe.id, |job| job.id);
     // Guests draw power, for which a job that is billed by the GPU-hour may have to wait.
     (sim.cluster.power().is_empty()
-        || !Commerce::yields_to_training(sim.cluster, &probe.before.job(id).spec))
+        || !Commerce::yields_to_training(&sim.cluster, &probe.before.job(id).spec))
     .then_some(())?;
     // A task of an array can start while the twin settles, and then takes the probe's ID.
     let in_twin = if id == probe.id { twin.id } else { id };

@@ -173,7 +173,7 @@ fn with_provisional(
     let is_overtaken = before[1].queue().filter(|job| job.id != id).any(overtakes);
     (order(&before[0]) == order(&before[1]) && !is_overtaken).then_some(())?;
     // A job that is billed by the GPU-hour preempts nothing.
-    (!before[0].yields_to_training(&own.spec)).then_some(())?;
+    (!Commerce::yields_to_training(&before[0], &own.spec)).then_some(())?;
     // A job that follows it in that order must wait for it, as for any other job.
     let is_ordinary =
         with.job(id).allocation.is_some() && with.job(id).provisional_for(&with.cluster).is_none();

@@ -84,13 +84,14 @@ pub(super) fn check(before: &Cluster, after: &Cluster, checker: &mut Checker) {
     for lease in after
         .commerce()
         .spot_leases()
-        .filter(|lease| !before.leases().contains(lease.id) && lease.part_of.is_none())
+        .filter(|lease| !before.commerce().leases().contains(lease.id) && lease.part_of.is_none())
     {
         let stays = |other: &Allocation| {
             other.stop.is_none() && !other.is_evictable() && other.owner.filler().is_none()
         };
-        let is_settled = before.leases().values().all(|one| one.phase != LeasePhase::Ending)
-            && Commerce::moving_nodes(before).next().is_none();
+        let is_settled =
+            before.commerce().leases().values().all(|one| one.phase != LeasePhase::Ending)
+                && Commerce::moving_nodes(before).next().is_none();
         for is_above in exceeds(after, lease.nodes.iter().copied(), &stays).filter(|_| is_settled) {
             checker.check(WITHIN_POWER, !is_above, || {
                 picture::twins("a spot lease was sold", before, after)
