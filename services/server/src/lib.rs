@@ -29,6 +29,7 @@ mod problem_kind;
 mod problems;
 mod questions;
 mod rehearsal;
+pub mod releases;
 mod replica;
 mod secrets;
 mod serve;

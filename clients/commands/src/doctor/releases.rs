@@ -2,36 +2,34 @@
 //! the cluster now refuses.
 
 use rowen_api::v1::Node;
+use rowen_server::releases::{is_refused, release};
 use rowen_views::words::host_list;
 
 use super::finding::{Check, Finding};
 
 const CHECK: Check = Check("agent-releases");
-/// The oldest release whose agents a replica accepts, as its major and minor numbers.
-const OLDEST: (u32, u32) = (0, 6);
 
 /// A failure for the agents that the cluster refuses, and a warning for the other agents that are older than this program.
 pub(crate) fn findings(nodes: &[Node]) -> Vec<Finding> {
     let own = env!("CARGO_PKG_VERSION");
-    let named = |is_wanted: &dyn Fn((u32, u32)) -> bool| {
-        let nodes = nodes.iter().filter(|node| release(&node.agent_version).is_some_and(is_wanted));
+    let named = |is_wanted: &dyn Fn(&str) -> bool| {
+        let nodes = nodes.iter().filter(|node| is_wanted(&node.agent_version));
         let names: Vec<String> = nodes.map(|node| node.name.clone()).collect();
         (!names.is_empty()).then(|| host_list(names))
     };
-    let fix = format!("Restart these agents with Rowen {own}.");
-    let refused = named(&|found| found < OLDEST).map(|names| {
-        let message = format!("the cluster refuses agents older than 0.6.0: {names}");
-        CHECK.failed(message, &fix)
+    let refused = named(&is_refused).map(|names| {
+        let fix = format!(
+            "Run `rowen node drain '{names}'`, because a running task keeps its old shim. Then restart these agents \
+             with Rowen {own}, and undrain them."
+        );
+        CHECK.failed(format!("the cluster refuses agents older than 0.6.0: {names}"), fix)
     });
-    let behind = named(&|found| found >= OLDEST && Some(found) < release(own))
-        .map(|names| CHECK.warning(format!("agents older than {own}: {names}"), &fix));
+    let is_older = |version: &str| release(version).is_some_and(|found| Some(found) < release(own));
+    let behind = named(&|version| is_older(version) && !is_refused(version)).map(|names| {
+        let fix = format!("Restart these agents with Rowen {own}.");
+        CHECK.warning(format!("agents older than {own}: {names}"), fix)
+    });
     refused.into_iter().chain(behind).collect()
-}
-
-/// `None` for a node that has never had an agent.
-fn release(version: &str) -> Option<(u32, u32)> {
-    let mut numbers = version.split('.').map(|number| number.parse().ok());
-    Some((numbers.next()??, numbers.next()??))
 }
 
 #[cfg(test)]

@@ -46,7 +46,7 @@ pub(super) fn root_jobs(leader: &Leader, view: &Cluster) -> Option<Problem> {
         .filter(|job| *job.keeps_account && !job.state.ended() && job.spec.run.pods.is_none());
     let jobs: BTreeSet<u64> = jobs.map(|job| job.id.0).collect();
     (!jobs.is_empty()).then(|| {
-        let fact = format!("the root account of release 0.6.0 is kept by {}", job_list(jobs));
+        let fact = format!("the root account of an earlier release is kept by {}", job_list(jobs));
         Kind::RootJobs.advising(fact, "submit them again to run them as their users")
     })
 }

@@ -7,7 +7,10 @@ use std::{
 };
 
 use rowen_raft::Leadership;
-use rowen_state::{Cluster, scheduler::sites::SiteRules};
+use rowen_state::{
+    Cluster,
+    scheduler::{nodes::Node, sites::SiteRules},
+};
 use rowen_tls::{Certificate, Role};
 use rowen_topology::hostlist;
 
@@ -17,6 +20,7 @@ use crate::{
     leader::{root_buyers, state::Leader},
     monitoring::Monitor,
     problem_kind::{Kind, Problem},
+    releases,
     system_time::unix_s,
 };
 
@@ -48,6 +52,8 @@ pub(crate) struct Upkeep {
     expiring_ca: Option<Problem>,
     /// Unreachable nodes whose tasks may still be running.
     awaited: Vec<String>,
+    /// The same, for the nodes whose agents are too old to connect.
+    refused: Vec<String>,
 }
 
 impl Upkeep {
@@ -77,6 +83,12 @@ impl Upkeep {
             Some((name.clone(), evidence))
         });
         let unknown: BTreeSet<_> = view.unknown_nodes().map(|node| node.id).collect();
+        let is_reported = SiteRules::in_unreachable_site(view);
+        let (refused, awaited) = view
+            .awaited_nodes()
+            .filter(|node| !is_reported(node.id) && !unknown.contains(&node.id))
+            .partition(|node| releases::is_refused(&node.version));
+        let names = |nodes: Vec<&Node>| nodes.iter().map(|node| node.name.clone()).collect();
         Upkeep {
             replica: monitor.log.replica.id().0,
             now_s,
@@ -87,14 +99,8 @@ impl Upkeep {
             suspects: suspects.collect(),
             restore: super::restore::problems(view),
             expiring_ca: super::certificates::expiring_ca(&monitor.log),
-            awaited: view
-                .awaited_nodes()
-                .filter({
-                    let is_reported = SiteRules::in_unreachable_site(view);
-                    move |node| !is_reported(node.id) && !unknown.contains(&node.id)
-                })
-                .map(|node| node.name.clone())
-                .collect(),
+            awaited: names(awaited),
+            refused: names(refused),
         }
     }
 
@@ -184,11 +190,19 @@ impl Upkeep {
     /// The tasks that follow from the replicated state.
     pub(crate) fn of_cluster(&self) -> Vec<Problem> {
         let mut tasks = Vec::new();
-        if !self.awaited.is_empty() {
-            let nodes = hostlist::compress(&self.awaited);
+        let upgrade = concat!(
+            "restart their agents, which are older than 0.6.0, with Rowen ",
+            env!("CARGO_PKG_VERSION")
+        );
+        for (nodes, remedy) in [(&self.awaited, "restore the connection"), (&self.refused, upgrade)]
+        {
+            if nodes.is_empty() {
+                continue;
+            }
+            let nodes = hostlist::compress(nodes);
             let fact = format!("jobs are waiting for {nodes}, whose tasks may still be running");
             let advice = format!(
-                "restore the connection, or power off the machines and run `rowen node forget '{nodes}' --i-checked`"
+                "{remedy}, or power off the machines and run `rowen node forget '{nodes}' --i-checked`"
             );
             tasks.push(Kind::JobsAwaitNodes.advising(fact, &advice).on_nodes(nodes));
         }
@@ -238,6 +252,18 @@ mod tests {
         let expires_s = 1_000 * DAY_S + ends_in_days * DAY_S;
         let identity = identity.parse().unwrap();
         Arc::new(Certificate { identity, issued_s: expires_s - 365 * DAY_S, expires_s })
+    }
+
+    #[test]
+    fn a_refused_agent_must_be_upgraded_and_not_reconnected() {
+        let (awaited, refused) = (vec!["n1".into()], vec!["n2".into()]);
+        let tasks = Upkeep { awaited, refused, ..Upkeep::default() }.of_cluster();
+        let tasks = crate::problem_kind::messages(&tasks);
+        assert!(
+            tasks[0].contains("n1") && tasks[0].contains("restore the connection"),
+            "{tasks:?}"
+        );
+        assert!(tasks[1].contains("n2") && tasks[1].contains("older than 0.6.0"), "{tasks:?}");
     }
 
     #[test]

@@ -30,6 +30,9 @@ use crate::exit::{DONE, FAILED, Outcome, UsageError};
 use crate::output;
 use crate::verbs::session::Session;
 
+const PROBLEMS: GetStatusRequest =
+    GetStatusRequest { list_problems: true, skip_invariants: true, ask_replicas: true };
+
 const NCCL_TESTS: &str = "srun --mpi=pmix --kill-on-bad-exit --ntasks-per-node=$GPUS_PER_NODE all_reduce_perf -b 1G -e 4G -f 2 -g 1";
 const NODES: Check = Check("nodes");
 /// How much of a failed job's output is printed.
@@ -93,6 +96,9 @@ pub(super) async fn run(session: &mut Session, args: AcceptanceArgs) -> Outcome 
         // An upgrade does not wait for free nodes.
         let out = session.out;
         if out.is_text() {
+            let status = session.client.get_status(PROBLEMS).await?;
+            of_upgrade.extend(crate::doctor::replicas::findings(&status));
+            of_upgrade.extend(crate::doctor::defaults::findings(&status));
             out.emit(&of_upgrade, |all| output::doctor::findings(all, out.style()))?;
         }
         let reasons: String = left_out.iter().map(|one| format!("; {}", one.message)).collect();
@@ -244,10 +250,8 @@ impl Test<'_> {
     }
 
     async fn known_problems(&mut self, tested: &Group) -> anyhow::Result<()> {
-        let request =
-            GetStatusRequest { list_problems: true, skip_invariants: true, ask_replicas: true };
         self.report.findings.extend(
-            match self.jobs.call(|client| client.get_status(request)).await {
+            match self.jobs.call(|client| client.get_status(PROBLEMS)).await {
                 Ok(status) => [
                     fabric::problems(&status.problem_details, tested),
                     crate::doctor::replicas::findings(&status),
