@@ -31,6 +31,8 @@ pub(super) struct RoleFile {
     name: String,
     /// Number of replicas that the job needs. They start together with those of the other roles. Default: 1.
     #[schemars(range(max = 1024))]
+    // The spec that the REST API returns has this name, and can be submitted again.
+    #[serde(alias = "min_replicas")]
     replicas: Option<u32>,
     /// Maximum number of replicas. Those above `replicas` run only on idle GPUs. Default: the value of `replicas`.
     #[schemars(range(min = 1, max = 1024))]
