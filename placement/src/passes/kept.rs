@@ -11,7 +11,7 @@ use rowen_state::{
         nodes::Task,
     },
 };
-use rowen_topology::NodePos;
+use rowen_topology::{Level, NodePos};
 
 use crate::{
     ask::{Ask, Claim},
@@ -45,8 +45,10 @@ impl Granted {
         for given in &ledger.given[from..] {
             for grant in &given.on {
                 let new = given.claim.exclusive.map_or(grant.gpus, |_| GpuMask(u64::MAX));
-                let gpus = self.gpus.entry(grant.pos).or_default();
-                *gpus = gpus.or(new);
+                for pos in reach(ledger.view, &given.claim, grant.pos) {
+                    let gpus = self.gpus.entry(pos).or_default();
+                    *gpus = gpus.or(new);
+                }
             }
         }
     }
@@ -81,7 +83,7 @@ impl<'a> Kept<'a> {
             let Some(pos) = view.pos_of(place.node) else { continue };
             let needed = claim.exclusive.map_or(place.gpus, |_| GpuMask(u64::MAX));
             if is_available(view, pos, place.gpus, ended_ms)
-                && needed.and(granted.at(pos)).is_empty()
+                && reach(view, &claim, pos).all(|near| needed.and(granted.at(near)).is_empty())
                 && draft.admits(&claim, pos)
                 && Recovery::may_return(view, row.id, place)
             {
@@ -175,6 +177,16 @@ impl<'a> Kept<'a> {
         };
         self.row.last_tasks.iter().map(|task| Some(place_of(task)).filter(is_taken)).collect()
     }
+}
+
+/// A node, or its whole NVLink domain if the claim needs that exclusively.
+fn reach(view: &Cluster, claim: &Claim, pos: NodePos) -> impl Iterator<Item = NodePos> + use<> {
+    let index = view.index();
+    let nodes = match claim.is_wide() {
+        true => index.domain(index.domain_of(pos, Level::Nvlink)).nodes.clone(),
+        false => pos.0..pos.0 + 1,
+    };
+    nodes.map(NodePos)
 }
 
 /// The required gangs of a job that have no pending placement.

@@ -259,6 +259,24 @@ fn an_exclusive_job_does_not_restart_beside_a_job_of_the_same_plan() {
 }
 
 #[test]
+fn an_exclusive_job_does_not_restart_in_a_domain_that_the_same_plan_uses() {
+    let mut world = cluster("block b: n[1-4] x4\nnvlink r1: n[1-2]\nnvlink r2: n[3-4]", 16);
+    let (older, mut alone) = (world.start(run(1)), run(1));
+    alone.shape.nodes.exclusive = Some(Level::Nvlink);
+    let alone = world.start(alone);
+    let is_in_first = ["n1", "n2"].map(|name| world.node(name)).contains(&world.nodes_of(older)[0]);
+    world.exit(alone, 0, 1);
+    world.exit(older, 0, 1);
+    for name in if is_in_first { ["n1", "n2"] } else { ["n3", "n4"] } {
+        world.drain(world.node(name));
+    }
+    world.wait(EVIDENCE_MS);
+    world.run();
+    let restarts = [older, alone].map(|job| world.job(job).attempt - 1);
+    assert_eq!(restarts.iter().sum::<u32>(), 1, "{restarts:?}");
+}
+
+#[test]
 fn a_worker_that_is_stopped_before_it_starts_is_not_the_cause() {
     let mut world = cluster("block b: n[1-2] x4", 8);
     let job = world.submit(run(2));
