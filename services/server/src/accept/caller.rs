@@ -32,10 +32,11 @@ use crate::{
 const FIRST_REQUEST: Duration = Duration::from_secs(10);
 /// How long a stranger may stay connected. It can only ask whether the replica is healthy.
 const VISIT: Duration = Duration::from_secs(60);
-/// How often each connection is checked. A revoked certificate works for that much longer.
+/// How often each connection is checked.
 const LOOK: Duration = Duration::from_secs(2);
-/// After a revocation, how long the console has to send its last event before the connection is closed.
-const LAST_EVENT: Duration = Duration::from_secs(1);
+/// After a revocation, how long the connection stays open for the console's last event, and for the answer to a request
+/// that has revoked its own token. New requests are refused at once.
+const LAST_ANSWER: Duration = Duration::from_secs(1);
 
 /// The other end of a connection.
 #[derive(Clone, Debug)]
@@ -126,13 +127,10 @@ impl Tracked {
         } else if self.caller.certificate.as_ref().is_some_and(|own| now_s > own.expires_s) {
             self.closer.close("its certificate has expired");
         } else if !known.proofs.iter().all(|(proof, _)| proof.holds(view)) {
-            let has_console = known.revocation.send(Revocation).is_ok();
-            if !has_console {
-                return self.closer.close(REVOKED);
-            }
+            known.revocation.send_replace(Revocation);
             let closer = self.closer.clone();
             tokio::spawn(async move {
-                sleep(LAST_EVENT).await;
+                sleep(LAST_ANSWER).await;
                 closer.close(REVOKED);
             });
         }
@@ -196,12 +194,13 @@ mod tests {
         revocation.changed().await.unwrap();
         let notified = Instant::now();
         assert_eq!(closed.await.unwrap().0, "its certificate or token was revoked");
-        assert_eq!(notified.elapsed(), LAST_EVENT);
+        assert_eq!(notified.elapsed(), LAST_ANSWER);
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_revocation_closes_other_connections_at_the_next_check() {
-        assert_eq!(closed(revoked()).await, ("its certificate or token was revoked", LOOK));
+    async fn a_logout_just_before_a_check_has_time_for_its_answer() {
+        let why = "its certificate or token was revoked";
+        assert_eq!(closed(revoked()).await, (why, LOOK + LAST_ANSWER));
     }
 
     #[tokio::test(start_paused = true)]
