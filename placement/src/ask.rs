@@ -257,6 +257,11 @@ impl Ask {
     pub(crate) fn with(self, workers: u32) -> Ask {
         Ask { workers, least: workers, ..self }
     }
+
+    /// The same request with at most this number of workers, which must not be below its minimum.
+    pub(crate) fn at_most(self, workers: u32) -> Ask {
+        Ask { workers, ..self }
+    }
 }
 
 /// A gang that is to be placed.

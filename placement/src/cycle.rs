@@ -35,9 +35,13 @@ use rowen_state::{
 use rowen_topology::NodePos;
 
 pub(crate) use self::verdict::{Placed, Verdict};
-use self::{decisions::Decisions, verdict::GuaranteePhase};
+use self::{
+    decisions::Decisions,
+    verdict::{GuaranteePhase, Step},
+};
 use crate::{
     ask::{Ask, Candidate},
+    book::Right,
     capacity::counts::Pool,
     fit,
     grant::{COMMIT_MS, Grants, NEVER, Placement},
@@ -213,29 +217,43 @@ impl<'a> Cycle<'a> {
         if let Some(verdict) = self.guarantees.verdicts.remove(&candidate.id) {
             return verdict;
         }
-        if let Some(why) = obstacle(&self.ledger.queues, candidate) {
+        if let Some(why) = obstacle(&self.ledger.book, candidate) {
             return Verdict::wait(why);
         }
         if candidate.ask.claim.gpus == 0 {
             return self.place_cpu_job(candidate);
         }
-        self.on_allowed_models(candidate, |cycle, candidate| {
-            cycle.place_within_power(candidate).unwrap_or_else(|why| {
-                Verdict::Wait(Wait { start: cycle.reserve_start(candidate, &why), why })
+        self.on_allowed_models(candidate, |cycle, allowed| {
+            cycle.place_on_some_model(candidate, allowed).unwrap_or_else(|why| {
+                Verdict::Wait(Wait { start: cycle.reserve_start(allowed, &why), why })
             })
         })
     }
 
-    /// Runs the passes for one job, from the least to the most disruptive, until one succeeds. An error means that
-    /// nothing was granted to the job or set aside for it.
+    /// Places a job on the GPU models that it is `allowed`, or else by preempting gangs that use the limits of the others.
+    fn place_on_some_model(
+        &mut self,
+        job: &Candidate<'_>,
+        allowed: &Candidate<'_>,
+    ) -> Result<Verdict, Why> {
+        self.place_within_power(allowed).or_else(|why| {
+            let is_at_limit = !std::ptr::eq(job.spec, allowed.spec)
+                && matches!(self.ledger.book.admit_job(job), Err(Why::OverLimit { .. }));
+            is_at_limit.then(|| self.place_within_power(job).ok()).flatten().ok_or(why)
+        })
+    }
+
+    /// Places a job, or sets resources aside for it. An error means that neither happened.
     fn place(&mut self, candidate: &Candidate<'_>) -> Result<Verdict, Why> {
-        if let Some(why) = self.ledger.queues.lacks_slot(candidate.id, candidate.spec) {
-            return Err(request::never(&mut self.trial.draft, candidate).unwrap_or(why));
-        }
+        self.transact(candidate, |cycle| cycle.run_passes(candidate))
+    }
+
+    /// Runs the passes for one job, from the least to the most disruptive, until one succeeds.
+    fn run_passes(&mut self, candidate: &Candidate<'_>) -> Result<Step<'a>, Why> {
         if candidate.spec.is_replica()
             && let Some(verdict) = self.promote_surplus(candidate)
         {
-            return Ok(verdict);
+            return Ok(Step::Decided(verdict));
         }
         let (ask, is_one_gang) = (&candidate.ask, candidate.is_one_gang());
         if !is_one_gang {
@@ -243,12 +261,12 @@ impl<'a> Cycle<'a> {
         }
 
         // 1. Use a guaranteed shape of the job's queue.
-        if let Some(verdict) = self.place_in_shape(candidate) {
-            return Ok(verdict);
+        if let Some(found) = self.in_shape(candidate) {
+            return Ok(Step::Start(found));
         }
 
-        // 2. Enforce the queue's limits. At its limit, a job can only replace other gangs of the queue.
-        if let Some(why) = self.ledger.queues.refuse(candidate.spec, candidate.least_gpus()) {
+        // 2. Ask the book. At a queue's limit, a job can start only by preempting gangs that use that limit.
+        if let Err(why) = self.ledger.book.admit_job(candidate) {
             if let Some(why) = request::never(&mut self.trial.draft, candidate) {
                 return Err(why);
             }
@@ -262,8 +280,11 @@ impl<'a> Cycle<'a> {
         }
         let (ledger, draft, cells) =
             (&self.ledger, &mut self.trial.draft, &mut self.searches.cells);
-        if let Some(why) = cells::confinement(ledger, draft, cells, candidate) {
-            return Ok(self.promote(candidate).unwrap_or(Verdict::wait(why)));
+        // A job that restarts already has its part of the limit that the shapes need.
+        if let Some(why) = cells::confinement(ledger, draft, cells, candidate)
+            && ledger.book.right_of(&ledger.book.least(candidate)) != Right::Own
+        {
+            return Ok(Step::Decided(self.promote(candidate).unwrap_or(Verdict::wait(why))));
         }
 
         // Passes that ignore the gang's time limit and queue cannot succeed if they failed for an equal request.
@@ -276,30 +297,30 @@ impl<'a> Cycle<'a> {
         if candidate.spec.is_replica()
             && let Some(verdict) = self.promote(candidate)
         {
-            return Ok(verdict);
+            return Ok(Step::Decided(verdict));
         }
 
         // 3. Avoid nodes on which the job has failed, suspect nodes, and the nodes of future leases.
         if is_untried && let Some(found) = self.elsewhere(&largest) {
-            return Ok(self.commit(candidate, found.into()));
+            return Ok(Step::Start(found.into()));
         }
 
         // 4. Use free resources, or preempt fillers.
         if let Some(found) = self.beside_gangs(candidate, is_untried.then_some(&largest)) {
-            return Ok(self.commit(candidate, found));
+            return Ok(Step::Start(found));
         }
 
         // 5. Start with fewer workers on free GPUs, if the job allows that.
         if is_untried && ask.least < largest.ask.workers {
             let fewer = self.largest_request(candidate, Pool::Free);
             if let Some(found) = allocate::allocate(&mut self.trial.draft, &fewer) {
-                return Ok(self.commit(candidate, found.into()));
+                return Ok(Step::Start(found.into()));
             }
         }
 
         // 6. Earmark resources that are already being released.
         if is_untried && let Some(why) = self.earmark(candidate) {
-            return Ok(Verdict::wait(why));
+            return Ok(Step::Decided(Verdict::wait(why)));
         }
 
         // 7. Move running gangs that have opted in.
@@ -308,14 +329,14 @@ impl<'a> Cycle<'a> {
         if is_untried
             && let Some(found) = consolidate::consolidate(ledger, trial, searches, candidate)
         {
-            return Ok(self.commit(candidate, found));
+            return Ok(Step::Start(found));
         }
 
         // 8. Preempt other gangs.
         let why = failed
             .unwrap_or_else(|| request::why_not(&self.ledger, &mut self.trial.draft, candidate));
-        if let Some(verdict) = self.reclaim(candidate, &why) {
-            return Ok(verdict);
+        if let Some(step) = self.reclaim(candidate, &why) {
+            return Ok(step);
         }
         if !is_one_gang {
             self.searches.has_waiting_roles |= !reason::is_never(&why);
@@ -361,47 +382,38 @@ impl<'a> Cycle<'a> {
         found.map(Proposal::from)
     }
 
-    /// Runs `step` for the gang, restricted to the GPU models that its queue's limits allow.
+    /// Runs `step` for the gang, restricted to the GPU models that its queue's limits allow. What the gang keeps of those
+    /// limits is available to it.
     fn on_allowed_models<T>(
         &mut self,
         candidate: &Candidate<'_>,
         step: impl FnOnce(&mut Self, &Candidate<'_>) -> T,
     ) -> T {
-        let (queues, spec, gpus) = (&self.ledger.queues, candidate.spec, candidate.least_gpus());
-        let guaranteed =
-            self.guarantees.is_active.then(|| queues.on_guaranteed_model(spec, gpus)).flatten();
-        if let Some(spec) = guaranteed.or_else(|| queues.without_full_models(spec, gpus)) {
-            let ask = self.trial.draft.ask(&spec, candidate.ask.waits);
-            // If the other models can never hold the gang, it waits for the limit.
-            let narrowed = Candidate { spec: &spec, ask, ..*candidate };
-            if request::never(&mut self.trial.draft, &narrowed).is_none() {
-                return step(self, &narrowed);
+        self.with_keep_of(candidate.id, |cycle| {
+            let (book, demand) = (&cycle.ledger.book, cycle.ledger.book.least(candidate));
+            let guaranteed = cycle.guarantees.is_active.then(|| book.on_guaranteed_model(&demand));
+            if let Some(spec) = guaranteed.flatten().or_else(|| book.without_full_models(&demand)) {
+                let ask = cycle.trial.draft.ask(&spec, candidate.ask.waits);
+                // If the other models can never hold the gang, it waits for the limit.
+                let narrowed = Candidate { spec: &spec, ask, ..*candidate };
+                if request::never(&mut cycle.trial.draft, &narrowed).is_none() {
+                    return step(cycle, &narrowed);
+                }
             }
-        }
-        step(self, candidate)
+            step(cycle, candidate)
+        })
     }
 
-    /// The gang's request, reduced to the available capacity and its queue's limit.
+    /// The gang's request, reduced to the available capacity and to what the book admits.
     fn largest_request(&mut self, candidate: &Candidate<'_>, pool: Pool) -> Ask {
-        let largest = fit::largest_request(&mut self.trial.draft, &candidate.ask, pool);
-        let (queues, Candidate { id, spec, ask, .. }) = (&self.ledger.queues, *candidate);
-        if queues.refuse(spec, largest.gpus()).is_some() {
-            return ask.with(ask.least); // The limit was checked for this size.
+        let (draft, ask) = (&mut self.trial.draft, candidate.ask);
+        let largest = fit::largest_request(draft, &ask, pool);
+        if largest.workers <= ask.least {
+            return largest; // The smallest size has been admitted.
         }
-        // An elastic gang gets as many workers as its budgets allow.
-        let is_affordable = |workers: &u32| {
-            queues.allowances.obstacle(id, spec, ask.with(*workers).gpus()).is_none()
-        };
-        let mut sizes = (ask.least + 1..=largest.workers).rev();
-        match largest.workers <= ask.least || is_affordable(&largest.workers) {
-            true => largest,
-            false => {
-                let size = sizes.find(|size| {
-                    spec.shape.admits_size(spec.workers, *size) && is_affordable(size)
-                });
-                let fewer = ask.with(size.unwrap_or(ask.least));
-                fit::largest_request(&mut self.trial.draft, &fewer, pool)
-            }
+        match self.ledger.book.most_workers(candidate, largest.workers, None).unwrap_or(ask.least) {
+            workers if workers == largest.workers => largest,
+            workers => fit::largest_request(draft, &ask.at_most(workers), pool),
         }
     }
 
@@ -437,29 +449,21 @@ impl<'a> Cycle<'a> {
     }
 
     /// Tries to preempt other gangs for a gang that would otherwise wait for the reason `why`.
-    fn reclaim(&mut self, candidate: &Candidate<'_>, why: &Why) -> Option<Verdict> {
+    fn reclaim(&mut self, candidate: &Candidate<'_>, why: &Why) -> Option<Step<'a>> {
         let (ledger, trial) = (&self.ledger, &mut self.trial);
-        Some(match reclaim::reclaim(ledger, trial, &mut self.searches.reclaim, candidate)? {
-            Found::Place(placement) => self.commit(candidate, placement.into()),
-            // Nothing is set aside for a buyer, who pays only while the job runs.
-            _ if Commerce::yields_to_training(self.ledger.view, candidate.spec) => return None,
-            Found::QueueWaits => {
-                self.ledger.queues.give_when_released(candidate.spec, candidate.least_gpus());
-                self.ledger.queues.reserve(
-                    candidate.id,
-                    candidate.spec,
-                    0,
-                    self.ledger.view.now_ms(),
-                );
-                self.ledger.queues.allowances.reserve(
-                    candidate.id,
-                    candidate.spec,
-                    candidate.least_gpus(),
-                );
-                self.kept_for.insert(candidate.id, Grants::default());
-                Verdict::wait(why.clone())
-            }
-            Found::Later(booking) => self.reserve_after_minimum_run(candidate, booking, why),
-        })
+        let verdict =
+            match reclaim::reclaim(ledger, trial, &mut self.searches.reclaim, candidate, why)? {
+                Found::Place(placement) => return Some(Step::Start(placement.into())),
+                // Nothing is set aside for a buyer, who pays only while the job runs.
+                _ if Commerce::yields_to_training(self.ledger.view, candidate.spec) => return None,
+                Found::QueueWaits => {
+                    let demand = self.ledger.book.least(candidate);
+                    self.ledger.book.keep_until_released(&demand);
+                    self.kept_for.insert(candidate.id, Grants::default());
+                    Verdict::wait(why.clone())
+                }
+                Found::Later(booking) => self.reserve_after_minimum_run(candidate, booking, why),
+            };
+        Some(Step::Decided(verdict))
     }
 }

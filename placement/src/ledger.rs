@@ -17,11 +17,11 @@ use rowen_topology::NodePos;
 
 use crate::{
     ask::Candidate,
+    book::Book,
     capacity::{open::OpenNodes, overlay::Overlay},
     cpu_rooms::CpuRooms,
     grant::Given,
     panics::Panics,
-    queues::Queues,
     remaining::Remaining,
     timeline::periods::Booking,
 };
@@ -29,7 +29,7 @@ use crate::{
 /// The resources that a planning cycle has granted so far.
 pub(crate) struct Ledger<'a> {
     pub(crate) view: &'a Cluster,
-    pub(crate) queues: Queues<'a>,
+    pub(crate) book: Book<'a>,
     pub(crate) remaining: Remaining<'a>,
     /// Every start, pending placement, earmark and spare node, in order.
     pub(crate) given: Vec<Given>,
@@ -50,7 +50,7 @@ impl<'a> Ledger<'a> {
     pub(crate) fn new(view: &'a Cluster) -> Self {
         Ledger {
             view,
-            queues: Queues::new(view),
+            book: Book::new(view),
             remaining: Remaining::new(view),
             given: Vec::new(),
             evicted: EvictedGangs::default(),

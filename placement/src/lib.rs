@@ -16,7 +16,7 @@
 //! | [`fit`], [`reason`] | Where a gang fits, or why it does not |
 //! | [`replicas`], [`cpu_rooms`] | The gangs of a job with roles, and the capacity for workers without GPUs |
 //! | [`timeline`] | The times at which resources become free |
-//! | [`queues`], [`remaining`] | Scheduling order |
+//! | [`book`], [`remaining`] | The usage of limits, guarantees and budgets, and the scheduling order |
 //! | [`ledger`], [`lifted`], [`reuse`], [`trial`] | The inputs and outputs of a pass |
 //! | [`passes`] | Placement strategies, one per pass |
 //! | [`cycle`] | Running the passes in order, and the only place that records their results |
@@ -71,6 +71,7 @@
 mod answers;
 mod ask;
 mod basis;
+mod book;
 mod capacity;
 mod cpu_rooms;
 mod cycle;
@@ -85,7 +86,6 @@ mod passes;
 mod plan;
 mod planner;
 mod power;
-mod queues;
 mod reason;
 mod recall;
 mod remaining;

@@ -35,7 +35,10 @@ pub fn plan_new(view: &Cluster, previous: &Waiting) -> (Plan, Waiting) {
         return (plan, Waiting { searches: waiting.searches + next.searches, ..next });
     }
     let is_new = |job| considered.is_none_or(|considered| !considered.contains(job));
-    if let Some(decisions) = recall(view, &waiting, &decisions, is_new) {
+    // A recall replaces all other decisions, and could give away what a restart has kept. It follows in the next plan.
+    let defers_recall = !view.commerce().leases().is_empty() && restarts(view, &decisions);
+    let kept_for = kept_for.filter(|_| !defers_recall);
+    if !defers_recall && let Some(decisions) = recall(view, &waiting, &decisions, is_new) {
         return (Plan { based_on: view.applied(), decisions }, waiting);
     }
     for buyer in view.commerce().waiting_buyers() {
@@ -51,6 +54,15 @@ pub fn plan_new(view: &Cluster, previous: &Waiting) -> (Plan, Waiting) {
     waiting.considered =
         kept_for.and_then(|kept_for| Considered::after(view, &plan, kept_for)).map(Arc::new);
     (plan, waiting)
+}
+
+/// Whether an interrupted job gets its next attempt.
+fn restarts(view: &Cluster, decisions: &[Decision]) -> bool {
+    decisions.iter().any(|decision| match decision {
+        Decision::Start { job, .. } => view.jobs().get(*job).is_some_and(|job| job.keeps_gpus()),
+        Decision::Swap { .. } => true,
+        _ => false,
+    })
 }
 
 /// Whether a gang evicts an instance of a filler that has a minimum. Its successor has to start in the same plan, or the instance

@@ -11,12 +11,13 @@ use rowen_state::{
         AllocationId, JobId,
         reasons::{DomainOf, Obstacle, Why},
     },
-    scheduler::nodes::Owner,
+    scheduler::{limits::Allowance, nodes::Owner},
 };
 use rowen_topology::{DomainId, FlatIndex, Level, NodePos};
 
 use crate::{
     ask::{Ask, Candidate, Claim, Model},
+    book::{Book, Right},
     capacity::{
         counts::{self, Pool},
         draft::Draft,
@@ -24,14 +25,14 @@ use crate::{
         overlay::Overlay,
     },
     fit::Holding,
-    queues::Queues,
 };
 
 /// Why a job may not start, regardless of the available resources.
-pub(crate) fn obstacle(queues: &Queues<'_>, candidate: &Candidate<'_>) -> Option<Why> {
-    let Candidate { id, spec, .. } = *candidate;
-    delay(queues.view, candidate)
-        .or_else(|| queues.allowances.obstacle(id, spec, candidate.least_gpus()))
+pub(crate) fn obstacle(book: &Book<'_>, candidate: &Candidate<'_>) -> Option<Why> {
+    let has_allowances = Allowance::apply_in(book.view);
+    let ineligible =
+        || has_allowances.then(|| book.admit(&book.least(candidate), Right::Eligible).err())?;
+    delay(book.view, candidate).or_else(ineligible)
 }
 
 /// Why a job may not start yet, regardless of resources and limits.

@@ -5,12 +5,13 @@
 use rowen_state::{
     Cluster,
     commerce::{Commerce, market::LeasePhase},
-    model::{AllocationId, JobId, LeaseId, NodeId},
+    model::{AllocationId, JobId, LeaseId, NodeId, Place},
     scheduler::plans::Decision,
 };
 
 use crate::{
     cycle::{Cycle, Placed, Verdict},
+    grant::Placement,
     waiting::Waiting,
 };
 
@@ -73,13 +74,25 @@ pub(crate) fn recall(
     let mut nodes: Vec<NodeId> = shrinking.flat_map(|lease| &lease.nodes).copied().collect();
     nodes.sort_by_key(|id| view.nodes().get(*id).is_some_and(|node| !node.owners().is_empty()));
     fewest(nodes.len(), &mut found, |count| place(leases, &nodes[count..]));
-    Some(plan_for(job, &found))
+    Some(plan_for(view, job, &found))
 }
 
-/// The recall, after any moves of other jobs that the gang also needs.
-fn plan_for(job: JobId, placed: &Placed) -> Vec<Decision> {
-    let (places, victims) = (placed.placement.places.clone(), placed.placement.victims.clone());
-    placed.before.iter().cloned().chain([Decision::Recall { job, places, victims }]).collect()
+/// The gang's pending placement, after any moves of other jobs that it also needs. Either can be on leased nodes.
+fn plan_for(view: &Cluster, job: JobId, placed: &Placed) -> Vec<Decision> {
+    let Placement { places, victims, why, .. } = &placed.placement;
+    let (places, victims) = (places.clone(), victims.clone());
+    let moves_onto_lease = placed.before.iter().any(|one| {
+        matches!(one, Decision::Move { places, .. } if places.iter().any(|place| is_leased(view, place)))
+    });
+    let last = match moves_onto_lease && !places.iter().any(|place| is_leased(view, place)) {
+        true => Decision::Hold { job, places, victims, why: why.clone() },
+        false => Decision::Recall { job, places, victims },
+    };
+    placed.before.iter().cloned().chain([last]).collect()
+}
+
+fn is_leased(view: &Cluster, place: &Place) -> bool {
+    view.nodes().get(place.node).is_some_and(|node| node.sold.is_some())
 }
 
 /// Bisects for the smallest count at which `place` succeeds. `found` is the placement for `most`, and is updated.
@@ -110,7 +123,7 @@ fn first(
             && wanted(job.id)
             && (!evicts_gangs(&then, &placed.placement.victims) || may_preempt(job.id))
             // This plan replaces all other decisions, so it would stop all planning if apply kept rejecting it.
-            && view.accepts(&plan_for(job.id, &placed))
+            && view.accepts(&plan_for(view, job.id, &placed))
         {
             found = Some((job.id, placed));
         }

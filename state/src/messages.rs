@@ -313,6 +313,13 @@ impl<'a> Words<'a> {
             Note::Confirmed => {
                 return say!("confirmed", "no longer provisional: no earlier job needs its GPUs");
             }
+            Note::Shortened { limit_ms } => {
+                return say!(
+                    "shortened",
+                    "the time limit of this attempt is {limit_s} s, because its budget covers no more",
+                    limit_s = *limit_ms / 1_000
+                );
+            }
             Note::IdleGpus(node) => {
                 let node = self.node(*node);
                 return say!("idle_gpus", "GPUs on {node} have been idle for an hour", node);

@@ -368,7 +368,7 @@ impl<'a> Record<'a> {
 
     /// The actual end, or else the end of the time limit. 0 if both are unknown.
     pub(crate) fn expected_end_ms(&self) -> u64 {
-        match (self.end_ms(), self.expected_start_ms(), self.spec.time_limit_ms) {
+        match (self.end_ms(), self.expected_start_ms(), self.limit_ms()) {
             (0, start_ms @ 1.., limit_ms @ 1..) => start_ms + limit_ms,
             (end_ms, ..) => end_ms,
         }
@@ -381,8 +381,13 @@ impl<'a> Record<'a> {
             .map_or(0, |start_ms| (end_ms / 1_000).saturating_sub(start_ms / 1_000))
     }
 
+    /// The time limit of the latest attempt, or 0 if there is none.
+    fn limit_ms(&self) -> u64 {
+        Some(self.job.attempt_limit_ms).filter(|ms| *ms > 0).unwrap_or(self.spec.time_limit_ms)
+    }
+
     pub(crate) fn limit_s(&self) -> Option<u64> {
-        Some(self.spec.time_limit_ms.div_ceil(1_000)).filter(|seconds| *seconds > 0)
+        Some(self.limit_ms().div_ceil(1_000)).filter(|seconds| *seconds > 0)
     }
 
     pub(crate) fn restarts(&self) -> u32 {

@@ -58,6 +58,10 @@ pub struct JobView {
     /// A warning for each cached file of which the job uses an older copy. Omitted if there are none.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub cache_warnings: Vec<String>,
+    /// The time limit of the latest attempt, if a budget has shortened it. Omitted otherwise.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schemars(with = "u64")]
+    pub attempt_limit_ms: Option<u64>,
     /// The tolerance of the current attempt, after the cluster's default and the queue's limit. Omitted if there is none.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(with = "u64")]
@@ -125,6 +129,19 @@ pub struct JobView {
 }
 
 impl JobView {
+    /// The time limit as text, with that of a shortened attempt. Empty if there is none.
+    pub fn time_limit_text(&self) -> String {
+        let text = crate::job_spec::duration_text;
+        match (self.spec.time_limit_ms, self.attempt_limit_ms) {
+            (Some(all_ms), Some(own_ms)) => format!(
+                "{} in this attempt, because its budget does not cover {}",
+                text(own_ms - own_ms % 1_000),
+                text(all_ms)
+            ),
+            (all_ms, _) => all_ms.map(text).unwrap_or_default(),
+        }
+    }
+
     /// Converts the protocol message.
     pub fn new(job: &Job) -> JobView {
         let spec = JobSpecView::new(job.spec.as_ref().unwrap_or(&JobSpec::default()));
@@ -150,6 +167,7 @@ impl JobView {
             nodes: job.tasks.iter().map(|task| task.node.clone()).collect(),
             spare_nodes: job.spare_nodes.clone(),
             cache_warnings: job.cache_warnings.clone(),
+            attempt_limit_ms: crate::some(job.attempt_limit_ms),
             tolerance_ms: crate::some(job.tolerance_ms),
             tasks: job.tasks.iter().map(TaskView::new).collect(),
             user: some_text(&job.user),

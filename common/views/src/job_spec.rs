@@ -573,7 +573,7 @@ pub struct LabelView {
 }
 
 /// A duration in the syntax of job files, for example `1h30m`.
-fn duration_text(mut ms: u64) -> String {
+pub(crate) fn duration_text(mut ms: u64) -> String {
     let mut text = String::new();
     for (unit, size) in
         [("d", 86_400_000), ("h", 3_600_000), ("m", 60_000), ("s", 1_000), ("ms", 1)]

@@ -17,12 +17,12 @@ use rowen_topology::{DomainId, Level};
 use crate::{
     ask::{Ask, Candidate},
     basis::Basis,
+    book::{Book, order::Order},
     capacity::{counts::Pool, domains::domains, draft::Draft, overlay::waits_until_ms},
     cycle::{Cycle, Verdict},
     fit::{self, Holding},
     panics::skipped_wait,
     passes::{backfill, request},
-    queues::{Queues, order::Order},
     reason,
     remaining::Remaining,
 };
@@ -143,7 +143,8 @@ fn queued(basis: &Basis<'_>, job: &Job, base: Explanation) -> Explanation {
     let base = Explanation { levels, queue_position: position, ..base };
     let estimate = backfill::estimate(&cycle.ledger, &mut cycle.trial, &candidate);
     let before = cycle.trial.draft.checkpoint();
-    let queues = cycle.ledger.queues.clone();
+    let mut book = cycle.ledger.book.clone();
+    book.lift(job.id);
     match cycle.consider(&candidate) {
         Verdict::Placed(found) => Explanation {
             summary: Summary::GoesNext(placement_reason(basis, job.id)),
@@ -174,7 +175,7 @@ fn queued(basis: &Basis<'_>, job: &Job, base: Explanation) -> Explanation {
             }
             // The alternatives below are those of a single gang.
             if job.members.is_some() {
-                let is_refused = queues.refuse(&job.spec, job.spec.gpus()).is_some();
+                let is_refused = book.admit_job(&candidate).is_err();
                 let draft = &mut cycle.trial.draft;
                 let constraint = match binding_constraint(draft, &ask) {
                     _ if request::never(draft, &candidate).is_some() => Some(Constraint::Fabric),
@@ -192,11 +193,11 @@ fn queued(basis: &Basis<'_>, job: &Job, base: Explanation) -> Explanation {
                 };
             }
             let wait_end_ms = wait_end_ms(&mut cycle.trial.draft, job, &ask);
-            cycle.ledger.queues = queues; // Neither is its own reservation under a limit.
-            let (spec, gpus) = (&job.spec, ask.with(ask.least).gpus());
-            let narrowed = cycle.ledger.queues.without_full_models(spec, gpus);
-            let refused =
-                cycle.ledger.queues.refuse(narrowed.as_ref().unwrap_or(spec), gpus).is_some();
+            cycle.ledger.book = book; // Neither is its own reservation under a limit.
+            let book = &cycle.ledger.book;
+            let narrowed = book.without_full_models(&book.least(&candidate));
+            let spec = narrowed.as_ref().unwrap_or(&job.spec);
+            let refused = book.admit_job(&Candidate { spec, ..candidate }).is_err();
             // The estimate considers only nodes, whereas a backfill reservation also considers limits and leases.
             let estimate = planned.or(estimate.filter(|_| !refused));
             // This must precede `changes`, which modifies the draft.
@@ -232,9 +233,8 @@ fn placement_reason(basis: &Basis<'_>, wanted: JobId) -> Option<Why> {
 
 /// The job's position in the scheduling order at the start of a cycle. The first job has position 1.
 fn position(view: &Cluster, job: &Job) -> u32 {
-    let (mut order, queues) =
-        (Order::new(view, &Remaining::new(view), |_| true), Queues::new(view));
-    let jobs = std::iter::from_fn(|| order.next(&queues));
+    let (mut order, book) = (Order::new(view, &Remaining::new(view), |_| true), Book::new(view));
+    let jobs = std::iter::from_fn(|| order.next(&book));
     jobs.take_while(|other| other.id != job.id).count() as u32 + 1
 }
 
@@ -315,8 +315,9 @@ fn changes(
     let ask = &candidate.ask;
     // The queue's limits allow this many workers, regardless of the available GPUs.
     let (ledger, trial) = (&cycle.ledger, &mut cycle.trial);
-    let is_allowed =
-        |workers: &u32| ledger.queues.refuse(candidate.spec, ask.with(*workers).gpus()).is_none();
+    let is_allowed = |workers: &u32| {
+        ledger.book.admit_job(&Candidate { ask: ask.with(*workers), ..*candidate }).is_ok()
+    };
     let allowed = (1..=ask.least).rev().find(is_allowed).unwrap_or(0);
     let draft = &mut trial.draft;
     let pool = match reason::never(draft, ask).is_some() {

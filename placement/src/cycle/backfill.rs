@@ -34,18 +34,19 @@ impl Cycle<'_> {
     /// Makes a backfill reservation for a job that waits for the reason `why`, if it is one of its queue's first.
     pub(super) fn reserve_start(&mut self, candidate: &Candidate<'_>, why: &Why) -> Start {
         let (ledger, spec, gpus) = (&self.ledger, candidate.spec, candidate.least_gpus());
+        let demand = ledger.book.least(candidate);
         // A user who is at the limit gets one reservation, so that the user's other jobs do not use up the queue's.
         let waits_for_user = matches!(why, Why::OverUserLimit { .. } | Why::LimitReserved(_))
-            && ledger.queues.waits_for_user(spec, gpus);
+            && ledger.book.waits_for_user(&demand);
         if reason::is_never(why)
             || !backfill::may_reserve(ledger, candidate)
-            || (waits_for_user && ledger.queues.user_has_reservation(spec))
+            || (waits_for_user && ledger.book.user_has_reservation(&demand))
             || matches!(why, Why::AtLimit { excess, .. } if excess.is_final())
-            || ledger.queues.can_never_allow(spec, gpus)
+            || ledger.book.can_never_allow(&demand)
         {
             return Start::Unknown;
         }
-        let from_ms = ledger.queues.allowed_from_ms(candidate.id, spec, gpus);
+        let from_ms = ledger.book.allowed_from_ms(&demand);
         let planned = if gpus == 0 && spec.roles().is_none() {
             backfill::plan_cores(ledger, &mut self.trial, candidate)
         } else if from_ms < UNKNOWN {
@@ -61,11 +62,18 @@ impl Cycle<'_> {
         };
         let Some(planned) = planned else { return Start::Unknown };
         let start = planned.start;
+        let start_ms = match (&planned.reserved, start) {
+            (Reserved::Booking(booking, _), _) => booking.start_ms,
+            (_, Start::By(start)) => start.by_ms,
+            _ => UNKNOWN,
+        };
+        self.ledger.book.reserve(&demand, start_ms, start_ms);
         self.record_reservation(candidate, planned, !waits_for_user);
         start
     }
 
-    /// Reserves the GPUs of gangs that can be preempted once they have had their minimum run time.
+    /// Reserves the GPUs of gangs that can be preempted once they have had their minimum run time. Each cycle until then
+    /// must find the job within its limits and covered by its guarantee, so those are reserved from now on.
     pub(super) fn reserve_after_minimum_run(
         &mut self,
         candidate: &Candidate<'_>,
@@ -75,24 +83,21 @@ impl Cycle<'_> {
         let why = booking.after.take().map_or(why.clone(), Why::AwaitsMinimumRun);
         let start = backfill::expected_start(&self.ledger, &booking).map_or(Start::Kept, Start::By);
         let until_ms = End::of_new(candidate.spec, booking.start_ms).unwrap_or(NEVER);
+        let demand = self.ledger.book.least(candidate);
+        self.ledger.book.reserve(&demand, self.ledger.view.now_ms(), booking.start_ms);
+        self.ledger.book.reserve_guarantee(&demand);
         self.trial.update_timeline(&self.ledger);
         let planned = Planned { start, reserved: Reserved::Booking(booking, until_ms) };
         self.record_reservation(candidate, planned, true);
         Verdict::Wait(Wait { why, start })
     }
 
-    /// Records a job's backfill reservation. If `counts` is set, it counts against the number that its queue may have.
+    /// Records a job's backfill reservation on nodes. If `counts` is set, it counts against the number that its queue may have.
     fn record_reservation(&mut self, candidate: &Candidate<'_>, planned: Planned, counts: bool) {
         let Planned { start, reserved } = planned;
-        let Ledger { bookings, queues, .. } = &mut self.ledger;
-        let start_ms = match (&reserved, start) {
-            (Reserved::Booking(booking, _), _) => booking.start_ms,
-            (_, Start::By(start)) => start.by_ms,
-            _ => UNKNOWN,
-        };
-        queues.reserve(candidate.id, candidate.spec, candidate.least_gpus(), start_ms);
+        let Ledger { bookings, book, .. } = &mut self.ledger;
         if counts {
-            queues.serve(&candidate.spec.queue);
+            book.serve(&candidate.spec.queue);
             bookings.count(candidate, start);
         }
         bookings.planned += usize::from(!matches!(reserved, Reserved::Nothing));

@@ -5,8 +5,8 @@ use rowen_state::model::reasons::{Start, Wait, Why};
 use super::{Cycle, Verdict};
 use crate::{
     ask::Candidate,
+    book::order::Order,
     passes::{backfill, request},
-    queues::order::Order,
 };
 
 impl<'a> Cycle<'a> {
@@ -33,8 +33,8 @@ impl<'a> Cycle<'a> {
 
     /// Ends the phase of the gangs. Returns the queued jobs without GPUs.
     pub(super) fn begin_cpu_jobs(&mut self) -> Order<'a> {
-        self.ledger.queues.charge_running_cpu_jobs();
-        self.ledger.queues.forget_served();
+        self.ledger.book.charge_running_cpu_jobs();
+        self.ledger.book.forget_served();
         // From here on, each placement updates the capacity, which is cheaper than computing it for each job.
         self.ledger.cpu_rooms_mut(&self.trial.draft);
         Order::of(self.ledger.view, &self.ledger.remaining, self.ledger.view.cpu_queue())
@@ -43,7 +43,7 @@ impl<'a> Cycle<'a> {
     /// Like [`Cycle::place`], without the passes that concern only GPUs.
     pub(super) fn place_cpu_job(&mut self, job: &Candidate<'_>) -> Verdict {
         let (view, spec) = (self.ledger.view, job.spec);
-        if let Some(why) = self.ledger.queues.lacks_slot(job.id, spec) {
+        if let Err(why) = self.ledger.book.admit_job(job) {
             return Verdict::wait(why);
         }
         let flags =

@@ -7,8 +7,9 @@ use rowen_state::{commerce::Commerce, model::JobId, scheduler::jobs::Job};
 use super::{Cycle, Selector, Verdict, obstacle};
 use crate::{
     ask::Candidate,
+    book::order::Order,
     passes::{cells, request},
-    queues::order::Order,
+    trial::Proposal,
     waiting::MAX_DECISIONS,
 };
 
@@ -34,13 +35,12 @@ impl<'a> Cycle<'a> {
     }
 
     /// Tries the guaranteed shapes of a job's queue. Their searches do not see the grants of the other passes.
-    pub(super) fn place_in_shape(&mut self, job: &Candidate<'_>) -> Option<Verdict> {
+    pub(super) fn in_shape(&mut self, job: &Candidate<'_>) -> Option<Proposal<'a>> {
         self.ledger.view.has_cells().then_some(())?;
         if !job.is_one_gang() {
             self.close_granted_cells();
         }
-        let found = cells::place(&self.ledger, &mut self.trial, &mut self.searches.cells, job)?;
-        Some(self.commit(job, found))
+        cells::place(&self.ledger, &mut self.trial, &mut self.searches.cells, job)
     }
 
     /// Places every gang that fits in a guaranteed shape of its queue, before any other gang is placed.
@@ -50,29 +50,30 @@ impl<'a> Cycle<'a> {
         }
         self.close_granted_cells();
         let mut order = Order::new(self.ledger.view, &self.ledger.remaining, |_| true);
-        while let Some(job) = order.next(&self.ledger.queues) {
+        while let Some(job) = order.next(&self.ledger.book) {
             if self.guarantees.verdicts.contains_key(&job.id) || self.watts.restricts(&job.spec) {
                 continue;
             }
-            self.for_job(job, |cycle| cycle.place_or_keep_shape(job));
+            self.for_job(job, |cycle| {
+                cycle.with_keep_of(job.id, |cycle| cycle.place_or_keep_shape(job))
+            });
         }
     }
 
     fn place_or_keep_shape(&mut self, job: &'a Job) {
         let candidate = self.trial.draft.candidate(job);
-        if obstacle(&self.ledger.queues, &candidate).is_some() {
+        if obstacle(&self.ledger.book, &candidate).is_some() {
             return;
         }
-        let has_slot = self.ledger.queues.lacks_slot(job.id, &job.spec).is_none();
         let place = |cycle: &mut Self, job: &Candidate<'_>| {
-            let cells = has_slot.then_some(&mut cycle.searches.cells)?;
-            let found = cells::place(&cycle.ledger, &mut cycle.trial, cells, job)?;
-            Some(cycle.commit(job, found))
+            cycle.start_with(job, |cycle| {
+                cells::place(&cycle.ledger, &mut cycle.trial, &mut cycle.searches.cells, job)
+            })
         };
         // A later pass would try the other models too, but without seeing what has been granted in the shape since.
         let verdict = place(self, &candidate).or_else(|| {
             let spec =
-                &self.ledger.queues.without_full_models(&job.spec, candidate.least_gpus())?;
+                &self.ledger.book.without_full_models(&self.ledger.book.least(&candidate))?;
             let ask = self.trial.draft.ask(spec, candidate.ask.waits);
             place(self, &Candidate { spec, ask, ..candidate })
         });
@@ -98,7 +99,7 @@ impl<'a> Cycle<'a> {
         }
         let mut order = self.order();
         while let Some(job) =
-            order.next(&self.ledger.queues).filter(|_| self.guarantees.order.len() < MAX_DECISIONS)
+            order.next(&self.ledger.book).filter(|_| self.guarantees.order.len() < MAX_DECISIONS)
         {
             if is_behind(&self.ledger.remaining, job) {
                 order.skip_queue();
@@ -121,7 +122,7 @@ impl<'a> Cycle<'a> {
     fn honor_guarantee(&mut self, job: &'a Job) -> bool {
         let candidate = self.trial.draft.candidate(job);
         if self.guarantees.verdicts.contains_key(&job.id)
-            || obstacle(&self.ledger.queues, &candidate).is_some()
+            || obstacle(&self.ledger.book, &candidate).is_some()
         {
             return true;
         }
@@ -134,22 +135,22 @@ impl<'a> Cycle<'a> {
     }
 
     pub(super) fn may_honor_guarantees(&self) -> bool {
-        self.ledger.queues.any_is_owed()
+        self.ledger.book.any_is_owed()
             && !self.searches.cells.preempts_gangs()
             && !self.decisions.releases_nodes
     }
 
     /// Tries a gang if a guarantee covers it. Returns `None` if nothing was granted to it or set aside for it.
     pub(super) fn by_guarantee(&mut self, candidate: &Candidate<'_>) -> Option<Verdict> {
-        self.on_allowed_models(candidate, |cycle, candidate| {
-            let guarantees = cycle.ledger.queues.guarantees(candidate.spec, candidate.least_gpus());
-            if guarantees.is_empty() { None } else { cycle.place_within_power(candidate).ok() }
+        self.on_allowed_models(candidate, |cycle, allowed| {
+            cycle.ledger.book.guarantees(&cycle.ledger.book.least(allowed)).first()?;
+            cycle.place_on_some_model(candidate, allowed).ok()
         })
     }
 
     /// Whether a gang is too large for the cluster or for a limit, so that it does not count as its queue's first job.
     fn can_never_start(&mut self, candidate: &Candidate<'_>) -> bool {
-        self.ledger.queues.can_never_allow(candidate.spec, candidate.least_gpus())
+        self.ledger.book.can_never_allow(&self.ledger.book.least(candidate))
             || request::never(&mut self.trial.draft, candidate).is_some()
     }
 

@@ -51,9 +51,7 @@ impl Cycle<'_> {
 
         // The job may still fit if it replaces fillers, or if it spans several domains.
         let (ledger, draft, job) = (&self.ledger, &mut self.trial.draft, &job.smallest());
-        let refusal = request::never(draft, job)
-            .or_else(|| ledger.queues.lacks_slot(job.id, job.spec))
-            .or_else(|| ledger.queues.refuse(job.spec, job.least_gpus()));
+        let refusal = request::never(draft, job).or_else(|| ledger.book.admit_job(job).err());
         if let Some(why) =
             refusal.or_else(|| cells::confinement(ledger, draft, &mut self.searches.cells, job))
         {

@@ -3,9 +3,9 @@
 use std::collections::BTreeSet;
 
 use rowen_state::{
-    model::{JobId, QueueId, reasons::Why},
+    model::QueueId,
     scheduler::{
-        jobs::{Job, JobSpec, JobState, provisional_jobs},
+        jobs::{Job, JobState, provisional_jobs},
         plans::Decision,
     },
 };
@@ -13,6 +13,7 @@ use rowen_state::{
 use super::{Cycle, Verdict};
 use crate::{
     ask::Candidate,
+    book::{Demand, Right},
     capacity::counts::Pool,
     passes::{provisional, request},
 };
@@ -58,16 +59,18 @@ impl<'a> Cycle<'a> {
                 && other.runs_over_budget(view)
         };
         let stopping = view.stopping().filter_map(|one| view.jobs().get(one.owner.job()?));
-        let (mut gpus, mut victims) = (job.least_gpus(), Vec::new());
+        let (book, demand) = (&self.ledger.book, self.ledger.book.least(job));
+        let is_over = |gpus| book.admit(&demand.only(gpus), Right::Own).is_err();
+        let (mut gpus, mut victims) = (demand.gpus, Vec::new());
         for other in stopping.chain(provisional_jobs(view)).filter(|other| is_own(other)) {
-            if self.ledger.queues.over_limit(spec, gpus).is_some() {
+            if is_over(gpus) {
                 gpus = gpus.saturating_sub(other.spec.gpus());
                 let is_running = other.stopping.is_none()
                     && other.allocation.is_some_and(|own| !self.ledger.evicted.contains(own));
                 victims.extend(is_running.then_some(other));
             }
         }
-        if victims.is_empty() || self.ledger.queues.over_limit(spec, gpus).is_some() {
+        if victims.is_empty() || is_over(gpus) {
             return;
         }
         self.trial.complete_bookings(&self.ledger);
@@ -117,55 +120,60 @@ impl<'a> Cycle<'a> {
         job: &Candidate<'_>,
         is_over_budget: bool,
     ) -> Option<Verdict> {
-        let (queues, Candidate { id, spec, .. }, gpus) =
-            (&self.ledger.queues, *job, job.spec.gpus());
+        let (book, gpus) = (&self.ledger.book, job.spec.gpus());
         if (self.ledger.bookings.planned == 0 && !is_over_budget)
             || self.ledger.open().max_gpus < gpus
         {
             return None;
         }
-        let is_allowed = match is_over_budget {
-            true => queues
-                .allowances
-                .obstacle(id, spec, job.least_gpus())
-                .is_some_and(|why| why.may_borrow()),
-            false => queues.allowances.obstacle(id, spec, gpus).is_none(),
+        let demand =
+            if is_over_budget { book.least(job) } else { book.demand(job.id, job.spec, gpus) };
+        let right = match book.admit(&demand, Right::Eligible) {
+            Ok(()) if !is_over_budget => Right::Ordinary,
+            Err(why) if is_over_budget && why.may_borrow() => Right::OverBudget,
+            _ => return None,
         };
-        if !is_allowed || queues.lacks_slot(id, spec).is_some() {
-            return None;
-        }
         if self.provisional.starts.is_none() {
             self.provisional.starts = Some(provisional::Starts::new(self.granted(|_| true)));
         }
         self.on_allowed_models(job, |cycle, job| {
-            if cycle.takes_quota_of_reservation(job.id, job.spec) {
+            let demand = cycle.ledger.book.demand(job.id, job.spec, gpus);
+            if cycle.ledger.book.admit(&demand, right).is_err()
+                || cycle.takes_quota_of_reservation(&demand)
+            {
                 return None;
             }
             let starts = cycle.provisional.starts.as_mut()?;
             let placement =
                 starts.place(&cycle.ledger, &cycle.trial.reuse.bookings, job, is_over_budget)?;
             placement.put_on(&mut cycle.trial.draft, &job.ask.claim);
-            cycle.provisional.queues.iter_mut().for_each(|queues| queues.give(job.spec, gpus));
+            cycle.provisional.book.iter_mut().for_each(|book| book.take(&demand.only(gpus)));
             Some(cycle.commit(job, placement.into()))
         })
     }
 
     /// Whether a job would use a limit or a guarantee that a job with a reservation needs. Preempting the attempt returns
     /// neither in time, because a job must be within them before it preempts anything.
-    fn takes_quota_of_reservation(&mut self, id: JobId, spec: &JobSpec) -> bool {
-        let (view, queues, gpus) = (self.ledger.view, &self.ledger.queues, spec.gpus());
+    fn takes_quota_of_reservation(&mut self, demand: &Demand<'_>) -> bool {
+        let (view, book, id) = (self.ledger.view, &self.ledger.book, demand.id);
         if view.queues().is_empty() {
             return false;
         }
         let reserved = || self.kept_for.keys().filter_map(|id| view.jobs().get(*id));
-        let all_started = self.provisional.queues.get_or_insert_with(|| {
-            let mut all = queues.clone();
-            reserved().for_each(|job| all.give(&job.spec, job.spec.gpus()));
+        let with_others = || {
+            let mut all = book.clone();
+            for job in reserved().filter(|job| job.id != id) {
+                let whole = book.demand(job.id, &job.spec, job.spec.gpus());
+                all.release(job.id);
+                all.take(&whole.only(whole.gpus));
+            }
             all
-        });
-        let more_gpus = if self.kept_for.contains_key(&id) { 0 } else { gpus };
-        queues.refuse(spec, gpus).is_some_and(|why| why != Why::LimitReserved(id))
-            || all_started.over_limit(spec, more_gpus).is_some()
-            || reserved().any(|job| job.id != id && queues.may_uncover(spec, &job.spec))
+        };
+        let all_started = match self.kept_for.contains_key(&id) {
+            true => &with_others(),
+            false => self.provisional.book.get_or_insert_with(with_others),
+        };
+        all_started.admit(&demand.only(demand.gpus), Right::Own).is_err()
+            || reserved().any(|job| job.id != id && book.may_uncover(demand.spec, &job.spec))
     }
 }

@@ -1,4 +1,4 @@
-//! Records the placements that passes find in the ledger and the timeline.
+//! Records the placements that passes find. Each changes the nodes, the book and the watts together.
 
 use rowen_state::{
     commerce::Commerce,
@@ -7,7 +7,7 @@ use rowen_state::{
 };
 use rowen_topology::NodePos;
 
-use super::{Cycle, Placed, Verdict};
+use super::{Cycle, Placed, Verdict, verdict::Step};
 use crate::{
     ask::Candidate,
     grant::{Given, Grant},
@@ -16,6 +16,52 @@ use crate::{
 };
 
 impl<'a> Cycle<'a> {
+    /// Runs `pass`, and commits what it proposes. If an exclusive job would keep more GPUs there than the book has admitted,
+    /// the proposal is undone, and the pass runs again with that number.
+    pub(super) fn transact<E>(
+        &mut self,
+        job: &Candidate<'_>,
+        mut pass: impl FnMut(&mut Self) -> Result<Step<'a>, E>,
+    ) -> Result<Verdict, E> {
+        let is_estimated = self.ledger.book.counts_idle_gpus(job.spec);
+        loop {
+            let before = is_estimated.then(|| {
+                self.trial.complete_bookings(&self.ledger);
+                (self.trial.draft.checkpoint(), self.searches.cells.clone())
+            });
+            let found = match pass(self)? {
+                Step::Start(found) => found,
+                Step::Decided(verdict) => return Ok(verdict),
+            };
+            let before =
+                before.filter(|_| self.ledger.book.underestimates(job, &found.placement.places));
+            let Some((draft, cells)) = before else { return Ok(self.commit(job, found)) };
+            self.trial.draft.rollback(draft);
+            self.trial.lifted.forget();
+            self.searches.cells = cells;
+        }
+    }
+
+    /// Like [`Cycle::transact`], for a pass that either proposes a placement or fails.
+    pub(super) fn start_with(
+        &mut self,
+        job: &Candidate<'_>,
+        mut pass: impl FnMut(&mut Self) -> Option<Proposal<'a>>,
+    ) -> Option<Verdict> {
+        let verdict = self.transact(job, |cycle| pass(cycle).map(Step::Start).ok_or(()));
+        verdict.inspect_err(|()| self.ledger.book.forget_measured(job.id)).ok()
+    }
+
+    /// Runs `step` while the part of the limits that a job keeps is available.
+    pub(super) fn with_keep_of<T>(&mut self, job: JobId, step: impl FnOnce(&mut Self) -> T) -> T {
+        let is_lifted = self.ledger.book.lift(job);
+        let result = step(self);
+        if is_lifted {
+            self.ledger.book.restore(job);
+        }
+        result
+    }
+
     /// Records a pass's proposal and its consequences. The pass has already put the gang on the draft.
     pub(super) fn commit(&mut self, candidate: &Candidate<'_>, found: Proposal<'a>) -> Verdict {
         let Proposal { placement, moves, yields, shifted, in_own_shape } = found;
@@ -33,8 +79,7 @@ impl<'a> Cycle<'a> {
         let mut before: Vec<Decision> = yields.iter().copied().map(give_way).collect();
         for one in moves {
             let (job, placement) = (one.job, one.placement);
-            self.ledger.queues.give(&job.spec, one.ask.gpus());
-            self.ledger.queues.allowances.start(job.id, &job.spec, one.ask.gpus());
+            self.ledger.book.take_places(job.id, &job.spec, &placement);
             job.allocation.into_iter().for_each(|own| self.ledger.evicted.moves(own));
             self.trial.timeline.periods.evict(job.id);
             self.watts.budget.take(&self.watts.cost(&job.spec, &placement));
@@ -55,7 +100,7 @@ impl<'a> Cycle<'a> {
             && (self.ledger.view.power().is_empty()
                 || !Commerce::yields_to_training(self.ledger.view, candidate.spec))
             && !self.guarantees.is_active
-            && !self.ledger.queues.counts_models(candidate.spec)
+            && !self.ledger.book.counts_models(candidate.spec)
             && candidate.spec.shape.spares == 0
             && candidate.retry.is_none()
             && candidate.ask.claim.max_risk.is_none()
@@ -73,16 +118,8 @@ impl<'a> Cycle<'a> {
                 None => {}
             }
             self.give(Given { claim, victims: std::mem::take(&mut victims), ..given });
-            self.ledger.queues.give_places(spec, own);
         }
-        let gpus = placement.places.iter().map(|place| u64::from(place.gpus.count())).sum();
-        let charged = if placement.why == Why::OverBudget { 0 } else { gpus };
-        self.ledger.queues.start_job(
-            candidate.id,
-            candidate.spec,
-            charged,
-            now_ms + placement.notice_ms,
-        );
+        self.ledger.book.take_places(candidate.id, candidate.spec, &placement);
         let mut spares = Vec::new();
         let row = self.ledger.view.jobs().get(candidate.id);
         if candidate.spec.shape.spares > 0 && row.is_none_or(|job| job.spares.is_empty()) {
@@ -109,7 +146,8 @@ impl<'a> Cycle<'a> {
         for (claim, on) in gangs {
             self.give(Given { claim, ..Given::kept(job, on, now_ms) });
         }
-        self.ledger.queues.reserve(job.id, job.spec, job.least_gpus(), now_ms);
+        let demand = self.ledger.book.least(job);
+        self.ledger.book.reserve(&demand, now_ms, now_ms);
         Some(why)
     }
 

@@ -10,6 +10,7 @@ use rowen_state::{
     commerce::Commerce,
     model::reasons::Why,
     scheduler::{
+        index::Room,
         jobs::{Job, JobSpec, JobState},
         roles::ReplicasPhase,
     },
@@ -18,15 +19,15 @@ use rowen_state::{
 use super::{Cycle, Verdict, obstacle};
 use crate::{
     ask::{Candidate, Claim},
+    book::{Keep, Right, order::Order},
     capacity::counts::Pool,
-    grant::{Given, Grant, NEVER},
+    grant::{Given, Grant, NEVER, Placement},
     ledger::Ledger,
     passes::{
         coming, earmark,
         kept::{self, Granted, Kept},
         request,
     },
-    queues::order::Order,
 };
 
 /// Fillers can use kept GPUs if the backoff leaves them this long, in addition to their grace period.
@@ -45,11 +46,13 @@ impl<'a> Cycle<'a> {
         let mut jobs: Vec<&Job> =
             view.recovering().filter(|job| is_recovering(view, job)).collect();
         // A job whose next attempt would exceed a budget keeps nothing. The others claim their budgets before any new job.
+        let book = &mut self.ledger.book;
         jobs.retain(|job| {
-            let gpus = job.spec.least_gpus();
-            let allowances = &mut self.ledger.queues.allowances;
-            let is_affordable = allowances.obstacle(job.id, &job.spec, gpus).is_none();
-            is_affordable.then(|| allowances.reserve(job.id, &job.spec, gpus)).is_some()
+            let demand = book.demand(job.id, &job.spec, job.spec.least_gpus());
+            book.admit(&demand, Right::Eligible).map(|()| book.claim_least(&demand)).is_ok()
+        });
+        jobs.iter().for_each(|job| {
+            book.claim_whole(&book.demand(job.id, &job.spec, job.spec.least_gpus()))
         });
         if jobs.is_empty() && view.lacking().next().is_none() {
             return;
@@ -57,9 +60,17 @@ impl<'a> Cycle<'a> {
         self.trial.complete_bookings(&self.ledger);
         // Neither the replacements of one job nor its rivals may take what another one keeps.
         let mut granted = Granted::default();
-        let claimed: Vec<_> = jobs.iter().map(|job| self.claim_kept([*job], &granted)).collect();
         let (protected, borrowers) = self.restarting_replicas();
         let replicas: Vec<_> = protected.into_iter().chain(borrowers).collect();
+        // If a limit does not hold them all, some have already lost their parts, at the latest to a job that started later.
+        let has_lost = |job: &Job| {
+            matches!(job.reason.why(), Some(Why::OverLimit { .. } | Why::OverUserLimit { .. }))
+        };
+        let mut all: Vec<&Job> =
+            jobs.iter().chain(&replicas).copied().chain(view.lacking()).collect();
+        all.sort_by_key(|job| (has_lost(job), Reverse(job.bound_ms), job.id));
+        all.into_iter().for_each(|job| _ = self.keep_limits(job, 0));
+        let claimed: Vec<_> = jobs.iter().map(|job| self.claim_kept([*job], &granted)).collect();
         let of_replicas = self.claim_kept(replicas.iter().copied(), &granted);
         granted.skip(&self.ledger);
         self.swap_lost_nodes();
@@ -73,7 +84,9 @@ impl<'a> Cycle<'a> {
             let rivals: Vec<&Job> = others.filter(|other| self.is_rival(other, job)).collect();
             self.give_back(claimed, &mut granted);
             for rival in rivals {
-                self.for_job(rival, |cycle| cycle.place_rival(rival));
+                self.for_job(rival, |cycle| {
+                    cycle.with_keep_of(job.id, |cycle| cycle.place_rival(rival))
+                });
             }
             if self.for_job(job, |cycle| cycle.restart_or_keep(job, &mut granted)) == Some(false) {
                 stuck.push((job, self.claim_kept([job], &granted)));
@@ -83,38 +96,44 @@ impl<'a> Cycle<'a> {
         self.settle_stuck(stuck, &mut granted);
         self.guarantees.is_active = false;
         self.give_back(of_replicas, &mut granted);
+        replicas.iter().for_each(|job| _ = self.ledger.book.release(job.id));
     }
 
     /// The first waiting job of each queue, which is the most likely to preempt another job. The `replicas` do not count,
     /// because they restart on the resources that they keep.
     fn first_jobs(&self, replicas: &[&Job]) -> Vec<&'a Job> {
-        let Ledger { view, remaining, queues, .. } = &self.ledger;
+        let Ledger { view, remaining, book, .. } = &self.ledger;
         if view.queues().is_empty() {
             return Vec::new();
         }
         let is_allowed = |job: &&Job| {
-            queues.allowances.obstacle(job.id, &job.spec, job.spec.least_gpus()).is_none()
+            book.admit(&book.demand(job.id, &job.spec, job.spec.least_gpus()), Right::Eligible)
+                .is_ok()
         };
         let replicas: BTreeSet<_> = replicas.iter().map(|job| job.id).collect();
         let needs_room = |job: &&Job| !job.keeps_gpus() && !replicas.contains(&job.id);
         let waiting: Vec<&Job> = view.queue().filter(needs_room).filter(is_allowed).collect();
         let mut order = Order::of(view, remaining, waiting.into_iter());
-        std::iter::from_fn(|| order.next(queues).inspect(|_| order.skip_queue())).collect()
+        std::iter::from_fn(|| order.next(book).inspect(|_| order.skip_queue())).collect()
     }
 
-    /// Grants jobs the free resources that they keep, until [`Cycle::give_back`]. The searches for a backfill see only the
-    /// ledger, and those in guaranteed shapes see neither the ledger nor the draft.
+    /// Keeps the jobs' parts of their limits, and grants them the free resources that they keep until [`Cycle::give_back`].
+    /// The searches for a backfill see only the ledger, and those in guaranteed shapes see neither the ledger nor the draft.
     fn claim_kept(
         &mut self,
         jobs: impl IntoIterator<Item = &'a Job>,
         granted: &Granted,
     ) -> Claimed {
         self.close_granted_cells();
-        let (draft, first) = (&mut self.trial.draft, self.ledger.given.len());
-        let mut on_draft = Vec::new();
+        let (first, mut on_draft, mut whole) = (self.ledger.given.len(), Vec::new(), Vec::new());
         for job in jobs {
-            for Kept { row, mut claim, on } in Kept::all(draft, job, granted) {
-                claim.exclusive = None;
+            let all = Kept::all(&mut self.trial.draft, job, granted);
+            self.keep_limits(job, all.iter().map(Kept::gpus).sum());
+            let draft = &mut self.trial.draft;
+            for Kept { row, mut claim, on } in all {
+                if claim.exclusive.take().is_some() {
+                    whole.extend(on.iter().map(|grant| (grant.pos, claim)));
+                }
                 for grant in &on {
                     // The draft lacks the GPUs of fillers, and those that are booked for the calendar.
                     let gpus = grant.gpus.and(draft.room(grant.pos).free);
@@ -126,16 +145,45 @@ impl<'a> Cycle<'a> {
                 self.ledger.given.push(Given { job, until_ms, claim, on, victims, is_lent: false });
             }
         }
+        // An exclusive job also keeps the rest of its nodes.
+        for (pos, mut claim) in whole {
+            let Room { free, host } = self.trial.draft.room(pos);
+            claim.cpus = host.cpus.max(0) as u64;
+            claim.memory_mib = host.memory_mib.max(0) as u64;
+            self.trial.draft.take_free(pos, free, &claim, 1);
+            on_draft.push((claim, Grant { pos, gpus: free, workers: 1 }));
+        }
         self.searches.closed_grants = self.ledger.given.len(); // A claim must close no node for good.
         Claimed { in_ledger: first..self.ledger.given.len(), on_draft }
     }
 
-    /// Reverts [`Cycle::claim_kept`]. A search in a guaranteed shape may have granted GPUs on a node that two jobs share.
+    /// Counts a job's last attempt toward its limits, or else its smallest one. `idle` of its GPUs are set aside. Returns
+    /// false if a limit allows neither.
+    pub(super) fn keep_limits(&mut self, job: &Job, idle: u64) -> bool {
+        let (view, book) = (self.ledger.view, &mut self.ledger.book);
+        let keep = |gpus| Keep { spec: job.spec.clone(), gpus, idle };
+        view.queues().is_empty()
+            || book.keep(job.id, keep(kept::uncharged(view, job)))
+            || (job.state == JobState::Queued && job.is_eligible() && {
+                let least = book.demand(job.id, &job.spec, job.spec.least_gpus()).gpus;
+                book.keep(job.id, keep([(String::new(), least)].into()))
+            })
+    }
+
+    /// Keeps a job that lacks replacements within its guarantee, because it may have to preempt a borrower for them.
+    pub(super) fn reserve_guarantee_of(&mut self, job: &Job) {
+        let book = &mut self.ledger.book;
+        if book.keeps(job.id) {
+            book.reserve_guarantee(&book.demand(job.id, &job.spec, 0).only(0));
+        }
+    }
+
+    /// Reverts the grants of [`Cycle::claim_kept`]. A search in a guaranteed shape may have granted GPUs on a node that two jobs share.
     fn give_back(&mut self, Claimed { in_ledger, on_draft }: Claimed, granted: &mut Granted) {
         if on_draft.is_empty() {
             return;
         }
-        granted.catch_up(&self.ledger);
+        granted.catch_up(&self.ledger, &self.trial.draft);
         for (claim, Grant { pos, gpus, workers }) in on_draft {
             self.searches.cells.claimed.remove(&pos);
             self.trial.draft.give_back(pos, gpus.without(granted.at(pos)), &claim, workers);
@@ -152,12 +200,14 @@ impl<'a> Cycle<'a> {
             return false;
         }
         let (before, other) = (draft.checkpoint(), draft.candidate(other));
-        let fits = ledger.queues.refuse(other.spec, other.least_gpus()).is_none()
-            && [Pool::Free, Pool::Soon]
+        let needs_victims = match ledger.book.admit_job(&other) {
+            Ok(()) => [Pool::Free, Pool::Soon]
                 .into_iter()
-                .any(|pool| request::place(ledger, draft, &other.smallest(), pool).is_some());
+                .all(|pool| request::place(ledger, draft, &other.smallest(), pool).is_none()),
+            Err(why) => matches!(why, Why::OverLimit { .. }),
+        };
         draft.rollback(before);
-        !fits && obstacle(&ledger.queues, &other).is_none()
+        needs_victims && obstacle(&ledger.book, &other).is_none()
     }
 
     fn place_rival(&mut self, rival: &'a Job) {
@@ -173,16 +223,18 @@ impl<'a> Cycle<'a> {
             return None;
         }
         self.close_granted_cells();
-        self.on_allowed_models(job, |cycle, job| cycle.place_within_power(job).ok())
+        self.on_allowed_models(job, |cycle, allowed| cycle.place_on_some_model(job, allowed).ok())
     }
 
     /// Returns false, and sets nothing aside, if the job could start but has no replacement.
     fn restart_or_keep(&mut self, job: &'a Job, granted: &mut Granted) -> bool {
         let candidate = self.trial.draft.candidate(job);
         let is_queued = job.state == JobState::Queued && job.is_eligible();
-        if is_queued && obstacle(&self.ledger.queues, &candidate).is_none() {
-            let Some(verdict) = self.restart_job(job, &candidate, granted) else {
-                granted.catch_up(&self.ledger);
+        if is_queued && obstacle(&self.ledger.book, &candidate).is_none() {
+            let Some(verdict) =
+                self.with_keep_of(job.id, |cycle| cycle.restart_job(job, &candidate, granted))
+            else {
+                granted.catch_up(&self.ledger, &self.trial.draft);
                 return false;
             };
             let is_placed = matches!(verdict, Verdict::Placed(_));
@@ -192,7 +244,7 @@ impl<'a> Cycle<'a> {
                 return true;
             }
         }
-        granted.catch_up(&self.ledger);
+        granted.catch_up(&self.ledger, &self.trial.draft);
         let all = Kept::all(&mut self.trial.draft, job, granted);
         self.keep(job, all);
         true
@@ -211,20 +263,24 @@ impl<'a> Cycle<'a> {
             });
         }
         for job in jobs {
-            granted.catch_up(&self.ledger);
+            granted.catch_up(&self.ledger, &self.trial.draft);
             self.for_job(job, |cycle| cycle.await_replacement(job, granted));
         }
     }
 
     fn await_replacement(&mut self, job: &'a Job, granted: &Granted) {
         let all = Kept::all(&mut self.trial.draft, job, granted);
-        let (gpus, candidate) = (all.iter().map(Kept::gpus).sum(), self.trial.draft.candidate(job));
-        let over_limit = self.on_allowed_models(&candidate, |cycle, job| {
-            cycle.ledger.queues.over_limit(job.spec, job.least_gpus())
-        });
-        if let Some(until_ms) = job.keeps_until_ms().filter(|_| gpus > 0 && over_limit.is_none()) {
-            self.record_guaranteed(job.id, Verdict::wait(Why::KeepsGpus { gpus, until_ms }));
-            self.keep(job, all);
+        let gpus = all.iter().map(Kept::gpus).sum();
+        let Some(until_ms) = job.keeps_until_ms().filter(|_| self.keep_limits(job, gpus)) else {
+            return;
+        };
+        match gpus {
+            // It waits in the scheduling order, where it can get a backfill reservation.
+            0 => self.reserve_guarantee_of(job),
+            _ => {
+                self.record_guaranteed(job.id, Verdict::wait(Why::KeepsGpus { gpus, until_ms }));
+                self.keep(job, all);
+            }
         }
     }
 
@@ -234,13 +290,11 @@ impl<'a> Cycle<'a> {
         let missing = kept::missing(view, job, &all);
         let from_ms = job.pauses_until_ms(view.now_ms()).unwrap_or(view.now_ms());
         let is_lent = from_ms >= view.now_ms() + LEND_MS + coming::longest_notice_ms(view);
-        for kept in all {
-            self.ledger.queues.give(&kept.row.spec, kept.gpus());
-            // Other jobs must not use up the part of a limit that its replacements need.
-            let had: u64 =
-                kept.row.last_tasks.iter().map(|task| u64::from(task.gpus.count())).sum();
-            self.ledger.queues.give_when_released(&kept.row.spec, had - kept.gpus());
-            let Kept { claim, on, .. } = kept;
+        self.keep_limits(job, all.iter().map(Kept::gpus).sum());
+        if !missing.is_empty() {
+            self.reserve_guarantee_of(job);
+        }
+        for Kept { claim, on, .. } in all {
             self.set_aside(Given { claim, is_lent, ..Given::kept(&candidate, on, from_ms) });
         }
         if self.guarantees.verdicts.contains_key(&job.id) {
@@ -276,17 +330,34 @@ impl<'a> Cycle<'a> {
         candidate: &Candidate<'_>,
         granted: &mut Granted,
     ) -> Option<Verdict> {
-        granted.catch_up(&self.ledger);
-        if let [kept] = &Kept::all(&mut self.trial.draft, job, granted)[..]
-            && kept.row.id == job.id
-            && !kept.on.is_empty()
-            && !self.searches.cells.preempts_gangs()
-            && let Some(found) =
-                kept.restart(&self.ledger, &mut self.trial, &mut self.searches.reclaim)
-        {
-            return Some(self.commit(candidate, found.into()));
+        granted.catch_up(&self.ledger, &self.trial.draft);
+        if !self.searches.cells.preempts_gangs() {
+            let all = Kept::all(&mut self.trial.draft, job, granted);
+            let verdict = self.start_with(candidate, |cycle| {
+                let found = match &all[..] {
+                    _ if job.members.is_some() => cycle.restart_roles(&all, candidate),
+                    [kept] if !(kept.on.is_empty() && job.spares.is_empty()) => {
+                        kept.restart(&cycle.ledger, &mut cycle.trial, &mut cycle.searches.reclaim)
+                    }
+                    _ => None,
+                };
+                found.map(Into::into)
+            });
+            if verdict.is_some() {
+                return verdict;
+            }
         }
         self.place_first(candidate)
+    }
+
+    /// Restarts a job with roles where it was, unless it should leave a node and can.
+    fn restart_roles(&mut self, all: &[Kept<'a>], job: &Candidate<'_>) -> Option<Placement> {
+        let (view, book) = (self.ledger.view, &self.ledger.book);
+        let gpus = kept::uncharged(view, view.jobs().get(job.id)?);
+        book.admit(&book.least(job).on(&gpus), Right::Own).ok()?;
+        let is_free_to_move = book.admit_job(job).is_ok() && !view.has_cells();
+        let moved = is_free_to_move.then(|| self.elsewhere(job)).flatten();
+        moved.or_else(|| Kept::restart_roles(all, &mut self.trial.draft, job))
     }
 }
 
@@ -329,7 +400,12 @@ fn could_preempt(ledger: &Ledger<'_>, other: &Job, job: &Job) -> bool {
     }
     let is_above =
         |id, spec: &JobSpec| view.queue_line(&spec.queue).iter().any(|queue| queue.id == id);
-    let claims = ledger.queues.guarantees(theirs, theirs.least_gpus());
+    let book = &ledger.book;
+    let claims = book.guarantees(&book.demand(other.id, theirs, theirs.least_gpus()));
+    let uncounted = if book.keeps(job.id) { 0 } else { gpus };
     claims.iter().any(|(id, _)| !is_above(*id, own))
-        && ledger.queues.guarantees(own, gpus).iter().all(|(id, _)| is_above(*id, theirs))
+        && book
+            .guarantees(&book.demand(job.id, own, uncounted))
+            .iter()
+            .all(|(id, _)| is_above(*id, theirs))
 }

@@ -31,9 +31,10 @@ impl<'a> Cycle<'a> {
             })
         };
         let claimants = LazyCell::new(|| {
+            let book = &self.ledger.book;
             let all = view
                 .queue()
-                .flat_map(|job| self.ledger.queues.guarantees(&job.spec, job.spec.gpus()));
+                .flat_map(|job| book.guarantees(&book.demand(job.id, &job.spec, job.spec.gpus())));
             all.map(|(queue, _)| queue).collect()
         });
         view.waiting_replicas()
@@ -45,11 +46,12 @@ impl<'a> Cycle<'a> {
 
     /// Places these replicas, or earmarks their resources until their backoff has ended.
     pub(super) fn restart(&mut self, replicas: &[&'a Job]) {
+        replicas.iter().for_each(|job| _ = self.keep_limits(job, 0));
         // A replica that has lost its own nodes must not take those of another one, so it comes last.
         let (mut intact, displaced): (Vec<&Job>, Vec<&Job>) = replicas.iter().partition(|job| {
             let is_intact = self.for_job(job, |cycle| {
                 let replica = cycle.trial.draft.candidate(job);
-                if obstacle(&cycle.ledger.queues, &replica).is_some() {
+                if obstacle(&cycle.ledger.book, &replica).is_some() {
                     cycle.keep_last_places(job, &replica);
                 }
                 cycle.fits_last_nodes(job, &replica)
@@ -80,7 +82,7 @@ impl<'a> Cycle<'a> {
     fn restart_replica(&mut self, job: &'a Job) {
         let replica = self.trial.draft.candidate(job);
         if self.guarantees.verdicts.contains_key(&job.id)
-            || obstacle(&self.ledger.queues, &replica).is_some()
+            || obstacle(&self.ledger.book, &replica).is_some()
             || self.searches.cells.preempts_gangs()
         {
             return;
@@ -93,7 +95,10 @@ impl<'a> Cycle<'a> {
             }
             _ => self.place_first(&replica),
         };
-        verdict.into_iter().for_each(|verdict| self.record_guaranteed(job.id, verdict));
+        match verdict {
+            Some(verdict) => self.record_guaranteed(job.id, verdict),
+            None => _ = self.ledger.book.release(job.id), // It waits in the scheduling order.
+        }
     }
 
     fn keep_last_places(&mut self, job: &Job, replica: &Candidate<'_>) {
@@ -115,7 +120,8 @@ impl<'a> Cycle<'a> {
                 on.push(Grant { pos, gpus: task.gpus, workers: 1 });
             }
         }
-        self.ledger.queues.give(&job.spec, on.len() as u64 * u64::from(claim.gpus));
+        let idle = on.len() as u64 * u64::from(claim.gpus);
+        self.keep_limits(job, idle);
         let from_ms = job.pauses_until_ms(view.now_ms()).unwrap_or(view.now_ms());
         self.give(Given::kept(replica, on, from_ms));
     }

@@ -16,10 +16,10 @@ use rowen_state::{
 use super::{Cycle, Verdict, promotions::Promotions};
 use crate::{
     ask::Candidate,
+    book::extras::Leaving,
     capacity::{counts::Pool, overlay::Overlay},
     fit,
     grant::{Given, Grant},
-    queues::extras::Leaving,
 };
 
 impl Cycle<'_> {
@@ -43,7 +43,7 @@ impl Cycle<'_> {
         let promotions = self.searches.promotions.entry((job.id, at));
         let promotions = promotions.or_insert_with(|| Promotions::of(view, job, at));
         if promotions.tried_from.is_none_or(|first| row.id < first)
-            && self.ledger.queues.refuse(replica.spec, replica.least_gpus()).is_none()
+            && self.ledger.book.admit_job(replica).is_ok()
         {
             promotions.tried_from = Some(row.id);
             for surplus in view.replicas_of(job, at).skip(role.max as usize) {
@@ -52,7 +52,7 @@ impl Cycle<'_> {
                     && surplus.last_tasks.is_empty()
                     && !self.guarantees.verdicts.contains_key(&surplus.id)
                     && !self.guarantees.decided.contains(&surplus.id)
-                    && self.ledger.queues.refuse(replica.spec, replica.least_gpus()).is_none()
+                    && self.ledger.book.admit_job(replica).is_ok()
                     && let Some(verdict) =
                         self.swap_with_extra(&Candidate { id: surplus.id, ..*replica })
                 {
@@ -83,7 +83,8 @@ impl Cycle<'_> {
         let given = Given::kept(waiting, on, view.now_ms());
         given.put_on(draft);
         self.give(given);
-        self.ledger.queues.give(waiting.spec, waiting.ask.gpus());
+        let demand = self.ledger.book.least(waiting).only(waiting.ask.gpus());
+        self.ledger.book.take(&demand);
         self.decisions
             .list
             .push(Decision::Replica(ReplicaDecision::Promote { waiting: waiting.id, extra }));
@@ -111,7 +112,7 @@ impl Cycle<'_> {
             .for_each(|row| leaving.add(view, &row.spec, &view.gpus_of_attempt(row)));
         for row in staying {
             let gpus = view.gpus_of_attempt(row);
-            if self.ledger.queues.has_too_many_extras(&row.spec, &gpus, &leaving) {
+            if self.ledger.book.has_too_many_extras(&row.spec, &gpus, &leaving) {
                 leaving.add(view, &row.spec, &gpus);
                 self.decisions
                     .list

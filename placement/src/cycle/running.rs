@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use rowen_state::{
     model::NodeId,
-    scheduler::{jobs::Job, plans::Decision, power::PowerDraws},
+    scheduler::{jobs::Job, plans::Decision, power::PowerDraws, queues::KeptGpus},
 };
 use rowen_topology::NodePos;
 
@@ -28,15 +28,22 @@ impl<'a> Cycle<'a> {
                 return;
             }
             self.for_job(job, |cycle| {
-                let Some(next) =
-                    swap::swap(&cycle.ledger, &mut cycle.trial, &mut cycle.searches.reclaim, job)
-                else {
-                    return;
-                };
-                cycle.decisions.releases_nodes |= matches!(next.decision, Decision::Wait { .. });
-                cycle.record_next_attempt(job, next);
+                if !cycle.with_keep_of(job.id, |cycle| cycle.swap_nodes(job)) {
+                    cycle.reserve_guarantee_of(job);
+                }
             });
         }
+    }
+
+    /// Returns false if nothing can be decided yet.
+    fn swap_nodes(&mut self, job: &'a Job) -> bool {
+        let Some(next) = swap::swap(&self.ledger, &mut self.trial, &mut self.searches.reclaim, job)
+        else {
+            return false;
+        };
+        self.decisions.releases_nodes |= matches!(next.decision, Decision::Wait { .. });
+        self.record_next_attempt(job, next);
+        true
     }
 
     /// Lets shrunken gangs grow within their guarantees, before a borrower takes the GPUs and must be preempted.
@@ -45,7 +52,9 @@ impl<'a> Cycle<'a> {
             self.grow_gangs(|ledger, job| {
                 let has = ledger.view.gpus_of_attempt(job).values().sum::<u64>();
                 let had = u64::from(*job.most_workers * job.spec.resources.gpus);
-                has < had && !ledger.queues.guarantees(&job.spec, had - has).is_empty()
+                let [has, had] = [has, had].map(|gpus| ledger.book.demand(job.id, &job.spec, gpus));
+                has.gpus < had.gpus
+                    && !ledger.book.guarantees(&had.only(had.gpus - has.gpus)).is_empty()
             });
         }
     }
@@ -76,13 +85,16 @@ impl<'a> Cycle<'a> {
 
     fn record_next_attempt(&mut self, job: &Job, next: NextAttempt) {
         if let Some((given, more_gpus)) = next.given {
-            self.ledger.queues.give(&job.spec, more_gpus);
+            let (view, demand) = (self.ledger.view, self.ledger.book.demand(job.id, &job.spec, 0));
+            match &next.decision {
+                Decision::Grow { places, .. } => {
+                    let kept = KeptGpus::on(view, &job.spec, places);
+                    self.ledger.book.take(&demand.keeping(&kept).adding(more_gpus));
+                }
+                _ => self.ledger.book.take(&demand.only(more_gpus)),
+            }
             self.record_victims(&given.victims);
             self.give(given);
-        }
-        if let Decision::Grow { places, .. } = &next.decision {
-            let gpus = places.len() as u64 * u64::from(job.spec.resources.gpus);
-            self.ledger.queues.allowances.start(job.id, &job.spec, gpus);
         }
         if let Decision::Grow { places, .. } | Decision::Swap { places, .. } = &next.decision {
             self.watts.budget.take(&PowerDraws::cost_of_places(self.ledger.view, places, u32::MAX));
@@ -126,8 +138,9 @@ impl<'a> Cycle<'a> {
     ) -> Vec<NodeId> {
         let mut nodes = Vec::new();
         for spare in spare::choose(&self.ledger, &mut self.trial, candidate, on, have) {
-            for Grant { pos, gpus, .. } in &spare.on {
-                self.ledger.queues.give(candidate.spec, gpus.count().into());
+            for Grant { pos, .. } in &spare.on {
+                let demand = spare::demand(&self.ledger.book, candidate, on, *pos);
+                self.ledger.book.take(&demand);
                 self.searches.cells.close([*pos]);
                 nodes.push(self.trial.draft.rooms().node(*pos));
             }

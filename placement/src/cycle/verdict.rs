@@ -10,7 +10,7 @@ use rowen_state::{
     scheduler::{jobs::Job, plans::Decision},
 };
 
-use crate::{grant::Placement, passes::provisional, queues::Queues};
+use crate::{book::Book, grant::Placement, passes::provisional, trial::Proposal};
 
 /// The result for one job.
 pub(crate) enum Verdict {
@@ -67,5 +67,12 @@ pub(super) struct ProvisionalPhases<'a> {
     pub(super) reservations: provisional::Reservations,
     pub(super) starts: Option<provisional::Starts<'a>>,
     /// The usage of the queues if all jobs with a reservation had started.
-    pub(super) queues: Option<Queues<'a>>,
+    pub(super) book: Option<Book<'a>>,
+}
+
+/// The result of a successful pass.
+pub(super) enum Step<'a> {
+    /// The job is on the draft, but is not recorded yet.
+    Start(Proposal<'a>),
+    Decided(Verdict),
 }

@@ -5,7 +5,7 @@ use std::{cmp::Reverse, collections::BTreeSet};
 use rowen_state::scheduler::jobs::{Job, JobSpec, JobState, provisional_jobs};
 
 use super::{Cycle, Selector, Verdict, obstacle};
-use crate::{queues::order::Order, remaining::Remaining};
+use crate::{book::order::Order, remaining::Remaining};
 
 impl<'a> Cycle<'a> {
     /// Considers every queued gang. Returns false if the plan ended early, or if it releases GPUs that only the next
@@ -91,14 +91,13 @@ impl<'a> Cycle<'a> {
         }
         let is_first = !self.begin(is_behind).contains(spec.queue.as_str());
         let candidate = self.trial.draft.new_candidate(spec);
-        if let Some(why) = obstacle(&self.ledger.queues, &candidate) {
+        if let Some(why) = obstacle(&self.ledger.book, &candidate) {
             return Verdict::wait(why);
         }
         // Later reservations would take the cores of its roles without GPUs.
         if spec.roles().is_some()
             && spec.gpus() > 0
-            && self.ledger.queues.lacks_slot(candidate.id, spec).is_none()
-            && let Some(verdict) = self.place_in_shape(&candidate)
+            && let Some(verdict) = self.start_with(&candidate, |cycle| cycle.in_shape(&candidate))
         {
             return verdict;
         }
@@ -138,7 +137,7 @@ impl<'a> Cycle<'a> {
         mut order: Order<'a>,
         mut step: impl FnMut(&mut Self, &'a Job) -> bool,
     ) -> bool {
-        while let Some(job) = order.next(&self.ledger.queues) {
+        while let Some(job) = order.next(&self.ledger.book) {
             if self.for_job(job, |cycle| step(cycle, job)) == Some(false) {
                 return false;
             }

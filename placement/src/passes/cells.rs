@@ -28,6 +28,7 @@ use rowen_topology::{Level, NodePos};
 use self::node::{CellNode, GuestId};
 use crate::{
     ask::{Ask, Candidate},
+    book::Right,
     capacity::{
         counts::{Counts, Fits, Pool},
         domains::fewest,
@@ -100,7 +101,7 @@ pub(crate) fn place<'a>(
     let view = ledger.view;
     let line = view.queue_line(&job.spec.queue);
     if cells.load_line(view, &line).is_empty()
-        || ledger.queues.over_limit(job.spec, job.least_gpus()).is_some()
+        || ledger.book.admit(&ledger.book.least(job), Right::Own).is_err()
     {
         return None;
     }
@@ -150,16 +151,11 @@ fn place_gang<'a>(
         cells.unplaceable.extend(cells.claimed.is_empty().then_some(key));
         return None;
     };
-    let is_within_limit = |ask: &Ask| {
-        ledger.queues.over_limit(candidate.spec, ask.gpus()).is_none()
-            && ledger.queues.allowances.obstacle(candidate.id, candidate.spec, ask.gpus()).is_none()
-    };
-    let (ask, spot) = if is_within_limit(&ask) {
-        (ask, spot)
-    } else {
-        // An elastic gang falls back to its minimum size.
-        let least = candidate.ask.with(candidate.ask.least);
-        find(&least).filter(|(ask, _)| is_within_limit(ask))?
+    // An elastic gang has as many workers as its limits allow.
+    let most = ledger.book.most_workers(candidate, ask.workers, Some(Right::Own))?;
+    let (ask, spot) = match most == ask.workers {
+        true => (ask, spot),
+        false => find(&candidate.ask.at_most(most))?,
     };
     let spot = cells.or_last_nodes(draft, candidate, &line, (&ask, spot), beside, end_ms)?;
     let proposal = cells.take(draft, &ask, spot);
@@ -186,7 +182,7 @@ pub(crate) fn keep(
     let own_gpus = |pos: &NodePos| cells.nodes[pos].all.without(cells.nodes[pos].open);
     let in_the_way: u32 = nodes.iter().map(|pos| own_gpus(pos).count()).sum();
     let more = ask.gpus().saturating_sub(in_the_way.into());
-    if ledger.queues.over_limit(candidate.spec, more).is_some() {
+    if ledger.book.admit(&ledger.book.least(candidate).only(more), Right::Own).is_err() {
         return; // The queue's limit would still block the gang.
     }
     nodes.sort_by_key(|pos| (own_gpus(pos).count(), *pos));

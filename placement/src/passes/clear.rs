@@ -19,7 +19,6 @@ use crate::{
         node,
         occupant::Fate,
     },
-    fit::Spot,
     grant::{Grant, Placement, places},
     passes::preempt::{WIDER_MS, delay_micros},
     reason,
@@ -42,13 +41,6 @@ pub(crate) fn clear(draft: &mut Draft<'_>, ask: &Ask) -> Option<Placement> {
         draft.rollback(before);
     }
     placement
-}
-
-/// Evicts the fillers that keep a gang from a spot. The draft must have counted [`Pool::Free`], and the caller must roll it
-/// back after a failure.
-pub(super) fn take(draft: &mut Draft<'_>, ask: &Ask, spot: Spot) -> Option<Placement> {
-    let search = Search { draft, ask, form: Form::default() };
-    search.price_cheapest(spot.domain, spot.on)?.apply_to_draft(draft, ask)
 }
 
 struct Search<'d, 'a> {

@@ -7,19 +7,24 @@
 
 use std::collections::BTreeMap;
 
-use rowen_state::{Cluster, commerce::Commerce, model::reasons::Why, scheduler::jobs::Job};
+use rowen_state::{
+    Cluster,
+    commerce::Commerce,
+    model::reasons::Why,
+    scheduler::{jobs::Job, queues::KeptGpus},
+};
 
 use super::{
     coming,
-    reclaim::{self, Gang},
+    reclaim::{Gang, Search},
 };
 use crate::{
     ask::{Ask, Candidate},
+    book::{Book, Right},
     capacity::{counts::Pool, overlay::Overlay},
     fit,
     grant::Placement,
     ledger::Ledger,
-    queues::Queues,
     reason,
     trial::{Move, Proposal, Trial},
 };
@@ -53,8 +58,8 @@ pub(crate) fn consolidate<'a>(
     *searches += 1;
     trial.complete_bookings(ledger);
     for _ in 0..TRIES {
-        let (placement, movers) =
-            reclaim::make_room(ledger, &mut trial.draft, &candidate.smallest(), &may)?;
+        let search = Search { ledger, job: &candidate.smallest(), pass: None, at_limit: None };
+        let (placement, movers) = search.make_room(&mut trial.draft, &may)?;
         match move_all(ledger, trial, candidate, placement, &movers) {
             Ok(proposal) => return Some(proposal),
             // Gangs with another request may still have room, for example because they are bound to another site.
@@ -77,9 +82,9 @@ fn move_all<'a, 'g>(
 ) -> Result<Proposal<'a>, &'g Gang<'a>> {
     let before = trial.draft.checkpoint();
     placement.put_on(&mut trial.draft, &candidate.ask.claim);
-    let mut queues = ledger.queues.clone();
-    queues.give(candidate.spec, candidate.least_gpus());
-    let moves = movers.iter().map(|gang| move_of(trial, &mut queues, gang).ok_or(gang));
+    let mut book = ledger.book.clone();
+    book.take_places(candidate.id, candidate.spec, &placement);
+    let moves = movers.iter().map(|gang| move_of(trial, &mut book, gang).ok_or(gang));
     let moves: Result<Vec<Move<'a>>, _> = moves.collect();
     let moves = moves.inspect_err(|_| trial.draft.rollback(before))?;
     placement.why = why(&trial.draft, &moves, &placement);
@@ -121,23 +126,14 @@ fn ask_of(draft: &mut Overlay<'_>, gang: &Gang<'_>) -> Ask {
 }
 
 /// Gives a gang its next placement on the draft. Both placements count in its queue until the old one is released.
-fn move_of<'a>(
-    trial: &mut Trial<'a>,
-    queues: &mut Queues<'a>,
-    gang: &Gang<'a>,
-) -> Option<Move<'a>> {
+fn move_of<'a>(trial: &mut Trial<'a>, book: &mut Book<'a>, gang: &Gang<'a>) -> Option<Move<'a>> {
     let ask = ask_of(&mut trial.draft, gang);
     let (id, spec) = (gang.job.id, &gang.job.spec);
-    if queues
-        .refuse(spec, ask.gpus())
-        .or_else(|| queues.allowances.obstacle(id, spec, ask.gpus()))
-        .is_some()
-    {
-        return None;
-    }
-    queues.allowances.start(id, spec, ask.gpus());
-    queues.give(&gang.job.spec, ask.gpus());
+    book.admit(&book.demand(id, spec, ask.gpus()), Right::Ordinary).ok()?;
     let placement = coming::next_attempt(&mut trial.draft, &ask)?;
+    let kept = KeptGpus::on(book.view, spec, &placement.places);
+    book.admit(&book.demand(id, spec, 0).keeping(&kept), Right::Ordinary).ok()?;
+    book.take_places(id, spec, &placement);
     Some(Move { job: gang.job, ask, placement })
 }
 

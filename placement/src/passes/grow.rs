@@ -6,23 +6,24 @@
 
 use rowen_state::{
     Cluster,
-    model::{AllocationId, JobId, reasons::Why},
+    model::{AllocationId, Feature, JobId, reasons::Why},
     scheduler::{
         jobs::{Job, Recovery},
         plans::Decision,
+        queues::KeptGpus,
     },
 };
 
 use super::{
     allocate, coming,
-    reclaim::{self, Searches},
+    reclaim::{self, Pass, Search, Searches},
 };
 use crate::{
     ask::Candidate,
+    book::{Demand, Right, largest_size},
     capacity::{
         counts::Pool,
         domains::{domains, fewest},
-        draft::Draft,
     },
     fit,
     grant::Given,
@@ -82,23 +83,41 @@ fn larger<'a>(
     }
     draft.vacate(own, ask.claim.exclusive);
     let mut largest = fit::largest_request(draft, &ask, Pool::Evicted);
+    let (book, whole) = (&ledger.book, Candidate::placed_before(job, ask));
+    let demand_of = |workers: u32| {
+        let [all, own] =
+            [workers, have].map(|size| book.demand(job.id, &job.spec, ask.with(size).gpus()));
+        all.adding(all.gpus.saturating_sub(own.gpus))
+    };
+    let is_at_limit = |demand: &Demand<'_>| {
+        matches!(book.admit(demand, Right::Ordinary), Err(Why::OverLimit { .. }))
+    };
     let placement = match searches {
-        None if largest.workers < required => return None,
-        None => coming::next_attempt(draft, &largest)?,
+        None => {
+            let is_admitted = |size| book.admit(&demand_of(size), Right::Ordinary).is_ok();
+            let size = largest_size(&job.spec, required..=largest.workers, is_admitted)?;
+            if size < largest.workers {
+                largest = ask.with(size);
+            }
+            coming::next_attempt(draft, &largest)?
+        }
         Some(searches) => {
-            let sizes = required.max(largest.workers + 1)..=had;
-            let admitted = |size: &u32| job.spec.shape.admits_size(job.spec.workers, *size);
-            let sizes: Vec<u32> = sizes.filter(admitted).collect();
+            let needs_victims = |size: &u32| {
+                job.spec.shape.admits_size(job.spec.workers, *size)
+                    && (*size > largest.workers || is_at_limit(&demand_of(*size)))
+            };
+            let sizes: Vec<u32> = (required..=had).filter(needs_victims).collect();
             let mut found = None;
             // A gang that cannot regain a few workers cannot regain more either.
             fewest(sizes.len().checked_sub(1)?, |skipped| {
                 let job = Candidate::placed_before(job, ask.with(sizes[sizes.len() - 1 - skipped]));
-                let more_gpus = u64::from(job.ask.workers - have) * u64::from(ask.claim.gpus);
-                let pass = |draft: &mut Draft<'_>| {
+                let demand = demand_of(job.ask.workers);
+                let pass: &Pass<'_> = &|draft| {
                     allocate::allocate(draft, &job.ask).or_else(|| coming::evict(draft, &job.ask))
                 };
-                let placement =
-                    reclaim::for_next_attempt(ledger, trial, searches, &job, more_gpus, pass);
+                let at_limit = is_at_limit(&demand).then_some(&demand);
+                let search = Search { ledger, job: &job, pass: Some(pass), at_limit };
+                let placement = reclaim::for_next_attempt(search, trial, searches, &demand);
                 placement.map(|placement| (found, largest) = (Some(placement), job.ask)).is_some()
             })?;
             let found = found?;
@@ -108,13 +127,19 @@ fn larger<'a>(
         }
     };
     // Both attempts count in the queue until the present one has ended, except for GPUs that both have.
-    let more_gpus = view.held_beside(job.id, &placement.places).values().sum();
-    let over_budget = || ledger.queues.allowances.obstacle(job.id, &job.spec, largest.gpus());
-    if ledger.queues.refuse(&job.spec, more_gpus).or_else(over_budget).is_some() {
-        return None;
+    let (kept, added) = (
+        KeptGpus::on(view, &job.spec, &placement.places),
+        KeptGpus::added(view, job.id, &placement.places),
+    );
+    let demand = demand_of(have).keeping(&kept).on(&added);
+    let runs =
+        |id: &AllocationId| view.allocations().get(*id).is_some_and(|one| one.stop.is_none());
+    let preempts = placement.victims.iter().any(|id| view.is_gang(*id) && runs(id));
+    match preempts && view.has(Feature::VictimsForLimits) {
+        true => book.admit_after(&demand, Right::Ordinary, &placement.victims, &[]).ok()?,
+        false => book.admit(&demand, Right::Ordinary).ok()?,
     }
-    let candidate = Candidate::placed_before(job, ask);
-    let given = Given::of(&candidate, &placement, view.now_ms());
+    let (given, more_gpus) = (Given::of(&whole, &placement, view.now_ms()), demand.gpus);
     trial.draft.occupy(own, &largest.claim);
     let why = Why::Grows { from: have, to: largest.workers };
     let (places, victims) = (placement.places, placement.victims);

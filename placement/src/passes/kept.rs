@@ -1,6 +1,9 @@
 //! The GPUs that an interrupted job keeps while it has no pending placement, and its restart on them.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    rc::Rc,
+};
 
 use rowen_state::{
     Cluster,
@@ -9,19 +12,22 @@ use rowen_state::{
         care::Risk,
         jobs::{Job, JobSpec, Recovery, Retry, Within},
         nodes::Task,
+        queues::ModelGpus,
     },
 };
-use rowen_topology::{Level, NodePos};
+use rowen_topology::NodePos;
 
 use crate::{
-    ask::{Ask, Claim},
-    capacity::{counts::Pool, draft::Draft},
+    ask::{Ask, Candidate, Claim},
+    book::Right,
+    capacity::{counts::Pool, draft::Draft, overlay::Overlay},
     fit,
-    grant::{Grant, Placement, put_on},
+    grant::{Grant, Part, Placement, put_on},
     ledger::Ledger,
     passes::{
         reclaim::Searches,
         replace::{self, Gang, place_of},
+        roles,
     },
     trial::Trial,
 };
@@ -40,15 +46,15 @@ impl Granted {
         self.count = ledger.given.len();
     }
 
-    pub(crate) fn catch_up(&mut self, ledger: &Ledger<'_>) {
+    pub(crate) fn catch_up(&mut self, ledger: &Ledger<'_>, draft: &Overlay<'_>) {
         let from = std::mem::replace(&mut self.count, ledger.given.len());
         for given in &ledger.given[from..] {
-            for grant in &given.on {
-                let new = given.claim.exclusive.map_or(grant.gpus, |_| GpuMask(u64::MAX));
-                for pos in reach(ledger.view, &given.claim, grant.pos) {
-                    let gpus = self.gpus.entry(pos).or_default();
-                    *gpus = gpus.or(new);
-                }
+            let whole = given.claim.exclusive.map(|_| GpuMask(u64::MAX));
+            let own = given.on.iter().map(|grant| (grant.pos, whole.unwrap_or(grant.gpus)));
+            let around = given.kept_clear(draft).into_iter().map(|pos| (pos, GpuMask(u64::MAX)));
+            for (pos, new) in own.chain(around) {
+                let gpus = self.gpus.entry(pos).or_default();
+                *gpus = gpus.or(new);
             }
         }
     }
@@ -81,9 +87,11 @@ impl<'a> Kept<'a> {
         let mut on: BTreeMap<NodePos, Grant> = BTreeMap::new();
         for place in row.last_tasks.iter().map(place_of) {
             let Some(pos) = view.pos_of(place.node) else { continue };
-            let needed = claim.exclusive.map_or(place.gpus, |_| GpuMask(u64::MAX));
             if is_available(view, pos, place.gpus, ended_ms)
-                && reach(view, &claim, pos).all(|near| needed.and(granted.at(near)).is_empty())
+                && place.gpus.and(granted.at(pos)).is_empty()
+                && !(claim.exclusive.is_some() && granted.gpus.contains_key(&pos))
+                && (!claim.is_wide()
+                    || draft.neighbors(&[pos]).iter().all(|near| granted.at(*near).is_empty()))
                 && draft.admits(&claim, pos)
                 && Recovery::may_return(view, row.id, place)
             {
@@ -108,15 +116,17 @@ impl<'a> Kept<'a> {
     ) -> Option<Placement> {
         let (view, job, ask) = (ledger.view, self.row, trial.draft.ask(&self.row.spec, false));
         let workers = job.last_tasks.len() as u32;
-        let can_grow = workers < ask.workers
-            && fit::largest_request(&mut trial.draft, &ask, Pool::Evicted).workers > workers;
-        let gpus = u64::from(workers) * u64::from(ask.claim.gpus);
-        let narrowed = ledger.queues.without_full_models(&job.spec, gpus);
+        let book = &ledger.book;
+        let demand = book.demand(job.id, &job.spec, u64::from(workers) * u64::from(ask.claim.gpus));
+        let narrowed = book.without_full_models(&demand);
         let allowed = narrowed.as_ref().unwrap_or(&job.spec);
-        if can_grow
-            || ledger.queues.over_limit(allowed, gpus).is_some()
-            || ledger.queues.allowances.obstacle(job.id, &job.spec, gpus).is_some()
-        {
+        let whole = Candidate { spec: allowed, ..Candidate::placed_before(job, ask) };
+        let can_grow = workers < ask.workers && {
+            let most = fit::largest_request(&mut trial.draft, &ask, Pool::Evicted).workers;
+            most > workers && book.most_workers(&whole, most, None) > Some(workers)
+        };
+        let demand = book.demand(job.id, allowed, ask.with(workers).gpus());
+        if can_grow || book.admit(&demand, Right::Own).is_err() {
             return None;
         }
         let before = trial.draft.checkpoint();
@@ -140,7 +150,7 @@ impl<'a> Kept<'a> {
             false => None,
         };
         let found = moved
-            .or_else(|| gang.complete(ledger, trial, searches, gpus).filter(is_admitted))
+            .or_else(|| gang.complete(ledger, trial, searches, &demand).filter(is_admitted))
             .or_else(|| smaller(job, &seats).filter(is_admitted));
         let draft = &mut trial.draft;
         draft.rollback(before);
@@ -150,6 +160,33 @@ impl<'a> Kept<'a> {
         let notices = victims.map(|one| crate::capacity::occupant::leaves_in_ms(view, one));
         found.notice_ms = notices.max().unwrap_or(0);
         put_on(draft, &ask.claim, &found.on, &found.victims);
+        Some(found)
+    }
+
+    /// The placement of a job with roles on the places of its last attempt, if all are free. It is on the draft.
+    pub(crate) fn restart_roles(
+        all: &[Kept<'a>],
+        draft: &mut Draft<'a>,
+        job: &Candidate<'_>,
+    ) -> Option<Placement> {
+        let (view, before) = (draft.view, draft.checkpoint());
+        let part = |kept: &Kept<'a>| {
+            let places = kept.take_seats(draft).into_iter().collect::<Option<Vec<Place>>>()?;
+            let (on, why) = (grants(view, &places), Why::KeptGpus);
+            let placement =
+                Placement { places, on, victims: Vec::new(), notice_ms: 0, why, parts: Vec::new() };
+            let spec = Rc::new(JobSpec::clone(&kept.row.spec));
+            Some(Part { role: kept.row.replica_index()?.role, spec, claim: kept.claim, placement })
+        };
+        let parts: Option<Vec<Part>> = all.iter().map(part).collect();
+        draft.rollback(before);
+        let parts =
+            parts.filter(|parts| parts.iter().all(|part| !part.placement.places.is_empty()))?;
+        let found = Placement { why: Why::KeptGpus, ..roles::combine(draft, parts) };
+        let roles = found.parts.iter().map(|part| part.role);
+        roles.eq(job.spec.roles()?.required()).then_some(())?;
+        view.check_replicas(job.id, &found.places, &[]).ok()?;
+        found.put_on(draft, &job.ask.claim);
         Some(found)
     }
 
@@ -179,21 +216,28 @@ impl<'a> Kept<'a> {
     }
 }
 
-/// A node, or its whole NVLink domain if the claim needs that exclusively.
-fn reach(view: &Cluster, claim: &Claim, pos: NodePos) -> impl Iterator<Item = NodePos> + use<> {
-    let index = view.index();
-    let nodes = match claim.is_wide() {
-        true => index.domain(index.domain_of(pos, Level::Nvlink)).nodes.clone(),
-        false => pos.0..pos.0 + 1,
-    };
-    nodes.map(NodePos)
-}
-
 /// The required gangs of a job that have no pending placement.
 fn rows<'a>(view: &'a Cluster, job: &'a Job) -> impl Iterator<Item = &'a Job> {
     let own = job.members.is_none().then_some(job);
     let replicas = job.members.iter().flat_map(|_| view.tasks_of(job.id));
     own.into_iter().chain(replicas).filter(|row| !row.spec.is_extra() && row.hold.is_none())
+}
+
+/// The GPUs of a job's last attempt for which its queue is no longer charged.
+pub(crate) fn uncharged(view: &Cluster, job: &Job) -> ModelGpus {
+    let replicas = job.members.iter().flat_map(|_| view.tasks_of(job.id));
+    let mut all = ModelGpus::new();
+    for row in
+        replicas.chain(job.members.is_none().then_some(job)).filter(|row| !row.spec.is_extra())
+    {
+        let places: Vec<Place> = replace::tasks(view, row).iter().map(place_of).collect();
+        let gpus = match places.is_empty() {
+            true => [(String::new(), row.spec.gpus())].into(),
+            false => view.beyond(row.id, &places),
+        };
+        gpus.into_iter().for_each(|(model, gpus)| *all.entry(model).or_default() += gpus);
+    }
+    all
 }
 
 /// A request for the workers that each gang of a job must replace. It ignores the rules for their layout, except for the

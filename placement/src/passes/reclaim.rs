@@ -9,56 +9,34 @@
 //! defines which gangs are eligible victims, and apply repeats that check.
 
 mod gang;
-mod next_attempt;
+mod search;
 mod victims;
 
-use std::{
-    cmp::Reverse,
-    collections::{BTreeMap, BTreeSet},
-};
+use std::collections::{BTreeMap, BTreeSet};
 
 use rowen_planted::{Bug, planted};
 use rowen_state::{
     Cluster,
     commerce::Commerce,
-    model::{
-        AllocationId, QueueId,
-        reasons::{Choice, Why},
-    },
-    scheduler::{
-        jobs::{Job, JobState},
-        nodes::{Allocation, StopReason},
-        queues::Queue,
-    },
+    model::{QueueId, reasons::Why},
+    scheduler::jobs::JobState,
 };
-use rowen_topology::NodePos;
 
-pub(crate) use self::{gang::Gang, next_attempt::for_next_attempt};
+pub(crate) use self::{
+    gang::Gang,
+    search::{Pass, Search},
+};
 use crate::{
     ask::{Ask, Candidate, Model},
-    capacity::{
-        counts::{Counts, Pool},
-        domains::fewest,
-        draft::Draft,
-        occupant,
-        overlay::Overlay,
-    },
-    fit,
+    book::Demand,
+    capacity::{occupant, overlay::Overlay},
     grant::Placement,
     ledger::Ledger,
-    passes::{
-        allocate, clear,
-        coming::{self, Waits},
-        request,
-    },
-    reason,
     replicas::RequiredReplicas,
     timeline::periods::Booking,
     trial::Trial,
 };
 
-/// The most gangs that are preempted for one job.
-const MOST: usize = 128;
 /// The most searches in one cycle. Each search tries many drafts.
 const SEARCHES: u32 = 64;
 
@@ -69,8 +47,9 @@ type Rank = (Option<QueueId>, bool);
 #[derive(Default)]
 pub(crate) struct Searches<'a> {
     count: u32,
-    /// Requests for which a queue has too few eligible victims. Its later gangs have no more.
-    failed: BTreeSet<(Rank, Ask)>,
+    /// Requests for which a queue has too few eligible victims. Its later gangs have no more. At a limit, the key includes
+    /// the number of reservations that the gang must leave intact.
+    failed: BTreeSet<(Rank, Ask, Option<usize>)>,
     /// Queues without any eligible victim, each with the guarantee that it claims.
     no_victims: BTreeSet<(Rank, Option<QueueId>)>,
     /// Running gangs by queue, computed for the first search.
@@ -87,12 +66,14 @@ pub(crate) enum Found {
     Later(Booking),
 }
 
-/// Searches for gangs whose preemption makes room for the gang, both on nodes and under its queue's limit.
+/// Searches for gangs whose preemption makes room for the gang, both on nodes and under its queue's limits. `why` is the
+/// reason for which it would otherwise wait.
 pub(crate) fn reclaim<'a>(
     ledger: &Ledger<'a>,
     trial: &mut Trial<'a>,
     searches: &mut Searches<'a>,
     candidate: &Candidate<'_>,
+    why: &Why,
 ) -> Option<Found> {
     let ask = candidate.ask.with(candidate.ask.least);
     let (view, spec) = (ledger.view, candidate.spec);
@@ -102,24 +83,28 @@ pub(crate) fn reclaim<'a>(
         return None;
     }
     let own = (queue.map(|queue| queue.id), Commerce::yields_to_training(view, spec));
-    let preempts = outranks_hourly
-        || queue.is_some_and(|queue| queue.spec.preempts)
-        || victims::borrows_limit(ledger, candidate);
-    let guarantees = ledger.queues.guarantees(candidate.spec, candidate.least_gpus());
+    let demand = ledger.book.least(candidate);
+    let at_limit = matches!(why, Why::OverLimit { .. }).then_some(&demand);
+    // Below its limits, the job evicts the attempts that run over budget as it evicts fillers.
+    let is_borrowed = at_limit.is_some() && ledger.has_attempts_over_budget();
+    let preempts = outranks_hourly || queue.is_some_and(|queue| queue.spec.preempts) || is_borrowed;
+    let guarantees = ledger.book.guarantees(&demand);
+    let reservations = || at_limit.map(|demand| ledger.book.reservations_met(demand));
     let unclaimed = guarantees.iter().all(|(_, model)| model.is_some()).then_some((None, None));
     let claims = guarantees.into_iter().map(|(queue, model)| (Some(queue), model)).chain(unclaimed);
+    let mut later = None;
     for (claimant, model) in claims {
         let mut ask = ask;
         ask.claim.model = model.map_or(ask.claim.model, Model::Only);
         if searches.count >= SEARCHES
             || (claimant.is_none() && !preempts)
-            || (candidate.is_one_gang() && searches.failed.contains(&(own, ask)))
             || searches.no_victims.contains(&(own, claimant))
+            || (candidate.is_one_gang() && searches.failed.contains(&(own, ask, reservations())))
         {
             continue;
         }
         let running = searches.running.get_or_insert_with(|| by_queue(ledger.view));
-        let mut outranked = victims::outranked(ledger, running, candidate, claimant);
+        let mut outranked = victims::outranked(ledger, running, candidate, claimant, is_borrowed);
         if outranked.is_empty() {
             searches.no_victims.insert((own, claimant));
             continue;
@@ -132,21 +117,30 @@ pub(crate) fn reclaim<'a>(
             spec
         });
         let job = Candidate { spec: narrowed.as_ref().unwrap_or(spec), ask, ..*candidate };
-        keep_useful(&mut trial.draft, &job, &mut outranked);
-        match search(ledger, trial, &mut searches.count, &job, &outranked) {
+        keep_useful(&mut trial.draft, &job, &mut outranked, at_limit.is_some());
+        let search = Search { ledger, job: &job, pass: None, at_limit };
+        match now_or_later(search, trial, &mut searches.count, &outranked) {
             Some(Found::Place(placement)) => {
                 placement.put_on(&mut trial.draft, &ask.claim);
                 return Some(Found::Place(placement));
             }
-            Some(found) => return Some(found),
-            None => searches.failed.extend(candidate.is_one_gang().then_some((own, ask))),
+            Some(found) => later = later.or(Some(found)),
+            None => {
+                searches.failed.extend(candidate.is_one_gang().then(|| (own, ask, reservations())))
+            }
         }
     }
-    None
+    later
 }
 
 /// Keeps the gangs on nodes that the job can use. Those that could make room only for its roles without GPUs go last.
-fn keep_useful(draft: &mut Overlay<'_>, job: &Candidate<'_>, gangs: &mut Vec<Gang<'_>>) {
+/// At a limit, a gang on any node can help.
+fn keep_useful(
+    draft: &mut Overlay<'_>,
+    job: &Candidate<'_>,
+    gangs: &mut Vec<Gang<'_>>,
+    is_at_limit: bool,
+) {
     let claims = match RequiredReplicas::of(draft, job.spec) {
         Some(replicas) => replicas.roles.iter().map(|role| role.ask.claim).collect(),
         None => vec![job.ask.claim],
@@ -158,69 +152,31 @@ fn keep_useful(draft: &mut Overlay<'_>, job: &Candidate<'_>, gangs: &mut Vec<Gan
         })
     };
     let others: Vec<_> = gangs.extract_if(.., |gang| !helps(gang, true)).collect();
-    gangs.extend(others.into_iter().filter(|gang| helps(gang, false)));
+    gangs.extend(others.into_iter().filter(|gang| is_at_limit || helps(gang, false)));
 }
 
 /// Chooses victims among the gangs that the job outranks. The draft is unchanged.
-fn search<'a>(
-    ledger: &Ledger<'a>,
+fn now_or_later<'a>(
+    search: Search<'_, 'a>,
     trial: &mut Trial<'a>,
     searches: &mut u32,
-    job: &Candidate<'_>,
     outranked: &[Gang<'a>],
 ) -> Option<Found> {
-    let (view, spec) = (ledger.view, job.spec);
-    let is_mature =
-        |gang: &Gang<'_>| view.now_ms() >= view.protected_until_ms(gang.allocation, &gang.job.spec);
-    let mut mature: Vec<Gang<'a>> = outranked.iter().copied().filter(is_mature).collect();
-    let may = victims::borrowers(ledger, spec, &mature);
-    if let Some((full, ..)) = ledger.queues.passed(spec, job.least_gpus(), &BTreeMap::new()) {
-        if !may.is_empty() && regains_limit_soon(ledger, job, full, &may) {
-            return Some(Found::QueueWaits);
-        }
-        let may: Vec<_> = may.into_iter().filter(|gang| is_below(view, gang.job, full)).collect();
-        if job.ask.claim.is_share() || may.is_empty() || !is_within_limit(ledger, job, &may) {
-            return None;
-        }
-        *searches += 1;
-        let draft = &mut trial.draft;
-        let leavers = coming::leavers(draft, Waits::ForFillers, None);
-        let leavers = coming::in_time(&leavers, coming::longest_notice_ms(view));
-        let placement = coming::after_release(draft, &leavers, |draft| {
-            replace_at_limit(ledger, draft, job, &may)
-        })?;
+    let (ledger, view, spec) = (search.ledger, search.ledger.view, search.job.spec);
+    if outranked.is_empty() || !search.is_admitted_without(outranked) {
+        return None;
+    }
+    *searches += 1;
+    let is_mature = |gang: &Gang<'_>| view.now_ms() >= gang.protected_until_ms(view);
+    let mature = outranked.iter().copied().filter(is_mature).collect();
+    if let Some((placement, victims)) = search.among_borrowers(&mut trial.draft, mature) {
         // Apply lets a job exceed its limit only if it preempts a gang that is still running.
-        let mut victims = may.iter().filter(|gang| placement.victims.contains(&gang.allocation.id));
-        if victims.all(|gang| ledger.evicted.stops_job_of(gang.job)) {
-            return Some(Found::QueueWaits);
-        }
-        let placement = coming::awaiting(draft, &job.ask.claim, placement, &leavers);
-        return request::is_accepted(ledger, job, &placement).then_some(Found::Place(placement));
-    }
-    *searches += u32::from(!outranked.is_empty());
-    let mut allowed = |gangs: &[Gang<'a>]| {
-        make_room(ledger, &mut trial.draft, job, gangs)
-            .filter(|(_, victims)| victims::can_all_leave(ledger, spec, victims))
-    };
-    let is_accepted =
-        |(placement, _): &(Placement, _)| request::is_accepted(ledger, job, placement);
-    if let Some((placement, _)) = allowed(&may).filter(is_accepted) {
-        return Some(Found::Place(placement));
-    }
-    // Other gangs of the same queues may be on nodes that suit the job better.
-    mature.truncate(victims::MOST);
-    if mature.len() > may.len() {
-        let found = allowed(&mature).or_else(|| {
-            // Only the last victim can take its queue below the guarantee, so one large gang may do where small ones do not.
-            mature.sort_by_cached_key(|gang| {
-                let gpus = view.gpus_of_allocation(gang.allocation.id);
-                (gpus > 0, Reverse(gpus))
-            });
-            allowed(&mature)
+        let preempts = victims.iter().any(|gang| !ledger.evicted.stops_job_of(gang.job));
+        return Some(if preempts || search.at_limit.is_none() {
+            Found::Place(placement)
+        } else {
+            Found::QueueWaits
         });
-        if let Some((placement, _)) = found.filter(is_accepted) {
-            return Some(Found::Place(placement));
-        }
     }
     let mut later = victims::borrowers(ledger, spec, outranked);
     later.retain(|gang| is_mature(gang) || gang.job.spec.queue != spec.queue);
@@ -228,7 +184,8 @@ fn search<'a>(
         return None;
     }
     later.sort_by_key(|gang| if is_mature(gang) { 0 } else { gang.leaves_by_ms(view) });
-    let (placement, victims) = allowed(&later)?;
+    let (placement, victims) = search.make_room(&mut trial.draft, &later)?;
+    victims::can_all_leave(ledger, spec, &victims).then_some(())?;
     let last = victims
         .iter()
         .filter(|gang| !is_mature(gang))
@@ -241,6 +198,30 @@ fn search<'a>(
         after: Some(last.job.id),
         on: placement.on.into(),
     }))
+}
+
+/// Preempts as few gangs as `pass` needs for the next attempt of a gang that is replacing nodes or growing. `demand` is the
+/// part of that attempt that its queue is not charged for yet. The draft is unchanged.
+pub(crate) fn for_next_attempt<'a>(
+    search: Search<'_, 'a>,
+    trial: &mut Trial<'a>,
+    searches: &mut Searches<'a>,
+    demand: &Demand<'_>,
+) -> Option<Placement> {
+    let Search { ledger, job, .. } = search;
+    let claimants = ledger.book.guarantees(demand).into_iter().map(|(id, _)| Some(id));
+    let running = searches.running.get_or_insert_with(|| by_queue(ledger.view));
+    claimants.chain([None]).find_map(|claimant| {
+        let mut mature = victims::outranked(ledger, running, job, claimant, false);
+        mature.retain(|gang| {
+            gang.job.id != job.id && ledger.view.now_ms() >= gang.protected_until_ms(ledger.view)
+        });
+        if mature.is_empty() || searches.count >= SEARCHES {
+            return None;
+        }
+        searches.count += 1;
+        Some(search.among_borrowers(&mut trial.draft, mature)?.0)
+    })
 }
 
 /// Running gangs by the name of their queue.
@@ -260,258 +241,4 @@ fn by_queue(view: &Cluster) -> BTreeMap<&str, Vec<Gang<'_>>> {
         }
     }
     gangs
-}
-
-/// The gang's placement, and the minimal set of victims among `may`. Resources that are released within the victims'
-/// grace period count as free. The draft is unchanged.
-pub(crate) fn make_room<'a>(
-    ledger: &Ledger<'_>,
-    draft: &mut Draft<'_>,
-    job: &Candidate<'_>,
-    may: &[Gang<'a>],
-) -> Option<(Placement, Vec<Gang<'a>>)> {
-    let leavers = coming::leavers(draft, Waits::ForAll, None);
-    let notice_ms = may.iter().map(|gang| gang.allocation.notice_ms).max()?;
-    let leavers = coming::in_time(&leavers, notice_ms);
-    let (placement, victims) = coming::after_release(draft, &leavers, |draft| {
-        let found = needed(ledger, draft, job, may);
-        // Fewer victims may suffice next to allocations that are already stopping.
-        let near = |gang: &Gang<'_>| coming::is_beside(draft.view, gang.allocation, &leavers);
-        let mut nearest = if leavers.is_empty() { Vec::new() } else { may.to_vec() };
-        nearest.sort_by_cached_key(|gang| (gang.job.spec.priority, !near(gang)));
-        let others = needed(ledger, draft, job, &nearest);
-        let victims = found.into_iter().chain(others).min_by_key(Vec::len)?;
-        let placement = place(ledger, draft, job, &victims)?;
-        // With roles, a victim elsewhere can change the choices of the first replicas, but apply would reject it.
-        let is_valid =
-            job.is_one_gang() || in_the_way(ledger, draft, job, &victims)?.len() == victims.len();
-        is_valid.then_some((placement, victims))
-    })?;
-    Some((coming::awaiting(draft, &job.ask.claim, placement, &leavers), victims))
-}
-
-/// The necessary gangs in the shortest prefix of `may` that makes the gang fit.
-fn needed<'a>(
-    ledger: &Ledger<'_>,
-    draft: &mut Draft<'_>,
-    job: &Candidate<'_>,
-    may: &[Gang<'a>],
-) -> Option<Vec<Gang<'a>>> {
-    let fits = |draft: &mut Draft<'_>, gangs: &[Gang<'_>]| {
-        let before = draft.checkpoint();
-        gangs.iter().for_each(|gang| vacate(draft, gang));
-        let fits = request::fits(ledger, draft, job);
-        draft.rollback(before);
-        fits
-    };
-    let mut some = shortest_prefix(draft, may, fits)?;
-    if some.len() > 1 {
-        // Most of the small gangs in the prefix are on other nodes.
-        let there = in_the_way(ledger, draft, job, &some);
-        some = there.filter(|there| fits(draft, there)).unwrap_or(some);
-    }
-    drop_unneeded(draft, some, fits)
-}
-
-/// Whether a queue at its limit regains enough GPUs within the victims' grace period. Apply counts only the GPUs of
-/// preempted gangs, so the waiting gang is admitted only after the others have stopped.
-fn regains_limit_soon(
-    Ledger { view, queues, .. }: &Ledger<'_>,
-    job: &Candidate<'_>,
-    full: &Queue,
-    may: &[Gang<'_>],
-) -> bool {
-    let notice_ms = may.iter().map(|gang| gang.allocation.notice_ms).max().unwrap_or(0);
-    let gives_back = |one: &&Allocation| {
-        let Some(job) = occupant::releasing_job(view, one) else { return false };
-        let evicted = matches!(job.stopping, Some(StopReason::Evicted { .. }));
-        let counts = is_below(view, job, full) && !one.resources.is_extra();
-        counts && !evicted && occupant::leaves_in_ms(view, one) <= notice_ms
-    };
-    let leavers: Vec<AllocationId> = view.stopping().filter(gives_back).map(|one| one.id).collect();
-    let all = may.iter().map(|gang| gang.allocation.id).chain(leavers.iter().copied());
-    let back = view.given_back(&all.collect::<Vec<_>>());
-    !leavers.is_empty() && queues.passed(job.spec, job.least_gpus(), &back).is_none()
-}
-
-/// Whether a job is in this queue or in a queue below it.
-fn is_below(view: &Cluster, job: &Job, queue: &Queue) -> bool {
-    view.queue_line(&job.spec.queue).iter().any(|own| own.id == queue.id)
-}
-
-/// Whether the job is within its queues' limits after these gangs and the plan's victims have stopped.
-fn is_within_limit(ledger: &Ledger<'_>, job: &Candidate<'_>, gangs: &[Gang<'_>]) -> bool {
-    let others = gangs.iter().map(|gang| gang.allocation.id);
-    let leaving: Vec<AllocationId> = ledger.evicted.iter().chain(others).collect();
-    ledger.queues.passed(job.spec, job.least_gpus(), &ledger.view.given_back(&leaving)).is_none()
-}
-
-/// A placement on the GPUs of victims among `may`, which count toward the limit that blocks the gang.
-fn replace_at_limit<'a>(
-    ledger: &Ledger<'a>,
-    draft: &mut Draft<'_>,
-    job: &Candidate<'_>,
-    may: &[Gang<'a>],
-) -> Option<Placement> {
-    // If another queue is below its guarantee, the gang gets no more GPUs on each node than the victims release. The
-    // other queue may be owed the free ones.
-    let is_owed = ledger.queues.owes_another(job.spec);
-    let open = |draft: &Draft<'_>, pos| draft.free_at(pos) + draft.evictable(pos).gpus.count();
-    let found = |draft: &mut Draft<'_>, gangs: &[Gang<'_>]| {
-        let before = draft.checkpoint();
-        gangs.iter().for_each(|gang| vacate(draft, gang));
-        let mut untouched = gpus_by_node(draft, gangs);
-        for (pos, gpus) in &mut untouched {
-            *gpus = if is_owed { open(draft, *pos).saturating_sub(*gpus) } else { 0 };
-        }
-        let pass = |draft: &mut Draft<'_>, Candidate { ask, .. }: &Candidate<'_>, _| {
-            let mut spot_in = |pool| {
-                draft.count(&ask.claim, pool);
-                let counts = draft.counted(&ask.claim, pool);
-                let there = |pos| match untouched.get(&pos) {
-                    Some(gpus) => {
-                        counts.at(pos).min(open(draft, pos).saturating_sub(*gpus) / ask.claim.gpus)
-                    }
-                    None => 0,
-                };
-                fit::spot(draft, ask, &Counts::count(draft, &ask.claim, there))
-            };
-            match spot_in(Pool::Free) {
-                Some(spot) => Some(allocate::take(draft, ask, spot, Choice::QueueGivesUp)),
-                None => spot_in(Pool::Evicted).and_then(|spot| clear::take(draft, ask, spot)),
-            }
-        };
-        let placement = request::each_gang(ledger, draft, job, Pool::Soon, pass);
-        draft.rollback(before);
-        placement
-    };
-    let fits = |draft: &mut Draft<'_>, gangs: &[Gang<'_>]| {
-        is_within_limit(ledger, job, gangs) && found(draft, gangs).is_some()
-    };
-    let mut some = shortest_prefix(draft, may, fits)?;
-    let on: BTreeSet<NodePos> = found(draft, &some)?.nodes().collect();
-    some.retain(|gang| gpus_by_node(draft, &[*gang]).keys().any(|pos| on.contains(pos)));
-    let victims = drop_unneeded(draft, some, fits)?;
-    let placement = found(draft, &victims)?;
-    let on: BTreeSet<NodePos> = placement.nodes().collect();
-    let is_there =
-        |gang: &Gang<'_>| gpus_by_node(draft, &[*gang]).keys().any(|pos| on.contains(pos));
-    let all = victims.iter().all(is_there) && is_within_limit(ledger, job, &victims);
-    all.then(|| evicting_these(draft, placement, &victims))
-}
-
-/// The shortest prefix of `may` that is sufficient.
-fn shortest_prefix<'a>(
-    draft: &mut Draft<'_>,
-    may: &[Gang<'a>],
-    is_enough: impl Fn(&mut Draft<'_>, &[Gang<'a>]) -> bool,
-) -> Option<Vec<Gang<'a>>> {
-    let enough = fewest(may.len(), |count| is_enough(draft, &may[..count]))?;
-    Some(may[..enough].to_vec())
-}
-
-/// Removes gangs until each remaining one is necessary.
-fn drop_unneeded<'a>(
-    draft: &mut Draft<'_>,
-    mut gangs: Vec<Gang<'a>>,
-    is_enough: impl Fn(&mut Draft<'_>, &[Gang<'a>]) -> bool,
-) -> Option<Vec<Gang<'a>>> {
-    if gangs.len() > MOST {
-        return None;
-    }
-    for at in (0..gangs.len()).rev() {
-        let gang = gangs.remove(at);
-        if !is_enough(draft, &gangs) {
-            gangs.insert(at, gang);
-        }
-    }
-    Some(gangs)
-}
-
-/// GPUs that gangs have on each node.
-fn gpus_by_node(draft: &Overlay<'_>, gangs: &[Gang<'_>]) -> BTreeMap<NodePos, u32> {
-    let mut gpus = BTreeMap::new();
-    for task in gangs.iter().flat_map(|gang| &gang.allocation.tasks).filter(|task| !task.released) {
-        if let Some(pos) = draft.view.pos_of(task.node) {
-            *gpus.entry(pos).or_default() += task.gpus.count();
-        }
-    }
-    gpus
-}
-
-/// The gangs on the nodes that the waiting gang would use if all of them were preempted.
-fn in_the_way<'a>(
-    ledger: &Ledger<'_>,
-    draft: &mut Draft<'_>,
-    job: &Candidate<'_>,
-    gangs: &[Gang<'a>],
-) -> Option<Vec<Gang<'a>>> {
-    let placement = place(ledger, draft, job, gangs)?;
-    Some(on_nodes_of(draft, job, &placement, gangs))
-}
-
-/// The gangs on the nodes that a placement uses or keeps clear.
-fn on_nodes_of<'a>(
-    draft: &Overlay<'_>,
-    job: &Candidate<'_>,
-    placement: &Placement,
-    gangs: &[Gang<'a>],
-) -> Vec<Gang<'a>> {
-    let mut nodes: Vec<NodePos> = placement.nodes().collect();
-    if job.ask.claim.is_wide() {
-        nodes.extend(draft.neighbors(&nodes));
-    }
-    let nodes: BTreeSet<NodePos> = nodes.into_iter().collect();
-    let there =
-        |gang: &&Gang<'_>| gpus_by_node(draft, &[**gang]).keys().any(|pos| nodes.contains(pos));
-    gangs.iter().filter(there).copied().collect()
-}
-
-/// The gang's placement after these victims and any necessary fillers are preempted. The draft is unchanged.
-fn place(
-    ledger: &Ledger<'_>,
-    draft: &mut Draft<'_>,
-    job: &Candidate<'_>,
-    victims: &[Gang<'_>],
-) -> Option<Placement> {
-    let before = draft.checkpoint();
-    victims.iter().for_each(|gang| vacate(draft, gang));
-    let found = [Pool::Free, Pool::Soon]
-        .into_iter()
-        .find_map(|pool| request::lay_out(ledger, draft, job, pool));
-    draft.rollback(before);
-    Some(evicting_these(draft, found?, victims))
-}
-
-/// Completes a placement that was found as if `victims` had stopped.
-fn evicting_these(
-    draft: &Overlay<'_>,
-    mut placement: Placement,
-    victims: &[Gang<'_>],
-) -> Placement {
-    let notices = victims.iter().map(|gang| gang.allocation.notice_ms);
-    placement.notice_ms = notices.chain([placement.notice_ms]).max().unwrap_or(0);
-    placement.victims.extend(victims.iter().map(|gang| gang.allocation.id));
-    placement.victims.sort_unstable();
-    placement.why = why(draft, victims, &placement);
-    placement
-}
-
-fn why(draft: &Overlay<'_>, victims: &[Gang<'_>], placement: &Placement) -> Why {
-    let nodes = placement.places.iter().filter_map(|place| draft.view.pos_of(place.node));
-    let (jobs, more) = reason::first_named(victims.iter().map(|gang| gang.job.id));
-    Why::JobsEvicted { at: reason::span(draft, nodes), jobs, more, within_ms: placement.notice_ms }
-}
-
-/// Removes a gang from the draft, except for the GPUs that it would reclaim immediately.
-fn vacate(draft: &mut Overlay<'_>, gang: &Gang<'_>) {
-    draft.vacate(gang.allocation.id, gang.job.spec.shape.nodes.exclusive);
-    if gang.returns_home {
-        let tasks = gang.allocation.tasks.iter().filter(|task| !task.released);
-        for task in tasks.filter(|task| draft.view.is_home(&gang.job.spec.queue, task.node)) {
-            if let Some(pos) = draft.view.pos_of(task.node) {
-                draft.keep(pos, task.gpus);
-            }
-        }
-    }
 }

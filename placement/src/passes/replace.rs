@@ -21,13 +21,14 @@ use rowen_topology::{DomainId, FlatIndex, Level, NodePos};
 
 use crate::{
     ask::{Ask, Candidate},
+    book::Demand,
     capacity::{counts::Pool, domains::nearness, draft::Draft, overlay::Overlay},
     grant::{Grant, Placement, places},
     ledger::Ledger,
     passes::{
         allocate, clear,
         coming::{self, Waits},
-        reclaim::{self, Searches},
+        reclaim::{self, Pass, Search, Searches},
     },
     trial::Trial,
 };
@@ -104,14 +105,14 @@ impl<'j> Gang<'j> {
         spares.chain(self.alone.iter().copied()).collect()
     }
 
-    /// Finds places for all ranks. `on` has only the new ones. `more_gpus` is the part of the attempt that is not
+    /// Finds places for all ranks. `on` has only the new ones. `demand` is the part of the attempt that is not
     /// charged to its queue yet. The draft is unchanged.
     pub(crate) fn complete(
         &self,
         ledger: &Ledger<'j>,
         trial: &mut Trial<'j>,
         searches: &mut Searches<'j>,
-        more_gpus: u64,
+        demand: &Demand<'_>,
     ) -> Option<Placement> {
         let beside_gangs = |draft: &mut Draft<'_>, moves_groups| {
             beside_fillers(draft, &self.ask, |draft| self.find(draft, moves_groups))
@@ -120,9 +121,9 @@ impl<'j> Gang<'j> {
         let can_move = self.groups(0).next().is_some();
         [false, true].into_iter().take(1 + usize::from(can_move)).find_map(|moves_groups| {
             beside_gangs(&mut trial.draft, moves_groups).or_else(|| {
-                reclaim::for_next_attempt(ledger, trial, searches, &job, more_gpus, |draft| {
-                    self.find(draft, moves_groups)
-                })
+                let pass: &Pass<'_> = &|draft| self.find(draft, moves_groups);
+                let search = Search { ledger, job: &job, pass: Some(pass), at_limit: None };
+                reclaim::for_next_attempt(search, trial, searches, demand)
             })
         })
     }

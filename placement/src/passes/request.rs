@@ -101,7 +101,7 @@ pub(super) fn is_accepted(ledger: &Ledger<'_>, job: &Candidate<'_>, placement: &
     }
     placement.parts.is_empty()
         || job.id == JobId::default()
-        || !ledger.queues.counts_models(job.spec)
+        || !ledger.book.counts_models(job.spec)
         || ledger.view.check_replicas(job.id, &placement.places, &placement.victims).is_ok()
 }
 

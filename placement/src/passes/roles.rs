@@ -167,7 +167,8 @@ impl Attempt<'_, '_> {
         // If the largest role names its GPU model, the job's request was not narrowed for the other roles.
         let is_narrowed = self.job.spec.resources.gpu_model.is_none() || !role.has_gpus();
         let gpus = u64::from(role.workers()) * u64::from(role.ask.claim.gpus);
-        let narrowed = || self.ledger.queues.without_full_models(&role.spec, gpus);
+        let book = &self.ledger.book;
+        let narrowed = || book.without_full_models(&book.demand(self.job.id, &role.spec, gpus));
         let mut spec =
             (!is_narrowed).then(narrowed).flatten().unwrap_or_else(|| JobSpec::clone(&role.spec));
         let within = |domain: DomainId| Within {
@@ -192,7 +193,7 @@ impl Attempt<'_, '_> {
 }
 
 /// The whole job's placement, with the places in the order of the roles.
-fn combine(draft: &Draft<'_>, mut parts: Vec<Part>) -> Placement {
+pub(super) fn combine(draft: &Draft<'_>, mut parts: Vec<Part>) -> Placement {
     parts.sort_by_key(|part| part.role);
     let all = || parts.iter().map(|part| &part.placement);
     let victims: BTreeSet<_> = all().flat_map(|one| &one.victims).copied().collect();

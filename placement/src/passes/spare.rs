@@ -19,10 +19,10 @@ use rowen_topology::{DomainId, FlatIndex, Level, NodePos};
 
 use crate::{
     ask::Candidate,
+    book::{Book, Demand, Right},
     capacity::{counts::Pool, domains::nearness, draft::Draft},
     grant::{Given, Grant},
     ledger::Ledger,
-    queues::Queues,
     trial::Trial,
 };
 
@@ -73,17 +73,22 @@ pub(crate) fn choose(
             home.spares += 1;
         }
     }
-    let mut queues = ledger.queues.clone();
+    let mut book = ledger.book.clone();
     let mut spares = Vec::new();
     while spares.len() < missing {
         let Some((domain, near)) = fewest(&homes) else { break };
-        let Some(pos) = empty_node(draft, &queues, candidate, domain, near, *workers) else {
+        let found = empty_node(draft, candidate, domain, near, *workers).and_then(|pos| {
+            let demand = demand(&book, candidate, on, pos);
+            let may = !borrows(&book, &demand) && book.admit(&demand, Right::Ordinary).is_ok();
+            may.then_some((pos, demand))
+        });
+        let Some((pos, demand)) = found else {
             homes.remove(&domain);
             continue;
         };
         homes.entry(domain).and_modify(|home| home.spares += 1);
+        book.take(&demand);
         let gpus = u32::from(index.gpu_count(pos));
-        queues.give(spec, gpus.into());
         let on = vec![Grant { pos, gpus: GpuMask::first(gpus), workers: 0 }];
         let spare = Given::kept(candidate, on, ledger.view.now_ms());
         spare.put_on(draft);
@@ -118,7 +123,6 @@ fn home(index: &FlatIndex, spec: &JobSpec, pos: NodePos) -> DomainId {
 /// The nearest node without a gang on which the workers fit.
 fn empty_node(
     draft: &mut Draft<'_>,
-    queues: &Queues<'_>,
     candidate: &Candidate<'_>,
     domain: DomainId,
     near: NodePos,
@@ -135,25 +139,34 @@ fn empty_node(
             && !draft.view.is_foreign(queue, draft.rooms().node(*pos))
     };
     let index = draft.index();
-    let pos = draft.nodes_of(domain).filter(fits).min_by_key(|pos| {
+    draft.nodes_of(domain).filter(fits).min_by_key(|pos| {
         (
             draft.risk(&alone, *pos),
             Reverse(nearness(index, near, *pos)),
             index.gpu_count(*pos),
             *pos,
         )
-    })?;
-    let gpus = u64::from(index.gpu_count(pos));
-    let may = !borrows(draft, queues, queue, gpus) && queues.refuse(candidate.spec, gpus).is_none();
-    may.then_some(pos)
+    })
+}
+
+/// The demand of a spare node. A gang is already charged for the nodes of its exclusive NVLink domains.
+pub(crate) fn demand<'d, 'a: 'd>(
+    book: &Book<'a>,
+    job: &Candidate<'d>,
+    on: &BTreeMap<NodePos, u32>,
+    pos: NodePos,
+) -> Demand<'d> {
+    let domain = |pos| book.view.index().domain_of(pos, Level::Nvlink);
+    let is_charged = job.ask.claim.is_wide()
+        && book.counts_idle_gpus(job.spec)
+        && on.keys().any(|own| domain(*own) == domain(pos));
+    book.least(job).only(if is_charged { 0 } else { book.view.index().gpu_count(pos).into() })
 }
 
 /// Whether a queue would have to borrow for a spare node. Where queues have guarantees it may not, because no queue could reclaim the
 /// node.
-fn borrows(draft: &Draft<'_>, queues: &Queues<'_>, queue: &str, gpus: u64) -> bool {
-    let view = draft.view;
-    let guarantees = view.queues().values().any(|queue| queue.spec.quota.guarantee_gpus > 0);
-    let own = view.queue_line(queue).into_iter().next();
-    let over = |own: &Queue| queues.used(own) + gpus > own.spec.quota.guarantee_gpus;
-    guarantees && own.is_some_and(over)
+fn borrows(book: &Book<'_>, demand: &Demand<'_>) -> bool {
+    let guarantees = book.view.queues().values().any(|queue| queue.spec.quota.guarantee_gpus > 0);
+    let over = |own: &Queue| book.used(own) + demand.gpus > own.spec.quota.guarantee_gpus;
+    guarantees && book.view.queue_named(&demand.spec.queue).is_some_and(over)
 }

@@ -12,12 +12,13 @@ use rowen_state::{
         Place,
         reasons::{Start, Wait, Why},
     },
-    scheduler::{jobs::Job, plans::Decision},
+    scheduler::{jobs::Job, plans::Decision, queues::KeptGpus},
 };
 use rowen_topology::NodePos;
 
 use crate::{
     ask::Candidate,
+    book::Right,
     capacity::overlay::Overlay,
     grant::{Given, put_on},
     ledger::Ledger,
@@ -89,26 +90,26 @@ fn replaced<'a>(
     let view = ledger.view;
     let (ask, gang) =
         (trial.draft.ask(&job.spec, false), Gang::new(&mut trial.draft, job, seats(view, job)));
-    let beyond = |places: &[Place]| view.beyond(job.id, places).values().sum::<u64>();
+    let demand = ledger.book.demand(job.id, &job.spec, 0).only(0);
     let closed = gang.own_nodes(view);
     closed.iter().for_each(|pos| trial.draft.open(*pos));
     let last: Vec<Place> = replace::tasks(view, job).iter().map(place_of).collect();
-    let found = gang.complete(ledger, trial, searches, beyond(&last))?;
+    let found = gang.complete(ledger, trial, searches, &demand.on(&view.beyond(job.id, &last)))?;
     let draft = &mut trial.draft;
     put_on(draft, &ask.claim, &found.on, &found.victims);
     let taken: BTreeSet<NodePos> = found.nodes().collect();
     closed.difference(&taken).for_each(|pos| draft.close(*pos));
-    let more = beyond(&found.places);
-    if more > 0 && ledger.queues.over_limit(&job.spec, more).is_some() {
-        return None;
-    }
+    ledger.book.admit(&demand.on(&view.beyond(job.id, &found.places)), Right::Own).ok()?;
     let (places, victims, why) = (found.places.clone(), found.victims.clone(), found.why.clone());
     let decision = Decision::Swap { job: job.id, places, victims, why };
     if !is_acceptable(view, &decision, overcommitted) {
         return Some(None);
     }
     let new = found.on.iter().filter(|grant| !job.spares.contains(&draft.rooms().node(grant.pos)));
-    let more_gpus = new.map(|grant| u64::from(grant.gpus.count())).sum();
+    let more_gpus = match ledger.book.counts_idle_gpus(&job.spec) {
+        true => KeptGpus::added(view, job.id, &found.places).values().sum(),
+        false => new.map(|grant| u64::from(grant.gpus.count())).sum(),
+    };
     let candidate = Candidate::placed_before(job, ask);
     let given = Given::of(&candidate, &found, view.now_ms());
     Some(Some(NextAttempt { decision, given: Some((given, more_gpus)) }))

@@ -20,7 +20,12 @@ use rowen_state::{
     },
 };
 
-use crate::world::{World, array, gang};
+use rowen_topology::Level;
+
+use crate::{
+    roles,
+    world::{World, array, gang},
+};
 
 /// 2027-03-31 20:00 UTC, four hours before a month and a quarter end.
 const EVENING_MS: u64 = 1_806_523_200_000;
@@ -123,7 +128,7 @@ fn submissions_and_changes_respect_the_limits() {
         .map(|spec| world.try_apply(Command::SubmitJob(spec)).unwrap_err());
     expect![[r#"
         field: queue: queue default allows 5 submitted jobs for this user (--user-max-submitted), and has room for 1 of these 2 tasks; submit a smaller array, or wait until jobs finish
-        field: queue: queue default allows 8 GPUs per job (--max-job-gpus), and the job can use 12; request fewer GPUs, or use another queue
+        field: queue: queue default allows 8 GPUs per job (--max-job-gpus), and the job can use 12; request fewer GPUs or exclusive nodes, or use another queue
         field: time_limit: queue default has a GPU-hour budget, so a job with GPUs needs a time limit; set one, for example with -t 4h"#]].assert_eq(&errors.join("\n"));
     world.finish_task(id, 1, 0);
     world.submit(tasks("1-2"));
@@ -224,25 +229,93 @@ fn a_long_grace_period_is_reserved_until_it_has_passed() {
 }
 
 #[test]
-fn a_restart_reserves_again_and_the_lost_work_is_wasted() {
+fn a_restart_has_the_time_that_its_budget_covers_and_the_lost_work_is_wasted() {
+    for (budget_hours, left_minutes) in [(32, 180), (30, 165), (24, 120)] {
+        let mut world = limited(total(hours(budget_hours, LimitPeriod::Total)));
+        let id = start(&mut world, "operator/ann", job(2, 3));
+        wait(&mut world, 1);
+        world.drain(world.node("a1"));
+        world.after(0);
+        let lost_us =
+            world.cluster.goodput_of(world.job(id)).unwrap().sums.setback(Culprit::Node).lost_us;
+        assert_eq!((budget(&world.cluster).wasted_us, lost_us), (8 * HOUR_US, 8 * HOUR_US));
+        assert_eq!(left_ms(&world, id), left_minutes * 60_000, "{budget_hours} GPU-hours");
+        assert_eq!(budget(&world.cluster).left_us(), 0);
+        world.after(left_minutes * 60_000);
+        assert_eq!(world.said(id), format!("ran over its time limit of {} s", left_minutes * 60));
+    }
+}
+
+/// The time until the running attempt reaches its limit.
+fn left_ms(world: &World, id: JobId) -> u64 {
+    world.job(id).limit_ms().unwrap() - world.now_ms
+}
+
+#[test]
+fn a_restart_that_its_budget_cannot_finish_says_what_to_change() {
     let mut world = limited(total(hours(30, LimitPeriod::Total)));
     let id = start(&mut world, "operator/ann", job(2, 3));
     wait(&mut world, 1);
-    world.apply(Command::DrainNode { node: world.node("a1"), reason: String::new() });
-    world.run();
-    world.settle();
-    let lost_us =
-        world.cluster.goodput_of(world.job(id)).unwrap().sums.setback(Culprit::Node).lost_us;
-    assert_eq!((budget(&world.cluster).wasted_us, lost_us), (8 * HOUR_US, 8 * HOUR_US));
-    expect!["queue default allows 30 GPU-hours for all users (--budget); the job's time limit needs 24 GPU-hours, which is more than is left, unless jobs finish early"].assert_eq(&world.said(id));
+    world.apply(Command::SetQueue(queue(total(hours(23, LimitPeriod::Total)))));
+    world.drain(world.node("a1"));
+    world.after(0);
+    expect!["queue default allows 23 GPU-hours for all users (--budget); the job needs 16 GPU-hours to reach its time limit, but `rowen queue limits` shows less left, so shorten it with `rowen job set --time-limit`, or ask an operator to raise the budget"].assert_eq(&world.said(id));
 
     // It keeps no GPUs while it waits for the budget.
     let other = start(&mut world, "operator/bob", job(2, 1));
     assert_eq!(world.job(other).state, JobState::Running);
     world.finish(other, 0);
-    set_time(&mut world, id, NewLimit::Less(HOUR_MS)).unwrap();
+    set_time(&mut world, id, NewLimit::Less(HOUR_MS / 2)).unwrap();
     world.run();
-    assert_eq!(world.job(id).state, JobState::Running);
+    assert_eq!(left_ms(&world, id), 15 * HOUR_MS / 8);
+    // A limit that the budget covers is the attempt's limit.
+    set_time(&mut world, id, NewLimit::Less(HOUR_MS)).unwrap();
+    assert_eq!(left_ms(&world, id), 3 * HOUR_MS / 2);
+}
+
+#[test]
+fn one_restart_leaves_the_budget_that_another_one_needs() {
+    let with_roles =
+        JobSpec { time_limit_ms: Some(3 * HOUR_MS), ..roles::job([roles::role("train", 1, 2)]) };
+    let plain = JobSpec { time_limit_ms: Some(3 * HOUR_MS), ..gang(1, 2, None) };
+    for spec in [plain, with_roles] {
+        let mut world = limited(total(hours(13, LimitPeriod::Total)));
+        let both = [(); 2].map(|()| start(&mut world, "operator/ann", spec.clone()));
+        wait(&mut world, 1);
+        world.drain(world.node("a1"));
+        world.after(0);
+        assert_eq!(both.map(|id| left_ms(&world, id)), [5 * HOUR_MS / 2, 2 * HOUR_MS]);
+        assert_eq!(spent(&world.cluster), [4, 9]);
+    }
+}
+
+#[test]
+fn a_requeued_job_needs_its_whole_time_limit_again() {
+    let mut world = limited(total(hours(30, LimitPeriod::Total)));
+    let id = start(&mut world, "operator/ann", job(2, 3));
+    wait(&mut world, 1);
+    world.apply(Command::RequeueJob(id));
+    world.after(0);
+    assert_eq!((world.job(id).state, world.code(id)), (JobState::Queued, "job_limit"));
+}
+
+#[test]
+fn an_exclusive_job_is_charged_for_its_whole_nodes() {
+    let alone = || {
+        let mut spec = JobSpec { time_limit_ms: Some(2 * HOUR_MS), ..gang(1, 1, None) };
+        spec.shape.nodes.exclusive = Some(Level::Node);
+        spec
+    };
+    let refused = limited(each_user((JobGpus, 3))).try_apply(Command::SubmitJob(alone()));
+    expect!["field: queue: queue default allows 3 GPUs per job (--max-job-gpus), and the job can use 4; request fewer GPUs or exclusive nodes, or use another queue"].assert_eq(&refused.unwrap_err());
+
+    let mut world = limited(total(hours(15, LimitPeriod::Total)));
+    let [first, second] = [(); 2].map(|()| start(&mut world, "operator/ann", alone()));
+    assert_eq!((spent(&world.cluster), world.code(second)), ([0, 8], "job_limit"));
+    wait(&mut world, 1);
+    world.finish(first, 0);
+    world.run();
+    assert_eq!(spent(&world.cluster), [4, 8]);
 }
 
 #[test]
@@ -297,13 +370,27 @@ fn a_borrower_is_not_charged_and_yields_its_gpus_and_limits() {
 fn a_job_that_waits_for_its_budget_after_a_failure_does_not_count_as_running() {
     let mut limits = total((Running, 1));
     limits.each_user = total(hours(10, LimitPeriod::Total)).total;
-    let mut world = limited(limits);
+    let mut world = limited(limits.clone());
     let failed = start(&mut world, "ann", JobSpec { restarts: 1, ..job(1, 2) });
     wait(&mut world, 1);
+    limits.each_user = total(hours(7, LimitPeriod::Total)).total;
+    world.apply(Command::SetQueue(queue(limits)));
     world.finish(failed, 1);
     world.now_ms += 60_000;
     world.apply(Command::Tick);
     world.run();
     let next = start(&mut world, "bob", job(1, 1));
     assert_eq!(states(&world, [failed, next]), [JobState::Queued, JobState::Running]);
+}
+
+#[test]
+fn an_exclusive_job_with_idle_gpus_is_not_told_to_wait_for_borrowing() {
+    for borrows_over_budget in [false, true] {
+        let limits = QueueLimits { borrows_over_budget, ..total(hours(2, LimitPeriod::Total)) };
+        let mut world = limited(limits);
+        let mut spec = JobSpec { time_limit_ms: Some(HOUR_MS), ..gang(1, 1, None) };
+        spec.shape.nodes.exclusive = Some(Level::Node);
+        let id = start(&mut world, "operator/ann", spec);
+        assert!(world.said(id).ends_with("--time-limit`"), "{}", world.said(id));
+    }
 }

@@ -50,13 +50,13 @@ fn later(workers: u32) -> JobSpec {
 }
 
 impl World {
-    fn start(&mut self, spec: JobSpec) -> JobId {
+    pub(crate) fn start(&mut self, spec: JobSpec) -> JobId {
         let id = self.submit(spec);
         self.run();
         id
     }
 
-    fn exit(&mut self, job: JobId, rank: usize, code: i32) {
+    pub(crate) fn exit(&mut self, job: JobId, rank: usize, code: i32) {
         let own = self.job(job).allocation;
         let exits = |one: &Allocation, at| Some(one.id) == own && at == rank;
         let phase = TaskPhase::Exited { code };
@@ -65,14 +65,14 @@ impl World {
         self.settle();
     }
 
-    fn wait(&mut self, ms: u64) {
+    pub(crate) fn wait(&mut self, ms: u64) {
         self.now_ms += ms;
         self.apply(Command::Tick);
         self.settle();
     }
 
     /// One worker exits, the others stop on SIGTERM, and the attempt ends.
-    fn crash(&mut self, job: JobId, rank: usize) {
+    pub(crate) fn crash(&mut self, job: JobId, rank: usize) {
         self.exit(job, rank, 1);
         self.agents();
         self.wait(EVIDENCE_MS);
@@ -93,7 +93,7 @@ impl World {
         self.settle();
     }
 
-    fn drain(&mut self, node: NodeId) {
+    pub(crate) fn drain(&mut self, node: NodeId) {
         self.apply(Command::DrainNode { node, reason: "tray".into() });
         self.settle();
     }

@@ -305,7 +305,16 @@ impl<'a> Seen<'a> {
                 Owner::Gang { job, .. } => self.around(job, theirs),
                 Owner::Instance { .. } => theirs.collect(),
             };
-            assert!(!theirs.is_disjoint(&nodes), "{victim} leaves, but not for {job}");
+            let line =
+                |id| self.cluster.queue_line(&self.cluster.jobs().get(id).unwrap().spec.queue);
+            let shares_limit = allocation.owner.job().into_iter().flat_map(line).any(|queue| {
+                line(job).contains(&queue)
+                    && queue.spec.quotas().any(|(_, one)| one.limit_gpus.is_some())
+            });
+            assert!(
+                !theirs.is_disjoint(&nodes) || shares_limit,
+                "{victim} leaves, but not for {job}"
+            );
         }
     }
 

@@ -122,10 +122,12 @@ impl<'a> Scope<'a> {
                     own.tasks.iter().filter(|task| !task.released).count() as u128
                         * u128::from(until_ms - own.bound_ms)
                 });
-            let held = row
-                .hold
-                .as_ref()
-                .map_or(0, |hold| hold.places.len() as u128 * u128::from(limit_ms));
+            let whole = self.cluster.jobs().get(row.whole()).unwrap();
+            let cut_ms =
+                if row.spec.is_replica() { *row.spent_ms } else { 0 }.max(*whole.next_cut_ms);
+            let next_ms = row.spec.time_limit_ms.unwrap_or(0).saturating_sub(cut_ms);
+            let held =
+                row.hold.as_ref().map_or(0, |hold| hold.places.len() as u128 * u128::from(next_ms));
             row.gpu_us + each * (attempt + held)
         };
         self.jobs().map(of_row).sum()
@@ -139,7 +141,8 @@ impl<'a> Scope<'a> {
 
 /// Whether the budgets of a waiting gang, and its user's limits on running jobs, let it be eligible.
 pub(crate) fn is_eligible(cluster: &Cluster, job: &Job) -> bool {
-    let needs_us = u128::from(job.spec.gpus() * job.spec.time_limit_ms.unwrap_or(0)) * 1_000;
+    let rest_ms = job.spec.time_limit_ms.map_or(0, |ms| ms.saturating_sub(*job.ran_ms).max(1_000));
+    let needs_us = u128::from(job.spec.gpus() * rest_ms) * 1_000;
     scopes(cluster, &job.spec).all(|scope| {
         let has_slot = scope.user.is_none()
             || scope.limit(LimitKind::Running).is_none_or(|most| scope.running() < most);

@@ -513,10 +513,10 @@ class Api:
         """List finished jobs, newest first.
 
         Query: me, name, queue, since, state, tasks, tenant, user, cursor, limit.
-        Result: account, array, attempt, bound_unix_ms, cache_warnings, checkpoint_unix_ms, ended_unix_ms, events,
-          exit_code, failures, goodput, gpu_ms, gpus, held_unix_ms, id, nodes, person, queued_unix_ms, reason,
-          replica_of, replicas, running_unix_ms, spare_nodes, spec, state, steps, submitted_unix_ms, task_of, tasks,
-          tolerance_ms, usage, user, why.
+        Result: account, array, attempt, attempt_limit_ms, bound_unix_ms, cache_warnings, checkpoint_unix_ms,
+          ended_unix_ms, events, exit_code, failures, goodput, gpu_ms, gpus, held_unix_ms, id, nodes, person,
+          queued_unix_ms, reason, replica_of, replicas, running_unix_ms, spare_nodes, spec, state, steps,
+          submitted_unix_ms, task_of, tasks, tolerance_ms, usage, user, why.
         """
         return self._http.pages(path("history"), "", query)
 
@@ -566,10 +566,10 @@ class Api:
         """List jobs, oldest first.
 
         Query: all, me, name, queue, state, tasks, tenant, user, cursor, limit.
-        Result: account, array, attempt, bound_unix_ms, cache_warnings, checkpoint_unix_ms, ended_unix_ms, events,
-          exit_code, failures, goodput, gpu_ms, gpus, held_unix_ms, id, nodes, person, queued_unix_ms, reason,
-          replica_of, replicas, running_unix_ms, spare_nodes, spec, state, steps, submitted_unix_ms, task_of, tasks,
-          tolerance_ms, usage, user, why.
+        Result: account, array, attempt, attempt_limit_ms, bound_unix_ms, cache_warnings, checkpoint_unix_ms,
+          ended_unix_ms, events, exit_code, failures, goodput, gpu_ms, gpus, held_unix_ms, id, nodes, person,
+          queued_unix_ms, reason, replica_of, replicas, running_unix_ms, spare_nodes, spec, state, steps,
+          submitted_unix_ms, task_of, tasks, tolerance_ms, usage, user, why.
         """
         return self._http.pages(path("jobs"), "jobs", query)
 
@@ -591,10 +591,10 @@ class Api:
     def get_job(self, job: JobId) -> t.JobView:
         """Show a job.
 
-        Result: account, array, attempt, bound_unix_ms, cache_warnings, checkpoint_unix_ms, ended_unix_ms, events,
-          exit_code, failures, goodput, gpu_ms, gpus, held_unix_ms, id, nodes, person, queued_unix_ms, reason,
-          replica_of, replicas, running_unix_ms, spare_nodes, spec, state, steps, submitted_unix_ms, task_of, tasks,
-          tolerance_ms, usage, user, why.
+        Result: account, array, attempt, attempt_limit_ms, bound_unix_ms, cache_warnings, checkpoint_unix_ms,
+          ended_unix_ms, events, exit_code, failures, goodput, gpu_ms, gpus, held_unix_ms, id, nodes, person,
+          queued_unix_ms, reason, replica_of, replicas, running_unix_ms, spare_nodes, spec, state, steps,
+          submitted_unix_ms, task_of, tasks, tolerance_ms, usage, user, why.
         """
         return cast(t.JobView, self._http.get(path("jobs", job), {}))
 
@@ -703,10 +703,10 @@ class Api:
     def watch_job(self, job: JobId) -> Iterator[t.JobView]:
         """Stream a job whenever its state changes, until it finishes.
 
-        Result: account, array, attempt, bound_unix_ms, cache_warnings, checkpoint_unix_ms, ended_unix_ms, events,
-          exit_code, failures, goodput, gpu_ms, gpus, held_unix_ms, id, nodes, person, queued_unix_ms, reason,
-          replica_of, replicas, running_unix_ms, spare_nodes, spec, state, steps, submitted_unix_ms, task_of, tasks,
-          tolerance_ms, usage, user, why.
+        Result: account, array, attempt, attempt_limit_ms, bound_unix_ms, cache_warnings, checkpoint_unix_ms,
+          ended_unix_ms, events, exit_code, failures, goodput, gpu_ms, gpus, held_unix_ms, id, nodes, person,
+          queued_unix_ms, reason, replica_of, replicas, running_unix_ms, spare_nodes, spec, state, steps,
+          submitted_unix_ms, task_of, tasks, tolerance_ms, usage, user, why.
         """
         return self._http.stream(path("jobs", job, "watch"), {})
 

@@ -2373,6 +2373,7 @@ class JobSpecView(_JobSpecViewOptional):
 _JobViewOptional = TypedDict("_JobViewOptional", {
     "account": 'str',
     "array": 'ArrayView',
+    "attempt_limit_ms": 'int',
     "cache_warnings": 'list[str]',
     "events": 'list[JobEventView]',
     "goodput": 'JobGoodputView',
@@ -2392,6 +2393,7 @@ class JobView(_JobViewOptional):
     account: A tenant that the submitter named but does not belong to. It is only an accounting label.
     array: The number of array tasks in each state. Present only for a job array.
     attempt: The number of times that the job has been started.
+    attempt_limit_ms: The time limit of the latest attempt, if a budget has shortened it. Omitted otherwise.
     bound_unix_ms: When the current attempt was allocated its GPUs.
     cache_warnings: A warning for each cached file of which the job uses an older copy. Omitted if there are none.
     checkpoint_unix_ms: When the job last reported a checkpoint.
@@ -6283,6 +6285,8 @@ if TYPE_CHECKING:
         def __getitem__(self, key: Literal["array"]) -> ArrayView: ...
         @overload
         def __getitem__(self, key: Literal["attempt"]) -> int: ...
+        @overload
+        def __getitem__(self, key: Literal["attempt_limit_ms"]) -> int: ...
         @overload
         def __getitem__(self, key: Literal["bound_unix_ms"]) -> int | None: ...
         @overload

@@ -181,6 +181,16 @@ impl ClaimEvents for Cluster {
         Commerce::recall(self, job, places, victims, outcome)
     }
 
+    fn reclaim_nodes(
+        &mut self,
+        job: JobId,
+        places: &[Place],
+        check: &dyn Fn(&Self) -> Result<(), Misfit>,
+        outcome: &mut Outcome,
+    ) -> Result<u64, Misfit> {
+        Ok(Commerce::reclaim_nodes(self, job, places, check, outcome)?.0)
+    }
+
     fn take_back(&mut self, lease: LeaseId, nodes: &BTreeSet<NodeId>, outcome: &mut Outcome) {
         Commerce::take_back(self, lease, nodes, outcome);
     }

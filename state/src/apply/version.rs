@@ -8,7 +8,7 @@ use crate::{
     command::Command,
     commerce::market::SaleRules,
     model::{Answer, Earlier, Feature, READS_VERSION, ReplicaId, Reply, reasons::Refusal},
-    scheduler::{queues::queue::Charge, restored::RestoreWait, sites::SiteRules},
+    scheduler::{queues::KeptGpus, queues::queue::Charge, restored::RestoreWait, sites::SiteRules},
 };
 
 impl Cluster {
@@ -131,6 +131,9 @@ impl Cluster {
         }
         if Feature::Accounts.since() == to {
             Accounts::adopt(self);
+        }
+        if Feature::ExclusiveUsage.since() == to {
+            KeptGpus::recount(self);
         }
         self.note_redundancy();
     }

@@ -6,6 +6,8 @@ use crate::{
     scheduler::accounting::HOUR_MS,
 };
 
+const SHORTEN: &str = "so shorten it with `rowen job set --time-limit`";
+
 /// GPU-milliseconds as GPU-hours with up to two decimals, or as GPU-seconds if they are less than an hour.
 fn gpu_hours(gpu_ms: u64) -> String {
     if gpu_ms < HOUR_MS {
@@ -50,9 +52,10 @@ pub(super) fn refusal(
         LimitKind::Submitted | LimitKind::Running => {
             (String::new(), "wait until a job finishes, or cancel one")
         }
-        LimitKind::Gpus | LimitKind::JobGpus => {
-            (format!(", and the job can use {needs}"), "request fewer GPUs, or use another queue")
-        }
+        LimitKind::Gpus | LimitKind::JobGpus => (
+            format!(", and the job can use {needs}"),
+            "request fewer GPUs or exclusive nodes, or use another queue",
+        ),
         LimitKind::JobNodes => (
             format!(", and the job can use {needs}"),
             "request fewer nodes or workers, or use another queue",
@@ -85,16 +88,14 @@ impl Words<'_> {
             (LimitKind::Budget, Some(needs), _) => {
                 let remedy = match reset_ms {
                     _ if excess.may_borrow => "so it waits for idle GPUs to borrow".to_owned(),
-                    _ if needs > most => {
-                        "so shorten it with `rowen job set --time-limit`".to_owned()
-                    }
+                    _ if needs > most => SHORTEN.to_owned(),
                     Some(ms) => {
-                        format!("until jobs finish early or the budget is reset at {}", time(ms))
+                        format!("{SHORTEN}, or wait until the budget is reset at {}", time(ms))
                     }
-                    None => "unless jobs finish early".to_owned(),
+                    None => format!("{SHORTEN}, or ask an operator to raise the budget"),
                 };
                 format!(
-                    "; the job's time limit needs {}, which is more than is left, {remedy}",
+                    "; the job needs {} to reach its time limit, but `rowen queue limits` shows less left, {remedy}",
                     gpu_hours(needs)
                 )
             }

@@ -76,6 +76,16 @@ features! {
             Accounts,
             /// An upgraded cluster that has no sales rules receives those of a new cluster.
             UpgradedSaleRules,
+            /// A job can preempt, and wait for, gangs on other nodes that use a limit which it needs.
+            VictimsForLimits,
+            /// The idle GPUs of an exclusive job's nodes count toward its limits, guarantees and budgets.
+            ExclusiveUsage,
+            /// An interrupted job can restart with the time that its budgets cover.
+            ShortRestarts,
+            /// A gang can move onto the nodes of a spot lease.
+            MovesOntoLeases,
+            /// An array task that keeps its GPUs also keeps its turn.
+            KeptArrayTurns,
         }
     }
 }

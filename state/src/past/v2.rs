@@ -388,6 +388,8 @@ frozen! {
         most_workers: Default::default(), recovery: Default::default(), interruptions: Default::default(),
         sources: Default::default(),
         keeps_account: Default::default(),
+        ran_ms: Default::default(),
+        next_cut_ms: Default::default(),
         retry: None, array: None, task_of: None, blocked: false, on_hold: None, pool_rules: 0,
         signals: None, used: now::Usage::default(), inputs: Default::default(), steps: Default::default(),
         goodput: Default::default(), mailed: Default::default()

@@ -128,6 +128,15 @@ pub(crate) trait ClaimEvents {
         victims: &[AllocationId],
         outcome: &mut Outcome,
     ) -> Result<(), Misfit>;
+    /// Takes the nodes of `places` from their spot leases, if `check` accepts the cluster in which they have returned.
+    /// Returns the time by which they are back.
+    fn reclaim_nodes(
+        &mut self,
+        job: JobId,
+        places: &[Place],
+        check: &dyn Fn(&Self) -> Result<(), Misfit>,
+        outcome: &mut Outcome,
+    ) -> Result<u64, Misfit>;
     /// A power limit takes nodes from a spot lease.
     fn take_back(&mut self, lease: LeaseId, nodes: &BTreeSet<NodeId>, outcome: &mut Outcome);
 

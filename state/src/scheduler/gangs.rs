@@ -18,7 +18,10 @@ use crate::{
     scheduler::{
         claims::{ClaimEvents, Claims},
         jobs::{AttemptNodes, JobState, MailEvent, Recovery},
+        limits::restarts,
         nodes::{Allocation, Owner, Service, StopReason, Task, TaskPhase},
+        plans::victims,
+        queues::KeptGpus,
         queues::queue::Charge,
         sites::SiteRules,
         steps::JobKind,
@@ -40,6 +43,9 @@ impl Cluster {
         self.keep_attempt(id, outcome);
         crate::scheduler::jobs::owner::keep_earlier_account(self, id, places);
         Recovery::finish(self, id, places);
+        if self.jobs.get(id).is_some_and(|job| job.hold.is_none()) {
+            restarts::fit_to_places(self, id, places);
+        }
         let (now_ms, epoch) = (self.meta.now_ms, self.epoch());
         self.meta.last_allocation += 1;
         let allocation = AllocationId(self.meta.last_allocation);
@@ -98,6 +104,7 @@ impl Cluster {
                 is_deferred: is_deferred.into(),
                 peer_group: peer_group.into(),
                 provisional_for: why.provisional_for().into(),
+                idle_gpus: (KeptGpus::idle_on(self, &spec, places) as u32).into(),
                 ..Default::default()
             },
         };
@@ -108,15 +115,20 @@ impl Cluster {
         self.meter_start(id, &bound);
         if self.has(Earlier::JobLimits) {
             let spent_ms = self.jobs.get(id).map_or(0, |job| job.whole_spent_ms(self));
-            *self.jobs.get_mut(id).expect("its decision was checked").spent_ms = spent_ms;
+            let job = self.jobs.get_mut(id).expect("its decision was checked");
+            *job.spent_ms = spent_ms + std::mem::take(&mut *job.next_cut_ms);
             crate::scheduler::limits::budgets::begin_attempt(self, id);
         }
-        self.bind(bound, outcome);
+        match held {
+            true => self.bind(bound, outcome),
+            false => KeptGpus::recharge(self, id, |this| this.bind(bound, outcome)),
+        }
         if SiteRules::apply_to(self) {
             SiteRules::pin(self, id);
         }
         self.set_job_state(id, JobState::Starting);
         self.say(id, Note::Bound { attempt, why: why.clone() }, outcome);
+        restarts::announce(self, id, outcome);
         self.mail(id, MailEvent::Begin, outcome);
         if let Some(at_ms) = self.jobs.get(id).and_then(|job| self.preempted_for_lease_ms(job)) {
             self.tell(id, Note::LeavesForLease { at_ms }, outcome);
@@ -331,9 +343,11 @@ impl Cluster {
         for rank in 0..ranks {
             self.release_task_at(id, rank, used_until_ms, outcome);
         }
-        let allocation = self.forget_allocation(id).expect("checked by the caller");
+        let allocation = KeptGpus::recharge(self, job_id, |this| this.forget_allocation(id));
+        let allocation = allocation.expect("checked by the caller");
         self.meter_stop(job_id, &allocation);
         let mut nodes: Vec<NodeId> = self.reach(&allocation).into_iter().collect();
+        nodes.extend(victims::end_remote(self, id));
         if allocation.stop.is_some_and(|stop| stop.reason.may_be_node_fault()) {
             self.check_after_failure(&allocation, outcome);
         }
@@ -386,10 +400,13 @@ impl Cluster {
                 self.release_hold(job_id, &why, outcome);
                 self.end_job(job_id, JobState::Failed, why, outcome);
             }
-            Some(StopReason::TimeLimit) if goes_on => self.queue_again(job_id, why, outcome),
+            Some(StopReason::TimeLimit) if goes_on => {
+                *job.ran_ms = 0;
+                self.queue_again(job_id, why, outcome);
+            }
             // A program that is warned of its time limit saves its work and exits, with any code.
             None | Some(StopReason::TaskFailed) if goes_on && job.is_warned() => {
-                let why = Why::TimeLimit { limit_s: job.spec.time_limit_ms.unwrap_or(0) / 1_000 };
+                let why = self.jobs.get(job_id).expect("looked up above").time_is_up(self);
                 nodes.extend(self.next_attempt(job_id, why, outcome));
             }
             None => {
@@ -436,6 +453,7 @@ impl Cluster {
     /// The job waits until the GPUs are clear that are held for its next attempt. If none are held, it is queued again.
     /// Returns the held nodes, which may be clear already.
     fn next_attempt(&mut self, id: JobId, why: Why, outcome: &mut Outcome) -> Vec<NodeId> {
+        restarts::count_attempt(self, id, &why);
         Recovery::wait(self, id, &why);
         if self.jobs.get(id).is_some_and(|job| job.hold.is_some()) {
             return self.next_holds(id, why, outcome);

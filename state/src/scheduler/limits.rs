@@ -2,12 +2,14 @@
 //!
 //! A limit applies to a *scope*: a queue with the queues below it, or one user there. `settings.rs` has the limits,
 //! `index.rs` counts the active jobs of each scope, and `budgets.rs` stores the GPU time of the attempts that have
-//! ended. `allowance.rs` combines the three for both apply and the planner.
+//! ended. `allowance.rs` combines the three for both apply and the planner. `restarts.rs` shortens the attempt of an
+//! interrupted job to what its budgets cover.
 
 pub(crate) mod allowance;
 pub(crate) mod budgets;
 pub(crate) mod checks;
 pub(crate) mod index;
+pub(crate) mod restarts;
 pub(crate) mod settings;
 
 pub use self::allowance::{Allowance, BudgetUse, Need};

@@ -4,10 +4,12 @@
 pub(crate) mod commit;
 pub(crate) mod places;
 pub(crate) mod shapes;
+pub(crate) mod victims;
 
 use rowen_derive::Deserialize;
 use serde::Serialize;
 
+pub use self::victims::shares_limit;
 use crate::{
     model::{
         AllocationId, FillerId, JobId, NodeId, Place,
@@ -35,7 +37,7 @@ pub enum Decision {
         /// The places of its workers, by rank.
         places: Vec<Place>,
         /// The allocations that must stop first. Each has GPUs, cores or memory that the gang needs on a node of
-        /// `places`. Those that are not stopping yet are preempted.
+        /// `places`, or uses a limit that the gang needs. Those that are not stopping yet are preempted.
         victims: Vec<AllocationId>,
         /// Why these GPUs and these victims were chosen.
         why: Why,

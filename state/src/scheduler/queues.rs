@@ -3,6 +3,7 @@
 pub(crate) mod calendar;
 pub(crate) mod cell;
 pub(crate) mod commands;
+pub(crate) mod exclusive;
 pub(crate) mod guarantee;
 pub(crate) mod policy;
 pub(crate) mod queue;
@@ -10,6 +11,7 @@ pub(crate) mod reservation;
 pub(crate) mod windows;
 
 pub use self::cell::Cell;
+pub use self::exclusive::KeptGpus;
 pub use self::guarantee::GivenBack;
 pub use self::policy::{Policies, QueuePolicy};
 pub use self::queue::{HALF_LIFE_MS, JobOrder, ModelGpus, Queue, QueueSpec, Quota, of_model};

@@ -542,6 +542,8 @@ fn archive() {
         is_held_for_sales: Default::default(),
         most_workers: 0.into(),
         keeps_account: false.into(),
+        ran_ms: 0.into(),
+        next_cut_ms: 0.into(),
         interruptions: 0.into(),
         sources: Default::default(),
         recovery: None.into(),

@@ -179,6 +179,7 @@ fn notes() -> Vec<Note> {
         IdleWarning { idle_s: 300, deadline_ms: Some(1_800_000_000_000) };
         LeavesForLease { at_ms: 1_800_000_000_000 };
         Confirmed;
+        Shortened { limit_ms: 252_000_000 };
         ReplicaStarts { replica: "train_3".into(), attempt: 2 };
         ReplicaStops { replica: "train_3".into(), why: Why::EvictedFor(OTHERS) };
     };

@@ -152,7 +152,7 @@ pub(crate) fn show(job: &JobView, now_ms: u64, colour: bool) -> Printable {
         ),
         ("Cache", spec.cache.iter().map(|file| &*file.from).collect::<Vec<_>>().join(", ")),
         ("Tolerance", tolerance(job)),
-        ("Time limit", optional(spec.time_limit_ms)),
+        ("Time limit", job.time_limit_text()),
         (
             "Checkpoint",
             match (job.checkpoint_unix_ms, spec.checkpoint_interval_ms) {

@@ -204,7 +204,7 @@ impl Record<'_> {
             (Part::Script, State::Cancelled | State::Timeout) => self.workers().first()?.exit_code,
             (Part::Step(step), State::Cancelled) => step.exit_code?,
             (Part::Step(step), State::Timeout)
-                if step.ended_ms >= self.job.bound_ms + self.spec.time_limit_ms =>
+                if step.ended_ms >= self.job.bound_ms + self.limit_ms() =>
             {
                 step.exit_code?
             }

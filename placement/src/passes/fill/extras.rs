@@ -18,13 +18,13 @@ use rowen_state::{
         jobs::{Job, JobSpec},
         plans::{Decision, ReplicaDecision},
         power::ShedClass,
-        queues::ModelGpus,
     },
 };
 
 use super::{Filling, waiting::Extras};
 use crate::{
     ask::Ask,
+    book::{Book, Right, order::Order},
     capacity::counts::Pool,
     fit,
     grant::{Grant, Grants, Placement},
@@ -34,7 +34,6 @@ use crate::{
         allocate,
         coming::{self, Waits},
     },
-    queues::{Queues, order::Order},
     reason,
 };
 
@@ -61,24 +60,24 @@ impl<'a> Filling<'_, 'a> {
             let (Reverse(value_micros), jobs) = first.remove_entry();
             let mut order = Order::of(ledger.view, &ledger.remaining, jobs.into_iter());
             let mut imminent = BTreeMap::new();
-            let mut next_in = |queues: &Queues<'a>| {
-                let job = order.next(queues)?;
+            let mut next_in = |book: &Book<'a>| {
+                let job = order.next(book)?;
                 let known = imminent.entry((&job.spec.queue, job.spec.notice_ms));
                 Some((job, known.or_insert_with(|| imminent_for(ledger, job)).clone()))
             };
             // Consecutive replicas share a search if the calendar leaves them the same nodes.
-            let mut next = next_in(&extras.queues);
+            let mut next = next_in(&extras.book);
             while let Some((_, closed)) = next.clone() {
                 let (before, mut search) = (self.draft.checkpoint(), Search::default());
                 self.close_reserved(ledger, &closed);
                 while let Some((job, _)) = next.take_if(|(_, own)| *own == closed) {
                     if !self.is_full() {
                         let result = blame(Subject::Job(job.id), &job.spec.name, || {
-                            self.place_extra(job, value_micros, &mut extras.queues, &mut search)
+                            self.place_extra(job, value_micros, &mut extras.book, &mut search)
                         });
                         result.unwrap_or_else(|why| self.tell_extra(job, why));
                     }
-                    next = next_in(&extras.queues);
+                    next = next_in(&extras.book);
                 }
                 self.draft.rollback(before);
                 search.found.iter().for_each(|(ask, one)| one.put_on(self.draft, &ask.claim));
@@ -102,18 +101,14 @@ impl<'a> Filling<'_, 'a> {
         &mut self,
         job: &'a Job,
         value_micros: u64,
-        queues: &mut Queues<'a>,
+        book: &mut Book<'a>,
         search: &mut Search,
     ) -> Result<(), Option<Why>> {
         let (view, Search { found, unplaceable, cheaper }) = (self.draft.view, search);
         let (candidate, gpus) = (self.draft.candidate(job), job.spec.gpus());
-        let at_limit = |gpus: ModelGpus| {
-            queues
-                .limit_for_extra(&job.spec, &gpus)
-                .map(|limit| Why::Roles(RoleWhy::AtLimit(limit)))
-        };
-        if let why @ Some(_) = reason::obstacle(queues, &candidate)
-            .or_else(|| at_limit([(String::new(), gpus)].into()))
+        let demand = book.demand(job.id, &job.spec, gpus);
+        if let why @ Some(_) =
+            reason::delay(view, &candidate).or_else(|| book.admit(&demand, Right::Extra).err())
         {
             return Err(why);
         }
@@ -138,7 +133,7 @@ impl<'a> Filling<'_, 'a> {
             self.draft.rollback(before);
             return Err(unplaceable.entry(ask).or_insert(self.why_no_room(job)).clone());
         };
-        let why = at_limit(view.gpus_of(&placement.places));
+        let why = book.admit(&demand.on(&view.gpus_of(&placement.places)), Right::Extra).err();
         if why.is_some() || !view.admits_extra(job.id, &placement.places) {
             self.draft.rollback(before);
             return Err(why);
@@ -150,8 +145,7 @@ impl<'a> Filling<'_, 'a> {
             return Err(Some(why));
         }
         self.watts.budget.take(&self.watts.cost(&job.spec, &placement));
-        queues.give_places(&job.spec, &placement);
-        queues.allowances.start(job.id, &job.spec, gpus);
+        book.take_places(job.id, &job.spec, &placement);
         self.decide_extra(job, &placement);
         found.push((ask, placement));
         Ok(())

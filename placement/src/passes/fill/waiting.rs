@@ -7,14 +7,14 @@ use std::{
 
 use rowen_state::scheduler::jobs::Job;
 
-use crate::{ledger::Ledger, panics::Subject, queues::Queues};
+use crate::{book::Book, ledger::Ledger, panics::Subject};
 
 /// The extra replicas that have not been considered yet.
 pub(super) struct Extras<'a> {
     /// By value, and then by priority and age.
     pub(super) waiting: BTreeMap<Reverse<u64>, Vec<&'a Job>>,
     /// The cycle's usage, including the replicas that start.
-    pub(super) queues: Queues<'a>,
+    pub(super) book: Book<'a>,
 }
 
 impl<'a> Extras<'a> {
@@ -36,6 +36,6 @@ impl<'a> Extras<'a> {
                 .or_default()
                 .push(job);
         }
-        (!waiting.is_empty()).then(|| Extras { waiting, queues: ledger.queues.clone() })
+        (!waiting.is_empty()).then(|| Extras { waiting, book: ledger.book.clone() })
     }
 }

@@ -24,10 +24,14 @@ impl<'a> Gang<'a> {
         Some(Gang { job, allocation, returns_home: false })
     }
 
+    /// When its minimum run time ends.
+    pub(super) fn protected_until_ms(&self, view: &Cluster) -> u64 {
+        view.protected_until_ms(self.allocation, &self.job.spec)
+    }
+
     /// Its latest end if it is preempted as soon as its minimum run time allows.
     pub(super) fn leaves_by_ms(&self, view: &Cluster) -> u64 {
-        let preempted_ms =
-            view.protected_until_ms(self.allocation, &self.job.spec) + self.allocation.notice_ms;
+        let preempted_ms = self.protected_until_ms(view) + self.allocation.notice_ms;
         view.gone_by(self.allocation)
             .map_or(preempted_ms, |by_ms| by_ms.min(preempted_ms))
             .max(view.now_ms() + 1)

@@ -14,11 +14,13 @@ use rowen_state::{
 use super::Gang;
 use crate::{ask::Candidate, capacity::occupant, ledger::Ledger};
 
-/// The most gangs among which victims are chosen.
-pub(super) const MOST: usize = 4_096;
+/// The most gangs among which a job's victims are chosen.
+pub(super) fn most(spec: &JobSpec) -> usize {
+    4_096.max(4 * spec.gpus() as usize)
+}
 
 /// The gangs that could each be preempted for the job once they have had their minimum run time. `claimant` is the queue
-/// whose guarantee covers the job.
+/// whose guarantee covers the job, and `is_borrowed` is whether attempts over budget may use a limit that it needs.
 ///
 /// Gangs that are billed by the GPU-hour come first. The next criteria are the lowest priority and the least lost work.
 /// If the job's queue runs the shortest jobs first, borrowers come before the queue's own gangs, and the longest of these
@@ -28,6 +30,7 @@ pub(super) fn outranked<'a>(
     running: &BTreeMap<&'a str, Vec<Gang<'a>>>,
     candidate: &Candidate<'_>,
     claimant: Option<QueueId>,
+    is_borrowed: bool,
 ) -> Vec<Gang<'a>> {
     let (view, spec, remaining) = (ledger.view, candidate.spec, &ledger.remaining);
     let preempts = view.queue_named(&spec.queue).is_some_and(|own| own.spec.preempts);
@@ -36,7 +39,6 @@ pub(super) fn outranked<'a>(
         gang.allocation.is_over_budget()
             || (outranks_hourly && gang.allocation.service.billed_to.is_some())
     };
-    let is_borrowed = borrows_limit(ledger, candidate);
     let lends = |name: &str| {
         outranks_hourly
             || is_borrowed
@@ -84,13 +86,6 @@ pub(super) fn outranked<'a>(
     gangs
 }
 
-/// Whether a job is at the GPU limit of a queue while some attempts run over budget. Below its limits, the job evicts them
-/// as it evicts fillers.
-pub(super) fn borrows_limit(ledger: &Ledger<'_>, job: &Candidate<'_>) -> bool {
-    ledger.has_attempts_over_budget()
-        && ledger.queues.passed(job.spec, job.least_gpus(), &GivenBack::new()).is_some()
-}
-
 /// The first of `gangs` in each queue, until the rest of that queue is within its guarantee.
 pub(super) fn borrowers<'a>(
     ledger: &Ledger<'_>,
@@ -101,7 +96,7 @@ pub(super) fn borrowers<'a>(
     let borrows = |gang: &&Gang<'_>| {
         ledger.view.take_borrowed(spec, gang.allocation, &gang.job.spec, &mut back).is_ok()
     };
-    gangs.iter().filter(borrows).take(MOST).copied().collect()
+    gangs.iter().filter(borrows).take(most(spec)).copied().collect()
 }
 
 /// Whether apply accepts all of these victims together.

@@ -213,7 +213,7 @@ fn about(visit: &Visit, message: &v1::Job, job: &JobView) -> Markup {
                 (tasks.running) " running"
                 ", " (tasks.queued) " waiting, " (tasks.completed) " completed, " (tasks.failed) " failed"
             } }),
-            ("Time limit", html! { @if let Some(ms) = job.spec.time_limit_ms { (rowen_spec::duration_text(ms)) } }),
+            ("Time limit", html! { (job.time_limit_text()) }),
             ("Attempt", html! { @if job.attempt > 1 { (job.attempt) } }),
             ("Submitted", time(job.submitted_unix_ms)),
             ("Started", at(job.running_unix_ms)),

@@ -133,6 +133,7 @@ async fn jobs(visit: &Visit, order: JobOrder) -> Result<Vec<Row>> {
         };
         let (name, limit_ms) =
             job.spec.as_ref().map_or(("", 0), |spec| (&spec.name, spec.time_limit_ms));
+        let limit_ms = if job.attempt_limit_ms > 0 { job.attempt_limit_ms } else { limit_ms };
         Row {
             name: format!("{} {name}", label(&rowen_views::JobView::new(job))),
             link: Some(url(&["jobs", &job.id.to_string()], &[])),

@@ -61,7 +61,7 @@ fn desired_task(
         let job = cluster.jobs().get(job).expect("an owner outlives its allocation");
         task.env.extend(array_variables(cluster, job).into_iter().flatten());
         if let Some(start_ms) = job.bound_ms.filter(|_| !task.slurm.is_empty()) {
-            let end_ms = job.spec.time_limit_ms.map(|limit_ms| start_ms + limit_ms);
+            let end_ms = job.attempt_limit_ms(cluster).map(|limit_ms| start_ms + limit_ms);
             let times = [("SLURM_JOB_START_TIME", Some(start_ms)), ("SLURM_JOB_END_TIME", end_ms)];
             let known = |(name, ms): (&str, Option<u64>)| {
                 Some((name.to_owned(), (ms? / 1_000).to_string()))

@@ -49,7 +49,7 @@ pub(crate) fn deadlines(view: &Cluster, node: &Node) -> Vec<v1::Deadline> {
     for allocation in node.owners().into_iter().filter_map(|id| view.allocations().get(id)) {
         let Owner::Gang { job, .. } = allocation.owner else { continue };
         let Some(job) = view.jobs().get(job) else { continue };
-        if let Some(limit_ms) = job.spec.time_limit_ms {
+        if let Some(limit_ms) = job.attempt_limit_ms(view) {
             // A gang that is still starting may not hear from a leader again.
             let at_ms = job
                 .limit_ms()

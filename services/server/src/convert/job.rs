@@ -99,6 +99,12 @@ pub(crate) fn tolerance_ms(cluster: &Cluster, job: &Job) -> u64 {
     bound.map(|own| *own.service.tolerance_ms).max().unwrap_or(0)
 }
 
+fn shortened_limit_ms(cluster: &Cluster, job: &Job) -> u64 {
+    let is_shorter =
+        |ms: &u64| Some(*ms) < job.spec.time_limit_ms && !cluster.shown_state(job).waits();
+    on_wire(job.attempt_limit_ms(cluster).filter(is_shorter))
+}
+
 fn role_to_proto(role: &JobRole) -> v1::RoleSpec {
     let probe = |probe: Probe| v1::RoleProbe {
         http_path: on_wire(probe.http_path),
@@ -197,6 +203,7 @@ pub(crate) fn job_to_proto(cluster: &Cluster, job: &Job, words: Words<'_>) -> v1
         denies_logs: false,
         launch_error: unlaunched.map(|task| task.message.clone()).unwrap_or_default(),
         tolerance_ms: tolerance_ms(cluster, job),
+        attempt_limit_ms: shortened_limit_ms(cluster, job),
         id: job.id.0,
         spec: Some(spec),
         state: job_state_to_proto(cluster.shown_state(job)).into(),
@@ -284,6 +291,7 @@ pub(crate) fn job_outline(cluster: &Cluster, job: &Job, words: Words<'_>) -> Opt
         submitted_ms: job.submitted_ms,
         bound_ms: on_wire(job.bound_ms),
         running_ms: on_wire(job.running_ms),
+        attempt_limit_ms: shortened_limit_ms(cluster, job),
         ..Default::default()
     })
 }

@@ -10,7 +10,7 @@ use rowen_state::{
         jobs::JobSpec,
         limits::{Allowance, BudgetUse, Limit, LimitSet, QueueLimits},
         queries::gpu_ms,
-        queues::Queue,
+        queues::{KeptGpus, Queue},
     },
 };
 use rowen_views::words;
@@ -174,7 +174,8 @@ fn usage(view: &Cluster, queue: &Queue, user: Option<&str>) -> Option<v1::LimitU
 /// A warning for each budget that is low, or will be once this new job has started.
 pub(crate) fn budget_warnings(view: &Cluster, spec: &JobSpec) -> Vec<String> {
     let tasks = spec.control.array.as_ref().map_or(1, |array| array.count());
-    let milli = spec.least_gpus() * u64::from(spec.resources.taken_milli()) * u64::from(tasks);
+    let gpus = KeptGpus::at_least(view, spec, spec.least_gpus());
+    let milli = gpus * u64::from(spec.resources.taken_milli()) * u64::from(tasks);
     let needs_us = u128::from(milli) * u128::from(spec.budgeted_ms().unwrap_or(0));
     let warning = |one: &Allowance| {
         let budget = one.budget.filter(|budget| {

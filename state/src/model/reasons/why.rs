@@ -105,6 +105,11 @@ pub enum Note {
     },
     /// Its provisional attempt has become an ordinary one.
     Confirmed,
+    /// Its attempt has less than the job's time limit, because a budget covers no more.
+    Shortened {
+        /// The attempt's time limit.
+        limit_ms: u64,
+    },
 }
 
 /// Why a job waits, and until when.
@@ -663,6 +668,7 @@ impl Note {
             Note::Diagnosing { .. } => "diagnosing",
             Note::LeavesForLease { .. } => "leaves_for_lease",
             Note::Confirmed => "confirmed",
+            Note::Shortened { .. } => "shortened",
             Note::ReplicaStarts { .. } => "replica_starts",
             Note::ReplicaStops { .. } => "replica_stops",
         }
@@ -693,6 +699,7 @@ impl Note {
             | Note::Diagnosing { .. }
             | Note::LeavesForLease { .. }
             | Note::Confirmed
+            | Note::Shortened { .. }
             | Note::ReplicaStarts { .. }
             | Note::CancelledLate(_) => None,
         }

@@ -10,12 +10,15 @@
 use crate::{
     Cluster,
     model::{
-        AllocationId, JobId, NodeId, Outcome, Place,
+        AllocationId, Feature, JobId, NodeId, Outcome, Place,
         reasons::{Misfit, Note, Why},
     },
     scheduler::{
+        claims::ClaimEvents,
         jobs::{Hold, JobState},
         nodes::StopReason,
+        plans::victims,
+        queues::KeptGpus,
     },
 };
 
@@ -30,12 +33,64 @@ impl Cluster {
         why: &Why,
         outcome: &mut Outcome,
     ) -> Result<(), Misfit> {
-        let own = self.attempt_of(id)?;
-        let leaving = self.check_next(id, places, victims)?;
-        let spec = &self.jobs.get(id).expect("the job is running").spec;
-        self.check_limits(spec, &self.held_beside(id, places))?;
+        self.check_replacement(id, places, victims)?;
+        self.begin_replacement(id, (places, victims), why, 0, outcome);
+        Ok(())
+    }
 
-        let deadline_ms = self.evict_for(id, victims, outcome);
+    /// Like [`Cluster::replace_gang`], but `places` can be on nodes that are lent until a job needs them.
+    pub(crate) fn move_gang(
+        &mut self,
+        id: JobId,
+        places: &[Place],
+        victims: &[AllocationId],
+        why: &Why,
+        outcome: &mut Outcome,
+    ) -> Result<(), Misfit> {
+        let is_lent = |node: &NodeId| self.nodes.get(*node).is_some_and(|node| node.sold.is_some());
+        let is_on_lease = self.jobs.get(id).is_some_and(|job| job.spec.is_leased());
+        if is_on_lease
+            || !self.has(Feature::MovesOntoLeases)
+            || !self.wanted(id, places).iter().any(is_lent)
+        {
+            return self.replace_gang(id, places, victims, why, outcome);
+        }
+        let check = |then: &Cluster| then.check_replacement(id, places, victims);
+        let back_ms = self.reclaim_nodes(id, places, &check, outcome)?;
+        self.begin_replacement(id, (places, victims), why, back_ms, outcome);
+        Ok(())
+    }
+
+    fn check_replacement(
+        &self,
+        id: JobId,
+        places: &[Place],
+        victims: &[AllocationId],
+    ) -> Result<(), Misfit> {
+        self.attempt_of(id)?;
+        self.check_next(id, places, victims)?;
+        let spec = &self.jobs.get(id).expect("the job is running").spec;
+        let more = KeptGpus::added(self, id, places);
+        match self.has(Feature::VictimsForLimits) {
+            true => self.check_limits_after(spec, &more, &victims::given_back(self, victims)),
+            false => self.check_limits(spec, &more),
+        }
+    }
+
+    /// The pending placement is not clear before `from_ms`.
+    fn begin_replacement(
+        &mut self,
+        id: JobId,
+        (places, victims): (&[Place], &[AllocationId]),
+        why: &Why,
+        from_ms: u64,
+        outcome: &mut Outcome,
+    ) {
+        let own = self.attempt_of(id).expect("checked by the caller");
+        let mut leaving = [victims, &[own]].concat();
+        leaving.sort_unstable();
+        let deadline_ms = self.evict_for(id, victims, outcome).max(from_ms);
+        *self.jobs.get_mut(id).expect("the job is running").next_cut_ms = 0;
         self.stop_gang(id, StopReason::Resized, why, outcome);
         let stop = self.allocations.get(own).and_then(|own| own.stop);
         let deadline_ms = deadline_ms.max(stop.map_or(0, |stop| stop.deadline_ms));
@@ -51,7 +106,9 @@ impl Cluster {
                 provisional_for: None.into(),
             },
         );
-        Ok(())
+        if self.has(Feature::VictimsForLimits) {
+            self.may_be_over(id); // Its queue may exceed a limit until the victims have stopped.
+        }
     }
 
     /// The allocation of a job's running attempt, if another attempt may follow.

@@ -2,7 +2,7 @@
 
 use crate::{
     Cluster,
-    model::{AllocationId, Earlier, JobId, Outcome, reasons::Why},
+    model::{AllocationId, Earlier, JobId, Outcome},
     scheduler::{
         jobs::JobState,
         nodes::{Owner, StopReason, TaskPhase, TaskReport},
@@ -22,7 +22,7 @@ impl Cluster {
             && job.state == JobState::Running
             && job.limit_ms().is_some_and(|limit_ms| ended_ms >= limit_ms)
         {
-            let why = Why::TimeLimit { limit_s: job.spec.time_limit_ms.unwrap_or(0) / 1_000 };
+            let why = job.time_is_up(self);
             self.stop_gang(id, StopReason::TimeLimit, &why, outcome);
         }
     }

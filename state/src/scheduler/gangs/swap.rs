@@ -18,8 +18,10 @@ use crate::{
     scheduler::{
         index::derived::Batch,
         jobs::{Hold, JobState},
+        limits::restarts,
         nodes::{StopReason, Task, TaskPhase},
-        queues::queue::Charge,
+        plans::victims,
+        queues::{KeptGpus, queue::Charge},
     },
 };
 
@@ -36,7 +38,8 @@ impl Cluster {
             && (job.will_restart() || !self.has(Earlier::Recovery));
         let own = job.allocation.and_then(|own| self.allocations.get(own));
         let Some(own) = own.filter(|own| goes_on && own.resources.gpus > 0) else { return };
-        let gpus = own.tasks.len() as u64 * u64::from(own.resources.gpus);
+        let gpus = own.tasks.len() as u64 * u64::from(own.resources.gpus)
+            + u64::from(*own.service.idle_gpus);
         if crate::scheduler::limits::checks::excess_of_attempt(self, id, gpus, false).is_some() {
             return;
         }
@@ -66,6 +69,7 @@ impl Cluster {
             lacks,
             provisional_for: None.into(),
         };
+        restarts::fit_to_budgets(self, id, gpus);
         self.hold(id, hold);
         self.tell(id, keeps, outcome);
         outcome.replan = Replan::All;
@@ -164,19 +168,15 @@ impl Cluster {
         victims: &[AllocationId],
     ) -> Result<Vec<AllocationId>, Misfit> {
         let job = self.jobs.get(id).ok_or(Misfit::JobGone(id))?;
-        let wanted = self.wanted(id, places);
         let mut leaving = victims.to_vec();
         leaving.extend(job.allocation);
         leaving.sort_unstable();
         if leaving.windows(2).any(|pair| pair[0] == pair[1]) {
             return Err(Misfit::NamedTwice);
         }
-        for victim in victims {
-            self.check_victim(*victim, &wanted)?;
-            if self.is_gang(*victim) && !self.has(Earlier::Recovery) {
-                return Err(Misfit::MayNotLeave(*victim));
-            }
-        }
+        victims::check_each(self, id, places, victims, |victim| {
+            self.is_gang(victim) && !self.has(Earlier::Recovery)
+        })?;
         let runs =
             |id: &AllocationId| self.allocations.get(*id).is_some_and(|one| one.stop.is_none());
         let gangs: Vec<_> =
@@ -218,7 +218,15 @@ impl Cluster {
         for node in nodes {
             self.check_spare(id, *node)?;
         }
-        self.check_limits(&job.spec, &self.gpus_on(nodes))?;
+        let whole = nodes.iter().filter_map(|node| self.nodes.get(*node));
+        let whole: Vec<_> =
+            whole.map(|one| Place { node: one.id, gpus: one.mask(|_| true) }).collect();
+        let mut more = self.gpus_of(&whole);
+        // The job is already charged for the nodes of its exclusive NVLink domains.
+        if KeptGpus::exceed_own(self, &job.spec) && KeptGpus::added(self, id, &whole).is_empty() {
+            more.clear();
+        }
+        self.check_limits(&job.spec, &more)?;
         self.set_spares(id, all);
         Ok(())
     }
@@ -272,7 +280,9 @@ impl Cluster {
         for node in old.into_iter().chain(nodes.iter().copied()) {
             self.nodes.touch(node); // others may use more or less of it now
         }
-        self.jobs.get_mut(id).expect("looked up above").spares = nodes;
+        KeptGpus::recharge(self, id, |this| {
+            this.jobs.get_mut(id).expect("looked up above").spares = nodes;
+        });
         self.list_job(id);
     }
 

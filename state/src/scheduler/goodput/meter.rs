@@ -173,7 +173,7 @@ impl Cluster {
         self.meter_mut(id).charge_interruptions(&period);
         self.book_goodput(id, period.by_month().chain(count));
         let since = |since_ms| period.between(since_ms, u64::MAX);
-        crate::scheduler::limits::budgets::end_attempt(self, id, attempt.is_over_budget(), since);
+        crate::scheduler::limits::budgets::end_attempt(self, id, attempt, since);
     }
 
     /// Whether this role of a member's job has GPUs.

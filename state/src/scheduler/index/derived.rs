@@ -24,8 +24,10 @@ use crate::{
         jobs::{Job, JobState},
         limits::index::LimitIndex,
         nodes::Owner,
+        plans::victims,
         power::PowerDraws,
         queries::gpu_ms,
+        queues::exclusive::NodeSize,
         roles::ReplicasPhase,
     },
 };
@@ -124,6 +126,9 @@ pub(crate) struct Derived {
     pub(crate) sparing: OrdSet<JobId>,
     /// Live jobs that want their nodes, or the NVLink domains of these, for themselves.
     pub(crate) exclusive: OrdSet<(Level, JobId)>,
+    pub(crate) node_sizes: Arc<[NodeSize]>,
+    /// The victims that are on none of the nodes of a job's pending placement.
+    pub(crate) remote_victims: OrdSet<(AllocationId, JobId)>,
     /// The stopping allocations.
     pub(crate) stopping: OrdSet<AllocationId>,
     /// Instances whose readiness probes fail.
@@ -376,6 +381,7 @@ impl Cluster {
         self.fabric_rebuilt();
         for id in self.jobs.iter().map(|(id, _)| id).collect::<Vec<_>>() {
             self.list_job(id);
+            victims::list_remote(self, id);
         }
         LimitIndex::rebuild(self);
         self.derive_reserved();
@@ -398,6 +404,8 @@ impl Derived {
             FlatIndex::build(fabric).expect("a fabric in the state was checked")
         };
         Derived {
+            node_sizes: NodeSize::all(&index),
+            remote_victims: OrdSet::new(),
             index,
             rooms: Rooms::new(&[]),
             pos_of: OrdMap::new(),

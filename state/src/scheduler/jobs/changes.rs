@@ -16,7 +16,7 @@ use crate::{
         claims::Claims,
         index::End,
         jobs::{Job, JobSpec, JobState, MailEvent, Recovery, TaskOf},
-        limits::checks,
+        limits::{checks, restarts},
         nodes::StopReason,
         sites::SiteRules,
         steps::JobKind,
@@ -324,6 +324,7 @@ impl Cluster {
             job.mailed.remove(MailEvent::InvalidDependency);
         }
         job.spec = Arc::new(spec);
+        restarts::follow_time_limit(self, id, old.time_limit_ms);
         if settings.any_site.is_some() {
             SiteRules::pin(self, id);
         }

@@ -42,8 +42,7 @@ impl Cluster {
                     {
                         continue;
                     }
-                    let why =
-                        Why::TimeLimit { limit_s: job.spec.time_limit_ms.unwrap_or(0) / 1_000 };
+                    let why = job.time_is_up(self);
                     self.stop_gang(id, StopReason::TimeLimit, &why, outcome);
                 }
                 JobState::Stopping => {

@@ -7,6 +7,7 @@ use rowen_planted::{Bug, planted};
 use serde::Serialize;
 
 use crate::{
+    Cluster,
     model::{
         AllocationId, Array, HeldBy, JobId, NodeId, Place, Since,
         reasons::{Note, StopKind, Why},
@@ -175,7 +176,8 @@ pub struct Job {
     pub mailed: Since<5, MailTypes>,
     /// The progress of a job with roles.
     pub members: Since<5, Option<Box<RoleReplicas>>>,
-    /// For a member: the part of its job's time limit that had passed when its latest attempt started or was running.
+    /// The part of the time limit that the latest attempt does not have: what its budgets did not cover, and for a member,
+    /// what had passed when it started or was running.
     pub spent_ms: Since<5, u64>,
     /// The latest warning about idle GPUs.
     pub idle_warning: Since<5, Option<Box<IdleWarning>>>,
@@ -191,6 +193,10 @@ pub struct Job {
     pub sources: Since<8, ResolvedSources>,
     /// Whether release 0.6.0 has started the job, so that later attempts run under the same Unix account.
     pub keeps_account: Since<8, bool>,
+    /// How long its interrupted attempts have had GPUs, since it was submitted or requeued, or reached its time limit.
+    pub ran_ms: Since<8, u64>,
+    /// The part of the time limit that the attempt of its pending placement will not have.
+    pub next_cut_ms: Since<8, u64>,
 }
 
 /// The nodes on which the workers of an earlier attempt ran, by rank. Their logs are still there.
@@ -243,6 +249,17 @@ impl Job {
     /// When the running attempt reaches its time limit. `None` if the job is not running or has no limit.
     pub fn limit_ms(&self) -> Option<u64> {
         Some(self.limit_from_ms()? + self.spec.time_limit_ms?)
+    }
+
+    /// The time limit of the latest attempt. That of a member is its job's.
+    pub fn attempt_limit_ms(&self, cluster: &Cluster) -> Option<u64> {
+        let whole = cluster.role_of(self).map_or(self, |(whole, _)| whole);
+        Some(self.spec.time_limit_ms?.saturating_sub(*whole.spent_ms))
+    }
+
+    /// The cause of a stop at that limit.
+    pub(crate) fn time_is_up(&self, cluster: &Cluster) -> Why {
+        Why::TimeLimit { limit_s: self.attempt_limit_ms(cluster).unwrap_or(0) / 1_000 }
     }
 
     /// The time from which the time limit of the running attempt counts.
@@ -300,6 +317,8 @@ impl Job {
             is_held_for_sales: false.into(),
             most_workers: 0.into(),
             keeps_account: false.into(),
+            ran_ms: 0.into(),
+            next_cut_ms: 0.into(),
             recovery: None.into(),
             interruptions: 0.into(),
             sources: Default::default(),

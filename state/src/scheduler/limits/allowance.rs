@@ -14,6 +14,7 @@ use crate::{
         limits::{
             LimitScope,
             index::{scope, scopes},
+            restarts,
         },
         nodes::WHOLE_MILLI,
         queues::Queue,
@@ -37,6 +38,8 @@ pub struct BudgetUse {
     pub used_us: u128,
     /// The rest of the time limits of the attempts that are running or about to start.
     pub reserved_us: u128,
+    /// The least that the restarts of the jobs that keep their GPUs need. `reserved_us` does not include it.
+    pub owed_us: u128,
     /// The part of `used_us` that was lost to preemptions, node faults and outages.
     pub wasted_us: u128,
     /// The usage of attempts that ran over budget. `used_us` does not include it.
@@ -62,6 +65,8 @@ pub struct Need {
     pub takes_slot: bool,
     /// The GPU-microseconds that it reserves. If absent, it has GPUs but no time limit.
     pub gpu_us: Option<u128>,
+    /// The GPUs that it keeps from others.
+    pub gpus: u64,
 }
 
 impl Need {
@@ -69,31 +74,58 @@ impl Need {
     /// for a job that is not submitted yet.
     pub fn of(cluster: &Cluster, id: JobId, spec: &JobSpec, gpus: u64) -> Need {
         // A required replica that waited for the budget would stop its running job.
-        let has_run = || cluster.jobs.get(id).is_some_and(|job| job.attempt > 0);
-        let resumes = spec.is_replica() && !spec.is_extra() && has_run();
-        Need::reserved(cluster, id, spec, if resumes { 0 } else { gpus })
+        let job = cluster.jobs.get(id);
+        let resumes =
+            spec.is_replica() && !spec.is_extra() && job.is_some_and(|job| job.attempt > 0);
+        match job {
+            _ if resumes => Need::reserved(cluster, id, spec, 0),
+            // It precedes the jobs that have claimed a part of the budget, and leaves enough for other restarts.
+            Some(job) if job.keeps_gpus() => {
+                Need::with_cut(cluster, Some(job), spec, gpus, restarts::most_cut_ms(cluster, job))
+            }
+            _ => Need::reserved(cluster, id, spec, gpus),
+        }
     }
 
     /// An upper bound of that need, which is known without looking up the job.
     pub fn at_most(spec: &JobSpec, gpus: u64) -> Need {
         let milli = u128::from(gpus) * u128::from(spec.resources.taken_milli());
-        Need { takes_slot: true, gpu_us: spec.budgeted_ms().map(|ms| milli * u128::from(ms)) }
+        Need { takes_slot: true, gpus, gpu_us: spec.budgeted_ms().map(|ms| milli * u128::from(ms)) }
     }
 
     /// What such an attempt takes from later ones, even if it starts regardless of the budget.
     pub fn reserved(cluster: &Cluster, id: JobId, spec: &JobSpec, gpus: u64) -> Need {
         let job = cluster.jobs.get(id);
+        let milli = u128::from(gpus) * u128::from(spec.resources.taken_milli());
+        let cut_ms = job.map_or(0, |job| {
+            restarts::cut_ms(cluster, job, milli)
+                .unwrap_or_else(|| restarts::most_cut_ms(cluster, job))
+        });
+        Need::with_cut(cluster, job, spec, gpus, cut_ms)
+    }
+
+    fn with_cut(
+        cluster: &Cluster,
+        job: Option<&Job>,
+        spec: &JobSpec,
+        gpus: u64,
+        cut_ms: u64,
+    ) -> Need {
         let takes_slot = !spec.is_replica() && !job.is_some_and(Job::counts_as_running);
         if gpus == 0 {
-            return Need { takes_slot, gpu_us: Some(0) };
+            return Need { takes_slot, gpus, gpu_us: Some(0) };
         }
         let milli = u128::from(gpus) * u128::from(spec.resources.taken_milli());
-        let spent_ms = job.map_or(0, |job| job.whole_spent_ms(cluster));
+        let spent_ms = cut_ms + job.map_or(0, |job| job.whole_spent_ms(cluster));
         let running = job.filter(|job| job.allocation.is_some());
         let own_us =
-            running.map_or(0, |_| cluster.derived.limits.reserved_us(id, cluster.now_ms()));
+            running.map_or(0, |job| cluster.derived.limits.reserved_us(job.id, cluster.now_ms()));
         let need_us = |limit_ms: u64| milli * u128::from(limit_ms.saturating_sub(spent_ms));
-        Need { takes_slot, gpu_us: spec.budgeted_ms().map(|ms| need_us(ms).saturating_sub(own_us)) }
+        Need {
+            takes_slot,
+            gpus,
+            gpu_us: spec.budgeted_ms().map(|ms| need_us(ms).saturating_sub(own_us)),
+        }
     }
 }
 
@@ -107,8 +139,9 @@ impl JobSpec {
 impl Job {
     /// The part of the time limit that has passed before a replica's next attempt. Other jobs begin a new time limit.
     pub(crate) fn whole_spent_ms(&self, cluster: &Cluster) -> u64 {
-        let since_ms = cluster.role_of(self).and_then(|(whole, _)| whole.running_ms);
-        since_ms.map_or(0, |since_ms| cluster.now_ms().saturating_sub(since_ms))
+        cluster.role_of(self).map_or(0, |(whole, _)| {
+            *whole.spent_ms + whole.running_ms.map_or(0, |ms| cluster.now_ms().saturating_sub(ms))
+        })
     }
 }
 
@@ -181,6 +214,7 @@ impl Allowance {
                 reset_ms: Some(reset_ms).filter(|ms| *ms < u64::MAX),
                 used_us: counter.map_or(0, |one| one.used_us) + amount(sums.charged.until(now_ms)),
                 reserved_us: if planted(Bug::BudgetReservesNothing) { 0 } else { reserved_us },
+                owed_us: amount(sums.owed_us),
                 wasted_us: counter.map_or(0, |one| one.wasted_us),
                 borrowed_us: counter.map_or(0, |one| one.borrowed_us)
                     + amount(sums.borrowed.until(now_ms)),
@@ -239,14 +273,14 @@ impl Allowance {
         })
     }
 
-    /// The limit on the size of one job that this job exceeds at its largest.
-    pub fn over_size(&self, spec: &JobSpec) -> Option<Excess> {
-        let over = |kind, most: Option<u64>, size: fn(&JobSpec) -> u64| {
+    /// The limit on the size of one job that this job exceeds at its largest, or if it keeps `gpus`.
+    pub fn over_size(&self, spec: &JobSpec, gpus: u64) -> Option<Excess> {
+        let over = |kind, most: Option<u64>, size: &dyn Fn(&JobSpec) -> u64| {
             let (most, needs) = (most.filter(|_| !spec.is_replica())?, size(spec));
             (needs > most).then(|| self.excess(kind, most, Some(needs)))
         };
-        over(LimitKind::JobGpus, self.most_job_gpus, most_gpus)
-            .or_else(|| over(LimitKind::JobNodes, self.most_job_nodes, most_nodes))
+        over(LimitKind::JobGpus, self.most_job_gpus, &|spec| most_gpus(spec).max(gpus))
+            .or_else(|| over(LimitKind::JobNodes, self.most_job_nodes, &most_nodes))
     }
 }
 

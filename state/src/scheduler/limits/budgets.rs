@@ -1,7 +1,7 @@
 //! Stores the GPU time that each budget's attempts have used, and resets it when a period ends.
 //!
-//! An attempt is booked when it ends, with the amounts that goodput books, so a budget agrees with the usage report. A
-//! counter exists from the first attempt under its budget until its period ends or the budget is removed.
+//! An attempt is booked when it ends, with the amounts that goodput books, so a budget agrees with the usage report,
+//! apart from the GPUs that exclusive jobs keep idle. A counter exists from the first attempt under its budget until its period ends or the budget is removed.
 
 use rowen_derive::Deserialize;
 use serde::Serialize;
@@ -15,6 +15,7 @@ use crate::{
             LimitScope,
             index::{LimitIndex, scope, scopes},
         },
+        nodes::{Allocation, WHOLE_MILLI},
     },
 };
 
@@ -82,22 +83,25 @@ pub(crate) fn begin_attempt(cluster: &mut Cluster, id: JobId) {
 pub(crate) fn end_attempt(
     cluster: &mut Cluster,
     id: JobId,
-    is_over_budget: bool,
+    attempt: &Allocation,
     since: impl Fn(u64) -> Goodput,
 ) {
     let spec = cluster.jobs.get(id).expect("an allocation's owner exists").spec.clone();
     let user = spec.counted_user();
     let all = scopes(cluster, &spec.queue, &user).map(|(queue, user)| scope(queue.id, user));
+    let idle_milli = u128::from(*attempt.service.idle_gpus) * u128::from(WHOLE_MILLI);
+    let own_milli = u128::from(attempt.budgeted_milli()) - idle_milli;
+    let with_idle = |us: u128| us + us * idle_milli / own_milli.max(1);
     for key in all.collect::<Vec<_>>() {
         let Some(counter) = cluster.budgets.get_mut(key) else { continue };
         let sums = since(counter.since_ms);
         let lost_us: u128 = Culprit::ALL.map(|culprit| sums.setback(culprit).lost_us).iter().sum();
-        let used_us = sums.starting_us + sums.productive_us + lost_us;
-        if is_over_budget {
+        let used_us = with_idle(sums.starting_us + sums.productive_us + lost_us);
+        if attempt.is_over_budget() {
             counter.borrowed_us += used_us;
         } else {
             counter.used_us += used_us;
-            counter.wasted_us += lost_us - sums.setback(Culprit::Job).lost_us;
+            counter.wasted_us += with_idle(lost_us - sums.setback(Culprit::Job).lost_us);
         }
     }
 }

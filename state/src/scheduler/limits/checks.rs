@@ -9,6 +9,7 @@ use crate::{
     scheduler::{
         jobs::{Job, JobSpec},
         limits::{Allowance, Need},
+        queues::KeptGpus,
     },
 };
 
@@ -31,6 +32,10 @@ pub fn check_submission(cluster: &Cluster, spec: &JobSpec) -> Result<(), FieldEr
         .try_for_each(|one| check_entry(cluster, one, spec, jobs))
 }
 
+fn over_size(cluster: &Cluster, one: &Allowance, spec: &JobSpec) -> Option<Excess> {
+    one.over_size(spec, KeptGpus::at_least(cluster, spec, spec.gpus()))
+}
+
 fn check_entry(
     cluster: &Cluster,
     one: &Allowance,
@@ -38,7 +43,7 @@ fn check_entry(
     jobs: u64,
 ) -> Result<(), FieldError> {
     let is_unbounded = spec.time_limit_ms.is_none() && spec.gangs().any(|gang| gang.gpus() > 0);
-    let excess = (one.over_size(spec))
+    let excess = over_size(cluster, one, spec)
         .or_else(|| one.over_submitted(jobs).filter(|_| jobs > 0))
         .or_else(|| one.over_budget(None, 0).filter(|_| is_unbounded));
     let left = one.most_submitted.unwrap_or(0).saturating_sub(one.submitted);
@@ -53,8 +58,8 @@ pub(crate) fn check_change(cluster: &Cluster, job: &Job, new: &JobSpec) -> Resul
             let jobs = cluster.task_counts(job).map_or(1, |counts| counts.queued.into());
             check_entry(cluster, one, new, jobs)?;
         }
-        let needs = |spec| one.over_size(spec).and_then(|excess| excess.needs);
-        let grows = one.over_size(new).filter(|_| needs(new) > needs(&job.spec));
+        let needs = |spec| over_size(cluster, one, spec).and_then(|excess| excess.needs);
+        let grows = over_size(cluster, one, new).filter(|_| needs(new) > needs(&job.spec));
         let loses_limit =
             new.time_limit_ms.is_none() && job.spec.time_limit_ms.is_some() && new.gpus() > 0;
         if let Some(excess) = grows.or_else(|| one.over_budget(None, 0).filter(|_| loses_limit)) {
@@ -75,8 +80,7 @@ pub(crate) fn check_extension<'j>(
         let Some(own) = own.filter(|own| !own.is_over_budget()) else { continue };
         let more_ms =
             new_ms.zip(row.spec.time_limit_ms).map_or(0, |(new, old)| new.saturating_sub(old));
-        let milli = own.tasks.len() as u64
-            * u64::from(own.resources.place_gpus() * own.resources.taken_milli());
+        let milli = own.budgeted_milli();
         for one in Allowance::all_for(cluster, &row.spec) {
             let more_us = u128::from(milli) * u128::from(more_ms);
             match added.iter_mut().find(|(other, _)| other.scope == one.scope) {
@@ -102,9 +106,17 @@ pub(crate) fn check_start(
     places: &[Place],
     borrows: bool,
 ) -> Result<(), Misfit> {
-    let gpus = places.iter().map(|place| u64::from(place.gpus.count())).sum();
-    excess_of_attempt(cluster, id, gpus, borrows)
-        .map_or(Ok(()), |excess| Err(Misfit::OverJobLimit(excess)))
+    let job = cluster.jobs.get(id).filter(|_| Allowance::apply_in(cluster));
+    job.and_then(|job| {
+        excess_of_attempt(cluster, id, counted_gpus(cluster, &job.spec, places), borrows)
+    })
+    .map_or(Ok(()), |excess| Err(Misfit::OverJobLimit(excess)))
+}
+
+/// The GPUs that an attempt on `places` keeps from others.
+pub(super) fn counted_gpus(cluster: &Cluster, spec: &JobSpec, places: &[Place]) -> u64 {
+    let own: u64 = places.iter().map(|place| u64::from(place.gpus.count())).sum();
+    own + KeptGpus::idle_on(cluster, spec, places)
 }
 
 /// The limit that a job's next attempt would exceed with `gpus`.
@@ -117,7 +129,7 @@ pub(crate) fn excess_of_attempt(
     let spec = &cluster.jobs.get(id).filter(|_| Allowance::apply_in(cluster))?.spec;
     let need = Need::of(cluster, id, spec, gpus);
     Allowance::all_for(cluster, spec).iter().find_map(|one| {
-        let of_new = || one.over_size(spec).or_else(|| one.over_running(0));
+        let of_new = || one.over_size(spec, gpus).or_else(|| one.over_running(0));
         let of_budget = || one.over_budget(need.gpu_us, 0).filter(|_| !(borrows && one.borrows));
         need.takes_slot.then(of_new).flatten().or_else(of_budget)
     })

@@ -11,8 +11,9 @@ use crate::{
     model::{JobId, QueueId},
     scheduler::{
         jobs::{Job, JobSpec},
-        limits::allowance::UNRESERVED_GRACE_MS,
-        queues::Queue,
+        limits::{allowance::UNRESERVED_GRACE_MS, restarts},
+        nodes::{Allocation, WHOLE_MILLI},
+        queues::{KeptGpus, Queue},
         roles::ReplicasPhase,
     },
 };
@@ -69,6 +70,8 @@ pub(crate) struct Sums {
     pub(crate) borrowed: Spans,
     /// The GPU-microseconds that pending placements reserve.
     pub(crate) held_us: i128,
+    /// See [`crate::scheduler::limits::BudgetUse::owed_us`].
+    pub(crate) owed_us: i128,
     /// The number of rows that are counted.
     rows: i64,
 }
@@ -84,6 +87,7 @@ struct Share {
     until_ms: Option<u64>,
     is_over_budget: bool,
     held_us: u128,
+    owed_us: u128,
 }
 
 impl Share {
@@ -92,12 +96,12 @@ impl Share {
             Some(array) => array.counts(cluster.tasks_of(job.id).count() as u32).queued,
             None => (!job.spec.is_replica()).into(),
         };
-        let mut share =
-            Share { is_running: job.counts_as_running(), submitted, ..Share::default() };
+        let (is_running, owed_us) = (job.counts_as_running(), restarts::owed_us(cluster, job));
+        let mut share = Share { is_running, submitted, owed_us, ..Share::default() };
         let resources = &job.spec.resources;
         let worker_milli = u64::from(resources.place_gpus() * resources.taken_milli());
         if let Some(own) = job.allocation.and_then(|id| cluster.allocations.get(id)) {
-            share.milli = own.tasks.len() as u64 * worker_milli;
+            share.milli = own.budgeted_milli();
             (share.from_ms, share.is_over_budget) = (own.bound_ms, own.is_over_budget());
             let from_ms = job.limit_from_ms().unwrap_or(own.bound_ms.saturating_sub(*job.spent_ms));
             let until_ms = match own.stop {
@@ -108,11 +112,25 @@ impl Share {
             share.until_ms = until_ms.filter(|_| !share.is_over_budget);
         }
         if let Some(hold) = job.hold.as_ref().filter(|hold| !hold.is_over_budget()) {
-            let milli = (hold.places.len() as u64 + u64::from(hold.lacks)) * worker_milli;
-            let left_ms = job.spec.budgeted_ms().unwrap_or(0).saturating_sub(*job.spent_ms);
+            let milli = (hold.places.len() as u64 + u64::from(hold.lacks)) * worker_milli
+                + KeptGpus::idle_on(cluster, &job.spec, &hold.places) * u64::from(WHOLE_MILLI);
+            let cut_ms = match cluster.role_of(job) {
+                Some((whole, _)) => (*job.spent_ms).max(*whole.next_cut_ms),
+                None => *job.next_cut_ms,
+            };
+            let left_ms = job.spec.budgeted_ms().unwrap_or(0).saturating_sub(cut_ms);
             share.held_us = u128::from(milli) * u128::from(left_ms);
         }
         share
+    }
+}
+
+impl Allocation {
+    /// The thousandths of a GPU for which an attempt's budgets are charged.
+    pub(crate) fn budgeted_milli(&self) -> u64 {
+        let each = self.resources.place_gpus() * self.resources.taken_milli();
+        self.tasks.len() as u64 * u64::from(each)
+            + u64::from(*self.service.idle_gpus) * u64::from(WHOLE_MILLI)
     }
 }
 
@@ -175,6 +193,11 @@ impl LimitIndex {
         };
     }
 
+    /// A job's own part of [`Sums::owed_us`].
+    pub(crate) fn owed_us(&self, id: JobId) -> u128 {
+        self.shares.get(&id).map_or(0, |(_, share)| share.owed_us)
+    }
+
     /// The GPU-microseconds that a job's attempt still reserves.
     pub(crate) fn reserved_us(&self, id: JobId, now_ms: u64) -> u128 {
         self.shares.get(&id).map_or(0, |(_, share)| {
@@ -198,6 +221,7 @@ fn add(cluster: &mut Cluster, spec: &JobSpec, share: &Share, sign: i64) -> bool 
         sums.running += sign * i64::from(share.is_running);
         sums.submitted += sign * i64::from(share.submitted);
         sums.held_us += i128::from(sign) * share.held_us as i128;
+        sums.owed_us += i128::from(sign) * share.owed_us as i128;
         let milli = i128::from(sign) * i128::from(share.milli);
         let starts = if share.is_over_budget { &mut sums.borrowed } else { &mut sums.charged };
         starts.add(milli, share.from_ms.max(since_ms));

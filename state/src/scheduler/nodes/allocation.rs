@@ -296,6 +296,8 @@ pub struct Service {
     /// It serves a hosted model, and is stopped if its engine answers without its key. An instance from before
     /// [`crate::model::Feature::GuardedEngines`] keeps running.
     pub must_guard: Since<8, bool>,
+    /// The GPUs that an exclusive gang keeps idle. Its budgets are charged for them.
+    pub idle_gpus: Since<8, u32>,
 }
 
 /// The state of an instance that gets no new requests from gateways. It is not stopping yet, so it can be preempted like

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use rowen_topology::{FabricRecord, NodeRecord};
 
+use crate::scheduler::queues::KeptGpus;
 use crate::{
     Cluster,
     model::{
@@ -67,6 +68,7 @@ impl Cluster {
             *self = before;
             return Err(Refusal::JobNotAlone(id));
         }
+        KeptGpus::recount(self);
         self.reseat();
         self.forget_parts(&new);
         if had_sites || SiteRules::apply_to(self) {

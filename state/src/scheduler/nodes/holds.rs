@@ -10,8 +10,9 @@ use crate::{
     },
     scheduler::{
         jobs::{Hold, JobState},
+        plans::victims,
         power::PowerDraws,
-        queues::queue::Charge,
+        queues::{KeptGpus, queue::Charge},
     },
 };
 
@@ -48,10 +49,10 @@ impl Cluster {
 
     /// Removes and returns a job's pending placement, if it has one.
     pub(crate) fn unhold(&mut self, id: JobId) -> Option<Hold> {
-        let job = self.jobs.get_mut(id)?;
-        let hold = job.hold.take()?;
+        let hold = KeptGpus::recharge(self, id, |this| this.jobs.get_mut(id)?.hold.take())?;
+        victims::unlist_remote(self, id, &hold);
         if !self.queues.is_empty() && !planted(Bug::QuotaKeepsHolds) {
-            let spec = job.spec.clone();
+            let spec = self.jobs.get(id)?.spec.clone();
             self.queue_uses(&spec, &self.held_beside(id, &hold.places), Charge::GivenBack);
         }
         self.free_gpus(&hold.places, id);

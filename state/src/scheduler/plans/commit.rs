@@ -14,11 +14,11 @@ use crate::{
         fillers::{Headcount, MoveCause, Revision, instances::Shortfall},
         gangs::provisional,
         jobs::{Hold, JobState, Recovery},
-        limits::checks,
+        limits::{checks, restarts},
         nodes::{Owner, StopReason},
-        plans::{Decision, Plan},
+        plans::{Decision, Plan, victims},
         power::{DomainDraw, checks as power},
-        queues::queue::Charge,
+        queues::{KeptGpus, queue::Charge},
     },
 };
 
@@ -109,7 +109,7 @@ impl Cluster {
                     return Ok(());
                 }
                 if !spec.resources.is_cpu_only() {
-                    self.check_limits(spec, &self.gpus_of(places))?;
+                    self.check_limits(spec, &KeptGpus::added(self, *job, places))?;
                 }
                 self.bind_gang(*job, places, why, outcome);
             }
@@ -156,7 +156,7 @@ impl Cluster {
             Decision::Spare { job, nodes } => self.spare_nodes(*job, nodes)?,
             Decision::Move { job, places, victims, why } => {
                 self.may_move(*job, places)?;
-                self.replace_gang(*job, places, victims, &begins_again("moves", why), outcome)?;
+                self.move_gang(*job, places, victims, &begins_again("moves", why), outcome)?;
                 self.set_spares(*job, Vec::new()); // it gets others near its new places
                 let job = self.jobs.get_mut(*job).expect("it is moving");
                 *job.interruptions += u32::from(job.spec.saves_on_notice());
@@ -216,8 +216,7 @@ impl Cluster {
         if self.has_roles(id) {
             self.check_replicas(id, places, &victims)?;
         } else {
-            let wanted = self.wanted(id, places);
-            victims.iter().try_for_each(|victim| self.check_victim(*victim, &wanted))?;
+            victims::check_each(self, id, places, &victims, |_| false)?;
             self.check_borrower(id, places, &victims)?;
             self.check_preemption(id, places, &victims)?;
         }
@@ -244,6 +243,7 @@ impl Cluster {
         deadline_ms: u64,
         outcome: &mut Outcome,
     ) {
+        restarts::fit_to_places(self, id, places);
         if self.has_roles(id) {
             return self.hold_members(id, places, &victims, deadline_ms, outcome);
         }
@@ -258,14 +258,14 @@ impl Cluster {
     }
 
     /// Checks the limits of a job's queue, and that the job may preempt the running gangs among `victims`.
-    pub(crate) fn check_preemption(
+    pub fn check_preemption(
         &self,
         id: JobId,
         places: &[Place],
         victims: &[AllocationId],
     ) -> Result<(), Misfit> {
-        let job = self.jobs.get(id).expect("queued");
-        let gpus = self.gpus_of(places);
+        let job = self.jobs.get(id).ok_or(Misfit::JobGone(id))?;
+        let gpus = KeptGpus::added(self, id, places);
         let stays = |id: &AllocationId| self.allocations.get(*id).is_some_and(|a| a.stop.is_none());
         let gangs = victims.iter().copied().filter(|victim| self.is_gang(*victim) && stays(victim));
         let gangs: Vec<AllocationId> = gangs.collect();
@@ -274,8 +274,7 @@ impl Cluster {
             return gangs.first().map_or(Ok(()), |gang| Err(Misfit::MayNotLeave(*gang)));
         }
         // The victims may leave because the job's queue is at its limit, so the GPUs that they return count.
-        let back = if gangs.is_empty() { BTreeMap::new() } else { self.given_back(&gangs) };
-        self.check_limits_after(&job.spec, &gpus, &back)?;
+        self.check_limits_after(&job.spec, &gpus, &victims::given_back(self, victims))?;
         let with_gpus = || match self.has(Earlier::PendingCores) {
             true => places.iter().filter(|place| !place.gpus.is_empty()).copied().collect(),
             false => places.to_vec(),
@@ -349,7 +348,10 @@ impl Cluster {
             let spec = self.jobs.get(id).expect("checked by the caller").spec.clone();
             self.queue_uses(&spec, &self.held_beside(id, &hold.places), Charge::Taken);
         }
-        self.jobs.get_mut(id).expect("checked by the caller").hold = Some(hold);
+        KeptGpus::recharge(self, id, |this| {
+            this.jobs.get_mut(id).expect("checked by the caller").hold = Some(hold);
+        });
+        victims::list_remote(self, id);
         self.list_job(id);
     }
 

@@ -1,8 +1,6 @@
 //! Validates a decision's placement against the current state, and starts gangs once the GPUs of their pending
 //! placements are free.
 
-use std::collections::BTreeSet;
-
 use rowen_planted::{Bug, hash_order, planted};
 use rowen_topology::Level;
 
@@ -16,7 +14,7 @@ use crate::{
         claims::Claims,
         index::{End, Host},
         jobs::{Hold, Job, JobState, Resources},
-        nodes::{GpuSlot, Node, Owner, Sharer, WHOLE_MILLI},
+        nodes::{GpuSlot, Node, Sharer, WHOLE_MILLI},
     },
 };
 
@@ -325,26 +323,5 @@ impl Cluster {
             _ => None,
         };
         unfit.or_else(unsure).or(held).or_else(sold)
-    }
-
-    /// Checks that a victim is on one of the `wanted` nodes. It need not have GPUs that the gang wants, because the
-    /// gang may lack only cores or memory. If it is already stopping, the gang only waits for it.
-    /// [`Cluster::check_takes`] decides whether a gang may be preempted.
-    pub(crate) fn check_victim(
-        &self,
-        id: AllocationId,
-        wanted: &BTreeSet<NodeId>,
-    ) -> Result<(), Misfit> {
-        let victim = self.allocations.get(id).ok_or(Misfit::AllocationGone(id))?;
-        let gang = matches!(victim.owner, Owner::Gang { .. });
-        let is_new = (gang || victim.stop.is_some()) && !self.has(Earlier::GangPreemption);
-        if is_new || victim.service.guaranteed.is_some() {
-            return Err(Misfit::MayNotLeave(id));
-        }
-        if self.reach(victim).iter().any(|node| wanted.contains(node)) {
-            Ok(())
-        } else {
-            Err(Misfit::NotInTheWay(id))
-        }
     }
 }

@@ -68,7 +68,15 @@ impl Cluster {
     }
 
     fn around(&self, id: JobId, nodes: impl Iterator<Item = NodeId>) -> BTreeSet<NodeId> {
-        let level = self.jobs.get(id).and_then(|job| job.spec.shape.nodes.exclusive);
+        self.around_at(self.jobs.get(id).and_then(|job| job.spec.shape.nodes.exclusive), nodes)
+    }
+
+    /// These nodes, or all nodes of their domains of a wider level.
+    pub(crate) fn around_at(
+        &self,
+        level: Option<Level>,
+        nodes: impl Iterator<Item = NodeId>,
+    ) -> BTreeSet<NodeId> {
         let Some(level) = level.filter(|level| *level < Level::Node) else {
             return nodes.collect();
         };

@@ -16,7 +16,7 @@ use crate::{
         claims::Claims,
         jobs::{JobSpec, JobState},
         nodes::{Allocation, Owner, StopReason},
-        queues::{ModelGpus, Queue, Windows, of_model},
+        queues::{KeptGpus, ModelGpus, Queue, Windows, of_model},
     },
 };
 
@@ -199,11 +199,18 @@ impl Cluster {
         back
     }
 
-    /// The GPUs that a gang still has, by model.
+    /// The GPUs that a gang still keeps from others, by model.
     pub fn gpus_of_gang(&self, gang: &Allocation) -> ModelGpus {
         let kept = gang.tasks.iter().filter(|task| !task.released);
         let places = kept.map(|task| Place { node: task.node, gpus: task.gpus });
-        self.gpus_of(&places.collect::<Vec<_>>())
+        let mut gpus = self.gpus_of(&places.collect::<Vec<_>>());
+        let job = gang.owner.job().filter(|_| !self.derived.exclusive.is_empty());
+        if let Some(job) = job.and_then(|id| self.jobs.get(id)).filter(|job| job.hold.is_none()) {
+            for (model, idle) in KeptGpus::idle(self, job) {
+                *gpus.entry(model).or_default() += idle;
+            }
+        }
+        gpus
     }
 
     /// How many more GPUs of a model on-demand and reserved leases may take during `span`. `None`: no guarantee limits

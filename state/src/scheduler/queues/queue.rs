@@ -30,7 +30,7 @@ use crate::{
         },
         limits::QueueLimits,
         nodes::{Owner, pools},
-        queues::{Cell, QueuePolicy},
+        queues::{Cell, KeptGpus, QueuePolicy},
     },
 };
 
@@ -248,8 +248,8 @@ pub struct Queue {
     pub id: QueueId,
     /// Its settings.
     pub spec: QueueSpec,
-    /// The GPUs of its gangs, their pending placements and spare nodes, and of the instances that its guarantee
-    /// protects. This includes its child queues.
+    /// The GPUs of its gangs, their pending placements, spare nodes and exclusive nodes, and of the instances that
+    /// its guarantee protects. This includes its child queues.
     pub used: ModelGpus,
     /// Whether the queue may temporarily exceed its limits: after a limit was lowered, or while a gang has the GPUs of
     /// two attempts. The flag is cleared when the queue is within its limits again.
@@ -361,16 +361,20 @@ impl Queue {
         }
     }
 
-    /// The first limit that the queue would exceed if it released `back` and then received `more`, with its GPU model.
-    /// The model is empty for the limit on all models.
-    fn limit_passed(&self, more: &ModelGpus, back: &ModelGpus) -> Option<(&str, u64)> {
+    /// The first limit that the queue would exceed with `more` GPUs of each model, after its usage has changed by
+    /// `change`. The model is empty for the limit on all models.
+    pub fn limit_passed(
+        &self,
+        more: impl Fn(&str) -> u64,
+        change: impl Fn(&str) -> i64,
+    ) -> Option<(&str, u64)> {
         if planted(Bug::LimitIgnored) {
             return None;
         }
         self.spec.quotas().find_map(|(model, quota)| {
-            let (limit_gpus, more) = (quota.limit_gpus?, of_model(more, model));
-            let passed = self.used_of(model) + more > limit_gpus + of_model(back, model);
-            (more > 0 && passed).then_some((model, limit_gpus))
+            let (limit_gpus, more) = (quota.limit_gpus?, more(model));
+            let passes = || (self.used_of(model) + more) as i64 + change(model) > limit_gpus as i64;
+            (more > 0 && passes()).then_some((model, limit_gpus))
         })
     }
 
@@ -594,8 +598,8 @@ impl Cluster {
         let own = own.iter().flat_map(|own| &own.tasks).filter(|task| !task.released);
         let own: Vec<Place> = own.map(|task| Place { node: task.node, gpus: task.gpus }).collect();
         let held = job.hold.as_ref().map_or(&[][..], |hold| &hold.places);
-        let counted = [self.gpus_of(&own), self.held_beside(id, held)];
-        let mut more = self.gpus_of(places);
+        let counted = [self.gpus_of(&own), self.held_beside(id, held), KeptGpus::idle(self, job)];
+        let mut more = KeptGpus::on(self, &job.spec, places);
         for (model, gpus) in &mut more {
             let counts = counted.iter().filter_map(|counted| counted.get(model)).sum();
             *gpus = gpus.saturating_sub(counts);
@@ -626,7 +630,9 @@ impl Cluster {
                 return Err(Misfit::OverUserLimit { queue: queue.id, limit_gpus });
             }
             let back = back.get(&queue.id).unwrap_or(&none);
-            if let Some((_, limit_gpus)) = queue.limit_passed(more, back) {
+            let change = |model: &str| -(of_model(back, model) as i64);
+            if let Some((_, limit_gpus)) = queue.limit_passed(|model| of_model(more, model), change)
+            {
                 return Err(Misfit::OverLimit { queue: queue.id, limit_gpus });
             }
         }
@@ -672,7 +678,7 @@ impl Cluster {
         }
     }
 
-    /// Recounts the usage of each queue and user from the allocations, pending placements and spare nodes.
+    /// Recounts the usage of each queue and user from the allocations, pending placements, spare and exclusive nodes.
     pub(crate) fn counted_uses(&self) -> BTreeMap<QueueId, (ModelGpus, BTreeMap<String, u64>)> {
         let mut uses: BTreeMap<QueueId, (ModelGpus, BTreeMap<String, u64>)> =
             self.queues.iter().map(|(id, _)| (id, Default::default())).collect();
@@ -702,6 +708,9 @@ impl Cluster {
             }
             if !job.spares.is_empty() {
                 add(job, self.gpus_on(&job.spares));
+            }
+            if job.spec.shape.nodes.exclusive.is_some() {
+                add(job, KeptGpus::idle(self, job));
             }
         }
         for instance in self.allocations.values() {

@@ -12,6 +12,8 @@ use crate::{
     },
     scheduler::{
         jobs::{Job, JobState, Recovery, Within},
+        limits::restarts,
+        plans::victims,
         roles::{ReplicaIndex, ReplicasPhase},
     },
 };
@@ -32,8 +34,7 @@ impl Cluster {
         if places.len() != roles.workers() as usize {
             return Err(Misfit::WrongSize { places: places.len() as u32, job: id });
         }
-        let wanted = self.wanted(id, places);
-        victims.iter().try_for_each(|victim| self.check_victim(*victim, &wanted))?;
+        victims::check_each(self, id, places, victims, |_| false)?;
 
         let holds_cores = self.has(Earlier::PendingCores);
         if holds_cores {
@@ -69,6 +70,7 @@ impl Cluster {
         outcome: &mut Outcome,
     ) -> Result<(), Misfit> {
         self.check_replicas(id, places, &[])?;
+        restarts::fit_to_places(self, id, places);
         let members = self.prepare_members(id, places, outcome);
         self.bind_members(id, members, why, outcome);
         Ok(())
@@ -83,8 +85,13 @@ impl Cluster {
         deadline_ms: u64,
         outcome: &mut Outcome,
     ) {
+        let mut remote = victims::remote(self, id, places, victims);
         for (member, places) in self.prepare_members(id, places, outcome) {
-            self.begin_hold(member, places, self.victims_on(places, victims), deadline_ms, outcome);
+            // The members are bound together, so one of them waits for the victims on other nodes.
+            let mut own = [self.victims_on(places, victims), std::mem::take(&mut remote)].concat();
+            own.sort_unstable();
+            own.dedup();
+            self.begin_hold(member, places, own, deadline_ms, outcome);
             self.may_be_over(member);
         }
         self.set_phase(id, ReplicasPhase::Pending);
@@ -170,7 +177,9 @@ impl Cluster {
         (job.held_ms, job.bound_ms, job.running_ms) = (held_ms, Some(now_ms), None);
         job.mailed = Default::default();
         let attempt = job.attempt;
+        *job.spent_ms = std::mem::take(&mut *job.next_cut_ms);
         self.say(id, Note::Bound { attempt, why: why.clone() }, outcome);
+        restarts::announce(self, id, outcome);
         // The replicas that finished in the previous attempt run again.
         for member in self.members_mut(id).all.values_mut() {
             member.end = member.end.and(Some(JobState::Cancelled));

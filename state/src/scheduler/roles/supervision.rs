@@ -12,6 +12,7 @@ use crate::{
     scheduler::{
         gangs::TERMINATED,
         jobs::{Job, JobState, Recovery, Retry},
+        limits::restarts,
         nodes::StopReason,
         roles::{ReplicasPhase, RoleReplicas, Roles},
     },
@@ -273,6 +274,7 @@ impl Cluster {
         }
         if ending.is_none() {
             job.queued_ms = now_ms;
+            restarts::count_attempt(self, id, &why);
             Recovery::wait(self, id, &why);
             self.say(id, Note::QueuedAgain(why), outcome);
             self.derived.due.insert(id); // it may be on hold
@@ -365,12 +367,13 @@ impl Cluster {
         };
         let job = self.jobs.get(id).expect("a job outlives its members");
         let (since_ms, limit_ms) = (job.running_ms.unwrap_or(now_ms), job.spec.time_limit_ms);
+        let cut_ms = *job.spent_ms;
         if job.running_ms.is_none() && job.phase() == Some(ReplicasPhase::Active) {
             self.jobs.get_mut(id).expect("looked up above").running_ms = Some(now_ms);
             self.say(id, Note::Runs, outcome);
         }
         *self.jobs.get_mut(member).expect("looked up above").spent_ms =
-            now_ms.saturating_sub(since_ms);
+            cut_ms + now_ms.saturating_sub(since_ms);
         self.set_member_limit(member, limit_ms);
     }
 

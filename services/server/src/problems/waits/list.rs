@@ -8,7 +8,7 @@ use rowen_state::{
     Cluster,
     commerce::{Commerce, hosting::KeyState},
     model::{
-        TenureStage,
+        LimitKind, TenureStage,
         reasons::{Note, Why},
     },
     scheduler::{
@@ -53,6 +53,7 @@ pub(super) struct Rule {
 waits! {
     Plan 300 WaitOverdue "the scheduler to finish a cycle" "read the leader's log, and run `rowen cluster transfer-leader`",
     Pods 900 WaitOverdue "replacement pods" "check the pods' controller and `rowen-kube`",
+    Budget 10 WaitOverdue "a budget that covers the rest of an interrupted job" "raise the budget that `rowen why` names, or shorten the job with `rowen job set --time-limit`",
     Launch 1_800 WaitOverdue "a task to start" "read the agent's log, and check the node's prolog, downloads and GPUs",
     Exit 300 WaitOverdue "a task to exit after its grace period" "read the agent's log, and check the node's disk",
     RepairStart 3_600 WaitOverdue "a repair to start" "see `rowen health status`",
@@ -101,6 +102,9 @@ pub(super) fn of_state(view: &Cluster) -> Vec<Waiting> {
 
 fn of_job(job: &Job) -> Option<Waiting> {
     let wait = match (job.state, &job.reason) {
+        (JobState::Queued, Note::Waits(wait)) if *job.ran_ms > 0 && lacks_budget(&wait.why) => {
+            Some(Wait::Budget)
+        }
         (JobState::Queued, Note::Waits(wait)) => of_reason(&wait.why),
         // The job waits for the next scheduling cycle.
         (JobState::Queued, _) => None,
@@ -113,6 +117,10 @@ fn of_job(job: &Job) -> Option<Waiting> {
         }
     };
     Some(wait?.of(format!("job {}", job.id.0), job.attempt.into()))
+}
+
+fn lacks_budget(why: &Why) -> bool {
+    matches!(why, Why::AtLimit { excess, reserved_for: None } if excess.kind == LimitKind::Budget && !excess.may_borrow)
 }
 
 #[rustfmt::skip]

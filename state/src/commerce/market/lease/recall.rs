@@ -13,6 +13,7 @@ use crate::{
         AllocationId, Earlier, JobId, LeaseId, LeaseKind, NodeId, Outcome, Place, Replan,
         reasons::{Misfit, Note, Why},
     },
+    scheduler::plans::victims,
 };
 
 impl Commerce {
@@ -29,6 +30,48 @@ impl Commerce {
         let mut victims = victims.to_vec();
         victims.sort_unstable();
         victims.dedup();
+        let check = |then: &Cluster| {
+            let is_early = !then.has(Earlier::NestedGuarantees);
+            let runs = |id| then.allocations.get(id).is_some_and(|one| one.stop.is_none());
+            victims::check_each(then, id, places, &victims, |victim| {
+                is_early && then.is_gang(victim) && runs(victim)
+            })?;
+            if then.has_roles(id) {
+                return then.check_replicas(id, places, &victims);
+            }
+            then.check_gang(id, places, &victims)?;
+            let spec = &then.jobs.get(id).expect("the job is queued").spec;
+            match is_early {
+                false => then.check_preemption(id, places, &victims),
+                true => then.check_limits(spec, &then.gpus_of(places)),
+            }
+        };
+        let (back_ms, leases) = Self::reclaim_nodes(cluster, id, places, &check, outcome)?;
+        let deadline_ms = back_ms.max(cluster.evict_for(id, &victims, outcome));
+        let (since_ms, others) = (cluster.meta.now_ms, (victims.len() + leases) as u32);
+        cluster.begin_hold(id, places, victims, deadline_ms, outcome);
+        if cluster.has(Earlier::NestedGuarantees) {
+            cluster.may_be_over(id);
+        }
+        cluster.say(
+            id,
+            Note::Holds { others, why: Why::LeasesReturn { within_ms: deadline_ms - since_ms } },
+            outcome,
+        );
+        // A plan with a recall places no other job, so the next plan must follow immediately.
+        outcome.replan = Replan::All;
+        Ok(())
+    }
+
+    /// Ends the spot leases on the nodes of `places`, if `check` accepts the cluster in which they have returned. Returns
+    /// the time by which the nodes are back, and the number of leases.
+    pub(crate) fn reclaim_nodes(
+        cluster: &mut Cluster,
+        id: JobId,
+        places: &[Place],
+        check: &dyn Fn(&Cluster) -> Result<(), Misfit>,
+        outcome: &mut Outcome,
+    ) -> Result<(u64, usize), Misfit> {
         let (wanted, mut leases) = (cluster.wanted(id, places), BTreeSet::new());
         let sold = || {
             wanted
@@ -36,7 +79,7 @@ impl Commerce {
                 .filter_map(|node| cluster.nodes.get(*node))
                 .filter_map(|node| node.sold.as_deref())
         };
-        let spec = &cluster.jobs.get(id).expect("queued").spec;
+        let spec = &cluster.jobs.get(id).ok_or(Misfit::JobGone(id))?.spec;
         if sold().next().is_none()
             || spec.is_leased()
             || spec.resources.is_cpu_only()
@@ -61,25 +104,7 @@ impl Commerce {
             );
         }
         let leases: Vec<LeaseId> = leases.into_iter().collect();
-        let then = Self::with_returned(cluster, &leases, &[]);
-        for victim in &victims {
-            then.check_victim(*victim, &wanted)?;
-            if !cluster.has(Earlier::NestedGuarantees)
-                && then.is_gang(*victim)
-                && then.allocations.get(*victim).is_some_and(|one| one.stop.is_none())
-            {
-                return Err(Misfit::MayNotLeave(*victim));
-            }
-        }
-        if cluster.has_roles(id) {
-            then.check_replicas(id, places, &victims)?;
-        } else {
-            then.check_gang(id, places, &victims)?;
-            match cluster.has(Earlier::NestedGuarantees) {
-                true => then.check_preemption(id, places, &victims)?,
-                false => cluster.check_limits(spec, &cluster.gpus_of(places))?,
-            }
-        }
+        check(&Self::with_returned(cluster, &leases, &[]))?;
 
         leases.iter().for_each(|lease| {
             Self::take_back(cluster, *lease, &wanted.iter().copied().collect(), outcome)
@@ -91,20 +116,7 @@ impl Commerce {
             let left_ms = if lease.phase.serves() { lease.end_ms() } else { cluster.meta.now_ms };
             Some(if tenure.returns() { tenure.left_ms } else { left_ms } + lease.hand_back_ms)
         });
-        let deadline_ms = back_ms.max().unwrap_or(0).max(cluster.evict_for(id, &victims, outcome));
-        let (since_ms, others) = (cluster.meta.now_ms, (victims.len() + leases.len()) as u32);
-        cluster.begin_hold(id, places, victims, deadline_ms, outcome);
-        if cluster.has(Earlier::NestedGuarantees) {
-            cluster.may_be_over(id);
-        }
-        cluster.say(
-            id,
-            Note::Holds { others, why: Why::LeasesReturn { within_ms: deadline_ms - since_ms } },
-            outcome,
-        );
-        // A plan with a recall places no other job, so the next plan must follow immediately.
-        outcome.replan = Replan::All;
-        Ok(())
+        Ok((back_ms.max().unwrap_or(0), leases.len()))
     }
 
     /// Shortens a lease of one window that has begun.

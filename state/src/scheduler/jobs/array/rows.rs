@@ -6,7 +6,7 @@ use rowen_planted::{Bug, planted};
 use crate::{
     Cluster,
     model::{
-        Array, Earlier, JobId, Outcome, Replan,
+        Array, Earlier, Feature, JobId, Outcome, Replan,
         reasons::{Note, Refusal, Why},
     },
     scheduler::{
@@ -63,18 +63,29 @@ impl Cluster {
             pausing += usize::from(until_ms.is_some());
             let why =
                 why.or(until_ms.map(|until_ms| Why::Failed { times: task.failures, until_ms }));
-            waiting.push((task.blocked, task.state == JobState::Queued, task.id, why));
+            // An interrupted task keeps its turn with its GPUs, even during its backoff.
+            let keeps_turn = task.keeps_gpus()
+                && self.has(Feature::KeptArrayTurns)
+                && matches!(why, None | Some(Why::Failed { .. }));
+            waiting.push((
+                (!keeps_turn, task.blocked),
+                task.state == JobState::Queued,
+                task.id,
+                why,
+            ));
         }
         let at_once = self.array(id).spec.at_once.filter(|_| !planted(Bug::ArrayLimitIgnored));
         let mut allowed =
             at_once.map_or(usize::MAX, |most| (most as usize).saturating_sub(running));
         let mut rows = running.clamp(1, QUEUED_ROWS);
-        waiting.sort_by_key(|(blocked, ..)| *blocked); // tasks that the planner sees already keep their turn
-        for (_, is_queued, task, why) in waiting {
+        waiting.sort_by_key(|(order, ..)| *order); // tasks that the planner sees already keep their turn
+        for ((is_new, _), is_queued, task, why) in waiting {
             let why = why.or((allowed == 0).then_some(Why::ArrayTurn));
             if why.is_none() {
                 allowed -= 1;
                 rows = rows.saturating_sub(is_queued.into());
+            } else if !is_new {
+                allowed = allowed.saturating_sub(1);
             }
             self.block(task, why, outcome);
         }

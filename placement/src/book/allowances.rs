@@ -4,13 +4,9 @@
 //! and delays no other job. An eligible job *claims* its part of these limits as soon as it starts or has a backfill
 //! reservation. If a later job could use that part in the meantime, the earlier one would lose its reservation.
 //!
-//! A queue's own limit on running jobs is different, because all users wait for it. [`super::limits`] reserves it.
+//! A queue's own limit on running jobs is different, because all users wait for it. [`super::backfill`] reserves it.
 
-use std::{
-    cell::{OnceCell, RefCell},
-    collections::BTreeMap,
-    rc::Rc,
-};
+use std::{cell::OnceCell, collections::BTreeMap};
 
 use rowen_planted::{Bug, planted};
 use rowen_state::{
@@ -19,8 +15,11 @@ use rowen_state::{
     scheduler::{
         jobs::JobSpec,
         limits::{Allowance, LimitScope, Need},
+        queues::KeptGpus,
     },
 };
+
+use super::{Demand, demand::Account};
 
 /// What the cycle has claimed of one scope's limits.
 #[derive(Clone, Copy, Default)]
@@ -36,10 +35,8 @@ struct Claims {
 
 /// The limits of all scopes, including what the cycle has claimed.
 #[derive(Clone)]
-pub(crate) struct Allowances<'a> {
+pub(super) struct Allowances<'a> {
     view: &'a Cluster,
-    /// By queue and user, because many jobs have the same. They are looked up on first use.
-    known: Rc<RefCell<BTreeMap<u128, Rc<[Allowance]>>>>,
     claims: BTreeMap<LimitScope, Claims>,
     /// An upper bound of the claims of any scope.
     all_claims: Claims,
@@ -53,23 +50,11 @@ impl<'a> Allowances<'a> {
     pub(super) fn new(view: &'a Cluster) -> Self {
         Allowances {
             view,
-            known: Rc::default(),
             claims: BTreeMap::new(),
             all_claims: Claims::default(),
             fewest_slots: OnceCell::new(),
             claimed: BTreeMap::new(),
         }
-    }
-
-    fn of(&self, spec: &JobSpec) -> Option<Rc<[Allowance]>> {
-        if !Allowance::apply_in(self.view) {
-            return None;
-        }
-        let mut known = self.known.borrow_mut();
-        let all = known
-            .entry(Allowance::key_for(spec))
-            .or_insert_with(|| Allowance::all_for(self.view, spec).into());
-        (!all.is_empty()).then(|| all.clone())
     }
 
     fn claims(&self, one: &Allowance) -> Claims {
@@ -81,63 +66,64 @@ impl<'a> Allowances<'a> {
         self.claimed.get(&id).map_or(all, |own| Need {
             takes_slot: all.takes_slot && !own.takes_slot,
             gpu_us: all.gpu_us.map(|us| us.saturating_sub(own.gpu_us.unwrap_or(0))),
+            ..all
         })
     }
 
-    /// Why a job is not eligible for an attempt with `gpus`.
-    pub(crate) fn obstacle(&self, id: JobId, spec: &JobSpec, gpus: u64) -> Option<Why> {
-        let all = self.of(spec)?;
+    /// Why a job is not eligible for the attempt of a demand.
+    pub(super) fn obstacle(&self, demand: &Demand<'_>) -> Option<Why> {
+        let (id, spec, all) = (demand.id, demand.spec, &demand.account.allowances);
+        let gpus = demand.attempt.filter(|_| !all.is_empty())?;
         // For a job that is far from its limits, upper bounds suffice, and they need no lookups.
-        excess(&all, spec, Need::at_most(spec, gpus), false, |_| self.all_claims)?;
+        excess(all, spec, Need::at_most(spec, gpus), false, |_| self.all_claims)?;
         let exactly = |gpus, borrows| {
             let need = self.unclaimed(id, Need::of(self.view, id, spec, gpus));
-            excess(&all, spec, need, borrows, |one| self.claims(one))
+            excess(all, spec, need, borrows, |one| self.claims(one))
         };
         let (mut excess, reserved_for) = exactly(gpus, false)?;
         excess.may_borrow = excess.kind == LimitKind::Budget
             && excess.needs.is_some()
+            && gpus.max(KeptGpus::at_least(self.view, spec, spec.gpus())) == spec.gpus()
             && exactly(spec.gpus(), true).is_none()
             && spec.may_run_over_budget(self.view);
         Some(at_limit(excess, reserved_for))
     }
 
     /// Claims a job's part of its limits, because it has a backfill reservation or keeps its GPUs.
-    pub(crate) fn reserve(&mut self, id: JobId, spec: &JobSpec, gpus: u64) {
-        if !planted(Bug::LaterJobTakesBudget) {
-            self.claim(id, spec, gpus, |claims| claims.waiting = claims.waiting.or(Some(id)));
+    pub(super) fn reserve(&mut self, id: JobId, account: &Account<'_>, need: Need) {
+        if !planted(Bug::LaterJobTakesBudget) && !account.allowances.is_empty() {
+            self.claim(id, account, need, |claims| claims.waiting = claims.waiting.or(Some(id)));
         }
     }
 
-    /// Claims the part of a job whose next attempt this plan starts. A borrower passes 0 GPUs.
-    pub(crate) fn start(&mut self, id: JobId, spec: &JobSpec, gpus: u64) {
-        if Allowance::apply_in(self.view) {
-            let slots = u64::from(self.takes_slot(id, spec));
-            self.claim(id, spec, gpus, |claims| claims.started += slots);
-        }
+    /// Claims the part of a job whose next attempt this plan starts.
+    pub(super) fn start(&mut self, id: JobId, account: &Account<'_>, need: Need) {
+        self.claim(id, account, need, |claims| claims.started += u64::from(need.takes_slot));
     }
 
-    fn claim(&mut self, id: JobId, spec: &JobSpec, gpus: u64, note: impl Fn(&mut Claims)) {
-        let Some(all) = self.of(spec) else { return };
-        let new = self.unclaimed(id, Need::reserved(self.view, id, spec, gpus));
+    fn claim(&mut self, id: JobId, account: &Account<'_>, need: Need, note: impl Fn(&mut Claims)) {
+        let new = self.unclaimed(id, need);
         self.all_claims.jobs += 1;
         self.all_claims.gpu_us += new.gpu_us.unwrap_or(0);
-        for one in all.iter() {
+        for one in &account.allowances {
             let claims = self.claims.entry(one.scope).or_default();
             claims.jobs += u64::from(new.takes_slot);
             claims.gpu_us += new.gpu_us.unwrap_or(0);
             note(claims);
         }
-        let own = self.claimed.entry(id).or_insert(Need { takes_slot: false, gpu_us: None });
+        let own =
+            self.claimed.entry(id).or_insert(Need { takes_slot: false, gpu_us: None, gpus: 0 });
         own.takes_slot |= new.takes_slot;
         own.gpu_us = Some(own.gpu_us.unwrap_or(0) + new.gpu_us.unwrap_or(0));
     }
 
     /// Each limit on running jobs that a job shares with all users, and how many more jobs it allows now. It applies only
     /// if the job [takes a slot](Allowances::takes_slot).
-    pub(super) fn shared_slots(&self, spec: &JobSpec) -> impl Iterator<Item = (Excess, i64)> {
-        let all = self.of(spec);
-        (0..all.as_ref().map_or(0, |all| all.len())).filter_map(move |position| {
-            let one = &all.as_ref()?[position];
+    pub(super) fn shared_slots(
+        &self,
+        account: &Account<'_>,
+    ) -> impl Iterator<Item = (Excess, i64)> {
+        account.allowances.iter().filter_map(|one| {
             let most = one.most_running.filter(|_| !one.is_of_user())?;
             let unused = most as i64 - (one.running + self.claims(one).started) as i64;
             Some((one.over_running(most)?, unused))
@@ -159,8 +145,8 @@ impl<'a> Allowances<'a> {
     }
 
     /// Whether a job does not count as running yet.
-    pub(super) fn takes_slot(&self, id: JobId, spec: &JobSpec) -> bool {
-        Need::of(self.view, id, spec, 0).takes_slot
+    pub(super) fn takes_slot(&self, demand: &Demand<'_>) -> bool {
+        Need::of(self.view, demand.id, demand.spec, 0).takes_slot
     }
 }
 
@@ -175,7 +161,7 @@ fn excess(
     for one in all {
         let claims = claims(one);
         if need.takes_slot {
-            if let Some(excess) = one.over_size(spec) {
+            if let Some(excess) = one.over_size(spec, need.gpus) {
                 return Some((excess, None));
             }
             if one.is_of_user()

@@ -20,7 +20,7 @@ use rowen_state::{
     },
 };
 
-use super::{GIVEN_MS, Queues};
+use super::{Book, GIVEN_MS};
 use crate::remaining::Remaining;
 
 /// The groups in which queues are served.
@@ -135,10 +135,10 @@ impl<'a> Order<'a> {
         self
     }
 
-    pub(crate) fn next(&mut self, queues: &Queues<'_>) -> Option<&'a Job> {
+    pub(crate) fn next(&mut self, book: &Book<'_>) -> Option<&'a Job> {
         match self {
             Order::Plain(jobs) => jobs.next(),
-            Order::Fair(fair) => fair.next(queues),
+            Order::Fair(fair) => fair.next(book),
         }
     }
 
@@ -151,19 +151,18 @@ impl<'a> Order<'a> {
 }
 
 impl<'a> Fair<'a> {
-    fn next(&mut self, queues: &Queues<'_>) -> Option<&'a Job> {
-        let same = |(at, changes): &(usize, u64)| {
-            *changes == queues.changes && !self.lanes[*at].is_empty()
-        };
+    fn next(&mut self, book: &Book<'_>) -> Option<&'a Job> {
+        let same =
+            |(at, changes): &(usize, u64)| *changes == book.changes && !self.lanes[*at].is_empty();
         let at = match self.turn.filter(same) {
             Some((at, _)) => at,
             None => {
                 let waiting = (0..self.lanes.len()).filter(|at| !self.lanes[*at].is_empty());
-                waiting.min_by_key(|at| self.lanes[*at].rank(queues))?
+                waiting.min_by_key(|at| self.lanes[*at].rank(book))?
             }
         };
-        self.turn = Some((at, queues.changes));
-        self.lanes[at].next(queues)
+        self.turn = Some((at, book.changes));
+        self.lanes[at].next(book)
     }
 }
 
@@ -218,9 +217,9 @@ impl<'a> Lane<'a> {
     }
 
     /// The lane with the lowest rank goes first.
-    fn rank(&self, queues: &Queues<'_>) -> (Turn, Vec<(bool, u128)>) {
-        let is_owed = |queue: &Queue| queues.goes_first(queue) && !planted(Bug::GuaranteeIgnored);
-        let turn = match queues.served.contains(self.name) {
+    fn rank(&self, book: &Book<'_>) -> (Turn, Vec<(bool, u128)>) {
+        let is_owed = |queue: &Queue| book.goes_first(queue) && !planted(Bug::GuaranteeIgnored);
+        let turn = match book.served.contains(self.name) {
             _ if self.line.iter().any(|level| is_owed(level.queue)) => Turn::Owed,
             false => Turn::First,
             true => Turn::Later,
@@ -229,8 +228,8 @@ impl<'a> Lane<'a> {
             return (turn, vec![(true, u128::MAX)]); // Its jobs were submitted before there were queues.
         };
         let had = |Level { queue, spent_gpu_ms }: &Level<'_>| {
-            let host_ms = queues.host_ms.get(&queue.id).map_or(0, |(all, _)| *all);
-            u128::from(*spent_gpu_ms) + u128::from(queues.given(queue, "")) * GIVEN_MS + host_ms
+            let host_ms = book.host_ms.get(&queue.id).map_or(0, |(all, _)| *all);
+            u128::from(*spent_gpu_ms) + u128::from(book.given(queue, "")) * GIVEN_MS + host_ms
         };
         let level = |level: &Level<'_>| {
             (!is_owed(level.queue), had(level) / u128::from(level.queue.spec.weight))
@@ -249,13 +248,13 @@ impl<'a> Lane<'a> {
     }
 
     /// The job with the highest priority. Ties go to the user with the lowest recent usage.
-    fn next(&mut self, queues: &Queues<'_>) -> Option<&'a Job> {
+    fn next(&mut self, book: &Book<'_>) -> Option<&'a Job> {
         let own = self.line.last().map(|level| level.queue);
         let had = |user: &User<'_>| {
             let new_ms = own.map_or(0, |queue| {
                 let host_ms =
-                    queues.host_ms.get(&queue.id).and_then(|(_, users)| users.get(&*user.name));
-                u128::from(queues.given_to(queue, &user.name)) * GIVEN_MS + host_ms.unwrap_or(&0)
+                    book.host_ms.get(&queue.id).and_then(|(_, users)| users.get(&*user.name));
+                u128::from(book.given_to(queue, &user.name)) * GIVEN_MS + host_ms.unwrap_or(&0)
             });
             u128::from(user.spent_gpu_ms) + new_ms
         };

@@ -11,7 +11,7 @@ use rowen_state::{
     },
 };
 
-use super::Queues;
+use super::{Book, Demand};
 
 /// The GPUs of the extra replicas that are stopping, for each queue and for each of its users.
 #[derive(Default)]
@@ -27,7 +27,7 @@ impl Leaving {
     }
 }
 
-impl Queues<'_> {
+impl Book<'_> {
     /// Whether an extra replica that has `gpus` counts toward a limit that is exceeded even without `leaving`.
     pub(crate) fn has_too_many_extras(
         &self,
@@ -38,9 +38,11 @@ impl Queues<'_> {
         self.exceeds(spec, gpus, &ModelGpus::new(), leaving).is_some()
     }
 
-    /// The limit that one more extra replica with these GPUs would exceed.
-    pub(crate) fn limit_for_extra(&self, spec: &JobSpec, gpus: &ModelGpus) -> Option<u64> {
-        self.exceeds(spec, gpus, gpus, &Leaving::default())
+    /// The limit that one more extra replica would exceed.
+    pub(super) fn limit_for_extra(&self, demand: &Demand<'_>) -> Option<u64> {
+        let unknown = || [(String::new(), demand.gpus)].into();
+        let gpus = &demand.models.cloned().unwrap_or_else(unknown);
+        self.exceeds(demand.spec, gpus, gpus, &Leaving::default())
     }
 
     fn exceeds(
