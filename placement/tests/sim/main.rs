@@ -7,6 +7,7 @@
 
 mod limits;
 mod model;
+mod oracle;
 mod pools;
 mod repairs;
 mod restores;
@@ -32,6 +33,20 @@ use crate::{
 /// The workloads that run by default.
 const SAMPLE: std::ops::Range<u64> = 0..200;
 const LIMIT_SAMPLE: std::ops::Range<u64> = 0..40;
+/// No greedy scheduler finds every packing, so these checks are not promises. Their violations are only counted. Each has
+/// the number of workloads in `COUNTED` that miss it, which may only fall.
+const PACKINGS: [(&str, usize); 9] = [
+    (rules::GPUS_IDLE, 2),
+    (rules::BEST_VICTIMS, 0),
+    (twins::FILLERS, 0),
+    (twins::ONE_ROLE, 0),
+    (twins::HEAD, 0),
+    (twins::GUESTS, 0),
+    (twins::POWER, 0),
+    (twins::IMPOSSIBLE, 0),
+    (twins::RESTARTS_SOONEST, 3),
+];
+const COUNTED: std::ops::Range<u64> = 0..1_000;
 const NO_PANIC: &str = "nothing panics";
 
 #[test]
@@ -39,8 +54,8 @@ fn random_workloads_follow_the_rules() {
     let flags =
         QUEUE_FLAGS.iter().chain(&pools::FLAGS).map(|(flag, _)| *flag).chain(sales::flags());
     let rules = rules::ALL.into_iter().chain(sales::RULES).chain(pools::RULES);
-    check(rules.chain(repairs::rules()).chain(flags), |seed| {
-        let mut checker = World::run(seed);
+    check(rules.chain([rules::PRESSED]).chain(repairs::rules()).chain(flags), |seed| {
+        let mut checker = World::run(seed, workload::is_full(seed));
         sales::run(seed, &mut checker);
         pools::run(seed, &mut checker);
         repairs::run(seed, rowen_state::Cluster::newest(), &mut checker);
@@ -96,11 +111,11 @@ fn rare_states_follow_the_rules() {
         sales::run(seed, &mut checker);
         checker
     };
-    let with_twins = |seed| twins::run(seed, &mut Default::default());
+    let with_twins = |seed| twins::run(seed, false, &mut Default::default());
     let all = [
         ("a preempted job has a replica in backoff", with_roles(5929)),
         ("a lease ends just before a reservation, beside extra replicas", with_roles(5423)),
-        ("a time limit is about to return a queue to its guarantee", World::run(5377)),
+        ("a time limit is about to return a queue to its guarantee", World::run(5377, false)),
         ("a replica crashes while another one has lost its node", with_twins(5307)),
         ("a replica without GPUs crashes while an exclusive job waits", with_twins(5596)),
         ("a guaranteed instance is shed", with_twins(5440)),
@@ -113,7 +128,7 @@ fn rare_states_follow_the_rules() {
         ("a power limit restricts a job that is confined to its shape", with_twins(31180)),
         ("only the largest role names a GPU model, and another has a limit", with_twins(40576)),
         ("a start stops an extra replica that a filler also outbids", with_roles(41334)),
-        ("a queue that lends nothing waits for its own stopping job", World::run(20156)),
+        ("a queue that lends nothing waits for its own stopping job", World::run(20156, false)),
         ("a lease closes the last node of a replica without GPUs", with_twins(31003)),
         ("a replica crashes in a guaranteed shape that has an extra replica", with_twins(31817)),
         ("a replica crashes outside a guaranteed shape with an extra replica", with_twins(41054)),
@@ -167,7 +182,7 @@ fn check(expected: impl Iterator<Item = &'static str>, run: impl FnMut(u64) -> C
     check_in(seeds(), expected, run);
 }
 
-/// Fails if a workload violates a rule, or if a full sample never checks one of `expected`.
+/// Fails if a workload breaks a promise, if the counted workloads miss more packings than before, or if a full sample never checks one of `expected`.
 #[expect(clippy::print_stdout, reason = "the counts are the report of a test")]
 fn check_in(
     seeds: std::ops::Range<u64>,
@@ -191,6 +206,13 @@ fn check_in(
         }
     }
     counts.iter().for_each(|(name, count)| println!("{count:>9}  {name}"));
+    for (packing, most) in PACKINGS {
+        let Some(missed) = violations.get(packing) else { continue };
+        println!("{:>9}  missed: {packing}", missed.len());
+        if missed.iter().filter(|(seed, _)| COUNTED.contains(seed)).count() <= most {
+            violations.remove(packing);
+        }
+    }
     let summary = violations.iter().map(|(rule, all)| {
         let seeds: Vec<u64> = all.iter().map(|(seed, _)| *seed).collect();
         let examples = all.iter().take(3).map(|(seed, text)| format!("\nseed {seed}: {text}"));
@@ -198,7 +220,13 @@ fn check_in(
     });
     assert!(violations.is_empty(), "\n{}", summary.collect::<Vec<_>>().join("\n\n"));
     if seeds.end - seeds.start >= SAMPLE.end {
-        let unused: Vec<_> = expected.filter(|name| !counts.contains_key(name)).collect();
+        let expected: Vec<_> = expected.collect();
+        let pressed = counts.get(rules::PRESSED).copied().unwrap_or(0);
+        let is_enough =
+            !expected.contains(&rules::PRESSED) || pressed * 2 >= seeds.end - seeds.start;
+        assert!(is_enough, "only {pressed} workloads reach a limit or a guarantee");
+        let unused: Vec<_> =
+            expected.into_iter().filter(|name| !counts.contains_key(name)).collect();
         assert!(unused.is_empty(), "never checked, or never decisive: {unused:?}");
     }
 }

@@ -323,12 +323,20 @@ impl<'a> Model<'a> {
         )
     }
 
-    /// The jobs on nodes of `models` that borrow the guarantee of `claimant`.
-    pub(crate) fn borrowers(&self, job: &Job, claimant: &QueueSpec, models: &[&str]) -> Vec<JobId> {
+    /// Whether a job is within the limits for which it cannot preempt: those of its user, and on running jobs.
+    pub(crate) fn may_preempt_for(&self, job: &Job) -> bool {
+        let is_within = |queue: &&QueueSpec| {
+            let used = self.used(queue, "", |run| run.job.spec.user == job.spec.user);
+            queue.user_limit_gpus.is_none_or(|limit| used + gpus(job) <= limit)
+        };
+        self.has_slot(job, |_| true) && self.line(&job.spec.queue).iter().all(is_within)
+    }
+
+    /// The jobs that borrow the guarantee of `claimant`, for a GPU model or for all.
+    pub(crate) fn borrowers(&self, job: &Job, claimant: &QueueSpec, only: &str) -> Vec<JobId> {
         let mut runs: Vec<&Run<'_>> = self.runs.iter().filter(|run| run.is_running()).collect();
-        runs.retain(|run| {
-            !self.is_under(run.job, claimant) && models.iter().any(|model| run.gpus(model) > 0)
-        });
+        let usable = job.spec.resources.gpu_model.as_deref().unwrap_or(only);
+        runs.retain(|run| !self.is_under(run.job, claimant) && run.gpus(usable) > 0);
         runs.sort_by_key(|run| {
             let one = run.allocation.unwrap();
             (run.job.spec.priority, (self.now_ms - one.bound_ms) * run.gpus(""), Reverse(one.id))
@@ -444,6 +452,9 @@ impl fmt::Display for Model<'_> {
                 lease.kind, lease.phase, lease.nodes
             )?;
         }
-        self.eligible().take(6).try_for_each(|one| writeln!(f, "  {}: {:?}", job(one), one.reason))
+        self.waiting()
+            .into_iter()
+            .take(12)
+            .try_for_each(|one| writeln!(f, "  {}: {:?}", job(one), one.reason))
     }
 }

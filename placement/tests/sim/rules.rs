@@ -4,8 +4,9 @@
 use std::collections::BTreeMap;
 
 use rowen_state::{
+    Cluster,
     commerce::market::LeasePhase,
-    model::{JobId, LeaseId, LeaseKind},
+    model::{JobId, LeaseId, LeaseKind, reasons::Why},
     scheduler::{
         jobs::Job,
         nodes::{Node, StopReason},
@@ -16,7 +17,8 @@ use rowen_state::{
 use crate::{
     limits,
     model::{Model, NEVER, Run, gpus, is_buyers},
-    workload::{GRACE_MS, MINUTE_MS},
+    oracle,
+    workload::{GRACE_MS, MINUTE_MS, MODELS},
     world::{HOOK_MS, STEP_MS},
 };
 
@@ -26,9 +28,12 @@ const LENDING: &str = "0. queues lend no more than they allow";
 const VICTIMS: &str =
     "0. only borrowers and outranked jobs are preempted, after their minimum run time";
 const GUARANTEES: &str = "1. a guarantee is honored in time";
+const STAYS_COVERED: &str = "1. a later job leaves the guarantee that the first one needs";
+const OUTRANKS: &str = "1. a job preempts those that it outranks in its queue";
+pub(crate) const BEST_VICTIMS: &str = "a job starts if any set of victims makes room";
 pub(crate) const BACKFILL: &str = "2. a later job does not postpone the first";
 const FAIR_SHARE: &str = "2. the queue with the smaller share goes first";
-const GPUS_IDLE: &str = "3. GPUs do not stay idle";
+pub(crate) const GPUS_IDLE: &str = "3. GPUs do not stay idle";
 const ARRAYS: &str = "3. backoff blocks no other array task";
 const CORES_IDLE: &str = "3. cores do not stay idle";
 const SALE_GUARANTEES: &str = "4. a sale leaves room for guarantees";
@@ -39,7 +44,12 @@ const PUNCTUAL: &str = "4. jobs leave in time for a lease";
 const BUYERS: &str = "4. a buyer's job ends no lease";
 const QUOTES: &str = "5. a quote can be bought";
 
-pub(crate) const ALL: [&str; 17] = [
+pub(crate) const PRESSED: &str = "workloads in which a job waits at a limit, or preempts another";
+
+pub(crate) const ALL: [&str; 20] = [
+    STAYS_COVERED,
+    OUTRANKS,
+    BEST_VICTIMS,
     APPLIED,
     LIMITS,
     LENDING,
@@ -96,6 +106,23 @@ impl Checker {
         self.count(rule);
         if !holds {
             self.report.violations.entry(rule).or_insert_with(describe);
+        }
+    }
+
+    /// Notes that a workload has reached a limit or a guarantee.
+    pub(crate) fn note_pressure(&mut self, cluster: &Cluster) {
+        let is_pressed = |job: &Job| {
+            let why = job.reason.why();
+            matches!(why, Some(Why::OverLimit { more_gpus, limit_gpus, .. } | Why::OverUserLimit { more_gpus, limit_gpus, .. }) if more_gpus <= limit_gpus)
+                || matches!(
+                    why,
+                    Some(
+                        Why::LimitReserved(_) | Why::AwaitsMinimumRun(_) | Why::JobsEvicted { .. }
+                    )
+                )
+        };
+        if !self.report.counts.contains_key(PRESSED) && cluster.jobs().values().any(is_pressed) {
+            self.count(PRESSED);
         }
     }
 
@@ -159,42 +186,33 @@ impl Checker {
         if before.has_reservations() {
             return; // A reservation comes before all of the rules below.
         }
-        let only_buyers_leave =
-            !victims.is_empty() && !is_buyers(job) && victims.iter().all(|run| is_buyers(run.job));
+        let only = MODELS.into_iter().find(|model| own.gpus(model) == own.gpus("")).unwrap_or("");
         let mut gone = Vec::new();
         for victim in victims {
             let (theirs, one) =
                 (before.line(&victim.job.spec.queue)[0], victim.allocation.unwrap());
-            let may = match victim.job.spec.queue == job.spec.queue {
-                _ if is_buyers(victim.job) != is_buyers(job) => {
-                    is_buyers(victim.job) && !before.is_protected(victim, job, &gone)
-                }
-                true => theirs.preempts && job.spec.priority > victim.job.spec.priority,
-                false => {
-                    before
-                        .guarantees(job)
-                        .iter()
-                        .any(|(queue, _)| !before.is_under(victim.job, queue))
-                        && !before.is_protected(victim, job, &gone)
-                }
-            };
+            let may = oracle::may_preempt(before, (job, only), victim, &gone);
             self.check(VICTIMS, may && before.now_ms >= one.bound_ms + theirs.min_run_ms, describe);
             gone.push(victim.job.id);
-        }
-        if (own.allocation.is_none() && !only_buyers_leave) || !before.guarantees(job).is_empty() {
-            return;
-        }
-        if before.not_lent(job) > 0 && !only_buyers_leave {
-            self.check(LENDING, after.idle() >= before.not_lent(job), describe);
         }
         if let Some(first) =
             before.only_first().filter(|first| first.id != id && is_predictable(before, first))
         {
             self.check(BACKFILL, !is_postponed(before, after, first), describe);
         }
-        if !only_buyers_leave {
-            self.fair_share(before, job, describe);
+        let first = before.first_of(before.line(&job.spec.queue)[0]);
+        let needs_it =
+            |first: &&Job| can_reclaim(before, first) && !fits_without(before, first, &[], "");
+        if let Some(first) = first.filter(|first| first.id != id).filter(needs_it) {
+            self.check(STAYS_COVERED, !after.guarantees(first).is_empty(), describe);
         }
+        if own.allocation.is_none() || !before.guarantees(job).is_empty() {
+            return;
+        }
+        if before.not_lent(job) > 0 {
+            self.check(LENDING, after.idle() >= before.not_lent(job), describe);
+        }
+        self.fair_share(before, job, describe);
     }
 
     /// Compares a job that starts with the first job of another top-level queue that could have had the same GPUs.
@@ -210,11 +228,7 @@ impl Checker {
             .runs
             .iter()
             .any(|run| run.allocation.is_none_or(|one| one.bound_ms == before.now_ms));
-        if !is_plain(own)
-            || is_fresh
-            || self.has_had_cpu_jobs
-            || before.queues().any(|queue| queue.lend_gpus.is_some())
-        {
+        if !is_plain(own) || is_fresh || self.has_had_cpu_jobs {
             return;
         }
         for queue in before.queues().filter(|queue| queue.name != own.name && is_plain(queue)) {
@@ -269,6 +283,7 @@ impl Checker {
 
     /// Checks a state in which the planner has nothing left to decide.
     pub(crate) fn at_rest(&mut self, model: &Model<'_>) {
+        self.note_pressure(model.cluster);
         for run in &model.runs {
             *self.usage.entry(run.job.spec.queue.clone()).or_default() += run.gpus("") * STEP_MS;
         }
@@ -290,7 +305,7 @@ impl Checker {
         let guaranteed = model
             .queues()
             .filter_map(|queue| model.first_of(queue))
-            .filter(|job| !is_buyers(job) && can_reclaim(model, job));
+            .filter(|job| can_reclaim(model, job));
         let behind_spot = model.only_first().filter(|job| waits_only_for_spot(model, job));
         let entitled = guaranteed
             .map(|job| (GUARANTEES, job, longest_ms + GRACE_MS))
@@ -309,6 +324,20 @@ impl Checker {
         }
         if model.is_calm() {
             self.work_conservation(model);
+            self.preemptions(model);
+        }
+    }
+
+    /// Checks that no preemption would start the first waiting job. It is a promise unless a guarantee limits the choice.
+    fn preemptions(&mut self, model: &Model<'_>) {
+        let Some(job) = model.only_first().filter(|job| model.not_lent(job) == 0) else { return };
+        let describe = || format!("job {} waits\n{model}", job.id);
+        let is_alone = model.runs.iter().all(|run| run.job.spec.queue == job.spec.queue);
+        for only in MODELS.into_iter().chain([""]) {
+            let fits = |gone: &[JobId]| fits_without(model, job, gone, only);
+            if let Some(could_start) = oracle::has_victims(model, (job, only), fits) {
+                self.check(if is_alone { OUTRANKS } else { BEST_VICTIMS }, !could_start, describe);
+            }
         }
     }
 
@@ -411,14 +440,20 @@ fn room_without(model: &Model<'_>, job: &Job, node: &Node, gone: &[JobId]) -> u6
     }
 }
 
+/// Whether a job fits on GPUs of the model `only`, or of any model, once the jobs in `gone` and all spot leases have left. A
+/// user's limit counts them all the same.
+fn fits_without(model: &Model<'_>, job: &Job, gone: &[JobId], only: &str) -> bool {
+    let allowed = model.allows(job, |run| !gone.contains(&run.job.id));
+    let Some(mut models) = allowed.filter(|_| model.may_preempt_for(job)) else { return false };
+    models.retain(|one| only.is_empty() || *one == only);
+    model.fits(job, &models, |node| room_without(model, job, node, gone))
+}
+
+/// Whether a guarantee covers a job, and its borrowers are all that is in the way.
 fn can_reclaim(model: &Model<'_>, job: &Job) -> bool {
-    let Some(allowed) = model.allows(job, |_| true) else { return false };
-    model.guarantees(job).into_iter().any(|(queue, only)| {
-        let models: Vec<&str> =
-            allowed.iter().copied().filter(|one| only.is_empty() || *one == only).collect();
-        let gone = model.borrowers(job, queue, &models);
-        model.fits(job, &models, |node| room_without(model, job, node, &gone))
-    })
+    let reclaims =
+        |(queue, only)| fits_without(model, job, &model.borrowers(job, queue, only), only);
+    !is_buyers(job) && model.guarantees(job).into_iter().any(reclaims)
 }
 
 fn waits_only_for_spot(model: &Model<'_>, job: &Job) -> bool {
@@ -440,7 +475,6 @@ fn is_predictable(model: &Model<'_>, job: &Job) -> bool {
         && !chooses_model
         && !is_buyers(job)
         && model.not_lent(job) == 0
-        && model.is_calm()
         && model.leases().all(|lease| lease.phase != LeasePhase::Planned)
 }
 

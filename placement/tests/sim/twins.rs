@@ -17,34 +17,43 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use rowen_state::{Cluster, model::SERVED_VERSION};
 
 use self::{features::Pairs, generate::Generator, sim::Sim};
-use crate::{NO_PANIC, SAMPLE, check, rules::Checker, seeds, workload::GRACE_MS};
+use crate::{
+    NO_PANIC, SAMPLE, check,
+    rules::{Checker, PRESSED},
+    seeds,
+    workload::{GRACE_MS, Workload, is_full},
+};
 
 // The kinds of violations. Only the first three apply to a cluster during a rolling upgrade.
 const ACCEPTED: &str = "apply accepts every decision";
 const VERIFIED: &str = "the state passes verify";
 const SETTLES: &str = "planning settles";
-const FILLERS: &str = "fillers and extra replicas block no job";
+pub(crate) const FILLERS: &str = "fillers and extra replicas block no job";
 const SPOT: &str = "spot leases block no job";
-const ONE_ROLE: &str = "a job with one role is treated as its gang";
-const HEAD: &str = "a head that fits into free cores changes nothing";
-const IMPOSSIBLE: &str = "an impossible job delays no other";
+pub(crate) const ONE_ROLE: &str = "a job with one role is treated as its gang";
+pub(crate) const HEAD: &str = "a head that fits into free cores changes nothing";
+pub(crate) const IMPOSSIBLE: &str = "an impossible job delays no other";
 const REPORTED: &str = "an impossible job is reported";
 const NAMES: &str = "names change nothing for jobs";
 const IDLE_NAMES: &str = "names do not decide who gets idle GPUs";
 const CRASH: &str = "a crashed replica keeps its place";
 const GUARANTEE: &str = "a borrower's head blocks no covered job";
-const GUESTS: &str = "guest nodes delay no job";
+pub(crate) const GUESTS: &str = "guest nodes delay no job";
 const ONLY_FILLERS: &str = "guest nodes have only unprotected fillers";
 const WARM_UP: &str = "an instance's warm-up fits into its guest's visit";
-const POWER: &str = "a power limit delays no training";
+pub(crate) const POWER: &str = "a power limit delays no training";
 const WITHIN_POWER: &str = "no preemptible work starts above a power limit";
 const SHED: &str = "only preemptible work is shed, with its whole notice";
 const HOME: &str = "a job restarts in its site";
 const KEEPS: &str = "an interrupted job keeps its GPUs";
+const KEEPS_LIMIT: &str = "an interrupted job keeps its part of the limits";
 const RESTARTS: &str = "an interrupted job restarts if it has room";
 const RESTARTS_FIRST: &str =
     "a job that could not have preempted an interrupted job does not delay it";
-const TWINS: [&str; 20] = [
+pub(crate) const RESTARTS_SOONEST: &str = "an interrupted job restarts as soon as it would alone";
+const TWINS: [&str; 22] = [
+    RESTARTS_SOONEST,
+    KEEPS_LIMIT,
     KEEPS,
     RESTARTS,
     RESTARTS_FIRST,
@@ -74,7 +83,8 @@ const RECOVERY_PERCENT: u64 = 20;
 #[test]
 fn random_workloads_agree_with_their_twins() {
     let mut pairs = Pairs::default();
-    check(TWINS.into_iter().chain(recovery::cases()), |seed| run(seed, &mut pairs));
+    let expected = TWINS.into_iter().chain(recovery::cases()).chain([PRESSED]);
+    check(expected, |seed| run(seed, is_full(seed), &mut pairs));
     println!("{pairs}");
     let missing = pairs.missing();
     assert!(seeds().count() < SAMPLE.count() || missing.is_empty(), "never combined: {missing:?}");
@@ -85,7 +95,7 @@ fn random_workloads_with_limits_agree_with_their_twins() {
     let expected = [limits::INELIGIBLE, limits::OF_ROLES, limits::OF_PODS, limits::OVER_BUDGET];
     crate::check_in(crate::seeds_or(crate::LIMIT_SAMPLE), expected.into_iter(), |seed| {
         let (mut checker, mut generator) = (Checker::default(), Generator::new(seed));
-        generator.job_limits = Some(crate::workload::Workload::new(seed.rotate_left(32) ^ 3));
+        generator.job_limits = Some(Workload::new(seed.rotate_left(32) ^ 3));
         let mut compare = |sim: &Sim, generator: &mut Generator, checker: &mut Checker| {
             sim.verify(checker);
             compare::all(sim, generator, checker);
@@ -149,7 +159,9 @@ fn twins_catch_planted_bugs() {
         (Bug::PowerIgnored, WITHIN_POWER),
     ] {
         rowen_planted::choose(Some(bug));
-        let catches = |seed| run(seed, &mut Pairs::default()).report.violations.contains_key(kind);
+        let catches = |seed| {
+            run(seed, is_full(seed), &mut Pairs::default()).report.violations.contains_key(kind)
+        };
         assert!(SAMPLE.into_iter().any(catches), "{bug:?} was not caught");
     }
     rowen_planted::choose(Some(Bug::ProvisionalStopsLate));
@@ -159,7 +171,7 @@ fn twins_catch_planted_bugs() {
 }
 
 /// Runs one workload. The checker has the first violation of each kind.
-pub(crate) fn run(seed: u64, pairs: &mut Pairs) -> Checker {
+pub(crate) fn run(seed: u64, is_full: bool, pairs: &mut Pairs) -> Checker {
     let mut checker = Checker::default();
     let has_twins = seed % 8 != 7;
     let cluster = if has_twins { Cluster::newest() } else { Cluster::at_version(SERVED_VERSION) };
@@ -177,7 +189,9 @@ pub(crate) fn run(seed: u64, pairs: &mut Pairs) -> Checker {
     };
     // A planted bug can cause a panic after its violation, which must not be lost.
     let result = catch_unwind(AssertUnwindSafe(|| {
-        simulate(Generator::new(seed), sim, &mut checker, &mut compare)
+        let mut generator = Generator::new(seed);
+        generator.pressure = is_full.then(|| Workload::new(seed.rotate_left(32) ^ 4));
+        simulate(generator, sim, &mut checker, &mut compare)
     }));
     checker.check(NO_PANIC, result.is_ok(), || "see the message above".into());
     checker
@@ -196,6 +210,7 @@ fn simulate(
         sim.decide(checker);
         sim.advance(generator.rng.pick(&[1, 1, 4]) * GRACE_MS);
         if sim.settle(checker) {
+            checker.note_pressure(&sim.cluster);
             compare(&sim, &mut generator, checker);
         }
     }

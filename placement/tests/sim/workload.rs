@@ -21,6 +21,11 @@ pub(crate) const GRACE_MS: u64 = 30_000;
 pub(crate) const HOURLY_BUYER: &str = "acme";
 pub(crate) const MODELS: [&str; 2] = ["H100", "A100"];
 
+/// Whether the queues of a workload are [tightened](Workload::tighten). Full queues have most faults.
+pub(crate) fn is_full(seed: u64) -> bool {
+    seed % 5 < 3 && seed % 16 != 15
+}
+
 /// The features that one workload combines. Each appears in only some workloads, so that none hides the others.
 pub(crate) struct Workload {
     rng: Xoshiro256PlusPlus,
@@ -64,6 +69,19 @@ impl Workload {
             new.queues.push(queue);
         }
         new
+    }
+
+    /// Lowers a queue's limits, so that its jobs reach them, and often lets it share them with `q0`.
+    pub(crate) fn tighten(&mut self, spec: &mut QueueSpec) {
+        let guaranteed = spec.quotas().map(|(_, quota)| quota.guarantee_gpus).max().unwrap_or(0);
+        if spec.name == "q0" || self.chance(50) {
+            spec.quota.limit_gpus = Some(guaranteed.max(self.pick(&[4, 6, 8, 8])));
+        }
+        if spec.name != "q0" && self.chance(50) {
+            spec.parent = Some("q0".into());
+        }
+        spec.preempts |= self.chance(30);
+        spec.min_run_ms = self.pick(&[0, spec.min_run_ms, 5 * MINUTE_MS]);
     }
 
     pub(crate) fn between(&mut self, least: u64, most: u64) -> u64 {

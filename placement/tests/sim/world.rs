@@ -43,8 +43,14 @@ pub(crate) struct World {
 }
 
 impl World {
-    pub(crate) fn run(seed: u64) -> Checker {
-        World::run_workload(seed, Workload::new(seed))
+    pub(crate) fn run(seed: u64, is_full: bool) -> Checker {
+        let (mut workload, mut rng) =
+            (Workload::new(seed), Workload::new(seed.rotate_left(32) ^ 4));
+        if is_full {
+            workload.queues.iter_mut().for_each(|queue| rng.tighten(queue));
+            workload.load = workload.load.max(15);
+        }
+        World::run_workload(seed, workload)
     }
 
     pub(crate) fn run_with_limits(seed: u64) -> Checker {

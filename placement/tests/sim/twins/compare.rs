@@ -24,7 +24,7 @@ use super::{
     CRASH, FILLERS, GUARANTEE, GUESTS, HEAD, IMPOSSIBLE, ONE_ROLE, POWER, REPORTED, SPOT,
     generate::{CORES, Generator, head, role_of, whole_node, with_roles},
     guests, picture,
-    sim::{Sim, is_wait, waits},
+    sim::{Sim, is_unplaced, is_wait, waits},
     sites,
 };
 use crate::{
@@ -159,7 +159,6 @@ fn has_free_core(probe: &Probe, gang: &JobSpec, node: &Node) -> bool {
     is_usable
         && node.schedulable()
         && !node.is_guest()
-        && cluster.reserved(node.id).next().is_none()
         && cluster.claimed(node).0 + workers * gang.resources.cpus < CORES
 }
 
@@ -183,10 +182,6 @@ fn with_guests(
         return None;
     };
     let id = first_placed(&probe.before.cluster, &probe.decisions).map_or(probe.id, |job| job.id);
-    // Guests draw power, for which a job that is billed by the GPU-hour may have to wait.
-    (sim.cluster.power().is_empty()
-        || !Commerce::yields_to_training(&sim.cluster, &probe.before.job(id).spec))
-    .then_some(())?;
     // A task of an array can start while the twin settles, and then takes the probe's ID.
     let in_twin = if id == probe.id { twin.id } else { id };
     checker.check(GUESTS, twin.start_ms(in_twin) <= probe.start_ms(id), || probe.beside(&twin, id));
@@ -212,49 +207,7 @@ fn with_power_limit(
         twin.decide(checker);
     }
     let twin = Probe::new(&twin, spec, checker)?;
-    // Shedding can let another job start earlier, which then has the GPUs.
-    first_placed(&twin.before.cluster, &twin.decisions)
-        .is_none_or(|first| first.id == job.id)
-        .then_some(())?;
-    // It can also give a more urgent or an older job an earlier placement or backfill reservation.
-    let gains = |other: &Job| {
-        let is_placed = twin
-            .before
-            .cluster
-            .jobs()
-            .get(other.id)
-            .is_some_and(|new| matches!(new.reason, Note::Holds { .. }));
-        (other.spec.priority, job.id) > (job.spec.priority, other.id)
-            && matches!(other.reason, Note::Waits(_))
-            && !Commerce::yields_to_training(cluster, &other.spec)
-            && (is_placed || twin.start_ms(other.id) < probe.start_ms(other.id))
-    };
-    (!cluster.jobs().values().any(gains)).then_some(())?;
-    // If the minimum of a filler is shed, its queue's guarantee protects another instance instead.
-    let is_guaranteed = |sim: &Sim, id| {
-        sim.cluster.allocations().get(id).is_some_and(|one| one.service.guaranteed.is_some())
-    };
-    let mut all = twin.before.cluster.allocations().iter();
-    all.all(|(id, _)| is_guaranteed(&probe.before, id) || !is_guaranteed(&twin.before, id))
-        .then_some(())?;
-    // Waiting for work that is already being shed takes no longer than preempting it.
-    let mut starts_after_shedding = || {
-        let mut later = twin.after.fork();
-        let stopping = || twin.before.cluster.stopping().map(|one| (one, one.stop.unwrap()));
-        let shed = stopping().filter(|(_, stop)| stop.reason == StopReason::PowerLimit);
-        let end_ms = shed.map(|(_, stop)| stop.deadline_ms).max();
-        let gone = stopping().filter(|(_, stop)| Some(stop.deadline_ms) <= end_ms);
-        gone.for_each(|(one, _)| later.exit(one, 0));
-        let mut after = later.fork();
-        let later = Probe { id: twin.id, before: later, decisions: after.decide(checker), after };
-        match probe.fate_of(job.id) {
-            Fate::Starts { victims } => {
-                victims > 0 && later.fate_of(job.id) == Fate::Starts { victims: 0 }
-            }
-            Fate::Waits { .. } => later.start_ms(job.id) <= probe.start_ms(job.id),
-        }
-    };
-    let is_on_time = twin.start_ms(job.id) <= probe.start_ms(job.id) || starts_after_shedding();
+    let is_on_time = twin.start_ms(job.id) <= probe.start_ms(job.id);
     checker.check(POWER, is_on_time, || probe.beside(&twin, job.id));
     Some(())
 }
@@ -299,10 +252,7 @@ fn without_fillers(sim: &Sim, checker: &mut Checker) -> Option<()> {
         }
     }
     (twin.cluster.applied() > sim.cluster.applied()).then_some(())?;
-    // An extra replica keeps the budget that it has reserved.
-    let blocked = starts_despite(&twin, GRACE_MS).filter(|job| {
-        !(starts_alone(sim, job) || lacks_budget(job) && sim.cluster.has_running_extras())
-    });
+    let blocked = starts_despite(&twin, GRACE_MS);
     checker.check(FILLERS, blocked.is_none(), || only_in_twin(blocked, sim, &twin));
     Some(())
 }
@@ -415,17 +365,15 @@ fn with_crash(sim: &Sim, choice: usize, checker: &mut Checker) -> Option<()> {
             new.allocation.is_some() || new.hold.is_some() || new.spec.is_extra()
         })
     };
-    // A pending placement and its victims both claim the node's cores until the victims have stopped.
+    // A pending placement and its victims both claim cores and limits until the victims have stopped.
     let own: Vec<_> = cluster.allocations().get(row.allocation?)?.nodes().collect();
-    let mut is_back_after_victims = || {
-        let mut later = twin.fork();
-        let is_beside = |one: &&Allocation| one.nodes().any(|node| own.contains(&node));
-        twin.cluster.stopping().filter(is_beside).for_each(|one| later.exit(one, 143));
-        later.decide(checker);
-        is_back(&later)
+    let mut later = twin.fork();
+    let is_victim = |one: &&Allocation| {
+        one.stop.is_some_and(|stop| matches!(stop.reason, StopReason::Evicted { .. }))
     };
-    let has_holders = own.iter().any(|id| !cluster.nodes().get(*id).unwrap().holders().is_empty());
-    let is_back = is_back(&twin) || (has_holders && is_back_after_victims());
+    twin.cluster.stopping().filter(is_victim).for_each(|one| later.exit(one, 143));
+    later.decide(checker);
+    let is_back = is_back(&twin) || is_back(&later);
     // A node that has failed, or that a lease or the calendar needs soon, starts no new attempt.
     let is_closed = own.iter().copied().any(|id| {
         let node = cluster.nodes().get(id).unwrap();
@@ -434,13 +382,7 @@ fn with_crash(sim: &Sim, choice: usize, checker: &mut Checker) -> Option<()> {
             .any(|all| all.reserved(id).next().is_some() || all.sold_from_ms(id).is_some());
         node.liveness != Liveness::Up || (is_needed && !row.spec.is_leased())
     });
-    // A job that a guarantee covers precedes the restart of a borrower, and can use up a limit that they share.
-    let is_at_limit = twin.cluster.jobs().get(row.id).is_some_and(|new| {
-        matches!(new.reason.why(), Some(Why::OverLimit { .. } | Why::OverUserLimit { .. }))
-    });
-    // `--lend` applies to a restart as to a new job.
-    let is_not_lent = (twin.cluster.jobs().get(row.id))
-        .is_some_and(|new| matches!(new.reason.why(), Some(Why::NotLent { .. })));
+    // A job that a guarantee covers precedes the restart of a borrower.
     let is_covered = |job: &Job| {
         let line = cluster.queue_line(&job.spec.queue);
         let is_owed = |queue: &&Queue| {
@@ -451,9 +393,9 @@ fn with_crash(sim: &Sim, choice: usize, checker: &mut Checker) -> Option<()> {
         job.spec.queue != row.spec.queue && line.iter().any(is_owed)
     };
     let has_started = |job: &Job| {
-        twin.cluster.jobs().get(job.id).is_some_and(|new| !waits(new) || new.hold.is_some())
+        twin.cluster.jobs().get(job.id).is_some_and(|new| !is_unplaced(&twin.cluster, new))
     };
-    let is_replaced = is_at_limit && cluster.queue().any(|job| is_covered(job) && has_started(job));
+    let is_replaced = cluster.queue().any(|job| is_covered(job) && has_started(job));
     // Fillers and other jobs can preempt an extra replica at any time. So can a replica that moves into a reservation,
     // or whose own node is closed.
     let is_reserved = |one: &Job| {
@@ -468,17 +410,13 @@ fn with_crash(sim: &Sim, choice: usize, checker: &mut Checker) -> Option<()> {
     };
     let peer = members().find(|one| one.id != row.id && stopped(&twin, one) && !yields(one));
     let peer = peer.map(|one| one.id);
-    checker.check(
-        CRASH,
-        (is_back || is_closed || is_replaced || is_not_lent) && peer.is_none(),
-        || {
-            let title = format!(
-                "job {} has crashed, stopped peer: {peer:?}; the twin shows the end of the backoff",
-                row.id
-            );
-            picture::twins(&title, &crashed, &twin.cluster)
-        },
-    );
+    checker.check(CRASH, (is_back || is_closed || is_replaced) && peer.is_none(), || {
+        let title = format!(
+            "job {} has crashed, stopped peer: {peer:?}; the twin shows the end of the backoff",
+            row.id
+        );
+        picture::twins(&title, &crashed, &twin.cluster)
+    });
     Some(())
 }
 
@@ -491,7 +429,7 @@ fn without_borrowed_heads(sim: &Sim, gang: &JobSpec, checker: &mut Checker) -> O
         one.spec.min_run_ms > 0 || !one.spec.shapes.is_empty() || one.spec.quotas().any(covers)
     };
     let borrows = |job: &Job| !cluster.queue_line(&job.spec.queue).iter().any(protects);
-    let mut twin = cluster.stopping().next().is_none().then(|| sim.fork())?;
+    let mut twin = sim.fork();
     for row in cluster
         .jobs()
         .values()

@@ -57,6 +57,8 @@ pub(super) struct Generator {
     pub(super) declarations: Option<Workload>,
     /// Draws the limits on jobs and GPU-hours, and the jobs that run pods. `None` if there are none.
     pub(super) job_limits: Option<Workload>,
+    /// Draws the tighter limits of a workload with full queues.
+    pub(super) pressure: Option<Workload>,
 }
 
 impl Generator {
@@ -78,6 +80,7 @@ impl Generator {
             has_long_runs: has_long_runs(seed),
             declarations: None,
             job_limits: None,
+            pressure: None,
         }
     }
 
@@ -133,6 +136,7 @@ impl Generator {
             }
             *spec.replica_value_micros = self.uses(15).then_some(9_000_000);
             self.job_limits.iter_mut().for_each(|rng| limits::draw(rng, &mut spec, true));
+            self.pressure.iter_mut().for_each(|rng| rng.tighten(&mut spec));
             self.queues.push(spec.name.clone());
             sim.apply(Command::SetQueue(spec.clone())).unwrap();
             if self.uses(10) {

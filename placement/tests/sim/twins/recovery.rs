@@ -20,10 +20,10 @@ use rowen_state::{
 };
 
 use super::{
-    KEEPS, RESTARTS, RESTARTS_FIRST,
+    KEEPS, KEEPS_LIMIT, RESTARTS, RESTARTS_FIRST, RESTARTS_SOONEST,
     generate::set_timing,
     picture,
-    sim::{Sim, waits},
+    sim::{Sim, is_unplaced, waits},
 };
 use crate::{
     rules::Checker,
@@ -111,6 +111,10 @@ struct Recovery {
     rivals: BTreeSet<JobId>,
     /// Whether the run has looked for a replacement at some time, and found none.
     has_lacked_room: bool,
+    /// The nodes that no other job had or awaited at the last fault.
+    open: BTreeSet<NodeId>,
+    /// The run's reason after each step.
+    reasons: Vec<String>,
 }
 
 /// Returns the cluster in which the run has restarted.
@@ -124,18 +128,22 @@ fn interrupt(sim: &Sim, id: JobId, rng: &mut Workload, checker: &mut Checker) ->
     }
     let real = run.recover(sim.fork(), &events, checker)?;
     let rivals = || real.rivals.iter().filter_map(|id| real.sim.cluster.jobs().get(*id));
-    if rivals().any(|rival| !waits(rival) || real.sim.cluster.pending_placement(rival).is_some()) {
+    if rivals().any(|rival| !is_unplaced(&real.sim.cluster, rival)) {
         return None;
     }
-    let title = |what: &str| format!("job {id} {what} after {}", describe(&events, real.step));
+    let title = |what: &str| {
+        format!("job {id} {what} after {}\n  {:?}", describe(&events, real.step), real.reasons)
+    };
 
-    let mut alone = sim.fork();
+    let (mut alone, mut held) = (sim.fork(), BTreeSet::new());
     for other in cluster.jobs().values().filter(|other| other.task_of.is_none()) {
         // Other interrupted jobs have the same rights as the run.
         let is_new = other.attempt == 0 && cluster.tasks_of(other.id).all(|row| row.attempt == 0);
-        let is_placed = cluster.pending_placement(other).is_some();
+        let mut rows = cluster.tasks_of(other.id).chain([other]);
+        let is_placed = rows.any(|row| cluster.pending_placement(row).is_some());
         if is_new && waits(other) && !is_placed && !real.rivals.contains(&other.id) {
             alone.apply(Command::ChangeJob { job: other.id, index: None, change: JobChange::Hold });
+            held.insert(other.id);
         }
     }
     let is_contested = alone.cluster.applied() > cluster.applied();
@@ -146,7 +154,14 @@ fn interrupt(sim: &Sim, id: JobId, rng: &mut Workload, checker: &mut Checker) ->
         // Nothing is reserved for a replacement that does not exist yet.
         let is_entitled = real.gpus.is_some() || run.is_entitled(&real.sim.cluster);
         if twin.gpus.is_some() && !twin.has_lacked_room && is_entitled {
-            checker.check(RESTARTS_FIRST, is_on_time, || {
+            // Otherwise, the planner has only packed fillers or other interrupted jobs differently.
+            let kind = if is_taken_by(&real, &twin, &held, id) {
+                RESTARTS_FIRST
+            } else {
+                RESTARTS_SOONEST
+            };
+            checker.count(if kind == RESTARTS_FIRST { RESTARTS_SOONEST } else { RESTARTS_FIRST });
+            checker.check(kind, is_on_time, || {
                 let title = title(&format!("restarts in step {} only if it is alone", twin.step));
                 picture::story(&title, &[cluster, &real.sim.cluster, &twin.sim.cluster])
             });
@@ -195,7 +210,8 @@ impl<'a> Run<'a> {
             let gpus = kept.entry(task.node).or_default();
             *gpus = gpus.or(task.gpus);
         }
-        let mut has_lacked_room = false;
+        let (mut has_lacked_room, mut reasons) = (false, Vec::new());
+        let mut open = BTreeSet::new();
         for (step, pause_ms) in PAUSES_MS.into_iter().enumerate() {
             if step > 0 {
                 sim.advance(pause_ms);
@@ -206,6 +222,9 @@ impl<'a> Run<'a> {
                 let old = sim.cluster.allocations().get(events[0].attempt.id);
                 old.is_none_or(|old| old.stop.is_some()).then_some(())?;
             }
+            if step == 0 || due.clone().next().is_some() {
+                open = self.open_nodes(&sim.cluster);
+            }
             if self.next_gpus(&sim.cluster).is_none() {
                 due.for_each(|event| event.happen(&mut sim));
             }
@@ -213,9 +232,10 @@ impl<'a> Run<'a> {
             sim.settle(checker).then_some(())?;
             rivals.extend(self.rivals(&sim.cluster));
             let gpus = self.next_gpus(&sim.cluster);
+            reasons.push(format!("{:.30}", format!("{:?}", self.now(&sim.cluster).reason.why())));
             if gpus.is_some() || !self.is_entitled(&sim.cluster) {
                 sim.verify(checker);
-                return Some(Recovery { sim, step, gpus, rivals, has_lacked_room });
+                return Some(Recovery { sim, step, gpus, rivals, has_lacked_room, open, reasons });
             }
             let hold = sim.cluster.pending_placement(self.now(&sim.cluster));
             has_lacked_room |= hold.is_some_and(|hold| hold.lacks > 0);
@@ -231,8 +251,28 @@ impl<'a> Run<'a> {
             // Interrupted jobs that have no replacements can use each other's GPUs.
             let others = sim.cluster.jobs().values().filter(|job| job.recovery.is_some());
             let peers = others.filter(|_| has_lacked_room).map(|job| job.id);
-            let intruder =
-                self.intruder(&sim.cluster, &kept, &peers.chain(rivals.clone()).collect());
+            give_up(
+                &sim.cluster,
+                &mut kept,
+                &peers.chain(rivals.clone()).filter(|id| *id != self.job.id).collect(),
+            );
+            // A job keeps nothing while a limit forbids its restart.
+            let fits_limits = self.fits_limits(&sim.cluster);
+            let intruder = self.intruder(&sim.cluster, &kept).filter(|_| fits_limits);
+            if rivals
+                .iter()
+                .filter_map(|id| sim.cluster.jobs().get(*id))
+                .all(|rival| is_unplaced(&sim.cluster, rival))
+            {
+                checker.check(KEEPS_LIMIT, fits_limits, || {
+                    let title = format!(
+                        "job {} loses its limit after {}",
+                        self.job.id,
+                        describe(events, step)
+                    );
+                    picture::story(&title, &[self.cluster, &sim.cluster])
+                });
+            }
             checker.check(KEEPS, intruder.is_none(), || {
                 let (id, events) = (self.job.id, describe(events, step));
                 let title = format!("{} has GPUs of job {id} after {events}", intruder.unwrap());
@@ -240,7 +280,15 @@ impl<'a> Run<'a> {
             });
         }
         sim.verify(checker);
-        Some(Recovery { sim, step: PAUSES_MS.len(), gpus: None, rivals, has_lacked_room })
+        Some(Recovery {
+            sim,
+            step: PAUSES_MS.len(),
+            gpus: None,
+            rivals,
+            has_lacked_room,
+            open,
+            reasons,
+        })
     }
 
     fn now<'c>(&self, cluster: &'c Cluster) -> &'c Job {
@@ -276,6 +324,40 @@ impl<'a> Run<'a> {
         })
     }
 
+    fn open_nodes(&self, cluster: &Cluster) -> BTreeSet<NodeId> {
+        let is_own = |id: JobId| cluster.jobs().get(id).unwrap().whole() == self.job.id;
+        let is_open = |node: &&Node| {
+            let owners = node.owners().into_iter().filter(|id| cluster.is_gang(*id));
+            let jobs = owners.filter_map(|id| cluster.allocations().get(id)?.owner.job());
+            jobs.chain(node.holders()).all(is_own)
+        };
+        cluster.nodes().values().filter(is_open).map(|node| node.id).collect()
+    }
+
+    /// Whether the jobs that stay leave room for the run's next attempt, or else its last one, under the limits of its queues.
+    fn fits_limits(&self, cluster: &Cluster) -> bool {
+        let gpus = |row: &Job| match (
+            &row.hold,
+            row.allocation.and_then(|id| cluster.allocations().get(id)),
+        ) {
+            (Some(hold), _) => hold.places.iter().map(|place| u64::from(place.gpus.count())).sum(),
+            (None, own) => gpus_of(own.into_iter().filter(|one| one.stop.is_none())),
+        };
+        let next = cluster.pending_placement(self.now(cluster)).filter(|hold| hold.lacks == 0);
+        let own = next.map_or(gpus_of(self.attempts.iter().copied()), |next| {
+            next.places.iter().map(|place| u64::from(place.gpus.count())).sum()
+        });
+        cluster.queue_line(&self.job.spec.queue).iter().all(|queue| {
+            let others = cluster.jobs().values().filter(|row| {
+                row.whole() != self.job.id
+                    && !row.spec.is_extra()
+                    && cluster.queue_line(&row.spec.queue).contains(queue)
+            });
+            let used = others.map(gpus).sum::<u64>() + own;
+            queue.spec.quota.limit_gpus.is_none_or(|limit| used <= limit)
+        })
+    }
+
     /// Removes the GPUs that the run cannot use, or that its next attempt does not use.
     fn release(&self, cluster: &Cluster, kept: &mut BTreeMap<NodeId, GpuMask>) {
         let next = cluster.pending_placement(self.now(cluster)).filter(|hold| hold.lacks == 0);
@@ -297,19 +379,14 @@ impl<'a> Run<'a> {
     }
 
     /// A job or filler that has some of the kept GPUs, or a pending placement on them, without the right to.
-    fn intruder(
-        &self,
-        cluster: &Cluster,
-        kept: &BTreeMap<NodeId, GpuMask>,
-        rivals: &BTreeSet<JobId>,
-    ) -> Option<String> {
+    fn intruder(&self, cluster: &Cluster, kept: &BTreeMap<NodeId, GpuMask>) -> Option<String> {
         let backoff_end_ms = self.now(cluster).retry.as_ref().map_or(0, |retry| retry.from_ms);
         let is_lent = backoff_end_ms >= self.cluster.now_ms() + LONG_BACKOFF_MS;
         let job = |id: JobId| {
             let row = cluster.jobs().get(id).unwrap();
             let may = match row.spec.is_extra() {
                 true => is_lent,
-                false => row.whole() == self.job.id || rivals.contains(&row.whole()),
+                false => row.whole() == self.job.id,
             };
             (!may).then(|| format!("job {id}"))
         };
@@ -386,10 +463,7 @@ impl<'a> Run<'a> {
                 && !cluster.is_foreign(&self.job.spec.queue, node.id)
         };
         let mut idle: Vec<&Node> = cluster.nodes().values().filter(is_idle).collect();
-        let is_limited = matches!(
-            self.now(cluster).reason.why(),
-            Some(Why::OverLimit { .. } | Why::OverUserLimit { .. } | Why::NotLent { .. })
-        );
+        let is_limited = matches!(self.now(cluster).reason.why(), Some(Why::OverLimit { .. }));
         !is_limited
             && own.iter().map(|id| cluster.nodes().get(*id).unwrap()).all(|node| {
                 let like = idle.iter().position(|other| other.name[..1] == node.name[..1]);
@@ -427,6 +501,31 @@ impl Event<'_> {
         };
         sim.apply(command);
     }
+}
+
+/// Whether one of the `later` jobs has received a node on which the run restarts in the twin, although all those nodes
+/// were open to the run.
+fn is_taken_by(real: &Recovery, twin: &Recovery, later: &BTreeSet<JobId>, run: JobId) -> bool {
+    let (cluster, alone) = (&real.sim.cluster, &twin.sim.cluster);
+    let nodes: Vec<NodeId> =
+        attempts(alone, alone.jobs().get(run).unwrap()).flat_map(Allocation::nodes).collect();
+    cluster.jobs().values().filter(|row| later.contains(&row.turn())).any(|row| {
+        let own = row.allocation.and_then(|id| cluster.allocations().get(id));
+        let held = row.hold.iter().flat_map(|hold| &hold.places).map(|place| place.node);
+        own.into_iter().flat_map(Allocation::nodes).chain(held).any(|node| nodes.contains(&node))
+    }) && nodes.iter().all(|node| real.open.contains(node))
+}
+
+/// Removes the kept GPUs of each node on which one of `takers` has or awaits any of them.
+fn give_up(cluster: &Cluster, kept: &mut BTreeMap<NodeId, GpuMask>, takers: &BTreeSet<JobId>) {
+    let may_take = |id: JobId| takers.contains(&cluster.jobs().get(id).unwrap().whole());
+    kept.retain(|id, gpus| {
+        let taken = cluster.nodes().get(*id).unwrap().mask(|slot| {
+            let owners = slot.owners().filter_map(|id| cluster.allocations().get(id)?.owner.job());
+            owners.chain(slot.held).any(may_take)
+        });
+        taken.and(*gpus).is_empty()
+    });
 }
 
 fn describe(events: &[Event<'_>], step: usize) -> String {

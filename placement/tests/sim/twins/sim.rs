@@ -201,6 +201,10 @@ pub(super) fn waits(job: &Job) -> bool {
     job.state.waits() && job.phase() != Some(ReplicasPhase::Active)
 }
 
+pub(super) fn is_unplaced(cluster: &Cluster, job: &Job) -> bool {
+    waits(job) && cluster.pending_placement(job).is_none()
+}
+
 fn rename(mut command: Command) -> Command {
     if let Command::SetQueue(spec) = &mut command {
         let users = &mut std::sync::Arc::make_mut(&mut spec.limits).users;
