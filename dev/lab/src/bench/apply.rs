@@ -60,6 +60,8 @@ enum Workload {
     Users,
     /// The same, in queues that have every limit on jobs and GPU-hours.
     UsersWithLimits,
+    /// Plan 1,800 jobs in 64 queues, most of which are at their limits.
+    FullQueues,
     /// Read and rewrite 1,000 inference requests.
     Requests,
     /// Relay 100 streams of 50 tokens.
@@ -77,6 +79,7 @@ pub(super) async fn measure(args: &Args) -> Result<Report> {
         Workload::Preview => planner::preview,
         Workload::Users => || planner::users(false),
         Workload::UsersWithLimits => || planner::users(true),
+        Workload::FullQueues => planner::full_queues,
         Workload::Requests => gateway::requests,
         Workload::Streams => gateway::streams,
     };

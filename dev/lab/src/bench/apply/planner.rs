@@ -98,6 +98,35 @@ pub(super) fn users(has_limits: bool) -> Result<f64> {
     })
 }
 
+/// Seven of every eight queues are at their limits, beside idle nodes. In one of them, an urgent job must preempt.
+pub(super) fn full_queues() -> Result<f64> {
+    const QUEUES: u32 = 64;
+    const LIMIT_GPUS: u32 = 128;
+    let mut world = World::new(GPUS, Load::Empty)?;
+    let job = |queue: u32, nodes: u32| JobSpec {
+        queue: format!("q{queue}"),
+        time_limit_ms: Some(3_600_000 * u64::from(nodes)),
+        ..gang(nodes * NODE_GPUS, NODE_GPUS, None)
+    };
+    for queue in 0..QUEUES {
+        let mut spec = QueueSpec { preempts: true, ..QueueSpec::named(&format!("q{queue}")) };
+        spec.quota.guarantee_gpus = u64::from(LIMIT_GPUS / 2);
+        spec.quota.limit_gpus = Some(LIMIT_GPUS.into());
+        world.apply(Command::SetQueue(spec))?;
+        for number in 0..if queue % 8 == 7 { 2 } else { 32 } {
+            world.submit(job(queue, 1 << (number % 3)))?;
+        }
+    }
+    world.settle()?;
+    let urgent = job(0, 4);
+    world.submit(JobSpec { priority: urgent.priority + 1, ..urgent })?;
+    counted(&mut || {
+        let is_hold = |one: &Decision| matches!(one, Decision::Hold { .. });
+        ensure!(plan(&world.cluster).decisions.iter().any(is_hold), "no job preempts");
+        Ok(())
+    })
+}
+
 fn first_decision(world: &World, is_expected: fn(&Decision) -> bool) -> Result<f64> {
     counted(&mut || {
         ensure!(
