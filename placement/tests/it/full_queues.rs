@@ -422,3 +422,25 @@ fn a_covered_job_preempts_hundreds_of_borrowers() {
         assert_eq!((world.states([covered]), stopping.count()), ([Holding], 160));
     }
 }
+
+#[test]
+fn a_later_job_leaves_the_parents_guarantee_that_the_first_job_needs() {
+    let other = QueueSpec { min_run_ms: 2 * HOUR_MS, ..queue("other", 0, None) };
+    let queues = [queue("top", 8, None), child("large", 0), child("small", 0), other];
+    let mut world = cluster("block a: n[1-3] x4", queues);
+    world.start(job("other", 3, 3, 48));
+    world.start(job("large", 2, 4, 1));
+    let later = world.start(job("small", 1, 1, 24));
+    assert_eq!((world.states([later]), world.code(later)), ([Queued], "limit_reserved"));
+}
+
+#[test]
+fn a_run_with_cores_and_memory_keeps_the_workers_that_it_has_not_lost() {
+    let mut world = cluster("block a: n[1-3] x4", []);
+    let mut spec = job("default", 2, 4, 9);
+    (spec.resources.cpus, spec.resources.memory_mib) = (4, 1_024);
+    let run = world.start(spec);
+    world.crash(run, 0);
+    world.after(60_000);
+    assert_eq!(world.nodes_of(run), ["n3", "n2"].map(|name| world.node(name)));
+}

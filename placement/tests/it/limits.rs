@@ -394,3 +394,17 @@ fn an_exclusive_job_with_idle_gpus_is_not_told_to_wait_for_borrowing() {
         assert!(world.said(id).ends_with("--time-limit`"), "{}", world.said(id));
     }
 }
+
+#[test]
+fn a_borrower_is_interrupted_once_for_its_users_limit_in_a_parent_queue() {
+    let mut world = limited(QueueLimits::default());
+    let top = QueueSpec { user_limit_gpus: Some(4), ..QueueSpec::named("top") };
+    let limits = QueueLimits { borrows_over_budget: true, ..total(hours(10, LimitPeriod::Total)) };
+    world.apply(Command::SetQueue(top));
+    world.apply(Command::SetQueue(QueueSpec { parent: Some("top".into()), ..queue(limits) }));
+    let borrower = start(&mut world, "operator/ann", job(1, 9));
+    let within = world.submit(job(1, 1));
+    world.settle();
+    assert_eq!(states(&world, [borrower, within]), [JobState::Stopping, JobState::Queued]);
+    assert!(rowen_placement::plan(&world.cluster).decisions.is_empty());
+}

@@ -341,3 +341,25 @@ fn the_expected_start_includes_the_grace_period_of_an_attempt_that_is_stopping()
     let by_ms = planned_starts(&world.cluster)[&JobId(2)].by_ms;
     assert!(by_ms >= world.now_ms + 39 * MINUTE_MS, "{}", by_ms - world.now_ms);
 }
+
+#[test]
+fn it_starts_only_if_the_reservation_is_eleven_minutes_and_its_grace_period_away() {
+    for (before_ms, starts) in [(13 * MINUTE_MS, true), (13 * MINUTE_MS - 1, false)] {
+        let mut world = reserved(|_| ());
+        let left_ms = planned_starts(&world.cluster)[&JobId(2)].by_ms - world.now_ms;
+        wait(&mut world, left_ms - before_ms);
+        let small = world.start(declared(limited(1, 9 * HOUR_MS)));
+        assert_eq!(is_provisional(&world, small), starts, "{before_ms}");
+    }
+}
+
+#[test]
+fn after_a_crash_it_avoids_the_node_on_which_it_failed() {
+    let mut world = reserved(|_| ());
+    let small = world.start(declared(JobSpec { restarts: 3, ..limited(1, 9 * HOUR_MS) }));
+    let first = world.nodes_of(small);
+    world.crash(small, 0);
+    world.after(MINUTE_MS);
+    assert!(is_provisional(&world, small));
+    assert_ne!(world.nodes_of(small), first);
+}
