@@ -142,7 +142,11 @@ impl<'a> Book<'a> {
     }
 
     /// Admits the smallest attempt of a waiting job.
+    #[inline]
     pub(crate) fn admit_job(&self, job: &Candidate<'_>) -> Result<(), Why> {
+        if self.view.queues().is_empty() {
+            return Ok(());
+        }
         let demand = self.least(job);
         self.admit(&demand, self.right_of(&demand))
     }
