@@ -207,7 +207,49 @@ fn with_power_limit(
         twin.decide(checker);
     }
     let twin = Probe::new(&twin, spec, checker)?;
-    let is_on_time = twin.start_ms(job.id) <= probe.start_ms(job.id);
+    // Shedding can let another job start earlier, which then has the GPUs.
+    first_placed(&twin.before.cluster, &twin.decisions)
+        .is_none_or(|first| first.id == job.id)
+        .then_some(())?;
+    // It can also give a more urgent or an older job an earlier placement or backfill reservation.
+    let gains = |other: &Job| {
+        let is_placed = twin
+            .before
+            .cluster
+            .jobs()
+            .get(other.id)
+            .is_some_and(|new| matches!(new.reason, Note::Holds { .. }));
+        (other.spec.priority, job.id) > (job.spec.priority, other.id)
+            && matches!(other.reason, Note::Waits(_))
+            && !Commerce::yields_to_training(cluster, &other.spec)
+            && (is_placed || twin.start_ms(other.id) < probe.start_ms(other.id))
+    };
+    (!cluster.jobs().values().any(gains)).then_some(())?;
+    // If the minimum of a filler is shed, its queue's guarantee protects another instance instead.
+    let is_guaranteed = |sim: &Sim, id| {
+        sim.cluster.allocations().get(id).is_some_and(|one| one.service.guaranteed.is_some())
+    };
+    let mut all = twin.before.cluster.allocations().iter();
+    all.all(|(id, _)| is_guaranteed(&probe.before, id) || !is_guaranteed(&twin.before, id))
+        .then_some(())?;
+    // Waiting for work that is already being shed takes no longer than preempting it.
+    let mut starts_after_shedding = || {
+        let mut later = twin.after.fork();
+        let stopping = || twin.before.cluster.stopping().map(|one| (one, one.stop.unwrap()));
+        let shed = stopping().filter(|(_, stop)| stop.reason == StopReason::PowerLimit);
+        let end_ms = shed.map(|(_, stop)| stop.deadline_ms).max();
+        let gone = stopping().filter(|(_, stop)| Some(stop.deadline_ms) <= end_ms);
+        gone.for_each(|(one, _)| later.exit(one, 0));
+        let mut after = later.fork();
+        let later = Probe { id: twin.id, before: later, decisions: after.decide(checker), after };
+        match probe.fate_of(job.id) {
+            Fate::Starts { victims } => {
+                victims > 0 && later.fate_of(job.id) == Fate::Starts { victims: 0 }
+            }
+            Fate::Waits { .. } => later.start_ms(job.id) <= probe.start_ms(job.id),
+        }
+    };
+    let is_on_time = twin.start_ms(job.id) <= probe.start_ms(job.id) || starts_after_shedding();
     checker.check(POWER, is_on_time, || probe.beside(&twin, job.id));
     Some(())
 }
@@ -429,7 +471,7 @@ fn without_borrowed_heads(sim: &Sim, gang: &JobSpec, checker: &mut Checker) -> O
         one.spec.min_run_ms > 0 || !one.spec.shapes.is_empty() || one.spec.quotas().any(covers)
     };
     let borrows = |job: &Job| !cluster.queue_line(&job.spec.queue).iter().any(protects);
-    let mut twin = sim.fork();
+    let mut twin = cluster.stopping().next().is_none().then(|| sim.fork())?;
     for row in cluster
         .jobs()
         .values()
