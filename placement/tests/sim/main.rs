@@ -148,7 +148,13 @@ fn rare_states_follow_the_rules() {
     // reserves some of the GPUs of an extra replica.
     let extras =
         [387, 564, 831, 1500].map(|seed| ("a conflict with extra replicas", with_roles(seed)));
-    for (state, checker) in all.into_iter().chain(extras) {
+    let covered = [257, 636, 840, 952].map(|seed| {
+        (
+            "a later job could use the first one's guarantee",
+            World::run(seed, workload::is_full(seed)),
+        )
+    });
+    for (state, checker) in all.into_iter().chain(extras).chain(covered) {
         assert!(checker.report.violations.is_empty(), "{state}: {:?}", checker.report.violations);
     }
 }

@@ -46,8 +46,8 @@ const QUOTES: &str = "5. a quote can be bought";
 
 pub(crate) const PRESSED: &str = "workloads in which a job waits at a limit, or preempts another";
 
-pub(crate) const ALL: [&str; 20] = [
-    STAYS_COVERED,
+/// The rules that every sample must reach. [`STAYS_COVERED`] applies too rarely, and has its own rare states.
+pub(crate) const ALL: [&str; 19] = [
     OUTRANKS,
     BEST_VICTIMS,
     APPLIED,
